@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -72,11 +73,7 @@ func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountS
 	want, isRemount := res.job.mount, m.phase == phaseRemounting
 	var rec mnt.Record
 	err := panics.CatchAndLog(r.log, func() (err error) {
-		if isRemount {
-			rec, err = r.swap(ctx, tree, m.target, res)
-		} else {
-			rec, err = r.attach(ctx, tree, m.target, res)
-		}
+		rec, err = r.attach(ctx, tree, m.target, res, isRemount)
 		if flags := (delivery.Grant{Mount: want}).Flags(); err == nil && rec.Flags&flags != flags {
 			err = fmt.Errorf("the mount has the flags %s, but the grant requires %s", rec.Flags, flags)
 		}
@@ -84,7 +81,7 @@ func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountS
 	}, "target", m.target)
 	if err != nil {
 		r.recordFailure(m, res, err)
-		if !isRemount {
+		if !isRemount && !errors.Is(err, deadline.ErrHung) { // undoing would block too: the next reconcile does it
 			r.undoAttach(ctx, tree, m)
 		}
 		return
@@ -109,21 +106,52 @@ func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountS
 	}
 }
 
-// attach creates the mount point and attaches the mount. The mount point is not created any earlier,
-// so that the sandbox does not see an empty directory while the job runs.
-func (r *reconciler) attach(ctx context.Context, tree *beneath.Dir, target string, res jobResult) (rec mnt.Record, err error) {
-	defer func() { res.done(err == nil) }()
+// attach attaches a new mount, or replaces a dead one, and releases res. The calls wait for the locks of the tree
+// and the mount point, which a tenant can hold, and for the dead mount. They may therefore outlive the reconcile.
+func (r *reconciler) attach(ctx context.Context, tree *beneath.Dir, target string, res jobResult, isRemount bool) (mnt.Record, error) {
+	var taken atomic.Bool // by the call, which may never start
+	defer func() {
+		if !taken.Swap(true) {
+			res.done(false)
+		}
+	}()
+	uid := r.state.ref.UID
+	change, keys := r.cfg.Table.Swap, []deadline.Key{mountKey(tree, target)}
+	if !isRemount {
+		if err := r.createMountPoint(ctx, tree, target); err != nil {
+			return mnt.Record{}, err
+		}
+		// The target stays in the journal while it cannot be unmounted, so a late mount is not overlooked.
+		change, keys = r.fs.mount, []deadline.Key{unmountKey(tree, target), treeKey(uid)}
+	}
+	return deadline.Do(ctx, r.cfg.Budget, localTimeout, func() (rec mnt.Record, err error) {
+		if taken.Swap(true) {
+			return rec, context.Canceled
+		}
+		defer func() { res.done(err == nil) }()
+		tree, err := r.fs.trees.Open(uid)
+		if err != nil {
+			return rec, err
+		}
+		defer tree.Close()
+		return change(res.Detached, tree, target)
+	}, nil, keys...)
+}
+
+// createMountPoint is not called any earlier, so that the sandbox does not see an empty directory while the job runs.
+func (r *reconciler) createMountPoint(ctx context.Context, tree *beneath.Dir, target string) error {
 	for _, other := range r.state.mounts.targets() {
 		if other != target && grant.Overlap(other, target) {
-			return mnt.Record{}, fmt.Errorf("%w: %s is not unmounted yet", delivery.ErrTargetOccupied, other)
+			return fmt.Errorf("%w: %s is not unmounted yet", delivery.ErrTargetOccupied, other)
 		}
 	}
-	err = deadline.DoWithDup(ctx, r.cfg.Budget, localTimeout, tree, func(tree *beneath.Dir) error {
+	return deadline.DoWithDup(ctx, r.cfg.Budget, localTimeout, tree, func(tree *beneath.Dir) error {
 		return r.state.tree.writer.createMountPoint(r.cfg.Table, tree, target)
 	}, treeKey(r.state.ref.UID))
-	if err != nil {
-		return mnt.Record{}, err
-	}
+}
+
+// mount attaches m on the mount point target.
+func (f *nodeFS) mount(m mnt.Detached, tree *beneath.Dir, target string) (mnt.Record, error) {
 	point, err := tree.OpenTarget(target)
 	if errors.Is(err, beneath.ErrEscapes) || errors.Is(err, unix.ENOTDIR) {
 		return mnt.Record{}, errors.Join(delivery.ErrTargetOccupied, err)
@@ -132,24 +160,7 @@ func (r *reconciler) attach(ctx context.Context, tree *beneath.Dir, target strin
 		return mnt.Record{}, err
 	}
 	defer point.Close()
-	return r.cfg.Table.Attach(res.Detached, point)
-}
-
-// swap replaces a dead mount. The call may hang on that mount and outlive the reconcile, so it opens
-// the tree again and releases res itself.
-func (r *reconciler) swap(ctx context.Context, tree *beneath.Dir, target string, res jobResult) (mnt.Record, error) {
-	uid := r.state.ref.UID
-	return deadline.Do(ctx, r.cfg.Budget, localTimeout, func() (mnt.Record, error) {
-		tree, err := r.fs.trees.Open(uid)
-		if err != nil {
-			res.done(false)
-			return mnt.Record{}, err
-		}
-		defer tree.Close()
-		rec, err := r.cfg.Table.Swap(res.Detached, tree, target)
-		res.done(err == nil)
-		return rec, err
-	}, nil, mountKey(tree, target))
+	return f.cfg.Table.Attach(m, point)
 }
 
 // undoAttach removes what a failed attach has left. If that fails too, the next reconcile revokes it.

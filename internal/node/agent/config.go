@@ -54,6 +54,7 @@ type Processes interface {
 	HasContainerLabel(p procs.Process) (bool, error)
 	Mounts(p procs.Process) ([]mnt.Mount, error)
 	FindUses(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, visible map[int]bool) ([]procs.Use, error)
+	RestartSplices(uid string, dev mnt.Dev)
 	WaitPodExit(ctx context.Context, uid string) error
 }
 

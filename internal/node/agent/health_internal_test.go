@@ -48,14 +48,14 @@ func TestMountsOfTheSameStorageShareABudgetKey(t *testing.T) {
 		entry journal.Entry
 		want  []string
 	}{
-		"a directory of the claim":             {mountedEntry(grant.KindFiles, "h/u1", "u1", one), []string{"filesystem:0:1"}},
-		"a directory of a claim beneath it":    {mountedEntry(grant.KindSharedFolder, "remote/u1", "u1", two), []string{"filesystem:0:2"}},
+		"a directory of the claim":             {mountedEntry(grant.KindFiles, "h/u1", "u1", one), []string{"filesystem:0:1", "filesystem:0:1/uid"}},
+		"a directory of a claim beneath it":    {mountedEntry(grant.KindSharedFolder, "remote/u1", "u1", two), []string{"filesystem:0:2", "filesystem:0:2/uid"}},
 		"an export":                            {mountedEntry(grant.KindNFS, "nas.example:/a", "a", one), []string{"server:nas.example"}},
 		"another export of the same server":    {mountedEntry(grant.KindNFS, "nas.example:/b", "b", two), []string{"server:nas.example"}},
-		"a checkout":                           {mountedEntry(grant.KindGit, "https://example.org/r", "r", one), []string{"filesystem:0:1"}},
+		"a checkout":                           {mountedEntry(grant.KindGit, "https://example.org/r", "r", one), []string{"filesystem:0:1", "filesystem:0:1/uid"}},
 		"a bucket, which has its own process":  {mountedEntry(grant.KindCloudStorage, "s3://b", "b", one), nil},
 		"an entry of an agent that was killed": {incomplete, nil},
-		"an unknown kind":                      {mountedEntry("else", "x", "x", one), []string{"filesystem:0:1"}},
+		"an unknown kind":                      {mountedEntry("else", "x", "x", one), []string{"filesystem:0:1", "filesystem:0:1/uid"}},
 	} {
 		var got []string
 		for _, k := range r.budgetKeys(c.entry) {

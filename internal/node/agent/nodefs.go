@@ -87,6 +87,11 @@ func mountKey(tree *beneath.Dir, target string) deadline.Key {
 	return deadline.Key{Name: "mount:" + tree.Path() + "/" + target, Limit: 1}
 }
 
+// unmountKey keeps a target from being mounted or unmounted while an earlier such call is blocked.
+func unmountKey(tree *beneath.Dir, target string) deadline.Key {
+	return deadline.Key{Name: "unmount:" + tree.Path() + "/" + target, Limit: 1}
+}
+
 // unmount unmounts target from the tree and removes its mount point. It returns mnt.ErrBusy if the
 // mount is in use, unless lazy is set. Removing the mount point also detaches anything mounted on
 // it in other mount namespaces (since Linux 3.18). That includes a copy that a tenant made private
@@ -107,7 +112,7 @@ func (f *nodeFS) unmount(ctx context.Context, w *treeWriter, tree *beneath.Dir, 
 			return nil
 		}
 		return err
-	}, deadline.Key{Name: "unmount:" + tree.Path() + "/" + target, Limit: 1})
+	}, unmountKey(tree, target))
 	if err != nil {
 		return fmt.Errorf("revoking %s: %w", target, err)
 	}

@@ -212,3 +212,5 @@ func (c *fakeProcesses) WaitPodExit(ctx context.Context, uid string) error {
 		}
 	}
 }
+
+func (*fakeProcesses) RestartSplices(string, mnt.Dev) {}

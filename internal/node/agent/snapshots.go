@@ -19,6 +19,9 @@ import (
 // snapshotProgressInterval is the minimum time between two writes of a snapshot's progress.
 const snapshotProgressInterval = 500 * time.Millisecond
 
+// spliceInterval is how long a splice(2) of the Pod can block a snapshot's freeze, and with it the Pod's writers.
+const spliceInterval = 500 * time.Millisecond
+
 // snapshotJob is one call of Snapshotter.Snapshot. It is kept until its request is removed, so a snapshot
 // is not taken again while the watch cache lacks its result.
 type snapshotJob struct {
@@ -96,6 +99,16 @@ func (r *reconciler) startSnapshot(mounter delivery.Snapshotter, a delivery.Atta
 			report(grant.SnapshotStatus{Written: written, Total: total})
 		}
 	}
+	go func() {
+		for tick := time.Tick(spliceInterval); ; {
+			select {
+			case <-ctx.Done():
+				return
+			case <-tick:
+				cfg.Processes.RestartSplices(a.Pod.UID, a.Record.Dev)
+			}
+		}
+	}()
 	r.jobs.running.Go(func() {
 		defer cancel()
 		var status grant.SnapshotStatus

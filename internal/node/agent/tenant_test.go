@@ -41,6 +41,8 @@ const stacked = 10_000
 
 func runTenant(args []string) error {
 	switch what, dir := args[0], args[1]; what {
+	case spliceFIFO:
+		return runSplice(dir)
 	case helpStack:
 		return help(dir)
 	case forkOnce, forkApart:

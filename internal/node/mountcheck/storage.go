@@ -33,6 +33,13 @@ func FilesystemKey(dev mnt.Dev) deadline.Key {
 	return deadline.Key{Name: "filesystem:" + dev.String(), Limit: threadsPerFilesystem, Shared: true}
 }
 
+// FilesystemKeys returns FilesystemKey, and a key for one Pod's share of it. A tenant can block the calls on its
+// own directories by holding their locks, and must not make the filesystem seem dead.
+func FilesystemKeys(dev mnt.Dev, podUID string) []deadline.Key {
+	all := FilesystemKey(dev)
+	return []deadline.Key{all, {Name: all.Name + "/" + podUID, Limit: all.Limit / 4, Shared: true}}
+}
+
 // ReadDir reads the directory and then calls [Stat]. Reading alone is not enough: clients cache
 // entries and attributes, so it can succeed long after the server has died. A permission error
 // counts as a response, because storage that squashes root may deny the agent what it allows the

@@ -42,9 +42,9 @@ func (*Bind) Traits() Traits { return Traits{WaitingFor: "the shared volume has 
 // sourceKeys returns the budget keys for a call on a path of the claim: the path itself, so that
 // retries block no further threads, and its filesystem, so that one dead server does not affect
 // others. table must contain the claim's mounts.
-func sourceKeys(table []mnt.Mount, path string) []deadline.Key {
+func sourceKeys(table []mnt.Mount, path, podUID string) []deadline.Key {
 	fsys, _ := mnt.FindMount(table, path)
-	return []deadline.Key{{Name: "source:" + path, Limit: 1}, mountcheck.FilesystemKey(fsys.Dev)}
+	return append(mountcheck.FilesystemKeys(fsys.Dev, podUID), deadline.Key{Name: "source:" + path, Limit: 1})
 }
 
 // Mount implements Mounter. It replaces a dead mount only if its deleted source has been restored, or if
@@ -58,7 +58,7 @@ func (b *Bind) Mount(ctx context.Context, g Grant) (Mount, error) {
 	claimPath, rel, err := b.locate(g.Source())
 	if err == nil {
 		clone := func() (Mount, error) { return b.clone(g, claimPath, rel) }
-		mount, err = deadline.Do(ctx, b.Budget, b.Timeout, clone, Mount.Close, sourceKeys(mounts, claimPath+"/"+rel)...)
+		mount, err = deadline.Do(ctx, b.Budget, b.Timeout, clone, Mount.Close, sourceKeys(mounts, claimPath+"/"+rel, g.Pod.UID)...)
 	}
 	if err != nil && g.Dead != nil {
 		err = errors.Join(ErrSameStorage, err)

@@ -152,9 +152,9 @@ func (Defaults) Probe(_ context.Context, _ Attachment, inRoot RootFunc) error {
 // Status reports that the mount is not monitored.
 func (Defaults) Status(Attachment) Status { return Status{} }
 
-// BudgetKeys returns the key of the mount's filesystem.
+// BudgetKeys returns the keys of the mount's filesystem.
 func (Defaults) BudgetKeys(a Attachment) []deadline.Key {
-	return []deadline.Key{mountcheck.FilesystemKey(a.Record.Dev)}
+	return mountcheck.FilesystemKeys(a.Record.Dev, a.Pod.UID)
 }
 
 // Start does nothing.

@@ -1,0 +1,255 @@
+package agent_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/fsfreeze/fsfreezetest"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// spliceFIFO is a tenant's program that copies the FIFO dir/pipe to dir/log, as pv does.
+const spliceFIFO = "splice"
+
+func runSplice(dir string) error {
+	pipe, pipeErr := unix.Open(dir+"/pipe", unix.O_RDONLY, 0)
+	log, err := unix.Open(dir+"/log", unix.O_WRONLY|unix.O_CREAT, 0o644)
+	for err = errors.Join(pipeErr, err); err == nil; {
+		var n int64
+		if n, err = unix.Splice(pipe, nil, log, nil, 4096, 0); n == 0 {
+			break
+		}
+	}
+	return err
+}
+
+func TestASnapshotSucceedsWhileThePodWaitsInSplice(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p := n.RunningPod("pod")
+	mustMount(p, scratch("s"))
+	fifo := filepath.Join(p.VolumePath(), "s/pipe")
+	must(t, unix.Mkfifo(fifo, 0o644))
+	pipe, err := os.OpenFile(fifo, os.O_RDWR, 0)
+	must(t, err)
+	defer pipe.Close()
+	exited := make(chan error, 1)
+	go func() {
+		exit, out, err := p.Ctr.AsUser(userID, groupID).Exec("/proc/self/exe", tenantArg, spliceFIFO, in+"s")
+		if exit != 0 {
+			err = fmt.Errorf("exit %d: %s", exit, out)
+		}
+		exited <- err
+	}()
+	within(t, "the tenant waits in splice", func() bool {
+		ps, _ := n.Processes.List(p.UID)
+		for _, process := range ps {
+			if fsfreezetest.InSyscall(fmt.Sprintf("/proc/%d/task/*", process.PID), unix.SYS_SPLICE) {
+				return true
+			}
+		}
+		return false
+	})
+
+	mustSnapshot(p, "s", "a@1")
+	_, err = pipe.WriteString("later")
+	must(t, errors.Join(err, pipe.Close(), <-exited))
+	mustRead(p, "s/log", "later")
+}
+
+// blockSnapshot requests a snapshot of the target "s" while a write to it does not return. The writer is not in the
+// Pod, so the agent cannot interrupt it. blockSnapshot returns when the freeze is about to wait for that write.
+func blockSnapshot(p *agenttest.Pod, ref string) (endWrite func()) {
+	n, t := p.N, p.N.T
+	t.Helper()
+	endWrite = fsfreezetest.BlockWrite(t, filepath.Join(p.VolumePath(), "s/log"))
+	must(t, os.MkdirAll(snapshotDir(n, ref), 0o700))
+	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: "s"}}.Encode() })
+	p.Reconcile()
+	within(t, "the freeze has started", func() bool {
+		return slices.ContainsFunc(watchdogs(p), func(dir string) bool { return fsfreezetest.InSyscall(dir+"/task/*", unix.SYS_IOCTL) })
+	})
+	return endWrite
+}
+
+// watchdogs returns the directories in /proc of the processes that freeze the Pod's mounts.
+func watchdogs(p *agenttest.Pod) (dirs []string) {
+	links, _ := filepath.Glob("/proc/[0-9]*/fd/3")
+	for _, link := range links {
+		if file, _ := os.Readlink(link); strings.Contains(file, p.UID) && strings.HasSuffix(file, "/upper") {
+			dirs = append(dirs, strings.TrimSuffix(link, "/fd/3"))
+		}
+	}
+	return dirs
+}
+
+func TestABlockedSnapshotDelaysNeitherOtherSnapshotsNorRevocationsNorARestart(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.Overlay.MaxPause = time.Hour
+	enableCopyOnWrite(n).MakeClaimDir("data", 0o755, "file")
+	p, other := n.RunningPod("pod"), n.RunningPod("other")
+	mustMount(p, scratch("s"), scratch("t"), dataset("data", "d"))
+	mustMount(other, scratch("s"))
+	endWrite := blockSnapshot(p, "blocked@1")
+
+	mustSnapshot(other, "s", "other@2")
+	for range 3 {
+		n.Restart()
+		p.Reconcile()
+	}
+	mustSnapshot(p, "t", "sibling@3")
+	within(t, "only the first watchdog is left", func() bool { return len(watchdogs(p)) == 1 })
+
+	larger := scratch("s")
+	larger.Size *= 2
+	p.Grant(larger, dataset("data", "d"))
+	p.Reconcile()
+	settle(p, dataset("data", "new"))
+	mustRead(p, "d/file", "")
+	mustRead(p, "new/file", "file\n")
+
+	endWrite()
+	must(t, p.Ctr.Stop())
+	n.API.Delete(p.UID)
+	p.Reconcile()
+	mustMount(other)
+	mustHaveNoViews(t, n)
+}
+
+func TestABlockedSnapshotFailsAndLeavesTheMountWritable(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.Overlay.MaxPause = time.Millisecond
+	p := enableCopyOnWrite(n).RunningPod("pod")
+	mustMount(p, scratch("s"))
+	endWrite := blockSnapshot(p, "a@1")
+	if st := requestSnapshot(p, "s", "a@1"); st.Code != grant.CodeSnapshotFailed || !strings.Contains(st.Message, "a write to the mount has not returned") {
+		t.Errorf("the status is %+v", st)
+	}
+	larger := scratch("s")
+	larger.Size *= 2
+	if st := mustMount(p, larger); !strings.Contains(st.Messages["s"], "a snapshot has paused") {
+		t.Errorf("the status is %+v", st)
+	}
+	endWrite()
+	write(p, "s/file", "later")
+}
+
+// A freeze can complete after both its watchdog and its agent were killed, and the next agent has started.
+func TestAResyncThawsAMountThatHasNoWatchdog(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p := n.RunningPod("pod")
+	mustMount(p, scratch("s"))
+	disks, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "views/*/disk"))
+	freeze := func() error { return exec.Command("fsfreeze", "--freeze", disks[0]).Run() }
+	must(t, freeze())
+	defer func() { must(t, exec.Command("fsfreeze", "--unfreeze", disks[0]).Run()) }()
+	must(t, n.Agent.Resync(t.Context()))
+	within(t, "the mount is thawed, and so can be frozen again", func() bool { return freeze() == nil })
+}
+
+// lockDirectory holds the lock of a directory for reading, as any process can: it lists the directory into a
+// page whose fault is not served. That is a userfaultfd(2) here, and could be a file of a stalled bridge.
+func lockDirectory(t *testing.T, path string) (unlock func()) {
+	t.Helper()
+	const ioctlAPI, ioctlRegister, version, modeMissing = 0xc018aa3f, 0xc020aa00, 0xaa, 1 // from linux/userfaultfd.h
+	page, mmapErr := unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	dir, err := os.Open(path)
+	must(t, errors.Join(mmapErr, err))
+	faults, _, errno := unix.Syscall(unix.SYS_USERFAULTFD, unix.O_CLOEXEC, 0, 0)
+	ioctl := func(request uintptr, arg [4]uint64) {
+		if errno == 0 {
+			_, _, errno = unix.Syscall(unix.SYS_IOCTL, faults, request, uintptr(unsafe.Pointer(&arg)))
+		}
+	}
+	ioctl(ioctlAPI, [4]uint64{version})
+	ioctl(ioctlRegister, [4]uint64{uint64(uintptr(unsafe.Pointer(&page[0]))), uint64(len(page)), modeMissing})
+	if errno != 0 {
+		t.Fatal("userfaultfd:", errno)
+	}
+	var reader sync.WaitGroup
+	reader.Go(func() { _, _ = unix.Getdents(int(dir.Fd()), page) })
+	unlock = sync.OnceFunc(func() {
+		unix.Close(int(faults))
+		reader.Wait()
+		must(t, errors.Join(dir.Close(), unix.Munmap(page)))
+	})
+	t.Cleanup(unlock)
+	_, err = unix.Read(int(faults), make([]byte, 32)) // the fault
+	must(t, err)
+	return unlock
+}
+
+func TestAPodThatLocksItsTreeCannotKeepARevokedMount(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.MakeClaimDir("data", 0o755, "file")
+	p := n.RunningPod("pod")
+	mustMount(p, dataset("data", "old"))
+	unlock := lockDirectory(t, p.VolumePath())
+	var reconciles sync.WaitGroup
+	defer reconciles.Wait()
+	defer unlock()
+
+	p.Grant(dataset("data", "old"), dataset("data", "a"), dataset("data", "b"))
+	reconciles.Go(func() {
+		_, _ = n.Agent.Reconcile(t.Context(), p.UID) // it fails
+		p.Grant(dataset("data", "a"))
+		_, _ = n.Agent.Reconcile(t.Context(), p.UID)
+	})
+	within(t, "the revoked mount is gone", func() bool {
+		return !slices.ContainsFunc(n.RemainingMounts(), func(point string) bool { return strings.HasSuffix(point, "/old") })
+	})
+	unlock()
+	reconciles.Wait()
+	within(t, "the blocked calls have returned", func() bool { return n.Budget.Abandoned() == 0 })
+	p.AwaitStatus(func(st *grant.Status) bool { return st.State == grant.StateReady })
+	if names, err := p.Ctr.ReadDir(in); err != nil || slices.Contains(names, "b") || slices.Contains(names, "old") {
+		t.Errorf("the volume has %v, %v", names, err)
+	}
+	mustRead(p, "a/file", "file\n")
+}
+
+func TestAPodThatLocksAllItsDirectoriesDoesNotMakeTheClaimSeemDead(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.StorageTimeout = time.Second
+	n.Restart()
+	p, other := n.RunningPod("pod"), n.RunningPod("other")
+	var mounts []grant.Mount
+	for i := range n.Policy.MaxPerPod {
+		n.MakeClaimDir(fmt.Sprint("d", i), 0o755)
+		mounts = append(mounts, dataset(fmt.Sprint("d", i), fmt.Sprint("d", i)))
+	}
+	mustMount(p, mounts...)
+	for _, m := range mounts {
+		dir, tid := filepath.Join(n.Claim, m.Source), make(chan int)
+		lockDirectory(t, dir)
+		go func() { // a waiting writer blocks all further readers
+			runtime.LockOSThread()
+			defer runtime.UnlockOSThread()
+			tid <- unix.Gettid()
+			_ = unix.Rmdir(dir + "/missing")
+		}()
+		fsfreezetest.AwaitSyscall(fmt.Sprint("/proc/self/task/", <-tid), unix.SYS_UNLINKAT)
+	}
+	must(t, n.Agent.Resync(t.Context()))
+	n.MakeClaimDir("data", 0o755)
+	mustMount(other, dataset("data", "d"))
+}
