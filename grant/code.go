@@ -134,7 +134,7 @@ func agentCodes() []CodeInfo {
 func copyOnWriteCodes() []CodeInfo {
 	return []CodeInfo{
 		{
-			Code: CodeNoSpace, Meaning: "The node's budget for copy-on-write mounts, its disk, or the shared claim has no room for the mount or the snapshot.",
+			Code: CodeNoSpace, Meaning: "The node's disk or the shared claim has no room for the mount, the checkout or the snapshot.",
 			Remedy: "Ask for a smaller size, revoke other copy-on-write mounts or delete snapshots, or have an admin free space or change the limit that the message names.",
 		},
 		{

@@ -64,6 +64,8 @@ nodeMountGateway:
   maxMountsPerPod: 32
   # Maximum number of mounts per node.
   maxMountsPerNode: 512
+  # Percentage of free disk space below which the nodes' kubelet evicts Pods: the higher of `imagefs.available` and `nodefs.available`. Copies, checkouts, snapshots and caches stay a margin above it, which is 15% of most disks (see docs/tasks/manage-capacity.md). `0` lets them fill the disk.
+  evictionThreshold: 15
   # Allow the agent to read a Secret that a grant names and its Pod owns. Adds a Role with `secrets: get` in each served namespace, and lets the controller read and write Secrets there, to copy those that have opted in. Cannot be combined with serving all namespaces.
   credentials: false
   # Enable the kind `secret`: the keys of a Secret as read-only files in memory. Requires `credentials`.
@@ -95,10 +97,6 @@ nodeMountGateway:
     checkoutSize: 2Gi
     # Maximum number of files, directories and links in one checkout, including its repository.
     checkoutFiles: 200000
-    # Maximum disk usage of all checkouts, including those in use. Above it, nothing is fetched.
-    checkoutsTotal: 50Gi
-    # Percentage of the disk's bytes and inodes that checkouts must leave free. By default, kubelet evicts Pods below 10.
-    checkoutsFree: 10
     # Maximum disk usage of cached checkouts that no Pod uses. `0` disables the cache.
     checkoutsKept: 10Gi
     # Memory limit of one git process. The agent's container runs up to four fetches of four processes each: see `driver.resources`.
@@ -115,11 +113,6 @@ nodeMountGateway:
     deny: []
     # Ports that the NetworkPolicy opens for git. Include the proxy's port.
     ports: [443, 22]
-  cow:
-    # Maximum sum of the sizes of the copy-on-write mounts on a node. Each mount reserves its size on the disk of `root`.
-    budget: 64Gi
-    # Percentage of that disk that copy-on-write mounts must leave free. By default, kubelet evicts Pods below 10.
-    minFree: 15
   s3:
     # Path in the image of the filesystem binary for buckets. A binary named `mount-s3` is run as Mountpoint for Amazon S3.
     program: /usr/local/bin/node-mounts-s3
@@ -199,8 +192,6 @@ claimHolder:
 supervisor:
   # Log level: `debug`, `info`, `warn` or `error`.
   logLevel: info
-  # Maximum disk usage of all mounts' caches and sandbox-only directories on a node. kubelet evicts a supervisor that exceeds it, unless `priorityClassName` is a system class, which is the default.
-  cacheSizeLimit: 50Gi
   # Seconds that a terminating supervisor keeps serving its mounts, so that Pods that are evicted with it can save. It exits as soon as none is left. Use the grace period of your Pods.
   shutdownDelaySeconds: 30
   # Seconds that the processes get to upload pending writes when the supervisor shuts down.

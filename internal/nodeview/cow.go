@@ -6,7 +6,7 @@ type CopyOnWrite struct {
 	// overlayfs or loop devices.
 	Problem string `json:"problem,omitempty"`
 	// Budget is the disk space that they may use, and Used is what they have reserved, in bytes. Used
-	// includes unpacked snapshots that are in use, and temporary copies.
+	// includes unpacked snapshots that are in use. Budget changes with the free space of the disk.
 	Budget int64 `json:"budget"`
 	Used   int64 `json:"used"`
 }

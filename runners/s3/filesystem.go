@@ -10,6 +10,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/datalayer/node-mounts/internal/fuselog"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/runners/s3/internal/blockcache"
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
@@ -99,7 +100,7 @@ func newFilesystem(o options, store *objectstore.Store) (*filesystem, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--cache-dir %s is not writable: %w", o.cacheDir, err)
 	}
-	if f.blocks, err = blockcache.New(file); err != nil {
+	if f.blocks, err = blockcache.New(file, func() int64 { return f.diskState(diskspace.Admission).Room().Bytes }); err != nil {
 		return nil, fmt.Errorf("create the block cache in --cache-dir %s, which must support sparse files: %w", o.cacheDir, err)
 	}
 	f.addFreeSpace(o.cacheSize)
@@ -127,8 +128,11 @@ func serve(ctx context.Context, o options, store *objectstore.Store, log *fuselo
 	go func() { f.server.Serve(); close(unmounted) }()
 	go store.AbortAbandoned(ctx)
 	writebackTicker, pruneTicker := time.NewTicker(writebackInterval), time.NewTicker(listingTTL)
+	trimTicker := time.NewTicker(diskspace.TrimInterval)
 	for {
 		select {
+		case <-trimTicker.C:
+			f.blocks.TrimDisk()
 		case <-writebackTicker.C:
 			f.startWriteback(false)
 		case <-pruneTicker.C:

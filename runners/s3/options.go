@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
@@ -24,6 +25,7 @@ type options struct {
 	uid, gid            uint
 	cacheDir            string
 	cacheSize           int64
+	evictionThreshold   diskspace.Threshold
 	processes           *processResolver
 }
 
@@ -41,6 +43,7 @@ func parseFlags(args []string) (options, error) {
 	flags.UintVar(&o.gid, "gid", 0, "the group `ID` that owns all files")
 	flags.StringVar(&o.cacheDir, "cache-dir", "", "the `directory` that buffers written files and caches read ones")
 	flags.Int64Var(&o.cacheSize, "cache-size", 1<<30, "the size limit of --cache-dir in `bytes`; larger files are streamed")
+	flags.IntVar((*int)(&o.evictionThreshold), "eviction-threshold", 0, "leave this `percent` of the disk of --cache-dir free, plus a margin; 0 allows filling it")
 	flags.StringVar(&o.store.CAFile, "ca-file", "", "trust the certificates in this `file` (PEM) in addition to the system's")
 	flags.BoolVar(&o.readOnly, "read-only", false, "refuse changes, and trust listings and versions for a minute")
 	flags.BoolVar(&o.anonymous, "anonymous", false, "send unsigned requests, to a public bucket")

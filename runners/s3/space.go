@@ -1,12 +1,14 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
 	"syscall"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
@@ -20,6 +22,9 @@ const (
 	// cacheBlockSize is the unit of cache accounting. Sizes are rounded up to it, and each file is
 	// charged one extra block.
 	cacheBlockSize = 4 << 10
+	// diskSlack is by how many bytes reserved writes may overrun the disk's floor, so that two mounts that
+	// stream at the floor do not fail each other.
+	diskSlack = 16 << 20
 )
 
 var errCacheFull = fmt.Errorf("%w: %w", objectstore.SafeError("the files that are being written do not fit into the cache: write fewer at a time, or raise its size"), syscall.ENOSPC)
@@ -62,14 +67,42 @@ func (f *filesystem) emptyBuffer(wb *writeBuffer) {
 	}
 }
 
-// retryIfDiskFull repeats a write after emptying the block cache: the disk may fill up before the cache
-// does. It does not need f.mu.
-func (f *filesystem) retryIfDiskFull(write func() error) error {
-	if err := write(); !errors.Is(err, syscall.ENOSPC) {
+// diskState returns the state of the cache's disk, which has no room if it is unknown. It does not need f.mu.
+func (f *filesystem) diskState(class diskspace.Class) diskspace.State {
+	state, _ := f.evictionThreshold.Stat(f.cacheDir, class)
+	return state
+}
+
+// checkDisk returns ENOSPC if write buffers may not take that many more bytes of the disk. It does not
+// need f.mu.
+func (f *filesystem) checkDisk(bytes, slack int64) error {
+	state := f.diskState(diskspace.Writes)
+	state.Floor.Bytes -= slack
+	if err := state.Check(diskspace.Amount{Bytes: bytes}); err != nil {
+		return fmt.Errorf("%w: %w", objectstore.SafeError(err.Error()), syscall.ENOSPC)
+	}
+	return nil
+}
+
+// room returns how many more bytes a buffer may reserve. A tight disk acts like a smaller cache.
+func (f *filesystem) room() int64 {
+	return min(f.cacheFree, f.diskState(diskspace.Writes).Room().Bytes+f.blocks.DiskUsed())
+}
+
+// writeToDisk calls write, and repeats it after emptying the block cache if the disk is full. A reservation
+// is not enough: other processes do not see it until it is written. It does not need f.mu.
+func (f *filesystem) writeToDisk(bytes int64, write func() error) error {
+	attempt := func() error {
+		if err := f.checkDisk(bytes, diskSlack); err != nil {
+			return err
+		}
+		return write()
+	}
+	if err := attempt(); !errors.Is(err, syscall.ENOSPC) {
 		return err
 	}
 	f.blocks.ClearDisk()
-	return write()
+	return attempt()
 }
 
 // addFreeSpace changes f.cacheFree, and with it the limit of the block cache: writes take precedence.
@@ -103,11 +136,11 @@ func (f *filesystem) reserve(wb *writeBuffer, extent, keep int64) (err error) {
 		var isFreeing bool
 		switch isFreeing, err = f.makeRoom(wb, keep, start); {
 		case err != nil:
-		case wb.shortfall() <= f.cacheFree:
+		case wb.shortfall() <= f.room():
 			f.adjustReservation(wb)
 			f.withoutLock(f.blocks.TrimDisk)
 		case !isFreeing && time.Since(lastProgress) > releaseTimeout:
-			err = errCacheFull
+			err = cmp.Or(f.checkDisk(wb.shortfall(), 0), errCacheFull)
 		default:
 			if isFreeing {
 				lastProgress = time.Now()
@@ -127,7 +160,7 @@ func (f *filesystem) reserve(wb *writeBuffer, extent, keep int64) (err error) {
 func (f *filesystem) makeRoom(wb *writeBuffer, keep int64, waitingSince time.Time) (isFreeing bool, err error) {
 	// Streams stay ahead by this much, so that writing and uploading overlap.
 	headroom := min(f.cacheSize/4, maxHeadroom)
-	missing := wb.shortfall() - f.cacheFree
+	missing := wb.shortfall() - f.room()
 	if missing+headroom <= 0 {
 		return false, nil
 	}
@@ -151,7 +184,7 @@ func (f *filesystem) makeRoom(wb *writeBuffer, keep int64, waitingSince time.Tim
 		streams = append(streams, wb)
 	}
 	if wb.stream != nil {
-		if err := wb.stream.stalled(); err != nil && (wb.stream.isLost() || wb.shortfall() > f.cacheFree) {
+		if err := wb.stream.stalled(); err != nil && (wb.stream.isLost() || wb.shortfall() > f.room()) {
 			return false, err
 		}
 		f.shed(wb, keep, missing+headroom)

@@ -169,7 +169,7 @@ func (f *filesystem) download(wb *writeBuffer, off, end int64) (err error) {
 				err = io.ErrUnexpectedEOF
 			}
 			if err == nil {
-				err = f.retryIfDiskFull(func() error { _, err := wb.file.WriteAt(data[:count], off); return err })
+				err = f.writeToDisk(int64(count), func() error { _, err := wb.file.WriteAt(data[:count], off); return err })
 			}
 		}
 	})
@@ -200,7 +200,7 @@ func (f *filesystem) write(n *inode, data [][]byte, off int64) (written int, err
 	c := change{off: off, end: off + int64(written), length: max(n.length, off+int64(written))}
 	return written, f.failWrite(n, f.modify(n, c, func(wb *writeBuffer) (err error) {
 		allocate := wb.writerID != "" // a partial write would corrupt content that still awaits its upload
-		f.withoutLock(func() { err = f.retryIfDiskFull(func() error { return writeAll(wb.file, data, c, allocate) }) })
+		f.withoutLock(func() { err = f.writeToDisk(c.end-c.off, func() error { return writeAll(wb.file, data, c, allocate) }) })
 		return err
 	}))
 }

@@ -53,7 +53,7 @@ func (w *world) startGitAgent(r *repository, more ...string) {
 	ca := filepath.Join(w.b.TempDir(), "ca.pem")
 	must(w.b, os.WriteFile(ca, r.server.CA(), 0o644))
 	args := []string{"--repositories", "true", "--git-ca-file", ca, "--git-allow", r.server.Address().String()}
-	args = append(args, "--cow-min-free", "0", "--checkouts-free", "0") // the machine's disk may be nearly full
+	args = append(args, "--eviction-threshold", "0") // the machine's disk may be nearly full
 	w.agent = startAgent(w.b, w.path, w.node, w.config, append(args, more...)...)
 }
 

@@ -50,12 +50,6 @@ func TestTheSnapshotControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 	}
 }
 
-func TestABudgetWithoutRoomForAMountIsRefused(t *testing.T) {
-	if _, err := render(t, least, `nodeMountGateway: {copyOnWrite: true, cow: {budget: "64"}}`); err == nil || !strings.Contains(err.Error(), "16Mi or more") {
-		t.Errorf("got %v", err)
-	}
-}
-
 // snapshotRequests are patches of a Pod that has both annotations of snapshots.
 func snapshotRequests() []request {
 	snapshotter, writer := serviceAccount(namespace, fullname+"-snapshots", nodeTwo), serviceAccount("ops", "operator", "")

@@ -108,11 +108,13 @@ func TestTheSupervisorsChildrenGetTheConfiguredGracePeriod(t *testing.T) {
 			t.Errorf("it is given %d s and has %v", *spec.TerminationGracePeriodSeconds, spec.Containers[0].Args)
 		}
 	}
-	if got := supervisors(t, withBuckets(t)).Spec.Template.Spec.Volumes[1].EmptyDir.SizeLimit.String(); got != "50Gi" {
-		t.Errorf("the caches' limit is %s", got)
-	}
-	if got := supervisors(t, withBuckets(t, `supervisor: {cacheSizeLimit: ""}`)).Spec.Template.Spec.Volumes[1].EmptyDir.SizeLimit; got != nil {
-		t.Errorf("the caches' limit is %v", got)
+}
+
+func TestTheSupervisorHasNoStorageLimitForWhichKubeletWouldEvictIt(t *testing.T) {
+	for _, v := range supervisors(t, withBuckets(t)).Spec.Template.Spec.Volumes {
+		if v.EmptyDir.SizeLimit != nil {
+			t.Errorf("the volume %s is limited to %v", v.Name, v.EmptyDir.SizeLimit)
+		}
 	}
 }
 

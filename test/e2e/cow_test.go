@@ -76,6 +76,7 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	run("writers continue when the agent is killed during a freeze", agentKilledWhileFrozen)
 	run("the agent creates the nodes of new loop devices", moreViewsThanLoopDevices)
 	if soak() {
+		run("a node that is full of copies evicts nothing", aNodeFullOfCopiesEvictsNothing)
 		run("a snapshot completes when its controller is killed", controllerKilledDuringSnapshot)
 		run("changes survive a new agent", func(t *testing.T, w *cowWorld, pods tenants) {
 			changesSurvive(t, w, pods, func() { w.replaceAgent(t) })

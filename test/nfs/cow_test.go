@@ -32,7 +32,7 @@ const (
 func cowNode(t *testing.T) *agenttest.Node {
 	t.Helper()
 	n := node(t)
-	n.Policy.EnabledKinds[grant.KindEmpty], n.Overlay.Budget = true, 32<<30
+	n.Policy.EnabledKinds[grant.KindEmpty] = true
 	n.Restart()
 	return n
 }
@@ -213,6 +213,7 @@ func mountSparseDisk(t *testing.T, point string) {
 func grown(t *testing.T) {
 	n := cowNode(t)
 	mountSparseDisk(t, n.Overlay.Root)
+	n.Overlay.Disk.Dir = n.Overlay.Root
 	p, m := n.RunningPod("grown"), scratch("s")
 	mustMount(p, m)
 	must(t, p.Ctr.WriteFile(in+"s/file", []byte("kept"), 0o644))

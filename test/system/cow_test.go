@@ -62,7 +62,7 @@ func (p *cowPod) start() { must(p.t, os.WriteFile(p.arm, nil, 0o600)) }
 
 func (p *cowPod) startAgent(o agentOptions) {
 	p.port = ports.Free(p.t, "")
-	o.flags = []string{"--copy-on-write", "true", "--cow-budget", "1Gi", "--health-port", p.port}
+	o.flags = []string{"--copy-on-write", "true", "--health-port", p.port}
 	p.n.startAgent(o)
 }
 
@@ -207,13 +207,14 @@ func unless(ok bool, problem string) string {
 
 func viewsAreReported(t *testing.T, c *cluster) {
 	p := newCowPod(t, c, "")
+	must(t, p.n.ResizeDisk(1<<30, 1<<20))
 	p.awaitViews(1)
-	if !p.hasMetric("cow_budget_bytes", 1<<30) {
+	if !strings.Contains(p.fetch("/metrics"), "\ndatalayer_mount_gateway_cow_budget_bytes ") {
 		t.Errorf("the metrics lack the budget:\n%s", p.fetch("/metrics"))
 	}
 	var view nodeview.Node
 	must(t, json.Unmarshal([]byte(p.fetch("/gateway")), &view))
-	if got := view.CopyOnWrite; got == nil || *got != (nodeview.CopyOnWrite{Budget: 1 << 30, Used: grant.MinSize}) {
+	if got := view.CopyOnWrite; got == nil || got.Problem != "" || got.Used != grant.MinSize || got.Budget > 1<<30 || got.Budget < 1<<30-1<<20 {
 		t.Errorf("/gateway has %+v", got)
 	}
 

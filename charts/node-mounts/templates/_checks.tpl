@@ -14,9 +14,6 @@ sentence that ends with the fix.
 {{- if and .Values.claimHolder.enabled (not $gateway.sharedFilesystemClaim) -}}
 {{- fail "claimHolder.enabled requires nodeMountGateway.sharedFilesystemClaim: set both or neither" -}}
 {{- end -}}
-{{- if and $gateway.copyOnWrite (lt (float64 (include "node-mounts.bytes" $gateway.cow.budget)) (mulf 16.0 1048576.0)) -}}
-{{- fail (printf "nodeMountGateway.cow.budget (%s) is less than the smallest copy-on-write mount: set it to 16Mi or more, such as 64Gi" $gateway.cow.budget) -}}
-{{- end -}}
 {{- include "node-mounts.checkClaims" . -}}
 {{- include "node-mounts.checkAccess" . -}}
 {{- include "node-mounts.checkHolders" . -}}

@@ -108,10 +108,6 @@ spec:
               value: {{ $gateway.git.checkoutSize | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_FILES
               value: {{ $gateway.git.checkoutFiles | int64 | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_TOTAL
-              value: {{ $gateway.git.checkoutsTotal | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_FREE
-              value: {{ $gateway.git.checkoutsFree | int64 | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_KEPT
               value: {{ $gateway.git.checkoutsKept | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_MEMORY
@@ -128,10 +124,8 @@ spec:
               value: {{ join "," (concat $gateway.git.deny .Values.networkPolicy.nodeCidrs) | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE
               value: {{ $gateway.copyOnWrite | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_BUDGET
-              value: {{ $gateway.cow.budget | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_MIN_FREE
-              value: {{ $gateway.cow.minFree | int64 | quote }}
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVICTION_THRESHOLD
+              value: {{ $gateway.evictionThreshold | int64 | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES
               value: {{ $gateway.volumes | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_IMAGES

@@ -80,13 +80,9 @@ spec:
         # agent's container.
         - name: socket
           emptyDir: {}
+        # No sizeLimit: kubelet would enforce it by evicting the Pod, which ends every mount.
         - name: cache
-          {{- with .Values.supervisor.cacheSizeLimit }}
-          emptyDir:
-            sizeLimit: {{ . }}
-          {{- else }}
           emptyDir: {}
-          {{- end }}
 {{- if .Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1

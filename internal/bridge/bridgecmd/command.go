@@ -85,6 +85,7 @@ fail.`,
 	f.IntVar(&s.mount.FuseFD, "fuse-fd", 0, "file descriptor of /dev/fuse for an existing mount, instead of FOLDER")
 	f.StringVar(&s.mount.SandboxOnly.Dir, "sandbox-only-dir", "", "directory under which sandbox-only files are stored until the folder is unmounted, instead of $TMPDIR")
 	f.Uint64Var(&s.mount.SandboxOnly.Size, "sandbox-only-size", 5<<30, "size limit of all sandbox-only directories, in `bytes`")
+	f.IntVar((*int)(&s.mount.SandboxOnly.Threshold), "eviction-threshold", 0, "sandbox-only files leave this `percent` of their disk free, plus a margin; 0 lets them fill it")
 	f.DurationVar(&s.wait, "wait", 30*time.Second, "how long to wait at startup for the computer that shares the folder")
 	return cmd
 }
@@ -99,6 +100,8 @@ func (s *settings) validate(args []string) error {
 		return errors.New("--relay-url does not match --bridge-uid: it must end in /bridges/UID")
 	case s.mode != "ro" && s.mode != "rw":
 		return fmt.Errorf("--mode %.80q: must be rw or ro", s.mode)
+	case s.mount.SandboxOnly.Threshold < 0:
+		return errors.New("--eviction-threshold must not be negative")
 	case s.token == "":
 		return errors.New(admin.TokenVariable + " is not set: set it to the mount token")
 	case s.mount.FuseFD == 0 && len(args) != 1:

@@ -178,3 +178,29 @@ func TestAReadOnlyShareHasNoSandboxOnlyDirectories(t *testing.T) {
 	})
 	wantErrno(t, "mkdir", os.Mkdir(filepath.Join(c.mount, ".venv"), 0o755), unix.EROFS)
 }
+
+func TestSandboxOnlyFilesLeaveAMarginAboveKubeletsThreshold(t *testing.T) {
+	storage := t.TempDir()
+	must(t, unix.Mount("tmpfs", storage, "tmpfs", 0, "size=10m,nr_inodes=200"))
+	t.Cleanup(func() { _ = unix.Unmount(storage, unix.MNT_DETACH) })
+	c := startIn(t, t.TempDir(), 0, func(c *chain, o *bridgefs.Options) {
+		must(t, c.folder.SandboxOnly([]string{"node_modules"}))
+		o.SandboxOnly = sandboxonly.Storage{Dir: storage, Size: 1 << 30, Threshold: 15}
+	})
+	sh(t, c.mount, "mkdir node_modules")
+	fill := func(size int) (disk unix.Statfs_t) {
+		var err error
+		for i := 0; err == nil; i++ {
+			err = os.WriteFile(filepath.Join(c.mount, "node_modules", fmt.Sprint(i)), make([]byte, size), 0o644)
+		}
+		wantErrno(t, "filling the disk", err, unix.ENOSPC)
+		must(t, unix.Statfs(storage, &disk))
+		return disk
+	}
+	if disk := fill(1 << 20); disk.Bavail < disk.Blocks/4 || disk.Bavail > disk.Blocks/2 {
+		t.Errorf("%d of %d blocks are free", disk.Bavail, disk.Blocks)
+	}
+	if disk := fill(1); disk.Ffree < disk.Files/10 || disk.Ffree > disk.Files/5 {
+		t.Errorf("%d of %d inodes are free", disk.Ffree, disk.Files)
+	}
+}

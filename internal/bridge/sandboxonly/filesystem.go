@@ -19,6 +19,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 )
 
 // Bridge is the filesystem of the shared folder. Its node IDs must be below firstInode, and its
@@ -35,8 +36,9 @@ type Bridge interface {
 
 // Storage configures where the content of sandbox-only files is kept.
 type Storage struct {
-	Dir  string // the parent of a private directory that is created on first use; "" means os.TempDir
-	Size uint64 // the limit for all sandbox-only directories of the mount, in bytes
+	Dir       string              // the parent of a private directory that is created on first use; "" means os.TempDir
+	Size      uint64              // the limit for all sandbox-only directories of the mount, in bytes
+	Threshold diskspace.Threshold // for the disk of Dir
 }
 
 // FS routes each request to the bridge or to the sandbox-only files. An operation that it does not

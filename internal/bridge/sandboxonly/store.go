@@ -1,6 +1,7 @@
 package sandboxonly
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +13,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 )
 
 const (
@@ -54,9 +57,10 @@ func now() int64 { return time.Now().UnixNano() }
 
 // store holds the sandbox-only files of one mount.
 type store struct {
-	parent string // of root
-	owner  fuse.Owner
-	log    io.Writer
+	parent    string // of root
+	threshold diskspace.Threshold
+	owner     fuse.Owner
+	log       io.Writer
 
 	// mu guards the fields below, and all inodes and directories. It is held while writing to the
 	// disk, so that a backing file is never larger than what its inode is charged.
@@ -72,7 +76,7 @@ type store struct {
 func newStore(storage Storage, owner fuse.Owner, log io.Writer) *store {
 	blocks := storage.Size / blockSize
 	return &store{
-		parent: storage.Dir, owner: owner, log: log, inodes: map[uint64]*inode{}, dirs: map[dirKey]*directory{},
+		parent: storage.Dir, threshold: storage.Threshold, owner: owner, log: log, inodes: map[uint64]*inode{}, dirs: map[dirKey]*directory{},
 		nextInode: firstInode, nextOffset: firstOffset, maxBlocks: blocks, maxInodes: min(blocks, maxInodes),
 	}
 }
@@ -199,6 +203,10 @@ func (s *store) truncateLocked(n *inode, size uint64) fuse.Status {
 }
 
 func (s *store) writeLocked(n *inode, offset uint64, data []byte) fuse.Status {
+	disk, err := s.threshold.Stat(s.root.Name(), diskspace.Writes)
+	if err := cmp.Or(err, disk.Check(diskspace.Amount{Bytes: int64(len(data))})); err != nil {
+		return diskStatus(err)
+	}
 	end := offset + uint64(len(data))
 	if status := s.reserveLocked(n, end); !status.Ok() {
 		return status
@@ -241,13 +249,13 @@ func (s *store) read(id, offset uint64, buffer []byte) ([]byte, fuse.Status) {
 func (s *store) statFS(out *fuse.StatfsOut) fuse.Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var disk unix.Statfs_t
-	if err := unix.Statfs(s.root.Name(), &disk); err != nil {
+	disk, err := s.threshold.Stat(s.root.Name(), diskspace.Writes)
+	if err != nil {
 		return diskStatus(err)
 	}
 	out.Bsize, out.Frsize, out.NameLen = blockSize, blockSize, unix.NAME_MAX
 	out.Blocks, out.Bfree = s.maxBlocks, s.maxBlocks-s.usedBlocks
-	out.Bavail = min(out.Bfree, disk.Bavail*uint64(disk.Bsize)/blockSize)
+	out.Bavail = min(out.Bfree, uint64(max(0, disk.Room().Bytes))/blockSize)
 	out.Files, out.Ffree = s.maxInodes, s.maxInodes-s.usedInodes
 	return fuse.OK
 }

@@ -37,8 +37,8 @@ func checkCopyOnWrite(f Facts) []Result {
 			return Result{Status: Fail, Detail: cow.Problem}
 		}
 		r := Result{Status: OK, Detail: fmt.Sprintf("%s of %s reserved", cmdline.FormatBytes(cow.Used), cmdline.FormatBytes(cow.Budget))}
-		if cow.Budget-cow.Used < cow.Budget/10 {
-			r.Status, r.Hint = Warn, "Revoke copy-on-write mounts on that node, grant smaller sizes, or raise nodeMountGateway.cow.budget."
+		if cow.Budget-cow.Used <= cow.Budget/10 {
+			r.Status, r.Hint = Warn, "Revoke copy-on-write mounts on that node, grant smaller sizes, or free space on its disk: docs/tasks/manage-capacity.md."
 		}
 		return r
 	})

@@ -21,11 +21,9 @@ import (
 )
 
 const (
-	// copiesBudget is small, because the simulated node's disk is in memory.
-	copiesBudget = 8 * grant.MinSize
-	forkPodUID   = "b3a1d8c2-7e44-4f0b-8a5d-1c9e2f6b0d37"
-	snapshotUID  = "0d6e9b57-41c3-4a8e-b2f1-83c7a5e4d916"
-	snapshotRef  = "draft@" + snapshotUID
+	forkPodUID  = "b3a1d8c2-7e44-4f0b-8a5d-1c9e2f6b0d37"
+	snapshotUID = "0d6e9b57-41c3-4a8e-b2f1-83c7a5e4d916"
+	snapshotRef = "draft@" + snapshotUID
 )
 
 func (n *node) overlayRoot() string { return filepath.Join(n.sim.Root, "cow") }

@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/dev/kubetest"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/agent"
@@ -126,7 +127,7 @@ func (n *node) startAgent(ctx context.Context, log *slog.Logger) error {
 	}
 	sources := delivery.Config{
 		Table: cfg.Table, Budget: cfg.Budget, Log: log, StorageTimeout: agent.DefaultStorageTimeout,
-		ClaimPath: n.sim.Claim, Overlay: overlay.Settings{Root: n.overlayRoot(), BootID: cfg.BootID, Budget: copiesBudget},
+		ClaimPath: n.sim.Claim, Overlay: overlay.Settings{Root: n.overlayRoot(), BootID: cfg.BootID, Disk: &diskspace.Disk{Dir: n.sim.Root}},
 	}
 	cfg.Policy.EnabledKinds[grant.KindEmpty] = true // also enables the mode cow
 	if err := n.laptop.configureAgent(ctx, &cfg, &sources, n.sim.Dir); err != nil {

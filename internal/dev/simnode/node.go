@@ -84,6 +84,11 @@ func (n *Node) start(o Options) error {
 	return n.startHost()
 }
 
+// ResizeDisk sets the capacity of the filesystem of Dir, Kubelet and Root.
+func (n *Node) ResizeDisk(bytes, inodes int64) error {
+	return mountAll([]mountStep{{on: n.Dir, flags: unix.MS_REMOUNT, data: fmt.Sprintf("size=%d,nr_inodes=%d", bytes, inodes)}})
+}
+
 // mount mounts the node's filesystems. The host process, which starts later, inherits them.
 func (n *Node) mount(dir string, private bool) error {
 	if err := mountAll([]mountStep{

@@ -19,6 +19,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/nodeview"
@@ -264,7 +265,7 @@ func TestNoEditOfTheSetDiscardsChangesExceptARevocationOrAReset(t *testing.T) {
 	}
 	tooLarge := original.Reset(time.Now().Add(time.Minute))
 	tooLarge.Size = grant.DefaultSize
-	mustRefuse(p, tooLarge, grant.CodeNoSpace, "budget")
+	mustRefuse(p, tooLarge, grant.CodeNoSpace, "no room for 4.0 GiB more")
 	mustRefuse(p, copyOf(dataset("data/typo", "d")).Reset(time.Now().Add(time.Minute)), grant.CodeMountFailed, "does not exist")
 	mustMount(p, reset)
 	mustRead(p, "d/work", "again")
@@ -281,7 +282,7 @@ func TestNoEditOfTheSetDiscardsChangesExceptARevocationOrAReset(t *testing.T) {
 func TestAProcessInADiscardedViewGetsErrorsAndKeepsNoSpace(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Overlay.Budget = grant.MinSize
+	must(t, n.ResizeDisk(grant.MinSize+mebibyte, 1000))
 	p := enableCopyOnWrite(n).RunningPod("pod")
 	mustMount(p, scratch("s"))
 	write(p, "s/open", "old")
@@ -364,14 +365,12 @@ func TestAViewThatDoesNotFitIsRefusedAndAFullDiskDoesNotAffectTheOthers(t *testi
 	n := agenttest.NewNode(t)
 	must(t, os.Mkdir(n.Overlay.Root, 0o700))
 	must(t, unix.Mount("tmpfs", n.Overlay.Root, "tmpfs", 0, "size=64m"))
-	n.Overlay.Budget, n.Overlay.MinFreePercent = 60*mebibyte, 10
+	n.Overlay.Disk = &diskspace.Disk{Dir: n.Overlay.Root}
 	enableCopyOnWrite(n)
 	p, other, large := n.RunningPod("pod"), n.RunningPod("other"), scratch("s")
 	mustMount(p, scratch("s"))
-	large.Size = 48 * mebibyte
-	mustRefuse(other, large, grant.CodeNoSpace, "budget of 60Mi")
-	large.Size = 44 * mebibyte
-	mustRefuse(other, large, grant.CodeNoSpace, "less than 10% of the node's disk")
+	large.Size = 50 * mebibyte
+	mustRefuse(other, large, grant.CodeNoSpace, "no room for 50 MiB more")
 
 	empty := fill(t, n.Overlay.Root)
 	mustRefuse(other, scratch("s"), grant.CodeNoSpace, "node's disk")

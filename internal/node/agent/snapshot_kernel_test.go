@@ -102,7 +102,7 @@ func TestForksStartFromASnapshotAndAreIndependentOfItAndOfEachOther(t *testing.T
 	mustRefuse(n.RunningPod("late"), forkOf(app, "deps@1"), grant.CodeSnapshotRefused, "has been deleted")
 	tooLarge := forkOf(app, "deps@1").Reset(time.Now())
 	tooLarge.Size = grant.DefaultSize
-	mustRefuse(first, tooLarge, grant.CodeNoSpace, "budget")
+	mustRefuse(first, tooLarge, grant.CodeNoSpace, "no room for 4.0 GiB more")
 	mustMount(first, forkOf(app, "deps@1").Reset(time.Now()))
 	mustRead(first, "app/deps", "installed")
 	write(second, "app/work", "kept")
@@ -184,7 +184,7 @@ func TestASnapshotThatDoesNotFitTheMountIsRefused(t *testing.T) {
 func TestAFailedSnapshotHasACodeAndLeavesTheMountWritable(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Overlay.Budget = 2*grant.MinSize + 4*mebibyte
+	must(t, n.ResizeDisk(2*grant.MinSize+4*mebibyte, 1000))
 	enableCopyOnWrite(n).MakeClaimDir("data", 0o755)
 	p := n.RunningPod("pod")
 	mustMount(p, scratch("s"), copyOf(dataset("data", "d")), dataset("data", "ro"))

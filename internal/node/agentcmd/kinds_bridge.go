@@ -64,7 +64,7 @@ func bridgeOptions() []Option {
 func (s settings) bridgeRunner(c *credentials.Endpoint) (*localbridge.Runner, error) {
 	r := &localbridge.Runner{
 		Program: bridgeProgram, RelayHost: s.bridges.relayHost, Insecure: s.bridges.insecure,
-		Memory: bridgeMemory, Credentials: c, Owners: s.bridges.owners, SandboxOnlySize: s.bridges.sandboxOnlySize,
+		Memory: bridgeMemory, Credentials: c, Owners: s.bridges.owners, SandboxOnlySize: s.bridges.sandboxOnlySize, EvictionThreshold: s.evictionThreshold,
 	}
 	if s.bridges.caFile == "" {
 		return r, nil

@@ -121,6 +121,7 @@ func (s settings) bucketRunner(ctx context.Context, endpoint *credentials.Endpoi
 		return nil, withHint(err, "check that cluster DNS works on this node")
 	}
 	set := s.buckets.Settings
+	set.EvictionThreshold = s.evictionThreshold
 	set.Endpoints.Deny = slices.Concat(set.Endpoints.Deny, denied)
 	if s.buckets.caFile != "" {
 		if set.CA, err = os.ReadFile(s.buckets.caFile); err != nil {

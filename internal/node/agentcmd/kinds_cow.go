@@ -10,36 +10,19 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
-
-// cowSettings configure the mode cow.
-type cowSettings struct {
-	enabled        bool
-	budget         int64
-	minFreePercent int
-}
 
 func cowOptions() []Option {
 	return []Option{
 		{
 			Flag: "copy-on-write", Env: "DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE", Default: "false", Type: "true|false",
 			Help: "enable the mode cow and the kind empty; requires overlayfs, ext4 and loop devices",
-			set:  func(s *settings, v string) error { return parseBool(&s.cow.enabled, v) },
-		},
-		{
-			Flag: "cow-budget", Env: "DATALAYER_NODE_MOUNT_GATEWAY_COW_BUDGET", Default: "64Gi", Type: "size",
-			Help: "disk space for the sizes of all copy-on-write mounts, unpacked snapshots, and temporary copies of snapshots being taken",
-			set:  func(s *settings, v string) error { return parseSize(&s.cow.budget, v, grant.MinSize) },
-		},
-		{
-			Flag: "cow-min-free", Env: "DATALAYER_NODE_MOUNT_GATEWAY_COW_MIN_FREE", Default: "15", Type: "percent",
-			Help: "share of the node's disk that copy-on-write mounts leave free",
-			set:  func(s *settings, v string) error { return parseInt(&s.cow.minFreePercent, v, 0, 99) },
+			set:  func(s *settings, v string) error { return parseBool(&s.cow, v) },
 		},
 	}
 }
@@ -48,13 +31,13 @@ func (s settings) cowRoot() string { return filepath.Join(s.root, "cow") }
 
 // overlaySettings does not depend on whether the mode is enabled: the views of an earlier configuration
 // must still be discarded.
-func (s settings) overlaySettings(bootID string) overlay.Settings {
-	return overlay.Settings{Root: s.cowRoot(), BootID: bootID, Budget: s.cow.budget, MinFreePercent: s.cow.minFreePercent}
+func (s settings) overlaySettings(bootID string, disk *diskspace.Disk) overlay.Settings {
+	return overlay.Settings{Root: s.cowRoot(), BootID: bootID, Disk: disk}
 }
 
 // cowUsage returns the node's budget and its use, or nil if the mode is disabled or the agent is starting.
 func (n *node) cowUsage() *nodeview.CopyOnWrite {
-	if !n.settings.cow.enabled || !n.started.Load() {
+	if !n.settings.cow || !n.started.Load() {
 		return nil
 	}
 	return new(n.config.Mounters.CopyOnWrite())

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/netaddr"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
@@ -76,16 +77,6 @@ func gitOptions() []Option {
 			Flag: "checkout-files", Env: "DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_FILES", Default: "200000", Type: "number",
 			Help: "maximum number of files, directories and links in one checkout, including its repository",
 			set:  func(s *settings, v string) error { return parseInt(&s.git.Limits.Inodes, v, 100, 100_000_000) },
-		},
-		{
-			Flag: "checkouts-total", Env: "DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_TOTAL", Default: "50Gi", Type: "size",
-			Help: "maximum disk usage of all checkouts, including those in use; above it, nothing is fetched",
-			set:  func(s *settings, v string) error { return parseSize(&s.git.Limits.TotalBytes, v, 1<<20) },
-		},
-		{
-			Flag: "checkouts-free", Env: "DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_FREE", Default: "10", Type: "percent",
-			Help: "percentage of the disk's bytes and inodes that must stay free; below it, nothing is fetched",
-			set:  func(s *settings, v string) error { return parseInt(&s.git.Limits.MinFreePercent, v, 0, 90) },
 		},
 		{
 			Flag: "git-memory", Env: "DATALAYER_NODE_MOUNT_GATEWAY_GIT_MEMORY", Default: "256Mi", Type: "size",
@@ -245,7 +236,7 @@ func clusterAddresses(ctx context.Context, lookup func(context.Context, string) 
 }
 
 // checkoutOpener returns a function that opens the checkout store, or nil if git is disabled.
-func (s settings) checkoutOpener(boot string, log *slog.Logger) func(context.Context) (delivery.Checkouts, error) {
+func (s settings) checkoutOpener(boot string, disk *diskspace.Disk, log *slog.Logger) func(context.Context) (delivery.Checkouts, error) {
 	if !s.git.enabled {
 		return nil
 	}
@@ -254,6 +245,7 @@ func (s settings) checkoutOpener(boot string, log *slog.Logger) func(context.Con
 		if err != nil {
 			return nil, err
 		}
+		c.Disk = disk
 		return checkout.Open(ctx, c)
 	}
 }

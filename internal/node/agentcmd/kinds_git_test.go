@@ -22,7 +22,7 @@ import (
 
 func gitDefaults() gitSettings {
 	return gitSettings{Config: checkout.Config{Limits: checkout.Limits{
-		Timeout: 5 * time.Minute, Bytes: 2 << 30, IdleBytes: 10 << 30, TotalBytes: 50 << 30, Inodes: 200_000, MinFreePercent: 10, Memory: 256 << 20,
+		Timeout: 5 * time.Minute, Bytes: 2 << 30, IdleBytes: 10 << 30, Inodes: 200_000, Memory: 256 << 20,
 	}}}
 }
 
@@ -30,8 +30,8 @@ func gitVariables() map[string]string {
 	const prefix = "DATALAYER_NODE_MOUNT_GATEWAY_"
 	return map[string]string{
 		prefix + "REPOSITORIES": "true", "DATALAYER_CLONE_TIMEOUT_SECONDS": "60", prefix + "CHECKOUT_SIZE": "1Gi", prefix + "CHECKOUTS_KEPT": "0",
-		prefix + "CHECKOUT_FILES": "500", prefix + "CHECKOUTS_TOTAL": "20Gi", prefix + "CHECKOUTS_FREE": "0",
-		prefix + "GIT_MEMORY": "160Mi", prefix + "GIT_USER": "7:8", prefix + "GIT_CA_FILE": "/etc/ca.pem", prefix + "GIT_PROXY": "http://p:1",
+		prefix + "CHECKOUT_FILES": "500",
+		prefix + "GIT_MEMORY":     "160Mi", prefix + "GIT_USER": "7:8", prefix + "GIT_CA_FILE": "/etc/ca.pem", prefix + "GIT_PROXY": "http://p:1",
 		prefix + "GIT_ALLOW": "10.0.0.7:443", prefix + "GIT_DENY": "10.0.0.0/8",
 	}
 }
@@ -39,7 +39,7 @@ func gitVariables() map[string]string {
 func gitOfVariables() gitSettings {
 	return gitSettings{
 		enabled: true, user: beneath.Owner{UID: 7, GID: 8}, caFile: "/etc/ca.pem", Config: checkout.Config{
-			Limits:  checkout.Limits{Timeout: time.Minute, Bytes: 1 << 30, TotalBytes: 20 << 30, Inodes: 500, Memory: 160 << 20},
+			Limits:  checkout.Limits{Timeout: time.Minute, Bytes: 1 << 30, Inodes: 500, Memory: 160 << 20},
 			Network: checkout.AddressPolicy{Allow: []netip.AddrPort{netip.MustParseAddrPort("10.0.0.7:443")}, Deny: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}},
 			Proxy:   "http://p:1",
 		},
@@ -49,7 +49,7 @@ func gitOfVariables() gitSettings {
 func gitFlags() map[string]string {
 	return map[string]string{
 		"repositories": "0", "clone-timeout": "86400", "checkout-size": "1048576", "checkouts-kept": "1Ki",
-		"checkout-files": "100", "checkouts-total": "1Mi", "checkouts-free": "90", "git-memory": "1Gi", "git-user": "9:9",
+		"checkout-files": "100", "git-memory": "1Gi", "git-user": "9:9",
 		"git-ca-file": "/other.pem", "git-proxy": "https://ada:secret@p", "git-allow": "[::ffff:10.0.0.1]:22, [fd00::7]:1", "git-deny": "10.1.2.3/16,fd00::1",
 	}
 }
@@ -57,7 +57,7 @@ func gitFlags() map[string]string {
 func gitOfFlags() gitSettings {
 	return gitSettings{
 		user: beneath.Owner{UID: 9, GID: 9}, caFile: "/other.pem", Config: checkout.Config{
-			Limits: checkout.Limits{Timeout: 24 * time.Hour, Bytes: 1 << 20, IdleBytes: 1 << 10, TotalBytes: 1 << 20, Inodes: 100, MinFreePercent: 90, Memory: 1 << 30},
+			Limits: checkout.Limits{Timeout: 24 * time.Hour, Bytes: 1 << 20, IdleBytes: 1 << 10, Inodes: 100, Memory: 1 << 30},
 			Network: checkout.AddressPolicy{
 				Allow: []netip.AddrPort{netip.MustParseAddrPort("10.0.0.1:22"), netip.MustParseAddrPort("[fd00::7]:1")},
 				Deny:  []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16"), netip.MustParsePrefix("fd00::1/128")},
@@ -74,7 +74,7 @@ func TestRepositoriesAreServedOnlyWhereTheyAreTurnedOn(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		opens := s.checkoutOpener("boot", slog.New(slog.DiscardHandler)) != nil
+		opens := s.checkoutOpener("boot", nil, slog.New(slog.DiscardHandler)) != nil
 		if want := on == "true"; pol.EnabledKinds[grant.KindGit] != want || opens != want {
 			t.Errorf("%s: served %v, opened %v", on, pol.EnabledKinds[grant.KindGit], opens)
 		}
@@ -88,7 +88,7 @@ func TestGitSeesNothingOfTheNodeAndReachesNeitherNodeNorAPIServer(t *testing.T) 
 	if err := os.WriteFile(ca, []byte("PEM"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s := settle(t, map[string]string{"node-id": "a", "extra-claims": "shard-2", "checkouts-kept": "0", "checkouts-free": "0", "git-ca-file": ca, "git-deny": "10.9.0.0/16", "clone-timeout": "60"}, nil)
+	s := settle(t, map[string]string{"node-id": "a", "extra-claims": "shard-2", "checkouts-kept": "0", "git-ca-file": ca, "git-deny": "10.9.0.0/16", "clone-timeout": "60"}, nil)
 	c, err := s.checkoutConfig(t.Context(), "boot", slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -103,7 +103,7 @@ func TestGitSeesNothingOfTheNodeAndReachesNeitherNodeNorAPIServer(t *testing.T) 
 			t.Errorf("git reaches %s", denied)
 		}
 	}
-	if c.Limits.IdleBytes != 0 || c.Limits.MinFreePercent != 0 || c.Limits.Timeout != time.Minute || string(c.CA) != "PEM" || c.Root != s.root+"/checkouts" || c.BootID != "boot" {
+	if c.Limits.IdleBytes != 0 || c.Limits.Timeout != time.Minute || string(c.CA) != "PEM" || c.Root != s.root+"/checkouts" || c.BootID != "boot" {
 		t.Errorf("%+v", c)
 	}
 	s.git.caFile += "-gone"
@@ -187,7 +187,7 @@ func TestTheAPIServerIsRefusedHoweverItIsWritten(t *testing.T) {
 func TestNoRepositoryIsFetchedIfTheAPIServerCannotBeResolved(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "api.invalid")
 	s := settle(t, map[string]string{"node-id": "a", "repositories": "true"}, nil)
-	if _, err := s.checkoutOpener("boot", slog.New(slog.DiscardHandler))(t.Context()); err == nil || !strings.Contains(err.Error(), "api.invalid") {
+	if _, err := s.checkoutOpener("boot", nil, slog.New(slog.DiscardHandler))(t.Context()); err == nil || !strings.Contains(err.Error(), "api.invalid") {
 		t.Errorf("%v", err)
 	}
 }

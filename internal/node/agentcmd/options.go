@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/nodeview"
@@ -53,8 +54,8 @@ type settings struct {
 	nfsServers                           delivery.Servers
 	nfsTimeout                           time.Duration
 	git                                  gitSettings
-	cow                                  cowSettings
-	volumes, images                      bool
+	evictionThreshold                    diskspace.Threshold
+	cow, volumes, images                 bool
 	supervisor                           string // NAMESPACE/SELECTOR or a socket path
 	buckets                              bucketSettings
 	bridges                              bridgeSettings
@@ -122,6 +123,11 @@ func limitOptions() []Option {
 			Flag: "max-mounts-per-node", Env: "DATALAYER_MAX_MOUNTS_PER_NODE", Default: strconv.Itoa(agent.DefaultMaxPerNode), Type: "number",
 			Help: "maximum number of mounts on this node",
 			set:  func(s *settings, v string) error { return parseInt(&s.maxPerNode, v, 1, maxPerNodeLimit) },
+		},
+		{
+			Flag: "eviction-threshold", Env: "DATALAYER_NODE_MOUNT_GATEWAY_EVICTION_THRESHOLD", Default: strconv.Itoa(int(diskspace.DefaultThreshold)), Type: "percent",
+			Help: "free share of the node's disk below which kubelet evicts Pods; copies, checkouts and caches stay a margin above it; 0 lets them fill the disk",
+			set:  func(s *settings, v string) error { return parseInt(&s.evictionThreshold, v, 0, 70) },
 		},
 		{
 			Flag: "health-port", Env: "DATALAYER_LOCAL_CSI_HEALTH_PORT", Default: "9808", Type: "port",
@@ -311,7 +317,7 @@ func parseAbsPath(to *string, v string) error {
 	return nil
 }
 
-func parseInt[T int | int64](to *T, v string, minimum, maximum T) error {
+func parseInt[T ~int | int64](to *T, v string, minimum, maximum T) error {
 	n, err := strconv.ParseInt(v, 10, 64)
 	if err != nil || n < int64(minimum) || n > int64(maximum) {
 		return fmt.Errorf("want a number from %d to %d", minimum, maximum)

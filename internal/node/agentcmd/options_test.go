@@ -52,7 +52,7 @@ func TestTheDefaultsAreThoseOfTheEarlierAgent(t *testing.T) {
 		maxPerPod: 32, maxPerNode: 512, healthPort: 9808, logLevel: "info", events: true,
 		prefix: grant.DefaultPrefix, volume: "node-mount-gateway",
 		owner: beneath.Owner{UID: 1000, GID: 100}, sandboxed: []string{"kata"},
-		nfsTimeout: 30 * time.Second, cow: cowSettings{budget: 64 << 30, minFreePercent: 15},
+		nfsTimeout: 30 * time.Second, evictionThreshold: 15,
 		git: gitDefaults(), buckets: bucketDefaults(), bridges: bridgeSettings{sandboxOnlySize: 5 << 30}, gateway: true,
 	}
 	if !reflect.DeepEqual(got, want) {
@@ -69,7 +69,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		"DATALAYER_NODE_MOUNT_GATEWAY_SECRETS":     "true",
 		"DATALAYER_NODE_MOUNT_GATEWAY_NFS_SERVERS": "filer", "DATALAYER_NODE_MOUNT_GATEWAY_NFS_TIMEOUT": "1m",
 		"CSI_ENDPOINT": "unix:///csi/csi.sock", "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED": "false",
-		"DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE": "true", "DATALAYER_NODE_MOUNT_GATEWAY_COW_BUDGET": "1Ti", "DATALAYER_NODE_MOUNT_GATEWAY_COW_MIN_FREE": "20",
+		"DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE": "true", "DATALAYER_NODE_MOUNT_GATEWAY_EVICTION_THRESHOLD": "20",
 		"DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES": "true", "DATALAYER_NODE_MOUNT_GATEWAY_IMAGES": "false",
 	}
 	maps.Copy(env, gitVariables())
@@ -80,7 +80,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		"max-mounts-per-pod": "6", "max-mounts-per-node": "7", "health-port": "0", "log-level": "ERROR", "annotation-prefix": "example.org",
 		"volume-name": "gateway", "mount-path": "/mnt/x", "owner": "0:0", "kubeconfig": "/flag/config", "sandboxed-runtimes": " a, ,b",
 		"events": "1", "credentials": "0", "secrets": "0", "nfs": "1", "nfs-servers": "10.0.0.0/8, Filer.example.org., [fd00::1]", "nfs-timeout": "5s",
-		"endpoint": "unix:///flag.sock", "gateway": "true", "copy-on-write": "false", "cow-budget": "1Gi", "cow-min-free": "0",
+		"endpoint": "unix:///flag.sock", "gateway": "true", "copy-on-write": "false", "eviction-threshold": "0",
 		"volumes": "false", "images": "true",
 	}
 	maps.Copy(flags, gitFlags())
@@ -92,7 +92,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		owner: beneath.Owner{UID: 1000, GID: 100}, kubeconfig: "/env/config", sandboxed: []string{"kata"},
 		credentials: true, secrets: true, nfs: true, nfsServers: servers(t, "filer"), nfsTimeout: time.Minute, git: gitOfVariables(),
 		supervisor: "mounts/app=supervisor,x=y", buckets: bucketsOfVariables(), bridges: bridgeSettings{enabled: true, relayHost: "relay.example.org", insecure: true, caFile: "/etc/ca.pem", sandboxOnlySize: 1 << 30},
-		endpoint: "unix:///csi/csi.sock", cow: cowSettings{enabled: true, budget: 1 << 40, minFreePercent: 20}, volumes: true,
+		endpoint: "unix:///csi/csi.sock", cow: true, evictionThreshold: 20, volumes: true,
 	}
 	fromFlags := settings{
 		node: "flag-node", sharedRoot: "/flag/shared", extraClaims: []string{"shard-2"}, root: "/flag/root", kubelet: "/flag/kubelet", mountPath: "/mnt/x", namespaces: []string{"flag-ns"},
@@ -100,7 +100,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		owner: beneath.Owner{}, kubeconfig: "/flag/config", sandboxed: []string{"a", "b"},
 		nfs: true, nfsServers: servers(t, "10.0.0.0/8", "filer.example.org", "fd00::1"), nfsTimeout: 5 * time.Second, git: gitOfFlags(),
 		supervisor: "/run/supervisor.sock", buckets: bucketsOfFlags(), bridges: bridgeSettings{relayHost: "other:9402", caFile: "/other.pem"},
-		endpoint: "unix:///flag.sock", gateway: true, cow: cowSettings{budget: 1 << 30}, images: true,
+		endpoint: "unix:///flag.sock", gateway: true, images: true,
 	}
 	if got := settle(t, nil, env); !reflect.DeepEqual(got, fromEnv) {
 		t.Errorf("from variables: got  %+v\nwant %+v", got, fromEnv)
@@ -159,8 +159,7 @@ func TestInvalidValuesAreRejectedWithAHint(t *testing.T) {
 		"checkout-size":       {"", "0", "1Mb", "-1Gi", "1.5Gi", "9999999999Ti", "1023Ki"},
 		"checkouts-kept":      {"", "-1", "much"},
 		"checkout-files":      {"", "99", "many"},
-		"checkouts-total":     {"", "0", "1023Ki"},
-		"checkouts-free":      {"", "-1", "91", "10%"},
+		"eviction-threshold":  {"", "-1", "71", "10%"},
 		"git-memory":          {"", "127Mi"},
 		"git-user":            {"git", "0:65534", "65534:0", "0:0"},
 		"git-ca-file":         {"ca.pem"},

@@ -18,6 +18,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/agent"
@@ -84,7 +85,8 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 		Metrics: recorder, Clock: clock.RealClock{}, Log: log, HostMounts: hostMounts(procDir),
 		Secrets: &secret.Reader{Source: kube.Secrets{Client: client}},
 	}
-	sources := s.mounterConfig(boot, controller, log)
+	disk := &diskspace.Disk{Dir: s.root, Threshold: s.evictionThreshold}
+	sources := s.mounterConfig(boot, controller, disk, log)
 	dial := kube.NewSupervisor(client, s.supervisor, s.node, s.kubelet).Dial
 	if err := errors.Join(s.configureProcessMounts(ctx, &sources, cfg.Secrets, dial), s.configureEvents(ctx, &cfg, version)); err != nil {
 		return err
@@ -117,6 +119,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	}
 	log.Info("starting", "version", version, "node", s.node, "namespaces", s.namespaces, "kernel", telemetry.KernelRelease(),
 		"annotation", names.Mounts, "shared_root", s.sharedRoot, "extra_claims", s.extraClaims, "root", s.root, "kubelet_dir", s.kubelet)
+	group.Go(func() error { disk.Run(ctx); return nil })
 	group.Go(func() error { return n.serve(ctx, group, recorder) })
 	err = group.Wait()
 	log.Info("stopped: all mounts are left in place")
@@ -124,11 +127,11 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 }
 
 // mounterConfig returns the mounters' settings, except for those of configureProcessMounts.
-func (s settings) mounterConfig(bootID string, pods delivery.Pods, log *slog.Logger) delivery.Config {
+func (s settings) mounterConfig(bootID string, pods delivery.Pods, disk *diskspace.Disk, log *slog.Logger) delivery.Config {
 	return delivery.Config{
 		Log: log, StorageTimeout: agent.DefaultStorageTimeout, ClaimPath: s.sharedRoot,
-		ExtraClaims: s.extraClaims, NFS: s.nfsConfig(), Checkouts: s.checkoutOpener(bootID, log), CloneTimeout: s.git.Limits.Timeout,
-		Overlay: s.overlaySettings(bootID), Holders: s.holderSettings(), Pods: pods,
+		ExtraClaims: s.extraClaims, NFS: s.nfsConfig(), Checkouts: s.checkoutOpener(bootID, disk, log), CloneTimeout: s.git.Limits.Timeout,
+		Overlay: s.overlaySettings(bootID, disk), Holders: s.holderSettings(), Pods: pods,
 	}
 }
 
@@ -178,7 +181,7 @@ func policy(s settings) (plan.Policy, error) {
 	enabled := map[string]bool{
 		"nodeMountGateway.sharedFilesystemClaim": s.sharedRoot != "", "nodeMountGateway.nfs": s.nfs,
 		"nodeMountGateway.repositories": s.git.enabled, "nodeMountGateway.buckets": s.buckets.enabled, "nodeMountGateway.localBridges": s.bridges.enabled,
-		"nodeMountGateway.secrets": s.secrets, grant.CopyOnWriteValue: s.cow.enabled, grant.VolumesValue: s.volumes, grant.ImagesValue: s.images,
+		"nodeMountGateway.secrets": s.secrets, grant.CopyOnWriteValue: s.cow, grant.VolumesValue: s.volumes, grant.ImagesValue: s.images,
 	}
 	for _, k := range grant.Kinds() {
 		pol.EnabledKinds[k.Kind] = enabled[k.ChartValue]

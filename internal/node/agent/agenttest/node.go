@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/agent"
@@ -86,13 +87,16 @@ func NewNodeWith(t testing.TB, o simnode.Options) *Node {
 		BootID: "boot-1", Policy: agent.DefaultPolicy(NodeName), StorageTimeout: 5 * time.Second,
 		Processes: enrolled{procs.New("/proc"), sim}, salt: fmt.Sprintf("-%08x", rand.Uint32()),
 	}
-	n.AgentTable, n.Overlay = n.Table, overlay.Settings{Root: filepath.Join(sim.Root, "cow"), Budget: 1 << 30}
+	n.AgentTable, n.Overlay = n.Table, overlay.Settings{Root: filepath.Join(sim.Root, "cow"), Disk: &diskspace.Disk{Dir: sim.Root}}
 	t.Cleanup(func() {
 		n.StopAgent()
 		if err := sim.Close(); err != nil {
 			t.Errorf("closing the node: %v", err)
 		}
 	})
+	if err := sim.ResizeDisk(1<<30, 1<<20); err != nil { // it is in memory
+		t.Fatal(err)
+	}
 	n.Restart()
 	return n
 }

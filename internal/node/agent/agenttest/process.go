@@ -34,7 +34,7 @@ func Flags(n *simnode.Node, name, namespace, kubeconfig string) []string {
 	return []string{
 		"--node-id", name, "--namespace", namespace, "--shared-root", n.Claim, "--root", n.Root, "--kubelet-dir", n.Kubelet,
 		"--kubeconfig", kubeconfig,
-		"--cow-min-free", "0", "--checkouts-free", "0", // the machine's disk may be nearly full
+		"--eviction-threshold", "0", // the machine's disk may be nearly full
 	}
 }
 

@@ -210,6 +210,9 @@ func (s Settings) builtInArgs(a mountOptions, proc ProcessConfig) []string {
 		if s.CacheSize > 0 {
 			args = append(args, "--cache-size="+strconv.FormatInt(s.CacheSize, 10))
 		}
+		if s.EvictionThreshold > 0 {
+			args = append(args, "--eviction-threshold="+strconv.Itoa(int(s.EvictionThreshold)))
+		}
 	}
 	if len(s.CA) > 0 {
 		args = append(args, "--ca-file="+caPath)

@@ -92,6 +92,7 @@ func TestEachProgramGetsItsOwnFlags(t *testing.T) {
 	}
 	all := func(s *bucket.Settings) {
 		s.EndpointURL, s.PathStyle, s.CacheSize, s.Memory = "https://minio.example.org:9000/", true, 3<<30+5, 1<<30
+		s.EvictionThreshold = 20
 	}
 	for what, c := range map[string]struct {
 		settings bucket.Settings
@@ -109,7 +110,7 @@ func TestEachProgramGetsItsOwnFlags(t *testing.T) {
 		"everything": {
 			base(all), "photos/2026/spring", grant.ReadOnly, session(t), place(),
 			"node-mounts-s3 --fuse-fd=3 --bucket=photos --prefix=2026/spring/ --region=eu-west-1 --endpoint-url=https://minio.example.org:9000 --path-style" +
-				" --read-only --uid=1000 --gid=100 --cache-dir=/cache/one --cache-size=3221225477",
+				" --read-only --uid=1000 --gid=100 --cache-dir=/cache/one --cache-size=3221225477 --eviction-threshold=20",
 		},
 		"the Secret's region and endpoint come first": {
 			base(all), "photos", grant.ReadWrite, session(t, "region", "us-west-2", "endpoint-url", "https://S3.Example.com"),

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 )
 
@@ -36,6 +37,8 @@ type Settings struct {
 	// CacheSize and Memory limit the cache directory and the memory of each process, in bytes. 0
 	// sets no limit.
 	CacheSize, Memory int64
+	// EvictionThreshold applies to the disk of the cache directory. mount-s3 does not support it.
+	EvictionThreshold diskspace.Threshold
 
 	// Endpoints restricts the endpoints that Secrets may specify.
 	Endpoints EndpointPolicy

@@ -27,7 +27,7 @@ const (
 func (j *job) clone(ctx context.Context) error {
 	ctx, stop := j.monitorUsage(ctx)
 	defer stop()
-	if err := j.store.admit(ctx, j); err != nil {
+	if err := j.admit(usage{}); err != nil {
 		return err
 	}
 	j.setPhase(PhaseFetching)
@@ -50,9 +50,9 @@ func (j *job) clone(ctx context.Context) error {
 // authorize each branch separately. A server that supports filters sends only the commit object;
 // others send the whole tree again.
 func (j *job) verifyCredential(ctx context.Context) error {
+	j.setPhase(PhaseVerifying)
 	ctx, stop := j.monitorUsage(ctx)
 	defer stop()
-	j.setPhase(PhaseVerifying)
 	if _, err := j.fetch(ctx, 1, "--filter=tree:0"); err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ func (j *job) tryAddresses(ctx context.Context, arguments func(url string) []str
 	return err
 }
 
-// measureTree computes the size of the working tree before any of it is written: a few kilobytes of
+// measureTree reserves the size of the working tree before any of it is written: a few kilobytes of
 // objects can describe billions of files (a "git bomb").
 func (j *job) measureTree(ctx context.Context) error {
 	meter := treeMeter{limits: j.store.config.Limits}
@@ -110,7 +110,13 @@ func (j *job) measureTree(ctx context.Context) error {
 	ctx, meter.stop = context.WithCancel(ctx)
 	defer meter.stop()
 	err = j.git(ctx, &meter, "-C", "tree", "ls-tree", "-r", "-t", "-z", "--full-tree", "--format=%(objectsize)/%(path)", j.revision)
-	return cmp.Or(meter.err, err)
+	if err := cmp.Or(meter.err, err); err != nil {
+		return err
+	}
+	// git writes faster than monitorUsage measures. On average, a file leaves half a block unused.
+	const halfBlock = 2048
+	j.expected.Store(&usage{Bytes: meter.Bytes + meter.Inodes*halfBlock, Inodes: meter.Inodes})
+	return j.admit(fetched)
 }
 
 // treeMeter is an io.Writer that adds up the output of `git ls-tree -r -t`, one "size/path<NUL>"
@@ -161,7 +167,7 @@ func (t *treeMeter) read(b byte) error {
 }
 
 // checkUsage measures the job's disk usage and returns an error if the job must stop.
-func (j *job) checkUsage(ctx context.Context) error {
+func (j *job) checkUsage() error {
 	used, err := measure(j.dir("work"))
 	if err != nil {
 		return nil //nolint:nilerr // git changed the directory during the walk; the next check retries
@@ -170,7 +176,7 @@ func (j *job) checkUsage(ctx context.Context) error {
 	if err := j.store.config.Limits.exceeded(used); err != nil {
 		return err
 	}
-	return j.store.admit(ctx, j)
+	return j.admit(used)
 }
 
 // monitorUsage returns a context that is cancelled when the job exceeds a disk limit.
@@ -188,11 +194,11 @@ func (j *job) monitorUsage(ctx context.Context) (watched context.Context, stop f
 			case <-timer.C:
 			}
 			start := time.Now()
-			if err := panics.CatchAndLog(j.store.config.Log, func() error { return j.checkUsage(ctx) }); err != nil {
+			if err := panics.CatchAndLog(j.store.config.Log, j.checkUsage); err != nil {
 				cancel(err)
 			}
-			// Spend at most a tenth of the time measuring.
-			timer.Reset(max(200*time.Millisecond, 10*time.Since(start)))
+			// Spend a tenth of the time measuring, within limits: the check may have waited for evictions.
+			timer.Reset(min(max(200*time.Millisecond, 10*time.Since(start)), 3*time.Second))
 		}
 	}()
 	return ctx, func() {

@@ -116,14 +116,13 @@ func (s *Store) join(want content, r Request) (flight *cache.Flight, leave func(
 // newJobLocked queues a job and returns the function that runs it. The caller must hold s.mu.
 func (s *Store) newJobLocked(id string, want content, r Request) cache.Work {
 	j := &job{
-		store: s, content: want, credential: r.Credential, order: s.jobCount, startedAt: s.config.Now(),
+		store: s, content: want, credential: r.Credential, space: s.config.Disk.NewReservation(), startedAt: s.config.Now(),
 		// Only the clone reveals whether the repository is private, so requests with and without a
 		// credential are serialized together.
 		ticket: s.slots.enqueue(want.remote.host, want.key(false), r.Pod),
 	}
 	j.setPhase(PhaseWaiting)
 	s.jobs[id] = j
-	s.jobCount++
 	s.workers.Add(1)
 	return func(ctx context.Context, flight *cache.Flight) (string, error) {
 		defer s.workers.Done()

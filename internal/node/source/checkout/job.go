@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
@@ -35,7 +36,8 @@ type job struct {
 	addresses      []netip.Addr
 	credentialUsed atomic.Bool // the server requested the credential
 	sawDiskFull    atomic.Bool // the disk was full at some point during the job
-	order          int         // sequence number among the store's jobs
+	space          *diskspace.Reservation
+	expected       atomic.Pointer[usage] // the checkout's final size, while it is being written
 	phase          atomic.Pointer[string]
 	bytes          atomic.Int64
 }
@@ -68,6 +70,8 @@ func (j *job) prepare(ctx context.Context) error {
 // discard deletes the job's directory.
 func (j *job) discard() {
 	j.bytes.Store(0)
+	j.expected.Store(nil)
+	j.space.Release()
 	j.store.cache.Discard(j.path)
 }
 

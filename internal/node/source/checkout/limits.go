@@ -1,12 +1,11 @@
 package checkout
 
 import (
-	"context"
+	"errors"
 	"fmt"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 )
 
 // exceeded returns a TooLarge error if u exceeds a per-checkout limit.
@@ -28,57 +27,28 @@ func (l Limits) tooManyFiles() string {
 	return fmt.Sprintf("the repository has more files, directories and links than this node allows for one checkout, .git included: %d (git.checkoutFiles)", l.Inodes)
 }
 
-func (l Limits) tooManyInUse() string {
-	return "the checkouts in use on this node have reached their total disk limit: " + grant.FormatSize(l.TotalBytes) +
-		" (git.checkoutsTotal): revoke git grants on this node"
-}
-
-// admit returns a DiskFull error if the job may not use more disk space. It first tries to free
-// space by evicting idle checkouts, least recently used first.
-func (s *Store) admit(ctx context.Context, j *job) error {
-	for ctx.Err() == nil {
-		over, full := s.overTotal(j), s.diskFull()
-		if !over && !full {
-			return nil
-		}
-		if full {
-			j.sawDiskFull.Store(true)
-		}
-		if s.cache.EvictOldest() {
-			continue
-		}
-		if full {
-			return newError(DiskFull, messageDiskFull)
-		}
-		return newError(DiskFull, s.config.Limits.tooManyInUse())
+// admit reserves what the job is still expected to write, given what it has written, and evicts unused
+// content if that is needed. It returns a DiskFull error if the job must stop.
+func (j *job) admit(written usage) error {
+	class, need := diskspace.Admission, diskspace.Amount{Bytes: 1, Inodes: 1}
+	if *j.phase.Load() == PhaseVerifying { // it keeps nothing, and its checkout is on the disk already
+		class = diskspace.Writes
 	}
-	return nil // the job is being cancelled for another reason
-}
-
-// overTotal reports whether Limits.TotalBytes is exceeded by the published checkouts, j, and the
-// jobs that started before j. Later jobs are not counted, so they cannot make j fail.
-func (s *Store) overTotal(j *job) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	inUse, idle := s.cache.Usage()
-	total := inUse + idle + j.bytes.Load()
-	for _, other := range s.jobs {
-		if other.order < j.order {
-			total += other.bytes.Load()
-		}
+	if total := j.expected.Load(); total != nil {
+		need = diskspace.Amount{Bytes: max(1, total.Bytes-written.Bytes), Inodes: max(1, total.Inodes-written.Inodes)}
 	}
-	return total > s.config.Limits.TotalBytes
+	if j.store.diskFull() {
+		j.sawDiskFull.Store(true)
+	}
+	err := j.space.Set(class, need)
+	if full, ok := errors.AsType[*diskspace.FullError](err); ok {
+		return newError(DiskFull, full.Error())
+	}
+	return storageError("measure its disk", err)
 }
 
-// diskFull reports whether statfs shows fewer free blocks or inodes than Limits.MinFreePercent.
+// diskFull reports whether git may have met ENOSPC. It has deleted a few small files since.
 func (s *Store) diskFull() bool {
-	var disk unix.Statfs_t
-	if err := unix.Statfs(s.config.Root, &disk); err != nil {
-		return false
-	}
-	least := uint64(s.config.Limits.MinFreePercent)
-	// Use Bavail, because git cannot use the blocks reserved for root. Some filesystems report no
-	// inode count.
-	return disk.Bavail == 0 || disk.Bavail < disk.Blocks/100*least ||
-		disk.Files > 0 && (disk.Ffree == 0 || disk.Ffree < disk.Files/100*least)
+	state, err := s.config.Disk.Threshold.Stat(s.config.Root, diskspace.Admission)
+	return err == nil && state.Check(diskspace.Amount{Bytes: 1 << 20, Inodes: 16}) != nil
 }

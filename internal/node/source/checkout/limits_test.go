@@ -297,7 +297,6 @@ func fillDisk(dir string) int {
 		return bad("%v", err)
 	}
 	c := checkout.Config{Root: dir + "/s", BootID: "b", User: nobody, Group: nobody, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
-	c.Limits.MinFreePercent = 10
 	loopback(mustAddress(os.Getenv("FULL_ADDRESS")))(&c)
 	if os.Getenv("FULL_STORY") == "mounted" {
 		c.Limits.IdleBytes = 0

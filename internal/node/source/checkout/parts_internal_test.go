@@ -183,7 +183,7 @@ func TestTheKeyringSignsOnlyForItsJob(t *testing.T) {
 func TestAnInvalidConfigIsRejectedAtStartup(t *testing.T) {
 	good := Config{
 		Root: "/r", User: 1, Group: 1, Owner: Owner{1000, 100},
-		Limits: Limits{Bytes: 1, Inodes: 1, TotalBytes: 1, Memory: 1, Timeout: 1, Jobs: 1, PerHost: 1},
+		Limits: Limits{Bytes: 1, Inodes: 1, Memory: 1, Timeout: 1, Jobs: 1, PerHost: 1},
 	}
 	for i, change := range []func(*Config){
 		func(c *Config) { c.Root = "r" },
@@ -194,12 +194,10 @@ func TestAnInvalidConfigIsRejectedAtStartup(t *testing.T) {
 		func(c *Config) { c.Git = "git" },
 		func(c *Config) { c.Limits.Bytes = 0 },
 		func(c *Config) { c.Limits.Inodes = 0 },
-		func(c *Config) { c.Limits.TotalBytes = 0 },
 		func(c *Config) { c.Limits.Memory = 0 },
 		func(c *Config) { c.Limits.Timeout = 0 },
 		func(c *Config) { c.Limits.Jobs = 0 },
 		func(c *Config) { c.Limits.PerHost = 0 },
-		func(c *Config) { c.Limits.MinFreePercent = -1 },
 		func(c *Config) { c.Limits.IdleBytes = -1 },
 	} {
 		c := good

@@ -1,7 +1,6 @@
 package checkout
 
 import (
-	"context"
 	"errors"
 	"io"
 	"io/fs"
@@ -42,10 +41,10 @@ func (j *job) publish(flight *cache.Flight, key string) error {
 		return storageError("change the owner of the checkout", err)
 	}
 	j.bytes.Store(used.Bytes)
-	if err := j.store.admit(context.Background(), j); err != nil {
+	j.expected.Store(nil)
+	if err := j.admit(used); err != nil {
 		return err
 	}
-	j.bytes.Store(0) // the cache counts them from now on
 	return storageError("publish the checkout", flight.Publish(key, j.dir("out/tree"), used.Bytes))
 }
 

@@ -2,7 +2,6 @@ package checkout_test
 
 import (
 	"fmt"
-	"os"
 	"runtime"
 	"strings"
 	"testing"
@@ -59,46 +58,6 @@ func TestTheErrorNamesTheExceededLimit(t *testing.T) {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("%v, expected %q", err, want)
 		}
-	}
-}
-
-func TestTheTotalLimitIsEnforcedWithoutEvictingCheckoutsInUse(t *testing.T) {
-	w := newWorld(t)
-	repo := w.repository()
-	server := w.https(&gitserver.HTTPS{})
-	// Each is about 1 MiB: the file, and the pack that has half of it again.
-	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.TotalBytes = 2500 << 10 })
-	get := func(i int) (*checkout.Checkout, error) {
-		sha := repo.CommitFiles(fmt.Sprint("b", i), map[string]string{"f": noise(640 << 10)})
-		return w.get(checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: fmt.Sprint(i)})
-	}
-	var paths []string
-	for i := range 2 {
-		c, err := get(i)
-		if err != nil {
-			t.Fatal(err)
-		}
-		paths = append(paths, c.Path)
-	}
-	_, err := get(2)
-	if checkout.ClassOf(err) != checkout.DiskFull || !strings.Contains(err.Error(), "2500Ki (git.checkoutsTotal)") {
-		t.Errorf("a third one: %v", err)
-	}
-	w.nothingLeft()
-	for _, p := range paths {
-		if _, err := os.Stat(p); err != nil {
-			t.Errorf("one in use went: %v", err)
-		}
-	}
-	w.store.Release("0")
-	if _, err := get(3); err != nil {
-		t.Errorf("nobody uses the first any more: %v", err)
-	}
-	if _, err := os.Stat(paths[0]); err == nil {
-		t.Error("nothing made way")
-	}
-	if _, err := os.Stat(paths[1]); err != nil {
-		t.Errorf("one in use went: %v", err)
 	}
 }
 

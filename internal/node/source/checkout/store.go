@@ -20,28 +20,27 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/linux/confined"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/lockfile"
 	"github.com/datalayer/node-mounts/internal/node/source/cache"
 )
 
-// Limits are the resource limits of a Store. Zero never means unlimited, and only MinFreePercent
-// and IdleBytes may be 0.
+// Limits are the resource limits of a Store. Zero never means unlimited, and only IdleBytes may
+// be 0.
 type Limits struct {
-	Bytes          int64         // allocated disk space per checkout, including .git
-	Inodes         int64         // files, directories and symlinks per checkout, including .git
-	TotalBytes     int64         // all checkouts, including those in use or in progress
-	MinFreePercent int           // share of the disk's blocks and inodes to keep free
-	Memory         int64         // private memory per git process, in bytes (RLIMIT_DATA)
-	Timeout        time.Duration // per checkout, including the time in the queue
-	IdleBytes      int64         // cache size for unused checkouts; 0 keeps none
-	Jobs           int           // concurrent jobs
-	PerHost        int           // concurrent jobs per server
+	Bytes     int64         // allocated disk space per checkout, including .git
+	Inodes    int64         // files, directories and symlinks per checkout, including .git
+	Memory    int64         // private memory per git process, in bytes (RLIMIT_DATA)
+	Timeout   time.Duration // per checkout, including the time in the queue
+	IdleBytes int64         // cache size for unused checkouts; 0 keeps none
+	Jobs      int           // concurrent jobs
+	PerHost   int           // concurrent jobs per server
 }
 
 // validate rejects limits that no checkout could meet, which indicates an unset field.
 func (l Limits) validate() error {
-	least := min(l.Bytes, l.Inodes, l.TotalBytes, l.Memory, int64(l.Timeout), int64(l.Jobs), int64(l.PerHost))
-	if least <= 0 || l.MinFreePercent < 0 || l.IdleBytes < 0 {
+	least := min(l.Bytes, l.Inodes, l.Memory, int64(l.Timeout), int64(l.Jobs), int64(l.PerHost))
+	if least <= 0 || l.IdleBytes < 0 {
 		return fmt.Errorf("checkout: a limit is missing or below zero: %+v", l)
 	}
 	return nil
@@ -80,6 +79,7 @@ type Config struct {
 	// every node directory that it can read and git does not need.
 	Hide    []string
 	Limits  Limits
+	Disk    *diskspace.Disk // the disk of Root; nil means one that may be filled
 	Network AddressPolicy
 	CA      []byte           // PEM certificates to trust in addition to the system's
 	Proxy   string           // proxy URL for https; the proxy then resolves host names
@@ -96,10 +96,9 @@ type Store struct {
 	workers sync.WaitGroup // the running jobs
 
 	// mu guards the fields below. It is taken before the cache's lock, and never held while git runs.
-	mu       sync.Mutex
-	slots    *slots
-	jobs     map[string]*job // by flight ID
-	jobCount int             // jobs started so far
+	mu    sync.Mutex
+	slots *slots
+	jobs  map[string]*job // by flight ID
 	// verifiedUntil holds the time at which each successful check of a credential expires.
 	verifiedUntil map[verification]time.Time
 }
@@ -152,6 +151,7 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 		s.Close()
 		return nil, err
 	}
+	c.Disk.AddCache(checkouts)
 	if !confined.HasLandlock() {
 		c.Log.Warn("this kernel has no Landlock: only hidden directories and file permissions restrict git's file access; use Linux 5.19 or newer with landlock among its security modules")
 	}
@@ -166,6 +166,9 @@ func (c *Config) complete() error {
 	}
 	if c.Hide == nil {
 		c.Hide = []string{"/var/run/secrets"}
+	}
+	if c.Disk == nil {
+		c.Disk = &diskspace.Disk{Dir: c.Root}
 	}
 	if c.Now == nil {
 		c.Now = time.Now

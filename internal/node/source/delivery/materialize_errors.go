@@ -51,6 +51,8 @@ func explainContent(err error) (grant.Code, string) {
 		text = cause.Error()
 	}
 	switch cause.Class {
+	case checkout.DiskFull:
+		return grant.CodeNoSpace, text
 	case checkout.AuthRefused:
 		return grant.CodeSecretRefused, text
 	case checkout.AddressRefused, checkout.Invalid:

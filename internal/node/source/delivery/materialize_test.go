@@ -19,7 +19,7 @@ import (
 func TestEachClassOfFailureHasTheCodeThatTheExplanationNames(t *testing.T) {
 	for class, code := range map[checkout.Class]grant.Code{
 		checkout.NotFound: grant.CodeMountFailed, checkout.AuthRefused: grant.CodeSecretRefused, checkout.Unreachable: grant.CodeMountFailed,
-		checkout.Timeout: grant.CodeMountFailed, checkout.TooLarge: grant.CodeMountFailed, checkout.DiskFull: grant.CodeMountFailed,
+		checkout.Timeout: grant.CodeMountFailed, checkout.TooLarge: grant.CodeMountFailed, checkout.DiskFull: grant.CodeNoSpace,
 		checkout.AddressRefused: grant.CodeInvalidSource, checkout.Invalid: grant.CodeInvalidSource, checkout.Failed: grant.CodeMountFailed,
 	} {
 		err := fmt.Errorf("deliver: %w", &contentError{&checkout.Error{Class: class, Message: "the sentence", Detail: "its words"}})

@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -24,14 +25,15 @@ import (
 // Runner runs one node-mounts-bridge process for each mount. The process fetches its token each
 // time it connects, so a renewed token takes effect without a remount.
 type Runner struct {
-	Program         string
-	RelayHost       string                // HOST or HOST:PORT; the only relay that a Secret may name
-	Insecure        bool                  // allow ws:// without TLS
-	CA              []byte                // PEM certificates to trust for the relay, in addition to the system's
-	Memory          int64                 // bytes, 0 for no limit
-	SandboxOnlySize int64                 // bytes of sandbox-only files that one mount may store in its cache directory
-	Credentials     *credentials.Endpoint // if nil, the process gets its token once, at startup
-	Owners          Owners                // if nil, a bridge can be bound only to a Pod's UID or name
+	Program           string
+	RelayHost         string                // HOST or HOST:PORT; the only relay that a Secret may name
+	Insecure          bool                  // allow ws:// without TLS
+	CA                []byte                // PEM certificates to trust for the relay, in addition to the system's
+	Memory            int64                 // bytes, 0 for no limit
+	SandboxOnlySize   int64                 // bytes of sandbox-only files that one mount may store in its cache directory
+	EvictionThreshold diskspace.Threshold   // applies to the disk of the cache directory
+	Credentials       *credentials.Endpoint // if nil, the process gets its token once, at startup
+	Owners            Owners                // if nil, a bridge can be bound only to a Pod's UID or name
 }
 
 var _ delivery.Runner = (*Runner)(nil)
@@ -111,7 +113,10 @@ func (r *Runner) sandboxOnlyArgs(at delivery.RunEnvironment) []string {
 	if at.CacheDir == "" {
 		return []string{"--sandbox-only-size=0"}
 	}
-	return []string{"--sandbox-only-dir=" + at.CacheDir, "--sandbox-only-size=" + strconv.FormatInt(r.SandboxOnlySize, 10)}
+	return []string{
+		"--sandbox-only-dir=" + at.CacheDir, "--sandbox-only-size=" + strconv.FormatInt(r.SandboxOnlySize, 10),
+		"--eviction-threshold=" + strconv.Itoa(int(r.EvictionThreshold)),
+	}
 }
 
 // Resume implements delivery.Runner. note is the process's authorization for the token endpoint.

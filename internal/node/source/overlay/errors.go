@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 )
 
 // ErrNoView means that the Pod has no mounted view at the target.
@@ -24,6 +25,9 @@ func isFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(er
 
 // explainDiskFull replaces an error that means that the node's disk is full by its refusal.
 func explainDiskFull(err error) error {
+	if full, ok := errors.AsType[*diskspace.FullError](err); ok {
+		return refuse(grant.CodeNoSpace, "%v", full)
+	}
 	if _, refused := errors.AsType[*grant.Refusal](err); !refused && isFull(err) {
 		return refuse(grant.CodeNoSpace, "the node's disk is full: free space on the node, or use a Pod on another one")
 	}

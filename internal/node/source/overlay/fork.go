@@ -13,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/source/layer"
 )
 
@@ -56,9 +57,9 @@ func (s *Store) unpackSnapshot(ctx context.Context, rec *record) (dir string, er
 // unpack unpacks the file into dir, verifies its digest, and returns the bytes used on the disk.
 func (s *Store) unpack(ctx context.Context, rec record, file stored, dir string) (int64, error) {
 	s.cfg.Log.Info("unpacking a snapshot", "namespace", rec.Pod.Namespace, "snapshot", rec.Snapshot.String(), "bytes", file.size)
-	space := reservation{space: s.space}
-	defer space.set(0) // the cache counts the result
-	if err := space.grow(ctx, file.size, nil); err != nil {
+	space := s.cfg.Disk.NewReservation()
+	defer space.Release()
+	if err := space.Set(diskspace.Admission, diskspace.Amount{Bytes: file.size}); err != nil {
 		return 0, err
 	}
 	opened, err := inSnapshotDir(ctx, s, rec.Pod.Namespace, rec.Snapshot, func(dir *beneath.Dir) (*os.File, error) {
@@ -70,7 +71,7 @@ func (s *Store) unpack(ctx context.Context, rec record, file stored, dir string)
 	from, digest := claimFile{ctx, s, opened}, sha256.New()
 	defer from.close()
 	bytes, err := layer.Unpack(ctx, bufio.NewReaderSize(io.TeeReader(from, digest), chunkSize), dir,
-		layer.UnpackOptions{Owner: rec.Owner, Reserve: space.growInSteps(ctx)})
+		layer.UnpackOptions{Owner: rec.Owner, Reserve: reserveInSteps(space, diskspace.Admission, file.size)})
 	if err == nil && hex.EncodeToString(digest.Sum(nil)) != file.digest {
 		err = fmt.Errorf("%w: its content does not match its digest", layer.ErrDamaged)
 	}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
@@ -37,6 +38,17 @@ func allocate(path string, size int64) error {
 		return &fs.PathError{Op: "fallocate", Path: path, Err: err}
 	}
 	return nil
+}
+
+// reserveInSteps returns the Reserve function of a layer's options, for at least expected bytes in all. At
+// each call, the previous total has been written.
+func reserveInSteps(space *diskspace.Reservation, class diskspace.Class, expected int64) func(total int64) error {
+	var written int64
+	return func(total int64) error {
+		need := diskspace.Amount{Bytes: max(total, expected) - written}
+		written = total
+		return space.Set(class, need)
+	}
 }
 
 // mountImage returns a detached mount of the image.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/source/layer"
 )
@@ -84,8 +85,8 @@ func (v *view) writeLayer(ctx context.Context, w io.Writer, rec record, stack la
 	if err != nil {
 		return 0, err
 	}
-	space := reservation{space: v.store.space}
-	defer space.set(0)
+	space := v.store.cfg.Disk.NewReservation()
+	defer space.Release()
 	defer spool.Close()
 	if err := os.Remove(spool.Name()); err != nil {
 		return 0, err
@@ -100,7 +101,8 @@ func (v *view) writeLayer(ctx context.Context, w io.Writer, rec record, stack la
 		return err
 	}
 	return layer.Write(ctx, w, stack, layer.WriteOptions{
-		Base: rec.Base, Spool: spool, Admit: admit, Reserve: space.growInSteps(ctx), MaxBytes: rec.Size, MaxPause: v.store.cfg.MaxPause, Progress: progress, Log: v.store.cfg.Log,
+		Base: rec.Base, Spool: spool, Admit: admit, Reserve: reserveInSteps(space, diskspace.Writes, 0),
+		MaxBytes: rec.Size, MaxPause: v.store.cfg.MaxPause, Progress: progress, Log: v.store.cfg.Log,
 	})
 }
 

@@ -20,6 +20,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/source/cache"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -34,10 +35,8 @@ type Settings struct {
 	// Root is a dedicated directory on the node's disk. Mounts in it must propagate to the node.
 	Root   string
 	BootID string
-	// Budget limits the bytes of all images, unpacked snapshots and temporary copies together.
-	Budget int64
-	// MinFreePercent is the share of the node's disk that no reservation may use.
-	MinFreePercent int
+	// Disk is the disk of Root.
+	Disk *diskspace.Disk
 	// MaxPause is how long a snapshot may block a view's writers. The view is thawed then, even if the agent has
 	// died. 0 means defaultMaxPause.
 	MaxPause time.Duration
@@ -58,10 +57,9 @@ type Config struct {
 
 // Store holds the views of a node. It is safe for concurrent use.
 //
-// Lock order: view.mu, then space.mu, then opening, then mu.
+// Lock order: view.mu, then opening, then mu.
 type Store struct {
 	cfg       Config
-	space     *space
 	formatter formatter
 	// snapshotSlot admits one snapshot at a time: its file list can take 100 MB of the agent's memory.
 	snapshotSlot *semaphore.Weighted
@@ -78,7 +76,6 @@ type Store struct {
 func Open(c Config) (*Store, error) {
 	c.MaxPause = cmp.Or(c.MaxPause, defaultMaxPause)
 	s := &Store{cfg: c, views: map[string]*view{}, snapshotSlot: semaphore.NewWeighted(1)}
-	s.space = &space{settings: c.Settings, snapshots: s.openSnapshots}
 	found, err := os.ReadDir(filepath.Join(c.Root, viewsDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -173,6 +170,7 @@ func (s *Store) openSnapshots() (*cache.Cache, error) {
 	if missing := opened.Recover(uses); len(missing) > 0 {
 		s.cfg.Log.Warn("unpacked snapshots are missing from the disk", "views", missing)
 	}
+	s.cfg.Disk.AddCache(opened)
 	s.snapshots = opened
 	return opened, nil
 }
@@ -273,12 +271,16 @@ func (s *Store) Resync(ctx context.Context) {
 	}
 }
 
-// Usage returns the budget, and the bytes of it that cannot be freed without discarding a view.
+// Usage returns the bytes that cannot be freed without discarding a view, and as the budget, those plus
+// what the disk can still give.
 func (s *Store) Usage() (budget, used int64) {
 	s.opening.Lock()
 	defer s.opening.Unlock()
 	if s.snapshots != nil {
 		used, _ = s.snapshots.Usage()
 	}
-	return s.cfg.Budget, used + s.space.reserved.Load()
+	for _, v := range s.all() {
+		used += v.imageSize()
+	}
+	return used + s.cfg.Disk.Available(), used
 }

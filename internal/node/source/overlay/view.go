@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -54,8 +55,7 @@ type view struct {
 	// snapshotTurn admits one snapshot of the view at a time.
 	snapshotTurn *semaphore.Weighted
 
-	mu          sync.Mutex // held while the view is changed; guards the fields below
-	reservation reservation
+	mu sync.Mutex // held while the view is changed; guards the fields below
 	// unreadable is why an existing record could not be read. The view is then kept until it is discarded.
 	unreadable error
 	// lifetime is canceled before the changes are discarded.
@@ -69,7 +69,7 @@ var errDiscarded = errors.New("the mount was revoked or reset")
 func (s *Store) newView(id string) *view {
 	v := &view{
 		directory: directory{table: s.cfg.Table, path: filepath.Join(s.cfg.Root, viewsDir, id)},
-		store:     s, id: id, reservation: reservation{space: s.space}, snapshotTurn: semaphore.NewWeighted(1),
+		store:     s, id: id, snapshotTurn: semaphore.NewWeighted(1),
 	}
 	v.lifetime, v.cancel = context.WithCancelCause(context.Background())
 	return v
@@ -83,12 +83,27 @@ func (v *view) current() record {
 	return record{}
 }
 
+// imageSize returns the bytes that the view has on the disk.
+func (v *view) imageSize() int64 {
+	info, err := os.Stat(v.join(imageFile))
+	if err != nil {
+		return 0
+	}
+	return info.Size()
+}
+
+// reserve reserves what the image lacks to have size bytes.
+func (v *view) reserve(size int64) (*diskspace.Reservation, error) {
+	space := v.store.cfg.Disk.NewReservation()
+	if more := size - v.imageSize(); more > 0 {
+		return space, space.Set(diskspace.Admission, diskspace.Amount{Bytes: more})
+	}
+	return space, nil
+}
+
 // load adopts what is in the view's directory.
 func (v *view) load() {
 	log := v.store.cfg.Log.With("view", v.id)
-	if info, err := os.Stat(v.join(imageFile)); err == nil {
-		v.reservation.set(info.Size())
-	}
 	switch rec, err := readRecord(v.path); {
 	case err == nil:
 		v.record.Store(&rec)
@@ -161,18 +176,19 @@ func (v *view) create(ctx context.Context, r Request) (err error) {
 		return err
 	}
 	defer lower.close()
-	increase := reservation{space: v.store.space}
-	if err := increase.grow(ctx, r.Size-v.reservation.bytes, nil); err != nil {
+	// A reset keeps the space that the view has, also on a disk that admits nothing new.
+	space, err := v.reserve(r.Size)
+	if err != nil {
 		return err
 	}
-	increase.set(0)
+	defer space.Release()
 	if err := v.discardChanges(ctx); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(v.path, 0o700); err != nil {
 		return err
 	}
-	if err := v.reservation.grow(ctx, r.Size, func() error { return allocate(v.join(imageFile), r.Size) }); err != nil {
+	if err := space.Commit(func() error { return errors.Join(v.removeImage(), allocate(v.join(imageFile), r.Size)) }); err != nil {
 		return err
 	}
 	if err := v.store.formatter.format(ctx, v.join(imageFile), r.Size); err != nil {
@@ -261,7 +277,7 @@ func (v *view) resize(ctx context.Context, size int64) (warning string) {
 		}
 		v.store.cfg.Log.Warn("growing a copy-on-write mount", "view", v.id, "error", err)
 		reason = "the node cannot grow a mounted filesystem"
-		if refusal, ok := errors.AsType[*grant.Refusal](err); ok {
+		if refusal, ok := errors.AsType[*grant.Refusal](explainDiskFull(err)); ok {
 			reason = refusal.Message
 		} else if errors.Is(err, fsfreeze.ErrBlocked) {
 			reason = "a snapshot has paused its writes"
@@ -284,13 +300,17 @@ func (v *view) grow(ctx context.Context, rec record, size int64) error {
 	resize := func(size int64) error {
 		return fsfreeze.WhileThawed(ctx, upper, v.store.cfg.MaxPause, func() error { return resizeFilesystem(upper, size) })
 	}
-	image, allocated := v.join(imageFile), v.reservation.bytes
+	image, allocated := v.join(imageFile), v.imageSize()
 	if allocated == rec.Size { // reserve nothing if the node lacks the permission
 		if err := resize(rec.Size); err != nil {
 			return err
 		}
 	}
-	if err := v.reservation.grow(ctx, size, func() error { return allocate(image, size) }); err != nil {
+	space, err := v.reserve(size)
+	if err != nil {
+		return err
+	}
+	if err := space.Commit(func() error { return allocate(image, size) }); err != nil {
 		return errors.Join(err, os.Truncate(image, allocated))
 	}
 	if err := loop.SetCapacity(info.Dev.Minor); err != nil {
@@ -315,7 +335,7 @@ func (v *view) maintain(ctx context.Context) error {
 	return errors.Join(v.thaw(), allocate(v.join(imageFile), v.current().Size))
 }
 
-// discardChanges removes the record, the mounts and the image.
+// discardChanges removes the record and the mounts. The image keeps its space until removeImage.
 func (v *view) discardChanges(ctx context.Context) error {
 	if err := removeRecord(v.path); err != nil {
 		return err
@@ -324,8 +344,7 @@ func (v *view) discardChanges(ctx context.Context) error {
 	v.unreadable = nil
 	v.cancel(errDiscarded)
 	v.lifetime, v.cancel = context.WithCancelCause(context.Background())
-	// A process may still have files open. It must get errors instead of writing what is already lost,
-	// and must not keep the disk space, so the image is also truncated.
+	// A process may still have files open. It must get errors instead of writing what is already lost.
 	if disk, err := v.openDisk(); err == nil {
 		err = shutDown(disk)
 		disk.Close()
@@ -333,14 +352,12 @@ func (v *view) discardChanges(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := v.unmount(ctx, v.store.cfg.Threads, mergedDir, baseDir, diskDir); err != nil {
-		return err
-	}
-	if err := errors.Join(ignoreMissing(os.Truncate(v.join(imageFile), 0)), ignoreMissing(os.Remove(v.join(imageFile)))); err != nil {
-		return err
-	}
-	v.reservation.set(0)
-	return nil
+	return v.unmount(ctx, v.store.cfg.Threads, mergedDir, baseDir, diskDir)
+}
+
+// removeImage also truncates the image, or a process with open files would keep its disk space.
+func (v *view) removeImage() error {
+	return errors.Join(ignoreMissing(os.Truncate(v.join(imageFile), 0)), ignoreMissing(os.Remove(v.join(imageFile))))
 }
 
 // discard removes everything of the view, and releases its layers.
@@ -350,7 +367,7 @@ func (v *view) discard(ctx context.Context) error {
 		return err
 	}
 	// Not recursively: base/ would lead to a user's files if it were still mounted.
-	var errs []error
+	errs := []error{v.removeImage()}
 	for _, name := range []string{mergedDir, baseDir, diskDir, spoolFile, stagedRecordFile, ""} {
 		errs = append(errs, ignoreMissing(os.Remove(v.join(name))))
 	}

@@ -39,6 +39,7 @@ type Object struct {
 type Cache struct {
 	file      *os.File // sparse, with one slot of BlockSize for each block on disk
 	diskLimit atomic.Int64
+	diskRoom  func() int64
 	writing   sync.Mutex // held without mu; concurrent writes would spin on the lock of the file's inode
 
 	// mu guards the fields below, and those of blocks and Readers. It is released while data is copied.
@@ -79,13 +80,14 @@ type block struct {
 func (b *block) diskSize() int64 { return (b.size + diskUnit - 1) / diskUnit * diskUnit }
 
 // New returns a cache that stores blocks in an empty file, whose filesystem must support punching holes.
-// It uses no disk space until [Cache.SetDiskLimit] is called.
-func New(file *os.File) (*Cache, error) {
+// It uses no disk space until [Cache.SetDiskLimit] is called. diskRoom returns how many more bytes the
+// disk can spare, which is negative if it needs some back.
+func New(file *os.File, diskRoom func() int64) (*Cache, error) {
 	memory, err := unix.Mmap(-1, 0, memorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil {
 		return nil, os.NewSyscallError("mmap", err)
 	}
-	c := &Cache{file: file, blocks: map[blockID]*block{}, readers: map[*Reader]time.Time{}}
+	c := &Cache{file: file, diskRoom: diskRoom, blocks: map[blockID]*block{}, readers: map[*Reader]time.Time{}}
 	c.unpinned.L = &c.mu
 	for off := 0; off < memorySize; off += BlockSize {
 		c.freeBuffers = append(c.freeBuffers, memory[off:off+BlockSize:off+BlockSize])
@@ -102,15 +104,32 @@ func PunchHole(file *os.File, off, size int64) error {
 // a lower limit.
 func (c *Cache) SetDiskLimit(bytes int64) { c.diskLimit.Store(bytes) }
 
-// TrimDisk evicts blocks until the disk limit is met.
-func (c *Cache) TrimDisk() { c.trimDisk(c.diskLimit.Load()) }
+// limit returns how many bytes of disk the cache may use now. It leaves as much room as it takes, for new
+// mounts and their caches. c.mu must be held.
+func (c *Cache) limit() int64 { return min(c.diskLimit.Load(), max(0, c.diskUsed+c.diskRoom())/2) }
 
-// ClearDisk evicts all blocks from the disk that are not in use.
-func (c *Cache) ClearDisk() { c.trimDisk(0) }
-
-func (c *Cache) trimDisk(limit int64) {
+// DiskUsed returns the bytes that the cache has on the disk.
+func (c *Cache) DiskUsed() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.diskUsed
+}
+
+// TrimDisk evicts blocks until the disk limit is met, and the disk has room.
+func (c *Cache) TrimDisk() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.trimDisk(c.limit())
+}
+
+// ClearDisk evicts all blocks from the disk that are not in use.
+func (c *Cache) ClearDisk() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.trimDisk(0)
+}
+
+func (c *Cache) trimDisk(limit int64) {
 	for c.diskUsed > limit {
 		victim := oldestUnpinned(&c.onDisk)
 		if victim == nil {
@@ -226,7 +245,7 @@ func (c *Cache) copyToDisk(b *block) {
 
 // takeSlot assigns a slot to a block, and reports whether there is room for it. c.mu must be held.
 func (c *Cache) takeSlot(b *block) bool {
-	for limit := c.diskLimit.Load(); c.diskUsed+b.diskSize() > limit; {
+	for limit := c.limit(); c.diskUsed+b.diskSize() > limit; {
 		victim := oldestUnpinned(&c.onDisk)
 		if victim == nil {
 			return false

@@ -89,7 +89,7 @@ func (c *Cache) ReadAt(r *Reader, o Object, p []byte, off int64) (n int, err err
 
 // window returns how many bytes to read ahead after a run, and decides whether they go to disk.
 func (c *Cache) window(this *call, r *Reader, before run) int64 {
-	length, diskLimit := before.end-before.start, c.diskLimit.Load()
+	length, diskLimit := before.end-before.start, c.limit()
 	window := length // so at most half of the fetched data is wasted
 	if before.start == 0 {
 		window = max(4*length, InitialReadSize-BlockSize) // such files are mostly read to their end

@@ -426,10 +426,6 @@ spec:
               value: "512Mi"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_FILES
               value: "5000"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_TOTAL
-              value: "20Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_FREE
-              value: "0"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_KEPT
               value: "0"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_MEMORY
@@ -446,9 +442,7 @@ spec:
               value: "10.0.0.0/8,10.1.0.0/16,fd00::/64"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE
               value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_BUDGET
-              value: "64Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_MIN_FREE
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVICTION_THRESHOLD
               value: "15"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES
               value: "false"

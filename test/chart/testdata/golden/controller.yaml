@@ -2683,10 +2683,6 @@ spec:
               value: "2Gi"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_FILES
               value: "200000"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_TOTAL
-              value: "50Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_FREE
-              value: "10"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_KEPT
               value: "10Gi"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_MEMORY
@@ -2703,9 +2699,7 @@ spec:
               value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE
               value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_BUDGET
-              value: "64Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_MIN_FREE
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVICTION_THRESHOLD
               value: "15"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES
               value: "false"
@@ -2910,9 +2904,9 @@ spec:
         # agent's container.
         - name: socket
           emptyDir: {}
+        # No sizeLimit: kubelet would enforce it by evicting the Pod, which ends every mount.
         - name: cache
-          emptyDir:
-            sizeLimit: 50Gi
+          emptyDir: {}
 
 ---
 # Source: node-mounts/templates/controller.yaml

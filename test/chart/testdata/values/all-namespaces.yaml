@@ -21,7 +21,7 @@ nodeMountGateway:
   extraClaims: {shard-2: homes-2, removed: null}
   repositories: true
   cloneTimeoutSeconds: 60
-  git: {checkoutSize: 512Mi, checkoutFiles: 5000, checkoutsTotal: 20Gi, checkoutsFree: 0, checkoutsKept: "0", memory: 1Gi, user: "4321:4322", caConfigMap: roots, proxy: "http://proxy.example.org:3128", allow: ["10.0.0.7:8443"], deny: [10.0.0.0/8], ports: [3128, 22]}
+  git: {checkoutSize: 512Mi, checkoutFiles: 5000, checkoutsKept: "0", memory: 1Gi, user: "4321:4322", caConfigMap: roots, proxy: "http://proxy.example.org:3128", allow: ["10.0.0.7:8443"], deny: [10.0.0.0/8], ports: [3128, 22]}
   annotationPrefix: example.org
   volumeName: folders
   mountPath: /folders

@@ -18,7 +18,6 @@ nodeMountGateway:
     ports: [3128, 9000]
 supervisor:
   logLevel: debug
-  cacheSizeLimit: ""
   graceSeconds: 60
   resources: {requests: {cpu: 1, memory: 4Gi}}
 apiServer: {port: 6443, cidr: 10.0.0.1/32}

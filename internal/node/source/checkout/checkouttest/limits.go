@@ -10,7 +10,7 @@ import (
 // Limits returns limits too high to affect a test. A test lowers the one that it checks.
 func Limits() checkout.Limits {
 	return checkout.Limits{
-		Bytes: 2 << 30, Inodes: 200_000, TotalBytes: 50 << 30, Memory: 1 << 30,
+		Bytes: 2 << 30, Inodes: 200_000, Memory: 1 << 30,
 		Timeout: 5 * time.Minute, IdleBytes: 10 << 30, Jobs: 8, PerHost: 7,
 	}
 }

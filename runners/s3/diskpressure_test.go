@@ -1,0 +1,121 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// On a disk of smallDiskSize, kubelet evicts below 48 MiB. Caches leave cacheFloor, and writes writesFloor.
+const smallDiskSize, cacheFloor, writesFloor = 320 << 20, 128 << 20, 88 << 20
+
+// smallDisk is the directory of a filesystem that mounts share with the node's Pods.
+type smallDisk string
+
+func newSmallDisk(t *testing.T) smallDisk {
+	t.Helper()
+	dir := cacheDir(t)
+	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d,mode=0777", smallDiskSize)))
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	return smallDisk(dir)
+}
+
+func (d smallDisk) free(t *testing.T) int64 {
+	t.Helper()
+	var disk unix.Statfs_t
+	must(t, unix.Statfs(string(d), &disk))
+	return int64(disk.Bavail) * disk.Bsize
+}
+
+// take acts as a Pod that writes to the disk.
+func (d smallDisk) take(t *testing.T, bytes int64) {
+	t.Helper()
+	file, err := os.CreateTemp(string(d), "pod")
+	must(t, err)
+	must(t, errors.Join(unix.Fallocate(int(file.Fd()), 0, 0, bytes), file.Close()))
+}
+
+func (d smallDisk) mount(t *testing.T, s *server) *mount {
+	t.Helper()
+	m := prepare(t, s, startEndpoint(t, s.Credentials), "--cache-dir", string(d), "--eviction-threshold", "15")
+	m.command.Env = append(m.command.Env, smallPartsVariable+"=1")
+	m.begin()
+	must(t, m.statfs())
+	return m
+}
+
+func TestBlockCachesLeaveAMarginAndGiveTheirSpaceBack(t *testing.T) {
+	s, f := startFakeS3(t)
+	content, disk := pattern(24<<20), newSmallDisk(t)
+	f.put("large", content, "")
+	const room = 16 << 20
+	disk.take(t, smallDiskSize-cacheFloor-room)
+	for range 2 {
+		must(t, disk.mount(t, s).readUncached("large", content))
+	}
+	free := disk.free(t)
+	if free < cacheFloor || free > cacheFloor+room*3/4 {
+		t.Fatalf("the caches leave %d MiB", free>>20)
+	}
+	const taken = 2 * room
+	disk.take(t, taken)
+	for ticks, late := time.Tick(10*time.Millisecond), time.After(time.Minute); disk.free(t) < cacheFloor+room-taken; {
+		select {
+		case <-ticks:
+		case <-late:
+			t.Fatalf("idle mounts keep %d KiB", (cacheFloor+room-taken-disk.free(t))>>10)
+		}
+	}
+}
+
+func TestWritesStreamOnATightDiskAndFailBeforeKubeletEvicts(t *testing.T) {
+	s, f := startFakeS3(t)
+	content, disk := pattern(24<<20), newSmallDisk(t)
+	disk.take(t, smallDiskSize-writesFloor-8<<20)
+	m := disk.mount(t, s)
+	file, err := os.Create(m.path("large"))
+	must(t, err)
+	_, err = file.Write(content)
+	must(t, err)
+	if free := disk.free(t); free < writesFloor {
+		t.Errorf("the write buffer leaves %d MiB", free>>20)
+	}
+	must(t, file.Close())
+	f.want(t, "large", content)
+
+	disk.take(t, 12<<20)
+	if err := os.WriteFile(m.path("small"), content[:1<<20], 0o644); !errors.Is(err, syscall.ENOSPC) {
+		t.Errorf("below the floor: %v", err)
+	}
+	must(t, m.readUncached("large", content))
+}
+
+// A hole is reserved, but other mounts see its space as free.
+func TestMountsThatFillHolesAtOnceStayAboveKubeletsThreshold(t *testing.T) {
+	s, _ := startFakeS3(t)
+	const room = 30 << 20
+	content, disk := pattern(room-2<<20), newSmallDisk(t)
+	disk.take(t, smallDiskSize-writesFloor-room)
+	var files []*os.File
+	for i := range 3 {
+		file, err := os.Create(disk.mount(t, s).path(fmt.Sprint(i)))
+		must(t, err)
+		defer file.Close()
+		_, err = file.WriteAt([]byte{1}, int64(len(content)))
+		must(t, err)
+		files = append(files, file)
+	}
+	for _, file := range files {
+		if _, err := file.Write(content); err != nil && !errors.Is(err, syscall.ENOSPC) {
+			t.Error(err)
+		}
+		if free := disk.free(t); free < writesFloor-diskSlack {
+			t.Errorf("%d MiB are free", free>>20)
+		}
+	}
+}
