@@ -13,7 +13,10 @@ import (
 // ReplaceFile atomically replaces the entry name of d by a file that everyone can read. It opens no
 // existing entry, so it is safe in a directory that a tenant can write to.
 func (d *Dir) ReplaceFile(name string, content []byte) error {
-	temp := name + "." + rand.Text()
+	temp := name + ".new" // fixed, so that the next call removes what a killed one has left
+	if d.Unlink(temp) != nil {
+		temp += rand.Text() // a tenant has made a directory there
+	}
 	fd, err := unix.Openat(d.fd, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o644)
 	if err != nil {
 		return &fs.PathError{Op: "openat", Path: path.Join(d.path, temp), Err: err}
