@@ -122,7 +122,11 @@ func upgradeWithANodeDown(t *testing.T, c twoNodes) {
 	before := w.pods(t, system, "app.kubernetes.io/component in (agent, controller, snapshots)", "spec.nodeName="+w.Name())
 
 	tag(t, w.Node, os.Getenv(imageEnv), "example.org/node-mounts:next")
-	w.ok(t, 0, "install", "--timeout", "2m", "--set", "image.repository=example.org/node-mounts,image.tag=next")
+	// The rollout completes. The checks after it then report the lost node, with status 3; a timeout would be 4.
+	out := w.ok(t, 3, "install", "--timeout", "2m", "--set", "image.repository=example.org/node-mounts,image.tag=next")
+	if !strings.Contains(out, "the release is installed") || !strings.Contains(out, "Every node queried, "+c.second.Name()) {
+		t.Errorf("install printed:\n%s", out)
+	}
 	for _, old := range before {
 		must(t, w.WaitDeleted(within(t, time.Minute), system, old.Name))
 	}
