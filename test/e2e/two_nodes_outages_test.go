@@ -154,8 +154,8 @@ func nodeIsDeleted(t *testing.T, c twoNodes, lost lostWork) {
 	}
 
 	// The PodMounts follows the Pod's name to the other node.
-	p := w.run(t, pooled(t, lost.pod.Name, nil))
-	w.declareHome(t, p)
+	w.declareHome(t, w.run(t, pooled(t, lost.pod.Name, nil)))
+	p := w.run(t, pooled(t, "restored", nil))
 	w.mustGrant(t, p, w.fork(t, lost.stored, "work"))
 	w.wantOutput(t, p, "cat "+inPod+"/work/file", "stored\n")
 	w.mustKubectl(t, "delete", "mountsnapshots", "--all", "--timeout=60s")
