@@ -150,7 +150,7 @@ func (s *Snapshots) Fork(ctx context.Context, namespace, name string, m grant.Mo
 	if !m.Base().SameContent(base) {
 		return refuse("the snapshot %s has another base, %s: omit the kind, source and revision to use that one", name, base)
 	}
-	m.Mode, m.Snapshot = cmp.Or(m.Mode, grant.CopyOnWrite), snapshot.Ref()
+	m.Mode, m.Snapshot = cmp.Or(m.Mode, grant.CopyOnWrite), snapshot.ForkRef()
 	return grant.Clean(m)
 }
 

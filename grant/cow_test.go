@@ -33,6 +33,7 @@ func TestACopyOnWriteEntryIsCleanedOrRefusedWithAReason(t *testing.T) {
 		git + `"mode":"ro","branch":"main"`:                                 {reason: "require the kind git and the mode"},
 		`"kind":"empty","mode":"cow","depth":1`:                             {reason: "require the kind git and the mode"},
 		git + `"size":"1Gi"`:                                                {reason: `size requires the mode "cow"`},
+		git + `"mode":"cow","snapshot":"deps@1@sha256:../1"`:                {reason: "want sha256:HEX"},
 		git + `"mode":"cow","snapshot":"deps"`:                              {reason: "want NAME@UID"},
 		git + `"mode":"cow","snapshot":"deps@../1"`:                         {reason: "want NAME@UID"},
 		`"kind":"shared-folder","source":"a","mode":"cow","snapshot":"a@1"`: {reason: "has no snapshots"},

@@ -11,19 +11,31 @@ import (
 // a repository: a later snapshot of the same name is another one.
 type SnapshotRef struct {
 	Name, UID string
+	// Digest is the MountSnapshot's status.digest, which a fork's content must have. If it is "", a fork
+	// trusts everyone who can write to the claim's directory of snapshots.
+	Digest string `json:",omitempty"`
 }
 
-// ParseSnapshotRef parses "NAME@UID".
+// ParseSnapshotRef parses "NAME@UID" or "NAME@UID@DIGEST".
 func ParseSnapshotRef(text string) (SnapshotRef, error) {
 	name, uid, _ := strings.Cut(text, "@")
+	uid, digest, hasDigest := strings.Cut(uid, "@")
+	if hasDigest && (!strings.HasPrefix(digest, "sha256:") || ImageDigest("name@"+digest) != digest) {
+		return SnapshotRef{}, errors.New("want sha256:HEX after NAME@UID@, as in the MountSnapshot's status.digest")
+	}
 	if !validSecretName(name) || !consistsOf(uid, 64, func(c byte) bool { return isLower(c) || isDigit(c) || c == '-' }) {
 		return SnapshotRef{}, errors.New("want NAME@UID of a MountSnapshot, which `node-mounts grant` and PodMounts look up by its name")
 	}
-	return SnapshotRef{Name: name, UID: uid}, nil
+	return SnapshotRef{Name: name, UID: uid, Digest: digest}, nil
 }
 
-// String returns "NAME@UID".
-func (r SnapshotRef) String() string { return r.Name + "@" + r.UID }
+// String returns "NAME@UID", or "NAME@UID@DIGEST".
+func (r SnapshotRef) String() string {
+	if r.Digest == "" {
+		return r.Name + "@" + r.UID
+	}
+	return r.Name + "@" + r.UID + "@" + r.Digest
+}
 
 // Base identifies the content beneath a copy-on-write mount, to which a snapshot's changes apply.
 type Base struct {

@@ -40,9 +40,14 @@ type MountSnapshot struct {
 	Status MountSnapshotStatus `json:"status,omitempty"`
 }
 
-// Ref returns the value of [grant.Mount.Snapshot] that starts a mount from this snapshot.
+// Ref returns "NAME@UID", the snapshot's key in [grant.SnapshotRequests].
 func (s *MountSnapshot) Ref() string {
 	return grant.SnapshotRef{Name: s.Name, UID: string(s.UID)}.String()
+}
+
+// ForkRef returns the value of [grant.Mount.Snapshot] that starts a mount from this snapshot, once it is ready.
+func (s *MountSnapshot) ForkRef() string {
+	return grant.SnapshotRef{Name: s.Name, UID: string(s.UID), Digest: s.Status.Digest}.String()
 }
 
 // ReadyCondition returns the Ready condition. Its reason is SnapshotInProgress if there is none yet.

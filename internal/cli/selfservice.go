@@ -152,7 +152,7 @@ func (u *selfService) choose(ctx context.Context, policies []usablePolicy, m gra
 		var all v1alpha1.MountSnapshotList
 		_ = u.listCustom(ctx, u.namespace, "mountsnapshots", &all) // the controller checks it too
 		if slices.ContainsFunc(all.Items, func(o v1alpha1.MountSnapshot) bool {
-			return o.Ref() == m.Snapshot && o.Spec.UserName() != u.author.Name
+			return (o.ForkRef() == m.Snapshot || o.Ref() == m.Snapshot) && o.Spec.UserName() != u.author.Name
 		}) {
 			request.Snapshot = name
 		}

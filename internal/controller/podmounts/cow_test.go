@@ -32,6 +32,7 @@ func (f *fixture) reportSnapshot(reason, revision string) *v1alpha1.MountSnapsho
 	s.Status.Conditions = []metav1.Condition{{Type: conditionReady, Status: metav1.ConditionFalse, Reason: reason}}
 	if reason == v1alpha1.SnapshotStored {
 		s.Status.Conditions[0].Status = metav1.ConditionTrue
+		s.Status.Digest = "sha256:" + strings.Repeat("a", 64)
 		s.Status.Base = &v1alpha1.SnapshotBase{Kind: "git", Source: "https://example.org/mirror", Revision: revision, Summary: "mirror"}
 	}
 	f.must(f.snapshots.Add(s))
@@ -61,7 +62,7 @@ func TestAForkIsGrantedOnlyFromAStoredSnapshotOfItsBase(t *testing.T) {
 	refused("not enabled")
 	f.grants.Snapshots = true
 	f.expectGrant(pod, "app")
-	if m := f.grantOf(pod).Mounts[0]; m.Snapshot != s.Ref() || m.Size != 1<<30 || m.Mode != grant.CopyOnWrite {
+	if m := f.grantOf(pod).Mounts[0]; m.Snapshot != s.Ref()+"@"+s.Status.Digest || m.Size != 1<<30 || m.Mode != grant.CopyOnWrite {
 		t.Errorf("the entry is %+v", m)
 	}
 }

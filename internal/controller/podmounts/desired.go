@@ -39,7 +39,7 @@ type admission struct {
 	cleaned     grant.Mount // the zero value if the spec is invalid
 	refusal     *grant.Refusal
 	decision    policy.Decision
-	ownSnapshot string // "NAME@UID" if the mount starts from a snapshot of its own user
+	ownSnapshot string // "NAME@UID@DIGEST" if the mount starts from a snapshot of its own user
 }
 
 func (spec mountSpec) mode() grant.Mode {

@@ -87,7 +87,7 @@ func (s *shared) checkPinned(pod *corev1.Pod, spec mountSpec) *grant.Refusal {
 	return denial
 }
 
-// ownSnapshot returns "NAME@UID" of the named snapshot if it belongs to the user of a spec's object, or else "".
+// ownSnapshot returns "NAME@UID@DIGEST" of the named snapshot if it belongs to the user of a spec's object, or else "".
 // For a mount that has started, that is the snapshot of its entry, which may have been deleted or recreated since.
 func (s *shared) ownSnapshot(spec mountSpec, name string) string {
 	o := spec.object
@@ -99,10 +99,10 @@ func (s *shared) ownSnapshot(spec mountSpec, name string) string {
 		return spec.pinned.Snapshot
 	}
 	snapshot, exists := s.snapshots.Get(o.Namespace, name).(*v1alpha1.MountSnapshot)
-	if !exists || snapshot.Spec.UserName() != o.Spec.UserName() || started && snapshot.Ref() != spec.pinned.Snapshot {
+	if !exists || snapshot.Spec.UserName() != o.Spec.UserName() || started && snapshot.ForkRef() != spec.pinned.Snapshot {
 		return ""
 	}
-	return snapshot.Ref()
+	return snapshot.ForkRef()
 }
 
 // ownForkOrigin returns the uid of an entry that starts from a snapshot of the object's own user:

@@ -23,7 +23,7 @@ func (s *shared) addSnapshotInformers(mgr ctrl.Manager) error {
 	return err
 }
 
-// resolveSnapshot returns "NAME@UID" of a snapshot, or explains why a mount with this base cannot start from it.
+// resolveSnapshot returns "NAME@UID@DIGEST" of a snapshot, or explains why a mount with this base cannot start from it.
 func (s *shared) resolveSnapshot(namespace, name string, base grant.Base) (string, error) {
 	if !s.Snapshots {
 		return "", fmt.Errorf("snapshots are not enabled: set the chart's %s and nodeMountGateway.sharedFilesystemClaim", grant.CopyOnWriteValue)
@@ -41,7 +41,7 @@ func (s *shared) resolveSnapshot(namespace, name string, base grant.Base) (strin
 	case !base.SameContent(grant.Base{Kind: grant.Kind(stored.Kind), Source: stored.Source, Revision: stored.Revision}):
 		return "", fmt.Errorf("the MountSnapshot %s has the base %s, not %s: give the mount the kind, source and revision in its status.base", name, stored.Summary, base)
 	}
-	return snapshot.Ref(), nil
+	return snapshot.ForkRef(), nil
 }
 
 // objectsStartingFrom returns the objects with a mount that names a snapshot.

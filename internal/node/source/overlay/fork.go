@@ -10,6 +10,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"strings"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
@@ -17,9 +18,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/layer"
 )
 
-// snapshotKey returns the key of a view's snapshot in the cache.
+// snapshotKey returns the key of a view's snapshot in the cache. It has the digest that the content was
+// verified against, if the grant has one.
 func (rec record) snapshotKey() string {
-	return fmt.Sprintf("%s.%d.%d", rec.Snapshot.UID, rec.Owner.UID, rec.Owner.GID)
+	return fmt.Sprintf("%s.%s.%d.%d", rec.Snapshot.UID, strings.TrimPrefix(rec.Snapshot.Digest, "sha256:"), rec.Owner.UID, rec.Owner.GID)
 }
 
 // unpackSnapshot returns the directory with the unpacked snapshot of rec, and keeps it for the view. All
@@ -39,6 +41,9 @@ func (s *Store) unpackSnapshot(ctx context.Context, rec *record) (dir string, er
 		}
 	}
 	file, err := inSnapshotDir(ctx, s, rec.Pod.Namespace, rec.Snapshot, findStored)
+	if want := rec.Snapshot.Digest; err == nil && want != "" && want != "sha256:"+file.digest {
+		err = fmt.Errorf("%w: the file on the claim does not have the digest of the MountSnapshot", layer.ErrDamaged)
+	}
 	if err == nil && !file.base.SameContent(rec.Base) {
 		return "", refuse(grant.CodeSnapshotRefused, "the snapshot %s has the base %s, not %s: give the mount that base", rec.Snapshot.Name, file.base, rec.Base)
 	}
