@@ -58,6 +58,24 @@ func shaped(t *testing.T, name string, change func(*corev1.PodSpec)) *corev1.Pod
 	return p
 }
 
+// The container starts after the tree is published, so runc clears the read-only flag of its mount.
+func rootCannotModifyTheVolume(t *testing.T, w *world) {
+	p := pooled(t, "root", withWait)
+	p.Spec.Containers[0].SecurityContext = &corev1.SecurityContext{RunAsUser: new(int64(0)), RunAsNonRoot: new(false)}
+	p = w.run(t, p)
+	team := home("physics")
+	team.Target = "teams/physics"
+	w.mustGrant(t, p, team)
+	for _, script := range []string{"echo forged >.node-mounts-status", "echo lost >notebook", "mv teams kept", "mkdir teams/maths"} {
+		if out := w.refused(t, p, "sh", "-c", "cd "+inPod+" && "+script); !strings.Contains(out, "not permitted") {
+			t.Errorf("%s: %s", script, out)
+		}
+	}
+	w.in(t, p, "touch", inPod+"/teams/physics/file")
+	w.remove(t, p)
+	w.leftNothing(t, p)
+}
+
 func badShapesAreRefused(t *testing.T, w *world) {
 	ctx := within(t, time.Minute)
 	for _, shape := range badShapes() {

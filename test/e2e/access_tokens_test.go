@@ -40,6 +40,7 @@ func TestWhoMayGrant(t *testing.T) {
 	}
 	w.remove(t, p)
 	w.leftNothing(t, p)
+	t.Run("root in a container cannot modify the volume", func(t *testing.T) { rootCannotModifyTheVolume(t, w) })
 	t.Run("a Pod of another shape is refused at creation", func(t *testing.T) { badShapesAreRefused(t, w) })
 	w.install(t, "admission.pods.enabled=false")
 	t.Run("without the policy it is created, and the agent reports the problem", func(t *testing.T) { badShapesAreAnswered(t, w) })
