@@ -207,8 +207,9 @@ func TestAFailedSnapshotHasACodeAndLeavesTheMountWritable(t *testing.T) {
 	must(t, unix.Mount("tmpfs", snapshotDir(n, "full@4"), "tmpfs", 0, "size=1m"))
 	mustFail("s", "full@4", grant.CodeNoSpace, "the shared claim is full")
 
-	must(t, os.Truncate(filepath.Join(p.VolumePath(), "s/file"), 1<<40))
-	mustFail("s", "sparse@5", grant.CodeSnapshotFailed, "too large")
+	must(t, os.MkdirAll(filepath.Join(p.VolumePath(), "s", strings.Repeat("d/", 257)), 0o755))
+	mustFail("s", "deep@5", grant.CodeSnapshotFailed, "too large")
+	must(t, os.RemoveAll(filepath.Join(p.VolumePath(), "s/d")))
 	must(t, p.Ctr.Remove(in+"s/file"))
 	mustSnapshot(p, "s", "good@6")
 

@@ -15,7 +15,7 @@ import (
 
 // capture is the upper directory at one instant: its metadata in memory, and its data in the spool.
 type capture struct {
-	upper  []node
+	upper  node
 	used   memory
 	spool  *spool
 	paused time.Duration
@@ -77,7 +77,6 @@ func (c *capture) take(ctx context.Context, upper *beneath.Dir, o WriteOptions) 
 	if err := syncfs(upper); err != nil {
 		return err
 	}
-	c.spool.counted = 0
 	err = whileFrozen(func(ctx context.Context) (err error) {
 		final := scanner{frozen: true, visit: func(dir int, path string, st *unix.Stat_t) error {
 			return c.spool.addFinal(ctx, dir, path, st)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"io"
 
 	"golang.org/x/sys/unix"
 
@@ -162,26 +161,25 @@ func (d *differ) sameFile(ctx context.Context, path string, was, is entry) (bool
 		return false, pathError("open", path, err)
 	}
 	defer current.close()
-	same, err := sameContent(ctx, old, current, d.buf)
+	same, err := sameContent(ctx, old, current, was.size, d.buf)
 	return same, pathError("read", path, err)
 }
 
-func sameContent(ctx context.Context, a, b io.Reader, buf []byte) (bool, error) {
-	read := func(r io.Reader, buf []byte) ([]byte, error) {
-		n, err := io.ReadFull(r, buf)
-		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			err = nil
-		}
-		return buf[:n], err
-	}
-	for half := len(buf) / 2; ; {
-		fromA, errA := read(a, buf[:half])
-		fromB, errB := read(b, buf[half:])
-		if err := errors.Join(errA, errB, context.Cause(ctx)); err != nil || !bytes.Equal(fromA, fromB) {
+// sameContent skips the holes that both files have, which may be terabytes.
+func sameContent(ctx context.Context, a, b file, size int64, buf []byte) (bool, error) {
+	half := len(buf) / 2
+	for offset := int64(0); offset < size; offset += int64(half) {
+		dataA, errA := a.seek(offset, unix.SEEK_DATA, size)
+		dataB, errB := b.seek(offset, unix.SEEK_DATA, size)
+		if err := errors.Join(errA, errB, context.Cause(ctx)); err != nil {
 			return false, err
 		}
-		if len(fromA) < half {
-			return true, nil
+		offset = min(dataA, dataB)
+		fromA, errA := a.readAt(buf[:half], offset)
+		fromB, errB := b.readAt(buf[half:], offset)
+		if err := errors.Join(errA, errB); err != nil || !bytes.Equal(fromA, fromB) {
+			return false, err
 		}
 	}
+	return true, nil
 }

@@ -12,13 +12,15 @@ import (
 )
 
 // An archive is an OCI image layer (layer.md in the OCI image specification): a tar file in the PAX
-// format, in depth-first order, without an entry for the root. It starts with a global header.
+// format, in depth-first order, that starts with a global header and the root. Only a sparse file
+// (typeSparse) makes it one that other programs cannot unpack.
 const (
-	formatVersion = 1
+	formatVersion = 2
 	// recordManifest has the manifest as JSON. It is the one keyword that every tar program ignores
 	// without a warning.
 	recordManifest = "comment"
 
+	rootName       = "./"
 	whiteoutPrefix = ".wh."
 	opaqueMarker   = ".wh..wh..opq"
 
@@ -28,20 +30,20 @@ const (
 	roleWhiteout = "whiteout" // the whiteout of a file named ".wh..opq"
 	roleOpaque   = "opaque"   // never recorded
 
-	// permissionBits lacks the set-user-ID and set-group-ID bits.
-	permissionBits = 0o1777
-	tarBlock       = 512
-	// maxHeader limits the bytes of all headers of one entry, which has at most two paths.
+	tarBlock = 512
+	// maxHeader limits the bytes of all headers of one entry, which has at most two paths and maxXattrs.
 	maxHeader = 32 << 10
 )
 
 type manifest struct {
 	Version int        `json:"nodeMountsSnapshot"`
 	Base    grant.Base `json:"base"`
+	// Owner is the user and group that a fork replaces with its own.
+	Owner grant.Owner `json:"owner"`
 }
 
-func manifestHeader(base grant.Base) *tar.Header {
-	encoded, _ := json.Marshal(manifest{Version: formatVersion, Base: base}) // cannot fail for this type
+func manifestHeader(o WriteOptions) *tar.Header {
+	encoded, _ := json.Marshal(manifest{Version: formatVersion, Base: o.Base, Owner: o.Owner}) // cannot fail for this type
 	return &tar.Header{Typeflag: tar.TypeXGlobalHeader, PAXRecords: map[string]string{recordManifest: string(encoded)}}
 }
 
@@ -59,7 +61,8 @@ func impliedRole(name string) string {
 // ReadBase returns the base that an archive applies to. It reads only the first header. Errors:
 // ErrDamaged, or that of r.
 func ReadBase(r io.Reader) (grant.Base, error) {
-	return newArchive(r).readManifest()
+	m, err := newArchive(r).readManifest()
+	return m.Base, err
 }
 
 func damaged(format string, args ...any) error {
@@ -125,19 +128,19 @@ func (a *archive) next() (*tar.Header, error) {
 	return h, nil
 }
 
-func (a *archive) readManifest() (grant.Base, error) {
+func (a *archive) readManifest() (manifest, error) {
 	h, err := a.next()
 	if err != nil {
-		return grant.Base{}, err
+		return manifest{}, err
 	}
 	var m manifest
 	if h == nil || h.Typeflag != tar.TypeXGlobalHeader || json.Unmarshal([]byte(h.PAXRecords[recordManifest]), &m) != nil {
-		return grant.Base{}, damaged("it does not start with the header of a snapshot")
+		return manifest{}, damaged("it does not start with the header of a snapshot")
 	}
 	if m.Version != formatVersion {
-		return grant.Base{}, damaged("its format has version %d, and this agent reads version %d", m.Version, formatVersion)
+		return manifest{}, damaged("its format has version %d, and this agent reads version %d", m.Version, formatVersion)
 	}
-	return m.Base, nil
+	return m, nil
 }
 
 // readEnd reads what follows the end-of-archive marker, which must be nothing.

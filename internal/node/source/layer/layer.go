@@ -41,10 +41,10 @@ const (
 	// maxEntries limits an archive, which also has entries from the lower layers.
 	maxEntries = 2_000_000
 
-	// maxMemory limits what one walk keeps in memory: 500,000 entries with names of 49 bytes.
+	// maxMemory limits what one walk keeps in memory: 500,000 entries with names of 25 bytes.
 	maxMemory = 100 << 20
 	// entryMemory is the size of a node and of its item in the spool's index, without strings.
-	entryMemory = 160
+	entryMemory = 184
 
 	bufferSize = 256 << 10
 )

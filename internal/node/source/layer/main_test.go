@@ -72,6 +72,7 @@ func mountView(t testing.TB, disk *beneath.Dir, snapshot, base string) *view {
 	lower := base
 	if snapshot != "" {
 		lower, v.stack.Snapshot = snapshot+":"+base, openRoot(t, snapshot)
+		check(t, v.stack.CopyRoot())
 	}
 	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,redirect_dir=on,index=off,metacopy=off,xino=on", lower, state)
 	check(t, unix.Mount("overlay", v.path, "overlay", 0, options))
@@ -103,7 +104,7 @@ func (v *view) options() layer.WriteOptions {
 	spool, err := os.Create(v.t.TempDir() + "/spool")
 	check(v.t, err)
 	v.t.Cleanup(func() { spool.Close() })
-	return layer.WriteOptions{Base: testBase(), Spool: spool, MaxBytes: 4 << 30, MaxPause: time.Minute}
+	return layer.WriteOptions{Base: testBase(), Owner: testOwner(), Spool: spool, MaxBytes: 4 << 30, MaxPause: time.Minute}
 }
 
 func (v *view) write(o layer.WriteOptions) []byte {
@@ -140,9 +141,9 @@ func (v *view) diff() (lines []string) {
 type tree map[string]state
 
 type state struct {
-	mode    uint32
-	content string // a digest, or the target of a symlink
-	mtime   unix.Timespec
+	mode, uid, gid uint32
+	content        string // a digest, or the target of a symlink
+	mtime          unix.Timespec
 	// linkedTo is the first path of the same inode, if that is another.
 	linkedTo string
 }
@@ -158,7 +159,7 @@ func readTree(t testing.TB, root string) tree {
 			path := dir + e.Name()
 			var st unix.Stat_t
 			check(t, unix.Lstat(root+"/"+path, &st)) // fails for a whiteout that is listed
-			s := state{mode: st.Mode, mtime: st.Mtim}
+			s := state{mode: st.Mode, uid: st.Uid, gid: st.Gid, mtime: st.Mtim}
 			switch st.Mode & unix.S_IFMT {
 			case unix.S_IFDIR:
 				path += "/"
@@ -188,7 +189,7 @@ func wantFork(t testing.TB, origin, fork tree) {
 	t.Helper()
 	want := tree{}
 	for path, s := range origin {
-		if kind := s.mode & unix.S_IFMT; kind == unix.S_IFDIR || kind == unix.S_IFREG || kind == unix.S_IFLNK {
+		if kind := s.mode & unix.S_IFMT; kind == unix.S_IFDIR || kind == unix.S_IFREG || kind == unix.S_IFLNK || kind == unix.S_IFIFO {
 			s.mode &^= unix.S_ISUID | unix.S_ISGID
 			want[path] = s
 		}

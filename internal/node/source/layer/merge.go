@@ -43,14 +43,16 @@ type entry struct {
 	// dir is the descriptor of the lower layer's directory that has the entry, or noFD for the upper layer.
 	dir int
 	dev uint64 // 0 for the upper layer
+	// mayBeSparse is set for a file of a lower layer whose blocks do not cover its size.
+	mayBeSparse bool
 }
 
 func (e entry) inUpper() bool { return e.dir == noFD }
 
 // newMerger returns a merger whose root the caller must close. used is the memory that upper takes.
-func newMerger(s Stack, upper []node, used memory) (m *merger, err error) {
+func newMerger(s Stack, upper node, used memory) (m *merger, err error) {
 	m = &merger{root: emptyDirectory(), used: used, buf: make([]byte, bufferSize)}
-	m.root.upper = upper
+	m.root.upper = *upper.children
 	if m.root.base, err = openDir(s.Base.Fd(), "."); err != nil {
 		return nil, fileError("open the base", err)
 	}
@@ -94,7 +96,7 @@ func (m *merger) lookup(d directory, name string) (entry, error) {
 		if errors.Is(err, unix.ENOENT) {
 			continue
 		}
-		e := entry{node: newNode(name, &st), dir: dir, dev: st.Dev}
+		e := entry{node: newNode(name, &st), dir: dir, dev: st.Dev, mayBeSparse: mayBeSparse(&st)}
 		if err == nil && e.isSymlink() {
 			e.link, err = readlink(dir, name, m.buf)
 		}

@@ -13,24 +13,24 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
-// spool is a temporary file with the data of the upper directory's files.
+// spool is a temporary file with the content of the upper directory's files, as the archive has it.
 type spool struct {
-	file    *os.File
-	size    int64  // including pending
-	pending []byte // not yet written
-	space   reservation
-	index   map[uint64]extent // by inode number
-	// counted is the sum of the sizes of the files that the current scan has seen.
-	counted, maxBytes int64
+	file     *os.File
+	size     int64  // including pending
+	pending  []byte // not yet written
+	space    reservation
+	index    map[uint64]extent // by inode number
+	maxBytes int64
 	// nodev is set if the upper directory is on a mount with that option.
 	nodev bool
 }
 
 // extent is the copy of one file.
 type extent struct {
-	offset, size int64
-	ctime        int64
-	final        bool // it is known to be the content at the time of the freeze
+	offset, length int64 // in the spool
+	size, ctime    int64 // of the file
+	sparse         bool  // it is in the format of typeSparse
+	final          bool  // it is known to be the content at the time of the freeze
 }
 
 func newSpool(upper *beneath.Dir, o WriteOptions) *spool {
@@ -63,9 +63,6 @@ func (s *spool) addEarly(ctx context.Context, dir int, path string, st *unix.Sta
 	if changedSince(st, start) {
 		return nil
 	}
-	if err := s.count(path, st.Size); err != nil {
-		return err
-	}
 	e, err := s.copy(ctx, f, path, st)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) { // it was truncated
 		return nil
@@ -79,9 +76,6 @@ func (s *spool) addFinal(ctx context.Context, dir int, path string, st *unix.Sta
 	e, copied := s.index[st.Ino]
 	if e.final || st.Size == 0 {
 		return nil
-	}
-	if err := s.count(path, st.Size); err != nil {
-		return err
 	}
 	if !copied || e.size != st.Size || e.ctime != st.Ctim.Nano() {
 		f, err := s.open(dir, path, st)
@@ -112,35 +106,42 @@ func (s *spool) open(dir int, path string, st *unix.Stat_t) (file, error) {
 	return openFile(dir, name, st)
 }
 
-func (s *spool) count(path string, size int64) error {
-	if size > s.maxBytes-s.counted {
-		return fmt.Errorf("%w: with %s, the files have more than %s, counting the holes of sparse files; delete some",
-			ErrTooLarge, quote(path), grant.FormatSize(s.maxBytes))
+// copy appends the first st.Size bytes of f. The error is io.EOF or io.ErrUnexpectedEOF if f is shorter.
+func (s *spool) copy(ctx context.Context, f file, path string, st *unix.Stat_t) (e extent, err error) {
+	e = extent{offset: s.size, size: st.Size, ctime: st.Ctim.Nano(), sparse: mayBeSparse(st)}
+	if e.sparse {
+		err = f.eachRange(st.Size, func(offset, length int64) error { return s.append(ctx, rangePrefix(offset, length), f, length) })
+	} else {
+		err = s.append(ctx, nil, f, st.Size)
 	}
-	s.counted += size
-	return nil
+	e.length = s.size - e.offset
+	return e, pathError("make a temporary copy of", path, err)
 }
 
-// copy appends st.Size bytes of f. The error is io.EOF or io.ErrUnexpectedEOF if f is shorter.
-func (s *spool) copy(ctx context.Context, f file, path string, st *unix.Stat_t) (extent, error) {
-	e := extent{offset: s.size, size: st.Size, ctime: st.Ctim.Nano()}
-	if err := s.space.add(e.size); err != nil {
-		return e, err
+// append appends prefix, and the next length bytes of f.
+func (s *spool) append(ctx context.Context, prefix []byte, f file, length int64) error {
+	total := int64(len(prefix)) + length
+	if s.size+total > s.maxBytes {
+		return fmt.Errorf("%w: more than %s were copied; take the snapshot when less is being written", ErrTooLarge, grant.FormatSize(s.maxBytes))
 	}
-	if e.size > int64(cap(s.pending)-len(s.pending)) {
+	if err := errors.Join(context.Cause(ctx), s.space.add(total)); err != nil {
+		return err
+	}
+	s.pending, s.size = append(s.pending, prefix...), s.size+int64(len(prefix))
+	if length > int64(bufferSize-len(s.pending)) {
 		if err := s.flush(); err != nil {
-			return e, err
+			return err
 		}
 	}
-	if e.size > int64(cap(s.pending)) {
-		return e, pathError("make a temporary copy of", path, s.send(ctx, f, e.size))
+	if length > bufferSize {
+		return s.send(ctx, f, length)
 	}
-	extended := s.pending[:len(s.pending)+int(e.size)]
+	extended := s.pending[:len(s.pending)+int(length)]
 	if _, err := io.ReadFull(f, extended[len(s.pending):]); err != nil {
-		return e, pathError("read", path, err)
+		return err
 	}
-	s.pending, s.size = extended, s.size+e.size
-	return e, nil
+	s.pending, s.size = extended, s.size+length
+	return nil
 }
 
 // send appends a large file without copying it through this process. copy_file_range(2) does not
@@ -172,5 +173,5 @@ func (s *spool) flush() error {
 
 // content returns the data of a file of the capture.
 func (s *spool) content(n node) io.Reader {
-	return io.NewSectionReader(s.file, s.index[n.ino].offset, n.size)
+	return io.NewSectionReader(s.file, s.index[n.ino].offset, s.index[n.ino].length)
 }

@@ -87,6 +87,18 @@ func (f file) Read(p []byte) (n int, err error) {
 	return max(n, 0), err
 }
 
+// readAt returns the part of buf that it has filled, which is all of it unless the file ends.
+func (f file) readAt(buf []byte, offset int64) ([]byte, error) {
+	if _, err := unix.Seek(int(f), offset, io.SeekStart); err != nil {
+		return nil, err
+	}
+	n, err := io.ReadFull(f, buf)
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		err = nil
+	}
+	return buf[:n], err
+}
+
 func (f file) close() { closeFD(int(f)) }
 
 // appendNames appends the entries of dir, which may be noFD, to names, and counts them in used.

@@ -5,11 +5,13 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"io"
+	"math"
 	"os"
+	"strconv"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -19,7 +21,7 @@ import (
 
 // UnpackOptions configures [Unpack].
 type UnpackOptions struct {
-	// Owner owns all files.
+	// Owner replaces the user and the group of the archive's origin, also in ACLs. Other IDs are kept.
 	Owner grant.Owner
 	// Reserve, if not nil, is called with the total disk usage, in steps of at least 1 MiB, before the
 	// space is used. Its error aborts Unpack.
@@ -29,8 +31,8 @@ type UnpackOptions struct {
 // Unpack turns an archive of [Write] into a lower layer for overlayfs, and returns an estimate of its
 // disk usage. If it succeeds, it has read r to its end. It does not sync the files.
 //
-// dir must be empty, and nothing else may write to it. Its own mode and owner are not changed: the
-// root of an overlay has those of the upper directory. After an error, the caller removes its content.
+// dir must be empty, and nothing else may write to it. It gets the attributes of the origin's root (see
+// [Stack.CopyRoot]), so its parent must keep other users out. After an error, the caller removes its content.
 //
 // Errors: ErrDamaged, and those of Reserve, r and the disk.
 func Unpack(ctx context.Context, r io.Reader, dir string, o UnpackOptions) (diskBytes int64, err error) {
@@ -39,7 +41,7 @@ func Unpack(ctx context.Context, r io.Reader, dir string, o UnpackOptions) (disk
 		return 0, fileError("open the directory for the snapshot", err)
 	}
 	u := unpacker{
-		archive: newArchive(bufio.NewReaderSize(r, bufferSize)), owner: o.Owner, space: reservation{reserve: o.Reserve},
+		archive: newArchive(bufio.NewReaderSize(r, bufferSize)), ids: idMap{to: o.Owner}, space: reservation{reserve: o.Reserve},
 		parents: []parent{{fd: root}}, buf: make([]byte, bufferSize),
 	}
 	defer func() {
@@ -53,7 +55,7 @@ func Unpack(ctx context.Context, r io.Reader, dir string, o UnpackOptions) (disk
 
 type unpacker struct {
 	*archive
-	owner grant.Owner
+	ids   idMap
 	space reservation
 	// parents is the directories from the root to the latest entry. An entry is only ever created in
 	// one of them, by its last component and exclusively, so no path of the archive can lead outside.
@@ -62,16 +64,29 @@ type unpacker struct {
 }
 
 type parent struct {
-	fd    int
-	path  string
-	mtime time.Time
+	fd   int
+	path string
+	// header is applied after the entries, which would change the time and inherit a default ACL.
+	header *tar.Header
 }
 
 func (u *unpacker) unpack(ctx context.Context) error {
-	if _, err := u.readManifest(); err != nil {
+	m, err := u.readManifest()
+	if err != nil {
 		return err
 	}
-	for range maxEntries + 1 {
+	u.ids.from = m.Owner
+	root, err := u.next()
+	if err != nil {
+		return err
+	}
+	if root == nil || root.Name != rootName || root.Typeflag != tar.TypeDir {
+		return damaged("its first entry is not the root")
+	}
+	if err := checkHeader(root); err != nil {
+		return err
+	}
+	for range maxEntries {
 		if err := context.Cause(ctx); err != nil {
 			return err
 		}
@@ -80,7 +95,7 @@ func (u *unpacker) unpack(ctx context.Context) error {
 			return err
 		}
 		if h == nil {
-			return errors.Join(u.returnTo(""), u.readEnd())
+			return errors.Join(u.returnTo(""), u.readEnd(), pathError("unpack", rootName, u.ids.setAttributes(u.parents[0].fd, ".", root)))
 		}
 		if err := u.unpackEntry(ctx, h); err != nil {
 			return err
@@ -99,8 +114,8 @@ func (u *unpacker) returnTo(dir string) error {
 		u.parents = u.parents[:last]
 		closeFD(done.fd)
 		_, name := split(done.path)
-		if err := setTimes(u.parents[last-1].fd, name, done.mtime); err != nil {
-			return pathError("set the time of", done.path, err)
+		if err := u.ids.setAttributes(u.parents[last-1].fd, name, done.header); err != nil {
+			return pathError("unpack", done.path, err)
 		}
 	}
 	return nil
@@ -109,15 +124,20 @@ func (u *unpacker) returnTo(dir string) error {
 func checkHeader(h *tar.Header) error {
 	for key := range h.PAXRecords {
 		switch key {
-		case "path", "linkpath", "size", "mtime", recordRole:
+		case "path", "linkpath", "size", "mtime", "uid", "gid", recordRole, recordSize:
 		default:
-			return damaged("%s has the record %s", quote(h.Name), quote(key))
+			if name, isXattr := strings.CutPrefix(key, recordXattr); !isXattr || !keptXattr(name) {
+				return damaged("%s has the record %s", quote(h.Name), quote(key))
+			}
 		}
 	}
-	if h.Mode&^permissionBits != 0 {
+	if min(h.Uid, h.Gid) < 0 || int64(max(h.Uid, h.Gid)) >= math.MaxUint32 {
+		return damaged("%s has the owner %d:%d", quote(h.Name), h.Uid, h.Gid)
+	}
+	if h.Mode&^keptMode(h.Typeflag == tar.TypeDir) != 0 {
 		return damaged("%s has the mode %#o", quote(h.Name), h.Mode)
 	}
-	if h.Size < 0 || h.Size > grant.MaxSize || (h.Size > 0 && h.Typeflag != tar.TypeReg) {
+	if h.Size < 0 || h.Size > grant.MaxSize || (h.Size > 0 && h.Typeflag != tar.TypeReg && h.Typeflag != typeSparse) {
 		return damaged("%s has the size %d", quote(h.Name), h.Size)
 	}
 	return nil
@@ -152,13 +172,22 @@ func validPath(path string) bool {
 	return beneath.ValidatePath(path) == nil && pathFits(path) && len(name) <= maxName
 }
 
-// diskUsage estimates an entry's blocks, inode and directory entry on ext4 or XFS.
+const diskBlock = 4096
+
+// diskUsage estimates an entry's inode, directory entry and blocks on ext4 or XFS, without a file's data.
 func diskUsage(h *tar.Header) int64 {
-	const block, metadata, inlineSymlink = 4096, 1024, 59
-	if h.Typeflag == tar.TypeDir || (h.Typeflag == tar.TypeSymlink && len(h.Linkname) > inlineSymlink) {
-		return metadata + block
+	const metadata, inlineSymlink = 1024, 59
+	var xattrs int64
+	for key, value := range h.PAXRecords {
+		if strings.HasPrefix(key, recordXattr) {
+			xattrs += int64(len(key) + len(value))
+		}
 	}
-	return metadata + roundUp(h.Size, block)
+	usage := metadata + roundUp(xattrs, diskBlock)
+	if h.Typeflag == tar.TypeDir || h.Typeflag == typeSparse || (h.Typeflag == tar.TypeSymlink && len(h.Linkname) > inlineSymlink) {
+		usage += diskBlock
+	}
+	return usage
 }
 
 func (u *unpacker) unpackEntry(ctx context.Context, h *tar.Header) error {
@@ -183,19 +212,15 @@ func (u *unpacker) unpackEntry(ctx context.Context, h *tar.Header) error {
 	case role == roleOpaque:
 		err = unix.Fsetxattr(dir, xattrOpaque, []byte("y"), unix.XATTR_CREATE)
 	case role == roleWhiteout:
-		if err = unix.Mknodat(dir, name, unix.S_IFCHR, 0); err == nil {
-			err = u.chown(dir, name)
-		}
+		err = unix.Mknodat(dir, name, unix.S_IFCHR, 0)
 	case h.Typeflag == tar.TypeDir:
 		err = u.createDir(dir, name, path, h)
-	case h.Typeflag == tar.TypeReg:
-		err = u.createFile(ctx, dir, name, h)
-	case h.Typeflag == tar.TypeSymlink:
-		err = u.createSymlink(dir, name, h)
 	case h.Typeflag == tar.TypeLink:
 		err = u.createLink(dir, name, h)
 	default:
-		err = damaged("it has the type %q", h.Typeflag)
+		if err = u.create(ctx, dir, name, h); err == nil {
+			err = u.ids.setAttributes(dir, name, h)
+		}
 	}
 	if errors.Is(err, unix.EEXIST) {
 		return damaged("%s occurs twice", quote(h.Name))
@@ -203,20 +228,19 @@ func (u *unpacker) unpackEntry(ctx context.Context, h *tar.Header) error {
 	return pathError("unpack", h.Name, err)
 }
 
-func (u *unpacker) chown(dir int, name string) error {
-	return unix.Fchownat(dir, name, u.owner.UID, u.owner.GID, unix.AT_SYMLINK_NOFOLLOW)
-}
-
-func (u *unpacker) setOwnerAndMode(fd int, h *tar.Header) error {
-	if err := unix.Fchown(fd, u.owner.UID, u.owner.GID); err != nil {
-		return err
+func (u *unpacker) create(ctx context.Context, dir int, name string, h *tar.Header) error {
+	switch h.Typeflag {
+	case tar.TypeReg, typeSparse:
+		return u.createFile(ctx, dir, name, h)
+	case tar.TypeFifo:
+		return unix.Mknodat(dir, name, unix.S_IFIFO, 0)
+	case tar.TypeSymlink:
+		if h.Linkname == "" || len(h.Linkname) > maxPath {
+			return damaged("its target is not valid")
+		}
+		return unix.Symlinkat(h.Linkname, dir, name)
 	}
-	return unix.Fchmod(fd, uint32(h.Mode))
-}
-
-func setTimes(dir int, name string, mtime time.Time) error {
-	t := unix.Timespec{Sec: mtime.Unix(), Nsec: int64(mtime.Nanosecond())}
-	return unix.UtimesNanoAt(dir, name, []unix.Timespec{t, t}, unix.AT_SYMLINK_NOFOLLOW)
+	return damaged("it has the type %q", h.Typeflag)
 }
 
 func (u *unpacker) createDir(dir int, name, path string, h *tar.Header) error {
@@ -227,8 +251,8 @@ func (u *unpacker) createDir(dir int, name, path string, h *tar.Header) error {
 	if err != nil {
 		return err
 	}
-	u.parents = append(u.parents, parent{fd: fd, path: path, mtime: h.ModTime})
-	return u.setOwnerAndMode(fd, h)
+	u.parents = append(u.parents, parent{fd: fd, path: path, header: h})
+	return nil
 }
 
 func (u *unpacker) createFile(ctx context.Context, dir int, name string, h *tar.Header) error {
@@ -237,39 +261,57 @@ func (u *unpacker) createFile(ctx context.Context, dir int, name string, h *tar.
 		return err
 	}
 	f := os.NewFile(uintptr(fd), "")
-	defer f.Close()
-	for left := h.Size; left > 0; left -= int64(len(u.buf)) {
+	if h.Typeflag == typeSparse {
+		err = u.writeSparse(ctx, f, h)
+	} else {
+		err = u.writeRange(ctx, f, 0, h.Size)
+	}
+	return errors.Join(err, fileError("close", f.Close()))
+}
+
+func (u *unpacker) writeSparse(ctx context.Context, f *os.File, h *tar.Header) error {
+	size, err := strconv.ParseInt(h.PAXRecords[recordSize], 10, 64)
+	if err == nil {
+		err = fileError("truncate", f.Truncate(size)) // first, because XFS preallocates when a write extends a file
+	}
+	if err != nil {
+		return damaged("it cannot have the size %s", quote(h.PAXRecords[recordSize]))
+	}
+	for left, end := h.Size, int64(0); left > 0; {
+		var r struct{ Offset, Length int64 }
+		if err := binary.Read(u.tar, binary.BigEndian, &r); err != nil {
+			return u.explain(err)
+		}
+		if left -= prefixSize; r.Offset < end || r.Length < 0 || r.Length > min(left, size-r.Offset) {
+			return damaged("its data is out of order or beyond its size")
+		}
+		const extentItem = 32
+		if err := errors.Join(u.space.add(extentItem), u.writeRange(ctx, f, r.Offset, r.Length)); err != nil {
+			return err
+		}
+		left, end = left-r.Length, r.Offset+r.Length
+	}
+	return nil
+}
+
+// writeRange reserves every block that it touches, however few bytes the archive has for it.
+func (u *unpacker) writeRange(ctx context.Context, f *os.File, offset, length int64) error {
+	if err := errors.Join(context.Cause(ctx), u.space.add(roundUp(offset%diskBlock+length, diskBlock))); err != nil {
+		return err
+	}
+	for end := offset + length; offset < end; offset += int64(len(u.buf)) {
 		if err := context.Cause(ctx); err != nil {
 			return err
 		}
-		chunk := u.buf[:min(left, int64(len(u.buf)))]
+		chunk := u.buf[:min(end-offset, int64(len(u.buf)))]
 		if _, err := io.ReadFull(u.tar, chunk); err != nil {
 			return u.explain(err)
 		}
-		if _, err := f.Write(chunk); err != nil {
+		if _, err := f.WriteAt(chunk, offset); err != nil {
 			return fileError("write", err)
 		}
 	}
-	if err := u.setOwnerAndMode(fd, h); err != nil {
-		return err
-	}
-	if err := f.Close(); err != nil {
-		return fileError("close", err)
-	}
-	return setTimes(dir, name, h.ModTime)
-}
-
-func (u *unpacker) createSymlink(dir int, name string, h *tar.Header) error {
-	if h.Linkname == "" || len(h.Linkname) > maxPath {
-		return damaged("its target is not valid")
-	}
-	if err := unix.Symlinkat(h.Linkname, dir, name); err != nil {
-		return err
-	}
-	if err := u.chown(dir, name); err != nil {
-		return err
-	}
-	return setTimes(dir, name, h.ModTime)
+	return nil
 }
 
 func (u *unpacker) createLink(dir int, name string, h *tar.Header) error {
@@ -285,7 +327,7 @@ func (u *unpacker) createLink(dir int, name string, h *tar.Header) error {
 		err = lstat(from, targetName, &st)
 	}
 	if err == nil {
-		if target := newNode(targetName, &st); !target.isRegular() && !target.isSymlink() {
+		if !newNode(targetName, &st).isStored() {
 			return invalid()
 		}
 		err = unix.Linkat(from, targetName, dir, name, 0) // does not follow a symlink

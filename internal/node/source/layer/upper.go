@@ -17,10 +17,13 @@ type node struct {
 	// link is the target of a symlink, or the redirect of a directory of the upper layer.
 	link     string
 	children *[]node // of a directory of the upper layer, sorted by name
+	// xattrs has PAX records. The scanner reads them only while the filesystem is frozen.
+	xattrs   map[string]string
 	ino      uint64
 	size     int64
 	seconds  int64 // of the mtime
 	nanos    uint32
+	uid, gid uint32
 	mode     uint16 // st_mode, or 0 for a whiteout or a missing entry
 	linked   bool   // it has several hard links
 	opaque   bool
@@ -32,7 +35,7 @@ func newNode(name string, st *unix.Stat_t) node {
 	}
 	return node{
 		name: name, ino: st.Ino, size: st.Size, mode: uint16(st.Mode), linked: st.Nlink > 1,
-		seconds: st.Mtim.Sec, nanos: uint32(st.Mtim.Nsec),
+		seconds: st.Mtim.Sec, nanos: uint32(st.Mtim.Nsec), uid: st.Uid, gid: st.Gid,
 	}
 }
 
@@ -40,6 +43,11 @@ func (n node) exists() bool    { return n.mode != 0 }
 func (n node) isDir() bool     { return n.mode&unix.S_IFMT == unix.S_IFDIR }
 func (n node) isRegular() bool { return n.mode&unix.S_IFMT == unix.S_IFREG }
 func (n node) isSymlink() bool { return n.mode&unix.S_IFMT == unix.S_IFLNK }
+
+// isStored reports whether n is of a type that an archive has, other than a directory.
+func (n node) isStored() bool {
+	return n.isRegular() || n.isSymlink() || n.mode&unix.S_IFMT == unix.S_IFIFO
+}
 
 func findNode(sorted []node, name string) (node, bool) {
 	i, found := slices.BinarySearchFunc(sorted, name, func(n node, name string) int { return strings.Compare(n.name, name) })
@@ -61,14 +69,10 @@ type scanner struct {
 	buf     []byte
 }
 
-// scan returns the entries of the upper directory.
-func (s *scanner) scan(ctx context.Context, upper *beneath.Dir) ([]node, error) {
+// scan returns the upper directory.
+func (s *scanner) scan(ctx context.Context, upper *beneath.Dir) (node, error) {
 	s.buf = make([]byte, bufferSize)
-	root := node{name: "."}
-	if err := s.scanDir(ctx, upper.Fd(), "", &root); err != nil {
-		return nil, err
-	}
-	return *root.children, nil
+	return s.scanEntry(ctx, upper.Fd(), "", ".")
 }
 
 // scanDir completes the directory n, which is an entry of parent.
@@ -127,5 +131,11 @@ func (s *scanner) scanEntry(ctx context.Context, dir int, path, name string) (n 
 	if err != nil {
 		return n, err
 	}
-	return n, s.used.add(len(n.link))
+	xattrMemory := 0
+	if s.frozen {
+		if n.xattrs, xattrMemory, err = readXattrs(dir, name, s.buf); err != nil {
+			return n, pathError("getxattr", path, err)
+		}
+	}
+	return n, s.used.add(len(n.link) + xattrMemory)
 }

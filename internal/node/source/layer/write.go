@@ -3,11 +3,13 @@ package layer
 import (
 	"archive/tar"
 	"bufio"
+	"bytes"
 	"context"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 
@@ -18,8 +20,9 @@ import (
 
 // WriteOptions configures [Write]. Admit, Reserve, Progress and Log may be nil.
 type WriteOptions struct {
-	// Base is recorded in the archive.
-	Base grant.Base
+	// Base and Owner, the mount's user and group, are recorded in the archive.
+	Base  grant.Base
+	Owner grant.Owner
 	// Spool is an empty temporary file, opened with O_RDWR and without O_APPEND, outside Upper's filesystem.
 	// It grows to the size of Upper's files, plus that of the files which change meanwhile.
 	Spool *os.File
@@ -28,7 +31,7 @@ type WriteOptions struct {
 	// Reserve is called with the spool's new total size, in steps of at least 1 MiB, before it grows.
 	// Its error aborts Write. It must not block, because Upper may be frozen.
 	Reserve func(bytes int64) error
-	// MaxBytes limits the sum of the apparent sizes of Upper's files. Hard links count once.
+	// MaxBytes limits the size of Spool. Holes are not copied, and hard links only once.
 	MaxBytes int64
 	// MaxPause limits each of the periods in which writes to the mount are blocked.
 	MaxPause time.Duration
@@ -41,8 +44,8 @@ type WriteOptions struct {
 // are those of one instant, as after a power cut that lost no completed write. It returns for how
 // long writes to the mount were blocked, and does not write to w during that time.
 //
-// The archive has no owners, extended attributes, set-user-ID or set-group-ID bits, devices, sockets
-// or FIFOs. A renamed directory of a lower layer is stored with all its content.
+// The archive has no devices or sockets, no set-user-ID or set-group-ID files, and of the extended attributes
+// only ACLs and those of users. A renamed directory of a lower layer is stored with all its content.
 //
 // Upper's filesystem must support FIFREEZE, and is read faster if it is mounted with nodev. The
 // program must call fsfreeze.Main. Errors: ErrTooLarge, those of package fsfreeze, and those of Admit, Reserve and w.
@@ -59,7 +62,7 @@ func Write(ctx context.Context, w io.Writer, s Stack, o WriteOptions) (paused ti
 
 	// A dry run finds the total, and fails before anything is written if a limit is exceeded.
 	out := &progressWriter{w: w, report: o.Progress, total: 4 * tarBlock}
-	err = walkChanges(ctx, m, func(h *tar.Header, _ entry) error {
+	err = walkChanges(ctx, m, &c, func(h *tar.Header, _ entry) error {
 		out.total += tarBlock + roundUp(h.Size, tarBlock)
 		if h.ModTime.Nanosecond() != 0 { // the most common reason for an extended header
 			out.total += 2 * tarBlock
@@ -69,28 +72,34 @@ func Write(ctx context.Context, w io.Writer, s Stack, o WriteOptions) (paused ti
 	if err != nil {
 		return c.paused, err
 	}
-	return c.paused, writeArchive(ctx, out, m, c.spool, o.Base)
+	return c.paused, writeArchive(ctx, out, m, &c, o)
 }
 
-func writeArchive(ctx context.Context, out *progressWriter, m *merger, spool *spool, base grant.Base) error {
+func writeArchive(ctx context.Context, out *progressWriter, m *merger, c *capture, o WriteOptions) error {
 	buffered := bufio.NewWriterSize(out, bufferSize)
 	archive := tar.NewWriter(buffered)
-	if err := archive.WriteHeader(manifestHeader(base)); err != nil {
+	if err := archive.WriteHeader(manifestHeader(o)); err != nil {
 		return err
 	}
-	err := walkChanges(ctx, m, func(h *tar.Header, e entry) error {
+	err := walkChanges(ctx, m, c, func(h *tar.Header, e entry) error {
 		if err := archive.WriteHeader(h); err != nil || h.Size == 0 {
 			return err
 		}
 		if e.inUpper() {
-			return copyContent(ctx, archive, spool.content(e.node), h, m.buf)
+			return copyContent(ctx, archive, c.spool.content(e.node), h.Name, h.Size, m.buf)
 		}
 		f, err := openFile(e.dir, e.name, new(unix.Stat_t))
 		if err != nil {
 			return pathError("open", h.Name, err)
 		}
 		defer f.close()
-		return copyContent(ctx, archive, f, h, m.buf)
+		if h.Typeflag != typeSparse {
+			return copyContent(ctx, archive, f, h.Name, h.Size, m.buf)
+		}
+		return f.eachRange(e.size, func(offset, length int64) error {
+			prefixed := io.MultiReader(bytes.NewReader(rangePrefix(offset, length)), f)
+			return copyContent(ctx, archive, prefixed, h.Name, prefixSize+length, m.buf)
+		})
 	})
 	if err != nil {
 		return err
@@ -106,14 +115,14 @@ func writeArchive(ctx context.Context, out *progressWriter, m *merger, spool *sp
 	return nil
 }
 
-func copyContent(ctx context.Context, w io.Writer, r io.Reader, h *tar.Header, buf []byte) error {
-	for left := h.Size; left > 0; left -= int64(len(buf)) {
+func copyContent(ctx context.Context, w io.Writer, r io.Reader, path string, size int64, buf []byte) error {
+	for left := size; left > 0; left -= int64(len(buf)) {
 		if err := context.Cause(ctx); err != nil {
 			return err
 		}
 		chunk := buf[:min(left, int64(len(buf)))]
 		if _, err := io.ReadFull(r, chunk); err != nil {
-			return fileError("read "+quote(h.Name), err)
+			return fileError("read "+quote(path), err)
 		}
 		if _, err := w.Write(chunk); err != nil {
 			return err
@@ -144,6 +153,7 @@ func (p *progressWriter) reportProgress() {
 // changeWalker produces the entries of an archive.
 type changeWalker struct {
 	merger
+	spool   *spool
 	visit   func(*tar.Header, entry) error
 	links   map[inode]string // the first path of each file with several hard links
 	entries int
@@ -152,8 +162,11 @@ type changeWalker struct {
 type inode struct{ dev, ino uint64 }
 
 // walkChanges calls visit for each entry of the archive, with the file that has its content.
-func walkChanges(ctx context.Context, m *merger, visit func(*tar.Header, entry) error) error {
-	w := changeWalker{merger: *m, visit: visit, links: map[inode]string{}}
+func walkChanges(ctx context.Context, m *merger, c *capture, visit func(*tar.Header, entry) error) error {
+	w := changeWalker{merger: *m, spool: c.spool, visit: visit, links: map[inode]string{}}
+	if err := w.emitEntry(".", entry{node: c.upper, dir: noFD}); err != nil {
+		return err
+	}
 	return w.walkDir(ctx, "", m.root, true)
 }
 
@@ -190,7 +203,7 @@ func (w *changeWalker) walkEntry(ctx context.Context, path string, parent, below
 	if err != nil {
 		return pathError("stat", path, err)
 	}
-	if e.isRegular() || e.isSymlink() {
+	if e.isStored() {
 		return w.emitEntry(path, e)
 	}
 	covered, err := w.lookup(below, name)
@@ -221,8 +234,14 @@ func (w *changeWalker) walkEntry(ctx context.Context, path string, parent, below
 	return w.walkDir(ctx, path, d, overBase)
 }
 
-func (w *changeWalker) emitEntry(path string, e entry) error {
-	h := &tar.Header{Name: path, Mode: int64(e.mode & permissionBits), ModTime: time.Unix(e.seconds, int64(e.nanos))}
+func (w *changeWalker) emitEntry(path string, e entry) (err error) {
+	if !e.inUpper() {
+		if e.xattrs, _, err = readXattrs(e.dir, e.name, w.buf); err != nil {
+			return pathError("getxattr", path, err)
+		}
+	}
+	h := e.header()
+	h.Name = path
 	id := inode{e.dev, e.ino}
 	switch first := w.links[id]; {
 	case e.isDir():
@@ -231,8 +250,12 @@ func (w *changeWalker) emitEntry(path string, e entry) error {
 		h.Typeflag, h.Linkname = tar.TypeLink, first
 	case e.isSymlink():
 		h.Typeflag, h.Linkname = tar.TypeSymlink, e.link
+	case e.isRegular():
+		if err := w.describeContent(h, e); err != nil {
+			return pathError("read", path, err)
+		}
 	default:
-		h.Typeflag, h.Size = tar.TypeReg, e.size
+		h.Typeflag = tar.TypeFifo
 	}
 	if e.linked && !e.isDir() && h.Typeflag != tar.TypeLink {
 		const itemMemory = 64
@@ -244,8 +267,31 @@ func (w *changeWalker) emitEntry(path string, e entry) error {
 	return w.emit(h, e, roleLiteral)
 }
 
+// describeContent sets the type and size of a regular file.
+func (w *changeWalker) describeContent(h *tar.Header, e entry) error {
+	h.Typeflag, h.Size = tar.TypeReg, e.size
+	var stored extent
+	if e.inUpper() {
+		stored = w.spool.index[e.ino]
+	} else if e.mayBeSparse { // or compressed
+		f, err := openFile(e.dir, e.name, new(unix.Stat_t))
+		if err != nil {
+			return err
+		}
+		defer f.close()
+		if err := f.eachRange(e.size, func(_, length int64) error { stored.length += prefixSize + length; return nil }); err != nil {
+			return err
+		}
+		stored.sparse = stored.length != prefixSize+e.size
+	}
+	if stored.sparse && e.size > 0 { // an empty file may have the inode number of an earlier copy
+		h.Typeflag, h.Size, h.PAXRecords[recordSize] = typeSparse, stored.length, strconv.FormatInt(e.size, 10)
+	}
+	return nil
+}
+
 func (w *changeWalker) emitMarker(path, role string) error {
-	return w.emit(&tar.Header{Typeflag: tar.TypeReg, Name: path, ModTime: time.Unix(0, 0)}, entry{}, role)
+	return w.emit(&tar.Header{Typeflag: tar.TypeReg, Name: path, ModTime: time.Unix(0, 0), PAXRecords: map[string]string{}}, entry{}, role)
 }
 
 func (w *changeWalker) emit(h *tar.Header, e entry, role string) error {
@@ -254,7 +300,7 @@ func (w *changeWalker) emit(h *tar.Header, e entry, role string) error {
 	}
 	h.Format = tar.FormatPAX
 	if _, name := split(strings.TrimSuffix(h.Name, "/")); impliedRole(name) != role {
-		h.PAXRecords = map[string]string{recordRole: role}
+		h.PAXRecords[recordRole] = role
 	}
 	return w.visit(h, e)
 }

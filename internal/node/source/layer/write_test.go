@@ -45,7 +45,7 @@ func TestChangesAreListedAndStoredAsAnOCILayer(t *testing.T) {
 	list.Stdin = bytes.NewReader(archive)
 	names, err := list.CombinedOutput()
 	check(t, err)
-	wantLines(t, strings.Fields(string(names)), "edited", "emptied/", "emptied/.wh..wh..opq", ".wh.gone", "link",
+	wantLines(t, strings.Fields(string(names)), "./", "edited", "emptied/", "emptied/.wh..wh..opq", "fifo", ".wh.gone", "link",
 		"new/", "new/sub/", "new/sub/f", "new.txt", ".wh.old", ".wh.socket", "touched")
 
 	r := bytes.NewReader(archive)
@@ -59,6 +59,20 @@ func TestADirectoryInThePlaceOfAnotherOfTheBaseIsStoredWhole(t *testing.T) {
 	check(t, unix.Renameat2(unix.AT_FDCWD, v.path+"/a", unix.AT_FDCWD, v.path+"/b", unix.RENAME_EXCHANGE))
 	wantLines(t, v.diff(), "D a/sub/1", "A a/sub/2", "A b/sub/1", "D b/sub/2")
 	wantFork(t, readTree(t, v.path), readTree(t, v.fork(v.write(v.options())).path))
+}
+
+func TestARenamedDirectoryOfTheBaseKeepsItsOwnersAndHolesButNoPrivileges(t *testing.T) {
+	base := t.TempDir()
+	create(t, base, "root-only/key", "root-only/sparse")
+	check(t, errors.Join(os.Chmod(base+"/root-only", 0o700), os.Truncate(base+"/root-only/sparse", 8<<20), unix.Chmod(base+"/root-only/key", 0o6755)))
+	check(t, unix.Setxattr(base+"/root-only/key", "trusted.any", nil, 0))
+	v := mountView(t, fsfreezetest.Mount(t, "64M", "-I", "256"), "", base)
+	check(t, os.Rename(v.path+"/root-only", v.path+"/moved"))
+	archive := v.write(v.options())
+	if len(archive) > 64<<10 {
+		t.Errorf("the archive has %d bytes", len(archive))
+	}
+	wantFork(t, readTree(t, v.path), readTree(t, v.fork(archive).path))
 }
 
 // A snapshot of the writer's files is consistent if each has the counter of its predecessor, or all
@@ -239,7 +253,7 @@ func TestAFailedSnapshotLeavesTheMountWritableAndNamesNoPathOfTheNode(t *testing
 		prepare func(t *testing.T, o *layer.WriteOptions)
 		want    error
 	}{
-		"a sparse file": {func(t *testing.T, _ *layer.WriteOptions) { check(t, os.Truncate("file", 1<<33)) }, layer.ErrTooLarge},
+		"too much data": {func(_ *testing.T, o *layer.WriteOptions) { o.MaxBytes = 1 }, layer.ErrTooLarge},
 		"a deep tree":   {func(t *testing.T, _ *layer.WriteOptions) { create(t, ".", strings.Repeat("d/", 257)) }, layer.ErrTooLarge},
 		"a long path": {func(t *testing.T, _ *layer.WriteOptions) {
 			long := strings.Repeat(strings.Repeat("\x1b", 255)+"/", 9)

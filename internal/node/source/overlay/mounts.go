@@ -199,7 +199,7 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 		return nil, err
 	}
 	defer disk.Close()
-	if err := errors.Join(disk.Mkdir(upperDir, 0o755), disk.Mkdir(workDir, 0o700)); err != nil {
+	if err := disk.Mkdir(upperDir, 0o755); err != nil {
 		return nil, err
 	}
 	stack, err := d.openStack(rec)
@@ -213,7 +213,13 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 			return nil, err
 		}
 	}
-	if err := setRootAttributes(stack, rec.Owner); err != nil {
+	// The tenant may change the root later. Only a shared folder's permissions keep applying.
+	if _, err := os.Lstat(fdPath(disk) + "/" + workDir); errors.Is(err, fs.ErrNotExist) || rec.Base.Kind == grant.KindSharedFolder {
+		if err := setRootAttributes(stack, rec.Owner); err != nil {
+			return nil, err
+		}
+	}
+	if err := disk.Mkdir(workDir, 0o700); err != nil {
 		return nil, err
 	}
 	// Overlayfs creates files in its work directory when it is mounted, which must succeed although the tenant has
@@ -244,9 +250,13 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 	}}, 0)
 }
 
-// setRootAttributes sets the attributes of the overlay's root, which are those of its upper directory. It
-// belongs to owner, unless the base's root restricts who may enter: then it restricts access in the same way.
+// setRootAttributes sets the attributes of the overlay's root, which are those of its upper directory. A fork
+// has those of its origin. Any other root belongs to owner, unless the base's root restricts who may enter:
+// then it restricts access in the same way.
 func setRootAttributes(stack layer.Stack, owner grant.Owner) error {
+	if stack.Snapshot != nil {
+		return stack.CopyRoot()
+	}
 	const publicRead = unix.S_IROTH | unix.S_IXOTH
 	var base unix.Stat_t
 	if err := unix.Fstat(stack.Base.Fd(), &base); err != nil {

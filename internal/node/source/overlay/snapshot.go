@@ -101,8 +101,8 @@ func (v *view) writeLayer(ctx context.Context, w io.Writer, rec record, stack la
 		return err
 	}
 	return layer.Write(ctx, w, stack, layer.WriteOptions{
-		Base: rec.Base, Spool: spool, Admit: admit, Reserve: reserveInSteps(space, diskspace.Writes, 0),
-		MaxBytes: rec.Size, MaxPause: v.store.cfg.MaxPause, Progress: progress, Log: v.store.cfg.Log,
+		Base: rec.Base, Owner: rec.Owner, Spool: spool, Admit: admit, Reserve: reserveInSteps(space, diskspace.Writes, 0),
+		MaxBytes: 2 * rec.Size, MaxPause: v.store.cfg.MaxPause, Progress: progress, Log: v.store.cfg.Log,
 	})
 }
 
