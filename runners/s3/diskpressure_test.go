@@ -89,10 +89,34 @@ func TestWritesStreamOnATightDiskAndFailBeforeKubeletEvicts(t *testing.T) {
 	f.want(t, "large", content)
 
 	disk.take(t, 12<<20)
-	if err := os.WriteFile(m.path("small"), content[:1<<20], 0o644); !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("below the floor: %v", err)
+	const size = 256 << 10 // too small to be streamed
+	for i := 0; i < len(content)/size && err == nil; i++ {
+		if file, err = os.Create(m.path(fmt.Sprint(i))); err == nil {
+			defer file.Close()
+			_, err = file.Write(content[:size])
+		}
+	}
+	if free := disk.free(t); !errors.Is(err, syscall.ENOSPC) || free < writesFloor-diskSlack {
+		t.Errorf("open files below the floor: got %v, and %d MiB are free", err, free>>20)
 	}
 	must(t, m.readUncached("large", content))
+}
+
+// kubelet's image garbage collection lets a healthy node's disk fill beyond the floor.
+func TestFilesAreSavedAfterANeighbourHasFilledTheDiskBeyondTheFloor(t *testing.T) {
+	s, f := startFakeS3(t)
+	content, disk := pattern(24<<20), newSmallDisk(t)
+	m := disk.mount(t, s)
+	file, err := os.Create(m.path("open"))
+	must(t, err)
+	_, err = file.Write(content[:1<<20])
+	must(t, err)
+	disk.take(t, smallDiskSize-writesFloor+diskSlack+4<<20)
+	_, err = file.Write(content[1<<20:])
+	must(t, errors.Join(err, file.Close()))
+	f.want(t, "open", content)
+	must(t, os.WriteFile(m.path("new"), content[:1], 0o644))
+	f.want(t, "new", content[:1])
 }
 
 // A hole is reserved, but other mounts see its space as free.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -52,6 +53,8 @@ type filesystem struct {
 	lastLog     time.Time // when logError last logged
 	lastHealthy time.Time // when the health check of statfs(2) last succeeded
 	cacheFree   int64     // bytes of the cache that no write buffer has reserved; the block cache uses them
+	// exceedsAllowance is allowance() < 0, for callers that do not hold mu.
+	exceedsAllowance atomic.Bool
 
 	lastID     uint64
 	root       *inode

@@ -25,6 +25,8 @@ const (
 	// diskSlack is by how many bytes reserved writes may overrun the disk's floor, so that two mounts that
 	// stream at the floor do not fail each other.
 	diskSlack = 16 << 20
+	// allowanceSlack is in bytes: the write that a stream makes room for, and the rounding to blocks.
+	allowanceSlack = 2 << 20
 )
 
 var errCacheFull = fmt.Errorf("%w: %w", objectstore.SafeError("the files that are being written do not fit into the cache: write fewer at a time, or raise its size"), syscall.ENOSPC)
@@ -86,14 +88,18 @@ func (f *filesystem) checkDisk(bytes, slack int64) error {
 
 // room returns how many more bytes a buffer may reserve. A tight disk acts like a smaller cache.
 func (f *filesystem) room() int64 {
-	return min(f.cacheFree, f.diskState(diskspace.Writes).Room().Bytes+f.blocks.DiskUsed())
+	return min(f.cacheFree, max(f.allowance(), f.diskState(diskspace.Writes).Room().Bytes+f.blocks.DiskUsed()))
 }
+
+// allowance returns how many more bytes buffers may reserve regardless of the disk's floor. Others can fill the
+// disk beyond that, and a mount must then still be able to stream its files.
+func (f *filesystem) allowance() int64 { return minStreamCache() + allowanceSlack - (f.cacheSize - f.cacheFree) }
 
 // writeToDisk calls write, and repeats it after emptying the block cache if the disk is full. A reservation
 // is not enough: other processes do not see it until it is written. It does not need f.mu.
 func (f *filesystem) writeToDisk(bytes int64, write func() error) error {
 	attempt := func() error {
-		if err := f.checkDisk(bytes, diskSlack); err != nil {
+		if err := f.checkDisk(bytes, diskSlack); err != nil && f.exceedsAllowance.Load() {
 			return err
 		}
 		return write()
@@ -108,6 +114,7 @@ func (f *filesystem) writeToDisk(bytes int64, write func() error) error {
 // addFreeSpace changes f.cacheFree, and with it the limit of the block cache: writes take precedence.
 func (f *filesystem) addFreeSpace(bytes int64) {
 	f.cacheFree += bytes
+	f.exceedsAllowance.Store(f.allowance() < 0)
 	f.blocks.SetDiskLimit(f.cacheFree)
 }
 
