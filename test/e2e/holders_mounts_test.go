@@ -167,7 +167,7 @@ func exclusiveClaimIsHandedOver(t *testing.T, w *holderWorld) {
 
 // lingeringHoldersBlockNothing ends with uninstalling the release.
 func lingeringHoldersBlockNothing(t *testing.T, w *holderWorld) {
-	w.createClaims(t, testClaim{name: "deleted", driver: fuseDriver}, testClaim{name: "kept", driver: fuseDriver})
+	w.createClaims(t, testClaim{name: "deleted"}, testClaim{name: "kept", driver: fuseDriver, access: "ReadWriteMany"})
 	leaveHolders := func(mounts ...grant.Mount) {
 		p := w.run(t, pooled(t, "brief", withPullSecret))
 		w.mustGrant(t, p, mounts...)

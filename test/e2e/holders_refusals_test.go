@@ -4,12 +4,7 @@ import (
 	"fmt"
 	"os"
 	"testing"
-	"time"
 
-	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-
-	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 )
 
@@ -24,10 +19,11 @@ const sharedAgain = `
 func refusalsAreExplained(t *testing.T, w *holderWorld) {
 	w.apply(t, sharedAgain, fmt.Sprintf(csiDriverObject, diskDriver, true))
 	w.createClaims(t, testClaim{name: "elsewhere", node: "node-2"}, testClaim{name: "disk", driver: diskDriver},
-		testClaim{name: "broken", driver: fuseDriver}, testClaim{name: "no-quota"}, testClaim{name: "no-room"})
+		testClaim{name: "broken", driver: fuseDriver}, testClaim{name: "no-quota"})
 	w.awaitBound(t, "shared-again")
 	must(t, os.Remove(w.backing("broken")))
 	p := w.run(t, pooled(t, "refused", withPullSecret))
+	artifact := pushArtifact(t, "artifact").reference
 
 	cases := []struct {
 		mount  grant.Mount
@@ -40,6 +36,8 @@ func refusalsAreExplained(t *testing.T, w *holderWorld) {
 		{claimMount("shared-again"), grant.CodeVolumeRefused, "shared filesystem of Node Mounts"},
 		{claimMount("broken"), grant.CodeHolderFailed, "no such volume"},
 		{imageMount(registryHost+"/tools:absent", "absent", grant.ReadOnly), grant.CodePullFailed, "not found"},
+		{imageMount(artifact, "artifact", grant.ReadOnly), grant.CodeInvalidSource, "OCI artifact"},
+		{imageMount(artifact, "copy", grant.CopyOnWrite), grant.CodeInvalidSource, "OCI artifact"},
 	}
 	var mounts []grant.Mount
 	for _, c := range cases {
@@ -60,31 +58,6 @@ func refusalsAreExplained(t *testing.T, w *holderWorld) {
 	w.awaitFailure(t, p, "no-quota", grant.CodeHolderFailed, "exceeded quota")
 	w.mustKubectl(t, "delete", "quota/pods")
 	w.awaitStatus(t, p, isMounted)
-	w.revokeAll(t, p)
-	w.noHolderLeft(t)
-
-	filler := w.fillNode(t)
-	w.request(t, p, claimMount("no-room"))
-	w.awaitFailure(t, p, "no-room", grant.CodeHolderFailed, "Insufficient cpu")
-	w.removeAll(t, filler)
-	w.awaitStatus(t, p, isMounted)
 	w.removeAll(t, p)
 	w.noHolderLeft(t)
-}
-
-// fillNode runs a Pod that requests all of the node's remaining CPU.
-func (w *holderWorld) fillNode(t *testing.T) *corev1.Pod {
-	t.Helper()
-	ctx := within(t, time.Minute)
-	n, err := w.api.CoreV1().Nodes().Get(ctx, w.Name(), metav1.GetOptions{})
-	must(t, err)
-	pods, err := w.api.CoreV1().Pods("").List(ctx, metav1.ListOptions{FieldSelector: "status.phase!=Succeeded,status.phase!=Failed"})
-	must(t, err)
-	free := n.Status.Allocatable.Cpu()
-	for _, p := range pods.Items {
-		for _, c := range p.Spec.Containers {
-			free.Sub(*c.Resources.Requests.Cpu())
-		}
-	}
-	return w.run(t, pooled(t, "filler", func(r *client.Runtime) { r.Resources.Requests = corev1.ResourceList{corev1.ResourceCPU: *free} }))
 }

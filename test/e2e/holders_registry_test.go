@@ -97,22 +97,39 @@ func pushTools(t *testing.T, repository, version string) pushedImage {
 	return pushImage(t, repository, "v1", layer.Bytes())
 }
 
-// pushImage pushes an image of one uncompressed layer, as the OCI distribution specification describes.
+func blobDigest(content []byte) string { return fmt.Sprintf("sha256:%x", sha256.Sum256(content)) }
+
+// pushImage pushes an image of one uncompressed layer.
 func pushImage(t *testing.T, repository, tag string, layer []byte) pushedImage {
 	t.Helper()
+	config := fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "rootfs": {"type": "layers", "diff_ids": [%q]}}`, runtime.GOARCH, blobDigest(layer))
+	return pushManifest(t, repository, tag, blob{"application/vnd.oci.image.config.v1+json", config}, blob{"application/vnd.oci.image.layer.v1.tar", layer})
+}
+
+// pushArtifact pushes one file, as `oras push` does.
+func pushArtifact(t *testing.T, repository string) pushedImage {
+	t.Helper()
+	return pushManifest(t, repository, "v1", blob{"application/vnd.oci.empty.v1+json", []byte("{}")}, blob{"application/octet-stream", []byte("weights")})
+}
+
+type blob struct {
+	mediaType string
+	content   []byte
+}
+
+// pushManifest follows the OCI distribution specification.
+func pushManifest(t *testing.T, repository, tag string, config, layer blob) pushedImage {
+	t.Helper()
 	ctx := within(t, time.Minute)
-	digest := func(blob []byte) string { return fmt.Sprintf("sha256:%x", sha256.Sum256(blob)) }
-	upload := func(kind string, blob []byte) (descriptor string) {
+	upload := func(b blob) (descriptor string) {
 		started, err := callRegistry(ctx, http.MethodPost, registryURL(repository+"/blobs/uploads/"), "", nil)
 		must(t, err)
-		_, err = callRegistry(ctx, http.MethodPut, started.Get("Location")+"&digest="+digest(blob), "application/octet-stream", blob)
+		_, err = callRegistry(ctx, http.MethodPut, started.Get("Location")+"&digest="+blobDigest(b.content), "application/octet-stream", b.content)
 		must(t, err)
-		return fmt.Sprintf(`{"mediaType": "application/vnd.oci.image.%s", "digest": %q, "size": %d}`, kind, digest(blob), len(blob))
+		return fmt.Sprintf(`{"mediaType": %q, "digest": %q, "size": %d}`, b.mediaType, blobDigest(b.content), len(b.content))
 	}
 	const mediaType = "application/vnd.oci.image.manifest.v1+json"
-	config := fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "rootfs": {"type": "layers", "diff_ids": [%q]}}`, runtime.GOARCH, digest(layer))
-	manifest := fmt.Appendf(nil, `{"schemaVersion": 2, "mediaType": %q, "config": %s, "layers": [%s]}`,
-		mediaType, upload("config.v1+json", config), upload("layer.v1.tar", layer))
+	manifest := fmt.Appendf(nil, `{"schemaVersion": 2, "mediaType": %q, "config": %s, "layers": [%s]}`, mediaType, upload(config), upload(layer))
 	stored, err := callRegistry(ctx, http.MethodPut, registryURL(repository+"/manifests/"+tag), mediaType, manifest)
 	must(t, err)
 	return pushedImage{registryHost + "/" + repository + ":" + tag, stored.Get("Docker-Content-Digest")}

@@ -48,7 +48,7 @@ func TestVolumesAndImages(t *testing.T) {
 	run("the next sandbox finds the files of a claim", claimsOutliveSandboxes)
 	run("an image is run, changed and forked", imagesAreMounted)
 	run("refusals have a code and a reason", refusalsAreExplained)
-	run("kubelet preempts a holder without waiting for it", preemptionBlocksNothing)
+	run("a full, tainted and cordoned node gets a holder", closedNodeGetsAHolder)
 	if soak() { // before the first reboot, which ends provision
 		run("the guides work under gVisor", func(t *testing.T, w *holderWorld) { followHolderGuides(t, w, gVisorManifest(t)) })
 	}
@@ -56,6 +56,7 @@ func TestVolumesAndImages(t *testing.T) {
 	if soak() {
 		run("a copy of an image survives a moved tag", movedTagKeepsTheChanges)
 		run("an allowed driver may attach", allowedDriverAttaches)
+		run("only an eviction ends a holder that is in use", gracePeriodIsBounded)
 	}
 
 	w.ok(t, 0, "install", "--set", "holders.linger=1h")

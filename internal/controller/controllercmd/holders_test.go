@@ -1,7 +1,6 @@
 package controllercmd
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -47,6 +46,7 @@ func TestHolders(t *testing.T) {
 	s.User(t, "controller", append(slices.Clone(rights),
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"create", "delete"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"events", "persistentvolumeclaims"}, Verbs: []string{"get", "list", "watch"}},
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"limitranges"}, Verbs: []string{"list"}},
 		rbacv1.PolicyRule{APIGroups: []string{"", "storage.k8s.io"}, Resources: []string{"nodes", "persistentvolumes", "storageclasses", "csidrivers"}, Verbs: []string{"get"}},
 		rbacv1.PolicyRule{APIGroups: []string{"coordination.k8s.io"}, Resources: []string{"leases"}, Verbs: []string{"*"}},
 	)...)
@@ -68,6 +68,16 @@ func TestHolders(t *testing.T) {
 		"a killed holder's claim stays with its tenant":   killedExclusiveHolder,
 		"a claim that vanishes ends its lingering holder": vanishedClaim,
 		"PodMounts grant volumes and images":              holderKindsInPodMounts,
+		"cluster-autoscaler neither moves nor evicts one": autoscalerIgnoresHolders,
+		"no taint keeps a holder off its node":            taintsDoNotStopHolders,
+		"a policy may restrict tolerations":               restrictedTolerations,
+		"a holder needs no quota of CPU or memory":        exhaustedComputeQuota,
+		"a holder requests what a LimitRange demands":     limitRanges,
+		"grace periods are bounded, and outlast tenants":  gracePeriods,
+		"no idle holder keeps a claim from another node":  lingering,
+		"no idle holder stays on a cordoned node":         drainedNode,
+		"a holder on a dead node is named":                deadNode,
+		"a dead node gets no holder":                      noHolderOnADeadNode,
 	} {
 		t.Run(name, func(t *testing.T) { test(c.on(t).newHolding()) })
 	}
@@ -242,21 +252,6 @@ func replacedHolder(h holding) {
 	h.waitForProblem(tenant, "image/tools", "", "")
 }
 
-func pendingHolder(h holding) {
-	first := h.tenant("first", "a", "image/tools")
-	h.setStatus(h.waitForHolders("image/tools", 1)[0], corev1.PodStatus{Phase: corev1.PodPending, Conditions: []corev1.PodCondition{{
-		Type: corev1.PodScheduled, Status: corev1.ConditionFalse, Reason: corev1.PodReasonUnschedulable, Message: "0/2 nodes are available: 1 node(s) had untolerated taint(s).",
-	}}})
-	h.waitForProblem(first, "image/tools", grant.CodeHolderFailed, "untolerated taint")
-	second, gpu := h.newTenant("second", "a"), corev1.Toleration{Key: "gpu", Operator: corev1.TolerationOpExists}
-	second.Spec.Tolerations = []corev1.Toleration{gpu}
-	h.launch(second, "image/tools")
-	h.waitForHolder("image/tools", func(p *corev1.Pod) bool { return slices.Contains(p.Spec.Tolerations, gpu) })
-	h.grant(first)
-	h.must(h.Delete(h.Context(), second)) // it stays, terminating
-	h.waitForHolders("image/tools", 0)
-}
-
 func kubeletReasons(h holding) {
 	h.claim("data", hostPath("/data"))
 	tenant := h.tenant("tenant", "a", "image/tools", "volume/data/path")
@@ -282,12 +277,7 @@ func quotaReported(h holding) {
 	h.must(h.Create(h.Context(), quota))
 	quota.Status = corev1.ResourceQuotaStatus{Hard: one, Used: one}
 	h.must(h.Status().Update(h.Context(), quota))
-	h.eventually("the quota", func() error {
-		if h.Create(h.Context(), h.newTenant("probe", "a"), client.DryRunAll) == nil {
-			return errors.New("it is not enforced")
-		}
-		return nil
-	})
+	h.waitUntilRefused(h.newTenant("probe", "a"))
 	h.grant(tenant, "image/tools")
 	h.waitForProblem(tenant, "image/tools", grant.CodeHolderFailed, "exceeded quota: q")
 	h.must(h.Delete(h.Context(), quota))

@@ -126,6 +126,20 @@ func TestAVolumeWithFilesKeepsItsOwnerAndOnlyTheGrantedDirectoryIsMounted(t *tes
 	}
 }
 
+// containerd unpacks no layer of an OCI artifact, and mounts an empty snapshot without an error.
+func TestAnImageWithoutFilesIsRefusedInEveryMode(t *testing.T) {
+	t.Parallel()
+	n := newHolderNode(t)
+	p, m := n.RunningPod("pod"), image("model@"+digestOf("a"))
+	h := p.NewHolder("a", m).Start(newVolume(t, n))
+	for _, m.Mode = range []grant.Mode{grant.ReadOnly, grant.CopyOnWrite} {
+		mustRefuse(p, m, grant.CodeInvalidSource, "OCI artifact")
+	}
+	if mustHaveNoAnchors(t, n); !h.Delete() {
+		t.Error("the holder is still pinned")
+	}
+}
+
 func TestAHolderStaysPinnedUntilItsLastMountIsNoLongerHeld(t *testing.T) {
 	t.Parallel()
 	n := newHolderNode(t)
