@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -106,13 +107,14 @@ func (a *Anchor) ensure(ctx context.Context, h holder.Pod) error {
 	if a.mounted {
 		return nil
 	}
+	reference, isImage := strings.CutPrefix(h.Source, string(grant.KindImage)+"/")
 	// A canceled call would go on, and get in the way of the release that follows.
-	volume, err := withTimeout(context.WithoutCancel(ctx), a, a.mount)
+	volume, err := withTimeout(context.WithoutCancel(ctx), a, func() (mnt.DirInfo, error) { return a.mount(isImage) })
 	if err != nil {
 		return err
 	}
 	a.mounted, a.ref = true, holder.Ref{ID: a.id, Name: h.Name}
-	if reference, isImage := strings.CutPrefix(h.Source, string(grant.KindImage)+"/"); isImage {
+	if isImage {
 		a.ref.Digest = cmp.Or(grant.ImageDigest(reference), a.digestFromRuntime(volume), h.Digest)
 	}
 	a.watch()
@@ -120,7 +122,7 @@ func (a *Anchor) ensure(ctx context.Context, h holder.Pod) error {
 }
 
 // mount returns the root of the volume.
-func (a *Anchor) mount() (volume mnt.DirInfo, err error) {
+func (a *Anchor) mount(isImage bool) (volume mnt.DirInfo, err error) {
 	table := a.store.cfg.Table
 	if err := os.MkdirAll(a.path(), 0o700); err != nil {
 		return volume, err
@@ -137,6 +139,11 @@ func (a *Anchor) mount() (volume mnt.DirInfo, err error) {
 		defer source.Close()
 		if err := a.checkMounted(source); err != nil {
 			return err
+		}
+		if isImage {
+			if _, err := source.ReadDirNames(1); errors.Is(err, io.EOF) {
+				return ErrEmptyImage
+			}
 		}
 		clone, err = table.Clone(source, 0)
 		return err

@@ -33,6 +33,10 @@ var ErrNotRunning = errors.New("the holder is not running")
 // ErrNoVolume means that the container runtime has mounted nothing at holder.MountPath.
 var ErrNoVolume = errors.New("the container runtime has not mounted the volume in the holder")
 
+// ErrEmptyImage means that the container runtime has mounted an image without files. containerd does that,
+// without an error, for an OCI artifact.
+var ErrEmptyImage = errors.New("the container runtime found no files in the image")
+
 // Processes finds and inspects the processes of holders. *procs.Finder implements it.
 type Processes interface {
 	List(podUID string) ([]procs.Process, error)
@@ -98,7 +102,7 @@ func (s *Store) all() []*Anchor {
 }
 
 // Acquire pins a running holder and returns its anchor, on which the caller must call Done. It must be called
-// after Start. Errors: ErrNotRunning, ErrNoVolume, and those of package deadline.
+// after Start. Errors: ErrNotRunning, ErrNoVolume, ErrEmptyImage, and those of package deadline.
 func (s *Store) Acquire(ctx context.Context, h holder.Pod) (*Anchor, error) {
 	id := h.UID + "." + h.ContainerID
 	s.mu.Lock()

@@ -43,6 +43,8 @@ func Explain(err error) (grant.Code, string) {
 		return grant.CodeMountFailed, ErrTargetOccupied.Error()
 	case errors.Is(err, anchor.ErrNoVolume):
 		return grant.CodeHolderFailed, anchor.ErrNoVolume.Error() + ": image volumes need containerd 2.1 or CRI-O 1.31"
+	case errors.Is(err, anchor.ErrEmptyImage):
+		return grant.CodeInvalidSource, anchor.ErrEmptyImage.Error() + ", as happens with an OCI artifact: build an image with `FROM scratch` and `COPY`, and grant it under a new tag"
 	case errors.Is(err, beneath.ErrEscapes):
 		return grant.CodeInvalidSource, "the source leads outside the claim or through a symbolic link: name the real directory"
 	case errors.Is(err, unix.ENOTDIR):
