@@ -163,7 +163,7 @@ func holderCodes() []CodeInfo {
 			Remedy: "Check the reference; a private image needs its Secret in the imagePullSecrets of the Pod's template or service account.",
 		},
 		{
-			Code: CodeHolderFailed, Meaning: "The holder Pod of the volume or image was not admitted, scheduled or started, for example because of a ResourceQuota, a full node, a CSI driver's error, or a cluster without image volumes.",
+			Code: CodeHolderFailed, Meaning: "The holder Pod of the volume or image was not admitted, scheduled or started, for example because of a limit on Pods, disk pressure, a CSI driver's error, or a cluster without image volumes.",
 			Remedy: "Read the message for the reason of the API server, the scheduler or kubelet; the controller keeps retrying.",
 		},
 	}

@@ -156,17 +156,14 @@ nodeMountGateway:
 # The kinds `volume` and `image` are mounted from holders: small Pods that the controller creates in the
 # tenant's namespace and on its node, for which kubelet mounts the claim or the image.
 holders:
-  # How long an unused holder stays, so that the next grant of its volume or image need not wait for a Pod to start.
+  # How long an unused holder stays, so that the next grant of its volume or image need not wait for a Pod to start. The holder of a claim that only one node or Pod can use ends at once, unless the volume is local.
   linger: 5m
+  # How long a holder that is drained, preempted or deleted by hand keeps its volume for existing mounts. It is raised to outlast the tenants' own grace period. When kubelet preempts a holder, it starts no Pod for that long.
+  gracePeriod: 10m
   # Image of the holders' container: any image with `sh`, `mkdir`, `rmdir` and `sleep`. Defaults to `image`. The served namespaces must be able to pull it without the release's `imagePullSecrets`.
   image: ""
-  # Requests and limits. A ResourceQuota on `limits.cpu` requires a CPU limit.
-  resources:
-    requests:
-      cpu: 1m
-      memory: 8Mi
-    limits:
-      memory: 32Mi
+  # Requests and limits. Those that are not set are zero, or the least that a LimitRange allows, so that a holder fits on a full node and in an exhausted quota.
+  resources: {}
   # Additional labels of the holders, such as `sidecar.istio.io/inject: "false"`.
   podLabels: {}
   # Additional annotations of the holders, such as `gke-gcsfuse/volumes: "true"`.

@@ -27,10 +27,10 @@ func TestVolumesAndImagesEachWorkWithoutASharedClaim(t *testing.T) {
 
 func TestTheControllerGetsTheHoldersValues(t *testing.T) {
 	args := controllerArguments(t, least, withHolders, `{nodeMountGateway: {extraClaims: {b: homes-2, gone: null}, maxMountsPerPod: 7},
-holders: {linger: 1h30m, image: "busybox:1", podLabels: {a: "b"}, podAnnotations: {c: "d"}, allowAttach: [one.example.org, two.example.org]}}`)
+holders: {linger: 1h30m, gracePeriod: 90s, resources: {requests: {memory: 8Mi}}, image: "busybox:1", podLabels: {a: "b"}, podAnnotations: {c: "d"}, allowAttach: [one.example.org, two.example.org]}}`)
 	for _, want := range []string{
 		"--holder-image=busybox:1", "--holder-linger=1h30m", `--holder-labels={"a":"b"}`, `--holder-annotations={"c":"d"}`,
-		`--holder-resources={"limits":{"memory":"32Mi"},"requests":{"cpu":"1m","memory":"8Mi"}}`,
+		`--holder-resources={"requests":{"memory":"8Mi"}}`, "--holder-grace-period=90s",
 		"--holder-allow-attach=one.example.org,two.example.org", "--shared-claims=homes-2,shared-fs", "--max-mounts-per-pod=7",
 	} {
 		if !slices.Contains(args, want) {
@@ -41,7 +41,7 @@ holders: {linger: 1h30m, image: "busybox:1", podLabels: {a: "b"}, podAnnotations
 
 func TestEachKindAddsOnlyTheRightsThatItNeeds(t *testing.T) {
 	base := rights(t, must(t, least, "controller: {enabled: true}").objects)
-	both := []string{"create,delete pods in " + runtimes, "get nodes in all namespaces", "get,list,watch events in " + runtimes}
+	both := []string{"create,delete pods in " + runtimes, "get nodes in all namespaces", "get,list,watch events in " + runtimes, "list limitranges in " + runtimes}
 	for value, want := range map[string][]string{
 		"images": both,
 		"volumes": append([]string{

@@ -7,7 +7,7 @@ later. The names must match package internal/holder.
 {{- $label := toJson "mounts.datalayer.io/holder" }}
 {{- $tenant := toJson "mounts.datalayer.io/holder-tenant" }}
 {{- $isController := include "node-mounts.isController" . }}
-{{- $annotations := concat (list "mounts.datalayer.io/holder-tenant" "cluster-autoscaler.kubernetes.io/safe-to-evict") (keys .Values.holders.podAnnotations) | uniq | sortAlpha }}
+{{- $annotations := concat (list "mounts.datalayer.io/holder-tenant" "cluster-autoscaler.kubernetes.io/daemonset-pod" "cluster-autoscaler.kubernetes.io/enable-ds-eviction") (keys .Values.holders.podAnnotations) | uniq | sortAlpha }}
 # The agents mount from holders, so only the controller may create one, and it cannot be changed.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy

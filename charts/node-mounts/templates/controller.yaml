@@ -58,6 +58,7 @@ spec:
             - {{ printf "--holder-image=%s" (.Values.holders.image | default (include "node-mounts.image" .)) | quote }}
             - --holder-priority-class={{ include "node-mounts.fullname" . }}-holder
             - --holder-linger={{ .Values.holders.linger }}
+            - --holder-grace-period={{ .Values.holders.gracePeriod }}
             - {{ printf "--holder-resources=%s" (toJson (.Values.holders.resources | default dict)) | quote }}
             - {{ printf "--holder-labels=%s" (toJson .Values.holders.podLabels) | quote }}
             - {{ printf "--holder-annotations=%s" (toJson .Values.holders.podAnnotations) | quote }}

@@ -7,6 +7,10 @@
 - apiGroups: [""]
   resources: [pods]
   verbs: [create, delete]
+# A holder requests only what these demand.
+- apiGroups: [""]
+  resources: [limitranges]
+  verbs: [list]
 # kubelet reports a failed mount only in an event.
 - apiGroups: [""]
   resources: [events]
@@ -27,7 +31,7 @@ metadata:
   labels:
     {{- $labels | nindent 4 }}
 rules:
-  # A holder is owned by its Node.
+  # A holder is owned by its Node, and needs it to be ready.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get]

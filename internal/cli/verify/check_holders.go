@@ -72,6 +72,7 @@ func (f Facts) holderPermissions() []Permission {
 	served, cluster := f.checkedNamespaces(), []string{""}
 	add(served, "pods", "create", "delete")
 	add(served, "events", "list", "watch")
+	add(served, "limitranges", "list")
 	add(cluster, "nodes", "get")
 	if slices.Contains(f.holderKinds(), grant.KindVolume) {
 		add(served, "persistentvolumeclaims", "list", "watch")

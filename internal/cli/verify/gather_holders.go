@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
 // HolderFacts is the state of the holders. Gather reads it only if volumes or images are enabled.
@@ -118,6 +119,12 @@ func (c Cluster) dryRunHolder(ctx context.Context, f Facts, namespace, namePrefi
 			}
 		}
 	}
+	// The LimitRanges matter only if there are any, so a user who may not list them still gets a result.
+	var ranges []corev1.LimitRange
+	if list, err := c.API.CoreV1().LimitRanges(namespace).List(ctx, metav1.ListOptions{}); err == nil {
+		ranges = list.Items
+	}
+	pod.Spec.Containers[0].Resources = podinfo.HolderResources(pod.Spec.Containers[0].Resources, ranges)
 	_, err := c.API.CoreV1().Pods(namespace).Create(ctx, pod, metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}})
 	return err
 }

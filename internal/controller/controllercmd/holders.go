@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	defaultHolderLinger    = 5 * time.Minute
-	defaultHolderResources = `{"requests":{"cpu":"1m","memory":"8Mi"},"limits":{"memory":"32Mi"}}`
-	defaultMaxMountsPerPod = 32 // as in the agent
+	defaultHolderLinger      = 5 * time.Minute
+	defaultHolderGracePeriod = 10 * time.Minute
+	defaultMaxMountsPerPod   = 32 // as in the agent
 )
 
 // holderFlags holds the flags that configure holders.
@@ -28,8 +28,9 @@ func (h *holderFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&h.config.Image, "holder-image", "", "`image` of the holder Pods, with sh, mkdir, rmdir and sleep; required for the kinds volume and image")
 	f.StringVar(&h.config.PriorityClass, "holder-priority-class", "", "`name` of the holders' PriorityClass, which should be above the tenants' and never preempt")
-	f.DurationVar(&h.config.Linger, "holder-linger", defaultHolderLinger, "how long a holder is kept after its last grant is gone")
-	f.StringVar(&h.resources, "holder-resources", defaultHolderResources, "requests and limits of a holder, as `JSON`")
+	f.DurationVar(&h.config.Linger, "holder-linger", defaultHolderLinger, "how long a holder is kept after its last grant is gone, unless it would keep a claim from other nodes")
+	f.DurationVar(&h.config.GracePeriod, "holder-grace-period", defaultHolderGracePeriod, "how long an evicted holder keeps its volume for existing mounts, unless its tenants' grace period is longer")
+	f.StringVar(&h.resources, "holder-resources", "{}", "requests and limits of a holder, as `JSON`; others are zero, or what a LimitRange demands")
 	f.StringVar(&h.labels, "holder-labels", "{}", "additional labels of the holders, as `JSON`")
 	f.StringVar(&h.annotations, "holder-annotations", "{}", "additional annotations of the holders, as `JSON`")
 	f.StringSliceVar(&h.config.AllowAttach, "holder-allow-attach", nil, "CSI `drivers` of shared filesystems whose volumes are accepted although they must be attached")

@@ -112,18 +112,21 @@ func (c *reconciliation) assignExclusive(ctx context.Context, d *demand) error {
 
 	d.tenants = without(d.tenants, func(t *corev1.Pod) bool { return t.UID != owner.UID })
 	c.excluded = map[types.UID]obstacle{}
+	var taken obstacle
 	for _, tenant := range c.tenants {
 		if tenant.UID == owner.UID {
 			d.owner = owner.UID
 		} else if !isEnding(tenant) {
-			why := refused("the claim %s is ReadWriteOncePod, and the Pod %s uses it: revoke it there, or delete that Pod", c.key.Name, owner.Name)
-			why.transient = isEnding(owner)
-			c.excluded[tenant.UID] = why
+			if taken.Code == "" {
+				taken = c.explainInUse(ctx, append(holders, owner)[0], refused("the claim %s is ReadWriteOncePod, and the Pod %s uses it", c.key.Name, owner.Name),
+					"revoke it there, or delete that Pod", isEnding(owner))
+			}
+			c.excluded[tenant.UID] = taken
 		}
 	}
-	if len(holders) > 0 { // the scheduler would hold back a second one, or preempt the first
-		d.busy = refused("the claim %s is ReadWriteOncePod, and its previous holder has not ended: unmount it from the Pod that had it, and close its files there", c.key.Name)
-		d.busy.transient = true
+	if len(holders) > 0 && holders[0] != c.current { // the scheduler would hold back a second one, or preempt the first
+		d.busy = c.explainInUse(ctx, holders[0], refused("the claim %s is ReadWriteOncePod, and its previous holder has not ended", c.key.Name),
+			"unmount it from the Pod that had it, and close its files there", true)
 	}
 	return nil
 }
@@ -158,6 +161,20 @@ func (c *reconciliation) hasClaimMounted(tenant *corev1.Pod) bool {
 // under it once its finalizer has been removed.
 func predates(h *corev1.Pod, claim *corev1.PersistentVolumeClaim) bool {
 	return h.CreationTimestamp.Before(&claim.CreationTimestamp)
+}
+
+// excludesOtherNodes reports whether a holder of the claim may keep it from a Pod on another node. A driver that does
+// not attach can still lock its volume, or corrupt one that two nodes have mounted.
+func (c *reconciliation) excludesOtherNodes(ctx context.Context, claim *corev1.PersistentVolumeClaim) bool {
+	if slices.Contains(claim.Spec.AccessModes, corev1.ReadWriteMany) || isReadOnly(claim) {
+		return false
+	}
+	volume, err := c.API.CoreV1().PersistentVolumes().Get(ctx, claim.Spec.VolumeName, metav1.GetOptions{})
+	return err != nil || volume.Spec.Local == nil && volume.Spec.HostPath == nil
+}
+
+func isReadOnly(claim *corev1.PersistentVolumeClaim) bool {
+	return !slices.ContainsFunc(claim.Spec.AccessModes, func(m corev1.PersistentVolumeAccessMode) bool { return m != corev1.ReadOnlyMany })
 }
 
 func isExclusive(claim *corev1.PersistentVolumeClaim) bool {

@@ -6,8 +6,8 @@
 //   - problemReconciler writes those reasons into a tenant's annotation. It is separate so that the annotation,
 //     which covers several keys, has a single writer.
 //
-// A holder is always deleted gracefully. It then runs on for as long as the agent has it pinned, so no decision
-// of this package can take a volume from under a mount.
+// A holder is always deleted with a grace period of weeks. It then runs on while the agent has it pinned, so no
+// decision of this package takes a volume from under a mount.
 //
 // What is kept in memory only delays things: after a restart, the linger and the backoff start again.
 package holders
@@ -63,6 +63,8 @@ type Config struct {
 
 	// Linger is how long a running holder is kept after its last grant is gone.
 	Linger time.Duration
+	// GracePeriod is the least time for which a holder that is evicted keeps its volume for existing mounts.
+	GracePeriod time.Duration
 	// WaitTimeout is how long a tenant waits for something that normally ends by itself, such as provisioning,
 	// before that is reported as a problem.
 	WaitTimeout time.Duration

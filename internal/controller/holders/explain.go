@@ -2,6 +2,7 @@ package holders
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"regexp"
@@ -82,7 +83,7 @@ func explainFinished(h *corev1.Pod) obstacle {
 }
 
 // explainPending returns what keeps a holder from running, if anything. claim is nil for an image.
-func (c *reconciliation) explainPending(h *corev1.Pod, claim *corev1.PersistentVolumeClaim) obstacle {
+func (c *reconciliation) explainPending(ctx context.Context, h *corev1.Pod, claim *corev1.PersistentVolumeClaim) obstacle {
 	if h.Spec.NodeName == "" {
 		return c.explainUnscheduled(h, claim)
 	}
@@ -96,9 +97,26 @@ func (c *reconciliation) explainPending(h *corev1.Pod, claim *corev1.PersistentV
 		return failed("kubelet cannot start the holder Pod: %s; check the node's network plugin and container runtime", quote(e.Reason, e.Message))
 	}
 	if e := c.lastWarning(h, "FailedMount", "FailedAttachVolume"); e != nil {
-		return failed("kubelet cannot mount the volume: %s; check the PersistentVolume and its driver on the node", quote(e.Reason, e.Message))
+		why := failed("kubelet cannot mount the volume: %s; check the PersistentVolume and its driver on the node", quote(e.Reason, e.Message))
+		// This is normal for some seconds whenever a claim moves to another node.
+		why.transient = strings.Contains(e.Message, "Multi-Attach") || strings.Contains(e.Message, "Waiting for detach")
+		others := without(c.holdersOf(h.Namespace, c.key.Source()), func(o *corev1.Pod) bool { return o.Spec.NodeName == h.Spec.NodeName || !isRunning(o) })
+		if why.transient && len(others) > 0 {
+			return c.explainInUse(ctx, slices.MinFunc(others, byAge), failed("the claim %s is attached to another node", c.key.Name), "revoke it from the Pods there, and close its files", true)
+		}
+		return why
 	}
 	return obstacle{}
+}
+
+// explainInUse adds to a cause which Pod has the claim, where, and what to do. That is usually a holder.
+func (c *reconciliation) explainInUse(ctx context.Context, user *corev1.Pod, cause obstacle, remedy string, transient bool) obstacle {
+	c.requeueAt(c.now.Add(pollInterval))
+	if node, err := c.node(ctx, user.Spec.NodeName); err == nil && isDown(node) {
+		remedy, transient = "that node is not ready; once it is powered off, delete the Node or give it the taint "+corev1.TaintNodeOutOfService+":NoExecute", false
+	}
+	cause.Message, cause.transient = fmt.Sprintf("%s (%s, on the node %s): %s", cause.Message, user.Name, cmp.Or(user.Spec.NodeName, "of its tenant"), remedy), transient
+	return cause
 }
 
 func (c *reconciliation) explainUnscheduled(h *corev1.Pod, claim *corev1.PersistentVolumeClaim) obstacle {
@@ -106,11 +124,16 @@ func (c *reconciliation) explainUnscheduled(h *corev1.Pod, claim *corev1.Persist
 	// The scheduler's view of a claim may be behind ours.
 	aboutClaim := strings.Contains(strings.ToLower(scheduled.Message), "persistentvolumeclaim")
 	if scheduled.Reason == corev1.PodReasonUnschedulable && !aboutClaim {
-		remedy := "make room on the node or uncordon it"
-		if strings.Contains(scheduled.Message, "persistent volumes") {
+		reason, remedy := schedulerReason(scheduled.Message), "make room on the node"
+		switch {
+		case reason == "": // the holder's own affinity matches the node
+			reason, remedy = "it does not match the node selector that admission has added", "correct the node's labels or the namespace's selector"
+		case strings.Contains(reason, "persistent volumes"):
 			remedy = "create a PersistentVolume for the claim there"
+		case strings.Contains(reason, "taint"), strings.Contains(reason, "unschedulable"):
+			remedy = "allow holders to tolerate all taints"
 		}
-		why := failed("the holder Pod cannot be scheduled on the node %s: %s; %s, or use a Pod on another node", c.key.Node, schedulerReason(scheduled.Message), remedy)
+		why := failed("the holder Pod cannot be scheduled on the node %s: %s; %s, or use a Pod on another node", c.key.Node, reason, remedy)
 		why.transient = h.Status.NominatedNodeName != "" // it is preempting
 		return why
 	}

@@ -2,23 +2,25 @@ package holders
 
 import (
 	"maps"
-	"slices"
 	"strings"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
 const (
-	// gracePeriodSeconds keeps kubelet from killing a deleted holder that is still pinned. A year would do for that,
-	// but when kubelet preempts a Pod to admit a critical one, it handles no other Pod for up to 1.5 times the victim's
-	// grace period (killPodNow). From 195 years on, that timeout overflows and expires at once, while the grace period
-	// itself fits a time.Duration up to 292 years. TestVolumesAndImages checks it.
-	gracePeriodSeconds = 200 * 365 * 24 * 60 * 60
+	// ownDeletionSeconds is the grace period with which the controller deletes a holder, whose mounts may be in use
+	// for as long as their Pods run. Unlike the period in the spec, nothing in kubelet waits for it.
+	ownDeletionSeconds = 30 * 24 * 60 * 60
+	// graceMarginSeconds lets a holder outlast a tenant that is evicted at about the same time.
+	graceMarginSeconds = 10
 	// nobody is the holder's user and group. It never opens a file of its volume.
 	nobody = 65534
 )
@@ -43,25 +45,19 @@ func (d demand) tenantAnnotation() string {
 	return string(d.owner)
 }
 
-// tolerations returns the union of the tenants' tolerations.
-func (d demand) tolerations() (all []corev1.Toleration) {
+// gracePeriod returns the seconds for which an evicted holder can keep its volume. It must be bounded: when kubelet
+// preempts a Pod to admit a critical one, it handles no other Pod until the victim has exited (killPodNow).
+func (d demand) gracePeriod(configured time.Duration) int64 {
+	seconds := int64(configured.Seconds())
 	for _, tenant := range d.tenants {
-		for _, t := range tenant.Spec.Tolerations {
-			if !hasToleration(all, t) {
-				all = append(all, t)
-			}
-		}
+		seconds = max(seconds, min(ptr.Deref(tenant.Spec.TerminationGracePeriodSeconds, 0), ownDeletionSeconds)+graceMarginSeconds)
 	}
-	return all
-}
-
-func hasToleration(all []corev1.Toleration, t corev1.Toleration) bool {
-	return slices.ContainsFunc(all, func(other corev1.Toleration) bool { return other.MatchToleration(&t) })
+	return seconds
 }
 
 // newHolder returns a holder without a name. It has no fsGroup, with which kubelet would change the modes of
 // the volume's files.
-func (s *shared) newHolder(key holder.Key, node *corev1.Node, d demand) *corev1.Pod {
+func (s *shared) newHolder(key holder.Key, node *corev1.Node, ranges []corev1.LimitRange, d demand) *corev1.Pod {
 	volume, readOnly := volumeOf(key, d.claim)
 	h := &corev1.Pod{
 		ObjectMeta: s.holderMetadata(key, node, d.tenantAnnotation()),
@@ -69,7 +65,7 @@ func (s *shared) newHolder(key holder.Key, node *corev1.Node, d demand) *corev1.
 			Containers: []corev1.Container{{
 				Name: holder.Container, Image: s.Image, ImagePullPolicy: corev1.PullIfNotPresent,
 				Command:      []string{"/bin/sh", "-c", holder.Script},
-				Resources:    s.Resources,
+				Resources:    podinfo.HolderResources(s.Resources, ranges),
 				VolumeMounts: []corev1.VolumeMount{{Name: holder.Volume, MountPath: holder.MountPath, ReadOnly: readOnly}},
 				SecurityContext: &corev1.SecurityContext{
 					AllowPrivilegeEscalation: new(false), ReadOnlyRootFilesystem: new(true),
@@ -87,14 +83,15 @@ func (s *shared) newHolder(key holder.Key, node *corev1.Node, d demand) *corev1.
 					MatchFields: []corev1.NodeSelectorRequirement{{Key: metav1.ObjectNameField, Operator: corev1.NodeSelectorOpIn, Values: []string{key.Node}}},
 				}}},
 			}},
-			Tolerations:                   d.tolerations(),
+			// A taint that evicts the tenants ends the holder through them, and no other taint should affect it.
+			Tolerations:                   []corev1.Toleration{{Operator: corev1.TolerationOpExists}},
 			PriorityClassName:             s.PriorityClass,
 			ServiceAccountName:            key.ServiceAccount,
 			AutomountServiceAccountToken:  new(false),
 			EnableServiceLinks:            new(false),
 			ShareProcessNamespace:         new(true),
 			RestartPolicy:                 corev1.RestartPolicyNever,
-			TerminationGracePeriodSeconds: new(int64(gracePeriodSeconds)),
+			TerminationGracePeriodSeconds: new(d.gracePeriod(s.GracePeriod)),
 		},
 	}
 	if key.Kind == grant.KindImage {
@@ -112,7 +109,7 @@ func volumeOf(key holder.Key, claim *corev1.PersistentVolumeClaim) (volume corev
 		// Always makes the registry check the pull Secrets, even if the node has the image.
 		return corev1.VolumeSource{Image: &corev1.ImageVolumeSource{Reference: key.Name, PullPolicy: corev1.PullAlways}}, true
 	}
-	readOnly = !slices.ContainsFunc(claim.Spec.AccessModes, func(m corev1.PersistentVolumeAccessMode) bool { return m != corev1.ReadOnlyMany })
+	readOnly = isReadOnly(claim)
 	return corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: key.Name, ReadOnly: readOnly}}, readOnly
 }
 
@@ -121,7 +118,10 @@ func (s *shared) holderMetadata(key holder.Key, node *corev1.Node, tenant string
 		Namespace: key.Namespace,
 		Labels:    map[string]string{},
 		Annotations: map[string]string{
-			"cluster-autoscaler.kubernetes.io/safe-to-evict": "true",
+			// A holder fits on no other node, so cluster-autoscaler would never remove this one. Nor should it evict the
+			// holder together with its tenants. Karpenter does neither to a Pod that its Node owns.
+			"cluster-autoscaler.kubernetes.io/daemonset-pod":      "true",
+			"cluster-autoscaler.kubernetes.io/enable-ds-eviction": "false",
 			// EKS would add a volumeMount for a service account with an IAM role, and the agent accepts only one.
 			"eks.amazonaws.com/skip-containers": holder.Container,
 		},

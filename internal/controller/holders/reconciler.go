@@ -178,15 +178,25 @@ func (c *reconciliation) expire(ctx context.Context) error {
 	if c.idleSince.IsZero() {
 		c.idleSince = c.now
 	}
-	h := podinfo.ReadHolder(c.current)
-	kind, claim := kindOf(c.current), c.cachedClaim(c.key.Namespace, h.Source)
-	reusable := isRunning(c.current) && h.Tenant == "" && slices.Contains(c.EnabledKinds, kind) &&
-		(kind != grant.KindVolume || claim != nil && claim.DeletionTimestamp == nil && !predates(c.current, claim))
-	if end := c.idleSince.Add(c.Linger); reusable && c.now.Before(end) {
+	if end := c.idleSince.Add(c.Linger); c.now.Before(end) && c.mayLinger(ctx) {
 		c.requeueAt(end)
 		return nil
 	}
 	return c.deleteCurrent(ctx)
+}
+
+// mayLinger reports whether the idle c.current can be used again, and is known to be in nothing's way.
+func (c *reconciliation) mayLinger(ctx context.Context) bool {
+	h, kind := podinfo.ReadHolder(c.current), kindOf(c.current)
+	if !isRunning(c.current) || h.Tenant != "" || !slices.Contains(c.EnabledKinds, kind) {
+		return false
+	}
+	if claim := c.cachedClaim(c.key.Namespace, h.Source); kind == grant.KindVolume &&
+		(claim == nil || claim.DeletionTimestamp != nil || predates(c.current, claim) || c.excludesOtherNodes(ctx, claim)) {
+		return false
+	}
+	node, err := c.node(ctx, c.current.Spec.NodeName)
+	return err == nil && !node.Spec.Unschedulable // a drain does not evict a holder that was created during it
 }
 
 // serve keeps or creates the holder of a key with tenants, or sets c.blocked.
@@ -210,7 +220,7 @@ func (c *reconciliation) serve(ctx context.Context) error {
 		c.failure, c.rejection, c.pending = obstacle{}, obstacle{}, obstacle{}
 		return nil
 	case c.current != nil:
-		c.rejection, c.pending = obstacle{}, c.explainPending(c.current, d.claim)
+		c.rejection, c.pending = obstacle{}, c.explainPending(ctx, c.current, d.claim)
 	case len(d.tenants) == 0:
 		return nil
 	case d.busy.Code != "":
@@ -240,9 +250,6 @@ func (c *reconciliation) meets(d demand) bool {
 		return true
 	case len(d.tenants) == 0:
 		return false
-	case h.Spec.NodeName == "":
-		has := slices.Concat(h.Spec.Tolerations, c.tolerations)
-		return !slices.ContainsFunc(d.tolerations(), func(t corev1.Toleration) bool { return !hasToleration(has, t) })
 	}
 	// A holder that cannot start must not outlive the correction of holders.image.
 	return c.ours || imageOf(h) == c.Image
@@ -255,36 +262,61 @@ func (c *reconciliation) create(ctx context.Context, d demand) error {
 		c.requeueAt(c.retryAt)
 		return nil
 	}
-	node, err := c.node(ctx)
+	node, err := c.node(ctx, c.key.Node)
 	if err != nil {
 		return err
 	}
-	h := c.newHolder(c.key, node, d)
+	if isDown(node) { // a holder could not end there, and would keep its claim from other nodes
+		why := failed("the node %s is not ready: repair it, or use a Pod on another node", node.Name)
+		why.transient = true
+		c.reject(why)
+		return nil
+	}
+	ranges, err := c.API.CoreV1().LimitRanges(c.key.Namespace).List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return fmt.Errorf("listing the LimitRanges: %w", err)
+	}
+	h := c.newHolder(c.key, node, ranges.Items, d)
 	for n := 0; h.Name == "" || c.hasHolderNamed(h.Name); n++ {
 		h.Name = fmt.Sprintf("%s%.20s-%d", holder.NamePrefix, c.id, n)
 	}
 	_, err = c.API.CoreV1().Pods(h.Namespace).Create(ctx, h, metav1.CreateOptions{})
+	if isRejection(err) && strings.Contains(strings.ToLower(err.Error()), "tolerat") {
+		h.Spec.Tolerations = d.tenants[0].Spec.Tolerations // admission has accepted these
+		_, err = c.API.CoreV1().Pods(h.Namespace).Create(ctx, h, metav1.CreateOptions{})
+	}
 	c.created = h.Name // even after an error, the request may have been applied
 	switch {
 	case err == nil:
-		c.rejection, c.ours, c.tolerations = obstacle{}, true, h.Spec.Tolerations
+		c.rejection, c.ours = obstacle{}, true
 		ctrl.LoggerFrom(ctx).Info("created a holder", "holder", h.Name, "node", node.Name, "source", c.key.Source())
 		return nil
 	case isRejection(err):
-		c.created, c.rejection = "", explainRejection(err, c.key)
-		c.backOff(c.now, pollInterval)
-		c.requeueAt(c.retryAt)
+		c.reject(explainRejection(err, c.key))
 		return nil
 	}
 	return fmt.Errorf("creating a holder for %s: %w", c.key.Source(), err)
 }
 
-func (c *reconciliation) node(ctx context.Context) (*corev1.Node, error) {
-	node, err := c.API.CoreV1().Nodes().Get(ctx, c.key.Node, metav1.GetOptions{})
+// reject records why no holder was created, and schedules the next attempt.
+func (c *reconciliation) reject(why obstacle) {
+	c.created, c.rejection = "", why
+	c.backOff(c.now, pollInterval)
+	c.requeueAt(c.retryAt)
+}
+
+func (c *reconciliation) node(ctx context.Context, name string) (*corev1.Node, error) {
+	node, err := c.API.CoreV1().Nodes().Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
-		return nil, fmt.Errorf("reading the tenant's node: %w", err)
+		return nil, fmt.Errorf("reading the node %s: %w", name, err)
 	}
 	return node, nil
+}
+
+func isDown(node *corev1.Node) bool {
+	return slices.ContainsFunc(node.Status.Conditions, func(c corev1.NodeCondition) bool {
+		return c.Type == corev1.NodeReady && c.Status != corev1.ConditionTrue
+	})
 }
 
 func (c *reconciliation) deleteCurrent(ctx context.Context) error {
@@ -296,9 +328,9 @@ func (c *reconciliation) deleteCurrent(ctx context.Context) error {
 	return c.delete(ctx, h)
 }
 
-// delete deletes a holder with its own grace period.
 func (c *reconciliation) delete(ctx context.Context, h *corev1.Pod) error {
-	err := c.API.CoreV1().Pods(h.Namespace).Delete(ctx, h.Name, *metav1.NewPreconditionDeleteOptions(string(h.UID)))
+	options := metav1.DeleteOptions{Preconditions: metav1.NewUIDPreconditions(string(h.UID)), GracePeriodSeconds: new(int64(ownDeletionSeconds))}
+	err := c.API.CoreV1().Pods(h.Namespace).Delete(ctx, h.Name, options)
 	switch {
 	case err == nil:
 		ctrl.LoggerFrom(ctx).Info("deleted a holder", "holder", h.Name, "source", podinfo.ReadHolder(h).Source)

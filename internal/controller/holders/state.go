@@ -4,7 +4,6 @@ import (
 	"sync"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/datalayer/node-mounts/internal/holder"
@@ -14,10 +13,9 @@ import (
 type state struct {
 	// created is the name of a new holder until the cache has it.
 	created string
-	// ours is true once this process has created a holder, and tolerations are those that it was created with.
-	// Admission may rewrite a holder's image and tolerations, which must not get it replaced again and again.
-	ours        bool
-	tolerations []corev1.Toleration
+	// ours is true once this process has created a holder. Admission may rewrite a holder's image, which must not get
+	// it replaced again and again.
+	ours bool
 	// accepted identifies the bound claim whose volume passed checkVolume for the current holder.
 	accepted types.UID
 

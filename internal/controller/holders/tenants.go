@@ -27,7 +27,7 @@ func TenantSpec(p *corev1.Pod, names grant.Names) corev1.PodSpec {
 	}
 	return corev1.PodSpec{
 		NodeName: p.Spec.NodeName, ServiceAccountName: p.Spec.ServiceAccountName, ImagePullSecrets: p.Spec.ImagePullSecrets,
-		Tolerations: p.Spec.Tolerations,
+		Tolerations: p.Spec.Tolerations, TerminationGracePeriodSeconds: p.Spec.TerminationGracePeriodSeconds,
 	}
 }
 
@@ -74,8 +74,7 @@ func (s *shared) tenantsOf(ctx context.Context, namespace, idOrSource string) (t
 // tenantChanged filters out the updates that cannot affect a holder, such as the agent's status.
 func (s *shared) tenantChanged(e event.UpdateEvent) bool {
 	before, after := e.ObjectOld.(*corev1.Pod), e.ObjectNew.(*corev1.Pod)
-	return before.UID != after.UID || isEnding(before) != isEnding(after) || len(before.Spec.Tolerations) != len(after.Spec.Tolerations) ||
-		!slices.Equal(s.keysOf(before), s.keysOf(after))
+	return before.UID != after.UID || isEnding(before) != isEnding(after) || !slices.Equal(s.keysOf(before), s.keysOf(after))
 }
 
 func byAge(a, b *corev1.Pod) int {

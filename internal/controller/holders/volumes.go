@@ -136,7 +136,7 @@ func (c *reconciliation) checkAffinity(ctx context.Context, volume *corev1.Persi
 	if required == nil {
 		return obstacle{}, nil
 	}
-	node, err := c.node(ctx)
+	node, err := c.node(ctx, c.key.Node)
 	if err != nil {
 		return obstacle{}, err
 	}

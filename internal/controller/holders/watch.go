@@ -62,7 +62,7 @@ func stripHolder(o any) (any, error) {
 		return &corev1.Pod{ObjectMeta: identity(p.ObjectMeta)}, nil
 	}
 	p.ManagedFields, p.OwnerReferences = nil, nil
-	p.Spec = corev1.PodSpec{NodeName: p.Spec.NodeName, Tolerations: p.Spec.Tolerations, Volumes: p.Spec.Volumes, Containers: p.Spec.Containers}
+	p.Spec = corev1.PodSpec{NodeName: p.Spec.NodeName, Volumes: p.Spec.Volumes, Containers: p.Spec.Containers}
 	for i, c := range p.Spec.Containers {
 		p.Spec.Containers[i] = corev1.Container{Name: c.Name, Image: c.Image, VolumeMounts: c.VolumeMounts}
 	}

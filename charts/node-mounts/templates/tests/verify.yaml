@@ -133,6 +133,9 @@ subjects:
 - apiGroups: [""]
   resources: [pods]
   verbs: [create]
+- apiGroups: [""]
+  resources: [limitranges]
+  verbs: [list]
 `) }}
 {{- end }}
 ---

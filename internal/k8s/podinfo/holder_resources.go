@@ -1,0 +1,52 @@
+package podinfo
+
+import (
+	"maps"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
+)
+
+// HolderResources returns the smallest requests and limits that include the configured ones and satisfy a
+// namespace's LimitRanges. Zero fits on a full node and in an exhausted quota. It is explicit, because a LimitRange
+// fills in a missing value and a quota refuses one.
+func HolderResources(configured corev1.ResourceRequirements, ranges []corev1.LimitRange) corev1.ResourceRequirements {
+	requests, limits := corev1.ResourceList{corev1.ResourceCPU: {}, corev1.ResourceMemory: {}}, corev1.ResourceList{}
+	maps.Copy(requests, configured.Requests)
+	maps.Copy(limits, configured.Limits)
+	hasRatio := map[corev1.ResourceName]bool{}
+	for _, r := range ranges {
+		for _, item := range r.Spec.Limits {
+			if item.Type == corev1.LimitTypePersistentVolumeClaim {
+				continue
+			}
+			for _, list := range []corev1.ResourceList{item.Min, item.Max, item.Default, item.DefaultRequest, item.MaxLimitRequestRatio} {
+				for name := range list {
+					requests[name] = larger(requests[name], item.Min[name])
+				}
+			}
+			for name := range item.MaxLimitRequestRatio {
+				hasRatio[name] = true
+			}
+		}
+	}
+	sufficient := corev1.ResourceList{
+		corev1.ResourceCPU: resource.MustParse("100m"), corev1.ResourceMemory: resource.MustParse("32Mi"), corev1.ResourceEphemeralStorage: resource.MustParse("8Mi"),
+	}
+	for name, request := range requests {
+		// A limit of zero means none, except for ephemeral storage: kubelet would evict the Pod.
+		if _, ok := limits[name]; !ok && (!request.IsZero() || hasRatio[name] || name == corev1.ResourceEphemeralStorage) {
+			limits[name] = sufficient[name]
+		}
+		limits[name] = larger(limits[name], request)
+		if hasRatio[name] {
+			requests[name] = limits[name]
+		}
+	}
+	return corev1.ResourceRequirements{Requests: requests, Limits: limits}
+}
+
+func larger(a, b resource.Quantity) resource.Quantity {
+	return slices.MaxFunc([]resource.Quantity{a, b}, func(a, b resource.Quantity) int { return a.Cmp(b) })
+}
