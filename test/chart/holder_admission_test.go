@@ -320,9 +320,11 @@ func (c holderCluster) verify(t *testing.T) {
 		ObjectMeta: metav1.ObjectMeta{Name: "large"},
 		Spec: corev1.LimitRangeSpec{Limits: []corev1.LimitRangeItem{{
 			Type: corev1.LimitTypeContainer, Min: corev1.ResourceList{corev1.ResourceMemory: resource.MustParse("64Mi")},
+		}, {
+			Type: corev1.LimitTypePod, Max: corev1.ResourceList{corev1.ResourceMemory: resource.MustParse("48Mi")},
 		}}},
 	}, metav1.CreateOptions{})
 	ok(t, err)
-	reports("minimum memory usage per Container is 64Mi")
+	reports("maximum memory usage per Pod is 48Mi") // the holder requests the minimum
 	ok(t, c.admin.CoreV1().LimitRanges(runtimes).Delete(t.Context(), limits.Name, metav1.DeleteOptions{}))
 }

@@ -201,7 +201,7 @@ func allowedDriverAttaches(t *testing.T, w *holderWorld) {
 	w.seed(t, "attached")
 	p := w.run(t, pooled(t, "attached", nil))
 	w.make(t, "PodMounts", p.Name, fields{"pods": fields{"name": p.Name}, "mounts": []fields{{"kind": "volume", "source": "attached", "target": "attached", "mode": "ro"}}})
-	w.attachAll(t)
+	w.attachTo(t, w.Name())
 	w.mustKubectl(t, "wait", "--for=condition=Ready", "--timeout=1m", "podmounts/"+p.Name)
 	w.wantOutput(t, p, "cat "+inPod+"/attached/name", "attached\n")
 	w.removeAll(t, p)

@@ -147,21 +147,22 @@ func (w *holderWorld) seed(t *testing.T, name string) {
 	must(t, os.Chown(w.backing(name), tenantUID, tenantGID))
 }
 
-// attachAll does the work of a CSI external-attacher once a VolumeAttachment exists.
-func (w *holderWorld) attachAll(t *testing.T) {
+// attachTo does the work of a CSI external-attacher once a VolumeAttachment for a node exists.
+func (w *holderWorld) attachTo(t *testing.T, nodeName string) {
 	t.Helper()
 	attachments := w.api.StorageV1().VolumeAttachments()
-	must(t, node.Until(within(t, time.Minute), "a VolumeAttachment", func(ctx context.Context) error {
+	must(t, node.Until(within(t, time.Minute), "a VolumeAttachment for "+nodeName, func(ctx context.Context) error {
 		all, err := attachments.List(ctx, metav1.ListOptions{})
-		if err != nil || len(all.Items) == 0 {
-			return errors.Join(errors.New("there is none"), err)
+		if err != nil {
+			return err
 		}
 		for _, a := range all.Items {
-			a.Status.Attached = true
-			if _, err := attachments.UpdateStatus(ctx, &a, metav1.UpdateOptions{}); err != nil {
+			if a.Spec.NodeName == nodeName && !a.Status.Attached {
+				a.Status.Attached = true
+				_, err := attachments.UpdateStatus(ctx, &a, metav1.UpdateOptions{})
 				return err
 			}
 		}
-		return nil
+		return errors.New("there is none")
 	}))
 }

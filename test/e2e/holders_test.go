@@ -61,12 +61,18 @@ func TestVolumesAndImages(t *testing.T) {
 
 	w.ok(t, 0, "install", "--set", "holders.linger=1h")
 	run("a ReadWriteOncePod claim is handed over", exclusiveClaimIsHandedOver)
+	if soak() {
+		run("claims move between nodes, also from a dead one", claimsMoveBetweenNodes)
+	}
 	run("lingering holders block nothing", lingeringHoldersBlockNothing)
 }
 
 func newHolderWorld(t *testing.T) *holderWorld {
-	w := &holderWorld{cowWorld: &cowWorld{world: newWorld(t, setup{bare: true, node: func(o *node.Options) {
+	w := &holderWorld{cowWorld: &cowWorld{world: newWorld(t, setup{bare: true, workers: soak(), node: func(o *node.Options) {
 		o.BindMounts = map[string]string{programsInNode: programsDir()}
+		if soak() { // for a second node
+			o.BindMounts[volumesDir] = t.TempDir()
+		}
 	}})}}
 	w.snapshots = client.NewSnapshots(w.api.CoreV1().RESTClient())
 	w.offerGVisor(t)

@@ -981,7 +981,7 @@ spec:
     - expression: >-
         !variables.updatesHolder || (dyn(object).spec == dyn(oldObject).spec &&
         object.metadata.?labels == oldObject.metadata.?labels &&
-        ["cluster-autoscaler.kubernetes.io/safe-to-evict","mounts.datalayer.io/holder-tenant"].all(k, object.metadata.?annotations[?k] == oldObject.metadata.?annotations[?k]) &&
+        ["cluster-autoscaler.kubernetes.io/daemonset-pod","cluster-autoscaler.kubernetes.io/enable-ds-eviction","mounts.datalayer.io/holder-tenant"].all(k, object.metadata.?annotations[?k] == oldObject.metadata.?annotations[?k]) &&
         object.metadata.?finalizers.orValue([]).all(f, f in oldObject.metadata.?finalizers.orValue([])) &&
         (object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences ||
         request.userInfo.username in ["system:serviceaccount:kube-system:generic-garbage-collector", "system:kube-controller-manager"]))

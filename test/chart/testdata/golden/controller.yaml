@@ -445,6 +445,20 @@ spec:
                       description: Whether files in the mount may be executed. Defaults
                         to true.
                       type: boolean
+                    branch:
+                      description: |-
+                        The branch that a "cow" mount of the kind "git" starts on. It points to revision, and so does its upstream
+                        origin/BRANCH. Without it, HEAD is detached.
+                      maxLength: 250
+                      minLength: 1
+                      type: string
+                    depth:
+                      description: |-
+                        Limits the history of a "cow" mount of the kind "git" to this many commits, as in git clone. Defaults to
+                        the whole history of revision.
+                      format: int32
+                      minimum: 1
+                      type: integer
                     kind:
                       default: files
                       description: |-
@@ -613,6 +627,14 @@ spec:
                       && self.snapshot == oldSelf.snapshot : !has(oldSelf.snapshot))
                       && (has(self.owner) ? has(oldSelf.owner) && self.owner == oldSelf.owner
                       : !has(oldSelf.owner))'
+                  - message: branch and depth require the kind git and the mode cow,
+                      and a fork takes them from its snapshot
+                    rule: '!has(self.branch) && !has(self.depth) || self.kind == ''git''
+                      && has(self.mode) && self.mode == ''cow'' && !has(self.snapshot)'
+                  - message: 'depth of a cow mount cannot be edited: run git fetch
+                      --deepen or --unshallow in the copy'
+                    rule: '!has(oldSelf.mode) || oldSelf.mode != ''cow'' || (has(self.depth)
+                      ? self.depth : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0)'
                 maxItems: 32
                 minItems: 1
                 type: array
@@ -3644,7 +3666,7 @@ spec:
     - expression: >-
         !variables.updatesHolder || (dyn(object).spec == dyn(oldObject).spec &&
         object.metadata.?labels == oldObject.metadata.?labels &&
-        ["cluster-autoscaler.kubernetes.io/safe-to-evict","mounts.datalayer.io/holder-tenant"].all(k, object.metadata.?annotations[?k] == oldObject.metadata.?annotations[?k]) &&
+        ["cluster-autoscaler.kubernetes.io/daemonset-pod","cluster-autoscaler.kubernetes.io/enable-ds-eviction","mounts.datalayer.io/holder-tenant"].all(k, object.metadata.?annotations[?k] == oldObject.metadata.?annotations[?k]) &&
         object.metadata.?finalizers.orValue([]).all(f, f in oldObject.metadata.?finalizers.orValue([])) &&
         (object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences ||
         request.userInfo.username in ["system:serviceaccount:kube-system:generic-garbage-collector", "system:kube-controller-manager"]))

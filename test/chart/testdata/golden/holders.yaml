@@ -347,6 +347,20 @@ spec:
                       description: Whether files in the mount may be executed. Defaults
                         to true.
                       type: boolean
+                    branch:
+                      description: |-
+                        The branch that a "cow" mount of the kind "git" starts on. It points to revision, and so does its upstream
+                        origin/BRANCH. Without it, HEAD is detached.
+                      maxLength: 250
+                      minLength: 1
+                      type: string
+                    depth:
+                      description: |-
+                        Limits the history of a "cow" mount of the kind "git" to this many commits, as in git clone. Defaults to
+                        the whole history of revision.
+                      format: int32
+                      minimum: 1
+                      type: integer
                     kind:
                       default: files
                       description: |-
@@ -515,6 +529,14 @@ spec:
                       && self.snapshot == oldSelf.snapshot : !has(oldSelf.snapshot))
                       && (has(self.owner) ? has(oldSelf.owner) && self.owner == oldSelf.owner
                       : !has(oldSelf.owner))'
+                  - message: branch and depth require the kind git and the mode cow,
+                      and a fork takes them from its snapshot
+                    rule: '!has(self.branch) && !has(self.depth) || self.kind == ''git''
+                      && has(self.mode) && self.mode == ''cow'' && !has(self.snapshot)'
+                  - message: 'depth of a cow mount cannot be edited: run git fetch
+                      --deepen or --unshallow in the copy'
+                    rule: '!has(oldSelf.mode) || oldSelf.mode != ''cow'' || (has(self.depth)
+                      ? self.depth : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0)'
                 maxItems: 32
                 minItems: 1
                 type: array
@@ -1397,7 +1419,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
 rules:
-  # A holder is owned by its Node.
+  # A holder is owned by its Node, and needs it to be ready.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get]
@@ -1669,6 +1691,10 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [create, delete]
+  # A holder requests only what these demand.
+  - apiGroups: [""]
+    resources: [limitranges]
+    verbs: [list]
   # kubelet reports a failed mount only in an event.
   - apiGroups: [""]
     resources: [events]
@@ -2281,7 +2307,8 @@ spec:
             - "--holder-image=ghcr.io/datalayer/node-mounts:0.1.0"
             - --holder-priority-class=datalayer-node-mounts-holder
             - --holder-linger=5m
-            - "--holder-resources={\"limits\":{\"memory\":\"32Mi\"},\"requests\":{\"cpu\":\"1m\",\"memory\":\"8Mi\"}}"
+            - --holder-grace-period=10m
+            - "--holder-resources={}"
             - "--holder-labels={}"
             - "--holder-annotations={\"gke-gcsfuse/volumes\":\"true\"}"
             - --holder-allow-attach=cephfs.csi.ceph.com
@@ -2789,7 +2816,7 @@ spec:
     - expression: >-
         !variables.updatesHolder || (dyn(object).spec == dyn(oldObject).spec &&
         object.metadata.?labels == oldObject.metadata.?labels &&
-        ["cluster-autoscaler.kubernetes.io/safe-to-evict","gke-gcsfuse/volumes","mounts.datalayer.io/holder-tenant"].all(k, object.metadata.?annotations[?k] == oldObject.metadata.?annotations[?k]) &&
+        ["cluster-autoscaler.kubernetes.io/daemonset-pod","cluster-autoscaler.kubernetes.io/enable-ds-eviction","gke-gcsfuse/volumes","mounts.datalayer.io/holder-tenant"].all(k, object.metadata.?annotations[?k] == oldObject.metadata.?annotations[?k]) &&
         object.metadata.?finalizers.orValue([]).all(f, f in oldObject.metadata.?finalizers.orValue([])) &&
         (object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences ||
         request.userInfo.username in ["system:serviceaccount:kube-system:generic-garbage-collector", "system:kube-controller-manager"]))
@@ -3729,6 +3756,9 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [create]
+  - apiGroups: [""]
+    resources: [limitranges]
+    verbs: [list]
 
 ---
 # hook
