@@ -25,7 +25,7 @@ func enableImages(f *verify.Facts) {
 	agent := &f.DaemonSets.Value[0].Spec.Template.Spec.Containers[0]
 	agent.Env = append(agent.Env, corev1.EnvVar{Name: "DATALAYER_NODE_MOUNT_GATEWAY_IMAGES", Value: "true"})
 	f.Controllers.Value[0].Spec.Template.Spec.Containers[0].Args = []string{"--kinds=files,image"}
-	for resource, verbs := range map[string][]string{"pods": {"create", "delete"}, "events": {"list", "watch"}} {
+	for resource, verbs := range map[string][]string{"pods": {"create", "delete"}, "events": {"list", "watch"}, "limitranges": {"list"}} {
 		for _, verb := range verbs {
 			may(controllerAccount(), verb, resource, "", runtimes, true)(f)
 		}
