@@ -34,7 +34,7 @@ KUBEBUILDER_ASSETS ?= $(KUBERNETES)
 
 # The image of `make image`, and its architecture: amd64 or arm64.
 IMAGE   ?= ghcr.io/datalayer/node-mounts
-VERSION  = $(or $(shell git describe --tags --always --dirty 2>/dev/null),unknown)
+VERSION := $(or $(shell git describe --tags --always --dirty 2>/dev/null),unknown)
 TAG     ?= $(VERSION)
 ARCH    ?= $(shell $(GO) env GOARCH)
 # tools/release adds the version to these flags of the image's commands.

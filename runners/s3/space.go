@@ -93,7 +93,9 @@ func (f *filesystem) room() int64 {
 
 // allowance returns how many more bytes buffers may reserve regardless of the disk's floor. Others can fill the
 // disk beyond that, and a mount must then still be able to stream its files.
-func (f *filesystem) allowance() int64 { return minStreamCache() + allowanceSlack - (f.cacheSize - f.cacheFree) }
+func (f *filesystem) allowance() int64 {
+	return minStreamCache() + allowanceSlack - (f.cacheSize - f.cacheFree)
+}
 
 // writeToDisk calls write, and repeats it after emptying the block cache if the disk is full. A reservation
 // is not enough: other processes do not see it until it is written. It does not need f.mu.

@@ -4028,7 +4028,7 @@ spec:
 # Grants may be written by cluster admins, system:serviceaccount:datalayer-system:datalayer-node-mounts-controller. Add accounts to admission.grants.writers.
 # 
 # Volumes and images are mounted from holders: small Pods named node-mounts-holder-* in the served namespaces, which count
-# against their ResourceQuotas. Deleting one without --force is always safe. To list them:
+# against their ResourceQuotas. Never delete one with --force. To list them:
 # 
 #   kubectl get pods -A -o wide -l mounts.datalayer.io/holder
 # 
