@@ -155,11 +155,6 @@ subjects:
   - kind: ServiceAccount
     name: {{ $name | quote }}
     namespace: {{ .Release.Namespace | quote }}
-  {{- if include "node-mounts.hasSnapshots" . }}
-  - kind: ServiceAccount
-    name: {{ include "node-mounts.snapshots" . | quote }}
-    namespace: {{ .Release.Namespace | quote }}
-  {{- end }}
 {{- if .Values.nodeMountGateway.events }}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-events") "account" $name "rules" `
 - apiGroups: [""]

@@ -47,6 +47,7 @@ spec:
             - --annotation-prefix={{ .Values.nodeMountGateway.annotationPrefix }}
             - --root=/snapshots
             - --leader-elect
+            - --lease={{ $name }}
           ports:
             - name: metrics
               containerPort: 9404
@@ -93,6 +94,43 @@ automountServiceAccountToken: false
   resources: [pods]
   verbs: [get, list, watch, patch]
 `) }}
+---
+# It cannot take the Lease of the other controller, which would stop revocations.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $name }}-leader
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames: [{{ $name | quote }}]
+    verbs: [get, update]
+  # RBAC cannot limit create by name.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    verbs: [create]
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $name }}-leader
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ $name }}-leader
+subjects:
+  - kind: ServiceAccount
+    name: {{ $name | quote }}
+    namespace: {{ .Release.Namespace | quote }}
 ---
 # Not a Role: a namespace that is being deleted loses its Roles, and then waits for the finalizers of its
 # snapshots. The controller watches only the served namespaces.

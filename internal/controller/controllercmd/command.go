@@ -190,16 +190,17 @@ func scheme() (*runtime.Scheme, error) {
 }
 
 // managerOptions returns the options that both controllers have.
-func (s settings) managerOptions(name string, known *runtime.Scheme) ctrl.Options {
+func (s settings) managerOptions(lease string, known *runtime.Scheme) ctrl.Options {
 	return ctrl.Options{
-		Scheme: known, LeaderElection: s.leaderElect, LeaderElectionID: s.leaseName(name), LeaderElectionReleaseOnCancel: true,
+		Scheme: known, LeaderElection: s.leaderElect, LeaderElectionID: lease, LeaderElectionReleaseOnCancel: true,
 		Metrics: server.Options{BindAddress: s.metrics}, HealthProbeBindAddress: s.health,
 	}
 }
 
-// leaseName returns the name of a controller's leader election Lease. It depends on the served
-// namespaces, so that the controllers of different releases do not block each other.
-func (s settings) leaseName(name string) string {
+// leaseName returns the name of the leader election Lease. It depends on the served namespaces, so
+// that the controllers of different releases do not block each other.
+func (s settings) leaseName() string {
+	const name = "node-mounts-controller"
 	switch all := s.namespaces(); len(all) {
 	case 0:
 		return name
@@ -229,7 +230,7 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 	if err != nil {
 		return err
 	}
-	o := s.managerOptions("node-mounts-controller", known)
+	o := s.managerOptions(s.leaseName(), known)
 	o.Cache.ByObject = map[client.Object]cache.ByObject{
 		&corev1.Pod{}:         {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},
 		&v1alpha1.PodMounts{}: {Transform: informers.StripMetadata},

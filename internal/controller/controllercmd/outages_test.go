@@ -21,7 +21,7 @@ import (
 )
 
 func TestControllersOfTwoReleasesDoNotWaitForEachOther(t *testing.T) {
-	if one, other := (settings{namespace: "hub"}).leaseName("lease"), (settings{namespace: "agents"}).leaseName("lease"); one == other {
+	if one, other := (settings{namespace: "hub"}).leaseName(), (settings{namespace: "agents"}).leaseName(); one == other {
 		t.Errorf("both wait for the lease %s", one)
 	}
 }
@@ -31,10 +31,10 @@ func TestTheLeaseOfSeveralNamespacesHasAValidName(t *testing.T) {
 	for i := range 50 {
 		many += fmt.Sprint(",namespace-", i)
 	}
-	if problems := validation.IsDNS1123Subdomain(settings{namespace: many}.leaseName("lease")); len(problems) > 0 {
+	if problems := validation.IsDNS1123Subdomain(settings{namespace: many}.leaseName()); len(problems) > 0 {
 		t.Error(problems)
 	}
-	if ab, ba, ac := (settings{namespace: "a,b"}).leaseName("lease"), (settings{namespace: "b, a"}).leaseName("lease"), (settings{namespace: "a,c"}).leaseName("lease"); ab != ba || ab == ac {
+	if ab, ba, ac := (settings{namespace: "a,b"}).leaseName(), (settings{namespace: "b, a"}).leaseName(), (settings{namespace: "a,c"}).leaseName(); ab != ba || ab == ac {
 		t.Errorf("the leases are %s, %s and %s", ab, ba, ac)
 	}
 }

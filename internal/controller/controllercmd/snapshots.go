@@ -20,7 +20,7 @@ import (
 
 func snapshotsCommand() *cobra.Command {
 	var s settings
-	var root string
+	var root, lease string
 	cmd := &cobra.Command{
 		Use:   "snapshots",
 		Short: "Take and delete the snapshots of MountSnapshot objects",
@@ -32,21 +32,22 @@ from the shared claim. Several instances need --leader-elect.`,
 			if err != nil {
 				return err
 			}
-			return s.runSnapshots(cmd.Context(), restConfig, root, log)
+			return s.runSnapshots(cmd.Context(), restConfig, root, lease, log)
 		},
 	}
 	s.addCommonFlags(cmd)
 	cmd.Flags().StringVar(&root, "root", "/snapshots", "`directory` at which "+snapshotdir.Root+" of the shared claim is mounted")
+	cmd.Flags().StringVar(&lease, "lease", "node-mounts-snapshots", "`name` of the Lease for --leader-elect")
 	return cmd
 }
 
-func (s settings) runSnapshots(ctx context.Context, restConfig *rest.Config, root string, log *slog.Logger) error {
+func (s settings) runSnapshots(ctx context.Context, restConfig *rest.Config, root, lease string, log *slog.Logger) error {
 	ctrl.SetLogger(logr.FromSlogHandler(log.Handler()))
 	known, err := scheme()
 	if err != nil {
 		return err
 	}
-	o := s.managerOptions("node-mounts-snapshots", known)
+	o := s.managerOptions(lease, known)
 	o.Cache.DefaultTransform = cache.TransformStripManagedFields()
 	if served := s.namespaces(); len(served) > 0 {
 		o.Cache.DefaultNamespaces = map[string]cache.Config{}

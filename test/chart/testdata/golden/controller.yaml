@@ -2061,6 +2061,34 @@ rules:
 
 ---
 # Source: node-mounts/templates/snapshots.yaml
+# It cannot take the Lease of the other controller, which would stop revocations.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: datalayer-node-mounts-snapshots-leader
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+rules:
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames: ["datalayer-node-mounts-snapshots"]
+    verbs: [get, update]
+  # RBAC cannot limit create by name.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    verbs: [create]
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
+
+---
+# Source: node-mounts/templates/snapshots.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -2185,9 +2213,6 @@ subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts-controller"
     namespace: "datalayer-system"
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-snapshots"
-    namespace: "datalayer-system"
 
 ---
 # Source: node-mounts/templates/controller.yaml
@@ -2512,6 +2537,29 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
   name: "datalayer-node-mounts-snapshots"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-snapshots"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: datalayer-node-mounts-snapshots-leader
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: datalayer-node-mounts-snapshots-leader
 subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts-snapshots"
@@ -3158,6 +3206,7 @@ spec:
             - --annotation-prefix=runtime-pools.datalayer.io
             - --root=/snapshots
             - --leader-elect
+            - --lease=datalayer-node-mounts-snapshots
           ports:
             - name: metrics
               containerPort: 9404
