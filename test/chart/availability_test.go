@@ -51,7 +51,10 @@ func (j *judge) renderAgents(t *testing.T) *appsv1.DaemonSet {
 	chart, set := the(t), &appsv1.DaemonSet{}
 	given, err := common.ReadValues([]byte(least))
 	ok(t, err)
-	values, err := util.ToRenderValuesWithSchemaValidation(chart, given, common.ReleaseOptions{Name: "nm", Namespace: namespace}, nil, true)
+	version, err := common.ParseKubeVersion("v1.37.0")
+	ok(t, err)
+	release, capabilities := common.ReleaseOptions{Name: "nm", Namespace: namespace}, &common.Capabilities{KubeVersion: *version}
+	values, err := util.ToRenderValuesWithSchemaValidation(chart, given, release, capabilities, true)
 	ok(t, err)
 	files, err := engine.New(j.config).RenderWithContext(t.Context(), chart, values)
 	ok(t, err)
