@@ -159,6 +159,11 @@ func repositories(t *testing.T) []crossing {
 				Owner: "2000:50", Size: 954 << 20, Snapshot: "deps@0a-1", ResetAt: "2026-01-31T09:30:00.000Z",
 			},
 		},
+		{
+			grant.Mount{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Target: "clone", Mode: grant.CopyOnWrite, Revision: commit, Branch: "fix/a", Depth: 5},
+			"clone",
+			plan.Identity{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Mode: "cow", Revision: commit, Size: 4 << 30, Branch: "fix/a", Depth: 5},
+		},
 	}
 }
 
@@ -304,7 +309,7 @@ func TestTheAgentReadsEveryFieldThatAClientWrites(t *testing.T) {
 		}
 		for member, value := range annotation.Mounts[0] {
 			seen[member] = true
-			annotation.Mounts[0][member] = 7
+			annotation.Mounts[0][member] = []int{7} // the type of no member
 			spoilt, err := json.Marshal(annotation)
 			if err != nil {
 				t.Fatal(err)
