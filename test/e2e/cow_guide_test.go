@@ -154,7 +154,8 @@ func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
 
 		w.in(t, p, "sh", "-c", "echo >/tmp/command")
 		w.awaitReady(t, p)
-		if got := w.ok(t, 0, "diff", p.Name, "app", "-n", runtimes); got != "A\tnew\n" {
+		// A new copy has its own .git/config and tags.
+		if got := w.ok(t, 0, "diff", p.Name, "app", "-n", runtimes); got != "A\tnew\n5 changed paths beneath .git/ not shown; --all lists everything\n" {
 			t.Errorf("the changes are %q", got)
 		}
 		must(t, node.Until(within(t, time.Minute), "the discarded view's loop device to be detached", func(context.Context) error {
