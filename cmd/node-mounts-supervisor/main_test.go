@@ -26,7 +26,7 @@ const (
 	// supervisorVariable makes the test binary the command itself, after what it says.
 	supervisorVariable = "SUPERVISOR_TEST_RUN"
 	roleChild          = "child"
-	patience           = time.Minute
+	testTimeout        = time.Minute
 
 	ada, users = 22345, 22100
 )
@@ -169,7 +169,7 @@ func start(t *testing.T, before string, attr *syscall.SysProcAttr, args ...strin
 			t.Logf("the supervisor's log:\n%s", c.log)
 		}
 	})
-	c.Client = &supervisor.Client{Dial: supervisor.DialSocket(socket), Timeout: patience}
+	c.Client = &supervisor.Client{Dial: supervisor.DialSocket(socket), Timeout: testTimeout}
 	c.eventually("the supervisor is listening", func() bool {
 		select {
 		case <-c.done:
@@ -186,12 +186,12 @@ func (c *running) eventually(what string, holds func() bool) {
 	c.t.Helper()
 	ticker := time.NewTicker(5 * time.Millisecond)
 	defer ticker.Stop()
-	late := time.After(patience)
+	late := time.After(testTimeout)
 	for !holds() {
 		select {
 		case <-ticker.C:
 		case <-late:
-			c.t.Fatalf("%s: not within %v", what, patience)
+			c.t.Fatalf("%s: not within %v", what, testTimeout)
 		}
 	}
 }
@@ -234,7 +234,7 @@ func (c *running) waitEnded() int {
 	c.t.Helper()
 	select {
 	case <-c.done:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		c.t.Fatal("the supervisor does not end")
 	}
 	return c.cmd.ProcessState.ExitCode()
@@ -245,7 +245,7 @@ func (c *running) ended(pidfd *os.File) {
 	c.t.Helper()
 	raw, err := pidfd.SyscallConn()
 	if err == nil {
-		err = pidfd.SetReadDeadline(time.Now().Add(patience))
+		err = pidfd.SetReadDeadline(time.Now().Add(testTimeout))
 	}
 	if err == nil {
 		err = raw.Read(func(fd uintptr) bool {
@@ -293,7 +293,7 @@ func TestAfterSIGTERMTheSupervisorServesUntilItsLastChildExits(t *testing.T) {
 	if err := c.cmd.Process.Signal(unix.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	for tick, timeout := time.Tick(time.Millisecond), time.After(patience); !strings.Contains(c.log.String(), `"terminating"`); {
+	for tick, timeout := time.Tick(time.Millisecond), time.After(testTimeout); !strings.Contains(c.log.String(), `"terminating"`); {
 		select {
 		case <-tick:
 		case <-timeout:
@@ -430,7 +430,7 @@ func TestTheSupervisorSurvivesAClosedLog(t *testing.T) {
 		close(done)
 	}()
 	c := &running{
-		Client: &supervisor.Client{Dial: supervisor.DialSocket(dir + "/run/supervisor.sock"), Timeout: patience},
+		Client: &supervisor.Client{Dial: supervisor.DialSocket(dir + "/run/supervisor.sock"), Timeout: testTimeout},
 		t:      t, cmd: cmd, done: done, log: &textlog.Log{},
 	}
 	defer func() {
