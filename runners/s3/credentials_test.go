@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"strings"
 	"sync"
@@ -211,6 +212,23 @@ func TestAnUnresponsiveEndpointCausesNoDelayWhileTheSessionIsValid(t *testing.T)
 	if err != nil {
 		t.Errorf("got %v", err)
 	}
+}
+
+// A new agent accepts requests as soon as it has adopted its first process, and knows no other token yet.
+func TestTheSessionOutlastsAnAgentThatDoesNotKnowTheTokenYet(t *testing.T) {
+	s := startServer(t)
+	e := startEndpoint(t, s.session(time.Hour))
+	m := start(t, s, e)
+	e.refuse(http.StatusForbidden)
+	eventually(t, "the endpoint gets a request", func() error {
+		m.write("new", "x")
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		if e.refused == 0 {
+			return errors.New("the credentials are still cached")
+		}
+		return nil
+	}, nil)
 }
 
 func TestARefusedSecretEndsTheSession(t *testing.T) {

@@ -277,12 +277,13 @@ func (s *server) has(key string) bool {
 
 // endpoint is the Secret and whoever serves it.
 type endpoint struct {
-	mu     sync.Mutex
-	have   credentials
-	status int           // of every answer, where it is not 0
-	silent chan struct{} // no answer before it is closed, where it is not nil
-	given  int           // answers with what it has
-	url    string
+	mu      sync.Mutex
+	have    credentials
+	status  int           // of every answer, where it is not 0
+	silent  chan struct{} // no answer before it is closed, where it is not nil
+	given   int           // answers with what it has
+	refused int           // requests that got status
+	url     string
 }
 
 const endpointToken = "the-token-of-this-mount"
@@ -312,6 +313,9 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case r.Header.Get("Authorization") != endpointToken || r.URL.Path != "/credentials":
 		w.WriteHeader(http.StatusForbidden)
 	case status != 0:
+		e.mu.Lock()
+		e.refused++
+		e.mu.Unlock()
 		w.WriteHeader(status)
 		fmt.Fprintln(w, `{"code":"SecretRefused","message":"the Secret is not there"}`)
 	default:

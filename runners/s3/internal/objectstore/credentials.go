@@ -25,7 +25,7 @@ const (
 
 // credentialCache fetches credentials from the agent's endpoint. Unlike the SDK's cache, it keeps
 // using valid credentials while the endpoint is down, and drops them when the endpoint refuses the
-// request.
+// Secret.
 type credentialCache struct {
 	endpoint *endpointcreds.Provider
 
@@ -55,9 +55,12 @@ func (c *credentialCache) Retrieve(context.Context) (aws.Credentials, error) {
 	creds, err := c.endpoint.Retrieve(ctx)
 	c.nextRefresh = time.Now().Add(credentialTTL)
 	var refused smithy.APIError
+	var response interface{ HTTPStatusCode() int }
 	switch {
 	case creds.HasKeys():
 		c.cached, c.err = creds, nil
+	case valid && errors.As(err, &response) && response.HTTPStatusCode() == http.StatusForbidden:
+		// The token is unknown to a new agent that has not adopted this process yet.
 	case errors.As(err, &refused) && refused.ErrorFault() == smithy.FaultClient:
 		c.cached, c.nextRefresh = aws.Credentials{}, time.Time{} // do not cache the refusal: new credentials may appear at any time
 		c.err = configErrorf(ErrCredentialRefused, "the credential endpoint refused the request: %s", refused.ErrorMessage())
