@@ -94,7 +94,7 @@ PYTHON_BUILD := $(CACHE)/python-build-1.6.1
 .PHONY: wheel
 wheel: $(PYTHON_BUILD)/installed ## build the Python client into bin/python/ (python3-venv)
 	@rm -rf bin/python
-	$(PYTHON_BUILD)/bin/python -m build --quiet --wheel --outdir bin/python clients/python
+	$(PYTHON_BUILD)/bin/python -m build --quiet --wheel --outdir bin/python python
 
 $(PYTHON_BUILD)/installed:
 	@python3 -m venv --clear $(PYTHON_BUILD)
@@ -102,18 +102,18 @@ $(PYTHON_BUILD)/installed:
 	@touch $@
 
 # JupyterHub, agent-sandbox's SDK, and the tools that check the Python client.
-PYTHON_DEPS := $(CACHE)/python-deps-$(shell sha256sum clients/python/requirements-test.txt | cut -c1-12)
+PYTHON_DEPS := $(CACHE)/python-deps-$(shell sha256sum python/requirements-test.txt | cut -c1-12)
 
 .PHONY: check-python
 check-python: $(PYTHON_DEPS)/installed kubernetes ## lint, type-check and test the Python client (python3-venv)
-	cd clients/python && $(PYTHON_DEPS)/bin/ruff check && $(PYTHON_DEPS)/bin/ruff format --diff
-	cd clients/python && $(PYTHON_DEPS)/bin/mypy
-	cd clients/python && KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(PYTHON_DEPS)/bin/pytest -q
+	cd python && $(PYTHON_DEPS)/bin/ruff check && $(PYTHON_DEPS)/bin/ruff format --diff
+	cd python && $(PYTHON_DEPS)/bin/mypy
+	cd python && KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(PYTHON_DEPS)/bin/pytest -q
 
 $(PYTHON_DEPS)/installed:
 	@echo "installing the Python packages of the tests (once; cached in $(PYTHON_DEPS))"
 	@python3 -m venv --clear $(PYTHON_DEPS)
-	@$(PYTHON_DEPS)/bin/pip install -q --disable-pip-version-check --no-deps -r clients/python/requirements-test.txt
+	@$(PYTHON_DEPS)/bin/pip install -q --disable-pip-version-check --no-deps -r python/requirements-test.txt
 	@touch $@
 
 .PHONY: test-images

@@ -12,7 +12,7 @@ updates:
       - dependency-name: k8s.io/*
 
   - package-ecosystem: pip
-    directory: /clients/python
+    directory: /python
     schedule: {interval: weekly}
     groups:
       python:

@@ -20,8 +20,8 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 const (

@@ -19,8 +19,8 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/kube"
-	"github.com/datalayer/node-mounts/internal/secret"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 

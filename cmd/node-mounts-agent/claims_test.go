@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 	"k8s.io/apimachinery/pkg/util/wait"
 
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
-	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
 func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
-	"github.com/datalayer/node-mounts/internal/policy"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 // canIOptions holds the flags of the can-i command.

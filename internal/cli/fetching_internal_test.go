@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
 func TestAFetchShowsItsProgress(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
 func TestTheProgressBarOverwritesOneLineAndIsErased(t *testing.T) {

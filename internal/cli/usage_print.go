@@ -6,7 +6,7 @@ import (
 	"strconv"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
-	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
 func (r usageReport) write(out, errOut io.Writer, format outputFormat) error {

@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/statusfile"
+	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 )
 
 func (s pod) runInBackground() {

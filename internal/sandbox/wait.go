@@ -16,7 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
-	"github.com/datalayer/node-mounts/internal/statusfile"
+	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/statusfile"
+	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 )
 
 // watchStatus yields the result of statusfile.Read at once, and then at least every maxInterval, until

@@ -10,8 +10,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/datalayer/node-mounts/internal/fuselog"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
+	"github.com/datalayer/node-mounts/internal/telemetry/fuselog"
 	"github.com/datalayer/node-mounts/runners/s3/internal/blockcache"
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )

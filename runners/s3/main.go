@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/fuselog"
+	"github.com/datalayer/node-mounts/internal/telemetry/fuselog"
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 

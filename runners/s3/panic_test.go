@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/fuselog"
+	"github.com/datalayer/node-mounts/internal/telemetry/fuselog"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )

@@ -116,10 +116,10 @@ func examples() []example {
 		{"components", "internal/controller/podmounts/a.go", true, imports("internal/node/kube")},
 		{"components", "internal/cli/a_test.go", false, imports("internal/node/kube")},
 		{"components", "internal/cli/a.go", false, imports("internal/cli/verify")},
-		{"components", "internal/cli/a.go", false, imports("internal/nodeview")},
+		{"components", "internal/cli/a.go", false, imports("internal/contract/nodeview")},
 
 		{"shared", "internal/plan/a.go", true, imports("internal/node/journal")},
-		{"shared", "internal/nodeview/a.go", true, imports("internal/node/agent")},
+		{"shared", "internal/contract/nodeview/a.go", true, imports("internal/node/agent")},
 		{"shared", "internal/linux/mnt/a.go", true, imports("internal/node/agent")},
 		{"shared", "internal/k8s/podinfo/a.go", true, imports("internal/controller/podmounts")},
 		{"shared", "internal/bridge/relay/a.go", true, imports("internal/cli")},

@@ -189,7 +189,7 @@ func mountCommands(s source) []string {
 }
 
 func kubernetes(s source) []string {
-	if s.in("internal/node/kube", "internal/cli/agentclient", "internal/cli/install", "client", "internal/k8s", "internal/dev/kubetest", "test/apiserver", "internal/cli/verify", "internal/dev/demo", "internal/cli", "api", "internal/controller/access", "internal/controller/policytest", "internal/controller/podmounts", "internal/controller/snapshots", "internal/controller/holders", "internal/policy", "internal/controller/informers", "internal/controller/controllercmd", "test/chart", "test/teams", "test/system", "test/bench", "test/node", "test/e2e", "cmd") {
+	if s.in("internal/node/kube", "internal/cli/agentclient", "internal/cli/install", "client", "internal/k8s", "internal/dev/kubetest", "test/apiserver", "internal/cli/verify", "internal/dev/demo", "internal/cli", "api", "internal/controller/access", "internal/controller/policytest", "internal/controller/podmounts", "internal/controller/snapshots", "internal/controller/holders", "internal/k8s/policy", "internal/controller/informers", "internal/controller/controllercmd", "test/chart", "test/teams", "test/system", "test/bench", "test/node", "test/e2e", "cmd") {
 		return nil
 	}
 	return importsOf(s, func(p string) bool {

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 )
 
 const (

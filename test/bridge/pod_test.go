@@ -16,13 +16,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/relay"
 	"github.com/datalayer/node-mounts/internal/bridge/share"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
 	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 // world is a node that serves folders of laptops, with a relay and a laptop.

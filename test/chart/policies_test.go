@@ -13,7 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
-	"github.com/datalayer/node-mounts/internal/policy"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 // wantInvalid wants a request refused by a CRD's validation.

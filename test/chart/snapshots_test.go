@@ -9,7 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/datalayer/node-mounts/internal/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 )
 
 const withSnapshots = "{nodeMountGateway: {copyOnWrite: true}, controller: {enabled: true}}"

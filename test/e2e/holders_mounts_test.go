@@ -14,7 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
 )
 
 const lateBinding = `{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: late},

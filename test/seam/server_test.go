@@ -10,8 +10,8 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/kube"
-	"github.com/datalayer/node-mounts/internal/secret"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 

@@ -1,6 +1,6 @@
 {{- /*
 These policies do not wait for volumes or images to be enabled: a holder that was forged earlier would be trusted
-later. The names must match package internal/holder.
+later. The names must match package internal/contract/holder.
 */ -}}
 {{- if and (include "node-mounts.hasPolicies" .) (or .Values.admission.grants.enabled (include "node-mounts.hasHolders" .)) }}
 {{- $prefix := toJson "node-mounts-holder-" }}

@@ -11,7 +11,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/fuselog"
+	"github.com/datalayer/node-mounts/internal/telemetry/fuselog"
 )
 
 func (f *filesystem) mount(o *Options) error {

@@ -10,7 +10,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
-	"github.com/datalayer/node-mounts/internal/fuselog"
+	"github.com/datalayer/node-mounts/internal/telemetry/fuselog"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 

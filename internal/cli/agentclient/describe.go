@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"errors"
 	"io"
 
-	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
 // Diff calls change for each changed path in a copy-on-write mount of a Pod on the agent's node. If

@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
 // UsageQuery selects the directories whose subdirectories are measured.

@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/audit"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
 // Omitted replaces a value that is not safe to include.

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
-	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
 // perNode evaluates each agent's view of its node, the document that it serves at /gateway. It

@@ -11,7 +11,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/policy"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 // mountPolicyChecks cover what MountPolicies and RBAC together give to ordinary users.

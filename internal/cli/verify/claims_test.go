@@ -5,7 +5,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
-	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
 // withExtraClaim adds a healthy claim shard-2, and then changes how the second node reports it.

@@ -24,9 +24,9 @@ import (
 	"k8s.io/client-go/tools/pager"
 
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
-	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
 // Default names of a deployment.

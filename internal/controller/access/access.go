@@ -12,7 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/policy"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 // reviewTimeout limits the SubjectAccessReviews for one object.

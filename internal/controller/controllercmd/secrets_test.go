@@ -14,7 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/secret"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 )
 
 func newSecret(name, value string) *corev1.Secret {

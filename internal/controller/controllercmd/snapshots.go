@@ -14,8 +14,8 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/healthz"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/controller/snapshots"
-	"github.com/datalayer/node-mounts/internal/snapshotdir"
 )
 
 func snapshotsCommand() *cobra.Command {

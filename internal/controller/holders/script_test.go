@@ -12,7 +12,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/wait"
 
-	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
 )
 
 func TestTheScriptOutlivesSIGTERMUntilItIsUnpinned(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/types"
 
-	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
 )
 
 // state is what is remembered about a key. Only the key's own reconcile uses it.

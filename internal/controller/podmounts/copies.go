@@ -19,7 +19,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/secret"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 )
 
 // maxCopyBackoff is the longest interval between two reads of a Secret that the watch does not cover.

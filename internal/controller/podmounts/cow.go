@@ -12,7 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/secret"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 )
 
 // pinEntries pins each copy-on-write entry of a Pod's grant to the spec that it was written for. A pinned entry

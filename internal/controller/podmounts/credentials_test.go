@@ -12,8 +12,8 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/awscreds"
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
+	"github.com/datalayer/node-mounts/internal/contract/awscreds"
 )
 
 // mountWithSecret creates a Pod and an object with one mount, and reconciles until that is mounted.

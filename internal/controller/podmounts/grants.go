@@ -21,8 +21,8 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	nodemounts "github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/k8s/revocation"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
 const (

@@ -17,7 +17,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/handler"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/policy"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 // countDelays is for how many StatusDelays the counts of a policy are batched. Nothing waits for them.

@@ -25,8 +25,8 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/controller/policytest"
-	"github.com/datalayer/node-mounts/internal/snapshotdir"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
-	"github.com/datalayer/node-mounts/internal/snapshotdir"
 )
 
 const (

@@ -19,7 +19,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/awscreds"
+	"github.com/datalayer/node-mounts/internal/contract/awscreds"
 )
 
 // sessionSeconds is the lifetime of a session: the maximum that AWS allows with role chaining.

@@ -14,10 +14,10 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/awscreds"
+	"github.com/datalayer/node-mounts/internal/contract/awscreds"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/controller/sts"
 	"github.com/datalayer/node-mounts/internal/controller/sts/ststest"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 const reader = "arn:aws:iam::111122223333:role/reader"

@@ -15,9 +15,9 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
-	"github.com/datalayer/node-mounts/internal/nodeview"
-	"github.com/datalayer/node-mounts/internal/snapshotdir"
 )
 
 const (

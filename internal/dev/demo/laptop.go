@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/relay"
 	"github.com/datalayer/node-mounts/internal/bridge/share"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/agent"
@@ -23,7 +24,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 // bridgeProgram is the name under which this binary acts as the bridge filesystem.

@@ -7,7 +7,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-const pythonDir = "clients/python/src/node_mounts"
+const pythonDir = "python/src/node_mounts"
 
 // pythonCodes returns the Python client's table of codes. Go's quoted strings are valid in Python.
 func pythonCodes(codes []grant.CodeInfo) page {

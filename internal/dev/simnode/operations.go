@@ -5,7 +5,7 @@ import (
 	"io/fs"
 	"slices"
 
-	"github.com/datalayer/node-mounts/internal/statusfile"
+	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 )
 
 // Handle identifies an open file or a mapping in a container.

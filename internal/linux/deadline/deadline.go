@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/linux/thread"
-	"github.com/datalayer/node-mounts/internal/panics"
+	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
 // ErrHung is returned if a call timed out, or was not started because too many earlier calls to the

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/panics"
+	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
 // RunDisposable runs call on an OS thread that is destroyed afterwards, so that no other goroutine

@@ -7,10 +7,10 @@ import (
 	"reflect"
 	"slices"
 
-	"github.com/datalayer/node-mounts/internal/audit"
-	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
 // adopt corrects the Pod's state from the mount table. It mounts and unmounts nothing.

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
 // auditRecord returns an audit record about the Pod.

@@ -11,7 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
-	"github.com/datalayer/node-mounts/internal/panics"
+	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
 // updateHealth updates the phase of every attached mount from its mounter's Status. In the Pod's

@@ -3,7 +3,7 @@ package agent
 import (
 	"context"
 
-	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 )
 

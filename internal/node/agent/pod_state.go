@@ -7,11 +7,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 // podState is all that the agent knows about one Pod. mu guards every field except those of

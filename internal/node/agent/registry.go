@@ -6,8 +6,8 @@ import (
 	"sync"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/node/journal"
-	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
 // podRegistry holds the state of every Pod that the agent manages, and the totals across them.

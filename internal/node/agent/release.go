@@ -10,8 +10,8 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
-	"github.com/datalayer/node-mounts/internal/panics"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
 const (

@@ -12,8 +12,8 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
-	"github.com/datalayer/node-mounts/internal/panics"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
 // snapshotProgressInterval is the minimum time between two writes of a snapshot's progress.

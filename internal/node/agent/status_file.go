@@ -5,9 +5,9 @@ import (
 	"context"
 	"maps"
 
+	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
-	"github.com/datalayer/node-mounts/internal/statusfile"
 )
 
 // updateStatusFile brings the status file in the Pod's tree up to date, if it has a tree. A failure

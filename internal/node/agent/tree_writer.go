@@ -7,9 +7,9 @@ import (
 	"path"
 	"sync"
 
+	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
-	"github.com/datalayer/node-mounts/internal/statusfile"
 )
 
 // mountPointMode lets the sandbox list an empty mount point, and nothing more.

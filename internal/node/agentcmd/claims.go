@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 

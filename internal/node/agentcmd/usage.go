@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/node/diskusage"
-	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
 // usageInterval is how often the usage command reports its progress.

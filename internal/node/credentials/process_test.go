@@ -7,8 +7,8 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 // fetch returns the status and body of a response, and whether its connection is kept alive.

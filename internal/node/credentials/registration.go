@@ -10,8 +10,8 @@ import (
 
 	"k8s.io/utils/clock"
 
-	"github.com/datalayer/node-mounts/internal/panics"
-	"github.com/datalayer/node-mounts/internal/secret"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
+	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
 const (

@@ -21,8 +21,8 @@ import (
 
 	"k8s.io/utils/clock"
 
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 // Path is the URL path of the credentials.

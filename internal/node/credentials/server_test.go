@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 func TestATokenGetsItsOwnSessionInTheSDKFormat(t *testing.T) {

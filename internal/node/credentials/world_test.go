@@ -13,9 +13,9 @@ import (
 
 	clocktesting "k8s.io/utils/clock/testing"
 
-	"github.com/datalayer/node-mounts/internal/awscreds"
+	"github.com/datalayer/node-mounts/internal/contract/awscreds"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 const canary = "canary-5be20c"

@@ -6,8 +6,8 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
 // maxRefusals limits the cache of refused volumes, because kubelet may never unpublish them.

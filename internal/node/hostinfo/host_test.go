@@ -3,7 +3,7 @@ package hostinfo
 import (
 	"testing"
 
-	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
 func TestAContainersOwnSharedMountReachesTheNodeOnlyInItsPeerGroup(t *testing.T) {

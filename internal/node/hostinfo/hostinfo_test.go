@@ -9,11 +9,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
-	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
 func TestBackingIsInferredFromTypeAndSource(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/lockfile"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"

@@ -7,8 +7,8 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 // Secrets reads Secrets from the API server, without a cache.

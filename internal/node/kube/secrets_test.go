@@ -11,9 +11,9 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	clienttesting "k8s.io/client-go/testing"
 
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/dev/kubetest"
 	"github.com/datalayer/node-mounts/internal/node/kube"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 func TestASecretIsReadWithItsOwnersAndErrorsAreClassified(t *testing.T) {

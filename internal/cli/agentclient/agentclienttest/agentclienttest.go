@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
-	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
 // ErrNoSuchPod is returned by Describe for an unknown Pod.

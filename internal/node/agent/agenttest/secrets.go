@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"github.com/datalayer/node-mounts/internal/secret"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 )
 
 // Secrets is an in-memory secret.Source. The zero value is empty.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 // endpointOf is the endpoint that the program would be given, and the error.

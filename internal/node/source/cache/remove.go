@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
-	"github.com/datalayer/node-mounts/internal/panics"
+	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
 // Discard deletes a directory that TempDir returned; "" is ignored. A failure is logged, and the

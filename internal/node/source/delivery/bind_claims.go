@@ -7,11 +7,11 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
-	"github.com/datalayer/node-mounts/internal/nodeview"
-	"github.com/datalayer/node-mounts/internal/snapshotdir"
 )
 
 // ErrClaimAmbiguous means that the first claim has a directory with the name of an extra claim. A

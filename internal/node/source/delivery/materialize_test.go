@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 func TestEachClassOfFailureHasTheCodeThatTheExplanationNames(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"path"
 	"slices"
 
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 // A mounted Secret has the layout of kubelet's volumes, which programs that reload their configuration

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/fuselog"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
-	"github.com/datalayer/node-mounts/internal/panics"
+	"github.com/datalayer/node-mounts/internal/telemetry/fuselog"
+	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
-	"github.com/datalayer/node-mounts/internal/panics"
+	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
 // ErrNotAdopted means that a process is running but this agent has not been able to adopt it yet.

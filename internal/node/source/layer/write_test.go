@@ -17,10 +17,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze/fsfreezetest"
 	"github.com/datalayer/node-mounts/internal/node/source/layer"
-	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
 func TestChangesAreListedAndStoredAsAnOCILayer(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
-	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 // Owners returns the UIDs of the Sandbox and the SandboxClaim that a Pod belongs to, if any. It

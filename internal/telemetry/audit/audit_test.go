@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/audit"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
 func TestAURLInPlaceOfAPathIsNotLogged(t *testing.T) {
@@ -84,7 +84,7 @@ func TestTheDocumentedQueryFindsThePodsThatMountedADirectoryOnAGivenDay(t *testi
 
 // runDocumentedQuery runs the jq command of the page on a log, and returns the Pods that it prints.
 func runDocumentedQuery(dir string, log []byte) (pods []string, err error) {
-	page, err := os.ReadFile("../../docs/tasks/audit.md")
+	page, err := os.ReadFile("../../../docs/tasks/audit.md")
 	if err != nil {
 		return nil, err
 	}

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/awscreds"
-	"github.com/datalayer/node-mounts/internal/secret"
+	"github.com/datalayer/node-mounts/internal/contract/awscreds"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 )
 
 func data(values map[string]string) secret.Data {

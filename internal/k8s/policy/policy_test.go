@@ -8,7 +8,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/policy"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 func policyOf(rules ...v1alpha1.Rule) *v1alpha1.MountPolicy {
@@ -137,7 +137,7 @@ func TestOneRuleMustAllowAllOfAMount(t *testing.T) {
 }
 
 func TestTheCRDHasTheSyntaxOfPatterns(t *testing.T) {
-	if text, err := os.ReadFile("../../api/v1alpha1/policy.go"); strings.Count(string(text), v1alpha1.SourcePattern) != 2 {
+	if text, err := os.ReadFile("../../../api/v1alpha1/policy.go"); strings.Count(string(text), v1alpha1.SourcePattern) != 2 {
 		t.Errorf("the validation rule differs from SourcePattern: %v", err)
 	}
 }

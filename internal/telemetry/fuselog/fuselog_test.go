@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/datalayer/node-mounts/internal/fuselog"
+	"github.com/datalayer/node-mounts/internal/telemetry/fuselog"
 )
 
 func handle(l *fuselog.Log, request func()) {

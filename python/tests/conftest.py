@@ -17,7 +17,7 @@ from cluster import Cluster
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-CRDS = Path(__file__).parents[3] / "charts/node-mounts/files"
+CRDS = Path(__file__).parents[2] / "charts/node-mounts/files"
 
 
 def free_ports(count: int) -> list[int]:

@@ -11,7 +11,7 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/datalayer/node-mounts/internal/secret"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 )
 
 // Keys of the Secret. The first two are required, unless KeyAnonymous is "true".
