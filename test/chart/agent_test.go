@@ -26,18 +26,18 @@ func TestTheAgentAcceptsItsSettings(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			status, said := start(t, must(t, string(values)))
-			if status == usage || !strings.Contains(said, "kubeconfig") {
-				t.Errorf("exit status %d: %s", status, said)
+			status, output := start(t, must(t, string(values)))
+			if status == usage || !strings.Contains(output, "kubeconfig") {
+				t.Errorf("exit status %d: %s", status, output)
 			}
 		})
 	}
 }
 
 func TestASettingThatTheAgentRejectsIsDetected(t *testing.T) {
-	status, said := start(t, must(t, least, "driver: {extraArgs: [--no-such-flag=1]}"))
-	if status != usage || !strings.Contains(said, "no-such-flag") {
-		t.Errorf("exit status %d: %s", status, said)
+	status, output := start(t, must(t, least, "driver: {extraArgs: [--no-such-flag=1]}"))
+	if status != usage || !strings.Contains(output, "no-such-flag") {
+		t.Errorf("exit status %d: %s", status, output)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestTheChartsDefaultsAreTheAgents(t *testing.T) {
 	}
 }
 
-func start(t *testing.T, r rendered) (status int, said string) {
+func start(t *testing.T, r rendered) (status int, output string) {
 	t.Helper()
 	for _, e := range driver(t, r).Env {
 		if e.ValueFrom != nil {

@@ -71,14 +71,14 @@ func exposition(t *testing.T) string {
 	r := telemetry.NewRecorder("v1.2.3", "6.1")
 	r.SetClaims([]nodeview.Claim{{Bytes: nodeview.Capacity{Total: 2, Free: 1}, Inodes: nodeview.Capacity{Total: 2, Free: 1}}})
 	handler := telemetry.Handler(telemetry.Deps{Registry: r.Gatherer()})
-	answer := httptest.NewRecorder()
-	handler.ServeHTTP(answer, httptest.NewRequest(http.MethodGet, "/metrics", nil))
-	return answer.Body.String()
+	response := httptest.NewRecorder()
+	handler.ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	return response.Body.String()
 }
 
 var ownMetric = regexp.MustCompile(`datalayer_[a-z_]+`)
 
-// An alert on a metric that nobody serves never fires.
+// An alert on a metric that no component exports never fires.
 func TestAlertsQueryOnlyExistingMetrics(t *testing.T) {
 	served := exposition(t)
 	for _, a := range must(t, least, withAlerts).rules.alerts() {
@@ -108,7 +108,7 @@ func TestEveryAlertHasItsRunbook(t *testing.T) {
 			t.Errorf("the page of %s does not begin with its name", a.Alert)
 		}
 		if a.Labels["severity"] == "" || a.Annotations["summary"] == "" || a.Annotations["description"] == "" {
-			t.Errorf("%s says too little: %+v", a.Alert, a)
+			t.Errorf("%s is incomplete: %+v", a.Alert, a)
 		}
 	}
 	pages, err := os.ReadDir(books)

@@ -140,9 +140,9 @@ func creations(t *testing.T, o collection) {
 	ada, hub, writer := member("ada"), user{name: "hub"}, user{name: operatorUser}
 	inGroups := func(groups ...string) fields { return fields{"author": fields{"name": "ada", "groups": groups}} }
 	type creation struct {
-		who  user
-		spec fields
-		says string
+		who     user
+		spec    fields
+		refusal string
 	}
 	cases := map[string]creation{
 		"a user's own Pod":               {ada, o.spec("ada", "ada", inGroups("red", "system:authenticated")), ""},
@@ -165,10 +165,10 @@ func creations(t *testing.T, o collection) {
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
-			verdict(t, o.tryCreate(t, c.who, c.spec), c.says)
+			verdict(t, o.tryCreate(t, c.who, c.spec), c.refusal)
 			if c.spec["policy"] != nil { // apply does not default a null
 				apply := o.api(t, c.who).Patch(types.ApplyPatchType).Param("fieldManager", "test")
-				verdict(t, o.dryRun(t, apply, "new", o.object("new", c.spec)), c.says)
+				verdict(t, o.dryRun(t, apply, "new", o.object("new", c.spec)), c.refusal)
 			}
 		})
 	}
@@ -208,13 +208,13 @@ func ownership(t *testing.T, o collection) {
 	}
 	for i, c := range cases {
 		t.Run(fmt.Sprint(i, " ", c.who), func(t *testing.T) {
-			for name, says := range map[string]string{"adas": c.adas, "hubs": c.hubs} {
-				verdict(t, o.tryPatch(t, c.who, name, meta("labels", "a", "b")), says)
-				verdict(t, o.tryDelete(t, c.who, name), says)
-				if c.who.name == "ada" && says == "" {
-					says = "only a service or an administrator may change the finalizers"
+			for name, refusal := range map[string]string{"adas": c.adas, "hubs": c.hubs} {
+				verdict(t, o.tryPatch(t, c.who, name, meta("labels", "a", "b")), refusal)
+				verdict(t, o.tryDelete(t, c.who, name), refusal)
+				if c.who.name == "ada" && refusal == "" {
+					refusal = "only a service or an administrator may change the finalizers"
 				}
-				verdict(t, o.tryPatch(t, c.who, name, fields{"metadata": fields{"finalizers": []string{"example.org/x"}}}), says)
+				verdict(t, o.tryPatch(t, c.who, name, fields{"metadata": fields{"finalizers": []string{"example.org/x"}}}), refusal)
 			}
 		})
 	}
@@ -227,10 +227,10 @@ func specChanges(t *testing.T, o collection) {
 	ada, hub := member("ada"), user{name: "hub"}
 	mounts := fields{"mounts": []fields{{"source": "y", "target": "y"}}}
 	for name, c := range map[string]struct {
-		who    user
-		object string
-		spec   fields
-		says   string
+		who     user
+		object  string
+		spec    fields
+		refusal string
 	}{
 		"the author":                     {ada, "adas", mounts, ""},
 		"the author, without use":        {user{name: "ada"}, "adas", mounts, mayNotUse},
@@ -246,7 +246,7 @@ func specChanges(t *testing.T, o collection) {
 		"another service, to its policy": {user{name: "ci"}, "hubs", fields{"policy": "ci"}, aServices},
 		"the garbage collector":          {serviceAccount("kube-system", "generic-garbage-collector", ""), "hubs", mounts, mayNotUse},
 	} {
-		t.Run(name, func(t *testing.T) { verdict(t, o.tryPatch(t, c.who, c.object, fields{"spec": c.spec}), c.says) })
+		t.Run(name, func(t *testing.T) { verdict(t, o.tryPatch(t, c.who, c.object, fields{"spec": c.spec}), c.refusal) })
 	}
 	for _, author := range []any{nil, fields{"name": "bob"}} {
 		wantInvalid(t, o.tryPatch(t, ada, "adas", fields{"spec": fields{"author": author}}), "the author cannot be added, removed or replaced")
@@ -265,8 +265,8 @@ func bridgeSecrets(t *testing.T, j *judge) {
 		return metav1.OwnerReference{APIVersion: "v1", Kind: "Pod", Name: pod, UID: types.UID(pod)}
 	}
 	for name, c := range map[string]struct {
-		change func(*corev1.Secret)
-		says   string
+		change  func(*corev1.Secret)
+		refusal string
 	}{
 		"a generated name":      {func(*corev1.Secret) {}, ""},
 		"a chosen name":         {func(s *corev1.Secret) { s.Name = "bridge-ada-1" }, ""},
@@ -289,7 +289,7 @@ func bridgeSecrets(t *testing.T, j *judge) {
 				Data:       map[string][]byte{"mount-token": []byte("x"), "relay-url": []byte("x")},
 			}
 			c.change(s)
-			verdict(t, trySecret(t, j, member("ada"), runtimes, s), c.says)
+			verdict(t, trySecret(t, j, member("ada"), runtimes, s), c.refusal)
 			for _, unaffected := range []user{member("editor"), {name: "creator"}, {}} {
 				verdict(t, trySecret(t, j, unaffected, runtimes, s), "")
 			}

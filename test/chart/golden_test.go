@@ -42,7 +42,7 @@ func TestRenderingsMatchTheGoldenFiles(t *testing.T) {
 				t.Fatal(err)
 			}
 			if line, have, expected := firstDifference(got, string(want)); line > 0 {
-				t.Errorf("%s:%d differs: rendered %q, and there is %q (%s=1 writes it anew)", golden, line, have, expected, rewriteVariable)
+				t.Errorf("%s:%d differs: rendered %q, and there is %q (%s=1 rewrites it)", golden, line, have, expected, rewriteVariable)
 			}
 		})
 	}
@@ -93,7 +93,7 @@ func TestHelmLintPasses(t *testing.T) {
 	}
 }
 
-// The defaults are not a release: nothing says which claim.
+// The defaults alone cannot be installed: they name no claim.
 func TestEveryDefaultIsInTheSchema(t *testing.T) {
 	var schema, values map[string]any
 	c := the(t)
@@ -113,7 +113,7 @@ func compare(t *testing.T, at string, schema, values map[string]any) {
 		return // an object of Kubernetes or of the user's
 	}
 	if schema["additionalProperties"] != false {
-		t.Errorf("%q takes keys that nobody reads", at)
+		t.Errorf("%q accepts unknown keys", at)
 	}
 	for name, property := range properties {
 		value, ok := values[name]

@@ -53,12 +53,12 @@ func (j *judge) patch(ctx context.Context, client kubernetes.Interface, of *core
 }
 
 const (
-	mayNotGrant  = "may not write " + "runtime-pools.datalayer.io/node-mount-gateway-mounts"
-	mayNotLabel  = "may not change the label"
-	mayNotAnswer = "may not write " + "runtime-pools.datalayer.io/node-mount-gateway-ready"
-	onlyReady    = "and nothing else"
-	onlyOwnNode  = "may only report on Pods of its own node"
-	onlyPatches  = "may only patch existing Pods"
+	mayNotGrant       = "may not write " + "runtime-pools.datalayer.io/node-mount-gateway-mounts"
+	mayNotLabel       = "may not change the label"
+	mayNotWriteStatus = "may not write " + "runtime-pools.datalayer.io/node-mount-gateway-ready"
+	onlyReady         = "and nothing else"
+	onlyOwnNode       = "may only report on Pods of its own node"
+	onlyPatches       = "may only patch existing Pods"
 
 	mayNotRequest = "only the snapshot controller requests snapshots"
 	mayNotReport  = "only the agent of the Pod's node reports on snapshots"
@@ -67,10 +67,10 @@ const (
 
 // request is one line of the table: who patches what, and how that ends.
 type request struct {
-	what  string
-	who   user
-	patch patch
-	says  string // "" where it is allowed
+	what    string
+	who     user
+	patch   patch
+	refusal string // "" where it is allowed
 }
 
 func requests() []request {
@@ -80,25 +80,25 @@ func requests() []request {
 	stranger := user{"mallory", nil, ""}
 	own, other, unbound := agentOn(nodeOne), agentOn(nodeTwo), agentOn("")
 	impostor := serviceAccount(runtimes, fullname, nodeOne)
-	grant, answer := annotations(names.Mounts, `[]`), annotations(names.Ready, `{"state":"ready"}`)
+	grant, status := annotations(names.Mounts, `[]`), annotations(names.Ready, `{"state":"ready"}`)
 	return []request{
 		{"the operator grants", writer, grant, ""},
-		{"the operator grants and removes the old answer", writer, annotations(names.Mounts, `[1]`, names.Ready, nil), ""},
+		{"the operator grants and removes the old status", writer, annotations(names.Mounts, `[1]`, names.Ready, nil), ""},
 		{"the operator removes the grant", writer, annotations(names.Mounts, nil, names.Ready, nil), ""},
 		{"the operator changes the label", writer, labels(names.Label, nil), ""},
-		{"the operator writes an answer", writer, answer, mayNotAnswer},
+		{"the operator writes a status", writer, status, mayNotWriteStatus},
 		{"an administrator grants", admin, grant, ""},
 		{"an administrator of kubeadm grants", user{"kubernetes-admin", []string{"kubeadm:cluster-admins"}, ""}, grant, ""},
 		{"a cluster admin by RBAC alone grants", user{"alice", []string{"cloud-admins"}, ""}, grant, ""},
 		{"a service account with every right grants", user{"system:serviceaccount:argo:workflows", []string{"cloud-admins"}, ""}, grant, mayNotGrant},
 		{"the user who installed grants", user{installer, nil, ""}, grant, ""},
-		{"an administrator writes an answer", admin, answer, mayNotAnswer},
+		{"an administrator writes a status", admin, status, mayNotWriteStatus},
 		{"a companion grants", tenant, grant, mayNotGrant},
 		{"a companion grants through the status", tenant, grant.through("status"), mayNotGrant},
 		{"a companion removes the grant", tenant, annotations(names.Mounts, nil), mayNotGrant},
 		{"a companion empties the grant", tenant, annotations(names.Mounts, ""), mayNotGrant},
-		{"a companion removes the answer", tenant, annotations(names.Ready, nil), mayNotAnswer},
-		{"a companion writes an answer", tenant, answer, mayNotAnswer},
+		{"a companion removes the status", tenant, annotations(names.Ready, nil), mayNotWriteStatus},
+		{"a companion writes a status", tenant, status, mayNotWriteStatus},
 		{"a companion removes the label", tenant, labels(names.Label, nil), mayNotLabel},
 		{"a companion changes the label through the status", tenant, labels(names.Label, "no").through("status"), mayNotLabel},
 		{"a companion labels its Pod as it does", tenant, labels("pod-status", "paused"), ""},
@@ -110,10 +110,10 @@ func requests() []request {
 		{"a stranger labels", stranger, labels("a", "b"), ""},
 		{"a kubelet grants through the status", kubelet, grant.through("status"), mayNotGrant},
 		{"a kubelet writes a status", kubelet, patch{"status", map[string]any{"status": map[string]any{"phase": "Running"}}}, ""},
-		{"the agent answers", own, answer, ""},
-		{"the agent removes its answer", own, annotations(names.Ready, nil), ""},
+		{"the agent writes the status", own, status, ""},
+		{"the agent removes its status", own, annotations(names.Ready, nil), ""},
 		{"the agent grants", own, grant, onlyReady},
-		{"the agent grants while it answers", own, annotations(names.Mounts, "[]", names.Ready, "{}"), onlyReady},
+		{"the agent writes a grant along with the status", own, annotations(names.Mounts, "[]", names.Ready, "{}"), onlyReady},
 		{"the agent removes the grant", own, annotations(names.Mounts, nil), onlyReady},
 		{"the agent writes another annotation", own, annotations("example.org/note", "x"), onlyReady},
 		{"the agent removes another annotation", own, annotations("example.org/kept", nil), onlyReady},
@@ -121,12 +121,12 @@ func requests() []request {
 		{"the agent takes the Pod from its owner", own, patch{"", map[string]any{"metadata": map[string]any{"ownerReferences": []any{}}}}, onlyReady},
 		{"the agent keeps the Pod from going", own, patch{"", map[string]any{"metadata": map[string]any{"finalizers": []any{"example.org/stay"}}}}, onlyReady},
 		{"the agent ends the Pod", own, patch{"", map[string]any{"spec": map[string]any{"activeDeadlineSeconds": 1}}}, onlyReady},
-		{"the agent answers through the status", own, answer.through("status"), onlyPatches},
+		{"the agent writes through the status subresource", own, status.through("status"), onlyPatches},
 		{"the agent writes a status", own, patch{"status", map[string]any{"status": map[string]any{"phase": "Failed"}}}, onlyPatches},
-		{"another node's agent answers", other, answer, onlyOwnNode},
-		{"another node's agent removes the answer", other, annotations(names.Ready, nil), onlyOwnNode},
-		{"an agent's account without a node answers", unbound, answer, onlyOwnNode},
-		{"an account of the agent's name elsewhere answers", impostor, answer, mayNotAnswer},
+		{"another node's agent writes the status", other, status, onlyOwnNode},
+		{"another node's agent removes the status", other, annotations(names.Ready, nil), onlyOwnNode},
+		{"an agent's account without a node writes the status", unbound, status, onlyOwnNode},
+		{"an account of the agent's name in another namespace writes the status", impostor, status, mayNotWriteStatus},
 	}
 }
 
@@ -141,7 +141,7 @@ func TestThePoliciesOnARealAPIServer(t *testing.T) {
 	t.Run("only the snapshot controller requests snapshots, and only the node's agent reports", func(t *testing.T) { snapshotAnnotations(t, j) })
 	t.Run("a sandbox's account touches no agent", func(t *testing.T) { agentsAreNotTouched(t, j) })
 	t.Run("a claim of agent-sandbox grants nothing", func(t *testing.T) { claimsGrantNothing(t, j) })
-	t.Run("a claim, a Pod or a label gives no access to another user's folder", func(t *testing.T) { nobodysFolder(t, j) })
+	t.Run("a claim, a Pod or a label gives no access to another user's folder", func(t *testing.T) { forgedLabelsGrantNoFolder(t, j) })
 	t.Run("with no list of writers", func(t *testing.T) { withoutAList(t, j) })
 	t.Run("with stricter and laxer values", func(t *testing.T) { podsWithOtherValues(t, j) })
 	t.Run("the API server accepts every object", func(t *testing.T) { everyObject(t, j) })
@@ -155,7 +155,7 @@ func patches(t *testing.T, j *judge) {
 			p.Annotations = map[string]string{names.Mounts: `["old"]`, "example.org/kept": "1"}
 			p.OwnerReferences = []metav1.OwnerReference{{APIVersion: "v1", Kind: "ConfigMap", Name: "owner", UID: "1"}}
 			made := j.put(t, runtimes, p, `{"old":1}`)
-			verdict(t, j.patch(t.Context(), j.as(t, r.who), made, r.patch), r.says)
+			verdict(t, j.patch(t.Context(), j.as(t, r.who), made, r.patch), r.refusal)
 		})
 	}
 	t.Run("the policy ignores namespaces that are not served", func(t *testing.T) {
@@ -168,21 +168,21 @@ func patches(t *testing.T, j *judge) {
 func grantsAtCreation(t *testing.T, j *judge) {
 	tenant, writer := serviceAccount(runtimes, "datalayer-runtimes-sa", ""), serviceAccount("ops", "operator", "")
 	for name, test := range map[string]struct {
-		who  user
-		key  string
-		says string
+		who     user
+		key     string
+		refusal string
 	}{
-		"a companion creates a Pod with a grant":   {tenant, names.Mounts, mayNotGrant},
-		"a companion creates a Pod with an answer": {tenant, names.Ready, mayNotAnswer},
-		"a companion creates a Pod":                {tenant, "example.org/note", ""},
-		"the operator creates a Pod with a grant":  {writer, names.Mounts, ""},
-		"the operator creates one with an answer":  {writer, names.Ready, mayNotAnswer},
-		"an agent creates a Pod":                   {agentOn(nodeOne), "example.org/note", onlyPatches},
+		"a companion creates a Pod with a grant":  {tenant, names.Mounts, mayNotGrant},
+		"a companion creates a Pod with a status": {tenant, names.Ready, mayNotWriteStatus},
+		"a companion creates a Pod":               {tenant, "example.org/note", ""},
+		"the operator creates a Pod with a grant": {writer, names.Mounts, ""},
+		"the operator creates one with a status":  {writer, names.Ready, mayNotWriteStatus},
+		"an agent creates a Pod":                  {agentOn(nodeOne), "example.org/note", onlyPatches},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := gatewayPod()
 			p.Annotations = map[string]string{test.key: "[]"}
-			verdict(t, j.create(t.Context(), j.as(t, test.who), runtimes, p, true), test.says)
+			verdict(t, j.create(t.Context(), j.as(t, test.who), runtimes, p, true), test.refusal)
 		})
 	}
 }
@@ -208,7 +208,7 @@ func grantsByTheSideDoors(t *testing.T, j *judge) {
 	})
 	t.Run("a Binding writes no status", func(t *testing.T) {
 		_, err := bind(t, tenant, metav1.ObjectMeta{Annotations: map[string]string{names.Ready: "[]"}})
-		verdict(t, err, mayNotAnswer)
+		verdict(t, err, mayNotWriteStatus)
 	})
 	t.Run("a scheduler binds", func(t *testing.T) {
 		_, err := bind(t, user{"system:kube-scheduler", nil, ""}, metav1.ObjectMeta{})
@@ -249,8 +249,8 @@ func withoutAList(t *testing.T, j *judge) {
 		return j.create(ctx, j.as(t, operator), runtimes, p, true)
 	})
 	for name, test := range map[string]struct {
-		who  user
-		says string
+		who     user
+		refusal string
 	}{
 		"an administrator":     {user{}, ""},
 		"another user":         {user{"mallory", nil, ""}, mayNotGrant},
@@ -262,7 +262,7 @@ func withoutAList(t *testing.T, j *judge) {
 		"an agent":             {agentOn(nodeOne), onlyReady},
 	} {
 		t.Run(name, func(t *testing.T) {
-			verdict(t, j.patch(t.Context(), j.as(t, test.who), j.put(t, runtimes, gatewayPod(), ""), annotations(names.Mounts, "[]")), test.says)
+			verdict(t, j.patch(t.Context(), j.as(t, test.who), j.put(t, runtimes, gatewayPod(), ""), annotations(names.Mounts, "[]")), test.refusal)
 		})
 	}
 }

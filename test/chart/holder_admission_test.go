@@ -135,8 +135,8 @@ func (c holderCluster) forging(t *testing.T) {
 		creators = append(creators, c.as(t, serviceAccount("kube-system", name+"-controller", "")))
 	}
 	for _, test := range []struct {
-		meta metav1.ObjectMeta
-		says string
+		meta    metav1.ObjectMeta
+		refusal string
 	}{
 		{holderPod("a").ObjectMeta, reservedName},
 		{metav1.ObjectMeta{Name: holder.NamePrefix + "0"}, reservedName},
@@ -149,7 +149,7 @@ func (c holderCluster) forging(t *testing.T) {
 		p := holderPod("")
 		p.ObjectMeta = test.meta
 		for _, creator := range creators {
-			verdict(t, c.create(ctx, creator, runtimes, p, true), test.says)
+			verdict(t, c.create(ctx, creator, runtimes, p, true), test.refusal)
 		}
 	}
 	for _, api := range []kubernetes.Interface{c.tenant, c.controller} {
@@ -247,8 +247,8 @@ func (c holderCluster) confinement(t *testing.T) {
 	}
 	emptyDir := corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}
 	for name, test := range map[string]struct {
-		change func(*corev1.Pod)
-		says   string
+		change  func(*corev1.Pod)
+		refusal string
 	}{
 		"an image": {func(p *corev1.Pod) {
 			p.Spec.Volumes[0].VolumeSource = corev1.VolumeSource{Image: &corev1.ImageVolumeSource{Reference: "tools"}}
@@ -277,7 +277,7 @@ func (c holderCluster) confinement(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			p := holderPod("new")
 			test.change(p)
-			verdict(t, c.create(t.Context(), c.controller, runtimes, p, true), test.says)
+			verdict(t, c.create(t.Context(), c.controller, runtimes, p, true), test.refusal)
 		})
 	}
 	verdict(t, podsOf(c.controller).Delete(t.Context(), c.running, metav1.DeleteOptions{DryRun: dryRun()}), "")

@@ -62,7 +62,7 @@ func TestEachKindAddsOnlyTheRightsThatItNeeds(t *testing.T) {
 }
 
 func TestHolderValuesThatCannotWorkAreRefused(t *testing.T) {
-	for values, says := range map[string]string{
+	for values, wantErr := range map[string]string{
 		"nodeMountGateway: {volumes: true}":                          "nodeMountGateway.volumes needs controller.enabled",
 		"nodeMountGateway: {images: true}":                           "nodeMountGateway.images needs controller.enabled",
 		"holders: {linger: soon}":                                    "linger",
@@ -70,8 +70,8 @@ func TestHolderValuesThatCannotWorkAreRefused(t *testing.T) {
 		"holders: {podAnnotations: {mounts.datalayer.io/holder: a}}": "which node-mounts reserves",
 		"fullnameOverride: node-mounts-holder":                       "the names of holders",
 	} {
-		if _, err := render(t, least, values); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: got %v, want %q", values, err, says)
+		if _, err := render(t, least, values); err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%s: got %v, want %q", values, err, wantErr)
 		}
 	}
 	_, err := renderFor(t, cluster{"v1.29.0"}, withHolders, "admission: {grants: {enabled: false}}")

@@ -58,7 +58,7 @@ func TestTheMemoryLimitCoversWhatTenantsCanMakeTheAgentUse(t *testing.T) {
 				t.Error("the processor's limit is nothing")
 			}
 			if strings.Contains(r.notes, "limits.memory") {
-				t.Errorf("there is nothing to tell: %s", r.notes)
+				t.Errorf("the notes have a needless warning: %s", r.notes)
 			}
 		})
 	}
@@ -73,13 +73,13 @@ func TestAMemoryLimitThatTenantsCanReachGetsAWarning(t *testing.T) {
 			r := must(t, least, repositories, "driver: {resources: {limits: {memory: "+c.set+"}}}", "nodeMountGateway: {git: {memory: "+c.git+"}}")
 			want := resource.MustParse(needed(t, c.git))
 			if given := driver(t, r).Resources.Limits["memory"]; !strings.Contains(r.notes, "may use "+mebibytes(want)) || given.Cmp(resource.MustParse(c.set)) != 0 {
-				t.Errorf("the limit is %s, and the notes say %q", limit(t, r), r.notes)
+				t.Errorf("the limit is %s, and the notes are %q", limit(t, r), r.notes)
 			}
 		})
 	}
 	enough := must(t, least, repositories, "driver: {resources: {limits: {memory: 4608Mi}}}")
 	if strings.Contains(enough.notes, "limits.memory") {
-		t.Errorf("there is nothing to tell: %s", enough.notes)
+		t.Errorf("the notes have a needless warning: %s", enough.notes)
 	}
 }
 

@@ -25,9 +25,9 @@ import (
 // shape is a change of the pooled Pod and the text of the policies' refusal or warning, "" if
 // there is neither.
 type shape struct {
-	what   string
-	change func(*corev1.Pod)
-	says   string
+	what    string
+	change  func(*corev1.Pod)
+	message string
 }
 
 const (
@@ -43,7 +43,7 @@ const (
 )
 
 func (s shape) isWarning() bool {
-	return s.says == unlimited || s.says == projects || s.says == noSeccomp
+	return s.message == unlimited || s.message == projects || s.message == noSeccomp
 }
 
 func hostPath(path string) func(*corev1.Pod) {
@@ -109,7 +109,7 @@ func shapes() []shape {
 		{"a limit of nothing, which is none", func(p *corev1.Pod) { volumeOf(p).EmptyDir.SizeLimit = ptr.To(resource.MustParse("0")) }, unlimited},
 		{"a volume of a gigabyte", func(p *corev1.Pod) { volumeOf(p).EmptyDir.SizeLimit = ptr.To(resource.MustParse("1Gi")) }, unlimited},
 		{"the limit in bytes", func(p *corev1.Pod) { volumeOf(p).EmptyDir.SizeLimit = ptr.To(resource.MustParse("1048576")) }, ""},
-		{"nobody mounts it", func(p *corev1.Pod) { runtimeOf(p).VolumeMounts = nil }, "no container mounts the volume"},
+		{"no container mounts it", func(p *corev1.Pod) { runtimeOf(p).VolumeMounts = nil }, "no container mounts the volume"},
 
 		{"no propagation", func(p *corev1.Pod) { mountOf(p).MountPropagation = nil }, "container runtime " + "mounts the volume node-mount-gateway " + unreached},
 		{"propagation None", func(p *corev1.Pod) { mountOf(p).MountPropagation = ptr.To(corev1.MountPropagationNone) }, unreached},
@@ -263,13 +263,13 @@ func podsWithTheLabel(t *testing.T, j *judge) {
 			s.change(p)
 			warning, err := j.admit(t.Context(), p)
 			if s.isWarning() {
-				if err != nil || !strings.Contains(warning, s.says) {
-					t.Errorf("got %v and the warning %q; want it admitted with the warning %q", err, warning, s.says)
+				if err != nil || !strings.Contains(warning, s.message) {
+					t.Errorf("got %v and the warning %q; want it admitted with the warning %q", err, warning, s.message)
 				}
 				return
 			}
-			verdict(t, err, s.says)
-			if s.says == "" && warning != "" {
+			verdict(t, err, s.message)
+			if s.message == "" && warning != "" {
 				t.Errorf("it is admitted with the warning %q", warning)
 			}
 		})
@@ -289,10 +289,10 @@ func podsWithTheLabel(t *testing.T, j *judge) {
 	t.Run("a sandboxed runtime class", func(t *testing.T) {
 		// A class must exist before a Pod may name it.
 		runtimeClasses(t, j, "kata-fast", "gvisor")
-		for class, says := range map[string]string{"kata-fast": "the runtime class kata-fast runs the Pod in a virtual machine", "gvisor": ""} {
+		for class, message := range map[string]string{"kata-fast": "the runtime class kata-fast runs the Pod in a virtual machine", "gvisor": ""} {
 			p := gatewayPod()
 			p.Spec.RuntimeClassName = &class
-			verdict(t, j.create(t.Context(), j.admin, runtimes, p, true), says)
+			verdict(t, j.create(t.Context(), j.admin, runtimes, p, true), message)
 		}
 	})
 	t.Run("in another namespace everything passes", func(t *testing.T) {
@@ -345,7 +345,7 @@ func operatorsTemplates(t *testing.T, j *judge) {
 		for _, s := range shapes() {
 			p := gatewayPod()
 			s.change(p)
-			if s.says != "" && !s.isWarning() && client.CheckPod(client.Rules{}, p) == nil {
+			if s.message != "" && !s.isWarning() && client.CheckPod(client.Rules{}, p) == nil {
 				t.Errorf("%s: the policy refuses it, and the operator would hand it out", s.what)
 			}
 		}
@@ -355,45 +355,45 @@ func operatorsTemplates(t *testing.T, j *judge) {
 // Each rule of a policy is one that some request breaks: without the rule that
 // request would pass, and its test be red.
 func TestEveryRuleOfThePoliciesRefusesSomething(t *testing.T) {
-	said := map[string][]string{"grants": {onlyController}, "pods": {"the runtime class "}}
+	expected := map[string][]string{"grants": {onlyController}, "pods": {"the runtime class "}}
 	for _, r := range slices.Concat(requests(), snapshotRequests()) {
-		said["grants"] = append(said["grants"], r.says)
+		expected["grants"] = append(expected["grants"], r.refusal)
 	}
 	for _, s := range shapes() {
-		said["pods"] = append(said["pods"], s.says)
+		expected["pods"] = append(expected["pods"], s.message)
 	}
-	said["pod-warnings"] = said["pods"]
+	expected["pod-warnings"] = expected["pods"]
 	r := must(t, least)
-	for suffix, texts := range said {
+	for suffix, texts := range expected {
 		policy := named[*admissionv1.ValidatingAdmissionPolicy](t, r.objects, fullname+"-"+suffix)
 		for i, v := range policy.Spec.Validations {
-			if !slices.ContainsFunc(texts, func(says string) bool { return saidBy(v, says) }) {
+			if !slices.ContainsFunc(texts, func(message string) bool { return producedBy(v, message) }) {
 				t.Errorf("no request breaks rule %d of %s: %s", i, policy.Name, v.Message+v.MessageExpression)
 			}
 		}
 	}
 }
 
-// saidBy says whether a text is what a rule says. Beside the names of a request, its
-// message has the literals of an expression.
-func saidBy(v admissionv1.Validation, says string) bool {
-	if says == "" {
+// producedBy reports whether message can come from the rule. A message expression is matched
+// by its string literals, because the rest depends on the request.
+func producedBy(v admissionv1.Validation, message string) bool {
+	if message == "" {
 		return false
 	}
 	if v.Message != "" {
-		return strings.Contains(v.Message, says)
+		return strings.Contains(v.Message, message)
 	}
 	for i, literal := range strings.Split(v.MessageExpression, `"`) {
 		if i%2 == 0 {
 			continue // between literals
 		}
-		words := strings.Fields(says)
+		words := strings.Fields(message)
 		for n := range min(3, len(words)) { // "container NAME" comes first
 			if tail := strings.Join(words[n:], " "); len(tail) > 8 && strings.Contains(literal, tail) {
 				return true
 			}
 		}
-		if trimmed := strings.TrimSpace(literal); len(trimmed) > 8 && strings.Contains(says, trimmed) {
+		if trimmed := strings.TrimSpace(literal); len(trimmed) > 8 && strings.Contains(message, trimmed) {
 			return true
 		}
 	}
@@ -406,7 +406,7 @@ func debugging(t *testing.T, j *judge) {
 	closed.MountPropagation = nil
 	for name, test := range map[string]struct {
 		container corev1.EphemeralContainerCommon
-		says      string
+		message   string
 	}{
 		"a debugging container":                {corev1.EphemeralContainerCommon{}, ""},
 		"kubectl debug's general profile":      {corev1.EphemeralContainerCommon{SecurityContext: adds("SYS_PTRACE")}, ""},
@@ -422,7 +422,7 @@ func debugging(t *testing.T, j *judge) {
 			body, err := json.Marshal(map[string]any{"spec": map[string]any{"ephemeralContainers": []any{corev1.EphemeralContainer{EphemeralContainerCommon: test.container}}}})
 			ok(t, err)
 			_, err = j.admin.CoreV1().Pods(runtimes).Patch(t.Context(), made.Name, types.StrategicMergePatchType, body, metav1.PatchOptions{}, "ephemeralcontainers")
-			verdict(t, err, test.says)
+			verdict(t, err, test.message)
 		})
 	}
 }

@@ -17,16 +17,16 @@ import (
 )
 
 // wantInvalid wants a request refused by a CRD's validation.
-func wantInvalid(t *testing.T, err error, says string) {
+func wantInvalid(t *testing.T, err error, wantErr string) {
 	t.Helper()
-	if !apierrors.IsInvalid(err) || !strings.Contains(err.Error(), says) {
-		t.Errorf("got %v, want it invalid with %q", err, says)
+	if !apierrors.IsInvalid(err) || !strings.Contains(err.Error(), wantErr) {
+		t.Errorf("got %v, want it invalid with %q", err, wantErr)
 	}
 }
 
 func policyValidation(t *testing.T, j *judge) {
 	const syntax, dots, size = "a path segment may have one of", "without . and ..", "maxSize must be 0"
-	for rule, says := range map[string]string{
+	for rule, wantErr := range map[string]string{
 		`{kind: files, source: "home/users/$(user)/**", mode: rw, owners: ["1000:100"]}`: "",
 		`{kind: files, source: "teams/$(metadata.labels['example.org/team'])"}`:          "",
 		`{kind: git, source: "https://github.com/acme/*", maxSize: 4Ti, secrets: [a-*]}`: "",
@@ -52,10 +52,10 @@ func policyValidation(t *testing.T, j *judge) {
 			body, err := yaml.YAMLToJSON([]byte("{apiVersion: " + mountsGroup + "/v1alpha1, kind: MountPolicy, metadata: {name: p}, spec: {namespaceSelector: {}, allow: [" + rule + "]}}"))
 			ok(t, err)
 			err = j.admin.CoreV1().RESTClient().Post().AbsPath(mountsAPI, "mountpolicies").Param("dryRun", "All").Body(body).Do(t.Context()).Error()
-			if says == "" {
+			if wantErr == "" {
 				ok(t, err)
 			} else {
-				wantInvalid(t, err, says)
+				wantInvalid(t, err, wantErr)
 			}
 		})
 	}

@@ -101,7 +101,7 @@ func TestTheRelayIsWithinTheRestrictedPodSecurity(t *testing.T) {
 	pod.Name = relayName
 	_, err = client.CoreV1().Pods(strict).Create(t.Context(), pod, metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}})
 	ok(t, err)
-	pod.Spec.SecurityContext.RunAsNonRoot = nil // else the namespace would let everybody in
+	pod.Spec.SecurityContext.RunAsNonRoot = nil // else the namespace would admit every Pod
 	if _, err = client.CoreV1().Pods(strict).Create(t.Context(), pod, metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}}); err == nil {
 		t.Error("a Pod that may be root is let in")
 	}

@@ -64,8 +64,8 @@ func (j *judge) mergePatch(ctx context.Context, path string, object map[string]a
 	return j.admin.CoreV1().RESTClient().Patch("application/merge-patch+json").AbsPath(path).Body(body).Do(ctx).Error()
 }
 
-// Whoever may create a claim may not mount folders by it: agent-sandbox copies what a
-// claim says onto the Pod.
+// The right to create a SandboxClaim must not allow mounts: agent-sandbox copies a claim's
+// metadata onto the Pod.
 func claimsGrantNothing(t *testing.T, j *judge) {
 	agentSandbox(t, j)
 	number := 0
@@ -93,10 +93,10 @@ func claimsGrantNothing(t *testing.T, j *judge) {
 	for _, c := range []struct {
 		what, kind string
 		spec       map[string]any
-		says       string
+		refusal    string
 	}{
 		{"a claim with a grant", "SandboxClaim", pod("annotations", names.Mounts), copied},
-		{"a claim with an answer", "SandboxClaim", pod("annotations", names.Ready), copied},
+		{"a claim with a status", "SandboxClaim", pod("annotations", names.Ready), copied},
 		{"a claim with a snapshot request", "SandboxClaim", pod("annotations", names.SnapshotRequests), copied},
 		{"a claim with holder problems", "SandboxClaim", pod("annotations", names.HolderProblems), copied},
 		{"a template with a snapshot status", "SandboxTemplate", template("annotations", names.SnapshotStatus), copied},
@@ -109,8 +109,8 @@ func claimsGrantNothing(t *testing.T, j *judge) {
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			path, err := create(t.Context(), c.kind, c.spec)
-			verdict(t, err, c.says)
-			if c.says == "" {
+			verdict(t, err, c.refusal)
+			if c.refusal == "" {
 				verdict(t, j.mergePatch(t.Context(), path, map[string]any{"spec": pod("annotations", names.Mounts)}), copied)
 			}
 		})
@@ -132,9 +132,9 @@ func claimsGrantNothing(t *testing.T, j *judge) {
 	})
 }
 
-// With the controller on, who may only create claims, or only Pods, or only label one, gets nobody's
-// folder by it. Its own test shows what it makes of labels that nobody guards.
-func nobodysFolder(t *testing.T, j *judge) {
+// With the controller on, the right to create claims, to create Pods or to label one gives no access to
+// another user's folder. The controller's own test covers labels that no policy guards.
+func forgedLabelsGrantNoFolder(t *testing.T, j *judge) {
 	const (
 		person, claim = "example.org/person", "agents.x-k8s.io/claim-uid"
 		mayNotSet     = "may not set the label"
@@ -205,10 +205,10 @@ func nobodysFolder(t *testing.T, j *judge) {
 	j.await(t, "the labels' policy", func(ctx context.Context) error { return born(person)(ctx, j.as(t, mallory)) })
 	j.await(t, "the sandboxes' policy", func(ctx context.Context) error { return claims("labels", person)(ctx, j.as(t, mallory)) })
 	for _, c := range []struct {
-		what string
-		who  user
-		does func(context.Context, kubernetes.Interface) error
-		says string
+		what    string
+		who     user
+		does    func(context.Context, kubernetes.Interface) error
+		refusal string
 	}{
 		{"a claim with a grant", mallory, claims("annotations", names.Mounts), copied},
 		{"a claim with a person's label", mallory, claims("labels", person), "selects whose folders it gets"},
@@ -242,7 +242,7 @@ func nobodysFolder(t *testing.T, j *judge) {
 		{"who labels a Pod with another", mallory, patches(labels("example.org/kept", nil)), ""},
 		{"who grants to a Pod", mallory, patches(annotations(names.Mounts, "[]")), mayNotGrant},
 	} {
-		t.Run(c.what, func(t *testing.T) { verdict(t, c.does(t.Context(), j.as(t, c.who)), c.says) })
+		t.Run(c.what, func(t *testing.T) { verdict(t, c.does(t.Context(), j.as(t, c.who)), c.refusal) })
 	}
 }
 

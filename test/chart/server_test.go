@@ -144,7 +144,7 @@ func (j *judge) await(t *testing.T, what string, refused func(context.Context) e
 		return isPolicy(err), nil
 	})
 	if err != nil {
-		t.Fatalf("%s is not in force: %v; the last answer: %v", what, err, last)
+		t.Fatalf("%s is not in force: %v; the last response: %v", what, err, last)
 	}
 }
 
@@ -158,12 +158,12 @@ func (j *judge) until(t *testing.T, what string, allowed func(context.Context) e
 	}
 }
 
-// isPolicy says whether a request was refused by a policy and nothing else.
+// isPolicy reports whether a request was refused by a policy and nothing else.
 func isPolicy(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "ValidatingAdmissionPolicy") && !strings.Contains(err.Error(), "resulted in error")
 }
 
-// user is somebody who asks; the zero value is the administrator.
+// user is the sender of a request; the zero value is the administrator.
 type user struct {
 	name   string
 	groups []string
@@ -237,23 +237,23 @@ func (j *judge) create(ctx context.Context, client kubernetes.Interface, namespa
 	return err
 }
 
-// put makes a Pod in the cluster as it is, whatever the policies think of it: an
-// administrator may write grants, the agent answers.
-func (j *judge) put(t *testing.T, namespace string, p *corev1.Pod, answer string) *corev1.Pod {
+// put creates a Pod in a way that the policies allow: an administrator writes the grants,
+// and the agent writes the status.
+func (j *judge) put(t *testing.T, namespace string, p *corev1.Pod, status string) *corev1.Pod {
 	t.Helper()
 	j.podList++
 	p.Name = fmt.Sprintf("pod-%d", j.podList)
 	made, err := j.admin.CoreV1().Pods(namespace).Create(t.Context(), p, metav1.CreateOptions{})
 	ok(t, err)
-	if answer != "" {
-		ok(t, j.patch(t.Context(), j.as(t, agentOn(p.Spec.NodeName)), made, annotations(names.Ready, answer)))
+	if status != "" {
+		ok(t, j.patch(t.Context(), j.as(t, agentOn(p.Spec.NodeName)), made, annotations(names.Ready, status)))
 	}
 	return made
 }
 
 func agentOn(node string) user { return serviceAccount(namespace, fullname, node) }
 
-// pod is one that nobody grants to.
+// pod returns a Pod without grants.
 func pod(name string) *corev1.Pod {
 	return &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{Name: name},
@@ -303,16 +303,16 @@ func gatewayPod() *corev1.Pod {
 }
 
 // verdict wants a request refused with the text, or allowed where it is "".
-func verdict(t *testing.T, err error, says string) {
+func verdict(t *testing.T, err error, refusal string) {
 	t.Helper()
 	switch {
-	case says == "" && err != nil:
+	case refusal == "" && err != nil:
 		t.Errorf("it is refused: %v", err)
-	case says != "" && err == nil:
-		t.Errorf("it is allowed; want it refused with %q", says)
-	case says != "" && (!isPolicy(err) || !strings.Contains(err.Error(), says)):
-		t.Errorf("it is refused with %q; want %q by a policy", err, says)
-	case says != "" && !apierrors.IsForbidden(err) && !apierrors.IsInvalid(err):
+	case refusal != "" && err == nil:
+		t.Errorf("it is allowed; want it refused with %q", refusal)
+	case refusal != "" && (!isPolicy(err) || !strings.Contains(err.Error(), refusal)):
+		t.Errorf("it is refused with %q; want %q by a policy", err, refusal)
+	case refusal != "" && !apierrors.IsForbidden(err) && !apierrors.IsInvalid(err):
 		t.Errorf("refused with a %T: %v", err, err)
 	}
 }

@@ -88,10 +88,10 @@ func snapshotAnnotations(t *testing.T, j *judge) {
 			p := j.put(t, runtimes, gatewayPod(), "")
 			ok(t, j.patch(t.Context(), j.as(t, snapshotter), p, annotations(names.SnapshotRequests, "old")))
 			ok(t, j.patch(t.Context(), j.as(t, agent), p, annotations(names.SnapshotStatus, "old")))
-			verdict(t, j.patch(t.Context(), j.as(t, r.who), p, r.patch), r.says)
+			verdict(t, j.patch(t.Context(), j.as(t, r.who), p, r.patch), r.refusal)
 		})
 	}
-	for key, says := range map[string]string{names.SnapshotRequests: mayNotRequest, names.SnapshotStatus: mayNotReport} {
+	for key, refusal := range map[string]string{names.SnapshotRequests: mayNotRequest, names.SnapshotStatus: mayNotReport} {
 		p := gatewayPod()
 		p.Spec.NodeName = ""
 		p = j.put(t, runtimes, p, "")
@@ -99,10 +99,10 @@ func snapshotAnnotations(t *testing.T, j *judge) {
 			ObjectMeta: metav1.ObjectMeta{Name: p.Name, Annotations: map[string]string{key: "{}"}},
 			Target:     corev1.ObjectReference{Kind: "Node", Name: nodeOne},
 		}
-		verdict(t, j.as(t, writer).CoreV1().Pods(runtimes).Bind(t.Context(), binding, metav1.CreateOptions{}), says)
+		verdict(t, j.as(t, writer).CoreV1().Pods(runtimes).Bind(t.Context(), binding, metav1.CreateOptions{}), refusal)
 		p = gatewayPod()
 		p.Annotations = binding.Annotations
-		verdict(t, j.create(t.Context(), j.as(t, writer), runtimes, p, true), says)
+		verdict(t, j.create(t.Context(), j.as(t, writer), runtimes, p, true), refusal)
 	}
 	verdict(t, j.create(t.Context(), j.as(t, snapshotter), runtimes, gatewayPod(), true), onlyRequests)
 }

@@ -38,7 +38,7 @@ func TestThereIsASupervisorOnlyWhereAKindNeedsIt(t *testing.T) {
 	r := withBuckets(t)
 	supervisors(t, r)
 	if !strings.Contains(r.notes, "delete pod --field-selector spec.nodeName=NODE -l app.kubernetes.io/component=supervisor,") {
-		t.Errorf("nobody is told how it is replaced: %s", r.notes)
+		t.Errorf("the notes do not explain how to replace it: %s", r.notes)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestTheSupervisorsPodMayDoNoMoreThanItMust(t *testing.T) {
 		t.Errorf("security context %+v of %+v", sc, spec.SecurityContext)
 	}
 	if _, limited := c.Resources.Limits[corev1.ResourceMemory]; limited || c.LivenessProbe != nil {
-		t.Errorf("one child, or one slow answer, ends all: %+v, %+v", c.Resources.Limits, c.LivenessProbe)
+		t.Errorf("one child, or one slow probe, can end all mounts: %+v, %+v", c.Resources.Limits, c.LivenessProbe)
 	}
 	if spec.PriorityClassName != "system-node-critical" || len(spec.Tolerations) == 0 {
 		t.Errorf("it is not where the agent is: %s, %v", spec.PriorityClassName, spec.Tolerations)
@@ -195,7 +195,7 @@ func TestTheSupervisorIsWithinTheBaselineOfPodSecurity(t *testing.T) {
 		if set.Name == fullname+"-supervisor" {
 			ok(t, err)
 		} else if err == nil || !strings.Contains(err.Error(), `violates PodSecurity "baseline`) {
-			t.Errorf("the agent, which is privileged: %v", err) // else the namespace would let everybody in
+			t.Errorf("the agent, which is privileged: %v", err) // else the namespace would admit every Pod
 		}
 	}
 }

@@ -23,8 +23,8 @@ func tokenRequest(bound *authenticationv1.BoundObjectReference) *authenticationv
 type badShape struct {
 	name   string
 	change func(*corev1.PodSpec)
-	// refusal is of the policy, answer of the agent where there is no policy.
-	refusal, answer string
+	// refusal is the policy's message; message is the agent's, in a cluster without the policy.
+	refusal, message string
 }
 
 func badShapes() []badShape {
@@ -94,17 +94,17 @@ func badShapesAreRefused(t *testing.T, w *world) {
 	}
 }
 
-func badShapesAreAnswered(t *testing.T, w *world) {
+func badShapesFailInTheStatus(t *testing.T, w *world) {
 	w.policyIsGone(t)
 	for _, shape := range badShapes() {
 		t.Run(shape.name, func(t *testing.T) {
 			p := w.run(t, shaped(t, shape.name, shape.change))
 			got := w.grant(t, p, home("ada"))
 			if got.State != grant.StateFailed || got.Failed[grant.WholeSet] != grant.CodePodUnsupported || len(got.Mounted) > 0 {
-				t.Errorf("the answer: %+v", got)
+				t.Errorf("status: %+v", got)
 			}
-			if message := got.Messages[grant.WholeSet]; !strings.Contains(message, shape.answer) {
-				t.Errorf("the answer does not speak of %s: %q", shape.answer, message)
+			if message := got.Messages[grant.WholeSet]; !strings.Contains(message, shape.message) {
+				t.Errorf("the status does not mention %s: %q", shape.message, message)
 			}
 			if out := w.in(t, p, "ls", "/mnt/datalayer"); strings.TrimSpace(out) != "" {
 				t.Errorf("the folder has %q", out)

@@ -23,8 +23,8 @@ import (
 
 const tokenFile = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 
-// TestWhoMayGrant asks the API server with the tokens that the containers really
-// have, under the roles and policies that the chart makes unless told otherwise.
+// TestWhoMayGrant calls the API server with the containers' real tokens, under the chart's
+// default roles and policies.
 func TestWhoMayGrant(t *testing.T) {
 	w := newWorld(t, setup{})
 	p := w.run(t, pooled(t, "tokens", withCompanion))
@@ -32,7 +32,7 @@ func TestWhoMayGrant(t *testing.T) {
 		name string
 		run  func(*testing.T, *world, *corev1.Pod)
 	}{
-		{"the agent may only write the status of Pods on its node", agentAnswersOnly},
+		{"the agent may only write the status of Pods on its node", agentWritesOnlyTheStatus},
 		{"a companion's token does not grant", companionMayNotGrant},
 		{"user code finds no token", noTokenWithin},
 	} {
@@ -43,7 +43,7 @@ func TestWhoMayGrant(t *testing.T) {
 	t.Run("root in a container cannot modify the volume", func(t *testing.T) { rootCannotModifyTheVolume(t, w) })
 	t.Run("a Pod of another shape is refused at creation", func(t *testing.T) { badShapesAreRefused(t, w) })
 	w.install(t, "admission.pods.enabled=false")
-	t.Run("without the policy it is created, and the agent reports the problem", func(t *testing.T) { badShapesAreAnswered(t, w) })
+	t.Run("without the policy it is created, and the agent reports the problem", func(t *testing.T) { badShapesFailInTheStatus(t, w) })
 }
 
 func withCompanion(r *client.Runtime) {
@@ -70,7 +70,7 @@ func (w *world) tokenOf(t *testing.T, p *corev1.Pod, container string) string {
 	return out
 }
 
-// claims are the parts of a token's payload that say whose it is.
+// claims returns the node and Pod to which a token is bound.
 func claims(t *testing.T, token string) (node, pod string) {
 	t.Helper()
 	payload, err := base64.RawURLEncoding.DecodeString(strings.Split(token, ".")[1])
@@ -89,7 +89,7 @@ func claims(t *testing.T, token string) (node, pod string) {
 	return c.Kubernetes.Node.Name, c.Kubernetes.Pod.Name
 }
 
-// patchAnnotation writes one annotation; "" takes it away.
+// patchAnnotation writes one annotation; "" removes it.
 func patchAnnotation(ctx context.Context, api kubernetes.Interface, p *corev1.Pod, key, value string, sub ...string) error {
 	annotations := map[string]any{key: value}
 	if value == "" {
@@ -112,7 +112,7 @@ func wantRefusal(t *testing.T, what string, err error, words ...string) {
 	}
 	for _, word := range words {
 		if !strings.Contains(err.Error(), word) {
-			t.Errorf("%s: the refusal does not say %q: %v", what, word, err)
+			t.Errorf("%s: the refusal does not contain %q: %v", what, word, err)
 		}
 	}
 }
@@ -122,7 +122,7 @@ const (
 	byPolicy = "ValidatingAdmissionPolicy"
 )
 
-func agentAnswersOnly(t *testing.T, w *world, p *corev1.Pod) {
+func agentWritesOnlyTheStatus(t *testing.T, w *world, p *corev1.Pod) {
 	ctx := within(t, 2*time.Minute)
 	agent := w.agentPod(ctx, t)
 	token := w.tokenOf(t, agent, "driver")
@@ -149,10 +149,10 @@ func agentAnswersOnly(t *testing.T, w *world, p *corev1.Pod) {
 	}
 
 	stranger := w.strangersPod(t)
-	wantRefusal(t, "the agent that answers for a Pod of another node", patchAnnotation(ctx, api, stranger, names.Ready, "{}"),
+	wantRefusal(t, "the agent that writes the status of a Pod of another node", patchAnnotation(ctx, api, stranger, names.Ready, "{}"),
 		byPolicy, "may only report on Pods of its own node: the Pod is on node-2, the token belongs to "+w.Name())
 
-	// Not every token of the account will do: one that names no node answers nothing.
+	// A token of the account that is bound to no node may write no status.
 	loose, err := w.api.CoreV1().ServiceAccounts(system).CreateToken(ctx, agent.Spec.ServiceAccountName, tokenRequest(nil), metav1.CreateOptions{})
 	must(t, err)
 	wantRefusal(t, "a token of the agent's account without a node", patchAnnotation(ctx, w.as(t, loose.Status.Token), p, names.Ready, "{}"), byPolicy, "names no node")
@@ -178,7 +178,7 @@ func (w *world) strangersPod(t *testing.T) *corev1.Pod {
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
-		now := int64(0) // nobody is there to end it
+		now := int64(0) // no kubelet exists to terminate it
 		if err := w.api.CoreV1().Pods(p.Namespace).Delete(ctx, p.Name, metav1.DeleteOptions{GracePeriodSeconds: &now}); err != nil {
 			t.Error(err)
 		}
@@ -205,7 +205,7 @@ func companionMayNotGrant(t *testing.T, w *world, p *corev1.Pod) {
 	}))
 	for _, sub := range [][]string{nil, {"status"}} {
 		wantRefusal(t, "the companion that grants", patchAnnotation(ctx, api, p, names.Mounts, "[]", sub...), byPolicy, "datalayer-runtimes-sa may not write "+names.Mounts)
-		wantRefusal(t, "the companion that answers", patchAnnotation(ctx, api, p, names.Ready, "{}", sub...), byPolicy, "may not write "+names.Ready)
+		wantRefusal(t, "the companion that writes the status", patchAnnotation(ctx, api, p, names.Ready, "{}", sub...), byPolicy, "may not write "+names.Ready)
 	}
 	born := pooled(t, "born", nil)
 	born.Annotations = map[string]string{names.Mounts: "[]"}

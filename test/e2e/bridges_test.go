@@ -39,21 +39,21 @@ func (l *laptop) program(t *testing.T, name string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// share shares the folder with a Pod, and waits until the command says so and a file of it is there.
+// share shares the folder with a Pod, and waits until the command reports success and a file is readable.
 func (l *laptop) share(t *testing.T, p *corev1.Pod, more ...string) *exec.Cmd {
 	t.Helper()
 	cmd := l.program(t, "node-mounts", append([]string{"share", l.dir, "--pod", p.Name, "-n", p.Namespace}, more...)...)
 	cmd.Stderr = nil
-	says, err := cmd.StderrPipe()
+	stderr, err := cmd.StderrPipe()
 	must(t, err)
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	for lines := bufio.NewScanner(io.TeeReader(says, t.Output())); !strings.Contains(lines.Text(), "until Ctrl-C"); {
+	for lines := bufio.NewScanner(io.TeeReader(stderr, t.Output())); !strings.Contains(lines.Text(), "until Ctrl-C"); {
 		if !lines.Scan() {
 			t.Fatal("share has ended")
 		}
 	}
-	go func() { _, _ = io.Copy(t.Output(), says) }()
+	go func() { _, _ = io.Copy(t.Output(), stderr) }()
 	l.reads(t, p, "chapter", "one\n")
 	return cmd
 }
@@ -69,7 +69,7 @@ func (l *laptop) reads(t *testing.T, p *corev1.Pod, name, want string) {
 	}))
 }
 
-// cat reads a file in the Pod, or says why it cannot be.
+// cat reads a file in the Pod, and returns its content or the error message.
 func (l *laptop) cat(ctx context.Context, p *corev1.Pod, name string) (content, problem string) {
 	out, problem, code, err := l.Exec(ctx, p.Namespace, p.Name, p.Spec.Containers[0].Name, []string{"cat", inPod + "/thesis/" + name}, nil)
 	if err != nil || code != 0 {
@@ -150,7 +150,7 @@ func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
 	must(t, shared.Process.Signal(syscall.SIGCONT))
 	l.reads(t, p, "chapter", "one, revised\n")
 
-	// Its battery runs out, and somebody shares the folder again.
+	// The laptop dies without disconnecting, and the user shares the folder again.
 	must(t, shared.Process.Kill())
 	_ = shared.Wait()
 	must(t, os.WriteFile(filepath.Join(l.dir, "chapter"), []byte("one\n"), 0o644))

@@ -38,7 +38,7 @@ func TestBucketsSurviveComponentRestarts(t *testing.T) {
 	w.supervisorPod(within(t, 2*time.Minute), t)
 	for _, story := range []struct {
 		name string
-		tell func(*testing.T, *world, *s3test.Server)
+		run  func(*testing.T, *world, *s3test.Server)
 	}{
 		{"a bucket is mounted and unmounted in a running Pod", bucketComesAndGoes},
 		{"verify finds the supervisor", supervisorVerified},
@@ -46,11 +46,11 @@ func TestBucketsSurviveComponentRestarts(t *testing.T) {
 		{"the supervisor is replaced under a bucket", supervisorReplaced},
 		{"a fake supervisor is rejected", supervisorImitated},
 	} {
-		t.Run(story.name, func(t *testing.T) { story.tell(t, w, s3) })
+		t.Run(story.name, func(t *testing.T) { story.run(t, w, s3) })
 	}
 }
 
-// freePort is a port of the address that nobody has.
+// freePort returns an unused port of the address.
 func freePort(t *testing.T, address string) string {
 	t.Helper()
 	return ports.Free(t, address)
@@ -96,7 +96,7 @@ func bucketComesAndGoes(t *testing.T, w *world, s3 *s3test.Server) {
 	if got := strings.TrimSpace(w.in(t, p, "stat", "-c", "%u:%g", inPod+"/bucket/data")); got != "1000:100" {
 		t.Errorf("files belong to %s", got)
 	}
-	w.childIsNobody(t, key)
+	w.wantUnprivilegedChild(t, key)
 
 	w.mustGrant(t, p, home("ada"), grant.Mount{
 		Kind: grant.KindCloudStorage, Source: bucketName, Target: "bucket", Mode: grant.ReadOnly, Secret: p.Name,
@@ -135,8 +135,8 @@ func (w *world) noChildren(t *testing.T) {
 	}))
 }
 
-// childIsNobody looks at the process of the only bucket.
-func (w *world) childIsNobody(t *testing.T, key s3test.Credentials) {
+// wantUnprivilegedChild inspects the process that serves the only bucket.
+func (w *world) wantUnprivilegedChild(t *testing.T, key s3test.Credentials) {
 	t.Helper()
 	all := w.children(t)
 	if len(all) != 1 {
@@ -196,7 +196,7 @@ func bucketStays(t *testing.T, w *world, s3 *s3test.Server) {
 	child, lines := w.children(t), w.insideOnce(t, p, "ada", "bucket")
 	same := func(after string) {
 		t.Helper()
-		w.answered(t, p)
+		w.awaitMounted(t, p)
 		w.readsAgain(t, p) // also: a kubelet that starts knows its Pods after a while
 		if now := w.children(t); !slices.Equal(now, child) {
 			t.Errorf("after %s the process is %q, before %q", after, now, child)
@@ -227,8 +227,8 @@ func bucketStays(t *testing.T, w *world, s3 *s3test.Server) {
 }
 
 // throughHandles reads a large file through one handle, a piece at a time, from before
-// everything is replaced until end is called, and follows a log. end fails where
-// somebody has seen an error.
+// everything is replaced until end is called, and follows a log. end fails the test if
+// a reader has seen an error.
 func (w *world) throughHandles(t *testing.T, p *corev1.Pod) (end func(t *testing.T)) {
 	t.Helper()
 	w.in(t, p, "sh", "-c", `cd /tmp
@@ -292,7 +292,7 @@ func supervisorReplaced(t *testing.T, w *world, s3 *s3test.Server) {
 		w.supervisorPod(ctx, t)
 		t.Logf("with the agent replaced too: %v; read again %v after the next supervisor was Ready", both, w.readsAgain(t, p))
 		if opens := w.in(t, p, "cat", "/tmp/opens"); !strings.Contains(opens, "no") {
-			t.Error("nobody noticed that the supervisor was gone")
+			t.Error("the supervisor's absence went unnoticed")
 		} else {
 			w.in(t, p, "touch", "/tmp/try")
 			must(t, node.Until(within(t, time.Minute), "the old handle to be tried", func(context.Context) error {
@@ -303,7 +303,7 @@ func supervisorReplaced(t *testing.T, w *world, s3 *s3test.Server) {
 			}))
 			t.Logf("of %d opens since the first deletion %d failed, each 50 ms after the last", strings.Count(opens, "\n"), strings.Count(opens, "no"))
 		}
-		w.answered(t, p)
+		w.awaitMounted(t, p)
 		w.insideOnce(t, p, "ada", "bucket")
 		if n := w.mountsOnNode(t, p); n != count {
 			t.Errorf("the node has %d mounts for the Pod, before %d", n, count)
@@ -327,12 +327,12 @@ func supervisorImitated(t *testing.T, w *world, s3 *s3test.Server) {
 	fake.Spec.Containers[0].VolumeMounts = append(fake.Spec.Containers[0].VolumeMounts, corev1.VolumeMount{Name: "socket", MountPath: "/run/imitation"})
 	fake = w.run(t, fake)
 	listens := w.begin(t, fake, "listen", "/run/imitation/supervisor.sock")
-	w.replaceAgent(t) // which looks for the supervisor anew
+	w.replaceAgent(t) // which looks for the supervisor again
 	p := w.run(t, pooled(t, "tenant", nil))
 	w.session(t, p, s3.Key())
 	w.mustGrant(t, p, bucketOf(p, "bucket", grant.ReadWrite))
 	if got := listens.end(t); got != "" {
-		t.Errorf("somebody has connected to the imitation: %q", got)
+		t.Errorf("the fake supervisor got a connection: %q", got)
 	}
 	w.remove(t, p)
 	w.remove(t, fake)

@@ -273,7 +273,7 @@ func (w *world) waitReady(t *testing.T, p *corev1.Pod) *corev1.Pod {
 	return ready
 }
 
-// grant grants exactly these mounts, waits for the answer and returns it.
+// grant grants exactly these mounts, waits for the status and returns it.
 func (w *world) grant(t *testing.T, p *corev1.Pod, mounts ...grant.Mount) grant.Status {
 	t.Helper()
 	ctx := within(t, time.Minute)
@@ -288,7 +288,7 @@ func (w *world) grant(t *testing.T, p *corev1.Pod, mounts ...grant.Mount) grant.
 func (w *world) mustGrant(t *testing.T, p *corev1.Pod, mounts ...grant.Mount) {
 	t.Helper()
 	if status := w.grant(t, p, mounts...); status.State != grant.StateReady {
-		t.Fatalf("the answer: %+v", status)
+		t.Fatalf("status: %+v", status)
 	}
 }
 

@@ -146,7 +146,7 @@ func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
 			"(read -r _ </tmp/command; set +e; touch late >/tmp/result 2>&1; read -r _ </tmp/command) </dev/null >/dev/null 2>&1 &")
 
 		w.ok(t, 0, "reset", p.Name, "app", "-n", runtimes)
-		if status, err := w.answer(within(t, time.Minute), p); err != nil || status.Failed["app"] != grant.CodeHeld {
+		if status, err := w.mountStatus(within(t, time.Minute), p); err != nil || status.Failed["app"] != grant.CodeHeld {
 			t.Errorf("the status is %+v, %v", status, err)
 		}
 		w.wantOutput(t, p, "echo >/tmp/command; cat /tmp/result", "touch: late: Input/output error\n")

@@ -177,7 +177,7 @@ func changesSurvive(t *testing.T, w *cowWorld, pods tenants, event func()) {
 	}
 	event()
 	for i, p := range pods {
-		w.answered(t, p)
+		w.awaitMounted(t, p)
 		w.wantTree(t, p, "app", trees[i].app)
 		w.wantTree(t, p, "fork", trees[i].fork)
 		w.in(t, p, "sh", "-c", "echo more >>"+inPod+"/fork/work")

@@ -152,11 +152,11 @@ func (w *cowWorld) revokeAll(t *testing.T, p *corev1.Pod) {
 	w.awaitReady(t, p)
 }
 
-// awaitReady waits for the state ready. Unlike answered, it waits until no mount is HELD any more.
+// awaitReady waits for the state ready. Unlike awaitMounted, it waits until no mount is HELD any more.
 func (w *cowWorld) awaitReady(t *testing.T, p *corev1.Pod) {
 	t.Helper()
 	must(t, node.Until(within(t, 2*time.Minute), "the mounts of "+p.Name, func(ctx context.Context) error {
-		status, err := w.answer(ctx, p)
+		status, err := w.mountStatus(ctx, p)
 		for target := range status.Failed { // gVisor's dentry cache holds a mount until its path is accessed
 			w.in(t, p, "sh", "-c", "ls "+inPod+"/"+target+" || true")
 		}

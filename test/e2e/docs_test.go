@@ -85,18 +85,18 @@ func movesAClaim(t *testing.T, n *node.Node, r reader) {
 	}
 }
 
-// releasedImage is what the chart runs unless it is told otherwise.
+// releasedImage is the chart's default image.
 const releasedImage = "ghcr.io/datalayer/node-mounts:0.1.0"
 
-// reader is somebody with a shell and a cluster.
+// reader is a user who follows the docs with a shell and a cluster.
 type reader struct {
 	dir, kubeconfig string
 	env             []string
 }
 
-// standIns are what a reader has and this machine has not: their cluster is there,
-// their image is built. kind gives the node no image but the one that the chart runs.
-const standIns = `
+// shellStubs replace the commands that the test environment lacks: the cluster already exists, and
+// the image is already built. The kind stub accepts only the image that the chart runs.
+const shellStubs = `
 git() { mkdir node-mounts && cp -r "$REPOSITORY/docs" node-mounts/; }
 docker() { case $1 in run) mkdir -p bin && cp "$COMMANDS/node-mounts" bin/ ;; esac }
 kind() { case $1 in create) cp "$CLUSTER" "$KUBECONFIG" ;; load) [ "$3" = "$IMAGE" ] ;; esac }
@@ -121,7 +121,7 @@ func (r reader) follow(t *testing.T, page, section string) string {
 	if script.Len() == 0 {
 		t.Fatalf("%s, %q has no commands", page, section)
 	}
-	out, err := r.run(t, standIns+script.String(), "")
+	out, err := r.run(t, shellStubs+script.String(), "")
 	if err != nil {
 		t.Fatalf("who follows %s comes to an error: %v\n%s", page, err, out)
 	}

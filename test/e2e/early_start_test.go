@@ -98,7 +98,7 @@ func TestPodsThatStartBeforeTheAgentLoseNoFile(t *testing.T) {
 		for _, p := range []*corev1.Pod{pods.app, pods.warm} {
 			_, err := w.WaitPod(within(t, 3*time.Minute), p.Namespace, p.Name, node.Restarted(p))
 			must(t, err)
-			w.answered(t, p)
+			w.awaitMounted(t, p)
 		}
 		w.checkStarted(t, pods, "started\nstarted\n")
 	}
@@ -144,7 +144,7 @@ func (w *world) checkStarted(t *testing.T, pods earlyPods, starts string) {
 func (w *world) awaitReported(t *testing.T, p *corev1.Pod, code grant.Code) {
 	t.Helper()
 	must(t, node.Until(within(t, time.Minute), string(code)+" for "+p.Name, func(ctx context.Context) error {
-		if status, err := w.answer(ctx, p); status.Failed[grant.WholeSet] != code {
+		if status, err := w.mountStatus(ctx, p); status.Failed[grant.WholeSet] != code {
 			return fmt.Errorf("the status is %+v, %w", status, err)
 		}
 		events, err := w.api.CoreV1().Events(p.Namespace).List(ctx, metav1.ListOptions{FieldSelector: "type=Warning,involvedObject.name=" + p.Name})

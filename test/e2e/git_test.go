@@ -22,11 +22,11 @@ func TestGitRepositoriesAreMounted(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	root := t.TempDir()
 	at := netip.MustParseAddrPort(w.Address() + ":" + freePort(t, w.Address()))
-	answer := make(chan struct{})
-	letGo := sync.OnceFunc(func() { close(answer) })
+	unblocked := make(chan struct{})
+	letGo := sync.OnceFunc(func() { close(unblocked) })
 	server := &gitserver.HTTPS{Username: "x-access-token", Password: "canary-ab12cd", ListenAddr: at, BeforeUploadPack: func(r *http.Request) {
 		select {
-		case <-answer:
+		case <-unblocked:
 		case <-r.Context().Done():
 		}
 	}}
@@ -76,12 +76,12 @@ func TestGitRepositoriesAreMounted(t *testing.T) {
 	}
 	w.replaceAgent(t)
 	for _, p := range pods {
-		w.answered(t, p)
+		w.awaitMounted(t, p)
 		if got := w.in(t, p, "cat", inPod+"/code/README.md"); got != "read me\n" {
 			t.Errorf("after another agent, %s reads %q", p.Name, got)
 		}
 		if text := p.Annotations[grant.NamesFor("").Ready]; strings.Contains(text, server.Password) {
-			t.Errorf("the answer has the credential: %s", text)
+			t.Errorf("the status contains the credential: %s", text)
 		}
 		w.remove(t, p)
 		w.leftNothing(t, p)

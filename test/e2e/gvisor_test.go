@@ -68,9 +68,9 @@ func warmInGVisor(t *testing.T, w *world) {
 	if text, err := os.ReadFile(w.claim("home/users/ada/note")); err != nil || string(text) != "hello\n" {
 		t.Errorf("the note on the claim: %q, %v", text, err)
 	}
-	must(t, os.WriteFile(w.claim("home/users/ada/answer"), []byte("good day\n"), 0o644))
-	if text := w.in(t, p, "cat", inPod+"/ada/answer"); text != "good day\n" {
-		t.Errorf("in the sandbox the answer is %q", text)
+	must(t, os.WriteFile(w.claim("home/users/ada/reply"), []byte("good day\n"), 0o644))
+	if text := w.in(t, p, "cat", inPod+"/ada/reply"); text != "good day\n" {
+		t.Errorf("in the sandbox the reply is %q", text)
 	}
 	w.grant(t, p, home("ada"))
 	if names := w.in(t, p, "ls", inPod); names != "ada\n" {
@@ -129,7 +129,7 @@ func restartInGVisor(t *testing.T, w *world) {
 	w.in(t, w.crashed(t, p), "ls", inPod+"/zoe/crashed")
 }
 
-// startsInGVisor has Pods start together, five at a time: each has its folder, or is told why not.
+// startsInGVisor starts Pods five at a time: each gets its folder, or a status with the reason.
 func startsInGVisor(t *testing.T, w *world) {
 	const together = 5
 	rounds, served := 1, 0
@@ -155,7 +155,7 @@ func startsInGVisor(t *testing.T, w *world) {
 			w.remove(t, p)
 		}
 	}
-	t.Logf("%d of %d Pods had their folder, the others were told why not", served, rounds*together)
+	t.Logf("%d of %d Pods had their folder, the others had the reason in their status", served, rounds*together)
 	if served == 0 {
 		t.Error("no Pod had its folder")
 	}
@@ -171,7 +171,7 @@ func hintsForGVisor(t *testing.T, w *world) {
 			delete(p.Annotations, grant.GVisorForceSharedAnnotation(grant.DefaultVolumeName))
 		}
 		got := w.grant(t, w.run(t, p), home("kim"))
-		if told := strings.Contains(got.Messages["*"], grant.GVisorForceSharedAnnotation(grant.DefaultVolumeName)); told == shared || shared != (got.State == grant.StateReady) {
+		if hinted := strings.Contains(got.Messages["*"], grant.GVisorForceSharedAnnotation(grant.DefaultVolumeName)); hinted == shared || shared != (got.State == grant.StateReady) {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
@@ -182,7 +182,7 @@ func overlaidInGVisor(t *testing.T, w *world) {
 	w.configureGVisor(t, `overlay2 = "all:memory"`)
 	got := w.grant(t, w.run(t, pooled(t, "overlaid", inGVisor)), home("kay"))
 	if got.State != grant.StateFailed || !strings.Contains(got.Messages["kay"], "overlay2") {
-		t.Errorf("the answer is %+v", got)
+		t.Errorf("the status is %+v", got)
 	}
 	w.awaitTermination(t, w.create(t, pooled(t, "overlaid-waits", func(r *client.Runtime) { inGVisor(r); withWait(r) })), "overlay2")
 }

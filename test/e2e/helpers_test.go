@@ -47,8 +47,8 @@ func (w *world) ok(t *testing.T, status int, args ...string) string {
 	return out
 }
 
-// answered waits until the whole set that the Pod asks for now is mounted.
-func (w *world) answered(t *testing.T, p *corev1.Pod) {
+// awaitMounted waits until the Pod's current set of grants is mounted.
+func (w *world) awaitMounted(t *testing.T, p *corev1.Pod) {
 	t.Helper()
 	ctx := within(t, 2*time.Minute)
 	asked, err := w.operator.CurrentRequest(ctx, client.PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID})
@@ -56,12 +56,12 @@ func (w *world) answered(t *testing.T, p *corev1.Pod) {
 	status, err := w.operator.Wait(ctx, asked)
 	must(t, err)
 	if status.State != grant.StateReady {
-		t.Fatalf("the answer of %s: %+v", p.Name, status)
+		t.Fatalf("the status of %s: %+v", p.Name, status)
 	}
 }
 
-// answer is the answer as it stands, the zero value where there is none.
-func (w *world) answer(ctx context.Context, p *corev1.Pod) (grant.Status, error) {
+// mountStatus returns the Pod's current status, or the zero value if it has none.
+func (w *world) mountStatus(ctx context.Context, p *corev1.Pod) (grant.Status, error) {
 	now, err := w.api.CoreV1().Pods(p.Namespace).Get(ctx, p.Name, metav1.GetOptions{})
 	if err != nil {
 		return grant.Status{}, err
@@ -227,7 +227,7 @@ func (w *world) begin(t *testing.T, p *corev1.Pod, args ...string) program {
 	return b
 }
 
-// alive tells whether it runs still.
+// alive reports whether the program is still running.
 func (b program) alive(t *testing.T) bool {
 	t.Helper()
 	_, _, code, err := b.w.Exec(within(t, time.Minute), b.pod.Namespace, b.pod.Name, b.pod.Spec.Containers[0].Name, []string{"sh", "-c", "kill -0 " + b.pid}, nil)

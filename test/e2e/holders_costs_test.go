@@ -88,7 +88,7 @@ func (r *report) holderCosts(costs []*holderCost) {
 		ratio := float64(median(took)) / float64(median(base))
 		r.row(what, spread(took), spread(base), fmt.Sprintf("%.2f", ratio), map[bool]string{true: "yes", false: "**no**"}[ratio <= target])
 	}
-	r.say(`
+	r.printf(`
 The first grant starts a holder. It is timed until a watcher has the status, and a new Pod with the same volume until a
 watcher has it Ready. Both ask the registry for an image whose layers are on the node. Milliseconds, the median of %d
 turns (minimum to maximum).
@@ -99,7 +99,7 @@ turns (minimum to maximum).
 		r.compare("Mount: "+strings.ReplaceAll(c.what, "`", ""), medianBar("new Pod", c.cold),
 			medianBar("first grant on a node", c.first), medianBar("further grants of it", c.later))
 	}
-	r.say("\nWith the holder running, beside a bind of a home folder; %d turns.\n", laterGrantTurns)
+	r.printf("\nWith the holder running, beside a bind of a home folder; %d turns.\n", laterGrantTurns)
 	r.table("Source", "grant", "bind", "ratio", "within 1.5")
 	for _, c := range costs {
 		compare(c.what, c.later, c.bind, 1.5)

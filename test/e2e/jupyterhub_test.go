@@ -100,7 +100,7 @@ func groupFoldersFollowMembership(t *testing.T, w *world, r reader) {
 	}
 	ada, named, bob := w.server(t, "ada", ""), w.server(t, "ada", "gpu"), w.server(t, "bob", "")
 	contents(t, ada, http.MethodGet, "groups/students", "", http.StatusOK)
-	w.refused(t, ada, "sh", "-c", "echo >~/groups/students/answers")
+	w.refused(t, ada, "sh", "-c", "echo >~/groups/students/solutions")
 
 	begin := time.Now()
 	r.follow(t, jupyterHubPage, "5. Add a user to a group")

@@ -91,9 +91,8 @@ func TestLeakAlertFiresUntilTheLeakIsFixed(t *testing.T) {
 	w.leftNothing(t, p)
 }
 
-// The chart's alert looks back ten minutes, so that a leak between two scrapes is
-// told of; the end of it would take as long. Its copy looks back 20 s and is the same
-// otherwise.
+// The chart's alert looks back ten minutes, so that it fires for a leak between two scrapes, and
+// takes as long to resolve. The test uses a copy that looks back 20 s.
 const (
 	chartsAlert, lookBack  = "NodeMountLeaked", "10m"
 	quickAlert, quickRange = "NodeMountLeakedQuickly", "20s"
@@ -189,13 +188,13 @@ func (p watcher) value(ctx context.Context, expression string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	var answer struct {
+	var response struct {
 		Data struct{ Result []struct{ Value [2]any } }
 	}
-	if err := json.Unmarshal([]byte(text), &answer); err != nil || len(answer.Data.Result) != 1 {
+	if err := json.Unmarshal([]byte(text), &response); err != nil || len(response.Data.Result) != 1 {
 		return "", err
 	}
-	return fmt.Sprint(answer.Data.Result[0].Value[1]), nil
+	return fmt.Sprint(response.Data.Result[0].Value[1]), nil
 }
 
 func (p watcher) wantValue(t *testing.T, expression, want string) {
@@ -214,15 +213,15 @@ func (p watcher) state(t *testing.T, alert string) string {
 	t.Helper()
 	text, err := fetch(t.Context(), p.url+"/api/v1/rules?type=alert")
 	must(t, err)
-	var answer struct {
+	var response struct {
 		Data struct {
 			Groups []struct {
 				Rules []struct{ Name, State, Health, LastError string }
 			}
 		}
 	}
-	must(t, json.Unmarshal([]byte(text), &answer))
-	for _, g := range answer.Data.Groups {
+	must(t, json.Unmarshal([]byte(text), &response))
+	for _, g := range response.Data.Groups {
 		for _, r := range g.Rules {
 			if r.Health == "err" {
 				t.Errorf("%s cannot be evaluated: %s", r.Name, r.LastError)

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// shown is what status says of a Pod, as a program reads it.
+// shown is the machine-readable output of `node-mounts status`.
 type shown struct {
 	State     string
 	Mounted   int
@@ -28,7 +28,7 @@ func (w *world) status(t *testing.T, name string) shown {
 	return s
 }
 
-// byHand is a day of somebody who has the command line alone.
+// byHand runs a session of a user who has only the CLI.
 func byHand(t *testing.T, w *world) {
 	p := w.run(t, pooled(t, "by-hand", nil))
 	hand := func(status int, args ...string) string {
@@ -67,7 +67,7 @@ func byHand(t *testing.T, w *world) {
 		t.Errorf("status --nodes:\n%s", nodes)
 	}
 
-	// What does not exist fails alone, and everybody says so.
+	// A source that does not exist fails only its own mount, and every command reports that.
 	hand(1, "grant", "--kind", "shared-folder", "--source", "datasets/none", "--target", "none", "--wait")
 	hand(1, "wait")
 	if s := w.status(t, p.Name); s.State != "degraded" || s.Mounted != 2 {
@@ -83,7 +83,7 @@ func byHand(t *testing.T, w *world) {
 	w.leftNothing(t, p)
 }
 
-// debugged fails unless the bundle tells what the agent sees of this Pod.
+// debugged checks that the debug bundle contains the agent's state for this Pod.
 func debugged(t *testing.T, w *world, name, uid string) {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "bundle")

@@ -19,30 +19,28 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-// stoodAtTheCrash counts the folders that the first life of crashesOnce saw before it
-// ended.
-func (w *world) stoodAtTheCrash(t *testing.T, p *corev1.Pod) int {
+// mountedAtTheCrash counts the mounts that crashesOnce saw before it crashed.
+func (w *world) mountedAtTheCrash(t *testing.T, p *corev1.Pod) int {
 	t.Helper()
-	n, err := strconv.Atoi(strings.TrimSpace(w.in(t, p, "cat", "/mnt/beside/stood")))
+	n, err := strconv.Atoi(strings.TrimSpace(w.in(t, p, "cat", "/mnt/beside/mounted")))
 	must(t, err)
 	return n
 }
 
-// crashesOnce is a program whose first life ends by a crash, soon after it can
-// write into a folder. The second one has to find there, in its first moment, what
-// the first one wrote. Which life it is, another volume tells.
+// crashesOnce is a program that crashes on its first run, soon after it can write into a folder.
+// The second run must find that file at once. A marker on another volume distinguishes the runs.
 func crashesOnce(target string, after time.Duration) func(*client.Runtime) {
 	mark := inPod + "/" + target + "/crashed"
 	script := "if [ -e /mnt/beside/lived ]; then [ -e " + mark + " ] && exec tenant wait; echo no folder >&2; exit 1; fi; " +
 		": >/mnt/beside/lived; until (: >" + mark + ") 2>/dev/null; do :; done; " +
-		"grep -c ' " + inPod + "/' /proc/self/mountinfo >/mnt/beside/stood; exec tenant crash-after " + after.String()
+		"grep -c ' " + inPod + "/' /proc/self/mountinfo >/mnt/beside/mounted; exec tenant crash-after " + after.String()
 	return func(r *client.Runtime) {
 		withSecondVolume(r)
 		r.Command = []string{"sh", "-c", script}
 	}
 }
 
-// crashed waits for the second life of the Pod's container.
+// crashed waits for the restart of the Pod's container.
 func (w *world) crashed(t *testing.T, p *corev1.Pod) *corev1.Pod {
 	t.Helper()
 	after, err := w.WaitPod(within(t, 2*time.Minute), p.Namespace, p.Name, func(p *corev1.Pod) error {
@@ -54,10 +52,10 @@ func (w *world) crashed(t *testing.T, p *corev1.Pod) *corev1.Pod {
 	must(t, err)
 	s := after.Status.ContainerStatuses[0]
 	if s.RestartCount != 1 {
-		t.Errorf("%s: %d restarts, want 1: the folders were not there when the second life began", p.Name, s.RestartCount)
+		t.Errorf("%s: %d restarts, want 1: the folders were not there when the container restarted", p.Name, s.RestartCount)
 	}
 	if last := s.LastTerminationState.Terminated; last == nil || last.ExitCode != 137 {
-		t.Errorf("%s: the first life did not crash: %+v", p.Name, last)
+		t.Errorf("%s: the first run did not crash: %+v", p.Name, last)
 	}
 	return after
 }
@@ -68,7 +66,7 @@ func crashes(t *testing.T, w *world) {
 		w.mustGrant(t, p, home("joe"), dataset("mnist"))
 		p = w.crashed(t, p)
 		w.insideOnce(t, p, "joe", "mnist")
-		w.answered(t, p)
+		w.awaitMounted(t, p)
 		w.remove(t, p)
 		w.leftNothing(t, p)
 	})
@@ -85,8 +83,8 @@ func crashes(t *testing.T, w *world) {
 			p := w.run(t, pooled(t, fmt.Sprintf("mid-grant-%d", round), crashesOnce(targets[0], time.Millisecond)))
 			w.mustGrant(t, p, mounts...)
 			p = w.crashed(t, p)
-			t.Logf("%d of 30 folders stood at the crash", w.stoodAtTheCrash(t, p))
-			w.answered(t, p)
+			t.Logf("%d of 30 folders were mounted at the crash", w.mountedAtTheCrash(t, p))
+			w.awaitMounted(t, p)
 			w.insideOnce(t, p, targets...)
 			w.remove(t, p)
 			w.leftNothing(t, p)
@@ -94,8 +92,8 @@ func crashes(t *testing.T, w *world) {
 	}
 }
 
-// crashesInMidGrant has a container crash and come back while its home folder stands
-// and the grant's other mount is held up, which letGo ends.
+// crashesInMidGrant crashes and restarts a container while its home folder is mounted
+// and the grant's other mount is blocked. letGo unblocks it.
 func (w *world) crashesInMidGrant(t *testing.T, held func(*corev1.Pod) grant.Mount, letGo func()) {
 	t.Helper()
 	p := w.run(t, pooled(t, "mid-grant", crashesOnce("eve", time.Millisecond)))
@@ -103,12 +101,12 @@ func (w *world) crashesInMidGrant(t *testing.T, held func(*corev1.Pod) grant.Mou
 	_, err := w.operator.Grant(within(t, time.Minute), client.PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, home("eve"), mount)
 	must(t, err)
 	p = w.crashed(t, p)
-	if stood := w.stoodAtTheCrash(t, p); stood != 1 {
-		t.Errorf("%d folders stood at the crash, want 1: it did not come in the middle of the grant", stood)
+	if mounted := w.mountedAtTheCrash(t, p); mounted != 1 {
+		t.Errorf("%d folders were mounted at the crash, want 1: it did not come in the middle of the grant", mounted)
 	}
 	w.insideOnce(t, p, "eve")
 	letGo()
-	w.answered(t, p)
+	w.awaitMounted(t, p)
 	w.insideOnce(t, p, "eve", mount.Target)
 	w.remove(t, p)
 	w.leftNothing(t, p)
@@ -156,7 +154,7 @@ func savesAtTheEnd(t *testing.T, w *world) {
 	w.leftNothing(t, p)
 }
 
-// deadAgent deletes a Pod that nobody takes the folders from.
+// deadAgent deletes a Pod while no agent runs to unmount its folders.
 func deadAgent(t *testing.T, w *world) {
 	home0 := w.claim("home/users/kim")
 	belongings(t, home0)
@@ -169,9 +167,9 @@ func deadAgent(t *testing.T, w *world) {
 		w.insideOnce(t, p, "kim", "mnist")
 		ctx := within(t, 2*time.Minute)
 		must(t, w.api.CoreV1().Pods(runtimes).Delete(ctx, p.Name, metav1.DeleteOptions{}))
-		must(t, node.Until(ctx, "kubelet to say busy", func(context.Context) error {
+		must(t, node.Until(ctx, "kubelet to report a busy volume", func(context.Context) error {
 			if n := w.busyLines(t, p); n < 3 {
-				return fmt.Errorf("it said so %d times", n)
+				return fmt.Errorf("it reported that %d times", n)
 			}
 			return nil
 		}))
@@ -200,7 +198,7 @@ func deadAgent(t *testing.T, w *world) {
 		}
 		for _, want := range []string{"kim ", "mnist ", "unmounted", "has no mounts left"} {
 			if !strings.Contains(string(out), want) {
-				t.Errorf("recover does not say %q:\n%s", want, out)
+				t.Errorf("recover does not print %q:\n%s", want, out)
 			}
 		}
 		must(t, w.WaitDeleted(within(t, 2*time.Minute), runtimes, p.Name))

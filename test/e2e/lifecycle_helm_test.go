@@ -98,7 +98,7 @@ func rolledBack(t *testing.T, w *world) {
 	if !hasVariable(env(), "UPGRADED") {
 		t.Fatal("the upgrade changed no agent")
 	}
-	w.answered(t, p)
+	w.awaitMounted(t, p)
 
 	back := action.NewRollback(w.helm(t))
 	back.Timeout, back.WaitStrategy = 3*time.Minute, kube.StatusWatcherStrategy
@@ -106,7 +106,7 @@ func rolledBack(t *testing.T, w *world) {
 	if now := env(); len(now) != len(was) || hasVariable(now, "UPGRADED") {
 		t.Errorf("after the rollback the agent's variables are %v, and were %v", now, was)
 	}
-	w.answered(t, p)
+	w.awaitMounted(t, p)
 	if after := w.insideOnce(t, p, "ada", "mnist"); strings.Join(after, "\n") != strings.Join(before, "\n") {
 		t.Errorf("the rollback mounted anew:\n%q\n%q", before, after)
 	}

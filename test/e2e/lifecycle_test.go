@@ -17,7 +17,7 @@ func TestMountsFollowThePodLifecycle(t *testing.T) {
 	must(t, os.Chown(w.claim("datasets/mnist"), 2000, 3000))
 	for _, story := range []struct {
 		name string
-		tell func(*testing.T, *world)
+		run  func(*testing.T, *world)
 	}{
 		{"a directory is mounted and unmounted in a running Pod", comesAndGoes},
 		{"the home folder shows what is mounted", linked},
@@ -32,7 +32,7 @@ func TestMountsFollowThePodLifecycle(t *testing.T) {
 		{"kubelet and containerd restart", componentsRestartUnderGrants},
 		{"kubelet's fsGroup walk does not enter a mount", fsGroupWalk},
 	} {
-		t.Run(story.name, func(t *testing.T) { story.tell(t, w) })
+		t.Run(story.name, func(t *testing.T) { story.run(t, w) })
 	}
 }
 
@@ -89,7 +89,7 @@ func comesAndGoes(t *testing.T, w *world) {
 // row is one of verify's or its probe's.
 type row struct{ Check, Node, Status, Detail, Hint string }
 
-// isOff says that the row is about something that the release does not have.
+// isOff reports whether the row is about a feature that the release has disabled.
 func (r row) isOff() bool { return r.Status == "skip" && strings.HasSuffix(r.Detail, "is off") }
 
 // admitsPrivileged is the expected warning: pooled Pods have a privileged init container, so their
@@ -104,16 +104,16 @@ func (r row) isLowOnSpace() bool { return r.Status == "warn" && r.Check == "Clai
 // verify runs verify, which has to end with this status, and returns its rows.
 func (w *world) verify(t *testing.T, status int, more ...string) []row {
 	t.Helper()
-	var said map[string]json.RawMessage
+	var lists map[string]json.RawMessage
 	out := w.ok(t, status, append([]string{"verify", "--agent-only", "-o", "json"}, more...)...)
-	// What a probe does is told before, on the other stream.
-	if err := json.Unmarshal([]byte(out[max(0, strings.Index(out, "{")):]), &said); err != nil {
+	// The probe's progress comes first, on the other stream.
+	if err := json.Unmarshal([]byte(out[max(0, strings.Index(out, "{")):]), &lists); err != nil {
 		t.Fatalf("%v in %s", err, out)
 	}
 	var all []row
 	for _, list := range []string{"results", "probe"} {
 		var rows []row
-		if text, there := said[list]; there {
+		if text, there := lists[list]; there {
 			must(t, json.Unmarshal(text, &rows))
 		}
 		all = append(all, rows...)

@@ -129,7 +129,7 @@ func soonerThanNew(t *testing.T, w *world, r *report) {
 	}
 	w.unmake(t, "SandboxWarmPool", fmt.Sprint("homes-", size))
 	t.Logf("cold %v, claim ready %v, started %v, status %v, PodMounts ready %v", cold, claimed, started, status, ready)
-	r.say(`
+	r.printf(`
 ### A claim of agent-sandbox with a home folder
 
 From the request that creates a SandboxClaim, followed by its PodMounts. The warm Pod's application waits in

@@ -150,7 +150,7 @@ func fullNode(t *testing.T, w *world, r *report, log string) {
 		t.Errorf("%d changes of sets took %d patches", 2*len(pods), n)
 	}
 
-	r.say("\n### %d Pods, %d grants each\n\nAll sets are written at once, and the clock stops at the last status. Processor seconds and memory (RSS) are the agent's own metrics.\n", len(pods), grantsPerPod)
+	r.printf("\n### %d Pods, %d grants each\n\nAll sets are written at once, and the clock stops at the last status. Processor seconds and memory (RSS) are the agent's own metrics.\n", len(pods), grantsPerPod)
 	r.table("Step", "took, s", "agent's processor, s", "agent's memory, MB", "patches accepted", "patches refused (409)")
 	row := func(what string, took time.Duration, from, to burden, a, b map[string]int) {
 		r.row(what, fmt.Sprintf("%.1f", took.Seconds()), fmt.Sprintf("%.2f", to.cpuSeconds-from.cpuSeconds), fmt.Sprintf("%.0f", to.bytes/1e6), b[accepted]-a[accepted], b[refused]-a[refused])
@@ -159,7 +159,7 @@ func fullNode(t *testing.T, w *world, r *report, log string) {
 	row(fmt.Sprintf("%d grants", len(pods)*grantsPerPod), granting, idle, full, before, granted)
 	row("all revoked", revoking, full, empty, granted, revoked)
 	row("all Pods deleted", gone, empty, w.burden(t), revoked, after)
-	r.say("\nThe agent's requests in the whole run, by the API server's audit log: %s.\n", summary(after))
+	r.printf("\nThe agent's requests in the whole run, by the API server's audit log: %s.\n", summary(after))
 }
 
 // onePatchEach waits until the log has a patch for each Pod since from: a line is
@@ -217,8 +217,8 @@ func (w *world) fill(t *testing.T) []*corev1.Pod {
 	return pods
 }
 
-// everywhere grants a set to every Pod at once, and returns how long it took until
-// the last was answered. All have to be ready.
+// everywhere grants a set to every Pod at once, and returns the time until the last status
+// arrived. All must be ready.
 func (w *world) everywhere(t *testing.T, pods []*corev1.Pod, set func(*corev1.Pod) []grant.Mount) time.Duration {
 	t.Helper()
 	ctx := within(t, 5*time.Minute)
@@ -234,7 +234,7 @@ func (w *world) everywhere(t *testing.T, pods []*corev1.Pod, set func(*corev1.Po
 			}
 			status, err := w.operator.Wait(ctx, asked)
 			if err == nil && (status.State != grant.StateReady || len(status.Mounted) != len(set(p))) {
-				err = fmt.Errorf("%s is answered %+v", p.Name, status)
+				err = fmt.Errorf("%s has the status %+v", p.Name, status)
 			}
 			problems[i] = err
 		})

@@ -30,7 +30,7 @@ func newReport(heading, command string) *report {
 	_ = unix.Uname(&u) // the page is the same without it
 	r := &report{machine: fmt.Sprintf("Linux %s, %d cores, load average %s before the run, %s",
 		unix.ByteSliceToString(u.Release[:]), runtime.NumCPU(), loadAverage(), time.Now().UTC().Format(time.DateOnly))}
-	r.say("## %s\n\nFrom one run of `%s`: kubelet, containerd and runc, with the API server and etcd on the same cores.\n%s.\n", heading, command, r.machine)
+	r.printf("## %s\n\nFrom one run of `%s`: kubelet, containerd and runc, with the API server and etcd on the same cores.\n%s.\n", heading, command, r.machine)
 	return r
 }
 
@@ -44,19 +44,19 @@ func loadAverage() string {
 	return fields[0]
 }
 
-func (r *report) say(format string, args ...any) { fmt.Fprintf(r, format, args...) }
+func (r *report) printf(format string, args ...any) { fmt.Fprintf(r, format, args...) }
 
 // table begins a table.
 func (r *report) table(columns ...string) {
-	r.say("\n| %s |\n|%s\n", strings.Join(columns, " | "), strings.Repeat("---|", len(columns)))
+	r.printf("\n| %s |\n|%s\n", strings.Join(columns, " | "), strings.Repeat("---|", len(columns)))
 }
 
 func (r *report) row(cells ...any) {
-	r.say("|")
+	r.printf("|")
 	for _, c := range cells {
-		r.say(" %v |", c)
+		r.printf(" %v |", c)
 	}
-	r.say("\n")
+	r.printf("\n")
 }
 
 // compare adds a group of bars to the chart.

@@ -18,7 +18,7 @@ import (
 
 // watching is the same program in a new Pod and in a warm one: it reads the file in
 // the folder as soon as it can, and leaves one of its own there, whose time is the
-// kernel's. Nobody has to look from outside. Then it says what it has seen.
+// kernel's, so the test does not have to poll. Then it prints what it has seen.
 func watching(folder string) []string {
 	return []string{"sh", "-c", `until read line <` + folder + `/file; do usleep 1000; done 2>/dev/null; : >` + folder + `/seen
 echo $line $(hostname) $(ls ` + folder + `/..) >>` + folder + `/who; exec tenant wait`}
@@ -29,19 +29,19 @@ echo $line $(hostname) $(ls ` + folder + `/..) >>` + folder + `/who; exec tenant
 // and is granted it.
 func coldAndWarm(t *testing.T, w *world, r *report) {
 	warmTurns := scaled(1, 9)
-	var cold, started, warm, answered []time.Duration
+	var cold, started, warm, reported []time.Duration
 	for turn := range warmTurns {
 		a, b := w.cold(t, fmt.Sprintf("cold%d", turn))
 		cold, started = append(cold, a), append(started, b)
 		a, b = w.warm(t, fmt.Sprintf("warm%d", turn), "")
-		warm, answered = append(warm, a), append(answered, b)
+		warm, reported = append(warm, a), append(reported, b)
 	}
 	ratio := float64(median(cold)) / float64(median(warm))
 	t.Logf("cold %v, warm %v", cold, warm)
 	if median(cold) <= median(warm) {
 		t.Errorf("a warm Pod is no better than a new one: %v, %v", median(warm), median(cold))
 	}
-	r.say(`
+	r.printf(`
 ### A new Pod and a warm one
 
 Until the same program, in the same image, can read a file in the same folder. *New*: a Pod is created with the folder as a
@@ -51,7 +51,7 @@ else runs on the node. Milliseconds, the median of %d turns (minimum to maximum)
 	r.compare("Until a program reads its folder", medianBar("new Pod", cold), medianBar("grant to a warm Pod", warm))
 	r.table("What", "new Pod", "warm Pod", "new / warm")
 	r.row("the program reads the file", spread(cold), spread(warm), fmt.Sprintf("**%.0f times** (target: 20)", ratio))
-	r.row("a watcher has the Pod Ready, and the status", spread(started), spread(answered), fmt.Sprintf("%.0f times", float64(median(started))/float64(median(answered))))
+	r.row("a watcher has the Pod Ready, and the status", spread(started), spread(reported), fmt.Sprintf("%.0f times", float64(median(started))/float64(median(reported))))
 }
 
 // runcAndGVisor measures, in turns, what gVisor costs a warm Pod.
@@ -80,7 +80,7 @@ func runcAndGVisor(t *testing.T, w *world, r *report) {
 			w.remove(t, p)
 		}
 	}
-	r.say(`
+	r.printf(`
 ### runc and gVisor
 
 A warm Pod as above, with each runtime, and `+"`ls -l`"+` of a granted folder with %d files. gVisor has its directory cache enabled.
@@ -136,7 +136,7 @@ func (w *world) cold(t *testing.T, name string) (read, ready time.Duration) {
 	return read, ready
 }
 
-func (w *world) warm(t *testing.T, name, class string) (read, answered time.Duration) {
+func (w *world) warm(t *testing.T, name, class string) (read, reported time.Duration) {
 	t.Helper()
 	dir := w.folder(t, name)
 	p := w.run(t, pooled(t, name, func(r *client.Runtime) {
@@ -145,11 +145,11 @@ func (w *world) warm(t *testing.T, name, class string) (read, answered time.Dura
 	}))
 	begin := time.Now()
 	w.mustGrant(t, p, home(name))
-	answered = time.Since(begin)
+	reported = time.Since(begin)
 	read = seen(t, dir, begin)
 	w.remove(t, p)
 	w.leftNothing(t, p)
-	return read, answered
+	return read, reported
 }
 
 func median(all []time.Duration) time.Duration {

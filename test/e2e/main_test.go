@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 	os.Exit(node.Main(equipped, m.Run))
 }
 
-// equipped says what is missing, in one sentence.
+// equipped returns an error that names the missing prerequisite.
 func equipped() error {
 	var missing []string
 	for _, need := range []struct{ variable, file string }{

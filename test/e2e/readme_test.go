@@ -12,7 +12,7 @@ import (
 )
 
 // readmeSessionIsReal runs the commands of the README's console block, and compares their output with it.
-// There, "…" stands for any text.
+// There, "…" matches any text.
 func readmeSessionIsReal(t *testing.T, w *holderWorld) {
 	page, err := os.ReadFile("../../README.md")
 	must(t, err)

@@ -19,15 +19,15 @@ import (
 // uses the claim, when the Pod begins and when it has ended.
 const servedDriver = "datalayer.test/served"
 
-// The test's own program is the server, where these say what it serves, and where.
+// The test binary acts as the FUSE server when these variables name its directory and mount point.
 const (
 	serveEnv   = "NODE_MOUNTS_E2E_SERVE"
 	serveAtEnv = "NODE_MOUNTS_E2E_SERVE_AT"
 )
 
-// serve answers for a folder at another place until it is killed.
+// serve serves the directory from at the mount point at, until it is killed.
 func serve(from, at string) int {
-	syscall.Umask(0) // the kernel has applied that of whoever asks
+	syscall.Umask(0) // the kernel has applied the caller's
 	data := &fs.LoopbackRoot{Path: from}
 	root := &servedFolder{fs.LoopbackNode{RootData: data}}
 	data.RootNode = root
@@ -74,8 +74,8 @@ func (f *servedFolder) Mkdir(ctx context.Context, name string, mode uint32, out 
 const servedState = "/run/served"
 
 // installDriver gives kubelet the driver. The first process of the machine is this
-// test's program. One server answers for the claim as long as kubelet has it
-// mounted for some Pod; then it is ended, whoever else has copies of the mount.
+// test's program. One server serves the claim as long as kubelet has it mounted for
+// some Pod; then it is killed, even if copies of the mount remain.
 func (w *world) installDriver(t *testing.T) {
 	t.Helper()
 	name := "/var/lib/kubelet-plugins/" + strings.ReplaceAll(servedDriver, "/", "~") + "/" + path.Base(servedDriver)
@@ -119,7 +119,7 @@ echo '{"status": "Success"}'
 	must(t, os.Rename(w.Path(name+".new"), w.Path(name)))
 }
 
-// serverPID is the process that answers for the claim.
+// serverPID is the process that serves the claim.
 func (w *world) serverPID(t *testing.T) string {
 	t.Helper()
 	text, err := os.ReadFile(w.Path(servedState, "pid"))

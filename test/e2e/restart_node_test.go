@@ -33,7 +33,7 @@ func componentsRestartUnderGrants(t *testing.T, w *world) {
 		w.insideOnce(t, next, "lea")
 		w.remove(t, next)
 		w.leftNothing(t, next)
-		w.answered(t, p)
+		w.awaitMounted(t, p)
 		if now := w.insideOnce(t, p, "lea", "mnist"); !slices.Equal(now, lines) {
 			t.Errorf("after %s, inside are\n%q, before\n%q", name, now, lines)
 		}
@@ -97,7 +97,7 @@ func fsGroupWalk(t *testing.T, w *world) {
 	}
 	unmoved("after the Pods were made")
 
-	old, err := w.answer(t.Context(), pods[0])
+	old, err := w.mountStatus(t.Context(), pods[0])
 	must(t, err)
 	start := time.Now()
 	must(t, w.Reboot(within(t, 5*time.Minute)))
@@ -129,14 +129,14 @@ func fsGroupWalk(t *testing.T, w *world) {
 	unmoved("after the Pods were deleted")
 }
 
-// settled waits until a Pod is as the condition says and client.Wait returns. Each target must
+// settled waits until a Pod meets the condition and client.Wait returns. Each target must
 // be mounted by then, once. It returns the Pod.
 func (w *world) settled(t *testing.T, p *corev1.Pod, condition func(*corev1.Pod) error, targets ...string) *corev1.Pod {
 	t.Helper()
 	ctx := within(t, 5*time.Minute)
 	now, err := w.WaitPod(ctx, p.Namespace, p.Name, condition)
 	must(t, err)
-	w.answered(t, p)
+	w.awaitMounted(t, p)
 	w.insideOnce(t, p, targets...)
 	return now
 }

@@ -26,7 +26,7 @@ func TestMountsSurviveAnAgentRollout(t *testing.T) {
 	must(t, os.MkdirAll(w.claim("datasets/mnist"), 0o755))
 	must(t, os.WriteFile(w.claim("datasets/mnist/data"), []byte("data\n"), 0o644))
 	if r := w.outlives(t); r.Status != "ok" {
-		t.Errorf("verify says %+v", r)
+		t.Errorf("verify reports %+v", r)
 	}
 	p := w.run(t, pooled(t, "tenant", nil))
 	w.mustGrant(t, p, home("ada"), dataset("mnist"))
@@ -45,7 +45,7 @@ func TestMountsSurviveAnAgentRollout(t *testing.T) {
 			}
 			return nil
 		}))
-		w.answered(t, p)
+		w.awaitMounted(t, p)
 		if now := w.insideOnce(t, p, "ada", "mnist"); !slices.Equal(now, lines) {
 			t.Errorf("with the next agent, inside are\n%q, before\n%q", now, lines)
 		}
@@ -54,7 +54,7 @@ func TestMountsSurviveAnAgentRollout(t *testing.T) {
 		}
 	}
 	busy.endWell(t)
-	// The next agent takes away what an earlier one made.
+	// The new agent unmounts what its predecessor mounted.
 	w.mustGrant(t, p, home("ada"))
 	w.insideOnce(t, p, "ada")
 	w.mustGrant(t, p, home("bob"), dataset("mnist"))
@@ -64,7 +64,7 @@ func TestMountsSurviveAnAgentRollout(t *testing.T) {
 	w.wentInTime(t, p)
 }
 
-// outlives is what verify says about the claim and the agent's end.
+// outlives returns verify's row on whether the claim survives an agent restart.
 func (w *world) outlives(t *testing.T) row {
 	t.Helper()
 	rows := w.verify(t, 0)
@@ -109,7 +109,7 @@ func (w *world) keepBusy(t *testing.T, p *corev1.Pod, own, shared string) busyne
 	}
 }
 
-// endWell ends it, and fails where somebody has seen an error.
+// endWell stops the workload, and fails the test if it has seen an error.
 func (b busyness) endWell(t *testing.T) {
 	t.Helper()
 	for name, loop := range b {
@@ -137,10 +137,10 @@ func TestFUSEBackedClaimRecoversAfterItsServerExits(t *testing.T) {
 
 	t.Run("without a holder", func(t *testing.T) {
 		if r := w.outlives(t); r.Status != "warn" || !strings.Contains(r.Detail, "claimHolder.enabled") {
-			t.Errorf("verify says %+v", r)
+			t.Errorf("verify reports %+v", r)
 		}
 		loop := w.begin(t, p, "append-loop", "-record", "/tmp/writes", inPod+"/ada/log")
-		answers := w.answersOf(t, p)
+		statuses := w.recordStatuses(t, p)
 		old := w.serverPID(t)
 		w.replaceAgent(t)
 		if now := w.serverPID(t); now == old {
@@ -152,16 +152,16 @@ func TestFUSEBackedClaimRecoversAfterItsServerExits(t *testing.T) {
 			t.Logf("the tenant saw %+v", seen)
 		}
 		w.comeBack(t, p, "again")
-		for _, a := range answers() {
-			t.Logf("answered: %+v", a)
+		for _, a := range statuses() {
+			t.Logf("status: %+v", a)
 		}
 	})
 	t.Run("its server crashes", func(t *testing.T) {
 		host(t, w.Node, "kill", "-KILL", w.serverPID(t))
-		must(t, node.Until(within(t, 2*time.Minute), "the answer to say so", func(ctx context.Context) error {
-			answer, err := w.answer(ctx, p)
-			if err == nil && (answer.State != grant.StateDegraded || answer.Failed["ada"] != grant.CodeMountDead || answer.Failed["mnist"] != grant.CodeMountDead) {
-				err = fmt.Errorf("it is %+v", answer)
+		must(t, node.Until(within(t, 2*time.Minute), "the status to be degraded", func(ctx context.Context) error {
+			status, err := w.mountStatus(ctx, p)
+			if err == nil && (status.State != grant.StateDegraded || status.Failed["ada"] != grant.CodeMountDead || status.Failed["mnist"] != grant.CodeMountDead) {
+				err = fmt.Errorf("it is %+v", status)
 			}
 			return err
 		}))
@@ -170,9 +170,9 @@ func TestFUSEBackedClaimRecoversAfterItsServerExits(t *testing.T) {
 				t.Errorf("status: %+v", target)
 			}
 		}
-		// An error tells a program more than an empty folder.
-		if said := w.refused(t, p, "ls", inPod+"/ada"); !strings.Contains(said, "not connected") {
-			t.Errorf("ls says %q", said)
+		// A dead mount must fail visibly, not look like an empty folder.
+		if output := w.refused(t, p, "ls", inPod+"/ada"); !strings.Contains(output, "not connected") {
+			t.Errorf("ls printed %q", output)
 		}
 		w.replaceAgent(t)
 		w.comeBack(t, p, "after the crash")
@@ -188,17 +188,17 @@ func TestFUSEBackedClaimRecoversAfterItsServerExits(t *testing.T) {
 			return err
 		}))
 		if r := w.outlives(t); r.Status != "ok" {
-			t.Errorf("verify says %+v", r)
+			t.Errorf("verify reports %+v", r)
 		}
 		busy := w.keepBusy(t, p, "ada", "mnist")
 		lines, server := w.insideOnce(t, p, "ada", "mnist"), w.serverPID(t)
 		w.replaceAgent(t)
-		w.answered(t, p)
+		w.awaitMounted(t, p)
 		if now := w.insideOnce(t, p, "ada", "mnist"); !slices.Equal(now, lines) {
 			t.Errorf("with the next agent, inside are\n%q, before\n%q", now, lines)
 		}
 		if now := w.serverPID(t); now != server {
-			t.Error("another server answers for the claim")
+			t.Error("another server serves the claim")
 		}
 		busy.endWell(t)
 		w.mustGrant(t, p, home("bob"))
@@ -209,7 +209,7 @@ func TestFUSEBackedClaimRecoversAfterItsServerExits(t *testing.T) {
 }
 
 // comeBack waits until a Pod that has lost its folders can use them again, and the
-// answer says so. text is written into them.
+// status is ready. It writes text into them.
 func (w *world) comeBack(t *testing.T, p *corev1.Pod, text string) {
 	t.Helper()
 	must(t, node.Until(within(t, 3*time.Minute), "the folders to come back", func(ctx context.Context) error {
@@ -221,10 +221,10 @@ func (w *world) comeBack(t *testing.T, p *corev1.Pod, text string) {
 		return err
 	}))
 	w.insideOnce(t, p, "ada", "mnist")
-	must(t, node.Until(within(t, time.Minute), "the answer to be ready", func(ctx context.Context) error {
-		answer, err := w.answer(ctx, p)
-		if err == nil && answer.State != grant.StateReady {
-			err = fmt.Errorf("it is %+v", answer)
+	must(t, node.Until(within(t, time.Minute), "the status to be ready", func(ctx context.Context) error {
+		status, err := w.mountStatus(ctx, p)
+		if err == nil && status.State != grant.StateReady {
+			err = fmt.Errorf("it is %+v", status)
 		}
 		return err
 	}))
@@ -233,9 +233,9 @@ func (w *world) comeBack(t *testing.T, p *corev1.Pod, text string) {
 	}
 }
 
-// answersOf notes every answer of a Pod from now on; what it returns ends that and
-// returns them.
-func (w *world) answersOf(t *testing.T, p *corev1.Pod) func() []grant.Status {
+// recordStatuses records every status of a Pod from now on. The returned function stops
+// recording and returns them.
+func (w *world) recordStatuses(t *testing.T, p *corev1.Pod) func() []grant.Status {
 	t.Helper()
 	events, err := w.api.CoreV1().Pods(p.Namespace).Watch(t.Context(), metav1.ListOptions{FieldSelector: "metadata.name=" + p.Name})
 	must(t, err)

@@ -46,7 +46,7 @@ func (w *world) agentSandbox(t *testing.T) {
 	}
 }
 
-// guardClaims is what that page says where people may create Pods.
+// guardClaims is the setting that the page recommends where users may create Pods.
 const guardClaims = `controller.labels.agents\.x-k8s\.io/claim-uid={system:serviceaccount:agent-sandbox-system:agent-sandbox-controller}`
 
 const agentSandboxPage = "docs/tasks/agent-sandbox.md"

@@ -157,7 +157,7 @@ func leakKeepsPod(t *testing.T, n *node.Node) {
 	must(t, os.Mkdir(n.Path(at), 0o755))
 	host(t, n, "mount", "--bind", source, at)
 	remove(t, n, "leak")
-	must(t, node.Until(within(t, time.Minute), "kubelet to say busy", func(context.Context) error {
+	must(t, node.Until(within(t, time.Minute), "kubelet to report a busy volume", func(context.Context) error {
 		log, err := n.KubeletLog()
 		if err != nil {
 			return err
@@ -248,7 +248,7 @@ func reboots(t *testing.T, n *node.Node) {
 }
 
 // TestTheHostIsLeftAsItWas looks at the host while a node has run and is gone,
-// with a Pod that was not deleted and a mount that was not taken away.
+// with a Pod that was not deleted and a mount that was not unmounted.
 func TestTheHostIsLeftAsItWas(t *testing.T) {
 	before, err := node.ReadHost(os.Getppid())
 	must(t, err)

@@ -94,7 +94,7 @@ func TestLocalDirectoryIsMountedAsAnInlineVolume(t *testing.T) {
 	// kubelet tries again until the driver is back, and the volume that is there stays.
 	w.stopAgent(t)
 	waits := w.create(t, l.withVolume(t, "waits", printed, grant.ReadWrite))
-	must(t, node.Until(within(t, time.Minute), "kubelet tries to mount it", l.says(t, waits, "FailedMount")))
+	must(t, node.Until(within(t, time.Minute), "kubelet tries to mount it", l.hasEvent(t, waits, "FailedMount")))
 	if got := w.in(t, p, "cat", "/mnt/thesis/chapter"); got != "one\n" {
 		t.Errorf("without a driver it reads %q", got)
 	}
@@ -126,7 +126,7 @@ func TestLocalDirectoryIsMountedAsAnInlineVolume(t *testing.T) {
 		t.Errorf("after a revocation it reads %q", out)
 	}
 	refused := w.create(t, l.withVolume(t, "refused", printed, grant.ReadWrite))
-	must(t, node.Until(within(t, 2*time.Minute), "the reason", l.says(t, refused, "revoked")))
+	must(t, node.Until(within(t, 2*time.Minute), "the reason", l.hasEvent(t, refused, "revoked")))
 	w.remove(t, refused)
 	w.remove(t, p)
 	w.leftNothing(t, p)
@@ -142,8 +142,8 @@ func TestLocalDirectoryIsMountedAsAnInlineVolume(t *testing.T) {
 	w.noChildren(t)
 }
 
-// says waits for an event of a Pod with a word in it.
-func (l *laptop) says(t *testing.T, p *corev1.Pod, word string) func(context.Context) error {
+// hasEvent returns a condition: the Pod has an Event that contains word.
+func (l *laptop) hasEvent(t *testing.T, p *corev1.Pod, word string) func(context.Context) error {
 	t.Helper()
 	return func(ctx context.Context) error {
 		events, err := l.api.CoreV1().Events(p.Namespace).List(ctx, metav1.ListOptions{FieldSelector: "involvedObject.name=" + p.Name})
