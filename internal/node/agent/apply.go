@@ -39,6 +39,7 @@ func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 		return r.finish(ctx, err)
 	}
 	steps := plan.Diff(r.state.record().ActualMounts(), r.desired)
+	r.reportRefusedMounts(r.desired.Refused)
 	// Revoke first: no limit or error may keep a revoked mount in the Pod.
 	revokeErr := errors.Join(r.revoke(ctx, steps.Revoke), r.discardRevoked(ctx, set))
 	requeueAfter, err := r.finish(ctx, r.ensureMounts(ctx, steps))

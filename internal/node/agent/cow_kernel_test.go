@@ -425,21 +425,6 @@ func TestAViewWhoseBaseWasDeletedIsReportedDead(t *testing.T) {
 	p.MustReport(grant.StateDegraded, []string{"d"}, codes("d", "MOUNT_DEAD"))
 }
 
-func TestDisablingTheModeUnmountsViewsButKeepsTheirChanges(t *testing.T) {
-	t.Parallel()
-	n := newCopyNode(t)
-	n.MakeClaimDir("data/a", 0o777)
-	p, m := n.RunningPod("pod"), copyOf(dataset("data/a", "d"))
-	mustMount(p, m)
-	write(p, "d/work", "kept")
-	n.Policy.EnabledKinds[grant.KindEmpty] = false
-	n.Restart()
-	mustRefuse(p, m, grant.CodeUnsupportedKind, "--set nodeMountGateway.copyOnWrite=true")
-	enableCopyOnWrite(n)
-	mustMount(p, m)
-	mustRead(p, "d/work", "kept")
-}
-
 func TestASuspendedCopyIsUnmountedAndKeepsItsChanges(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)

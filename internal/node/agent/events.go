@@ -21,6 +21,7 @@ const (
 	ReasonFailed      = "NodeMountsFailed"
 	ReasonPending     = nodeview.ReasonPending
 	ReasonHeld        = "NodeMountHeld"
+	ReasonUnmounted   = "NodeMountUnmounted"
 	ReasonFetching    = "NodeMountFetching"
 	ReasonContentLost = "NodeMountContentLost"
 	ReasonDiscarded   = "NodeMountChangesDiscarded"
@@ -67,6 +68,16 @@ func eventSubject(key string) string {
 		return "the set"
 	}
 	return key
+}
+
+// reportRefusedMounts emits an Event for each mount that is about to be unmounted although no user has revoked it, as
+// when its kind is turned off. The status reads the same as for a grant that was never mounted.
+func (r *reconciler) reportRefusedMounts(refused []grant.Refusal) {
+	for _, refusal := range refused {
+		if r.state.mounts.get(refusal.Key).isAttached() {
+			r.cfg.Events.Event(r.pod, true, ReasonUnmounted, refusal.Key+" was unmounted, and no stored data was deleted: "+refusal.Message)
+		}
+	}
 }
 
 // reportDataLoss logs and emits that writes to a revoked mount were lost.

@@ -365,9 +365,12 @@ type recordedEvents struct {
 	text strings.Builder
 }
 
-func (e *recordedEvents) Event(_ plan.Pod, _ bool, reason, message string) {
+func (e *recordedEvents) Event(_ plan.Pod, warning bool, reason, message string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	if warning {
+		e.text.WriteString("Warning ")
+	}
 	_, _ = fmt.Fprintln(&e.text, reason, message)
 }
 

@@ -16,8 +16,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 )
 
-// listening has the agent of the node tell its events, in place of nobody.
-func (n *processNode) listening() *recordedEvents {
+// recordEvents restarts the agent with a recorder for its Events.
+func (n *processNode) recordEvents() *recordedEvents {
 	events := &recordedEvents{}
 	n.Events = events
 	n.Restart()
@@ -50,7 +50,7 @@ func (n *processNode) mustReportNoDataLoss(p *agenttest.Pod, events *recordedEve
 func TestNothingIsLostOfAReadOnlyMount(t *testing.T) {
 	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
-	events := n.listening()
+	events := n.recordEvents()
 	p, _ := n.running("bucket", grant.ReadOnly)
 	stopped := n.supervisor.PID(p.UID + "/data")
 	pause(t, stopped)
@@ -60,7 +60,7 @@ func TestNothingIsLostOfAReadOnlyMount(t *testing.T) {
 func TestDataLossIsReportedForADeletedPod(t *testing.T) {
 	n := newProcessNode(t)
 	n.folder("bucket", "a.txt", unstorableName)
-	events := n.listening()
+	events := n.recordEvents()
 	p, c := n.running("bucket", grant.ReadWrite)
 	must(t, c.Stop())
 	n.API.Delete(p.UID)
@@ -93,7 +93,7 @@ func TestAResyncJustAfterAProcessExitsKeepsItsExitStatus(t *testing.T) {
 	n.folder("bucket", "a.txt")
 	w := &slowExitStatus{Supervisor: n.Supervisor}
 	n.Supervisor = w
-	events := n.listening()
+	events := n.recordEvents()
 	p, _ := n.running("bucket", grant.ReadWrite)
 	w.sweep.Store(sync.OnceFunc(func() {
 		// What it does about processes it does beside, and it may be at it still after one.

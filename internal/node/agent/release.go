@@ -72,6 +72,7 @@ func (r *reconciler) reconcileTerminating(ctx context.Context) (time.Duration, e
 		desired = plan.Build(grant.Decode(*r.pod.Grant), r.cfg.Policy)
 	}
 	steps := plan.Diff(s.record().ActualMounts(), desired)
+	r.reportRefusedMounts(desired.Refused)
 	revokeErr := r.revoke(ctx, steps.Revoke)
 	if revokeErr != nil {
 		r.log.Error("revoking while the Pod terminates", "error", revokeErr)

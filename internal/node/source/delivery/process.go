@@ -117,9 +117,9 @@ type Process struct {
 
 var _ Mounter = (*Process)(nil)
 
-// Traits implements Mounter.
-func (*Process) Traits() Traits {
-	return Traits{WaitingFor: "the filesystem's process is starting and has not responded yet", Slow: true, AbortsOnRelease: true}
+// Traits implements Mounter. Without a supervisor, Release knows no process, and open files keep working.
+func (d *Process) Traits() Traits {
+	return Traits{WaitingFor: "the filesystem's process is starting and has not responded yet", Slow: true, AbortsOnRelease: d.Supervisor != nil}
 }
 
 // Errors of Process.

@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -114,8 +115,10 @@ func (d *Process) explainExit(kind grant.Kind, e supervisor.Exit) ExitResult {
 		reason = fmt.Sprintf("the filesystem's process was killed by signal %d (%s)", int(e.Signal), e.Signal)
 	case runner != nil:
 		return runner.ExplainExit(e.Code, lastError(e.Output))
+	case e.Code == 0:
+		return ExitResult{Err: &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process has exited"}}
 	default:
-		reason = fmt.Sprintf("the filesystem's process exited with status %d", e.Code)
+		reason = cmp.Or(lastError(e.Output), fmt.Sprintf("the filesystem's process exited with status %d", e.Code))
 	}
 	return ExitResult{Err: &ProcessError{Code: grant.CodeMountDead, Reason: reason}, DataLoss: reason + ": any pending writes are lost"}
 }

@@ -130,10 +130,6 @@ func (d *Process) adopt(ctx context.Context, a Attachment, c supervisor.Child, i
 	if p.adopted {
 		return nil
 	}
-	runner := d.Runners[p.kind]
-	if runner == nil {
-		return errors.New("this agent runs no filesystem process of this kind")
-	}
 	pidfd, err := d.Supervisor.Pidfd(ctx, p.childID)
 	if errors.Is(err, supervisor.ErrExited) || errors.Is(err, supervisor.ErrUnknownChild) {
 		d.forget(p.dev, p.key)
@@ -142,7 +138,10 @@ func (d *Process) adopt(ctx context.Context, a Attachment, c supervisor.Child, i
 	if err != nil {
 		return err
 	}
-	cleanup, err := runner.Resume(ctx, decodeNote(c).Runner, a.Secret, RunEnvironment{Info: info}, func(err error) { d.setCredentialError(p, err) })
+	cleanup := func() {}
+	if runner := d.Runners[p.kind]; runner != nil { // the process of a disabled kind is watched too, for lost writes
+		cleanup, err = runner.Resume(ctx, decodeNote(c).Runner, a.Secret, RunEnvironment{Info: info}, func(err error) { d.setCredentialError(p, err) })
+	}
 	if err != nil {
 		pidfd.Close()
 		return err
