@@ -50,7 +50,7 @@ func (f *filesystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 	n.attach(dir, name)
 	f.fillEntry(n, &out.EntryOut)
 	out.Fh, out.OpenFlags = f.newHandle(n, true), fuse.FOPEN_KEEP_CACHE
-	n.addAuthor(process)
+	n.addWriter(process)
 	return fuse.OK
 }
 
@@ -71,7 +71,7 @@ func (*filesystem) Link(<-chan struct{}, *fuse.LinkIn, string, *fuse.EntryOut) f
 func (f *filesystem) newHandle(n *inode, writable bool) uint64 {
 	n.handles++
 	if writable {
-		n.writers++
+		n.writeHandles++
 	}
 	f.lastID++
 	f.handles[f.lastID] = &handle{inode: n, writable: writable}
@@ -112,7 +112,7 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	out.Fh = f.newHandle(n, writable)
 	var err error
 	if truncates {
-		n.addAuthor(process)
+		n.addWriter(process)
 		err = f.truncate(n, 0)
 	} else {
 		err = f.revalidate(f.handles[out.Fh])
@@ -139,7 +139,7 @@ func (f *filesystem) Writev(_ <-chan struct{}, in *fuse.WriteIn, data [][]byte) 
 	n := f.handles[in.Fh].inode
 	f.enter(n)
 	defer f.leave(n)
-	n.addAuthor(process)
+	n.addWriter(process)
 	written, err := f.write(n, data, int64(in.Offset))
 	if err != nil {
 		// The page cache keeps the failed bytes: always for mmap, and for all writes on Linux 7.3.
@@ -166,7 +166,7 @@ func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	process := f.processes.resolve(in.Pid)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if n.staleErr == 0 && n.buffer != nil && n.buffer.state != writeback && !n.mayBeAuthor(process) {
+	if n.staleErr == 0 && n.buffer != nil && n.buffer.state != writeback && !n.mayBeWriter(process) {
 		return fuse.OK
 	}
 	f.enter(n)
@@ -204,13 +204,13 @@ func (f *filesystem) release(id uint64) {
 	n := h.inode
 	n.handles--
 	if h.writable {
-		n.writers--
+		n.writeHandles--
 	}
-	if n.writers == 0 {
-		n.partialWriter, n.authors = false, nil
+	if n.writeHandles == 0 {
+		n.partialWriter, n.writers = false, nil
 	}
 	if wb := n.buffer; wb != nil {
-		if wb.state == dirty && n.writers == 0 { // writes through mmap can arrive after the last flush
+		if wb.state == dirty && n.writeHandles == 0 { // writes through mmap can arrive after the last flush
 			wb.state = writeback
 		}
 		go f.writeback(n)

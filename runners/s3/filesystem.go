@@ -64,7 +64,7 @@ type filesystem struct {
 	entered    map[*inode]int            // how many requests work on each inode, see enter
 	aborting   int                       // streams whose multipart upload is being aborted
 	lostWrites map[string]syscall.Errno  // by path: why writes were discarded, for Fsync to report
-	stale      []uint64                  // replaced inodes with writers, for invalidateStale
+	stale      []uint64                  // replaced inodes with write handles, for invalidateStale
 	// lastMkdir is when this mount last created a directory. Programs use mkdir as a lock, so data
 	// that was prefetched before it must not be used.
 	lastMkdir time.Time
@@ -103,7 +103,8 @@ func newFilesystem(o options, store *objectstore.Store) (*filesystem, error) {
 	if err != nil {
 		return nil, fmt.Errorf("--cache-dir %s is not writable: %w", o.cacheDir, err)
 	}
-	if f.blocks, err = blockcache.New(file, func() int64 { return f.diskState(diskspace.Admission).Room().Bytes }); err != nil {
+	f.blocks, err = blockcache.New(file, func() int64 { return f.diskState(diskspace.Admission).Room().Bytes })
+	if err != nil {
 		return nil, fmt.Errorf("create the block cache in --cache-dir %s, which must support sparse files: %w", o.cacheDir, err)
 	}
 	f.addFreeSpace(o.cacheSize)
@@ -229,7 +230,8 @@ func (f *filesystem) Forget(id, nlookup uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.inodes[id]
-	if n.lookups -= nlookup; n.lookups == 0 && n != f.root {
+	n.lookups -= nlookup
+	if n.lookups == 0 && n != f.root {
 		delete(f.inodes, id)
 	}
 }
@@ -267,7 +269,7 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 		if _, isOpen := in.GetFh(); !isOpen {
 			truncate = f.truncateAndUpload
 		}
-		n.addAuthor(process)
+		n.addWriter(process)
 		if err := truncate(n, int64(size)); err != nil {
 			return f.status("truncate", err)
 		}

@@ -27,7 +27,7 @@ type inode struct {
 	dirState      *dirState // nil for a file
 	lookups       uint64    // the kernel's lookup count
 	handles       int       // open handles
-	writers       int       // open handles that are writable
+	writeHandles  int       // open handles that are writable
 	partialWriter bool      // a writer opened the file without truncating it
 	validated     time.Time // when the server last confirmed it
 
@@ -36,7 +36,7 @@ type inode struct {
 	length      int64               // of the content, including buffered writes
 	mtime       time.Time
 	buffer      *writeBuffer       // nil unless the file has been written through this mount
-	authors     map[processID]bool // the processes that have changed it since it was opened for writing
+	writers     map[processID]bool // the processes that have changed it since it was opened for writing
 	pagesCached bool               // the kernel may have pages of it
 	prefetched  *prefetch          // started before the file is opened, see prefetchSiblings
 	staleErr    syscall.Errno      // why the inode was unlinked and its writes discarded; 0 if it is usable
@@ -155,7 +155,8 @@ func (f *filesystem) refresh(dir *inode, name string) error {
 		for name, e := range entries {
 			f.applyEntry(dir, name, e, start)
 		}
-		if d.large = !complete || len(entries) > objectstore.PageSize; !complete {
+		d.large = !complete || len(entries) > objectstore.PageSize
+		if !complete {
 			continue
 		}
 		for name := range d.children {
@@ -179,7 +180,8 @@ const maxNameLookups = 16
 func (f *filesystem) list(dir *inode, relPath, name string) (entries map[string]objectstore.Entry, complete bool, start time.Time, err error) {
 	d, start := dir.dirState, time.Now()
 	large, previous := d.large, d.requested
-	if d.requested, d.nameLookups = start, d.nameLookups+1; f.readOnly && len(d.order) > 0 && d.nameLookups > maxNameLookups+len(d.order)/objectstore.PageSize {
+	d.requested, d.nameLookups = start, d.nameLookups+1
+	if f.readOnly && len(d.order) > 0 && d.nameLookups > maxNameLookups+len(d.order)/objectstore.PageSize {
 		name = ""
 	}
 	if name == "" {
@@ -258,7 +260,7 @@ func (f *dirState) invalidate() {
 func (f *filesystem) markStale(n *inode, errno syscall.Errno) {
 	n.detach()
 	n.staleErr = errno
-	if n.writers > 0 {
+	if n.writeHandles > 0 {
 		f.stale = append(f.stale, n.id)
 	}
 }

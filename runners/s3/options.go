@@ -62,7 +62,8 @@ func parseFlags(args []string) (options, error) {
 		}
 	}
 	o.store.StateDir = o.cacheDir
-	if o.store.Prefix = strings.Trim(o.store.Prefix, "/"); o.store.Prefix == "" {
+	o.store.Prefix = strings.Trim(o.store.Prefix, "/")
+	if o.store.Prefix == "" {
 		return o, nil
 	}
 	err = objectstore.CheckPrefix(o.store.Prefix)

@@ -112,7 +112,8 @@ func (f *filesystem) prefetchSiblings(n *inode) {
 // use mkdir as a lock, so a prefetch from before the last mkdir proves nothing.
 func (f *filesystem) usePrefetch(n *inode) bool {
 	p := n.prefetched
-	if n.prefetched = nil; p == nil || p.key != n.cacheKey || time.Since(p.started) > prefetchTTL || p.started.Before(f.lastMkdir) {
+	n.prefetched = nil
+	if p == nil || p.key != n.cacheKey || time.Since(p.started) > prefetchTTL || p.started.Before(f.lastMkdir) {
 		return false
 	}
 	f.withoutLock(func() { <-p.done })

@@ -35,7 +35,8 @@ func (f *filesystem) enter(inodes ...*inode) {
 
 func (f *filesystem) leave(inodes ...*inode) {
 	for _, n := range inodes {
-		if f.entered[n]--; f.entered[n] == 0 {
+		f.entered[n]--
+		if f.entered[n] == 0 {
 			delete(f.entered, n)
 		}
 		if n.isBeingMoved() {
@@ -174,7 +175,8 @@ func (r *dirRename) listSources() error {
 		for _, listed := range page {
 			o := renamedObject{Object: listed}
 			isHidden := o.isMarker() && o.Size > 0 || slices.ContainsFunc(strings.Split(strings.TrimSuffix(o.Path, "/"), "/"), func(name string) bool { return !objectstore.IsValidName(name) })
-			if r.objects = append(r.objects, o); isHidden || len(r.objects) > maxRenamedObjects {
+			r.objects = append(r.objects, o)
+			if isHidden || len(r.objects) > maxRenamedObjects {
 				return syscall.EXDEV // a proxy might resolve ".." in a hidden key
 			}
 			if len(r.store.Prefix)+len(r.newPath(o)) > objectstore.MaxKeyLen {

@@ -87,7 +87,8 @@ func (f *filesystem) startStream(wb *writeBuffer) (err error) {
 	s := &stream{writerID: rand.Text(), end: streamPartSize, nextPart: 2}
 	f.withoutLock(func() {
 		for start := time.Now(); ; time.Sleep(partRetryInterval) { // a lost response leaves only an empty upload
-			if s.upload, err = f.store.CreateUpload(relPath, s.writerID); !objectstore.IsInDoubt(err) || time.Since(start) > idleTimeout {
+			s.upload, err = f.store.CreateUpload(relPath, s.writerID)
+			if !objectstore.IsInDoubt(err) || time.Since(start) > idleTimeout {
 				return
 			}
 		}

@@ -113,7 +113,8 @@ func (t *treeScanner) fetch(s *scan) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	isFirst := s.token == nil
-	if s.token, s.ended = next, true; err != nil {
+	s.token, s.ended = next, true
+	if err != nil {
 		return
 	}
 	s.add(s.root+"/", objectstore.Entry{}, started) // it may be empty
@@ -129,7 +130,8 @@ func (t *treeScanner) fetch(s *scan) {
 			delete(s.partial, dir)
 		}
 	}
-	if s.ended = next == nil || completed < 2; s.ended { // large directories are cheaper one by one
+	s.ended = next == nil || completed < 2
+	if s.ended { // large directories are cheaper one by one
 		s.partial = nil
 	}
 }

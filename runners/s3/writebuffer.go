@@ -18,8 +18,8 @@ import (
 // writeState is the state of a write buffer:
 //
 //	any              write, truncate                      → dirty
-//	dirty            close by an author, fsync, rename    → uploading
-//	dirty            last writer is released, shutdown    → writeback
+//	dirty            close by a writer, fsync, rename     → uploading
+//	dirty            last write handle released, shutdown → writeback
 //	uploading        the upload fails                     → writeback
 //	uploading        the upload succeeds                  → clean
 //	writeback        a later upload succeeds              → clean
@@ -91,7 +91,8 @@ func (f *filesystem) modify(n *inode, c change, do func(*writeBuffer) error) (er
 		f.stopStream(wb) // all that remains is in the file
 		wb.extent = c.length
 		defer func() {
-			if wb.shrinking = false; err != nil {
+			wb.shrinking = false
+			if err != nil {
 				_ = f.discard(n, syscall.EIO)
 			}
 		}()
@@ -297,7 +298,7 @@ func (f *filesystem) uploadLocked(n *inode) error {
 	}
 	// Once the last writer has closed the file, do not overwrite what another client has uploaded
 	// since.
-	uploaded, err := f.putBuffer(n, n.buffer, n.length, n.buffer.overwrite && n.writers > 0)
+	uploaded, err := f.putBuffer(n, n.buffer, n.length, n.buffer.overwrite && n.writeHandles > 0)
 	if err == nil {
 		f.markUploaded(n, uploaded)
 	}

@@ -178,7 +178,8 @@ func (c *Cache) startFetch(by *call, first, count int64) {
 			if err == nil {
 				err = c.load(b, body)
 			}
-			if b.err = err; err != nil { // errors are not cached
+			b.err = err
+			if err != nil { // errors are not cached
 				delete(c.blocks, b.id)
 			}
 			if close(b.loaded); err == nil && by.useDisk {
@@ -273,7 +274,8 @@ func (c *Cache) freeSlot(b *block) {
 // evictFromDisk leaves the block's slot to the caller.
 func (c *Cache) evictFromDisk(b *block) {
 	c.onDisk.Remove(b.onDisk)
-	if b.onDisk = nil; b.data == nil {
+	b.onDisk = nil
+	if b.data == nil {
 		delete(c.blocks, b.id)
 	}
 }
@@ -281,7 +283,8 @@ func (c *Cache) evictFromDisk(b *block) {
 func (c *Cache) evictFromMemory(b *block) {
 	b.memoryList.Remove(b.inMemory)
 	c.freeBuffers = append(c.freeBuffers, b.data[:BlockSize])
-	if b.data, b.memoryList, b.inMemory = nil, nil, nil; b.onDisk == nil {
+	b.data, b.memoryList, b.inMemory = nil, nil, nil
+	if b.onDisk == nil {
 		delete(c.blocks, b.id)
 	}
 }

@@ -102,7 +102,8 @@ func (s *Store) RetryConditional(relPath string, expected Version, write func(Ve
 			return writeErr
 		}
 		var err error
-		if c.Current, c.Writer, err = s.Head(relPath); err != nil {
+		c.Current, c.Writer, err = s.Head(relPath)
+		if err != nil {
 			return writeErr
 		}
 		if c.InDoubt || c.Current.ETag != expected.ETag { // otherwise concurrent requests collided, and S3 expects a plain retry

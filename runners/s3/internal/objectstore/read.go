@@ -54,12 +54,14 @@ func (r *rangeReader) Read(p []byte) (n int, err error) {
 	}
 	for range maxFetchAttempts {
 		if r.body == nil {
-			if r.body, err = r.request(); err != nil {
+			r.body, err = r.request()
+			if err != nil {
 				return 0, err
 			}
 		}
 		n, err = r.body.Read(p)
-		if r.off += int64(n); err == nil {
+		r.off += int64(n)
+		if err == nil {
 			return n, nil
 		}
 		if _ = r.Close(); errors.Is(err, errTimeout) {

@@ -17,26 +17,26 @@ type processID uint32
 // anyProcess is the ID of an unknown process.
 const anyProcess processID = 0
 
-// maxAuthors limits inode.authors, for a log that short-lived processes append to.
-const maxAuthors = 256
+// maxWriters limits inode.writers, for a log that short-lived processes append to.
+const maxWriters = 256
 
-// addAuthor records that a process changes a file that is open for writing.
-func (n *inode) addAuthor(process processID) {
-	if n.writers == 0 {
+// addWriter records that a process changes a file that is open for writing.
+func (n *inode) addWriter(process processID) {
+	if n.writeHandles == 0 {
 		return
 	}
-	if n.authors == nil {
-		n.authors = map[processID]bool{}
+	if n.writers == nil {
+		n.writers = map[processID]bool{}
 	}
-	if len(n.authors) >= maxAuthors {
+	if len(n.writers) >= maxWriters {
 		process = anyProcess
 	}
-	n.authors[process] = true
+	n.writers[process] = true
 }
 
-// mayBeAuthor reports false only if a process is known not to have changed the file.
-func (n *inode) mayBeAuthor(process processID) bool {
-	return process == anyProcess || n.authors[anyProcess] || n.authors[process]
+// mayBeWriter reports false only if a process is known not to have changed the file.
+func (n *inode) mayBeWriter(process processID) bool {
+	return process == anyProcess || n.writers[anyProcess] || n.writers[process]
 }
 
 const (
@@ -83,7 +83,8 @@ func (r *processResolver) resolve(thread uint32) processID {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.cached[thread] = process; err != nil {
+	r.cached[thread] = process
+	if err != nil {
 		r.retryAt = time.Now().Add(resolveBackoff)
 	}
 	return process
