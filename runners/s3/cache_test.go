@@ -15,14 +15,14 @@ import (
 
 const smallCache = 1 << 20
 
-// limited is a mount with a cache of 1 MiB.
-func limited(t *testing.T, s *server) (m *mount, dir string) {
+// mountWithSmallCache starts a mount whose cache holds 1 MiB.
+func mountWithSmallCache(t *testing.T, s *server) (m *mount, dir string) {
 	t.Helper()
 	dir = cacheDir(t)
 	return start(t, s, startEndpoint(t, s.Credentials), "--cache-dir", dir, "--cache-size", fmt.Sprint(smallCache)), dir
 }
 
-// diskUse is what a folder takes, as du says it.
+// diskUse returns the allocated size of a directory, like du.
 func diskUse(t *testing.T, dir string) (size int64, folders int) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(name string, entry fs.DirEntry, err error) error {
@@ -31,7 +31,7 @@ func diskUse(t *testing.T, dir string) (size int64, folders int) {
 			err = unix.Lstat(name, &is)
 		}
 		if errors.Is(err, os.ErrNotExist) {
-			return nil // it went meanwhile
+			return nil // it was removed during the walk
 		}
 		size += is.Blocks * 512
 		if err == nil && entry.IsDir() {
@@ -66,7 +66,7 @@ func fill(t *testing.T, f *os.File, dir string) error {
 func TestAnOpenFileIsWithinTheCacheSize(t *testing.T) {
 	s := startServer(t)
 	s.put("old", []byte("the old content"))
-	m, dir := limited(t, s)
+	m, dir := mountWithSmallCache(t, s)
 	for _, name := range []string{"new", "old"} {
 		f, err := os.OpenFile(m.path(name), os.O_CREATE|os.O_WRONLY, 0o644)
 		must(t, err)
@@ -108,7 +108,7 @@ func TestAnOpenFileIsWithinTheCacheSize(t *testing.T) {
 
 func TestClosingAFileFreesCacheSpace(t *testing.T) {
 	s := startServer(t)
-	m, dir := limited(t, s)
+	m, dir := mountWithSmallCache(t, s)
 	content := pattern(300 << 10)
 	for i := range 12 {
 		name := fmt.Sprint("file", i)
@@ -159,7 +159,7 @@ func TestClosingAFileFreesCacheSpace(t *testing.T) {
 
 func TestDirectoriesAndRemovedFilesLeaveNothingInTheCache(t *testing.T) {
 	s := startServer(t)
-	m, dir := limited(t, s)
+	m, dir := mountWithSmallCache(t, s)
 	for i := range 100 {
 		folder := m.path(fmt.Sprint("a/b", i, "/c/d"))
 		must(t, os.MkdirAll(folder, 0o755))
@@ -178,7 +178,7 @@ func TestDirectoriesAndRemovedFilesLeaveNothingInTheCache(t *testing.T) {
 	must(t, os.RemoveAll(m.path("a")))
 	must(t, os.WriteFile(m.path("last"), pattern(900<<10), 0o644))
 	if _, folders := diskUse(t, dir); folders > 8 {
-		t.Errorf("everything was removed, and the cache has %d folders", folders)
+		t.Errorf("everything was removed, and the cache has %d directories", folders)
 	}
 }
 
@@ -186,7 +186,7 @@ func TestObjectsThatAreLargerThanTheCache(t *testing.T) {
 	s := startServer(t)
 	content := pattern(3 << 20)
 	s.put("large", content)
-	m, dir := limited(t, s)
+	m, dir := mountWithSmallCache(t, s)
 	f, err := os.OpenFile(m.path("large"), os.O_RDWR, 0)
 	must(t, err)
 	if _, err := f.WriteAt([]byte("x"), 0); !errors.Is(err, syscall.ENOSPC) {
@@ -210,27 +210,27 @@ func TestAFileTooLargeToModifyIsStillReadable(t *testing.T) {
 	s := startServer(t)
 	content := string(pattern(3 << 20))
 	s.put("large", []byte(content))
-	m, _ := limited(t, s)
+	m, _ := mountWithSmallCache(t, s)
 	if _, err := m.openToWrite("large").WriteAt([]byte("x"), 0); err == nil {
-		t.Fatal("there was room")
+		t.Fatal("the write succeeded despite a full cache")
 	}
 	m.wantContent("large", content)
 }
 
-// A program goes on with a file that it had no room for.
+// A program continues to use a file after ENOSPC.
 func TestAFileCanBeReopenedAfterENOSPCWhileStillOpen(t *testing.T) {
 	for _, begins := range []string{"", "one\n"} {
 		t.Run(fmt.Sprintf("after %q", begins), func(t *testing.T) {
 			s := startServer(t)
 			s.put("log", []byte("zero\n"))
-			m, _ := limited(t, s)
+			m, _ := mountWithSmallCache(t, s)
 			f, err := os.OpenFile(m.path("log"), os.O_WRONLY|os.O_APPEND, 0)
 			must(t, err)
 			defer f.Close()
 			_, err = f.WriteString(begins)
 			must(t, errors.Join(err, f.Sync()))
 			if _, err := f.Write(pattern(2 * smallCache)); err == nil {
-				t.Fatal("there was room")
+				t.Fatal("the write succeeded despite a full cache")
 			}
 			m.wantContent("log", "zero\n"+begins)
 			must(t, m.add("log", "two\n", os.O_WRONLY|os.O_APPEND, 0))
@@ -239,12 +239,12 @@ func TestAFileCanBeReopenedAfterENOSPCWhileStillOpen(t *testing.T) {
 	}
 }
 
-// Shells do not look at what close returns. The file may have another name by then.
+// Shells ignore the result of close. The file may have been renamed by then.
 func TestSyncReportsAnEarlierENOSPC(t *testing.T) {
 	for _, script := range []string{"sync report.tmp", "mv report.tmp report; sync report"} {
 		t.Run(script, func(t *testing.T) {
 			s := startServer(t)
-			m, _ := limited(t, s)
+			m, _ := mountWithSmallCache(t, s)
 			f, err := os.Create(m.path("report.tmp"))
 			must(t, err)
 			writeAt(t, f, "half", 0)

@@ -20,8 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
-// sample is how much of something is done that only shows after many tries: all of it in
-// make soak.
+// sample returns how many iterations a probabilistic test runs: all of them only in make soak.
 func sample[N int | time.Duration](all N) N {
 	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
 		return all
@@ -29,8 +28,7 @@ func sample[N int | time.Duration](all N) N {
 	return all / 5
 }
 
-// checkTime is how long a check runs: some seconds, an hour in make soak, or as long as
-// NODE_MOUNTS_CHECK_TIME says.
+// checkTime is how long a check runs: seconds, an hour in make soak, or NODE_MOUNTS_CHECK_TIME.
 func checkTime(t *testing.T) time.Duration {
 	if text := os.Getenv("NODE_MOUNTS_CHECK_TIME"); text != "" {
 		d, err := time.ParseDuration(text)
@@ -52,16 +50,16 @@ func checkSeed(t *testing.T) uint64 {
 	return rand.Uint64()
 }
 
-// refuses is what a bucket cannot do.
+// refuses reports whether an error is expected because a bucket does not support the operation.
 func refuses(operation string, err syscall.Errno) bool {
 	if operation == "link" || operation == "symlink" {
 		return err == syscall.EPERM
 	}
-	// The object has gone, and what of it is not here.
+	// The object has been deleted, and with it the parts that are not cached.
 	return strings.HasSuffix(operation, " removed") && (err == syscall.EIO || err == syscall.ESTALE)
 }
 
-// Random operations of several processes, held against what they must come to.
+// Random operations of several processes are compared with a model.
 func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 	for _, c := range []struct {
 		name                          string
@@ -104,7 +102,7 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 			}
 			if c.faults {
 				o.InjectFault = disturb
-				// See errAwaited: little files are often equal here.
+				// Small files often have equal contents here, and so equal ETags.
 				o.MayFail = func(operation string, err syscall.Errno) bool {
 					return err == syscall.EIO && slices.Contains([]string{"close", "fsync", "truncate", "rename", "mkdir", "rename folder"}, operation) ||
 						err == syscall.EBUSY && operation == "rename folder"
@@ -142,7 +140,7 @@ func allowFullCache(o *fscheck.Options) {
 	}
 }
 
-// disturb begins a fault that some of the requests meet.
+// disturb injects a fault that affects some of the requests.
 func (s *server) disturb(r *rand.Rand) (end func()) {
 	kinds := []string{"hang", "late", "lost", "unavailable", "page", "cut", "slow", "stall", "refuse"}
 	kind := kinds[r.IntN(len(kinds))]
@@ -154,13 +152,13 @@ func (s *server) disturb(r *rand.Rand) (end func()) {
 	return s.clearFaults
 }
 
-// replace kills the runner and has another one serve the same folder.
+// replace kills the runner and has another one serve the same directory.
 func (m *mount) replace(s *server, e *endpoint) *mount {
 	m.t.Helper()
 	must(m.t, m.command.Process.Kill())
 	<-m.ended
-	// The next one does not know what this one has given up, and S3 has no condition that
-	// tells equal contents apart: such requests are executed now.
+	// The next runner does not know the requests that this one abandoned, and no S3 condition
+	// distinguishes equal contents. So those requests are executed now.
 	s.clearFaults()
 	must(m.t, syscall.Unmount(m.dir, 0x2)) // MNT_DETACH
 	next := prepareAt(m.t, m.dir, s, e)

@@ -18,9 +18,8 @@ import (
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
-// sessions are how long a session lasts, and how many are followed by another while a
-// file is read. Each is at half of its time, so that whoever reads has seconds to see
-// it: with less, a busy machine uses one that is over.
+// sessions returns the lifetime of a session, and how often it is renewed while a file is read. Renewal
+// at half of the lifetime leaves the runner seconds to fetch it; with less, a busy machine uses an expired one.
 func sessions() (ttl time.Duration, count int) {
 	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
 		return 12 * time.Second, 20
@@ -33,7 +32,7 @@ func TestAnOpenDescriptorOutlivesSessions(t *testing.T) {
 	s := startServer(t)
 	content := pattern(256 << 20) // more than the block cache keeps
 	s.put("file", content)
-	// One that lasts, until everything runs.
+	// A long session, until everything has started.
 	e := startEndpoint(t, s.session(time.Hour))
 	m := start(t, s, e, "--cache-size", "1048576")
 	before, err := os.Stat(m.dir)
@@ -55,7 +54,7 @@ func TestAnOpenDescriptorOutlivesSessions(t *testing.T) {
 				default:
 				}
 				off := i * 7_340_033 % (len(content) - 1<<20)
-				// Or the kernel would answer by itself.
+				// Otherwise the page cache would serve the read.
 				_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 				if err := readAt(f, content[off:off+1<<20], int64(off)); err != nil {
 					failed.CompareAndSwap(nil, &err)
@@ -66,7 +65,7 @@ func TestAnOpenDescriptorOutlivesSessions(t *testing.T) {
 	}
 	for range count {
 		e.set(s.session(ttl))
-		<-time.After(ttl / 2) // whoever refreshes the Secret does so in time
+		<-time.After(ttl / 2) // the Secret is renewed in time
 	}
 	close(stop)
 	readers.Wait()
@@ -82,7 +81,7 @@ func TestAnOpenDescriptorOutlivesSessions(t *testing.T) {
 	s.control("GET", "/stats", &counts)
 	t.Logf("%d reads, the server counted %v", reads.Load(), counts)
 	if counts["get"] < 10*count {
-		t.Errorf("the server was asked %d times: nothing was proven", counts["get"])
+		t.Errorf("the server got only %d requests: nothing was proven", counts["get"])
 	}
 	if counts["refused"] != 0 {
 		t.Errorf("%d requests with an expired session", counts["refused"])
@@ -105,8 +104,8 @@ func TestAnExpiredSessionFailsAtOnceAndTheNextWorksAtOnce(t *testing.T) {
 	e.set(short)
 	eventually(t, "the runner has the short session", func() error {
 		_ = os.WriteFile(m.path("before"), []byte("x"), 0o644) // on a slow machine its time is over already
-		if e.responds() == 0 {
-			return errors.New("nobody has asked for it")
+		if e.served() == 0 {
+			return errors.New("it has not been requested")
 		}
 		return nil
 	}, nil)
@@ -275,7 +274,7 @@ func TestAnEndpointOfS3ThatIsDown(t *testing.T) {
 					t.Errorf("readdir %d: got %v", i, err)
 				}
 			}
-			// Nobody can say what is in it now.
+			// Without the server, open cannot check that the object is unchanged.
 			if err := within(t, callLimit, "open", func() error { _, err := os.Open(m.path("file")); return err }); !errors.Is(err, syscall.EIO) {
 				t.Errorf("open: got %v", err)
 			}
@@ -294,7 +293,7 @@ func TestAnEndpointOfS3ThatIsDown(t *testing.T) {
 }
 
 func TestCloseFailsIfTheUploadFails(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	m.write("file", "old")
 	s.control("POST", "/fault?kind=unavailable&operation=put", nil)
 	f, err := os.OpenFile(m.path("file"), os.O_WRONLY|os.O_TRUNC, 0)
@@ -317,7 +316,7 @@ func TestCloseFailsIfTheUploadFails(t *testing.T) {
 	if got := string(s.object("file")); got != "new content, stored" {
 		t.Errorf("the object is %q", got)
 	}
-	// One refusal is tried again without anybody noticing.
+	// A single refusal is retried transparently.
 	s.control("POST", "/fault?kind=unavailable&operation=put&times=1", nil)
 	m.write("file", "third")
 	if got := s.object("file"); !bytes.Equal(got, []byte("third")) {
@@ -325,7 +324,7 @@ func TestCloseFailsIfTheUploadFails(t *testing.T) {
 	}
 }
 
-// Many programs ask for something when a session is over, and the endpoint is silent.
+// Many programs need credentials after the session has expired, and the endpoint does not respond.
 func TestConcurrentRequestsShareOneWaitForAnUnresponsiveEndpoint(t *testing.T) {
 	s := startServer(t)
 	const calls = 10

@@ -19,7 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The tests of this file know a mount, a server and a shell, and nothing of the program.
+// These are black-box tests: they use only a mount, a server and a shell.
 
 // callTime is more than any call here may take.
 const callTime = 90 * time.Second
@@ -108,14 +108,15 @@ func TestEveryReadIsTheObject(t *testing.T) {
 	all.Wait()
 }
 
-// cutting ends each body after so many bytes.
+// cutting aborts each response body after a number of bytes.
 type cutting struct {
 	http.ResponseWriter
 	left int
 }
 
 func (c *cutting) Write(p []byte) (int, error) {
-	if c.left -= len(p); c.left < 0 {
+	c.left -= len(p)
+	if c.left < 0 {
 		panic(http.ErrAbortHandler)
 	}
 	return c.ResponseWriter.Write(p)
@@ -126,12 +127,10 @@ func TestALargeFileIsReadOverShortConnections(t *testing.T) {
 	s := startServer(t)
 	content := pattern(20 << 20)
 	s.put("large", content)
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
-	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
+	url := intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
 		p.ServeHTTP(&cutting{w, 1 << 20}, r)
-	}))
-	t.Cleanup(proxy.Close)
-	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", proxy.URL)
+	})
+	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	got, err := os.ReadFile(m.path("large"))
 	if err != nil || string(got) != string(content) {
 		t.Errorf("%d bytes: %v", len(got), err)
@@ -141,7 +140,7 @@ func TestALargeFileIsReadOverShortConnections(t *testing.T) {
 }
 
 func TestAWriteGoesToTheFileThatHasTheName(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	must(t, m.shell("mkdir run; echo thesis >run/a; mv run run.old; mkdir run; echo shopping >run/a; echo more >>run.old/a"))
 	for name, want := range map[string]string{"run/a": "shopping\n", "run.old/a": "thesis\nmore\n"} {
 		m.wantContent(name, want)
@@ -159,9 +158,9 @@ func TestAWriteGoesToTheFileThatHasTheName(t *testing.T) {
 // As on a local disk: a program goes on writing to the file that it opened, which has no
 // name any more.
 func TestAFileThatReplacesOneThatIsWrittenStays(t *testing.T) {
-	for what, flags := range map[string]int{"anew": os.O_WRONLY | os.O_CREATE | os.O_TRUNC, "on": os.O_WRONLY | os.O_APPEND, "over": os.O_RDWR} {
+	for what, flags := range map[string]int{"truncate": os.O_WRONLY | os.O_CREATE | os.O_TRUNC, "append": os.O_WRONLY | os.O_APPEND, "overwrite": os.O_RDWR} {
 		t.Run(what, func(t *testing.T) {
-			s, m := whole(t)
+			s, m := mountBucket(t)
 			m.write("report", "the report of yesterday")
 			m.write("final", "final")
 			f, err := os.OpenFile(m.path("report"), flags, 0o644)
@@ -199,7 +198,7 @@ func TestAFileThatReplacesOneThatIsWrittenStays(t *testing.T) {
 
 // The same while the server takes its time to store what was written.
 func TestAFileThatReplacesOneBeingUploadedStays(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	m.write("report", "the report of yesterday")
 	m.write("final", "final")
 	f, err := os.Create(m.path("report"))
@@ -231,7 +230,7 @@ func TestAFileThatReplacesOneBeingUploadedStays(t *testing.T) {
 
 func TestAWebServerIsNoEmptyBucket(t *testing.T) {
 	s := startServer(t)
-	for what, answer := range map[string]func(http.ResponseWriter){
+	for what, respond := range map[string]func(http.ResponseWriter){
 		"a page": page,
 		"XHTML": func(w http.ResponseWriter) {
 			_, _ = io.WriteString(w, `<?xml version="1.0"?><html xmlns="http://www.w3.org/1999/xhtml"><body><p>Welcome</p></body></html>`)
@@ -239,7 +238,7 @@ func TestAWebServerIsNoEmptyBucket(t *testing.T) {
 		"nothing": func(http.ResponseWriter) {},
 	} {
 		t.Run(what, func(t *testing.T) {
-			web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { answer(w) }))
+			web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { respond(w) }))
 			defer web.Close()
 			m := launch(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", web.URL)
 			var names []os.DirEntry
@@ -247,13 +246,13 @@ func TestAWebServerIsNoEmptyBucket(t *testing.T) {
 				t.Fatalf("it is served as a bucket: %v", names)
 			}
 			if status := m.wait(callTime); status == 0 || !strings.Contains(m.stderr.String(), "error: ") {
-				t.Errorf("exit status %d, and it said %q", status, m.stderr)
+				t.Errorf("exit status %d, stderr %q", status, m.stderr)
 			}
 		})
 	}
 }
 
-// A call may fail, or do what it says: nothing else.
+// A call either fails or has its full effect.
 func TestAMaintenancePageDamagesNothing(t *testing.T) {
 	for _, methods := range [][]string{{"GET", "HEAD", "PUT", "POST", "DELETE"}, {"GET"}, {"PUT"}, {"HEAD"}, {"DELETE"}} {
 		t.Run(strings.Join(methods, " "), func(t *testing.T) {
@@ -269,7 +268,7 @@ func TestAMaintenancePageDamagesNothing(t *testing.T) {
 
 			_ = within(t, callTime, "a listing", func() error {
 				if names, err := os.ReadDir(m.path("folder")); err == nil && len(names) != 1 {
-					t.Errorf("a folder with one file has %v", names)
+					t.Errorf("a directory with one file has %v", names)
 				}
 				return nil
 			})
@@ -292,7 +291,7 @@ func TestAMaintenancePageDamagesNothing(t *testing.T) {
 			}
 			mkdir := func() error { return os.Mkdir(m.path("made"), 0o755) }
 			if err := within(t, callTime, "mkdir", mkdir); err == nil && !s.has("made") {
-				t.Error("mkdir returned 0, and there is no folder")
+				t.Error("mkdir returned 0, and there is no directory")
 			}
 			remove := func() error { return os.Remove(m.path("removed")) }
 			if err := within(t, callTime, "unlink", remove); err == nil && s.has("removed") {
@@ -321,7 +320,7 @@ func TestAMaintenancePageDamagesNothing(t *testing.T) {
 	}
 }
 
-// Each file has been listed, and somebody else has stored another object since.
+// Each file has been listed, and another client has replaced its object since.
 func TestAnObjectReplacedByAnotherClientIsDetected(t *testing.T) {
 	before := strings.Repeat("before\n", 1000)
 	for what, after := range map[string]string{"shorter": "after\n", "longer": strings.Repeat("after\n", 5000)} {
@@ -358,7 +357,7 @@ func TestAnObjectReplacedByAnotherClientIsDetected(t *testing.T) {
 			}
 			s.wantObject("file", after)
 		})
-		t.Run(what+" is written anew", func(t *testing.T) {
+		t.Run(what+" is truncated and rewritten", func(t *testing.T) {
 			s, m, replace := replaced(t)
 			f, err := os.Create(m.path("file"))
 			must(t, err)
@@ -371,8 +370,8 @@ func TestAnObjectReplacedByAnotherClientIsDetected(t *testing.T) {
 	}
 }
 
-// The server does later what nobody waits for any more. A file with the same content is
-// another one.
+// The server executes a request after its client has timed out. A new file with the same content must
+// survive too.
 func TestARemovalThatFailedRemovesNoNewerFile(t *testing.T) {
 	for _, text := range []string{"new", "old"} {
 		t.Run(text, func(t *testing.T) {
@@ -383,7 +382,7 @@ func TestARemovalThatFailedRemovesNoNewerFile(t *testing.T) {
 			m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 			late := p.hold(t, "DELETE", "POST")
 			if err := within(t, callTime, "unlink", func() error { return os.Remove(m.path("x")) }); err == nil {
-				t.Fatal("unlink returned 0 without an answer")
+				t.Fatal("unlink returned 0 without a response")
 			}
 			p.pass()
 			must(t, m.add("x", text+"\n", os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0))
@@ -426,7 +425,7 @@ func TestAFailedUploadReplacesNoNewerFile(t *testing.T) {
 			<-late.came
 			silent := p.hold(t, "GET", "HEAD")
 			if err := <-stored; err == nil {
-				t.Fatal("it was stored without an answer")
+				t.Fatal("close returned 0 without a response")
 			}
 			p.pass()
 			silent.wake()
@@ -440,7 +439,7 @@ func TestAFailedUploadReplacesNoNewerFile(t *testing.T) {
 }
 
 func TestAFileThatIsOnlyCreatedIsAnEmptyObject(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	must(t, m.shell("flock lockfile true"))
 	s.wantObject("lockfile", "")
 	for name, flags := range map[string]int{"read": os.O_RDONLY, "written": os.O_WRONLY, "both": os.O_RDWR} {
@@ -555,7 +554,7 @@ func TestAFailedTruncateChangesNothing(t *testing.T) {
 	m.wantContent("file", string(long[:700_000])+"\x00\x00\x00\x00")
 }
 
-// The programs that people use every day, as who owns the files in a Pod.
+// Common programs, run as the owner of the files.
 func TestEverydayPrograms(t *testing.T) {
 	s := startServer(t)
 	m := start(t, s, startEndpoint(t, s.Credentials))

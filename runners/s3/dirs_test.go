@@ -19,7 +19,7 @@ import (
 )
 
 // mountFakeS3 mounts a flat bucket twice. Its keys have the content "work". The first mount's
-// requests are answered by serve.
+// requests are handled by serve.
 func mountFakeS3(t *testing.T, serve func(*fakeS3, http.ResponseWriter, *http.Request), keys ...string) (m, other *mount) {
 	t.Helper()
 	s, f := startFakeS3(t)
@@ -38,8 +38,8 @@ func mountFakeS3(t *testing.T, serve func(*fakeS3, http.ResponseWriter, *http.Re
 	return start(t, s, e, "--endpoint-url", proxy.URL), start(t, s, e)
 }
 
-// openFolder opens a folder as opendir(3) does.
-func openFolder(name string) (*os.File, error) {
+// openDir opens a directory as opendir(3) does.
+func openDir(name string) (*os.File, error) {
 	return os.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY, 0)
 }
 
@@ -67,7 +67,7 @@ func TestReaddirIncludesEntriesCreatedAfterOpendir(t *testing.T) {
 		by    *mount
 		after time.Duration
 	}{{"ours", m, 0}, {"theirs", other, negativeTTL}} {
-		dir, err := openFolder(m.dir)
+		dir, err := openDir(m.dir)
 		must(t, err)
 		c.by.write(c.name, "x")
 		<-time.After(c.after)
@@ -82,7 +82,7 @@ func TestReaddirIncludesEntriesCreatedAfterOpendir(t *testing.T) {
 func TestAnOpenedDirectoryIsReadOnceWithoutTheServer(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("x"))
-	dir, err := openFolder(start(t, s, startEndpoint(t, s.Credentials)).dir)
+	dir, err := openDir(start(t, s, startEndpoint(t, s.Credentials)).dir)
 	must(t, err)
 	defer dir.Close()
 	s.fault("refuse")
@@ -97,7 +97,7 @@ func TestAnOpenedDirectoryIsReadOnceWithoutTheServer(t *testing.T) {
 	}
 }
 
-// SQLite does so at each commit, and the folder may be large.
+// SQLite does so at each commit, and the directory may be large.
 func TestADirectoryThatIsOpenedOnlyToSyncItIsNotListed(t *testing.T) {
 	var requests atomic.Int32
 	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
@@ -158,8 +158,8 @@ func TestAnEmptyPageIsNotTheEndOfAListing(t *testing.T) {
 	}
 }
 
-// Another Pod makes a file between the store's answers to two listings. The second arrives last,
-// whichever the store has answered first.
+// Another Pod creates a file between the store's responses to two listings. The second response arrives
+// last, whichever request the store handled first.
 func TestListingsThatOverlapMissNoFile(t *testing.T) {
 	for _, overtaken := range []bool{false, true} {
 		var holds atomic.Int32
@@ -173,7 +173,7 @@ func TestListingsThatOverlapMissNoFile(t *testing.T) {
 			if left := holds.Add(-1); left == 1 && overtaken {
 				hold()
 			} else if left >= 0 {
-				defer hold() // so short an answer is sent on return
+				defer hold() // a short response is buffered until the handler returns
 			}
 			f.ServeHTTP(w, r)
 		}, "result")
@@ -201,16 +201,7 @@ func TestListingsThatOverlapMissNoFile(t *testing.T) {
 }
 
 func TestALockThatAnotherPodReleasedIsFreeAfterASecond(t *testing.T) {
-	for name, lock := range map[string]func(string) error{
-		"folder": func(at string) error { return os.Mkdir(at, 0o755) },
-		"file": func(at string) error {
-			f, err := os.OpenFile(at, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
-			if err != nil {
-				return err
-			}
-			return f.Close()
-		},
-	} {
+	for name, lock := range locks {
 		t.Run(name, func(t *testing.T) {
 			m, other := mountFakeS3(t, (*fakeS3).ServeHTTP)
 			must(t, lock(other.path("lock")))

@@ -23,13 +23,13 @@ import (
 	"time"
 )
 
-// fakeS3 is a bucket as AWS has it: keys, and no folders. A file and a folder can have one name,
-// which the other server, over a real folder, cannot do.
+// fakeS3 is a flat bucket, as on AWS. A file and a directory can have the same name, which test/s3server
+// cannot represent because it keeps objects in real directories.
 type fakeS3 struct {
 	mu      sync.Mutex
 	objects map[string]fakeObject
 	uploads map[string]map[string][]byte
-	plain   bool // it knows no conditions on changes
+	plain   bool // it does not support conditional writes
 	// completed counts the multipart uploads that became objects.
 	completed int
 	fault     atomic.Pointer[http.HandlerFunc] // serves requests instead, see disturb
@@ -325,21 +325,21 @@ func TestAServerThatRejectsSomeConditionsIsNotTrustedWithTheOthers(t *testing.T)
 	}
 }
 
-// SeaweedFS answers a copy so.
+// SeaweedFS omits the quotes in its response to a copy.
 func TestAnETagWithoutQuotesIsTheSameVersion(t *testing.T) {
 	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
-		answer := httptest.NewRecorder()
-		f.ServeHTTP(answer, r)
-		maps.Copy(w.Header(), answer.Header())
-		w.WriteHeader(answer.Code)
-		_, _ = strings.NewReplacer(`"`, "", "&quot;", "").WriteString(w, answer.Body.String())
+		resp := httptest.NewRecorder()
+		f.ServeHTTP(resp, r)
+		maps.Copy(w.Header(), resp.Header())
+		w.WriteHeader(resp.Code)
+		_, _ = strings.NewReplacer(`"`, "", "&quot;", "").WriteString(w, resp.Body.String())
 	}, "listed")
 	m.wantContent("listed", "work")
 	must(t, m.shell("echo hello >new; mv new renamed"))
 	m.wantContent("renamed", "hello\n")
 }
 
-// A folder hides a file of its name.
+// A directory hides a file of its name.
 func TestMkdirFailsOnAFileThatAnotherNodeJustCreated(t *testing.T) {
 	s, _ := startFakeS3(t)
 	e := startEndpoint(t, s.Credentials)
@@ -352,7 +352,7 @@ func TestMkdirFailsOnAFileThatAnotherNodeJustCreated(t *testing.T) {
 	b.wantContent("results", "a day's work")
 }
 
-// A job writes its output for hours, and somebody on another node makes a folder of that name.
+// A job writes its output for hours, and another node creates a directory of that name.
 func TestAFileHiddenByADirectoryAppearsWhenTheDirectoryIsMoved(t *testing.T) {
 	s, _ := startFakeS3(t)
 	a, b := startWithShortTTL(t, s), startWithShortTTL(t, s)
@@ -361,11 +361,11 @@ func TestAFileHiddenByADirectoryAppearsWhenTheDirectoryIsMoved(t *testing.T) {
 	_, err = f.WriteString("a day's work")
 	must(t, err)
 	must(t, os.Mkdir(a.path("results"), 0o755))
-	a.write("results/other", "of somebody else")
+	a.write("results/other", "of another node")
 	must(t, f.Close())
-	<-time.After(forgotten)
-	b.wantContent("results/other", "of somebody else")
+	<-time.After(afterTTL)
+	b.wantContent("results/other", "of another node")
 	must(t, b.shell("mv results folder"))
 	b.wantContent("results", "a day's work")
-	b.wantContent("folder/other", "of somebody else")
+	b.wantContent("folder/other", "of another node")
 }

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-func whole(t testing.TB, args ...string) (*server, *mount) {
+func mountBucket(t testing.TB, args ...string) (*server, *mount) {
 	t.Helper()
 	s := startServer(t)
 	return s, start(t, s, startEndpoint(t, s.Credentials), args...)
@@ -63,7 +63,7 @@ func TestObjectsAreFiles(t *testing.T) {
 	}
 }
 
-// A server lists a thousand names at once. Who looks for one name does not wait for all.
+// A page of a listing has a thousand names. The lookup of one name does not wait for all pages.
 func TestADirectoryWithMoreNamesThanAPage(t *testing.T) {
 	const files = 1500
 	s := startServer(t)
@@ -93,16 +93,8 @@ func TestADirectoryWithMoreNamesThanAPage(t *testing.T) {
 	}
 }
 
-func TestAnEmptyBucketIsReadyAndEmpty(t *testing.T) {
-	_, m := whole(t)
-	if got := m.names(""); got != "" {
-		t.Errorf("got %q", got)
-	}
-	m.write("first", "x")
-}
-
 func TestWritesAreObjects(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	m.write("new", "one")
 	if got := string(s.object("new")); got != "one" {
 		t.Errorf("got %q", got)
@@ -155,20 +147,8 @@ func TestWritesAreObjects(t *testing.T) {
 	}
 }
 
-func TestOpeningWithTruncateUploadsOnce(t *testing.T) {
-	s, m := whole(t)
-	m.write("file", "the first content")
-	var before, after map[string]int
-	s.control("GET", "/stats", &before)
-	m.write("file", "the second")
-	s.control("GET", "/stats", &after)
-	if after["put"] != before["put"]+1 || string(s.object("file")) != "the second" {
-		t.Errorf("%d objects were stored, the last is %q", after["put"]-before["put"], s.object("file"))
-	}
-}
-
 func TestEveryCloseUploads(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	a, err := os.OpenFile(m.path("shared"), os.O_CREATE|os.O_RDWR, 0o644)
 	must(t, err)
 	b, err := os.OpenFile(m.path("shared"), os.O_RDWR, 0)
@@ -202,7 +182,7 @@ func TestEveryCloseUploads(t *testing.T) {
 }
 
 func TestARemovedFileStaysRemoved(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	f, err := os.OpenFile(m.path("gone"), os.O_CREATE|os.O_RDWR, 0o644)
 	must(t, err)
 	_, err = io.WriteString(f, "content")
@@ -222,14 +202,14 @@ func TestARemovedFileStaysRemoved(t *testing.T) {
 }
 
 func TestDirectories(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	must(t, os.MkdirAll(m.path("one/two"), 0o755))
 	if !s.has("one/two") {
-		t.Error("a folder that was made is not in the bucket")
+		t.Error("a directory that was made is not in the bucket")
 	}
 	m.write("one/two/file", "content")
 	if err := os.Remove(m.path("one/two")); !errors.Is(err, syscall.ENOTEMPTY) {
-		t.Errorf("rmdir of a full folder: got %v", err)
+		t.Errorf("rmdir of a full directory: got %v", err)
 	}
 	must(t, os.Mkdir(m.path("one/hollow"), 0o755))
 	must(t, os.RemoveAll(m.path("one/two")))
@@ -239,7 +219,7 @@ func TestDirectories(t *testing.T) {
 	}
 	must(t, os.Remove(m.path("one")))
 	if s.has("one") {
-		t.Error("the folder was removed")
+		t.Error("the directory was removed")
 	}
 	m.write("file", "x")
 	if err := os.Remove(m.path("file") + "/"); err == nil {
@@ -247,7 +227,7 @@ func TestDirectories(t *testing.T) {
 	}
 }
 
-// Who copies two files into a folder that has gone writes the second over the first, in its place.
+// Otherwise `mv one dir; mv two dir` would overwrite one with two, under the directory's name.
 func TestADirectorySurvivesTheRemovalOfItsLastFile(t *testing.T) {
 	s := startServer(t)
 	for _, key := range []string{"removed/a", "moved/a", "deep/er/a"} {
@@ -264,7 +244,7 @@ func TestADirectorySurvivesTheRemovalOfItsLastFile(t *testing.T) {
 	}
 	must(t, os.RemoveAll(m.path("deep")))
 	if s.has("deep") {
-		t.Error("the folder was removed")
+		t.Error("the directory was removed")
 	}
 }
 
@@ -275,12 +255,12 @@ func TestADirectoryOfNewFilesHasARecentMtime(t *testing.T) {
 	m := start(t, s, startEndpoint(t, s.Credentials))
 	must(t, m.shell("find . -mindepth 1 -type d -mtime +7 -exec rm -r {} +"))
 	if !s.has("results/new") {
-		t.Error("the folder was removed")
+		t.Error("the directory was removed")
 	}
 }
 
 func TestRenames(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	m.write("a", "from a")
 	m.write("b", "from b")
 	must(t, os.Rename(m.path("a"), m.path("b")))
@@ -311,7 +291,7 @@ func TestRenames(t *testing.T) {
 	m.write("dir/top", "top")
 	must(t, os.Rename(m.path("dir"), m.path("moved")))
 	if string(s.object("moved/sub/file")) != "deep" || string(s.object("moved/top")) != "top" || !s.has("moved/sub/hollow") || s.has("dir") {
-		t.Error("a folder was not moved whole")
+		t.Error("a directory was not moved whole")
 	}
 	m.wantContent("moved/sub/file", "deep")
 	m.write("moved/sub/file", "changed")
@@ -319,12 +299,12 @@ func TestRenames(t *testing.T) {
 		t.Errorf("written after the move: got %q", got)
 	}
 	if err := os.Rename(m.path("moved"), m.path("b")); !errors.Is(err, syscall.ENOTDIR) {
-		t.Errorf("a folder onto a file: got %v", err)
+		t.Errorf("a directory onto a file: got %v", err)
 	}
 }
 
 func TestUnsupportedOperationsFail(t *testing.T) {
-	_, m := whole(t)
+	_, m := mountBucket(t)
 	m.write("file", "x")
 	if err := os.Symlink("file", m.path("link")); !errors.Is(err, syscall.EPERM) {
 		t.Errorf("symlink: %v", err)
@@ -357,7 +337,11 @@ func TestUnsupportedOperationsFail(t *testing.T) {
 func TestPrefixes(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
-	for _, prefix := range []string{"plain", "slash/", "a/b.c/d", "with space", "it's \"quoted\"", "100%41", "naïve/日本", "~tilde+plus&and", "..dots..", "-dash"} {
+	prefixes := []string{"plain", "slash/", "a/b.c/d", "with space", "it's \"quoted\"", "100%41", "naïve/日本", "~tilde+plus&and", "..dots..", "-dash"}
+	for _, name := range oddNames {
+		prefixes = append(prefixes, name, "in/"+name+"/"+name)
+	}
+	for _, prefix := range prefixes {
 		t.Run(prefix, func(t *testing.T) {
 			key := strings.Trim(prefix, "/")
 			s.put(key+"/inside", []byte("in "+prefix))
@@ -378,7 +362,7 @@ func TestPrefixes(t *testing.T) {
 }
 
 func TestMakeSeesChangesWithinOneSecond(t *testing.T) {
-	_, m := whole(t)
+	_, m := mountBucket(t)
 	for range 10 {
 		must(t, m.shell("echo a >target; echo b >source; test source -nt target; touch target; test target -nt source"))
 	}

@@ -9,20 +9,19 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 )
 
-// retried is more than it takes until what failed is stored by itself.
+// retried is longer than the background retry of a failed upload takes.
 const retried = 2*writebackInterval + 2*time.Second
 
-// startIngress starts an ingress before the server. While its backend is away it answers 404
+// startIngress starts an ingress in front of the server. While its backend is down, it responds 404
 // with a line of text, as Traefik and the default backend of ingress-nginx do.
 func startIngress(t *testing.T, s *server) (url string, away *atomic.Bool) {
 	t.Helper()
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := newInterceptor(s)
 	away = &atomic.Bool{}
 	ingress := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if away.Load() {
@@ -42,7 +41,7 @@ func TestLoseNothingToAnIngressWithoutABackend(t *testing.T) {
 		wants string // of the object, after the ingress has its backend again
 	}{
 		"rm":        {func(m *mount) error { return os.Remove(m.path("f")) }, old},
-		"save anew": {func(m *mount) error { return m.add("f", "new\n", os.O_WRONLY|os.O_TRUNC, 0) }, "new\n"},
+		"overwrite": {func(m *mount) error { return m.add("f", "new\n", os.O_WRONLY|os.O_TRUNC, 0) }, "new\n"},
 		"append": {func(m *mount) error {
 			f, err := os.OpenFile(m.path("f"), os.O_WRONLY|os.O_APPEND, 0)
 			if err != nil {
@@ -63,7 +62,7 @@ func TestLoseNothingToAnIngressWithoutABackend(t *testing.T) {
 			err := c.do(m)
 			t.Logf("%s: %v", what, err)
 			if err == nil {
-				t.Error("it returned 0, and nobody has asked the store")
+				t.Error("it returned 0, and no request reached the store")
 			}
 			away.Store(false)
 			<-time.After(retried)
@@ -108,75 +107,70 @@ var locks = map[string]func(name string) error{
 	},
 }
 
-// badGateway answers the first request of a method with 502, as a proxy does whose connection
-// to the server ends before the answer: the server has done what it was asked.
-func badGateway(t *testing.T, s *server, method string, then func()) (url string) {
-	t.Helper()
-	return replacesResponse(t, s, isMethod(method), func(w http.ResponseWriter) {
-		then()
-		http.Error(w, "Bad Gateway", http.StatusBadGateway)
-	})
+// lostResponses are proxies that lose the response to the first request of a method. The server has
+// executed that request, and then has returned, before the client gets the failure.
+var lostResponses = map[string]func(t *testing.T, s *server, method string, then func()) (url string){
+	"502": func(t *testing.T, s *server, method string, then func()) string {
+		return replacesResponse(t, s, isMethod(method), func(w http.ResponseWriter) {
+			then()
+			http.Error(w, "Bad Gateway", http.StatusBadGateway)
+		})
+	},
+	"the connection ends": func(t *testing.T, s *server, method string, then func()) string {
+		return dropsResponse(t, s, isMethod(method), then)
+	},
 }
 
-// One node lets go of a lock, and another takes it at once.
-func TestLoseNoLockToABadGateway(t *testing.T) {
-	for what, take := range locks {
-		t.Run(what, func(t *testing.T) {
-			t.Parallel()
-			s := startServer(t)
-			e := startEndpoint(t, s.Credentials)
-			b := start(t, s, e)
-			a := start(t, s, e, "--endpoint-url", badGateway(t, s, "DELETE", func() { must(t, take(b.path("lock"))) }))
-			must(t, take(a.path("lock")))
-			t.Logf("rm: %v", os.Remove(a.path("lock")))
-			if !s.has("lock") {
-				t.Error("the other node's lock is gone")
-			}
-		})
+// One node releases a lock, and another takes it at once.
+func TestALockIsNotRemovedTwiceAfterALostResponse(t *testing.T) {
+	for how, lose := range lostResponses {
+		for what, lock := range locks {
+			t.Run(how+", "+what, func(t *testing.T) {
+				t.Parallel()
+				s := startServer(t)
+				e := startEndpoint(t, s.Credentials)
+				b := start(t, s, e)
+				a := start(t, s, e, "--endpoint-url", lose(t, s, "DELETE", func() { must(t, lock(b.path("lock"))) }))
+				must(t, lock(a.path("lock")))
+				t.Logf("rm: %v", os.Remove(a.path("lock")))
+				if !s.has("lock") {
+					t.Error("the other node's lock is gone")
+				}
+			})
+		}
 	}
 }
 
-// One node makes a log, and another one appends to it at once.
-func TestLoseNoLineToABadGateway(t *testing.T) {
-	s := startServer(t)
-	e := startEndpoint(t, s.Credentials)
-	b := start(t, s, e)
-	a := start(t, s, e, "--endpoint-url", badGateway(t, s, "PUT", func() {
-		eventually(t, "the line is appended", func() error { return b.add("log", "line of b\n", os.O_WRONLY|os.O_APPEND, 0) }, nil)
-	}))
-	t.Logf("close: %v", os.WriteFile(a.path("log"), []byte("line of a\n"), 0o644))
-	s.wantObject("log", "line of a\nline of b\n")
-}
-
-// One node renames a file, and another one appends to it under its new name at once.
-func TestLoseNoLineToARenameWithoutAResponse(t *testing.T) {
-	for what, loses := range map[string]func(t *testing.T, s *server, then func()) string{
-		"502": func(t *testing.T, s *server, then func()) string { return badGateway(t, s, "PUT", then) },
-		"the connection ends": func(t *testing.T, s *server, then func()) string {
-			return dropsResponse(t, s, isMethod("PUT"), then)
-		},
-	} {
-		t.Run(what, func(t *testing.T) {
-			t.Parallel()
-			s := startServer(t)
-			s.put("tmp", []byte("line of a\n"))
-			e := startEndpoint(t, s.Credentials)
-			b := start(t, s, e)
-			a := start(t, s, e, "--endpoint-url", loses(t, s, func() {
-				eventually(t, "the line is appended", func() error { return b.add("log", "line of b\n", os.O_WRONLY|os.O_APPEND, 0) }, nil)
-			}))
-			t.Logf("mv: %v", os.Rename(a.path("tmp"), a.path("log")))
-			s.wantObject("log", "line of a\nline of b\n")
-		})
+// One node creates a log, by an upload or a rename, and another appends to it at once.
+func TestAnotherNodesAppendSurvivesALostResponse(t *testing.T) {
+	for how, lose := range lostResponses {
+		for _, operation := range []string{"upload", "rename"} {
+			t.Run(how+", "+operation, func(t *testing.T) {
+				t.Parallel()
+				s := startServer(t)
+				s.put("tmp", []byte("line of a\n"))
+				e := startEndpoint(t, s.Credentials)
+				b := start(t, s, e)
+				a := start(t, s, e, "--endpoint-url", lose(t, s, "PUT", func() {
+					eventually(t, "the line is appended", func() error { return b.add("log", "line of b\n", os.O_WRONLY|os.O_APPEND, 0) }, nil)
+				}))
+				if operation == "rename" {
+					t.Logf("mv: %v", os.Rename(a.path("tmp"), a.path("log")))
+				} else if os.WriteFile(a.path("log"), []byte("line of a\n"), 0o644) == nil {
+					t.Error("close returned 0, although the upload is in doubt")
+				}
+				s.wantObject("log", "line of a\nline of b\n")
+			})
+		}
 	}
 }
 
-// A proxy has no patience (504), and the server does later what it was asked. The user has put
-// the backup back by then.
+// A proxy times out (504), and the server executes the request later. The user has restored the backup
+// by then.
 func TestLoseNoBackupToAGatewayTimeout(t *testing.T) {
 	s := startServer(t)
 	s.put("f", []byte("chapter one\n"))
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := newInterceptor(s)
 	var isSlow atomic.Bool
 	var late []*http.Request
 	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
@@ -196,21 +190,21 @@ func TestLoseNoBackupToAGatewayTimeout(t *testing.T) {
 	must(t, m.shell("cp f f~"))
 	isSlow.Store(true)
 	if err := m.add("f", "chapter two\n", os.O_TRUNC|os.O_WRONLY, 0); err == nil {
-		t.Fatal("it was stored")
+		t.Fatal("the upload succeeded")
 	}
 	isSlow.Store(false)
 	must(t, m.shell("cp f~ f; sync f"))
 	s.wantObject("f", "chapter one\n")
 	for _, r := range late {
-		answer := httptest.NewRecorder()
-		p.ServeHTTP(answer, r)
-		t.Logf("a late request is answered with %d", answer.Code)
+		resp := httptest.NewRecorder()
+		p.ServeHTTP(resp, r)
+		t.Logf("a late request gets status %d", resp.Code)
 	}
 	s.wantObject("f", "chapter one\n")
 }
 
-// One node could not store a file, another one has made it since, and then somebody on the
-// first asks whether it is in the bucket, or cuts it.
+// One node could not upload a file, and another has created it since. Then a program on the first node
+// syncs or changes it.
 func TestLoseNoNewerFileToARetry(t *testing.T) {
 	for _, script := range []string{"sync f", "truncate -s 4 f", "touch f", "mv f g", "rm f"} {
 		for _, there := range []bool{false, true} {
@@ -225,7 +219,7 @@ func TestLoseNoNewerFileToARetry(t *testing.T) {
 				broken, good := start(t, s, e, "--endpoint-url", url), start(t, s, e)
 				p.serveErrorPages("PUT")
 				if err := broken.add("f", "half a res", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0); err == nil {
-					t.Fatal("it was stored")
+					t.Fatal("the upload succeeded")
 				}
 				<-time.After(time.Second) // it is tried again at once
 				good.write("f", "the whole result")
@@ -245,19 +239,17 @@ func TestLoseNoNewerFileToARetry(t *testing.T) {
 	}
 }
 
-// Something between here and the store answers everything with 200 and nothing else.
+// A proxy responds to everything with status 200 and an empty body.
 func TestLoseNoRemovalToAnEmptyResponse(t *testing.T) {
 	s := startServer(t)
 	s.put("f", []byte("secret"))
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var away atomic.Bool
-	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
+	url := intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
 		if !away.Load() {
 			p.ServeHTTP(w, r)
 		}
-	}))
-	t.Cleanup(proxy.Close)
-	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", proxy.URL)
+	})
+	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	m.wantContent("f", "secret")
 	away.Store(true)
 	if err := os.Remove(m.path("f")); err == nil && s.has("f") {

@@ -26,7 +26,7 @@ func statfs(name string) error {
 	return nil
 }
 
-// until asks statfs until it answers so.
+// until calls statfs until it returns want.
 func (m *mount) until(want error, limit time.Duration) {
 	m.t.Helper()
 	deadline := time.Now().Add(limit)
@@ -108,7 +108,7 @@ func TestFileNamesAreNotLogged(t *testing.T) {
 		must(t, m.command.Process.Kill())
 		<-m.ended
 		if detail := m.stderr.String(); !strings.Contains(detail, "upload failed: ") || strings.Contains(detail, name) || strings.Contains(detail, "unclassified") {
-			t.Errorf("%s: it said %q", kind, detail)
+			t.Errorf("%s: stderr is %q", kind, detail)
 		}
 	}
 }
@@ -121,7 +121,7 @@ func TestErrorsAreRedacted(t *testing.T) {
 		&os.PathError{Op: "open", Path: name, Err: errors.New(name)},
 	} {
 		if detail := objectstore.Redact(err); detail == "" || strings.Contains(detail, name) {
-			t.Errorf("%v: it says %q", err, detail)
+			t.Errorf("%v: redacted to %q", err, detail)
 		}
 	}
 }

@@ -19,11 +19,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dropsResponse is a proxy that loses the answer to the first request that is meant, after it
-// has had something done.
-func dropsResponse(t *testing.T, s *server, means func(*http.Request) bool, then func()) (url string) {
+// dropsResponse is a proxy that forwards the first matching request, calls then, and closes the
+// connection instead of responding.
+func dropsResponse(t *testing.T, s *server, matches func(*http.Request) bool, then func()) (url string) {
 	t.Helper()
-	return replacesResponse(t, s, means, func(w http.ResponseWriter) {
+	return replacesResponse(t, s, matches, func(w http.ResponseWriter) {
 		then()
 		if conn, _, err := w.(http.Hijacker).Hijack(); err == nil {
 			_ = conn.Close()
@@ -31,54 +31,30 @@ func dropsResponse(t *testing.T, s *server, means func(*http.Request) bool, then
 	})
 }
 
-// replacesResponse is a proxy that passes on everything, and does something else in place of
-// the answer to the first request that is meant.
-func replacesResponse(t *testing.T, s *server, means func(*http.Request) bool, do func(http.ResponseWriter)) (url string) {
+// replacesResponse is a proxy that forwards all requests, but lets do write the response to the first
+// matching one.
+func replacesResponse(t *testing.T, s *server, matches func(*http.Request) bool, do func(http.ResponseWriter)) (url string) {
 	t.Helper()
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var once sync.Once
-	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
-		isMeant := false
-		if means(r) {
-			once.Do(func() { isMeant = true })
+	return intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
+		isTarget := false
+		if matches(r) {
+			once.Do(func() { isTarget = true })
 		}
-		if !isMeant {
+		if !isTarget {
 			p.ServeHTTP(w, r)
 			return
 		}
 		p.ServeHTTP(httptest.NewRecorder(), r)
 		do(w)
-	}))
-	t.Cleanup(proxy.Close)
-	return proxy.URL
+	})
 }
 
 func isMethod(method string) func(*http.Request) bool {
 	return func(r *http.Request) bool { return r.Method == method }
 }
 
-// One node lets go of a lock, and another takes it at once.
-func TestALockIsNotRemovedTwice(t *testing.T) {
-	for what, lock := range locks {
-		t.Run(what, func(t *testing.T) {
-			t.Parallel()
-			s := startServer(t)
-			e := startEndpoint(t, s.Credentials)
-			b := start(t, s, e)
-			url := dropsResponse(t, s, isMethod("DELETE"), func() {
-				eventually(t, "the lock is taken", func() error { return lock(b.path("lock")) }, nil)
-			})
-			a := start(t, s, e, "--endpoint-url", url)
-			must(t, lock(a.path("lock")))
-			_ = os.Remove(a.path("lock"))
-			if !s.has("lock") {
-				t.Error("the other node's lock is gone")
-			}
-		})
-	}
-}
-
-// A node lets go of a lock without an answer and takes it again, just when another one does.
+// A node releases a lock without getting a response, and takes it again just when another node does.
 func TestALockIsTakenOnceAfterAnInDoubtDelete(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
@@ -93,19 +69,19 @@ func TestALockIsTakenOnceAfterAnInDoubtDelete(t *testing.T) {
 	}
 }
 
-// executesLate is a proxy that ends the connection of the first request that is meant. The
-// server gets that request when execute is called.
-func executesLate(t *testing.T, s *server, means func(*http.Request) bool) (url string, execute func() *httptest.ResponseRecorder) {
+// executesLate is a proxy that closes the connection of the first matching request. The server gets
+// that request when execute is called.
+func executesLate(t *testing.T, s *server, matches func(*http.Request) bool) (url string, execute func() *httptest.ResponseRecorder) {
 	t.Helper()
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := newInterceptor(s)
 	late := make(chan *http.Request, 1)
 	var once sync.Once
 	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
-		isMeant := false
-		if means(r) {
-			once.Do(func() { isMeant = true })
+		isTarget := false
+		if matches(r) {
+			once.Do(func() { isTarget = true })
 		}
-		if !isMeant {
+		if !isTarget {
 			p.ServeHTTP(w, r)
 			return
 		}
@@ -120,24 +96,24 @@ func executesLate(t *testing.T, s *server, means func(*http.Request) bool) (url 
 	}))
 	t.Cleanup(proxy.Close)
 	return proxy.URL, func() *httptest.ResponseRecorder {
-		answer := httptest.NewRecorder()
-		p.ServeHTTP(answer, <-late)
-		return answer
+		resp := httptest.NewRecorder()
+		p.ServeHTTP(resp, <-late)
+		return resp
 	}
 }
 
-// Something on the way ends the connection at once, and the server does what it was asked
-// later: for an empty file, and there is another one by then.
+// A proxy closes the connection at once, and the server executes the upload later. Its condition names
+// an empty file, and another empty file has replaced that by then.
 func TestAnUploadWithoutAConnectionReplacesNoNewerFile(t *testing.T) {
 	s := startServer(t)
 	s.put("y", nil)
 	url, execute := executesLate(t, s, isMethod("PUT"))
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
-	_ = os.WriteFile(m.path("y"), []byte("old"), 0o644) // whether it is stored nobody knows
+	_ = os.WriteFile(m.path("y"), []byte("old"), 0o644) // the upload is in doubt
 	must(t, m.shell("true >y"))
 	s.wantObject("y", "")
-	if answer := execute(); answer.Code != http.StatusPreconditionFailed {
-		t.Errorf("the late request is answered with %d %s", answer.Code, answer.Body)
+	if resp := execute(); resp.Code != http.StatusPreconditionFailed {
+		t.Errorf("the late request gets %d %s", resp.Code, resp.Body)
 	}
 	s.wantObject("y", "")
 }
@@ -162,7 +138,7 @@ func TestALateDeleteRemovesNoNewerWrite(t *testing.T) {
 				url, execute := executesLate(t, s, isMethod("DELETE"))
 				m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 				if c.remove(m) == nil {
-					t.Error("it is removed, and nobody can know")
+					t.Error("unlink returned 0, although the delete is in doubt")
 				}
 				f, err := os.OpenFile(m.path("y"), os.O_WRONLY|c.flags, 0o644)
 				must(t, err)
@@ -189,7 +165,7 @@ func TestALateDeleteRemovesNoNewerWrite(t *testing.T) {
 
 // The file that was renamed is still there under its old name too, when a new one of that name is
 // stored at the second try.
-func TestANewFileReplacesTheSourceOfARenameWithALateDelete(t *testing.T) {
+func TestTheSourceOfARenameWithALateDeleteCanBeOverwritten(t *testing.T) {
 	s := startServer(t)
 	s.put("y", []byte("old content"))
 	url, _ := executesLate(t, s, isMethod("DELETE"))
@@ -197,7 +173,7 @@ func TestANewFileReplacesTheSourceOfARenameWithALateDelete(t *testing.T) {
 	must(t, os.Rename(m.path("y"), m.path("z")))
 	s.control("POST", "/fault?kind=unavailable&operation=put", nil)
 	if os.WriteFile(m.path("y"), []byte("new"), 0o644) == nil {
-		t.Error("it was stored")
+		t.Error("the upload succeeded")
 	}
 	s.clearFaults()
 	eventually(t, "it is stored", func() error {
@@ -235,11 +211,11 @@ func TestAFileIsRenamedAfterALateRemovalOfTheOneBefore(t *testing.T) {
 	url, execute := executesLate(t, s, isMethod("DELETE"))
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	if os.Remove(m.path("out")) == nil {
-		t.Error("it is removed, and nobody can know")
+		t.Error("unlink returned 0, although the delete is in doubt")
 	}
 	s.control("POST", "/fault?kind=unavailable&operation=put", nil)
 	if os.WriteFile(m.path("out"), []byte("new"), 0o644) == nil {
-		t.Error("it was stored")
+		t.Error("the upload succeeded")
 	}
 	execute()
 	s.clearFaults()
@@ -252,9 +228,8 @@ func TestAFileIsRenamedAfterALateRemovalOfTheOneBefore(t *testing.T) {
 func TestALateDeleteDoesNotMatchAFileTruncatedAgain(t *testing.T) {
 	s := startServer(t)
 	s.put("y", nil)
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var late *http.Request
-	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
+	url := intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
 		switch truncates := r.Method == http.MethodPut && r.ContentLength == 0; {
 		case r.Method == http.MethodDelete && late == nil:
 			late = r.Clone(context.Background())
@@ -268,11 +243,10 @@ func TestALateDeleteDoesNotMatchAFileTruncatedAgain(t *testing.T) {
 		default:
 			p.ServeHTTP(w, r)
 		}
-	}))
-	t.Cleanup(proxy.Close)
-	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", proxy.URL)
+	})
+	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	if os.Remove(m.path("y")) == nil {
-		t.Error("it is removed, and nobody can know")
+		t.Error("unlink returned 0, although the delete is in doubt")
 	}
 	m.write("y", "content")
 	t.Logf("truncate: %v", os.Truncate(m.path("y"), 0))
@@ -281,21 +255,19 @@ func TestALateDeleteDoesNotMatchAFileTruncatedAgain(t *testing.T) {
 	}
 }
 
-// An empty file can be stored in two ways, and a change that may still come is for each of
-// them.
+// An empty file can be uploaded in two ways, each with its own ETag. Here an in-doubt request has a
+// condition for each of them.
 func TestAnUnsafeUploadFailsWithoutBlockingOthers(t *testing.T) {
 	s := startServer(t)
 	s.put("y", nil)
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
-	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
+	url := intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodPut || r.ContentLength != int64(len("lost")) {
 			p.ServeHTTP(w, r)
 		} else if conn, _, err := w.(http.Hijacker).Hijack(); err == nil {
 			_ = conn.Close()
 		}
-	}))
-	t.Cleanup(proxy.Close)
-	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", proxy.URL)
+	})
+	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	var err error
 	for range 2 {
 		must(t, err)
@@ -325,25 +297,11 @@ func TestAnUnsafeUploadFailsWithoutBlockingOthers(t *testing.T) {
 	s.wantObject("y", "other")
 }
 
-func TestAnAppendAfterAnInDoubtUploadStays(t *testing.T) {
-	s := startServer(t)
-	e := startEndpoint(t, s.Credentials)
-	b := start(t, s, e)
-	url := dropsResponse(t, s, isMethod("PUT"), func() {
-		eventually(t, "the line is appended", func() error { return b.add("log", "line of b\n", os.O_WRONLY|os.O_APPEND, 0) }, nil)
-	})
-	a := start(t, s, e, "--endpoint-url", url)
-	if err := os.WriteFile(a.path("log"), []byte("line of a\n"), 0o644); err == nil {
-		t.Error("it returned 0, and nobody can know")
-	}
-	s.wantObject("log", "line of a\nline of b\n")
-}
-
 func TestAnAppliedWriteSucceedsDespiteALostResponse(t *testing.T) {
 	for what, c := range map[string]struct {
-		means func(*http.Request) bool
-		do    func(m *mount) error
-		want  string
+		matches func(*http.Request) bool
+		do      func(m *mount) error
+		want    string
 	}{
 		"store":  {isMethod("PUT"), func(m *mount) error { return os.WriteFile(m.path("b"), []byte("content"), 0o644) }, "a b"},
 		"mkdir":  {isMethod("PUT"), func(m *mount) error { return os.Mkdir(m.path("b"), 0o755) }, "a b"},
@@ -357,7 +315,7 @@ func TestAnAppliedWriteSucceedsDespiteALostResponse(t *testing.T) {
 			t.Parallel()
 			s := startServer(t)
 			s.put("a", []byte("content"))
-			m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", dropsResponse(t, s, c.means, func() {}))
+			m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", dropsResponse(t, s, c.matches, func() {}))
 			if err := c.do(m); err != nil {
 				t.Error(err)
 			}
@@ -376,47 +334,45 @@ func TestARenamedFileSurvivesALateDeleteOfItsOldName(t *testing.T) {
 	m.write("thesis", "the work of a year")
 	late := p.hold(t, "DELETE")
 	if err := os.Rename(m.path("thesis"), m.path("thesis.old")); err != nil {
-		t.Errorf("who is told so removes one of the two: %v", err)
+		t.Errorf("after this error, a user would remove one of the two names: %v", err)
 	}
 	p.pass()
 	late.wake()
 	s.wantObject("thesis.old", "the work of a year")
 }
 
-// The server does not answer uploads, and everything else.
+// Uploads hang, and all other requests succeed.
 func TestAFileThatCannotBeUploadedCanBeRemoved(t *testing.T) {
 	s := startServer(t)
 	m := prepare(t, s, startEndpoint(t, s.Credentials))
-	m.command.Env = append(m.command.Env, hurriesVariable+"=1")
+	m.command.Env = append(m.command.Env, shortTimeoutVariable+"=1")
 	m.begin()
 	m.names("")
 	s.control("POST", "/fault?kind=hang&operation=put", nil)
 	if err := os.WriteFile(m.path("file"), []byte("x"), 0o644); err == nil {
-		t.Error("it was stored")
+		t.Error("the upload succeeded")
 	}
 	<-time.After(2 * writebackInterval) // it is tried again and again
 	must(t, within(t, idleTimeout+testTimeout/2, "unlink", func() error { return os.Remove(m.path("file")) }))
 }
 
-// A listing is answered between the two halves of a rename.
+// A listing completes between the copy and the delete of a rename.
 func TestAFileStaysWritableAfterItsRenameDespiteLookups(t *testing.T) {
 	s := startServer(t)
 	s.put("other", []byte("x"))
 	var m *mount
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
-	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
+	url := intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodDelete {
-			answer := httptest.NewRecorder()
-			p.ServeHTTP(answer, r)
+			resp := httptest.NewRecorder()
+			p.ServeHTTP(resp, r)
 			_, _ = os.Stat(m.path("other"))
-			w.WriteHeader(answer.Code)
+			w.WriteHeader(resp.Code)
 			return
 		}
 		p.ServeHTTP(w, r)
-	}))
-	t.Cleanup(proxy.Close)
-	m = prepare(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", proxy.URL)
-	m.command.Env = append(m.command.Env, forgetsVariable+"=1")
+	})
+	m = prepare(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
+	m.command.Env = append(m.command.Env, shortTTLVariable+"=1")
 	m.begin()
 	m.names("")
 	f, err := os.Create(m.path("tmp"))
@@ -424,7 +380,7 @@ func TestAFileStaysWritableAfterItsRenameDespiteLookups(t *testing.T) {
 	defer f.Close()
 	writeAt(t, f, "one\n", 0)
 	must(t, f.Sync())
-	<-time.After(2 * forgotten)
+	<-time.After(2 * afterTTL)
 	must(t, os.Rename(m.path("tmp"), m.path("final")))
 	writeAt(t, f, "two\n", 4)
 	must(t, f.Sync())
@@ -443,7 +399,7 @@ func TestAReadOnlyTruncatingOpenReportsUploadErrors(t *testing.T) {
 	}
 }
 
-// What a program changes through a mapping, and cannot be stored, nobody else reads.
+// A change through a mapping that cannot be uploaded is not visible to other readers.
 func TestAFailedWriteIsNeverRead(t *testing.T) {
 	s := startServer(t)
 	content := pattern(3 << 20)
@@ -455,7 +411,7 @@ func TestAFailedWriteIsNeverRead(t *testing.T) {
 	must(t, err)
 	copy(data, "NEW")
 	if err := unix.Msync(data, unix.MS_SYNC); err == nil {
-		t.Error("there was room")
+		t.Error("the write succeeded despite a full cache")
 	}
 	must(t, unix.Munmap(data))
 	_ = f.Close()

@@ -19,13 +19,13 @@ type interceptor struct {
 	to string
 
 	mu    sync.Mutex
-	pages map[string]bool  // the methods that are answered with a page
+	pages map[string]bool  // the methods that get the maintenance page
 	holds map[string]*held // by method
 }
 
-// held are requests that the server gets later, whether somebody waits for them or not.
+// held are requests that the server gets later, even if their clients have timed out.
 type held struct {
-	came  chan struct{} // has something when there is one
+	came  chan struct{} // signals the first request
 	until chan struct{}
 	all   sync.WaitGroup
 }
@@ -38,9 +38,22 @@ func page(w http.ResponseWriter) {
 	_, _ = io.WriteString(w, maintenance)
 }
 
+func newInterceptor(s *server) *interceptor {
+	return &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+}
+
+// intercept starts a proxy that passes each request to handle, which may forward it with p.
+func intercept(t *testing.T, s *server, handle func(p *interceptor, w http.ResponseWriter, r *http.Request)) (url string) {
+	t.Helper()
+	p := newInterceptor(s)
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) { handle(p, w, r) }))
+	t.Cleanup(proxy.Close)
+	return proxy.URL
+}
+
 func startInterceptor(t *testing.T, s *server) (p *interceptor, url string) {
 	t.Helper()
-	p = &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p = newInterceptor(s)
 	server := httptest.NewServer(p)
 	t.Cleanup(server.Close)
 	return p, server.URL
@@ -76,17 +89,17 @@ func (p *interceptor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		forward.Body = io.NopCloser(bytes.NewReader(body))
 	}
 	forward.Header.Del("Expect")
-	answer, err := (&http.Transport{DisableCompression: true, DisableKeepAlives: true}).RoundTrip(forward)
+	resp, err := (&http.Transport{DisableCompression: true, DisableKeepAlives: true}).RoundTrip(forward)
 	if err != nil {
 		w.WriteHeader(http.StatusBadGateway)
 		return
 	}
-	defer answer.Body.Close()
-	for name, values := range answer.Header {
+	defer resp.Body.Close()
+	for name, values := range resp.Header {
 		w.Header()[name] = values
 	}
-	w.WriteHeader(answer.StatusCode)
-	_, _ = io.Copy(w, answer.Body)
+	w.WriteHeader(resp.StatusCode)
+	_, _ = io.Copy(w, resp.Body)
 }
 
 // exceptProbes keeps the requests with which a mount starts away from a handler that injects faults.
@@ -109,7 +122,7 @@ func (p *interceptor) serveErrorPages(methods ...string) {
 	}
 }
 
-// hold keeps back what comes from now on, until pass.
+// hold delays all further requests with these methods, until pass is called.
 func (p *interceptor) hold(t *testing.T, methods ...string) *held {
 	h := &held{came: make(chan struct{}, 1), until: make(chan struct{})}
 	p.mu.Lock()
@@ -121,14 +134,14 @@ func (p *interceptor) hold(t *testing.T, methods ...string) *held {
 	return h
 }
 
-// pass lets through what comes from now on. What is held stays so.
+// pass forwards new requests again. Those that are already held stay held.
 func (p *interceptor) pass() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	clear(p.holds)
 }
 
-// wake returns when the server has answered all that was held.
+// wake forwards the held requests, and returns when the server has responded to all of them.
 func (h *held) wake() {
 	select {
 	case <-h.until:

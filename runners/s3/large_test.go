@@ -7,7 +7,7 @@ import (
 )
 
 func TestALargeFileIsUploadedInParts(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	content := pattern(210 << 20)
 	must(t, os.WriteFile(m.path("large"), content, 0o644))
 	if !bytes.Equal(s.object("large"), content) {
@@ -20,7 +20,7 @@ func TestALargeFileIsUploadedInParts(t *testing.T) {
 	var counts map[string]int
 	s.control("GET", "/stats", &counts)
 	if counts["multipart"] < 3 || counts["get"] != 0 {
-		t.Errorf("the server was asked %v", counts)
+		t.Errorf("the server counted %v", counts)
 	}
 	if peak := peak(m.command.Process.Pid); peak > 256<<20 {
 		t.Errorf("it took %d MiB of memory", peak>>20)

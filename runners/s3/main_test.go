@@ -35,10 +35,10 @@ import (
 const (
 	runVariable    = "NODE_MOUNTS_S3_TEST_RUN"
 	insideVariable = "NODE_MOUNTS_S3_TEST_SERVER"
-	// Where this is set, the runner forgets what it knows of a folder within seconds.
-	forgetsVariable = "NODE_MOUNTS_S3_TEST_FORGETS"
-	// Where this is set, it waits for a second where it waits for ten.
-	hurriesVariable = "NODE_MOUNTS_S3_TEST_HURRIES"
+	// If this is set, the runner caches listings for only a second.
+	shortTTLVariable = "NODE_MOUNTS_S3_TEST_SHORT_TTL"
+	// If this is set, its idle timeout is one second instead of ten.
+	shortTimeoutVariable = "NODE_MOUNTS_S3_TEST_SHORT_TIMEOUT"
 	// Unless this is set, it retries throttled requests for two seconds instead of a minute.
 	fullBackoffVariable = "NODE_MOUNTS_S3_TEST_FULL_BACKOFF"
 	// Where this is set, it hardly waits for space in the cache.
@@ -54,10 +54,10 @@ func TestMain(m *testing.M) {
 		os.Exit(status(serveWithoutClient()))
 	}
 	if os.Getenv(runVariable) != "" {
-		if os.Getenv(forgetsVariable) != "" {
+		if os.Getenv(shortTTLVariable) != "" {
 			listingTTL = time.Second
 		}
-		if os.Getenv(hurriesVariable) != "" {
+		if os.Getenv(shortTimeoutVariable) != "" {
 			idleTimeout = time.Second
 		}
 		if os.Getenv(fullBackoffVariable) == "" {
@@ -196,7 +196,7 @@ func startServer(t testing.TB, args ...string) *server {
 	return s
 }
 
-func (s *server) control(method, path string, answer any) {
+func (s *server) control(method, path string, result any) {
 	s.t.Helper()
 	request, err := http.NewRequest(method, s.Control+path, nil)
 	if err != nil {
@@ -210,8 +210,8 @@ func (s *server) control(method, path string, answer any) {
 	if response.StatusCode != http.StatusOK {
 		s.t.Fatalf("%s %s: %s", method, path, response.Status)
 	}
-	if answer != nil {
-		if err := json.NewDecoder(response.Body).Decode(answer); err != nil {
+	if result != nil {
+		if err := json.NewDecoder(response.Body).Decode(result); err != nil {
 			s.t.Fatal(err)
 		}
 	}
@@ -275,13 +275,13 @@ func (s *server) has(key string) bool {
 	return err == nil
 }
 
-// endpoint is the Secret and whoever serves it.
+// endpoint is a fake of the agent's credential endpoint.
 type endpoint struct {
 	mu      sync.Mutex
 	have    credentials
-	status  int           // of every answer, where it is not 0
-	silent  chan struct{} // no answer before it is closed, where it is not nil
-	given   int           // answers with what it has
+	status  int           // of every response, unless it is 0
+	silent  chan struct{} // if not nil, requests block until it is closed
+	given   int           // responses with the current credentials
 	refused int           // requests that got status
 	url     string
 }
@@ -319,16 +319,16 @@ func (e *endpoint) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(status)
 		fmt.Fprintln(w, `{"code":"SecretRefused","message":"the Secret is not there"}`)
 	default:
-		answer := map[string]string{"AccessKeyId": have.AccessKeyID, "SecretAccessKey": have.SecretAccessKey}
+		body := map[string]string{"AccessKeyId": have.AccessKeyID, "SecretAccessKey": have.SecretAccessKey}
 		if have.Expiration != "" {
-			answer["Token"], answer["Expiration"] = have.SessionToken, have.Expiration
+			body["Token"], body["Expiration"] = have.SessionToken, have.Expiration
 		}
 		e.mu.Lock()
 		if e.have == have {
 			e.given++
 		}
 		e.mu.Unlock()
-		_ = json.NewEncoder(w).Encode(answer)
+		_ = json.NewEncoder(w).Encode(body)
 	}
 }
 
@@ -338,8 +338,8 @@ func (e *endpoint) set(have credentials) {
 	e.have, e.status, e.given = have, 0, 0
 }
 
-// responds are how often somebody was given what was set last.
-func (e *endpoint) responds() int {
+// served returns how often the current credentials have been fetched.
+func (e *endpoint) served() int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.given
@@ -411,7 +411,7 @@ func newMount(t testing.TB, dir string) *os.File {
 	return device
 }
 
-// cacheDir is a folder that the runner may write to.
+// cacheDir is a directory that the runner may write to.
 func cacheDir(t testing.TB) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "node-mounts-s3-cache-")
@@ -482,7 +482,7 @@ func (m *mount) begin() {
 		<-m.ended
 		textlog.FailOnCrash(m.t, m.stderr.String())
 		if m.t.Failed() {
-			m.t.Logf("the runner said:\n%s", m.stderr)
+			m.t.Logf("the runner's stderr:\n%s", m.stderr)
 		}
 	})
 }
@@ -495,7 +495,7 @@ func runnerProgram() string {
 	return "/proc/self/exe"
 }
 
-// start waits until the mount answers.
+// start launches a runner, and waits until the mount responds.
 func start(t testing.TB, s *server, e *endpoint, args ...string) *mount {
 	t.Helper()
 	m := launch(t, s, e, args...)
@@ -550,8 +550,8 @@ func (m *mount) wait(limit time.Duration) int {
 
 var errHangs = errors.New("it hangs")
 
-// within fails the test where do takes longer, and waits no longer for it: the end of the
-// runner, which comes with that of the test, ends every call.
+// within fails the test if do exceeds the limit, and stops waiting for it. The runner is killed at the
+// end of the test, which ends every blocked call.
 func within(t testing.TB, limit time.Duration, what string, do func() error) error {
 	t.Helper()
 	result := make(chan error, 1)

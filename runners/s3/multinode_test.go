@@ -37,7 +37,7 @@ func nodes(t *testing.T, keys ...string) (s *server, a, b *mount) {
 	return s, start(t, s, e), start(t, s, e)
 }
 
-// Whoever opens a file without O_TRUNC wants what is in it.
+// An open without O_TRUNC must keep the content.
 func TestOpeningAFileThatAnotherNodeCreatedDoesNotTruncateIt(t *testing.T) {
 	for _, script := range []string{"touch file", "exec 3<>file", "flock file true", "dd if=/dev/null of=file conv=notrunc status=none"} {
 		t.Run(script, func(t *testing.T) {
@@ -63,7 +63,7 @@ func TestADatabaseThatAnotherNodeCreatedStays(t *testing.T) {
 }
 
 // A program keeps its database open, and changes it after another node has. Where that fails halfway,
-// SQLite leaves a journal, and whoever is next puts the old pages back.
+// SQLite leaves a journal, and the next process rolls the old pages back.
 func TestADatabaseThatAnotherNodeHasChangedStays(t *testing.T) {
 	program := unpacked.Program("SQLITE", "sqlite3")
 	_, a, b := nodes(t)
@@ -73,7 +73,7 @@ func TestADatabaseThatAnotherNodeHasChangedStays(t *testing.T) {
 	must(t, b.shell(`test "$(`+program+` db 'select count(*) from t')" = 5001`))
 }
 
-// A program that works in a folder, which somebody clears and fills again.
+// A program works in a directory that another client empties and fills again.
 func TestWritesInADirectoryThatBrieflyVanishedAreUploaded(t *testing.T) {
 	s := startServer(t)
 	s.put("job/state", []byte("0"))
@@ -112,7 +112,7 @@ func TestWritesInADirectoryThatBrieflyVanishedAreUploaded(t *testing.T) {
 	t.Logf("in the end the object is %q", s.object("job/state"))
 }
 
-// A program reads a folder file by file, and comes to one that was changed under a lock.
+// A program reads a directory file by file, and comes to one that was changed under a lock.
 func TestReadsUnderALockUseNoEarlierPrefetch(t *testing.T) {
 	_, a, b := nodes(t, "a", "counter")
 	b.names("")
@@ -124,22 +124,22 @@ func TestReadsUnderALockUseNoEarlierPrefetch(t *testing.T) {
 	b.wantContent("counter", "1\n")
 }
 
-// The kernel still knows the folder, and this program that it is gone.
+// The kernel still knows the directory, and this program that it is gone.
 func TestADirectoryThatAnotherNodeHasRemovedIsGone(t *testing.T) {
 	_, a, b := nodes(t, "run/deep/file")
 	b.names("run")
 	b.wantContent("run/deep/file", "0\n")
 	must(t, os.RemoveAll(a.path("run")))
 	<-time.After(negativeTTL)
-	_, _ = os.Stat(b.path("missing")) // the names are asked for anew
+	_, _ = os.Stat(b.path("missing")) // lists the directory again
 	must(t, b.shell("rm -rf run"))
 	must(t, b.shell("mkdir run; touch run/new"))
 	if got := b.names("run"); got != "new" {
-		t.Errorf("the new folder has %q", got)
+		t.Errorf("the new directory has %q", got)
 	}
 }
 
-// What mv(1) does to a folder that it takes to another filesystem: copy, and remove all that is there.
+// What mv(1) does to a directory that it takes to another filesystem: copy, and remove all that is there.
 func TestCopyingADirectoryIncludesAnotherNodesFiles(t *testing.T) {
 	_, a, b := nodes(t, "run/one")
 	b.names("run")
@@ -150,19 +150,18 @@ func TestCopyingADirectoryIncludesAnotherNodesFiles(t *testing.T) {
 	}
 }
 
-// The folder may have been a lock.
+// The directory may have been a lock.
 func TestRemovingAMissingFileCreatesNoDirectory(t *testing.T) {
 	s, a, b := nodes(t, "run/file")
 	b.wantContent("run/file", "0\n")
 	must(t, os.RemoveAll(a.path("run")))
 	t.Log(os.Remove(b.path("run/file")))
 	if s.has("run") {
-		t.Error("the folder is there again")
+		t.Error("the directory is there again")
 	}
 }
 
-// The reference says that a folder can be a lock, and that the next program that opens a
-// closed file reads it.
+// docs/reference/buckets.md promises that mkdir works as a lock, and close-to-open consistency.
 func TestNodesCanShareACounterUnderALock(t *testing.T) {
 	s, a, b := nodes(t, "counter")
 	for i := range 6 {
@@ -179,7 +178,7 @@ func TestNodesCanShareACounterUnderALock(t *testing.T) {
 	s.wantObject("counter", "6")
 }
 
-// What gzip, mv between folders and logrotate do: read, write elsewhere, remove.
+// What gzip, mv between directories and logrotate do: read, write elsewhere, remove.
 func TestAnotherNodesAppendIsNotRemovedUnread(t *testing.T) {
 	for what, script := range map[string]string{"gzip": "gzip log; zcat log.gz", "mv": "mv folder moved; cat moved/log"} {
 		t.Run(what, func(t *testing.T) {
@@ -207,7 +206,7 @@ func TestAFailedUploadIsNotRetriedOverANewerFile(t *testing.T) {
 	broken, good := start(t, s, e, "--endpoint-url", url), start(t, s, e)
 	p.serveErrorPages("PUT")
 	if err := broken.add("result", "half a res", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0); err == nil {
-		t.Fatal("it was stored")
+		t.Fatal("the upload succeeded")
 	}
 	good.write("result", "the whole result")
 	p.serveErrorPages()
@@ -215,24 +214,9 @@ func TestAFailedUploadIsNotRetriedOverANewerFile(t *testing.T) {
 	s.wantObject("result", "the whole result")
 }
 
-func TestARenameThatMayReplaceNothingReplacesNothing(t *testing.T) {
-	s, a, b := nodes(t)
-	b.write("mine", "mine")
-	b.names("")
-	a.write("taken", "theirs")
-	err := unix.Renameat2(unix.AT_FDCWD, b.path("mine"), unix.AT_FDCWD, b.path("taken"), unix.RENAME_NOREPLACE)
-	if err == nil {
-		t.Error("it returned 0")
-	}
-	s.wantObject("taken", "theirs")
-	a.write("taken2", "theirs")
-	_ = b.shell("echo x >own; mv -n own taken2")
-	s.wantObject("taken2", "theirs")
-}
-
 // sync(1) opens a file to read, and so do databases.
 func TestFsyncOfAReadOnlyDescriptorUploads(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	w, err := os.Create(m.path("file"))
 	must(t, err)
 	defer w.Close()
@@ -246,17 +230,17 @@ func TestFsyncOfAReadOnlyDescriptorUploads(t *testing.T) {
 }
 
 func TestSyncReportsAnEarlierFailedClose(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	s.fault("unavailable")
 	if err := m.add("file", "content", os.O_CREATE|os.O_WRONLY, 0); err == nil {
-		t.Fatal("it was stored")
+		t.Fatal("the upload succeeded")
 	}
 	if err := m.shell("sync file"); err == nil && !s.has("file") {
 		t.Error("sync returned 0, and the file is not stored")
 	}
 }
 
-// Shells do not look at what close returns, and the reference says: run sync.
+// Shells ignore the result of close, so docs/reference/buckets.md recommends sync.
 func TestSyncReportsADiscardedAppend(t *testing.T) {
 	s, a, b := nodes(t, "log")
 	f, err := os.OpenFile(b.path("log"), os.O_APPEND|os.O_WRONLY, 0)
@@ -326,7 +310,7 @@ func TestAnExtendedFileReadsAtItsNewLength(t *testing.T) {
 	m.wantContent("c", strings.Repeat("\x00", 10))
 }
 
-// slowResponses holds back answers to listings of the root.
+// slowResponses delays the responses to listings of the root.
 type slowResponses struct {
 	*interceptor
 	mu    sync.Mutex
@@ -343,29 +327,29 @@ func (p *slowResponses) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		p.interceptor.ServeHTTP(w, r)
 		return
 	}
-	answer := httptest.NewRecorder()
-	p.interceptor.ServeHTTP(answer, r)
+	resp := httptest.NewRecorder()
+	p.interceptor.ServeHTTP(resp, r)
 	select {
 	case came <- struct{}{}:
 	default:
 	}
 	<-until
-	for name, values := range answer.Header() {
+	for name, values := range resp.Header() {
 		w.Header()[name] = values
 	}
-	w.WriteHeader(answer.Code)
-	_, _ = w.Write(answer.Body.Bytes())
+	w.WriteHeader(resp.Code)
+	_, _ = w.Write(resp.Body.Bytes())
 }
 
-// Listing many names takes seconds. Meanwhile the only file of a folder is replaced.
+// Listing many names takes seconds. Meanwhile the only file of a directory is replaced.
 func TestADirectoryWhoseOnlyFileIsReplacedStays(t *testing.T) {
 	s := startServer(t)
 	s.put("job/state", []byte("0"))
-	p := &slowResponses{interceptor: &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}}
+	p := &slowResponses{interceptor: newInterceptor(s)}
 	proxy := httptest.NewServer(p)
 	defer proxy.Close()
 	m := prepare(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", proxy.URL)
-	m.command.Env = append(m.command.Env, forgetsVariable+"=1")
+	m.command.Env = append(m.command.Env, shortTTLVariable+"=1")
 	m.begin()
 	m.names("")
 	<-time.After(1100 * time.Millisecond)
@@ -375,7 +359,7 @@ func TestADirectoryWhoseOnlyFileIsReplacedStays(t *testing.T) {
 	defer unix.Close(dir)
 	must(t, unix.Unlinkat(dir, "state", 0))
 	if s.has("job") {
-		t.Log("the server keeps the folder")
+		t.Log("the server keeps the directory")
 	}
 	came, until := make(chan struct{}, 1), make(chan struct{})
 	p.mu.Lock()
@@ -387,7 +371,7 @@ func TestADirectoryWhoseOnlyFileIsReplacedStays(t *testing.T) {
 	select {
 	case <-came:
 	case <-time.After(testTimeout):
-		t.Fatal("nobody lists the root")
+		t.Fatal("the root is not listed")
 	}
 	write := func(text string) error {
 		fd, err := unix.Openat(dir, "state", unix.O_WRONLY|unix.O_CREAT|unix.O_TRUNC, 0o644)
@@ -411,11 +395,10 @@ func TestADirectoryWhoseOnlyFileIsReplacedStays(t *testing.T) {
 	m.wantContent("job/state", "2")
 }
 
-// refusesOnce answers the first request of a method with an error of S3.
+// refusesOnce responds to the first request of a method with an S3 error.
 func refusesOnce(t *testing.T, s *server, method string, status int, code string) (url string) {
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var once sync.Once
-	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
+	return intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
 		refuses := false
 		if r.Method == method {
 			once.Do(func() { refuses = true })
@@ -427,12 +410,10 @@ func refusesOnce(t *testing.T, s *server, method string, status int, code string
 		w.Header().Set("Content-Type", "application/xml")
 		w.WriteHeader(status)
 		fmt.Fprintf(w, `<?xml version="1.0" encoding="UTF-8"?><Error><Code>%s</Code><Message>Try again.</Message></Error>`, code)
-	}))
-	t.Cleanup(proxy.Close)
-	return proxy.URL
+	})
 }
 
-// conflict is what AWS answers where requests for one key meet.
+// conflict returns the error with which AWS responds to concurrent requests for one key.
 func conflict(t *testing.T, s *server, method string) (url string) {
 	return refusesOnce(t, s, method, http.StatusConflict, "ConditionalRequestConflict")
 }
@@ -475,7 +456,7 @@ func TestRenamingAFileThatAnotherNodeReplacedSendsFewRequests(t *testing.T) {
 	must(t, os.Rename(b.path("f"), b.path("g")))
 	s.control("GET", "/stats", &after)
 	if copies := after["copy"] - before["copy"]; copies > 3 {
-		t.Errorf("the server was asked %d times to copy", copies)
+		t.Errorf("the server got %d copy requests", copies)
 	}
 }
 
@@ -518,7 +499,7 @@ func TestARenameThatAnotherNodeHasDoneStays(t *testing.T) {
 	s.wantObject("conf", "a day's work")
 }
 
-// Uploaded folders have no object of their own.
+// Uploaded directories have no object of their own.
 func TestMkdirOfADirectoryThatAnotherNodeFilledHidesNothing(t *testing.T) {
 	s := startServer(t)
 	m := start(t, s, startEndpoint(t, s.Credentials))
@@ -527,49 +508,29 @@ func TestMkdirOfADirectoryThatAnotherNodeFilledHidesNothing(t *testing.T) {
 	err := os.Mkdir(m.path("out"), 0o755)
 	t.Log("mkdir:", err)
 	if got := m.names("out"); got != "part-1" {
-		t.Errorf("the folder has %q", got)
+		t.Errorf("the directory has %q", got)
 	}
 	_ = m.shell("touch out/part-1")
 	s.wantObject("out/part-1", "1")
 }
 
-// Somebody reads a large file, and somebody else has no room to change it.
+// One process reads a large file, and another gets ENOSPC when it tries to change it.
 func TestAWriteToAFullCacheDisturbsNoReader(t *testing.T) {
 	s := startServer(t)
 	content := pattern(30 << 20)
 	s.put("large", content)
-	m, _ := limited(t, s)
+	m, _ := mountWithSmallCache(t, s)
 	f, err := os.Open(m.path("large"))
 	must(t, err)
 	defer f.Close()
 	must(t, readAt(f, content[:100], 0))
 	if err := m.add("large", "x", os.O_APPEND|os.O_WRONLY, 0); err == nil {
-		t.Fatal("there was room")
+		t.Fatal("the write succeeded despite a full cache")
 	}
 	must(t, readAt(f, content[25<<20:25<<20+100], 25<<20))
 }
 
-func TestSizesNearPartBoundariesRoundTrip(t *testing.T) {
-	s, a, b := nodes(t)
-	b.names("")
-	for _, size := range []int{0, 1, 4095, 4096, 4097, 1<<20 - 1, 1 << 20, 1<<20 + 1, 8<<20 - 1, 8 << 20, 8<<20 + 1, 16<<20 - 1, 16 << 20, 16<<20 + 1} {
-		name := fmt.Sprint("size-", size)
-		want := pattern(size)
-		must(t, os.WriteFile(a.path(name), want, 0o644))
-		if string(s.object(name)) != string(want) {
-			t.Errorf("%d bytes are stored wrong", size)
-		}
-	}
-	c := start(t, s, startEndpoint(t, s.Credentials))
-	for _, name := range strings.Fields(c.names("")) {
-		got, err := os.ReadFile(c.path(name))
-		if err != nil || string(got) != string(s.object(name)) {
-			t.Errorf("%s reads wrong: %v", name, err)
-		}
-	}
-}
-
-// A descriptor that could write, and does not, keeps others' changes away for ever.
+// A writable descriptor that never writes must not hide other nodes' changes.
 func TestAnIdleDescriptorHidesNoNewerFile(t *testing.T) {
 	s := startServer(t)
 	s.put("config", []byte("old"))
@@ -577,11 +538,11 @@ func TestAnIdleDescriptorHidesNoNewerFile(t *testing.T) {
 	m.openToWrite("config")
 	m.wantContent("config", "old")
 	s.put("config", []byte("new"))
-	<-time.After(2 * forgotten)
+	<-time.After(2 * afterTTL)
 	m.names("")
 	m.wantContent("config", "new")
 	must(t, os.Remove(filepath.Join(s.dir, "config")))
-	<-time.After(2 * forgotten)
+	<-time.After(2 * afterTTL)
 	if got := m.names(""); got != "" {
 		t.Errorf("it was removed, and there is %q", got)
 	}
@@ -601,7 +562,7 @@ func TestTruncateThatReturnsZeroTruncates(t *testing.T) {
 		must(t, err)
 		s.put("file", []byte("theirs"))
 		<-time.After(400 * time.Millisecond)
-		_, _ = os.Stat(m.path("missing")) // the names are asked for anew
+		_, _ = os.Stat(m.path("missing")) // lists the directory again
 		if err := syscall.Truncate(m.path("file"), 0); err == nil {
 			if got := s.object("file"); len(got) != 0 {
 				t.Fatalf("truncate returned 0, and the object is %q", got)
@@ -647,7 +608,7 @@ func TestTheFirstOpenReadsTheCurrentObject(t *testing.T) {
 	m.wantContent("part-1", "new")
 }
 
-// Whoever could not have the lock cleans up, as git does.
+// A process that failed to take the lock cleans up, as git does.
 func TestALockThatAnotherNodeHoldsStays(t *testing.T) {
 	s, a, b := nodes(t)
 	b.names("")
@@ -685,7 +646,7 @@ func TestAnExclusivelyCreatedFileReplacesNothingAfterTruncation(t *testing.T) {
 	s.wantObject("pid", "of b")
 }
 
-// One node, and nobody else: the answer to who opens the file comes after another has stored it.
+// On a single node, the response to one process's open arrives after another has uploaded the file.
 func TestOpeningAFileDoesNotDisturbItsWriter(t *testing.T) {
 	s := startServer(t)
 	s.put("status", []byte("old"))
@@ -715,25 +676,22 @@ func TestOpeningAFileDoesNotDisturbItsWriter(t *testing.T) {
 	s.wantObject("status", "one two")
 }
 
-// far is a server whose answers take up to 60 ms, as in another city.
-func far(t *testing.T, s *server) (url string) {
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+// withLatency is a proxy that delays each request by up to 60 ms, like a server in another region.
+func withLatency(t *testing.T, s *server) (url string) {
 	wait := func() { <-time.After(time.Duration(rand.IntN(30)) * time.Millisecond) }
-	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
+	return intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
 		wait()
 		p.ServeHTTP(w, r)
 		wait()
-	}))
-	t.Cleanup(proxy.Close)
-	return proxy.URL
+	})
 }
 
-// The same without anybody in the middle: a program saves its state, and others look at it.
+// The same race with random delays: a program saves its state while others open it.
 func TestAProcessCanSaveItsStateWhileOthersReadIt(t *testing.T) {
 	for what, flags := range map[string]int{"to read": os.O_RDONLY, "to append": os.O_WRONLY | os.O_APPEND} {
 		t.Run(what, func(t *testing.T) {
 			s := startServer(t)
-			m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", far(t, s))
+			m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", withLatency(t, s))
 			m.write("state", "0")
 			done := make(chan struct{})
 			var others sync.WaitGroup
@@ -776,14 +734,14 @@ func TestAFileThatWasReplacedTwiceIsOpened(t *testing.T) {
 	m.wantContent("log", "0\n")
 	s.put("log", []byte("0\n1\n"))
 	<-time.After(negativeTTL)
-	_, _ = os.Stat(m.path("missing")) // the names are asked for anew
+	_, _ = os.Stat(m.path("missing")) // lists the directory again
 	s.put("log", []byte("0\n1\n2\n"))
 	must(t, m.add("log", "3\n", os.O_APPEND|os.O_WRONLY, 0))
 	s.wantObject("log", "0\n1\n2\n3\n")
 }
 
-// A program loses a file to another node while somebody lists the folder: the listing says
-// nothing of it, and is no reason to believe that it is gone.
+// A close conflicts with another node's upload while the directory is being listed. The listing is
+// outdated for that name, which does not mean that the file is gone.
 func TestAFileThatIsReplacedDuringAListingIsThere(t *testing.T) {
 	s := startServer(t)
 	s.put("f", []byte("old"))
@@ -793,7 +751,7 @@ func TestAFileThatIsReplacedDuringAListingIsThere(t *testing.T) {
 	f := m.openToWrite("f")
 	writeAt(t, f, "new", 0)
 	other.write("f", "of another node")
-	<-time.After(2 * negativeTTL) // so the folder is listed anew
+	<-time.After(2 * negativeTTL) // the cached listing expires
 	listing, listed := p.hold(t, "GET"), make(chan error)
 	go func() {
 		_, err := os.ReadDir(m.dir)
@@ -802,14 +760,14 @@ func TestAFileThatIsReplacedDuringAListingIsThere(t *testing.T) {
 	<-listing.came
 	p.pass()
 	if f.Close() == nil {
-		t.Error("close returned 0, and somebody else has replaced the file")
+		t.Error("close returned 0, and another node has replaced the file")
 	}
 	listing.wake()
 	must(t, <-listed)
 	m.wantContent("f", "of another node")
 }
 
-// The same, and a program goes through a folder file by file.
+// The same, and a program goes through a directory file by file.
 func TestAFileReplacedDuringReaddirIsListed(t *testing.T) {
 	s := startServer(t)
 	for i := range 600 {
@@ -830,12 +788,11 @@ func TestAFileReplacedDuringReaddirIsListed(t *testing.T) {
 	}
 }
 
-// Other nodes replace a file during each listing, and somebody here finds out.
+// During each listing, another node replaces a file, and a local reader detects it.
 func TestAListingFinishesDespiteConstantReplacements(t *testing.T) {
 	s := startServer(t)
 	const files = 10
 	content := pattern(4 << 20)
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	open := make(chan *os.File, files)
 	replace := func() {
 		select {
@@ -847,17 +804,16 @@ func TestAListingFinishesDespiteConstantReplacements(t *testing.T) {
 			}
 		}
 	}
-	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
+	url := intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
 		if r.URL.Query().Get("max-keys") == fmt.Sprint(objectstore.PageSize) {
 			replace()
 		}
 		p.ServeHTTP(w, r)
-	}))
-	t.Cleanup(proxy.Close)
+	})
 	for i := range files {
 		s.put(fmt.Sprint(i), content)
 	}
-	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", proxy.URL)
+	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	var all []*os.File
 	for i := range files {
 		f, err := os.Open(m.path(fmt.Sprint(i)))
@@ -869,10 +825,10 @@ func TestAListingFinishesDespiteConstantReplacements(t *testing.T) {
 	for _, f := range all {
 		open <- f
 	}
-	replace() // so it is listed anew
+	replace() // invalidates the cached listing
 	m.names("")
 	if len(open) < files/2 {
-		t.Errorf("the folder was listed %d times", files-len(open)-1)
+		t.Errorf("the directory was listed %d times", files-len(open)-1)
 	}
 }
 
@@ -880,7 +836,7 @@ func TestAListingFinishesDespiteConstantReplacements(t *testing.T) {
 func TestEveryLineThatWasAppendedIsThere(t *testing.T) {
 	s := startServer(t)
 	s.put("log", []byte("first\n"))
-	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", far(t, s))
+	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", withLatency(t, s))
 	m.names("")
 	var (
 		all    sync.WaitGroup

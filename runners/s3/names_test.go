@@ -89,7 +89,7 @@ func TestNamesAreKeys(t *testing.T) {
 		m.move("made/"+name, "moved"+name)
 		must(t, os.Rename(m.path("moved"+name+"/"+name), m.path("moved"+name+"/"+next)))
 		if !s.has("moved" + name + "/hollow" + name) {
-			t.Errorf("%q: an empty folder was moved elsewhere", name)
+			t.Errorf("%q: an empty directory was moved elsewhere", name)
 		}
 		must(t, os.Remove(m.path("moved"+name+"/hollow"+name)))
 		m.wantContent("moved"+name+"/"+next, "made "+name)
@@ -106,7 +106,7 @@ func TestNamesAreKeys(t *testing.T) {
 	}
 }
 
-// move moves a folder as people do.
+// move moves a directory as people do.
 func (m *mount) move(from, to string) {
 	m.t.Helper()
 	if out, err := exec.Command("mv", "-T", "--", m.path(from), m.path(to)).CombinedOutput(); err != nil {
@@ -116,7 +116,7 @@ func (m *mount) move(from, to string) {
 
 // Names that differ for the store are two files in the cache too.
 func TestNamesThatLookAlikeAreOpenAtOnce(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	files := map[string]*os.File{}
 	for _, name := range oddNames {
 		f, err := os.Create(m.path(name))
@@ -132,25 +132,6 @@ func TestNamesThatLookAlikeAreOpenAtOnce(t *testing.T) {
 		if got := string(s.object(name)); got != "in "+name {
 			t.Errorf("%q: got %q", name, got)
 		}
-	}
-}
-
-func TestOddPrefixes(t *testing.T) {
-	s := startServer(t)
-	e := startEndpoint(t, s.Credentials)
-	for _, name := range oddNames {
-		t.Run(name, func(t *testing.T) {
-			for _, prefix := range []string{name, "in/" + name + "/" + name} {
-				s.put(prefix+"/inside", []byte("in "+name))
-				m := start(t, s, e, "--prefix", prefix)
-				m.wantContent("inside", "in "+name)
-				m.write("new", "x")
-				must(t, os.Mkdir(m.path("folder"), 0o755))
-				if string(s.object(prefix+"/new")) != "x" || !s.has(prefix+"/folder") {
-					t.Errorf("%q: it was stored elsewhere", prefix)
-				}
-			}
-		})
 	}
 }
 
@@ -217,7 +198,7 @@ func TestKeysThatAreEncoded(t *testing.T) {
 	}
 }
 
-// In the order of keys there may be a thousand names between a file and the folder of its name.
+// In the order of keys there may be a thousand names between a file and the directory of its name.
 func TestADirectoryThatHidesAFileStaysTheSame(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		const file = `<Contents><Key>run</Key><ETag>"1"</ETag><Size>1</Size></Contents>`
@@ -238,11 +219,11 @@ func TestADirectoryThatHidesAFileStaysTheSame(t *testing.T) {
 	m := startWithShortTTL(t, s)
 	before, err := os.Stat(m.path("run"))
 	must(t, err)
-	<-time.After(forgotten)
+	<-time.After(afterTTL)
 	m.names("")
 	after, err := os.Stat(m.path("run"))
 	must(t, err)
 	if !after.IsDir() || !os.SameFile(before, after) {
-		t.Error("it is another one: a program that stands in it has to go there again")
+		t.Error("it has a new inode, which breaks programs that use it as their working directory")
 	}
 }

@@ -29,13 +29,13 @@ func TestAClosedFileIsUploadedBeforeTheRunnerCanDie(t *testing.T) {
 		}
 		must(t, os.Remove(filepath.Join(s.dir, "file")))
 		if _, err := os.ReadDir(m.dir); err == nil {
-			t.Error("a dead runner's mount answers")
+			t.Error("a dead runner's mount still responds")
 		}
 	}
 }
 
 func TestSIGTERMFinishesUploadsInProgress(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	s.control("POST", "/fault?kind=hang&operation=put", nil)
 	closed := make(chan error, 1)
 	go func() { closed <- os.WriteFile(m.path("file"), []byte("content"), 0o644) }()
@@ -63,7 +63,7 @@ func TestSIGTERMFinishesUploadsInProgress(t *testing.T) {
 }
 
 func TestFailedUploadsAtShutdownAreReported(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	m.write("closed", "stored")
 	unclosed, err := os.Create(m.path("unclosed"))
 	must(t, err)
@@ -75,14 +75,14 @@ func TestFailedUploadsAtShutdownAreReported(t *testing.T) {
 		t.Errorf("exit status %d, want %d", status, exitUploadFailed)
 	}
 	if detail := m.stderr.String(); !strings.Contains(detail, "error: 1 file(s) could not be uploaded") {
-		t.Errorf("it said %q", detail)
+		t.Errorf("stderr is %q", detail)
 	}
 	if s.has("unclosed") {
 		t.Error("what could not be stored is there")
 	}
 }
 
-// waitFor waits until the server was asked for an operation that often.
+// waitFor waits until the server has counted that many requests for an operation.
 func (s *server) waitFor(operation string, times int) {
 	s.t.Helper()
 	deadline := time.Now().Add(testTimeout)
@@ -93,13 +93,13 @@ func (s *server) waitFor(operation string, times int) {
 			return
 		}
 		if time.Now().After(deadline) {
-			s.t.Fatalf("the server was asked %v", counts)
+			s.t.Fatalf("the server counted %v", counts)
 		}
 	}
 }
 
 func TestUnmountingStopsTheRunner(t *testing.T) {
-	_, m := whole(t)
+	_, m := mountBucket(t)
 	m.write("file", "x")
 	must(t, unix.Unmount(m.dir, 0))
 	if status := m.wait(testTimeout); status != 0 {
@@ -185,7 +185,7 @@ func TestItExitsIfItCannotServeTheBucket(t *testing.T) {
 		{"a revoked key", s, startEndpoint(t, revoked), nil, exitCredentialRefused, "InvalidAccessKeyId"},
 		{"a wrong key", s, startEndpoint(t, credentials{AccessKeyID: s.Credentials.AccessKeyID, SecretAccessKey: "wrong"}), nil, exitCredentialRefused, "SignatureDoesNotMatch"},
 		{"no Secret", s, refusing, nil, exitCredentialRefused, "the Secret is not there"},
-		{"nobody there", s, whole, []string{"--endpoint-url", "http://127.0.0.1:9"}, exitFailed, "connection refused"},
+		{"no server", s, whole, []string{"--endpoint-url", "http://127.0.0.1:9"}, exitFailed, "connection refused"},
 		{"an unknown authority", secure, startEndpoint(t, secure.Credentials), nil, exitFailed, "certificate"},
 		{"no such cache", s, whole, []string{"--cache-dir", "/proc/nothing"}, exitFailed, "is not writable"},
 		{"a file", s, whole, []string{"--prefix", "data.csv"}, exitBadBucket, "\"data.csv\" is a file"},
@@ -199,15 +199,15 @@ func TestItExitsIfItCannotServeTheBucket(t *testing.T) {
 			lines := strings.Split(strings.TrimSpace(m.stderr.String()), "\n")
 			last := lines[len(lines)-1]
 			if !strings.HasPrefix(last, "error: ") || !strings.Contains(last, c.words) {
-				t.Errorf("it said %q, want %q in it", last, c.words)
+				t.Errorf("the last line is %q, want %q in it", last, c.words)
 			}
 			for _, secret := range []string{c.endpoint.have.SecretAccessKey, c.endpoint.have.SessionToken, endpointToken} {
 				if secret != "" && secret != "wrong" && strings.Contains(m.stderr.String(), secret) {
-					t.Error("it said a secret")
+					t.Error("stderr contains a secret")
 				}
 			}
 			if _, err := os.ReadDir(m.dir); err == nil {
-				t.Error("the mount answers")
+				t.Error("the mount responds")
 			}
 		})
 	}
@@ -218,21 +218,6 @@ func TestTheRegionIsDetectedIfNotSet(t *testing.T) {
 		s := startServer(t, "--region", region)
 		s.put("data.csv", []byte("a,b"))
 		start(t, s, startEndpoint(t, s.Credentials), "--region", "").wantContent("data.csv", "a,b")
-	}
-}
-
-func TestAPrivateCAIsTrusted(t *testing.T) {
-	s := startServer(t, "--tls")
-	authority := filepath.Join(t.TempDir(), "ca.pem")
-	must(t, os.WriteFile(authority, []byte(s.CA), 0o644))
-	for dir := filepath.Dir(authority); dir != "/tmp"; dir = filepath.Dir(dir) {
-		must(t, os.Chmod(dir, 0o755))
-	}
-	m := start(t, s, startEndpoint(t, s.Credentials), "--ca-file", authority)
-	content := pattern(9 << 20)
-	must(t, os.WriteFile(m.path("file"), content, 0o644))
-	if !bytes.Equal(s.object("file"), content) {
-		t.Error("the object is not what was written")
 	}
 }
 

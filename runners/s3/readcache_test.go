@@ -84,11 +84,11 @@ func TestAReadOnlyMountSeesChangesAfterTheTTL(t *testing.T) {
 	f.put("a/b/file", []byte("old"), "")
 	f.put("a/b/removed", nil, "")
 	m := prepare(t, s, startEndpoint(t, s.Credentials), "--read-only")
-	m.command.Env = append(m.command.Env, forgetsVariable+"=1")
+	m.command.Env = append(m.command.Env, shortTTLVariable+"=1")
 	m.begin()
 	must(t, m.shell("find; cat a/b/file"))
 	f.reset("a/b/file")
-	<-time.After(forgotten)
+	<-time.After(afterTTL)
 	if m.wantContent("a/b/file", ""); m.names("a/b") != "file" {
 		t.Errorf("it lists %q", m.names("a/b"))
 	}

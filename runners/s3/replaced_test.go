@@ -43,13 +43,13 @@ func TestARetriedUploadReplacesThePreviousObject(t *testing.T) {
 	a.write("report", "theirs")
 	s.control("POST", "/fault?kind=unavailable&operation=put", nil)
 	if os.WriteFile(b.path("report"), []byte("mine"), 0o644) == nil {
-		t.Error("it was stored")
+		t.Error("the upload succeeded")
 	}
 	s.clearFaults()
 	s.eventuallyHas(t, "report", "mine")
 }
 
-// mv copies a folder, and removes all that is there then.
+// mv copies a directory, and removes all that is there then.
 func TestMovingADirectoryIncludesAnotherNodesFiles(t *testing.T) {
 	s, a, b := nodes(t, "run/one", "run/deep/two")
 	b.names("run")

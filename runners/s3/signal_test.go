@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A program that hears of a child, or of a window's size, goes on reading its file and
-// renaming it.
+// Signals that a program ignores, such as SIGCHLD or SIGWINCH, must not fail its reads and
+// renames.
 func TestAnIgnoredSignalInterruptsNothing(t *testing.T) {
 	s := startServer(t)
 	content := pattern(32 << 20)

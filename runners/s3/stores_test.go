@@ -149,7 +149,7 @@ func storeOddNames(p storePrefix) {
 
 func storePartSizes(p storePrefix) {
 	a, b := p.mount(), p.mount()
-	for _, size := range []int{8<<20 - 1, 8 << 20, 8<<20 + 1, 16 << 20, multipartFileSize} {
+	for _, size := range []int{0, 1, 4095, 4096, 4097, 1<<20 - 1, 1 << 20, 1<<20 + 1, 8<<20 - 1, 8 << 20, 8<<20 + 1, 16<<20 - 1, 16 << 20, 16<<20 + 1, multipartFileSize} {
 		content := aperiodic(size)
 		a.write("file", content)
 		p.wantEverywhere("file", content, b)

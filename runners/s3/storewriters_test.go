@@ -82,7 +82,7 @@ func (m *mount) renameNoReplace(from, to string) error {
 	return unix.Renameat2(unix.AT_FDCWD, m.path(from), unix.AT_FDCWD, m.path(to), unix.RENAME_NOREPLACE)
 }
 
-// isLostRace reports whether an error tells a writer that another was faster.
+// isLostRace reports whether an error means that another writer was faster.
 func isLostRace(err error) bool {
 	return errors.Is(err, syscall.EEXIST) || errors.Is(err, syscall.ESTALE)
 }

@@ -67,7 +67,7 @@ func TestACheckpointLargerThanTheCacheIsStored(t *testing.T) {
 	dir := cacheDir(t)
 	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d,mode=0777", cacheSize+64<<10)))
 	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
-	s, m := whole(t, "--cache-dir", dir, "--cache-size", fmt.Sprint(cacheSize))
+	s, m := mountBucket(t, "--cache-dir", dir, "--cache-size", fmt.Sprint(cacheSize))
 	content := pattern(130<<20 + 5)
 	file, err := os.Create(m.path("checkpoint"))
 	must(t, err)

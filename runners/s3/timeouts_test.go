@@ -4,9 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"os"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -16,13 +14,13 @@ import (
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
-// callLimit is for a call while the server is silent, with those that the kernel has come
-// before it, because they change the same folder: README.md.
+// callLimit is the longest that a call may take while the server does not respond. It includes the calls
+// that the kernel runs first because they change the same directory; see README.md.
 var callLimit = idleTimeout + objectstore.HealthTimeout + callsBefore*objectstore.ReprobeTimeout
 
 const callsBefore = 10
 
-// Whatever hangs holds nothing that another call waits for without a bound.
+// A hanging call holds no lock that another call waits for without a timeout.
 func TestEveryCallTimesOutIfTheServerHangs(t *testing.T) { wantTimeouts(t, "hang") }
 
 func TestEveryCallTimesOutIfTheServerStalls(t *testing.T) { wantTimeouts(t, "stall") }
@@ -77,7 +75,7 @@ func wantTimeouts(t *testing.T, fault string) {
 		})
 	}
 	calls.Wait()
-	// Nobody can say what others have stored; what was written here is here.
+	// Objects cannot be validated without the server, but buffered writes stay readable.
 	for name, flags := range map[string]int{"read": os.O_RDONLY, "written": os.O_RDWR, "other": os.O_RDONLY} {
 		err := within(t, callLimit, "open and read of the file "+name, func() error {
 			f, err := os.OpenFile(m.path(name), flags, 0)
@@ -107,13 +105,13 @@ func wantTimeouts(t *testing.T, fault string) {
 
 // A large object takes its time to be stored, and the caller waits for it.
 func TestASlowServerDoesNotTimeOut(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	s.control("POST", "/fault?kind=hang&operation=put", nil)
 	result := make(chan error, 1)
 	go func() { result <- os.WriteFile(m.path("slow"), []byte("x"), 0o644) }()
 	select {
 	case err := <-result:
-		t.Errorf("close(2) did not wait for a server that answers other requests: %v", err)
+		t.Errorf("close(2) did not wait for a server that responds to other requests: %v", err)
 	case <-time.After(callLimit):
 	}
 	s.clearFaults()
@@ -122,18 +120,16 @@ func TestASlowServerDoesNotTimeOut(t *testing.T) {
 	}
 }
 
-// A server that takes more than a second for each answer does not answer one time, and then it does.
+// A server with a latency of more than a second times out once, and then recovers.
 func TestASlowServerIsUsedAgainAfterAnOutage(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("x"))
 	var wait atomic.Int64
-	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
-	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
+	url := intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
 		<-time.After(time.Duration(wait.Load()))
 		p.ServeHTTP(w, r)
-	}))
-	t.Cleanup(proxy.Close)
-	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", proxy.URL)
+	})
+	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	wait.Store(int64(idleTimeout + time.Second))
 	if _, err := os.ReadFile(m.path("file")); err == nil {
 		t.Error("it was read")
@@ -142,19 +138,19 @@ func TestASlowServerIsUsedAgainAfterAnOutage(t *testing.T) {
 	eventually(t, "it is read", func() error { _, err := os.ReadFile(m.path("file")); return err }, nil)
 }
 
-// Python asks for the name of the folder that it stands in.
+// Python calls getcwd, which fails if the kernel has dropped the directory's dentry.
 func TestAWorkingDirectorySurvivesAnOutage(t *testing.T) {
 	s := startServer(t)
 	m := startWithShortTTL(t, s)
 	must(t, os.Mkdir(m.path("home"), 0o755))
-	stands, err := os.Open(m.path("home"))
+	cwd, err := os.Open(m.path("home"))
 	must(t, err)
-	defer stands.Close()
+	defer cwd.Close()
 	s.fault("refuse")
-	<-time.After(forgotten)
+	<-time.After(afterTTL)
 	_, _ = os.Stat(m.path("home"))
 	s.clearFaults()
-	if now, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", stands.Fd())); err != nil || now != m.path("home") {
+	if now, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", cwd.Fd())); err != nil || now != m.path("home") {
 		t.Errorf("it is in %q now: %v", now, err)
 	}
 }
@@ -166,7 +162,7 @@ func TestADirectoryThatCannotBeReadCannotBeOpened(t *testing.T) {
 	m := start(t, s, startEndpoint(t, s.Credentials))
 	must(t, statfs(m.path("dir")))
 	s.fault("refuse")
-	if dir, err := openFolder(m.path("dir")); err == nil {
+	if dir, err := openDir(m.path("dir")); err == nil {
 		_, err = dir.ReadDir(-1)
 		t.Errorf("it was opened, and reading it returned %v", err)
 	}

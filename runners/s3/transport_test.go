@@ -28,11 +28,11 @@ import (
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
-// proxy is one that tunnels and forwards, and keeps what it was asked.
+// proxy is an HTTP proxy that tunnels and forwards, and records its requests.
 type proxy struct {
 	mu     sync.Mutex
 	asked  []string // METHOD HOST
-	status int      // of every answer, where it is not 0
+	status int      // of every response, unless it is 0
 	to     string   // where every connection goes
 }
 
@@ -56,17 +56,17 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		forward := r.Clone(r.Context())
 		forward.RequestURI, forward.URL.Host = "", p.to // the Host of the request is what is signed
 		forward.Header.Del("Proxy-Authorization")
-		answer, err := http.DefaultTransport.RoundTrip(forward)
+		resp, err := http.DefaultTransport.RoundTrip(forward)
 		if err != nil {
 			w.WriteHeader(http.StatusBadGateway)
 			return
 		}
-		defer answer.Body.Close()
-		for name, values := range answer.Header {
+		defer resp.Body.Close()
+		for name, values := range resp.Header {
 			w.Header()[name] = values
 		}
-		w.WriteHeader(answer.StatusCode)
-		_, _ = io.Copy(w, answer.Body)
+		w.WriteHeader(resp.StatusCode)
+		_, _ = io.Copy(w, resp.Body)
 		return
 	}
 	far, err := net.Dial("tcp", p.to)
@@ -140,7 +140,7 @@ func TestEveryRequestGoesThroughTheProxy(t *testing.T) {
 				t.Errorf("the proxy saw %q", p.asked)
 			}
 			if counts := s.requests(); counts == 0 {
-				t.Error("the server was not asked")
+				t.Error("the server got no request")
 			}
 			if arguments, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", m.command.Process.Pid)); err != nil || strings.Contains(string(arguments), proxyPassword) {
 				t.Errorf("its arguments are %q, %v", arguments, err)
@@ -165,7 +165,7 @@ func TestAProxysRefusalIsReportedWithoutItsPassword(t *testing.T) {
 			t.Error("it serves")
 		}
 		if got := m.stderr.String(); !strings.Contains(got, words) || strings.Contains(got, proxyPassword) {
-			t.Errorf("it said %q, want %q in it", got, words)
+			t.Errorf("stderr is %q, want %q in it", got, words)
 		}
 	}
 }
@@ -196,8 +196,7 @@ func TestACustomCAIsTrustedInAdditionToTheSystems(t *testing.T) {
 	}
 }
 
-// What a redirect leads to has been looked at by nobody, and the session's token would
-// go there.
+// The target of a redirect has not been validated, and would receive the session token.
 func TestNoRedirectIsFollowed(t *testing.T) {
 	s := startServer(t)
 	var mu sync.Mutex
@@ -222,7 +221,7 @@ func TestNoRedirectIsFollowed(t *testing.T) {
 				t.Errorf("%d: exit status %d", status, got)
 			}
 			if detail := m.stderr.String(); !strings.Contains(detail, words) || strings.Contains(detail, "meta-data") {
-				t.Errorf("%d: it said %q, want %q in it", status, detail, words)
+				t.Errorf("%d: stderr is %q, want %q in it", status, detail, words)
 			}
 			outer.Close()
 		}
@@ -250,14 +249,14 @@ func TestNoRedirectIsFollowedLater(t *testing.T) {
 			return
 		}
 		r.URL.Host, r.URL.Scheme, r.RequestURI = at.Host, "http", ""
-		answer, err := http.DefaultTransport.RoundTrip(r)
+		resp, err := http.DefaultTransport.RoundTrip(r)
 		if err != nil {
 			w.WriteHeader(http.StatusBadGateway)
 			return
 		}
-		defer answer.Body.Close()
-		w.WriteHeader(answer.StatusCode)
-		_, _ = io.Copy(w, answer.Body)
+		defer resp.Body.Close()
+		w.WriteHeader(resp.StatusCode)
+		_, _ = io.Copy(w, resp.Body)
 	}))
 	defer outer.Close()
 	m := start(t, s, startEndpoint(t, s.session(time.Hour)), "--endpoint-url", outer.URL)
@@ -277,12 +276,12 @@ func TestNoRedirectIsFollowedLater(t *testing.T) {
 	}
 }
 
-// The last line that begins with "error: " is the reason that a user is told.
+// The last line that begins with "error: " becomes the reason in the Pod's status.
 func TestAServersMessageCannotForgeOurOutput(t *testing.T) {
 	s := startServer(t)
 	const forged = "&#10;error: forged"
 	for message, code := range map[string]string{
-		"inner&#x9b;31m says" + forged: "Oops", "carriage&#13;return&#x2028;error: forged": "Oops", "right&#x202e;to&#x2066;left &#xfeff;error: forged": "Oops",
+		"inner&#x9b;31m text" + forged: "Oops", "carriage&#13;return&#x2028;error: forged": "Oops", "right&#x202e;to&#x2066;left &#xfeff;error: forged": "Oops",
 		strings.Repeat("long ", 10_000): "Oops", "a code": "Oops" + forged,
 	} {
 		outer := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -309,7 +308,7 @@ func wantOneLine(t *testing.T, m *mount, status int) {
 	detail := m.stderr.String()
 	rest, whole := strings.CutSuffix(detail, "\n")
 	if !whole || !strings.HasPrefix(detail, "error: ") || len(detail) > 500 || strings.ContainsFunc(rest, func(r rune) bool { return !unicode.IsPrint(r) }) {
-		t.Errorf("it said %.1000q", detail)
+		t.Errorf("stderr is %.1000q", detail)
 	}
 }
 

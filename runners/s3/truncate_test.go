@@ -11,7 +11,7 @@ import (
 
 // A node has made a file, and still reads it. Another one replaces it.
 func TestTruncateAppliesToAnotherNodesUpload(t *testing.T) {
-	for what, reads := range map[string]bool{"while somebody reads it": true, "of a path": false} {
+	for what, reads := range map[string]bool{"with an open reader": true, "of a path": false} {
 		t.Run(what, func(t *testing.T) {
 			s, a, b := nodes(t)
 			w, err := os.Create(a.path("f"))
@@ -26,16 +26,16 @@ func TestTruncateAppliesToAnotherNodesUpload(t *testing.T) {
 			<-time.After(2 * negativeTTL)
 			b.write("f", "the result of b")
 			if err := os.Truncate(a.path("f"), 3); err != nil {
-				must(t, os.Truncate(a.path("f"), 3)) // it is told once that there is another one
+				must(t, os.Truncate(a.path("f"), 3)) // the first call may report the replacement
 			}
 			s.wantObject("f", "the")
 		})
 	}
 }
 
-// The kernel tells later of a close(2) than it lets the program go on.
+// The kernel sends RELEASE only after close(2) has returned.
 func TestTruncateUploadsRightAfterAClose(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	for i := range sample(1500) {
 		m.write("f", fmt.Sprint("hello ", i))
 		must(t, os.Truncate(m.path("f"), 2))
@@ -45,10 +45,9 @@ func TestTruncateUploadsRightAfterAClose(t *testing.T) {
 	}
 }
 
-// truncate fails, and the server has done it all the same. Who wrote the file asks whether it
-// is stored.
+// truncate fails, although the server has executed it. Then the file's writer calls fsync.
 func TestFsyncUploadsAfterAnInDoubtTruncate(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	f, err := os.Create(m.path("f"))
 	must(t, err)
 	defer f.Close()
@@ -56,7 +55,7 @@ func TestFsyncUploadsAfterAnInDoubtTruncate(t *testing.T) {
 	must(t, f.Sync())
 	s.fault("lost")
 	if os.Truncate(m.path("f"), 3) == nil {
-		t.Error("truncate without an answer worked")
+		t.Error("truncate succeeded without a response")
 	}
 	s.clearFaults()
 	must(t, f.Sync())

@@ -12,19 +12,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// outage is how long the server is away: the filesystem tries again by itself meanwhile.
+// outage is how long the server is down: long enough for a background retry.
 const outage = writebackInterval + time.Second
 
-// forgotten is more than the time after which a forgetful runner knows nothing of a folder.
-const forgotten = 5 * time.Second
+// afterTTL is longer than the listing TTL of a runner with shortTTLVariable.
+const afterTTL = 5 * time.Second
 
-// startWithShortTTL starts a runner that forgets what it knows of a folder within seconds.
+// startWithShortTTL starts a runner whose cached listings expire within seconds.
 func startWithShortTTL(t *testing.T, s *server) *mount {
 	t.Helper()
 	m := prepare(t, s, startEndpoint(t, s.Credentials))
-	m.command.Env = append(m.command.Env, forgetsVariable+"=1")
+	m.command.Env = append(m.command.Env, shortTTLVariable+"=1")
 	m.begin()
-	m.names("") // it answers
+	m.names("") // waits until it serves
 	return m
 }
 
@@ -82,11 +82,11 @@ func TestAFileIsUploadedAfterAnOutage(t *testing.T) {
 // The server is away, and what is to be stored fills the node's disk.
 func TestAPendingUploadSurvivesAWriteToAFullCache(t *testing.T) {
 	s := startServer(t)
-	m, _ := limited(t, s)
+	m, _ := mountWithSmallCache(t, s)
 	work := pattern(smallCache / 2)
 	s.control("POST", "/fault?kind=unavailable&operation=put", nil)
 	if err := os.WriteFile(m.path("work"), work, 0o644); err == nil {
-		t.Fatal("it was stored")
+		t.Fatal("the upload succeeded")
 	}
 	f := m.openToWrite("work")
 	writeAt(t, f, "new", 0)
@@ -109,7 +109,7 @@ func TestAPendingUploadSurvivesAWriteToAFullDisk(t *testing.T) {
 	work := pattern(4 << 10)
 	s.control("POST", "/fault?kind=unavailable&operation=put", nil)
 	if err := os.WriteFile(m.path("work"), work, 0o644); err == nil {
-		t.Fatal("it was stored")
+		t.Fatal("the upload succeeded")
 	}
 	f := m.openToWrite("work")
 	if n, err := f.WriteAt(make([]byte, 1<<20), 0); n > 0 || !errors.Is(err, syscall.ENOSPC) {
@@ -132,7 +132,7 @@ func TestAFileIsUploadedAfterAnOutageWhileStillOpen(t *testing.T) {
 	s.control("POST", "/fault?kind=unavailable&operation=put", nil)
 	for _, name := range []string{"log", "table"} {
 		if err := m.add(name, "1\n", os.O_APPEND|os.O_WRONLY, 0); err == nil {
-			t.Fatal("it was stored")
+			t.Fatal("the upload succeeded")
 		}
 	}
 	writeAt(t, table, "half a line", 4)
@@ -153,15 +153,15 @@ func TestShutdownWaitsForAServerThatRefuses(t *testing.T) { endsLate(t, "refuse"
 func endsLate(t *testing.T, fault string) {
 	for _, known := range []bool{false, true} {
 		t.Run(fmt.Sprintf("known: %t", known), func(t *testing.T) {
-			s, m := whole(t)
+			s, m := mountBucket(t)
 			m.write("other", "x")
 			unclosed, err := os.Create(m.path("unclosed"))
 			must(t, err)
 			defer unclosed.Close()
 			writeAt(t, unclosed, "written, not closed", 0)
 			s.fault(fault)
-			if known { // the agent asks so
-				eventually(t, "the mount says that the server is away", func() error {
+			if known { // the agent's health check has detected the outage
+				eventually(t, "statfs reports the outage", func() error {
 					var is syscall.Statfs_t
 					if syscall.Statfs(m.dir, &is) == nil {
 						return fmt.Errorf("statfs works")
@@ -184,7 +184,7 @@ func endsLate(t *testing.T, fault string) {
 
 // The kernel releases a descriptor some time after its close.
 func TestAFileIsReplacedRightAfterItsClose(t *testing.T) {
-	s, m := whole(t)
+	s, m := mountBucket(t)
 	var before, after map[string]int
 	s.control("GET", "/stats", &before)
 	rounds := sample(1000)
@@ -203,7 +203,7 @@ func TestAFileIsReplacedRightAfterItsClose(t *testing.T) {
 	}
 }
 
-// A file is open for longer than its folder is known, and another program opens it.
+// A file is open for longer than its directory is known, and another program opens it.
 func TestFsyncUploadsWhileOtherHandlesAreOpen(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("0123456789"))
@@ -211,7 +211,7 @@ func TestFsyncUploadsWhileOtherHandlesAreOpen(t *testing.T) {
 	a := m.openToWrite("file")
 	writeAt(t, a, "a", 0)
 	must(t, a.Sync())
-	<-time.After(forgotten)
+	<-time.After(afterTTL)
 	b := m.openToWrite("file")
 	writeAt(t, b, "b", 1)
 	writeAt(t, a, "c", 2)
@@ -231,7 +231,7 @@ func TestAnOlderUploadDoesNotOvertakeANewerOne(t *testing.T) {
 	s.put("file", []byte("0123456789"))
 	m := startWithShortTTL(t, s)
 	a := m.openToWrite("file")
-	<-time.After(forgotten)
+	<-time.After(afterTTL)
 	_, err := os.Stat(m.path("file"))
 	must(t, err)
 	s.control("POST", "/fault?kind=hang&operation=put&times=1", nil)
@@ -258,7 +258,7 @@ func TestAnOlderUploadDoesNotOvertakeANewerOne(t *testing.T) {
 	}
 }
 
-// Nobody knows whether the server has what was written when the file gets another name.
+// The file is renamed while its last upload is in doubt.
 func TestAFileIsRenamedAfterAnInDoubtUpload(t *testing.T) {
 	s := startServer(t)
 	s.put("from", []byte("old"))
@@ -267,7 +267,7 @@ func TestAFileIsRenamedAfterAnInDoubtUpload(t *testing.T) {
 	writeAt(t, f, "new", 0)
 	s.fault("lost")
 	if err := f.Sync(); err == nil {
-		t.Error("fsync without an answer worked")
+		t.Error("fsync succeeded without a response")
 	}
 	s.clearFaults()
 	s.wantObject("from", "new")
@@ -291,7 +291,7 @@ func TestAFileIsUploadedAfterAnInDoubtRenameOntoIt(t *testing.T) {
 	writeAt(t, f, "new", 0)
 	s.fault("lost")
 	if err := os.Rename(m.path("from"), m.path("to")); err == nil {
-		t.Error("a rename without an answer worked")
+		t.Error("a rename succeeded without a response")
 	}
 	s.clearFaults()
 	s.wantObject("to", "copied")
