@@ -80,7 +80,7 @@ func TestAProcessThatIsKilledIsReplacedWhileItsCachesAreWarm(t *testing.T) {
 		began := time.Now()
 		st := p.AwaitEnqueuedStatus(failedWith("MOUNT_DEAD"))
 		if st.State != grant.StateDegraded {
-			t.Errorf("kill %d: the answer is %+v", i, st)
+			t.Errorf("kill %d: the status is %+v", i, st)
 		}
 		p.AwaitStatus(isReady)
 		if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a" {
@@ -88,8 +88,8 @@ func TestAProcessThatIsKilledIsReplacedWhileItsCachesAreWarm(t *testing.T) {
 		}
 		restored := time.Since(began)
 		end()
-		// Tenants are promised seconds. A busy machine takes more of them; the pause after a
-		// process that does not come to serve is longer than this.
+		// Tenants are promised seconds, and a busy machine takes more. The backoff after a process that
+		// fails to start is longer than this.
 		if restored > 20*time.Second {
 			t.Errorf("kill %d: restored after %v", i, restored)
 		}
@@ -106,11 +106,11 @@ func TestAProcessThatIsKilledIsReplacedWhileItsCachesAreWarm(t *testing.T) {
 	}
 }
 
-// neverEmpty reads a folder that is not empty over and over until it is told to end,
-// on the node and in a container. Each time there is an error, or what is in it.
+// neverEmpty reads a non-empty directory in a loop, on the node and in a container, until end is
+// called. Each read must return an error or the entries.
 func neverEmpty(t *testing.T, point string, c *simnode.Container) (end func()) {
 	t.Helper()
-	told := make(chan struct{})
+	stop := make(chan struct{})
 	var group sync.WaitGroup
 	for where, read := range map[string]func() (int, error){
 		"on the node": func() (int, error) {
@@ -125,11 +125,11 @@ func neverEmpty(t *testing.T, point string, c *simnode.Container) (end func()) {
 		group.Go(func() {
 			for {
 				if n, err := read(); err == nil && n == 0 {
-					t.Errorf("%s: an empty folder", where)
+					t.Errorf("%s: an empty directory", where)
 					return
 				}
 				select {
-				case <-told:
+				case <-stop:
 					return
 				default:
 				}
@@ -137,7 +137,7 @@ func neverEmpty(t *testing.T, point string, c *simnode.Container) (end func()) {
 		})
 	}
 	end = sync.OnceFunc(func() {
-		close(told)
+		close(stop)
 		group.Wait()
 	})
 	t.Cleanup(end)

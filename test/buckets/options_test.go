@@ -92,7 +92,7 @@ func TestTheKMSKeyAndRequesterPaysOfASecretReachTheServer(t *testing.T) {
 func TestAStoreThatIgnoresConditionsIsReportedOnAReadyPod(t *testing.T) {
 	w := newWorld(t)
 	w.makePublic() // an unsigned request can be edited
-	events := &told{}
+	events := &eventLog{}
 	w.Events = events
 	w.intercept(func(r *http.Request) {
 		r.Header.Del("If-Match")

@@ -19,8 +19,8 @@ import (
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
-// refused grants a bucket that cannot be mounted, and looks for what is left.
-func (w *world) refused(name, source string, data map[string][]byte, code, says string) {
+// refused grants a bucket that cannot be mounted, and checks that nothing is left behind.
+func (w *world) refused(name, source string, data map[string][]byte, code, message string) {
 	w.t.Helper()
 	p, c := w.pod(name)
 	if data != nil {
@@ -28,11 +28,11 @@ func (w *world) refused(name, source string, data map[string][]byte, code, says 
 	}
 	p.Grant(bucketGrant(source, grant.ReadWrite))
 	st := p.AwaitStatus(failedWith(code))
-	if !strings.Contains(st.Messages["data"], says) || len(st.Mounted) != 0 {
-		w.t.Errorf("%s: the answer is %s %v, want one that says %q", name, st.State, st.Messages, says)
+	if !strings.Contains(st.Messages["data"], message) || len(st.Mounted) != 0 {
+		w.t.Errorf("%s: the status is %s %v, want a message with %q", name, st.State, st.Messages, message)
 	}
 	if _, err := c.Stat(in + "data"); err == nil {
-		w.t.Errorf("%s: the sandbox has a folder", name)
+		w.t.Errorf("%s: the sandbox has a directory", name)
 	}
 	p.Annotate(nil)
 	p.Reconcile()
@@ -64,7 +64,7 @@ func TestAnUnreachableServerFailsWithinATimeoutAndIsMountedAfterItRecovers(t *te
 	w.secrets.Put(p, "session", w.s3.Key().Data())
 	p.Grant(bucketGrant(bucketName, grant.ReadWrite))
 	p.AwaitStatus(failedWith("MOUNT_FAILED"))
-	w.s3.Mend()
+	w.s3.ClearFaults()
 	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a" {
 		t.Errorf("%q, %v", got, err)
@@ -85,8 +85,8 @@ func TestAServerWithAPrivateCAIsTrustedOnlyIfThatCAIsConfigured(t *testing.T) {
 	w.refused("untrusted", bucketName, w.s3.Key().Data(), "MOUNT_FAILED", "certificate")
 }
 
-// ask asks for a session with a token, as a process of a bucket does.
-func (w *world) ask(token string) (status int, answer string) {
+// fetchCredentials requests a session with a token, as a bucket's daemon does.
+func (w *world) fetchCredentials(token string) (status int, response string) {
 	t := w.t
 	t.Helper()
 	l, err := w.supervisor.Client().Listener(t.Context())
@@ -109,7 +109,7 @@ func (w *world) ask(token string) (status int, answer string) {
 	return resp.StatusCode, string(body)
 }
 
-// tokenOf is what the process of a mount asks with.
+// tokenOf returns the token with which a mount's daemon fetches its credentials.
 func (w *world) tokenOf(use string) string {
 	w.t.Helper()
 	return w.setting(use, "environ", "AWS_CONTAINER_AUTHORIZATION_TOKEN")
@@ -153,22 +153,22 @@ func TestOneMountCannotFetchTheCredentialsOfAnother(t *testing.T) {
 	q.Grant(granted)
 	q.AwaitStatus(isReady)
 	for _, token := range []string{"", "x", credentials.NewToken()} {
-		if status, answer := w.ask(token); status != http.StatusForbidden || answer != "" {
-			t.Errorf("token %q: status %d, %d bytes", token, status, len(answer))
+		if status, response := w.fetchCredentials(token); status != http.StatusForbidden || response != "" {
+			t.Errorf("token %q: status %d, %d bytes", token, status, len(response))
 		}
 	}
 	all := map[string]s3test.Credentials{p.UID + "/data": first, p.UID + "/more": second, q.UID + "/data": third}
 	check := func() {
 		t.Helper()
 		for use := range all {
-			status, answer := w.ask(w.tokenOf(use))
+			status, response := w.fetchCredentials(w.tokenOf(use))
 			if status != http.StatusOK {
 				t.Errorf("%s: status %d", use, status)
 			}
 			for other, key := range all {
 				for _, value := range []string{key.AccessKeyID, key.SecretAccessKey, key.SessionToken} {
-					if strings.Contains(answer, value) != (other == use) {
-						t.Errorf("whether the answer to %s has the keys of %s: %v", use, other, other != use)
+					if strings.Contains(response, value) != (other == use) {
+						t.Errorf("whether the response to %s has the keys of %s: %v", use, other, other != use)
 					}
 				}
 			}
@@ -179,12 +179,12 @@ func TestOneMountCannotFetchTheCredentialsOfAnother(t *testing.T) {
 	p.AwaitStatus(isReady)
 	q.AwaitStatus(isReady)
 	check()
-	// What was revoked is asked for in vain.
+	// The token of a revoked grant is refused.
 	token := w.tokenOf(p.UID + "/more")
 	p.Grant(bucketGrant(bucketName, grant.ReadWrite))
 	p.AwaitStatus(isReady)
 	w.within(time.Minute, "the token is of no use", func() bool {
-		status, _ := w.ask(token)
+		status, _ := w.fetchCredentials(token)
 		return status == http.StatusForbidden
 	})
 }
@@ -231,7 +231,7 @@ func TestTheKeysDoNotLeak(t *testing.T) {
 	p, c := w.granted("pod", bucketName, grant.ReadWrite, key)
 	must(t, c.WriteFile(in+"data/b.txt", []byte("b"), 0o644))
 	pid := w.supervisor.PID(p.UID + "/data")
-	texts := map[string]string{"the answer": p.Status().Encode(), "the log": w.log.String()}
+	texts := map[string]string{"the status": p.Status().Encode(), "the log": w.log.String()}
 	for _, name := range []string{"cmdline", "environ", "status"} {
 		texts[name] = read(t, filepath.Join("/proc", itoa(pid), name))
 	}
@@ -249,7 +249,7 @@ func TestTheKeysDoNotLeak(t *testing.T) {
 	if !strings.Contains(texts["cmdline"], "--bucket="+bucketName) {
 		t.Errorf("this is no process of a bucket: %q", texts["cmdline"])
 	}
-	// It is nobody, and can become nothing else.
+	// It has no capabilities, and cannot gain any.
 	for _, line := range []string{"CapEff:\t0000000000000000", "CapPrm:\t0000000000000000", "CapInh:\t0000000000000000", "NoNewPrivs:\t1"} {
 		if !strings.Contains(texts["status"], line) {
 			t.Errorf("the process has not %q", line)

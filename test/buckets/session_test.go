@@ -76,7 +76,7 @@ func TestAnOpenFileStaysReadableAcrossSessionExpiry(t *testing.T) {
 	}
 	reads += load()
 	if got := w.supervisor.PID(p.UID + "/data"); got != pid || w.mountIDs(p) != mounts {
-		t.Errorf("it was made anew: pid %d, was %d; mounts %s, were %s", got, pid, w.mountIDs(p), mounts)
+		t.Errorf("it was remounted: pid %d, was %d; mounts %s, were %s", got, pid, w.mountIDs(p), mounts)
 	}
 	t.Logf("%d reads over %d sessions", reads, ends)
 }
@@ -119,7 +119,7 @@ func TestASessionThatIsNotRefreshedIsAnErrorAndNoHang(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.s3.Put(bucketName, "a.txt", []byte("a"))
-	events := &told{}
+	events := &eventLog{}
 	w.Events = events
 	w.restart()
 	p, c := w.grantedForAWhile("pod", bucketName, grant.ReadWrite)
@@ -128,7 +128,7 @@ func TestASessionThatIsNotRefreshedIsAnErrorAndNoHang(t *testing.T) {
 		t.Errorf("the events are %s", text)
 	}
 	if !strings.Contains(st.Messages["data"], "expired") || st.State != grant.StateDegraded {
-		t.Errorf("the answer is %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	began := time.Now()
 	if got, err := c.ReadFile(in + "data/a.txt"); err == nil {
@@ -169,15 +169,15 @@ func TestADeletedSecretIsReportedAndARotatedOneIsUsed(t *testing.T) {
 	}
 }
 
-// told are the events of a node, as text.
-type told struct{ textlog.Log }
+// eventLog records the Events of a node as text.
+type eventLog struct{ textlog.Log }
 
 // Event implements agent.Events.
-func (e *told) Event(_ plan.Pod, _ bool, reason, message string) {
+func (e *eventLog) Event(_ plan.Pod, _ bool, reason, message string) {
 	fmt.Fprintln(&e.Log, reason, message)
 }
 
-// mountIDs are the kernel's numbers of what stands at the Pod's target.
+// mountIDs returns the IDs of the mounts at the Pod's target.
 func (w *world) mountIDs(p *agenttest.Pod) string {
 	w.t.Helper()
 	ms, err := new(mnt.Kernel).List()

@@ -161,12 +161,12 @@ func (w *world) grantedForAWhile(name, source string, mode grant.Mode) (*agentte
 	return p, container
 }
 
-// renewing has the Pod's session renewed, from now on until it is told to end.
+// renewing renews the Pod's session periodically, until end is called.
 func (w *world) renewing(p *agenttest.Pod) (end func()) {
 	w.t.Helper()
 	put := func() { w.secrets.Put(p, "session", w.s3.Session(sessionLength).Data()) }
 	put()
-	told, ended := make(chan struct{}), make(chan struct{})
+	stop, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
 		tick := time.NewTicker(sessionLength / 4)
@@ -175,12 +175,12 @@ func (w *world) renewing(p *agenttest.Pod) (end func()) {
 			select {
 			case <-tick.C:
 				put()
-			case <-told:
+			case <-stop:
 				return
 			}
 		}
 	}()
-	end = sync.OnceFunc(func() { close(told); <-ended })
+	end = sync.OnceFunc(func() { close(stop); <-ended })
 	w.t.Cleanup(end)
 	return end
 }

@@ -86,8 +86,8 @@ func (b buckets) PutObject(ctx context.Context, input s3response.PutObjectInput)
 	return out, again(err, *input.Bucket, *input.Key)
 }
 
-// again has the client repeat what failed because its folder went with the last other
-// object in it: the gateway takes that for a conflict, and S3 has no folders.
+// again has the client repeat what failed because its directory went with the last other
+// object in it: the gateway takes that for a conflict, and S3 has no directories.
 func again(err error, bucket, key string) error {
 	if !errors.Is(err, s3err.GetAPIError(s3err.ErrExistingObjectIsDirectory)) {
 		return err
@@ -157,7 +157,7 @@ func etag(bucket, key string) string {
 
 // lockStores keeps objects from being stored under a key until the file is closed. It
 // takes the lock that the gateway takes for the moment in which it puts a new object
-// into its place: posix/objlock.go says where that is.
+// into its place; see posix/objlock.go.
 func lockStores(bucket, key string) (*os.File, error) {
 	dir := filepath.Join(".vgwlocks", fmt.Sprintf("%x", sha256.Sum256([]byte(bucket))))
 	if err := os.MkdirAll(dir, 0o755); err != nil {

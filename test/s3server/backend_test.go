@@ -16,8 +16,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 )
 
-// ask signs a request and returns the answer's status, headers and body.
-func (s *server) ask(method, path, body string, headers ...string) (int, http.Header, string) {
+// request sends a signed request, and returns the response's status, headers and body.
+func (s *server) request(method, path, body string, headers ...string) (int, http.Header, string) {
 	r, err := http.NewRequestWithContext(s.t.Context(), method, s.Endpoint+path, strings.NewReader(body))
 	if err != nil {
 		s.t.Error(err)
@@ -31,17 +31,17 @@ func (s *server) ask(method, path, body string, headers ...string) (int, http.He
 	if err := v4.NewSigner().SignHTTP(s.t.Context(), keys, r, "UNSIGNED-PAYLOAD", "s3", s.Region, time.Now()); err != nil {
 		s.t.Error(err)
 	}
-	answer, err := http.DefaultClient.Do(r)
+	resp, err := http.DefaultClient.Do(r)
 	if err != nil {
 		s.t.Error(err)
 		return 0, nil, ""
 	}
-	defer answer.Body.Close()
-	content, err := io.ReadAll(answer.Body)
+	defer resp.Body.Close()
+	content, err := io.ReadAll(resp.Body)
 	if err != nil {
 		s.t.Error(err)
 	}
-	return answer.StatusCode, answer.Header, string(content)
+	return resp.StatusCode, resp.Header, string(content)
 }
 
 func etagOf(content string) string { return fmt.Sprintf(`"%x"`, md5.Sum([]byte(content))) }
@@ -51,7 +51,7 @@ func TestConditionsAreObeyed(t *testing.T) {
 	const from, ifMatch, ifNoneMatch, fromIfMatch = "X-Amz-Copy-Source", "If-Match", "If-None-Match", "X-Amz-Copy-Source-If-Match"
 	right, wrong := etagOf("there"), etagOf("other")
 	bare := strings.Trim(right, `"`)
-	_, _, made := s.ask("POST", "/data/there?uploads", "")
+	_, _, made := s.request("POST", "/data/there?uploads", "")
 	_, id, _ := strings.Cut(made, "<UploadId>")
 	id, _, _ = strings.Cut(id, "<")
 	upload := "?uploadId=" + id
@@ -93,21 +93,21 @@ func TestConditionsAreObeyed(t *testing.T) {
 		{"POST", "there" + upload, []string{ifNoneMatch, "*"}, 412},
 		{"POST", "there" + upload, []string{ifMatch, right}, 200},
 	} {
-		s.ask("PUT", "/data/there", "there")
-		s.ask("PUT", "/data/source", "source", "X-Amz-Meta-Of", "source", "Content-Type", "text/x-source")
-		s.ask("DELETE", "/data/none", "")
+		s.request("PUT", "/data/there", "there")
+		s.request("PUT", "/data/source", "source", "X-Amz-Meta-Of", "source", "Content-Type", "text/x-source")
+		s.request("DELETE", "/data/none", "")
 		body := ""
 		if c.method == "PUT" && c.headers[0] != from {
 			body = "new"
 		} else if c.method == "POST" {
 			body = "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>" + etagOf("source") + "</ETag></Part></CompleteMultipartUpload>"
 		}
-		status, _, answer := s.ask(c.method, "/data/"+c.path, body, c.headers...)
+		status, _, text := s.request(c.method, "/data/"+c.path, body, c.headers...)
 		if status != c.want {
-			t.Errorf("%s %s %q: got %d, want %d: %s", c.method, c.path, c.headers, status, c.want, answer)
+			t.Errorf("%s %s %q: got %d, want %d: %s", c.method, c.path, c.headers, status, c.want, text)
 		}
 		if c.headers[0] == from && status == 200 && !strings.Contains(c.path, "?") && c.headers[1] == "/data/source" {
-			_, headers, content := s.ask("GET", "/data/"+c.path, "")
+			_, headers, content := s.request("GET", "/data/"+c.path, "")
 			if content != "source" || headers.Get("X-Amz-Meta-Of") != "source" || headers.Get("Content-Type") != "text/x-source" {
 				t.Errorf("%s %s %q: the copy is %q, %v", c.method, c.path, c.headers, content, headers)
 			}
@@ -124,7 +124,7 @@ func TestAnETagIsOfWhatComesWithIt(t *testing.T) {
 	}
 	put := func() {
 		for _, content := range contents {
-			s.ask("PUT", "/data/changes", content)
+			s.request("PUT", "/data/changes", content)
 		}
 	}
 	put()
@@ -140,10 +140,10 @@ func TestAnETagIsOfWhatComesWithIt(t *testing.T) {
 	for range 3 {
 		group.Go(func() {
 			for c := s.client(s.Credentials); !done.Load() && !t.Failed(); {
-				if _, headers, content := s.ask("GET", "/data/changes", ""); contents[headers.Get("ETag")] != content {
+				if _, headers, content := s.request("GET", "/data/changes", ""); contents[headers.Get("ETag")] != content {
 					t.Errorf("GET: %.5q has the ETag of %.5q", content, contents[headers.Get("ETag")])
 				}
-				if _, headers, _ := s.ask("HEAD", "/data/changes", ""); fmt.Sprint(len(contents[headers.Get("ETag")])) != headers.Get("Content-Length") {
+				if _, headers, _ := s.request("HEAD", "/data/changes", ""); fmt.Sprint(len(contents[headers.Get("ETag")])) != headers.Get("Content-Length") {
 					t.Error("HEAD: a size of another object")
 				}
 				list, err := c.ListObjectsV2(t.Context(), &s3.ListObjectsV2Input{Bucket: &bucket, Prefix: &prefix})
@@ -158,21 +158,21 @@ func TestAnETagIsOfWhatComesWithIt(t *testing.T) {
 
 func TestAConditionHoldsWhenTheRequestIsDone(t *testing.T) {
 	s := start(t)
-	s.ask("PUT", "/data/source", "source")
+	s.request("PUT", "/data/source", "source")
 	for range 200 {
-		s.ask("PUT", "/data/file", "old")
+		s.request("PUT", "/data/file", "old")
 		var group sync.WaitGroup
-		group.Go(func() { s.ask("DELETE", "/data/file", "", "If-Match", etagOf("old")) })
-		group.Go(func() { s.ask("PUT", "/data/file", "new") })
+		group.Go(func() { s.request("DELETE", "/data/file", "", "If-Match", etagOf("old")) })
+		group.Go(func() { s.request("PUT", "/data/file", "new") })
 		group.Wait()
-		if status, _, content := s.ask("GET", "/data/file", ""); content != "new" {
+		if status, _, content := s.request("GET", "/data/file", ""); content != "new" {
 			t.Fatalf("the deletion of the old object took the new one: %d, %s", status, content)
 		}
-		s.ask("DELETE", "/data/file", "")
+		s.request("DELETE", "/data/file", "")
 		var won atomic.Int32
 		for range 3 {
 			group.Go(func() {
-				if status, _, _ := s.ask("PUT", "/data/file", "", "X-Amz-Copy-Source", "/data/source", "If-None-Match", "*"); status == 200 {
+				if status, _, _ := s.request("PUT", "/data/file", "", "X-Amz-Copy-Source", "/data/source", "If-None-Match", "*"); status == 200 {
 					won.Add(1)
 				}
 			})
@@ -187,20 +187,20 @@ func TestAConditionHoldsWhenTheRequestIsDone(t *testing.T) {
 func TestAFolderThatGoesIsNoConflict(t *testing.T) {
 	s := start(t)
 	for range 500 {
-		s.ask("PUT", "/data/a/b/c/old", "old")
+		s.request("PUT", "/data/a/b/c/old", "old")
 		var group sync.WaitGroup
-		group.Go(func() { s.ask("DELETE", "/data/a/b/c/old", "") })
+		group.Go(func() { s.request("DELETE", "/data/a/b/c/old", "") })
 		group.Go(func() {
-			status, _, answer := s.ask("PUT", "/data/a/b/c/new", "new")
+			status, _, text := s.request("PUT", "/data/a/b/c/new", "new")
 			if status != 200 && status != 503 {
-				t.Errorf("got %d: %s", status, answer)
+				t.Errorf("got %d: %s", status, text)
 			}
 		})
 		group.Wait()
-		s.ask("DELETE", "/data/a/b/c/new", "")
+		s.request("DELETE", "/data/a/b/c/new", "")
 	}
-	s.ask("PUT", "/data/folder/file", "there")
-	if status, _, answer := s.ask("PUT", "/data/folder", "x"); status != 409 {
-		t.Errorf("an object in the place of a folder: got %d: %s", status, answer)
+	s.request("PUT", "/data/folder/file", "there")
+	if status, _, text := s.request("PUT", "/data/folder", "x"); status != 409 {
+		t.Errorf("an object in the place of a directory: got %d: %s", status, text)
 	}
 }

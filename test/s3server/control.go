@@ -39,14 +39,16 @@ func controlHandler(s *sessions, f *faults, g *gate) http.Handler {
 		next := &fault{kind: r.FormValue("kind"), operation: r.FormValue("operation")}
 		if text := r.FormValue("times"); text != "" {
 			var err error
-			if next.times, err = strconv.Atoi(text); err != nil || next.times <= 0 {
+			next.times, err = strconv.Atoi(text)
+			if err != nil || next.times <= 0 {
 				http.Error(w, "times must be a positive number", http.StatusBadRequest)
 				return
 			}
 		}
 		if text := r.FormValue("share"); text != "" {
 			var err error
-			if next.share, err = strconv.ParseFloat(text, 64); err != nil || !(next.share > 0 && next.share <= 1) {
+			next.share, err = strconv.ParseFloat(text, 64)
+			if err != nil || !(next.share > 0 && next.share <= 1) {
 				http.Error(w, "share must be more than 0 and at most 1", http.StatusBadRequest)
 				return
 			}

@@ -10,14 +10,14 @@ import (
 
 // What a fault may be. Those of the whole server take no operation, times or share.
 const (
-	faultCut         = "cut"         // the body of an answer ends early, and so does the connection
+	faultCut         = "cut"         // the response body ends early, and so does the connection
 	faultHang        = "hang"        // requests wait until the fault ends
 	faultLate        = "late"        // the same, and they are executed some time before
-	faultLost        = "lost"        // requests are executed, and the connection is closed instead of an answer
+	faultLost        = "lost"        // requests are executed, and the connection is closed instead of a response
 	faultPage        = "page"        // status 200 with the HTML of a proxy
 	faultRefuse      = "refuse"      // of the whole server: the port is closed and every connection is cut
-	faultSlow        = "slow"        // the body of an answer comes slowly
-	faultStall       = "stall"       // of the whole server: as hang, and answers under way stop
+	faultSlow        = "slow"        // the response body arrives slowly
+	faultStall       = "stall"       // of the whole server: as hang, and responses in progress stop
 	faultUnavailable = "unavailable" // status 503, SlowDown
 )
 
@@ -51,7 +51,7 @@ type faults struct {
 	front *front
 
 	mu  sync.Mutex
-	now *fault // nil: the server is whole
+	now *fault // nil: no fault
 }
 
 // begin replaces the fault that there is.
@@ -75,7 +75,7 @@ func (f *faults) begin(next *fault) error {
 	return nil
 }
 
-// end returns when the server is whole again and late requests have been executed.
+// end returns when the fault is over and late requests have been executed.
 func (f *faults) end() error {
 	f.mu.Lock()
 	ended := f.now
@@ -94,9 +94,9 @@ func (f *faults) end() error {
 	return err
 }
 
-// meet returns the fault that a request of the operation meets, or one without a kind.
-// The caller of a late one says when it is done.
-func (f *faults) meet(operation string) *fault {
+// match returns the fault that applies to a request for the operation, or one without a kind. For a
+// late fault, the caller must call late.Done.
+func (f *faults) match(operation string) *fault {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	met := f.now
@@ -104,7 +104,7 @@ func (f *faults) meet(operation string) *fault {
 		return &fault{}
 	}
 	if met.times == 1 {
-		met.times = -1 // nobody else meets it
+		met.times = -1 // it applies to no further request
 	} else if met.times > 1 {
 		met.times--
 	}

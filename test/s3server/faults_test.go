@@ -25,7 +25,7 @@ func (s *server) has(key string) bool {
 	return err == nil
 }
 
-func TestACutAnswerEndsEarly(t *testing.T) {
+func TestACutResponseEndsEarly(t *testing.T) {
 	for _, args := range [][]string{nil, {"--tls"}} {
 		s := start(t, args...)
 		c := s.client(s.Credentials)
@@ -44,7 +44,7 @@ func TestACutAnswerEndsEarly(t *testing.T) {
 	}
 }
 
-func TestASlowAnswerIsWholeInTheEnd(t *testing.T) {
+func TestASlowResponseArrivesCompletely(t *testing.T) {
 	s := start(t)
 	c := s.client(s.Credentials)
 	content := strings.Repeat("0123456789", 50_000)
@@ -62,7 +62,7 @@ func TestASlowAnswerIsWholeInTheEnd(t *testing.T) {
 	}
 }
 
-func TestAPageIsAnAnswerOfNothingThatWasDone(t *testing.T) {
+func TestARequestThatGetsTheMaintenancePageIsNotExecuted(t *testing.T) {
 	s := start(t)
 	c := s.client(s.Credentials)
 	s.control("POST", "/fault?kind=page", nil)
@@ -78,15 +78,15 @@ func TestAPageIsAnAnswerOfNothingThatWasDone(t *testing.T) {
 func TestLateRequestsAreExecutedWithoutTheirClients(t *testing.T) {
 	for _, args := range [][]string{nil, {"--tls"}} {
 		s := start(t, args...)
-		hasty := s.hasty(s.Credentials, 100*time.Millisecond)
+		limited := s.clientWithTimeout(s.Credentials, 100*time.Millisecond)
 		large := strings.Repeat("0123456789", 2_000_000)
 		for _, ends := range []bool{true, false} {
 			if err := put(t, s.client(s.Credentials), "data", name, "content"); err != nil {
 				t.Fatal(err)
 			}
 			s.control("POST", "/fault?kind=late", nil)
-			if put(t, hasty, "data", "large", large) == nil || remove(t, hasty, name) == nil {
-				t.Error("an answer")
+			if put(t, limited, "data", "large", large) == nil || remove(t, limited, name) == nil {
+				t.Error("a late request got a response")
 			}
 			if ends {
 				s.control("DELETE", "/fault", nil)
@@ -107,13 +107,13 @@ func TestLateRequestsAreExecutedWithoutTheirClients(t *testing.T) {
 	}
 }
 
-func TestALostAnswerIsOfARequestThatWasExecuted(t *testing.T) {
+func TestARequestWhoseResponseIsLostIsExecuted(t *testing.T) {
 	for _, args := range [][]string{nil, {"--tls"}} {
 		s := start(t, args...)
 		c := s.client(s.Credentials)
 		s.control("POST", "/fault?kind=lost", nil)
 		if put(t, c, "data", "new", "x") == nil || remove(t, c, name) == nil {
-			t.Error("an answer")
+			t.Error("a response was not lost")
 		}
 		if !s.has("new") || s.has(name) {
 			t.Error("a request was not executed")

@@ -9,16 +9,15 @@ import (
 	"syscall"
 )
 
-// front is the port of S3: it carries bytes to the gateway, which listens on a
-// socket of its own, so that the port can be closed and opened again and answers
-// can be held back.
+// front is the S3 port. It proxies bytes to the gateway's own socket, so that the port can be closed
+// and reopened, and responses can be stalled.
 type front struct {
 	addr    net.Addr
 	backend string
 
 	mu       sync.Mutex
 	listener net.Listener
-	held     int // a socket that keeps the port while nobody listens
+	held     int // a socket that reserves the port while it is closed
 	conns    map[net.Conn]struct{}
 	stalled  chan struct{} // nil, or closed when bytes may flow
 }
@@ -78,7 +77,7 @@ func (f *front) copy(to io.Writer, from io.Reader) {
 	}
 }
 
-// keep says false where the port was closed in the meantime.
+// keep registers a connection. It returns false if the port has been closed meanwhile.
 func (f *front) keep(conn net.Conn) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -111,8 +110,8 @@ func (f *front) refuse() {
 	}
 }
 
-// holdPort binds the port and does not listen: connections are refused, and nobody
-// else is given it. It returns a descriptor, or -1 where it cannot.
+// holdPort binds the port without listening: connections are refused, and no other process is assigned
+// the port. It returns a descriptor, or -1 on failure.
 func holdPort(at net.Addr) int {
 	addr, ok := at.(*net.TCPAddr)
 	if !ok || addr.IP.To4() == nil {
@@ -122,7 +121,7 @@ func holdPort(at net.Addr) int {
 	if err != nil {
 		return -1
 	}
-	// With it a port may be bound twice, as long as nobody listens.
+	// SO_REUSEADDR allows a second bind, as long as neither socket listens.
 	err = syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1)
 	if err == nil {
 		err = syscall.Bind(fd, &syscall.SockaddrInet4{Port: addr.Port, Addr: [4]byte(addr.IP.To4())})

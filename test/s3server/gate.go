@@ -34,19 +34,19 @@ func (g *gate) serve(c fiber.Ctx) error {
 	bucket, key, _ := strings.Cut(strings.TrimPrefix(c.Path(), "/"), "/")
 	operation := operationOf(c, key)
 	g.count(operation)
-	met := g.faults.meet(operation)
+	met := g.faults.match(operation)
 	switch met.kind {
 	case faultHang, faultStall:
 		<-met.over
 	case faultUnavailable:
-		return answer(c, http.StatusServiceUnavailable, "SlowDown", "Reduce your request rate.")
+		return writeError(c, http.StatusServiceUnavailable, "SlowDown", "Reduce your request rate.")
 	case faultPage:
 		return page(c)
 	case faultLate:
-		defer func() { <-met.over }() // there is no answer before
+		defer func() { <-met.over }() // no response until the fault ends
 		defer met.late.Done()
 		if !keepBody(c) {
-			return answer(c, http.StatusBadRequest, "IncompleteBody", "The client has gone in the middle of it.")
+			return writeError(c, http.StatusBadRequest, "IncompleteBody", "The client has gone in the middle of it.")
 		}
 		select {
 		case <-met.over:
@@ -63,11 +63,11 @@ func (g *gate) serve(c fiber.Ctx) error {
 	return err
 }
 
-// execute has the gateway answer, where the credentials are for the bucket.
+// execute passes the request to the gateway, if its credentials allow it.
 func (g *gate) execute(c fiber.Ctx, bucket string) error {
 	deny := func() error {
 		g.count("refused")
-		return answer(c, http.StatusForbidden, "AccessDenied", "Access Denied.")
+		return writeError(c, http.StatusForbidden, "AccessDenied", "Access Denied.")
 	}
 	var only *policy
 	if m := credential.FindStringSubmatch(c.Get("Authorization")); m != nil {
@@ -83,7 +83,7 @@ func (g *gate) execute(c fiber.Ctx, bucket string) error {
 	}
 	err := c.Next()
 	status := c.Response().StatusCode()
-	if only != nil && status == http.StatusNotFound && !only.allowsAll(toldMissing(c)) {
+	if only != nil && status == http.StatusNotFound && !only.allowsAll(notFoundAccesses(c)) {
 		return deny()
 	}
 	if status == http.StatusForbidden || status == http.StatusUnauthorized ||
@@ -93,9 +93,8 @@ func (g *gate) execute(c fiber.Ctx, bucket string) error {
 	return err
 }
 
-// drain reads what an answer has left of a body, which would be taken for the next
-// request. It is only asked for when the answer is made: the gateway may have let go
-// of it by then.
+// drain reads the rest of the request body, which would otherwise be parsed as the next request. It gets
+// the stream only after the response is ready, because the gateway may have released it by then.
 func drain(c fiber.Ctx) {
 	if body := c.Request().BodyStream(); body != nil && c.Request().Header.ContentLength() > 0 {
 		_, _ = io.Copy(io.Discard, body) // the client has gone
@@ -144,7 +143,7 @@ func operationOf(c fiber.Ctx, key string) string {
 	return "other"
 }
 
-func answer(c fiber.Ctx, status int, code, message string) error {
+func writeError(c fiber.Ctx, status int, code, message string) error {
 	c.Set("Content-Type", "application/xml")
 	c.Status(status)
 	return c.SendString(fmt.Sprintf("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<Error><Code>%s</Code><Message>%s</Message></Error>", code, message))

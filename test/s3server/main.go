@@ -1,11 +1,11 @@
-// Command s3server serves S3 over a folder on this machine, for tests: a real
+// Command s3server serves S3 over a directory on this machine, for tests: a real
 // implementation of the protocol, sessions that expire after seconds, counts of
 // what was asked, and faults on request.
 //
 // When it is ready it prints one line of JSON, [ready], and it serves until its
 // standard input ends, so that it cannot outlive the test that started it. A
-// bucket is a folder beneath --dir, an object is a file in it: a test may make
-// both by writing files. README.md lists what the control port answers.
+// bucket is a directory beneath --dir, an object is a file in it: a test may make
+// both by writing files. README.md lists the control port's requests.
 package main
 
 import (

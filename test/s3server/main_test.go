@@ -76,7 +76,7 @@ func start(t *testing.T, args ...string) *server {
 	return s
 }
 
-func (s *server) control(method, path string, answer any) {
+func (s *server) control(method, path string, result any) {
 	s.t.Helper()
 	request, err := http.NewRequest(method, s.Control+path, nil)
 	if err != nil {
@@ -90,18 +90,18 @@ func (s *server) control(method, path string, answer any) {
 	if response.StatusCode != http.StatusOK {
 		s.t.Fatalf("%s %s: %s", method, path, response.Status)
 	}
-	if answer != nil {
-		if err := json.NewDecoder(response.Body).Decode(answer); err != nil {
+	if result != nil {
+		if err := json.NewDecoder(response.Body).Decode(result); err != nil {
 			s.t.Fatal(err)
 		}
 	}
 }
 
-// client asks once, and waits for an answer to begin as long as there is a test.
-func (s *server) client(c credentials) *s3.Client { return s.hasty(c, 0) }
+// client returns a client that neither retries nor times out.
+func (s *server) client(c credentials) *s3.Client { return s.clientWithTimeout(c, 0) }
 
-// hasty is client for a server that does not answer: it waits so long.
-func (s *server) hasty(c credentials, wait time.Duration) *s3.Client {
+// clientWithTimeout is like client, but limits the wait for response headers.
+func (s *server) clientWithTimeout(c credentials, wait time.Duration) *s3.Client {
 	transport := &http.Transport{ResponseHeaderTimeout: wait}
 	if s.CA != "" {
 		pool := x509.NewCertPool()
@@ -156,7 +156,7 @@ func TestFilesOfTheFolderAreObjects(t *testing.T) {
 	}
 }
 
-func TestASessionEndsWhenItSays(t *testing.T) {
+func TestASessionEndsAtItsExpiration(t *testing.T) {
 	s := start(t)
 	var made credentials
 	s.control("POST", "/sessions?ttl=2s", &made)
@@ -166,9 +166,9 @@ func TestASessionEndsWhenItSays(t *testing.T) {
 	}
 	c := s.client(made)
 	for {
-		asked := time.Now()
+		sent := time.Now()
 		_, err := get(t, c, "data", "folder/file")
-		if err == nil && asked.Before(ends.Add(time.Second)) {
+		if err == nil && sent.Before(ends.Add(time.Second)) {
 			continue
 		}
 		wantCode(t, err, "ExpiredToken")
@@ -242,11 +242,11 @@ func TestKeysAreScopedAndRevoked(t *testing.T) {
 
 func TestFaultsBeginAndEnd(t *testing.T) {
 	s := start(t)
-	c, hasty := s.client(s.Credentials), s.hasty(s.Credentials, time.Second)
+	c, limited := s.client(s.Credentials), s.clientWithTimeout(s.Credentials, time.Second)
 	for _, kind := range []string{"unavailable", "hang", "stall", "refuse"} {
 		s.control("POST", "/fault?kind="+kind, nil)
-		if _, err := get(t, hasty, "data", "folder/file"); err == nil {
-			t.Errorf("%s: an answer", kind)
+		if _, err := get(t, limited, "data", "folder/file"); err == nil {
+			t.Errorf("%s: the request succeeded", kind)
 		}
 		s.control("DELETE", "/fault", nil)
 		if _, err := get(t, c, "data", "folder/file"); err != nil {

@@ -74,7 +74,7 @@ const bucketARN = "arn:aws:s3:::"
 
 // accesses are all that a request does: each must be allowed.
 func accesses(c fiber.Ctx) []access {
-	bucket, key := asked(c)
+	bucket, key := bucketAndKey(c)
 	object := bucketARN + bucket + "/" + key
 	switch method := c.Method(); operationOf(c, key) {
 	case "list":
@@ -86,7 +86,7 @@ func accesses(c fiber.Ctx) []access {
 	case "get", "head":
 		return []access{{"s3:GetObject", object, nil}}
 	case "copy":
-		source, _ := url.PathUnescape(c.Get("X-Amz-Copy-Source")) // "" is nobody's
+		source, _ := url.PathUnescape(c.Get("X-Amz-Copy-Source")) // no policy allows ""
 		return []access{{"s3:GetObject", bucketARN + strings.TrimPrefix(source, "/"), nil}, {"s3:PutObject", object, nil}}
 	case "multipart":
 		if method == http.MethodDelete {
@@ -103,13 +103,13 @@ func accesses(c fiber.Ctx) []access {
 	return []access{{action: "what no test asks for"}}
 }
 
-// toldMissing is what it takes to be told that there is no object of a name.
-func toldMissing(c fiber.Ctx) []access {
-	bucket, key := asked(c)
+// notFoundAccesses are the rights that S3 requires to respond 404 instead of 403 for a missing key.
+func notFoundAccesses(c fiber.Ctx) []access {
+	bucket, key := bucketAndKey(c)
 	return []access{{"s3:ListBucket", bucketARN + bucket, map[string]string{"s3:prefix": key}}}
 }
 
-func asked(c fiber.Ctx) (bucket, key string) {
+func bucketAndKey(c fiber.Ctx) (bucket, key string) {
 	path, _ := url.PathUnescape(string(c.Request().URI().PathOriginal()))
 	bucket, key, _ = strings.Cut(strings.TrimPrefix(path, "/"), "/")
 	return bucket, key

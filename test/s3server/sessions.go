@@ -61,7 +61,7 @@ func (s *sessions) add(of scope, ttl time.Duration) credentials {
 	return made.credentials
 }
 
-// revoke says whether there was such a key.
+// revoke reports whether the key existed.
 func (s *sessions) revoke(key string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -77,8 +77,8 @@ func (s *sessions) find(key string) (session, bool) {
 	return found, known
 }
 
-// DeriveSigningKey answers for sessions and for permanent keys alike; an expired
-// session is refused as S3 does, by status 400 and not 403.
+// DeriveSigningKey handles sessions and permanent keys alike. An expired
+// session is refused with status 400, not 403, as on S3.
 func (s *sessions) DeriveSigningKey(key, token, date, region, service string) ([]byte, auth.Account, error) {
 	found, known := s.find(key)
 	switch {

@@ -88,7 +88,7 @@ type Server struct {
 	CA       string
 	// Credentials never expire.
 	Credentials Credentials
-	// Dir has a folder for each bucket, and in it a file for each object.
+	// Dir has a directory for each bucket, and in it a file for each object.
 	Dir string
 
 	t testing.TB
@@ -154,7 +154,7 @@ func (s *Server) Put(bucket, key string, content []byte) {
 func (s *Server) Session(ttl time.Duration) Credentials {
 	s.t.Helper()
 	var c Credentials
-	s.ask(http.MethodPost, "/sessions?ttl="+url.QueryEscape(ttl.String()), &c)
+	s.control(http.MethodPost, "/sessions?ttl="+url.QueryEscape(ttl.String()), &c)
 	return c
 }
 
@@ -162,7 +162,7 @@ func (s *Server) Session(ttl time.Duration) Credentials {
 func (s *Server) Limited(ttl time.Duration, policy string) Credentials {
 	s.t.Helper()
 	var c Credentials
-	s.ask(http.MethodPost, "/sessions?ttl="+url.QueryEscape(ttl.String())+"&policy="+url.QueryEscape(policy), &c)
+	s.control(http.MethodPost, "/sessions?ttl="+url.QueryEscape(ttl.String())+"&policy="+url.QueryEscape(policy), &c)
 	return c
 }
 
@@ -170,20 +170,20 @@ func (s *Server) Limited(ttl time.Duration, policy string) Credentials {
 func (s *Server) Key() Credentials {
 	s.t.Helper()
 	var c Credentials
-	s.ask(http.MethodPost, "/keys", &c)
+	s.control(http.MethodPost, "/keys", &c)
 	return c
 }
 
-// Fault makes the server fail in a way, until Mend.
+// Fault makes the server fail in the given way, until ClearFaults.
 func (s *Server) Fault(kind string) {
 	s.t.Helper()
-	s.ask(http.MethodPost, "/fault?kind="+kind, nil)
+	s.control(http.MethodPost, "/fault?kind="+kind, nil)
 }
 
-// Mend ends a fault.
-func (s *Server) Mend() {
+// ClearFaults ends a fault.
+func (s *Server) ClearFaults() {
 	s.t.Helper()
-	s.ask(http.MethodDelete, "/fault", nil)
+	s.control(http.MethodDelete, "/fault", nil)
 }
 
 // Stats is how many requests of each kind the server has had: "get", "list", "put" and
@@ -191,11 +191,11 @@ func (s *Server) Mend() {
 func (s *Server) Stats() map[string]int {
 	s.t.Helper()
 	counts := map[string]int{}
-	s.ask(http.MethodGet, "/stats", &counts)
+	s.control(http.MethodGet, "/stats", &counts)
 	return counts
 }
 
-func (s *Server) ask(method, path string, answer any) {
+func (s *Server) control(method, path string, result any) {
 	s.t.Helper()
 	req, err := http.NewRequestWithContext(s.t.Context(), method, s.Control+path, http.NoBody)
 	if err != nil {
@@ -210,8 +210,8 @@ func (s *Server) ask(method, path string, answer any) {
 	if err == nil && resp.StatusCode/100 != 2 {
 		err = fmt.Errorf("%s: %s", resp.Status, body)
 	}
-	if err == nil && answer != nil {
-		err = json.Unmarshal(body, answer)
+	if err == nil && result != nil {
+		err = json.Unmarshal(body, result)
 	}
 	if err != nil {
 		s.t.Fatalf("%s %s: %v", method, path, err)

@@ -11,7 +11,7 @@ import (
 )
 
 // keepBody reads the whole body of a request, so that it can be executed without its
-// client. It says false where the client has gone before it had sent everything.
+// client. It returns false if the client disconnected before it had sent everything.
 func keepBody(c fiber.Ctx) bool {
 	request := c.Request()
 	if request.BodyStream() == nil {
@@ -25,7 +25,7 @@ func keepBody(c fiber.Ctx) bool {
 	return true
 }
 
-// page answers as a proxy before S3 does whose operators mean well.
+// page responds with a maintenance page, like a proxy in front of S3.
 func page(c fiber.Ctx) error {
 	c.Response().Reset() // it has the headers of S3
 	c.Set("Content-Type", "text/html; charset=utf-8")
@@ -34,8 +34,7 @@ func page(c fiber.Ctx) error {
 		"<body><h1>We will be back soon</h1><p>This service is being maintained.</p></body></html>\n")
 }
 
-// spoil sends the answer itself, where it has a body: a part of it or slowly. The
-// connection ends with it.
+// spoil sends a response with a body itself, truncated or slowly, and then closes the connection.
 func spoil(c fiber.Ctx, by *fault) {
 	if c.Method() == http.MethodHead {
 		return
