@@ -19,12 +19,12 @@ type objects struct {
 	version map[string]int // counts the changes of a name
 }
 
-// bucket is a filesystem that stores whole files at fsync and close, in memory, and that
-// can be disturbed, killed, and made to lie.
+// bucket is an in-memory filesystem that uploads whole files at fsync and close. It can be given
+// faults, restarts, and a bug for the checker to find.
 type bucket struct {
 	mu      sync.Mutex
 	store   objects
-	lie     string
+	bug     string
 	bad     bool
 	files   map[string]*inode
 	handles map[int]*handle
@@ -42,8 +42,8 @@ type handle struct {
 	flags int
 }
 
-func newBucket(lie string) *bucket {
-	b := &bucket{lie: lie, store: objects{files: map[string][]byte{}, folders: map[string]bool{}, version: map[string]int{}}}
+func newBucket(bug string) *bucket {
+	b := &bucket{bug: bug, store: objects{files: map[string][]byte{}, folders: map[string]bool{}, version: map[string]int{}}}
 	b.restart()
 	return b
 }
@@ -77,8 +77,8 @@ func (b *bucket) stored(name string) ([]byte, error) {
 	return data, nil
 }
 
-// change changes a name in the store. In bad weather it may fail, and happen never, all
-// the same, or later.
+// change changes a name in the store. During a fault it may fail, and then take effect at once, later
+// or never.
 func (b *bucket) change(name string, do func()) syscall.Errno {
 	now := func() {
 		do()
@@ -95,7 +95,7 @@ func (b *bucket) change(name string, do func()) syscall.Errno {
 		time.AfterFunc(rand.N(40*time.Millisecond), func() {
 			b.mu.Lock()
 			defer b.mu.Unlock()
-			if b.store.version[name] == version || b.lie == "a store that was given up replaces a newer one" {
+			if b.store.version[name] == version || b.bug == "a store that was given up replaces a newer one" {
 				now()
 			}
 		})
@@ -110,16 +110,16 @@ func (b *bucket) put(i *inode) syscall.Errno {
 		return 0
 	case i.broken:
 		return syscall.EIO
-	case b.lie == "a store is not made" && rand.IntN(20) == 0:
+	case b.bug == "a store is not made" && rand.IntN(20) == 0:
 		i.dirty = false
 		return 0
 	}
 	errno := b.change(name, func() { b.store.files[name] = data })
 	i.dirty, i.broken = errno != 0, errno != 0
-	if errno != 0 && b.lie == "half a file is stored" {
+	if errno != 0 && b.bug == "half a file is stored" {
 		b.store.files[name] = data[:len(data)/2]
 	}
-	if errno != 0 && b.lie == "the second fsync says all is well" {
+	if errno != 0 && b.bug == "the second fsync hides the failure" {
 		i.dirty, i.broken = false, false
 	}
 	return errno
@@ -130,7 +130,7 @@ func (b *bucket) remove(name string) syscall.Errno {
 	if i == nil {
 		return syscall.ENOENT
 	}
-	if b.lie != "a removed file is there after a restart" {
+	if b.bug != "a removed file is there after a restart" {
 		if errno := b.change(name, func() { delete(b.store.files, name) }); errno != 0 {
 			return errno
 		}
@@ -140,7 +140,7 @@ func (b *bucket) remove(name string) syscall.Errno {
 }
 
 func (b *bucket) forget(name string) {
-	if i := b.files[name]; i != nil && b.lie != "a removed file is stored" {
+	if i := b.files[name]; i != nil && b.bug != "a removed file is stored" {
 		i.path = ""
 	}
 	delete(b.files, name)
@@ -199,18 +199,18 @@ func (b *bucket) open(name string, flags int) (int, syscall.Errno) {
 }
 
 // do implements [caller].
-func (b *bucket) do(q call) (a answer, _ error) {
+func (b *bucket) do(q call) (a response, _ error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	q.Path, q.To = strings.TrimPrefix(q.Path, "/"), strings.TrimPrefix(q.To, "/")
 	if b.bad && q.Do != "close" && rand.IntN(10) == 0 {
-		return answer{Errno: syscall.EIO}, nil
+		return response{Errno: syscall.EIO}, nil
 	}
 	if q.Path == "" && q.Do != "readdir" {
 		if h := b.handles[q.FD]; h != nil {
 			return b.onHandle(h, q), nil
 		}
-		return answer{Errno: syscall.ENOTCONN}, nil
+		return response{Errno: syscall.ENOTCONN}, nil
 	}
 	switch q.Do {
 	case "open":
@@ -243,13 +243,13 @@ func (b *bucket) do(q call) (a answer, _ error) {
 	return a, nil
 }
 
-func (b *bucket) onHandle(h *handle, q call) (a answer) {
+func (b *bucket) onHandle(h *handle, q call) (a response) {
 	writing := q.Do == "truncate" || q.writes()
 	if writing && b.bad && rand.IntN(5) == 0 {
 		h.broken = true
 	}
 	if writing && h.broken && (q.Do != "truncate" || q.Offset != 0) {
-		return answer{Errno: syscall.EIO}
+		return response{Errno: syscall.EIO}
 	}
 	switch {
 	case q.Do == "truncate":
@@ -295,8 +295,8 @@ func (b *bucket) onFolder(q call) syscall.Errno {
 	return 0
 }
 
-func checkBucket(t testing.TB, lie string, seed uint64, long time.Duration) {
-	b := newBucket(lie)
+func checkBucket(t testing.TB, bug string, seed uint64, long time.Duration) {
+	b := newBucket(bug)
 	check(t, Options{
 		Dir: "/", Seed: seed, Duration: long,
 		MayRefuse:   func(_ string, errno syscall.Errno) bool { return errno == syscall.EXDEV },
@@ -314,18 +314,18 @@ func TestABucketThatFailsPasses(t *testing.T) {
 }
 
 func TestAnIncorrectBucketIsDetected(t *testing.T) {
-	for _, lie := range []string{
+	for _, bug := range []string{
 		"a store is not made",
 		"a store that was given up replaces a newer one",
 		"half a file is stored",
-		"the second fsync says all is well",
+		"the second fsync hides the failure",
 		"a removed file is stored",
 		"a removed file is there after a restart",
 	} {
-		t.Run(lie, func(t *testing.T) {
+		t.Run(bug, func(t *testing.T) {
 			t.Parallel()
 			inner := &recorder{TB: t}
-			checkBucket(inner, lie, 1, 20*time.Second)
+			checkBucket(inner, bug, 1, 20*time.Second)
 			if len(inner.errors) != 1 {
 				t.Fatalf("%d failures: %q", len(inner.errors), inner.errors)
 			}

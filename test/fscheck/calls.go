@@ -29,12 +29,12 @@ func Main() {
 	// A page of a mapped file that cannot be read is an error here, not the end.
 	debug.SetPanicOnFault(true)
 	unix.Umask(0o022)
-	calls, answers := gob.NewDecoder(os.Stdin), gob.NewEncoder(os.Stdout)
+	calls, responses := gob.NewDecoder(os.Stdin), gob.NewEncoder(os.Stdout)
 	for {
 		var q call
 		err := calls.Decode(&q)
 		if err == nil {
-			err = answers.Encode(serve(q))
+			err = responses.Encode(serve(q))
 		}
 		if errors.Is(err, io.EOF) {
 			os.Exit(0)
@@ -46,7 +46,7 @@ func Main() {
 	}
 }
 
-func serve(q call) (a answer) {
+func serve(q call) (a response) {
 	var err error
 	switch q.Do {
 	case "open":
@@ -81,7 +81,7 @@ func serve(q call) (a answer) {
 	return a
 }
 
-func servePath(q call, a *answer) error {
+func servePath(q call, a *response) error {
 	switch q.Do {
 	case "stat":
 		var s unix.Stat_t
@@ -135,7 +135,7 @@ func read(fd int, offset int64, length int) ([]byte, error) {
 }
 
 // mapped reads or writes a part of a file in memory. N is how far it came.
-func mapped(q call, a *answer) (err error) {
+func mapped(q call, a *response) (err error) {
 	// As every program does that maps a file: it must know how long that is now.
 	if err := unix.Fstat(q.FD, &unix.Stat_t{}); err != nil {
 		return err

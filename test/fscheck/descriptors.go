@@ -12,7 +12,7 @@ const largest = 6 << 20
 
 // length returns how much to write: mostly little, sometimes around the sizes at which
 // the kernel and stores cut.
-func (c *crew) length() int {
+func (c *worker) length() int {
 	r := c.rand
 	switch k := r.IntN(100); {
 	case c.LargeFiles && k%2 == 0:
@@ -39,11 +39,11 @@ func place(r *rand.Rand, size int) int64 {
 	return int64(r.IntN(3 << 20))
 }
 
-func (c *crew) onDescriptor(d *descriptor) {
+func (c *worker) onDescriptor(d *descriptor) {
 	f := d.file
 	r := c.rand.IntN(100)
 	if f.broken {
-		// What it holds is not sure: only what would be acknowledged says something.
+		// Its content is unknown, so only writes and their acknowledgements can be checked.
 		r = 30 + c.rand.IntN(70)
 	}
 	switch {
@@ -66,7 +66,7 @@ func (c *crew) onDescriptor(d *descriptor) {
 	}
 }
 
-func (c *crew) read(d *descriptor) {
+func (c *worker) read(d *descriptor) {
 	if !d.read {
 		return
 	}
@@ -74,20 +74,20 @@ func (c *crew) read(d *descriptor) {
 	if c.rand.IntN(4) == 0 {
 		q.Offset, q.Length = 0, 2*largest
 	}
-	c.hold(d, q)
+	c.checkRead(d, q)
 }
 
-func (c *crew) mapRead(d *descriptor) {
+func (c *worker) mapRead(d *descriptor) {
 	size := len(d.file.bytes)
 	if !d.read || size == 0 {
 		return
 	}
 	at := c.rand.IntN(size)
-	c.hold(d, call{Do: "map", Offset: int64(at), Length: min(c.length(), size-at)})
+	c.checkRead(d, call{Do: "map", Offset: int64(at), Length: min(c.length(), size-at)})
 }
 
-// hold reads and holds it against what the file has.
-func (c *crew) hold(d *descriptor, q call) {
+// checkRead reads, and compares the data with the model.
+func (c *worker) checkRead(d *descriptor, q call) {
 	f := d.file
 	a := c.through(d, q)
 	if !a.ok() {
@@ -96,11 +96,11 @@ func (c *crew) hold(d *descriptor, q call) {
 	start := min(int(q.Offset), len(f.bytes))
 	right := f.bytes[start:min(start+q.Length, len(f.bytes))]
 	if !bytes.Equal(right, a.Data) {
-		c.fail(f.name, f, "%s: wrong content: %s", a.entry.call, c.story.difference(right, a.Data, q.Offset))
+		c.fail(f.name, f, "%s: wrong content: %s", a.entry.call, c.history.difference(right, a.Data, q.Offset))
 	}
 }
 
-func (c *crew) write(d *descriptor) {
+func (c *worker) write(d *descriptor) {
 	f := d.file
 	q := call{Do: "write", Offset: place(c.rand, len(f.bytes)), Length: c.length()}
 	if d.append {
@@ -111,7 +111,7 @@ func (c *crew) write(d *descriptor) {
 	}
 }
 
-func (c *crew) mapWrite(d *descriptor) {
+func (c *worker) mapWrite(d *descriptor) {
 	size := len(d.file.bytes)
 	if size == 0 {
 		return
@@ -126,13 +126,13 @@ func (c *crew) mapWrite(d *descriptor) {
 	}
 }
 
-// written writes, and says whether all of it was.
-func (c *crew) written(d *descriptor, q call) bool {
+// written writes, and reports whether the write was complete.
+func (c *worker) written(d *descriptor, q call) bool {
 	f := d.file
 	a := c.through(d, q)
 	if a.refused {
 		// The kernel's pages keep what was refused until the filesystem has them dropped, which it
-		// can do only after its answer.
+		// can do only after its reply.
 		f.broken = true
 		return false
 	}
@@ -147,14 +147,14 @@ func (c *crew) written(d *descriptor, q call) bool {
 	if a.ok() && a.N == q.Length {
 		return true
 	}
-	if a.ok() && !f.broken && !c.weather.mayFail(a.start) && (c.MayFail == nil || !c.MayFail("write", syscall.ENOSPC)) {
+	if a.ok() && !f.broken && !c.faults.mayFail(a.start) && (c.MayFail == nil || !c.MayFail("write", syscall.ENOSPC)) {
 		c.fail(f.name, f, "%s: only %d bytes were written", a.entry.call, a.N)
 	}
 	c.perhaps(f, whole)
 	return false
 }
 
-func (c *crew) truncate(d *descriptor) {
+func (c *worker) truncate(d *descriptor) {
 	f := d.file
 	size := c.size(f)
 	a := c.through(d, call{Do: "truncate", Offset: size})
@@ -162,14 +162,14 @@ func (c *crew) truncate(d *descriptor) {
 	c.truncated(f, size, a)
 }
 
-func (c *crew) size(f *file) int64 {
+func (c *worker) size(f *file) int64 {
 	if f.broken || c.rand.IntN(4) == 0 {
 		return 0
 	}
 	return min(largest, place(c.rand, len(f.bytes)))
 }
 
-func (c *crew) truncated(f *file, size int64, a result) {
+func (c *worker) truncated(f *file, size int64, a result) {
 	switch {
 	case a.ok():
 		if len(f.were) > 0 {
@@ -186,16 +186,16 @@ func (c *crew) truncated(f *file, size int64, a result) {
 }
 
 // emptied is a file that is known again, whatever had failed before.
-func (c *crew) emptied(f *file) {
+func (c *worker) emptied(f *file) {
 	f.bytes, f.dirty, f.broken, f.failed = nil, true, false, false
 	if f.name != nil {
 		f.name.doubt = false
 	}
 }
 
-// perhaps is a write that has failed: it may have been made. Nobody goes on with a file
-// of which that is unknown, so all close it.
-func (c *crew) perhaps(f *file, written []byte) {
+// perhaps records a failed write, which may have taken effect. The content is now unknown, so all
+// descriptors of the file are closed.
+func (c *worker) perhaps(f *file, written []byte) {
 	f.perhaps, f.failed, f.broken = written, true, true
 	if c.InPlace {
 		c.storeFailed(f)
@@ -207,7 +207,7 @@ func (c *crew) perhaps(f *file, written []byte) {
 }
 
 // storeFailed is a file whose store was tried: it may still arrive.
-func (c *crew) storeFailed(f *file) {
+func (c *worker) storeFailed(f *file) {
 	f.broken = true
 	n := f.name
 	if n == nil {
@@ -225,7 +225,7 @@ func (c *crew) storeFailed(f *file) {
 }
 
 // placed is that a file in place is known to be in the store as it is.
-func (c *crew) placed(f *file) {
+func (c *worker) placed(f *file) {
 	if !c.InPlace {
 		return
 	}
@@ -235,20 +235,20 @@ func (c *crew) placed(f *file) {
 	}
 }
 
-func (c *crew) close(d *descriptor) {
+func (c *worker) close(d *descriptor) {
 	a := c.through(d, call{Do: "close"})
 	c.forget(d)
 	c.flushed(d, a)
 }
 
 // drop closes a descriptor of which nothing is expected any more.
-func (c *crew) drop(d *descriptor) {
+func (c *worker) drop(d *descriptor) {
 	d.file.broken = true
 	c.through(d, call{Do: "close"})
 	c.forget(d)
 }
 
-func (c *crew) forget(d *descriptor) {
+func (c *worker) forget(d *descriptor) {
 	same := func(other *descriptor) bool { return other == d }
 	c.open = slices.DeleteFunc(c.open, same)
 	d.file.open = slices.DeleteFunc(d.file.open, same)
@@ -256,7 +256,7 @@ func (c *crew) forget(d *descriptor) {
 
 // flushed is the end of an fsync or a close: where it was of a descriptor for writing and
 // returned 0, the file is stored.
-func (c *crew) flushed(d *descriptor, a result) {
+func (c *worker) flushed(d *descriptor, a result) {
 	f, n := d.file, d.file.name
 	switch {
 	case a.refused:
@@ -268,7 +268,7 @@ func (c *crew) flushed(d *descriptor, a result) {
 			c.placed(f)
 		}
 		if n != nil {
-			c.lookBehind(n)
+			c.checkBackend(n)
 		}
 	case !a.ok():
 		// A file that has not been changed since has nothing to store, unless an earlier
@@ -285,10 +285,10 @@ func (c *crew) flushed(d *descriptor, a result) {
 		if f.failed {
 			n.add(content{bytes: f.perhaps, late: true})
 		}
-		c.story.keep(f.bytes, n.path)
+		c.history.keep(f.bytes, n.path)
 		others := slices.ContainsFunc(f.open, func(o *descriptor) bool { return o != d && o.write })
 		if !others {
-			c.lookBehind(n)
+			c.checkBackend(n)
 		}
 	}
 }

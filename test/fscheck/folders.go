@@ -5,7 +5,7 @@ import (
 	"syscall"
 )
 
-func (c *crew) onFolder() {
+func (c *worker) onFolder() {
 	i := c.rand.IntN(2)
 	d, other := c.folders[i], c.folders[1-i]
 	switch c.rand.IntN(4) {
@@ -18,14 +18,14 @@ func (c *crew) onFolder() {
 	}
 }
 
-// enter makes the folder of a name if need be, and says whether it is there.
-func (c *crew) enter(n *name) bool {
+// enter creates the parent directory of a name if necessary, and reports whether it exists.
+func (c *worker) enter(n *name) bool {
 	d := n.folder
 	return d == nil || d.there && !d.doubt || c.mkdir(d)
 }
 
-// mkdir says whether the folder is there now.
-func (c *crew) mkdir(d *folder) bool {
+// mkdir reports whether the directory exists afterwards.
+func (c *worker) mkdir(d *folder) bool {
 	right := []syscall.Errno{0}
 	if d.unsure() {
 		right = append(right, syscall.EEXIST)
@@ -37,14 +37,14 @@ func (c *crew) mkdir(d *folder) bool {
 	case a.known:
 		// One that is only there because it has a file may go with that.
 		unproven := a.Errno != 0 && !d.empty()
-		d.there, d.doubt = true, d.doubt && (unproven || !c.weather.settled(a.start))
+		d.there, d.doubt = true, d.doubt && (unproven || !c.faults.settled(a.start))
 	case !a.refused:
 		d.doubt = true
 	}
 	return a.known
 }
 
-func (c *crew) rmdir(d *folder) {
+func (c *worker) rmdir(d *folder) {
 	if d.unsure() {
 		return
 	}
@@ -63,7 +63,7 @@ func (c *crew) rmdir(d *folder) {
 	}
 }
 
-func (c *crew) renameFolder(from, to *folder) {
+func (c *worker) renameFolder(from, to *folder) {
 	if from.unsure() || to.unsure() {
 		return
 	}

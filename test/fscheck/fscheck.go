@@ -103,17 +103,17 @@ const GracePeriod = 5 * time.Second
 
 // caller makes system calls, one after the other.
 type caller interface {
-	do(q call) (answer, error)
+	do(q call) (response, error)
 }
 
-// checker is what the crews share.
+// checker is what the workers share.
 type checker struct {
 	Options
 	t         testing.TB
 	processes []caller
 	second    time.Duration // shorter in tests of the checker itself
-	story     *story
-	weather   weather
+	history   *history
+	faults    faultWindow
 	gate      sync.RWMutex  // held by calls that name a path, so that none meets the folder below the mount
 	served    atomic.Int64  // how often the filesystem has been restarted
 	stop      chan struct{} // closed when the time is up or something failed
@@ -146,32 +146,32 @@ func check(t testing.TB, o Options, processes []caller, second time.Duration) {
 	t.Logf("fscheck: seed %d, %s for %s", o.Seed, o.Dir, o.Duration)
 	o.Workers = cmp.Or(o.Workers, 3)
 	c := &checker{
-		Options: o, t: t, processes: processes, second: second, story: newStory(), stop: make(chan struct{}),
-		weather: weather{grace: GracePeriod * second / time.Second}, known: map[string]bool{shared: true},
+		Options: o, t: t, processes: processes, second: second, history: newHistory(), stop: make(chan struct{}),
+		faults: faultWindow{grace: GracePeriod * second / time.Second}, known: map[string]bool{shared: true},
 	}
 	if o.LargeFiles {
-		c.story.limit = rememberedLarge
+		c.history.limit = rememberedLarge
 	}
 	if a, err := processes[0].do(call{Do: "mkdir", Path: filepath.Join(o.Dir, shared)}); err != nil || a.Errno != 0 {
 		t.Errorf("fscheck: make a first folder: %v, %v", a.Errno, err)
 		return
 	}
-	all := make([]*crew, c.Workers)
+	all := make([]*worker, c.Workers)
 	for i := range all {
-		all[i] = newCrew(c, i)
-		all[i].tell(c.known)
+		all[i] = newWorker(c, i)
+		all[i].addNames(c.known)
 	}
 	timer := time.AfterFunc(o.Duration, c.end)
 	defer timer.Stop()
-	var troubles sync.WaitGroup
-	troubles.Go(c.troubles)
-	c.together(all, (*crew).work)
+	var injector sync.WaitGroup
+	injector.Go(c.injectFaults)
+	c.together(all, (*worker).work)
 	c.end()
-	troubles.Wait()
+	injector.Wait()
 	if !c.failed.Load() {
-		c.together(all, (*crew).finish)
+		c.together(all, (*worker).finish)
 	}
-	t.Logf("fscheck: %d operations", c.story.operations())
+	t.Logf("fscheck: %d operations", c.history.operations())
 }
 
 func (c *checker) end() {
@@ -187,7 +187,7 @@ func (c *checker) stopped() bool {
 	}
 }
 
-func (c *checker) together(all []*crew, do func(*crew)) {
+func (c *checker) together(all []*worker, do func(*worker)) {
 	var group sync.WaitGroup
 	for _, one := range all {
 		group.Go(func() { do(one) })
@@ -199,15 +199,15 @@ func (c *checker) together(all []*crew, do func(*crew)) {
 func (c *checker) fail(about *name, f *file, format string, args ...any) {
 	c.t.Helper()
 	if c.failed.CompareAndSwap(false, true) {
-		c.t.Errorf("fscheck: seed %d: "+format+"\n%s", append(append([]any{c.Seed}, args...), c.story.of(about, f))...)
+		c.t.Errorf("fscheck: seed %d: "+format+"\n%s", append(append([]any{c.Seed}, args...), c.history.of(about, f))...)
 	}
 	c.end()
 	runtime.Goexit()
 }
 
-// troubles disturbs and restarts the filesystem now and then. At its end nothing is
-// disturbed any more.
-func (c *checker) troubles() {
+// injectFaults injects faults and restarts the filesystem at random intervals. No fault is active when
+// it returns.
+func (c *checker) injectFaults() {
 	if c.InjectFault == nil && c.Restart == nil {
 		return
 	}
@@ -218,28 +218,28 @@ func (c *checker) troubles() {
 			c.restart()
 			continue
 		}
-		c.weather.begin()
-		c.story.event("a disturbance begins")
+		c.faults.begin()
+		c.history.event("a disturbance begins")
 		end := c.InjectFault(r)
 		c.wait(c.second + time.Duration(r.Int64N(int64(8*c.second))))
 		end()
-		c.story.event("the disturbance ends")
-		c.weather.end(true)
+		c.history.event("the disturbance ends")
+		c.faults.end(true)
 	}
 	if c.InjectFault != nil && !c.failed.Load() {
-		<-time.After(c.weather.grace)
+		<-time.After(c.faults.grace)
 	}
 }
 
 func (c *checker) restart() {
-	c.weather.begin()
-	c.story.event("the filesystem is restarted")
+	c.faults.begin()
+	c.history.event("the filesystem is restarted")
 	c.gate.Lock()
 	c.Restart()
 	c.served.Add(1)
-	c.weather.end(false)
+	c.faults.end(false)
 	c.gate.Unlock()
-	c.story.event("the filesystem is there again")
+	c.history.event("the filesystem is there again")
 }
 
 // wait returns false when the check ends first.
@@ -252,21 +252,21 @@ func (c *checker) wait(d time.Duration) bool {
 	}
 }
 
-// weather knows when operations may fail, and when a store that was given up may arrive.
-type weather struct {
+// faultWindow tracks when operations may fail, and when an abandoned upload may still be applied.
+type faultWindow struct {
 	grace          time.Duration
 	mu             sync.Mutex
 	bad            bool
 	errors, stores time.Time // possible until then
 }
 
-func (w *weather) begin() {
+func (w *faultWindow) begin() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.bad = true
 }
 
-func (w *weather) end(grace bool) {
+func (w *faultWindow) end(grace bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.bad = false
@@ -278,15 +278,15 @@ func (w *weather) end(grace bool) {
 	}
 }
 
-// mayFail says whether an operation that began at start may have failed.
-func (w *weather) mayFail(start time.Time) bool {
+// mayFail reports whether an operation that began at start is allowed to fail.
+func (w *faultWindow) mayFail(start time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.bad || start.Before(w.errors)
 }
 
-// settled says whether nothing that was given up can arrive after start.
-func (w *weather) settled(start time.Time) bool {
+// settled reports whether no abandoned request can be applied after start.
+func (w *faultWindow) settled(start time.Time) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return !w.bad && start.After(w.stores)

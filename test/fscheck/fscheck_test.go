@@ -43,7 +43,7 @@ func TestAnotherUserMakesTheCalls(t *testing.T) {
 	}
 }
 
-// Somebody does each of these behind the checker's back, again and again until it is seen.
+// The test repeats each of these changes outside the checker, until the checker detects it.
 func TestAnIncorrectResultIsDetected(t *testing.T) {
 	for name, do := range map[string]func(dir string, r *rand.Rand) error{
 		"a byte is altered": func(dir string, r *rand.Rand) error {

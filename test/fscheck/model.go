@@ -19,7 +19,7 @@ func (c content) is(other content) bool {
 	return c.gone == other.gone && bytes.Equal(c.bytes, other.bytes) && slices.EqualFunc(c.were, other.were, bytes.Equal)
 }
 
-// allows says whether a file may have been found so.
+// allows reports whether found is a valid observation of this content.
 func (c content) allows(found content) bool {
 	if len(c.were) == 0 || found.gone {
 		return c.is(found)
@@ -87,7 +87,7 @@ func (f *folder) empty() bool {
 	return !slices.ContainsFunc(f.names, func(n *name) bool { return n.file != nil })
 }
 
-// unsure says whether it is unknown what is in the folder, or may come.
+// unsure reports whether the directory's entries are unknown, or may still change.
 func (f *folder) unsure() bool {
 	return f.doubt || slices.ContainsFunc(f.names, func(n *name) bool { return n.doubt || len(n.late()) > 0 })
 }

@@ -6,7 +6,7 @@ import (
 	"syscall"
 )
 
-func (c *crew) onName(n *name) {
+func (c *worker) onName(n *name) {
 	r := c.rand.IntN(100)
 	switch {
 	case r < 45:
@@ -14,7 +14,7 @@ func (c *crew) onName(n *name) {
 	case r < 60:
 		c.look(n)
 	case r < 65:
-		c.lookBehind(n)
+		c.checkBackend(n)
 	case r < 70:
 		c.stat(n)
 	case r < 78:
@@ -30,21 +30,21 @@ func (c *crew) onName(n *name) {
 		a := c.at([]*name{n}, call{Do: "truncate", Path: n.path, Offset: size})
 		c.truncated(n.file, size, a)
 		if a.ok() {
-			// Nobody need close it: it may be stored now, or with the next close.
+			// No close need follow: it may be uploaded now, or at the next close.
 			n.add(content{bytes: n.file.bytes})
 		}
 	}
 }
 
 // inDoubt is what is done with a name after something has failed.
-func (c *crew) inDoubt(n *name) {
+func (c *worker) inDoubt(n *name) {
 	switch r := c.rand.IntN(10); {
 	case r < 5:
 		c.look(n)
 	case r < 6:
 		c.unlink(n)
 	case r < 7:
-		c.lookBehind(n)
+		c.checkBackend(n)
 	default:
 		c.settle(n)
 		if n.doubt {
@@ -55,7 +55,7 @@ func (c *crew) inDoubt(n *name) {
 
 // settle closes a file of which something has failed. If a close returns 0 now, what was
 // written is there all the same.
-func (c *crew) settle(n *name) {
+func (c *worker) settle(n *name) {
 	if !n.doubt || n.file == nil {
 		return
 	}
@@ -64,7 +64,7 @@ func (c *crew) settle(n *name) {
 	}
 }
 
-func (c *crew) openFile(n *name) {
+func (c *worker) openFile(n *name) {
 	mode := []int{os.O_RDONLY, os.O_WRONLY, os.O_RDWR, os.O_RDWR}[c.rand.IntN(4)]
 	if mode != os.O_RDONLY && c.rand.IntN(5) == 0 {
 		mode |= os.O_APPEND
@@ -94,7 +94,7 @@ func (c *crew) openFile(n *name) {
 }
 
 // create makes a file where none is, or is not sure to be.
-func (c *crew) create(n *name, flags int) {
+func (c *worker) create(n *name, flags int) {
 	if !c.enter(n) {
 		return
 	}
@@ -115,18 +115,18 @@ func (c *crew) create(n *name, flags int) {
 	}
 }
 
-func (c *crew) opened(f *file, a result, flags int) {
+func (c *worker) opened(f *file, a result, flags int) {
 	mode := flags & syscall.O_ACCMODE
 	d := &descriptor{file: f, process: a.process, fd: a.N, read: mode != os.O_WRONLY, write: mode != os.O_RDONLY, append: flags&os.O_APPEND != 0}
 	d.changed = flags&os.O_TRUNC != 0
-	c.story.concerns(a.entry, f)
+	c.history.concerns(a.entry, f)
 	f.open = append(f.open, d)
 	c.open = append(c.open, d)
 }
 
 // look reads a file by its name. After something has failed, it decides which of the
 // possible contents the file has.
-func (c *crew) look(n *name) {
+func (c *worker) look(n *name) {
 	c.settle(n)
 	a := c.at([]*name{n}, call{Do: "look", Path: n.path}, 0, syscall.ENOENT)
 	if !a.known {
@@ -148,20 +148,20 @@ func (c *crew) look(n *name) {
 	if !got.gone {
 		n.file = &file{name: n, bytes: got.bytes}
 	}
-	n.doubt = (len(n.may) > 1 || len(n.may[0].were) > 0) && !c.weather.settled(a.start)
+	n.doubt = (len(n.may) > 1 || len(n.may[0].were) > 0) && !c.faults.settled(a.start)
 	if c.InPlace && !n.doubt {
 		n.may = []content{got}
 	}
 }
 
-func (c *crew) stat(n *name) {
+func (c *worker) stat(n *name) {
 	a := c.at([]*name{n}, call{Do: "stat", Path: n.path}, 0, syscall.ENOENT)
 	if a.known && (n.file == nil) != (a.Errno != 0) || a.ok() && a.N != len(n.file.bytes) {
-		c.fail(n, n.file, "stat of %s: %s", n.path, outcome(call{Do: "stat"}, a.answer))
+		c.fail(n, n.file, "stat of %s: %s", n.path, outcome(call{Do: "stat"}, a.response))
 	}
 }
 
-func (c *crew) unlink(n *name) {
+func (c *worker) unlink(n *name) {
 	c.settle(n)
 	right := []syscall.Errno{0}
 	if n.doubt {
@@ -183,7 +183,7 @@ func (c *crew) unlink(n *name) {
 
 // abandon closes a file of which it is unknown whether it has that name still. What a name in doubt
 // may have is known already, and can be of other files.
-func (c *crew) abandon(n *name) {
+func (c *worker) abandon(n *name) {
 	if n.file == nil {
 		return
 	}
@@ -195,7 +195,7 @@ func (c *crew) abandon(n *name) {
 	}
 }
 
-func (c *crew) rename(from, to *name) {
+func (c *worker) rename(from, to *name) {
 	if from == to || from.doubt || to.doubt || !c.enter(to) {
 		return
 	}
@@ -208,7 +208,7 @@ func (c *crew) rename(from, to *name) {
 	switch {
 	case a.ok():
 		c.moved(from, to)
-		if !c.InPlace && c.weather.mayFail(a.start) {
+		if !c.InPlace && c.faults.mayFail(a.start) {
 			from.mayHave(had) // a store that did not confirm the removal has both
 		}
 	case a.refused:
@@ -220,27 +220,27 @@ func (c *crew) rename(from, to *name) {
 	}
 }
 
-func (c *crew) moved(from, to *name) {
+func (c *worker) moved(from, to *name) {
 	moved(from, to)
 	c.gone(from)
 	c.placed(to.file)
 }
 
 // gone is that a name in place leads to nothing, and that nothing brings it back.
-func (c *crew) gone(n *name) {
+func (c *worker) gone(n *name) {
 	if c.InPlace {
 		n.may, n.doubt = []content{{gone: true}}, false
 	}
 }
 
-// edit has somebody change a file behind the filesystem.
-func (c *crew) edit(n *name) {
+// edit changes a file directly in the backend.
+func (c *worker) edit(n *name) {
 	if c.WriteBackend == nil || n.file == nil || n.file.broken || len(n.file.were) > 0 {
 		return
 	}
 	inPlace := c.rand.IntN(2) == 0
-	q := call{Do: "write", Length: c.length()} // for the story: it tells bytes by it
-	e := c.story.add(&entry{process: -1, call: q, result: "from behind", names: []*name{n}, files: []*file{n.file}})
+	q := call{Do: "write", Length: c.length()} // for the history, which attributes the bytes to it
+	e := c.history.add(&entry{process: -1, call: q, result: "from behind", names: []*name{n}, files: []*file{n.file}})
 	data := stamped(e.number, 0, q.Length)
 	if err := c.WriteBackend(n.path, data, inPlace); err != nil {
 		c.fail(n, n.file, "change %s from behind: %v", n.path, err)
@@ -254,7 +254,7 @@ func (c *crew) edit(n *name) {
 }
 
 // linkTo gives a file a second name for a moment.
-func (c *crew) linkTo(n *name) {
+func (c *worker) linkTo(n *name) {
 	if n.file == nil {
 		return
 	}
@@ -272,7 +272,7 @@ func (c *crew) linkTo(n *name) {
 		return
 	}
 	if a := c.at([]*name{n}, call{Do: "look", Path: c.link}); a.ok() && !n.shown().is(content{bytes: a.Data}) {
-		c.fail(n, n.file, "a %s shows something else: %s", kind, c.story.difference(n.file.bytes, a.Data, 0))
+		c.fail(n, n.file, "a %s shows something else: %s", kind, c.history.difference(n.file.bytes, a.Data, 0))
 	}
 	c.linked = !c.at([]*name{n}, call{Do: "unlink", Path: c.link}).ok()
 }

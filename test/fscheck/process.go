@@ -12,12 +12,12 @@ import (
 	"time"
 )
 
-// processEnv says that this process makes the system calls of a checker.
+// processEnv is set in a process that makes the system calls of a checker.
 const processEnv = "FSCHECK_PROCESS"
 
-// patience is how long a system call may take. A filesystem must answer, with an error
-// if need be, long before.
-const patience = 3 * time.Minute
+// callTimeout is how long a system call may take. A filesystem must return long before, with an error
+// if necessary.
+const callTimeout = 3 * time.Minute
 
 // call is one system call, or a few in a row, that a process shall make.
 type call struct {
@@ -30,7 +30,7 @@ type call struct {
 	Data     []byte
 }
 
-// writes says whether the call writes bytes.
+// writes reports whether the call writes bytes.
 func (q call) writes() bool {
 	return q.Do == "write" || q.Do == "map" && q.Flags&writes != 0
 }
@@ -85,7 +85,7 @@ func flagNames(flags int) string {
 	return text
 }
 
-type answer struct {
+type response struct {
 	Errno syscall.Errno
 	N     int // bytes, a size or a descriptor
 	Data  []byte
@@ -94,11 +94,11 @@ type answer struct {
 
 // process is another process that makes system calls, one after the other.
 type process struct {
-	mu       sync.Mutex
-	cmd      *exec.Cmd
-	to, from *os.File
-	calls    *gob.Encoder
-	answers  *gob.Decoder
+	mu        sync.Mutex
+	cmd       *exec.Cmd
+	to, from  *os.File
+	calls     *gob.Encoder
+	responses *gob.Decoder
 }
 
 func (o Options) command() *exec.Cmd {
@@ -135,22 +135,22 @@ func startProcess(cmd *exec.Cmd) (*process, error) {
 		from.Close()
 		return nil, err
 	}
-	return &process{cmd: cmd, to: to, from: from, calls: gob.NewEncoder(to), answers: gob.NewDecoder(from)}, nil
+	return &process{cmd: cmd, to: to, from: from, calls: gob.NewEncoder(to), responses: gob.NewDecoder(from)}, nil
 }
 
-func (p *process) do(q call) (answer, error) {
+func (p *process) do(q call) (response, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := p.from.SetReadDeadline(time.Now().Add(patience)); err != nil {
-		return answer{}, err
+	if err := p.from.SetReadDeadline(time.Now().Add(callTimeout)); err != nil {
+		return response{}, err
 	}
 	if err := p.calls.Encode(q); err != nil {
-		return answer{}, fmt.Errorf("%w (does TestMain call fscheck.Main first?)", err)
+		return response{}, fmt.Errorf("%w (does TestMain call fscheck.Main first?)", err)
 	}
-	var a answer
-	err := p.answers.Decode(&a)
+	var a response
+	err := p.responses.Decode(&a)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return a, fmt.Errorf("no answer in %s", patience)
+		return a, fmt.Errorf("no response in %s", callTimeout)
 	}
 	if errors.Is(err, io.EOF) {
 		return a, errors.New("the process has ended (does TestMain call fscheck.Main first?)")
@@ -158,7 +158,7 @@ func (p *process) do(q call) (answer, error) {
 	return a, err
 }
 
-// end does not wait long: a process whose filesystem does not answer cannot be killed.
+// end does not wait long: a process that is blocked in a filesystem cannot be killed.
 func (p *process) end() {
 	p.to.Close()
 	ended := make(chan struct{})

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	told       = 60    // operations of one file that a failure prints
+	printed    = 60    // operations of one file that a failure prints
 	remembered = 50000 // of all files; the older half is forgotten then
 	// rememberedLarge replaces it for Options.LargeFiles: each entry keeps its file's content in memory.
 	rememberedLarge = 3000
@@ -40,8 +40,8 @@ func (e *entry) String() string {
 	return fmt.Sprintf("%9.3fs #%d process %d: %s: %s", e.at.Seconds(), e.number, e.process, e.call, e.result)
 }
 
-// story is what was done to all files, and which contents they had.
-type story struct {
+// history is what was done to all files, and which contents they had.
+type history struct {
 	mu       sync.Mutex
 	start    time.Time
 	last     uint32
@@ -50,11 +50,11 @@ type story struct {
 	contents map[uint64]string // where a whole content was, by its sum
 }
 
-func newStory() *story {
-	return &story{start: time.Now(), limit: remembered, contents: map[uint64]string{}}
+func newHistory() *history {
+	return &history{start: time.Now(), limit: remembered, contents: map[uint64]string{}}
 }
 
-func (s *story) add(e *entry) *entry {
+func (s *history) add(e *entry) *entry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.entries) == s.limit {
@@ -66,24 +66,24 @@ func (s *story) add(e *entry) *entry {
 	return e
 }
 
-func (s *story) operations() uint32 {
+func (s *history) operations() uint32 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.last
 }
 
-func (s *story) event(text string) {
+func (s *history) event(text string) {
 	s.add(&entry{event: text})
 }
 
-func (s *story) ended(e *entry, result string) {
+func (s *history) ended(e *entry, result string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e.result = result
 }
 
 // concerns adds a file that an operation has made.
-func (s *story) concerns(e *entry, f *file) {
+func (s *history) concerns(e *entry, f *file) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e.files = append(e.files, f)
@@ -91,7 +91,7 @@ func (s *story) concerns(e *entry, f *file) {
 
 // of returns the last operations on a name or a file, without those that failed and would have
 // changed nothing.
-func (s *story) of(n *name, f *file) string {
+func (s *history) of(n *name, f *file) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var lines []string
@@ -103,7 +103,7 @@ func (s *story) of(n *name, f *file) string {
 		if e.event != "" || n != nil && slices.Contains(e.names, n) || f != nil && slices.Contains(e.files, f) {
 			lines = append(lines, e.String())
 		}
-		if len(lines) == told {
+		if len(lines) == printed {
 			break
 		}
 	}
@@ -111,7 +111,7 @@ func (s *story) of(n *name, f *file) string {
 	return strings.Join(lines, "\n")
 }
 
-// cell is how many bytes say where they are from.
+// cell is the size in bytes of one stamp, which identifies the write that produced it.
 const cell = 8
 
 // stamped returns what an operation writes at an offset: each cell has the operation's
@@ -128,7 +128,7 @@ func stamped(operation uint32, offset int64, length int) []byte {
 }
 
 // keep remembers a content, to be recognised where it does not belong.
-func (s *story) keep(data []byte, where string) {
+func (s *history) keep(data []byte, where string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.contents) > remembered {
@@ -150,9 +150,8 @@ func common(a, b []byte) int {
 	return n
 }
 
-// difference says how a content differs from the one that is right. Both are of the file
-// from offset on.
-func (s *story) difference(right, got []byte, offset int64) string {
+// difference describes how a content differs from the correct one. Both start at offset in the file.
+func (s *history) difference(right, got []byte, offset int64) string {
 	at := common(right, got)
 	text := fmt.Sprintf("%d bytes instead of %d, from offset %d on", len(got), len(right), offset+int64(at))
 	text += "\n\texpected: " + s.describe(right, at, offset) + "\n\tgot:      " + s.describe(got, at, offset)
@@ -164,8 +163,8 @@ func (s *story) difference(right, got []byte, offset int64) string {
 	return text
 }
 
-// describe says where the bytes at an index are from.
-func (s *story) describe(data []byte, at int, offset int64) string {
+// describe names the write that produced the bytes at an index.
+func (s *history) describe(data []byte, at int, offset int64) string {
 	if at >= len(data) {
 		return "the end"
 	}
@@ -186,7 +185,7 @@ func (s *story) describe(data []byte, at int, offset int64) string {
 }
 
 // writer returns the operation of a number if it wrote at a place.
-func (s *story) writer(operation uint32, place int64) (call, bool) {
+func (s *history) writer(operation uint32, place int64) (call, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	i, ok := slices.BinarySearchFunc(s.entries, operation, func(e *entry, n uint32) int { return cmp.Compare(e.number, n) })

@@ -12,12 +12,12 @@ import (
 	"time"
 )
 
-// shared is the folder in which all crews have files.
+// shared is the folder in which all workers have files.
 const shared = "shared"
 
-// crew works on names of its own, one operation after the other, each by any of the
-// processes. So its memory needs no locks, and what is right is always known.
-type crew struct {
+// worker runs operations on its own names, one at a time, each in a random process. So its model needs
+// no locks, and the correct result is always known.
+type worker struct {
 	*checker
 	rand    *rand.Rand
 	names   []*name
@@ -25,11 +25,11 @@ type crew struct {
 	link    string // a name that is there for a moment only
 	linked  bool   // it may be there still
 	open    []*descriptor
-	seen    int64 // how many restarts this crew knows of
+	seen    int64 // how many restarts this worker knows of
 }
 
-func newCrew(c *checker, number int) *crew {
-	w := &crew{checker: c, rand: rand.New(rand.NewPCG(c.Seed, uint64(number))), link: fmt.Sprintf("link%d", number)}
+func newWorker(c *checker, number int) *worker {
+	w := &worker{checker: c, rand: rand.New(rand.NewPCG(c.Seed, uint64(number))), link: fmt.Sprintf("link%d", number)}
 	add := func(path string, in *folder) *name {
 		n := &name{path: path, folder: in, may: []content{{gone: true}}}
 		w.names = append(w.names, n)
@@ -46,8 +46,8 @@ func newCrew(c *checker, number int) *crew {
 	return w
 }
 
-// tell adds the names that the crew uses.
-func (c *crew) tell(known map[string]bool) {
+// addNames adds the names that the worker uses.
+func (c *worker) addNames(known map[string]bool) {
 	known[c.link] = true
 	for _, n := range c.names {
 		known[n.path] = true
@@ -57,7 +57,7 @@ func (c *crew) tell(known map[string]bool) {
 	}
 }
 
-func (c *crew) work() {
+func (c *worker) work() {
 	for !c.stopped() {
 		if c.seen != c.served.Load() {
 			c.restarted()
@@ -67,7 +67,7 @@ func (c *crew) work() {
 	}
 }
 
-func (c *crew) step() {
+func (c *worker) step() {
 	if len(c.open) > 0 && (len(c.open) > 8 || c.rand.IntN(2) == 0) {
 		c.onDescriptor(c.open[c.rand.IntN(len(c.open))])
 		return
@@ -87,7 +87,7 @@ func (c *crew) step() {
 }
 
 // restarted looks at everything after a restart: what was not acknowledged may be lost.
-func (c *crew) restarted() {
+func (c *worker) restarted() {
 	c.seen = c.served.Load()
 	for _, d := range slices.Clone(c.open) {
 		c.drop(d)
@@ -102,7 +102,7 @@ func (c *crew) restarted() {
 }
 
 // finish closes and compares everything.
-func (c *crew) finish() {
+func (c *worker) finish() {
 	if c.seen != c.served.Load() {
 		c.restarted()
 	}
@@ -115,22 +115,22 @@ func (c *crew) finish() {
 	}
 }
 
-// all returns every folder in which the crew has names.
-func (c *crew) all() []string {
+// all returns every folder in which the worker has names.
+func (c *worker) all() []string {
 	return []string{".", shared, c.folders[0].path, c.folders[1].path}
 }
 
-func (c *crew) compare() {
+func (c *worker) compare() {
 	for _, n := range c.names {
 		c.look(n)
-		c.lookBehind(n)
+		c.checkBackend(n)
 	}
 }
 
 // result is what came of an operation. Where known is false, it has failed in a way that
 // is allowed, and if it was not refused either, it may have happened.
 type result struct {
-	answer
+	response
 	entry          *entry
 	process        int
 	start          time.Time
@@ -140,13 +140,13 @@ type result struct {
 func (r result) ok() bool { return r.known && r.Errno == 0 }
 
 // through makes a call on a descriptor.
-func (c *crew) through(d *descriptor, q call) result {
+func (c *worker) through(d *descriptor, q call) result {
 	q.FD = d.fd
 	return c.do(d.process, q, []*name{d.file.name}, []*file{d.file}, 0)
 }
 
 // at has any process make a call that names paths.
-func (c *crew) at(names []*name, q call, right ...syscall.Errno) result {
+func (c *worker) at(names []*name, q call, right ...syscall.Errno) result {
 	var files []*file
 	for _, n := range names {
 		files = append(files, n.file)
@@ -154,9 +154,9 @@ func (c *crew) at(names []*name, q call, right ...syscall.Errno) result {
 	return c.do(c.rand.IntN(len(c.processes)), q, names, files, right...)
 }
 
-// do has a process make a call on some files, and fails the test if the answer is none
-// of those that are right: success, if none is given.
-func (c *crew) do(p int, q call, names []*name, files []*file, right ...syscall.Errno) result {
+// do has a process make a call on some files, and fails the test unless it returns one of the errnos in
+// right, or success if none is given.
+func (c *worker) do(p int, q call, names []*name, files []*file, right ...syscall.Errno) result {
 	if len(right) == 0 {
 		right = []syscall.Errno{0}
 	}
@@ -172,7 +172,7 @@ func (c *crew) do(p int, q call, names []*name, files []*file, right ...syscall.
 			operation += " removed"
 		}
 	}
-	e := c.story.add(&entry{process: p, call: q, result: "no answer yet", names: names, files: files})
+	e := c.history.add(&entry{process: p, call: q, result: "no response yet", names: names, files: files})
 	if q.Path != "" {
 		c.gate.RLock()
 		defer c.gate.RUnlock()
@@ -188,7 +188,7 @@ func (c *crew) do(p int, q call, names []*name, files []*file, right ...syscall.
 	}
 	dead := c.seen != c.served.Load()
 	if dead && q.Do != "close" {
-		c.story.ended(e, "not done, the filesystem was restarted")
+		c.history.ended(e, "not done, the filesystem was restarted")
 		return result{}
 	}
 	start := time.Now()
@@ -196,25 +196,25 @@ func (c *crew) do(p int, q call, names []*name, files []*file, right ...syscall.
 	if err != nil {
 		c.fail(n, f, "%s: %v", e.call, err)
 	}
-	r := result{answer: a, entry: e, process: p, start: start}
+	r := result{response: a, entry: e, process: p, start: start}
 	if len(q.Data) > 0 {
 		r.Data = q.Data
 	}
-	c.story.ended(e, outcome(q, a))
+	c.history.ended(e, outcome(q, a))
 	switch {
 	case dead:
 	case slices.Contains(right, a.Errno):
 		r.known = true
 	case a.Errno != 0 && c.MayRefuse != nil && c.MayRefuse(operation, a.Errno):
 		r.refused = true
-	case a.Errno != 0 && (c.weather.mayFail(start) || refusing || c.seen != c.served.Load() || c.MayFail != nil && c.MayFail(operation, a.Errno)):
+	case a.Errno != 0 && (c.faults.mayFail(start) || refusing || c.seen != c.served.Load() || c.MayFail != nil && c.MayFail(operation, a.Errno)):
 	default:
 		c.fail(n, f, "%s: %s; right is %s", e.call, outcome(q, a), errnoNames(right))
 	}
 	return r
 }
 
-func outcome(q call, a answer) string {
+func outcome(q call, a response) string {
 	switch {
 	case a.Errno != 0:
 		return a.Errno.Error()
@@ -243,8 +243,8 @@ func errnoNames(all []syscall.Errno) string {
 	return text
 }
 
-// lookBehind looks at a file in the store.
-func (c *crew) lookBehind(n *name) {
+// checkBackend looks at a file in the store.
+func (c *worker) checkBackend(n *name) {
 	if c.ReadBackend == nil {
 		return
 	}
@@ -252,7 +252,7 @@ func (c *crew) lookBehind(n *name) {
 	data, err := c.ReadBackend(n.path)
 	got := content{bytes: data, gone: errors.Is(err, fs.ErrNotExist)}
 	if err != nil && !got.gone {
-		if !c.weather.mayFail(start) {
+		if !c.faults.mayFail(start) {
 			c.fail(n, n.file, "%s cannot be read in the store: %v", n.path, err)
 		}
 		return
@@ -262,9 +262,8 @@ func (c *crew) lookBehind(n *name) {
 	}
 }
 
-// against says how a content differs from the one that is nearest of those that would be
-// right.
-func (c *crew) against(right []content, got content) string {
+// against describes how a content differs from the most similar correct one.
+func (c *worker) against(right []content, got content) string {
 	nearest, same := right[0], -1
 	for _, r := range right {
 		if n := common(r.bytes, got.bytes); !r.gone && n > same {
@@ -276,9 +275,9 @@ func (c *crew) against(right []content, got content) string {
 	case got.gone:
 		text = fmt.Sprintf("there is no file, and should be one of %d bytes", len(nearest.bytes))
 	case nearest.gone:
-		text = "there should be no file; " + c.story.difference(nil, got.bytes, 0)
+		text = "there should be no file; " + c.history.difference(nil, got.bytes, 0)
 	default:
-		text = c.story.difference(nearest.bytes, got.bytes, 0)
+		text = c.history.difference(nearest.bytes, got.bytes, 0)
 	}
 	if len(right) > 1 {
 		text += fmt.Sprintf("\n\tafter what has failed, %d other contents would be right too", len(right)-1)
@@ -286,8 +285,8 @@ func (c *crew) against(right []content, got content) string {
 	return text
 }
 
-// list compares what a folder says is in it.
-func (c *crew) list(dir string) {
+// list compares the listing of a directory with the model.
+func (c *worker) list(dir string) {
 	for _, d := range c.folders {
 		if d.path == dir && (d.doubt || !d.there) {
 			return
@@ -305,7 +304,7 @@ func (c *crew) list(dir string) {
 	}
 	for _, found := range a.Names {
 		if !c.known[path.Join(dir, found)] && (c.IsTemporary == nil || !c.IsTemporary(found)) {
-			c.fail(names[0], nil, "%s is in the folder, and nobody made it", path.Join(dir, found))
+			c.fail(names[0], nil, "%s is listed, but was never created", path.Join(dir, found))
 		}
 	}
 }
