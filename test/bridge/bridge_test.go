@@ -101,7 +101,14 @@ func (p *program) until(text string) string {
 	return ""
 }
 
-// ends waits for the end, and returns the exit status.
+// mountCommand waits for the command that `node-mounts share` prints for the sandbox.
+func (p *program) mountCommand() string {
+	p.t.Helper()
+	_, command, _ := strings.Cut(p.until("node-mounts-bridge"), "\n\n")
+	return "env " + strings.TrimSpace(command)
+}
+
+// ends waits for the program to exit, and returns its exit status.
 func (p *program) ends() int {
 	p.t.Helper()
 	late := time.AfterFunc(20*time.Second, func() { _ = p.cmd.Process.Kill() })
@@ -145,8 +152,7 @@ func TestAFolderCanBeSharedAsDocumented(t *testing.T) {
 
 	at := relayAt(t)
 	share := run(t, "node-mounts share "+thesis, at, token)
-	_, command, _ := strings.Cut(share.until("node-mounts-bridge"), "\n\n")
-	bridge := run(t, "env "+strings.TrimSpace(command))
+	bridge := run(t, share.mountCommand())
 	if first := bridge.until("status"); first != `{"status":"connected"}` {
 		t.Fatal(first)
 	}
@@ -166,7 +172,7 @@ func TestAFolderCanBeSharedAsDocumented(t *testing.T) {
 	if status := share.ends(); status != 0 {
 		t.Errorf("share ends with %d", status)
 	}
-	// What is written now must not land in the folder beneath, where nobody looks for it.
+	// Later writes must not land in the directory beneath the mount, where they would be lost.
 	if err := os.WriteFile("/mnt/thesis/late", nil, 0o644); err == nil {
 		t.Error("what is written after the end lands somewhere")
 	}
@@ -176,8 +182,7 @@ func TestAFolderCanBeSharedAsDocumented(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(thesis, name), nil, 0o644))
 	}
 	share = run(t, "node-mounts share "+thesis+" --exclude .env --exclude-from "+thesis+"/.gitignore --exclude '!public.key'", at, token)
-	_, command, _ = strings.Cut(share.until("node-mounts-bridge"), "\n\n")
-	run(t, "env "+strings.TrimSpace(command)).until("connected")
+	run(t, share.mountCommand()).until("connected")
 	if text, err := os.ReadFile("/mnt/thesis/figure"); err != nil || string(text) != "two" {
 		t.Errorf("mounted again, the sandbox reads %q, %v", text, err)
 	}
@@ -203,8 +208,7 @@ func TestARelayWithAPrivateCAIsTrusted(t *testing.T) {
 	run(t, "node-mounts share "+thesis, at, token).until("pass its certificate with --relay-ca-file")
 	run(t, "node-mounts share --relay-ca-file "+key+" "+thesis, at, token).until("no certificate found in")
 	share := run(t, "node-mounts share "+thesis, at, token, "NODE_MOUNTS_RELAY_CA_FILE="+cert)
-	_, command, _ := strings.Cut(share.until("node-mounts-bridge"), "\n\n")
-	run(t, "env "+strings.TrimSpace(command)).until("connected")
+	run(t, share.mountCommand()).until("connected")
 }
 
 func TestMountingNeedsAnEmptyDirectoryAndUnmountingWorksWhileBusy(t *testing.T) {
@@ -215,24 +219,24 @@ func TestMountingNeedsAnEmptyDirectoryAndUnmountingWorksWhileBusy(t *testing.T) 
 	thesis := filepath.Join(t.TempDir(), "my thesis")
 	must(t, os.Mkdir(thesis, 0o755))
 	share := run(t, "node-mounts share '"+thesis+"'", relayAt(t), token)
-	_, command, _ := strings.Cut(share.until("node-mounts-bridge"), "\n\n")
-	bridge := run(t, "env "+strings.TrimSpace(command))
-	if said := bridge.until("status"); !strings.Contains(said, "is not empty") {
-		t.Error(said)
+	command := share.mountCommand()
+	bridge := run(t, command)
+	if output := bridge.until("status"); !strings.Contains(output, "is not empty") {
+		t.Error(output)
 	}
 	if status := bridge.ends(); status != 1 {
 		t.Errorf("it ends with %d", status)
 	}
 
 	must(t, os.Remove("/mnt/my thesis/full"))
-	bridge = run(t, "setpriv --bounding-set -sys_admin env "+strings.TrimSpace(command))
-	if said := bridge.until("error:"); !strings.Contains(said, "cannot mount a FUSE filesystem here: operation not permitted") {
-		t.Error(said)
+	bridge = run(t, "setpriv --bounding-set -sys_admin "+command)
+	if output := bridge.until("error:"); !strings.Contains(output, "cannot mount a FUSE filesystem here: operation not permitted") {
+		t.Error(output)
 	}
 	if status := bridge.ends(); status != 3 {
 		t.Errorf("without the right to mount it ends with %d", status)
 	}
-	bridge = run(t, "env "+strings.TrimSpace(command))
+	bridge = run(t, command)
 	bridge.until("connected")
 	open, err := os.Create("/mnt/my thesis/open")
 	must(t, err)
@@ -262,8 +266,7 @@ func TestAMountRecoversAfterTheRelayIsReplaced(t *testing.T) {
 
 	first, at := startRelay(t, state)
 	share := run(t, "node-mounts share "+thesis, "NODE_MOUNTS_RELAY=http://"+at.Address, token)
-	_, command, _ := strings.Cut(share.until("node-mounts-bridge"), "\n\n")
-	run(t, "env "+strings.TrimSpace(command)).until("connected")
+	run(t, share.mountCommand()).until("connected")
 	share.until("mounted in 1 sandbox")
 	must(t, first.cmd.Process.Signal(syscall.SIGTERM))
 	if status := first.ends(); status != 0 {
@@ -324,8 +327,8 @@ func TestErrorsExplainTheProblem(t *testing.T) {
 	}
 }
 
-// The laptop's battery ran out, and the folder was shared and mounted anew. Then somebody ends the old
-// command too.
+// The laptop's battery ran out, and the folder was shared and mounted again. Then the user stops the old
+// command.
 func TestStoppingAnOldMountLeavesTheNewOne(t *testing.T) {
 	must(t, unix.Mount("mnt", "/mnt", "tmpfs", 0, ""))
 	t.Cleanup(func() { _ = unix.Unmount("/mnt", unix.MNT_DETACH) })
@@ -335,10 +338,9 @@ func TestStoppingAnOldMountLeavesTheNewOne(t *testing.T) {
 	mount := func() (share, bridge *program) {
 		t.Helper()
 		share = run(t, "node-mounts share --stall-timeout 0 "+thesis, at, token)
-		_, command, _ := strings.Cut(share.until("node-mounts-bridge"), "\n\n")
-		bridge = run(t, "env "+strings.TrimSpace(command))
-		if said := bridge.until("status"); !strings.Contains(said, "connected") {
-			t.Fatal(said)
+		bridge = run(t, share.mountCommand())
+		if output := bridge.until("status"); !strings.Contains(output, "connected") {
+			t.Fatal(output)
 		}
 		return share, bridge
 	}
@@ -367,15 +369,14 @@ func TestAHungMountIsReportedAndCanBeUnmounted(t *testing.T) {
 	thesis := filepath.Join(t.TempDir(), "thesis")
 	must(t, errors.Join(os.Mkdir(thesis, 0o755), os.Mkdir("/mnt/thesis", 0o755)))
 	share := run(t, "node-mounts share "+thesis, relayAt(t), token)
-	_, command, _ := strings.Cut(share.until("node-mounts-bridge"), "\n\n")
-	command = "env " + strings.TrimSpace(command)
+	command := share.mountCommand()
 	hung := run(t, command)
 	hung.until("connected")
 	must(t, hung.cmd.Process.Signal(syscall.SIGSTOP))
 
 	second := run(t, command)
-	if said := second.until("status"); !strings.Contains(said, "umount -f /mnt/thesis") {
-		t.Error(said)
+	if output := second.until("status"); !strings.Contains(output, "umount -f /mnt/thesis") {
+		t.Error(output)
 	}
 	second.ends()
 	if out, err := exec.Command("umount", "-f", "/mnt/thesis").CombinedOutput(); err != nil {

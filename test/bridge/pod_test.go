@@ -34,7 +34,7 @@ type world struct {
 	ca      []byte // that the relay is trusted by
 	bridge  admin.CreateResponse
 	dir     string
-	stop    context.CancelFunc // of whoever shares the folder
+	stop    context.CancelFunc // stops sharing the folder
 }
 
 const (
@@ -152,7 +152,7 @@ func TestAFolderOfALaptopIsInRunningPods(t *testing.T) {
 	w.Restart()
 	p.AwaitStatus(isReady)
 	if n := w.Metric("granted_total"); n != 0 {
-		t.Errorf("an agent that is started again mounts %v folders anew", n)
+		t.Errorf("a restarted agent remounted %v folders", n)
 	}
 
 	w.stop()
@@ -180,7 +180,7 @@ func TestAFolderOfALaptopIsInRunningPods(t *testing.T) {
 }
 
 // A token expires while the folder is mounted, and its Secret has another one by then.
-func TestARenewedTokenTakesEffectWithoutANewMount(t *testing.T) {
+func TestARenewedTokenTakesEffectWithoutRemounting(t *testing.T) {
 	w := newWorld(t)
 	_, key, _ := strings.Cut(w.bridge.MountToken, "#")
 	expires := time.Now().Add(8 * time.Second).Truncate(time.Second)
@@ -200,13 +200,13 @@ func TestARenewedTokenTakesEffectWithoutANewMount(t *testing.T) {
 	}
 }
 
-// Whoever writes the Secret is a tenant.
+// A tenant may have written the Secret.
 func TestNoSecretLeadsToAnotherRelayOrBridge(t *testing.T) {
 	w := newWorld(t)
 	p := w.RunningPod("a")
 	p.Start(simnode.ContainerOptions{})
 	url := w.bridge.RelayURL
-	for _, c := range []struct{ token, url, says string }{
+	for _, c := range []struct{ token, url, message string }{
 		{w.bridge.MountToken, strings.Replace(url, relayHost, "localhost", 1), "a relay other than"},
 		{w.bridge.MountToken, url + "x", "this bridge"},
 		{w.bridge.MountToken, strings.Replace(url, "wss://", "wss://ada@", 1), "only a host and a path"},
@@ -217,7 +217,7 @@ func TestNoSecretLeadsToAnotherRelayOrBridge(t *testing.T) {
 	} {
 		w.put(p, c.token, c.url)
 		p.Grant(w.grant(p))
-		st := p.AwaitStatus(func(st *grant.Status) bool { return strings.Contains(st.Messages["thesis"], c.says) })
+		st := p.AwaitStatus(func(st *grant.Status) bool { return strings.Contains(st.Messages["thesis"], c.message) })
 		if st.Failed["thesis"] != grant.CodeSecretRefused || strings.Contains(st.Messages["thesis"], "ada") {
 			t.Errorf("%s: %+v", c.url, st)
 		}

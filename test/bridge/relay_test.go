@@ -86,7 +86,7 @@ func TestUnauthenticatedConnectionsDoNotLockUsersOut(t *testing.T) {
 	}
 }
 
-func TestARelayIsNotReadyWhileItCannotServeANewShare(t *testing.T) {
+func TestARelayIsNotReadyWhileItCannotAcceptShares(t *testing.T) {
 	state := filepath.Join(t.TempDir(), "bridges.json")
 	_, at := startRelay(t, "--max-connections 1 --state "+state)
 	expect := func(want string) {
@@ -146,11 +146,11 @@ func TestAFolderCanBeSharedThroughATLSIngress(t *testing.T) {
 			must(t, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ingress.Certificate().Raw}), 0o644))
 
 			share := run(t, "node-mounts share "+thesis, "NODE_MOUNTS_RELAY="+ingress.URL, token, "NODE_MOUNTS_RELAY_CA_FILE="+ca)
-			_, command, _ := strings.Cut(share.until("node-mounts-bridge"), "\n\n")
+			command := share.mountCommand()
 			if !strings.Contains(command, "wss://"+host+"/bridges/") {
 				t.Fatal(command)
 			}
-			run(t, "env "+strings.TrimSpace(command)).until("connected")
+			run(t, command).until("connected")
 		})
 	}
 }

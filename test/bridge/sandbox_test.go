@@ -14,7 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 )
 
-// owners stands in for the API: every Pod whose name begins with "ada" belongs to one Sandbox.
+// owners is a fake of the API lookup: every Pod whose name begins with "ada" belongs to one Sandbox.
 func owners(_ context.Context, _, name, _ string) ([]string, error) {
 	if strings.HasPrefix(name, "ada") {
 		return []string{"uid-of-adas-sandbox"}, nil

@@ -205,11 +205,11 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 
 	must(t, unix.Unmount(first.TargetPath, unix.MNT_DETACH))
 	if is := k.condition(first); is != "target path is not mounted" {
-		t.Errorf("after somebody has unmounted it: %q", is)
+		t.Errorf("after an external unmount: %q", is)
 	}
 	k.publish(first)
 
-	// Nothing is read after a revocation, and kubelet hears why.
+	// Nothing is read after a revocation, and kubelet gets the reason.
 	must(t, k.relay.Revoke(t.Context(), k.bridge.UID))
 	if text, err := os.ReadFile(chapterOf(first)); err == nil {
 		t.Errorf("a bridge that was revoked is read: %q", text)
@@ -304,7 +304,7 @@ func (k *kubelet) running() (all []string) {
 
 func TestAnInvalidVolumeIsRefused(t *testing.T) {
 	k := newKubelet(t)
-	for says, change := range map[string]func(q *spec.NodePublishVolumeRequest){
+	for message, change := range map[string]func(q *spec.NodePublishVolumeRequest){
 		"inline volumes":    func(q *spec.NodePublishVolumeRequest) { delete(q.VolumeContext, "csi.storage.k8s.io/ephemeral") },
 		"token is missing":  func(q *spec.NodePublishVolumeRequest) { q.Secrets = nil },
 		"make them agree":   func(q *spec.NodePublishVolumeRequest) { q.Readonly = true },
@@ -329,11 +329,11 @@ func TestAnInvalidVolumeIsRefused(t *testing.T) {
 		change(q)
 		_, err := k.NodePublishVolume(t.Context(), q)
 		want := codes.InvalidArgument
-		if says == "inline volumes" {
+		if message == "inline volumes" {
 			want = codes.FailedPrecondition
 		}
-		if status.Code(err) != want || !strings.Contains(err.Error(), says) || strings.Contains(err.Error(), k.bridge.MountToken) {
-			t.Errorf("%s: %v", says, err)
+		if status.Code(err) != want || !strings.Contains(err.Error(), message) || strings.Contains(err.Error(), k.bridge.MountToken) {
+			t.Errorf("%s: %v", message, err)
 		}
 	}
 	if running := k.running(); len(running) != 0 {

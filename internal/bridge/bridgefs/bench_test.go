@@ -75,7 +75,7 @@ func BenchmarkBridge(b *testing.B) {
 	}
 }
 
-// shell says how long a script took in a folder.
+// shell runs a script in a directory, and returns its duration.
 func shell(b *testing.B, dir, variable, script string) time.Duration {
 	b.Helper()
 	ctx, cancel := context.WithTimeout(b.Context(), 5*time.Minute)

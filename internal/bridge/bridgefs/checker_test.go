@@ -16,8 +16,8 @@ import (
 	"github.com/datalayer/node-mounts/test/fscheck"
 )
 
-// checkTime is how long a check runs: ten minutes in make soak, or as long as
-// NODE_MOUNTS_CHECK_TIME says.
+// checkTime is how long a check runs: ten minutes in make soak, otherwise NODE_MOUNTS_CHECK_TIME or
+// ten seconds.
 func checkTime(t *testing.T) time.Duration {
 	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
 		return 10 * time.Minute
@@ -46,7 +46,7 @@ const notifyDelay = 200 * time.Millisecond
 // pollDelay is the documented bound for a laptop without a watcher, and a little more.
 const pollDelay = 3*time.Second + notifyDelay
 
-// saving is how the file is called that an editor gives the name of the old one.
+// saving is the suffix of the temporary file that an editor renames over the old one.
 const saving = ".new"
 
 // edit is what an editor on the laptop does.
@@ -59,8 +59,7 @@ func (c *chain) edit(name string, content []byte, inPlace bool) error {
 	return errors.Join(os.WriteFile(path+saving, content, 0o644), os.Rename(path+saving, path))
 }
 
-// Random operations of several processes on one side, and edits on the other, held against
-// what they must come to.
+// Random operations of several processes on one side, and edits on the other, are compared with a model.
 func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 	t.Run("a link that works", func(t *testing.T) {
 		t.Parallel()

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fullDisk is a network disk without room, as NFS or a bucket: who has written hears of that at close.
+// fullDisk is a network filesystem that is full. As on NFS or a bucket, writes fail only at close.
 type fullDisk struct{ *fs.LoopbackNode }
 
 func (fullDisk) Flush(context.Context, fs.FileHandle) syscall.Errno { return syscall.EDQUOT }
@@ -54,10 +54,10 @@ func TestAnFsyncThatFailsOnTheLaptopFailsInTheSandboxEachTime(t *testing.T) {
 	}
 }
 
-// The laptop closes its files when the link breaks, and has nobody to tell what comes of it.
+// The laptop closes its files when the link breaks, and cannot report the result at that time.
 func TestACloseThatFailsWhileDisconnectedIsReportedLater(t *testing.T) {
 	c, f := writeOnFullDisk(t)
-	_, err := f.Stat() // the laptop has answered
+	_, err := f.Stat() // waits until the laptop has acknowledged the write
 	must(t, err)
 	c.near.Cut()
 	<-time.After(notifyDelay)
@@ -68,7 +68,7 @@ func TestACloseThatFailsWhileDisconnectedIsReportedLater(t *testing.T) {
 	}
 }
 
-// loseNote has a program write a file that does not arrive, and then mends the link.
+// loseNote writes a file that never reaches the laptop, and then restores the link.
 func loseNote(t *testing.T) *chain {
 	t.Helper()
 	c := start(t, 20*time.Millisecond, stallTimeout(0))
@@ -89,7 +89,7 @@ func loseNote(t *testing.T) *chain {
 	return c
 }
 
-// Shells, and Python when it ends, do not look at what close returns.
+// Shells, and Python at exit, ignore the result of close.
 func TestSyncReportsAnEarlierFailedClose(t *testing.T) {
 	c := loseNote(t)
 	for _, programs := range []string{"cat", "sync"} {
@@ -99,7 +99,7 @@ func TestSyncReportsAnEarlierFailedClose(t *testing.T) {
 			t.Error("fsync returned 0, and the laptop has nothing")
 		}
 		if err := f.Close(); programs == "cat" && err != nil {
-			t.Errorf("who has only read the file is told at close: %v", err)
+			t.Errorf("a reader's close failed: %v", err)
 		}
 	}
 }

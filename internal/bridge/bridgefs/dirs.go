@@ -150,7 +150,8 @@ func (f *filesystem) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 // callWithTarget is like call, for requests that also have a target directory.
 func (f *filesystem) callWithTarget(from caller, at, to *node, req *wire.Request) (*wire.Reply, error) {
 	var err error
-	if req.To, err = f.nodes.fileRef(to, nil); err != nil {
+	req.To, err = f.nodes.fileRef(to, nil)
+	if err != nil {
 		return nil, err
 	}
 	return f.call(from, at, req)

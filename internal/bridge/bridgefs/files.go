@@ -218,7 +218,8 @@ func (f *filesystem) callHandleAfterWrites(from caller, h *handle, req *wire.Req
 }
 
 func (f *filesystem) callHandle(from caller, h *handle, sess *session, req *wire.Request) (r *wire.Reply, err error) {
-	if req.At.Handle, err = f.remoteHandle(from, h, sess); err != nil {
+	req.At.Handle, err = f.remoteHandle(from, h, sess)
+	if err != nil {
 		return nil, err
 	}
 	return sess.call(from, req)

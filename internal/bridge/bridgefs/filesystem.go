@@ -224,7 +224,8 @@ func (f *filesystem) callIn(from caller, sess *session, n *node, req *wire.Reque
 		return nil, errDisconnected
 	}
 	var err error
-	if req.At, err = f.nodes.fileRef(n, sess); err != nil {
+	req.At, err = f.nodes.fileRef(n, sess)
+	if err != nil {
 		return nil, err
 	}
 	r, err := sess.call(from, req)

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// foreignFS is a file on a disk where all belongs to somebody else, and everybody may write: a data partition
-// or a NAS that /etc/fstab mounts without a uid. It takes a while to open.
+// foreignFS is a world-writable filesystem whose files belong to another user, like a data partition or a
+// NAS that /etc/fstab mounts without a uid. Opening a file takes a while.
 type foreignFS struct {
 	*fs.LoopbackNode
 	fetching time.Duration
@@ -56,8 +56,8 @@ func TestFilesCanBeCreatedOnAFilesystemOwnedByAnotherUser(t *testing.T) {
 	}
 }
 
-// iCloud and OneDrive leave the names of files alone on a laptop, and fetch what somebody reads. In make
-// soak, that takes longer than a disk may to answer.
+// iCloud and OneDrive keep placeholders on a laptop, and download a file when it is read. In make soak,
+// that takes longer than the timeout for a disk.
 func TestAFileThatIsSlowToDownloadFromCloudStorageIsRead(t *testing.T) {
 	t.Parallel()
 	fetching := 100 * time.Millisecond

@@ -105,7 +105,8 @@ func startIn(t testing.TB, laptop string, delay time.Duration, options ...option
 		}
 	}
 	c.relay = admin.Client{URL: server.URL, Token: "admin"}
-	if c.bridge, err = c.relay.Create(t.Context(), admin.CreateRequest{Folder: "thesis"}); err != nil {
+	c.bridge, err = c.relay.Create(t.Context(), admin.CreateRequest{Folder: "thesis"})
+	if err != nil {
 		t.Fatal(err)
 	}
 	dial := func(over *bridgetest.Proxy, role conn.Role, token string) func(context.Context) (*conn.Conn, error) {
@@ -113,7 +114,8 @@ func startIn(t testing.TB, laptop string, delay time.Duration, options ...option
 			return conn.Dial(ctx, nil, "ws://"+over.Address()+"/bridges/"+c.bridge.UID, token, role)
 		}
 	}
-	if c.folder, err = share.New(c.laptop, false); err != nil {
+	c.folder, err = share.New(c.laptop, false)
+	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())

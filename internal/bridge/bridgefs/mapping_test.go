@@ -17,7 +17,7 @@ import (
 )
 
 // Where flushVariable is set, this program changes that file through a mapping, as numpy.memmap does,
-// and has it stored whenever it is asked to.
+// and syncs it for each line on its standard input.
 const flushVariable = "NODE_MOUNTS_BRIDGE_TEST_FLUSH"
 
 func flush(path string) error {
@@ -32,8 +32,8 @@ func flush(path string) error {
 	}
 	copy(memory, "changed")
 	fmt.Println("changed")
-	for asked := bufio.NewScanner(os.Stdin); asked.Scan(); {
-		if asked.Text() == "close" {
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		if input.Text() == "close" {
 			fmt.Println(errors.Join(unix.Munmap(memory), f.Close()))
 			continue
 		}
@@ -52,31 +52,31 @@ func TestALostMmapWriteIsAnErrorAtEachFsync(t *testing.T) {
 	out, err2 := cmd.StdoutPipe()
 	must(t, errors.Join(err1, err2, cmd.Start()))
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
-	answers := bufio.NewReader(out)
-	say := func(what string) string {
+	replies := bufio.NewReader(out)
+	send := func(what string) string {
 		if what != "" {
 			fmt.Fprintln(in, what)
 		}
-		line, err := answers.ReadString('\n')
+		line, err := replies.ReadString('\n')
 		must(t, err)
 		return strings.ReplaceAll(strings.TrimSpace(line), "\n", "; ")
 	}
-	say("")
+	send("")
 	c.near.Cut()
 	<-time.After(notifyDelay)
-	t.Log("without a link: ", say("flush"))
+	t.Log("without a link: ", send("flush"))
 	c.near.Restore()
 	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, "array")); return err })
 	for range 3 {
-		replyCh := say("flush")
+		result := send("flush")
 		text, err := os.ReadFile(filepath.Join(c.laptop, "array"))
 		must(t, err)
-		if replyCh == "<nil>" && !bytes.HasPrefix(text, []byte("changed")) {
+		if result == "<nil>" && !bytes.HasPrefix(text, []byte("changed")) {
 			t.Errorf("fsync returned 0, and the laptop has %.7q", text)
 		}
-		t.Log(replyCh)
+		t.Log(result)
 	}
-	t.Log(say("close"))
+	t.Log(send("close"))
 }
 
 func TestMmapWritesOnTheLaptopAreVisibleAfterClose(t *testing.T) {

@@ -17,12 +17,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Where holdVariable is set, this program has a file open, and mapped, and reads it in each
-// way when it is asked to.
+// If holdVariable is set, this program opens and maps that file, and reads it for each line of input.
 const holdVariable = "NODE_MOUNTS_BRIDGE_TEST_HOLD"
 
-// hold answers each line with what reading a first byte by the descriptor, by the mapping,
-// by the name, and asking for attributes comes to.
+// hold responds to each line with one character per access: a read of the first byte by descriptor, by
+// mapping and by name, a stat and a readdir. "-" is an error.
 func hold(path string) {
 	debug.SetPanicOnFault(true)
 	f, err := os.Open(path)
@@ -35,8 +34,8 @@ func hold(path string) {
 		fmt.Println(err)
 		return
 	}
-	for asked := bufio.NewScanner(os.Stdin); asked.Scan(); {
-		var answers []string
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		var results []string
 		for _, way := range []func(b []byte) error{
 			func(b []byte) error { _, err := f.ReadAt(b, 0); return err },
 			func(b []byte) (err error) {
@@ -56,9 +55,9 @@ func hold(path string) {
 			if err := way(b); err != nil {
 				b[0] = '-'
 			}
-			answers = append(answers, string(b))
+			results = append(results, string(b))
 		}
-		fmt.Println(strings.Join(answers, ""))
+		fmt.Println(strings.Join(results, ""))
 	}
 }
 
@@ -82,7 +81,7 @@ func (c *chain) hold(t *testing.T, name string) *holder {
 	return &holder{t, in, bufio.NewReader(out)}
 }
 
-// reads says what each way of reading comes to, and how long all took.
+// reads returns the result of each access, and their total duration.
 func (h *holder) reads() (string, time.Duration) {
 	h.t.Helper()
 	begun := time.Now()
@@ -97,7 +96,7 @@ func (h *holder) reads() (string, time.Duration) {
 func (h *holder) want(want string) {
 	h.t.Helper()
 	if got, _ := h.reads(); got != want {
-		h.t.Errorf("reading comes to %s, want %s", got, want)
+		h.t.Errorf("the reads return %s, want %s", got, want)
 	}
 }
 
@@ -113,7 +112,7 @@ func (h *holder) waitReconnected(want string) {
 		}
 		<-time.After(50 * time.Millisecond)
 	}
-	h.t.Errorf("after the outage reading comes to %s, want %s", got, want)
+	h.t.Errorf("after the outage the reads return %s, want %s", got, want)
 }
 
 func TestAfterTheStallTimeoutEveryCallFailsAndNothingStaleIsRead(t *testing.T) {
@@ -140,7 +139,7 @@ func TestAfterTheStallTimeoutEveryCallFailsAndNothingStaleIsRead(t *testing.T) {
 					break
 				}
 				if since := time.Since(begun); since > o.limit || took > o.limit {
-					t.Fatalf("%s after it began, reading comes to %s; the calls took %s", since, got, took)
+					t.Fatalf("%s after it began, the reads return %s; the calls took %s", since, got, took)
 				}
 			}
 			write(t, filepath.Join(c.laptop, "f"), "b")
@@ -157,14 +156,14 @@ func TestTheMountRecoversSoonAfterALongOutage(t *testing.T) {
 	c.near.Cut()
 	<-time.After(6500 * time.Millisecond)
 	c.near.Restore()
-	mended := time.Now()
+	restored := time.Now()
 	c.eventually(t, func() error { _, err := os.Stat(c.mount); return err })
-	if took := time.Since(mended); took > 4*time.Second {
+	if took := time.Since(restored); took > 4*time.Second {
 		t.Errorf("it is back after %s", took)
 	}
 }
 
-// Whoever ends the mount waits for what is on its way, but not for a laptop that sleeps.
+// Shutdown waits for writes in flight, but not for a laptop that sleeps.
 func TestShutdownDoesNotWaitForAnUnreachableLaptop(t *testing.T) {
 	t.Parallel()
 	c := start(t, 0)
@@ -180,7 +179,7 @@ func TestShutdownDoesNotWaitForAnUnreachableLaptop(t *testing.T) {
 	}
 }
 
-// What a mount had open does not stay open on a laptop that hears nothing of it any more.
+// The laptop does not keep the files of a mount open after it has lost the connection.
 func TestTheLaptopClosesTheFilesOfADisconnectedMount(t *testing.T) {
 	t.Parallel()
 	c := start(t, 0, stallTimeout(0))
@@ -214,8 +213,8 @@ func TestTheMountRecoversSoonAfterTheLaptopChangesAddress(t *testing.T) {
 	}
 }
 
-// A program has asked for megabytes when the first of them come. In make soak, they take longer than a
-// disk may to answer.
+// The kernel has requested megabytes when the first of them arrive. In make soak, they take longer than
+// the timeout for a disk.
 func TestALargeFileIsReadOverASlowLine(t *testing.T) {
 	t.Parallel()
 	c := start(t, 0)
@@ -253,8 +252,7 @@ func write(t *testing.T, path, content string) {
 	<-time.After(notifyDelay)
 }
 
-// What was written and cannot be stored is an error at the next chance, and not a file that
-// seems to be there.
+// A write that cannot be delivered fails the next call, instead of appearing to have succeeded.
 func TestAnUnacknowledgedWriteIsAnErrorAtClose(t *testing.T) {
 	c := start(t, 2*time.Millisecond, stallTimeout(0))
 	f, err := os.Create(filepath.Join(c.mount, "f"))
@@ -266,7 +264,7 @@ func TestAnUnacknowledgedWriteIsAnErrorAtClose(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := f.Close(); err == nil {
-		t.Error("close says that all is stored")
+		t.Error("close returned 0, although the write was not acknowledged")
 	}
 	c.near.Restore()
 }

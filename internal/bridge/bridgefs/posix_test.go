@@ -9,7 +9,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/posixtest"
 )
 
-// leftOut are tests that say nothing here.
+// leftOut are the tests that do not apply to this filesystem.
 var leftOut = []string{
 	"FcntlFlockLocksFile", "OpenSymlinkRace", // they fail on a disk too
 	"FallocateKeepSize",                               // refused, see Fallocate

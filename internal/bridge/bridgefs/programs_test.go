@@ -54,11 +54,11 @@ func TestGitDoesNotRehashUnchangedFiles(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
 	c.onLaptop(t, `for i in $(seq 50); do head -c 100000 /dev/urandom >$i; done; touch -d '1 minute ago' *; git init -q; git add .; git commit -qm all`)
 	if got := sh(t, c.mount, "git status --short"); got != "" {
-		t.Errorf("nothing has changed, and git says %s", got)
+		t.Errorf("nothing has changed, and git status prints %s", got)
 	}
 	before := c.folder.Activity().Read
 	if got := sh(t, c.mount, "echo more >>7; git status --short"); got != " M 7\n" {
-		t.Errorf("git says %q", got)
+		t.Errorf("git status prints %q", got)
 	}
 	if read := c.folder.Activity().Read - before; read > 1_000_000 {
 		t.Errorf("git status reads %d bytes again", read)
@@ -119,7 +119,7 @@ func TestAWatcherOnTheLaptopSeesChangesFromTheSandbox(t *testing.T) {
 	sh(t, c.mount, "echo one >f; mv f g; rm g")
 	heard := map[uint32]bool{}
 	buffer := make([]byte, 4096)
-	for unflushed := time.Now().Add(10 * time.Second); len(heard) < 3 && time.Now().Before(unflushed); {
+	for deadline := time.Now().Add(10 * time.Second); len(heard) < 3 && time.Now().Before(deadline); {
 		if ready, _ := unix.Poll([]unix.PollFd{{Fd: int32(queue), Events: unix.POLLIN}}, 100); ready == 0 {
 			continue
 		}

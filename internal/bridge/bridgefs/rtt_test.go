@@ -10,15 +10,15 @@ import (
 func TestTheClientMeasuresTheRoundTripTime(t *testing.T) {
 	const there = 100 * time.Millisecond
 	c := start(t, there)
-	var attr time.Duration
+	var rtt time.Duration
 	for range 100 { // it is measured each second
-		if attr = c.folder.Activity().RTT; attr != 0 {
+		if rtt = c.folder.Activity().RTT; rtt != 0 {
 			break
 		}
 		<-time.After(50 * time.Millisecond)
 	}
-	if attr < there || attr > 2*there {
-		t.Errorf("it is said to be %s away, and is %s", attr, there)
+	if rtt < there || rtt > 2*there {
+		t.Errorf("the measured RTT is %s, want about %s", rtt, there)
 	}
 }
 
@@ -26,14 +26,14 @@ func TestALostConnectionIsDetectedWithinSeconds(t *testing.T) {
 	c := start(t, 0)
 	c.far.Freeze()
 	defer c.far.Restore()
-	for unflushed := time.Now().Add(10 * time.Second); c.folder.Activity().Mounts != 0; <-time.After(50 * time.Millisecond) {
-		if time.Now().After(unflushed) {
-			t.Fatal("it is said to be mounted")
+	for deadline := time.Now().Add(10 * time.Second); c.folder.Activity().Mounts != 0; <-time.After(50 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the client still reports a mount")
 		}
 	}
 }
 
-// A build compares the times of files. All are of one clock, also what somebody touches.
+// Builds compare file times, so all must come from one clock, including those that touch sets.
 func TestTouchSetsTheTimeOfTheLaptop(t *testing.T) {
 	t.Parallel()
 	const there = 2 * time.Second
@@ -42,7 +42,7 @@ func TestTouchSetsTheTimeOfTheLaptop(t *testing.T) {
 	sh(t, c.mount, "touch stamp")
 	attr, err := os.Stat(filepath.Join(c.laptop, "stamp"))
 	must(t, err)
-	if ago := time.Since(attr.ModTime()); ago > there*3/4 { // the answer takes half of it
+	if ago := time.Since(attr.ModTime()); ago > there*3/4 { // the reply takes half of it
 		t.Errorf("it has the time of %s ago", ago)
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// What was written counts at once, also while it is on its way: here to a folder with so
-// many files that nobody watches it.
+// A write counts at once, even while it is in flight. This directory has too many files to be watched,
+// so no notification helps.
 func TestAFileSizeIsNeverStale(t *testing.T) {
 	c := start(t, 20*time.Millisecond)
 	dir := c.fill(t, 20_001, "")

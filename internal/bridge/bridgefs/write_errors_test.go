@@ -49,7 +49,7 @@ func TestTheLastOfTwoOverlappingWritesWins(t *testing.T) {
 	}
 }
 
-// The program does only the write again that has told it of an error.
+// The program retries only the write that returned the error.
 func TestAWriteThatWasLostIsAnErrorAtEachFsyncAndAtClose(t *testing.T) {
 	c := start(t, 20*time.Millisecond, stallTimeout(0))
 	f := c.create(t, "f")
@@ -57,7 +57,7 @@ func TestAWriteThatWasLostIsAnErrorAtEachFsyncAndAtClose(t *testing.T) {
 	_, err := f.WriteString("lost")
 	must(t, err)
 	c.near.Cut()
-	for unflushed := time.Now().Add(20 * time.Second); ; {
+	for deadline := time.Now().Add(20 * time.Second); ; {
 		if _, err = f.WriteAt([]byte("kept"), 4); err == nil {
 			if text, _ := os.ReadFile(filepath.Join(c.laptop, "f")); len(text) == 8 {
 				break
@@ -65,7 +65,7 @@ func TestAWriteThatWasLostIsAnErrorAtEachFsyncAndAtClose(t *testing.T) {
 		} else {
 			c.near.Restore()
 		}
-		if time.Now().After(unflushed) {
+		if time.Now().After(deadline) {
 			t.Fatal("nothing is written")
 		}
 	}
@@ -106,19 +106,19 @@ func TestMmapWritesAfterCloseReachTheClient(t *testing.T) {
 	if text, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, text)
 	}
-	for unflushed := time.Now().Add(20 * time.Second); ; {
+	for deadline := time.Now().Add(20 * time.Second); ; {
 		text, err := os.ReadFile(filepath.Join(c.laptop, "f"))
 		must(t, err)
 		if bytes.Count(text, []byte("B")) == mapped {
 			return
 		}
-		if time.Now().After(unflushed) {
+		if time.Now().After(deadline) {
 			t.Fatalf("%d of %d bytes are on the laptop", bytes.Count(text, []byte("B")), mapped)
 		}
 	}
 }
 
-// The network was away, and what the sandbox was told has failed arrives with it.
+// A request fails during an outage, and reaches the laptop when the network recovers.
 func TestAFailedRequestIsNotExecutedLater(t *testing.T) {
 	c := start(t, 2*time.Millisecond, stallTimeout(0))
 	on := filepath.Join(c.laptop, "thesis")
@@ -131,7 +131,7 @@ func TestAFailedRequestIsNotExecutedLater(t *testing.T) {
 	}
 	must(t, os.WriteFile(on, []byte("two"), 0o644))
 	c.far.Restore()
-	for unflushed := time.Now().Add(20 * time.Second); time.Now().Before(unflushed); {
+	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); {
 		if text, _ := os.ReadFile(filepath.Join(c.mount, "thesis")); string(text) == "two" {
 			break
 		}
@@ -179,18 +179,18 @@ func inode(t *testing.T, path string) uint64 {
 // eventually waits until the other end can be reached again.
 func (c *chain) eventually(t *testing.T, do func() error) {
 	t.Helper()
-	for unflushed := time.Now().Add(20 * time.Second); ; <-time.After(50 * time.Millisecond) {
+	for deadline := time.Now().Add(20 * time.Second); ; <-time.After(50 * time.Millisecond) {
 		err := do()
 		if err == nil {
 			return
 		}
-		if time.Now().After(unflushed) {
+		if time.Now().After(deadline) {
 			t.Fatal(err)
 		}
 	}
 }
 
-// Who opens a file after a write to it was lost, before anybody was told, stands for it.
+// A lost write that has not been reported yet is reported to a process that opens the file afterwards.
 func TestALostWriteIsReportedToTheFirstFsync(t *testing.T) {
 	c := start(t, 20*time.Millisecond, stallTimeout(0))
 	f := c.create(t, "f")
@@ -211,7 +211,7 @@ func TestALostWriteIsReportedToTheFirstFsync(t *testing.T) {
 	}
 }
 
-// What is known of a file is of before the write that is lost.
+// The cached attributes predate the lost write.
 func TestAStatInterruptedByADisconnectReturnsNoStaleAttributes(t *testing.T) {
 	c := start(t, 20*time.Millisecond, stallTimeout(0))
 	f := c.create(t, "f")

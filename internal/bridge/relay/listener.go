@@ -77,7 +77,8 @@ func (l *listener) nextToEvict() *trackedConn {
 	var oldest *trackedConn
 	counts, most := map[string]int{}, 0
 	for _, c := range slices.Backward(l.pending) {
-		if counts[c.host]++; counts[c.host] >= most {
+		counts[c.host]++
+		if counts[c.host] >= most {
 			oldest, most = c, counts[c.host]
 		}
 	}

@@ -75,7 +75,7 @@ func connectBoth(t *testing.T, b admin.CreateResponse) (client, mount *conn.Conn
 	return connectBothVia(t, b.RelayURL, b)
 }
 
-// connectBothVia is meet with another way from the client to the relay.
+// connectBothVia is like connectBoth, but the client reaches the relay at url.
 func connectBothVia(t *testing.T, url string, b admin.CreateResponse) (client, mount *conn.Conn) {
 	t.Helper()
 	type end struct {
@@ -147,10 +147,10 @@ func TestAPeerWithAnotherKeyFailsTheHandshake(t *testing.T) {
 		failed <- err
 	}()
 	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.RoleMount); err == nil {
-		t.Error("the mount talks to somebody without its key")
+		t.Error("the mount accepted a client with another key")
 	}
 	if err := <-failed; err == nil {
-		t.Error("somebody without the key talks to the mount")
+		t.Error("a client with another key completed the handshake")
 	}
 }
 
@@ -186,7 +186,7 @@ func TestTheAPIExplainsInvalidRequests(t *testing.T) {
 	none := settings()
 	none.AdminToken = ""
 	if _, err := start(t, none).Create(t.Context(), admin.CreateRequest{}); err == nil {
-		t.Error("without an admin token anybody makes bridges")
+		t.Error("a relay without an admin token created a bridge")
 	}
 }
 
@@ -218,7 +218,7 @@ func TestAReaderThatStallsFillsNoMemory(t *testing.T) {
 	before := memory()
 	for sent := 0; ; sent += len(message) {
 		if sent > 256<<20 {
-			t.Fatal("nobody reads, and the relay takes more and more")
+			t.Fatal("the relay keeps buffering for a stalled reader")
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		err := writer.Write(ctx, websocket.MessageBinary, message)
@@ -278,7 +278,7 @@ func TestOnePersonCannotExhaustTheRelaysLimits(t *testing.T) {
 	}
 	req.Header.Set("Authorization", "Bearer "+c.Token)
 	if a, err := http.DefaultClient.Do(req); err != nil || a.Body.Close() != nil || a.StatusCode != http.StatusTooManyRequests {
-		t.Errorf("it is answered %v, %v", a, err)
+		t.Errorf("the response is %v, %v", a, err)
 	}
 	if last == nil || !strings.Contains(last.Error(), "the relay's limit of 3 bridges") {
 		t.Errorf("one more in all: %v", last)
@@ -377,6 +377,6 @@ func TestABridgeDisconnectsWhenItExpires(t *testing.T) {
 	}
 	var refused *conn.RefusedError
 	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.RoleMount); !errors.As(err, &refused) {
-		t.Errorf("an expired bridge is answered %v", err)
+		t.Errorf("dialing an expired bridge: %v", err)
 	}
 }

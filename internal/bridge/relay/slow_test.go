@@ -10,7 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// connectBothSlowly is meet with a line from the client to the relay that passes some bytes each second.
+// connectBothSlowly is like connectBoth, but limits the client's link to rate bytes per second.
 func connectBothSlowly(t *testing.T, rate int) (client, mount *conn.Conn) {
 	t.Helper()
 	b := bridge(t, start(t, settings()))
@@ -54,7 +54,7 @@ func receive(l *conn.Conn) {
 	}
 }
 
-// Somebody lists a folder while a large file is read.
+// For example, a directory is listed while a large file is read.
 func TestAShortMessageDoesNotWaitForLongOnes(t *testing.T) {
 	t.Parallel()
 	client, mount := connectBothSlowly(t, 500_000)

@@ -157,7 +157,8 @@ func (s *store) update(change func(state) error) error {
 		return err
 	}
 	err := s.save(next)
-	if s.saveFailed = err != nil; err != nil {
+	s.saveFailed = err != nil
+	if err != nil {
 		return err
 	}
 	s.mu.Lock()

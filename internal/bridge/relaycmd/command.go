@@ -98,7 +98,8 @@ func (s *settings) complete(env func(string) (string, bool)) error {
 	case (s.certificate == "") != (s.certificateKey == ""):
 		return errors.New("--tls-cert and --tls-key must be set together")
 	}
-	if s.Key = []byte(key); key == "" {
+	s.Key = []byte(key)
+	if key == "" {
 		s.Key = []byte(rand.Text())
 	}
 	return nil

@@ -89,7 +89,8 @@ func (s *store) setEntryLocked(dir dirKey, name string, n *inode) {
 // dropLinkLocked accounts for a removed name.
 func (s *store) dropLinkLocked(n *inode) {
 	n.ctime = now()
-	if n.links--; n.links > 0 {
+	n.links--
+	if n.links > 0 {
 		s.usedInodes--
 	}
 	s.freeIfUnusedLocked(n)

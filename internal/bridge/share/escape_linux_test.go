@@ -16,8 +16,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// Somebody on the other side tries to get at a file beside the shared folder, and at what is
-// excluded in it, while links and folders change all the time.
+// A hostile sandbox tries to reach files outside the shared folder, and excluded ones inside it, while
+// links and directories change constantly.
 func TestNothingOutsideTheFolderOrExcludedIsReadOrChanged(t *testing.T) {
 	tries := 20_000
 	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
@@ -72,7 +72,7 @@ func TestNothingOutsideTheFolderOrExcludedIsReadOrChanged(t *testing.T) {
 			done[req.Operation]++
 		}
 		if bytes.Contains(reply.Encode(nil), []byte(content)) {
-			t.Fatalf("%+v is answered with the secret", req)
+			t.Fatalf("the reply to %+v contains the secret", req)
 		}
 		if len(s.files) > 100 {
 			for handle := range s.files {
@@ -172,7 +172,7 @@ func TestAReadOnlyFolderIsNotChanged(t *testing.T) {
 }
 
 // Colleagues share a folder that has new files belong to their group.
-func TestANewDirectoryInheritsTheGroupOfASetgidParent(t *testing.T) {
+func TestMkdirInheritsTheGroupOfASetgidParent(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.Chmod(dir, 0o775|os.ModeSetgid))
 	s := &session{folder: open(t, dir, false), files: map[uint64]*os.File{}}

@@ -88,7 +88,7 @@ func TestExcludedFilesDoNotExistForAnyOperation(t *testing.T) {
 				t.Errorf("%+v: %v, want %v", try.Request, err, try.want)
 			}
 			if bytes.Contains(reply.Encode(nil), []byte(".env")) {
-				t.Errorf("%+v is answered with what is excluded", try.Request)
+				t.Errorf("the reply to %+v contains an excluded name", try.Request)
 			}
 		}
 	}
@@ -148,7 +148,7 @@ func TestAnUnresponsiveExcludedMountBlocksNothing(t *testing.T) {
 	must(t, err)
 	must(t, unix.Mount("sshfs", filepath.Join(dir, "remote"), "fuse", 0, fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", device)))
 	t.Cleanup(func() { _ = unix.Unmount(filepath.Join(dir, "remote"), unix.MNT_DETACH) })
-	late := time.AfterFunc(5*time.Second, func() { _ = unix.Close(device) }) // whoever waits for it gets an error
+	late := time.AfterFunc(5*time.Second, func() { _ = unix.Close(device) }) // fails every blocked call
 	must(t, s.dispatch(&wire.Request{Operation: wire.OpList, Size: 100}, &wire.Reply{}))
 	for _, req := range []wire.Request{{Operation: wire.OpStat, Name: "remote"}, {Operation: wire.OpMkdir, Name: "remote"}} {
 		if s.dispatch(&req, &wire.Reply{}) == nil {
@@ -156,7 +156,7 @@ func TestAnUnresponsiveExcludedMountBlocksNothing(t *testing.T) {
 		}
 	}
 	if !late.Stop() {
-		t.Error("the folder answers once the other computer had gone")
+		t.Error("a request blocked on the excluded mount")
 	}
 	_ = unix.Close(device)
 }

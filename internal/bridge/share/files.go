@@ -94,7 +94,8 @@ func (s *session) finishOpen(f *os.File, reply *wire.Reply, check func(wire.Attr
 		_ = f.Close()
 		return err
 	}
-	if dataAttr.Atime = reply.Attributes.Atime; dataAttr != reply.Attributes {
+	dataAttr.Atime = reply.Attributes.Atime
+	if dataAttr != reply.Attributes {
 		reply.Data = nil // the file changed after the data was read
 	}
 	reply.Handle = s.addFile(f)
@@ -154,7 +155,8 @@ func readAt(f *os.File, offset, size uint64, reply *wire.Reply) error {
 	}
 	reply.Data = data[:n]
 	after, err := fstat(f)
-	if before.Atime = after.Atime; err == nil && before == after && !isRacyTimestamp(after.Ctime) {
+	before.Atime = after.Atime
+	if err == nil && before == after && !isRacyTimestamp(after.Ctime) {
 		reply.Attributes = after
 	}
 	return err

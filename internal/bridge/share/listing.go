@@ -103,7 +103,8 @@ func (s *session) listAndWatch(local string, limit int) (wire.Listing, error) {
 		defer w.close()
 	}
 	l := wire.Listing{Dir: attr}
-	if l.Entries, err = s.readEntries(local, root, dir, limit); err == nil && isWatched {
+	l.Entries, err = s.readEntries(local, root, dir, limit)
+	if err == nil && isWatched {
 		l.Dir, err = fstat(dir) // it may have changed before the watch was added
 	}
 	switch {

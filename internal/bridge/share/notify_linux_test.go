@@ -17,14 +17,14 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// notifications mounts a folder, lists all in it, and returns what hears of changes.
+// notifications connects as a mount, lists the whole folder, and returns the connection.
 func notifications(t *testing.T, f *Folder) *conn.Conn {
 	t.Helper()
-	reply, err := relay.New(relay.Settings{Key: []byte("the key"), AdminToken: "admin", Log: slog.New(slog.DiscardHandler)})
+	r, err := relay.New(relay.Settings{Key: []byte("the key"), AdminToken: "admin", Log: slog.New(slog.DiscardHandler)})
 	must(t, err)
-	server := httptest.NewServer(reply)
+	server := httptest.NewServer(r)
 	t.Cleanup(server.Close)
-	t.Cleanup(reply.Close)
+	t.Cleanup(r.Close)
 	b, err := admin.Client{URL: server.URL, Token: "admin"}.Create(t.Context(), admin.CreateRequest{Folder: "thesis"})
 	must(t, err)
 	go func() {
@@ -45,7 +45,7 @@ func notifications(t *testing.T, f *Folder) *conn.Conn {
 	return l
 }
 
-// collectEvents returns where names lead by the news, up to those of a name.
+// collectEvents returns the notified type of each name, up to the event for last.
 func collectEvents(t *testing.T, l *conn.Conn, last string) map[string]wire.FileType {
 	t.Helper()
 	heard := map[string]wire.FileType{}
@@ -78,12 +78,12 @@ func TestNotificationsOmitExcludedFiles(t *testing.T) {
 	heard := collectEvents(t, l, "last")
 	for name, want := range map[string]wire.FileType{"old": 0, "build": 0, "gone": 0, "last": wire.TypeRegular} {
 		if attr, ok := heard[name]; !ok || attr != want {
-			t.Errorf("%s is told to be %d: %t, want %d", name, attr, ok, want)
+			t.Errorf("%s has the type %d (notified: %t), want %d", name, attr, ok, want)
 		}
 	}
 	for _, name := range []string{"a.key", "b.key", "out"} {
 		if _, ok := heard[name]; ok {
-			t.Errorf("%s is told", name)
+			t.Errorf("the excluded %s was notified", name)
 		}
 	}
 }
@@ -102,7 +102,7 @@ func TestADirectoryMovedOutOfTheFolderSendsNoNotifications(t *testing.T) {
 			must(t, os.WriteFile(filepath.Join(to, "folder/plan"), nil, 0o644))
 			must(t, os.WriteFile(filepath.Join(dir, "other/last"), nil, 0o644))
 			if _, ok := collectEvents(t, l, "last")["plan"]; ok {
-				t.Error("it is told what happens there")
+				t.Error("a change in the moved directory was notified")
 			}
 		})
 	}
@@ -128,7 +128,7 @@ func TestFilesCanBeOpenedWhereThereAreVeryManyDirectories(t *testing.T) {
 	must(t, s.opens("299/file"))
 }
 
-// Programs look at a folder after each change in it: the answer has it, so that they need not ask.
+// Programs stat a directory after each change in it. Attributes in the reply save that round trip.
 func TestAReplyToADirectoryChangeHasTheParentsAttributes(t *testing.T) {
 	s, _ := excluding(t, "", "file", "folder/")
 	for _, req := range []wire.Request{
@@ -147,11 +147,11 @@ func TestAReplyToADirectoryChangeHasTheParentsAttributes(t *testing.T) {
 			in = req.To
 		}
 		must(t, s.dispatch(&wire.Request{Operation: wire.OpStat, At: in}, &attr))
-		if told := s.parentAttributes(&req); told.Type != wire.TypeDir || told != attr.Attributes {
-			t.Errorf("%+v: told %+v, and it is %+v", req, told, attr.Attributes)
+		if got := s.parentAttributes(&req); got.Type != wire.TypeDir || got != attr.Attributes {
+			t.Errorf("%+v: got %+v, want %+v", req, got, attr.Attributes)
 		}
 	}
-	if told := s.parentAttributes(&wire.Request{Operation: wire.OpStat, At: at("file2")}); told.Type != 0 {
-		t.Errorf("nothing was changed, and told is %+v", told)
+	if got := s.parentAttributes(&wire.Request{Operation: wire.OpStat, At: at("file2")}); got.Type != 0 {
+		t.Errorf("nothing was changed, but got %+v", got)
 	}
 }

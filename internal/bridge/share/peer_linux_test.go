@@ -77,7 +77,8 @@ func (p *hostilePeer) refused(requests ...wire.Request) {
 }
 
 func splitRef(file string) (dir wire.FileRef, name string) {
-	if dir.Path = path.Dir(file); dir.Path == "." {
+	dir.Path = path.Dir(file)
+	if dir.Path == "." {
 		dir.Path = ""
 	}
 	return dir, path.Base(file)

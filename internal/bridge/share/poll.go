@@ -125,7 +125,8 @@ func (s *session) pollLoop() {
 				s.poller.remove(id, s.folder.limits.polledEntries)
 				n.Events = []wire.Event{{Dir: id}}
 			}
-			if n.Interval.End = s.folder.tick(); len(n.Events)+len(n.Listings) > 0 {
+			n.Interval.End = s.folder.tick()
+			if len(n.Events)+len(n.Listings) > 0 {
 				s.notify(&n)
 			}
 		}
