@@ -44,17 +44,26 @@ var badNames = []string{
 	"", ".", "..", "/", "/etc", "a/..", "../a", "a/../b", "a/../../b", "./a", "a/.", "a/./b", "a//b", "//a", "a/", "/a", "a\x00b", "\x00", "a/\x00", "..\x00",
 }
 
-func TestOpenRejectsPathsThatCouldEscapeTheRoot(t *testing.T) {
+func TestPathsThatCouldEscapeTheRootAreRejected(t *testing.T) {
 	root := t.TempDir()
-	must(t, os.MkdirAll(root+"/a/b", 0o755))
 	r := openRoot(t, root)
+	create := func(rel string) (*beneath.Dir, error) { return r.Create(rel, user) }
 	for _, rel := range badNames {
-		for what, open := range map[string]func(string) (*beneath.Dir, error){"Open": r.Open, "OpenTarget": r.OpenTarget} {
+		for what, open := range map[string]func(string) (*beneath.Dir, error){"Open": r.Open, "OpenTarget": r.OpenTarget, "Create": create} {
 			if d, err := open(rel); !errors.Is(err, beneath.ErrEscapes) {
 				t.Errorf("%s(%q): %v", what, rel, err)
 				d.Close()
 			}
 		}
+		if err := r.Mkdir(rel, 0o755); !errors.Is(err, beneath.ErrEscapes) {
+			t.Errorf("Mkdir(%q): %v", rel, err)
+		}
+		if err := r.Rmdir(rel); !errors.Is(err, beneath.ErrEscapes) {
+			t.Errorf("Rmdir(%q): %v", rel, err)
+		}
+	}
+	if entries, err := os.ReadDir(root); err != nil || len(entries) != 0 {
+		t.Errorf("created %v: %v", entries, err)
 	}
 }
 
@@ -81,7 +90,7 @@ func TestOpenFollowsNoSymlink(t *testing.T) {
 		t.Errorf("a link in the middle: %v", err)
 		d.Close()
 	}
-	// A file is no folder, and no link either.
+	// A file is no directory, and no link either.
 	for _, rel := range []string{"file", "file/b"} {
 		if d, err := r.Open(rel); !errors.Is(err, unix.ENOTDIR) || errors.Is(err, beneath.ErrEscapes) {
 			t.Errorf("%s, a file: %v", rel, err)
@@ -89,7 +98,7 @@ func TestOpenFollowsNoSymlink(t *testing.T) {
 		}
 	}
 	if d, err := r.Open("a/missing"); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("a missing folder: %v", err)
+		t.Errorf("a missing directory: %v", err)
 		d.Close()
 	}
 }
@@ -111,7 +120,7 @@ func TestADirKeepsItsInodeWhenItsPathChanges(t *testing.T) {
 	must(t, os.Symlink(outside, root+"/a"))
 	must(t, unix.Fstat(d.Fd(), &after))
 	if before.Ino != after.Ino || before.Dev != after.Dev {
-		t.Error("the descriptor names another folder now")
+		t.Error("the descriptor names another directory now")
 	}
 	if flags, err := unix.FcntlInt(uintptr(d.Fd()), unix.F_GETFD, 0); err != nil || flags&unix.FD_CLOEXEC == 0 {
 		t.Errorf("children inherit the descriptor: flags %d, %v", flags, err)
@@ -202,11 +211,6 @@ func TestMkdirSetsExactlyTheRequestedMode(t *testing.T) {
 	if e := stat(t, root+"/700"); e.mode != 0o700 {
 		t.Errorf("one that existed is %v now", e)
 	}
-	for _, name := range badNames {
-		if err := r.Mkdir(name, 0o755); !errors.Is(err, beneath.ErrEscapes) {
-			t.Errorf("%q: %v", name, err)
-		}
-	}
 	if err := r.Mkdir(strings.Repeat("x", 256), 0o755); !errors.Is(err, unix.ENAMETOOLONG) {
 		t.Errorf("a name that is too long: %v", err)
 	}
@@ -219,11 +223,11 @@ func TestMkdirChangesNothingThroughASymlink(t *testing.T) {
 	// It exists, so it is left; what it leads to is left too.
 	must(t, openRoot(t, root).Mkdir("link", 0o777))
 	if e := stat(t, outside); e.mode != 0o700 {
-		t.Errorf("the folder outside is %v now", e)
+		t.Errorf("the directory outside is %v now", e)
 	}
 }
 
-func TestASymlinkSwappedInForANewDirectoryChangesNothingOutsideTheRoot(t *testing.T) {
+func TestASymlinkSwappedInAfterMkdirChangesNothingOutsideTheRoot(t *testing.T) {
 	outside := t.TempDir()
 	must(t, os.Chmod(outside, 0o700))
 	before := stat(t, outside)
@@ -240,7 +244,7 @@ func TestASymlinkSwappedInForANewDirectoryChangesNothingOutsideTheRoot(t *testin
 			t.Errorf("%s: the link leads to %q, %v: this was no attack", what, to, err)
 		}
 		if after := stat(t, outside); after != before {
-			t.Errorf("%s: the folder outside was %v and is %v", what, before, after)
+			t.Errorf("%s: the directory outside was %v and is %v", what, before, after)
 		}
 	}
 }
@@ -258,14 +262,6 @@ func TestParentsAreCreatedAndAreRemovedWithTheirLastChild(t *testing.T) {
 	must(t, d.Rmdir("a/d"))
 	if left, err := os.ReadDir(root); err != nil || len(left) != 0 {
 		t.Errorf("left: %v, %v", left, err)
-	}
-	for _, rel := range []string{"../x", "a/../x", "/x", "a//x", ""} {
-		if err := d.Mkdir(rel, 0o755); !errors.Is(err, beneath.ErrEscapes) {
-			t.Errorf("Mkdir(%q): %v", rel, err)
-		}
-		if err := d.Rmdir(rel); !errors.Is(err, beneath.ErrEscapes) {
-			t.Errorf("Rmdir(%q): %v", rel, err)
-		}
 	}
 }
 

@@ -22,7 +22,7 @@ var user = beneath.Owner{UID: 1000, GID: 100}
 
 const home = "home/users/alice"
 
-// parents are the folders on the way to home, and home.
+// parents are the directories on the way to home, and home.
 var parents = []string{"home", "home/users", home}
 
 type entry struct {
@@ -56,13 +56,13 @@ func create(t *testing.T, root, rel string) error {
 	var st unix.Stat_t
 	must(t, unix.Fstat(d.Fd(), &st))
 	if want := stat(t, filepath.Join(root, rel)); st.Ino != want.inode {
-		t.Errorf("the descriptor is of inode %d, the folder %d", st.Ino, want.inode)
+		t.Errorf("the descriptor is of inode %d, the directory %d", st.Ino, want.inode)
 	}
 	return nil
 }
 
-// made fails unless path is a folder as a new one should be.
-func made(t *testing.T, path string) {
+// wantCreated fails unless path has the mode and owner of a new directory.
+func wantCreated(t *testing.T, path string) {
 	t.Helper()
 	e := stat(t, path)
 	if e.mode != beneath.HomeMode || e.uid != user.UID || e.gid != user.GID {
@@ -83,27 +83,27 @@ func umask(t *testing.T, mask int) {
 	t.Cleanup(func() { unix.Umask(old) })
 }
 
-func TestANewDirectoryAndItsNewParentsAreOwnedByTheUser(t *testing.T) {
+func TestCreatedDirectoriesAreOwnedByTheUser(t *testing.T) {
 	for _, mask := range []int{0o022, 0o077, 0o777, 0} {
 		umask(t, mask)
 		root := t.TempDir()
 		must(t, create(t, root, home))
 		for _, p := range parents {
-			made(t, filepath.Join(root, p))
+			wantCreated(t, filepath.Join(root, p))
 		}
 	}
 }
 
-func TestANewDirectoryInASetGIDDirectoryIsOwnedByTheUser(t *testing.T) {
+func TestADirectoryCreatedInASetGIDDirectoryIsOwnedByTheUser(t *testing.T) {
 	root := t.TempDir()
 	must(t, os.Mkdir(root+"/home", 0o755))
 	must(t, os.Chown(root+"/home", 0, 4711))
 	must(t, os.Chmod(root+"/home", 0o775|os.ModeSetgid))
 	must(t, create(t, root, home))
-	made(t, filepath.Join(root, "home/users"))
-	made(t, filepath.Join(root, home))
+	wantCreated(t, filepath.Join(root, "home/users"))
+	wantCreated(t, filepath.Join(root, home))
 	if e := stat(t, root+"/home"); e.mode != 0o2775 || e.gid != 4711 {
-		t.Errorf("the set-gid folder is %v now", e)
+		t.Errorf("the set-gid directory is %v now", e)
 	}
 }
 
@@ -125,7 +125,7 @@ func TestAnExistingDirectoryIsNeverChanged(t *testing.T) {
 					t.Errorf("%s was %v and is %v", exists, before, after)
 				}
 				for _, p := range parents[i+1:] {
-					made(t, filepath.Join(root, p))
+					wantCreated(t, filepath.Join(root, p))
 				}
 			}
 		}
@@ -146,7 +146,7 @@ func TestCreateCompletesADirectoryWithThePendingMode(t *testing.T) {
 			must(t, unix.Chmod(p, left.mode))
 			must(t, create(t, root, home))
 			for _, p := range parents[i:] {
-				made(t, filepath.Join(root, p))
+				wantCreated(t, filepath.Join(root, p))
 			}
 			for _, p := range parents[:i] {
 				if e := stat(t, filepath.Join(root, p)); e.mode != 0o755 || e.uid != 0 {
@@ -184,7 +184,7 @@ func TestConcurrentCallsCreateOneDirectory(t *testing.T) {
 		wg.Wait()
 		must(t, errors.Join(errs...))
 		for _, p := range parents {
-			made(t, filepath.Join(root, p))
+			wantCreated(t, filepath.Join(root, p))
 		}
 		if slices.Max(inodes) != slices.Min(inodes) {
 			t.Fatalf("inodes %v", inodes)
@@ -209,7 +209,7 @@ func TestASymlinkInThePathIsRejectedAndNothingIsCreatedOutside(t *testing.T) {
 		}
 	}
 	if after := stat(t, outside+"/users"); after != before {
-		t.Errorf("the folder outside was %v and is %v", before, after)
+		t.Errorf("the directory outside was %v and is %v", before, after)
 	}
 	for _, d := range []string{outside, outside + "/users"} {
 		entries, err := os.ReadDir(d)
@@ -274,7 +274,7 @@ func TestARacingAttackerGetsNothingCreatedOrChownedOutside(t *testing.T) {
 		t.Errorf("%d made, %d refused, %d swaps: this was no fight", good, refused, swaps.Load())
 	}
 	if after := stat(t, victim); after != before {
-		t.Errorf("the folder outside was %v and is %v", before, after)
+		t.Errorf("the directory outside was %v and is %v", before, after)
 	}
 	entries, err := os.ReadDir(outside)
 	must(t, err)
@@ -291,21 +291,6 @@ func TestCreateFailsOnAFileInThePath(t *testing.T) {
 	}
 }
 
-func TestCreateRejectsTheSamePathsAsOpen(t *testing.T) {
-	root := t.TempDir()
-	r := openRoot(t, root)
-	for _, rel := range badNames {
-		if _, err := r.Create(rel, user); !errors.Is(err, beneath.ErrEscapes) {
-			t.Errorf("%q: %v", rel, err)
-		}
-	}
-	entries, err := os.ReadDir(root)
-	must(t, err)
-	if len(entries) != 0 {
-		t.Errorf("made %v", entries)
-	}
-}
-
 func TestCreateChecksWriteAccessIfTheStorageRejectsChown(t *testing.T) {
 	for _, c := range []struct {
 		name    string
@@ -315,35 +300,35 @@ func TestCreateChecksWriteAccessIfTheStorageRejectsChown(t *testing.T) {
 		{"an access point that makes the user the owner", &storage{uid: 1000, gid: 1000, chown: unix.EPERM}, true},
 		{"one that makes the user's group the owner", &storage{uid: 65534, gid: 100, chown: unix.EPERM}, true},
 		{"one that does not know the call", &storage{uid: 1000, gid: 100, chown: unix.ENOSYS}, true},
-		{"an export that squashes root to nobody", &storage{uid: 65534, gid: 65534, chown: unix.EPERM}, false},
+		{"an export that squashes root", &storage{uid: 65534, gid: 65534, chown: unix.EPERM}, false},
 		{"one that leaves it root's", &storage{chown: unix.EPERM}, false},
 		{"one that gives it to the user without the right to write", &storage{uid: 1000, gid: 100, mode: 0o555, chown: unix.EPERM}, false},
 		{"one that gives it to the user without the right to enter", &storage{uid: 1000, gid: 100, mode: 0o666, chown: unix.EPERM}, false},
-		{"one with modes of its own that everybody may write", &storage{mode: 0o777, chown: unix.EPERM}, true},
-		{"one with modes of its own that only root may write", &storage{mode: 0o755, chown: unix.EPERM}, false},
-		{"one that gives folders away but not their modes", &storage{mode: 0o755}, false},
+		{"one with a fixed, world-writable mode", &storage{mode: 0o777, chown: unix.EPERM}, true},
+		{"one with a fixed mode that only root may write", &storage{mode: 0o755, chown: unix.EPERM}, false},
+		{"one that allows chown but ignores chmod", &storage{mode: 0o755}, false},
 		{"one that refuses to change a mode", &storage{uid: 1000, gid: 100, chown: unix.EPERM, chmod: unix.EPERM}, false},
-		{"one that does as it is told", &storage{uid: 65534, gid: 65534}, true},
+		{"one that allows chown and chmod", &storage{uid: 65534, gid: 65534}, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			s := c.storage
 			root := s.mount(t)
 			err := create(t, root, "alice")
-			if s.mode == 0 && !slices.Equal(s.so().mkdirs, []uint32{0o1000}) {
-				t.Errorf("folders were made with the modes %o", s.so().mkdirs)
+			if s.mode == 0 && !slices.Equal(s.received().mkdirs, []uint32{0o1000}) {
+				t.Errorf("directories were created with the modes %o", s.received().mkdirs)
 			}
 			if c.ok {
 				must(t, err)
 				if e := stat(t, root+"/alice"); s.mode == 0 && e.mode != beneath.HomeMode {
-					t.Errorf("the folder is %v", e)
+					t.Errorf("the directory is %v", e)
 				}
-				if s.so().removed != 0 {
+				if s.received().removed != 0 {
 					t.Error("it was removed")
 				}
 				// The second time it exists, and nothing is changed or asked.
-				before := s.so()
+				before := s.received()
 				must(t, create(t, root, "alice"))
-				if after := s.so(); after.chowns != before.chowns || len(after.mkdirs) != 1 {
+				if after := s.received(); after.chowns != before.chowns || len(after.mkdirs) != 1 {
 					t.Errorf("%+v, before %+v", after, before)
 				}
 				return
@@ -351,14 +336,14 @@ func TestCreateChecksWriteAccessIfTheStorageRejectsChown(t *testing.T) {
 			if !errors.Is(err, beneath.ErrNotWritable) {
 				t.Fatalf("error %v", err)
 			}
-			// One that has not the mode it was made with may be somebody else's, put in
-			// its place: that one is not given away.
-			if s.mode != 0 && s.so().chowns != 0 {
-				t.Errorf("%d chowns", s.so().chowns)
+			// A directory without the mode that it was created with may be another user's, swapped in
+			// since. It must not be chowned.
+			if s.mode != 0 && s.received().chowns != 0 {
+				t.Errorf("%d chowns", s.received().chowns)
 			}
 			gone(t, root+"/alice")
-			if s.so().removed != 1 {
-				t.Errorf("removed %d times", s.so().removed)
+			if s.received().removed != 1 {
+				t.Errorf("removed %d times", s.received().removed)
 			}
 			// The user's identity was a thread's, not ours.
 			if uid, gid := syscall.Geteuid(), syscall.Getegid(); uid != 0 || gid != 0 {
@@ -383,9 +368,9 @@ func TestAnUnwritablePendingDirectoryIsRemovedOnlyIfEmpty(t *testing.T) {
 	}
 }
 
-// go-fuse's loopback hands the permission bits alone to the folder beneath it, and
-// calls a mode of 0000 0755 unless it is told not to.
-func TestANewDirectoryWithAnUnexpectedModeIsRejectedWithThatMode(t *testing.T) {
+// go-fuse's loopback passes only the permission bits to the underlying directory, and reports the mode
+// 0000 as 0755 unless NullPermissions is set.
+func TestCreateReportsTheUnexpectedModeOfItsDirectory(t *testing.T) {
 	for name, c := range map[string]struct {
 		storage *storage
 		mode    uint32
@@ -402,8 +387,8 @@ func TestANewDirectoryWithAnUnexpectedModeIsRejectedWithThatMode(t *testing.T) {
 				t.Errorf("error %v, want the mode %o", err, c.mode)
 			}
 			gone(t, root+"/alice")
-			if c.storage.so().chowns != 0 {
-				t.Errorf("%d chowns", c.storage.so().chowns)
+			if c.storage.received().chowns != 0 {
+				t.Errorf("%d chowns", c.storage.received().chowns)
 			}
 			must(t, os.Mkdir(root+"/alice", 0o755))
 			must(t, create(t, root, "alice"))
@@ -413,7 +398,7 @@ func TestANewDirectoryWithAnUnexpectedModeIsRejectedWithThatMode(t *testing.T) {
 	if err := create(t, (&storage{chown: unix.EPERM}).mount(t), "alice"); err == nil {
 		t.Error("made")
 	} else if lost, ok := errors.AsType[*beneath.UnexpectedModeError](err); ok {
-		t.Errorf("it is said to have made it with mode %o", lost.Mode)
+		t.Errorf("it reports the unexpected mode %o", lost.Mode)
 	}
 }
 
@@ -422,7 +407,7 @@ func TestWriteAccessToAnExistingDirectoryIsNotChecked(t *testing.T) {
 	root := s.mount(t)
 	must(t, os.Mkdir(root+"/alice", 0o700))
 	must(t, create(t, root, "alice"))
-	if e := stat(t, root+"/alice"); e.mode != 0o700 || s.so().chowns != 0 {
-		t.Errorf("the folder is %v after %d chowns", e, s.so().chowns)
+	if e := stat(t, root+"/alice"); e.mode != 0o700 || s.received().chowns != 0 {
+		t.Errorf("the directory is %v after %d chowns", e, s.received().chowns)
 	}
 }

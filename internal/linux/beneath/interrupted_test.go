@@ -21,6 +21,6 @@ func TestIgnoringEINTRRetriesALimitedNumberOfTimes(t *testing.T) {
 		t.Errorf("%d calls, %v", calls, err)
 	}
 	if err := beneath.IgnoringEINTR(func() error { return unix.EINTR }); !errors.Is(err, unix.EINTR) {
-		t.Errorf("a server that always says so: %v", err)
+		t.Errorf("a call that always returns EINTR: %v", err)
 	}
 }

@@ -10,36 +10,36 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// storage is a filesystem of folders with ideas of its own about owners and
-// modes: an export that squashes root, an access point.
+// storage is a filesystem of directories that overrides owners and modes, like an export that squashes
+// root or an access point.
 type storage struct {
-	uid, gid uint32        // the owner of every folder, whoever makes it
-	mode     uint32        // the mode of every folder, 0 for the one asked for
-	drops    uint32        // bits that a new folder is not given
-	null     bool          // a mode of 0000 is told as it is
-	chown    syscall.Errno // its answer to one
+	uid, gid uint32        // the owner of every directory, regardless of its creator
+	mode     uint32        // the mode of every directory, 0 for the one asked for
+	drops    uint32        // bits that a new directory is not given
+	null     bool          // a mode of 0000 is reported unchanged
+	chown    syscall.Errno // the result of chown
 	chmod    syscall.Errno
-	swapFor  string // what a link leads to that takes the place of a new folder at once
+	swapFor  string // what a link leads to that takes the place of a new directory at once
 
 	mu    sync.Mutex
-	asked asked
+	calls calls
 }
 
-// asked is what storage was asked for.
-type asked struct {
+// calls records the calls that storage has received.
+type calls struct {
 	mkdirs  []uint32 // the mode of each
 	chowns  int
 	removed int
 }
 
-func (s *storage) so() asked {
+func (s *storage) received() calls {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.asked
+	return s.calls
 }
 
-// folder is one folder of it.
-type folder struct {
+// dirNode is one directory of a storage.
+type dirNode struct {
 	fs.Inode
 	in       *storage
 	uid, gid uint32
@@ -47,28 +47,28 @@ type folder struct {
 }
 
 var (
-	_ = fs.NodeGetattrer((*folder)(nil))
-	_ = fs.NodeSetattrer((*folder)(nil))
-	_ = fs.NodeMkdirer((*folder)(nil))
-	_ = fs.NodeRmdirer((*folder)(nil))
+	_ = fs.NodeGetattrer((*dirNode)(nil))
+	_ = fs.NodeSetattrer((*dirNode)(nil))
+	_ = fs.NodeMkdirer((*dirNode)(nil))
+	_ = fs.NodeRmdirer((*dirNode)(nil))
 )
 
-func (f *folder) attr(out *fuse.Attr) {
+func (f *dirNode) attr(out *fuse.Attr) {
 	out.Mode, out.Uid, out.Gid, out.Nlink = f.mode, f.uid, f.gid, 2
 }
 
-func (f *folder) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
+func (f *dirNode) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
 	f.in.mu.Lock()
 	defer f.in.mu.Unlock()
 	f.attr(&out.Attr)
 	return 0
 }
 
-func (f *folder) Setattr(_ context.Context, _ fs.FileHandle, parent *fuse.SetAttrIn, out *fuse.AttrOut) syscall.Errno {
+func (f *dirNode) Setattr(_ context.Context, _ fs.FileHandle, parent *fuse.SetAttrIn, out *fuse.AttrOut) syscall.Errno {
 	f.in.mu.Lock()
 	defer f.in.mu.Unlock()
 	if uid, ok := parent.GetUID(); ok {
-		f.in.asked.chowns++
+		f.in.calls.chowns++
 		if f.in.chown != 0 {
 			return f.in.chown
 		}
@@ -92,7 +92,7 @@ func (f *folder) Setattr(_ context.Context, _ fs.FileHandle, parent *fuse.SetAtt
 	return 0
 }
 
-func (f *folder) Lookup(ctx context.Context, name string, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
+func (f *dirNode) Lookup(ctx context.Context, name string, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
 	f.in.mu.Lock()
 	defer f.in.mu.Unlock()
 	child := f.GetChild(name)
@@ -103,15 +103,15 @@ func (f *folder) Lookup(ctx context.Context, name string, out *fuse.EntryOut) (*
 		link := &fs.MemSymlink{Data: []byte(f.in.swapFor)}
 		return f.NewPersistentInode(ctx, link, fs.StableAttr{Mode: fuse.S_IFLNK}), 0
 	}
-	child.Operations().(*folder).attr(&out.Attr)
+	child.Operations().(*dirNode).attr(&out.Attr)
 	return child, 0
 }
 
-func (f *folder) Mkdir(ctx context.Context, _ string, mode uint32, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
+func (f *dirNode) Mkdir(ctx context.Context, _ string, mode uint32, out *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
 	f.in.mu.Lock()
 	defer f.in.mu.Unlock()
-	f.in.asked.mkdirs = append(f.in.asked.mkdirs, mode&0o7777)
-	sub := &folder{in: f.in, uid: f.in.uid, gid: f.in.gid, mode: mode & 0o7777 &^ f.in.drops}
+	f.in.calls.mkdirs = append(f.in.calls.mkdirs, mode&0o7777)
+	sub := &dirNode{in: f.in, uid: f.in.uid, gid: f.in.gid, mode: mode & 0o7777 &^ f.in.drops}
 	if f.in.mode != 0 {
 		sub.mode = f.in.mode
 	}
@@ -119,13 +119,13 @@ func (f *folder) Mkdir(ctx context.Context, _ string, mode uint32, out *fuse.Ent
 	return f.NewPersistentInode(ctx, sub, fs.StableAttr{Mode: fuse.S_IFDIR}), 0
 }
 
-func (f *folder) Rmdir(_ context.Context, name string) syscall.Errno {
+func (f *dirNode) Rmdir(_ context.Context, name string) syscall.Errno {
 	f.in.mu.Lock()
 	defer f.in.mu.Unlock()
 	if len(f.GetChild(name).Children()) > 0 {
 		return syscall.ENOTEMPTY
 	}
-	f.in.asked.removed++
+	f.in.calls.removed++
 	return 0
 }
 
@@ -134,7 +134,7 @@ func (f *folder) Rmdir(_ context.Context, name string) syscall.Errno {
 func (s *storage) mount(t *testing.T) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
-	server, err := fs.Mount(dir, &folder{in: s, uid: 0, gid: 0, mode: 0o755}, &fs.Options{
+	server, err := fs.Mount(dir, &dirNode{in: s, uid: 0, gid: 0, mode: 0o755}, &fs.Options{
 		NullPermissions: s.null,
 		MountOptions:    fuse.MountOptions{DirectMountStrict: true, AllowOther: true, Name: "folders", Options: []string{"default_permissions"}},
 	})

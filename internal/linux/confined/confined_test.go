@@ -119,6 +119,6 @@ func TestTheHelperDetectsThatItsParentHasExited(t *testing.T) {
 	}
 	write.Close()
 	if err := setParentDeathSignal(read); err == nil {
-		t.Error("its parent has gone, and it is not told")
+		t.Error("no error, although the parent has exited")
 	}
 }

@@ -113,8 +113,8 @@ func TestCancellingTheContextStopsTheWait(t *testing.T) {
 	}
 }
 
-// The kernel gives a signal for the process to the first thread, even while that hangs in
-// a call: nobody would hear of it.
+// The kernel delivers a signal for the process to the main thread, even while that hangs in a call. The
+// signal would then never be handled.
 func TestNoCallRunsOnTheMainThread(t *testing.T) {
 	var b deadline.Budget
 	var calls sync.WaitGroup
@@ -164,12 +164,12 @@ func TestManyPathsOnHungStorageCostAtMostItsLimitAndTwoTimeouts(t *testing.T) {
 		}
 		began = time.Now()
 		if err := ask(places); !errors.Is(err, deadline.ErrHung) || time.Since(began) != 0 {
-			t.Errorf("the next one is told %v after %s", err, time.Since(began))
+			t.Errorf("the next one returns %v after %s", err, time.Since(began))
 		}
 		close(hangs)
 		synctest.Wait()
 		if err := ask(0); err != nil || b.Abandoned() != 0 {
-			t.Errorf("when the storage answers again: %v, and %d are lost", err, b.Abandoned())
+			t.Errorf("when the storage responds again: %v, and %d are lost", err, b.Abandoned())
 		}
 	})
 }
@@ -184,7 +184,7 @@ func TestCallsToSlowStorageQueueForALimitedTime(t *testing.T) {
 			return err
 		}
 		var all sync.WaitGroup
-		var answered, without int
+		var served, timedOut int
 		var mu sync.Mutex
 		for range 4 {
 			all.Go(func() {
@@ -193,24 +193,24 @@ func TestCallsToSlowStorageQueueForALimitedTime(t *testing.T) {
 				defer mu.Unlock()
 				switch {
 				case err == nil:
-					answered++
+					served++
 				case errors.Is(err, deadline.ErrQueueTimeout):
-					without++
+					timedOut++
 				default:
 					t.Error(err)
 				}
 			})
 		}
 		all.Wait()
-		if answered != 3 || without != 1 || b.Abandoned() != 0 {
-			t.Errorf("%d had a turn and %d had none, %d are lost", answered, without, b.Abandoned())
+		if served != 3 || timedOut != 1 || b.Abandoned() != 0 {
+			t.Errorf("%d had a turn and %d had none, %d are lost", served, timedOut, b.Abandoned())
 		}
 		all.Go(func() { must(t, call(t.Context(), bound/2)) })
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), bound/4)
 		defer cancel()
 		if err := call(ctx, 0); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("who does not wait any longer is told %v", err)
+			t.Errorf("a cancelled call returns %v", err)
 		}
 		all.Wait()
 	})

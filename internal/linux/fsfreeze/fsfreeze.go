@@ -68,7 +68,8 @@ func Start(dir *beneath.Dir) (*Freezer, error) {
 }
 
 func (f *Freezer) start() (err error) {
-	if f.requests, err = f.watchdog.StdinPipe(); err != nil {
+	f.requests, err = f.watchdog.StdinPipe()
+	if err != nil {
 		return err
 	}
 	responses, err := f.watchdog.StdoutPipe()

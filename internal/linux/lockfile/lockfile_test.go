@@ -41,9 +41,9 @@ func TestOneProcessHoldsTheLockAtATime(t *testing.T) {
 	_, err = cmd.StdinPipe()
 	must(t, err)
 	must(t, cmd.Start())
-	says, err := bufio.NewReader(out).ReadString('\n')
-	if err != nil || says != "<nil>\n" {
-		t.Errorf("it says %q, %v", says, err)
+	output, err := bufio.NewReader(out).ReadString('\n')
+	if err != nil || output != "<nil>\n" {
+		t.Errorf("the child printed %q, %v", output, err)
 	}
 	if _, err := Acquire(path); !errors.Is(err, ErrLocked) {
 		t.Errorf("while it runs: %v", err)
@@ -106,7 +106,7 @@ func TestIsExitingRecognizesExitedAndKilledThreads(t *testing.T) {
 		t.Errorf("this process ends (%v):\n%s", err, own)
 	}
 	if isKilled(-1) {
-		t.Error("nobody was killed")
+		t.Error("an invalid PID counts as killed")
 	}
 	dead := exec.Command("/proc/self/exe", "-test.run", "^$")
 	must(t, dead.Start())

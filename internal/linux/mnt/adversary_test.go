@@ -18,9 +18,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
 )
 
-// arena is a claim and a tree with an adversary in both. The claim is a folder
-// of a filesystem that has a folder "outside" beside it: device numbers alone
-// do not tell the two apart.
+// arena is a claim and a tree with an adversary in both. The claim is a directory
+// of a filesystem that has a directory "outside" beside it: device numbers alone
+// do not distinguish the two.
 type arena struct {
 	*bench
 	fs      string // the filesystem's mount point
@@ -61,7 +61,7 @@ func newArena(t *testing.T) *arena {
 }
 
 // attack swaps pairs of paths, taken at random, until stop is closed. A swap that
-// the kernel refuses (a mount stands there) is one less.
+// the kernel refuses, because of a mount point, is not counted.
 func (a *arena) attack(pairs [][2]string, stop <-chan struct{}) {
 	dice := rand.New(rand.NewPCG(1, 2))
 	for {
@@ -110,7 +110,7 @@ func (a *arena) grant(t *testing.T) error {
 	return nil
 }
 
-// revoke takes the grant away, under whichever of its two names it stands now.
+// revoke unmounts the grant, under whichever of its two names it has now.
 func (a *arena) revoke(t *testing.T) {
 	t.Helper()
 	for {
@@ -127,7 +127,7 @@ func (a *arena) revoke(t *testing.T) {
 }
 
 // check reads the whole table and fails for a mount of the claim's filesystem
-// that stands anywhere but in the tree and in the volume, or is not of the claim.
+// that is neither in the tree nor in the volume, or is not of the claim.
 func (a *arena) check(t *testing.T, want int) {
 	t.Helper()
 	mounts, err := a.table.List()

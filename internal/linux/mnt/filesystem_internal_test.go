@@ -13,7 +13,7 @@ import (
 )
 
 // What NFS needs on kernels where the superblock that a mount ends on has not
-// inherited "ro". A tmpfs that was made writable stands for it.
+// inherited "ro". A tmpfs that was mounted writable simulates that.
 func TestAWritableSuperblockIsReconfiguredReadOnly(t *testing.T) {
 	fd, err := createSuperblock(Filesystem{Type: "tmpfs", Source: "test"})
 	if err != nil {
@@ -39,7 +39,7 @@ func TestAWritableSuperblockIsReconfiguredReadOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := write("after"); !errors.Is(err, unix.EROFS) {
-		t.Errorf("writing says %v", err)
+		t.Errorf("write returned %v", err)
 	}
 }
 
@@ -55,14 +55,14 @@ func TestAMountWhoseRootIsAFileIsRejected(t *testing.T) {
 	}
 	defer unix.Close(file)
 	if err := checkRootIsDir(fd); err != nil {
-		t.Errorf("a folder: %v", err)
+		t.Errorf("a directory: %v", err)
 	}
 	if err := checkRootIsDir(file); !errors.Is(err, unix.ENOTDIR) {
 		t.Errorf("a file: %v", err)
 	}
 }
 
-// swaps is a folder with a mount on "target" that has the file "old".
+// swaps is a directory with a mount on "target" that has the file "old".
 func swaps(t *testing.T, k *Kernel) *beneath.Dir {
 	t.Helper()
 	dir, err := beneath.OpenRoot(t.TempDir())
@@ -93,8 +93,8 @@ func memory(t *testing.T, k *Kernel) *detached {
 	return m.(*detached)
 }
 
-// standingOn counts the mounts on "target" and takes them away.
-func standingOn(t *testing.T, k *Kernel, dir *beneath.Dir) (n int) {
+// unmountAll unmounts everything on "target", and returns the number of mounts.
+func unmountAll(t *testing.T, k *Kernel, dir *beneath.Dir) (n int) {
 	t.Helper()
 	for k.Unmount(dir, "target", true) == nil {
 		n++
@@ -133,8 +133,8 @@ func TestFailedSwapsDoNotStackMounts(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(dir.Path(), "target", "new")); err != nil {
 		t.Errorf("the new one is not there: %v", err)
 	}
-	if n := standingOn(t, k, dir); n != 1 {
-		t.Errorf("%d mounts stand", n)
+	if n := unmountAll(t, k, dir); n != 1 {
+		t.Errorf("%d mounts on the target", n)
 	}
 }
 
@@ -157,13 +157,13 @@ func TestAFailedSwapKeepsTheOldMount(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if after, err := os.Stat(at); err != nil || !os.SameFile(before, after) {
-			t.Errorf("%s: another one stands there: %v", name, err)
+			t.Errorf("%s: the mount was replaced: %v", name, err)
 		}
 		if _, err := os.Stat(filepath.Join(at, "old")); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		if n := standingOn(t, k, dir); n != 1 {
-			t.Errorf("%s: %d mounts stand", name, n)
+		if n := unmountAll(t, k, dir); n != 1 {
+			t.Errorf("%s: %d mounts on the target", name, n)
 		}
 	}
 }
@@ -179,7 +179,7 @@ func TestSwapWorksWithoutMoveMountBeneath(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(dir.Path(), "target", "old")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the old one is seen: %v", err)
 	}
-	if n := standingOn(t, k, dir); n != 1 {
-		t.Errorf("%d mounts stand", n)
+	if n := unmountAll(t, k, dir); n != 1 {
+		t.Errorf("%d mounts on the target", n)
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
 )
 
-// folder makes a mount point of its own.
-func folder(t *testing.T) *beneath.Dir {
+// tempDir returns a new temporary directory.
+func tempDir(t *testing.T) *beneath.Dir {
 	t.Helper()
 	dir, err := beneath.OpenRoot(t.TempDir())
 	must(t, err)
@@ -27,7 +27,7 @@ func folder(t *testing.T) *beneath.Dir {
 func TestAReadOnlyFilesystemCannotBeWrittenThroughAnotherMountOfItEither(t *testing.T) {
 	table := &mnt.Kernel{}
 	for _, readOnly := range []bool{true, false} {
-		parent, other := folder(t), t.TempDir()
+		parent, other := tempDir(t), t.TempDir()
 		must(t, parent.Mkdir("target", 0o755))
 		on, err := parent.OpenTarget("target")
 		must(t, err)
@@ -43,7 +43,7 @@ func TestAReadOnlyFilesystemCannotBeWrittenThroughAnotherMountOfItEither(t *test
 		must(t, unix.Mount("", other, "", unix.MS_REMOUNT|unix.MS_BIND, ""))
 		err = os.WriteFile(filepath.Join(other, "file"), nil, 0o644)
 		if errors.Is(err, unix.EROFS) != readOnly {
-			t.Errorf("read-only %v: writing says %v", readOnly, err)
+			t.Errorf("read-only %v: write returned %v", readOnly, err)
 		}
 		must(t, unix.Unmount(other, 0))
 		must(t, table.Unmount(parent, "target", false))
@@ -54,7 +54,7 @@ func TestSwapNeverLeavesTheMountPointEmpty(t *testing.T) {
 	if !mnttest.SupportsMountBeneath() {
 		t.Skip("this kernel puts no mount beneath another (Linux 6.5)")
 	}
-	table, parent := &mnt.Kernel{}, folder(t)
+	table, parent := &mnt.Kernel{}, tempDir(t)
 	must(t, parent.Mkdir("target", 0o755))
 	at := filepath.Join(parent.Path(), "target")
 	must(t, os.WriteFile(filepath.Join(at, "beneath"), nil, 0o644))
@@ -71,7 +71,7 @@ func TestSwapNeverLeavesTheMountPointEmpty(t *testing.T) {
 	on.Close()
 	must(t, err)
 
-	told, ended := make(chan struct{}), make(chan struct{})
+	stopping, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
 		for {
@@ -80,14 +80,14 @@ func TestSwapNeverLeavesTheMountPointEmpty(t *testing.T) {
 				return
 			}
 			select {
-			case <-told:
+			case <-stopping:
 				return
 			default:
 			}
 		}
 	}()
 	stop := sync.OnceFunc(func() {
-		close(told)
+		close(stopping)
 		<-ended
 	})
 	defer stop()
@@ -115,9 +115,9 @@ func TestTheErrorIncludesTheDriversMessage(t *testing.T) {
 	}
 }
 
-// served is a FUSE filesystem that nobody serves yet: its first request waits in the
+// mountFUSE creates a FUSE mount without a server: its first request waits in the
 // device.
-func served(t *testing.T, table *mnt.Kernel) (mnt.Detached, *os.File, mnt.Dev) {
+func mountFUSE(t *testing.T, table *mnt.Kernel) (mnt.Detached, *os.File, mnt.Dev) {
 	t.Helper()
 	fs, device, err := mnt.OpenFUSE("test", "test")
 	must(t, err)
@@ -131,8 +131,8 @@ func served(t *testing.T, table *mnt.Kernel) (mnt.Detached, *os.File, mnt.Dev) {
 	return m, device, info.Dev
 }
 
-// serves tells whether the connection of a device has not been aborted.
-func serves(t *testing.T, device *os.File) bool {
+// isConnected reports whether the connection of a device has not been aborted.
+func isConnected(t *testing.T, device *os.File) bool {
 	t.Helper()
 	_, err := unix.Read(int(device.Fd()), make([]byte, 1<<17))
 	if err != nil && !errors.Is(err, unix.ENODEV) && !errors.Is(err, unix.ECONNABORTED) {
@@ -143,14 +143,14 @@ func serves(t *testing.T, device *os.File) bool {
 
 func TestAConnectionIsAborted(t *testing.T) {
 	table := &mnt.Kernel{}
-	m, device, dev := served(t, table)
+	m, device, dev := mountFUSE(t, table)
 	defer m.Close()
 	defer device.Close()
 	conn, err := table.OpenFUSEConnection(dev)
 	must(t, err)
 	defer conn.Close()
 	must(t, conn.Abort())
-	if serves(t, device) {
+	if isConnected(t, device) {
 		t.Error("it can be served on")
 	}
 	must(t, conn.Abort())
@@ -159,15 +159,15 @@ func TestAConnectionIsAborted(t *testing.T) {
 func TestAbortDoesNotAffectAConnectionThatReusesTheDeviceNumber(t *testing.T) {
 	table := &mnt.Kernel{}
 	for range 100 {
-		m, device, dev := served(t, table)
+		m, device, dev := mountFUSE(t, table)
 		conn, err := table.OpenFUSEConnection(dev)
 		must(t, err)
 		m.Close()
 		device.Close()
-		next, other, number := served(t, table)
+		next, other, number := mountFUSE(t, table)
 		must(t, conn.Abort())
 		conn.Close()
-		alive := serves(t, other)
+		alive := isConnected(t, other)
 		next.Close()
 		other.Close()
 		if !alive {
@@ -182,6 +182,6 @@ func TestAbortDoesNotAffectAConnectionThatReusesTheDeviceNumber(t *testing.T) {
 
 func TestOpenFUSEConnectionFailsForOtherFilesystems(t *testing.T) {
 	if _, err := (&mnt.Kernel{}).OpenFUSEConnection(mnt.Dev{Minor: 1 << 19}); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("it says %v", err)
+		t.Errorf("got %v", err)
 	}
 }

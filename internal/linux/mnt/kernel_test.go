@@ -136,7 +136,7 @@ func TestAGrantDoesNotReadTheMountTable(t *testing.T) {
 		info, err := b.table.Stat(granted)
 		must(t, err)
 		if !info.MountRoot {
-			t.Fatal("no mount stands at the grant")
+			t.Fatal("the grant is not mounted")
 		}
 		if info.ID == 0 {
 			want = grants + 2 // before Linux 6.8 a new mount is looked up in it
@@ -176,7 +176,7 @@ func TestATargetThatIsASymlinkIsRejected(t *testing.T) {
 			t.Errorf("an unmount of a link: %v", err)
 		}
 	}
-	// A link to a mount: an unmount that followed it would take it away.
+	// A link to a mount: following it would unmount the claim.
 	must(t, os.Symlink(b.Claim(), filepath.Join(at, "claim")))
 	if err := b.table.Unmount(tree, "claim", true); !errors.Is(err, mnt.ErrNotMounted) {
 		t.Errorf("an unmount of a link to a mount: %v", err)

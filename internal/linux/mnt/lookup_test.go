@@ -51,7 +51,7 @@ func TestFindMountGivesTheSameResultOnASubtree(t *testing.T) {
 		}
 	}
 	if part := mnt.Subtree(mounts, "/srv"); len(part) != 1 || part[0].ID != 1 {
-		t.Errorf("a folder of the root: %+v", part)
+		t.Errorf("a directory of the root: %+v", part)
 	}
 	if part := mnt.Subtree(nil, "/srv"); part != nil {
 		t.Errorf("of nothing: %+v", part)

@@ -141,7 +141,8 @@ func parseStatmount(buf []byte) (statmountResult, error) {
 		}
 	}
 	var err error
-	if m.Root, err = statmountString(buf, statmountOffMntRoot); err != nil {
+	m.Root, err = statmountString(buf, statmountOffMntRoot)
+	if err != nil {
 		return statmountResult{}, err
 	}
 	if ne.Uint64(buf[statmountOffMask:])&statmountMntPoint != 0 {

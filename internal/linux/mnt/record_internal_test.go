@@ -52,14 +52,15 @@ func TestOnAnOlderKernelTheRecordIsTheSame(t *testing.T) {
 		now := k.record(fd, NoSUID)
 		// Where the kernel has unique ids it has statmount, and no table is read.
 		if now.ID != 0 && k.ListCount() != 0 {
-			t.Errorf("%q: %d tables read: statmount was not asked", name, k.ListCount())
+			t.Errorf("%q: %d tables read: statmount was not used", name, k.ListCount())
 		}
 		old := k.recordFromMountinfo(fd, Record{Flags: NoSUID, Inode: now.Inode})
 		unix.Close(fd)
 		if err := unix.Unmount(on, 0); err != nil {
 			t.Fatal(err)
 		}
-		if now.ID = 0; now != old || now.Root != "/"+name {
+		now.ID = 0
+		if now != old || now.Root != "/"+name {
 			t.Errorf("%q: %+v by statmount, %+v from the table", name, now, old)
 		}
 	}
@@ -77,7 +78,7 @@ func TestAnEmptyRecordMatchesNoMount(t *testing.T) {
 }
 
 func TestAMalformedStatmountResultIsAnError(t *testing.T) {
-	answer := func(mask uint64, offset uint32, text string) []byte {
+	result := func(mask uint64, offset uint32, text string) []byte {
 		buf := make([]byte, 1024)
 		binary.NativeEndian.PutUint64(buf[statmountOffMask:], mask)
 		binary.NativeEndian.PutUint32(buf[statmountOffDevMajor:], 8)
@@ -87,25 +88,25 @@ func TestAMalformedStatmountResultIsAnError(t *testing.T) {
 		return buf
 	}
 	const both = statmountAll &^ statmountMntPoint
-	m, err := parseStatmount(answer(both, 7, "/home\x00rest"))
+	m, err := parseStatmount(result(both, 7, "/home\x00rest"))
 	if err != nil || m.Root != "/home" || m.Dev != (Dev{8, 1}) || m.Point != "" {
 		t.Errorf("%+v %v", m, err)
 	}
-	point := answer(statmountAll, 0, "/home\x00/at\x00")
+	point := result(statmountAll, 0, "/home\x00/at\x00")
 	binary.NativeEndian.PutUint32(point[statmountOffMntPoint:], 6)
 	if m, err := parseStatmount(point); err != nil || m.Root != "/home" || m.Point != "/at" {
 		t.Errorf("%+v %v", m, err)
 	}
 	binary.NativeEndian.PutUint32(point[statmountOffMntPoint:], 512)
 	for name, buf := range map[string][]byte{
-		"no root":                answer(both&^statmountMntRoot, 0, "/home\x00"),
-		"no device":              answer(both&^statmountSBBasic, 0, "/home\x00"),
-		"no ids":                 answer(both&^statmountMntBasic, 0, "/home\x00"),
+		"no root":                result(both&^statmountMntRoot, 0, "/home\x00"),
+		"no device":              result(both&^statmountSBBasic, 0, "/home\x00"),
+		"no ids":                 result(both&^statmountMntBasic, 0, "/home\x00"),
 		"a point outside":        point,
-		"an offset outside":      answer(both, 512, ""),
-		"an offset far outside":  answer(both, 1<<31, ""),
-		"a root without an end":  answer(both, 0, strings.Repeat("x", 1024)),
-		"an offset of minus one": answer(both, 1<<32-1, ""),
+		"an offset outside":      result(both, 512, ""),
+		"an offset far outside":  result(both, 1<<31, ""),
+		"a root without an end":  result(both, 0, strings.Repeat("x", 1024)),
+		"an offset of minus one": result(both, 1<<32-1, ""),
 	} {
 		if m, err := parseStatmount(buf); !errors.Is(err, errStatmountFormat) {
 			t.Errorf("%s: %+v %v", name, m, err)

@@ -33,7 +33,7 @@ func furnish(t *testing.T, dir string) {
 }
 
 // newSandbox is a container that was started before anything was granted, a home
-// folder with another filesystem mounted in it, and the grants of it.
+// directory with another filesystem mounted in it, and the grants of it.
 func newSandbox(t *testing.T) (b *bench, c *simnode.Container, home string) {
 	t.Helper()
 	b = newBench(t)
@@ -59,7 +59,7 @@ func newSandbox(t *testing.T) (b *bench, c *simnode.Container, home string) {
 	return b, c, home
 }
 
-// everywhere are the folders of a grant to look into.
+// everywhere are the directories of a grant to look into.
 func everywhere(target string) []string {
 	top := filepath.Join(simnode.DefaultMountPath, target)
 	return []string{top, filepath.Join(top, "nested")}
@@ -100,8 +100,8 @@ func TestAWritableGrantCanBeWrittenInsideTheReadOnlyPublication(t *testing.T) {
 			t.Errorf("the claim has %q: %v", data, err)
 		}
 	}
-	// The publication itself takes nothing from anybody in the container, who
-	// could plant a link where the next grant is attached.
+	// No process in the container may write to the publication itself: it could plant a link where the
+	// next grant is attached.
 	top := simnode.DefaultMountPath
 	for who, c := range map[string]*simnode.Container{"root": c, "the user": user} {
 		refused(t, who+" makes a folder", c.Mkdir(top+"/bob", 0o777), unix.EROFS)

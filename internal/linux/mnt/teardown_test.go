@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
 )
 
-// A home folder that nobody needs.
+// throwAway is the number of files in the test's home folder.
 const throwAway = 40
 
 // surface is how a Pod's tree is made and published. As the agent does it, both

@@ -26,7 +26,7 @@ func TestASpecialPurposeAddressIsClassifiedInEveryForm(t *testing.T) {
 		netaddr.Zoned:     {"fe80::1%eth0", "2001:db8::1%eth0"},
 		netaddr.Ordinary: {
 			"140.82.112.3", "10.0.0.7", "100.64.0.1", "2606:4700::1", "fd00::1", "64:ff9b::8c52:7003", "::ffff:140.82.112.3",
-			// A cluster of IPv6 alone reaches everybody else by these.
+			// An IPv6-only cluster reaches IPv4 hosts through these.
 			"64:ff9b:1::8c52:7003", "64:ff9b:1:8c52:70:300::", "2002:8c52:7003::1",
 		},
 	} {
@@ -71,7 +71,7 @@ func TestInterfaceAddrsListsTheNamespacesAddressesWithoutServices(t *testing.T) 
 	if slices.Contains(ours, netip.PrefixFrom(address, 32)) || !slices.Contains(ours, netip.MustParsePrefix("127.0.0.1/32")) {
 		t.Errorf("this network has %v", ours)
 	}
-	if _, err := netaddr.InterfaceAddrs("/proc/nobody"); err == nil {
+	if _, err := netaddr.InterfaceAddrs("/proc/missing"); err == nil {
 		t.Error("a process that is not there has addresses")
 	}
 }

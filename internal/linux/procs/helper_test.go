@@ -23,11 +23,11 @@ import (
 
 const childVariable = "PROCS_TEST_CHILD"
 
-// patience is how long a test waits for what must happen, and quiet how long it
-// watches that something does not.
+// testTimeout is how long a test waits for what must happen, and quiet how long it watches that
+// something does not.
 const (
-	patience = 20 * time.Second
-	quiet    = 250 * time.Millisecond
+	testTimeout = 20 * time.Second
+	quiet       = 250 * time.Millisecond
 )
 
 func TestMain(m *testing.M) {
@@ -41,8 +41,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// child does one thing after the other, says "ready" and stays until its
-// standard input ends: it cannot outlive the test.
+// child runs the steps of a script, prints "ready", and waits until its standard input ends, so that it
+// cannot outlive the test.
 func child(script []string) error {
 	for len(script) > 0 {
 		n, err := step(script)
@@ -157,9 +157,9 @@ func exitFirstThread() {
 		first := make(chan bool)
 		go func() {
 			runtime.LockOSThread()
-			stx := unix.Gettid() == os.Getpid()
-			first <- stx
-			if stx {
+			isFirst := unix.Gettid() == os.Getpid()
+			first <- isFirst
+			if isFirst {
 				// Not RawSyscall: the scheduler must know that it can take over.
 				_, _, _ = unix.Syscall(unix.SYS_EXIT, 0, 0, 0)
 			}
@@ -190,16 +190,16 @@ func reportHolding(pid string) error {
 		return err
 	}
 	found, err := f.FindUses(context.Background(), []Process{{PID: n, Start: started}}, nil, nil)
-	fmt.Println("found", len(found), "cannot tell:", errors.Is(err, ErrIncomplete))
+	fmt.Println("found", len(found), "incomplete:", errors.Is(err, ErrIncomplete))
 	return nil
 }
 
 // running is a child that has done its script.
 type running struct {
 	Process
-	cmd   *exec.Cmd
-	stdin io.WriteCloser
-	said  []string // before it was ready
+	cmd    *exec.Cmd
+	stdin  io.WriteCloser
+	output []string // before it was ready
 }
 
 // start starts a child with the script; attr may be nil.
@@ -216,9 +216,9 @@ func start(t *testing.T, attr *syscall.SysProcAttr, script ...string) *running {
 	check(t, c.cmd.Start())
 	c.stdin = stdin
 	t.Cleanup(c.end)
-	for out := bufio.NewScanner(stdout); ; c.said = append(c.said, out.Text()) {
+	for out := bufio.NewScanner(stdout); ; c.output = append(c.output, out.Text()) {
 		if !out.Scan() {
-			t.Fatalf("child: %q", c.said)
+			t.Fatalf("child: %q", c.output)
 		}
 		if out.Text() == "ready" {
 			break
@@ -343,8 +343,8 @@ func within20s(t *testing.T, what string, done <-chan error) error {
 	select {
 	case err := <-done:
 		return err
-	case <-time.After(patience):
-		t.Fatalf("%s: not within %v", what, patience)
+	case <-time.After(testTimeout):
+		t.Fatalf("%s: not within %v", what, testTimeout)
 		return nil
 	}
 }

@@ -54,7 +54,8 @@ func (f *Finder) reopen(p Process) (procDir, error) {
 
 // openDir opens the /proc directory of a process or thread and reports whether it has exited.
 func openDir(path string) (d procDir, exited bool, err error) {
-	if d.File, err = os.Open(path); err != nil {
+	d.File, err = os.Open(path)
+	if err != nil {
 		return procDir{}, false, mapExited(err)
 	}
 	stat, err := os.ReadFile(d.path("stat"))

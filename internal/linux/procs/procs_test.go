@@ -85,10 +85,10 @@ func TestAMalformedUIDIsRejected(t *testing.T) {
 	f := newTree(t).finder()
 	for _, uid := range []string{"", "a/b", "a b", "*", "a\x00"} {
 		if _, err := f.List(uid); err == nil {
-			t.Errorf("Of(%q) was answered", uid)
+			t.Errorf("List(%q) succeeded", uid)
 		}
 		if _, err := f.HasProcesses(uid); err == nil {
-			t.Errorf("Has(%q) was answered", uid)
+			t.Errorf("HasProcesses(%q) succeeded", uid)
 		}
 	}
 }
@@ -130,14 +130,14 @@ func TestAnUnreadableProcessYieldsErrIncompleteAndAPartialResult(t *testing.T) {
 		t.Errorf("found %v, %v", pids(ps), err)
 	}
 	if has, err := f.HasProcesses(uidA); !has || err != nil {
-		t.Errorf("one was found, and Has says %v, %v", has, err)
+		t.Errorf("one was found, and HasProcesses returned %v, %v", has, err)
 	}
 	if has, err := f.HasProcesses(uidB); has || !errors.Is(err, ErrIncomplete) {
-		t.Errorf("none was found, and Has says %v, %v", has, err)
+		t.Errorf("none was found, and HasProcesses returned %v, %v", has, err)
 	}
 }
 
-// A FIFO stands for a command line that the tenant has mapped from a file whose server does not respond.
+// A FIFO simulates a command line that the tenant has mapped from a file whose server does not respond.
 func TestAProcessThatBlocksItsReadersHidesNoOtherAndCostsOneThread(t *testing.T) {
 	const uid = "11111111-2222-3333-4444-555555555555"
 	tr := newTree(t)
@@ -167,7 +167,7 @@ func TestAMissingProcFilesystemIsAnErrorAndNotAnEmptyNode(t *testing.T) {
 		t.Errorf("found %v without an error", ps)
 	}
 	if _, err := f.HasProcesses(uidA); err == nil {
-		t.Error("Has answered")
+		t.Error("HasProcesses succeeded")
 	}
 }
 

@@ -26,8 +26,7 @@ func twice(dir string, more ...string) []string {
 	}, more...)
 }
 
-// usesOf is what the process has on dir's filesystem, in words. Every mount in its table
-// stands.
+// usesOf describes the process's uses of dir's filesystem. Every mount in its table counts as attached.
 func usesOf(t *testing.T, c *running, dir string) []string {
 	t.Helper()
 	f := New("/proc")
@@ -66,7 +65,7 @@ func TestUsesOfADetachedMountAreFound(t *testing.T) {
 			p := namespaced(t, twice(dir, does...)...)
 			start(t, nil, "enter", strconv.Itoa(p.PID), "detach", dir+"/theirs").end()
 			if got := usesOf(t, p, dir); got != nil {
-				t.Errorf("while it stands, and another has gone: %v", got)
+				t.Errorf("while it is attached, and another is detached: %v", got)
 			}
 			start(t, nil, "enter", strconv.Itoa(p.PID), "detach", dir+"/ours").end()
 			if got := usesOf(t, p, dir); !slices.Equal(got, []string{c.what}) {
@@ -112,10 +111,10 @@ func TestAnExitedProcessYieldsNoUseAndNoError(t *testing.T) {
 
 func TestFindUsesReturnsErrIncompleteWithoutPtraceAccess(t *testing.T) {
 	victim := start(t, nil)
-	nobody := &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
-	c := start(t, nobody, "holding", strconv.Itoa(victim.PID))
-	if want := []string{"found 0 cannot tell: true"}; !slices.Equal(c.said, want) {
-		t.Errorf("nobody says %q, want %q", c.said, want)
+	unprivileged := &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	c := start(t, unprivileged, "holding", strconv.Itoa(victim.PID))
+	if want := []string{"found 0 incomplete: true"}; !slices.Equal(c.output, want) {
+		t.Errorf("the child printed %q, want %q", c.output, want)
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 )
 
 func TestRunDisposableDestroysItsThread(t *testing.T) {
-	said := errors.New("said")
+	want := errors.New("the function's error")
 	var tids sync.Map
 	var calls sync.WaitGroup
 	for range 64 {
@@ -24,9 +24,9 @@ func TestRunDisposableDestroysItsThread(t *testing.T) {
 				if _, again := tids.LoadOrStore(unix.Gettid(), true); again {
 					t.Error("a thread was used twice")
 				}
-				return said
+				return want
 			})
-			if !errors.Is(err, said) {
+			if !errors.Is(err, want) {
 				t.Errorf("got %v", err)
 			}
 		})

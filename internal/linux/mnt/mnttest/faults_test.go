@@ -224,7 +224,7 @@ func TestKubeletsUnmountsRemoveThePublicationAndThenItsTmpfs(t *testing.T) {
 	p := newPublished(t)
 	must(t, p.bind(t))
 	if err := p.table.ExternalUnmount(p.volume, false); !errors.Is(err, unix.EBUSY) {
-		t.Fatalf("umount with a grant standing: %v", err)
+		t.Fatalf("umount with a mounted grant: %v", err)
 	}
 	must(t, p.table.Unmount(p.tree, "alice", false))
 	must(t, p.table.ExternalUnmount(p.volume, false))
@@ -242,8 +242,8 @@ func TestKubeletsUnmountsRemoveThePublicationAndThenItsTmpfs(t *testing.T) {
 func TestMisuseOfTheFakePanics(t *testing.T) {
 	p := newPublished(t)
 	for name, call := range map[string]func(){
-		"hold where no mount stands": func() { p.table.Hold(filepath.Join(p.root, "nothing")) },
-		"unknown operation":          func() { p.table.FailNext("remount", unix.EIO) },
+		"a hold without a mount": func() { p.table.Hold(filepath.Join(p.root, "nothing")) },
+		"unknown operation":      func() { p.table.FailNext("remount", unix.EIO) },
 	} {
 		func() {
 			defer func() {

@@ -155,7 +155,8 @@ func (t *Table) Stat(dir *beneath.Dir) (mnt.DirInfo, error) {
 		return p, nil
 	}
 	var err error
-	if p.Inode, err = m.fs.inode(in); err != nil {
+	p.Inode, err = m.fs.inode(in)
+	if err != nil {
 		return mnt.DirInfo{}, fmt.Errorf("statx %s: %w", dir.Path(), err)
 	}
 	return p, nil
