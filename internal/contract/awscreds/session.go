@@ -99,7 +99,8 @@ func Parse(data secret.Data, name string) (Session, error) {
 	}
 	if at := values[KeyExpiration]; at != "" {
 		var err error
-		if s.Expiration, err = time.Parse(time.RFC3339, at); err != nil || s.Expiration.IsZero() {
+		s.Expiration, err = time.Parse(time.RFC3339, at)
+		if err != nil || s.Expiration.IsZero() {
 			return Session{}, refuse(`the %q of the Secret %q is not an RFC 3339 time: write it as 2026-01-31T09:30:00Z`, KeyExpiration, name)
 		}
 	}

@@ -56,7 +56,7 @@ func TestParseAcceptsSecretsAsKubectlAndIssuersWriteThem(t *testing.T) {
 }
 
 func TestAnInvalidSecretIsRejectedWithoutRevealingItsValues(t *testing.T) {
-	for what, c := range map[string]struct{ key, value, says string }{
+	for what, c := range map[string]struct{ key, value, reason string }{
 		"no id":                {"access-key-id", "", "add that key"},
 		"an id of spaces":      {"access-key-id", " \n", "add that key"},
 		"no key":               {"secret-access-key", "", "add that key"},
@@ -78,7 +78,7 @@ func TestAnInvalidSecretIsRejectedWithoutRevealingItsValues(t *testing.T) {
 	} {
 		_, err := awscreds.Parse(data(with(c.key, c.value)), "the-secret")
 		refused, ok := errors.AsType[*secret.RefusedError](err)
-		if !ok || !strings.Contains(refused.Reason, c.says) || !strings.Contains(refused.Reason, c.key) || !strings.Contains(refused.Reason, "the-secret") {
+		if !ok || !strings.Contains(refused.Reason, c.reason) || !strings.Contains(refused.Reason, c.key) || !strings.Contains(refused.Reason, "the-secret") {
 			t.Errorf("%s: %v", what, err)
 		}
 		if strings.Contains(fmt.Sprintf("%+v", err), canary) {

@@ -214,7 +214,8 @@ func (o *registration) readSecret(ctx context.Context) {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.readFailed = err != nil; !o.readFailed {
+	o.readFailed = err != nil
+	if !o.readFailed {
 		o.cached = found
 	}
 	o.readStarted, o.readFinished = time.Time{}, o.clock.Now()

@@ -20,21 +20,21 @@ import (
 
 const canary = "canary-5be20c"
 
-// soon bounds a wait for what must happen.
-const soon = 30 * time.Second
+// testTimeout limits a wait for what must happen.
+const testTimeout = 30 * time.Second
 
 // api is Secrets in memory, by name, all of the Pod uid-1 in the namespace sandboxes.
 type api struct {
-	mu   sync.Mutex
-	has  map[string]map[string]string
-	err  error
-	hang chan struct{} // readings wait until it is closed
-	asks int
+	mu    sync.Mutex
+	has   map[string]map[string]string
+	err   error
+	hang  chan struct{} // readings wait until it is closed
+	reads int
 }
 
 func (a *api) Secret(ctx context.Context, _, name string) (secret.Object, error) {
 	a.mu.Lock()
-	a.asks++
+	a.reads++
 	values, ok := a.has[name]
 	err, hang := a.err, a.hang
 	a.mu.Unlock()
@@ -76,10 +76,10 @@ func (a *api) fail(err error) {
 	a.err = err
 }
 
-func (a *api) asked() int {
+func (a *api) readCount() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.asks
+	return a.reads
 }
 
 // keys are the values of a session that ends at a time, or never.
@@ -143,56 +143,56 @@ func parse(data secret.Data, name string) (credentials.Credential, error) {
 	return awscreds.Parse(data, name)
 }
 
-// told is what was told, in order.
-type told chan error
+// reports receives the results that the server reports for a session, in order.
+type reports chan error
 
 // open opens a session for the Secret of this name.
-func (w *world) open(token, name string) (heard told, closeIt func()) {
-	heard = make(told, 100)
-	closeIt = w.server.Open(token, secret.Ref{Namespace: "sandboxes", PodUID: "uid-1", Name: name}, parse, func(err error) { heard <- err })
+func (w *world) open(token, name string) (reported reports, closeIt func()) {
+	reported = make(reports, 100)
+	closeIt = w.server.Open(token, secret.Ref{Namespace: "sandboxes", PodUID: "uid-1", Name: name}, parse, func(err error) { reported <- err })
 	w.Cleanup(closeIt)
-	return heard, closeIt
+	return reported, closeIt
 }
 
-func (w *world) next(what string, heard told) error {
+func (w *world) next(what string, reported reports) error {
 	w.Helper()
 	select {
-	case err := <-heard:
+	case err := <-reported:
 		return err
-	case <-time.After(soon):
-		w.Fatalf("%s: nothing was told", what)
+	case <-time.After(testTimeout):
+		w.Fatalf("%s: nothing was reported", what)
 		return nil
 	}
 }
 
-// well: the next that is told is that all is well.
-func (w *world) well(what string, heard told) {
+// wantUsable checks that the next report is of a usable session.
+func (w *world) wantUsable(what string, reported reports) {
 	w.Helper()
-	if err := w.next(what, heard); err != nil {
-		w.Fatalf("%s: told %v", what, err)
+	if err := w.next(what, reported); err != nil {
+		w.Fatalf("%s: reported %v", what, err)
 	}
 }
 
-// quiet: nothing more has been told. The clock stands still, so nothing will be.
-func (w *world) quiet(what string, heard told) {
+// wantNoReport checks that nothing more has been reported. The fake clock is stopped, so nothing will be.
+func (w *world) wantNoReport(what string, reported reports) {
 	w.Helper()
 	select {
-	case err := <-heard:
-		w.Fatalf("%s: told %v", what, err)
+	case err := <-reported:
+		w.Fatalf("%s: reported %v", what, err)
 	default:
 	}
 }
 
-// step lets time pass once everybody waits for it to.
+// step advances the clock once a timer is waiting on it.
 func (w *world) step(d time.Duration) {
 	w.Helper()
-	w.until("nobody waits for time to pass", w.clock.HasWaiters)
+	w.until("no timer is waiting", w.clock.HasWaiters)
 	w.clock.Step(d)
 }
 
 func (w *world) until(what string, done func() bool) {
 	w.Helper()
-	deadline := time.After(soon)
+	deadline := time.After(testTimeout)
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for !done() {
@@ -204,7 +204,7 @@ func (w *world) until(what string, done func() bool) {
 	}
 }
 
-// reply is an answer, with the fields as SDKs name them.
+// reply is a response, with the fields as SDKs name them.
 type reply struct {
 	status int
 	body   string
@@ -219,10 +219,10 @@ type reply struct {
 
 func (w *world) get(token string) reply {
 	w.Helper()
-	return w.ask(http.MethodGet, w.url, token)
+	return w.request(http.MethodGet, w.url, token)
 }
 
-func (w *world) ask(method, url string, tokens ...string) reply {
+func (w *world) request(method, url string, tokens ...string) reply {
 	w.Helper()
 	req, err := http.NewRequestWithContext(w.Context(), method, url, nil)
 	if err != nil {
@@ -247,8 +247,8 @@ func (w *world) ask(method, url string, tokens ...string) reply {
 	return got
 }
 
-// serves: the token gets the keys of this id.
-func (w *world) serves(what, token, id string) reply {
+// wantServed checks that the token gets the keys with this ID.
+func (w *world) wantServed(what, token, id string) reply {
 	w.Helper()
 	got := w.get(token)
 	if got.status != http.StatusOK || got.AccessKeyID != id || got.SecretAccessKey != canary+id || got.Token != "token-of-"+id {

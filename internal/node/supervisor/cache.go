@@ -43,7 +43,8 @@ func (s *service) openCaches() error {
 	if err != nil {
 		return err
 	}
-	if s.root, err = os.OpenRoot(s.CacheRoot); err != nil {
+	s.root, err = os.OpenRoot(s.CacheRoot)
+	if err != nil {
 		return err
 	}
 	for _, e := range left {

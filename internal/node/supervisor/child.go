@@ -158,7 +158,8 @@ func (s *service) launch(o *startRequest, files receivedFiles, cacheExists bool)
 	}
 	ctx, stop := context.WithTimeoutCause(context.Background(), startTimeout, errors.New("the start timed out"))
 	defer stop()
-	if k.wait, err = confined.Start(ctx, k.cmd, confined.Spec{UID: o.UID, GID: o.GID, ExecLastFile: true}); err != nil {
+	k.wait, err = confined.Start(ctx, k.cmd, confined.Spec{UID: o.UID, GID: o.GID, ExecLastFile: true})
+	if err != nil {
 		return nil, err
 	}
 	// Non-blocking, so that the client can wait for it in Go's poller.

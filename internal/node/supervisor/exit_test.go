@@ -17,7 +17,7 @@ import (
 func TestAChildThatDoesNotStopIsKilledAfterItsGrace(t *testing.T) {
 	w := newWorld(t)
 	k := w.start(nil, "stubborn")
-	hear[int](t, k)
+	nextReport[int](t, k)
 	if err := w.Stop(t.Context(), k.ID, 10*time.Minute); err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +34,7 @@ func TestAChildThatDoesNotStopIsKilledAfterItsGrace(t *testing.T) {
 		t.Errorf("exit %+v", exit)
 	}
 	k = w.start(nil, "stubborn")
-	hear[int](t, k)
+	nextReport[int](t, k)
 	if err := w.Stop(t.Context(), k.ID, -1); err != nil {
 		t.Fatal(err)
 	}
@@ -46,9 +46,9 @@ func TestAChildThatDoesNotStopIsKilledAfterItsGrace(t *testing.T) {
 func TestAChildThatExceedsItsMemoryLimitIsKilled(t *testing.T) {
 	w := newWorld(t)
 	modest := w.start(func(s *supervisor.Start) { s.Memory = 1 << 30 }, "eat", "1000")
-	hear[int](t, modest)
+	nextReport[int](t, modest)
 	free := w.start(nil, "eat", "100000000")
-	hear[int](t, free)
+	nextReport[int](t, free)
 	k := w.start(func(s *supervisor.Start) { s.Memory = 64 << 20 }, "eat", "100000000")
 	exit := w.waitFor(k)
 	if !exit.OutOfMemory || exit.Signal != unix.SIGKILL || !strings.Contains(exit.String(), "memory") {
@@ -62,7 +62,7 @@ func TestAChildThatExceedsItsMemoryLimitIsKilled(t *testing.T) {
 func TestHelpersExitWithTheirChild(t *testing.T) {
 	w := newWorld(t)
 	k := w.start(nil, "parent")
-	hear[int](t, k) // the helper's
+	nextReport[int](t, k) // the helper's
 	if n := len(processesOf(ada)); n != 2 {
 		t.Fatalf("%d processes", n)
 	}
@@ -78,7 +78,7 @@ func TestHelpersExitWithTheirChild(t *testing.T) {
 func TestAHelperThatHoldsTheOutputDelaysNothing(t *testing.T) {
 	w := newWorld(t)
 	k := w.start(nil, "parent", "with a session of its own")
-	pid := hear[int](t, k)
+	pid := nextReport[int](t, k)
 	defer func() { _ = unix.Kill(pid, unix.SIGKILL) }()
 	if err := w.Stop(t.Context(), k.ID, time.Minute); err != nil {
 		t.Fatal(err)
@@ -94,12 +94,12 @@ func TestACacheIsPrivateAndRemovedWithItsChild(t *testing.T) {
 		return func(s *supervisor.Start) { s.CacheName, s.UID = name, uid }
 	}
 	k := w.start(cached("one", ada), "cache", w.caches+"/one")
-	if mode := hear[string](t, k); mode != "drwx------" {
+	if mode := nextReport[string](t, k); mode != "drwx------" {
 		t.Errorf("its mode is %s", mode)
 	}
 	info, err := os.Stat(w.caches)
 	if err != nil || info.Mode() != os.ModeDir|os.ModeSticky|0o733 {
-		t.Errorf("the folder: %v, %v", info.Mode(), err)
+		t.Errorf("the directory: %v, %v", info.Mode(), err)
 	}
 	var st unix.Stat_t
 	if err := unix.Stat(w.caches+"/one", &st); err != nil || st.Uid != ada || st.Gid != users {
@@ -125,7 +125,7 @@ func TestACacheIsPrivateAndRemovedWithItsChild(t *testing.T) {
 		t.Errorf("a cache of another user was taken: %v", err)
 	}
 	k = w.start(cached("mine", ada), "cache", w.caches+"/mine")
-	hear[string](t, k)
+	nextReport[string](t, k)
 	if got := names(t, w.caches+"/mine"); len(got) != 2 {
 		t.Errorf("the cache has %v", got)
 	}
@@ -157,7 +157,7 @@ func TestAKeptCacheGoesOnlyToASuccessorAndIsRemovedWithTheLastChild(t *testing.T
 		}
 	}
 	first := w.start(kept, "cache", w.caches+"/kept")
-	hear[string](t, first)
+	nextReport[string](t, first)
 	refused("while its child runs", func(*supervisor.Start) {})
 	if err := w.Stop(t.Context(), first.ID, 0); err != nil {
 		t.Fatal(err)
@@ -167,7 +167,7 @@ func TestAKeptCacheGoesOnlyToASuccessorAndIsRemovedWithTheLastChild(t *testing.T
 	refused("another user", func(s *supervisor.Start) { s.UID++ })
 	second := w.start(kept, "exit", "1", "")
 	w.waitFor(second)
-	for _, k := range []*kid{second, first} {
+	for _, k := range []*testChild{second, first} {
 		if got := names(t, w.caches+"/kept"); len(got) != 2 || k.KeptCache != "kept" {
 			t.Errorf("the cache %q has %v", k.KeptCache, got)
 		}
@@ -189,7 +189,7 @@ func TestAWarningIsSanitizedAndKnownAsSoonAsItIsWritten(t *testing.T) {
 		"warning: " + strings.Repeat("x", 5000): strings.Repeat("x", supervisor.MaxWarning),
 	} {
 		k := w.start(nil, "warn", output)
-		hear[int](t, k)
+		nextReport[int](t, k)
 		if c, err := w.Child(t.Context(), k.ID); err != nil || c.Warning != want {
 			t.Errorf("%.40q: the warning is %q, %v", output, c.Warning, err)
 		}
@@ -199,12 +199,12 @@ func TestAWarningIsSanitizedAndKnownAsSoonAsItIsWritten(t *testing.T) {
 func TestShutdownStopsAllChildren(t *testing.T) {
 	w := newWorld(t)
 	w.stop()
-	// One that ends when it is told to has that long for it.
+	// The grace period for a child that exits on SIGTERM.
 	w.serve(5 * time.Second)
 	polite := w.start(func(s *supervisor.Start) { s.CacheName = "c" }, "wait")
-	hear[int](t, polite)
+	nextReport[int](t, polite)
 	stubborn := w.start(nil, "stubborn")
-	hear[int](t, stubborn)
+	nextReport[int](t, stubborn)
 	w.stop()
 	if !polled(t, polite.pidfd) || !polled(t, stubborn.pidfd) {
 		t.Error("a child runs")
@@ -217,21 +217,21 @@ func TestShutdownStopsAllChildren(t *testing.T) {
 	}
 	for _, want := range []string{`"exit status 7"`, "killing a child after the grace period", `"signal 9 (killed)"`, ": stopped in order\n"} {
 		if !strings.Contains(w.log.String(), want) {
-			t.Errorf("the log does not say %s", want)
+			t.Errorf("the log does not contain %s", want)
 		}
 	}
 	if got := strings.Count(w.log.String(), "killing a child"); got != 1 {
-		t.Errorf("%d children are said to be killed", got)
+		t.Errorf("the log reports %d killed children", got)
 	}
 }
 
 func TestKillingTheSupervisorKillsItsChildren(t *testing.T) {
 	k := supervisortest.Start(t)
 	w := &world{t: t, Client: k.Client()}
-	var children []*kid
+	var children []*testChild
 	for _, change := range []func(*supervisor.Start){nil, func(s *supervisor.Start) { s.CacheName = "c" }} {
 		child := w.start(change, "stubborn")
-		pid := hear[int](t, child)
+		pid := nextReport[int](t, child)
 		t.Cleanup(func() {
 			if !polled(t, child.pidfd) {
 				_ = unix.Kill(pid, unix.SIGKILL)
@@ -253,7 +253,7 @@ func TestKillingTheSupervisorKillsItsChildren(t *testing.T) {
 func TestDuringShutdownTheSupervisorRespondsButStartsNothing(t *testing.T) {
 	w := newWorld(t)
 	k := w.start(nil, "stubborn")
-	hear[int](t, k)
+	nextReport[int](t, k)
 	stopped := make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -271,7 +271,7 @@ func TestDuringShutdownTheSupervisorRespondsButStartsNothing(t *testing.T) {
 	}
 	select {
 	case <-stopped:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Error("it does not end with its last child")
 	}
 }
@@ -281,7 +281,7 @@ func TestRunningAndExitedChildrenAreLimited(t *testing.T) {
 	w.stop()
 	w.most = 3
 	w.serve(time.Minute)
-	var ended []*kid
+	var ended []*testChild
 	for range 5 {
 		k := w.start(nil, "exit", "0", "")
 		w.waitFor(k)
@@ -296,10 +296,10 @@ func TestRunningAndExitedChildrenAreLimited(t *testing.T) {
 			t.Errorf("child %d of 5: %v, want %v", i, err, want)
 		}
 	}
-	var running []*kid
+	var running []*testChild
 	for range 3 {
 		k := w.start(nil, "stubborn")
-		hear[int](t, k)
+		nextReport[int](t, k)
 		running = append(running, k)
 	}
 	if _, err := w.tryStart(nil, "exit", "0", ""); err == nil || !strings.Contains(err.Error(), "limit of 3 running children") {

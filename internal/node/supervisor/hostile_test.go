@@ -28,14 +28,14 @@ func (w *world) dial() *net.UnixConn {
 		w.t.Fatal(err)
 	}
 	w.t.Cleanup(func() { _ = c.Close() })
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 		w.t.Fatal(err)
 	}
 	return c.(*net.UnixConn)
 }
 
-// say sends a packet as it is, and returns the answer; "" where the supervisor hangs up.
-func (w *world) say(text string, descriptors ...int) string {
+// send sends a raw packet, and returns the response, or "" if the supervisor closes the connection.
+func (w *world) send(text string, descriptors ...int) string {
 	w.t.Helper()
 	c := w.dial()
 	defer func() { _ = c.Close() }()
@@ -44,7 +44,7 @@ func (w *world) say(text string, descriptors ...int) string {
 		rights = unix.UnixRights(descriptors...)
 	}
 	if text == "" {
-		w.sayNothing(c, rights)
+		w.sendEmpty(c, rights)
 	} else if _, _, err := c.WriteMsgUnix([]byte(text), rights, nil); err != nil {
 		w.t.Fatal(err)
 	}
@@ -56,8 +56,8 @@ func (w *world) say(text string, descriptors ...int) string {
 	return string(b[:n])
 }
 
-// sayNothing sends descriptors with an empty packet, to which Go would add a byte.
-func (w *world) sayNothing(c *net.UnixConn, rights []byte) {
+// sendEmpty sends descriptors with an empty packet, to which Go would add a byte.
+func (w *world) sendEmpty(c *net.UnixConn, rights []byte) {
 	w.t.Helper()
 	raw, err := c.SyscallConn()
 	if err != nil {
@@ -86,7 +86,7 @@ func TestAMalformedRequestIsRefusedAndItsDescriptorsAreClosed(t *testing.T) {
 	for name, c := range map[string]struct {
 		text        string
 		descriptors int
-		want        string // in the answer
+		want        string // in the response
 	}{
 		"garbage":              {"\x00\xff\x17 garbage", 1, "malformed"},
 		"half a message":       {start[:40], 2, "malformed"},
@@ -117,18 +117,18 @@ func TestAMalformedRequestIsRefusedAndItsDescriptorsAreClosed(t *testing.T) {
 				t.Fatal(err)
 			}
 			var got string
-			if err := raw.Control(func(fd uintptr) { got = w.say(c.text, slices.Repeat([]int{int(fd)}, c.descriptors)...) }); err != nil {
+			if err := raw.Control(func(fd uintptr) { got = w.send(c.text, slices.Repeat([]int{int(fd)}, c.descriptors)...) }); err != nil {
 				t.Fatal(err)
 			}
 			if !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
-				t.Errorf("the answer is %q, want %q", got, c.want)
+				t.Errorf("the response is %q, want %q", got, c.want)
 			}
 			if got != "" && !strings.Contains(got, `"instance"`) {
-				t.Errorf("the answer does not begin with who the supervisor is: %q", got)
+				t.Errorf("the response does not identify the supervisor: %q", got)
 			}
 			// The pipe ends when the last copy of its end is closed.
 			write.Close()
-			if err := read.SetReadDeadline(time.Now().Add(patience)); err != nil {
+			if err := read.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := read.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
@@ -150,8 +150,8 @@ func TestIdleClientsBlockNoOthers(t *testing.T) {
 	if _, err := w.Info(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("answered in %v", time.Since(began))
-	// The supervisor hangs up on one who says nothing.
+	t.Logf("responded in %v", time.Since(began))
+	// The supervisor closes an idle connection.
 	c := w.dial()
 	if n, err := c.Read(make([]byte, 1)); n != 0 || !errors.Is(err, io.EOF) {
 		t.Errorf("%d, %v", n, err)
@@ -221,7 +221,7 @@ func TestAClientThatDoesNotReadIsDisconnected(t *testing.T) {
 
 func TestARequestOfANewerProtocolIsAccepted(t *testing.T) {
 	w := newWorld(t)
-	got := w.say(`{"protocol":7,"op":"list","colour":"red","start":{"future":[1]},"id":"none"}`)
+	got := w.send(`{"protocol":7,"op":"list","colour":"red","start":{"future":[1]},"id":"none"}`)
 	var a struct {
 		Protocol int
 		Instance string
@@ -259,7 +259,7 @@ func TestAResponseOfANewerProtocolIsAccepted(t *testing.T) {
 				_, _ = conn.Read(make([]byte, 1000))
 				_, _ = conn.Write([]byte(c.text))
 			}()
-			client := &supervisor.Client{Dial: supervisor.DialSocket(path), Timeout: patience}
+			client := &supervisor.Client{Dial: supervisor.DialSocket(path), Timeout: testTimeout}
 			got, err := client.Child(t.Context(), "a")
 			var remote *supervisor.RemoteError
 			switch {
@@ -276,8 +276,7 @@ func TestAResponseOfANewerProtocolIsAccepted(t *testing.T) {
 
 const strangerVariable = "SUPERVISOR_TEST_STRANGER"
 
-// stranger is another user who has found a way to the socket. It exits with 0 if it is
-// told nothing.
+// stranger runs as another user who can reach the socket. It exits with 0 if it gets no response.
 func stranger(path string) int {
 	c, err := net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: path, Net: "unixpacket"})
 	if err != nil {
@@ -311,13 +310,13 @@ func TestOnlyRootIsServed(t *testing.T) {
 		return cmd.ProcessState.ExitCode(), string(out)
 	}
 	if code, out := ask(); code != 3 || !strings.Contains(out, "permission denied") {
-		t.Errorf("the folder lets a stranger in: %d %s", code, out)
+		t.Errorf("the directory lets a stranger in: %d %s", code, out)
 	}
 	if err := errors.Join(os.Chmod(w.dir+"/s", 0o755), os.Chmod(w.socket, 0o777)); err != nil {
 		t.Fatal(err)
 	}
 	if code, out := ask(); code != 0 {
-		t.Errorf("a stranger is answered: %d %s", code, out)
+		t.Errorf("another user got a response: %d %s", code, out)
 	}
 	eventually(t, "the refusal is in the log", func() bool { return strings.Contains(w.log.String(), `"uid":12345,"error":null`) })
 }

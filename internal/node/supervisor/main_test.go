@@ -27,8 +27,8 @@ import (
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
-// patience is how long a test waits for what takes milliseconds.
-const patience = time.Minute
+// testTimeout is how long a test waits for what takes milliseconds.
+const testTimeout = time.Minute
 
 func TestMain(m *testing.M) {
 	if len(os.Args[0]) > 0 && os.Args[0] != roleChild {
@@ -55,8 +55,8 @@ func TestMain(m *testing.M) {
 // roleChild is the name under which this program is a child of the supervisor.
 const roleChild = "child"
 
-// saw is what a child finds out about itself.
-type saw struct {
+// selfReport is what a child finds out about itself.
+type selfReport struct {
 	Args, Env []string
 	Files     map[int]string // the descriptors that are open, and what is read from 4 on
 	Status    map[string]string
@@ -67,9 +67,9 @@ type saw struct {
 	OOM       string
 }
 
-// child does what its arguments say. Descriptor 3 is where it tells of itself.
+// child runs the mode that its arguments name, and writes JSON reports to descriptor 3.
 func child(args []string) int {
-	tell := func(v any) {
+	report := func(v any) {
 		b, err := json.Marshal(v)
 		if err == nil {
 			_, err = unix.Write(3, append(b, '\n'))
@@ -82,25 +82,25 @@ func child(args []string) int {
 	signals := make(chan os.Signal, 1)
 	switch args[0] {
 	case "look":
-		tell(look())
+		report(look())
 	case "exit":
 		fmt.Fprint(os.Stdout, args[2])
 		code, _ := strconv.Atoi(args[1])
 		return code
 	case "wait":
 		signal.Notify(signals, unix.SIGTERM)
-		tell(unix.Getpid())
+		report(unix.Getpid())
 		<-signals
 		fmt.Fprintln(os.Stderr, "stopped in order")
 		return 7
 	case "warn":
 		signal.Notify(signals, unix.SIGTERM)
 		fmt.Fprint(os.Stderr, strings.Repeat("not a warning: x\n", 3000)+args[1])
-		tell(unix.Getpid())
+		report(unix.Getpid())
 		<-signals
 	case "stubborn":
 		signal.Notify(signals, unix.SIGTERM)
-		tell(unix.Getpid())
+		report(unix.Getpid())
 		for {
 			<-signals
 		}
@@ -111,7 +111,7 @@ func child(args []string) int {
 			b[i] = 1
 		}
 		signal.Notify(signals, unix.SIGTERM)
-		tell(unix.Getpid())
+		report(unix.Getpid())
 		<-signals
 		runtime.KeepAlive(b)
 	case "talk":
@@ -124,9 +124,9 @@ func child(args []string) int {
 		cmd := exec.Command("/proc/self/exe")
 		cmd.Args = []string{roleChild, "stubborn"}
 		cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-		cmd.ExtraFiles = []*os.File{os.NewFile(3, "tell")}
+		cmd.ExtraFiles = []*os.File{os.NewFile(3, "reports")}
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: len(args) > 1}
-		signal.Notify(signals, unix.SIGTERM) // before the helper tells that it runs
+		signal.Notify(signals, unix.SIGTERM) // before the helper reports that it runs
 		if err := cmd.Start(); err != nil {
 			fmt.Println(err)
 			return 91
@@ -145,15 +145,15 @@ func child(args []string) int {
 			return 92
 		}
 		signal.Notify(signals, unix.SIGTERM)
-		tell(info.Mode().String())
+		report(info.Mode().String())
 		<-signals
 	}
 	return 0
 }
 
-func look() saw {
+func look() selfReport {
 	environ, _ := os.ReadFile("/proc/self/environ") // os.Environ leaves out what is there twice
-	s := saw{Args: os.Args, Env: strings.Split(strings.TrimSuffix(string(environ), "\x00"), "\x00"), Files: map[int]string{}, Status: map[string]string{}}
+	s := selfReport{Args: os.Args, Env: strings.Split(strings.TrimSuffix(string(environ), "\x00"), "\x00"), Files: map[int]string{}, Status: map[string]string{}}
 	var dirs [512]bool
 	for fd := range dirs {
 		if flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); err == nil && flags&unix.FD_CLOEXEC == 0 {
@@ -193,7 +193,7 @@ type world struct {
 	stop   func() // ends the supervisor and waits for it
 }
 
-// shortDir is a folder that every user can walk, with a path that fits an address.
+// shortDir is a directory that every user can walk, with a path that fits an address.
 func shortDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "k")
@@ -240,10 +240,10 @@ func (w *world) serve(grace time.Duration) {
 			if err != nil {
 				w.t.Error(err)
 			}
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			w.t.Error("the supervisor does not end")
 		}
-		output.Close(patience)
+		output.Close(testTimeout)
 	})
 	w.t.Cleanup(func() {
 		w.stop()
@@ -251,7 +251,7 @@ func (w *world) serve(grace time.Duration) {
 			w.t.Logf("the supervisor's log:\n%.20000s", w.log)
 		}
 	})
-	w.Client = &supervisor.Client{Dial: supervisor.DialSocket(w.socket), Timeout: patience}
+	w.Client = &supervisor.Client{Dial: supervisor.DialSocket(w.socket), Timeout: testTimeout}
 }
 
 // program is this program, as a descriptor.
@@ -265,18 +265,18 @@ func program(t *testing.T) *os.File {
 	return f
 }
 
-// kid is a child and what it tells.
-type kid struct {
+// testChild is a started child and the stream of its reports.
+type testChild struct {
 	supervisor.Child
-	pidfd *os.File
-	tells *json.Decoder
+	pidfd   *os.File
+	reports *json.Decoder
 }
 
-// ada is who children are here.
+// ada and users are the UID and GID of the children.
 const ada, users = 12345, 12100
 
-// start starts a child that does what args say.
-func (w *world) start(change func(*supervisor.Start), args ...string) *kid {
+// start starts a child in the mode that args name.
+func (w *world) start(change func(*supervisor.Start), args ...string) *testChild {
 	w.t.Helper()
 	k, err := w.tryStart(change, args...)
 	if err != nil {
@@ -285,7 +285,7 @@ func (w *world) start(change func(*supervisor.Start), args ...string) *kid {
 	return k
 }
 
-func (w *world) tryStart(change func(*supervisor.Start), args ...string) (*kid, error) {
+func (w *world) tryStart(change func(*supervisor.Start), args ...string) (*testChild, error) {
 	w.t.Helper()
 	read, write, err := os.Pipe()
 	if err != nil {
@@ -305,20 +305,20 @@ func (w *world) tryStart(change func(*supervisor.Start), args ...string) (*kid, 
 		return nil, err
 	}
 	w.t.Cleanup(func() { pidfd.Close() })
-	return &kid{c, pidfd, json.NewDecoder(read)}, nil
+	return &testChild{c, pidfd, json.NewDecoder(read)}, nil
 }
 
-// hear reads what the child tells next.
-func hear[T any](t *testing.T, k *kid) (v T) {
+// nextReport reads the child's next report.
+func nextReport[T any](t *testing.T, k *testChild) (v T) {
 	t.Helper()
-	if err := k.tells.Decode(&v); err != nil {
-		t.Fatalf("the child tells nothing: %v", err)
+	if err := k.reports.Decode(&v); err != nil {
+		t.Fatalf("the child reported nothing: %v", err)
 	}
 	return v
 }
 
 // waitFor waits for the end of a child by its pidfd, and returns its exit.
-func (w *world) waitFor(k *kid) supervisor.Exit {
+func (w *world) waitFor(k *testChild) supervisor.Exit {
 	w.t.Helper()
 	waitReadable(w.t, k.pidfd)
 	c, err := w.Child(w.t.Context(), k.ID)
@@ -326,15 +326,15 @@ func (w *world) waitFor(k *kid) supervisor.Exit {
 		w.t.Fatal(err)
 	}
 	if c.Exit == nil {
-		w.t.Fatalf("the pidfd says that %v has ended, the supervisor does not", c)
+		w.t.Fatalf("the pidfd of %v is readable, but the supervisor reports no exit", c)
 	}
 	return *c.Exit
 }
 
 func waitReadable(t *testing.T, f *os.File) {
 	t.Helper()
-	if err := f.SetReadDeadline(time.Now().Add(patience)); err != nil {
-		t.Fatalf("nobody can wait for the pidfd: %v", err)
+	if err := f.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
+		t.Fatalf("the pidfd is not pollable: %v", err)
 	}
 	raw, err := f.SyscallConn()
 	if err != nil {
@@ -345,7 +345,7 @@ func waitReadable(t *testing.T, f *os.File) {
 	}
 }
 
-// polls tells whether a descriptor polls readable.
+// polls reports whether a descriptor polls readable.
 func polls(fd int) bool {
 	p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
 	for {
@@ -373,12 +373,12 @@ func eventually(t *testing.T, what string, holds func() bool) {
 	t.Helper()
 	ticker := time.NewTicker(5 * time.Millisecond)
 	defer ticker.Stop()
-	late := time.After(patience)
+	late := time.After(testTimeout)
 	for !holds() {
 		select {
 		case <-ticker.C:
 		case <-late:
-			t.Fatalf("%s: not within %v", what, patience)
+			t.Fatalf("%s: not within %v", what, testTimeout)
 		}
 	}
 }

@@ -28,7 +28,8 @@ type outputPipe struct {
 // newOutputPipe copies until every copy of writeEnd is closed, or until finish.
 func newOutputPipe(to *childOutput) (p *outputPipe, writeEnd *os.File, err error) {
 	p = &outputPipe{to: to, buffer: make([]byte, pipeCapacity), done: make(chan struct{})}
-	if p.file, writeEnd, err = os.Pipe(); err != nil {
+	p.file, writeEnd, err = os.Pipe()
+	if err != nil {
 		return nil, nil, err
 	}
 	p.raw, _ = p.file.SyscallConn() // fails only for a nil file

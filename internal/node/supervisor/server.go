@@ -80,7 +80,8 @@ func (s *Server) Serve(ctx context.Context, l *net.UnixListener) error {
 	}
 	v.info = Info{Protocol: Protocol, Instance: rand.Text(), Version: s.Version, CacheRoot: s.CacheRoot}
 	var err error
-	if v.listener, err = listenLoopback(ctx); err != nil {
+	v.listener, err = listenLoopback(ctx)
+	if err != nil {
 		return fmt.Errorf("listen for the agent: %w", err)
 	}
 	defer func() { _ = v.listener.Close() }()

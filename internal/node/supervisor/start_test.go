@@ -61,7 +61,7 @@ func TestAChildHasWhatItWasGivenAndNothingElse(t *testing.T) {
 					want[4+i] = strconv.Itoa(i)
 				}
 			}, "look")
-			got := hear[saw](t, k)
+			got := nextReport[selfReport](t, k)
 			// JSON shows what is no UTF-8 as U+FFFD: compared is what JSON makes of it.
 			if want := []string{"child", "look", "", "not\ufffdUTF-8", "ünï\n<&>"}; !slices.Equal(got.Args, want) {
 				t.Errorf("arguments %q", got.Args)
@@ -102,7 +102,7 @@ func TestTheExitIsRecordedOnceThePidfdIsReadable(t *testing.T) {
 			t.Fatalf("exit %+v", exit)
 		}
 		if !strings.Contains(exit.String(), "3") {
-			t.Errorf("%v does not say 3", exit)
+			t.Errorf("%v does not contain the exit code", exit)
 		}
 	}
 	eventually(t, "the words are in the log", func() bool {
@@ -114,7 +114,7 @@ func TestAChildIsListedAdoptedAndForgotten(t *testing.T) {
 	w := newWorld(t)
 	note := []byte("note\x00\xff")
 	k := w.start(func(s *supervisor.Start) { s.Use, s.Note = "pod-a/data", note }, "wait")
-	hear[int](t, k)
+	nextReport[int](t, k)
 	info, all, err := w.List(t.Context())
 	if err != nil || len(all) != 1 {
 		t.Fatalf("%v, %v", all, err)
@@ -135,7 +135,7 @@ func TestAChildIsListedAdoptedAndForgotten(t *testing.T) {
 	}
 	defer adopted.Close()
 	if polled(t, adopted) || polled(t, k.pidfd) {
-		t.Error("a pidfd says that a running child has ended")
+		t.Error("the pidfd of a running child is readable")
 	}
 	if _, ok := errors.AsType[*supervisor.RemoteError](w.Forget(t.Context(), k.ID)); !ok {
 		t.Error("a running child was forgotten")
@@ -395,7 +395,7 @@ func TestAListenerIsHandedOverAndNotForwarded(t *testing.T) {
 	if err := first.Close(); err != nil {
 		t.Fatal(err)
 	}
-	// Nobody accepts: the connection waits for the next agent.
+	// Until it is accepted, the connection waits for the next agent.
 	waiting, err := net.Dial("tcp", address)
 	if err != nil {
 		t.Fatal(err)

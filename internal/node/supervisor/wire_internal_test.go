@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Where a supervisor answers and closes just as its client reads, the kernel says once that
-// there is nothing more, and has the answer all the same. It says so for an empty packet too.
+// If a supervisor responds and closes just as its client reads, the kernel returns 0 once, although the
+// response is queued. An empty packet returns 0 too, and simulates that.
 func TestNoResponseIsLostWhenThePeerCloses(t *testing.T) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -25,11 +25,11 @@ func TestNoResponseIsLostWhenThePeerCloses(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = client.Close() }()
-	err = errors.Join(unix.Send(pair[1], nil, 0), unix.Send(pair[1], []byte("answer"), 0), unix.Close(pair[1]))
+	err = errors.Join(unix.Send(pair[1], nil, 0), unix.Send(pair[1], []byte("response"), 0), unix.Close(pair[1]))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, _, err := receive(client.(*net.UnixConn)); err != nil || string(got) != "answer" {
+	if got, _, err := receive(client.(*net.UnixConn)); err != nil || string(got) != "response" {
 		t.Errorf("%q, %v", got, err)
 	}
 }

@@ -323,11 +323,11 @@ func TestCertificatesArePassedAsASealedFile(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer closeFiles(got)
-		told := slices.Contains(got.Args, "--ca-file=/proc/self/fd/4")
+		isPassed := slices.Contains(got.Args, "--ca-file=/proc/self/fd/4")
 		if mountS3 {
-			told = slices.Contains(got.Env, "AWS_CA_BUNDLE=/proc/self/fd/4")
+			isPassed = slices.Contains(got.Env, "AWS_CA_BUNDLE=/proc/self/fd/4")
 		}
-		if !told || len(got.Files) != 1 {
+		if !isPassed || len(got.Files) != 1 {
 			t.Fatalf("%q %q, %d files", got.Args, got.Env, len(got.Files))
 		}
 		if _, err := got.Files[0].WriteAt([]byte("x"), 0); !errors.Is(err, syscall.EPERM) {

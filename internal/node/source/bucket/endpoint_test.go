@@ -103,7 +103,7 @@ func TestTheAdministratorCanAllowADeniedEndpoint(t *testing.T) {
 			t.Errorf("%s: %v", url, err)
 		}
 	}
-	// What the node's own settings say is the administrator's word already.
+	// The node's own settings come from the administrator, and are not restricted.
 	s = settings()
 	s.EndpointURL = "http://127.0.0.1:9000"
 	got, err := s.Command(bucketAt(t, "photos"), session(t), place())
