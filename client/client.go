@@ -11,9 +11,8 @@
 //	}
 //	status, err := c.Wait(ctx, req)
 //
-// For a pool of Pods, [PodTemplate] builds a template that can receive mounts, and [CheckTemplate]
-// validates an existing one. [ResolveLaunch] computes the mounts of a sandbox, and [EnsureSecret]
-// creates the Secrets that they need. A caller that may not write grants uses [PodMounts].
+// For a pool of Pods, [PodTemplate] builds a template that can receive mounts, and [EnsureSecret]
+// creates the Secrets that mounts need. A caller that may not write grants uses [PodMounts].
 //
 // # Copy-on-write mounts
 //

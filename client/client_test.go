@@ -36,7 +36,7 @@ func inMemory(t *testing.T) (*pod, *kubetest.Client) {
 }
 
 // fails makes the requests of a verb fail with what err returns, while it returns
-// something. err is told how many there have been.
+// something. err gets the number of calls so far.
 func fails(api *kubetest.Client, verb string, err func(n int) error) {
 	n := 0
 	api.PrependReactor(verb, "pods", func(clienttesting.Action) (bool, runtime.Object, error) {
@@ -157,7 +157,7 @@ func TestWaitSurvivesAnAPIOutage(t *testing.T) {
 			return time.Now().Before(away), nil, errors.New("connection refused")
 		})
 		result := p.waits(req)
-		time.AfterFunc(55*time.Second, func() { p.answer(ready(req, "ada")) })
+		time.AfterFunc(55*time.Second, func() { p.report(ready(req, "ada")) })
 		if st, err := result(); err != nil || st.State != grant.StateReady {
 			t.Errorf("%+v, %v", st, err)
 		}
@@ -214,7 +214,7 @@ func TestAThrottledWaitReturnsOnlyTheContextError(t *testing.T) {
 	}
 }
 
-// Watches end in four ways, and each time the answer must not be missed.
+// Watches end in four ways, and each time the status must not be missed.
 func TestWaitSurvivesClosedWatches(t *testing.T) {
 	ctxErr := func() watch.Interface {
 		w := watch.NewFake()
@@ -231,11 +231,11 @@ func TestWaitSurvivesClosedWatches(t *testing.T) {
 		w   func() watch.Interface
 		err error
 	}{
-		"it is closed":                 {ctxErr, nil},
-		"it says that it is too old":   {broken, nil},
-		"it cannot begin: too old":     {none, apierrors.NewResourceExpired("too old")},
-		"it cannot begin: gone (410)":  {none, &apierrors.StatusError{ErrStatus: metav1.Status{Code: http.StatusGone, Reason: metav1.StatusReasonGone}}},
-		"it cannot begin: server busy": {none, apierrors.NewTooManyRequests("busy", 1)},
+		"it is closed":                    {ctxErr, nil},
+		"its resource version is too old": {broken, nil},
+		"it cannot begin: too old":        {none, apierrors.NewResourceExpired("too old")},
+		"it cannot begin: gone (410)":     {none, &apierrors.StatusError{ErrStatus: metav1.Status{Code: http.StatusGone, Reason: metav1.StatusReasonGone}}},
+		"it cannot begin: server busy":    {none, apierrors.NewTooManyRequests("busy", 1)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -254,7 +254,7 @@ func TestWaitSurvivesClosedWatches(t *testing.T) {
 				if watches != 1 {
 					t.Fatalf("%d watches were begun", watches)
 				}
-				p.answer(ready(req, "ada"))
+				p.report(ready(req, "ada"))
 				if st, err := result(); err != nil || st.State != grant.StateReady {
 					t.Errorf("%+v, %v", st, err)
 				}
@@ -276,14 +276,14 @@ func (c *short) RoundTrip(r *http.Request) (*http.Response, error) {
 	}
 	c.begun <- struct{}{}
 	ctx, end := context.WithCancel(r.Context())
-	answer, err := c.next.RoundTrip(r.WithContext(ctx))
+	response, err := c.next.RoundTrip(r.WithContext(ctx))
 	if err != nil {
 		end()
 		return nil, err
 	}
 	time.AfterFunc(50*time.Millisecond, end)
-	answer.Body = shortBody{answer.Body, ctx.Done()}
-	return answer, nil
+	response.Body = shortBody{response.Body, ctx.Done()}
+	return response, nil
 }
 
 // WrappedRoundTripper lets client-go cancel requests.
@@ -323,7 +323,7 @@ func waitSurvivesWatchesThatEnd(t *testing.T, s *apiserver.Server) {
 	for range 3 {
 		<-watches.begun
 	}
-	p.answer(ready(req, "ada"))
+	p.report(ready(req, "ada"))
 	if st, err := result(); err != nil || st.State != grant.StateReady {
 		t.Errorf("%+v, %v", st, err)
 	}

@@ -2,7 +2,6 @@ package client_test
 
 import (
 	"errors"
-	"strings"
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
@@ -46,36 +45,5 @@ func updateRetriesWithTheCurrentPod(t *testing.T, p *pod) {
 	})
 	if err != nil || len(p.granted()) != 2 {
 		t.Errorf("granted %v: %v", p.granted(), err)
-	}
-}
-
-func TestAContentIsACopyOnlyIfTheLaunchAndTheDeploymentAllowIt(t *testing.T) {
-	content, launch := repository("app"), everything()
-	content.Mode, content.Size = grant.CopyOnWrite, 1<<30
-	if m := granted(t, launch, content)[0]; m.Mode != grant.CopyOnWrite || m.Size != content.Size {
-		t.Errorf("got %+v", m)
-	}
-	launch.EnabledKinds = []grant.Kind{grant.KindGit}
-	if got, err := client.ResolveLaunch([]client.Content{content}, launch); err != nil || len(got.Unsupported) != 1 {
-		t.Errorf("without the mode: %+v, %v", got, err)
-	}
-	launch.Mode = grant.ReadOnly
-	if m := granted(t, launch, content)[0]; m.Mode != grant.ReadOnly || m.Size != 0 {
-		t.Errorf("for a read-only launch: %+v", m)
-	}
-	content = bucket("data")
-	content.Mode = grant.CopyOnWrite
-	if _, err := client.ResolveLaunch([]client.Content{content}, everything()); err == nil {
-		t.Error("a copy of a bucket is accepted")
-	}
-}
-
-func TestATemplateMayNotHaveTheAnnotationsOfSnapshots(t *testing.T) {
-	for _, key := range []string{names.SnapshotRequests, names.SnapshotStatus} {
-		var template corev1.PodTemplateSpec
-		template.Annotations = map[string]string{key: "{}"}
-		if err := client.CheckTemplate(client.Rules{}, &template); err == nil || !strings.Contains(err.Error(), key) {
-			t.Errorf("%s: %v", key, err)
-		}
 	}
 }

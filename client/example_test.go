@@ -40,13 +40,13 @@ func Example() {
 		fmt.Println(err) // a *grant.Refusal, ErrPodNotFound, ErrPodTerminating, or an API error
 		return
 	}
-	answer, err := c.Wait(ctx, req)
+	status, err := c.Wait(ctx, req)
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	for target, code := range answer.Failed {
-		fmt.Println(target, code, answer.Messages[target])
+	for target, code := range status.Failed {
+		fmt.Println(target, code, status.Messages[target])
 	}
 }
 

@@ -61,7 +61,7 @@ func secretsAreOwned(t *testing.T, s *apiserver.Server) {
 	for name, test := range map[string]func(*testing.T, owning){
 		"it is the Pod's and the agent accepts it": itIsThePods,
 		"its values are replaced":                  itsValuesAreReplaced,
-		"one of anybody else is left alone":        othersSecretsAreLeftAlone,
+		"one with another owner is unchanged":      othersSecretsAreLeftAlone,
 		"writers at once all come through":         writersOfASecretComeThrough,
 		"a refusal comes through without a value":  refusalsHaveNoValue,
 	} {
@@ -172,8 +172,7 @@ func refusalsHaveNoValue(t *testing.T, o owning) {
 	}
 }
 
-// A Secret that somebody keeps from going cannot be made again, and its values are
-// nobody's to renew.
+// A Secret that a finalizer keeps from being deleted can be neither recreated nor updated.
 func TestASecretThatIsBeingDeletedIsWaitedForUntilTheContextEnds(t *testing.T) {
 	p, api := inMemory(t)
 	p.UID = p.now().UID

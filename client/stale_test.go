@@ -69,12 +69,12 @@ func TestWaitIgnoresAStatusFromBeforeAReboot(t *testing.T) {
 		must(t, err)
 		st := ready(req, "ada")
 		st.Containers = []string{"before"}
-		p.answer(st)
+		p.report(st)
 		if got, _ := p.still(req); got.State != "" {
 			t.Errorf("the wait returns %+v", got)
 		}
 		st.Containers = []string{"after"}
-		p.answer(st)
+		p.report(st)
 		_, err = p.client.Wait(t.Context(), req)
 		must(t, err)
 	})

@@ -22,7 +22,10 @@ import (
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
-const namespace = "default"
+const (
+	namespace = "default"
+	commit    = "3f2a9c0d5b7e41868d0c1f2b3a4d5e6f708192a3"
+)
 
 var names = grant.NamesFor("")
 
@@ -120,7 +123,7 @@ func (p *pod) now() *corev1.Pod {
 	return now
 }
 
-// set writes one annotation as anybody may, nil removes it.
+// set writes one annotation with a plain patch; nil removes it.
 func (p *pod) set(name string, text *string) {
 	p.t.Helper()
 	body, err := json.Marshal(map[string]any{"metadata": map[string]any{"annotations": map[string]*string{name: text}}})
@@ -129,13 +132,13 @@ func (p *pod) set(name string, text *string) {
 	must(p.t, err)
 }
 
-func (p *pod) answer(st grant.Status) {
+func (p *pod) report(st grant.Status) {
 	p.t.Helper()
 	text := st.Encode()
 	p.set(names.Ready, &text)
 }
 
-func (p *pod) answered() bool {
+func (p *pod) hasStatus() bool {
 	_, ok := p.now().Annotations[names.Ready]
 	return ok
 }
@@ -191,20 +194,20 @@ func ready(a client.Request, mounted ...string) grant.Status {
 }
 
 func grantRemovesTheOldStatus(t *testing.T, p *pod) {
-	p.answer(grant.Status{Hash: "old", State: grant.StateReady})
+	p.report(grant.Status{Hash: "old", State: grant.StateReady})
 	req := p.grants(home("ada"))
 	now := p.now()
 	set := grant.Decode(now.Annotations[names.Mounts])
 	if set.Hash != req.Hash || len(set.Mounts) != 1 || req.Annotation != now.Annotations[names.Mounts] || req.UID != now.UID {
 		t.Errorf("asked %+v, the Pod has %q", req, now.Annotations)
 	}
-	if p.answered() || now.Annotations["other"] != "stays" {
+	if p.hasStatus() || now.Annotations["other"] != "stays" {
 		t.Errorf("the Pod has %q", now.Annotations)
 	}
 }
 
 func clearRemovesTheStatus(t *testing.T, p *pod) {
-	p.answer(ready(p.grants(home("ada")), "ada"))
+	p.report(ready(p.grants(home("ada")), "ada"))
 	for range 2 { // the second finds nothing
 		must(t, p.client.Clear(t.Context(), p.PodRef))
 		if now := p.now().Annotations; len(now) != 1 || now["other"] != "stays" {
@@ -213,7 +216,7 @@ func clearRemovesTheStatus(t *testing.T, p *pod) {
 	}
 }
 
-// Writers meet each other, and somebody who writes something else all the time.
+// Writers conflict with each other, and with a client that keeps updating another annotation.
 func writersAtOnceLoseNothing(t *testing.T, p *pod) {
 	p.grants(home("old"), home("going"))
 	const writers = 12
@@ -277,7 +280,7 @@ func aWriterReplacesItsOwnAlone(t *testing.T, p *pod) {
 	if got := p.granted(); !slices.Equal(got, []string{"ada", "eve"}) {
 		t.Errorf("granted %v", got)
 	}
-	p.answer(ready(req, "ada", "eve"))
+	p.report(ready(req, "ada", "eve"))
 	before := p.now().ResourceVersion
 	if again := own(home("eve")); again.Hash != req.Hash || p.now().ResourceVersion != before {
 		t.Errorf("the same again is written: %+v", again)
@@ -285,7 +288,7 @@ func aWriterReplacesItsOwnAlone(t *testing.T, p *pod) {
 }
 
 func removingWhatIsNotGrantedWritesNothing(t *testing.T, p *pod) {
-	p.answer(ready(p.grants(home("ada")), "ada"))
+	p.report(ready(p.grants(home("ada")), "ada"))
 	before := p.now().ResourceVersion
 	_, err := p.client.Remove(t.Context(), p.PodRef, "ada", "bob", "eve")
 	var not *client.NotGrantedError
@@ -316,12 +319,12 @@ func unreadableIsNotMerged(t *testing.T, p *pod) {
 	if now := p.now().Annotations[names.Mounts]; now != broken {
 		t.Errorf("the Pod has %q", now)
 	}
-	// Its answer carries no hash, and can be waited for all the same.
+	// Its status has no hash, and can be waited for all the same.
 	req, err := p.client.CurrentRequest(t.Context(), p.PodRef)
 	must(t, err)
 	result := p.waits(req)
 	want := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{"*": grant.CodeInvalidGrant}}
-	p.answer(want)
+	p.report(want)
 	if st, err := result(); err != nil || st.Failed["*"] != grant.CodeInvalidGrant {
 		t.Errorf("%+v, %v", st, err)
 	}
@@ -331,16 +334,16 @@ func unreadableIsNotMerged(t *testing.T, p *pod) {
 func waitReturnsItsStatus(t *testing.T, p *pod) {
 	req := p.grants(home("ada"))
 	result := p.waits(req)
-	p.answer(grant.Status{Hash: "0000000000000000", State: grant.StateReady, Mounted: []string{"other"}})
+	p.report(grant.Status{Hash: "0000000000000000", State: grant.StateReady, Mounted: []string{"other"}})
 	garbage := `{"hash":"` + req.Hash + `","state":"splendid"}`
 	p.set(names.Ready, &garbage)
 	p.set(names.Ready, nil)
-	p.answer(grant.Status{Hash: req.Hash, State: grant.StateDegraded, Failed: map[string]grant.Code{"ada": grant.CodeMountFailed}})
+	p.report(grant.Status{Hash: req.Hash, State: grant.StateDegraded, Failed: map[string]grant.Code{"ada": grant.CodeMountFailed}})
 	st, err := result()
 	if err != nil || st.State != grant.StateDegraded || st.Failed["ada"] != grant.CodeMountFailed {
 		t.Errorf("%+v, %v", st, err)
 	}
-	// It stands: waiting again ends at once.
+	// The status is still there: waiting again ends at once.
 	if again, err := p.waits(req)(); err != nil || again.Hash != req.Hash {
 		t.Errorf("%+v, %v", again, err)
 	}
@@ -348,13 +351,13 @@ func waitReturnsItsStatus(t *testing.T, p *pod) {
 
 func equalSetGetsANewStatus(t *testing.T, p *pod) {
 	first := p.grants(home("ada"))
-	p.answer(ready(first, "ada"))
+	p.report(ready(first, "ada"))
 	second := p.grants(home("ada"))
-	if first.Hash != second.Hash || p.answered() {
+	if first.Hash != second.Hash || p.hasStatus() {
 		t.Fatalf("asked %+v, then %+v", first, second)
 	}
 	result := p.waits(second)
-	p.answer(grant.Status{Hash: second.Hash, State: grant.StateFailed, Failed: map[string]grant.Code{"ada": grant.CodeMountFailed}})
+	p.report(grant.Status{Hash: second.Hash, State: grant.StateFailed, Failed: map[string]grant.Code{"ada": grant.CodeMountFailed}})
 	if st, err := result(); err != nil || st.State != grant.StateFailed {
 		t.Errorf("%+v, %v", st, err)
 	}
@@ -376,7 +379,7 @@ func otherKindsAreAnotherSet(t *testing.T, p *pod) {
 	other := one
 	other.Kind = grant.KindSharedFolder
 	first, second := p.grants(one), p.grants(other)
-	p.answer(ready(second, "ada"))
+	p.report(ready(second, "ada"))
 	if first.Hash != second.Hash {
 		t.Fatalf("the hashes are %s and %s", first.Hash, second.Hash)
 	}
@@ -387,7 +390,7 @@ func otherKindsAreAnotherSet(t *testing.T, p *pod) {
 func waitEndsWithThePod(t *testing.T, p *pod) {
 	result := p.waits(p.grants(home("ada")))
 	p.delete()
-	// A real server tells first that it is being deleted.
+	// A real server first reports the deletion timestamp.
 	_, err := result()
 	if !errors.Is(err, client.ErrPodNotFound) && !errors.Is(err, client.ErrPodTerminating) {
 		t.Error(err)
@@ -418,8 +421,8 @@ func waitEndsWithAFinishedPod(t *testing.T, p *pod) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	// Mounts can still be taken away, and an answer that stands still counts.
-	p.answer(ready(req, "ada"))
+	// Mounts can still be revoked, and an existing status still counts.
+	p.report(ready(req, "ada"))
 	if st, err := p.waits(req)(); err != nil || st.State != grant.StateReady {
 		t.Errorf("%+v, %v", st, err)
 	}
@@ -435,7 +438,7 @@ func recreatedPodIsAnotherPod(t *testing.T, p *pod) {
 	p.create()
 	text := req.Annotation
 	p.set(names.Mounts, &text)
-	p.answer(ready(req, "ada"))
+	p.report(ready(req, "ada"))
 	_, err := p.waits(req)()
 	wants(t, err, client.ErrPodNotFound)
 	before := p.now().ResourceVersion
@@ -483,7 +486,7 @@ func (i interfering) Patch(ctx context.Context, name string, kind types.PatchTyp
 }
 
 func aChangingPodLosesItsMounts(t *testing.T, p *pod) {
-	p.answer(ready(p.grants(home("ada"), home("bob")), "ada", "bob"))
+	p.report(ready(p.grants(home("ada"), home("bob")), "ada", "bob"))
 	patches := 0
 	client := client.New(interfering{p.api.CoreV1().Pods(namespace), func() {
 		patches++
@@ -498,7 +501,7 @@ func aChangingPodLosesItsMounts(t *testing.T, p *pod) {
 	if targets := grant.Decode(req.Annotation).Targets(); !slices.Equal(targets, []string{"ada", "carol"}) {
 		t.Errorf("the Pod has %v", targets)
 	}
-	p.answer(ready(req, "ada", "carol"))
+	p.report(ready(req, "ada", "carol"))
 	must(t, client.Clear(t.Context(), p.PodRef))
 	if annotations := p.now().Annotations; len(annotations) != 2 {
 		t.Errorf("the Pod has %v", annotations)

@@ -17,7 +17,10 @@ import (
 
 // Defaults for the fields of [Runtime].
 const (
-	DefaultRuntime = "runtime"
+	DefaultRuntime   = "runtime"
+	DefaultCompanion = "companion"
+	// DefaultBlocker is the name of the init container that blocks MetadataAddress.
+	DefaultBlocker = "block-cloud-metadata"
 	// DefaultUser and DefaultGroup are the IDs of jovyan, the user of Jupyter's images.
 	DefaultUser  = 1000
 	DefaultGroup = 100
@@ -59,8 +62,6 @@ type Runtime struct {
 	Names     grant.Names
 	Volume    string
 	MountPath string
-	// SandboxedRuntimes are as in Rules.
-	SandboxedRuntimes []string
 
 	// Companion is an optional second container that runs no user code.
 	Companion *Companion
@@ -127,19 +128,11 @@ type Companion struct {
 	MountGateway bool
 }
 
-// Rules returns the strict rules that Pods of this runtime must satisfy.
-func (r Runtime) Rules() Rules {
-	r = r.withDefaults()
-	rules := Rules{Names: r.Names, Volume: r.Volume, SandboxedRuntimes: r.SandboxedRuntimes, Trusted: []string{}, Strict: true}
-	if r.Companion != nil {
-		rules.Trusted = []string{r.Companion.Name}
-	}
-	return rules.withDefaults()
-}
-
-// PodTemplate returns a Pod template that can receive mounts and passes [CheckTemplate] with
-// r.Rules(). The template shares no memory with r. If r violates a rule, the error wraps a
-// [*TemplateError]; other errors name a missing or invalid field.
+// PodTemplate returns a Pod template that can receive mounts, or an error that names a missing or
+// invalid field. The template shares no memory with r.
+//
+// It does not check what r adds, such as Volumes or RuntimeClass. The chart's admission policy does
+// that when a Pod is created, also in a server-side dry run.
 func PodTemplate(r Runtime) (*corev1.PodTemplateSpec, error) {
 	if err := cmp.Or(r.validate(), r.withDefaults().validateStart()); err != nil {
 		return nil, fmt.Errorf("build Pod template: %w", err)
@@ -156,11 +149,7 @@ func PodTemplate(r Runtime) (*corev1.PodTemplateSpec, error) {
 	if r.RuntimeClass != "" {
 		metav1.SetMetaDataAnnotation(&template.ObjectMeta, grant.GVisorForceSharedAnnotation(r.Volume), "true")
 	}
-	template = template.DeepCopy() // do not alias r's slices and maps
-	if err := CheckTemplate(r.Rules(), template); err != nil {
-		return nil, fmt.Errorf("build Pod template: %w", err)
-	}
-	return template, nil
+	return template.DeepCopy(), nil // do not alias r's slices and maps
 }
 
 // validate checks the fields for which the API server would not give a clear error.
@@ -174,6 +163,8 @@ func (r Runtime) validate() error {
 		return fmt.Errorf("the mount path %q does not begin with a slash", r.MountPath)
 	case r.TerminationGracePeriod < 0:
 		return fmt.Errorf("the termination grace period %v is negative", r.TerminationGracePeriod)
+	case r.Container == DefaultCompanion:
+		return fmt.Errorf("the runtime must not be named %q: the admission policy would allow it a token", r.Container)
 	case r.Companion == nil:
 		return nil
 	case r.Companion.Image == "":
@@ -181,7 +172,6 @@ func (r Runtime) validate() error {
 	case r.Companion.User < 0 || r.Companion.Group < 0:
 		return fmt.Errorf("user and group IDs must not be negative")
 	case r.withDefaults().Container == r.withDefaults().Companion.Name:
-		// Containers are trusted by name.
 		return fmt.Errorf("the runtime and the companion are both named %q", r.withDefaults().Container)
 	case r.Companion.TokenLifetime != 0 && r.Companion.TokenLifetime < 10*time.Minute:
 		return fmt.Errorf("the token lifetime must be at least ten minutes, not %v", r.Companion.TokenLifetime)
@@ -274,7 +264,7 @@ func (r Runtime) container() corev1.Container {
 // points.
 func (r Runtime) volume() corev1.Volume {
 	return corev1.Volume{Name: r.Volume, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{
-		Medium: corev1.StorageMediumMemory, SizeLimit: ptr.To(resource.MustParse(volumeLimit)),
+		Medium: corev1.StorageMediumMemory, SizeLimit: ptr.To(resource.MustParse("1Mi")),
 	}}}
 }
 

@@ -1,7 +1,6 @@
 package client_test
 
 import (
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -16,7 +15,6 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
-	"k8s.io/utils/ptr"
 	"sigs.k8s.io/yaml"
 
 	"github.com/datalayer/node-mounts/client"
@@ -29,13 +27,13 @@ func full() client.Runtime {
 		Image: "jupyter", Command: []string{"start"}, Args: []string{"--now"}, Env: []corev1.EnvVar{{Name: "A", Value: "b"}},
 		Resources: corev1.ResourceRequirements{Limits: corev1.ResourceList{corev1.ResourceMemory: resource.MustParse("1Gi")}},
 		Container: "notebook", User: 2000, Group: 2001, FSGroup: 2002,
-		Names: grant.NamesFor("example.org"), Volume: "folders", MountPath: "/granted", SandboxedRuntimes: []string{"vm"},
+		Names: grant.NamesFor("example.org"), Volume: "folders", MountPath: "/granted",
 		Companion: &client.Companion{
 			Image: "helper", Command: []string{"help"}, Args: []string{"all"}, Env: []corev1.EnvVar{{Name: "C", Value: "d"}},
 			Name: "helper", User: 3000, Group: 3001, Audience: "vault", TokenLifetime: 20 * time.Minute, MountGateway: true,
 		},
 		BlockerImage: "registry.example.org/busybox:1", NodeMountsImage: "node-mounts", Links: true, Home: "/home/ada",
-		Volumes: []corev1.Volume{{Name: "scratch", VolumeSource: disk()}},
+		Volumes: []corev1.Volume{{Name: "scratch", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}}},
 		Mounts:  []corev1.VolumeMount{{Name: "scratch", MountPath: "/scratch"}},
 		Labels:  map[string]string{"pool": "a"}, Annotations: map[string]string{"note": "b"},
 		ServiceAccount: "runtimes", RuntimeClass: "nvidia", TerminationGracePeriod: time.Minute,
@@ -136,46 +134,6 @@ func TestATemplateSharesNothingWithItsRuntime(t *testing.T) {
 	}
 }
 
-func TestARuntimeThatBreaksARuleIsRefused(t *testing.T) {
-	for name, c := range map[string]struct {
-		reason client.Reason
-		change func(*client.Runtime)
-	}{
-		"a sandboxed runtime class": {client.ReasonSandboxedRuntime, func(r *client.Runtime) { r.RuntimeClass = "vm-fast" }},
-		"the grant in its environment": {client.ReasonAnnotationInReach, func(r *client.Runtime) {
-			r.Env = append(r.Env, fieldEnv("metadata.annotations['example.org/node-mount-gateway-mounts']"))
-		}},
-		"a token of its own": {client.ReasonTokenInReach, func(r *client.Runtime) { r.Volumes[0].VolumeSource = projected(token()) }},
-		"the companion's token": {client.ReasonTokenInReach, func(r *client.Runtime) {
-			r.Mounts = append(r.Mounts, corev1.VolumeMount{Name: "companion-token", MountPath: "/t"})
-		}},
-		"a folder of the node":      {client.ReasonHostPath, func(r *client.Runtime) { r.Volumes[0].VolumeSource = hostPath() }},
-		"a volume over the folders": {client.ReasonOverlap, func(r *client.Runtime) { r.Mounts[0].MountPath = "/granted/x" }},
-		"a volume of the gateway's name": {client.ReasonDuplicateName, func(r *client.Runtime) {
-			r.Volumes[0].Name, r.Mounts = r.Volume, nil
-		}},
-		"a volume of the token's name": {client.ReasonDuplicateName, func(r *client.Runtime) {
-			r.Volumes[0].Name, r.Mounts = "companion-token", nil
-		}},
-		"the blocker's name":   {client.ReasonDuplicateName, func(r *client.Runtime) { r.Container = client.DefaultBlocker }},
-		"a mount of no volume": {client.ReasonUnknownVolume, func(r *client.Runtime) { r.Mounts[0].Name = "gone" }},
-		"the kernel's folder": {client.ReasonMountPath, func(r *client.Runtime) {
-			r.MountPath, r.Companion.MountGateway, r.SkipWait, r.Links = "/proc/x", false, true, false
-		}},
-		"a grant that is no JSON":    {client.ReasonGrantInvalid, func(r *client.Runtime) { r.Annotations[r.Names.Mounts] = "ada" }},
-		"an answer before the grant": {client.ReasonStatusInTemplate, func(r *client.Runtime) { r.Annotations[r.Names.Ready] = "{}" }},
-	} {
-		t.Run(name, func(t *testing.T) {
-			r := full()
-			c.change(&r)
-			_, err := client.PodTemplate(r)
-			if found := problems(t, err); len(found) != 1 || found[0].Reason != c.reason {
-				t.Errorf("%v, want %s", err, c.reason)
-			}
-		})
-	}
-}
-
 func TestAnIncompleteRuntimeIsRefused(t *testing.T) {
 	for name, change := range map[string]func(*client.Runtime){
 		"no image":                         func(r *client.Runtime) { r.Image = "" },
@@ -190,29 +148,17 @@ func TestAnIncompleteRuntimeIsRefused(t *testing.T) {
 		"less than no time to end":         func(r *client.Runtime) { r.TerminationGracePeriod = -5 * time.Second },
 		"a relative path":                  func(r *client.Runtime) { r.MountPath = "granted" },
 		"the companion's name":             func(r *client.Runtime) { r.Container = "helper" },
+		"the default companion's name":     func(r *client.Runtime) { r.Container, r.Companion = client.DefaultCompanion, nil },
 		"a token that ends too soon":       func(r *client.Runtime) { r.Companion.TokenLifetime = time.Minute },
 		"a companion named as the rest":    func(r *client.Runtime) { r.Container, r.Companion.Name = "", client.DefaultRuntime },
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := full()
 			change(&r)
-			var e *client.TemplateError
-			if created, err := client.PodTemplate(r); err == nil || created != nil || errors.As(err, &e) {
+			if created, err := client.PodTemplate(r); err == nil || created != nil {
 				t.Errorf("made %v, %v", created, err)
 			}
 		})
-	}
-}
-
-// A container is trusted by its name, so one that has the name of a companion
-// that is not there must not be.
-func TestARuntimeNamedLikeACompanionIsNotTrusted(t *testing.T) {
-	_, err := client.PodTemplate(client.Runtime{
-		Image: "jupyter", Container: client.DefaultCompanion,
-		Volumes: []corev1.Volume{{Name: "t", VolumeSource: projected(token())}}, Mounts: []corev1.VolumeMount{{Name: "t", MountPath: "/t"}},
-	})
-	if found := problems(t, err); len(found) != 1 || found[0].Reason != client.ReasonTokenInReach {
-		t.Errorf("%v", err)
 	}
 }
 
@@ -306,15 +252,12 @@ func some(random *rand.Rand) client.Runtime {
 	return r
 }
 
-func TestGeneratedTemplatesPassTheCheck(t *testing.T) {
+func TestOnlyTheBlockerIsPrivileged(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 4))
 	for range 500 {
 		r := some(random)
 		created, err := client.PodTemplate(r)
 		if err != nil {
-			t.Fatalf("%+v: %v", r, err)
-		}
-		if err := client.CheckTemplate(r.Rules(), created); err != nil {
 			t.Fatalf("%+v: %v", r, err)
 		}
 		privileged := 0
@@ -345,7 +288,6 @@ func podsAreCreatedAsMade(t *testing.T, api kubernetes.Interface) {
 		r.RuntimeClass = "" // there is none on this server
 		t.Run(fmt.Sprintf("a Pod is created as it was made, %d", i), func(t *testing.T) { createdAsMade(t, api, r) })
 	}
-	t.Run("a template is stored as it was made", func(t *testing.T) { storedAsMade(t, api) })
 	t.Run("a Pod with the block needs a privileged namespace", func(t *testing.T) {
 		for _, level := range []string{"baseline", "restricted"} {
 			if _, err := create(t, api, level, client.Runtime{Image: "jupyter"}); !apierrors.IsForbidden(err) {
@@ -360,10 +302,9 @@ func podsAreCreatedAsMade(t *testing.T, api kubernetes.Interface) {
 			must(t, err)
 		}
 	})
-	t.Run("the rules stand beside those of the API", func(t *testing.T) { bothWaysRefused(t, api) })
 }
 
-// strictly is the template as somebody reads it from a file: unknown fields and
+// strictly is the template as it is read from a file: unknown fields and
 // fields of another type are errors.
 func strictly(t *testing.T, r client.Runtime) *corev1.PodTemplateSpec {
 	t.Helper()
@@ -395,66 +336,5 @@ func createdAsMade(t *testing.T, api kubernetes.Interface, r client.Runtime) {
 	// What was set has stayed; the server has added its defaults.
 	if !equality.Semantic.DeepDerivative(created.Spec, p.Spec) || !equality.Semantic.DeepDerivative(created.Labels, p.Labels) {
 		t.Errorf("made %+v\ncreated %+v", created.Spec, p.Spec)
-	}
-	if err := client.CheckPod(r.Rules(), p); err != nil {
-		t.Errorf("with the server's defaults: %v", err)
-	}
-}
-
-func storedAsMade(t *testing.T, api kubernetes.Interface) {
-	created := strictly(t, full())
-	stored, err := api.CoreV1().PodTemplates("restricted").Create(t.Context(), &corev1.PodTemplate{
-		ObjectMeta: metav1.ObjectMeta{Name: "pool"}, Template: *created,
-	}, metav1.CreateOptions{FieldValidation: metav1.FieldValidationStrict})
-	must(t, err)
-	if err := client.CheckTemplate(full().Rules(), &stored.Template); err != nil {
-		t.Error(err)
-	}
-}
-
-// bothWaysRefused: what this package refuses is what the API itself lets through,
-// so its rules are needed; and a Pod that passes here is no Pod the API refuses.
-func bothWaysRefused(t *testing.T, api kubernetes.Interface) {
-	through := 0
-	for _, s := range slices.Concat(refused(), accepted()) {
-		p := template(t)
-		s.change(p)
-		complete(p)
-		pod := &corev1.Pod{ObjectMeta: p.ObjectMeta, Spec: p.Spec}
-		pod.GenerateName = "shape-"
-		// The agent's deployment decides about classes that this server has not.
-		pod.Spec.RuntimeClassName = nil
-		_, err := api.CoreV1().Pods("privileged").Create(t.Context(), pod, metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}})
-		switch {
-		case s.field == "" && err != nil:
-			t.Errorf("%s passes, and the API says %v", s.name, err)
-		case s.field != "" && err == nil:
-			through++
-		}
-	}
-	if through < len(refused())/2 {
-		t.Errorf("of %d Pods that are refused the API lets %d through", len(refused()), through)
-	}
-}
-
-// complete gives a shape's containers what the API asks of any.
-func complete(p *podTemplate) {
-	for _, list := range [][]corev1.Container{p.Spec.InitContainers, p.Spec.Containers} {
-		for i := range list {
-			if list[i].Image == "" {
-				list[i].Image = "image"
-			}
-		}
-	}
-	for i, v := range p.Spec.Volumes {
-		if v.Projected == nil {
-			continue
-		}
-		for j, source := range v.Projected.Sources {
-			if source.ConfigMap != nil && source.ConfigMap.Name == "" {
-				p.Spec.Volumes[i].Projected.Sources[j].ConfigMap.Name = "any"
-				p.Spec.Volumes[i].Projected.Sources[j].ConfigMap.Optional = ptr.To(true)
-			}
-		}
 	}
 }

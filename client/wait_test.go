@@ -17,8 +17,8 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// answer is one to the set by which these have failed.
-func answer(a client.Request, mounted []string, failed map[string]grant.Code) grant.Status {
+// statusOf returns a status for the request, with these mounts and failures.
+func statusOf(a client.Request, mounted []string, failed map[string]grant.Code) grant.Status {
 	st := grant.Status{Hash: a.Hash, State: grant.StateDegraded, Mounted: mounted, Failed: failed}
 	if len(mounted) == 0 {
 		st.State = grant.StateFailed
@@ -28,8 +28,8 @@ func answer(a client.Request, mounted []string, failed map[string]grant.Code) gr
 
 type failures = map[string]grant.Code
 
-// still wants a wait for the targets not to end with the answer that the Pod has, and
-// returns what it says when its time is over.
+// still wants a wait for the targets not to end with the status that the Pod has, and
+// returns its error at the timeout.
 func (p *pod) still(req client.Request, targets ...string) (grant.Status, error) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), 300*time.Millisecond)
@@ -42,14 +42,14 @@ func (p *pod) still(req client.Request, targets ...string) (grant.Status, error)
 func waitContinuesWhilePending(t *testing.T, p *pod) {
 	req := p.grants(home("ada"), home("code"))
 	result := p.waits(req)
-	p.answer(answer(req, nil, failures{"*": grant.CodeNotReady}))
-	fetching := answer(req, []string{"ada"}, failures{"code": grant.CodeNotReady})
-	p.answer(fetching)
+	p.report(statusOf(req, nil, failures{"*": grant.CodeNotReady}))
+	fetching := statusOf(req, []string{"ada"}, failures{"code": grant.CodeNotReady})
+	p.report(fetching)
 	st, err := p.still(req)
 	if !reflect.DeepEqual(st, fetching) || err == nil || !strings.Contains(err.Error(), "still pending: code ("+string(grant.CodeNotReady)+")") {
 		t.Errorf("at the end of its time: %+v, %v", st, err)
 	}
-	p.answer(ready(req, "ada", "code"))
+	p.report(ready(req, "ada", "code"))
 	if st, err := result(); err != nil || st.State != grant.StateReady {
 		t.Errorf("%+v, %v", st, err)
 	}
@@ -58,8 +58,8 @@ func waitContinuesWhilePending(t *testing.T, p *pod) {
 func waitEndsWithAFailure(t *testing.T, p *pod) {
 	req := p.grants(home("ada"), home("code"))
 	result := p.waits(req)
-	want := answer(req, nil, failures{"ada": grant.CodeMountFailed, "code": grant.CodeNotReady})
-	p.answer(want)
+	want := statusOf(req, nil, failures{"ada": grant.CodeMountFailed, "code": grant.CodeNotReady})
+	p.report(want)
 	if st, err := result(); err != nil || !reflect.DeepEqual(st, want) {
 		t.Errorf("%+v, %v", st, err)
 	}
@@ -78,29 +78,29 @@ func TestWaitReturnsOnceTheStatusIsFinalForItsTargets(t *testing.T) {
 		failed  failures
 		missing string // "" where the wait ends
 	}{
-		"all of it stands":                          {nil, two, nil, ""},
-		"nothing stands yet":                        {nil, nil, failures{"*": notReady}, "*"},
-		"it stands, and the container starts again": {nil, two, failures{"*": notReady}, "*"},
-		"one is fetched":                            {nil, two[:1], failures{"code": notReady}, "code"},
-		"two are":                                   {nil, nil, failures{"ada": notReady, "code": notReady}, "ada, code"},
-		"one has died":                              {nil, two, failures{"ada": dead}, ""},
-		"one that was revoked is held":              {nil, two[:1], failures{"code": notReady, "old": held}, ""},
-		"a code that is not known":                  {nil, nil, failures{"ada": "NODE_MOUNT_GATEWAY_LATER", "code": notReady}, ""},
-		"the set is refused":                        {nil, nil, failures{"*": grant.CodeTooManyMounts, "code": notReady}, ""},
-		"mine stands, another's is fetched":         {two[:1], two[:1], failures{"code": notReady}, ""},
-		"mine is fetched, another's failed":         {two[1:], nil, failures{"ada": failed, "code": notReady}, "code"},
-		"mine failed, another's is fetched":         {two[:1], nil, failures{"ada": failed, "code": notReady}, ""},
-		"of mine one failed and one is fetched":     {two, nil, failures{"ada": failed, "code": notReady}, ""},
-		"mine is fetched, the set is refused":       {two[1:], nil, failures{"*": grant.CodeTooManyMounts, "code": notReady}, ""},
-		"mine stands, the container starts again":   {two[:1], two[:1], failures{"*": notReady}, "*"},
-		"mine stands anew while the last is held":   {two, two[:1], failures{"ada": held, "code": notReady}, "code"},
-		"what I revoked is held":                    {two, nil, failures{"ada": held, "code": notReady}, ""},
+		"all is mounted":                              {nil, two, nil, ""},
+		"nothing is mounted yet":                      {nil, nil, failures{"*": notReady}, "*"},
+		"it is mounted, and the container restarts":   {nil, two, failures{"*": notReady}, "*"},
+		"one is fetched":                              {nil, two[:1], failures{"code": notReady}, "code"},
+		"two are":                                     {nil, nil, failures{"ada": notReady, "code": notReady}, "ada, code"},
+		"one has died":                                {nil, two, failures{"ada": dead}, ""},
+		"one that was revoked is held":                {nil, two[:1], failures{"code": notReady, "old": held}, ""},
+		"a code that is not known":                    {nil, nil, failures{"ada": "NODE_MOUNT_GATEWAY_LATER", "code": notReady}, ""},
+		"the set is refused":                          {nil, nil, failures{"*": grant.CodeTooManyMounts, "code": notReady}, ""},
+		"mine is mounted, another's is fetched":       {two[:1], two[:1], failures{"code": notReady}, ""},
+		"mine is fetched, another's failed":           {two[1:], nil, failures{"ada": failed, "code": notReady}, "code"},
+		"mine failed, another's is fetched":           {two[:1], nil, failures{"ada": failed, "code": notReady}, ""},
+		"of mine one failed and one is fetched":       {two, nil, failures{"ada": failed, "code": notReady}, ""},
+		"mine is fetched, the set is refused":         {two[1:], nil, failures{"*": grant.CodeTooManyMounts, "code": notReady}, ""},
+		"mine is mounted, the container starts again": {two[:1], two[:1], failures{"*": notReady}, "*"},
+		"mine is remounted while the last is held":    {two, two[:1], failures{"ada": held, "code": notReady}, "code"},
+		"what I revoked is held":                      {two, nil, failures{"ada": held, "code": notReady}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, _ := inMemory(t)
 				req := p.grants(home("ada"), home("code"))
-				p.answer(answer(req, c.mounted, c.failed))
+				p.report(statusOf(req, c.mounted, c.failed))
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
 				st, err := p.client.Wait(ctx, req, c.targets...)
@@ -114,20 +114,20 @@ func TestWaitReturnsOnceTheStatusIsFinalForItsTargets(t *testing.T) {
 					}
 				}
 				if len(st.Failed) != len(c.failed) || len(st.Mounted) != len(c.mounted) {
-					t.Errorf("the answer is %+v", st)
+					t.Errorf("the status is %+v", st)
 				}
 			})
 		})
 	}
 }
 
-// What was answered before is not the answer to what is asked now.
+// The status of an earlier request does not count for the current one.
 func TestWaitReturnsTheZeroStatusIfNoneWasReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := inMemory(t)
 		req := p.grants(home("ada"))
 		result := p.waits(req)
-		p.answer(answer(req, nil, failures{"ada": grant.CodeNotReady}))
+		p.report(statusOf(req, nil, failures{"ada": grant.CodeNotReady}))
 		synctest.Wait()
 		p.set(names.Ready, nil)
 		st, err := result()
@@ -153,7 +153,7 @@ func TestARevocationOnATerminatingPodIsWaitedFor(t *testing.T) {
 		must(t, err)
 		result := p.waits(req)
 		synctest.Wait()
-		p.answer(ready(req, "ada"))
+		p.report(ready(req, "ada"))
 		if st, err := result(); err != nil || st.State != grant.StateReady {
 			t.Errorf("%+v, %v", st, err)
 		}
@@ -164,8 +164,8 @@ func TestWaitFailsIfThePodTerminatesWhileMountsArePending(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := inMemory(t)
 		req := p.grants(home("ada"), home("code"))
-		want := answer(req, []string{"ada"}, failures{"code": grant.CodeNotReady})
-		p.answer(want)
+		want := statusOf(req, []string{"ada"}, failures{"code": grant.CodeNotReady})
+		p.report(want)
 		result := p.waits(req)
 		synctest.Wait()
 		now := p.now()
@@ -175,7 +175,7 @@ func TestWaitFailsIfThePodTerminatesWhileMountsArePending(t *testing.T) {
 		st, err := result()
 		wants(t, err, client.ErrPodTerminating)
 		if !reflect.DeepEqual(st, want) {
-			t.Errorf("the last answer is %+v, want %+v", st, want)
+			t.Errorf("the last status is %+v, want %+v", st, want)
 		}
 	})
 }

@@ -326,7 +326,7 @@ func podsWithOtherValues(t *testing.T, j *judge) {
 	verdict(t, admits(tokenOf("dask", ""))(t.Context()), hasToken)
 }
 
-// What the operator's own check accepts, the policy accepts, and what it makes.
+// The policy admits the Pods of client.PodTemplate.
 func operatorsTemplates(t *testing.T, j *judge) {
 	for name, r := range map[string]client.Runtime{
 		"alone":            {Image: "sandbox"},
@@ -341,15 +341,6 @@ func operatorsTemplates(t *testing.T, j *judge) {
 			verdict(t, j.create(t.Context(), j.admin, runtimes, p, true), "")
 		})
 	}
-	t.Run("shapes", func(t *testing.T) {
-		for _, s := range shapes() {
-			p := gatewayPod()
-			s.change(p)
-			if s.message != "" && !s.isWarning() && client.CheckPod(client.Rules{}, p) == nil {
-				t.Errorf("%s: the policy refuses it, and the operator would hand it out", s.what)
-			}
-		}
-	})
 }
 
 // Each rule of a policy is one that some request breaks: without the rule that

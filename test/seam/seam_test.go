@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
@@ -98,13 +99,13 @@ func crossings(t *testing.T) map[grant.Kind][]crossing {
 }
 
 // content is what a content comes to, on a deployment that serves everything.
-func content(t *testing.T, c client.Content, target string, want plan.Identity) crossing {
+func content(t *testing.T, c datalayer.Content, target string, want plan.Identity) crossing {
 	t.Helper()
-	l := client.Launch{Pod: owner(), Credentials: true}
+	l := datalayer.Launch{Pod: owner(), Credentials: true}
 	for _, k := range grant.Kinds() {
 		l.EnabledKinds = append(l.EnabledKinds, k.Kind)
 	}
-	got, err := client.ResolveLaunch([]client.Content{c}, l)
+	got, err := datalayer.ResolveLaunch([]datalayer.Content{c}, l)
 	if err != nil || len(got.Mounts) != 1 {
 		t.Fatalf("%+v came to %+v, %v", c, got, err)
 	}
@@ -114,9 +115,9 @@ func content(t *testing.T, c client.Content, target string, want plan.Identity) 
 func datasets(t *testing.T) []crossing {
 	t.Helper()
 	return []crossing{
-		content(t, client.Content{Name: "Palmer penguins", Type: client.ContentNFS, SubPath: "datasets/manchots/été"},
+		content(t, datalayer.Content{Name: "Palmer penguins", Type: datalayer.ContentNFS, SubPath: "datasets/manchots/été"},
 			"Palmer-penguins", plan.Identity{Kind: grant.KindSharedFolder, Source: "datasets/manchots/été", Mode: "ro"}),
-		content(t, client.Content{Target: "scratch", Type: client.ContentNFS, SubPath: "scratch", Mode: grant.ReadWrite},
+		content(t, datalayer.Content{Target: "scratch", Type: datalayer.ContentNFS, SubPath: "scratch", Mode: grant.ReadWrite},
 			"scratch", plan.Identity{Kind: grant.KindSharedFolder, Source: "scratch", Mode: "rw"}),
 	}
 }
@@ -124,9 +125,9 @@ func datasets(t *testing.T) []crossing {
 func exports(t *testing.T) []crossing {
 	t.Helper()
 	return []crossing{
-		content(t, client.Content{Target: "climate", Type: client.ContentNFS, Server: "filer.example.org", Path: "/srv/données"},
+		content(t, datalayer.Content{Target: "climate", Type: datalayer.ContentNFS, Server: "filer.example.org", Path: "/srv/données"},
 			"climate", plan.Identity{Kind: grant.KindNFS, Source: "filer.example.org:/srv/données", Mode: "ro"}),
-		content(t, client.Content{Target: "six", Type: client.ContentNFS, Server: "2001:db8::7", Path: "/a", Mode: grant.ReadWrite},
+		content(t, datalayer.Content{Target: "six", Type: datalayer.ContentNFS, Server: "2001:db8::7", Path: "/a", Mode: grant.ReadWrite},
 			"six", plan.Identity{Kind: grant.KindNFS, Source: "[2001:db8::7]:/a", Mode: "rw"}),
 		{
 			grant.Mount{Kind: grant.KindNFS, Source: "10.0.0.7:/", Target: "bin", Mode: grant.ReadOnly, AllowExec: true},
@@ -139,10 +140,10 @@ func exports(t *testing.T) []crossing {
 func repositories(t *testing.T) []crossing {
 	t.Helper()
 	return []crossing{
-		content(t, client.Content{Target: "tutorial", Type: client.ContentGit, URL: "https://git.example.org/o/r.git", Revision: commit},
+		content(t, datalayer.Content{Target: "tutorial", Type: datalayer.ContentGit, URL: "https://git.example.org/o/r.git", Revision: commit},
 			"tutorial", plan.Identity{Kind: grant.KindGit, Source: "https://git.example.org/o/r.git", Mode: "ro", AllowExec: true, Revision: commit}),
-		content(t, client.Content{Target: "private", Type: client.ContentGit, URL: "ssh://git@git.example.org:2222/o/r", Revision: commit, Private: true, NoExec: true},
-			"private", plan.Identity{Kind: grant.KindGit, Source: "ssh://git@git.example.org:2222/o/r", Mode: "ro", Revision: commit, Secret: client.SecretName(owner(), "private")}),
+		content(t, datalayer.Content{Target: "private", Type: datalayer.ContentGit, URL: "ssh://git@git.example.org:2222/o/r", Revision: commit, Private: true, NoExec: true},
+			"private", plan.Identity{Kind: grant.KindGit, Source: "ssh://git@git.example.org:2222/o/r", Mode: "ro", Revision: commit, Secret: datalayer.SecretName(owner(), "private")}),
 		{
 			grant.Mount{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Target: "short", Mode: grant.ReadWrite, AllowExec: true, Revision: commit},
 			"short",
@@ -170,12 +171,12 @@ func repositories(t *testing.T) []crossing {
 func buckets(t *testing.T) []crossing {
 	t.Helper()
 	return []crossing{
-		content(t, client.Content{Target: "taxi", Type: client.ContentS3, Bucket: "my-bucket", Prefix: "/year=2020/été/"},
-			"taxi", plan.Identity{Kind: grant.KindCloudStorage, Source: "my-bucket/year=2020/été", Mode: "ro", Secret: client.SecretName(owner(), "taxi")}),
-		content(t, client.Content{Target: "all", Type: client.ContentS3, Bucket: "my-bucket", Mode: grant.ReadWrite},
-			"all", plan.Identity{Kind: grant.KindCloudStorage, Source: "my-bucket", Mode: "rw", Secret: client.SecretName(owner(), "all")}),
-		content(t, client.Content{Target: "spaced", Type: client.ContentS3, Bucket: "b", Prefix: "a /"},
-			"spaced", plan.Identity{Kind: grant.KindCloudStorage, Source: "b/a ", Mode: "ro", Secret: client.SecretName(owner(), "spaced")}),
+		content(t, datalayer.Content{Target: "taxi", Type: datalayer.ContentS3, Bucket: "my-bucket", Prefix: "/year=2020/été/"},
+			"taxi", plan.Identity{Kind: grant.KindCloudStorage, Source: "my-bucket/year=2020/été", Mode: "ro", Secret: datalayer.SecretName(owner(), "taxi")}),
+		content(t, datalayer.Content{Target: "all", Type: datalayer.ContentS3, Bucket: "my-bucket", Mode: grant.ReadWrite},
+			"all", plan.Identity{Kind: grant.KindCloudStorage, Source: "my-bucket", Mode: "rw", Secret: datalayer.SecretName(owner(), "all")}),
+		content(t, datalayer.Content{Target: "spaced", Type: datalayer.ContentS3, Bucket: "b", Prefix: "a /"},
+			"spaced", plan.Identity{Kind: grant.KindCloudStorage, Source: "b/a ", Mode: "ro", Secret: datalayer.SecretName(owner(), "spaced")}),
 		{
 			grant.Mount{Kind: grant.KindCloudStorage, Source: "b/p", Target: "tools", Mode: grant.ReadOnly, AllowExec: true, Secret: "s3-session.abc", Owner: "2000:50"},
 			"tools",
@@ -329,23 +330,23 @@ func TestTheAgentReadsEveryFieldThatAClientWrites(t *testing.T) {
 // A launch decides by this whether it needs a Pod of its own, before any agent is
 // asked: it has to be what the agent would say.
 func TestClientAndAgentRefuseTheSameContentsWithTheSameCodes(t *testing.T) {
-	contents := []client.Content{
-		{Target: "git", Type: client.ContentGit, URL: "https://h/r", Revision: commit},
-		{Target: "private", Type: client.ContentGit, URL: "https://h/r", Revision: commit, Private: true},
-		{Target: "folder", Type: client.ContentNFS, SubPath: "a"},
-		{Target: "export", Type: client.ContentNFS, Server: "h", Path: "/a"},
-		{Target: "bucket", Type: client.ContentS3, Bucket: "b"},
+	contents := []datalayer.Content{
+		{Target: "git", Type: datalayer.ContentGit, URL: "https://h/r", Revision: commit},
+		{Target: "private", Type: datalayer.ContentGit, URL: "https://h/r", Revision: commit, Private: true},
+		{Target: "folder", Type: datalayer.ContentNFS, SubPath: "a"},
+		{Target: "export", Type: datalayer.ContentNFS, Server: "h", Path: "/a"},
+		{Target: "bucket", Type: datalayer.ContentS3, Bucket: "b"},
 	}
-	everything := client.Launch{Pod: owner(), Credentials: true}
+	everything := datalayer.Launch{Pod: owner(), Credentials: true}
 	for _, k := range grant.Kinds() {
 		everything.EnabledKinds = append(everything.EnabledKinds, k.Kind)
 	}
-	whole, err := client.ResolveLaunch(contents, everything)
+	whole, err := datalayer.ResolveLaunch(contents, everything)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for bits := range 1 << (len(everything.EnabledKinds) + 1) {
-		l, pol := client.Launch{Pod: owner()}, plan.Policy{EnabledKinds: map[grant.Kind]bool{}}
+		l, pol := datalayer.Launch{Pod: owner()}, plan.Policy{EnabledKinds: map[grant.Kind]bool{}}
 		for i, k := range everything.EnabledKinds {
 			if bits&(1<<i) != 0 {
 				l.EnabledKinds = append(l.EnabledKinds, k)
@@ -354,7 +355,7 @@ func TestClientAndAgentRefuseTheSameContentsWithTheSameCodes(t *testing.T) {
 		}
 		l.Credentials = bits>>len(everything.EnabledKinds) != 0
 		pol.Credentials = l.Credentials
-		got, err := client.ResolveLaunch(contents, l)
+		got, err := datalayer.ResolveLaunch(contents, l)
 		if err != nil {
 			t.Fatal(err)
 		}

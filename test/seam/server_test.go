@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/kube"
@@ -72,8 +73,8 @@ func TestAGrantArrivesWholeThroughARealAPIServer(t *testing.T) {
 
 func secretIsAccepted(t *testing.T, s *apiserver.Server, pod client.PodRef) {
 	api := s.Client(t)
-	got, err := client.ResolveLaunch([]client.Content{{Target: "Taxi", Type: client.ContentS3, Bucket: "b"}},
-		client.Launch{Pod: pod, EnabledKinds: []grant.Kind{grant.KindCloudStorage}, Credentials: true})
+	got, err := datalayer.ResolveLaunch([]datalayer.Content{{Target: "Taxi", Type: datalayer.ContentS3, Bucket: "b"}},
+		datalayer.Launch{Pod: pod, EnabledKinds: []grant.Kind{grant.KindCloudStorage}, Credentials: true})
 	must(t, err)
 	if len(got.Secrets) != 1 {
 		t.Fatalf("%+v", got)

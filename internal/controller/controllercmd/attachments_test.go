@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	nodemounts "github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 )
 
@@ -79,11 +80,11 @@ func (c cluster) waitForAttachments(p *corev1.Pod, want string) {
 	c.eventually("what "+p.Name+" tells", func() error {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 		var is []string
-		for _, a := range nodemounts.PodAttachments(p) {
+		for _, a := range datalayer.PodAttachments(p) {
 			is = append(is, a.UID+":"+string(a.Code))
 		}
 		if strings.Join(is, " ") != want {
-			return fmt.Errorf("it is %s", p.Annotations[nodemounts.AttachmentsAnnotation])
+			return fmt.Errorf("it is %s", p.Annotations[datalayer.AttachmentsAnnotation])
 		}
 		return nil
 	})
@@ -92,7 +93,7 @@ func (c cluster) waitForAttachments(p *corev1.Pod, want string) {
 func attached(c cluster) {
 	c.Parallel()
 	p := c.pod("attached", nil)
-	c.must(nodemounts.New(c.api(), names).SetAttachments(c.Context(), nodemounts.PodRef{Namespace: namespace, Name: p.Name, UID: p.UID}, nodemounts.Attachment{UID: "theirs"}))
+	c.must(datalayer.SetAttachments(c.Context(), c.api(), nodemounts.PodRef{Namespace: namespace, Name: p.Name, UID: p.UID}, datalayer.Attachment{UID: "theirs"}))
 	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "attached"}, Spec: v1alpha1.PodMountsSpec{
 		Pods: v1alpha1.PodSelector{Name: p.Name}, Attachments: []v1alpha1.Attachment{
 			{UID: "home", Kind: "files", Delivery: "mount", Source: "home/users/ada", Target: "ada"},

@@ -37,7 +37,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/metrics/server"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	nodemounts "github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/controller/holders"
@@ -285,7 +285,7 @@ func transform(names grant.Names) func(any) (any, error) {
 	return func(o any) (any, error) {
 		if p, ok := o.(*corev1.Pod); ok {
 			maps.DeleteFunc(p.Annotations, func(key, value string) bool {
-				return key != names.Mounts && key != names.Ready && key != names.HolderProblems && (key != nodemounts.AttachmentsAnnotation || len(value) > maxAttachments)
+				return key != names.Mounts && key != names.Ready && key != names.HolderProblems && (key != datalayer.AttachmentsAnnotation || len(value) > maxAttachments)
 			})
 			p.Annotations, p.Finalizers = maps.Collect(maps.All(p.Annotations)), nil // copied, because a map keeps the memory of deleted keys
 			owner := metav1.GetControllerOf(p)

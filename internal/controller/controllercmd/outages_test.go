@@ -18,6 +18,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	nodemounts "github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 )
 
 func TestControllersOfTwoReleasesDoNotWaitForEachOther(t *testing.T) {
@@ -122,13 +123,13 @@ func concurrentAttachmentWriters(c cluster) {
 		Pods: v1alpha1.PodSelector{Name: p.Name}, Attachments: []v1alpha1.Attachment{{UID: "0", Kind: "datasource", Delivery: "client"}},
 	}}
 	c.must(c.Create(c.Context(), o))
-	api := nodemounts.New(c.api(), names)
+	api := c.api()
 	for i := range 10 {
 		c.waitForAttachments(p, map[bool]string{true: "0:", false: fmt.Sprintf("theirs-%d: %d:", i-1, i)}[i == 0])
 		before := o.DeepCopy()
 		o.Spec.Attachments[0].UID = fmt.Sprint(i + 1)
 		c.must(c.Patch(c.Context(), o, client.MergeFrom(before)))
-		c.must(api.SetAttachments(c.Context(), nodemounts.PodRef{Namespace: namespace, Name: p.Name, UID: p.UID}, nodemounts.Attachment{UID: fmt.Sprint("theirs-", i)}))
+		c.must(datalayer.SetAttachments(c.Context(), api, nodemounts.PodRef{Namespace: namespace, Name: p.Name, UID: p.UID}, datalayer.Attachment{UID: fmt.Sprint("theirs-", i)}))
 		<-time.After(10 * time.Millisecond)
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	nodemounts "github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 )
 
@@ -95,7 +95,7 @@ func tenantsCannotBlockRevocation(c cluster) {
 			c.patch(p, `{"metadata": {"annotations": {"full": %q}}}`, strings.Repeat("x", room))
 		},
 		"attachments-garbage": func(c cluster, p *corev1.Pod) {
-			c.patch(p, `{"metadata": {"annotations": {%q: "[{\"by\": 1}, 2"}}}`, nodemounts.AttachmentsAnnotation)
+			c.patch(p, `{"metadata": {"annotations": {%q: "[{\"by\": 1}, 2"}}}`, datalayer.AttachmentsAnnotation)
 		},
 	}
 	for name, attack := range attacks {

@@ -22,7 +22,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	nodemounts "github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 )
 
@@ -131,7 +131,7 @@ func killedAfterEachStep(c cluster) {
 	has := func(mounts, attachments, secrets int) error {
 		var all corev1.SecretList
 		err := errors.Join(c.Get(c.Context(), client.ObjectKeyFromObject(p), p), c.List(c.Context(), &all, client.InNamespace(namespace)))
-		if m, a := len(grant.Decode(p.Annotations[names.Mounts]).Mounts), len(nodemounts.PodAttachments(p)); m != mounts || a != attachments || len(all.Items) != secrets {
+		if m, a := len(grant.Decode(p.Annotations[names.Mounts]).Mounts), len(datalayer.PodAttachments(p)); m != mounts || a != attachments || len(all.Items) != secrets {
 			err = errors.Join(err, fmt.Errorf("there are %d mounts, %d attachments and %d Secrets", m, a, len(all.Items)))
 		}
 		return err

@@ -21,6 +21,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	nodemounts "github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 	"github.com/datalayer/node-mounts/internal/contract/awscreds"
@@ -225,7 +226,7 @@ func (r *credentialReconciler) refresh(ctx context.Context, pod *corev1.Pod, m d
 
 // bridgeToken returns the data for a Pod's Secret, copied from the bridge's own Secret.
 func (r *credentialReconciler) bridgeToken(ctx context.Context, namespace string, m grant.Mount) (data map[string][]byte, expires time.Time, err error) {
-	name := nodemounts.BridgeSecretName(m.Source)
+	name := datalayer.BridgeSecretName(m.Source)
 	secret, err := r.Secrets.Secrets(namespace).Get(ctx, name, metav1.GetOptions{})
 	if err != nil && !apierrors.IsNotFound(err) {
 		return nil, expires, err

@@ -14,7 +14,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	nodemounts "github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
@@ -92,7 +92,7 @@ type desiredMount struct {
 // desiredState is the combined effect of all objects on one Pod.
 type desiredState struct {
 	mounts      []desiredMount
-	attachments []nodemounts.Attachment
+	attachments []datalayer.Attachment
 	problems    []problem // for the specs that are not in mounts
 }
 
@@ -187,13 +187,13 @@ func homesOf(specs []mountSpec, granted []grant.Mount) (homes []string, pending 
 
 // mountSpecs returns an object's mounts including its mountable attachments, all of its attachments in the
 // form of the Pod's annotation, and a problem for each attachment that should be mounted but cannot be.
-func (s *shared) mountSpecs(o *v1alpha1.PodMounts) (specs []mountSpec, attachments []nodemounts.Attachment, problems []problem) {
+func (s *shared) mountSpecs(o *v1alpha1.PodMounts) (specs []mountSpec, attachments []datalayer.Attachment, problems []problem) {
 	permission := s.permissionOf(o)
 	for _, m := range o.Spec.Mounts {
 		specs = append(specs, mountSpec{Mount: m, object: o, permission: permission})
 	}
 	for _, a := range o.Spec.Attachments {
-		attachment := nodemounts.Attachment{
+		attachment := datalayer.Attachment{
 			UID: a.UID, Kind: a.Kind, Delivery: a.Delivery, Source: a.Source, Target: a.Target, Mode: grant.Mode(a.Mode),
 			Bridge: a.Bridge, AttachedBy: o.Origin(),
 		}

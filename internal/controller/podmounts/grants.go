@@ -19,7 +19,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/manager"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	nodemounts "github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/k8s/revocation"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
@@ -208,11 +208,11 @@ func (r *grantReconciler) revoke(ctx context.Context, pod *corev1.Pod, entries, 
 
 // writeAttachments updates the Pod's attachments annotation, and keeps the entries of other writers.
 func (r *grantReconciler) writeAttachments(ctx context.Context, pod *corev1.Pod, desired desiredState) error {
-	if pod.Annotations[nodemounts.AttachmentsAnnotation] == "" && len(desired.attachments) == 0 {
+	if pod.Annotations[datalayer.AttachmentsAnnotation] == "" && len(desired.attachments) == 0 {
 		return nil
 	}
-	current := nodemounts.PodAttachments(pod)
-	updated := slices.DeleteFunc(slices.Clone(current), func(a nodemounts.Attachment) bool { return isManaged(a.AttachedBy) })
+	current := datalayer.PodAttachments(pod)
+	updated := slices.DeleteFunc(slices.Clone(current), func(a datalayer.Attachment) bool { return isManaged(a.AttachedBy) })
 	problems := slices.Concat(desired.problems, r.credentialProblems(pod, desired.mounts))
 	for _, a := range desired.attachments {
 		for _, p := range problems {
@@ -232,7 +232,7 @@ func (r *grantReconciler) writeAttachments(ctx context.Context, pod *corev1.Pod,
 			return err
 		}
 	}
-	_, err := r.annotate(ctx, pod, map[string]string{nodemounts.AttachmentsAnnotation: string(text)})
+	_, err := r.annotate(ctx, pod, map[string]string{datalayer.AttachmentsAnnotation: string(text)})
 	return err
 }
 

@@ -10,7 +10,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	nodemounts "github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
@@ -65,7 +65,7 @@ func (s *shared) check(pod *corev1.Pod, spec mountSpec, m grant.Mount, snapshot 
 	}
 	implied := m.Kind == grant.KindLocalBridge && m.Secret == ""
 	if implied {
-		m.Secret = nodemounts.BridgeSecretName(m.Source)
+		m.Secret = datalayer.BridgeSecretName(m.Source)
 	}
 	decision, denial := policy.Check(p.policy, vars, policy.Request{Mount: m, Role: spec.Role, Snapshot: snapshot})
 	if implied && decision.OwnedSecretOnly { // the token would be copied from that Secret

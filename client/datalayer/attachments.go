@@ -1,17 +1,20 @@
-package client
+package datalayer
 
 import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
+	"fmt"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
+	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
 
 // AttachmentsAnnotation lists a Pod's attachments as a JSON array of [Attachment]. It is
@@ -97,9 +100,9 @@ func PodAttachments(p *corev1.Pod) (all []Attachment) {
 }
 
 // SetAttachments replaces a Pod's attachments annotation, or removes it if there are no
-// attachments. pod.UID must be set. The error wraps [ErrPodNotFound], the context's error or an API
+// attachments. pod.UID must be set. The error wraps [client.ErrPodNotFound], the context's error or an API
 // error.
-func (c *Client) SetAttachments(ctx context.Context, pod PodRef, attachments ...Attachment) error {
+func SetAttachments(ctx context.Context, pods corev1client.PodsGetter, pod client.PodRef, attachments ...Attachment) error {
 	var value *string
 	if len(attachments) > 0 {
 		text, err := json.Marshal(attachments)
@@ -113,12 +116,13 @@ func (c *Client) SetAttachments(ctx context.Context, pod PodRef, attachments ...
 	if err != nil {
 		return err
 	}
-	_, err = c.pods.Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, body, metav1.PatchOptions{})
+	_, err = pods.Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, body, metav1.PatchOptions{})
 	if err == nil {
 		return nil
 	}
-	if _, getErr := c.getPod(ctx, pod); errors.Is(getErr, ErrPodNotFound) { // also if the Pod was recreated
-		err = getErr
+	current, getErr := notfound.GetPod(ctx, pods, pod.Namespace, pod.Name)
+	if notfound.IsPodConfirmed(getErr, pod.Name) || getErr == nil && current.UID != pod.UID {
+		err = fmt.Errorf("%w: %w", client.ErrPodNotFound, err)
 	}
-	return podError("set the attachments of", pod, err)
+	return fmt.Errorf("set the attachments of Pod %s/%s: %w", pod.Namespace, pod.Name, err)
 }

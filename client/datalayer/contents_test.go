@@ -1,4 +1,4 @@
-package client_test
+package datalayer_test
 
 import (
 	"errors"
@@ -8,39 +8,47 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 )
 
 const commit = "3f2a9c0d5b7e41868d0c1f2b3a4d5e6f708192a3"
 
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 // everything is a launch on a deployment that serves every kind.
-func everything() client.Launch {
-	l := client.Launch{Pod: client.PodRef{Namespace: namespace, Name: "p", UID: "uid-1"}, Credentials: true}
+func everything() datalayer.Launch {
+	l := datalayer.Launch{Pod: client.PodRef{Namespace: "default", Name: "p", UID: "uid-1"}, Credentials: true}
 	for _, k := range grant.Kinds() {
 		l.EnabledKinds = append(l.EnabledKinds, k.Kind)
 	}
 	return l
 }
 
-func repository(target string) client.Content {
-	return client.Content{Target: target, Type: client.ContentGit, URL: "https://git.example.org/o/r.git", Revision: commit}
+func repository(target string) datalayer.Content {
+	return datalayer.Content{Target: target, Type: datalayer.ContentGit, URL: "https://git.example.org/o/r.git", Revision: commit}
 }
 
-func dataset(target string) client.Content {
-	return client.Content{Target: target, Type: client.ContentNFS, SubPath: "datasets/" + target}
+func dataset(target string) datalayer.Content {
+	return datalayer.Content{Target: target, Type: datalayer.ContentNFS, SubPath: "datasets/" + target}
 }
 
-func export(target string) client.Content {
-	return client.Content{Target: target, Type: client.ContentNFS, Server: "filer.example.org", Path: "/srv/" + target}
+func export(target string) datalayer.Content {
+	return datalayer.Content{Target: target, Type: datalayer.ContentNFS, Server: "filer.example.org", Path: "/srv/" + target}
 }
 
-func bucket(target string) client.Content {
-	return client.Content{Target: target, Type: client.ContentS3, Bucket: "b", Prefix: target}
+func bucket(target string) datalayer.Content {
+	return datalayer.Content{Target: target, Type: datalayer.ContentS3, Bucket: "b", Prefix: target}
 }
 
-func granted(t *testing.T, l client.Launch, contents ...client.Content) []grant.Mount {
+func granted(t *testing.T, l datalayer.Launch, contents ...datalayer.Content) []grant.Mount {
 	t.Helper()
-	got, err := client.ResolveLaunch(contents, l)
+	got, err := datalayer.ResolveLaunch(contents, l)
 	must(t, err)
 	if len(got.Unsupported) > 0 || len(got.Mounts) != len(contents) {
 		t.Fatalf("%d contents came to %+v", len(contents), got)
@@ -55,10 +63,10 @@ func TestEveryTypeOfContentBecomesAGrantOfItsKind(t *testing.T) {
 	got := granted(t, l, repository("tutorial"), private, dataset("penguins"), export("climate"), bucket("taxi"))
 	for i, want := range []grant.Mount{
 		{Kind: grant.KindGit, Source: "https://git.example.org/o/r.git", Target: "tutorial", AllowExec: true, Revision: commit},
-		{Kind: grant.KindGit, Source: "https://git.example.org/o/r.git", Target: "private", AllowExec: true, Revision: commit, Secret: client.SecretName(l.Pod, "private")},
+		{Kind: grant.KindGit, Source: "https://git.example.org/o/r.git", Target: "private", AllowExec: true, Revision: commit, Secret: datalayer.SecretName(l.Pod, "private")},
 		{Kind: grant.KindSharedFolder, Source: "datasets/penguins", Target: "penguins"},
 		{Kind: grant.KindNFS, Source: "filer.example.org:/srv/climate", Target: "climate"},
-		{Kind: grant.KindCloudStorage, Source: "b/taxi", Target: "taxi", Secret: client.SecretName(l.Pod, "taxi")},
+		{Kind: grant.KindCloudStorage, Source: "b/taxi", Target: "taxi", Secret: datalayer.SecretName(l.Pod, "taxi")},
 	} {
 		want.Mode = grant.ReadOnly
 		if got[i] != want {
@@ -101,8 +109,8 @@ func TestAnExportIsThatOfTheServerThatIsNamed(t *testing.T) {
 		{"filer", "/a/../b", ""},
 		{"filer", "/a,rw", ""},
 	} {
-		content := client.Content{Target: "t", Type: client.ContentNFS, Server: c.server, Path: c.path}
-		got, err := client.ResolveLaunch([]client.Content{content}, everything())
+		content := datalayer.Content{Target: "t", Type: datalayer.ContentNFS, Server: c.server, Path: c.path}
+		got, err := datalayer.ResolveLaunch([]datalayer.Content{content}, everything())
 		switch {
 		case c.want == "" && err == nil:
 			t.Errorf("%q %q: granted as %q", c.server, c.path, got.Mounts[0].Source)
@@ -128,17 +136,17 @@ func TestPermissionsNarrowAndNeverWiden(t *testing.T) {
 	} {
 		l := everything()
 		l.Mode = c.launch
-		for _, content := range []client.Content{dataset("t"), export("t"), bucket("t"), repository("t")} {
+		for _, content := range []datalayer.Content{dataset("t"), export("t"), bucket("t"), repository("t")} {
 			content.Mode = c.content
 			want := c.want
-			if content.Type == client.ContentGit {
+			if content.Type == datalayer.ContentGit {
 				want = grant.ReadOnly
 			}
 			got := granted(t, l, content)[0]
 			if got.Mode != want {
 				t.Errorf("%s: content %q and launch %q: %q", content.Type, c.content, c.launch, got.Mode)
 			}
-			if got.AllowExec != (content.Type == client.ContentGit) {
+			if got.AllowExec != (content.Type == datalayer.ContentGit) {
 				t.Errorf("%s: allow_exec %v", content.Type, got.AllowExec)
 			}
 			content.NoExec = true
@@ -152,7 +160,7 @@ func TestPermissionsNarrowAndNeverWiden(t *testing.T) {
 // badFields are the fields that are refused, sorted.
 func badFields(t *testing.T, err error) []string {
 	t.Helper()
-	var bad *client.ContentError
+	var bad *datalayer.ContentError
 	if !errors.As(err, &bad) {
 		t.Fatalf("%v is no ContentError", err)
 	}
@@ -163,7 +171,7 @@ func badFields(t *testing.T, err error) []string {
 			t.Errorf("%+v", p)
 		}
 		if !strings.Contains(err.Error(), p.Field+": "+p.Message) {
-			t.Errorf("%v does not tell of %s", err, p.Field)
+			t.Errorf("%v does not name %s", err, p.Field)
 		}
 	}
 	slices.Sort(fields)
@@ -172,35 +180,35 @@ func badFields(t *testing.T, err error) []string {
 
 func TestBadContentsAreAllListedByTheirFields(t *testing.T) {
 	for name, c := range map[string]struct {
-		content client.Content
+		content datalayer.Content
 		want    []string
 	}{
-		"nothing in it":               {client.Content{}, []string{"name", "type"}},
-		"an unknown type":             {client.Content{Name: "a", Type: "smb"}, []string{"type"}},
-		"a type in capitals":          {client.Content{Name: "a", Type: "Git"}, []string{"type"}},
-		"an empty repository":         {client.Content{Name: "a", Type: "git"}, []string{"revision", "url"}},
-		"a branch":                    {client.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: "main"}, []string{"revision"}},
-		"a short commit":              {client.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: commit[:39]}, []string{"revision"}},
-		"two fields wrong":            {client.Content{Name: "a", Type: "git", URL: "file:///etc", Revision: "HEAD"}, []string{"revision", "url"}},
-		"every field wrong":           {client.Content{Target: "/", Type: "git", URL: "x", Revision: "x", Mode: "x"}, []string{"mode", "revision", "target", "url"}},
-		"neither claim nor server":    {client.Content{Name: "a", Type: "nfs"}, []string{"subPath"}},
-		"a sub-path that leads out":   {client.Content{Name: "a", Type: "nfs", SubPath: "data/../home"}, []string{"subPath"}},
-		"a path of no server":         {client.Content{Name: "a", Type: "nfs", Path: "/srv"}, []string{"server"}},
-		"a claim and a server":        {client.Content{Name: "a", Type: "nfs", Server: "h", Path: "/a", SubPath: "b"}, []string{"subPath"}},
-		"a server and a path wrong":   {client.Content{Name: "a", Type: "nfs", Server: "h h", Path: "a"}, []string{"path", "server"}},
-		"a private export":            {client.Content{Name: "a", Type: "nfs", Server: "h", Path: "/a", Private: true}, []string{"private"}},
-		"no bucket":                   {client.Content{Name: "a", Type: "s3", Prefix: "p"}, []string{"bucket"}},
-		"a bucket with a prefix":      {client.Content{Name: "a", Type: "s3", Bucket: "b/p"}, []string{"bucket"}},
-		"a bucket and a prefix wrong": {client.Content{Name: "a", Type: "s3", Bucket: "s3://b", Prefix: "../c"}, []string{"bucket", "prefix"}},
+		"nothing in it":               {datalayer.Content{}, []string{"name", "type"}},
+		"an unknown type":             {datalayer.Content{Name: "a", Type: "smb"}, []string{"type"}},
+		"a type in capitals":          {datalayer.Content{Name: "a", Type: "Git"}, []string{"type"}},
+		"an empty repository":         {datalayer.Content{Name: "a", Type: "git"}, []string{"revision", "url"}},
+		"a branch":                    {datalayer.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: "main"}, []string{"revision"}},
+		"a short commit":              {datalayer.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: commit[:39]}, []string{"revision"}},
+		"two fields wrong":            {datalayer.Content{Name: "a", Type: "git", URL: "file:///etc", Revision: "HEAD"}, []string{"revision", "url"}},
+		"every field wrong":           {datalayer.Content{Target: "/", Type: "git", URL: "x", Revision: "x", Mode: "x"}, []string{"mode", "revision", "target", "url"}},
+		"neither claim nor server":    {datalayer.Content{Name: "a", Type: "nfs"}, []string{"subPath"}},
+		"a sub-path that leads out":   {datalayer.Content{Name: "a", Type: "nfs", SubPath: "data/../home"}, []string{"subPath"}},
+		"a path of no server":         {datalayer.Content{Name: "a", Type: "nfs", Path: "/srv"}, []string{"server"}},
+		"a claim and a server":        {datalayer.Content{Name: "a", Type: "nfs", Server: "h", Path: "/a", SubPath: "b"}, []string{"subPath"}},
+		"a server and a path wrong":   {datalayer.Content{Name: "a", Type: "nfs", Server: "h h", Path: "a"}, []string{"path", "server"}},
+		"a private export":            {datalayer.Content{Name: "a", Type: "nfs", Server: "h", Path: "/a", Private: true}, []string{"private"}},
+		"no bucket":                   {datalayer.Content{Name: "a", Type: "s3", Prefix: "p"}, []string{"bucket"}},
+		"a bucket with a prefix":      {datalayer.Content{Name: "a", Type: "s3", Bucket: "b/p"}, []string{"bucket"}},
+		"a bucket and a prefix wrong": {datalayer.Content{Name: "a", Type: "s3", Bucket: "s3://b", Prefix: "../c"}, []string{"bucket", "prefix"}},
 		"fields of another type": {
-			client.Content{Name: "a", Type: "s3", Bucket: "b", URL: "https://h/r", Revision: commit, Server: "h", Path: "/p", SubPath: "s"},
+			datalayer.Content{Name: "a", Type: "s3", Bucket: "b", URL: "https://h/r", Revision: commit, Server: "h", Path: "/p", SubPath: "s"},
 			[]string{"path", "revision", "server", "subPath", "url"},
 		},
-		"fields of a bucket": {client.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: commit, Bucket: "b", Prefix: "p"}, []string{"bucket", "prefix"}},
-		"an unknown mode":    {client.Content{Name: "a", Type: "nfs", SubPath: "s", Mode: "wr"}, []string{"mode"}},
+		"fields of a bucket": {datalayer.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: commit, Bucket: "b", Prefix: "p"}, []string{"bucket", "prefix"}},
+		"an unknown mode":    {datalayer.Content{Name: "a", Type: "nfs", SubPath: "s", Mode: "wr"}, []string{"mode"}},
 	} {
 		// The second of two, so that its number is in the field.
-		got, err := client.ResolveLaunch([]client.Content{dataset("good"), c.content}, everything())
+		got, err := datalayer.ResolveLaunch([]datalayer.Content{dataset("good"), c.content}, everything())
 		want := make([]string, len(c.want))
 		for i, f := range c.want {
 			want[i] = "contents[1]." + f
@@ -214,7 +222,7 @@ func TestBadContentsAreAllListedByTheirFields(t *testing.T) {
 	}
 	l := everything()
 	l.Mode = "readwrite"
-	_, err := client.ResolveLaunch([]client.Content{{Type: "git"}, dataset("good"), {Type: "s3"}}, l)
+	_, err := datalayer.ResolveLaunch([]datalayer.Content{{Type: "git"}, dataset("good"), {Type: "s3"}}, l)
 	want := []string{"contents[0].name", "contents[0].revision", "contents[0].url", "contents[2].bucket", "contents[2].name", "launch.mode"}
 	if fields := badFields(t, err); !slices.Equal(fields, want) {
 		t.Errorf("%v, want %v", fields, want)
@@ -222,7 +230,7 @@ func TestBadContentsAreAllListedByTheirFields(t *testing.T) {
 }
 
 func TestAProblemNeverRepeatsACredential(t *testing.T) {
-	for _, c := range []client.Content{
+	for _, c := range []datalayer.Content{
 		{Name: "a", Type: "git", URL: "https://user:hunter2@h/r", Revision: commit},
 		{Name: "a", Type: "git", URL: "https://h/r", Revision: "https://user:hunter2@h"},
 		{Name: "a", Type: "nfs", Server: "user:hunter2@h", Path: "/a"},
@@ -236,7 +244,7 @@ func TestAProblemNeverRepeatsACredential(t *testing.T) {
 		{Name: "a", Type: "nfs", SubPath: "s", Mode: "hunter2"},
 		{Name: "a", Type: "nfs", SubPath: "s", URL: "https://user:hunter2@h"},
 	} {
-		_, err := client.ResolveLaunch([]client.Content{c}, everything())
+		_, err := datalayer.ResolveLaunch([]datalayer.Content{c}, everything())
 		if err == nil || strings.Contains(fmt.Sprintf("%v %+v", err, err), "hunter2") {
 			t.Errorf("%+v: %v", c, err)
 		}
@@ -269,7 +277,7 @@ func TestANameBecomesAValidTargetOrIsRefused(t *testing.T) {
 	} {
 		c := dataset("x")
 		c.Name, c.Target = name, ""
-		got, err := client.ResolveLaunch([]client.Content{c}, everything())
+		got, err := datalayer.ResolveLaunch([]datalayer.Content{c}, everything())
 		if want == "" {
 			if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[0].name"}) {
 				t.Errorf("%q: %v", name, fields)
@@ -287,7 +295,7 @@ func TestANameBecomesAValidTargetOrIsRefused(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	c.Target = "a b"
-	_, err := client.ResolveLaunch([]client.Content{c}, everything())
+	_, err := datalayer.ResolveLaunch([]datalayer.Content{c}, everything())
 	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[0].target"}) {
 		t.Error(fields)
 	}
@@ -298,20 +306,20 @@ func TestANameBecomesAValidTargetOrIsRefused(t *testing.T) {
 func TestTwoContentsOfOneTargetAreRefused(t *testing.T) {
 	named := dataset("x")
 	named.Name, named.Target = "my data", ""
-	_, err := client.ResolveLaunch([]client.Content{dataset("a"), dataset("my-data"), named, bucket("a")}, everything())
+	_, err := datalayer.ResolveLaunch([]datalayer.Content{dataset("a"), dataset("my-data"), named, bucket("a")}, everything())
 	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[2].name", "contents[3].target"}) {
 		t.Errorf("%v", fields)
 	}
 	l := everything()
 	l.Mounts = []grant.Mount{home("ada")}
-	_, err = client.ResolveLaunch([]client.Content{dataset("b"), dataset("ada")}, l)
+	_, err = datalayer.ResolveLaunch([]datalayer.Content{dataset("b"), dataset("ada")}, l)
 	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[1].target"}) {
 		t.Errorf("beside a home folder: %v", fields)
 	}
 	// One that is wrong in something else still has its target.
 	bad := dataset("a")
 	bad.SubPath = ".."
-	_, err = client.ResolveLaunch([]client.Content{bad, dataset("a")}, everything())
+	_, err = datalayer.ResolveLaunch([]datalayer.Content{bad, dataset("a")}, everything())
 	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[0].subPath", "contents[1].target"}) {
 		t.Errorf("%v", fields)
 	}
@@ -321,7 +329,7 @@ func TestAnUnsupportedContentIsReturnedToTheCaller(t *testing.T) {
 	l := everything()
 	private := repository("private")
 	private.Private = true
-	contents := []client.Content{repository("public"), dataset("data"), export("export"), bucket("bucket"), private}
+	contents := []datalayer.Content{repository("public"), dataset("data"), export("export"), bucket("bucket"), private}
 	for name, c := range map[string]struct {
 		serves      []grant.Kind
 		credentials bool
@@ -342,7 +350,7 @@ func TestAnUnsupportedContentIsReturnedToTheCaller(t *testing.T) {
 		"all": {l.EnabledKinds, true, []string{"public", "data", "export", "bucket", "private"}, nil},
 	} {
 		l.EnabledKinds, l.Credentials = c.serves, c.credentials
-		got, err := client.ResolveLaunch(contents, l)
+		got, err := datalayer.ResolveLaunch(contents, l)
 		must(t, err)
 		var mounts []string
 		for _, m := range got.Mounts {
@@ -368,23 +376,44 @@ func TestASecretOfAContentIsNamedAfterItsPodAndItsTarget(t *testing.T) {
 	l := everything()
 	private := repository("Private_1")
 	private.Private = true
-	got, err := client.ResolveLaunch([]client.Content{repository("public"), private, bucket("b")}, l)
+	got, err := datalayer.ResolveLaunch([]datalayer.Content{repository("public"), private, bucket("b")}, l)
 	must(t, err)
 	if len(got.Secrets) != 2 || got.Secrets[0].Name != got.Mounts[1].Secret || got.Secrets[1].Name != got.Mounts[2].Secret {
 		t.Errorf("%+v", got)
 	}
 	other := l
 	other.Pod.UID = "uid-2"
-	again, err := client.ResolveLaunch([]client.Content{private}, l)
+	again, err := datalayer.ResolveLaunch([]datalayer.Content{private}, l)
 	must(t, err)
-	elsewhere, err := client.ResolveLaunch([]client.Content{private}, other)
+	elsewhere, err := datalayer.ResolveLaunch([]datalayer.Content{private}, other)
 	must(t, err)
 	if again.Secrets[0].Name != got.Secrets[0].Name || elsewhere.Secrets[0].Name == got.Secrets[0].Name || got.Secrets[0].Name == got.Secrets[1].Name {
 		t.Errorf("%+v, again %+v, elsewhere %+v", got.Secrets, again.Secrets, elsewhere.Secrets)
 	}
 	l.Pod.UID = ""
-	if got, err := client.ResolveLaunch([]client.Content{private}, l); err == nil {
+	if got, err := datalayer.ResolveLaunch([]datalayer.Content{private}, l); err == nil {
 		t.Errorf("without a uid: %+v", got)
 	}
 	granted(t, l, repository("public"))
+}
+
+func TestAContentIsACopyOnlyIfTheLaunchAndTheDeploymentAllowIt(t *testing.T) {
+	content, launch := repository("app"), everything()
+	content.Mode, content.Size = grant.CopyOnWrite, 1<<30
+	if m := granted(t, launch, content)[0]; m.Mode != grant.CopyOnWrite || m.Size != content.Size {
+		t.Errorf("got %+v", m)
+	}
+	launch.EnabledKinds = []grant.Kind{grant.KindGit}
+	if got, err := datalayer.ResolveLaunch([]datalayer.Content{content}, launch); err != nil || len(got.Unsupported) != 1 {
+		t.Errorf("without the mode: %+v, %v", got, err)
+	}
+	launch.Mode = grant.ReadOnly
+	if m := granted(t, launch, content)[0]; m.Mode != grant.ReadOnly || m.Size != 0 {
+		t.Errorf("for a read-only launch: %+v", m)
+	}
+	content = bucket("data")
+	content.Mode = grant.CopyOnWrite
+	if _, err := datalayer.ResolveLaunch([]datalayer.Content{content}, everything()); err == nil {
+		t.Error("a copy of a bucket is accepted")
+	}
 }

@@ -1,4 +1,4 @@
-package client
+package datalayer
 
 import (
 	"crypto/sha256"
@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 )
 
@@ -79,7 +80,7 @@ func (e *ContentError) Error() string {
 // SecretName returns the name of the Secret for one target of a Pod. It is deterministic, so that a
 // retried launch finds its Secret, and unique per Pod, because a Secret has one owner. The target
 // is hashed because it may not be a valid Secret name.
-func SecretName(pod PodRef, target string) string {
+func SecretName(pod client.PodRef, target string) string {
 	sum := sha256.Sum256([]byte(string(pod.UID) + "/" + target))
 	return "node-mount-" + hex.EncodeToString(sum[:10])
 }

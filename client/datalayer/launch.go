@@ -1,4 +1,7 @@
-package client
+// Package datalayer translates the objects of Datalayer's platform into grants: a launch, the contents
+// of its environment, and the attachments of the Contents service. [ResolveLaunch] computes the mounts,
+// and package client writes them.
+package datalayer
 
 import (
 	"errors"
@@ -7,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 )
 
@@ -14,7 +18,7 @@ import (
 // requests.
 type Launch struct {
 	// Pod owns the Secrets of the mounts. Its UID is part of their names.
-	Pod PodRef
+	Pod client.PodRef
 	// ContentsInSpec means that the Pod's spec already has the environment's contents as volumes,
 	// so they are not granted again. It is false for pooled Pods.
 	ContentsInSpec bool
@@ -39,13 +43,13 @@ type Launch struct {
 type LaunchGrants struct {
 	// Mounts are the cleaned mounts to grant: the launch's own, then the contents.
 	Mounts []grant.Mount
-	// Secrets must be created before the mounts are granted; see [EnsureSecret].
+	// Secrets must be created before the mounts are granted; see [client.EnsureSecret].
 	Secrets []RequiredSecret
 	// Unsupported lists the valid contents that this deployment cannot mount. If there are any, the
 	// launch needs a dedicated Pod that has them in its spec.
 	Unsupported []UnsupportedContent
 	// Attachments are the launch's attachments, with Code set for those that cannot be mounted.
-	// Pass them to [Client.SetAttachments].
+	// Pass them to [SetAttachments].
 	Attachments []Attachment
 }
 
