@@ -76,10 +76,12 @@ func (e entry) cleanCopyOnWrite(m *Mount, info KindInfo) (problem string) {
 		return fmt.Sprintf(`the mode "cow" needs a source that does not change while it is mounted, and one of the kind %q can: `+
 			"use the kind git, image, shared-folder or empty", info.Kind)
 	}
-	if m.Size, problem = e.cleanSize(); problem != "" {
+	m.Size, problem = e.cleanSize()
+	if problem != "" {
 		return problem
 	}
-	if m.Snapshot, problem = e.cleanSnapshot(info); problem != "" {
+	m.Snapshot, problem = e.cleanSnapshot(info)
+	if problem != "" {
 		return problem
 	}
 	m.ResetAt, problem = e.cleanResetAt()

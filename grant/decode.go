@@ -122,7 +122,8 @@ func decodeSet(items []json.RawMessage, hash string) Set {
 			set = exact
 		}
 	}
-	if set.Hash = hash; hash == "" {
+	set.Hash = hash
+	if hash == "" {
 		set.Hash = Hash(set.Mounts)
 	}
 	return set

@@ -153,7 +153,7 @@ func TestTheWritersHashIsKeptIfItIsValid(t *testing.T) {
 		for _, more := range []string{"", `,{"source":"..","target":"bad"}`} {
 			set := Decode(`{"hash":` + hash + `,"mounts":[{"source":"home/users/01H-eric","target":"eric"}` + more + `]}`)
 			if set.Hash != want || targets(set) != "eric" {
-				t.Errorf("hash %s: answered %q, want %q", hash, set.Hash, want)
+				t.Errorf("hash %s: got %q, want %q", hash, set.Hash, want)
 			}
 		}
 	}

@@ -157,7 +157,7 @@ func TestATruncatedStatusKeepsEveryCode(t *testing.T) {
 	for key, code := range got.Failed {
 		seen[code] = true
 		if s.Failed[key] != code {
-			t.Errorf("%s is answered with %s", key, code)
+			t.Errorf("%s has the code %s", key, code)
 		}
 	}
 	if len(seen) != len(Codes()) || got.Failed[WholeSet] != CodeNotReady {
@@ -165,7 +165,7 @@ func TestATruncatedStatusKeepsEveryCode(t *testing.T) {
 	}
 	left := len(s.Failed) - len(got.Failed)
 	if !strings.Contains(got.Messages[WholeSet], fmt.Sprintf(" %d failures ", left)) {
-		t.Errorf("%d failures are missing, the note says %q", left, got.Messages[WholeSet])
+		t.Errorf("%d failures are missing, the note is %q", left, got.Messages[WholeSet])
 	}
 }
 

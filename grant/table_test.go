@@ -61,12 +61,12 @@ func TestEveryCodeHasOneRowThatExplainsIt(t *testing.T) {
 func TestOnlyNotReadyIsTransient(t *testing.T) {
 	for _, row := range Codes() {
 		if want := row.Code == CodeNotReady; row.Transient != want || row.Code.Transient() != want {
-			t.Errorf("%s: the table says that it passes: %v, the code %v, want %v", row.Code, row.Transient, row.Code.Transient(), want)
+			t.Errorf("%s: transient is %v in the table and %v by the method, want %v", row.Code, row.Transient, row.Code.Transient(), want)
 		}
 	}
 	for _, unknown := range []Code{"", "NODE_MOUNT_GATEWAY_LATER", "not_ready"} {
 		if unknown.Transient() {
-			t.Errorf("%q passes, and nobody knows what it is", unknown)
+			t.Errorf("the unknown code %q is transient", unknown)
 		}
 	}
 }

@@ -69,7 +69,7 @@ func checkCase(t *testing.T, grants, hash, annotation string) {
 		t.Fatalf("refused: %+v", set.Invalid)
 	}
 	if got := Hash(set.Mounts); got != hash || set.Hash != hash {
-		t.Errorf("hash %s, answered as %s, want %s", got, set.Hash, hash)
+		t.Errorf("hash %s, decoded as %s, want %s", got, set.Hash, hash)
 	}
 	got, err := Encode(set.Mounts)
 	if err != nil {

@@ -44,7 +44,7 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 	a := start(t, node, config, "--extra-claims", "missing,small,unlimited")
 	a.WaitForLog("watching the node's pods")
 	var metrics string
-	if err := wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, patience, true, func(context.Context) (bool, error) {
+	if err := wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, timeout, true, func(context.Context) (bool, error) {
 		_, metrics = a.get("/metrics")
 		return strings.Contains(metrics, `claim_size_bytes{claim="default"}`), nil
 	}); err != nil {

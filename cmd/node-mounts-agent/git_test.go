@@ -20,7 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
-// The program itself: it becomes git, confined, and it answers git's questions.
+// Runs the real binary, which also acts as git's confined launcher and credential helper.
 func TestTheAgentFetchesAPrivateRepository(t *testing.T) {
 	const canary = "canary-90ab12"
 	root := t.TempDir()
@@ -35,7 +35,7 @@ func TestTheAgentFetchesAPrivateRepository(t *testing.T) {
 	}, map[string][]byte{"token": []byte(canary)}, []string{canary}, "--git-ca-file", ca, "--git-allow", server.Address().String())
 }
 
-// It signs for ssh, and the Secret says which server to believe.
+// The agent signs for ssh, and the Secret names the host key to trust.
 func TestTheAgentFetchesARepositoryOverSSH(t *testing.T) {
 	const canary = "canary-34cd56"
 	// The server's user walks there.
@@ -109,15 +109,15 @@ func fetches(t *testing.T, m grant.Mount, values map[string][]byte, canaries []s
 	if err != nil {
 		t.Fatal(err)
 	}
-	var answer string
+	var annotation string
 	annotate(t, client, &set, func(ready *string) bool {
 		if ready == nil {
 			return false
 		}
-		answer = *ready
-		st, err := grant.DecodeStatus(answer)
+		annotation = *ready
+		st, err := grant.DecodeStatus(annotation)
 		if err == nil && st.State != grant.StateReady {
-			t.Fatalf("the answer is %s", *ready)
+			t.Fatalf("the status is %s", *ready)
 		}
 		return err == nil
 	})
@@ -130,7 +130,7 @@ func fetches(t *testing.T, m grant.Mount, values map[string][]byte, canaries []s
 	}
 	_, view := a.get("/gateway")
 	_, metrics := a.get("/metrics")
-	text := view + metrics + answer + a.Log()
+	text := view + metrics + annotation + a.Log()
 	for _, canary := range canaries {
 		if strings.Contains(text, canary) {
 			t.Errorf("the credential is shown:\n%s", text)

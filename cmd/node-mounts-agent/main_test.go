@@ -34,8 +34,8 @@ const (
 	// agentEnv makes the test binary the command itself.
 	agentEnv = "AGENT_TEST_RUN"
 
-	// patience is how long a test waits for what takes milliseconds.
-	patience = 30 * time.Second
+	// timeout limits the wait for steps that normally take milliseconds.
+	timeout = 30 * time.Second
 )
 
 func TestMain(m *testing.M) {
@@ -88,7 +88,7 @@ func start(t *testing.T, n *simnode.Node, config string, more ...string) *agentP
 	cmd := exec.Command("/proc/self/exe", append(agenttest.Flags(n, "node-a", "runtimes", config),
 		append([]string{"--health-port", port, "--log-level", "debug", "--events", "false"}, more...)...)...)
 	cmd.Env = append(os.Environ(), agentEnv+"=1")
-	a := &agentProcess{Process: agenttest.StartProcess(t, cmd, patience), t: t, port: port}
+	a := &agentProcess{Process: agenttest.StartProcess(t, cmd, timeout), t: t, port: port}
 	t.Cleanup(func() {
 		a.Kill()
 		if t.Failed() {
@@ -148,11 +148,11 @@ func sandbox(container string) *corev1.Pod {
 	}
 }
 
-// annotate writes the grant as a writer does: the old answer goes in the same
-// patch. Then it waits for the Pod to look as until says.
+// annotate writes the grant and removes the old status in one patch, as a writer does.
+// Then it waits for a status that satisfies until.
 func annotate(t *testing.T, client kube.Client, value *string, until func(ready *string) bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	names := grant.NamesFor("")
 	change := map[string]any{names.Mounts: value}
@@ -176,7 +176,7 @@ func annotate(t *testing.T, client kube.Client, value *string, until func(ready 
 	for {
 		select {
 		case <-ctx.Done():
-			t.Fatalf("the answer is still %s", last)
+			t.Fatalf("the status is still %s", last)
 		case e := <-events.ResultChan():
 			p, ok := e.Object.(*corev1.Pod)
 			if !ok {

@@ -73,8 +73,8 @@ func grantedTargets(t *testing.T, n *agenttest.Node, name string) *agenttest.Pod
 	return p
 }
 
-// die ends the agent, then the Pod's containers, then the Pod, and kubelet cannot
-// take the volume away.
+// die ends the agent, then the Pod's containers, then the Pod, so that kubelet cannot
+// tear down the volume.
 func die(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
 	t.Helper()
 	n.StopAgent()
@@ -167,12 +167,12 @@ func TestRecoverUnmountsFromARunningPodOnlyWithForce(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	if !strings.Contains(got.err, "error: sandboxes/ada ("+p.UID+"): 1 of its mounts may still be held by a process\n") || !strings.Contains(got.err, "level=ERROR") {
-		t.Errorf("it says\n%s", got.err)
+		t.Errorf("unexpected error output:\n%s", got.err)
 	}
 	must(t, p.Ctr.Drop(h))
 	must(t, p.Ctr.Stop())
 	if got := recovers(t, n, "ada"); got.status != 0 {
-		t.Errorf("nobody holds it any more: %+v", got)
+		t.Errorf("after the mount was released: %+v", got)
 	}
 	if how, err := p.TearDownVolume(); how != "tmpfs" || err != nil {
 		t.Errorf("kubelet took the branch %q: %v", how, err)
@@ -212,9 +212,9 @@ func TestRecoverRejectsAmbiguousPodsAndInvalidPaths(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	for name, c := range map[string]struct {
-		args   []string
-		status int
-		says   string
+		args    []string
+		status  int
+		wantErr string
 	}{
 		"no Pod":                       {[]string{"recover"}, 2, "takes exactly one POD"},
 		"a folder without a journal":   {[]string{"recover", "ada", "--root", n.Dir + "/mistyped"}, 1, agent.ErrNoAgent.Error()},
@@ -222,7 +222,7 @@ func TestRecoverRejectsAmbiguousPodsAndInvalidPaths(t *testing.T) {
 		"a kubelet folder that is odd": {[]string{"recover", "ada", "--root", n.Root, "--kubelet-dir", "/"}, 2, "want a directory other than /"},
 	} {
 		got := run(t, c.args...)
-		if got.status != c.status || !strings.Contains(got.err, c.says) || !strings.Contains(got.err, "\nhint: ") {
+		if got.status != c.status || !strings.Contains(got.err, c.wantErr) || !strings.Contains(got.err, "\nhint: ") {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

@@ -47,7 +47,7 @@ func TestHintReturnsTheOutermostHint(t *testing.T) {
 		}
 	}
 	if cmdline.Hint(nil) != "" || cmdline.Hint(errPlain) != "" {
-		t.Error("an error that knows nothing says what to do")
+		t.Error("a plain error has a hint")
 	}
 }
 

@@ -1,6 +1,7 @@
 package cmdline
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -96,9 +97,7 @@ func WriteTable(w io.Writer, head []string, rows [][]string) error {
 	line := func(cells []string) {
 		shown := make([]string, len(cells))
 		for i, c := range cells {
-			if shown[i] = Sanitize(c); shown[i] == "" {
-				shown[i] = "-"
-			}
+			shown[i] = cmp.Or(Sanitize(c), "-")
 		}
 		_, _ = io.WriteString(t, strings.Join(shown, "\t")+"\n") // Flush returns the error
 	}

@@ -132,7 +132,7 @@ func TestNestedTargetsAreLinkedAtTheLeaf(t *testing.T) {
 
 func TestInvalidDirectoriesAreReported(t *testing.T) {
 	s := start(t, t.TempDir())
-	for _, c := range []struct{ args, says string }{
+	for _, c := range []struct{ args, wantErr string }{
 		{"--home=/home/ada", "cannot create links in /home/ada: no such file or directory"},
 		{"--home=/etc", "cannot create links in /etc: "},
 		{"--home=" + program, "cannot create links in " + program + ": not a directory"},
@@ -140,7 +140,7 @@ func TestInvalidDirectoriesAreReported(t *testing.T) {
 		{"--volume=mnt", "--volume mnt is not an absolute path"},
 	} {
 		for _, background := range []string{"--background=false", "--background"} {
-			if status, out := s.run("link", c.args, background); status == 0 || !strings.Contains(out, c.says) || !strings.Contains(out, "\nhint: ") {
+			if status, out := s.run("link", c.args, background); status == 0 || !strings.Contains(out, c.wantErr) || !strings.Contains(out, "\nhint: ") {
 				t.Errorf("with %s %s it ends with %d: %s", c.args, background, status, out)
 			}
 		}

@@ -60,10 +60,10 @@ func TestHealthAndReadinessReportTheReason(t *testing.T) {
 		}
 	}
 	d := deps()
-	d.Alive = func() error { return errors.New("the loop stands still") }
+	d.Alive = func() error { return errors.New("the loop is stalled") }
 	d.Ready = func() error { return errors.New("the kubelet directory is private") }
 	h = Handler(d)
-	for path, reason := range map[string]string{"/healthz": "the loop stands still", "/readyz": "the kubelet directory is private"} {
+	for path, reason := range map[string]string{"/healthz": "the loop is stalled", "/readyz": "the kubelet directory is private"} {
 		r := ask{path: path}.of(h)
 		if body := r.body; r.status != http.StatusServiceUnavailable || strings.TrimSpace(body) != reason {
 			t.Errorf("%s: %d %q", path, r.status, body)

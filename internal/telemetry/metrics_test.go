@@ -38,11 +38,11 @@ func exercise(r *Recorder) {
 	for _, k := range grant.Kinds() {
 		r.Granted(k.Kind, time.Millisecond)
 	}
-	r.Granted("/a/path/of/somebody", time.Second)
+	r.Granted("/a/path/of/a/user", time.Second)
 	for _, c := range grant.Codes() {
 		r.Failed(c.Code)
 	}
-	r.Failed("https://a.url/of/somebody")
+	r.Failed("https://a.url/of/a/user")
 	r.Revoked()
 	r.Released()
 	r.Leaked()
@@ -80,10 +80,10 @@ func checkTable(t *testing.T, prefix string, table []Info, got map[string]*dto.M
 			t.Errorf("%s lacks the prefix", want.Name)
 		}
 		if typ := strings.ToLower(f.GetType().String()); typ != want.Type {
-			t.Errorf("%s is a %s, the table says %s", want.Name, typ, want.Type)
+			t.Errorf("%s is a %s, the table has %s", want.Name, typ, want.Type)
 		}
 		if want.Help == "" || f.GetHelp() != want.Help {
-			t.Errorf("%s: help is %q, the table says %q", want.Name, f.GetHelp(), want.Help)
+			t.Errorf("%s: help is %q, the table has %q", want.Name, f.GetHelp(), want.Help)
 		}
 		var labels []string
 		for _, l := range f.GetMetric()[0].GetLabel() {
@@ -91,7 +91,7 @@ func checkTable(t *testing.T, prefix string, table []Info, got map[string]*dto.M
 		}
 		declared := slices.Sorted(slices.Values(want.Labels))
 		if !reflect.DeepEqual(labels, declared) {
-			t.Errorf("%s has labels %v, the table says %v", want.Name, labels, declared)
+			t.Errorf("%s has labels %v, the table has %v", want.Name, labels, declared)
 		}
 		delete(got, want.Name)
 	}

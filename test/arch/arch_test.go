@@ -68,7 +68,7 @@ func TestEveryRuleReportsViolationsAndNothingElse(t *testing.T) {
 			found := r.check(s)
 			if !e.broken {
 				if len(found) != 0 {
-					t.Errorf("nothing here breaks the rule %q, but it says %q", r.name, found)
+					t.Errorf("nothing here breaks the rule %q, but it reports %q", r.name, found)
 				}
 				return
 			}

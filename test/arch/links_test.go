@@ -77,7 +77,7 @@ func brokenLinks(dir, text string) []string {
 
 var notInAnchor = regexp.MustCompile(`[^\pL\pN_ -]`)
 
-// hasHeading says whether a page has a heading with this anchor, as GitHub makes them.
+// hasHeading reports whether a page has a heading with this anchor, as GitHub makes them.
 func hasHeading(file, anchor string) bool {
 	text, err := os.ReadFile(file)
 	if err != nil {

@@ -276,7 +276,7 @@ func pure(s source) []string {
 	return found
 }
 
-// importsOf lists the imports that bad says should not be there.
+// importsOf lists the imports for which bad returns true.
 func importsOf(s source, bad func(importPath string) bool) []string {
 	var found []string
 	for p, pos := range s.imports() {
@@ -375,7 +375,7 @@ func noFuncVars(s source) []string {
 	return found
 }
 
-// function says whether an expression is a function value: a literal, a function
+// function reports whether an expression is a function value: a literal, a function
 // of this package, or one of an imported package.
 func (s source) function(e ast.Expr) bool {
 	switch e := e.(type) {
@@ -391,7 +391,7 @@ func (s source) function(e ast.Expr) bool {
 			return false
 		}
 		// `var errEnd = io.EOF` is fine and `var now = time.Now` is not: only the
-		// package's types tell. Such lines are rare enough to pay for reading it.
+		// package's types show the difference. Such lines are rare, so loading the types is cheap.
 		from := importer.ForCompiler(token.NewFileSet(), "source", nil).(types.ImporterFrom)
 		pkg, err := from.ImportFrom(s.names[id.Name], s.root, 0)
 		if err != nil {

@@ -135,7 +135,7 @@ func walk(dir string) ([]source, error) {
 	return sources, err
 }
 
-// enter says whether walk descends into file: nil or [filepath.SkipDir].
+// enter returns nil if walk should descend into file, and [filepath.SkipDir] otherwise.
 func enter(root, file string) error {
 	if file == root {
 		return nil
@@ -155,10 +155,10 @@ func (s source) at(pos token.Pos) string {
 	return fmt.Sprintf("%s:%d", s.path, s.fset.Position(pos).Line)
 }
 
-// test says whether the file is compiled for tests alone.
+// test reports whether the file is compiled for tests alone.
 func (s source) test() bool { return strings.HasSuffix(s.path, "_test.go") }
 
-// in says whether the file lies in one of the folders or beneath it.
+// in reports whether the file lies in one of the folders or beneath it.
 func (s source) in(folders ...string) bool {
 	for _, folder := range folders {
 		if strings.HasPrefix(s.path, folder+"/") {
@@ -198,7 +198,7 @@ func (s source) imports() map[string]token.Pos {
 	return all
 }
 
-// under says whether an import path is one of the prefixes or beneath it.
+// under reports whether an import path is one of the prefixes or beneath it.
 func under(importPath string, prefixes ...string) bool {
 	for _, p := range prefixes {
 		if importPath == p || strings.HasPrefix(importPath, p+"/") {

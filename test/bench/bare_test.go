@@ -16,12 +16,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/kube"
 )
 
-// watching is what the bare responder says when it has begun.
+// watching is what the bare responder prints once it is watching.
 const watching = "watching"
 
-// respond answers every grant of a node's Pods and mounts nothing: the least that
-// any agent has to wait for. It is a process of its own with the agent's kind of
-// client and of patch, a plain watch, and no state.
+// respond writes a status for every grant of a node's Pods and mounts nothing: the lower bound for
+// any agent. It is a separate process with the agent's kind of client and patch, a plain watch,
+// and no state.
 func respond(config string) error {
 	client, err := kube.Connect(config, "bare")
 	if err != nil {
@@ -48,8 +48,8 @@ func respond(config string) error {
 
 func respondTo(ctx context.Context, pods corev1client.PodInterface, p *corev1.Pod, names grant.Names) error {
 	set, granted := p.Annotations[names.Mounts]
-	_, answered := p.Annotations[names.Ready]
-	if granted == answered {
+	_, hasStatus := p.Annotations[names.Ready]
+	if granted == hasStatus {
 		return nil
 	}
 	var ready *string

@@ -26,8 +26,8 @@ const (
 	docsFlag = "docs"
 	// roleEnv makes the test binary the responder that the agent is compared with.
 	roleEnv = "NODE_MOUNTS_BENCH_ROLE"
-	// patience is how long the benchmark waits for what takes milliseconds.
-	patience = 30 * time.Second
+	// timeout limits the wait for steps that normally take milliseconds.
+	timeout = 30 * time.Second
 )
 
 func TestMain(m *testing.M) {

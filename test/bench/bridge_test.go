@@ -25,7 +25,7 @@ func bridgePart(m map[string]measured) results.Part {
 }
 
 func (r *report) bridge(m map[string]measured) {
-	r.say(`
+	r.printf(`
 ## A laptop's folder
 
 Seconds at 40 ms and 100 Mbit/s (speedup over sshfs, which caches attributes for 20 s). Without a watcher, as on macOS

@@ -118,7 +118,7 @@ func bucketsPart(m bucketResult) results.Part {
 }
 
 func (r *report) buckets(m bucketResult) {
-	r.say(`
+	r.printf(`
 ## A bucket
 
 On fresh mounts, against a simulated store on this machine: 30 ms per request, and 80 MB/s per connection. Sequential
@@ -126,7 +126,7 @@ reads are medians of 3 runs; the rest ran once. The SDK is the AWS SDK for Go wi
 connections per file. rclone uses its disk cache for the epochs and the shuffled load, and streams otherwise.
 `)
 	r.bucketTargets(m)
-	r.say(`
+	r.printf(`
 Each cell has the time, the requests, and the MB transferred. In parentheses are the busy cores, including the store's:
 near %d, the CPU was the limit. The SDK discards what it reads, while a mount fills the page cache and its own.
 `, runtime.NumCPU())
@@ -149,7 +149,7 @@ near %d, the CPU was the limit. The SDK discards what it reads, while a mount fi
 		}
 		r.row(cells...)
 	}
-	r.say(`
+	r.printf(`
 Granting a bucket, without API latency, in milliseconds, median (maximum): ready %.0f (%.0f), first byte %.0f (%.0f),
 revoked %.0f (%.0f).
 `, m.grant["ready-p50-ms"], m.grant["ready-max-ms"], m.grant["first-byte-p50-ms"], m.grant["first-byte-max-ms"], m.grant["revoked-p50-ms"], m.grant["revoked-max-ms"])

@@ -216,7 +216,7 @@ func (w *fetcher) remove(string) error {
 	return err
 }
 
-func (w *fetcher) ask(line string) (answer string, err error) {
+func (w *fetcher) ask(line string) (reply string, err error) {
 	if _, err := fmt.Fprintln(w.to, line); err != nil {
 		return "", err
 	}

@@ -33,7 +33,7 @@ const (
 	bareNode = "node-bare"
 )
 
-// cluster is a real API server with somebody who grants and watches.
+// cluster is a real API server with a client that writes grants and watches Pods.
 type cluster struct {
 	b      *testing.B
 	client kubernetes.Interface
@@ -45,7 +45,7 @@ type cluster struct {
 
 func newCluster(b *testing.B) *cluster {
 	b.Helper()
-	log.SetLogger(logr.Discard()) // or the API server's starter complains that nobody has
+	log.SetLogger(logr.Discard()) // envtest warns if no logger is set
 	server := apiserver.Start(b)
 	// A user of a name has the rights that were given to the name.
 	server.User(b, "agent",
@@ -116,7 +116,7 @@ func (c *cluster) newPod(name, node string, i int) *remotePod {
 	return p
 }
 
-// run starts the Pod's container on the node and tells the API, as kubelet does.
+// run starts the Pod's container on the node and updates the Pod's status, as kubelet does.
 func (p *remotePod) run(n *simnode.Node) {
 	b := p.c.b
 	b.Helper()
@@ -137,9 +137,9 @@ func (p *remotePod) run(n *simnode.Node) {
 	must(b, err)
 }
 
-// patch writes the grant annotation and removes the answer in the same patch, as
-// a writer does; without a set it removes the annotation alone, so that the
-// removal of the answer says that the Pod was released.
+// patch writes the grant annotation and removes the status in the same patch, as a writer does.
+// Without a set it removes only the grant, so that the agent's removal of the status marks
+// the Pod's release.
 func (p *remotePod) patch(set *string) error {
 	change := map[string]any{p.c.names.Mounts: set}
 	if set != nil {
@@ -158,33 +158,32 @@ func (p *remotePod) annotate(change map[string]any) error {
 	return err
 }
 
-// grant asks for the set and returns how long it took until a watcher had the
-// answer to it.
+// grant writes the set and returns the time until a watcher received its status.
 func (p *remotePod) grant(set string) (time.Duration, error) {
 	began := time.Now()
 	if err := p.patch(&set); err != nil {
 		return 0, err
 	}
 	hash := grant.Decode(set).Hash
-	e, err := p.until(func(e event) bool { return e.answer != nil && e.answer.Hash == hash })
-	if err == nil && e.answer.State != grant.StateReady {
-		err = fmt.Errorf("pod %s: the answer is %+v", p.name, *e.answer)
+	e, err := p.until(func(e event) bool { return e.status != nil && e.status.Hash == hash })
+	if err == nil && e.status.State != grant.StateReady {
+		err = fmt.Errorf("pod %s: the status is %+v", p.name, *e.status)
 	}
 	return e.at.Sub(began), err
 }
 
-// clear takes everything away and waits until that is done.
+// clear revokes all mounts and waits until the Pod is released.
 func (p *remotePod) clear() error {
 	if err := p.patch(nil); err != nil {
 		return err
 	}
-	_, err := p.until(func(e event) bool { return !e.granted && e.answer == nil })
+	_, err := p.until(func(e event) bool { return !e.granted && e.status == nil })
 	return err
 }
 
 // until waits for an event of the Pod.
 func (p *remotePod) until(is func(event) bool) (event, error) {
-	late := time.NewTimer(patience)
+	late := time.NewTimer(timeout)
 	defer late.Stop()
 	for {
 		select {
@@ -196,16 +195,16 @@ func (p *remotePod) until(is func(event) bool) (event, error) {
 				return e, nil
 			}
 		case <-late.C:
-			return event{}, fmt.Errorf("pod %s: nothing within %s", p.name, patience)
+			return event{}, fmt.Errorf("pod %s: nothing within %s", p.name, timeout)
 		}
 	}
 }
 
-// patches counts the patches of Pods that the API server has answered, by status
-// code. It is the server's own count: also what was refused, and whoever asked.
+// patches counts the Pod patches that the API server has handled, by status code. It is
+// the server's own count, so it includes rejected requests and those of other clients.
 func (c *cluster) patches() map[string]int {
 	c.b.Helper()
-	ctx, cancel := context.WithTimeout(c.b.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.b.Context(), timeout)
 	defer cancel()
 	text, err := c.client.CoreV1().RESTClient().Get().AbsPath("/metrics").DoRaw(ctx)
 	must(c.b, err)

@@ -18,7 +18,7 @@ func copiesPart(c copiesResult) results.Part {
 }
 
 func (r *report) copies(c copiesResult) {
-	r.say(`
+	r.printf(`
 ## Writable copies
 
 In milliseconds: median (maximum). The agent's root and the claim are on one local disk. This section can be
@@ -26,14 +26,14 @@ measured alone (%[1]smake bench BENCH=Copies%[1]s), and took %[2]s on %[3]s.
 `, "`", c.took.Round(time.Second), machine())
 	r.copyTargets(c)
 
-	r.say("\nFrom the grant until it is ready, with the commit in the node's cache and the default size:\n")
+	r.printf("\nFrom the grant until it is ready, with the commit in the node's cache and the default size:\n")
 	r.table("What", "took", "measurements")
 	r.row("local `git clone`: "+c.large.String(), c.clone.few(), len(c.clone))
 	r.row("copy: "+c.large.String(), c.largeCopy.few(), len(c.largeCopy))
 	r.row("copy: "+c.tiny.String(), c.tinyCopy.few(), len(c.tinyCopy))
 	r.row("bind of a home folder", c.bind.few(), len(c.bind))
 
-	r.say("\nIn a new copy of the large repository, and in a new clone on the plain disk; %s:\n", count(len(c.inCopy.untar), "round"))
+	r.printf("\nIn a new copy of the large repository, and in a new clone on the plain disk; %s:\n", count(len(c.inCopy.untar), "round"))
 	r.table("What", "copy", "plain disk", "copy / plain disk")
 	row := func(what string, inCopy, onDisk samples) {
 		r.row(what, inCopy.few(), onDisk.few(), fmt.Sprintf("%.2f", ratio(inCopy.p50(), onDisk.p50())))
@@ -43,7 +43,7 @@ measured alone (%[1]smake bench BENCH=Copies%[1]s), and took %[2]s on %[3]s.
 	row(fmt.Sprintf("untar %d files, without a sync", c.large.size.files), c.inCopy.untar, c.onDisk.untar)
 
 	r.snapshots(c.snapshots)
-	r.say("\n%d Pods in turn forked the snapshot of %s. The first was ready after %.0f ms, the others after %s.\n",
+	r.printf("\n%d Pods in turn forked the snapshot of %s. The first was ready after %.0f ms, the others after %s.\n",
 		len(c.forks), c.snapshots[0], ms(c.forks[0]), c.forks[1:].few())
 }
 
@@ -65,7 +65,7 @@ func (r *report) copyTargets(c copiesResult) {
 }
 
 func (r *report) snapshots(all []snapshotResult) {
-	r.say(`
+	r.printf(`
 Snapshots:
 
 - *tar*: %[1]star -cf%[1]s of the same files to the claim, which leaves the archive in memory.

@@ -38,9 +38,9 @@ const (
 // latency is how long a grant takes from the patch of its annotation.
 type latency struct {
 	pods, others int
-	bare         samples // answered by the bare responder
+	bare         samples // with the bare responder instead of the agent
 	visible      samples // first mount of a Pod, until it is seen in the container
-	ready        samples // the same, until a watcher has the answer
+	ready        samples // the same, until a watcher has the status
 	nextVisible  samples // one more mount
 	nextReady    samples
 }
@@ -135,7 +135,7 @@ func (w *world) grow(want int) {
 }
 
 // latency measures one Pod after the other: a first mount and one mount more, and
-// before or after each, in turn, the same set answered without mounting.
+// before or after each, in turn, the same set with the bare responder.
 func (w *world) latency(n int) latency {
 	w.b.Helper()
 	out := latency{pods: len(w.pods)}

@@ -20,7 +20,7 @@ const (
 	partMounts    part = iota // calls on the mount table
 	partProcesses             // looking through /proc
 	partJournal               // records written
-	partAnswer                // the API
+	partStatus                // the API
 	parts
 )
 
@@ -133,6 +133,6 @@ type meteredAPI struct {
 }
 
 func (a meteredAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error {
-	defer a.m.since(partAnswer, time.Now())
+	defer a.m.since(partStatus, time.Now())
 	return a.API.WriteStatus(ctx, pod, ready)
 }

@@ -31,8 +31,8 @@ const nodeName = "node-a"
 
 // Targets and the file that every home has.
 const (
-	standing  = "standing" // stays, so that the Pod keeps its tree
-	target    = "home"     // comes and goes
+	permanent = "permanent" // never revoked, so that the Pod keeps its tree
+	target    = "home"      // comes and goes
 	witness   = "f"
 	sandboxID = 1000
 	groupID   = 100
@@ -94,7 +94,7 @@ func newCrowd(b *testing.B, n *simnode.Node) *crowd {
 	return c
 }
 
-// be makes or takes away mounts until there are so many. Each is in a peer group
+// be mounts or unmounts until there are want mounts. Each is in a peer group
 // of its own, as systemd and a container runtime leave them, and there is a copy
 // in the host's namespace.
 func (c *crowd) be(b *testing.B, want int) {
@@ -133,7 +133,7 @@ type localPod struct {
 	*simnode.Pod
 	container *simnode.Container
 	source    string
-	// The annotations: what always stands, and that with one more.
+	// The annotations: the permanent mount alone, and with one more.
 	base, more string
 	mount      plan.Mount // the one more
 }
@@ -173,7 +173,7 @@ func (l *local) grow(want int) {
 	l.b.Helper()
 	for i := len(l.pods); i < want; i++ {
 		p := &localPod{Pod: l.NewPod(fmt.Sprintf("%s-%03d", l.salt, i)), source: home(l.b, l.Node, i)}
-		stays := files(home(l.b, l.Node, 1000+i), standing)
+		stays := files(home(l.b, l.Node, 1000+i), permanent)
 		p.base = encode(l.b, stays)
 		p.more = encode(l.b, stays, files(p.source, target))
 		p.mount = plan.Build(grant.Decode(encode(l.b, files(p.source, target))), agent.DefaultPolicy(nodeName)).Mounts[0]
@@ -191,7 +191,7 @@ func (l *local) grow(want int) {
 	}
 }
 
-// ask sets the Pod's grant annotation and takes its answer away.
+// ask sets the Pod's grant annotation and removes its status.
 func (l *local) ask(p *localPod, text *string) {
 	l.api.Update(p.UID, func(api *plan.Pod) { api.Grant, api.Ready = text, nil })
 }
@@ -201,15 +201,15 @@ func (l *local) pass(p *localPod) {
 	l.b.Helper()
 	_, err := l.agent.Reconcile(l.b.Context(), p.UID)
 	must(l.b, err)
-	l.answered(p)
+	l.checkStatus(p)
 }
 
-// answered holds the Pod's answer against what was asked.
-func (l *local) answered(p *localPod) {
+// checkStatus compares the Pod's status with its grants.
+func (l *local) checkStatus(p *localPod) {
 	l.b.Helper()
 	asked, _ := l.api.Pod(p.UID)
 	if st := l.api.Status(l.b, p.UID); (st != nil) != (asked.Grant != nil) || st != nil && st.State != grant.StateReady {
-		l.b.Fatalf("pod %s: the answer is %+v", p.UID, st)
+		l.b.Fatalf("pod %s: the status is %+v", p.UID, st)
 	}
 }
 

@@ -23,13 +23,13 @@ import (
 type process struct {
 	b     *testing.B
 	cmd   *exec.Cmd
-	begun chan struct{} // it said so
+	begun chan struct{} // closed when it logs that it has started
 	done  chan struct{} // it has ended
 
-	unpacks atomic.Int64 // the snapshots that its log says it has unpacked
+	unpacks atomic.Int64 // unpacked snapshots, counted from its log
 
 	mu   sync.Mutex
-	last bytes.Buffer // what it has said
+	last bytes.Buffer // its log
 }
 
 // build compiles a program as it is shipped: this binary, with everything that tests
@@ -63,8 +63,7 @@ func startBare(b *testing.B, config string) *process {
 	return startProcess(b, cmd, watching)
 }
 
-// startProcess starts cmd and waits until it says on standard error that it has
-// begun.
+// startProcess starts cmd and waits until it prints begun on standard error.
 func startProcess(b *testing.B, cmd *exec.Cmd, begun string) *process {
 	b.Helper()
 	p := &process{b: b, cmd: cmd, begun: make(chan struct{}), done: make(chan struct{})}
@@ -76,15 +75,14 @@ func startProcess(b *testing.B, cmd *exec.Cmd, begun string) *process {
 	select {
 	case <-p.begun:
 	case <-p.done:
-		b.Fatalf("%s ended:\n%s", cmd.Path, p.said())
-	case <-time.After(patience):
-		b.Fatalf("%s does not begin:\n%s", cmd.Path, p.said())
+		b.Fatalf("%s ended:\n%s", cmd.Path, p.output())
+	case <-time.After(timeout):
+		b.Fatalf("%s did not start:\n%s", cmd.Path, p.output())
 	}
 	return p
 }
 
-// logHeld bounds what is kept of a process's log, in bytes: its begin tells more
-// than its end.
+// logHeld limits the bytes kept of a process's log. The beginning is kept, because it is more useful than the end.
 const logHeld = 64 << 10
 
 // run starts the process and follows it to its end. It keeps its thread: the death
@@ -111,7 +109,7 @@ func (p *process) run(begun string, started chan<- error) {
 		if strings.Contains(lines.Text(), `"msg":"unpacking a snapshot"`) {
 			p.unpacks.Add(1)
 		}
-		// The agent tells of every grant; only what went wrong is worth keeping.
+		// The agent logs every grant; only what went wrong is worth keeping.
 		if strings.Contains(lines.Text(), `"level":"INFO"`) {
 			continue
 		}
@@ -124,7 +122,7 @@ func (p *process) run(begun string, started chan<- error) {
 	_ = p.cmd.Wait() // how it ended is of no interest: end kills it
 }
 
-func (p *process) said() string {
+func (p *process) output() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.last.String()
@@ -134,8 +132,8 @@ func (p *process) said() string {
 func (p *process) end() {
 	_ = p.cmd.Process.Kill() // it may have been ended before
 	<-p.done
-	if text := p.said(); p.b.Failed() && text != "" {
-		p.b.Logf("%s said:\n%s", p.cmd.Path, text)
+	if text := p.output(); p.b.Failed() && text != "" {
+		p.b.Logf("output of %s:\n%s", p.cmd.Path, text)
 	}
 }
 

@@ -20,7 +20,7 @@ type pass struct {
 	lists  int64                // whole mount tables read, in all of them
 	// containers are mount tables of containers that were read, in all of them.
 	containers int64
-	patches    int // answers written, in all of them
+	patches    int // status writes, in all of them
 }
 
 // passes are all sorts at one size of the node.
@@ -60,7 +60,7 @@ func (l *local) passes(others int) passes {
 
 func (l *local) measure(p *localPod, into *pass) {
 	l.b.Helper()
-	lists, answers := l.table.ListCount(), l.api.StatusWrites()
+	lists, writes := l.table.ListCount(), l.api.StatusWrites()
 	var before, after runtime.MemStats
 	l.meter.take()
 	runtime.ReadMemStats(&before)
@@ -69,7 +69,7 @@ func (l *local) measure(p *localPod, into *pass) {
 	took := time.Since(began)
 	runtime.ReadMemStats(&after)
 	must(l.b, err)
-	l.answered(p)
+	l.checkStatus(p)
 	into.took = append(into.took, took)
 	spent, tables := l.meter.take()
 	for i, d := range spent {
@@ -79,7 +79,7 @@ func (l *local) measure(p *localPod, into *pass) {
 	into.bytes += after.TotalAlloc - before.TotalAlloc
 	into.lists += l.table.ListCount() - lists
 	into.containers += tables
-	into.patches += l.api.StatusWrites() - answers
+	into.patches += l.api.StatusWrites() - writes
 }
 
 // processes is how many there are on the machine, which the agent looks through.

@@ -39,19 +39,19 @@ func processor() string {
 	return runtime.GOARCH
 }
 
-func (r *report) say(format string, args ...any) { fmt.Fprintf(r, format, args...) }
+func (r *report) printf(format string, args ...any) { fmt.Fprintf(r, format, args...) }
 
 // table begins a table.
 func (r *report) table(columns ...string) {
-	r.say("\n| %s |\n|%s\n", strings.Join(columns, " | "), strings.Repeat("---|", len(columns)))
+	r.printf("\n| %s |\n|%s\n", strings.Join(columns, " | "), strings.Repeat("---|", len(columns)))
 }
 
 func (r *report) row(cells ...any) {
-	r.say("|")
+	r.printf("|")
 	for _, c := range cells {
-		r.say(" %v |", c)
+		r.printf(" %v |", c)
 	}
-	r.say("\n")
+	r.printf("\n")
 }
 
 func yes(ok bool) string {
@@ -63,7 +63,7 @@ func yes(ok bool) string {
 
 // targets holds the run against what the project wants of itself.
 func (r *report) targets(k kernelResult, a apiResult) {
-	r.say(`
+	r.printf(`
 ## Targets
 
 This and the following sections were measured on %s.
@@ -93,7 +93,7 @@ Both sides of each comparison were measured alternately. Cells with two numbers 
 	r.row(fmt.Sprintf("under 60 MB of RSS at %d mounts", fullMounts), yes(peak < 60e6), fmt.Sprintf("%s MB at most", mb(peak)))
 	r.row("one patch of the Pod per change of its set", yes(a.patches == a.changes),
 		fmt.Sprintf("%d for %d changes, and %d conflicts", a.patches, a.changes, a.patchesRefused))
-	r.say("\n[Writable copies](#writable-copies) have their targets in their section.\n")
+	r.printf("\n[Writable copies](#writable-copies) have their targets in their section.\n")
 }
 
 // worst is the range, over all sizes of the node, of what a way costs.
@@ -110,8 +110,8 @@ func (k kernelResult) worst(way func(bind) samples) (least, most float64) {
 
 // flat is how many times as long a way takes among the most mounts as among the
 // fewest, for the number of Pods where that is worst. Each is counted in raw binds
-// of the same moments: the sizes are measured one after the other, and the machine
-// does not stand still between them.
+// of the same moments: the sizes are measured one after the other, and the machine's
+// load varies between them.
 func (k kernelResult) flat(way func(bind) samples) float64 {
 	fewest, worst := make(map[int]float64), 0.0
 	for _, x := range k.binds {
@@ -147,5 +147,5 @@ func (l latency) where() string {
 func mb(bytes int64) string { return fmt.Sprintf("%.0f", float64(bytes)/1e6) }
 
 func (r *report) end(took time.Duration) {
-	r.say("\nThe whole run took %s.\n", took.Round(time.Second))
+	r.printf("\nThe whole run took %s.\n", took.Round(time.Second))
 }

@@ -6,7 +6,7 @@ import (
 )
 
 func (r *report) kernel(k kernelResult) {
-	r.say(`
+	r.printf(`
 ## One bind
 
 Mounting a home folder into a running Pod, in microseconds.
@@ -20,17 +20,17 @@ Mounting a home folder into a running Pod, in microseconds.
 	for _, x := range k.binds {
 		r.row(x.pods, x.others, x.table, x.raw.micros(), x.mnt.micros(), x.mnt.over(x.raw), x.delivery.micros(), x.delivery.over(x.raw))
 	}
-	r.say("\n%d measurements per cell.\n", bindsEach)
+	r.printf("\n%d measurements per cell.\n", bindsEach)
 }
 
 func (r *report) passes(k kernelResult) {
-	r.say(`
+	r.printf(`
 ## One reconcile
 
 With an in-memory API, in microseconds. *mount calls*, *processes* (reading /proc), *journal* and *rest* are means.
 `)
 	for _, p := range k.passes {
-		r.say("\n%s, %d other mounts, %d table lines, %d processes:\n", count(p.pods, "Pod"), p.others, p.table, p.processes)
+		r.printf("\n%s, %d other mounts, %d table lines, %d processes:\n", count(p.pods, "Pod"), p.others, p.table, p.processes)
 		r.table("Reconcile", "took", "mount calls", "processes", "journal", "rest", "allocations", "kB allocated", "whole tables read", "containers' tables read", "status writes")
 		for _, s := range p.sorts {
 			n := len(s.took)
@@ -39,16 +39,16 @@ With an in-memory API, in microseconds. *mount calls*, *processes* (reading /pro
 			for _, d := range s.spent {
 				rest -= d
 			}
-			r.row(s.name, s.took.micros(), each(s.spent[partMounts]), each(s.spent[partProcesses]), each(s.spent[partJournal]), each(rest+s.spent[partAnswer]),
+			r.row(s.name, s.took.micros(), each(s.spent[partMounts]), each(s.spent[partProcesses]), each(s.spent[partJournal]), each(rest+s.spent[partStatus]),
 				s.allocs/uint64(n), fmt.Sprintf("%.0f", float64(s.bytes)/float64(n)/1e3),
 				fmt.Sprintf("%.1f", float64(s.lists)/float64(n)), fmt.Sprintf("%.1f", float64(s.containers)/float64(n)), fmt.Sprintf("%.1f", float64(s.patches)/float64(n)))
 		}
 	}
-	r.say("\n%d measurements per row.\n", passesEach)
+	r.printf("\n%d measurements per row.\n", passesEach)
 }
 
 func (r *report) latency(a apiResult) {
-	r.say(`
+	r.printf(`
 ## From the annotation
 
 Milliseconds from patching the grant. Agent, API server and etcd (without fsync) share the cores.
@@ -67,21 +67,21 @@ Milliseconds from patching the grant. Agent, API server and etcd (without fsync)
 		r.row(where, l.bare.millis(), l.visible.millis(), l.ready.millis(), l.ready.over(l.bare),
 			l.nextVisible.millis(), l.nextReady.millis(), l.nextReady.over(l.bare))
 	}
-	r.say("\n%d sequential grants per row; %d among %d mounts.\n", turns, sweepTurns, fullMounts)
+	r.printf("\n%d sequential grants per row; %d among %d mounts.\n", turns, sweepTurns, fullMounts)
 
-	r.say("\nConcurrent grants:\n")
+	r.printf("\nConcurrent grants:\n")
 	r.table("What", "measured", "bare", "ready", "ready / bare")
 	r.row(fmt.Sprintf("%d Pods, one mount each", atOncePods), "each Pod", a.atOnce.bare.millis(), a.atOnce.ready.millis(), a.atOnce.ready.over(a.atOnce.bare))
 	r.row(fmt.Sprintf("%d Pods, one mount each", atOncePods), "until the last", a.atOnce.bareAll.millis(), a.atOnce.readyAll.millis(), a.atOnce.readyAll.over(a.atOnce.bareAll))
 	r.row(fmt.Sprintf("one Pod, %d mounts", setSize), "the Pod", a.setBare.millis(), a.set.millis(), a.set.over(a.setBare))
-	r.say("\n%d rounds with many Pods, %d with one. The agent is limited to 50 QPS, burst 100.\n", rounds, setRounds)
-	r.say(`
+	r.printf("\n%d rounds with many Pods, %d with one. The agent is limited to 50 QPS, burst 100.\n", rounds, setRounds)
+	r.printf(`
 %d changes to one Pod caused %d accepted status patches and %d conflicts.
 `, a.changes, a.patches, a.patchesRefused)
 }
 
 func (r *report) process(a apiResult) {
-	r.say(`
+	r.printf(`
 ## The process
 
 RSS of the agent, in MB.
@@ -92,14 +92,14 @@ RSS of the agent, in MB.
 	row(fmt.Sprintf("after %d grants on %s", a.grants, count(a.latencies[len(a.latencies)-1].pods, "Pod")), a.many)
 	row(fmt.Sprintf("%d mounts on the node, %d of them grants, after a resync", a.filledTable, a.filledGrants), a.filled)
 	row("after a kill and restart", a.restarted)
-	r.say(`
+	r.printf(`
 - %.1f s of CPU per 1,000 grants, including their release.
 - After a kill with %d grants on %d Pods, the next grant was ready in %d ms.
 `, a.cpu.Seconds()*1000/float64(a.grants), a.filledGrants, a.restartedPods, a.restartedWithin.Milliseconds())
 }
 
 func (r *report) repositories(fetches []fetched, a apiResult) {
-	r.say(`
+	r.printf(`
 ## A repository
 
 Fetching one commit from a local https server, in milliseconds: median (maximum). Each row builds on the previous one.
@@ -111,7 +111,7 @@ Fetching one commit from a local https server, in milliseconds: median (maximum)
 - *checkout*: adds confinement, inspection and chown.
 `, "`")
 	for _, f := range fetches {
-		r.say("\n%s; %.3g MB transferred; %d rounds:\n", f.repository, float64(f.packed)/1e6, len(f.clone))
+		r.printf("\n%s; %.3g MB transferred; %d rounds:\n", f.repository, float64(f.packed)/1e6, len(f.clone))
 		r.table("Method", "took", "relative to clone", "relative to previous")
 		r.row("clone", f.clone.few(), "", "")
 		above := f.clone
@@ -123,7 +123,7 @@ Fetching one commit from a local https server, in milliseconds: median (maximum)
 			above = way.took
 		}
 	}
-	r.say(`
+	r.printf(`
 Grant to ready when ten Pods in turn are granted one new commit:
 `)
 	r.table("Repository", "rounds", "bare", "first Pod", "tenth Pod", "first / tenth", "tenth / bare")
@@ -131,7 +131,7 @@ Grant to ready when ten Pods in turn are granted one new commit:
 		r.row(s.repository, len(s.first), s.bare.few(), s.first.few(), s.tenth.few(),
 			fmt.Sprintf("**%.1f**", ratio(s.first.p50(), s.tenth.p50())), fmt.Sprintf("%.2f", ratio(s.tenth.p50(), s.bare.p50())))
 	}
-	r.say("\nEach commit was fetched once.\n")
+	r.printf("\nEach commit was fetched once.\n")
 }
 
 func count(n int, what string) string {

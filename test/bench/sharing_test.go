@@ -15,7 +15,7 @@ import (
 // sharing is what Pods wait for that ask for the same commit, one after the other.
 type sharing struct {
 	*repository
-	bare  samples // the same set answered without mounting
+	bare  samples // the same set with the bare responder
 	first samples // the Pod for which the commit is fetched
 	tenth samples
 }

@@ -18,12 +18,10 @@ type sight struct {
 	err error
 }
 
-// look waits until the mount at target is visible in the Pod's container and says
-// when. It looks through /proc, as the container and from outside: no pipe, and no
-// process of the container takes part. Between two looks it waits for the kernel to
-// say that the container's mount table has changed (poll(2) on mountinfo), because
-// a loop without pause would take one of the machine's processors from what is
-// measured.
+// look waits until the mount at target is visible in the Pod's container and sends the time.
+// It reads through /proc from outside, so no pipe or process of the container is involved.
+// Between two checks it waits for a change of the container's mount table (poll(2) on mountinfo),
+// because a busy loop would take a processor from what is being measured.
 func (p *remotePod) look(target string) <-chan sight {
 	out := make(chan sight, 1)
 	pid := p.container.PID()
@@ -41,7 +39,7 @@ func appears(pid int, target string) (time.Time, error) {
 	}
 	defer unix.Close(table)
 	file := fmt.Sprintf("/proc/%d/root%s/%s/%s", pid, simnode.DefaultMountPath, target, witness)
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	for end := time.Now().Add(timeout); time.Now().Before(end); {
 		_, err := os.Stat(file)
 		if err == nil {
 			return time.Now(), nil

@@ -18,7 +18,7 @@ import (
 type event struct {
 	at      time.Time
 	granted bool          // it has a grant annotation
-	answer  *grant.Status // nil where it has none that can be read
+	status  *grant.Status // nil where it has none that can be read
 	// snapshots is nil where it has no status of snapshots.
 	snapshots grant.SnapshotStatuses
 }
@@ -30,8 +30,7 @@ type follower struct {
 	ended bool
 }
 
-// eventsHeld is how many events of a Pod may wait for somebody to look: more than
-// any measurement causes.
+// eventsHeld is how many events are buffered per Pod: more than any measurement causes.
 const eventsHeld = 1024
 
 func newFollower(b *testing.B, pods corev1client.PodInterface, names grant.Names) *follower {
@@ -43,7 +42,7 @@ func newFollower(b *testing.B, pods corev1client.PodInterface, names grant.Names
 	must(b, err)
 	go func() {
 		defer f.end()
-		// An error is told to whoever waits for an event, by the end.
+		// After an error, waiters for an event see that the watch has ended.
 		_ = follow(ctx, pods, metav1.ListOptions{ResourceVersion: list.ResourceVersion}, func(p *corev1.Pod) {
 			f.hand(p, time.Now(), names)
 		})
@@ -76,7 +75,7 @@ func (f *follower) hand(p *corev1.Pod, at time.Time, names grant.Names) {
 	_, e.granted = p.Annotations[names.Mounts]
 	if text, ok := p.Annotations[names.Ready]; ok {
 		if st, err := grant.DecodeStatus(text); err == nil {
-			e.answer = &st
+			e.status = &st
 		}
 	}
 	if text, ok := p.Annotations[names.SnapshotStatus]; ok {
@@ -84,7 +83,7 @@ func (f *follower) hand(p *corev1.Pod, at time.Time, names grant.Names) {
 	}
 	select {
 	case f.channel(p.Name) <- e:
-	default: // nobody looks at this Pod
+	default: // no measurement reads this Pod's events
 	}
 }
 

@@ -94,14 +94,14 @@ func (s *SSH) start(t testing.TB, dir, program string) {
 	words, err := cmd.StderrPipe()
 	must(t, err)
 	must(t, cmd.Start())
-	// All that the pipe says is read before the test ends: Logf may not come later.
+	// Drain the pipe before the test ends: Logf must not be called later.
 	listening, ended := make(chan struct{}), make(chan struct{})
-	var said bytes.Buffer
+	var output bytes.Buffer
 	go func() {
 		defer close(ended)
 		once := false
 		for lines := bufio.NewScanner(words); lines.Scan(); {
-			said.WriteString(lines.Text() + "\n")
+			output.WriteString(lines.Text() + "\n")
 			if !once && strings.Contains(lines.Text(), "Server listening") {
 				once = true
 				close(listening)
@@ -113,13 +113,13 @@ func (s *SSH) start(t testing.TB, dir, program string) {
 		<-ended
 		_ = cmd.Wait()
 		if t.Failed() {
-			t.Logf("sshd said:\n%s", said.String())
+			t.Logf("output of sshd:\n%s", output.String())
 		}
 	})
 	select {
 	case <-listening:
 	case <-ended:
-		t.Fatalf("sshd ended: %s", said.String())
+		t.Fatalf("sshd ended: %s", output.String())
 	case <-time.After(time.Minute):
 		t.Fatal("sshd does not listen")
 	}

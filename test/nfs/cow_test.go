@@ -26,7 +26,7 @@ const (
 	mkfs = "/sbin/mkfs.ext4"
 	// loopModule is loaded halfway through the test of the bare machine.
 	loopModule = "/loop.ko"
-	nobody     = 65534
+	anonID     = 65534 // anonuid and anongid of exports(5)
 )
 
 func cowNode(t *testing.T) *agenttest.Node {
@@ -127,11 +127,11 @@ func copiedFromNFS(t *testing.T) {
 	}
 }
 
-// requestSnapshot acts as the controller, whose directory belongs to nobody on an export that squashes root.
+// requestSnapshot acts as the controller, whose directory belongs to the anonymous user on an export that squashes root.
 func requestSnapshot(t *testing.T, p *agenttest.Pod, onServer, target string) (ref string) {
 	t.Helper()
 	dir := filepath.Join(onServer, snapshotdir.Root, snapshotdir.Dir("sandboxes", p.UID))
-	must(t, errors.Join(os.MkdirAll(dir, 0o755), os.Chown(dir, nobody, nobody)))
+	must(t, errors.Join(os.MkdirAll(dir, 0o755), os.Chown(dir, anonID, anonID)))
 	ref = "deps@" + p.UID
 	p.N.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: target}}.Encode() })
 	p.Reconcile()
@@ -180,7 +180,7 @@ func copiedWhileGone(t *testing.T) {
 		eventually(t, "the blocked threads return", func() bool { return n.Budget.Abandoned() == 0 })
 	})
 	ref := requestSnapshot(t, p, onServer, "s")
-	if st := answers(t, p, grant.StateDegraded); st.Failed["d"] != grant.CodeMountDead || len(st.Failed) != 1 {
+	if st := awaitState(t, p, grant.StateDegraded); st.Failed["d"] != grant.CodeMountDead || len(st.Failed) != 1 {
 		t.Errorf("the status is %+v", st)
 	}
 	must(t, p.Ctr.WriteFile(in+"s/file", nil, 0o644)) // a snapshot that waits for the claim blocks no writer

@@ -31,9 +31,9 @@ const (
 	// alone with its server.
 	softTimeout = 6 * time.Second
 	bound       = 3 * time.Second
-	// patience is how long a chapter waits for what has to come.
-	patience = 90 * time.Second
-	in       = simnode.DefaultMountPath + "/"
+	// timeout limits each wait of a test.
+	timeout = 90 * time.Second
+	in      = simnode.DefaultMountPath + "/"
 )
 
 func chapters() []testing.InternalTest {
@@ -44,7 +44,7 @@ func chapters() []testing.InternalTest {
 		{Name: "a read-only export cannot be written through another path either", F: readOnly},
 		{Name: "what cannot be mounted is refused with the reason", F: refused},
 		{Name: "the version is negotiated with an older server", F: older},
-		{Name: "a server that accepts and never responds blocks no other mount", F: neverAnswers},
+		{Name: "a server that accepts and never responds blocks no other mount", F: unresponsiveServer},
 		{Name: "a mount outlives the agent that made it and its network", F: outlives},
 		{Name: "a server that stops is EIO and not a hang, and comes back", F: stops},
 		{Name: "a mount of a server that is gone is revoked", F: revokedWhileGone},
@@ -121,20 +121,20 @@ func eventually(t *testing.T, what string, call func() bool) {
 	t.Helper()
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.After(patience); !call(); {
+	for end := time.After(timeout); !call(); {
 		select {
 		case <-tick.C:
 		case <-end:
-			t.Fatalf("not after %s: %s", patience, what)
+			t.Fatalf("not after %s: %s", timeout, what)
 		}
 	}
 }
 
-// answers makes sweeps and passes until the Pod's answer is in state.
-func answers(t *testing.T, p *agenttest.Pod, state grant.State) *grant.Status {
+// awaitState resyncs and reconciles until the Pod's status has the state.
+func awaitState(t *testing.T, p *agenttest.Pod, state grant.State) *grant.Status {
 	t.Helper()
 	var st *grant.Status
-	eventually(t, "the answer "+string(state), func() bool {
+	eventually(t, "the state "+string(state), func() bool {
 		must(t, p.N.Agent.Resync(t.Context()))
 		p.Reconcile()
 		st = p.Status()
@@ -247,7 +247,7 @@ func readOnly(t *testing.T) {
 	}
 }
 
-// notThroughAnother wants a superblock that is read-only, whatever a mount of it says.
+// notThroughAnother expects a read-only superblock, whatever the flags of its mounts.
 func notThroughAnother(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
 	t.Helper()
 	other := filepath.Join(t.TempDir(), "other")
@@ -311,7 +311,7 @@ func older(t *testing.T) {
 	must(t, resumeServer("-V", "4.1", "-V", "4.2"))
 }
 
-func neverAnswers(t *testing.T) {
+func unresponsiveServer(t *testing.T) {
 	n := node(t)
 	fd, err := listenSilently(silent, nfsPort)
 	must(t, err)
@@ -330,7 +330,7 @@ func neverAnswers(t *testing.T) {
 	select {
 	case took := <-done:
 		t.Logf("the pass over the stuck one took %s", took)
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Fatal("a pass does not end")
 	}
 	st := stuck.Status()
@@ -359,7 +359,7 @@ func outlives(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	for range 3 {
-		must(t, within(t, "reading", patience, func() error {
+		must(t, within(t, "reading", timeout, func() error {
 			_, err := os.ReadFile(filepath.Join(root, "data/deep/new0"))
 			return err
 		}))
@@ -423,14 +423,14 @@ func mountAndEnd(args []string) error {
 // outage waits for what the Pod and its neighbour have from a server that is gone.
 func outage(t *testing.T, n *agenttest.Node, p *agenttest.Pod, file string) {
 	t.Helper()
-	err := within(t, "a file that nobody has read yet", patience, func() error {
+	err := within(t, "reading an uncached file", timeout, func() error {
 		_, err := p.Ctr.ReadFile(in + "data/deep/" + file)
 		return err
 	})
 	if !errors.Is(err, unix.EIO) {
-		t.Errorf("the sandbox is told %v", err)
+		t.Errorf("the sandbox got %v", err)
 	}
-	st := answers(t, p, grant.StateDegraded)
+	st := awaitState(t, p, grant.StateDegraded)
 	if st.Failed["data"] != grant.CodeMountDead || !slices.Equal(st.Mounted, []string{"data"}) {
 		t.Errorf("%+v", st)
 	}
@@ -448,7 +448,7 @@ func stops(t *testing.T) {
 	must(t, stopServer())
 	outage(t, n, p, "new1")
 	must(t, resumeServer())
-	answers(t, p, grant.StateReady)
+	awaitState(t, p, grant.StateReady)
 	eventually(t, "the sandbox reads on", func() bool {
 		got, err := p.Ctr.ReadFile(in + "data/deep/new2")
 		return err == nil && string(got) == "new\n"
@@ -461,7 +461,7 @@ func unplugged(t *testing.T) {
 	must(t, link(false))
 	outage(t, n, p, "new3")
 	must(t, link(true))
-	answers(t, p, grant.StateReady)
+	awaitState(t, p, grant.StateReady)
 	eventually(t, "the sandbox reads on", func() bool {
 		got, err := p.Ctr.ReadFile(in + "data/deep/new4")
 		return err == nil && string(got) == "new\n"
@@ -480,7 +480,7 @@ func revokedWhileGone(t *testing.T) {
 	held.Grant()
 	for _, pod := range []*agenttest.Pod{p, held} {
 		var undone error
-		must(t, within(t, "a pass that revokes", patience, func() error {
+		must(t, within(t, "a reconcile that revokes", timeout, func() error {
 			_, undone = n.Agent.Reconcile(t.Context(), pod.UID)
 			return nil
 		}))
@@ -489,7 +489,7 @@ func revokedWhileGone(t *testing.T) {
 			t.Errorf("%s still has %v, %v", pod.UID, names, err)
 		}
 	}
-	eventually(t, "nothing stands, and the answer says so", func() bool {
+	eventually(t, "nothing is mounted, and the status reports that", func() bool {
 		_, err := n.Agent.Reconcile(t.Context(), p.UID)
 		st := p.Status()
 		return err == nil && st != nil && st.State == grant.StateReady && len(st.Mounted) == 0
@@ -499,8 +499,8 @@ func revokedWhileGone(t *testing.T) {
 		st := held.Status()
 		return err == nil && st != nil && st.Failed["data"] == grant.CodeHeld
 	})
-	must(t, within(t, "closing the file", patience, func() error { return held.Ctr.Drop(h) }))
-	answers(t, held, grant.StateReady)
+	must(t, within(t, "closing the file", timeout, func() error { return held.Ctr.Drop(h) }))
+	awaitState(t, held, grant.StateReady)
 	must(t, deleted.Ctr.Stop())
 	n.API.Delete(deleted.UID)
 	eventually(t, "a Pod that is deleted is released", func() bool {
@@ -527,6 +527,6 @@ func withoutClient(t *testing.T) {
 		grant.Mount{Kind: grant.KindFiles, Source: "users/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true})
 	st := p.MustReport(grant.StateDegraded, []string{"ada"}, map[string]grant.Code{"data": grant.CodeMountFailed})
 	if !strings.Contains(st.Messages["data"], "kernel has no NFS client: load its modules") {
-		t.Errorf("it says %q", st.Messages["data"])
+		t.Errorf("the message is %q", st.Messages["data"])
 	}
 }

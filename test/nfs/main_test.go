@@ -31,8 +31,8 @@ import (
 const (
 	roleServed  = "served"  // with an NFS server
 	roleBare    = "bare"    // without, and without the client's modules
-	roleStory   = "story"   // tells the story of the machine with a server
-	roleRefusal = "refusal" // tells the other
+	roleStory   = "story"   // runs the tests that need an NFS server
+	roleRefusal = "refusal" // runs the tests of a kernel without the modules
 	roleAgent   = "agent"   // mounts one export, and ends
 )
 
@@ -53,9 +53,9 @@ func TestMain(m *testing.M) {
 	case roleBare:
 		err = errors.Join(vm.MoveRoot(), becomeAgent(roleRefusal))
 	case roleStory:
-		err = tell(chapters())
+		err = runTests(chapters())
 	case roleRefusal:
-		err = tell([]testing.InternalTest{{Name: "a node without the client", F: withoutClient}, {Name: "a node without loop devices or overlayfs", F: withoutOverlay}})
+		err = runTests([]testing.InternalTest{{Name: "a node without the client", F: withoutClient}, {Name: "a node without loop devices or overlayfs", F: withoutOverlay}})
 	case roleAgent:
 		err = mountAndEnd(os.Args[2:])
 	default:
@@ -77,8 +77,8 @@ func becomeAgent(role string) error {
 	return syscall.Exec("/proc/self/exe", []string{os.Args[0], role}, os.Environ())
 }
 
-// tell runs tests as `go test -v` does, and ends with their status.
-func tell(tests []testing.InternalTest) error {
+// runTests runs tests as `go test -v` does, and exits with their status.
+func runTests(tests []testing.InternalTest) error {
 	if err := simnode.Enter(); err != nil {
 		return err
 	}

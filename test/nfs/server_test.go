@@ -18,7 +18,7 @@ const (
 	nfsdDir  = "/proc/fs/nfsd"
 	address  = "127.0.0.1"
 	address6 = "::1"
-	// silent is an address where connections are accepted and never answered.
+	// silent is an address that accepts connections and never responds.
 	silent = "127.0.0.2"
 	// exporter is the program that reads /etc/exports.
 	exporter = "exportfs" //nolint:misspell // its name
@@ -29,7 +29,7 @@ const (
 	nfsPort, portmapperPort = 2049, 111
 )
 
-// startServer exports /srv, and /srv/squash where root is nobody. It is version 4
+// startServer exports /srv, and /srv/squash with root_squash. It is version 4
 // alone: 3 needs a portmapper, which only the last chapter starts.
 func startServer() error {
 	if err := errors.Join(exports(), unix.Mount("nfsd", nfsdDir, "nfsd", 0, "")); err != nil {
@@ -66,7 +66,7 @@ func exports() error {
 	}
 	file("/srv/hello", "hello over nfs\n", 0o644, 0)
 	file("/srv/deep/file", "deep\n", 0o644, 0)
-	for i := range 8 { // each is read once, by somebody who has never seen it
+	for i := range 8 { // each is read once, so that it cannot come from a cache
 		file(fmt.Sprintf("/srv/deep/new%d", i), "new\n", 0o644, 0)
 	}
 	file("/srv/squash/private/note", "of ada\n", 0o600, 1000)
@@ -120,7 +120,7 @@ func startPortmapper() (*exec.Cmd, error) {
 	return cmd, err
 }
 
-// isOpen tells whether something listens at the server's address.
+// isOpen reports whether something listens at the server's address.
 func isOpen(port int) bool {
 	return onNode(func() error {
 		s, at, err := socket(address, port)
@@ -161,14 +161,12 @@ func resumeServer(versions ...string) error {
 	)
 }
 
-// link takes the way to the server away, or gives it back. What is sent meanwhile
-// gets no answer.
+// link brings the route to the server up or down. Requests sent while it is down get no response.
 func link(up bool) error {
 	return onNode(func() error { return netaddrtest.SetLoopback(up) })
 }
 
-// listenSilently accepts connections in the kernel, and nobody reads them. The
-// descriptor ends it.
+// listenSilently lets the kernel accept connections that are never read. Closing fd stops it.
 func listenSilently(host string, port int) (fd int, err error) {
 	err = onNode(func() error {
 		var at unix.Sockaddr
@@ -176,7 +174,7 @@ func listenSilently(host string, port int) (fd int, err error) {
 			return err
 		}
 		return errors.Join(
-			unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), // whoever was here before has just gone
+			unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1), // the previous listener has only just closed
 			unix.Bind(fd, at), unix.Listen(fd, 100))
 	})
 	return fd, err

@@ -41,14 +41,14 @@ func onlyVersion3(t *testing.T) {
 	must(t, stopServer())
 	outage(t, n, p, "new5")
 	must(t, resumeServer(version3()...))
-	answers(t, p, grant.StateReady)
+	awaitState(t, p, grant.StateReady)
 	eventually(t, "the sandbox reads on", func() bool {
 		got, err := p.Ctr.ReadFile(in + "data/deep/new6")
 		return err == nil && string(got) == "new\n"
 	})
 
 	must(t, portmapper.Process.Kill())
-	_ = portmapper.Wait() // it says that it was killed
+	_ = portmapper.Wait() // the error is the kill signal
 	withoutPortmapper(t, n)
 	staysAtTheAddress(t, n)
 	reads(t, p.Ctr, "data/deep/new7", "new\n") // what is mounted asks no portmapper
@@ -56,17 +56,17 @@ func onlyVersion3(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{}, map[string]grant.Code{})
 }
 
-// refuses grants the server's export to a Pod, and wants these words in the answer.
-func refuses(t *testing.T, n *agenttest.Node, name, server string, mode grant.Mode, says ...string) {
+// refuses grants the server's export to a Pod, and expects a status message with each of the phrases.
+func refuses(t *testing.T, n *agenttest.Node, name, server string, mode grant.Mode, phrases ...string) {
 	t.Helper()
 	p := n.RunningPod(name)
 	p.Grant(export(server, "/srv", "data", mode))
 	p.Reconcile()
 	st := p.Status()
 	t.Logf("%s: %v", name, st.Messages)
-	for _, words := range says {
+	for _, words := range phrases {
 		if st.Failed["data"] != grant.CodeMountFailed || !strings.Contains(st.Messages["data"], words) {
-			t.Errorf("%s is answered %+v, want %q", name, st, words)
+			t.Errorf("%s has the status %+v, want %q", name, st, words)
 		}
 	}
 	if names, err := p.Ctr.ReadDir(in); len(names) != 0 || err != nil {
@@ -138,8 +138,8 @@ func withoutPortmapper(t *testing.T, n *agenttest.Node) {
 }
 
 // staysAtTheAddress has a portmapper send the node to another host. The address was
-// checked, so only the port may be taken from the answer. Over IPv4 the kernel asks
-// for no more than that; over IPv6 an answer is a whole address.
+// checked, so only the port may be taken from the reply. Over IPv4 the kernel asks
+// only for a port; over IPv6 a reply is a whole address.
 func staysAtTheAddress(t *testing.T, n *agenttest.Node) {
 	t.Helper()
 	const port = 2050
@@ -155,20 +155,20 @@ func staysAtTheAddress(t *testing.T, n *agenttest.Node) {
 	refuses(t, n, "sent-away", "["+address6+"]", grant.ReadOnly, "does not respond")
 	eventually(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
 	if !wasCalled(ours) {
-		t.Error("nobody has connected to the port that the portmapper named")
+		t.Error("the node did not connect to the port that the portmapper named")
 	}
 	if wasCalled(elsewhere) {
 		t.Error("the node was sent to another address")
 	}
 }
 
-// wasCalled tells whether a connection waits at the listener.
+// wasCalled reports whether a connection waits at the listener.
 func wasCalled(fd int) bool {
 	n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
 	return err == nil && n == 1
 }
 
-// lyingPortmapper answers every call with one universal address (RFC 5665), until it
+// lyingPortmapper replies to every call with one universal address (RFC 5665), until it
 // is closed.
 func lyingPortmapper(universal string) (l net.Listener, err error) {
 	err = onNode(func() error {
@@ -185,7 +185,7 @@ func lyingPortmapper(universal string) (l net.Listener, err error) {
 				return
 			}
 			go func() {
-				for answerWith(c, universal) == nil {
+				for acceptCall(c, universal) == nil {
 				}
 				_ = c.Close()
 			}()
@@ -194,9 +194,9 @@ func lyingPortmapper(universal string) (l net.Listener, err error) {
 	return l, nil
 }
 
-// answerWith reads one call of RPC (RFC 5531, each after its length) and answers that
-// it was accepted, with a string for a result.
-func answerWith(c net.Conn, text string) error {
+// acceptCall reads one length-prefixed RPC call (RFC 5531) and replies that it was accepted,
+// with text as the result.
+func acceptCall(c net.Conn, text string) error {
 	mark := make([]byte, 4)
 	if _, err := io.ReadFull(c, mark); err != nil {
 		return err
@@ -209,12 +209,12 @@ func answerWith(c net.Conn, text string) error {
 		return io.ErrUnexpectedEOF
 	}
 	const reply = 1 // and zeros: accepted, no verifier, success
-	answer := append(slices.Clone(call[:4]), 0, 0, 0, reply)
-	answer = append(answer, make([]byte, 16)...)
-	answer = binary.BigEndian.AppendUint32(answer, uint32(len(text)))
-	answer = append(answer, text...)
-	answer = append(answer, make([]byte, -len(text)&3)...)
-	_, err := c.Write(append(binary.BigEndian.AppendUint32(nil, last|uint32(len(answer))), answer...))
+	message := append(slices.Clone(call[:4]), 0, 0, 0, reply)
+	message = append(message, make([]byte, 16)...)
+	message = binary.BigEndian.AppendUint32(message, uint32(len(text)))
+	message = append(message, text...)
+	message = append(message, make([]byte, -len(text)&3)...)
+	_, err := c.Write(append(binary.BigEndian.AppendUint32(nil, last|uint32(len(message))), message...))
 	return err
 }
 

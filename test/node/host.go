@@ -27,7 +27,8 @@ func ReadHost(pid int) (Host, error) {
 		return Host{}, err
 	}
 	h.mounts = strings.Split(strings.TrimSpace(string(b)), "\n")
-	if h.links, err = links(pid); err != nil {
+	h.links, err = links(pid)
+	if err != nil {
 		return Host{}, err
 	}
 	// Settings that kubelet, containerd and the CNI plugins change on a real node.
@@ -108,7 +109,7 @@ func difference(what string, was, is []string) []string {
 	}
 	for _, s := range was {
 		if !slices.Contains(is, s) {
-			lines = append(lines, what+" taken away: "+s)
+			lines = append(lines, what+" removed: "+s)
 		}
 	}
 	return lines

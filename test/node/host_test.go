@@ -71,7 +71,7 @@ func TestLeftoversOnTheHostAreFound(t *testing.T) {
 		})
 		must(t, c.take())
 		if got := left(); got != "" {
-			t.Errorf("taken away it is still found: %q", got)
+			t.Errorf("it is still found after its removal: %q", got)
 		}
 	}
 }

@@ -73,7 +73,7 @@ func TestKubeletsSysctlsAreNotTheHosts(t *testing.T) {
 	}
 }
 
-// A container runtime finds its cgroups by what a process says of itself.
+// A container runtime finds its cgroups through /proc/self/cgroup.
 func TestAMachineSeesItsOwnCgroupAsTheRoot(t *testing.T) {
 	m, _ := testMachine(t, nil)
 	for _, line := range strings.Split(strings.TrimSpace(m.run(t, "cat", "/proc/1/cgroup")), "\n") {
@@ -148,7 +148,7 @@ func TestStoppedMachineLeavesNoProcessAndNoMount(t *testing.T) {
 	}
 }
 
-// The input is what tells the machine that the lab is there.
+// The machine detects the end of the test process by its input closing.
 func TestMachineExitsWhenItsInputCloses(t *testing.T) {
 	m, _ := testMachine(t, nil)
 	m.start(t, "component", "exec sleep 1000")
@@ -170,7 +170,7 @@ func TestStartReportsSetupErrors(t *testing.T) {
 		m.kill()
 	}
 	if err == nil || !strings.Contains(err.Error(), "/no/such/folder") {
-		t.Errorf("it says %v", err)
+		t.Errorf("got %v", err)
 	}
 }
 

@@ -85,7 +85,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// helper runs this binary again as if it were started anew, with one test of it.
+// helper runs one test of this binary in a fresh process.
 func helper(t *testing.T, test string) *exec.Cmd {
 	t.Helper()
 	cmd := exec.Command(self, "-test.run=^"+test+"$", "-test.v")

@@ -12,8 +12,8 @@ import (
 func TestUntilReportsTheLastErrorOnTimeout(t *testing.T) {
 	held := errors.New("client rate limiter Wait returned an error: rate: Wait(n=1) would exceed context deadline")
 	for name, c := range map[string]struct {
-		errs []error // by call; the last one from then on
-		says string
+		errs    []error // by call; the last one from then on
+		wantErr string
 	}{
 		"what was wrong":                   {[]error{errors.New("one"), errors.New("two")}, "two"},
 		"what came before a held question": {[]error{errors.New("one"), held}, "one"},
@@ -28,8 +28,8 @@ func TestUntilReportsTheLastErrorOnTimeout(t *testing.T) {
 					calls++
 					return c.errs[min(calls, len(c.errs))-1]
 				})
-				if err == nil || !strings.Contains(err.Error(), "waited 300ms for it: ") || !strings.Contains(err.Error(), c.says) {
-					t.Errorf("%v, want %q", err, c.says)
+				if err == nil || !strings.Contains(err.Error(), "waited 300ms for it: ") || !strings.Contains(err.Error(), c.wantErr) {
+					t.Errorf("%v, want %q", err, c.wantErr)
 				}
 			})
 		})

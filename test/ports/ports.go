@@ -1,5 +1,5 @@
-// Package ports finds ports for servers of tests that have to be told one: a program
-// that takes no listener, or one that ends and comes back where it was.
+// Package ports finds ports for test servers that need a port number in advance: a program
+// that accepts no listener, or one that restarts on the same port.
 package ports
 
 import (
@@ -9,12 +9,11 @@ import (
 	"testing"
 )
 
-// The kernel's own choice, which connections and listeners without a wish are given,
-// begins at 32768 (ip_local_port_range), and that of Kubernetes for services at 30000.
-// Between these nobody is given a port by chance, however long it is not in use.
+// Ephemeral ports begin at 32768 (ip_local_port_range), and Kubernetes' node ports at 30000.
+// A port below both is never assigned by chance, however long it is unused.
 const from, to = 20000, 30000
 
-// Free is a port of the address that nobody has; "" is every address.
+// Free returns an unused port of the address; "" means every address.
 func Free(t testing.TB, address string) string {
 	t.Helper()
 	var last error

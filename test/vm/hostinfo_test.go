@@ -35,8 +35,8 @@ func factsOn(t *testing.T, kernel string) nodeview.Facts {
 	defer cancel()
 	got, err := vm.Machine{
 		Kernel:  filepath.Join(kernels(t), kernel),
-		Files:   map[string]string{"/bin/tell": self, kubeletDir: kubelet},
-		Command: []string{"/bin/tell", "facts"},
+		Files:   map[string]string{"/bin/guest": self, kubeletDir: kubelet},
+		Command: []string{"/bin/guest", "facts"},
 	}.Run(ctx)
 	if err != nil {
 		t.Fatal(err)
@@ -50,8 +50,8 @@ func factsOn(t *testing.T, kernel string) nodeview.Facts {
 
 const kubeletDir = "/var/lib/kubelet"
 
-// tellFacts runs in the machine.
-func tellFacts() error {
+// printFacts runs in the machine.
+func printFacts() error {
 	table := &mnt.Kernel{}
 	mounts, err := table.List()
 	if err != nil {
@@ -83,7 +83,7 @@ func TestOldKernelIsDetected(t *testing.T) {
 }
 
 // rowsAbout are verify's rows about the kernel, the mounts and kubelet, of a cluster
-// whose only agent tells these facts.
+// whose only agent reports these facts.
 func rowsAbout(f nodeview.Facts) []verify.Result {
 	var rows []verify.Result
 	for _, r := range verify.Evaluate(verify.Facts{Responses: verify.Fetched[[]verify.AgentResponse]{Value: []verify.AgentResponse{{

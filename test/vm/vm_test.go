@@ -24,11 +24,11 @@ func TestMain(m *testing.M) {
 	simnode.Main()
 	if len(os.Args) == 2 {
 		switch os.Args[1] {
-		case "tell":
-			tell()
+		case "environment":
+			printEnvironment()
 			os.Exit(3)
 		case "facts":
-			if err := tellFacts(); err != nil {
+			if err := printFacts(); err != nil {
 				fmt.Println(err)
 			}
 			os.Exit(0)
@@ -50,8 +50,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// tell runs in the machine.
-func tell() {
+// printEnvironment runs in the machine.
+func printEnvironment() {
 	var u unix.Utsname
 	if err := unix.Uname(&u); err != nil {
 		fmt.Println(err)
@@ -88,8 +88,8 @@ func TestCommandRunsOnAnotherKernelAndReturnsItsExitStatus(t *testing.T) {
 	defer cancel()
 	got, err := vm.Machine{
 		Kernel: filepath.Join(kernels(t), "5.10"), Modules: []string{"fuse"},
-		Files:   map[string]string{"/bin/tell": self, "/srv": tree},
-		Command: []string{"/bin/tell", "tell"},
+		Files:   map[string]string{"/bin/guest": self, "/srv": tree},
+		Command: []string{"/bin/guest", "environment"},
 	}.Run(ctx)
 	if err != nil {
 		t.Fatal(err)

@@ -86,7 +86,7 @@ func TestBothBuildsInstallAndTrimTheSame(t *testing.T) {
 	}
 }
 
-// An account that is there already, or whose number is, would be somebody else's.
+// An existing name or ID would belong to another account.
 func TestGitAccountHasAUniqueNameAndID(t *testing.T) {
 	make := func(passwd string) (made string, err error) {
 		dir := writeFiles(t, map[string]string{"etc/passwd": passwd, "etc/group": "root:x:0:\n", "etc/shadow": "root:*::::::::\n", "etc/gshadow": "root:*::\n"})

@@ -48,25 +48,25 @@ func ref(name string) secret.Ref {
 
 func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
 	a := &api{has: map[string]secret.Object{
-		"sandboxes/mine":   stored(canary, secret.OwnerReference{APIVersion: "apps/v1", Kind: "ReplicaSet", UID: "uid-9"}, pod("uid-1")),
-		"sandboxes/theirs": stored(canary, pod("uid-2")),
-		"sandboxes/nobody": stored(canary),
-		"sandboxes/set":    stored(canary, secret.OwnerReference{APIVersion: "apps/v1", Kind: "Pod", Name: "pod", UID: "uid-1"}),
-		"sandboxes/other":  stored(canary, secret.OwnerReference{APIVersion: "v1", Kind: "Node", Name: "pod", UID: "uid-1"}),
-		"sandboxes/forged": stored(canary, secret.OwnerReference{APIVersion: "v1", Kind: "Pod", Name: "the-creators", UID: "uid-1"}),
-		"sandboxes/blank":  stored(canary, pod("")),
-		"platform/mine2":   stored(canary, pod("uid-1")),
+		"sandboxes/mine":      stored(canary, secret.OwnerReference{APIVersion: "apps/v1", Kind: "ReplicaSet", UID: "uid-9"}, pod("uid-1")),
+		"sandboxes/theirs":    stored(canary, pod("uid-2")),
+		"sandboxes/ownerless": stored(canary),
+		"sandboxes/set":       stored(canary, secret.OwnerReference{APIVersion: "apps/v1", Kind: "Pod", Name: "pod", UID: "uid-1"}),
+		"sandboxes/other":     stored(canary, secret.OwnerReference{APIVersion: "v1", Kind: "Node", Name: "pod", UID: "uid-1"}),
+		"sandboxes/forged":    stored(canary, secret.OwnerReference{APIVersion: "v1", Kind: "Pod", Name: "the-creators", UID: "uid-1"}),
+		"sandboxes/blank":     stored(canary, pod("")),
+		"platform/mine2":      stored(canary, pod("uid-1")),
 	}}
 	r := &secret.Reader{Source: a}
 	data, err := r.Read(t.Context(), ref("mine"), "token")
 	if v, ok := data.Value("token"); err != nil || !ok || string(v) != canary {
 		t.Fatalf("the Pod's own: %v", err)
 	}
-	for name, says := range map[string]string{
-		"theirs": "does not belong", "nobody": "does not belong", "set": "does not belong", "other": "does not belong",
+	for name, reason := range map[string]string{
+		"theirs": "does not belong", "ownerless": "does not belong", "set": "does not belong", "other": "does not belong",
 		"forged": "does not belong", "blank": "does not belong", "mine2": "does not exist", "missing": "does not exist",
 	} {
-		refused(t, name, r, ref(name), says)
+		refused(t, name, r, ref(name), reason)
 	}
 	refused(t, "an absent copy", r, ref(secret.CopyName("uid-1", "keys")), `no copy of the Secret "keys": it must exist and have the label`)
 	refused(t, "a missing key", r, ref("mine"), `has no "other"`, "token", "other")
@@ -80,12 +80,12 @@ func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
 	refused(t, "forbidden", r, ref("mine"), "may not read Secrets in the namespace sandboxes: it needs a Role")
 }
 
-func refused(t *testing.T, what string, r *secret.Reader, ref secret.Ref, says string, keys ...string) {
+func refused(t *testing.T, what string, r *secret.Reader, ref secret.Ref, reason string, keys ...string) {
 	t.Helper()
 	data, err := r.Read(t.Context(), ref, keys...)
 	var refused *secret.RefusedError
-	if !errors.As(err, &refused) || !strings.Contains(refused.Reason, says) {
-		t.Errorf("%s: %v, want a refusal that says %q", what, err, says)
+	if !errors.As(err, &refused) || !strings.Contains(refused.Reason, reason) {
+		t.Errorf("%s: %v, want a refusal that contains %q", what, err, reason)
 	}
 	if _, ok := data.Value("token"); ok {
 		t.Errorf("%s: refused, and handed out all the same", what)

@@ -64,11 +64,13 @@ func start(ctx context.Context, log io.Writer) (*node, error) {
 		return nil, err
 	}
 	n := &node{sim: sim, names: grant.NamesFor(grant.DefaultPrefix), table: &mnt.Kernel{}, stop: func() error { return nil }}
-	if n.client, err = kubetest.NewClient(); err != nil {
+	n.client, err = kubetest.NewClient()
+	if err != nil {
 		return nil, errors.Join(err, n.Close())
 	}
 	n.writer = client.New(n.client.CoreV1(), n.names)
-	if n.sandbox, err = n.startPod(ctx, podName, podUID); err != nil {
+	n.sandbox, err = n.startPod(ctx, podName, podUID)
+	if err != nil {
 		return nil, errors.Join(err, n.Close())
 	}
 	if err := n.startAgent(ctx, slog.New(slog.NewTextHandler(log, nil))); err != nil {

@@ -28,7 +28,7 @@ func TestWrittenPagesPassTheCheck(t *testing.T) {
 func TestCheckNamesTheFirstLineThatDiffers(t *testing.T) {
 	dir := t.TempDir()
 	want := []page{{"a.md", "one\ntwo\nthree\n"}}
-	for name, test := range map[string]struct{ have, says string }{
+	for name, test := range map[string]struct{ have, wantErr string }{
 		"changed":   {"one\n2\nthree\n", "a.md:2 is stale\n  has:  2\n  want: two"},
 		"too short": {"one\ntwo", "a.md:3 is stale\n  has:  (end of file)\n  want: three"},
 		"too long":  {"one\ntwo\nthree\nfour\n", "a.md:4 is stale\n  has:  four"},
@@ -38,8 +38,8 @@ func TestCheckNamesTheFirstLineThatDiffers(t *testing.T) {
 				t.Fatal(err)
 			}
 			err := verify(dir, want)
-			if err == nil || !strings.Contains(err.Error(), test.says) {
-				t.Errorf("got %v, want it to say %q", err, test.says)
+			if err == nil || !strings.Contains(err.Error(), test.wantErr) {
+				t.Errorf("got %v, want it to contain %q", err, test.wantErr)
 			}
 		})
 	}
@@ -50,7 +50,7 @@ func TestCheckFindsMissingAndOrphanedPages(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "old.md"), fmt.Appendf(nil, "# Old\n\n"+generated, "old.go"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "hand.md"), []byte("# Written by somebody\n"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "hand.md"), []byte("# Written by hand\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	err := verify(dir, []page{{"new.md", "text\n"}})
@@ -58,7 +58,7 @@ func TestCheckFindsMissingAndOrphanedPages(t *testing.T) {
 		t.Fatal("nothing found")
 	}
 	if strings.Contains(err.Error(), "hand.md") {
-		t.Errorf("a page that is nobody's but its author's is named: %v", err)
+		t.Errorf("a handwritten page is reported: %v", err)
 	}
 	for _, name := range []string{"old.md", "new.md"} {
 		if !strings.Contains(err.Error(), name) {
@@ -82,7 +82,7 @@ func TestEveryKindAndCodeHasARow(t *testing.T) {
 			t.Errorf("no row for the code %s", c.Code)
 		}
 		if final := map[bool]string{true: "no", false: "yes"}[c.Transient]; !strings.Contains(codes, c.Remedy+" | "+final+" |\n") {
-			t.Errorf("the row of the code %s does not say whether it is final: %s", c.Code, final)
+			t.Errorf("the row of the code %s does not show whether it is final: %s", c.Code, final)
 		}
 	}
 }
@@ -156,7 +156,7 @@ func TestEveryCommandHasASectionWithItsFlagsAndExamples(t *testing.T) {
 		}
 	}
 	if strings.Contains(text, "secret") || strings.Contains(text, "--help") {
-		t.Errorf("what nobody needs to read is there:\n%s", text)
+		t.Errorf("the page has text that should be left out:\n%s", text)
 	}
 }
 

@@ -92,16 +92,16 @@ func TestAContainerSeesNothingOfTheHost(t *testing.T) {
 	}
 }
 
-// Whoever looks for what a Pod has open must not come upon the program and the
-// standard streams of the test, on the disk that the test's own folders lie on.
+// A scan of a Pod's open files must not find the test's binary or standard streams, which are on
+// the same disk as the test's directories.
 func TestAContainerHoldsNothingThatNoMountTableShows(t *testing.T) {
 	// Opened as the shell opens it that redirects the tests' output: by way of the
 	// machine's own mount namespace.
-	said, err := os.Create(fmt.Sprintf("/proc/%d/root%s/stderr", os.Getppid(), t.TempDir()))
+	redirected, err := os.Create(fmt.Sprintf("/proc/%d/root%s/stderr", os.Getppid(), t.TempDir()))
 	check(t, err)
-	defer said.Close()
+	defer redirected.Close()
 	stderr := os.Stderr
-	os.Stderr = said
+	os.Stderr = redirected
 	t.Cleanup(func() { os.Stderr = stderr })
 	n := newNode(t, simnode.Options{})
 	c := startContainer(t, newPod(t, n), simnode.ContainerOptions{})
@@ -109,7 +109,7 @@ func TestAContainerHoldsNothingThatNoMountTableShows(t *testing.T) {
 	check(t, err)
 
 	devs := make(map[mnt.Dev]bool)
-	for _, path := range []string{"/proc/self/exe", said.Name()} {
+	for _, path := range []string{"/proc/self/exe", redirected.Name()} {
 		var stx unix.Statx_t
 		check(t, unix.Statx(unix.AT_FDCWD, path, 0, unix.STATX_TYPE, &stx))
 		devs[mnt.Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}] = true
@@ -270,7 +270,7 @@ func TestAPinKeepsAMountAfterItIsUnmounted(t *testing.T) {
 	if err := c.PinPrivate("/"); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("a second pin: %v", err)
 	}
-	check(t, unix.Unmount(on, 0)) // nobody is in the way, and nothing says that one keeps it
+	check(t, unix.Unmount(on, 0)) // succeeds, with no sign that the pin keeps a copy
 	if _, err := c.ReadFile("/mnt/datalayer/t/f"); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the container still reads it: %v", err)
 	}
@@ -283,7 +283,7 @@ func TestAPinKeepsAMountAfterItIsUnmounted(t *testing.T) {
 	}
 	check(t, c.Unpin())
 	if _, err := c.PinRead("/mnt/datalayer/t/f"); !errors.Is(err, simnode.ErrExited) {
-		t.Errorf("after its end the pin answers: %v", err)
+		t.Errorf("reading after Unpin: %v", err)
 	}
 }
 
@@ -295,8 +295,8 @@ func TestAContainerWithAUserNamespaceSeesOtherOwners(t *testing.T) {
 	check(t, os.Chown(home, 1000, 100))
 	grant(t, p, home, "t", 0)
 	read(t, c, "/mnt/datalayer/t/f", "content of home")
-	const nobody = 65534
-	if info, err := c.Stat("/mnt/datalayer/t"); err != nil || info.UID != nobody || info.GID != nobody {
+	const overflowID = 65534
+	if info, err := c.Stat("/mnt/datalayer/t"); err != nil || info.UID != overflowID || info.GID != overflowID {
 		t.Errorf("the folder is %+v, %v", info, err)
 	}
 	if err := c.AsUser(1000, 100).WriteFile("/mnt/datalayer/t/new", nil, 0o644); !errors.Is(err, unix.EACCES) {
@@ -316,7 +316,7 @@ func TestAnOperationThatHangsDelaysNoOther(t *testing.T) {
 	grant(t, p, dir, "t", 0)
 	hung := make(chan error)
 	go func() {
-		_, err := c.ReadFile("/mnt/datalayer/t/fifo") // nobody writes
+		_, err := c.ReadFile("/mnt/datalayer/t/fifo") // blocks: the FIFO has no writer
 		hung <- err
 	}()
 	for range 100 {
@@ -340,7 +340,7 @@ func TestKillingAContainerKillsAllItsProcesses(t *testing.T) {
 		awaitEnd(t, pid, fd)
 	}
 	if _, err := c.ReadDir("/"); !errors.Is(err, simnode.ErrExited) {
-		t.Errorf("it answers: %v", err)
+		t.Errorf("got: %v", err)
 	}
 	check(t, c.Stop())
 	// The Pod's next container is not troubled by it.

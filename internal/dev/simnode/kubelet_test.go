@@ -20,7 +20,7 @@ func TestTearingDownAMemoryVolumeStopsAtAGrant(t *testing.T) {
 	on := grant(t, p, dir, "t", 0)
 	how, err := p.TearDownVolume()
 	if how != "tmpfs" || !errors.Is(err, unix.EBUSY) {
-		t.Errorf("with a grant standing: %q, %v", how, err)
+		t.Errorf("with a grant mounted: %q, %v", how, err)
 	}
 	if _, err := os.Stat(filepath.Join(on, "f")); err != nil {
 		t.Error(err)
@@ -44,8 +44,8 @@ func TestEachTearDownUnmountsAMemoryVolumeOnce(t *testing.T) {
 	n := newNode(t, simnode.Options{})
 	p := newPod(t, n)
 	check(t, unix.Mount("stacked", p.VolumePath(), "tmpfs", 0, ""))
-	// The first takes what is stacked on kubelet's own tmpfs, and cannot remove a
-	// directory on which that still stands.
+	// The first teardown unmounts what is stacked on kubelet's own tmpfs, and cannot remove
+	// the directory, where that tmpfs is still mounted.
 	if how, err := p.TearDownVolume(); how != "tmpfs" || !errors.Is(err, unix.EBUSY) {
 		t.Errorf("the first: %q, %v", how, err)
 	}
@@ -68,7 +68,7 @@ func TestTearingDownADiskVolumeDeletesThroughAGrant(t *testing.T) {
 	dir := folder(t, n, "a")
 	on := grant(t, p, dir, "t", 0)
 	if how, err := p.TearDownVolume(); how != "disk" || !errors.Is(err, unix.EBUSY) {
-		t.Errorf("with a grant standing: %q, %v", how, err)
+		t.Errorf("with a grant mounted: %q, %v", how, err)
 	}
 	if _, err := os.Stat(filepath.Join(dir, "f")); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the loss that memory-backed volumes prevent does not happen: %v", err)
@@ -108,7 +108,7 @@ func TestTheWalkForFSGroupChangesWhatIsMountedInTheVolume(t *testing.T) {
 		t.Errorf("the walk followed a symlink: %v, %v", info.Mode(), err)
 	}
 
-	// It goes on where it is refused, and says so.
+	// The walk continues after a failure, and reports it.
 	check(t, unix.Unmount(on, 0))
 	check(t, os.Chmod(key, 0o600))
 	grant(t, p, dir, "t", unix.MOUNT_ATTR_RDONLY)

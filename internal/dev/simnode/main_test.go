@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// victimEnv makes the test binary a program that makes a node, says which
+// victimEnv makes the test binary a program that makes a node, prints which
 // processes it has, and waits to be killed.
 const victimEnv = "SIMNODE_TEST_VICTIM"
 

@@ -39,10 +39,10 @@ func TestEnterGivesTheProgramANamespaceNothingLeaksOutOf(t *testing.T) {
 
 func TestAProcessStartedForAnUnknownRoleFails(t *testing.T) {
 	cmd := exec.Command("/proc/self/exe")
-	cmd.Env = append(os.Environ(), "NODE_MOUNTS_SIMNODE_ROLE=nobody")
+	cmd.Env = append(os.Environ(), "NODE_MOUNTS_SIMNODE_ROLE=no-such-role")
 	out, err := cmd.CombinedOutput()
 	var exit *exec.ExitError
-	if !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(string(out), "nobody") {
+	if !errors.As(err, &exit) || exit.ExitCode() != 1 || !strings.Contains(string(out), "no-such-role") {
 		t.Errorf("it ended with %v and wrote %q", err, out)
 	}
 }
@@ -123,7 +123,7 @@ func TestCloseNamesAMountThatIsInUseAndDetachesIt(t *testing.T) {
 	defer f.Close()
 	err = n.Close()
 	if err == nil || !strings.Contains(err.Error(), n.Claim+" (tmpfs") || !strings.Contains(err.Error(), "busy") {
-		t.Errorf("Close says %v", err)
+		t.Errorf("Close returned %v", err)
 	}
 	if after := ownMounts(t); after != before {
 		t.Errorf("%d mounts before, %d after", before, after)
@@ -191,7 +191,7 @@ func startProgram(t *testing.T, path, temp string) *program {
 	})}
 	t.Cleanup(p.end)
 	if err := json.NewDecoder(stdout).Decode(&p.pids); err != nil || len(p.pids) != 5 || p.pids[0] != cmd.Process.Pid {
-		t.Fatalf("the program (pid %d) says it has %v, %v", cmd.Process.Pid, p.pids, err)
+		t.Fatalf("the program (pid %d) reported %v, %v", cmd.Process.Pid, p.pids, err)
 	}
 	return p
 }

@@ -170,7 +170,8 @@ func (w *worker) prepare(req request) (response, error) {
 	p := &program{sock: ours}
 	cmd := role(self, roleExec, req.Argv[0], theirs)
 	cmd.Stdout, cmd.Stderr = &p.out, &p.out
-	if p.child, err = start(cmd); err != nil {
+	p.child, err = start(cmd)
+	if err != nil {
 		ours.Close()
 		return response{}, fmt.Errorf("starting a process: %w", err)
 	}

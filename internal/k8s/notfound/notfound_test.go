@@ -54,15 +54,15 @@ func TestOnlyAnAPIServersNotFoundForTheObjectIsConfirmed(t *testing.T) {
 				t.Fatal("no error")
 			}
 			if got := notfound.IsConfirmed(fmt.Errorf("get: %w", err), "pods", "p"); got != c.want {
-				t.Errorf("Said(%v) = %v", err, got)
+				t.Errorf("IsConfirmed(%v) = %v", err, got)
 			}
 		})
 	}
 	if notfound.IsConfirmed(errors.New("p not found"), "pods", "p") || notfound.IsConfirmed(nil, "pods", "p") {
-		t.Error("another error, or none, says it")
+		t.Error("nil or an unrelated error is confirmed")
 	}
 	if !notfound.IsConfirmed(apierrors.NewNotFound(schema.GroupResource{Resource: "pods"}, "p"), "pods", "p") {
-		t.Error("an API server's error does not say it")
+		t.Error("an API server's NotFound is not confirmed")
 	}
 }
 
@@ -86,6 +86,6 @@ func TestARateLimiterErrorCountsAsThrottled(t *testing.T) {
 		t.Errorf("the server was asked %d times: %v", asked, err)
 	}
 	if notfound.IsThrottled(nil) || notfound.IsThrottled(context.DeadlineExceeded) {
-		t.Error("another error, or none, says it")
+		t.Error("nil or an unrelated error counts as throttled")
 	}
 }

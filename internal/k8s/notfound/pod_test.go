@@ -22,7 +22,7 @@ func TestGetPodReturnsTheRequestedPodOrClassifiesTheError(t *testing.T) {
 		code int
 		body string
 		gone bool  // an API server's word
-		want error // nil is another one, of the API, where code says so
+		want error // nil with an error code means any other API error
 	}{
 		"the Pod":                            {200, fmt.Sprintf(pod, "p", "ns", "u"), false, nil},
 		"another Pod":                        {200, fmt.Sprintf(pod, "q", "ns", "u"), false, notfound.ErrUnexpectedObject},
@@ -32,7 +32,7 @@ func TestGetPodReturnsTheRequestedPodOrClassifiesTheError(t *testing.T) {
 		"an API server that has none":        {404, fmt.Sprintf(status, "p", "pods"), true, nil},
 		"a load balancer's page":             {404, "<html>404 Not Found</html>", false, notfound.ErrUnconfirmed},
 		"an API server about something else": {404, fmt.Sprintf(status, "p", "nodes"), false, notfound.ErrUnconfirmed},
-		"an API server that may not tell":    {403, `{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"Forbidden","code":403}`, false, nil},
+		"an API server that denies access":   {403, `{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"Forbidden","code":403}`, false, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

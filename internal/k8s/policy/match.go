@@ -148,7 +148,8 @@ func imageSegments(reference string) (path []string, version string) {
 	if len(path) < 2 || !strings.ContainsAny(path[0], ".:") && path[0] != "localhost" && path[0] == strings.ToLower(path[0]) {
 		path = slices.Insert(path, 0, hub)
 	}
-	if path[0] = strings.ToLower(path[0]); path[0] == "index."+hub {
+	path[0] = strings.ToLower(path[0])
+	if path[0] == "index."+hub {
 		path[0] = hub
 	}
 	if path[0] == hub && len(path) == 2 && path[1] != anySegments {

@@ -18,7 +18,7 @@ func TestAContainersOwnSharedMountReachesTheNodeOnlyInItsPeerGroup(t *testing.T)
 	}{
 		"the node shares both":                 {"1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n" + rest, nodeview.Shared, nodeview.Shared},
 		"the node made all private since":      {"1 0 8:1 / / rw - ext4 /dev/sda1 rw\n3 1 8:1 /k /var/lib/kubelet rw - ext4 /dev/sda1 rw\n", nodeview.Private, nodeview.Private},
-		"the node made it shared anew":         {"1 0 8:1 / / rw shared:20 - ext4 /dev/sda1 rw\n" + rest, nodeview.Shared, nodeview.Private},
+		"the node made it shared again":        {"1 0 8:1 / / rw shared:20 - ext4 /dev/sda1 rw\n" + rest, nodeview.Shared, nodeview.Private},
 		"the node mounted another thing there": {"1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n4 1 8:9 / /var/lib/kubelet rw shared:8 - ext4 /dev/sdb rw\n", nodeview.Private, nodeview.Shared},
 		"the node hid it since":                {"1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n" + rest + "4 3 8:9 / /var/lib/kubelet rw - ext4 /dev/sdb rw\n", nodeview.Private, nodeview.Shared},
 		"its path is a link on the node":       {"1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n4 1 8:1 /k /data/kubelet rw shared:7 - ext4 /dev/sda1 rw\n", nodeview.Shared, nodeview.Shared},

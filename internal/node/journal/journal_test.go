@@ -133,7 +133,7 @@ func TestARecordThatCannotBeReadIsSetAsideAndCostsNoOther(t *testing.T) {
 	}
 }
 
-// One byte is enough for a name that nobody reads, and then the field is missing.
+// One flipped byte turns a field's name into an unknown one, so the field is missing.
 func TestARecordThatNoAgentWritesIsSetAside(t *testing.T) {
 	for name, c := range map[string]struct{ was, is string }{
 		"a grant without a target":       {`"mounts":[{"target"`, `"mounts":[{"tbrget"`},

@@ -77,9 +77,9 @@ func TestAProcessThatIsKilledLeavesNoLock(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	var says string
-	if _, err := fmt.Fscanln(out, &says); err != nil || says != "<nil>" {
-		t.Errorf("it says %q, %v", says, err)
+	var result string
+	if _, err := fmt.Fscanln(out, &result); err != nil || result != "<nil>" {
+		t.Errorf("the child printed %q, %v", result, err)
 	}
 	if _, err := journal.Open(dir); !errors.Is(err, journal.ErrLocked) {
 		t.Errorf("while it runs: %v, want ErrLocked", err)

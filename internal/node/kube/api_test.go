@@ -113,7 +113,7 @@ func TestAStatusTouchesNoOtherAnnotation(t *testing.T) {
 	}
 	after, pod := stored(t, client, "sandbox")
 	if pod.Ready == nil || *pod.Ready != "{}" {
-		t.Errorf("the answer is %v", pod.Ready)
+		t.Errorf("the status is %v", pod.Ready)
 	}
 	if err := c.WriteStatus(t.Context(), pod, nil); err != nil {
 		t.Fatal(err)
@@ -123,7 +123,7 @@ func TestAStatusTouchesNoOtherAnnotation(t *testing.T) {
 		t.Errorf("annotations are %v, were %v", removed.Annotations, before.Annotations)
 	}
 	if !equality.Semantic.DeepEqual(after.Spec, before.Spec) || !equality.Semantic.DeepEqual(after.Status, before.Status) {
-		t.Error("the answer changed more than an annotation")
+		t.Error("the status write changed more than an annotation")
 	}
 }
 
@@ -161,7 +161,7 @@ func TestARejectedStatusDistinguishesAConflictFromADeletedPod(t *testing.T) {
 		{"the uid is immutable", func(_ *testing.T, client *kubetest.Client) {
 			failing(client, "patch", invalid(field.NewPath("metadata", "uid")))
 		}, agent.ErrPodNotFound},
-		{"the answer is invalid", func(_ *testing.T, client *kubetest.Client) {
+		{"the status is invalid", func(_ *testing.T, client *kubetest.Client) {
 			failing(client, "patch", invalid(field.NewPath("metadata", "annotations")))
 		}, nil},
 		{"a conflict, and then the API is gone", func(_ *testing.T, client *kubetest.Client) {
@@ -181,7 +181,7 @@ func TestARejectedStatusDistinguishesAConflictFromADeletedPod(t *testing.T) {
 			c.change(t, client)
 			err := newController(t, client, io.Discard).WriteStatus(ctx, pod, ptr.To("{}"))
 			if err == nil {
-				t.Fatal("the answer was written")
+				t.Fatal("the status was written")
 			}
 			for _, sentinel := range []error{agent.ErrConflict, agent.ErrPodNotFound} {
 				if got, want := errors.Is(err, sentinel), errors.Is(c.want, sentinel); got != want {
@@ -190,7 +190,7 @@ func TestARejectedStatusDistinguishesAConflictFromADeletedPod(t *testing.T) {
 			}
 			if now, err := client.CoreV1().Pods("runtimes").Get(ctx, "sandbox", metav1.GetOptions{}); err == nil {
 				if _, ok := now.Annotations[testNames().Ready]; ok {
-					t.Error("a refused answer was stored")
+					t.Error("a rejected status was stored")
 				}
 			}
 		})
@@ -207,7 +207,7 @@ func TestAStatusWithoutAVersionIsNotSent(t *testing.T) {
 		{Namespace: pod.Namespace, Name: pod.Name, ResourceVersion: pod.ResourceVersion},
 	} {
 		if err := c.WriteStatus(t.Context(), p, nil); err == nil {
-			t.Errorf("Answer(%+v) succeeded", p)
+			t.Errorf("WriteStatus(%+v) succeeded", p)
 		}
 	}
 	if n := len(client.Actions()); n != 0 {
@@ -286,7 +286,7 @@ func TestADeniedStatusWriteIsReported(t *testing.T) {
 		name  string
 		first error
 		then  func(client *kubetest.Client)
-		want  bool // that answers cannot be written
+		want  bool // a report that statuses cannot be written
 	}{
 		{"without the right", noRight, nil, true},
 		{"with a token that is not accepted", apierrors.NewUnauthorized("expired"), nil, true},
@@ -320,7 +320,7 @@ func TestADeniedStatusWriteIsReported(t *testing.T) {
 				return
 			}
 			if text := err.Error(); !strings.Contains(text, "runtimes") || !strings.Contains(text, "pods: patch") {
-				t.Errorf("it says %q", text)
+				t.Errorf("the report is %q", text)
 			}
 			if err := controller.pods[""].GetStore().Delete(watched); err != nil {
 				t.Fatal(err)
@@ -332,8 +332,8 @@ func TestADeniedStatusWriteIsReported(t *testing.T) {
 	}
 }
 
-// notAnAPIServer are answers that a client reads as "not found" or as an empty
-// object, and that no API server gave.
+// notAnAPIServer returns responses that a client reads as "not found" or as an empty
+// object, but that come from something other than an API server.
 func notAnAPIServer() map[string]http.HandlerFunc {
 	page := func(code int, kind, body string) http.HandlerFunc {
 		return func(w http.ResponseWriter, _ *http.Request) {
@@ -343,20 +343,20 @@ func notAnAPIServer() map[string]http.HandlerFunc {
 		}
 	}
 	return map[string]http.HandlerFunc{
-		"a load balancer's page":   page(http.StatusNotFound, "text/html", "<html>404 Not Found</html>"),
-		"a gateway's JSON":         page(http.StatusNotFound, "application/json", `{"message":"no route matched"}`),
-		"a 404 without a word":     page(http.StatusNotFound, "", ""),
-		"an empty document":        page(http.StatusOK, "application/json", `{}`),
-		"somebody else's document": page(http.StatusOK, "application/json", `{"status":"ok"}`),
+		"a load balancer's page":     page(http.StatusNotFound, "text/html", "<html>404 Not Found</html>"),
+		"a gateway's JSON":           page(http.StatusNotFound, "application/json", `{"message":"no route matched"}`),
+		"a 404 without a word":       page(http.StatusNotFound, "", ""),
+		"an empty document":          page(http.StatusOK, "application/json", `{}`),
+		"another service's document": page(http.StatusOK, "application/json", `{"status":"ok"}`),
 		"another Kubernetes object": page(http.StatusNotFound, "application/json",
 			`{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"NotFound","code":404,"details":{"name":"other","kind":"pods"}}`),
 	}
 }
 
 func TestOnlyARealAPIServerConfirmsAbsence(t *testing.T) {
-	for name, answer := range notAnAPIServer() {
+	for name, handler := range notAnAPIServer() {
 		t.Run(name, func(t *testing.T) {
-			server := httptest.NewServer(answer)
+			server := httptest.NewServer(handler)
 			defer server.Close()
 			client, err := Connect(kubeconfig(t, server.URL), "test")
 			if err != nil {
@@ -370,7 +370,7 @@ func TestOnlyARealAPIServerConfirmsAbsence(t *testing.T) {
 			}
 			pod := plan.Pod{UID: "uid-1", Namespace: "runtimes", Name: "sandbox", ResourceVersion: "41"}
 			if err := c.WriteStatus(t.Context(), pod, ptr.To("{}")); err == nil || errors.Is(err, agent.ErrPodNotFound) {
-				t.Errorf("Answer = %v", err)
+				t.Errorf("WriteStatus = %v", err)
 			}
 		})
 	}

@@ -25,7 +25,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// reconciler records the passes and does in each what act says.
+// reconciler records each reconcile and calls act in it.
 type reconciler struct {
 	act func(ctx context.Context, uid string, pass int) (time.Duration, error)
 
@@ -313,7 +313,7 @@ func TestAPanicForOnePodDoesNotAffectOthers(t *testing.T) {
 	client := newAPI(t, runtimePod("bad", "uid-bad"), runtimePod("good", "uid-good"))
 	r, log := &reconciler{act: func(_ context.Context, uid string, _ int) (time.Duration, error) {
 		if uid == "uid-bad" {
-			panic("an index out of range, say")
+			panic("index out of range")
 		}
 		return 0, nil
 	}}, &journal{}

@@ -90,7 +90,7 @@ func conversions() []conversion {
 			func(w *plan.Pod) { w.Grant = ptr.To("") },
 		},
 		{
-			"an answer",
+			"a status",
 			func(p *corev1.Pod) { p.Annotations[testNames().Ready] = "{}" },
 			func(w *plan.Pod) { w.Ready = ptr.To("{}") },
 		},
@@ -268,7 +268,7 @@ func TestTheInformersCopyOfAPodHasTheSameFactsAndNothingElse(t *testing.T) {
 		t.Errorf("the copy keeps what nothing reads: %+v", s)
 	}
 	if _, ok := s.Annotations["other"]; ok {
-		t.Error("the copy keeps an annotation of somebody else")
+		t.Error("the copy keeps an unrelated annotation")
 	}
 }
 

@@ -46,7 +46,7 @@ func TestASecretIsReadWithItsOwnersAndErrorsAreClassified(t *testing.T) {
 		client.PrependReactor("get", "secrets", func(clienttesting.Action) (bool, runtime.Object, error) { return true, nil, c.api })
 		_, err := source.Secret(t.Context(), "sandboxes", "mine")
 		if !errors.Is(err, c.api) || c.want != nil && !errors.Is(err, c.want) || c.want == nil && (errors.Is(err, secret.ErrForbidden) || errors.Is(err, secret.ErrNotFound)) {
-			t.Errorf("%v is answered by %v", c.api, err)
+			t.Errorf("the API error %v was returned as %v", c.api, err)
 		}
 	}
 }

@@ -66,7 +66,7 @@ func TestTheSupervisorIsTheOnlyLivePodOfItsNamespace(t *testing.T) {
 	k := &Supervisor{Client: client, Namespace: "system", Selector: "app=supervisor", Node: "node-a", Kubelet: kubelet}
 	if conn, err := k.Dial(t.Context()); err == nil {
 		_ = conn.Close()
-		t.Fatal("something other than the supervisor was believed")
+		t.Fatal("something other than the supervisor was trusted")
 	}
 	listenAt(t, kubelet, "new")
 	for range 2 { // the second knows the Pod from the first

@@ -30,14 +30,13 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// server is a filesystem with one folder, of which the kernel may keep everything for
-// an hour: its attributes, its names, and that it can be opened. A client of NFS
-// keeps the same for as long as its options say.
+// server is a filesystem with one directory, whose attributes, entries and open permission the kernel
+// may cache for an hour. An NFS client caches the same for as long as its mount options allow.
 type server struct {
 	fs.Inode
 	asked atomic.Int32
-	fails atomic.Int32                  // the errno of every answer, 0: none fails
-	gate  atomic.Pointer[chan struct{}] // nil, or what an answer waits for
+	fails atomic.Int32                  // the errno of every response, 0: none fails
+	gate  atomic.Pointer[chan struct{}] // nil, or what a response waits for
 }
 
 var _ = (interface {
@@ -46,7 +45,7 @@ var _ = (interface {
 	fs.NodeReaddirer
 })((*server)(nil))
 
-func (s *server) answers() syscall.Errno {
+func (s *server) respond() syscall.Errno {
 	s.asked.Add(1)
 	if gate := s.gate.Load(); gate != nil {
 		<-*gate
@@ -56,7 +55,7 @@ func (s *server) answers() syscall.Errno {
 
 func (s *server) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
 	out.Mode, out.Nlink = syscall.S_IFDIR|0o755, 2
-	return s.answers()
+	return s.respond()
 }
 
 // OpendirHandle has the kernel open folders by itself from now on.
@@ -66,7 +65,7 @@ func (s *server) OpendirHandle(context.Context, uint32) (fs.FileHandle, uint32, 
 }
 
 func (s *server) Readdir(context.Context) (fs.DirStream, syscall.Errno) {
-	if errno := s.answers(); errno != 0 {
+	if errno := s.respond(); errno != 0 {
 		return nil, errno
 	}
 	return fs.NewListDirStream([]fuse.DirEntry{{Name: "a", Mode: syscall.S_IFDIR, Ino: 2}}), 0
@@ -99,15 +98,15 @@ func (s *server) mounted(t *testing.T) (in string) {
 	return in
 }
 
-// asks asks as a pass does that looks after what stands.
-func asks(t *testing.T, in string, bound time.Duration) error {
+// asks probes the storage as a reconcile does for an existing mount.
+func asks(t *testing.T, in string, timeout time.Duration) error {
 	t.Helper()
 	root, err := beneath.OpenRoot(filepath.Join(in, "target"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer root.Close()
-	return deadline.DoWithDup(t.Context(), &deadline.Budget{}, bound, root, mountcheck.Stat)
+	return deadline.DoWithDup(t.Context(), &deadline.Budget{}, timeout, root, mountcheck.Stat)
 }
 
 func reads(t *testing.T, in string) error {
@@ -129,8 +128,8 @@ func TestAProbeBypassesTheClientCache(t *testing.T) {
 		t.Fatalf("reading it again asks the server %d times, %v: the test shows nothing", s.asked.Load()-before, err)
 	}
 	for name, prove := range map[string]func() error{
-		"a source":         func() error { return reads(t, in) },
-		"a standing mount": func() error { return asks(t, in, time.Minute) },
+		"a source":          func() error { return reads(t, in) },
+		"an existing mount": func() error { return asks(t, in, time.Minute) },
 	} {
 		before := s.asked.Load()
 		if err := prove(); err != nil || s.asked.Load() == before {
@@ -140,10 +139,10 @@ func TestAProbeBypassesTheClientCache(t *testing.T) {
 	for errno, want := range map[unix.Errno]error{unix.EIO: unix.EIO, unix.EACCES: unix.EACCES, unix.ESTALE: mountcheck.ErrDeleted} {
 		s.fails.Store(int32(errno))
 		if err := reads(t, in); !errors.Is(err, want) {
-			t.Errorf("a server that says %v: %v, expected %v", errno, err, want)
+			t.Errorf("a server that returns %v: %v, expected %v", errno, err, want)
 		}
 		if err := asks(t, in, time.Minute); !errors.Is(err, want) {
-			t.Errorf("a server that says %v, of a standing mount: %v, expected %v", errno, err, want)
+			t.Errorf("a server that returns %v, for an existing mount: %v, expected %v", errno, err, want)
 		}
 	}
 }
@@ -156,7 +155,7 @@ func TestAHungServerIsDetectedDespiteTheClientCache(t *testing.T) {
 	err := asks(t, in, 100*time.Millisecond)
 	close(gate)
 	if !errors.Is(err, deadline.ErrHung) {
-		t.Errorf("it says %v", err)
+		t.Errorf("got %v", err)
 	}
 }
 

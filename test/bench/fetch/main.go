@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	nobody = 65534 // who runs git
-	use    = "bench/target"
+	gitUser = 65534
+	use     = "bench/target"
 )
 
 // owner is whose the checkouts are.
@@ -34,9 +34,9 @@ func main() {
 	}
 }
 
-// run keeps a store in a folder, and trusts a server. It reads addresses and commits;
-// each is answered with the nanoseconds that the checkout took and where it is. On
-// the next line, whatever it says, the checkout is removed.
+// run opens a store in a directory and trusts one server. For each line with a URL and a commit,
+// it prints the nanoseconds that the checkout took and its path. The next line of input, whatever
+// its content, removes the checkout.
 func run(args []string, in io.Reader, out io.Writer) error {
 	if len(args) != 3 {
 		return errors.New("usage: fetch FOLDER CERTIFICATE-FILE ADDRESS:PORT")
@@ -53,7 +53,7 @@ func run(args []string, in io.Reader, out io.Writer) error {
 	limits.IdleBytes = 0
 	ctx := context.Background()
 	store, err := checkout.Open(ctx, checkout.Config{
-		Root: args[0], BootID: "bench", User: nobody, Group: nobody, Owner: owner(), CA: ca,
+		Root: args[0], BootID: "bench", User: gitUser, Group: gitUser, Owner: owner(), CA: ca,
 		Limits: limits, Network: checkout.AddressPolicy{Allow: []netip.AddrPort{server}},
 	})
 	if err != nil {

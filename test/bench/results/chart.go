@@ -15,7 +15,7 @@ const (
 	taskHeight           = 30
 )
 
-// A chart has its own background, because an <img> cannot tell whether the page is light or dark.
+// A chart has its own background, because an <img> cannot detect whether the page is light or dark.
 const (
 	background, border     = "#f6f8fa", "#d0d7de"
 	textColor, footerColor = "#1f2328", "#59636e"

@@ -24,7 +24,7 @@ const (
 type Part struct {
 	// Name identifies the part in the data file, and names its chart's file.
 	Name string `json:"name"`
-	// Machine says where and when it was measured.
+	// Machine describes where and when it was measured.
 	Machine string `json:"machine"`
 	// Chart is the part's headline, or nil.
 	Chart *Chart `json:"chart,omitempty"`

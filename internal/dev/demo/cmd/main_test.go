@@ -87,7 +87,7 @@ func startHalfway(t *testing.T, p *process) (output *os.File) {
 	const page = 4096
 	size, err := unix.FcntlInt(in.Fd(), unix.F_SETPIPE_SZ, page)
 	must(t, err)
-	const room = 400 // for what is said before the first step has been shown
+	const room = 400 // for the output before the first step
 	_, err = in.Write(make([]byte, size-room))
 	must(t, err)
 	p.Stdout = in
@@ -178,7 +178,7 @@ func TestAStartupFailureIsReportedOnce(t *testing.T) {
 	must(t, p.Start())
 	p.mustEnd(t, 1, "error: creating a node: stat /nowhere: no such file or directory\n")
 
-	// Built under a strict umask, nobody but root could run it.
+	// Built under a strict umask, only root could run it.
 	must(t, os.Chmod("/proc/self/exe", 0o755))
 	p = newProcess(t)
 	cache := t.TempDir() // a library of the tests makes a folder there
@@ -190,8 +190,7 @@ func TestAStartupFailureIsReportedOnce(t *testing.T) {
 		"hint: run it as root, in a container with --privileged\n")
 }
 
-// id stands in for the one of a user who is not root, and the compiler for one that
-// must not run.
+// A fake id simulates a user who is not root, and a fake compiler detects being run.
 func TestMakeDemoChecksForRootBeforeItCompiles(t *testing.T) {
 	bin := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(bin, "id"), []byte("#!/bin/sh\necho 1000\n"), 0o755))

@@ -128,9 +128,9 @@ func (w *world) tries() (out tried) {
 	w.open(nil, func(c *checkout.Config) {
 		c.Git, c.Limits.Bytes, c.Limits.Memory = newProbe(w.t), fileSize, memory
 	})
-	said := checkout.RunJobForTest(w.t, w.store, "try")
-	if err := json.Unmarshal([]byte(said), &out); err != nil {
-		w.t.Fatalf("%v: %s", err, said)
+	output := checkout.RunJobForTest(w.t, w.store, "try")
+	if err := json.Unmarshal([]byte(output), &out); err != nil {
+		w.t.Fatalf("%v: %s", err, output)
 	}
 	return out
 }
@@ -163,8 +163,7 @@ func TestGitIsTheOOMKillersFirstChoice(t *testing.T) {
 	}
 }
 
-// The arguments of every process are readable for everybody, and the agent's /proc is
-// the whole node's.
+// Every process's arguments are world-readable, and the agent's /proc shows the whole node.
 func TestGitSeesNoProcessButItsOwn(t *testing.T) {
 	if n := newWorld(t).tries().Seen; n != 1 {
 		t.Errorf("git sees %d processes, of %d here", n, len(processes()))
@@ -174,8 +173,8 @@ func TestGitSeesNoProcessButItsOwn(t *testing.T) {
 func TestAKernelWithoutLandlockIsLogged(t *testing.T) {
 	w := newWorld(t)
 	w.open(nil)
-	if said := strings.Contains(w.log.String(), "Landlock"); said == hasLandlock() {
-		t.Errorf("the kernel has it: %v, and the log says %q", hasLandlock(), w.log.String())
+	if logged := strings.Contains(w.log.String(), "Landlock"); logged == hasLandlock() {
+		t.Errorf("the kernel has it: %v, and the log is %q", hasLandlock(), w.log.String())
 	}
 }
 
@@ -184,12 +183,11 @@ func hasLandlock() bool {
 	return errno == 0 && abi >= 2
 }
 
-// fencelessVariable holds the errno by which the kernel says that it has no Landlock.
+// fencelessVariable holds the errno that a kernel without Landlock returns.
 const fencelessVariable = "NODE_MOUNTS_TEST_FENCELESS"
 
-// A kernel before 5.13 does not know the call, and one that was started without
-// Landlock refuses it. Here a filter answers in the kernel's place, and what holds with
-// the fence is asked again without it.
+// A kernel before 5.13 lacks the syscall, and one that was booted without Landlock rejects it.
+// Here a seccomp filter returns those errors, and the confinement tests run again.
 func TestTheOtherRestrictionsApplyWithoutLandlock(t *testing.T) {
 	if os.Getenv(fencelessVariable) != "" {
 		t.Fatal("the tests that run without Landlock run this one")
@@ -222,12 +220,12 @@ func refuseLandlock(errno string) error {
 	if err != nil {
 		return err
 	}
-	const load, equal, answer = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
+	const load, equal, ret = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, unix.BPF_RET | unix.BPF_K
 	program := []unix.SockFilter{
 		{Code: load, K: 0}, // the number of the call
 		{Code: equal, K: unix.SYS_LANDLOCK_CREATE_RULESET, Jf: 1},
-		{Code: answer, K: unix.SECCOMP_RET_ERRNO | uint32(number)},
-		{Code: answer, K: unix.SECCOMP_RET_ALLOW},
+		{Code: ret, K: unix.SECCOMP_RET_ERRNO | uint32(number)},
+		{Code: ret, K: unix.SECCOMP_RET_ALLOW},
 	}
 	filter := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
 	_, _, failed := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&filter)))

@@ -9,7 +9,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 )
 
-// RunForTest runs the configured program as git is run, and returns what it said.
+// RunForTest runs the configured program as git is run, and returns its output.
 func RunForTest(t *testing.T, c Config, args ...string) string {
 	t.Helper()
 	if err := c.complete(); err != nil {
@@ -44,8 +44,8 @@ func RunJobForTest(t *testing.T, s *Store, args ...string) string {
 	return string(out.buf)
 }
 
-// GetForTest is Get of what is not there, with something that happens when it has been
-// made and nobody has claimed it.
+// GetForTest is Get for an uncached checkout. It calls between after the checkout is created
+// and before it is acquired.
 func GetForTest(t *testing.T, s *Store, r Request, between func()) (*Checkout, error) {
 	t.Helper()
 	want, err := s.parseRequest(r)

@@ -13,7 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
-// stalled is a server that accepts connections and never says a word.
+// stalled is a server that accepts connections and never responds.
 type stalled struct {
 	address netip.AddrPort
 	holds   atomic.Int32
@@ -83,8 +83,8 @@ func greedy(t *testing.T, hosts int, server *gitserver.HTTPS) (w *world, repo *g
 
 const dozen = 12
 
-// undisturbed says that everything of the greedy Pod is still there: nobody was
-// served because it had ended.
+// undisturbed checks that all of the greedy Pod's requests are still pending, so no other
+// request was served merely because one of them ended.
 func (w *world) undisturbed() {
 	w.t.Helper()
 	if n := len(w.store.Progress()); n != dozen {
@@ -132,7 +132,7 @@ func TestARepositoryQueuedForAThrottledPodIsFetchedForAnother(t *testing.T) {
 	w.undisturbed()
 }
 
-// Work on one content is done once, but who waits for a slot holds up nobody else.
+// Requests for the same content share their work, but one that waits for a slot blocks no other.
 func TestAQueuedRequestWithAWrongCredentialDoesNotBlockOthers(t *testing.T) {
 	server := private(&gitserver.HTTPS{})
 	w, repo := greedy(t, dozen, server)
@@ -151,5 +151,5 @@ func TestAQueuedRequestWithAWrongCredentialDoesNotBlockOthers(t *testing.T) {
 	})
 	stop()
 	<-ended
-	eventually(t, "its wish is gone", func() bool { return len(w.store.Progress()) == dozen })
+	eventually(t, "its request is gone", func() bool { return len(w.store.Progress()) == dozen })
 }

@@ -69,7 +69,7 @@ func TestTheSandboxUserCanRunGitInTheCheckout(t *testing.T) {
 		}
 		origin := fmt.Sprintf("origin\t%s (fetch)\norigin\t%[1]s (push)\n", server.URL(repo.Name))
 		if want := map[string]string{"log": sha + "\n", "remote": origin}[args[0]]; args[0] != "fsck" && string(out) != want {
-			t.Errorf("git %v says %q, expected %q", args, out, want)
+			t.Errorf("git %v printed %q, expected %q", args, out, want)
 		}
 	}
 }
@@ -178,7 +178,7 @@ func TestACachedPrivateCheckoutRequiresAValidCredential(t *testing.T) {
 	if n := server.Count("objects"); n > objects+1 {
 		t.Errorf("%d requests for objects: cloned again", n-objects)
 	}
-	// Believed for a minute, and not for ever.
+	// A credential check is cached for a minute.
 	refs = server.Count("refs")
 	w.mustGet(ask)
 	if n := server.Count("refs"); n != refs {
@@ -187,7 +187,7 @@ func TestACachedPrivateCheckoutRequiresAValidCredential(t *testing.T) {
 	w.clock.advance(2 * time.Minute)
 	w.mustGet(ask)
 	if n := server.Count("refs"); n == refs {
-		t.Error("a credential is believed for ever")
+		t.Error("the credential check never expires")
 	}
 }
 

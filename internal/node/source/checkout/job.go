@@ -54,14 +54,16 @@ func (j *job) prepare(ctx context.Context) error {
 	// With a proxy, name resolution and address filtering are left to the proxy.
 	_, literal := j.remote.literal()
 	if j.remote.transport == overSSH || c.Proxy == "" || literal {
-		if j.addresses, err = c.Network.resolve(ctx, j.remote); err != nil {
+		j.addresses, err = c.Network.resolve(ctx, j.remote)
+		if err != nil {
 			if cause := context.Cause(ctx); cause != nil {
 				return cause
 			}
 			return err
 		}
 	}
-	if j.path, err = j.store.cache.TempDir(); err != nil {
+	j.path, err = j.store.cache.TempDir()
+	if err != nil {
 		return storageError("create a directory for the checkout", err)
 	}
 	return storageError("prepare the checkout", j.writeFiles())

@@ -65,15 +65,15 @@ func (l *lookout) processes(memory bool) (found []string) {
 	return found
 }
 
-// disk looks into every file beneath the temporary folders: in the system's, which are
-// everybody's, into those of git's user alone.
+// disk searches every file in the temporary directories; in the system's shared ones,
+// only the files of git's user.
 func (l *lookout) disk() (found []string) {
 	// The store lies in the first.
 	for _, dir := range []string{os.TempDir(), "/tmp", "/var/tmp", "/dev/shm"} {
-		everybodys := dir != os.TempDir()
+		shared := dir != os.TempDir()
 		err := filepath.WalkDir(dir, func(p string, d fs.DirEntry, err error) error {
 			if err != nil {
-				return nil //nolint:nilerr // somebody else's, or gone
+				return nil //nolint:nilerr // unreadable, or gone
 			}
 			if d.IsDir() && l.except != "" && strings.HasPrefix(d.Name(), l.except) {
 				return fs.SkipDir
@@ -82,7 +82,7 @@ func (l *lookout) disk() (found []string) {
 				return nil
 			}
 			info, err := d.Info()
-			if err != nil || everybodys && info.Sys().(*syscall.Stat_t).Uid != nobody {
+			if err != nil || shared && info.Sys().(*syscall.Stat_t).Uid != gitUser {
 				return nil //nolint:nilerr // gone
 			}
 			content, err := os.ReadFile(p)
@@ -98,15 +98,15 @@ func (l *lookout) disk() (found []string) {
 	return found
 }
 
-// words looks at what the store has said.
+// words searches the store's log and errors.
 func (l *lookout) words(errs ...error) (found []string) {
-	said := []string{l.w.log.String()}
+	texts := []string{l.w.log.String()}
 	for _, err := range errs {
-		said = append(said, fmt.Sprintf("%v %+v %#v", err, err, err))
+		texts = append(texts, fmt.Sprintf("%v %+v %#v", err, err, err))
 	}
-	for _, text := range said {
+	for _, text := range texts {
 		if l.finds(text) {
-			found = append(found, "it is told: "+text)
+			found = append(found, "a log or error has it:  "+text)
 		}
 	}
 	return found
@@ -180,7 +180,7 @@ func TestTheLeakDetectorFindsAPlantedSecret(t *testing.T) {
 		"a variable":      func() func() { return child("", secret) },
 		"what is held":    func() func() { return child(secret, "") },
 		"a file":          func() func() { return holding(t, filepath.Join(filepath.Dir(l.w.root), "f"), secret, 0) },
-		"a file of git's": func() func() { return holding(t, "/var/tmp/lookout-"+rand.Text(), secret, nobody) },
+		"a file of git's": func() func() { return holding(t, "/var/tmp/lookout-"+rand.Text(), secret, gitUser) },
 	} {
 		end := show()
 		if found := slices.Concat(l.processes(true), l.disk()); len(found) == 0 {
@@ -278,7 +278,7 @@ func TestThePrivateKeyDoesNotLeak(t *testing.T) {
 		l.nothing(l.processes(true))
 		var err error
 		writer, err = unix.Open(hold, unix.O_WRONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
-		if err != nil && !errors.Is(err, unix.ENXIO) { // that nobody reads
+		if err != nil && !errors.Is(err, unix.ENXIO) { // ENXIO: the FIFO has no reader
 			t.Fatal(err)
 		}
 		return err == nil

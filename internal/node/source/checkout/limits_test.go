@@ -134,7 +134,7 @@ func TestUnusedCheckoutsAreEvictedLeastRecentlyUsedFirst(t *testing.T) {
 	if again := w.store.CollectGarbage(t.Context()); again != 0 {
 		t.Errorf("freed %d more bytes", again)
 	}
-	// The order outlives the agent, and so do the uses that it is told.
+	// The eviction order survives a restart, as do the recorded uses.
 	w.store.Close()
 	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.IdleBytes = 600 << 10 })
 	missing := w.store.Recover(map[string]string{"3": got[3].Key, "2": got[2].Key})
@@ -177,7 +177,7 @@ func TestNothingIsEvictedBeforeRecover(t *testing.T) {
 	}
 	s.Release("pod/target")
 	if s.CollectGarbage(t.Context()) == 0 {
-		t.Error("a checkout that nobody uses was kept against a budget of nothing")
+		t.Error("an unused checkout was kept despite a budget of zero")
 	}
 }
 
@@ -202,8 +202,8 @@ func TestACheckoutFromAnEarlierBootIsClonedAgain(t *testing.T) {
 	}
 }
 
-// After a reboot every checkout is outdated, and the agent serves nobody before the store
-// is open: however many files there are, they go later.
+// After a reboot every checkout is outdated, and the agent serves no Pod until the store is open,
+// so their files are deleted afterwards.
 func TestCheckoutsFromAnEarlierBootAreDeletedInTheBackground(t *testing.T) {
 	w := newWorld(t)
 	w.open(nil)
@@ -237,7 +237,7 @@ func TestCheckoutsFromAnEarlierBootAreDeletedInTheBackground(t *testing.T) {
 	eventually(t, "it has gone", func() bool { return len(list(t, filepath.Join(w.root, "jobs"))) == 0 })
 }
 
-// holdsRemoval holds who says that something is being removed, until it may go on.
+// holdsRemoval blocks the goroutine that logs a removal, until it is released.
 type holdsRemoval struct {
 	slog.Handler
 
@@ -296,7 +296,7 @@ func fillDisk(dir string) int {
 	if err != nil {
 		return bad("%v", err)
 	}
-	c := checkout.Config{Root: dir + "/s", BootID: "b", User: nobody, Group: nobody, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
+	c := checkout.Config{Root: dir + "/s", BootID: "b", User: gitUser, Group: gitUser, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
 	loopback(mustAddress(os.Getenv("FULL_ADDRESS")))(&c)
 	if os.Getenv("FULL_STORY") == "mounted" {
 		c.Limits.IdleBytes = 0
@@ -327,7 +327,7 @@ func fillDisk(dir string) int {
 	if left, err := os.ReadDir(c.Root + "/jobs"); err != nil || len(left) != 0 {
 		return bad("left: %v %v", left, err)
 	}
-	// Something else fills the disk; what nobody uses makes way.
+	// Something else fills the disk, and unused checkouts are evicted.
 	s.Release("first")
 	if err := os.WriteFile(dir+"/filler", make([]byte, 1800<<10), 0o600); err != nil {
 		return bad("%v", err)

@@ -50,8 +50,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// nobody runs git in these tests, ada owns what is published.
-const nobody, ada, users = 65534, 1000, 100
+// gitUser runs git in these tests, and ada owns what is published.
+const gitUser, ada, users = 65534, 1000, 100
 
 type world struct {
 	t     *testing.T
@@ -104,7 +104,7 @@ func (w *world) config() checkout.Config {
 	limits := checkouttest.Limits()
 	limits.Timeout = 20 * time.Minute
 	return checkout.Config{
-		Root: w.root, BootID: "this boot", User: nobody, Group: nobody, Owner: checkout.Owner{UID: ada, GID: users},
+		Root: w.root, BootID: "this boot", User: gitUser, Group: gitUser, Owner: checkout.Owner{UID: ada, GID: users},
 		Now: w.clock.Now, Log: slog.New(slog.NewTextHandler(w.log, nil)),
 		Limits: limits,
 	}

@@ -93,7 +93,7 @@ func TestAnErrorClassIsDerivedOnlyFromAPlausibleSource(t *testing.T) {
 func TestACredentialIsScopedToItsServer(t *testing.T) {
 	for _, try := range []struct {
 		url, question string
-		answered      bool
+		disclosed     bool
 	}{
 		{"https://h.example:8443/r", "protocol=https\nhost=h.example:8443\n", true},
 		{"https://h.example/r", "protocol=https\nhost=h.example\n", true},
@@ -122,8 +122,8 @@ func TestACredentialIsScopedToItsServer(t *testing.T) {
 		cmd.Stdin, cmd.ExtraFiles = strings.NewReader(try.question), []*os.File{credPipe}
 		out, err := cmd.CombinedOutput()
 		credPipe.Close()
-		if got := strings.Contains(string(out), "username=u\npassword=t\\n%s \"\n"); got != try.answered || got != (err == nil) {
-			t.Errorf("of %s, %q is answered %q, %v", try.url, try.question, out, err)
+		if got := strings.Contains(string(out), "username=u\npassword=t\\n%s \"\n"); got != try.disclosed || got != (err == nil) {
+			t.Errorf("of %s, %q got %q, %v", try.url, try.question, out, err)
 		}
 	}
 }

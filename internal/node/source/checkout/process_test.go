@@ -114,17 +114,17 @@ exit 3
 		t.Errorf("git can read a secret:\n%s", out)
 	}
 	if abi, _, _ := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION); int(abi) >= 2 && strings.Contains(out, fenced) {
-		t.Errorf("git can read any file that everybody may read:\n%s", out)
+		t.Errorf("git can read any world-readable file:\n%s", out)
 	}
 	for _, want := range []string{
-		fmt.Sprintf("Uid:\t%d\t%d\t%d\t%d", nobody, nobody, nobody, nobody), "CapEff:\t0000000000000000", "CapBnd:\t0000000000000000",
+		fmt.Sprintf("Uid:\t%d\t%d\t%d\t%d", gitUser, gitUser, gitUser, gitUser), "CapEff:\t0000000000000000", "CapBnd:\t0000000000000000",
 		"CapPrm:\t0000000000000000", "CapInh:\t0000000000000000", "CapAmb:\t0000000000000000", "NoNewPrivs:\t1", "Groups:\t \n",
 	} {
 		if !strings.Contains(out, want) {
-			t.Errorf("%q is not in what the process says of itself:\n%s", want, out)
+			t.Errorf("%q is not in the process's output:\n%s", want, out)
 		}
 	}
-	// The same program without cover and fence, to see that it can tell.
+	// The control: without confinement, the same program does see these things.
 	plain, err := exec.Command("sh", "-c", "exec "+spy+" 2>&1").CombinedOutput()
 	if err == nil || !strings.Contains(string(plain), covered) || !strings.Contains(string(plain), fenced) {
 		t.Errorf("the spy finds nothing where nothing is hidden: %v\n%s", err, plain)
@@ -145,7 +145,7 @@ func TestTheOutputOfACompromisedGitIsNotTrusted(t *testing.T) {
 		"makes a second name":        {"echo >tree/mine; ln tree/mine spare", checkout.Invalid},
 		"puts a link for the tree":   {"mv tree away; ln -s / tree", checkout.Failed},
 		"puts a link for .git":       {"mv tree/.git away; ln -s ../away tree/.git", checkout.Failed},
-		"says another commit":        {"echo abababababababababababababababababababab >tree/.git/HEAD", checkout.Invalid},
+		"reports another commit":     {"echo abababababababababababababababababababab >tree/.git/HEAD", checkout.Invalid},
 		"writes more than the limit": {"head -c 9000000 /dev/zero >tree/large; sync", checkout.TooLarge},
 		"makes many files":           {"mkdir tree/m; for i in $(seq 600); do : >tree/m/$i; done", checkout.TooLarge},
 		"sets a bit":                 {"chmod 6777 tree/README", ""},
@@ -239,7 +239,7 @@ func victim(root string) int {
 	if err != nil {
 		return 10
 	}
-	c := checkout.Config{Root: root, BootID: "this boot", User: nobody, Group: nobody, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
+	c := checkout.Config{Root: root, BootID: "this boot", User: gitUser, Group: gitUser, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
 	loopback(mustAddress(os.Getenv("VICTIM_ADDRESS")))(&c)
 	s, err := checkout.Open(context.Background(), c)
 	if err != nil {

@@ -85,7 +85,7 @@ func TestANewCheckoutIsNotEvictedUntilItsWaitersAcquireIt(t *testing.T) {
 	w.store.Release("u")
 	w.store.CollectGarbage(t.Context())
 	if _, err := os.Stat(c.Path); err == nil {
-		t.Error("nobody uses it, and it is kept")
+		t.Error("the unused checkout was kept")
 	}
 }
 
@@ -146,13 +146,13 @@ func TestAllUnreachableServersProduceTheSameMessage(t *testing.T) {
 		err := w.failure(r, checkout.Unreachable)
 		e := err.(*checkout.Error) //nolint:errorlint // what Get returns
 		if !e.Internal {
-			t.Errorf("%s: what the network has to say is for everybody: %v", url, err)
+			t.Errorf("%s: the error reveals details of the network: %v", url, err)
 		}
 		texts = append(texts, e.Message)
 	}
 	for _, text := range texts[1:] {
 		if text != texts[0] {
-			t.Errorf("%q and %q tell two addresses apart", text, texts[0])
+			t.Errorf("%q and %q distinguish two addresses", text, texts[0])
 		}
 	}
 }

@@ -28,8 +28,8 @@ func other(t *testing.T, serve http.HandlerFunc) (server *httptest.Server, trust
 	}
 }
 
-// says answers every question with an error in the words that the path has.
-func says(w http.ResponseWriter, r *http.Request) {
+// forgeError responds to every request with a git error whose text is taken from the path.
+func forgeError(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(io.Discard, r.Body)
 	stderr := strings.ReplaceAll(strings.Split(r.URL.Path, "/")[1], "_", " ")
 	packet := func(s string) string { return fmt.Sprintf("%04x%s", len(s)+4, s) }
@@ -41,7 +41,7 @@ func TestForgedErrorTextFailsOnlyItsOwnGrant(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	server := w.https(&gitserver.HTTPS{})
-	liar, trusts := other(t, says)
+	liar, trusts := other(t, forgeError)
 	w.open([]*gitserver.HTTPS{server}, trusts)
 	var idle []string
 	for i := range 3 {
@@ -56,7 +56,7 @@ func TestForgedErrorTextFailsOnlyItsOwnGrant(t *testing.T) {
 		t.Run(stderr, func(t *testing.T) {
 			w := w.in(t)
 			w.fails(checkout.Request{URL: liar.URL + "/" + strings.ReplaceAll(stderr, " ", "_") + "/r", Revision: strings.Repeat("ab", 20)}, checkout.Failed)
-			// git says what it could not make by its name, and a line may begin in one.
+			// git's error quotes the name of the file that it could not create, and a name can contain a newline.
 			for _, name := range []string{stderr, "x\nfatal: " + stderr} {
 				sha := repo.Commit("evil", repo.RawTree(gitserver.Entry{Mode: "120000", Name: name, ID: repo.Blob(noise(5000))}))
 				_, err := w.get(checkout.Request{URL: server.URL(repo.Name), Revision: sha})
@@ -64,7 +64,7 @@ func TestForgedErrorTextFailsOnlyItsOwnGrant(t *testing.T) {
 					t.Errorf("the name %q makes it %s: %v", name, class, err)
 				}
 				if !strings.Contains(err.Error(), stderr[:10]) {
-					t.Errorf("the name is not in what git says: %v", err)
+					t.Errorf("the name is not in git's error: %v", err)
 				}
 			}
 		})
@@ -76,7 +76,7 @@ func TestForgedErrorTextFailsOnlyItsOwnGrant(t *testing.T) {
 	}
 }
 
-// guarded shows its branches to anybody, and objects to who has the password.
+// guarded lists its branches without authentication, but requires the password for objects.
 func guarded(w *world, asks func(r *http.Request) bool) http.HandlerFunc {
 	backend := &cgi.Handler{Path: "/usr/lib/git-core/git-http-backend", Env: []string{
 		"PATH=/usr/bin:/bin", "HOME=/nonexistent", "GIT_PROJECT_ROOT=" + w.repos, "GIT_HTTP_EXPORT_ALL=1",
@@ -130,7 +130,7 @@ func TestARepositoryThatBecamePublicAcceptsAnyCredential(t *testing.T) {
 		t.Errorf("README holds %q", got)
 	}
 	w.nothingLeft()
-	// Nobody has looked at that credential.
+	// That credential has never been verified.
 	public.Store(false)
 	ask.Consumer = "c"
 	w.fails(ask, checkout.AuthRefused)

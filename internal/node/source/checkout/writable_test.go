@@ -140,7 +140,7 @@ func TestEachOwnerHasItsOwnCheckout(t *testing.T) {
 			return nil
 		}))
 	}
-	for _, owner := range []checkout.Owner{{UID: nobody}, {UID: -1}, {GID: 1<<32 - 1}} {
+	for _, owner := range []checkout.Owner{{UID: gitUser}, {UID: -1}, {GID: 1<<32 - 1}} {
 		ask.Owner = &owner
 		w.fails(ask, checkout.Invalid)
 	}

@@ -132,7 +132,8 @@ func (s Stack) CopyRoot() (err error) {
 		return fileError("stat the unpacked snapshot", err)
 	}
 	root := newNode(".", &st)
-	if root.xattrs, _, err = readXattrs(s.Snapshot.Fd(), ".", make([]byte, maxXattrs)); err == nil {
+	root.xattrs, _, err = readXattrs(s.Snapshot.Fd(), ".", make([]byte, maxXattrs))
+	if err == nil {
 		err = idMap{}.setAttributes(s.Upper.Fd(), ".", root.header())
 	}
 	return fileError("copy the attributes of the snapshot's root", err)

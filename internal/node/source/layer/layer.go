@@ -67,7 +67,8 @@ type reservation struct {
 
 func (r *reservation) add(bytes int64) error {
 	const step = 1 << 20
-	if r.used += bytes; r.used <= r.reserved || r.reserve == nil {
+	r.used += bytes
+	if r.used <= r.reserved || r.reserve == nil {
 		return nil
 	}
 	r.reserved = roundUp(r.used, step)

@@ -53,11 +53,13 @@ func (e entry) inUpper() bool { return e.dir == noFD }
 func newMerger(s Stack, upper node, used memory) (m *merger, err error) {
 	m = &merger{root: emptyDirectory(), used: used, buf: make([]byte, bufferSize)}
 	m.root.upper = *upper.children
-	if m.root.base, err = openDir(s.Base.Fd(), "."); err != nil {
+	m.root.base, err = openDir(s.Base.Fd(), ".")
+	if err != nil {
 		return nil, fileError("open the base", err)
 	}
 	if s.Snapshot != nil {
-		if m.root.snapshot, err = openDir(s.Snapshot.Fd(), "."); err != nil {
+		m.root.snapshot, err = openDir(s.Snapshot.Fd(), ".")
+		if err != nil {
 			m.root.close()
 			return nil, fileError("open the unpacked snapshot", err)
 		}
@@ -142,7 +144,8 @@ func (m *merger) openLower(parent directory, name string) (d directory, err erro
 	d.lowerPath = join(parent.lowerPath, name)
 	hidesBase := false
 	if parent.snapshot != noFD {
-		switch d.snapshot, err = openDir(parent.snapshot, name); {
+		d.snapshot, err = openDir(parent.snapshot, name)
+		switch {
 		case err == nil:
 			hidesBase, err = isOpaque(d.snapshot, m.buf)
 		case vanished(err):
@@ -150,7 +153,8 @@ func (m *merger) openLower(parent directory, name string) (d directory, err erro
 		}
 	}
 	if err == nil && !hidesBase && parent.base != noFD {
-		if d.base, err = openDir(parent.base, name); vanished(err) {
+		d.base, err = openDir(parent.base, name)
+		if vanished(err) {
 			err = nil
 		}
 	}

@@ -82,10 +82,12 @@ func (s *scanner) scanDir(ctx context.Context, parent int, path string, n *node)
 		return pathError("open", path, err)
 	}
 	defer closeFD(dir)
-	if n.opaque, err = isOpaque(dir, s.buf); err != nil {
+	n.opaque, err = isOpaque(dir, s.buf)
+	if err != nil {
 		return pathError("getxattr", path, err)
 	}
-	if n.link, err = getxattr(dir, xattrRedirect, s.buf); err != nil {
+	n.link, err = getxattr(dir, xattrRedirect, s.buf)
+	if err != nil {
 		return pathError("getxattr", path, err)
 	}
 	names, err := appendNames(nil, dir, s.buf, &s.used)
@@ -133,7 +135,8 @@ func (s *scanner) scanEntry(ctx context.Context, dir int, path, name string) (n 
 	}
 	xattrMemory := 0
 	if s.frozen {
-		if n.xattrs, xattrMemory, err = readXattrs(dir, name, s.buf); err != nil {
+		n.xattrs, xattrMemory, err = readXattrs(dir, name, s.buf)
+		if err != nil {
 			return n, pathError("getxattr", path, err)
 		}
 	}

@@ -236,7 +236,8 @@ func (w *changeWalker) walkEntry(ctx context.Context, path string, parent, below
 
 func (w *changeWalker) emitEntry(path string, e entry) (err error) {
 	if !e.inUpper() {
-		if e.xattrs, _, err = readXattrs(e.dir, e.name, w.buf); err != nil {
+		e.xattrs, _, err = readXattrs(e.dir, e.name, w.buf)
+		if err != nil {
 			return pathError("getxattr", path, err)
 		}
 	}

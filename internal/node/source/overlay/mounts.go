@@ -285,7 +285,8 @@ func (d directory) checkBase(base *beneath.Dir) error {
 
 // openStack opens the layers of the mounted view.
 func (d directory) openStack(rec record) (s layer.Stack, err error) {
-	if s.Upper, err = d.openUpper(); err == nil {
+	s.Upper, err = d.openUpper()
+	if err == nil {
 		s.Base, err = beneath.OpenRoot(d.join(baseDir))
 	}
 	if err == nil && rec.SnapshotDir != "" {

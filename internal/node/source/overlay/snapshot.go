@@ -157,7 +157,8 @@ func (w *storedWriter) Write(p []byte) (int, error) {
 		}
 		return n, err
 	})
-	if w.written += int64(n); err == nil && w.written-w.synced >= syncInterval {
+	w.written += int64(n)
+	if err == nil && w.written-w.synced >= syncInterval {
 		w.synced, err = w.written, w.sync()
 	}
 	return n, markClaimFull(err)

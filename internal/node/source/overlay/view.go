@@ -239,7 +239,8 @@ func (l lowerLayers) close() {
 // openLower brings the layers of rec to the node, unless they are there.
 func (v *view) openLower(ctx context.Context, r Request, rec record) (l lowerLayers, err error) {
 	if rec.Snapshot.UID != "" {
-		if rec.SnapshotDir, err = v.store.unpackSnapshot(ctx, &rec); err != nil {
+		rec.SnapshotDir, err = v.store.unpackSnapshot(ctx, &rec)
+		if err != nil {
 			return l, err
 		}
 	}

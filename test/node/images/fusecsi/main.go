@@ -1,5 +1,5 @@
 // Command fusecsi is a CSI node plugin for tests. Like the drivers of GCS, Azure Blob and JuiceFS, it serves each
-// volume with a FUSE process, and ends that process when the volume is unstaged, whoever still has a copy of the mount.
+// volume with a FUSE process, and ends that process when the volume is unstaged, even if copies of the mount remain.
 // The files of a volume are in DIR/VOLUME_ID, where a test can check them.
 //
 //	fusecsi driver NAME NODE SOCKET DIR

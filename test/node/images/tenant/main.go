@@ -24,7 +24,7 @@ const usage = `usage: tenant COMMAND
   report [-list DIR]... [-append FILE]... ADDRESS   list and append until SIGTERM, and send each result to ADDRESS
   stat PATH...                    owner, mode and the mount's flags of each
   crash-after D                   end by SIGKILL after D
-  listen SOCKET                   say "connected" of each that connects
+  listen SOCKET                   print "connected" for each connection
   mutate [-seed N] [-count N] DIR SHADOW    apply the same random operations to both, and compare the results
   tree DIR                        mode, content and links of every path beneath DIR
 `

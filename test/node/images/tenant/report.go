@@ -49,7 +49,8 @@ func report(args []string, stop <-chan os.Signal, out io.Writer) error {
 			for turn := 1; ; turn++ {
 				op := operation{Path: path, Start: time.Now()}
 				record, err := once(path, turn)
-				if op.Record, op.End = record, time.Now(); err != nil {
+				op.Record, op.End = record, time.Now()
+				if err != nil {
 					op.Error = err.Error()
 				}
 				_ = json.NewEncoder(conn).Encode(op) // one write; the test notices if results stop

@@ -43,7 +43,7 @@ func start(args ...string) *running {
 	return c
 }
 
-// begun waits until the command says that it has begun.
+// begun waits until the command reports that it is ready.
 func (c *running) begun(t *testing.T) {
 	t.Helper()
 	line, err := c.out.ReadString('\n')
