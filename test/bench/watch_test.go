@@ -42,7 +42,7 @@ func newFollower(b *testing.B, pods corev1client.PodInterface, names grant.Names
 	must(b, err)
 	go func() {
 		defer f.end()
-		// After an error, waiters for an event see that the watch has ended.
+		// An error reaches the waiters through f.end.
 		_ = follow(ctx, pods, metav1.ListOptions{ResourceVersion: list.ResourceVersion}, func(p *corev1.Pod) {
 			f.hand(p, time.Now(), names)
 		})

@@ -161,7 +161,7 @@ func resumeServer(versions ...string) error {
 	)
 }
 
-// link brings the route to the server up or down. Requests sent while it is down get no response.
+// link brings the loopback interface up or down. Requests sent while it is down get no response.
 func link(up bool) error {
 	return onNode(func() error { return netaddrtest.SetLoopback(up) })
 }

@@ -75,17 +75,6 @@ func TestOpenRemovesWhatIsIncomplete(t *testing.T) {
 	f.expectOnDisk("[complete]")
 }
 
-func TestACheckoutOfAnEarlierVersionSurvivesAnUpgrade(t *testing.T) {
-	f := newFixture(t)
-	must(t, os.MkdirAll(f.path(readyDir, "old", treeDir), 0o755))
-	must(t, os.WriteFile(f.path(readyDir, "old", "checkout.json"), []byte(`{"url":"u","boot":"boot 1","bytes":7,"inodes":1}`), 0o600))
-	f.restart("boot 1")
-	f.Recover(map[string]string{"c": "old"})
-	if inUse, _ := f.Usage(); inUse != 7 {
-		t.Errorf("%d bytes in use", inUse)
-	}
-}
-
 func TestAHostileTreeIsRemovedWithFewDescriptors(t *testing.T) {
 	f, outside := newFixture(t), t.TempDir()
 	must(t, os.WriteFile(filepath.Join(outside, "file"), []byte("precious"), 0o600))

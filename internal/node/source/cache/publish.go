@@ -118,10 +118,6 @@ func (c *Cache) load() (garbage []string, err error) {
 func (c *Cache) readEntry(key string) (*entry, error) {
 	dir := c.path(readyDir, key)
 	content, err := os.ReadFile(filepath.Join(dir, recordFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		// Earlier versions used this name, and their checkouts stay mounted during an upgrade.
-		content, err = os.ReadFile(filepath.Join(dir, "checkout.json"))
-	}
 	if err != nil {
 		return nil, err
 	}

@@ -313,43 +313,6 @@ func TestAProxyIsUsedAndResolvesTheHostName(t *testing.T) {
 	}
 }
 
-func TestTenConcurrentRequestsShareOneClone(t *testing.T) {
-	w := newWorld(t)
-	repo := w.repository()
-	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
-	held := newGate(t)
-	server := w.https(&gitserver.HTTPS{BeforeUploadPack: held.hold})
-	w.open([]*gitserver.HTTPS{server})
-	paths := make(chan string, 10)
-	for i := range 10 {
-		go func() {
-			c, err := w.store.Get(t.Context(), checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: fmt.Sprint(i)})
-			if err != nil {
-				paths <- err.Error()
-				return
-			}
-			paths <- c.Path
-		}()
-	}
-	eventually(t, "ten callers wait for one clone", func() bool {
-		p := w.store.Progress()
-		return len(p) == 1 && p[0].Waiters == 10 && p[0].Phase == checkout.PhaseFetching && held.waiting() > 0
-	})
-	held.open()
-	first := <-paths
-	for range 9 {
-		if p := <-paths; p != first {
-			t.Errorf("%s and %s", first, p)
-		}
-	}
-	if n := server.Count("refs"); n != 1 {
-		t.Errorf("%d clones", n)
-	}
-	if p := w.store.Progress(); len(p) != 0 {
-		t.Errorf("still under way: %v", p)
-	}
-}
-
 func TestACloneWithoutWaitersIsCancelled(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
@@ -369,7 +332,7 @@ func TestACloneWithoutWaitersIsCancelled(t *testing.T) {
 	}
 	eventually(t, "both wait", func() bool {
 		p := w.store.Progress()
-		return len(p) == 1 && p[0].Waiters == 2 && held.waiting() > 0
+		return len(p) == 1 && p[0].Waiters == 2 && p[0].Phase == checkout.PhaseFetching && held.waiting() > 0
 	})
 	stops[0]()
 	if err := <-ended; !errors.Is(err, context.Canceled) {

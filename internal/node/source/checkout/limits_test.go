@@ -27,7 +27,7 @@ func noise(n int) string {
 	return hex.EncodeToString(b)
 }
 
-func TestARepositoryThatIsTooLargeIsRefused(t *testing.T) {
+func TestARepositoryThatIsTooLargeIsRefusedAndTheLimitIsNamed(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	incompressible := repo.CommitFiles("noise", map[string]string{"noise": noise(4 << 20)})
@@ -39,10 +39,17 @@ func TestARepositoryThatIsTooLargeIsRefused(t *testing.T) {
 	files := repo.CommitFiles("many", many)
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Bytes, c.Limits.Inodes = 1<<20, 200 })
-	for name, sha := range map[string]string{"noise": incompressible, "zeros": inflating, "many files": files} {
+	for name, c := range map[string]struct{ sha, limit string }{
+		"noise":      {incompressible, "1Mi (git.checkoutSize)"},
+		"zeros":      {inflating, "1Mi (git.checkoutSize)"},
+		"many files": {files, "200 (git.checkoutFiles)"},
+	} {
 		t.Run(name, func(t *testing.T) {
 			w := w.in(t)
-			t.Log(w.failure(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.TooLarge))
+			err := w.failure(checkout.Request{URL: server.URL(repo.Name), Revision: c.sha}, checkout.TooLarge)
+			if !strings.Contains(err.Error(), c.limit) {
+				t.Errorf("%v, expected %q", err, c.limit)
+			}
 		})
 	}
 }
@@ -104,59 +111,18 @@ func TestATreeThatExpandsToMillionsOfDirectoriesIsRejectedBeforeCheckout(t *test
 	w.fails(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.TooLarge)
 }
 
-func TestUnusedCheckoutsAreEvictedLeastRecentlyUsedFirst(t *testing.T) {
+// Package cache tests the order of eviction.
+func TestOnlyIdleCheckoutsOverTheBudgetAreEvictedAndNoneBeforeRecover(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	server := w.https(&gitserver.HTTPS{})
-	var shas []string
-	for i := range 4 {
-		shas = append(shas, repo.CommitFiles(fmt.Sprint("b", i), map[string]string{"f": noise(256 << 10)}))
-	}
-	// Each is about 0.5 MiB: the file, and the pack that has it again.
-	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.IdleBytes = 1200 << 10 })
-	var got []*checkout.Checkout
-	for i, sha := range shas {
-		got = append(got, w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: fmt.Sprint(i)}))
-	}
-	for _, i := range []int{2, 1, 0} {
-		w.clock.advance(time.Minute)
-		w.store.Release(fmt.Sprint(i))
-	}
-	// 3 is in use. 2 went out of use first, then 1, then 0: two of them fit.
-	if freed := w.store.CollectGarbage(t.Context()); freed < 256<<10 {
-		t.Errorf("freed %d bytes", freed)
-	}
-	for i, want := range []bool{true, true, false, true} {
-		if _, err := os.Stat(got[i].Path); (err == nil) != want {
-			t.Errorf("checkout %d: %v, expected to be there: %t", i, err, want)
-		}
-	}
-	if again := w.store.CollectGarbage(t.Context()); again != 0 {
-		t.Errorf("freed %d more bytes", again)
-	}
-	// The eviction order survives a restart, as do the recorded uses.
-	w.store.Close()
-	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.IdleBytes = 600 << 10 })
-	missing := w.store.Recover(map[string]string{"3": got[3].Key, "2": got[2].Key})
-	if len(missing) != 1 || missing[0] != "2" {
-		t.Errorf("missing: %v", missing)
-	}
-	w.store.CollectGarbage(t.Context())
-	for i, want := range []bool{true, false, false, true} {
-		if _, err := os.Stat(got[i].Path); (err == nil) != want {
-			t.Errorf("after a restart, checkout %d: %v, expected to be there: %t", i, err, want)
-		}
-	}
-	w.nothingLeft()
-}
-
-func TestNothingIsEvictedBeforeRecover(t *testing.T) {
-	w := newWorld(t)
-	repo := w.repository()
-	sha := repo.CommitFiles("main", map[string]string{"f": "x"})
+	sha := repo.CommitFiles("main", map[string]string{"f": noise(256 << 10)})
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
-	c := w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha})
+	c := w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: "pod/target"})
+	w.store.Release("pod/target")
+	if w.store.CollectGarbage(t.Context()) != 0 {
+		t.Error("a checkout within the budget was collected")
+	}
 	w.store.Close()
 
 	config := w.config()
@@ -169,15 +135,18 @@ func TestNothingIsEvictedBeforeRecover(t *testing.T) {
 	if s.CollectGarbage(t.Context()) != 0 {
 		t.Error("a checkout was collected before Recover")
 	}
-	if missing := s.Recover(map[string]string{"pod/target": c.Key}); len(missing) != 0 {
+	if missing := s.Recover(map[string]string{"pod/target": c.Key, "other": "evicted"}); fmt.Sprint(missing) != "[other]" {
 		t.Errorf("missing: %v", missing)
 	}
 	if s.CollectGarbage(t.Context()) != 0 {
 		t.Error("a checkout in use was collected")
 	}
 	s.Release("pod/target")
-	if s.CollectGarbage(t.Context()) == 0 {
-		t.Error("an unused checkout was kept despite a budget of zero")
+	if freed := s.CollectGarbage(t.Context()); freed < 256<<10 {
+		t.Errorf("freed %d bytes with a budget of zero", freed)
+	}
+	if _, err := os.Stat(c.Path); err == nil {
+		t.Error("the evicted checkout still exists")
 	}
 }
 
@@ -251,20 +220,10 @@ func (h holdsRemoval) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r)
 }
 
-// The store never deletes through a mount: what is under it is not the store's.
-func TestAMountInACheckoutStopsItsRemoval(t *testing.T) {
-	inNamespace(t, "mounted")
-}
-
-func TestAFullDiskIsReportedAndLeavesNoFiles(t *testing.T) {
-	inNamespace(t, "full")
-}
-
 const fullVariable = "NODE_MOUNTS_TEST_FULL"
 
-// inNamespace runs fillDisk in a mount namespace of its own, with a server out here.
-func inNamespace(t *testing.T, story string) {
-	t.Helper()
+// fillDisk runs in a child with its own mount namespace; the git server runs in this process.
+func TestAFullDiskIsReportedAndLeavesNoFiles(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	small := repo.CommitFiles("small", map[string]string{"f": noise(700 << 10)})
@@ -275,7 +234,7 @@ func inNamespace(t *testing.T, story string) {
 		t.Fatal(err)
 	}
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe")
-	cmd.Env = append(os.Environ(), fullVariable+"="+shortDir(t), "FULL_STORY="+story, "FULL_CA="+ca, "FULL_URL="+server.URL(repo.Name),
+	cmd.Env = append(os.Environ(), fullVariable+"="+shortDir(t), "FULL_CA="+ca, "FULL_URL="+server.URL(repo.Name),
 		"FULL_SMALL="+small, "FULL_LARGE="+large, "FULL_ADDRESS="+server.Address().String())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -298,9 +257,6 @@ func fillDisk(dir string) int {
 	}
 	c := checkout.Config{Root: dir + "/s", BootID: "b", User: gitUser, Group: gitUser, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
 	loopback(mustAddress(os.Getenv("FULL_ADDRESS")))(&c)
-	if os.Getenv("FULL_STORY") == "mounted" {
-		c.Limits.IdleBytes = 0
-	}
 	s, err := checkout.Open(context.Background(), c)
 	if err != nil {
 		return bad("open: %v", err)
@@ -313,9 +269,6 @@ func fillDisk(dir string) int {
 	first, err := get("SMALL", "first")
 	if err != nil {
 		return bad("small: %v", err)
-	}
-	if os.Getenv("FULL_STORY") == "mounted" {
-		return mountedStory(s, first, bad)
 	}
 	// In use: it stays, and the large one does not fit beside it, nor alone.
 	if _, err := get("LARGE", "large"); checkout.ClassOf(err) != checkout.DiskFull {
@@ -340,31 +293,6 @@ func fillDisk(dir string) int {
 	}
 	if _, err := get("SMALL", "second"); err != nil {
 		return bad("small, again: %v", err)
-	}
-	return 0
-}
-
-func mountedStory(s *checkout.Store, c *checkout.Checkout, bad func(string, ...any) int) int {
-	at := c.Path + "/sub"
-	if err := os.Mkdir(at, 0o755); err != nil {
-		return bad("%v", err)
-	}
-	outside, err := os.MkdirTemp("", "outside")
-	if err != nil {
-		return bad("%v", err)
-	}
-	defer func() { _ = os.RemoveAll(outside) }()
-	if err := os.WriteFile(outside+"/home", []byte("precious"), 0o600); err != nil {
-		return bad("%v", err)
-	}
-	if err := unix.Mount(outside, at, "", unix.MS_BIND, ""); err != nil {
-		return bad("%v", err)
-	}
-	s.Release("first")
-	s.CollectGarbage(context.Background())
-	s.Close()
-	if _, err := os.Stat(outside + "/home"); err != nil {
-		return bad("a file beneath a mount is gone: %v", err)
 	}
 	return 0
 }

@@ -1,7 +1,6 @@
 package checkout_test
 
 import (
-	"fmt"
 	"runtime"
 	"strings"
 	"testing"
@@ -39,26 +38,6 @@ func TestAPathThatIsTooLongForLinuxIsRejected(t *testing.T) {
 		}
 	}
 	w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: fits})
-}
-
-func TestTheErrorNamesTheExceededLimit(t *testing.T) {
-	w := newWorld(t)
-	repo := w.repository()
-	server := w.https(&gitserver.HTTPS{})
-	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Bytes, c.Limits.Inodes = 3<<20, 100 })
-	many := map[string]string{}
-	for i := range 150 {
-		many[fmt.Sprint(i)] = ""
-	}
-	for sha, want := range map[string]string{
-		repo.CommitFiles("many", many): "100 (git.checkoutFiles)",
-		repo.CommitFiles("large", map[string]string{"f": strings.Repeat("\x00", 4<<20)}): "3Mi (git.checkoutSize)",
-	} {
-		err := w.failure(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.TooLarge)
-		if !strings.Contains(err.Error(), want) {
-			t.Errorf("%v, expected %q", err, want)
-		}
-	}
 }
 
 func TestAnOversizedSecretValueIsRejectedImmediately(t *testing.T) {

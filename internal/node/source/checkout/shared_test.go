@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -24,15 +25,19 @@ func TestRequestsWithAndWithoutCredentialsShareOneCloneOfAPublicCommit(t *testin
 	server := w.https(&gitserver.HTTPS{BeforeUploadPack: held.hold})
 	w.open([]*gitserver.HTTPS{server})
 	var all sync.WaitGroup
-	for i := range 10 {
+	paths := make([]string, 10)
+	for i := range paths {
 		all.Go(func() {
 			r := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: fmt.Sprint(i)}
 			if i%2 == 0 {
 				r.Credential = &checkout.Credential{Token: fmt.Sprint("token-", i)}
 			}
-			if _, err := w.store.Get(t.Context(), r); err != nil {
+			c, err := w.store.Get(t.Context(), r)
+			if err != nil {
 				t.Errorf("request %d: %v", i, err)
+				return
 			}
+			paths[i] = c.Path
 		})
 	}
 	eventually(t, "all wait", func() bool {
@@ -44,8 +49,11 @@ func TestRequestsWithAndWithoutCredentialsShareOneCloneOfAPublicCommit(t *testin
 	})
 	held.open()
 	all.Wait()
+	if distinct, pending := slices.Compact(paths), w.store.Progress(); len(distinct) != 1 || len(pending) != 0 {
+		t.Errorf("checkouts at %v, and still in progress: %v", distinct, pending)
+	}
 	if refs, objects := server.Count("refs"), server.Count("objects"); refs != 1 || objects > 2 {
-		t.Errorf("%d questions and %d fetches for one public commit", refs, objects)
+		t.Errorf("%d ref listings and %d fetches for one public commit", refs, objects)
 	}
 	if names := list(t, filepath.Join(w.root, "ready")); len(names) != 1 {
 		t.Errorf("published: %v", names)
