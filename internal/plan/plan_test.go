@@ -198,7 +198,7 @@ func TestLimitsRefuseTheNewSetAndNeverTheRevocation(t *testing.T) {
 		t.Error("4 + 3 of 6 on the node are let in")
 	}
 	if r := over.CheckLimits(plan.Diff(actualMount(over, true), over), 9, policy()); r != nil {
-		t.Errorf("a set that stands already is refused: %+v", r)
+		t.Errorf("a set that is already mounted is refused: %+v", r)
 	}
 }
 

@@ -127,7 +127,7 @@ func copiedFromNFS(t *testing.T) {
 	}
 }
 
-// requestSnapshot acts as the controller, whose directory belongs to the anonymous user on an export that squashes root.
+// requestSnapshot acts as the controller, whose directory belongs to anonID on an export that squashes root.
 func requestSnapshot(t *testing.T, p *agenttest.Pod, onServer, target string) (ref string) {
 	t.Helper()
 	dir := filepath.Join(onServer, snapshotdir.Root, snapshotdir.Dir("sandboxes", p.UID))

@@ -76,7 +76,7 @@ func TestAPartlyDeletedCheckoutIsReplaced(t *testing.T) {
 	w.nothingLeft()
 }
 
-func TestANewCheckoutIsNotEvictedUntilItsWaitersAcquireIt(t *testing.T) {
+func TestACheckoutIsNotEvictedBeforeItsWaitersAcquireIt(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
