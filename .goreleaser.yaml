@@ -17,7 +17,6 @@ builds:
     goos: [linux, darwin, windows]
     goarch: [amd64, arm64]
     # No -trimpath: see the top of the Makefile.
-    flags: ["-overlay={{ .Env.GO_OVERLAY }}"]
     ldflags: ["{{ .Env.GO_LDFLAGS }}"]
     mod_timestamp: "{{ .CommitTimestamp }}"
 

@@ -1,5 +1,5 @@
-// Package charts embeds the Helm chart, so that the CLI always installs the chart of its own
-// version.
+// Package charts embeds the Helm chart, for its tests and generated files. No released binary
+// contains it.
 package charts
 
 import (

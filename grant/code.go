@@ -97,7 +97,7 @@ func agentCodes() []CodeInfo {
 		},
 		{
 			Code: CodeTooManyMounts, Meaning: "The set exceeds the mount limit of the Pod or its node, so none of its new entries was mounted.",
-			Remedy: "Grant fewer mounts, or raise nodeMountGateway.maxMountsPerPod or nodeMountGateway.maxMountsPerNode.",
+			Remedy: "Grant fewer mounts, or raise agent.maxMountsPerPod or agent.maxMountsPerNode.",
 		},
 		{
 			Code: CodeInvalidGrant, Meaning: "The annotation, or one of its entries, is malformed; an invalid field never falls back to a more permissive default.",
@@ -184,7 +184,7 @@ func attachmentCodes() []CodeInfo {
 		},
 		{
 			Code: CodeGatewayKindOff, Meaning: "The sandbox started without an attachment, because its kind is not enabled in this deployment.",
-			Remedy: "Enable the kind with its chart value; buckets and bridges also need nodeMountGateway.credentials.",
+			Remedy: "Enable the kind with its chart value; buckets and bridges also need credentials.",
 		},
 	}
 }

@@ -7,8 +7,8 @@ import (
 
 // Chart values that enable the kinds with [DeliveryHolder].
 const (
-	VolumesValue = "nodeMountGateway.volumes"
-	ImagesValue  = "nodeMountGateway.images"
+	VolumesValue = "kinds.volume.enabled"
+	ImagesValue  = "kinds.image.enabled"
 )
 
 // SplitVolume splits a cleaned source of [KindVolume] into the name of the PersistentVolumeClaim and the

@@ -66,10 +66,10 @@ type KindInfo struct {
 }
 
 // claimValue is the chart value that names the shared claim.
-const claimValue = "nodeMountGateway.sharedFilesystemClaim"
+const claimValue = "sharedClaim.name"
 
 // CopyOnWriteValue is the chart value that enables the mode [CopyOnWrite], and with it [KindEmpty].
-const CopyOnWriteValue = "nodeMountGateway.copyOnWrite"
+const CopyOnWriteValue = "copyOnWrite.enabled"
 
 // Kinds returns a description of every Kind. The caller owns the returned slice.
 func Kinds() []KindInfo { return slices.Concat(claimKinds(), otherKinds(), holderKinds()) }
@@ -108,7 +108,7 @@ func otherKinds() []KindInfo {
 			Kind: KindNFS, Delivery: DeliveryFilesystem,
 			Summary:    "an NFS export other than the claim",
 			SourceForm: "host:/export",
-			ChartValue: "nodeMountGateway.nfs",
+			ChartValue: "kinds.nfs.enabled",
 			source:     nfsSource,
 		},
 		{
@@ -116,21 +116,21 @@ func otherKinds() []KindInfo {
 			Summary:    "a repository at a pinned commit",
 			SourceForm: "https://host/path, ssh://git@host/path or git@host:path, with the full commit id as revision",
 			ReadOnly:   true, CopyOnWrite: true, Snapshots: true,
-			ChartValue: "nodeMountGateway.repositories",
+			ChartValue: "kinds.git.enabled",
 			source:     gitSource,
 		},
 		{
 			Kind: KindCloudStorage, Delivery: DeliveryProcess,
 			Summary:    "a bucket of an object store, or a prefix in it",
 			SourceForm: "bucket or bucket/prefix",
-			ChartValue: "nodeMountGateway.buckets", NeedsCredentials: true,
+			ChartValue: "kinds.cloudStorage.enabled", NeedsCredentials: true,
 			source: bucketSource, keepsSpaces: true,
 		},
 		{
 			Kind: KindLocalBridge, Delivery: DeliveryProcess,
 			Summary:    "a folder on a person's own computer",
 			SourceForm: "bridge uid",
-			ChartValue: "nodeMountGateway.localBridges", NeedsCredentials: true,
+			ChartValue: "kinds.localBridge.enabled", NeedsCredentials: true,
 			source: bridgeSource,
 		},
 		{
@@ -138,7 +138,7 @@ func otherKinds() []KindInfo {
 			Summary:    "the keys of a Secret, as files in memory",
 			SourceForm: "name of the Secret",
 			ReadOnly:   true,
-			ChartValue: "nodeMountGateway.secrets", NeedsCredentials: true,
+			ChartValue: "kinds.secret.enabled", NeedsCredentials: true,
 			source: secretSource,
 		},
 		{
@@ -198,9 +198,6 @@ func (i KindInfo) UnsupportedCode() Code {
 func (i KindInfo) HelmSetting() string {
 	if i.OnClaim() {
 		return i.ChartValue + "=CLAIM"
-	}
-	if i.Delivery == DeliveryHolder {
-		return i.ChartValue + "=true,controller.enabled=true"
 	}
 	return i.ChartValue + "=true"
 }

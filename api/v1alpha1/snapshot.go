@@ -36,7 +36,7 @@ type MountSnapshot struct {
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
 	Spec MountSnapshotSpec `json:"spec"`
-	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "InProgress", message: "waiting for the snapshot controller, which runs if the chart has nodeMountGateway.copyOnWrite, nodeMountGateway.sharedFilesystemClaim and controller.enabled, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
+	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "InProgress", message: "waiting for the snapshot controller, which runs if the chart has copyOnWrite.enabled, sharedClaim.name and controller.enabled, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
 	Status MountSnapshotStatus `json:"status,omitempty"`
 }
 

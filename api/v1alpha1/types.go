@@ -257,7 +257,7 @@ type Mount struct {
 	// +optional
 	Secret string `json:"secret,omitempty"`
 	// The "uid:gid" of a new home folder, or of the files of a bucket, a bridge or a "cow" mount. Defaults
-	// to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An
+	// to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's pods.owner. An
 	// existing home folder keeps its owner.
 	//
 	// +kubebuilder:validation:MaxLength=21

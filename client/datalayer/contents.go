@@ -156,7 +156,7 @@ func (w *resolver) checkSupported(info grant.KindInfo, m grant.Mount) *grant.Ref
 	case m.Secret != "" && !w.launch.Credentials:
 		return &grant.Refusal{
 			Key: m.Target, Code: grant.CodeSecretRefused,
-			Message: "the agents of this deployment may not read Secrets: enable nodeMountGateway.credentials",
+			Message: "the agents of this deployment may not read Secrets: enable credentials",
 		}
 	}
 	return nil

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 	"k8s.io/apimachinery/pkg/util/wait"
 
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 )
@@ -41,7 +42,9 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 	}
 	put(t, nodeview.ClaimPath(node.Claim, "small")+"/f", strings.Repeat("x", 512<<10))
 	_, config := cluster(t)
-	a := start(t, node, config, "--extra-claims", "missing,small,unlimited")
+	a := start(t, node, config, func(c *agentconfig.Config) {
+		c.SharedClaim.Extra = map[string]string{"missing": "a", "small": "b", "unlimited": "c"}
+	})
 	a.WaitForLog("watching the node's pods")
 	var metrics string
 	if err := wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, timeout, true, func(context.Context) (bool, error) {

@@ -15,8 +15,10 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/dev/kubetest"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -32,7 +34,7 @@ func TestTheAgentFetchesAPrivateRepository(t *testing.T) {
 	put(t, ca, string(server.CA()))
 	fetches(t, grant.Mount{
 		Kind: grant.KindGit, Source: server.URL(repo.Name), Revision: commit, Target: "code", Mode: grant.ReadWrite, AllowExec: true, Secret: "login",
-	}, map[string][]byte{"token": []byte(canary)}, []string{canary}, "--git-ca-file", ca, "--git-allow", server.Address().String())
+	}, map[string][]byte{"token": []byte(canary)}, []string{canary}, agenttest.Git(server.Address(), ca))
 }
 
 // The agent signs for ssh, and the Secret names the host key to trust.
@@ -55,12 +57,12 @@ func TestTheAgentFetchesARepositoryOverSSH(t *testing.T) {
 	fetches(t, grant.Mount{
 		Kind: grant.KindGit, Source: server.URL(repo), Revision: commit, Target: "code", Mode: grant.ReadWrite, AllowExec: true, Secret: "login",
 	}, map[string][]byte{"ssh-privatekey": []byte(key), "known_hosts": server.KnownHosts(), "password": []byte(canary)},
-		append(lines[3:len(lines)-1], canary), "--git-allow", server.Address().String())
+		append(lines[3:len(lines)-1], canary), agenttest.Git(server.Address(), ""))
 }
 
 // fetches has the agent serve one private repository, with a Secret of these values, to
 // a Pod. None of the canaries is shown.
-func fetches(t *testing.T, m grant.Mount, values map[string][]byte, canaries []string, flags ...string) {
+func fetches(t *testing.T, m grant.Mount, values map[string][]byte, canaries []string, git agenttest.Configure) {
 	t.Helper()
 	node, err := simnode.New(simnode.Options{})
 	if err != nil {
@@ -104,7 +106,7 @@ func fetches(t *testing.T, m grant.Mount, values map[string][]byte, canaries []s
 		api.Close()
 	}()
 
-	a := start(t, node, kubeconfig(t, api.URL), append([]string{"--repositories", "true", "--credentials", "true"}, flags...)...)
+	a := start(t, node, kubeconfig(t, api.URL), git, func(c *agentconfig.Config) { c.Credentials = true })
 	set, err := grant.Encode([]grant.Mount{m})
 	if err != nil {
 		t.Fatal(err)

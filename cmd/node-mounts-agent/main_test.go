@@ -21,6 +21,7 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/dev/kubetest"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
@@ -82,11 +83,11 @@ type agentProcess struct {
 }
 
 // start starts the agent on the node.
-func start(t *testing.T, n *simnode.Node, config string, more ...string) *agentProcess {
+func start(t *testing.T, n *simnode.Node, config string, more ...agenttest.Configure) *agentProcess {
 	t.Helper()
 	port := ports.Free(t, "")
-	cmd := exec.Command("/proc/self/exe", append(agenttest.Flags(n, "node-a", "runtimes", config),
-		append([]string{"--health-port", port, "--log-level", "debug", "--events", "false"}, more...)...)...)
+	more = append(more, agenttest.HealthPort(port), func(c *agentconfig.Config) { c.Agent.LogLevel, c.Events = "debug", false })
+	cmd := exec.Command("/proc/self/exe", agenttest.Flags(t, n, "node-a", "runtimes", config, more...)...)
 	cmd.Env = append(os.Environ(), agentEnv+"=1")
 	a := &agentProcess{Process: agenttest.StartProcess(t, cmd, timeout), t: t, port: port}
 	t.Cleanup(func() {

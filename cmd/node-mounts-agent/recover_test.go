@@ -218,8 +218,8 @@ func TestRecoverRejectsAmbiguousPodsAndInvalidPaths(t *testing.T) {
 	}{
 		"no Pod":                       {[]string{"recover"}, 2, "takes exactly one POD"},
 		"a folder without a journal":   {[]string{"recover", "ada", "--root", n.Dir + "/mistyped"}, 1, agent.ErrNoAgent.Error()},
-		"a folder that is none":        {[]string{"recover", "ada", "--root", "relative"}, 2, "want an absolute path"},
-		"a kubelet folder that is odd": {[]string{"recover", "ada", "--root", n.Root, "--kubelet-dir", "/"}, 2, "want a directory other than /"},
+		"a folder that is none":        {[]string{"recover", "ada", "--root", "relative"}, 2, "must be an absolute"},
+		"a kubelet folder that is odd": {[]string{"recover", "ada", "--root", n.Root, "--kubelet-dir", "/"}, 2, "other than /"},
 	} {
 		got := run(t, c.args...)
 		if got.status != c.status || !strings.Contains(got.err, c.wantErr) || !strings.Contains(got.err, "\nhint: ") {

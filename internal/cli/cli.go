@@ -108,7 +108,7 @@ requests and reports the status in a second annotation.`,
 		newGrant(), newRevoke(), newWait(), newStatus(), newCanI(), newDebug(version),
 		newDiff(), newReset(), newSnapshot(),
 		newExplain(), newVerify(), newUsage(),
-		newInstall(), newUninstall(), newSecretCommand(), newShare(), newRelayCommand(),
+		newSecretCommand(), newShare(), newRelayCommand(),
 	)
 	// Complete file names only for flags that opt in with completeFilename.
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)

@@ -172,10 +172,6 @@ func TestUsageErrorsAreReportedWithoutACluster(t *testing.T) {
 		says   string
 		args   []string
 	}{
-		{2, `error: invalid claim name "Homes_1"` + "\nhint: a name has lower-case letters", []string{"install", "--claim", "Homes_1"}},
-		{2, `error: invalid claim name "Homes_1"`, []string{"install", "--set", "nodeMountGateway.sharedFilesystemClaim=Homes_1"}},
-		{2, `'A b' is not a valid value` + "\n", []string{"install", "--claim", "homes", "--set", "image.repository=A b"}},
-		{2, "hint: kubletDir: did you mean kubeletDir?", []string{"install", "--claim", "homes", "--set", "kubletDir=/x"}},
 		{2, "error: --target is missing: ", []string{"grant", "sandbox", "--source", "home/ada"}},
 		{2, "error: --source is missing: ", []string{"grant", "sandbox", "--target", "ada"}},
 		{1, `unknown field "tarlget" in mount 0` + "\nhint: did you mean target?", []string{"grant", "sandbox", "-f", mistyped}},

@@ -98,7 +98,7 @@ func forbiddenHint(err error) string {
 			return "an admission policy denies this, not RBAC: see its message for what to change"
 		}
 		return "only listed writers may grant: ask an administrator to add your user name (`kubectl auth whoami`) to the chart's admission.grants.writers, " +
-			"or your group to admission.grants.writerGroups, with `node-mounts install --set`"
+			"or your group to admission.grants.writerGroups in the Helm values"
 	}
 	var status apierrors.APIStatus
 	if errors.As(err, &status) && status.Status().Details != nil {

@@ -57,7 +57,7 @@ func TestAnAgentThatServesAnotherNamespaceIsNotWaitedFor(t *testing.T) {
 		if err == nil {
 			t.Fatalf("%q: no error", serves)
 		}
-		says, hint := "no agent serves the namespace mine, only runtimes", "--set 'nodeMountGateway.namespaces={"+serves+",mine}'`"
+		says, hint := "no agent serves the namespace mine, only runtimes", "namespaces={"+serves+",mine}"
 		if strings.Contains(err.Error(), says) != refused || strings.Contains(cmdline.Hint(err), hint) != refused {
 			t.Errorf("agents serve %q: %v\nhint: %s", serves, err, cmdline.Hint(err))
 		}

@@ -84,7 +84,7 @@ func (s *session) newSelfService(ctx context.Context, pod client.PodRef, policyN
 	case refusal != nil && (apierrors.IsForbidden(err) || apierrors.IsNotFound(err)):
 		return nil, refusal
 	case apierrors.IsNotFound(err):
-		return nil, cmdline.WithHint(err, "--policy needs `node-mounts install --set controller.enabled=true`")
+		return nil, cmdline.WithHint(err, "--policy needs the Helm value controller.enabled=true")
 	}
 	return u, err
 }

@@ -183,7 +183,7 @@ func (s *session) snapshots() *client.Snapshots { return client.NewSnapshots(s.c
 
 // explainSnapshotError adds the hint and the exit status to an error of client.Snapshots.
 func (s *session) explainSnapshotError(ctx context.Context, name string, err error) error {
-	const enable = "snapshots need a shared claim and `node-mounts install --set " + grant.CopyOnWriteValue + "=true,controller.enabled=true`"
+	const enable = "snapshots need a shared claim, the controller, and the Helm value " + grant.CopyOnWriteValue + "=true"
 	object := "mountsnapshot " + s.kubectlArgs(client.PodRef{Namespace: s.namespace, Name: name})
 	hint := ""
 	switch {

@@ -17,7 +17,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/duration"
 
 	"github.com/datalayer/node-mounts/client"
-	"github.com/datalayer/node-mounts/internal/cli/install"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
@@ -99,14 +98,6 @@ func (s *statusOptions) run(cmd *cobra.Command, args []string) error {
 		return s.list(ctx, out, errOut)
 	}
 	return s.showPod(ctx, out, errOut, args[0])
-}
-
-func (s *statusOptions) expectNone(ctx context.Context) error {
-	c, err := s.connect()
-	if err != nil {
-		return err
-	}
-	return install.CheckUnused(ctx, c.client, install.Serving{Namespace: c.namespace, Names: c.names})
 }
 
 func (s *statusOptions) list(ctx context.Context, out, errOut io.Writer) error {

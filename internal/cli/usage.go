@@ -146,7 +146,7 @@ func (u *usageOptions) selectAgent(ctx context.Context, agents agentclient.Inter
 	case agent.Err != nil:
 		return none, cmdline.WithHint(fmt.Errorf("cannot query the agent on %s: %w", agent.Node, agent.Err), "try another agent with --node")
 	case len(agent.View.Facts.Claims()) == 0:
-		return none, cmdline.WithHint(errors.New("the agents have no shared claim"), "`node-mounts install --claim NAME` adds one")
+		return none, cmdline.WithHint(errors.New("the agents have no shared claim"), "the Helm value sharedClaim.name adds one")
 	}
 	return agent, nil
 }

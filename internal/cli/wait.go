@@ -343,6 +343,6 @@ func (s *session) checkNamespaceServed(ctx context.Context, pod client.PodRef) e
 	widened := strings.Join(append(verify.ServedNamespaces(sets[:1]), pod.Namespace), ",")
 	return cmdline.WithHint(
 		fmt.Errorf("the grant was updated, but no status will follow: no agent serves the namespace %s, only %s", pod.Namespace, strings.Join(served, ", ")),
-		"revoke the grant, add the namespace with `node-mounts install -n "+sets[0].Namespace+s.clusterArgs+" --set 'nodeMountGateway.namespaces={"+widened+"}'`, and grant again",
+		"revoke the grant, set the Helm value namespaces={"+widened+"} of the release in "+sets[0].Namespace+", and grant again",
 	)
 }

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/datalayer/node-mounts/grant"
 )
@@ -154,26 +155,23 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 	}, nil
 }
 
-// enableHint returns the suffix of a refusal that names the command to enable what the grant needs:
+// enableHint returns the suffix of a refusal that names the Helm values that enable what the grant needs:
 // its kind, its mode, and access to Secrets, which the chart requires for the kinds that read them.
 func enableHint(m grant.Mount, info grant.KindInfo, pol Policy) string {
-	var set string
+	var values []string
 	if !pol.EnabledKinds[m.Kind] {
-		set += " --set " + info.HelmSetting()
+		values = append(values, info.HelmSetting())
 	}
 	if m.Mode == grant.CopyOnWrite && m.Kind != grant.KindEmpty && !pol.CopyOnWrite() {
-		set += " --set " + grant.CopyOnWriteValue + "=true"
+		values = append(values, grant.CopyOnWriteValue+"=true")
 	}
 	if !pol.Credentials && (m.Secret != "" || info.NeedsCredentials) {
-		set += " --set nodeMountGateway.credentials=true"
+		values = append(values, "credentials=true")
 	}
-	if set == "" {
+	if values == nil {
 		return ""
 	}
-	if pol.ReleaseNamespace != "" {
-		set = " -n " + pol.ReleaseNamespace + set
-	}
-	return ": `node-mounts install" + set + "` turns it on"
+	return ": an administrator can set the Helm value " + strings.Join(values, ",")
 }
 
 // ActualMount is a mount that the journal records for the Pod.

@@ -62,21 +62,20 @@ func TestEveryKindIsServedOrRefusedByItsDelivery(t *testing.T) {
 }
 
 func TestTheRefusalOfADisabledKindExplainsHowToEnableIt(t *testing.T) {
-	readers, elsewhere := policy(), policy()
-	readers.Credentials, elsewhere.ReleaseNamespace = true, "mounts"
+	readers := policy()
+	readers.Credentials = true
 	for name, c := range map[string]struct {
 		mount grant.Mount
 		pol   plan.Policy
 		want  string
 	}{
-		"nfs":                        {grant.Mount{Kind: grant.KindNFS}, policy(), "--set nodeMountGateway.nfs=true` turns it on"},
-		"git":                        {grant.Mount{Kind: grant.KindGit}, policy(), "--set nodeMountGateway.repositories=true` turns it on"},
-		"git with a Secret":          {grant.Mount{Kind: grant.KindGit, Secret: "x"}, policy(), "--set nodeMountGateway.repositories=true --set nodeMountGateway.credentials=true` turns it on"},
-		"a bucket":                   {grant.Mount{Kind: grant.KindCloudStorage}, policy(), "--set nodeMountGateway.buckets=true --set nodeMountGateway.credentials=true` turns it on"},
-		"a bucket, with credentials": {grant.Mount{Kind: grant.KindCloudStorage, Secret: "x"}, readers, "`node-mounts install --set nodeMountGateway.buckets=true` turns it on"},
-		"a folder of the claim":      {grant.Mount{Kind: grant.KindPlain}, policy(), "`node-mounts install --set nodeMountGateway.sharedFilesystemClaim=CLAIM` turns it on"},
-		"a release elsewhere":        {grant.Mount{Kind: grant.KindNFS}, elsewhere, "`node-mounts install -n mounts --set nodeMountGateway.nfs=true` turns it on"},
-		"a Secret":                   {grant.Mount{Kind: grant.KindFiles, Secret: "x"}, policy(), "--set nodeMountGateway.credentials=true` turns it on"},
+		"nfs":                        {grant.Mount{Kind: grant.KindNFS}, policy(), "Helm value kinds.nfs.enabled=true"},
+		"git":                        {grant.Mount{Kind: grant.KindGit}, policy(), "Helm value kinds.git.enabled=true"},
+		"git with a Secret":          {grant.Mount{Kind: grant.KindGit, Secret: "x"}, policy(), "Helm value kinds.git.enabled=true,credentials=true"},
+		"a bucket":                   {grant.Mount{Kind: grant.KindCloudStorage}, policy(), "Helm value kinds.cloudStorage.enabled=true,credentials=true"},
+		"a bucket, with credentials": {grant.Mount{Kind: grant.KindCloudStorage, Secret: "x"}, readers, "Helm value kinds.cloudStorage.enabled=true"},
+		"a folder of the claim":      {grant.Mount{Kind: grant.KindPlain}, policy(), "Helm value sharedClaim.name=CLAIM"},
+		"a Secret":                   {grant.Mount{Kind: grant.KindFiles, Secret: "x"}, policy(), "Helm value credentials=true"},
 	} {
 		c.mount.Source, c.mount.Target = "s", "t"
 		c.pol.EnabledKinds = map[grant.Kind]bool{grant.KindFiles: true}

@@ -17,9 +17,6 @@ type Policy struct {
 	SELinux bool
 	// Credentials is true if the agent may read the Secrets that grants name.
 	Credentials bool
-	// ReleaseNamespace is the namespace of the Helm release, or "" if `node-mounts install` finds
-	// it without -n.
-	ReleaseNamespace string
 	// Owner is the owner of files if the grant names none.
 	Owner grant.Owner
 	// EnabledKinds are the kinds that this agent mounts.

@@ -47,7 +47,7 @@ func rules() []rule {
 			kubernetes,
 		},
 		{
-			"Helm is imported only by internal/cli/install and the chart and end-to-end tests",
+			"Helm is imported only by the chart and end-to-end tests",
 			"the library doubles the size of a binary, and every node pulls the agent's image",
 			helmImports,
 		},
@@ -189,7 +189,7 @@ func mountCommands(s source) []string {
 }
 
 func kubernetes(s source) []string {
-	if s.in("internal/node/kube", "internal/cli/agentclient", "internal/cli/install", "client", "internal/k8s", "internal/dev/kubetest", "test/apiserver", "internal/cli/verify", "internal/dev/demo", "internal/cli", "api", "internal/controller/access", "internal/controller/policytest", "internal/controller/podmounts", "internal/controller/snapshots", "internal/controller/holders", "internal/k8s/policy", "internal/controller/informers", "internal/controller/controllercmd", "test/chart", "test/teams", "test/system", "test/bench", "test/node", "test/e2e", "cmd") {
+	if s.in("internal/node/kube", "internal/cli/agentclient", "internal/contract/agentconfig", "client", "internal/k8s", "internal/dev/kubetest", "test/apiserver", "internal/cli/verify", "internal/dev/demo", "internal/cli", "api", "internal/controller/access", "internal/controller/policytest", "internal/controller/podmounts", "internal/controller/snapshots", "internal/controller/holders", "internal/k8s/policy", "internal/controller/informers", "internal/controller/controllercmd", "test/chart", "test/teams", "test/system", "test/bench", "test/node", "test/e2e", "cmd") {
 		return nil
 	}
 	return importsOf(s, func(p string) bool {
@@ -197,16 +197,12 @@ func kubernetes(s source) []string {
 	})
 }
 
-// helmImports keeps Helm, and what brings it along, out of everything but the
-// command line.
+// helmImports keeps Helm's library, with its 67 modules, out of every binary.
 func helmImports(s source) []string {
-	if s.in("internal/cli/install", "test/chart", "test/teams", "test/e2e", "charts") {
+	if s.in("test/chart", "test/teams", "test/e2e", "charts") {
 		return nil
 	}
-	return importsOf(s, func(p string) bool {
-		brings := under(p, modulePath+"/internal/cli/install") && !s.in("internal/cli")
-		return brings || under(p, "helm.sh/helm")
-	})
+	return importsOf(s, func(p string) bool { return under(p, "helm.sh/helm") })
 }
 
 func awsSDK(s source) []string {

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
 // copiesScale is how much is measured of writable copies.
@@ -66,7 +67,7 @@ func measureCopies(b *testing.B, path string) copiesResult {
 	w.world = &world{node: newNode(b), path: path, cluster: newCluster(b)}
 	must(b, unix.Mount(root, w.node.Root, "", unix.MS_BIND, ""))
 	must(b, unix.Mount(claim, w.node.Claim, "", unix.MS_BIND, ""))
-	w.startGitAgent(out.large, "--copy-on-write", "true")
+	w.startGitAgent(out.large, agenttest.CopyOnWrite)
 	w.addPods(1)
 
 	w.measureGrants(&out)

@@ -16,7 +16,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
 // process is a program that serves Pods: the agent, or what it is compared with.
@@ -46,13 +48,10 @@ func build(b *testing.B, program string) string {
 
 // startAgent starts the agent of a node. Its cap of mounts is raised: the
 // benchmark has other mounts and Pods beside those it measures.
-func startAgent(b *testing.B, path string, n *simnode.Node, config string, more ...string) *process {
+func startAgent(b *testing.B, path string, n *simnode.Node, config string, more ...agenttest.Configure) *process {
 	b.Helper()
-	args := []string{
-		"--node-id", nodeName, "--shared-root", n.Claim, "--root", n.Root, "--kubelet-dir", n.Kubelet,
-		"--namespace", namespace, "--kubeconfig", config, "--health-port", "0", "--max-mounts-per-node", "4096",
-	}
-	return startProcess(b, exec.Command(path, append(args, more...)...), "watching the node's pods")
+	args := agenttest.Flags(b, n, nodeName, namespace, config, append(more, func(c *agentconfig.Config) { c.Agent.MaxMountsPerNode = 4096 })...)
+	return startProcess(b, exec.Command(path, args...), "watching the node's pods")
 }
 
 // startBare starts the responder that mounts nothing.

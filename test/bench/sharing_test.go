@@ -10,6 +10,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
 // sharing is what Pods wait for that ask for the same commit, one after the other.
@@ -48,13 +49,11 @@ func (w *world) sharing(repositories []*repository) []sharing {
 }
 
 // startGitAgent starts an agent that may fetch from the server of r.
-func (w *world) startGitAgent(r *repository, more ...string) {
+func (w *world) startGitAgent(r *repository, more ...agenttest.Configure) {
 	w.b.Helper()
 	ca := filepath.Join(w.b.TempDir(), "ca.pem")
 	must(w.b, os.WriteFile(ca, r.server.CA(), 0o644))
-	args := []string{"--repositories", "true", "--git-ca-file", ca, "--git-allow", r.server.Address().String()}
-	args = append(args, "--eviction-threshold", "0") // the machine's disk may be nearly full
-	w.agent = startAgent(w.b, w.path, w.node, w.config, append(args, more...)...)
+	w.agent = startAgent(w.b, w.path, w.node, w.config, append(more, agenttest.Git(r.server.Address(), ca))...)
 }
 
 func (w *world) shared(r *repository) sharing {

@@ -20,7 +20,7 @@ type agentOptions struct {
 	kubeconfig string   // the node's where ""
 	binds      []string // "from:to", made in its mount namespace first
 	watch      bool     // watchEnv
-	flags      []string // after the node's own, so that they win
+	config     []agenttest.Configure
 }
 
 // agentProcess is an agent, alive or not.
@@ -44,8 +44,8 @@ func (n *node) startAgent(o agentOptions) *agentProcess {
 	f, err := os.CreateTemp(n.t.TempDir(), "trace")
 	must(n.t, err)
 	f.Close()
-	flags := append(agenttest.Flags(n.Node, n.name, n.namespace, o.kubeconfig), "--health-port", "0")
-	cmd := exec.Command("/proc/self/exe", append(flags, o.flags...)...)
+	flags := agenttest.Flags(n.t, n.Node, n.name, n.namespace, o.kubeconfig, o.config...)
+	cmd := exec.Command("/proc/self/exe", flags...)
 	cmd.Env = append(os.Environ(), roleEnv+"=1", traceEnv+"="+f.Name(), dieEnv+"="+o.die, armEnv+"="+o.arm, bootEnv+"="+n.boot, bindsEnv+"="+strings.Join(o.binds, ","))
 	if o.watch {
 		cmd.Env = append(cmd.Env, watchEnv+"=1")

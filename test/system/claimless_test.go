@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
@@ -15,10 +17,10 @@ func withoutClaim(t *testing.T, c *cluster) {
 	n := c.node(t)
 	p := n.run("sandbox")
 	port := ports.Free(t, "127.0.0.1")
-	n.startAgent(agentOptions{flags: []string{"--shared-root=", "--health-port", port}})
+	n.startAgent(agentOptions{config: []agenttest.Configure{agenttest.HealthPort(port), func(c *agentconfig.Config) { c.SharedClaim.Name = "" }}})
 	st := p.answered(p.ask(home("home/users/ada", "ada"), dataset("datasets/cats", "cats")))
 	for _, target := range []string{"ada", "cats"} {
-		if st.Failed[target] != grant.CodeUnsupportedKind || !strings.Contains(st.Messages[target], "--set nodeMountGateway.sharedFilesystemClaim=CLAIM") {
+		if st.Failed[target] != grant.CodeUnsupportedKind || !strings.Contains(st.Messages[target], "Helm value sharedClaim.name=CLAIM") {
 			t.Errorf("%s: %s: %s", target, st.Failed[target], st.Messages[target])
 		}
 	}

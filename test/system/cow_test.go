@@ -23,6 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
@@ -62,7 +63,7 @@ func (p *cowPod) start() { must(p.t, os.WriteFile(p.arm, nil, 0o600)) }
 
 func (p *cowPod) startAgent(o agentOptions) {
 	p.port = ports.Free(p.t, "")
-	o.flags = []string{"--copy-on-write", "true", "--health-port", p.port}
+	o.config = []agenttest.Configure{agenttest.CopyOnWrite, agenttest.HealthPort(p.port)}
 	p.n.startAgent(o)
 }
 
@@ -218,8 +219,9 @@ func viewsAreReported(t *testing.T, c *cluster) {
 		t.Errorf("/gateway has %+v", got)
 	}
 
+	config := agenttest.Flags(t, p.n.Node, "", "unused", "")[1]
 	diff := func(target string) (string, error) {
-		cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "diff", "--root", p.n.Root, p.UID, target)
+		cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "diff", "--config", config, p.UID, target)
 		cmd.Env = []string{roleEnv + "=1", traceEnv + "=" + os.DevNull}
 		out, err := cmd.CombinedOutput()
 		return string(out), err

@@ -11,6 +11,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -27,7 +29,7 @@ func firstStatusIsComplete(t *testing.T, c *cluster) {
 	must(t, os.WriteFile(ca, server.CA(), 0o644))
 	n := c.node(t)
 	p := n.run("sandbox")
-	n.startAgent(agentOptions{flags: []string{"--repositories", "true", "--git-ca-file", ca, "--git-allow", server.Address().String()}})
+	n.startAgent(agentOptions{config: []agenttest.Configure{agenttest.Git(server.Address(), ca)}})
 
 	set := []grant.Mount{home("home/users/ada", "ada"), {Kind: grant.KindGit, Source: server.URL(repo.Name), Revision: commit, Target: "code"}}
 	asked := p.ask(set...)
@@ -58,7 +60,7 @@ func firstStatusIsComplete(t *testing.T, c *cluster) {
 func deletedNamespace(t *testing.T, c *cluster) {
 	n := c.node(t)
 	p := n.run("sandbox")
-	n.startAgent(agentOptions{flags: []string{"--namespace", "deleted," + n.namespace}})
+	n.startAgent(agentOptions{config: []agenttest.Configure{func(c *agentconfig.Config) { c.Namespaces = append(c.Namespaces, "deleted") }}})
 	p.grant(twoFolders()...)
 	n.agent.WaitForLog("cannot be watched")
 	p.delete()

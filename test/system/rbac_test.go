@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/kubernetes"
 
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
@@ -66,7 +67,7 @@ func withoutPatch(t *testing.T, c *cluster) {
 	n := c.nodeWith(t, rules)
 	p := n.run("sandbox")
 	port := ports.Free(t, "")
-	n.startAgent(agentOptions{flags: []string{"--health-port", port}})
+	n.startAgent(agentOptions{config: []agenttest.Configure{agenttest.HealthPort(port)}})
 	ready := func() string {
 		resp, err := http.Get("http://127.0.0.1:" + port + "/readyz")
 		if err != nil {

@@ -11,8 +11,10 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
 const (
@@ -39,7 +41,9 @@ func overlappingRestarts(t *testing.T, c *cluster) {
 				n.Kubelet + ":" + filepath.Join(dir, "kubelet"),
 				filepath.Join(n.Kubelet, "agent") + ":" + filepath.Join(dir, "root"),
 			},
-			flags: []string{"--kubelet-dir", filepath.Join(dir, "kubelet"), "--root", filepath.Join(dir, "root")},
+			config: []agenttest.Configure{func(c *agentconfig.Config) {
+				c.Agent.KubeletDir, c.Agent.Root = filepath.Join(dir, "kubelet"), filepath.Join(dir, "root")
+			}},
 		}
 	})
 }

@@ -151,7 +151,7 @@ spec:
               conditions:
               - lastTransitionTime: "1970-01-01T00:00:00Z"
                 message: waiting for the snapshot controller, which runs if the chart
-                  has nodeMountGateway.copyOnWrite, nodeMountGateway.sharedFilesystemClaim
+                  has copyOnWrite.enabled, sharedClaim.name
                   and controller.enabled, and serves this namespace
                 reason: InProgress
                 status: Unknown

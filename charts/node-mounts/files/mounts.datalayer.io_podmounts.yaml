@@ -230,7 +230,7 @@ spec:
                     owner:
                       description: |-
                         The "uid:gid" of a new home folder, or of the files of a bucket, a bridge or a "cow" mount. Defaults
-                        to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An
+                        to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's pods.owner. An
                         existing home folder keeps its owner.
                       maxLength: 21
                       pattern: ^[0-9]{1,10}:[0-9]{1,10}$

@@ -4,15 +4,14 @@ sentence that ends with the fix.
 */ -}}
 {{- define "node-mounts.check" -}}
 {{- include "node-mounts.checkBridges" . -}}
-{{- $gateway := .Values.nodeMountGateway -}}
-{{- if not (or $gateway.enabled (not .Values.driver.gatewayOnly)) -}}
+{{- if not (or $.Values.nodeMountGateway.enabled (not .Values.driver.gatewayOnly)) -}}
 {{- fail "there is nothing to run: leave nodeMountGateway.enabled at true; to remove the agents, revoke all grants and uninstall the release (without agents, existing mounts are never unmounted)" -}}
 {{- end -}}
-{{- if and $gateway.enabled (not (include "node-mounts.kinds" .)) -}}
-{{- fail "there is nothing to mount: set nodeMountGateway.sharedFilesystemClaim to the claim with the directories to grant (`node-mounts install --claim NAME`), or enable repositories, nfs, buckets, localBridges, secrets, volumes or images" -}}
+{{- if and $.Values.nodeMountGateway.enabled (not (include "node-mounts.kinds" .)) -}}
+{{- fail "there is nothing to mount: set sharedClaim.name to the claim with the directories to grant, choose a profile, or enable one of kinds" -}}
 {{- end -}}
-{{- if and .Values.claimHolder.enabled (not $gateway.sharedFilesystemClaim) -}}
-{{- fail "claimHolder.enabled requires nodeMountGateway.sharedFilesystemClaim: set both or neither" -}}
+{{- if and .Values.sharedClaim.keepMounted (not $.Values.sharedClaim.name) -}}
+{{- fail "sharedClaim.keepMounted requires sharedClaim.name: set both or neither" -}}
 {{- end -}}
 {{- include "node-mounts.checkClaims" . -}}
 {{- include "node-mounts.checkAccess" . -}}
@@ -23,8 +22,8 @@ sentence that ends with the fix.
 {{- if and .Values.relay.ingress.enabled (not (and .Values.relay.deploy .Values.relay.host)) -}}
 {{- fail "relay.ingress exposes the relay of this release: set relay.deploy, and set relay.host to its host name" -}}
 {{- end -}}
-{{- if and .Values.controller.roles (not $gateway.buckets) -}}
-{{- fail "controller.roles needs nodeMountGateway.buckets: roles apply only to bucket mounts" -}}
+{{- if and .Values.controller.roles (not $.Values.kinds.cloudStorage.enabled) -}}
+{{- fail "controller.roles needs kinds.cloudStorage.enabled: roles apply only to bucket mounts" -}}
 {{- end -}}
 {{- range $name, $actions := dict "agents" .Values.admission.agents.actions "grants" .Values.admission.grants.actions "pods" .Values.admission.pods.actions "sandboxes" .Values.admission.sandboxes.actions -}}
 {{- if and (has "Deny" $actions) (has "Warn" $actions) -}}
@@ -37,27 +36,27 @@ sentence that ends with the fix.
 {{- end -}}
 
 {{- define "node-mounts.checkClaims" -}}
-{{- $first := .Values.nodeMountGateway.sharedFilesystemClaim -}}
+{{- $first := .Values.sharedClaim.name -}}
 {{- $seen := list $first -}}
 {{- range $name, $claim := include "node-mounts.extraClaims" . | fromJson -}}
 {{- if not $first -}}
-{{- fail "nodeMountGateway.extraClaims requires nodeMountGateway.sharedFilesystemClaim: set that to the first claim" -}}
+{{- fail "sharedClaim.extra requires sharedClaim.name: set that to the first claim" -}}
 {{- end -}}
 {{- if eq $name "default" -}}
-{{- fail "nodeMountGateway.extraClaims has the name default, which means the first claim in metrics and reports: choose another name" -}}
+{{- fail "sharedClaim.extra has the name default, which means the first claim in metrics and reports: choose another name" -}}
 {{- end -}}
 {{- if has $claim $seen -}}
-{{- fail (printf "nodeMountGateway.extraClaims.%s repeats the claim %s, and kubelet may never start a Pod that has one claim twice: give each name its own claim" $name $claim) -}}
+{{- fail (printf "sharedClaim.extra.%s repeats the claim %s, and kubelet may never start a Pod that has one claim twice: give each name its own claim" $name $claim) -}}
 {{- end -}}
 {{- $seen = append $seen $claim -}}
 {{- end -}}
 {{- end -}}
 
 {{- define "node-mounts.checkHolders" -}}
-{{- range $name := list "volumes" "images" -}}
-{{- if get $.Values.nodeMountGateway $name -}}
+{{- range $name := list "volume" "image" -}}
+{{- if (get $.Values.kinds $name).enabled -}}
 {{- if not $.Values.controller.enabled -}}
-{{- fail (printf "nodeMountGateway.%s needs controller.enabled: the controller creates the holder Pods that they are mounted from" $name) -}}
+{{- fail (printf "kinds.%s needs controller.enabled: the controller creates the holder Pods that they are mounted from" $name) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -81,8 +80,8 @@ Rejects values that would give tenants access to more than their grants.
 {{- if and (has .Release.Namespace $served) (not .Values.allowSharedNamespace) -}}
 {{- fail (printf "the release's namespace %s is also served, so pods/exec there would amount to root on the nodes and create pods would give access to the whole claim: install into a separate namespace (-n node-mounts-system), or accept that with allowSharedNamespace=true" .Release.Namespace) -}}
 {{- end -}}
-{{- if and .Values.nodeMountGateway.credentials (not $served) -}}
-{{- fail "nodeMountGateway.credentials would let the agents read every Secret of the cluster while all namespaces are served: list the namespaces in nodeMountGateway.namespaces" -}}
+{{- if and .Values.credentials (not $served) -}}
+{{- fail "credentials would let the agents read every Secret of the cluster while all namespaces are served: list the served ones in namespaces, or set credentials=false" -}}
 {{- end -}}
 {{- if not (include "node-mounts.hasPolicies" .) -}}
 {{- if .Values.admission.grants.enabled -}}
@@ -92,7 +91,7 @@ Rejects values that would give tenants access to more than their grants.
 {{- fail "controller.labels needs Kubernetes 1.30 or newer: without an admission policy, every account that can label a Pod can choose whose home folder it gets" -}}
 {{- end -}}
 {{- if .Values.controller.enabled -}}
-{{- fail "controller.enabled needs Kubernetes 1.30 or newer: without an admission policy, every account that can create a PodMounts could use any MountPolicy in any user's name" -}}
+{{- fail "controller.enabled needs Kubernetes 1.30 or newer: without an admission policy, every account that can create a PodMounts could use any MountPolicy in any user's name; set controller.enabled=false" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -101,14 +100,13 @@ Rejects values that would give tenants access to more than their grants.
 Checks the prerequisites of bridges and of the kinds that read a Secret.
 */ -}}
 {{- define "node-mounts.checkBridges" -}}
-{{- $gateway := .Values.nodeMountGateway -}}
-{{- range $name := list "localBridges" "buckets" "secrets" -}}
-{{- if and (get $gateway $name) (not $gateway.credentials) -}}
-{{- fail (printf "nodeMountGateway.%s needs nodeMountGateway.credentials: grants of that kind refer to a Secret" $name) -}}
+{{- range $name := list "localBridge" "cloudStorage" "secret" -}}
+{{- if and (get $.Values.kinds $name).enabled (not $.Values.credentials) -}}
+{{- fail (printf "kinds.%s needs credentials=true: grants of that kind refer to a Secret" $name) -}}
 {{- end -}}
 {{- end -}}
 {{- if and (include "node-mounts.hasBridges" .) (not .Values.relay.host) -}}
-{{- fail (printf "%s needs relay.host: set it to the relay that users' computers connect to" (ternary "nodeMountGateway.localBridges" "driver.gatewayOnly=false" $gateway.localBridges)) -}}
+{{- fail (printf "%s needs relay.host: set it to the relay that users' computers connect to" (ternary "kinds.localBridge.enabled" "driver.gatewayOnly=false" $.Values.kinds.localBridge.enabled)) -}}
 {{- end -}}
 {{- end -}}
 
@@ -117,21 +115,20 @@ Rejects bucket settings that the agent would reject at startup, and a container 
 which one tenant's process could get all the others killed.
 */ -}}
 {{- define "node-mounts.checkBuckets" -}}
-{{- $gateway := .Values.nodeMountGateway -}}
-{{- if $gateway.buckets -}}
-{{- if regexMatch "(^|:)0+(:|$)" $gateway.owner -}}
-{{- fail (printf "nodeMountGateway.owner (%s) is root, but it owns the files of bucket mounts: choose an unprivileged uid and gid" $gateway.owner) -}}
+{{- if $.Values.kinds.cloudStorage.enabled -}}
+{{- if regexMatch "(^|:)0+(:|$)" $.Values.pods.owner -}}
+{{- fail (printf "pods.owner (%s) is root, but it owns the files of bucket mounts: choose an unprivileged uid and gid" $.Values.pods.owner) -}}
 {{- end -}}
-{{- if eq (base $gateway.s3.program) "mount-s3" -}}
-{{- if lt (float64 (include "node-mounts.bytes" $gateway.s3.memory)) (mulf 683.0 1048576.0) -}}
-{{- fail (printf "nodeMountGateway.s3.memory (%s) is less than mount-s3 needs: set it to 683Mi or more" $gateway.s3.memory) -}}
+{{- if eq (base $.Values.kinds.cloudStorage.program) "mount-s3" -}}
+{{- if lt (float64 (include "node-mounts.bytes" $.Values.kinds.cloudStorage.memory)) (mulf 683.0 1048576.0) -}}
+{{- fail (printf "kinds.cloudStorage.memory (%s) is less than mount-s3 needs: set it to 683Mi or more" $.Values.kinds.cloudStorage.memory) -}}
 {{- end -}}
-{{- if $gateway.s3.proxy -}}
-{{- fail "nodeMountGateway.s3.proxy is not supported by mount-s3: leave one of them at its default" -}}
+{{- if $.Values.kinds.cloudStorage.proxy -}}
+{{- fail "kinds.cloudStorage.proxy is not supported by mount-s3: leave one of them at its default" -}}
 {{- end -}}
 {{- end -}}
 {{- if ((.Values.supervisor.resources | default dict).limits | default dict).memory -}}
-{{- fail "supervisor.resources.limits.memory would let one mount get the processes of all mounts killed: remove it, and limit each process with nodeMountGateway.s3.memory" -}}
+{{- fail "supervisor.resources.limits.memory would let one mount get the processes of all mounts killed: remove it, and limit each process with kinds.cloudStorage.memory" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -141,13 +138,13 @@ If a single git fetch can reach the memory limit, any tenant can get a node's ag
 that only concurrent fetches can reach gets a warning in NOTES.txt.
 */ -}}
 {{- define "node-mounts.checkMemory" -}}
-{{- if and .Values.nodeMountGateway.repositories (lt (float64 (include "node-mounts.bytes" .Values.nodeMountGateway.git.memory)) (mulf 128.0 1048576.0)) -}}
-{{- fail (printf "nodeMountGateway.git.memory (%s) is too low to start git: set it to 128Mi or more" .Values.nodeMountGateway.git.memory) -}}
+{{- if and .Values.kinds.git.enabled (lt (float64 (include "node-mounts.bytes" .Values.kinds.git.memory)) (mulf 128.0 1048576.0)) -}}
+{{- fail (printf "kinds.git.memory (%s) is too low to start git: set it to 128Mi or more" .Values.kinds.git.memory) -}}
 {{- end -}}
 {{- with include "node-mounts.explicitMemoryLimit" . -}}
 {{- $minimum := include "node-mounts.memoryFor" (list $ 1) -}}
-{{- if and $.Values.nodeMountGateway.repositories (lt (float64 .) (float64 $minimum)) -}}
-{{- fail (printf "driver.resources.limits.memory (%v) is less than one git fetch may use (%s): leave it empty, raise it, or lower nodeMountGateway.git.memory (%s)" $.Values.driver.resources.limits.memory (include "node-mounts.mebibytes" $minimum) $.Values.nodeMountGateway.git.memory) -}}
+{{- if and $.Values.kinds.git.enabled (lt (float64 .) (float64 $minimum)) -}}
+{{- fail (printf "agent.resources.limits.memory (%v) is less than one git fetch may use (%s): leave it empty, raise it, or lower kinds.git.memory (%s)" $.Values.agent.resources.limits.memory (include "node-mounts.mebibytes" $minimum) $.Values.kinds.git.memory) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -157,27 +154,27 @@ Nested directories would mix the agent's mounts and deletions with the files of 
 agent rejects them at startup too.
 */ -}}
 {{- define "node-mounts.checkPaths" -}}
-{{- $root := clean .Values.nodeMountGateway.root -}}
-{{- $shared := clean .Values.nodeMountGateway.sharedFilesystemMountPath -}}
-{{- $kubelet := clean .Values.kubeletDir -}}
+{{- $root := clean .Values.agent.root -}}
+{{- $shared := clean .Values.sharedClaim.mountPath -}}
+{{- $kubelet := clean .Values.agent.kubeletDir -}}
 {{- $pairs := list
-  (list "nodeMountGateway.root" $root "nodeMountGateway.sharedFilesystemMountPath" $shared)
-  (list "nodeMountGateway.root" $root "kubeletDir" $kubelet)
-  (list "nodeMountGateway.sharedFilesystemMountPath" $shared "kubeletDir" $kubelet)
-  (list "nodeMountGateway.root" $root "the directory of nodeMountGateway.extraClaims" (printf "%s.d" $shared))
-  (list "kubeletDir" $kubelet "the directory of nodeMountGateway.extraClaims" (printf "%s.d" $shared))
+  (list "agent.root" $root "sharedClaim.mountPath" $shared)
+  (list "agent.root" $root "agent.kubeletDir" $kubelet)
+  (list "sharedClaim.mountPath" $shared "agent.kubeletDir" $kubelet)
+  (list "agent.root" $root "the directory of sharedClaim.extra" (printf "%s.d" $shared))
+  (list "agent.kubeletDir" $kubelet "the directory of sharedClaim.extra" (printf "%s.d" $shared))
 -}}
 {{- /* A volume at one of these paths would hide the container's files, such as the agent's binary, or expose the node's. */ -}}
 {{- $system := list "/bin" "/boot" "/dev" "/etc" "/lib" "/lib64" "/proc" "/sbin" "/sys" "/tmp" "/usr" -}}
-{{- range $name, $path := dict "nodeMountGateway.root" $root "nodeMountGateway.sharedFilesystemMountPath" $shared "kubeletDir" $kubelet -}}
+{{- range $name, $path := dict "agent.root" $root "sharedClaim.mountPath" $shared "agent.kubeletDir" $kubelet -}}
 {{- range $system -}}
 {{- if hasPrefix (printf "%s/" .) (printf "%s/" $path) -}}
 {{- fail (printf "%s (%s) is inside the system directory %s: use a dedicated directory under /var or /mnt" $name $path .) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
-{{- if and .Values.nodeMountGateway.repositories (gt (len $root) 60) -}}
-{{- fail (printf "nodeMountGateway.root (%s) is longer than 60 characters: git checkouts create unix sockets under it, and the kernel limits the length of their paths" $root) -}}
+{{- if and .Values.kinds.git.enabled (gt (len $root) 60) -}}
+{{- fail (printf "agent.root (%s) is longer than 60 characters: git checkouts create unix sockets under it, and the kernel limits the length of their paths" $root) -}}
 {{- end -}}
 {{- range $pairs -}}
 {{- if or (hasPrefix (printf "%s/" (index . 1)) (printf "%s/" (index . 3))) (hasPrefix (printf "%s/" (index . 3)) (printf "%s/" (index . 1))) -}}

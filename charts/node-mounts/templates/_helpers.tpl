@@ -13,9 +13,7 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 
 {{- /* The namespaces whose Pods are served, as a JSON list. Empty means all. */ -}}
 {{- define "node-mounts.namespaces" -}}
-{{- with .Values.nodeMountGateway -}}
-{{- .namespaces | default (compact (list .namespace)) | sortAlpha | toJson -}}
-{{- end -}}
+{{- without .Values.namespaces "*" | sortAlpha | toJson -}}
 {{- end -}}
 
 {{- /*
@@ -57,21 +55,34 @@ subjects:
 {{- end -}}
 
 {{- /*
-"true" unless a cluster-scoped object belongs to another release, which Helm refuses to install over. Takes
-`list . APIVERSION KIND NAME`.
+"true" unless a cluster-scoped object belongs to another release that is still installed. Takes
+`list . APIVERSION KIND NAME`. Helm adopts what an uninstalled release has left with --take-ownership.
 */ -}}
 {{- define "node-mounts.mayOwn" -}}
 {{- $release := (first .).Release -}}
 {{- $owner := dig "metadata" "annotations" dict (lookup (index . 1) (index . 2) "" (index . 3)) -}}
-{{- if and (eq (dig "meta.helm.sh/release-name" $release.Name $owner) $release.Name) (eq (dig "meta.helm.sh/release-namespace" $release.Namespace $owner) $release.Namespace) -}}
-true
+{{- $name := dig "meta.helm.sh/release-name" $release.Name $owner -}}
+{{- $namespace := dig "meta.helm.sh/release-namespace" $release.Namespace $owner -}}
+{{- $free := true -}}
+{{- if or (ne $name $release.Name) (ne $namespace $release.Namespace) -}}
+{{- range (lookup "apps/v1" "DaemonSet" $namespace "").items -}}
+{{- if eq (dig "metadata" "labels" "app.kubernetes.io/instance" "" .) $name -}}{{- $free = false -}}{{- end -}}
 {{- end -}}
+{{- end -}}
+{{- if $free -}}true{{- end -}}
 {{- end -}}
 
-{{- /* nodeMountGateway.extraClaims as JSON, without the names that were removed with null. */ -}}
+{{- /* Annotations of objects that outlive the release, with Helm, Flux and Argo CD. */ -}}
+{{- define "node-mounts.keep" -}}
+helm.sh/resource-policy: keep
+argocd.argoproj.io/sync-options: Delete=false,Prune=false
+kustomize.toolkit.fluxcd.io/prune: disabled
+{{- end -}}
+
+{{- /* sharedClaim.extra as JSON, without the names that were removed with null. */ -}}
 {{- define "node-mounts.extraClaims" -}}
 {{- $claims := dict -}}
-{{- range $name, $claim := .Values.nodeMountGateway.extraClaims -}}
+{{- range $name, $claim := .Values.sharedClaim.extra -}}
 {{- if $claim -}}{{- $_ := set $claims $name $claim -}}{{- end -}}
 {{- end -}}
 {{- toJson $claims -}}
@@ -79,43 +90,43 @@ true
 
 {{- /* The object names of all shared claims, as a JSON list. */ -}}
 {{- define "node-mounts.sharedClaims" -}}
-{{- append (include "node-mounts.extraClaims" . | fromJson | values) .Values.nodeMountGateway.sharedFilesystemClaim | compact | sortAlpha | toJson -}}
+{{- append (include "node-mounts.extraClaims" . | fromJson | values) .Values.sharedClaim.name | compact | sortAlpha | toJson -}}
 {{- end -}}
 
 {{- /* The enabled kinds, comma-separated. Empty if nothing can be mounted. */ -}}
 {{- define "node-mounts.kinds" -}}
 {{- $on := list -}}
-{{- with .Values.nodeMountGateway -}}
-{{- range $kind, $value := dict "files" .sharedFilesystemClaim "shared-folder" .sharedFilesystemClaim "nfs" .nfs "git" .repositories "cloud-storage" .buckets "local-bridge" .localBridges "secret" .secrets "empty" .copyOnWrite "volume" .volumes "image" .images -}}
-{{- if $value -}}{{- $on = append $on $kind -}}{{- end -}}
-{{- end -}}
+{{- $claim := dict "enabled" .Values.sharedClaim.name -}}
+{{- $groups := merge (dict "files" $claim "shared-folder" $claim "empty" .Values.copyOnWrite) .Values.kinds -}}
+{{- range $kind, $group := $groups -}}
+{{- if $group.enabled -}}{{- $on = append $on (kebabcase $kind) -}}{{- end -}}
 {{- end -}}
 {{- join "," $on -}}
 {{- end -}}
 
 {{- /* "true" if an enabled kind is served by a FUSE process, otherwise empty. */ -}}
 {{- define "node-mounts.hasSupervisor" -}}
-{{- if or .Values.nodeMountGateway.buckets (include "node-mounts.hasBridges" .) -}}true{{- end -}}
+{{- if or .Values.kinds.cloudStorage.enabled (include "node-mounts.hasBridges" .) -}}true{{- end -}}
 {{- end -}}
 
 {{- /* "true" if bridges are enabled, as grants or as CSI volumes, otherwise empty. */ -}}
 {{- define "node-mounts.hasBridges" -}}
-{{- if or .Values.nodeMountGateway.localBridges (not .Values.driver.gatewayOnly) -}}true{{- end -}}
+{{- if or .Values.kinds.localBridge.enabled (not .Values.driver.gatewayOnly) -}}true{{- end -}}
 {{- end -}}
 
 {{- /* "true" if snapshots of copy-on-write mounts can be taken, otherwise empty. */ -}}
 {{- define "node-mounts.hasSnapshots" -}}
-{{- if and .Values.nodeMountGateway.copyOnWrite .Values.nodeMountGateway.sharedFilesystemClaim .Values.controller.enabled -}}true{{- end -}}
+{{- if and .Values.copyOnWrite.enabled .Values.sharedClaim.name .Values.controller.enabled -}}true{{- end -}}
 {{- end -}}
 
 {{- /* "true" if an enabled kind is mounted from holders, otherwise empty. */ -}}
 {{- define "node-mounts.hasHolders" -}}
-{{- if or .Values.nodeMountGateway.volumes .Values.nodeMountGateway.images -}}true{{- end -}}
+{{- if or .Values.kinds.volume.enabled .Values.kinds.image.enabled -}}true{{- end -}}
 {{- end -}}
 
 {{- /* The directory of the CSI driver's socket on the node. */ -}}
 {{- define "node-mounts.csiDir" -}}
-{{ clean .Values.kubeletDir }}/plugins/local.csi.datalayer.io
+{{ clean .Values.agent.kubeletDir }}/plugins/local.csi.datalayer.io
 {{- end -}}
 
 {{- define "node-mounts.supervisorSelector" -}}
@@ -133,7 +144,7 @@ app.kubernetes.io/component: relay
 {{ .Values.relay.host }}{{ if ne (int .Values.relay.port) 443 }}:{{ .Values.relay.port }}{{ end }}
 {{- end -}}
 
-{{- /* The agent's --supervisor flag, NAMESPACE/SELECTOR. Empty without a supervisor. */ -}}
+{{- /* Where the agent finds the supervisor: NAMESPACE/SELECTOR. Empty without a supervisor. */ -}}
 {{- define "node-mounts.supervisor" -}}
 {{- if include "node-mounts.hasSupervisor" . -}}
 {{ .Release.Namespace }}/{{ include "node-mounts.supervisorSelector" . | fromYaml | include "node-mounts.selectorText" }}
@@ -168,7 +179,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 
 {{- /* The label and the annotation keys. They must match grant.NamesFor. */ -}}
-{{- define "node-mounts.label" -}}{{ .Values.nodeMountGateway.annotationPrefix }}/node-mount-gateway{{- end -}}
+{{- define "node-mounts.label" -}}{{ .Values.pods.annotationPrefix }}/node-mount-gateway{{- end -}}
 {{- define "node-mounts.grant" -}}{{ include "node-mounts.label" . }}-mounts{{- end -}}
 {{- define "node-mounts.ready" -}}{{ include "node-mounts.label" . }}-ready{{- end -}}
 {{- define "node-mounts.snapshotRequests" -}}{{ include "node-mounts.label" . }}-snapshot-requests{{- end -}}
@@ -193,7 +204,7 @@ false
 
 {{- /* The user names that may write grants, as a JSON list. */ -}}
 {{- define "node-mounts.writers" -}}
-{{- $writers := append .Values.admission.grants.writers .Values.admission.grants.installedBy -}}
+{{- $writers := .Values.admission.grants.writers | default list -}}
 {{- if .Values.controller.enabled -}}
 {{- $writers = append $writers (printf "system:serviceaccount:%s:%s" .Release.Namespace (include "node-mounts.controller" .)) -}}
 {{- end -}}
@@ -249,8 +260,8 @@ The agent's peak memory in bytes with N concurrent git fetches. Takes `list . N`
 four git processes, in addition to the agent's own 512Mi, and 128Mi for copy-on-write mounts and snapshots.
 */ -}}
 {{- define "node-mounts.memoryFor" -}}
-{{- $git := include "node-mounts.bytes" (index . 0).Values.nodeMountGateway.git.memory -}}
-{{- $cow := ternary 134217728.0 0.0 (index . 0).Values.nodeMountGateway.copyOnWrite -}}
+{{- $git := include "node-mounts.bytes" (index . 0).Values.kinds.git.memory -}}
+{{- $cow := ternary 134217728.0 0.0 (index . 0).Values.copyOnWrite.enabled -}}
 {{- printf "%.0f" (addf 536870912.0 $cow (mulf (index . 1) 4.0 (float64 $git))) -}}
 {{- end -}}
 
@@ -264,12 +275,12 @@ The agent's requests and limits. An empty memory limit is computed from the git 
 cannot get the agent OOM-killed.
 */ -}}
 {{- define "node-mounts.agentResources" -}}
-{{- $resources := deepCopy (.Values.driver.resources | default dict) -}}
+{{- $resources := deepCopy (.Values.agent.resources | default dict) -}}
 {{- $limits := $resources.limits | default dict -}}
 {{- range $name, $limit := deepCopy $limits -}}
 {{- if eq (toString $limit) "" -}}
 {{- if eq $name "memory" -}}
-{{- $_ := set $limits $name (include "node-mounts.mebibytes" (include "node-mounts.memoryFor" (list $ (ternary 4 0 $.Values.nodeMountGateway.repositories)))) -}}
+{{- $_ := set $limits $name (include "node-mounts.mebibytes" (include "node-mounts.memoryFor" (list $ (ternary 4 0 $.Values.kinds.git.enabled)))) -}}
 {{- else -}}
 {{- $_ := unset $limits $name -}}
 {{- end -}}
@@ -282,7 +293,7 @@ cannot get the agent OOM-killed.
 
 {{- /* The memory limit set in the values, in bytes. Empty if there is none. */ -}}
 {{- define "node-mounts.explicitMemoryLimit" -}}
-{{- $limits := (.Values.driver.resources | default dict).limits | default dict -}}
+{{- $limits := (.Values.agent.resources | default dict).limits | default dict -}}
 {{- if $limits.memory -}}
 {{- include "node-mounts.bytes" $limits.memory -}}
 {{- end -}}
@@ -290,18 +301,18 @@ cannot get the agent OOM-killed.
 
 {{- /* The scheduling fields and pull Secrets that all DaemonSets share. */ -}}
 {{- define "node-mounts.placement" -}}
-{{- with .Values.priorityClassName }}
+{{- with .Values.agent.priorityClassName }}
 priorityClassName: {{ . | quote }}
 {{- end }}
-{{- with .Values.nodeSelector }}
+{{- with .Values.agent.nodeSelector }}
 nodeSelector:
   {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- with .Values.tolerations }}
+{{- with .Values.agent.tolerations }}
 tolerations:
   {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- with .Values.affinity }}
+{{- with .Values.agent.affinity }}
 affinity:
   {{- toYaml . | nindent 2 }}
 {{- end }}
@@ -325,7 +336,7 @@ from 11 nodes on; for two nodes, 51% is the least. Without a cluster, the number
 */ -}}
 {{- define "node-mounts.maxUnavailable" -}}
 {{- $nodes := dig "status" "desiredNumberScheduled" 0 (lookup "apps/v1" "DaemonSet" .Release.Namespace (include "node-mounts.fullname" .)) -}}
-{{- .Values.updateStrategy.maxUnavailable | default (ternary "10%" "51%" (gt (int $nodes) 10)) -}}
+{{- .Values.agent.maxUnavailable | default (ternary "10%" "51%" (gt (int $nodes) 10)) -}}
 {{- end -}}
 
 {{- /* The fields of a Deployment's spec that both controllers share. Takes `list . COMPONENT`. */ -}}
@@ -389,54 +400,6 @@ spec:
       app.kubernetes.io/component: {{ last . }}
 {{- end -}}
 
-{{- /*
-The spec of a hook Pod that runs the CLI once in each container. Takes
-`dict "root" . "account" NAME "containers" MAP`, where MAP maps container names to arguments.
-*/ -}}
-{{- define "node-mounts.hookPodSpec" -}}
-{{- $values := .root.Values -}}
-restartPolicy: Never
-serviceAccountName: {{ .account | quote }}
-automountServiceAccountToken: true
-enableServiceLinks: false
-{{- with $values.imagePullSecrets }}
-imagePullSecrets:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with $values.tolerations }}
-tolerations:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with $values.nodeSelector }}
-nodeSelector:
-  {{- toYaml . | nindent 2 }}
-{{- end }}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 65534
-  runAsGroup: 65534
-  seccompProfile:
-    type: RuntimeDefault
-containers:
-  {{- range $name, $arguments := .containers }}
-  - name: {{ $name | quote }}
-    image: {{ include "node-mounts.image" $.root | quote }}
-    imagePullPolicy: {{ $values.image.pullPolicy }}
-    command: {{ toJson (prepend $arguments "/usr/local/bin/node-mounts") }}
-    securityContext:
-      allowPrivilegeEscalation: false
-      readOnlyRootFilesystem: true
-      capabilities:
-        drop: [ALL]
-    resources:
-      requests:
-        cpu: 10m
-        memory: 32Mi
-      limits:
-        memory: 128Mi
-  {{- end }}
-{{- end -}}
-
 {{- /* Limits a policy to the served namespaces. */ -}}
 {{- define "node-mounts.policyNamespace" -}}
 {{- with include "node-mounts.namespaces" . | fromJsonArray -}}
@@ -469,13 +432,13 @@ resourceRules:
 {{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version -}}true{{- end -}}
 {{- end -}}
 
-{{- /* Default annotations of the agents' Pods. The value podAnnotations overrides them. */ -}}
+{{- /* Default annotations of the agents' Pods. agent.podAnnotations overrides them. */ -}}
 {{- define "node-mounts.podAnnotations" -}}
 kubectl.kubernetes.io/default-container: driver
 {{ include "node-mounts.outliveTenants" . }}
 {{- if .Values.monitoring.annotations }}
 prometheus.io/scrape: "true"
-prometheus.io/port: {{ .Values.driver.healthPort | quote }}
+prometheus.io/port: {{ .Values.agent.healthPort | quote }}
 prometheus.io/path: /metrics
 {{- end }}
 {{- if not (include "node-mounts.hasProfileField" .) }}

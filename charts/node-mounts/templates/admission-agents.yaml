@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if and .Values.admission.agents.enabled (include "node-mounts.hasPolicies" .) }}
 {{- $policy := .Values.admission.agents }}
 # Access to an agent's container is root on the node. A sandbox's service account may patch and
@@ -64,6 +65,34 @@ spec:
         has(namespaceObject.metadata.deletionTimestamp) ||
         authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("{{ include "node-mounts.fullname" . }}-roles").check("delete").allowed()
       reason: Forbidden
-      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
+      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's namespaces"
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "roles" "actions" $policy.actions) }}
+---
+# The agents of a second release would crash on the journal's lock. Helm refuses that release as a whole; this policy is
+# for manifests that were rendered without a cluster.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ include "node-mounts.fullname" . }}-one-release
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    objectSelector:
+      matchLabels:
+        app.kubernetes.io/name: node-mounts
+        app.kubernetes.io/component: agent
+    resourceRules:
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [daemonsets]
+  validations:
+    - expression: >-
+        request.namespace == {{ toJson .Release.Namespace }} && request.name == {{ include "node-mounts.fullname" . | toJson }} ||
+        !object.spec.template.spec.?volumes.orValue([]).exists(v, has(v.hostPath) && v.hostPath.path == {{ clean .Values.agent.root | toJson }})
+      reason: Forbidden
+      message: "the agents of the DaemonSet {{ .Release.Namespace }}/{{ include "node-mounts.fullname" . }} already use this agent.root: upgrade that release instead, or give this one another agent.root, and other namespaces or another pods.annotationPrefix"
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "one-release" "actions" $policy.actions) }}
 {{- end }}

@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- /*
 Both policies cover all namespaces and name no account of the release. An object is thus checked even if its namespace
 is served only later, and the policies of two releases agree.

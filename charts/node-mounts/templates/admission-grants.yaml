@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if .Values.admission.grants.enabled }}
 {{- $policy := .Values.admission.grants }}
 {{- $writers := include "node-mounts.writers" . }}

@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- /*
 These policies do not wait for volumes or images to be enabled: a holder that was forged earlier would be trusted
 later. The names must match package internal/contract/holder.

@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- /* The match constraints and variables that both policies below share. */ -}}
 {{- define "node-mounts.podPolicySpec" -}}
 {{- $label := include "node-mounts.label" . | toJson -}}
@@ -41,7 +42,7 @@ variables:
 {{- if and .Values.admission.pods.enabled (include "node-mounts.hasPolicies" .) }}
 {{- $policy := .Values.admission.pods }}
 {{- $grants := .Values.admission.grants }}
-{{- $volume := .Values.nodeMountGateway.volumeName | toJson }}
+{{- $volume := .Values.pods.volumeName | toJson }}
 {{- $keys := printf "%s-" (include "node-mounts.label" .) | toJson }}
 {{- $field := printf "(%%s.?fieldPath.orValue('') == 'metadata.annotations' || %%s.?fieldPath.orValue('').contains(%s))" $keys }}
 # Rejects a Pod with the gateway label only if it would break a guarantee of SECURITY.md. This
@@ -84,7 +85,7 @@ spec:
     # hostPath volumes that overlap a node directory that exposes other Pods' mounts.
     - name: hostPaths
       expression: >-
-        variables.volumes.filter(v, has(v.hostPath) && {{ list (clean .Values.kubeletDir) (clean .Values.nodeMountGateway.root) "/proc" | toJson }}.exists(d,
+        variables.volumes.filter(v, has(v.hostPath) && {{ list (clean .Values.agent.kubeletDir) (clean .Values.agent.root) "/proc" | toJson }}.exists(d,
         (v.hostPath.path + "/").startsWith(d + "/") || d.startsWith(v.hostPath.path + (v.hostPath.path.endsWith("/") ? "" : "/")))).map(v, v.name)
     - name: badGatewayMounts
       expression: >-
@@ -111,22 +112,22 @@ spec:
   validations:
     - expression: variables.volumes.exists(v, v.name == {{ $volume }} && v.?emptyDir.?medium.orValue("") == "Memory")
       message: >-
-        a Pod with the gateway label needs a volume {{ .Values.nodeMountGateway.volumeName }} of type emptyDir with medium: Memory; kubelet would delete any other type recursively with the Pod, including the files mounted in it. Add the volume, or remove the label.
+        a Pod with the gateway label needs a volume {{ .Values.pods.volumeName }} of type emptyDir with medium: Memory; kubelet would delete any other type recursively with the Pod, including the files mounted in it. Add the volume, or remove the label.
     - expression: >-
         dyn(object.spec.containers).exists(c, c.?volumeMounts.orValue([]).exists(m, m.name == {{ $volume }}))
       message: >-
-        no container mounts the volume {{ .Values.nodeMountGateway.volumeName }}: mount it at {{ .Values.nodeMountGateway.mountPath }} with mountPropagation: HostToContainer.
+        no container mounts the volume {{ .Values.pods.volumeName }}: mount it at {{ .Values.pods.mountPath }} with mountPropagation: HostToContainer.
     - expression: variables.badGatewayMounts.size() == 0
       messageExpression: >-
-        "container " + variables.badGatewayMounts.map(c, c.name).join(", ") + " mounts the volume {{ .Values.nodeMountGateway.volumeName }} with options that block new mounts or keep revoked ones: use mountPropagation: HostToContainer, without subPath and subPathExpr."
+        "container " + variables.badGatewayMounts.map(c, c.name).join(", ") + " mounts the volume {{ .Values.pods.volumeName }} with options that block new mounts or keep revoked ones: use mountPropagation: HostToContainer, without subPath and subPathExpr."
     - expression: variables.nested.size() == 0
       messageExpression: >-
-        "container " + variables.nested.map(c, c.name).join(", ") + " mounts another volume inside or above the volume {{ .Values.nodeMountGateway.volumeName }}: one would hide the other. Mount it elsewhere."
+        "container " + variables.nested.map(c, c.name).join(", ") + " mounts another volume inside or above the volume {{ .Values.pods.volumeName }}: one would hide the other. Mount it elsewhere."
     - expression: object.spec.?hostUsers.orValue(true) == true
       message: >-
         hostUsers: false gives the Pod its own user namespace, so granted directories would have the wrong owners: remove it.
     - expression: >-
-        !{{ toJson .Values.nodeMountGateway.sandboxedRuntimes }}.exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
+        !{{ toJson .Values.pods.sandboxedRuntimes }}.exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
         "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, where mounts cannot be revoked: use runc or gVisor, or remove the gateway label."
     - expression: >-
@@ -168,7 +169,7 @@ spec:
         variables.volumes.all(v, v.name != {{ $volume }} || (v.?emptyDir.?sizeLimit.hasValue() &&
         quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("0")) > 0 && quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("1Mi")) <= 0))
       message: >-
-        the volume {{ .Values.nodeMountGateway.volumeName }} uses memory and holds only mount points: set sizeLimit: 1Mi.
+        the volume {{ .Values.pods.volumeName }} uses memory and holds only mount points: set sizeLimit: 1Mi.
     # Pod fields reach a container through env, downwardAPI volumes and projected volumes.
     - expression: >-
         !variables.all.exists(c, c.?env.orValue([]).exists(e, {{ printf $field "e.?valueFrom.?fieldRef" "e.?valueFrom.?fieldRef" }})) &&

@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if and .Values.admission.sandboxes.enabled (include "node-mounts.hasPolicies" .) }}
 {{- $policy := .Values.admission.sandboxes }}
 {{- $annotations := list (include "node-mounts.grant" .) (include "node-mounts.ready" .) (include "node-mounts.snapshotRequests" .) (include "node-mounts.snapshotStatus" .) (include "node-mounts.holderProblems" .) }}

@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if .Values.controller.enabled }}
 {{- $name := include "node-mounts.controller" . }}
 # Writes the grants that PodMounts specify, and manages holders. Replicas elect a leader.
@@ -41,16 +42,16 @@ spec:
           command: [/usr/local/bin/node-mounts-controller]
           args:
             - --namespace={{ include "node-mounts.namespaces" . | fromJsonArray | join "," }}
-            - --annotation-prefix={{ .Values.nodeMountGateway.annotationPrefix }}
+            - --annotation-prefix={{ .Values.pods.annotationPrefix }}
             - --labels={{ keys .Values.controller.labels | sortAlpha | join "," }}
             - --kinds={{ include "node-mounts.kinds" . }}
-            - --copy-secrets={{ .Values.nodeMountGateway.credentials }}
+            - --copy-secrets={{ .Values.credentials }}
             {{- if include "node-mounts.hasSnapshots" . }}
             - --snapshots
             {{- end }}
             - --default-policy={{ .Values.controller.defaultPolicy }}
             - --recheck-interval={{ .Values.controller.recheckInterval }}
-            - --events={{ .Values.nodeMountGateway.events }}
+            - --events={{ .Values.events }}
             {{- with .Values.controller.roles }}
             - {{ printf "--roles=%s" (toJson .) | quote }}
             {{- end }}
@@ -64,7 +65,7 @@ spec:
             - {{ printf "--holder-annotations=%s" (toJson .Values.holders.podAnnotations) | quote }}
             - --holder-allow-attach={{ join "," .Values.holders.allowAttach }}
             - --shared-claims={{ include "node-mounts.sharedClaims" . | fromJsonArray | join "," }}
-            - --max-mounts-per-pod={{ .Values.nodeMountGateway.maxMountsPerPod | int64 }}
+            - --max-mounts-per-pod={{ .Values.agent.maxMountsPerPod | int64 }}
             {{- end }}
             - --release-namespace={{ .Release.Namespace }}
             - --leader-elect
@@ -155,14 +156,14 @@ subjects:
   - kind: ServiceAccount
     name: {{ $name | quote }}
     namespace: {{ .Release.Namespace | quote }}
-{{- if .Values.nodeMountGateway.events }}
+{{- if .Values.events }}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-events") "account" $name "rules" `
 - apiGroups: [""]
   resources: [events]
   verbs: [create, patch]
 `) }}
 {{- end }}
-{{- if .Values.nodeMountGateway.credentials }}
+{{- if .Values.credentials }}
 {{- /*
 The controller writes STS sessions, bridge tokens and copies of opted-in Secrets into Secrets for the agents to read.
 Never a ClusterRole: _checks.tpl refuses credentials while all namespaces are served.
@@ -235,9 +236,8 @@ spec:
 {{- /* MountSnapshots too, even if they are not enabled: the default of their status then says what to enable. */}}
 {{- range $resource := list "podmounts" "mountsnapshots" "mountpolicies" }}
 {{- $crd := $.Files.Get (printf "files/mounts.datalayer.io_%s.yaml" $resource) | fromYaml }}
-{{- /* An uninstalled release leaves its CRDs behind. `node-mounts install` then adopts them. */}}
 {{- if and $.Values.controller.crds (include "node-mounts.mayOwn" (list $ $crd.apiVersion $crd.kind $crd.metadata.name)) }}
-{{- $_ := set $crd.metadata.annotations "helm.sh/resource-policy" "keep" }}
+{{- $_ := merge $crd.metadata.annotations (include "node-mounts.keep" $ | fromYaml) }}
 {{- $_ := set $crd.metadata "labels" (include "node-mounts.labels" $ | fromYaml) }}
 ---
 # Kept on uninstall, because deleting the CRD would delete all its objects.

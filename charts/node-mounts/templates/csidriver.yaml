@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if not .Values.driver.gatewayOnly }}
 # Cluster-scoped, so only one release can install it.
 apiVersion: storage.k8s.io/v1

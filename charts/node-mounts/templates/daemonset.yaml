@@ -1,7 +1,8 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- include "node-mounts.check" . -}}
-{{- $gateway := .Values.nodeMountGateway -}}
-{{- $kubelet := clean .Values.kubeletDir -}}
-{{- $root := clean $gateway.root -}}
+{{- include "node-mounts.guard" . -}}
+{{- $kubelet := clean .Values.agent.kubeletDir -}}
+{{- $root := clean $.Values.agent.root -}}
 {{- $extraClaims := include "node-mounts.extraClaims" . | fromJson -}}
 {{- $fields := include "node-mounts.hasProfileField" . -}}
 apiVersion: apps/v1
@@ -29,11 +30,13 @@ spec:
       labels:
         {{- include "node-mounts.labels" . | nindent 8 }}
         app.kubernetes.io/component: agent
-        {{- with .Values.podLabels }}
+        {{- with .Values.agent.podLabels }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
       annotations:
-        {{- toYaml (merge (deepCopy .Values.podAnnotations) (include "node-mounts.podAnnotations" . | fromYaml)) | nindent 8 }}
+        {{- toYaml (merge (deepCopy .Values.agent.podAnnotations) (include "node-mounts.podAnnotations" . | fromYaml)) | nindent 8 }}
+        {{ include "node-mounts.configAnnotation" . }}: |
+          {{- include "node-mounts.agentConfig" . | nindent 10 }}
     spec:
       {{- include "node-mounts.placement" . | trim | nindent 6 }}
       serviceAccountName: {{ include "node-mounts.fullname" . | quote }}
@@ -44,7 +47,6 @@ spec:
       # The agent inspects the processes of served Pods to learn whether a Pod has started, whether
       # a mount has propagated into its containers, and which processes still use a revoked mount.
       hostPID: true
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       containers:
         - name: driver
           image: {{ include "node-mounts.image" . | quote }}
@@ -52,14 +54,8 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           command: [/usr/local/bin/node-mounts-agent]
           args:
-            - --annotation-prefix={{ $gateway.annotationPrefix }}
-            - --volume-name={{ $gateway.volumeName }}
-            - --mount-path={{ $gateway.mountPath }}
-            - --owner={{ $gateway.owner }}
-            - --sandboxed-runtimes={{ join "," $gateway.sandboxedRuntimes }}
-            {{- with .Values.driver.extraArgs }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+            - --node-id=$(NODE_ID)
+            - --layout-file=/run/node-mounts-layout/layout.json
           env:
             - name: NODE_ID
               valueFrom:
@@ -70,109 +66,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.hostIP
-            - name: POD_NAMESPACE
-              value: {{ .Release.Namespace | quote }}
-            - name: DATALAYER_SHARED_FS_MOUNT_PATH
-              value: {{ ternary $gateway.sharedFilesystemMountPath "" (ne $gateway.sharedFilesystemClaim "") | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS
-              value: {{ keys $extraClaims | sortAlpha | join "," | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_ROOT
-              value: {{ $root | quote }}
-            - name: DATALAYER_KUBELET_DIR
-              value: {{ $kubelet | quote }}
-            - name: DATALAYER_RUNTIMES_NAMESPACE
-              value: {{ include "node-mounts.namespaces" . | fromJsonArray | join "," | quote }}
-            - name: DATALAYER_MAX_MOUNTS_PER_POD
-              value: {{ $gateway.maxMountsPerPod | int64 | quote }}
-            - name: DATALAYER_MAX_MOUNTS_PER_NODE
-              value: {{ $gateway.maxMountsPerNode | int64 | quote }}
-            - name: DATALAYER_LOCAL_CSI_HEALTH_PORT
-              value: {{ .Values.driver.healthPort | int64 | quote }}
-            - name: DATALAYER_LOG_LEVEL
-              value: {{ .Values.driver.logLevel | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVENTS
-              value: {{ $gateway.events | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS
-              value: {{ $gateway.credentials | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS
-              value: {{ $gateway.nfs | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS_SERVERS
-              value: {{ join "," $gateway.nfsServers | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS_TIMEOUT
-              value: {{ $gateway.nfsTimeout | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES
-              value: {{ $gateway.repositories | quote }}
-            - name: DATALAYER_CLONE_TIMEOUT_SECONDS
-              value: {{ $gateway.cloneTimeoutSeconds | int64 | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_SIZE
-              value: {{ $gateway.git.checkoutSize | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_FILES
-              value: {{ $gateway.git.checkoutFiles | int64 | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_KEPT
-              value: {{ $gateway.git.checkoutsKept | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_MEMORY
-              value: {{ $gateway.git.memory | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_USER
-              value: {{ $gateway.git.user | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_CA_FILE
-              value: {{ ternary "/etc/node-mounts/git-ca/ca.crt" "" (ne $gateway.git.caConfigMap "") | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_PROXY
-              value: {{ $gateway.git.proxy | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_ALLOW
-              value: {{ join "," $gateway.git.allow | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
-              value: {{ join "," (concat $gateway.git.deny .Values.networkPolicy.nodeCidrs) | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE
-              value: {{ $gateway.copyOnWrite | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVICTION_THRESHOLD
-              value: {{ $gateway.evictionThreshold | int64 | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES
-              value: {{ $gateway.volumes | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_IMAGES
-              value: {{ $gateway.images | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
-              value: {{ include "node-mounts.supervisor" . | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
-              value: {{ $gateway.buckets | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROGRAM
-              value: {{ $gateway.s3.program | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CACHE
-              value: {{ $gateway.s3.cacheSize | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_MEMORY
-              value: {{ $gateway.s3.memory | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_REGION
-              value: {{ $gateway.s3.region | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ENDPOINT
-              value: {{ $gateway.s3.endpointURL | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PATH_STYLE
-              value: {{ $gateway.s3.pathStyle | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_INSECURE
-              value: {{ $gateway.s3.insecure | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ALLOW
-              value: {{ join "," $gateway.s3.allow | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_DENY
-              value: {{ join "," (concat $gateway.s3.deny .Values.networkPolicy.nodeCidrs) | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROXY
-              value: {{ $gateway.s3.proxy | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE
-              value: {{ ternary "/etc/node-mounts/s3-ca/ca.crt" "" (ne $gateway.s3.caConfigMap "") | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SECRETS
-              value: {{ $gateway.secrets | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES
-              value: {{ $gateway.localBridges | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SANDBOX_ONLY_SIZE
-              value: {{ $gateway.sandboxOnlySize | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST
-              value: {{ .Values.relay.host | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY
-              value: {{ .Values.driver.allowInsecureRelay | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE
-              value: {{ ternary "/etc/node-mounts/relay-ca/ca.crt" "" (ne .Values.relay.caConfigMap "") | quote }}
-            - name: CSI_ENDPOINT
-              value: {{ ternary "" "unix:///csi/csi.sock" .Values.driver.gatewayOnly | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_ENABLED
-              value: {{ $gateway.enabled | quote }}
-            {{- with .Values.driver.extraEnv }}
+            {{- with .Values.agent.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
           securityContext:
@@ -188,7 +82,7 @@ spec:
             {{- end }}
           ports:
             - name: health
-              containerPort: {{ .Values.driver.healthPort }}
+              containerPort: {{ .Values.agent.healthPort }}
               protocol: TCP
           # Detects a stalled loop. The probe never accesses user storage.
           livenessProbe:
@@ -217,28 +111,33 @@ spec:
             - name: kubelet
               mountPath: {{ $kubelet }}
               mountPropagation: Bidirectional
-            {{- if $gateway.sharedFilesystemClaim }}
+            {{- if $.Values.sharedClaim.name }}
             - name: shared
-              mountPath: {{ $gateway.sharedFilesystemMountPath }}
+              mountPath: {{ clean $.Values.sharedClaim.mountPath }}
               mountPropagation: HostToContainer
             {{- end }}
             {{- range $name, $_ := $extraClaims }}
             - name: shared-{{ $name }}
-              mountPath: {{ clean $gateway.sharedFilesystemMountPath }}.d/{{ $name }}
+              mountPath: {{ clean $.Values.sharedClaim.mountPath }}.d/{{ $name }}
               mountPropagation: HostToContainer
             {{- end }}
             {{- if not .Values.driver.gatewayOnly }}
             - name: csi
               mountPath: /csi
             {{- end }}
+            - name: config
+              mountPath: /etc/node-mounts/agent
+              readOnly: true
+            - name: layout
+              mountPath: /run/node-mounts-layout
             - name: tmp
               mountPath: /tmp
-            {{- if $gateway.git.caConfigMap }}
+            {{- if $.Values.kinds.git.caConfigMap }}
             - name: git-ca
               mountPath: /etc/node-mounts/git-ca
               readOnly: true
             {{- end }}
-            {{- if $gateway.s3.caConfigMap }}
+            {{- if $.Values.kinds.cloudStorage.caConfigMap }}
             - name: s3-ca
               mountPath: /etc/node-mounts/s3-ca
               readOnly: true
@@ -295,7 +194,7 @@ spec:
           hostPath:
             path: {{ $kubelet }}
             type: Directory
-        {{- with $gateway.sharedFilesystemClaim }}
+        {{- with $.Values.sharedClaim.name }}
         - name: shared
           persistentVolumeClaim:
             claimName: {{ . | quote }}
@@ -305,15 +204,27 @@ spec:
           persistentVolumeClaim:
             claimName: {{ $claim | quote }}
         {{- end }}
+        - name: config
+          downwardAPI:
+            defaultMode: 0400
+            items:
+              - path: config.yaml
+                fieldRef:
+                  fieldPath: metadata.annotations['{{ include "node-mounts.configAnnotation" . }}']
+        # Independent of all values that the agent compares with its predecessor's. Like mounts, it ends with a reboot.
+        - name: layout
+          hostPath:
+            path: /run/node-mounts/{{ include "node-mounts.fullname" . }}
+            type: DirectoryOrCreate
         - name: tmp
           emptyDir:
             sizeLimit: 64Mi
-        {{- with $gateway.git.caConfigMap }}
+        {{- with $.Values.kinds.git.caConfigMap }}
         - name: git-ca
           configMap:
             name: {{ . | quote }}
         {{- end }}
-        {{- with $gateway.s3.caConfigMap }}
+        {{- with $.Values.kinds.cloudStorage.caConfigMap }}
         - name: s3-ca
           configMap:
             name: {{ . | quote }}

@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if .Values.monitoring.dashboard }}
 apiVersion: v1
 kind: ConfigMap

@@ -1,7 +1,8 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- /* The rights that the controller needs for holders. admission-holders.yaml confines them. */ -}}
 {{- if include "node-mounts.hasHolders" . }}
 {{- $account := include "node-mounts.controller" . }}
-{{- $volumes := .Values.nodeMountGateway.volumes }}
+{{- $volumes := .Values.kinds.volume.enabled }}
 {{- $labels := include "node-mounts.labels" . }}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $account "-holders") "account" $account "rules" `
 - apiGroups: [""]
@@ -59,7 +60,7 @@ subjects:
   - kind: ServiceAccount
     name: {{ $account | quote }}
     namespace: {{ .Release.Namespace | quote }}
-{{- if and $volumes .Values.nodeMountGateway.sharedFilesystemClaim }}
+{{- if and $volumes .Values.sharedClaim.name }}
 ---
 # To refuse a tenant's claim that is bound to the storage of a shared claim.
 apiVersion: rbac.authorization.k8s.io/v1

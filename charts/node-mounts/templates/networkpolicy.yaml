@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if .Values.networkPolicy.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -22,7 +23,7 @@ spec:
         {{- include "node-mounts.observers" . | nindent 8 }}
       ports:
         - protocol: TCP
-          port: {{ .Values.driver.healthPort }}
+          port: {{ .Values.agent.healthPort }}
         {{- if .Values.controller.enabled }}
         - protocol: TCP
           port: 9404
@@ -36,10 +37,10 @@ spec:
           port: 53
         - protocol: TCP
           port: 53
-    {{- if .Values.nodeMountGateway.repositories }}
+    {{- if .Values.kinds.git.enabled }}
     # git to any address: the agent checks each address itself.
     - ports:
-        {{- range .Values.nodeMountGateway.git.ports }}
+        {{- range .Values.kinds.git.ports }}
         - protocol: TCP
           port: {{ . }}
         {{- end }}

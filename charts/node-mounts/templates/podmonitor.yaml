@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if .Values.monitoring.podMonitor }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor

@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if .Values.controller.enabled }}
 {{- $labels := include "node-mounts.labels" . }}
 {{- $fullname := include "node-mounts.fullname" . }}
@@ -39,7 +40,7 @@ rules:
 {{- end }}
 {{- /* Also without controller.defaultPolicy: an administrator's own version serves the same accounts. */}}
 {{- $writers := list }}
-{{- range append .Values.admission.grants.writers .Values.admission.grants.installedBy | compact | uniq }}
+{{- range .Values.admission.grants.writers | default list | uniq }}
 {{- $writers = append $writers (dict "apiGroup" "rbac.authorization.k8s.io" "kind" "User" "name" .) }}
 {{- end }}
 {{- range .Values.admission.grants.writerGroups }}

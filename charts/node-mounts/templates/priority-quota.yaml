@@ -1,5 +1,6 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- $classes := list }}
-{{- range list .Values.priorityClassName (ternary .Values.controller.priorityClassName "" .Values.controller.enabled) }}
+{{- range list .Values.agent.priorityClassName (ternary .Values.controller.priorityClassName "" .Values.controller.enabled) }}
 {{- if hasPrefix "system-" . }}{{ $classes = append $classes . }}{{ end }}
 {{- end }}
 {{- with $classes }}

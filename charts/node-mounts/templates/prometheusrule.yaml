@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if .Values.monitoring.prometheusRule }}
 {{- $runbooks := trimSuffix "/" .Values.monitoring.runbookBaseUrl }}
 {{- $daemonset := printf "namespace=%q, daemonset=%q" .Release.Namespace (include "node-mounts.fullname" .) }}

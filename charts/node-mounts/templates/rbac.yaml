@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- $name := include "node-mounts.fullname" . -}}
 apiVersion: v1
 kind: ServiceAccount
@@ -6,7 +7,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "node-mounts.labels" . | nindent 4 }}
-  {{- with .Values.serviceAccount.annotations }}
+  {{- with .Values.agent.serviceAccount.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -17,14 +18,14 @@ automountServiceAccountToken: false
   resources: [pods]
   verbs: [get, list, watch, patch]
 `) }}
-{{- if .Values.nodeMountGateway.events }}
+{{- if .Values.events }}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-events") "account" $name "rules" `
 - apiGroups: [""]
   resources: [events]
   verbs: [create, patch]
 `) }}
 {{- end }}
-{{- if .Values.nodeMountGateway.credentials }}
+{{- if .Values.credentials }}
 {{- /* Never a ClusterRole: _checks.tpl refuses credentials while all namespaces are served. */}}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-credentials") "account" $name "rules" `
 - apiGroups: [""]

@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if .Values.relay.deploy }}
 {{- $name := printf "%s-relay" (include "node-mounts.fullname" .) }}
 {{- $secret := .Values.relay.existingSecret | default $name }}
@@ -29,12 +30,11 @@ spec:
         prometheus.io/path: /metrics
       {{- end }}
     spec:
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
+      {{- range $field, $value := merge (pick .Values.relay "nodeSelector" "tolerations") (pick .Values "imagePullSecrets") }}
+      {{- with $value }}
+      {{- toYaml (dict $field .) | nindent 6 }}
       {{- end }}
-      nodeSelector:
-        kubernetes.io/os: linux
+      {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -112,6 +112,8 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "node-mounts.labels" . | nindent 4 }}
+  annotations:
+    {{- include "node-mounts.keep" . | nindent 4 }}
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.relay.storageClass }}
@@ -122,6 +124,9 @@ spec:
       storage: {{ .Values.relay.stateSize }}
 {{- end }}
 {{- if not .Values.relay.existingSecret }}
+{{- if not (include "node-mounts.hasCluster" .) }}
+{{- fail "without a cluster, every rendering would replace the relay's key and end all bridges: create a Secret with the keys key and token, and name it in relay.existingSecret" }}
+{{- end }}
 {{- $before := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
 ---
 apiVersion: v1
@@ -131,6 +136,9 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "node-mounts.labels" . | nindent 4 }}
+  # The bridges and users on the claim are valid only with this key.
+  annotations:
+    {{- include "node-mounts.keep" . | nindent 4 }}
 data:
   key: {{ $before.key | default (randAlphaNum 32 | b64enc) | quote }}
   token: {{ $before.token | default (randAlphaNum 32 | b64enc) | quote }}

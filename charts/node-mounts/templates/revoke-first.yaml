@@ -1,8 +1,10 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- /*
 Makes `helm uninstall` fail while Pods have mounts: without agents, they would be stuck in Terminating. Old Helm
-versions print only the hook's name, so the name is the instruction. `node-mounts uninstall` queries the agents
-directly and skips this hook.
+versions print only the hook's name, so the name is the instruction. `helm template` omits the hook, because kubectl
+would apply it like any other object.
 */ -}}
+{{- if include "node-mounts.hasCluster" . -}}
 {{- $name := printf "%s-revoke-first" (include "node-mounts.fullname" .) -}}
 {{- $labels := include "node-mounts.labels" . -}}
 {{- $deletePolicy := "before-hook-creation,hook-succeeded,hook-failed" -}}
@@ -38,11 +40,38 @@ metadata:
     helm.sh/hook-delete-policy: {{ $deletePolicy }}
     helm.sh/hook-output-log-policy: hook-failed
 spec:
-  {{- $status := list "status" "--expect-none" "--annotation-prefix" .Values.nodeMountGateway.annotationPrefix }}
-  {{- $containers := dict }}
-  {{- range include "node-mounts.namespaces" . | fromJsonArray }}
-  {{- $_ := set $containers . (concat $status (list "-n" .)) }}
-  {{- else }}
-  {{- $_ := set $containers "all-namespaces" (append $status "--all-namespaces") }}
+  restartPolicy: Never
+  serviceAccountName: {{ $name | quote }}
+  automountServiceAccountToken: true
+  enableServiceLinks: false
+  {{- range $field, $value := merge (pick .Values.agent "nodeSelector" "tolerations") (pick .Values "imagePullSecrets") }}
+  {{ $field }}: {{ toJson $value }}
   {{- end }}
-  {{- include "node-mounts.hookPodSpec" (dict "root" . "account" $name "containers" $containers) | nindent 2 }}
+  securityContext:
+    runAsNonRoot: true
+    runAsUser: 65534
+    runAsGroup: 65534
+    seccompProfile:
+      type: RuntimeDefault
+  containers:
+    {{- range .Values.namespaces }}
+    - name: {{ ternary "all-namespaces" . (eq . "*") | quote }}
+      image: {{ include "node-mounts.image" $ | quote }}
+      imagePullPolicy: {{ $.Values.image.pullPolicy }}
+      command: [/usr/local/bin/node-mounts, status, --expect-none]
+      args:
+        - --annotation-prefix={{ $.Values.pods.annotationPrefix }}
+        - {{ ternary "--all-namespaces" (print "--namespace=" .) (eq . "*") }}
+      securityContext:
+        allowPrivilegeEscalation: false
+        readOnlyRootFilesystem: true
+        capabilities:
+          drop: [ALL]
+      resources:
+        requests:
+          cpu: 10m
+          memory: 32Mi
+        limits:
+          memory: 128Mi
+    {{- end }}
+{{- end }}

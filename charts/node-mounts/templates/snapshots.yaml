@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if include "node-mounts.hasSnapshots" . }}
 {{- $name := include "node-mounts.snapshots" . }}
 # Takes and deletes MountSnapshots. It is separate from the controller of PodMounts, so that a hung claim never
@@ -44,7 +45,7 @@ spec:
           args:
             - snapshots
             - --namespace={{ include "node-mounts.namespaces" . | fromJsonArray | join "," }}
-            - --annotation-prefix={{ .Values.nodeMountGateway.annotationPrefix }}
+            - --annotation-prefix={{ .Values.pods.annotationPrefix }}
             - --root=/snapshots
             - --leader-elect
             - --lease={{ $name }}
@@ -77,7 +78,7 @@ spec:
       volumes:
         - name: shared
           persistentVolumeClaim:
-            claimName: {{ .Values.nodeMountGateway.sharedFilesystemClaim | quote }}
+            claimName: {{ .Values.sharedClaim.name | quote }}
 ---
 {{ include "node-mounts.controllerBudget" (list . "snapshots") }}
 ---

@@ -1,3 +1,4 @@
+{{- include "node-mounts.resolveValues" . -}}
 {{- if include "node-mounts.hasSupervisor" . }}
 {{- $name := printf "%s-supervisor" (include "node-mounts.fullname" .) }}
 # Runs the FUSE processes, so that they outlive the agent. The agent passes it each binary, and it
@@ -129,17 +130,17 @@ spec:
         {{- end }}
       {{- end }}
     {{- end }}
-    {{- if .Values.nodeMountGateway.buckets }}
+    {{- if .Values.kinds.cloudStorage.enabled }}
     # Buckets. A tenant's Secret specifies the endpoint, and its host name can resolve to any
     # address, so sensitive addresses are excluded.
     - ports:
-        {{- range .Values.nodeMountGateway.s3.ports }}
+        {{- range .Values.kinds.cloudStorage.ports }}
         - protocol: TCP
           port: {{ . }}
         {{- end }}
       to:
-        {{- if .Values.nodeMountGateway.s3.egressTo }}
-        {{- toYaml .Values.nodeMountGateway.s3.egressTo | nindent 8 }}
+        {{- if .Values.kinds.cloudStorage.egressTo }}
+        {{- toYaml .Values.kinds.cloudStorage.egressTo | nindent 8 }}
         {{- else }}
         {{- include "node-mounts.externalPeers" . | nindent 8 }}
         {{- end }}

@@ -145,7 +145,7 @@ func checkClaimOutlivesAgent(f Facts, name string) []Result {
 		}
 		switch {
 		case holder == "":
-			return Result{Status: Warn, Detail: backing + " and may be unmounted with the agent's Pod (claimHolder.enabled prevents that)"}
+			return Result{Status: Warn, Detail: backing + " and may be unmounted with the agent's Pod (sharedClaim.keepMounted prevents that)"}
 		case warning != "":
 			return Result{Status: Warn, Detail: backing + "; " + warning, Hint: "Check the Pods of that DaemonSet."}
 		}

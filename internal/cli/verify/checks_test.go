@@ -233,7 +233,7 @@ func nodeCases() map[string]testCase {
 		"SELinux without labels":            {checkSELinux, gatewayOn(func(n *nodeview.Node) { n.Facts.SELinux = true }), verify.OK, "on, and no container is labelled"},
 		"gVisor with its cache":             {checkGVisorCache, gatewayOn(func(n *nodeview.Node) { n.Facts.GVisorCaches = true }), verify.Warn, "directory cache"},
 		"no agent at all":                   {checkKernel, func(f *verify.Facts) { f.Responses.Value = nil }, verify.Skip, "no agent was queried"},
-		"a claim kept by a process":         {checkClaimOutlivesAgent, fuse, verify.Warn, "fuse.juicefs is served by a process and may be unmounted with the agent's Pod (claimHolder.enabled"},
+		"a claim kept by a process":         {checkClaimOutlivesAgent, fuse, verify.Warn, "fuse.juicefs is served by a process and may be unmounted with the agent's Pod (sharedClaim.keepMounted"},
 		"a claim kept by something unknown": {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Backing = nodeview.BackingUnknown }), verify.Warn, "may be served by a process"},
 		"a claim with a holder":             {checkClaimOutlivesAgent, func(f *verify.Facts) { fuse(f); hold(f, 2) }, verify.OK, "held by the DaemonSet"},
 		"a holder on one node alone":        {checkClaimOutlivesAgent, func(f *verify.Facts) { fuse(f); hold(f, 1) }, verify.Warn, "ready on 1 of 2"},

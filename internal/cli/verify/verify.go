@@ -90,7 +90,7 @@ func basicChecks() []Check {
 		{
 			Name:     "Shared filesystem claim",
 			Impact:   "There is nothing to bind: home folders cannot be granted, or would be on the node's disk.",
-			Remedy:   "Create the claim that nodeMountGateway.sharedFilesystemClaim or extraClaims names, ReadWriteMany and bound, in the agent's namespace; check the storage if it does not respond.",
+			Remedy:   "Create the claim that sharedClaim.name or extraClaims names, ReadWriteMany and bound, in the agent's namespace; check the storage if it does not respond.",
 			evaluate: perClaim(checkClaim),
 		},
 	}
@@ -115,7 +115,7 @@ func accessChecks() []Check {
 		{
 			Name:     "Agent Secret access matches config",
 			Impact:   "Either a mount that needs a credential cannot read it, or the agent holds a permission that nothing uses.",
-			Remedy:   "Make the Role match nodeMountGateway.credentials: get on secrets only in the runtimes' namespaces, and no list or watch.",
+			Remedy:   "Make the Role match credentials: get on secrets only in the runtimes' namespaces, and no list or watch.",
 			evaluate: checkSecretAccess,
 		},
 		{
@@ -265,7 +265,7 @@ func nodeChecks() []Check {
 		{
 			Name:     "Claim outlives the agent",
 			Impact:   "A process serves the claim's filesystem and may exit when the agent's Pod is replaced, which breaks every home folder on the node.",
-			Remedy:   "Set claimHolder.enabled in the chart: a DaemonSet that mounts the claim and is not restarted by upgrades.",
+			Remedy:   "Set sharedClaim.keepMounted in the chart: a DaemonSet that mounts the claim and is not restarted by upgrades.",
 			evaluate: perClaim(checkClaimOutlivesAgent),
 		},
 		{

@@ -37,7 +37,7 @@ func splitByAccess(ctx context.Context, api kubernetes.Interface, namespaces []s
 		}
 	}
 	if len(watched) == 0 {
-		return nil, nil, fmt.Errorf("the controller may not list Pods in %s: run `node-mounts install` to restore its Roles", strings.Join(skipped, ", "))
+		return nil, nil, fmt.Errorf("the controller may not list Pods in %s: `helm upgrade` restores its Roles", strings.Join(skipped, ", "))
 	}
 	return watched, skipped, nil
 }

@@ -26,7 +26,7 @@ func (s *shared) addSnapshotInformers(mgr ctrl.Manager) error {
 // resolveSnapshot returns "NAME@UID@DIGEST" of a snapshot, or explains why a mount with this base cannot start from it.
 func (s *shared) resolveSnapshot(namespace, name string, base grant.Base) (string, error) {
 	if !s.Snapshots {
-		return "", fmt.Errorf("snapshots are not enabled: set the chart's %s and nodeMountGateway.sharedFilesystemClaim", grant.CopyOnWriteValue)
+		return "", fmt.Errorf("snapshots are not enabled: set the chart's %s and sharedClaim.name", grant.CopyOnWriteValue)
 	}
 	snapshot, exists := s.snapshots.Get(namespace, name).(*v1alpha1.MountSnapshot)
 	if !exists || snapshot.DeletionTimestamp != nil {

@@ -11,7 +11,6 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli"
-	"github.com/datalayer/node-mounts/internal/node/agentcmd"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
@@ -103,19 +102,26 @@ func TestEveryMetricHasARowWithItsLabels(t *testing.T) {
 	}
 }
 
-func TestEveryFlagHasARowWithItsVariableAndDefault(t *testing.T) {
-	text := flagsPage([]agentcmd.Option{
-		{Flag: "node-id", Env: "NODE_ID", Type: "name", Help: "the node"},
-		{Flag: "owner", Default: "1000:100", Type: "uid:gid", Help: "who", AllowEmpty: true},
-	}, commands())
-	for _, line := range []string{
-		"\n## do\n\n```\ntool do THING [flags]\n```\n\ndo does it.\n",
-		"\n| `--node-id` | `NODE_ID` | name | — | the node |\n",
-		"\n| `--owner` | — | uid:gid | `1000:100` | who (empty is a value) |\n",
+func TestTheSchemaFollowsDefaultsAndMarkers(t *testing.T) {
+	text := "group:\n  # A.\n  plain: 1\n  # B.\n  # @schema {as: label, maxLength: 5}\n  empty: \"\"\n  # C.\n  # @schema boolean\n  unset: null\n  # D.\n  # @schema [port]\n  list: []\n"
+	values, err := readValues(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	tree := map[string]any{"group": map[string]any{"plain": 1.0, "empty": "", "unset": nil, "list": []any{}}}
+	got, err := valuesSchema(values, tree)
+	got = strings.Join(strings.Fields(got), "")
+	for _, want := range []string{
+		`"plain":{"description":"A.","type":"integer"}`, `"description":"B.","maxLength":5,"pattern":"^$|^[a-z0-9]`, `"type":["boolean","null"]`,
+		`"items":{"maximum":65535,`, `"required":["empty","plain"]`, `"required":["group"]`,
 	} {
-		if !strings.Contains(text, line) {
-			t.Errorf("no line %q in\n%s", line, text)
+		if err != nil || !strings.Contains(got, want) {
+			t.Errorf("no %s in %s, %v", want, got, err)
 		}
+	}
+	values[1].schema = "nonsense"
+	if _, err := valuesSchema(values, tree); err == nil {
+		t.Error("an unknown schema is accepted")
 	}
 }
 

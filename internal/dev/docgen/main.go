@@ -1,5 +1,5 @@
-// Command docgen generates docs/reference from the tables in the code, the chart's README from
-// its values, and the Python client's codes, so that they cannot drift apart.
+// Command docgen generates docs/reference from the tables in the code, the chart's README and
+// schema from its values, and the Python client's codes, so that they cannot drift apart.
 //
 //	go run ./internal/dev/docgen          write the pages
 //	go run ./internal/dev/docgen -check   fail if a page is stale or has prose wider than 120 columns
@@ -35,11 +35,10 @@ func main() {
 }
 
 func run(dir string, check bool) error {
-	values, err := chartPage()
+	chart, err := chartPages()
 	if err != nil {
 		return err
 	}
-	chart := []page{{"README.md", values}}
 	python := []page{pythonCodes(grant.Codes())}
 	if check {
 		written, err := prosePages()

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/spf13/cobra"
-
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/bridge/bridgecmd"
 	"github.com/datalayer/node-mounts/internal/bridge/relaycmd"
@@ -28,7 +26,7 @@ func pages() []page {
 	return []page{
 		{"kinds.md", kindsPage(grant.Kinds())},
 		{"codes.md", codesPage(grant.Codes())},
-		{"agent-flags.md", flagsPage(agentcmd.Options(), agentcmd.Command())},
+		{"agent-flags.md", programPage("Flags of the agent", "internal/node/agentcmd/command.go", agentcmd.Command())},
 		{"supervisor-flags.md", programPage("Flags of the supervisor", "internal/node/supervisorcmd/command.go", supervisorcmd.Command())},
 		{"relay-flags.md", programPage("Flags of the relay", "internal/bridge/relaycmd/command.go", relaycmd.Command())},
 		{"controller-flags.md", programPage("Flags of the controller", "internal/controller/controllercmd/command.go", controllercmd.Command())},
@@ -83,32 +81,6 @@ func codesPage(codes []grant.CodeInfo) string {
 		"has one with a final code. A code that is not final means that work is in progress and the agent will update the\n" +
 		"status. The agent also retries after some final codes, as the table describes; they still end a wait, because a retry\n" +
 		"may never succeed. A code from a newer agent that is not in this table counts as final.\n")
-	return b.String()
-}
-
-func flagsPage(options []agentcmd.Option, root *cobra.Command) string {
-	var b strings.Builder
-	b.WriteString("# Flags of the agent\n\n")
-	fmt.Fprintf(&b, generated, "internal/node/agentcmd/options.go")
-	b.WriteString("`node-mounts-agent` takes every setting as a flag. A flag overrides its environment variable, which overrides the\n" +
-		"default. An empty variable counts as unset, except for settings marked \"empty is a value\".\n\n")
-	table(&b, "Flag", "Variable", "Value", "Default", "Description")
-	for _, o := range options {
-		env, value, help := "—", "—", o.Help
-		if o.Env != "" {
-			env = code(o.Env)
-		}
-		if o.Default != "" {
-			value = code(o.Default)
-		}
-		if o.AllowEmpty {
-			help += " (empty is a value)"
-		}
-		row(&b, code("--"+o.Flag), env, o.Type, value, help)
-	}
-	for _, cmd := range visibleCommands(root) {
-		section(&b, cmd)
-	}
 	return b.String()
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io/fs"
 	"path/filepath"
@@ -16,28 +17,31 @@ import (
 // chartDir is the chart's directory, relative to the module's root.
 const chartDir = "charts/node-mounts"
 
-// chartPage returns the chart's README.
-func chartPage() (string, error) {
+// chartPages returns the chart's README and values schema.
+func chartPages() ([]page, error) {
 	chart, err := charts.NodeMounts()
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	text, err := fs.ReadFile(chart, "values.yaml")
 	if err != nil {
-		return "", err
+		return nil, err
 	}
+	var tree map[string]any
 	values, err := readValues(string(text))
-	if err != nil {
-		return "", fmt.Errorf("%s: %w", filepath.Join(chartDir, "values.yaml"), err)
+	if err := errors.Join(err, yaml.Unmarshal(text, &tree)); err != nil {
+		return nil, fmt.Errorf("%s: %w", filepath.Join(chartDir, "values.yaml"), err)
 	}
-	return valuesPage(values), nil
+	schema, err := valuesSchema(values, tree)
+	return []page{{"README.md", valuesPage(values)}, {"values.schema.json", schema}}, err
 }
 
 // value is a chart value with the comment above it. A group is a value whose children are
 // documented individually; its own default is not shown.
 type value struct {
 	path, description string
-	defaultJSON       string // JSON
+	defaultJSON       string
+	schema            string // what follows schemaMarker
 	group             bool
 }
 
@@ -52,10 +56,14 @@ func readValues(text string) ([]value, error) {
 	}
 	var all []value
 	var path, comment []string
+	var schema string
 	for n, line := range strings.Split(text, "\n") {
 		trimmed := strings.TrimSpace(line)
 		key := valueKey.FindStringSubmatch(line)
 		switch {
+		case strings.HasPrefix(trimmed, "# "+schemaMarker):
+			schema = strings.TrimPrefix(trimmed, "# "+schemaMarker)
+			continue
 		case strings.HasPrefix(trimmed, "#"):
 			comment = append(comment, strings.TrimSpace(strings.TrimPrefix(trimmed, "#")))
 			continue
@@ -65,7 +73,7 @@ func readValues(text string) ([]value, error) {
 				return nil, fmt.Errorf("line %d is indented by more than a level", n+1)
 			}
 			path = append(path[:depth:depth], key[2])
-			v := value{path: strings.Join(path, "."), description: strings.Join(comment, " ")}
+			v := value{path: strings.Join(path, "."), description: strings.Join(comment, " "), schema: schema}
 			if v.description == "" && !documented(all, v.path) && !isMap(tree, path) {
 				return nil, fmt.Errorf("line %d: %s has no comment", n+1, v.path)
 			}
@@ -73,7 +81,7 @@ func readValues(text string) ([]value, error) {
 				all = append(all, v)
 			}
 		}
-		comment = nil
+		comment, schema = nil, ""
 	}
 	return all, fillDefaults(all, tree)
 }
@@ -127,7 +135,7 @@ func valuesPage(values []value) string {
 	b.WriteString("<!-- Written by `make docs`. Edit the comments in values.yaml instead. -->\n\n")
 	b.WriteString("Runs the Node Mounts agent on every node. For installation steps and checks, see\n" +
 		"[the guide](https://github.com/datalayer/node-mounts/blob/main/docs/tasks/install.md). The minimal values are:\n\n" +
-		"```yaml\nnodeMountGateway:\n  enabled: true\n  sharedFilesystemClaim: datalayer-shared-fs   # in the release's namespace\n```\n\n" +
+		"```yaml\nnamespaces: [sandboxes]\nsharedClaim:\n  name: shared-fs   # in the release's namespace\n```\n\n" +
 		"The chart rejects keys that are not in these tables, and incompatible combinations of values.\n")
 	var own []value // top-level values that are not groups
 	for i, v := range values {

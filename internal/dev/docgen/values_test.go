@@ -51,12 +51,12 @@ func TestValuesAreReadWithTheirComments(t *testing.T) {
 }
 
 func TestTheChartsValuesAreAllExplained(t *testing.T) {
-	page, err := chartPage()
+	pages, err := chartPages()
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"nodeMountGateway.sharedFilesystemClaim", "apiServer.port", "monitoring.prometheusRule", "registrar.image.tag", "tolerations"} {
-		if !strings.Contains(page, "\n| `"+name+"` | ") {
+	for _, name := range []string{"sharedClaim.name", "apiServer.port", "monitoring.prometheusRule", "registrar.image.tag", "agent.tolerations"} {
+		if !strings.Contains(pages[0].text, "\n| `"+name+"` | ") {
 			t.Errorf("no row for %s", name)
 		}
 	}

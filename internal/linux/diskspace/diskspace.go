@@ -101,7 +101,7 @@ type FullError struct {
 
 // Error gives the free space in whole percent, or a Pod's status would change at every retry.
 func (e *FullError) Error() string {
-	const remedy = " must stay free so that kubelet evicts no Pod (nodeMountGateway.evictionThreshold): " +
+	const remedy = " must stay free so that kubelet evicts no Pod (agent.evictionThreshold): " +
 		"ask for less, revoke other copies and repositories, free space on the node, or use a Pod on another one"
 	size, free, floor := e.state.Size, e.state.Free, e.state.Floor
 	if e.state.Room().Bytes >= e.need.Bytes {

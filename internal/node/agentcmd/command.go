@@ -1,9 +1,10 @@
-// Package agentcmd implements the node-mounts-agent command: it parses and validates the settings,
-// and assembles and runs the agent.
+// Package agentcmd implements the node-mounts-agent command: it reads the configuration, and
+// assembles and runs the agent.
 package agentcmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -26,35 +27,44 @@ func withHint(err error, hint string, args ...any) error {
 }
 
 // Command returns the command, for generating its reference page.
-func Command() *cobra.Command { return newCommand("", os.LookupEnv, os.Geteuid) }
+func Command() *cobra.Command { return newCommand("", os.Geteuid) }
 
 // ConfigHook modifies the agent's configuration before the agent is created. Tests use it to inject
 // faults.
 type ConfigHook func(cfg *agent.Config) error
 
 // newCommand returns the root command, which runs the agent until its context is canceled.
-func newCommand(version string, env func(string) (string, bool), euid func() int, hooks ...ConfigHook) *cobra.Command {
+func newCommand(version string, euid func() int, hooks ...ConfigHook) *cobra.Command {
 	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-agent",
 		Short: "Mount the grants of this node's running Pods",
 		Long: `node-mounts-agent serves the Pods of one node. It reads their grant annotations,
 mounts the granted sources into their gateway volumes, and reports the status in
 the ready annotation. It runs as root, once per node. Stopping it leaves all
-mounts in place.`,
+mounts in place.
+
+The configuration file has the keys and defaults of the chart's values.`,
 		Args: noArguments,
 	}, version)
-	addFlags(cmd, Options())
-	cmd.AddCommand(newGateway(env), newRecover(), newUsage(), newDiff())
+	var s settings
+	s.addConfigFlag(cmd)
+	cmd.Flags().StringVar(&s.node, "node-id", "", "name of this node in the Kubernetes API (spec.nodeName); required")
+	cmd.Flags().StringVar(&s.kubeconfig, "kubeconfig", "", "kubeconfig for running outside a cluster; empty uses the Pod's service account")
+	cmd.Flags().StringVar(&s.endpoint, "endpoint", "unix:///csi/csi.sock", "socket of the CSI driver, which runs if driver.gatewayOnly is false")
+	cmd.Flags().StringVar(&s.layoutFile, "layout-file", "", "file that outlives the agent, by which the next one detects a configuration that would strand mounts")
+	cmd.AddCommand(newGateway(), newRecover(), newUsage(), newDiff())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := resolve(flagLookup(cmd), env)
-		if err != nil {
+		if s.node == "" {
+			return usageError(errors.New("--node-id is not set"), "set it to the name of this node in the Kubernetes API")
+		}
+		if err := s.load(); err != nil {
 			return err
 		}
 		if id := euid(); id != 0 {
 			return withHint(fmt.Errorf("running as uid %d: only root can mount", id),
 				"run it as root, in a privileged container (securityContext: privileged: true, runAsUser: 0)")
 		}
-		log, err := telemetry.NewLogger(cmd.ErrOrStderr(), s.logLevel)
+		log, err := telemetry.NewLogger(cmd.ErrOrStderr(), s.Agent.LogLevel)
 		if err != nil {
 			return err
 		}
@@ -63,39 +73,12 @@ mounts in place.`,
 	return cmd
 }
 
-func addFlags(cmd *cobra.Command, options []Option) {
-	cmd.Flags().SortFlags = false
-	for _, o := range options {
-		help := o.Help
-		if o.Env != "" {
-			help += " [" + o.Env + "]"
-		}
-		cmd.Flags().Var(&flagValue{text: o.Default, kind: o.Type}, o.Flag, help)
-	}
-}
-
-// flagLookup returns a function that gives a flag's value and whether the flag was set.
-func flagLookup(cmd *cobra.Command) func(name string) (string, bool) {
-	return func(name string) (string, bool) {
-		f := cmd.Flags().Lookup(name)
-		return f.Value.String(), f.Changed
-	}
-}
-
-// flagValue keeps a flag as unparsed text, so that Option.set validates flags and environment
-// variables alike.
-type flagValue struct{ text, kind string }
-
-func (v *flagValue) String() string     { return v.text }
-func (v *flagValue) Set(s string) error { v.text = s; return nil }
-func (v *flagValue) Type() string       { return v.kind }
-
 // Main runs the command and returns its exit status. The first SIGTERM or SIGINT stops the agent
 // gracefully, and the second kills it.
 func Main(version string, args []string, stdout, stderr io.Writer, hooks ...ConfigHook) int {
 	ctx, stop := signalContext()
 	defer stop()
-	cmd := newCommand(version, os.LookupEnv, os.Geteuid, hooks...)
+	cmd := newCommand(version, os.Geteuid, hooks...)
 	cmd.SetArgs(args)
 	cmd.SetOut(stdout)
 	cmd.SetErr(stderr)

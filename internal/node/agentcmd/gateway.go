@@ -25,8 +25,8 @@ const (
 	maxResponseBytes = 64 << 20
 )
 
-func newGateway(env func(string) (string, bool)) *cobra.Command {
-	options := selectOptions("health-port")
+func newGateway() *cobra.Command {
+	var s settings
 	cmd := &cobra.Command{
 		Use:   "gateway",
 		Short: "Print the running agent's view of its node",
@@ -37,23 +37,19 @@ agent's container.`,
 		Example: `  kubectl -n node-mounts-system exec ds/datalayer-node-mounts -c driver -- node-mounts-agent gateway`,
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := resolveOptions(options, flagLookup(cmd), env)
-			if err != nil {
+			if err := s.load(); err != nil {
 				return err
 			}
-			if s.healthPort == 0 {
-				return withHint(errors.New("the agent's HTTP port is disabled (--health-port 0)"), "set --health-port")
-			}
-			return printGateway(cmd.Context(), cmd.OutOrStdout(), s.healthPort)
+			return printGateway(cmd.Context(), cmd.OutOrStdout(), s.Agent.HealthPort)
 		},
 	}
-	addFlags(cmd, options)
+	s.addConfigFlag(cmd)
 	return cmd
 }
 
 func noArguments(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
-		return usageError(fmt.Errorf("unexpected argument %.80q", args[0]), "every setting is a flag: see %s --help", cmd.CommandPath())
+		return usageError(fmt.Errorf("unexpected argument %.80q", args[0]), "see %s --help", cmd.CommandPath())
 	}
 	return nil
 }
@@ -68,7 +64,7 @@ func printGateway(ctx context.Context, out io.Writer, port int) error {
 	}
 	// This Transport ignores HTTP_PROXY, which must not redirect the request.
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	const hint = "is an agent running in this container, and is its --health-port %d?"
+	const hint = "is an agent running in this container, and is its agent.healthPort %d?"
 	resp, err := client.Do(req)
 	if os.IsTimeout(err) {
 		return cmdline.Timeout(fmt.Errorf("query the agent: %w", err), "the agent does not respond: check its log")

@@ -32,15 +32,9 @@ func TestGatewayPrintsTheLocalAgentsDocument(t *testing.T) {
 		}
 		_, _ = w.Write([]byte(document))
 	})
-	for name, args := range map[string][]string{"by its flag": {"--health-port", port}, "by its variable": nil} {
-		env := map[string]string{}
-		if args == nil {
-			env["DATALAYER_LOCAL_CSI_HEALTH_PORT"] = port
-		}
-		status, stdout, stderr := execute(1000, env, append([]string{"gateway"}, args...)...)
-		if status != 0 || stdout != document || stderr != "" {
-			t.Errorf("%s: status %d, stdout %q, stderr %q", name, status, stdout, stderr)
-		}
+	status, stdout, stderr := execute(1000, "gateway", "--config", configFile(t, "agent: {healthPort: "+port+"}"))
+	if status != 0 || stdout != document || stderr != "" {
+		t.Errorf("status %d, stdout %q, stderr %q", status, stdout, stderr)
 	}
 }
 
@@ -54,15 +48,14 @@ func TestGatewayExplainsItsFailures(t *testing.T) {
 		{"nobody listens", "1", "connection refused", 1},
 		{"it refuses", refuses, "403 Forbidden: not to you", 1},
 		{"something else answers", other, "not JSON", 1},
-		{"no port is served", "0", "--health-port 0", 1},
-		{"port is disabled", "x", "--health-port", 2},
+		{"an invalid port", "x", "agent.healthPort", 2},
 	} {
-		status, stdout, stderr := execute(0, nil, "gateway", "--health-port", c.port)
+		status, stdout, stderr := execute(0, "gateway", "--config", configFile(t, "agent: {healthPort: "+c.port+"}"))
 		if status != c.status || stdout != "" || !strings.HasPrefix(stderr, "error: ") || !strings.Contains(stderr, c.error) || !strings.Contains(stderr, "\nhint: ") {
 			t.Errorf("%s: status %d, stdout %q, stderr %q", c.name, status, stdout, stderr)
 		}
 	}
-	if status, _, stderr := execute(0, nil, "gateway", "now"); status != 2 || !strings.Contains(stderr, "hint: every setting is a flag: see node-mounts-agent gateway --help") {
+	if status, _, stderr := execute(0, "gateway", "now"); status != 2 || !strings.Contains(stderr, "hint: see node-mounts-agent gateway --help") {
 		t.Errorf("status %d, stderr %q", status, stderr)
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 
 	"github.com/spf13/cobra"
@@ -17,17 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 )
 
-func cowOptions() []Option {
-	return []Option{
-		{
-			Flag: "copy-on-write", Env: "DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE", Default: "false", Type: "true|false",
-			Help: "enable the mode cow and the kind empty; requires overlayfs, ext4 and loop devices",
-			set:  func(s *settings, v string) error { return parseBool(&s.cow, v) },
-		},
-	}
-}
-
-func (s settings) cowRoot() string { return filepath.Join(s.root, "cow") }
+func (s settings) cowRoot() string { return filepath.Join(s.Agent.Root, "cow") }
 
 // overlaySettings does not depend on whether the mode is enabled: the views of an earlier configuration
 // must still be discarded.
@@ -37,14 +26,14 @@ func (s settings) overlaySettings(bootID string, disk *diskspace.Disk) overlay.S
 
 // cowUsage returns the node's budget and its use, or nil if the mode is disabled or the agent is starting.
 func (n *node) cowUsage() *nodeview.CopyOnWrite {
-	if !n.settings.cow || !n.started.Load() {
+	if !n.settings.CopyOnWrite.Enabled || !n.started.Load() {
 		return nil
 	}
 	return new(n.config.Mounters.CopyOnWrite())
 }
 
 func newDiff() *cobra.Command {
-	options := selectOptions("root")
+	var s settings
 	cmd := &cobra.Command{
 		Use:   "diff POD-UID TARGET",
 		Short: "List the changes in a copy-on-write mount",
@@ -53,8 +42,7 @@ func newDiff() *cobra.Command {
 			if len(args) != 2 || !journal.ValidUID(args[0]) {
 				return cmdline.FlagError(cmd, fmt.Errorf("%s takes a Pod's UID and a TARGET", cmd.CommandPath()))
 			}
-			s, err := resolveOptions(options, flagLookup(cmd), os.LookupEnv)
-			if err != nil {
+			if err := s.load(); err != nil {
 				return err
 			}
 			lock, err := lockCommand("diff", 0)
@@ -75,6 +63,6 @@ func newDiff() *cobra.Command {
 			return errors.Join(lines.Encode(nodeview.Change{Finished: true}), out.Flush())
 		},
 	}
-	addFlags(cmd, options)
+	s.addConfigFlag(cmd)
 	return cmd
 }

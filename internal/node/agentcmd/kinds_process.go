@@ -4,6 +4,8 @@ import (
 	"context"
 	"net"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"k8s.io/utils/clock"
@@ -11,7 +13,9 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
+	"github.com/datalayer/node-mounts/internal/node/source/bucket"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
@@ -20,34 +24,68 @@ import (
 const supervisorTimeout = 5 * time.Second
 
 // configureProcessMounts sets up the supervisor client and the runners, if an enabled kind needs
-// them. find is the dialer to use when --supervisor selects Pods instead of naming a socket.
-func (s settings) configureProcessMounts(ctx context.Context, cfg *delivery.Config, secrets agent.Secrets, find supervisorDial) error {
-	if !s.buckets.enabled && !s.bridges.enabled && s.endpoint == "" {
+// them. find is the dialer to use unless the configuration names a socket.
+func (s settings) configureProcessMounts(ctx context.Context, cfg *delivery.Config, secrets agent.Secrets, owners localbridge.Owners, find supervisorDial) error {
+	if !s.Kinds.CloudStorage.Enabled && !s.Kinds.LocalBridge.Enabled && s.Driver.GatewayOnly {
 		return nil
 	}
-	if filepath.IsAbs(s.supervisor) {
-		find = supervisor.DialSocket(s.supervisor)
+	if filepath.IsAbs(s.Supervisor) {
+		find = supervisor.DialSocket(s.Supervisor)
 	}
 	k := &supervisor.Client{Dial: find, Timeout: supervisorTimeout}
 	cfg.Supervisor = k
 	endpoint := &credentials.Endpoint{
-		Server:   &credentials.Server{Secrets: secrets, Clock: clock.RealClock{}, Log: cfg.Log, Lifetime: s.buckets.CredentialLifetime()},
+		Server:   &credentials.Server{Secrets: secrets, Clock: clock.RealClock{}, Log: cfg.Log, Lifetime: s.bucketSettings().CredentialLifetime()},
 		Listener: k.Listener, Log: cfg.Log, Context: ctx,
 	}
 	cfg.Runners = map[grant.Kind]delivery.Runner{}
-	if s.bridges.enabled {
-		runner, err := s.bridgeRunner(endpoint)
+	if s.Kinds.LocalBridge.Enabled {
+		runner, err := s.bridgeRunner(endpoint, owners)
 		if err != nil {
 			return err
 		}
 		cfg.Runners[grant.KindLocalBridge] = runner
 	}
-	if !s.buckets.enabled {
+	if !s.Kinds.CloudStorage.Enabled {
 		return nil
 	}
 	runner, err := s.bucketRunner(ctx, endpoint)
 	cfg.Runners[grant.KindCloudStorage] = runner
 	return err
+}
+
+func (s settings) bridgeRunner(endpoint *credentials.Endpoint, owners localbridge.Owners) (*localbridge.Runner, error) {
+	ca, err := readCA("relay", s.Relay.CAFile)
+	return &localbridge.Runner{
+		Program: "/usr/local/bin/node-mounts-bridge", Memory: 512 << 20, Credentials: endpoint, Owners: owners,
+		RelayHost: strings.ToLower(s.Relay.Host), Insecure: s.Relay.AllowInsecure, CA: ca,
+		SandboxOnlySize: s.Kinds.LocalBridge.SandboxOnlySize.Value(), EvictionThreshold: s.evictionThreshold(),
+	}, err
+}
+
+func (s settings) bucketSettings() bucket.Settings {
+	c := s.Kinds.CloudStorage
+	return bucket.Settings{
+		Program: c.Program, MountS3: filepath.Base(c.Program) == "mount-s3", Region: c.Region, EndpointURL: c.EndpointURL, PathStyle: c.PathStyle,
+		Proxy: c.Proxy, CacheSize: c.CacheSize.Value(), Memory: c.Memory.Value(), EvictionThreshold: s.evictionThreshold(),
+		Endpoints: bucket.EndpointPolicy{Insecure: c.Insecure, Allow: strings.Fields(strings.ToLower(strings.Join(c.Allow, " "))), Deny: c.Deny},
+	}
+}
+
+func (s settings) bucketRunner(ctx context.Context, endpoint *credentials.Endpoint) (*bucket.Runner, error) {
+	denied, err := clusterAddresses(ctx, lookupHost)
+	if err != nil {
+		return nil, withHint(err, "check that cluster DNS works on this node")
+	}
+	set := s.bucketSettings()
+	set.Endpoints.Deny = slices.Concat(set.Endpoints.Deny, denied)
+	if set.CA, err = readCA("kinds.cloudStorage", s.Kinds.CloudStorage.CAFile); err != nil {
+		return nil, err
+	}
+	if err := set.Validate(); err != nil {
+		return nil, usageError(err, "correct the Helm values in kinds.cloudStorage")
+	}
+	return &bucket.Runner{Settings: set, Credentials: endpoint}, nil
 }
 
 // supervisorDial connects to the supervisor.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"path/filepath"
 
 	"github.com/spf13/cobra"
 	"k8s.io/utils/clock"
@@ -20,15 +21,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// offlineOptions returns the options that locate the agent's state on the node.
-func offlineOptions() []Option { return selectOptions("root", "kubelet-dir", "volume-name") }
-
-// openOffline opens the state that a stopped agent left on this node, using cmd's flags and the
-// agent's environment variables. Its errors carry hints.
-func openOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*agent.Offline, error) {
-	s, err := resolveOptions(offlineOptions(), flagLookup(cmd), os.LookupEnv)
-	if err != nil {
-		return nil, err
+// openOffline opens the state that a stopped agent left on this node. Its errors carry hints.
+func (s settings) openOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*agent.Offline, error) {
+	s.Agent.Root, s.Agent.KubeletDir = filepath.Clean(s.Agent.Root), filepath.Clean(s.Agent.KubeletDir)
+	if err := s.Validate(); err != nil {
+		return nil, usageError(err, "check --root, --kubelet-dir and --volume-name")
 	}
 	if id := os.Geteuid(); id != 0 {
 		return nil, withHint(fmt.Errorf("running as uid %d: only root can unmount", id), "run it as root, on the Pod's node")
@@ -42,7 +39,7 @@ func openOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*ag
 		Table: table, Budget: budget, StorageTimeout: agent.DefaultStorageTimeout, Holders: s.holderSettings(), Log: log,
 	})
 	o, err := agent.OpenOffline(ctx, agent.Config{
-		Policy: plan.Policy{VolumeName: s.volume}, Root: s.root, Kubelet: s.kubelet, BootID: boot,
+		Policy: plan.Policy{VolumeName: s.Pods.VolumeName}, Root: s.Agent.Root, Kubelet: s.Agent.KubeletDir, BootID: boot,
 		Mounters: mounters, Table: table, Processes: procs.New(procDir), Budget: budget,
 		Metrics: telemetry.NewRecorder("", ""), Clock: clock.RealClock{}, Log: log, AuditLog: slog.New(slog.NewJSONHandler(cmd.ErrOrStderr(), nil)),
 	})
@@ -51,11 +48,11 @@ func openOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*ag
 		return nil, withHint(fmt.Errorf("the agent of this node is running: %w", err),
 			"the agent releases deleted Pods itself; if it does not, stop it first")
 	case errors.Is(err, agent.ErrNoAgent):
-		return nil, withHint(err, "run it on the Pod's node, and check --root (%s)", s.root)
+		return nil, withHint(err, "run it on the Pod's node, and check --root (%s)", s.Agent.Root)
 	case errors.Is(err, agent.ErrNotShared):
 		return nil, withHint(err, "run it in the node's own mount namespace: nsenter --target 1 --mount -- node-mounts-agent recover ...")
 	case err != nil:
-		return nil, withHint(err, "check --root (%s) and --kubelet-dir (%s)", s.root, s.kubelet)
+		return nil, withHint(err, "check --root (%s) and --kubelet-dir (%s)", s.Agent.Root, s.Agent.KubeletDir)
 	}
 	return o, nil
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -18,6 +19,7 @@ import (
 
 func newRecover() *cobra.Command {
 	var force, verbose bool
+	s := settings{Config: agentconfig.Default()} // the node has no configuration file
 	cmd := &cobra.Command{
 		Use:   "recover POD",
 		Short: "Unmount the mounts of a Pod that is stuck in Terminating while no agent runs",
@@ -43,7 +45,7 @@ while an agent or any process of the Pod is running.`,
 			if verbose {
 				log = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), nil))
 			}
-			o, err := openOffline(cmd.Context(), cmd, log)
+			o, err := s.openOffline(cmd.Context(), cmd, log)
 			if err != nil {
 				return err
 			}
@@ -51,7 +53,9 @@ while an agent or any process of the Pod is running.`,
 			return recoverPod(cmd, o, args[0], force)
 		},
 	}
-	addFlags(cmd, offlineOptions())
+	cmd.Flags().StringVar(&s.Agent.Root, "root", s.Agent.Root, "the Helm value agent.root")
+	cmd.Flags().StringVar(&s.Agent.KubeletDir, "kubelet-dir", s.Agent.KubeletDir, "the Helm value agent.kubeletDir")
+	cmd.Flags().StringVar(&s.Pods.VolumeName, "volume-name", s.Pods.VolumeName, "the Helm value pods.volumeName")
 	cmd.Flags().BoolVar(&force, "force", false, "unmount even while processes of the Pod are running; files they have open stay accessible")
 	cmd.Flags().BoolVar(&verbose, "verbose", false, "log each step to standard error")
 	return cmd

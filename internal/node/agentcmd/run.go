@@ -5,9 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
-	"os"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -17,7 +18,6 @@ import (
 	"k8s.io/utils/clock"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
@@ -28,7 +28,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/kube"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
-	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
@@ -47,6 +47,7 @@ type node struct {
 	version    string
 	config     agent.Config
 	supervisor delivery.Supervisor // nil if no enabled kind needs one
+	owners     localbridge.Owners
 	controller *kube.Controller
 	processes  *procs.Finder
 	gateway    *agent.Agent // nil if the gateway is disabled
@@ -64,31 +65,34 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	if err != nil {
 		return err
 	}
-	s.bridges.owners = kube.Sandboxes{Client: client}.Owners
-	names := grant.NamesFor(s.prefix)
+	names := grant.NamesFor(s.Pods.AnnotationPrefix)
 	controller, err := kube.New(kube.Config{
-		Client: client, Node: s.node, Namespaces: s.namespaces, Names: names, Volume: s.volume, Log: log,
+		Client: client, Node: s.node, Namespaces: s.ServedNamespaces(), Names: names, Volume: s.Pods.VolumeName, Log: log,
 	})
 	if err != nil {
 		return err
 	}
 	boot, bootErr := BootID(procDir)
-	pol, polErr := policy(s)
+	pol, polErr := s.policy()
 	if err := errors.Join(bootErr, polErr); err != nil {
 		return withHint(err, "mount /proc in the agent's container")
+	}
+	if err := adoptLayout(layoutOf(s.Config), s.layoutFile, procDir+"/1/root", boot); err != nil {
+		return err
 	}
 	recorder := telemetry.NewRecorder(version, telemetry.KernelRelease())
 	group, ctx := errgroup.WithContext(ctx)
 	cfg := agent.Config{
-		Policy: pol, Root: s.root, Kubelet: s.kubelet, ClaimPath: s.sharedRoot, ExtraClaims: s.extraClaims, BootID: boot,
+		Policy: pol, Root: s.Agent.Root, Kubelet: s.Agent.KubeletDir, ClaimPath: s.claimPath(), ExtraClaims: slices.Sorted(maps.Keys(s.SharedClaim.Extra)), BootID: boot,
 		Table: &mnt.Kernel{}, Processes: procs.New(procDir), API: controller, Budget: &deadline.Budget{},
 		Metrics: recorder, Clock: clock.RealClock{}, Log: log, HostMounts: hostMounts(procDir),
 		Secrets: &secret.Reader{Source: kube.Secrets{Client: client}},
 	}
-	disk := &diskspace.Disk{Dir: s.root, Threshold: s.evictionThreshold}
-	sources := s.mounterConfig(boot, controller, disk, log)
-	dial := kube.NewSupervisor(client, s.supervisor, s.node, s.kubelet).Dial
-	if err := errors.Join(s.configureProcessMounts(ctx, &sources, cfg.Secrets, dial), s.configureEvents(ctx, &cfg, version)); err != nil {
+	disk := &diskspace.Disk{Dir: s.Agent.Root, Threshold: s.evictionThreshold()}
+	sources, err := s.mounterConfig(cfg, controller, disk)
+	owners := kube.Sandboxes{Client: client}.Owners
+	dial := kube.NewSupervisor(client, s.Supervisor, s.node, s.Agent.KubeletDir).Dial
+	if err := errors.Join(err, s.configureProcessMounts(ctx, &sources, cfg.Secrets, owners, dial), s.configureEvents(ctx, &cfg, version)); err != nil {
 		return err
 	}
 	for _, hook := range hooks {
@@ -98,17 +102,17 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	}
 	sources.Table, sources.Budget, sources.Secrets = cfg.Table, cfg.Budget, cfg.Secrets // after the hooks, which may wrap them
 	cfg.Mounters = delivery.NewMounters(sources)
-	n := &node{settings: s, version: version, config: cfg, supervisor: sources.Supervisor, controller: controller, processes: procs.New(procDir), startTime: time.Now()}
+	n := &node{settings: s, version: version, config: cfg, supervisor: sources.Supervisor, owners: owners, controller: controller, processes: procs.New(procDir), startTime: time.Now()}
 	if err := n.serveVolumes(ctx, group, recorder); err != nil {
 		return err
 	}
-	if !s.gateway {
+	if !s.Gateway.Enabled {
 		log.Info("starting the CSI driver alone", "version", version, "node", s.node, "endpoint", s.endpoint)
 		return errors.Join(n.listen(ctx, group, recorder), group.Wait())
 	}
-	gateway, err := newAgent(ctx, cfg)
+	gateway, err := agent.New(ctx, cfg)
 	if err != nil {
-		return err
+		return explainJournalError(err)
 	}
 	defer gateway.Close()
 	n.gateway = gateway
@@ -117,8 +121,8 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	if err := n.listen(ctx, group, recorder); err != nil {
 		return err
 	}
-	log.Info("starting", "version", version, "node", s.node, "namespaces", s.namespaces, "kernel", telemetry.KernelRelease(),
-		"annotation", names.Mounts, "shared_root", s.sharedRoot, "extra_claims", s.extraClaims, "root", s.root, "kubelet_dir", s.kubelet)
+	log.Info("starting", "version", version, "node", s.node, "namespaces", s.ServedNamespaces(), "kernel", telemetry.KernelRelease(),
+		"annotation", names.Mounts, "shared_root", s.claimPath(), "extra_claims", cfg.ExtraClaims, "root", s.Agent.Root, "kubelet_dir", s.Agent.KubeletDir)
 	group.Go(func() error { disk.Run(ctx); return nil })
 	group.Go(func() error { return n.serve(ctx, group, recorder) })
 	err = group.Wait()
@@ -127,25 +131,22 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 }
 
 // mounterConfig returns the mounters' settings, except for those of configureProcessMounts.
-func (s settings) mounterConfig(bootID string, pods delivery.Pods, disk *diskspace.Disk, log *slog.Logger) delivery.Config {
+func (s settings) mounterConfig(cfg agent.Config, pods delivery.Pods, disk *diskspace.Disk) (delivery.Config, error) {
+	nfs, err := s.nfsConfig()
 	return delivery.Config{
-		Log: log, StorageTimeout: agent.DefaultStorageTimeout, ClaimPath: s.sharedRoot,
-		ExtraClaims: s.extraClaims, NFS: s.nfsConfig(), Checkouts: s.checkoutOpener(bootID, disk, log), CloneTimeout: s.git.Limits.Timeout,
-		Overlay: s.overlaySettings(bootID, disk), Holders: s.holderSettings(), Pods: pods,
-	}
+		Log: cfg.Log, StorageTimeout: agent.DefaultStorageTimeout, ClaimPath: cfg.ClaimPath,
+		ExtraClaims: cfg.ExtraClaims, NFS: nfs, Checkouts: s.checkoutOpener(cfg.BootID, disk, cfg.Log), CloneTimeout: s.cloneTimeout(),
+		Overlay: s.overlaySettings(cfg.BootID, disk), Holders: s.holderSettings(), Pods: pods,
+	}, err
 }
 
-// newAgent is agent.New with hints in its errors.
-func newAgent(ctx context.Context, cfg agent.Config) (*agent.Agent, error) {
-	a, err := agent.New(ctx, cfg)
-	switch {
-	case errors.Is(err, journal.ErrLocked):
-		return nil, withHint(fmt.Errorf("another agent, or the recover command, is running on this node: %w", err),
-			"stop the other process, or use a separate --root")
-	case err != nil:
-		return nil, withHint(fmt.Errorf("open the agent's state directory: %w", err), "check --root: it must be a host path that root can write to")
+// explainJournalError adds a hint to an error from opening the agent's state.
+func explainJournalError(err error) error {
+	if errors.Is(err, journal.ErrLocked) {
+		return withHint(fmt.Errorf("another agent, or the recover command, is running on this node: %w", err),
+			"stop the other process; a second release needs another agent.root")
 	}
-	return a, nil
+	return withHint(fmt.Errorf("open the agent's state directory: %w", err), "check agent.root: it must be a host path that root can write to")
 }
 
 // connect creates the Kubernetes client.
@@ -153,7 +154,7 @@ func (s settings) connect(version string) (kube.Client, error) {
 	client, err := kube.Connect(s.kubeconfig, "node-mounts-agent/"+version)
 	switch {
 	case errors.Is(err, kube.ErrNoCluster):
-		return nil, withHint(err, "run it in a Pod with a service account, or set --kubeconfig or KUBECONFIG")
+		return nil, withHint(err, "run it in a Pod with a service account, or set --kubeconfig")
 	case err != nil:
 		return nil, withHint(err, "check --kubeconfig, or the service account of the agent's Pod")
 	}
@@ -162,7 +163,7 @@ func (s settings) connect(version string) (kube.Client, error) {
 
 // configureEvents sets up the event recorder if events are enabled.
 func (s settings) configureEvents(ctx context.Context, cfg *agent.Config, version string) error {
-	if !s.events {
+	if !s.Events {
 		return nil
 	}
 	// Use a separate client, so that events do not consume the rate limit of status writes.
@@ -172,27 +173,6 @@ func (s settings) configureEvents(ctx context.Context, cfg *agent.Config, versio
 	}
 	cfg.Events = kube.NewEvents(ctx, own, s.node)
 	return nil
-}
-
-func policy(s settings) (plan.Policy, error) {
-	pol := agent.DefaultPolicy(s.node)
-	pol.MaxPerPod, pol.MaxPerNode = s.maxPerPod, s.maxPerNode
-	pol.VolumeName, pol.SandboxedRuntimes = s.volume, s.sandboxed
-	enabled := map[string]bool{
-		"nodeMountGateway.sharedFilesystemClaim": s.sharedRoot != "", "nodeMountGateway.nfs": s.nfs,
-		"nodeMountGateway.repositories": s.git.enabled, "nodeMountGateway.buckets": s.buckets.enabled, "nodeMountGateway.localBridges": s.bridges.enabled,
-		"nodeMountGateway.secrets": s.secrets, grant.CopyOnWriteValue: s.cow, grant.VolumesValue: s.volumes, grant.ImagesValue: s.images,
-	}
-	for _, k := range grant.Kinds() {
-		pol.EnabledKinds[k.Kind] = enabled[k.ChartValue]
-	}
-	pol.Credentials, pol.Owner = s.credentials, grant.Owner(s.owner)
-	if home := os.Getenv("POD_NAMESPACE"); home != nodeview.DefaultReleaseNamespace {
-		pol.ReleaseNamespace = home
-	}
-	var err error
-	pol.SELinux, _, err = procs.New(procDir).SELinux()
-	return pol, err
 }
 
 // serve discovers existing mounts, then reconciles and resyncs until ctx is canceled.
@@ -210,6 +190,19 @@ func (n *node) serve(ctx context.Context, group *errgroup.Group, r *telemetry.Re
 	return ignoreCanceled(ctx, n.controller.Run(ctx, n.gateway))
 }
 
+// exportCapacity updates the capacity metrics until ctx is canceled. A scrape only reads the last
+// result, so it never waits for storage.
+func (n *node) exportCapacity(ctx context.Context, r *telemetry.Recorder) {
+	for {
+		r.SetClaims(n.gateway.Claims(ctx))
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(30 * time.Second):
+		}
+	}
+}
+
 // ignoreCanceled returns nil if ctx is done, and err otherwise.
 func ignoreCanceled(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
@@ -220,14 +213,14 @@ func ignoreCanceled(ctx context.Context, err error) error {
 
 // listen starts the HTTP endpoints, unless they are disabled. They stop when ctx is canceled.
 func (n *node) listen(ctx context.Context, group *errgroup.Group, r *telemetry.Recorder) error {
-	if n.settings.healthPort == 0 {
+	if n.settings.Agent.HealthPort == 0 {
 		return nil
 	}
 	exportPanics(ctx, r, n.supervisor)
-	addr := net.JoinHostPort("", strconv.Itoa(n.settings.healthPort))
+	addr := net.JoinHostPort("", strconv.Itoa(n.settings.Agent.HealthPort))
 	listener, err := net.Listen("tcp", addr)
 	if err != nil {
-		return withHint(fmt.Errorf("serve health and metrics: %w", err), "the port is in use: set another --health-port, or 0 to disable it")
+		return withHint(fmt.Errorf("serve health and metrics: %w", err), "the port is in use: set another agent.healthPort")
 	}
 	deps := telemetry.Deps{Alive: n.alive, Ready: n.ready, Volumes: n.volumes.View, Registry: r.Gatherer()}
 	if n.gateway != nil {

@@ -17,8 +17,8 @@ func (n *node) view(ctx context.Context) nodeview.Node {
 	defer n.viewMu.Unlock()
 	s := n.settings
 	v := nodeview.Node{
-		Node: s.node, Namespaces: s.namespaces, Version: n.version, Ready: true,
-		MountPath: s.mountPath, VolumeName: s.volume, Root: s.root, KubeletDir: s.kubelet,
+		Node: s.node, Namespaces: s.ServedNamespaces(), Version: n.version, Ready: true,
+		MountPath: s.Pods.MountPath, VolumeName: s.Pods.VolumeName, Root: s.Agent.Root, KubeletDir: s.Agent.KubeletDir,
 		Serves: servedKinds(n.config.Policy), Credentials: n.config.Policy.Credentials,
 	}
 	v.Facts, v.Pods = n.gateway.Describe(ctx)

@@ -136,7 +136,7 @@ func HasPodsDir(ctx context.Context, b *deadline.Budget, kubelet string) (bool, 
 
 // NoPodsDirMessage explains that kubelet is not kubelet's root directory, and how to fix it.
 func NoPodsDirMessage(kubelet string) string {
-	return kubelet + ` has no directory "pods", so it is not kubelet's --root-dir: set the chart's kubeletDir, or --kubelet-dir, to that directory`
+	return kubelet + ` has no directory "pods", so it is not kubelet's --root-dir: set the Helm value agent.kubeletDir to that directory`
 }
 
 // Claims probes all claims in parallel, and returns them within n.Timeout, beginning with the first.

@@ -8,7 +8,7 @@ REMEDIES = {
     "NODE_MOUNT_GATEWAY_MOUNT_FAILED": "Read the message for the kernel's or the server's error; the agent keeps retrying.",
     "NODE_MOUNT_GATEWAY_MOUNT_DEAD": "Close the files that are open in it and wait for the agent to remount it; a bucket may need new credentials in its Secret.",
     "NODE_MOUNT_GATEWAY_PROCESS_UNSUPPORTED": "Enable the kind with its chart value, or use a kind that needs no process.",
-    "NODE_MOUNT_GATEWAY_TOO_MANY_MOUNTS": "Grant fewer mounts, or raise nodeMountGateway.maxMountsPerPod or nodeMountGateway.maxMountsPerNode.",
+    "NODE_MOUNT_GATEWAY_TOO_MANY_MOUNTS": "Grant fewer mounts, or raise agent.maxMountsPerPod or agent.maxMountsPerNode.",
     "NODE_MOUNT_GATEWAY_INVALID_GRANT": "Write the annotation with the grant package or in the documented format, and remove anything else from it.",
     "NODE_MOUNT_GATEWAY_POD_UNSUPPORTED": "Read the message for the cause, and create the Pod from the documented template.",
     "NODE_MOUNT_GATEWAY_NOT_READY": "Wait while the agent retries; if it persists, check the Pod's events.",
@@ -25,7 +25,7 @@ REMEDIES = {
     "NODE_MOUNT_GATEWAY_HOLDER_FAILED": "Read the message for the reason of the API server, the scheduler or kubelet; the controller keeps retrying.",
     "NODE_MOUNT_GATEWAY_POLICY_DENIED": "`node-mounts can-i` lists what you may mount; a copy-on-write mount keeps its changes, and returns once it is allowed again.",
     "BRIDGE_NOT_PREPARED": "Create the bridge and its Secret, and attach the folder with the bridge's uid.",
-    "GATEWAY_KIND_OFF": "Enable the kind with its chart value; buckets and bridges also need nodeMountGateway.credentials.",
+    "GATEWAY_KIND_OFF": "Enable the kind with its chart value; buckets and bridges also need credentials.",
 }
 
 # These clear without any action, so they do not end a wait.

@@ -59,7 +59,7 @@ class GroupFolders:
     mounts: Mapping[str, Sequence[Mount]] = field(default_factory=dict)
     """Further mounts, such as buckets, by group."""
     max_mounts: int = 24
-    """The limit for one server. It leaves room for other mounts within nodeMountGateway.maxMountsPerPod."""
+    """The limit for one server. It leaves room for other mounts within agent.maxMountsPerPod."""
 
     def __post_init__(self) -> None:
         if not {self.mode, *self.modes.values()} <= {"ro", "rw"}:

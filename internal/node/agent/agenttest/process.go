@@ -2,10 +2,14 @@ package agenttest
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
+	"net/netip"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -14,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 )
 
@@ -29,14 +34,45 @@ type Process struct {
 	timeout time.Duration
 }
 
-// Flags returns the command line for an agent on n. name is the node's name in the API.
-func Flags(n *simnode.Node, name, namespace, kubeconfig string) []string {
-	return []string{
-		"--node-id", name, "--namespace", namespace, "--shared-root", n.Claim, "--root", n.Root, "--kubelet-dir", n.Kubelet,
-		"--kubeconfig", kubeconfig,
-		"--eviction-threshold", "0", // the machine's disk may be nearly full
+// Configure modifies an agent's configuration.
+type Configure = func(*agentconfig.Config)
+
+// Flags returns the command line for an agent on n, which names a new configuration file. name is
+// the node's name in the API. A nil item of changes is skipped.
+func Flags(t testing.TB, n *simnode.Node, name, namespace, kubeconfig string, changes ...Configure) []string {
+	t.Helper()
+	c := agentconfig.Default()
+	c.Namespaces = []string{namespace}
+	c.SharedClaim.Name, c.SharedClaim.MountPath = "shared", n.Claim
+	c.Agent.Root, c.Agent.KubeletDir, c.Agent.HealthPort = n.Root, n.Kubelet, 0
+	c.Agent.EvictionThreshold = 0 // the machine's disk may be nearly full
+	for _, change := range changes {
+		if change != nil {
+			change(&c)
+		}
+	}
+	file := filepath.Join(t.TempDir(), "config.yaml")
+	data, err := json.Marshal(c)
+	if err := errors.Join(err, os.WriteFile(file, data, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	return []string{"--config", file, "--node-id", name, "--kubeconfig", kubeconfig}
+}
+
+// HealthPort enables the HTTP endpoints.
+func HealthPort(port string) Configure {
+	return func(c *agentconfig.Config) { c.Agent.HealthPort, _ = strconv.Atoi(port) }
+}
+
+// Git enables the kind git for one server. caFile may be empty.
+func Git(server netip.AddrPort, caFile string) Configure {
+	return func(c *agentconfig.Config) {
+		c.Kinds.Git.Enabled, c.Kinds.Git.Allow, c.Kinds.Git.CAFile = true, []netip.AddrPort{server}, caFile
 	}
 }
+
+// CopyOnWrite enables that mode.
+func CopyOnWrite(c *agentconfig.Config) { c.CopyOnWrite.Enabled = true }
 
 // StartProcess starts cmd, which is killed at the latest when the test binary exits. timeout
 // applies to the methods that wait.

@@ -120,7 +120,7 @@ func isCanonicalHost(host string) bool {
 // check returns why the policy denies e, or "" if it is allowed.
 func (r EndpointPolicy) check(e endpoint) (problem string) {
 	if e.scheme != "https" && !r.Insecure {
-		return "is not https, and this node allows nothing else: write an https:// URL, or set nodeMountGateway.s3.insecure=true"
+		return "is not https, and this node allows nothing else: write an https:// URL, or set kinds.cloudStorage.insecure=true"
 	}
 	port := e.port
 	if port == "" {

@@ -56,9 +56,9 @@ func Explain(err error) (grant.Code, string) {
 	case errors.Is(err, ErrReserved):
 		return grant.CodeInvalidSource, ErrReserved.Error() + ": name another one"
 	case errors.Is(err, ErrClaimAmbiguous):
-		return grant.CodeMountFailed, ErrClaimAmbiguous.Error() + ": move that directory away, or choose another name in nodeMountGateway.extraClaims"
+		return grant.CodeMountFailed, ErrClaimAmbiguous.Error() + ": move that directory away, or choose another name in sharedClaim.extra"
 	case errors.Is(err, ErrClaimMissing):
-		return grant.CodeMountFailed, ErrClaimMissing.Error() + ": check the agent's volume and --shared-root"
+		return grant.CodeMountFailed, ErrClaimMissing.Error() + ": check the agent's volume and sharedClaim.mountPath"
 	case errors.Is(err, ErrReadOnly), errors.Is(err, unix.EROFS):
 		return grant.CodeMountFailed, ErrReadOnly.Error() + ": mount it writable, or grant it ro"
 	case errors.Is(err, beneath.ErrNotWritable):

@@ -75,8 +75,8 @@ func (s Servers) refusal(host string, a netip.Addr) string {
 }
 
 const (
-	notAllowed   = "is not among the servers that this node allows (--nfs-servers)"
-	unlessListed = ": it is refused unless --nfs-servers lists the address"
+	notAllowed   = "is not among the servers that this node allows (kinds.nfs.servers)"
+	unlessListed = ": it is refused unless kinds.nfs.servers lists the address"
 	isNodeItself = "is the node itself" + unlessListed
 )
 

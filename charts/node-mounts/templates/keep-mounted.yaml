@@ -1,10 +1,11 @@
-{{- if .Values.claimHolder.enabled }}
+{{- include "node-mounts.resolveValues" . -}}
+{{- if .Values.sharedClaim.keepMounted }}
 {{- /* One DaemonSet per claim: with OnDelete, running Pods would not get a claim that is added later. */}}
-{{- $holders := dict "claim-holder" .Values.nodeMountGateway.sharedFilesystemClaim }}
+{{- $components := dict "keep-mounted" .Values.sharedClaim.name }}
 {{- range $name, $claim := include "node-mounts.extraClaims" . | fromJson }}
-{{- $_ := set $holders (printf "claim-holder-%s" $name) $claim }}
+{{- $_ := set $components (printf "keep-mounted-%s" $name) $claim }}
 {{- end }}
-{{- range $component, $claim := $holders }}
+{{- range $component, $claim := $components }}
 {{- with $ }}
 ---
 # Some CSI drivers serve the claim from a process that runs only while a Pod on the node uses the
@@ -44,7 +45,7 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       containers:
-        - name: holder
+        - name: sleep
           image: {{ include "node-mounts.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           terminationMessagePolicy: FallbackToLogsOnError
@@ -55,10 +56,12 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          {{- with .Values.claimHolder.resources }}
           resources:
-            {{- toYaml . | nindent 12 }}
-          {{- end }}
+            requests:
+              cpu: 1m
+              memory: 8Mi
+            limits:
+              memory: 32Mi
           volumeMounts:
             - name: shared
               mountPath: /claim

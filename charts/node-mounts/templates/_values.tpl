@@ -1,0 +1,83 @@
+{{- /*
+Completes .Values in place, so every template begins with it. The names of Datalayer's chart are copied to ours, and then
+the profile decides the switches that are still null.
+*/ -}}
+{{- define "node-mounts.resolveValues" -}}
+{{- $v := .Values -}}
+{{- $gateway := deepCopy $v.nodeMountGateway -}}
+{{- if kindIs "string" $gateway.namespace -}}
+{{- $_ := set $gateway "namespace" (list ($gateway.namespace | default "*")) -}}
+{{- end -}}
+{{- /* Datalayer's name and value, then our name, its group and its default. */ -}}
+{{- range list
+  (list "nodeMountGateway.sharedFilesystemClaim" $gateway.sharedFilesystemClaim "sharedClaim.name" $v.sharedClaim "")
+  (list "nodeMountGateway.sharedFilesystemMountPath" $gateway.sharedFilesystemMountPath "sharedClaim.mountPath" $v.sharedClaim "/mnt/shared-fs")
+  (list "nodeMountGateway.root" $gateway.root "agent.root" $v.agent "/var/lib/datalayer/node-mount-gateway")
+  (list "nodeMountGateway.namespace" $gateway.namespace "namespaces" $v (list "datalayer-runtimes"))
+  (list "nodeMountGateway.maxMountsPerPod" $gateway.maxMountsPerPod "agent.maxMountsPerPod" $v.agent 32)
+  (list "nodeMountGateway.maxMountsPerNode" $gateway.maxMountsPerNode "agent.maxMountsPerNode" $v.agent 512)
+  (list "nodeMountGateway.credentials" $gateway.credentials "credentials" $v nil)
+  (list "nodeMountGateway.localBridges" $gateway.localBridges "kinds.localBridge.enabled" $v.kinds.localBridge nil)
+  (list "nodeMountGateway.buckets" $gateway.buckets "kinds.cloudStorage.enabled" $v.kinds.cloudStorage nil)
+  (list "nodeMountGateway.repositories" $gateway.repositories "kinds.git.enabled" $v.kinds.git nil)
+  (list "nodeMountGateway.cloneTimeoutSeconds" $gateway.cloneTimeoutSeconds "kinds.git.timeoutSeconds" $v.kinds.git 300)
+  (list "driver.allowInsecureRelay" $v.driver.allowInsecureRelay "relay.allowInsecure" $v.relay false)
+-}}
+{{- $value := toJson (index . 1) -}}
+{{- if ne $value "null" -}}
+{{- $key := last (splitList "." (index . 2)) -}}
+{{- $ours := toJson (index (index . 3) $key) -}}
+{{- if not (has $ours (list $value (toJson (index . 4)))) -}}
+{{- fail (printf "%s is %s, and %s is %s, but they are two names of one value: set one of them to null" (index . 0) $value (index . 2) $ours) -}}
+{{- end -}}
+{{- $_ := set (index . 3) $key (index . 1) -}}
+{{- end -}}
+{{- end -}}
+
+{{- $sandboxes := eq $v.profile "sandboxes" -}}
+{{- $jupyterhub := eq $v.profile "jupyterhub" -}}
+{{- if not (kindIs "bool" $v.credentials) -}}
+{{- $_ := set $v "credentials" (or $sandboxes $jupyterhub) -}}
+{{- end -}}
+{{- range list
+  (list $v.controller (ne $v.profile "datalayer"))
+  (list $v.copyOnWrite $sandboxes)
+  (list $v.kinds.git $sandboxes)
+  (list $v.kinds.image $sandboxes)
+  (list $v.kinds.volume $sandboxes)
+  (list $v.kinds.secret (and $sandboxes $v.credentials))
+  (list $v.kinds.cloudStorage (and $jupyterhub $v.credentials))
+  (list $v.kinds.localBridge false)
+  (list $v.kinds.nfs false)
+-}}
+{{- if not (kindIs "bool" (first .).enabled) -}}
+{{- $_ := set (first .) "enabled" (last .) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* The agent's configuration file, which package internal/contract/agentconfig defines. */ -}}
+{{- define "node-mounts.agentConfig" -}}
+{{- $v := .Values -}}
+{{- $kinds := deepCopy $v.kinds -}}
+{{- $relay := pick $v.relay "host" "allowInsecure" "caConfigMap" -}}
+{{- range $volume, $group := dict "git-ca" $kinds.git "s3-ca" $kinds.cloudStorage "relay-ca" $relay -}}
+{{- if $group.caConfigMap -}}{{- $_ := set $group "caFile" (printf "/etc/node-mounts/%s/ca.crt" $volume) -}}{{- end -}}
+{{- range list "caConfigMap" "ports" "egressTo" -}}{{- $_ := unset $group . -}}{{- end -}}
+{{- end -}}
+{{- range list $kinds.git $kinds.cloudStorage -}}
+{{- $_ := set . "deny" (concat (.deny | default list) ($v.networkPolicy.nodeCidrs | default list)) -}}
+{{- end -}}
+{{- $directories := dict "root" (clean $v.agent.root) "kubeletDir" (clean $v.agent.kubeletDir) -}}
+{{- toYaml (dict
+  "namespaces" $v.namespaces "credentials" $v.credentials "events" $v.events "kinds" $kinds "copyOnWrite" $v.copyOnWrite "relay" $relay
+  "sharedClaim" (dict "name" $v.sharedClaim.name "extra" (include "node-mounts.extraClaims" . | fromJson) "mountPath" (clean $v.sharedClaim.mountPath))
+  "pods" (set (deepCopy $v.pods) "mountPath" (clean $v.pods.mountPath))
+  "agent" (merge (pick $v.agent "maxMountsPerPod" "maxMountsPerNode" "evictionThreshold" "healthPort" "logLevel") $directories)
+  "nodeMountGateway" (pick $v.nodeMountGateway "enabled") "driver" (pick $v.driver "gatewayOnly")
+  "supervisor" (include "node-mounts.supervisor" .)
+) -}}
+{{- end -}}
+
+{{- /* The annotation of the agents' Pods that holds the file. It must match agentconfig.Annotation. */ -}}
+{{- define "node-mounts.configAnnotation" -}}mounts.datalayer.io/agent-config{{- end -}}

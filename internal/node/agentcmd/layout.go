@@ -1,0 +1,112 @@
+package agentcmd
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
+	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// layout is the part of the configuration by which the agent finds its mounts. An agent with
+// another layout would abandon them, or take them for revoked and discard their data.
+//
+// `helm upgrade` refuses such a change (templates/_guards.tpl). A rollback or `kubectl apply`
+// evaluates no template, so the agent also compares its layout with that of its predecessor.
+type layout struct {
+	Root, KubeletDir, AnnotationPrefix, VolumeName string
+	Gateway                                        bool
+	Namespaces                                     []string // nil means all
+	Claim                                          string
+	ExtraClaims                                    map[string]string
+}
+
+func layoutOf(c agentconfig.Config) layout {
+	return layout{
+		Root: c.Agent.Root, KubeletDir: c.Agent.KubeletDir, AnnotationPrefix: c.Pods.AnnotationPrefix, VolumeName: c.Pods.VolumeName,
+		Gateway: c.Gateway.Enabled, Namespaces: c.ServedNamespaces(), Claim: c.SharedClaim.Name, ExtraClaims: c.SharedClaim.Extra,
+	}
+}
+
+func (l layout) claimOf(source string) string {
+	name, _, _ := strings.Cut(source, "/")
+	return cmp.Or(l.ExtraClaims[name], l.Claim)
+}
+
+// strands describes the change from old to l that would strand a mount of a Pod in namespace. It
+// returns "" if there is none.
+func (l layout) strands(old layout, namespace string, mount plan.Identity) string {
+	info, _ := mount.Kind.Info()
+	switch {
+	case l.Root != old.Root:
+		return "agent.root was " + old.Root
+	case l.KubeletDir != old.KubeletDir:
+		return "agent.kubeletDir was " + old.KubeletDir
+	case l.AnnotationPrefix != old.AnnotationPrefix:
+		return "pods.annotationPrefix was " + old.AnnotationPrefix
+	case l.VolumeName != old.VolumeName:
+		return "pods.volumeName was " + old.VolumeName
+	case !l.Gateway && old.Gateway:
+		return "nodeMountGateway.enabled was true"
+	case l.Namespaces != nil && !slices.Contains(l.Namespaces, namespace) && !slices.Equal(l.Namespaces, old.Namespaces):
+		return "namespaces included " + namespace
+	case info.OnClaim() && old.Claim != "" && l.claimOf(mount.Source) != old.claimOf(mount.Source):
+		return fmt.Sprintf("sharedClaim had %s on the claim %s", mount.Source, old.claimOf(mount.Source))
+	}
+	return ""
+}
+
+// adoptLayout stores l in file for the next agent, unless l would strand a mount of the previous
+// one. hostRoot is the node's root directory, in which a previous agent.root is still visible.
+func adoptLayout(l layout, file, hostRoot, bootID string) error {
+	if file == "" {
+		return nil
+	}
+	var old layout
+	if data, err := os.ReadFile(file); err == nil && json.Unmarshal(data, &old) == nil {
+		dir := filepath.Join(old.Root, "journal")
+		if old.Root != l.Root {
+			dir = filepath.Join(hostRoot, dir)
+		}
+		if err := l.checkJournal(old, dir, bootID); err != nil {
+			return err
+		}
+	}
+	data, err := json.Marshal(l)
+	if err == nil {
+		err = os.WriteFile(file+".new", data, 0o600)
+	}
+	if err == nil {
+		err = os.Rename(file+".new", file)
+	}
+	return err
+}
+
+func (l layout) checkJournal(old layout, dir, bootID string) error {
+	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	store, err := journal.Open(dir)
+	if err != nil {
+		return explainJournalError(err)
+	}
+	defer store.Close()
+	pods, _ := store.Read() // an unreadable record must not keep the agent from starting
+	for _, pod := range pods {
+		for _, m := range pod.Mounts {
+			if change := l.strands(old, pod.Namespace, m.Identity); change != "" && pod.BootID == bootID {
+				return withHint(fmt.Errorf("%s when %s was mounted in the Pod %s/%s, and the new value would strand that mount", change, m.Target, pod.Namespace, pod.Name),
+					"nothing was unmounted: restore the value, revoke the mounts or delete their Pods, and then change it")
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,97 @@
+package agentcmd
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
+	"github.com/datalayer/node-mounts/internal/linux/procs"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// settings are the configuration file and the flags, which say where this agent runs.
+type settings struct {
+	agentconfig.Config
+
+	file                                   string
+	node, kubeconfig, endpoint, layoutFile string
+}
+
+func (s *settings) addConfigFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&s.file, "config", agentconfig.Path, "configuration file, which the chart renders from its values")
+}
+
+// load reads the configuration file.
+func (s *settings) load() error {
+	data, err := os.ReadFile(s.file)
+	if err == nil {
+		s.Config, err = agentconfig.Parse(data)
+	}
+	if err != nil {
+		return usageError(fmt.Errorf("read the configuration: %w", err), "correct the Helm value of that name, or the file that --config names")
+	}
+	return nil
+}
+
+// claimPath returns the mount point of the first claim, or "" if there is none.
+func (s settings) claimPath() string {
+	if s.SharedClaim.Name == "" {
+		return ""
+	}
+	return s.SharedClaim.MountPath
+}
+
+func (s settings) owner() grant.Owner {
+	owner, _ := grant.ParseOwner(s.Pods.Owner) // validated
+	return owner
+}
+
+func (s settings) evictionThreshold() diskspace.Threshold {
+	return diskspace.Threshold(s.Agent.EvictionThreshold)
+}
+
+func (s settings) policy() (pol plan.Policy, err error) {
+	pol = agent.DefaultPolicy(s.node)
+	pol.MaxPerPod, pol.MaxPerNode = s.Agent.MaxMountsPerPod, s.Agent.MaxMountsPerNode
+	pol.VolumeName, pol.SandboxedRuntimes = s.Pods.VolumeName, s.Pods.SandboxedRuntimes
+	pol.Credentials, pol.Owner = s.Credentials, s.owner()
+	for _, k := range grant.Kinds() {
+		pol.EnabledKinds[k.Kind] = s.Enabled(k.Kind)
+	}
+	pol.SELinux, _, err = procs.New(procDir).SELinux()
+	return pol, err
+}
+
+// nfsConfig returns the configuration of the NFS mounter, which relies on hostPID.
+func (s settings) nfsConfig() (delivery.NFS, error) {
+	servers, err := delivery.ParseServers(s.Kinds.NFS.Servers)
+	if err != nil {
+		err = usageError(fmt.Errorf("kinds.nfs.servers: %w", err), "list host names, addresses and CIDRs")
+	}
+	return delivery.NFS{Servers: servers, SoftTimeout: s.Kinds.NFS.Timeout.Duration, HostProc: delivery.HostProc, Resolve: lookupHost}, err
+}
+
+// holderSettings does not depend on whether the kinds are enabled: the holders of an earlier configuration must
+// still be released.
+func (s settings) holderSettings() delivery.HolderSettings {
+	return delivery.HolderSettings{Root: filepath.Join(s.Agent.Root, "holders"), Processes: procs.New(procDir), HostMounts: hostMounts(procDir)}
+}
+
+// readCA returns the PEM certificates in a file, or nil if path is empty. group is the file's group of values.
+func readCA(group, path string) ([]byte, error) {
+	if path == "" {
+		return nil, nil
+	}
+	pem, err := os.ReadFile(path)
+	if err != nil {
+		return nil, withHint(fmt.Errorf("read %s.caFile: %w", group, err), "the ConfigMap that %s.caConfigMap names must have the key ca.crt", group)
+	}
+	return pem, nil
+}
