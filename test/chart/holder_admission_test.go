@@ -35,7 +35,7 @@ func holderPod(suffix string) *corev1.Pod {
 		ObjectMeta: metav1.ObjectMeta{
 			Name: holder.NamePrefix + suffix, Labels: map[string]string{holder.Label: "id"},
 			Annotations:     map[string]string{holder.TenantAnnotation: "uid"},
-			OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Node", Name: nodeOne, UID: "node", Controller: new(true)}},
+			OwnerReferences: []metav1.OwnerReference{{APIVersion: "rbac.authorization.k8s.io/v1", Kind: "Role", Name: "holders", UID: "role", Controller: new(true)}},
 			Finalizers:      []string{"example.org/keep"},
 		},
 		Spec: corev1.PodSpec{

@@ -30,7 +30,7 @@ func TestTheControllerGetsTheHoldersValues(t *testing.T) {
 holders: {linger: 1h30m, gracePeriod: 90s, resources: {requests: {memory: 8Mi}}, image: "busybox:1", podLabels: {a: "b"}, podAnnotations: {c: "d"}, allowAttach: [one.example.org, two.example.org]}}`)
 	for _, want := range []string{
 		"--holder-image=busybox:1", "--holder-linger=1h30m", `--holder-labels={"a":"b"}`, `--holder-annotations={"c":"d"}`,
-		`--holder-resources={"requests":{"memory":"8Mi"}}`, "--holder-grace-period=90s",
+		`--holder-resources={"requests":{"memory":"8Mi"}}`, "--holder-grace-period=90s", "--holder-owner=" + fullname + "-controller-holders",
 		"--holder-allow-attach=one.example.org,two.example.org", "--shared-claims=homes-2,shared-fs", "--max-mounts-per-pod=7",
 	} {
 		if !slices.Contains(args, want) {
@@ -42,6 +42,7 @@ holders: {linger: 1h30m, gracePeriod: 90s, resources: {requests: {memory: 8Mi}},
 func TestEachKindAddsOnlyTheRightsThatItNeeds(t *testing.T) {
 	base := rights(t, must(t, least, "controller: {enabled: true}").objects)
 	both := []string{"create,delete pods in " + runtimes, "get nodes in all namespaces", "get,list,watch events in " + runtimes, "list limitranges in " + runtimes}
+	both = append(both, "get roles,clusterroles.rbac.authorization.k8s.io["+fullname+"-controller-holders] in "+runtimes)
 	for value, want := range map[string][]string{
 		"images": both,
 		"volumes": append([]string{

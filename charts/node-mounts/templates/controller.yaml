@@ -57,6 +57,7 @@ spec:
             {{- end }}
             {{- if include "node-mounts.hasHolders" . }}
             - {{ printf "--holder-image=%s" (.Values.holders.image | default (include "node-mounts.image" .)) | quote }}
+            - --holder-owner={{ $name }}-holders
             - --holder-priority-class={{ include "node-mounts.fullname" . }}-holder
             - --holder-linger={{ .Values.holders.linger }}
             - --holder-grace-period={{ .Values.holders.gracePeriod }}

@@ -4,7 +4,12 @@
 {{- $account := include "node-mounts.controller" . }}
 {{- $volumes := .Values.kinds.volume.enabled }}
 {{- $labels := include "node-mounts.labels" . }}
-{{- include "node-mounts.servedRole" (dict "root" . "name" (print $account "-holders") "account" $account "rules" `
+{{- include "node-mounts.servedRole" (dict "root" . "name" (print $account "-holders") "account" $account "rules" (printf `
+# This role owns the holders, so that the garbage collector deletes them with it.
+- apiGroups: [rbac.authorization.k8s.io]
+  resources: [roles, clusterroles]
+  resourceNames: [%s-holders]
+  verbs: [get]
 - apiGroups: [""]
   resources: [pods]
   verbs: [create, delete]
@@ -16,7 +21,7 @@
 - apiGroups: [""]
   resources: [events]
   verbs: [get, list, watch]
-`) }}
+` $account)) }}
 {{- if $volumes }}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $account "-volumes") "account" $account "rules" `
 - apiGroups: [""]
@@ -32,7 +37,7 @@ metadata:
   labels:
     {{- $labels | nindent 4 }}
 rules:
-  # A holder is owned by its Node, and needs it to be ready.
+  # A holder needs its node to be ready.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get]

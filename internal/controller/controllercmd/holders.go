@@ -27,6 +27,7 @@ type holderFlags struct {
 func (h *holderFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&h.config.Image, "holder-image", "", "`image` of the holder Pods, with sh, mkdir, rmdir and sleep; required for the kinds volume and image")
+	f.StringVar(&h.config.Owner, "holder-owner", "", "`name` of the Role in each served namespace, or of the ClusterRole if all are served, with which the holders are deleted; required for the kinds volume and image")
 	f.StringVar(&h.config.PriorityClass, "holder-priority-class", "", "`name` of the holders' PriorityClass, which should be above the tenants' and never preempt")
 	f.DurationVar(&h.config.Linger, "holder-linger", defaultHolderLinger, "how long a holder is kept after its last grant is gone, unless it would keep a claim from other nodes")
 	f.DurationVar(&h.config.GracePeriod, "holder-grace-period", defaultHolderGracePeriod, "how long an evicted holder keeps its volume for existing mounts, unless its tenants' grace period is longer")
@@ -44,8 +45,8 @@ func (h *holderFlags) parse(s settings) (holders.Config, error) {
 	cfg.EnabledKinds, cfg.ReleaseNamespace, cfg.WaitTimeout = s.enabledKinds(), s.releaseNamespace, s.holderWait
 	switch {
 	case !cfg.Enabled():
-	case cfg.Image == "":
-		return cfg, errors.New("the kinds volume and image need --holder-image")
+	case cfg.Image == "" || cfg.Owner == "":
+		return cfg, errors.New("the kinds volume and image need --holder-image and --holder-owner")
 	case len(cfg.SharedClaims) > 0 && cfg.ReleaseNamespace == "":
 		return cfg, errors.New("--shared-claims needs --release-namespace")
 	}

@@ -30,7 +30,7 @@ type holding struct {
 // startHolders runs the controller with the chart's permissions, until the returned function is called.
 func (c cluster) startHolders(kubeconfig string, args ...string) (kill func()) {
 	cmd := exec.Command(os.Args[0], append([]string{
-		"--namespace=", "--metrics-listen=0", "--health-listen=0", "--log-level=error", "--holder-image=busybox:1",
+		"--namespace=", "--metrics-listen=0", "--health-listen=0", "--log-level=error", "--holder-image=busybox:1", "--holder-owner=controller",
 		"--release-namespace=default", "--shared-claims=shared", "--holder-allow-attach=cephfs", "--max-mounts-per-pod=20",
 	}, args...)...)
 	cmd.Env, cmd.Stderr = append(os.Environ(), runVariable+"=1", "KUBECONFIG="+kubeconfig), os.Stderr
@@ -48,6 +48,7 @@ func TestHolders(t *testing.T) {
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"events", "persistentvolumeclaims"}, Verbs: []string{"get", "list", "watch"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"limitranges"}, Verbs: []string{"list"}},
 		rbacv1.PolicyRule{APIGroups: []string{"", "storage.k8s.io"}, Resources: []string{"nodes", "persistentvolumes", "storageclasses", "csidrivers"}, Verbs: []string{"get"}},
+		rbacv1.PolicyRule{APIGroups: []string{rbacv1.GroupName}, Resources: []string{"roles", "clusterroles"}, ResourceNames: []string{"controller"}, Verbs: []string{"get"}},
 		rbacv1.PolicyRule{APIGroups: []string{"coordination.k8s.io"}, Resources: []string{"leases"}, Verbs: []string{"*"}},
 	)...)
 	for _, name := range []string{"a", "b"} {
@@ -90,13 +91,26 @@ func TestHolders(t *testing.T) {
 		h.waitForProblem(revoked, "volume/absent", grant.CodeVolumeRefused, "does not exist")
 		kill()
 		h.grant(revoked)
-		h.startHolders(kubeconfig, "--kinds=volume", "--holder-linger=50ms")
+		h.must(h.Create(h.Context(), &rbacv1.Role{ObjectMeta: metav1.ObjectMeta{Namespace: h.ns, Name: "controller"}}))
+		h.startHolders(kubeconfig, "--kinds=volume", "--holder-linger=50ms", "--namespace="+h.ns)
 		h.waitForProblem(revoked, "volume/absent", "", "")
 		h.waitForHolders("image/tools", 0)
 		if after := h.waitForHolders("volume/data", 1)[0]; after.Spec.NodeName != kept.Spec.NodeName || after.UID != before[0].UID && after.UID != before[1].UID {
 			t.Errorf("the holder is %s on %s", after.Name, after.Spec.NodeName)
 		}
+		h.claim("more", hostPath("/more"))
+		h.grant(kept, "volume/more")
+		h.expectOwner(h.waitForHolders("volume/more", 1)[0], "Role", &rbacv1.Role{})
 	})
+}
+
+// expectOwner checks that the garbage collector would delete a holder with the controller's role.
+func (h holding) expectOwner(p *corev1.Pod, kind string, role client.Object) {
+	h.Helper()
+	h.must(h.Get(h.Context(), client.ObjectKey{Namespace: h.ns, Name: "controller"}, role))
+	if owner := metav1.GetControllerOf(p); len(p.OwnerReferences) != 1 || owner.Kind != kind || owner.Name != "controller" || owner.UID != role.GetUID() {
+		h.Errorf("the holder's owners are %+v", p.OwnerReferences)
+	}
 }
 
 func (c cluster) newHolding() holding {
@@ -226,9 +240,10 @@ func sharedHolder(h holding) {
 	p := h.run(h.waitForHolders("image/tools", 1)...)[0]
 	key := holder.Key{Namespace: h.ns, Node: "a", ServiceAccount: "sandbox", Kind: grant.KindImage, Name: "tools", PullSecrets: "registry"}
 	if !podinfo.IsHolder(p) || !podinfo.ReadHolder(p).Serves(key, "") || p.Spec.ServiceAccountName != "sandbox" ||
-		!slices.Equal(p.Spec.ImagePullSecrets, first.Spec.ImagePullSecrets) || metav1.GetControllerOf(p).Kind != "Node" {
+		!slices.Equal(p.Spec.ImagePullSecrets, first.Spec.ImagePullSecrets) {
 		h.Errorf("the holder is %v", p)
 	}
+	h.expectOwner(p, "ClusterRole", &rbacv1.ClusterRole{})
 	h.launch(second, "image/tools")
 	h.tenant("unscheduled", "", "image/tools")
 	h.tenant("greedy", "b", slices.Repeat([]string{"image/tools"}, 21)...)
@@ -290,14 +305,14 @@ func holderKindsInPodMounts(h holding) {
 		spec := v1alpha1.PodMountsSpec{Pods: v1alpha1.PodSelector{Name: "tenant"}, Mounts: mounts}
 		return h.Create(h.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: h.ns, Name: "mounts"}, Spec: spec})
 	}
-	for says, m := range map[string]v1alpha1.Mount{
+	for want, m := range map[string]v1alpha1.Mount{
 		"cannot be written": {Kind: "image", Mode: "rw"},
 		"take no secret":    {Kind: "image", Secret: "registry"},
 		"does not change":   {Kind: "volume", Mode: "cow"},
 	} {
 		m.Source, m.Target = "a", "a"
-		if err := create(m); err == nil || !strings.Contains(err.Error(), says) {
-			h.Errorf("%s: %v", says, err)
+		if err := create(m); err == nil || !strings.Contains(err.Error(), want) {
+			h.Errorf("%s: %v", want, err)
 		}
 	}
 	h.claim("data", hostPath("/data"))

@@ -55,6 +55,10 @@ type Config struct {
 	Resources            corev1.ResourceRequirements
 	Labels, Annotations  map[string]string
 
+	// Owner names the Role in each of Namespaces, or else the ClusterRole, that owns the holders. The garbage
+	// collector deletes them when it is deleted, as by an uninstall.
+	Owner string
+
 	// AllowAttach names the CSI drivers whose volumes are accepted although they must be attached.
 	AllowAttach []string
 	// SharedClaims are the claims of ReleaseNamespace that hold the files of all users.

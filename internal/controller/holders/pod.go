@@ -57,10 +57,10 @@ func (d demand) gracePeriod(configured time.Duration) int64 {
 
 // newHolder returns a holder without a name. It has no fsGroup, with which kubelet would change the modes of
 // the volume's files.
-func (s *shared) newHolder(key holder.Key, node *corev1.Node, ranges []corev1.LimitRange, d demand) *corev1.Pod {
+func (s *shared) newHolder(key holder.Key, owner metav1.OwnerReference, ranges []corev1.LimitRange, d demand) *corev1.Pod {
 	volume, readOnly := volumeOf(key, d.claim)
 	h := &corev1.Pod{
-		ObjectMeta: s.holderMetadata(key, node, d.tenantAnnotation()),
+		ObjectMeta: s.holderMetadata(key, owner, d.tenantAnnotation()),
 		Spec: corev1.PodSpec{
 			Containers: []corev1.Container{{
 				Name: holder.Container, Image: s.Image, ImagePullPolicy: corev1.PullIfNotPresent,
@@ -113,20 +113,19 @@ func volumeOf(key holder.Key, claim *corev1.PersistentVolumeClaim) (volume corev
 	return corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: key.Name, ReadOnly: readOnly}}, readOnly
 }
 
-func (s *shared) holderMetadata(key holder.Key, node *corev1.Node, tenant string) metav1.ObjectMeta {
+func (s *shared) holderMetadata(key holder.Key, owner metav1.OwnerReference, tenant string) metav1.ObjectMeta {
 	m := metav1.ObjectMeta{
 		Namespace: key.Namespace,
 		Labels:    map[string]string{},
 		Annotations: map[string]string{
 			// A holder fits on no other node, so cluster-autoscaler would never remove this one. Nor should it evict the
-			// holder together with its tenants. Karpenter does neither to a Pod that its Node owns.
+			// holder together with its tenants.
 			"cluster-autoscaler.kubernetes.io/daemonset-pod":      "true",
 			"cluster-autoscaler.kubernetes.io/enable-ds-eviction": "false",
 			// EKS would add a volumeMount for a service account with an IAM role, and the agent accepts only one.
 			"eks.amazonaws.com/skip-containers": holder.Container,
 		},
-		// Without a controller, kubectl drain would need --force.
-		OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Node", Name: node.Name, UID: node.UID, Controller: new(true)}},
+		OwnerReferences: []metav1.OwnerReference{owner},
 	}
 	maps.Copy(m.Labels, s.Labels)
 	maps.Copy(m.Annotations, s.Annotations)

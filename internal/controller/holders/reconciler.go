@@ -276,7 +276,11 @@ func (c *reconciliation) create(ctx context.Context, d demand) error {
 	if err != nil {
 		return fmt.Errorf("listing the LimitRanges: %w", err)
 	}
-	h := c.newHolder(c.key, node, ranges.Items, d)
+	owner, err := c.owner(ctx)
+	if err != nil {
+		return fmt.Errorf("reading the holders' owner: %w", err)
+	}
+	h := c.newHolder(c.key, owner, ranges.Items, d)
 	for n := 0; h.Name == "" || c.hasHolderNamed(h.Name); n++ {
 		h.Name = fmt.Sprintf("%s%.20s-%d", holder.NamePrefix, c.id, n)
 	}
@@ -296,6 +300,19 @@ func (c *reconciliation) create(ctx context.Context, d demand) error {
 		return nil
 	}
 	return fmt.Errorf("creating a holder for %s: %w", c.key.Source(), err)
+}
+
+// owner returns the reference to Config.Owner. Without a controller, kubectl drain would need --force.
+func (c *reconciliation) owner(ctx context.Context) (metav1.OwnerReference, error) {
+	owner := metav1.OwnerReference{APIVersion: "rbac.authorization.k8s.io/v1", Name: c.Owner, Controller: new(true)}
+	if len(c.Namespaces) == 0 {
+		role, err := c.API.RbacV1().ClusterRoles().Get(ctx, c.Owner, metav1.GetOptions{})
+		owner.Kind, owner.UID = "ClusterRole", role.UID
+		return owner, err
+	}
+	role, err := c.API.RbacV1().Roles(c.key.Namespace).Get(ctx, c.Owner, metav1.GetOptions{})
+	owner.Kind, owner.UID = "Role", role.UID
+	return owner, err
 }
 
 // reject records why no holder was created, and schedules the next attempt.
