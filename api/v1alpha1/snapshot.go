@@ -9,9 +9,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// SnapshotFinalizer keeps a MountSnapshot until its file has been deleted from the shared claim.
-const SnapshotFinalizer = "mounts.datalayer.io/delete-file"
-
 // Reasons of a MountSnapshot's Ready condition. Any other reason is the [grant.Code] of a final failure.
 const (
 	SnapshotInProgress = "InProgress"

@@ -41,10 +41,11 @@ func TestTheSnapshotControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 		account + "-snapshots: create events in " + namespace,
 		account + "-snapshots: create leases.coordination.k8s.io in " + namespace,
 		account + "-snapshots: create subjectaccessreviews.authorization.k8s.io in all namespaces",
+		account + "-snapshots: get customresourcedefinitions.apiextensions.k8s.io[mountsnapshots.mounts.datalayer.io] in all namespaces",
 		account + "-snapshots: get mountpolicies.mounts.datalayer.io in all namespaces",
 		account + "-snapshots: get namespaces in all namespaces",
 		account + "-snapshots: get,list,watch,patch pods in " + runtimes,
-		account + "-snapshots: get,list,watch,patch,delete,manage mountsnapshots.mounts.datalayer.io in all namespaces",
+		account + "-snapshots: get,list,watch,delete,manage mountsnapshots.mounts.datalayer.io in all namespaces",
 		account + "-snapshots: get,update leases.coordination.k8s.io[" + fullname + "-snapshots] in " + namespace,
 		account + "-snapshots: update mountsnapshots/status.mounts.datalayer.io in all namespaces",
 	}

@@ -108,12 +108,16 @@ func (w *cowWorld) mustKubectl(t *testing.T, args ...string) {
 	}
 }
 
-// wantStored checks how many snapshots have a directory on the claim.
+// wantStored waits until count snapshots have a directory on the claim.
 func (w *cowWorld) wantStored(t *testing.T, count int) {
 	t.Helper()
-	if found, err := filepath.Glob(w.claim(snapshotdir.Root, runtimes, "*")); err != nil || len(found) != count {
-		t.Errorf("the claim has the snapshots %q, %v; want %d", found, err, count)
-	}
+	must(t, node.Until(within(t, time.Minute), "the snapshots on the claim", func(context.Context) error {
+		found, err := filepath.Glob(w.claim(snapshotdir.Root, runtimes, "*"))
+		if err == nil && len(found) != count {
+			err = fmt.Errorf("they are %q; want %d", found, count)
+		}
+		return err
+	}))
 }
 
 // gitWorksInACopy uses the agent's image for the sandboxes, because it has git.

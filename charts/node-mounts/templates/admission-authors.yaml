@@ -81,7 +81,7 @@ spec:
       reason: Forbidden
       messageExpression: >-
         oldObject.metadata.name + " belongs to a service: to change or delete it, you need the verb delegate on the MountPolicy " + variables.oldPolicy + ", or manage on " + request.resource.resource
-    # Without its finalizer, a snapshot would leave its file on the claim. Another one would block a deletion.
+    # A finalizer would block a deletion.
     - expression: >-
         request.operation == "DELETE" || variables.isKubernetes ||
         object.metadata.?finalizers.orValue([]) == (variables.creates ? [] : oldObject.metadata.?finalizers.orValue([])) ||

@@ -133,8 +133,8 @@ subjects:
     name: {{ $name | quote }}
     namespace: {{ .Release.Namespace | quote }}
 ---
-# Not a Role: a namespace that is being deleted loses its Roles, and then waits for the finalizers of its
-# snapshots. The controller watches only the served namespaces.
+# Not a Role: the controller also frees the snapshots of a deleted namespace, which has no Roles. It watches only the
+# served namespaces.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -142,10 +142,15 @@ metadata:
   labels:
     {{- include "node-mounts.labels" . | nindent 4 }}
 rules:
-  # Admission requires manage to set the finalizer of other authors' objects, and to delete them when they expire.
+  # Admission requires manage to delete other authors' objects when they expire.
   - apiGroups: [mounts.datalayer.io]
     resources: [mountsnapshots]
-    verbs: [get, list, watch, patch, delete, manage]
+    verbs: [get, list, watch, delete, manage]
+  # Its UID distinguishes this cluster's snapshots from others on the claim.
+  - apiGroups: [apiextensions.k8s.io]
+    resources: [customresourcedefinitions]
+    resourceNames: [mountsnapshots.mounts.datalayer.io]
+    verbs: [get]
   - apiGroups: [mounts.datalayer.io]
     resources: [mountsnapshots/status]
     verbs: [update]

@@ -3,7 +3,7 @@
 //	.node-mounts/snapshots/NAMESPACE/UID/sha256-HEX.tar
 //
 // The snapshot controller creates the directory of a MountSnapshot before it asks an agent to take it,
-// and removes it when the object is deleted. An agent only writes into a directory that exists, so a
+// and removes it after the object is deleted. An agent only writes into a directory that exists, so a
 // snapshot that is deleted while it is being taken leaves nothing behind (docs/adr/0037).
 package snapshotdir
 

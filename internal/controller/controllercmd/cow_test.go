@@ -3,7 +3,6 @@ package controllercmd
 import (
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -27,7 +26,7 @@ func invalidCopyOnWrite(c cluster) {
 		spec := v1alpha1.PodMountsSpec{Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{m}}
 		return c.Create(c.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "invalid"}, Spec: spec}, client.DryRunAll)
 	}
-	for says, m := range map[string]v1alpha1.Mount{
+	for want, m := range map[string]v1alpha1.Mount{
 		"source is required":             {Kind: "git"},
 		"has no source":                  {Kind: "empty", Source: "a"},
 		"empty requires the mode cow":    {Kind: "empty", Mode: "rw"},
@@ -39,8 +38,8 @@ func invalidCopyOnWrite(c cluster) {
 		"takes them from its snapshot":   {Kind: "git", Source: "a", Mode: "cow", Snapshot: "a", Depth: 1},
 		"or the mode cow":                {Kind: "git", Source: "a", Owner: "1:1"},
 	} {
-		if err := create(m); !apierrors.IsInvalid(err) || !strings.Contains(err.Error(), says) {
-			c.Errorf("%s: %v", says, err)
+		if err := create(m); !apierrors.IsInvalid(err) || !strings.Contains(err.Error(), want) {
+			c.Errorf("%s: %v", want, err)
 		}
 	}
 	for _, size := range strings.Fields("15Mi 16Mi 16M 17M 0Gi 1G 4Ti 5Ti 4T 5T 4096Gi 4097Gi 4398G 4399G 4194304Mi 4194305Mi 4398046M 4398047M 1.5Gi 1024 Gi 20000Ki") {
@@ -131,6 +130,15 @@ func snapshotCommand(c cluster) {
 			return nil
 		})
 	}
+	waitForEmptyClaim := func() {
+		c.Helper()
+		c.eventually("the claim", func() error {
+			if left, err := filepath.Glob(filepath.Join(root, "*", "*")); len(left) > 0 || err != nil {
+				return errors.Join(fmt.Errorf("it has %v", left), err)
+			}
+			return nil
+		})
+	}
 	p := c.pod("snapshotted", nil)
 	c.mounts("snapshotted", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Kind: "empty", Target: "scratch"})
 	c.waitForGrants(p, map[string]string{"scratch": ""})
@@ -146,23 +154,20 @@ func snapshotCommand(c cluster) {
 		c.Fatalf("the condition is %+v", ready)
 	}
 
-	// In a namespace that is being deleted, the controller has lost its Role for Pods.
+	c.must(c.Delete(c.Context(), s))
+	waitForEmptyClaim()
+
+	// Objects are deleted while no controller runs. A namespace that is being deleted has also lost the Role for Pods.
 	unfinished := c.snapshot("unfinished", p.Name, "scratch")
 	waitForRequests(p, 1)
 	kill()
-	c.must(errors.Join(c.Delete(c.Context(), s), c.Delete(c.Context(), unfinished)))
-	_, config := c.server.User(c, "snapshots",
-		rbacv1.PolicyRule{APIGroups: []string{v1alpha1.GroupVersion.Group}, Resources: []string{"mountsnapshots"}, Verbs: []string{"get", "list", "watch", "patch", "delete"}})
-	kill = c.runWith(c.handlerFor(config), "snapshots", "--root="+root)
-	c.eventually("the deletion", func() error {
-		for _, o := range []client.Object{s, unfinished} {
-			if err := c.Get(c.Context(), client.ObjectKeyFromObject(o), o); !apierrors.IsNotFound(err) {
-				return errors.Join(errors.New(o.GetName()+" exists"), err)
-			}
-		}
-		return nil
-	})
-	if left, err := os.ReadDir(filepath.Join(root, namespace)); len(left) > 0 || err != nil {
-		c.Errorf("%v is left on the claim: %v", left, err)
+	c.must(c.Delete(c.Context(), unfinished))
+	if err := c.Get(c.Context(), client.ObjectKeyFromObject(unfinished), unfinished); !apierrors.IsNotFound(err) {
+		c.Errorf("the deletion waits for %v: %v", unfinished.Finalizers, err)
 	}
+	_, config := c.server.User(c, "snapshots",
+		rbacv1.PolicyRule{APIGroups: []string{v1alpha1.GroupVersion.Group}, Resources: []string{"mountsnapshots"}, Verbs: []string{"get", "list", "watch"}},
+		rbacv1.PolicyRule{APIGroups: []string{"apiextensions.k8s.io"}, Resources: []string{"customresourcedefinitions"}, Verbs: []string{"get"}})
+	kill = c.runWith(c.handlerFor(config), "snapshots", "--root="+root)
+	waitForEmptyClaim()
 }

@@ -1,11 +1,11 @@
 // Package snapshots is the controller for MountSnapshot objects. A snapshot goes through these steps:
 //
-//  1. The object gets a finalizer. If its MountPolicy and its author allow it, it gets status.podUID, which ties
-//     it to one Pod.
+//  1. If its MountPolicy and its author allow it, the object gets status.podUID, which ties it to one Pod.
 //  2. Its directory is created on the shared claim (package snapshotdir).
 //  3. A request is added to the Pod's annotation. The agent writes the file, and reports in another annotation.
 //  4. The progress, and then the result, are copied to the object's status.
 //  5. requestReconciler removes the request. After a failure, the directory is removed too.
+//  6. When the object is gone, collectGarbage removes the directory. There is no finalizer (docs/adr/0037).
 //
 // Nothing is kept in memory and every step can be repeated, so the controller may be killed at any point.
 //
@@ -26,7 +26,10 @@ import (
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/controller"
+	"sigs.k8s.io/controller-runtime/pkg/event"
 	"sigs.k8s.io/controller-runtime/pkg/handler"
+	"sigs.k8s.io/controller-runtime/pkg/reconcile"
+	"sigs.k8s.io/controller-runtime/pkg/source"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -61,6 +64,8 @@ type cluster struct {
 	writer client.Client
 }
 
+type queue = workqueue.TypedRateLimitingInterface[ctrl.Request]
+
 // SetupWithManager registers the reconcilers. The manager's cache must be limited to cfg.Namespaces.
 func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	err := mgr.GetFieldIndexer().IndexField(context.Background(), &v1alpha1.MountSnapshot{}, inProgressByPod, func(o client.Object) []string {
@@ -72,8 +77,7 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	// Not in the manager's cache: a namespace that is being deleted loses the Role for its Pods, and then waits
-	// for the finalizers of its snapshots.
+	// Not in the manager's cache: a namespace that is being deleted loses the Role for its Pods.
 	pods, err := informers.AddMetadata(mgr, cfg.Namespaces, corev1.SchemeGroupVersion.WithResource("pods"), cfg.Names.Label, cfg.Names.SnapshotRequests)
 	if err != nil {
 		return err
@@ -101,10 +105,15 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 		return []ctrl.Request{{NamespacedName: client.ObjectKeyFromObject(pod)}}
 	}))
 
-	return errors.Join(
-		snapshots.Complete(&snapshotReconciler{cluster: c, store: &store{root: cfg.Root, timeout: claimTimeout}, auditLog: cfg.AuditLog, clock: cfg.Clock}),
-		requests.Complete(&requestReconciler{c}),
-	)
+	garbage := ctrl.NewControllerManagedBy(mgr).Named("garbage").WithOptions(options()).
+		Watches(&v1alpha1.MountSnapshot{}, handler.Funcs{DeleteFunc: func(_ context.Context, _ event.DeleteEvent, q queue) { q.Add(ctrl.Request{}) }}).
+		WatchesRawSource(source.Func(func(_ context.Context, q queue) error { // at startup
+			q.Add(ctrl.Request{})
+			return nil
+		}))
+
+	r := &snapshotReconciler{cluster: c, store: &store{root: cfg.Root, timeout: claimTimeout}, auditLog: cfg.AuditLog, clock: cfg.Clock}
+	return errors.Join(snapshots.Complete(r), requests.Complete(&requestReconciler{c}), garbage.Complete(reconcile.Func(r.collectGarbage)))
 }
 
 // options caps the retry backoff, so that work resumes soon after an outage of the claim.

@@ -61,6 +61,8 @@ type fixture struct {
 	clock *clocktesting.FakeClock
 	audit bytes.Buffer
 
+	// reads intercepts the reconcilers' reads from the API server.
+	reads interceptor.Funcs
 	// write runs each write of the reconcilers to the API server.
 	write func(send func() error) error
 }
@@ -116,9 +118,9 @@ func (f *fixture) reload(o client.Object) bool {
 	return !apierrors.IsNotFound(err)
 }
 
-// reconcile runs both reconcilers once.
+// reconcile runs each reconciler once.
 func (f *fixture) reconcile(s *v1alpha1.MountSnapshot) (ctrl.Result, error) {
-	c := cluster{names: names, reader: f.api, writer: interceptor.NewClient(f.api, interceptor.Funcs{
+	c := cluster{names: names, reader: interceptor.NewClient(f.api, f.reads), writer: interceptor.NewClient(f.api, interceptor.Funcs{
 		Patch: func(ctx context.Context, c client.WithWatch, o client.Object, p client.Patch, _ ...client.PatchOption) error {
 			return f.write(func() error { return c.Patch(ctx, o, p) })
 		},
@@ -129,7 +131,8 @@ func (f *fixture) reconcile(s *v1alpha1.MountSnapshot) (ctrl.Result, error) {
 	r := &snapshotReconciler{cluster: c, store: f.store, auditLog: slog.New(slog.NewTextHandler(&f.audit, nil)), clock: f.clock}
 	result, err := r.Reconcile(f.Context(), ctrl.Request{NamespacedName: client.ObjectKeyFromObject(s)})
 	_, requestErr := (&requestReconciler{c}).Reconcile(f.Context(), ctrl.Request{NamespacedName: podKey(s)})
-	return result, errors.Join(err, requestErr)
+	_, collectErr := r.collectGarbage(f.Context(), ctrl.Request{})
+	return result, errors.Join(err, requestErr, collectErr)
 }
 
 // settle reconciles until the object stops changing, and returns the last result.

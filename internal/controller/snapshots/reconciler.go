@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -14,10 +15,10 @@ import (
 	"k8s.io/utils/clock"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
-	"sigs.k8s.io/controller-runtime/pkg/controller/controllerutil"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
@@ -41,11 +42,11 @@ type snapshotReconciler struct {
 // Reconcile takes the next step for a snapshot. A write to the object triggers the one after.
 func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
 	s := &v1alpha1.MountSnapshot{}
-	if err := r.reader.Get(ctx, req.NamespacedName, s); err != nil {
+	if err := r.reader.Get(ctx, req.NamespacedName, s); err != nil || s.DeletionTimestamp != nil {
 		return ctrl.Result{}, client.IgnoreNotFound(err)
 	}
 	var result ctrl.Result
-	if s.Spec.TTL != nil && s.DeletionTimestamp == nil {
+	if s.Spec.TTL != nil {
 		if result.RequeueAfter = s.CreationTimestamp.Add(s.Spec.TTL.Duration).Sub(r.clock.Now()); result.RequeueAfter <= 0 {
 			err := r.writer.Delete(ctx, s, client.Preconditions{UID: &s.UID, ResourceVersion: &s.ResourceVersion})
 			return resultOf(ctrl.Result{}, client.IgnoreNotFound(err))
@@ -53,17 +54,14 @@ func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (c
 	}
 	var err error
 	switch {
-	case s.DeletionTimestamp != nil:
-		err = r.finalize(ctx, s)
-	case !controllerutil.ContainsFinalizer(s, v1alpha1.SnapshotFinalizer):
-		err = r.patchFinalizer(ctx, s, controllerutil.AddFinalizer)
 	case inProgress(s):
-		err = r.updateStatus(ctx, s, r.advance)
+		err = r.updateStatus(ctx, s)
 		if result.RequeueAfter == 0 || result.RequeueAfter > pollInterval {
 			result.RequeueAfter = pollInterval
 		}
 	case s.Status.Digest == "": // it has failed, and may have left a partial file
-		err = r.store.remove(ctx, s)
+		dir := snapshotdir.Dir(s.Namespace, string(s.UID))
+		err = r.store.do(ctx, dir, func(root *os.Root) error { return removeDir(root, dir) })
 	}
 	return resultOf(result, err)
 }
@@ -79,11 +77,11 @@ func resultOf(result ctrl.Result, err error) (ctrl.Result, error) {
 	return result, nil
 }
 
-// updateStatus calls step, and writes the changes that it made to the status. An error of step is retried, and
+// updateStatus calls advance, and writes the changes that it made to the status. Its error is retried, and
 // becomes the message of the Ready condition.
-func (r *snapshotReconciler) updateStatus(ctx context.Context, s *v1alpha1.MountSnapshot, step func(context.Context, *v1alpha1.MountSnapshot) error) error {
+func (r *snapshotReconciler) updateStatus(ctx context.Context, s *v1alpha1.MountSnapshot) error {
 	before := s.Status.DeepCopy()
-	err := step(ctx, s)
+	err := r.advance(ctx, s)
 	if err != nil && !apierrors.IsConflict(err) {
 		r.setReady(s, s.ReadyCondition().Reason, "retrying after an error: "+err.Error())
 	}
@@ -211,7 +209,11 @@ func (r *snapshotReconciler) findMount(pod *corev1.Pod, target string) (grant.Mo
 
 // request creates a snapshot's directory, and then asks the Pod's agent to fill it.
 func (r *snapshotReconciler) request(ctx context.Context, s *v1alpha1.MountSnapshot, pod *corev1.Pod) error {
-	if err := r.store.create(ctx, s); isNoSpace(err) {
+	crd, err := r.getCRD(ctx)
+	if err != nil {
+		return err
+	}
+	if err := r.store.create(ctx, crd.UID, s); isNoSpace(err) {
 		r.setFailed(s, grant.CodeNoSpace, fmt.Sprintf("the shared claim is full (%v): delete snapshots or other files, or enlarge it", err))
 		return nil
 	} else if err != nil {
@@ -227,39 +229,7 @@ func (r *snapshotReconciler) request(ctx context.Context, s *v1alpha1.MountSnaps
 	return nil
 }
 
-// finalize removes a deleted snapshot's request, directory and finalizer.
-func (r *snapshotReconciler) finalize(ctx context.Context, s *v1alpha1.MountSnapshot) error {
-	if !controllerutil.ContainsFinalizer(s, v1alpha1.SnapshotFinalizer) {
-		return nil
-	}
-	if err := r.updateStatus(ctx, s, r.removeFiles); err != nil {
-		return err
-	}
-	if s.Status.Digest != "" {
-		r.audit(audit.DeleteSnapshot, s, "", "")
-	}
-	return r.patchFinalizer(ctx, s, controllerutil.RemoveFinalizer)
-}
-
-func (r *snapshotReconciler) removeFiles(ctx context.Context, s *v1alpha1.MountSnapshot) error {
-	if inProgress(s) { // so that the agent stops writing
-		if err := r.pruneRequests(ctx, podKey(s)); err != nil {
-			return err
-		}
-	}
-	if err := r.store.remove(ctx, s); err != nil {
-		return fmt.Errorf("removing the snapshot's directory from the shared claim: %w", err)
-	}
-	return nil
-}
-
-func (r *snapshotReconciler) patchFinalizer(ctx context.Context, s *v1alpha1.MountSnapshot, change func(client.Object, string) bool) error {
-	patch := client.MergeFromWithOptions(s.DeepCopy(), client.MergeFromWithOptimisticLock{})
-	change(s, v1alpha1.SnapshotFinalizer)
-	return client.IgnoreNotFound(r.writer.Patch(ctx, s, patch))
-}
-
-// audit logs what happened to a snapshot. It is called before the object is written, so a line may repeat but is never lost.
+// audit logs what happened to a snapshot. It is called before the change is made, so a line may repeat but is never lost.
 func (r *snapshotReconciler) audit(action audit.Action, s *v1alpha1.MountSnapshot, node string, code grant.Code) {
 	m := grant.Mount{Target: s.Spec.Target, Mode: grant.CopyOnWrite, Snapshot: s.Ref()}
 	if base := s.Status.Base; base != nil {

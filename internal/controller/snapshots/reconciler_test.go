@@ -1,6 +1,7 @@
 package snapshots
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -14,7 +15,8 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/types"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/client/interceptor"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -39,6 +41,7 @@ func TestSnapshots(t *testing.T) {
 		"the agent's failure is final":                          agentFails,
 		"requests beyond the limit wait":                        tooManyRequests,
 		"errors of the claim are reported and retried":          claimFails,
+		"only a deletion in this cluster frees a snapshot":      onlyProvenDeletionsCount,
 		"a full claim is a failure":                             claimIsFull,
 		"a killed controller completes a snapshot":              func(f *fixture) { killedAtEachStep(f, stored()) },
 		"a killed controller cleans up after a failure":         func(f *fixture) { killedAtEachStep(f, grant.SnapshotStatus{Code: grant.CodeNoSpace}) },
@@ -92,9 +95,9 @@ func storedAndExpired(f *fixture) {
 }
 
 func wrongTargets(f *fixture) {
-	for target, says := range map[string]string{"absent": "no mount with the target", "home": "has the mode rw", "data": "shared-folder has no snapshots"} {
+	for target, want := range map[string]string{"absent": "no mount with the target", "home": "has the mode rw", "data": "shared-folder has no snapshots"} {
 		s := f.createSnapshot(target)
-		f.expect(s, failed, says)
+		f.expect(s, failed, want)
 		f.expectNothingLeft(s)
 	}
 }
@@ -165,10 +168,47 @@ func claimFails(f *fixture) {
 
 	f.must(f.api.Delete(f.Context(), s))
 	f.store.root = filepath.Join(root, "absent")
-	f.expect(s, waiting, "removing the snapshot's directory")
+	if _, err := f.reconcile(s); err == nil {
+		f.Error("the removal is not retried")
+	}
 	f.store.root = root
-	if _, err := f.settle(s); err != nil || f.reload(s) {
-		f.Errorf("it is not deleted: %v", err)
+	_, err := f.reconcile(s)
+	f.must(err)
+	f.expectNothingLeft(s)
+}
+
+func onlyProvenDeletionsCount(f *fixture) {
+	s := f.createSnapshot("scratch")
+	f.expect(s, waiting, "agent")
+	f.must(f.api.Delete(f.Context(), s))
+	changeCRD := func(change func(client.Object)) interceptor.Funcs {
+		return interceptor.Funcs{Get: func(ctx context.Context, c client.WithWatch, key client.ObjectKey, o client.Object, _ ...client.GetOption) error {
+			err := c.Get(ctx, key, o)
+			if key.Name == crdName {
+				change(o)
+			}
+			return err
+		}}
+	}
+	for name, reads := range map[string]interceptor.Funcs{
+		"another cluster, or a restored CRD": changeCRD(func(crd client.Object) { crd.SetUID("other") }),
+		"a CRD that is being deleted":        changeCRD(func(crd client.Object) { crd.SetDeletionTimestamp(new(metav1.Now())) }),
+		"a list that fails": {List: func(context.Context, client.WithWatch, client.ObjectList, ...client.ListOption) error {
+			return errors.New("unavailable")
+		}},
+	} {
+		f.reads = reads
+		if _, err := f.reconcile(s); !f.hasDir(s) {
+			f.Fatalf("%s deletes the snapshot: %v", name, err)
+		}
+	}
+
+	f.reads = interceptor.Funcs{}
+	recreated := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: s.Name}, Spec: s.Spec}
+	f.must(f.api.Create(f.Context(), recreated))
+	f.expect(recreated, waiting, "agent")
+	if f.expectNothingLeft(s); !f.hasDir(recreated) {
+		f.Error("a later snapshot of the same name is deleted")
 	}
 }
 
@@ -194,8 +234,8 @@ func claimIsFull(f *fixture) {
 	f.expect(f.createSnapshot("scratch"), string(grant.CodeNoSpace), "the shared claim is full")
 }
 
-// killedAtEachStep takes and deletes a snapshot with a controller that is killed just before each of its writes,
-// and at the next attempt just after it.
+// killedAtEachStep takes a snapshot with a controller that is killed just before each of its writes, and at the
+// next attempt just after it. Then it deletes the snapshot.
 func killedAtEachStep(f *fixture, report grant.SnapshotStatus) {
 	s := f.createSnapshot("scratch")
 	kills, requests, wasRequested := 0, 0, false
@@ -206,37 +246,38 @@ func killedAtEachStep(f *fixture, report grant.SnapshotStatus) {
 		runtime.Goexit()
 		return nil
 	}
-	run := func() {
-		for before := -1; before != kills; {
-			before = kills
-			ended := make(chan struct{})
-			go func() {
-				defer close(ended)
-				_, _ = f.reconcile(s) // the state is checked instead
-			}()
-			<-ended
-			exists, requested := f.reload(s), f.isRequested(s)
-			switch {
-			case (requested || f.hasDir(s)) && (!exists || len(s.Finalizers) == 0 || s.Status.PodUID == ""):
-				f.Fatalf("after %d kills, the request or the directory could leak: %+v", kills, s)
-			case requested && !wasRequested:
-				requests++
-				f.report(s, report)
-				before = -1
-			case wasRequested && !requested && inProgress(s) && s.DeletionTimestamp == nil:
-				f.Fatalf("after %d kills, the request is removed before the result is recorded", kills)
-			}
-			wasRequested = requested
+	for before := -1; before != kills; {
+		before = kills
+		ended := make(chan struct{})
+		go func() {
+			defer close(ended)
+			_, _ = f.reconcile(s) // the state is checked instead
+		}()
+		<-ended
+		f.reload(s)
+		requested := f.isRequested(s)
+		switch {
+		case (requested || f.hasDir(s)) && s.Status.PodUID == "":
+			f.Fatalf("after %d kills, the request or the directory could leak: %+v", kills, s)
+		case requested && !wasRequested:
+			requests++
+			f.report(s, report)
+			before = -1
+		case wasRequested && !requested && inProgress(s):
+			f.Fatalf("after %d kills, the request is removed before the result is recorded", kills)
 		}
+		wasRequested = requested
 	}
-	run()
 	if requests != 1 || inProgress(s) == report.Done() || f.isRequested(s) == report.Done() || f.hasDir(s) != (report.Code == "") {
 		f.Fatalf("requested %d times; the directory exists: %t; the status is %+v", requests, f.hasDir(s), s.Status)
 	}
 	f.must(f.api.Delete(f.Context(), s))
-	if run(); f.reload(s) {
-		f.Error("it is not deleted")
+	if f.reload(s) {
+		f.Errorf("its deletion waits for %v", s.Finalizers)
 	}
+	f.write = func(send func() error) error { return send() }
+	_, err := f.reconcile(s)
+	f.must(err)
 	f.expectNothingLeft(s)
 }
 
@@ -245,8 +286,7 @@ func TestAHungClaimBlocksALimitedNumberOfThreads(t *testing.T) {
 	defer close(release)
 	var calls atomic.Int32
 	for i := range 4 * maxClaimCalls {
-		s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, UID: types.UID(strconv.Itoa(i))}}
-		err := st.do(t.Context(), s, func(*os.Root, string) error {
+		err := st.do(t.Context(), strconv.Itoa(i), func(*os.Root) error {
 			calls.Add(1)
 			<-release
 			return nil
