@@ -74,10 +74,10 @@ func launches(c cluster) {
 	c.waitForCondition(&v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "own-home"}}, "Mounted", fmt.Sprintf("%[1]d of %[1]d", len(launches)+1))
 }
 
-// waitForAttachments waits until a Pod tells this of its attachments: their uids with their codes.
+// waitForAttachments waits until a Pod's annotation lists these attachments, as UID:CODE.
 func (c cluster) waitForAttachments(p *corev1.Pod, want string) {
 	c.Helper()
-	c.eventually("what "+p.Name+" tells", func() error {
+	c.eventually("the attachments of "+p.Name, func() error {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 		var is []string
 		for _, a := range datalayer.PodAttachments(p) {
@@ -144,12 +144,12 @@ func attached(c cluster) {
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(bridge), bridge))
 }
 
-// An agent may answer for all folders at once, while it still mounts one, or while a program holds the folder before.
+// An agent may report a failure of the whole grant, a pending mount, or a previous mount that is still held.
 func agentStatuses(c cluster) {
-	p := newPod("answered", nil)
+	p := newPod("reported", nil)
 	p.Annotations = map[string]string{"away": "yes"}
 	c.must(c.Create(c.Context(), p))
-	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "answered"}, Spec: v1alpha1.PodMountsSpec{
+	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "reported"}, Spec: v1alpha1.PodMountsSpec{
 		Pods: v1alpha1.PodSelector{Name: p.Name}, Mounts: []v1alpha1.Mount{{Source: "home", Target: "home"}},
 		Attachments: []v1alpha1.Attachment{{UID: "a", Kind: "files", Delivery: "mount", Source: "photos", Target: "photos"}},
 	}}
@@ -161,9 +161,9 @@ func agentStatuses(c cluster) {
 		code         grant.Code
 		reason, text string
 	}{
-		{nil, grant.WholeSet, grant.CodePodUnsupported, string(grant.CodePodUnsupported), "answered: home: why; photos: why"},
-		{[]string{"home"}, "photos", grant.CodeNotReady, string(grant.CodeNotReady), "answered: photos: why"},
-		{[]string{"home", "photos"}, "home", grant.CodeHeld, string(grant.CodeHeld), "answered: home: why"},
+		{nil, grant.WholeSet, grant.CodePodUnsupported, string(grant.CodePodUnsupported), "reported: home: why; photos: why"},
+		{[]string{"home"}, "photos", grant.CodeNotReady, string(grant.CodeNotReady), "reported: photos: why"},
+		{[]string{"home", "photos"}, "home", grant.CodeHeld, string(grant.CodeHeld), "reported: home: why"},
 	} {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 		before := p.DeepCopy()
@@ -176,7 +176,7 @@ func agentStatuses(c cluster) {
 	}
 }
 
-// A bridge that somebody shares with one Pod is not for another.
+// A bridge that a user shares with one Pod is not for another.
 func othersBridges(c cluster) {
 	theirs, p := c.pod("theirs", nil), c.pod("mallorys", nil)
 	c.must(nodemounts.EnsureSecret(c.Context(), c.api(), nodemounts.PodRef{Namespace: namespace, Name: theirs.Name, UID: theirs.UID}, "bridge-b8",

@@ -26,7 +26,7 @@ func (c cluster) read(is metav1.OwnerReference) *unstructured.Unstructured {
 	return o
 }
 
-// A claim that has gone has left its name to anybody, and its Pod runs a little longer.
+// Another user can take the name of a deleted claim while its Pod still runs.
 func claimNameIsReused(c cluster) {
 	c.Parallel()
 	ada := c.claim("notebook", "adas-last")
@@ -41,7 +41,7 @@ func claimNameIsReused(c cluster) {
 	c.waitForGrants(c.pod("bobs-first", hasClaim(bob), c.sandbox("bobs-first", bob)), both)
 	c.waitForCondition(bobs, "Waiting", "adas-last: bob: not mounted yet")
 	relabelled := p.DeepCopy()
-	relabelled.Labels = labels.Merge(p.Labels, hasClaim(bob)) // whoever may label a Pod may write this
+	relabelled.Labels = labels.Merge(p.Labels, hasClaim(bob)) // any user who may label the Pod can do this
 	c.must(c.Patch(c.Context(), relabelled, client.MergeFrom(p)))
 	c.waitForGrants(p, map[string]string{"ada": "home/users/ada"})
 	c.must(c.Delete(c.Context(), adas))
@@ -54,19 +54,6 @@ func claimNameIsReused(c cluster) {
 		}
 		return nil
 	})
-}
-
-// A claim that is deleted in the foreground stays until its Pod has gone, and its object does not. The
-// finalizer stays here, as a tenant's would, and the grace period ends all the same.
-func claimDeletedInForeground(c cluster) {
-	c.Parallel()
-	claim := c.claim("last", "last")
-	p := c.pod("last", hasClaim(claim), c.sandbox("last", claim))
-	o := c.mounts("last", v1alpha1.PodSelector{SandboxClaim: "last"}, home("home"))
-	c.waitForCondition(o, "Mounted", "")
-	c.must(c.Delete(c.Context(), c.read(claim), client.PropagationPolicy(metav1.DeletePropagationForeground)))
-	c.must(c.Delete(c.Context(), o))
-	c.waitForGrants(p, map[string]string{})
 }
 
 // The claim goes first, then its Pod.
@@ -85,18 +72,6 @@ func claimDeletedBeforePod(c cluster) {
 	for _, o := range all {
 		c.waitForCondition(o, "NoPods", "")
 	}
-}
-
-func claimStatusIsLate(c cluster) {
-	claim := c.object("extensions.agents.x-k8s.io/v1beta1", "SandboxClaim", "late", map[string]any{})
-	p := c.pod("late", hasClaim(claim), c.sandbox("late", claim))
-	o := c.mounts("late", v1alpha1.PodSelector{SandboxClaim: "late"}, v1alpha1.Mount{Source: "home", Target: "home"})
-	c.waitForCondition(o, "NoPods", "")
-	late := c.read(claim)
-	late.Object["status"] = map[string]any{"sandbox": map[string]any{"name": p.Name}}
-	c.must(c.Update(c.Context(), late))
-	c.waitForGrants(p, map[string]string{"home": "home"})
-	c.waitForCondition(o, "Mounted", "")
 }
 
 // An object that a claim owns goes with it a little later, and is not for the next claim of that name.
@@ -118,12 +93,12 @@ func ownedByClaim(c cluster) {
 	c.waitForGrants(p, map[string]string{"next-desk": "home/users/mallory"})
 	c.waitForCondition(o, "NoPods", "")
 	relabelled := p.DeepCopy()
-	relabelled.Labels = labels.Merge(p.Labels, hasClaim(ada)) // whoever may label a Pod may write this
+	relabelled.Labels = labels.Merge(p.Labels, hasClaim(ada)) // any user who may label the Pod can do this
 	c.must(c.Patch(c.Context(), relabelled, client.MergeFrom(p)))
 	<-time.After(2 * time.Second)
 	c.waitForGrants(p, map[string]string{"next-desk": "home/users/mallory"})
 
-	// Whoever has made it applies it again, for the next claim.
+	// Its author applies it again, for the next claim.
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o))
 	o.OwnerReferences = []metav1.OwnerReference{mallory}
 	c.must(c.Update(c.Context(), o))

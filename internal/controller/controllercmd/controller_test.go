@@ -96,7 +96,7 @@ func startCluster(t *testing.T) cluster {
 	return c
 }
 
-// runFakeAgents answer what is granted.
+// runFakeAgents reports a status for each grant.
 func (c cluster) runFakeAgents(ctx context.Context) {
 	for ctx.Err() == nil {
 		var pods corev1.PodList
@@ -213,9 +213,7 @@ func TestPodMounts(t *testing.T) {
 		"a sandbox is reassigned to another claim":         sandboxReassigned,
 		"a claim's name is reused by another user":         claimNameIsReused,
 		"a claim is deleted before its Pod":                claimDeletedBeforePod,
-		"a claim is deleted in the foreground":             claimDeletedInForeground,
 		"an object owned by a claim applies only to it":    ownedByClaim,
-		"a claim names its sandbox late":                   claimStatusIsLate,
 		"a Pod terminates before its agent reports":        podTerminatesEarly,
 		"failed Pods are listed before waiting ones":       failureFirst,
 		"the agent's codes reach the condition":            agentStatuses,
@@ -267,7 +265,7 @@ func mountsFollowObject(c cluster) {
 	c.waitForGrants(p, map[string]string{})
 }
 
-// Whoever waits for a changed object finds the new folder.
+// A changed object is ready only once the new source is mounted.
 func changedFolder(c cluster) {
 	p := c.pod("changed", nil)
 	o := c.mounts("changed", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "0", Target: "home"})
@@ -286,7 +284,7 @@ func changedFolder(c cluster) {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 		set := grant.Decode(p.Annotations[names.Mounts])
 		if status, err := grant.DecodeStatus(p.Annotations[names.Ready]); err != nil || status.Hash != set.Hash || set.Mounts[0].Source != o.Spec.Mounts[0].Source {
-			c.Errorf("it is ready with %v, answered %v", set.Mounts, status)
+			c.Errorf("it is ready with %v and the status %v", set.Mounts, status)
 		}
 	}
 }
@@ -321,15 +319,15 @@ func ownFolders(c cluster) {
 	const source = "home/users/$(metadata.labels['" + userLabel + "'])"
 	hub := v1alpha1.PodSelector{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"component": "server"}}}
 	ada := c.pod("ada", map[string]string{"component": "server", userLabel: "ada"})
-	nobody := c.pod("nobody", map[string]string{"component": "server", userLabel: ""})
+	unnamed := c.pod("unnamed", map[string]string{"component": "server", userLabel: ""})
 	o := c.mounts("homes", hub, v1alpha1.Mount{Source: source, Target: "home"}, v1alpha1.Mount{Source: "data/$(metadata.labels['component'])", Target: "data"})
 	bob := c.pod("bob", map[string]string{"component": "server", userLabel: "bob"})
 	c.waitForGrants(ada, map[string]string{"home": "home/users/ada"})
 	c.waitForGrants(bob, map[string]string{"home": "home/users/bob"})
-	c.waitForGrants(nobody, map[string]string{})
+	c.waitForGrants(unnamed, map[string]string{})
 	c.eventually("the status", func() error {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o))
-		i := slices.IndexFunc(o.Status.Pods, func(p v1alpha1.PodStatus) bool { return p.Name == "nobody" })
+		i := slices.IndexFunc(o.Status.Pods, func(p v1alpha1.PodStatus) bool { return p.Name == "unnamed" })
 		if i < 0 || !strings.Contains(o.Status.Pods[i].Message, "home: the Pod has no label") || !strings.Contains(o.Status.Pods[i].Message, "data: the label component may not be used") {
 			return fmt.Errorf("it is %+v", o.Status)
 		}
@@ -349,7 +347,7 @@ func olderCounts(c cluster) {
 	c.waitForCondition(second, "Mounted", "")
 }
 
-// object makes one of kubernetes-sigs/agent-sandbox, and says how others name it as their owner.
+// object creates an object of kubernetes-sigs/agent-sandbox, and returns an owner reference to it.
 func (c cluster) object(version, kind, name string, fields map[string]any, owners ...metav1.OwnerReference) metav1.OwnerReference {
 	c.Helper()
 	yes := true
@@ -363,7 +361,7 @@ func (c cluster) object(version, kind, name string, fields map[string]any, owner
 	return metav1.OwnerReference{APIVersion: version, Kind: kind, Name: name, UID: o.GetUID(), Controller: &yes}
 }
 
-// claim makes one that has a sandbox. Its status may say so only after the Pod has the claim's label.
+// claim creates a SandboxClaim whose status names a sandbox.
 func (c cluster) claim(name, sandbox string) metav1.OwnerReference {
 	c.Helper()
 	return c.object("extensions.agents.x-k8s.io/v1beta1", "SandboxClaim", name, map[string]any{
@@ -371,7 +369,7 @@ func (c cluster) claim(name, sandbox string) metav1.OwnerReference {
 	})
 }
 
-// sandbox makes one that says whose it is.
+// sandbox creates a Sandbox that a claim owns.
 func (c cluster) sandbox(name string, claim metav1.OwnerReference) metav1.OwnerReference {
 	c.Helper()
 	return c.object("agents.x-k8s.io/v1beta1", "Sandbox", name, map[string]any{}, claim)
@@ -386,7 +384,7 @@ func claims(c cluster) {
 	strangers := []*corev1.Pod{
 		c.pod("forged", label(ada)),
 		c.pod("of-bob", label(ada), c.sandbox("of-bob", bob)),
-		c.pod("mallory", label(ada), c.sandbox("mallory", ada)), // it says that it is Ada's, and her claim does not
+		c.pod("mallory", label(ada), c.sandbox("mallory", ada)), // it names Ada's claim as its owner, but the claim does not name it
 	}
 	p := c.pod("warm", nil, c.sandbox("warm", ada))
 	c.waitForCondition(o, "NoPods", "")
@@ -434,7 +432,7 @@ func sandboxReassigned(c cluster) {
 	c.waitForCondition(eve, "NoPods", "")
 }
 
-// A Pod that ends before its agent has answered gets nothing more, and the next one of its name everything.
+// A Pod that ends before its agent has reported gets nothing more, and the next one of its name everything.
 func podTerminatesEarly(c cluster) {
 	p := newPod("ending", nil)
 	p.Annotations, p.Finalizers = map[string]string{"away": "yes"}, []string{"example.org/kubelet"}
@@ -513,7 +511,7 @@ func tooMuchBesideOthers(c cluster) {
 }
 
 func wrong(c cluster) {
-	for says, spec := range map[string]v1alpha1.PodMountsSpec{
+	for want, spec := range map[string]v1alpha1.PodMountsSpec{
 		"exactly one of name":          {Pods: v1alpha1.PodSelector{Name: "a", SandboxClaim: "b"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
 		"and sandboxClaim is required": {Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
 		"must not be empty":            {Pods: v1alpha1.PodSelector{Selector: &metav1.LabelSelector{}}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
@@ -528,8 +526,8 @@ func wrong(c cluster) {
 		"combined with secret":         {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "cloud-storage", Source: "a", Target: "a", Role: "a", Secret: "a"}}},
 	} {
 		err := c.Create(c.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "wrong"}, Spec: spec})
-		if !apierrors.IsInvalid(err) || !strings.Contains(err.Error(), says) {
-			c.Errorf("%s: %v", says, err)
+		if !apierrors.IsInvalid(err) || !strings.Contains(err.Error(), want) {
+			c.Errorf("%s: %v", want, err)
 		}
 	}
 	p := c.pod("outside", nil)

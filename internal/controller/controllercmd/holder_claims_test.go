@@ -90,7 +90,7 @@ func unboundClaim(h holding) {
 	}))
 	claim := h.unboundClaim("data", corev1.PersistentVolumeClaimSpec{StorageClassName: new("local")})
 	tenant := h.tenant("tenant", "a", "volume/data")
-	h.waitForHolder("volume/data", servesNobody)
+	h.waitForHolder("volume/data", servesNoTenant)
 	h.waitForProblem(tenant, "volume/data", grant.CodeHolderFailed, "still not bound")
 	h.warn("PersistentVolumeClaim", claim, "ProvisioningFailed", "out of space")
 	h.waitForProblem(tenant, "volume/data", grant.CodeHolderFailed, "out of space")
@@ -101,7 +101,7 @@ func unboundClaim(h holding) {
 	for name, mode := range map[string]corev1.PersistentVolumeAccessMode{"plain": corev1.ReadWriteOnce, "exclusive": corev1.ReadWriteOncePod} {
 		claim = h.unboundClaim(name, corev1.PersistentVolumeClaimSpec{StorageClassName: new("local"), AccessModes: []corev1.PersistentVolumeAccessMode{mode}})
 		source, tenant := "volume/"+name, h.tenant(name, "a", "volume/"+name)
-		h.waitForHolder(source, servesNobody)
+		h.waitForHolder(source, servesNoTenant)
 		h.bind(claim, csiVolume("cephfs"))
 		want := ""
 		if mode == corev1.ReadWriteOncePod {
@@ -111,7 +111,7 @@ func unboundClaim(h holding) {
 	}
 }
 
-func servesNobody(p *corev1.Pod) bool {
+func servesNoTenant(p *corev1.Pod) bool {
 	return p.Annotations[holder.TenantAnnotation] == holder.NoTenant
 }
 

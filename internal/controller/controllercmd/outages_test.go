@@ -21,13 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/client/datalayer"
 )
 
-func TestControllersOfTwoReleasesDoNotWaitForEachOther(t *testing.T) {
-	if one, other := (settings{namespace: "hub"}).leaseName(), (settings{namespace: "agents"}).leaseName(); one == other {
-		t.Errorf("both wait for the lease %s", one)
-	}
-}
-
-func TestTheLeaseOfSeveralNamespacesHasAValidName(t *testing.T) {
+func TestEachSetOfNamespacesHasItsOwnValidLeaseName(t *testing.T) {
 	many := strings.Repeat("a", 63)
 	for i := range 50 {
 		many += fmt.Sprint(",namespace-", i)
@@ -37,6 +31,9 @@ func TestTheLeaseOfSeveralNamespacesHasAValidName(t *testing.T) {
 	}
 	if ab, ba, ac := (settings{namespace: "a,b"}).leaseName(), (settings{namespace: "b, a"}).leaseName(), (settings{namespace: "a,c"}).leaseName(); ab != ba || ab == ac {
 		t.Errorf("the leases are %s, %s and %s", ab, ba, ac)
+	}
+	if a, b := (settings{namespace: "a"}).leaseName(), (settings{namespace: "b"}).leaseName(); a == b {
+		t.Errorf("two releases wait for the lease %s", a)
 	}
 }
 
@@ -76,7 +73,7 @@ func noRightToReadSecrets(c cluster) {
 	c.waitForCondition(o, "NODE_MOUNT_GATEWAY_SECRET_REFUSED", "thesis: ")
 }
 
-// An object that was deleted and made again while nobody listened is another one, though its generation is the same.
+// An object that was recreated while the watch was down is another one, though its generation is the same.
 func recreatedDuringOutage(c cluster) {
 	api := c.handler()
 	var isAway, isExpired atomic.Bool
@@ -116,10 +113,10 @@ func recreatedDuringOutage(c cluster) {
 	}
 }
 
-// Others tell of their attachments too, at the same time.
+// Another writer changes its attachments at the same time.
 func concurrentAttachmentWriters(c cluster) {
-	p := c.pod("telling", nil)
-	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "telling"}, Spec: v1alpha1.PodMountsSpec{
+	p := c.pod("concurrent", nil)
+	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "concurrent"}, Spec: v1alpha1.PodMountsSpec{
 		Pods: v1alpha1.PodSelector{Name: p.Name}, Attachments: []v1alpha1.Attachment{{UID: "0", Kind: "datasource", Delivery: "client"}},
 	}}
 	c.must(c.Create(c.Context(), o))
@@ -134,7 +131,7 @@ func concurrentAttachmentWriters(c cluster) {
 	}
 }
 
-// Anybody who may create Pods can have many looked up, and an API server may take its time for each.
+// A user who may create Pods can cause many lookups, and each may be slow.
 func forgedClaims(c cluster) {
 	api := c.handler()
 	defer c.runBehind(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -157,13 +154,13 @@ func forgedClaims(c cluster) {
 	c.waitForGrants(p, map[string]string{"first": "first", "second": "second"})
 }
 
-// No event tells when a claim says that it has a Pod. That may be between two looks at the claim.
+// Claims are not watched, and one may name its sandbox between two reads.
 func claimStatusChangesDuringLookup(c cluster) {
 	api, claim := c.handler(), c.object("extensions.agents.x-k8s.io/v1beta1", "SandboxClaim", "late", map[string]any{})
 	p := c.pod("late", hasClaim(claim), c.sandbox("late", claim))
-	c.mounts("late", v1alpha1.PodSelector{SandboxClaim: "late"}, v1alpha1.Mount{Source: "home", Target: "home"})
-	says := c.read(claim)
-	says.Object["status"] = map[string]any{"sandbox": map[string]any{"name": p.Name}}
+	o := c.mounts("late", v1alpha1.PodSelector{SandboxClaim: "late"}, v1alpha1.Mount{Source: "home", Target: "home"})
+	updated := c.read(claim)
+	updated.Object["status"] = map[string]any{"sandbox": map[string]any{"name": p.Name}}
 	var looking sync.Mutex
 	var looked time.Time
 	defer c.runBehind(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -174,13 +171,14 @@ func claimStatusChangesDuringLookup(c cluster) {
 		looking.Lock()
 		defer looking.Unlock()
 		api.ServeHTTP(w, r)
-		if !looked.IsZero() && time.Since(looked) > 500*time.Millisecond && says != nil { // the controller begins to look again
-			if err := c.Update(c.Context(), says); err != nil {
+		if !looked.IsZero() && time.Since(looked) > 500*time.Millisecond && updated != nil { // the controller begins to look again
+			if err := c.Update(c.Context(), updated); err != nil {
 				c.Error(err)
 			}
-			says = nil
+			updated = nil
 		}
 		looked = time.Now()
 	}))()
 	c.waitForGrants(p, map[string]string{"home": "home"})
+	c.waitForCondition(o, "Mounted", "")
 }

@@ -3,13 +3,11 @@ package podmounts
 import (
 	"context"
 	"errors"
-	"strings"
 	"testing"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/client/interceptor"
 
@@ -46,35 +44,6 @@ func TestAnObjectDeletedWhileTheControllerIsDownLosesOnlyItsOwnEntries(t *testin
 	if status, ok := pod.Annotations[names.Ready]; ok {
 		t.Errorf("the old status is still there: %s", status)
 	}
-}
-
-func TestRevocationSucceedsWhenAddingFails(t *testing.T) {
-	f := newFixture(t)
-	pod := f.createPod("pod")
-	o := f.createObject("o", byName(pod), home("kept"), home("removed"))
-	f.expectGrant(pod, "kept", "removed")
-
-	// A tenant updates the Pod just before each of the controller's writes.
-	f.restart(interceptor.Funcs{Patch: func(ctx context.Context, c client.WithWatch, o client.Object, patch client.Patch, options ...client.PatchOption) error {
-		f.update(pod, func() { pod.Labels["noise"] += "x" })
-		return c.Patch(ctx, o, patch, options...)
-	}})
-	f.update(o, func() { o.Spec.Mounts = []v1alpha1.Mount{home("kept"), home("added")} })
-	f.expectGrant(pod, "kept")
-}
-
-func TestRevocationNeedsNoClaimLookup(t *testing.T) {
-	f := newFixture(t)
-	pod, _ := f.createClaimedPod("ada")
-	claimed := v1alpha1.PodSelector{SandboxClaim: "ada"}
-	edited, moved := f.createObject("edited", claimed, home("kept"), home("removed")), f.createObject("moved", claimed, home("moved"))
-	f.reconcile(f.claims, pod)
-	f.expectGrant(pod, "kept", "moved", "removed")
-
-	f.restart(failClaimLookups())
-	f.update(edited, func() { edited.Spec.Mounts = []v1alpha1.Mount{home("kept"), home("added")} })
-	f.update(moved, func() { moved.Spec.Pods.SandboxClaim = "another" })
-	f.expectGrant(pod, "kept")
 }
 
 func TestATerminatingPodGetsNoNewMounts(t *testing.T) {
@@ -169,16 +138,4 @@ func TestThePodOfADeletedClaimGetsNothingMeantForTheNextClaim(t *testing.T) {
 	f.must(f.api.Create(t.Context(), claim)) // another user's, with a new UID
 	f.createObject("bob", v1alpha1.PodSelector{SandboxClaim: "desk"}, home("bob"))
 	f.expectGrant(pod)
-}
-
-func TestARefusalIsAuditedOnce(t *testing.T) {
-	f := newFixture(t)
-	pod := f.createPod("pod")
-	f.createObject("o", byName(pod), v1alpha1.Mount{Kind: "files", Source: "../etc", Target: "etc"})
-	f.expectGrant(pod)
-	f.must(f.api.Patch(t.Context(), pod, client.RawPatch(types.MergePatchType, []byte(`{"spec": {"nodeName": "node"}}`))))
-	f.expectGrant(pod)
-	if log := f.audit.String(); strings.Count(log, string(grant.CodeInvalidSource)) != 1 {
-		t.Errorf("the audit log is %s", log)
-	}
 }

@@ -36,7 +36,7 @@ func start(t *testing.T, region string) (*ststest.Server, *sts.Issuer) {
 	i, err := sts.New(t.Context(), map[string]sts.Role{
 		"reader": {ARN: reader, Region: region, EndpointURL: "https://s3.example.org", STSEndpointURL: s.URL},
 		"payer":  {ARN: reader, STSEndpointURL: s.URL, SSEKMSKeyID: "alias/k", RequesterPays: true},
-		"amazon": {ARN: strings.Replace(reader, "aws", "aws-cn", 1), Region: region}, // the environment says where it is
+		"amazon": {ARN: strings.Replace(reader, "aws", "aws-cn", 1), Region: region}, // the endpoint comes from the environment
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -139,15 +139,15 @@ func TestARefusalOmitsTheDetailsOfTheError(t *testing.T) {
 	_, _, err := i.Session(t.Context(), pod, "reader", bucket("datasets", grant.ReadOnly))
 	refusal, ok := errors.AsType[*grant.Refusal](err)
 	if !ok || refusal.Code != grant.CodeSecretRefused || !strings.Contains(refusal.Message, "role reader: STS returned AccessDenied") || strings.Contains(refusal.Message, "arn:") {
-		t.Errorf("it is told %+v", refusal)
+		t.Errorf("the refusal is %+v", refusal)
 	}
 	if !strings.Contains(err.Error(), reader) {
-		t.Errorf("it is logged %v", err)
+		t.Errorf("the logged error is %v", err)
 	}
 }
 
 func TestRolesAreReadAsTheChartWritesThem(t *testing.T) {
-	for text, says := range map[string]string{
+	for text, want := range map[string]string{
 		`{"a":{"arn":"` + reader + `","region":"eu-west-1"}}`: "",
 		`{}`:                                     "",
 		`{"a":{"arn":"` + reader + `"}}`:         "",
@@ -157,7 +157,7 @@ func TestRolesAreReadAsTheChartWritesThem(t *testing.T) {
 		`a`: "invalid",
 	} {
 		_, err := sts.ParseRoles(text)
-		if says == "" && err != nil || says != "" && (err == nil || !strings.Contains(err.Error(), says)) {
+		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
