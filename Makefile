@@ -55,8 +55,12 @@ STORES         := $(CACHE)/stores-$(shell echo $(STORE_PACKAGES) | sha256sum | c
 RUNC_PACKAGE := runc==1.4.1
 RUNC         := $(CACHE)/$(subst ==,-,$(RUNC_PACKAGE))
 
+# conda-forge's Helm, which installs the chart on the test nodes.
+HELM_PACKAGE := kubernetes-helm==4.2.0
+HELM         := $(CACHE)/$(subst ==,-,$(HELM_PACKAGE))
+
 # conda-forge's builds of the tools that make a release, and of those that check the workflows.
-RELEASE_PACKAGES  := goreleaser==2.11.2 syft==1.44.0 kubernetes-helm==4.2.0 crane==0.21.6 cosign==3.0.4 jq==1.8.2
+RELEASE_PACKAGES  := goreleaser==2.11.2 syft==1.44.0 $(HELM_PACKAGE) crane==0.21.6 cosign==3.0.4 jq==1.8.2
 RELEASE_TOOLS     := $(CACHE)/release-$(shell echo $(RELEASE_PACKAGES) | sha256sum | cut -c1-12)
 WORKFLOW_PACKAGES := actionlint==1.7.12 shellcheck==0.11.0
 WORKFLOW_TOOLS    := $(CACHE)/workflows-$(shell echo $(WORKFLOW_PACKAGES) | sha256sum | cut -c1-12)
@@ -168,7 +172,7 @@ JUPYTER   := $(CACHE)/jupyter-$(shell cat test/e2e/testdata/jupyter.txt tools/ju
 KERNELS   := $(CACHE)/kernels
 
 .PHONY: e2e-downloads
-e2e-downloads: $(RUNC)/installed $(PYTHON_DEPS)/installed $(JUPYTER)
+e2e-downloads: $(RUNC)/installed $(HELM)/installed $(PYTHON_DEPS)/installed $(JUPYTER)
 	@tools/debs $(NODE_DEBS) containernetworking-plugins
 	@tools/debs $(PROMETHEUS) prometheus
 	@tools/debs $(REGISTRY) docker-registry
@@ -183,7 +187,7 @@ e2e: $(TOOLS)/gotestsum kubernetes e2e-downloads e2e-build ## run the tests on r
 	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_DEBS=$(NODE_DEBS) NODE_MOUNTS_RUNC=$(RUNC) NODE_MOUNTS_RUNTIMES=$(RUNTIMES) NODE_MOUNTS_IMAGES=$(CURDIR)/bin/test-images \
 		NODE_MOUNTS_AGENT_ARCHIVE=$(CURDIR)/bin/image-$(ARCH).tar NODE_MOUNTS_AGENT_IMAGE=$(IMAGE):$(TAG) \
 		NODE_MOUNTS_COMMANDS=$(CURDIR)/bin/linux-$(ARCH) NODE_MOUNTS_KERNELS=$(KERNELS) NODE_MOUNTS_NFS=$(NFS_DEBS) NODE_MOUNTS_PROMETHEUS=$(PROMETHEUS) \
-		NODE_MOUNTS_VENV=$(CURDIR)/bin/venv NODE_MOUNTS_JUPYTER=$(JUPYTER) NODE_MOUNTS_REGISTRY=$(REGISTRY)/usr/bin/docker-registry \
+		NODE_MOUNTS_HELM=$(HELM)/bin NODE_MOUNTS_VENV=$(CURDIR)/bin/venv NODE_MOUNTS_JUPYTER=$(JUPYTER) NODE_MOUNTS_REGISTRY=$(REGISTRY)/usr/bin/docker-registry \
 		tools/e2e $(TOOLS)/gotestsum $(E2E)
 
 # A new virtual environment with the wheel. It finds the dependencies in the cache, which saves installing them again.
@@ -298,10 +302,11 @@ check-workflows: $(WORKFLOW_TOOLS)/installed ## lint the GitHub workflows and th
 	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,emulate image-index publish release version)
 
 $(RUNC)/installed:           PACKAGES = $(RUNC_PACKAGE)
+$(HELM)/installed:           PACKAGES = $(HELM_PACKAGE)
 $(STORES)/installed:         PACKAGES = $(STORE_PACKAGES)
 $(RELEASE_TOOLS)/installed:  PACKAGES = $(RELEASE_PACKAGES)
 $(WORKFLOW_TOOLS)/installed: PACKAGES = $(WORKFLOW_PACKAGES)
-$(RUNC)/installed $(STORES)/installed $(RELEASE_TOOLS)/installed $(WORKFLOW_TOOLS)/installed:
+$(RUNC)/installed $(HELM)/installed $(STORES)/installed $(RELEASE_TOOLS)/installed $(WORKFLOW_TOOLS)/installed:
 	@command -v micromamba >/dev/null || { echo "make: $(PACKAGES) are installed with micromamba, which is not in PATH." >&2; \
 		echo "hint: see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html" >&2; exit 1; }
 	@echo "installing $(PACKAGES) (once; cached in $(@D))"

@@ -39,7 +39,7 @@ func (s *statusOptions) expectNone(ctx context.Context) error {
 	}
 	return cmdline.CheckFailed(fmt.Errorf("%d Pod(s) still have mounts, such as %s", len(pods), strings.Join(pods[:min(len(pods), 10)], ", ")),
 		"without agents they would hang in Terminating: delete their PodMounts and run `node-mounts revoke POD --all --wait`, or delete the Pods; "+
-			"`helm uninstall --no-hooks` removes the agents anyway")
+			"to keep the release instead, `helm rollback` to its last revision")
 }
 
 // needsAgent reports whether a Pod has mounts, or a grant that its agent may be mounting.

@@ -124,9 +124,9 @@ func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
 	l := &laptop{world: w, dir: filepath.Join(t.TempDir(), "thesis"), relay: net.JoinHostPort(w.Address(), port)}
 	must(t, os.Mkdir(l.dir, 0o755))
 	must(t, os.WriteFile(filepath.Join(l.dir, "chapter"), []byte("one\n"), 0o644))
-	w.install(t, "nodeMountGateway.credentials=true", "nodeMountGateway.localBridges=true",
+	w.install(t, "profile=", "credentials=true", "kinds.localBridge.enabled=true",
 		"relay.deploy=true", "relay.stateSize=", "relay.extraArgs={--url=ws://"+l.relay+"}",
-		"relay.host="+w.Address(), "relay.port="+port, "driver.allowInsecureRelay=true")
+		"relay.host="+w.Address(), "relay.port="+port, "relay.allowInsecure=true")
 	w.supervisorPod(within(t, 2*time.Minute), t)
 	l.ingress(t)
 	p := w.run(t, pooled(t, "sandbox", nil))

@@ -32,9 +32,9 @@ func TestBucketsSurviveComponentRestarts(t *testing.T) {
 	port := freePort(t, w.Address())
 	s3 := s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
 	s3.Put(bucketName, "data", []byte("data\n"))
-	s3.Put(bucketName, "large", make([]byte, 64<<20))                                                                       // each mount of it begins without a page in a cache
-	w.install(t, "nodeMountGateway.credentials=true", "nodeMountGateway.buckets=true", "supervisor.shutdownDelaySeconds=1", // TestTwoNodes has the default
-		"nodeMountGateway.s3.endpointURL="+s3.Endpoint, "nodeMountGateway.s3.region="+s3.Region, "nodeMountGateway.s3.ports={"+port+"}")
+	s3.Put(bucketName, "large", make([]byte, 64<<20))                                                        // each mount of it begins without a page in a cache
+	w.install(t, "credentials=true", "kinds.cloudStorage.enabled=true", "supervisor.shutdownDelaySeconds=1", // TestTwoNodes has the default
+		"kinds.cloudStorage.endpointURL="+s3.Endpoint, "kinds.cloudStorage.region="+s3.Region, "kinds.cloudStorage.ports={"+port+"}")
 	w.supervisorPod(within(t, 2*time.Minute), t)
 	for _, story := range []struct {
 		name string

@@ -30,7 +30,7 @@ func addsAClaim(t *testing.T, n *node.Node, r reader) {
 	}
 	must(t, os.MkdirAll(n.Path("/srv/homes-2"), 0o755))
 	do("kubectl apply -f -", secondClaim)
-	do("node-mounts install --set nodeMountGateway.extraClaims.shard-2=homes-2", "")
+	do(upgradeCommand+"sharedClaim.extra.shard-2=homes-2", "")
 	do("node-mounts grant sandbox -n "+runtimes+" --source shard-2/users/ada --target second --wait", "")
 	do("kubectl exec sandbox -n "+runtimes+" -- sh -c 'echo kept >/mnt/datalayer/second/note'", "")
 	if note, err := os.ReadFile(n.Path("/srv/homes-2/users/ada/note")); err != nil || string(note) != "kept\n" {
@@ -39,7 +39,7 @@ func addsAClaim(t *testing.T, n *node.Node, r reader) {
 	if out := do("node-mounts usage", ""); !regexp.MustCompile(`(?m)B +1 +shard-2/users/ada +-$`).MatchString(out) {
 		t.Errorf("usage does not list the folder with one file:\n%s", out)
 	}
-	if out, err := r.run(t, "node-mounts install --set nodeMountGateway.extraClaims.shard-2=null", ""); err == nil || !strings.Contains(out, "would move the sources in shard-2/") {
-		t.Errorf("install removes a claim that is in use: %v\n%s", err, out)
+	if out, err := r.run(t, upgradeCommand+"sharedClaim.extra.shard-2=null", ""); err == nil || !strings.Contains(out, "moving shard-2/users/ada off the claim homes-2") {
+		t.Errorf("Helm removes a claim that is in use: %v\n%s", err, out)
 	}
 }

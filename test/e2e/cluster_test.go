@@ -26,9 +26,9 @@ import (
 
 // Where things are in every test's cluster.
 const (
-	system    = "node-mounts-system" // namespace of the release and of the claim
-	runtimes  = "datalayer-runtimes" // namespace of the Pods that are granted to
-	release   = "datalayer-node-mounts"
+	system    = "node-mounts-system"    // namespace of the release and of the claim
+	runtimes  = "datalayer-runtimes"    // namespace of the Pods that are granted to
+	release   = "datalayer-node-mounts" // the prefix of its objects' names
 	claimName = "datalayer-shared-fs"
 	claimPath = "/srv/claim" // of the claim's folder, in the machine
 	agentRoot = "/var/lib/datalayer/node-mount-gateway"
@@ -146,31 +146,6 @@ func (w *world) makeCluster(t *testing.T, source *corev1.PersistentVolumeSource)
 		}
 		return err
 	}))
-}
-
-// testNodeValues are the flags of `node-mounts install` that every test node needs.
-func testNodeValues() []string {
-	image := os.Getenv(imageEnv)
-	colon := strings.LastIndex(image, ":")
-	return []string{
-		"--set", "image.repository=" + image[:colon], "--set-string", "image.tag=" + image[colon+1:], "--set", "image.pullPolicy=Never",
-		// The node has no DNS, and the API server listens on the port of its Service.
-		"--set", "apiServer.port=443",
-	}
-}
-
-// install installs or upgrades the release with the CLI. It sets these values and testNodeValues, and
-// resets all others.
-func (w *world) install(t *testing.T, set ...string) {
-	t.Helper()
-	args := append([]string{"install", "--reset-values", "--claim", claimName, "-n", system, "--timeout", "3m"}, testNodeValues()...)
-	for _, s := range set {
-		args = append(args, "--set", s)
-	}
-	out, err := w.command(within(t, 5*time.Minute), args...)
-	if err != nil {
-		t.Fatalf("node-mounts %s: %v\n%s", strings.Join(args, " "), err, out)
-	}
 }
 
 // command runs node-mounts in the lab, against the cluster. The output is both

@@ -101,7 +101,7 @@ func (w *cowWorld) newGuideReader(t *testing.T, manifest []byte) reader {
 	return reader{dir: dir, kubeconfig: w.Kubeconfig(), env: []string{"REPO=" + w.server.URL(w.repo.Name), "GIT_SSL_CAINFO=" + dir + "/ca.crt"}}
 }
 
-func (w *cowWorld) mustKubectl(t *testing.T, args ...string) {
+func (w *world) mustKubectl(t *testing.T, args ...string) {
 	t.Helper()
 	if out, err := w.kubectl(t, "", append(args, "-n", runtimes)...); err != nil {
 		t.Fatalf("kubectl %q: %v: %s", args, err, out)

@@ -112,7 +112,7 @@ func newCowWorld(t *testing.T) *cowWorld {
 		ObjectMeta: metav1.ObjectMeta{Name: "git-ca"}, Data: map[string]string{"ca.crt": string(w.server.CA())},
 	}, metav1.CreateOptions{})
 	must(t, err)
-	w.install(t, "nodeMountGateway.git.caConfigMap=git-ca", "nodeMountGateway.git.allow={"+w.server.ListenAddr.String()+"}")
+	w.install(t, "profile=", "kinds.git.caConfigMap=git-ca", "kinds.git.allow={"+w.server.ListenAddr.String()+"}")
 	return w
 }
 

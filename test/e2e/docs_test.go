@@ -67,13 +67,10 @@ func movesAClaim(t *testing.T, n *node.Node, r reader) {
 	must(t, os.WriteFile(n.Path("/srv/homes/old/thesis"), []byte("chapter one\n"), 0o644))
 	do("kubectl apply -f - && kubectl wait -n "+runtimes+" --for=jsonpath='{.status.phase}'=Bound pvc/"+claimName, tenantsClaim)
 	do("node-mounts grant sandbox -n "+runtimes+" --source home/users/ada --target ada --replace --wait", "")
-	if out, err := r.run(t, "node-mounts install --claim "+claimName, ""); err == nil || !strings.Contains(out, "sharedFilesystemClaim would change") {
-		t.Errorf("install changes the claim under a mount: %v\n%s", err, out)
+	if out, err := r.run(t, upgradeCommand+"sharedClaim.name="+claimName, ""); err == nil || !strings.Contains(out, "off the claim shared in sharedClaim would strand") {
+		t.Errorf("Helm changes the claim under a mount: %v\n%s", err, out)
 	}
 	do("node-mounts revoke sandbox -n "+runtimes+" --all --wait", "")
-	if out, err := r.run(t, "node-mounts install --claim "+claimName, ""); err == nil || !strings.Contains(out, "#move-an-existing-claim") {
-		t.Errorf("install does not point to the page: %v\n%s", err, out)
-	}
 	r.follow(t, "docs/tasks/install.md", "Move an existing claim")
 	const volume = "{.spec.persistentVolumeReclaimPolicy} {.status.phase} {.spec.claimRef.namespace}"
 	if got := do("kubectl get pv homes -o jsonpath='"+volume+"'", ""); got != "Retain Bound "+system {
@@ -84,6 +81,9 @@ func movesAClaim(t *testing.T, n *node.Node, r reader) {
 		t.Errorf("the Pod reads %q", got)
 	}
 }
+
+// upgradeCommand, followed by NAME=VALUE, is how the pages change a value.
+const upgradeCommand = "helm upgrade node-mounts charts/node-mounts -n node-mounts-system --reset-then-reuse-values --wait --set "
 
 // releasedImage is the chart's default image.
 const releasedImage = "ghcr.io/datalayer/node-mounts:0.1.0"
@@ -97,7 +97,7 @@ type reader struct {
 // shellStubs replace the commands that the test environment lacks: the cluster already exists, and
 // the image is already built. The kind stub accepts only the image that the chart runs.
 const shellStubs = `
-git() { mkdir node-mounts && cp -r "$REPOSITORY/docs" node-mounts/; }
+git() { mkdir node-mounts && cp -r "$REPOSITORY"/{docs,charts} node-mounts/; }
 docker() { case $1 in run) mkdir -p bin && cp "$COMMANDS/node-mounts" bin/ ;; esac }
 kind() { case $1 in create) cp "$CLUSTER" "$KUBECONFIG" ;; load) [ "$3" = "$IMAGE" ] ;; esac }
 `
@@ -133,10 +133,13 @@ func (r reader) run(t *testing.T, script, input string) (string, error) {
 	t.Helper()
 	repository, err := filepath.Abs("../..")
 	must(t, err)
+	if r.dir != "" { // the pages' commands run in a checkout
+		_ = os.Symlink(repository+"/charts", r.dir+"/charts") // it may exist
+	}
 	commands, assets := os.Getenv(commandsEnv), os.Getenv(assetsEnv)
 	cmd := exec.CommandContext(within(t, 10*time.Minute), "bash", "-euc", script)
 	cmd.Dir, cmd.Stdin = r.dir, strings.NewReader(input)
-	cmd.Env = append(os.Environ(), "KUBECONFIG="+r.kubeconfig, "PATH="+commands+":"+assets+":"+os.Getenv("PATH"),
+	cmd.Env = append(os.Environ(), "KUBECONFIG="+r.kubeconfig, "PATH="+commands+":"+assets+":"+os.Getenv(helmEnv)+":"+os.Getenv("PATH"),
 		"REPOSITORY="+repository, "COMMANDS="+commands, "IMAGE="+releasedImage, "CLUSTER="+r.kubeconfig)
 	cmd.Env = append(cmd.Env, r.env...)
 	out, err := cmd.CombinedOutput()

@@ -38,8 +38,8 @@ func TestGitRepositoriesAreMounted(t *testing.T) {
 		ObjectMeta: metav1.ObjectMeta{Name: "git-ca"}, Data: map[string]string{"ca.crt": string(server.CA())},
 	}, metav1.CreateOptions{})
 	must(t, err)
-	w.install(t, "nodeMountGateway.credentials=true", "nodeMountGateway.repositories=true",
-		"nodeMountGateway.git.caConfigMap=git-ca", "nodeMountGateway.git.allow={"+at.String()+"}")
+	w.install(t, "credentials=true", "kinds.git.enabled=true",
+		"kinds.git.caConfigMap=git-ca", "kinds.git.allow={"+at.String()+"}")
 
 	code := func(p *corev1.Pod) grant.Mount {
 		return grant.Mount{

@@ -5,10 +5,7 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
-	"helm.sh/helm/v4/pkg/action"
-	"helm.sh/helm/v4/pkg/kube"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
@@ -183,14 +180,7 @@ func lingeringHoldersBlockNothing(t *testing.T, w *holderWorld) {
 	w.mustKubectl(t, "uncordon", w.Name())
 
 	leaveHolders(claimMount("kept"), tools)
-	if soak() { // the other way to uninstall, with the chart's hook
-		uninstall := action.NewUninstall(w.helm(t))
-		uninstall.Timeout, uninstall.WaitStrategy = 2*time.Minute, kube.StatusWatcherStrategy
-		_, err := uninstall.Run(release)
-		must(t, err)
-	} else {
-		w.ok(t, 0, "uninstall", "-n", system)
-	}
+	w.mustHelm(t, "uninstall", helmRelease)
 	w.noHolderLeft(t)
 }
 

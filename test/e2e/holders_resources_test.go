@@ -52,14 +52,14 @@ func closedNodeGetsAHolder(t *testing.T, w *holderWorld) {
 // was deleted by the controller before that, and must outlive the grace period that kubelet waits for.
 func gracePeriodIsBounded(t *testing.T, w *holderWorld) {
 	w.createClaims(t, testClaim{name: "preempted", driver: fuseDriver}, testClaim{name: "doomed", driver: fuseDriver})
-	w.ok(t, 0, "install", "--set", "holders.gracePeriod=1s")
+	w.upgrade(t, "holders.gracePeriod=1s")
 	p := w.run(t, pooled(t, "preempted", nil))
 	w.mustGrant(t, p, claimMount("doomed"))
 	w.mustKubectl(t, "delete", "pvc/doomed", "--wait=false")
 	w.awaitHolders(t, 0, isServing)
 
-	w.ok(t, 0, "install", "--set", "holders.resources.requests.cpu=1m")
-	defer w.ok(t, 0, "install", "--set", "holders.gracePeriod=10m,holders.resources.requests.cpu=0")
+	w.upgrade(t, "holders.resources.requests.cpu=1m")
+	defer w.upgrade(t, "holders.gracePeriod=10m,holders.resources.requests.cpu=0")
 	w.mustGrant(t, p, claimMount("doomed"), claimMount("preempted"))
 	victim := w.awaitHolders(t, 1, isServing)[0]
 	critical := pooled(t, "critical", nil)

@@ -37,8 +37,8 @@ func TestVolumesAndImages(t *testing.T) {
 		})
 	}
 	run("the guides work", func(t *testing.T, w *holderWorld) { followHolderGuides(t, w, firstMountManifest(t)) })
-	// The guides have set these values, unless -run skipped them. Their Pod does not pass the Pod Security level.
-	w.ok(t, 0, "install", "--set", "controller.enabled=true,nodeMountGateway.volumes=true,nodeMountGateway.images=true,nodeMountGateway.copyOnWrite=true")
+	// README's session has this profile. The guides' Pod does not pass the Pod Security level.
+	w.upgrade(t, "profile=sandboxes")
 	w.mustKubectl(t, "label", "namespace", runtimes, "pod-security.kubernetes.io/enforce=restricted")
 
 	if fullSize() {
@@ -59,7 +59,7 @@ func TestVolumesAndImages(t *testing.T) {
 		run("only an eviction ends a holder that is in use", gracePeriodIsBounded)
 	}
 
-	w.ok(t, 0, "install", "--set", "holders.linger=1h")
+	w.upgrade(t, "holders.linger=1h")
 	run("a ReadWriteOncePod claim is handed over", exclusiveClaimIsHandedOver)
 	if soak() {
 		run("claims move between nodes, also from a dead one", claimsMoveBetweenNodes)
@@ -84,7 +84,7 @@ func newHolderWorld(t *testing.T) *holderWorld {
 	w.mustKubectl(t, "create", "secret", "docker-registry", pullSecret,
 		"--docker-server="+registryHost, "--docker-username="+registryUser, "--docker-password="+registryPassword)
 	// With a standby, killing the controller would often kill the wrong replica. TestTwoNodes has one.
-	w.install(t, "controller.replicas=1", "holders.linger=1s", "holders.allowAttach={"+allowedDriver+"}")
+	w.install(t, "profile=", "controller.replicas=1", "holders.linger=1s", "holders.allowAttach={"+allowedDriver+"}")
 	w.awaitDriver(t, fuseDriver)
 	return w
 }

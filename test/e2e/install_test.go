@@ -1,62 +1,189 @@
 package e2e_test
 
 import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-	storagev1 "k8s.io/api/storage/v1"
-	"k8s.io/apimachinery/pkg/api/resource"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/test/node"
 )
 
-// TestInstallReportsWhyItsPodsAreNotReady begins with what cannot work, mends it, and ends
-// with a claim that is bound when the first agent uses it, as on kind, k3s and EKS.
-func TestInstallReportsWhyItsPodsAreNotReady(t *testing.T) {
-	w := newWorld(t, setup{bare: true})
-	ctx := within(t, 10*time.Minute)
-	size := corev1.ResourceList{corev1.ResourceStorage: resource.MustParse("1Gi")}
-	for name, class := range map[string]*string{"late": new("late"), "missing": new("missing"), "default": nil} {
-		_, err := w.api.CoreV1().PersistentVolumeClaims(system).Create(ctx, &corev1.PersistentVolumeClaim{
-			ObjectMeta: metav1.ObjectMeta{Name: name},
-			Spec: corev1.PersistentVolumeClaimSpec{
-				AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteMany}, StorageClassName: class,
-				Resources: corev1.VolumeResourceRequirements{Requests: size},
-			},
-		}, metav1.CreateOptions{})
-		must(t, err)
+// TestTheReleaseChangesUnderMounts runs its subtests in order, and each continues with the release of the previous one.
+func TestTheReleaseChangesUnderMounts(t *testing.T) {
+	w := newWorld(t, setup{set: []string{"profile=sandboxes", "controller.replicas=1", "agent.root=" + firstRoot}})
+	w.upgrade(t, "agent.root="+agentRoot) // allowed while nothing is mounted
+	for _, step := range []struct {
+		name string
+		run  func(*testing.T, *world)
+	}{
+		{"helm", managedByHelm},
+		{"helm template and kubectl apply", managedByKubectl},
+		{"the script for Datalayer", installedByScript},
+	} {
+		if !t.Run(step.name, func(t *testing.T) { step.run(t, w) }) {
+			return
+		}
 	}
-	late := storagev1.VolumeBindingWaitForFirstConsumer
-	_, err := w.api.StorageV1().StorageClasses().Create(ctx, &storagev1.StorageClass{
-		ObjectMeta: metav1.ObjectMeta{Name: "late"}, Provisioner: "kubernetes.io/no-provisioner", VolumeBindingMode: &late,
-	}, metav1.CreateOptions{})
-	must(t, err)
-	_, err = w.api.CoreV1().PersistentVolumes().Create(ctx, &corev1.PersistentVolume{ObjectMeta: metav1.ObjectMeta{Name: "late"}, Spec: corev1.PersistentVolumeSpec{
-		Capacity: size, AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteMany}, StorageClassName: "late",
-		PersistentVolumeSource: corev1.PersistentVolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: claimPath}},
-	}}, metav1.CreateOptions{})
-	must(t, err)
+}
 
-	install := func(claim string, set ...string) (string, int) {
-		start := time.Now()
-		out, err := w.command(ctx, append(append([]string{"install", "--claim", claim, "-n", system}, testNodeValues()...), set...)...)
-		t.Logf("%s %v: %s\n%s", claim, set, time.Since(start).Round(time.Second), out)
-		return out, exitCode(err)
+// firstRoot is agent.root in the release's first revision.
+const firstRoot = "/var/lib/first-root"
+
+// workingPod is a Pod with a home folder and a writable copy that holds the only copy of a file.
+type workingPod struct {
+	*corev1.Pod
+	w      *world
+	mounts []string
+}
+
+func newWorkingPod(t *testing.T, w *world, name string) workingPod {
+	t.Helper()
+	p := w.run(t, pooled(t, name, nil))
+	w.mustGrant(t, p, home("ada"), scratch("work"))
+	w.in(t, p, "sh", "-c", "echo unsaved >"+inPod+"/work/draft")
+	return workingPod{p, w, w.insideOnce(t, p, "ada", "work")}
+}
+
+// wantUntouched fails unless the Pod has the mounts that it began with, and its file.
+func (p workingPod) wantUntouched(t *testing.T) {
+	t.Helper()
+	if now := p.w.insideOnce(t, p.Pod, "ada", "work"); !slices.Equal(now, p.mounts) {
+		t.Errorf("the mounts were %q and are %q", p.mounts, now)
 	}
-	if out, exit := install("missing", "--timeout", "20s"); exit != 4 || !strings.Contains(out, `"missing" not found`) || !strings.Contains(out, "storageClassName") {
-		t.Error("a claim whose class does not exist")
+	if got := p.w.in(t, p.Pod, "cat", inPod+"/work/draft"); got != "unsaved\n" {
+		t.Errorf("the file has %q", got)
 	}
-	if out, exit := install("default", "--timeout", "20s"); exit != 4 || !strings.Contains(out, "no storage class is set") || !strings.Contains(out, "storageClassName") {
-		t.Error("a claim without a class, where none is the default")
+}
+
+// wantServed is wantUntouched for a node whose agent is ready, after that agent has reconciled the Pod.
+func (p workingPod) wantServed(t *testing.T) {
+	t.Helper()
+	p.w.mustGrant(t, p.Pod, home("ada"), scratch("work"), home("probe"))
+	p.w.mustGrant(t, p.Pod, home("ada"), scratch("work"))
+	p.wantUntouched(t)
+}
+
+func (w *world) wantHelmToRefuse(t *testing.T, reason string, args ...string) {
+	t.Helper()
+	if out, err := w.helm(t, args...); err == nil || !strings.Contains(out, reason) {
+		t.Errorf("helm %s: %v, want %q:\n%s", strings.Join(args, " "), err, reason, out)
 	}
-	if out, exit := install("late", "--set-string", "image.tag=none", "--timeout", "45s"); exit != 4 || !strings.Contains(out, "ErrImageNeverPull") || !strings.Contains(out, "image.repository") {
-		t.Error("an image that does not exist")
+}
+
+// awaitDiagnosis waits until verify fails and prints text.
+func (w *world) awaitDiagnosis(t *testing.T, text string) {
+	t.Helper()
+	must(t, node.Until(within(t, 2*time.Minute), "verify to print "+text, func(ctx context.Context) error {
+		if out, err := w.command(ctx, "verify", "--agent-only"); err == nil || !strings.Contains(strings.Join(strings.Fields(out), " "), text) {
+			return fmt.Errorf("%v:\n%s", err, out)
+		}
+		return nil
+	}))
+}
+
+func managedByHelm(t *testing.T, w *world) {
+	p := newWorkingPod(t, w, "by-helm")
+	w.ok(t, 0, "snapshot", p.Name, "work", "kept", "-n", runtimes)
+
+	w.wantHelmToRefuse(t, "changing agent.root from "+agentRoot+" would strand the mounts of 1 Pod(s), such as "+runtimes+"/by-helm", upgradeArgs("agent.root="+firstRoot)...)
+	w.wantHelmToRefuse(t, "removing "+runtimes+" from namespaces would strand", upgradeArgs("namespaces={default}")...)
+	w.wantHelmToRefuse(t, "already use agent.root", "install", "second", chartDir, "--set", "sharedClaim.name="+claimName+",fullnameOverride=second")
+
+	w.mustHelm(t, "rollback", helmRelease, "1")
+	w.awaitDiagnosis(t, "agent.root was "+agentRoot)
+	p.wantUntouched(t)
+	w.mustHelm(t, "rollback", helmRelease, "2", "--wait")
+	p.wantServed(t)
+
+	w.upgrade(t, "copyOnWrite.enabled=false")
+	must(t, node.Until(within(t, time.Minute), "an Event for the copy", func(context.Context) error {
+		if out, _ := w.kubectl(t, "", "events", "-n", runtimes, "--for", "pod/"+p.Name, "--types", "Warning"); !strings.Contains(out, "NodeMountUnmounted") {
+			return fmt.Errorf("got %s", out)
+		}
+		return nil
+	}))
+	w.mustHelm(t, "rollback", helmRelease, "--wait")
+	w.awaitMounted(t, p.Pod)
+	p.mounts = w.insideOnce(t, p.Pod, "ada", "work")
+	p.wantServed(t)
+
+	w.wantHelmToRefuse(t, "still have mounts, such as "+runtimes+"/by-helm", "uninstall", helmRelease)
+	w.mustHelm(t, "rollback", helmRelease, "6")
+	w.upgrade(t, "agent.logLevel=debug")
+	p.wantServed(t)
+
+	w.mustHelm(t, "uninstall", helmRelease, "--no-hooks", "--wait")
+	p.wantUntouched(t)
+	w.install(t, "profile=sandboxes", "controller.replicas=1")
+	p.wantServed(t)
+	w.remove(t, p.Pod)
+	w.leftNothing(t, p.Pod)
+
+	w.mustHelm(t, "uninstall", helmRelease, "--wait")
+	w.wantNothingOfTheRelease(t)
+	w.mustKubectl(t, "delete", "mountsnapshot/kept", "--timeout=30s")
+	if found, err := filepath.Glob(w.claim(snapshotdir.Root, runtimes, "*")); err != nil || len(found) != 1 {
+		t.Errorf("the claim has the snapshots %q, %v", found, err)
 	}
-	if out, exit := install("late"); exit != 0 || !strings.Contains(out, "Next, try it on every node: node-mounts verify --probe") {
-		t.Error("a claim that is bound at its first use")
+}
+
+func (w *world) wantNothingOfTheRelease(t *testing.T) {
+	t.Helper()
+	const kinds = "daemonsets,deployments,serviceaccounts,roles,rolebindings,clusterroles,clusterrolebindings,validatingadmissionpolicies"
+	if out, err := w.kubectl(t, "", "get", kinds, "-A", "-o", "name", "-l", "app.kubernetes.io/instance="+helmRelease); err != nil || out != "" {
+		t.Errorf("left after uninstalling: %v\n%s", err, out)
 	}
-	if out, err := w.command(ctx, "verify", "--agent-only"); err != nil || !strings.Contains(out, "This cluster is ready: 1 of 1 node.") {
-		t.Errorf("%v\n%s", err, out)
+}
+
+func managedByKubectl(t *testing.T, w *world) {
+	values := []string{"profile=sandboxes", "controller.replicas=1"}
+	apply := func(more ...string) {
+		t.Helper()
+		if out, err := w.kubectl(t, render(t, append(values, more...)...), "apply", "-f", "-"); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		if out, err := w.kubectl(t, "", "rollout", "status", "-n", system, "ds/"+agentSet, "--timeout=2m"); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+	}
+	apply()
+	p := newWorkingPod(t, w, "by-kubectl")
+	apply("agent.logLevel=debug")
+	p.wantServed(t)
+	if out, err := w.kubectl(t, render(t, "fullnameOverride=second"), "apply", "--dry-run=server", "-f", "-"); err == nil || !strings.Contains(out, "already use this agent.root") {
+		t.Errorf("a second release: %v\n%s", err, out)
+	}
+	w.mustKubectl(t, "delete", "ds", "-A", "-l", "app.kubernetes.io/instance="+helmRelease, "--cascade=foreground")
+	apply()
+	p.wantServed(t)
+	w.ok(t, 0, "verify", "--agent-only")
+	w.remove(t, p.Pod)
+	w.leftNothing(t, p.Pod)
+	if out, err := w.kubectl(t, render(t, values...), "delete", "-f", "-"); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+}
+
+func installedByScript(t *testing.T, w *world) {
+	w.operatorDeployment(t, "false")
+	r := reader{dir: t.TempDir(), kubeconfig: w.Kubeconfig(), env: []string{
+		"DATALAYER_NODE_MOUNTS_ENABLED=true", "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED=true", "DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES=true",
+	}}
+	script := "charts/datalayer-up.sh " + system + " operator " + strings.Join(testNodeValues(), " ")
+	if out, err := r.run(t, script, ""); err == nil || !strings.Contains(out, "the gateway needs a claim") {
+		t.Errorf("without a claim: %v\n%s", err, out)
+	}
+	r.do(t, "DATALAYER_SHARED_FS_VOLUME_CLAIM_NAME="+claimName+" "+script)
+	w.ok(t, 0, "verify") // which now expects the gateway in the Operator too
+	if _, err := os.Stat(w.Path(agentRoot, "checkouts")); err != nil {
+		t.Errorf("repositories are not enabled: %v", err)
 	}
 }

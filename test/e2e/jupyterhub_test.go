@@ -66,7 +66,7 @@ func TestJupyterHubServersGetTheirFolders(t *testing.T) {
 	r.do(t, cluster)
 	r.saveKubeconfig(t, "jhub", "hub")
 	s3Flags := serveWeather(t, w, &r)
-	r.do(t, `node-mounts() { command node-mounts "$@" `+s3Flags+"; }\n"+codeBlocks(t, jupyterHubPage, "sh")[0])
+	r.do(t, `helm() { command helm "$@" `+s3Flags+"; }\n"+codeBlocks(t, jupyterHubPage, "sh")[0])
 	r.follow(t, jupyterHubPage, "2. Let the hub mount group folders")
 
 	t.Run("group folders follow the membership", func(t *testing.T) { groupFoldersFollowMembership(t, w, r) })
@@ -82,7 +82,7 @@ func serveWeather(t *testing.T, w *world, r *reader) string {
 	s3.Put(weatherBucket, "readme.txt", []byte("sunny\n"))
 	key := s3.Key()
 	r.env = []string{"AWS_ACCESS_KEY_ID=" + key.AccessKeyID, "AWS_SECRET_ACCESS_KEY=" + key.SecretAccessKey}
-	return fmt.Sprintf("--set 'nodeMountGateway.s3.endpointURL=%s,nodeMountGateway.s3.region=%s,nodeMountGateway.s3.ports={%s}'", s3.Endpoint, s3.Region, port)
+	return fmt.Sprintf("--set 'kinds.cloudStorage.endpointURL=%s,kinds.cloudStorage.region=%s,kinds.cloudStorage.ports={%s}'", s3.Endpoint, s3.Region, port)
 }
 
 func groupFoldersFollowMembership(t *testing.T, w *world, r reader) {

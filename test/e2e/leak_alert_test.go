@@ -35,7 +35,7 @@ func TestLeakAlertFiresUntilTheLeakIsFixed(t *testing.T) {
 	w := newWorld(t, setup{
 		node: func(o *node.Options) { o.BindMounts = map[string]string{"/opt/prometheus": bin} },
 		set: []string{
-			"controller.enabled=true", "nodeMountGateway.images=true", "nodeMountGateway.copyOnWrite=true",
+			"controller.enabled=true", "kinds.image.enabled=true", "copyOnWrite.enabled=true",
 			"relay.deploy=true", "relay.stateSize=", "relay.host=relay.example.org",
 		},
 	})
@@ -151,11 +151,7 @@ func (w *world) rules(t *testing.T) string {
 // renderObject decodes the first object of a kind that the chart has with this value.
 func renderObject(t *testing.T, value, kind string, into any) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), filepath.Join(os.Getenv(commandsEnv), "node-mounts"),
-		"install", "--dry-run", "--claim", claimName, "-n", system, "--set", value)
-	manifests, err := cmd.Output()
-	must(t, err)
-	for document := range strings.SplitSeq(string(manifests), "\n---\n") {
+	for document := range strings.SplitSeq(render(t, "profile=datalayer", value), "\n---\n") {
 		if strings.Contains(document, "\nkind: "+kind+"\n") {
 			must(t, yaml.Unmarshal([]byte(document), into))
 			return

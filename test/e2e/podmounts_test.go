@@ -58,9 +58,7 @@ func TestPodMountsObjectGrantsMounts(t *testing.T) {
 	// Without a controller no namespace hangs because of objects that are left.
 	apply()
 	w.remove(t, p)
-	if out, err := w.command(within(t, 5*time.Minute), "uninstall", "-n", system); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	w.mustHelm(t, "uninstall", helmRelease)
 	must(t, w.api.CoreV1().Namespaces().Delete(within(t, time.Minute), runtimes, metav1.DeleteOptions{}))
 	if out, err := w.kubectl(t, "", "wait", "--for=delete", "--timeout=120s", "namespace/"+runtimes); err != nil {
 		t.Errorf("%v: %s", err, out)

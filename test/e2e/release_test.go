@@ -42,14 +42,9 @@ func TestReleaseInstallsFromItsFilesAlone(t *testing.T) {
 	u.run(t, `REGISTRY_USER=`+registryUser+` REGISTRY_PASSWORD=`+registryPassword+` "$TOOLS/publish" "$DIST" `+registryHost+`/datalayer`)
 
 	t.Run("every file is there and has a checksum", u.hasEveryFile)
-	t.Run("the CLI installs its own version", func(t *testing.T) {
-		u.wantVersion(t, "./node-mounts --version")
-		u.run(t, "./node-mounts install -n "+system+" --claim "+claimName+" --set apiServer.port=443 --timeout 3m")
-		u.mountsAFolder(t, w, "ada")
-		u.run(t, "./node-mounts uninstall -n "+system)
-	})
+	t.Run("the CLI has the release's version", func(t *testing.T) { u.wantVersion(t, "./node-mounts --version") })
 	t.Run("Helm installs the chart from the registry", func(t *testing.T) {
-		u.run(t, "helm install "+release+" oci://"+publicRegistryHost+`/datalayer/charts/node-mounts --version "$VERSION" --plain-http -n `+system+
+		u.run(t, "helm install "+helmRelease+" oci://"+publicRegistryHost+`/datalayer/charts/node-mounts --version "$VERSION" --plain-http -n `+system+
 			" --set nodeMountGateway.enabled=true,nodeMountGateway.sharedFilesystemClaim="+claimName+",apiServer.port=443 --wait --timeout 3m")
 		u.mountsAFolder(t, w, "grace")
 	})
@@ -118,7 +113,7 @@ func (u releaseUser) hasEveryFile(t *testing.T) {
 		sbom(prefix+"image_"+arch, "k8s.io/client-go")
 		for goos, format := range map[string]string{"linux": "tar.gz", "darwin": "tar.gz", "windows": "zip"} {
 			archive := prefix + goos + "_" + arch + "." + format
-			sbom(archive, "helm.sh/helm/v4")
+			sbom(archive, "github.com/spf13/cobra")
 			module := map[string]string{"tar.gz": "tarfile", "zip": "zipfile"}[format]
 			built := u.run(t, `mkdir unpacked; python3 -m `+module+` -e "`+archive+`" unpacked; cd unpacked
 				ls LICENSE completions/node-mounts.{bash,zsh,fish,ps1}; chmod +x node-mounts*; go version -m node-mounts*; cd ..; rm -r unpacked`)

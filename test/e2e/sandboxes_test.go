@@ -131,7 +131,7 @@ func TestMountsFollowASandboxClaim(t *testing.T) {
 	var disk string
 	w := newWorld(t, setup{
 		node: func(o *node.Options) { disk = o.Dir },
-		set:  []string{"controller.enabled=true", "nodeMountGateway.secrets=true", "nodeMountGateway.credentials=true", "nodeMountGateway.copyOnWrite=true", guardClaims},
+		set:  []string{"profile=sandboxes", guardClaims},
 	})
 	tag(t, w.Node, sandboxImage, "docker.io/library/busybox:1.37")
 	tag(t, w.Node, os.Getenv(imageEnv), releasedImage)

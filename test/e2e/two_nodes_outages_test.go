@@ -122,15 +122,14 @@ func upgradeWithANodeDown(t *testing.T, c twoNodes) {
 	before := w.pods(t, system, "app.kubernetes.io/component in (agent, controller, snapshots)", "spec.nodeName="+w.Name())
 
 	tag(t, w.Node, os.Getenv(imageEnv), "example.org/node-mounts:next")
-	// The rollout completes. The checks after it then report the lost node, with status 3; a timeout would be 4.
-	out := w.ok(t, 3, "install", "--timeout", "2m", "--set", "image.repository=example.org/node-mounts,image.tag=next")
-	if !strings.Contains(out, "the release is installed") || !strings.Contains(out, "Every node queried, "+c.second.Name()) {
-		t.Errorf("install printed:\n%s", out)
-	}
+	w.mustHelm(t, upgradeArgs("image.repository=example.org/node-mounts,image.tag=next")...) // --wait would wait for the lost node
 	for _, old := range before {
 		must(t, w.WaitDeleted(within(t, time.Minute), system, old.Name))
 	}
 	w.agentPod(within(t, time.Minute), t)
+	if out, err := w.command(within(t, 2*time.Minute), "verify"); err == nil || !strings.Contains(out, c.second.Name()) {
+		t.Errorf("verify does not name the lost node: %v\n%s", err, out)
+	}
 	if now := w.insideOnce(t, p, "ada"); now[0] != mounts[0] {
 		t.Errorf("the mount was %q and is %q", mounts, now)
 	}

@@ -57,8 +57,8 @@ func newTwoNodes(t *testing.T) twoNodes {
 	c := twoNodes{first: &cowWorld{world: w, snapshots: snapshots}, second: &cowWorld{world: w.join(t), snapshots: snapshots}}
 	port := freePort(t, w.Address())
 	c.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
-	w.install(t, "controller.enabled=true", "nodeMountGateway.copyOnWrite=true", "nodeMountGateway.credentials=true", "nodeMountGateway.buckets=true",
-		"nodeMountGateway.s3.endpointURL="+c.s3.Endpoint, "nodeMountGateway.s3.region="+c.s3.Region, "nodeMountGateway.s3.ports={"+port+"}")
+	w.install(t, "controller.enabled=true", "copyOnWrite.enabled=true", "credentials=true", "kinds.cloudStorage.enabled=true",
+		"kinds.cloudStorage.endpointURL="+c.s3.Endpoint, "kinds.cloudStorage.region="+c.s3.Region, "kinds.cloudStorage.ports={"+port+"}")
 	return c
 }
 

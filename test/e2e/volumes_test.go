@@ -75,7 +75,7 @@ func TestLocalDirectoryIsMountedAsAnInlineVolume(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(l.dir, "../secret"), []byte("secret\n"), 0o644))
 	must(t, os.Symlink("..", filepath.Join(l.dir, "up")))
 	w.install(t, "driver.gatewayOnly=false", "relay.deploy=true", "relay.stateSize=", "relay.extraArgs={--url=ws://"+l.relay+"}",
-		"relay.host="+w.Address(), "relay.port="+port, "driver.allowInsecureRelay=true")
+		"relay.host="+w.Address(), "relay.port="+port, "relay.allowInsecure=true")
 	w.supervisorPod(within(t, 2*time.Minute), t)
 	l.ingress(t)
 	printed, endSharing := l.startsSharing(t)

@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# Installs or upgrades the chart from the variables that Datalayer's `plane up` reads, verifies the nodes, and only
+# then enables the gateway in the Operator, whose Pods would otherwise wait for mounts that nobody makes.
+#
+# Usage: charts/datalayer-up.sh OPERATOR_NAMESPACE OPERATOR_SERVICE_ACCOUNT [HELM_FLAG...]
+set -euo pipefail
+usage="usage: $0 OPERATOR_NAMESPACE OPERATOR_SERVICE_ACCOUNT [HELM_FLAG...]"
+namespace=${1:?$usage} account=${2:?$usage}
+shift 2
+if [ "${DATALAYER_NODE_MOUNTS_ENABLED:-}" != true ]; then
+	echo "nothing is installed, because DATALAYER_NODE_MOUNTS_ENABLED is not true" >&2
+	exit 0
+fi
+
+gateway=${DATALAYER_NODE_MOUNT_GATEWAY_ENABLED:-false}
+values=profile=datalayer,nodeMountGateway.enabled=$gateway
+values+=",admission.grants.writers={system:serviceaccount:$namespace:$account}"
+if [ "$gateway" = true ]; then
+	values+=,nodeMountGateway.sharedFilesystemClaim=${DATALAYER_SHARED_FS_VOLUME_CLAIM_NAME:?the gateway needs a claim}
+fi
+values+=,nodeMountGateway.credentials=${DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS:-false}
+values+=,nodeMountGateway.buckets=${DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS:-false}
+values+=,nodeMountGateway.localBridges=${DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES:-false}
+values+=,nodeMountGateway.repositories=${DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES:-false}
+
+operator() {
+	kubectl -n "$namespace" set env deployment/datalayer-operator "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED=$gateway"
+}
+[ "$gateway" = true ] || operator
+helm upgrade --install node-mounts "$(dirname "$0")/node-mounts" -n node-mounts-system --reset-then-reuse-values \
+	--set "$values" "$@"
+kubectl -n node-mounts-system rollout status ds/datalayer-node-mounts --timeout=10m
+node-mounts verify --agent-only
+operator
