@@ -55,7 +55,10 @@ type schemaGenerator struct {
 func (g schemaGenerator) group(prefix string, defaults map[string]any) (schema, error) {
 	properties, required := schema{}, []string{}
 	for _, key := range slices.Sorted(maps.Keys(defaults)) {
-		v := g.values[prefix+key]
+		v, ok := g.values[prefix+key]
+		if !ok {
+			return nil, fmt.Errorf("%s has no comment", prefix+key)
+		}
 		var s schema
 		var err error
 		if v.group {

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"sigs.k8s.io/yaml"
@@ -77,12 +78,15 @@ func readValues(text string) ([]value, error) {
 			if v.description == "" && !documented(all, v.path) && !isMap(tree, path) {
 				return nil, fmt.Errorf("line %d: %s has no comment", n+1, v.path)
 			}
-			if v.description != "" || isMap(tree, path) && !documented(all, v.path) {
-				all = append(all, v)
-			}
+			all = append(all, v)
 		}
 		comment, schema = nil, ""
 	}
+	// A key without a comment in or below it is part of its parent's default.
+	described := slices.DeleteFunc(slices.Clone(all), func(v value) bool { return v.description == "" })
+	all = slices.DeleteFunc(all, func(v value) bool {
+		return !slices.ContainsFunc(described, func(d value) bool { return strings.HasPrefix(d.path+".", v.path+".") })
+	})
 	return all, fillDefaults(all, tree)
 }
 
