@@ -102,13 +102,15 @@ annotations of the Pods that they select. The agents mount them. It also runs th
 holder Pods that grants of the kinds volume and image need.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
-			if s.roles, err = sts.ParseRoles(roles); err != nil {
+			s.roles, err = sts.ParseRoles(roles)
+			if err != nil {
 				return cmdline.FlagError(cmd, fmt.Errorf("--roles: %w", err))
 			}
 			if s.recheckInterval <= 0 {
 				return cmdline.FlagError(cmd, errors.New("--recheck-interval must be positive, such as 2m"))
 			}
-			if s.holders, err = holding.parse(s); err != nil {
+			s.holders, err = holding.parse(s)
+			if err != nil {
 				return cmdline.FlagError(cmd, err)
 			}
 			rest, log, err := s.load(cmd)
@@ -240,7 +242,8 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 		return err
 	}
 	var skipped []string
-	if o.Cache.DefaultNamespaces, skipped, err = splitByAccess(ctx, api, s.namespaces()); err != nil {
+	o.Cache.DefaultNamespaces, skipped, err = splitByAccess(ctx, api, s.namespaces())
+	if err != nil {
 		return err
 	}
 	m, err := ctrl.NewManager(restConfig, o)

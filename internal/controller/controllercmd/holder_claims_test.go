@@ -27,7 +27,8 @@ func oneGi() corev1.ResourceList {
 
 func (h holding) unboundClaim(name string, spec corev1.PersistentVolumeClaimSpec) *corev1.PersistentVolumeClaim {
 	h.Helper()
-	if spec.Resources.Requests = oneGi(); spec.AccessModes == nil {
+	spec.Resources.Requests = oneGi()
+	if spec.AccessModes == nil {
 		spec.AccessModes = []corev1.PersistentVolumeAccessMode{corev1.ReadWriteOnce}
 	}
 	claim := &corev1.PersistentVolumeClaim{ObjectMeta: metav1.ObjectMeta{Namespace: h.ns, Name: name}, Spec: spec}

@@ -33,7 +33,8 @@ func (c *reconciliation) admitClaim(ctx context.Context, d *demand) (err error) 
 		}
 	}
 	d.claim = claim
-	if c.blocked, err = c.checkClaim(ctx, claim); err != nil || c.blocked.Code != "" || !isExclusive(claim) {
+	c.blocked, err = c.checkClaim(ctx, claim)
+	if err != nil || c.blocked.Code != "" || !isExclusive(claim) {
 		return err
 	}
 	return c.assignExclusive(ctx, d)

@@ -94,7 +94,8 @@ func (r *holderReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctr
 
 // load reads the key's tenants and holders.
 func (c *reconciliation) load(ctx context.Context) (err error) {
-	if c.tenants, err = c.tenantsOf(ctx, c.key.Namespace, c.id); err != nil {
+	c.tenants, err = c.tenantsOf(ctx, c.key.Namespace, c.id)
+	if err != nil {
 		return err
 	}
 	if len(c.tenants) > 0 {
@@ -232,7 +233,8 @@ func (c *reconciliation) serve(ctx context.Context) error {
 			return err
 		}
 	}
-	if c.blocked = cmp.Or(c.rejection, c.pending, c.failure); c.blocked.transient {
+	c.blocked = cmp.Or(c.rejection, c.pending, c.failure)
+	if c.blocked.transient {
 		c.blocked = cmp.Or(c.failure, c.blocked) // the report must not come and go with each attempt
 	}
 	return nil

@@ -98,7 +98,8 @@ func (r *copyReconciler) SetupWithManager(mgr ctrl.Manager) error {
 		Watches(&v1alpha1.PodMounts{}, enqueue(r.mapObjectToPods), ignoreStatusUpdates()).
 		WatchesRawSource(r.copyTrigger.source(&handler.EnqueueRequestForObject{}))
 	var err error
-	if r.watch, err = watchSecrets(mgr, r.Namespaces); err != nil {
+	r.watch, err = watchSecrets(mgr, r.Namespaces)
+	if err != nil {
 		return err
 	}
 	r.watchPolicies(b, r.mapObjectToPods)

@@ -222,11 +222,13 @@ func (s *shared) mountSpecs(o *v1alpha1.PodMounts) (specs []mountSpec, attachmen
 // admit expands and validates a spec for one Pod, and applies its policy. Its refusals do not depend on whether a
 // Secret or another user's snapshot exists.
 func (s *shared) admit(pod *corev1.Pod, spec mountSpec) (a admission) {
-	if a.cleaned, a.refusal = s.clean(pod, spec); a.refusal != nil {
+	a.cleaned, a.refusal = s.clean(pod, spec)
+	if a.refusal != nil {
 		return a
 	}
 	snapshot := spec.Snapshot
-	if a.ownSnapshot = s.ownSnapshot(spec, snapshot); a.ownSnapshot != "" {
+	a.ownSnapshot = s.ownSnapshot(spec, snapshot)
+	if a.ownSnapshot != "" {
 		snapshot, a.cleaned.UID = "", ownForkOrigin(spec.object)
 	}
 	a.decision, a.refusal = s.check(pod, spec, a.cleaned, snapshot)
@@ -256,7 +258,8 @@ func (s *shared) clean(pod *corev1.Pod, spec mountSpec) (grant.Mount, *grant.Ref
 		return m, &grant.Refusal{Code: grant.CodeSecretRefused, Message: "the name of the Secret " + secretOf(m) + " is reserved for the controller: name another one"}
 	}
 	if m.Mode == grant.CopyOnWrite && spec.Size != "" {
-		if m.Size, err = grant.ParseSize(spec.Size); err != nil {
+		m.Size, err = grant.ParseSize(spec.Size)
+		if err != nil {
 			return m, &grant.Refusal{Code: grant.CodeInvalidGrant, Message: "size: " + err.Error()}
 		}
 	}

@@ -42,7 +42,8 @@ func (s *shared) permissionOf(o *v1alpha1.PodMounts) permission {
 	}
 	if o.Spec.Author != nil && p.denial == nil {
 		review, known := s.authors.get(o)
-		if p.denial = review.denial; !known {
+		p.denial = review.denial
+		if !known {
 			p.pending = "the check of the author's rights"
 		}
 	}

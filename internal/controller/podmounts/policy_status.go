@@ -109,7 +109,8 @@ func (r *policyStatusReconciler) computeStatus(ctx context.Context, p *v1alpha1.
 	}
 	c := metav1.Condition{Type: conditionReady, Status: metav1.ConditionFalse, ObservedGeneration: p.Generation}
 	c.LastTransitionTime = metav1.NewTime(r.Clock.Now()).Rfc3339Copy() // as the API server stores it
-	if c.Reason, c.Message = r.validate(p); c.Reason == reasonValid {
+	c.Reason, c.Message = r.validate(p)
+	if c.Reason == reasonValid {
 		c.Status = metav1.ConditionTrue
 	}
 	meta.SetStatusCondition(&status.Conditions, c)

@@ -47,7 +47,8 @@ func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (c
 	}
 	var result ctrl.Result
 	if s.Spec.TTL != nil {
-		if result.RequeueAfter = s.CreationTimestamp.Add(s.Spec.TTL.Duration).Sub(r.clock.Now()); result.RequeueAfter <= 0 {
+		result.RequeueAfter = s.CreationTimestamp.Add(s.Spec.TTL.Duration).Sub(r.clock.Now())
+		if result.RequeueAfter <= 0 {
 			err := r.writer.Delete(ctx, s, client.Preconditions{UID: &s.UID, ResourceVersion: &s.ResourceVersion})
 			return resultOf(ctrl.Result{}, client.IgnoreNotFound(err))
 		}
