@@ -116,28 +116,6 @@ func TestACopyOnWriteEntryIsKeptWhen(t *testing.T) {
 			f.must(f.snapshots.Replace(nil, ""))
 			f.restart(interceptor.Funcs{})
 		},
-		"copy-on-write is turned off": func(f *forked) {
-			f.must(f.snapshots.Replace(nil, ""))
-			f.restart(interceptor.Funcs{})
-			f.grants.Snapshots = false
-		},
-		"its kind is turned off": func(f *forked) {
-			f.restart(interceptor.Funcs{})
-			f.grants.EnabledKinds, f.entry.Secret = nil, "keys"
-		},
-		"credentials are turned off": func(f *forked) {
-			f.restart(interceptor.Funcs{})
-			f.grants.CopySecrets, f.entry.Secret = false, "keys"
-		},
-		"the controller loses its Role for Secrets": func(f *forked) {
-			f.restart(interceptor.Funcs{Get: func(ctx context.Context, c client.WithWatch, key client.ObjectKey, o client.Object, _ ...client.GetOption) error {
-				if _, isSecret := o.(*corev1.Secret); isSecret {
-					return apierrors.NewForbidden(corev1.Resource("secrets"), key.Name, errors.New("no Role"))
-				}
-				return c.Get(ctx, key, o)
-			}})
-			f.reconcile(f.copies, f.pod)
-		},
 		"its snapshot is recreated": func(f *forked) { f.reportSnapshot(v1alpha1.SnapshotStored, commit) },
 		"its size is edited": func(f *forked) {
 			f.edit(func(m *v1alpha1.Mount) { m.Size = "2Gi" })
@@ -189,6 +167,39 @@ func TestACopyOnWriteEntryIsKeptWhen(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newForked(t)
 			event(f)
+			f.expectEntry()
+		})
+	}
+}
+
+func TestACopyOnWriteEntrySurvivesAnUpgradeInWhich(t *testing.T) {
+	for name, upgrade := range map[string]func(*forked){
+		"copy-on-write is turned off": func(f *forked) {
+			f.must(f.snapshots.Replace(nil, ""))
+			f.restart(interceptor.Funcs{})
+			f.grants.Snapshots = false
+		},
+		"its kind is turned off": func(f *forked) {
+			f.restart(interceptor.Funcs{})
+			f.grants.EnabledKinds, f.entry.Secret = nil, "keys"
+		},
+		"credentials are turned off": func(f *forked) {
+			f.restart(interceptor.Funcs{})
+			f.grants.CopySecrets, f.entry.Secret = false, "keys"
+		},
+		"the controller loses its Role for Secrets": func(f *forked) {
+			f.restart(interceptor.Funcs{Get: func(ctx context.Context, c client.WithWatch, key client.ObjectKey, o client.Object, _ ...client.GetOption) error {
+				if _, isSecret := o.(*corev1.Secret); isSecret {
+					return apierrors.NewForbidden(corev1.Resource("secrets"), key.Name, errors.New("no Role"))
+				}
+				return c.Get(ctx, key, o)
+			}})
+			f.reconcile(f.copies, f.pod)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newForked(t)
+			upgrade(f)
 			f.expectEntry()
 		})
 	}
