@@ -43,7 +43,7 @@ func suite() map[string]func(*testing.T, *pod) {
 		"Wait returns only the status of its own set":             waitReturnsItsStatus,
 		"Wait continues after a transient code":                   waitContinuesWhilePending,
 		"Wait returns a failure despite transient codes":          waitEndsWithAFailure,
-		"the status of an earlier equal set is ignored":           equalSetGetsANewStatus,
+		"the status of an earlier equal set is ignored":           equalSetGetsItsOwnStatus,
 		"a wait for a set that was replaced ends":                 replacedSetEndsTheWait,
 		"a set of other kinds is another set, with the same hash": otherKindsAreAnotherSet,
 		"Wait fails if the Pod is deleted":                        waitEndsWithThePod,
@@ -349,7 +349,7 @@ func waitReturnsItsStatus(t *testing.T, p *pod) {
 	}
 }
 
-func equalSetGetsANewStatus(t *testing.T, p *pod) {
+func equalSetGetsItsOwnStatus(t *testing.T, p *pod) {
 	first := p.grants(home("ada"))
 	p.report(ready(first, "ada"))
 	second := p.grants(home("ada"))

@@ -72,7 +72,7 @@ type agentViews struct {
 func queryAgents(ctx context.Context, agents agentclient.Interface, nodes []string) agentViews {
 	out := agentViews{nodes: map[string]agentclient.Response{}}
 	found, err := agents.List(ctx)
-	if err == nil && len(found.Agents) == 0 {
+	if err == nil && len(found) == 0 {
 		err = errors.New("no agents found (" + agentclient.Selector + "): set their namespace with --agent-namespace")
 	}
 	if err != nil {
@@ -83,8 +83,8 @@ func queryAgents(ctx context.Context, agents agentclient.Interface, nodes []stri
 	var selected []agentclient.Agent
 	for _, name := range nodes {
 		agent := agentclient.Agent{Node: name, Reason: "no agent found"}
-		if i := slices.IndexFunc(found.Agents, func(a agentclient.Agent) bool { return a.Node == name }); i >= 0 {
-			agent = found.Agents[i]
+		if i := slices.IndexFunc(found, func(a agentclient.Agent) bool { return a.Node == name }); i >= 0 {
+			agent = found[i]
 		}
 		selected = append(selected, agent)
 	}

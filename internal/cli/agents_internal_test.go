@@ -63,7 +63,7 @@ func TestAnAgentsViewIsMergedOnlyIntoItsOwnPods(t *testing.T) {
 	}
 	for _, p := range pods[2:] {
 		if p.Published != nil || p.Leaked != nil {
-			t.Errorf("not known, and said: %+v", p)
+			t.Errorf("unknown, but reported: %+v", p)
 		}
 	}
 	want := []string{
@@ -102,8 +102,6 @@ func TestNodesAreListedWithTheirMounts(t *testing.T) {
 	f.AddNode(seen())
 	f.AddNode(nodeview.Node{Node: "node-b", Reason: "run `mount --make-rshared /`", Pods: []nodeview.Pod{{UID: "u9"}}})
 	f.AddFailing("node-c", errors.New("the connection broke"))
-	f.AddMissing("node-d", "the DaemonSet has no Pod on it")
-	f.AddWarning("which other nodes there are")
 	var out, errOut bytes.Buffer
 	if err := listNodes(t.Context(), &out, &errOut, &f, formatTable); err != nil {
 		t.Fatal(err)
@@ -113,13 +111,12 @@ func TestNodesAreListedWithTheirMounts(t *testing.T) {
 		"node-a   ready       v0.3.0    1      2        1        -\n" +
 		"node-b   not ready   -         0      0        0        run `mount --make-rshared /`\n" +
 		"node-c   ready       v1        -      -        -        the connection broke\n" +
-		"node-d   none        -         -      -        -        the DaemonSet has no Pod on it\n" +
 		"\nNode Mount Gateway\n" +
 		"NAMESPACE   POD   TARGET   KIND    SOURCE     MODE   STATE\n" +
 		"sandboxes   one   ada      files   home/ada   rw     mounted\n" +
 		"sandboxes   one   any      \"\"      x          ro     mounted\n" +
 		"sandboxes   one   old      -       -          -      held\n"
-	if out.String() != want || errOut.String() != "warning: which other nodes there are\n" {
+	if out.String() != want || errOut.Len() > 0 {
 		t.Errorf("got\n%s\nwant\n%s\nstderr %q", out.String(), want, errOut.String())
 	}
 	out.Reset()
@@ -127,7 +124,7 @@ func TestNodesAreListedWithTheirMounts(t *testing.T) {
 		t.Fatal(err)
 	}
 	var doc struct{ Nodes []nodeRow }
-	if err := json.Unmarshal(out.Bytes(), &doc); err != nil || len(doc.Nodes) != 4 || doc.Nodes[0].View == nil || doc.Nodes[0].View.Pods[0].Held[0].Reason == "" ||
+	if err := json.Unmarshal(out.Bytes(), &doc); err != nil || len(doc.Nodes) != 3 || doc.Nodes[0].View == nil || doc.Nodes[0].View.Pods[0].Held[0].Reason == "" ||
 		*doc.Nodes[0].Leaked != 1 || doc.Nodes[2].Leaked != nil {
 		t.Errorf("%v: %s", err, out.String())
 	}

@@ -74,7 +74,7 @@ func serve(t *testing.T, wrap func(http.ResponseWriter, *http.Request, http.Hand
 	return kubeconfig
 }
 
-// api serves the Pod, and calls watched when somebody begins to wait.
+// api serves the Pod, and calls watched when a client starts a watch.
 func api(t *testing.T, watched func()) (kubeconfig string) {
 	t.Helper()
 	return serve(t, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -96,7 +96,7 @@ func TestAnInterruptedWaitPrintsOnlyTheInterruption(t *testing.T) {
 }
 
 // mute serves the Pod of api until it was asked that often, and then accepts requests
-// and answers none. It fails the test when somebody asks after having given one up.
+// without responding. It fails the test if a client sends a request after abandoning one.
 func mute(t *testing.T, responses int32) (kubeconfig string) {
 	t.Helper()
 	var asked atomic.Int32
@@ -139,7 +139,7 @@ func TestTheTimeoutCoversTheWholeCommand(t *testing.T) {
 	}
 }
 
-// contested serves the Pod of api to which somebody else is always the first to write.
+// contested serves the Pod of api on which every write conflicts.
 func contested(t *testing.T) (kubeconfig string) {
 	t.Helper()
 	return serve(t, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
@@ -168,9 +168,9 @@ func TestUsageErrorsAreReportedWithoutACluster(t *testing.T) {
 	mistyped := filepath.Join(t.TempDir(), "mounts.yaml")
 	must(t, os.WriteFile(mistyped, []byte("- {source: home/ada, tarlget: ada}\n"), 0o600))
 	for _, c := range []struct {
-		status int
-		says   string
-		args   []string
+		status  int
+		message string
+		args    []string
 	}{
 		{2, "error: --target is missing: ", []string{"grant", "sandbox", "--source", "home/ada"}},
 		{2, "error: --source is missing: ", []string{"grant", "sandbox", "--target", "ada"}},
@@ -179,7 +179,7 @@ func TestUsageErrorsAreReportedWithoutACluster(t *testing.T) {
 		{2, `error: unknown command "foo"`, []string{"help", "foo"}},
 		{2, "did you mean `node-mounts status`?", []string{"help", "statsu"}},
 	} {
-		if got := run(t, c.args...); got.status != c.status || !strings.Contains(got.err, c.says) || got.out != "" {
+		if got := run(t, c.args...); got.status != c.status || !strings.Contains(got.err, c.message) || got.out != "" {
 			t.Errorf("%q: %+v", c.args, got)
 		}
 	}
@@ -196,7 +196,7 @@ func TestABranchNameNeedsGit(t *testing.T) {
 	}
 }
 
-func TestASnapshotWithoutTheCRDSaysHowToEnableIt(t *testing.T) {
+func TestASnapshotWithoutTheCRDNamesTheValueThatEnablesIt(t *testing.T) {
 	kubeconfig := serve(t, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
 		if strings.Contains(r.URL.Path, "mountsnapshots") {
 			next = http.NotFoundHandler()
@@ -206,7 +206,7 @@ func TestASnapshotWithoutTheCRDSaysHowToEnableIt(t *testing.T) {
 	run(t, "grant", "sandbox", "--kind", "empty", "--target", "tmp", "--kubeconfig", kubeconfig)
 	for _, args := range [][]string{{"snapshot", "sandbox", "tmp"}, {"grant", "sandbox", "--snapshot", "deps", "--target", "app"}} {
 		got := run(t, append(args, "--kubeconfig", kubeconfig)...)
-		if got.status != 1 || !strings.Contains(got.err, "snapshots are not enabled") || !strings.Contains(got.err, "copyOnWrite=true") {
+		if got.status != 1 || !strings.Contains(got.err, "snapshots are not enabled") || !strings.Contains(got.err, "copyOnWrite.enabled=true") {
 			t.Errorf("%q: %+v", args, got)
 		}
 	}

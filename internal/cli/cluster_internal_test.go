@@ -13,7 +13,7 @@ func TestAMissingKubeconfigIsNamed(t *testing.T) {
 	absent, gone := filepath.Join(t.TempDir(), "absent"), filepath.Join(t.TempDir(), "gone")
 	for name, c := range map[string]struct {
 		variable, context string
-		says, hint        string
+		message, hint     string
 	}{
 		"one file":            {absent, "", "KUBECONFIG names " + absent + ", which does not exist", "fix KUBECONFIG"},
 		"one, with a context": {absent, "there", "KUBECONFIG names " + absent + ", which does not exist", "fix KUBECONFIG"},
@@ -23,7 +23,7 @@ func TestAMissingKubeconfigIsNamed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv("KUBECONFIG", c.variable)
 			_, err := (&clusterFlags{context: c.context, prefix: "example.org"}).connect()
-			if err == nil || !strings.Contains(err.Error(), c.says) || !strings.Contains(cmdline.Hint(err), c.hint) {
+			if err == nil || !strings.Contains(err.Error(), c.message) || !strings.Contains(cmdline.Hint(err), c.hint) {
 				t.Errorf("%v\nhint: %s", err, cmdline.Hint(err))
 			}
 		})

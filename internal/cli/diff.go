@@ -116,12 +116,12 @@ func (d *diffOptions) findAgent(ctx context.Context, agents agentclient.Interfac
 	if err != nil {
 		return agentclient.Agent{}, d.agents.withPermissionHint(err)
 	}
-	i := slices.IndexFunc(found.Agents, func(a agentclient.Agent) bool { return a.Node == node && a.Pod != "" })
+	i := slices.IndexFunc(found, func(a agentclient.Agent) bool { return a.Node == node })
 	if i < 0 {
 		return agentclient.Agent{}, cmdline.WithHint(fmt.Errorf("no agent found on the node %s", node),
 			"check --agent-namespace: `node-mounts status --nodes` lists the agents")
 	}
-	return found.Agents[i], nil
+	return found[i], nil
 }
 
 func (r *diffReport) add(c nodeview.Change) {

@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
@@ -21,14 +20,15 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 )
 
-// The API server here has the agents' DaemonSet, and no Pod: whoever goes on to wait
-// is told that it is gone.
+// The API server here has the agents' DaemonSet, and no Pod: a wait that starts
+// fails because the Pod does not exist.
 func TestAnAgentThatServesAnotherNamespaceIsNotWaitedFor(t *testing.T) {
-	for serves, refused := range map[string]bool{"runtimes": true, "runtimes,team": true, "mine": false, "runtimes,mine": false, "": false} {
+	for serves, refused := range map[string]bool{"runtimes": true, "runtimes,team": true, "mine": false, "runtimes,mine": false, `"*"`: false} {
 		ds := verifytest.AgentDaemonSet()
-		ds.Spec.Template.Spec.Containers[0].Env = []corev1.EnvVar{{Name: "DATALAYER_RUNTIMES_NAMESPACE", Value: serves}}
+		ds.Spec.Template.Annotations[agentconfig.Annotation] = "namespaces: [" + serves + "]"
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
 			if strings.HasSuffix(r.URL.Path, "/validatingadmissionpolicies") {
@@ -57,8 +57,8 @@ func TestAnAgentThatServesAnotherNamespaceIsNotWaitedFor(t *testing.T) {
 		if err == nil {
 			t.Fatalf("%q: no error", serves)
 		}
-		says, hint := "no agent serves the namespace mine, only runtimes", "namespaces={"+serves+",mine}"
-		if strings.Contains(err.Error(), says) != refused || strings.Contains(cmdline.Hint(err), hint) != refused {
+		message, hint := "no agent serves the namespace mine, only runtimes", "namespaces={"+serves+",mine}"
+		if strings.Contains(err.Error(), message) != refused || strings.Contains(cmdline.Hint(err), hint) != refused {
 			t.Errorf("agents serve %q: %v\nhint: %s", serves, err, cmdline.Hint(err))
 		}
 	}

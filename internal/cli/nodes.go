@@ -14,7 +14,7 @@ import (
 // nodeRow is one node in the output of `status --nodes`.
 type nodeRow struct {
 	Node    string `json:"node"`
-	Agent   string `json:"agent"` // ready, not ready or none
+	Agent   string `json:"agent"` // ready or not ready
 	Version string `json:"version,omitempty"`
 	// Pods, Mounts and Leaked are nil if the agent did not respond.
 	Pods   *int   `json:"pods,omitempty"`
@@ -31,10 +31,7 @@ func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.In
 	if err != nil {
 		return err
 	}
-	for _, what := range found.Warnings {
-		fmt.Fprintln(errOut, cmdline.Sanitize("warning: "+what))
-	}
-	responses := agentclient.DescribeAll(ctx, agents, found.Agents, agentclient.DefaultTimeout)
+	responses := agentclient.DescribeAll(ctx, agents, found, agentclient.DefaultTimeout)
 	rows := []nodeRow{}
 	for _, a := range responses {
 		rows = append(rows, nodeRowOf(a))
@@ -53,14 +50,9 @@ func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.In
 }
 
 func nodeRowOf(a agentclient.Response) nodeRow {
-	row := nodeRow{Node: a.Node, Agent: "none", Version: a.Version, Reason: a.Reason, View: a.View}
-	switch {
-	case a.Pod == "":
-		return row
-	case a.Ready:
+	row := nodeRow{Node: a.Node, Agent: "not ready", Version: a.Version, Reason: a.Reason, View: a.View}
+	if a.Ready {
 		row.Agent = "ready"
-	default:
-		row.Agent = "not ready"
 	}
 	if a.Err != nil {
 		row.Reason = a.Err.Error()

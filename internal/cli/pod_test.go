@@ -11,18 +11,18 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// What something else than the API server answers says nothing of the Pod: neither
-// that it does not exist, nor what is in it.
+// A response that is not the API server's proves nothing about the Pod, not even that it
+// does not exist.
 func TestA404FromAProxyDoesNotMeanThatThePodWasDeleted(t *testing.T) {
 	notAPIServer := regexp.MustCompile(`is not (from )?a Kubernetes API server`)
-	for name, answer := range map[string]http.HandlerFunc{
+	for name, handler := range map[string]http.HandlerFunc{
 		"a page that is not found": http.NotFound,
 		"an empty document": func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
 			_, _ = w.Write([]byte("{}"))
 		},
 	} {
-		server := httptest.NewServer(answer)
+		server := httptest.NewServer(handler)
 		kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
 		must(t, writeKubeconfig(&rest.Config{Host: server.URL}, "here", kubeconfig))
 		for _, args := range [][]string{

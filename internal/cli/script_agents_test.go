@@ -25,15 +25,15 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient/agentclienttest"
 )
 
-// agents are what stands in for the containers of agents: an API server without nodes
-// can run no command in one. It is a proxy before the server, which answers what a node
-// would; everything else goes to the server, as a user with these rights.
+// agents fakes the agents' containers, because an API server without nodes can run no
+// command in one. It is a proxy that responds to exec and log requests like a node;
+// everything else goes to the server, as a user with these rights.
 type agents struct {
 	w     *world
 	proxy *httptest.Server
 
 	mu sync.Mutex
-	// views and logs are what the container of a Pod answers, by its namespace and name.
+	// views and logs are the output of a Pod's container, by its namespace and name.
 	views, logs map[string]string
 	// scans holds the output of usage and diff commands, by namespace, Pod and arguments.
 	scans map[string]string
@@ -83,7 +83,7 @@ func (a *agents) kubeconfig(namespace, path string) error {
 	return writeKubeconfig(&rest.Config{Host: a.proxy.URL}, namespace, path)
 }
 
-// driver NODE [VIEW [LOG]]: an agent runs on the node, and answers with the file, in
+// driver NODE [VIEW [LOG]]: an agent runs on the node, and responds with the file, in
 // which UID(NAME) is the uid of a Pod and NAMESPACE the script's. Without one it cannot
 // be asked.
 func (a *agents) driver(ts *testscript.TestScript, _ bool, args []string) {
@@ -147,8 +147,8 @@ func (a *agents) expandUIDs(ts *testscript.TestScript, text string) string {
 	})
 }
 
-// leaky NAME NODE: there is a pooled Pod with something that is for nobody else
-// wherever a Pod can have it, and an event that repeats it.
+// leaky NAME NODE: there is a pooled Pod with a credential in every field
+// that can hold one, and an event that repeats it.
 func (a *agents) leaky(ts *testscript.TestScript, _ bool, args []string) {
 	ns, names := namespaceOf(ts), grant.NamesFor("")
 	p, err := a.w.api.CoreV1().Pods(ns).Create(context.Background(), &corev1.Pod{

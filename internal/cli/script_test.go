@@ -209,7 +209,7 @@ func (w *world) delete(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(w.api.CoreV1().Pods(namespaceOf(ts)).Delete(context.Background(), args[0], metav1.DeleteOptions{GracePeriodSeconds: &now}))
 }
 
-// annotate NAME mounts|ready|holder-problems TEXT: somebody writes an annotation by hand, and
+// annotate NAME mounts|ready|holder-problems TEXT: writes an annotation directly, or
 // removes it with "-".
 func (w *world) annotate(ts *testscript.TestScript, _ bool, args []string) {
 	names := grant.NamesFor("")
@@ -252,8 +252,8 @@ func (w *world) pending(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 }
 
-// agent NODE: something answers on this node until the script ends, as an agent
-// would. It mounts nothing.
+// agent NODE: a fake agent reports statuses on this node until the script ends.
+// It mounts nothing.
 func (w *world) agent(ts *testscript.TestScript, _ bool, args []string) {
 	c, err := kube.New(kube.Config{
 		Client: w.api, Node: args[0], Namespaces: []string{namespaceOf(ts)}, Names: grant.NamesFor(""), Volume: grant.DefaultVolumeName,
@@ -262,27 +262,27 @@ func (w *world) agent(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	go func() { ended <- c.Run(ctx, standIn{c}) }()
+	go func() { ended <- c.Run(ctx, fakeAgent{c}) }()
 	ts.Defer(func() {
 		cancel()
 		if err := <-ended; err != nil {
-			panic(err) // it says nothing that a script could act on
+			panic(err) // a script could not handle it
 		}
 	})
 }
 
-type standIn struct {
+type fakeAgent struct {
 	api *kube.Controller
 }
 
-// fetching is how long after the first answer there is what was not there by it.
+// fetching is the delay between the first status and the one with the fetched mounts.
 const fetching = 500 * time.Millisecond
 
-// Reconcile answers what the Pod asks for: a source with "missing" in its name
-// fails, one with "penguns" is made, one with "fetched" is there after a first answer
-// that it is not, "busy" is held after a reset, a "private" image cannot be pulled,
+// Reconcile reports a status for the Pod's grant: a source with "missing" in its name
+// fails, one with "penguns" is made, one with "fetched" is pending in the first status
+// and mounted in the next, "busy" is held after a reset, a "private" image cannot be pulled,
 // the others are mounted.
-func (a standIn) Reconcile(ctx context.Context, uid string) (time.Duration, error) {
+func (a fakeAgent) Reconcile(ctx context.Context, uid string) (time.Duration, error) {
 	p, ok := a.api.Pod(uid)
 	if !ok || p.Finished || p.Terminating || p.Grant == nil && p.Ready == nil {
 		return 0, nil
@@ -296,7 +296,7 @@ func (a standIn) Reconcile(ctx context.Context, uid string) (time.Duration, erro
 		st.Failed[key], st.Messages[key] = code, message
 		st.State = grant.StateDegraded
 	}
-	first, again := !answers(p.Ready, set.Hash), time.Duration(0)
+	first, again := !hasStatus(p.Ready, set.Hash), time.Duration(0)
 	for _, m := range set.Mounts {
 		if first && strings.Contains(m.Source, "fetched") {
 			fail(m.Target, grant.CodeNotReady, "the repository is being fetched")
@@ -335,8 +335,8 @@ func (a standIn) Reconcile(ctx context.Context, uid string) (time.Duration, erro
 	return again, a.api.WriteStatus(ctx, p, &text)
 }
 
-// answers tells whether a Pod has an answer to the set.
-func answers(ready *string, hash string) bool {
+// hasStatus reports whether a Pod has a status for the set.
+func hasStatus(ready *string, hash string) bool {
 	if ready == nil {
 		return false
 	}

@@ -45,7 +45,7 @@ namespace. Unavailable values are shown as -, with the reason on standard error.
 
 With --watch it prints each mount, and then a line for every change until you press Ctrl-C.
 
-With --nodes it shows every node that has or should have an agent, and the mounts of
+With --nodes it shows every node that has an agent, and the mounts of
 each Pod on it.`,
 		Example: `  node-mounts status -A
   node-mounts status sandbox -n datalayer-runtimes -o wide

@@ -47,7 +47,7 @@ func TestWatchShowsChangesAcrossAnAPIServerRestart(t *testing.T) {
 		must(t, err)
 		annotate(map[string]any{names.Mounts: string(text), names.Ready: nil})
 	}
-	answer := func(hash string, mounted ...string) {
+	report := func(hash string, mounted ...string) {
 		t.Helper()
 		annotate(map[string]any{names.Ready: grant.Status{Hash: hash, State: grant.StateReady, Mounted: mounted}.Encode()})
 	}
@@ -85,17 +85,17 @@ func TestWatchShowsChangesAcrossAnAPIServerRestart(t *testing.T) {
 		}
 	}
 	shows("sandbox ada pending rw home/ada")
-	answer("1", "ada")
+	report("1", "ada")
 	shows("sandbox ada mounted rw home/ada")
 	ask("2", "ada", "bob") // ada's stays
 	shows("sandbox bob pending rw home/bob")
-	answer("2", "ada", "bob")
+	report("2", "ada", "bob")
 	shows("sandbox bob mounted rw home/bob")
 
 	s.Kill(t)
 	s.Restart(t)
 	ask("3", "bob")
-	answer("3", "bob") // not before has ada's gone
+	report("3", "bob") // not before has ada's gone
 	shows("sandbox ada gone rw home/ada")
 	must(t, pods.Delete(t.Context(), "sandbox", *metav1.NewDeleteOptions(0)))
 	shows("sandbox bob gone rw home/bob (the Pod was deleted)")

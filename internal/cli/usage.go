@@ -133,7 +133,7 @@ func (u *usageOptions) selectAgent(ctx context.Context, agents agentclient.Inter
 	if err != nil {
 		return none, u.agents.withPermissionHint(err)
 	}
-	candidates := slices.DeleteFunc(found.Agents, func(a agentclient.Agent) bool { return a.Pod == "" || u.node != "" && a.Node != u.node })
+	candidates := slices.DeleteFunc(found, func(a agentclient.Agent) bool { return u.node != "" && a.Node != u.node })
 	if len(candidates) == 0 {
 		return none, cmdline.WithHint(errors.New("no agent found"), "check --node and --agent-namespace: `node-mounts status --nodes` lists the agents")
 	}

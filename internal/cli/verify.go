@@ -63,7 +63,6 @@ func (v *verifyOptions) bind(cmd *cobra.Command) {
 	f.BoolVar(&s.OpenGrants, "open-grants", false, "the grants policy is off on purpose: warn instead of failing")
 	f.StringVar(&s.RuntimeAccount, "runtime-account", verify.DefaultRuntimeAccount, "service account of the runtimes")
 	f.StringSliceVar(&s.Companions, "companion", []string{client.DefaultCompanion}, "containers that run no user code and may have a token")
-	f.StringVar(&s.Volume, "volume-name", "", "name of the gateway volume; defaults to the agents' setting")
 	f.BoolVar(&v.json, "json", false, "the same as -o json")
 	v.probe.addFlags(cmd)
 }
@@ -142,17 +141,15 @@ type verifyAgents struct {
 	client agentclient.Interface
 }
 
-// Nodes implements verify.Agents. It omits nodes without an agent, because verify decides itself
-// which nodes need one.
+// Nodes implements verify.Agents.
 func (a verifyAgents) Nodes(ctx context.Context) ([]verify.AgentResponse, error) {
-	found, err := a.client.List(ctx)
+	agents, err := a.client.List(ctx)
 	if err != nil {
 		return nil, err
 	}
-	agents := slices.DeleteFunc(found.Agents, func(a agentclient.Agent) bool { return a.Pod == "" })
 	var nodes []verify.AgentResponse
 	for _, resp := range agentclient.DescribeAll(ctx, a.client, agents, agentclient.DefaultTimeout) {
-		n := verify.AgentResponse{Node: resp.Node, Pod: resp.Pod, Ready: resp.Ready, View: resp.View, Err: resp.Err}
+		n := verify.AgentResponse{Node: resp.Node, View: resp.View, Err: resp.Err}
 		var exit exec.CodeExitError
 		switch {
 		case resp.Err == nil:

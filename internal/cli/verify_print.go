@@ -32,25 +32,20 @@ func (f *verifyReport) count() {
 	f.OK = f.Summary[verify.Fail] == 0
 }
 
-// writeResults writes a table of checks.
-func writeResults(out io.Writer, title string, results []resultGroup) error {
-	var rows [][]string
-	for _, r := range results {
-		rows = append(rows, []string{r.Check, string(r.Status), r.nodeList(), r.Detail})
-	}
-	return cmdline.WriteTable(out, []string{title, "STATUS", "NODE", "DETAIL"}, rows)
-}
-
 func (f *verifyReport) write(out, errOut io.Writer, form outputFormat) error {
 	if form.structured() {
 		return writeDocument(out, form, f)
 	}
 	results := groupResults(f.Results)
-	if err := writeResults(out, "CHECK", results); err != nil {
+	var rows [][]string
+	for _, r := range results {
+		rows = append(rows, []string{r.Check, string(r.Status), r.nodeList(), r.Detail})
+	}
+	if err := cmdline.WriteTable(out, []string{"CHECK", "STATUS", "NODE", "DETAIL"}, rows); err != nil {
 		return err
 	}
 	if len(f.Probe) > 0 {
-		var rows [][]string
+		rows = nil
 		for _, r := range f.Probe {
 			rows = append(rows, []string{r.Node, r.Check, string(r.Status), r.Detail})
 		}
@@ -75,8 +70,12 @@ func (f *verifyReport) write(out, errOut io.Writer, form outputFormat) error {
 // verdict returns the closing sentence, or "" if the run was interrupted.
 func (f *verifyReport) verdict() string {
 	nodes, failedNodes, reason := map[string]bool{}, map[string]bool{}, ""
+	var risks []string
 	for _, r := range slices.Concat(f.Results, f.Probe) {
 		nodes[r.Node] = true
+		if r.Security && r.Status == verify.Warn && !slices.Contains(risks, r.Check) {
+			risks = append(risks, r.Check)
+		}
 		if r.Status == verify.Fail {
 			failedNodes[r.Node] = true
 			reason = cmp.Or(reason, strings.TrimPrefix(r.Node+": ", ": ")+r.Check+": "+r.Detail)
@@ -85,6 +84,9 @@ func (f *verifyReport) verdict() string {
 	delete(nodes, "")
 	delete(failedNodes, "")
 	switch {
+	case f.OK && len(risks) > 0:
+		return fmt.Sprintf("Mounts work on %s, but review %s: %s.", cmdline.Plural(len(nodes), "node", "nodes"),
+			cmdline.Plural(len(risks), "security warning", "security warnings"), strings.Join(risks, "; "))
 	case f.OK:
 		return fmt.Sprintf("This cluster is ready: %d of %s.", len(nodes), cmdline.Plural(len(nodes), "node", "nodes"))
 	case len(failedNodes) > 0:

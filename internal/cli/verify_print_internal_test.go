@@ -8,28 +8,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 )
 
-func TestTheSummaryUsesTheSingularForOneCheck(t *testing.T) {
-	for want, results := range map[string][]verify.Result{
-		"\n1 check: 1 ok,":  {{Check: "a", Status: verify.OK}},
-		"\n2 checks: 2 ok,": {{Check: "a", Status: verify.OK}, {Check: "b", Status: verify.OK}},
-	} {
-		f := &verifyReport{Results: results}
-		f.count()
-		var out strings.Builder
-		if err := f.write(&out, io.Discard, formatText); err != nil || !strings.Contains(out.String(), want) {
-			t.Errorf("%v, no %q in\n%s", err, want, out.String())
-		}
-	}
-}
-
 func TestAVerificationEndsWithOneSentence(t *testing.T) {
 	ok := verify.Result{Check: "kernel", Status: verify.OK}
 	on := func(node string, status verify.Status) verify.Result {
 		return verify.Result{Check: "mounts", Node: node, Status: status, Detail: "private"}
 	}
+	risk := verify.Result{Check: "Seccomp", Status: verify.Warn, Security: true}
 	for want, results := range map[string][]verify.Result{
-		"This cluster is ready: 1 of 1 node.":  {ok, on("one", verify.OK)},
-		"This cluster is ready: 2 of 2 nodes.": {ok, on("one", verify.Warn), on("two", verify.OK)},
+		"Mounts work on 1 node, but review 1 security warning: Seccomp.":                               {on("one", verify.OK), risk, risk},
+		"This cluster is ready: 1 of 1 node.":                                                          {ok, on("one", verify.OK)},
+		"This cluster is ready: 2 of 2 nodes.":                                                         {ok, on("one", verify.Warn), on("two", verify.OK)},
 		"This cluster is not ready: 1 of 2 nodes cannot serve. The first reason: two: mounts: private": {ok, on("one", verify.OK), on("two", verify.Fail)},
 		"This cluster is not ready: mounts: private":                                                   {ok, on("one", verify.OK), on("", verify.Fail)},
 	} {

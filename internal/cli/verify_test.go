@@ -27,21 +27,21 @@ import (
 )
 
 // verified is a cluster as verify sees it: a real API server, in front of which
-// commands in the agents' containers are answered.
+// commands in the agents' containers are faked.
 type verified struct {
 	*apiserver.Server
 	kubeconfig string
 
-	mu   sync.Mutex
-	told map[string]nodeview.Node // by the agent's Pod; one that is missing serves none
+	mu    sync.Mutex
+	views map[string]nodeview.Node // by the agent's Pod; one that is missing serves none
 }
 
 func newVerified(t *testing.T) *verified {
 	t.Helper()
-	v := &verified{Server: apiserver.Start(t), told: map[string]nodeview.Node{}}
+	v := &verified{Server: apiserver.Start(t), views: map[string]nodeview.Node{}}
 	must(t, verifytest.Install(t.Context(), v.Client(t)))
 	for _, node := range []string{"one", "two"} {
-		v.tells(node, func(*nodeview.Node) {})
+		v.reports(node, func(*nodeview.Node) {})
 	}
 	transport, err := rest.TransportFor(v.Admin)
 	must(t, err)
@@ -65,7 +65,7 @@ func (v *verified) exec(path, container string, command []string) agentclienttes
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	parts := strings.Split(path, "/")
-	document, ok := v.told[parts[len(parts)-2]]
+	document, ok := v.views[parts[len(parts)-2]]
 	if !ok || container != "driver" || !slices.Equal(command, []string{"node-mounts-agent", "gateway"}) {
 		return agentclienttest.Result{Code: 1, Stderr: "error: ask the agent: connection refused\n"}
 	}
@@ -76,13 +76,13 @@ func (v *verified) exec(path, container string, command []string) agentclienttes
 	return agentclienttest.Result{Stdout: string(text)}
 }
 
-// tells changes what the agent of a healthy node tells.
-func (v *verified) tells(node string, change func(*nodeview.Node)) {
+// reports changes the view of a healthy node.
+func (v *verified) reports(node string, change func(*nodeview.Node)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	d := verifytest.View(node)
 	change(d)
-	v.told["agent-"+node] = *d
+	v.views["agent-"+node] = *d
 }
 
 func (v *verified) run(t *testing.T, args ...string) ran {
@@ -128,7 +128,8 @@ func healthyIsOK(t *testing.T, v *verified) {
 		"\nA runtime may NOT grant itself a mount  warn  -  datalayer-runtimes-sa can patch pods: yes; its token is not in any container that runs user code\n",
 		"\nAgent Secret access matches config  ok  -  can-i get secrets: no; credentials off\n",
 		"\nNo leaked mounts  ok  2 nodes  0 mounts would not unmount\n",
-		"\n36 checks: 29 ok, 1 warn, 0 fail, 6 skip\n",
+		"\n26 checks: 21 ok, 1 warn, 0 fail, 4 skip\n",
+		"\nMounts work on 2 nodes, but review 1 security warning: A runtime may NOT grant itself a mount.\n",
 	} {
 		if !strings.Contains(got.out, part) {
 			t.Errorf("no %q in\n%s", part, got.out)
@@ -137,15 +138,15 @@ func healthyIsOK(t *testing.T, v *verified) {
 	if !strings.HasPrefix(got.err, "hint: A runtime may NOT grant itself a mount: ") || strings.Contains(got.err, "error:") {
 		t.Errorf("on standard error: %s", got.err)
 	}
-	v.documents(t, 0, func(d newResult) {
-		if !d.OK || d.Summary["ok"] != 29 || d.Summary["warn"] != 1 {
+	v.documents(t, 0, func(d verifyDocument) {
+		if !d.OK || d.Summary["ok"] != 21 || d.Summary["warn"] != 1 {
 			t.Errorf("%+v", d)
 		}
 	})
 }
 
-// newResult is what -o json and -o yaml print.
-type newResult struct {
+// verifyDocument is what -o json and -o yaml print.
+type verifyDocument struct {
 	OK      bool            `json:"ok"`
 	Summary map[string]int  `json:"summary"`
 	Results []verify.Result `json:"results"`
@@ -153,11 +154,11 @@ type newResult struct {
 }
 
 // documents runs verify in each structured form.
-func (v *verified) documents(t *testing.T, status int, look func(newResult)) {
+func (v *verified) documents(t *testing.T, status int, look func(verifyDocument)) {
 	t.Helper()
 	for _, form := range [][]string{{"-o", "json"}, {"--json"}, {"-o", "yaml"}} {
 		got := v.run(t, form...)
-		var d newResult
+		var d verifyDocument
 		if err := yaml.UnmarshalStrict([]byte(got.out), &d); err != nil || got.status != status {
 			t.Errorf("%v: status %d, %v: %+v", form, got.status, err, got)
 		}
@@ -169,8 +170,8 @@ func (v *verified) documents(t *testing.T, status int, look func(newResult)) {
 }
 
 func failureEndsWithThree(t *testing.T, v *verified) {
-	v.tells("two", func(n *nodeview.Node) { n.Facts.KubeletPropagation = nodeview.Private })
-	defer v.tells("two", func(*nodeview.Node) {})
+	v.reports("two", func(n *nodeview.Node) { n.Facts.KubeletPropagation = nodeview.Private })
+	defer v.reports("two", func(*nodeview.Node) {})
 	got := v.run(t)
 	for _, part := range []string{
 		"\nMount propagation (rshared)  ok  one  shared\n",
@@ -184,7 +185,7 @@ func failureEndsWithThree(t *testing.T, v *verified) {
 	if want := "error: Mount propagation (rshared): two: kubelet's directory /var/lib/kubelet is private\nhint: Run `mount --make-rshared /`"; got.status != 3 || !strings.Contains(got.err, want) {
 		t.Errorf("status %d: %s", got.status, got.err)
 	}
-	v.documents(t, 3, func(d newResult) {
+	v.documents(t, 3, func(d verifyDocument) {
 		i := slices.IndexFunc(d.Results, func(r verify.Result) bool { return r.Status == verify.Fail })
 		if d.OK || d.Summary["fail"] != 1 || i < 0 || d.Results[i].Node != "two" || d.Results[i].Hint == "" {
 			t.Errorf("%+v", d)
@@ -194,9 +195,9 @@ func failureEndsWithThree(t *testing.T, v *verified) {
 
 func noGateway(t *testing.T, v *verified) {
 	v.mu.Lock()
-	delete(v.told, "agent-two")
+	delete(v.views, "agent-two")
 	v.mu.Unlock()
-	defer v.tells("two", func(*nodeview.Node) {})
+	defer v.reports("two", func(*nodeview.Node) {})
 	got := v.run(t)
 	for _, part := range []string{
 		"fail  two  the agent is running but does not serve /gateway: query the agent in its container: ask the agent: connection refused",
@@ -287,7 +288,7 @@ func probeInterrupted(t *testing.T, v *verified) {
 
 func probeOfNoNode(t *testing.T, v *verified) {
 	got := v.run(t, "--probe", "--node", "onee")
-	if got.status != 1 || !strings.Contains(got.err, "error: there is no node \"onee\"\nhint: did you mean \"one\"?\n") || strings.Contains(got.err, "Probing") {
+	if got.status != 1 || !strings.Contains(got.err, "error: there is no agent on a node \"onee\"\nhint: did you mean \"one\"?\n") || strings.Contains(got.err, "Probing") {
 		t.Errorf("%+v", got)
 	}
 }
@@ -301,16 +302,6 @@ func TestAnUnreachableClusterIsAnErrorAndNotAFailedCheck(t *testing.T) {
 	}
 }
 
-func TestVerifyRejectsInvalidFlags(t *testing.T) {
-	for _, args := range [][]string{
-		{"--json", "-o", "yaml"}, {"-o", "xml"}, {"--node", "x"}, {"--probe-image", "x"}, {"--probe", "--probe-timeout", "0s"}, {"now"}, {"--annotation-prefix", "A B"},
-	} {
-		if got := run(t, append([]string{"verify"}, args...)...); got.status != 2 {
-			t.Errorf("%v: %+v", args, got)
-		}
-	}
-}
-
 // readerRules are what docs/tasks/verify.md lists, without pods/exec.
 func readerRules() []rbacv1.PolicyRule {
 	reads := func(group string, resources ...string) rbacv1.PolicyRule {
@@ -318,11 +309,9 @@ func readerRules() []rbacv1.PolicyRule {
 	}
 	return []rbacv1.PolicyRule{
 		reads("admissionregistration.k8s.io", "validatingadmissionpolicies", "validatingadmissionpolicybindings"),
-		reads("", "namespaces", "nodes", "pods", "services", "serviceaccounts", "persistentvolumeclaims"),
+		reads("", "namespaces", "pods", "events", "serviceaccounts", "persistentvolumeclaims"),
 		reads("apps", "daemonsets", "deployments"),
-		reads("networking.k8s.io", "networkpolicies"),
-		reads("discovery.k8s.io", "endpointslices"),
-		reads("node.k8s.io", "runtimeclasses"),
+		reads(rbacv1.GroupName, "roles", "rolebindings", "clusterroles", "clusterrolebindings"),
 		{APIGroups: []string{"authorization.k8s.io"}, Resources: []string{"subjectaccessreviews"}, Verbs: []string{"create"}},
 	}
 }

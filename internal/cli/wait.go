@@ -20,7 +20,6 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
-	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
@@ -336,11 +335,12 @@ func (s *session) checkNamespaceServed(ctx context.Context, pod client.PodRef) e
 	if err != nil || len(sets) == 0 {
 		return nil
 	}
-	served := verify.ServedNamespaces(sets)
-	if len(served) == 0 || slices.Contains(served, metav1.NamespaceAll) || slices.Contains(served, pod.Namespace) {
+	configs, err := agentclient.Configs(sets)
+	served := agentclient.ServedNamespaces(configs...)
+	if err != nil || slices.Contains(served, metav1.NamespaceAll) || slices.Contains(served, pod.Namespace) {
 		return nil
 	}
-	widened := strings.Join(append(verify.ServedNamespaces(sets[:1]), pod.Namespace), ",")
+	widened := strings.Join(append(agentclient.ServedNamespaces(configs[0]), pod.Namespace), ",")
 	return cmdline.WithHint(
 		fmt.Errorf("the grant was updated, but no status will follow: no agent serves the namespace %s, only %s", pod.Namespace, strings.Join(served, ", ")),
 		"revoke the grant, set the Helm value namespaces={"+widened+"} of the release in "+sets[0].Namespace+", and grant again",

@@ -18,7 +18,7 @@ func set(t *testing.T, mounts ...grant.Mount) string {
 }
 
 // Eight people grant at once: each waits for the folder that is theirs.
-func TestAWaitFollowsANewGrantWithTheSameEntries(t *testing.T) {
+func TestAWaitFollowsALaterGrantWithTheSameEntries(t *testing.T) {
 	mine := grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true}
 	other := grant.Mount{Source: "d", Target: "data", Mode: grant.ReadOnly}
 	changed := mine
@@ -59,13 +59,13 @@ func TestAStatusIsCheckedOnlyForTheCommandsTargets(t *testing.T) {
 		st            grant.Status
 		want          string
 	}{
-		"all of it stands":                       {both, nil, nil, grant.Status{Mounted: []string{"ada", "data"}}, ""},
-		"ready is said of what does not stand":   {both, nil, nil, grant.Status{State: grant.StateReady, Mounted: []string{"ada"}}, "data=not mounted"},
-		"ready is said beside a failure":         {alone, nil, nil, grant.Status{State: grant.StateReady, Mounted: []string{"ada"}, Failed: failed{"ada": dead}}, "ada=" + string(dead)},
-		"ready is said of nothing":               {both, []string{"ada"}, nil, grant.Status{State: grant.StateReady}, "ada=not mounted"},
-		"ready is said of what was taken":        {nothing, nil, nil, grant.Status{State: grant.StateReady, Mounted: []string{"ada"}}, "ada=still mounted"},
-		"ready is said of one that was taken":    {alone, nil, []string{"data"}, grant.Status{State: grant.StateReady, Mounted: []string{"ada", "data"}}, "data=still mounted"},
-		"an answer without room for all":         {both, nil, nil, grant.Status{State: grant.StateReady, Messages: map[string]string{grant.WholeSet: "too long"}}, ""},
+		"all is mounted":                         {both, nil, nil, grant.Status{Mounted: []string{"ada", "data"}}, ""},
+		"ready, but one is not mounted":          {both, nil, nil, grant.Status{State: grant.StateReady, Mounted: []string{"ada"}}, "data=not mounted"},
+		"ready, but with a failure":              {alone, nil, nil, grant.Status{State: grant.StateReady, Mounted: []string{"ada"}, Failed: failed{"ada": dead}}, "ada=" + string(dead)},
+		"ready, but nothing is mounted":          {both, []string{"ada"}, nil, grant.Status{State: grant.StateReady}, "ada=not mounted"},
+		"ready, but all was revoked":             {nothing, nil, nil, grant.Status{State: grant.StateReady, Mounted: []string{"ada"}}, "ada=still mounted"},
+		"ready, but one was revoked":             {alone, nil, []string{"data"}, grant.Status{State: grant.StateReady, Mounted: []string{"ada", "data"}}, "data=still mounted"},
+		"a truncated status":                     {both, nil, nil, grant.Status{State: grant.StateReady, Messages: map[string]string{grant.WholeSet: "too long"}}, ""},
 		"an entry that has no name":              {`[{"source":"x"}]`, nil, nil, grant.Status{Failed: failed{"#0": grant.CodeInvalidTarget}}, "#0=" + string(grant.CodeInvalidTarget)},
 		"another's failure beside a grant":       {both, []string{"ada"}, nil, grant.Status{Mounted: []string{"ada"}, Failed: failed{"data": dead, "old": held}}, ""},
 		"another's failure beside a revocation":  {alone, nil, []string{"data"}, grant.Status{Failed: failed{"ada": dead, "old": held}}, ""},
@@ -83,7 +83,7 @@ func TestAStatusIsCheckedOnlyForTheCommandsTargets(t *testing.T) {
 	}
 }
 
-// A Secret is refused for many reasons, and "create it" is the answer to one of them.
+// A Secret is refused for many reasons, and "create it" fixes only one of them.
 func TestTheHintDependsOnTheFailureReason(t *testing.T) {
 	mount := grant.Mount{Kind: grant.KindCloudStorage, Source: "b", Target: "b", Mode: grant.ReadOnly, Secret: "s"}
 	const reason = `endpoint-url is not https: use an https:// address`

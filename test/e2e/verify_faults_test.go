@@ -42,7 +42,6 @@ func TestVerifyFindsEachFault(t *testing.T) {
 		{"the agent is to read Secrets, and may not", agentMayNotReadSecrets},
 		{"a process holds a revoked mount", programKeepsMount},
 		{"a Pod's volume is on the disk", volumeOnDisk},
-		{"a Pod's volume does not propagate", volumeDoesNotPropagate},
 		{"the node's mounts do not propagate", mountsDoNotPropagate}, // last: it breaks the Pods that run
 	} {
 		t.Run(story.name, func(t *testing.T) { story.run(t, w) })
@@ -70,7 +69,7 @@ func (w *world) judge(ctx context.Context, args ...string) (verdict, error) {
 		return v, fmt.Errorf("status %d: %w: %s%s", v.exit, err, out, problems.String())
 	}
 	if want := map[bool]int{true: 0, false: 3}[v.OK]; v.exit != want {
-		return v, fmt.Errorf("it ended with %d, and says ok=%v", v.exit, v.OK)
+		return v, fmt.Errorf("it ended with %d, and reports ok=%v", v.exit, v.OK)
 	}
 	return v, nil
 }
@@ -98,9 +97,8 @@ func (w *world) wantGreen(t *testing.T, args ...string) {
 	}))
 }
 
-// wantRed waits until the row fails with these words, and checks that a person is
-// told of it too, with what to do. Other rows may fail with it where also says so;
-// where nothing does, the row is the only one.
+// wantRed waits until the row fails with these words, and checks that the table has
+// them too, with a hint. Only the rows in also may fail with it.
 func (w *world) wantRed(t *testing.T, check, onNode string, words []string, also ...string) {
 	t.Helper()
 	var v verdict
@@ -115,11 +113,11 @@ func (w *world) wantRed(t *testing.T, check, onNode string, words []string, also
 			}
 			for _, word := range words {
 				if !strings.Contains(r.Detail, word) {
-					return fmt.Errorf("the row does not say %q: %s", word, r.Detail)
+					return fmt.Errorf("the row lacks %q: %s", word, r.Detail)
 				}
 			}
 			if r.Hint == "" {
-				return errors.New("the row does not say what to do")
+				return errors.New("the row has no hint")
 			}
 			return nil
 		}
@@ -137,13 +135,27 @@ func (w *world) wantRed(t *testing.T, check, onNode string, words []string, also
 	}
 	for _, want := range append([]string{"error: " + check, "hint: "}, words...) {
 		if !strings.Contains(out, want) {
-			t.Errorf("people are not told %q:\n%s", want, out)
+			t.Errorf("the table lacks %q:\n%s", want, out)
 		}
 	}
 }
 
-// operatorDeployment is an Operator of which nothing runs: what its Deployment says
-// is what verify goes by.
+// wantWarning waits until a row warns with these words, and none fails.
+func (w *world) wantWarning(t *testing.T, check, words string) {
+	t.Helper()
+	must(t, node.Until(within(t, time.Minute), "verify to warn", func(ctx context.Context) error {
+		v, err := w.judge(ctx)
+		isWarning := func(r verify.Result) bool {
+			return r.Check == check && r.Status == verify.Warn && strings.Contains(r.Detail, words)
+		}
+		if err == nil && (!v.OK || !slices.ContainsFunc(v.Results, isWarning)) {
+			err = fmt.Errorf("it reports %+v", v.Results)
+		}
+		return err
+	}))
+}
+
+// operatorDeployment is an Operator without Pods: verify reads only its Deployment.
 func (w *world) operatorDeployment(t *testing.T, enabled string) {
 	t.Helper()
 	ctx, api, labels := within(t, time.Minute), w.api.AppsV1().Deployments(system), map[string]string{"app": "operator"}
@@ -170,13 +182,10 @@ func operatorsHalfOff(t *testing.T, w *world) {
 	w.wantGreen(t)
 }
 
-// agentsHalfOff takes the agents away, and leaves the Operator's half on.
+// agentsHalfOff deletes the agents, and leaves the Operator's half on.
 func agentsHalfOff(t *testing.T, w *world) {
 	w.operatorDeployment(t, "true")
 	ctx := within(t, 3*time.Minute)
-	if out, err := w.command(ctx, "uninstall", "-n", system); exitCode(err) != 1 || !strings.Contains(out, "the gateway is enabled in the Operator") {
-		t.Errorf("uninstall does what this story is about: %v\n%s", err, out)
-	}
 	must(t, w.api.AppsV1().DaemonSets(system).DeleteCollection(ctx, metav1.DeleteOptions{}, metav1.ListOptions{}))
 	w.wantRed(t, halves, "", []string{"the agent's half is off", "no DaemonSet"}, "Node driver DaemonSet", "Every node queried")
 	w.install(t, "admission.pods.enabled=false")
@@ -190,30 +199,21 @@ func agentReadsSecrets(t *testing.T, w *world) {
 	w.wantGreen(t)
 }
 
-// agentMayNotReadSecrets takes the chart's own Role away.
+// agentMayNotReadSecrets deletes the chart's own Role.
 func agentMayNotReadSecrets(t *testing.T, w *world) {
-	w.install(t, "admission.pods.enabled=false", "nodeMountGateway.credentials=true")
+	w.install(t, "admission.pods.enabled=false", "credentials=true")
 	w.wantGreen(t)
 	must(t, w.api.RbacV1().Roles(runtimes).Delete(within(t, time.Minute), release+"-credentials", metav1.DeleteOptions{}))
-	w.wantRed(t, "Agent Secret access matches config", "", []string{"credentials are on and " + system + "/" + release + " may not get secrets in " + runtimes, "credentials on"})
+	w.wantRed(t, "Agent Secret access matches config", "", []string{system + "/" + release + " may not get secrets in " + runtimes, "credentials on"})
 	w.install(t, "admission.pods.enabled=false")
 	w.wantGreen(t)
 }
 
-// programKeepsMount: the folder is taken away, and a program still has it open. The node
+// programKeepsMount: the mount is revoked, and a program still has it open. The node
 // serves on.
 func programKeepsMount(t *testing.T, w *world) {
 	p, stop := w.hold(t, "supervisor")
-	must(t, node.Until(within(t, time.Minute), "verify to warn", func(ctx context.Context) error {
-		v, err := w.judge(ctx)
-		isTold := func(r verify.Result) bool {
-			return r.Check == "No leaked mounts" && r.Status == verify.Warn && strings.Contains(r.Detail, p.Namespace+"/"+p.Name)
-		}
-		if err == nil && (!v.OK || !slices.ContainsFunc(v.Results, isTold)) {
-			err = fmt.Errorf("it says %+v", v.Results)
-		}
-		return err
-	}))
+	w.wantWarning(t, "No leaked mounts", p.Namespace+"/"+p.Name)
 	out, err := w.command(within(t, time.Minute), "status", "-n", p.Namespace)
 	if err != nil || !strings.Contains(out, p.Name) {
 		t.Errorf("status, where the hint leads: %v\n%s", err, out)
@@ -233,11 +233,11 @@ func (w *world) hold(t *testing.T, name string) (p *corev1.Pod, stop func()) {
 	w.in(t, p, "sh", "-c", "echo x >/mnt/datalayer/"+name+"/file; tenant hold-open /mnt/datalayer/"+name+"/file >/tmp/held 2>&1 & echo $! >/tmp/pid")
 	must(t, node.Until(within(t, time.Minute), "the program to have the file", func(context.Context) error {
 		if got := w.in(t, p, "cat", "/tmp/held"); strings.TrimSpace(got) != "ready" {
-			return fmt.Errorf("it says %q", got)
+			return fmt.Errorf("its output is %q", got)
 		}
 		return nil
 	}))
-	w.grant(t, p) // whatever the answer is: it is gone from the folder
+	w.grant(t, p) // the mount disappears, whatever the status is
 	if got := w.in(t, p, "ls", "/mnt/datalayer"); strings.TrimSpace(got) != "" {
 		t.Errorf("after the revocation there are: %s", got)
 	}
@@ -249,20 +249,13 @@ func (w *world) hold(t *testing.T, name string) (p *corev1.Pod, stop func()) {
 
 func volumeOnDisk(t *testing.T, w *world) {
 	p := w.run(t, shaped(t, "disk", onDisk))
-	w.wantRed(t, "Gateway volume is memory-backed", "", []string{p.Namespace + "/" + p.Name, "on the node's disk"})
+	w.grant(t, p, home("ada"))
+	w.wantWarning(t, "Pods report no problem", p.Namespace+"/"+p.Name+": "+string(grant.CodePodUnsupported))
 	w.remove(t, p)
-	w.wantGreen(t)
-}
-
-func volumeDoesNotPropagate(t *testing.T, w *world) {
-	p := w.run(t, shaped(t, "private", noPropagation))
-	w.wantRed(t, "Gateway volume reaches the containers", "", []string{p.Namespace + "/" + p.Name, `container "runtime"`, "HostToContainer"})
-	w.remove(t, p)
-	w.wantGreen(t)
 }
 
 // mountsDoNotPropagate does on the node what the hint undoes. What was private was
-// in nobody's peer group any more, so the agent needs a new container: its own binds
+// in no peer group any more, so the agent needs a new container: its own binds
 // of the node's folders are what propagates.
 func mountsDoNotPropagate(t *testing.T, w *world) {
 	ctx := within(t, 4*time.Minute)
@@ -272,7 +265,7 @@ func mountsDoNotPropagate(t *testing.T, w *world) {
 	w.wantRed(t, "Mount propagation (rshared)", w.Name(), []string{w.KubeletDir() + " is private", agentRoot + " is private"},
 		"Node Mount Gateway enabled on the node", "Node driver DaemonSet")
 	// Its container hangs on the agent's own copy of the volume, so this Pod can be
-	// served still. What is answered ready is there; new Pods do not even start.
+	// served still. What is reported ready is mounted; new Pods do not even start.
 	if got := w.grant(t, p, home("ada")); got.State == grant.StateReady {
 		w.in(t, p, "touch", "/mnt/datalayer/ada/there")
 	}

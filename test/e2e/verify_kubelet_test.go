@@ -2,32 +2,27 @@ package e2e_test
 
 import (
 	"os"
-	"strings"
 	"testing"
-	"time"
 
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-// TestWrongKubeletDirIsReported is told the usual one first, as happens where
-// nobody knows better, and then the right one.
+// TestWrongKubeletDirIsReported installs with the default directory first, and then with the right one.
 func TestWrongKubeletDirIsReported(t *testing.T) {
 	const elsewhere = "/data/kubelet"
 	w := newWorld(t, setup{bare: true, node: func(o *node.Options) { o.KubeletDir = elsewhere }})
-	args := func(more ...string) []string {
-		return append([]string{"install", "--claim", claimName, "-n", system}, append(testNodeValues(), more...)...)
-	}
 
-	// kubelet has made that folder all the same, for the sockets of device plugins, so the
-	// agent's Pod starts, and says what is wrong.
-	out, err := w.command(within(t, 2*time.Minute), args("--timeout", "45s")...)
-	if exitCode(err) != 4 || !strings.Contains(out, node.DefaultKubeletDir+` has no directory "pods"`) || !strings.Contains(out, "kubeletDir") {
-		t.Errorf("the installation ends with %d: %s", exitCode(err), out)
-	}
-	w.wantRed(t, "kubelet root found", w.Name(), []string{node.DefaultKubeletDir + " is not kubelet's root directory"},
-		"Node Mount Gateway enabled on the node", "Node driver DaemonSet")
+	// kubelet creates the default directory anyway, for the sockets of device plugins, so the
+	// agent's Pod starts, and reports the problem.
+	w.mustHelm(t, installArgs()...)
+	w.wantRed(t, "Node Mount Gateway enabled on the node", w.Name(), []string{node.DefaultKubeletDir + ` has no directory "pods"`, "kubeletDir"}, "Node driver DaemonSet")
 
-	w.install(t, "kubeletDir="+elsewhere)
+	w.install(t, "agent.kubeletDir="+elsewhere)
 	p := w.run(t, pooled(t, "there", nil))
 	w.wantGreen(t)
 	w.mustGrant(t, p, home("ada"))
@@ -38,15 +33,41 @@ func TestWrongKubeletDirIsReported(t *testing.T) {
 	w.remove(t, p)
 	w.leftNothing(t, p)
 	if _, err := os.Stat(w.Path(node.DefaultKubeletDir, "pods")); !os.IsNotExist(err) {
-		t.Errorf("something was made where the agent was told at first: %v", err)
+		t.Errorf("something was created in the default directory: %v", err)
 	}
 }
 
-// TestPrivateMountsAreReportedWithAHint: the agent's Pod does not start there.
 func TestPrivateMountsAreReportedWithAHint(t *testing.T) {
 	w := newWorld(t, setup{bare: true, node: func(o *node.Options) { o.PrivateMounts = true }})
-	out, err := w.command(within(t, 3*time.Minute), append([]string{"install", "--claim", claimName, "-n", system, "--timeout", "30s"}, testNodeValues()...)...)
-	if exitCode(err) != 4 || !strings.Contains(out, "the node's mounts are private") || !strings.Contains(out, "mount --make-rshared /") || !strings.Contains(out, w.Name()) {
-		t.Errorf("it ends with %d:\n%s", exitCode(err), out)
+	w.mustHelm(t, installArgs()...)
+	w.awaitDiagnosis(t, "The node's mounts are private: run `mount --make-rshared /`")
+}
+
+func TestVerifyReportsWhyTheAgentsDoNotStart(t *testing.T) {
+	w := newWorld(t, setup{bare: true})
+	label := func(level string) {
+		t.Helper()
+		if out, err := w.kubectl(t, "", "label", "--overwrite", "namespace", system, verify.EnforceLabel+"="+level); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
 	}
+	label("baseline")
+	w.mustHelm(t, installArgs("image.tag=missing")...)
+	w.awaitDiagnosis(t, "violates PodSecurity")
+	label("privileged")
+	w.awaitDiagnosis(t, "ErrImageNeverPull")
+
+	_, err := w.api.CoreV1().PersistentVolumeClaims(system).Create(t.Context(), &corev1.PersistentVolumeClaim{
+		ObjectMeta: metav1.ObjectMeta{Name: "unbound"},
+		Spec: corev1.PersistentVolumeClaimSpec{
+			StorageClassName: new("missing"), AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteMany},
+			Resources: corev1.VolumeResourceRequirements{Requests: corev1.ResourceList{corev1.ResourceStorage: resource.MustParse("1Gi")}},
+		},
+	}, metav1.CreateOptions{})
+	must(t, err)
+	w.mustHelm(t, installArgs("sharedClaim.name=unbound")...)
+	w.awaitDiagnosis(t, "unbound is Pending, not Bound; ProvisioningFailed")
+
+	w.install(t)
+	w.wantGreen(t)
 }

@@ -71,7 +71,7 @@ func printFacts() error {
 func TestOldKernelIsDetected(t *testing.T) {
 	for kernel, want := range map[string]verify.Status{"5.10": verify.Fail, "6.1": verify.OK} {
 		f := factsOn(t, kernel)
-		if f.MountSetattr != (want == verify.OK) || !strings.HasPrefix(f.Kernel, kernel+".") {
+		if f.MountSetattr != (want == verify.OK) || !strings.HasPrefix(f.Kernel, kernel+".") || !f.KubeletFound {
 			t.Errorf("%s: %+v", kernel, f)
 		}
 		for _, r := range rowsAbout(f) {
@@ -82,15 +82,15 @@ func TestOldKernelIsDetected(t *testing.T) {
 	}
 }
 
-// rowsAbout are verify's rows about the kernel, the mounts and kubelet, of a cluster
+// rowsAbout are verify's rows about the kernel, the mounts and SELinux, of a cluster
 // whose only agent reports these facts.
 func rowsAbout(f nodeview.Facts) []verify.Result {
 	var rows []verify.Result
 	for _, r := range verify.Evaluate(verify.Facts{Responses: verify.Fetched[[]verify.AgentResponse]{Value: []verify.AgentResponse{{
-		Node: "old", Pod: "agent", Ready: true, View: &nodeview.Node{Node: "old", KubeletDir: "/var/lib/kubelet", Root: "/var/lib/datalayer/node-mount-gateway", Facts: f},
+		Node: "old", View: &nodeview.Node{Node: "old", KubeletDir: "/var/lib/kubelet", Root: "/var/lib/datalayer/node-mount-gateway", Facts: f},
 	}}}}) {
 		switch r.Check {
-		case "Kernel supports mount_setattr (5.12+)", "Mount propagation (rshared)", "kubelet root found", "SELinux relabels nothing":
+		case "Kernel supports mount_setattr (5.12+)", "Mount propagation (rshared)", "Nodes report no problem":
 			rows = append(rows, r)
 		}
 	}

@@ -166,6 +166,8 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/part-of: node-mounts
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
+{{- /* The CLI finds the agents by this label on the admission policies. */}}
+mounts.datalayer.io/release-namespace: {{ .Release.Namespace | quote }}
 {{- end -}}
 
 {{- define "node-mounts.image" -}}

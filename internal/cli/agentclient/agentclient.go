@@ -36,9 +36,7 @@ const (
 	// SnapshotControllerLabel and SnapshotControllerSelector select the MountSnapshot controller.
 	SnapshotControllerLabel    = ComponentLabel + "=snapshots"
 	SnapshotControllerSelector = NameLabel + "=" + Name + "," + SnapshotControllerLabel
-	// RelaySelector selects the bridge relay.
-	RelaySelector       = NameLabel + "=" + Name + "," + ComponentLabel + "=relay"
-	ControllerContainer = "controller"
+	ControllerContainer        = "controller"
 	// VersionLabel holds the chart's appVersion.
 	VersionLabel = "app.kubernetes.io/version"
 )
@@ -55,17 +53,10 @@ type Agent struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// Inventory lists the agents of a cluster.
-type Inventory struct {
-	Agents []Agent
-	// Warnings describes lookups that failed, so that the list may be incomplete.
-	Warnings []string
-}
-
 // Interface lists and queries agents. Cluster implements it, and agentclienttest has a fake.
 type Interface interface {
-	// List returns the agents, and the nodes that should have one but do not, sorted by node.
-	List(ctx context.Context) (Inventory, error)
+	// List returns the agents, sorted by node.
+	List(ctx context.Context) ([]Agent, error)
 	// Describe fetches an agent's view of its node.
 	Describe(ctx context.Context, a Agent) (nodeview.Node, error)
 }

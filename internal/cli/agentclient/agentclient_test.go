@@ -10,7 +10,6 @@ import (
 	"time"
 
 	admissionv1 "k8s.io/api/admissionregistration/v1"
-	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -48,18 +47,7 @@ func agentPod(name, node string, change func(p *corev1.Pod)) *corev1.Pod {
 
 func unready(p *corev1.Pod) { p.Status.Conditions[0].Status = corev1.ConditionFalse }
 
-func node(name string, labels map[string]string) *corev1.Node {
-	return &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: labels}}
-}
-
-func daemonSet(selector map[string]string) *appsv1.DaemonSet {
-	return &appsv1.DaemonSet{
-		ObjectMeta: metav1.ObjectMeta{Namespace: "agents", Name: "datalayer-node-mounts", Labels: agentLabels()},
-		Spec:       appsv1.DaemonSetSpec{Template: corev1.PodTemplateSpec{Spec: corev1.PodSpec{NodeSelector: selector}}},
-	}
-}
-
-func found(t *testing.T, c *agentclient.Cluster) agentclient.Inventory {
+func found(t *testing.T, c *agentclient.Cluster) []agentclient.Agent {
 	t.Helper()
 	f, err := c.List(t.Context())
 	if err != nil {
@@ -68,7 +56,7 @@ func found(t *testing.T, c *agentclient.Cluster) agentclient.Inventory {
 	return f
 }
 
-func TestAgentsAreFoundByTheirLabelsAndNodesWithoutOneAreNamed(t *testing.T) {
+func TestAgentsAreFoundByTheirLabels(t *testing.T) {
 	client := fake.NewClientset(
 		agentPod("a", "node-a", nil),
 		agentPod("b", "node-b", func(p *corev1.Pod) {
@@ -79,29 +67,17 @@ func TestAgentsAreFoundByTheirLabelsAndNodesWithoutOneAreNamed(t *testing.T) {
 		}),
 		agentPod("other", "node-c", func(p *corev1.Pod) { p.Labels = nil }),
 		agentPod("unscheduled", "", unready),
-		node("node-a", nil), node("node-b", nil), node("node-c", nil), daemonSet(nil),
 	)
 	got := found(t, &agentclient.Cluster{Client: client, Namespace: "agents"})
 	want := []agentclient.Agent{
 		{Node: "node-a", Namespace: "agents", Pod: "a", Ready: true, Version: "v0.3.0"},
 		{Node: "node-b", Namespace: "agents", Pod: "b", Version: "v0.3.0", Reason: "its container is waiting: CrashLoopBackOff"},
-		{Node: "node-c", Reason: "the DaemonSet has no Pod on it"},
 	}
-	if !slices.Equal(got.Agents, want) || len(got.Warnings) != 0 {
-		t.Errorf("got  %+v, unknown %v\nwant %+v", got.Agents, got.Warnings, want)
+	if !slices.Equal(got, want) {
+		t.Errorf("got  %+v\nwant %+v", got, want)
 	}
-	if got := found(t, &agentclient.Cluster{Client: client, Namespace: "elsewhere"}); len(got.Agents) != 0 {
-		t.Errorf("in another namespace there are %+v", got.Agents)
-	}
-}
-
-func TestANodeThatTheDaemonSetDoesNotChooseLacksNoAgent(t *testing.T) {
-	client := fake.NewClientset(
-		agentPod("a", "node-a", nil), node("node-a", map[string]string{"pool": "sandboxes"}), node("node-b", map[string]string{"pool": "gpu"}),
-		daemonSet(map[string]string{"pool": "sandboxes"}),
-	)
-	if got := found(t, &agentclient.Cluster{Client: client, Namespace: "agents"}); len(got.Agents) != 1 || got.Agents[0].Node != "node-a" {
-		t.Errorf("got %+v", got.Agents)
+	if got := found(t, &agentclient.Cluster{Client: client, Namespace: "elsewhere"}); len(got) != 0 {
+		t.Errorf("in another namespace there are %+v", got)
 	}
 }
 
@@ -113,7 +89,7 @@ func TestTheReadyAgentOfANodeIsPreferred(t *testing.T) {
 	} {
 		for _, order := range [][]string{{"a", "b"}, {"b", "a"}} {
 			client := fake.NewClientset(agentPod(order[0], "node-a", nil), agentPod(order[1], "node-a", other))
-			if got := found(t, &agentclient.Cluster{Client: client, Namespace: "agents"}).Agents; len(got) != 1 || got[0].Pod != order[0] {
+			if got := found(t, &agentclient.Cluster{Client: client, Namespace: "agents"}); len(got) != 1 || got[0].Pod != order[0] {
 				t.Errorf("beside one that is %s: %+v, want %s", name, got, order[0])
 			}
 		}
@@ -122,16 +98,13 @@ func TestTheReadyAgentOfANodeIsPreferred(t *testing.T) {
 
 func TestATenantCannotPoseAsAnAgent(t *testing.T) {
 	policy := &admissionv1.ValidatingAdmissionPolicy{ObjectMeta: metav1.ObjectMeta{
-		Name: "grants", Labels: map[string]string{agentclient.NameLabel: agentclient.Name}, Annotations: map[string]string{agentclient.ReleaseNamespaceAnnotation: "agents"},
+		Name: "grants", Labels: map[string]string{agentclient.NameLabel: agentclient.Name, agentclient.ReleaseNamespaceLabel: "agents"},
 	}}
 	in := func(namespace string) func(*corev1.Pod) { return func(p *corev1.Pod) { p.Namespace = namespace } }
-	forged := daemonSet(nil)
-	forged.Namespace = "tenants"
 	for home, policies := range map[string][]runtime.Object{"agents": {policy}, nodeview.DefaultReleaseNamespace: nil} {
 		client := fake.NewClientset(append(policies,
-			agentPod("real", "node-a", in(home)), agentPod("a-forged", "node-a", in("tenants")), agentPod("b-forged", "node-b", in("tenants")),
-			forged, node("node-a", nil), node("node-b", nil))...)
-		if got := found(t, &agentclient.Cluster{Client: client}).Agents; len(got) != 1 || got[0].Pod != "real" {
+			agentPod("real", "node-a", in(home)), agentPod("a-forged", "node-a", in("tenants")), agentPod("b-forged", "node-b", in("tenants")))...)
+		if got := found(t, &agentclient.Cluster{Client: client}); len(got) != 1 || got[0].Pod != "real" {
 			t.Errorf("with the release in %s: %+v", home, got)
 		}
 	}
@@ -143,13 +116,8 @@ func forbid(client *fake.Clientset, resource string) {
 	})
 }
 
-func TestAForbiddenLookupIsAWarningAndAgentsAreStillListed(t *testing.T) {
-	client := fake.NewClientset(agentPod("a", "node-a", nil), daemonSet(nil))
-	forbid(client, "nodes")
-	got := found(t, &agentclient.Cluster{Client: client, Namespace: "agents"})
-	if len(got.Agents) != 1 || len(got.Warnings) != 1 || !strings.HasPrefix(got.Warnings[0], "could not find the nodes without an agent: ") {
-		t.Errorf("got %+v", got)
-	}
+func TestAForbiddenListIsAnError(t *testing.T) {
+	client := fake.NewClientset()
 	forbid(client, "pods")
 	if _, err := (&agentclient.Cluster{Client: client, Namespace: "agents"}).List(t.Context()); !apierrors.IsForbidden(err) ||
 		!strings.HasPrefix(err.Error(), "list the agents' Pods in namespace agents: ") {
@@ -158,7 +126,7 @@ func TestAForbiddenLookupIsAWarningAndAgentsAreStillListed(t *testing.T) {
 }
 
 func TestAHangingOrMissingAgentDoesNotAffectTheOthers(t *testing.T) {
-	synctest.Test(t, testHangingAgent) // time passes where all others have answered
+	synctest.Test(t, testHangingAgent) // time passes once all others have responded
 }
 
 func testHangingAgent(t *testing.T) {
@@ -167,7 +135,6 @@ func testHangingAgent(t *testing.T) {
 	defer f.AddHanging("node-a")() // no goroutine may be left in there
 	f.AddNode(nodeview.Node{Node: "node-b", Leaked: 1})
 	f.AddFailing("node-c", broken)
-	f.AddMissing("node-d", "the DaemonSet has no Pod on it")
 	for range 40 { // more than are asked at once
 		f.AddNode(nodeview.Node{Node: "node-z"})
 	}
@@ -175,15 +142,15 @@ func testHangingAgent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := agentclient.DescribeAll(t.Context(), &f, all.Agents, 200*time.Millisecond)
+	got := agentclient.DescribeAll(t.Context(), &f, append(all, agentclient.Agent{Node: "node-d"}), 200*time.Millisecond)
 	if len(got) != 44 {
-		t.Fatalf("%d answers", len(got))
+		t.Fatalf("%d responses", len(got))
 	}
 	if got[0].Node != "node-a" || got[0].View != nil || !errors.Is(got[0].Err, agentclient.ErrTimeout) || !strings.Contains(got[0].Err.Error(), "200ms") {
 		t.Errorf("the one that hangs: %+v", got[0])
 	}
 	if got[1].Node != "node-b" || got[1].View == nil || got[1].View.Leaked != 1 || got[1].Err != nil {
-		t.Errorf("the one that answers: %+v", got[1])
+		t.Errorf("the one that responds: %+v", got[1])
 	}
 	if !errors.Is(got[2].Err, broken) || got[2].View != nil {
 		t.Errorf("the one that fails: %+v", got[2])
@@ -193,7 +160,7 @@ func testHangingAgent(t *testing.T) {
 	}
 	for _, a := range got[4:] {
 		if a.View == nil {
-			t.Errorf("not answered: %+v", a)
+			t.Errorf("no response: %+v", a)
 		}
 	}
 	if slices.Contains(f.Described(), "") {
@@ -210,7 +177,7 @@ func TestDescribeAllReturnsWhenCanceled(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if got := agentclient.DescribeAll(ctx, &f, all.Agents, time.Hour); !errors.Is(got[0].Err, context.Canceled) {
+	if got := agentclient.DescribeAll(ctx, &f, all, time.Hour); !errors.Is(got[0].Err, context.Canceled) {
 		t.Errorf("got %+v", got)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -15,6 +16,7 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/pager"
 
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
@@ -29,8 +31,9 @@ type Cluster struct {
 
 var _ Interface = (*Cluster)(nil)
 
-// ReleaseNamespaceAnnotation is where Helm records the namespace of an object's release.
-const ReleaseNamespaceAnnotation = "meta.helm.sh/release-namespace"
+// ReleaseNamespaceLabel holds the namespace of the release that an object belongs to. Helm's own annotation
+// is missing where rendered manifests are applied.
+const ReleaseNamespaceLabel = "mounts.datalayer.io/release-namespace"
 
 // Namespaces returns the namespaces in which to search for agents: override, or
 // else those of the releases that own the chart's admission policies, or else the
@@ -49,7 +52,7 @@ func Namespaces(ctx context.Context, client kubernetes.Interface, override strin
 	}
 	var found []string
 	for _, p := range policies.Items {
-		if ns := p.Annotations[ReleaseNamespaceAnnotation]; ns != "" {
+		if ns := p.Labels[ReleaseNamespaceLabel]; ns != "" {
 			found = append(found, ns)
 		}
 	}
@@ -73,9 +76,35 @@ func DaemonSets(ctx context.Context, client kubernetes.Interface, namespaces []s
 	return all, nil
 }
 
-// List implements Interface. Finding nodes without an agent requires permission to list DaemonSets
-// and nodes; without it, List returns the agents and a warning.
-func (c *Cluster) List(ctx context.Context) (Inventory, error) {
+// Configs decodes the configuration of each DaemonSet of agents.
+func Configs(sets []appsv1.DaemonSet) ([]agentconfig.Config, error) {
+	var all []agentconfig.Config
+	for _, ds := range sets {
+		text, found := ds.Spec.Template.Annotations[agentconfig.Annotation]
+		config, err := agentconfig.ParseAnyVersion([]byte(text))
+		if !found || err != nil { // err is not wrapped, because it may quote a proxy's password
+			return nil, fmt.Errorf("the DaemonSet %s/%s has no valid annotation %s in its Pod template", ds.Namespace, ds.Name, agentconfig.Annotation)
+		}
+		all = append(all, config)
+	}
+	return all, nil
+}
+
+// ServedNamespaces returns the sorted namespaces that agents with these configurations serve; [""] means all.
+func ServedNamespaces(configs ...agentconfig.Config) []string {
+	var all []string
+	for _, c := range configs {
+		if c.ServedNamespaces() == nil {
+			return []string{metav1.NamespaceAll}
+		}
+		all = append(all, c.ServedNamespaces()...)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// List implements Interface.
+func (c *Cluster) List(ctx context.Context) ([]Agent, error) {
 	namespaces, _ := Namespaces(ctx, c.Client, c.Namespace) // with an error, the default namespace
 	byNode := map[string]corev1.Pod{}
 	for _, ns := range namespaces {
@@ -90,19 +119,13 @@ func (c *Cluster) List(ctx context.Context) (Inventory, error) {
 			return nil
 		})
 		if err != nil {
-			return Inventory{}, fmt.Errorf("list the agents' Pods in namespace %s: %w", ns, err)
+			return nil, fmt.Errorf("list the agents' Pods in namespace %s: %w", ns, err)
 		}
 	}
-	var found Inventory
-	for _, p := range byNode {
-		found.Agents = append(found.Agents, agentFromPod(p))
+	var found []Agent
+	for _, node := range slices.Sorted(maps.Keys(byNode)) {
+		found = append(found, agentFromPod(byNode[node]))
 	}
-	missing, err := c.nodesWithoutAgent(ctx, namespaces, byNode)
-	if err != nil {
-		found.Warnings = append(found.Warnings, fmt.Sprintf("could not find the nodes without an agent: %v", err))
-	}
-	found.Agents = append(found.Agents, missing...)
-	slices.SortFunc(found.Agents, func(a, b Agent) int { return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Pod, b.Pod)) })
 	return found, nil
 }
 
@@ -162,28 +185,4 @@ func notReadyReason(p corev1.Pod) string {
 		return "its Pod is " + strings.ToLower(string(p.Status.Phase))
 	}
 	return "its Pod is not ready"
-}
-
-// nodesWithoutAgent returns the nodes that a DaemonSet covers and that have no agent Pod.
-func (c *Cluster) nodesWithoutAgent(ctx context.Context, namespaces []string, byNode map[string]corev1.Pod) ([]Agent, error) {
-	sets, err := DaemonSets(ctx, c.Client, namespaces)
-	if err != nil || len(sets) == 0 {
-		return nil, err
-	}
-	var missing []Agent
-	nodes := pager.New(func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-		return c.Client.CoreV1().Nodes().List(ctx, o)
-	})
-	err = nodes.EachListItem(ctx, metav1.ListOptions{}, func(object runtime.Object) error {
-		n := object.(*corev1.Node)
-		if _, has := byNode[n.Name]; !has && anyCovers(sets, n) {
-			missing = append(missing, Agent{Node: n.Name, Reason: "the DaemonSet has no Pod on it"})
-		}
-		return nil
-	})
-	return missing, err
-}
-
-func anyCovers(sets []appsv1.DaemonSet, n *corev1.Node) bool {
-	return slices.ContainsFunc(sets, func(d appsv1.DaemonSet) bool { return Covers(d.Spec.Template.Spec, n) })
 }

@@ -87,8 +87,8 @@ func TestAHangingCommandTimesOut(t *testing.T) {
 	}
 }
 
-// A server from before WebSockets gets a second request, by SPDY, whose refusal says
-// why.
+// A server from before WebSockets gets a second request, by SPDY, whose refusal has
+// the reason.
 func TestAForbiddenExecReturnsErrForbidden(t *testing.T) {
 	var upgrades []string
 	c := server(t, func(w http.ResponseWriter, r *http.Request) {

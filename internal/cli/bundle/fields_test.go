@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
@@ -35,7 +36,9 @@ func leakyPod(text string) *corev1.Pod {
 		Lifecycle:     &corev1.Lifecycle{PostStart: &corev1.LifecycleHandler{Exec: exec}},
 	}
 	return &corev1.Pod{
-		ObjectMeta: metav1.ObjectMeta{Name: "sandbox", Namespace: "runtimes", UID: "uid-1", Annotations: map[string]string{"note": text}},
+		ObjectMeta: metav1.ObjectMeta{Name: "sandbox", Namespace: "runtimes", UID: "uid-1", Annotations: map[string]string{
+			"note": text, agentconfig.Annotation: "kinds: {git: {proxy: " + text + "}}",
+		}},
 		Spec: corev1.PodSpec{
 			InitContainers: []corev1.Container{container}, Containers: []corev1.Container{container},
 			EphemeralContainers: []corev1.EphemeralContainer{{EphemeralContainerCommon: corev1.EphemeralContainerCommon(container)}},

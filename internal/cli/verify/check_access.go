@@ -7,14 +7,16 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
+
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 )
 
 // permissionsToReview returns all permissions that the checks depend on.
 func (f Facts) permissionsToReview() []Permission {
 	var all []Permission
-	for _, a := range f.agentAccounts() {
-		all = append(all, agentPodPermissions(a, f.checkedNamespaces())...)
-		all = append(all, f.secretPermissions(a)...)
+	for i := range f.Configs.Value {
+		needed, forbidden := f.secretPermissions(i)
+		all = slices.Concat(all, f.agentPodPermissions(i), needed, forbidden)
 	}
 	for _, a := range f.runtimeAccounts() {
 		all = append(all, grantPermissions(a)...)
@@ -25,18 +27,39 @@ func (f Facts) permissionsToReview() []Permission {
 	for _, a := range f.Accounts.Value {
 		all = append(all, f.podMountsPermissions(a)...)
 	}
-	return append(all, f.holderPermissions()...)
+	return all
 }
 
-// agentPodPermissions returns the permissions on Pods that the agent needs.
-func agentPodPermissions(a Account, served []string) []Permission {
-	var all []Permission
-	for _, ns := range served {
-		for _, verb := range []string{"get", "list", "watch", "patch"} {
-			all = append(all, Permission{Account: a, Verb: verb, Resource: "pods", In: ns})
+// permissionsOf returns an account's permission for each verb in each namespace.
+func permissionsOf(a Account, resource string, namespaces []string, verbs ...string) (all []Permission) {
+	for _, ns := range namespaces {
+		for _, verb := range verbs {
+			all = append(all, Permission{Account: a, Verb: verb, Resource: resource, In: ns})
 		}
 	}
 	return all
+}
+
+// agentPodPermissions returns the permissions on Pods that the agents with Configs.Value[i] need.
+func (f Facts) agentPodPermissions(i int) []Permission {
+	namespaces := agentclient.ServedNamespaces(f.Configs.Value[i])
+	if f.Settings.Namespace != "" {
+		namespaces = f.checkedNamespaces()
+	}
+	return permissionsOf(f.agentAccount(i), "pods", namespaces, "get", "list", "watch", "patch")
+}
+
+// secretPermissions returns the permissions on Secrets that those agents need, and a sample of those that
+// they must not have.
+func (f Facts) secretPermissions(i int) (needed, forbidden []Permission) {
+	a, config := f.agentAccount(i), f.Configs.Value[i]
+	served := agentclient.ServedNamespaces(config)
+	if config.Credentials {
+		needed = permissionsOf(a, "secrets", served, "get")
+	}
+	sample := slices.Compact(slices.Sorted(slices.Values(append(served, "", a.Namespace, "kube-system", "default"))))
+	forbidden = slices.DeleteFunc(permissionsOf(a, "secrets", sample, "get", "list", "watch"), func(q Permission) bool { return slices.Contains(needed, q) })
+	return needed, forbidden
 }
 
 // grantPermissions returns the permissions that allow writing a Pod's annotations. A writer of
@@ -49,43 +72,6 @@ func grantPermissions(a Account) []Permission {
 		}
 	}
 	return append(all, Permission{Account: a, Verb: "create", Resource: "pods", In: a.Namespace})
-}
-
-// secretPermissions returns the permissions on Secrets that the agent may need in the served
-// namespaces, and those that it must not have.
-func (f Facts) secretPermissions(a Account) []Permission {
-	var all []Permission
-	add := func(verb, ns string) {
-		q := Permission{Account: a, Verb: verb, Resource: "secrets", In: ns}
-		if !slices.Contains(all, q) {
-			all = append(all, q)
-		}
-	}
-	for _, ns := range f.checkedNamespaces() {
-		for _, verb := range []string{"get", "list", "watch"} {
-			add(verb, ns)
-		}
-	}
-	for _, ns := range unservedNamespaces(a, slices.Concat(f.checkedNamespaces(), f.servedNamespaces())) {
-		add("get", ns)
-		add("list", ns)
-	}
-	return all
-}
-
-// unservedNamespaces returns a sample of the namespaces that the agent does not serve; "" means
-// cluster-wide.
-func unservedNamespaces(a Account, served []string) []string {
-	if slices.Contains(served, "") {
-		return nil
-	}
-	var all []string
-	for _, ns := range []string{"", a.Namespace, "kube-system", "default"} {
-		if !slices.Contains(served, ns) && !slices.Contains(all, ns) {
-			all = append(all, ns)
-		}
-	}
-	return all
 }
 
 // filterAllowed returns the permissions that are allowed. A missing review is an error, never a
@@ -120,68 +106,58 @@ func (q Permission) String() string {
 
 const accessReviews = "the accounts' permissions (needs create on subjectaccessreviews)"
 
-func checkAgentPodAccess(f Facts) []Result {
-	accounts := f.agentAccounts()
-	if len(accounts) == 0 {
+// mismatches describes the needed permissions that are denied, and the forbidden ones that are allowed.
+func (f Facts) mismatches(needed, forbidden []Permission) (found []string, err error) {
+	all := slices.Concat(needed, forbidden)
+	allowed, err := f.filterAllowed(all)
+	for i, q := range all {
+		switch isNeeded, isAllowed := i < len(needed), slices.Contains(allowed, q); {
+		case isNeeded && !isAllowed:
+			found = append(found, fmt.Sprintf("%s may not %s", q.Account, q))
+		case !isNeeded && isAllowed:
+			found = append(found, fmt.Sprintf("%s may %s", q.Account, q))
+		}
+	}
+	return found, err
+}
+
+// perAgentAccount evaluates the permissions of each DaemonSet of agents.
+func perAgentAccount(f Facts, evaluate func(i int) (Result, error)) (all []Result) {
+	if len(f.Configs.Value) == 0 {
 		return single(Skip, "no agent was found")
 	}
-	var missing []string
-	for _, a := range accounts {
-		permissions := agentPodPermissions(a, f.checkedNamespaces())
-		allowed, err := f.filterAllowed(permissions)
+	for i := range f.Configs.Value {
+		r, err := evaluate(i)
 		if err != nil {
 			return readFailure(accessReviews, err)
 		}
-		for _, q := range permissions {
-			if !slices.Contains(allowed, q) {
-				missing = append(missing, fmt.Sprintf("%s may not %s", a, q))
-			}
+		all = append(all, r)
+	}
+	return all
+}
+
+func checkAgentPodAccess(f Facts) []Result {
+	return perAgentAccount(f, func(i int) (Result, error) {
+		missing, err := f.mismatches(f.agentPodPermissions(i), nil)
+		if len(missing) > 0 {
+			return Result{Status: Fail, Detail: joinFirst(missing, ", ")}, err
 		}
-	}
-	if len(missing) > 0 {
-		return single(Fail, joinFirst(missing, ", "))
-	}
-	return single(OK, "yes")
+		return Result{Status: OK, Detail: "yes"}, err
+	})
 }
 
 func checkSecretAccess(f Facts) []Result {
-	accounts, views := f.agentAccounts(), f.views()
-	switch {
-	case len(accounts) == 0:
-		return single(Skip, "no agent was found")
-	case len(views) == 0:
-		return single(Skip, "no agent reports whether it reads Secrets")
-	}
-	credentials := views[0].Credentials
-	for _, d := range views {
-		if d.Credentials != credentials {
-			return single(Fail, fmt.Sprintf("%s and %s differ in whether they read Secrets", views[0].Node, d.Node))
+	return perAgentAccount(f, func(i int) (Result, error) {
+		may, state := "no", "; credentials off"
+		if f.Configs.Value[i].Credentials {
+			may, state = "yes", "; credentials on"
 		}
-	}
-	served := f.checkedNamespaces()
-	var problems []string
-	for _, a := range accounts {
-		allowed, err := f.filterAllowed(f.secretPermissions(a))
-		if err != nil {
-			return readFailure(accessReviews, err)
+		problems, err := f.mismatches(f.secretPermissions(i))
+		if len(problems) > 0 {
+			return Result{Status: Fail, Detail: joinFirst(problems, ", ") + state}, err
 		}
-		for _, ns := range served {
-			q := Permission{Account: a, Verb: "get", Resource: "secrets", In: ns}
-			if credentials && !slices.Contains(allowed, q) {
-				problems = append(problems, "credentials are on and "+a.String()+" may not "+q.String())
-			}
-		}
-		for _, q := range allowed {
-			if q.Verb != "get" || !credentials || !slices.Contains(served, q.In) {
-				problems = append(problems, a.String()+" may "+q.String())
-			}
-		}
-	}
-	state := map[bool]string{true: "credentials on", false: "credentials off"}[credentials]
-	if len(problems) > 0 {
-		return single(Fail, joinFirst(problems, ", ")+"; "+state)
-	}
-	return single(OK, fmt.Sprintf("can-i get secrets: %s; %s", map[bool]string{true: "yes", false: "no"}[credentials], state))
+		return Result{Status: OK, Detail: "can-i get secrets: " + may + state}, err
+	})
 }
 
 func checkRuntimeCannotGrant(f Facts) []Result {

@@ -3,17 +3,14 @@ package verify
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
-	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
-
-// CapacityCheck is the name of the check of the claims' free space.
-const CapacityCheck = "Claims have free space"
 
 // A claim is low below lowPercent, like in the alert. It is full below fullPercent and an absolute
 // amount, because 1% of a large volume is still terabytes.
@@ -27,12 +24,8 @@ const (
 // perClaim turns a check of one claim into a check of all. The details of an extra claim begin with its name.
 func perClaim(evaluate func(f Facts, name string) []Result) func(Facts) []Result {
 	return func(f Facts) []Result {
-		names := []string{""}
-		if len(f.DaemonSets.Value) > 0 {
-			names = claimNames(f.DaemonSets.Value[0])
-		}
 		var all []Result
-		for _, name := range names {
+		for _, name := range append([]string{""}, slices.Sorted(maps.Keys(f.config().SharedClaim.Extra))...) {
 			for _, r := range evaluate(f, name) {
 				if name != "" {
 					r.Detail = name + ": " + r.Detail
@@ -55,7 +48,7 @@ func claimOn(n nodeview.Node, name string) nodeview.Claim {
 }
 
 func checkClaim(f Facts, name string) []Result {
-	if len(f.DaemonSets.Value) == 0 && len(f.views()) == 0 {
+	if len(f.Configs.Value) == 0 {
 		return single(Skip, "no agent was found that mounts one")
 	}
 	cluster := checkClaimObject(f, name)
@@ -90,46 +83,51 @@ func checkClaimOnNode(n nodeview.Node, name, object string) Result {
 	return Result{Status: OK}
 }
 
-// checkClaimObject checks the PersistentVolumeClaim object.
-func checkClaimObject(f Facts, name string) Result {
-	if len(f.DaemonSets.Value) == 0 {
-		return Result{Status: Skip, Detail: "the agents' DaemonSet could not be read"}
-	}
-	ds := f.DaemonSets.Value[0]
-	volume, path := f.claimVolume(ds, name), nodeview.ClaimPath(f.claimPath(ds), name)
-	read := f.Claims[f.claimObjectName(ds, name)]
-	pvc := read.Value
-	switch {
-	case read.Err != nil:
-		return readFailure("the claim", read.Err)[0]
-	case path == "":
-		return Result{Status: OK, Detail: "none: the kinds that need a claim are disabled"}
-	case volume == nil:
-		return Result{Status: Fail, Detail: fmt.Sprintf("%s/%s mounts no volume at %s", ds.Namespace, ds.Name, path)}
-	case volume.HostPath != nil:
-		return Result{Status: OK, Detail: "no claim: the host path " + volume.HostPath.Path}
-	case volume.PersistentVolumeClaim == nil:
-		return Result{Status: OK, Detail: "no claim: the volume " + volume.Name}
-	case pvc == nil:
-		return Result{Status: Fail, Detail: fmt.Sprintf("%s does not exist in namespace %s", volume.PersistentVolumeClaim.ClaimName, ds.Namespace)}
-	case pvc.Status.Phase != corev1.ClaimBound:
-		return Result{Status: Fail, Detail: fmt.Sprintf("%s is %s, not Bound", pvc.Name, cmp.Or(string(pvc.Status.Phase), "new"))}
-	case pvc.DeletionTimestamp != nil:
-		return Result{Status: Warn, Detail: pvc.Name + " is being deleted: it will be removed once no Pod mounts it"}
-	case !slices.Contains(pvc.Spec.AccessModes, corev1.ReadWriteMany) && ds.Status.DesiredNumberScheduled > 1:
-		return Result{Status: Warn, Detail: fmt.Sprintf("%s is not ReadWriteMany and %d nodes need it", pvc.Name, ds.Status.DesiredNumberScheduled)}
-	}
-	return Result{Status: OK, Detail: pvc.Name}
+// claimObjectName returns the name of a claim's PersistentVolumeClaim, or "".
+func (f Facts) claimObjectName(name string) string {
+	return cmp.Or(f.config().SharedClaim.Extra[name], f.config().SharedClaim.Name)
 }
 
-func mountsClaim(ds appsv1.DaemonSet, name string) bool {
-	return slices.ContainsFunc(ds.Spec.Template.Spec.Volumes, func(v corev1.Volume) bool {
-		return v.PersistentVolumeClaim != nil && v.PersistentVolumeClaim.ClaimName == name
-	})
+// checkClaimObject checks the PersistentVolumeClaim object.
+func checkClaimObject(f Facts, name string) Result {
+	ds, object := f.DaemonSets.Value[0], f.claimObjectName(name)
+	i := slices.IndexFunc(f.Claims.Value, func(c corev1.PersistentVolumeClaim) bool { return c.Name == object })
+	switch {
+	case object == "":
+		return Result{Status: OK, Detail: "none: the kinds that need a claim are disabled"}
+	case f.Claims.Err != nil:
+		return readFailure("the claim", f.Claims.Err)[0]
+	case i < 0:
+		return Result{Status: Fail, Detail: fmt.Sprintf("%s does not exist in namespace %s", object, ds.Namespace)}
+	}
+	switch pvc := f.Claims.Value[i]; {
+	case pvc.Status.Phase != corev1.ClaimBound:
+		// If the provisioner never responds, the only Event is a Normal one.
+		event := cmp.Or(f.lastEvent(pvc.UID, corev1.EventTypeWarning), f.lastEvent(pvc.UID, corev1.EventTypeNormal))
+		return Result{Status: Fail, Detail: withEvent(fmt.Sprintf("%s is %s, not Bound", object, pvc.Status.Phase), event)}
+	case pvc.DeletionTimestamp != nil:
+		return Result{Status: Warn, Detail: object + " is being deleted: it will be removed once no Pod mounts it"}
+	case !slices.Contains(pvc.Spec.AccessModes, corev1.ReadWriteMany) && ds.Status.DesiredNumberScheduled > 1:
+		return Result{Status: Warn, Detail: fmt.Sprintf("%s is not ReadWriteMany and %d nodes need it", object, ds.Status.DesiredNumberScheduled)}
+	}
+	return Result{Status: OK, Detail: object}
+}
+
+// keptMountedBy returns the name of the chart's other DaemonSet that mounts a claim, or "". checkComponents
+// reports whether it is ready.
+func (f Facts) keptMountedBy(name string) string {
+	for _, ds := range f.OtherDaemonSets.Value {
+		for _, v := range ds.Spec.Template.Spec.Volumes {
+			if v.PersistentVolumeClaim != nil && v.PersistentVolumeClaim.ClaimName == f.claimObjectName(name) {
+				return ds.Namespace + "/" + ds.Name
+			}
+		}
+	}
+	return ""
 }
 
 func checkClaimOutlivesAgent(f Facts, name string) []Result {
-	holder, warning := findClaimHolder(f, name)
+	daemonSet := f.keptMountedBy(name)
 	return perNode(f, func(n nodeview.Node) Result {
 		c := claimOn(n, name)
 		var backing string
@@ -143,33 +141,11 @@ func checkClaimOutlivesAgent(f Facts, name string) []Result {
 		default:
 			backing = cmp.Or(c.Filesystem, "the filesystem") + " may be served by a process"
 		}
-		switch {
-		case holder == "":
+		if daemonSet == "" {
 			return Result{Status: Warn, Detail: backing + " and may be unmounted with the agent's Pod (sharedClaim.keepMounted prevents that)"}
-		case warning != "":
-			return Result{Status: Warn, Detail: backing + "; " + warning, Hint: "Check the Pods of that DaemonSet."}
 		}
-		return Result{Status: OK, Detail: backing + " and held by the DaemonSet " + holder}
+		return Result{Status: OK, Detail: backing + " and held by the DaemonSet " + daemonSet}
 	})
-}
-
-// findClaimHolder returns the name of an OnDelete DaemonSet that mounts the claim, or "".
-// warning is set if that DaemonSet is not ready on all nodes.
-func findClaimHolder(f Facts, claimName string) (name, warning string) {
-	for _, ds := range f.DaemonSets.Value {
-		claim := f.claimObjectName(ds, claimName)
-		for _, o := range f.OtherDaemonSets.Value {
-			if claim == "" || o.Namespace != ds.Namespace || o.Spec.UpdateStrategy.Type != "OnDelete" || !mountsClaim(o, claim) {
-				continue
-			}
-			name := o.Namespace + "/" + o.Name
-			if o.Status.NumberReady < ds.Status.DesiredNumberScheduled {
-				return name, fmt.Sprintf("the claim holder %s is ready on %d of %s", name, o.Status.NumberReady, cmdline.Plural(int(ds.Status.DesiredNumberScheduled), "node", "nodes"))
-			}
-			return name, ""
-		}
-	}
-	return "", ""
 }
 
 // checkCapacity has one result for each claim, from the node that sees the least free space.

@@ -3,8 +3,12 @@ package verify
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
+	"k8s.io/apimachinery/pkg/util/version"
+
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
@@ -12,7 +16,7 @@ import (
 // perNode evaluates each agent's view of its node, the document that it serves at /gateway. It
 // skips nodes without a view, which checkEveryNodeQueried reports.
 func perNode(f Facts, evaluate func(nodeview.Node) Result) []Result {
-	if f.Responses.Err != nil || len(f.Responses.Value) == 0 {
+	if len(f.Responses.Value) == 0 {
 		return single(Skip, "no agent was queried")
 	}
 	var all []Result
@@ -59,27 +63,19 @@ func checkKernel(f Facts) []Result {
 }
 
 func checkGatewayEnabled(f Facts) []Result {
-	for _, ds := range f.DaemonSets.Value {
-		if value, isOff := agentDisabled(ds); isOff {
-			return single(Fail, fmt.Sprintf("the DaemonSet %s/%s sets %s=%s", ds.Namespace, ds.Name, EnabledVariable, value))
-		}
+	if !f.config().Gateway.Enabled {
+		return single(Fail, gatewayDisabled)
 	}
-	if f.Responses.Err != nil || len(f.Responses.Value) == 0 {
-		return single(Skip, "no agent was queried")
-	}
-	var all []Result
-	for _, a := range f.Responses.Value {
-		r := Result{Node: a.Node, Status: Skip, Detail: "no response: see \"Every node queried\""}
-		switch {
-		case a.noGateway():
-			r.Status, r.Detail = Fail, oneLine(a.Err)
-		case a.View == nil:
-		case !a.View.Ready:
-			r.Status, r.Detail = Fail, "not ready: "+cmp.Or(a.View.Reason, "the agent gives no reason")
-		default:
-			r.Status, r.Detail = OK, "serving /gateway"
+	all := perNode(f, func(n nodeview.Node) Result {
+		if !n.Ready {
+			return Result{Status: Fail, Detail: "not ready: " + cmp.Or(n.Reason, "the agent gives no reason")}
 		}
-		all = append(all, r)
+		return Result{Status: OK, Detail: "serving /gateway"}
+	})
+	for i, a := range f.Responses.Value {
+		if a.noGateway() {
+			all[i].Status, all[i].Detail = Fail, oneLine(a.Err)
+		}
 	}
 	return all
 }
@@ -113,29 +109,6 @@ func checkLeakedMounts(f Facts) []Result {
 	})
 }
 
-func checkTrees(f Facts) []Result {
-	return perNode(f, func(n nodeview.Node) Result {
-		var problems []string
-		tmpfsTrees := 0
-		for _, p := range n.Pods {
-			switch p.Tree {
-			case "":
-			case "tmpfs":
-				tmpfsTrees++
-			default:
-				problems = append(problems, fmt.Sprintf("the tree of %s is %s", podName(p), p.Tree))
-			}
-		}
-		switch {
-		case len(problems) > 0:
-			return Result{Status: Fail, Detail: joinFirst(problems, ", ")}
-		case tmpfsTrees == 0:
-			return Result{Status: Skip, Detail: "no Pod has a tree"}
-		}
-		return Result{Status: OK, Detail: "tmpfs"}
-	})
-}
-
 func podName(p nodeview.Pod) string {
 	if p.Name == "" {
 		return p.UID
@@ -143,32 +116,105 @@ func podName(p nodeview.Pod) string {
 	return p.Namespace + "/" + p.Name
 }
 
-func checkKubeletRoot(f Facts) []Result {
+// checkNodeReports has one result for each node, with all its problems.
+func checkNodeReports(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
-		if !n.Facts.KubeletFound {
-			return Result{Status: Fail, Detail: n.KubeletDir + " is not kubelet's root directory"}
+		problems := nodeProblems(n)
+		var details, hints []string
+		for _, p := range problems {
+			details, hints = append(details, p.Detail), append(hints, p.Hint)
 		}
-		return Result{Status: OK, Detail: n.KubeletDir}
+		return Result{Status: Worst(problems), Detail: cmp.Or(strings.Join(details, "; "), "none"), Hint: strings.Join(hints, " ")}
 	})
 }
 
-func checkSELinux(f Facts) []Result {
+// nodeProblems returns the problems that leave an agent ready.
+func nodeProblems(n nodeview.Node) (all []Result) {
+	add := func(status Status, detail, hint string) {
+		all = append(all, Result{Status: status, Detail: detail, Hint: hint})
+	}
+	switch s := n.Supervisor; {
+	case s == nil:
+	case !s.Reachable:
+		add(Fail, "the supervisor is unreachable: "+s.Reason, "Buckets and bridges need the supervisor: run `kubectl describe` and `kubectl logs` on its Pod on that node.")
+	case isOlder(s.Version, n.Version):
+		add(Warn, fmt.Sprintf("the supervisor (%s) is older than the agent (%s)", s.Version, n.Version),
+			"Upgrades do not replace the supervisor: delete its Pod, ideally when the node is drained. Its mounts return errors for about a second, and files that are open in them stay broken.")
+	}
+	if n.Facts.Relabels {
+		add(Fail, "the container runtime relabels volumes for SELinux, so the agent refuses all Pods", "Use nodes with SELinux off, or containerd with `enable_selinux = false`, which is its default.")
+	}
+	if n.Facts.GVisorCaches {
+		add(Warn, "gVisor's directory cache keeps revoked mounts open and delays uploads", `Set dcache = "0" under [runsc_config] in the configuration of runsc. New Pods use it.`)
+	}
+	if i := slices.IndexFunc(n.Pods, func(p nodeview.Pod) bool { return p.Tree != "" && p.Tree != "tmpfs" }); i >= 0 {
+		add(Fail, fmt.Sprintf("the tree of %s is %s, not tmpfs", podName(n.Pods[i]), n.Pods[i].Tree), "Check the agent's log on that node, and replace the Pod.")
+	}
+	return all
+}
+
+// isOlder is false if a version is not semantic, as in a development build.
+func isOlder(a, b string) bool {
+	x, errA := version.ParseSemantic(a)
+	y, errB := version.ParseSemantic(b)
+	return errA == nil && errB == nil && x.LessThan(y)
+}
+
+func checkCopyOnWrite(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
+		cow := n.CopyOnWrite
 		switch {
-		case n.Facts.Relabels:
-			return Result{Status: Fail, Detail: "on, and the container runtime relabels volumes"}
-		case n.Facts.SELinux:
-			return Result{Status: OK, Detail: "on, and no container is labelled"}
+		case cow == nil:
+			return Result{Status: Skip, Detail: grant.CopyOnWriteValue + " is off"}
+		case cow.Problem != "":
+			return Result{Status: Fail, Detail: cow.Problem}
 		}
-		return Result{Status: OK, Detail: "off"}
+		r := Result{Status: OK, Detail: fmt.Sprintf("%s of %s reserved", cmdline.FormatBytes(cow.Used), cmdline.FormatBytes(cow.Budget))}
+		if cow.Budget-cow.Used <= cow.Budget/10 {
+			r.Status, r.Hint = Warn, "Revoke copy-on-write mounts on that node, grant smaller sizes, or free space on its disk: docs/tasks/manage-capacity.md."
+		}
+		return r
 	})
 }
 
-func checkGVisorCache(f Facts) []Result {
-	return perNode(f, func(n nodeview.Node) Result {
-		if n.Facts.GVisorCaches {
-			return Result{Status: Warn, Detail: "gVisor runs with its directory cache (dcache) enabled"}
+func checkImageVolumes(f Facts) []Result {
+	switch {
+	case !f.config().Enabled(grant.KindImage):
+		return single(Skip, "the kind image is off")
+	case f.ImageVolumes.Err != nil:
+		return readFailure("a dry run of an image volume", f.ImageVolumes.Err)
+	case !f.ImageVolumes.Value:
+		return single(Fail, "the kind image is on, but the API server does not accept image volumes")
+	}
+	return single(OK, "the API server accepts them")
+}
+
+func checkEveryNodeQueried(f Facts) []Result {
+	if f.Responses.Err != nil {
+		return single(Fail, "the agents could not be queried: "+oneLine(f.Responses.Err))
+	}
+	var all []Result
+	seen := map[string]bool{"": true} // a Pod that is not scheduled has no node
+	for _, a := range f.Responses.Value {
+		seen[a.Node] = true
+		if a.View == nil && !a.noGateway() { // an agent without a gateway has still responded
+			all = append(all, Result{Node: a.Node, Status: Fail, Detail: "could not be queried: " + oneLine(a.Err)})
 		}
-		return Result{Status: OK, Detail: "no container runs with gVisor's directory cache"}
-	})
+	}
+	for _, p := range f.Pods.Value {
+		if node := p.Spec.NodeName; !seen[node] {
+			seen[node] = true
+			all = append(all, Result{
+				Node: node, Status: Fail, Detail: "no agent runs there, and the Pod " + p.Namespace + "/" + p.Name + " needs one",
+				Hint: "Check the agents' DaemonSet, and that agent.nodeSelector, agent.affinity and agent.tolerations include that node.",
+			})
+		}
+	}
+	switch {
+	case len(all) > 0:
+		return all
+	case len(f.Responses.Value) == 0:
+		return single(Fail, "no agent was found")
+	}
+	return single(OK, cmdline.Plural(len(f.Responses.Value), "node", "nodes"))
 }

@@ -14,24 +14,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
-// mountPolicyChecks cover what MountPolicies and RBAC together give to ordinary users.
-func mountPolicyChecks() []Check {
-	return []Check{
-		{
-			Name:     "Policies keep home folders apart",
-			Impact:   "A MountPolicy lets users who are neither named writers nor cluster administrators mount other users' home folders.",
-			Remedy:   "Narrow the rule's source to home/users/$(user), or remove the verb use on that policy from those users.",
-			evaluate: checkHomesApart,
-		},
-		{
-			Name:     "Policy users exec only into own Pods",
-			Impact:   "A user of a MountPolicy may exec into every Pod of a namespace, and so can read its mounts, mount into it and take snapshots of it.",
-			Remedy:   "Limit create on pods/exec to each user's own Pods with resourceNames, or give each user a namespace.",
-			evaluate: checkExecIsPerPod,
-		},
-	}
-}
-
 // subject is a user or a group. A service account is its user.
 type subject struct {
 	name    string
@@ -106,7 +88,7 @@ func (f Facts) ordinaryUses() (all []policyUse) {
 func (f Facts) trustedSubjects() []subject {
 	all := f.subjectsAllowed("", "*", "*", "*", "")
 	if p := f.authorsPolicy(); p != nil {
-		users, groups := TrustedSubjects(p.Annotations)
+		users, groups := policyWriters(p.Annotations)
 		for i, name := range slices.Concat(users, groups) {
 			all = append(all, subject{name, i >= len(users)})
 		}
@@ -120,10 +102,10 @@ func anyIncludes(subjects []subject, other subject) bool {
 
 // checkUses warns about the uses of policies for which describe returns a finding.
 func (f Facts) checkUses(describe func(policyUse) string) []Result {
-	if r := f.skipWithoutController(); r != nil {
-		return r
+	if len(f.controllers()) == 0 && f.Deployments.Err == nil {
+		return single(Skip, "there is no controller")
 	}
-	if err := cmp.Or(f.MountPolicies.Err, f.Bindings.Err, f.Namespaces.Err, f.AdmissionPolicies.Err); err != nil {
+	if err := cmp.Or(f.Deployments.Err, f.MountPolicies.Err, f.Bindings.Err, f.Namespaces.Err, f.AdmissionPolicies.Err); err != nil {
 		return readFailure("who may use the MountPolicies", err)
 	}
 	var findings []string
@@ -140,10 +122,8 @@ func (f Facts) checkUses(describe func(policyUse) string) []Result {
 
 func checkHomesApart(f Facts) []Result {
 	parents := []string{"home/users"}
-	for _, ds := range f.DaemonSets.Value {
-		for _, claim := range claimNames(ds)[1:] {
-			parents = append(parents, claim+"/users", claim+"/home/users")
-		}
+	for claim := range f.config().SharedClaim.Extra {
+		parents = append(parents, claim+"/users", claim+"/home/users")
 	}
 	return f.checkUses(func(use policyUse) string {
 		for _, rule := range use.policy.Spec.Allow {

@@ -12,6 +12,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 )
 
@@ -21,6 +23,7 @@ const (
 	GrantsPolicy            = "grants-policy"
 	AuthorsPolicy           = "authors-policy"
 	LabelsPolicy            = "labels-policy"
+	HoldersPolicy           = "holders-policy"
 	TrustedUsersAnnotation  = "mounts.datalayer.io/trusted-users"
 	TrustedGroupsAnnotation = "mounts.datalayer.io/trusted-groups"
 )
@@ -30,23 +33,23 @@ const EnforceLabel = "pod-security.kubernetes.io/enforce"
 
 // The risk of installing the release in a served namespace, and the fix.
 const (
-	SharedNamespaceRisk = "pods/exec there is root on the node, and create pods is enough to mount the whole claim, " +
+	sharedNamespaceRisk = "pods/exec there is root on the node, and create pods is enough to mount the whole claim, " +
 		"run as the controller's account, join the relay's Service, or pose as the supervisor"
-	SharedNamespaceHint = "Install into a dedicated namespace: docs/tasks/install.md#move-an-existing-claim. " +
+	sharedNamespaceHint = "Install into a dedicated namespace: docs/tasks/install.md#move-an-existing-claim. " +
 		"Until then, give only cluster administrators the right to create Pods, or to exec into them, in this one."
 )
 
-// TrustedSubjects returns the users and groups that a policy with these annotations lets write.
-func TrustedSubjects(annotations map[string]string) (users, groups []string) {
+// policyWriters returns the users and groups that a policy with these annotations lets write.
+func policyWriters(annotations map[string]string) (users, groups []string) {
 	// The chart renders both lists; a policy without them names no writer.
 	_ = json.Unmarshal([]byte(annotations[TrustedUsersAnnotation]), &users)
 	_ = json.Unmarshal([]byte(annotations[TrustedGroupsAnnotation]), &groups)
 	return users, groups
 }
 
-// DescribeWriters describes who may grant under a grants policy with these annotations.
-func DescribeWriters(annotations map[string]string) string {
-	users, groups := TrustedSubjects(annotations)
+// describeWriters describes who may grant under a grants policy with these annotations.
+func describeWriters(annotations map[string]string) string {
+	users, groups := policyWriters(annotations)
 	for _, g := range groups {
 		users = append(users, "group "+g)
 	}
@@ -91,13 +94,27 @@ func (f Facts) guardingPolicy(component, key, namespace string) *admissionv1.Val
 	return nil
 }
 
+// authorsPolicy returns the denying admission policy for PodMounts and MountSnapshots, or nil. That of any release
+// covers all namespaces; the checked release's own is preferred.
+func (f Facts) authorsPolicy() (found *admissionv1.ValidatingAdmissionPolicy) {
+	for i, p := range f.AdmissionPolicies.Value {
+		isOwn := slices.Contains(f.agentNamespaces(), p.Labels[agentclient.ReleaseNamespaceLabel])
+		if p.Labels[agentclient.ComponentLabel] == AuthorsPolicy && (found == nil || isOwn) {
+			found = &f.AdmissionPolicies.Value[i]
+		}
+	}
+	return found
+}
+
 // userLabels returns the keys of the Pod labels that sources of PodMounts may use.
 func (f Facts) userLabels() []string {
 	var keys []string
-	for _, d := range f.Controllers.Value {
+	for _, d := range f.controllers() {
 		for _, c := range d.Spec.Template.Spec.Containers {
-			if list, _ := flagValue(c.Args, "labels"); list != "" && c.Name == agentclient.ControllerContainer {
-				keys = append(keys, strings.Split(list, ",")...)
+			for _, arg := range c.Args {
+				if joined, found := strings.CutPrefix(arg, "--labels="); found && joined != "" {
+					keys = append(keys, strings.Split(joined, ",")...)
+				}
 			}
 		}
 	}
@@ -108,8 +125,8 @@ func checkNamedWriters(f Facts) []Result {
 	switch {
 	case f.AdmissionPolicies.Err != nil:
 		return readFailure("the admission policies", f.AdmissionPolicies.Err)
-	case f.Controllers.Err != nil:
-		return readFailure("the controller's Deployment", f.Controllers.Err)
+	case f.Deployments.Err != nil:
+		return readFailure("the controller's Deployment", f.Deployments.Err)
 	}
 	var all []Result
 	add := func(r Result) {
@@ -117,11 +134,23 @@ func checkNamedWriters(f Facts) []Result {
 			all = append(all, r)
 		}
 	}
+	missing := func(detail string) {
+		add(Result{Status: Fail, Detail: detail, Hint: "Run `helm upgrade` to restore the policy and its binding, then review what was written meanwhile."})
+	}
+	if len(f.controllers()) > 0 && f.authorsPolicy() == nil {
+		missing("no admission policy checks who uses a MountPolicy: anyone who may create PodMounts can use any, in any user's name")
+	}
 	for _, ns := range f.checkedNamespaces() {
+		guardsHolders := slices.ContainsFunc(f.AdmissionPolicies.Value, func(p admissionv1.ValidatingAdmissionPolicy) bool {
+			return p.Labels[agentclient.ComponentLabel] == HoldersPolicy && policyApplies(p, ns)
+		})
+		if c := f.config(); !guardsHolders && (c.Enabled(grant.KindVolume) || c.Enabled(grant.KindImage)) {
+			missing("no admission policy refuses forged holders" + inNamespace(ns))
+		}
 		open := "no admission policy denies grants" + inNamespace(ns) + ": anyone who may patch Pods, or create Pods, Jobs or Deployments, can grant"
 		switch p := f.guardingPolicy(GrantsPolicy, f.Settings.Names.Mounts, ns); {
 		case p != nil:
-			add(Result{Status: OK, Detail: DescribeWriters(p.Annotations)})
+			add(Result{Status: OK, Detail: describeWriters(p.Annotations)})
 		case f.Settings.OpenGrants:
 			add(Result{Status: Warn, Detail: open})
 		default:
@@ -129,10 +158,7 @@ func checkNamedWriters(f Facts) []Result {
 		}
 		for _, key := range f.userLabels() {
 			if f.guardingPolicy(LabelsPolicy, key, ns) == nil {
-				add(Result{
-					Status: Fail, Detail: fmt.Sprintf("sources may use the label %s, and no admission policy guards it%s: any Pod can claim to be any user's", key, inNamespace(ns)),
-					Hint: "Run `node-mounts install` again to restore the policy and its binding, or remove the label from controller.labels.",
-				})
+				missing(fmt.Sprintf("sources may use the label %s, and no admission policy guards it%s: any Pod can claim to be any user's", key, inNamespace(ns)))
 			}
 		}
 	}
@@ -146,7 +172,7 @@ func checkOwnNamespace(f Facts) []Result {
 	}
 	for _, ns := range agentNamespaces {
 		if slices.Contains(f.servedNamespaces(), ns) {
-			return single(Warn, "the agents run in "+ns+", which they serve: "+SharedNamespaceRisk)
+			return single(Warn, "the agents run in "+ns+", which they serve: "+sharedNamespaceRisk)
 		}
 	}
 	return single(OK, strings.Join(agentNamespaces, ", "))
@@ -155,20 +181,14 @@ func checkOwnNamespace(f Facts) []Result {
 // podMountsPermissions returns the permissions with which an account can make the controller write
 // a grant.
 func (f Facts) podMountsPermissions(a Account) []Permission {
-	if len(f.Controllers.Value) == 0 {
+	if len(f.controllers()) == 0 {
 		return nil
 	}
 	namespaces := f.checkedNamespaces()
 	if slices.Contains(namespaces, "") {
 		namespaces = []string{a.Namespace} // a cluster-wide permission shows here too
 	}
-	var all []Permission
-	for _, ns := range namespaces {
-		for _, verb := range []string{"create", "patch", "update"} {
-			all = append(all, Permission{Account: a, Verb: verb, Resource: crdName, In: ns})
-		}
-	}
-	return all
+	return permissionsOf(a, "podmounts."+v1alpha1.GroupVersion.Group, namespaces, "create", "patch", "update")
 }
 
 // trustedAccountsIn describes the service accounts that control grants and whose namespace
@@ -180,7 +200,7 @@ func (f Facts) trustedAccountsIn(in func(namespace string) bool) ([]string, erro
 		if may == "" || !slices.ContainsFunc(f.checkedNamespaces(), func(ns string) bool { return policyApplies(p, ns) }) {
 			continue
 		}
-		users, groups := TrustedSubjects(p.Annotations)
+		users, groups := policyWriters(p.Annotations)
 		for _, user := range users {
 			rest, isAccount := strings.CutPrefix(user, accountPrefix)
 			if ns, name, _ := strings.Cut(rest, ":"); isAccount && in(ns) {
@@ -211,7 +231,7 @@ func checkTrustedAccounts(f Facts) []Result {
 	switch {
 	case len(f.DaemonSets.Value) == 0:
 		return single(Skip, "no agent was found")
-	case f.AdmissionPolicies.Err != nil || f.Controllers.Err != nil:
+	case f.AdmissionPolicies.Err != nil || f.Deployments.Err != nil:
 		return single(Skip, "could not determine who may grant")
 	case f.Accounts.Err != nil:
 		return readFailure("the service accounts of the served namespaces", f.Accounts.Err)

@@ -4,7 +4,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/datalayer/node-mounts/internal/cli/verify"
-	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
@@ -12,16 +11,10 @@ import (
 func withExtraClaim(change func(*nodeview.Claim)) func(*verify.Facts) {
 	return func(f *verify.Facts) {
 		const path = "/mnt/shared-fs.d/shard-2"
-		spec := &f.DaemonSets.Value[0].Spec.Template.Spec
-		volume := verifytest.ClaimVolume("extra")
-		volume.PersistentVolumeClaim.ClaimName = "homes-2"
-		spec.Volumes = append(spec.Volumes, volume)
-		agent := &spec.Containers[0]
-		agent.Env = append(agent.Env, corev1.EnvVar{Name: "DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS", Value: "shard-2"})
-		agent.VolumeMounts = append(agent.VolumeMounts, corev1.VolumeMount{Name: "extra", MountPath: path})
+		config(f).SharedClaim.Extra = map[string]string{"shard-2": "homes-2"}
 		pvc := firstClaim(f).DeepCopy()
 		pvc.Name = "homes-2"
-		f.Claims[pvc.Name] = verify.Fetched[*corev1.PersistentVolumeClaim]{Value: pvc}
+		f.Claims.Value = append(f.Claims.Value, *pvc)
 		for _, a := range f.Responses.Value {
 			claim := a.View.Facts.Claim
 			claim.Name, claim.Path = "shard-2", path
@@ -31,24 +24,22 @@ func withExtraClaim(change func(*nodeview.Claim)) func(*verify.Facts) {
 	}
 }
 
-func firstClaim(f *verify.Facts) *corev1.PersistentVolumeClaim {
-	return f.Claims["datalayer-shared-fs"].Value
-}
+func firstClaim(f *verify.Facts) *corev1.PersistentVolumeClaim { return &f.Claims.Value[0] }
 
 func extraClaimCases() map[string]testCase {
 	added := withExtraClaim(func(*nodeview.Claim) {})
 	byProcess := withExtraClaim(func(c *nodeview.Claim) { c.Backing = nodeview.BackedByProcess })
 	return map[string]testCase{
 		"an extra claim":                {checkClaim, added, verify.OK, "shard-2: homes-2"},
-		"an extra claim does not exist": {checkClaim, all(added, func(f *verify.Facts) { delete(f.Claims, "homes-2") }), verify.Fail, "shard-2: homes-2 does not exist"},
+		"an extra claim does not exist": {checkClaim, all(added, func(f *verify.Facts) { f.Claims.Value = f.Claims.Value[:1] }), verify.Fail, "shard-2: homes-2 does not exist"},
 		"an extra claim hangs": {
 			checkClaim, withExtraClaim(func(c *nodeview.Claim) { c.Responsive = false }), verify.Fail, "shard-2: nfs4 at /mnt/shared-fs.d/shard-2 does not respond",
 		},
 		"an agent lacks an extra claim": {
 			checkClaim, all(added, gatewayOn(func(n *nodeview.Node) { n.Facts.ExtraClaims = nil })), verify.Fail, "shard-2: the agent does not have this claim",
 		},
-		"only the first claim has a holder": {
-			checkClaimOutlivesAgent, all(byProcess, func(f *verify.Facts) { hold(f, 2) }), verify.Warn, "shard-2: nfs4 is served by a process and may be unmounted",
+		"only the first claim is kept mounted": {
+			checkClaimOutlivesAgent, all(byProcess, keepMounted), verify.Warn, "shard-2: nfs4 is served by a process and may be unmounted",
 		},
 	}
 }
@@ -62,7 +53,7 @@ func capacityCases() map[string]testCase {
 			a.View.Facts.Claim.Inodes = nodeview.Capacity{}
 		}
 	}
-	const check = verify.CapacityCheck
+	const check = "Claims have free space"
 	return map[string]testCase{
 		"a tenth is free":                 {check, bytes(1<<30, 10<<30), verify.OK, "1 GiB free (10%), 900000 inodes free (90%)"},
 		"little is free":                  {check, bytes(900<<20, 10<<30), verify.Warn, "900 MiB free (8%)"},

@@ -35,7 +35,7 @@ func startAPI(t *testing.T) testAPI {
 }
 
 // fakeNode plays kubelet, the agent and one container for the Pods of a namespace.
-// Pods, grants and answers are in a real API server; mounts and files are here.
+// Pods, grants and statuses are in a real API server; mounts and files are here.
 type fakeNode struct {
 	t             *testing.T
 	api, stranger kubernetes.Interface
@@ -156,7 +156,7 @@ func (n *fakeNode) kubelet(ctx context.Context, p corev1.Pod) {
 func (n *fakeNode) agent(ctx context.Context, p corev1.Pod) {
 	names := grant.NamesFor("")
 	text, asks := p.Annotations[names.Mounts]
-	if _, answered := p.Annotations[names.Ready]; answered || !asks || n.fault == noImage || n.fault == private || n.fault == mute {
+	if _, hasStatus := p.Annotations[names.Ready]; hasStatus || !asks || n.fault == noImage || n.fault == private || n.fault == mute {
 		return
 	}
 	set := grant.Decode(text)
@@ -209,7 +209,7 @@ func (n *fakeNode) Run(ctx context.Context, _, pod, _ string, command ...string)
 	return n.touch(pod, script, args)
 }
 
-// interrupt tells which step of the probe a script belongs to.
+// interrupt reports which step of the probe a script belongs to.
 func (n *fakeNode) interrupt(script string) {
 	if n.before == nil {
 		return
@@ -252,7 +252,7 @@ func (n *fakeNode) touch(pod, script string, args []string) (string, error) {
 	return text, nil
 }
 
-func failed(says string) error { return &verify.ExitError{Status: 1, Stderr: "sh: " + says} }
+func failed(message string) error { return &verify.ExitError{Status: 1, Stderr: "sh: " + message} }
 
 // table is the mount table of a container.
 func (n *fakeNode) table(pod string) string {

@@ -1,11 +1,9 @@
 package verify
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
-	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -15,14 +13,16 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	authorizationv1 "k8s.io/api/authorization/v1"
 	corev1 "k8s.io/api/core/v1"
-	discoveryv1 "k8s.io/api/discovery/v1"
-	networkingv1 "k8s.io/api/networking/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/tools/pager"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
@@ -31,7 +31,7 @@ import (
 
 // Default names of a deployment.
 const (
-	// EnabledVariable enables the gateway, both in the agent and in the Operator.
+	// EnabledVariable enables the gateway in the Operator.
 	EnabledVariable = "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED"
 
 	DefaultNamespace      = nodeview.DefaultNamespace
@@ -57,38 +57,28 @@ type Cluster struct {
 // stop the others.
 func Gather(ctx context.Context, c Cluster) Facts {
 	f := Facts{Settings: c.Settings, Automount: map[Account]Fetched[*bool]{}, Allowed: map[Permission]Fetched[bool]{}}
-	agentNamespaces, _ := agentclient.Namespaces(ctx, c.API, c.Settings.AgentNamespace) // f.AdmissionPolicies gets the same error
-	f.SearchedNamespaces = agentNamespaces
-	f.DaemonSets = fetched(agentclient.DaemonSets(ctx, c.API, agentNamespaces))
+	f.SearchedNamespaces, _ = agentclient.Namespaces(ctx, c.API, c.Settings.AgentNamespace) // f.AdmissionPolicies gets the same error
+	f.DaemonSets = fetched(agentclient.DaemonSets(ctx, c.API, f.SearchedNamespaces))
+	f.Configs = fetched(agentclient.Configs(f.DaemonSets.Value))
 	f.Responses = fetched(c.Agents.Nodes(ctx))
-	for i, a := range f.Responses.Value {
-		if a.View == nil && a.Err == nil {
-			f.Responses.Value[i].Err = ErrNoGateway
-		}
+	s := &f.Settings
+	s.Names = cmp.Or(s.Names, grant.NamesFor(f.config().Pods.AnnotationPrefix))
+	s.Operator, s.RuntimeAccount = cmp.Or(s.Operator, DefaultOperator), cmp.Or(s.RuntimeAccount, DefaultRuntimeAccount)
+	if s.Companions == nil {
+		s.Companions = []string{client.DefaultCompanion}
 	}
-	f.applyDefaults()
-	c.Settings = f.Settings
-	f.Nodes = fetched(c.nodes(ctx))
-	f.Operators = fetched(c.operators(ctx))
-	f.Pods = fetched(c.pods(ctx, f.checkedNamespaces()))
-	f.Handlers = fetched(c.handlers(ctx))
-	f.NetworkPolicies = fetched(c.networkPolicies(ctx, f.agentNamespaces()))
-	f.APIAddresses = fetched(c.apiAddresses(ctx))
-	f.OtherDaemonSets = fetched(c.otherDaemonSets(ctx, f))
-	f.Claims = c.claims(ctx, f)
-	f.Controllers = fetched(c.deployments(ctx, f.agentNamespaces(), agentclient.ControllerSelector))
-	f.Relays = fetched(c.deployments(ctx, f.agentNamespaces(), agentclient.RelaySelector))
-	f.SnapshotControllers = fetched(c.deployments(ctx, f.agentNamespaces(), agentclient.SnapshotControllerSelector))
+	c.gatherRelease(ctx, &f)
+	f.Operators = list[appsv1.Deployment](ctx, c.API.AppsV1().Deployments, []string{s.OperatorNamespace}, metav1.ListOptions{FieldSelector: "metadata.name=" + s.Operator})
+	f.Pods = list[corev1.Pod](ctx, c.API.CoreV1().Pods, f.checkedNamespaces(), metav1.ListOptions{})
+	f.Pods.Value = slices.DeleteFunc(f.Pods.Value, func(p corev1.Pod) bool { return !f.isGatewayPod(p) })
 	f.AdmissionPolicies = fetched(c.admissionPolicies(ctx))
 	f.Namespaces = fetched(c.namespaces(ctx, f.checkedNamespaces()))
-	if len(f.Controllers.Value) > 0 {
-		f.CRD = fetched(c.crd(ctx, crdName))
-		f.PolicyCRD = fetched(c.crd(ctx, policyCRDName))
-		f.MountPolicies = fetched(c.mountPolicies(ctx))
-		f.Bindings = fetched(c.bindings(ctx, f.checkedNamespaces()))
-		f.Accounts = fetched(c.accounts(ctx, f))
+	f.Bindings = fetched(c.bindings(ctx, f.checkedNamespaces()))
+	if len(f.controllers()) > 0 {
+		f.MountPolicies = fetched(listCustom[v1alpha1.MountPolicy](ctx, c.API, "mountpolicies", []string{""}))
+		f.PodMounts = fetched(listCustom[metav1.PartialObjectMetadata](ctx, c.API, "podmounts", f.checkedNamespaces()))
+		f.Accounts = c.accounts(ctx, f)
 	}
-	f.Holders = c.holderFacts(ctx, f)
 	for _, a := range f.runtimeAccounts() {
 		f.Automount[a] = fetched(c.automount(ctx, a))
 	}
@@ -96,195 +86,91 @@ func Gather(ctx context.Context, c Cluster) Facts {
 	return f
 }
 
+// gatherRelease reads the objects in the agents' namespaces.
+func (c Cluster) gatherRelease(ctx context.Context, f *Facts) {
+	in := f.agentNamespaces()
+	if len(in) == 0 {
+		return
+	}
+	ours := metav1.ListOptions{LabelSelector: agentclient.NameLabel + "=" + agentclient.Name}
+	others := metav1.ListOptions{LabelSelector: ours.LabelSelector + "," + agentclient.ComponentLabel + "!=" + agentclient.Component}
+	f.OtherDaemonSets = list[appsv1.DaemonSet](ctx, c.API.AppsV1().DaemonSets, in, others)
+	f.Deployments = list[appsv1.Deployment](ctx, c.API.AppsV1().Deployments, in, ours)
+	f.ReleasePods = list[corev1.Pod](ctx, c.API.CoreV1().Pods, in, ours).Value
+	f.Events = list[corev1.Event](ctx, c.API.CoreV1().Events, in, metav1.ListOptions{}).Value
+	f.Claims = list[corev1.PersistentVolumeClaim](ctx, c.API.CoreV1().PersistentVolumeClaims, in[:1], metav1.ListOptions{})
+	if f.config().Enabled(grant.KindImage) {
+		f.ImageVolumes = fetched(c.acceptsImageVolumes(ctx, in[0]))
+	}
+}
+
 func fetched[T any](value T, err error) Fetched[T] { return Fetched[T]{value, err} }
 
-func (f Facts) agentNamespaces() []string {
-	var all []string
-	for _, ds := range f.DaemonSets.Value {
-		if !slices.Contains(all, ds.Namespace) {
-			all = append(all, ds.Namespace)
-		}
-	}
-	return all
+// lister is a typed client whose lists have the type L.
+type lister[L any] interface {
+	List(context.Context, metav1.ListOptions) (L, error)
 }
 
-// listPaged lists in pages, to limit the load on the API server of a large cluster.
-func listPaged[T any](ctx context.Context, opts metav1.ListOptions, read func(context.Context, metav1.ListOptions) (runtime.Object, error)) ([]T, error) {
+// list reads the objects of several namespaces. It reads in pages, to limit the load on the API server of a
+// large cluster.
+func list[T any, C lister[L], L runtime.Object](ctx context.Context, api func(string) C, namespaces []string, opts metav1.ListOptions) Fetched[[]T] {
 	var all []T
-	err := pager.New(read).EachListItem(ctx, opts, func(o runtime.Object) error {
-		item, ok := o.(any).(*T)
-		if !ok {
-			return fmt.Errorf("unexpected list item of type %T", o)
-		}
-		all = append(all, *item)
-		return nil
-	})
-	return all, err
-}
-
-func (c Cluster) daemonSets(ctx context.Context, namespace string) ([]appsv1.DaemonSet, error) {
-	return listPaged[appsv1.DaemonSet](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-		return c.API.AppsV1().DaemonSets(namespace).List(ctx, o)
-	})
-}
-
-// otherDaemonSets returns the other DaemonSets in the agents' namespaces. One may be the claim
-// holder.
-func (c Cluster) otherDaemonSets(ctx context.Context, f Facts) ([]appsv1.DaemonSet, error) {
-	var all []appsv1.DaemonSet
-	for _, ns := range f.agentNamespaces() {
-		found, err := c.daemonSets(ctx, ns)
-		if err != nil {
-			return nil, err
-		}
-		for _, ds := range found {
-			if !slices.ContainsFunc(f.DaemonSets.Value, func(a appsv1.DaemonSet) bool { return a.UID == ds.UID }) {
-				all = append(all, ds)
-			}
-		}
-	}
-	return all, nil
-}
-
-func (c Cluster) nodes(ctx context.Context) ([]corev1.Node, error) {
-	return listPaged[corev1.Node](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-		return c.API.CoreV1().Nodes().List(ctx, o)
-	})
-}
-
-func (c Cluster) operators(ctx context.Context) ([]appsv1.Deployment, error) {
-	opts := metav1.ListOptions{FieldSelector: "metadata.name=" + c.Settings.Operator}
-	return listPaged[appsv1.Deployment](ctx, opts, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-		return c.API.AppsV1().Deployments(c.Settings.OperatorNamespace).List(ctx, o)
-	})
-}
-
-func (c Cluster) pods(ctx context.Context, namespaces []string) ([]corev1.Pod, error) {
-	var gateway []corev1.Pod
 	for _, ns := range namespaces {
-		all, err := listPaged[corev1.Pod](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-			return c.API.CoreV1().Pods(ns).List(ctx, o)
+		pages := pager.New(func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) { return api(ns).List(ctx, o) })
+		err := pages.EachListItem(ctx, opts, func(o runtime.Object) error {
+			all = append(all, *any(o).(*T))
+			return nil
 		})
 		if err != nil {
-			return nil, err
-		}
-		for _, p := range all {
-			finished := p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
-			if !finished && !podinfo.IsHolder(&p) && (hasGatewayLabel(p, c.Settings.Names.Label) || findVolume(p, c.Settings.Volume) != nil) {
-				gateway = append(gateway, p)
-			}
+			return Fetched[[]T]{Err: err}
 		}
 	}
-	return gateway, nil
+	return Fetched[[]T]{Value: all}
 }
 
-func (c Cluster) handlers(ctx context.Context) (map[string]string, error) {
-	classes, err := c.API.NodeV1().RuntimeClasses().List(ctx, metav1.ListOptions{})
-	if err != nil {
-		return nil, err
-	}
-	handlers := map[string]string{}
-	for _, class := range classes.Items {
-		handlers[class.Name] = class.Handler
-	}
-	return handlers, nil
-}
-
-func (c Cluster) networkPolicies(ctx context.Context, namespaces []string) ([]networkingv1.NetworkPolicy, error) {
-	var all []networkingv1.NetworkPolicy
+// listCustom reads objects of our API group. There are none if their CRD is not installed.
+func listCustom[T any](ctx context.Context, api kubernetes.Interface, resource string, namespaces []string) (all []T, err error) {
 	for _, ns := range namespaces {
-		found, err := c.API.NetworkingV1().NetworkPolicies(ns).List(ctx, metav1.ListOptions{})
-		if err != nil {
+		result := api.CoreV1().RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String()).NamespaceIfScoped(ns, ns != "").Resource(resource).
+			SetHeader("Accept", runtime.ContentTypeJSON).Do(ctx)
+		if err := result.Error(); apierrors.IsNotFound(err) {
+			return nil, nil
+		} else if err != nil {
 			return nil, err
 		}
-		all = append(all, found.Items...)
-	}
-	return all, nil
-}
-
-// apiAddresses returns the addresses of the kubernetes Service and of its endpoints.
-func (c Cluster) apiAddresses(ctx context.Context) ([]Address, error) {
-	const name = "kubernetes"
-	service, err := c.API.CoreV1().Services(metav1.NamespaceDefault).Get(ctx, name, metav1.GetOptions{})
-	if err != nil {
-		return nil, err
-	}
-	endpointSlices, err := c.API.DiscoveryV1().EndpointSlices(metav1.NamespaceDefault).List(ctx,
-		metav1.ListOptions{LabelSelector: discoveryv1.LabelServiceName + "=" + name})
-	if err != nil {
-		return nil, err
-	}
-	var all []Address
-	add := func(ip string, port int32) {
-		if addr, err := netip.ParseAddr(ip); err == nil {
-			all = append(all, Address{addr, port})
-		}
-	}
-	for _, p := range service.Spec.Ports {
-		add(service.Spec.ClusterIP, p.Port)
-	}
-	for _, s := range endpointSlices.Items {
-		for _, p := range s.Ports {
-			for _, e := range s.Endpoints {
-				for _, ip := range e.Addresses {
-					if p.Port != nil {
-						add(ip, *p.Port)
-					}
-				}
-			}
-		}
-	}
-	if len(all) == 0 {
-		return nil, errors.New("the service default/kubernetes has no address")
-	}
-	return all, nil
-}
-
-// claims reads the claims of the first DaemonSet, which is the one that perClaim checks.
-func (c Cluster) claims(ctx context.Context, f Facts) map[string]Fetched[*corev1.PersistentVolumeClaim] {
-	if len(f.DaemonSets.Value) == 0 {
-		return nil
-	}
-	ds, all := f.DaemonSets.Value[0], map[string]Fetched[*corev1.PersistentVolumeClaim]{}
-	for _, name := range claimNames(ds) {
-		object := f.claimObjectName(ds, name)
-		if object == "" {
-			continue
-		}
-		pvc, err := c.API.CoreV1().PersistentVolumeClaims(ds.Namespace).Get(ctx, object, metav1.GetOptions{})
-		if !notfound.IsConfirmed(err, "persistentvolumeclaims", object) {
-			all[object] = fetched(pvc, err)
-		}
-	}
-	return all
-}
-
-// deployments lists the Deployments that match selector.
-func (c Cluster) deployments(ctx context.Context, namespaces []string, selector string) ([]appsv1.Deployment, error) {
-	var all []appsv1.Deployment
-	for _, ns := range namespaces {
-		found, err := c.API.AppsV1().Deployments(ns).List(ctx, metav1.ListOptions{LabelSelector: selector})
-		if err != nil {
+		text, _ := result.Raw()
+		var page struct{ Items []T }
+		if err := json.Unmarshal(text, &page); err != nil {
 			return nil, err
 		}
-		all = append(all, found.Items...)
+		all = append(all, page.Items...)
 	}
 	return all, nil
 }
 
-func (c Cluster) crd(ctx context.Context, name string) (*metav1.PartialObjectMetadata, error) {
-	const resource = "customresourcedefinitions"
-	result := c.API.CoreV1().RESTClient().Get().AbsPath("/apis/apiextensions.k8s.io/v1", resource, name).Do(ctx)
-	err := result.Error() // more detailed than the error of Raw
-	if notfound.IsConfirmed(err, resource, name) {
-		return nil, nil
+// acceptsImageVolumes creates a PodTemplate in a dry run, which unlike a Pod meets no quota or Pod Security
+// level. A server without the feature drops the volume's source. It then rejects the volume, or before
+// Kubernetes 1.31 makes it an emptyDir.
+func (c Cluster) acceptsImageVolumes(ctx context.Context, namespace string) (bool, error) {
+	const name = "node-mounts-verify"
+	created, err := c.API.CoreV1().PodTemplates(namespace).Create(ctx, &corev1.PodTemplate{
+		ObjectMeta: metav1.ObjectMeta{Name: name},
+		Template: corev1.PodTemplateSpec{Spec: corev1.PodSpec{
+			Containers: []corev1.Container{{Name: name, Image: name}},
+			Volumes:    []corev1.Volume{{Name: name, VolumeSource: corev1.VolumeSource{Image: &corev1.ImageVolumeSource{Reference: name}}}},
+		}},
+	}, metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}})
+	if apierrors.IsInvalid(err) && strings.Contains(err.Error(), "must specify a volume type") {
+		return false, nil
 	}
-	if err != nil {
-		return nil, err
-	}
-	text, _ := result.Raw()
-	var crd metav1.PartialObjectMetadata
-	return &crd, json.Unmarshal(text, &crd)
+	return err == nil && slices.ContainsFunc(created.Template.Spec.Volumes, func(v corev1.Volume) bool { return v.Image != nil }), err
+}
+
+func (f Facts) isGatewayPod(p corev1.Pod) bool {
+	finished := p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
+	volume := f.config().Pods.VolumeName
+	hasVolume := slices.ContainsFunc(p.Spec.Volumes, func(v corev1.Volume) bool { return v.Name == volume })
+	return !finished && !podinfo.IsHolder(&p) && (hasGatewayLabel(p, f.Settings.Names.Label) || hasVolume)
 }
 
 // admissionPolicies returns the chart's policies that have a binding with the Deny action. A
@@ -315,26 +201,62 @@ func exemptsRequests(m *admissionv1.MatchResources) bool {
 }
 
 func (c Cluster) namespaces(ctx context.Context, served []string) ([]corev1.Namespace, error) {
-	all, err := listPaged[corev1.Namespace](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-		return c.API.CoreV1().Namespaces().List(ctx, o)
-	})
-	return slices.DeleteFunc(all, func(n corev1.Namespace) bool { return !slices.Contains(served, "") && !slices.Contains(served, n.Name) }), err
+	all, err := c.API.CoreV1().Namespaces().List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(all.Items, func(n corev1.Namespace) bool { return !slices.Contains(served, "") && !slices.Contains(served, n.Name) }), nil
 }
 
 // accounts returns the service accounts that tenants can run Pods as.
-func (c Cluster) accounts(ctx context.Context, f Facts) ([]Account, error) {
+func (c Cluster) accounts(ctx context.Context, f Facts) Fetched[[]Account] {
+	found := list[corev1.ServiceAccount](ctx, c.API.CoreV1().ServiceAccounts, f.checkedNamespaces(), metav1.ListOptions{})
 	var all []Account
-	for _, ns := range f.checkedNamespaces() {
-		found, err := listPaged[corev1.ServiceAccount](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-			return c.API.CoreV1().ServiceAccounts(ns).List(ctx, o)
-		})
+	for _, a := range found.Value {
+		if f.hasTenants(a.Namespace) {
+			all = append(all, Account{a.Namespace, a.Name})
+		}
+	}
+	return fetched(all, found.Err)
+}
+
+// bindings returns the bindings that apply in some namespaces. An access review cannot list the subjects that have
+// a permission.
+func (c Cluster) bindings(ctx context.Context, namespaces []string) ([]Binding, error) {
+	api := c.API.RbacV1()
+	clusterRoles, err := api.ClusterRoles().List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return nil, err
+	}
+	clusterBindings, err := api.ClusterRoleBindings().List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return nil, err
+	}
+	clusterRules := map[string][]rbacv1.PolicyRule{}
+	for _, role := range clusterRoles.Items {
+		clusterRules[role.Name] = role.Rules
+	}
+	var all []Binding
+	for _, b := range clusterBindings.Items {
+		all = append(all, Binding{ObjectMeta: b.ObjectMeta, Subjects: b.Subjects, Rules: clusterRules[b.RoleRef.Name]})
+	}
+	for _, ns := range namespaces {
+		roles, err := api.Roles(ns).List(ctx, metav1.ListOptions{})
 		if err != nil {
 			return nil, err
 		}
-		for _, a := range found {
-			if f.hasTenants(a.Namespace) {
-				all = append(all, Account{a.Namespace, a.Name})
+		bindings, err := api.RoleBindings(ns).List(ctx, metav1.ListOptions{})
+		if err != nil {
+			return nil, err
+		}
+		for _, b := range bindings.Items {
+			found := Binding{ObjectMeta: b.ObjectMeta, Subjects: b.Subjects}
+			if b.RoleRef.Kind == "ClusterRole" {
+				found.Rules = clusterRules[b.RoleRef.Name]
+			} else if i := slices.IndexFunc(roles.Items, func(r rbacv1.Role) bool { return r.Namespace == b.Namespace && r.Name == b.RoleRef.Name }); i >= 0 {
+				found.Rules = roles.Items[i].Rules
 			}
+			all = append(all, found)
 		}
 	}
 	return all, nil
@@ -347,11 +269,8 @@ func (c Cluster) automount(ctx context.Context, a Account) (*bool, error) {
 		return nil, nil
 	case err != nil:
 		return nil, err
-	case account.AutomountServiceAccountToken == nil:
-		allowed := true
-		return &allowed, nil
 	}
-	return account.AutomountServiceAccountToken, nil
+	return cmp.Or(account.AutomountServiceAccountToken, new(true)), nil
 }
 
 // reviewPermissions fills f.Allowed, with a few requests in parallel.

@@ -3,20 +3,28 @@ package verify_test
 import (
 	"context"
 	"errors"
+	"os"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/wait"
+	"k8s.io/client-go/kubernetes/fake"
+	clienttesting "k8s.io/client-go/testing"
 
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 )
 
-// fakeAgents are agents that answer so.
+// fakeAgents returns fixed responses.
 type fakeAgents struct {
 	responses []verify.AgentResponse
 	err       error
@@ -33,20 +41,14 @@ func testGather(t *testing.T, api testAPI) {
 	_, err := api.admin.AppsV1().DaemonSets(runtimes).Create(t.Context(), &forged, metav1.CreateOptions{})
 	must(t, err)
 	f := verify.Gather(t.Context(), c)
-	expect(t, verify.Evaluate(f), map[string]verify.Status{runtimeGrants: verify.Warn, controller: verify.Skip, relay: verify.Skip, snapshotController: verify.Skip, holders: verify.Skip, homesApart: verify.Skip, execPerPod: verify.Skip})
-	silent := verify.Gather(t.Context(), verify.Cluster{API: api.admin, Agents: fakeAgents{responses: []verify.AgentResponse{{Node: "one"}}}})
-	if found := of(verify.Evaluate(silent), checkGatewayEnabled); verify.Worst(found) != verify.Fail {
-		t.Errorf("an agent that tells nothing, without an error: %+v", found)
-	}
+	rest := map[string]verify.Status{runtimeGrants: verify.Warn, components: verify.Skip, imageVolumes: verify.Skip, homesApart: verify.Skip, execPerPod: verify.Skip}
+	expect(t, verify.Evaluate(f), rest)
 	if len(f.Pods.Value) != 1 || f.Pods.Value[0].Name != "sandbox" {
 		t.Errorf("the Pods are %v", stillThere(f.Pods.Value))
 	}
-	if len(f.APIAddresses.Value) < 2 || f.Handlers.Value["safe"] != "kata-qemu" {
-		t.Errorf("the API server is at %v, the handlers are %v (%v)", f.APIAddresses.Value, f.Handlers.Value, f.Handlers.Err)
-	}
 
 	must(t, verifytest.Allow(t.Context(), api.admin, "secrets", agentAccount.Namespace, agentAccount.Name, "secrets", "get"))
-	rest := map[string]verify.Status{runtimeGrants: verify.Warn, controller: verify.Skip, relay: verify.Skip, snapshotController: verify.Skip, holders: verify.Skip, homesApart: verify.Skip, execPerPod: verify.Skip, checkSecretAccess: verify.Fail}
+	rest[checkSecretAccess] = verify.Fail
 	expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
 
 	must(t, api.admin.RbacV1().RoleBindings(runtimes).Delete(t.Context(), "agent", metav1.DeleteOptions{}))
@@ -61,15 +63,11 @@ func testGather(t *testing.T, api testAPI) {
 	rest[checkClaim] = verify.Warn // in use, by its finalizer
 	expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
 
-	alone := verifytest.ControllerDeployment() // without its CRD
+	alone := verifytest.ControllerDeployment() // without its CRDs, its Pod and its admission policy
 	_, err = api.admin.AppsV1().Deployments(alone.Namespace).Create(t.Context(), &alone, metav1.CreateOptions{})
 	must(t, err)
-	rest[controller], rest[homesApart], rest[execPerPod] = verify.Fail, verify.OK, verify.OK
-	results := verify.Evaluate(verify.Gather(t.Context(), c))
-	expect(t, results, rest)
-	if says := of(results, controller)[0].Detail; !strings.HasPrefix(says, "there is no CRD") {
-		t.Errorf("of a controller without its CRD it says %q", says)
-	}
+	rest[components], rest[writers], rest[homesApart], rest[execPerPod] = verify.Fail, verify.Fail, verify.OK, verify.OK
+	expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
 
 	role, err := api.admin.RbacV1().Roles(runtimes).Get(t.Context(), "runtime", metav1.GetOptions{})
 	must(t, err)
@@ -78,15 +76,43 @@ func testGather(t *testing.T, api testAPI) {
 	must(t, err)
 	_, err = api.admin.CoreV1().ServiceAccounts(runtimes).Create(t.Context(), &corev1.ServiceAccount{ObjectMeta: metav1.ObjectMeta{Name: runtimeAccount.Name}}, metav1.CreateOptions{})
 	must(t, err)
-	rest[trusted], rest[writers] = verify.Warn, verify.Fail
+	rest[trusted] = verify.Warn
 	for _, spec := range []string{
 		`{"validationActions": ["Warn"]}`,
 		`{"validationActions": ["Deny"], "matchResources": {"objectSelector": {"matchLabels": {"a": "b"}}}}`,
 	} {
 		_, err = api.admin.AdmissionregistrationV1().ValidatingAdmissionPolicyBindings().Patch(t.Context(), verify.GrantsPolicy, types.MergePatchType, []byte(`{"spec": `+spec+`}`), metav1.PatchOptions{})
 		must(t, err)
-		expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
+		results := verify.Evaluate(verify.Gather(t.Context(), c))
+		expect(t, results, rest)
+		if !slices.ContainsFunc(results, func(r verify.Result) bool { return strings.HasPrefix(r.Detail, "no admission policy denies grants") }) {
+			t.Errorf("with the binding %s: %+v", spec, of(results, writers))
+		}
 	}
+	createPodMounts(t, api)
+	if found := verify.Gather(t.Context(), c).PodMounts; found.Err != nil || len(found.Value) != 1 || found.Value[0].CreationTimestamp.IsZero() {
+		t.Errorf("the PodMounts are %+v", found)
+	}
+}
+
+// createPodMounts installs the CRD, and creates one object as soon as it is served.
+func createPodMounts(t *testing.T, api testAPI) {
+	t.Helper()
+	post := func(path string, body []byte) error {
+		return api.admin.CoreV1().RESTClient().Post().AbsPath(path).SetHeader("Content-Type", "application/yaml").Body(body).Do(t.Context()).Error()
+	}
+	crd, err := os.ReadFile("../../../charts/node-mounts/files/mounts.datalayer.io_podmounts.yaml")
+	must(t, err)
+	must(t, post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd))
+	const object = `{apiVersion: mounts.datalayer.io/v1alpha1, kind: PodMounts, metadata: {name: home},
+  spec: {pods: {name: sandbox}, mounts: [{kind: files, source: home/users/ada, target: ada}]}}`
+	must(t, wait.PollUntilContextTimeout(t.Context(), 100*time.Millisecond, time.Minute, true, func(context.Context) (bool, error) {
+		err := post("/apis/mounts.datalayer.io/v1alpha1/namespaces/"+runtimes+"/podmounts", []byte(object))
+		if apierrors.IsNotFound(err) {
+			return false, nil
+		}
+		return true, err
+	}))
 }
 
 // testGatherWithLimitedPermissions: an account that may list DaemonSets and nothing else.
@@ -97,7 +123,7 @@ func testGatherWithLimitedPermissions(t *testing.T, api testAPI) {
 		t.Errorf("the DaemonSets: %v", f.DaemonSets.Err)
 	}
 	for what, err := range map[string]error{
-		"nodes": f.Nodes.Err, "pods": f.Pods.Err, "deployments": f.Operators.Err, "classes": f.Handlers.Err, "policies": f.NetworkPolicies.Err, "services": f.APIAddresses.Err, "agents": f.Responses.Err,
+		"pods": f.Pods.Err, "deployments": f.Operators.Err, "claims": f.Claims.Err, "bindings": f.Bindings.Err, "agents": f.Responses.Err,
 	} {
 		if err == nil || !strings.Contains(err.Error(), "forbidden") {
 			t.Errorf("%s: %v", what, err)
@@ -110,7 +136,33 @@ func testGatherWithLimitedPermissions(t *testing.T, api testAPI) {
 	}
 }
 
-// expect fails the test for every row that is not OK, or not what rest says.
+// testImageVolumes gives the dry run to the real server, also as one without the feature would decode it.
+func testImageVolumes(t *testing.T, api testAPI) {
+	ds := verifytest.AgentDaemonSet()
+	ds.Spec.Template.Annotations[agentconfig.Annotation] = "kinds: {image: {enabled: true}}"
+	for name, c := range map[string]struct {
+		change func(*corev1.VolumeSource)
+		want   verify.Status
+	}{
+		"it is kept":            {func(*corev1.VolumeSource) {}, verify.OK},
+		"its source is dropped": {func(v *corev1.VolumeSource) { *v = corev1.VolumeSource{} }, verify.Fail},
+	} {
+		server := fake.NewClientset(&ds)
+		server.PrependReactor("create", "podtemplates", func(action clienttesting.Action) (bool, runtime.Object, error) {
+			create := action.(clienttesting.CreateActionImpl)
+			template := create.Object.(*corev1.PodTemplate)
+			c.change(&template.Template.Spec.Volumes[0].VolumeSource)
+			created, err := api.admin.CoreV1().PodTemplates(agentNamespace).Create(t.Context(), template, create.CreateOptions)
+			return true, created, err
+		})
+		f := verify.Gather(t.Context(), verify.Cluster{API: server, Agents: fakeAgents{}, Settings: verify.Settings{AgentNamespace: agentNamespace}})
+		if found := of(verify.Evaluate(f), imageVolumes); f.ImageVolumes.Err != nil || verify.Worst(found) != c.want {
+			t.Errorf("%s: %+v", name, found)
+		}
+	}
+}
+
+// expect fails the test for every row that is not OK, or differs from rest.
 func expect(t *testing.T, results []verify.Result, rest map[string]verify.Status) {
 	t.Helper()
 	for _, c := range verify.Checks() {

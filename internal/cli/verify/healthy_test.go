@@ -11,6 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 )
 
 const (
@@ -22,39 +23,29 @@ const (
 
 var agentAccount, runtimeAccount = verifytest.AgentAccount(), verifytest.RuntimeAccount()
 
-func settings() verify.Settings {
-	return verify.Settings{
-		Names: grant.NamesFor(""), Volume: volume, Operator: verify.DefaultOperator,
-		RuntimeAccount: verify.DefaultRuntimeAccount, Companions: []string{client.DefaultCompanion},
-		SandboxedRuntimes: []string{"kata"},
-	}
-}
-
 // healthy is a cluster of two nodes with one pooled Pod, as it is right after an
 // installation.
 func healthy() verify.Facts {
+	c := agentconfig.Default()
+	c.SharedClaim.Name, c.Kinds.Image.Enabled = "datalayer-shared-fs", true
 	f := verify.Facts{
-		Settings:   settings(),
+		Settings: verify.Settings{
+			Names: grant.NamesFor(""), Operator: verify.DefaultOperator, RuntimeAccount: verify.DefaultRuntimeAccount, Companions: []string{client.DefaultCompanion},
+		},
 		DaemonSets: verify.Fetched[[]appsv1.DaemonSet]{Value: []appsv1.DaemonSet{verifytest.AgentDaemonSet()}},
+		Configs:    verify.Fetched[[]agentconfig.Config]{Value: []agentconfig.Config{c}},
 		Responses: verify.Fetched[[]verify.AgentResponse]{Value: []verify.AgentResponse{
-			{Node: "one", Pod: "agent-1", Ready: true, View: verifytest.View("one")},
-			{Node: "two", Pod: "agent-2", Ready: true, View: verifytest.View("two")},
+			{Node: "one", View: verifytest.View("one")}, {Node: "two", View: verifytest.View("two")},
 		}},
-		Nodes:        verify.Fetched[[]corev1.Node]{Value: []corev1.Node{verifytest.Node("one"), verifytest.Node("two")}},
-		Operators:    verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.OperatorDeployment()}},
-		Pods:         verify.Fetched[[]corev1.Pod]{Value: []corev1.Pod{verifytest.Sandbox()}},
-		APIAddresses: verify.Fetched[[]verify.Address]{Value: addresses()},
-		Claims: map[string]verify.Fetched[*corev1.PersistentVolumeClaim]{"datalayer-shared-fs": {Value: &corev1.PersistentVolumeClaim{
-			ObjectMeta: metav1.ObjectMeta{Namespace: agentNamespace, Name: "datalayer-shared-fs"},
+		Operators: verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.OperatorDeployment()}},
+		Pods:      verify.Fetched[[]corev1.Pod]{Value: []corev1.Pod{verifytest.Sandbox()}},
+		Claims: verify.Fetched[[]corev1.PersistentVolumeClaim]{Value: []corev1.PersistentVolumeClaim{{
+			ObjectMeta: metav1.ObjectMeta{Namespace: agentNamespace, Name: c.SharedClaim.Name, UID: "claim"},
 			Spec:       corev1.PersistentVolumeClaimSpec{AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteMany}},
 			Status:     corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimBound},
 		}}},
-		Controllers:         verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
-		Relays:              verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
-		SnapshotControllers: verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
-		CRD: verify.Fetched[*metav1.PartialObjectMetadata]{Value: &metav1.PartialObjectMetadata{
-			ObjectMeta: metav1.ObjectMeta{Labels: verifytest.ControllerDeployment().Labels},
-		}},
+		Deployments:       verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
+		ImageVolumes:      verify.Fetched[bool]{Value: true},
 		AdmissionPolicies: verify.Fetched[[]admissionv1.ValidatingAdmissionPolicy]{Value: []admissionv1.ValidatingAdmissionPolicy{verifytest.GrantsPolicy()}},
 		Namespaces:        verify.Fetched[[]corev1.Namespace]{Value: []corev1.Namespace{verifytest.Namespace(runtimes)}},
 		Accounts:          verify.Fetched[[]verify.Account]{Value: []verify.Account{runtimeAccount}},
@@ -74,8 +65,10 @@ func healthy() verify.Facts {
 		may(runtimeAccount, verb, "pods", "status", runtimes, false)(&f)
 		may(runtimeAccount, verb, podMounts, "", runtimes, false)(&f)
 	}
-	enableImages(&f)
-	f.PolicyCRD.Value = f.CRD.Value.DeepCopy()
-	f.AdmissionPolicies.Value = append(f.AdmissionPolicies.Value, authorsPolicy("installer"))
+	f.DaemonSets.Value[0].UID = "agents"
+	f.AdmissionPolicies.Value = append(f.AdmissionPolicies.Value, verifytest.Policy(verify.HoldersPolicy, "", ""), authorsPolicy("installer"))
 	return f
 }
+
+// config returns the agents' configuration, for a test to change.
+func config(f *verify.Facts) *agentconfig.Config { return &f.Configs.Value[0] }

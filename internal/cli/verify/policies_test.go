@@ -23,7 +23,7 @@ func authorsPolicy(writer string) admissionv1.ValidatingAdmissionPolicy {
 func binds(kind, name, namespace, verb, group, resource string, names ...string) func(*verify.Facts) {
 	return func(f *verify.Facts) {
 		f.Bindings.Value = append(f.Bindings.Value, verify.Binding{
-			Namespace: namespace, Subjects: []rbacv1.Subject{{Kind: kind, Name: name}},
+			ObjectMeta: metav1.ObjectMeta{Namespace: namespace}, Subjects: []rbacv1.Subject{{Kind: kind, Name: name}},
 			Rules: []rbacv1.PolicyRule{{Verbs: []string{verb}, APIGroups: []string{group}, Resources: []string{resource}, ResourceNames: names}},
 		})
 	}
@@ -40,13 +40,6 @@ func adaUses(kind string, source v1alpha1.Pattern) func(*verify.Facts) {
 }
 
 func mountPolicyCases() map[string]testCase {
-	with := func(changes ...func(*verify.Facts)) func(*verify.Facts) {
-		return func(f *verify.Facts) {
-			for _, change := range changes {
-				change(f)
-			}
-		}
-	}
 	wide, own := adaUses("files", "**"), adaUses("files", "home/users/$(user)/**")
 	unselected := func(f *verify.Facts) {
 		f.MountPolicies.Value[0].Spec.NamespaceSelector.MatchLabels = map[string]string{"team": "blue"}
@@ -54,28 +47,22 @@ func mountPolicyCases() map[string]testCase {
 	namesAda := func(f *verify.Facts) {
 		f.AdmissionPolicies.Value[len(f.AdmissionPolicies.Value)-1] = authorsPolicy("ada")
 	}
-	expectsDefault := func(f *verify.Facts) {
-		f.Controllers.Value[0].Spec.Template.Spec.Containers[0].Args = []string{"--default-policy=true"}
-	}
 	cases := map[string]testCase{
-		"no CRD of policies":           {controller, func(f *verify.Facts) { f.PolicyCRD.Value = nil }, verify.Fail, "no CRD mountpolicies"},
-		"authors are not checked":      {controller, noPolicies, verify.Fail, "no admission policy"},
-		"no default policy":            {controller, expectsDefault, verify.Warn, "no MountPolicy default"},
-		"policies without controller":  {homesApart, noController, verify.Skip, "is off"},
+		"policies without controller":  {homesApart, noController, verify.Skip, "no controller"},
 		"roles that cannot be read":    {homesApart, func(f *verify.Facts) { f.Bindings.Err = errForbidden }, verify.Fail, "forbidden"},
 		"one's own home":               {homesApart, own, verify.OK, "yes"},
 		"a sibling of the homes":       {homesApart, adaUses("files", "home/users-2/**"), verify.OK, "yes"},
 		"every repository":             {homesApart, adaUses("git", "**"), verify.OK, "yes"},
 		"all homes, read-only":         {homesApart, adaUses("shared-folder", "**"), verify.Warn, "allows **"},
-		"all homes, elsewhere":         {homesApart, with(wide, unselected), verify.OK, "yes"},
-		"all homes for a writer":       {homesApart, with(wide, namesAda), verify.OK, "yes"},
-		"all homes for an admin":       {homesApart, with(wide, binds("User", "ada", "", "*", "*", "*")), verify.OK, "yes"},
-		"all verbs in a namespace":     {homesApart, with(wide, binds("Group", "leads", runtimes, "*", "*", "*")), verify.Warn, "group leads may use"},
-		"exec into one Pod":            {execPerPod, with(own, binds("User", "ada", runtimes, "create", "", "pods/exec", "adas")), verify.OK, "yes"},
-		"exec into all Pods":           {execPerPod, with(own, binds("User", "ada", runtimes, "create", "", "pods/exec")), verify.Warn, "ada may use a policy and exec"},
-		"exec for all users":           {execPerPod, with(own, binds("Group", "system:authenticated", "", "*", "", "*")), verify.Warn, "ada may"},
-		"exec in another namespace":    {execPerPod, with(own, binds("User", "ada", "other", "create", "", "pods/exec")), verify.OK, "yes"},
-		"exec without use of a policy": {execPerPod, with(own, binds("User", "bob", runtimes, "create", "", "pods/exec")), verify.OK, "yes"},
+		"all homes, elsewhere":         {homesApart, all(wide, unselected), verify.OK, "yes"},
+		"all homes for a writer":       {homesApart, all(wide, namesAda), verify.OK, "yes"},
+		"all homes for an admin":       {homesApart, all(wide, binds("User", "ada", "", "*", "*", "*")), verify.OK, "yes"},
+		"all verbs in a namespace":     {homesApart, all(wide, binds("Group", "leads", runtimes, "*", "*", "*")), verify.Warn, "group leads may use"},
+		"exec into one Pod":            {execPerPod, all(own, binds("User", "ada", runtimes, "create", "", "pods/exec", "adas")), verify.OK, "yes"},
+		"exec into all Pods":           {execPerPod, all(own, binds("User", "ada", runtimes, "create", "", "pods/exec")), verify.Warn, "ada may use a policy and exec"},
+		"exec for all users":           {execPerPod, all(own, binds("Group", "system:authenticated", "", "*", "", "*")), verify.Warn, "ada may"},
+		"exec in another namespace":    {execPerPod, all(own, binds("User", "ada", "other", "create", "", "pods/exec")), verify.OK, "yes"},
+		"exec without use of a policy": {execPerPod, all(own, binds("User", "bob", runtimes, "create", "", "pods/exec")), verify.OK, "yes"},
 	}
 	for _, source := range []v1alpha1.Pattern{"**", "*", "home", "home/**", "home/*", "home/users", "/home/users/", "home/users/*", "home/users/a*", "*/users/*/notes"} {
 		cases["a rule for "+string(source)] = testCase{homesApart, adaUses("files", source), verify.Warn, "ada may use the policy team in " + runtimes}

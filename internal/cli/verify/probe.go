@@ -16,6 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
@@ -57,16 +58,14 @@ type Probe struct {
 // NewProbe returns a Probe configured for the cluster. It uses the agent's image, which the nodes
 // already have. The caller must set API, Exec and StepTimeout.
 func NewProbe(f Facts) Probe {
-	p := Probe{Names: f.Settings.Names, Volume: f.Settings.Volume, Namespace: f.checkedNamespaces()[0], MountPath: grant.DefaultMountPath}
-	if p.Namespace == "" {
-		p.Namespace = corev1.NamespaceDefault
-	}
-	for _, d := range f.views() {
-		p.MountPath = cmp.Or(d.MountPath, p.MountPath)
-	}
+	pods := f.config().Pods
+	p := Probe{Names: f.Settings.Names, Volume: pods.VolumeName, MountPath: pods.MountPath, Namespace: cmp.Or(f.checkedNamespaces()[0], corev1.NamespaceDefault)}
 	for _, ds := range f.DaemonSets.Value {
-		c := agentContainer(ds)
-		p.Image, p.PullPolicy = c.Image, c.ImagePullPolicy
+		for _, c := range ds.Spec.Template.Spec.Containers {
+			if c.Name == agentclient.Container {
+				p.Image, p.PullPolicy = c.Image, c.ImagePullPolicy
+			}
+		}
 	}
 	return p
 }
@@ -92,7 +91,7 @@ type step struct {
 func steps() []step {
 	return []step{
 		{"a Pod runs", "Check `kubectl describe pod` and the node's events; verify --probe-image selects another image.", runPod},
-		{"a directory is granted", "Check `node-mounts explain CODE` and the agent's log on that node. If the admission policy denies the grant, run verify as the user who installed, or as one of admission.grants.writers.", grantDirectory},
+		{"a directory is granted", "Check `node-mounts explain CODE` and the agent's log on that node. If the admission policy denies the grant, run verify as a cluster administrator, or as one of admission.grants.writers.", grantDirectory},
 		{"a file is written and read", "The claim is not writable for the sandbox's user: check its export options and the directory's owner.", writeFile},
 		{"nosuid, nodev, owner", "Compare the agent's version with the CLI's.", checkFlags},
 		{"a read-only grant refuses a write", "Compare the agent's version with the CLI's.", checkReadOnly},
@@ -114,24 +113,15 @@ func ProbeSteps() []string {
 // CanProbe returns an error if the facts show that probing the node cannot work, so that no Pod is
 // created in vain. Facts that could not be read do not prevent a probe.
 func CanProbe(f Facts, node string) error {
-	if f.Nodes.Err == nil {
-		var known []string
-		for _, n := range f.Nodes.Value {
-			known = append(known, n.Name)
+	if known := ProbeNodes(f); f.Responses.Err == nil && !slices.Contains(known, node) {
+		hint := "`node-mounts status --nodes` lists the agents"
+		if near := cmdline.Nearest(node, known, 2); near != "" {
+			hint = fmt.Sprintf("did you mean %q?", near)
 		}
-		if !slices.Contains(known, node) {
-			err := fmt.Errorf("there is no node %q", node)
-			if near := cmdline.Nearest(node, known, 2); near != "" {
-				return cmdline.WithHint(err, fmt.Sprintf("did you mean %q?", near))
-			}
-			return cmdline.WithHint(err, "`kubectl get nodes` lists them")
-		}
+		return cmdline.WithHint(fmt.Errorf("there is no agent on a node %q", node), hint)
 	}
-	if f.Responses.Err == nil && !slices.Contains(ProbeNodes(f), node) {
-		return cmdline.WithHint(fmt.Errorf("node %q has no agent to mount a grant", node), "`node-mounts status --nodes` shows why a node has none")
-	}
-	if sets := f.DaemonSets.Value; len(sets) > 0 && f.claimPath(sets[0]) == "" {
-		return cmdline.WithHint(errors.New("the probe grants a directory of the shared claim, and there is none"), "test with a grant of an enabled kind instead, or set a claim: `node-mounts install --claim NAME`")
+	if len(f.Configs.Value) > 0 && f.config().SharedClaim.Name == "" {
+		return cmdline.WithHint(errors.New("the probe grants a directory of the shared claim, and there is none"), "test with a grant of an enabled kind instead, or set the Helm value sharedClaim.name")
 	}
 	return nil
 }

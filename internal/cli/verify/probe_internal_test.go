@@ -14,11 +14,11 @@ import (
 	clienttesting "k8s.io/client-go/testing"
 )
 
-// A load balancer without a backend answers 404 too, and client-go takes it for
+// A load balancer without a backend responds with 404 too, and client-go takes it for
 // NotFound: it is no word that the Pod has gone.
 func TestAProxysNotFoundDoesNotMeanThePodWasDeleted(t *testing.T) {
 	pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "ns", Name: "probe", UID: "u"}}
-	for said, test := range map[string]struct {
+	for source, test := range map[string]struct {
 		err  error
 		gone bool
 	}{
@@ -31,12 +31,12 @@ func TestAProxysNotFoundDoesNotMeanThePodWasDeleted(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 2*probeInterval)
 		err := np.waitForRunning(ctx, 0)
 		if deleted := err != nil && strings.Contains(err.Error(), "was deleted"); deleted != test.gone {
-			t.Errorf("404 %s: waiting for it: %v", said, err)
+			t.Errorf("404 %s: waiting for it: %v", source, err)
 		}
 		client.PrependReactor("delete", "pods", func(clienttesting.Action) (bool, runtime.Object, error) { return true, nil, nil })
 		_, err = deletePod(ctx, np)
 		if (err == nil) != test.gone {
-			t.Errorf("404 %s: deleting it: %v", said, err)
+			t.Errorf("404 %s: deleting it: %v", source, err)
 		}
 		cancel()
 	}

@@ -140,28 +140,13 @@ func permanentStartError(p *corev1.Pod) error {
 		w := s.State.Waiting
 		switch {
 		case w == nil:
-		case IsPrivateMountError(w.Message):
-			return cmdline.WithHint(fmt.Errorf("the Pod is not running: %s", waitingReason(p)), SharedMountsHint)
-		case isPermanentImageError(w.Reason):
+		case isPrivateMountError(w.Message):
+			return cmdline.WithHint(fmt.Errorf("the Pod is not running: %s", waitingReason(p)), sharedMountsHint)
+		case w.Reason == "ErrImageNeverPull", w.Reason == "InvalidImageName":
 			return fmt.Errorf("the Pod is not running: %s", waitingReason(p))
 		}
 	}
 	return nil
-}
-
-// waitingReason describes why a Pod is not running yet.
-func waitingReason(p *corev1.Pod) string {
-	for _, s := range p.Status.ContainerStatuses {
-		if s.State.Waiting != nil {
-			return strings.TrimSuffix(s.State.Waiting.Reason+": "+s.State.Waiting.Message, ": ")
-		}
-	}
-	for _, c := range p.Status.Conditions {
-		if c.Status == corev1.ConditionFalse && c.Message != "" {
-			return c.Message
-		}
-	}
-	return "its phase is " + cmp.Or(string(p.Status.Phase), "unknown")
 }
 
 func grantDirectory(ctx context.Context, np *nodeProbe) (string, error) {

@@ -25,7 +25,7 @@ type fault string
 
 const (
 	none            fault = ""
-	mute            fault = "the agent does not answer"
+	mute            fault = "the agent reports no status"
 	private         fault = "the node's mounts are private"
 	noImage         fault = "the image cannot be fetched"
 	refuses         fault = "the agent refuses the grant"
@@ -52,6 +52,7 @@ func TestOnARealAPIServer(t *testing.T) {
 		"a probe that times out reports the Pod's last status":   testProbeOfPendingPod,
 		"a Pod that can never run is not waited for":             testProbeFailsFast,
 		"Gather reads the cluster's objects":                     testGather,
+		"a dry run shows whether there are image volumes":        testImageVolumes,
 		"a forbidden read does not affect the other facts":       testGatherWithLimitedPermissions,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, api) })
@@ -63,7 +64,7 @@ func testProbeFindsFaults(t *testing.T, api testAPI) {
 	for f, want := range map[fault]struct {
 		step   int // of the failure; -1: none
 		status verify.Status
-		says   string
+		detail string
 	}{
 		none:            {-1, verify.OK, ""},
 		noImage:         {0, verify.Fail, "ImagePullBackOff: no such image"},
@@ -98,8 +99,8 @@ func testProbeFindsFaults(t *testing.T, api testAPI) {
 				if r.Status != expected || r.Check != steps[i] || r.Node != "worker" {
 					t.Errorf("%+v, want %s", r, expected)
 				}
-				if i == want.step && (!strings.Contains(r.Detail, want.says) || r.Hint == "") {
-					t.Errorf("%+v does not say %q, or not what to do", r, want.says)
+				if i == want.step && (!strings.Contains(r.Detail, want.detail) || r.Hint == "") {
+					t.Errorf("%+v lacks %q or a hint", r, want.detail)
 				}
 			}
 			n.left(f != stuck)
@@ -133,7 +134,7 @@ func testProbeCleansUp(t *testing.T, api testAPI) {
 				}
 			}
 			if len(message) < i+1 || message[len(message)-1] != verify.ProbeSteps()[7] {
-				t.Errorf("told of %q", message)
+				t.Errorf("reported %q", message)
 			}
 			if last := results[len(results)-1]; last.Status != verify.OK {
 				t.Errorf("%+v", last)
@@ -159,7 +160,7 @@ func testProbeWithoutPermission(t *testing.T, api testAPI) {
 // A client that may ask once a second is refused its next question where the time is
 // over before it may be asked.
 func testProbeOfPendingPod(t *testing.T, api testAPI) {
-	for f, says := range map[fault]string{noImage: "ImagePullBackOff: no such image", mute: "no answer"} {
+	for f, detail := range map[fault]string{noImage: "ImagePullBackOff: no such image", mute: "no status"} {
 		t.Run(string(f), func(t *testing.T) {
 			t.Parallel()
 			n := newFakeNode(t, api, f)
@@ -171,8 +172,8 @@ func testProbeOfPendingPod(t *testing.T, api testAPI) {
 				if strings.Contains(r.Detail, "rate limiter") {
 					t.Errorf("%+v", r)
 				}
-				if r.Status == verify.Fail && f == noImage && !strings.Contains(r.Detail, says) {
-					t.Errorf("no %q in %+v", says, r)
+				if r.Status == verify.Fail && f == noImage && !strings.Contains(r.Detail, detail) {
+					t.Errorf("no %q in %+v", detail, r)
 				}
 			}
 		})
@@ -181,13 +182,9 @@ func testProbeOfPendingPod(t *testing.T, api testAPI) {
 
 func testProbeFailsFast(t *testing.T, api testAPI) {
 	n := newFakeNode(t, api, private)
-	start := time.Now()
-	r := n.probe(time.Minute).Run(t.Context(), []string{"worker"})[0]
+	r := n.probe(time.Hour).Run(t.Context(), []string{"worker"})[0]
 	if r.Status != verify.Fail || !strings.Contains(r.Detail, "not a shared or slave mount") || !strings.Contains(r.Hint, "make-rshared") {
 		t.Errorf("%+v", r)
-	}
-	if elapsed := time.Since(start); elapsed > 30*time.Second {
-		t.Errorf("it was waited for: %s", elapsed)
 	}
 	n.left(true)
 }
@@ -225,7 +222,7 @@ func TestTheProbeScriptsWorkInARealShell(t *testing.T) {
 
 func TestTheProbeUsesTheAgentsConfiguration(t *testing.T) {
 	f := healthy()
-	f.Responses.Value[0].View.MountPath = "/data"
+	config(&f).Pods.MountPath = "/data"
 	p := verify.NewProbe(f)
 	if p.Namespace != runtimes || p.Image != "example.org/node-mounts:v1.2.3" || p.MountPath != "/data" || p.Volume != volume || p.Names != grant.NamesFor("") {
 		t.Errorf("%+v", p)
@@ -233,9 +230,7 @@ func TestTheProbeUsesTheAgentsConfiguration(t *testing.T) {
 	if nodes := verify.ProbeNodes(f); !slices.Equal(nodes, []string{"one", "two"}) {
 		t.Errorf("%v", nodes)
 	}
-	for i := range f.Responses.Value {
-		f.Responses.Value[i].View.Namespaces = nil
-	}
+	serves("*")(&f)
 	if p := verify.NewProbe(f); p.Namespace != metav1.NamespaceDefault {
 		t.Errorf("agents that serve all: %q", p.Namespace)
 	}
@@ -244,8 +239,8 @@ func TestTheProbeUsesTheAgentsConfiguration(t *testing.T) {
 func TestANodeThatCannotBeProbedIsRejectedBeforeAPodIsCreated(t *testing.T) {
 	f := healthy()
 	f.Responses.Value = f.Responses.Value[:1]
-	for node, says := range map[string]string{"one": "", "onee": `there is no node "onee"`, "two": "has no agent"} {
-		if err := verify.CanProbe(f, node); (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
+	for node, message := range map[string]string{"one": "", "onee": `no agent on a node "onee"`, "two": "no agent"} {
+		if err := verify.CanProbe(f, node); (err == nil) != (message == "") || err != nil && !strings.Contains(err.Error(), message) {
 			t.Errorf("%s: %v", node, err)
 		}
 	}
@@ -254,7 +249,7 @@ func TestANodeThatCannotBeProbedIsRejectedBeforeAPodIsCreated(t *testing.T) {
 		t.Errorf("without a claim: %v", err)
 	}
 	f = healthy()
-	f.Nodes.Err, f.Responses.Err = os.ErrPermission, os.ErrPermission
+	f.Responses.Err = os.ErrPermission
 	if err := verify.CanProbe(f, "onee"); err != nil {
 		t.Errorf("where nothing is known: %v", err)
 	}

@@ -1,6 +1,9 @@
 package verify_test
 
 import (
+	"slices"
+
+	admissionv1 "k8s.io/api/admissionregistration/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
@@ -16,20 +19,24 @@ const (
 
 func noPolicies(f *verify.Facts) { f.AdmissionPolicies.Value = nil }
 
-func noController(f *verify.Facts) { f.Controllers.Value, f.Accounts.Value = nil, nil }
+func noController(f *verify.Facts) { f.Deployments.Value, f.Accounts.Value = nil, nil }
 
-// serves sets the namespaces that the agents report; none is all.
 func serves(namespaces ...string) func(*verify.Facts) {
+	return func(f *verify.Facts) { config(f).Namespaces = namespaces }
+}
+
+// without removes one of the admission policies.
+func without(component string) func(*verify.Facts) {
 	return func(f *verify.Facts) {
-		for _, a := range f.Responses.Value {
-			a.View.Namespaces = namespaces
-		}
+		f.AdmissionPolicies.Value = slices.DeleteFunc(f.AdmissionPolicies.Value, func(p admissionv1.ValidatingAdmissionPolicy) bool { return p.Name == component })
 	}
 }
 
 func servesAll(f *verify.Facts) {
-	serves()(f)
-	f.AdmissionPolicies.Value[0].Spec.MatchConstraints.NamespaceSelector = &metav1.LabelSelector{}
+	serves("*")(f)
+	for _, p := range f.AdmissionPolicies.Value {
+		p.Spec.MatchConstraints.NamespaceSelector = &metav1.LabelSelector{}
+	}
 }
 
 // trusts makes a user or group the only one in a list of the grants policy.
@@ -38,7 +45,7 @@ func trusts(annotation, name string) func(*verify.Facts) {
 }
 
 func usesLabel(f *verify.Facts) {
-	f.Controllers.Value[0].Spec.Template.Spec.Containers[0].Args = []string{"--labels=" + userLabel}
+	f.Deployments.Value[0].Spec.Template.Spec.Containers[0].Args = []string{"--labels=" + userLabel}
 }
 
 func guardsLabel(key string) func(*verify.Facts) {
@@ -54,13 +61,15 @@ func writerCases() map[string]testCase {
 		"no policy":                         {writers, noPolicies, verify.Fail, open + "namespace " + runtimes},
 		"no policy and no controller":       {writers, all(noPolicies, noController), verify.Fail, open},
 		"a policy and no controller":        {writers, all(noController, trusts(verify.TrustedUsersAnnotation, "ada")), verify.OK, "ada, cluster administrators"},
-		"no policy, on purpose":             {writers, all(noPolicies, onPurpose), verify.Warn, open},
+		"no policy, on purpose":             {writers, all(without(verify.GrantsPolicy), onPurpose), verify.Warn, open},
+		"authors are not checked":           {writers, without(verify.AuthorsPolicy), verify.Fail, "who uses a MountPolicy"},
+		"a holder can be forged":            {writers, without(verify.HoldersPolicy), verify.Fail, "forged holders in namespace " + runtimes},
 		"a namespace that the policy omits": {writers, serves(runtimes, "team"), verify.Fail, open + "namespace team"},
-		"all namespaces, a policy for one":  {writers, serves(), verify.Fail, open + "any namespace"},
+		"all namespaces, a policy for one":  {writers, serves("*"), verify.Fail, open + "any namespace"},
 		"all namespaces, a policy for all":  {writers, servesAll, verify.OK, "controller"},
 		"a policy for another prefix":       {writers, func(f *verify.Facts) { f.Settings.Names = grant.NamesFor("example.org") }, verify.Fail, open},
 		"policies that cannot be read":      {writers, func(f *verify.Facts) { f.AdmissionPolicies.Err = errForbidden }, verify.Fail, "forbidden"},
-		"a controller that cannot be read":  {writers, func(f *verify.Facts) { f.Controllers.Err = errForbidden }, verify.Fail, "forbidden"},
+		"a controller that cannot be read":  {writers, func(f *verify.Facts) { f.Deployments.Err = errForbidden }, verify.Fail, "forbidden"},
 		"a user label without a guard":      {writers, usesLabel, verify.Fail, "the label " + userLabel},
 		"a user label, and open grants":     {writers, all(usesLabel, noPolicies, onPurpose), verify.Fail, "the label " + userLabel},
 		"a guard of another label":          {writers, all(usesLabel, guardsLabel("other")), verify.Fail, "the label " + userLabel},
@@ -96,5 +105,41 @@ func tenantCases() map[string]testCase {
 		"a second namespace without one":    {checkPodSecurity, all(serves(runtimes, "team"), namespace("team")), verify.Warn, "in team:"},
 		"all served, the release's exempt":  {checkPodSecurity, all(servesAll, namespace(agentNamespace)), verify.OK, "baseline"},
 		"namespaces that cannot be listed":  {checkPodSecurity, func(f *verify.Facts) { f.Namespaces = verify.Fetched[[]corev1.Namespace]{Err: errForbidden} }, verify.Fail, "forbidden"},
+	}
+}
+
+// In healthy, all objects have the same creation time.
+func ageCases() map[string]testCase {
+	later := metav1.Unix(1, 0)
+	newPolicies := func(f *verify.Facts) {
+		for i := range f.AdmissionPolicies.Value {
+			f.AdmissionPolicies.Value[i].CreationTimestamp = later
+		}
+	}
+	servedLater := func(namespace string) func(*verify.Facts) {
+		return func(f *verify.Facts) {
+			f.Bindings.Value = []verify.Binding{{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: f.DaemonSets.Value[0].Name, CreationTimestamp: later}}}
+		}
+	}
+	granted := func(f *verify.Facts) {
+		f.Pods.Value[0].Annotations = map[string]string{f.Settings.Names.Mounts: `{"mounts": [{"source": "home/users/ada", "target": "ada"}]}`}
+	}
+	newPod := func(f *verify.Facts) { f.Pods.Value[0].CreationTimestamp = metav1.Unix(2, 0) }
+	labelled := all(usesLabel, guardsLabel(userLabel), func(f *verify.Facts) { f.Pods.Value[0].Labels[userLabel] = "ada" })
+	object := func(f *verify.Facts) {
+		f.PodMounts.Value = []metav1.PartialObjectMetadata{{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: "old"}}}
+	}
+	const oldGrant = "the grant of the Pod " + runtimes + "/sandbox"
+	return map[string]testCase{
+		"an old Pod without a grant":            {predates, newPolicies, verify.OK, "none"},
+		"an old Pod with a grant":               {predates, all(granted, newPolicies), verify.Warn, oldGrant},
+		"a new Pod with a grant":                {predates, all(granted, newPolicies, servedLater(runtimes), newPod), verify.OK, "none"},
+		"a namespace that was added later":      {predates, all(granted, servedLater(runtimes)), verify.Warn, oldGrant},
+		"all namespaces were added later":       {predates, all(granted, servedLater("")), verify.Warn, oldGrant},
+		"another namespace was added later":     {predates, all(granted, servedLater("team")), verify.OK, "none"},
+		"an old Pod with a user label":          {predates, all(labelled, newPolicies), verify.Warn, "the label " + userLabel},
+		"an old PodMounts":                      {predates, all(object, newPolicies), verify.Warn, "the PodMounts " + runtimes + "/old"},
+		"a PodMounts from before it was served": {predates, all(object, servedLater(runtimes)), verify.OK, "none"},
+		"PodMounts that cannot be listed":       {predates, func(f *verify.Facts) { f.PodMounts.Err = errForbidden }, verify.Fail, "forbidden"},
 	}
 }

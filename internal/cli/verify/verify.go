@@ -4,14 +4,11 @@
 package verify
 
 import (
-	"errors"
+	"slices"
 	"strings"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
-
-// ErrFailed means that at least one check failed.
-var ErrFailed = cmdline.CheckFailed(errors.New("a check failed"), "")
 
 // Status is the outcome of a check.
 type Status string
@@ -32,6 +29,8 @@ type Result struct {
 	Status Status `json:"status"`
 	Detail string `json:"detail"`         // the finding
 	Hint   string `json:"hint,omitempty"` // the fix, if one is needed
+	// Security is that of the Check.
+	Security bool `json:"security,omitempty"`
 }
 
 // Check describes one check.
@@ -39,6 +38,8 @@ type Check struct {
 	Name   string
 	Impact string // the consequence of a failure, as a sentence
 	Remedy string // the fix, as a sentence
+	// Security means that a finding lets a tenant reach what was not granted to it.
+	Security bool
 
 	evaluate func(Facts) []Result
 }
@@ -46,11 +47,7 @@ type Check struct {
 // Checks returns all checks in output order. The CLI, the reference page and the tests use this
 // table.
 func Checks() []Check {
-	var all []Check
-	for _, part := range [][]Check{basicChecks(), accessChecks(), podChecks(), tenantChecks(), controllerChecks(), mountPolicyChecks(), relayChecks(), capacityChecks(), copyOnWriteChecks(), holderChecks(), nodeChecks()} {
-		all = append(all, part...)
-	}
-	return all
+	return slices.Concat(basicChecks(), accessChecks(), healthChecks(), tenantChecks(), podSecurityChecks())
 }
 
 // basicChecks are the prerequisites for any mount.
@@ -59,7 +56,7 @@ func basicChecks() []Check {
 		{
 			Name:     "Node driver DaemonSet",
 			Impact:   "A node has no ready agent: grants of its Pods are not mounted and get no status.",
-			Remedy:   "Install the agent, or find out why its Pods are not ready: run `kubectl describe` on the DaemonSet and its Pods.",
+			Remedy:   "Install the chart, or fix the reported reason; `kubectl describe` on the DaemonSet and its Pods shows more.",
 			evaluate: checkDaemonSet,
 		},
 		{
@@ -88,9 +85,10 @@ func basicChecks() []Check {
 			evaluate: checkOperatorAndAgentAgree,
 		},
 		{
-			Name:     "Shared filesystem claim",
-			Impact:   "There is nothing to bind: home folders cannot be granted, or would be on the node's disk.",
-			Remedy:   "Create the claim that sharedClaim.name or extraClaims names, ReadWriteMany and bound, in the agent's namespace; check the storage if it does not respond.",
+			Name:   "Shared filesystem claim",
+			Impact: "There is nothing to bind: home folders cannot be granted, or would be on the node's disk.",
+			Remedy: "Create the claims in sharedClaim.name and sharedClaim.extra in the release's namespace, with a storage class that supports ReadWriteMany and has a running provisioner. " +
+				"Check the storage if it does not respond.",
 			evaluate: perClaim(checkClaim),
 		},
 	}
@@ -110,12 +108,14 @@ func accessChecks() []Check {
 			Impact: "A sandbox can reach a token that may rewrite its own grant: it could mount any directory of the claim.",
 			Remedy: "Set automountServiceAccountToken: false on the service account and the Pod, and mount the one projected token only into the companion. " +
 				"The permission by itself is a warning: RBAC cannot express \"your own Pod only\".",
+			Security: true,
 			evaluate: checkRuntimeCannotGrant,
 		},
 		{
 			Name:     "Agent Secret access matches config",
 			Impact:   "Either a mount that needs a credential cannot read it, or the agent holds a permission that nothing uses.",
-			Remedy:   "Make the Role match credentials: get on secrets only in the runtimes' namespaces, and no list or watch.",
+			Remedy:   "Make the Role match the Helm value credentials: get on secrets only in the runtimes' namespaces, and no list or watch.",
+			Security: true,
 			evaluate: checkSecretAccess,
 		},
 		{
@@ -127,39 +127,56 @@ func accessChecks() []Check {
 	}
 }
 
-// podChecks cover the gateway Pods.
-func podChecks() []Check {
+// healthChecks cover the other components, and what the agents report.
+func healthChecks() []Check {
 	return []Check{
 		{
-			Name:     "Gateway volume is memory-backed",
-			Impact:   "kubelet would delete a user's files through a leaked mount, so the agent refuses such a Pod.",
-			Remedy:   "Create the pool's Pods with the gateway's label, and with emptyDir.medium: Memory for the gateway volume.",
-			evaluate: checkMemoryBacked,
+			Name:     "Components ready",
+			Impact:   "The controller, the snapshot controller, the supervisor, the relay or a keep-mounted DaemonSet is not ready, so the features that need it do not work.",
+			Remedy:   "Fix the reported reason; `kubectl describe` and `kubectl logs` on the component's Pods show more.",
+			evaluate: checkComponents,
 		},
 		{
-			Name:     "Gateway volume reaches the containers",
-			Impact:   "The mounts do not appear in the container, and the agent refuses the Pod.",
-			Remedy:   "Mount the volume with mountPropagation: HostToContainer and without subPath, in every container that mounts it.",
-			evaluate: checkVolumeMounts,
+			Name:     "Every node queried",
+			Impact:   "The state of that node is unknown: the other checks do not cover it.",
+			Remedy:   "Make sure that the agent is ready on that node, and that you have create on pods/exec in its namespace.",
+			evaluate: checkEveryNodeQueried,
 		},
 		{
-			Name:     "Runtime class supported",
-			Impact:   "The Pod is a virtual machine, has a user namespace, or runs in gVisor without sharing the gateway volume: its mounts could not be revoked, would have the wrong owners, or would not appear.",
-			Remedy:   "Give pooled Pods runc or gVisor, leave hostUsers unset, and add the annotation named in the result.",
-			evaluate: checkRuntimeClass,
+			Name:     "Nodes report no problem",
+			Impact:   "An agent reports an unreachable or outdated supervisor, SELinux relabelling, gVisor's directory cache, or a tree on the node's disk.",
+			Remedy:   "Follow the hint of each finding.",
+			evaluate: checkNodeReports,
 		},
 		{
-			Name:     "Seccomp",
-			Impact:   "Without a seccomp profile a tenant can hide a mount from revocation, in a mount namespace of its own.",
-			Remedy:   "Set seccompProfile.type: RuntimeDefault on the Pod; only an init container may be privileged.",
-			evaluate: checkSeccomp,
+			Name:     "Pods report no problem",
+			Impact:   "A Pod gets no mounts, although it may be Ready in a warm pool: its spec is unsupported, or it started before its agent. Or the holder of a volume or an image does not run.",
+			Remedy:   "`node-mounts status -A` lists all such Pods, and `node-mounts explain CODE` gives the fix.",
+			evaluate: checkPodReports,
 		},
 		{
-			Name:   "No Pod started before its agent",
-			Impact: "The Pod gets no mounts, although it may be Ready in a warm pool: it wrote to the gateway volume before the agent had prepared it, or it runs in gVisor.",
-			Remedy: "Save any files that the Pod has in the volume, and delete it; `node-mounts status -A` lists all such Pods as failed. " +
-				"To prevent this, make `node-mounts-sandbox wait` the first init container.",
-			evaluate: checkStartedEarly,
+			Name:     "Claims have free space",
+			Impact:   "A claim has less than 10% of its bytes or inodes free (warn), or is full (fail): writes then fail for all its users.",
+			Remedy:   "Find the largest home folders with `node-mounts usage`, then delete files, expand the volume or add a claim: docs/tasks/manage-capacity.md.",
+			evaluate: perClaim(checkCapacity),
+		},
+		{
+			Name:     "Claim outlives the agent",
+			Impact:   "A process serves the claim's filesystem and may exit when the agent's Pod is replaced, which breaks every home folder on the node.",
+			Remedy:   "Set the Helm value sharedClaim.keepMounted: a DaemonSet then mounts the claim, and upgrades do not restart it.",
+			evaluate: perClaim(checkClaimOutlivesAgent),
+		},
+		{
+			Name:     "Copy-on-write mounts",
+			Impact:   "The node cannot create copy-on-write mounts (fail), or has less than 10% of its budget for them left (warn).",
+			Remedy:   "Fix the problem that the agent reports: the kernel needs overlayfs, ext4 and loop devices.",
+			evaluate: checkCopyOnWrite,
+		},
+		{
+			Name:     "Image volumes supported",
+			Impact:   "The kind image is enabled, but the cluster has no image volumes, so every grant of an image fails.",
+			Remedy:   "Enable the feature gate ImageVolume on the API server and the nodes (Kubernetes 1.31 or newer), or set kinds.image.enabled=false.",
+			evaluate: checkImageVolumes,
 		},
 	}
 }
@@ -172,18 +189,21 @@ func tenantChecks() []Check {
 			Impact: "Anyone who may patch a Pod, or create a Pod, Job or Deployment, can mount any user's directory.",
 			Remedy: "Set admission.grants.enabled, with Deny among its actions, and name who may grant in its writers. It needs Kubernetes 1.30. " +
 				"If it is off on purpose, verify --open-grants makes this a warning.",
+			Security: true,
 			evaluate: checkNamedWriters,
 		},
 		{
 			Name:     "Release has its own namespace",
-			Impact:   "The privileged Pods and the claim are in a served namespace: " + SharedNamespaceRisk + ".",
-			Remedy:   SharedNamespaceHint,
+			Impact:   "The privileged Pods and the claim are in a served namespace: " + sharedNamespaceRisk + ".",
+			Remedy:   sharedNamespaceHint,
+			Security: true,
 			evaluate: checkOwnNamespace,
 		},
 		{
 			Name:     "No trusted account among tenants",
 			Impact:   "A service account that may grant, set user labels or write PodMounts is in a served namespace: anyone who may create Pods there can run as it.",
 			Remedy:   "Move the account and its workload to a namespace that is not served, or let only trusted users create Pods and exec into them there.",
+			Security: true,
 			evaluate: checkTrustedAccounts,
 		},
 		{
@@ -191,101 +211,42 @@ func tenantChecks() []Check {
 			Impact: "A tenant who may create Pods can start one with a hostPath volume or a privileged container, and read every mount on the node.",
 			Remedy: "Label the namespace " + EnforceLabel + "=baseline. That also refuses a privileged init container such as block-cloud-metadata: " +
 				"if you need one, let only trusted users create Pods there. Other policy engines and cluster-wide defaults are not checked.",
+			Security: true,
 			evaluate: checkPodSecurity,
 		},
-	}
-}
-
-// controllerChecks cover the optional PodMounts controller.
-func controllerChecks() []Check {
-	return []Check{
 		{
-			Name:   "Controller of PodMounts",
-			Impact: "PodMounts are neither granted nor revoked. If a CRD has another version, it may lack fields. Without the admission policy, anyone who may create PodMounts can use any MountPolicy.",
-			Remedy: "Find out why the controller is not ready: run `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=controller. " +
-				"To update the CRDs, run `node-mounts install` with --set controller.crds=true.",
-			evaluate: checkController,
+			Name:     "No grant predates admission",
+			Impact:   "A PodMounts, or a Pod with a grant or a user label, is older than the policy that guards it. Any tenant may have written it, and it is trusted.",
+			Remedy:   "Review them with `node-mounts status -A` and `kubectl get podmounts -A -o yaml`. Delete them, and recreate those that are legitimate.",
+			Security: true,
+			evaluate: checkUncheckedObjects,
 		},
 	}
 }
 
-// relayChecks cover the optional bridge relay.
-func relayChecks() []Check {
-	return []Check{{
-		Name:     "Relay ready",
-		Impact:   "Users cannot share local folders, and existing shares are unreachable.",
-		Remedy:   "Find out why the relay is not ready: run `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=relay.",
-		evaluate: checkRelay,
-	}}
-}
-
-// capacityChecks cover the free space of the claims.
-func capacityChecks() []Check {
-	return []Check{{
-		Name:     CapacityCheck,
-		Impact:   "A claim has less than 10% of its bytes or inodes free (warn), or is full (fail): writes then fail for all its users.",
-		Remedy:   "Find the largest home folders with `node-mounts usage`, then delete files, expand the volume or add a claim: docs/tasks/manage-capacity.md.",
-		evaluate: perClaim(checkCapacity),
-	}}
-}
-
-// nodeChecks cover the configuration of the nodes and their components.
-func nodeChecks() []Check {
+// podSecurityChecks cover what a tenant can do with a Pod that it was given.
+func podSecurityChecks() []Check {
 	return []Check{
 		{
-			Name:     "Trees are tmpfs",
-			Impact:   "The directory that holds a Pod's mounts is on the node's disk, where an emptyDir's teardown deletes instead of unmounting.",
-			Remedy:   "Check the agent's log on that node, and replace the listed Pods.",
-			evaluate: checkTrees,
+			Name:     "Seccomp",
+			Impact:   "Without a seccomp profile a tenant can hide a mount from revocation, in a mount namespace of its own.",
+			Remedy:   "Set seccompProfile.type: RuntimeDefault on the Pod; only an init container may be privileged.",
+			Security: true,
+			evaluate: checkSeccomp,
 		},
 		{
-			Name:     "kubelet root found",
-			Impact:   "The agent has the wrong kubelet directory: it finds no volumes, is not ready and refuses every grant.",
-			Remedy:   "Set the chart's kubeletDir to kubelet's --root-dir.",
-			evaluate: checkKubeletRoot,
+			Name:     "Policies keep home folders apart",
+			Impact:   "A MountPolicy lets users who are neither named writers nor cluster administrators mount other users' home folders.",
+			Remedy:   "Narrow the rule's source to home/users/$(user), or remove the verb use on that policy from those users.",
+			Security: true,
+			evaluate: checkHomesApart,
 		},
 		{
-			Name:     "SELinux relabels nothing",
-			Impact:   "The container runtime gives containers SELinux labels. It would relabel users' directories at every container start, so the agent refuses the Pods of the node.",
-			Remedy:   "Run gateway Pods on nodes without relabelling: SELinux off, or containerd with `enable_selinux = false`, which is its default.",
-			evaluate: checkSELinux,
-		},
-		{
-			Name:     "gVisor releases revoked mounts",
-			Impact:   "gVisor keeps unmounted directories open in its cache. They are reported as held until a process accesses the mount point, or the Pod terminates. Uploads of files written to a bucket are delayed as long.",
-			Remedy:   "Set dcache = \"0\" under [runsc_config] in the configuration of runsc on that node. New Pods use it.",
-			evaluate: checkGVisorCache,
-		},
-		{
-			Name:     "NetworkPolicy allows the API server",
-			Impact:   "The agent cannot reach the API server, so it sees no grants.",
-			Remedy:   "Allow egress to the API server: apiServer.port and apiServer.cidr of the chart, with the port that its endpoints have.",
-			evaluate: checkNetworkPolicy,
-		},
-		{
-			Name:     "Claim outlives the agent",
-			Impact:   "A process serves the claim's filesystem and may exit when the agent's Pod is replaced, which breaks every home folder on the node.",
-			Remedy:   "Set sharedClaim.keepMounted in the chart: a DaemonSet that mounts the claim and is not restarted by upgrades.",
-			evaluate: perClaim(checkClaimOutlivesAgent),
-		},
-		{
-			Name:     "Supervisor reachable",
-			Impact:   "FUSE filesystems cannot run on that node: no bucket can be mounted, and existing bucket mounts are dead.",
-			Remedy:   "Find out why the supervisor is not ready: run `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=supervisor on that node.",
-			evaluate: checkSupervisor,
-		},
-		{
-			Name:   "Supervisor not older than the agent",
-			Impact: "The supervisor is from an earlier release and lacks later fixes. Upgrades do not replace it, because that would stop its FUSE processes.",
-			Remedy: "Delete the supervisor's Pod on that node when a short interruption is acceptable, ideally when the node is drained: " +
-				"its bucket mounts return errors for about a second, and files that are open in them stay broken.",
-			evaluate: checkSupervisorVersion,
-		},
-		{
-			Name:     "Every node queried",
-			Impact:   "The state of that node is unknown: the other checks do not cover it.",
-			Remedy:   "Make sure that the agent is ready on that node, and that you have create on pods/exec in its namespace.",
-			evaluate: checkEveryNodeQueried,
+			Name:     "Policy users exec only into own Pods",
+			Impact:   "A user of a MountPolicy may exec into every Pod of a namespace, and so can read its mounts, mount into it and take snapshots of it.",
+			Remedy:   "Limit create on pods/exec to each user's own Pods with resourceNames, or give each user a namespace.",
+			Security: true,
+			evaluate: checkExecIsPerPod,
 		},
 	}
 }
@@ -295,7 +256,7 @@ func Evaluate(f Facts) []Result {
 	var all []Result
 	for _, c := range Checks() {
 		for _, r := range c.evaluate(f) {
-			r.Check = c.Name
+			r.Check, r.Security = c.Name, c.Security
 			if r.Hint == "" && (r.Status == Fail || r.Status == Warn) {
 				r.Hint = c.Remedy
 			}

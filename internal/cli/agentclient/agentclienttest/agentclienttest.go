@@ -21,7 +21,6 @@ type Fake struct {
 
 	mu        sync.Mutex
 	agents    []agentclient.Agent
-	warnings  []string
 	views     map[string]nodeview.Node
 	errs      map[string]error
 	hanging   map[string]chan struct{} // closed to unblock Describe
@@ -69,20 +68,6 @@ func (f *Fake) AddHanging(node string) (unblock func()) {
 	return func() { close(unblocked) }
 }
 
-// AddMissing adds a node without an agent.
-func (f *Fake) AddMissing(node, reason string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.agents = append(f.agents, agentclient.Agent{Node: node, Reason: reason})
-}
-
-// AddWarning adds a warning to the Inventory.
-func (f *Fake) AddWarning(warning string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.warnings = append(f.warnings, warning)
-}
-
 // Described returns the names of the Pods that Describe was called for.
 func (f *Fake) Described() []string {
 	f.mu.Lock()
@@ -91,13 +76,13 @@ func (f *Fake) Described() []string {
 }
 
 // List implements agentclient.Interface.
-func (f *Fake) List(context.Context) (agentclient.Inventory, error) {
+func (f *Fake) List(context.Context) ([]agentclient.Agent, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.Err != nil {
-		return agentclient.Inventory{}, f.Err
+		return nil, f.Err
 	}
-	return agentclient.Inventory{Agents: append([]agentclient.Agent(nil), f.agents...), Warnings: append([]string(nil), f.warnings...)}, nil
+	return append([]agentclient.Agent(nil), f.agents...), nil
 }
 
 // Describe implements agentclient.Interface.

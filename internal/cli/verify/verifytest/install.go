@@ -6,8 +6,6 @@ import (
 
 	admissionv1 "k8s.io/api/admissionregistration/v1"
 	corev1 "k8s.io/api/core/v1"
-	networkingv1 "k8s.io/api/networking/v1"
-	nodev1 "k8s.io/api/node/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -24,7 +22,7 @@ func Install(ctx context.Context, api kubernetes.Interface) error {
 			return err
 		}
 	}
-	return errors.Join(createAgents(ctx, api), createOtherObjects(ctx, api), createClaim(ctx, api), createRBAC(ctx, api), createPods(ctx, api), createAdmissionPolicy(ctx, api))
+	return errors.Join(createAgents(ctx, api), createOperator(ctx, api), createClaim(ctx, api), createRBAC(ctx, api), createAdmissionPolicy(ctx, api), createPods(ctx, api))
 }
 
 func createAdmissionPolicy(ctx context.Context, api kubernetes.Interface) error {
@@ -49,10 +47,6 @@ func createAgents(ctx context.Context, api kubernetes.Interface) error {
 		return err
 	}
 	for _, name := range []string{"one", "two"} {
-		n := Node(name)
-		if _, err := api.CoreV1().Nodes().Create(ctx, &n, metav1.CreateOptions{}); err != nil {
-			return err
-		}
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: ds.Namespace, Name: "agent-" + name, Labels: AgentLabels()}, Spec: ds.Spec.Template.Spec}
 		p.Spec.NodeName = name
 		status := corev1.PodStatus{Phase: corev1.PodRunning, Conditions: []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}}}
@@ -85,20 +79,10 @@ func createPods(ctx context.Context, api kubernetes.Interface) error {
 		createPod(ctx, api, &other, corev1.PodStatus{Phase: corev1.PodRunning}))
 }
 
-func createOtherObjects(ctx context.Context, api kubernetes.Interface) error {
+func createOperator(ctx context.Context, api kubernetes.Interface) error {
 	op := OperatorDeployment()
 	_, err := api.AppsV1().Deployments(op.Namespace).Create(ctx, &op, metav1.CreateOptions{})
-	policy := &networkingv1.NetworkPolicy{
-		ObjectMeta: metav1.ObjectMeta{Namespace: AgentNamespace, Name: "watch"},
-		Spec: networkingv1.NetworkPolicySpec{
-			PodSelector: metav1.LabelSelector{MatchLabels: AgentLabels()},
-			PolicyTypes: []networkingv1.PolicyType{networkingv1.PolicyTypeEgress}, Egress: []networkingv1.NetworkPolicyEgressRule{{}},
-		},
-	}
-	_, policyErr := api.NetworkingV1().NetworkPolicies(AgentNamespace).Create(ctx, policy, metav1.CreateOptions{})
-	class := &nodev1.RuntimeClass{ObjectMeta: metav1.ObjectMeta{Name: "safe"}, Handler: "kata-qemu"}
-	_, classErr := api.NodeV1().RuntimeClasses().Create(ctx, class, metav1.CreateOptions{})
-	return errors.Join(err, policyErr, classErr)
+	return err
 }
 
 func createClaim(ctx context.Context, api kubernetes.Interface) error {

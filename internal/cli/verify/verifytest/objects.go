@@ -13,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
@@ -31,11 +32,6 @@ func AgentAccount() verify.Account {
 // RuntimeAccount returns the runtimes' service account.
 func RuntimeAccount() verify.Account {
 	return verify.Account{Namespace: RuntimesNamespace, Name: verify.DefaultRuntimeAccount}
-}
-
-// Node returns a Linux node.
-func Node(name string) corev1.Node {
-	return corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{corev1.LabelOSStable: "linux"}}}
 }
 
 // View returns an agent's view of a healthy node.
@@ -71,7 +67,7 @@ func AgentDaemonSet() appsv1.DaemonSet {
 		Spec: appsv1.DaemonSetSpec{
 			Selector: &metav1.LabelSelector{MatchLabels: AgentLabels()},
 			Template: corev1.PodTemplateSpec{
-				ObjectMeta: metav1.ObjectMeta{Labels: AgentLabels()},
+				ObjectMeta: metav1.ObjectMeta{Labels: AgentLabels(), Annotations: map[string]string{agentconfig.Annotation: "sharedClaim: {name: datalayer-shared-fs}"}},
 				Spec: corev1.PodSpec{
 					ServiceAccountName: "datalayer-node-mounts",
 					Volumes:            []corev1.Volume{ClaimVolume("shared")},
@@ -106,7 +102,7 @@ func OperatorDeployment() appsv1.Deployment {
 // ControllerDeployment returns a ready PodMounts controller.
 func ControllerDeployment() appsv1.Deployment {
 	const name = "datalayer-node-mounts-controller"
-	labels := map[string]string{agentclient.NameLabel: agentclient.Name, agentclient.ComponentLabel: "controller", agentclient.VersionLabel: "1.2.3"}
+	labels := map[string]string{agentclient.NameLabel: agentclient.Name, agentclient.ComponentLabel: "controller"}
 	return appsv1.Deployment{
 		ObjectMeta: metav1.ObjectMeta{Namespace: AgentNamespace, Name: name, Labels: labels},
 		Spec: appsv1.DeploymentSpec{
@@ -116,7 +112,7 @@ func ControllerDeployment() appsv1.Deployment {
 				Spec:       corev1.PodSpec{ServiceAccountName: name, Containers: []corev1.Container{{Name: agentclient.ControllerContainer, Image: "example.org/node-mounts:v1.2.3"}}},
 			},
 		},
-		Status: appsv1.DeploymentStatus{Replicas: 1, ReadyReplicas: 1},
+		Status: appsv1.DeploymentStatus{Replicas: 1, ReadyReplicas: 1, UpdatedReplicas: 1},
 	}
 }
 
@@ -131,9 +127,9 @@ func GrantsPolicy() admissionv1.ValidatingAdmissionPolicy {
 func Policy(component, key, user string) admissionv1.ValidatingAdmissionPolicy {
 	return admissionv1.ValidatingAdmissionPolicy{
 		ObjectMeta: metav1.ObjectMeta{
-			Name: component, Labels: map[string]string{agentclient.NameLabel: agentclient.Name, agentclient.ComponentLabel: component},
+			Name: component, Labels: map[string]string{agentclient.NameLabel: agentclient.Name, agentclient.ComponentLabel: component, agentclient.ReleaseNamespaceLabel: AgentNamespace},
 			Annotations: map[string]string{
-				agentclient.ReleaseNamespaceAnnotation: AgentNamespace, verify.TrustedUsersAnnotation: `["` + user + `"]`, verify.TrustedGroupsAnnotation: "[]",
+				verify.TrustedUsersAnnotation: `["` + user + `"]`, verify.TrustedGroupsAnnotation: "[]",
 			},
 		},
 		Spec: admissionv1.ValidatingAdmissionPolicySpec{

@@ -4,42 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
-	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	corev1 "k8s.io/api/core/v1"
+
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
-
-func checkDaemonSet(f Facts) []Result {
-	switch {
-	case f.DaemonSets.Err != nil:
-		return readFailure("the agents' DaemonSet", f.DaemonSets.Err)
-	case len(f.DaemonSets.Value) == 0:
-		return single(Fail, "no DaemonSet has the labels "+agentclient.Selector+" in namespace "+strings.Join(f.SearchedNamespaces, ", ")+" (--agent-namespace selects another)")
-	}
-	var all []Result
-	for _, ds := range f.DaemonSets.Value {
-		s := ds.Status
-		r := Result{Status: OK, Detail: fmt.Sprintf("%d/%d ready", s.NumberReady, s.DesiredNumberScheduled)}
-		switch {
-		case s.ObservedGeneration < ds.Generation:
-			r.Status, r.Detail = Warn, "the DaemonSet controller has not observed the last change yet"
-		case s.DesiredNumberScheduled == 0:
-			r.Status, r.Detail = Fail, "it covers no node"
-		case s.NumberReady < s.DesiredNumberScheduled:
-			r.Status = Fail
-		case s.UpdatedNumberScheduled < s.DesiredNumberScheduled:
-			r.Status = Warn
-			r.Detail += fmt.Sprintf(", %d up to date", s.UpdatedNumberScheduled)
-			r.Hint = "A rollout is in progress or stuck: run `kubectl rollout status` on the DaemonSet."
-		}
-		if len(f.DaemonSets.Value) > 1 || r.Status != OK {
-			r.Detail = ds.Namespace + "/" + ds.Name + ": " + r.Detail
-		}
-		all = append(all, r)
-	}
-	return all
-}
 
 func inNamespace(ns string) string {
 	if ns == "" {
@@ -57,6 +28,8 @@ const (
 	gatewayOff
 	gatewayOn
 )
+
+const gatewayDisabled = "the Helm value nodeMountGateway.enabled is false"
 
 func checkOperatorAndAgentAgree(f Facts) []Result {
 	agent, agentReason := agentState(f)
@@ -86,20 +59,13 @@ func agentState(f Facts) (gatewayState, string) {
 	switch {
 	case len(f.views()) > 0:
 		return gatewayOn, ""
-	case f.DaemonSets.Err != nil:
+	case f.DaemonSets.Err != nil || f.Configs.Err != nil:
 		return gatewayUnknown, "the agents' DaemonSet could not be read"
 	case len(f.DaemonSets.Value) == 0:
 		return gatewayOff, "there is no DaemonSet of agents"
+	case !f.config().Gateway.Enabled:
+		return gatewayOff, gatewayDisabled
 	}
-	for _, ds := range f.DaemonSets.Value {
-		if value, isOff := agentDisabled(ds); isOff {
-			return gatewayOff, fmt.Sprintf("%s/%s sets %s=%s", ds.Namespace, ds.Name, EnabledVariable, value)
-		}
-	}
-	if len(f.Responses.Value) > 0 && !slices.ContainsFunc(f.Responses.Value, func(a AgentResponse) bool { return !a.noGateway() }) {
-		return gatewayOff, "no agent serves /gateway"
-	}
-	// No agent responded, but the DaemonSet has no other purpose than the gateway.
 	return gatewayOn, "the agent's state is inferred from its DaemonSet"
 }
 
@@ -111,7 +77,7 @@ func operatorState(f Facts) (h gatewayState, reason string, err error) {
 		return gatewayUnknown, "", f.Operators.Err
 	}
 	for _, d := range f.Operators.Value {
-		if OperatorEnabled(d.Spec.Template.Spec) {
+		if operatorEnabled(d.Spec.Template.Spec) {
 			return gatewayOn, "", nil
 		}
 	}
@@ -133,4 +99,17 @@ func operatorState(f Facts) (h gatewayState, reason string, err error) {
 	}
 	return gatewayUnknown, fmt.Sprintf("cannot determine whether the Operator's half is on: there is no Deployment %s%s and no Pod with the label %s",
 		f.Settings.Operator, inNamespace(f.Settings.OperatorNamespace), f.Settings.Names.Label), nil
+}
+
+// operatorEnabled reports whether any container of the Operator's Pod has EnabledVariable set to true. A
+// valueFrom is not resolved, and counts as false.
+func operatorEnabled(pod corev1.PodSpec) bool {
+	for _, c := range slices.Concat(pod.InitContainers, pod.Containers) {
+		for _, e := range c.Env {
+			if enabled, _ := strconv.ParseBool(strings.ToLower(strings.TrimSpace(e.Value))); enabled && e.Name == EnabledVariable {
+				return true
+			}
+		}
+	}
+	return false
 }
