@@ -186,6 +186,10 @@ func examples() []example {
 		{"the agent names", "internal/node/agent/a.go", true, "package agent\nimport \"" + modulePath + "/internal/node/source/checkout\" // <-\n"},
 		{"the agent names", "internal/node/agent/a.go", false, "package agent\nimport \"" + modulePath + "/internal/node/source/delivery\"\nvar m delivery.Mounter\n"},
 
+		{"kinds are named", "internal/node/agent/a.go", true, "package agent\nimport \"" + modulePath + "/grant\"\nconst k = grant.KindGit // <-\n"},
+		{"kinds are named", "internal/node/source/overlay/a.go", true, "package overlay\nimport \"" + modulePath + "/grant\"\nconst k = grant.KindImage // <-\n"},
+		{"kinds are named", "internal/node/agent/a.go", false, "package agent\nimport \"" + modulePath + "/grant\"\nvar k grant.Kind\n"},
+
 		{"package names", "internal/util/a.go", true, "package util\n"},
 		{"package names", "internal/common/a.go", true, "package mounts\n"},
 		{"package names", "pkg/mnt/a.go", true, "package mnt\n"},

@@ -77,6 +77,11 @@ func rules() []rule {
 			agentWithoutMounters,
 		},
 		{
+			"kinds are named neither by the agent nor by copy-on-write",
+			"a new source must need no change in them: add what they have to know to delivery.Traits or delivery.Mount",
+			withoutKinds,
+		},
+		{
 			"package names are domain nouns",
 			"a package called util has no scope, so everything ends up in it",
 			packageNames,
@@ -222,8 +227,8 @@ func agentWithoutClient(s source) []string {
 }
 
 // mounterContract matches the names in package delivery that are common to all mounters.
-var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Host|Fetcher|Persistent|HolderUser|Snapshotter|Grant|Credential|Mount|Attachment|` +
-	`Explain|ExplainSnapshot|Backoff|ErrSameStorage|ErrTargetOccupied)\z`)
+var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Recover.*|Host|Fetcher|Used|Snapshotter|Grant|Credential|Mount|Attachment|` +
+	`Explain|ExplainSnapshot|Backoff)\z`)
 
 func agentWithoutMounters(s source) []string {
 	const sources = modulePath + "/internal/node/source"
@@ -235,6 +240,23 @@ func agentWithoutMounters(s source) []string {
 		isDeliveryConstant := importPath == modulePath+"/grant" && strings.HasPrefix(name, "Delivery") && name != "Delivery"
 		if isDeliveryConstant || importPath == sources+"/delivery" && !mounterContract.MatchString(name) {
 			found = append(found, fmt.Sprintf("%s: %s.%s", s.at(pos), path.Base(importPath), name))
+		}
+	})
+	return found
+}
+
+// kindNames matches the constants of package grant for kinds, and for the mode cow.
+var kindNames = regexp.MustCompile(`\A(Kind[A-Z].*|CopyOnWrite)\z`)
+
+func withoutKinds(s source) (found []string) {
+	covered := s.in("internal/node/tree", "internal/node/held", "internal/node/source/overlay") ||
+		path.Dir(s.path) == "internal/node/agent" || s.path == "internal/node/source/delivery/overlay.go"
+	if s.test() || !covered {
+		return nil
+	}
+	s.selects(func(importPath, name string, pos token.Pos) {
+		if importPath == modulePath+"/grant" && kindNames.MatchString(name) && name != "KindInfo" {
+			found = append(found, fmt.Sprintf("%s: grant.%s", s.at(pos), name))
 		}
 	})
 	return found

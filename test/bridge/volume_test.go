@@ -54,7 +54,7 @@ func newKubelet(t *testing.T) *kubelet {
 
 func (k *kubelet) startDriver() {
 	ctx, cancel := context.WithCancel(context.Background())
-	driver, err := csi.New(ctx, csi.Options{
+	driver, err := csi.New(csi.Options{
 		Version: "test", Node: "node", Kubelet: k.Kubelet, File: filepath.Join(filepath.Dir(k.socket), "volumes.json"), Table: &mnt.Kernel{}, Supervisor: k.Supervisor,
 		Bridges: &localbridge.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owners: k.owners}, Owner: grant.Owner{UID: 1000, GID: 100},
 		Log: slog.New(slog.NewJSONHandler(&k.log, nil)),

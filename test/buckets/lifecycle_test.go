@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
 func itoa(n int) string { return strconv.Itoa(n) }
@@ -78,11 +79,7 @@ func TestAProcessThatIsKilledIsReplacedWhileItsCachesAreWarm(t *testing.T) {
 		}
 		must(t, unix.Kill(w.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 		began := time.Now()
-		st := p.AwaitEnqueuedStatus(failedWith("MOUNT_DEAD"))
-		if st.State != grant.StateDegraded {
-			t.Errorf("kill %d: the status is %+v", i, st)
-		}
-		p.AwaitStatus(isReady)
+		p.AwaitStatus(agenttest.Remounted("data", i+1))
 		if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a" {
 			t.Fatalf("kill %d: %q, %v", i, got, err)
 		}

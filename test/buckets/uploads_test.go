@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
 )
 
@@ -40,11 +41,12 @@ func TestACacheGoesToTheNextDaemonOfItsMountAndIsRemovedWithTheMount(t *testing.
 	inherited("after a daemon that failed to start, and a restart of the agent")
 
 	kill()
-	p.AwaitEnqueuedStatus(failedWith("MOUNT_DEAD"))
+	p.AwaitStatus(agenttest.Remounted("data", 2))
 	inherited("after kill -9")
 
+	w.API.TakeQueued(p.UID)
 	kill()
-	p.AwaitEnqueuedStatus(failedWith("MOUNT_DEAD"))
+	w.within(time.Minute, "the exit is noticed", func() bool { return w.API.TakeQueued(p.UID) })
 	p.Grant(bucketGrant(bucketName+"/other", grant.ReadWrite))
 	p.AwaitStatus(isReady)
 	other := w.setting(use, "cmdline", "--cache-dir")
@@ -80,7 +82,6 @@ func TestTheMultipartUploadOfAKilledDaemonIsAborted(t *testing.T) {
 		t.Fatalf("the server has %d open uploads", n)
 	}
 	must(t, unix.Kill(w.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-	p.AwaitEnqueuedStatus(failedWith("MOUNT_DEAD"))
-	p.AwaitStatus(isReady)
+	p.AwaitStatus(agenttest.Remounted("data", 1))
 	w.within(time.Minute, "the upload is aborted", func() bool { return uploads() == 0 })
 }

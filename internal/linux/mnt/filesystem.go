@@ -43,6 +43,16 @@ type Detached interface {
 	Close()
 }
 
+// StatRoot describes the root directory of a detached mount.
+func StatRoot(table Table, m Detached) (DirInfo, error) {
+	root, err := m.Root()
+	if err != nil {
+		return DirInfo{}, err
+	}
+	defer root.Close()
+	return table.Stat(root)
+}
+
 // KernelError is a failure of the kernel to mount a filesystem.
 type KernelError struct {
 	Step string // the system call or option that failed

@@ -10,14 +10,14 @@
 //  1. Release a finished or deleted Pod. A terminating Pod keeps its mounts until its processes have
 //     exited (release.go).
 //  2. Unmount what is no longer desired, before any limit or error can end the reconcile (revoke.go),
-//     and discard the data of revoked targets (persistent.go).
+//     and discard the data of revoked targets (retain.go).
 //  3. Check the Pod's spec and the limits (apply.go).
 //  4. Create and publish the tree (tree.go), unless that would hide files (early.go).
 //  5. Have a delivery.Mounter create each missing mount (jobs.go), and attach it (attach.go).
 //  6. Verify that the containers see the mounts (verify.go).
 //  7. Write the status (status.go), unless a mount is still pending (pending.go).
 //  8. Start the requested snapshots and report on them (snapshots.go).
-//  9. Release the holders of volumes and images that the Pod no longer uses (holders.go).
+//  9. Release the holders that the Pod no longer uses (retain.go).
 //
 // The status file in the tree, which containers wait on, is updated along the way (status_file.go).
 //

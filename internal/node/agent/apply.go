@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"k8s.io/utils/ptr"
+
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -30,7 +32,10 @@ func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 	r.desired, r.problems = plan.Build(set, r.cfg.Policy.ForPod(r.pod)), problems{}
 	r.state.user = r.pod.SecurityContext.User(r.cfg.Policy.Owner)
 	r.clearUndesiredFailures()
-	r.observeHolderProblems()
+	if problems := ptr.Deref(r.pod.HolderProblems, ""); problems != r.state.holderProblems {
+		r.state.holderProblems = problems
+		r.state.resetBackoffs() // the controller reports other problems, or none
+	}
 	r.cancelUndesiredJobs(r.desired.Mounts)
 	if r.state.request.observe(r.pod, r.cfg.Clock.Now()) {
 		r.startRequest()
@@ -41,7 +46,7 @@ func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 	steps := plan.Diff(r.state.record().ActualMounts(), r.desired)
 	r.reportRefusedMounts(r.desired.Refused)
 	// Revoke first: no limit or error may keep a revoked mount in the Pod.
-	revokeErr := errors.Join(r.revoke(ctx, steps.Revoke), r.discardRevoked(ctx, set))
+	revokeErr := errors.Join(r.revoke(ctx, steps.Revoke), r.retain(ctx, &set))
 	requeueAfter, err := r.finish(ctx, r.ensureMounts(ctx, steps))
 	return earliest(requeueAfter, r.treePoll), errors.Join(revokeErr, err)
 }
@@ -197,7 +202,7 @@ func (r *reconciler) requeueAfter(poll bool) (delay time.Duration) {
 		case m.job != nil: // the job enqueues the Pod
 		case m.failure != nil:
 			within(m.failure.nextAction().Sub(now))
-		case m.isDead() && r.mountStatus(m).NeedsRemount:
+		case m.isDead() && r.mountStatus(m).Monitored && r.mountStatus(m).Recovery == delivery.RecoverByRemount:
 			within(minRemountInterval - now.Sub(m.remountedAt))
 		}
 	}

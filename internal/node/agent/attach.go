@@ -18,6 +18,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
+// errTargetOccupied means that the target in the Pod's tree is something other than the agent's
+// own empty directory. Only root on the node can cause that.
+var errTargetOccupied = &grant.Refusal{Code: grant.CodeMountFailed, Message: "something else occupies the target in the Pod's tree"}
+
 // attachAll attaches the mounts that jobs have returned, after writing all of them to the journal.
 // A mount that fails does not affect the others. The only error is a *journalError, and then
 // nothing was attached.
@@ -28,12 +32,13 @@ func (r *reconciler) attachAll(ctx context.Context, tree *beneath.Dir, results [
 	for _, res := range results {
 		m := mounts.get(res.job.mount.Target())
 		switch {
-		case errors.Is(res.err, delivery.ErrSameStorage):
+		case res.err != nil && !res.job.optional:
+			r.recordFailure(m, res, res.err)
+		case res.err != nil, res.sameRoot && res.Holder == m.entry.Holder:
+			res.done(false)
 			m.abort() // not a failure: the dead mount waits for its storage
 			m.clearFailure()
-		case res.err != nil:
-			r.recordFailure(m, res, res.err)
-		case res.SameAsDead:
+		case res.sameRoot: // keep the old mount, with the files that are open in it
 			res.done(true)
 			m.recovered(res.Holder)
 			r.trySave()
@@ -97,11 +102,13 @@ func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountS
 	r.audit(audit.Mount, m.entry, "")
 	r.cfg.Metrics.Granted(want.Kind(), res.took)
 	r.log.Info("granted", "target", m.target, "kind", want.Kind(), "flags", rec.Flags.String(), "took", res.took, "remount", isRemount)
-	switch {
-	case !isRemount:
-	case res.job.traits.AbortsOnRelease:
+	if !isRemount {
+		return
+	}
+	r.cfg.Events.Event(r.pod, true, ReasonRemounted, m.target+" was remounted after it had failed: "+m.entry.LastFailure)
+	if res.job.traits.AbortsOnRelease {
 		r.auditUnmounted(old)
-	default:
+	} else {
 		r.recordHeld(ctx, []journal.Held{{Target: old.Target, Entry: old, Record: *res.job.replaces}})
 	}
 }
@@ -142,7 +149,7 @@ func (r *reconciler) attach(ctx context.Context, tree *beneath.Dir, target strin
 func (r *reconciler) createMountPoint(ctx context.Context, tree *beneath.Dir, target string) error {
 	for _, other := range r.state.mounts.targets() {
 		if other != target && grant.Overlap(other, target) {
-			return fmt.Errorf("%w: %s is not unmounted yet", delivery.ErrTargetOccupied, other)
+			return fmt.Errorf("%w: %s is not unmounted yet", errTargetOccupied, other)
 		}
 	}
 	return deadline.DoWithDup(ctx, r.cfg.Budget, localTimeout, tree, func(tree *beneath.Dir) error {
@@ -154,7 +161,7 @@ func (r *reconciler) createMountPoint(ctx context.Context, tree *beneath.Dir, ta
 func (f *nodeFS) mount(m mnt.Detached, tree *beneath.Dir, target string) (mnt.Record, error) {
 	point, err := tree.OpenTarget(target)
 	if errors.Is(err, beneath.ErrEscapes) || errors.Is(err, unix.ENOTDIR) {
-		return mnt.Record{}, errors.Join(delivery.ErrTargetOccupied, err)
+		return mnt.Record{}, errors.Join(errTargetOccupied, err)
 	}
 	if err != nil {
 		return mnt.Record{}, err

@@ -22,6 +22,7 @@ const (
 	ReasonPending     = nodeview.ReasonPending
 	ReasonHeld        = "NodeMountHeld"
 	ReasonUnmounted   = "NodeMountUnmounted"
+	ReasonRemounted   = "NodeMountRemounted"
 	ReasonFetching    = "NodeMountFetching"
 	ReasonContentLost = "NodeMountContentLost"
 	ReasonDiscarded   = "NodeMountChangesDiscarded"

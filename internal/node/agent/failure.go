@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -10,13 +9,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
-)
-
-// Default backoff of a failing mount. Watch events do not shorten it, because every status write
-// causes one.
-const (
-	minBackoff = 500 * time.Millisecond
-	maxBackoff = 30 * time.Second
 )
 
 // failure describes the last failed attempt at a mount, and when to retry.
@@ -41,7 +33,8 @@ func (f *failure) nextAction() time.Time {
 	return f.retryAt
 }
 
-// recordFailure records that an attempt to mount m failed with err, and schedules the retry.
+// recordFailure records that an attempt to mount m failed with err, and schedules the retry. Watch events do
+// not shorten the backoff, because every status write causes one.
 func (r *reconciler) recordFailure(m *mountState, res jobResult, err error) {
 	now := r.cfg.Clock.Now()
 	f := failure{identity: res.job.mount.Identity(), count: 1, since: now}
@@ -49,7 +42,7 @@ func (r *reconciler) recordFailure(m *mountState, res jobResult, err error) {
 		f.count, f.since = last.count+1, last.since
 	}
 	f.code, f.message = delivery.Explain(err)
-	f.retryAt = now.Add(cmp.Or(delivery.Backoff(err, f.count), min(minBackoff<<min(f.count-1, 10), maxBackoff)))
+	f.retryAt = now.Add(delivery.Backoff(err, f.count))
 	if f.code == grant.CodeSecretRefused && f.identity.Secret != "" {
 		f.refusedSecret, f.pollSecretAt = res.secret, now // it may have been fixed during the attempt
 	}

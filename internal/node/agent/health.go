@@ -21,14 +21,7 @@ func (r *reconciler) updateHealth(ctx context.Context) error {
 		r.state.probed = true
 		r.probeAll(ctx)
 	}
-	attached := r.state.mounts.attached()
-	// After a conflict, a death is still unreported. Other errors delay nothing: a remount must not need the API server.
-	if !r.state.conflicted {
-		for _, m := range attached {
-			m.allowRemount()
-		}
-	}
-	for _, m := range attached {
+	for _, m := range r.state.mounts.attached() {
 		status := r.mountStatus(m)
 		if status.Unknown && r.cfg.Clock.Since(r.state.request.since) < notReadyTimeout {
 			return notReadyError(status.Err.Error())

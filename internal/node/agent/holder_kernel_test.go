@@ -387,28 +387,6 @@ func TestACopyOfAnImageMovesToItsNextHolderOnceNothingCanWriteThroughTheOldMount
 	mustHaveNoViews(t, n)
 }
 
-func TestACopyStaysWritableUntilItsDeathIsReportedDespiteAConflict(t *testing.T) {
-	t.Parallel()
-	n := newHolderNode(t)
-	p, m := n.RunningPod("pod"), copyOf(image("tools:1"))
-	old := startImageHolder(t, p, "a", m, "1")
-	mustMount(p, m)
-	old.Kill()
-	old.Delete()
-	startImageHolder(t, p, "b", m, "1")
-	conflicted := false
-	(&gitNode{Node: n}).eventually("the agent tries to report it", func() bool {
-		n.API.BeforeNextWrite(func(uid string) { n.API.Update(uid, func(*plan.Pod) { conflicted = true }) })
-		p.Reconcile()
-		return conflicted
-	})
-	n.API.BeforeNextWrite(func(string) { write(p, "tools/log", "1") })
-	p.Reconcile()
-	p.MustHaveStatus(grant.StateDegraded, []string{"tools"}, codes("tools", "MOUNT_DEAD"))
-	p.AwaitStatus(isReady)
-	mustRead(p, "tools/log", "1")
-}
-
 func TestTheChangesToAnImageAreNeverAppliedToAnotherDigestOfItsTag(t *testing.T) {
 	t.Parallel()
 	n := newHolderNode(t)

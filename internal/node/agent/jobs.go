@@ -42,6 +42,8 @@ type job struct {
 	user     *plan.User  // the Pod's user, or nil
 	started  time.Time
 	cancel   context.CancelFunc
+	// optional is true if the dead mount recovers with its storage, so a failure of the job is not reported.
+	optional bool
 	// fetchReported is true once an Event has announced the download.
 	fetchReported bool
 	// background is true once no reconcile waits for the job. It then enqueues the Pod when it finishes.
@@ -60,6 +62,8 @@ type jobResult struct {
 	access error       // the result of checkAccess
 	took   time.Duration
 	err    error
+	// sameRoot is true if the new mount has the root directory of the dead one.
+	sameRoot bool
 }
 
 // done reports to the mounter whether the mount was attached, and closes it.
@@ -89,7 +93,7 @@ func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 		finished: make(chan struct{}), result: make(chan jobResult), exited: make(chan struct{}),
 	}
 	uid, ref, previous := s.ref.UID, s.secretRef(want.Identity()), m.canceledJob
-	g := delivery.Grant{Mount: want, Pod: s.ref, Dead: j.replaces, DeadHolder: m.entry.Holder, SourceDeleted: m.sourceDeleted}
+	g, deleted := delivery.Grant{Mount: want, Pod: s.ref, Dead: j.replaces}, m.sourceDeleted
 	m.startJob(j)
 	jr.running.Go(func() {
 		defer close(j.exited)
@@ -98,6 +102,10 @@ func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 			<-previous // two jobs for one target would release each other's resources
 		}
 		res := jr.run(ctx, j, g, ref)
+		if res.err == nil && g.Dead != nil && !deleted { // a restored directory may get the inode number of the deleted one
+			root, err := mnt.StatRoot(jr.cfg.Table, res.Detached)
+			res.sameRoot = err == nil && root.Dev == g.Dead.Dev && root.Inode == g.Dead.Inode
+		}
 		close(j.finished)
 		select {
 		case s.jobFinished <- struct{}{}:
@@ -157,6 +165,7 @@ func (r *reconciler) startJobs(missing []plan.Mount) {
 	for _, want := range r.desired.Mounts {
 		if m := r.state.mounts.get(want.Target()); r.remountIsDue(m, want) {
 			r.jobs.start(r.state, m, want)
+			m.job.optional = r.mountStatus(m).Recovery == delivery.RecoverWithStorage
 		}
 	}
 }
@@ -172,10 +181,10 @@ func (r *reconciler) remountIsDue(m *mountState, want plan.Mount) bool {
 	if m.phase != phaseDead || m.entry.Identity != want.Identity() {
 		return false
 	}
-	now, status := r.cfg.Clock.Now(), r.mountStatus(m)
-	recoversByItself := status.Monitored && !status.NeedsRemount
+	now := r.cfg.Clock.Now()
+	recoversByItself := r.mountStatus(m).Recovery == delivery.RecoverInPlace && !m.sourceDeleted
 	justRemounted := now.Sub(m.remountedAt) < minRemountInterval
-	return !m.justDied && !recoversByItself && !justRemounted && !m.inBackoff(now)
+	return !recoversByItself && !justRemounted && !m.inBackoff(now)
 }
 
 // blockedByGVisorCache reports whether gVisor still has files of want's source open through a held
@@ -186,8 +195,8 @@ func (r *reconciler) blockedByGVisorCache(want plan.Mount) bool {
 	conflicts := func(h journal.Held) bool {
 		source := h.Entry.Identity.Source
 		sameFiles := grant.Overlap(source, want.Source()) || source == "" && h.Target == want.Target()
-		if h.Entry.Identity.Mode == grant.CopyOnWrite || want.Identity().Mode == grant.CopyOnWrite {
-			sameFiles = h.Target == want.Target() // each view is a filesystem of its own, whatever its base
+		if r.mounter(h.Entry.Identity).Traits().OwnFilesystem || r.mounter(want.Identity()).Traits().OwnFilesystem {
+			sameFiles = h.Target == want.Target()
 		}
 		return sameFiles && (h.Record.Flags^flags)&(mnt.ReadOnly|mnt.NoExec) != 0
 	}

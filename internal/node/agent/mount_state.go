@@ -88,10 +88,8 @@ type mountState struct {
 	// failure is the last failed attempt, or nil. It is kept during a retry.
 	failure *failure
 
-	// deadReason is set in Dead and Remounting. justDied delays the remount by one reconcile, so
-	// that the status reports the death first and a user who saw an I/O error can find the reason.
+	// deadReason is set in Dead and Remounting.
 	deadReason string
-	justDied   bool
 	// sourceDeleted is true if the mount is dead because its directory was deleted.
 	sourceDeleted bool
 	// remountedAt is when a dead mount was last replaced.
@@ -141,7 +139,7 @@ func (m *mountState) move(transition string, allowed edges) {
 		m.job, m.entry.NextHolder = nil, holder.Ref{}
 	}
 	if !m.isDead() {
-		m.deadReason, m.justDied, m.sourceDeleted = "", false, false
+		m.deadReason, m.sourceDeleted = "", false
 	}
 	if !m.inJournal() {
 		m.entry, m.order, m.seenBy, m.remountedAt = journal.Entry{}, 0, nil, time.Time{}
@@ -209,13 +207,14 @@ func (m *mountState) beginSwap(from holder.Ref) {
 func (m *mountState) attached(rec mnt.Record, from holder.Ref, now time.Time) {
 	if m.phase == phaseRemounting {
 		m.entry.Origin, m.entry.MountedAt = m.job.mount.Origin(), now.UTC()
+		m.entry.Remounts, m.entry.LastFailure = m.entry.Remounts+1, m.deadReason
 		m.remountedAt, m.seenBy = now, nil
 	}
 	m.move("attached", edges{phaseAttaching: phaseMounted, phaseRemounting: phaseMounted})
 	m.entry.Record, m.entry.Holder, m.failure, m.writable, m.unwritableReason = &rec, from, nil, false, ""
 }
 
-// recovered records that the job has found the dead mount to work again, possibly through another holder.
+// recovered records that the job has found the dead mount to work again, through another holder.
 func (m *mountState) recovered(from holder.Ref) {
 	m.move("recovered", edges{phaseRemounting: phaseMounted})
 	m.entry.Holder, m.failure = from, nil
@@ -223,9 +222,8 @@ func (m *mountState) recovered(from holder.Ref) {
 
 // markDead records that the mount does not work, or updates the reason.
 func (m *mountState) markDead(reason string) {
-	wasHealthy := m.phase == phaseMounted
 	m.move("markDead", edges{phaseMounted: phaseDead, phaseDead: phaseDead, phaseRemounting: phaseRemounting})
-	m.deadReason, m.justDied = reason, m.justDied || wasHealthy
+	m.deadReason = reason
 }
 
 // markSourceDeleted records whether the mount is dead because its directory was deleted.
@@ -239,9 +237,6 @@ func (m *mountState) recordAccess(err error) {
 		m.writable, m.unwritableReason = true, ""
 	}
 }
-
-// allowRemount clears justDied.
-func (m *mountState) allowRemount() { m.justDied = false }
 
 // markHealthy records that the mount works. Attempts to replace it are then obsolete.
 func (m *mountState) markHealthy() {

@@ -176,17 +176,6 @@ func TestAnObsoleteJobIsCanceledAndRememberedUntilItExits(t *testing.T) {
 	}
 }
 
-func TestOnlyANewDeathDelaysTheRemount(t *testing.T) {
-	m := after(toMounted + "markDead markDead")
-	if !m.justDied {
-		t.Error("the mount may be replaced before its death is reported")
-	}
-	m.allowRemount()
-	if m.markDead("another reason"); m.justDied {
-		t.Error("a new reason delays the remount again")
-	}
-}
-
 func TestAReplacedMountMustBeVerifiedAgain(t *testing.T) {
 	m := after(toMounted)
 	m.markSeen("c1")

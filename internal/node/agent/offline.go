@@ -49,7 +49,7 @@ func OpenOffline(ctx context.Context, cfg Config) (*Offline, error) {
 		return nil, err
 	}
 	o := &Offline{agent: a}
-	if err := errors.Join(o.load(), a.loadHolders(ctx)); err != nil {
+	if err := errors.Join(o.load(), a.loadRetained(ctx)); err != nil {
 		a.Close()
 		return nil, err
 	}

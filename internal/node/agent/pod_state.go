@@ -37,8 +37,6 @@ type podState struct {
 	jobFinished chan struct{}
 	// probed is true once this agent has probed the mounts that it adopted.
 	probed bool
-	// conflicted is true if the last reconcile could not write its status because the Pod had changed.
-	conflicted bool
 	// lastReconcile is the value of Agent.reconciles after the Pod's last reconcile.
 	lastReconcile int64
 

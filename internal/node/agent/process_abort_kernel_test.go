@@ -100,8 +100,7 @@ func TestARevocationNeverAbortsAConnectionByDeviceNumber(t *testing.T) {
 		},
 		"it is in use, and was restored": func(n *processNode, p *agenttest.Pod) func() {
 			must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-			p.AwaitStatus(isDead("data"))
-			p.AwaitStatus(isReady)
+			p.AwaitStatus(agenttest.Remounted("data", 1))
 			return hold(p)
 		},
 	} {

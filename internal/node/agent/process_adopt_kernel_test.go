@@ -14,6 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 )
@@ -100,8 +101,7 @@ func TestALostSupervisorResponseDuringARolloutDoesNotAffectTheTenant(t *testing.
 			}
 			// And it is watched.
 			must(t, unix.Kill(pid, unix.SIGKILL))
-			p.AwaitStatus(isDead("data"))
-			p.AwaitStatus(isReady)
+			p.AwaitStatus(agenttest.Remounted("data", 1))
 		})
 	}
 }

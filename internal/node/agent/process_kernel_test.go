@@ -118,8 +118,7 @@ func TestAProcessOutlivesTheAgent(t *testing.T) {
 	}
 	// And it is watched again.
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-	p.AwaitStatus(isDead("data"))
-	p.AwaitStatus(isReady)
+	p.AwaitStatus(agenttest.Remounted("data", 1))
 }
 
 // sumBackoffs makes passes until the Pod is ready, and lets pass between two of them the
@@ -159,7 +158,7 @@ func TestADeadProcessIsReplacedWithoutAnEmptyDirectory(t *testing.T) {
 		// What tenants are promised: the end itself has them told, and what the agent lets
 		// pass before it starts another process is seconds. How quick the machine is has no
 		// part in it: the agent's clock stands still.
-		p.AwaitEnqueuedStatus(isDead("data"))
+		p.AwaitEnqueuedStatus(func(st *grant.Status) bool { return isDead("data")(st) || agenttest.Remounted("data", i+1)(st) })
 		if paused := sumBackoffs(t, clock, p); paused > 5*time.Second {
 			t.Errorf("kill %d: restored after %v", i, paused)
 		}

@@ -3,6 +3,7 @@ package agent_test
 import (
 	"errors"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -12,6 +13,8 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
 // unswappable is a mount table in which nothing takes the place of another mount, while
@@ -30,6 +33,29 @@ func (s *unswappable) Swap(m mnt.Detached, dir *beneath.Dir, name string) (mnt.R
 	return mnt.Record{}, errors.New("no room for another mount")
 }
 
+func TestTheLastFailureOfARemountedMountStaysInItsStatusUntilItIsRevoked(t *testing.T) {
+	n := newProcessNode(t)
+	n.folder("bucket", "a.txt")
+	events := n.recordEvents()
+	p, _ := n.running("bucket", grant.ReadWrite)
+	// No status write succeeds, and the remount does not wait for one.
+	n.API.SetError(agent.ErrConflict)
+	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
+	within(t, "it is remounted", func() bool {
+		p.Reconcile()
+		return strings.Contains(events.String(), "Warning "+agent.ReasonRemounted+" data")
+	})
+	n.API.SetError(nil)
+	n.Restart()
+	if st := p.AwaitStatus(agenttest.Remounted("data", 1)); !strings.Contains(st.Messages["data"], "killed by signal 9") {
+		t.Errorf("the status is %+v", st)
+	}
+	mustMount(p)
+	if st := mustMount(p, bucketGrant("bucket", "data", grant.ReadWrite)); len(st.Messages) > 0 {
+		t.Errorf("the status is %+v", st)
+	}
+}
+
 func TestAFailedSwapIsRetriedWithBackoff(t *testing.T) {
 	n := newProcessNode(t)
 	s := &unswappable{Table: n.AgentTable}
@@ -41,7 +67,6 @@ func TestAFailedSwapIsRetriedWithBackoff(t *testing.T) {
 	point := filepath.Join(treeOf(n.Node, p), "data")
 	before := mountsAt(t, point)
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-	p.AwaitStatus(isDead("data"))
 	// Each of the first failures at least doubles the pause.
 	for want := range 2 {
 		tried := s.n.Load()

@@ -15,6 +15,9 @@ import (
 // conflictBackoff is the requeue delay after ErrConflict. The watch event usually arrives sooner.
 const conflictBackoff = 100 * time.Millisecond
 
+// maxBackoff is the requeue delay of a Pod that only a change without an event can help.
+const maxBackoff = 30 * time.Second
+
 // reconciler performs one reconcile or resync of one Pod, while state.mu is held.
 type reconciler struct {
 	// Shared by all Pods.
@@ -54,21 +57,21 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	defer func() {
-		a.retainHolders(ctx, s)
-		s.mounts.prune()
-		s.lastReconcile = a.reconciles.Add(1)
-	}()
 	if found {
 		s.ref.Namespace, s.ref.Name = pod.Namespace, pod.Name
 	}
 	r := a.newReconciler(s, pod)
+	defer func() {
+		err = errors.Join(err, r.retain(ctx, nil))
+		s.mounts.prune()
+		s.lastReconcile = a.reconciles.Add(1)
+	}()
 	if s.journal.dirty {
 		r.trySave()
 	}
 	r.recheckHeld(ctx)
 	requeueAfter, err = r.dispatch(ctx, found)
-	if s.conflicted = errors.Is(err, ErrConflict); s.conflicted {
+	if errors.Is(err, ErrConflict) {
 		return conflictBackoff, nil
 	}
 	return earliest(requeueAfter, s.held.recheckInterval()), errors.Join(err, r.reconcileSnapshots(ctx))
@@ -100,7 +103,7 @@ func (r *reconciler) reconcileIdle(ctx context.Context) (time.Duration, error) {
 	s := r.state
 	r.cancelUndesiredJobs(nil)
 	s.request.refusals = nil
-	if err := errors.Join(r.removeInvalidTree(ctx), r.revoke(ctx, s.mounts.targets()), r.discardAll(ctx)); err != nil || len(s.held.mounts) > 0 {
+	if err := errors.Join(r.removeInvalidTree(ctx), r.revoke(ctx, s.mounts.targets()), r.retain(ctx, &grant.Set{})); err != nil || len(s.held.mounts) > 0 {
 		return 0, errors.Join(err, r.reportUnreleased(ctx, true))
 	}
 	r.pods.reserve(s, 0)

@@ -176,7 +176,7 @@ func (r *reconciler) release(ctx context.Context, podRemains bool) (time.Duratio
 		r.cfg.Metrics.Released()
 		r.log.Info("released", "held", len(s.held.mounts))
 	}
-	if discardErr := r.discardAll(ctx); discardErr != nil { // after the tree, which kubelet is waiting for
+	if discardErr := r.retain(ctx, &grant.Set{}); discardErr != nil { // after the tree, which kubelet is waiting for
 		return 0, errors.Join(err, discardErr)
 	}
 	if errors.Is(err, mnt.ErrBusy) && podRemains && s.mounts.count()+len(s.held.mounts) == 0 {

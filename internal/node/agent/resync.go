@@ -44,7 +44,7 @@ func (a *Agent) Start(ctx context.Context) (uids []string, err error) {
 	if err != nil {
 		a.cfg.Log.Error("some records cannot be read: the mounts of those Pods will be recreated", "error", err)
 	}
-	if err := errors.Join(a.loadPods(records), a.loadPersistent(), a.loadHolders(ctx)); err != nil {
+	if err := errors.Join(a.loadPods(records), a.loadRetained(ctx)); err != nil {
 		return nil, err
 	}
 	if err := a.checkNode(ctx); err != nil {

@@ -3,7 +3,9 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/datalayer/node-mounts/grant"
 )
@@ -81,7 +83,11 @@ func (s *podState) buildStatus(hash string, found problems) grant.Status {
 			continue
 		}
 		st.Mounted = append(st.Mounted, m.target)
-		if note := m.entry.Record.Note; note != "" {
+		note := m.entry.Record.Note
+		if e := m.entry; e.Remounts > 0 { // the remount may have come before any status could report the failure
+			note = strings.TrimPrefix(fmt.Sprintf("%s; remounts: %d; last failure: %s", note, e.Remounts, e.LastFailure), "; ")
+		}
+		if note != "" {
 			st.Messages[m.target] = note
 		}
 	}

@@ -21,7 +21,7 @@ func (n *node) serveVolumes(ctx context.Context, group *errgroup.Group, r *telem
 	if err != nil {
 		return err
 	}
-	driver, err := csi.New(ctx, csi.Options{
+	driver, err := csi.New(csi.Options{
 		Version: n.version, Node: s.node, Kubelet: s.Agent.KubeletDir, File: filepath.Join(filepath.Dir(strings.TrimPrefix(s.endpoint, "unix://")), "volumes.json"),
 		Table: cfg.Table, Supervisor: n.supervisor, Bridges: bridges, Owner: cfg.Policy.Owner, Log: cfg.Log,
 	})

@@ -12,12 +12,12 @@ import (
 	"os"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"k8s.io/utils/clock"
 	"k8s.io/utils/lru"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -30,13 +30,6 @@ import (
 
 // Name is the driver name that Pods specify.
 const Name = "local.csi.datalayer.io"
-
-const (
-	// startTimeout is how long a bridge's process may take to first respond.
-	startTimeout = 15 * time.Second
-	// recoverInterval is the time between attempts to adopt the processes of an earlier driver.
-	recoverInterval = time.Second
-)
 
 // Options configures a Driver.
 type Options struct {
@@ -67,18 +60,14 @@ type Driver struct {
 }
 
 // New returns a Driver that has loaded the volumes published by an earlier one.
-func New(ctx context.Context, o Options) (*Driver, error) {
+func New(o Options) (*Driver, error) {
 	d := &Driver{Options: o, refusals: lru.New(maxRefusals)}
 	if err := d.volumes.open(o.File, o.Log); err != nil {
 		return nil, err
 	}
 	d.process = &delivery.Process{
 		Owner: "csi", Table: o.Table, Supervisor: o.Supervisor, Runners: map[grant.Kind]delivery.Runner{grant.KindLocalBridge: o.Bridges},
-		StartTimeout: startTimeout, Budget: &d.budget, Log: o.Log, Lifetime: ctx,
-		OnChange: func(bridge string) { go d.handleProcessExit(bridge) },
-		OnDataLoss: func(s delivery.Attachment, reason string) {
-			o.Log.Warn("writes to a volume were lost", "bridge", s.Pod.UID, "reason", reason)
-		},
+		Budget: &d.budget, Log: o.Log,
 	}
 	return d, nil
 }
@@ -94,31 +83,21 @@ func (d *Driver) Serve(ctx context.Context, endpoint string) error {
 	if err != nil {
 		return fmt.Errorf("listen for kubelet: %w", err)
 	}
-	go d.recoverProcesses(ctx)
+	d.process.Start(ctx, delivery.Host{
+		Lifetime: ctx, Clock: clock.RealClock{}, Attachments: d.activeMounts,
+		Enqueue: func(bridge string) { go d.handleProcessExit(bridge) },
+		ReportDataLoss: func(a delivery.Attachment, reason string) {
+			d.Log.Warn("writes to a volume were lost", "bridge", a.Pod.UID, "reason", reason)
+		},
+	})
+	for _, a := range d.activeMounts() { // their processes may have exited while no driver ran
+		go d.handleProcessExit(a.Pod.UID)
+	}
 	server := grpc.NewServer(grpc.UnaryInterceptor(d.intercept))
 	csi.RegisterIdentityServer(server, d)
 	csi.RegisterNodeServer(server, d)
 	defer context.AfterFunc(ctx, server.GracefulStop)()
 	return server.Serve(listener)
-}
-
-// recoverProcesses adopts the processes of an earlier driver and handles those that have exited
-// since.
-func (d *Driver) recoverProcesses(ctx context.Context) {
-	for ctx.Err() == nil {
-		err := panics.CatchAndLog(d.Log, func() error { return d.process.Recover(ctx, d.activeMounts) })
-		if err == nil {
-			break
-		}
-		d.Log.Warn("adopting the processes of volumes failed, retrying", "error", err)
-		select {
-		case <-time.After(recoverInterval):
-		case <-ctx.Done():
-		}
-	}
-	for _, s := range d.activeMounts() {
-		d.handleProcessExit(s.Pod.UID)
-	}
 }
 
 // intercept recovers panics and logs failed calls. It never logs requests, because they contain

@@ -273,7 +273,7 @@ func (d *Driver) handleProcessExit(bridge string) {
 		d.auditUnmounted(v)
 		v.ExitReason = "its process has exited"
 		if err := d.process.Health(v.Record.Dev); err != nil {
-			v.ExitReason = strings.TrimSuffix(err.Error(), delivery.RestartSuffix) // only kubelet restarts a volume's process
+			v.ExitReason = err.Error()
 		}
 		parent, name, err := d.openParent(v.Target)
 		if err == nil {

@@ -85,6 +85,9 @@ type Entry struct {
 	// Verified is true once the mount has been found in the mount table of one of the Pod's
 	// containers.
 	Verified bool `json:"proven,omitempty"`
+	// Remounts counts how often the mount was replaced after it had died, and LastFailure is why it died last.
+	Remounts    int    `json:"remounts,omitempty"`
+	LastFailure string `json:"last_failure,omitempty"`
 	// Origin and MountedAt appear in the mount's audit line and again in that of its unmount.
 	Origin    string    `json:"origin,omitempty"`
 	MountedAt time.Time `json:"mounted_at,omitzero"`

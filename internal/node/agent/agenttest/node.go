@@ -275,6 +275,13 @@ func (p *Pod) AwaitStatus(matches func(st *grant.Status) bool) *grant.Status {
 	}
 }
 
+// Remounted matches a ready status that reports n remounts of target.
+func Remounted(target string, n int) func(*grant.Status) bool {
+	return func(st *grant.Status) bool {
+		return st.State == grant.StateReady && strings.Contains(st.Messages[target], fmt.Sprintf("remounts: %d; last failure: ", n))
+	}
+}
+
 // StartNamed starts another container of the Pod and updates the API.
 func (p *Pod) StartNamed(name string, o simnode.ContainerOptions) *simnode.Container {
 	p.N.T.Helper()

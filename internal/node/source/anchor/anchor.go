@@ -82,11 +82,11 @@ func (a *Anchor) Done(user string) {
 
 func (a *Anchor) path() string { return filepath.Join(a.store.cfg.Root, a.id) }
 
-// checkMounted returns ErrNoVolume for a bare mount point, which would be mounted as an empty volume.
+// checkMounted returns errNoVolume for a bare mount point, which would be mounted as an empty volume.
 func (a *Anchor) checkMounted(dir *beneath.Dir) error {
 	info, err := a.store.cfg.Table.Stat(dir)
 	if err == nil && !info.MountRoot {
-		return ErrNoVolume
+		return errNoVolume
 	}
 	return err
 }
@@ -142,7 +142,7 @@ func (a *Anchor) mount(isImage bool) (volume mnt.DirInfo, err error) {
 		}
 		if isImage {
 			if _, err := source.ReadDirNames(1); errors.Is(err, io.EOF) {
-				return ErrEmptyImage
+				return errEmptyImage
 			}
 		}
 		clone, err = table.Clone(source, 0)

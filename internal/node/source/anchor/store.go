@@ -20,6 +20,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
@@ -30,12 +31,15 @@ import (
 // ErrNotRunning means that a holder has no process, has not finished starting, or is exiting.
 var ErrNotRunning = errors.New("the holder is not running")
 
-// ErrNoVolume means that the container runtime has mounted nothing at holder.MountPath.
-var ErrNoVolume = errors.New("the container runtime has not mounted the volume in the holder")
+var errNoVolume = &grant.Refusal{
+	Code: grant.CodeHolderFailed, Message: "the container runtime has not mounted the volume in the holder: image volumes need containerd 2.1 or CRI-O 1.31",
+}
 
-// ErrEmptyImage means that the container runtime has mounted an image without files. containerd does that,
-// without an error, for an OCI artifact.
-var ErrEmptyImage = errors.New("the container runtime found no files in the image")
+// errEmptyImage is needed because containerd reports no error for an OCI artifact.
+var errEmptyImage = &grant.Refusal{
+	Code:    grant.CodeInvalidSource,
+	Message: "the container runtime found no files in the image, as happens with an OCI artifact: build an image with `FROM scratch` and `COPY`, and grant it under a new tag",
+}
 
 // Processes finds and inspects the processes of holders. *procs.Finder implements it.
 type Processes interface {
@@ -102,7 +106,7 @@ func (s *Store) all() []*Anchor {
 }
 
 // Acquire pins a running holder and returns its anchor, on which the caller must call Done. It must be called
-// after Start. Errors: ErrNotRunning, ErrNoVolume, ErrEmptyImage, and those of package deadline.
+// after Start. Errors: ErrNotRunning, a *grant.Refusal, and those of package deadline.
 func (s *Store) Acquire(ctx context.Context, h holder.Pod) (*Anchor, error) {
 	id := h.UID + "." + h.ContainerID
 	s.mu.Lock()

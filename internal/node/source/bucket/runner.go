@@ -38,7 +38,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	token := credentials.NewToken()
 	command, err := r.Settings.Command(m, session, ProcessConfig{Cache: proc.CacheDir, CredentialsURL: url, Token: token})
 	if sourceErr, ok := errors.AsType[*SourceError](err); ok {
-		return nil, &delivery.ProcessError{Code: grant.CodeInvalidSource, Reason: sourceErr.Reason}
+		return nil, &delivery.Error{Code: grant.CodeInvalidSource, Reason: sourceErr.Reason}
 	}
 	if err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func sessionOf(m plan.Mount, c delivery.Credential) (awscreds.Session, error) {
 	case m.ReadOnly():
 		return awscreds.Session{Anonymous: true}, nil
 	}
-	return awscreds.Session{}, &delivery.ProcessError{
+	return awscreds.Session{}, &delivery.Error{
 		Code: grant.CodeSecretRefused, Reason: "a writable bucket needs a Secret with its credentials: name one in the grant, or use the mode ro for a public bucket",
 	}
 }
@@ -114,7 +114,7 @@ const refusedBackoff = 30 * time.Second
 
 // ExplainExit implements delivery.Runner.
 func (*Runner) ExplainExit(status int, stderr string) delivery.ExitResult {
-	procErr := &delivery.ProcessError{Code: grant.CodeMountFailed, Reason: stderr}
+	procErr := &delivery.Error{Code: grant.CodeMountFailed, Reason: stderr}
 	switch {
 	case stderr == "":
 		procErr.Reason = fmt.Sprintf("the filesystem process exited with status %d", status)

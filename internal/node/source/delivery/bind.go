@@ -2,7 +2,6 @@ package delivery
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
 	"time"
 
@@ -47,23 +46,18 @@ func sourceKeys(table []mnt.Mount, path, podUID string) []deadline.Key {
 	return append(mountcheck.FilesystemKeys(fsys.Dev, podUID), deadline.Key{Name: "source:" + path, Limit: 1})
 }
 
-// Mount implements Mounter. It replaces a dead mount only if its deleted source has been restored, or if
-// the source is now on a different, responsive filesystem, which means that the claim has been remounted.
+// Mount implements Mounter.
 func (b *Bind) Mount(ctx context.Context, g Grant) (Mount, error) {
 	var mounts []mnt.Mount
 	if cached := b.claimMounts.Load(); cached != nil {
 		mounts = *cached
 	}
-	var mount Mount
 	claimPath, rel, err := b.locate(g.Source())
-	if err == nil {
-		clone := func() (Mount, error) { return b.clone(g, claimPath, rel) }
-		mount, err = deadline.Do(ctx, b.Budget, b.Timeout, clone, Mount.Close, sourceKeys(mounts, claimPath+"/"+rel, g.Pod.UID)...)
+	if err != nil {
+		return Mount{}, err
 	}
-	if err != nil && g.Dead != nil {
-		err = errors.Join(ErrSameStorage, err)
-	}
-	return mount, err
+	clone := func() (Mount, error) { return b.clone(g, claimPath, rel) }
+	return deadline.Do(ctx, b.Budget, b.Timeout, clone, Mount.Close, sourceKeys(mounts, claimPath+"/"+rel, g.Pod.UID)...)
 }
 
 func (b *Bind) clone(g Grant, claimPath, rel string) (Mount, error) {
@@ -72,42 +66,23 @@ func (b *Bind) clone(g Grant, claimPath, rel string) (Mount, error) {
 		return Mount{}, err
 	}
 	defer claim.Close()
-	source, err := b.openSource(claim, rel, g)
+	open := claim.Open
+	if g.CreatesSource() && g.Dead == nil { // an empty directory must not replace one that was lost
+		open = func(rel string) (*beneath.Dir, error) { return claim.Create(rel, beneath.Owner(g.Owner())) }
+	}
+	source, err := open(rel)
 	if err != nil {
 		return Mount{}, err
 	}
 	defer source.Close()
+	if err := checkSource(source, g); err != nil {
+		return Mount{}, err
+	}
 	mount, err := b.Table.Clone(source, g.Flags())
 	if err != nil {
 		return Mount{}, err
 	}
 	return Mount{Detached: mount, Note: newDirectoryNote(claim, source.FirstCreated(), rel, claimPath == b.Claim)}, nil
-}
-
-// openSource resolves rel, a grant's source within its claim, and checks that its storage responds.
-func (b *Bind) openSource(claim *beneath.Dir, rel string, g Grant) (*beneath.Dir, error) {
-	open := claim.Open
-	if g.CreatesSource() && g.Dead == nil {
-		open = func(rel string) (*beneath.Dir, error) { return claim.Create(rel, beneath.Owner(g.Owner())) }
-	}
-	source, err := open(rel)
-	if err != nil {
-		return nil, err
-	}
-	if g.Dead != nil && !g.SourceDeleted {
-		var info mnt.DirInfo
-		if info, err = b.Table.Stat(source); err == nil && info.Dev == g.Dead.Dev {
-			err = ErrSameStorage
-		}
-	}
-	if err == nil {
-		err = checkSource(source, g)
-	}
-	if err != nil {
-		source.Close()
-		return nil, err
-	}
-	return source, nil
 }
 
 // checkSource checks that a directory responds, and allows the grant's mode. Opening the root of a mount does not
@@ -128,7 +103,7 @@ func checkWritable(source *beneath.Dir) error {
 	}
 	const readOnly = 0x1 // ST_RDONLY, statfs(2)
 	if fs.Flags&readOnly != 0 {
-		return ErrReadOnly
+		return unix.EROFS
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
@@ -14,36 +15,33 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
+// ErrClaimMissing means that the shared claim is not mounted at its configured path. Nothing is
+// created there: a home folder on the agent's own disk would be lost with the agent.
+var ErrClaimMissing = &Error{Code: grant.CodeMountFailed, Reason: "the shared claim is not mounted on this node: check the agent's volume and sharedClaim.mountPath"}
+
 // ErrClaimAmbiguous means that the first claim has a directory with the name of an extra claim. A
 // source could then mean either, and a user would get an empty home folder in place of theirs.
-var ErrClaimAmbiguous = errors.New("the first claim has a directory with the name of this claim")
-
-// ErrWholeClaim means that a source is only the name of an extra claim. As with the first claim, the
-// root directory cannot be granted.
-var ErrWholeClaim = errors.New("the source is a whole claim")
-
-// ErrReserved means that a source is in the directory that holds the snapshots of all namespaces.
-var ErrReserved = errors.New("the directory " + snapshotdir.Reserved + " is reserved")
-
-// claimError is an error of an extra claim.
-type claimError struct {
-	name string
-	err  error
+var ErrClaimAmbiguous = &Error{
+	Code:   grant.CodeMountFailed,
+	Reason: "the first claim has a directory with the name of this claim: move that directory away, or choose another name in sharedClaim.extra",
 }
 
-func (e *claimError) Error() string { return "claim " + e.name + ": " + e.err.Error() }
-func (e *claimError) Unwrap() error { return e.err }
+// claimError names the extra claim that err is about.
+func claimError(name string, err error) error {
+	code, reason := Explain(err)
+	return &Error{Code: code, Reason: "claim " + name + ": " + reason, Err: err}
+}
 
 // locate returns the mount point of the claim that a source is on, and the source's path within it.
 func (b *Bind) locate(source string) (claimPath, rel string, err error) {
 	name, rel := nodeview.SplitSource(source, b.ExtraClaims)
 	switch {
 	case b.isAmbiguous(name):
-		return "", "", &claimError{name, ErrClaimAmbiguous}
+		return "", "", claimError(name, ErrClaimAmbiguous)
 	case rel == "":
-		return "", "", ErrWholeClaim
+		return "", "", &Error{Code: grant.CodeInvalidSource, Reason: "the source is a whole claim: name a directory on it"}
 	case snapshotdir.IsReserved(rel): // on any claim, because two can be the same volume
-		return "", "", ErrReserved
+		return "", "", &Error{Code: grant.CodeInvalidSource, Reason: "the directory " + snapshotdir.Reserved + " is reserved: name another one"}
 	}
 	return nodeview.ClaimPath(b.Claim, name), rel, nil
 }
@@ -67,6 +65,15 @@ func (b *Bind) openClaim(path string) (*beneath.Dir, error) {
 	if err != nil {
 		claim.Close()
 		return nil, err
+	}
+	return claim, nil
+}
+
+// openFirstClaim implements overlay.Config.OpenClaim.
+func (b *Bind) openFirstClaim() (*beneath.Dir, error) {
+	claim, err := b.openClaim(b.Claim)
+	if err != nil {
+		return nil, ErrClaimMissing // without the cause, which would read as a missing snapshot
 	}
 	return claim, nil
 }
@@ -98,7 +105,7 @@ func (b *Bind) CheckNode(ctx context.Context, table []mnt.Mount) error {
 			errs[i] = ErrClaimAmbiguous
 		}
 		if errs[i] != nil && name != "" {
-			errs[i] = &claimError{name, errs[i]}
+			errs[i] = claimError(name, errs[i])
 		}
 	}
 	return cmp.Or(errs...)

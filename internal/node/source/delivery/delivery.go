@@ -8,7 +8,7 @@
 //	process      Process      a FUSE filesystem: buckets and bridges, each with a Runner
 //	memory       Memory       the keys of a Secret in a tmpfs
 //	holder       Holder       a PersistentVolumeClaim or an image, which kubelet mounts in a holder Pod
-//	overlay      Overlay      a private, writable view of a base: every grant with the mode cow
+//	overlay      Overlay      a private, writable view of any of the above: every grant with the mode cow
 //
 // A Mounter returns a detached mount. Attaching, replacing and unmounting it is the caller's job,
 // and is the same for all of them. A new kind that uses an existing delivery needs only an entry
@@ -16,27 +16,22 @@
 package delivery
 
 import (
-	"errors"
-
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// Grant is the input of Mounter.Mount: one desired mount of one Pod.
+// Grant is the input of Source.Mount: one desired mount of one Pod.
 type Grant struct {
 	plan.Mount
 	Pod        plan.Ref
 	Credential Credential
-	// Dead is the dead mount that the new one is to replace, or nil. If a new mount would use the
-	// same storage, Mount returns ErrSameStorage.
+	// Dead is the dead mount that the new one may replace, or nil.
 	Dead *mnt.Record
-	// DeadHolder is the holder of Dead, if it has one.
-	DeadHolder holder.Ref
-	// SourceDeleted is true if Dead failed because its directory was deleted. A directory that has been
-	// restored is another one, although it is on the same storage.
-	SourceDeleted bool
+	// Copy is set if the mount is to be the base of a copy-on-write mount. Most sources can ignore it.
+	Copy *overlay.BaseRequest
 }
 
 // Flags returns the mount flags that the grant requires.
@@ -58,22 +53,23 @@ type Credential struct {
 	Data secret.Data
 }
 
-// Mount is the result of Mounter.Mount: a detached mount with its flags already set.
+// Mount is the result of Source.Mount: a detached mount with its flags already set, the ID of its content, and a lease.
 type Mount struct {
 	mnt.Detached
+	// ContentID lets the source find exactly this content again, or is "" if the grant's fields do.
+	ContentID string
+	// Done, if not nil, must be called once, after the attach attempt. If the attach failed, it ends the lease on the
+	// mount's resources, which otherwise lasts until Mounter.Release.
+	Done func(attached bool)
+	// Holder is the holder that the mount comes from, if any. Its lease lasts while the journal names it.
+	Holder holder.Ref
+	// CopyHooks apply if the mount is the base of a copy-on-write mount.
+	CopyHooks overlay.Hooks
 	// Note is an optional remark for the Pod's status.
 	Note string
 	// Warning describes a guarantee that the mount lacks although it works, or is "". It replaces Note,
 	// and is also emitted as an Event.
 	Warning string
-	// Holder is the holder that the mount comes from, if any.
-	Holder holder.Ref
-	// SameAsDead is true if the mount has the same directory as Grant.Dead, which therefore works again. The caller
-	// keeps that one, with the files that are open in it, and calls Done as if it had attached this one.
-	SameAsDead bool
-	// Done, if not nil, must be called once, after the attach attempt. If the attach failed, it
-	// releases the mount's resources.
-	Done func(attached bool)
 }
 
 // Attachment describes a mount that is, or was, attached at a target of a Pod.
@@ -90,18 +86,3 @@ type Attachment struct {
 func (a Attachment) Key() string { return mountKey(a.Pod.UID, a.Target) }
 
 func mountKey(podUID, target string) string { return podUID + "/" + target }
-
-// ErrSameStorage means that replacing a dead mount would not help, because the new mount would use
-// the same storage. The dead mount recovers when the storage does.
-var ErrSameStorage = errors.New("the storage is still the same")
-
-// ErrClaimMissing means that the shared claim is not mounted at its configured path. Nothing is
-// created there: a home folder on the agent's own disk would be lost with the agent.
-var ErrClaimMissing = errors.New("the shared claim is not mounted on this node")
-
-// ErrReadOnly means that the source of a writable grant is read-only on this node.
-var ErrReadOnly = errors.New("the claim, or the filesystem of the source, is mounted read-only on this node")
-
-// ErrTargetOccupied means that the target in the Pod's tree is something other than the agent's
-// own empty directory. Only root on the node can cause that.
-var ErrTargetOccupied = errors.New("something else occupies the target in the Pod's tree")

@@ -1,66 +1,77 @@
 package delivery
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
-	"github.com/datalayer/node-mounts/internal/node/source/anchor"
 )
+
+// Error is a failure that a mounter has put into words for the Pod's status.
+type Error struct {
+	Code   grant.Code
+	Reason string
+	// The delay before a retry doubles from MinBackoff to MaxBackoff. 0 selects the default.
+	MinBackoff, MaxBackoff time.Duration
+	// Err is the cause, or nil. It may name the node's paths, and appears only in the log.
+	Err error
+}
+
+func (e *Error) Error() string {
+	if e.Err == nil {
+		return e.Reason
+	}
+	return fmt.Sprintf("%s (%v)", e.Reason, e.Err)
+}
+
+func (e *Error) Unwrap() error { return e.Err }
+
+// Backoff returns the delay before retrying a mount that has failed count times in a row, most recently with err.
+func Backoff(err error, count int) time.Duration {
+	first, last := 500*time.Millisecond, 30*time.Second
+	if e, ok := errors.AsType[*Error](err); ok {
+		first, last = cmp.Or(e.MinBackoff, first), cmp.Or(e.MaxBackoff, last)
+	}
+	return min(first<<min(max(count-1, 0), 10), last)
+}
 
 // Explain maps an error of a mounter to the code and message for the Pod's status.
 func Explain(err error) (grant.Code, string) {
+	if e, ok := errors.AsType[*Error](err); ok {
+		return e.Code, e.Reason
+	}
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok {
 		return refusal.Code, refusal.Message
 	}
-	if claim, ok := errors.AsType[*claimError](err); ok {
-		code, text := Explain(claim.err)
-		return code, "claim " + claim.name + ": " + text
-	}
-	if code, text := explainFilesystem(err); text != "" {
-		return code, text
-	}
-	if code, text := explainContent(err); text != "" {
-		return code, text
-	}
-	if code, text := explainProcess(err); text != "" {
-		return code, text
+	if refused, ok := errors.AsType[*secret.RefusedError](err); ok {
+		return grant.CodeSecretRefused, refused.Reason
 	}
 	if modeErr, ok := errors.AsType[*beneath.UnexpectedModeError](err); ok {
 		return grant.CodeMountFailed, modeErr.Error() + ": the storage drops the sticky bit or sets its own modes, so the sandbox user could not write there: " +
 			"create the directory on the claim and chown it to that user, or use storage that keeps modes"
 	}
 	switch {
-	case errors.Is(err, ErrTargetOccupied):
-		return grant.CodeMountFailed, ErrTargetOccupied.Error()
-	case errors.Is(err, anchor.ErrNoVolume):
-		return grant.CodeHolderFailed, anchor.ErrNoVolume.Error() + ": image volumes need containerd 2.1 or CRI-O 1.31"
-	case errors.Is(err, anchor.ErrEmptyImage):
-		return grant.CodeInvalidSource, anchor.ErrEmptyImage.Error() + ", as happens with an OCI artifact: build an image with `FROM scratch` and `COPY`, and grant it under a new tag"
+	case errors.Is(err, secret.ErrUnavailable):
+		return grant.CodeMountFailed, "the Secret cannot be read from the API server: the agent keeps retrying"
 	case errors.Is(err, beneath.ErrEscapes):
 		return grant.CodeInvalidSource, "the source leads outside the claim or through a symbolic link: name the real directory"
 	case errors.Is(err, unix.ENOTDIR):
 		return grant.CodeInvalidSource, "the source is not a directory"
 	case errors.Is(err, unix.ENAMETOOLONG):
 		return grant.CodeInvalidSource, "a name in the source is too long for the filesystem"
-	case errors.Is(err, ErrWholeClaim):
-		return grant.CodeInvalidSource, ErrWholeClaim.Error() + ": name a directory on it"
-	case errors.Is(err, ErrReserved):
-		return grant.CodeInvalidSource, ErrReserved.Error() + ": name another one"
-	case errors.Is(err, ErrClaimAmbiguous):
-		return grant.CodeMountFailed, ErrClaimAmbiguous.Error() + ": move that directory away, or choose another name in sharedClaim.extra"
-	case errors.Is(err, ErrClaimMissing):
-		return grant.CodeMountFailed, ErrClaimMissing.Error() + ": check the agent's volume and sharedClaim.mountPath"
-	case errors.Is(err, ErrReadOnly), errors.Is(err, unix.EROFS):
-		return grant.CodeMountFailed, ErrReadOnly.Error() + ": mount it writable, or grant it ro"
+	case errors.Is(err, unix.EROFS):
+		return grant.CodeMountFailed, "the claim, or the filesystem of the source, is mounted read-only on this node: mount it writable, or grant it ro"
 	case errors.Is(err, beneath.ErrNotWritable):
 		return grant.CodeMountFailed, "the storage made the new directory unwritable for the sandbox user: " + errorText(err)
 	case errors.Is(err, mnt.ErrBusy):

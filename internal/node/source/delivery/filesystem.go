@@ -5,8 +5,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
@@ -59,12 +57,11 @@ func (e export) key(prefix string) deadline.Key {
 	return deadline.Key{Name: prefix + e.host, Limit: threadsPerServer, Shared: true}
 }
 
-// Mount implements Mounter. It replaces a dead mount only if its directory was deleted: otherwise the
-// kernel's client resumes when the server is back.
+// Status implements Mounter. The kernel's client resumes when the server is back.
+func (*Filesystem) Status(Attachment) Status { return Status{Recovery: RecoverInPlace} }
+
+// Mount implements Mounter.
 func (f *Filesystem) Mount(ctx context.Context, g Grant) (Mount, error) {
-	if g.Dead != nil && !g.SourceDeleted {
-		return Mount{}, ErrSameStorage
-	}
 	export, err := parseExport(g.Source())
 	if err != nil {
 		return Mount{}, err
@@ -82,28 +79,7 @@ func (f *Filesystem) Mount(ctx context.Context, g Grant) (Mount, error) {
 		deadline.Key{Name: "export:" + g.Source(), Limit: threadsPerExport},
 		export.key("mounting:"))
 	if errors.Is(err, deadline.ErrHung) {
-		err = &ServerError{Server: export.host, Reason: "accepts connections but does not respond: check that its NFS service is running", Err: err}
+		err = serverError(export.host, "accepts connections but does not respond: check that its NFS service is running", err)
 	}
 	return Mount{Detached: detached}, err
-}
-
-// explainFilesystem is Explain for errors of NFS servers and Secrets; it returns "" for others. It
-// must run first, because the errno in such an error means something different than in a mount of
-// the claim.
-func explainFilesystem(err error) (grant.Code, string) {
-	if refused, ok := errors.AsType[*secret.RefusedError](err); ok {
-		return grant.CodeSecretRefused, refused.Reason
-	}
-	server, ok := errors.AsType[*ServerError](err)
-	switch {
-	case errors.Is(err, secret.ErrUnavailable):
-		return grant.CodeMountFailed, "the Secret cannot be read from the API server: the agent keeps retrying"
-	case errors.Is(err, ErrNoClient):
-		return grant.CodeMountFailed, ErrNoClient.Error()
-	case ok && errors.Is(err, ErrServerRefused):
-		return grant.CodeInvalidSource, server.Error()
-	case ok:
-		return grant.CodeMountFailed, server.Error()
-	}
-	return "", ""
 }

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
@@ -36,19 +37,11 @@ const HostProc = "/proc/1"
 // DefaultSoftTimeout is the default for NFS.SoftTimeout.
 const DefaultSoftTimeout = 30 * time.Second
 
-// ServerError describes a problem with an NFS server or with the network path to it.
-type ServerError struct {
-	Server string
-	Reason string // completes the sentence "the NFS server NAME ..."
-	Err    error
+// serverError describes a problem with an NFS server or with the network path to it. reason completes the sentence
+// "the NFS server NAME ...".
+func serverError(host, reason string, cause error) *Error {
+	return &Error{Code: grant.CodeMountFailed, Reason: "the NFS server " + host + " " + reason, Err: cause}
 }
-
-func (e *ServerError) Error() string { return fmt.Sprintf("the NFS server %s %s", e.Server, e.Reason) }
-
-func (e *ServerError) Unwrap() error { return e.Err }
-
-// ErrNoClient means that the node's kernel cannot mount NFS.
-var ErrNoClient = errors.New("this node's kernel has no NFS client: load its modules (modprobe nfsv4), after installing their package if they are missing")
 
 // All NFS versions use nfsPort. NFS 3 also needs mountd, whose port the client gets from the
 // portmapper.
@@ -89,7 +82,7 @@ func (n NFS) resolve(ctx context.Context, host string, timeout time.Duration) ([
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		if addresses, err = n.Resolve(ctx, host); err != nil {
-			return nil, &ServerError{Server: host, Reason: "has no address: " + dnsReason(err), Err: err}
+			return nil, serverError(host, "has no address: "+dnsReason(err), err)
 		}
 	}
 	var allowed []netip.Addr
@@ -115,11 +108,8 @@ func dnsReason(err error) string {
 	return "the name could not be looked up"
 }
 
-// ErrServerRefused means that the agent's configuration does not allow the server.
-var ErrServerRefused = errors.New("refused by configuration")
-
 func refuseServer(host, reason string) error {
-	return &ServerError{Server: host, Reason: reason, Err: ErrServerRefused}
+	return &Error{Code: grant.CodeInvalidSource, Reason: serverError(host, reason, nil).Reason}
 }
 
 // version3 is tried last, and only for read-only grants. Its locks need rpcbind and statd on the
@@ -159,7 +149,7 @@ func (n NFS) mountOnThread(table mnt.Table, e export, addresses []netip.Addr, ti
 		}
 	}
 	if err != nil {
-		return nil, &ServerError{Server: e.host, Reason: fmt.Sprintf("cannot be reached at %s, port %d: %s", server, nfsPort, errorText(err)), Err: err}
+		return nil, serverError(e.host, fmt.Sprintf("cannot be reached at %s, port %d: %s", server, nfsPort, errorText(err)), err)
 	}
 	if client == server && !n.Servers.containsAddress(server) {
 		// Only the connection reveals that a non-loopback address belongs to the node.
@@ -191,8 +181,8 @@ func (n NFS) mountOnThread(table mnt.Table, e export, addresses []netip.Addr, ti
 func probePortmapper(server netip.Addr, e export, timeout time.Duration) error {
 	_, err := probePort(server, portmapperPort, timeout/2)
 	if err != nil {
-		return &ServerError{Server: e.host, Reason: fmt.Sprintf("%s, and its portmapper, which NFS 3 needs, cannot be reached at %s, port %d: %s",
-			noCommonVersion(versions(false)), server, portmapperPort, errorText(err)), Err: err}
+		return serverError(e.host, fmt.Sprintf("%s, and its portmapper, which NFS 3 needs, cannot be reached at %s, port %d: %s",
+			noCommonVersion(versions(false)), server, portmapperPort, errorText(err)), err)
 	}
 	return nil
 }
@@ -258,14 +248,14 @@ func isModuleMissing(err error) bool {
 	return ok && strings.Contains(k.Message, "Version unavailable")
 }
 
-// noCommonVersion returns a ServerError.Reason.
+// noCommonVersion returns a reason for serverError.
 func noCommonVersion(versions []string) string {
 	return fmt.Sprintf("and this node have none of NFS %s in common", strings.Join(versions, ", "))
 }
 
 const enableNFS4 = "turn NFS 4 on at the server"
 
-// versionAdvice returns the ServerError.Reason, with a remedy, for a server with which no version
+// versionAdvice returns the reason, with a remedy, for a server with which no version
 // worked.
 func versionAdvice(readOnly bool, err error) string {
 	switch without := isModuleMissing(err); {
@@ -279,7 +269,7 @@ func versionAdvice(readOnly bool, err error) string {
 	return noCommonVersion(versions(true)) + ": " + enableNFS4
 }
 
-// explainMountError converts the error of an NFS mount call into a ServerError with a specific
+// explainMountError converts the error of an NFS mount call into an Error with a specific
 // reason.
 func explainMountError(e export, readOnly bool, err error) error {
 	detail := ""
@@ -287,11 +277,14 @@ func explainMountError(e export, readOnly bool, err error) error {
 		detail = " (" + k.Message + ")"
 	}
 	refused := func(format string, args ...any) error {
-		return &ServerError{Server: e.host, Reason: fmt.Sprintf(format, args...) + detail, Err: err}
+		return serverError(e.host, fmt.Sprintf(format, args...)+detail, err)
 	}
 	switch {
 	case errors.Is(err, mnt.ErrNoFilesystem):
-		return errors.Join(ErrNoClient, err)
+		return &Error{
+			Code: grant.CodeMountFailed, Err: err,
+			Reason: "this node's kernel has no NFS client: load its modules (modprobe nfsv4), after installing their package if they are missing",
+		}
 	case errors.Is(err, unix.ENOENT):
 		return refused("has no export %s for this node", e.path)
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):

@@ -12,11 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
-	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/source/anchor"
+	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 // pullTimeout is how long a mount may be pending while its holder starts. Images of models take that long.
@@ -28,13 +27,13 @@ type Holder struct {
 	Pods   Pods
 	Config anchor.Config
 
-	anchors *anchor.Store // set by LoadHolders
+	anchors *anchor.Store // set by Load
 	host    Host          // set by Start
 }
 
 var (
-	_ Mounter    = (*Holder)(nil)
-	_ HolderUser = (*Holder)(nil)
+	_ Mounter  = (*Holder)(nil)
+	_ Retainer = (*Holder)(nil)
 )
 
 var errHolderLost = &grant.Refusal{
@@ -44,20 +43,21 @@ var errHolderLost = &grant.Refusal{
 
 // Traits implements Mounter.
 func (*Holder) Traits() Traits {
-	return Traits{WaitingFor: "its holder Pod is starting", Slow: true, ExtraTimeout: pullTimeout}
+	return Traits{WaitingFor: "its holder Pod is starting", Slow: true, ExtraTimeout: pullTimeout, Movable: true}
 }
 
-// LoadHolders implements HolderUser.
-func (d *Holder) LoadHolders() (err error) {
+// Load implements Retainer. Only the journal records which Pods use a holder.
+func (d *Holder) Load() (_ []plan.Ref, err error) {
 	if d.anchors, err = anchor.Open(d.Config); err != nil {
-		return fmt.Errorf("read the holders in use: %w", err)
+		return nil, fmt.Errorf("read the holders in use: %w", err)
 	}
-	return nil
+	return nil, nil
 }
 
-// RetainHolders implements HolderUser.
-func (d *Holder) RetainHolders(ctx context.Context, podUID string, used []holder.Ref) {
-	d.anchors.Retain(ctx, podUID, used)
+// Retain implements Retainer.
+func (d *Holder) Retain(ctx context.Context, podUID string, used Used) ([]string, error) {
+	d.anchors.Retain(ctx, podUID, used.Holders)
+	return nil, nil
 }
 
 // Start implements Mounter.
@@ -71,28 +71,18 @@ func (d *Holder) Resync(ctx context.Context) { d.anchors.Resync(ctx) }
 
 // Mount implements Mounter.
 func (d *Holder) Mount(ctx context.Context, g Grant) (Mount, error) {
-	return d.fromAnchor(ctx, g, func(a *anchor.Anchor) (Mount, error) {
-		mount, err := d.clone(ctx, a, g)
-		if err != nil && g.DeadHolder.ID == a.Ref().ID {
-			err = errors.Join(ErrSameStorage, err)
-		}
-		return mount, err
-	})
-}
-
-// fromAnchor waits for the grant's holder, and returns the mount that create makes of its volume.
-func (d *Holder) fromAnchor(ctx context.Context, g Grant, create func(*anchor.Anchor) (Mount, error)) (Mount, error) {
 	a, err := d.awaitAnchor(ctx, g)
 	if err != nil {
 		return Mount{}, err
 	}
-	mount, err := create(a)
+	mount, err := d.clone(ctx, a, g)
 	if err != nil {
 		a.Done("")
 		return Mount{}, err
 	}
-	if mount.Holder = a.Ref(); mount.Holder.Digest != "" {
-		mount.Note = "image " + mount.Holder.Digest
+	mount.Holder = a.Ref()
+	if digest := mount.Holder.Digest; digest != "" {
+		mount.Note, mount.ContentID = "image "+digest, grant.PinImage(g.Source(), digest)
 	}
 	mount.Done = func(attached bool) {
 		if attached {
@@ -121,10 +111,6 @@ func (d *Holder) clone(ctx context.Context, a *anchor.Anchor, g Grant) (Mount, e
 		}
 		if path == "" && !g.ReadOnly() && chownIfNew(source, g.Owner()) {
 			mount.Note = fmt.Sprintf("the volume was empty and belonged to root: its owner is now %s", g.Owner())
-		}
-		if g.Dead != nil && !g.SourceDeleted {
-			info, err := d.Config.Table.Stat(source)
-			mount.SameAsDead = err == nil && info.Dev == g.Dead.Dev && info.Inode == g.Dead.Inode
 		}
 		mount.Detached, err = d.Config.Table.Clone(source, g.Flags())
 		return mount, err
@@ -163,23 +149,14 @@ func chownIfNew(root *beneath.Dir, owner grant.Owner) bool {
 	return unix.Fchownat(root.Fd(), "", owner.UID, owner.GID, unix.AT_EMPTY_PATH) == nil
 }
 
-// rootOf describes the root of the anchor's volume.
-func (d *Holder) rootOf(a *anchor.Anchor) (mnt.DirInfo, error) {
-	root, err := a.Open()
-	if err != nil {
-		return mnt.DirInfo{}, err
-	}
-	defer root.Close()
-	return d.Config.Table.Stat(root)
-}
-
 // Status implements Mounter. A mount is dead as soon as its holder has exited, although it may still respond:
 // an image that the runtime has removed lists as empty, without an error.
 func (d *Holder) Status(a Attachment) Status {
-	if a.Holder.ID == "" || d.anchors.Running(a.Holder).Err() == nil {
-		return Status{}
+	running := d.anchors.Running(a.Holder)
+	if running.Err() == nil {
+		return Status{Lease: running}
 	}
-	return Status{Monitored: true, Err: errHolderLost, NeedsRemount: true}
+	return Status{Monitored: true, Err: errHolderLost, Recovery: RecoverByRemount, Lease: running}
 }
 
 // Probe implements Mounter.

@@ -27,9 +27,9 @@ type Pods interface {
 }
 
 var (
-	errNoHolder = &grant.Refusal{
-		Code:    grant.CodeHolderFailed,
-		Message: "no holder Pod for it has reached the node, and the controller has reported no reason: check that the Pod has the gateway label, and run `node-mounts verify`",
+	errNoHolder = &Error{
+		Code: grant.CodeHolderFailed, MinBackoff: time.Second, MaxBackoff: time.Second, // each attempt waits for one
+		Reason: "no holder Pod for it has reached the node, and the controller has reported no reason: check that the Pod has the gateway label, and run `node-mounts verify`",
 	}
 	errHolderUnreachable = &grant.Refusal{
 		Code:    grant.CodeHolderFailed,

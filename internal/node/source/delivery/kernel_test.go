@@ -226,32 +226,3 @@ func TestNothingIsCreatedIfTheClaimIsNotMounted(t *testing.T) {
 	must(t, unix.Mount(filepath.Join(b.fs, "shared"), b.claim, "", unix.MS_BIND, ""))
 	must(t, b.bind.CheckNode(t.Context(), nil))
 }
-
-// A dead mount is made anew from another filesystem alone: the same one answers again
-// by itself, and nothing is created in its place.
-func TestADeadMountIsReplacedOnceItsClaimIsRemounted(t *testing.T) {
-	b := newBench(t)
-	rec, err := b.deliver(t, b.bind, home(t, "users/ada"))
-	must(t, err)
-	m := home(t, "users/ada")
-	again := func() error {
-		made, err := b.bind.Mount(t.Context(), delivery.Grant{Mount: m, Pod: plan.Ref{UID: "pod"}, Dead: &rec})
-		if err == nil {
-			made.Close()
-		}
-		return err
-	}
-	wants(t, "the same filesystem", again(), delivery.ErrSameStorage)
-	must(t, unix.Unmount(b.claim, unix.MNT_DETACH))
-	wants(t, "no claim", again(), delivery.ErrSameStorage)
-	must(t, unix.Mount("other", b.claim, "tmpfs", 0, ""))
-	wants(t, "another claim without the folder", again(), delivery.ErrSameStorage)
-	if in := namesIn(t, b.claim); len(in) != 0 {
-		t.Errorf("the other claim has %v", in)
-	}
-	must(t, os.MkdirAll(filepath.Join(b.claim, "users/ada"), 0o755))
-	must(t, again())
-	must(t, unix.Unmount(b.claim, 0))
-	must(t, unix.Mount(filepath.Join(b.fs, "shared"), b.claim, "", unix.MS_BIND, ""))
-	b.undo(t)
-}

@@ -8,11 +8,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -28,8 +28,6 @@ type Checkouts interface {
 	Close()
 }
 
-var _ Checkouts = (*checkout.Store)(nil)
-
 // Materialize is the mounter for content that must be fetched to the node first: git repositories.
 // Its mounts are read-only regardless of the grant, because all Pods on the node share a checkout.
 //
@@ -44,11 +42,12 @@ type Materialize struct {
 	Timeout time.Duration
 	Log     *slog.Logger
 
+	// Copies returns the Mount.ContentID of each copy-on-write mount's base, by overlay.BaseRequest.Consumer.
+	Copies func() map[string]string
+
 	attachments func() []Attachment // set by Start
-	// otherConsumers, if set before Start, returns the checkouts that openBase has acquired, by consumer.
-	otherConsumers func() map[string]string
-	opening        sync.Mutex // held by openStore
-	collecting     sync.Mutex // held during garbage collection
+	opening     sync.Mutex          // held by openStore
+	collecting  sync.Mutex          // held during garbage collection
 
 	mu      sync.Mutex // guards the fields below
 	store   Checkouts
@@ -90,10 +89,7 @@ func (d *Materialize) openStore(ctx context.Context) {
 		d.setStore(nil, err)
 		return
 	}
-	keys := map[string]string{}
-	if d.otherConsumers != nil {
-		keys = d.otherConsumers()
-	}
+	keys := d.Copies()
 	for _, a := range d.attachments() {
 		keys[a.Key()] = checkoutKey(a.Record)
 	}
@@ -128,57 +124,54 @@ func (d *Materialize) currentStore() (Checkouts, error) {
 	return d.store, d.openErr
 }
 
+// Status implements Mounter.
+func (*Materialize) Status(Attachment) Status { return Status{Recovery: RecoverByRemount} }
+
 // Mount implements Mounter.
 func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 	store, err := d.currentStore()
 	if err != nil {
-		return Mount{}, &contentError{err: err}
+		return Mount{}, fetchError(err)
 	}
-	key := mountKey(g.Pod.UID, g.Target())
-	content, err := store.Get(ctx, checkoutRequest(g, key))
-	if err != nil {
-		return Mount{}, &contentError{err: err}
+	request := checkout.Request{URL: g.Source(), Revision: g.Identity().Revision, Consumer: mountKey(g.Pod.UID, g.Target()), Pod: g.Pod.UID}
+	if g.Identity().Secret != "" {
+		request.Credential = credential(g.Credential.Data)
 	}
-	detached, err := d.clone(content.Path, g.Flags()|mnt.ReadOnly)
+	if g.Copy != nil {
+		return d.mountBase(ctx, store, request, g)
+	}
+	content, err := store.Get(ctx, request)
 	if err != nil {
-		store.Release(key)
+		return Mount{}, fetchError(err)
+	}
+	detached, err := d.clone(content.Path, g.Flags())
+	if err != nil {
+		store.Release(request.Consumer)
 		return Mount{}, err
 	}
 	return Mount{Detached: detached, Done: func(attached bool) {
 		if !attached {
-			store.Release(key)
+			store.Release(request.Consumer)
 		}
 	}}, nil
 }
 
-func checkoutRequest(g Grant, consumer string) checkout.Request {
-	request := checkout.Request{URL: g.Source(), Revision: g.Identity().Revision, Consumer: consumer, Pod: g.Pod.UID}
-	if g.Identity().Secret != "" {
-		request.Credential = credential(g.Credential.Data)
-	}
-	return request
-}
-
-// openBase is an overlay.BaseOpener for the commit of g. With a key it contacts no server: the view's
+// mountBase mounts the base of a copy. With a content ID it contacts no server: the copy's
 // changes must stay accessible after a reboot although a token has expired.
-func (d *Materialize) openBase(ctx context.Context, g Grant, consumer, key string, owner grant.Owner, depth int) (mnt.Detached, string, error) {
-	store, err := d.currentStore()
-	if err != nil {
-		return nil, "", &contentError{err: err}
-	}
-	content := store.Acquire(key, consumer)
+func (d *Materialize) mountBase(ctx context.Context, store Checkouts, r checkout.Request, g Grant) (_ Mount, err error) {
+	r.Consumer, r.Owner, r.Writable, r.Depth = g.Copy.Consumer, new(checkout.Owner(g.Copy.Owner)), true, g.Copy.Depth
+	content := store.Acquire(g.Copy.ContentID, r.Consumer)
 	if content == nil {
-		request := checkoutRequest(g, consumer)
-		request.Owner, request.Writable, request.Depth = new(checkout.Owner(owner)), true, depth
-		if content, err = store.Get(ctx, request); err != nil {
-			return nil, "", &contentError{err: err}
+		if content, err = store.Get(ctx, r); err != nil {
+			return Mount{}, fetchError(err)
 		}
 	}
 	if err := store.Persist(content.Key); err != nil {
-		return nil, "", err
+		return Mount{}, err
 	}
-	base, err := d.clone(content.Path, mnt.ReadOnly)
-	return base, content.Key, err
+	base, err := d.clone(content.Path, 0)
+	initCopy := func(dir string) error { return checkout.InitCopy(dir, *r.Owner, r.Revision, g.Identity().Branch) }
+	return Mount{Detached: base, ContentID: content.Key, CopyHooks: overlay.Hooks{BeforeMount: checkout.AwaitNextSecond, Init: initCopy}}, err
 }
 
 func (d *Materialize) clone(dir string, flags mnt.Flags) (mnt.Detached, error) {
@@ -190,7 +183,7 @@ func (d *Materialize) clone(dir string, flags mnt.Flags) (mnt.Detached, error) {
 	if err := mountcheck.ReadDir(source); err != nil {
 		return nil, err
 	}
-	return d.Table.Clone(source, flags)
+	return d.Table.Clone(source, flags|mnt.ReadOnly)
 }
 
 // Release implements Mounter. The checkout stays cached until it is garbage-collected.

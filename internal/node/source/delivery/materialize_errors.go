@@ -7,7 +7,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
-	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 )
 
 // credential converts a Secret's data into git credentials. The store checks that the keys required
@@ -24,69 +23,38 @@ func credential(data secret.Data) *checkout.Credential {
 	}
 }
 
-// contentError wraps an error of fetching content.
-type contentError struct{ err error }
-
-func (e *contentError) Error() string { return e.err.Error() }
-
-func (e *contentError) Unwrap() error { return e.err }
-
-// explainContent is Explain for a contentError; it returns "" for other errors.
-func explainContent(err error) (grant.Code, string) {
-	failed, ok := errors.AsType[*contentError](err)
+// fetchError explains why there is no checkout.
+func fetchError(err error) *Error {
+	e := &Error{Code: grant.CodeMountFailed, Reason: "there is no checkout: " + errorText(err), Err: err}
+	e.MinBackoff, e.MaxBackoff = fetchBackoff(err)
+	cause, ok := errors.AsType[*checkout.Error](err)
 	if !ok {
-		return "", ""
+		return e
 	}
-	cause, ok := errors.AsType[*checkout.Error](failed.err)
-	if !ok {
-		return grant.CodeMountFailed, "there is no checkout: " + errorText(failed.err)
-	}
-	text := cause.Message
+	e.Reason = cause.Message
 	switch {
 	case cause.Class == checkout.DiskFull, cause.Class == checkout.TooLarge:
 		// git's output would only add file names.
 	case isSystemError(cause.Err):
-		text += ": " + errorText(cause.Err)
+		e.Reason += ": " + errorText(cause.Err)
 	case !cause.Internal:
-		text = cause.Error()
+		e.Reason = cause.Error()
 	}
 	switch cause.Class {
 	case checkout.DiskFull:
-		return grant.CodeNoSpace, text
+		e.Code = grant.CodeNoSpace
 	case checkout.AuthRefused:
-		return grant.CodeSecretRefused, text
+		e.Code = grant.CodeSecretRefused
 	case checkout.AddressRefused, checkout.Invalid:
-		return grant.CodeInvalidSource, text
+		e.Code = grant.CodeInvalidSource
 	}
-	return grant.CodeMountFailed, text
+	return e
 }
 
-// Backoff returns the delay before retrying a mount that has failed count times in a row, most
-// recently with err. It returns 0 if the caller's default backoff applies.
-func Backoff(err error, count int) time.Duration {
-	first, last := time.Duration(0), 30*time.Second
-	if errors.Is(err, ErrNoSupervisor) { // replacing a supervisor takes a second or two
-		return 300 * time.Millisecond
-	}
-	if errors.Is(err, errNoHolder) { // each attempt waits for one
-		return time.Second
-	}
-	if cause, ok := errors.AsType[*ProcessError](err); ok {
-		first = max(time.Second, cause.MinBackoff)
-	}
-	if failed, ok := errors.AsType[*contentError](err); ok {
-		first, last = contentBackoff(failed.err)
-	}
-	if errors.Is(err, overlay.ErrDamaged) { // each attempt reads the whole snapshot
-		first, last = time.Minute, time.Hour
-	}
-	return min(first<<min(max(count-1, 0), 10), last)
-}
-
-// contentBackoff returns the initial and maximum backoff for a failed fetch. Each retry starts a
+// fetchBackoff returns the initial and maximum backoff for a failed fetch. Each retry starts a
 // process and contacts a third party's server, and an oversized repository is downloaded again
 // before it fails.
-func contentBackoff(err error) (first, last time.Duration) {
+func fetchBackoff(err error) (first, last time.Duration) {
 	switch checkout.ClassOf(err) {
 	case checkout.AuthRefused:
 		// The agent detects a changed Secret separately. A server that counts failed logins would

@@ -41,6 +41,7 @@ func TestACheckoutRequestNamesItsPod(t *testing.T) {
 	}
 	store := refusing{asked: make(chan checkout.Request, 1)}
 	d := &delivery.Materialize{Table: b.table, Open: func(context.Context) (delivery.Checkouts, error) { return store, nil }}
+	d.Copies = func() map[string]string { return map[string]string{} }
 	d.Start(t.Context(), delivery.Host{Attachments: func() []delivery.Attachment { return nil }})
 	defer d.Close()
 	if _, err := b.deliver(t, d, p.Mounts[0]); !errors.Is(err, errRefused) {

@@ -22,7 +22,7 @@ func TestEachClassOfFailureHasTheCodeThatTheExplanationNames(t *testing.T) {
 		checkout.Timeout: grant.CodeMountFailed, checkout.TooLarge: grant.CodeMountFailed, checkout.DiskFull: grant.CodeNoSpace,
 		checkout.AddressRefused: grant.CodeInvalidSource, checkout.Invalid: grant.CodeInvalidSource, checkout.Failed: grant.CodeMountFailed,
 	} {
-		err := fmt.Errorf("deliver: %w", &contentError{&checkout.Error{Class: class, Message: "the sentence", Detail: "its words"}})
+		err := fmt.Errorf("deliver: %w", fetchError(&checkout.Error{Class: class, Message: "the sentence", Detail: "its words"}))
 		got, text := Explain(err)
 		if got != code || !strings.HasPrefix(text, "the sentence") {
 			t.Errorf("%s: %s %q", class, got, text)
@@ -31,22 +31,22 @@ func TestEachClassOfFailureHasTheCodeThatTheExplanationNames(t *testing.T) {
 			t.Errorf("%s is tried again after %s, and later %s", class, Backoff(err, 1), Backoff(err, 99))
 		}
 	}
-	if Backoff(errors.New("another"), 1) != 0 {
+	if Backoff(errors.New("another"), 1) >= time.Second {
 		t.Error("other failures wait as long as a checkout")
 	}
 }
 
 func TestTooLargeIsNotDownloadedAgainAtOnce(t *testing.T) {
-	if p := Backoff(&contentError{&checkout.Error{Class: checkout.AuthRefused}}, 1); p < secret.PollInterval {
+	if p := Backoff(fetchError(&checkout.Error{Class: checkout.AuthRefused}), 1); p < secret.PollInterval {
 		t.Errorf("a credential that was refused is tried again after %s", p)
 	}
-	if p := Backoff(&contentError{&checkout.Error{Class: checkout.TooLarge}}, 1); p < time.Minute {
+	if p := Backoff(fetchError(&checkout.Error{Class: checkout.TooLarge}), 1); p < time.Minute {
 		t.Errorf("it is after %s", p)
 	}
 }
 
 func TestAPermanentFailureHasALongBackoff(t *testing.T) {
-	if p := Backoff(&contentError{&checkout.Error{Class: checkout.Invalid}}, 1); p < time.Hour {
+	if p := Backoff(fetchError(&checkout.Error{Class: checkout.Invalid}), 1); p < time.Hour {
 		t.Errorf("it is after %s", p)
 	}
 }
@@ -62,8 +62,8 @@ func TestAMessageRevealsNoPathOrAddressOfTheNode(t *testing.T) {
 	} {
 		for _, class := range []checkout.Class{checkout.Failed, checkout.DiskFull, checkout.Unreachable} {
 			for _, e := range []error{
-				&contentError{&checkout.Error{Class: class, Message: "the sentence", Detail: err.Error(), Err: err}},
-				&contentError{&checkout.Error{Class: class, Message: "the sentence", Detail: secret, Internal: true}}, &contentError{err}, err,
+				fetchError(&checkout.Error{Class: class, Message: "the sentence", Detail: err.Error(), Err: err}),
+				fetchError(&checkout.Error{Class: class, Message: "the sentence", Detail: secret, Internal: true}), fetchError(err), err,
 			} {
 				if _, text := Explain(e); strings.Contains(text, secret) || text == "" {
 					t.Errorf("%s, %T: the answer is %q", class, e, text)
@@ -77,12 +77,12 @@ func TestAMessageRevealsNoPathOrAddressOfTheNode(t *testing.T) {
 	for _, err := range []error{
 		&fs.PathError{Op: "open", Path: secret, Err: fs.ErrClosed}, &os.LinkError{Op: "link", Old: secret, New: secret, Err: fs.ErrClosed},
 	} {
-		if _, text := Explain(&contentError{&checkout.Error{Class: checkout.Failed, Message: "the sentence", Detail: err.Error(), Err: err}}); strings.Contains(text, secret) {
+		if _, text := Explain(fetchError(&checkout.Error{Class: checkout.Failed, Message: "the sentence", Detail: err.Error(), Err: err})); strings.Contains(text, secret) {
 			t.Errorf("the answer is %q", text)
 		}
 	}
 	// What git says of a repository is for who asked.
-	if _, text := Explain(&contentError{&checkout.Error{Class: checkout.NotFound, Message: "no commit", Detail: "not our ref"}}); !strings.Contains(text, "not our ref") {
+	if _, text := Explain(fetchError(&checkout.Error{Class: checkout.NotFound, Message: "no commit", Detail: "not our ref"})); !strings.Contains(text, "not our ref") {
 		t.Errorf("the answer is %q", text)
 	}
 }

@@ -49,12 +49,11 @@ var _ Mounter = (*Memory)(nil)
 // Traits implements Mounter.
 func (*Memory) Traits() Traits { return Traits{WaitingFor: "the Secret is being read"} }
 
-// Mount implements Mounter. It never replaces a dead mount: Probe refills it, so that programs that watch
-// the directory see the new files.
+// Status implements Mounter. Probe refills a dead mount, so that programs that watch the directory see the new files.
+func (*Memory) Status(Attachment) Status { return Status{Recovery: RecoverInPlace} }
+
+// Mount implements Mounter.
 func (d *Memory) Mount(_ context.Context, g Grant) (Mount, error) {
-	if g.Dead != nil {
-		return Mount{}, ErrSameStorage
-	}
 	key := mountKey(g.Pod.UID, g.Target())
 	fs := mnt.Filesystem{
 		Type: "tmpfs", Source: "secret",

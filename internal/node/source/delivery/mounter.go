@@ -15,18 +15,23 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// Mounter is all that the agent knows about a delivery. Its methods are called concurrently.
-// An implementation that embeds Defaults only needs Mount and Traits.
-type Mounter interface {
+// Source creates the mounts of a delivery.
+type Source interface {
 	// Mount returns a detached mount with g.Flags(), once its storage has responded. It must
 	// return when ctx is canceled, so calls that may hang go through package deadline. It is called
 	// again for the same grant, for example after a reboot. Explain maps its errors to codes.
 	Mount(ctx context.Context, g Grant) (Mount, error)
+	Traits() Traits
+}
+
+// Mounter is all that the agent knows about a delivery. Its methods are called concurrently.
+// A Source that embeds Defaults is one.
+type Mounter interface {
+	Source
 	// Release frees the resources of a mount that has been unmounted. It may be called more than
 	// once for a mount, and before Start. With abort, a process may still be using the mount and
 	// should get errors from now on. The caller only logs the error; Resync must finish the cleanup.
 	Release(a Attachment, abort bool) error
-	Traits() Traits
 
 	HealthChecker
 	Lifecycle
@@ -43,6 +48,11 @@ type Traits struct {
 	// AbortsOnRelease is true if Release cuts off files that are still open. The agent then does not
 	// search for processes that hold a revoked mount.
 	AbortsOnRelease bool
+	// OwnFilesystem is true if mounts at different targets share no files, even if they have the same source.
+	OwnFilesystem bool
+	// Movable is true if a grant can resolve to other content later, as a tag does. Mount.ContentID is then a source
+	// that cannot.
+	Movable bool
 }
 
 // HealthChecker determines whether attached mounts work.
@@ -63,16 +73,31 @@ type RootFunc func(check func(root *beneath.Dir) error) error
 
 // Status is the result of HealthChecker.Status.
 type Status struct {
-	// Monitored is true if the mounter tracks the mount's health continuously. Otherwise the other
-	// fields are unset, and the result of the last Probe applies.
+	// Monitored is true if the mounter tracks the mount's health continuously. Otherwise Err
+	// is unset, and the result of the last Probe applies.
 	Monitored bool
 	// Err is the reason why the mount does not work, or nil.
 	Err error
 	// Unknown is true if Err only means that the mounter has not adopted the mount yet.
 	Unknown bool
-	// NeedsRemount is true if the mount cannot recover without being replaced.
-	NeedsRemount bool
+	// Recovery applies while the mount is dead.
+	Recovery Recovery
+	// Lease, if not nil, is canceled when the mount loses its content.
+	Lease context.Context //nolint:containedctx // it is a signal, and limits no call
 }
+
+// Recovery is how a dead mount comes to work again.
+type Recovery int
+
+const (
+	// RecoverWithStorage means that it works again when its storage does. The agent replaces it only if a new mount
+	// has another root directory, and does not report failed attempts.
+	RecoverWithStorage Recovery = iota
+	// RecoverInPlace means that the agent attempts no new mount, unless the directory was deleted.
+	RecoverInPlace
+	// RecoverByRemount means that it needs a new mount.
+	RecoverByRemount
+)
 
 // Lifecycle manages the resources that a mounter keeps for its mounts, such as processes and files.
 type Lifecycle interface {
@@ -109,25 +134,23 @@ type Fetcher interface {
 	Progress(id plan.Identity) (phase string, bytes int64)
 }
 
-// Persistent is implemented by a Mounter that keeps a Pod's data on the node. The data belongs to a target
-// and outlives its mounts, so Release must not discard it.
-type Persistent interface {
-	// Load adopts the data that an earlier agent left, and returns its Pods. It is called once, before
-	// any mounter is started.
+// Retainer is implemented by a Mounter that keeps something beyond Release: a target's data, which outlives its
+// mounts, or a holder, whose mount may still be held.
+type Retainer interface {
+	// Load adopts what an earlier agent left, and returns the Pods that it knows of. It is called once, before any
+	// other method.
 	Load() ([]plan.Ref, error)
-	// Retain discards the Pod's data, except that of the targets, and returns the targets that it
-	// discarded. Calls of Mount for the others have been canceled. After an error it is called again.
-	Retain(ctx context.Context, podUID string, targets []string) (discarded []string, err error)
+	// Retain frees what the Pod no longer uses, and returns the targets whose data it has discarded. It is called for
+	// every known Pod before Start, and in each reconcile.
+	Retain(ctx context.Context, podUID string, used Used) (discarded []string, err error)
 }
 
-// HolderUser is implemented by the Mounter that keeps holders running. A holder outlives Release, because its
-// mount may still be held.
-type HolderUser interface {
-	// LoadHolders adopts the holders that an earlier agent used. It is called once, before any other method.
-	LoadHolders() error
-	// RetainHolders reports all holders that a Pod's mounts of any delivery come from. It is called for every
-	// known Pod before Start, and after each reconcile.
-	RetainHolders(ctx context.Context, podUID string, used []holder.Ref)
+// Used is what a Pod uses.
+type Used struct {
+	// Set names the Pod's targets, or is nil if they are unknown. Calls of Mount for others have been canceled.
+	Set *grant.Set
+	// Holders are those that its mounts of any delivery come from.
+	Holders []holder.Ref
 }
 
 // Snapshotter is implemented by a Mounter that can take snapshots of its mounts.

@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -13,9 +14,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
-
-// processStartTimeout covers starting a FUSE process and its first request to a distant server.
-const processStartTimeout = 15 * time.Second
 
 // Config configures the mounters. The fields of a disabled delivery may be left unset.
 type Config struct {
@@ -65,21 +63,22 @@ type Mounters map[grant.Delivery]Mounter
 func NewMounters(c Config) Mounters {
 	bind := &Bind{Table: c.Table, Claim: c.ClaimPath, ExtraClaims: c.ExtraClaims, Timeout: c.StorageTimeout, Budget: c.Budget}
 	git := &Materialize{Table: c.Table, Open: c.Checkouts, Timeout: c.CloneTimeout, Log: c.Log}
-	holders := &Holder{Pods: c.Pods, Config: anchor.Config{
-		Root: c.Holders.Root, Processes: c.Holders.Processes, HostMounts: c.Holders.HostMounts,
-		Table: c.Table, Threads: c.Budget, Timeout: c.StorageTimeout, Log: c.Log,
-	}}
-	return Mounters{
-		grant.DeliveryHolder:      holders,
+	sources := Mounters{
 		grant.DeliveryBind:        bind,
 		grant.DeliveryFilesystem:  &Filesystem{Table: c.Table, NFS: c.NFS, Timeout: c.StorageTimeout, Budget: c.Budget},
 		grant.DeliveryMaterialize: git,
-		grant.DeliveryOverlay:     &Overlay{Table: c.Table, Budget: c.Budget, Log: c.Log, Settings: c.Overlay, Bind: bind, Git: git, Holder: holders},
 		grant.DeliveryMemory:      &Memory{Table: c.Table, Secrets: c.Secrets},
-		grant.DeliveryProcess: &Process{
-			Table: c.Table, Supervisor: c.Supervisor, Runners: c.Runners, StartTimeout: processStartTimeout, Budget: c.Budget, Log: c.Log,
-		},
+		grant.DeliveryProcess:     &Process{Table: c.Table, Supervisor: c.Supervisor, Runners: c.Runners, Budget: c.Budget, Log: c.Log},
+		grant.DeliveryHolder: &Holder{Pods: c.Pods, Config: anchor.Config{
+			Root: c.Holders.Root, Processes: c.Holders.Processes, HostMounts: c.Holders.HostMounts,
+			Table: c.Table, Threads: c.Budget, Timeout: c.StorageTimeout, Log: c.Log,
+		}},
 	}
+	cow := &Overlay{Sources: maps.Clone(sources), FetchTimeout: c.CloneTimeout, Config: overlay.Config{
+		Settings: c.Overlay, Table: c.Table, Threads: c.Budget, Log: c.Log, OpenClaim: bind.openFirstClaim, ReleaseBase: git.release,
+	}}
+	sources[grant.DeliveryOverlay], git.Copies = cow, cow.baseKeys
+	return sources
 }
 
 // For returns the mounter of a grant. An unknown kind, from a newer agent's journal or a damaged
@@ -89,6 +88,16 @@ func (m Mounters) For(id plan.Identity) Mounter {
 		return mounter
 	}
 	return m[grant.DeliveryBind]
+}
+
+// Retainers returns the mounters that implement Retainer.
+func (m Mounters) Retainers() (all []Retainer) {
+	for _, mounter := range m {
+		if r, ok := mounter.(Retainer); ok {
+			all = append(all, r)
+		}
+	}
+	return all
 }
 
 // Bridges returns the number of mounted bridges, and how many of them are unreachable.

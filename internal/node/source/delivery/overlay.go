@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
-	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
-	"github.com/datalayer/node-mounts/internal/node/source/anchor"
+	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
@@ -19,25 +17,22 @@ import (
 // unpackTimeout is how long a fork may be pending while its snapshot is unpacked.
 const unpackTimeout = 10 * time.Minute
 
-// Overlay is the mounter for the mode cow. Its mounts are bind mounts of views (package overlay), whose
-// bases come from the mounters of their kinds.
+// Overlay is the mounter for the mode cow, and wraps the other mounters. Its mounts are bind mounts of views (package
+// overlay), whose bases are read-only mounts of their sources.
 type Overlay struct {
 	Defaults
-	Table  mnt.Table
-	Budget *deadline.Budget
-	Log    *slog.Logger
-	// Settings has an empty Root if this process does not manage the node's views.
-	Settings overlay.Settings
-	Bind     *Bind
-	Git      *Materialize
-	Holder   *Holder
+	// Config has an empty Root if this process does not manage the node's views.
+	Config  overlay.Config
+	Sources Mounters
+	// FetchTimeout is how long a source may take to fetch a base.
+	FetchTimeout time.Duration
 
 	store *overlay.Store // set by Load
 }
 
 var (
 	_ Mounter     = (*Overlay)(nil)
-	_ Persistent  = (*Overlay)(nil)
+	_ Retainer    = (*Overlay)(nil)
 	_ Snapshotter = (*Overlay)(nil)
 )
 
@@ -45,42 +40,42 @@ var errNoViews = errors.New("copy-on-write mounts are not enabled on this agent"
 
 // Traits implements Mounter.
 func (d *Overlay) Traits() Traits {
-	return Traits{WaitingFor: "the base is being fetched, or the snapshot unpacked", Slow: true, ExtraTimeout: d.Git.Timeout + unpackTimeout}
+	return Traits{
+		WaitingFor: "the base is being fetched, or the snapshot unpacked", Slow: true, ExtraTimeout: d.FetchTimeout + unpackTimeout, OwnFilesystem: true,
+	}
 }
 
-// Load implements Persistent.
+// Load implements Retainer.
 func (d *Overlay) Load() (pods []plan.Ref, err error) {
-	if d.Settings.Root == "" {
+	if d.Config.Root == "" {
 		return nil, nil
 	}
-	d.store, err = overlay.Open(overlay.Config{
-		Settings: d.Settings, Table: d.Table, Threads: d.Budget, Log: d.Log, OpenClaim: d.openClaim, ReleaseBase: d.Git.release,
-	})
-	if err != nil {
+	if d.store, err = overlay.Open(d.Config); err != nil {
 		return nil, fmt.Errorf("read the copy-on-write mounts: %w", err)
 	}
-	d.Git.otherConsumers = d.store.BaseKeys
 	return d.store.Pods(), nil
 }
 
-func (d *Overlay) openClaim() (*beneath.Dir, error) {
-	claim, err := d.Bind.openClaim(d.Bind.Claim)
-	if err != nil {
-		return nil, ErrClaimMissing // without the cause, which would read as a missing snapshot
+// baseKeys implements Materialize.Copies.
+func (d *Overlay) baseKeys() map[string]string {
+	if d.store == nil {
+		return map[string]string{}
 	}
-	return claim, nil
+	return d.store.BaseKeys()
 }
 
-// Mount implements Mounter. It replaces a dead mount only if the base is an image that now has another holder.
+// source returns the mounter of a kind's bases, or nil if they are empty.
+func (d *Overlay) source(kind grant.Kind) Mounter {
+	return d.Sources[plan.Identity{Kind: kind}.Delivery()]
+}
+
+// Mount implements Mounter. It opens the base only if the view needs it, so a view outlasts its source's outages.
 func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
-	switch {
-	case g.Dead != nil && g.Kind() != grant.KindImage:
-		return Mount{}, ErrSameStorage
-	case d.store == nil:
+	if d.store == nil {
 		return Mount{}, errNoViews
 	}
 	if problem := overlay.Problem(); problem != "" {
-		return Mount{}, &grant.Refusal{Code: grant.CodePodUnsupported, Message: problem}
+		return Mount{}, &Error{Code: grant.CodePodUnsupported, Reason: problem}
 	}
 	id := g.Identity()
 	snapshot, _ := grant.ParseSnapshotRef(id.Snapshot) // the zero value for none
@@ -88,58 +83,66 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 		Pod: g.Pod, Target: g.Target(), Base: grant.Mount{Kind: id.Kind, Source: id.Source, Revision: id.Revision, Depth: id.Depth}.Base(),
 		Branch: id.Branch, Snapshot: snapshot, Size: id.Size, ResetAt: id.ResetAt, Owner: g.Owner(), OwnerIsExplicit: id.Owner != "",
 	}
-	if g.Kind() == grant.KindImage {
-		return d.Holder.fromAnchor(ctx, g, func(a *anchor.Anchor) (Mount, error) { return d.mountImage(ctx, g, r, a) })
-	}
-	r.OpenBase = d.baseOpener(g)
-	return d.mount(ctx, g, r)
-}
-
-func (d *Overlay) mount(ctx context.Context, g Grant, r overlay.Request) (Mount, error) {
-	mount, warning, err := d.store.Mount(ctx, r, g.Flags())
-	return Mount{Detached: mount, Warning: warning}, err
-}
-
-// mountImage mounts a view whose base is the anchor's image. The base is named by its digest, because changes
-// must never be applied to the other content that a tag may resolve to later.
-func (d *Overlay) mountImage(ctx context.Context, g Grant, r overlay.Request, a *anchor.Anchor) (_ Mount, err error) {
-	switch ref := a.Ref(); {
-	case ref.ID == g.DeadHolder.ID:
-		return Mount{}, ErrSameStorage
-	case ref.Digest == "":
-		return Mount{}, &grant.Refusal{
-			Code:    grant.CodeInvalidSource,
-			Message: "the node does not reveal which digest the tag resolves to, and a copy-on-write mount needs one: write the source as repository@sha256:…",
+	source, baseGrant := d.source(id.Kind), Grant{Mount: g.AsReadOnly(), Pod: g.Pod, Credential: g.Credential}
+	var base Mount
+	var err error
+	switch {
+	case source == nil:
+	case source.Traits().Movable:
+		if base, err = source.Mount(ctx, baseGrant); err != nil {
+			return Mount{}, err
+		}
+		defer base.Close()
+		err = d.pin(&r, base)
+	default:
+		r.OpenBase = func(ctx context.Context, request overlay.BaseRequest) (_ overlay.Base, err error) {
+			baseGrant.Copy = &request
+			base, err = source.Mount(ctx, baseGrant)
+			return overlay.Base{Detached: base.Detached, ContentID: base.ContentID, Hooks: base.CopyHooks}, err
 		}
 	}
-	r.Base.Source = grant.PinImage(g.Source(), a.Ref().Digest)
-	if r.BaseRoot, err = d.Holder.rootOf(a); err != nil {
-		return Mount{}, err
+	var mount Mount
+	if err == nil {
+		mount.Detached, mount.Warning, err = d.store.Mount(ctx, r, g.Flags())
 	}
-	r.OpenBase = func(ctx context.Context, _, _ string, _ grant.Owner, _ int) (mnt.Detached, string, error) {
-		base, err := d.Holder.clone(ctx, a, Grant{Mount: g.AsReadOnly(), Pod: g.Pod})
-		return base.Detached, "", err
+	mount.Note, mount.Holder, mount.Done = base.Note, base.Holder, base.Done
+	if err != nil && base.Done != nil {
+		base.Done(false)
 	}
-	return d.mount(ctx, g, r)
+	if errors.Is(err, overlay.ErrDamaged) { // each attempt reads the whole snapshot
+		code, reason := Explain(err)
+		err = &Error{Code: code, Reason: reason, MinBackoff: time.Minute, MaxBackoff: time.Hour}
+	}
+	return mount, err
 }
 
-func (d *Overlay) baseOpener(g Grant) overlay.BaseOpener {
-	switch g.Kind() {
-	case grant.KindEmpty:
-		return nil
-	case grant.KindGit:
-		return func(ctx context.Context, consumer, key string, owner grant.Owner, depth int) (mnt.Detached, string, error) {
-			return d.Git.openBase(ctx, g, consumer, key, owner, depth)
+// pin makes r name its base by the content ID, because changes must never be applied to the other content that the
+// grant may resolve to later.
+func (d *Overlay) pin(r *overlay.Request, base Mount) (err error) {
+	if base.ContentID == "" {
+		return &Error{
+			Code:   grant.CodeInvalidSource,
+			Reason: "the node does not reveal which digest the tag resolves to, and a copy-on-write mount needs one: write the source as repository@sha256:…",
 		}
 	}
-	return func(ctx context.Context, _, _ string, _ grant.Owner, _ int) (mnt.Detached, string, error) {
-		base, err := d.Bind.Mount(ctx, Grant{Mount: g.AsReadOnly(), Pod: g.Pod})
-		return base.Detached, "", err
+	r.OpenBase = func(context.Context, overlay.BaseRequest) (overlay.Base, error) {
+		return overlay.Base{Detached: base.Detached, Hooks: base.CopyHooks}, nil
 	}
+	r.Base.Source = base.ContentID
+	r.BaseRoot, err = mnt.StatRoot(d.Config.Table, base.Detached)
+	return err
 }
 
-// Status implements Mounter. A view dies with the holder of its base.
-func (d *Overlay) Status(a Attachment) Status { return d.Holder.Status(a) }
+// Status implements Mounter. A view dies with the lease of its base, and only then is it replaced.
+func (d *Overlay) Status(a Attachment) (status Status) {
+	if source := d.source(a.Identity.Kind); source != nil {
+		status = source.Status(a)
+	}
+	if status.Err == nil {
+		status.Recovery = RecoverInPlace
+	}
+	return status
+}
 
 // Probe implements Mounter.
 func (d *Overlay) Probe(_ context.Context, a Attachment, inRoot RootFunc) error {
@@ -149,15 +152,19 @@ func (d *Overlay) Probe(_ context.Context, a Attachment, inRoot RootFunc) error 
 	if err := d.Status(a).Err; err != nil {
 		return err
 	}
-	return inRoot(func(*beneath.Dir) error { return d.store.Probe(a.Pod.UID, a.Target) })
+	err := inRoot(func(*beneath.Dir) error { return d.store.Probe(a.Pod.UID, a.Target) })
+	if errors.Is(err, mountcheck.ErrDeleted) { // not wrapped: a view is not moved to a restored directory
+		return &Error{Code: grant.CodeMountDead, Reason: "its base directory was deleted: copy your changes out, and reset it"}
+	}
+	return err
 }
 
-// Retain implements Persistent.
-func (d *Overlay) Retain(ctx context.Context, podUID string, targets []string) (discarded []string, err error) {
-	if d.store == nil {
+// Retain implements Retainer.
+func (d *Overlay) Retain(ctx context.Context, podUID string, used Used) (discarded []string, err error) {
+	if d.store == nil || used.Set == nil {
 		return nil, nil
 	}
-	return d.store.Retain(ctx, podUID, targets)
+	return d.store.Retain(ctx, podUID, used.Set.Targets())
 }
 
 // Snapshot implements Snapshotter.
@@ -167,8 +174,8 @@ func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.Snapshot
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if a.Holder.ID != "" { // a renamed directory is read from the base, which would seem empty without its holder
-		defer context.AfterFunc(d.Holder.anchors.Running(a.Holder), cancel)()
+	if lease := d.Status(a).Lease; lease != nil { // a renamed directory is read from the base, which would seem empty without it
+		defer context.AfterFunc(lease, cancel)()
 	}
 	status, err := d.store.Snapshot(ctx, a.Pod.UID, a.Target, ref, progress)
 	if err != nil && d.Status(a).Err != nil {

@@ -93,18 +93,10 @@ type Process struct {
 	Table      mnt.Table
 	Supervisor Supervisor // nil if no process kind is enabled
 	Runners    map[grant.Kind]Runner
-	// StartTimeout is how long a new process may take to respond for the first time.
-	StartTimeout time.Duration
-	Budget       *deadline.Budget
-	Log          *slog.Logger
-	// Lifetime is canceled when the agent stops. Start sets it, OnChange and OnDataLoss; a caller
-	// that uses Recover instead of Start must set all three.
-	Lifetime context.Context //nolint:containedctx // see above
-	// OnChange is called with the Pod's UID when one of its processes exits or the state of a
-	// credential changes.
-	OnChange func(uid string)
-	// OnDataLoss is called if writes to a released mount could not be uploaded.
-	OnDataLoss func(a Attachment, reason string)
+	Budget     *deadline.Budget
+	Log        *slog.Logger
+
+	host Host // set by Start
 
 	mu        sync.Mutex
 	recovered bool // the supervisor has listed its processes
@@ -124,26 +116,19 @@ func (d *Process) Traits() Traits {
 
 // Errors of Process.
 var (
-	// ErrNoSupervisor means that the supervisor is unreachable.
-	ErrNoSupervisor = errors.New("the supervisor, which runs filesystem processes on this node, does not respond")
-	// ErrNotRecovered means that the agent has just started and has not yet listed the supervisor's
-	// processes.
-	ErrNotRecovered = errors.New("the agent has not yet received the list of running processes from the supervisor")
+	errNoSupervisor = &Error{
+		Code:       grant.CodeMountFailed,
+		Reason:     "the supervisor, which runs filesystem processes on this node, does not respond: check that its Pod is running there; the agent keeps retrying",
+		MinBackoff: 300 * time.Millisecond, MaxBackoff: 300 * time.Millisecond, // replacing a supervisor takes a second or two
+	}
+	errNotRecovered = &Error{Code: grant.CodeNotReady, Reason: "the agent has not yet received the list of running processes from the supervisor"}
+	errNotAdopted   = &Error{
+		Code: grant.CodeNotReady, Reason: "the agent has not adopted the filesystem's process yet: the process is still running, and the agent keeps retrying",
+	}
 )
 
-// ProcessError describes why a process does not serve its mount.
-type ProcessError struct {
-	Code   grant.Code
-	Reason string
-	// MinBackoff is the minimum delay before another process is started; 0 selects the default.
-	MinBackoff time.Duration
-}
-
-func (e *ProcessError) Error() string { return e.Reason }
-
-// RestartSuffix ends a ProcessError.Reason that announces a restart. Callers that do not restart
-// processes trim it.
-const RestartSuffix = ": a new one is being started"
+// startTimeout covers starting a FUSE process and its first request to a distant server.
+const startTimeout = 15 * time.Second
 
 // firstUID is the UID of the first process. It is far from the UIDs of users and services, and from
 // the ranges allocated to user namespaces.
@@ -173,9 +158,9 @@ func (d *Process) Mount(ctx context.Context, g Grant) (Mount, error) {
 	runner := d.Runners[g.Kind()]
 	switch {
 	case d.Supervisor == nil || runner == nil:
-		return Mount{}, &ProcessError{Code: grant.CodeProcessUnsupported, Reason: "this agent runs no filesystem process for the kind " + string(g.Kind())}
+		return Mount{}, &Error{Code: grant.CodeProcessUnsupported, Reason: "this agent runs no filesystem process for the kind " + string(g.Kind())}
 	case !d.isRecovered():
-		return Mount{}, ErrNotRecovered
+		return Mount{}, errNotRecovered
 	}
 	p := &process{key: mountKey(g.Pod.UID, g.Target()), podUID: g.Pod.UID, kind: g.Kind(), cleanup: func() {}, adopted: true, exited: make(chan struct{})}
 	detached, err := d.start(ctx, p, runner, g)
@@ -238,12 +223,7 @@ func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant)
 
 // startChild has the supervisor start the process, and passes it the mount's FUSE device.
 func (d *Process) startChild(ctx context.Context, p *process, detached mnt.Detached, spec *ProcessSpec, device *os.File, cache processCache) error {
-	root, err := detached.Root()
-	if err != nil {
-		return err
-	}
-	info, err := d.Table.Stat(root)
-	root.Close()
+	info, err := mnt.StatRoot(d.Table, detached)
 	if err != nil {
 		return err
 	}
@@ -254,7 +234,7 @@ func (d *Process) startChild(ctx context.Context, p *process, detached mnt.Detac
 	uid := cmp.Or(cache.uid, d.register(p, info.Dev, conn))
 	executable, err := os.Open(spec.Executable)
 	if err != nil {
-		return &ProcessError{Code: grant.CodeProcessUnsupported, Reason: "the agent's image has no " + spec.Executable}
+		return &Error{Code: grant.CodeProcessUnsupported, Reason: "the agent's image has no " + spec.Executable}
 	}
 	defer executable.Close()
 	_, child, pidfd, err := d.Supervisor.Start(ctx, supervisor.Start{
@@ -291,9 +271,9 @@ func (d *Process) awaitFirstResponse(ctx context.Context, detached mnt.Detached,
 		return err
 	}
 	defer root.Close()
-	err = deadline.DoWithDup(ctx, d.Budget, d.StartTimeout, root, mountcheck.Statfs, deadline.Key{Name: "process:" + p.key, Limit: 1})
+	err = deadline.DoWithDup(ctx, d.Budget, startTimeout, root, mountcheck.Statfs, deadline.Key{Name: "process:" + p.key, Limit: 1})
 	if errors.Is(err, deadline.ErrHung) {
-		err = &ProcessError{Code: grant.CodeMountFailed, Reason: fmt.Sprintf("the filesystem did not respond within %s", d.StartTimeout)}
+		err = &Error{Code: grant.CodeMountFailed, Reason: fmt.Sprintf("the filesystem did not respond within %s", startTimeout)}
 	}
 	return err
 }
@@ -318,7 +298,7 @@ func (d *Process) setCredentialError(p *process, err error) {
 	current := d.processes[p.dev] == p
 	d.mu.Unlock()
 	if changed && current {
-		d.OnChange(p.podUID)
+		d.host.Enqueue(p.podUID)
 	}
 }
 

@@ -42,7 +42,7 @@ func (d *Process) findKeptCache(children []supervisor.Child, key string, dev mnt
 	return supervisor.Child{}, false
 }
 
-// adoptCache registers the exited process of a mount if it has kept its cache, which StopOrphans would
+// adoptCache registers the exited process of a mount if it has kept its cache, which Resync would
 // otherwise release.
 func (d *Process) adoptCache(a Attachment, children []supervisor.Child) {
 	c, ok := d.findKeptCache(children, a.Key(), a.Record.Dev)

@@ -27,7 +27,7 @@ const (
 
 // ExitResult is the interpretation of a process's exit.
 type ExitResult struct {
-	Err *ProcessError
+	Err *Error
 	// DataLoss describes writes that could not be uploaded, or is "" if none were lost.
 	DataLoss string
 }
@@ -41,9 +41,9 @@ func (d *Process) watch(p *process, c supervisor.Child, pidfd *os.File) {
 	p.childID, p.keepsCache, d.watched[c.ID] = c.ID, c.KeptCache != "", true
 	d.mu.Unlock()
 	go func() {
-		err := procs.WaitExit(d.Lifetime, pidfd)
+		err := procs.WaitExit(d.host.Lifetime, pidfd)
 		pidfd.Close()
-		if d.Lifetime.Err() != nil {
+		if d.host.Lifetime.Err() != nil {
 			return // the agent is stopping; the process keeps running
 		}
 		if err != nil {
@@ -64,7 +64,7 @@ func (d *Process) recordExit(p *process, exit ExitResult) {
 	p.cleanup()
 	if current {
 		d.Log.Warn("a filesystem's process has exited", "use", p.key, "kind", p.kind, "reason", exit.Err)
-		d.OnChange(p.podUID)
+		d.host.Enqueue(p.podUID)
 	} else {
 		d.releaseCache(p)
 	}
@@ -75,18 +75,18 @@ func (d *Process) recordExit(p *process, exit ExitResult) {
 
 func (d *Process) reportDataLoss(a Attachment, reason string) {
 	if a.Identity.Mode != grant.ReadOnly {
-		d.OnDataLoss(a, reason)
+		d.host.ReportDataLoss(a, reason)
 	}
 }
 
 // fetchExit gets the exit status of a process from the supervisor.
 func (d *Process) fetchExit(p *process) ExitResult {
-	ctx, cancel := context.WithTimeout(d.Lifetime, exitTimeout)
+	ctx, cancel := context.WithTimeout(d.host.Lifetime, exitTimeout)
 	defer cancel()
 	child, err := d.Supervisor.Child(ctx, p.childID)
 	if err != nil || child.Exit == nil {
 		return ExitResult{
-			Err:      &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited together with its supervisor" + RestartSuffix},
+			Err:      &Error{Code: grant.CodeMountDead, Reason: "the filesystem's process exited together with its supervisor"},
 			DataLoss: "the exit status of its process is unknown, because the supervisor also exited or does not respond: any pending writes are lost",
 		}
 	}
@@ -96,9 +96,9 @@ func (d *Process) fetchExit(p *process) ExitResult {
 	return d.explainExit(p.kind, *child.Exit)
 }
 
-// forgetChild removes an exited process from the supervisor. After a failure, StopOrphans does so.
+// forgetChild removes an exited process from the supervisor. After a failure, Resync does so.
 func (d *Process) forgetChild(id string) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.Lifetime), exitTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.host.Lifetime), exitTimeout)
 	defer cancel()
 	if err := d.Supervisor.Forget(ctx, id); err != nil {
 		d.Log.Warn("removing an exited process from the supervisor", "child", id, "error", err)
@@ -116,11 +116,11 @@ func (d *Process) explainExit(kind grant.Kind, e supervisor.Exit) ExitResult {
 	case runner != nil:
 		return runner.ExplainExit(e.Code, lastError(e.Output))
 	case e.Code == 0:
-		return ExitResult{Err: &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process has exited"}}
+		return ExitResult{Err: &Error{Code: grant.CodeMountDead, Reason: "the filesystem's process has exited"}}
 	default:
 		reason = cmp.Or(lastError(e.Output), fmt.Sprintf("the filesystem's process exited with status %d", e.Code))
 	}
-	return ExitResult{Err: &ProcessError{Code: grant.CodeMountDead, Reason: reason}, DataLoss: reason + ": any pending writes are lost"}
+	return ExitResult{Err: &Error{Code: grant.CodeMountDead, Reason: reason}, DataLoss: reason + ": any pending writes are lost"}
 }
 
 // lastError returns the text of the last "error: " line of a process's output, or else its last
@@ -143,7 +143,7 @@ func lastError(output string) string {
 // explainStartFailure replaces the error of the first request by the reason for the process's exit,
 // if it has exited.
 func (p *process) explainStartFailure(ctx context.Context, err error) error {
-	if _, timedOut := errors.AsType[*ProcessError](err); timedOut {
+	if _, timedOut := errors.AsType[*Error](err); timedOut {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, exitTimeout)
@@ -157,10 +157,11 @@ func (p *process) explainStartFailure(ctx context.Context, err error) error {
 	if reason.Code == grant.CodeMountDead { // nothing was mounted
 		reason.Code = grant.CodeMountFailed
 	}
+	reason.MinBackoff = max(reason.MinBackoff, time.Second)
 	return &reason
 }
 
-// Release implements Mounter. It stops the process. If the supervisor is unreachable, StopOrphans
+// Release implements Mounter. It stops the process. If the supervisor is unreachable, Resync
 // does so later.
 func (d *Process) Release(a Attachment, abort bool) error {
 	p := d.unregister(a.Record.Dev, a.Key())
@@ -222,7 +223,7 @@ func (d *Process) stop(p *process, grace time.Duration) error {
 		d.releaseCache(p)
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.Lifetime), exitTimeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.host.Lifetime), exitTimeout)
 	defer cancel()
 	if err := d.Supervisor.Stop(ctx, id, grace); err != nil {
 		return fmt.Errorf("stopping the filesystem's process %s: %w", id, err)
@@ -251,25 +252,9 @@ func (d *Process) closeConnection(p *process, abort bool) error {
 	return nil
 }
 
-// explainProcess is Explain for errors of Process; it returns "" for others.
-func explainProcess(err error) (grant.Code, string) {
-	if reason, ok := errors.AsType[*ProcessError](err); ok {
-		return reason.Code, reason.Reason
-	}
-	switch {
-	case errors.Is(err, ErrNoSupervisor):
-		return grant.CodeMountFailed, ErrNoSupervisor.Error() + ": check that its Pod is running there; the agent keeps retrying"
-	case errors.Is(err, ErrNotRecovered):
-		return grant.CodeNotReady, ErrNotRecovered.Error()
-	case errors.Is(err, ErrNotAdopted):
-		return grant.CodeNotReady, ErrNotAdopted.Error() + ": the process is still running, and the agent keeps retrying"
-	}
-	return "", ""
-}
-
 func supervisorError(err error) error {
 	if errors.Is(err, supervisor.ErrUnavailable) {
-		return errors.Join(ErrNoSupervisor, err)
+		return errors.Join(errNoSupervisor, err)
 	}
-	return &ProcessError{Code: grant.CodeMountFailed, Reason: "the supervisor did not start the filesystem's process: " + errorText(err)}
+	return &Error{Code: grant.CodeMountFailed, Reason: "the supervisor did not start the filesystem's process: " + errorText(err)}
 }

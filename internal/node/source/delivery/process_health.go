@@ -12,7 +12,11 @@ import (
 
 // Probe implements Mounter. It calls statfs, which a running process forwards to its server.
 func (d *Process) Probe(ctx context.Context, a Attachment, inRoot RootFunc) error {
-	if d.IsRunning(a.Record.Dev) {
+	d.mu.Lock()
+	p := d.processes[a.Record.Dev]
+	running := p != nil && p.exit == nil && p.adopted
+	d.mu.Unlock()
+	if running {
 		err := inRoot(mountcheck.Statfs)
 		if err != nil && ctx.Err() != nil {
 			return err // the probe was canceled, so it has no result
@@ -25,13 +29,12 @@ func (d *Process) Probe(ctx context.Context, a Attachment, inRoot RootFunc) erro
 // Status implements Mounter. A mount needs replacing only after its process has exited; a running
 // process reconnects by itself.
 func (d *Process) Status(a Attachment) Status {
-	err := d.Health(a.Record.Dev)
-	return Status{
-		Monitored:    true,
-		Err:          err,
-		Unknown:      errors.Is(err, ErrNotRecovered) || errors.Is(err, ErrNotAdopted),
-		NeedsRemount: d.HasExited(a.Record.Dev),
+	status := Status{Monitored: true, Err: d.Health(a.Record.Dev), Recovery: RecoverInPlace}
+	status.Unknown = errors.Is(status.Err, errNotRecovered) || errors.Is(status.Err, errNotAdopted)
+	if d.HasExited(a.Record.Dev) {
+		status.Recovery = RecoverByRemount
 	}
+	return status
 }
 
 // BudgetKeys implements Mounter. Each mount has its own process, so mounts hang independently.
@@ -44,14 +47,6 @@ func (d *Process) RecordProbe(dev mnt.Dev, err error) {
 	if p := d.processes[dev]; p != nil {
 		p.probeErr = err
 	}
-}
-
-// IsRunning reports whether the filesystem dev has a running process that this agent watches.
-func (d *Process) IsRunning(dev mnt.Dev) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	p := d.processes[dev]
-	return p != nil && p.exit == nil && p.adopted
 }
 
 // HasExited reports whether the filesystem dev is known to have no process.
@@ -79,8 +74,8 @@ func (d *Process) Count(k grant.Kind) (mounted, unreachable int) {
 	return mounted, unreachable
 }
 
-// Health returns the known problem of the filesystem dev, or nil. It does no I/O. ErrNotRecovered
-// and ErrNotAdopted mean that the state is not known yet.
+// Health returns the known problem of the filesystem dev, or nil. It does no I/O. errNotRecovered
+// and errNotAdopted mean that the state is not known yet.
 func (d *Process) Health(dev mnt.Dev) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -89,27 +84,27 @@ func (d *Process) Health(dev mnt.Dev) error {
 	case p == nil && d.Supervisor == nil:
 		return nil
 	case p == nil && !d.recovered:
-		return ErrNotRecovered
+		return errNotRecovered
 	case p == nil:
 		return unwatchedExit()
 	case p.exit != nil:
 		return p.exit.Err
 	case !p.adopted:
-		return ErrNotAdopted
+		return errNotAdopted
 	case p.credentialErr != nil:
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "nothing new can be read or written: " + p.credentialErr.Error()}
+		return &Error{Code: grant.CodeMountDead, Reason: "nothing new can be read or written: " + p.credentialErr.Error()}
 	case errors.Is(p.probeErr, deadline.ErrHung):
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process is running but does not respond, so calls into the mount block: if this persists, revoke the grant and grant it again"}
+		return &Error{Code: grant.CodeMountDead, Reason: "the filesystem's process is running but does not respond, so calls into the mount block: if this persists, revoke the grant and grant it again"}
 	case p.probeErr != nil:
 		if runner, ok := d.Runners[p.kind].(OutageExplainer); ok {
-			return &ProcessError{Code: grant.CodeMountDead, Reason: runner.ExplainOutage()}
+			return &Error{Code: grant.CodeMountDead, Reason: runner.ExplainOutage()}
 		}
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process is running but cannot reach its server: " + errorText(p.probeErr) +
+		return &Error{Code: grant.CodeMountDead, Reason: "the filesystem's process is running but cannot reach its server: " + errorText(p.probeErr) +
 			": check that the server is running and the credential is valid; the mount then recovers automatically"}
 	}
 	return nil
 }
 
-func unwatchedExit() *ProcessError {
-	return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited while no agent was watching it" + RestartSuffix}
+func unwatchedExit() *Error {
+	return &Error{Code: grant.CodeMountDead, Reason: "the filesystem's process exited while no agent was watching it"}
 }

@@ -12,9 +12,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
-// ErrNotAdopted means that a process is running but this agent has not been able to adopt it yet.
-var ErrNotAdopted = errors.New("the agent has not adopted the filesystem's process yet")
-
 const (
 	// recoverTimeout is how long Start waits for the supervisor.
 	recoverTimeout = 2 * time.Second
@@ -23,25 +20,25 @@ const (
 	recoverMaxBackoff = 30 * time.Second
 )
 
-// Start implements Mounter. It calls Recover, and retries in the background if that fails. In the
+// Start implements Mounter. It calls adoptAll, and retries in the background if that fails. In the
 // meantime only Pods with process mounts have to wait.
 func (d *Process) Start(ctx context.Context, host Host) {
-	d.Lifetime, d.OnChange, d.OnDataLoss = host.Lifetime, host.Enqueue, host.ReportDataLoss
+	d.host = host
 	if d.Supervisor == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, recoverTimeout)
 	defer cancel()
-	if err := d.Recover(ctx, host.Attachments); err != nil {
+	if err := d.adoptAll(ctx); err != nil {
 		d.Log.Warn("cannot adopt filesystem processes yet, retrying", "error", err)
 		go d.retryRecover(host, err)
 	}
 }
 
-// retryRecover calls Recover until it succeeds, and then enqueues the Pods that were waiting.
+// retryRecover calls adoptAll until it succeeds, and then enqueues the Pods that were waiting.
 func (d *Process) retryRecover(host Host, err error) {
 	for backoff := recoverMinBackoff; err != nil; backoff = min(2*backoff, recoverMaxBackoff) {
-		if errors.Is(err, ErrNoSupervisor) {
+		if errors.Is(err, errNoSupervisor) {
 			backoff = recoverMinBackoff // replacing a supervisor takes a second or two
 		}
 		select {
@@ -49,36 +46,29 @@ func (d *Process) retryRecover(host Host, err error) {
 			return
 		case <-host.Clock.After(backoff):
 		}
-		err = panics.CatchAndLog(d.Log, func() error { return d.Recover(host.Lifetime, host.Attachments) })
+		err = panics.CatchAndLog(d.Log, func() error { return d.adoptAll(host.Lifetime) })
 	}
 	for _, a := range host.Attachments() {
 		host.Enqueue(a.Pod.UID)
 	}
 }
 
-// Resync implements Mounter.
-func (d *Process) Resync(ctx context.Context) { d.StopOrphans(ctx) }
-
-// isRecovered reports whether Recover has listed the supervisor's processes.
+// isRecovered reports whether adoptAll has listed the supervisor's processes.
 func (d *Process) isRecovered() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.recovered
 }
 
-// Recover adopts the processes that an earlier agent started, and stops orphans. Mount fails until
-// Recover has reached the supervisor. attached returns the current mounts; it is a function because
-// they may change while the supervisor is being queried.
-//
-// Recover returns ErrNoSupervisor, or ErrNotAdopted if some running processes could not be adopted.
-// It leaves those running, and the caller should retry.
-func (d *Process) Recover(ctx context.Context, attached func() []Attachment) error {
+// adoptAll adopts the processes that an earlier agent started, and stops orphans. Mount fails until it has reached
+// the supervisor. After an error it must be called again, and leaves the processes running.
+func (d *Process) adoptAll(ctx context.Context) error {
 	info, children, err := d.Supervisor.List(ctx)
 	if err != nil {
 		return supervisorError(err)
 	}
 	var failed error
-	found := attached()
+	found := d.host.Attachments()
 	for _, a := range found {
 		i := slices.IndexFunc(children, func(c supervisor.Child) bool {
 			return c.Exit == nil && c.Use == a.Key() && d.servesDevice(c, a.Record.Dev)
@@ -93,7 +83,7 @@ func (d *Process) Recover(ctx context.Context, attached func() []Attachment) err
 		}
 		if err != nil {
 			d.Log.Warn("cannot adopt a filesystem's process, leaving it running", "use", a.Key(), "error", err)
-			failed = errors.Join(failed, fmt.Errorf("%w: %s: %w", ErrNotAdopted, a.Key(), err))
+			failed = errors.Join(failed, fmt.Errorf("%w: %s: %w", errNotAdopted, a.Key(), err))
 		}
 	}
 	d.mu.Lock()
@@ -103,7 +93,7 @@ func (d *Process) Recover(ctx context.Context, attached func() []Attachment) err
 		d.lastUID = max(d.lastUID, c.UID)
 	}
 	d.mu.Unlock()
-	now := attached()
+	now := d.host.Attachments()
 	for _, a := range found { // a concurrent Release may have found no process to stop
 		if slices.Contains(now, a) {
 			continue
@@ -112,7 +102,7 @@ func (d *Process) Recover(ctx context.Context, attached func() []Attachment) err
 			d.Log.Warn("releasing a mount", "use", a.Key(), "error", err)
 		}
 	}
-	d.StopOrphans(ctx)
+	d.Resync(ctx)
 	return failed
 }
 
@@ -181,9 +171,9 @@ func (d *Process) findOrRegister(a Attachment, c supervisor.Child) *process {
 	return p
 }
 
-// StopOrphans stops processes that serve no mount. They remain if an agent died while starting one,
-// or if the request to stop one did not reach the supervisor.
-func (d *Process) StopOrphans(ctx context.Context) {
+// Resync implements Mounter. It stops processes that serve no mount. They remain if an agent died while
+// starting one, or if the request to stop one did not reach the supervisor.
+func (d *Process) Resync(ctx context.Context) {
 	if d.Supervisor == nil || !d.isRecovered() {
 		return
 	}

@@ -50,7 +50,7 @@ const (
 // Prepare implements delivery.Runner.
 func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credential, at delivery.RunEnvironment, report func(error)) (*delivery.ProcessSpec, error) {
 	if c.Ref.Name == "" {
-		return nil, &delivery.ProcessError{
+		return nil, &delivery.Error{
 			Code:   grant.CodeSecretRefused,
 			Reason: fmt.Sprintf("a bridge needs a Secret with %s and %s: name one in the grant", admin.KeyMountToken, admin.KeyRelayURL),
 		}
@@ -185,7 +185,7 @@ func (t token) Response(time.Time) ([]byte, error) {
 
 // ExplainExit implements delivery.Runner.
 func (*Runner) ExplainExit(status int, message string) delivery.ExitResult {
-	cause := &delivery.ProcessError{Code: grant.CodeMountFailed, Reason: message, MinBackoff: retryBackoff}
+	cause := &delivery.Error{Code: grant.CodeMountFailed, Reason: message, MinBackoff: retryBackoff}
 	switch {
 	case message == "":
 		cause.Reason, cause.MinBackoff = fmt.Sprintf("the filesystem process exited with status %d", status), 0

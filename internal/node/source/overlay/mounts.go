@@ -177,11 +177,11 @@ func (v *view) mountAll(ctx context.Context, lower lowerLayers) error {
 			return err
 		}
 	}
-	if err := v.attach(lower.base, baseDir); err != nil {
+	if err := v.attach(lower.base.Detached, baseDir); err != nil {
 		return err
 	}
-	if lower.Base.Kind == grant.KindGit {
-		awaitNextSecond(v.join(baseDir), lower.SnapshotDir)
+	if lower.base.BeforeMount != nil {
+		lower.base.BeforeMount(v.join(baseDir), lower.SnapshotDir)
 	}
 	merged, err := deadline.Do(ctx, v.store.cfg.Threads, mountTimeout, func() (mnt.Detached, error) { return v.newOverlay(lower.record) },
 		mnt.Detached.Close, deadline.Key{Name: "view:" + v.path, Limit: 1})
@@ -208,13 +208,14 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 	}
 	defer closeStack(stack)
 	// Other bases are the agent's own directories, or images. Before Linux 6.8 the check reads the whole mount table.
-	if rec.Base.Kind == grant.KindSharedFolder {
+	kind, _ := rec.Base.Kind.Info()
+	if kind.OnClaim() {
 		if err := d.checkBase(stack.Base); err != nil {
 			return nil, err
 		}
 	}
-	// The tenant may change the root later. Only a shared folder's permissions keep applying.
-	if _, err := os.Lstat(fdPath(disk) + "/" + workDir); errors.Is(err, fs.ErrNotExist) || rec.Base.Kind == grant.KindSharedFolder {
+	// The tenant may change the root later. Only the permissions on the claim keep applying.
+	if _, err := os.Lstat(fdPath(disk) + "/" + workDir); errors.Is(err, fs.ErrNotExist) || kind.OnClaim() {
 		if err := setRootAttributes(stack, rec.Owner); err != nil {
 			return nil, err
 		}

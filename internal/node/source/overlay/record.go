@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -27,7 +28,7 @@ type record struct {
 	Owner    grant.Owner       `json:"owner"`
 	Size     int64             `json:"size"`
 	ResetAt  string            `json:"reset_at,omitempty"`
-	// BaseKey is the result of Request.OpenBase, and SnapshotDir is the unpacked snapshot.
+	// BaseKey is Base.ContentID, and SnapshotDir is the unpacked snapshot.
 	BaseKey     string `json:"base_key,omitempty"`
 	SnapshotDir string `json:"snapshot_dir,omitempty"`
 }
@@ -49,11 +50,11 @@ func (rec record) requestedBase() grant.Base {
 // difference returns what r would change about the layers beneath the view, as the object of a sentence,
 // or "" if the view's changes still apply.
 func (rec record) difference(r Request) string {
-	isImage := rec.Base.Kind == grant.KindImage
+	pinned := r.BaseRoot != mnt.DirInfo{} && rec.Base.Kind == r.Base.Kind
 	switch {
-	case isImage && !rec.Base.SameContent(r.Base):
+	case pinned && !rec.Base.SameContent(r.Base):
 		return "the base " + rec.Base.String() + " (name it by this digest if its tag has moved)"
-	case !isImage && rec.requestedBase() != r.Base:
+	case !pinned && rec.requestedBase() != r.Base:
 		return "the base " + rec.requestedBase().String()
 	case rec.Snapshot != r.Snapshot && rec.Snapshot.UID == "":
 		return "no snapshot"

@@ -136,7 +136,7 @@ func (s *Store) Pods() []plan.Ref {
 	return pods
 }
 
-// BaseKeys returns the key that Request.OpenBase returned for each view, by consumer.
+// BaseKeys returns the Base.ContentID of each view that has one, by consumer.
 func (s *Store) BaseKeys() map[string]string {
 	keys := map[string]string{}
 	for _, v := range s.all() {

@@ -32,18 +32,35 @@ type Request struct {
 	// Owner owns a new view. A default never conflicts with the owner of an existing one.
 	Owner           grant.Owner
 	OwnerIsExplicit bool
-	// OpenBase is nil for an empty base.
-	OpenBase BaseOpener
+	// OpenBase is nil for an empty base. It must keep the base on the node, through reboots, until Config.ReleaseBase.
+	OpenBase func(ctx context.Context, r BaseRequest) (Base, error)
 	// BaseRoot is the directory that OpenBase mounts, if the same content can move to another one, as an image does
 	// when its holder is replaced. The view is then mounted again on the new one. Otherwise it is the zero value.
 	BaseRoot mnt.DirInfo
 }
 
-// BaseOpener returns a detached, read-only mount of a view's base, whose files belong to owner where that
-// is possible. It keeps the base on the node, through reboots, until Config.ReleaseBase is called for
-// consumer. The view passes key again when it needs the same base; it is "" the first time. depth is
-// that of grant.Base.
-type BaseOpener func(ctx context.Context, consumer, key string, owner grant.Owner, depth int) (_ mnt.Detached, newKey string, err error)
+// BaseRequest holds the arguments of Request.OpenBase, which come from the view's record.
+type BaseRequest struct {
+	Consumer  string      // the argument of Config.ReleaseBase
+	ContentID string      // that of the last Base, or "" the first time
+	Owner     grant.Owner // should own the files, where that is possible
+	Depth     int         // that of grant.Base
+}
+
+// Base is a detached, read-only mount of a view's base.
+type Base struct {
+	mnt.Detached
+	ContentID string
+	Hooks
+}
+
+// Hooks adapt a view to the content of its base. Either may be nil.
+type Hooks struct {
+	// BeforeMount is called with the directories of the lower layers before each mount of the overlay.
+	BeforeMount func(layers ...string)
+	// Init is called with the root of a new view that has no snapshot.
+	Init func(dir string) error
+}
 
 // view is one view, or what is left of one.
 type view struct {
@@ -200,9 +217,9 @@ func (v *view) create(ctx context.Context, r Request) (err error) {
 	if err := errors.Join(v.mountAll(ctx, lower), <-staged); err != nil {
 		return err
 	}
-	if rec.Base.Kind == grant.KindGit && rec.Snapshot.UID == "" {
-		if err := initRepository(v.join(mergedDir), rec); err != nil {
-			return fmt.Errorf("set up the copy's .git directory: %w", err)
+	if lower.base.Init != nil && rec.Snapshot.UID == "" {
+		if err := lower.base.Init(v.join(mergedDir)); err != nil {
+			return fmt.Errorf("initialize the copy: %w", err)
 		}
 	}
 	return v.commit(lower.record)
@@ -227,11 +244,11 @@ func (v *view) commit(rec record) error {
 // lowerLayers are the read-only layers of a view, and the record that names them.
 type lowerLayers struct {
 	record
-	base mnt.Detached // nil for an empty base
+	base Base // the zero value for an empty base
 }
 
 func (l lowerLayers) close() {
-	if l.base != nil {
+	if l.base.Detached != nil {
 		l.base.Close()
 	}
 }
@@ -245,7 +262,8 @@ func (v *view) openLower(ctx context.Context, r Request, rec record) (l lowerLay
 		}
 	}
 	if r.OpenBase != nil {
-		l.base, rec.BaseKey, err = r.OpenBase(ctx, rec.consumer(), rec.BaseKey, rec.Owner, rec.Base.Depth)
+		l.base, err = r.OpenBase(ctx, BaseRequest{Consumer: rec.consumer(), ContentID: rec.BaseKey, Owner: rec.Owner, Depth: rec.Base.Depth})
+		rec.BaseKey = l.base.ContentID
 	}
 	l.record = rec
 	return l, err

@@ -1,4 +1,4 @@
-package overlay
+package checkout
 
 import (
 	"errors"
@@ -14,9 +14,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// initRepository completes the .git directory of a new view at dir, which no Pod has yet. Whatever differs between
-// nodes or grants goes into the upper directory, so that a snapshot needs only the commit's history from its base.
-func initRepository(dir string, rec record) error {
+// InitCopy completes the .git directory of a new overlay of a writable checkout, which no Pod has yet. What differs
+// between nodes or grants goes into the upper directory, so that a snapshot needs only the commit's history from its base.
+func InitCopy(dir string, owner Owner, revision, branch string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
@@ -27,8 +27,8 @@ func initRepository(dir string, rec record) error {
 		return err
 	}
 	defer git.Close()
-	err = thread.RunAsUser(rec.Owner.UID, rec.Owner.GID, func() error {
-		return errors.Join(git.Mkdir("hooks", 0o755), git.Mkdir("info", 0o755), moveTags(git), configure(git, rec))
+	err = thread.RunAsUser(owner.UID, owner.GID, func() error {
+		return errors.Join(git.Mkdir("hooks", 0o755), git.Mkdir("info", 0o755), moveTags(git), configureCopy(git, revision, branch))
 	})
 	if err != nil {
 		return err
@@ -38,10 +38,10 @@ func initRepository(dir string, rec record) error {
 		return err
 	}
 	defer self.Close()
-	return os.NewSyscallError("syncfs", unix.Syncfs(int(self.Fd()))) // before the record says that the view exists
+	return os.NewSyscallError("syncfs", unix.Syncfs(int(self.Fd()))) // before the copy is recorded
 }
 
-// moveTags moves the tags and their objects into place from where package checkout has put them. That copies them
+// moveTags moves the tags and their objects into place from where the checkout has them. That copies them
 // into the upper directory, and hides those that the base has on another node.
 func moveTags(git *os.Root) error {
 	packs, err := fs.Glob(git.FS(), "tags/pack-*")
@@ -51,28 +51,28 @@ func moveTags(git *os.Root) error {
 	return errors.Join(err, git.Rename("tags/packed-refs", "packed-refs"), git.Remove("tags"))
 }
 
-// configure puts HEAD on the view's branch, if it has one, as `git clone --branch` does.
-func configure(git *os.Root, rec record) error {
+// configureCopy puts HEAD on the copy's branch, if it has one, as `git clone --branch` does.
+func configureCopy(git *os.Root, revision, branch string) error {
 	config, err := git.ReadFile("config")
 	write := func(name, line string) {
 		err = errors.Join(err, git.MkdirAll(path.Dir(name), 0o755), git.WriteFile(name, []byte(line+"\n"), 0o644))
 	}
 	// A multi-pack-index would name the base's packs, which have other names on other nodes.
 	config = append(config, "[core]\n\tmultiPackIndex = false"...)
-	if rec.Branch != "" {
-		quoted := strings.ReplaceAll(rec.Branch, `"`, `\"`) // a branch has no backslashes or control characters
+	if branch != "" {
+		quoted := strings.ReplaceAll(branch, `"`, `\"`) // a branch has no backslashes or control characters
 		config = fmt.Appendf(config, "\n[branch \"%s\"]\n\tremote = origin\n\tmerge = \"refs/heads/%[1]s\"", quoted)
-		write("refs/heads/"+rec.Branch, rec.Base.Revision)
-		write("refs/remotes/origin/"+rec.Branch, rec.Base.Revision)
-		write("HEAD", "ref: refs/heads/"+rec.Branch)
+		write("refs/heads/"+branch, revision)
+		write("refs/remotes/origin/"+branch, revision)
+		write("HEAD", "ref: refs/heads/"+branch)
 	}
 	write("config", string(config))
 	return err
 }
 
-// awaitNextSecond waits until the second has passed in which a layer was moved into its cache. If an edit keeps a
+// AwaitNextSecond waits until the second has passed in which a layer was moved into its cache. If an edit keeps a
 // file's size and mtime, git notices it only by the ctime, and compares that in whole seconds.
-func awaitNextSecond(layers ...string) {
+func AwaitNextSecond(layers ...string) {
 	const tick = 20 * time.Millisecond // the clock of file times lags by less
 	for _, dir := range layers {
 		var st unix.Stat_t
