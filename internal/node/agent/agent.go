@@ -1,10 +1,6 @@
 // Package agent reconciles the mounts of this node's Pods with their grant annotations, and reports
 // the result in their ready annotations (the status).
 //
-// Each Pod has a tree: a tmpfs below the agent's root directory that holds one mount point per
-// grant. The tree is published, that is bind-mounted as a read-only slave, on the Pod's emptyDir
-// volume. Whatever is mounted in the tree then propagates into the running containers.
-//
 // One Reconcile takes these steps, in this order:
 //
 //  1. Release a finished or deleted Pod. A terminating Pod keeps its mounts until its processes have
@@ -12,7 +8,7 @@
 //  2. Unmount what is no longer desired, before any limit or error can end the reconcile (revoke.go),
 //     and discard the data of revoked targets (retain.go).
 //  3. Check the Pod's spec and the limits (apply.go).
-//  4. Create and publish the tree (tree.go), unless that would hide files (early.go).
+//  4. Create and publish the Pod's tree (tree.go, and package tree).
 //  5. Have a delivery.Mounter create each missing mount (jobs.go), and attach it (attach.go).
 //  6. Verify that the containers see the mounts (verify.go).
 //  7. Write the status (status.go), unless a mount is still pending (pending.go).
@@ -30,9 +26,11 @@ package agent
 import (
 	"cmp"
 	"context"
+	"path/filepath"
 	"sync/atomic"
 
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/tree"
 )
 
 // Agent manages the mounts of one node. Create it with New, call Start, and then call Run once and
@@ -40,12 +38,12 @@ import (
 //
 // Lock order: podState.mu first, then either podRegistry.mu or nodeState.mu.
 type Agent struct {
-	cfg  *Config
-	fs   *nodeFS
-	node *nodeState
-	pods *podRegistry
-	jobs *jobRunner
-	stop context.CancelFunc // cancels jobs.lifetime
+	cfg   *Config
+	trees *tree.Node
+	node  *nodeState
+	pods  *podRegistry
+	jobs  *jobRunner
+	stop  context.CancelFunc // cancels jobs.lifetime
 	// reconciles counts the completed reconciles of all Pods.
 	reconciles atomic.Int64
 }
@@ -66,19 +64,22 @@ func New(ctx context.Context, cfg Config) (*Agent, error) {
 		}
 		cfg.Journal = store
 	}
-	fsys, err := openNodeFS(&cfg)
+	dir, err := tree.OpenDir(filepath.Join(cfg.Root, "pods"))
 	if err != nil {
 		cfg.Journal.Close()
 		return nil, err
 	}
+	trees := &tree.Node{
+		Dir: dir, Kubelet: cfg.Kubelet, VolumeName: cfg.Policy.VolumeName, Table: cfg.Table, Budget: cfg.Budget, StorageTimeout: cfg.StorageTimeout, Log: cfg.Log,
+	}
 	lifetime, stop := context.WithCancel(ctx)
 	return &Agent{
-		cfg:  &cfg,
-		fs:   fsys,
-		node: &nodeState{cfg: &cfg},
-		pods: &podRegistry{bootID: cfg.BootID, metrics: cfg.Metrics, byUID: map[string]*podState{}},
-		jobs: &jobRunner{cfg: &cfg, lifetime: lifetime},
-		stop: stop,
+		cfg:   &cfg,
+		trees: trees,
+		node:  &nodeState{cfg: &cfg},
+		pods:  &podRegistry{bootID: cfg.BootID, trees: trees, metrics: cfg.Metrics, byUID: map[string]*podState{}},
+		jobs:  &jobRunner{cfg: &cfg, lifetime: lifetime},
+		stop:  stop,
 	}, nil
 }
 
@@ -89,6 +90,6 @@ func (a *Agent) Close() {
 	for _, m := range a.cfg.Mounters {
 		m.Close()
 	}
-	a.fs.trees.Close()
+	a.trees.Dir.Close()
 	a.cfg.Journal.Close()
 }

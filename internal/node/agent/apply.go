@@ -9,6 +9,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/tree"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -20,11 +21,6 @@ const (
 	minPollInterval = 50 * time.Millisecond
 	maxPollInterval = time.Second
 )
-
-// notReadyError names a step, usually kubelet's, that the agent is waiting for. It is not a failure.
-type notReadyError string
-
-func (e notReadyError) Error() string { return string(e) }
 
 // apply reconciles a live Pod that has a grant annotation, and writes its status at most once.
 func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
@@ -62,18 +58,16 @@ func (r *reconciler) ensureMounts(ctx context.Context, steps plan.Steps) (err er
 		}
 		return err
 	}
-	tree, err := r.ensureTree(ctx)
-	if err != nil {
+	if err := r.ensureTree(ctx); err != nil {
 		return err
 	}
-	defer tree.Close()
 	if err := r.updateHealth(ctx); err != nil {
 		return err
 	}
 	if refusal == nil && r.node.cannotMount() == "" {
 		r.pollRefusedSecrets(ctx)
 		r.startJobs(steps.Grant)
-		err := r.attachResults(ctx, tree)
+		err := r.attachResults(ctx)
 		if unwritable, ok := errors.AsType[*journalError](err); ok {
 			r.problems.add(grant.WholeSet, grant.CodeMountFailed, unwritable.Error())
 		} else if err != nil {
@@ -81,7 +75,7 @@ func (r *reconciler) ensureMounts(ctx context.Context, steps plan.Steps) (err er
 		}
 		r.reportFetches()
 	}
-	return r.verify(ctx, tree)
+	return r.verify(ctx)
 }
 
 // admitSet returns the reason why the Pod can get no new mounts. If there is none, it reserves the
@@ -110,7 +104,7 @@ func (r *reconciler) admitSet(steps plan.Steps) *grant.Refusal {
 func (r *reconciler) finish(ctx context.Context, err error) (time.Duration, error) {
 	code, message := grant.CodeMountFailed, ""
 	var retryErr error // returned to the caller, which retries with backoff
-	notReady, _ := errors.AsType[notReadyError](err)
+	notReady, _ := errors.AsType[tree.NotReadyError](err)
 	refusal, _ := errors.AsType[*grant.Refusal](err)
 	switch {
 	case err == nil:
@@ -118,7 +112,7 @@ func (r *reconciler) finish(ctx context.Context, err error) (time.Duration, erro
 		code, message = grant.CodeNotReady, notReady.Error()
 	case ctx.Err() != nil:
 		return 0, err
-	case errors.Is(err, errTreeLost):
+	case errors.Is(err, tree.ErrLost):
 		r.log.Warn("preparing the Pod's tree", "error", err)
 		return minPollInterval, nil
 	case refusal != nil:
@@ -156,7 +150,7 @@ func (r *reconciler) kubeletPollInterval() time.Duration {
 	if waited >= notReadyTimeout {
 		return 0
 	}
-	if r.state.tree.publication == nil {
+	if r.state.tree.Publication == nil {
 		return minPollInterval // gVisor opens the volume soon after the Pod's first process starts
 	}
 	return min(max(minPollInterval, waited/4), maxPollInterval)

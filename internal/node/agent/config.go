@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
+	"github.com/datalayer/node-mounts/internal/node/held"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -48,12 +49,10 @@ type API interface {
 
 // Processes finds and inspects the processes of Pods. *procs.Finder implements it.
 type Processes interface {
-	List(uid string) ([]procs.Process, error)
+	held.Processes
 	HasProcesses(uid string) (bool, error)
 	ListCached(uid string) []procs.Process
 	HasContainerLabel(p procs.Process) (bool, error)
-	Mounts(p procs.Process) ([]mnt.Mount, error)
-	FindUses(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, visible map[int]bool) ([]procs.Use, error)
 	RestartSplices(uid string, dev mnt.Dev)
 	WaitPodExit(ctx context.Context, uid string) error
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/tree"
 	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
@@ -24,7 +25,7 @@ func (r *reconciler) updateHealth(ctx context.Context) error {
 	for _, m := range r.state.mounts.attached() {
 		status := r.mountStatus(m)
 		if status.Unknown && r.cfg.Clock.Since(r.state.request.since) < notReadyTimeout {
-			return notReadyError(status.Err.Error())
+			return tree.NotReadyError(status.Err.Error())
 		}
 		if status.Monitored {
 			setHealth(m, status.Err)
@@ -53,20 +54,15 @@ func setHealth(m *mountState, err error) {
 // they take one timeout, or two if many wait for the budget of a shared storage. A mount that could
 // not be probed keeps its phase.
 func (r *reconciler) probeAll(ctx context.Context) {
-	tree, err := r.fs.trees.Open(r.state.ref.UID)
-	if err != nil {
-		return
-	}
-	defer tree.Close()
 	var probes sync.WaitGroup
 	for _, m := range r.state.mounts.attached() {
 		probes.Go(func() { // each goroutine modifies only its own m
-			err := panics.CatchAndLog(r.log, func() error { return r.probe(ctx, tree, m.entry) }, "target", m.target)
+			err := panics.CatchAndLog(r.log, func() error { return r.probe(ctx, m.entry) }, "target", m.target)
 			if skipped := errors.Is(err, deadline.ErrQueueTimeout) || err != nil && ctx.Err() != nil; !skipped {
 				setHealth(m, err)
 			}
 			if err == nil {
-				r.recheckAccess(ctx, tree, m)
+				r.recheckAccess(ctx, m)
 			}
 		})
 	}
@@ -75,16 +71,16 @@ func (r *reconciler) probeAll(ctx context.Context) {
 
 // recheckAccess checks a mount that the Pod's user is not known to be able to write to: an adopted one,
 // or one whose permissions an administrator may have corrected.
-func (r *reconciler) recheckAccess(ctx context.Context, tree *beneath.Dir, m *mountState) {
+func (r *reconciler) recheckAccess(ctx context.Context, m *mountState) {
 	if user := r.state.user; user != nil && !m.writable && m.entry.Record.Flags&mnt.ReadOnly == 0 {
-		_, err := r.fs.inspect(ctx, tree, m.target, r.budgetKeys(m.entry), func(root *beneath.Dir) error { return mountcheck.Writable(root, *user) })
+		_, err := r.state.tree.Inspect(ctx, m.target, r.budgetKeys(m.entry), func(root *beneath.Dir) error { return mountcheck.Writable(root, *user) })
 		m.recordAccess(err)
 	}
 }
 
-func (r *reconciler) probe(ctx context.Context, tree *beneath.Dir, e journal.Entry) error {
+func (r *reconciler) probe(ctx context.Context, e journal.Entry) error {
 	return r.mounter(e.Identity).Probe(ctx, r.state.attachment(e), func(check func(root *beneath.Dir) error) error {
-		_, err := r.fs.inspect(ctx, tree, e.Target, r.budgetKeys(e), check)
+		_, err := r.state.tree.Inspect(ctx, e.Target, r.budgetKeys(e), check)
 		return err
 	})
 }

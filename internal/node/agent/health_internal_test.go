@@ -22,6 +22,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/tree"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -34,9 +35,10 @@ func mountedEntry(kind grant.Kind, source, target string, dev mnt.Dev) journal.E
 // testReconciler returns a reconciler for a Pod with these journal entries.
 func testReconciler(cfg Config, entries ...journal.Entry) *reconciler {
 	cfg.Log = slog.New(slog.DiscardHandler)
-	s := newPodState("uid", "")
+	trees := &tree.Node{Table: cfg.Table, Budget: cfg.Budget, StorageTimeout: cfg.StorageTimeout}
+	s := newPodState("uid", "", trees)
 	s.restore(&journal.Pod{UID: "uid", Mounts: entries})
-	return &reconciler{cfg: &cfg, fs: &nodeFS{cfg: &cfg}, state: s, log: cfg.Log, problems: problems{}}
+	return &reconciler{cfg: &cfg, trees: trees, state: s, log: cfg.Log, problems: problems{}}
 }
 
 func TestMountsOfTheSameStorageShareABudgetKey(t *testing.T) {
@@ -104,7 +106,7 @@ func probingReconciler(t *testing.T, targets []string, result func(target string
 	mounters := delivery.NewMounters(delivery.Config{})
 	mounters[grant.DeliveryBind] = scriptedProbes{mounters[grant.DeliveryBind], result}
 	r := testReconciler(Config{Budget: &deadline.Budget{}, Table: allMounted{}, StorageTimeout: time.Minute, Mounters: mounters}, entries...)
-	r.fs.trees = trees
+	r.trees.Dir = trees
 	return r
 }
 
@@ -149,7 +151,7 @@ func TestAResyncThatHasTimedOutChangesNoPhase(t *testing.T) {
 	r.state.mounts.get("m1").markDead("before")
 	probeCtx, cancel := context.WithCancel(t.Context())
 	cancel()
-	(&Agent{cfg: r.cfg, fs: r.fs}).resyncPod(t.Context(), probeCtx, r.state, resyncRound{reconciles: -1}) // outdated: nothing is adopted
+	(&Agent{cfg: r.cfg, trees: r.trees}).resyncPod(t.Context(), probeCtx, r.state, resyncRound{reconciles: -1}) // outdated: nothing is adopted
 	if got := deadReasons(r); !maps.Equal(got, map[string]string{"m1": "before"}) {
 		t.Errorf("dead are %q", got)
 	}
@@ -166,12 +168,7 @@ func TestAMountOnHungStorageIsNotAccessed(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	tree, err := r.fs.trees.Open("uid")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer tree.Close()
-	if _, err := r.fs.inspect(t.Context(), tree, "m1", r.budgetKeys(r.state.mounts.get("m1").entry), nil); !errors.Is(err, deadline.ErrHung) {
+	if _, err := r.state.tree.Inspect(t.Context(), "m1", r.budgetKeys(r.state.mounts.get("m1").entry), nil); !errors.Is(err, deadline.ErrHung) {
 		t.Error(err)
 	}
 	if n := r.cfg.Budget.Abandoned(); n != hung.Limit {

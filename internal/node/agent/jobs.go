@@ -59,7 +59,7 @@ type jobResult struct {
 	delivery.Mount
 	job    *job
 	secret secret.Data // the content of the grant's Secret during this attempt
-	access error       // the result of checkAccess
+	access error       // the result of mountcheck.Writable
 	took   time.Duration
 	err    error
 	// sameRoot is true if the new mount has the root directory of the dead one.
@@ -102,10 +102,8 @@ func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 			<-previous // two jobs for one target would release each other's resources
 		}
 		res := jr.run(ctx, j, g, ref)
-		if res.err == nil && g.Dead != nil && !deleted { // a restored directory may get the inode number of the deleted one
-			root, err := mnt.StatRoot(jr.cfg.Table, res.Detached)
-			res.sameRoot = err == nil && root.Dev == g.Dead.Dev && root.Inode == g.Dead.Inode
-		}
+		// A restored directory may get the inode number of the deleted one.
+		res.sameRoot = res.err == nil && g.Dead != nil && !deleted && jr.hasDeadRoot(ctx, res.Mount, g)
 		close(j.finished)
 		select {
 		case s.jobFinished <- struct{}{}:
@@ -137,22 +135,30 @@ func (jr *jobRunner) run(ctx context.Context, j *job, g delivery.Grant, ref secr
 		return err
 	}, "uid", g.Pod.UID, "target", g.Target())
 	if res.err == nil && j.user != nil && !g.ReadOnly() {
-		res.access = jr.checkAccess(ctx, res.Mount, g, *j.user)
+		res.access = jr.inRoot(ctx, res.Mount, g, func(root *beneath.Dir) error { return mountcheck.Writable(root, *j.user) })
 	}
 	res.took = jr.cfg.Clock.Since(started)
 	return res
 }
 
-// checkAccess calls mountcheck.Writable for a mount that is not attached yet, with a timeout.
-func (jr *jobRunner) checkAccess(ctx context.Context, m delivery.Mount, g delivery.Grant, user plan.User) error {
+// hasDeadRoot reports whether m has the root directory of g.Dead.
+func (jr *jobRunner) hasDeadRoot(ctx context.Context, m delivery.Mount, g delivery.Grant) bool {
+	var info mnt.DirInfo
+	err := jr.inRoot(ctx, m, g, func(root *beneath.Dir) (err error) {
+		info, err = jr.cfg.Table.Stat(root)
+		return err
+	})
+	return err == nil && info.Dev == g.Dead.Dev && info.Inode == g.Dead.Inode
+}
+
+// inRoot calls check with the root of a mount that is not attached yet, under a timeout.
+func (jr *jobRunner) inRoot(ctx context.Context, m delivery.Mount, g delivery.Grant, check func(root *beneath.Dir) error) error {
 	root, err := m.Root()
 	if err != nil {
 		return err
 	}
 	defer root.Close()
-	return deadline.DoWithDup(ctx, jr.cfg.Budget, jr.cfg.StorageTimeout, root, func(root *beneath.Dir) error {
-		return mountcheck.Writable(root, user)
-	}, deadline.Key{Name: "access:" + g.Pod.UID + "/" + g.Target(), Limit: 1})
+	return deadline.DoWithDup(ctx, jr.cfg.Budget, jr.cfg.StorageTimeout, root, check, deadline.Key{Name: "access:" + g.Pod.UID + "/" + g.Target(), Limit: 1})
 }
 
 // startJobs starts a job for each missing or dead mount that is due.
@@ -206,7 +212,7 @@ func (r *reconciler) blockedByGVisorCache(want plan.Mount) bool {
 
 // attachResults attaches the result of each job as it finishes. It returns when all remaining jobs
 // have taken long enough to be moved to the background.
-func (r *reconciler) attachResults(ctx context.Context, tree *beneath.Dir) error {
+func (r *reconciler) attachResults(ctx context.Context) error {
 	slowTimer, fastTimer := time.NewTimer(slowJobWait), time.NewTimer(fastJobWait)
 	defer slowTimer.Stop()
 	defer fastTimer.Stop()
@@ -214,7 +220,7 @@ func (r *reconciler) attachResults(ctx context.Context, tree *beneath.Dir) error
 		// Take results before checking for foreground jobs: a job that finished just before it was
 		// moved to the background does not enqueue the Pod.
 		if results := r.takeResults(); len(results) > 0 {
-			if err := r.attachAll(ctx, tree, results); err != nil {
+			if err := r.attachAll(ctx, results); err != nil {
 				return err
 			}
 			continue

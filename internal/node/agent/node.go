@@ -91,7 +91,7 @@ func (a *Agent) checkNode(ctx context.Context) error {
 
 // findFault returns the reason why nothing can be mounted correctly on this node, or "".
 func (a *Agent) findFault(ctx context.Context, table []mnt.Mount) string {
-	if err := a.cfg.Table.Probe(a.fs.trees); err != nil {
+	if err := a.cfg.Table.Probe(a.trees.Dir); err != nil {
 		return "this node cannot mount: " + hostinfo.ProbeFailedMessage(err)
 	}
 	host := a.hostMounts()

@@ -81,7 +81,7 @@ func (o *Offline) load() error {
 	// A publication blocks kubelet even if its tree and its record are lost.
 	for _, m := range table {
 		uid, _, _ := strings.Cut(strings.TrimPrefix(m.Point, path.Join(a.cfg.Kubelet, "pods")+"/"), "/")
-		if m.Source == mnt.TreeSource && journal.ValidUID(uid) && m.Point == a.fs.volumePath(uid) {
+		if m.Source == mnt.TreeSource && journal.ValidUID(uid) && m.Point == a.trees.Tree(uid).VolumePath() {
 			a.pods.add(uid)
 		}
 	}
@@ -184,12 +184,13 @@ func (o *Offline) remainingMounts(uid string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	tree, volume := o.agent.fs.treePath(uid), o.agent.fs.volumePath(uid)
+	t := o.agent.trees.Tree(uid)
+	volume := t.VolumePath()
 	var points []string
 	for _, m := range table {
 		isPublication := m.Point == volume && m.Source == mnt.TreeSource
 		inVolume := m.Point != volume && mnt.Within(volume, m.Point)
-		if mnt.Within(tree, m.Point) || isPublication || inVolume {
+		if mnt.Within(t.Path(), m.Point) || isPublication || inVolume {
 			points = append(points, m.Point)
 		}
 	}

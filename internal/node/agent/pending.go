@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/tree"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -109,7 +110,7 @@ func (r *reconciler) pendingMounts() (pending map[string]string, timeout time.Du
 
 // withholdStatus is called before writing the status. It returns when to reconcile again, or 0 if
 // nothing is pending and the status is due. notReady is what the whole Pod waits for, or "".
-func (r *reconciler) withholdStatus(ctx context.Context, notReady notReadyError) (time.Duration, error) {
+func (r *reconciler) withholdStatus(ctx context.Context, notReady tree.NotReadyError) (time.Duration, error) {
 	pending, delay := r.pendingMounts()
 	st, reported := statusFor(r.pod.Ready, r.desired.Hash)
 	outdated := reported && (len(pending) > 0 || r.listsMissingMount(st))

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/contract/secret"
-	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/tree"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -21,12 +21,16 @@ type podState struct {
 	ref plan.Ref
 
 	mounts      mountSet
-	tree        treeState
+	tree        *tree.Tree
 	held        heldState
 	request     requestState
 	termination terminationState
 	journal     journalState
 
+	// treeStuck is true if the Pod has no processes left but its publication cannot be unmounted.
+	treeStuck bool
+	// treeSeenBy holds the IDs of the running containers that checkEarlyStart has found to be in order.
+	treeSeenBy []string
 	// snapshots holds the job of each requested snapshot, by "NAME@UID".
 	snapshots map[string]*snapshotJob
 	// holderProblems is the last value of that annotation.
@@ -41,20 +45,6 @@ type podState struct {
 	lastReconcile int64
 
 	summary podSummary
-}
-
-// treeState describes the Pod's tree. The first three fields are those of journal.Pod.
-type treeState struct {
-	mount, publication *journal.TreeMount
-	staleDevices       []mnt.Dev
-	// writer is also used by calls that outlive a reconcile.
-	writer treeWriter
-	// stuck is true if the Pod has no processes left but its publication cannot be unmounted.
-	stuck bool
-	// statusFile is the content that this agent last wrote to the tree's status file, or nil.
-	statusFile []byte
-	// seenBy holds the IDs of the running containers that checkEarlyStart has found to be in order.
-	seenBy []string
 }
 
 // heldState lists the revoked mounts that a process of the Pod can still access.
@@ -76,9 +66,9 @@ type journalState struct {
 	dirty        bool // the last write failed
 }
 
-func newPodState(uid, bootID string) *podState {
+func newPodState(uid, bootID string, trees *tree.Node) *podState {
 	return &podState{
-		ref: plan.Ref{UID: uid}, journal: journalState{bootID: bootID}, snapshots: map[string]*snapshotJob{}, jobFinished: make(chan struct{}, 1),
+		ref: plan.Ref{UID: uid}, tree: trees.Tree(uid), journal: journalState{bootID: bootID}, snapshots: map[string]*snapshotJob{}, jobFinished: make(chan struct{}, 1),
 	}
 }
 
@@ -86,7 +76,7 @@ func newPodState(uid, bootID string) *podState {
 func (s *podState) record() *journal.Pod {
 	j := &journal.Pod{
 		BootID: s.journal.bootID, Node: s.journal.node, UID: s.ref.UID, Namespace: s.ref.Namespace, Name: s.ref.Name,
-		Tree: s.tree.mount, Publication: s.tree.publication, StaleDevices: s.tree.staleDevices, Held: s.held.mounts,
+		Tree: s.tree.Mount, Publication: s.tree.Publication, StaleDevices: s.tree.StaleDevices, Held: s.held.mounts,
 	}
 	for _, m := range s.mounts.inJournal() {
 		j.Mounts = append(j.Mounts, m.entry)
@@ -97,7 +87,7 @@ func (s *podState) record() *journal.Pod {
 // restore is the inverse of record.
 func (s *podState) restore(j *journal.Pod) {
 	s.ref, s.journal.bootID, s.journal.node = j.Ref(), j.BootID, j.Node
-	s.tree.mount, s.tree.publication, s.tree.staleDevices = j.Tree, j.Publication, j.StaleDevices
+	s.tree.Mount, s.tree.Publication, s.tree.StaleDevices = j.Tree, j.Publication, j.StaleDevices
 	s.held.mounts = j.Held
 	for _, m := range s.mounts.inJournal() {
 		if j.Find(m.target) == nil {

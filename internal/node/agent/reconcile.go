@@ -9,6 +9,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/tree"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -21,11 +22,11 @@ const maxBackoff = 30 * time.Second
 // reconciler performs one reconcile or resync of one Pod, while state.mu is held.
 type reconciler struct {
 	// Shared by all Pods.
-	cfg  *Config
-	fs   *nodeFS
-	node *nodeState
-	pods *podRegistry
-	jobs *jobRunner
+	cfg   *Config
+	trees *tree.Node
+	node  *nodeState
+	pods  *podRegistry
+	jobs  *jobRunner
 
 	// The Pod. pod is the zero value in a resync, and if the Pod has been deleted.
 	pod   plan.Pod
@@ -39,7 +40,7 @@ type reconciler struct {
 }
 
 func (a *Agent) newReconciler(s *podState, pod plan.Pod) *reconciler {
-	return &reconciler{cfg: a.cfg, fs: a.fs, node: a.node, pods: a.pods, jobs: a.jobs, pod: pod, state: s, log: a.cfg.Log.With("pod", s.ref)}
+	return &reconciler{cfg: a.cfg, trees: a.trees, node: a.node, pods: a.pods, jobs: a.jobs, pod: pod, state: s, log: a.cfg.Log.With("pod", s.ref)}
 }
 
 // Reconcile brings the mounts and the status of one Pod up to date. The caller must call it again

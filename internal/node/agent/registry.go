@@ -8,11 +8,13 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/tree"
 )
 
 // podRegistry holds the state of every Pod that the agent manages, and the totals across them.
 type podRegistry struct {
 	bootID  string
+	trees   *tree.Node
 	metrics Metrics
 
 	mu    sync.Mutex // guards byUID and every podState.summary
@@ -37,7 +39,7 @@ func (r *podRegistry) add(uid string) *podState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.byUID[uid] == nil {
-		r.byUID[uid] = newPodState(uid, r.bootID)
+		r.byUID[uid] = newPodState(uid, r.bootID, r.trees)
 	}
 	return r.byUID[uid]
 }

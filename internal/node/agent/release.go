@@ -123,7 +123,7 @@ func (r *reconciler) reportTerminating(ctx context.Context, desired plan.Plan, s
 	case len(found) > 0:
 	case r.pod.Grant == nil:
 		return r.removeStatus(ctx)
-	case s.tree.mount == nil, last.Hash == desired.Hash && !slices.Contains(slices.Collect(maps.Values(last.Failed)), grant.CodeHeld):
+	case s.tree.Mount == nil, last.Hash == desired.Hash && !slices.Contains(slices.Collect(maps.Values(last.Failed)), grant.CodeHeld):
 		return nil
 	}
 	found.addRefusals(desired.SetRefusal, desired.Refused)
@@ -164,14 +164,14 @@ func (r *reconciler) release(ctx context.Context, podRemains bool) (time.Duratio
 	s := r.state
 	r.cancelUndesiredJobs(nil)
 	r.updateView(viewReleasing, nil)
-	hadTree := s.tree.mount != nil
+	hadTree := s.tree.Mount != nil
 	err := r.revoke(ctx, s.mounts.targets())
 	r.pods.reserve(s, s.mounts.count())
 	if err == nil {
 		err = r.removeTree(ctx)
 		r.recordStuckPublication(err != nil && !podRemains && ctx.Err() == nil)
 	}
-	if hadTree && s.tree.mount == nil {
+	if hadTree && s.tree.Mount == nil {
 		// Held mounts do not block kubelet, so the Pod counts as released.
 		r.cfg.Metrics.Released()
 		r.log.Info("released", "held", len(s.held.mounts))

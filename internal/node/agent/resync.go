@@ -74,7 +74,7 @@ func (a *Agent) loadPods(records []journal.Pod) error {
 	for _, j := range records {
 		a.pods.add(j.UID).restore(&j)
 	}
-	trees, err := os.ReadDir(a.fs.treesPath())
+	trees, err := os.ReadDir(a.trees.Dir.Path())
 	if err != nil {
 		return err
 	}

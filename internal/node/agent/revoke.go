@@ -25,20 +25,15 @@ func (r *reconciler) revoke(ctx context.Context, targets []string) error {
 		return nil
 	}
 	s := r.state
-	tree, err := r.fs.trees.Open(s.ref.UID)
+	root, err := s.tree.Open()
 	if errors.Is(err, fs.ErrNotExist) { // without a tree, nothing is mounted
-		for _, target := range targets {
-			m := s.mounts.get(target)
-			r.auditUnmounted(m.entry)
-			m.lost()
-		}
-		r.trySave()
+		r.forgetMounts(targets)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	defer tree.Close()
+	defer root.Close()
 	revoked := make([]*revocation, len(targets))
 	for i, target := range targets {
 		m := s.mounts.get(target)
@@ -46,8 +41,8 @@ func (r *reconciler) revoke(ctx context.Context, targets []string) error {
 		m.beginUnmount()
 	}
 	r.updateStatusFile(ctx)
-	r.identifyMounts(tree, revoked)
-	r.unmountRecorded(ctx, tree, revoked)
+	r.identifyMounts(root, revoked)
+	r.unmountRecorded(ctx, revoked)
 	var errs []error
 	var candidates []journal.Held
 	for _, rev := range revoked {
@@ -64,6 +59,16 @@ func (r *reconciler) revoke(ctx context.Context, targets []string) error {
 	return errors.Join(errs...)
 }
 
+// forgetMounts records that the mounts are gone with their tree.
+func (r *reconciler) forgetMounts(targets []string) {
+	for _, target := range targets {
+		m := r.state.mounts.get(target)
+		r.auditUnmounted(m.entry)
+		m.lost()
+	}
+	r.trySave()
+}
+
 // revocation is the progress of one target during revoke.
 type revocation struct {
 	mount *mountState
@@ -76,14 +81,14 @@ type revocation struct {
 
 // identifyMounts sets each revocation's held field. It takes the source directory's current path
 // from the kernel, without accessing the storage, because the directory may have been renamed.
-func (r *reconciler) identifyMounts(tree *beneath.Dir, revoked []*revocation) {
-	children, err := r.cfg.Table.Children(tree)
+func (r *reconciler) identifyMounts(root *beneath.Dir, revoked []*revocation) {
+	children, err := r.cfg.Table.Children(root)
 	if err != nil {
 		r.log.Warn("listing the mounts in the tree", "error", err)
 	}
 	for _, rev := range revoked {
 		e := rev.mount.entry
-		i := slices.IndexFunc(children, func(m mnt.Mount) bool { return m.RelativeTo(tree.Path()) == e.Target })
+		i := slices.IndexFunc(children, func(m mnt.Mount) bool { return m.RelativeTo(root.Path()) == e.Target })
 		var rec mnt.Record
 		switch {
 		case e.Record != nil:
@@ -101,7 +106,7 @@ func (r *reconciler) identifyMounts(tree *beneath.Dir, revoked []*revocation) {
 
 // unmountRecorded unmounts the mounts, lazily where they are busy. While it does, the journal lists
 // all of them as held, so that the next agent knows what to search for if this one is killed.
-func (r *reconciler) unmountRecorded(ctx context.Context, tree *beneath.Dir, revoked []*revocation) {
+func (r *reconciler) unmountRecorded(ctx context.Context, revoked []*revocation) {
 	held := &r.state.held
 	// Merge existing entries for the same mounts. Before Linux 6.8, which has unique mount IDs, such
 	// an entry may also be from an earlier mount of the same directory.
@@ -126,12 +131,12 @@ func (r *reconciler) unmountRecorded(ctx context.Context, tree *beneath.Dir, rev
 		r.trySave()
 	}
 	saveIntent()
-	r.unmountAll(ctx, tree, revoked, false)
+	r.unmountAll(ctx, revoked, false)
 	busy := slices.DeleteFunc(slices.Clone(revoked), func(rev *revocation) bool { return !errors.Is(rev.err, mnt.ErrBusy) })
 	if len(busy) > 0 {
 		r.markBusy(busy)
 		saveIntent()
-		r.unmountAll(ctx, tree, busy, true)
+		r.unmountAll(ctx, busy, true)
 	}
 	held.mounts = others
 }
@@ -143,12 +148,12 @@ func mayBeSameMount(a, b mnt.Record) bool {
 }
 
 // unmountAll unmounts in parallel and sets each revocation's err.
-func (r *reconciler) unmountAll(ctx context.Context, tree *beneath.Dir, revoked []*revocation, lazy bool) {
+func (r *reconciler) unmountAll(ctx context.Context, revoked []*revocation, lazy bool) {
 	var unmounts sync.WaitGroup
 	for _, rev := range revoked {
 		target := rev.mount.target
 		unmounts.Go(func() {
-			rev.err = panics.CatchAndLog(r.log, func() error { return r.fs.unmount(ctx, &r.state.tree.writer, tree, target, lazy) }, "target", target)
+			rev.err = panics.CatchAndLog(r.log, func() error { return r.state.tree.UnmountTarget(ctx, target, lazy) }, "target", target)
 		})
 	}
 	unmounts.Wait()
@@ -167,13 +172,13 @@ func (r *reconciler) markBusy(busy []*revocation) {
 		if h == nil {
 			continue
 		}
-		point := path.Join(r.fs.treePath(r.state.ref.UID), h.Target)
+		point := path.Join(r.state.tree.Path(), h.Target)
 		for _, m := range table {
 			if m.Point != point && mnt.Within(point, m.Point) {
 				h.Nested = append(h.Nested, mnt.Record{Dev: m.Dev, Root: m.Root})
 			}
 		}
-		h.Busy, h.BusyExplained = true, len(h.Nested) > 0 || r.cfg.Budget.AbandonedFor("mount:"+point) > 0
+		h.Busy, h.BusyExplained = true, len(h.Nested) > 0 || r.cfg.Budget.AbandonedFor(r.state.tree.MountKey(h.Target).Name) > 0
 	}
 }
 

@@ -7,11 +7,11 @@ import (
 	"slices"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/internal/node/tree"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -19,13 +19,13 @@ import (
 // mount table, once per container start. Propagation is not assumed, because a mount that exists on
 // the node but is invisible in the sandbox would fail silently.
 //
-// verify returns a notReadyError if it cannot check a new mount yet. A mount that was verified once
+// verify returns a tree.NotReadyError if it cannot check a new mount yet. A mount that was verified once
 // stays verified while the containers restart.
-func (r *reconciler) verify(ctx context.Context, tree *beneath.Dir) error {
+func (r *reconciler) verify(ctx context.Context) error {
 	attached := r.state.mounts.attached()
 	unverifiable := func(reason string) error {
 		if slices.ContainsFunc(attached, func(m *mountState) bool { return !m.entry.Verified }) {
-			return notReadyError(reason)
+			return tree.NotReadyError(reason)
 		}
 		return nil
 	}
@@ -46,7 +46,7 @@ func (r *reconciler) verify(ctx context.Context, tree *beneath.Dir) error {
 	}
 	for _, m := range attached {
 		if slices.ContainsFunc(views, func(v mountcheck.View) bool { return !v.HasMount(m.target, *m.entry.Record) }) {
-			m.updateRecord(r.currentRecord(ctx, tree, m.entry)) // the source may have been renamed
+			m.updateRecord(r.currentRecord(ctx, m.entry)) // the source may have been renamed
 		}
 	}
 	r.compareViews(views, attached)
@@ -88,8 +88,8 @@ func (r *reconciler) readViews(containers []plan.VolumeMount) ([]mountcheck.View
 }
 
 // currentRecord returns e.Record with the current path of the mount's source directory.
-func (r *reconciler) currentRecord(ctx context.Context, tree *beneath.Dir, e journal.Entry) mnt.Record {
-	info, _ := r.fs.inspect(ctx, tree, e.Target, r.budgetKeys(e), nil) // after an error, info matches no record
+func (r *reconciler) currentRecord(ctx context.Context, e journal.Entry) mnt.Record {
+	info, _ := r.state.tree.Inspect(ctx, e.Target, r.budgetKeys(e), nil) // after an error, info matches no record
 	return e.Record.WithCurrentRoot(info)
 }
 

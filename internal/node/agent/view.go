@@ -56,15 +56,15 @@ func (a *Agent) Describe(ctx context.Context) (nodeview.Facts, []nodeview.Pod) {
 	if err != nil {
 		cfg.Log.Error("reading the mount table", "error", err)
 	}
-	trees := mnt.Subtree(table, a.fs.treesPath())
+	trees := mnt.Subtree(table, a.trees.Dir.Path())
 	for i := range pods {
-		point := a.fs.treePath(pods[i].UID)
+		point := a.trees.Tree(pods[i].UID).Path()
 		if m, ok := mnt.FindMount(trees, point); ok && m.Point == point {
 			pods[i].Tree = m.FSType
 		}
 	}
 	return hostinfo.Gather(ctx, hostinfo.Node{
-		Table: cfg.Table, Mounts: table, Host: a.hostMounts(), Probe: a.fs.trees, Root: cfg.Root, Kubelet: cfg.Kubelet, SELinux: cfg.Policy.SELinux,
+		Table: cfg.Table, Mounts: table, Host: a.hostMounts(), Probe: a.trees.Dir, Root: cfg.Root, Kubelet: cfg.Kubelet, SELinux: cfg.Policy.SELinux,
 		Claim: cfg.ClaimPath, ExtraClaims: cfg.ExtraClaims, Timeout: cfg.StorageTimeout, Budget: cfg.Budget,
 	}), pods
 }
@@ -83,10 +83,10 @@ func (r *reconciler) updateView(phase string, status *grant.Status) {
 	s := r.state
 	v := nodeview.Pod{
 		UID: s.ref.UID, Namespace: s.ref.Namespace, Name: s.ref.Name, Phase: phase,
-		Published: s.tree.publication != nil && s.tree.publication.Record != nil,
+		Published: s.tree.Publication != nil && s.tree.Publication.Record != nil,
 		Mounts:    []nodeview.Mount{}, Held: heldViews(s.held.mounts), Status: status,
 	}
-	if s.tree.stuck {
+	if s.treeStuck {
 		v.Leaked++
 	}
 	for _, m := range s.mounts.inJournal() {

@@ -1,4 +1,4 @@
-package agent
+package tree
 
 import (
 	"errors"
@@ -15,18 +15,18 @@ import (
 // mountPointMode lets the sandbox list an empty mount point, and nothing more.
 const mountPointMode = 0o555
 
-// treeWriter makes all changes to the files of one Pod's tree, and keeps them immutable in between: runc
+// writer makes all changes to the files of one Pod's tree, and keeps them immutable in between: runc
 // 1.2 and later clears the read-only flag of a container's mount of the tree. A tenant can still get in
 // while a change is made, or before Linux 6.0, so no caller may trust the tree's content. See docs/adr/0003.
 //
 // Its methods can block, because a tenant's process that blocks while it lists a directory holds its lock.
-type treeWriter struct {
+type writer struct {
 	// mu ensures that a directory with mounts is never mutable while its parent is, so it cannot be renamed.
 	mu sync.Mutex
 }
 
 // change calls do while the paths are mutable. The caller must hold w.mu.
-func (w *treeWriter) change(table mnt.Table, tree *beneath.Dir, do func() error, paths ...string) (err error) {
+func (w *writer) change(table mnt.Table, tree *beneath.Dir, do func() error, paths ...string) (err error) {
 	for _, p := range paths {
 		err = errors.Join(err, table.SetImmutable(tree, p, false))
 	}
@@ -39,14 +39,14 @@ func (w *treeWriter) change(table mnt.Table, tree *beneath.Dir, do func() error,
 	return err
 }
 
-func (w *treeWriter) writeStatusFile(table mnt.Table, tree *beneath.Dir, content []byte) error {
+func (w *writer) writeStatusFile(table mnt.Table, tree *beneath.Dir, content []byte) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.change(table, tree, func() error { return tree.ReplaceFile(statusfile.Name, content) }, ".", statusfile.Name)
 }
 
 // createMountPoint creates the directory target and its parents.
-func (w *treeWriter) createMountPoint(table mnt.Table, tree *beneath.Dir, target string) error {
+func (w *writer) createMountPoint(table mnt.Table, tree *beneath.Dir, target string) error {
 	if parent := path.Dir(target); parent != "." {
 		if err := w.createMountPoint(table, tree, parent); err != nil {
 			return err
@@ -60,7 +60,7 @@ func (w *treeWriter) createMountPoint(table mnt.Table, tree *beneath.Dir, target
 }
 
 // removeMountPoint removes the empty directory target, and the parents that become empty.
-func (w *treeWriter) removeMountPoint(table mnt.Table, tree *beneath.Dir, target string) error {
+func (w *writer) removeMountPoint(table mnt.Table, tree *beneath.Dir, target string) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	remove := func(dir string) error {
