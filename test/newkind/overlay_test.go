@@ -1,6 +1,6 @@
 //go:build !newkind
 
-// Package newkind adds a kind as CONTRIBUTING.md says, by a constant and its entry in the kind table,
+// Package newkind adds a kind as CONTRIBUTING.md describes, by a constant and its entry in the kind table,
 // and uses it as its users would.
 package newkind
 
@@ -18,7 +18,7 @@ const (
 	entry    = `
 		{
 			Kind: KindArchive, Delivery: DeliveryBind,
-			Summary:    "a folder that nobody changes any more",
+			Summary:    "a directory that no longer changes",
 			SourceForm: "path beneath the claim",
 			ReadOnly:   true,
 			ChartValue: claimValue,
@@ -29,7 +29,7 @@ const (
 `
 )
 
-func TestANewKindIsAConstantAndItsEntryInTheKindTable(t *testing.T) {
+func TestAnAddedKindIsAConstantAndItsEntryInTheKindTable(t *testing.T) {
 	table, err := filepath.Abs("../../grant/kind.go")
 	must(t, err)
 	text, err := os.ReadFile(table)

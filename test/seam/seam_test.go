@@ -1,5 +1,5 @@
 // Package seam_test holds what writes grants against what reads them. The reader
-// drops what it cannot use, so that one bad entry costs nobody the others; and so a
+// drops what it cannot use, so that one bad entry does not affect the others; and so a
 // field that only one side knows would be missing from a sandbox without an error
 // anywhere. These tests give the writer's own output to the agent's own reader.
 package seam_test
@@ -193,7 +193,7 @@ func all(t *testing.T) []crossing {
 	cases := crossings(t)
 	for i, k := range grant.Kinds() {
 		if len(cases[k.Kind]) == 0 {
-			t.Errorf("the kind %q has no case: say what of it has to arrive at the agent", k.Kind)
+			t.Errorf("the kind %q has no case: add what has to arrive at the agent", k.Kind)
 		}
 		for j, c := range cases[k.Kind] {
 			prefix := fmt.Sprintf("k%d-%d-", i, j)
@@ -221,7 +221,7 @@ func serving() plan.Policy {
 	return pol
 }
 
-// arrives tells what of the cases is not in what the agent reads of an annotation.
+// arrives reports what of the cases is not in what the agent reads of an annotation.
 func arrives(t *testing.T, cases []crossing, annotation, hash string) {
 	t.Helper()
 	p := plan.Build(grant.Decode(annotation), serving())
@@ -256,7 +256,7 @@ func TestAClientsGrantReachesTheAgentUnchanged(t *testing.T) {
 		t.Fatal(err)
 	}
 	arrives(t, cases, annotation, grant.Decode(annotation).Hash)
-	for _, c := range cases { // each alone: another cannot stand in for it
+	for _, c := range cases { // each alone: another cannot hide its loss
 		annotation, err := grant.Encode([]grant.Mount{c.written})
 		if err != nil {
 			t.Fatal(err)
@@ -328,7 +328,7 @@ func TestTheAgentReadsEveryFieldThatAClientWrites(t *testing.T) {
 }
 
 // A launch decides by this whether it needs a Pod of its own, before any agent is
-// asked: it has to be what the agent would say.
+// asked: it has to be what the agent would report.
 func TestClientAndAgentRefuseTheSameContentsWithTheSameCodes(t *testing.T) {
 	contents := []datalayer.Content{
 		{Target: "git", Type: datalayer.ContentGit, URL: "https://h/r", Revision: commit},
@@ -359,17 +359,17 @@ func TestClientAndAgentRefuseTheSameContentsWithTheSameCodes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		said := map[string]grant.Code{}
+		refused := map[string]grant.Code{}
 		for _, u := range got.Unsupported {
-			said[u.Refusal.Key] = u.Refusal.Code
+			refused[u.Refusal.Key] = u.Refusal.Code
 		}
 		p := plan.Build(grant.Set{Mounts: whole.Mounts}, pol)
-		if len(p.Refused) != len(said) || len(p.Mounts) != len(got.Mounts) {
-			t.Errorf("serving %q, Secrets %v: the operator refuses %v, the agent %v", l.EnabledKinds, l.Credentials, said, p.Refused)
+		if len(p.Refused) != len(refused) || len(p.Mounts) != len(got.Mounts) {
+			t.Errorf("serving %q, Secrets %v: the operator refuses %v, the agent %v", l.EnabledKinds, l.Credentials, refused, p.Refused)
 		}
 		for _, r := range p.Refused {
-			if said[r.Key] != r.Code {
-				t.Errorf("serving %q, Secrets %v: %s is %q for the operator and %q for the agent", l.EnabledKinds, l.Credentials, r.Key, said[r.Key], r.Code)
+			if refused[r.Key] != r.Code {
+				t.Errorf("serving %q, Secrets %v: %s is %q for the operator and %q for the agent", l.EnabledKinds, l.Credentials, r.Key, refused[r.Key], r.Code)
 			}
 		}
 	}

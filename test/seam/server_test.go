@@ -19,7 +19,7 @@ import (
 // node is where the Pods of these tests are bound, and no kubelet is.
 const node = "n1"
 
-// looks tells of each Pod that the agent's watch hands on.
+// looks reports each Pod that the agent's watch hands on.
 type looks chan string
 
 func (l looks) Reconcile(ctx context.Context, uid string) (time.Duration, error) {

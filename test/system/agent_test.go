@@ -51,7 +51,7 @@ func (n *node) startAgent(o agentOptions) *agentProcess {
 		cmd.Env = append(cmd.Env, watchEnv+"=1")
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS}
-	a := &agentProcess{Process: agenttest.StartProcess(n.t, cmd, patience), t: n.t, trace: f.Name()}
+	a := &agentProcess{Process: agenttest.StartProcess(n.t, cmd, testTimeout), t: n.t, trace: f.Name()}
 	n.agent = a
 	n.agents = append(n.agents, a)
 	return a
@@ -69,9 +69,9 @@ func (a *agentProcess) calls() map[string]int {
 	return calls
 }
 
-// tell writes the logs of a failed test's agents where a person finds them.
-func (n *node) tell() {
-	const last = 3 // of a hundred, the others have little to tell
+// dumpLogs writes the logs of a failed test's agents where a person finds them.
+func (n *node) dumpLogs() {
+	const last = 3 // of a hundred, the others show little
 	for i, a := range n.agents {
 		if i < len(n.agents)-last {
 			continue

@@ -27,11 +27,11 @@ import (
 const (
 	churn       = time.Minute
 	changeEvery = 200 * time.Millisecond
-	// lastAnswer is how long the answer to the last set may take, or lastAnswerTrips
+	// lastStatus is how long the status to the last set may take, or lastStatusTrips
 	// bare round trips where those are slow. The next sweep, which would bring it too, is
 	// up to 30 s away.
-	lastAnswer      = 2 * time.Second
-	lastAnswerTrips = 100
+	lastStatus      = 2 * time.Second
+	lastStatusTrips = 100
 )
 
 // everChangingSet writes a new set five times a second. Three mounts are in all of
@@ -66,7 +66,7 @@ func everChangingSet(t *testing.T, c *cluster) {
 	var set []grant.Mount
 	var last client.Request
 	var wrote time.Time
-	answers := 0 // that the agent had tried when the last change was written
+	writes := 0 // that the agent had tried when the last change was written
 	began, changes := time.Now(), 0
 	for time.Since(began) < churn {
 		<-ticker.C
@@ -76,7 +76,7 @@ func everChangingSet(t *testing.T, c *cluster) {
 		set = append([]grant.Mount{comes}, stay...)
 		wrote = time.Now()
 		last = p.ask(set...)
-		answers = n.agent.calls()["Answer"]
+		writes = n.agent.calls()["WriteStatus"]
 		now := p.ids()
 		for target, id := range ids {
 			if now[target] != id {
@@ -84,21 +84,21 @@ func everChangingSet(t *testing.T, c *cluster) {
 			}
 		}
 	}
-	p.mustBeReady(p.answered(last), set)
-	took, tried := time.Since(wrote), n.agent.calls()["Answer"]-answers
+	p.mustBeReady(p.awaitStatus(last), set)
+	took, tried := time.Since(wrote), n.agent.calls()["WriteStatus"]-writes
 	bare := p.slowestRoundTrip()
 	stop()
 	reading.Wait()
 	// In seconds where the machine has time, and else by what the API server takes for
 	// the same patch and its event without any agent.
-	if most := max(lastAnswer, lastAnswerTrips*bare); took > most {
-		t.Errorf("the last set was answered after %v, at most %v may pass (a bare round trip took %v)", took, most, bare)
+	if most := max(lastStatus, lastStatusTrips*bare); took > most {
+		t.Errorf("the last set had its status after %v, at most %v may pass (a bare round trip took %v)", took, most, bare)
 	}
-	// The pass that was under way when the last set was written may try its answer,
+	// The pass that was under way when the last set was written may try its status,
 	// and so may one that began with an old copy of the Pod: another one for each tenth
 	// of a second that an event takes to come.
 	if most := 3 + int(2*bare/changeEvery); tried > most {
-		t.Errorf("the agent tried %d answers after the last change, at most %d are wanted (a bare round trip took %v)", tried, most, bare)
+		t.Errorf("the agent tried %d status writes after the last change, at most %d are wanted (a bare round trip took %v)", tried, most, bare)
 	}
 	p.mustHave(set)
 	now := p.ids()
@@ -106,7 +106,7 @@ func everChangingSet(t *testing.T, c *cluster) {
 	if !maps.Equal(now, ids) {
 		t.Errorf("the mounts that stay are %v, were %v", now, ids)
 	}
-	t.Logf("%d changes, %d reads, %d answers; the last set was answered after %v", changes, reads, n.agent.calls()["Answer"], took.Round(time.Millisecond))
+	t.Logf("%d changes, %d reads, %d status writes; the last set had its status after %v", changes, reads, n.agent.calls()["WriteStatus"], took.Round(time.Millisecond))
 	p.delete()
 }
 
@@ -118,7 +118,7 @@ func (p *pod) slowestRoundTrip() time.Duration {
 	events, err := pods.Watch(p.n.t.Context(), metav1.ListOptions{FieldSelector: "metadata.name=" + p.name})
 	must(p.n.t, err)
 	defer events.Stop()
-	end := time.After(patience)
+	end := time.After(testTimeout)
 	slowest := time.Duration(0)
 	for i := range 10 {
 		value := fmt.Sprint(i)
@@ -140,7 +140,7 @@ func (p *pod) slowestRoundTrip() time.Duration {
 
 // podMadeAgain: while a grant hangs in the storage, its Pod is deleted by force and
 // made again under its name. Its container still runs, so the grant is made and
-// seen there; what there is to say of it is not for the new Pod.
+// seen there; its status is not for the new Pod.
 func podMadeAgain(t *testing.T, c *cluster) {
 	n := c.node(t)
 	slow := newSlowStorage(t, filepath.Join(n.Claim, "slow"))
@@ -150,7 +150,7 @@ func podMadeAgain(t *testing.T, c *cluster) {
 	old.ask(dataset("slow/cats", "cats"))
 	select {
 	case <-arrived:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("no request reaches the storage")
 	}
 	old.remove()
@@ -158,11 +158,11 @@ func podMadeAgain(t *testing.T, c *cluster) {
 	events, err := c.admin.CoreV1().Pods(n.namespace).Watch(t.Context(), metav1.ListOptions{FieldSelector: "metadata.name=" + again.name})
 	must(t, err)
 	defer events.Stop()
-	answers := n.agent.calls()["Answer"]
-	slow.answer()
-	eventually(t, "the agent to try to answer the old Pod", func() string {
-		if now := n.agent.calls()["Answer"]; now == answers {
-			return fmt.Sprintf("%d answers", now)
+	writes := n.agent.calls()["WriteStatus"]
+	slow.resume()
+	eventually(t, "the agent to try to write the old Pod's status", func() string {
+		if now := n.agent.calls()["WriteStatus"]; now == writes {
+			return fmt.Sprintf("%d status writes", now)
 		}
 		return ""
 	})
@@ -171,7 +171,7 @@ func podMadeAgain(t *testing.T, c *cluster) {
 	old.tornDown()
 	must(t, again.SetUpVolume(false))
 	again.startContainer()
-	mustStayUnanswered(t, c, events, 2*time.Second)
+	mustGetNoStatus(t, c, events, 2*time.Second)
 
 	set := []grant.Mount{home("home/users/ada", "cats")}
 	again.grant(set...)
@@ -179,13 +179,13 @@ func podMadeAgain(t *testing.T, c *cluster) {
 	slow.unmount()
 }
 
-func mustStayUnanswered(t *testing.T, c *cluster, events watch.Interface, d time.Duration) {
+func mustGetNoStatus(t *testing.T, c *cluster, events watch.Interface, d time.Duration) {
 	t.Helper()
 	for end := time.After(d); ; {
 		select {
 		case e := <-events.ResultChan():
 			if p, ok := e.Object.(*corev1.Pod); ok && p.Annotations[c.names.Ready] != "" {
-				t.Fatalf("a Pod that was granted nothing has the answer %s", p.Annotations[c.names.Ready])
+				t.Fatalf("a Pod that was granted nothing has the status %s", p.Annotations[c.names.Ready])
 			}
 		case <-end:
 			return
@@ -200,7 +200,7 @@ type slowStorage struct {
 	dir string
 
 	mu      sync.Mutex
-	gate    chan struct{} // closed when it answers again; nil while it does
+	gate    chan struct{} // closed when it responds again; nil while it does
 	arrived chan struct{} // closed at the first request that waits
 	gone    bool
 }
@@ -221,7 +221,7 @@ func newSlowStorage(t *testing.T, dir string) *slowStorage {
 	})
 	must(t, err)
 	t.Cleanup(func() {
-		s.answer()
+		s.resume()
 		s.unmount()
 	})
 	return s
@@ -254,7 +254,7 @@ func (s *slowStorage) hang() (arrived <-chan struct{}) {
 	return s.arrived
 }
 
-func (s *slowStorage) answer() {
+func (s *slowStorage) resume() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.gate != nil {

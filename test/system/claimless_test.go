@@ -11,27 +11,27 @@ import (
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
-// withoutClaim: an agent that is told of no shared claim is ready, and says which
+// withoutClaim: an agent without a shared claim is ready, and reports which
 // setting the kinds of a claim need.
 func withoutClaim(t *testing.T, c *cluster) {
 	n := c.node(t)
 	p := n.run("sandbox")
 	port := ports.Free(t, "127.0.0.1")
 	n.startAgent(agentOptions{config: []agenttest.Configure{agenttest.HealthPort(port), func(c *agentconfig.Config) { c.SharedClaim.Name = "" }}})
-	st := p.answered(p.ask(home("home/users/ada", "ada"), dataset("datasets/cats", "cats")))
+	st := p.awaitStatus(p.ask(home("home/users/ada", "ada"), dataset("datasets/cats", "cats")))
 	for _, target := range []string{"ada", "cats"} {
 		if st.Failed[target] != grant.CodeUnsupportedKind || !strings.Contains(st.Messages[target], "Helm value sharedClaim.name=CLAIM") {
 			t.Errorf("%s: %s: %s", target, st.Failed[target], st.Messages[target])
 		}
 	}
 	eventually(t, "a ready agent", func() string {
-		answer, err := http.Get("http://127.0.0.1:" + port + "/readyz")
+		response, err := http.Get("http://127.0.0.1:" + port + "/readyz")
 		if err != nil {
 			return err.Error()
 		}
-		answer.Body.Close()
-		if answer.StatusCode != http.StatusOK {
-			return answer.Status
+		response.Body.Close()
+		if response.StatusCode != http.StatusOK {
+			return response.Status
 		}
 		return ""
 	})

@@ -17,7 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
-// cluster is the API server that tests share, and everybody's rights in it.
+// cluster is the API server that tests share, and each user's rights in it.
 type cluster struct {
 	server *apiserver.Server
 	admin  kubernetes.Interface
@@ -46,7 +46,7 @@ func agentRules() []rbacv1.PolicyRule {
 	return append(podRules(), rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"events"}, Verbs: []string{"create", "patch"}})
 }
 
-// namespace makes a namespace, and a user who may do in it what the rules say. It
+// namespace makes a namespace, and a user who may do in it what the rules allow. It
 // returns the user's kubeconfig.
 func (c *cluster) namespace(t *testing.T, name string, rules []rbacv1.PolicyRule) (kubeconfig string) {
 	t.Helper()
@@ -82,7 +82,7 @@ func configOf(t *testing.T, kubeconfig string) *rest.Config {
 	return cfg
 }
 
-// plainKubeconfig is a kubeconfig for a server without TLS that asks for nobody's
+// plainKubeconfig is a kubeconfig for a server without TLS that asks for no user's
 // name: a proxy of the test, which has credentials of its own.
 func plainKubeconfig(t *testing.T, url string) string {
 	t.Helper()

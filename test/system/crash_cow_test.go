@@ -88,7 +88,7 @@ func killedWhileChangingViews(t *testing.T, c *cluster) {
 }
 
 func cowPoints(calls map[string]int) (points []string) {
-	ops := slices.Concat(slices.Collect(maps.Values(watchedCalls())), slices.Collect(maps.Values(viewCalls())), []string{opensTracedDir, "Answer", "SnapshotStatus"})
+	ops := slices.Concat(slices.Collect(maps.Values(watchedCalls())), slices.Collect(maps.Values(viewCalls())), []string{opensTracedDir, "WriteStatus", "SnapshotStatus"})
 	for _, op := range slices.Sorted(slices.Values(ops)) {
 		for nth := range calls[armedCall+op] {
 			points = append(points, fmt.Sprintf("before:%s:%d", op, nth+1))
@@ -160,7 +160,7 @@ func (ch cowChange) withdraw(p *cowPod) {
 	must(p.t, os.RemoveAll(p.snapshotDir()))
 	asked := p.ask(scratch("kept"))
 	p.startAgent(agentOptions{})
-	p.mustBeReady(p.answered(asked), withKept(nil))
+	p.mustBeReady(p.awaitStatus(asked), withKept(nil))
 	p.mustHave(withKept(nil))
 	p.end(ch)
 }

@@ -36,7 +36,7 @@ func killedAndAskedForSomethingElse(t *testing.T, c *cluster) {
 					l := beginFrom(t, c, point, from)
 					stays := l.p.ids()["ada"]
 					l.p.ask(to...)
-					eventually(t, "the agent to die or to answer", func() string {
+					eventually(t, "the agent to die or to write a status", func() string {
 						if l.n.agent.Alive() && l.p.ready() == nil {
 							return "neither"
 						}
@@ -50,7 +50,7 @@ func killedAndAskedForSomethingElse(t *testing.T, c *cluster) {
 					l.n.startAgent(agentOptions{})
 					eventually(t, "what is asked for now, and nothing else", func() string {
 						if st := l.p.ready(); st == nil || !slices.Equal(st.Mounted, []string{"ada"}) {
-							return fmt.Sprintf("the answer is %+v", st)
+							return fmt.Sprintf("the status is %+v", st)
 						}
 						return l.p.differs(then)
 					})

@@ -86,7 +86,7 @@ func killedAtEveryPoint(t *testing.T, c *cluster) {
 
 // steps are what an agent does that the next one may find done, or not.
 func steps() []string {
-	return []string{"NewTree", "Publish", "Attach", "Unmount", "Save", "Remove", "Answer"}
+	return []string{"NewTree", "Publish", "Attach", "Unmount", "Save", "Remove", "WriteStatus"}
 }
 
 // aftermaths are what happens after an agent was killed.
@@ -129,7 +129,7 @@ func uneventfulLife(t *testing.T, c *cluster) map[string]int {
 	return l.a.calls()
 }
 
-// liveUntilDeath goes on until the agent dies, and tells whether it did. One that
+// liveUntilDeath goes on until the agent dies, and reports whether it did. One that
 // comes to its point and lives on fails the test.
 func (l *life) liveUntilDeath() bool {
 	l.t.Helper()
@@ -156,7 +156,7 @@ func (l *life) liveUntilDeath() bool {
 	return l.mustBeKilled()
 }
 
-// doomed tells whether the agent has come to its point. After its last call nothing
+// doomed reports whether the agent has come to its point. After its last call nothing
 // else shows that it is about to be killed.
 func (l *life) doomed() bool {
 	l.t.Helper()
@@ -168,7 +168,7 @@ func (l *life) doomed() bool {
 
 func (l *life) diedInStage(set []grant.Mount) bool {
 	l.t.Helper()
-	ctx, cancel := context.WithTimeout(l.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(l.t.Context(), testTimeout)
 	defer cancel()
 	go func() {
 		select {
@@ -183,7 +183,7 @@ func (l *life) diedInStage(set []grant.Mount) bool {
 	case err == nil:
 		l.p.mustBeReady(st, set)
 	case l.a.Alive():
-		l.t.Fatalf("the agent lives and does not answer: %v", err)
+		l.t.Fatalf("the agent lives and does not respond: %v", err)
 	}
 	return !l.a.Alive() && l.mustBeKilled()
 }
@@ -197,7 +197,7 @@ func (l *life) mustBeKilled() bool {
 }
 
 // agentReturns: the next agent brings the Pod to what is asked, each mount once,
-// and answers.
+// and writes its status.
 func (l *life) agentReturns() {
 	l.t.Helper()
 	sets := l.sets
@@ -211,8 +211,8 @@ func (l *life) agentReturns() {
 	before := l.p.ids()
 	l.n.startAgent(agentOptions{})
 	set := sets[l.stage]
-	eventually(l.t, "the set to stand, each mount once", func() string { return l.p.differs(set) })
-	eventually(l.t, "the answer", func() string {
+	eventually(l.t, "the set to be mounted, each mount once", func() string { return l.p.differs(set) })
+	eventually(l.t, "the status", func() string {
 		if st := l.p.ready(); st == nil || !slices.Equal(st.Mounted, targets(set)) {
 			return fmt.Sprintf("it is %+v", st)
 		}
@@ -222,11 +222,11 @@ func (l *life) agentReturns() {
 	if l.stage > 0 {
 		for _, m := range set {
 			if slices.Contains(sets[l.stage-1], m) && ids[m.Target] != before[m.Target] {
-				l.t.Errorf("%s, which nobody changed, is mount %d, was %d", m.Target, ids[m.Target], before[m.Target])
+				l.t.Errorf("%s, which did not change, is mount %d, was %d", m.Target, ids[m.Target], before[m.Target])
 			}
 		}
 	}
-	l.p.grant(set...) // once more, answered once more
+	l.p.grant(set...) // the same set gets a status again
 	if now := l.p.ids(); !maps.Equal(ids, now) {
 		l.t.Errorf("the mounts are %v, were %v", now, ids)
 	}
@@ -236,7 +236,7 @@ func (l *life) agentReturns() {
 }
 
 // nothingIsAsked: the annotation is removed while no agent runs, and with it all
-// that says what was under way, but for the journal. The next agent leaves nothing.
+// that shows what was under way, but for the journal. The next agent leaves nothing.
 func (l *life) nothingIsAsked() {
 	l.t.Helper()
 	if l.stage == len(l.sets) {
@@ -249,30 +249,30 @@ func (l *life) nothingIsAsked() {
 	folders, err := l.p.ctr.ReadDir(simnode.DefaultMountPath)
 	must(l.t, err)
 	if len(folders) > 0 || len(l.p.ids()) > 0 || l.p.ready() != nil {
-		l.t.Errorf("left: folders %v, mounts %v, answer %+v", folders, l.p.ids(), l.p.ready())
+		l.t.Errorf("left: folders %v, mounts %v, status %+v", folders, l.p.ids(), l.p.ready())
 	}
 	l.p.delete()
 }
 
 // podGoesFirst: the Pod is deleted while no agent runs. kubelet's teardown fails
-// as long as a grant stands, and takes nothing with it.
+// as long as a grant is mounted, and takes nothing with it.
 func (l *life) podGoesFirst() {
 	l.t.Helper()
 	must(l.t, l.p.ctr.Stop())
 	l.p.remove()
 	host, err := l.n.Mounts()
 	must(l.t, err)
-	standing := names(host, l.p.VolumePath())
+	mounted := names(host, l.p.VolumePath())
 	for range 3 {
 		how, err := l.p.TearDownVolume()
-		if how == "disk" || len(standing) > 0 && !errors.Is(err, unix.EBUSY) {
-			l.t.Errorf("with %v standing, kubelet's teardown (%s): %v", standing, how, err)
+		if how == "disk" || len(mounted) > 0 && !errors.Is(err, unix.EBUSY) {
+			l.t.Errorf("with %v mounted, kubelet's teardown (%s): %v", mounted, how, err)
 		}
 	}
 	host, err = l.n.Mounts()
 	must(l.t, err)
-	if now := names(host, l.p.VolumePath()); !slices.Equal(now, standing) {
-		l.t.Errorf("%v stand, %v stood", now, standing)
+	if now := names(host, l.p.VolumePath()); !slices.Equal(now, mounted) {
+		l.t.Errorf("%v are mounted, %v were", now, mounted)
 	}
 	l.n.mustHaveClaim()
 	l.n.startAgent(agentOptions{})

@@ -18,13 +18,13 @@ import (
 
 // killedWhileHeld kills the agent at every point of a revocation that the sandbox
 // resists: it has a file open. The next agent knows it too, although the mount may
-// have left every table, and nobody is told that it was revoked.
+// have left every table, and no status reports it as revoked.
 func killedWhileHeld(t *testing.T, c *cluster) {
 	first := resist(t, c, "")
 	first.mustBeHeld()
 	calls := first.n.agent.calls()
 	must(t, first.p.ctr.Drop(first.file))
-	eventually(t, "the answer that it is held no longer", func() string {
+	eventually(t, "the status that it is held no longer", func() string {
 		if st := first.p.ready(); st == nil || st.State != grant.StateReady {
 			return fmt.Sprintf("it is %+v", st)
 		}
@@ -34,7 +34,7 @@ func killedWhileHeld(t *testing.T, c *cluster) {
 
 	var points, reached atomic.Int64
 	t.Run("points", func(t *testing.T) {
-		for _, op := range []string{"Unmount", "Save", "Answer"} {
+		for _, op := range []string{"Unmount", "Save", "WriteStatus"} {
 			if calls[armedCall+op] == 0 {
 				t.Errorf("a revocation needs no %s", op)
 			}
@@ -52,7 +52,7 @@ func killedWhileHeld(t *testing.T, c *cluster) {
 						case dies:
 							reached.Add(1)
 						case nth == 1:
-							t.Errorf("a revocation was answered without %s", op)
+							t.Errorf("a revocation got its status without %s", op)
 						}
 						// One that has not come there would die later, at no point of a revocation.
 						h.n.agent.Kill()
@@ -95,12 +95,12 @@ func resist(t *testing.T, c *cluster, point string) *heldLife {
 	return h
 }
 
-// dies tells whether the agent dies at the nth call of op. It answers without
+// dies reports whether the agent dies at the nth call of op. It writes a status without
 // having come there where its grants were recorded in fewer writings.
 func (h *heldLife) dies(op string, nth int) bool {
 	h.n.t.Helper()
 	a := h.n.agent
-	eventually(h.n.t, "the agent to die or to answer", func() string {
+	eventually(h.n.t, "the agent to die or to write a status", func() string {
 		if a.Alive() && (h.p.ready() == nil || a.calls()[armedCall+op] >= nth) {
 			return "neither"
 		}
@@ -115,14 +115,14 @@ func (h *heldLife) dies(op string, nth int) bool {
 	return true
 }
 
-// mustBeHeld waits for the answer that the mount is held, and wants every answer
-// to the set until then to have said so.
+// mustBeHeld waits for the status that the mount is held, and wants every status
+// to the set until then to have reported that.
 func (h *heldLife) mustBeHeld() {
 	t := h.n.t
 	t.Helper()
-	st := h.p.answered(h.asked)
+	st := h.p.awaitStatus(h.asked)
 	if st.Failed["bob"] != grant.CodeHeld {
-		t.Fatalf("a file is open in bob, and the answer is %+v", st)
+		t.Fatalf("a file is open in bob, and the status is %+v", st)
 	}
 	now, err := h.p.get()
 	must(t, err)
@@ -134,7 +134,7 @@ func (h *heldLife) mustBeHeld() {
 		}
 		if text, ok := p.Annotations[h.n.c.names.Ready]; ok && p.Annotations[h.n.c.names.Mounts] == h.asked.Annotation {
 			if st, err := grant.DecodeStatus(text); err != nil || st.Failed["bob"] != grant.CodeHeld {
-				t.Errorf("a file is open in bob, and an answer was %+v, %v", st, err)
+				t.Errorf("a file is open in bob, and a status was %+v, %v", st, err)
 			}
 		}
 		if p.ResourceVersion == now.ResourceVersion {

@@ -13,7 +13,7 @@ import (
 // replacedWhileStorageHangs ends the agent while a call of its hangs in a storage that
 // lets go of no caller, so that it cannot end: the next one serves Pods on other storage.
 func replacedWhileStorageHangs(t *testing.T, c *cluster) {
-	for name, signal := range map[string]unix.Signal{"killed": unix.SIGKILL, "told to end": unix.SIGTERM} {
+	for name, signal := range map[string]unix.Signal{"killed": unix.SIGKILL, "terminated": unix.SIGTERM} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := c.node(t)
@@ -40,12 +40,12 @@ func replacedWhileStorageHangs(t *testing.T, c *cluster) {
 			n.agent = nil
 			n.startAgent(agentOptions{})
 			asked := other.ask(ada, bob)
-			other.mustBeReady(other.answered(asked), []grant.Mount{ada, bob})
+			other.mustBeReady(other.awaitStatus(asked), []grant.Mount{ada, bob})
 			if !first.Alive() {
 				t.Error("the first agent has ended: its call did not hang")
 			}
 
-			slow.answer()
+			slow.resume()
 			<-first.Done
 			hangs.delete()
 			other.delete()

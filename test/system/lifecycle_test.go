@@ -22,7 +22,7 @@ func twoFolders() []grant.Mount {
 	return []grant.Mount{home("home/users/ada", "ada"), dataset("datasets/cats", "cats")}
 }
 
-// failedPod: it has ended and is kept to be looked at. Its mounts and its answer
+// failedPod: it has ended and is kept to be looked at. Its mounts and its status
 // go, the Pod and its grant stay.
 func failedPod(t *testing.T, c *cluster) {
 	n := c.node(t)
@@ -32,7 +32,7 @@ func failedPod(t *testing.T, c *cluster) {
 	must(t, p.ctr.Stop())
 	p.report(corev1.PodFailed, corev1.ContainerState{Terminated: &corev1.ContainerStateTerminated{ExitCode: 137}})
 	p.forgotten()
-	eventually(t, "the answer to be removed", func() string {
+	eventually(t, "the status to be removed", func() string {
 		if st := p.ready(); st != nil {
 			return fmt.Sprintf("it is %+v", st)
 		}
@@ -99,7 +99,7 @@ func podGoesUnseen(t *testing.T, c *cluster) {
 	p.remove()
 	for range 3 {
 		if how, err := p.TearDownVolume(); how != "tmpfs" || !errors.Is(err, unix.EBUSY) {
-			t.Errorf("kubelet's teardown with grants standing: %s, %v", how, err)
+			t.Errorf("kubelet's teardown with grants mounted: %s, %v", how, err)
 		}
 	}
 	n.mustHaveClaim()
@@ -115,14 +115,14 @@ func podGoesUnseen(t *testing.T, c *cluster) {
 	stays.delete()
 }
 
-// rebootedNode: the journal is there, and of what it tells of nothing is mounted.
+// rebootedNode: the journal is there, and nothing that it lists is mounted.
 func rebootedNode(t *testing.T, c *cluster) { reboot(t, c, func(*node, *pod) {}) }
 
-// rebootedAroundATree: what stands in the tree's place after a boot is, in all that
-// a record tells, what stood there before: device, root and flags. It is so on a
+// rebootedAroundATree: what is in the tree's place after a boot is, in all that
+// a record shows, what was there before: device, root and flags. It is so on a
 // node that is a container and has the agent's folder from a shared mount outside
 // (k3d's --volume …:shared), and may be on any other, where a boot hands out device
-// numbers from the start. Whatever else became of it meanwhile, no record tells.
+// numbers from the start. Whatever else became of it meanwhile, no record shows.
 func rebootedAroundATree(t *testing.T, c *cluster) {
 	reboot(t, c, func(n *node, p *pod) {
 		n.outlives = p.tree()
@@ -181,7 +181,7 @@ func reboot(t *testing.T, c *cluster, meanwhile func(*node, *pod)) {
 	p.delete()
 }
 
-// powerFails takes everything away that ends with a boot. What kubelet has on the
+// powerFails removes everything that ends with a boot. What kubelet has on the
 // disk beneath its mounts stays.
 func (n *node) powerFails() {
 	n.t.Helper()
@@ -202,7 +202,7 @@ func (n *node) powerFails() {
 		if err := unix.Unmount(deepest.Point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
 			return fmt.Sprintf("%s: %v", deepest.Point, err)
 		}
-		return fmt.Sprintf("%d stood", len(ms))
+		return fmt.Sprintf("%d were mounted", len(ms))
 	})
 	if left := mortal(); len(left) > 0 {
 		n.t.Fatalf("%v survive a reboot", left)

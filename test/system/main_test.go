@@ -21,7 +21,7 @@ import (
 // that is more than there are cores.
 const atOnce = "6"
 
-// isTried says whether an agent is killed at a point, of those of one kind: at the first of each three, and
+// isTried reports whether an agent is killed at a point, of those of one kind: at the first of each three, and
 // in make soak at all.
 func isTried(nth int) bool { return nth%3 == 0 || os.Getenv("NODE_MOUNTS_SOAK") != "" }
 
@@ -75,7 +75,7 @@ func TestSystem(t *testing.T) {
 		"hung storage does not block the next agent": replacedWhileStorageHangs,
 		"a hundred restarts duplicate no mount":      manyRestarts,
 		"restarts with overlapping host paths":       overlappingRestarts,
-		"only the agent's status is kept":            answersAreTheAgents,
+		"only the agent's status is kept":            onlyTheAgentsStatusIsKept,
 		"the first status for a hash is complete":    firstStatusIsComplete,
 		"a deleted namespace stops no other":         deletedNamespace,
 		"a change costs one patch":                   onePatchForEachChange,

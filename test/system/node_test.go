@@ -24,10 +24,10 @@ import (
 )
 
 const (
-	// patience is how long a test waits for what takes milliseconds on a machine
+	// testTimeout is how long a test waits for what takes milliseconds on a machine
 	// that has nothing else to do. It is more than the longest pause of a client
 	// whose API server was away: client-go's reflector tries again after 30 to 60 s.
-	patience = 2 * time.Minute
+	testTimeout = 2 * time.Minute
 	// glance is the pause between two looks at what sends no events.
 	glance = 20 * time.Millisecond
 )
@@ -117,7 +117,7 @@ func (n *node) checksums() map[string]string {
 	return sums
 }
 
-// mustHaveClaim says what of the claim has changed.
+// mustHaveClaim reports what of the claim has changed.
 func (n *node) mustHaveClaim() {
 	n.t.Helper()
 	now := n.checksums()
@@ -157,7 +157,7 @@ func (n *node) end() {
 		}
 	}
 	if n.t.Failed() {
-		n.tell()
+		n.dumpLogs()
 	}
 	if err := n.Close(); err != nil {
 		n.t.Errorf("closing the node: %v", err)
@@ -203,10 +203,10 @@ func at(table []mnt.Mount, point string) int {
 	return count
 }
 
-// eventually looks until what it waits for holds. ready says what is missing.
+// eventually looks until what it waits for holds. ready returns what is missing.
 func eventually(t testing.TB, what string, ready func() (missing string)) {
 	t.Helper()
-	end := time.After(patience)
+	end := time.After(testTimeout)
 	for {
 		missing := ready()
 		if missing == "" {

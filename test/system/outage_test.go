@@ -47,7 +47,7 @@ func apiServerAway(t *testing.T, c *cluster) {
 	c.server.Kill(t)
 	throughout(t, outage/2, untouched)
 	n.agent.Kill()
-	// A Pod's end that the agent cannot ask about: it must not be believed.
+	// A Pod's end that the agent cannot ask about: it must not be trusted.
 	must(t, gone.ctr.Stop())
 	gone.startUnreported()
 	n.startAgent(agentOptions{}).WaitForLog("cannot be watched")
@@ -61,7 +61,7 @@ func apiServerAway(t *testing.T, c *cluster) {
 	p.grant(set...)
 	gone.tornDown()
 	gone.forgotten()
-	t.Logf("the first answer came %v after the API server", time.Since(began).Round(time.Millisecond))
+	t.Logf("the first status came %v after the API server", time.Since(began).Round(time.Millisecond))
 	for target, id := range ids {
 		if now := p.ids()[target]; now != id {
 			t.Errorf("%s is mount %d, was %d", target, now, id)
@@ -71,7 +71,7 @@ func apiServerAway(t *testing.T, c *cluster) {
 }
 
 // staleList: after an outage the first list comes from an API server that has
-// not heard of the Pod, no later event corrects it, and for a while nobody can be
+// not heard of the Pod, no later event corrects it, and for a while the API server cannot be
 // asked either.
 func staleList(t *testing.T, c *cluster) {
 	n := c.node(t)
@@ -107,11 +107,11 @@ func staleList(t *testing.T, c *cluster) {
 	p.delete()
 }
 
-// refusedGets is how many times a proxy that came back refuses to say whether a
+// refusedGets is how many times a proxy that came back refuses to report whether a
 // Pod exists.
 const refusedGets = 3
 
-// proxy stands between an agent and the API server.
+// proxy is between an agent and the API server.
 type proxy struct {
 	*httptest.Server
 	forward http.Handler
@@ -132,12 +132,12 @@ func newProxy(t *testing.T, to *rest.Config) *proxy {
 	forward := &httputil.ReverseProxy{
 		Rewrite:       func(r *httputil.ProxyRequest) { r.SetURL(target) },
 		Transport:     transport,
-		FlushInterval: -1, // a watch is one answer that does not end
+		FlushInterval: -1, // a watch is one response that does not end
 		ErrorHandler:  func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
 	}
 	x := &proxy{forward: forward}
 	x.Server = httptest.NewUnstartedServer(x)
-	// Close waits for every request, and an agent that runs watches anew while the
+	// Close waits for every request, and an agent that runs watches again while the
 	// watches are being ended: for up to ten minutes. These end with ctx, old or new.
 	ctx, end := context.WithCancel(context.Background())
 	x.Config.BaseContext = func(net.Listener) context.Context { return ctx }
@@ -189,7 +189,7 @@ func (x *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	x.mu.Unlock()
 	switch {
 	case down, ofPods && watches && pending && q.Get("sendInitialEvents") == "":
-		// As a load balancer says it whose servers are all away.
+		// As from a load balancer whose servers are all down.
 		http.Error(w, "no server", http.StatusServiceUnavailable)
 	case ofPods && watches && pending:
 		// An API server that cannot begin a watch with a list.

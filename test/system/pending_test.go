@@ -45,7 +45,7 @@ func firstStatusIsComplete(t *testing.T, c *cluster) {
 		return ""
 	})
 	release()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	st, err := n.operator.Wait(ctx, asked)
 	must(t, err)

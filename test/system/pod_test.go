@@ -115,7 +115,7 @@ func (p *pod) get() (*corev1.Pod, error) {
 	return now, err
 }
 
-// ready is the Pod's answer as it is, nil for none.
+// ready is the Pod's status as it is, nil for none.
 func (p *pod) ready() *grant.Status {
 	p.n.t.Helper()
 	now, err := p.get()
@@ -131,7 +131,7 @@ func (p *pod) ready() *grant.Status {
 	return &st
 }
 
-// annotate patches the Pod's annotations as anybody who may could.
+// annotate patches the Pod's annotations as any user with that right could.
 func (p *pod) annotate(values map[string]*string) {
 	p.n.t.Helper()
 	var parts []string
@@ -159,27 +159,27 @@ func (p *pod) ask(mounts ...grant.Mount) client.Request {
 	return asked
 }
 
-// answered waits for the answer to the set.
-func (p *pod) answered(asked client.Request) grant.Status {
+// awaitStatus waits for the status of the set.
+func (p *pod) awaitStatus(asked client.Request) grant.Status {
 	p.n.t.Helper()
-	ctx, cancel := context.WithTimeout(p.n.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(p.n.t.Context(), testTimeout)
 	defer cancel()
 	st, err := p.n.operator.Wait(ctx, asked)
 	must(p.n.t, err)
 	return st
 }
 
-// grant writes the set, waits for its answer, and wants nothing to have failed.
+// grant writes the set, waits for its status, and wants nothing to have failed.
 func (p *pod) grant(mounts ...grant.Mount) {
 	p.n.t.Helper()
-	p.mustBeReady(p.answered(p.ask(mounts...)), mounts)
+	p.mustBeReady(p.awaitStatus(p.ask(mounts...)), mounts)
 	p.mustHave(mounts)
 }
 
 func (p *pod) mustBeReady(st grant.Status, mounts []grant.Mount) {
 	p.n.t.Helper()
 	if want := targets(mounts); st.State != grant.StateReady || !slices.Equal(st.Mounted, want) {
-		p.n.t.Fatalf("answered %s %v %v %v, want %v", st.State, st.Mounted, st.Failed, st.Messages, want)
+		p.n.t.Fatalf("the status is %s %v %v %v, want %v", st.State, st.Mounted, st.Failed, st.Messages, want)
 	}
 }
 
@@ -237,7 +237,7 @@ func (p *pod) differs(mounts []grant.Mount) string {
 	if got := names(inside, simnode.DefaultMountPath); !slices.Equal(got, want) {
 		return fmt.Sprintf("the container has %v, want %v", got, want)
 	}
-	// An empty folder that no mount stands on is no more than a name, and yet one
+	// An empty folder without a mount is no more than a name, and yet one
 	// that was not asked for.
 	folders, err := p.ctr.ReadDir(simnode.DefaultMountPath)
 	must(p.n.t, err)
@@ -335,7 +335,7 @@ func (p *pod) tornDown() time.Duration {
 	return time.Since(began)
 }
 
-// known tells whether the agent has anything of the Pod left: its tree or its
+// known reports whether the agent has anything of the Pod left: its tree or its
 // record.
 func (p *pod) known() bool {
 	_, tree := os.Lstat(p.tree())
@@ -349,7 +349,7 @@ func (p *pod) forgotten() {
 	eventually(p.n.t, "the Pod to be forgotten", func() string {
 		for _, m := range p.n.ours() {
 			if strings.Contains(m.Point, p.UID) && m.Point != p.VolumePath() {
-				return m.Point + " stands"
+				return m.Point + " is mounted"
 			}
 		}
 		if p.known() {

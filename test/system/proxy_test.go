@@ -23,7 +23,7 @@ func TestAProxyClosesWhileAWatchIsOpen(t *testing.T) {
 	}))
 	defer api.Close()
 	// What is left of a proxy that does not end goes with its API server.
-	stuck := time.AfterFunc(patience, api.CloseClientConnections)
+	stuck := time.AfterFunc(testTimeout, api.CloseClientConnections)
 	var agents sync.WaitGroup
 	t.Run("proxy", func(t *testing.T) {
 		x := newProxy(t, &rest.Config{Host: api.URL})
@@ -42,7 +42,7 @@ func TestAProxyClosesWhileAWatchIsOpen(t *testing.T) {
 	agents.Wait()
 }
 
-// watchOn watches until nobody listens any more. It tells when the first watch has
+// watchOn watches until the server is gone. It reports when the first watch has
 // begun.
 func watchOn(url string, begun chan<- struct{}) {
 	for first := true; ; first = false {

@@ -55,8 +55,8 @@ func withoutEvents(t *testing.T, c *cluster) {
 	p.delete()
 }
 
-// withoutPatch: an agent that may read Pods and not write to them mounts, and nobody
-// would ever know. It is not ready, and says why, until it has the right.
+// withoutPatch: an agent that may read Pods and not write to them mounts, and no writer
+// would ever know. It is not ready, and reports why, until it has the right.
 func withoutPatch(t *testing.T, c *cluster) {
 	rules := agentRules()
 	for i := range rules {
@@ -78,21 +78,21 @@ func withoutPatch(t *testing.T, c *cluster) {
 		must(t, err)
 		return strings.TrimSpace(string(body))
 	}
-	eventually(t, "an agent that may not answer to be ready before it has to", func() string {
+	eventually(t, "an agent that may not write a status to be ready before it has to", func() string {
 		if now := ready(); now != "ok" {
 			return now
 		}
 		return ""
 	})
 	asked := p.ask(twoFolders()...)
-	eventually(t, "the agent to say that it may not answer", func() string {
+	eventually(t, "the agent to report that it may not write a status", func() string {
 		if now := ready(); !strings.Contains(now, "cannot write statuses in the namespace "+n.namespace) {
 			return now
 		}
 		return ""
 	})
 	c.allow(t, n.namespace, agentRules())
-	p.mustBeReady(p.answered(asked), twoFolders())
+	p.mustBeReady(p.awaitStatus(asked), twoFolders())
 	eventually(t, "the agent to be ready", func() string {
 		if now := ready(); now != "ok" {
 			return now

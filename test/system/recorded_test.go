@@ -19,7 +19,7 @@ import (
 const unrecorded = "unrecorded: "
 
 // written reads the journal as the next agent would, right before a step, and
-// writes down where it does not say that the step may have been made. The mount
+// writes down where it does not show that the step may have been made. The mount
 // table names most of what a killed agent left, and an empty folder in the tree, or
 // what a mount is of, it does not: so an outcome alone does not show each writing.
 type written struct {
@@ -27,13 +27,13 @@ type written struct {
 	w    *tracer
 }
 
-func (v written) must(step, uid string, says func(p journal.Pod) bool) {
+func (v written) must(step, uid string, matches func(p journal.Pod) bool) {
 	var p journal.Pod
 	text, err := os.ReadFile(filepath.Join(v.root, "journal", uid+".json"))
 	if err == nil {
 		err = json.Unmarshal(text, &p)
 	}
-	if err == nil && says(p) {
+	if err == nil && matches(p) {
 		return
 	}
 	v.w.mu.Lock()
@@ -51,7 +51,7 @@ func (v written) publication(tree *beneath.Dir) {
 	v.must("publication", filepath.Base(tree.Path()), func(p journal.Pod) bool { return p.Publication != nil })
 }
 
-// grant is told of every attach, and ignores those of a view's layers, which have a record of their own.
+// grant is called for every attach, and ignores those of a view's layers, which have a record of their own.
 func (v written) grant(target *beneath.Dir) {
 	if mnt.Within(filepath.Join(v.root, "cow"), target.Path()) {
 		return
@@ -63,7 +63,7 @@ func (v written) grant(target *beneath.Dir) {
 	})
 }
 
-// unmount is told of every unmount; it looks at those of grants in a tree.
+// unmount is called for every unmount; it looks at those of grants in a tree.
 func (v written) unmount(dir *beneath.Dir, name string) {
 	if filepath.Dir(dir.Path()) != filepath.Join(v.root, "pods") {
 		return

@@ -68,7 +68,7 @@ func restart(t *testing.T, c *cluster, elsewhere string, options func(*node) age
 	before, changing := p.ids(), set[mostMounts-1].Target
 	lines := n.lines(p, elsewhere)
 
-	points := []string{"before:Unmount:1", "after:Unmount:1", "before:Attach:1", "after:Attach:1", "after:Save:1", "before:Save:3", "after:Save:4", "before:Answer:1"}
+	points := []string{"before:Unmount:1", "after:Unmount:1", "before:Attach:1", "after:Attach:1", "after:Save:1", "before:Save:3", "after:Save:4", "before:WriteStatus:1"}
 	deaths := 0
 	var asked client.Request
 	for i := range restarts {
@@ -76,8 +76,8 @@ func restart(t *testing.T, c *cluster, elsewhere string, options func(*node) age
 			// The next change takes this one back. An agent that found neither made would
 			// have nothing to do, and reach no point. (What an agent left half made may be
 			// reported as held for a while.)
-			if st := p.answered(asked); !slices.Equal(st.Mounted, targets(set)) {
-				t.Fatalf("answered %s %v %v", st.State, st.Mounted, st.Messages)
+			if st := p.awaitStatus(asked); !slices.Equal(st.Mounted, targets(set)) {
+				t.Fatalf("the status is %s %v %v", st.State, st.Mounted, st.Messages)
 			}
 		}
 		n.agent.Kill()

@@ -27,12 +27,12 @@ const (
 	armEnv   = "NODE_MOUNTS_DIE_WHEN"   // a file: calls count for that once it exists, "" always
 	traceEnv = "NODE_MOUNTS_TRACE"      // a file that gets a line for each call
 	bootEnv  = "NODE_MOUNTS_BOOT_ID"    // "" for the node's
-	watchEnv = "NODE_MOUNTS_WATCH"      // its system calls are told of as well
+	watchEnv = "NODE_MOUNTS_WATCH"      // its system calls are reported as well
 	bindsEnv = "NODE_MOUNTS_BINDS"      // "from:to,…", made in its namespace first
 )
 
 // agentRole is node-mounts-agent with its own flags, made of the same parts, each
-// of which tells the tracer of its calls.
+// of which notifies the tracer of its calls.
 func agentRole() int {
 	w, err := newTracer(os.Getenv(traceEnv), os.Getenv(dieEnv), os.Getenv(armEnv))
 	if err == nil {
@@ -203,7 +203,7 @@ type tracedAPI struct {
 }
 
 func (a tracedAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error {
-	return a.w.around("Answer", func() error { return a.API.WriteStatus(ctx, pod, ready) })
+	return a.w.around("WriteStatus", func() error { return a.API.WriteStatus(ctx, pod, ready) })
 }
 
 func (a tracedAPI) WriteSnapshotStatus(ctx context.Context, pod plan.Pod, status *string) error {

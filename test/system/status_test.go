@@ -14,9 +14,9 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// answersAreTheAgents: whatever others do to the answer, it is soon what the
-// agent says, and nothing is mounted or unmounted for it.
-func answersAreTheAgents(t *testing.T, c *cluster) {
+// onlyTheAgentsStatusIsKept: whatever others do to the status, it is soon what the
+// agent reports, and nothing is mounted or unmounted for it.
+func onlyTheAgentsStatusIsKept(t *testing.T, c *cluster) {
 	n := c.node(t)
 	p := n.run("sandbox")
 	n.startAgent(agentOptions{})
@@ -24,11 +24,11 @@ func answersAreTheAgents(t *testing.T, c *cluster) {
 	p.grant(set...)
 	ids, binds, right := p.ids(), n.agent.calls()["Attach"], p.ready()
 
-	p.grant(set...) // equal, and answered a second time: the first was removed
+	p.grant(set...) // equal, and gets a second status: the first was removed
 	replaced := func(what string, value *string) {
 		t.Helper()
 		p.annotate(map[string]*string{c.names.Ready: value})
-		eventually(t, "an answer after "+what, func() string {
+		eventually(t, "a status after "+what, func() string {
 			if now := p.ready(); now == nil || now.Encode() != right.Encode() {
 				return fmt.Sprintf("it is %+v", now)
 			}
@@ -76,7 +76,7 @@ func onePatchForEachChange(t *testing.T, c *cluster) {
 	events, err := c.admin.CoreV1().Pods(n.namespace).Watch(t.Context(), metav1.ListOptions{})
 	must(t, err)
 	defer events.Stop()
-	answers, began := a.calls()["Answer"], time.Now()
+	writes, began := a.calls()["WriteStatus"], time.Now()
 	for i := range changes {
 		m := home("home/users/bob", fmt.Sprintf("bob%d", i))
 		p.grant(home("home/users/ada", "ada"), m, dataset("datasets/cats", "cats"))
@@ -89,8 +89,8 @@ func onePatchForEachChange(t *testing.T, c *cluster) {
 		}
 		return ""
 	})
-	if got := a.calls()["Answer"] - answers; got != changes {
-		t.Errorf("%d answers to %d changes", got, changes)
+	if got := a.calls()["WriteStatus"] - writes; got != changes {
+		t.Errorf("%d status writes to %d changes", got, changes)
 	}
 	// The sweep reads the table too, twice a minute.
 	now := a.calls()
@@ -108,7 +108,7 @@ func onePatchForEachChange(t *testing.T, c *cluster) {
 		t.Logf("processes' mount tables were opened %d times by %d changes", got, changes)
 	}
 	if got := modifications(t, events, p); got != 2*changes {
-		t.Errorf("the Pod was changed %d times by %d changes and their answers", got, changes)
+		t.Errorf("the Pod was changed %d times by %d changes and their statuses", got, changes)
 	}
 	p.delete()
 }
@@ -120,12 +120,12 @@ func modifications(t *testing.T, events watch.Interface, p *pod) int {
 	now, err := p.get()
 	must(t, err)
 	versions := []string{}
-	for late := time.After(patience); ; {
+	for late := time.After(testTimeout); ; {
 		select {
 		case e := <-events.ResultChan():
 			seen, ok := e.Object.(*corev1.Pod)
 			if !ok || seen.UID != now.UID {
-				t.Fatalf("the watch ended, or tells of another Pod: %+v", e)
+				t.Fatalf("the watch ended, or is about another Pod: %+v", e)
 			}
 			if e.Type == watch.Modified && !slices.Contains(versions, seen.ResourceVersion) {
 				versions = append(versions, seen.ResourceVersion)
@@ -149,9 +149,9 @@ func oneFailsForEver(t *testing.T, c *cluster) {
 		home("home/users/ada", "ada"), home("home/users/bob", "bob"), home("home/teams/red", "red"), dataset("datasets/cats", "cats"),
 	}
 	bad := dataset("datasets/dogs", "dogs")
-	st := p.answered(p.ask(append(slices.Clone(good), bad)...))
+	st := p.awaitStatus(p.ask(append(slices.Clone(good), bad)...))
 	if st.State != grant.StateDegraded || !slices.Equal(st.Mounted, targets(good)) || st.Failed["dogs"] != grant.CodeMountFailed || st.Messages["dogs"] == "" {
-		t.Fatalf("answered %+v", st)
+		t.Fatalf("the status is %+v", st)
 	}
 	ids := p.ids()
 	throughout(t, 8*time.Second, func() string {
@@ -160,12 +160,12 @@ func oneFailsForEver(t *testing.T, c *cluster) {
 		}
 		return ""
 	})
-	if got := a.calls()["Answer"]; got > 2 {
-		t.Errorf("%d answers to one set", got)
+	if got := a.calls()["WriteStatus"]; got > 2 {
+		t.Errorf("%d status writes to one set", got)
 	}
 	n.folder("datasets/dogs")
 	n.claim = n.checksums()
-	p.mustBeReady(p.answered(p.ask(append(slices.Clone(good), bad)...)), append(slices.Clone(good), bad))
+	p.mustBeReady(p.awaitStatus(p.ask(append(slices.Clone(good), bad)...)), append(slices.Clone(good), bad))
 	for target, id := range ids {
 		if now := p.ids()[target]; now != id {
 			t.Errorf("%s is mount %d, was %d", target, now, id)

@@ -15,7 +15,7 @@ import (
 )
 
 // watchedCalls are the system calls that change the mount table, the journal or the
-// claim, in the agent's process whoever of it makes them. Between two of them the
+// claim, in the agent's process whichever thread makes them. Between two of them the
 // next agent may find any state; what else it does changes nothing.
 func watchedCalls() map[uintptr]string {
 	return map[uintptr]string{
@@ -40,7 +40,7 @@ const (
 )
 
 // watchCalls has the kernel stop every thread of this process at the watched calls,
-// and at each opening of a file, and tells the tracer of them before they are made:
+// and at each opening of a file, and notifies the tracer of them before they are made:
 // no part of the agent can get past, and the agent knows nothing of it.
 func watchCalls(w *tracer) error {
 	memory, err := os.Open("/proc/self/mem")
@@ -102,11 +102,11 @@ const (
 	flagTSync         = 1 << 0
 	flagNewListener   = 1 << 3
 	flagTSyncESRCH    = 1 << 4
-	flagWaitKillable  = 1 << 5 // Linux 5.19: no call is told of twice because of a signal
+	flagWaitKillable  = 1 << 5 // Linux 5.19: no call is reported twice because of a signal
 	offsetOfNr        = 0
 )
 
-// notifyOf installs a filter in all threads and returns the descriptor that tells
+// notifyOf installs a filter in all threads and returns the descriptor that notifies
 // of these calls.
 func notifyOf(calls []uintptr) (int, error) {
 	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: offsetOfNr}}
@@ -123,7 +123,7 @@ func notifyOf(calls []uintptr) (int, error) {
 	return int(fd), nil
 }
 
-// nextCall waits for a call, tells of it, and lets it be made.
+// nextCall waits for a call, reports it, and lets it be made.
 func nextCall(listener int, memory *os.File, w *tracer) error {
 	var n notification
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(listener), seccompNotifRecv, uintptr(unsafe.Pointer(&n))); errno != 0 {
@@ -132,7 +132,7 @@ func nextCall(listener int, memory *os.File, w *tracer) error {
 		}
 		return errno
 	}
-	if err := tellOf(n, memory, w); err != nil {
+	if err := reportCall(n, memory, w); err != nil {
 		return err
 	}
 	r := reply{ID: n.ID, Flags: notifFlagContinue}
@@ -143,7 +143,7 @@ func nextCall(listener int, memory *os.File, w *tracer) error {
 	return nil
 }
 
-func tellOf(n notification, memory *os.File, w *tracer) error {
+func reportCall(n notification, memory *os.File, w *tracer) error {
 	if name := cmp.Or(watchedCalls()[uintptr(n.Nr)], viewCalls()[uintptr(n.Nr)]); name != "" {
 		return w.around(name, func() error { return nil })
 	}

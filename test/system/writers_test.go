@@ -9,7 +9,7 @@ import (
 )
 
 // twoWriters add to the same Pod at the same time, each unaware of the other, and
-// the agent answers in between.
+// the agent writes a status in between.
 func twoWriters(t *testing.T, c *cluster) {
 	const each = 15
 	n := c.node(t)
@@ -37,7 +37,7 @@ func twoWriters(t *testing.T, c *cluster) {
 	wg.Wait()
 	asked, err := n.operator.CurrentRequest(t.Context(), p.named())
 	must(t, err)
-	p.mustBeReady(p.answered(asked), all)
+	p.mustBeReady(p.awaitStatus(asked), all)
 	p.mustHave(all)
 	p.delete()
 }

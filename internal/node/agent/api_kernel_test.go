@@ -29,9 +29,9 @@ func TestAStaleWatchCacheReleasesNothing(t *testing.T) {
 	before := ids(t, n, p)
 	n.API.HideFromCache(p.UID, true)
 	if again := p.Reconcile(); again <= 0 {
-		t.Error("nobody looks again")
+		t.Error("the Pod is not requeued")
 	}
-	// The same, and nobody can be asked.
+	// The same, and the API server is unreachable.
 	away := errors.New("the API is away")
 	n.API.SetError(away)
 	for range 3 {
@@ -52,8 +52,8 @@ func TestAStaleWatchCacheReleasesNothing(t *testing.T) {
 	undisturbed(t, n, p, before)
 }
 
-// Absent from the watch, and elsewhere for the API server itself: what stands here
-// is nobody's any more.
+// Absent from the watch, and elsewhere for the API server itself: what is mounted here
+// belongs to no Pod of this node.
 func TestAPodThatTheAPIHasOnAnotherNodeIsReleasedHere(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
@@ -65,8 +65,8 @@ func TestAPodThatTheAPIHasOnAnotherNodeIsReleasedHere(t *testing.T) {
 	must(t, p.Ctr.Stop())
 	p.Reconcile()
 	clean(t, n, p)
-	if answered := n.API.StatusWrites(); answered != 1 {
-		t.Errorf("%d answers: it is another agent's to answer", answered)
+	if writes := n.API.StatusWrites(); writes != 1 {
+		t.Errorf("%d status writes for another agent's Pod", writes)
 	}
 }
 
@@ -88,7 +88,7 @@ func TestAStatusThatCouldNotBeWrittenIsWrittenOnceTheAPIIsBack(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	p.Reconcile()
 	if n.API.StatusWrites() != 1 || n.Metric("granted_total") != 1 {
-		t.Errorf("%d answers, %v granted", n.API.StatusWrites(), n.Metric("granted_total"))
+		t.Errorf("%d status writes, %v granted", n.API.StatusWrites(), n.Metric("granted_total"))
 	}
 }
 
@@ -99,11 +99,11 @@ func TestAReplacedSetNeverGetsTheOldStatus(t *testing.T) {
 	p.Grant(home("h/u1", "u1"))
 	n.API.BeforeNextWrite(func(string) { p.Grant(home("h/u2", "u2")) })
 	if again := p.Reconcile(); again <= 0 || p.Status() != nil {
-		t.Fatalf("a pass again after %s, answered %+v", again, p.Status())
+		t.Fatalf("a pass again after %s, status %+v", again, p.Status())
 	}
 	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 	if n.API.StatusWrites() != 1 {
-		t.Errorf("%d answers", n.API.StatusWrites())
+		t.Errorf("%d status writes", n.API.StatusWrites())
 	}
 }
 
@@ -117,7 +117,7 @@ func TestARecreatedPodNeverGetsTheOldStatus(t *testing.T) {
 	p.Reconcile()
 	q.Reconcile()
 	if st := q.Status(); st != nil || n.API.StatusWrites() != 0 {
-		t.Errorf("answered %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	q.Grant(home("h/u2", "u2"))
 	q.MustReport(grant.StateReady, []string{"u2"}, nil)
@@ -140,7 +140,7 @@ func TestADeletedOrForgedStatusIsRewrittenAndChangesNoMount(t *testing.T) {
 		n.API.Update(p.UID, func(p *plan.Pod) { p.Ready = ready })
 		st := p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 		if st.Hash != right.Hash || n.API.StatusWrites() != 2+i {
-			t.Errorf("answered %+v, %d answers", st, n.API.StatusWrites())
+			t.Errorf("the status is %+v, %d status writes", st, n.API.StatusWrites())
 		}
 	}
 	// Also after a restart: it is no input.
@@ -148,17 +148,17 @@ func TestADeletedOrForgedStatusIsRewrittenAndChangesNoMount(t *testing.T) {
 	n.Restart()
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	undisturbed(t, n, p, before)
-	// The same set again, by a writer who removes the old answer.
+	// The same set again, by a writer who removes the old status.
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	undisturbed(t, n, p, before)
-	answers := n.API.StatusWrites()
+	writes := n.API.StatusWrites()
 	for range 3 {
 		p.Reconcile()
 		must(t, n.Agent.Resync(t.Context()))
 	}
-	if n.API.StatusWrites() != answers {
-		t.Error("what had not changed was answered again")
+	if n.API.StatusWrites() != writes {
+		t.Error("an unchanged status was written again")
 	}
 }
 
@@ -166,7 +166,7 @@ func TestAPodWithoutAGrantIsNeverTouched(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
-	forged := "somebody else's"
+	forged := "another writer's"
 	n.API.Update(p.UID, func(p *plan.Pod) { p.Ready = &forged })
 	for range 3 {
 		p.Reconcile()
@@ -175,7 +175,7 @@ func TestAPodWithoutAGrantIsNeverTouched(t *testing.T) {
 	n.Restart()
 	p.Reconcile()
 	if n.API.StatusWrites() != 0 || len(mountsAt(t, p.VolumePath())) != 1 {
-		t.Errorf("%d answers, on the volume %+v", n.API.StatusWrites(), mountsAt(t, p.VolumePath()))
+		t.Errorf("%d status writes, on the volume %+v", n.API.StatusWrites(), mountsAt(t, p.VolumePath()))
 	}
 	absent(t, treeOf(n, p))
 	if n.API.TakeQueued(p.UID) {
@@ -191,7 +191,7 @@ func TestAPodOnAnotherNodeIsIgnored(t *testing.T) {
 	p.Grant(home("h/u1", "u1"))
 	p.Reconcile()
 	if n.API.StatusWrites() != 0 || len(mountsAt(t, p.VolumePath())) != 1 {
-		t.Errorf("%d answers, on the volume %+v", n.API.StatusWrites(), mountsAt(t, p.VolumePath()))
+		t.Errorf("%d status writes, on the volume %+v", n.API.StatusWrites(), mountsAt(t, p.VolumePath()))
 	}
 }
 
@@ -218,7 +218,7 @@ func TestAnUnreadableAnnotationKeepsExistingMounts(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	p.Grant()
 	p.MustReport(grant.StateReady, nil, nil)
-	// One that was never served is told the same, and nothing is made for it.
+	// One that was never served gets the same status, and nothing is made for it.
 	q := n.RunningPod("other")
 	text := "{"
 	q.Annotate(&text)
@@ -226,7 +226,7 @@ func TestAnUnreadableAnnotationKeepsExistingMounts(t *testing.T) {
 	absent(t, treeOf(n, q))
 }
 
-// A bare list has no hash of its own: the answer carries the one that is
+// A bare list has no hash of its own: the status carries the one that is
 // computed.
 func TestABareListOfMountsIsServed(t *testing.T) {
 	t.Parallel()

@@ -42,7 +42,7 @@ func TestAClaimThatHangsKeepsNoOtherKindFromBeingServed(t *testing.T) {
 	p.Grant(bucketGrant("bucket", "data", grant.ReadOnly), home("h/u1", "u1"))
 	st := p.AwaitStatus(func(st *grant.Status) bool { return st.State == grant.StateDegraded && len(st.Mounted) == 1 })
 	if len(st.Failed) != 1 || st.Failed["u1"] != grant.CodeMountFailed {
-		t.Errorf("the answer is %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	close(h.end)
 	within(t, "the claim is found again", func() bool {

@@ -18,7 +18,7 @@ func TestNestedTargetsAreMountedAndUnmounted(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{"ada", "models/nlp/bert", "models/yolo"}, nil)
 	must(t, p.Ctr.WriteFile(in+"models/nlp/bert/f", []byte("bert"), 0o644))
 
-	// What an agent finds when it starts is what stands.
+	// What an agent finds when it starts is what is mounted.
 	n.Restart()
 	p.Grant(asked("models/nlp/bert"), asked("ada"))
 	p.MustReport(grant.StateReady, []string{"ada", "models/nlp/bert"}, nil)

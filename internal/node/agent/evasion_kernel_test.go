@@ -20,7 +20,7 @@ func TestAForkedChildHoldsAGrantAfterItsParentHasExited(t *testing.T) {
 	}
 }
 
-// The kernel knew that it was in use and nobody could be seen to use it: no look
+// The kernel knew that it was in use and no process could be seen to use it: no look
 // can take that back while the Pod's processes run.
 func TestABusyMountWithoutAVisibleHolderIsHeldUntilThePodsProcessesExit(t *testing.T) {
 	t.Parallel()
@@ -46,7 +46,7 @@ func TestABusyMountWithoutAVisibleHolderIsHeldUntilThePodsProcessesExit(t *testi
 	}
 }
 
-// The kernel calls a mount with another beneath it busy, whoever uses it.
+// The kernel calls a mount with another beneath it busy, even if it is unused.
 func TestARevokedGrantWithAFilesystemBeneathItsSourceIsNotHeld(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)

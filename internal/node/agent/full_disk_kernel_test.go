@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// smallDisk is a node whose journal is on a disk of its own, and whose trees stand on
+// smallDisk is a node whose journal is on a disk of its own, and whose trees are mounted on
 // another.
 func smallDisk(t *testing.T) (n *agenttest.Node, dir string) {
 	t.Helper()
@@ -49,12 +49,12 @@ func fill(t *testing.T, dir string) (empty func()) {
 	return func() { must(t, os.Remove(f.Name())) }
 }
 
-// checkDiskFullMessage holds what is said of a full disk against what a reader needs.
-func checkDiskFullMessage(t *testing.T, said, dir string) {
+// checkDiskFullMessage checks that the message about a full disk has what a reader needs.
+func checkDiskFullMessage(t *testing.T, message, dir string) {
 	t.Helper()
 	for _, part := range []string{dir, "no space left on device", "free space on the node"} {
-		if !strings.Contains(said, part) {
-			t.Errorf("%q does not say %q", said, part)
+		if !strings.Contains(message, part) {
+			t.Errorf("%q lacks %q", message, part)
 		}
 	}
 }
@@ -86,14 +86,14 @@ func TestAFullDiskKeepsNoMountInASandbox(t *testing.T) {
 	fresh := n.RunningPod("fresh")
 	fresh.Grant(home("h/u2", "u2"))
 	fresh.MustReport(grant.StateFailed, []string{}, codes(grant.WholeSet, "MOUNT_FAILED"))
-	answers := n.API.StatusWrites()
+	writes := n.API.StatusWrites()
 	for range 3 {
 		must(t, n.Agent.Resync(t.Context()))
 		p.MustReport(grant.StateFailed, []string{"u1"}, codes(grant.WholeSet, "MOUNT_FAILED"))
 		fresh.Reconcile()
 	}
-	if n.API.StatusWrites() != answers {
-		t.Errorf("%d answers more", n.API.StatusWrites()-answers)
+	if n.API.StatusWrites() != writes {
+		t.Errorf("%d status writes more", n.API.StatusWrites()-writes)
 	}
 
 	// kubelet evicts a Pod, perhaps to free this disk.
@@ -134,7 +134,7 @@ func TestAnAgentThatStartsOnAFullDiskUnmountsRevokedGrants(t *testing.T) {
 	checkDiskFullMessage(t, n.Agent.Fault(), dir)
 	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	if now := mountsAt(t, filepath.Join(treeOf(n, p), "u1")); len(now) != 1 || now[0].ID != before[0].ID {
-		t.Errorf("what is asked for was made anew: %+v, before %+v", now, before)
+		t.Errorf("what is asked for was made again: %+v, before %+v", now, before)
 	}
 	q.Reconcile()
 	tearDown(t, q)
@@ -173,17 +173,17 @@ func TestADeadMountThatCannotBeReplacedStaysMounted(t *testing.T) {
 
 func TestRecoveringAStuckPodNeedsNoSpaceOnTheDisk(t *testing.T) {
 	t.Parallel()
-	readOnly := func(t *testing.T, dir string) (mend func()) {
+	readOnly := func(t *testing.T, dir string) (repair func()) {
 		must(t, unix.Mount("", dir, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""))
 		return func() { must(t, unix.Mount("", dir, "", unix.MS_REMOUNT, "")) }
 	}
-	for name, spoil := range map[string]func(t *testing.T, n *agenttest.Node, dir string) (mend func()){
+	for name, spoil := range map[string]func(t *testing.T, n *agenttest.Node, dir string) (repair func()){
 		"full":      func(t *testing.T, _ *agenttest.Node, dir string) func() { return fill(t, dir) },
 		"read-only": func(t *testing.T, _ *agenttest.Node, dir string) func() { return readOnly(t, dir) },
 		"read-only everywhere": func(t *testing.T, n *agenttest.Node, dir string) func() {
-			mend := readOnly(t, dir)
+			repair := readOnly(t, dir)
 			also := readOnly(t, filepath.Join(n.Root, "pods"))
-			return func() { also(); mend() }
+			return func() { also(); repair() }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -191,7 +191,7 @@ func TestRecoveringAStuckPodNeedsNoSpaceOnTheDisk(t *testing.T) {
 			n, dir := smallDisk(t)
 			n.MakeClaimDir("home/users/u1", 0o777, "f")
 			p := stuck(t, n)
-			mend := spoil(t, n, dir)
+			repair := spoil(t, n, dir)
 			o, done := offline(t, n)
 			rec, err := o.Recover(t.Context(), p.UID, false)
 			if err != nil || len(rec.Held) != 0 || len(rec.Remaining) != 0 {
@@ -203,7 +203,7 @@ func TestRecoveringAStuckPodNeedsNoSpaceOnTheDisk(t *testing.T) {
 			done()
 			tearDown(t, p)
 			// What is left is an empty folder and a record at most, and the next agent's.
-			mend()
+			repair()
 			n.Restart()
 			if n.API.TakeQueued(p.UID) {
 				p.Reconcile()

@@ -23,10 +23,10 @@ const (
 	storageRulesEnv = "AGENT_TEST_STORAGE_RULES"
 )
 
-// What the tests ask a server for, and what it says.
+// The requests to a server, and its replies.
 const (
 	hang    = "hang"
-	answer  = "answer"
+	resume  = "resume"
 	done    = "done"
 	arrived = "arrived"
 )
@@ -36,9 +36,9 @@ const (
 const hangTimeout = 2 * time.Minute
 
 // storage is a filesystem whose server is in the tests' hands: it can stop
-// answering, die, and refuse root what it gives to users.
+// responding, die, and refuse root what it gives to users.
 //
-// The server is a process of its own. A thread that waits for an answer cannot be
+// The server is a process of its own. A thread that waits for a status cannot be
 // killed, and a server in the same process lives for as long as that thread has its
 // descriptors: neither `go test`'s timeout nor Ctrl-C would end the tests.
 type storage struct {
@@ -49,7 +49,7 @@ type storage struct {
 
 	mu      sync.Mutex // one request at a time
 	ask     io.Writer
-	said    chan struct{} // one for each request that was done; closed with the server
+	acks    chan struct{} // one for each request that was done; closed with the server
 	arrived chan chan struct{}
 	resumed chan struct{} // closed when it no longer hangs; nil while it does not
 	watch   sync.WaitGroup
@@ -57,7 +57,7 @@ type storage struct {
 
 // rules are how the storage departs from a local disk.
 type rules struct {
-	Chown, Chmod  syscall.Errno // what it answers root
+	Chown, Chmod  syscall.Errno // what it returns to root
 	Owner, Group  uint32        // whose a new folder is
 	SquashesReads bool          // root may not list what is not open to all
 	DropsSticky   bool          // a new folder is not given the sticky bit
@@ -77,7 +77,7 @@ func serve(t testing.TB, dir string, r rules) *storage {
 	must(t, err)
 	out, err := cmd.StdoutPipe()
 	must(t, err)
-	s := &storage{t: t, dir: dir, ask: in, said: make(chan struct{}, 1), arrived: make(chan chan struct{}, 1)}
+	s := &storage{t: t, dir: dir, ask: in, acks: make(chan struct{}, 1), arrived: make(chan chan struct{}, 1)}
 	started, ended := make(chan error), make(chan struct{})
 	go func() {
 		// The death signal is tied to the thread that forks (prctl(2)).
@@ -97,40 +97,40 @@ func serve(t testing.TB, dir string, r rules) *storage {
 		<-ended
 	}
 	t.Cleanup(func() {
-		s.answer()
+		s.resume()
 		s.unmount(t)
 		s.end()
 		s.watch.Wait()
 	})
-	if _, ok := <-s.said; !ok {
+	if _, ok := <-s.acks; !ok {
 		t.Fatal("the server has not started")
 	}
 	return s
 }
 
-// listen hears what the server says until it ends.
+// listen reads the server's replies until it exits.
 func (s *storage) listen(out io.Reader) {
 	for in := bufio.NewScanner(out); in.Scan(); {
 		switch in.Text() {
 		case done:
-			s.said <- struct{}{}
+			s.acks <- struct{}{}
 		case arrived:
 			close(<-s.arrived)
 		}
 	}
-	close(s.said)
+	close(s.acks)
 }
 
 // request has the server do something. One that is dead does nothing any more.
 func (s *storage) request(what string) {
 	if _, err := fmt.Fprintln(s.ask, what); err == nil {
-		<-s.said
+		<-s.acks
 	}
 }
 
-// hang stops the server from answering. arrived is closed when a request has
-// come that it does not answer. A test in which it goes on for too long fails,
-// and the server is killed: whoever waits for it goes on with an error.
+// hang stops the server from responding. arrived is closed when a request has
+// come that it does not respond. A test in which it goes on for too long fails,
+// and the server is killed: calls that wait for it fail.
 func (s *storage) hang() (arrived <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -146,19 +146,19 @@ func (s *storage) hang() (arrived <-chan struct{}) {
 		select {
 		case <-resumed:
 		case <-time.After(hangTimeout):
-			s.t.Errorf("somebody has waited for the storage for %s: its server is killed", hangTimeout)
+			s.t.Errorf("a call has waited for the storage for %s: its server is killed", hangTimeout)
 			s.end()
 		}
 	})
 	return c
 }
 
-// answer has the server answer again, what has come in the meantime first.
-func (s *storage) answer() {
+// resume makes the server respond again, first to the requests that have waited.
+func (s *storage) resume() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.resumed != nil {
-		s.request(answer)
+		s.request(resume)
 		close(s.resumed)
 		s.resumed = nil
 	}

@@ -14,14 +14,14 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// server is the process that answers for a storage. It reads one request a line
-// and says when it has done it; that a request of the kernel waits it says unasked.
+// server is the process that serves a storage. It reads one request a line
+// and acknowledges each. It also reports when a request of the kernel waits.
 type server struct {
 	rules rules
 
 	mu      sync.Mutex
-	gate    chan struct{} // closed when it answers again; nil while it does
-	waiting bool          // that a request waits has been said
+	gate    chan struct{} // closed when it responds again; nil while it does
+	waiting bool          // a waiting request has been reported
 }
 
 // runServer is the server's program: it mounts a storage on dir, and ends when its
@@ -48,7 +48,7 @@ func runServer(dir, config string) error {
 		switch in.Text() {
 		case hang:
 			s.gate, s.waiting = make(chan struct{}), false
-		case answer:
+		case resume:
 			if s.gate != nil {
 				close(s.gate)
 				s.gate = nil

@@ -84,7 +84,7 @@ func (w testLog) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// repository is a grant of the node's repository. It says rw: nobody may write.
+// repository is a grant of the node's repository. Its mode is rw, which must not make it writable.
 func (n *gitNode) repository(target string) grant.Mount {
 	return grant.Mount{
 		Kind: grant.KindGit, Source: n.server.URL(n.repo.Name), Revision: n.commit, Target: target,
@@ -132,7 +132,7 @@ func (n *gitNode) eventually(what string, holds func() bool) {
 	}
 }
 
-// stall holds the answers of a server back until it is let go.
+// stall delays the responses of a server until it is released.
 type stall struct {
 	came, release chan struct{}
 	once          sync.Once
@@ -273,7 +273,7 @@ func TestDirectoriesAreMountedWhileACloneStalls(t *testing.T) {
 	other.Grant(home("h/bob", "bob"))
 	other.MustReport(grant.StateReady, []string{"bob"}, nil)
 	if p.Status() != nil {
-		t.Errorf("answered at once: %+v", p.Status())
+		t.Errorf("a status at once: %+v", p.Status())
 	}
 	m := n.fetching(p, "code")
 	if m.Progress.Phase != checkout.PhaseFetching || m.Source != n.server.URL(n.repo.Name) {
@@ -394,10 +394,10 @@ func TestAPrivateRepositoryNeedsACredentialAndItIsShownNowhere(t *testing.T) {
 	n.Restart()
 	p := n.RunningPod("pod")
 	var texts []string
-	for name, says := range map[string]string{"bad": "does not accept", "empty": "no token and no password", "": "name a Secret"} {
+	for name, message := range map[string]string{"bad": "does not accept", "empty": "no token and no password", "": "name a Secret"} {
 		p.Grant(withSecret(n.repository("code"), name))
 		st := n.awaitStatus(p, failedWith("code", "SECRET_REFUSED"))
-		if !strings.Contains(st.Messages["code"], says) || st.State != grant.StateFailed {
+		if !strings.Contains(st.Messages["code"], message) || st.State != grant.StateFailed {
 			t.Errorf("%s: %s, %q", name, st.State, st.Messages["code"])
 		}
 		texts = append(texts, st.Encode())
@@ -415,7 +415,7 @@ func TestAPrivateRepositoryNeedsACredentialAndItIsShownNowhere(t *testing.T) {
 	q.Grant(withSecret(n.repository("code"), "bad"))
 	st := n.awaitStatus(q, anyStatus)
 	if !failedWith("code", "SECRET_REFUSED")(st) || len(st.Mounted) != 0 {
-		t.Errorf("a wrong Secret is answered %+v", st)
+		t.Errorf("a wrong Secret has the status %+v", st)
 	}
 	absent(t, filepath.Join(treeOf(n.Node, q), "code"))
 
@@ -493,7 +493,7 @@ func TestANodeWithoutGitServesEverythingElseAndGitOnceItIsThere(t *testing.T) {
 	p.Grant(n.repository("code"), home("h/ada", "ada"))
 	st := p.MustReport(grant.StateDegraded, []string{"ada"}, codes("code", "MOUNT_FAILED"))
 	if !strings.Contains(st.Messages["code"], fault.Error()) {
-		t.Errorf("it says %q", st.Messages["code"])
+		t.Errorf("got %q", st.Messages["code"])
 	}
 	mu.Lock()
 	fault = nil

@@ -37,7 +37,7 @@ func TestAFixedSecretIsRetriedWithinItsPollInterval(t *testing.T) {
 			select {
 			case <-enqueued:
 			case <-late:
-				t.Fatalf("the answer is %+v", p.Status())
+				t.Fatalf("the status is %+v", p.Status())
 			}
 		}
 	}
@@ -60,7 +60,7 @@ func TestAFixedSecretIsRetriedWithinItsPollInterval(t *testing.T) {
 	secrets.set("s", map[string]string{"token": "right"})
 	clock.Step(secret.PollInterval)
 	n.ready(p)
-	// What stands needs its Secret no more.
+	// An existing mount no longer needs its Secret.
 	secrets.set("s", nil)
 	clock.Step(secret.PollInterval)
 	p.Reconcile()

@@ -47,7 +47,7 @@ func TestAMountIsHeldWhileTheProcessesCannotBeInspected(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 }
 
-// Somebody on the node mounted something in the published copy of a grant. It is
+// A process on the node mounted something in the published copy of a grant. It is
 // not the agent's to take, and keeps that copy; once it has gone, so does the rest.
 func TestAGrantThatTheNodeHasMountedIntoIsRevokedOnceThatHasGone(t *testing.T) {
 	t.Parallel()
@@ -79,7 +79,7 @@ func TestAGrantThatTheNodeHasMountedIntoIsRevokedOnceThatHasGone(t *testing.T) {
 }
 
 // The same when the Pod goes: the volume is busy while the node's own mount
-// stands, which nobody but the node may take, and is released once it has gone.
+// is mounted, which only the node may unmount, and is released once it has gone.
 func TestAPodWithAVolumeThatTheNodeHasMountedIntoIsReleasedOnceThatHasGone(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)

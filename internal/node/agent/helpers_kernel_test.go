@@ -47,7 +47,7 @@ func dataset(source, target string) grant.Mount {
 	return grant.Mount{Kind: grant.KindSharedFolder, Source: source, Target: target, Mode: grant.ReadOnly, AllowExec: true}
 }
 
-// codes is failed of an answer, written as target, code, target, code.
+// codes is failed of a status, written as target, code, target, code.
 func codes(pairs ...string) map[string]grant.Code {
 	m := map[string]grant.Code{}
 	for i := 0; i < len(pairs); i += 2 {
@@ -56,7 +56,7 @@ func codes(pairs ...string) map[string]grant.Code {
 	return m
 }
 
-// entry is a grant as it stands in the annotation, for those that no writer of
+// entry is a grant as it appears in the annotation, for those that no writer of
 // ours would write.
 func entry(fields string) string {
 	return "{" + fields + "}"
@@ -67,7 +67,7 @@ func annotation(hash string, entries ...string) *string {
 	return &s
 }
 
-// mountFS mounts a new tmpfs on a folder, as somebody else on the node would.
+// mountFS mounts a new tmpfs on a folder, as another process on the node would.
 // It goes with the node.
 func mountFS(t testing.TB, dir string) {
 	t.Helper()
@@ -120,7 +120,7 @@ func seenBy(t testing.TB, c *simnode.Container) map[string][]mnt.Mount {
 }
 
 // clean fails the test unless nothing of the Pod is left on the node and in the
-// journal, and kubelet can take the volume away.
+// journal, and kubelet can remove the volume.
 func clean(t testing.TB, n *agenttest.Node, p *agenttest.Pod) {
 	t.Helper()
 	if left := n.RemainingMounts(); len(left) != 0 {

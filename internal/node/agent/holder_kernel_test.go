@@ -84,7 +84,7 @@ func mustHaveNoAnchors(t *testing.T, n *agenttest.Node) {
 	}
 }
 
-func TestAVolumeIsPendingUntilItsHolderRunsAndANewOneBelongsToThePodsUser(t *testing.T) {
+func TestAVolumeIsPendingUntilItsHolderRunsAndAnEmptyOneBelongsToThePodsUser(t *testing.T) {
 	t.Parallel()
 	n := newHolderNode(t)
 	p, dir := n.RunningPod("pod"), newVolume(t, n)

@@ -21,7 +21,7 @@ import (
 var threads = mountcheck.FilesystemKey(mnt.Dev{}).Limit
 
 // mountedOn grants a Pod n folders of the storage, and returns their targets and what
-// is said of them when it hangs.
+// is reported for them when it hangs.
 func mountedOn(t testing.TB, s *storage, p *agenttest.Pod, n int) (targets []string, dead map[string]grant.Code) {
 	t.Helper()
 	var mounts []grant.Mount
@@ -60,23 +60,23 @@ func TestManyMountsOnOneHungStorageCostAFewThreadsAndAllRecover(t *testing.T) {
 		p.MustReport(grant.StateDegraded, targets, dead)
 		mustCostFew(t, n, "sweeps")
 	}
-	// The next agent asks before it says anything, and it asks no more either.
+	// The next agent probes before it writes a status, and it asks no more either.
 	n.Restart()
 	p.MustReport(grant.StateDegraded, targets, dead)
 	mustCostFew(t, n, "the first pass of a new agent")
-	s.answer()
+	s.resume()
 	within(t, "the lost threads have come back", func() bool { return n.Budget.Abandoned() == 0 })
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateReady, targets, nil)
 	for target, id := range ids2(t, p) {
 		if id != before[target] {
-			t.Errorf("%s was mounted anew", target)
+			t.Errorf("%s was mounted again", target)
 		}
 	}
 }
 
 // A new agent has found nothing yet, and as many workers as it has start with Pods
-// whose storage hangs. The Pod behind them is answered while it does.
+// whose storage hangs. The Pod behind them gets its status meanwhile.
 func TestAPodOnHealthyStorageIsServedBehindManyWhoseStorageHangs(t *testing.T) {
 	t.Parallel()
 	n, s, _ := withStorage(t)
@@ -110,22 +110,22 @@ func TestAPodOnHealthyStorageIsServedBehindManyWhoseStorageHangs(t *testing.T) {
 	for p, dead := range all {
 		st := p.Status()
 		if st == nil || len(st.Failed) != len(dead) {
-			t.Errorf("%s is told %+v", p.UID, st)
+			t.Errorf("%s has the status %+v", p.UID, st)
 		}
 	}
 	mustCostFew(t, n, "the first passes of a new agent")
-	s.answer()
+	s.resume()
 	within(t, "the lost threads have come back", func() bool { return n.Budget.Abandoned() == 0 })
 	must(t, n.Agent.Resync(t.Context()))
 	for p := range all {
 		p.Reconcile()
 		if st := p.Status(); st.State != grant.StateReady {
-			t.Errorf("%s is told %+v", p.UID, st)
+			t.Errorf("%s has the status %+v", p.UID, st)
 		}
 	}
 }
 
-// Grants of what hangs cost no more than what stands, together.
+// New and existing mounts of hung storage share one limit.
 func TestNewAndExistingMountsOfOneHungStorageShareItsThreads(t *testing.T) {
 	t.Parallel()
 	n, s, _ := withStorage(t)
@@ -143,10 +143,10 @@ func TestNewAndExistingMountsOfOneHungStorageShareItsThreads(t *testing.T) {
 	}
 	q.Grant(append(mounts, home("h/u2", "u2"))...)
 	q.MustReport(grant.StateDegraded, []string{"u2"}, codes(failed...))
-	mustCostFew(t, n, "grants beside standing mounts")
+	mustCostFew(t, n, "grants beside existing mounts")
 }
 
-// Each bucket has a process of its own: that some of them hang says nothing of another.
+// Each bucket has a process of its own: if some hang, another can still work.
 func TestHungBucketsDoNotPreventProbingAnother(t *testing.T) {
 	n := newProcessNode(t)
 	n.StorageTimeout = shortTimeout

@@ -16,7 +16,7 @@ import (
 )
 
 // A tree that nothing propagates from: as an agent leaves it that was killed
-// between attaching and sharing it, or as somebody on the node makes it.
+// between attaching and sharing it, or as a process on the node makes it.
 func TestATreeWithoutPropagationIsRecreated(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
@@ -34,7 +34,7 @@ func TestATreeWithoutPropagationIsRecreated(t *testing.T) {
 	clean(t, n, p)
 }
 
-// gVisor has the volume open for as long as the container runs, and so has a shell that stands there.
+// gVisor has the volume open for as long as the container runs, and so has a shell that works there.
 func TestAnAgentWithoutItsRecordServesAPodThatHasItsVolumeOpen(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
@@ -61,7 +61,7 @@ func TestTheStatusReportsThatTheTreeCannotBeRecreatedWhileTheVolumeIsOpen(t *tes
 	must(t, n.Agent.Resync(t.Context()))
 	_, err = n.Agent.Reconcile(t.Context(), p.UID)
 	if st := p.Status(); err == nil || st.State != grant.StateFailed || len(st.Mounted) != 0 {
-		t.Errorf("the answer is %+v, %v", st, err)
+		t.Errorf("the status is %+v, %v", st, err)
 	}
 }
 
@@ -142,7 +142,7 @@ func TestAForeignFileInATreeIsNeitherMountedOnNorMistakenForAMount(t *testing.T)
 	p.Annotate(nil)
 	p.Reconcile()
 	if st := p.Status(); st != nil {
-		t.Errorf("an answer is left: %+v", st)
+		t.Errorf("a status is left: %+v", st)
 	}
 	if left := n.RemainingMounts(); len(left) != 0 {
 		t.Errorf("left: %v", left)

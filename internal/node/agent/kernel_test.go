@@ -14,7 +14,7 @@ import (
 
 const in = simnode.DefaultMountPath + "/"
 
-func TestTheStatusReportsANewDirectoryAndSuggestsASimilarName(t *testing.T) {
+func TestTheStatusReportsACreatedDirectoryAndSuggestsASimilarName(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.MakeClaimDir("datasets/penguins/2024", 0o755, "train")
@@ -28,7 +28,7 @@ func TestTheStatusReportsANewDirectoryAndSuggestsASimilarName(t *testing.T) {
 	st := p.MustReport(grant.StateReady, []string{"above", "other", "person", "slip", "there"}, nil)
 	want := map[string]string{
 		"slip": "new, empty folder: did you mean datasets/penguins?", "above": "new, empty folder: did you mean models/llama/7b?", "other": "new, empty folder",
-		"person": "new, empty folder", // whose names are nobody's business
+		"person": "new, empty folder", // whose names are private
 	}
 	if !maps.Equal(st.Messages, want) {
 		t.Errorf("the messages are %v, want %v", st.Messages, want)

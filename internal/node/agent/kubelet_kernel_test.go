@@ -151,7 +151,7 @@ func TestKubeletsTeardownFailsWhileGrantsAreMountedAndSucceedsAfterTheRelease(t 
 	}
 }
 
-// An empty publication is in nobody's way: kubelet's first attempt takes it,
+// An empty publication blocks nothing: kubelet's first attempt takes it,
 // and the agent finds nothing to be wrong. Not in parallel: see tearDown.
 func TestKubeletsFirstTeardownWithoutGrantsTakesThePublicationAndItsSecondItsOwn(t *testing.T) {
 	n := agenttest.NewNode(t)

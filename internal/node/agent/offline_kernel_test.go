@@ -57,7 +57,7 @@ func offline(t testing.TB, n *agenttest.Node) (o *agent.Offline, done func()) {
 	return o, done
 }
 
-// stuck is a Pod that is gone, whose grants still stand, and whose agent is dead.
+// stuck is a Pod that is gone, whose grants are still mounted, and whose agent is dead.
 func stuck(t testing.TB, n *agenttest.Node) *agenttest.Pod {
 	t.Helper()
 	p := n.RunningPod("pod")
@@ -180,7 +180,7 @@ func TestARunningPodIsRecoveredOnlyByForce(t *testing.T) {
 	if seen := seenBy(t, other.Ctr); len(seen) != 1 {
 		t.Errorf("the other Pod sees %v", seen)
 	}
-	// What is held stays known until nobody has it any more.
+	// What is held stays known until no process uses it.
 	must(t, p.Ctr.Drop(h))
 	must(t, p.Ctr.Stop())
 	if rec, err = o.Recover(t.Context(), p.UID, false); err != nil || len(rec.Held) != 0 {
@@ -220,12 +220,12 @@ func TestRecoveryRefusesAPodWhoseProcessesItCannotSee(t *testing.T) {
 	}
 }
 
-// unknownProcesses cannot tell whether a Pod has processes.
+// unknownProcesses cannot determine whether a Pod has processes.
 type unknownProcesses struct{ agent.Processes }
 
 func (unknownProcesses) HasProcesses(string) (bool, error) { return false, procs.ErrIncomplete }
 
-// A mount of somebody else's is not the agent's to take. It is told of.
+// The agent reports a foreign mount, and does not unmount it.
 func TestRecoveryNamesTheMountsThatRemain(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)

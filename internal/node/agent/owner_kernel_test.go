@@ -30,7 +30,7 @@ func ownerOf(t *testing.T, path string) string {
 	return fmt.Sprintf("%d:%d", st.Uid, st.Gid)
 }
 
-func TestANewHomeFolderBelongsToThePodsUser(t *testing.T) {
+func TestACreatedHomeFolderBelongsToThePodsUser(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		ids         plan.SecurityContext

@@ -46,7 +46,7 @@ func TestADirectoryThatGVisorStillCachesIsNotMountedWithOtherPermissions(t *test
 			p.Grant(c.next, home("h/u2", "other"))
 			p.Reconcile()
 			if st := p.Status(); !slices.Equal(st.Mounted, []string{"other"}) || !strings.Contains(st.Messages[c.next.Target], "gVisor") {
-				t.Errorf("the answer is %+v", st)
+				t.Errorf("the status is %+v", st)
 			}
 			must(t, p.Ctr.Drop(h))
 			p.MustReport(grant.StateReady, []string{"other", c.next.Target}, nil)

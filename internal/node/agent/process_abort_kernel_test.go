@@ -72,7 +72,7 @@ func (c counted) Close() {
 	c.FUSEConnection.Close()
 }
 
-// When the supervisor has been asked, the number of a filesystem that was taken away may be
+// When the supervisor has been asked, the number of a filesystem that was unmounted may be
 // another Pod's. What is aborted then is what was opened while it was its own.
 func TestARevocationNeverAbortsAConnectionByDeviceNumber(t *testing.T) {
 	hold := func(p *agenttest.Pod) (drop func()) {

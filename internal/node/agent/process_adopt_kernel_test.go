@@ -19,13 +19,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 )
 
-// failingPidfd is a supervisor whose next answers for a process to be taken over are errors.
+// failingPidfd is a supervisor whose next responses to Pidfd are errors.
 type failingPidfd struct {
 	delivery.Supervisor
 	mu     sync.Mutex
 	errs   []error
 	always error
-	gave   int // answers without an error
+	gave   int // responses without an error
 }
 
 func (w *failingPidfd) Pidfd(ctx context.Context, id string) (*os.File, error) {
@@ -56,7 +56,7 @@ type failingResume struct {
 	errs []error
 }
 
-func (r *failingResume) Resume(ctx context.Context, note []byte, ref secret.Ref, at delivery.RunEnvironment, tell func(error)) (func(), error) {
+func (r *failingResume) Resume(ctx context.Context, note []byte, ref secret.Ref, at delivery.RunEnvironment, report func(error)) (func(), error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(r.errs) > 0 {
@@ -64,7 +64,7 @@ func (r *failingResume) Resume(ctx context.Context, note []byte, ref secret.Ref,
 		r.errs = r.errs[1:]
 		return nil, err
 	}
-	return r.folders.Resume(ctx, note, ref, at, tell)
+	return r.folders.Resume(ctx, note, ref, at, report)
 }
 
 func TestALostSupervisorResponseDuringARolloutDoesNotAffectTheTenant(t *testing.T) {
@@ -80,7 +80,7 @@ func TestALostSupervisorResponseDuringARolloutDoesNotAffectTheTenant(t *testing.
 			p, c := n.running("bucket", grant.ReadWrite)
 			h, err := c.Hold(in + "data/a.txt")
 			must(t, err)
-			pid, answers := n.supervisor.PID(p.UID+"/data"), n.API.StatusWrites()
+			pid, writes := n.supervisor.PID(p.UID+"/data"), n.API.StatusWrites()
 			kept := &failingPidfd{Supervisor: n.supervisor.Client(), errs: fails.pidfd}
 			n.Supervisor = kept
 			n.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: &failingResume{folders: n.folders, errs: fails.resume}}
@@ -96,8 +96,8 @@ func TestALostSupervisorResponseDuringARolloutDoesNotAffectTheTenant(t *testing.
 				t.Errorf("the tenant's open file: %q, %v", got, err)
 			}
 			must(t, c.Drop(h))
-			if got := n.API.StatusWrites(); got != answers || n.supervisor.PID(p.UID+"/data") != pid {
-				t.Errorf("%d answers, were %d: %+v; process %d, was %d", got, answers, p.Status(), n.supervisor.PID(p.UID+"/data"), pid)
+			if got := n.API.StatusWrites(); got != writes || n.supervisor.PID(p.UID+"/data") != pid {
+				t.Errorf("%d status writes, were %d: %+v; process %d, was %d", got, writes, p.Status(), n.supervisor.PID(p.UID+"/data"), pid)
 			}
 			// And it is watched.
 			must(t, unix.Kill(pid, unix.SIGKILL))
@@ -133,13 +133,13 @@ func TestARevocationStopsAProcessThatIsNotAdoptedYet(t *testing.T) {
 	n.Supervisor = kept
 	n.Restart()
 	stopped := n.supervisor.PID(p.UID + "/data")
-	told := false
-	kept.set(func() { told = true })
+	reported := false
+	kept.set(func() { reported = true })
 	p.Grant()
 	p.AwaitStatus(isReady)
 	absent(t, filepath.Join(treeOf(n.Node, p), "data"))
-	if !told {
-		t.Error("it was not told to end")
+	if !reported {
+		t.Error("it was not stopped")
 	}
 	must(t, unix.Kill(stopped, unix.SIGCONT))
 	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })

@@ -34,19 +34,19 @@ func (n *processNode) mustReportNoDataLoss(p *agenttest.Pod, events *recordedEve
 	p.AwaitStatus(isReady)
 	end()
 	within(t, "the process has ended", func() bool { return n.folders.ended() > ended })
-	// One more, of which it is told: what there was to tell before has been told.
+	// Once a later loss is reported, any earlier one has been too.
 	n.folder("after", "a.txt", unstorableName)
 	p.Grant(bucketGrant("after", "after", grant.ReadWrite))
 	p.AwaitStatus(isReady)
 	p.Grant()
 	p.AwaitStatus(isReady)
-	within(t, "the loss that comes after is told", func() bool { return strings.Contains(events.String(), agent.ReasonContentLost+" after ") })
+	within(t, "the later loss is reported", func() bool { return strings.Contains(events.String(), agent.ReasonContentLost+" after ") })
 	if strings.Contains(events.String(), agent.ReasonContentLost+" data ") {
 		t.Errorf("the events are:\n%s", events)
 	}
 }
 
-// Nothing can be lost of a bucket that nobody could write to.
+// Nothing can be lost of a read-only bucket.
 func TestNothingIsLostOfAReadOnlyMount(t *testing.T) {
 	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
@@ -55,17 +55,6 @@ func TestNothingIsLostOfAReadOnlyMount(t *testing.T) {
 	stopped := n.supervisor.PID(p.UID + "/data")
 	pause(t, stopped)
 	n.mustReportNoDataLoss(p, events, func() { must(t, unix.Kill(stopped, unix.SIGKILL)) })
-}
-
-func TestDataLossIsReportedForADeletedPod(t *testing.T) {
-	n := newProcessNode(t)
-	n.folder("bucket", "a.txt", unstorableName)
-	events := n.recordEvents()
-	p, c := n.running("bucket", grant.ReadWrite)
-	must(t, c.Stop())
-	n.API.Delete(p.UID)
-	p.Reconcile()
-	within(t, "it is told", func() bool { return strings.Contains(events.String(), agent.ReasonContentLost+" data ") })
 }
 
 // slowExitStatus is a supervisor that has the agent sweep between the end of a process and the

@@ -76,7 +76,7 @@ func TestAFUSEMountIsGrantedAndRevoked(t *testing.T) {
 
 func TestAProcessThatFailsToStartIsAFailureAndLeavesNothing(t *testing.T) {
 	n := newProcessNode(t)
-	for source, want := range map[string]struct{ code, says string }{
+	for source, want := range map[string]struct{ code, message string }{
 		"wrong":      {"INVALID_SOURCE", "there is no such bucket"},
 		"refused":    {"SECRET_REFUSED", "the key was refused"},
 		"unprepared": {"SECRET_REFUSED", "has no key"},
@@ -86,7 +86,7 @@ func TestAProcessThatFailsToStartIsAFailureAndLeavesNothing(t *testing.T) {
 		p.Start(simnode.ContainerOptions{})
 		p.Grant(bucketGrant(source, "data", grant.ReadWrite))
 		st := p.AwaitStatus(failedWith("data", want.code))
-		if !strings.Contains(st.Messages["data"], want.says) || len(st.Mounted) != 0 {
+		if !strings.Contains(st.Messages["data"], want.message) || len(st.Mounted) != 0 {
 			t.Errorf("%s: %+v", source, st)
 		}
 		absent(t, filepath.Join(treeOf(n.Node, p), "data"))
@@ -105,7 +105,7 @@ func TestAProcessOutlivesTheAgent(t *testing.T) {
 		n.Restart()
 		st := p.AwaitStatus(isReady)
 		if len(st.Mounted) != 1 {
-			t.Fatalf("the answer is %+v", st)
+			t.Fatalf("the status is %+v", st)
 		}
 	}
 	if got, err := c.HeldRead(held); err != nil || string(got) != "a.txt\n" {
@@ -114,7 +114,7 @@ func TestAProcessOutlivesTheAgent(t *testing.T) {
 	must(t, c.Drop(held))
 	after := mountsAt(t, filepath.Join(treeOf(n.Node, p), "data"))
 	if len(after) != 1 || len(before) != 1 || after[0].ID != before[0].ID || n.supervisor.Children()[0].ID != child.ID {
-		t.Errorf("it was made anew: %+v, %+v", before, after)
+		t.Errorf("it was made again: %+v, %+v", before, after)
 	}
 	// And it is watched again.
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
@@ -133,7 +133,7 @@ func sumBackoffs(t *testing.T, clock *clocktesting.FakeClock, p *agenttest.Pod) 
 		clock.Step(after)
 		all += after
 	}
-	t.Fatalf("the answer is %+v", p.Status())
+	t.Fatalf("the status is %+v", p.Status())
 	return all
 }
 
@@ -155,9 +155,9 @@ func TestADeadProcessIsReplacedWithoutAnEmptyDirectory(t *testing.T) {
 			end = neverEmpty(t, "in the container", func() ([]string, error) { return c.ReadDir(in + "data") })
 		}
 		must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-		// What tenants are promised: the end itself has them told, and what the agent lets
+		// What tenants are promised: the exit itself is reported, and what the agent lets
 		// pass before it starts another process is seconds. How quick the machine is has no
-		// part in it: the agent's clock stands still.
+		// part in it: the agent's clock is stopped.
 		p.AwaitEnqueuedStatus(func(st *grant.Status) bool { return isDead("data")(st) || agenttest.Remounted("data", i+1)(st) })
 		if paused := sumBackoffs(t, clock, p); paused > 5*time.Second {
 			t.Errorf("kill %d: restored after %v", i, paused)
@@ -195,15 +195,15 @@ func TestADeadProcessIsNotReplacedByAnUnresponsiveOne(t *testing.T) {
 		return isReady(st) || strings.Contains(st.Messages["data"], "did not respond")
 	})
 	if !isDead("data")(st) {
-		t.Fatalf("the answer is %+v", st)
+		t.Fatalf("the status is %+v", st)
 	}
 	if after := mountsAt(t, point); len(after) != 1 || len(before) != 1 || after[0].ID != before[0].ID {
-		t.Errorf("one that does not answer stands in its place: %+v, was %+v", after, before)
+		t.Errorf("one that does not respond has replaced it: %+v, was %+v", after, before)
 	}
 	if names, err := c.ReadDir(in + "data"); err == nil {
 		t.Errorf("a dead mount lists %q", names)
 	}
-	within(t, "the one that does not answer has ended", func() bool { return len(n.supervisor.Children()) == 0 })
+	within(t, "the one that does not respond has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 	must(t, os.Remove(silent))
 	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
@@ -218,10 +218,17 @@ func TestASupervisorThatIsReplacedCostsItsMountsASecond(t *testing.T) {
 	n.supervisor.Kill()
 	st := p.AwaitStatus(isDead("data"))
 	if st.State != grant.StateDegraded || len(st.Mounted) != 1 {
-		t.Errorf("the answer is %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	if _, err := c.ReadDir(in + "data"); err == nil {
 		t.Error("a dead mount can be read")
+	}
+	for range 5 {
+		var again time.Duration
+		within(t, "it was tried", func() bool { again = p.Reconcile(); return again > 100*time.Millisecond })
+		if again > time.Second {
+			t.Errorf("the next attempt is in %v, although replacing a supervisor takes only a second or two", again)
+		}
 	}
 	n.supervisor.Start()
 	p.AwaitStatus(isReady)
@@ -243,7 +250,7 @@ func TestAnAgentThatCannotReachTheSupervisorReportsNothingAboutUnknownProcesses(
 	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
-	answer := n.API.StatusWrites()
+	writes := n.API.StatusWrites()
 	// It runs, and this agent does not find it.
 	socket := n.supervisor.Socket()
 	must(t, os.Rename(socket, socket+".away"))
@@ -251,8 +258,8 @@ func TestAnAgentThatCannotReachTheSupervisorReportsNothingAboutUnknownProcesses(
 	for range 3 {
 		p.Reconcile()
 	}
-	if got := n.API.StatusWrites(); got != answer {
-		t.Errorf("%d answers, want %d: %+v", got, answer, p.Status())
+	if got := n.API.StatusWrites(); got != writes {
+		t.Errorf("%d status writes, want %d: %+v", got, writes, p.Status())
 	}
 	must(t, os.Rename(socket+".away", socket))
 	within(t, "the agent has heard from the supervisor", func() bool { p.Reconcile(); return n.API.TakeQueued(p.UID) || isReady(p.Status()) })
@@ -281,7 +288,7 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 		return st != nil && isDead("data")(st)
 	})
 	if !strings.Contains(st.Messages["data"], "does not respond") {
-		t.Errorf("the answer is %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	if got, err := oc.ReadFile(in + "data/other.txt"); err != nil || string(got) != "other.txt\n" {
 		t.Errorf("another Pod: %q, %v", got, err)
@@ -351,7 +358,7 @@ func TestOpenFilesOfARevokedFUSEMountFail(t *testing.T) {
 	p.Grant()
 	st := p.AwaitStatus(func(*grant.Status) bool { return true })
 	if st.State != grant.StateReady || len(st.Failed) != 0 {
-		t.Errorf("the answer is %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	if _, err := c.HeldRead(held); err == nil {
 		t.Error("what was revoked can be read on")
@@ -364,10 +371,8 @@ func TestDataLossInARevokedMountIsReported(t *testing.T) {
 	n.folder("good", "a.txt")
 	n.folder("bad", "a.txt", unstorableName)
 	n.folder("killed", "a.txt")
-	events := &recordedEvents{}
-	n.Events = events
-	n.Restart()
-	told := func(words ...string) bool {
+	events := n.recordEvents()
+	reported := func(words ...string) bool {
 		return slices.ContainsFunc(strings.Split(events.String(), "\n"), func(line string) bool {
 			for _, w := range words {
 				if !strings.Contains(line, w) {
@@ -386,23 +391,23 @@ func TestDataLossInARevokedMountIsReported(t *testing.T) {
 	p.Grant(in...)
 	p.AwaitStatus(isReady)
 
-	stopped := n.supervisor.PID(p.UID + "/killed") // does not end when it is told to
+	stopped := n.supervisor.PID(p.UID + "/killed") // ignores the request to stop
 	pause(t, stopped)
-	// Taken away by somebody else.
+	// Unmounted by another process.
 	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "taken"), 0))
 	p.Grant(in[0])
 	p.AwaitStatus(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 1 })
 	must(t, unix.Kill(stopped, unix.SIGKILL)) // as the supervisor does in the end
-	within(t, "the Pod is told of the others", func() bool {
-		return told(agent.ReasonContentLost, "bad ", "2 files could not be stored") &&
-			told(agent.ReasonContentLost, "taken ", "2 files could not be stored") &&
-			told(agent.ReasonContentLost, "killed ", "killed by signal 9 (killed)")
+	within(t, "the other losses are reported", func() bool {
+		return reported(agent.ReasonContentLost, "bad ", "2 files could not be stored") &&
+			reported(agent.ReasonContentLost, "taken ", "2 files could not be stored") &&
+			reported(agent.ReasonContentLost, "killed ", "killed by signal 9 (killed)")
 	})
 	p.Grant()
 	p.AwaitStatus(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 0 })
 	within(t, "every process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
-	if told(agent.ReasonContentLost, "good ") {
-		t.Errorf("events tell of what was stored:\n%s", events)
+	if reported(agent.ReasonContentLost, "good ") {
+		t.Errorf("Events report a loss of what was stored:\n%s", events)
 	}
 }
 
@@ -411,7 +416,7 @@ func TestAnOrphanedProcessIsStopped(t *testing.T) {
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
 	n.StopAgent()
-	// Taken away by somebody else while no agent runs.
+	// Unmounted by another process while no agent runs.
 	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "data"), 0))
 	n.Restart()
 	p.AwaitStatus(isReady)
@@ -480,7 +485,7 @@ func TestTheProcessesOfAPodAreDifferentUsers(t *testing.T) {
 	if len(got) != 2 || got[0].UID == got[1].UID {
 		t.Errorf("running: %v", got)
 	}
-	// An agent that comes later gives nobody a user that is taken.
+	// A later agent reuses no UID that is taken.
 	n.Restart()
 	p.Grant(bucketGrant("bucket", "one", grant.ReadWrite), bucketGrant("other", "two", grant.ReadWrite), bucketGrant("bucket", "three", grant.ReadOnly))
 	p.AwaitStatus(isReady)
@@ -497,30 +502,32 @@ func TestAnUnusableCredentialIsReported(t *testing.T) {
 	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
-	n.folders.tell["data"](&secret.RefusedError{Reason: "the Secret does not belong to this Pod"})
+	n.folders.reports["data"](&secret.RefusedError{Reason: "the Secret does not belong to this Pod"})
 	if !n.API.TakeQueued(p.UID) {
 		t.Error("no pass was asked for")
 	}
 	st := p.AwaitStatus(isDead("data"))
 	if !strings.Contains(st.Messages["data"], "does not belong to this Pod") {
-		t.Errorf("the answer is %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	if len(n.supervisor.Children()) != 1 {
 		t.Error("its process was ended")
 	}
-	n.folders.tell["data"](nil)
+	n.folders.reports["data"](nil)
 	p.AwaitStatus(isReady)
 }
 
-func TestADeletedPodLeavesNoProcess(t *testing.T) {
+func TestADeletedPodLeavesNoProcessAndItsLostWritesAreReported(t *testing.T) {
 	n := newProcessNode(t)
-	n.folder("bucket", "a.txt")
+	n.folder("bucket", "a.txt", unstorableName)
+	events := n.recordEvents()
 	p, c := n.running("bucket", grant.ReadWrite)
 	must(t, c.WriteFile(in+"data/b.txt", []byte("b"), 0o644))
 	must(t, c.Stop())
 	n.API.Delete(p.UID)
 	p.Reconcile()
 	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
+	within(t, "the loss is reported", func() bool { return strings.Contains(events.String(), agent.ReasonContentLost+" data ") })
 	clean(t, n.Node, p)
 	if _, err := os.Stat(filepath.Join(n.folders.root, "bucket/b.txt")); err != nil {
 		t.Error(err)

@@ -26,15 +26,15 @@ func TestAServerOutageUnderAMountIsReported(t *testing.T) {
 			return does(p.Status())
 		}
 	}
-	within(t, "it is told", swept(isDead("data")))
+	within(t, "it is reported", swept(isDead("data")))
 	if st := p.Status(); st.State != grant.StateDegraded || !strings.Contains(st.Messages["data"], "cannot reach its server: EHOSTUNREACH") {
-		t.Errorf("the answer is %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	if _, err := c.ReadFile(in + "data/a.txt"); err != nil {
-		t.Errorf("what the process can answer by itself: %v", err)
+		t.Errorf("what the process can respond by itself: %v", err)
 	}
 	must(t, os.Remove(down))
-	within(t, "it is told that it is back", swept(isReady))
+	within(t, "its recovery is reported", swept(isReady))
 	if got := n.supervisor.PID(p.UID + "/data"); got != pid {
 		t.Errorf("the process was replaced: %d, was %d", got, pid)
 	}
@@ -64,7 +64,7 @@ func TestAReadOnlyBucketCannotBeWrittenThroughAnotherMountOfItEither(t *testing.
 		must(t, unix.Mount("", other, "", unix.MS_REMOUNT|unix.MS_BIND, ""))
 		err := os.WriteFile(filepath.Join(other, "file"), nil, 0o644)
 		if errors.Is(err, unix.EROFS) != (mode == grant.ReadOnly) {
-			t.Errorf("%s: writing says %v", mode, err)
+			t.Errorf("%s: writing returns %v", mode, err)
 		}
 		must(t, unix.Unmount(other, 0))
 	}

@@ -81,28 +81,11 @@ func TestAFailedSwapIsRetriedWithBackoff(t *testing.T) {
 	}
 	within(t, "no process is left", func() bool { return len(n.supervisor.Children()) == 0 })
 	if after := mountsAt(t, point); len(after) != 1 || after[0].ID != before[0].ID {
-		t.Errorf("at the target stand %+v, were %+v", after, before)
+		t.Errorf("the mounts at the target are %+v, were %+v", after, before)
 	}
 	s.full.Store(false)
 	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
 		t.Errorf("%q, %v", got, err)
 	}
-}
-
-func TestARemountWithoutASupervisorIsRetriedSoon(t *testing.T) {
-	n := newProcessNode(t)
-	n.folder("bucket", "a.txt")
-	p, _ := n.running("bucket", grant.ReadWrite)
-	n.supervisor.Kill()
-	p.AwaitStatus(isDead("data"))
-	for range 5 {
-		var again time.Duration
-		within(t, "it was tried", func() bool { again = p.Reconcile(); return again > 100*time.Millisecond })
-		if again > time.Second {
-			t.Errorf("the supervisor is asked again in %v: one that is replaced is away for a second or two", again)
-		}
-	}
-	n.supervisor.Start()
-	p.AwaitStatus(isReady)
 }

@@ -33,7 +33,7 @@ import (
 // folder.
 const folderEnv = "AGENT_TEST_FOLDER"
 
-// silentName is a file in whose folder a filesystem starts and answers nothing.
+// silentName is a file in whose folder a filesystem starts and never responds.
 const silentName = ".silent"
 
 // runFolder serves a folder on descriptor 3, as a filesystem's process does.
@@ -81,7 +81,7 @@ func runFolder(dir string) error {
 // everything.
 const unstorableName = ".unstorable"
 
-// downName is a file in whose folder a filesystem answers, and its server does not.
+// downName is a file in whose folder a filesystem responds, and its server does not.
 const downName = ".down"
 
 // shown is the root of a folder that is served.
@@ -110,15 +110,15 @@ type folders struct {
 	root string
 	// mu guards what follows: processes are started beside the passes.
 	mu sync.Mutex
-	// tell has what the runner was given, by token.
-	tell map[string]func(error)
-	ends int
+	// reports holds the runner's callbacks, by token.
+	reports map[string]func(error)
+	ends    int
 }
 
-func (f *folders) tells(token string, tell func(error)) {
+func (f *folders) register(token string, report func(error)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.tell[token] = tell
+	f.reports[token] = report
 }
 
 func (f *folders) end() {
@@ -134,22 +134,22 @@ func (f *folders) ended() int {
 	return f.ends
 }
 
-func (f *folders) Prepare(_ context.Context, m plan.Mount, _ delivery.Credential, at delivery.RunEnvironment, tell func(error)) (*delivery.ProcessSpec, error) {
+func (f *folders) Prepare(_ context.Context, m plan.Mount, _ delivery.Credential, at delivery.RunEnvironment, report func(error)) (*delivery.ProcessSpec, error) {
 	if m.Source() == "unprepared" {
 		return nil, &secret.RefusedError{Reason: "the Secret has no key"}
 	}
 	if at.CacheDir == "" {
 		return nil, errors.New("there is no cache")
 	}
-	f.tells(m.Target(), tell)
+	f.register(m.Target(), report)
 	return &delivery.ProcessSpec{
 		Name: "test", Executable: "/proc/self/exe", Args: []string{"folder"}, Env: []string{folderEnv + "=" + filepath.Join(f.root, m.Source())},
 		ResumeData: []byte(m.Target()), Cleanup: f.end,
 	}, nil
 }
 
-func (f *folders) Resume(_ context.Context, note []byte, _ secret.Ref, _ delivery.RunEnvironment, tell func(error)) (func(), error) {
-	f.tells(string(note), tell)
+func (f *folders) Resume(_ context.Context, note []byte, _ secret.Ref, _ delivery.RunEnvironment, report func(error)) (func(), error) {
+	f.register(string(note), report)
 	return f.end, nil
 }
 
@@ -170,7 +170,7 @@ func newProcessNode(t testing.TB) *processNode {
 	root := t.TempDir()
 	must(t, os.Chmod(filepath.Dir(root), 0o755))
 	must(t, os.Chmod(root, 0o755))
-	n := &processNode{supervisor: supervisortest.Start(t), folders: &folders{root: root, tell: map[string]func(error){}}}
+	n := &processNode{supervisor: supervisortest.Start(t), folders: &folders{root: root, reports: map[string]func(error){}}}
 	n.Node = agenttest.NewNode(t)
 	n.Policy.EnabledKinds[grant.KindCloudStorage] = true
 	n.Supervisor = n.supervisor.Client()
@@ -215,7 +215,7 @@ func withinTime(t testing.TB, bound time.Duration, what string, holds func() boo
 }
 
 // pause stops a process, and returns when none of its threads runs any more: the one
-// that takes the signal tells the others, which answer until then.
+// that takes the signal notifies the others, which respond until then.
 func pause(t testing.TB, pid int) {
 	t.Helper()
 	must(t, unix.Kill(pid, unix.SIGSTOP))
@@ -230,12 +230,12 @@ func pause(t testing.TB, pid int) {
 	})
 }
 
-// calls is how many calls into the filesystem at a mount point have no answer yet.
+// calls is how many calls into the filesystem at a mount point have no status yet.
 func calls(t testing.TB, point string) int {
 	t.Helper()
 	ms := mountsAt(t, point)
 	if len(ms) != 1 {
-		t.Fatalf("at %s stand %+v", point, ms)
+		t.Fatalf("the mounts at %s are %+v", point, ms)
 	}
 	dir := t.TempDir()
 	must(t, unix.Mount("none", dir, "fusectl", 0, ""))
@@ -247,7 +247,7 @@ func calls(t testing.TB, point string) int {
 	return n
 }
 
-// waits reads a folder whose filesystem does not answer, and returns when the call
+// waits reads a folder whose filesystem does not respond, and returns when the call
 // waits. What it ends with comes through the channel.
 func waits(t testing.TB, point string, read func() error) <-chan error {
 	t.Helper()
@@ -258,11 +258,11 @@ func waits(t testing.TB, point string, read func() error) <-chan error {
 	return ended
 }
 
-// neverEmpty reads a folder over and over until it is told to end. Each time there is
+// neverEmpty reads a folder over and over until it is stopped. Each time there is
 // an error, or what is in the folder.
 func neverEmpty(t testing.TB, what string, read func() ([]string, error)) (end func()) {
 	t.Helper()
-	told, ended := make(chan struct{}), make(chan struct{})
+	reported, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
 		for {
@@ -271,14 +271,14 @@ func neverEmpty(t testing.TB, what string, read func() ([]string, error)) (end f
 				return
 			}
 			select {
-			case <-told:
+			case <-reported:
 				return
 			default:
 			}
 		}
 	}()
 	end = sync.OnceFunc(func() {
-		close(told)
+		close(reported)
 		<-ended
 	})
 	t.Cleanup(end)

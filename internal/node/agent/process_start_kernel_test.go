@@ -82,7 +82,7 @@ func gatedNode(t *testing.T) (*processNode, *gated) {
 	return n, g
 }
 
-// No pass waits for a process: with one worker, whoever asks for nothing of that kind is
+// No reconcile waits for a process: with one worker, a Pod without such a grant is
 // served while any number of others wait for theirs.
 func TestPodsThatWaitForTheirProcessesBlockNoOtherPod(t *testing.T) {
 	n, g := gatedNode(t)
@@ -99,7 +99,7 @@ func TestPodsThatWaitForTheirProcessesBlockNoOtherPod(t *testing.T) {
 	q.Grant(home("h/q", "ada"))
 	q.Reconcile()
 	if st := q.Status(); st == nil || st.State != grant.StateReady {
-		t.Errorf("another Pod's answer is %+v", st)
+		t.Errorf("another Pod's status is %+v", st)
 	}
 	within(t, "all of them wait", func() bool { return g.count() == len(pods) })
 	for _, p := range pods {
@@ -107,7 +107,7 @@ func TestPodsThatWaitForTheirProcessesBlockNoOtherPod(t *testing.T) {
 			p.Reconcile()
 		}
 		if st := p.Status(); st != nil {
-			t.Errorf("there is an answer already: %+v", st)
+			t.Errorf("there is a status already: %+v", st)
 		}
 		absent(t, filepath.Join(treeOf(n.Node, p), "data"))
 	}
@@ -219,7 +219,7 @@ func TestARemountBlocksNoOtherMount(t *testing.T) {
 	within(t, "one is on its way", func() bool { p.Reconcile(); return g.count() == 1 })
 	for range 3 {
 		if again := p.Reconcile(); again != 0 {
-			t.Errorf("a pass is asked for in %v: it is told when there is news", again)
+			t.Errorf("it is requeued in %v, although the job enqueues it", again)
 		}
 	}
 	if got := g.count(); got != 1 {
@@ -230,10 +230,10 @@ func TestARemountBlocksNoOtherMount(t *testing.T) {
 	p.Reconcile()
 	st := p.Status()
 	if st == nil || st.Failed["data"] != grant.CodeMountDead || len(st.Mounted) != 2 {
-		t.Errorf("the answer is %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	if after := mountsAt(t, filepath.Join(treeOf(n.Node, p), "data")); len(after) != 1 || after[0].ID != before[0].ID {
-		t.Errorf("at the target stand %+v, were %+v", after, before)
+		t.Errorf("the mounts at the target are %+v, were %+v", after, before)
 	}
 	g.open()
 	p.AwaitStatus(isReady)

@@ -14,11 +14,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// observed holds what a histogram of the agent was told against what is wanted.
+// observed checks the samples of one of the agent's histograms.
 func observed(t *testing.T, n *agenttest.Node, name string, count uint64, sum time.Duration) {
 	t.Helper()
 	if c, s := n.Observed(name); c != count || s != sum.Seconds() {
-		t.Errorf("%s was told %d values of %gs in all, want %d of %gs", name, c, s, count, sum.Seconds())
+		t.Errorf("%s has %d values of %gs in all, want %d of %gs", name, c, s, count, sum.Seconds())
 	}
 }
 
@@ -39,28 +39,28 @@ func TestTheTimeToReadyCountsFromTheRequest(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	observed(t, n, "ready_seconds", 1, 3*time.Second)
 
-	// An hour later somebody writes the same set again.
+	// An hour later a writer writes the same set again.
 	clock.Step(time.Hour)
 	p.Grant(set...)
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	observed(t, n, "ready_seconds", 2, 3*time.Second)
 
-	// Another hour later its storage dies, and comes back: nobody has asked.
+	// Another hour later its storage dies, and comes back: that is no new request.
 	s.hang()
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
 	clock.Step(time.Hour)
-	s.answer()
+	s.resume()
 	eventually(t, "the storage is back", nil, func() bool { return n.Budget.Abandoned() == 0 })
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	observed(t, n, "ready_seconds", 2, 3*time.Second)
 
-	// Of what it finds answered, another agent does not know since when it was asked.
+	// A new agent does not know when a request that has a status began.
 	s.hang()
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
-	s.answer()
+	s.resume()
 	eventually(t, "the storage is back", nil, func() bool { return n.Budget.Abandoned() == 0 })
 	n.Restart()
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
@@ -81,11 +81,11 @@ func TestAStatusThatTheWatchHasNotDeliveredStartsNoNewRequest(t *testing.T) {
 	p.Reconcile()
 	clock.Step(time.Minute)
 	p.MustReport(grant.StateFailed, []string{}, codes(grant.WholeSet, "NOT_READY"))
-	answered, _ := n.API.Pod(p.UID)
+	reported, _ := n.API.Pod(p.UID)
 	clock.Step(time.Minute)
 	n.API.SetCached(asked)
 	p.Reconcile()
-	n.API.Put(answered)
+	n.API.Put(reported)
 	p.Start(simnode.ContainerOptions{})
 	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 	observed(t, n, "ready_seconds", 1, 2*time.Minute)
@@ -104,7 +104,7 @@ func TestARewrittenSetGetsTheFullTimeout(t *testing.T) {
 	p.Grant(home("h/u2", "u2"))
 	p.Reconcile()
 	if st := p.Status(); st != nil {
-		t.Errorf("it is answered at once: %+v", st)
+		t.Errorf("there is a status at once: %+v", st)
 	}
 	clock.Step(time.Minute)
 	p.Reconcile()
@@ -113,7 +113,7 @@ func TestARewrittenSetGetsTheFullTimeout(t *testing.T) {
 	p.Grant(home("h/u2", "u2"))
 	p.Reconcile()
 	if st := p.Status(); st != nil {
-		t.Errorf("written again, it is answered at once: %+v", st)
+		t.Errorf("written again, there is a status at once: %+v", st)
 	}
 }
 

@@ -39,7 +39,7 @@ func TestADeadMountIsReplacedWhenItsStorageIsBack(t *testing.T) {
 			} else {
 				must(t, n.Agent.Resync(t.Context()))
 			}
-			// What the storage does not have any more is not taken away for nothing.
+			// What the storage does not have any more stays mounted.
 			p.MustReport(grant.StateDegraded, []string{"gone", "u1", "u2"}, codes("gone", "MOUNT_DEAD"))
 			if text, err := p.Ctr.ReadFile(in + "u1/f"); err != nil || string(text) != "again" {
 				t.Errorf("in the sandbox: %q, %v", text, err)

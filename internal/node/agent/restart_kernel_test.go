@@ -78,7 +78,7 @@ func TestTenRestartsTouchNoneOfThirtyTwoMounts(t *testing.T) {
 		t.Errorf("the agent has %d mounts, before %d; the container has %d, before %d", a, agentBefore, c, containerBefore)
 	}
 	if n.API.StatusWrites() != 1 {
-		t.Errorf("%d answers", n.API.StatusWrites())
+		t.Errorf("%d status writes", n.API.StatusWrites())
 	}
 	must(t, p.Ctr.Drop(h))
 }
@@ -150,7 +150,7 @@ func TestARestartedAgentRepairsItsMounts(t *testing.T) {
 			b = []byte(strings.Replace(string(b), `"version":1`, `"version":9`, 1))
 			must(t, os.WriteFile(journalOf(n, p), b, 0o600))
 		}, nil},
-		"the node has booted again, says the boot id": {func(_ *testing.T, n *agenttest.Node, _ *agenttest.Pod) {
+		"the boot ID has changed": {func(_ *testing.T, n *agenttest.Node, _ *agenttest.Pod) {
 			n.BootID = "boot-2"
 		}, nil},
 		"it was killed after it wrote what it would grant": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
@@ -251,7 +251,7 @@ func TestATreeWhosePodIsGoneIsReleasedWithoutAJournal(t *testing.T) {
 	n.API.Delete(p.UID)
 	n.Restart()
 	if !n.API.TakeQueued(p.UID) {
-		t.Fatal("nobody asks for a pass over it")
+		t.Fatal("it is not enqueued")
 	}
 	p.Reconcile()
 	clean(t, n, p)
@@ -338,7 +338,7 @@ func TestAPublicationThatIsNotAReadOnlySlaveIsReplaced(t *testing.T) {
 	}
 }
 
-// The node has booted: nothing stands, kubelet makes the volume anew, and the
+// The node has booted: nothing is mounted, kubelet makes the volume again, and the
 // journal is another boot's.
 func TestAfterARebootMountsAreRecreatedOnceKubeletHasRestartedThePod(t *testing.T) {
 	t.Parallel()

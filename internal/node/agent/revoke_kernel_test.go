@@ -19,7 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// revokeTimeout tells a pass that ends from one that waits for the tenant. On a busy
+// revokeTimeout distinguishes a reconcile that ends from one that waits for the tenant. On a busy
 // machine each of its two looks through the processes may take its whole 5 s.
 const revokeTimeout = 30 * time.Second
 
@@ -45,7 +45,7 @@ func mustBeQuick(t testing.TB, p *agenttest.Pod) {
 	}
 }
 
-// mustHold revokes u1 while somebody has it, then has it let go.
+// mustHold revokes u1 while a process uses it, then has it let go.
 func mustHold(t *testing.T, n *agenttest.Node, p *agenttest.Pod, letGo func()) {
 	t.Helper()
 	p.Grant(home("h/u2", "u2"))
@@ -53,7 +53,7 @@ func mustHold(t *testing.T, n *agenttest.Node, p *agenttest.Pod, letGo func()) {
 	for range 2 { // seen again, it is still held
 		st := p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 		if !strings.Contains(st.Messages["u1"], "process ") {
-			t.Errorf("the message names nobody: %q", st.Messages["u1"])
+			t.Errorf("the message names no process: %q", st.Messages["u1"])
 		}
 		if n.Metric("held") != 1 || n.Metric("leaked")+n.Metric("leaked_total") != 0 || n.Metric("revoked_total") != 0 {
 			t.Errorf("held %v, ever leaked %v, revoked %v", n.Metric("held"), n.Metric("leaked_total"), n.Metric("revoked_total"))
@@ -102,7 +102,7 @@ func TestARevokedGrantThatIsMappedIsHeldUntilItIsUnmapped(t *testing.T) {
 }
 
 // No unmount arrives in such a namespace. With the folder in the tree that the
-// mount stands on, the kernel takes it from there all the same.
+// mount is on, the kernel takes it from there all the same.
 func TestARevokedGrantIsUnmountedInATenantsNamespace(t *testing.T) {
 	t.Parallel()
 	_, p := granted(t)
@@ -114,7 +114,7 @@ func TestARevokedGrantIsUnmountedInATenantsNamespace(t *testing.T) {
 		t.Errorf("the pin reads %q, %v", b, err)
 	}
 	if b, err := p.Ctr.PinRead(in + "u2/f"); err != nil {
-		t.Errorf("the pin reads %q, %v from the grant that stands", b, err)
+		t.Errorf("the pin reads %q, %v from the remaining grant", b, err)
 	}
 }
 
@@ -186,7 +186,7 @@ func TestARevokedGrantBoundOverAnotherGrantIsHeldUntilThatIsUnmounted(t *testing
 }
 
 // The kernel takes a tenant's mounts in and over a grant away with the folder
-// that they stand on.
+// that they are mounted on.
 func TestAGrantWithMountsOfTheTenantsInsideAndOverItIsRevoked(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
@@ -233,10 +233,10 @@ func TestAShellInTheVolumeItselfKeepsNoGrant(t *testing.T) {
 	p.Annotate(nil)
 	mustBeQuick(t, p)
 	if st := p.Status(); st != nil || n.Metric("leaked_total")+n.Metric("held") != 0 {
-		t.Errorf("answered %+v, leaked %v", st, n.Metric("leaked_total"))
+		t.Errorf("the status is %+v, leaked %v", st, n.Metric("leaked_total"))
 	}
 	if released := n.Metric("released_total"); released != 0 {
-		t.Errorf("%v released, and the tree stands", released)
+		t.Errorf("%v released, and the tree is mounted", released)
 	}
 	// It serves again from there.
 	p.Grant(home("h/u1", "u1"))
@@ -351,7 +351,7 @@ func TestAMountedGrantIsNotACopyOfAnotherWithTheSameSource(t *testing.T) {
 	p.MustHaveStatus(grant.StateReady, []string{"c"}, nil)
 }
 
-// umount says busy to a mount with another one beneath it, always. That is no
+// umount returns EBUSY for a mount with another one beneath it, always. That is no
 // reason to call it held.
 func TestARecursiveGrantIsRevokedAlthoughUmountCallsItBusy(t *testing.T) {
 	t.Parallel()
@@ -412,7 +412,7 @@ func TestADirectoryRenamedOrDeletedWhileMountedIsVerifiedAdoptedAndRevoked(t *te
 			n.Restart()
 			for range 2 {
 				if name == "deleted" {
-					// It stands, and nothing can be done in it any more.
+					// It stays mounted, and nothing can be done in it any more.
 					st := p.MustReport(grant.StateDegraded, want, codes("u1", "MOUNT_DEAD"))
 					if !strings.Contains(st.Messages["u1"], "deleted") {
 						t.Errorf("the message is %q", st.Messages["u1"])
@@ -423,13 +423,13 @@ func TestADirectoryRenamedOrDeletedWhileMountedIsVerifiedAdoptedAndRevoked(t *te
 				must(t, n.Agent.Resync(t.Context()))
 			}
 			if now := seenBy(t, p.Ctr)["u1"]; len(now) != 1 || now[0].ID != before[0].ID {
-				t.Errorf("mounted anew: %+v, was %+v", now, before)
+				t.Errorf("mounted again: %+v, was %+v", now, before)
 			}
 			// Revoked, and its holder found.
 			p.Grant()
 			mustBeQuick(t, p)
 			if st := p.Status(); st.Failed["u1"] != grant.CodeHeld {
-				t.Errorf("answered %+v", st)
+				t.Errorf("the status is %+v", st)
 			}
 			must(t, p.Ctr.Chdir("/"))
 			p.MustReport(grant.StateReady, nil, nil)
@@ -460,7 +460,7 @@ func TestManyHeldGrantsAreRevokedWithinOneTimeout(t *testing.T) {
 	mustBeQuick(t, p)
 	st := p.Status()
 	if len(st.Failed) != 16 || len(st.Mounted) != 0 || n.Metric("held") != 16 {
-		t.Errorf("answered %+v, held %v", st, n.Metric("held"))
+		t.Errorf("the status is %+v, held %v", st, n.Metric("held"))
 	}
 	if _, err := os.Stat(filepath.Join(treeOf(n, p), "t0")); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("a folder is left in the tree: %v", err)

@@ -50,7 +50,7 @@ func (d *crash) at(op string, do func() error) error {
 	return err
 }
 
-// strikes tells whether the agent is dead. Between the begin and the end of an
+// strikes reports whether the agent is dead. Between the begin and the end of an
 // operation only that operation's own death strikes.
 func (d *crash) strikes(when, op string) bool {
 	d.mu.Lock()

@@ -23,7 +23,7 @@ import (
 
 const codePrefix = "NODE_MOUNT_GATEWAY_"
 
-// formatReconcile says what a pass did and when there is to be another.
+// formatReconcile describes what a reconcile did and when the next is due.
 func (w *world) formatReconcile(again time.Duration, err error) []string {
 	lines := w.formatChanges()
 	switch {
@@ -37,7 +37,7 @@ func (w *world) formatReconcile(again time.Duration, err error) []string {
 	return append(lines, "done")
 }
 
-// formatChanges says what the agent has mounted, unmounted and answered since.
+// formatChanges describes the agent's mounts, unmounts and status writes since the last call.
 func (w *world) formatChanges() []string {
 	lines := w.formatMountCalls()
 	for _, uid := range w.api.take() {
@@ -48,7 +48,7 @@ func (w *world) formatChanges() []string {
 
 // formatMountCalls lists what the mount table was asked. The grants of a pass are made
 // in parallel, so between two steps that have an order they are sorted by target.
-// An unmount that is tried again and again is told once.
+// An unmount that is tried again and again is printed once.
 func (w *world) formatMountCalls() []string {
 	all := w.table.Log()
 	lines := slices.Clone(all[w.printed:])
@@ -64,17 +64,17 @@ func (w *world) formatMountCalls() []string {
 		slices.SortStableFunc(lines[begin:end], func(a, b string) int { return cmp.Compare(grantOf(a), grantOf(b)) })
 		begin = end + 1
 	}
-	var told []string
+	var reported []string
 	for i, l := range lines {
 		switch {
 		case i > 0 && l == lines[i-1]:
 		case i+1 < len(lines) && l == lines[i+1]:
-			told = append(told, l+", repeatedly")
+			reported = append(reported, l+", repeatedly")
 		default:
-			told = append(told, l)
+			reported = append(reported, l)
 		}
 	}
-	return told
+	return reported
 }
 
 // grantOf is the grant that a line of the log is about, "" where it is about a
@@ -91,7 +91,7 @@ func grantOf(line string) string {
 	return at
 }
 
-// formatStatus says what the Pod's answer is.
+// formatStatus describes the Pod's status.
 func (w *world) formatStatus(uid string) []string {
 	st := w.api.Status(w.t, uid)
 	if st == nil {
@@ -119,7 +119,7 @@ func (w *world) formatStatus(uid string) []string {
 }
 
 // formatMessage leaves out which process could not be looked into, and why: that is
-// the finder's to say.
+// the finder's to decide.
 func (w *world) formatMessage(m string) string {
 	doubt := procs.ErrIncomplete.Error()
 	if before, _, ok := strings.Cut(m, doubt); ok {
@@ -138,14 +138,14 @@ func (w *world) formatMounts() []string {
 		}
 		lines = append(lines, w.paths(m.Point)+" "+w.formatMount(m, mounts))
 	}
-	// By place; what stands on one place stays in its order, the topmost last.
+	// By place; mounts at one place keep their order, the topmost last.
 	slices.SortStableFunc(lines, func(a, b string) int {
 		return cmp.Compare(strings.Fields(a)[0], strings.Fields(b)[0])
 	})
 	return orNothing(lines)
 }
 
-// formatMount says what is mounted: a folder of which filesystem, with which flags.
+// formatMount describes what is mounted: a folder of which filesystem, with which flags.
 func (w *world) formatMount(m mnt.Mount, mounts []mnt.Mount) string {
 	what := m.FSType
 	for _, first := range mounts { // a filesystem is called by where it was mounted first

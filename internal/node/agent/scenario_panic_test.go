@@ -30,7 +30,7 @@ type buggy struct {
 func (b buggy) at(call, place string) {
 	if call == b.call && !b.fixed.Load() && filepath.Base(place) == "bad" {
 		b.hit.Add(1)
-		panic("a nil pointer, say, at " + place)
+		panic("a bug at " + place)
 	}
 }
 
@@ -73,7 +73,7 @@ func (w *world) runFor(d time.Duration) {
 	w.t.Helper()
 	for end := w.clock.Now().Add(d); w.clock.Now().Before(end); w.clock.Step(time.Second) {
 		for uid := range w.pods {
-			_, _ = w.reconcile(uid) // what it could not do is seen in the answer
+			_, _ = w.reconcile(uid) // what it could not do is seen in the status
 		}
 	}
 }
@@ -82,7 +82,7 @@ func (w *world) statusOf(uid string) grant.Status {
 	w.t.Helper()
 	p, _ := w.api.Pod(uid)
 	if p.Ready == nil {
-		w.t.Fatalf("%s has no answer", uid)
+		w.t.Fatalf("%s has no status", uid)
 	}
 	st, err := grant.DecodeStatus(*p.Ready)
 	must(w.t, err)
@@ -102,7 +102,7 @@ func files(targets ...string) *string {
 }
 
 // A bug in the code that serves one grant would end the process with all its
-// goroutines, again and again: nobody else on the node would be served.
+// goroutines, again and again: no other Pod on the node would be served.
 func TestAPanicInOneGrantFailsOnlyThatGrant(t *testing.T) {
 	for _, call := range []string{"bind", "unmount", "look"} {
 		t.Run(call, func(t *testing.T) {

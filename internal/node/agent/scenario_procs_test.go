@@ -19,7 +19,7 @@ type fakeProcesses struct {
 	mu      sync.Mutex
 	actors  []*fakeProcess
 	lastPID int
-	// blind: the processes are found, but nobody may look into them. lost: they are
+	// blind: the processes are found, but cannot be inspected. lost: they are
 	// not even found.
 	blind, lost bool
 	changed     chan struct{} // closed when a process ends, or can be seen again
@@ -43,7 +43,7 @@ type openFile struct {
 	release func()
 }
 
-// sees tells whether the process has a mount at target.
+// sees reports whether the process has a mount at target.
 func sees(a *fakeProcess, target string) bool {
 	return slices.ContainsFunc(a.view.Mounts(), func(m mnt.Mount) bool {
 		return m.Point == path.Join(mnttest.MountPath, target)
@@ -127,7 +127,7 @@ func (c *fakeProcesses) setBlind(blind, lost bool) {
 	c.signal()
 }
 
-// doubt is what the real finder answers beside what it could read. c.mu is held.
+// doubt is what the real finder returns beside what it could read. c.mu is held.
 func (c *fakeProcesses) doubt() error {
 	if c.blind || c.lost {
 		return fmt.Errorf("%w: permission denied", procs.ErrIncomplete)

@@ -56,7 +56,7 @@ func TestScenariosMatchTheirFiles(t *testing.T) {
 	}
 }
 
-// args are what stands on a command's line, and below it.
+// args are the words on a command's line, and below it.
 type args struct {
 	t *testing.T
 	d *datadriven.TestData
@@ -74,7 +74,7 @@ func (a args) word(n int) string {
 // uid is the Pod that the command is about.
 func (a args) uid() string { return a.word(0) }
 
-// has tells whether a flag is given.
+// has reports whether a flag is given.
 func (a args) has(flag string) bool { return a.d.HasArg(flag) }
 
 // value is that of key=value, "" where there is none.
@@ -138,7 +138,7 @@ type command struct {
 	run  func(w *world, a args) []string
 }
 
-// commands is what a story can tell.
+// commands are the steps that a scenario can have.
 func commands() []command {
 	return slices.Concat(podCommands(), containerCommands(), nodeCommands(), agentCommands(), queries())
 }
@@ -212,7 +212,7 @@ func podCommands() []command {
 	}
 }
 
-// annotate writes a grant, and removes the old answer in the same step, as
+// annotate writes a grant, and removes the old status in the same step, as
 // writers do.
 func (w *world) annotate(uid string, text *string) {
 	w.change(uid, func(p *plan.Pod) { p.Grant, p.Ready = text, nil })
@@ -251,7 +251,7 @@ func (w *world) actor(uid string) *fakeProcess {
 	return x
 }
 
-// await waits until somebody has asked for a pass over the Pod.
+// await waits until the Pod is enqueued.
 func (w *world) await(uid string) {
 	w.t.Helper()
 	for {
@@ -263,7 +263,7 @@ func (w *world) await(uid string) {
 		select {
 		case <-asked:
 		case <-time.After(testTimeout):
-			w.t.Fatalf("nobody asks for a pass over %s", uid)
+			w.t.Fatalf("%s is not enqueued", uid)
 		}
 	}
 }
@@ -376,14 +376,14 @@ func agentCommands() []command {
 // maxReconciles in one run are an agent that never rests.
 const maxReconciles = 5000
 
-// run lets time pass, and the agent work as its queue tells it to. It tells every
+// run lets time pass, and the agent work through its queue. It prints every
 // pass in which something happened.
 func (w *world) run(d time.Duration, resyncing bool) []string {
 	w.t.Helper()
 	var lines []string
-	begin, answers, passes := w.clock.Now(), w.api.StatusWrites(), 0
+	begin, writes, passes := w.clock.Now(), w.api.StatusWrites(), 0
 	end, sweep := begin.Add(d), begin.Add(agent.ResyncInterval)
-	tell := func(news []string) {
+	record := func(news []string) {
 		for _, l := range news {
 			lines = append(lines, fmt.Sprintf("+%v %s", w.clock.Since(begin).Round(time.Millisecond), l))
 		}
@@ -393,22 +393,22 @@ func (w *world) run(d time.Duration, resyncing bool) []string {
 		if resyncing && !sweep.After(end) && (!ok || at.After(sweep)) {
 			w.clock.SetTime(sweep)
 			w.resync()
-			tell(w.formatChanges())
+			record(w.formatChanges())
 			sweep = sweep.Add(agent.ResyncInterval)
 			continue
 		}
 		if !ok || at.After(end) {
 			w.clock.SetTime(end)
-			return append(lines, fmt.Sprintf("%d reconciles, %d status writes", passes, w.api.StatusWrites()-answers))
+			return append(lines, fmt.Sprintf("%d reconciles, %d status writes", passes, w.api.StatusWrites()-writes))
 		}
 		if at.After(w.clock.Now()) {
 			w.clock.SetTime(at)
 		}
 		_, err := w.reconcile(uid)
 		passes++
-		tell(w.formatChanges())
+		record(w.formatChanges())
 		if err != nil {
-			tell([]string{"error: " + w.paths(err.Error())})
+			record([]string{"error: " + w.paths(err.Error())})
 		}
 	}
 	w.t.Fatalf("%d passes in %s: the agent never rests\n%s", passes, d, strings.Join(lines, "\n"))

@@ -53,7 +53,7 @@ type world struct {
 	death   *crash
 	metrics *telemetry.Recorder
 
-	printed int // lines of the table's log that the story has told
+	printed int // lines of the table's log that the story has reported
 }
 
 func newWorld(t testing.TB) *world {
@@ -105,18 +105,18 @@ func (w *world) empty(dir string) {
 	}
 }
 
-// moved is told of every mount and unmount in a tree, and does to the folders what
+// moved is called for every mount and unmount in a tree, and does to the folders what
 // the kernel would: a tree that is gone takes its folders with it, and a folder on
 // which something is mounted cannot be removed. Here it is a file in it that keeps
-// it from being removed: ENOTEMPTY where the kernel says EBUSY.
+// it from being removed: ENOTEMPTY where the kernel returns EBUSY.
 func (w *world) moved(place string) {
-	stands := slices.ContainsFunc(w.table.Mounts(), func(m mnt.Mount) bool { return m.Point == place })
+	isMounted := slices.ContainsFunc(w.table.Mounts(), func(m mnt.Mount) bool { return m.Point == place })
 	mark := filepath.Join(place, ".mounted")
 	switch pods := filepath.Join(w.root, "pods"); {
-	case filepath.Dir(place) == pods && !stands:
+	case filepath.Dir(place) == pods && !isMounted:
 		w.empty(place)
 	case filepath.Dir(filepath.Dir(place)) != pods:
-	case stands:
+	case isMounted:
 		w.must(os.WriteFile(mark, nil, 0o600))
 	default:
 		w.must(os.RemoveAll(mark))
@@ -162,7 +162,7 @@ func (w *world) startAgent() {
 	}
 }
 
-// stopAgent ends the agent. Every mount is left standing.
+// stopAgent ends the agent. Every mount stays.
 func (w *world) stopAgent() {
 	if w.agent != nil {
 		w.stop()
@@ -188,7 +188,7 @@ func (w *world) newPod(uid, name string) {
 	w.queue.event(uid)
 }
 
-// change edits a Pod in the API, and the watch tells.
+// change edits a Pod in the API, and the watch delivers that.
 func (w *world) change(uid string, edit func(p *plan.Pod)) {
 	w.t.Helper()
 	if _, ok, err := w.api.LivePod(w.t.Context(), plan.Ref{UID: uid}); err == nil && !ok {
@@ -215,7 +215,7 @@ func (w *world) makeVolume(uid string) {
 	w.table.MountTmpfs(w.volume(uid))
 }
 
-// start starts a container of the Pod, and the API tells its id. use is which of
+// start starts a container of the Pod, and the API reports its ID. use is which of
 // the Pod's containers it is.
 func (w *world) start(uid, name string, use int, isolated bool) {
 	view := w.table.Container
@@ -253,7 +253,7 @@ func (w *world) resync() {
 
 // queue decides when there is a pass, as the agent's controller does: at once
 // after an event, after the pause that a pass asked for, and with a backoff after
-// an error. An event takes nothing away from a pause.
+// an error. An event does not shorten a backoff.
 type queue struct {
 	mu     sync.Mutex
 	now    func() time.Time
@@ -319,14 +319,14 @@ func (q *queue) next() (uid string, at time.Time, ok bool) {
 	return uid, at, ok
 }
 
-// scenarioAPI is the API with an ear: it remembers the answers, and tells the queue
+// scenarioAPI wraps the API: it records the statuses, and notifies the queue
 // of them, as the watch does.
 type scenarioAPI struct {
 	*agenttest.API
 	w  *world
 	mu sync.Mutex
-	// wrote are the Pods whose answer was written or removed since the story last
-	// told it.
+	// wrote are the Pods whose status was written or removed since the story last
+	// printed it.
 	wrote     []string
 	resyncing atomic.Bool
 }
@@ -346,15 +346,15 @@ func (a *scenarioAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *stri
 	})
 }
 
-// checkStatus holds every answer against the truth, in every story: what it calls mounted
-// stands, once, and a Pod that is called ready sees it.
+// checkStatus holds every status against the truth, in every story: what it calls mounted
+// is mounted, once, and a Pod that is called ready sees it.
 func (a *scenarioAPI) checkStatus(pod plan.Pod, ready *string) {
 	if ready == nil {
 		return
 	}
 	st, err := grant.DecodeStatus(*ready)
 	if err != nil {
-		a.w.t.Errorf("the answer cannot be read: %v", err)
+		a.w.t.Errorf("the status cannot be read: %v", err)
 	}
 	times := map[string]int{}
 	for _, m := range a.w.table.Mounts() {
@@ -362,10 +362,10 @@ func (a *scenarioAPI) checkStatus(pod plan.Pod, ready *string) {
 	}
 	for _, target := range st.Mounted {
 		if n := times[filepath.Join(a.w.tree(pod.UID), target)]; n != 1 {
-			a.w.t.Errorf("%s is answered as mounted and is %d times", target, n)
+			a.w.t.Errorf("%s is reported as mounted and is %d times", target, n)
 		}
 		if x, ok := a.w.processes.find(pod.UID, ""); ok && st.State == grant.StateReady && !sees(x, target) {
-			a.w.t.Errorf("%s is answered as ready and %s does not see it", target, x.name)
+			a.w.t.Errorf("%s is reported as ready and %s does not see it", target, x.name)
 		}
 	}
 }

@@ -82,12 +82,12 @@ func TestASecretIsCheckedBeforeMountingAndItsValueIsShownNowhere(t *testing.T) {
 	p.Grant(withSecret(home("h/mine", "mine"), "mine"), withSecret(home("h/theirs", "theirs"), "theirs"), withSecret(home("h/none", "none"), "none"))
 	st := p.MustReport(grant.StateDegraded, []string{"mine"}, codes("theirs", "SECRET_REFUSED", "none", "SECRET_REFUSED"))
 	if !strings.Contains(st.Messages["theirs"], "does not belong") || !strings.Contains(st.Messages["none"], "does not exist") {
-		t.Errorf("it says %v", st.Messages)
+		t.Errorf("got %v", st.Messages)
 	}
 	for _, never := range []string{filepath.Join(n.Claim, "h/theirs"), filepath.Join(n.Claim, "h/none"), filepath.Join(treeOf(n, p), "theirs")} {
 		absent(t, never)
 	}
-	texts := map[string]string{"the answer": st.Encode()}
+	texts := map[string]string{"the status": st.Encode()}
 	api.set("", "", secret.ErrForbidden)
 	p.Grant(withSecret(home("h/mine", "mine"), "mine"), withSecret(home("h/late", "late"), "mine"))
 	st = p.MustReport(grant.StateDegraded, []string{"mine"}, codes("late", "SECRET_REFUSED"))

@@ -37,7 +37,7 @@ func TestTheStepsAreTakenInOrderAndOneBadGrantNeverCostsAGoodOne(t *testing.T) {
 		entry(`"kind":"nfs","source":"no-host","target":"nfs-source","mode":"rw"`),
 		entry(`"kind":"git","source":"file:///etc","revision":"0123456789012345678901234567890123456789","target":"git-source","mode":"ro"`),
 		entry(`"kind":"files","source":"home/../../etc","target":"dots","mode":"rw"`),
-		// 3. A kind that nobody serves, before a Secret is read or a folder made.
+		// 3. A kind that no agent serves, before a Secret is read or a folder made.
 		entry(`"kind":"nfs","source":"host:/export","target":"nfs","mode":"rw","secret":"s"`),
 		entry(`"kind":"git","source":"https://example.org/r.git","revision":"0123456789012345678901234567890123456789","target":"git","mode":"ro","secret":"s"`),
 		entry(`"kind":"cloud-storage","source":"bucket/prefix","target":"bucket","mode":"ro","secret":"s"`),
@@ -97,16 +97,16 @@ func TestADatasetThatAppearsIsMountedByItself(t *testing.T) {
 	p.MustReport(grant.StateFailed, nil, codes("late", "MOUNT_FAILED"))
 	again := p.Reconcile()
 	if again <= 0 || n.API.StatusWrites() != 1 {
-		t.Fatalf("a pass again after %s, %d answers", again, n.API.StatusWrites())
+		t.Fatalf("a pass again after %s, %d status writes", again, n.API.StatusWrites())
 	}
 	n.MakeClaimDir("datasets/late", 0o755, "f")
-	// Not yet due: an event, which every answer causes, does not hurry it.
+	// Not yet due: an event, which every status causes, does not hurry it.
 	p.MustReport(grant.StateFailed, nil, codes("late", "MOUNT_FAILED"))
 	clock.Step(again)
 	p.MustReport(grant.StateReady, []string{"late"}, nil)
 }
 
-func TestANewDirectoryBelongsToTheUserAndAnExistingOneIsUnchanged(t *testing.T) {
+func TestACreatedDirectoryBelongsToTheUserAndAnExistingOneIsUnchanged(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	dir := n.MakeClaimDir("home/users/old", 0o700, "f")
@@ -146,7 +146,7 @@ func TestTooManyMountsRefuseTheNewSetAndKeepExistingMounts(t *testing.T) {
 		t.Errorf("the sandbox sees %v", seen)
 	}
 
-	// Per node: two stand, and three is the most that a second Pod can have.
+	// Per node: two are mounted, and three is the most that a second Pod can have.
 	q := n.RunningPod("other")
 	q.Grant(home("h/1", "t1"), home("h/2", "t2"), home("h/3", "t3"))
 	q.MustReport(grant.StateReady, []string{"t1", "t2", "t3"}, nil)
@@ -160,7 +160,7 @@ func TestTooManyMountsRefuseTheNewSetAndKeepExistingMounts(t *testing.T) {
 	q.Reconcile()
 	r.MustReport(grant.StateReady, []string{"t"}, nil)
 
-	// More than a thousand entries are not even looked at; what stands stays.
+	// More than a thousand entries are not even looked at; existing mounts stay.
 	many := make([]string, grant.MaxEntries+1)
 	for i := range many {
 		many[i] = `{}`
@@ -189,12 +189,12 @@ func TestPodsThatCannotReceiveMountsAreRefusedImmediately(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	for name, shape := range map[string]func(p *plan.Pod){
-		"no volume":      func(p *plan.Pod) { p.Volume = nil },
-		"disk-backed":    func(p *plan.Pod) { p.Volume = &plan.Volume{} },
-		"sub-path":       func(p *plan.Pod) { p.VolumeMounts[0].SubPath = true },
-		"no propagation": func(p *plan.Pod) { p.VolumeMounts[0].HostToContainer = false },
-		"nobody uses it": func(p *plan.Pod) { p.VolumeMounts = nil },
-		"init only":      func(p *plan.Pod) { p.VolumeMounts[0].Init = true },
+		"no volume":            func(p *plan.Pod) { p.Volume = nil },
+		"disk-backed":          func(p *plan.Pod) { p.Volume = &plan.Volume{} },
+		"sub-path":             func(p *plan.Pod) { p.VolumeMounts[0].SubPath = true },
+		"no propagation":       func(p *plan.Pod) { p.VolumeMounts[0].HostToContainer = false },
+		"no container uses it": func(p *plan.Pod) { p.VolumeMounts = nil },
+		"init only":            func(p *plan.Pod) { p.VolumeMounts[0].Init = true },
 		"second without": func(p *plan.Pod) {
 			p.VolumeMounts = append(p.VolumeMounts, plan.VolumeMount{Container: "c", Path: "/data"})
 		},
@@ -202,7 +202,7 @@ func TestPodsThatCannotReceiveMountsAreRefusedImmediately(t *testing.T) {
 		"Kata":            func(p *plan.Pod) { p.RuntimeClass = "kata-qemu" },
 		"mirror of a Pod": func(p *plan.Pod) { p.Mirror = true },
 	} {
-		// No process and no volume is there: the answer needs neither.
+		// No process and no volume is there: the status needs neither.
 		p := n.NewPod(strings.ReplaceAll(strings.ToLower(name), " ", "-"))
 		n.API.Update(p.UID, shape)
 		p.Grant(home("h/never", "t"))
@@ -238,11 +238,11 @@ func TestOnANodeWithSELinuxOnlyARuntimeThatRelabelsIsRefused(t *testing.T) {
 	n.Restart()
 	p = n.RunningPod("labelled")
 	id := p.Ctr.ID()
-	// Before kubelet says that a container runs, its process may be the runtime's own.
+	// Before kubelet reports that a container runs, its process may be the runtime's own.
 	n.API.Update(p.UID, func(p *plan.Pod) { p.VolumeMounts[0].ContainerID = "" })
 	p.Grant(home("h/never", "t"))
 	if p.Reconcile(); p.Status() != nil {
-		t.Errorf("answered before a container runs: %+v", p.Status())
+		t.Errorf("a status before any container runs: %+v", p.Status())
 	}
 	n.API.Update(p.UID, func(p *plan.Pod) { p.VolumeMounts[0].ContainerID = id })
 	st := p.MustReport(grant.StateFailed, nil, codes("*", "POD_UNSUPPORTED"))
@@ -266,7 +266,7 @@ func TestAVolumeThatIsLateIsReportedAfterAMinuteAndNotBefore(t *testing.T) {
 			t.Fatalf("a pass again after %s", again)
 		}
 		if (p.Status() != nil) != want {
-			t.Fatalf("the answer is %v", p.Status())
+			t.Fatalf("the status is %v", p.Status())
 		}
 	}
 	look(false)
@@ -287,11 +287,11 @@ func TestAVolumeThatIsLateIsReportedAfterAMinuteAndNotBefore(t *testing.T) {
 	p.Start(simnode.ContainerOptions{})
 	p.MustReport(grant.StateReady, []string{"t"}, nil)
 	if n.API.StatusWrites() != 3 {
-		t.Errorf("%d answers", n.API.StatusWrites())
+		t.Errorf("%d status writes", n.API.StatusWrites())
 	}
 }
 
-// The medium in the spec is not believed: what is deleted recursively, through
+// The medium in the spec is not trusted: what is deleted recursively, through
 // the mounts in it, is what the disk has.
 func TestAVolumeOnDiskIsNeverPublishedOn(t *testing.T) {
 	t.Parallel()
@@ -302,7 +302,7 @@ func TestAVolumeOnDiskIsNeverPublishedOn(t *testing.T) {
 	p.Grant(home("h/1", "t"))
 	p.Reconcile()
 	if st := p.Status(); st != nil {
-		t.Errorf("answered %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	if ms := mountsAt(t, p.VolumePath()); len(ms) != 0 {
 		t.Errorf("on the volume: %+v", ms)
@@ -318,7 +318,7 @@ func TestAGrantThatTheContainerDoesNotSeeIsNotReady(t *testing.T) {
 	p.Start(simnode.ContainerOptions{Private: true})
 	p.Grant(home("h/1", "t"))
 	p.MustReport(grant.StateFailed, nil, codes("t", "MOUNT_FAILED"))
-	// The container is made anew, as it should have been.
+	// The container is made again, as it should have been.
 	must(t, p.Ctr.Stop())
 	p.Start(simnode.ContainerOptions{})
 	p.MustReport(grant.StateReady, []string{"t"}, nil)

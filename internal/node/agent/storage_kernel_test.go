@@ -107,7 +107,7 @@ func TestStorageThatHangsUnderOnePodDelaysNoOtherAndNoneOfItsOtherGrants(t *test
 				t.Errorf("the message is %q", st.Messages["u1"])
 			}
 			// Trying again costs neither time nor threads, and shows the sandbox nothing.
-			answers := n.API.StatusWrites()
+			writes := n.API.StatusWrites()
 			began := time.Now()
 			for range 50 {
 				clock.Step(30 * time.Second)
@@ -119,14 +119,14 @@ func TestStorageThatHangsUnderOnePodDelaysNoOtherAndNoneOfItsOtherGrants(t *test
 			if took := time.Since(began); took > 25*shortTimeout {
 				t.Errorf("50 tries took %s", took)
 			}
-			if lost := n.Budget.Abandoned(); lost != 1 || n.API.StatusWrites() != answers {
-				t.Errorf("%d threads lost, %d answers", lost, n.API.StatusWrites()-answers)
+			if lost := n.Budget.Abandoned(); lost != 1 || n.API.StatusWrites() != writes {
+				t.Errorf("%d threads lost, %d status writes", lost, n.API.StatusWrites()-writes)
 			}
 			absent(t, filepath.Join(treeOf(n, p), "u1"))
 			if made := binds.n.Load(); made != 2 {
 				t.Errorf("%d mounts were made, of which 2 are to be seen", made)
 			}
-			s.answer()
+			s.resume()
 			eventually(t, "the lost thread has come back", nil, func() bool { return n.Budget.Abandoned() == 0 })
 			clock.Step(30 * time.Second)
 			p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
@@ -184,7 +184,7 @@ func TestAGrantWhoseStorageHangsIsDeadUntilItRespondsAgain(t *testing.T) {
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
 	undisturbed(t, n, p, before)
-	s.answer()
+	s.resume()
 	eventually(t, "the lost thread has come back", nil, func() bool { return n.Budget.Abandoned() == 0 })
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
@@ -209,7 +209,7 @@ func TestAHungGrantIsRevokedWithinTheTimeoutAndItsStuckReaderNamed(t *testing.T)
 	p.Grant(home("h/u2", "u2"))
 	mustBeQuick(t, p)
 	p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
-	s.answer()
+	s.resume()
 	must(t, <-read)
 	must(t, user.Chdir("/"))
 	p.MustReport(grant.StateReady, []string{"u2"}, nil)
@@ -225,7 +225,7 @@ func TestADeadMountIsReportedStaysMountedAndCanBeRevoked(t *testing.T) {
 	s.die(t)
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateDegraded, []string{"all", "u1", "u2"}, codes("all", "MOUNT_DEAD", "u1", "MOUNT_DEAD"))
-	// It stands: an error says that something is wrong, an empty folder does not.
+	// It stays mounted: an error shows that something is wrong, an empty folder does not.
 	for _, target := range []string{"u1", "all"} {
 		_, err := p.Ctr.ReadDir(in + target)
 		wants(t, "reading "+target, err, unix.ENOTCONN)
@@ -248,7 +248,7 @@ func TestADeadMountIsReportedStaysMountedAndCanBeRevoked(t *testing.T) {
 	p.MustReport(grant.StateDegraded, []string{"all", "u1", "u2"}, codes("all", "MOUNT_DEAD", "u1", "MOUNT_DEAD"))
 	_, err = late.ReadDir(in + "u1")
 	wants(t, "reading u1 in the new container", err, unix.ENOTCONN)
-	// A grant of what is dead fails, and says why.
+	// A grant of what is dead fails with the reason.
 	p.Grant(dataset("remote/u1", "new"), home("h/u2", "u2"))
 	mustBeQuick(t, p)
 	st := p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("new", "MOUNT_FAILED"))
@@ -292,14 +292,14 @@ func TestStorageThatSetsTheOwnerItselfIsAcceptedIfTheUserCanWrite(t *testing.T) 
 
 func TestStorageThatGivesNewDirectoriesAnotherOwnerIsRefusedAndLeftUnchanged(t *testing.T) {
 	t.Parallel()
-	const nobody = 65534
+	const overflowID = 65534
 	for name, c := range map[string]struct {
-		rules rules
-		says  []string
+		rules   rules
+		message []string
 	}{
-		"the owner stays nobody": {rules{Chown: syscall.EPERM, Owner: nobody, Group: nobody}, []string{"unwritable", "EPERM"}},
-		"nor can it be opened":   {rules{Chown: syscall.EPERM, Chmod: syscall.EPERM, Owner: nobody, Group: nobody}, []string{"unwritable", "EPERM"}},
-		"the mark is dropped":    {rules{DropsSticky: true}, []string{"instead of 1000", "drops the sticky bit"}},
+		"the owner stays squashed": {rules{Chown: syscall.EPERM, Owner: overflowID, Group: overflowID}, []string{"unwritable", "EPERM"}},
+		"nor can it be opened":     {rules{Chown: syscall.EPERM, Chmod: syscall.EPERM, Owner: overflowID, Group: overflowID}, []string{"unwritable", "EPERM"}},
+		"the mark is dropped":      {rules{DropsSticky: true}, []string{"instead of 1000", "drops the sticky bit"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -308,9 +308,9 @@ func TestStorageThatGivesNewDirectoriesAnotherOwnerIsRefusedAndLeftUnchanged(t *
 			p := n.RunningPod("pod")
 			p.Grant(home("remote/u1", "u1"), home("h/u2", "u2"))
 			st := p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "MOUNT_FAILED"))
-			for _, says := range c.says {
-				if !strings.Contains(st.Messages["u1"], says) {
-					t.Errorf("no %q in %q", says, st.Messages["u1"])
+			for _, message := range c.message {
+				if !strings.Contains(st.Messages["u1"], message) {
+					t.Errorf("no %q in %q", message, st.Messages["u1"])
 				}
 			}
 			absent(t, filepath.Join(s.dir, "u1"))
@@ -319,7 +319,7 @@ func TestStorageThatGivesNewDirectoriesAnotherOwnerIsRefusedAndLeftUnchanged(t *
 	}
 }
 
-// The agent is root, and root is nobody there: that it may not read a home says
+// The agent is root, and root is squashed there: that it may not read a home proves
 // nothing about the user.
 func TestAPrivateHomeThatTheStorageHidesFromRootIsMounted(t *testing.T) {
 	t.Parallel()

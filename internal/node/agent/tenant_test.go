@@ -18,7 +18,7 @@ import (
 )
 
 // tenantArg makes a copy of the running binary the program of a tenant who wants
-// to keep what is taken away: tenantArg, what to do, the folder, and two FIFOs.
+// to keep what is revoked: tenantArg, what to do, the folder, and two FIFOs.
 const tenantArg = "tenant"
 
 // What the tenant does. None of it needs a right that a sandbox's user lacks.
@@ -187,7 +187,7 @@ func fork(what string, args []string) error {
 	return cmd.Start()
 }
 
-// forked keeps the folder's file open until it may go, and says then by the second
+// forked keeps the folder's file open until it may go, and then reports by the second
 // FIFO whether it still could read it.
 func forked(dir, ready, leave string) error {
 	fd, err := unix.Open(filepath.Join(dir, "f"), unix.O_RDONLY, 0)
@@ -219,18 +219,18 @@ type tenant struct {
 func forking(t *testing.T, n *agenttest.Node, p *agenttest.Pod, what string) (letGo func()) {
 	t.Helper()
 	dir := installTenant(t, n)
-	says := func() string {
+	output := func() string {
 		t.Helper()
-		said := make(chan string, 1)
+		lines := make(chan string, 1)
 		go func() {
 			text, err := os.ReadFile(filepath.Join(dir, "ready"))
-			said <- string(text) + errText(err)
+			lines <- string(text) + errText(err)
 		}()
 		select {
-		case text := <-said:
+		case text := <-lines:
 			return text
 		case <-time.After(testTimeout):
-			t.Fatal("the child says nothing")
+			t.Fatal("the child reports nothing")
 			return ""
 		}
 	}
@@ -242,13 +242,13 @@ func forking(t *testing.T, n *agenttest.Node, p *agenttest.Pod, what string) (le
 	if err != nil || exit != 0 {
 		t.Fatalf("the parent ended with %d, %v: %s", exit, err, out)
 	}
-	if text := says(); text != "" {
+	if text := output(); text != "" {
 		t.Fatalf("the child: %s", text)
 	}
 	return func() {
 		t.Helper()
 		must(t, os.WriteFile(filepath.Join(dir, "go"), nil, 0o600))
-		if text := says(); text != "" {
+		if text := output(); text != "" {
 			t.Errorf("the child could not read any more, this held nothing: %s", text)
 		}
 		end := time.After(testTimeout)

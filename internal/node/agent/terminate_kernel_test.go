@@ -25,7 +25,7 @@ func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessExits(t *
 	n, p := granted(t)
 	pause, err := p.StartContainer(simnode.ContainerOptions{Sandbox: true})
 	must(t, err)
-	answers := n.API.StatusWrites()
+	writes := n.API.StatusWrites()
 	terminate(n, p)
 	for range 3 {
 		if again := p.Reconcile(); again <= 30*time.Second || again > time.Minute {
@@ -48,7 +48,7 @@ func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessExits(t *
 	select {
 	case <-enqueued:
 	case <-time.After(testTimeout):
-		t.Fatal("nobody noticed the end of the last process")
+		t.Fatal("the exit of the last process did not enqueue the Pod")
 	}
 	if !n.API.TakeQueued(p.UID) {
 		t.Error("the pass that was asked for is another Pod's")
@@ -60,8 +60,8 @@ func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessExits(t *
 	}
 	// Nothing more is ever done for it, and nothing was written to it.
 	p.Reconcile()
-	if n.API.StatusWrites() != answers {
-		t.Error("a terminating Pod was answered")
+	if n.API.StatusWrites() != writes {
+		t.Error("a terminating Pod got a status")
 	}
 }
 
@@ -139,7 +139,7 @@ func TestATerminatingPodThatWasNeverServedIsLeftAlone(t *testing.T) {
 	absent(t, filepath.Join(n.Claim, "h"))
 	clean(t, n, p)
 	if n.API.StatusWrites() != 0 {
-		t.Error("it was answered")
+		t.Error("it got a status")
 	}
 }
 
@@ -156,7 +156,7 @@ func TestARestartedAgentKeepsTheMountsOfATerminatingPod(t *testing.T) {
 	select {
 	case <-enqueued:
 	case <-time.After(testTimeout):
-		t.Fatal("nobody noticed the end of the last process")
+		t.Fatal("the exit of the last process did not enqueue the Pod")
 	}
 	p.Reconcile()
 	clean(t, n, p)
@@ -169,12 +169,12 @@ func TestAFinishedPodIsReleasedAndItsStatusRemoved(t *testing.T) {
 	n.API.Update(p.UID, func(p *plan.Pod) { p.Finished = true })
 	p.Reconcile()
 	if st := p.Status(); st != nil {
-		t.Errorf("answered %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	clean(t, n, p)
-	answers := n.API.StatusWrites()
+	writes := n.API.StatusWrites()
 	p.Reconcile()
-	if n.API.StatusWrites() != answers {
+	if n.API.StatusWrites() != writes {
 		t.Error("it was patched for nothing")
 	}
 	if n.Metric("mounts") != 0 || n.Metric("pods") != 0 {
@@ -194,7 +194,7 @@ func TestAFinishedPodReportsItsHeldMounts(t *testing.T) {
 	must(t, p.Ctr.Stop())
 	p.Reconcile()
 	if st := p.Status(); st != nil {
-		t.Errorf("answered %+v", st)
+		t.Errorf("the status is %+v", st)
 	}
 	clean(t, n, p)
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // populate puts into dir a program, the same one with the set-uid bit, and a
-// device, all open to everybody.
+// device, all open to all users.
 func populate(t testing.TB, dir string) {
 	t.Helper()
 	program, err := os.ReadFile("/proc/self/exe")
@@ -92,7 +92,7 @@ func TestFlagsHoldInsideContainersStartedBeforeAndAfterTheGrant(t *testing.T) {
 		}
 	}
 
-	// A republication takes nothing from what stands.
+	// A republication changes no existing mount.
 	must(t, unix.Unmount(p.VolumePath(), unix.MNT_DETACH))
 	p.MustReport(grant.StateReady, []string{"noexec", "ro", "rw"}, nil)
 	flagsHold(t, early)
@@ -104,7 +104,7 @@ func TestMountsAreVerifiedAgainInARestartedContainer(t *testing.T) {
 	p := n.RunningPod("pod")
 	p.Grant(home("h/1", "t"))
 	p.MustReport(grant.StateReady, []string{"t"}, nil)
-	answers := n.API.StatusWrites()
+	writes := n.API.StatusWrites()
 
 	// Between two containers nothing is known to be wrong.
 	must(t, p.Ctr.Stop())
@@ -112,8 +112,8 @@ func TestMountsAreVerifiedAgainInARestartedContainer(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{"t"}, nil)
 	p.Start(simnode.ContainerOptions{})
 	p.MustReport(grant.StateReady, []string{"t"}, nil)
-	if n.API.StatusWrites() != answers {
-		t.Error("a restart that changed nothing was answered")
+	if n.API.StatusWrites() != writes {
+		t.Error("a restart that changed nothing caused a status write")
 	}
 	// The next one does not see it: that an earlier one did is no proof.
 	must(t, p.Ctr.Stop())
@@ -137,7 +137,7 @@ func TestAContainerRestartedInMidGrantIsVerifiedUnderItsNewID(t *testing.T) {
 	n.API.Update(p.UID, func(p *plan.Pod) { p.VolumeMounts[0].ContainerID = old })
 	p.Grant(home("h/1", "t"))
 	if again := p.Reconcile(); again <= 0 || p.Status() != nil {
-		t.Fatalf("a pass again after %s, answered %+v", again, p.Status())
+		t.Fatalf("a pass again after %s, status %+v", again, p.Status())
 	}
 	n.API.Update(p.UID, func(p *plan.Pod) { p.VolumeMounts[0].ContainerID = id })
 	p.MustReport(grant.StateReady, []string{"t"}, nil)
@@ -162,7 +162,7 @@ func TestEveryContainerOfThePodMustSeeAGrant(t *testing.T) {
 	}
 }
 
-// Mounted where it stands is not enough: the flags are part of the proof.
+// Mounted at the right path is not enough: the flags are part of the proof.
 func TestAMountThatAContainerSeesWithWeakerFlagsIsNotReady(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)

@@ -45,7 +45,7 @@ func TestDescribeReportsTheNodeAndItsMounts(t *testing.T) {
 		t.Errorf("mounts: %+v", got.Mounts)
 	}
 	if got.Status == nil || got.Status.State != grant.StateDegraded || got.Status.Failed["gone"] != grant.CodeMountFailed {
-		t.Errorf("the answer: %+v", got.Status)
+		t.Errorf("the status: %+v", got.Status)
 	}
 	p.Annotate(nil)
 	p.Reconcile()
@@ -61,7 +61,7 @@ func TestDescribeReportsMissingPropagation(t *testing.T) {
 }
 
 // The agent's own mounts stay shared when the node's are made private, and reach
-// nobody any more.
+// no other namespace any more.
 func TestANodeThatLaterMadeItsMountsPrivateIsNotReadyAndDescribeAgrees(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
@@ -71,7 +71,7 @@ func TestANodeThatLaterMadeItsMountsPrivateIsNotReadyAndDescribeAgrees(t *testin
 		facts, _ := n.Agent.Describe(t.Context())
 		shared := facts.KubeletPropagation == nodeview.Shared && facts.RootPropagation == nodeview.Shared
 		if fault := n.Agent.Fault(); shared == want || strings.Contains(fault, "is private, not shared") != want {
-			t.Errorf("the fault is %q, and the node is told as %+v", fault, facts)
+			t.Errorf("the fault is %q, and the node is described as %+v", fault, facts)
 		}
 	}
 	private := false
@@ -111,7 +111,7 @@ func TestAHeldMountIsReportedAsHeldAndNotAsLeaked(t *testing.T) {
 		t.Errorf("%+v", pods)
 	}
 	if gauge := n.Metric("held"); gauge != 1 {
-		t.Errorf("the gauge says %v", gauge)
+		t.Errorf("the gauge is %v", gauge)
 	}
 	must(t, p.Ctr.Drop(h))
 	p.Annotate(nil)
@@ -128,7 +128,7 @@ func TestAHungClaimDelaysDescribeByItsTimeoutAndCostsOneThread(t *testing.T) {
 	facts, _ := n.Agent.Describe(t.Context())
 	want := nodeview.Claim{Path: n.Claim, Mounted: true, Filesystem: "fuse.test", Backing: nodeview.BackedByProcess, Responsive: true}
 	if facts.Claim != want {
-		t.Errorf("while it answers: %+v", facts.Claim)
+		t.Errorf("while it responds: %+v", facts.Claim)
 	}
 	s.hang()
 	for range 3 {
@@ -145,11 +145,11 @@ func TestAHungClaimDelaysDescribeByItsTimeoutAndCostsOneThread(t *testing.T) {
 	if lost := n.Budget.Abandoned(); lost != 1 {
 		t.Errorf("%d threads are lost", lost)
 	}
-	s.answer()
+	s.resume()
 	eventually(t, "the thread is back", nil, func() bool { return n.Budget.Abandoned() == 0 })
 	want.Responsive = true
 	if facts, _ := n.Agent.Describe(t.Context()); facts.Claim != want {
-		t.Errorf("when it answers again: %+v", facts.Claim)
+		t.Errorf("when it responds again: %+v", facts.Claim)
 	}
 }
 

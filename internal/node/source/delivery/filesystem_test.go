@@ -55,7 +55,7 @@ func network(t *testing.T) (proc string, in func(f func() error)) {
 // Ports of the servers.
 const nfs, probePortmapper = 2049, 111
 
-// listen opens a port in the namespace. Nobody ever accepts: with a backlog that is
+// listen opens a port in the namespace. Nothing ever accepts: with a backlog that is
 // full, connections hang.
 func listen(t *testing.T, in func(func() error), port, backlog int) {
 	t.Helper()
@@ -106,7 +106,7 @@ func exported(t *testing.T, source string, mode grant.Mode) plan.Mount {
 	return p.Mounts[0]
 }
 
-// failsWith delivers and wants a code and words in the answer, and nothing left.
+// failsWith delivers and wants a code and words in the status, and nothing left.
 func failsWith(t *testing.T, b *bench, f *delivery.Filesystem, source string, code grant.Code, detail string) {
 	t.Helper()
 	modeFailsWith(t, b, f, source, grant.ReadWrite, code, detail)
@@ -132,7 +132,7 @@ func TestOnlyAllowedServersAreMounted(t *testing.T) {
 		servers []string
 		source  string
 		code    grant.Code
-		says    string
+		message string
 	}{
 		{nil, "127.0.0.1:/x", refused, "is the node itself"},
 		{nil, "127.9.9.9:/x", refused, "is the node itself"},
@@ -166,7 +166,7 @@ func TestOnlyAllowedServersAreMounted(t *testing.T) {
 		{[]string{"203.0.113.7"}, "203.0.113.8:/x", refused, "not among the servers"},
 	} {
 		f := filesystem(t, b, b.table, proc, c.servers...)
-		failsWith(t, b, f, c.source, c.code, c.says)
+		failsWith(t, b, f, c.source, c.code, c.message)
 	}
 }
 
@@ -224,7 +224,7 @@ func TestAnAbsentServerCostsTheTimeoutAndNoThread(t *testing.T) {
 }
 
 // A kernel without an NFS client, as many have that are not for servers. Where this
-// machine's has one, it is the server that does not answer.
+// machine's has one, it is the server that does not respond.
 func TestAKernelWithoutAnNFSClientIsReported(t *testing.T) {
 	b := newBench(t)
 	proc, in := network(t)
@@ -354,7 +354,7 @@ func TestAnExportIsMountedAtTheAddressThatWasCheckedWithItsFlagsAndTheNewestVers
 	failsWith(t, b, f, "here:/srv", grant.CodeMountFailed, "has no export /srv for this node (NFS4: Couldn't follow remote path)")
 }
 
-// Refusals as the kernel says them: a server that has not the version, and a kernel
+// Refusals in the kernel's words: a server that has not the version, and a kernel
 // that has not its module.
 var (
 	notThere = &mnt.KernelError{Step: "create", Err: unix.EPROTONOSUPPORT}
@@ -411,11 +411,11 @@ func TestNFS3IsTriedLastAndOnlyForReadOnlyGrants(t *testing.T) {
 	}
 	four, all := []string{"4.2", "4.1", "4.0"}, []string{"4.2", "4.1", "4.0", "3"}
 	for _, c := range []struct {
-		name   string
-		mode   grant.Mode
-		refuse map[string]error
-		says   string
-		asks   []string
+		name    string
+		mode    grant.Mode
+		refuse  map[string]error
+		message string
+		asks    []string
 	}{
 		{"a writer", grant.ReadWrite, without4, "none of NFS 4.2, 4.1, 4.0 in common, and NFS 3 is for read-only grants only, because its locks do not hold between sandboxes: grant it read-only, or turn NFS 4 on at the server", four},
 		{"a writer, and no module for 4", grant.ReadWrite, map[string]error{"4.2": noModule, "4.1": noModule, "4.0": noModule}, "none of NFS 4.2, 4.1, 4.0 in common: load the module of this node's kernel (modprobe nfsv4) (NFS: Version unavailable)", four},
@@ -432,7 +432,7 @@ func TestNFS3IsTriedLastAndOnlyForReadOnlyGrants(t *testing.T) {
 			listen(t, in, nfs, 100)
 			listen(t, in, probePortmapper, 100)
 			a := &asked{Table: b.table, refuse: c.refuse}
-			modeFailsWith(t, b, filesystem(t, b, a, proc, "127.0.0.1"), "here:/srv", c.mode, grant.CodeMountFailed, c.says)
+			modeFailsWith(t, b, filesystem(t, b, a, proc, "127.0.0.1"), "here:/srv", c.mode, grant.CodeMountFailed, c.message)
 			a.asksFor(t, c.asks...)
 		})
 	}
@@ -451,14 +451,14 @@ func TestNFS3IsNotTriedWithoutAPortmapper(t *testing.T) {
 
 func TestSecretErrorsMapToTheirCodes(t *testing.T) {
 	for _, c := range []struct {
-		err  error
-		code grant.Code
-		says string
+		err     error
+		code    grant.Code
+		message string
 	}{
-		{&secret.RefusedError{Reason: "the Secret is somebody else's"}, grant.CodeSecretRefused, "somebody else's"},
+		{&secret.RefusedError{Reason: "the Secret is another Pod's"}, grant.CodeSecretRefused, "another Pod's"},
 		{fmt.Errorf("%w: https://10.0.0.1:443 refused", secret.ErrUnavailable), grant.CodeMountFailed, "cannot be read from the API server"},
 	} {
-		if code, text := delivery.Explain(c.err); code != c.code || !strings.Contains(text, c.says) || strings.Contains(text, "10.0.0.1") {
+		if code, text := delivery.Explain(c.err); code != c.code || !strings.Contains(text, c.message) || strings.Contains(text, "10.0.0.1") {
 			t.Errorf("%v is explained as %s: %s", c.err, code, text)
 		}
 	}

@@ -46,7 +46,7 @@ func wants(t testing.TB, what string, err, want error) {
 const userID, groupID = 1000, 100
 
 // bench is a claim and a Pod's tree. The claim is a folder of a filesystem that
-// has others beside it, as an NFS export may be: device numbers alone do not tell
+// has others beside it, as an NFS export may be: device numbers alone do not show
 // what is outside.
 type bench struct {
 	fs    string // where all of the filesystem is mounted
@@ -120,7 +120,7 @@ func namesIn(t testing.TB, dir string) []string {
 	return names
 }
 
-// place is what stands at the target.
+// place is what is mounted at the target.
 func (b *bench) place(t testing.TB) mnt.DirInfo {
 	t.Helper()
 	dir, err := b.tree.Open("target")
@@ -131,7 +131,7 @@ func (b *bench) place(t testing.TB) mnt.DirInfo {
 	return p
 }
 
-// mounted are the mounts that stand in the tree.
+// mounted are the mounts in the tree.
 func (b *bench) mounted(t testing.TB) []mnt.Mount {
 	t.Helper()
 	all, err := b.table.List()
@@ -146,9 +146,9 @@ func (b *bench) mounted(t testing.TB) []mnt.Mount {
 }
 
 // deliver makes a mount, and attaches it at the target as the agent does.
-func (b *bench) deliver(t testing.TB, maker delivery.Mounter, m plan.Mount) (mnt.Record, error) {
+func (b *bench) deliver(t testing.TB, mounter delivery.Mounter, m plan.Mount) (mnt.Record, error) {
 	t.Helper()
-	made, err := maker.Mount(t.Context(), delivery.Grant{Mount: m, Pod: plan.Ref{UID: "pod"}})
+	made, err := mounter.Mount(t.Context(), delivery.Grant{Mount: m, Pod: plan.Ref{UID: "pod"}})
 	if err != nil {
 		return mnt.Record{}, err
 	}

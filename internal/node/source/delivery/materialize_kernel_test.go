@@ -28,7 +28,7 @@ func (refusing) Recover(map[string]string) []string { return nil }
 
 func (refusing) Close() {}
 
-// Places are shared among Pods: whose a request is has to be said.
+// Slots are shared among Pods, so a request must name its Pod.
 func TestACheckoutRequestNamesItsPod(t *testing.T) {
 	b := newBench(t)
 	set := grant.Set{Mounts: []grant.Mount{{
@@ -45,7 +45,7 @@ func TestACheckoutRequestNamesItsPod(t *testing.T) {
 	d.Start(t.Context(), delivery.Host{Attachments: func() []delivery.Attachment { return nil }})
 	defer d.Close()
 	if _, err := b.deliver(t, d, p.Mounts[0]); !errors.Is(err, errRefused) {
-		t.Errorf("it says %v", err)
+		t.Errorf("got %v", err)
 	}
 	if got := <-store.asked; got.Pod != "pod" || got.Consumer != "pod/code" || got.Credential != nil {
 		t.Errorf("asked for %+v", got)

@@ -36,18 +36,13 @@ func TestEachClassOfFailureHasTheCodeThatTheExplanationNames(t *testing.T) {
 	}
 }
 
-func TestTooLargeIsNotDownloadedAgainAtOnce(t *testing.T) {
-	if p := Backoff(fetchError(&checkout.Error{Class: checkout.AuthRefused}), 1); p < secret.PollInterval {
-		t.Errorf("a credential that was refused is tried again after %s", p)
-	}
-	if p := Backoff(fetchError(&checkout.Error{Class: checkout.TooLarge}), 1); p < time.Minute {
-		t.Errorf("it is after %s", p)
-	}
-}
-
-func TestAPermanentFailureHasALongBackoff(t *testing.T) {
-	if p := Backoff(fetchError(&checkout.Error{Class: checkout.Invalid}), 1); p < time.Hour {
-		t.Errorf("it is after %s", p)
+func TestAFailureThatARetryCannotFixHasALongBackoff(t *testing.T) {
+	for class, least := range map[checkout.Class]time.Duration{
+		checkout.AuthRefused: secret.PollInterval, checkout.TooLarge: time.Minute, checkout.Invalid: time.Hour,
+	} {
+		if got := Backoff(fetchError(&checkout.Error{Class: class}), 1); got < least {
+			t.Errorf("%s is retried after %s", class, got)
+		}
 	}
 }
 
@@ -66,7 +61,7 @@ func TestAMessageRevealsNoPathOrAddressOfTheNode(t *testing.T) {
 				fetchError(&checkout.Error{Class: class, Message: "the sentence", Detail: secret, Internal: true}), fetchError(err), err,
 			} {
 				if _, text := Explain(e); strings.Contains(text, secret) || text == "" {
-					t.Errorf("%s, %T: the answer is %q", class, e, text)
+					t.Errorf("%s, %T: the status is %q", class, e, text)
 				}
 			}
 		}
@@ -78,12 +73,12 @@ func TestAMessageRevealsNoPathOrAddressOfTheNode(t *testing.T) {
 		&fs.PathError{Op: "open", Path: secret, Err: fs.ErrClosed}, &os.LinkError{Op: "link", Old: secret, New: secret, Err: fs.ErrClosed},
 	} {
 		if _, text := Explain(fetchError(&checkout.Error{Class: checkout.Failed, Message: "the sentence", Detail: err.Error(), Err: err})); strings.Contains(text, secret) {
-			t.Errorf("the answer is %q", text)
+			t.Errorf("the status is %q", text)
 		}
 	}
-	// What git says of a repository is for who asked.
+	// git's message about a repository goes to the user.
 	if _, text := Explain(fetchError(&checkout.Error{Class: checkout.NotFound, Message: "no commit", Detail: "not our ref"})); !strings.Contains(text, "not our ref") {
-		t.Errorf("the answer is %q", text)
+		t.Errorf("the status is %q", text)
 	}
 }
 

@@ -3,7 +3,6 @@ package delivery
 import (
 	"context"
 	"log/slog"
-	"maps"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -74,7 +73,7 @@ func NewMounters(c Config) Mounters {
 			Table: c.Table, Threads: c.Budget, Timeout: c.StorageTimeout, Log: c.Log,
 		}},
 	}
-	cow := &Overlay{Sources: maps.Clone(sources), FetchTimeout: c.CloneTimeout, Config: overlay.Config{
+	cow := &Overlay{Sources: sources, FetchTimeout: c.CloneTimeout, Config: overlay.Config{
 		Settings: c.Overlay, Table: c.Table, Threads: c.Budget, Log: c.Log, OpenClaim: bind.openFirstClaim, ReleaseBase: git.release,
 	}}
 	sources[grant.DeliveryOverlay], git.Copies = cow, cow.baseKeys

@@ -66,7 +66,10 @@ func (d *Overlay) baseKeys() map[string]string {
 
 // source returns the mounter of a kind's bases, or nil if they are empty.
 func (d *Overlay) source(kind grant.Kind) Mounter {
-	return d.Sources[plan.Identity{Kind: kind}.Delivery()]
+	if info, _ := kind.Info(); info.Delivery != grant.DeliveryOverlay {
+		return d.Sources[info.Delivery]
+	}
+	return nil
 }
 
 // Mount implements Mounter. It opens the base only if the view needs it, so a view outlasts its source's outages.
