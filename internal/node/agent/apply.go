@@ -196,7 +196,7 @@ func (r *reconciler) requeueAfter(poll bool) (delay time.Duration) {
 		case m.job != nil: // the job enqueues the Pod
 		case m.failure != nil:
 			within(m.failure.nextAction().Sub(now))
-		case m.isDead() && r.mountStatus(m).Monitored && r.mountStatus(m).Recovery == delivery.RecoverByRemount:
+		case m.isDead() && r.mountStatus(m).NeedsRemount():
 			within(minRemountInterval - now.Sub(m.remountedAt))
 		}
 	}

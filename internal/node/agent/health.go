@@ -79,7 +79,11 @@ func (r *reconciler) recheckAccess(ctx context.Context, m *mountState) {
 }
 
 func (r *reconciler) probe(ctx context.Context, e journal.Entry) error {
-	return r.mounter(e.Identity).Probe(ctx, r.state.attachment(e), func(check func(root *beneath.Dir) error) error {
+	mounter, a := r.mounter(e.Identity), r.state.attachment(e)
+	if status := mounter.Status(a); status.NeedsRemount() {
+		return status.Err // it may still respond
+	}
+	return mounter.Probe(ctx, a, func(check func(root *beneath.Dir) error) error {
 		_, err := r.state.tree.Inspect(ctx, e.Target, r.budgetKeys(e), check)
 		return err
 	})

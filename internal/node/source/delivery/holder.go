@@ -158,11 +158,3 @@ func (d *Holder) Status(a Attachment) Status {
 	}
 	return Status{Monitored: true, Err: errHolderLost, Recovery: RecoverByRemount, Lease: running}
 }
-
-// Probe implements Mounter.
-func (d *Holder) Probe(ctx context.Context, a Attachment, inRoot RootFunc) error {
-	if err := d.Status(a).Err; err != nil {
-		return err
-	}
-	return d.Defaults.Probe(ctx, a, inRoot)
-}

@@ -86,6 +86,9 @@ type Status struct {
 	Lease context.Context //nolint:containedctx // it is a signal, and limits no call
 }
 
+// NeedsRemount reports whether the mount is known to be dead until it is replaced.
+func (s Status) NeedsRemount() bool { return s.Err != nil && s.Recovery == RecoverByRemount }
+
 // Recovery is how a dead mount comes to work again.
 type Recovery int
 

@@ -152,9 +152,6 @@ func (d *Overlay) Probe(_ context.Context, a Attachment, inRoot RootFunc) error 
 	if d.store == nil {
 		return errNoViews
 	}
-	if err := d.Status(a).Err; err != nil {
-		return err
-	}
 	err := inRoot(func(*beneath.Dir) error { return d.store.Probe(a.Pod.UID, a.Target) })
 	if errors.Is(err, mountcheck.ErrDeleted) { // not wrapped: a view is not moved to a restored directory
 		return &Error{Code: grant.CodeMountDead, Reason: "its base directory was deleted: copy your changes out, and reset it"}
