@@ -203,10 +203,13 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 	k.share()
 	k.until(first, "", 20*time.Second)
 
+	open, err := os.Open(first.TargetPath) // or the process exits, which is another condition
+	must(t, err)
 	must(t, unix.Unmount(first.TargetPath, unix.MNT_DETACH))
 	if is := k.condition(first); is != "target path is not mounted" {
 		t.Errorf("after an external unmount: %q", is)
 	}
+	must(t, open.Close())
 	k.publish(first)
 
 	// Nothing is read after a revocation, and kubelet gets the reason.
