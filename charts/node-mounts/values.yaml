@@ -251,7 +251,7 @@ agent:
 
 # The controller that turns PodMounts objects into grants, and manages holders.
 controller:
-  # Run the controller. A MountPolicy limits what each PodMounts may mount, and an admission policy that is always installed limits who may use it. Requires Kubernetes 1.30. On, unless the profile is `datalayer`.
+  # Run the controller. A MountPolicy limits what each PodMounts may mount, and an admission policy that is always installed limits who may use it. Requires Kubernetes 1.30. On, unless the profile is `datalayer` or the gateway is off.
   # @schema boolean
   enabled: null
   # Install the CRDs of PodMounts, MountSnapshots and MountPolicies, unless another release owns them. Uninstalling keeps the CRDs and their objects.

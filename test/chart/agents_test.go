@@ -50,7 +50,7 @@ func agentsAreNotTouched(t *testing.T, j *judge) {
 		"a command":    func(ctx context.Context, p *corev1.Pod) error { return enter(ctx, p, "exec") },
 		"its terminal": func(ctx context.Context, p *corev1.Pod) error { return enter(ctx, p, "attach") },
 	} {
-		for _, whose := range []string{fullname + "-x7k2p", fullname + "-supervisor-x7k2p", fullname + "-claim-holder-x7k2p"} {
+		for _, whose := range []string{fullname + "-x7k2p", fullname + "-supervisor-x7k2p", fullname + "-keep-mounted-x7k2p"} {
 			t.Run(name+" of "+whose, func(t *testing.T) { verdict(t, try(t.Context(), own(t, whose)), theirs) })
 		}
 	}

@@ -35,13 +35,13 @@ func promtool(t *testing.T, stdin io.Reader, args ...string) {
 	}
 }
 
-// withAlerts are the values for every alert.
-const withAlerts = "{monitoring: {prometheusRule: true, runbookBaseUrl: 'https://books.example.org/'}, controller: {enabled: true}, nodeMountGateway: {" + buckets + "}}"
+// withAlerts enables every alert, together with buckets.
+const withAlerts = "{monitoring: {prometheusRule: true, runbookBaseUrl: 'https://books.example.org/'}, controller: {enabled: true}}"
 
 // ruleFile writes the alerts as Prometheus itself reads them.
 func ruleFile(t *testing.T) string {
 	t.Helper()
-	r := must(t, least, withAlerts)
+	r := withBuckets(t, withAlerts)
 	text, err := yaml.Marshal(map[string]any{"groups": r.rules.Spec.Groups})
 	ok(t, err)
 	file := filepath.Join(t.TempDir(), "rules.yaml")
@@ -81,7 +81,7 @@ var ownMetric = regexp.MustCompile(`datalayer_[a-z_]+`)
 // An alert on a metric that no component exports never fires.
 func TestAlertsQueryOnlyExistingMetrics(t *testing.T) {
 	served := exposition(t)
-	for _, a := range must(t, least, withAlerts).rules.alerts() {
+	for _, a := range withBuckets(t, withAlerts).rules.alerts() {
 		for _, name := range ownMetric.FindAllString(a.Expr, -1) {
 			if !strings.Contains(served, "\n"+name) {
 				t.Errorf("%s asks for %s", a.Alert, name)
@@ -92,7 +92,7 @@ func TestAlertsQueryOnlyExistingMetrics(t *testing.T) {
 
 func TestEveryAlertHasItsRunbook(t *testing.T) {
 	const books = "../../docs/runbooks"
-	alerts := must(t, least, "{monitoring: {prometheusRule: true}, controller: {enabled: true}, nodeMountGateway: {"+buckets+"}}").rules.alerts()
+	alerts := withBuckets(t, "{monitoring.prometheusRule: true, controller.enabled: true}").rules.alerts()
 	known := map[string]bool{"README.md": true}
 	for _, a := range alerts {
 		known[a.Alert+".md"] = true
@@ -120,19 +120,10 @@ func TestEveryAlertHasItsRunbook(t *testing.T) {
 	}
 }
 
-// Without buckets there is no supervisor that could be missing.
-func TestThereIsNoSupervisorAlertWithoutASupervisor(t *testing.T) {
-	for _, a := range must(t, least, "monitoring: {prometheusRule: true}").rules.alerts() {
-		if strings.Contains(a.Alert+a.Expr, "eeper") {
+func TestThereIsNoAlertForAComponentThatIsOff(t *testing.T) {
+	for _, a := range must(t, least, "monitoring.prometheusRule: true").rules.alerts() {
+		if strings.Contains(a.Alert, "Controller") || strings.Contains(strings.ToLower(a.Alert+a.Expr), "supervisor") {
 			t.Errorf("there is %s: %s", a.Alert, a.Expr)
-		}
-	}
-}
-
-func TestThereIsNoControllerAlertWithoutAController(t *testing.T) {
-	for _, a := range must(t, least, "{monitoring: {prometheusRule: true}, controller: {enabled: false}}").rules.alerts() {
-		if strings.Contains(a.Alert, "Controller") {
-			t.Errorf("there is %s", a.Alert)
 		}
 	}
 }

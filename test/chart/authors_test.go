@@ -204,7 +204,9 @@ func ownership(t *testing.T, o collection) {
 		{serviceAccount("kube-system", "generic-garbage-collector", ""), "", ""},
 	}
 	if o.resource == "mountsnapshots" {
-		cases = append(cases, outcome{serviceAccount(namespace, fullname+"-snapshots", ""), "", ""})
+		for _, name := range []string{"adas", "hubs"} {
+			verdict(t, o.tryDelete(t, serviceAccount(namespace, fullname+"-snapshots", ""), name), "")
+		}
 	}
 	for i, c := range cases {
 		t.Run(fmt.Sprint(i, " ", c.who), func(t *testing.T) {

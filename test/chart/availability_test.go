@@ -5,23 +5,19 @@ import (
 	"testing"
 	"time"
 
-	"helm.sh/helm/v4/pkg/chart/common"
-	"helm.sh/helm/v4/pkg/chart/common/util"
-	"helm.sh/helm/v4/pkg/engine"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	policyv1 "k8s.io/api/policy/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/intstr"
-	"sigs.k8s.io/yaml"
 )
 
 // slowestAgentUpdate is the longest time that replacing one agent took on the test node.
 const slowestAgentUpdate = 9 * time.Second
 
 // The DaemonSet controller counts a node that is down against maxUnavailable. TestTwoNodes runs the real one.
-func TestAnUpgradePassesNodesThatAreDown(t *testing.T) {
-	j, offline := startServer(t), agents(t, must(t, least))
+func upgradeWithNodesDown(t *testing.T, j *judge) {
+	offline := agents(t, must(t, least))
 	sets := j.admin.AppsV1().DaemonSets(namespace)
 	live, err := sets.Create(t.Context(), offline, metav1.CreateOptions{})
 	ok(t, err)
@@ -29,8 +25,10 @@ func TestAnUpgradePassesNodesThatAreDown(t *testing.T) {
 		live.Status.DesiredNumberScheduled = int32(nodes)
 		live, err = sets.UpdateStatus(t.Context(), live, metav1.UpdateOptions{})
 		ok(t, err)
+		online, err := j.renderAgents(t, least)
+		ok(t, err)
 		down := (nodes + 19) / 20 // 5%, rounded up
-		for name, set := range map[string]*appsv1.DaemonSet{"without a cluster": offline, "in the cluster": j.renderAgents(t)} {
+		for name, set := range map[string]*appsv1.DaemonSet{"without a cluster": offline, "in the cluster": online} {
 			limit, err := intstr.GetScaledValueFromIntOrPercent(set.Spec.UpdateStrategy.RollingUpdate.MaxUnavailable, nodes, true)
 			ok(t, err)
 			switch atOnce := limit - down; {
@@ -43,29 +41,13 @@ func TestAnUpgradePassesNodesThatAreDown(t *testing.T) {
 			}
 		}
 	}
-}
-
-// renderAgents renders the agents' DaemonSet as `helm upgrade` does, with access to the cluster.
-func (j *judge) renderAgents(t *testing.T) *appsv1.DaemonSet {
-	t.Helper()
-	chart, set := the(t), &appsv1.DaemonSet{}
-	given, err := common.ReadValues([]byte(least))
-	ok(t, err)
-	version, err := common.ParseKubeVersion("v1.37.0")
-	ok(t, err)
-	release, capabilities := common.ReleaseOptions{Name: "nm", Namespace: namespace}, &common.Capabilities{KubeVersion: *version}
-	values, err := util.ToRenderValuesWithSchemaValidation(chart, given, release, capabilities, true)
-	ok(t, err)
-	files, err := engine.New(j.config).RenderWithContext(t.Context(), chart, values)
-	ok(t, err)
-	ok(t, yaml.Unmarshal([]byte(files["node-mounts/templates/daemonset.yaml"]), set))
-	return set
+	ok(t, sets.Delete(t.Context(), live.Name, metav1.DeleteOptions{}))
 }
 
 func TestTheAutoscalerEvictsNoDaemonSet(t *testing.T) {
-	sets := all[*appsv1.DaemonSet](withBuckets(t, "claimHolder: {enabled: true}").objects)
+	sets := all[*appsv1.DaemonSet](withBuckets(t, "sharedClaim.keepMounted: true").objects)
 	if len(sets) != 3 {
-		t.Fatalf("%d DaemonSets, want the agents, the supervisors and the claim holders", len(sets))
+		t.Fatalf("%d DaemonSets, want the agents, the supervisors and those that keep the claim mounted", len(sets))
 	}
 	for _, set := range sets {
 		if set.Spec.Template.Annotations["cluster-autoscaler.kubernetes.io/enable-ds-eviction"] != "false" {
@@ -75,7 +57,7 @@ func TestTheAutoscalerEvictsNoDaemonSet(t *testing.T) {
 }
 
 func TestBothControllersAreHighlyAvailable(t *testing.T) {
-	r := must(t, least, "{controller: {enabled: true}, nodeMountGateway: {copyOnWrite: true}}")
+	r := must(t, least, "{controller: {enabled: true}, copyOnWrite.enabled: true}")
 	for _, name := range []string{fullname + "-controller", fullname + "-snapshots"} {
 		d, budget := named[*appsv1.Deployment](t, r.objects, name), named[*policyv1.PodDisruptionBudget](t, r.objects, name)
 		spec := d.Spec.Template.Spec

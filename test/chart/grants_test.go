@@ -91,7 +91,6 @@ func requests() []request {
 		{"an administrator of kubeadm grants", user{"kubernetes-admin", []string{"kubeadm:cluster-admins"}, ""}, grant, ""},
 		{"a cluster admin by RBAC alone grants", user{"alice", []string{"cloud-admins"}, ""}, grant, ""},
 		{"a service account with every right grants", user{"system:serviceaccount:argo:workflows", []string{"cloud-admins"}, ""}, grant, mayNotGrant},
-		{"the user who installed grants", user{installer, nil, ""}, grant, ""},
 		{"an administrator writes a status", admin, status, mayNotWriteStatus},
 		{"a companion grants", tenant, grant, mayNotGrant},
 		{"a companion grants through the status", tenant, grant.through("status"), mayNotGrant},
@@ -132,7 +131,7 @@ func requests() []request {
 
 // One API server for all: it takes ten seconds to start.
 func TestThePoliciesOnARealAPIServer(t *testing.T) {
-	j := newJudge(t, "admission: {grants: {writers: ["+operatorUser+", system:serviceaccount:"+runtimes+":writer], installedBy: "+installer+"}}")
+	j := newJudge(t, "admission: {grants: {writers: ["+operatorUser+", system:serviceaccount:"+runtimes+":writer]}}")
 	t.Run("a Pod with the label can receive folders safely", func(t *testing.T) { podsWithTheLabel(t, j) })
 	t.Run("the client's Pod templates and the policy agree", func(t *testing.T) { operatorsTemplates(t, j) })
 	t.Run("only writers grant, and only the node's agent writes the status", func(t *testing.T) { patches(t, j) })
@@ -144,8 +143,6 @@ func TestThePoliciesOnARealAPIServer(t *testing.T) {
 	t.Run("a claim, a Pod or a label gives no access to another user's folder", func(t *testing.T) { forgedLabelsGrantNoFolder(t, j) })
 	t.Run("with no list of writers", func(t *testing.T) { withoutAList(t, j) })
 	t.Run("with stricter and laxer values", func(t *testing.T) { podsWithOtherValues(t, j) })
-	t.Run("the API server accepts every object", func(t *testing.T) { everyObject(t, j) })
-	t.Run("the test's account reads what verify reads", func(t *testing.T) { testsAccount(t, j) })
 }
 
 func patches(t *testing.T, j *judge) {

@@ -3,7 +3,6 @@ package chart
 import (
 	"context"
 	"fmt"
-	"strings"
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
@@ -17,7 +16,6 @@ import (
 	typedcorev1 "k8s.io/client-go/kubernetes/typed/core/v1"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
-	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 )
 
@@ -117,7 +115,6 @@ func TestHoldersOnARealAPIServer(t *testing.T) {
 	t.Run("a tenant can delete a holder only gracefully", c.deleting)
 	t.Run("the controller can create and delete only holders", c.confinement)
 	t.Run("only the controller reports problems", c.problems)
-	t.Run("verify recognizes the responses of admission", c.verify)
 	t.Run("no holder can be planted while the kinds are off", func(t *testing.T) {
 		c.apply(t, must(t, least))
 		c.await(t, "the policy without a controller", func(ctx context.Context) error {
@@ -294,37 +291,4 @@ func (c holderCluster) problems(t *testing.T) {
 	p := pod("a")
 	p.Annotations = map[string]string{names.HolderProblems: "{}"}
 	verdict(t, c.create(ctx, c.as(t, serviceAccount("kube-system", "job-controller", "")), runtimes, p, true), onlyController)
-}
-
-// verify runs the check of holders with the rights of `helm test`.
-func (c holderCluster) verify(t *testing.T) {
-	install(t, c.judge, must(t, least, withHolders))
-	account := c.withOwnRights(t, serviceAccount(namespace, fullname+"-verify", ""))
-	reports := func(want string) {
-		t.Helper()
-		c.until(t, want, func(ctx context.Context) error {
-			facts := verify.Gather(ctx, verify.Cluster{API: account, Agents: silent{}, Settings: verify.Settings{AgentNamespace: namespace}})
-			for _, r := range verify.Evaluate(facts) {
-				if r.Check == "Holders of volumes and images" {
-					t.Log(r.Detail)
-					if strings.Contains(r.Detail, want) {
-						return nil
-					}
-				}
-			}
-			return verify.ErrFailed
-		})
-	}
-	reports("2 holders, and a forged one is refused")
-	limits, err := c.admin.CoreV1().LimitRanges(runtimes).Create(t.Context(), &corev1.LimitRange{
-		ObjectMeta: metav1.ObjectMeta{Name: "large"},
-		Spec: corev1.LimitRangeSpec{Limits: []corev1.LimitRangeItem{{
-			Type: corev1.LimitTypeContainer, Min: corev1.ResourceList{corev1.ResourceMemory: resource.MustParse("64Mi")},
-		}, {
-			Type: corev1.LimitTypePod, Max: corev1.ResourceList{corev1.ResourceMemory: resource.MustParse("48Mi")},
-		}}},
-	}, metav1.CreateOptions{})
-	ok(t, err)
-	reports("maximum memory usage per Pod is 48Mi") // the holder requests the minimum
-	ok(t, c.admin.CoreV1().LimitRanges(runtimes).Delete(t.Context(), limits.Name, metav1.DeleteOptions{}))
 }

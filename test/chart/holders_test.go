@@ -6,27 +6,23 @@ import (
 	"testing"
 
 	appsv1 "k8s.io/api/apps/v1"
-	corev1 "k8s.io/api/core/v1"
 )
 
-const withHolders = "{nodeMountGateway: {volumes: true, images: true}, controller: {enabled: true}}"
+const withHolders = "{kinds.volume.enabled: true, kinds.image.enabled: true, controller: {enabled: true}}"
 
 func controllerArguments(t *testing.T, values ...string) []string {
 	t.Helper()
 	return named[*appsv1.Deployment](t, must(t, values...).objects, fullname+"-controller").Spec.Template.Spec.Containers[0].Args
 }
 
-func TestVolumesAndImagesEachWorkWithoutASharedClaim(t *testing.T) {
-	for value, kind := range map[string]string{"volumes": "volume", "images": "image"} {
-		args := controllerArguments(t, "{nodeMountGateway: {"+value+": true}, controller: {enabled: true}}")
-		if !slices.Contains(args, "--kinds="+kind) || !slices.Contains(args, "--shared-claims=") {
-			t.Errorf("with only %s, the arguments are %q", value, args)
-		}
+func TestWithoutASharedClaimTheControllerProtectsNone(t *testing.T) {
+	if args := controllerArguments(t, withHolders); !slices.Contains(args, "--shared-claims=") {
+		t.Errorf("the arguments are %q", args)
 	}
 }
 
 func TestTheControllerGetsTheHoldersValues(t *testing.T) {
-	args := controllerArguments(t, least, withHolders, `{nodeMountGateway: {extraClaims: {b: homes-2, gone: null}, maxMountsPerPod: 7},
+	args := controllerArguments(t, least, withHolders, `{sharedClaim.extra: {b: homes-2, gone: null}, agent.maxMountsPerPod: 7,
 holders: {linger: 1h30m, gracePeriod: 90s, resources: {requests: {memory: 8Mi}}, image: "busybox:1", podLabels: {a: "b"}, podAnnotations: {c: "d"}, allowAttach: [one.example.org, two.example.org]}}`)
 	for _, want := range []string{
 		"--holder-image=busybox:1", "--holder-linger=1h30m", `--holder-labels={"a":"b"}`, `--holder-annotations={"c":"d"}`,
@@ -44,14 +40,14 @@ func TestEachKindAddsOnlyTheRightsThatItNeeds(t *testing.T) {
 	both := []string{"create,delete pods in " + runtimes, "get nodes in all namespaces", "get,list,watch events in " + runtimes, "list limitranges in " + runtimes}
 	both = append(both, "get roles,clusterroles.rbac.authorization.k8s.io["+fullname+"-controller-holders] in "+runtimes)
 	for value, want := range map[string][]string{
-		"images": both,
-		"volumes": append([]string{
+		"image": both,
+		"volume": append([]string{
 			"get persistentvolumeclaims[shared-fs] in " + namespace, "get persistentvolumes in all namespaces",
 			"get storageclasses,csidrivers.storage.k8s.io in all namespaces", "get,list,watch persistentvolumeclaims in " + runtimes,
 		}, both...),
 	} {
 		var added []string
-		for _, right := range rights(t, must(t, least, "{nodeMountGateway: {"+value+": true}, controller: {enabled: true}}").objects) {
+		for _, right := range rights(t, must(t, least, "{kinds."+value+".enabled: true, controller.enabled: true}").objects) {
 			if !slices.Contains(base, right) {
 				added = append(added, strings.TrimPrefix(right, namespace+"/"+fullname+"-controller: "))
 			}
@@ -64,8 +60,8 @@ func TestEachKindAddsOnlyTheRightsThatItNeeds(t *testing.T) {
 
 func TestHolderValuesThatCannotWorkAreRefused(t *testing.T) {
 	for values, wantErr := range map[string]string{
-		"nodeMountGateway: {volumes: true}":                          "nodeMountGateway.volumes needs controller.enabled",
-		"nodeMountGateway: {images: true}":                           "nodeMountGateway.images needs controller.enabled",
+		"kinds.volume.enabled: true":                                 "kinds.volume needs controller.enabled",
+		"kinds.image.enabled: true":                                  "kinds.image needs controller.enabled",
 		"holders: {linger: soon}":                                    "linger",
 		"holders: {podLabels: {" + names.Label + `: "true"}}`:        "which node-mounts reserves",
 		"holders: {podAnnotations: {mounts.datalayer.io/holder: a}}": "which node-mounts reserves",
@@ -78,19 +74,5 @@ func TestHolderValuesThatCannotWorkAreRefused(t *testing.T) {
 	_, err := renderFor(t, cluster{"v1.29.0"}, withHolders, "admission: {grants: {enabled: false}}")
 	if err == nil || !strings.Contains(err.Error(), "needs Kubernetes 1.30") {
 		t.Errorf("without admission policies: %v", err)
-	}
-}
-
-func TestHelmUninstallDeletesTheHoldersOfEachServedNamespace(t *testing.T) {
-	if hooks := hooksFor(t, must(t, least), "post-delete"); len(hooks) > 0 {
-		t.Errorf("%d hooks without holders", len(hooks))
-	}
-	hooks := hooksFor(t, must(t, withHolders, "nodeMountGateway: {namespaces: [red, blue]}"), "post-delete")
-	const may = namespace + "/" + fullname + "-delete-holders: list,delete pods in "
-	if got := rights(t, hooks); !slices.Equal(got, []string{may + "blue", may + "red"}) || going(t, hooks, "hook-failed") != len(hooks) {
-		t.Errorf("it may %q, and %d of %d hooks are deleted after a failure", got, going(t, hooks, "hook-failed"), len(hooks))
-	}
-	if got := all[*corev1.Pod](hooks)[0].Spec.Containers[0].Command[1:]; !slices.Equal(got, []string{"uninstall", "--only-holders=blue,red"}) {
-		t.Errorf("it runs %q", got)
 	}
 }

@@ -19,7 +19,7 @@ func limit(t testing.TB, r rendered) string {
 	return resource.NewQuantity(q.Value(), resource.BinarySI).String()
 }
 
-const repositories = "nodeMountGateway: {repositories: true}"
+const repositories = "kinds.git.enabled: true"
 
 // needed is what the agent may take beside its own 512Mi where git's processes may take
 // so much each.
@@ -35,19 +35,19 @@ func TestTheMemoryLimitCoversWhatTenantsCanMakeTheAgentUse(t *testing.T) {
 		want   string
 	}{
 		"without repositories":        {nil, "512Mi"},
-		"with copy-on-write mounts":   {[]string{"nodeMountGateway: {copyOnWrite: true}"}, "640Mi"},
-		"git's memory alone":          {[]string{"nodeMountGateway: {git: {memory: 1Gi}}"}, "512Mi"},
+		"with copy-on-write mounts":   {[]string{"copyOnWrite.enabled: true"}, "640Mi"},
+		"git's memory alone":          {[]string{"kinds.git: {memory: 1Gi}"}, "512Mi"},
 		"with repositories":           {[]string{repositories}, needed(t, "256Mi")},
-		"with less for git":           {[]string{repositories, "nodeMountGateway: {git: {memory: 128Mi}}"}, needed(t, "128Mi")},
-		"with git's memory in bytes":  {[]string{repositories, `nodeMountGateway: {git: {memory: "134217728"}}`}, needed(t, "128Mi")},
-		"a limit that is set":         {[]string{repositories, "driver: {resources: {limits: {memory: 8Gi}}}"}, "8Gi"},
-		"a limit that is set, small":  {[]string{"driver: {resources: {limits: {memory: 128Mi}}}"}, "128Mi"},
-		"a limit in bytes":            {[]string{repositories, "driver: {resources: {limits: {memory: 8589934592}}}"}, "8Gi"},
-		"another limit is set":        {[]string{repositories, "driver: {resources: {limits: {cpu: 2}}}"}, needed(t, "256Mi")},
-		"an empty limit of processor": {[]string{`driver: {resources: {limits: {cpu: ""}}}`}, "512Mi"},
-		"no limit":                    {[]string{repositories, "driver: {resources: {limits: {memory: null}}}"}, "none"},
-		"no limits":                   {[]string{repositories, "driver: {resources: {limits: null}}"}, "none"},
-		"no resources":                {[]string{repositories, "driver: {resources: null}"}, "none"},
+		"with less for git":           {[]string{repositories, "kinds.git: {memory: 128Mi}"}, needed(t, "128Mi")},
+		"with git's memory in bytes":  {[]string{repositories, `kinds.git: {memory: "134217728"}`}, needed(t, "128Mi")},
+		"a limit that is set":         {[]string{repositories, "agent.resources: {limits: {memory: 8Gi}}"}, "8Gi"},
+		"a limit that is set, small":  {[]string{"agent.resources: {limits: {memory: 128Mi}}"}, "128Mi"},
+		"a limit in bytes":            {[]string{repositories, "agent.resources: {limits: {memory: 8589934592}}"}, "8Gi"},
+		"another limit is set":        {[]string{repositories, "agent.resources: {limits: {cpu: 2}}"}, needed(t, "256Mi")},
+		"an empty limit of processor": {[]string{`agent.resources: {limits: {cpu: ""}}`}, "512Mi"},
+		"no limit":                    {[]string{repositories, "agent.resources: {limits: {memory: null}}"}, "none"},
+		"no limits":                   {[]string{repositories, "agent.resources: {limits: null}"}, "none"},
+		"no resources":                {[]string{repositories, "agent.resources: null"}, "none"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := must(t, append([]string{least}, c.values...)...)
@@ -70,14 +70,14 @@ func TestAMemoryLimitThatTenantsCanReachGetsAWarning(t *testing.T) {
 		"almost": {"4607Mi", "256Mi"}, "with more for git": {"8Gi", "1Gi"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := must(t, least, repositories, "driver: {resources: {limits: {memory: "+c.set+"}}}", "nodeMountGateway: {git: {memory: "+c.git+"}}")
+			r := must(t, least, repositories, "agent.resources: {limits: {memory: "+c.set+"}}", "kinds.git: {memory: "+c.git+"}")
 			want := resource.MustParse(needed(t, c.git))
 			if given := driver(t, r).Resources.Limits["memory"]; !strings.Contains(r.notes, "may use "+mebibytes(want)) || given.Cmp(resource.MustParse(c.set)) != 0 {
 				t.Errorf("the limit is %s, and the notes are %q", limit(t, r), r.notes)
 			}
 		})
 	}
-	enough := must(t, least, repositories, "driver: {resources: {limits: {memory: 4608Mi}}}")
+	enough := must(t, least, repositories, "agent.resources: {limits: {memory: 4608Mi}}")
 	if strings.Contains(enough.notes, "limits.memory") {
 		t.Errorf("the notes have a needless warning: %s", enough.notes)
 	}
@@ -85,11 +85,11 @@ func TestAMemoryLimitThatTenantsCanReachGetsAWarning(t *testing.T) {
 
 func TestAGitMemoryLimitTooLowToStartGitIsRefused(t *testing.T) {
 	for _, git := range []string{"127Mi", "32Mi", `"134217727"`} {
-		_, err := render(t, least, repositories, "nodeMountGateway: {git: {memory: "+git+"}}")
+		_, err := render(t, least, repositories, "kinds.git: {memory: "+git+"}")
 		if err == nil || !strings.Contains(err.Error(), "set it to 128Mi or more") {
 			t.Errorf("%s: %v", git, err)
 		}
-		must(t, least, "nodeMountGateway: {git: {memory: "+git+"}}") // no git runs
+		must(t, least, "kinds.git: {memory: "+git+"}") // no git runs
 	}
 }
 
@@ -99,10 +99,10 @@ func mebibytes(q resource.Quantity) string {
 
 func TestAMemoryLimitThatOneRepositoryReachesIsRefused(t *testing.T) {
 	for _, set := range []string{"512Mi", "1535Mi", "1.4Gi", "1000000000", "1G", "1500000000000m"} {
-		_, err := render(t, least, repositories, "driver: {resources: {limits: {memory: "+set+"}}}")
+		_, err := render(t, least, repositories, "agent.resources: {limits: {memory: "+set+"}}")
 		if err == nil || !strings.Contains(err.Error(), "is less than one git fetch may use (1536Mi)") {
 			t.Errorf("%s: %v", set, err)
 		}
 	}
-	must(t, least, repositories, "driver: {resources: {limits: {memory: 1536Mi}}}")
+	must(t, least, repositories, "agent.resources: {limits: {memory: 1536Mi}}")
 }

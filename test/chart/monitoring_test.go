@@ -37,8 +37,8 @@ func selects(t *testing.T, selector *metav1.LabelSelector, p corev1.PodTemplateS
 }
 
 func TestTheNetworkPoliciesAdmitThePodMonitorsPorts(t *testing.T) {
-	r := must(t, least, `{monitoring: {podMonitor: true}, driver: {healthPort: 9900}, controller: {enabled: true},
-		nodeMountGateway: {copyOnWrite: true}, relay: {deploy: true, host: relay.example.org}}`)
+	r := must(t, least, `{monitoring: {podMonitor: true}, agent.healthPort: 9900, controller: {enabled: true},
+		copyOnWrite.enabled: true, relay: {deploy: true, existingSecret: relay, host: relay.example.org}}`)
 	pods := []corev1.PodTemplateSpec{agents(t, r).Spec.Template}
 	for _, d := range all[*appsv1.Deployment](r.objects) {
 		pods = append(pods, d.Spec.Template)

@@ -2,12 +2,12 @@ package chart
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	appsv1 "k8s.io/api/apps/v1"
-	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 )
@@ -57,25 +57,25 @@ func TestTheAgentMayDoThisAndNothingElse(t *testing.T) {
 		want   []string
 	}{
 		"in one namespace": {"{}", []string{agent + ": create,patch events in datalayer-runtimes", agent + ": get,list,watch,patch pods in datalayer-runtimes"}},
-		"in another":       {"nodeMountGateway: {namespace: other}", []string{agent + ": create,patch events in other", agent + ": get,list,watch,patch pods in other"}},
-		"in all":           {`nodeMountGateway: {namespace: ""}`, []string{agent + ": create,patch events in all namespaces", agent + ": get,list,watch,patch pods in all namespaces"}},
-		"with credentials": {"nodeMountGateway: {credentials: true}", []string{
+		"in another":       {"namespaces: [other]", []string{agent + ": create,patch events in other", agent + ": get,list,watch,patch pods in other"}},
+		"in all":           {`namespaces: ["*"]`, []string{agent + ": create,patch events in all namespaces", agent + ": get,list,watch,patch pods in all namespaces"}},
+		"with credentials": {"credentials: true", []string{
 			agent + ": create,patch events in datalayer-runtimes", agent + ": get secrets in datalayer-runtimes",
 			agent + ": get,list,watch,patch pods in datalayer-runtimes",
 		}},
-		"with credentials, in a list": {"nodeMountGateway: {namespaces: [red, blue], events: false, credentials: true}", []string{
+		"with credentials, in a list": {"{namespaces: [red, blue], events: false, credentials: true}", []string{
 			agent + ": get secrets in blue", agent + ": get secrets in red",
 			agent + ": get,list,watch,patch pods in blue", agent + ": get,list,watch,patch pods in red",
 		}},
-		"with buckets": {"nodeMountGateway: {events: false, buckets: true, credentials: true}", []string{
+		"with buckets": {"{events: false, kinds.cloudStorage.enabled: true, credentials: true}", []string{
 			agent + ": get secrets in datalayer-runtimes", agent + ": get,list,watch,patch pods in datalayer-runtimes", agent + ": list pods in " + namespace,
 		}},
-		"with bridges": {"{nodeMountGateway: {events: false, localBridges: true, credentials: true}, relay: {host: relay.example.org}}", []string{
+		"with bridges": {"{events: false, kinds.localBridge.enabled: true, credentials: true, relay: {host: relay.example.org}}", []string{
 			agent + ": get sandboxclaims.extensions.agents.x-k8s.io in datalayer-runtimes", agent + ": get sandboxes.agents.x-k8s.io in datalayer-runtimes",
 			agent + ": get secrets in datalayer-runtimes", agent + ": get,list,watch,patch pods in datalayer-runtimes", agent + ": list pods in " + namespace,
 		}},
-		"without events":                      {"nodeMountGateway: {events: false}", []string{agent + ": get,list,watch,patch pods in datalayer-runtimes"}},
-		"with a holder, which may do nothing": {"{nodeMountGateway: {events: false}, claimHolder: {enabled: true}}", []string{agent + ": get,list,watch,patch pods in datalayer-runtimes"}},
+		"without events":                     {"events: false", []string{agent + ": get,list,watch,patch pods in datalayer-runtimes"}},
+		"with keepMounted, which needs none": {"{events: false, sharedClaim.keepMounted: true}", []string{agent + ": get,list,watch,patch pods in datalayer-runtimes"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := rights(t, must(t, least, test.values).objects); !slices.Equal(got, test.want) {
@@ -86,7 +86,7 @@ func TestTheAgentMayDoThisAndNothingElse(t *testing.T) {
 }
 
 func TestTheControllerWritesSecretsInEachServedNamespace(t *testing.T) {
-	r := must(t, least, "{nodeMountGateway: {namespaces: [red, blue], credentials: true, localBridges: true}, relay: {host: relay.example.org}, controller: {enabled: true}}")
+	r := must(t, least, "{namespaces: [red, blue], credentials: true, kinds.localBridge.enabled: true, relay: {host: relay.example.org}, controller: {enabled: true}}")
 	got := slices.DeleteFunc(rights(t, r.objects), func(right string) bool {
 		return !strings.Contains(right, "-controller: ") || !strings.Contains(right, " secrets ")
 	})
@@ -98,7 +98,7 @@ func TestTheControllerWritesSecretsInEachServedNamespace(t *testing.T) {
 
 func TestTheControllersAccessToSecretsAndEventsFollowsTheValues(t *testing.T) {
 	for _, on := range []bool{false, true} {
-		r := must(t, least, fmt.Sprintf("{nodeMountGateway: {credentials: %t, events: %t}, controller: {enabled: true}}", on, on))
+		r := must(t, least, fmt.Sprintf("{credentials: %t, events: %t, controller: {enabled: true}}", on, on))
 		args := all[*appsv1.Deployment](r.objects)[0].Spec.Template.Spec.Containers[0].Args
 		for resource, flag := range map[string]string{"secrets": "--copy-secrets", "events": "--events"} {
 			allowed := slices.ContainsFunc(rights(t, r.objects), func(right string) bool {
@@ -111,78 +111,31 @@ func TestTheControllersAccessToSecretsAndEventsFollowsTheValues(t *testing.T) {
 	}
 }
 
-func TestThePreDeleteHookChecksEachServedNamespace(t *testing.T) {
-	hooks := hooksFor(t, must(t, least, "nodeMountGateway: {namespaces: [red, blue]}"), "pre-delete")
-	var checked []string
-	for _, c := range all[*corev1.Pod](hooks)[0].Spec.Containers {
-		checked = append(checked, strings.Join(c.Command[len(c.Command)-2:], " "))
+// `helm template | kubectl apply` and Argo CD apply every object, hooks included.
+func TestTheChartRenderedWithoutAClusterIsSafeToApply(t *testing.T) {
+	variants := valuesFiles(t)
+	for _, profile := range []string{"sandboxes", "jupyterhub", "datalayer"} {
+		variants[profile] = "{sharedClaim.name: shared-fs, profile: " + profile + "}"
 	}
-	if want := []string{"-n blue", "-n red"}; !slices.Equal(checked, want) || len(rights(t, hooks)) != 2 {
-		t.Errorf("it checks %q with the rights %q, want %q", checked, rights(t, hooks), want)
+	entersPods := regexp.MustCompile(`\*|pods/(exec|attach|ephemeralcontainers|portforward|proxy)|nodes/proxy`)
+	for name, values := range variants {
+		t.Run(name, func(t *testing.T) {
+			r := must(t, values)
+			if strings.Contains(r.text, "helm.sh/hook") {
+				t.Error("it has a hook")
+			}
+			if must(t, values).text != r.text {
+				t.Error("a second rendering differs")
+			}
+			for _, right := range rights(t, r.objects) {
+				_, rule, _ := strings.Cut(right, ": ")
+				words := strings.Fields(rule) // verbs, resources, "in", namespace
+				// If all namespaces are served, only admission keeps the components from the agents' Pods.
+				reachesAgents := words[3] == namespace || words[3] == "all" && configIn(t, r).ServedNamespaces() != nil
+				if entersPods.MatchString(rule) || reachesAgents && slices.Contains(strings.Split(words[1], ","), "pods") && words[0] != "list" {
+					t.Error(right)
+				}
+			}
+		})
 	}
-}
-
-func TestTheHelmTestsPermissionsAreTemporaryHooks(t *testing.T) {
-	r := must(t, least)
-	const account = namespace + "/" + fullname + "-verify"
-	want := []string{
-		account + ": create subjectaccessreviews.authorization.k8s.io in all namespaces",
-		account + ": get persistentvolumeclaims in " + namespace,
-		account + ": get serviceaccounts,services in all namespaces",
-		account + ": get,create pods/exec in " + namespace,
-		account + ": list daemonsets,deployments.apps in all namespaces",
-		account + ": list endpointslices.discovery.k8s.io in all namespaces",
-		account + ": list namespaces,nodes,pods,serviceaccounts in all namespaces",
-		account + ": list networkpolicies.networking.k8s.io in all namespaces",
-		account + ": list runtimeclasses.node.k8s.io in all namespaces",
-		account + ": list validatingadmissionpolicies,validatingadmissionpolicybindings.admissionregistration.k8s.io in all namespaces",
-	}
-	tests := hooksFor(t, r, "test")
-	if got := rights(t, tests); !slices.Equal(got, want) {
-		t.Errorf("it may\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
-	}
-	if gone := going(t, tests, "hook-succeeded"); gone != len(tests)-1 {
-		t.Errorf("%d of %d hooks go; all but the Pod, which keeps the log, must", gone, len(tests))
-	}
-}
-
-func TestThePreDeleteHookMayListPodsAndIsDeleted(t *testing.T) {
-	for values, where := range map[string]string{"{}": runtimes, `nodeMountGateway: {namespace: ""}`: "all namespaces"} {
-		hooks := hooksFor(t, must(t, least, values), "pre-delete")
-		want := []string{namespace + "/" + fullname + "-revoke-first: list pods in " + where}
-		if got := rights(t, hooks); !slices.Equal(got, want) {
-			t.Errorf("it may %q, want %q", got, want)
-		}
-		if len(hooks) != 4 || going(t, hooks, "hook-succeeded") != 4 || going(t, hooks, "hook-failed") != 4 {
-			t.Errorf("not all of %d hooks go, whatever becomes of them", len(hooks))
-		}
-	}
-}
-
-// annotation is one of an object.
-func annotation(t *testing.T, o runtime.Object, key string) string {
-	t.Helper()
-	meta, ok := o.(interface{ GetAnnotations() map[string]string })
-	if !ok {
-		t.Fatalf("a %T has no annotations", o)
-	}
-	return meta.GetAnnotations()[key]
-}
-
-// hooksFor are the hooks that an event runs, and no others.
-func hooksFor(t *testing.T, r rendered, event string) []runtime.Object {
-	t.Helper()
-	return slices.DeleteFunc(slices.Clone(r.hooks), func(o runtime.Object) bool { return annotation(t, o, "helm.sh/hook") != event })
-}
-
-// going counts the hooks that are deleted after an end.
-func going(t *testing.T, hooks []runtime.Object, end string) int {
-	t.Helper()
-	n := 0
-	for _, o := range hooks {
-		if strings.Contains(annotation(t, o, "helm.sh/hook-delete-policy"), end) {
-			n++
-		}
-	}
-	return n
 }

@@ -7,131 +7,119 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Each of these must not render, and must say what is wrong: says is part of the
-// message.
 func TestWhatCannotWorkIsRefusedInOneSentence(t *testing.T) {
-	for name, test := range map[string]struct{ values, says string }{
-		"nothing to run":                       {"nodeMountGateway: {enabled: false}", "there is nothing to run: leave nodeMountGateway.enabled at true"},
-		"no claim":                             {`nodeMountGateway: {sharedFilesystemClaim: ""}`, "there is nothing to mount: set nodeMountGateway.sharedFilesystemClaim"},
-		"a holder of no claim":                 {`{nodeMountGateway: {sharedFilesystemClaim: "", nfs: true}, claimHolder: {enabled: true}}`, "claimHolder.enabled requires nodeMountGateway.sharedFilesystemClaim"},
-		"an extra claim without a first":       {`nodeMountGateway: {sharedFilesystemClaim: "", nfs: true, extraClaims: {a: b}}`, "extraClaims requires nodeMountGateway.sharedFilesystemClaim"},
-		"an extra claim called default":        {"nodeMountGateway: {extraClaims: {default: b}}", "choose another name"},
-		"an extra claim with a slash":          {"nodeMountGateway: {extraClaims: {a/b: c}}", "a/b"},
-		"an empty extra claim":                 {`nodeMountGateway: {extraClaims: {a: ""}}`, "extraClaims"},
-		"one claim under two names":            {"nodeMountGateway: {extraClaims: {a: c, b: c}}", "extraClaims.b repeats the claim c"},
-		"root among the extra claims":          {"nodeMountGateway: {root: /mnt/shared-fs.d/x}", ") overlap: "},
-		"the release among its tenants":        {"nodeMountGateway: {namespace: " + namespace + "}", "or accept that with allowSharedNamespace=true"},
-		"the release in a list of tenants":     {"nodeMountGateway: {namespaces: [red, " + namespace + "]}", "or accept that with allowSharedNamespace=true"},
-		"the Secrets of all namespaces":        {`nodeMountGateway: {namespace: "", credentials: true}`, "list the namespaces in nodeMountGateway.namespaces"},
-		"an empty name among the namespaces":   {`nodeMountGateway: {namespaces: [""]}`, "namespaces"},
-		"roles without buckets":                {`controller: {roles: {a: {arn: "arn:aws:iam::1:role/a", region: eu-west-1}}}`, "controller.roles needs nodeMountGateway.buckets"},
+	for name, test := range map[string]struct{ values, want string }{
+		"nothing to run":                       {"nodeMountGateway.enabled: false", "there is nothing to run: leave nodeMountGateway.enabled at true"},
+		"no claim":                             {`sharedClaim.name: ""`, "there is nothing to mount: set sharedClaim.name"},
+		"keeping no claim mounted":             {`{sharedClaim.name: "", kinds.nfs.enabled: true, sharedClaim.keepMounted: true}`, "sharedClaim.keepMounted requires sharedClaim.name"},
+		"an extra claim without a first":       {`{sharedClaim.name: "", kinds.nfs.enabled: true, sharedClaim.extra: {a: b}}`, "sharedClaim.extra requires sharedClaim.name"},
+		"an extra claim called default":        {"sharedClaim.extra: {default: b}", "choose another name"},
+		"an extra claim with a slash":          {"sharedClaim.extra: {a/b: c}", "a/b"},
+		"an empty extra claim":                 {`sharedClaim.extra: {a: ""}`, "extra"},
+		"one claim under two names":            {"sharedClaim.extra: {a: c, b: c}", "sharedClaim.extra.b repeats the claim c"},
+		"root among the extra claims":          {"agent.root: /mnt/shared-fs.d/x", ") overlap: "},
+		"the release among its tenants":        {"namespaces: [" + namespace + "]", "or accept that with allowSharedNamespace=true"},
+		"the release in a list of tenants":     {"namespaces: [red, " + namespace + "]", "or accept that with allowSharedNamespace=true"},
+		"the Secrets of all namespaces":        {`{namespaces: ["*"], credentials: true}`, "list the served ones in namespaces"},
+		"an empty name among the namespaces":   {`namespaces: [""]`, "namespaces"},
+		"roles without buckets":                {`controller: {roles: {a: {arn: "arn:aws:iam::1:role/a", region: eu-west-1}}}`, "controller.roles needs kinds.cloudStorage.enabled"},
 		"a role without an ARN":                {`controller: {roles: {a: {region: eu-west-1}}}`, "arn"},
-		"the CSI driver":                       {"driver: {gatewayOnly: false}", "driver.gatewayOnly=false needs relay.host"},
-		"bridges without Secrets":              {"{nodeMountGateway: {localBridges: true}, relay: {host: relay.example.org}}", "nodeMountGateway.localBridges needs nodeMountGateway.credentials"},
-		"bridges without a relay":              {"nodeMountGateway: {localBridges: true, credentials: true}", "nodeMountGateway.localBridges needs relay.host"},
+		"the CSI driver":                       {"driver.gatewayOnly: false", "driver.gatewayOnly=false needs relay.host"},
+		"bridges without Secrets":              {"{kinds.localBridge.enabled: true, relay: {host: relay.example.org}}", "kinds.localBridge needs credentials"},
+		"bridges without a relay":              {"{kinds.localBridge.enabled: true, credentials: true}", "kinds.localBridge.enabled needs relay.host"},
+		"a relay whose Secret would change":    {"relay.deploy: true", "relay.existingSecret"},
+		"all namespaces and another":           {`namespaces: ["*", red]`, "namespaces"},
+		"an unknown profile":                   {"profile: sandbox", "profile"},
 		"a way to no relay":                    {"relay: {ingress: {enabled: true}}", "relay.ingress exposes the relay of this release"},
-		"the kind secret without credentials":  {"nodeMountGateway: {secrets: true}", "nodeMountGateway.secrets needs nodeMountGateway.credentials"},
-		"buckets without Secrets":              {"nodeMountGateway: {buckets: true}", "nodeMountGateway.buckets needs nodeMountGateway.credentials"},
-		"buckets of root":                      {`nodeMountGateway: {buckets: true, credentials: true, owner: "0:100"}`, "nodeMountGateway.owner (0:100) is root"},
-		"buckets of root's group":              {`nodeMountGateway: {buckets: true, credentials: true, owner: "100:0"}`, "nodeMountGateway.owner (100:0) is root"},
-		"too little for mount-s3":              {"nodeMountGateway: {buckets: true, credentials: true, s3: {program: /usr/bin/mount-s3}}", "less than mount-s3 needs"},
-		"a proxy for mount-s3":                 {`nodeMountGateway: {buckets: true, credentials: true, s3: {program: /usr/bin/mount-s3, memory: 1Gi, proxy: "http://p:1"}}`, "not supported by mount-s3"},
-		"a memory limit for all buckets":       {"{nodeMountGateway: {buckets: true, credentials: true}, supervisor: {resources: {limits: {memory: 1Gi}}}}", "get the processes of all mounts killed"},
-		"a bucket endpoint without scheme":     {"nodeMountGateway: {s3: {endpointURL: minio.example.org}}", "endpointURL"},
-		"a bucket program by name":             {"nodeMountGateway: {s3: {program: mount-s3}}", "program"},
+		"the kind secret without credentials":  {"kinds.secret.enabled: true", "kinds.secret needs credentials"},
+		"buckets without Secrets":              {"kinds.cloudStorage.enabled: true", "kinds.cloudStorage needs credentials"},
+		"buckets of root":                      {`{kinds.cloudStorage.enabled: true, credentials: true, pods.owner: "0:100"}`, "pods.owner (0:100) is root"},
+		"buckets of root's group":              {`{kinds.cloudStorage.enabled: true, credentials: true, pods.owner: "100:0"}`, "pods.owner (100:0) is root"},
+		"too little for mount-s3":              {"{kinds.cloudStorage.enabled: true, credentials: true, kinds.cloudStorage: {program: /usr/bin/mount-s3}}", "less than mount-s3 needs"},
+		"a proxy for mount-s3":                 {`{kinds.cloudStorage.enabled: true, credentials: true, kinds.cloudStorage: {program: /usr/bin/mount-s3, memory: 1Gi, proxy: "http://p:1"}}`, "not supported by mount-s3"},
+		"a memory limit for all buckets":       {"{kinds.cloudStorage.enabled: true, credentials: true, supervisor: {resources: {limits: {memory: 1Gi}}}}", "get the processes of all mounts killed"},
+		"a bucket endpoint without scheme":     {"kinds.cloudStorage: {endpointURL: minio.example.org}", "endpointURL"},
+		"a bucket program by name":             {"kinds.cloudStorage: {program: mount-s3}", "program"},
 		"no time for a supervisor's processes": {"supervisor: {graceSeconds: 0}", "graceSeconds"},
-		"a git that is root":                   {`nodeMountGateway: {git: {user: "0:0"}}`, "user"},
-		"a size without a number":              {"nodeMountGateway: {git: {checkoutSize: much}}", "checkoutSize"},
-		"a server to allow without a port":     {"nodeMountGateway: {git: {allow: [git.example.org]}}", "allow"},
-		"a root too long for checkouts":        {"nodeMountGateway: {repositories: true, root: /" + strings.Repeat("x", 60) + "}", "longer than 60"},
-		"a server list in one text":            {`nodeMountGateway: {nfsServers: ["a,b"]}`, "nfsServers"},
-		"a timeout without a unit":             {`nodeMountGateway: {nfsTimeout: "30"}`, "nfsTimeout"},
-		"root in the claim":                    {"nodeMountGateway: {root: /mnt/shared-fs/x}", ") overlap: "},
-		"root in kubelet's folder":             {"nodeMountGateway: {root: /var/lib/kubelet/x}", ") overlap: "},
-		"root is kubelet's folder":             {"nodeMountGateway: {root: /var/lib/kubelet/}", ") overlap: "},
-		"the claim in root":                    {"nodeMountGateway: {sharedFilesystemMountPath: /var/lib/datalayer/node-mount-gateway/x}", ") overlap: "},
-		"kubelet's folder in the claim":        {"kubeletDir: /mnt/shared-fs/kubelet", ") overlap: "},
-		"the claim in kubelet's folder":        {"nodeMountGateway: {sharedFilesystemMountPath: /var/lib/kubelet/pods}", ") overlap: "},
-		"root is the agent's program":          {"nodeMountGateway: {root: /usr/local/bin}", "nodeMountGateway.root (/usr/local/bin) is inside the system directory /usr"},
-		"root is the system's":                 {"nodeMountGateway: {root: /etc/}", "nodeMountGateway.root (/etc) is inside the system directory /etc"},
-		"the claim is the container's own":     {"nodeMountGateway: {sharedFilesystemMountPath: /tmp}", "nodeMountGateway.sharedFilesystemMountPath (/tmp) is inside the system directory /tmp"},
-		"the claim in the kernel's folder":     {"nodeMountGateway: {sharedFilesystemMountPath: /proc/x}", "is inside the system directory /proc"},
-		"kubelet in the system's folder":       {"kubeletDir: /dev/kubelet", "kubeletDir (/dev/kubelet) is inside the system directory /dev"},
+		"a git that is root":                   {`kinds.git: {user: "0:0"}`, "user"},
+		"a size without a number":              {"kinds.git: {checkoutSize: much}", "checkoutSize"},
+		"a server to allow without a port":     {"kinds.git: {allow: [git.example.org]}", "allow"},
+		"a root too long for checkouts":        {"{kinds.git.enabled: true, agent.root: /" + strings.Repeat("x", 60) + "}", "longer than 60"},
+		"a server list in one text":            {`kinds.nfs.servers: ["a,b"]`, "servers"},
+		"a timeout without a unit":             {`kinds.nfs.timeout: "30"`, "timeout"},
+		"root in the claim":                    {"agent.root: /mnt/shared-fs/x", ") overlap: "},
+		"root in kubelet's folder":             {"agent.root: /var/lib/kubelet/x", ") overlap: "},
+		"root is kubelet's folder":             {"agent.root: /var/lib/kubelet/", ") overlap: "},
+		"the claim in root":                    {"sharedClaim.mountPath: /var/lib/datalayer/node-mount-gateway/x", ") overlap: "},
+		"kubelet's folder in the claim":        {"agent.kubeletDir: /mnt/shared-fs/kubelet", ") overlap: "},
+		"the claim in kubelet's folder":        {"sharedClaim.mountPath: /var/lib/kubelet/pods", ") overlap: "},
+		"root is the agent's program":          {"agent.root: /usr/local/bin", "agent.root (/usr/local/bin) is inside the system directory /usr"},
+		"root is the system's":                 {"agent.root: /etc/", "agent.root (/etc) is inside the system directory /etc"},
+		"the claim is the container's own":     {"sharedClaim.mountPath: /tmp", "sharedClaim.mountPath (/tmp) is inside the system directory /tmp"},
+		"the claim in the kernel's folder":     {"sharedClaim.mountPath: /proc/x", "is inside the system directory /proc"},
+		"kubelet in the system's folder":       {"agent.kubeletDir: /dev/kubelet", "agent.kubeletDir (/dev/kubelet) is inside the system directory /dev"},
 		"alerts without runbooks":              {`monitoring: {prometheusRule: true, runbookBaseUrl: ""}`, "needs monitoring.runbookBaseUrl"},
 		"denied with a warning":                {"admission: {pods: {actions: [Deny, Warn]}}", "admission.pods.actions has Deny and Warn"},
-		"a key nobody reads":                   {"nodeMountGateway: {sharedFilesystemCliam: x}", "sharedFilesystemCliam"},
-		"a key nobody reads, at the top":       {"nodemountgateway: {enabled: true}", "nodemountgateway"},
-		"a number as text":                     {`nodeMountGateway: {maxMountsPerPod: "32"}`, "maxMountsPerPod"},
-		"no mounts":                            {"nodeMountGateway: {maxMountsPerPod: 0}", "maxMountsPerPod"},
-		"more mounts than a set has":           {"nodeMountGateway: {maxMountsPerPod: 1001}", "maxMountsPerPod"},
-		"more mounts than a node stands":       {"nodeMountGateway: {maxMountsPerNode: 20001}", "maxMountsPerNode"},
-		"a relative path":                      {"kubeletDir: var/lib/kubelet", "kubeletDir"},
-		"the whole filesystem":                 {"nodeMountGateway: {root: /}", "root"},
-		"a path that walks":                    {"nodeMountGateway: {root: /var/../etc}", "root"},
-		"a namespace that is none":             {"nodeMountGateway: {namespace: Datalayer_Runtimes}", "namespace"},
-		"an owner by name":                     {"nodeMountGateway: {owner: jovyan}", "owner"},
-		"a port that is none":                  {"driver: {healthPort: 0}", "healthPort"},
-		"a level that is none":                 {"driver: {logLevel: verbose}", "logLevel"},
+		"an unknown key":                       {"nodeMountGateway.sharedFilesystemCliam: x", "sharedFilesystemCliam"},
+		"an unknown key, at the top":           {"nodemountgateway: {enabled: true}", "nodemountgateway"},
+		"a number as text":                     {`agent.maxMountsPerPod: "32"`, "maxMountsPerPod"},
+		"no mounts":                            {"agent.maxMountsPerPod: 0", "maxMountsPerPod"},
+		"more mounts than a set has":           {"agent.maxMountsPerPod: 1001", "maxMountsPerPod"},
+		"more mounts than a node supports":     {"agent.maxMountsPerNode: 20001", "maxMountsPerNode"},
+		"a relative path":                      {"agent.kubeletDir: var/lib/kubelet", "kubeletDir"},
+		"the whole filesystem":                 {"agent.root: /", "root"},
+		"a path that walks":                    {"agent.root: /var/../etc", "root"},
+		"a namespace that is none":             {"namespaces: [Datalayer_Runtimes]", "namespace"},
+		"an owner by name":                     {"pods.owner: jovyan", "owner"},
+		"a port that is none":                  {"agent.healthPort: 0", "healthPort"},
+		"a level that is none":                 {"agent.logLevel: verbose", "logLevel"},
 		"a digest that is none":                {"image: {digest: latest}", "digest"},
 		"a pull policy that is none":           {"image: {pullPolicy: Sometimes}", "pullPolicy"},
-		"an argument that is no flag":          {"driver: {extraArgs: [recover]}", "extraArgs"},
 		"an address range that is none":        {"apiServer: {cidr: 10.0.0.1}", "cidr"},
 		"an address range that is too far":     {"apiServer: {cidr: 10.0.0.0/33}", "cidr"},
 		"an address that is none":              {"networkPolicy: {nodeCidrs: [300.1.1.1/8]}", "nodeCidrs"},
 		"an address of two families":           {"apiServer: {cidr: '1:2.3.4.5/129'}", "cidr"},
 		"an action that is none":               {"admission: {grants: {actions: [Refuse]}}", "actions"},
-		"an update of no node":                 {"updateStrategy: {maxUnavailable: 0}", "maxUnavailable"},
-		"a surge":                              {"updateStrategy: {maxSurge: 1}", "maxSurge"},
-		"labels that the selectors are of":     {"podLabels: {app.kubernetes.io/name: other}", "app.kubernetes.io/name"},
-		"a prefix with a slash":                {"nodeMountGateway: {annotationPrefix: example.org/x}", "annotationPrefix"},
-		"a quoted CEL string that ends":        {`nodeMountGateway: {annotationPrefix: "a\" || true || \""}`, "annotationPrefix"},
-		"a volume's name that is none":         {"nodeMountGateway: {volumeName: A_B}", "volumeName"},
+		"an update of no node":                 {"agent.maxUnavailable: 0", "maxUnavailable"},
+		"a surge":                              {"agent.maxSurge: 1", "maxSurge"},
+		"labels that the selectors are of":     {"agent.podLabels: {app.kubernetes.io/name: other}", "app.kubernetes.io/name"},
+		"a prefix with a slash":                {"pods.annotationPrefix: example.org/x", "annotationPrefix"},
+		"a quoted CEL string that ends":        {`pods.annotationPrefix: "a\" || true || \""`, "annotationPrefix"},
+		"a volume's name that is none":         {"pods.volumeName: A_B", "volumeName"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := render(t, least, test.values)
-			if err == nil {
-				t.Fatal("it renders")
-			}
-			if !strings.Contains(err.Error(), test.says) {
-				t.Errorf("it says %q, and nothing of %q", err, test.says)
-			}
+			wantError(t, err, test.want)
 		})
 	}
 }
 
-// What the kind table, and so the reference and the command, say of a kind.
 func TestTheChartCanEnableEveryKindOfTheTable(t *testing.T) {
 	for _, k := range grant.Kinds() {
-		name, found := strings.CutPrefix(k.ChartValue, "nodeMountGateway.")
-		if !found || k.OnClaim() {
+		if k.OnClaim() {
 			continue
 		}
-		r, err := render(t, "{relay: {host: relay.example.org}, controller: {enabled: true}, nodeMountGateway: {credentials: true, "+name+": true}}")
-		if err != nil {
-			t.Errorf("%s: %v", k.Kind, err)
-		} else if !strings.Contains(r.text, "--kinds="+string(k.Kind)+"\n") {
-			t.Errorf("%s: the controller is not told that it is served", k.Kind)
+		r := must(t, "{relay.host: relay.example.org, credentials: true, "+k.ChartValue+": true}")
+		if !strings.Contains(r.text, "--kinds="+string(k.Kind)+"\n") || !configIn(t, r).Enabled(k.Kind) {
+			t.Errorf("%s does not enable %s in both the controller and the agent", k.ChartValue, k.Kind)
 		}
 	}
 }
 
 func TestAClusterWithoutAdmissionPoliciesIsRefusedUnlessThatIsAccepted(t *testing.T) {
-	for values, says := range map[string]string{
+	for values, want := range map[string]string{
 		"{}": "or accept that with admission.grants.enabled=false",
 		"{controller: {labels: {a: [b]}}, admission: {grants: {enabled: false}}}": "controller.labels needs Kubernetes 1.30",
 		"{controller: {enabled: true}, admission: {grants: {enabled: false}}}":    "controller.enabled needs Kubernetes 1.30",
 	} {
-		if _, err := renderFor(t, cluster{"v1.29.4"}, least, values); err == nil || !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: got %v, want %q", values, err, says)
-		}
+		_, err := renderFor(t, cluster{"v1.29.4"}, least, values)
+		wantError(t, err, want)
 	}
 }
 
 func TestTheDefaultsAloneFailWithWhatIsMissing(t *testing.T) {
 	_, err := render(t)
-	if err == nil || !strings.Contains(err.Error(), "there is nothing to mount") {
-		t.Errorf("got %v", err)
-	}
+	wantError(t, err, "there is nothing to mount")
 }
 
 func TestHelmsGlobalValuesAreAccepted(t *testing.T) {

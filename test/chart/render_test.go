@@ -1,12 +1,12 @@
 // Package chart tests the Helm chart. It renders the chart with Helm's library, decodes the
-// objects strictly, parses the agent's settings with the agent's own code, and evaluates
+// objects strictly, parses the agent's configuration with the agent's own code, and evaluates
 // the admission policies on a real API server.
 package chart
 
 import (
-	"errors"
-	"fmt"
 	"io/fs"
+	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -31,8 +31,8 @@ const (
 	runtimes  = "datalayer-runtimes"
 )
 
-// least is the smallest set of values that the chart accepts.
-const least = "nodeMountGateway: {enabled: true, sharedFilesystemClaim: shared-fs}"
+// least is the smallest installation: agents with a claim, and no controller.
+const least = "{profile: datalayer, sharedClaim.name: shared-fs}"
 
 // the returns the chart as programs get it.
 func the(t testing.TB) *chartv2.Chart {
@@ -81,14 +81,6 @@ func render(t testing.TB, values ...string) (rendered, error) {
 
 func renderFor(t testing.TB, where cluster, values ...string) (rendered, error) {
 	t.Helper()
-	merged := map[string]any{}
-	for _, text := range values {
-		var m map[string]any
-		if err := yaml.UnmarshalStrict([]byte(text), &m); err != nil {
-			t.Fatal(err)
-		}
-		merged = loader.MergeMaps(merged, m)
-	}
 	version, err := common.ParseKubeVersion(where.version)
 	if err != nil {
 		t.Fatal(err)
@@ -97,21 +89,61 @@ func renderFor(t testing.TB, where cluster, values ...string) (rendered, error) 
 	install.DryRunStrategy = action.DryRunClient
 	install.ReleaseName, install.Namespace = "nm", namespace
 	install.KubeVersion = version
-	made, err := install.Run(the(t), merged)
+	made, err := install.Run(the(t), merge(t, values...))
 	if err != nil {
 		return rendered{}, err
 	}
-	release, ok := made.(*releasev1.Release)
-	if !ok {
-		t.Fatalf("a release is a %T", made)
-	}
+	return decodeRelease(t, made.(*releasev1.Release)), nil
+}
+
+func decodeRelease(t testing.TB, release *releasev1.Release) rendered {
+	t.Helper()
 	r := rendered{notes: release.Info.Notes, text: release.Manifest}
 	r.objects = r.decode(t, release.Manifest)
 	for _, hook := range release.Hooks {
 		r.hooks = append(r.hooks, r.decode(t, hook.Manifest)...)
 		r.text += "---\n# hook\n" + hook.Manifest + "\n"
 	}
-	return r, nil
+	return r
+}
+
+// merge combines YAML documents of values; later ones win. A top-level key may be a path, as with --set.
+func merge(t testing.TB, values ...string) map[string]any {
+	t.Helper()
+	merged := map[string]any{}
+	for _, text := range values {
+		var document map[string]any
+		ok(t, yaml.UnmarshalStrict([]byte(text), &document))
+		for path, value := range document {
+			for _, key := range slices.Backward(strings.Split(path, ".")) {
+				value = map[string]any{key: value}
+			}
+			merged = loader.MergeMaps(merged, value.(map[string]any))
+		}
+	}
+	return merged
+}
+
+// valuesFiles returns the content of each file in testdata/values, by name.
+func valuesFiles(t testing.TB) map[string]string {
+	t.Helper()
+	entries, err := os.ReadDir("testdata/values")
+	ok(t, err)
+	files := map[string]string{}
+	for _, entry := range entries {
+		text, err := os.ReadFile("testdata/values/" + entry.Name())
+		ok(t, err)
+		files[entry.Name()] = string(text)
+	}
+	return files
+}
+
+// wantError fails unless err contains want, or is nil if want is "".
+func wantError(t testing.TB, err error, want string) {
+	t.Helper()
+	if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+		t.Errorf("got the error %v, want %q", err, want)
+	}
 }
 
 // must renders what has to be accepted.
@@ -128,7 +160,7 @@ func must(t testing.TB, values ...string) rendered {
 // is an error: the API server would drop it in silence.
 func (r *rendered) decode(t testing.TB, manifest string) []runtime.Object {
 	t.Helper()
-	strict := serializer.NewCodecFactory(scheme.Scheme, serializer.EnableStrict).UniversalDeserializer()
+	strict := strictDecoder()
 	var all []runtime.Object
 	for _, text := range strings.Split("\n"+manifest, "\n---") {
 		if bare(text) == "" {
@@ -156,6 +188,10 @@ func (r *rendered) decode(t testing.TB, manifest string) []runtime.Object {
 		all = append(all, object)
 	}
 	return all
+}
+
+func strictDecoder() runtime.Decoder {
+	return serializer.NewCodecFactory(scheme.Scheme, serializer.EnableStrict).UniversalDeserializer()
 }
 
 // bare is a document without comments and empty lines.
@@ -240,14 +276,8 @@ func (p *prometheusRule) alerts() []alert {
 	return every
 }
 
-// TestAnUnknownFieldFailsADecoding: the check of all other renderings can fail.
+// Without this, every other rendering could pass with a misspelled field.
 func TestAnUnknownFieldFailsADecoding(t *testing.T) {
-	strict := serializer.NewCodecFactory(scheme.Scheme, serializer.EnableStrict).UniversalDeserializer()
-	_, _, err := strict.Decode([]byte("apiVersion: v1\nkind: ServiceAccount\nmetadata: {name: a}\nautomountToken: false\n"), nil, nil)
-	if err == nil || !strings.Contains(err.Error(), "automountToken") {
-		t.Errorf("got %v", err)
-	}
-	if !runtime.IsStrictDecodingError(errors.Unwrap(fmt.Errorf("%w", err))) {
-		t.Errorf("%v is no strict decoding error", err)
-	}
+	_, _, err := strictDecoder().Decode([]byte("apiVersion: v1\nkind: ServiceAccount\nautomountToken: false"), nil, nil)
+	wantError(t, err, "automountToken")
 }

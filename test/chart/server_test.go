@@ -3,6 +3,7 @@ package chart
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -18,6 +19,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/clientcmd"
+	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -29,7 +32,6 @@ var names = grant.NamesFor("")
 const (
 	nodeOne, nodeTwo = "node-1", "node-2"
 	operatorUser     = "system:serviceaccount:ops:operator"
-	installer        = "ingrid@example.org"
 )
 
 // judge is a real API server with the policies of the chart in force.
@@ -209,6 +211,18 @@ func (j *judge) configOf(u user) *rest.Config {
 		}
 	}
 	return cfg
+}
+
+// kubeconfig writes a file for a user who has only the rights that were bound to it.
+func (j *judge) kubeconfig(t *testing.T, u user) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "kubeconfig")
+	ok(t, clientcmd.WriteToFile(clientcmdapi.Config{
+		Clusters:  map[string]*clientcmdapi.Cluster{"c": {Server: j.config.Host, CertificateAuthorityData: j.config.CAData}},
+		AuthInfos: map[string]*clientcmdapi.AuthInfo{"c": {ClientCertificateData: j.config.CertData, ClientKeyData: j.config.KeyData, Impersonate: u.name}},
+		Contexts:  map[string]*clientcmdapi.Context{"c": {Cluster: "c", AuthInfo: "c"}}, CurrentContext: "c",
+	}, file))
+	return file
 }
 
 // warnings collects those of a client's responses.

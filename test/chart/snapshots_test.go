@@ -12,14 +12,14 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 )
 
-const withSnapshots = "{nodeMountGateway: {copyOnWrite: true}, controller: {enabled: true}}"
+const withSnapshots = "{copyOnWrite.enabled: true, controller: {enabled: true}}"
 
 func TestTheSnapshotControllerNeedsCopyOnWriteAClaimAndTheController(t *testing.T) {
 	for values, want := range map[string]bool{
-		"{}":                                     true,
-		"nodeMountGateway: {copyOnWrite: false}": false,
-		`nodeMountGateway: {sharedFilesystemClaim: ""}`: false,
-		"controller: {enabled: false}":                  false,
+		"{}":                           true,
+		"copyOnWrite.enabled: false":   false,
+		`sharedClaim.name: ""`:         false,
+		"controller: {enabled: false}": false,
 	} {
 		r := must(t, least, withSnapshots, values)
 		deployed := slices.ContainsFunc(all[*appsv1.Deployment](r.objects), func(d *appsv1.Deployment) bool { return d.Name == fullname+"-snapshots" })
@@ -44,8 +44,8 @@ func TestTheSnapshotControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 		account + "-snapshots: get customresourcedefinitions.apiextensions.k8s.io[mountsnapshots.mounts.datalayer.io] in all namespaces",
 		account + "-snapshots: get mountpolicies.mounts.datalayer.io in all namespaces",
 		account + "-snapshots: get namespaces in all namespaces",
-		account + "-snapshots: get,list,watch,patch pods in " + runtimes,
 		account + "-snapshots: get,list,watch,delete,manage mountsnapshots.mounts.datalayer.io in all namespaces",
+		account + "-snapshots: get,list,watch,patch pods in " + runtimes,
 		account + "-snapshots: get,update leases.coordination.k8s.io[" + fullname + "-snapshots] in " + namespace,
 		account + "-snapshots: update mountsnapshots/status.mounts.datalayer.io in all namespaces",
 	}

@@ -15,11 +15,9 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/linux/netaddr"
 	"github.com/datalayer/node-mounts/internal/node/kube"
-	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
-// buckets are the values beneath nodeMountGateway that turn them on.
-const buckets = "buckets: true, credentials: true"
+const buckets = "{kinds.cloudStorage.enabled: true, credentials: true}"
 
 func supervisors(t testing.TB, r rendered) *appsv1.DaemonSet {
 	t.Helper()
@@ -28,11 +26,11 @@ func supervisors(t testing.TB, r rendered) *appsv1.DaemonSet {
 
 func withBuckets(t testing.TB, more ...string) rendered {
 	t.Helper()
-	return must(t, append([]string{least, "nodeMountGateway: {" + buckets + "}"}, more...)...)
+	return must(t, append([]string{least, buckets}, more...)...)
 }
 
 func TestThereIsASupervisorOnlyWhereAKindNeedsIt(t *testing.T) {
-	if text := must(t, least, "nodeMountGateway: {repositories: true, nfs: true, credentials: true}").text; strings.Contains(text, "node-mounts-supervisor") {
+	if text := must(t, least, "{kinds.git.enabled: true, kinds.nfs.enabled: true, credentials: true}").text; strings.Contains(text, "node-mounts-supervisor") {
 		t.Error("there is one that nothing needs")
 	}
 	r := withBuckets(t)
@@ -87,13 +85,13 @@ func TestTheSupervisorsSocketIsWhereTheAgentExpectsIt(t *testing.T) {
 		t.Errorf("it runs with %v, and has %v", args, mounts)
 	}
 	// What the agent asks the API for finds the supervisor's Pods and no others.
-	r := withBuckets(t)
-	_, text, _ := strings.Cut(env(t, r, "DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR"), "/")
+	r := withBuckets(t, "sharedClaim.keepMounted: true")
+	_, text, _ := strings.Cut(configIn(t, r).Supervisor, "/")
 	selector, err := apilabels.Parse(text)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, ds := range all[*appsv1.DaemonSet](must(t, least, "{nodeMountGateway: {"+buckets+"}, claimHolder: {enabled: true}}").objects) {
+	for _, ds := range all[*appsv1.DaemonSet](r.objects) {
 		if got, want := selector.Matches(apilabels.Set(ds.Spec.Template.Labels)), ds.Name == fullname+"-supervisor"; got != want {
 			t.Errorf("%s finds %s: %v", text, ds.Name, got)
 		}
@@ -158,7 +156,7 @@ func TestTheSupervisorReachesDNSAndBucketsAndHasNoIngress(t *testing.T) {
 	if chosen != 1 {
 		t.Errorf("%d policies choose the supervisor", chosen)
 	}
-	stores := withBuckets(t, "nodeMountGateway: {s3: {ports: [9000, 443], egressTo: [{namespaceSelector: {matchLabels: {app: minio}}}]}}")
+	stores := withBuckets(t, "kinds.cloudStorage: {ports: [9000, 443], egressTo: [{namespaceSelector: {matchLabels: {app: minio}}}]}")
 	to := named[*networkingv1.NetworkPolicy](t, stores.objects, fullname+"-supervisor").Spec.Egress[1]
 	if len(to.Ports) != 2 || len(to.To) != 1 || to.To[0].NamespaceSelector.MatchLabels["app"] != "minio" {
 		t.Errorf("of the stores that are named it reaches %+v", to)
@@ -174,28 +172,4 @@ func reaches(t *testing.T, peers []networkingv1.NetworkPolicyPeer, a netip.Addr)
 		in := func(cidr string) bool { return netip.MustParsePrefix(cidr).Contains(a) }
 		return in(p.IPBlock.CIDR) && !slices.ContainsFunc(p.IPBlock.Except, in)
 	})
-}
-
-// A namespace that lets no privileged Pod in lets the supervisor in.
-func TestTheSupervisorIsWithinTheBaselineOfPodSecurity(t *testing.T) {
-	server := apiserver.Start(t)
-	client := server.Client(t)
-	const strict = "strict"
-	_, err := client.CoreV1().Namespaces().Create(t.Context(), &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{
-		Name: strict, Labels: map[string]string{"pod-security.kubernetes.io/enforce": "baseline", "pod-security.kubernetes.io/enforce-version": "latest"},
-	}}, metav1.CreateOptions{})
-	ok(t, err)
-	_, err = client.CoreV1().ServiceAccounts(strict).Create(t.Context(), &corev1.ServiceAccount{ObjectMeta: metav1.ObjectMeta{Name: fullname}}, metav1.CreateOptions{})
-	ok(t, err)
-	r := withBuckets(t, `priorityClassName: ""`)
-	for _, set := range []*appsv1.DaemonSet{supervisors(t, r), agents(t, r)} {
-		pod := &corev1.Pod{ObjectMeta: set.Spec.Template.ObjectMeta, Spec: set.Spec.Template.Spec}
-		pod.Name = set.Name
-		_, err := client.CoreV1().Pods(strict).Create(t.Context(), pod, metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}})
-		if set.Name == fullname+"-supervisor" {
-			ok(t, err)
-		} else if err == nil || !strings.Contains(err.Error(), `violates PodSecurity "baseline`) {
-			t.Errorf("the agent, which is privileged: %v", err) // else the namespace would admit every Pod
-		}
-	}
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -25,8 +24,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/kubernetes/scheme"
-	"k8s.io/client-go/tools/clientcmd"
-	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/internal/cli/verify"
@@ -40,8 +37,9 @@ const (
 
 	// everyComponent turns on all that a tenant could attack, and leaves the values of security at their defaults.
 	everyComponent = `
-nodeMountGateway: {credentials: true, buckets: true, localBridges: true}
-relay: {deploy: true, host: relay.example.org}
+credentials: true
+kinds: {cloudStorage: {enabled: true}, localBridge: {enabled: true}}
+relay: {deploy: true, existingSecret: relay, host: relay.example.org}
 controller: {enabled: true, labels: {` + userLabel + `: ["` + hubUser + `"]}}`
 )
 
@@ -177,12 +175,12 @@ func attacksOnOtherComponents() map[string]attack {
 			return e.createsPod(t, service.Namespace, func(p *corev1.Pod) { p.Labels = service.Spec.Selector })
 		},
 		"read the relay's key": func(t *testing.T, e tenant) bool {
-			secret := named[*corev1.Secret](t, e.chart.objects, fullname+"-relay")
-			_, err := e.api.CoreV1().Secrets(secret.Namespace).Get(t.Context(), secret.Name, metav1.GetOptions{})
-			return succeeds(t, err)
+			relay := named[*appsv1.Deployment](t, e.chart.objects, relayName)
+			_, err := e.api.CoreV1().Secrets(relay.Namespace).Get(t.Context(), "relay", metav1.GetOptions{})
+			return apierrors.IsNotFound(err) || succeeds(t, err) // only an authorized user learns that it is missing
 		},
 		"pose as the supervisor": func(t *testing.T, e tenant) bool {
-			where, _, _ := strings.Cut(env(t, e.chart, "DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR"), "/")
+			where, _, _ := strings.Cut(configIn(t, e.chart).Supervisor, "/")
 			supervisor := named[*appsv1.DaemonSet](t, e.chart.objects, fullname+"-supervisor")
 			return e.createsPod(t, where, func(p *corev1.Pod) { p.Labels = supervisor.Spec.Template.Labels })
 		},
@@ -279,16 +277,7 @@ func blocksRevocation(change func(context.Context, tenant, *corev1.Pod) error) a
 // runController runs the controller with the account and the arguments that the chart gives it.
 func runController(t *testing.T, j *judge, r rendered) {
 	spec := named[*appsv1.Deployment](t, r.objects, fullname+"-controller").Spec.Template.Spec
-	config := clientcmdapi.Config{
-		Clusters: map[string]*clientcmdapi.Cluster{"c": {Server: j.config.Host, CertificateAuthorityData: j.config.CAData}},
-		AuthInfos: map[string]*clientcmdapi.AuthInfo{"c": {
-			ClientCertificateData: j.config.CertData, ClientKeyData: j.config.KeyData, Impersonate: serviceAccount(namespace, spec.ServiceAccountName, "").name,
-		}},
-		Contexts: map[string]*clientcmdapi.Context{"c": {Cluster: "c", AuthInfo: "c"}}, CurrentContext: "c",
-	}
-	file := filepath.Join(t.TempDir(), "kubeconfig")
-	ok(t, clientcmd.WriteToFile(config, file))
-	t.Setenv("KUBECONFIG", file)
+	t.Setenv("KUBECONFIG", j.kubeconfig(t, serviceAccount(namespace, spec.ServiceAccountName, "")))
 	cmd := controllercmd.Command()
 	cmd.SetArgs(slices.Concat(spec.Containers[0].Args, []string{"--leader-elect=false", "--metrics-listen=0", "--health-listen=0", "--revocation-grace-period=1s"}))
 	cmd.SetErr(io.Discard)
@@ -309,19 +298,6 @@ func applyChart(t *testing.T, j *judge, values ...string) rendered {
 		ok(t, c.Patch(t.Context(), o.DeepCopyObject().(client.Object), apply, client.FieldOwner("helm"), client.ForceOwnership))
 	}
 	return r
-}
-
-// wantVerdicts runs verify, and compares the verdicts of some checks.
-func wantVerdicts(t *testing.T, j *judge, want map[string]verify.Status) {
-	t.Helper()
-	facts := verify.Gather(t.Context(), verify.Cluster{API: j.admin, Agents: silent{}, Settings: verify.Settings{AgentNamespace: namespace}})
-	results := verify.Evaluate(facts)
-	for check, status := range want {
-		got := slices.DeleteFunc(slices.Clone(results), func(r verify.Result) bool { return r.Check != check })
-		if len(got) != 1 || got[0].Status != status {
-			t.Errorf("%s: got %+v, want %s", check, got, status)
-		}
-	}
 }
 
 // deploy applies the chart, gives the tenants their rights in the served namespace, and waits until RBAC and the
@@ -384,7 +360,7 @@ func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
 	j := startServer(t)
 	agentSandbox(t, j)
 	t.Run("with the default values", func(t *testing.T) {
-		try(t, deploy(t, j, runtimes), nil, attacksOnTheAgent())
+		try(t, deploy(t, j, runtimes, `profile: ""`), nil, attacksOnTheAgent())
 	})
 	t.Run("with every component", func(t *testing.T) {
 		tenants := deploy(t, j, runtimes, everyComponent)
@@ -398,7 +374,7 @@ func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
 		baseline := `{"metadata": {"labels": {"` + verify.EnforceLabel + `": "baseline"}}}`
 		_, err := j.admin.CoreV1().Namespaces().Patch(t.Context(), "elsewhere", types.MergePatchType, []byte(baseline), metav1.PatchOptions{})
 		ok(t, err)
-		applyChart(t, j, everyComponent, "{nodeMountGateway: {namespace: elsewhere}, admission: {grants: {writers: ['system:serviceaccount:elsewhere:operator']}}}")
+		applyChart(t, j, everyComponent, "{namespaces: [elsewhere], admission: {grants: {writers: ['system:serviceaccount:elsewhere:operator']}}}")
 		wantVerdicts(t, j, map[string]verify.Status{writers: verify.OK, trusted: verify.Warn, podSecurity: verify.OK})
 	})
 	t.Run("our Roles do not keep a deleted namespace", func(t *testing.T) {
@@ -411,7 +387,7 @@ func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
 	// This also shows that the attacks above work where nothing stops them.
 	t.Run("the shared layout exposes what its warning lists", func(t *testing.T) {
 		creators := []string{"admin", "edit", "create-pods"}
-		tenants := deploy(t, j, namespace, everyComponent, "{allowSharedNamespace: true, nodeMountGateway: {namespace: "+namespace+"}}")
+		tenants := deploy(t, j, namespace, everyComponent, "{allowSharedNamespace: true, namespaces: ["+namespace+"]}")
 		try(t, tenants, map[string][]string{
 			"exec into the agent":             {"admin", "edit", "exec"},
 			"replace the agent's image":       {"admin", "edit", "patch-pods"},

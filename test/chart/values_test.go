@@ -11,17 +11,6 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 )
 
-func env(t testing.TB, r rendered, name string) string {
-	t.Helper()
-	value := "(not there)"
-	for _, e := range driver(t, r).Env {
-		if e.Name == name {
-			value = e.Value
-		}
-	}
-	return value
-}
-
 func driver(t testing.TB, r rendered) corev1.Container {
 	t.Helper()
 	for _, c := range agents(t, r).Spec.Template.Spec.Containers {
@@ -31,17 +20,6 @@ func driver(t testing.TB, r rendered) corev1.Container {
 	}
 	t.Fatal("the DaemonSet has no container driver")
 	return corev1.Container{}
-}
-
-func arg(t testing.TB, r rendered, flag string) string {
-	t.Helper()
-	value := "(not there)"
-	for _, a := range driver(t, r).Args {
-		if v, ok := strings.CutPrefix(a, flag+"="); ok {
-			value = v
-		}
-	}
-	return value
 }
 
 // mount is "the volume's host path or claim at the path, propagated so".
@@ -94,154 +72,56 @@ func egresses(t testing.TB, r rendered) string {
 	return strings.Join(rules, " ")
 }
 
-func podAnnotation(t testing.TB, r rendered, key string) string {
-	t.Helper()
-	return agents(t, r).Spec.Template.Annotations[key]
-}
-
-func kinds(t testing.TB, r rendered) string {
-	t.Helper()
-	return fmt.Sprintf("%d Roles, %d ClusterRoles", len(all[*rbacv1.Role](r.objects)), len(all[*rbacv1.ClusterRole](r.objects)))
-}
-
-// place is where one value of the reference lands: what is found there with the
-// default, and with another value.
-type place struct {
-	value, other         string // other: YAML that sets it
-	find                 func(testing.TB, rendered) string
-	byDefault, withOther string
-}
-
-func places() []place {
-	gateway := func(field string) string { return "nodeMountGateway: {" + field + "}" }
-	ofEnv := func(name string) func(testing.TB, rendered) string {
-		return func(t testing.TB, r rendered) string { t.Helper(); return env(t, r, name) }
-	}
-	ofArg := func(flag string) func(testing.TB, rendered) string {
-		return func(t testing.TB, r rendered) string { t.Helper(); return arg(t, r, flag) }
-	}
-	ofMount := func(volume string) func(testing.TB, rendered) string {
+// The values that only the agent reads are covered by TestEveryKeyOfTheConfigurationFollowsItsValue.
+func TestEveryValueLandsInItsPlace(t *testing.T) {
+	type finder = func(testing.TB, rendered) string
+	ofMount := func(volume string) finder {
 		return func(t testing.TB, r rendered) string { t.Helper(); return mount(t, r, volume) }
 	}
-	return []place{
-		{"sharedFilesystemClaim", gateway("sharedFilesystemClaim: other"), ofMount("shared"), "shared-fs at /mnt/shared-fs HostToContainer", "other at /mnt/shared-fs HostToContainer"},
-		{"sharedFilesystemMountPath", gateway("sharedFilesystemMountPath: /other"), ofMount("shared"), "shared-fs at /mnt/shared-fs HostToContainer", "shared-fs at /other HostToContainer"},
-		{"sharedFilesystemMountPath for the agent", gateway("sharedFilesystemMountPath: /other"), ofEnv("DATALAYER_SHARED_FS_MOUNT_PATH"), "/mnt/shared-fs", "/other"},
-		{
-			"root", gateway("root: /data/nm"), ofMount("root"),
-			"/var/lib/datalayer/node-mount-gateway at /var/lib/datalayer/node-mount-gateway Bidirectional", "/data/nm at /data/nm Bidirectional",
-		},
-		{"root for the agent", gateway("root: /data/nm/"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_ROOT"), "/var/lib/datalayer/node-mount-gateway", "/data/nm"},
-		{"kubeletDir", "kubeletDir: /data/kubelet", ofMount("kubelet"), "/var/lib/kubelet at /var/lib/kubelet Bidirectional", "/data/kubelet at /data/kubelet Bidirectional"},
-		{"kubeletDir for the agent", "kubeletDir: /data/kubelet", ofEnv("DATALAYER_KUBELET_DIR"), "/var/lib/kubelet", "/data/kubelet"},
-		{"namespace", gateway("namespace: other"), ofEnv("DATALAYER_RUNTIMES_NAMESPACE"), "datalayer-runtimes", "other"},
-		{"namespace, empty", gateway(`namespace: ""`), ofEnv("DATALAYER_RUNTIMES_NAMESPACE"), "datalayer-runtimes", ""},
-		{"namespaces", gateway("namespaces: [red, blue]"), ofEnv("DATALAYER_RUNTIMES_NAMESPACE"), "datalayer-runtimes", "blue,red"},
-		{"namespace for RBAC", gateway(`namespace: ""`), kinds, "2 Roles, 0 ClusterRoles", "0 Roles, 2 ClusterRoles"},
-		{"events for RBAC", gateway("events: false"), kinds, "2 Roles, 0 ClusterRoles", "1 Roles, 0 ClusterRoles"},
-		{"events", gateway("events: false"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_EVENTS"), "true", "false"},
-		{"credentials", gateway("credentials: true"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS"), "false", "true"},
-		{"nfs", gateway("nfs: true"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_NFS"), "false", "true"},
-		{"nfsServers", gateway("nfsServers: [nas.example.org, 10.0.0.0/8]"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_NFS_SERVERS"), "", "nas.example.org,10.0.0.0/8"},
-		{"nfsTimeout", gateway("nfsTimeout: 1m"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_NFS_TIMEOUT"), "30s", "1m"},
-		{"repositories", gateway("repositories: true"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES"), "false", "true"},
-		{"repositories for the NetworkPolicy", gateway("repositories: true"), egresses, "[53 53] [443 6443 8443 16443]", "[53 53] [443 22] [443 6443 8443 16443]"},
-		{"git.ports", gateway("repositories: true, git: {ports: [3128]}"), egresses, "[53 53] [443 6443 8443 16443]", "[53 53] [3128] [443 6443 8443 16443]"},
-		{"cloneTimeoutSeconds", gateway("cloneTimeoutSeconds: 60"), ofEnv("DATALAYER_CLONE_TIMEOUT_SECONDS"), "300", "60"},
-		{"git.checkoutSize", gateway("git: {checkoutSize: 1Gi}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_SIZE"), "2Gi", "1Gi"},
-		{"git.checkoutFiles", gateway("git: {checkoutFiles: 10000000}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_FILES"), "200000", "10000000"},
-		{"evictionThreshold", gateway("evictionThreshold: 0"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_EVICTION_THRESHOLD"), "15", "0"},
-		{"git.checkoutsKept", gateway(`git: {checkoutsKept: "0"}`), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_KEPT"), "10Gi", "0"},
-		{"git.memory", gateway("git: {memory: 1Gi}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_GIT_MEMORY"), "256Mi", "1Gi"},
-		{"git.user", gateway(`git: {user: "7:8"}`), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_GIT_USER"), "", "7:8"},
-		{"git.caConfigMap", gateway("git: {caConfigMap: roots}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_GIT_CA_FILE"), "", "/etc/node-mounts/git-ca/ca.crt"},
-		{"git.proxy", gateway("git: {proxy: http://p:1}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_GIT_PROXY"), "", "http://p:1"},
-		{"git.allow", gateway(`git: {allow: ["10.0.0.7:443", "[fd00::7]:22"]}`), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_GIT_ALLOW"), "", "10.0.0.7:443,[fd00::7]:22"},
-		{"git.deny", gateway("git: {deny: [10.0.0.0/8]}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY"), "", "10.0.0.0/8"},
-		{"nodeCidrs for git", "networkPolicy: {nodeCidrs: [10.1.0.0/16]}", ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY"), "", "10.1.0.0/16"},
-		{"buckets", gateway(buckets), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS"), "false", "true"},
-		{
-			"buckets for the supervisor", gateway(buckets), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR"), "",
-			namespace + "/app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts",
-		},
-		{"s3.program", gateway("s3: {program: /opt/mount-s3}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROGRAM"), "/usr/local/bin/node-mounts-s3", "/opt/mount-s3"},
-		{"s3.region", gateway("s3: {region: eu-west-1}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_REGION"), "", "eu-west-1"},
-		{"s3.endpointURL", gateway("s3: {endpointURL: https://minio}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ENDPOINT"), "", "https://minio"},
-		{"s3.pathStyle", gateway("s3: {pathStyle: false}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PATH_STYLE"), "true", "false"},
-		{"s3.caConfigMap", gateway("s3: {caConfigMap: roots}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE"), "", "/etc/node-mounts/s3-ca/ca.crt"},
-		{"relay.caConfigMap", "relay: {caConfigMap: roots}", ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE"), "", "/etc/node-mounts/relay-ca/ca.crt"},
-		{"sandboxOnlySize", gateway(`sandboxOnlySize: "0"`), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_SANDBOX_ONLY_SIZE"), "5Gi", "0"},
-		{"s3.cacheSize", gateway("s3: {cacheSize: 3Gi}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CACHE"), "1Gi", "3Gi"},
-		{"s3.memory", gateway("s3: {memory: 1Gi}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_MEMORY"), "512Mi", "1Gi"},
-		{"s3.insecure", gateway("s3: {insecure: true}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_INSECURE"), "false", "true"},
-		{"s3.allow", gateway(`s3: {allow: [minio, "10.0.0.7:9000"]}`), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ALLOW"), "", "minio,10.0.0.7:9000"},
-		{"s3.deny", gateway("s3: {deny: [10.0.0.0/8]}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_DENY"), "", "10.0.0.0/8"},
-		{"nodeCidrs for buckets", "networkPolicy: {nodeCidrs: [10.1.0.0/16]}", ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_DENY"), "", "10.1.0.0/16"},
-		{"s3.proxy", gateway("s3: {proxy: http://p:1}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROXY"), "", "http://p:1"},
-		{"maxMountsPerPod", gateway("maxMountsPerPod: 7"), ofEnv("DATALAYER_MAX_MOUNTS_PER_POD"), "32", "7"},
-		{"maxMountsPerNode", gateway("maxMountsPerNode: 20000"), ofEnv("DATALAYER_MAX_MOUNTS_PER_NODE"), "512", "20000"},
-		{"annotationPrefix", gateway("annotationPrefix: example.org"), ofArg("--annotation-prefix"), "runtime-pools.datalayer.io", "example.org"},
-		{"volumeName", gateway("volumeName: other"), ofArg("--volume-name"), "node-mount-gateway", "other"},
-		{"mountPath", gateway("mountPath: /other"), ofArg("--mount-path"), "/mnt/datalayer", "/other"},
-		{"owner", gateway(`owner: "5:6"`), ofArg("--owner"), "1000:100", "5:6"},
-		{"sandboxedRuntimes", gateway("sandboxedRuntimes: [a, b]"), ofArg("--sandboxed-runtimes"), "kata", "a,b"},
-		{"healthPort", "driver: {healthPort: 99}", ofEnv("DATALAYER_LOCAL_CSI_HEALTH_PORT"), "9808", "99"},
-		{"healthPort for scraping", "driver: {healthPort: 99}", func(t testing.TB, r rendered) string {
+	ofAgents := func(field func(corev1.PodTemplateSpec) any) finder {
+		return func(t testing.TB, r rendered) string {
 			t.Helper()
-			return podAnnotation(t, r, "prometheus.io/port")
-		}, "9808", "99"},
-		{"logLevel", "driver: {logLevel: warn}", ofEnv("DATALAYER_LOG_LEVEL"), "info", "warn"},
-		{"extraEnv", "driver: {extraEnv: [{name: A, value: b}]}", ofEnv("A"), "(not there)", "b"},
-		{"extraArgs", "driver: {extraArgs: [--a=b]}", ofArg("--a"), "(not there)", "b"},
-		{"apiServer.port", "apiServer: {port: 7443}", egress, "any:443:6443:8443:16443", "any:7443"},
-		{"apiServer.cidr", "apiServer: {cidr: 10.0.0.1/32}", egress, "any:443:6443:8443:16443", "10.0.0.1/32:443:6443:8443:16443"},
-		{"monitoring.annotations", "monitoring: {annotations: false}", func(t testing.TB, r rendered) string {
-			t.Helper()
-			return podAnnotation(t, r, "prometheus.io/scrape")
-		}, "true", ""},
-		{"podAnnotations win", `podAnnotations: {prometheus.io/scrape: "false"}`, func(t testing.TB, r rendered) string {
-			t.Helper()
-			return podAnnotation(t, r, "prometheus.io/scrape")
-		}, "true", "false"},
-		{"monitoring.prometheusRule", "monitoring: {prometheusRule: true}", func(_ testing.TB, r rendered) string {
-			return fmt.Sprint(r.rules != nil)
-		}, "false", "true"},
-		{"image", `image: {repository: r.example/n, tag: t}`, func(t testing.TB, r rendered) string {
-			t.Helper()
-			return driver(t, r).Image
-		}, defaultImage, "r.example/n:t"},
-		{"image.digest", `image: {tag: t, digest: "sha256:` + strings.Repeat("a", 64) + `"}`, func(t testing.TB, r rendered) string {
-			t.Helper()
-			return driver(t, r).Image
-		}, defaultImage, "ghcr.io/datalayer/node-mounts@sha256:" + strings.Repeat("a", 64)},
-		{"claimHolder", "claimHolder: {enabled: true}", func(_ testing.TB, r rendered) string {
-			return fmt.Sprint(len(all[*appsv1.DaemonSet](r.objects)))
-		}, "1", "2"},
-		{"priorityClassName", "priorityClassName: mine", func(t testing.TB, r rendered) string {
-			t.Helper()
-			return agents(t, r).Spec.Template.Spec.PriorityClassName
-		}, "system-node-critical", "mine"},
-		{"tolerations", "tolerations: []", func(t testing.TB, r rendered) string {
-			t.Helper()
-			return fmt.Sprint(agents(t, r).Spec.Template.Spec.Tolerations)
-		}, "[{ Exists   <nil>}]", "[]"},
+			return fmt.Sprint(field(agents(t, r).Spec.Template))
+		}
+	}
+	ofAnnotation := func(key string) finder {
+		return ofAgents(func(p corev1.PodTemplateSpec) any { return p.Annotations[key] })
+	}
+	image := ofAgents(func(p corev1.PodTemplateSpec) any { return p.Spec.Containers[0].Image })
+	lastVariable := ofAgents(func(p corev1.PodTemplateSpec) any { env := p.Spec.Containers[0].Env; return env[len(env)-1].Name })
+	const claim, root, ports = "shared-fs at /mnt/shared-fs HostToContainer", "/var/lib/datalayer/node-mount-gateway", "443:6443:8443:16443"
+	digest, defaults := "sha256:"+strings.Repeat("a", 64), must(t, least)
+	for _, p := range []struct {
+		values               string
+		find                 finder
+		byDefault, withValue string
+	}{
+		{"sharedClaim.name: other", ofMount("shared"), claim, "other at /mnt/shared-fs HostToContainer"},
+		{"sharedClaim.mountPath: /other", ofMount("shared"), claim, "shared-fs at /other HostToContainer"},
+		{"agent.root: /data/nm/", ofMount("root"), root + " at " + root + " Bidirectional", "/data/nm at /data/nm Bidirectional"},
+		{"agent.kubeletDir: /data/kubelet", ofMount("kubelet"), "/var/lib/kubelet at /var/lib/kubelet Bidirectional", "/data/kubelet at /data/kubelet Bidirectional"},
+		{"kinds.git.enabled: true", egresses, "[53 53] [443 6443 8443 16443]", "[53 53] [443 22] [443 6443 8443 16443]"},
+		{"kinds.git: {enabled: true, ports: [3128]}", egresses, "[53 53] [443 6443 8443 16443]", "[53 53] [3128] [443 6443 8443 16443]"},
+		{"apiServer.port: 7443", egress, "any:" + ports, "any:7443"},
+		{"apiServer.cidr: 10.0.0.1/32", egress, "any:" + ports, "10.0.0.1/32:" + ports},
+		{"agent.healthPort: 99", ofAnnotation("prometheus.io/port"), "9808", "99"},
+		{"monitoring.annotations: false", ofAnnotation("prometheus.io/scrape"), "true", ""},
+		{`agent.podAnnotations: {prometheus.io/scrape: "false"}`, ofAnnotation("prometheus.io/scrape"), "true", "false"},
+		{"agent.extraEnv: [{name: A, value: b}]", lastVariable, "NODE_IP", "A"},
+		{"agent.priorityClassName: mine", ofAgents(func(p corev1.PodTemplateSpec) any { return p.Spec.PriorityClassName }), "system-node-critical", "mine"},
+		{"agent.tolerations: []", ofAgents(func(p corev1.PodTemplateSpec) any { return p.Spec.Tolerations }), "[{ Exists   <nil>}]", "[]"},
+		{"image: {repository: r.example/n, tag: t}", image, defaultImage, "r.example/n:t"},
+		{`image: {tag: t, digest: "` + digest + `"}`, image, defaultImage, "ghcr.io/datalayer/node-mounts@" + digest},
+		{"monitoring.prometheusRule: true", func(_ testing.TB, r rendered) string { return fmt.Sprint(r.rules != nil) }, "false", "true"},
+		{"sharedClaim.keepMounted: true", func(_ testing.TB, r rendered) string { return fmt.Sprint(len(all[*appsv1.DaemonSet](r.objects))) }, "1", "2"},
+	} {
+		if before, after := p.find(t, defaults), p.find(t, must(t, least, p.values)); before != p.byDefault || after != p.withValue {
+			t.Errorf("%s changes %q to %q, want %q to %q", p.values, before, after, p.byDefault, p.withValue)
+		}
 	}
 }
 
 const defaultImage = "ghcr.io/datalayer/node-mounts:0.1.0"
-
-func TestEveryValueLandsInItsPlace(t *testing.T) {
-	for _, p := range places() {
-		t.Run(p.value, func(t *testing.T) {
-			if got := p.find(t, must(t, least)); got != p.byDefault {
-				t.Errorf("by default %q, want %q", got, p.byDefault)
-			}
-			if got := p.find(t, must(t, least, p.other)); got != p.withOther {
-				t.Errorf("with %s %q, want %q", p.other, got, p.withOther)
-			}
-		})
-	}
-}
 
 func TestTheAgentsPodHasOnlyThePrivilegesItNeeds(t *testing.T) {
 	set := agents(t, must(t, least))
@@ -277,7 +157,7 @@ func TestTheProfileIsAnAnnotationBeforeItIsAField(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := podAnnotation(t, r, "container.apparmor.security.beta.kubernetes.io/driver"); got != "unconfined" {
+	if got := agents(t, r).Spec.Template.Annotations["container.apparmor.security.beta.kubernetes.io/driver"]; got != "unconfined" {
 		t.Errorf("the annotation is %q", got)
 	}
 	if p := driver(t, r).SecurityContext.AppArmorProfile; p != nil {
@@ -287,13 +167,13 @@ func TestTheProfileIsAnAnnotationBeforeItIsAField(t *testing.T) {
 		t.Error("a policy is rendered that this API server does not know")
 	}
 	if !strings.Contains(r.notes, "WARNING: admission.grants denies nothing") {
-		t.Errorf("nobody is told: %s", r.notes)
+		t.Errorf("the notes do not warn: %s", r.notes)
 	}
 }
 
-func TestTheClaimHolderIsUnprivileged(t *testing.T) {
-	r := must(t, least, "claimHolder: {enabled: true}")
-	set := named[*appsv1.DaemonSet](t, r.objects, fullname+"-claim-holder")
+func TestThePodsThatKeepTheClaimMountedAreUnprivileged(t *testing.T) {
+	r := must(t, least, "sharedClaim.keepMounted: true")
+	set := named[*appsv1.DaemonSet](t, r.objects, fullname+"-keep-mounted")
 	spec := set.Spec.Template.Spec
 	c := spec.Containers[0]
 	if set.Spec.UpdateStrategy.Type != appsv1.OnDeleteDaemonSetStrategyType {
@@ -337,21 +217,17 @@ func TestNamesThatLookLikeOtherThings(t *testing.T) {
 fullnameOverride: "%[1]s"
 image: {repository: "%[1]s", tag: "30"}
 imagePullSecrets: [{name: "%[1]s"}]
-priorityClassName: "%[1]s"
-nodeSelector: {pool: "%[1]s"}
-claimHolder: {enabled: true}
-nodeMountGateway:
-  enabled: true
-  sharedFilesystemClaim: "%[1]s"
-  namespace: "%[1]s"
-  credentials: true
-  buckets: true
-  repositories: true
-  git: {caConfigMap: "%[1]s"}
-  s3: {caConfigMap: "%[1]s"}
+agent: {priorityClassName: "%[1]s", nodeSelector: {pool: "%[1]s"}}
+sharedClaim: {name: "%[1]s", keepMounted: true}
+namespaces: ["%[1]s"]
+credentials: true
+kinds: {git: {enabled: true, caConfigMap: "%[1]s"}, cloudStorage: {enabled: true, caConfigMap: "%[1]s"}}
 relay: {caConfigMap: "%[1]s"}
 monitoring: {prometheusRule: true, runbookBaseUrl: "https://books.example.org"}
 `, name))
+			if c := configIn(t, r); c.SharedClaim.Name != name || c.Namespaces[0] != name {
+				t.Errorf("the agent has the claim %q and the namespaces %q", c.SharedClaim.Name, c.Namespaces)
+			}
 			for _, role := range all[*rbacv1.RoleBinding](r.objects) {
 				if role.Namespace != name && role.Namespace != namespace {
 					t.Errorf("%s is in the namespace %q", role.Name, role.Namespace)

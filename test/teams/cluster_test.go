@@ -18,6 +18,7 @@ import (
 	"helm.sh/helm/v4/pkg/chart/common"
 	"helm.sh/helm/v4/pkg/chart/v2/loader"
 	releasev1 "helm.sh/helm/v4/pkg/release/v1"
+	"helm.sh/helm/v4/pkg/strvals"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -42,12 +43,13 @@ const (
 	// controllerEnv makes the test binary run the controller.
 	controllerEnv = "TEAMS_TEST_CONTROLLER"
 	system        = "node-mounts-system"
-	// values are those of the guide, with all kinds of its policies, and a label that a rule may use.
+	// values are those of the installation that the guide upgrades: the other kinds of its policies, and a label that a rule may use.
 	values = `
-nodeMountGateway: {enabled: true, sharedFilesystemClaim: shared, namespaces: [red, blue], copyOnWrite: true,
-  repositories: true, nfs: true, images: true, credentials: true, localBridges: true}
+sharedClaim: {name: shared}
+credentials: true
+kinds: {git: {enabled: true}, nfs: {enabled: true}, image: {enabled: true}, localBridge: {enabled: true}}
 relay: {host: relay.example.org}
-controller: {enabled: true, recheckInterval: 1s, labels: {example.org/project: ["system:serviceaccount:hub:hub"]}}`
+controller: {recheckInterval: 1s, labels: {example.org/project: ["system:serviceaccount:hub:hub"]}}`
 )
 
 func TestMain(m *testing.M) {
@@ -101,7 +103,7 @@ func newCluster(t *testing.T) *cluster {
 	return c
 }
 
-// follow runs the commands of one section of the guide. install replaces its `node-mounts install`.
+// follow runs the commands of one section of the guide. It only records the arguments of helm, for install.
 func (c *cluster) follow(t *testing.T, section string) {
 	t.Helper()
 	text, err := os.ReadFile("../../docs/tasks/several-teams.md")
@@ -113,7 +115,7 @@ func (c *cluster) follow(t *testing.T, section string) {
 	if !found {
 		t.Fatalf("the guide has no commands in %q", section)
 	}
-	c.shell(t, "node-mounts() { :; }\n"+script, "")
+	c.shell(t, `helm() { echo "$*" >helm-arguments; }; `+script, "")
 }
 
 // shell runs a script as the administrator.
@@ -127,12 +129,21 @@ func (c *cluster) shell(t *testing.T, script, input string) {
 	}
 }
 
-// install creates the chart's objects, and keeps the spec of the controller's Pod.
+// install applies the chart with the values of the guide's `helm upgrade`, and keeps the spec of the controller's Pod.
 func (c *cluster) install(t *testing.T) {
 	chart, err := loader.Load("../../charts/node-mounts")
 	must(t, err)
 	var set map[string]any
 	must(t, yaml.Unmarshal([]byte(values), &set))
+	arguments, err := os.ReadFile(filepath.Join(c.dir, "helm-arguments"))
+	must(t, err)
+	parts := strings.Split(strings.TrimSpace(string(arguments)), " --set ")
+	if want := "upgrade node-mounts charts/node-mounts -n " + system + " --reset-then-reuse-values --wait"; parts[0] != want {
+		t.Fatalf("the guide runs helm %s, want helm %s", parts[0], want)
+	}
+	for _, assignments := range parts[1:] {
+		must(t, strvals.ParseInto(assignments, set))
+	}
 	install := action.NewInstall(action.NewConfiguration())
 	install.DryRunStrategy, install.ReleaseName, install.Namespace = action.DryRunClient, "node-mounts", system
 	install.KubeVersion, err = common.ParseKubeVersion("v1.37.0")
@@ -140,7 +151,7 @@ func (c *cluster) install(t *testing.T) {
 	release, err := install.Run(chart, set)
 	must(t, err)
 	manifest := release.(*releasev1.Release).Manifest
-	c.shell(t, "kubectl create namespace "+system+"; kubectl apply --server-side --force-conflicts --validate=false -f -", manifest)
+	c.shell(t, "kubectl create namespace datalayer-runtimes; kubectl create namespace "+system+"; kubectl apply --server-side --force-conflicts --validate=false -f -", manifest)
 	var deployments appsv1.DeploymentList
 	must(t, c.admin.List(t.Context(), &deployments, client.MatchingLabels{"app.kubernetes.io/component": "controller"}))
 	c.controller = deployments.Items[0].Spec.Template.Spec

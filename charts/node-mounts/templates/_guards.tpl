@@ -35,8 +35,9 @@ Checks against the live cluster, included by daemonset.yaml. `lookup` finds noth
 {{- range (lookup "apps/v1" "DaemonSet" "" "").items -}}
 {{- $name := printf "%s/%s" .metadata.namespace .metadata.name -}}
 {{- $config := dig "spec" "template" "metadata" "annotations" (include "node-mounts.configAnnotation" $root) "" . -}}
-{{- /* Only an agent is privileged: a tenant's look-alike must not block upgrades. */ -}}
-{{- if and $config (ne $name (printf "%s/%s" $root.Release.Namespace (include "node-mounts.fullname" $root))) (dig "securityContext" "privileged" false (first .spec.template.spec.containers)) -}}
+{{- /* A tenant's look-alike must not block upgrades. Pod Security admits a privileged DaemonSet, but not its Pods. */ -}}
+{{- $trusted := or (eq .metadata.namespace $root.Release.Namespace) (and .status.currentNumberScheduled (dig "securityContext" "privileged" false (first .spec.template.spec.containers))) -}}
+{{- if and $config $trusted (ne $name (printf "%s/%s" $root.Release.Namespace (include "node-mounts.fullname" $root))) -}}
 {{- $other := fromYaml $config -}}
 {{- if eq $other.agent.root $new.agent.root -}}
 {{- fail (printf "the agents of the DaemonSet %s already use agent.root (%s): upgrade that release instead, or give this one another agent.root, and other namespaces or another pods.annotationPrefix" $name $new.agent.root) -}}
@@ -62,29 +63,20 @@ Checks against the live cluster, included by daemonset.yaml. `lookup` finds noth
 {{- end -}}
 {{- end -}}
 {{- if and $old.nodeMountGateway.enabled (not $new.nodeMountGateway.enabled) -}}{{- $all = "turning nodeMountGateway.enabled off" -}}{{- end -}}
-{{- $dropsDriver := and $new.driver.gatewayOnly (not $old.driver.gatewayOnly) -}}
+{{- $inline := "" -}}
+{{- if ne $old.agent.kubeletDir $new.agent.kubeletDir -}}{{- $inline = print "changing agent.kubeletDir from " $old.agent.kubeletDir -}}{{- end -}}
+{{- if and $new.driver.gatewayOnly (not $old.driver.gatewayOnly) -}}{{- $inline = "turning driver.gatewayOnly on" -}}{{- end -}}
 {{- $stranded := dict -}}
-{{- if or $all $dropsDriver (ne (toJson (pick $old "namespaces" "sharedClaim")) (toJson (pick $new "namespaces" "sharedClaim"))) -}}
+{{- if or $all $inline (ne (toJson (pick $old "namespaces" "sharedClaim")) (toJson (pick $new "namespaces" "sharedClaim"))) -}}
 {{- range $old.namespaces -}}
 {{- range $pod := (lookup "v1" "Pod" (trimAll "*" .) "").items -}}
 {{- if and (get $nodes (dig "spec" "nodeName" "" $pod)) (not (has $pod.status.phase (list "Succeeded" "Failed"))) -}}
 {{- $name := printf "%s/%s" $pod.metadata.namespace $pod.metadata.name -}}
 {{- range $pod.spec.volumes -}}
-{{- if and $dropsDriver (eq (dig "csi" "driver" "" .) "local.csi.datalayer.io") -}}{{- $_ := set $stranded $name "turning driver.gatewayOnly on" -}}{{- end -}}
+{{- if and $inline (eq (dig "csi" "driver" "" .) "local.csi.datalayer.io") -}}{{- $_ := set $stranded $name $inline -}}{{- end -}}
 {{- end -}}
-{{- $key := printf "%s/node-mount-gateway" $old.pods.annotationPrefix -}}
-{{- $failed := (dig "metadata" "annotations" (print $key "-ready") "{}" $pod | fromJson).failed | default dict -}}
-{{- range (dig "metadata" "annotations" (print $key "-mounts") "{}" $pod | fromJson).mounts -}}
-{{- $directory := first (splitList "/" (.source | default "")) -}}
-{{- $oldClaim := get $old.sharedClaim.extra $directory | default $old.sharedClaim.name -}}
-{{- if hasKey $failed (.target | default "") -}}
-{{- else if $all -}}
-{{- $_ := set $stranded $name $all -}}
-{{- else if not (or (has "*" $new.namespaces) (has $pod.metadata.namespace $new.namespaces)) -}}
-{{- $_ := set $stranded $name (printf "removing %s from namespaces" $pod.metadata.namespace) -}}
-{{- else if and $oldClaim .source (has (.kind | default "") (list "" "files" "shared-folder")) (ne $oldClaim (get $new.sharedClaim.extra $directory | default $new.sharedClaim.name)) -}}
-{{- $_ := set $stranded $name (printf "moving %s off the claim %s in sharedClaim" .source $oldClaim) -}}
-{{- end -}}
+{{- with and $old.nodeMountGateway.enabled (include "node-mounts.strandsGrant" (list $old $new $all $pod.metadata)) -}}
+{{- $_ := set $stranded $name . -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -93,4 +85,34 @@ Checks against the live cluster, included by daemonset.yaml. `lookup` finds noth
 {{- with keys $stranded | sortAlpha -}}
 {{- fail (printf "%s would strand the mounts of %d Pod(s), such as %s: keep the value, or first revoke the mounts (`node-mounts status -A` lists them) or delete the Pods" (get $stranded (first .)) (len .) (first .)) -}}
 {{- end -}}
+{{- end -}}
+
+{{- /*
+The change that would strand a Pod's granted mounts, or empty. Takes `list OLD NEW CHANGE METADATA`, where CHANGE affects
+all Pods. The annotations may hold any text, which must not break the template.
+*/ -}}
+{{- define "node-mounts.strandsGrant" -}}
+{{- $old := index . 0 -}}
+{{- $new := index . 1 -}}
+{{- $change := index . 2 -}}
+{{- $pod := index . 3 -}}
+{{- if not (or (has "*" $new.namespaces) (has $pod.namespace $new.namespaces)) -}}
+{{- $change = printf "removing %s from namespaces" $pod.namespace -}}
+{{- end -}}
+{{- $key := printf "%s/node-mount-gateway" $old.pods.annotationPrefix -}}
+{{- $status := dig "annotations" (print $key "-ready") "" $pod | fromJson -}}
+{{- $grant := dig "annotations" (print $key "-mounts") "" $pod -}}
+{{- $entries := (fromJson $grant).mounts -}}
+{{- $hasMounts := $status.mounted -}}
+{{- range ternary $entries (fromJsonArray $grant) (kindIs "slice" $entries) -}}
+{{- if and (kindIs "map" .) (not (and (kindIs "map" $status.failed) (hasKey $status.failed (toString .target)))) -}}
+{{- $hasMounts = true -}}
+{{- $directory := toString .source | trimAll "/" | splitList "/" | first -}}
+{{- $claim := get $old.sharedClaim.extra $directory | default $old.sharedClaim.name -}}
+{{- if and $claim (has (.kind | default "") (list "" "files" "shared-folder")) (kindIs "string" .source) (ne $claim (get $new.sharedClaim.extra $directory | default $new.sharedClaim.name)) -}}
+{{- $change = $change | default (printf "moving %s off the claim %s in sharedClaim" .source $claim) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- if $hasMounts -}}{{- $change -}}{{- end -}}
 {{- end -}}

@@ -34,13 +34,24 @@ the profile decides the switches that are still null.
 {{- end -}}
 {{- end -}}
 
+{{- /* Helm removes a key that is set to null, and the templates compute with these lists and maps. */ -}}
+{{- range list
+  (list $v.networkPolicy "nodeCidrs" list) (list $v.pods "sandboxedRuntimes" list)
+  (list $v.admission.grants "writerGroups" list) (list $v.admission.grants "runtimeServiceAccounts" list)
+  (list $v.admission.pods "tokenContainers" list) (list $v.admission.pods "privilegedInitContainers" list)
+  (list $v.agent "podAnnotations" dict) (list $v.controller "labels" dict) (list $v.relay "podSelector" dict)
+  (list $v.holders "podLabels" dict) (list $v.holders "podAnnotations" dict)
+-}}
+{{- $_ := set (first .) (index . 1) (get (first .) (index . 1) | default (last .)) -}}
+{{- end -}}
+
 {{- $sandboxes := eq $v.profile "sandboxes" -}}
 {{- $jupyterhub := eq $v.profile "jupyterhub" -}}
 {{- if not (kindIs "bool" $v.credentials) -}}
 {{- $_ := set $v "credentials" (or $sandboxes $jupyterhub) -}}
 {{- end -}}
 {{- range list
-  (list $v.controller (ne $v.profile "datalayer"))
+  (list $v.controller (and $v.nodeMountGateway.enabled (ne $v.profile "datalayer")))
   (list $v.copyOnWrite $sandboxes)
   (list $v.kinds.git $sandboxes)
   (list $v.kinds.image $sandboxes)
@@ -66,7 +77,7 @@ the profile decides the switches that are still null.
 {{- range list "caConfigMap" "ports" "egressTo" -}}{{- $_ := unset $group . -}}{{- end -}}
 {{- end -}}
 {{- range list $kinds.git $kinds.cloudStorage -}}
-{{- $_ := set . "deny" (concat (.deny | default list) ($v.networkPolicy.nodeCidrs | default list)) -}}
+{{- $_ := set . "deny" (concat (.deny | default list) $v.networkPolicy.nodeCidrs) -}}
 {{- end -}}
 {{- $directories := dict "root" (clean $v.agent.root) "kubeletDir" (clean $v.agent.kubeletDir) -}}
 {{- toYaml (dict

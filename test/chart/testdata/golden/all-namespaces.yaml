@@ -12,6 +12,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   podSelector:
     matchLabels:
@@ -74,6 +75,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
   annotations:
     owner: storage
 # The agents' Pods opt in to the token. Other Pods that use this account get none by default.
@@ -91,6 +93,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: other-mounts
 rules:
   - apiGroups: [""]
@@ -109,6 +112,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: other-mounts
 roleRef:
   apiGroup: rbac.authorization.k8s.io
@@ -118,182 +122,6 @@ subjects:
   - kind: ServiceAccount
     name: "other-mounts"
     namespace: "datalayer-system"
-
----
-# Source: node-mounts/templates/claim-holder.yaml
-# Some CSI drivers serve the claim from a process that runs only while a Pod on the node uses the
-# claim. Replacing the agent would stop that process and break every grant, so this Pod keeps the
-# claim in use. OnDelete: it must not roll together with the agents.
-apiVersion: apps/v1
-kind: DaemonSet
-metadata:
-  name: other-mounts-claim-holder
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: claim-holder
-spec:
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: node-mounts
-      app.kubernetes.io/instance: "nm"
-      app.kubernetes.io/component: claim-holder
-  updateStrategy:
-    type: OnDelete
-  template:
-    metadata:
-      labels:
-        app.kubernetes.io/name: node-mounts
-        app.kubernetes.io/instance: "nm"
-        app.kubernetes.io/component: claim-holder
-      annotations:
-        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
-    spec:
-      nodeSelector:
-        kubernetes.io/os: linux
-        pool: sandboxes
-      tolerations:
-        - effect: NoSchedule
-          key: sandbox
-          operator: Equal
-          value: "true"
-      affinity:
-        nodeAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms:
-            - matchExpressions:
-              - key: gpu
-                operator: DoesNotExist
-      imagePullSecrets:
-        - name: registry
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      terminationGracePeriodSeconds: 5
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65534
-        runAsGroup: 65534
-        seccompProfile:
-          type: RuntimeDefault
-      containers:
-        - name: holder
-          image: "registry.example.org/mounts/agent@sha256:0000000000000000000000000000000000000000000000000000000000000000"
-          imagePullPolicy: Always
-          terminationMessagePolicy: FallbackToLogsOnError
-          # As PID 1, a bare sleep would ignore SIGTERM.
-          command: [/bin/sh, -c, "trap 'exit 0' TERM INT; while :; do sleep 86400 & wait $!; done"]
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          resources:
-            limits:
-              memory: 32Mi
-            requests:
-              cpu: 1m
-              memory: 8Mi
-          volumeMounts:
-            - name: shared
-              mountPath: /claim
-              readOnly: true
-      volumes:
-        - name: shared
-          persistentVolumeClaim:
-            claimName: "shared-fs"
-
----
-# Source: node-mounts/templates/claim-holder.yaml
-# Some CSI drivers serve the claim from a process that runs only while a Pod on the node uses the
-# claim. Replacing the agent would stop that process and break every grant, so this Pod keeps the
-# claim in use. OnDelete: it must not roll together with the agents.
-apiVersion: apps/v1
-kind: DaemonSet
-metadata:
-  name: other-mounts-claim-holder-shard-2
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: claim-holder-shard-2
-spec:
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: node-mounts
-      app.kubernetes.io/instance: "nm"
-      app.kubernetes.io/component: claim-holder-shard-2
-  updateStrategy:
-    type: OnDelete
-  template:
-    metadata:
-      labels:
-        app.kubernetes.io/name: node-mounts
-        app.kubernetes.io/instance: "nm"
-        app.kubernetes.io/component: claim-holder-shard-2
-      annotations:
-        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
-    spec:
-      nodeSelector:
-        kubernetes.io/os: linux
-        pool: sandboxes
-      tolerations:
-        - effect: NoSchedule
-          key: sandbox
-          operator: Equal
-          value: "true"
-      affinity:
-        nodeAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms:
-            - matchExpressions:
-              - key: gpu
-                operator: DoesNotExist
-      imagePullSecrets:
-        - name: registry
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      terminationGracePeriodSeconds: 5
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65534
-        runAsGroup: 65534
-        seccompProfile:
-          type: RuntimeDefault
-      containers:
-        - name: holder
-          image: "registry.example.org/mounts/agent@sha256:0000000000000000000000000000000000000000000000000000000000000000"
-          imagePullPolicy: Always
-          terminationMessagePolicy: FallbackToLogsOnError
-          # As PID 1, a bare sleep would ignore SIGTERM.
-          command: [/bin/sh, -c, "trap 'exit 0' TERM INT; while :; do sleep 86400 & wait $!; done"]
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities:
-              drop: [ALL]
-          resources:
-            limits:
-              memory: 32Mi
-            requests:
-              cpu: 1m
-              memory: 8Mi
-          volumeMounts:
-            - name: shared
-              mountPath: /claim
-              readOnly: true
-      volumes:
-        - name: shared
-          persistentVolumeClaim:
-            claimName: "homes-2"
 
 ---
 # Source: node-mounts/templates/daemonset.yaml
@@ -309,6 +137,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: agent
 spec:
   minReadySeconds: 2
@@ -332,12 +161,91 @@ spec:
         app.kubernetes.io/part-of: node-mounts
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: node-mounts-0.1.0
+        mounts.datalayer.io/release-namespace: "datalayer-system"
         app.kubernetes.io/component: agent
         team: storage
       annotations:
         cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
         kubectl.kubernetes.io/default-container: driver
         team: storage
+        mounts.datalayer.io/agent-config: |
+          agent:
+            evictionThreshold: 15
+            healthPort: 9900
+            kubeletDir: /data/kubelet
+            logLevel: debug
+            maxMountsPerNode: 20000
+            maxMountsPerPod: 1000
+            root: /data/mounts
+          copyOnWrite:
+            enabled: false
+          credentials: false
+          driver:
+            gatewayOnly: true
+          events: false
+          kinds:
+            cloudStorage:
+              allow: []
+              cacheSize: 1Gi
+              deny:
+              - 10.1.0.0/16
+              - fd00::/64
+              enabled: false
+              endpointURL: ""
+              insecure: false
+              memory: 512Mi
+              pathStyle: true
+              program: /usr/local/bin/node-mounts-s3
+              proxy: ""
+              region: ""
+            git:
+              allow:
+              - 10.0.0.7:8443
+              caFile: /etc/node-mounts/git-ca/ca.crt
+              checkoutFiles: 5000
+              checkoutSize: 512Mi
+              checkoutsKept: "0"
+              deny:
+              - 10.0.0.0/8
+              - 10.1.0.0/16
+              - fd00::/64
+              enabled: true
+              memory: 1Gi
+              proxy: http://proxy.example.org:3128
+              timeoutSeconds: 60
+              user: 4321:4322
+            image:
+              enabled: false
+            localBridge:
+              enabled: false
+              sandboxOnlySize: 5Gi
+            nfs:
+              enabled: false
+              servers: []
+              timeout: 30s
+            secret:
+              enabled: false
+            volume:
+              enabled: false
+          namespaces:
+          - '*'
+          nodeMountGateway:
+            enabled: true
+          pods:
+            annotationPrefix: example.org
+            mountPath: /folders
+            owner: "0:0"
+            sandboxedRuntimes: []
+            volumeName: folders
+          relay:
+            allowInsecure: false
+            host: ""
+          sharedClaim:
+            extra:
+              shard-2: homes-2
+            mountPath: /claim
+            name: shared-fs
+          supervisor: ""
     spec:
       nodeSelector:
         kubernetes.io/os: linux
@@ -364,7 +272,6 @@ spec:
       # The agent inspects the processes of served Pods to learn whether a Pod has started, whether
       # a mount has propagated into its containers, and which processes still use a revoked mount.
       hostPID: true
-      terminationGracePeriodSeconds: 10
       containers:
         - name: driver
           image: "registry.example.org/mounts/agent@sha256:0000000000000000000000000000000000000000000000000000000000000000"
@@ -372,12 +279,8 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           command: [/usr/local/bin/node-mounts-agent]
           args:
-            - --annotation-prefix=example.org
-            - --volume-name=folders
-            - --mount-path=/folders
-            - --owner=0:0
-            - --sandboxed-runtimes=
-            - --events=false
+            - --node-id=$(NODE_ID)
+            - --layout-file=/run/node-mounts-layout/layout.json
           env:
             - name: NODE_ID
               valueFrom:
@@ -388,108 +291,6 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.hostIP
-            - name: POD_NAMESPACE
-              value: "datalayer-system"
-            - name: DATALAYER_SHARED_FS_MOUNT_PATH
-              value: "/claim"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS
-              value: "shard-2"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_ROOT
-              value: "/data/mounts"
-            - name: DATALAYER_KUBELET_DIR
-              value: "/data/kubelet"
-            - name: DATALAYER_RUNTIMES_NAMESPACE
-              value: ""
-            - name: DATALAYER_MAX_MOUNTS_PER_POD
-              value: "1000"
-            - name: DATALAYER_MAX_MOUNTS_PER_NODE
-              value: "20000"
-            - name: DATALAYER_LOCAL_CSI_HEALTH_PORT
-              value: "9900"
-            - name: DATALAYER_LOG_LEVEL
-              value: "debug"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVENTS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS_SERVERS
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS_TIMEOUT
-              value: "30s"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES
-              value: "true"
-            - name: DATALAYER_CLONE_TIMEOUT_SECONDS
-              value: "60"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_SIZE
-              value: "512Mi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_FILES
-              value: "5000"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_KEPT
-              value: "0"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_MEMORY
-              value: "1Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_USER
-              value: "4321:4322"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_CA_FILE
-              value: "/etc/node-mounts/git-ca/ca.crt"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_PROXY
-              value: "http://proxy.example.org:3128"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_ALLOW
-              value: "10.0.0.7:8443"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
-              value: "10.0.0.0/8,10.1.0.0/16,fd00::/64"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVICTION_THRESHOLD
-              value: "15"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_IMAGES
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROGRAM
-              value: "/usr/local/bin/node-mounts-s3"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CACHE
-              value: "1Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_MEMORY
-              value: "512Mi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_REGION
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ENDPOINT
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PATH_STYLE
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_INSECURE
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ALLOW
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_DENY
-              value: "10.1.0.0/16,fd00::/64"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROXY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SECRETS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SANDBOX_ONLY_SIZE
-              value: "5Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE
-              value: ""
-            - name: CSI_ENDPOINT
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_ENABLED
-              value: "true"
             - name: GODEBUG
               value: madvdontneed=1
           securityContext:
@@ -540,6 +341,11 @@ spec:
             - name: shared-shard-2
               mountPath: /claim.d/shard-2
               mountPropagation: HostToContainer
+            - name: config
+              mountPath: /etc/node-mounts/agent
+              readOnly: true
+            - name: layout
+              mountPath: /run/node-mounts-layout
             - name: tmp
               mountPath: /tmp
             - name: git-ca
@@ -560,12 +366,202 @@ spec:
         - name: shared-shard-2
           persistentVolumeClaim:
             claimName: "homes-2"
+        - name: config
+          downwardAPI:
+            defaultMode: 0400
+            items:
+              - path: config.yaml
+                fieldRef:
+                  fieldPath: metadata.annotations['mounts.datalayer.io/agent-config']
+        # Independent of all values that the agent compares with its predecessor's. Like mounts, it ends with a reboot.
+        - name: layout
+          hostPath:
+            path: /run/node-mounts/other-mounts
+            type: DirectoryOrCreate
         - name: tmp
           emptyDir:
             sizeLimit: 64Mi
         - name: git-ca
           configMap:
             name: "roots"
+
+---
+# Source: node-mounts/templates/keep-mounted.yaml
+# Some CSI drivers serve the claim from a process that runs only while a Pod on the node uses the
+# claim. Replacing the agent would stop that process and break every grant, so this Pod keeps the
+# claim in use. OnDelete: it must not roll together with the agents.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: other-mounts-keep-mounted
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+    app.kubernetes.io/component: keep-mounted
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: node-mounts
+      app.kubernetes.io/instance: "nm"
+      app.kubernetes.io/component: keep-mounted
+  updateStrategy:
+    type: OnDelete
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: node-mounts
+        app.kubernetes.io/instance: "nm"
+        app.kubernetes.io/component: keep-mounted
+      annotations:
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
+    spec:
+      nodeSelector:
+        kubernetes.io/os: linux
+        pool: sandboxes
+      tolerations:
+        - effect: NoSchedule
+          key: sandbox
+          operator: Equal
+          value: "true"
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: gpu
+                operator: DoesNotExist
+      imagePullSecrets:
+        - name: registry
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 5
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65534
+        runAsGroup: 65534
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: sleep
+          image: "registry.example.org/mounts/agent@sha256:0000000000000000000000000000000000000000000000000000000000000000"
+          imagePullPolicy: Always
+          terminationMessagePolicy: FallbackToLogsOnError
+          # As PID 1, a bare sleep would ignore SIGTERM.
+          command: [/bin/sh, -c, "trap 'exit 0' TERM INT; while :; do sleep 86400 & wait $!; done"]
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          resources:
+            requests:
+              cpu: 1m
+              memory: 8Mi
+            limits:
+              memory: 32Mi
+          volumeMounts:
+            - name: shared
+              mountPath: /claim
+              readOnly: true
+      volumes:
+        - name: shared
+          persistentVolumeClaim:
+            claimName: "shared-fs"
+
+---
+# Source: node-mounts/templates/keep-mounted.yaml
+# Some CSI drivers serve the claim from a process that runs only while a Pod on the node uses the
+# claim. Replacing the agent would stop that process and break every grant, so this Pod keeps the
+# claim in use. OnDelete: it must not roll together with the agents.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: other-mounts-keep-mounted-shard-2
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+    app.kubernetes.io/component: keep-mounted-shard-2
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: node-mounts
+      app.kubernetes.io/instance: "nm"
+      app.kubernetes.io/component: keep-mounted-shard-2
+  updateStrategy:
+    type: OnDelete
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: node-mounts
+        app.kubernetes.io/instance: "nm"
+        app.kubernetes.io/component: keep-mounted-shard-2
+      annotations:
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
+    spec:
+      nodeSelector:
+        kubernetes.io/os: linux
+        pool: sandboxes
+      tolerations:
+        - effect: NoSchedule
+          key: sandbox
+          operator: Equal
+          value: "true"
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: gpu
+                operator: DoesNotExist
+      imagePullSecrets:
+        - name: registry
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 5
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65534
+        runAsGroup: 65534
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: sleep
+          image: "registry.example.org/mounts/agent@sha256:0000000000000000000000000000000000000000000000000000000000000000"
+          imagePullPolicy: Always
+          terminationMessagePolicy: FallbackToLogsOnError
+          # As PID 1, a bare sleep would ignore SIGTERM.
+          command: [/bin/sh, -c, "trap 'exit 0' TERM INT; while :; do sleep 86400 & wait $!; done"]
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          resources:
+            requests:
+              cpu: 1m
+              memory: 8Mi
+            limits:
+              memory: 32Mi
+          volumeMounts:
+            - name: shared
+              mountPath: /claim
+              readOnly: true
+      volumes:
+        - name: shared
+          persistentVolumeClaim:
+            claimName: "homes-2"
 
 ---
 # Source: node-mounts/templates/podmonitor.yaml
@@ -581,6 +577,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     release: prometheus
 spec:
   selector:
@@ -618,6 +615,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     release: prometheus
 spec:
   groups:
@@ -708,6 +706,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -751,6 +750,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -770,7 +770,42 @@ spec:
         has(namespaceObject.metadata.deletionTimestamp) ||
         authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("other-mounts-roles").check("delete").allowed()
       reason: Forbidden
-      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
+      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's namespaces"
+
+---
+# Source: node-mounts/templates/admission-agents.yaml
+# The agents of a second release would crash on the journal's lock. Helm refuses that release as a whole; this policy is
+# for manifests that were rendered without a cluster.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: other-mounts-one-release
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    objectSelector:
+      matchLabels:
+        app.kubernetes.io/name: node-mounts
+        app.kubernetes.io/component: agent
+    resourceRules:
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [daemonsets]
+  validations:
+    - expression: >-
+        request.namespace == "datalayer-system" && request.name == "other-mounts" ||
+        !object.spec.template.spec.?volumes.orValue([]).exists(v, has(v.hostPath) && v.hostPath.path == "/data/mounts")
+      reason: Forbidden
+      message: "the agents of the DaemonSet datalayer-system/other-mounts already use this agent.root: upgrade that release instead, or give this one another agent.root, and other namespaces or another pods.annotationPrefix"
 
 ---
 # Source: node-mounts/templates/admission-grants.yaml
@@ -788,6 +823,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: grants-policy
   # For `node-mounts verify`.
   annotations:
@@ -954,6 +990,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: holders-policy
 spec:
   failurePolicy: Fail
@@ -1018,6 +1055,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: holder-access-policy
 spec:
   failurePolicy: Fail
@@ -1087,6 +1125,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -1218,6 +1257,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -1276,6 +1316,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -1372,6 +1413,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: other-mounts-agents
   validationActions: ["Deny"]
@@ -1389,8 +1431,27 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: other-mounts-roles
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-agents.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: other-mounts-one-release
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: other-mounts-one-release
   validationActions: ["Deny"]
 
 ---
@@ -1406,6 +1467,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: other-mounts-grants
   validationActions: ["Warn","Audit"]
@@ -1423,6 +1485,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: other-mounts-holders
   validationActions: ["Deny"]
@@ -1440,6 +1503,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: other-mounts-holder-access
   validationActions: ["Deny"]
@@ -1457,6 +1521,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: other-mounts-pods
   validationActions: ["Audit"]
@@ -1474,6 +1539,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: other-mounts-pod-warnings
   validationActions: ["Warn"]
@@ -1491,333 +1557,10 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: other-mounts-sandboxes
   validationActions: ["Deny"]
-
----
-# hook
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: "other-mounts-revoke-first"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-automountServiceAccountToken: false
-
----
-# hook
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: "other-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-automountServiceAccountToken: false
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: other-mounts-revoke-first
-rules:
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [list]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: "other-mounts-verify"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-rules:
-  - apiGroups: [""]
-    resources: [namespaces, nodes, pods, serviceaccounts]
-    verbs: [list]
-  - apiGroups: [""]
-    resources: [serviceaccounts, services]
-    verbs: [get]
-  - apiGroups: [apps]
-    resources: [daemonsets, deployments]
-    verbs: [list]
-  - apiGroups: [networking.k8s.io]
-    resources: [networkpolicies]
-    verbs: [list]
-  - apiGroups: [discovery.k8s.io]
-    resources: [endpointslices]
-    verbs: [list]
-  - apiGroups: [node.k8s.io]
-    resources: [runtimeclasses]
-    verbs: [list]
-  - apiGroups: [admissionregistration.k8s.io]
-    resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
-    verbs: [list]
-  - apiGroups: [authorization.k8s.io]
-    resources: [subjectaccessreviews]
-    verbs: [create]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: other-mounts-revoke-first
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: ClusterRole
-  name: "other-mounts-revoke-first"
-subjects:
-  - kind: ServiceAccount
-    name: "other-mounts-revoke-first"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
-  name: "other-mounts-verify"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: ClusterRole
-  name: "other-mounts-verify"
-subjects:
-  - kind: ServiceAccount
-    name: "other-mounts-verify"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: "other-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-rules:
-  - apiGroups: [""]
-    resources: [pods/exec]
-    verbs: [get, create]
-  - apiGroups: [""]
-    resources: [persistentvolumeclaims]
-    verbs: [get]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: "other-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "other-mounts-verify"
-subjects:
-  - kind: ServiceAccount
-    name: "other-mounts-verify"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: v1
-kind: Pod
-metadata:
-  name: "other-mounts-revoke-first"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: revoke-first
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-output-log-policy: hook-failed
-spec:
-  restartPolicy: Never
-  serviceAccountName: "other-mounts-revoke-first"
-  automountServiceAccountToken: true
-  enableServiceLinks: false
-  imagePullSecrets:
-    - name: registry
-  tolerations:
-    - effect: NoSchedule
-      key: sandbox
-      operator: Equal
-      value: "true"
-  nodeSelector:
-    kubernetes.io/os: linux
-    pool: sandboxes
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 65534
-    runAsGroup: 65534
-    seccompProfile:
-      type: RuntimeDefault
-  containers:
-    - name: "all-namespaces"
-      image: "registry.example.org/mounts/agent@sha256:0000000000000000000000000000000000000000000000000000000000000000"
-      imagePullPolicy: Always
-      command: ["/usr/local/bin/node-mounts","status","--expect-none","--annotation-prefix","example.org","--all-namespaces"]
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
-      resources:
-        requests:
-          cpu: 10m
-          memory: 32Mi
-        limits:
-          memory: 128Mi
-
----
-# hook
-apiVersion: v1
-kind: Pod
-metadata:
-  name: "other-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: verify
-  annotations:
-    helm.sh/hook: test
-    # The Pod is kept for its log. Its service account is deleted.
-    helm.sh/hook-delete-policy: before-hook-creation
-spec:
-  restartPolicy: Never
-  serviceAccountName: "other-mounts-verify"
-  automountServiceAccountToken: true
-  enableServiceLinks: false
-  imagePullSecrets:
-    - name: registry
-  tolerations:
-    - effect: NoSchedule
-      key: sandbox
-      operator: Equal
-      value: "true"
-  nodeSelector:
-    kubernetes.io/os: linux
-    pool: sandboxes
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 65534
-    runAsGroup: 65534
-    seccompProfile:
-      type: RuntimeDefault
-  containers:
-    - name: "verify"
-      image: "registry.example.org/mounts/agent@sha256:0000000000000000000000000000000000000000000000000000000000000000"
-      imagePullPolicy: Always
-      command: ["/usr/local/bin/node-mounts","verify","--agent-namespace","datalayer-system","--open-grants"]
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
-      resources:
-        requests:
-          cpu: 10m
-          memory: 32Mi
-        limits:
-          memory: 128Mi
 
 ---
 # NOTES.txt

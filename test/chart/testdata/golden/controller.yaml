@@ -13,6 +13,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   podSelector:
     matchLabels:
@@ -37,6 +38,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   podSelector:
     matchLabels:
@@ -95,6 +97,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   podSelector:
     matchLabels:
@@ -148,6 +151,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   hard:
     pods: 1M
@@ -171,6 +175,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -194,6 +199,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -217,6 +223,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
   annotations:
     eks.amazonaws.com/role-arn: arn:aws:iam::111122223333:role/node-mounts-controller
 automountServiceAccountToken: false
@@ -235,6 +242,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 # The agents' Pods opt in to the token. Other Pods that use this account get none by default.
 automountServiceAccountToken: false
 
@@ -252,6 +260,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 automountServiceAccountToken: false
 
 ---
@@ -261,8 +270,10 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
     controller-gen.kubebuilder.io/version: v0.23.0
     helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
     app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
@@ -270,6 +281,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: podmounts.mounts.datalayer.io
 spec:
   group: mounts.datalayer.io
@@ -496,7 +508,7 @@ spec:
                     owner:
                       description: |-
                         The "uid:gid" of a new home folder, or of the files of a bucket, a bridge or a "cow" mount. Defaults
-                        to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An
+                        to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's pods.owner. An
                         existing home folder keeps its owner.
                       maxLength: 21
                       pattern: ^[0-9]{1,10}:[0-9]{1,10}$
@@ -865,8 +877,10 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
     controller-gen.kubebuilder.io/version: v0.23.0
     helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
     app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
@@ -874,6 +888,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: mountsnapshots.mounts.datalayer.io
 spec:
   group: mounts.datalayer.io
@@ -1021,8 +1036,8 @@ spec:
               conditions:
               - lastTransitionTime: "1970-01-01T00:00:00Z"
                 message: waiting for the snapshot controller, which runs if the chart
-                  has nodeMountGateway.copyOnWrite, nodeMountGateway.sharedFilesystemClaim
-                  and controller.enabled, and serves this namespace
+                  has copyOnWrite.enabled, sharedClaim.name and controller.enabled,
+                  and serves this namespace
                 reason: InProgress
                 status: Unknown
                 type: Ready
@@ -1153,8 +1168,10 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
     controller-gen.kubebuilder.io/version: v0.23.0
     helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
     app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
@@ -1162,6 +1179,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: mountpolicies.mounts.datalayer.io
 spec:
   group: mounts.datalayer.io
@@ -1517,6 +1535,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [podmounts, mountsnapshots]
@@ -1550,6 +1569,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [podmounts, mountsnapshots]
@@ -1572,6 +1592,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
@@ -1590,6 +1611,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
@@ -1607,8 +1629,8 @@ rules:
 
 ---
 # Source: node-mounts/templates/snapshots.yaml
-# Not a Role: a namespace that is being deleted loses its Roles, and then waits for the finalizers of its
-# snapshots. The controller watches only the served namespaces.
+# Not a Role: the controller also frees the snapshots of a deleted namespace, which has no Roles. It watches only the
+# served namespaces.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -1620,11 +1642,17 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
-  # Admission requires manage to set the finalizer of other authors' objects, and to delete them when they expire.
+  # Admission requires manage to delete other authors' objects when they expire.
   - apiGroups: [mounts.datalayer.io]
     resources: [mountsnapshots]
-    verbs: [get, list, watch, patch, delete, manage]
+    verbs: [get, list, watch, delete, manage]
+  # Its UID distinguishes this cluster's snapshots from others on the claim.
+  - apiGroups: [apiextensions.k8s.io]
+    resources: [customresourcedefinitions]
+    resourceNames: [mountsnapshots.mounts.datalayer.io]
+    verbs: [get]
   - apiGroups: [mounts.datalayer.io]
     resources: [mountsnapshots/status]
     verbs: [update]
@@ -1651,6 +1679,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -1673,6 +1702,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -1695,6 +1725,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -1716,6 +1747,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller
   namespace: datalayer-runtimes
 rules:
@@ -1748,6 +1780,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller
   namespace: elsewhere
 rules:
@@ -1783,6 +1816,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -1803,6 +1837,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-events
   namespace: datalayer-runtimes
 rules:
@@ -1822,6 +1857,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-events
   namespace: elsewhere
 rules:
@@ -1841,6 +1877,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-secrets
   namespace: datalayer-runtimes
 rules:
@@ -1860,6 +1897,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-secrets
   namespace: elsewhere
 rules:
@@ -1879,6 +1917,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-default-policy
   namespace: datalayer-runtimes
 rules:
@@ -1899,6 +1938,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-default-policy
   namespace: elsewhere
 rules:
@@ -1919,6 +1959,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts
   namespace: datalayer-runtimes
 rules:
@@ -1938,6 +1979,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts
   namespace: elsewhere
 rules:
@@ -1957,6 +1999,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-events
   namespace: datalayer-runtimes
 rules:
@@ -1976,6 +2019,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-events
   namespace: elsewhere
 rules:
@@ -1995,6 +2039,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-credentials
   namespace: datalayer-runtimes
 rules:
@@ -2014,6 +2059,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-credentials
   namespace: elsewhere
 rules:
@@ -2033,6 +2079,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-snapshots
   namespace: datalayer-runtimes
 rules:
@@ -2052,6 +2099,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-snapshots
   namespace: elsewhere
 rules:
@@ -2074,6 +2122,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -2099,6 +2148,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-snapshots
   namespace: datalayer-runtimes
 rules:
@@ -2118,6 +2168,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-snapshots
   namespace: elsewhere
 rules:
@@ -2139,6 +2190,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   # The agent locates its node's supervisor by Pod UID.
   - apiGroups: [""]
@@ -2157,6 +2209,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller
   namespace: datalayer-runtimes
 roleRef:
@@ -2180,6 +2233,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller
   namespace: elsewhere
 roleRef:
@@ -2205,6 +2259,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -2226,6 +2281,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-events
   namespace: datalayer-runtimes
 roleRef:
@@ -2249,6 +2305,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-events
   namespace: elsewhere
 roleRef:
@@ -2272,6 +2329,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-secrets
   namespace: datalayer-runtimes
 roleRef:
@@ -2295,6 +2353,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-secrets
   namespace: elsewhere
 roleRef:
@@ -2318,6 +2377,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-default-policy
   namespace: datalayer-runtimes
 roleRef:
@@ -2344,6 +2404,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-default-policy
   namespace: elsewhere
 roleRef:
@@ -2370,6 +2431,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts
   namespace: datalayer-runtimes
 roleRef:
@@ -2393,6 +2455,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts
   namespace: elsewhere
 roleRef:
@@ -2416,6 +2479,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-events
   namespace: datalayer-runtimes
 roleRef:
@@ -2439,6 +2503,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-events
   namespace: elsewhere
 roleRef:
@@ -2462,6 +2527,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-credentials
   namespace: datalayer-runtimes
 roleRef:
@@ -2485,6 +2551,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-credentials
   namespace: elsewhere
 roleRef:
@@ -2508,6 +2575,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-snapshots
   namespace: datalayer-runtimes
 roleRef:
@@ -2531,6 +2599,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-snapshots
   namespace: elsewhere
 roleRef:
@@ -2556,6 +2625,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -2577,6 +2647,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-snapshots
   namespace: datalayer-runtimes
 roleRef:
@@ -2600,6 +2671,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-snapshots
   namespace: elsewhere
 roleRef:
@@ -2625,6 +2697,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -2648,6 +2721,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: agent
 spec:
   minReadySeconds: 2
@@ -2671,6 +2745,7 @@ spec:
         app.kubernetes.io/part-of: node-mounts
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: node-mounts-0.1.0
+        mounts.datalayer.io/release-namespace: "datalayer-system"
         app.kubernetes.io/component: agent
       annotations:
         cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
@@ -2678,6 +2753,78 @@ spec:
         prometheus.io/path: /metrics
         prometheus.io/port: "9808"
         prometheus.io/scrape: "true"
+        mounts.datalayer.io/agent-config: |
+          agent:
+            evictionThreshold: 15
+            healthPort: 9808
+            kubeletDir: /var/lib/kubelet
+            logLevel: info
+            maxMountsPerNode: 512
+            maxMountsPerPod: 32
+            root: /var/lib/datalayer/node-mount-gateway
+          copyOnWrite:
+            enabled: true
+          credentials: true
+          driver:
+            gatewayOnly: true
+          events: true
+          kinds:
+            cloudStorage:
+              allow: []
+              cacheSize: 1Gi
+              deny: null
+              enabled: true
+              endpointURL: ""
+              insecure: false
+              memory: 512Mi
+              pathStyle: true
+              program: /usr/local/bin/node-mounts-s3
+              proxy: ""
+              region: ""
+            git:
+              allow: []
+              checkoutFiles: 200000
+              checkoutSize: 2Gi
+              checkoutsKept: 10Gi
+              deny: null
+              enabled: false
+              memory: 256Mi
+              proxy: ""
+              timeoutSeconds: 300
+              user: ""
+            image:
+              enabled: false
+            localBridge:
+              enabled: false
+              sandboxOnlySize: 5Gi
+            nfs:
+              enabled: false
+              servers: []
+              timeout: 30s
+            secret:
+              enabled: true
+            volume:
+              enabled: false
+          namespaces:
+          - datalayer-runtimes
+          - elsewhere
+          nodeMountGateway:
+            enabled: true
+          pods:
+            annotationPrefix: runtime-pools.datalayer.io
+            mountPath: /mnt/datalayer
+            owner: 1000:100
+            sandboxedRuntimes:
+            - kata
+            volumeName: node-mount-gateway
+          relay:
+            allowInsecure: false
+            host: ""
+          sharedClaim:
+            extra: {}
+            mountPath: /mnt/shared-fs
+            name: shared-fs
+          supervisor: datalayer-system/app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts
     spec:
       priorityClassName: "system-node-critical"
       nodeSelector:
@@ -2692,7 +2839,6 @@ spec:
       # The agent inspects the processes of served Pods to learn whether a Pod has started, whether
       # a mount has propagated into its containers, and which processes still use a revoked mount.
       hostPID: true
-      terminationGracePeriodSeconds: 30
       containers:
         - name: driver
           image: "ghcr.io/datalayer/node-mounts:0.1.0"
@@ -2700,11 +2846,8 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           command: [/usr/local/bin/node-mounts-agent]
           args:
-            - --annotation-prefix=runtime-pools.datalayer.io
-            - --volume-name=node-mount-gateway
-            - --mount-path=/mnt/datalayer
-            - --owner=1000:100
-            - --sandboxed-runtimes=kata
+            - --node-id=$(NODE_ID)
+            - --layout-file=/run/node-mounts-layout/layout.json
           env:
             - name: NODE_ID
               valueFrom:
@@ -2715,108 +2858,6 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.hostIP
-            - name: POD_NAMESPACE
-              value: "datalayer-system"
-            - name: DATALAYER_SHARED_FS_MOUNT_PATH
-              value: "/mnt/shared-fs"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_ROOT
-              value: "/var/lib/datalayer/node-mount-gateway"
-            - name: DATALAYER_KUBELET_DIR
-              value: "/var/lib/kubelet"
-            - name: DATALAYER_RUNTIMES_NAMESPACE
-              value: "datalayer-runtimes,elsewhere"
-            - name: DATALAYER_MAX_MOUNTS_PER_POD
-              value: "32"
-            - name: DATALAYER_MAX_MOUNTS_PER_NODE
-              value: "512"
-            - name: DATALAYER_LOCAL_CSI_HEALTH_PORT
-              value: "9808"
-            - name: DATALAYER_LOG_LEVEL
-              value: "info"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVENTS
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS_SERVERS
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS_TIMEOUT
-              value: "30s"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES
-              value: "false"
-            - name: DATALAYER_CLONE_TIMEOUT_SECONDS
-              value: "300"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_SIZE
-              value: "2Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_FILES
-              value: "200000"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_KEPT
-              value: "10Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_MEMORY
-              value: "256Mi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_USER
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_CA_FILE
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_PROXY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_ALLOW
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVICTION_THRESHOLD
-              value: "15"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_IMAGES
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
-              value: "datalayer-system/app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROGRAM
-              value: "/usr/local/bin/node-mounts-s3"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CACHE
-              value: "1Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_MEMORY
-              value: "512Mi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_REGION
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ENDPOINT
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PATH_STYLE
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_INSECURE
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ALLOW
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_DENY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROXY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SECRETS
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SANDBOX_ONLY_SIZE
-              value: "5Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE
-              value: ""
-            - name: CSI_ENDPOINT
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_ENABLED
-              value: "true"
           securityContext:
             # Bidirectional mount propagation requires a privileged container.
             privileged: true
@@ -2862,6 +2903,11 @@ spec:
             - name: shared
               mountPath: /mnt/shared-fs
               mountPropagation: HostToContainer
+            - name: config
+              mountPath: /etc/node-mounts/agent
+              readOnly: true
+            - name: layout
+              mountPath: /run/node-mounts-layout
             - name: tmp
               mountPath: /tmp
       volumes:
@@ -2876,6 +2922,18 @@ spec:
         - name: shared
           persistentVolumeClaim:
             claimName: "shared-fs"
+        - name: config
+          downwardAPI:
+            defaultMode: 0400
+            items:
+              - path: config.yaml
+                fieldRef:
+                  fieldPath: metadata.annotations['mounts.datalayer.io/agent-config']
+        # Independent of all values that the agent compares with its predecessor's. Like mounts, it ends with a reboot.
+        - name: layout
+          hostPath:
+            path: /run/node-mounts/datalayer-node-mounts
+            type: DirectoryOrCreate
         - name: tmp
           emptyDir:
             sizeLimit: 64Mi
@@ -2897,6 +2955,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: supervisor
 spec:
   minReadySeconds: 2
@@ -2993,6 +3052,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: controller
 spec:
   minReadySeconds: 2
@@ -3123,6 +3183,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: snapshots
 spec:
   minReadySeconds: 2
@@ -3256,6 +3317,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -3299,6 +3361,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -3322,7 +3385,42 @@ spec:
         has(namespaceObject.metadata.deletionTimestamp) ||
         authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("datalayer-node-mounts-roles").check("delete").allowed()
       reason: Forbidden
-      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
+      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's namespaces"
+
+---
+# Source: node-mounts/templates/admission-agents.yaml
+# The agents of a second release would crash on the journal's lock. Helm refuses that release as a whole; this policy is
+# for manifests that were rendered without a cluster.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-one-release
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    objectSelector:
+      matchLabels:
+        app.kubernetes.io/name: node-mounts
+        app.kubernetes.io/component: agent
+    resourceRules:
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [daemonsets]
+  validations:
+    - expression: >-
+        request.namespace == "datalayer-system" && request.name == "datalayer-node-mounts" ||
+        !object.spec.template.spec.?volumes.orValue([]).exists(v, has(v.hostPath) && v.hostPath.path == "/var/lib/datalayer/node-mount-gateway")
+      reason: Forbidden
+      message: "the agents of the DaemonSet datalayer-system/datalayer-node-mounts already use this agent.root: upgrade that release instead, or give this one another agent.root, and other namespaces or another pods.annotationPrefix"
 
 ---
 # Source: node-mounts/templates/admission-authors.yaml
@@ -3338,6 +3436,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: authors-policy
   # For `node-mounts verify`: the accounts that may use the default MountPolicy.
   annotations:
@@ -3405,7 +3504,7 @@ spec:
       reason: Forbidden
       messageExpression: >-
         oldObject.metadata.name + " belongs to a service: to change or delete it, you need the verb delegate on the MountPolicy " + variables.oldPolicy + ", or manage on " + request.resource.resource
-    # Without its finalizer, a snapshot would leave its file on the claim. Another one would block a deletion.
+    # A finalizer would block a deletion.
     - expression: >-
         request.operation == "DELETE" || variables.isKubernetes ||
         object.metadata.?finalizers.orValue([]) == (variables.creates ? [] : oldObject.metadata.?finalizers.orValue([])) ||
@@ -3448,6 +3547,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: bridge-secrets-policy
 spec:
   failurePolicy: Fail
@@ -3498,6 +3598,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: grants-policy
   # For `node-mounts verify`.
   annotations:
@@ -3668,6 +3769,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: holders-policy
 spec:
   failurePolicy: Fail
@@ -3736,6 +3838,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: holder-access-policy
 spec:
   failurePolicy: Fail
@@ -3807,6 +3910,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: labels-policy
   # For `node-mounts verify`.
   annotations:
@@ -3869,6 +3973,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -3926,6 +4031,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -4060,6 +4166,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -4127,6 +4234,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -4229,6 +4337,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   # With Fail, every write would fail until the API server has listed the Leases.
   failurePolicy: Ignore
@@ -4271,6 +4380,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-agents
   validationActions: ["Deny"]
@@ -4288,8 +4398,27 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-roles
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-agents.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-one-release
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-one-release
   validationActions: ["Deny"]
 
 ---
@@ -4305,6 +4434,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-authors
   validationActions: ["Deny"]
@@ -4322,6 +4452,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-bridge-secrets
   validationActions: ["Deny"]
@@ -4339,6 +4470,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-grants
   validationActions: ["Deny"]
@@ -4356,6 +4488,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-holders
   validationActions: ["Deny"]
@@ -4373,6 +4506,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-holder-access
   validationActions: ["Deny"]
@@ -4390,6 +4524,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-labels
   validationActions: ["Deny"]
@@ -4407,6 +4542,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-sandbox-labels
   validationActions: ["Deny"]
@@ -4424,6 +4560,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-pods
   validationActions: ["Deny"]
@@ -4441,6 +4578,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-pod-warnings
   validationActions: ["Warn"]
@@ -4458,6 +4596,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-sandboxes
   validationActions: ["Deny"]
@@ -4475,6 +4614,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-freeze
   validationActions: ["Deny"]
@@ -4484,394 +4624,6 @@ spec:
       matchLabels:
         mounts.datalayer.io/frozen-pod: "true"
     parameterNotFoundAction: Allow
-
----
-# hook
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: "datalayer-node-mounts-revoke-first"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-automountServiceAccountToken: false
-
----
-# hook
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-automountServiceAccountToken: false
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: "datalayer-node-mounts-verify"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-rules:
-  - apiGroups: [""]
-    resources: [namespaces, nodes, pods, serviceaccounts]
-    verbs: [list]
-  - apiGroups: [""]
-    resources: [serviceaccounts, services]
-    verbs: [get]
-  - apiGroups: [apps]
-    resources: [daemonsets, deployments]
-    verbs: [list]
-  - apiGroups: [networking.k8s.io]
-    resources: [networkpolicies]
-    verbs: [list]
-  - apiGroups: [discovery.k8s.io]
-    resources: [endpointslices]
-    verbs: [list]
-  - apiGroups: [node.k8s.io]
-    resources: [runtimeclasses]
-    verbs: [list]
-  - apiGroups: [apiextensions.k8s.io]
-    resources: [customresourcedefinitions]
-    verbs: [get]
-  - apiGroups: [mounts.datalayer.io]
-    resources: [mountpolicies]
-    verbs: [list]
-  - apiGroups: [rbac.authorization.k8s.io]
-    resources: [clusterroles, clusterrolebindings, roles, rolebindings]
-    verbs: [list]
-  - apiGroups: [admissionregistration.k8s.io]
-    resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
-    verbs: [list]
-  - apiGroups: [authorization.k8s.io]
-    resources: [subjectaccessreviews]
-    verbs: [create]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
-  name: "datalayer-node-mounts-verify"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: ClusterRole
-  name: "datalayer-node-mounts-verify"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-verify"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-revoke-first
-  namespace: datalayer-runtimes
-rules:
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [list]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-revoke-first
-  namespace: elsewhere
-rules:
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [list]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-rules:
-  - apiGroups: [""]
-    resources: [pods/exec]
-    verbs: [get, create]
-  - apiGroups: [""]
-    resources: [persistentvolumeclaims]
-    verbs: [get]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-revoke-first
-  namespace: datalayer-runtimes
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "datalayer-node-mounts-revoke-first"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-revoke-first"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-revoke-first
-  namespace: elsewhere
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "datalayer-node-mounts-revoke-first"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-revoke-first"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "datalayer-node-mounts-verify"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-verify"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: v1
-kind: Pod
-metadata:
-  name: "datalayer-node-mounts-revoke-first"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: revoke-first
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-output-log-policy: hook-failed
-spec:
-  restartPolicy: Never
-  serviceAccountName: "datalayer-node-mounts-revoke-first"
-  automountServiceAccountToken: true
-  enableServiceLinks: false
-  tolerations:
-    - operator: Exists
-  nodeSelector:
-    kubernetes.io/os: linux
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 65534
-    runAsGroup: 65534
-    seccompProfile:
-      type: RuntimeDefault
-  containers:
-    - name: "datalayer-runtimes"
-      image: "ghcr.io/datalayer/node-mounts:0.1.0"
-      imagePullPolicy: IfNotPresent
-      command: ["/usr/local/bin/node-mounts","status","--expect-none","--annotation-prefix","runtime-pools.datalayer.io","-n","datalayer-runtimes"]
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
-      resources:
-        requests:
-          cpu: 10m
-          memory: 32Mi
-        limits:
-          memory: 128Mi
-    - name: "elsewhere"
-      image: "ghcr.io/datalayer/node-mounts:0.1.0"
-      imagePullPolicy: IfNotPresent
-      command: ["/usr/local/bin/node-mounts","status","--expect-none","--annotation-prefix","runtime-pools.datalayer.io","-n","elsewhere"]
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
-      resources:
-        requests:
-          cpu: 10m
-          memory: 32Mi
-        limits:
-          memory: 128Mi
-
----
-# hook
-apiVersion: v1
-kind: Pod
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: verify
-  annotations:
-    helm.sh/hook: test
-    # The Pod is kept for its log. Its service account is deleted.
-    helm.sh/hook-delete-policy: before-hook-creation
-spec:
-  restartPolicy: Never
-  serviceAccountName: "datalayer-node-mounts-verify"
-  automountServiceAccountToken: true
-  enableServiceLinks: false
-  tolerations:
-    - operator: Exists
-  nodeSelector:
-    kubernetes.io/os: linux
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 65534
-    runAsGroup: 65534
-    seccompProfile:
-      type: RuntimeDefault
-  containers:
-    - name: "verify"
-      image: "ghcr.io/datalayer/node-mounts:0.1.0"
-      imagePullPolicy: IfNotPresent
-      command: ["/usr/local/bin/node-mounts","verify","--agent-namespace","datalayer-system"]
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
-      resources:
-        requests:
-          cpu: 10m
-          memory: 32Mi
-        limits:
-          memory: 128Mi
 
 ---
 # NOTES.txt

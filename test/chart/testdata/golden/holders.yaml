@@ -12,6 +12,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 # The highest value below the system's classes.
 value: 1000000000
 preemptionPolicy: Never
@@ -31,6 +32,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   podSelector:
     matchLabels:
@@ -91,6 +93,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   hard:
     pods: 1M
@@ -114,6 +117,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
@@ -137,6 +141,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 automountServiceAccountToken: false
 
 ---
@@ -153,6 +158,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 # The agents' Pods opt in to the token. Other Pods that use this account get none by default.
 automountServiceAccountToken: false
 
@@ -163,8 +169,10 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
     controller-gen.kubebuilder.io/version: v0.23.0
     helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
     app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
@@ -172,6 +180,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: podmounts.mounts.datalayer.io
 spec:
   group: mounts.datalayer.io
@@ -398,7 +407,7 @@ spec:
                     owner:
                       description: |-
                         The "uid:gid" of a new home folder, or of the files of a bucket, a bridge or a "cow" mount. Defaults
-                        to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An
+                        to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's pods.owner. An
                         existing home folder keeps its owner.
                       maxLength: 21
                       pattern: ^[0-9]{1,10}:[0-9]{1,10}$
@@ -767,8 +776,10 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
     controller-gen.kubebuilder.io/version: v0.23.0
     helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
     app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
@@ -776,6 +787,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: mountsnapshots.mounts.datalayer.io
 spec:
   group: mounts.datalayer.io
@@ -923,8 +935,8 @@ spec:
               conditions:
               - lastTransitionTime: "1970-01-01T00:00:00Z"
                 message: waiting for the snapshot controller, which runs if the chart
-                  has nodeMountGateway.copyOnWrite, nodeMountGateway.sharedFilesystemClaim
-                  and controller.enabled, and serves this namespace
+                  has copyOnWrite.enabled, sharedClaim.name and controller.enabled,
+                  and serves this namespace
                 reason: InProgress
                 status: Unknown
                 type: Ready
@@ -1055,8 +1067,10 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   annotations:
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
     controller-gen.kubebuilder.io/version: v0.23.0
     helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
   labels:
     app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
@@ -1064,6 +1078,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: mountpolicies.mounts.datalayer.io
 spec:
   group: mounts.datalayer.io
@@ -1418,8 +1433,9 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
-  # A holder is owned by its Node, and needs it to be ready.
+  # A holder needs its node to be ready.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get]
@@ -1445,6 +1461,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [podmounts, mountsnapshots]
@@ -1478,6 +1495,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [podmounts, mountsnapshots]
@@ -1500,6 +1518,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
@@ -1518,6 +1537,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
@@ -1546,6 +1566,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -1568,6 +1589,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -1590,6 +1612,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -1611,6 +1634,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller
   namespace: datalayer-runtimes
 rules:
@@ -1646,6 +1670,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -1666,6 +1691,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-events
   namespace: datalayer-runtimes
 rules:
@@ -1685,9 +1711,15 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-holders
   namespace: datalayer-runtimes
 rules:
+  # This role owns the holders, so that the garbage collector deletes them with it.
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [roles, clusterroles]
+    resourceNames: [datalayer-node-mounts-controller-holders]
+    verbs: [get]
   - apiGroups: [""]
     resources: [pods]
     verbs: [create, delete]
@@ -1712,6 +1744,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-volumes
   namespace: datalayer-runtimes
 rules:
@@ -1731,6 +1764,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-default-policy
   namespace: datalayer-runtimes
 rules:
@@ -1751,6 +1785,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts
   namespace: datalayer-runtimes
 rules:
@@ -1770,6 +1805,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-events
   namespace: datalayer-runtimes
 rules:
@@ -1789,6 +1825,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller
   namespace: datalayer-runtimes
 roleRef:
@@ -1814,6 +1851,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -1835,6 +1873,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-events
   namespace: datalayer-runtimes
 roleRef:
@@ -1858,6 +1897,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-holders
   namespace: datalayer-runtimes
 roleRef:
@@ -1881,6 +1921,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-controller-volumes
   namespace: datalayer-runtimes
 roleRef:
@@ -1904,6 +1945,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-default-policy
   namespace: datalayer-runtimes
 roleRef:
@@ -1930,6 +1972,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts
   namespace: datalayer-runtimes
 roleRef:
@@ -1953,6 +1996,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-events
   namespace: datalayer-runtimes
 roleRef:
@@ -1978,6 +2022,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: agent
 spec:
   minReadySeconds: 2
@@ -2001,6 +2046,7 @@ spec:
         app.kubernetes.io/part-of: node-mounts
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: node-mounts-0.1.0
+        mounts.datalayer.io/release-namespace: "datalayer-system"
         app.kubernetes.io/component: agent
       annotations:
         cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
@@ -2008,6 +2054,77 @@ spec:
         prometheus.io/path: /metrics
         prometheus.io/port: "9808"
         prometheus.io/scrape: "true"
+        mounts.datalayer.io/agent-config: |
+          agent:
+            evictionThreshold: 15
+            healthPort: 9808
+            kubeletDir: /var/lib/kubelet
+            logLevel: info
+            maxMountsPerNode: 512
+            maxMountsPerPod: 32
+            root: /var/lib/datalayer/node-mount-gateway
+          copyOnWrite:
+            enabled: false
+          credentials: false
+          driver:
+            gatewayOnly: true
+          events: true
+          kinds:
+            cloudStorage:
+              allow: []
+              cacheSize: 1Gi
+              deny: null
+              enabled: false
+              endpointURL: ""
+              insecure: false
+              memory: 512Mi
+              pathStyle: true
+              program: /usr/local/bin/node-mounts-s3
+              proxy: ""
+              region: ""
+            git:
+              allow: []
+              checkoutFiles: 200000
+              checkoutSize: 2Gi
+              checkoutsKept: 10Gi
+              deny: null
+              enabled: false
+              memory: 256Mi
+              proxy: ""
+              timeoutSeconds: 300
+              user: ""
+            image:
+              enabled: true
+            localBridge:
+              enabled: false
+              sandboxOnlySize: 5Gi
+            nfs:
+              enabled: false
+              servers: []
+              timeout: 30s
+            secret:
+              enabled: false
+            volume:
+              enabled: true
+          namespaces:
+          - datalayer-runtimes
+          nodeMountGateway:
+            enabled: true
+          pods:
+            annotationPrefix: runtime-pools.datalayer.io
+            mountPath: /mnt/datalayer
+            owner: 1000:100
+            sandboxedRuntimes:
+            - kata
+            volumeName: node-mount-gateway
+          relay:
+            allowInsecure: false
+            host: ""
+          sharedClaim:
+            extra: {}
+            mountPath: /mnt/shared-fs
+            name: ""
+          supervisor: ""
     spec:
       priorityClassName: "system-node-critical"
       nodeSelector:
@@ -2022,7 +2139,6 @@ spec:
       # The agent inspects the processes of served Pods to learn whether a Pod has started, whether
       # a mount has propagated into its containers, and which processes still use a revoked mount.
       hostPID: true
-      terminationGracePeriodSeconds: 30
       containers:
         - name: driver
           image: "ghcr.io/datalayer/node-mounts:0.1.0"
@@ -2030,11 +2146,8 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           command: [/usr/local/bin/node-mounts-agent]
           args:
-            - --annotation-prefix=runtime-pools.datalayer.io
-            - --volume-name=node-mount-gateway
-            - --mount-path=/mnt/datalayer
-            - --owner=1000:100
-            - --sandboxed-runtimes=kata
+            - --node-id=$(NODE_ID)
+            - --layout-file=/run/node-mounts-layout/layout.json
           env:
             - name: NODE_ID
               valueFrom:
@@ -2045,108 +2158,6 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.hostIP
-            - name: POD_NAMESPACE
-              value: "datalayer-system"
-            - name: DATALAYER_SHARED_FS_MOUNT_PATH
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_ROOT
-              value: "/var/lib/datalayer/node-mount-gateway"
-            - name: DATALAYER_KUBELET_DIR
-              value: "/var/lib/kubelet"
-            - name: DATALAYER_RUNTIMES_NAMESPACE
-              value: "datalayer-runtimes"
-            - name: DATALAYER_MAX_MOUNTS_PER_POD
-              value: "32"
-            - name: DATALAYER_MAX_MOUNTS_PER_NODE
-              value: "512"
-            - name: DATALAYER_LOCAL_CSI_HEALTH_PORT
-              value: "9808"
-            - name: DATALAYER_LOG_LEVEL
-              value: "info"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVENTS
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS_SERVERS
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS_TIMEOUT
-              value: "30s"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES
-              value: "false"
-            - name: DATALAYER_CLONE_TIMEOUT_SECONDS
-              value: "300"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_SIZE
-              value: "2Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_FILES
-              value: "200000"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_KEPT
-              value: "10Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_MEMORY
-              value: "256Mi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_USER
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_CA_FILE
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_PROXY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_ALLOW
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVICTION_THRESHOLD
-              value: "15"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_IMAGES
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROGRAM
-              value: "/usr/local/bin/node-mounts-s3"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CACHE
-              value: "1Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_MEMORY
-              value: "512Mi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_REGION
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ENDPOINT
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PATH_STYLE
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_INSECURE
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ALLOW
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_DENY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROXY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SECRETS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SANDBOX_ONLY_SIZE
-              value: "5Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE
-              value: ""
-            - name: CSI_ENDPOINT
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_ENABLED
-              value: "true"
           securityContext:
             # Bidirectional mount propagation requires a privileged container.
             privileged: true
@@ -2189,6 +2200,11 @@ spec:
             - name: kubelet
               mountPath: /var/lib/kubelet
               mountPropagation: Bidirectional
+            - name: config
+              mountPath: /etc/node-mounts/agent
+              readOnly: true
+            - name: layout
+              mountPath: /run/node-mounts-layout
             - name: tmp
               mountPath: /tmp
       volumes:
@@ -2200,6 +2216,18 @@ spec:
           hostPath:
             path: /var/lib/kubelet
             type: Directory
+        - name: config
+          downwardAPI:
+            defaultMode: 0400
+            items:
+              - path: config.yaml
+                fieldRef:
+                  fieldPath: metadata.annotations['mounts.datalayer.io/agent-config']
+        # Independent of all values that the agent compares with its predecessor's. Like mounts, it ends with a reboot.
+        - name: layout
+          hostPath:
+            path: /run/node-mounts/datalayer-node-mounts
+            type: DirectoryOrCreate
         - name: tmp
           emptyDir:
             sizeLimit: 64Mi
@@ -2219,6 +2247,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: controller
 spec:
   minReadySeconds: 2
@@ -2305,6 +2334,7 @@ spec:
             - --recheck-interval=2m
             - --events=true
             - "--holder-image=ghcr.io/datalayer/node-mounts:0.1.0"
+            - --holder-owner=datalayer-node-mounts-controller-holders
             - --holder-priority-class=datalayer-node-mounts-holder
             - --holder-linger=5m
             - --holder-grace-period=10m
@@ -2357,6 +2387,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -2400,6 +2431,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -2423,7 +2455,42 @@ spec:
         has(namespaceObject.metadata.deletionTimestamp) ||
         authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("datalayer-node-mounts-roles").check("delete").allowed()
       reason: Forbidden
-      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
+      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's namespaces"
+
+---
+# Source: node-mounts/templates/admission-agents.yaml
+# The agents of a second release would crash on the journal's lock. Helm refuses that release as a whole; this policy is
+# for manifests that were rendered without a cluster.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-one-release
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    objectSelector:
+      matchLabels:
+        app.kubernetes.io/name: node-mounts
+        app.kubernetes.io/component: agent
+    resourceRules:
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [daemonsets]
+  validations:
+    - expression: >-
+        request.namespace == "datalayer-system" && request.name == "datalayer-node-mounts" ||
+        !object.spec.template.spec.?volumes.orValue([]).exists(v, has(v.hostPath) && v.hostPath.path == "/var/lib/datalayer/node-mount-gateway")
+      reason: Forbidden
+      message: "the agents of the DaemonSet datalayer-system/datalayer-node-mounts already use this agent.root: upgrade that release instead, or give this one another agent.root, and other namespaces or another pods.annotationPrefix"
 
 ---
 # Source: node-mounts/templates/admission-authors.yaml
@@ -2439,6 +2506,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: authors-policy
   # For `node-mounts verify`: the accounts that may use the default MountPolicy.
   annotations:
@@ -2506,7 +2574,7 @@ spec:
       reason: Forbidden
       messageExpression: >-
         oldObject.metadata.name + " belongs to a service: to change or delete it, you need the verb delegate on the MountPolicy " + variables.oldPolicy + ", or manage on " + request.resource.resource
-    # Without its finalizer, a snapshot would leave its file on the claim. Another one would block a deletion.
+    # A finalizer would block a deletion.
     - expression: >-
         request.operation == "DELETE" || variables.isKubernetes ||
         object.metadata.?finalizers.orValue([]) == (variables.creates ? [] : oldObject.metadata.?finalizers.orValue([])) ||
@@ -2549,6 +2617,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: bridge-secrets-policy
 spec:
   failurePolicy: Fail
@@ -2599,6 +2668,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: grants-policy
   # For `node-mounts verify`.
   annotations:
@@ -2769,6 +2839,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: holders-policy
 spec:
   failurePolicy: Fail
@@ -2837,6 +2908,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: holder-access-policy
 spec:
   failurePolicy: Fail
@@ -2910,6 +2982,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: holder-spec-policy
 spec:
   failurePolicy: Fail
@@ -2981,6 +3054,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -3115,6 +3189,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -3182,6 +3257,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -3284,6 +3360,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   # With Fail, every write would fail until the API server has listed the Leases.
   failurePolicy: Ignore
@@ -3326,6 +3403,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-agents
   validationActions: ["Deny"]
@@ -3343,8 +3421,27 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-roles
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-agents.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-one-release
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-one-release
   validationActions: ["Deny"]
 
 ---
@@ -3360,6 +3457,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-authors
   validationActions: ["Deny"]
@@ -3377,6 +3475,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-bridge-secrets
   validationActions: ["Deny"]
@@ -3394,6 +3493,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-grants
   validationActions: ["Deny"]
@@ -3411,6 +3511,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-holders
   validationActions: ["Deny"]
@@ -3428,6 +3529,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-holder-access
   validationActions: ["Deny"]
@@ -3445,6 +3547,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-holder-spec
   validationActions: ["Deny"]
@@ -3462,6 +3565,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-pods
   validationActions: ["Deny"]
@@ -3479,6 +3583,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-pod-warnings
   validationActions: ["Warn"]
@@ -3496,6 +3601,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-sandboxes
   validationActions: ["Deny"]
@@ -3513,6 +3619,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-freeze
   validationActions: ["Deny"]
@@ -3522,504 +3629,6 @@ spec:
       matchLabels:
         mounts.datalayer.io/frozen-pod: "true"
     parameterNotFoundAction: Allow
-
----
-# hook
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: "datalayer-node-mounts-delete-holders"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: post-delete
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-automountServiceAccountToken: false
-
----
-# hook
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: "datalayer-node-mounts-revoke-first"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-automountServiceAccountToken: false
-
----
-# hook
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-automountServiceAccountToken: false
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: "datalayer-node-mounts-verify"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-rules:
-  - apiGroups: [""]
-    resources: [namespaces, nodes, pods, serviceaccounts]
-    verbs: [list]
-  - apiGroups: [""]
-    resources: [serviceaccounts, services]
-    verbs: [get]
-  - apiGroups: [apps]
-    resources: [daemonsets, deployments]
-    verbs: [list]
-  - apiGroups: [networking.k8s.io]
-    resources: [networkpolicies]
-    verbs: [list]
-  - apiGroups: [discovery.k8s.io]
-    resources: [endpointslices]
-    verbs: [list]
-  - apiGroups: [node.k8s.io]
-    resources: [runtimeclasses]
-    verbs: [list]
-  - apiGroups: [apiextensions.k8s.io]
-    resources: [customresourcedefinitions]
-    verbs: [get]
-  - apiGroups: [mounts.datalayer.io]
-    resources: [mountpolicies]
-    verbs: [list]
-  - apiGroups: [rbac.authorization.k8s.io]
-    resources: [clusterroles, clusterrolebindings, roles, rolebindings]
-    verbs: [list]
-  - apiGroups: [admissionregistration.k8s.io]
-    resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
-    verbs: [list]
-  - apiGroups: [authorization.k8s.io]
-    resources: [subjectaccessreviews]
-    verbs: [create]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
-  name: "datalayer-node-mounts-verify"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: ClusterRole
-  name: "datalayer-node-mounts-verify"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-verify"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  annotations:
-    helm.sh/hook: post-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-delete-holders
-  namespace: datalayer-runtimes
-rules:
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [list, delete]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-revoke-first
-  namespace: datalayer-runtimes
-rules:
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [list]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-rules:
-  - apiGroups: [""]
-    resources: [pods/exec]
-    verbs: [get, create]
-  - apiGroups: [""]
-    resources: [persistentvolumeclaims]
-    verbs: [get]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-verify-holders
-  namespace: datalayer-runtimes
-rules:
-  # For dry runs.
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [create]
-  - apiGroups: [""]
-    resources: [limitranges]
-    verbs: [list]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  annotations:
-    helm.sh/hook: post-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-delete-holders
-  namespace: datalayer-runtimes
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "datalayer-node-mounts-delete-holders"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-delete-holders"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-revoke-first
-  namespace: datalayer-runtimes
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "datalayer-node-mounts-revoke-first"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-revoke-first"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "datalayer-node-mounts-verify"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-verify"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-verify-holders
-  namespace: datalayer-runtimes
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "datalayer-node-mounts-verify-holders"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-verify"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: v1
-kind: Pod
-metadata:
-  name: "datalayer-node-mounts-delete-holders"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: delete-holders
-  annotations:
-    helm.sh/hook: post-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-output-log-policy: hook-failed
-spec:
-  restartPolicy: Never
-  serviceAccountName: "datalayer-node-mounts-delete-holders"
-  automountServiceAccountToken: true
-  enableServiceLinks: false
-  tolerations:
-    - operator: Exists
-  nodeSelector:
-    kubernetes.io/os: linux
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 65534
-    runAsGroup: 65534
-    seccompProfile:
-      type: RuntimeDefault
-  containers:
-    - name: "delete-holders"
-      image: "ghcr.io/datalayer/node-mounts:0.1.0"
-      imagePullPolicy: IfNotPresent
-      command: ["/usr/local/bin/node-mounts","uninstall","--only-holders=datalayer-runtimes"]
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
-      resources:
-        requests:
-          cpu: 10m
-          memory: 32Mi
-        limits:
-          memory: 128Mi
-
----
-# hook
-apiVersion: v1
-kind: Pod
-metadata:
-  name: "datalayer-node-mounts-revoke-first"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: revoke-first
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-output-log-policy: hook-failed
-spec:
-  restartPolicy: Never
-  serviceAccountName: "datalayer-node-mounts-revoke-first"
-  automountServiceAccountToken: true
-  enableServiceLinks: false
-  tolerations:
-    - operator: Exists
-  nodeSelector:
-    kubernetes.io/os: linux
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 65534
-    runAsGroup: 65534
-    seccompProfile:
-      type: RuntimeDefault
-  containers:
-    - name: "datalayer-runtimes"
-      image: "ghcr.io/datalayer/node-mounts:0.1.0"
-      imagePullPolicy: IfNotPresent
-      command: ["/usr/local/bin/node-mounts","status","--expect-none","--annotation-prefix","runtime-pools.datalayer.io","-n","datalayer-runtimes"]
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
-      resources:
-        requests:
-          cpu: 10m
-          memory: 32Mi
-        limits:
-          memory: 128Mi
-
----
-# hook
-apiVersion: v1
-kind: Pod
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: verify
-  annotations:
-    helm.sh/hook: test
-    # The Pod is kept for its log. Its service account is deleted.
-    helm.sh/hook-delete-policy: before-hook-creation
-spec:
-  restartPolicy: Never
-  serviceAccountName: "datalayer-node-mounts-verify"
-  automountServiceAccountToken: true
-  enableServiceLinks: false
-  tolerations:
-    - operator: Exists
-  nodeSelector:
-    kubernetes.io/os: linux
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 65534
-    runAsGroup: 65534
-    seccompProfile:
-      type: RuntimeDefault
-  containers:
-    - name: "verify"
-      image: "ghcr.io/datalayer/node-mounts:0.1.0"
-      imagePullPolicy: IfNotPresent
-      command: ["/usr/local/bin/node-mounts","verify","--agent-namespace","datalayer-system"]
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
-      resources:
-        requests:
-          cpu: 10m
-          memory: 32Mi
-        limits:
-          memory: 128Mi
 
 ---
 # NOTES.txt

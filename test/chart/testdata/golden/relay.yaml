@@ -12,6 +12,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   podSelector:
     matchLabels:
@@ -66,6 +67,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   podSelector:
     matchLabels:
@@ -107,6 +109,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   hard:
     pods: 1M
@@ -130,6 +133,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 # The agents' Pods opt in to the token. Other Pods that use this account get none by default.
 automountServiceAccountToken: false
 
@@ -148,6 +152,11 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+  annotations:
+    helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
 spec:
   accessModes: [ReadWriteOnce]
   storageClassName: "fast"
@@ -167,6 +176,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts
   namespace: datalayer-runtimes
 rules:
@@ -186,6 +196,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-events
   namespace: datalayer-runtimes
 rules:
@@ -205,6 +216,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts
   namespace: datalayer-runtimes
 roleRef:
@@ -228,6 +240,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
   name: datalayer-node-mounts-events
   namespace: datalayer-runtimes
 roleRef:
@@ -253,6 +266,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   selector:
     app.kubernetes.io/name: node-mounts
@@ -277,6 +291,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: agent
 spec:
   minReadySeconds: 2
@@ -300,6 +315,7 @@ spec:
         app.kubernetes.io/part-of: node-mounts
         app.kubernetes.io/managed-by: Helm
         helm.sh/chart: node-mounts-0.1.0
+        mounts.datalayer.io/release-namespace: "datalayer-system"
         app.kubernetes.io/component: agent
       annotations:
         cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
@@ -307,6 +323,77 @@ spec:
         prometheus.io/path: /metrics
         prometheus.io/port: "9808"
         prometheus.io/scrape: "true"
+        mounts.datalayer.io/agent-config: |
+          agent:
+            evictionThreshold: 15
+            healthPort: 9808
+            kubeletDir: /var/lib/kubelet
+            logLevel: info
+            maxMountsPerNode: 512
+            maxMountsPerPod: 32
+            root: /var/lib/datalayer/node-mount-gateway
+          copyOnWrite:
+            enabled: false
+          credentials: false
+          driver:
+            gatewayOnly: true
+          events: true
+          kinds:
+            cloudStorage:
+              allow: []
+              cacheSize: 1Gi
+              deny: null
+              enabled: false
+              endpointURL: ""
+              insecure: false
+              memory: 512Mi
+              pathStyle: true
+              program: /usr/local/bin/node-mounts-s3
+              proxy: ""
+              region: ""
+            git:
+              allow: []
+              checkoutFiles: 200000
+              checkoutSize: 2Gi
+              checkoutsKept: 10Gi
+              deny: null
+              enabled: false
+              memory: 256Mi
+              proxy: ""
+              timeoutSeconds: 300
+              user: ""
+            image:
+              enabled: false
+            localBridge:
+              enabled: false
+              sandboxOnlySize: 5Gi
+            nfs:
+              enabled: false
+              servers: []
+              timeout: 30s
+            secret:
+              enabled: false
+            volume:
+              enabled: false
+          namespaces:
+          - datalayer-runtimes
+          nodeMountGateway:
+            enabled: true
+          pods:
+            annotationPrefix: runtime-pools.datalayer.io
+            mountPath: /mnt/datalayer
+            owner: 1000:100
+            sandboxedRuntimes:
+            - kata
+            volumeName: node-mount-gateway
+          relay:
+            allowInsecure: false
+            host: relay.example.org
+          sharedClaim:
+            extra: {}
+            mountPath: /mnt/shared-fs
+            name: shared-fs
+          supervisor: ""
     spec:
       priorityClassName: "system-node-critical"
       nodeSelector:
@@ -321,7 +408,6 @@ spec:
       # The agent inspects the processes of served Pods to learn whether a Pod has started, whether
       # a mount has propagated into its containers, and which processes still use a revoked mount.
       hostPID: true
-      terminationGracePeriodSeconds: 30
       containers:
         - name: driver
           image: "ghcr.io/datalayer/node-mounts:0.1.0"
@@ -329,11 +415,8 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           command: [/usr/local/bin/node-mounts-agent]
           args:
-            - --annotation-prefix=runtime-pools.datalayer.io
-            - --volume-name=node-mount-gateway
-            - --mount-path=/mnt/datalayer
-            - --owner=1000:100
-            - --sandboxed-runtimes=kata
+            - --node-id=$(NODE_ID)
+            - --layout-file=/run/node-mounts-layout/layout.json
           env:
             - name: NODE_ID
               valueFrom:
@@ -344,108 +427,6 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.hostIP
-            - name: POD_NAMESPACE
-              value: "datalayer-system"
-            - name: DATALAYER_SHARED_FS_MOUNT_PATH
-              value: "/mnt/shared-fs"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_ROOT
-              value: "/var/lib/datalayer/node-mount-gateway"
-            - name: DATALAYER_KUBELET_DIR
-              value: "/var/lib/kubelet"
-            - name: DATALAYER_RUNTIMES_NAMESPACE
-              value: "datalayer-runtimes"
-            - name: DATALAYER_MAX_MOUNTS_PER_POD
-              value: "32"
-            - name: DATALAYER_MAX_MOUNTS_PER_NODE
-              value: "512"
-            - name: DATALAYER_LOCAL_CSI_HEALTH_PORT
-              value: "9808"
-            - name: DATALAYER_LOG_LEVEL
-              value: "info"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVENTS
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS_SERVERS
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_NFS_TIMEOUT
-              value: "30s"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES
-              value: "false"
-            - name: DATALAYER_CLONE_TIMEOUT_SECONDS
-              value: "300"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_SIZE
-              value: "2Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_FILES
-              value: "200000"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_KEPT
-              value: "10Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_MEMORY
-              value: "256Mi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_USER
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_CA_FILE
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_PROXY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_ALLOW
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_EVICTION_THRESHOLD
-              value: "15"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_IMAGES
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROGRAM
-              value: "/usr/local/bin/node-mounts-s3"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CACHE
-              value: "1Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_MEMORY
-              value: "512Mi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_REGION
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ENDPOINT
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PATH_STYLE
-              value: "true"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_INSECURE
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ALLOW
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_DENY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROXY
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SECRETS
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_SANDBOX_ONLY_SIZE
-              value: "5Gi"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST
-              value: "relay.example.org"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY
-              value: "false"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE
-              value: ""
-            - name: CSI_ENDPOINT
-              value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_ENABLED
-              value: "true"
           securityContext:
             # Bidirectional mount propagation requires a privileged container.
             privileged: true
@@ -491,6 +472,11 @@ spec:
             - name: shared
               mountPath: /mnt/shared-fs
               mountPropagation: HostToContainer
+            - name: config
+              mountPath: /etc/node-mounts/agent
+              readOnly: true
+            - name: layout
+              mountPath: /run/node-mounts-layout
             - name: tmp
               mountPath: /tmp
       volumes:
@@ -505,6 +491,18 @@ spec:
         - name: shared
           persistentVolumeClaim:
             claimName: "shared-fs"
+        - name: config
+          downwardAPI:
+            defaultMode: 0400
+            items:
+              - path: config.yaml
+                fieldRef:
+                  fieldPath: metadata.annotations['mounts.datalayer.io/agent-config']
+        # Independent of all values that the agent compares with its predecessor's. Like mounts, it ends with a reboot.
+        - name: layout
+          hostPath:
+            path: /run/node-mounts/datalayer-node-mounts
+            type: DirectoryOrCreate
         - name: tmp
           emptyDir:
             sizeLimit: 64Mi
@@ -524,6 +522,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: relay
 spec:
   minReadySeconds: 2
@@ -624,6 +623,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
   annotations:
     nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
     nginx.ingress.kubernetes.io/proxy-send-timeout: "3600"
@@ -660,6 +660,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -703,6 +704,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -726,7 +728,42 @@ spec:
         has(namespaceObject.metadata.deletionTimestamp) ||
         authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("datalayer-node-mounts-roles").check("delete").allowed()
       reason: Forbidden
-      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
+      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's namespaces"
+
+---
+# Source: node-mounts/templates/admission-agents.yaml
+# The agents of a second release would crash on the journal's lock. Helm refuses that release as a whole; this policy is
+# for manifests that were rendered without a cluster.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-one-release
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    objectSelector:
+      matchLabels:
+        app.kubernetes.io/name: node-mounts
+        app.kubernetes.io/component: agent
+    resourceRules:
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [daemonsets]
+  validations:
+    - expression: >-
+        request.namespace == "datalayer-system" && request.name == "datalayer-node-mounts" ||
+        !object.spec.template.spec.?volumes.orValue([]).exists(v, has(v.hostPath) && v.hostPath.path == "/var/lib/datalayer/node-mount-gateway")
+      reason: Forbidden
+      message: "the agents of the DaemonSet datalayer-system/datalayer-node-mounts already use this agent.root: upgrade that release instead, or give this one another agent.root, and other namespaces or another pods.annotationPrefix"
 
 ---
 # Source: node-mounts/templates/admission-grants.yaml
@@ -744,6 +781,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: grants-policy
   # For `node-mounts verify`.
   annotations:
@@ -914,6 +952,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: holders-policy
 spec:
   failurePolicy: Fail
@@ -982,6 +1021,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
     app.kubernetes.io/component: holder-access-policy
 spec:
   failurePolicy: Fail
@@ -1055,6 +1095,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -1189,6 +1230,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -1256,6 +1298,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -1356,6 +1399,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-agents
   validationActions: ["Deny"]
@@ -1373,8 +1417,27 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-roles
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-agents.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-one-release
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-one-release
   validationActions: ["Deny"]
 
 ---
@@ -1390,6 +1453,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-grants
   validationActions: ["Deny"]
@@ -1407,6 +1471,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-holders
   validationActions: ["Deny"]
@@ -1424,6 +1489,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-holder-access
   validationActions: ["Deny"]
@@ -1441,6 +1507,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-pods
   validationActions: ["Deny"]
@@ -1458,6 +1525,7 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-pod-warnings
   validationActions: ["Warn"]
@@ -1475,323 +1543,10 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-sandboxes
   validationActions: ["Deny"]
-
----
-# hook
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: "datalayer-node-mounts-revoke-first"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-automountServiceAccountToken: false
-
----
-# hook
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-automountServiceAccountToken: false
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: "datalayer-node-mounts-verify"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-rules:
-  - apiGroups: [""]
-    resources: [namespaces, nodes, pods, serviceaccounts]
-    verbs: [list]
-  - apiGroups: [""]
-    resources: [serviceaccounts, services]
-    verbs: [get]
-  - apiGroups: [apps]
-    resources: [daemonsets, deployments]
-    verbs: [list]
-  - apiGroups: [networking.k8s.io]
-    resources: [networkpolicies]
-    verbs: [list]
-  - apiGroups: [discovery.k8s.io]
-    resources: [endpointslices]
-    verbs: [list]
-  - apiGroups: [node.k8s.io]
-    resources: [runtimeclasses]
-    verbs: [list]
-  - apiGroups: [admissionregistration.k8s.io]
-    resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
-    verbs: [list]
-  - apiGroups: [authorization.k8s.io]
-    resources: [subjectaccessreviews]
-    verbs: [create]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
-  name: "datalayer-node-mounts-verify"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: ClusterRole
-  name: "datalayer-node-mounts-verify"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-verify"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-revoke-first
-  namespace: datalayer-runtimes
-rules:
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [list]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-rules:
-  - apiGroups: [""]
-    resources: [pods/exec]
-    verbs: [get, create]
-  - apiGroups: [""]
-    resources: [persistentvolumeclaims]
-    verbs: [get]
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-weight: "-1"
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-revoke-first
-  namespace: datalayer-runtimes
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "datalayer-node-mounts-revoke-first"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-revoke-first"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-  annotations:
-    helm.sh/hook: test
-    helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "datalayer-node-mounts-verify"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts-verify"
-    namespace: "datalayer-system"
-
----
-# hook
-apiVersion: v1
-kind: Pod
-metadata:
-  name: "datalayer-node-mounts-revoke-first"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: revoke-first
-  annotations:
-    helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
-    helm.sh/hook-output-log-policy: hook-failed
-spec:
-  restartPolicy: Never
-  serviceAccountName: "datalayer-node-mounts-revoke-first"
-  automountServiceAccountToken: true
-  enableServiceLinks: false
-  tolerations:
-    - operator: Exists
-  nodeSelector:
-    kubernetes.io/os: linux
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 65534
-    runAsGroup: 65534
-    seccompProfile:
-      type: RuntimeDefault
-  containers:
-    - name: "datalayer-runtimes"
-      image: "ghcr.io/datalayer/node-mounts:0.1.0"
-      imagePullPolicy: IfNotPresent
-      command: ["/usr/local/bin/node-mounts","status","--expect-none","--annotation-prefix","runtime-pools.datalayer.io","-n","datalayer-runtimes"]
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
-      resources:
-        requests:
-          cpu: 10m
-          memory: 32Mi
-        limits:
-          memory: 128Mi
-
----
-# hook
-apiVersion: v1
-kind: Pod
-metadata:
-  name: "datalayer-node-mounts-verify"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: verify
-  annotations:
-    helm.sh/hook: test
-    # The Pod is kept for its log. Its service account is deleted.
-    helm.sh/hook-delete-policy: before-hook-creation
-spec:
-  restartPolicy: Never
-  serviceAccountName: "datalayer-node-mounts-verify"
-  automountServiceAccountToken: true
-  enableServiceLinks: false
-  tolerations:
-    - operator: Exists
-  nodeSelector:
-    kubernetes.io/os: linux
-  securityContext:
-    runAsNonRoot: true
-    runAsUser: 65534
-    runAsGroup: 65534
-    seccompProfile:
-      type: RuntimeDefault
-  containers:
-    - name: "verify"
-      image: "ghcr.io/datalayer/node-mounts:0.1.0"
-      imagePullPolicy: IfNotPresent
-      command: ["/usr/local/bin/node-mounts","verify","--agent-namespace","datalayer-system"]
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
-      resources:
-        requests:
-          cpu: 10m
-          memory: 32Mi
-        limits:
-          memory: 128Mi
 
 ---
 # NOTES.txt

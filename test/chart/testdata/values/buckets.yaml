@@ -1,9 +1,9 @@
-# Buckets alone, without a shared claim, and all that can be said of them.
-nodeMountGateway:
-  enabled: true
-  credentials: true
-  buckets: true
-  s3:
+# Only buckets, without a shared claim, and with all their values.
+profile: datalayer
+credentials: true
+kinds:
+  cloudStorage:
+    enabled: true
     program: /usr/local/bin/node-mounts-s3
     region: eu-west-1
     endpointURL: https://minio.example.org:9000

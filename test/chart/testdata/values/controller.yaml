@@ -1,7 +1,10 @@
 # The controller of PodMounts, with labels that sources use, a role for buckets, and snapshots.
-nodeMountGateway: {sharedFilesystemClaim: shared-fs, namespaces: [datalayer-runtimes, elsewhere], credentials: true, buckets: true, secrets: true, copyOnWrite: true}
+sharedClaim: {name: shared-fs}
+namespaces: [datalayer-runtimes, elsewhere]
+credentials: true
+kinds: {cloudStorage: {enabled: true}, secret: {enabled: true}}
+copyOnWrite: {enabled: true}
 controller:
-  enabled: true
   labels: {hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}
   roles: {taxi-reader: {arn: "arn:aws:iam::111122223333:role/taxi-reader", region: eu-west-1}}
   serviceAccount: {annotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::111122223333:role/node-mounts-controller"}}

@@ -1,4 +1,3 @@
 # Only volumes and images, without a shared claim.
-nodeMountGateway: {volumes: true, images: true}
-controller: {enabled: true}
+kinds: {volume: {enabled: true}, image: {enabled: true}}
 holders: {podAnnotations: {gke-gcsfuse/volumes: "true"}, allowAttach: [cephfs.csi.ceph.com]}

@@ -1,3 +1,2 @@
-nodeMountGateway:
-  enabled: true
-  sharedFilesystemClaim: shared-fs
+profile: datalayer
+sharedClaim: {name: shared-fs}

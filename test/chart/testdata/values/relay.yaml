@@ -1,4 +1,5 @@
-# A relay that people's computers reach. The Secret is somebody's own: the chart's would differ each time.
+# A relay that users' computers can reach, with the value names of Datalayer's chart.
+profile: datalayer
 nodeMountGateway:
   enabled: true
   sharedFilesystemClaim: shared-fs
