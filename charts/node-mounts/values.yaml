@@ -18,7 +18,7 @@ credentials: null
 # Emit Kubernetes events on Pods when their mounts change, or the controller refuses one. Adds Roles.
 events: true
 
-# Prefix of every object name. A second release in a cluster needs another one, another `agent.root`, and other `namespaces` or another `pods.annotationPrefix`.
+# Prefix of every object name. A second release in a cluster needs its own, and its own `agent.root` and `pods.annotationPrefix`.
 # @schema {as: label, maxLength: 40}
 fullnameOverride: ""
 
@@ -174,7 +174,7 @@ copyOnWrite:
 
 # The Pods that are served.
 pods:
-  # Domain prefix of the annotations and the label.
+  # Domain prefix of the annotations and the label. An upgrade cannot change it.
   # @schema name
   annotationPrefix: runtime-pools.datalayer.io
   # Name of the gateway volume in a Pod.
@@ -438,7 +438,7 @@ monitoring:
 
 # ValidatingAdmissionPolicies. They require Kubernetes 1.30.
 admission:
-  # Restricts who may write grants and their status.
+  # Restricts who may write grants and their status, in all namespaces.
   grants:
     # Install the policy. Without it, every account that can create or patch a Pod, even through a Job, can mount any directory. This also installs the policies that protect holders, as the kinds `volume` and `image` do.
     enabled: true

@@ -155,9 +155,9 @@ func patches(t *testing.T, j *judge) {
 			verdict(t, j.patch(t.Context(), j.as(t, r.who), made, r.patch), r.refusal)
 		})
 	}
-	t.Run("the policy ignores namespaces that are not served", func(t *testing.T) {
+	t.Run("the policy covers namespaces that old agents may still serve", func(t *testing.T) {
 		made := j.put(t, "elsewhere", pod(""), "")
-		verdict(t, j.patch(t.Context(), j.as(t, serviceAccount(runtimes, "datalayer-runtimes-sa", nodeOne)), made, annotations(names.Mounts, "[]")), "")
+		verdict(t, j.patch(t.Context(), j.as(t, serviceAccount("elsewhere", "tenant", "")), made, annotations(names.Mounts, "[]")), "may not")
 	})
 }
 

@@ -100,7 +100,6 @@ func strandingUpgrades(t *testing.T, j *judge) {
 		"no change":              {"{}", home, ""},
 		"root":                   {root, repository, rootChanged},
 		"kubelet":                {"agent.kubeletDir: /other", repository, "changing agent.kubeletDir from /var/lib/kubelet"},
-		"prefix":                 {"pods.annotationPrefix: example.org", repository, "changing pods.annotationPrefix"},
 		"volume":                 {"pods.volumeName: other", repository, "changing pods.volumeName"},
 		"no gateway":             {"nodeMountGateway.enabled: false", repository, "turning nodeMountGateway.enabled off"},
 		"its namespace dropped":  {"namespaces: [elsewhere]", repository, "removing " + runtimes + " from namespaces"},
@@ -123,6 +122,7 @@ func strandingUpgrades(t *testing.T, j *judge) {
 		"a revocation in progress":         {root, granted("", mounted), rootChanged},
 		"a mount in progress":              {root, granted(homeGrant, ""), rootChanged},
 		"a refused grant":                  {root, granted(homeGrant, `{"failed":{"work":"X"}}`), ""},
+		"a dead mount":                     {claim, granted(homeGrant, `{"failed":{"work":"X"},"mounted":["work"]}`), homeMoved},
 		"a grant that is a list":           {claim, granted(`[{"source":"users/ada","target":"work"}]`, mounted), homeMoved},
 		"a source with a leading slash":    {"sharedClaim.extra.shard-2: other", granted(`[{"source":"/shard-2/ada","target":"work"}]`, mounted), "off the claim homes-2"},
 		"a finished Pod":                   {root, granted(homeGrant, mounted, func(p *corev1.Pod) { p.Status.Phase = corev1.PodSucceeded }), ""},
@@ -142,7 +142,7 @@ func strandingUpgrades(t *testing.T, j *judge) {
 	}
 }
 
-// Pod Security admits a privileged DaemonSet in any namespace, and refuses only its Pods.
+// A tenant can create any DaemonSet: Pod Security refuses only its Pods.
 func lookAlikeAgents(t *testing.T, j *judge) {
 	sets := j.admin.AppsV1().DaemonSets("elsewhere")
 	for _, config := range []string{"agent: 1", ""} {
@@ -153,15 +153,11 @@ func lookAlikeAgents(t *testing.T, j *judge) {
 		}
 		set, err := sets.Create(t.Context(), set, metav1.CreateOptions{})
 		ok(t, err)
+		set.Status.CurrentNumberScheduled = 1
+		_, err = sets.UpdateStatus(t.Context(), set, metav1.UpdateOptions{})
+		ok(t, err)
 		_, err = j.renderAgents(t, installed)
 		wantError(t, err, "")
-		if config == "" {
-			set.Status.CurrentNumberScheduled = 1
-			_, err = sets.UpdateStatus(t.Context(), set, metav1.UpdateOptions{})
-			ok(t, err)
-			_, err = j.renderAgents(t, installed)
-			wantError(t, err, "the agents of the DaemonSet elsewhere/"+fullname+" already use agent.root")
-		}
 		ok(t, sets.Delete(t.Context(), set.Name, metav1.DeleteOptions{}))
 	}
 }

@@ -42,7 +42,7 @@ func TestHelmOnARealAPIServer(t *testing.T) {
 	h := helm{j, objects}
 	t.Run("the API server accepts every object", h.everyObject)
 	t.Run("an upgrade passes nodes that are down", func(t *testing.T) { upgradeWithNodesDown(t, j) })
-	t.Run("another DaemonSet counts only if it runs privileged Pods", func(t *testing.T) { lookAlikeAgents(t, j) })
+	t.Run("a tenant's look-alike DaemonSet blocks nothing", func(t *testing.T) { lookAlikeAgents(t, j) })
 	j.runAgents(t)
 	t.Run("an upgrade is refused exactly if it strands a mount", func(t *testing.T) { strandingUpgrades(t, j) })
 
@@ -148,15 +148,8 @@ func (h helm) podSecurity(t *testing.T, r rendered) {
 
 func preDeleteHook(t *testing.T, r rendered) {
 	const may = namespace + "/" + hookName + ": list pods in "
-	if got := rights(t, r.hooks); !slices.Equal(got, []string{may + runtimes, may + "elsewhere"}) {
+	if got := rights(t, r.hooks); !slices.Equal(got, []string{may + "all namespaces"}) {
 		t.Errorf("it may %q", got)
-	}
-	var checked []string
-	for _, c := range named[*corev1.Pod](t, r.hooks, hookName).Spec.Containers {
-		checked = append(checked, c.Args[len(c.Args)-1])
-	}
-	if !slices.Equal(checked, []string{"--namespace=" + runtimes, "--namespace=elsewhere"}) {
-		t.Errorf("it checks %q", checked)
 	}
 	for _, o := range r.hooks {
 		a := o.(client.Object).GetAnnotations()
@@ -169,13 +162,13 @@ func preDeleteHook(t *testing.T, r rendered) {
 func (h helm) secondRelease(t *testing.T) {
 	const name, root = "{fullnameOverride: second, sharedClaim.name: homes}", "agent.root: /var/lib/second"
 	for values, want := range map[string]string{
-		"{}":                                "already use agent.root",
-		root:                                "already serve the namespaces",
-		"{" + root + `, namespaces: ["*"]}`: "already serve the namespaces",
+		"{}":                                    "already use agent.root",
+		"{" + root + ", namespaces: [default]}": "already use pods.annotationPrefix",
 	} {
 		_, err := h.install(t, "second", false, name, values)
 		wantError(t, err, want)
 	}
+	wantError(t, h.upgrade(t, "pods.annotationPrefix: example.org"), "pods.annotationPrefix cannot change")
 	h.await(t, "the policy one-release", func(ctx context.Context) error {
 		return h.objects.Create(ctx, agents(t, must(t, name)), client.DryRunAll)
 	})

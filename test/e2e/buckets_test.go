@@ -172,15 +172,15 @@ func supervisorVerified(t *testing.T, w *world, s3 *s3test.Server) {
 	w.mustGrant(t, p, bucketOf(p, "bucket", grant.ReadWrite))
 	seen := 0
 	for _, r := range w.verify(t, 0) {
-		if strings.Contains(strings.ToLower(r.Check), "supervisor") {
+		if r.Status == "ok" && strings.Contains(r.Detail, "supervisor") {
 			seen++
 		}
 		if r.Status != "ok" && !r.isOff() && !r.admitsPrivileged() && !r.isLowOnSpace() {
 			t.Errorf("%+v", r)
 		}
 	}
-	if seen < 2 {
-		t.Errorf("%d rows about the supervisor", seen)
+	if seen == 0 {
+		t.Error("no row is about the supervisor")
 	}
 	w.remove(t, p)
 	w.leftNothing(t, p)

@@ -161,7 +161,9 @@ func managedByKubectl(t *testing.T, w *world) {
 	if out, err := w.kubectl(t, render(t, "fullnameOverride=second"), "apply", "--dry-run=server", "-f", "-"); err == nil || !strings.Contains(out, "already use this agent.root") {
 		t.Errorf("a second release: %v\n%s", err, out)
 	}
-	w.mustKubectl(t, "delete", "ds", "-A", "-l", "app.kubernetes.io/instance="+helmRelease, "--cascade=foreground")
+	if out, err := w.kubectl(t, "", "delete", "ds/"+agentSet, "-n", system, "--cascade=foreground"); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
 	apply()
 	p.wantServed(t)
 	w.ok(t, 0, "verify", "--agent-only")

@@ -87,7 +87,9 @@ func comesAndGoes(t *testing.T, w *world) {
 type row struct{ Check, Node, Status, Detail, Hint string }
 
 // isOff reports whether the row is about a feature that the release has disabled.
-func (r row) isOff() bool { return r.Status == "skip" && strings.HasSuffix(r.Detail, "is off") }
+func (r row) isOff() bool {
+	return r.Status == "skip" && (strings.HasSuffix(r.Detail, "is off") || r.Detail == "there is no controller")
+}
 
 // admitsPrivileged is the expected warning: pooled Pods have a privileged init container, so their
 // namespace enforces no Pod Security level.
@@ -128,9 +130,7 @@ func verified(t *testing.T, w *world) {
 	w.mustGrant(t, p, home("ada"), dataset("mnist"))
 	rows := w.verify(t, 0, "--probe")
 	for _, r := range rows {
-		// No kind that is served here needs a supervisor.
-		without := r.Status == "skip" && strings.Contains(strings.ToLower(r.Check), "supervisor")
-		if r.Status != "ok" && !without && !r.admitsPrivileged() && !r.isOff() && !r.isLowOnSpace() {
+		if r.Status != "ok" && r.Detail != "there are no other components" && !r.admitsPrivileged() && !r.isOff() && !r.isLowOnSpace() {
 			t.Errorf("%+v", r)
 		}
 	}

@@ -28,23 +28,28 @@ Checks against the live cluster, included by daemonset.yaml. `lookup` finds noth
 {{- if lookup "v1" "Namespace" "" "kube-system" -}}true{{- end -}}
 {{- end -}}
 
-{{- /* Two agents of a node can share neither a state directory nor a Pod. Takes `list . CONFIG`. */ -}}
+{{- /*
+A state directory and an annotation prefix belong to one DaemonSet of agents. Takes `list . CONFIG`. Only namespaces that a
+release's cluster-scoped policies name are searched, so that a tenant's look-alike cannot block upgrades.
+*/ -}}
 {{- define "node-mounts.guardOtherReleases" -}}
 {{- $root := first . -}}
 {{- $new := last . -}}
-{{- range (lookup "apps/v1" "DaemonSet" "" "").items -}}
-{{- $name := printf "%s/%s" .metadata.namespace .metadata.name -}}
-{{- $config := dig "spec" "template" "metadata" "annotations" (include "node-mounts.configAnnotation" $root) "" . -}}
-{{- /* A tenant's look-alike must not block upgrades. Pod Security admits a privileged DaemonSet, but not its Pods. */ -}}
-{{- $trusted := or (eq .metadata.namespace $root.Release.Namespace) (and .status.currentNumberScheduled (dig "securityContext" "privileged" false (first .spec.template.spec.containers))) -}}
-{{- if and $config $trusted (ne $name (printf "%s/%s" $root.Release.Namespace (include "node-mounts.fullname" $root))) -}}
-{{- $other := fromYaml $config -}}
-{{- if eq $other.agent.root $new.agent.root -}}
-{{- fail (printf "the agents of the DaemonSet %s already use agent.root (%s): upgrade that release instead, or give this one another agent.root, and other namespaces or another pods.annotationPrefix" $name $new.agent.root) -}}
+{{- $namespaces := list $root.Release.Namespace -}}
+{{- range and (include "node-mounts.hasPolicies" $root) (lookup "admissionregistration.k8s.io/v1" "ValidatingAdmissionPolicy" "" "").items | default list -}}
+{{- $namespaces = append $namespaces (dig "metadata" "labels" "mounts.datalayer.io/release-namespace" "" .) -}}
 {{- end -}}
-{{- range $namespace := $new.namespaces -}}
-{{- if and (eq $other.pods.annotationPrefix $new.pods.annotationPrefix) (or (eq $namespace "*") (has "*" $other.namespaces) (has $namespace $other.namespaces)) -}}
-{{- fail (printf "the agents of the DaemonSet %s already serve the namespaces %s: upgrade that release instead, or give this one other namespaces or another pods.annotationPrefix" $name (join ", " $other.namespaces)) -}}
+{{- range $namespace := $namespaces | compact | uniq -}}
+{{- range (lookup "apps/v1" "DaemonSet" $namespace "").items -}}
+{{- $name := printf "%s/%s" $namespace .metadata.name -}}
+{{- with dig "spec" "template" "metadata" "annotations" (include "node-mounts.configAnnotation" $root) "" . | fromYaml -}}
+{{- $samePrefix := eq .pods.annotationPrefix $new.pods.annotationPrefix -}}
+{{- if eq $name (printf "%s/%s" $root.Release.Namespace (include "node-mounts.fullname" $root)) -}}
+{{- if not $samePrefix -}}
+{{- fail (printf "pods.annotationPrefix cannot change from %s, because the admission policies would stop guarding the annotations that the old agents still obey: uninstall first" .pods.annotationPrefix) -}}
+{{- end -}}
+{{- else if or $samePrefix (eq .agent.root $new.agent.root) -}}
+{{- fail (printf "the agents of the DaemonSet %s already use %s: give a second release its own agent.root and pods.annotationPrefix; to rename a release's objects, uninstall it first" $name (ternary "agent.root" "pods.annotationPrefix" (eq .agent.root $new.agent.root))) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -57,7 +62,7 @@ Checks against the live cluster, included by daemonset.yaml. `lookup` finds noth
 {{- $new := index . 1 -}}
 {{- $nodes := index . 2 -}}
 {{- $all := "" -}}
-{{- range list (list "agent" "root") (list "agent" "kubeletDir") (list "pods" "annotationPrefix") (list "pods" "volumeName") -}}
+{{- range list (list "agent" "root") (list "agent" "kubeletDir") (list "pods" "volumeName") -}}
 {{- if ne (index $old (first .) (last .)) (index $new (first .) (last .)) -}}
 {{- $all = printf "changing %s from %s" (join "." .) (index $old (first .) (last .)) -}}
 {{- end -}}
@@ -105,7 +110,8 @@ all Pods. The annotations may hold any text, which must not break the template.
 {{- $entries := (fromJson $grant).mounts -}}
 {{- $hasMounts := $status.mounted -}}
 {{- range ternary $entries (fromJsonArray $grant) (kindIs "slice" $entries) -}}
-{{- if and (kindIs "map" .) (not (and (kindIs "map" $status.failed) (hasKey $status.failed (toString .target)))) -}}
+{{- /* A dead mount is both failed and mounted. */ -}}
+{{- if and (kindIs "map" .) (or (not (and (kindIs "map" $status.failed) (hasKey $status.failed (toString .target)))) (and (kindIs "slice" $status.mounted) (has .target $status.mounted))) -}}
 {{- $hasMounts = true -}}
 {{- $directory := toString .source | trimAll "/" | splitList "/" | first -}}
 {{- $claim := get $old.sharedClaim.extra $directory | default $old.sharedClaim.name -}}

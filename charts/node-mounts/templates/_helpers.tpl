@@ -18,11 +18,11 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 
 {{- /*
 Binds rules to a service account of the release: with a Role in each served namespace, or a ClusterRole if
-all are served. Takes `dict "root" . "name" ROLE "account" NAME "rules" YAML`, and optionally "annotations".
-"subjects" may replace "account".
+all are served. Takes `dict "root" . "name" ROLE "account" NAME "rules" YAML`, and optionally "annotations" and
+"clusterWide". "subjects" may replace "account".
 */ -}}
 {{- define "node-mounts.servedRole" -}}
-{{- range $namespace := include "node-mounts.namespaces" .root | fromJsonArray | default (list "") }}
+{{- range $namespace := and (not .clusterWide) (include "node-mounts.namespaces" .root | fromJsonArray) | default (list "") }}
 {{- $kind := ternary "Role" "ClusterRole" (ne $namespace "") }}
 {{- $metadata := dict "name" $.name "labels" (include "node-mounts.labels" $.root | fromYaml) }}
 {{- with $namespace }}{{ $_ := set $metadata "namespace" . }}{{ end }}

@@ -93,6 +93,6 @@ spec:
         request.namespace == {{ toJson .Release.Namespace }} && request.name == {{ include "node-mounts.fullname" . | toJson }} ||
         !object.spec.template.spec.?volumes.orValue([]).exists(v, has(v.hostPath) && v.hostPath.path == {{ clean .Values.agent.root | toJson }})
       reason: Forbidden
-      message: "the agents of the DaemonSet {{ .Release.Namespace }}/{{ include "node-mounts.fullname" . }} already use this agent.root: upgrade that release instead, or give this one another agent.root, and other namespaces or another pods.annotationPrefix"
+      message: "the agents of the DaemonSet {{ .Release.Namespace }}/{{ include "node-mounts.fullname" . }} already use this agent.root: give a second release its own agent.root and pods.annotationPrefix"
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "one-release" "actions" $policy.actions) }}
 {{- end }}

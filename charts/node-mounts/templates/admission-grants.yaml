@@ -26,8 +26,8 @@ metadata:
     mounts.datalayer.io/trusted-groups: {{ toJson $policy.writerGroups | quote }}
 spec:
   failurePolicy: Fail
+  # All namespaces: during a rollout, old agents still serve a namespace that has been dropped.
   matchConstraints:
-    {{- include "node-mounts.policyNamespace" . | nindent 4 }}
     resourceRules:
       # Annotations can also be written through pods/status, and a Binding's are copied to its Pod.
       - apiGroups: [""]

@@ -20,8 +20,9 @@ metadata:
     helm.sh/hook-weight: "-2"
     helm.sh/hook-delete-policy: {{ $deletePolicy }}
 automountServiceAccountToken: false
+{{- /* Cluster-wide, because no Role can be created in a served namespace that has been deleted. */}}
 {{- $hook := dict "helm.sh/hook" "pre-delete" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" $deletePolicy }}
-{{- include "node-mounts.servedRole" (dict "root" . "name" $name "account" $name "annotations" $hook "rules" `
+{{- include "node-mounts.servedRole" (dict "root" . "name" $name "account" $name "annotations" $hook "clusterWide" true "rules" `
 - apiGroups: [""]
   resources: [pods]
   verbs: [list]
@@ -54,14 +55,13 @@ spec:
     seccompProfile:
       type: RuntimeDefault
   containers:
-    {{- range .Values.namespaces }}
-    - name: {{ ternary "all-namespaces" . (eq . "*") | quote }}
-      image: {{ include "node-mounts.image" $ | quote }}
-      imagePullPolicy: {{ $.Values.image.pullPolicy }}
+    - name: status
+      image: {{ include "node-mounts.image" . | quote }}
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
       command: [/usr/local/bin/node-mounts, status, --expect-none]
       args:
-        - --annotation-prefix={{ $.Values.pods.annotationPrefix }}
-        - {{ ternary "--all-namespaces" (print "--namespace=" .) (eq . "*") }}
+        - --annotation-prefix={{ .Values.pods.annotationPrefix }}
+        - --all-namespaces
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
@@ -73,5 +73,4 @@ spec:
           memory: 32Mi
         limits:
           memory: 128Mi
-    {{- end }}
 {{- end }}

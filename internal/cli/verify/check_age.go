@@ -41,7 +41,7 @@ func checkUncheckedObjects(f Facts) []Result {
 func (f Facts) uncheckedField(p corev1.Pod) string {
 	predates := func(component, key string) bool {
 		guard := f.guardingPolicy(component, key, p.Namespace)
-		return guard != nil && (p.CreationTimestamp.Before(&guard.CreationTimestamp) || f.predatesServing(p))
+		return guard != nil && (p.CreationTimestamp.Before(&guard.CreationTimestamp) || component == LabelsPolicy && f.predatesServing(p))
 	}
 	if key := f.Settings.Names.Mounts; len(grant.Decode(p.Annotations[key]).Mounts) > 0 && predates(GrantsPolicy, key) {
 		return "grant"
@@ -55,7 +55,7 @@ func (f Facts) uncheckedField(p corev1.Pod) string {
 }
 
 // predatesServing reports whether a Pod existed before its namespace was served. The upgrade that adds a
-// namespace to the policies also creates the agents' binding, which has their DaemonSet's name.
+// namespace to the labels' policy also creates the agents' binding, which has their DaemonSet's name.
 func (f Facts) predatesServing(p corev1.Pod) bool {
 	return slices.ContainsFunc(f.Bindings.Value, func(b Binding) bool {
 		isAgents := slices.ContainsFunc(f.DaemonSets.Value, func(ds appsv1.DaemonSet) bool { return ds.Name == b.Name })

@@ -29,6 +29,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/kube"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
+	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
@@ -72,12 +73,8 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	if err != nil {
 		return err
 	}
-	boot, bootErr := BootID(procDir)
-	pol, polErr := s.policy()
-	if err := errors.Join(bootErr, polErr); err != nil {
-		return withHint(err, "mount /proc in the agent's container")
-	}
-	if err := adoptLayout(layoutOf(s.Config), s.layoutFile, procDir+"/1/root", boot); err != nil {
+	boot, pol, err := s.inspectNode()
+	if err != nil {
 		return err
 	}
 	recorder := telemetry.NewRecorder(version, telemetry.KernelRelease())
@@ -128,6 +125,16 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	err = group.Wait()
 	log.Info("stopped: all mounts are left in place")
 	return err
+}
+
+// inspectNode returns the node's boot ID and the policy for it. It fails if the node has mounts that s would strand.
+func (s settings) inspectNode() (bootID string, pol plan.Policy, err error) {
+	bootID, bootErr := BootID(procDir)
+	pol, polErr := s.policy()
+	if err := errors.Join(bootErr, polErr); err != nil {
+		return "", pol, withHint(err, "mount /proc in the agent's container")
+	}
+	return bootID, pol, adoptLayout(layoutOf(s.Config), s.layoutFile, procDir+"/1/root", bootID)
 }
 
 // mounterConfig returns the mounters' settings, except for those of configureProcessMounts.

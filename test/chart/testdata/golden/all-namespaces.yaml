@@ -805,7 +805,7 @@ spec:
         request.namespace == "datalayer-system" && request.name == "other-mounts" ||
         !object.spec.template.spec.?volumes.orValue([]).exists(v, has(v.hostPath) && v.hostPath.path == "/data/mounts")
       reason: Forbidden
-      message: "the agents of the DaemonSet datalayer-system/other-mounts already use this agent.root: upgrade that release instead, or give this one another agent.root, and other namespaces or another pods.annotationPrefix"
+      message: "the agents of the DaemonSet datalayer-system/other-mounts already use this agent.root: give a second release its own agent.root and pods.annotationPrefix"
 
 ---
 # Source: node-mounts/templates/admission-grants.yaml
@@ -831,8 +831,8 @@ metadata:
     mounts.datalayer.io/trusted-groups: "[]"
 spec:
   failurePolicy: Fail
+  # All namespaces: during a rollout, old agents still serve a namespace that has been dropped.
   matchConstraints:
-    namespaceSelector: {}
     resourceRules:
       # Annotations can also be written through pods/status, and a Binding's are copied to its Pod.
       - apiGroups: [""]

@@ -2490,7 +2490,7 @@ spec:
         request.namespace == "datalayer-system" && request.name == "datalayer-node-mounts" ||
         !object.spec.template.spec.?volumes.orValue([]).exists(v, has(v.hostPath) && v.hostPath.path == "/var/lib/datalayer/node-mount-gateway")
       reason: Forbidden
-      message: "the agents of the DaemonSet datalayer-system/datalayer-node-mounts already use this agent.root: upgrade that release instead, or give this one another agent.root, and other namespaces or another pods.annotationPrefix"
+      message: "the agents of the DaemonSet datalayer-system/datalayer-node-mounts already use this agent.root: give a second release its own agent.root and pods.annotationPrefix"
 
 ---
 # Source: node-mounts/templates/admission-authors.yaml
@@ -2676,12 +2676,8 @@ metadata:
     mounts.datalayer.io/trusted-groups: "[\"system:masters\",\"kubeadm:cluster-admins\"]"
 spec:
   failurePolicy: Fail
+  # All namespaces: during a rollout, old agents still serve a namespace that has been dropped.
   matchConstraints:
-    namespaceSelector:
-      matchExpressions:
-        - key: kubernetes.io/metadata.name
-          operator: In
-          values: ["datalayer-runtimes"]
     resourceRules:
       # Annotations can also be written through pods/status, and a Binding's are copied to its Pod.
       - apiGroups: [""]
