@@ -11,7 +11,6 @@ require (
 	github.com/cockroachdb/datadriven v1.0.3
 	github.com/coder/websocket v1.8.16
 	github.com/container-storage-interface/spec v1.14.0
-	github.com/fluxcd/cli-utils v1.2.2
 	github.com/flynn/noise v1.1.0
 	github.com/git-pkgs/gitignore v1.4.0
 	github.com/go-logr/logr v1.4.4
@@ -81,6 +80,7 @@ require (
 	github.com/exponent-io/jsonpath v0.0.0-20210407135951-1de76d718b3f // indirect
 	github.com/extism/go-sdk v1.7.1 // indirect
 	github.com/fatih/color v1.19.0 // indirect
+	github.com/fluxcd/cli-utils v1.2.2 // indirect
 	github.com/fsnotify/fsnotify v1.9.0 // indirect
 	github.com/fxamacker/cbor/v2 v2.9.1 // indirect
 	github.com/go-errors/errors v1.5.1 // indirect
