@@ -181,7 +181,7 @@ func TestFUSEBackedClaimRecoversAfterItsServerExits(t *testing.T) {
 		w.install(t, "sharedClaim.keepMounted=true")
 		ctx := within(t, 2*time.Minute)
 		must(t, node.Until(ctx, "the holder", func(ctx context.Context) error {
-			d, err := w.api.AppsV1().DaemonSets(system).Get(ctx, release+"-claim-holder", metav1.GetOptions{})
+			d, err := w.api.AppsV1().DaemonSets(system).Get(ctx, release+"-keep-mounted", metav1.GetOptions{})
 			if err == nil && (d.Status.NumberReady != 1 || d.Status.ObservedGeneration != d.Generation) {
 				err = fmt.Errorf("%+v", d.Status)
 			}

@@ -52,7 +52,7 @@ func TestVerifyReportsWhyTheAgentsDoNotStart(t *testing.T) {
 		}
 	}
 	label("baseline")
-	w.mustHelm(t, installArgs("image.tag=missing")...)
+	w.mustHelm(t, installArgs("image.repository=example.org/missing")...)
 	w.awaitDiagnosis(t, "violates PodSecurity")
 	label("privileged")
 	w.awaitDiagnosis(t, "ErrImageNeverPull")
