@@ -13,7 +13,7 @@ func TestTheDriverStartsWithACorruptStateFile(t *testing.T) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		d, err := New(t.Context(), Options{File: file, Log: slog.New(slog.DiscardHandler)})
+		d, err := New(Options{File: file, Log: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			t.Errorf("%q: %v", text, err)
 			continue
