@@ -83,7 +83,7 @@ func (w *world) awaitDiagnosis(t *testing.T, text string) {
 	t.Helper()
 	must(t, node.Until(within(t, 2*time.Minute), "verify to print "+text, func(ctx context.Context) error {
 		if out, err := w.command(ctx, "verify", "--agent-only"); err == nil || !strings.Contains(strings.Join(strings.Fields(out), " "), text) {
-			return fmt.Errorf("%v:\n%s", err, out)
+			return fmt.Errorf("exit status %d:\n%s", exitCode(err), out)
 		}
 		return nil
 	}))

@@ -65,8 +65,8 @@ func (c Config) Validate() error {
 		proxyURL("kinds.git.proxy", git.Proxy),
 		proxyURL("kinds.cloudStorage.proxy", s3.Proxy),
 		require(!strings.ContainsAny(c.Relay.Host, "/@ "), "relay.host must be HOST or HOST:PORT"),
-		require(c.Credentials || !(s3.Enabled || c.Kinds.LocalBridge.Enabled || c.Kinds.Secret.Enabled), "kinds.cloudStorage, kinds.localBridge and kinds.secret need credentials"),
-		require(c.Supervisor != "" || !(s3.Enabled || bridges), "kinds.cloudStorage, kinds.localBridge and the CSI driver need a supervisor"),
+		require(c.Credentials || !s3.Enabled && !c.Kinds.LocalBridge.Enabled && !c.Kinds.Secret.Enabled, "kinds.cloudStorage, kinds.localBridge and kinds.secret need credentials"),
+		require(c.Supervisor != "" || !s3.Enabled && !bridges, "kinds.cloudStorage, kinds.localBridge and the CSI driver need a supervisor"),
 		require(c.Relay.Host != "" || !bridges, "kinds.localBridge and the CSI driver need relay.host"),
 		require(c.Gateway.Enabled || !c.Driver.GatewayOnly, "there is nothing to serve: set nodeMountGateway.enabled, or driver.gatewayOnly to false"),
 	)
