@@ -12,23 +12,23 @@ if [ "${DATALAYER_NODE_MOUNTS_ENABLED:-}" != true ]; then
 	exit 0
 fi
 
-gateway=${DATALAYER_NODE_MOUNT_GATEWAY_ENABLED:-false}
-values=profile=datalayer,nodeMountGateway.enabled=$gateway
-values+=",admission.grants.writers={system:serviceaccount:$namespace:$account}"
-if [ "$gateway" = true ]; then
-	values+=,nodeMountGateway.sharedFilesystemClaim=${DATALAYER_SHARED_FS_VOLUME_CLAIM_NAME:?the gateway needs a claim}
-fi
-values+=,nodeMountGateway.credentials=${DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS:-false}
-values+=,nodeMountGateway.buckets=${DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS:-false}
-values+=,nodeMountGateway.localBridges=${DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES:-false}
-values+=,nodeMountGateway.repositories=${DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES:-false}
-
 operator() {
-	kubectl -n "$namespace" set env deployment/datalayer-operator "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED=$gateway"
+	kubectl -n "$namespace" set env deployment/datalayer-operator "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED=$1"
 }
-[ "$gateway" = true ] || operator
+if [ "${DATALAYER_NODE_MOUNT_GATEWAY_ENABLED:-}" != true ]; then
+	operator false
+	echo "the gateway is off in the Operator; any agents stay, to unmount what is mounted" >&2
+	exit 0
+fi
+
+values="profile=datalayer,admission.grants.writers={system:serviceaccount:$namespace:$account}"
+values+=,sharedClaim.name=${DATALAYER_SHARED_FS_VOLUME_CLAIM_NAME:?the gateway needs a claim}
+values+=,credentials=${DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS:-false}
+values+=,kinds.cloudStorage.enabled=${DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS:-false}
+values+=,kinds.localBridge.enabled=${DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES:-false}
+values+=,kinds.git.enabled=${DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES:-false}
 helm upgrade --install node-mounts "$(dirname "$0")/node-mounts" -n node-mounts-system --reset-then-reuse-values \
 	--set "$values" "$@"
 kubectl -n node-mounts-system rollout status ds/datalayer-node-mounts --timeout=10m
 node-mounts verify --agent-only
-operator
+operator true

@@ -111,6 +111,7 @@ func strandingUpgrades(t *testing.T, j *judge) {
 		"its claim removed":      {"sharedClaim.extra.shard-2: null", shard, "shard-2/ada off the claim homes-2"},
 		"its source shadowed":    {"sharedClaim.extra.users: new", home, homeMoved},
 
+		"a namespace that does not exist":  {"namespaces: [absent]", granted("", ""), "the served namespace absent does not exist"},
 		"its kind turned off":              {"kinds.git.enabled: false", repository, ""},
 		"the same root with a slash":       {"agent.root: /var/lib/datalayer/node-mount-gateway/", home, ""},
 		"no CSI driver":                    {"driver.gatewayOnly: true", inline, "turning driver.gatewayOnly on"},

@@ -4,6 +4,11 @@ Checks against the live cluster, included by daemonset.yaml. `lookup` finds noth
 */ -}}
 {{- define "node-mounts.guard" -}}
 {{- $new := include "node-mounts.agentConfig" . | fromYaml -}}
+{{- range and (include "node-mounts.hasCluster" .) (include "node-mounts.namespaces" . | fromJsonArray) | default list -}}
+{{- if not (lookup "v1" "Namespace" "" .) -}}
+{{- fail (printf "the served namespace %s does not exist: create it, or change the value namespaces" .) -}}
+{{- end -}}
+{{- end -}}
 {{- include "node-mounts.guardOtherReleases" (list . $new) -}}
 {{- /* Agents that are not ready do not count, so that the values that broke them can always be corrected. */ -}}
 {{- $nodesByConfig := dict -}}
@@ -88,7 +93,7 @@ release's cluster-scoped policies name are searched, so that a tenant's look-ali
 {{- end -}}
 {{- end -}}
 {{- with keys $stranded | sortAlpha -}}
-{{- fail (printf "%s would strand the mounts of %d Pod(s), such as %s: keep the value, or first revoke the mounts (`node-mounts status -A` lists them) or delete the Pods" (get $stranded (first .)) (len .) (first .)) -}}
+{{- fail (printf "%s would strand the mounts of %d Pod(s), such as %s: keep the value (--reset-then-reuse-values does), or first revoke the mounts (`node-mounts status -A` lists them) or delete the Pods" (get $stranded (first .)) (len .) (first .)) -}}
 {{- end -}}
 {{- end -}}
 

@@ -20,11 +20,11 @@ func (l Limits) exceeded(u usage) error {
 }
 
 func (l Limits) tooManyBytes() string {
-	return "the repository needs more disk space than this node allows for one checkout, .git included: " + grant.FormatSize(l.Bytes) + " (git.checkoutSize)"
+	return "the repository needs more disk space than this node allows for one checkout, .git included: " + grant.FormatSize(l.Bytes) + " (kinds.git.checkoutSize)"
 }
 
 func (l Limits) tooManyFiles() string {
-	return fmt.Sprintf("the repository has more files, directories and links than this node allows for one checkout, .git included: %d (git.checkoutFiles)", l.Inodes)
+	return fmt.Sprintf("the repository has more files, directories and links than this node allows for one checkout, .git included: %d (kinds.git.checkoutFiles)", l.Inodes)
 }
 
 // admit reserves what the job is still expected to write, given what it has written, and evicts unused

@@ -40,9 +40,9 @@ func TestARepositoryThatIsTooLargeIsRefusedAndTheLimitIsNamed(t *testing.T) {
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Bytes, c.Limits.Inodes = 1<<20, 200 })
 	for name, c := range map[string]struct{ sha, limit string }{
-		"noise":      {incompressible, "1Mi (git.checkoutSize)"},
-		"zeros":      {inflating, "1Mi (git.checkoutSize)"},
-		"many files": {files, "200 (git.checkoutFiles)"},
+		"noise":      {incompressible, "1Mi (kinds.git.checkoutSize)"},
+		"zeros":      {inflating, "1Mi (kinds.git.checkoutSize)"},
+		"many files": {files, "200 (kinds.git.checkoutFiles)"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := w.in(t)
