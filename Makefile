@@ -51,6 +51,10 @@ PYTHON := $(CACHE)/debs-python
 STORE_PACKAGES := minio-server==2025.01.20.14.49.07 garage==2.2.0 seaweedfs==4.18
 STORES         := $(CACHE)/stores-$(shell echo $(STORE_PACKAGES) | sha256sum | cut -c1-12)
 
+# conda-forge's API server of the oldest Kubernetes that the README promises.
+OLDEST_PACKAGES := kubernetes-server==1.30.3 etcd==3.4.16
+OLDEST          := $(CACHE)/oldest-$(shell echo $(OLDEST_PACKAGES) | sha256sum | cut -c1-12)
+
 # conda-forge's runc, for the test nodes. Debian's 1.1 treats the flags of bind mounts differently from later ones.
 RUNC_PACKAGE := runc==1.4.1
 RUNC         := $(CACHE)/$(subst ==,-,$(RUNC_PACKAGE))
@@ -112,7 +116,9 @@ PYTHON_DEPS := $(CACHE)/python-deps-$(shell sha256sum python/requirements-test.t
 check-python: $(PYTHON_DEPS)/installed kubernetes ## lint, type-check and test the Python client (python3-venv)
 	cd python && $(PYTHON_DEPS)/bin/ruff check && $(PYTHON_DEPS)/bin/ruff format --diff
 	cd python && $(PYTHON_DEPS)/bin/mypy
-	cd python && KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(PYTHON_DEPS)/bin/pytest -q
+	$(BUILD) -ldflags '-s -w' -o bin/ ./cmd/node-mounts-controller
+	cd python && KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_CONTROLLER=$(CURDIR)/bin/node-mounts-controller \
+		$(PYTHON_DEPS)/bin/pytest -q
 
 $(PYTHON_DEPS)/installed:
 	@echo "installing the Python packages of the tests (once; cached in $(PYTHON_DEPS))"
@@ -171,11 +177,13 @@ JUPYTER   := $(CACHE)/jupyter-$(shell cat test/e2e/testdata/jupyter.txt tools/ju
 # Kernels of other releases, for virtual machines.
 KERNELS   := $(CACHE)/kernels
 
-.PHONY: e2e-downloads
-e2e-downloads: $(RUNC)/installed $(HELM)/installed $(PYTHON_DEPS)/installed $(JUPYTER)
+.PHONY: e2e-downloads vm-downloads
+e2e-downloads: vm-downloads $(RUNC)/installed $(HELM)/installed $(PYTHON_DEPS)/installed $(JUPYTER)
 	@tools/debs $(NODE_DEBS) containernetworking-plugins
 	@tools/debs $(PROMETHEUS) prometheus
 	@tools/debs $(REGISTRY) docker-registry
+
+vm-downloads:
 	@tools/debs -r $(NFS_DEBS) nfs-kernel-server
 	@test/vm/kernels $(KERNELS)
 
@@ -206,7 +214,7 @@ $(RUNTIMES):
 	@tools/runtimes $@
 
 .PHONY: check
-check: check-format check-modules check-docs check-lint ## check formatting, go.mod files and generated pages; vet and lint
+check: check-format check-modules check-docs check-api check-lint ## check formatting, go.mod files and generated pages; vet and lint
 
 .PHONY: check-format
 check-format: $(TOOLS)/gofumpt
@@ -227,6 +235,11 @@ check-lint: $(TOOLS)/golangci-lint
 	$(TOOLS)/golangci-lint run ./...
 	@for m in $(MODULES); do (set -x; cd $$m && $(TOOLS)/golangci-lint run ./...) || exit; done
 
+.PHONY: check-api
+check-api:
+	$(BUILD) -C tools/apilint -ldflags '-s -w' -o $(CURDIR)/bin/apilint .
+	bin/apilint -test=false ./api/...
+
 # Optional: installs conda-forge's build of the pinned linter, which saves compiling it.
 .PHONY: prebuilt-linter
 prebuilt-linter:
@@ -245,7 +258,7 @@ cross-quick: ## the part of `make cross` that CI runs: the packages with platfor
 .PHONY: check-modules
 check-modules:
 	$(GO) mod tidy -diff
-	@for m in $(MODULES) test/kubernetes; do (set -x; $(GO) -C $$m mod tidy -diff) || exit; done
+	@for m in $(MODULES) test/kubernetes tools/apilint; do (set -x; $(GO) -C $$m mod tidy -diff) || exit; done
 
 .PHONY: check-docs
 check-docs:
@@ -256,7 +269,7 @@ format: $(TOOLS)/gofumpt ## gofumpt every Go file
 	$(TOOLS)/gofumpt -w .
 
 .PHONY: generate
-generate: ## generate the PodMounts CRD from its Go types
+generate: ## generate the CRDs from their Go types
 	$(GO) run sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0 object crd paths=./api/... output:crd:dir=charts/node-mounts/files
 
 .PHONY: docs
@@ -264,23 +277,37 @@ docs: ## generate docs/reference/ from the code
 	$(GO) run ./internal/dev/docgen
 
 .PHONY: bench
-BENCH ?= Report
-bench: ## measure, and draw docs/performance.md with its charts (root; BENCH=Copies, Node or Holders for one part, Draw for none)
-ifeq ($(BENCH),Draw)
+BENCH ?= All
+bench: ## measure, and draw docs/performance.md with its charts (root; CONTRIBUTING.md lists the parts for BENCH=)
+ifeq ($(BENCH),All)
+	for part in Report Workspace Burst Node Holders; do $(MAKE) bench BENCH=$$part || exit; done
+else ifeq ($(BENCH),Draw)
 	NODE_MOUNTS_DRAW=1 $(GO) test -count=1 ./test/bench/results
 else ifeq ($(BENCH),Node)
 	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestLoad"
+else ifeq ($(BENCH),Workspace)
+	@$(MAKE) -s kubernetes vm-downloads
+	KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_KERNELS=$(KERNELS) NODE_MOUNTS_NFS=$(NFS_DEBS) \
+		$(GO) test -run '^$$' -bench '^BenchmarkWorkspace$$' -benchtime 1x -timeout 30m ./test/bench ./test/nfs -args -docs "$(CURDIR)/docs"
+else ifeq ($(BENCH),Claims)
+	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestLoad/claims"
 else ifeq ($(BENCH),Holders)
 	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestVolumesAndImages/costs"
 else
-	@$(MAKE) -s kubernetes
-	KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -run '^$$' -bench '^Benchmark$(BENCH)$$' -benchtime 1x -timeout 90m \
+	@$(MAKE) -s kubernetes $(HELM)/installed
+	KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_HELM=$(HELM)/bin $(GO) test -run '^$$' -bench '^Benchmark$(BENCH)$$' -benchtime 1x -timeout 90m \
 		./test/bench -args -docs "$(CURDIR)/docs"
 endif
 
 .PHONY: fuzz
 fuzz: ## run every fuzz target for a few seconds (FUZZTIME=10s)
 	@tools/fuzz $(FUZZTIME)
+
+# That version has neither user namespaces nor the subresource resize.
+.PHONY: test-oldest
+test-oldest: $(OLDEST)/installed ## test the CRDs and the admission policies on the oldest supported Kubernetes (micromamba)
+	KUBEBUILDER_ASSETS=$(OLDEST)/bin $(GO) test -count=1 -run 'TestTheAPIServer|TestWhoMayUse|TestThePoliciesOn' \
+		-skip 'TestThePoliciesOn/./(a_user_namespace|through_resize)' ./api/v1alpha1 ./test/chart
 
 .PHONY: stores
 stores: $(STORES)/installed ## test buckets on MinIO, Garage and SeaweedFS (root, micromamba)
@@ -304,9 +331,10 @@ check-workflows: $(WORKFLOW_TOOLS)/installed ## lint the GitHub workflows and th
 $(RUNC)/installed:           PACKAGES = $(RUNC_PACKAGE)
 $(HELM)/installed:           PACKAGES = $(HELM_PACKAGE)
 $(STORES)/installed:         PACKAGES = $(STORE_PACKAGES)
+$(OLDEST)/installed:         PACKAGES = $(OLDEST_PACKAGES)
 $(RELEASE_TOOLS)/installed:  PACKAGES = $(RELEASE_PACKAGES)
 $(WORKFLOW_TOOLS)/installed: PACKAGES = $(WORKFLOW_PACKAGES)
-$(RUNC)/installed $(HELM)/installed $(STORES)/installed $(RELEASE_TOOLS)/installed $(WORKFLOW_TOOLS)/installed:
+$(RUNC)/installed $(HELM)/installed $(STORES)/installed $(OLDEST)/installed $(RELEASE_TOOLS)/installed $(WORKFLOW_TOOLS)/installed:
 	@command -v micromamba >/dev/null || { echo "make: $(PACKAGES) are installed with micromamba, which is not in PATH." >&2; \
 		echo "hint: see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html" >&2; exit 1; }
 	@echo "installing $(PACKAGES) (once; cached in $(@D))"
@@ -314,12 +342,12 @@ $(RUNC)/installed $(HELM)/installed $(STORES)/installed $(RELEASE_TOOLS)/install
 	@touch $@
 
 .PHONY: soak
-soak: kubernetes stores ## run the long and full-size tests, `make race`, and a release with its test (root; hours)
+soak: kubernetes stores test-oldest ## run the long and full-size tests, `make race`, and a release with its test (root; hours)
 	NODE_MOUNTS_SOAK=1 $(GO) test -count=1 -timeout 30m ./test/buckets ./internal/bridge/...
 	NODE_MOUNTS_SOAK=1 KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -count=1 -timeout 60m -run 'ManyPods|System' ./internal/controller/controllercmd ./test/system
-	NODE_MOUNTS_SOAK=1 $(GO) test -count=1 -timeout 30m -run 'PowerCut|Random' ./internal/node/agent ./internal/node/source/layer
+	NODE_MOUNTS_SOAK=1 $(GO) test -count=1 -timeout 30m -run 'PowerCut|Random|ManyNames|FullWorkspace' ./internal/node/agent ./internal/layer ./internal/contract/generations
 	NODE_MOUNTS_SOAK=1 $(GO) -C runners/s3 test -count=1 -parallel 4 -timeout 2h .
-	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad|JupyterHub|CopyOnWrite|VolumesAndImages|Lifecycle|ARealNode|TwoNodes'" E2E_JOBS=1
+	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad|JupyterHub|CopyOnWrite|VolumesAndImages|Lifecycle|ARealNode|TwoNodes|OneUser|TestWorkspaces'" E2E_JOBS=1
 	$(MAKE) race release
 	$(MAKE) test-release
 

@@ -2,7 +2,7 @@ version: 2
 updates:
   # One pull request for all modules, so that the versions they share stay equal.
   - package-ecosystem: gomod
-    directories: [/, /runners/*, /test/kubernetes, /test/s3server, /tools]
+    directories: [/, /runners/*, /test/kubernetes, /test/s3server, /tools, /tools/apilint]
     schedule: {interval: weekly}
     groups:
       go:

@@ -12,14 +12,16 @@
 //	status, err := c.Wait(ctx, req)
 //
 // For a pool of Pods, [PodTemplate] builds a template that can receive mounts, and [EnsureSecret]
-// creates the Secrets that mounts need. A caller that may not write grants uses [PodMounts].
+// creates the Secrets that mounts need.
+//
+// [Client] is for Operators, which own their Pods' grants. With the controller, use [MountBindings].
 //
 // # Copy-on-write mounts
 //
-// A mount with the mode [grant.CopyOnWrite] is granted like any other. Revoking its target discards
-// its changes, and so does [Client.Reset]. Granting the target with another base, snapshot or owner
-// does not: the status then has [grant.CodeHasChanges]. [Snapshots] saves the changes, and starts
-// other mounts from them.
+// A mount with the mode [grant.CopyOnWrite] is granted like any other. Revoking it only unmounts its
+// [grant.Copy]: the same target, base and user get the changes back, and any other gets a copy of its
+// own. Only [Client.Discard] and the end of the Pod delete changes. [Snapshots] saves
+// them, and starts other mounts from them. [Workspaces] has copies that outlive their Pods.
 //
 // # Concurrent writers
 //
@@ -30,7 +32,7 @@
 //     that a tenant who keeps updating the Pod cannot block it.
 //   - A Pod that is recreated under the same name never receives a grant that was meant
 //     for its predecessor.
-//   - Each write removes the ready annotation. Equal sets have the same hash, so an old
+//   - Each write of a grant removes the ready annotation. Equal sets have the same hash, so an old
 //     status could otherwise be mistaken for the new one.
 package client
 
@@ -49,9 +51,11 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
+	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 	"github.com/datalayer/node-mounts/internal/k8s/revocation"
 )
 
@@ -113,6 +117,8 @@ type Request struct {
 	Annotation string
 	// Previous is the value that the write replaced.
 	Previous string
+	// Discards are the encoded [grant.Discards] that the write added, or "".
+	Discards string
 }
 
 // onlyRevokes reports whether the write added no mount. The agent reports a status for such a write
@@ -135,7 +141,7 @@ func (c *Client) Grant(ctx context.Context, pod PodRef, mounts ...grant.Mount) (
 	if err != nil {
 		return Request{}, err
 	}
-	e := mutation{op: opGrant, apply: func(*corev1.Pod, *string) (*string, error) { return &text, nil }}
+	e := mutation{op: opGrant, apply: func(*string) (*string, error) { return &text, nil }}
 	if len(mounts) == 0 {
 		e.op, e.allowTerminating = opRevoke, true
 	}
@@ -148,49 +154,15 @@ func (c *Client) Add(ctx context.Context, pod PodRef, mounts ...grant.Mount) (Re
 	if _, err := grant.Encode(mounts); err != nil {
 		return Request{}, err
 	}
-	return c.update(ctx, pod, mutation{op: opGrant, apply: func(_ *corev1.Pod, current *string) (*string, error) {
+	return c.update(ctx, pod, mutation{op: opGrant, apply: func(current *string) (*string, error) {
 		return merge(current, mounts)
-	}})
-}
-
-// Update writes the grant annotation that edit computes from the current Pod, typically with
-// [grant.Merge]. edit is called again after each conflict. Update returns edit's error, or those of
-// [Client.Add].
-func (c *Client) Update(ctx context.Context, pod PodRef, edit func(*corev1.Pod) (string, error)) (Request, error) {
-	return c.update(ctx, pod, mutation{op: opGrant, apply: func(p *corev1.Pod, current *string) (*string, error) {
-		text, err := edit(p)
-		if err != nil && current != nil && *current != "" && grant.Decode(*current).Invalid != nil {
-			err = fmt.Errorf("%w: %w", ErrUnreadableGrant, err)
-		}
-		return &text, err
-	}})
-}
-
-// ReplaceOwned replaces the caller's own entries in the Pod's grant with mounts. owns reports
-// whether an entry belongs to the caller, given its [grant.Mount.UID]. Other writers' entries are
-// kept, and a mount whose target overlaps one of theirs is skipped. If the grant would not change,
-// nothing is written. It returns the errors of [Client.Add].
-func (c *Client) ReplaceOwned(ctx context.Context, pod PodRef, owns func(uid string) bool, mounts ...grant.Mount) (Request, error) {
-	return c.update(ctx, pod, mutation{op: opGrant, allowTerminating: len(mounts) == 0, skipUnchanged: true, apply: func(_ *corev1.Pod, current *string) (*string, error) {
-		var remove []string
-		add := slices.Clone(mounts)
-		if current != nil {
-			for _, m := range grant.Decode(*current).Mounts {
-				if owns(m.UID) {
-					remove = append(remove, m.Target)
-				} else {
-					add = slices.DeleteFunc(add, func(own grant.Mount) bool { return grant.Overlap(own.Target, m.Target) })
-				}
-			}
-		}
-		return merge(current, add, remove...)
 	}})
 }
 
 // Remove revokes the given targets. If one of them is not granted, it writes nothing and returns a
 // [*NotGrantedError]. Otherwise it returns the errors of [Client.Add], except [ErrPodTerminating].
 func (c *Client) Remove(ctx context.Context, pod PodRef, targets ...string) (Request, error) {
-	return c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(_ *corev1.Pod, current *string) (*string, error) {
+	return c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(current *string) (*string, error) {
 		if missing := notGranted(current, targets); len(missing) > 0 {
 			return nil, &NotGrantedError{Targets: missing}
 		}
@@ -199,9 +171,9 @@ func (c *Client) Remove(ctx context.Context, pod PodRef, targets ...string) (Req
 }
 
 // Clear removes the grant and ready annotations, which makes the agent unmount everything and
-// release the Pod. No status follows; to wait for the unmounts, use [Client.Grant] with no mounts.
+// keep only the Pod's copies. No status need follow; to wait for the unmounts, use [Client.Grant] with no mounts.
 func (c *Client) Clear(ctx context.Context, pod PodRef) error {
-	_, err := c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(*corev1.Pod, *string) (*string, error) { return nil, nil }})
+	_, err := c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(*string) (*string, error) { return nil, nil }})
 	return err
 }
 
@@ -244,20 +216,20 @@ func (c *Client) getPod(ctx context.Context, pod PodRef) (*corev1.Pod, error) {
 
 // Operation names for error messages.
 const (
-	opGrant  = "grant on"
-	opRevoke = "revoke on"
-	opReset  = "reset on"
+	opGrant   = "grant on"
+	opRevoke  = "revoke on"
+	opDiscard = "discard on"
 )
 
 // mutation is one change to the grant annotation.
 type mutation struct {
 	op string
 	// apply computes the new annotation from the current one. nil means no annotation.
-	apply func(p *corev1.Pod, current *string) (*string, error)
+	apply func(current *string) (*string, error)
+	// discard lists the copies of opDiscard, which has no apply.
+	discard []grant.Copy
 	// allowTerminating is set for revocations, which also apply to a terminating Pod.
 	allowTerminating bool
-	// skipUnchanged skips the write, and so keeps the status, if the annotation would not change.
-	skipUnchanged bool
 }
 
 // conflictTimeout is how long conflicts are retried if the context has no deadline.
@@ -297,11 +269,14 @@ func (c *Client) tryUpdate(ctx context.Context, pod *PodRef, e mutation, conflic
 		return Request{}, err
 	}
 	pod.UID = p.UID
+	if e.op == opDiscard {
+		return c.tryDiscard(ctx, p, e.discard)
+	}
 	before := p.Annotations[c.names.Mounts]
-	text, err := e.apply(p, annotation(p, c.names.Mounts))
+	text, err := e.apply(podinfo.Annotation(p, c.names.Mounts))
 	revokes := err == nil && before != "" && (text == nil || *text != before && addsNothing(before, *text))
 	switch {
-	case isTerminating(p) && !e.allowTerminating && !revokes:
+	case podinfo.IsTerminating(p) && !e.allowTerminating && !revokes:
 		return Request{}, ErrPodTerminating
 	case err != nil:
 		return Request{}, err
@@ -310,8 +285,8 @@ func (c *Client) tryUpdate(ctx context.Context, pod *PodRef, e mutation, conflic
 		if revocation.IsStale(err) {
 			err = apierrors.NewConflict(corev1.Resource("pods"), pod.Name, err)
 		}
-	case !e.skipUnchanged || text == nil || *text != before:
-		p, err = c.patch(ctx, p, text)
+	default:
+		p, err = c.patch(ctx, p, map[string]*string{c.names.Mounts: text, c.names.Ready: nil})
 	}
 	if notfound.IsPodConfirmed(err, pod.Name) {
 		return Request{}, fmt.Errorf("%w: %w", ErrPodNotFound, err)
@@ -324,11 +299,11 @@ func (c *Client) tryUpdate(ctx context.Context, pod *PodRef, e mutation, conflic
 	return a, nil
 }
 
-// patch sets the grant annotation, or removes it if text is nil, and removes the ready annotation.
-func (c *Client) patch(ctx context.Context, p *corev1.Pod, text *string) (*corev1.Pod, error) {
+// patch sets annotations, and removes those that are nil.
+func (c *Client) patch(ctx context.Context, p *corev1.Pod, annotations map[string]*string) (*corev1.Pod, error) {
 	body, err := json.Marshal(map[string]any{"metadata": map[string]any{
 		"uid": p.UID, "resourceVersion": p.ResourceVersion,
-		"annotations": map[string]*string{c.names.Mounts: text, c.names.Ready: nil},
+		"annotations": annotations,
 	}})
 	if err != nil {
 		return nil, err
@@ -336,28 +311,8 @@ func (c *Client) patch(ctx context.Context, p *corev1.Pod, text *string) (*corev
 	return c.pods.Pods(p.Namespace).Patch(ctx, p.Name, types.MergePatchType, body, metav1.PatchOptions{})
 }
 
-// isTerminating reports whether a Pod is being deleted or has finished. The agent adds no mounts to
-// it.
-func isTerminating(p *corev1.Pod) bool {
-	return p.DeletionTimestamp != nil || isFinished(p)
-}
-
-func isFinished(p *corev1.Pod) bool {
-	return p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
-}
-
-func annotation(p *corev1.Pod, name string) *string {
-	if text, ok := p.Annotations[name]; ok {
-		return &text
-	}
-	return nil
-}
-
 func merge(current *string, add []grant.Mount, remove ...string) (*string, error) {
-	before := ""
-	if current != nil {
-		before = *current
-	}
+	before := ptr.Deref(current, "")
 	if before != "" {
 		if refusal := grant.Decode(before).Invalid; refusal != nil {
 			return nil, fmt.Errorf("%w: %w", ErrUnreadableGrant, refusal)

@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -127,7 +128,7 @@ func TestAPIErrorsAreWrapped(t *testing.T) {
 	if _, err := p.client.Add(t.Context(), p.PodRef, home("bob")); !apierrors.IsForbidden(err) {
 		t.Errorf("add: %v", err)
 	}
-	api.PrependWatchReactor("pods", func(clienttesting.Action) (bool, watch.Interface, error) { return true, nil, forbidden() })
+	fails(api, "get", func(int) error { return forbidden() })
 	if _, err := p.waits(req)(); !apierrors.IsForbidden(err) {
 		t.Errorf("wait: %v", err)
 	}
@@ -137,6 +138,22 @@ func TestAPIErrorsAreWrapped(t *testing.T) {
 	}
 	if _, err := p.client.CurrentRequest(t.Context(), p.PodRef); !apierrors.IsServiceUnavailable(err) {
 		t.Errorf("asked: %v", err)
+	}
+}
+
+func TestWaitPollsIfItMayNotWatch(t *testing.T) {
+	p, api := inMemory(t)
+	req, refused := p.grants(home("ada")), make(chan struct{})
+	refuse := sync.OnceFunc(func() { close(refused) })
+	api.PrependWatchReactor("pods", func(clienttesting.Action) (bool, watch.Interface, error) {
+		refuse()
+		return true, nil, forbidden()
+	})
+	result := p.waits(req)
+	<-refused
+	p.report(ready(req, "ada"))
+	if st, err := result(); err != nil || st.State != grant.StateReady {
+		t.Errorf("%+v, %v", st, err)
 	}
 }
 
@@ -330,7 +347,7 @@ func waitSurvivesWatchesThatEnd(t *testing.T, s *apiserver.Server) {
 }
 
 func refusalsComeThrough(t *testing.T, s *apiserver.Server) {
-	api, _ := s.User(t, "reader", rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get"}})
+	api, _ := s.User(t, "reader", rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"list"}})
 	p := newPod(t, s.Client(t), "refused")
 	req := p.grants(home("ada"))
 	p.client = client.New(api.CoreV1(), names)

@@ -5,47 +5,51 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
-// ErrNotCopyOnWrite means that a target is granted, but not as a valid mount with the mode
-// [grant.CopyOnWrite].
-var ErrNotCopyOnWrite = errors.New(`not granted with the mode "cow"`)
+// ErrNoCopy means that the Pod's status lists no mounted copy at a target, or that there is no status yet.
+var ErrNoCopy = errors.New("no writable copy is mounted there")
 
-// CopyOnWriteMount returns the entry of a grant annotation for target. The error is a
-// [*NotGrantedError], or wraps [ErrNotCopyOnWrite] or [ErrUnreadableGrant].
-func CopyOnWriteMount(annotation, target string) (grant.Mount, error) {
-	set := grant.Decode(annotation)
-	i := slices.IndexFunc(set.Mounts, func(m grant.Mount) bool { return m.Target == target })
-	switch {
-	case annotation != "" && set.Invalid != nil:
-		return grant.Mount{}, fmt.Errorf("%w: %w", ErrUnreadableGrant, set.Invalid)
-	case !slices.Contains(set.Targets(), target):
-		return grant.Mount{}, &NotGrantedError{Targets: []string{target}}
-	case i < 0 || set.Mounts[i].Mode != grant.CopyOnWrite:
-		return grant.Mount{}, fmt.Errorf("%s is %w", target, ErrNotCopyOnWrite)
-	}
-	return set.Mounts[i], nil
+// Discard deletes the changes in copies, which come from [grant.Status.Copies]. One that is still granted, as from
+// [grant.Status.MountedCopy], is reset: it starts again from its base and snapshot, with a new ID. One that is already
+// gone is ignored, so the call can be repeated.
+//
+// Pass the result to [Client.Wait], which returns once the copies are gone. If the status has [grant.CodeHeld] for a
+// target, a process still uses the previous directory, and gets I/O errors there.
+//
+// The error wraps [ErrPodNotFound], [ErrPodTerminating], [ErrWorkspace], the context's error or an API error.
+func (c *Client) Discard(ctx context.Context, pod PodRef, copies ...grant.Copy) (Request, error) {
+	return c.update(ctx, pod, mutation{op: opDiscard, discard: copies})
 }
 
-// Reset discards the changes in a copy-on-write mount, which then shows its base and snapshot
-// again. It also resolves [grant.CodeHasChanges]. The entry keeps its other fields, so it may be
-// another writer's.
-//
-// Pass the result to [Client.Wait], with the target. If the status has [grant.CodeHeld] for it, the
-// reset has happened, but a process still uses the previous directory and gets I/O errors there.
-//
-// Reset returns the errors of [CopyOnWriteMount] and [Client.Add].
-func (c *Client) Reset(ctx context.Context, pod PodRef, target string) (Request, error) {
-	return c.update(ctx, pod, mutation{op: opReset, apply: func(p *corev1.Pod, current *string) (*string, error) {
-		m, err := CopyOnWriteMount(p.Annotations[c.names.Mounts], target)
-		if err != nil {
-			return nil, err
+func (c *Client) tryDiscard(ctx context.Context, p *corev1.Pod, copies []grant.Copy) (Request, error) {
+	if podinfo.IsTerminating(p) {
+		return Request{}, ErrPodTerminating
+	}
+	st, statusErr := grant.DecodeStatus(p.Annotations[c.names.Ready])
+	all := grant.DecodeDiscards(p.Annotations[c.names.Discards])
+	if statusErr == nil { // without a status, the copies are unknown
+		all = all.Pending(st.Copies)
+	}
+	var own grant.Discards
+	for _, discarded := range copies {
+		if discarded.Workspace != "" {
+			return Request{}, fmt.Errorf("%s %w", discarded.Target, ErrWorkspace)
 		}
-		return merge(current, []grant.Mount{m.Reset(time.Now())})
-	}})
+		own = append(own, discarded.Discard())
+	}
+	all = slices.DeleteFunc(all, func(d grant.Discard) bool { return slices.Contains(own, d) })
+	p, err := c.patch(ctx, p, map[string]*string{c.names.Discards: append(all, own...).Encode()})
+	if err != nil {
+		return Request{}, err
+	}
+	req, _ := c.requestOf(p)
+	req.Discards = ptr.Deref(own.Encode(), "")
+	return req, nil
 }

@@ -1,49 +1,45 @@
 package client_test
 
 import (
-	"errors"
+	"slices"
 	"testing"
 
-	corev1 "k8s.io/api/core/v1"
-
-	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 )
 
 func scratch(target string) grant.Mount {
-	return grant.Mount{UID: "podmounts/1/scratch", Kind: grant.KindEmpty, Target: target, Mode: grant.CopyOnWrite, Size: 1 << 30}
+	return grant.Mount{UID: "mountbindings/1/scratch", Kind: grant.KindEmpty, Target: target, Mode: grant.CopyOnWrite, Size: 1 << 30}
 }
 
-func resetAdvancesOnlyResetAt(t *testing.T, p *pod) {
-	p.grants(home("ada"), scratch("tmp"))
-	last := ""
-	for range 2 {
-		req, err := p.client.Reset(t.Context(), p.PodRef, "tmp")
-		must(t, err)
-		got, err := client.CopyOnWriteMount(req.Annotation, "tmp")
-		must(t, err)
-		want := scratch("tmp")
-		if want.ResetAt = got.ResetAt; got != want || got.ResetAt <= last || len(p.granted()) != 2 {
-			t.Errorf("after a reset at %q the grant is %s", last, req.Annotation)
-		}
-		last = got.ResetAt
+func resetDiscardsTheMountedCopy(t *testing.T, p *pod) {
+	granted := p.grants(home("ada"), scratch("tmp"))
+	st := grant.Status{Hash: granted.Hash, State: grant.StateReady, Copies: []grant.Copy{
+		{ID: "1", Target: "tmp", User: "bob"}, {ID: "2", Target: "tmp", User: "ada", Mounted: true},
+	}}
+	p.report(st)
+	p.set(names.Discards, new(`[{"id":"completed"},{"id":"1","user":"bob"}]`))
+	mounted, _ := st.MountedCopy("tmp")
+	req, err := p.client.Discard(t.Context(), p.PodRef, mounted)
+	must(t, err)
+	if got := p.now().Annotations; got[names.Discards] != `[{"id":"1","user":"bob"},{"id":"2","user":"ada"}]` || got[names.Mounts] != granted.Annotation {
+		t.Errorf("the annotations are %v", got)
 	}
-	_, err := p.client.Reset(t.Context(), p.PodRef, "ada")
-	wants(t, err, client.ErrNotCopyOnWrite)
-	_, err = p.client.Reset(t.Context(), p.PodRef, "bob")
-	if _, ok := errors.AsType[*client.NotGrantedError](err); !ok {
-		t.Errorf("reset of a missing target: %v", err)
+	result := p.waits(req)
+	st.Copies[1].ID = "3"
+	p.report(st)
+	if got, err := result(); err != nil || !slices.Equal(got.Copies, st.Copies) {
+		t.Errorf("Wait returns %+v, %v", got, err)
 	}
 }
 
-func updateRetriesWithTheCurrentPod(t *testing.T, p *pod) {
-	_, err := p.client.Update(t.Context(), p.PodRef, func(current *corev1.Pod) (string, error) {
-		if len(p.granted()) == 0 {
-			p.grants(home("ada")) // causes a conflict
-		}
-		return grant.Merge(current.Annotations[names.Mounts], []grant.Mount{home("bob")})
-	})
-	if err != nil || len(p.granted()) != 2 {
-		t.Errorf("granted %v: %v", p.granted(), err)
+func discardNeedsNoGrant(t *testing.T, p *pod) {
+	st := grant.Status{State: grant.StateReady, Copies: []grant.Copy{{ID: "1", Target: "tmp"}}}
+	p.report(st)
+	req, err := p.client.Discard(t.Context(), p.PodRef, st.Copies...)
+	must(t, err)
+	result := p.waits(req)
+	p.report(grant.Status{State: grant.StateReady})
+	if got, err := result(); err != nil || got.Copies != nil {
+		t.Errorf("Wait returns %+v, %v", got, err)
 	}
 }

@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -50,24 +51,48 @@ func Example() {
 	}
 }
 
+// This example gives a user's sandbox their home folder and a writable copy of a branch. It can be repeated, and after
+// a failure it can be corrected, without disturbing what is mounted.
+func ExampleMountBindings() {
+	var api kubernetes.Interface // as in the package's example
+	var pod client.PodRef
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	bindings := client.NewMountBindings(api.CoreV1().RESTClient())
+	binding := client.NewBinding(pod, v1alpha1.Access{User: "ada"},
+		v1alpha1.Mount{Target: "home", Home: &v1alpha1.HomeSource{Path: "home/users/$(user)"}},
+		v1alpha1.Mount{Target: "app", Git: &v1alpha1.GitSource{URL: "https://github.com/acme/app", Commit: "main"}, CopyOnWrite: &v1alpha1.CopyOnWrite{}},
+	)
+	binding.Name = pod.Name
+	binding, err := bindings.Apply(ctx, binding)
+	if err == nil {
+		binding, err = bindings.Wait(ctx, binding)
+	}
+	if failure, ok := errors.AsType[*client.MountError](err); ok {
+		fmt.Println(failure.Target, failure.Message, v1alpha1.Explain(failure.Reason).Remedy)
+	}
+	if err == nil {
+		binding, err = bindings.Reset(ctx, binding, "app") // discards the changes
+	}
+	if err == nil {
+		err = bindings.Unmount(ctx, binding) // would keep them
+	}
+	fmt.Println(err)
+}
+
 // This example takes a snapshot of one Pod's copy of a repository, and forks it into another Pod.
 func ExampleSnapshots() {
 	var api kubernetes.Interface // as in the package's example
+	var other client.PodRef
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
-	snapshots := client.NewSnapshots(api.CoreV1().RESTClient())
-	_, err := snapshots.Create(ctx, metav1.ObjectMeta{Namespace: "sandboxes", Name: "deps"}, v1alpha1.MountSnapshotSpec{Pod: "builder", Target: "app"})
+	_, err := client.NewSnapshots(api.CoreV1().RESTClient()).Create(ctx,
+		metav1.ObjectMeta{Namespace: "sandboxes", Name: "deps"}, v1alpha1.MountSnapshotSpec{Pod: v1alpha1.PodRef{Name: "builder"}, Target: "app"})
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
-	fork, err := snapshots.Fork(ctx, "sandboxes", "deps", grant.Mount{Target: "app", AllowExec: true}, func(written, total int64) {
-		fmt.Printf("%d of %d bytes\n", written, total)
-	})
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	c := client.New(api.CoreV1(), grant.NamesFor(grant.DefaultPrefix))
-	fmt.Println(c.Add(ctx, client.PodRef{Namespace: "sandboxes", Name: "agent-1"}, fork))
+	// The controller mounts the fork once the snapshot is stored.
+	fork := v1alpha1.Mount{Target: "app", Snapshot: &v1alpha1.SnapshotSource{Name: "deps"}}
+	fmt.Println(client.NewMountBindings(api.CoreV1().RESTClient()).Apply(ctx, client.NewBinding(other, v1alpha1.Access{}, fork)))
 }

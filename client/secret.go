@@ -20,12 +20,7 @@ import (
 // Secret was left unchanged.
 var ErrNotOwned = errors.New("the Secret exists and is not owned solely by this Pod")
 
-var (
-	errNoOwner = errors.New("the owning Pod's namespace, name and uid are required")
-	// client-go decodes any JSON object, such as a proxy's reply, as an empty Secret, so the name in
-	// each response is checked.
-	errUnexpectedSecret = errors.New("the response is not the requested Secret: the server may not be a Kubernetes API server")
-)
+var errNoOwner = errors.New("the owning Pod's namespace, name and uid are required")
 
 // EnsureSecret creates a Secret that is owned by the Pod, or replaces the data of one that the Pod
 // already owns. Updated credentials take effect without a remount. pod.UID must be set. The garbage
@@ -38,7 +33,7 @@ var (
 func EnsureSecret(ctx context.Context, secrets corev1client.SecretsGetter, pod PodRef, name string, data map[string][]byte) error {
 	err := errNoOwner
 	if pod.Namespace != "" && pod.Name != "" && pod.UID != "" {
-		err = createOrUpdateSecret(ctx, secrets.Secrets(pod.Namespace), pod, name, data)
+		_, err = retryRaces(ctx, func() (*corev1.Secret, error) { return trySecret(ctx, secrets.Secrets(pod.Namespace), pod, name, data) })
 	}
 	if err != nil {
 		return fmt.Errorf("write Secret %q for Pod %s/%s: %w", name, pod.Namespace, pod.Name, err)
@@ -46,63 +41,39 @@ func EnsureSecret(ctx context.Context, secrets corev1client.SecretsGetter, pod P
 	return nil
 }
 
-// createOrUpdateSecret tries to create first, because the Secret is usually new. It retries if
-// another writer creates, updates or deletes the Secret concurrently.
-func createOrUpdateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod PodRef, name string, data map[string][]byte) error {
-	for backoff := newBackoff(); ; {
-		created, err := secrets.Create(ctx, newSecret(pod, name, data), metav1.CreateOptions{})
-		if err == nil {
-			return verifySecret(created, pod, name)
-		}
-		if !apierrors.IsAlreadyExists(err) {
-			return err
-		}
-		retry, err := updateSecret(ctx, secrets, pod, name, data)
-		if !retry {
-			return err
-		}
-		if ctxErr := sleep(ctx, backoff.Step()); ctxErr != nil {
-			return fmt.Errorf("%w: %w", ctxErr, err)
-		}
-	}
-}
-
-// updateSecret replaces the data of an existing Secret. If retry is true, the Secret changed
-// concurrently and err describes how.
-func updateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod PodRef, name string, data map[string][]byte) (retry bool, err error) {
-	current, err := secrets.Get(ctx, name, metav1.GetOptions{})
-	if err != nil {
-		return notfound.IsConfirmed(err, "secrets", name), err
-	}
-	if err := verifySecret(current, pod, name); err != nil {
-		return false, err
+// trySecret tries to create first, because the Secret is usually new. A concurrent change is a conflict.
+func trySecret(ctx context.Context, secrets corev1client.SecretInterface, pod PodRef, name string, data map[string][]byte) (*corev1.Secret, error) {
+	object := metav1.ObjectMeta{Name: name, Namespace: pod.Namespace, OwnerReferences: ownedBy(pod)}
+	s, err := secrets.Create(ctx, &corev1.Secret{ObjectMeta: object, Type: corev1.SecretTypeOpaque, Data: data}, metav1.CreateOptions{})
+	if apierrors.IsAlreadyExists(err) {
+		s, err = updateSecret(ctx, secrets, pod, name, data)
 	}
 	switch {
+	case notfound.IsConfirmed(err, "secrets", name):
+		return nil, apierrors.NewConflict(corev1.Resource("secrets"), name, err)
+	case err == nil && !notfound.IsExpectedObject(s, pod.Namespace, name): // such as a proxy's reply
+		return nil, notfound.ErrUnexpectedObject
+	}
+	return s, err
+}
+
+// updateSecret replaces the data of an existing Secret.
+func updateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod PodRef, name string, data map[string][]byte) (*corev1.Secret, error) {
+	current, err := secrets.Get(ctx, name, metav1.GetOptions{})
+	switch {
+	case err != nil:
+		return nil, err
 	case !isSoleOwner(current.OwnerReferences, pod):
-		return false, ErrNotOwned
+		return nil, ErrNotOwned
 	case current.DeletionTimestamp != nil:
-		return true, errors.New("the Secret is being deleted")
+		return nil, apierrors.NewConflict(corev1.Resource("secrets"), name, errors.New("the Secret is being deleted"))
 	case maps.EqualFunc(current.Data, data, bytes.Equal):
-		return false, nil
+		return current, nil
 	}
 	// The update carries the UID and resource version that were read, so the owner cannot have
 	// changed since the check.
 	current.Data = data
-	written, err := secrets.Update(ctx, current, metav1.UpdateOptions{})
-	if err != nil {
-		return apierrors.IsConflict(err) || notfound.IsConfirmed(err, "secrets", name), err
-	}
-	return false, verifySecret(written, pod, name)
-}
-
-func newSecret(pod PodRef, name string, data map[string][]byte) *corev1.Secret {
-	return &corev1.Secret{
-		ObjectMeta: metav1.ObjectMeta{
-			Name: name, Namespace: pod.Namespace, OwnerReferences: ownedBy(pod),
-		},
-		Type: corev1.SecretTypeOpaque,
-		Data: data,
-	}
+	return secrets.Update(ctx, current, metav1.UpdateOptions{})
 }
 
 // ownedBy sets neither controller nor blockOwnerDeletion: some clusters would then require a
@@ -117,11 +88,4 @@ func isSoleOwner(owners []metav1.OwnerReference, pod PodRef) bool {
 	return len(owners) > 0 && !slices.ContainsFunc(owners, func(o metav1.OwnerReference) bool {
 		return o.APIVersion != "v1" || o.Kind != "Pod" || o.Name != pod.Name || o.UID != pod.UID
 	})
-}
-
-func verifySecret(s *corev1.Secret, pod PodRef, name string) error {
-	if !notfound.IsExpectedObject(s, pod.Namespace, name) {
-		return errUnexpectedSecret
-	}
-	return nil
 }

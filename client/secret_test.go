@@ -83,13 +83,13 @@ func itIsThePods(t *testing.T, o owning) {
 	}
 	reader := secret.Reader{Source: kube.Secrets{Client: o.admin}}
 	ref := secret.Ref{Namespace: namespace, PodName: o.pod.Name, PodUID: string(o.pod.UID), Name: "session"}
-	data, err := reader.Read(t.Context(), ref, "token")
+	data, err := reader.Read(t.Context(), ref)
 	if v, _ := data.Value("token"); err != nil || string(v) != canary {
 		t.Errorf("the agent: %v", err)
 	}
 	ref.PodUID = "another"
 	var refused *secret.RefusedError
-	if _, err := reader.Read(t.Context(), ref, "token"); !errors.As(err, &refused) {
+	if _, err := reader.Read(t.Context(), ref); !errors.As(err, &refused) {
 		t.Errorf("for another Pod: %v", err)
 	}
 }

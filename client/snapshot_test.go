@@ -58,27 +58,27 @@ func snapshot(ready metav1.ConditionStatus, reason string, written int64) *v1alp
 		Status: v1alpha1.MountSnapshotStatus{
 			Conditions:   []metav1.Condition{{Type: "Ready", Status: ready, Reason: reason}},
 			WrittenBytes: written, TotalBytes: 100, Digest: "sha256:" + strings.Repeat("a", 64),
-			Base: &v1alpha1.SnapshotBase{Kind: "git", Source: "https://example.org/app", Revision: commit},
+			Base: &v1alpha1.SnapshotBase{Git: &v1alpha1.GitSource{URL: "https://example.org/app", Commit: commit}},
 		},
 	}
 }
 
 func inProgress(written int64) *v1alpha1.MountSnapshot {
-	return snapshot(metav1.ConditionFalse, v1alpha1.SnapshotInProgress, written)
+	return snapshot(metav1.ConditionFalse, v1alpha1.ReasonInProgress, written)
 }
 
 func stored() *v1alpha1.MountSnapshot {
-	return snapshot(metav1.ConditionTrue, v1alpha1.SnapshotStored, 100)
+	return snapshot(metav1.ConditionTrue, v1alpha1.ReasonStored, 100)
 }
 
 func snapshotNotFound() error {
 	return apierrors.NewNotFound(v1alpha1.GroupVersion.WithResource("mountsnapshots").GroupResource(), "deps")
 }
 
-func wantsCode(t *testing.T, err error, code grant.Code) {
+func wantsReason(t *testing.T, err error, reason string) {
 	t.Helper()
-	if refusal, ok := errors.AsType[*grant.Refusal](err); !ok || refusal.Code != code {
-		t.Errorf("%v, want %s", err, code)
+	if state, ok := errors.AsType[*client.MountError](err); !ok || state.Reason != reason {
+		t.Errorf("%v, want %s", err, reason)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestWaitingForASnapshotReportsProgressAndSurvivesAnOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var seen []int64
 		s := snapshotsWith(t, inProgress(10), http.StatusBadGateway, inProgress(60), stored())
-		got, err := s.Wait(t.Context(), snapshot(metav1.ConditionUnknown, "", 0), func(written, _ int64) { seen = append(seen, written) })
+		got, err := s.Wait(t.Context(), snapshot(metav1.ConditionUnknown, v1alpha1.ReasonWaitingForController, 0), func(written, _ int64) { seen = append(seen, written) })
 		if err != nil || got.Status.WrittenBytes != 100 || !slices.Equal(slices.Compact(seen), []int64{10, 60}) {
 			t.Errorf("%+v, %v, after %v", got, err, seen)
 		}
@@ -103,11 +103,14 @@ func TestWaitingForASnapshotEndsIfItCannotBeStored(t *testing.T) {
 			_, err := snapshotsWith(t, response).Wait(ctx, inProgress(0), nil)
 			return err
 		}
-		wantsCode(t, wait(snapshot(metav1.ConditionFalse, string(grant.CodeNoSpace), 0)), grant.CodeNoSpace)
-		wants(t, wait(snapshotNotFound()), client.ErrSnapshotNotFound)
-		wants(t, wait(recreated), client.ErrSnapshotNotFound)
+		wantsReason(t, wait(snapshot(metav1.ConditionFalse, v1alpha1.ReasonNoSpace, 0)), v1alpha1.ReasonNoSpace)
+		for _, response := range []any{snapshotNotFound(), recreated} {
+			if err := wait(response); !apierrors.IsNotFound(err) {
+				t.Errorf("after its deletion: %v", err)
+			}
+		}
 		wants(t, wait(inProgress(1)), context.DeadlineExceeded)
-		if err := wait(snapshot(metav1.ConditionUnknown, "", 0)); !errors.Is(err, client.ErrSnapshotNotStarted) || errors.Is(err, context.DeadlineExceeded) {
+		if err := wait(snapshot(metav1.ConditionUnknown, v1alpha1.ReasonWaitingForController, 0)); err == nil || errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("without a controller: %v", err)
 		}
 		if err := wait(http.StatusForbidden); !apierrors.IsForbidden(err) {
@@ -126,29 +129,22 @@ func TestAForkWaitsForItsSnapshotAndTakesItsBase(t *testing.T) {
 		if got, err := s.Fork(t.Context(), namespace, "deps", grant.Mount{Target: "app"}, nil); err != nil || got != want {
 			t.Errorf("%+v, %v", got, err)
 		}
-		want.Source = "https://mirror.example.org/app"
-		if got, err := s.Fork(t.Context(), namespace, "deps", grant.Mount{Source: want.Source, Target: "app"}, nil); err != nil || got != want {
-			t.Errorf("from a mirror: %+v, %v", got, err)
+		want.User, want.Secret, want.Size = "ada", "token", 1<<30
+		if got, err := s.Fork(t.Context(), namespace, "deps", grant.Mount{Target: "app", User: "ada", Secret: "token", Size: 1 << 30}, nil); err != nil || got != want {
+			t.Errorf("with options: %+v, %v", got, err)
 		}
 	})
 }
 
 func TestAForkOfAnUnusableSnapshotIsRefused(t *testing.T) {
-	fork := func(response any, m grant.Mount) error {
-		m.Target = "app"
-		_, err := snapshotsWith(t, response).Fork(t.Context(), namespace, "deps", m, nil)
+	fork := func(response any) error {
+		_, err := snapshotsWith(t, response).Fork(t.Context(), namespace, "deps", grant.Mount{Target: "app"}, nil)
 		return err
 	}
 	deleting := stored()
 	deleting.DeletionTimestamp = new(metav1.Now())
-	for _, err := range []error{
-		fork(snapshotNotFound(), grant.Mount{}),
-		fork(deleting, grant.Mount{}),
-		fork(snapshot(metav1.ConditionFalse, string(grant.CodeSnapshotFailed), 0), grant.Mount{}),
-		fork(stored(), grant.Mount{Kind: grant.KindEmpty}),
-		fork(stored(), grant.Mount{Revision: "0" + commit[1:]}),
-	} {
-		wantsCode(t, err, grant.CodeSnapshotRefused)
-	}
-	wants(t, fork(http.StatusNotFound, grant.Mount{}), client.ErrSnapshotsDisabled)
+	wantsReason(t, fork(snapshotNotFound()), v1alpha1.ReasonSnapshotNotFound)
+	wantsReason(t, fork(deleting), v1alpha1.ReasonSnapshotNotFound)
+	wantsReason(t, fork(snapshot(metav1.ConditionFalse, v1alpha1.ReasonSnapshotFailed, 0)), v1alpha1.ReasonSnapshotRefused)
+	wants(t, fork(http.StatusNotFound), client.ErrNoController)
 }

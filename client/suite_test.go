@@ -37,7 +37,6 @@ func suite() map[string]func(*testing.T, *pod) {
 		"writers at once lose nothing":                            writersAtOnceLoseNothing,
 		"a Pod that keeps changing loses its mounts":              aChangingPodLosesItsMounts,
 		"what another writer granted stays":                       othersGrantsStay,
-		"a writer replaces what is its own":                       aWriterReplacesItsOwnAlone,
 		"removing what is not granted writes nothing":             removingWhatIsNotGrantedWritesNothing,
 		"an annotation that cannot be read is not overwritten":    unreadableIsNotMerged,
 		"Wait returns only the status of its own set":             waitReturnsItsStatus,
@@ -51,8 +50,8 @@ func suite() map[string]func(*testing.T, *pod) {
 		"a recreated Pod is a different Pod":                      recreatedPodIsAnotherPod,
 		"a wait lasts as long as its context":                     waitLastsAsLongAsItsContext,
 		"a Pod without a grant has nothing to wait for":           nothingToWaitFor,
-		"Reset advances reset_at and changes nothing else":        resetAdvancesOnlyResetAt,
-		"Update retries with the current Pod":                     updateRetriesWithTheCurrentPod,
+		"Reset discards the mounted copy and no other":            resetDiscardsTheMountedCopy,
+		"a copy can be discarded without a grant":                 discardNeedsNoGrant,
 		"a Pod lists its attachments without their sources":       aPodListsItsAttachments,
 	}
 }
@@ -261,29 +260,6 @@ func othersGrantsStay(t *testing.T, p *pod) {
 	must(t, err)
 	if got := p.granted(); !slices.Equal(got, []string{"data"}) {
 		t.Errorf("granted %v", got)
-	}
-}
-
-func aWriterReplacesItsOwnAlone(t *testing.T, p *pod) {
-	own := func(mounts ...grant.Mount) client.Request {
-		t.Helper()
-		for i := range mounts {
-			mounts[i].UID = "mine"
-		}
-		req, err := p.client.ReplaceOwned(t.Context(), p.PodRef, func(uid string) bool { return uid == "mine" }, mounts...)
-		must(t, err)
-		return req
-	}
-	p.grants(home("ada"))
-	own(home("bob"), home("ada"))
-	req := own(home("eve"))
-	if got := p.granted(); !slices.Equal(got, []string{"ada", "eve"}) {
-		t.Errorf("granted %v", got)
-	}
-	p.report(ready(req, "ada", "eve"))
-	before := p.now().ResourceVersion
-	if again := own(home("eve")); again.Hash != req.Hash || p.now().ResourceVersion != before {
-		t.Errorf("the same again is written: %+v", again)
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Defaults for the fields of [Runtime].
+// The names of the containers, and the defaults for the fields of [Runtime].
 const (
 	DefaultRuntime   = "runtime"
 	DefaultCompanion = "companion"
@@ -33,15 +33,13 @@ const (
 
 // The volume with the companion's token, and the path where Kubernetes clients expect it.
 const (
-	tokenVolume = "companion-token"
-	tokenPath   = "/var/run/secrets/kubernetes.io/serviceaccount"
+	tokenVolume  = "companion-token"
+	tokenPath    = "/var/run/secrets/kubernetes.io/serviceaccount"
+	tokenSeconds = 3600 // kubelet renews the token before it expires
 )
 
-// DefaultTokenLifetime is the lifetime of the companion's token. kubelet renews it before it
-// expires.
-const DefaultTokenLifetime = time.Hour
-
-// Runtime describes a pooled Pod for [PodTemplate]. Only Image is required.
+// Runtime describes a pooled Pod for [PodTemplate]. Only Image is required. What mounts do not depend on, such as
+// labels, a node selector or tolerations, has no field: set it in the template.
 type Runtime struct {
 	// Image, Command, Args and Env are those of the runtime container.
 	Image   string
@@ -50,13 +48,18 @@ type Runtime struct {
 	Env     []corev1.EnvVar
 	// Resources of the container; none by default.
 	Resources corev1.ResourceRequirements
-	// Container is the container's name; empty means DefaultRuntime.
-	Container string
+	// Reserve is the node disk space, such as "8Gi", that the Pod gets before it is ready: twice the size of its
+	// writable copies, plus their bases. It is added to the container's ephemeral-storage request.
+	Reserve string
 	// User and Group are the IDs that the container runs as; zero means DefaultUser and
 	// DefaultGroup. User code never runs as root. They own the home folders that the agent creates.
 	User, Group int64
 	// FSGroup is the Pod's fsGroup; zero means none. It does not affect granted mounts.
 	FSGroup int64
+
+	// UserNamespace gives the Pod its own user namespace (hostUsers: false). Its storage must support idmapped
+	// mounts, which NFS does not, and gVisor cannot run it: see docs/tasks/user-namespaces.md.
+	UserNamespace bool
 
 	// Names, Volume and MountPath must match the agent's settings; zero values select its defaults.
 	Names     grant.Names
@@ -95,7 +98,6 @@ type Runtime struct {
 	Volumes []corev1.Volume
 	Mounts  []corev1.VolumeMount
 
-	Labels, Annotations map[string]string
 	// ServiceAccount is the account of the companion's token; empty means "default".
 	ServiceAccount string
 	// RuntimeClass is the Pod's runtime class; empty means the cluster's default.
@@ -103,27 +105,16 @@ type Runtime struct {
 	// TerminationGracePeriod is rounded up to whole seconds; zero means the API's default of 30 s.
 	// Granted mounts remain until the containers have exited.
 	TerminationGracePeriod time.Duration
-	NodeSelector           map[string]string
-	Tolerations            []corev1.Toleration
 	ImagePullSecrets       []corev1.LocalObjectReference
 }
 
-// Companion describes a container next to the runtime container. It is the only one with a service
-// account token.
+// Companion describes a container next to the runtime container, with the same user and group. It is the only one
+// with a service account token.
 type Companion struct {
 	Image   string
 	Command []string
 	Args    []string
 	Env     []corev1.EnvVar
-	// Name is the container's name; empty means DefaultCompanion.
-	Name      string
-	Resources corev1.ResourceRequirements
-	// User and Group are the IDs that it runs as; zero means those of the runtime.
-	User, Group int64
-	// Audience is the token's audience; empty means the API server.
-	Audience string
-	// TokenLifetime must be at least ten minutes; zero means DefaultTokenLifetime.
-	TokenLifetime time.Duration
 	// MountGateway makes the granted mounts visible in the companion too.
 	MountGateway bool
 }
@@ -139,17 +130,26 @@ func PodTemplate(r Runtime) (*corev1.PodTemplateSpec, error) {
 	}
 	r = r.withDefaults()
 	template := &corev1.PodTemplateSpec{
-		ObjectMeta: metav1.ObjectMeta{Labels: maps.Clone(r.Labels), Annotations: maps.Clone(r.Annotations)},
+		ObjectMeta: metav1.ObjectMeta{Labels: map[string]string{r.Names.Label: "true"}},
 		Spec:       r.spec(),
 	}
-	if template.Labels == nil {
-		template.Labels = map[string]string{}
-	}
-	template.Labels[r.Names.Label] = "true"
 	if r.RuntimeClass != "" {
 		metav1.SetMetaDataAnnotation(&template.ObjectMeta, grant.GVisorForceSharedAnnotation(r.Volume), "true")
 	}
-	return template.DeepCopy(), nil // do not alias r's slices and maps
+	template = template.DeepCopy() // do not alias r's slices and maps
+	if r.Reserve == "" {
+		return template, nil
+	}
+	size, err := grant.ParseSize(r.Reserve)
+	if err != nil {
+		return nil, fmt.Errorf("build Pod template: Reserve: %w", err)
+	}
+	metav1.SetMetaDataAnnotation(&template.ObjectMeta, r.Names.Reserve, r.Reserve)
+	requests := corev1.ResourceList{}
+	maps.Copy(requests, template.Spec.Containers[0].Resources.Requests)
+	requests[corev1.ResourceEphemeralStorage] = *resource.NewQuantity(size+requests.StorageEphemeral().Value(), resource.BinarySI)
+	template.Spec.Containers[0].Resources.Requests = requests
+	return template, nil
 }
 
 // validate checks the fields for which the API server would not give a clear error.
@@ -163,50 +163,22 @@ func (r Runtime) validate() error {
 		return fmt.Errorf("the mount path %q does not begin with a slash", r.MountPath)
 	case r.TerminationGracePeriod < 0:
 		return fmt.Errorf("the termination grace period %v is negative", r.TerminationGracePeriod)
-	case r.Container == DefaultCompanion:
-		return fmt.Errorf("the runtime must not be named %q: the admission policy would allow it a token", r.Container)
-	case r.Companion == nil:
-		return nil
-	case r.Companion.Image == "":
+	case r.Companion != nil && r.Companion.Image == "":
 		return fmt.Errorf("the companion has no image")
-	case r.Companion.User < 0 || r.Companion.Group < 0:
-		return fmt.Errorf("user and group IDs must not be negative")
-	case r.withDefaults().Container == r.withDefaults().Companion.Name:
-		return fmt.Errorf("the runtime and the companion are both named %q", r.withDefaults().Container)
-	case r.Companion.TokenLifetime != 0 && r.Companion.TokenLifetime < 10*time.Minute:
-		return fmt.Errorf("the token lifetime must be at least ten minutes, not %v", r.Companion.TokenLifetime)
 	}
 	return nil
 }
 
 func (r Runtime) withDefaults() Runtime {
-	if r.Names == (grant.Names{}) {
-		r.Names = grant.NamesFor("")
-	}
-	setDefault(&r.Volume, grant.DefaultVolumeName)
-	setDefault(&r.MountPath, grant.DefaultMountPath)
-	setDefault(&r.Container, DefaultRuntime)
-	setDefault(&r.User, DefaultUser)
-	setDefault(&r.Group, DefaultGroup)
-	setDefault(&r.BlockerImage, DefaultBlockerImage)
-	setDefault(&r.NodeMountsImage, DefaultNodeMountsImage)
-	setDefault(&r.ServiceAccount, "default")
-	if r.Companion != nil {
-		c := *r.Companion
-		setDefault(&c.Name, DefaultCompanion)
-		setDefault(&c.User, r.User)
-		setDefault(&c.Group, r.Group)
-		setDefault(&c.TokenLifetime, DefaultTokenLifetime)
-		r.Companion = &c
-	}
+	r.Names = cmp.Or(r.Names, grant.NamesFor(""))
+	r.Volume = cmp.Or(r.Volume, grant.DefaultVolumeName)
+	r.MountPath = cmp.Or(r.MountPath, grant.DefaultMountPath)
+	r.User = cmp.Or(r.User, DefaultUser)
+	r.Group = cmp.Or(r.Group, DefaultGroup)
+	r.BlockerImage = cmp.Or(r.BlockerImage, DefaultBlockerImage)
+	r.NodeMountsImage = cmp.Or(r.NodeMountsImage, DefaultNodeMountsImage)
+	r.ServiceAccount = cmp.Or(r.ServiceAccount, "default")
 	return r
-}
-
-func setDefault[T comparable](v *T, otherwise T) {
-	var zero T
-	if *v == zero {
-		*v = otherwise
-	}
 }
 
 func (r Runtime) spec() corev1.PodSpec {
@@ -221,12 +193,13 @@ func (r Runtime) spec() corev1.PodSpec {
 		},
 		Containers:       []corev1.Container{r.container()},
 		Volumes:          append([]corev1.Volume{r.volume()}, r.Volumes...),
-		NodeSelector:     r.NodeSelector,
-		Tolerations:      r.Tolerations,
 		ImagePullSecrets: r.ImagePullSecrets,
 	}
 	if r.FSGroup != 0 {
 		spec.SecurityContext.FSGroup = &r.FSGroup
+	}
+	if r.UserNamespace {
+		spec.HostUsers = ptr.To(false)
 	}
 	if r.RuntimeClass != "" {
 		spec.RuntimeClassName = &r.RuntimeClass
@@ -253,7 +226,7 @@ func (r Runtime) container() corev1.Container {
 		env = append([]corev1.EnvVar{{Name: "HOME", Value: r.Home}}, env...)
 	}
 	return corev1.Container{
-		Name: r.Container, Image: r.Image, Command: r.Command, Args: r.Args, Env: env, Resources: r.Resources,
+		Name: DefaultRuntime, Image: r.Image, Command: r.Command, Args: r.Args, Env: env, Resources: r.Resources,
 		SecurityContext: unprivileged(r.User, r.Group),
 		VolumeMounts:    append([]corev1.VolumeMount{r.mount()}, r.Mounts...),
 	}
@@ -268,8 +241,9 @@ func (r Runtime) volume() corev1.Volume {
 	}}}
 }
 
+// mount returns the mount of the gateway volume. In a user namespace, runc cannot clear its read-only flag.
 func (r Runtime) mount() corev1.VolumeMount {
-	return corev1.VolumeMount{Name: r.Volume, MountPath: r.MountPath, MountPropagation: ptr.To(corev1.MountPropagationHostToContainer)}
+	return corev1.VolumeMount{Name: r.Volume, MountPath: r.MountPath, ReadOnly: r.UserNamespace, MountPropagation: ptr.To(corev1.MountPropagationHostToContainer)}
 }
 
 // blocker returns the Pod's only privileged container. Its route belongs to the Pod's network
@@ -288,8 +262,8 @@ func (r Runtime) blocker() corev1.Container {
 func (r Runtime) companion() corev1.Container {
 	c := r.Companion
 	k := corev1.Container{
-		Name: c.Name, Image: c.Image, Command: c.Command, Args: c.Args, Env: c.Env, Resources: c.Resources,
-		SecurityContext: unprivileged(c.User, c.Group),
+		Name: DefaultCompanion, Image: c.Image, Command: c.Command, Args: c.Args, Env: c.Env,
+		SecurityContext: unprivileged(r.User, r.Group),
 		VolumeMounts:    []corev1.VolumeMount{{Name: tokenVolume, MountPath: tokenPath, ReadOnly: true}},
 	}
 	if c.MountGateway {
@@ -303,9 +277,7 @@ func (r Runtime) companion() corev1.Container {
 func (r Runtime) tokenVolume() corev1.Volume {
 	return corev1.Volume{Name: tokenVolume, VolumeSource: corev1.VolumeSource{Projected: &corev1.ProjectedVolumeSource{
 		Sources: []corev1.VolumeProjection{
-			{ServiceAccountToken: &corev1.ServiceAccountTokenProjection{
-				Audience: r.Companion.Audience, ExpirationSeconds: ptr.To(int64(r.Companion.TokenLifetime / time.Second)), Path: "token",
-			}},
+			{ServiceAccountToken: &corev1.ServiceAccountTokenProjection{ExpirationSeconds: ptr.To[int64](tokenSeconds), Path: "token"}},
 			{ConfigMap: &corev1.ConfigMapProjection{
 				LocalObjectReference: corev1.LocalObjectReference{Name: "kube-root-ca.crt"},
 				Items:                []corev1.KeyToPath{{Key: "ca.crt", Path: "ca.crt"}},

@@ -40,8 +40,8 @@ func (r Runtime) validateStart() error {
 	switch {
 	case r.Home != "" && (!path.IsAbs(r.Home) || path.Clean(r.Home) != r.Home || r.Home == r.MountPath):
 		return errors.New("the home directory must be a clean absolute path other than the mount path")
-	case r.SkipWait && (r.Links || r.waitsInContainer()):
-		return errors.New("SkipWait omits the init container that Links, StartAfter, EnvFromTargets and a mounted Home need")
+	case r.SkipWait && (r.Reserve != "" || r.Links || r.waitsInContainer()):
+		return errors.New("SkipWait omits the init container that Reserve, Links, StartAfter, EnvFromTargets and a mounted Home need")
 	case r.waitsInContainer() && len(r.Command) == 0:
 		return errors.New("StartAfter, EnvFromTargets and a mounted Home replace the image's entrypoint: set Command")
 	case r.Links && r.homeTarget() != "":

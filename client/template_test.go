@@ -26,19 +26,32 @@ func full() client.Runtime {
 	return client.Runtime{
 		Image: "jupyter", Command: []string{"start"}, Args: []string{"--now"}, Env: []corev1.EnvVar{{Name: "A", Value: "b"}},
 		Resources: corev1.ResourceRequirements{Limits: corev1.ResourceList{corev1.ResourceMemory: resource.MustParse("1Gi")}},
-		Container: "notebook", User: 2000, Group: 2001, FSGroup: 2002,
+		User:      2000, Group: 2001, FSGroup: 2002,
 		Names: grant.NamesFor("example.org"), Volume: "folders", MountPath: "/granted",
 		Companion: &client.Companion{
 			Image: "helper", Command: []string{"help"}, Args: []string{"all"}, Env: []corev1.EnvVar{{Name: "C", Value: "d"}},
-			Name: "helper", User: 3000, Group: 3001, Audience: "vault", TokenLifetime: 20 * time.Minute, MountGateway: true,
+			MountGateway: true,
 		},
 		BlockerImage: "registry.example.org/busybox:1", NodeMountsImage: "node-mounts", Links: true, Home: "/home/ada",
-		Volumes: []corev1.Volume{{Name: "scratch", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}}},
-		Mounts:  []corev1.VolumeMount{{Name: "scratch", MountPath: "/scratch"}},
-		Labels:  map[string]string{"pool": "a"}, Annotations: map[string]string{"note": "b"},
+		Volumes:        []corev1.Volume{{Name: "scratch", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}}},
+		Mounts:         []corev1.VolumeMount{{Name: "scratch", MountPath: "/scratch"}},
 		ServiceAccount: "runtimes", RuntimeClass: "nvidia", TerminationGracePeriod: time.Minute,
-		NodeSelector: map[string]string{"disk": "ssd"}, Tolerations: []corev1.Toleration{{Operator: corev1.TolerationOpExists}},
 		ImagePullSecrets: []corev1.LocalObjectReference{{Name: "registry"}},
+	}
+}
+
+func TestAReservationIsAddedToTheRequestForEphemeralStorage(t *testing.T) {
+	r := client.Runtime{Image: "jupyter", Reserve: "8Gi"}
+	r.Resources.Requests = corev1.ResourceList{corev1.ResourceEphemeralStorage: resource.MustParse("1Gi")}
+	created, err := client.PodTemplate(r)
+	must(t, err)
+	if got := created.Spec.Containers[0].Resources.Requests.StorageEphemeral(); got.String() != "9Gi" || created.Annotations[names.Reserve] != "8Gi" {
+		t.Errorf("it requests %v, and has the annotations %v", got, created.Annotations)
+	}
+	for _, invalid := range []client.Runtime{{Image: "jupyter", Reserve: "8"}, {Image: "jupyter", Reserve: "8Gi", SkipWait: true}} {
+		if _, err := client.PodTemplate(invalid); err == nil {
+			t.Errorf("%+v is accepted", invalid)
+		}
 	}
 }
 
@@ -80,15 +93,15 @@ func TestEveryRuntimeFieldReachesTheTemplate(t *testing.T) {
 	created, err := client.PodTemplate(r)
 	must(t, err)
 	p := created.Spec
-	if created.Labels["example.org/node-mount-gateway"] != "true" || created.Labels["pool"] != "a" || created.Annotations["note"] != "b" || len(created.Labels) != 2 {
+	if created.Labels["example.org/node-mount-gateway"] != "true" || len(created.Labels) != 1 {
 		t.Errorf("it has %+v", created.ObjectMeta)
 	}
-	if p.ServiceAccountName != "runtimes" || *p.RuntimeClassName != "nvidia" || *p.TerminationGracePeriodSeconds != 60 || p.NodeSelector["disk"] != "ssd" ||
-		len(p.Tolerations) != 1 || p.ImagePullSecrets[0].Name != "registry" || *p.SecurityContext.FSGroup != 2002 {
+	if p.ServiceAccountName != "runtimes" || *p.RuntimeClassName != "nvidia" || *p.TerminationGracePeriodSeconds != 60 ||
+		p.ImagePullSecrets[0].Name != "registry" || *p.SecurityContext.FSGroup != 2002 {
 		t.Errorf("the Pod is %+v", p)
 	}
 	k := p.Containers[0]
-	if k.Name != "notebook" || k.Command[0] != "start" || k.Args[0] != "--now" || k.Env[0].Value != "/home/ada" || k.Env[1].Name != "A" || *k.SecurityContext.RunAsUser != 2000 ||
+	if k.Name != "runtime" || k.Command[0] != "start" || k.Args[0] != "--now" || k.Env[0].Value != "/home/ada" || k.Env[1].Name != "A" || *k.SecurityContext.RunAsUser != 2000 ||
 		*k.SecurityContext.RunAsGroup != 2001 || k.Resources.Limits.Memory().String() != "1Gi" || k.VolumeMounts[0].MountPath != "/granted" ||
 		k.VolumeMounts[0].Name != "folders" || k.VolumeMounts[1].MountPath != "/scratch" {
 		t.Errorf("the runtime is %+v", k)
@@ -97,13 +110,13 @@ func TestEveryRuntimeFieldReachesTheTemplate(t *testing.T) {
 		t.Errorf("the init containers are %+v", p.InitContainers)
 	}
 	c := p.Containers[1]
-	if c.Name != "helper" || c.Image != "helper" || c.Command[0] != "help" || c.Args[0] != "all" || c.Env[0].Name != "C" ||
-		*c.SecurityContext.RunAsUser != 3000 || *c.SecurityContext.RunAsGroup != 3001 ||
+	if c.Name != "companion" || c.Image != "helper" || c.Command[0] != "help" || c.Args[0] != "all" || c.Env[0].Name != "C" ||
+		*c.SecurityContext.RunAsUser != 2000 || *c.SecurityContext.RunAsGroup != 2001 ||
 		c.VolumeMounts[0].MountPath != "/var/run/secrets/kubernetes.io/serviceaccount" || c.VolumeMounts[1].Name != "folders" {
 		t.Errorf("the companion is %+v", c)
 	}
 	held := p.Volumes[2].Projected.Sources[0].ServiceAccountToken
-	if p.Volumes[1].Name != "scratch" || held.Audience != "vault" || *held.ExpirationSeconds != 1200 || held.Path != "token" {
+	if p.Volumes[1].Name != "scratch" || held.Audience != "" || *held.ExpirationSeconds != 3600 || held.Path != "token" {
 		t.Errorf("the volumes are %+v", p.Volumes)
 	}
 }
@@ -123,7 +136,7 @@ func TestATemplateSharesNothingWithItsRuntime(t *testing.T) {
 	r := full()
 	first, err := client.PodTemplate(r)
 	must(t, err)
-	first.Labels["pool"], first.Spec.Containers[0].Command[0], first.Spec.NodeSelector["disk"] = "x", "x", "x"
+	first.Labels["pool"], first.Spec.Containers[0].Command[0], first.Spec.ImagePullSecrets[0].Name = "x", "x", "x"
 	first.Spec.Volumes[1].EmptyDir.Medium = "x"
 	again, err := client.PodTemplate(r)
 	must(t, err)
@@ -144,13 +157,8 @@ func TestAnIncompleteRuntimeIsRefused(t *testing.T) {
 		"the volume as the home":           func(r *client.Runtime) { r.Home = "/granted" },
 		"no image of the companion":        func(r *client.Runtime) { r.Companion.Image = "" },
 		"a user below zero":                func(r *client.Runtime) { r.User = -1 },
-		"a group of the companion":         func(r *client.Runtime) { r.Companion.Group = -1 },
 		"less than no time to end":         func(r *client.Runtime) { r.TerminationGracePeriod = -5 * time.Second },
 		"a relative path":                  func(r *client.Runtime) { r.MountPath = "granted" },
-		"the companion's name":             func(r *client.Runtime) { r.Container = "helper" },
-		"the default companion's name":     func(r *client.Runtime) { r.Container, r.Companion = client.DefaultCompanion, nil },
-		"a token that ends too soon":       func(r *client.Runtime) { r.Companion.TokenLifetime = time.Minute },
-		"a companion named as the rest":    func(r *client.Runtime) { r.Container, r.Companion.Name = "", client.DefaultRuntime },
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := full()
@@ -225,7 +233,6 @@ func some(random *rand.Rand) client.Runtime {
 		func() { r.Command, r.Args = all.Command, all.Args },
 		func() { r.Env = all.Env },
 		func() { r.Resources = all.Resources },
-		func() { r.Container = all.Container },
 		func() { r.User, r.Group = all.User, all.Group },
 		func() { r.FSGroup = all.FSGroup },
 		func() { r.Names = all.Names },
@@ -238,12 +245,9 @@ func some(random *rand.Rand) client.Runtime {
 		func() { r.Links, r.Home = true, all.Home },
 		func() { r.Command, r.StartAfter, r.EnvFromTargets = all.Command, []string{"a"}, []string{"b"} },
 		func() { r.Volumes, r.Mounts = all.Volumes, all.Mounts },
-		func() { r.Labels, r.Annotations = all.Labels, all.Annotations },
 		func() { r.ServiceAccount = all.ServiceAccount },
 		func() { r.RuntimeClass, r.TerminationGracePeriod = all.RuntimeClass, all.TerminationGracePeriod },
-		func() {
-			r.NodeSelector, r.Tolerations, r.ImagePullSecrets = all.NodeSelector, all.Tolerations, all.ImagePullSecrets
-		},
+		func() { r.ImagePullSecrets = all.ImagePullSecrets },
 	} {
 		if random.IntN(2) == 0 {
 			set()
@@ -336,5 +340,19 @@ func createdAsMade(t *testing.T, api kubernetes.Interface, r client.Runtime) {
 	// What was set has stayed; the server has added its defaults.
 	if !equality.Semantic.DeepDerivative(created.Spec, p.Spec) || !equality.Semantic.DeepDerivative(created.Labels, p.Labels) {
 		t.Errorf("made %+v\ncreated %+v", created.Spec, p.Spec)
+	}
+}
+
+func TestATemplateWithAUserNamespaceMountsTheVolumeReadOnlyInEveryContainer(t *testing.T) {
+	template, err := client.PodTemplate(client.Runtime{Image: "a", UserNamespace: true, Companion: &client.Companion{Image: "b", MountGateway: true}})
+	if err != nil || template.Spec.HostUsers == nil || *template.Spec.HostUsers {
+		t.Fatalf("the template is %+v, %v", template, err)
+	}
+	for _, c := range append(template.Spec.InitContainers, template.Spec.Containers...) {
+		for _, m := range c.VolumeMounts {
+			if !m.ReadOnly {
+				t.Errorf("%s has the mount %+v", c.Name, m)
+			}
+		}
 	}
 }

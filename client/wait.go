@@ -28,7 +28,8 @@ import (
 // ([IsStale]). If targets are given, it also ignores failures of other targets.
 //
 // Wait survives closed watches and API server outages until ctx is done. Give ctx a deadline,
-// because no status ever arrives from a node without an agent.
+// because no status ever arrives from a node without an agent. Without the permission to watch the
+// Pod, it polls.
 //
 // The error wraps [ErrPodNotFound], [ErrPodTerminating], [ErrSuperseded], a non-retriable API
 // error, or the context's error together with the pending targets and the last API error. With an
@@ -132,7 +133,7 @@ func (w *waiter) getAndWatch(ctx context.Context) (done bool, err error) {
 		FieldSelector:   fields.OneTermEqualSelector(metav1.ObjectNameField, p.Name).String(),
 		ResourceVersion: p.ResourceVersion,
 	})
-	if apierrors.IsResourceExpired(err) || apierrors.IsGone(err) {
+	if apierrors.IsResourceExpired(err) || apierrors.IsGone(err) || apierrors.IsForbidden(err) {
 		return false, nil
 	}
 	if err != nil {
@@ -166,20 +167,23 @@ func (w *waiter) observe(p *corev1.Pod) (done bool, err error) {
 	if p.UID != w.req.UID {
 		return true, ErrPodNotFound
 	}
-	if current := annotation(p, w.c.names.Mounts); current == nil || *current != w.req.Annotation {
+	current, discards := podinfo.Annotation(p, w.c.names.Mounts), grant.DecodeDiscards(w.req.Discards)
+	if current == nil && len(discards) == 0 || p.Annotations[w.c.names.Mounts] != w.req.Annotation {
 		return true, ErrSuperseded
 	}
 	w.last = grant.Status{}
-	if text := annotation(p, w.c.names.Ready); text != nil {
+	if text := podinfo.Annotation(p, w.c.names.Ready); text != nil {
 		// An unparsable status was not written by the agent.
 		if st, err := grant.DecodeStatus(*text); err == nil && st.Hash == w.req.Hash && !IsStale(p, st) {
 			w.last = st
-			if len(pendingKeys(st, w.targets)) == 0 {
+			if len(pendingKeys(st, w.targets))+len(discards.Pending(st.Copies)) == 0 {
 				return true, nil
 			}
 		}
+	} else if current == nil && podinfo.Annotation(p, w.c.names.Discards) == nil {
+		return true, nil // another writer has removed the completed discards, and with them the status
 	}
-	if isFinished(p) || isTerminating(p) && !w.req.onlyRevokes() {
+	if podinfo.IsFinished(p) || podinfo.IsTerminating(p) && !w.req.onlyRevokes() {
 		return true, ErrPodTerminating
 	}
 	return false, nil

@@ -26,17 +26,23 @@ const (
 
 	// These apply to copy-on-write mounts and their snapshots.
 	CodeNoSpace         Code = "NODE_MOUNT_GATEWAY_NO_SPACE"
-	CodeHasChanges      Code = "NODE_MOUNT_GATEWAY_HAS_CHANGES"
 	CodeSnapshotRefused Code = "NODE_MOUNT_GATEWAY_SNAPSHOT_REFUSED"
 	CodeSnapshotFailed  Code = "NODE_MOUNT_GATEWAY_SNAPSHOT_FAILED"
+
+	// These apply to workspaces.
+	CodeWorkspaceInUse   Code = "NODE_MOUNT_GATEWAY_WORKSPACE_IN_USE"
+	CodeWorkspaceRefused Code = "NODE_MOUNT_GATEWAY_WORKSPACE_REFUSED"
+	CodeSaveFailed       Code = "NODE_MOUNT_GATEWAY_SAVE_FAILED"
+	CodeSuperseded       Code = "NODE_MOUNT_GATEWAY_SUPERSEDED"
 
 	// These apply to the kinds volume and image.
 	CodeVolumeRefused Code = "NODE_MOUNT_GATEWAY_VOLUME_REFUSED"
 	CodePullFailed    Code = "NODE_MOUNT_GATEWAY_PULL_FAILED"
 	CodeHolderFailed  Code = "NODE_MOUNT_GATEWAY_HOLDER_FAILED"
 
-	// CodePolicyDenied applies to the mounts of a PodMounts, and to snapshots.
-	CodePolicyDenied Code = "NODE_MOUNT_GATEWAY_POLICY_DENIED"
+	// These apply to the mounts of a MountBinding, and to snapshots.
+	CodePolicyDenied  Code = "NODE_MOUNT_GATEWAY_POLICY_DENIED"
+	CodeLimitExceeded Code = "NODE_MOUNT_GATEWAY_LIMIT_EXCEEDED"
 
 	// These apply to attachments that could not be turned into a grant.
 	CodeBridgeNotPrepared Code = "BRIDGE_NOT_PREPARED"
@@ -80,7 +86,7 @@ func agentCodes() []CodeInfo {
 			Remedy: "Use a name of at most 127 letters, digits, '.', '_' and '-' that starts with a letter, a digit or '_', or up to three such names separated by slashes.",
 		},
 		{
-			Code: CodeSecretRefused, Meaning: "The Secret in the grant cannot be used: its name is invalid, it does not exist, it is neither owned by the Pod nor labelled for PodMounts, the agent may not read it, its bridge is bound to another sandbox, or the server rejects its credentials.",
+			Code: CodeSecretRefused, Meaning: "The Secret in the grant cannot be used: its name is invalid, it does not exist, it is neither owned by the Pod nor labelled for MountBindings, the agent may not read it, its bridge is bound to another sandbox, or the server rejects its credentials.",
 			Remedy: "Read the message for the cause; `node-mounts secret` creates a Secret that the Pod owns.",
 		},
 		{
@@ -97,7 +103,7 @@ func agentCodes() []CodeInfo {
 		},
 		{
 			Code: CodeTooManyMounts, Meaning: "The set exceeds the mount limit of the Pod or its node, so none of its new entries was mounted.",
-			Remedy: "Grant fewer mounts, or raise agent.maxMountsPerPod or agent.maxMountsPerNode.",
+			Remedy: "Grant fewer mounts or bridges, discard unmounted copies, or raise agent.maxMountsPerPod or agent.maxMountsPerNode.",
 		},
 		{
 			Code: CodeInvalidGrant, Meaning: "The annotation, or one of its entries, is malformed; an invalid field never falls back to a more permissive default.",
@@ -113,7 +119,7 @@ func agentCodes() []CodeInfo {
 			Transient: true,
 		},
 		{
-			Code: CodeHeld, Meaning: "The mount was revoked and unmounted, but a process in the Pod still uses it, or the agent cannot rule that out.",
+			Code: CodeHeld, Meaning: "The mount was revoked and unmounted, but a process in the Pod still uses it, or the agent cannot rule that out; a held copy keeps the mounts of the next user waiting, and many held mounts keep all new ones waiting.",
 			Remedy: "Stop the process that has an open file or its working directory there, or delete the Pod to be certain.",
 		},
 		{
@@ -135,11 +141,7 @@ func copyOnWriteCodes() []CodeInfo {
 	return []CodeInfo{
 		{
 			Code: CodeNoSpace, Meaning: "The node's disk or the shared claim has no room for the mount, the checkout or the snapshot.",
-			Remedy: "Ask for a smaller size, revoke other copy-on-write mounts or delete snapshots, or have an admin free space or change the limit that the message names.",
-		},
-		{
-			Code: CodeHasChanges, Meaning: "The entry of a copy-on-write mount now has another base, snapshot or owner, so mounting it would discard any changes, which are kept instead.",
-			Remedy: "Restore the entry to get the changes back, or discard them with `node-mounts reset` or by revoking the target.",
+			Remedy: "Ask for a smaller size, discard other writable copies or delete snapshots, or have an admin free space or change the limit that the message names.",
 		},
 		{
 			Code: CodeSnapshotRefused, Meaning: "The snapshot that the mount starts from does not exist in the Pod's namespace, is not ready, has another base, or is damaged.",
@@ -148,6 +150,22 @@ func copyOnWriteCodes() []CodeInfo {
 		{
 			Code: CodeSnapshotFailed, Meaning: "The snapshot was not taken; the mount and its changes are unaffected.",
 			Remedy: "Read the message for the cause, then delete the MountSnapshot and create it again.",
+		},
+		{
+			Code: CodeWorkspaceInUse, Meaning: "Another Pod has the workspace, or its node has not stored the final save yet.",
+			Remedy: "Wait, or unmount it from the Pod that the message names; if that node is lost, delete the Node or set the Workspace's takeover.", Transient: true,
+		},
+		{
+			Code: CodeWorkspaceRefused, Meaning: "The workspace does not exist on the shared claim, has another base or is damaged, or the claim has no hard links.",
+			Remedy: "Read the message for the cause; the workspace is unchanged.",
+		},
+		{
+			Code: CodeSaveFailed, Meaning: "The workspace's changes are not stored on the shared claim yet; its node keeps them.",
+			Remedy: "Read the message for the cause, and keep the node until a retry has succeeded.",
+		},
+		{
+			Code: CodeSuperseded, Meaning: "Another Pod has taken the workspace over, so this Pod's later changes are stored apart from it.",
+			Remedy: "Unmount it, and take a snapshot of the recovered changes that the Workspace lists.",
 		},
 	}
 }
@@ -173,6 +191,9 @@ func policyCodes() []CodeInfo {
 	return []CodeInfo{{
 		Code: CodePolicyDenied, Meaning: "The object's MountPolicy does not exist, does not select its namespace or does not allow the mount, or its author may no longer use that policy or exec into the Pod.",
 		Remedy: "`node-mounts can-i` lists what you may mount; a copy-on-write mount keeps its changes, and returns once it is allowed again.",
+	}, {
+		Code: CodeLimitExceeded, Meaning: "The mount, its growth or the snapshot would exceed a limit for its user or Pod; what exists is unaffected.",
+		Remedy: "Free what the message names, and repeat the command (a MountBinding retries by itself); `node-mounts can-i` shows your use and limits.",
 	}}
 }
 

@@ -17,9 +17,6 @@ const (
 	MaxSize     = 4 << 40
 )
 
-// resetLayout has a fixed width, so that later times compare as greater strings.
-const resetLayout = "2006-01-02T15:04:05.000Z"
-
 // ParseSize parses a whole number with the suffix Mi, Gi, Ti, M, G or T, as in Kubernetes quantities.
 // It returns bytes, rounded up to a multiple of 1 MiB, from [MinSize] to [MaxSize].
 func ParseSize(text string) (int64, error) {
@@ -44,59 +41,42 @@ func FormatSize(bytes int64) string {
 	return fmt.Sprint(bytes, units[i])
 }
 
-// Reset returns m with ResetAt advanced to now, or just beyond its current value if that is not earlier.
-// Granting the result discards the mount's changes.
-func (m Mount) Reset(now time.Time) Mount {
-	if last, err := time.Parse(time.RFC3339, m.ResetAt); err == nil && now.Sub(last) < time.Millisecond {
-		now = last.Add(time.Millisecond)
-	}
-	m.ResetAt = now.UTC().Format(resetLayout)
-	return m
-}
-
 // cleanCopyOnWrite validates the fields that only the mode CopyOnWrite has, and sets them in m.
-func (e entry) cleanCopyOnWrite(m *Mount, info KindInfo) (problem string) {
-	for _, f := range []struct {
-		name string
-		field
-	}{{"size", e.size}, {"snapshot", e.snapshot}, {"reset_at", e.resetAt}} {
-		switch {
-		case f.fault != "":
-			return f.name + " " + f.fault
-		case m.Mode != CopyOnWrite && trimSpace(f.text) != "":
-			return f.name + ` requires the mode "cow"`
-		}
-	}
+func (e entry) cleanCopyOnWrite(m *Mount) (problem string) {
+	info, _ := m.Kind.Info()
+	size, snapshot := trimSpace(e.text["size"]), trimSpace(e.text["snapshot"])
 	switch {
-	case m.Mode != CopyOnWrite && info.Kind == KindEmpty:
+	case m.Mode != CopyOnWrite && size != "":
+		return `size requires the mode "cow"`
+	case m.Mode != CopyOnWrite && snapshot != "":
+		return `snapshot requires the mode "cow"`
+	case m.Mode != CopyOnWrite && m.Kind == KindEmpty:
 		return `the kind empty requires the mode "cow"`
 	case m.Mode != CopyOnWrite:
 		return ""
 	case !info.CopyOnWrite:
 		return fmt.Sprintf(`the mode "cow" needs a source that does not change while it is mounted, and one of the kind %q can: `+
-			"use the kind git, image, shared-folder or empty", info.Kind)
+			"use the kind git, image, shared-folder or empty", m.Kind)
 	}
-	m.Size, problem = e.cleanSize()
-	if problem != "" {
-		return problem
+	bytes, sizeErr := ParseSize(cmp.Or(size, FormatSize(DefaultSize)))
+	_, refErr := ParseSnapshotRef(snapshot)
+	switch {
+	case sizeErr != nil:
+		return describeField("size", size) + ": " + sizeErr.Error()
+	case snapshot != "" && !info.Snapshots:
+		return fmt.Sprintf("the kind %s has no snapshots, because nothing identifies its content: use the kind git, image or empty", m.Kind)
+	case snapshot != "" && refErr != nil:
+		return describeField("snapshot", snapshot) + ": " + refErr.Error()
 	}
-	m.Snapshot, problem = e.cleanSnapshot(info)
-	if problem != "" {
-		return problem
-	}
-	m.ResetAt, problem = e.cleanResetAt()
-	return problem
+	m.Size, m.Snapshot = bytes, snapshot
+	return ""
 }
 
 // cleanHistory validates the branch and the depth, and sets them in m, which must have its other fields.
 func (e entry) cleanHistory(m *Mount) (problem string) {
-	branch := trimSpace(e.branch.text)
-	depth, err := strconv.ParseUint(cmp.Or(e.depth.text, "0"), 10, 31)
+	branch := trimSpace(e.text["branch"])
+	depth, err := strconv.ParseUint(cmp.Or(e.text["depth"], "0"), 10, 31)
 	switch {
-	case e.branch.fault != "":
-		return "branch " + e.branch.fault
-	case e.depth.fault != "":
-		return "depth " + e.depth.fault
 	case err != nil:
 		return "depth is not a number of commits: write a whole number without quotes, or omit it for the whole history"
 	case branch == "" && depth == 0:
@@ -112,46 +92,37 @@ func (e entry) cleanHistory(m *Mount) (problem string) {
 	return ""
 }
 
+// DefaultSaveInterval is the default of Mount.SaveInterval.
+const DefaultSaveInterval = 5 * time.Minute
+
+func (m Mount) encodedSaveInterval() string {
+	if m.SaveInterval == 0 {
+		return ""
+	}
+	return m.SaveInterval.String()
+}
+
+// cleanWorkspace validates the fields of a workspace, and sets them in m, which must have its mode and snapshot.
+func (e entry) cleanWorkspace(m *Mount) (problem string) {
+	m.Workspace, m.Takeover = e.text["workspace"], e.text["takeover"]
+	m.SaveInterval, _ = time.ParseDuration(e.text["save_interval"])
+	ref, err := ParseSnapshotRef(m.Workspace)
+	switch info, _ := m.Kind.Info(); {
+	case m.Workspace+m.Takeover+e.text["save_interval"] == "":
+	case err != nil || ref.Digest != "":
+		return describeField("workspace", m.Workspace) + " is not NAME@UID of a Workspace"
+	case m.Mode != CopyOnWrite || !info.Snapshots || strings.Count(m.Snapshot, "@") == 1:
+		return `a workspace requires the mode "cow", the kind git, image or empty, and the digest of its snapshot if it has one`
+	case e.text["save_interval"] != "" && m.SaveInterval < time.Second:
+		return describeField("save_interval", e.text["save_interval"]) + " is not a duration of at least 1s, such as 5m"
+	case m.Takeover != "" && !consistsOf(m.Takeover, 64, isName):
+		return describeField("takeover", m.Takeover) + " names neither a copy nor a save"
+	}
+	return ""
+}
+
 // maxBranchBytes is NAME_MAX, less the suffix of git's lock files.
 const maxBranchBytes = 250
 
 // invalidBranch matches what `git check-ref-format --branch` refuses.
 var invalidBranch = regexp.MustCompile(`[\x00-\x20\x7f~^:?*[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$`)
-
-func (e entry) cleanSize() (int64, string) {
-	text := trimSpace(e.size.text)
-	if text == "" {
-		return DefaultSize, ""
-	}
-	size, err := ParseSize(text)
-	if err != nil {
-		return 0, describeField("size", text) + ": " + err.Error()
-	}
-	return size, ""
-}
-
-func (e entry) cleanSnapshot(info KindInfo) (string, string) {
-	text := trimSpace(e.snapshot.text)
-	if text == "" {
-		return "", ""
-	}
-	if !info.Snapshots {
-		return "", fmt.Sprintf("the kind %s has no snapshots, because nothing identifies its content: use the kind git, image or empty", info.Kind)
-	}
-	if _, err := ParseSnapshotRef(text); err != nil {
-		return "", describeField("snapshot", text) + ": " + err.Error()
-	}
-	return text, ""
-}
-
-func (e entry) cleanResetAt() (string, string) {
-	text := trimSpace(e.resetAt.text)
-	if text == "" {
-		return "", ""
-	}
-	at, err := time.Parse(time.RFC3339, text)
-	if year := at.UTC().Year(); err != nil || year < 1970 || year > 9998 {
-		return "", describeField("reset_at", text) + " is not a time in the format of RFC 3339, such as 2026-01-31T09:30:00Z"
-	}
-	return at.UTC().Format(resetLayout), ""
-}

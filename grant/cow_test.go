@@ -5,7 +5,6 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
-	"time"
 )
 
 func TestACopyOnWriteEntryIsCleanedOrRefusedWithAReason(t *testing.T) {
@@ -14,10 +13,9 @@ func TestACopyOnWriteEntryIsCleanedOrRefusedWithAReason(t *testing.T) {
 		mount  Mount
 		reason string
 	}{
-		`"kind":"empty","mode":"COW"`:                                        {mount: Mount{Size: DefaultSize}},
-		`"kind":"empty","mode":"cow","size":" 1G "`:                          {mount: Mount{Size: 954 << 20}},
-		git + `"mode":"cow","size":"16Mi","snapshot":"deps@0a-1"`:            {mount: Mount{Size: MinSize, Snapshot: "deps@0a-1"}},
-		`"kind":"empty","mode":"cow","reset_at":"2026-01-31T10:30:00+01:00"`: {mount: Mount{Size: DefaultSize, ResetAt: "2026-01-31T09:30:00.000Z"}},
+		`"kind":"empty","mode":"COW"`:                             {mount: Mount{Size: DefaultSize}},
+		`"kind":"empty","mode":"cow","size":" 1G "`:               {mount: Mount{Size: 954 << 20}},
+		git + `"mode":"cow","size":"16Mi","snapshot":"deps@0a-1"`: {mount: Mount{Size: MinSize, Snapshot: "deps@0a-1"}},
 
 		`"kind":"empty"`: {reason: `requires the mode "cow"`},
 		`"kind":"empty","mode":"cow","source":"a"`:                          {reason: "this kind has none"},
@@ -41,8 +39,6 @@ func TestACopyOnWriteEntryIsCleanedOrRefusedWithAReason(t *testing.T) {
 		`"kind":"empty","mode":"cow","size":"15Mi"`:                         {reason: "from 16Mi to 4Ti"},
 		`"kind":"empty","mode":"cow","size":"-1Gi"`:                         {reason: "from 16Mi to 4Ti"},
 		`"kind":"empty","mode":"cow","size":"17179869185Gi"`:                {reason: "from 16Mi to 4Ti"},
-		`"kind":"empty","mode":"cow","reset_at":"now"`:                      {reason: "RFC 3339"},
-		`"kind":"empty","mode":"cow","resetAt":"2026-01-31T09:30:00Z"`:      {reason: "misspelled"},
 	} {
 		set := Decode(`[{"target":"t",` + fields + `}]`)
 		if want.reason != "" {
@@ -55,12 +51,44 @@ func TestACopyOnWriteEntryIsCleanedOrRefusedWithAReason(t *testing.T) {
 			t.Fatalf("%s: %+v", fields, set)
 		}
 		m := set.Mounts[0]
-		if got := (Mount{Size: m.Size, Snapshot: m.Snapshot, ResetAt: m.ResetAt, Branch: m.Branch, Depth: m.Depth}); got != want.mount {
+		if got := (Mount{Size: m.Size, Snapshot: m.Snapshot, Branch: m.Branch, Depth: m.Depth}); got != want.mount {
 			t.Errorf("%s: %+v, want %+v", fields, got, want.mount)
 		}
 		if encoded, err := Encode(set.Mounts); err != nil || Decode(encoded).Mounts[0] != m {
 			t.Errorf("%s: encoded as %s, %v", fields, encoded, err)
 		}
+	}
+}
+
+func TestAWorkspaceEntryIsHashedAndSurvivesEncodingOrIsRefused(t *testing.T) {
+	const cow = `"kind":"empty","mode":"cow",`
+	hashes := map[string]bool{}
+	for fields, reason := range map[string]string{
+		cow + `"workspace":""`:                               "",
+		cow + `"workspace":"ada@1"`:                          "",
+		cow + `"workspace":"ada@1","save_interval":"90s"`:    "",
+		cow + `"workspace":"ada@1","takeover":"3.abc.layer"`: "",
+
+		cow + `"workspace":"ada"`:                                              "is not NAME@UID",
+		cow + `"workspace":"ada@../1"`:                                         "is not NAME@UID",
+		cow + `"workspace":1`:                                                  "is not a string",
+		cow + `"takeover":"a"`:                                                 "is not NAME@UID",
+		cow + `"workspace":"ada@1","takeover":"../a"`:                          "neither a copy nor a save",
+		cow + `"workspace":"ada@1","save_interval":"5"`:                        "at least 1s",
+		cow + `"workspace":"ada@1","snapshot":"deps@2"`:                        "the digest of its snapshot",
+		`"kind":"shared-folder","source":"a","mode":"cow","workspace":"ada@1"`: "the kind git, image or empty",
+	} {
+		set := Decode(`[{"target":"t",` + fields + `}]`)
+		if reason != "" {
+			if len(set.Refused) != 1 || !strings.Contains(set.Refused[0].Message, reason) {
+				t.Errorf("%s: %+v, want a refusal with %q", fields, set, reason)
+			}
+			continue
+		}
+		if encoded, err := Encode(set.Mounts); err != nil || len(set.Mounts) != 1 || Decode(encoded).Mounts[0] != set.Mounts[0] || hashes[set.Hash] {
+			t.Errorf("%s: encoded as %s, %v", fields, encoded, err)
+		}
+		hashes[set.Hash] = true
 	}
 }
 
@@ -81,18 +109,6 @@ func TestABranchIsValidIfGitAcceptsItAndChangesTheHashAsADepthDoes(t *testing.T)
 	branch.Branch, shallow.Depth = "main", 1
 	if hash := Hash([]Mount{plain}); hash == Hash([]Mount{branch}) || hash == Hash([]Mount{shallow}) {
 		t.Error("the hash omits the branch or the depth")
-	}
-}
-
-func TestEveryResetIsLaterThanTheLastAndChangesTheHash(t *testing.T) {
-	now := time.Date(2026, 1, 31, 9, 30, 0, 500, time.UTC)
-	m := Mount{Kind: KindEmpty, Target: "t", Mode: CopyOnWrite}
-	for _, clock := range []time.Time{now, now, now.Add(-time.Hour), now.Add(time.Hour)} {
-		reset := m.Reset(clock)
-		if reset.ResetAt <= m.ResetAt || Hash([]Mount{reset}) == Hash([]Mount{m}) {
-			t.Errorf("a reset at %s has changed %q to %q", clock, m.ResetAt, reset.ResetAt)
-		}
-		m = reset
 	}
 }
 

@@ -1,6 +1,7 @@
 package grant
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -34,7 +35,7 @@ func Decode(annotation string) Set {
 }
 
 // decode is like Decode, but also returns the raw entries unless the set is invalid.
-func decode(annotation string) (Set, []json.RawMessage) {
+func decode(annotation string) (Set, [][]byte) {
 	if len(annotation) > MaxAnnotationBytes {
 		return unreadable(fmt.Sprintf("the annotation is larger than %d bytes: grant fewer mounts", MaxAnnotationBytes)), nil
 	}
@@ -54,7 +55,8 @@ func decode(annotation string) (Set, []json.RawMessage) {
 				return unreadable("the annotation's " + name + " " + fault), nil
 			}
 		}
-		hash = validHash(top["hash"].text("").text)
+		hash, _ = top["hash"].text()
+		hash = validHash(hash)
 		if items, ok = elements(top["mounts"].raw, MaxEntries); !ok {
 			return unreadable("the annotation has no list of mounts: write an empty list to grant none"), nil
 		}
@@ -74,13 +76,12 @@ func Entries(annotation string) map[string]Mount {
 	entries := make(map[string]Mount, 2*len(items))
 	for i, item := range items {
 		e := decodeEntry(item)
-		m := Mount{UID: sanitizeUID(e.uid.text)}
+		m := Mount{UID: sanitizeUID(e.text["uid"]), Request: e.text["request"]}
 		m.Target, _ = e.targetKey()
-		m.Mode, _ = e.access()
-		if info, problem := e.kindInfo(); problem == "" {
-			m.Kind = info.Kind
-			m.Source, _ = e.cleanSource(info)
-			m.Revision, _ = e.cleanRevision(info.Kind)
+		e.cleanMode(&m)
+		if e.faults["kind"] == "" && e.cleanKind(&m) == "" {
+			e.cleanSource(&m)
+			e.cleanRevision(&m)
 		}
 		entries[indexKey(i)] = m
 		if _, taken := entries[m.Target]; !taken && m.Target != "" {
@@ -96,7 +97,10 @@ func SetFields() []string { return []string{"hash", "mounts"} }
 // MountFields returns the keys of an entry. Decode ignores other keys, but refuses variant
 // spellings of these, such as "allowExec".
 func MountFields() []string {
-	return []string{"uid", "kind", "source", "target", "mode", "allow_exec", "revision", "secret", "owner", "size", "snapshot", "reset_at", "branch", "depth"}
+	return []string{
+		"uid", "kind", "source", "target", "mode", "allow_exec", "revision", "secret", "owner", "file_mode", "user", "request", "missing",
+		"size", "snapshot", "branch", "depth", "workspace", "save_interval", "takeover",
+	}
 }
 
 func unreadable(message string) Set {
@@ -106,12 +110,12 @@ func unreadable(message string) Set {
 // decodeSet decodes the entries. White space at either end of a source is ambiguous: "home/u " may
 // be the cleaned form of "/home/u /", or a careless "home/u". It is trimmed, unless the
 // annotation's hash matches only the untrimmed sources.
-func decodeSet(items []json.RawMessage, hash string) Set {
+func decodeSet(items [][]byte, hash string) Set {
 	entries := make([]entry, len(items))
 	spaced := false
 	for i, item := range items {
 		entries[i] = decodeEntry(item)
-		spaced = spaced || trimSpace(entries[i].source.text) != entries[i].source.text
+		spaced = spaced || trimSpace(entries[i].text["source"]) != entries[i].text["source"]
 	}
 	set := cleanSet(entries)
 	if spaced && hash != "" && Hash(set.Mounts) != hash {
@@ -129,20 +133,22 @@ func decodeSet(items []json.RawMessage, hash string) Set {
 	return set
 }
 
-func decodeEntry(raw json.RawMessage) entry {
+func decodeEntry(raw []byte) entry {
 	fields, ok := members(raw, MountFields()...)
 	if !ok {
 		return entry{notObject: true}
 	}
-	e := entry{
-		uid: fields["uid"].text(""), kind: fields["kind"].text(""),
-		source: fields["source"].text(""), target: fields["target"].text(""),
-		mode:     fields["mode"].text(string(ReadWrite)),
-		revision: fields["revision"].text(""), secret: fields["secret"].text(""), owner: fields["owner"].text(""),
-		size: fields["size"].text(""), snapshot: fields["snapshot"].text(""), resetAt: fields["reset_at"].text(""),
-		branch: fields["branch"].text(""), depth: field{text: string(fields["depth"].raw), fault: fields["depth"].fault},
+	e := entry{text: map[string]string{"mode": string(ReadWrite), "allow_exec": "true"}, faults: map[string]string{}}
+	for key, m := range fields {
+		switch literal := string(m.raw); {
+		case key == "allow_exec" && literal != "true" && literal != "false":
+			e.faults[key] = cmp.Or(m.fault, faultBool)
+		case key == "allow_exec" || key == "depth":
+			e.text[key], e.faults[key] = literal, m.fault
+		default:
+			e.text[key], e.faults[key] = m.text()
+		}
 	}
-	e.allowExec, e.allowExecFault = fields["allow_exec"].boolean(true)
 	return e
 }
 

@@ -1,9 +1,9 @@
 package grant
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"fmt"
 	"slices"
 )
@@ -22,29 +22,21 @@ func Encode(mounts []Mount) (string, error) {
 	if len(set.Refused) > 0 {
 		return "", &set.Refused[0]
 	}
-	items := make([]json.RawMessage, len(set.Mounts))
+	items := make([][]byte, len(set.Mounts))
 	for i, m := range set.Mounts {
-		items[i] = appendMount(nil, m)
+		items[i] = encodeMount(m)
 	}
 	return encodeSet(Hash(set.Mounts), items)
 }
 
 // encodeSet builds an annotation from encoded entries. It fails if Decode would refuse it as too
 // large.
-func encodeSet(hash string, items []json.RawMessage) (string, error) {
+func encodeSet(hash string, items [][]byte) (string, error) {
 	if len(items) > MaxEntries {
 		message := fmt.Sprintf("the set has more than %d mounts: grant fewer", MaxEntries)
 		return "", &Refusal{Key: WholeSet, Code: CodeTooManyMounts, Message: message}
 	}
-	b := appendString([]byte(`{"hash":`), hash)
-	b = append(b, `,"mounts":[`...)
-	for i, item := range items {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = append(b, item...)
-	}
-	b = append(b, "]}"...)
+	b := fmt.Appendf(nil, `{"hash":%s,"mounts":[%s]}`, canonical(hash), bytes.Join(items, []byte(",")))
 	if len(b) > MaxAnnotationBytes {
 		message := fmt.Sprintf("the annotation would be larger than %d bytes: grant fewer mounts, or shorter sources", MaxAnnotationBytes)
 		return "", &Refusal{Key: WholeSet, Code: CodeInvalidGrant, Message: message}
@@ -53,78 +45,40 @@ func encodeSet(hash string, items []json.RawMessage) (string, error) {
 }
 
 // Hash returns the hash of a set of cleaned mounts, as 16 lower-case hex digits. It does not depend
-// on the order of the mounts, and does not cover UID and Kind. Of several mounts with the same
-// target, only the first counts.
+// on the order of the mounts, and does not cover UID, Kind, Request and Missing. Of several mounts with
+// the same target, only the first counts.
 func Hash(mounts []Mount) string {
 	sorted := slices.Clone(mounts)
 	slices.SortStableFunc(sorted, byTarget)
 	sorted = slices.CompactFunc(sorted, func(a, b Mount) bool { return a.Target == b.Target })
-	b := []byte{'['}
+	objects := make([]object, len(sorted))
 	for i, m := range sorted {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = appendFirstFields(append(b, '{'), m)
-		b = appendNext(b, "mode", m.encodedMode())
-		b = appendIfSet(b, "owner", m.Owner) // so that the hash of a set without owners is Datalayer's
-		b = appendIfSet(b, "reset_at", m.ResetAt)
-		b = appendNext(b, "revision", m.Revision)
-		b = appendNext(b, "secret", m.Secret)
-		b = appendIfSet(appendSize(b, m.Size), "snapshot", m.Snapshot)
-		b = appendNext(b, "source", m.Source)
-		b = appendNext(b, "target", m.Target)
-		b = append(b, '}')
+		objects[i] = m.hashedMembers()
 	}
-	sum := sha256.Sum256(append(b, ']'))
+	sum := sha256.Sum256(canonical(objects))
 	return hex.EncodeToString(sum[:8])
 }
 
-// appendMount appends the JSON of one mount, with sorted keys.
-func appendMount(b []byte, m Mount) []byte {
-	b = appendFirstFields(append(b, '{'), m)
-	b = appendNext(b, "kind", string(m.Kind))
-	b = appendNext(b, "mode", m.encodedMode())
-	b = appendIfSet(b, "owner", m.Owner)
-	b = appendIfSet(b, "reset_at", m.ResetAt)
-	b = appendIfSet(b, "revision", m.Revision)
-	b = appendIfSet(b, "secret", m.Secret)
-	b = appendIfSet(appendSize(b, m.Size), "snapshot", m.Snapshot)
-	b = appendNext(b, "source", m.Source)
-	b = appendNext(b, "target", m.Target)
-	b = appendNext(b, "uid", m.UID)
-	return append(b, '}')
-}
-
-// appendFirstFields appends the members whose keys sort before "kind".
-func appendFirstFields(b []byte, m Mount) []byte {
-	b = appendIfSet(fmt.Appendf(b, `"allow_exec":%t`, m.AllowExec), "branch", m.Branch)
-	if m.Depth == 0 {
-		return b
+// hashedMembers returns what Hash covers. A member that Datalayer's format lacks counts only if it is set, so
+// that the hash of any other set is Datalayer's.
+func (m Mount) hashedMembers() object {
+	members := object{
+		"allow_exec": m.AllowExec, "mode": m.Mode, "revision": m.Revision, "secret": m.Secret, "source": m.Source, "target": m.Target,
 	}
-	return fmt.Appendf(b, `,"depth":%d`, m.Depth)
-}
-
-func appendSize(b []byte, size int64) []byte {
-	if size == 0 {
-		return b
+	if m.Size != 0 {
+		members["size"] = FormatSize(m.Size)
 	}
-	return appendNext(b, "size", FormatSize(size))
+	return members.withOptional(object{
+		"owner": m.Owner, "file_mode": m.encodedFileMode(), "user": m.User, "snapshot": m.Snapshot, "branch": m.Branch, "depth": m.Depth,
+		"workspace": m.Workspace, "save_interval": m.encodedSaveInterval(), "takeover": m.Takeover,
+	})
 }
 
-// appendNext appends a comma and an object member.
-func appendNext(b []byte, key, text string) []byte {
-	return appendMember(append(b, ','), key, text)
-}
+// encodeMount returns the entry of one mount.
+func encodeMount(m Mount) []byte { return canonical(m.members()) }
 
-// appendIfSet is appendNext, unless text is empty.
-func appendIfSet(b []byte, key, text string) []byte {
-	if text == "" {
-		return b
-	}
-	return appendNext(b, key, text)
-}
-
-func appendMember(b []byte, key, text string) []byte {
-	b = append(appendString(b, key), ':')
-	return appendString(b, text)
+func (m Mount) members() object {
+	members := m.hashedMembers()
+	members["kind"], members["uid"] = m.Kind, m.UID
+	return members.withOptional(object{"revision": m.Revision, "secret": m.Secret, "request": m.Request, "missing": m.Missing})
 }

@@ -117,7 +117,7 @@ func TestTextIsWrittenInASCIIAndReadBackUnchanged(t *testing.T) {
 		"é\u2028\ufeff\uffff𝄞": `"\u00e9\u2028\ufeff\uffff\ud834\udd1e"`,
 		"\U0010ffff":           `"\udbff\udfff"`,
 	} {
-		got := string(appendString(nil, text))
+		got := string(canonical(text))
 		if got != want {
 			t.Errorf("%q written as %s, want %s", text, got, want)
 		}

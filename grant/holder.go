@@ -2,6 +2,7 @@ package grant
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -38,8 +39,7 @@ const (
 var imageReference = regexp.MustCompile(`^((?:` + registryPattern + `/)?` + componentPattern + `(?:/` + componentPattern + `)*)` +
 	`(?::\w[\w.-]{0,127})?(?:@(sha256:[a-f0-9]{64}))?$`)
 
-// imageSource validates an image reference. It does not add a registry or a tag, because the container
-// runtime chooses their defaults.
+// imageSource validates an image reference. It keeps the spelling, which [SplitImage] completes.
 func imageSource(text string) (cleaned, problem string) {
 	if match := imageReference.FindStringSubmatch(text); match == nil || len(match[1]) > maxRepository {
 		return "", "is not an image reference: write [registry/]repository[:tag][@sha256:digest], with a lower-case repository and without a scheme or credentials"
@@ -61,4 +61,29 @@ func PinImage(reference, digest string) string {
 		reference = match[1]
 	}
 	return reference + "@" + digest
+}
+
+// SplitImage splits a reference, or a pattern for one, into its registry and repository, completed as containerd does
+// it, and ":TAG", "@DIGEST" or "".
+func SplitImage(reference string) (path []string, version string) {
+	const hub = "docker.io"
+	name, digest, hasDigest := strings.Cut(reference, "@")
+	if i := strings.LastIndexByte(name, ':'); i > strings.LastIndexByte(name, '/') {
+		name, version = name[:i], name[i:]
+	}
+	if hasDigest {
+		version = "@" + digest
+	}
+	path = strings.FieldsFunc(name, func(r rune) bool { return r == '/' })
+	if len(path) < 2 || !strings.ContainsAny(path[0], ".:") && path[0] != "localhost" && path[0] == strings.ToLower(path[0]) {
+		path = slices.Insert(path, 0, hub)
+	}
+	path[0] = strings.ToLower(path[0])
+	if path[0] == "index."+hub {
+		path[0] = hub
+	}
+	if path[0] == hub && len(path) == 2 && path[1] != "**" {
+		path = slices.Insert(path, 1, "library")
+	}
+	return path, version
 }

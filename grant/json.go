@@ -3,8 +3,9 @@ package grant
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
+	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
@@ -65,12 +66,12 @@ func foldKey(key string) string { return strings.ToLower(strings.ReplaceAll(key,
 // elements returns the elements of a JSON array, or false if raw is not an array. It stops after
 // limit+1, so that the caller can detect an oversized array without loading it. raw must be valid
 // JSON.
-func elements(raw []byte, limit int) ([]json.RawMessage, bool) {
+func elements(raw []byte, limit int) ([][]byte, bool) {
 	dec := json.NewDecoder(bytes.NewReader(raw))
 	if token, err := dec.Token(); err != nil || token != json.Delim('[') {
 		return nil, false
 	}
-	var items []json.RawMessage
+	var items [][]byte
 	for dec.More() && len(items) <= limit {
 		var value json.RawMessage
 		if err := dec.Decode(&value); err != nil {
@@ -81,107 +82,58 @@ func elements(raw []byte, limit int) ([]json.RawMessage, bool) {
 	return items, true
 }
 
-// text decodes a member as a string, or returns fallback if it is absent.
-func (m member) text(fallback string) field {
+// text decodes a member as a string, which is "" if it is absent or has a fault.
+func (m member) text() (text, fault string) {
 	switch {
-	case m.fault != "":
-		return field{fault: m.fault}
-	case m.raw == nil:
-		return field{text: fallback}
+	case m.fault != "" || m.raw == nil:
+		return "", m.fault
+	case m.raw[0] != '"' || json.Unmarshal(m.raw, &text) != nil:
+		return "", faultType
+	case !isValidText(m.raw):
+		return "", faultText
 	}
-	var s *string
-	if err := json.Unmarshal(m.raw, &s); err != nil || s == nil {
-		return field{fault: faultType}
-	}
-	if !isValidText(m.raw) {
-		return field{fault: faultText}
-	}
-	return field{text: *s}
-}
-
-// boolean decodes a member as a bool, or returns fallback if it is absent.
-func (m member) boolean(fallback bool) (value bool, fault string) {
-	switch {
-	case m.fault != "":
-		return false, m.fault
-	case m.raw == nil:
-		return fallback, ""
-	}
-	var b *bool
-	if err := json.Unmarshal(m.raw, &b); err != nil || b == nil {
-		return false, faultBool
-	}
-	return *b, ""
+	return text, ""
 }
 
 // isValidText reports whether a JSON string is valid Unicode. encoding/json replaces invalid UTF-8
 // and lone surrogates with U+FFFD, which would turn a source into a different path.
 func isValidText(raw []byte) bool {
-	if !utf8.Valid(raw) {
-		return false
-	}
-	for i := 0; i < len(raw); i++ {
-		if raw[i] != '\\' {
-			continue
-		}
-		unit, ok := escapedUnit(raw[i:])
-		if !ok {
-			i++ // a two-byte escape
-			continue
-		}
-		i += 5
-		if !utf16.IsSurrogate(unit) {
-			continue
-		}
-		low, ok := escapedUnit(raw[i+1:])
-		if !ok || utf16.DecodeRune(unit, low) == utf8.RuneError {
-			return false
-		}
-		i += 6
-	}
-	return true
+	return utf8.Valid(raw) && !escapedSurrogate.Match(escapedBackslashOrPair.ReplaceAll(raw, nil))
 }
 
-// escapedUnit reads the UTF-16 unit of a six-byte escape at the start of raw.
-func escapedUnit(raw []byte) (rune, bool) {
-	if len(raw) < 6 || raw[0] != '\\' || raw[1] != 'u' {
-		return 0, false
+var (
+	escapedBackslashOrPair = regexp.MustCompile(`\\\\|\\u(?i:d[89ab]..\\ud[c-f]..)`)
+	escapedSurrogate       = regexp.MustCompile(`\\u(?i:d[89a-f])`)
+)
+
+// object is a JSON object to encode.
+type object map[string]any
+
+// withOptional sets the members in o, and omits those that are "" or 0.
+func (o object) withOptional(members object) object {
+	for key, value := range members {
+		o[key] = value
+		if value == "" || value == 0 {
+			delete(o, key)
+		}
 	}
-	unit, err := strconv.ParseUint(string(raw[2:6]), 16, 16)
-	return rune(unit), err == nil
+	return o
 }
 
-// appendString appends s as a canonical JSON string: only ASCII, lower-case escapes, DEL escaped,
+// canonical returns v as compact JSON with sorted keys: only ASCII, lower-case escapes, DEL escaped,
 // and "<", ">" and "&" unescaped. Invalid UTF-8 is written as U+FFFD.
-func appendString(b []byte, s string) []byte {
-	b = append(b, '"')
-	for _, r := range s {
-		switch {
-		case r == '"' || r == '\\':
-			b = append(b, '\\', byte(r))
-		case r >= 0x20 && r < 0x7f:
-			b = append(b, byte(r))
-		case r == '\b':
-			b = append(b, `\b`...)
-		case r == '\f':
-			b = append(b, `\f`...)
-		case r == '\n':
-			b = append(b, `\n`...)
-		case r == '\r':
-			b = append(b, `\r`...)
-		case r == '\t':
-			b = append(b, `\t`...)
-		case r > 0xffff:
-			high, low := utf16.EncodeRune(r)
-			b = appendUnit(appendUnit(b, high), low)
-		default:
-			b = appendUnit(b, r)
+func canonical(v any) []byte {
+	var text strings.Builder
+	enc := json.NewEncoder(&text)
+	enc.SetEscapeHTML(false)
+	_ = enc.Encode(v) // cannot fail for this package's types
+	ascii := make([]byte, 0, text.Len())
+	for _, unit := range utf16.Encode([]rune(strings.TrimSuffix(text.String(), "\n"))) {
+		if unit < 0x7f {
+			ascii = append(ascii, byte(unit))
+		} else {
+			ascii = fmt.Appendf(ascii, `\u%04x`, unit)
 		}
 	}
-	return append(b, '"')
-}
-
-func appendUnit(b []byte, unit rune) []byte {
-	const digits = "0123456789abcdef"
-	return append(b, '\\', 'u', digits[unit>>12&15], digits[unit>>8&15], digits[unit>>4&15], digits[unit&15])
+	return ascii
 }

@@ -202,9 +202,12 @@ func (i KindInfo) HelmSetting() string {
 	return i.ChartValue + "=true"
 }
 
+// kinds is built once, because validating an entry looks its kind up several times.
+var kinds = Kinds()
+
 // Info returns the description of k, or false if k is unknown.
 func (k Kind) Info() (KindInfo, bool) {
-	for _, info := range Kinds() {
+	for _, info := range kinds {
 		if info.Kind == k {
 			return info, true
 		}

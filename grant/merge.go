@@ -14,7 +14,7 @@ import (
 // The error is a [*Refusal] if the annotation cannot be parsed (overwrite it with [Encode]
 // instead), a mount is invalid, or the result is too large.
 func Merge(annotation string, add []Mount, remove ...string) (string, error) {
-	var items []json.RawMessage
+	var items [][]byte
 	if annotation != "" {
 		set, raw := decode(annotation)
 		if set.Invalid != nil {
@@ -32,7 +32,7 @@ func Merge(annotation string, add []Mount, remove ...string) (string, error) {
 	for _, m := range add {
 		dropped = append(dropped, trimSpace(m.Target))
 	}
-	items = slices.DeleteFunc(items, func(item json.RawMessage) bool {
+	items = slices.DeleteFunc(items, func(item []byte) bool {
 		target, problem := decodeEntry(item).targetKey()
 		return problem == "" && slices.Contains(dropped, target)
 	})
@@ -64,25 +64,25 @@ func (s Set) Targets() []string {
 // protectSpaces wraps in slashes each source that has significant white space at either end.
 // Otherwise only the set's hash marks the white space as significant (see decodeSet), and the hash
 // is about to change.
-func protectSpaces(mounts []Mount, items []json.RawMessage) []json.RawMessage {
+func protectSpaces(mounts []Mount, items [][]byte) [][]byte {
 	out := slices.Clone(items)
 	for _, m := range mounts {
 		if m.exact == "" {
 			continue
 		}
-		i := slices.IndexFunc(out, func(item json.RawMessage) bool {
+		i := slices.IndexFunc(out, func(item []byte) bool {
 			target, problem := decodeEntry(item).targetKey()
 			return problem == "" && target == m.Target
 		})
 		m.Source = "/" + m.Source + "/"
-		out[i] = appendMount(nil, m)
+		out[i] = encodeMount(m)
 	}
 	return out
 }
 
 // encodeItems builds an annotation from raw entries, with the hash of the valid ones.
-func encodeItems(items []json.RawMessage) (string, error) {
-	compact := make([]json.RawMessage, len(items))
+func encodeItems(items [][]byte) (string, error) {
+	compact := make([][]byte, len(items))
 	for i, item := range items {
 		var b bytes.Buffer
 		if err := json.Compact(&b, item); err != nil {

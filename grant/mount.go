@@ -3,8 +3,10 @@ package grant
 import (
 	"cmp"
 	"fmt"
+	"io/fs"
 	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 )
 
@@ -17,12 +19,8 @@ const (
 	// ReadWrite allows writes, subject to file permissions.
 	ReadWrite Mode = "rw"
 	// CopyOnWrite gives the Pod a private, writable view of a source that stays unchanged. The changes are
-	// on the node's disk, and are discarded when the target is revoked or the Pod ends.
+	// on the node's disk, and are kept until they are discarded or the Pod ends. See [Copy].
 	CopyOnWrite Mode = "cow"
-
-	// suspended replaces CopyOnWrite in the JSON of a Mount that is Suspended. It has the same length, so the
-	// size limit of annotations cannot block a suspension.
-	suspended Mode = "off"
 )
 
 // Mount is one entry of a grant. Mounts returned by [Decode] and [Clean] are cleaned and valid;
@@ -39,8 +37,22 @@ type Mount struct {
 	// the Secret to read in place of Source, such as a copy of it.
 	Secret string
 	// Owner is "UID:GID" in decimal, or "" for the user and group that the Pod runs as. It owns a home
-	// folder that the grant creates, and the files of a bucket, a bridge or a copy-on-write mount.
+	// folder that the grant creates, and the files of a bucket, a bridge, a Secret or a copy-on-write mount.
 	Owner string
+	// FileMode holds the permission bits of the files of KindSecret, or 0 for a default that ssh accepts. It is
+	// "0440" or the like in JSON.
+	FileMode fs.FileMode
+	// User is an opaque ID of the person for whom the mount is granted, or "": at most 128 letters, digits, '.', '_'
+	// and '-'. An entry never gets the [Copy] of another user.
+	User string
+
+	// Request groups the entries that an application needs together: node-mounts-sandbox does not proceed on one of
+	// them until all are mounted. The entries without a Request are one such group, so give an optional mount a
+	// Request of its own. It has at most 512 printable ASCII characters, and is not hashed.
+	Request string
+	// Missing marks the Request as incomplete. It is the target of one of its mounts that the writer has refused or
+	// cannot grant yet, or "". The entry is mounted regardless. Missing is not hashed.
+	Missing string
 
 	// The remaining exported fields require the mode CopyOnWrite.
 
@@ -53,23 +65,32 @@ type Mount struct {
 	// Depth limits the copy's history as in git-clone(1); 0 means all. A fork takes both from its Snapshot.
 	Branch string
 	Depth  int
-	// ResetAt is a time in RFC 3339, or "". The agent discards the mount's changes whenever it is later than
-	// any earlier value. See [Mount.Reset].
-	ResetAt string
-	// Suspended makes the agent unmount the target, but keep its changes. The controller sets it while a
-	// MountPolicy does not allow the mount. In JSON, the mode is then "off".
-	Suspended bool
+	// Workspace is "NAME@UID" of the Workspace that keeps the changes beyond the Pod, or "". The other fields name its base.
+	Workspace string
+	// SaveInterval is the time between its saves, at least a second, or 0 for [DefaultSaveInterval]. It is "5m0s" or the like in JSON.
+	SaveInterval time.Duration
+	// Takeover accepts a loss of changes, or is "". It is the ID of the [Copy] that has not released the workspace, or
+	// the name of a damaged save. Changing it or SaveInterval remounts nothing.
+	Takeover string
 
 	// exact is a copy of Source if that is cleaned but starts or ends with white space ("/home/u /"
 	// cleans to "home/u "). Trimming it again would name a different directory.
 	exact string
 }
 
-func (m Mount) encodedMode() string {
-	if m.Suspended && m.Mode == CopyOnWrite {
-		return string(suspended)
+// EffectiveMode returns the mode that the agent mounts m with: [ReadOnly] instead of [ReadWrite] if its kind is never writable.
+func (m Mount) EffectiveMode() Mode {
+	if info, _ := m.Kind.Info(); info.ReadOnly && m.Mode != CopyOnWrite {
+		return ReadOnly
 	}
-	return string(m.Mode)
+	return cmp.Or(m.Mode, ReadWrite)
+}
+
+func (m Mount) encodedFileMode() string {
+	if m.FileMode == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%04o", uint32(m.FileMode))
 }
 
 // Refusal is the error for an entry, or a whole set, that is not mounted.
@@ -95,51 +116,37 @@ func Clean(m Mount) (Mount, error) {
 	return cleaned, nil
 }
 
-// field is the value of a string field, or the reason why it was rejected.
-type field struct {
-	text  string
-	fault string // completes a sentence that starts with the field's name
-}
-
 // entry is an unvalidated mount, from an annotation or a caller.
 type entry struct {
-	uid, kind, source, target, mode, revision, secret, owner field
-	size, snapshot, resetAt, branch, depth                   field
+	text   map[string]string // by key of MountFields
+	faults map[string]string // why a value is rejected; completes a sentence that starts with its key
 
-	allowExec      bool
-	allowExecFault string
-	exact          bool // the source is already cleaned, so its white space is significant
-	notObject      bool // the array element is not a JSON object
+	exact     bool // the source is already cleaned, so its white space is significant
+	notObject bool // the array element is not a JSON object
 }
 
 func entryOf(m Mount) entry {
-	text := func(s string) field {
-		if !utf8.ValidString(s) {
-			return field{fault: faultText}
+	m.Mode = cmp.Or(m.Mode, ReadWrite)
+	e := entry{text: map[string]string{}, faults: map[string]string{}, exact: m.exact != "" && m.exact == m.Source}
+	for key, value := range m.members() {
+		if text := fmt.Sprint(value); utf8.ValidString(text) {
+			e.text[key] = text
+		} else {
+			e.faults[key] = faultText
 		}
-		return field{text: s}
 	}
-	if m.Mode == "" {
-		m.Mode = ReadWrite
-	}
-	size := ""
 	if m.Size != 0 {
-		size = fmt.Sprint(m.Size>>20+min(m.Size&(1<<20-1), 1), "Mi")
+		e.text["size"] = fmt.Sprint(m.Size>>20+min(m.Size&(1<<20-1), 1), "Mi")
 	}
-	return entry{
-		size: text(size), snapshot: text(m.Snapshot), resetAt: text(m.ResetAt), branch: text(m.Branch), depth: text(strconv.Itoa(m.Depth)),
-		uid: text(m.UID), kind: text(string(m.Kind)), source: text(m.Source), target: text(m.Target),
-		mode: text(m.encodedMode()), revision: text(m.Revision), secret: text(m.Secret), owner: text(m.Owner),
-		allowExec: m.AllowExec, exact: m.exact != "" && m.exact == m.Source,
-	}
+	return e
 }
 
 // targetKey returns the entry's target, or "" and an error message if it is invalid.
 func (e entry) targetKey() (target, problem string) {
-	if e.target.fault != "" {
-		return "", "target " + e.target.fault
+	if fault := e.faults["target"]; fault != "" {
+		return "", "target " + fault
 	}
-	target = trimSpace(e.target.text)
+	target = trimSpace(e.text["target"])
 	if !validTarget(target) {
 		return "", describeField("target", target) + " is not a valid directory name: use at most 127 letters, digits, '.', '_' and '-', the first a letter, a digit or '_'; or up to three such names, as in models/nlp/bert"
 	}
@@ -159,42 +166,35 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 	if problem != "" {
 		return refuse(indexKey(index), CodeInvalidTarget, problem)
 	}
-	info, problem := e.kindInfo()
-	if problem != "" {
-		return refuse(target, CodeUnsupportedKind, problem)
+	m := Mount{UID: sanitizeUID(e.text["uid"]), Target: target}
+	for _, step := range []struct {
+		code  Code
+		keys  []string
+		clean func(m *Mount) (problem string) // sets these fields in m, which has those of the earlier steps
+	}{
+		{CodeUnsupportedKind, []string{"kind"}, e.cleanKind},
+		{CodeInvalidGrant, []string{"mode", "allow_exec"}, e.cleanMode},
+		{CodeInvalidSource, []string{"source"}, e.cleanSource},
+		{CodeInvalidSource, []string{"revision"}, e.cleanRevision},
+		{CodeSecretRefused, []string{"secret"}, e.cleanSecret},
+		{CodeInvalidGrant, []string{"owner"}, e.cleanOwner},
+		{CodeInvalidGrant, []string{"size", "snapshot"}, e.cleanCopyOnWrite},
+		{CodeInvalidGrant, []string{"branch", "depth"}, e.cleanHistory},
+		{CodeInvalidGrant, []string{"workspace", "save_interval", "takeover"}, e.cleanWorkspace},
+		{CodeInvalidGrant, []string{"file_mode"}, e.cleanFileMode},
+		{CodeInvalidGrant, []string{"user", "request", "missing"}, e.cleanRequest},
+	} {
+		for _, key := range step.keys {
+			if fault := e.faults[key]; fault != "" {
+				return refuse(target, step.code, key+" "+fault)
+			}
+		}
+		if problem := step.clean(&m); problem != "" {
+			return refuse(target, step.code, problem)
+		}
 	}
-	mode, problem := e.access()
-	if problem != "" {
-		return refuse(target, CodeInvalidGrant, problem)
-	}
-	source, problem := e.cleanSource(info)
-	if problem != "" {
-		return refuse(target, CodeInvalidSource, problem)
-	}
-	revision, problem := e.cleanRevision(info.Kind)
-	if problem != "" {
-		return refuse(target, CodeInvalidSource, problem)
-	}
-	secret, problem := e.cleanSecret()
-	if problem != "" {
-		return refuse(target, CodeSecretRefused, problem)
-	}
-	owner, problem := e.cleanOwner()
-	if problem != "" {
-		return refuse(target, CodeInvalidGrant, problem)
-	}
-	m := Mount{
-		UID: sanitizeUID(e.uid.text), Kind: info.Kind, Source: source, Target: target,
-		Mode: mode, AllowExec: e.allowExec, Revision: revision, Secret: secret, Owner: owner,
-	}
-	if mode == suspended {
-		m.Mode, m.Suspended = CopyOnWrite, true
-	}
-	if problem := cmp.Or(e.cleanCopyOnWrite(&m, info), e.cleanHistory(&m)); problem != "" {
-		return refuse(target, CodeInvalidGrant, problem)
-	}
-	if trimSpace(source) != source {
-		m.exact = source
+	if trimSpace(m.Source) != m.Source {
+		m.exact = m.Source
 	}
 	return m, nil
 }
@@ -202,91 +202,102 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 // indexKey returns the refusal key of an entry without a valid target.
 func indexKey(index int) string { return fmt.Sprintf("#%d", index) }
 
-func (e entry) kindInfo() (KindInfo, string) {
-	if e.kind.fault != "" {
-		return KindInfo{}, "kind " + e.kind.fault
+func (e entry) cleanKind(m *Mount) (problem string) {
+	kind := trimSpace(e.text["kind"])
+	if _, known := Kind(kind).Info(); !known {
+		return describeField("kind", kind) + " is not a known kind"
 	}
-	kind := trimSpace(e.kind.text)
-	info, ok := Kind(kind).Info()
-	if !ok {
-		return KindInfo{}, describeField("kind", kind) + " is not a known kind"
-	}
-	return info, ""
+	m.Kind = Kind(kind)
+	return ""
 }
 
-// access validates mode and allow_exec. An invalid value has no fallback, so that a mistyped mode
-// cannot become writable.
-func (e entry) access() (Mode, string) {
-	if e.mode.fault != "" {
-		return "", "mode " + e.mode.fault
+// cleanMode has no fallback for an invalid value, so that a mistyped mode cannot become writable.
+func (e entry) cleanMode(m *Mount) (problem string) {
+	mode := Mode(strings.ToLower(trimSpace(e.text["mode"])))
+	if mode != ReadOnly && mode != ReadWrite && mode != CopyOnWrite {
+		return describeField("mode", e.text["mode"]) + ` is not "ro", "rw" or "cow"`
 	}
-	mode := Mode(strings.ToLower(trimSpace(e.mode.text)))
-	if mode != ReadOnly && mode != ReadWrite && mode != CopyOnWrite && mode != suspended {
-		return "", describeField("mode", e.mode.text) + ` is not "ro", "rw" or "cow"`
-	}
-	if e.allowExecFault != "" {
-		return "", "allow_exec " + e.allowExecFault
-	}
-	return mode, ""
+	m.Mode, m.AllowExec = mode, e.text["allow_exec"] == "true"
+	return ""
 }
 
-func (e entry) cleanSource(info KindInfo) (string, string) {
-	if e.source.fault != "" {
-		return "", "source " + e.source.fault
-	}
-	text := e.source.text
+func (e entry) cleanSource(m *Mount) (problem string) {
+	info, _ := m.Kind.Info()
+	text := e.text["source"]
 	if !e.exact || !info.keepsSpaces {
 		text = trimSpace(text)
 	}
 	cleaned, problem := info.source(text)
 	switch {
 	case problem == "":
-		return cleaned, ""
-	case info.Kind == KindSecret: // see cleanSecret
-		return "", "source " + problem
+		m.Source = cleaned
+		return ""
+	case m.Kind == KindSecret: // see cleanSecret
+		return "source " + problem
 	}
-	return "", describeField("source", text) + " " + problem
+	return describeField("source", text) + " " + problem
 }
 
 // cleanRevision requires a full commit id for git. Other kinds do not use the revision, but it is
 // kept because it is part of the hash.
-func (e entry) cleanRevision(kind Kind) (string, string) {
-	if e.revision.fault != "" {
-		return "", "revision " + e.revision.fault
-	}
-	revision := trimSpace(e.revision.text)
+func (e entry) cleanRevision(m *Mount) (problem string) {
+	revision := trimSpace(e.text["revision"])
 	switch {
-	case kind == KindGit && (len(revision) != 40 || !consistsOf(revision, 40, isLowerHex)):
-		return "", describeField("revision", revision) + " is not a commit id of 40 lower-case hex digits: pin the commit, not a branch or a tag"
+	case m.Kind == KindGit && (len(revision) != 40 || !consistsOf(revision, 40, isLowerHex)):
+		return describeField("revision", revision) + " is not a commit id of 40 lower-case hex digits: pin the commit, not a branch or a tag"
 	case revision != "" && !consistsOf(revision, 128, isPrintable):
-		return "", describeField("revision", revision) + " is not printable ASCII of at most 128 characters"
+		return describeField("revision", revision) + " is not printable ASCII of at most 128 characters"
 	}
-	return revision, ""
+	m.Revision = revision
+	return ""
 }
 
-func (e entry) cleanSecret() (string, string) {
-	if e.secret.fault != "" {
-		return "", "secret " + e.secret.fault
-	}
-	secret := trimSpace(e.secret.text)
-	if secret != "" && !validSecretName(secret) {
+func (e entry) cleanSecret(m *Mount) (problem string) {
+	m.Secret = trimSpace(e.text["secret"])
+	if m.Secret != "" && !validSecretName(m.Secret) {
 		// The value is never quoted: a user may have pasted the secret itself.
-		return "", "secret is not the name of a Kubernetes Secret: use lower-case letters, digits, '-' and '.'"
+		return "secret is not the name of a Kubernetes Secret: use lower-case letters, digits, '-' and '.'"
 	}
-	return secret, ""
+	return ""
 }
 
-func (e entry) cleanOwner() (string, string) {
-	if e.owner.fault != "" {
-		return "", "owner " + e.owner.fault
-	}
-	text := trimSpace(e.owner.text)
+func (e entry) cleanOwner(m *Mount) (problem string) {
+	text := trimSpace(e.text["owner"])
 	if text == "" {
-		return "", ""
+		return ""
 	}
 	owner, err := ParseOwner(text)
 	if err != nil {
-		return "", "owner: " + err.Error()
+		return "owner: " + err.Error()
 	}
-	return owner.String(), ""
+	m.Owner = owner.String()
+	return ""
+}
+
+func (e entry) cleanFileMode(m *Mount) (problem string) {
+	text := trimSpace(e.text["file_mode"])
+	mode, err := strconv.ParseUint(text, 8, 9)
+	switch {
+	case text == "":
+		return ""
+	case m.Kind != KindSecret:
+		return "file_mode requires the kind secret"
+	case err != nil || mode == 0:
+		return describeField("file_mode", text) + " is not an octal mode from 0001 to 0777, such as 0440"
+	}
+	m.FileMode = fs.FileMode(mode)
+	return ""
+}
+
+func (e entry) cleanRequest(m *Mount) (problem string) {
+	m.User, m.Request, m.Missing = e.text["user"], e.text["request"], e.text["missing"]
+	switch {
+	case m.User != "" && !consistsOf(m.User, 128, isName):
+		return "user is not an ID of at most 128 letters, digits, '.', '_' and '-'"
+	case m.Request != "" && !consistsOf(m.Request, 512, isPrintable):
+		return "request is not printable ASCII of at most 512 characters"
+	case m.Missing != "" && !validTarget(m.Missing):
+		return "missing is not a target"
+	}
+	return ""
 }

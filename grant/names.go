@@ -41,10 +41,16 @@ type Names struct {
 	Ready  string // the ready annotation, written by the agent
 	Label  string // the label of Pods that have the gateway volume
 
+	Discards string // the annotation with Discards, written by clients and the controller
+	Forks    string // the annotation with the snapshots that the Pod's forks started from; only the controller uses it
+	Charges  string // the annotation with the node disk that each user has in the Pod; only the controller uses it
+
 	SnapshotRequests string // the annotation with SnapshotRequests, written by the controller
 	SnapshotStatus   string // the annotation with SnapshotStatuses, written by the agent
 
 	HolderProblems string // the annotation with the reasons why volumes and images have no holder, written by the controller
+
+	Reserve string // the annotation of a Pod's template with the node disk space to reserve, in the format of ParseSize
 }
 
 // NamesFor returns the keys for a prefix such as "example.org". A trailing slash is ignored, and an
@@ -56,8 +62,8 @@ func NamesFor(prefix string) Names {
 	}
 	base := prefix + "/node-mount-gateway"
 	return Names{
-		Mounts: base + "-mounts", Ready: base + "-ready", Label: base,
+		Mounts: base + "-mounts", Ready: base + "-ready", Label: base, Discards: base + "-discards", Forks: base + "-forks",
 		SnapshotRequests: base + "-snapshot-requests", SnapshotStatus: base + "-snapshot-status",
-		HolderProblems: base + "-holder-problems",
+		HolderProblems: base + "-holder-problems", Reserve: base + "-reserve", Charges: base + "-charges",
 	}
 }

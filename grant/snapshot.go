@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 )
 
 // SnapshotRef identifies a MountSnapshot in the Pod's namespace. The UID pins it, as a commit ID pins
@@ -24,7 +25,7 @@ func ParseSnapshotRef(text string) (SnapshotRef, error) {
 		return SnapshotRef{}, errors.New("want sha256:HEX after NAME@UID@, as in the MountSnapshot's status.digest")
 	}
 	if !validSecretName(name) || !consistsOf(uid, 64, func(c byte) bool { return isLower(c) || isDigit(c) || c == '-' }) {
-		return SnapshotRef{}, errors.New("want NAME@UID of a MountSnapshot, which `node-mounts grant` and PodMounts look up by its name")
+		return SnapshotRef{}, errors.New("want NAME@UID of a MountSnapshot, which `node-mounts grant` and MountBindings look up by its name")
 	}
 	return SnapshotRef{Name: name, UID: uid, Digest: digest}, nil
 }
@@ -89,9 +90,13 @@ type SnapshotRequests map[string]SnapshotRequest
 // SnapshotRequest names the mount to take a snapshot of.
 type SnapshotRequest struct {
 	Target string `json:"target"`
-	// ResetAt is the mount's at the time of the request. If it changes first, the snapshot fails instead of
-	// being empty.
-	ResetAt string `json:"reset_at,omitempty"`
+	// Copy is the ID of the [Copy] that was mounted at Target at the time of the request. If it is discarded or
+	// unmounted first, the snapshot fails instead of being empty or having another user's files.
+	Copy string `json:"copy"`
+	// Save asks for a save of that copy's workspace instead. The request's key is then any new one of the same form.
+	Save bool `json:"save,omitempty"`
+	// MaxBytes, unless it is 0, is the size of the file above which the snapshot fails with [CodeLimitExceeded].
+	MaxBytes int64 `json:"max_bytes,omitempty"`
 }
 
 // DecodeSnapshotRequests parses the annotation, and drops invalid entries. It returns no requests if the
@@ -114,7 +119,8 @@ func DecodeSnapshotRequests(annotation string) SnapshotRequests {
 func (r SnapshotRequests) Encode() *string { return encodeMap(r) }
 
 // SnapshotStatuses is the content of the annotation Names.SnapshotStatus: the agent's report on each
-// entry of [SnapshotRequests], under the same key.
+// entry of [SnapshotRequests], under the same key. Under Mount.Workspace, it also reports on a workspace while
+// that has a long restore or save, or a failing one.
 type SnapshotStatuses map[string]SnapshotStatus
 
 // SnapshotStatus is the progress or the result of one snapshot.
@@ -132,6 +138,10 @@ type SnapshotStatus struct {
 	// would capture other content.
 	Code    Code   `json:"code,omitempty"`
 	Message string `json:"message,omitempty"`
+	// Restoring means that Written and Total count the bytes of a workspace's restore.
+	Restoring bool `json:"restoring,omitempty"`
+	// UnsavedSince is when the agent found the changes that a workspace's saves, which it retries, have not stored.
+	UnsavedSince time.Time `json:"unsaved_since,omitzero"`
 }
 
 // Done reports whether the snapshot is stored or has failed.
@@ -151,7 +161,7 @@ func DecodeSnapshotStatuses(annotation string) SnapshotStatuses {
 func (s SnapshotStatuses) Encode() *string {
 	short := make(SnapshotStatuses, len(s))
 	for ref, status := range s {
-		status.Message = truncate(strings.ToValidUTF8(status.Message, "\uFFFD"), maxMessage)
+		status.Message = shortMessage(status.Message)
 		short[ref] = status
 	}
 	return encodeMap(short)

@@ -1,9 +1,11 @@
 package grant
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 )
@@ -45,6 +47,9 @@ type Status struct {
 	// show whether the status is stale. It is empty if nothing is mounted. At most four are
 	// encoded.
 	Containers []string
+	// Copies are all writable copies of the Pod, mounted or not, sorted by target and ID. A Pod that has copies
+	// has a status even without a grant annotation; its Hash is then "".
+	Copies []Copy
 }
 
 // NoContainer is in Status.Containers if no container of the Pod was running.
@@ -61,147 +66,108 @@ func (s Status) IsStale(running []string) bool {
 //
 // Each message is truncated to 512 bytes. If the status is still too large, Encode drops the
 // longest messages first, then entries of Mounted, and only then entries of Failed, keeping one
-// entry per code as long as possible. The number of dropped entries is reported in the message for
+// entry per code as long as possible. It keeps Copies. The number of dropped entries is reported in the message for
 // WholeSet, unless Messages already has that key.
 func (s Status) Encode() string {
-	state := s.State
-	if state != StateReady && state != StateDegraded {
-		state = StateFailed
+	out := encodedStatus{Hash: validHash(s.Hash), State: StateFailed, Mounted: []string{}, Failed: map[string]Code{}, Messages: map[string]string{}}
+	if s.State == StateReady || s.State == StateDegraded {
+		out.State = s.State
 	}
-	hash := validHash(s.Hash)
-	containers := s.containerParts()
-	room := maxStatus - len(appendStatus(nil, hash, state, containers, nil, nil, []part{})) - maxOmissionNote
-
-	failed, room, failedDropped := fit(s.failedParts(), room)
-	mounted, room, mountedDropped := fit(s.mountedParts(), room)
-	messages := s.messageParts()
-	if _, exists := s.Messages[WholeSet]; !exists && failedDropped+mountedDropped > 0 {
-		note := fmt.Sprintf("The status is too long: %d failures and %d mounts are not listed.", failedDropped, mountedDropped)
-		messages = slices.Insert(messages, 0, memberPart(WholeSet, note))
-		room += maxOmissionNote
-	}
-	messages, _, _ = fit(messages, room)
-
-	for _, parts := range [][]part{failed, mounted, messages} {
-		slices.SortFunc(parts, byKey)
-	}
-	return string(appendStatus(nil, hash, state, containers, failed, mounted, messages))
-}
-
-// part is one element of an array, or one member of an object, in the annotation.
-type part struct {
-	key  string
-	text string // encoded
-}
-
-func memberPart(key, text string) part {
-	return part{key: key, text: string(appendMember(nil, key, text))}
-}
-
-func byKey(a, b part) int { return strings.Compare(a.key, b.key) }
-
-// fit returns the parts that fit into room bytes, counting a comma for each, and preserves their
-// order.
-func fit(parts []part, room int) (kept []part, remaining, dropped int) {
-	for _, p := range parts {
-		if len(p.text)+1 > room {
-			dropped++
-			continue
+	for _, id := range s.Containers {
+		if len(out.Containers) < maxContainers && consistsOf(id, maxContainerID, isPrintable) {
+			out.Containers = append(out.Containers, id)
 		}
-		room -= len(p.text) + 1
-		kept = append(kept, p)
 	}
-	return kept, room, dropped
+	room := budget(maxStatus - len(canonical(out)) - len(`"copies":[],"messages":{},`) - maxOmissionNote)
+	for _, c := range slices.SortedFunc(slices.Values(s.Copies), byTargetAndID) {
+		if room.take(c.members()) {
+			out.Copies = append(out.Copies, c.members())
+		}
+	}
+	for _, key := range s.failedByPriority() {
+		if room.take(key, s.Failed[key]) {
+			out.Failed[key] = s.Failed[key]
+		}
+	}
+	mounted := slices.Compact(slices.Sorted(slices.Values(s.Mounted)))
+	for _, target := range mounted {
+		if room.take(target) {
+			out.Mounted = append(out.Mounted, target)
+		}
+	}
+	failedDropped, mountedDropped := len(s.Failed)-len(out.Failed), len(mounted)-len(out.Mounted)
+	if _, exists := s.Messages[WholeSet]; !exists && failedDropped+mountedDropped > 0 {
+		out.Messages[WholeSet] = fmt.Sprintf("The status is too long: %d failures and %d mounts are not listed.", failedDropped, mountedDropped)
+	}
+	for _, key := range s.messagesByPriority() {
+		if message := shortMessage(s.Messages[key]); room.take(key, message) {
+			out.Messages[key] = message
+		}
+	}
+	return string(canonical(out))
 }
 
-// failedParts returns the members of "failed" by priority: WholeSet, then one entry per code, then
+// encodedStatus is the annotation. Its fields are sorted by key.
+type encodedStatus struct {
+	Containers []string          `json:"containers,omitempty"`
+	Copies     []object          `json:"copies,omitempty"`
+	Failed     map[string]Code   `json:"failed"`
+	Hash       string            `json:"hash"`
+	Messages   map[string]string `json:"messages,omitempty"`
+	Mounted    []string          `json:"mounted"`
+	State      State             `json:"state"`
+}
+
+// budget is the number of bytes that are left in the annotation.
+type budget int
+
+// take subtracts an element of an array, or the key and the value of a member, if that fits with its separators.
+func (b *budget) take(values ...any) bool {
+	size := budget(len(canonical(values)) - 1) // one of the brackets stands for the comma
+	if size > *b {
+		return false
+	}
+	*b -= size
+	return true
+}
+
+func byTargetAndID(a, b Copy) int {
+	return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.ID, b.ID))
+}
+
+func shortMessage(text string) string {
+	return truncate(strings.ToValidUTF8(text, "\uFFFD"), maxMessage)
+}
+
+// failedByPriority returns the keys of Failed by priority: WholeSet, then one entry per code, then
 // the rest.
-func (s Status) failedParts() []part {
-	var first, rest []part
+func (s Status) failedByPriority() []string {
+	var first, rest []string
 	seen := make(map[Code]bool)
 	for _, key := range slices.Sorted(maps.Keys(s.Failed)) {
 		code := s.Failed[key]
-		p := memberPart(key, string(code))
 		switch {
 		case key == WholeSet:
-			first = slices.Insert(first, 0, p)
+			first = slices.Insert(first, 0, key)
 		case !seen[code]:
-			first = append(first, p)
+			first = append(first, key)
 		default:
-			rest = append(rest, p)
+			rest = append(rest, key)
 		}
 		seen[code] = true
 	}
 	return append(first, rest...)
 }
 
-func (s Status) mountedParts() []part {
-	var parts []part
-	for _, target := range slices.Compact(slices.Sorted(slices.Values(s.Mounted))) {
-		parts = append(parts, part{key: target, text: string(appendString(nil, target))})
-	}
-	return parts
-}
-
-func (s Status) containerParts() []part {
-	var parts []part
-	for _, id := range s.Containers {
-		if len(parts) < maxContainers && consistsOf(id, maxContainerID, isPrintable) {
-			parts = append(parts, part{text: string(appendString(nil, id))})
-		}
-	}
-	return parts
-}
-
-// messageParts returns the messages by priority: WholeSet, then the shortest first.
-func (s Status) messageParts() []part {
-	var parts []part
+// messagesByPriority returns the keys of Messages: WholeSet, then the shortest first.
+func (s Status) messagesByPriority() []string {
+	sizes := map[string]int{}
 	for key, message := range s.Messages {
-		message = strings.ToValidUTF8(message, "\uFFFD")
-		parts = append(parts, memberPart(key, truncate(message, maxMessage)))
-	}
-	slices.SortFunc(parts, func(a, b part) int {
-		switch {
-		case a.key == WholeSet:
-			return -1
-		case b.key == WholeSet:
-			return 1
-		case len(a.text) != len(b.text):
-			return len(a.text) - len(b.text)
+		if key != WholeSet {
+			sizes[key] = len(canonical([]string{key, shortMessage(message)}))
 		}
-		return byKey(a, b)
-	})
-	return parts
-}
-
-// appendStatus appends the annotation. Containers and messages are omitted if nil.
-func appendStatus(b []byte, hash string, state State, containers, failed, mounted, messages []part) []byte {
-	b = append(b, '{')
-	if containers != nil {
-		b = append(b, `"containers":[`...)
-		b = append(appendParts(b, containers), `],`...)
 	}
-	b = append(b, `"failed":{`...)
-	b = append(appendParts(b, failed), '}')
-	b = appendNext(b, "hash", hash)
-	if messages != nil {
-		b = append(b, `,"messages":{`...)
-		b = append(appendParts(b, messages), '}')
-	}
-	b = append(b, `,"mounted":[`...)
-	b = append(appendParts(b, mounted), ']')
-	b = appendNext(b, "state", string(state))
-	return append(b, '}')
-}
-
-func appendParts(b []byte, parts []part) []byte {
-	for i, p := range parts {
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = append(b, p.text...)
-	}
-	return b
+	return slices.SortedFunc(maps.Keys(s.Messages), func(a, b string) int { return cmp.Or(sizes[a]-sizes[b], strings.Compare(a, b)) })
 }
 
 // DecodeStatus parses a ready annotation. It ignores unknown keys and malformed messages, and
@@ -217,15 +183,16 @@ func DecodeStatus(annotation string) (Status, error) {
 	if !json.Valid(raw) {
 		return refuse("it is not valid JSON")
 	}
-	top, ok := members(raw, "hash", "state", "mounted", "failed", "messages", "containers")
+	top, ok := members(raw, "hash", "state", "mounted", "failed", "messages", "containers", "copies")
 	if !ok {
 		return refuse("it is not an object")
 	}
-	hash, state := top["hash"].text(""), top["state"].text("")
-	if hash.fault != "" {
-		return refuse("hash " + hash.fault)
+	hash, fault := top["hash"].text()
+	state, _ := top["state"].text()
+	if fault != "" {
+		return refuse("hash " + fault)
 	}
-	s := Status{Hash: hash.text, State: State(state.text)}
+	s := Status{Hash: hash, State: State(state)}
 	if s.State != StateReady && s.State != StateDegraded && s.State != StateFailed {
 		return refuse("state is not ready, degraded or failed")
 	}
@@ -235,32 +202,22 @@ func DecodeStatus(annotation string) (Status, error) {
 	if !decodeOptional(top["failed"], &s.Failed) {
 		return refuse("failed does not map targets to codes")
 	}
-	if !decodeOptional(top["messages"], &s.Messages) {
-		s.Messages = nil
+	if !decodeOptional(top["copies"], &s.Copies) {
+		return refuse("copies is not a list of copies")
 	}
-	if !decodeOptional(top["containers"], &s.Containers) || len(s.Containers) == 0 {
-		s.Containers = nil
-	}
+	decodeOptional(top["messages"], &s.Messages)
+	decodeOptional(top["containers"], &s.Containers)
 	slices.Sort(s.Mounted)
-	return s.normalize(), nil
+	return s, nil
 }
 
-// decodeOptional decodes a member and reports success. An absent or null member leaves into
-// unchanged.
+// decodeOptional decodes a list or a map, and reports whether it is well-formed. It sets into only if that has
+// an element, so that equal statuses compare equal.
 func decodeOptional[T any](m member, into *T) bool {
-	return m.fault == "" && (m.raw == nil || json.Unmarshal(m.raw, into) == nil)
-}
-
-// normalize replaces empty lists and maps with nil, so that equal statuses compare equal.
-func (s Status) normalize() Status {
-	if len(s.Mounted) == 0 {
-		s.Mounted = nil
+	var value T
+	ok := m.fault == "" && (m.raw == nil || json.Unmarshal(m.raw, &value) == nil)
+	if ok && reflect.ValueOf(value).Len() > 0 {
+		*into = value
 	}
-	if len(s.Failed) == 0 {
-		s.Failed = nil
-	}
-	if len(s.Messages) == 0 {
-		s.Messages = nil
-	}
-	return s
+	return ok
 }

@@ -58,9 +58,9 @@ func TestEveryCodeHasOneRowThatExplainsIt(t *testing.T) {
 
 // A writer that waits through a code that is final waits in vain, and one that does
 // not wait through one that passes takes "not yet" for "no".
-func TestOnlyNotReadyIsTransient(t *testing.T) {
+func TestOnlyCodesOfWaitingAreTransient(t *testing.T) {
 	for _, row := range Codes() {
-		if want := row.Code == CodeNotReady; row.Transient != want || row.Code.Transient() != want {
+		if want := row.Code == CodeNotReady || row.Code == CodeWorkspaceInUse; row.Transient != want || row.Code.Transient() != want {
 			t.Errorf("%s: transient is %v in the table and %v by the method, want %v", row.Code, row.Transient, row.Code.Transient(), want)
 		}
 	}
@@ -117,7 +117,11 @@ func TestNamesFollowThePrefix(t *testing.T) {
 		SnapshotRequests: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests",
 		SnapshotStatus:   "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status",
 
+		Discards:       "runtime-pools.datalayer.io/node-mount-gateway-discards",
+		Charges:        "runtime-pools.datalayer.io/node-mount-gateway-charges",
+		Forks:          "runtime-pools.datalayer.io/node-mount-gateway-forks",
 		HolderProblems: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems",
+		Reserve:        "runtime-pools.datalayer.io/node-mount-gateway-reserve",
 	}
 	if got := NamesFor(""); got != want {
 		t.Errorf("default names: %+v", got)

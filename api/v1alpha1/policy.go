@@ -2,26 +2,31 @@ package v1alpha1
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"fmt"
 
+	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/grant"
 )
 
 // DefaultPolicy is the MountPolicy of an object that names none.
 const DefaultPolicy = "default"
 
-// RBAC verbs that admission checks in the namespace of a PodMounts or MountSnapshot.
+// RBAC verbs that admission checks in the namespace of an object with an [Access]. VerbDelegate, and VerbUse on
+// the DefaultPolicy, count only from a ClusterRoleBinding.
 const (
 	// VerbUse, on a MountPolicy, lets users apply it in their own name to one Pod that they may exec into.
 	VerbUse = "use"
 	// VerbDelegate, on a MountPolicy, lets a service apply it in any user's name to any Pod.
 	VerbDelegate = "delegate"
-	// VerbManage, on podmounts or mountsnapshots, lets an administrator change and delete other authors' objects.
+	// VerbManage, on the resource of such objects, lets an administrator change and delete those of other authors.
 	VerbManage = "manage"
 )
 
-// SourcePattern is the syntax of a rule's source, secrets and snapshots. A path segment has at most one variable
-// or asterisk: two of them could divide one name in several ways, and so give it to two users. The CRD's
-// validation rules repeat it.
+// SourcePattern is the syntax of a [Pattern]. A path segment has at most one variable or asterisk: two of them could
+// divide one name in several ways, and so give it to two users. The CRD's validation rule repeats it.
 const SourcePattern = `^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$`
 
 // MountPolicy defines what may be mounted, and in which namespaces. RBAC defines who may use it, with the verbs
@@ -30,18 +35,28 @@ const SourcePattern = `^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
 // +kubebuilder:resource:scope=Cluster,shortName=mpol
+// +kubebuilder:validation:XValidation:rule=`self.metadata.name == 'default' || !has(self.spec.allow) || !self.spec.allow.exists(r, has(r.image) && r.image.reference == '**')`,message="only the policy default may allow images from any registry: name each, as in ghcr.io/acme/**",fieldPath=".spec.allow"
 // +kubebuilder:printcolumn:name=Ready,type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].status`
 // +kubebuilder:printcolumn:name=Namespaces,type=integer,JSONPath=`.status.namespaces`
-// +kubebuilder:printcolumn:name=PodMounts,type=integer,JSONPath=`.status.podMounts`
+// +kubebuilder:printcolumn:name=Bindings,type=integer,JSONPath=`.status.bindings`
 // +kubebuilder:printcolumn:name=Users,type=integer,JSONPath=`.status.users`
 // +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
 // +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
 type MountPolicy struct {
-	metav1.TypeMeta   `json:",inline"`
+	metav1.TypeMeta `json:",inline"`
+	// metadata is the standard object metadata.
+	//
+	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	Spec   MountPolicySpec   `json:"spec"`
-	Status MountPolicyStatus `json:"status,omitempty"`
+	// spec lists what is allowed. Everything else is refused.
+	//
+	// +required
+	Spec MountPolicySpec `json:"spec"`
+	// status counts the users of the policy.
+	//
+	// +optional
+	Status MountPolicyStatus `json:"status,omitzero"`
 }
 
 // MountPolicyList is a list of MountPolicies.
@@ -56,132 +71,292 @@ type MountPolicyList struct {
 
 // MountPolicySpec lists what is allowed. Everything else is refused.
 type MountPolicySpec struct {
-	// Selects the namespaces in which the policy applies. An empty selector selects all served namespaces.
+	// namespaceSelector selects the namespaces in which the policy applies. An empty selector selects all served
+	// namespaces.
+	//
+	// +required
 	NamespaceSelector metav1.LabelSelector `json:"namespaceSelector"`
-	// A mount is allowed if one of these rules allows all of it.
+	// allow has the rules. A mount is allowed if one of them allows all of it.
 	//
 	// +kubebuilder:validation:MaxItems=64
 	// +listType=atomic
 	// +optional
 	Allow []Rule `json:"allow,omitempty"`
+	// limits are the totals for each user. Exceeding one refuses new requests, and unmounts or deletes nothing. They
+	// apply to every object with an author or a user. For authors, they default to 100 objects, 16Gi of nodeDisk,
+	// 8 holders and 32Gi stored.
+	//
+	// +optional
+	Limits *Totals `json:"limits,omitempty"`
 }
 
-// Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
-// segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand to the object's user, its
-// namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
+// Pattern matches a path by its segments.
 //
+// +kubebuilder:validation:XValidation:rule=`self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")`,message="a path segment may have one of *, $(user), $(namespace) and $(metadata.labels['KEY']); ** must be the whole last segment"
+// +kubebuilder:validation:XValidation:rule=`!self.matches('(^|/)[.][.]?(/|$)')`,message="write the path without . and .. segments"
 // +kubebuilder:validation:MinLength=1
 // +kubebuilder:validation:MaxLength=512
-// +kubebuilder:validation:XValidation:rule=`self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")`,message="a path segment may have one of *, $(user), $(namespace) and $(metadata.labels['KEY']); ** must be the whole last segment"
-// +kubebuilder:validation:XValidation:rule="!self.matches('(^|/)[.][.]?(/|$)')",message="write the path without . and .. segments"
-type Pattern string
+type Pattern = string
 
-// Rule allows some mounts of one kind.
+// NamePattern is a Pattern for one name.
 //
-// +kubebuilder:validation:XValidation:rule="has(self.source) != (self.kind == 'empty')",message="source is required, except for the kind empty, which has none"
-// +kubebuilder:validation:XValidation:rule="!has(self.roles) || self.kind == 'cloud-storage'",message="roles requires the kind cloud-storage"
-// +kubebuilder:validation:XValidation:rule="!has(self.secrets) || self.kind in ['git', 'cloud-storage', 'local-bridge']",message="secrets requires the kind git, cloud-storage or local-bridge; the kind secret takes its names in source"
-// +kubebuilder:validation:XValidation:rule="!has(self.maxSize) || self.kind in ['git', 'image', 'shared-folder', 'empty']",message="maxSize requires a kind with the mode cow: git, image, shared-folder or empty"
-// +kubebuilder:validation:XValidation:rule="!has(self.snapshots) || self.kind in ['git', 'image', 'empty']",message="snapshots requires the kind git, image or empty"
+// +kubebuilder:validation:XValidation:rule=`self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")`,message="must match one name: it has no slash, and at most one of *, $(user), $(namespace) and $(metadata.labels['KEY'])"
+// +kubebuilder:validation:MinLength=1
+// +kubebuilder:validation:MaxLength=512
+type NamePattern = string
+
+// Rule allows some mounts of exactly one source: home, sharedFolder, nfs, git, bucket, bridge, secret,
+// persistentVolumeClaim, image or empty. A fork or a workspace needs a rule for its base.
+//
+// Paths, URLs, references and names are patterns. "*" matches any part of one path segment, and a final "/**" any
+// number of segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand as in a MountBinding; an
+// empty one matches nothing. A segment has at most one variable or "*".
+//
+// +kubebuilder:validation:ExactlyOneOf=home;sharedFolder;nfs;git;bucket;bridge;secret;persistentVolumeClaim;image;empty
+// +kubebuilder:validation:XValidation:rule=`!has(self.copyOnWrite) || has(self.git) || has(self.image) || has(self.sharedFolder) || has(self.empty)`,message="requires git, image, sharedFolder or empty",fieldPath=".copyOnWrite"
+// +kubebuilder:validation:XValidation:rule=`!has(self.sharedFolder) || !has(self.copyOnWrite) || !has(self.copyOnWrite.snapshotNames)`,message="requires git, image or empty: a sharedFolder has no snapshots",fieldPath=".copyOnWrite.snapshotNames"
+// +kubebuilder:validation:XValidation:rule=`!has(self.sharedFolder) || !has(self.copyOnWrite) || !has(self.copyOnWrite.workspaceNames)`,message="requires git, image or empty: a sharedFolder is the base of no workspace",fieldPath=".copyOnWrite.workspaceNames"
 type Rule struct {
-	// The kind of the mount.
-	//
-	// +kubebuilder:validation:Enum=files;shared-folder;nfs;git;cloud-storage;local-bridge;secret;empty;volume;image
-	Kind string `json:"kind"`
-	// The allowed sources, such as "teams/$(namespace)/**", "https://github.com/acme/*" or "ghcr.io/acme/**".
-	// An image without a tag allows all its tags and digests.
+	// home allows home folders.
 	//
 	// +optional
-	Source Pattern `json:"source,omitempty"`
-	// "ro" allows the modes ro and cow, and "rw" allows all modes.
+	Home *PathRule `json:"home,omitempty"`
+	// sharedFolder allows existing directories on the shared claim.
 	//
-	// +kubebuilder:validation:Enum=ro;rw
-	// +kubebuilder:default=ro
 	// +optional
-	Mode string `json:"mode,omitempty"`
-	// If false, the mount must set allowExec to false. Defaults to true.
+	SharedFolder *PathRule `json:"sharedFolder,omitempty"`
+	// nfs allows NFS exports.
+	//
+	// +optional
+	NFS *NFSRule `json:"nfs,omitempty"`
+	// git allows Git repositories, at any commit.
+	//
+	// +optional
+	Git *GitRule `json:"git,omitempty"`
+	// bucket allows S3 buckets.
+	//
+	// +optional
+	Bucket *BucketRule `json:"bucket,omitempty"`
+	// bridge allows folders on users' computers.
+	//
+	// +optional
+	Bridge *BridgeRule `json:"bridge,omitempty"`
+	// secret allows Secrets as files.
+	//
+	// +optional
+	Secret *SecretRule `json:"secret,omitempty"`
+	// persistentVolumeClaim allows claims of the Pod's namespace.
+	//
+	// +optional
+	PersistentVolumeClaim *PersistentVolumeClaimRule `json:"persistentVolumeClaim,omitempty"`
+	// image allows OCI images.
+	//
+	// +optional
+	Image *ImageRule `json:"image,omitempty"`
+	// empty allows scratch directories.
+	//
+	// +optional
+	Empty *EmptySource `json:"empty,omitempty"`
+
+	// readOnly must be false to allow writes to the source. Defaults to true. It does not limit writable copies, which
+	// leave their source unchanged.
+	//
+	// +optional
+	ReadOnly *bool `json:"readOnly,omitempty"`
+	// allowExec is whether the mount may allow executing files. If false, the mount must set it too. Defaults to true.
 	//
 	// +optional
 	AllowExec *bool `json:"allowExec,omitempty"`
-	// The "uid:gid" that the mount may name as its owner, or "*" for any. By default it may name none, and its
-	// files belong to the Pod's user.
+	// owners are the "uid:gid" that the mount may name as its owner, or "*" for any. By default it may name none, and
+	// its files belong to the Pod's user.
 	//
 	// +kubebuilder:validation:MaxItems=16
+	// +kubebuilder:validation:items:MaxLength=21
 	// +kubebuilder:validation:items:Pattern=`^([*]|(0|[1-9][0-9]{0,9}):(0|[1-9][0-9]{0,9}))$`
 	// +listType=atomic
 	// +optional
 	Owners []string `json:"owners,omitempty"`
-	// The largest size of a mount with the mode cow, from 16Mi to 4Ti, or "0" to forbid that mode. Defaults to 4Gi.
+	// copyOnWrite limits the writable copies of git, image, sharedFolder and empty. By default they may have 4Gi.
 	//
-	// +kubebuilder:validation:MaxLength=32
-	// +kubebuilder:validation:XValidation:rule="self == '0' || self.matches('^[0-9]{1,7}[MGT]i?$') && int(self.find('[0-9]+')) >= (self.endsWith('Mi') ? 16 : self.endsWith('M') ? 17 : 1) && int(self.find('[0-9]+')) <= {'Mi': 4194304, 'Gi': 4096, 'Ti': 4, 'M': 4398046, 'G': 4398, 'T': 4}[self.find('[MGT]i?')]",message="maxSize must be 0, or a whole number with a unit, from 16Mi to 4Ti, such as 10Gi"
 	// +optional
-	MaxSize string `json:"maxSize,omitempty"`
-	// The bucket roles that the mount may name, or "*" for any. By default it may name none.
+	CopyOnWrite *CopyOnWriteRule `json:"copyOnWrite,omitempty"`
+}
+
+// CopyOnWriteRule limits writable copies.
+type CopyOnWriteRule struct {
+	// maxSize is the largest size of a copy, from 16Mi to 4Ti, or "0" to forbid copies. Defaults to 4Gi.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self == '0' || self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be 0, or from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
+	// +kubebuilder:validation:Schemaless
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MaxLength=32
+	// +optional
+	MaxSize *resource.Quantity `json:"maxSize,omitempty"`
+	// snapshotNames are the MountSnapshots that a copy may start from, besides those of its own user.
+	//
+	// +kubebuilder:validation:MaxItems=16
+	// +listType=atomic
+	// +optional
+	SnapshotNames []NamePattern `json:"snapshotNames,omitempty"`
+	// workspaceNames are the Workspaces of other users that may be mounted, changed there, snapshotted and exported.
+	//
+	// +kubebuilder:validation:MaxItems=16
+	// +listType=atomic
+	// +optional
+	WorkspaceNames []NamePattern `json:"workspaceNames,omitempty"`
+}
+
+// PathRule matches directories on the shared claim.
+type PathRule struct {
+	// path is a pattern, such as "home/users/$(user)" or "teams/$(namespace)/**".
+	//
+	// +required
+	Path Pattern `json:"path,omitempty"`
+}
+
+// NFSRule matches NFS exports.
+type NFSRule struct {
+	// server is a pattern, such as "nas.example.org" or "*".
+	//
+	// +required
+	Server NamePattern `json:"server,omitempty"`
+	// path is a pattern that starts with a slash, such as "/exports/**".
+	//
+	// +kubebuilder:validation:Pattern=`^/`
+	// +required
+	Path Pattern `json:"path,omitempty"`
+}
+
+// GitRule matches Git repositories.
+type GitRule struct {
+	// url is a pattern, such as "https://github.com/acme/*", or "**" for any.
+	//
+	// +required
+	URL Pattern `json:"url,omitempty"`
+	// secretNames are the Secrets that the mount may take credentials from. By default none.
+	//
+	// +kubebuilder:validation:MaxItems=16
+	// +listType=atomic
+	// +optional
+	SecretNames []NamePattern `json:"secretNames,omitempty"`
+}
+
+// BucketRule matches S3 buckets.
+type BucketRule struct {
+	// name is a pattern, such as "lake" or "*".
+	//
+	// +required
+	Name NamePattern `json:"name,omitempty"`
+	// prefix is a pattern, such as "$(namespace)/**", or "**" for any. Without it, the mount must have no prefix.
+	//
+	// +optional
+	Prefix Pattern `json:"prefix,omitempty"`
+	// secretNames are the Secrets that the mount may take credentials from. By default none.
+	//
+	// +kubebuilder:validation:MaxItems=16
+	// +listType=atomic
+	// +optional
+	SecretNames []NamePattern `json:"secretNames,omitempty"`
+	// roles are the roles that the mount may name, or "*" for any. By default none.
 	//
 	// +kubebuilder:validation:MaxItems=16
 	// +kubebuilder:validation:items:MaxLength=63
 	// +listType=atomic
 	// +optional
 	Roles []string `json:"roles,omitempty"`
-	// The Secrets that the mount may take credentials from. By default none, except that a bridge may use a Secret
-	// that its Pod owns.
+}
+
+// BridgeRule matches bridges.
+type BridgeRule struct {
+	// uid is a pattern, usually "*".
+	//
+	// +required
+	UID NamePattern `json:"uid,omitempty"`
+	// secretNames are the Secrets that the mount may take its token from, besides those that its Pod owns.
 	//
 	// +kubebuilder:validation:MaxItems=16
 	// +listType=atomic
 	// +optional
-	Secrets []Pattern `json:"secrets,omitempty"`
-	// The MountSnapshots that the mount may start from, besides those of its own user.
+	SecretNames []NamePattern `json:"secretNames,omitempty"`
+}
+
+// SecretRule matches Secrets.
+type SecretRule struct {
+	// name is a pattern, such as "keys-$(user)".
 	//
-	// +kubebuilder:validation:MaxItems=16
-	// +listType=atomic
+	// +required
+	Name NamePattern `json:"name,omitempty"`
+}
+
+// PersistentVolumeClaimRule matches PersistentVolumeClaims.
+type PersistentVolumeClaimRule struct {
+	// claimName is a pattern, such as "data-$(user)" or "*".
+	//
+	// +required
+	ClaimName NamePattern `json:"claimName,omitempty"`
+	// subPath is a pattern, such as "**" for any. Without it, the mount must have no subPath.
+	//
 	// +optional
-	Snapshots []Pattern `json:"snapshots,omitempty"`
+	SubPath Pattern `json:"subPath,omitempty"`
+}
+
+// ImageRule matches OCI images.
+type ImageRule struct {
+	// reference is a pattern, such as "ghcr.io/acme/**". Without a tag, it allows all tags and digests. Its registry
+	// must be literal, because a user's own registry could claim any image in the node's cache.
+	//
+	// +kubebuilder:validation:XValidation:rule=`!self.matches('^/*[^/]*[*$].*/')`,message="must name its registry without * or a variable, as in ghcr.io/acme/**"
+	// +required
+	Reference Pattern `json:"reference,omitempty"`
 }
 
 // MountPolicyStatus counts the users of a policy.
+//
+// +kubebuilder:validation:MinProperties=1
 type MountPolicyStatus struct {
-	// The Ready condition is false if a part of the policy can never match, such as an invalid selector or a label
-	// that is not listed in the chart's controller.labels.
+	// conditions has the Ready condition. It is false if a part of the policy can never match, such as an invalid
+	// selector or a label that is not listed in the chart's controller.labels.
 	//
 	// +listType=map
 	// +listMapKey=type
+	// +kubebuilder:validation:MaxItems=8
 	// +optional
 	Conditions []metav1.Condition `json:"conditions,omitempty"`
-	// The number of served namespaces that the policy selects.
+	// namespaces is the number of served namespaces that the policy selects.
 	//
 	// +optional
 	Namespaces int32 `json:"namespaces"`
-	// The number of PodMounts that name the policy.
+	// bindings is the number of MountBindings that name the policy.
 	//
 	// +optional
-	PodMounts int32 `json:"podMounts"`
-	// The number of different users of those objects.
+	Bindings int32 `json:"bindings"`
+	// users is the number of different users of those objects.
 	//
 	// +optional
 	Users int32 `json:"users"`
 }
 
-// Access states under which policy, and for whom, a PodMounts or a MountSnapshot acts.
+// Access states under which policy, and for whom, a MountBinding, a MountSnapshot or a Workspace acts.
 //
-// +kubebuilder:validation:XValidation:rule="!has(self.author) || !has(self.user) || self.user == self.author.name",message="user must be the author's name: remove it"
-// +kubebuilder:validation:XValidation:rule="has(self.author) == has(oldSelf.author) && (!has(self.author) || self.author.name == oldSelf.author.name)",message="the author cannot be added, removed or replaced: create another object"
+// +kubebuilder:validation:XValidation:rule=`!has(self.author) || !has(self.user) || self.user == self.author.name`,message="user must be the author's name: remove it"
+// +kubebuilder:validation:XValidation:rule=`has(self.author) == has(oldSelf.author) && (!has(self.author) || self.author.name == oldSelf.author.name)`,message="the author cannot be added, removed or replaced: create another object"
 type Access struct {
-	// The name of the MountPolicy. The requester needs the verb "use" or "delegate" on it in this namespace.
+	// policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
+	// in all. The policy "default" needs either in all.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=253
 	// +kubebuilder:default=default
 	// +optional
 	Policy string `json:"policy,omitempty"`
-	// The user that a service acts for, and the value of $(user). Defaults to the author's name.
+	// user is the user that a service acts for, and the value of $(user). Defaults to the author's name.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=255
 	// +optional
 	User string `json:"user,omitempty"`
-	// The requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the author
-	// or an administrator may then change or delete the object.
+	// author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
+	// author or an administrator may then change or delete the object.
 	//
 	// +optional
 	Author *Author `json:"author,omitempty"`
@@ -189,12 +364,13 @@ type Access struct {
 
 // Author identifies the user who created an object. The controller rechecks the rights of this identity.
 type Author struct {
-	// The user name.
+	// name is the user name.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=255
-	Name string `json:"name"`
-	// The user's groups. Those that grant the rights suffice.
+	// +required
+	Name string `json:"name,omitempty"`
+	// groups are the user's groups. Those that grant the rights suffice.
 	//
 	// +kubebuilder:validation:MaxItems=256
 	// +kubebuilder:validation:items:MaxLength=512
@@ -212,4 +388,17 @@ func (a Access) UserName() string {
 		return a.Author.Name
 	}
 	return a.User
+}
+
+// UserID returns the value of grant.Mount.User, to which writable copies belong. An author and a service that acts
+// for the same name get different IDs, because nothing proves that they mean the same person.
+func (a Access) UserID() string {
+	digest := sha256.Sum256(fmt.Append(nil, a.Author != nil, " ", a.UserName()))
+	return fmt.Sprintf("%x", digest[:16])
+}
+
+// Owns reports whether the object may take a snapshot of a writable copy, or discard it. A copy that was granted
+// without a user, through the annotation, belongs to the objects that have neither an author nor a user.
+func (a Access) Owns(c grant.Copy) bool {
+	return c.User == a.UserID() || c.User == "" && a.UserName() == ""
 }

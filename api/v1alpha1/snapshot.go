@@ -9,32 +9,35 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Reasons of a MountSnapshot's Ready condition. Any other reason is the [grant.Code] of a final failure.
-const (
-	SnapshotInProgress = "InProgress"
-	SnapshotStored     = "Stored"
-)
-
-// MountSnapshot is a crash-consistent copy of the changes in a copy-on-write mount, taken once, while
-// the Pod runs. Any Pod of the namespace can start a mount from it. Deleting it frees its storage, and
-// does not affect such mounts.
+// MountSnapshot is a crash-consistent image of the changes in a writable copy or a Workspace, taken once. Any
+// Pod of the namespace can mount a fork of it. Deleting it frees its storage, and does not affect mounted forks.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
 // +kubebuilder:resource:shortName=msnap
 // +kubebuilder:printcolumn:name=Ready,type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].status`
+// +kubebuilder:printcolumn:name=Reason,type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].reason`
 // +kubebuilder:printcolumn:name=Base,type=string,JSONPath=`.status.base.summary`
 // +kubebuilder:printcolumn:name=Size,type=string,JSONPath=`.status.size`
-// +kubebuilder:printcolumn:name=Pod,type=string,priority=1,JSONPath=`.spec.pod`
+// +kubebuilder:printcolumn:name=Pod,type=string,priority=1,JSONPath=`.status.podName`
 // +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
 // +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
 type MountSnapshot struct {
-	metav1.TypeMeta   `json:",inline"`
+	metav1.TypeMeta `json:",inline"`
+	// metadata is the standard object metadata.
+	//
+	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	Spec MountSnapshotSpec `json:"spec"`
-	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "InProgress", message: "waiting for the snapshot controller, which runs if the chart has copyOnWrite.enabled, sharedClaim.name and controller.enabled, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
-	Status MountSnapshotStatus `json:"status,omitempty"`
+	// spec names the writable copy to take a snapshot of.
+	//
+	// +required
+	Spec MountSnapshotSpec `json:"spec,omitzero"`
+	// status is the progress or the result.
+	//
+	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "WaitingForController", message: "waiting for the snapshot controller, which runs if the chart has copyOnWrite.enabled, sharedClaim.name and controller.enabled, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
+	// +optional
+	Status MountSnapshotStatus `json:"status,omitzero"`
 }
 
 // Ref returns "NAME@UID", the snapshot's key in [grant.SnapshotRequests].
@@ -47,12 +50,26 @@ func (s *MountSnapshot) ForkRef() string {
 	return grant.SnapshotRef{Name: s.Name, UID: string(s.UID), Digest: s.Status.Digest}.String()
 }
 
-// ReadyCondition returns the Ready condition. Its reason is SnapshotInProgress if there is none yet.
+// ReadyCondition returns the Ready condition. Its reason is ReasonWaitingForController if there is none yet.
 func (s *MountSnapshot) ReadyCondition() metav1.Condition {
-	if c := meta.FindStatusCondition(s.Status.Conditions, "Ready"); c != nil {
+	if c := meta.FindStatusCondition(s.Status.Conditions, ConditionReady); c != nil {
 		return *c
 	}
-	return metav1.Condition{Type: "Ready", Status: metav1.ConditionUnknown, Reason: SnapshotInProgress}
+	return metav1.Condition{Type: ConditionReady, Status: metav1.ConditionUnknown, Reason: ReasonWaitingForController}
+}
+
+// Done reports whether the snapshot is stored or has failed.
+func (s *MountSnapshot) Done() bool {
+	reason := s.ReadyCondition().Reason
+	return reason != ReasonWaitingForController && reason != ReasonInProgress
+}
+
+// StoredBytes returns the size of the snapshot's file once it is stored, and otherwise 0.
+func (s *MountSnapshot) StoredBytes() int64 {
+	if s.ReadyCondition().Status != metav1.ConditionTrue {
+		return 0
+	}
+	return s.Status.TotalBytes
 }
 
 // MountSnapshotList is a list of MountSnapshots.
@@ -65,90 +82,157 @@ type MountSnapshotList struct {
 	Items []MountSnapshot `json:"items"`
 }
 
-// MountSnapshotSpec names the mount to take a snapshot of.
+// MountSnapshotSpec names the writable copy to take a snapshot of.
 //
-// +kubebuilder:validation:XValidation:rule="!has(self.author) || has(self.podUID)",message="an object with an author needs podUID, which `kubectl get pod NAME -o jsonpath={.metadata.uid}` prints"
-// +kubebuilder:validation:XValidation:rule="self.policy == oldSelf.policy && (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user)) && (has(self.podUID) ? has(oldSelf.podUID) && self.podUID == oldSelf.podUID : !has(oldSelf.podUID))",message="a snapshot is taken once: create another one"
+// +kubebuilder:validation:XValidation:rule=`has(self.workspace) ? !has(self.pod) && !has(self.target) : has(self.pod) && has(self.target)`,message="either pod and target, or workspace is required"
+// +kubebuilder:validation:XValidation:rule=`!has(self.author) || !has(self.pod) || has(self.pod.uid)`,message="an object with an author needs pod.name and pod.uid, which kubectl get pod NAME -o jsonpath={.metadata.uid} prints",fieldPath=".pod.uid"
+// +kubebuilder:validation:XValidation:rule=`self.policy == oldSelf.policy && has(self.workspace) == has(oldSelf.workspace) && (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user))`,message="a snapshot is taken once: create another one"
 type MountSnapshotSpec struct {
 	Access `json:",inline"`
 
-	// The name of a running Pod in this namespace.
+	// pod selects a Pod in this namespace that is running or terminating.
 	//
-	// +kubebuilder:validation:MinLength=1
-	// +kubebuilder:validation:MaxLength=253
-	// +kubebuilder:validation:XValidation:rule="self == oldSelf",message="a snapshot is taken once: create another one"
-	Pod string `json:"pod"`
-	// The UID that the Pod must have.
+	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="a snapshot is taken once: create another one"
+	// +optional
+	Pod PodRef `json:"pod,omitzero"`
+	// target is the target of a writable copy in that Pod, whose source is git, image, empty, snapshot or workspace.
 	//
-	// +kubebuilder:validation:MaxLength=64
-	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="a snapshot is taken once: create another one"
+	// +optional
+	Target Target `json:"target,omitempty"`
+	// workspace names a Workspace, mounted or not, in place of pod and target.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="a snapshot is taken once: create another one"
+	// +optional
+	Workspace *WorkspaceRef `json:"workspace,omitempty"`
+	// ttlSeconds is how long after its creation the snapshot is deleted. By default it is kept.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	TTLSeconds int32 `json:"ttlSeconds,omitempty"`
+}
+
+// WorkspaceRef selects the content of a Workspace.
+type WorkspaceRef struct {
+	// name is the name of a Workspace in this namespace.
+	//
+	// +required
+	Name ObjectName `json:"name,omitempty"`
+	// recovered selects the changes of a writer in the Workspace's status.recovered.
+	//
+	// +optional
+	Recovered WriterID `json:"recovered,omitempty"`
+}
+
+// PodRef selects one Pod, by exactly one of name and sandboxClaim.
+//
+// +kubebuilder:validation:XValidation:rule=`has(self.name) != has(self.sandboxClaim)`,message="exactly one of name and sandboxClaim is required"
+// +kubebuilder:validation:XValidation:rule=`!has(self.uid) || has(self.name)`,message="uid requires name",fieldPath=".uid"
+// +kubebuilder:validation:MinProperties=1
+type PodRef struct {
+	// name selects the Pod with this name.
+	//
+	// +optional
+	Name ObjectName `json:"name,omitempty"`
+	// uid selects the Pod of that name only if it has this UID.
+	//
 	// +kubebuilder:validation:Type=string
-	// +optional
-	PodUID types.UID `json:"podUID,omitempty"`
-	// The target of a mount of that Pod, with the mode "cow" and the kind "git", "image" or "empty".
-	//
 	// +kubebuilder:validation:MinLength=1
-	// +kubebuilder:validation:MaxLength=383
-	// +kubebuilder:validation:XValidation:rule="self == oldSelf",message="a snapshot is taken once: create another one"
-	Target string `json:"target"`
-	// How long after its creation the snapshot is deleted, such as "24h". By default it is kept.
-	//
-	// +kubebuilder:validation:XValidation:rule="duration(self) > duration('0s')",message="ttl must be a positive duration, such as 24h"
+	// +kubebuilder:validation:MaxLength=64
 	// +optional
-	TTL *metav1.Duration `json:"ttl,omitempty"`
+	UID types.UID `json:"uid,omitempty"`
+	// sandboxClaim selects the current Pod of this SandboxClaim (kubernetes-sigs/agent-sandbox).
+	//
+	// +optional
+	SandboxClaim ObjectName `json:"sandboxClaim,omitempty"`
 }
 
 // MountSnapshotStatus is the progress or the result of a snapshot.
+//
+// +kubebuilder:validation:MinProperties=1
 type MountSnapshotStatus struct {
-	// The Ready condition is true once the snapshot is stored. Until then its reason is InProgress.
-	// Any other reason is the code of a failure, which is final.
+	// conditions has the Ready condition, which is true once the snapshot is stored. Until then its reason is
+	// WaitingForController or InProgress. Any other reason is a failure, which is final.
 	//
 	// +listType=map
 	// +listMapKey=type
+	// +kubebuilder:validation:MaxItems=8
 	// +optional
 	Conditions []metav1.Condition `json:"conditions,omitempty"`
-	// The UID of the Pod that the snapshot is taken of.
+	// podName is the name of the Pod that the snapshot is taken of.
 	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=253
+	// +optional
+	PodName string `json:"podName,omitempty"`
+	// podUID is the UID of that Pod.
+	//
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=64
 	// +optional
 	PodUID types.UID `json:"podUID,omitempty"`
-	// What the changes apply to. A mount that starts from the snapshot must have this base.
+	// copyID is the ID of the writable copy that the snapshot is taken of.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=64
+	// +optional
+	CopyID string `json:"copyID,omitempty"`
+	// copySize is the size of that copy, and the default size of a fork.
+	//
+	// +optional
+	CopySize *resource.Quantity `json:"copySize,omitempty"`
+	// base is what the changes apply to, and so the base of a fork.
 	//
 	// +optional
 	Base *SnapshotBase `json:"base,omitempty"`
-	// The size of the snapshot's file on the shared claim, rounded up for display.
+	// size is the size of the snapshot's file on the shared claim, rounded up for display.
 	//
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
-	// The size of that file in bytes. While the snapshot is in progress, it is 0 or an estimate.
+	// totalBytes is the size of that file in bytes. While the snapshot is in progress, it is unset or an estimate.
 	//
+	// +kubebuilder:validation:Minimum=1
 	// +optional
 	TotalBytes int64 `json:"totalBytes,omitempty"`
-	// How many of those bytes have been written.
+	// writtenBytes is how many of those bytes have been written.
 	//
+	// +kubebuilder:validation:Minimum=1
 	// +optional
 	WrittenBytes int64 `json:"writtenBytes,omitempty"`
-	// The file's digest, "sha256:HEX".
+	// digest is the file's digest, "sha256:HEX".
 	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=128
 	// +optional
 	Digest string `json:"digest,omitempty"`
-	// How long writes to the mount were blocked.
+	// pausedMilliseconds is how long writes to the copy were blocked.
 	//
+	// +kubebuilder:validation:Minimum=1
 	// +optional
-	Paused *metav1.Duration `json:"paused,omitempty"`
+	PausedMilliseconds int64 `json:"pausedMilliseconds,omitempty"`
 }
 
-// SnapshotBase is the base of a copy-on-write mount.
+// SnapshotBase is the base of a writable copy: one of git, image and empty.
+//
+// +kubebuilder:validation:ExactlyOneOf=git;image;empty
 type SnapshotBase struct {
-	// "git", "image" or "empty".
-	Kind string `json:"kind"`
-	// The URL of the git repository, or "REPOSITORY@sha256:HEX" of the image.
+	// git is a commit. It has no branch, because the snapshot has the copy's branches.
 	//
 	// +optional
-	Source string `json:"source,omitempty"`
-	// The commit ID.
+	Git *GitSource `json:"git,omitempty"`
+	// image is an image, with its digest.
 	//
 	// +optional
-	Revision string `json:"revision,omitempty"`
-	// The other fields in short, for kubectl get.
-	Summary string `json:"summary"`
+	Image *ImageSource `json:"image,omitempty"`
+	// empty is the base of a scratch directory.
+	//
+	// +optional
+	Empty *EmptySource `json:"empty,omitempty"`
+	// summary describes the base for kubectl get.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=4096
+	// +required
+	Summary string `json:"summary,omitempty"`
 }

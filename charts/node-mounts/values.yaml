@@ -249,19 +249,22 @@ agent:
     # Annotations of the agents' service account.
     annotations: {}
 
-# The controller that turns PodMounts objects into grants, and manages holders.
+# The controller that turns MountBinding objects into grants, and manages holders.
 controller:
-  # Run the controller. A MountPolicy limits what each PodMounts may mount, and an admission policy that is always installed limits who may use it. Requires Kubernetes 1.30. On, unless the profile is `datalayer` or the gateway is off.
+  # Run the controller. A MountPolicy limits what each MountBinding may mount, and an admission policy that is always installed limits who may use it. Requires Kubernetes 1.30. On, unless the profile is `datalayer` or the gateway is off.
   # @schema boolean
   enabled: null
-  # Install the CRDs of PodMounts, MountSnapshots and MountPolicies, unless another release owns them. Uninstalling keeps the CRDs and their objects.
+  # Install the CRDs of MountBindings, MountSnapshots, Workspaces, MountPolicies and MountUsages, unless another release owns them. Uninstalling keeps the CRDs and their objects.
   crds: true
   # Let the controller create the MountPolicy `default` at startup if there is none. It allows everything in the served namespaces, and only cluster admins and the writers in `admission.grants` may use it. An existing policy is never changed or deleted.
   defaultPolicy: true
   # Groups that may read all MountPolicies, which `node-mounts can-i` requires.
   # @schema [{type: string, minLength: 1}]
   policyReaders: ["system:authenticated"]
-  # How often the controller checks that the author of a PodMounts may still use its policy and exec into its Pod.
+  # Groups that may reach the snapshot controller through the API server, which `diff` and `export` require. Policies decide what they may read.
+  # @schema [{type: string, minLength: 1}]
+  exportGroups: ["system:authenticated"]
+  # How often the controller checks that the author of a MountBinding may still use its policy and exec into its Pod.
   # @schema {pattern: '^[1-9][0-9]*(s|m|h)([0-9]+(s|m))*$'}
   recheckInterval: 2m
   # Pod labels that sources and Secret names may refer to, each with the accounts that may set it: `{hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this regardless of `admission`, and makes each label immutable once set.
@@ -315,6 +318,9 @@ holders:
   podLabels: {}
   # Additional annotations of the holders, such as `gke-gcsfuse/volumes: "true"`.
   podAnnotations: {}
+  # Prefixes of the images that mutating webhooks put into holders, such as a CSI driver's sidecar or a mirror of `image`. A stolen token of the controller can run them with any command.
+  # @schema [{type: string, pattern: '^\S+$'}]
+  injectedImages: []
   # CSI drivers of shared filesystems whose volumes are allowed although the driver declares `attachRequired`, such as `cephfs.csi.ceph.com`. Do not list drivers of disks.
   # @schema [{type: string, pattern: '^[a-zA-Z0-9]([a-zA-Z0-9._-]*[a-zA-Z0-9])?$'}]
   allowAttach: []
@@ -413,6 +419,9 @@ networkPolicy:
   # NetworkPolicy peers that may reach the health and metrics port. Empty allows every namespace that is not served.
   # @schema [peer]
   ingressFrom: []
+  # NetworkPolicy peers that may reach the port of exports, which only the API server needs. Empty allows all.
+  # @schema [peer]
+  exportsFrom: []
   # CIDRs of the nodes. Needed if the network plugin does not allow kubelet's probes by default.
   # @schema [cidr]
   nodeCidrs: []
@@ -454,7 +463,7 @@ admission:
     # Service accounts of the Pods that receive grants. They may never write grants.
     # @schema [name]
     runtimeServiceAccounts: [datalayer-runtimes-sa]
-  # Protects the agents' Pods from `grants.runtimeServiceAccounts`, and the release's Roles from the admins of served namespaces.
+  # Protects the agents' Pods from `grants.runtimeServiceAccounts`, and the release's Roles from the admins of served namespaces. Limits the controllers to their own Secrets, Leases and MountPolicy.
   agents:
     # Install the policy.
     enabled: true

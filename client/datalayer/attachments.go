@@ -80,7 +80,7 @@ func (w *resolver) addAttachment(field string, a Attachment) {
 	switch {
 	case !isMounted:
 		a.Target = ""
-	case w.checkSupported(info, m) != nil || info.NeedsCredentials && !w.launch.Credentials:
+	case w.checkSupported(m) != nil || info.NeedsCredentials && !w.launch.Credentials:
 		a.Code = grant.CodeGatewayKindOff
 	case m.Kind == grant.KindLocalBridge && a.Bridge == "":
 		a.Code = grant.CodeBridgeNotPrepared

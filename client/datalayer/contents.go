@@ -3,10 +3,11 @@ package datalayer
 import (
 	"crypto/sha256"
 	"encoding/hex"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
@@ -55,14 +56,14 @@ type Content struct {
 	NoExec bool
 }
 
-// ContentError lists every invalid field of a launch and its contents.
+// ContentError lists every invalid mount, attachment and content of a launch.
 type ContentError struct {
 	Problems []ContentProblem
 }
 
-// ContentProblem describes one invalid field.
+// ContentProblem is the first problem of one of them.
 type ContentProblem struct {
-	Field   string // "contents[2].revision"
+	Field   string // "contents[2]"
 	Code    grant.Code
 	Message string // one sentence; never quotes a value that may be a credential
 }
@@ -86,44 +87,108 @@ func SecretName(pod client.PodRef, target string) string {
 }
 
 func (w *resolver) addContent(i int, c Content) {
-	before := len(w.problems)
-	field := fmt.Sprintf("contents[%d].", i)
-	target := w.resolveTarget(field, i, c)
-	m, known := w.sourceMount(field, c)
-	if !known {
+	field := fmt.Sprintf("contents[%d]", i)
+	m, refusal := c.mount(w.launch)
+	if refusal != nil {
+		w.addProblem(field, refusal.Code, refusal.Message)
 		return
 	}
-	w.checkUnusedFields(field, c)
-	if !slices.Contains([]grant.Mode{"", grant.ReadOnly, grant.ReadWrite, grant.CopyOnWrite}, normalizeMode(c.Mode)) {
-		w.addProblem(field+"mode", grant.CodeInvalidGrant, `mode is not "ro", "rw" or "cow"`)
-	}
-	if c.Private && c.Type == ContentNFS {
-		w.addProblem(field+"private", grant.CodeSecretRefused, "NFS uses no credentials: the server authorizes the node's address")
-	}
-	if len(w.problems) > before {
+	m, valid := w.reserve(field, m)
+	if !valid {
 		return
+	}
+	if refusal := w.checkSupported(m); refusal != nil {
+		w.result.Unsupported = append(w.result.Unsupported, UnsupportedContent{Index: i, Kind: m.Kind, Refusal: *refusal})
+		return
+	}
+	w.appendMount(m)
+}
+
+// mount returns the content as a mount. It refuses only what grant.Clean cannot see in that.
+func (c Content) mount(launch Launch) (grant.Mount, *grant.Refusal) {
+	m, refusal := c.source()
+	target, problem := strings.TrimSpace(c.Target), ""
+	if target == "" {
+		target, problem = targetFromName(c.Name)
+	}
+	switch {
+	case refusal != nil:
+		return m, refusal
+	case problem != "":
+		return m, &grant.Refusal{Code: grant.CodeInvalidTarget, Message: problem}
+	case !slices.Contains([]grant.Mode{"", grant.ReadOnly, grant.ReadWrite, grant.CopyOnWrite}, normalizeMode(c.Mode)):
+		return m, &grant.Refusal{Code: grant.CodeInvalidGrant, Message: `mode is not "ro", "rw" or "cow"`}
+	case c.Private && c.Type == ContentNFS:
+		return m, &grant.Refusal{Code: grant.CodeSecretRefused, Message: "NFS uses no credentials, so it cannot be private: the server authorizes the node's address"}
+	}
+	for of, fields := range map[ContentType]string{ContentGit: c.URL + c.Revision, ContentNFS: c.Server + c.Path + c.SubPath, ContentS3: c.Bucket + c.Prefix} {
+		if of != c.Type && fields != "" {
+			return m, &grant.Refusal{Code: grant.CodeInvalidGrant, Message: fmt.Sprintf("it has fields of the type %q: remove them, or correct the type", of)}
+		}
 	}
 	info, _ := m.Kind.Info()
-	m.UID, m.Target = c.Name, target
-	m.Mode = effectiveMode(info, c.Mode, w.launch.Mode)
+	m.UID, m.Target, m.Mode = c.Name, target, effectiveMode(info, c.Mode, launch.Mode)
 	if m.Mode == grant.CopyOnWrite || normalizeMode(c.Mode) != grant.CopyOnWrite { // Clean refuses these without that mode
 		m.Size, m.Branch, m.Depth = c.Size, c.Branch, c.Depth
 	}
 	// Only a repository is executable, because its commit pins the code.
 	m.AllowExec = m.Kind == grant.KindGit && !c.NoExec
 	if c.Private || info.NeedsCredentials {
-		m.Secret = SecretName(w.launch.Pod, target)
+		m.Secret = SecretName(launch.Pod, target)
 	}
-	m, err := grant.Clean(m)
-	if refusal := (*grant.Refusal)(nil); errors.As(err, &refusal) {
-		w.addProblem(strings.TrimSuffix(field, "."), refusal.Code, "%s", refusal.Message)
-		return
+	return m, nil
+}
+
+// source returns a mount with the content's kind, source and revision. No field may end up in another's part of the source.
+func (c Content) source() (grant.Mount, *grant.Refusal) {
+	invalid := func(message string) (grant.Mount, *grant.Refusal) {
+		return grant.Mount{}, &grant.Refusal{Code: grant.CodeInvalidSource, Message: message}
 	}
-	if refusal := w.checkSupported(info, m); refusal != nil {
-		w.result.Unsupported = append(w.result.Unsupported, UnsupportedContent{Index: i, Kind: m.Kind, Refusal: *refusal})
-		return
+	server, path, bucket := strings.TrimSpace(c.Server), strings.TrimSpace(c.Path), strings.TrimSpace(c.Bucket)
+	switch {
+	case c.Type == ContentGit:
+		return grant.Mount{Kind: grant.KindGit, Source: c.URL, Revision: c.Revision}, nil
+	case c.Type == ContentS3 && (bucket == "" || strings.Contains(bucket, "/")):
+		return invalid("the bucket is empty or has a slash: name it, and move the rest to prefix")
+	case c.Type == ContentS3: // the trailing slash protects white space at the end of the prefix, which is significant
+		return grant.Mount{Kind: grant.KindCloudStorage, Source: bucket + "/" + strings.TrimSpace(c.Prefix) + "/"}, nil
+	case c.Type != ContentNFS:
+		return grant.Mount{}, &grant.Refusal{Code: grant.CodeUnsupportedKind, Message: `the type must be "git", "nfs" or "s3"`}
+	case server == "" && path == "" && c.SubPath != "":
+		return grant.Mount{Kind: grant.KindSharedFolder, Source: c.SubPath}, nil
+	case server == "" || path == "" || c.SubPath != "":
+		return invalid("set either subPath, for the shared claim, or both server and path")
+	case strings.Contains(server, "/"):
+		return invalid("the server is not a valid host: use a DNS name or an address")
+	case strings.Contains(server, ":") && !strings.HasPrefix(server, "["): // an IPv6 address
+		server = "[" + server + "]"
 	}
-	w.appendMount(m)
+	return grant.Mount{Kind: grant.KindNFS, Source: server + ":" + path}, nil
+}
+
+// targetFromName derives a target by replacing invalid characters with hyphens. It rejects
+// non-ASCII names, because different names could collapse into the same target.
+func targetFromName(name string) (target, problem string) {
+	name = strings.TrimSpace(name)
+	if name == "" {
+		return "", "name and target are both empty: set one of them"
+	}
+	var b strings.Builder
+	for _, r := range name {
+		switch {
+		case r == '/' || r == '\\' || r == utf8.RuneError || r > unicode.MaxASCII || unicode.IsControl(r):
+			return "", "cannot derive a target from a name with a slash, a control character or a non-ASCII character: set a target"
+		case r == '.' || r == '_' || r == '-' || r >= '0' && r <= '9' || r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z':
+			b.WriteRune(r)
+		default:
+			b.WriteByte('-')
+		}
+	}
+	target = strings.TrimRight(strings.TrimLeft(b.String(), ".-"), "-")
+	if target == "" {
+		return "", "cannot derive a target from a name without letters or digits: set a target"
+	}
+	return target, ""
 }
 
 // effectiveMode returns the most restrictive of the kind's, the content's and the launch's modes.
@@ -141,8 +206,8 @@ func normalizeMode(m grant.Mode) grant.Mode {
 
 // checkSupported returns the refusal that the agents would report if the deployment cannot mount m,
 // and nil if it can.
-func (w *resolver) checkSupported(info grant.KindInfo, m grant.Mount) *grant.Refusal {
-	switch {
+func (w *resolver) checkSupported(m grant.Mount) *grant.Refusal {
+	switch info, _ := m.Kind.Info(); {
 	case !slices.Contains(w.launch.EnabledKinds, m.Kind):
 		return &grant.Refusal{
 			Key: m.Target, Code: info.UnsupportedCode(),

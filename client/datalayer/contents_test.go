@@ -178,43 +178,39 @@ func badFields(t *testing.T, err error) []string {
 	return fields
 }
 
-func TestBadContentsAreAllListedByTheirFields(t *testing.T) {
+func TestEachBadContentIsListedWithItsFirstProblem(t *testing.T) {
 	for name, c := range map[string]struct {
 		content datalayer.Content
-		want    []string
+		want    string
 	}{
-		"nothing in it":               {datalayer.Content{}, []string{"name", "type"}},
-		"an unknown type":             {datalayer.Content{Name: "a", Type: "smb"}, []string{"type"}},
-		"a type in capitals":          {datalayer.Content{Name: "a", Type: "Git"}, []string{"type"}},
-		"an empty repository":         {datalayer.Content{Name: "a", Type: "git"}, []string{"revision", "url"}},
-		"a branch":                    {datalayer.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: "main"}, []string{"revision"}},
-		"a short commit":              {datalayer.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: commit[:39]}, []string{"revision"}},
-		"two fields wrong":            {datalayer.Content{Name: "a", Type: "git", URL: "file:///etc", Revision: "HEAD"}, []string{"revision", "url"}},
-		"every field wrong":           {datalayer.Content{Target: "/", Type: "git", URL: "x", Revision: "x", Mode: "x"}, []string{"mode", "revision", "target", "url"}},
-		"neither claim nor server":    {datalayer.Content{Name: "a", Type: "nfs"}, []string{"subPath"}},
-		"a sub-path that leads out":   {datalayer.Content{Name: "a", Type: "nfs", SubPath: "data/../home"}, []string{"subPath"}},
-		"a path of no server":         {datalayer.Content{Name: "a", Type: "nfs", Path: "/srv"}, []string{"server"}},
-		"a claim and a server":        {datalayer.Content{Name: "a", Type: "nfs", Server: "h", Path: "/a", SubPath: "b"}, []string{"subPath"}},
-		"a server and a path wrong":   {datalayer.Content{Name: "a", Type: "nfs", Server: "h h", Path: "a"}, []string{"path", "server"}},
-		"a private export":            {datalayer.Content{Name: "a", Type: "nfs", Server: "h", Path: "/a", Private: true}, []string{"private"}},
-		"no bucket":                   {datalayer.Content{Name: "a", Type: "s3", Prefix: "p"}, []string{"bucket"}},
-		"a bucket with a prefix":      {datalayer.Content{Name: "a", Type: "s3", Bucket: "b/p"}, []string{"bucket"}},
-		"a bucket and a prefix wrong": {datalayer.Content{Name: "a", Type: "s3", Bucket: "s3://b", Prefix: "../c"}, []string{"bucket", "prefix"}},
+		"nothing in it":               {datalayer.Content{}, "the type must"},
+		"an unknown type":             {datalayer.Content{Name: "a", Type: "smb"}, "the type must"},
+		"a type in capitals":          {datalayer.Content{Name: "a", Type: "Git"}, "the type must"},
+		"an empty repository":         {datalayer.Content{Name: "a", Type: "git"}, "source"},
+		"a branch":                    {datalayer.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: "main"}, "revision"},
+		"a short commit":              {datalayer.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: commit[:39]}, "revision"},
+		"two fields wrong":            {datalayer.Content{Name: "a", Type: "git", URL: "file:///etc", Revision: "HEAD"}, "source"},
+		"every field wrong":           {datalayer.Content{Target: "/", Type: "git", URL: "x", Revision: "x", Mode: "x"}, "mode"},
+		"neither claim nor server":    {datalayer.Content{Name: "a", Type: "nfs"}, "subPath"},
+		"a sub-path that leads out":   {datalayer.Content{Name: "a", Type: "nfs", SubPath: "data/../home"}, "segment"},
+		"a path of no server":         {datalayer.Content{Name: "a", Type: "nfs", Path: "/srv"}, "both server and path"},
+		"a claim and a server":        {datalayer.Content{Name: "a", Type: "nfs", Server: "h", Path: "/a", SubPath: "b"}, "either subPath"},
+		"a server and a path wrong":   {datalayer.Content{Name: "a", Type: "nfs", Server: "h h", Path: "a"}, "source"},
+		"a private export":            {datalayer.Content{Name: "a", Type: "nfs", Server: "h", Path: "/a", Private: true}, "private"},
+		"no bucket":                   {datalayer.Content{Name: "a", Type: "s3", Prefix: "p"}, "the bucket is empty"},
+		"a bucket with a prefix":      {datalayer.Content{Name: "a", Type: "s3", Bucket: "b/p"}, "has a slash"},
+		"a bucket and a prefix wrong": {datalayer.Content{Name: "a", Type: "s3", Bucket: "s3://b", Prefix: "../c"}, "has a slash"},
 		"fields of another type": {
 			datalayer.Content{Name: "a", Type: "s3", Bucket: "b", URL: "https://h/r", Revision: commit, Server: "h", Path: "/p", SubPath: "s"},
-			[]string{"path", "revision", "server", "subPath", "url"},
+			"fields of the type",
 		},
-		"fields of a bucket": {datalayer.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: commit, Bucket: "b", Prefix: "p"}, []string{"bucket", "prefix"}},
-		"an unknown mode":    {datalayer.Content{Name: "a", Type: "nfs", SubPath: "s", Mode: "wr"}, []string{"mode"}},
+		"fields of a bucket": {datalayer.Content{Name: "a", Type: "git", URL: "https://h/r", Revision: commit, Bucket: "b", Prefix: "p"}, "fields of the type \"s3\""},
+		"an unknown mode":    {datalayer.Content{Name: "a", Type: "nfs", SubPath: "s", Mode: "wr"}, "mode"},
 	} {
 		// The second of two, so that its number is in the field.
 		got, err := datalayer.ResolveLaunch([]datalayer.Content{dataset("good"), c.content}, everything())
-		want := make([]string, len(c.want))
-		for i, f := range c.want {
-			want[i] = "contents[1]." + f
-		}
-		if fields := badFields(t, err); !slices.Equal(fields, want) {
-			t.Errorf("%s: %v, want %v\n%v", name, fields, want, err)
+		if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[1]"}) || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("%s: %v, want %q", name, err, c.want)
 		}
 		if len(got.Mounts)+len(got.Secrets)+len(got.Unsupported) != 0 {
 			t.Errorf("%s: granted %+v", name, got)
@@ -223,7 +219,7 @@ func TestBadContentsAreAllListedByTheirFields(t *testing.T) {
 	l := everything()
 	l.Mode = "readwrite"
 	_, err := datalayer.ResolveLaunch([]datalayer.Content{{Type: "git"}, dataset("good"), {Type: "s3"}}, l)
-	want := []string{"contents[0].name", "contents[0].revision", "contents[0].url", "contents[2].bucket", "contents[2].name", "launch.mode"}
+	want := []string{"contents[0]", "contents[2]", "launch.mode"}
 	if fields := badFields(t, err); !slices.Equal(fields, want) {
 		t.Errorf("%v, want %v", fields, want)
 	}
@@ -279,7 +275,7 @@ func TestANameBecomesAValidTargetOrIsRefused(t *testing.T) {
 		c.Name, c.Target = name, ""
 		got, err := datalayer.ResolveLaunch([]datalayer.Content{c}, everything())
 		if want == "" {
-			if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[0].name"}) {
+			if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[0]"}) {
 				t.Errorf("%q: %v", name, fields)
 			}
 			continue
@@ -296,7 +292,7 @@ func TestANameBecomesAValidTargetOrIsRefused(t *testing.T) {
 	}
 	c.Target = "a b"
 	_, err := datalayer.ResolveLaunch([]datalayer.Content{c}, everything())
-	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[0].target"}) {
+	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[0]"}) {
 		t.Error(fields)
 	}
 }
@@ -307,21 +303,14 @@ func TestTwoContentsOfOneTargetAreRefused(t *testing.T) {
 	named := dataset("x")
 	named.Name, named.Target = "my data", ""
 	_, err := datalayer.ResolveLaunch([]datalayer.Content{dataset("a"), dataset("my-data"), named, bucket("a")}, everything())
-	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[2].name", "contents[3].target"}) {
+	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[2]", "contents[3]"}) {
 		t.Errorf("%v", fields)
 	}
 	l := everything()
 	l.Mounts = []grant.Mount{home("ada")}
 	_, err = datalayer.ResolveLaunch([]datalayer.Content{dataset("b"), dataset("ada")}, l)
-	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[1].target"}) {
+	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[1]"}) {
 		t.Errorf("beside a home folder: %v", fields)
-	}
-	// One that is wrong in something else still has its target.
-	bad := dataset("a")
-	bad.SubPath = ".."
-	_, err = datalayer.ResolveLaunch([]datalayer.Content{bad, dataset("a")}, everything())
-	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[0].subPath", "contents[1].target"}) {
-		t.Errorf("%v", fields)
 	}
 }
 

@@ -79,7 +79,7 @@ var errNoPod = errors.New("some mounts need Secrets, which requires the Pod's ui
 //   - A content is writable only if both the content and the launch allow it, and only
 //     repositories are executable.
 //
-// Invalid input returns a [*ContentError] that lists every problem. It is also an error if a mount
+// Invalid input returns a [*ContentError]. It is also an error if a mount
 // needs a Secret and launch.Pod.UID is empty.
 func ResolveLaunch(contents []Content, launch Launch) (LaunchGrants, error) {
 	w := resolver{launch: launch, targetOwners: make(map[string]string)}
@@ -115,20 +115,26 @@ type resolver struct {
 	problems     []ContentProblem
 }
 
-func (w *resolver) addProblem(field string, code grant.Code, format string, args ...any) {
-	w.problems = append(w.problems, ContentProblem{Field: field, Code: code, Message: fmt.Sprintf(format, args...)})
+func (w *resolver) addProblem(field string, code grant.Code, message string) {
+	w.problems = append(w.problems, ContentProblem{Field: field, Code: code, Message: message})
 }
 
-// reserveTarget reserves a target for owner. If it overlaps a reserved one, it records a problem
-// for field and returns false.
-func (w *resolver) reserveTarget(field, owner, target string) bool {
-	targets := slices.Sorted(maps.Keys(w.targetOwners))
-	if i := slices.IndexFunc(targets, func(other string) bool { return grant.Overlap(other, target) }); i >= 0 {
-		w.addProblem(field, grant.CodeInvalidTarget, "the target %q overlaps that of %s: change one of them", target, w.targetOwners[targets[i]])
-		return false
+// reserve cleans a mount and reserves its target. If it is invalid, or its target overlaps a reserved one, it records
+// a problem for field and returns false.
+func (w *resolver) reserve(field string, m grant.Mount) (grant.Mount, bool) {
+	m, err := grant.Clean(m)
+	if refusal, refused := errors.AsType[*grant.Refusal](err); refused {
+		w.addProblem(field, refusal.Code, refusal.Message)
+		return m, false
 	}
-	w.targetOwners[target] = owner
-	return true
+	for _, other := range slices.Sorted(maps.Keys(w.targetOwners)) {
+		if grant.Overlap(other, m.Target) {
+			w.addProblem(field, grant.CodeInvalidTarget, fmt.Sprintf("the target %q overlaps that of %s: change one of them", m.Target, w.targetOwners[other]))
+			return m, false
+		}
+	}
+	w.targetOwners[m.Target] = field
+	return m, true
 }
 
 func (w *resolver) appendMount(m grant.Mount) {
@@ -140,10 +146,7 @@ func (w *resolver) appendMount(m grant.Mount) {
 
 // addMount validates and adds a mount that is not a content.
 func (w *resolver) addMount(field string, m grant.Mount) {
-	m, err := grant.Clean(m)
-	if refusal, refused := errors.AsType[*grant.Refusal](err); refused {
-		w.addProblem(field, refusal.Code, "%s", refusal.Message)
-	} else if w.reserveTarget(field, field, m.Target) {
+	if m, valid := w.reserve(field, m); valid {
 		w.appendMount(m)
 	}
 }

@@ -130,7 +130,7 @@ func TestProblemsOfALaunchAreListedByField(t *testing.T) {
 	l.Attachments = []datalayer.Attachment{{Kind: "files", Delivery: "mount", Source: "home/b", Target: "team"}, {Kind: "files", Delivery: "mount", Source: "home/c", Target: "."}}
 	l.Home = grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "team/ada"}
 	_, err := datalayer.ResolveLaunch([]datalayer.Content{dataset("team")}, l)
-	want := []string{"contents[0].target", "launch.attachments[0]", "launch.attachments[1]", "launch.home", "launch.mounts[1]"}
+	want := []string{"contents[0]", "launch.attachments[0]", "launch.attachments[1]", "launch.home", "launch.mounts[1]"}
 	if fields := badFields(t, err); !slices.Equal(fields, want) {
 		t.Errorf("%v, want %v", fields, want)
 	}

@@ -6,15 +6,15 @@ import (
 	"os"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/agentcmd"
-	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 )
 
 func main() {
 	// This must come first: the agent re-executes this binary to confine git, and as the
 	// watchdog of a frozen filesystem.
-	if code, ours := checkout.Main(os.Args); ours {
+	if code, ours := confined.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	if code, ours := fsfreeze.Main(os.Args); ours {

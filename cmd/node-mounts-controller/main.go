@@ -1,4 +1,4 @@
-// Command node-mounts-controller reconciles PodMounts objects into grants on Pods.
+// Command node-mounts-controller reconciles MountBinding objects into grants on Pods.
 package main
 
 import (

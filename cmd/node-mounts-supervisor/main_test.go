@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/node/supervisorcmd"
 	"github.com/datalayer/node-mounts/test/textlog"
@@ -37,7 +38,7 @@ func TestMain(m *testing.M) {
 	}
 	switch before := os.Getenv(supervisorVariable); before {
 	case "":
-		if code, ours := supervisor.Main(os.Args); ours {
+		if code, ours := confined.Main(os.Args); ours {
 			os.Exit(code)
 		}
 		os.Exit(m.Run())

@@ -18,44 +18,26 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
-// agentFlags holds the flags that control where and whether the agents are queried.
-type agentFlags struct {
-	namespace string
-	disabled  bool
+func (c *clusterFlags) addAgentNamespaceFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&c.agentNamespace, "agent-namespace", "",
+		"namespace of the agents; defaults to that of the release that owns the admission policies, or "+nodeview.DefaultReleaseNamespace)
+	checkNamespace(cmd, "agent-namespace")
 }
 
-func (a *agentFlags) addFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&a.namespace, "agent-namespace", "", agentNamespaceUsage)
-}
-
-const agentNamespaceUsage = "namespace of the agents; defaults to that of the release that owns the admission policies, or " + nodeview.DefaultReleaseNamespace
-
-func (a *agentFlags) validate() error { return checkNamespace("--agent-namespace", a.namespace) }
-
-// withPermissionHint adds permissionHint to a Forbidden error.
-func (a *agentFlags) withPermissionHint(err error) error {
-	if !apierrors.IsForbidden(err) {
+// withAgentsHint adds agentsHint to an error that is about a missing permission.
+func (c *clusterFlags) withAgentsHint(err error) error {
+	if !apierrors.IsForbidden(err) && !errors.Is(err, agentclient.ErrForbidden) {
 		return err
 	}
-	return cmdline.WithHint(err, a.permissionHint())
+	return cmdline.WithHint(err, c.agentsHint())
 }
 
-// permissionHint names the RBAC permissions needed to query the agents.
-func (a *agentFlags) permissionHint() string {
-	if a.namespace == "" {
-		return "querying the agents requires list on pods and create on pods/exec in their namespace; set it with --agent-namespace"
+// agentsHint names the RBAC permissions needed to query the agents.
+func (c *clusterFlags) agentsHint() string {
+	if c.agentNamespace == "" {
+		return "querying the agents requires list on pods and create on pods/exec in their namespace, which --agent-namespace names"
 	}
-	return "querying the agents requires list on pods and create on pods/exec in namespace " + a.namespace
-}
-
-func (a *agentFlags) addNoAgentsFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&a.disabled, "no-agents", false, "do not query the agents; their columns show -")
-}
-
-// agents returns a client for the agents in namespace. If namespace is empty,
-// agentclient.Namespaces discovers it.
-func (s *session) agents(namespace string) agentclient.Interface {
-	return &agentclient.Cluster{Client: s.client, Config: s.config, Namespace: namespace}
+	return "querying the agents requires list on pods and create on pods/exec in namespace " + c.agentNamespace
 }
 
 // agentViews holds the result of querying the agents.

@@ -6,13 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
-	authorizationv1 "k8s.io/api/authorization/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
@@ -30,26 +29,28 @@ type canIOptions struct {
 
 // permissions is the output of can-i without a question.
 type permissions struct {
-	Namespace string `json:"namespace"`
-	User      string `json:"user"`
-	// WritesGrants is nil if the caller may patch Pods, but the namespace has none to ask admission about.
-	WritesGrants *bool         `json:"writes_grants"`
-	Rules        []ruleSummary `json:"rules"`
+	Namespace string        `json:"namespace"`
+	User      string        `json:"user"`
+	Rules     []ruleSummary `json:"rules"`
+	// Used and Limits, by policy, are for the policies that the caller uses as an author.
+	Used   policy.Amounts            `json:"used"`
+	Limits map[string]policy.Amounts `json:"limits,omitempty"`
 }
 
 // ruleSummary is one rule of a policy, for one user in one namespace.
 type ruleSummary struct {
-	Policy    string   `json:"policy"`
-	Verb      string   `json:"verb"`
-	Kind      string   `json:"kind"`
-	Source    string   `json:"source,omitempty"`
-	Modes     []string `json:"modes"`
-	AllowExec bool     `json:"allow_exec"`
-	MaxSize   string   `json:"max_size,omitempty"`
-	Owners    []string `json:"owners,omitempty"`
-	Roles     []string `json:"roles,omitempty"`
-	Secrets   []string `json:"secrets,omitempty"`
-	Snapshots []string `json:"snapshots,omitempty"`
+	Policy     string   `json:"policy"`
+	Verb       string   `json:"verb"`
+	Kind       string   `json:"kind"`
+	Source     string   `json:"source,omitempty"`
+	Modes      []string `json:"modes"`
+	AllowExec  bool     `json:"allow_exec"`
+	MaxSize    string   `json:"max_size,omitempty"`
+	Owners     []string `json:"owners,omitempty"`
+	Roles      []string `json:"roles,omitempty"`
+	Secrets    []string `json:"secrets,omitempty"`
+	Snapshots  []string `json:"snapshots,omitempty"`
+	Workspaces []string `json:"workspaces,omitempty"`
 }
 
 func newCanI() *cobra.Command {
@@ -59,7 +60,8 @@ func newCanI() *cobra.Command {
 		Short: "List what you may mount, or check one mount",
 		Long: `can-i lists the rules of the MountPolicies that you may use in a namespace. With the verb
 "use", they apply to the Pods that you may exec into. With "delegate", they apply to every
-Pod, for any user. An account that may write grants is not limited by policies.
+Pod, for any user. For "use", it also shows what you have in the namespace, and each
+policy's limit on that.
 
 With --kind, --source or --mode it prints yes or no, and exits with status 0 or 1. A rule
 that contains a label of the Pod is listed, but never gives a yes.`,
@@ -74,8 +76,7 @@ that contains a label of the Pod is listed, but never gives a yes.`,
 	f.StringVar(&c.mode, "mode", "", "rw, ro or cow (default: as for grant)")
 	c.addFlags(cmd)
 	c.format.addFlag(cmd, formatTable, formatJSON, formatYAML)
-	complete(cmd, "kind", strings.Split(kindNames(), ", ")...)
-	complete(cmd, "mode", string(grant.ReadOnly), string(grant.ReadWrite), string(grant.CopyOnWrite))
+	checkKindAndMode(cmd)
 	return cmd
 }
 
@@ -85,21 +86,19 @@ func (c *canIOptions) question(cmd *cobra.Command) (*grant.Mount, error) {
 		return nil, nil
 	}
 	m := grant.Mount{Kind: grant.Kind(c.kind), Source: c.source, Target: "mount", AllowExec: true}
-	info, known := m.Kind.Info()
+	info, _ := m.Kind.Info()
 	switch {
-	case !known || m.Kind == grant.KindPlain:
-		return nil, cmdline.Usage(fmt.Errorf("--kind %.80q: must be one of %s", c.kind, kindNames()), "")
 	case c.source == "" && m.Kind != grant.KindEmpty:
 		return nil, cmdline.Usage(errors.New("--source is missing: the directory or address to ask about"), "")
 	case m.Kind == grant.KindGit:
-		m.Revision = strings.Repeat("0", commitIDLength)
+		m.Revision = anyCommit
 	}
 	m.Mode = cmp.Or(grant.Mode(c.mode), info.DefaultMode())
 	m, err := grant.Clean(m)
 	if err != nil {
 		return nil, cmdline.Usage(err, "")
 	}
-	m.Target, m.Size = "", min(m.Size, grant.MinSize) // whether any size is allowed
+	m.Size = 0 // whether any size is allowed
 	return &m, nil
 }
 
@@ -112,35 +111,28 @@ func (c *canIOptions) run(cmd *cobra.Command, _ []string) error {
 	if err != nil {
 		return err
 	}
-	ctx := cmd.Context()
-	author, err := client.WhoAmI(ctx, s.client.AuthenticationV1())
-	if err != nil {
-		return err
-	}
-	result := permissions{Namespace: s.namespace, User: author.Name}
-	if result.WritesGrants, err = s.writesGrantsInNamespace(ctx); err != nil {
-		return err
-	}
-	policies, err := s.usablePolicies(ctx)
-	if err != nil && (!result.isWriter() || !apierrors.IsForbidden(err)) {
-		return err
-	}
-	vars := policy.Variables{User: author.Name, Namespace: s.namespace}
-	if question == nil {
-		result.Rules = describeRules(policies, vars)
-		return result.write(cmd.OutOrStdout(), c.format)
-	}
-	reason := "you may write grants, which no policy limits"
+	who, err := s.identify(cmd.Context(), "")
 	switch {
-	case result.isWriter():
-		err = nil
-	case len(policies) == 0:
-		err = fmt.Errorf("%w in the namespace %s", errNoPolicy, s.namespace)
-	default:
-		reason, err = choosePolicy(policies, vars, policy.Request{Mount: *question})
-		reason = "the MountPolicy " + reason + " allows it"
+	case err != nil:
+		return err
+	case who.hidden:
+		return cmdline.WithHint(errors.New("you may not list the MountPolicies"), "they need the Helm value controller.enabled=true, and one of your groups in controller.policyReaders")
+	case question == nil:
+		p := permissions{Namespace: s.namespace, User: who.author.Name, Rules: describeRules(who.policies, s.namespace)}
+		if err := p.addUsage(cmd.Context(), s, who); err != nil {
+			return err
+		}
+		return p.write(cmd.OutOrStdout(), c.format)
 	}
-	return c.printVerdict(cmd.OutOrStdout(), reason, err)
+	var access v1alpha1.Access
+	policies, err := who.candidates("")
+	if err == nil {
+		access, err = who.choose(policies, nil, *question, nil)
+	}
+	if refusal, ok := errors.AsType[*client.MountError](err); ok {
+		refusal.Target = "" // only a placeholder
+	}
+	return c.printVerdict(cmd.OutOrStdout(), "the MountPolicy "+access.Policy+" allows it", err)
 }
 
 // printVerdict prints yes with the reason, or no if there is a refusal, which it returns.
@@ -156,72 +148,77 @@ func (c *canIOptions) printVerdict(out io.Writer, reason string, refusal error) 
 	return refusal
 }
 
-// writesGrantsInNamespace returns the value of permissions.WritesGrants.
-func (s *session) writesGrantsInNamespace(ctx context.Context) (*bool, error) {
-	allowed, err := s.isAllowed(ctx, authorizationv1.ResourceAttributes{Verb: "patch", Resource: "pods"})
-	if err != nil || !allowed {
-		return &allowed, err
-	}
-	pods, err := s.core.Pods(s.namespace).List(ctx, metav1.ListOptions{LabelSelector: s.names.Label, Limit: 1})
-	if apierrors.IsForbidden(err) || err == nil && len(pods.Items) == 0 {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
-	}
-	_, err = s.tryWrite(ctx, client.PodRef{Namespace: s.namespace, Name: pods.Items[0].Name})
-	if allowed = err == nil; allowed || s.isWriteRefused(err) {
-		return &allowed, nil
-	}
-	return nil, err
-}
-
-func (p permissions) isWriter() bool { return p.WritesGrants != nil && *p.WritesGrants }
-
 func (p permissions) write(out io.Writer, format outputFormat) error {
 	if format.structured() {
 		return writeDocument(out, format, p)
 	}
-	switch user := cmdline.Sanitize(p.User); {
-	case p.WritesGrants == nil:
-		fmt.Fprintf(out, "%s may patch Pods in the namespace %s, and so mount everything if the chart names this account as a writer.\n", user, p.Namespace)
-	case p.isWriter():
-		fmt.Fprintf(out, "%s may write grants in the namespace %s, and so mount everything. Policies apply only with --policy.\n", user, p.Namespace)
-	case len(p.Rules) == 0:
-		fmt.Fprintf(out, "%s may mount nothing in the namespace %s.\n", user, p.Namespace)
-	}
 	if len(p.Rules) == 0 {
+		fmt.Fprintf(out, "%s may mount nothing in the namespace %s.\n"+
+			"A user needs the verb use on a MountPolicy that selects it, and a service needs delegate from a ClusterRoleBinding.\n",
+			cmdline.Sanitize(p.User), p.Namespace)
 		return nil
 	}
 	var rows [][]string
 	for _, r := range p.Rules {
 		rows = append(rows, []string{r.Policy, r.Verb, r.Kind, r.Source, strings.Join(r.Modes, ","), strings.Join(r.limits(), " ")})
 	}
-	return cmdline.WriteTable(out, []string{"POLICY", "VERB", "KIND", "SOURCE", "MODES", "LIMITS"}, rows)
+	if err := cmdline.WriteTable(out, []string{"POLICY", "VERB", "KIND", "SOURCE", "MODES", "LIMITS"}, rows); err != nil || len(p.Limits) == 0 {
+		return err
+	}
+	sizes := func(used, limit int64) string { return grant.FormatSize(used) + "/" + grant.FormatSize(limit) }
+	rows = nil
+	for _, name := range slices.Sorted(maps.Keys(p.Limits)) {
+		u, l := p.Used, p.Limits[name]
+		rows = append(rows, []string{name, fmt.Sprint(u.Objects, "/", l.Objects), sizes(u.NodeDisk, l.NodeDisk), fmt.Sprint(u.Holders, "/", l.Holders), sizes(u.Stored, l.Stored)})
+	}
+	fmt.Fprintln(out)
+	return cmdline.WriteTable(out, []string{"POLICY", "OBJECTS", "NODE-DISK", "HOLDERS", "STORED"}, rows)
 }
 
-// describeRules returns the policies' rules. It fills in $(user) only for the verb "use": a delegate chooses it.
-func describeRules(policies []usablePolicy, vars policy.Variables) []ruleSummary {
+// addUsage sets p.Used and p.Limits. A user who has nothing has no MountUsage.
+func (p *permissions) addUsage(ctx context.Context, s *session, who caller) error {
+	p.Limits = map[string]policy.Amounts{}
+	for _, usable := range who.policies {
+		if usable.access.Author != nil {
+			p.Limits[usable.Name] = policy.Limits(usable.MountPolicy, usable.access)
+		}
+	}
+	if len(p.Limits) == 0 {
+		return nil
+	}
+	var usage v1alpha1.MountUsage
+	err := s.listCustom(ctx, s.namespace, "mountusages", &usage, v1alpha1.Access{Author: who.author}.UserID())
+	p.Used = p.Used.With(usage.Used)
+	if apierrors.IsForbidden(err) { // a role other than node-mounts-user
+		p.Limits = nil
+	} else if err != nil && !apierrors.IsNotFound(err) {
+		return fmt.Errorf("read your MountUsage: %w", err)
+	}
+	return nil
+}
+
+// describeRules returns the policies' rules, with the variables that have a value. A delegate chooses $(user).
+func describeRules(policies []usablePolicy, namespace string) []ruleSummary {
 	rules := []ruleSummary{}
 	for _, p := range policies {
-		user := policy.EscapeUser(vars.User)
-		if p.verb == v1alpha1.VerbDelegate {
-			user = "$(user)"
-		}
-		replacer := strings.NewReplacer("$(user)", user, "$(namespace)", vars.Namespace)
-		fill := func(patterns ...v1alpha1.Pattern) (filled []string) {
+		vars := policy.Variables{User: p.access.UserName(), Namespace: namespace}
+		names := func(patterns []string) (expanded []string) {
 			for _, pattern := range patterns {
-				filled = append(filled, replacer.Replace(string(pattern)))
+				name, _ := vars.ExpandName(pattern)
+				expanded = append(expanded, name)
 			}
-			return filled
+			return expanded
 		}
-		for _, rule := range p.Spec.Allow {
+		for _, allowed := range p.Spec.Allow {
+			rule := allowed.Flat()
+			source, _ := vars.ExpandSource(rule.Kind, rule.Source)
 			r := ruleSummary{
-				Policy: p.Name, Verb: p.verb, Kind: rule.Kind, Source: fill(rule.Source)[0], Modes: allowedModes(rule),
-				AllowExec: rule.AllowExec == nil || *rule.AllowExec, Owners: rule.Owners, Roles: rule.Roles,
-				Secrets: fill(rule.Secrets...), Snapshots: fill(rule.Snapshots...),
+				Policy: p.Name, Verb: p.verb, Kind: string(rule.Kind), Source: source, Modes: allowedModes(rule),
+				AllowExec: rule.AllowExec, Owners: rule.Owners, Roles: rule.Roles, Secrets: names(rule.Secrets), Snapshots: names(rule.Snapshots),
+				Workspaces: names(rule.Workspaces),
 			}
-			if slices.Contains(r.Modes, string(grant.CopyOnWrite)) {
-				r.MaxSize = grant.FormatSize(policy.MaxSize(rule))
+			if rule.MaxSize > 0 {
+				r.MaxSize = grant.FormatSize(rule.MaxSize)
 			}
 			rules = append(rules, r)
 		}
@@ -230,16 +227,15 @@ func describeRules(policies []usablePolicy, vars policy.Variables) []ruleSummary
 }
 
 // allowedModes returns the modes that both the rule and its kind allow.
-func allowedModes(rule v1alpha1.Rule) []string {
+func allowedModes(rule v1alpha1.FlatRule) []string {
 	modes := []string{}
-	info, _ := grant.Kind(rule.Kind).Info()
-	if info.Kind != grant.KindEmpty {
+	if info, _ := rule.Kind.Info(); rule.Kind != grant.KindEmpty {
 		modes = append(modes, string(grant.ReadOnly))
-		if rule.Mode == string(grant.ReadWrite) && !info.ReadOnly {
+		if !rule.ReadOnly && !info.ReadOnly {
 			modes = append(modes, string(grant.ReadWrite))
 		}
 	}
-	if info.CopyOnWrite && policy.MaxSize(rule) > 0 {
+	if rule.MaxSize > 0 {
 		modes = append(modes, string(grant.CopyOnWrite))
 	}
 	return modes
@@ -258,7 +254,8 @@ func (r ruleSummary) limits() (limits []string) {
 	add("maxSize", r.MaxSize)
 	add("owners", r.Owners...)
 	add("roles", r.Roles...)
-	add("secrets", r.Secrets...)
-	add("snapshots", r.Snapshots...)
+	add("secretNames", r.Secrets...)
+	add("snapshotNames", r.Snapshots...)
+	add("workspaceNames", r.Workspaces...)
 	return limits
 }

@@ -2,15 +2,21 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
+	"math"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
@@ -83,8 +89,8 @@ func newRoot(name, version string) *cobra.Command {
 		Use:   programName,
 		Short: "Mount directories into running Kubernetes Pods",
 		Long: `node-mounts mounts directories into running Pods and unmounts them again. It writes
-a grant annotation on the Pod. The agent on the Pod's node mounts what the grant
-requests and reports the status in a second annotation.`,
+MountBindings, which the controller turns into a grant annotation on the Pod. The agent on
+the Pod's node mounts what the grant requests and reports the status in a second annotation.`,
 		Annotations:   map[string]string{cobra.CommandDisplayNameAnnotation: name},
 		Version:       version,
 		SilenceUsage:  true,
@@ -106,7 +112,7 @@ requests and reports the status in a second annotation.`,
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cmdline.Usage(err, "") })
 	root.AddCommand(
 		newGrant(), newRevoke(), newWait(), newStatus(), newCanI(), newDebug(version),
-		newDiff(), newReset(), newSnapshot(),
+		newDiff(), newExport(), newReset(), newDiscard(), newSnapshot(), newSave(),
 		newExplain(), newVerify(), newUsage(),
 		newSecretCommand(), newShare(), newRelayCommand(),
 	)
@@ -162,7 +168,7 @@ func argsBetween(minArgs, maxArgs int, what string) cobra.PositionalArgs {
 		switch {
 		case len(args) < minArgs:
 			return fmt.Errorf("%s needs %s", cmd.CommandPath(), what)
-		case maxArgs >= 0 && len(args) > maxArgs && maxArgs == 0:
+		case maxArgs == 0 && len(args) > 0:
 			return fmt.Errorf("%s takes no arguments, got %q", cmd.CommandPath(), args[0])
 		case maxArgs >= 0 && len(args) > maxArgs:
 			return fmt.Errorf("%s takes %s, got extra argument %q", cmd.CommandPath(), what, args[maxArgs])
@@ -171,42 +177,53 @@ func argsBetween(minArgs, maxArgs int, what string) cobra.PositionalArgs {
 	}
 }
 
-// outputFormat is a value of -o.
-type outputFormat string
-
-const (
-	formatTable outputFormat = "table"
-	formatWide  outputFormat = "wide"
-	formatJSON  outputFormat = "json"
-	formatYAML  outputFormat = "yaml"
-	formatText  outputFormat = "text"
-)
-
-// addFlag adds -o with the given formats. The first is the default.
-func (o *outputFormat) addFlag(cmd *cobra.Command, formats ...outputFormat) {
-	*o = formats[0]
-	var names []string
-	for _, f := range formats {
-		names = append(names, string(f))
-	}
-	cmd.Flags().VarP(&outputFlag{o, formats}, "output", "o", strings.Join(names, ", "))
-	complete(cmd, "output", names...)
+// checkedValue is a flag's value that is validated while the command line is parsed.
+type checkedValue struct {
+	pflag.Value
+	check func(string) error
 }
 
-// structured reports whether the format is JSON or YAML.
-func (o outputFormat) structured() bool { return o == formatJSON || o == formatYAML }
+func (v checkedValue) Set(text string) error { return cmp.Or(v.Value.Set(text), v.check(text)) }
 
-type outputFlag struct {
-	value   *outputFormat
-	formats []outputFormat
+func checkFlag(cmd *cobra.Command, name string, check func(string) error) {
+	flag := cmd.Flags().Lookup(name)
+	flag.Value = checkedValue{flag.Value, check}
 }
 
-func (f *outputFlag) String() string { return string(*f.value) }
-func (f *outputFlag) Type() string   { return "format" }
-func (f *outputFlag) Set(s string) error {
-	if !slices.Contains(f.formats, outputFormat(s)) {
-		return fmt.Errorf("must be one of %v", f.formats)
+// checkOneOf restricts a flag to values, and completes them.
+func checkOneOf(cmd *cobra.Command, flag string, values ...string) {
+	completeWith(cmd, flag, func(context.Context) []string { return values })
+	checkFlag(cmd, flag, func(text string) error {
+		if !slices.Contains(values, text) {
+			return errors.New("must be one of " + strings.Join(values, ", "))
+		}
+		return nil
+	})
+}
+
+// forever is the limit of a duration that has none.
+const forever = time.Duration(math.MaxInt64)
+
+func checkDuration(cmd *cobra.Command, flag string, least, most time.Duration) {
+	checkFlag(cmd, flag, func(text string) error {
+		if d, _ := time.ParseDuration(text); d < least {
+			return fmt.Errorf("must be at least %s", least)
+		} else if d > most {
+			return fmt.Errorf("must be at most %s", most)
+		}
+		return nil
+	})
+}
+
+// checkNamespace rejects an invalid name, for which the API server would return an empty list rather than an error.
+func checkNamespace(cmd *cobra.Command, flag string) {
+	checkFlag(cmd, flag, func(text string) error { return invalidName("namespace name", text, validation.IsDNS1123Label) })
+}
+
+// invalidName returns the first problem with a name. An empty one stands for the default, and has none.
+func invalidName(what, name string, validate func(string) []string) error {
+	if problems := validate(name); name != "" && len(problems) > 0 {
+		return fmt.Errorf("not a valid %s: %s", what, problems[0])
 	}
-	*f.value = outputFormat(s)
 	return nil
 }

@@ -117,13 +117,15 @@ func mute(t *testing.T, responses int32) (kubeconfig string) {
 
 func TestTheTimeoutCoversTheWholeCommand(t *testing.T) {
 	for name, args := range map[string][]string{
-		"grant":  {"grant", "sandbox", "--source", "y", "--target", "y", "--wait"},
-		"set":    {"grant", "sandbox", "--source", "y", "--target", "y", "--wait", "--replace"},
-		"revoke": {"revoke", "sandbox", "x", "--wait"},
-		"all":    {"revoke", "sandbox", "--all", "--wait"},
+		"grant":  {"grant", "sandbox", "--source", "y", "--target", "y"},
+		"revoke": {"revoke", "sandbox", "x", "--force", "--wait"},
+		"all":    {"revoke", "sandbox", "--all", "--force", "--wait"},
 		"wait":   {"wait", "sandbox"},
 	} {
 		for responses := range int32(4) {
+			if name == "grant" && responses > 2 { // the third response is that there is no controller
+				continue
+			}
 			t.Run(fmt.Sprintf("%s, %d responses", name, responses), func(t *testing.T) {
 				t.Parallel()
 				kubeconfig := mute(t, responses)
@@ -156,8 +158,8 @@ func contested(t *testing.T) (kubeconfig string) {
 }
 
 func TestPersistentConflictsAreReportedWithAHint(t *testing.T) {
-	got := run(t, "grant", "sandbox", "--source", "y", "--target", "y", "--wait", "--timeout", "1s", "--kubeconfig", contested(t))
-	if got.status != 4 || !strings.HasPrefix(got.err, "error: timed out after 1s: grant on Pod here/sandbox: ") || !strings.Contains(got.err, "modified") ||
+	got := run(t, "revoke", "sandbox", "x", "--force", "--timeout", "1s", "--kubeconfig", contested(t))
+	if got.status != 4 || !strings.HasPrefix(got.err, "error: timed out after 1s: revoke on Pod here/sandbox: ") || !strings.Contains(got.err, "modified") ||
 		!strings.Contains(got.err, "\nhint: another client keeps updating the Pod: ") {
 		t.Errorf("%+v", got)
 	}
@@ -165,8 +167,6 @@ func TestPersistentConflictsAreReportedWithAHint(t *testing.T) {
 
 func TestUsageErrorsAreReportedWithoutACluster(t *testing.T) {
 	t.Setenv("KUBECONFIG", filepath.Join(t.TempDir(), "absent"))
-	mistyped := filepath.Join(t.TempDir(), "mounts.yaml")
-	must(t, os.WriteFile(mistyped, []byte("- {source: home/ada, tarlget: ada}\n"), 0o600))
 	for _, c := range []struct {
 		status  int
 		message string
@@ -174,7 +174,6 @@ func TestUsageErrorsAreReportedWithoutACluster(t *testing.T) {
 	}{
 		{2, "error: --target is missing: ", []string{"grant", "sandbox", "--source", "home/ada"}},
 		{2, "error: --source is missing: ", []string{"grant", "sandbox", "--target", "ada"}},
-		{1, `unknown field "tarlget" in mount 0` + "\nhint: did you mean target?", []string{"grant", "sandbox", "-f", mistyped}},
 		{2, `error: "Not A Name" is not a valid Pod name`, []string{"status", "Not A Name"}},
 		{2, `error: unknown command "foo"`, []string{"help", "foo"}},
 		{2, "did you mean `node-mounts status`?", []string{"help", "statsu"}},
@@ -188,26 +187,16 @@ func TestUsageErrorsAreReportedWithoutACluster(t *testing.T) {
 	}
 }
 
-func TestABranchNameNeedsGit(t *testing.T) {
-	t.Setenv("PATH", t.TempDir())
-	got := run(t, "grant", "sandbox", "--kind", "git", "--source", "https://example.org/app", "--revision", "main", "--target", "app", "--kubeconfig", api(t, nil))
-	if got.status != 1 || !strings.Contains(got.err, "git is not installed\nhint: install git; a full commit ID") {
-		t.Errorf("%+v", got)
-	}
-}
-
-func TestASnapshotWithoutTheCRDNamesTheValueThatEnablesIt(t *testing.T) {
-	kubeconfig := serve(t, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if strings.Contains(r.URL.Path, "mountsnapshots") {
-			next = http.NotFoundHandler()
+func TestWithoutTheCRDsACommandNamesTheValueThatEnablesThem(t *testing.T) {
+	kubeconfig := api(t, nil)
+	for _, args := range []string{"grant sandbox --source y --target y", "revoke sandbox x", "reset sandbox x", "discard sandbox x", "snapshot sandbox x", "can-i"} {
+		if got := run(t, append(strings.Fields(args), "--kubeconfig", kubeconfig)...); got.status != 1 || !strings.Contains(got.err, "controller.enabled=true") {
+			t.Errorf("%s: %+v", args, got)
 		}
-		next.ServeHTTP(w, r)
-	})
-	run(t, "grant", "sandbox", "--kind", "empty", "--target", "tmp", "--kubeconfig", kubeconfig)
-	for _, args := range [][]string{{"snapshot", "sandbox", "tmp"}, {"grant", "sandbox", "--snapshot", "deps", "--target", "app"}} {
-		got := run(t, append(args, "--kubeconfig", kubeconfig)...)
-		if got.status != 1 || !strings.Contains(got.err, "snapshots are not enabled") || !strings.Contains(got.err, "copyOnWrite.enabled=true") {
-			t.Errorf("%q: %+v", args, got)
+	}
+	for _, args := range []string{"status sandbox --no-agents", "revoke sandbox x --force"} {
+		if got := run(t, append(strings.Fields(args), "--kubeconfig", kubeconfig)...); got.status != 0 {
+			t.Errorf("%s: %+v", args, got)
 		}
 	}
 }
@@ -240,7 +229,7 @@ func TestCommandsQuotedInTheDocsExist(t *testing.T) {
 		must(t, err)
 		for _, inline := range regexp.MustCompile("`node-mounts ([^`]+)`").FindAllStringSubmatch(string(text), -1) {
 			found++
-			cmd, args, err := cli.Command().Find(strings.Fields(inline[1]))
+			cmd, args, err := cli.Command().Find(strings.Fields(strings.ReplaceAll(inline[1], "-n NAMESPACE", "-n default")))
 			if err == nil {
 				err = cmd.ParseFlags(args)
 			}

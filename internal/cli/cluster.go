@@ -16,6 +16,7 @@ import (
 	"unicode"
 
 	"github.com/spf13/cobra"
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/validation"
@@ -27,6 +28,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
@@ -39,32 +41,27 @@ const defaultRequestTimeout = 20 * time.Second
 type clusterFlags struct {
 	namespace, context, kubeconfig string
 	allNamespaces                  bool
-	prefix                         string
-	timeout                        time.Duration
+	prefix, agentNamespace         string
+	requestTimeout                 time.Duration
 }
 
 func (c *clusterFlags) addFlags(cmd *cobra.Command) {
-	c.addNamespaceFlag(cmd, "", "namespace of the Pod (default: from the kubeconfig)")
+	cmd.Flags().StringVarP(&c.namespace, "namespace", "n", "", "namespace of the Pod (default: from the kubeconfig)")
+	checkNamespace(cmd, "namespace")
+	completeWith(cmd, "namespace", c.objectNames(corev1.SchemeGroupVersion, "namespaces"))
 	c.addServerFlags(cmd)
 	cmd.Flags().StringVar(&c.prefix, "annotation-prefix", grant.DefaultPrefix, "domain prefix of the annotations and the label")
-}
-
-func (c *clusterFlags) addNamespaceFlag(cmd *cobra.Command, defaultValue, usage string) {
-	cmd.Flags().StringVarP(&c.namespace, "namespace", "n", defaultValue, usage)
-	completeWith(cmd, "namespace", c.namespaces)
+	checkFlag(cmd, "annotation-prefix", func(text string) error { return invalidName("domain", text, validation.IsDNS1123Subdomain) })
 }
 
 func (c *clusterFlags) addServerFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&c.context, "context", "", "kubeconfig context to use (default: the current context)")
 	f.StringVar(&c.kubeconfig, "kubeconfig", "", "kubeconfig file to use (default: KUBECONFIG or ~/.kube/config)")
-	f.DurationVar(&c.timeout, "request-timeout", defaultRequestTimeout, "timeout for each API request; 0 means none")
+	f.DurationVar(&c.requestTimeout, "request-timeout", defaultRequestTimeout, "timeout for each API request; 0 means none")
+	checkDuration(cmd, "request-timeout", 0, forever)
 	completeFilename(cmd, "kubeconfig")
 	completeWith(cmd, "context", c.contexts)
-}
-
-func (c *clusterFlags) addAllNamespacesFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolVarP(&c.allNamespaces, "all-namespaces", "A", false, "list Pods in all namespaces")
 }
 
 // session holds the API clients and settings of one command.
@@ -73,6 +70,8 @@ type session struct {
 	client    kubernetes.Interface
 	core      corev1client.CoreV1Interface
 	grants    *client.Client
+	bindings  *client.MountBindings
+	agents    *agentclient.Cluster
 	namespace string // "" means all namespaces
 	names     grant.Names
 	// clusterArgs and prefixArg repeat the user's --context, --kubeconfig and --annotation-prefix
@@ -108,9 +107,6 @@ func shellQuote(value string) string {
 
 // connect creates the API clients. It sends no requests.
 func (c *clusterFlags) connect() (*session, error) {
-	if err := c.validate(); err != nil {
-		return nil, err
-	}
 	cfg, err := c.config() // first, because it validates the URLs that Namespace parses too
 	if err != nil {
 		return nil, err
@@ -119,7 +115,7 @@ func (c *clusterFlags) connect() (*session, error) {
 	if err != nil {
 		return nil, c.kubeconfigError(err)
 	}
-	if namespaceProblem(namespace) != "" {
+	if len(validation.IsDNS1123Label(namespace)) > 0 {
 		return nil, c.kubeconfigError(fmt.Errorf("its namespace %.80q is not a valid namespace name", namespace))
 	}
 	clientset, err := kubernetes.NewForConfig(cfg)
@@ -134,37 +130,9 @@ func (c *clusterFlags) connect() (*session, error) {
 	if c.prefix != grant.DefaultPrefix {
 		s.prefixArg = flagArg("annotation-prefix", c.prefix)
 	}
-	s.grants = client.New(s.core, s.names)
+	s.grants, s.bindings = client.New(s.core, s.names), client.NewMountBindings(s.core.RESTClient())
+	s.agents = &agentclient.Cluster{Client: clientset, Config: cfg, Namespace: c.agentNamespace}
 	return s, nil
-}
-
-func (c *clusterFlags) validate() error {
-	if problems := validation.IsDNS1123Subdomain(c.prefix); len(problems) > 0 {
-		return cmdline.Usage(fmt.Errorf("--annotation-prefix %.80q is not a valid domain: %s", c.prefix, problems[0]), "")
-	}
-	if c.timeout < 0 {
-		return cmdline.Usage(fmt.Errorf("--request-timeout %s must not be negative; 0 means no timeout", c.timeout), "")
-	}
-	return checkNamespace("--namespace", c.namespace)
-}
-
-// checkNamespace rejects a flag value that is not a valid namespace name. The API server would
-// return an empty list for it rather than an error.
-func checkNamespace(flag, value string) error {
-	if value == "" {
-		return nil
-	}
-	if problem := namespaceProblem(value); problem != "" {
-		return cmdline.Usage(fmt.Errorf("%s %.80q is not a valid namespace name: %s", flag, value, problem), "")
-	}
-	return nil
-}
-
-func namespaceProblem(value string) string {
-	if problems := validation.IsDNS1123Label(value); len(problems) > 0 {
-		return problems[0]
-	}
-	return ""
 }
 
 // config loads the REST config from the kubeconfig.
@@ -181,8 +149,8 @@ func (c *clusterFlags) config() (*rest.Config, error) {
 	if err != nil {
 		return nil, c.kubeconfigError(err)
 	}
-	cfg.Timeout = c.timeout       // also limits watches, which client.Wait restarts
-	cfg.QPS, cfg.Burst = 100, 200 // some commands send about a hundred small requests
+	cfg.Timeout = c.requestTimeout // also limits watches, which client.Wait restarts
+	cfg.QPS, cfg.Burst = 100, 200  // some commands send about a hundred small requests
 	cfg.UserAgent = programName
 	cfg.WarningHandler = rest.NoWarnings{}
 	return cfg, nil
@@ -247,7 +215,7 @@ func podName(arg string) (string, error) {
 // connectToPod creates the API clients and resolves a POD argument. It does not fetch the Pod.
 func (c *clusterFlags) connectToPod(arg string) (*session, client.PodRef, error) {
 	name, err := podName(arg)
-	if err != nil {
+	if err != nil && arg != noPod {
 		return nil, client.PodRef{}, err
 	}
 	s, err := c.connect()
@@ -255,23 +223,6 @@ func (c *clusterFlags) connectToPod(arg string) (*session, client.PodRef, error)
 		return nil, client.PodRef{}, err
 	}
 	return s, client.PodRef{Namespace: s.namespace, Name: name}, nil
-}
-
-// namespaces lists the namespaces for shell completion.
-func (c *clusterFlags) namespaces(ctx context.Context) []string {
-	s, err := c.connect()
-	if err != nil {
-		return nil
-	}
-	list, err := s.core.Namespaces().List(ctx, metav1.ListOptions{})
-	if err != nil {
-		return nil
-	}
-	var names []string
-	for _, n := range list.Items {
-		names = append(names, n.Name)
-	}
-	return names
 }
 
 func (c *clusterFlags) contexts(context.Context) []string {

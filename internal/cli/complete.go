@@ -8,16 +8,31 @@ import (
 
 	"github.com/spf13/cobra"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-
-	"github.com/datalayer/node-mounts/grant"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/client-go/metadata"
 )
 
 // completionTimeout limits how long shell completion waits for the API server.
 const completionTimeout = 2 * time.Second
 
-// complete registers fixed completions for a flag.
-func complete(cmd *cobra.Command, flag string, values ...string) {
-	completeWith(cmd, flag, func(context.Context) []string { return values })
+// objectNames returns a function for completeWith that lists the objects of a resource.
+func (c *clusterFlags) objectNames(group schema.GroupVersion, resource string) func(context.Context) []string {
+	return func(ctx context.Context) (names []string) {
+		s, err := c.connect()
+		if err != nil {
+			return nil
+		}
+		if resource == "namespaces" { // the only one of them that is cluster-scoped
+			s.namespace = metav1.NamespaceNone
+		}
+		api := metadata.NewForConfigOrDie(s.config) // connect has accepted the configuration
+		if list, err := api.Resource(group.WithResource(resource)).Namespace(s.namespace).List(ctx, metav1.ListOptions{}); err == nil {
+			for _, o := range list.Items {
+				names = append(names, o.Name)
+			}
+		}
+		return names
+	}
 }
 
 // completeWith registers find as the source of a flag's completions. find returns nothing on
@@ -88,12 +103,12 @@ func (c *clusterFlags) completeCopyOnWriteTarget() cobra.CompletionFunc {
 func anyPod(podSummary) bool       { return true }
 func grantedPod(p podSummary) bool { return p.Desired > 0 }
 
-// completeCode completes codes without their prefix, each with its meaning.
+// completeCode completes reasons, and codes without their prefix, each with its meaning.
 func completeCode(_ *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	var found []cobra.Completion
-	for _, c := range grant.Codes() {
-		short := shortCode(c.Code)
-		if strings.HasPrefix(short, strings.ToUpper(prefix)) && !slices.Contains(args, short) {
+	for _, c := range explanations() {
+		short := shortCode(c.Reason)
+		if strings.HasPrefix(strings.ToUpper(short), strings.ToUpper(prefix)) && !slices.Contains(args, short) {
 			found = append(found, cobra.CompletionWithDesc(short, c.Meaning))
 		}
 	}

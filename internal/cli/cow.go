@@ -5,9 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
-	"time"
 
+	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -16,7 +17,134 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-var errManagedCopy = errors.New("is a copy-on-write mount of the PodMounts")
+func newReset() *cobra.Command {
+	f := operationFlags{wait: true}
+	cmd := &cobra.Command{
+		Use:   "reset POD TARGET",
+		Short: "Discard the changes in a copy-on-write mount",
+		Long: `reset discards all changes in a mount with the mode cow, which then shows its base and
+snapshot again. It works for your own mounts, and for a delegate also for those of a service.
+
+A process that is in the directory gets I/O errors until it changes directory again,
+and the status reports HELD until then.`,
+		Example: `  node-mounts reset sandbox app`,
+		Args:    argsBetween(2, 2, "a POD and a TARGET"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return f.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, o *operation) error {
+				if err := o.discardAt(ctx, args[1], true); err != nil {
+					return err
+				}
+				return o.report(ctx, expectation{mounted: args[1:], reset: args[1:]}, "")
+			})
+		},
+	}
+	f.addFlags(cmd)
+	cmd.ValidArgsFunction = f.completeCopyOnWriteTarget()
+	return cmd
+}
+
+func newDiscard() *cobra.Command {
+	var f operationFlags
+	cmd := &cobra.Command{
+		Use:   "discard POD TARGET",
+		Short: "Delete the changes in copies that are no longer mounted",
+		Long: `discard deletes your unmounted copies of a target, and frees their space on the node. A copy
+is kept when it is revoked, or when its target is granted with another base. "node-mounts
+status POD" lists them. A copy that is mounted stays as it is.`,
+		Example: `  node-mounts discard sandbox app`,
+		Args:    argsBetween(2, 2, "a POD and a TARGET"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return f.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, o *operation) error {
+				err := o.discardAt(ctx, args[1], false)
+				if err == nil {
+					fmt.Fprintf(o.out, "pod/%s discarded %s\n", o.ref.Name, args[1])
+				}
+				return err
+			})
+		},
+	}
+	f.clusterFlags.addFlags(cmd)
+	f.addTimeoutFlag(cmd, defaultWait)
+	cmd.ValidArgsFunction = f.completePod(func(p podSummary) bool { return len(p.Copies) > 0 }, func(p podSummary) (targets []string) {
+		for _, c := range p.Copies {
+			targets = append(targets, c.Target)
+		}
+		return targets
+	})
+	return cmd
+}
+
+// discardAt discards either the mounted copy of a target, or its unmounted ones.
+func (o *operation) discardAt(ctx context.Context, target string, mounted bool) error {
+	b, err := o.newBinder(ctx, "")
+	if err != nil {
+		return err
+	}
+	copies, err := o.copies(ctx, func(c grant.Copy) bool { return c.Target == target && c.Mounted == mounted })
+	switch {
+	case err != nil:
+		return err
+	case len(copies) == 0 && o.entryAt(target).Workspace != "":
+		return fmt.Errorf("%s %w", target, client.ErrWorkspace)
+	case len(copies) == 0 && mounted:
+		return cmdline.WithHint(fmt.Errorf("%s: %w", target, client.ErrNoCopy), o.statusCommand()+" shows which mounts have the mode cow")
+	case len(copies) == 0:
+		return cmdline.WithHint(fmt.Errorf("%s has no unmounted copy", target), o.statusCommand()+" lists the copies; `node-mounts reset` discards one that is mounted")
+	}
+	b.others = o.serviceAccess(ctx, target)
+	discarded, err := b.discard(ctx, copies)
+	if err == nil && len(discarded) == 0 {
+		return cmdline.WithHint(fmt.Errorf("the copy of %s %w", target, errOtherUser),
+			"a writer of grants can unmount and discard it: `node-mounts revoke "+o.podArgs(o.ref)+" "+target+" --force --discard`")
+	}
+	return err
+}
+
+var errOtherUser = errors.New("belongs to another user")
+
+// serviceAccess returns the access of the binding at target, if a service has written that for a user. Every delegate of
+// its policy may act for the same user.
+func (o *operation) serviceAccess(ctx context.Context, target string) []v1alpha1.Access {
+	if name := v1alpha1.OriginName(o.entryAt(target).UID); name != "" {
+		if binding, err := o.bindings.Get(ctx, o.ref.Namespace, name); err == nil && binding.Spec.Author == nil && binding.Spec.User != "" {
+			return []v1alpha1.Access{binding.Spec.Access}
+		}
+	}
+	return nil
+}
+
+// copies returns the Pod's copies that match, to discard them, and so refuses a workspace. After a change of the grant,
+// it waits until the agent lists them again.
+func (o *operation) copies(ctx context.Context, match func(grant.Copy) bool) ([]grant.Copy, error) {
+	st, err := grant.DecodeStatus(o.pod.Annotations[o.names.Ready])
+	if err != nil && terminalState(o.pod) == "" {
+		_, st, err = o.waitForStatus(ctx, client.Request{}, []string{grant.WholeSet})
+		if err != nil && !errors.Is(err, client.ErrNoGrant) {
+			return nil, fmt.Errorf("wait for the agent to list the copies: %w", err)
+		}
+	}
+	if i := slices.IndexFunc(st.Copies, func(c grant.Copy) bool { return c.Workspace != "" && match(c) }); i >= 0 {
+		return nil, fmt.Errorf("%s %w", st.Copies[i].Target, client.ErrWorkspace)
+	}
+	return slices.DeleteFunc(st.Copies, func(c grant.Copy) bool { return !match(c) }), nil
+}
+
+// discard deletes those of copies that are the caller's, waits until they are gone, and returns them.
+func (b *binder) discard(ctx context.Context, copies []grant.Copy) (discarded []grant.Copy, err error) {
+	ids := map[string][]string{} // by user
+	for _, c := range copies {
+		if _, isOwn := b.ownerOf(c); isOwn {
+			ids[c.User], discarded = append(ids[c.User], c.ID), append(discarded, c)
+		}
+	}
+	for _, user := range slices.Sorted(maps.Keys(ids)) {
+		access, _ := b.ownerOf(grant.Copy{User: user})
+		if err := b.bindings.Discard(ctx, client.NewBinding(b.ref, access), ids[user]...); err != nil {
+			return nil, err
+		}
+	}
+	return discarded, nil
+}
 
 func isCopyOnWrite(m grant.Mount) bool { return m.Mode == grant.CopyOnWrite }
 
@@ -31,126 +159,22 @@ func copyOnWriteTargets(s podSummary) []string {
 	return names
 }
 
-// withTargetHint adds advice to an error of client.CopyOnWriteMount.
-func (s *session) withTargetHint(pod client.PodRef, err error) error {
-	if _, missing := errors.AsType[*client.NotGrantedError](err); missing || errors.Is(err, client.ErrNotCopyOnWrite) {
-		return cmdline.WithHint(err, "this needs a target that was granted with --mode cow: `node-mounts status "+s.podArgs(pod)+"` shows the modes")
+// copyOnWriteEntry returns the Pod's entry for target, if that has the mode cow.
+func (s *session) copyOnWriteEntry(p *corev1.Pod, target string) (grant.Mount, error) {
+	m := entryAt(p, s.names, target)
+	if !isCopyOnWrite(m) {
+		return m, cmdline.WithHint(fmt.Errorf(`%s is not granted with the mode "cow"`, target),
+			"`node-mounts status "+s.podArgs(client.PodRef{Namespace: p.Namespace, Name: p.Name})+"` shows the mounts and their modes")
 	}
-	return s.withReplaceHint(pod, err)
+	return m, nil
 }
 
-// keepChanges returns m as it must be written to keep the changes of the Pod's copy-on-write mount
-// at its target, if there is one, or to discard them if reset is set. It refuses an edit after
-// which the agent would unmount the changes.
-func (s *session) keepChanges(p *corev1.Pod, m grant.Mount, reset bool) (grant.Mount, error) {
-	old, _ := client.CopyOnWriteMount(p.Annotations[s.names.Mounts], m.Target) // the zero value if there is none
-	if name := v1alpha1.OriginName(old.UID); name != "" {
-		return m, s.managedCopyError(p.Namespace, name, m.Target)
-	}
-	if isCopyOnWrite(m) {
-		explicit := m.ResetAt > old.ResetAt // from a file
-		m.ResetAt = max(m.ResetAt, old.ResetAt)
-		if reset {
-			return m.Reset(time.Now()), nil
-		}
-		if explicit {
-			return m, nil
-		}
-	}
-	// A failed entry may be corrected: that is also how HAS_CHANGES is undone without a loss.
-	failed := slices.ContainsFunc(summarize(p, s.names).Targets, func(t targetSummary) bool { return t.Target == m.Target && t.State == targetFailed })
-	change := baseChange(old, m)
-	if !isCopyOnWrite(old) || failed || change == "" {
-		return m, nil
-	}
-	return m, s.baseChangeError(client.PodRef{Namespace: p.Namespace, Name: p.Name}, old, m, change)
-}
-
-// baseChangeError refuses to replace the copy-on-write mount old with m.
-func (s *session) baseChangeError(pod client.PodRef, old, m grant.Mount, change string) error {
-	hint := "`node-mounts revoke " + s.podArgs(pod) + " " + m.Target + "` discards the changes; or use another target"
-	switch {
-	case !isCopyOnWrite(m) && old.Base() == m.Base():
-		hint = "add --mode cow to keep the changes; " + hint
-	case isCopyOnWrite(m) && old.Source == m.Source && old.Revision != m.Revision:
-		hint = "--revision " + old.Revision + " keeps the changes; add --reset to discard them and start from the new commit"
-	case isCopyOnWrite(m) && old.Source == m.Source && old.Depth != m.Depth:
-		hint = fmt.Sprintf("--depth %d keeps the changes; add --reset to discard them and start with the new depth", old.Depth)
-	case isCopyOnWrite(m):
-		hint = "add --reset to discard the changes and start from the new base; " + hint
-	}
-	return cmdline.WithHint(fmt.Errorf("%s is a copy-on-write mount, and this would change its %s; nothing was changed", m.Target, change), hint)
-}
-
-// managedCopyError refuses to change a copy of a PodMounts. Its controller would put a new, empty one in its place.
-func (s *session) managedCopyError(namespace, podMounts, target string) error {
-	return cmdline.WithHint(fmt.Errorf("%s %w %s; nothing was changed", target, errManagedCopy, podMounts),
-		fmt.Sprintf("change or delete that object: `kubectl edit podmounts %s -n %s%s`; `node-mounts reset` discards only the changes", podMounts, namespace, s.clusterArgs))
-}
-
-// refuseManagedCopies returns an error if one of the targets is a copy of an existing PodMounts.
-func (s *session) refuseManagedCopies(ctx context.Context, pod client.PodRef, current client.Request, targets []string) error {
-	objects := s.podMountsByTarget(ctx, pod.Namespace, current.Annotation)
-	for _, target := range targets {
-		if _, err := client.CopyOnWriteMount(current.Annotation, target); err == nil && objects[target] != "" {
-			return s.managedCopyError(pod.Namespace, objects[target], target)
-		}
-	}
-	return nil
-}
-
-// refusePendingSnapshots returns an error if resetting the targets would lose changes that a snapshot is
-// about to store.
-func (s *session) refusePendingSnapshots(ctx context.Context, pod client.PodRef, targets []string) error {
-	if len(targets) == 0 {
-		return nil
-	}
-	var all v1alpha1.MountSnapshotList
-	_ = s.listCustom(ctx, pod.Namespace, "mountsnapshots", &all) // they may be disabled, or hidden from this user
-	for _, o := range all.Items {
-		if o.Spec.Pod == pod.Name && slices.Contains(targets, o.Spec.Target) && o.ReadyCondition().Reason == v1alpha1.SnapshotInProgress && o.DeletionTimestamp == nil {
-			return cmdline.WithHint(fmt.Errorf("the snapshot %s of %s is not stored yet; nothing was changed", o.Name, o.Spec.Target),
-				fmt.Sprintf("wait for it with `kubectl wait --for=condition=Ready mountsnapshot/%s -n %s%s`, or delete it", o.Name, pod.Namespace, s.clusterArgs))
-		}
-	}
-	return nil
-}
-
-// baseChange describes a difference between two entries that makes the changes in old unusable for
-// m, or returns "".
-func baseChange(old, m grant.Mount) string {
-	switch {
-	case old.Base() != m.Base() && !pinsImage(old, m):
-		return fmt.Sprintf("base from %s to %s", old.Base(), m.Base())
-	case !isCopyOnWrite(m):
-		return fmt.Sprintf("mode to %s", m.Mode)
-	case old.Snapshot != m.Snapshot:
-		return fmt.Sprintf("snapshot from %q to %q", old.Snapshot, m.Snapshot)
-	case old.Owner != m.Owner:
-		return fmt.Sprintf("owner from %q to %q", old.Owner, m.Owner)
-	}
-	return ""
-}
-
-// pinsImage reports whether m names by its digest an image that may be that of old. Only the agent
-// knows what old's tag resolved to, and it keeps the changes if that was another digest. A new tag
-// does not count: it usually has other files.
-func pinsImage(old, m grant.Mount) bool {
-	return isImage(m) && grant.ImageDigest(m.Source) != "" && old.Base().SameContent(m.Base())
-}
-
-// noteLostChanges reports each copy-on-write mount that a write has revoked or given another mode.
-func noteLostChanges(errOut io.Writer, req client.Request) {
-	for _, m := range grant.Decode(req.Previous).Mounts {
-		if !isCopyOnWrite(m) {
-			continue
-		}
-		switch _, err := client.CopyOnWriteMount(req.Annotation, m.Target); {
-		case errors.Is(err, client.ErrNotCopyOnWrite):
-			fmt.Fprintf(errOut, "%s: its changes are hidden until it is granted with --mode cow again\n", m.Target)
-		case err != nil:
-			fmt.Fprintf(errOut, "%s: its changes are discarded\n", m.Target)
-		}
+// noteKept tells the user that the copy of an entry, if it has one, outlives its mount.
+func (o *operation) noteKept(m grant.Mount) {
+	if m.Workspace != "" && !o.wait {
+		fmt.Fprintf(o.errOut, "%s: its final save follows: `node-mounts save %s` waits for it\n", m.Target, o.podArgs(client.PodRef{Namespace: o.ref.Namespace, Name: refName(m.Workspace)}))
+	} else if m.Workspace == "" && isCopyOnWrite(m) {
+		fmt.Fprintf(o.errOut, "%s: its changes are kept: the same grant brings them back, and `node-mounts discard %s %[1]s` deletes them\n", m.Target, o.podArgs(o.ref))
 	}
 }
 

@@ -34,7 +34,6 @@ const (
 // debugOptions holds the flags of the debug command.
 type debugOptions struct {
 	clusterFlags
-	agentFlags
 	file string
 }
 
@@ -43,7 +42,7 @@ func newDebug(version string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "debug POD",
 		Short: "Collect diagnostics about a Pod's mounts into one archive",
-		Long: `debug collects diagnostics for a bug report: the Pod, its Events, PodMounts and holders,
+		Long: `debug collects diagnostics for a bug report: the Pod, its Events, MountBinding and holders,
 its node, the agent's view of it, the logs of the agent, the supervisor and the controller,
 and version numbers. Anything you are not allowed to read is skipped with a warning.
 
@@ -55,8 +54,8 @@ wrote, such as kubelet's messages and the details of logged errors.`,
 		Args: argsBetween(1, 1, "a POD"),
 		RunE: func(cmd *cobra.Command, args []string) error { return d.run(cmd, args[0], version) },
 	}
-	d.clusterFlags.addFlags(cmd)
-	d.agentFlags.addFlags(cmd)
+	d.addFlags(cmd)
+	d.addAgentNamespaceFlag(cmd)
 	cmd.Flags().StringVarP(&d.file, "output", "o", "", "archive (.tar.gz) or directory to create (default: node-mounts-debug-POD-TIME.tar.gz)")
 	completeFilename(cmd, "output")
 	cmd.ValidArgsFunction = d.completePod(anyPod, nil)
@@ -64,9 +63,6 @@ wrote, such as kubelet's messages and the details of logged errors.`,
 }
 
 func (d *debugOptions) run(cmd *cobra.Command, arg, version string) error {
-	if err := d.agentFlags.validate(); err != nil {
-		return err
-	}
 	s, ref, err := d.connectToPod(arg)
 	if err != nil {
 		return err
@@ -80,7 +76,7 @@ func (d *debugOptions) run(cmd *cobra.Command, arg, version string) error {
 	if d.file == "" {
 		d.file = name + ".tar.gz"
 	}
-	c := collector{session: s, pod: p, agentNamespace: d.agentFlags.namespace, bundle: bundle.New(name, now), warnings: cmd.ErrOrStderr()}
+	c := collector{session: s, pod: p, bundle: bundle.New(name, now), warnings: cmd.ErrOrStderr()}
 	c.collect(cmd.Context(), version)
 	if err := c.bundle.Write(d.file); err != nil {
 		err = fmt.Errorf("write the bundle: %w", err)
@@ -96,11 +92,10 @@ func (d *debugOptions) run(cmd *cobra.Command, arg, version string) error {
 // collector fills a bundle for one Pod.
 type collector struct {
 	*session
-	pod            *corev1.Pod
-	agentNamespace string
-	bundle         *bundle.Bundle
-	warnings       io.Writer
-	podMounts      []string // names of the PodMounts that apply to pod
+	pod           *corev1.Pod
+	bundle        *bundle.Bundle
+	warnings      io.Writer
+	mountBindings []string // names of the MountBindings that apply to pod
 }
 
 // skip reports whether err is non-nil, and then records that the named file is missing. The
@@ -115,11 +110,11 @@ func (c *collector) skip(name string, err error) bool {
 
 func (c *collector) collect(ctx context.Context, version string) {
 	c.bundle.AddJSON("pod.json", "the Pod", bundle.Pod(c.pod))
-	events, err := c.core.Events(c.pod.Namespace).List(ctx, metav1.ListOptions{FieldSelector: fields.Set{"involvedObject.uid": string(c.pod.UID)}.String()})
+	events, err := c.events(ctx, c.pod, fields.Set{})
 	if !c.skip("events.json", err) {
 		c.bundle.AddJSON("events.json", "the Pod's Events", bundle.Events(events.Items))
 	}
-	c.collectPodMounts(ctx)
+	c.collectMountBindings(ctx)
 	c.collectHolders(ctx)
 
 	summary := summarize(c.pod, c.names)
@@ -132,9 +127,12 @@ func (c *collector) collect(ctx context.Context, version string) {
 			t.Source, t.Revision = bundle.Mount(grant.Kind(*t.Kind), t.Source, t.Revision)
 		}
 	}
+	for i, kept := range summary.Copies {
+		summary.Copies[i].Base = bundle.Message(kept.Base)
+	}
 	c.bundle.AddJSON("status.json", "the Pod's grants and their status", summary)
 
-	namespaces, _ := agentclient.Namespaces(ctx, c.client, c.agentNamespace) // returns the default on error
+	namespaces, _ := agentclient.Namespaces(ctx, c.client, c.agents.Namespace) // returns the default on error
 	if sets, err := agentclient.DaemonSets(ctx, c.client, namespaces); !c.skip("daemonsets.json", err) {
 		c.bundle.AddJSON("daemonsets.json", "the agents' DaemonSet", bundle.DaemonSets(sets))
 	}
@@ -145,23 +143,34 @@ func (c *collector) collect(ctx context.Context, version string) {
 	c.bundle.AddJSON("versions.json", "the versions of this command and of Kubernetes", versions)
 }
 
-func (c *collector) collectPodMounts(ctx context.Context) {
+func (c *collector) collectMountBindings(ctx context.Context) {
 	if _, err := c.client.Discovery().ServerResourcesForGroupVersion(v1alpha1.GroupVersion.String()); apierrors.IsNotFound(err) {
 		return // the CRD is not installed
 	}
-	all, err := c.listPodMounts(ctx, c.pod.Namespace)
-	if c.skip("podmounts.json", err) {
+	var all v1alpha1.MountBindingList
+	if c.skip("mountbindings.json", c.listCustom(ctx, c.pod.Namespace, "mountbindings", &all)) {
 		return
 	}
-	var found []v1alpha1.PodMounts
-	for _, o := range all {
+	var found []v1alpha1.MountBinding
+	for _, o := range all.Items {
 		inStatus := slices.ContainsFunc(o.Status.Pods, func(r v1alpha1.PodStatus) bool { return r.Name == c.pod.Name })
-		inGrant := strings.Contains(c.pod.Annotations[c.names.Mounts], v1alpha1.OriginPrefix+string(o.UID))
+		inGrant := strings.Contains(c.pod.Annotations[c.names.Mounts], `"`+o.Origin()+`"`)
 		if inStatus || inGrant || o.Spec.Pods.Matches(c.pod) {
-			found, c.podMounts = append(found, o), append(c.podMounts, o.Name)
+			found, c.mountBindings = append(found, o), append(c.mountBindings, o.Name)
 		}
 	}
-	c.bundle.AddJSON("podmounts.json", "the PodMounts that apply to the Pod", bundle.PodMounts(found, c.pod.Name))
+	c.bundle.AddJSON("mountbindings.json", "the MountBindings that apply to the Pod", bundle.MountBindings(found, c.pod.Name))
+	var workspaces []v1alpha1.Workspace
+	for _, o := range found {
+		for _, m := range o.Spec.Mounts {
+			if w := (v1alpha1.Workspace{}); m.Workspace != nil && !c.skip("a Workspace", c.listCustom(ctx, o.Namespace, "workspaces", &w, m.Workspace.Name)) {
+				workspaces = append(workspaces, w)
+			}
+		}
+	}
+	if len(workspaces) > 0 {
+		c.bundle.AddJSON("workspaces.json", "the Workspaces that they name", bundle.Workspaces(workspaces))
+	}
 }
 
 // collectHolders adds the holders of the Pod's volumes and images, if it has any such grants.
@@ -181,7 +190,7 @@ func (c *collector) collectHolders(ctx context.Context) {
 		}
 		for _, h := range holders {
 			found[h.Name] = bundle.Pod(&h)
-			events, err := c.core.Events(h.Namespace).List(ctx, metav1.ListOptions{FieldSelector: "involvedObject.uid=" + string(h.UID)})
+			events, err := c.events(ctx, &h, fields.Set{})
 			if !c.skip("the Events of "+h.Name, err) {
 				found[h.Name]["events"] = bundle.Events(events.Items)
 			}
@@ -195,7 +204,7 @@ func (c *collector) collectNode(ctx context.Context, node string, summary *podSu
 	if n, err := c.core.Nodes().Get(ctx, node, metav1.GetOptions{}); !c.skip("node.json", err) {
 		c.bundle.AddJSON("node.json", "the Pod's node", bundle.Node(n))
 	}
-	views := queryAgents(ctx, c.agents(c.agentNamespace), []string{node})
+	views := queryAgents(ctx, c.agents, []string{node})
 	for _, warning := range views.warnings {
 		c.skip("agent-view.json", errors.New(warning))
 	}
@@ -232,7 +241,7 @@ func (c *collector) collectComponent(ctx context.Context, namespace, component, 
 			options := &corev1.PodLogOptions{Container: container, Previous: previous, TailLines: new(int64(maxLogLines)), LimitBytes: new(int64(maxLogBytes))}
 			result := c.core.Pods(namespace).GetLogs(p.Name, options).Do(ctx)
 			if log, _ := result.Raw(); !c.skip(file, result.Error()) {
-				c.bundle.Add(file, description, bundle.Log(log, c.pod, c.podMounts))
+				c.bundle.Add(file, description, bundle.Log(log, c.pod, c.mountBindings))
 			}
 		}
 		addLog(name+".log", "the tail of the "+component+"'s log, without other Pods", false)

@@ -9,10 +9,12 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
@@ -51,11 +53,20 @@ func printError(w io.Writer, name, command string, err error) {
 // hintOf returns advice for err, or "" if there is none.
 func hintOf(err error, command string) string {
 	var refusal *grant.Refusal
+	var failure *client.MountError
 	var unreachable *url.Error
 	hint := cmdline.Hint(err)
 	switch {
 	case hint != "":
 		return hint
+	case errors.As(err, &failure):
+		return v1alpha1.Explain(failure.Reason).Remedy
+	case errors.Is(err, client.ErrNoController):
+		return "without it, `node-mounts status` and `node-mounts revoke --force` still work"
+	case errors.Is(err, client.ErrOtherBase):
+		return "`kubectl get workspaces` shows its base. Omit --kind and --source to continue it, choose another name, or delete it"
+	case errors.Is(err, client.ErrWorkspace):
+		return "`node-mounts revoke` without --discard unmounts it, and `kubectl delete workspace` then deletes its files"
 	case errors.As(err, &refusal) && refusal.Code == grant.CodeSecretRefused:
 		return "" // the remedy is about the Secret's contents, but the CLI only checks its name
 	case errors.As(err, &refusal):
@@ -63,10 +74,12 @@ func hintOf(err error, command string) string {
 	case cmdline.ExitCode(err) == cmdline.ExitUsage:
 		return "see `" + command + " --help`"
 	case errors.Is(err, errNoPolicy):
-		return "ask an administrator for the ClusterRole node-mounts-user and the verb use on a policy that selects the namespace (docs/tasks/several-teams.md), " +
-			"or to add you to the chart's admission.grants.writers"
+		return "ask an administrator for the ClusterRole node-mounts-user and the verb use on a policy that selects the namespace (docs/tasks/several-teams.md). " +
+			"Both need the Helm value controller.enabled=true. The verb delegate and the policy default need a ClusterRoleBinding. If you may not list the policies, pass --policy"
 	case errors.Is(err, client.ErrPodNotFound):
 		return "`kubectl get pods` lists the Pods; select the namespace with -n"
+	case apierrors.IsNotFound(err) && strings.Contains(err.Error(), "workspaces."+v1alpha1.GroupVersion.Group):
+		return "`kubectl get workspaces` lists the workspaces; select the namespace with -n"
 	case errors.Is(err, client.ErrNoGrant):
 		return "use `node-mounts grant` to request a mount"
 	case errors.Is(err, client.ErrPodTerminating):
@@ -97,16 +110,18 @@ func forbiddenHint(err error) string {
 		if name, _, _ := strings.Cut(policy, "'"); !strings.HasSuffix(name, "-grants") {
 			return "an admission policy denies this, not RBAC: see its message for what to change"
 		}
-		return "only listed writers may grant: ask an administrator to add your user name (`kubectl auth whoami`) to the chart's admission.grants.writers, " +
+		return "only listed writers may edit grants: ask an administrator to add your user name (`kubectl auth whoami`) to the chart's admission.grants.writers, " +
 			"or your group to admission.grants.writerGroups in the Helm values"
 	}
 	var status apierrors.APIStatus
 	if errors.As(err, &status) && status.Status().Details != nil {
-		if what := status.Status().Details.Kind; what != "" && what != "pods" {
+		if what := status.Status().Details.Kind; slices.Contains([]string{"mountbindings", "mountsnapshots", "workspaces", "mountexports"}, what) {
+			return "this needs the Helm value controller.enabled=true, and the ClusterRole node-mounts-user: " + canI
+		} else if what != "" && what != "pods" {
 			return "your account lacks a permission on " + what + ": " + canI
 		}
 	}
-	return "this needs get, list, watch and patch on pods, or for your own Pod the ClusterRole node-mounts-user and a MountPolicy: " + canI
+	return "this needs get, list and watch on pods, and for revoke --force also patch. A user's Role lists, in resourceNames, the Pod that they may exec into: " + canI
 }
 
 // tlsHint returns advice for a TLS error, or "" for other errors. Such a server is reachable, so

@@ -53,7 +53,7 @@ func TestADenialByAdmissionIsNotBlamedOnRBAC(t *testing.T) {
 	for cause, want := range map[string]string{
 		"ValidatingAdmissionPolicy 'nm-grants' with binding 'nm-grants' denied request: ada may not write": "admission.grants.writers",
 		"ValidatingAdmissionPolicy 'nm-pods' with binding 'nm-pods' denied request: no volume":             "an admission policy denies this",
-		`User "ada" cannot patch resource "pods"`:                                                          "needs get, list, watch and patch on pods",
+		`User "ada" cannot patch resource "pods"`:                                                          "for revoke --force also patch",
 	} {
 		err := fmt.Errorf("grant: %w", apierrors.NewForbidden(corev1.Resource("pods"), "sandbox", errors.New(cause)))
 		if hint := hintOf(err, "grant"); !strings.Contains(hint, want) {

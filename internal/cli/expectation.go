@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
@@ -14,8 +14,8 @@ import (
 // expectation is the outcome that a command waits for. If it names targets, all others are ignored,
 // so that another user's held mount does not fail an unrelated grant.
 type expectation struct {
-	request client.Request
-	timeout time.Duration
+	bindings []v1alpha1.MountBinding // which the controller must accept first
+	request  client.Request          // the zero value stands for the grant that the Pod then has
 	// mounted lists the targets that must be mounted, and revoked those that must not be. If both
 	// are empty, the status must match the whole grant.
 	mounted, revoked []string
@@ -74,7 +74,7 @@ func truncated(st grant.Status) bool {
 }
 
 // checkStatus returns an error with hints if the status does not meet w.
-func (s *session) checkStatus(w expectation, st grant.Status) error {
+func (o *operation) checkStatus(w expectation, st grant.Status) error {
 	var what, hints, failed []string // failed lists the targets that this command granted
 	addHint := func(text string) {
 		if text != "" && !slices.Contains(hints, text) {
@@ -87,25 +87,21 @@ func (s *session) checkStatus(w expectation, st grant.Status) error {
 		if slices.Contains(w.mounted, f.key) {
 			failed = append(failed, f.key)
 		}
-		if strings.HasPrefix(f.key, "#") {
-			addHint(s.invalidTargetHint(w.request.PodRef))
+		if isIndex(f.key) {
+			addHint(o.clearHint())
 		}
 		if f.code == "" {
-			addHint("`node-mounts status " + s.podArgs(w.request.PodRef) + "` shows the grant and its status.")
+			addHint(o.statusCommand() + " shows the grant and its status.")
 		}
 	}
 	if len(what) == 0 {
 		return nil
 	}
 	if len(failed) > 0 && !w.revokesOnFailure {
-		effect := "removes the failed grant."
-		if slices.ContainsFunc(grant.Decode(w.request.Annotation).Mounts, func(m grant.Mount) bool { return isCopyOnWrite(m) && slices.Contains(failed, m.Target) }) {
-			effect = "removes the failed grant, and discards any changes in it."
-		}
-		addHint("`node-mounts revoke " + s.podArgs(w.request.PodRef) + " " + strings.Join(failed, " ") + "` " + effect)
+		addHint("`node-mounts revoke " + o.podArgs(o.ref) + " " + strings.Join(failed, " ") + "` removes the failed grant.")
 	}
 	return cmdline.WithHint(
-		fmt.Errorf("the Pod %s/%s is %s (%s)", w.request.Namespace, w.request.Name, st.State, strings.Join(what, ", ")),
+		fmt.Errorf("the Pod %s/%s is %s (%s)", o.ref.Namespace, o.ref.Name, st.State, strings.Join(what, ", ")),
 		strings.Join(hints, " "),
 	)
 }
@@ -115,7 +111,7 @@ func (s *session) checkStatus(w expectation, st grant.Status) error {
 func (f mismatch) remedy(message string) string {
 	switch f.code {
 	case grant.CodeSecretRefused, grant.CodeUnsupportedKind, grant.CodeProcessUnsupported,
-		grant.CodeInvalidSource, grant.CodeMountFailed, grant.CodePodUnsupported, grant.CodeSnapshotRefused:
+		grant.CodeInvalidSource, grant.CodeMountFailed, grant.CodePodUnsupported, grant.CodeSnapshotRefused, grant.CodeLimitExceeded, grant.CodeWorkspaceRefused:
 		if message != "" {
 			return f.key + ": " + cmdline.Sanitize(strings.TrimSuffix(message, ".")) + "."
 		}
@@ -125,9 +121,4 @@ func (f mismatch) remedy(message string) string {
 		}
 	}
 	return remedy(f.code)
-}
-
-// invalidTargetHint explains how to remove an entry that has no valid target to revoke it by.
-func (s *session) invalidTargetHint(pod client.PodRef) string {
-	return "An entry without a valid target cannot be revoked individually: `node-mounts grant " + s.podArgs(pod) + " -f FILE --replace` replaces the whole grant."
 }

@@ -1,12 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
@@ -18,47 +20,45 @@ func shortCode[T ~string](code T) string { return strings.TrimPrefix(string(code
 
 func newExplain() *cobra.Command {
 	return &cobra.Command{
-		Use:   "explain [CODE...]",
-		Short: "Explain a failure code and how to fix it (needs no cluster)",
-		Long: `explain describes a code from a Pod's status and what to do about it. Codes are
-case-insensitive, and the prefix ` + codePrefix + ` is optional. Without
-arguments it lists all codes.`,
-		Example:           `  node-mounts explain mount_failed`,
+		Use:   "explain [CODE|REASON...]",
+		Short: "Explain a failure code or a reason, and how to fix it (needs no cluster)",
+		Long: `explain describes a code from a Pod's status, or a reason from a MountBinding or a MountSnapshot,
+and what to do about it. Both are case-insensitive, and the prefix ` + codePrefix + ` is
+optional. Without arguments it lists all of them.`,
+		Example: `  node-mounts explain mount_failed
+  node-mounts explain TargetTaken`,
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: completeCode,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			all := explanations()
+			var names []string
+			var rows [][]string
+			for _, e := range all {
+				names, rows = append(names, shortCode(e.Reason)), append(rows, []string{shortCode(e.Reason), e.Meaning})
+			}
 			if len(args) == 0 {
-				var rows [][]string
-				for _, c := range grant.Codes() {
-					rows = append(rows, []string{shortCode(c.Code), c.Meaning})
-				}
-				return cmdline.WriteTable(cmd.OutOrStdout(), []string{"CODE", "WHAT HAPPENED"}, rows)
+				return cmdline.WriteTable(cmd.OutOrStdout(), []string{"CODE OR REASON", "WHAT HAPPENED"}, rows)
 			}
-			codes, err := findCodes(args)
-			for i, c := range codes {
-				if i > 0 {
-					fmt.Fprintln(cmd.OutOrStdout())
+			var texts []string
+			for _, arg := range args {
+				name := shortCode(strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(arg), "-", "_")))
+				i := slices.IndexFunc(names, func(known string) bool { return strings.EqualFold(known, name) })
+				if i < 0 {
+					hint := cmdline.Suggest(name, names, len(name)/3, cmdline.Suggest(arg, names, len(arg)/3, "`node-mounts explain` lists them"))
+					return cmdline.Usage(fmt.Errorf("unknown code or reason %.80q", arg), hint)
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "%s\n  What happened: %s\n  What to do:    %s\n", c.Code, c.Meaning, c.Remedy)
+				texts = append(texts, fmt.Sprintf("%s\n  What happened: %s\n  What to do:    %s\n", all[i].Reason, all[i].Meaning, cmp.Or(all[i].Remedy, "Nothing.")))
 			}
-			return err
+			fmt.Fprint(cmd.OutOrStdout(), strings.Join(texts, "\n"))
+			return nil
 		},
 	}
 }
 
-func findCodes(args []string) ([]grant.CodeInfo, error) {
-	var known []string
+// explanations returns the codes, in the form of reasons, and then the reasons.
+func explanations() (all []v1alpha1.ReasonInfo) {
 	for _, c := range grant.Codes() {
-		known = append(known, shortCode(c.Code))
+		all = append(all, v1alpha1.ReasonInfo{Reason: string(c.Code), Meaning: c.Meaning, Remedy: c.Remedy})
 	}
-	var found []grant.CodeInfo
-	for _, arg := range args {
-		code := shortCode(strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(arg), "-", "_")))
-		i := slices.Index(known, code)
-		if i < 0 {
-			return nil, cmdline.Usage(fmt.Errorf("unknown code %.80q", arg), cmdline.Suggest(code, known, len(code)/3, "`node-mounts explain` lists them"))
-		}
-		found = append(found, grant.Codes()[i])
-	}
-	return found, nil
+	return append(all, v1alpha1.Reasons()...)
 }

@@ -5,113 +5,107 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
+// anyCommit stands in for a commit that does not matter, or is not resolved yet.
+const anyCommit = "0000000000000000000000000000000000000000"
+
 // grantOptions holds the flags of the grant command.
 type grantOptions struct {
-	clusterFlags
-	format outputFormat
-
-	source, target, kind, mode string
-	revision, secret, owner    string
-	size, snapshot, branch     string
-	depth                      int
-	noExec                     bool
-
-	file    string
-	policy  string
-	replace bool
-	reset   bool
-	wait    waitFlags
-
-	// notes explains how ambiguous sources were interpreted.
-	notes []string
+	operationFlags
+	entry                      grant.Mount // the flags that need no parsing
+	kind, mode, size, fileMode string
+	policy, takeover           string
+	noExec, replace, reset     bool
 }
 
 func newGrant() *cobra.Command {
 	var g grantOptions
 	cmd := &cobra.Command{
-		Use:   "grant POD (--source SOURCE --target TARGET | --snapshot NAME --target TARGET | -f FILE)",
-		Short: "Mount directories into a running Pod",
-		Long: `grant mounts a directory into a running Pod. Existing mounts are kept, except one with
-the same target, which is replaced. If a flag or the file is invalid, nothing is changed.
+		Use:   "grant POD (--source SOURCE | --snapshot NAME | --workspace NAME) --target TARGET",
+		Short: "Mount a directory into a running Pod",
+		Long: `grant mounts a directory into a running Pod. It creates a MountBinding that ends with the Pod,
+under a MountPolicy that allows the mount; "node-mounts can-i" lists those. Your earlier mount
+with the same target is replaced, and all others stay. To mount several directories as one
+request, apply a MountBinding with kubectl.
 
-With --wait it waits until the mounts are ready, or reports why they failed.
+With --wait it waits until the mount is ready, or reports why it failed.
 
 --kind volume mounts a PersistentVolumeClaim of the Pod's namespace (CLAIM or CLAIM/PATH).
 --kind image mounts the files of an OCI image, pulled with the Pod's imagePullSecrets. Both
 wait for a holder Pod to start on the node; for an image, --timeout defaults to 10m.
 
 With --mode cow the Pod gets a private, writable copy of a repository, an image or a
-shared-folder, or with --kind empty a scratch directory. The changes last until the target
-is revoked or the Pod ends. --snapshot starts from a snapshot, whose base is the default
-source. Granting the same again keeps the changes, and so does replacing an image's tag with
-its digest; another base, snapshot or owner needs --reset.
+shared-folder, or with --kind empty a scratch directory. --snapshot starts from a snapshot.
+The changes last until you discard them or the Pod ends. Granting the same base again brings
+them back, and another base is another copy.
 
-If you may not write grants, or pass --policy, each mount becomes a PodMounts in your name,
-under a MountPolicy that allows it; "node-mounts can-i" lists those. You can then replace
-only your own mounts.
+With --workspace the changes outlive the Pod. The first grant creates the workspace, from a
+repository, an image, a snapshot or nothing. Later ones need only its name, and grow it with
+a larger --size. While another Pod has it, the mount waits. --timeout defaults to 10m.
 
-Your own git and credentials resolve a branch or tag in --revision; a copy starts on that branch.
-
-The file is JSON or YAML: a list of mounts, or an object with a "mounts" list. Each mount
-has "source" and "target", and optionally "kind", "mode", "allow_exec", "revision", "secret",
-"owner", "size", "snapshot", "branch" and "depth". Without a kind or a snapshot, the source is
-an existing directory on the shared volume.`,
+Your own git and credentials resolve a branch or tag in --revision. A copy starts on that
+branch, and keeps its commit until you pass --reset.`,
 		Example: `  node-mounts grant sandbox --source home/users/ada --target ada --wait
   node-mounts grant sandbox --kind shared-folder --source datasets/penguins --target penguins
-  node-mounts grant sandbox --kind secret --source sandbox-keys --target keys
+  node-mounts grant sandbox --kind secret --source sandbox-keys --file-mode 0440 --target keys
   node-mounts grant sandbox --kind volume --source ada-data/projects --target projects --wait
   node-mounts grant sandbox --kind image --source ghcr.io/acme/tools:v1 --target tools --wait
   node-mounts grant sandbox --kind git --source https://github.com/acme/app --revision main --mode cow --target app
   node-mounts grant sandbox --snapshot deps-installed --target app
-  node-mounts grant sandbox --kind empty --size 10Gi --target scratch
-  echo '[{"kind": "files", "source": "home/users/ada", "target": "ada"}]' | node-mounts grant sandbox -f - --replace`,
+  node-mounts grant sandbox --workspace ada --size 10Gi --target work --wait
+  node-mounts grant sandbox --kind empty --size 1.5Gi --target scratch`,
 		Args: argsBetween(1, 1, "a POD"),
-		RunE: func(cmd *cobra.Command, args []string) error { return g.run(cmd, args[0]) },
+		RunE: g.run,
 	}
+	g.addMountFlags(cmd)
 	f := cmd.Flags()
-	f.StringVar(&g.source, "source", "", "what to mount: a directory on the shared volume, or the address or name that the kind requires")
-	f.StringVar(&g.target, "target", "", "name of the directory in the Pod")
-	f.StringVar(&g.kind, "kind", string(grant.KindFiles), `kind: `+kindNames())
-	f.StringVar(&g.mode, "mode", "", "rw, ro or cow (default: cow for empty and with --snapshot, ro for shared-folder, git, image and secret, otherwise rw)")
-	f.BoolVar(&g.noExec, "no-exec", false, "mount with noexec")
-	g.addGitFlags(cmd)
-	f.StringVar(&g.size, "size", "", "disk space for the changes, with --mode cow (default: the current size, or "+grant.FormatSize(grant.DefaultSize)+")")
-	f.StringVar(&g.snapshot, "snapshot", "", "name of a MountSnapshot in the Pod's namespace to start from")
-	f.BoolVar(&g.reset, "reset", false, "discard the changes in the granted copy-on-write mounts, so that their base may change")
-	f.StringVar(&g.secret, "secret", "", "name of a Secret owned by the Pod, for kinds that need credentials; omit it for a public bucket with --mode ro")
-	f.StringVar(&g.owner, "owner", "", "UID:GID of a new home folder, or of the files of a bucket, bridge or copy (default: the Pod's user and group)")
-	f.StringVarP(&g.file, "filename", "f", "", "file with the mounts, - for standard input")
-	f.BoolVar(&g.replace, "replace", false, "replace the whole grant, revoking the Pod's other mounts")
+	f.BoolVar(&g.reset, "reset", false, "discard your changes at the target, and start afresh")
+	f.BoolVar(&g.replace, "replace", false, "also revoke your other mounts in the Pod")
+	f.BoolVar(&g.wait, "wait", false, "wait for the agent to report the status")
 	addPolicyFlag(cmd, &g.policy)
-	g.wait.addFlags(cmd)
 	g.addFlags(cmd)
-	g.format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
-	completeFilename(cmd, "filename")
-	complete(cmd, "kind", strings.Split(kindNames(), ", ")...)
-	complete(cmd, "mode", string(grant.ReadOnly), string(grant.ReadWrite), string(grant.CopyOnWrite))
-	completeWith(cmd, "source", g.sourceNames)
-	completeWith(cmd, "snapshot", g.snapshotNames)
 	cmd.ValidArgsFunction = g.completePod(anyPod, nil)
 	return cmd
 }
 
-func (g *grantOptions) addGitFlags(cmd *cobra.Command) {
-	f := cmd.Flags()
-	f.StringVar(&g.revision, "revision", "", "commit ID, branch, tag or HEAD, for kind git")
-	f.StringVar(&g.branch, "branch", "", "branch that a copy of a repository starts on (default: the one in --revision)")
-	f.IntVar(&g.depth, "depth", 0, "number of commits of history in a copy of a repository (default: all)")
+func (g *grantOptions) addMountFlags(cmd *cobra.Command) {
+	f, m := cmd.Flags(), &g.entry
+	f.StringVar(&m.Source, "source", "", "what to mount: a directory on the shared volume, or the address or name that the kind requires")
+	f.StringVar(&m.Target, "target", "", "name of the directory in the Pod")
+	f.StringVar(&g.kind, "kind", string(grant.KindFiles), `kind: `+kindNames())
+	f.StringVar(&g.mode, "mode", "", "rw, ro or cow (default: cow for empty and with --snapshot, ro for shared-folder, git, image and secret, otherwise rw)")
+	f.BoolVar(&g.noExec, "no-exec", false, "mount with noexec")
+	f.StringVar(&m.Revision, "revision", "", "commit ID, branch, tag or HEAD, for kind git")
+	f.StringVar(&m.Branch, "branch", "", "branch that a copy of a repository starts on (default: the one in --revision)")
+	f.IntVar(&m.Depth, "depth", 0, "number of commits of history in a copy of a repository (default: all)")
+	f.StringVar(&g.size, "size", "", "disk space for the changes, such as 1.5Gi, with --mode cow (default: the current size, the snapshot's, or "+grant.FormatSize(grant.DefaultSize)+" if the policy allows that)")
+	f.StringVar(&m.Snapshot, "snapshot", "", "name of a MountSnapshot in the Pod's namespace to start from, in place of --kind and --source")
+	f.StringVar(&m.Workspace, "workspace", "", "name of a Workspace to continue or create, which keeps the changes beyond the Pod")
+	f.StringVar(&g.takeover, "takeover", "", "the status.writer of a workspace whose node is lost: continue from the last save, without the later changes")
+	f.StringVar(&m.Secret, "secret", "", "name of a Secret with credentials; omit it for a public bucket with --mode ro")
+	f.StringVar(&m.Owner, "owner", "", "UID:GID of a new home folder, or of the files of a bucket, bridge, Secret or copy (default: the Pod's user and group)")
+	f.StringVar(&g.fileMode, "file-mode", "", "octal mode of the files of the kind secret, such as 0440 (default: one with which ssh accepts a key)")
+	checkKindAndMode(cmd)
+	for _, flag := range []string{"snapshot", "workspace"} {
+		checkFlag(cmd, flag, func(text string) error { return invalidName("name", text, validation.IsDNS1123Subdomain) })
+	}
+	completeWith(cmd, "source", g.sourceNames)
+	completeWith(cmd, "snapshot", g.objectNames(v1alpha1.GroupVersion, "mountsnapshots"))
 }
 
 // sourceNames completes --source, for the one kind whose sources can be listed.
@@ -119,7 +113,12 @@ func (g *grantOptions) sourceNames(ctx context.Context) []string {
 	if g.kind != string(grant.KindVolume) {
 		return nil
 	}
-	return g.claimNames(ctx)
+	return g.objectNames(corev1.SchemeGroupVersion, "persistentvolumeclaims")(ctx)
+}
+
+func checkKindAndMode(cmd *cobra.Command) {
+	checkOneOf(cmd, "kind", strings.Split(kindNames(), ", ")...)
+	checkOneOf(cmd, "mode", string(grant.ReadWrite), string(grant.ReadOnly), string(grant.CopyOnWrite))
 }
 
 // kindNames returns the comma-separated kinds that --kind offers.
@@ -133,247 +132,223 @@ func kindNames() string {
 	return strings.Join(names, ", ")
 }
 
-func (g *grantOptions) run(cmd *cobra.Command, arg string) error {
-	if err := g.wait.validate(cmd); err != nil {
-		return err
-	}
-	mounts, err := g.mounts(cmd)
-	if err != nil {
-		return err
-	}
-	if g.reset && !slices.ContainsFunc(mounts, isCopyOnWrite) {
-		return cmdline.Usage(errors.New("--reset requires a mount with the mode cow"), "")
-	}
-	for _, note := range g.notes {
-		fmt.Fprintln(cmd.ErrOrStderr(), cmdline.Sanitize(note))
-	}
-	s, pod, err := g.connectToPod(arg)
-	if err != nil {
-		return err
-	}
-	if !cmd.Flags().Changed("timeout") && slices.ContainsFunc(mounts, isImage) {
-		g.wait.timeout = defaultPullWait
-	}
-	ctx, cancel := g.wait.withTimeout(cmd.Context())
-	defer cancel()
-	if err := g.resolveNames(ctx, cmd.ErrOrStderr(), s, pod, mounts); cmdline.ExitCode(err) == cmdline.ExitTimeout {
-		return err
-	} else if err != nil {
-		return s.wrapTimeout(cmd.Context(), ctx, pod, g.wait.timeout, err)
-	}
-	var targets []string
-	w := expectation{timeout: g.wait.timeout}
-	for _, m := range mounts {
-		targets = append(targets, m.Target)
-		if g.reset && isCopyOnWrite(m) {
-			w.reset = append(w.reset, m.Target)
-		}
-	}
-	if err := s.refusePendingSnapshots(ctx, pod, w.reset); err != nil {
-		return err
-	}
-	if w.request, err = g.write(ctx, s, pod, mounts); cmdline.ExitCode(err) == cmdline.ExitTimeout {
-		return err
-	} else if err != nil {
-		return s.wrapTimeout(cmd.Context(), ctx, pod, g.wait.timeout, s.withReplaceHint(pod, err))
-	}
-	if !g.replace {
-		w.mounted = targets
-	}
-	return s.printOrWait(ctx, cmd, g.format, g.wait, w, "granted "+strings.Join(targets, ", "))
-}
-
-// write grants mounts directly, or else through the caller's own objects.
-func (g *grantOptions) write(ctx context.Context, s *session, pod client.PodRef, mounts []grant.Mount) (client.Request, error) {
-	if g.policy != "" {
-		return g.grantOwn(ctx, s, pod, mounts, nil)
-	}
-	req, err := s.grants.Update(ctx, pod, func(p *corev1.Pod) (string, error) {
-		pod.UID = p.UID
-		return g.annotation(s, p, mounts)
-	})
-	if errors.Is(err, errManagedCopy) { // nothing was sent, and the copy may be the caller's own
-		err = cmp.Or(s.writeRefusal(ctx, pod), err)
-	}
-	if s.isWriteRefused(err) {
-		return g.grantOwn(ctx, s, pod, mounts, err)
-	}
-	return req, err
-}
-
-// annotation returns the Pod's grant annotation with mounts.
-func (g *grantOptions) annotation(s *session, p *corev1.Pod, mounts []grant.Mount) (text string, err error) {
-	entries := make([]grant.Mount, len(mounts))
-	for i, m := range mounts {
-		if old, err := client.CopyOnWriteMount(p.Annotations[s.names.Mounts], m.Target); err == nil && isCopyOnWrite(m) && g.file+g.size == "" {
-			m.Size = old.Size
-		}
-		if entries[i], err = s.keepChanges(p, m, g.reset); err != nil {
-			return "", err
-		}
-	}
-	if g.replace {
-		return grant.Encode(entries)
-	}
-	return grant.Merge(p.Annotations[s.names.Mounts], entries)
-}
-
-// withReplaceHint suggests --replace if err means that the Pod's grant annotation is invalid.
-func (s *session) withReplaceHint(pod client.PodRef, err error) error {
-	if errors.Is(err, client.ErrUnreadableGrant) {
-		return cmdline.WithHint(err, "`node-mounts grant "+s.podArgs(pod)+" -f FILE --replace` replaces the whole grant")
-	}
-	return err
-}
-
-// printOrWait reports a grant that was just written: with --wait it waits for the status and prints
-// that, otherwise it prints what, a summary of the change.
-func (s *session) printOrWait(ctx context.Context, cmd *cobra.Command, format outputFormat, wait waitFlags, w expectation, what string) error {
-	noteLostChanges(cmd.ErrOrStderr(), w.request)
-	s.warnPodMounts(ctx, cmd, w.request)
-	if wait.wait {
-		return s.waitAndPrint(ctx, cmd, format, w)
-	}
-	if format.structured() {
-		return writeDocument(cmd.OutOrStdout(), format, newResult(w.request, nil))
-	}
-	_, err := fmt.Fprintf(cmd.OutOrStdout(), "pod/%s %s (hash %s)\n", w.request.Name, what, w.request.Hash)
-	return err
-}
-
-// mounts returns the validated mounts from the flags or the file. They may still have names for
-// resolveNames.
-func (g *grantOptions) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
-	if g.file == "" {
-		if g.snapshot != "" && !cmd.Flags().Changed("kind") {
-			g.kind = "" // the snapshot's
-		}
-		lacksSource := g.source == "" && g.snapshot == "" && strings.TrimSpace(g.kind) != string(grant.KindEmpty)
-		switch {
-		case lacksSource && g.target == "":
-			return nil, cmdline.Usage(errors.New("nothing to mount: pass --source and --target, or -f"), "")
-		case lacksSource:
-			return nil, cmdline.Usage(errors.New("--source is missing: the directory or address to mount"), "")
-		case g.target == "":
-			return nil, cmdline.Usage(errors.New("--target is missing: the name of the directory in the Pod"), "")
-		}
-		if !cmd.Flags().Changed("kind") && g.snapshot == "" && strings.Contains(g.source, ":/") {
-			return nil, cmdline.Usage(errors.New("--source is a URL, not a directory on the shared volume: pass --kind git, cloud-storage or nfs"), "")
-		}
-		if !cmd.Flags().Changed("kind") && looksLikeImage(g.source) {
-			return nil, cmdline.Usage(errors.New("--source looks like an image: pass --kind image, or --kind files for a directory on the shared volume"), "")
-		}
-		return g.mountFromFlags()
-	}
-	var given []string
-	for _, name := range []string{"source", "target", "kind", "mode", "no-exec", "revision", "secret", "owner", "size", "snapshot", "branch", "depth"} {
-		if cmd.Flags().Changed(name) {
-			given = append(given, "--"+name)
-		}
-	}
-	if len(given) > 0 {
-		return nil, cmdline.Usage(fmt.Errorf("-f cannot be combined with %s", strings.Join(given, ", ")), "")
-	}
-	text, err := readInput(cmd.InOrStdin(), g.file, grant.MaxAnnotationBytes, "-f takes a file with the mounts, or - for standard input")
-	if errors.Is(err, errTooLarge) {
-		return nil, fmt.Errorf("%s exceeds the size limit of an annotation", g.file)
-	}
-	if err != nil {
-		return nil, err
-	}
-	mounts, notes, err := parseMounts(text)
-	g.notes = notes
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", g.file, err)
-	}
-	if len(mounts) == 0 {
-		return nil, cmdline.WithHint(fmt.Errorf("%s has no mounts", g.file), "`node-mounts revoke POD --all` revokes everything")
-	}
-	return mounts, nil
-}
-
-func (g *grantOptions) mountFromFlags() ([]grant.Mount, error) {
-	written := grant.Mount{
-		Kind: grant.Kind(strings.TrimSpace(g.kind)), Source: g.source, Target: g.target, Mode: grant.Mode(strings.ToLower(strings.TrimSpace(g.mode))),
-		AllowExec: !g.noExec, Revision: strings.TrimSpace(g.revision), Secret: g.secret, Owner: g.owner, Snapshot: strings.TrimSpace(g.snapshot),
-		Branch: g.branch, Depth: g.depth,
-	}
-	m := withPlaceholders(written)
-	info, ok := m.Kind.Info()
-	if !ok {
-		return nil, cmdline.Usage(fmt.Errorf("--kind %.80q: must be one of %s, or \"\"", g.kind, kindNames()), "")
-	}
-	if m.Mode = cmp.Or(m.Mode, info.DefaultMode()); m.Mode != grant.ReadOnly && m.Mode != grant.ReadWrite && m.Mode != grant.CopyOnWrite {
-		return nil, cmdline.Usage(fmt.Errorf("--mode %.80q: must be one of %s, %s, %s", g.mode, grant.ReadWrite, grant.ReadOnly, grant.CopyOnWrite), "")
-	}
-	_, err := grant.ParseOwner(g.owner)
-	if g.owner != "" && err != nil {
-		return nil, cmdline.Usage(fmt.Errorf("--owner %.80q: %w", g.owner, err), "")
-	}
-	if m.Size, err = grant.ParseSize(g.size); g.size != "" && err != nil {
-		return nil, cmdline.Usage(fmt.Errorf("--size %.80q: %w", g.size, err), "")
-	}
-	if problem := cmp.Or(g.copyFlagConflict(m), g.flagConflict(info, m)); problem != "" {
-		return nil, cmdline.Usage(errors.New(problem), "")
-	}
-	m, err = grant.Clean(m)
-	if refusal, ok := errors.AsType[*grant.Refusal](err); ok && refusal.Key == "#0" { // the entry's index means nothing on the command line
+func (g *grantOptions) run(cmd *cobra.Command, args []string) error {
+	m, err := g.mount(cmd)
+	if refusal, ok := errors.AsType[*grant.Refusal](err); ok && isIndex(refusal.Key) { // an index means nothing on the command line
 		refusal.Key = "--target"
 	}
 	if err != nil {
-		return nil, cmdline.Usage(err, "")
+		return cmdline.Usage(err, "")
 	}
-	g.notes = noteAbsoluteSource(nil, g.source, m)
-	return []grant.Mount{withoutPlaceholders(m, written)}, nil
+	if (m.Home != nil || m.SharedFolder != nil) && strings.HasPrefix(g.entry.Source, "/") {
+		fmt.Fprintf(cmd.ErrOrStderr(), "%s: the source is the directory %q on the shared volume\n", m.Target, m.Grant().Source)
+	}
+	if (m.Image != nil || g.entry.Workspace != "") && !cmd.Flags().Changed("timeout") {
+		g.timeout = defaultPullWait
+	}
+	return g.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, o *operation) error {
+		b, err := o.newBinder(ctx, g.policy)
+		if err != nil {
+			return err
+		}
+		var binding *v1alpha1.MountBinding
+		if g.entry.Workspace == "" {
+			binding, err = g.binding(ctx, b, m)
+		} else {
+			binding, err = g.workspaceBinding(ctx, b, m, m.Empty != nil && !cmd.Flags().Changed("kind"))
+		}
+		if err != nil {
+			return err
+		}
+		return g.write(ctx, b, binding)
+	})
 }
 
-// copyFlagConflict describes an invalid use of --size or --snapshot, or returns "".
-func (g *grantOptions) copyFlagConflict(m grant.Mount) string {
-	switch {
-	case g.size != "" && !isCopyOnWrite(m):
-		return "--size requires --mode cow"
-	case g.snapshot == "":
-		return ""
-	case !isCopyOnWrite(m):
-		return "--snapshot requires --mode cow, which is its default"
-	case len(validation.IsDNS1123Subdomain(strings.TrimSpace(g.snapshot))) > 0:
-		return fmt.Sprintf("--snapshot %.80q is not a valid snapshot name", g.snapshot)
-	case g.source == "" && hasRevisionName(m):
-		return "a branch or tag in --revision requires --source: omit both to use the snapshot's commit"
+// binding completes m from the target's current mount, and returns its binding. It changes nothing.
+func (g *grantOptions) binding(ctx context.Context, b *binder, m v1alpha1.Mount) (_ *v1alpha1.MountBinding, err error) {
+	var old v1alpha1.Mount
+	if current := b.ownAt(m.Target); current != nil {
+		old = current.Spec.Mounts[0]
 	}
-	return ""
+	if g.size == "" && old.CopyOnWrite != nil && isCopyOnWrite(m.Grant()) && (m.Snapshot == nil || old.Snapshot != nil) {
+		m.CopyOnWrite = old.CopyOnWrite
+	}
+	if g.reset {
+		old.Git = nil // so that a branch gives its current commit
+	}
+	m, err = client.ResolveRevision(ctx, m, old)
+	if err != nil {
+		return nil, err
+	}
+	if m.Git != nil && m.Git.Commit != g.entry.Revision && g.entry.Workspace == "" {
+		fmt.Fprintf(b.errOut, "%s: using the commit %s of %s\n", m.Target, m.Git.Commit, g.entry.Revision)
+	}
+	var fork *v1alpha1.MountSnapshot
+	if m.Snapshot != nil && (old.Snapshot == nil || old.Snapshot.Name != m.Snapshot.Name) { // a fork outlives its snapshot
+		progress := newProgressBar(b.errOut, "snapshot", m.Snapshot.Name)
+		fork, err = b.snapshots().Stored(ctx, b.ref.Namespace, m.Snapshot.Name, progress.showBytes)
+		progress.clear()
+		failure, failed := errors.AsType[*client.MountError](err)
+		kept := slices.ContainsFunc(summarize(b.pod, b.names).Copies, func(c grant.Copy) bool { return c.Target == m.Target && c.SnapshotUID != "" })
+		if err != nil && (!kept || !failed || failure.Reason != v1alpha1.ReasonSnapshotNotFound) {
+			return nil, b.explainSnapshotError(m.Snapshot.Name, err)
+		}
+	}
+	return b.prepare(ctx, m, fork)
+}
+
+// write applies the binding. With --replace, it revokes the caller's other mounts only once that has succeeded, except
+// those that are in its way.
+func (g *grantOptions) write(ctx context.Context, b *binder, binding *v1alpha1.MountBinding) error {
+	m, w := binding.Spec.Mounts[0], expectation{}
+	if g.reset {
+		copies, err := b.copies(ctx, func(c grant.Copy) bool { return c.Target == m.Target && binding.Spec.Owns(c) })
+		if err != nil {
+			return err
+		}
+		for _, c := range copies {
+			binding.Spec.Discard, w.reset = append(binding.Spec.Discard, c.ID), []string{m.Target}
+		}
+	}
+	removeOthers := func(overlapping bool) error {
+		others := b.own(func(target string) bool {
+			return g.replace && target != m.Target && grant.Overlap(target, m.Target) == overlapping
+		})
+		for _, o := range others {
+			b.noteKept(b.entryAt(targetOf(o)))
+			w.revoked = append(w.revoked, targetOf(o))
+		}
+		return b.remove(ctx, others)
+	}
+	if err := removeOthers(true); err != nil {
+		return err
+	}
+	written, err := b.apply(ctx, binding)
+	if err != nil {
+		return err
+	}
+	if g.replace {
+		// Whatever keeps the mount from being ready, report describes it.
+		if b.waitForBinding(ctx, written) == nil {
+			if err := removeOthers(false); err != nil {
+				return err
+			}
+		}
+	}
+	if err := b.reportBinding(ctx, written, w); err != nil {
+		return err
+	}
+	if old := b.entryAt(m.Target); !g.reset && !isSameCopy(old, m) {
+		b.noteKept(old)
+	}
+	return nil
+}
+
+// isSameCopy reports whether m shows the changes of old.
+func isSameCopy(old grant.Mount, m v1alpha1.Mount) bool {
+	switch {
+	case m.Workspace != nil:
+		return refName(old.Workspace) == m.Workspace.Name
+	case m.Snapshot != nil:
+		return old.Workspace == "" && refName(old.Snapshot) == m.Snapshot.Name
+	}
+	return isCopyOnWrite(m.Grant()) && old.Snapshot+old.Workspace == "" && old.Base().SameContent(m.Grant().Base())
+}
+
+// mount returns the mount in the flags. Its commit may be a branch or a tag. The API server validates it too, but
+// would name fields in place of flags.
+func (g *grantOptions) mount(cmd *cobra.Command) (v1alpha1.Mount, error) {
+	m, err := g.parseFlags(cmd)
+	if err != nil {
+		return v1alpha1.Mount{}, err
+	}
+	if problem := g.flagConflict(cmd, m); problem != "" {
+		return v1alpha1.Mount{}, errors.New(problem)
+	}
+	m.Snapshot, m.Workspace = "", ""
+	if m.Kind == grant.KindGit {
+		m.Revision = anyCommit
+	}
+	m, err = grant.Clean(m)
+	m.Revision, m.Snapshot = g.entry.Revision, g.entry.Snapshot
+	if g.size == "" {
+		m.Size = 0 // the policy or the snapshot decides
+	}
+	return v1alpha1.MountOf(m), err
+}
+
+// parseFlags returns the flags as an entry. A fork has the kind empty, because its base is unknown.
+func (g *grantOptions) parseFlags(cmd *cobra.Command) (grant.Mount, error) {
+	m := g.entry
+	m.Kind, m.AllowExec = grant.Kind(g.kind), !g.noExec
+	if m.Snapshot != "" {
+		if cmd.Flags().Changed("kind") || m.Source+m.Revision+m.Branch != "" || m.Depth != 0 {
+			return m, errors.New("--snapshot cannot be combined with --kind, --source, --revision, --branch or --depth: a fork has its snapshot's")
+		}
+		m.Kind = grant.KindEmpty
+	}
+	if m.Workspace != "" && m.Source == "" && !cmd.Flags().Changed("kind") {
+		m.Kind = grant.KindEmpty
+	}
+	info, _ := m.Kind.Info()
+	m.Mode = cmp.Or(grant.Mode(g.mode), info.DefaultMode())
+	if m.Workspace != "" && g.mode == "" {
+		m.Mode = grant.CopyOnWrite
+	}
+	if _, err := grant.ParseOwner(m.Owner); m.Owner != "" && err != nil {
+		return m, fmt.Errorf("--owner %.80q: %w", m.Owner, err)
+	}
+	size, err := resource.ParseQuantity(cmp.Or(g.size, "0"))
+	if g.size != "" && (err != nil || size.CmpInt64(grant.MinSize) < 0 || size.CmpInt64(grant.MaxSize) > 0) {
+		return m, fmt.Errorf("--size %.80q: must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi", g.size)
+	}
+	fileMode, err := strconv.ParseUint(g.fileMode, 8, 9)
+	if g.fileMode != "" && (err != nil || fileMode == 0) {
+		return m, fmt.Errorf("--file-mode %.80q: must be octal, from 0001 to 0777, such as 0440", g.fileMode)
+	}
+	m.Size, m.FileMode = size.Value(), fs.FileMode(fileMode)
+	return m, nil
 }
 
 // flagConflict describes a flag that is missing or invalid for the kind, or returns "".
-func (g *grantOptions) flagConflict(kind grant.KindInfo, m grant.Mount) string {
+func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
+	kind, _ := m.Kind.Info()
+	lacksSource, guessed := m.Source == "" && m.Kind != grant.KindEmpty, !cmd.Flags().Changed("kind")
 	switch {
+	case lacksSource && m.Target == "":
+		return "nothing to mount: pass --source and --target"
+	case lacksSource:
+		return "--source is missing: the directory or address to mount"
+	case m.Target == "":
+		return "--target is missing: the name of the directory in the Pod"
+	case guessed && strings.Contains(m.Source, ":/"):
+		return "--source is a URL, not a directory on the shared volume: pass --kind git, cloud-storage or nfs"
+	case guessed && looksLikeImage(m.Source):
+		return "--source looks like an image: pass --kind image, or --kind files for a directory on the shared volume"
+	case m.Workspace == "" && g.takeover != "":
+		return "--takeover requires --workspace"
+	case m.Workspace != "" && (!kind.Snapshots || !isCopyOnWrite(m) || g.reset):
+		return "--workspace needs the mode cow and the kind git, image or empty, and cannot be reset: `kubectl delete workspace` deletes its files"
+	case !isCopyOnWrite(m) && (g.size != "" || g.reset || m.Snapshot != ""):
+		return "--size, --reset and --snapshot require --mode cow"
 	case kind.ReadOnly && kind.CopyOnWrite && m.Mode == grant.ReadWrite:
-		return fmt.Sprintf("--mode rw: %s is never written to; --mode cow gives the Pod a writable copy", kind.Kind)
+		return fmt.Sprintf("--mode rw: %s is never written to; --mode cow gives the Pod a writable copy", m.Kind)
 	case kind.ReadOnly && m.Mode == grant.ReadWrite:
-		return fmt.Sprintf("--mode rw: %s is always mounted read-only", kind.Kind)
-	case kind.Delivery != grant.DeliveryMaterialize && g.revision != "":
+		return fmt.Sprintf("--mode rw: %s is always mounted read-only", m.Kind)
+	case m.Kind != grant.KindGit && m.Revision != "":
 		return "--revision requires --kind git"
-	case kind.Kind == grant.KindGit && m.Revision == "":
+	case m.Kind == grant.KindGit && m.Revision == "":
 		return "--revision is missing: a commit ID, a branch, a tag or HEAD"
-	case g.owner != "" && !hasOwner(kind, m.Mode):
-		return "--owner requires --kind files, cloud-storage or local-bridge, or --mode cow"
-	case kind.Kind == grant.KindSecret && g.secret != "":
-		return "--kind secret takes the Secret's name in --source: omit --secret"
-	case kind.Kind == grant.KindImage && g.secret != "":
+	case m.Kind != grant.KindSecret && g.fileMode != "":
+		return "--file-mode requires --kind secret"
+	case m.Owner != "" && !kind.CreatesSource && !kind.NeedsCredentials && !isCopyOnWrite(m):
+		return "--owner requires --kind files, cloud-storage, local-bridge or secret, or --mode cow"
+	case m.Kind == grant.KindImage && m.Secret != "":
 		return "--kind image pulls with the Pod's imagePullSecrets: omit --secret"
-	case kind.Kind == grant.KindVolume && g.secret != "":
-		return "--kind volume uses the credentials of its PersistentVolume: omit --secret"
-	case kind.Kind == grant.KindCloudStorage && g.secret == "":
-		if m.Mode != grant.ReadOnly {
-			return "--secret is missing: a writable bucket needs the name of a Secret; `node-mounts secret` creates one. For a public bucket, pass --mode ro"
-		}
-	case kind.Kind != grant.KindSecret && kind.NeedsCredentials && g.secret == "":
-		return fmt.Sprintf("--secret is missing: %s needs the name of a Secret; `node-mounts secret` creates one", kind.Kind)
+	case m.Secret != "" && v1alpha1.MountOf(m).Grant().Secret == "" && m.Snapshot == "":
+		return fmt.Sprintf("--kind %s takes no credentials: omit --secret", m.Kind)
+	case m.Kind == grant.KindCloudStorage && m.Secret == "" && m.Mode != grant.ReadOnly:
+		return "--secret is missing: a writable bucket needs the name of a Secret; `node-mounts secret` creates one. For a public bucket, pass --mode ro"
 	}
 	return ""
-}
-
-// hasOwner reports whether a grant of this kind and mode can choose the owner of its files.
-func hasOwner(kind grant.KindInfo, mode grant.Mode) bool {
-	return kind.CreatesSource || kind.Delivery == grant.DeliveryProcess || mode == grant.CopyOnWrite
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
@@ -13,7 +12,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 
-	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
@@ -23,10 +21,8 @@ import (
 // defaultPullWait is the default --timeout for granting an image, whose first pull can take minutes.
 const defaultPullWait = 10 * time.Minute
 
-// holderProgressInterval is longer than most holders take to start, so that a usual grant prints no progress.
-const holderProgressInterval = 3 * time.Second
-
-func isImage(m grant.Mount) bool { return m.Kind == grant.KindImage }
+// progressInterval is longer than most holders take to start, so that a usual grant prints no progress.
+const progressInterval = 3 * time.Second
 
 func hasHolder(m grant.Mount) bool {
 	info, _ := m.Kind.Info()
@@ -54,13 +50,13 @@ func (s *session) listHolders(ctx context.Context, p *corev1.Pod, m grant.Mount)
 	return slices.DeleteFunc(pods.Items, func(h corev1.Pod) bool { return !podinfo.IsHolder(&h) }), nil
 }
 
-// startingHolders describes, by target, what the mounts of p that have no running holder are
+// waitingTargets describes, by target, what the workspaces of p, and its mounts that have no running holder, are
 // waiting for. It omits those about which it cannot find out.
-func (s *session) startingHolders(ctx context.Context, p *corev1.Pod) map[string]string {
+func (s *session) waitingTargets(ctx context.Context, p *corev1.Pod) map[string]string {
+	found := workspaceProgress(p, s.names)
 	if p.Spec.NodeName == "" || terminalState(p) != "" {
-		return nil
+		return found
 	}
-	found := map[string]string{}
 	for _, m := range grant.Decode(p.Annotations[s.names.Mounts]).Mounts {
 		holders, err := s.listHolders(ctx, p, m)
 		if err != nil || !hasHolder(m) {
@@ -81,38 +77,44 @@ func (s *session) holderActivity(ctx context.Context, h *corev1.Pod, m grant.Mou
 	if h.Spec.NodeName == "" {
 		return "waiting for the scheduler"
 	}
+	next := "waiting for kubelet to mount the claim"
+	if m.Kind == grant.KindImage {
+		next = "waiting for kubelet to pull the image"
+	}
+	return cmp.Or(s.lastEvent(ctx, h, fields.Set{"source": "kubelet"}, ""), next)
+}
+
+// events lists those Events about a Pod that have the fields in selector.
+func (s *session) events(ctx context.Context, p *corev1.Pod, selector fields.Set) (*corev1.EventList, error) {
+	selector["involvedObject.uid"] = string(p.UID)
+	return s.core.Events(p.Namespace).List(ctx, metav1.ListOptions{FieldSelector: selector.String()})
+}
+
+// lastEvent returns the last message of those events that contains text, or "" if there is none or they cannot be listed.
+func (s *session) lastEvent(ctx context.Context, p *corev1.Pod, selector fields.Set, text string) string {
 	var last corev1.Event
-	if events, err := s.core.Events(h.Namespace).List(ctx, metav1.ListOptions{
-		FieldSelector: fields.Set{"involvedObject.uid": string(h.UID), "source": "kubelet"}.String(),
-	}); err == nil {
+	if events, err := s.events(ctx, p, selector); err == nil {
 		for _, e := range events.Items {
-			if !e.LastTimestamp.Before(&last.LastTimestamp) {
+			if strings.Contains(e.Message, text) && !e.LastTimestamp.Before(&last.LastTimestamp) {
 				last = e
 			}
 		}
 	}
-	next := "waiting for kubelet to mount the claim"
-	if isImage(m) {
-		next = "waiting for kubelet to pull the image"
-	}
-	return cmp.Or(cmdline.Sanitize(last.Message), next)
+	return cmdline.Sanitize(last.Message)
 }
 
-// holderProgress returns one "TARGET: REASON" for each of p's starting holders, sorted.
-func (s *session) holderProgress(ctx context.Context, p *corev1.Pod) []string {
+// progressLines returns one "TARGET: REASON" for each of p's starting holders and waiting workspaces, sorted.
+func (s *session) progressLines(ctx context.Context, p *corev1.Pod) []string {
 	var lines []string
-	for target, reason := range s.startingHolders(ctx, p) {
-		lines = append(lines, target+": "+reason)
+	for target, reason := range s.waitingTargets(ctx, p) {
+		lines = append(lines, cmdline.Sanitize(target)+": "+reason)
 	}
 	slices.Sort(lines)
 	return lines
 }
 
-// printHolderProgress prints each new line of holderProgress until stop is called.
-func (s *session) printHolderProgress(ctx context.Context, errOut io.Writer, req client.Request) (stop func()) {
-	if !slices.ContainsFunc(grant.Decode(req.Annotation).Mounts, hasHolder) {
-		return func() {}
-	}
+// printProgress prints each new line of progressLines until stop is called.
+func (o *operation) printProgress(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
@@ -122,16 +124,16 @@ func (s *session) printHolderProgress(ctx context.Context, errOut io.Writer, req
 			select {
 			case <-ctx.Done():
 				return
-			case <-time.After(holderProgressInterval):
+			case <-time.After(progressInterval):
 			}
-			p, err := s.getPod(ctx, req.PodRef)
+			p, err := o.getPod(ctx, o.ref)
 			if err != nil {
 				continue // the wait reports it
 			}
-			for _, line := range s.holderProgress(ctx, p) {
+			for _, line := range o.progressLines(ctx, p) {
 				if !printed[line] && ctx.Err() == nil {
 					printed[line] = true
-					fmt.Fprintln(errOut, line)
+					fmt.Fprintln(o.errOut, line)
 				}
 			}
 		}
@@ -149,21 +151,4 @@ func holderHint(code grant.Code) string {
 	default:
 		return "`kubectl describe pods -l " + holder.Label + "` in the Pod's namespace shows the holders."
 	}
-}
-
-// claimNames lists the namespace's PersistentVolumeClaims for shell completion.
-func (c *clusterFlags) claimNames(ctx context.Context) []string {
-	s, err := c.connect()
-	if err != nil {
-		return nil
-	}
-	claims, err := s.core.PersistentVolumeClaims(s.namespace).List(ctx, metav1.ListOptions{})
-	if err != nil {
-		return nil
-	}
-	var names []string
-	for _, claim := range claims.Items {
-		names = append(names, claim.Name)
-	}
-	return names
 }

@@ -9,21 +9,21 @@ import (
 )
 
 func TestAnInputIsReadWholeOrNotAtAll(t *testing.T) {
-	const most = 4
+	most := strings.Repeat("x", maxCredentialBytes)
 	file := filepath.Join(t.TempDir(), "input")
-	for text, want := range map[string]error{"": nil, "four": nil, "fives": errTooLarge} {
+	for text, fits := range map[string]bool{"": true, most: true, most + "x": false} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		for name, stdin := range map[string]string{"-": text, file: "something else"} {
-			got, err := readInput(strings.NewReader(stdin), name, most, "")
-			if !errors.Is(err, want) || err == nil && string(got) != text {
-				t.Errorf("%q by %s: %q, %v", text, name, got, err)
+			got, err := readCredential(strings.NewReader(stdin), name)
+			if (err == nil) != fits || err == nil && string(got) != text {
+				t.Errorf("%d bytes by %s: %d, %v", len(text), name, len(got), err)
 			}
 		}
 	}
-	_, err := readInput(nil, file+".not", most, "make it")
-	if !errors.Is(err, os.ErrNotExist) || hintOf(err, programName) != "make it" {
+	_, err := readCredential(nil, file+".not")
+	if !errors.Is(err, os.ErrNotExist) || hintOf(err, programName) != "pass a readable file" {
 		t.Errorf("a file that is not there: %v", err)
 	}
 }

@@ -2,29 +2,22 @@ package cli
 
 import (
 	"encoding/json"
-	"io"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/spf13/cobra"
 	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 
-	"github.com/datalayer/node-mounts/client"
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 )
 
-// The API server here has the agents' DaemonSet, and no Pod: a wait that starts
-// fails because the Pod does not exist.
 func TestAnAgentThatServesAnotherNamespaceIsNotWaitedFor(t *testing.T) {
 	for serves, refused := range map[string]bool{"runtimes": true, "runtimes,team": true, "mine": false, "runtimes,mine": false, `"*"`: false} {
 		ds := verifytest.AgentDaemonSet()
@@ -47,18 +40,9 @@ func TestAnAgentThatServesAnotherNamespaceIsNotWaitedFor(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		names := grant.NamesFor("")
-		s := &session{client: clientset, core: clientset.CoreV1(), names: names, grants: client.New(clientset.CoreV1(), names)}
-		cmd := &cobra.Command{}
-		cmd.SetOut(io.Discard)
-		cmd.SetContext(t.Context())
-		asked := client.Request{PodRef: client.PodRef{Namespace: "mine", Name: "p"}, Hash: "h", Annotation: set(t, grant.Mount{Source: "x", Target: "x", Mode: grant.ReadOnly})}
-		err = s.waitAndPrint(t.Context(), cmd, formatTable, expectation{request: asked, timeout: time.Minute})
-		if err == nil {
-			t.Fatalf("%q: no error", serves)
-		}
+		err = (&session{client: clientset}).checkNamespaceServed(t.Context(), "mine")
 		message, hint := "no agent serves the namespace mine, only runtimes", "namespaces={"+serves+",mine}"
-		if strings.Contains(err.Error(), message) != refused || strings.Contains(cmdline.Hint(err), hint) != refused {
+		if (err != nil) != refused || refused && !strings.Contains(err.Error(), message) || strings.Contains(cmdline.Hint(err), hint) != refused {
 			t.Errorf("agents serve %q: %v\nhint: %s", serves, err, cmdline.Hint(err))
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strconv"
 
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cmdline"
@@ -77,19 +76,11 @@ func nodeRowOf(a agentclient.Response) nodeRow {
 	return row
 }
 
-// formatCount formats *n, or returns "" if n is nil.
-func formatCount(n *int) string {
-	if n == nil {
-		return ""
-	}
-	return strconv.Itoa(*n)
-}
-
 func writeNodes(w io.Writer, nodes []nodeRow) error {
 	fmt.Fprintln(w, "Nodes")
 	var rows [][]string
 	for _, n := range nodes {
-		rows = append(rows, []string{n.Node, n.Agent, n.Version, formatCount(n.Pods), formatCount(n.Mounts), formatCount(n.Leaked), n.Reason})
+		rows = append(rows, []string{n.Node, n.Agent, n.Version, optional(n.Pods), optional(n.Mounts), optional(n.Leaked), n.Reason})
 	}
 	return cmdline.WriteTable(w, []string{"NODE", "AGENT", "VERSION", "PODS", "MOUNTS", "LEAKED", "REASON"}, rows)
 }
@@ -97,31 +88,20 @@ func writeNodes(w io.Writer, nodes []nodeRow) error {
 // writeGateway writes one row per mount, including held mounts.
 func writeGateway(w io.Writer, responses []agentclient.Response, wide bool) error {
 	fmt.Fprintln(w, "\nNode Mount Gateway")
-	head := []string{"NAMESPACE", "POD", "TARGET", "KIND", "SOURCE", "MODE", "STATE"}
-	if wide {
-		head = append(head, "FLAGS", "NODE", "UID", "HOLDER")
-	}
+	head := []string{"NAMESPACE", "POD", "TARGET", "KIND", "SOURCE", "MODE", "STATE", "FLAGS", "NODE", "UID", "HOLDER"}
 	var rows [][]string
-	line := func(a agentclient.Response, p nodeview.Pod, cells ...string) {
-		row := append([]string{p.Namespace, p.Name}, cells[:5]...)
-		if wide {
-			row = append(row, cells[5], a.Node, p.UID, cells[6])
-		}
-		rows = append(rows, row)
-	}
 	for _, a := range responses {
 		if a.View == nil {
 			continue
 		}
 		for _, p := range a.View.Pods {
 			for _, m := range p.Mounts {
-				kind := string(m.Kind)
-				line(a, p, m.Target, kindCell(&kind), m.Source, string(m.Mode), m.State, m.Flags, m.Holder)
+				rows = append(rows, []string{p.Namespace, p.Name, m.Target, kindCell(new(string(m.Kind))), m.Source, string(m.Mode), m.State, m.Flags, a.Node, p.UID, m.Holder})
 			}
 			for _, h := range p.Held {
-				line(a, p, h.Target, "", "", "", targetHeld, "", "")
+				rows = append(rows, []string{p.Namespace, p.Name, h.Target, "", "", "", targetHeld, "", a.Node, p.UID, ""})
 			}
 		}
 	}
-	return cmdline.WriteTable(w, head, rows)
+	return writeColumns(w, head, rows, map[string]bool{"FLAGS NODE UID HOLDER": !wide})
 }

@@ -3,17 +3,22 @@ package cli
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
+	"github.com/spf13/cobra"
 	authorizationv1 "k8s.io/api/authorization/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
@@ -21,69 +26,127 @@ import (
 // errNoPolicy means that the caller may use no MountPolicy in the namespace.
 var errNoPolicy = errors.New("you may use no MountPolicy")
 
+func addPolicyFlag(cmd *cobra.Command, name *string) {
+	cmd.Flags().StringVar(name, "policy", "", "name of the MountPolicy (default: one that allows the mount)")
+}
+
 // usablePolicy is a policy that selects the session's namespace, with the caller's verb on it.
 type usablePolicy struct {
 	*v1alpha1.MountPolicy
 	verb string
+	// access has the caller as its author, unless the verb is delegate. All delegates thus share their mounts and
+	// copies, as they do with kubectl.
+	access v1alpha1.Access
 }
 
-// usablePolicies returns the policies that the caller may use in the namespace, sorted by name. If the caller may
-// not read the namespace, it assumes that they select it.
-func (s *session) usablePolicies(ctx context.Context) ([]usablePolicy, error) {
-	var all v1alpha1.MountPolicyList
-	if err := s.listCustom(ctx, "", "mountpolicies", &all); apierrors.IsNotFound(err) {
-		return nil, nil // the controller is not installed
-	} else if err != nil {
-		return nil, fmt.Errorf("list the MountPolicies: %w", err)
+// caller is who runs the command, and what they may do in a namespace.
+type caller struct {
+	author    *v1alpha1.Author
+	namespace string
+	policies  []usablePolicy    // the default one first, and then by name
+	only      string            // the value of --policy
+	hidden    bool              // the policies may not be read, so their rules are stand-ins that allow everything
+	absent    bool              // the cluster has no policy
+	others    []v1alpha1.Access // further users for whom the caller acts
+}
+
+// identify returns the caller. only restricts the policies to choose from, unless it is "".
+func (s *session) identify(ctx context.Context, only string) (c caller, err error) {
+	// The CRDs outlive the controller, but its admission policy does not. Users may not list that, but lose their role.
+	selector := metav1.ListOptions{LabelSelector: agentclient.ComponentLabel + "=" + verify.AuthorsPolicy}
+	if found, err := s.client.AdmissionregistrationV1().ValidatingAdmissionPolicies().List(ctx, selector); err == nil && len(found.Items) == 0 {
+		return c, client.ErrNoController
 	}
+	c.namespace, c.only = s.namespace, only
+	var all v1alpha1.MountPolicyList
+	switch err := s.listCustom(ctx, "", "mountpolicies", &all); {
+	case apierrors.IsNotFound(err):
+		return c, client.ErrNoController
+	case apierrors.IsForbidden(err): // leave the decision to the controller
+		all.Items, c.hidden = []v1alpha1.MountPolicy{*policy.Default()}, true
+		all.Items[0].Name = cmp.Or(only, v1alpha1.DefaultPolicy)
+	case err != nil:
+		return c, fmt.Errorf("list the MountPolicies: %w", err)
+	}
+	c.absent = len(all.Items) == 0
+	c.author, err = client.WhoAmI(ctx, s.client.AuthenticationV1())
+	if err == nil {
+		c.policies, err = s.usablePolicies(ctx, all.Items, c.author)
+	}
+	return c, err
+}
+
+// ownerOf returns the access with which the caller acts as the user of a copy, or false if they cannot.
+func (c caller) ownerOf(kept grant.Copy) (v1alpha1.Access, bool) {
+	for _, p := range c.policies {
+		if p.access.Owns(kept) {
+			return p.access, true
+		}
+	}
+	for _, access := range append(slices.Clone(c.others), v1alpha1.Access{Author: c.author}) {
+		if access.Owns(kept) {
+			return access, true
+		}
+	}
+	return v1alpha1.Access{}, false
+}
+
+// listCustom decodes the objects of one of our custom resources into list, or only the named one. namespace is "" for
+// MountPolicies.
+func (s *session) listCustom(ctx context.Context, namespace, resource string, list any, name ...string) error {
+	response := s.core.RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String()).NamespaceIfScoped(namespace, namespace != "").Resource(resource).Suffix(name...).Do(ctx)
+	if err := response.Error(); err != nil { // more detailed than the error from Raw
+		return err
+	}
+	text, _ := response.Raw()
+	return json.Unmarshal(text, list)
+}
+
+// usablePolicies returns those of all that the caller may use in the namespace. If the caller may not read the
+// namespace, it assumes that they select it.
+func (s *session) usablePolicies(ctx context.Context, all []v1alpha1.MountPolicy, author *v1alpha1.Author) ([]usablePolicy, error) {
 	namespace, namespaceErr := s.core.Namespaces().Get(ctx, s.namespace, metav1.GetOptions{})
 	if namespaceErr != nil && !apierrors.IsForbidden(namespaceErr) {
 		return nil, namespaceErr
 	}
-	review, err := s.client.AuthorizationV1().SelfSubjectRulesReviews().Create(ctx,
-		&authorizationv1.SelfSubjectRulesReview{Spec: authorizationv1.SelfSubjectRulesReviewSpec{Namespace: s.namespace}}, metav1.CreateOptions{})
-	if err != nil {
-		return nil, fmt.Errorf("list your permissions: %w", err)
-	}
-	if verb, err := s.allowedVerb(ctx, review.Status, "podmounts", "", "create"); verb == "" {
+	create := authorizationv1.ResourceAttributes{Verb: "create", Group: v1alpha1.GroupVersion.Group, Resource: "mountbindings", Namespace: s.namespace}
+	if allowed, err := s.isAllowed(ctx, create); !allowed {
 		return nil, err
 	}
 	var usable []usablePolicy
-	for i := range all.Items {
-		p := &all.Items[i]
+	for i := range all {
+		p := &all[i]
 		if namespaceErr == nil && !policy.Selects(p, namespace.Labels) {
 			continue
 		}
-		verb, err := s.allowedVerb(ctx, review.Status, "mountpolicies", p.Name, v1alpha1.VerbDelegate, v1alpha1.VerbUse)
+		verb, err := s.allowedVerb(ctx, p.Name)
 		if err != nil {
 			return nil, err
 		}
+		access := v1alpha1.Access{Policy: p.Name}
+		if verb == v1alpha1.VerbUse {
+			access.Author = author
+		}
 		if verb != "" {
-			usable = append(usable, usablePolicy{p, verb})
+			usable = append(usable, usablePolicy{p, verb, access})
 		}
 	}
-	return usable, nil
+	return withFirst(usable, v1alpha1.DefaultPolicy), nil
 }
 
-// allowedVerb returns one of the verbs that the caller has on an object of our API group, or "". It sends access
-// reviews only if an authorizer, such as a cloud's webhook, could not list its rules.
-func (s *session) allowedVerb(ctx context.Context, rules authorizationv1.SubjectRulesReviewStatus, resource, name string, verbs ...string) (string, error) {
-	has := func(list []string, value string) bool {
-		return slices.Contains(list, value) || slices.Contains(list, "*")
+// withFirst returns the policies with the named one, if any, at the front.
+func withFirst(policies []usablePolicy, name string) []usablePolicy {
+	i := slices.IndexFunc(policies, func(p usablePolicy) bool { return p.Name == name })
+	if i < 0 {
+		return policies
 	}
-	for _, verb := range verbs {
-		if slices.ContainsFunc(rules.ResourceRules, func(r authorizationv1.ResourceRule) bool {
-			return has(r.Verbs, verb) && has(r.APIGroups, v1alpha1.GroupVersion.Group) && has(r.Resources, resource) &&
-				(len(r.ResourceNames) == 0 || slices.Contains(r.ResourceNames, name))
-		}) {
-			return verb, nil
-		}
-	}
-	if !rules.Incomplete {
-		return "", nil
-	}
-	for _, verb := range verbs {
-		allowed, err := s.isAllowed(ctx, authorizationv1.ResourceAttributes{Verb: verb, Group: v1alpha1.GroupVersion.Group, Resource: resource, Name: name})
+	return slices.Concat(policies[i:i+1], policies[:i], policies[i+1:])
+}
+
+// allowedVerb returns the stronger verb that the caller has on a policy, or "".
+func (s *session) allowedVerb(ctx context.Context, name string) (string, error) {
+	for _, verb := range []string{v1alpha1.VerbDelegate, v1alpha1.VerbUse} {
+		allowed, err := s.isAllowed(ctx, policy.Right(verb, name, s.namespace))
 		if err != nil {
 			return "", err
 		}
@@ -94,9 +157,8 @@ func (s *session) allowedVerb(ctx context.Context, rules authorizationv1.Subject
 	return "", nil
 }
 
-// isAllowed reports whether the caller is authorized for a request in the session's namespace.
+// isAllowed reports whether the caller is authorized for a request.
 func (s *session) isAllowed(ctx context.Context, request authorizationv1.ResourceAttributes) (bool, error) {
-	request.Namespace = s.namespace
 	review, err := s.client.AuthorizationV1().SelfSubjectAccessReviews().Create(ctx,
 		&authorizationv1.SelfSubjectAccessReview{Spec: authorizationv1.SelfSubjectAccessReviewSpec{ResourceAttributes: &request}}, metav1.CreateOptions{})
 	if err != nil {
@@ -105,20 +167,40 @@ func (s *session) isAllowed(ctx context.Context, request authorizationv1.Resourc
 	return review.Status.Allowed, nil
 }
 
-// choosePolicy returns the first policy that allows the request. Otherwise it returns a refusal, whose hint lists
-// what they allow of that kind. There must be at least one policy.
-func choosePolicy(policies []usablePolicy, vars policy.Variables, r policy.Request) (string, error) {
-	var reasons, allowed []string
-	for _, p := range policies {
-		_, refusal := policy.Check(p.MountPolicy, vars, r)
-		if refusal == nil {
-			return p.Name, nil
-		}
-		reason, _, _ := strings.Cut(refusal.Message, ": `") // without its hint
-		reasons = append(reasons, reason)
+// candidates returns the policies to choose from, with preferred first. There is at least one.
+func (c caller) candidates(preferred string) ([]usablePolicy, error) {
+	policies := slices.DeleteFunc(slices.Clone(withFirst(c.policies, preferred)), func(p usablePolicy) bool { return c.only != "" && p.Name != c.only })
+	switch {
+	case len(policies) > 0:
+		return policies, nil
+	case c.absent:
+		return nil, cmdline.WithHint(fmt.Errorf("%w: there is none", errNoPolicy),
+			"the controller creates the policy default when it starts, unless controller.defaultPolicy is false: retry, or see docs/tasks/several-teams.md")
+	case c.only != "":
+		return nil, fmt.Errorf("%w named %s in the namespace %s", errNoPolicy, c.only, c.namespace)
 	}
-	for _, rule := range describeRules(policies, vars) {
-		if rule.Kind == string(r.Kind) {
+	return nil, fmt.Errorf("%w in the namespace %s", errNoPolicy, c.namespace)
+}
+
+// choose returns the access under the first of the policies that allows m in a Pod with these labels. stored is the
+// snapshot or the workspace that m starts from, or nil. The hint of a refusal lists what the policies allow of that kind.
+func (c caller) choose(policies []usablePolicy, labels map[string]string, m grant.Mount, stored any) (v1alpha1.Access, error) {
+	var reason string
+	var messages, allowed []string
+	for _, p := range policies {
+		vars := policy.Variables{User: p.access.UserName(), Namespace: c.namespace, Labels: labels, IsAuthor: p.access.Author != nil && !c.hidden}
+		request, refusal := vars.Request(m)
+		request.StartFrom(p.access, stored)
+		if refusal == nil {
+			_, refusal = policy.Check(p.MountPolicy, vars, request)
+		}
+		if refusal == nil {
+			return p.access, nil
+		}
+		reason, messages = v1alpha1.ReasonOf(refusal.Code), append(messages, strings.TrimSuffix(refusal.Message, policy.Hint))
+	}
+	for _, rule := range describeRules(policies, c.namespace) {
+		if rule.Kind == string(m.Kind) {
 			allowed = append(allowed, fmt.Sprintf("%s (%s)", cmp.Or(rule.Source, rule.Kind), strings.Join(append(rule.Modes, rule.limits()...), ", ")))
 		}
 	}
@@ -126,8 +208,8 @@ func choosePolicy(policies []usablePolicy, vars policy.Variables, r policy.Reque
 	if len(allowed) > 0 {
 		hint = "of this kind, you may mount " + abbreviate(allowed)
 	}
-	return "", cmdline.WithHint(&grant.Refusal{Key: cmp.Or(r.Target, "--source"), Code: grant.CodePolicyDenied, Message: abbreviate(reasons)},
-		hint+"; `node-mounts can-i -n "+vars.Namespace+"` lists everything")
+	return v1alpha1.Access{}, cmdline.WithHint(&client.MountError{Target: m.Target, Reason: reason, Message: abbreviate(messages)},
+		hint+"; `node-mounts can-i -n "+c.namespace+"` lists everything")
 }
 
 // abbreviate joins as many items as are readable in an error message.

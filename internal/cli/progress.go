@@ -1,14 +1,10 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"time"
-
-	"golang.org/x/term"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
@@ -24,10 +20,9 @@ type progressBar struct {
 }
 
 func newProgressBar(to io.Writer, kind, name string) *progressBar {
-	p := &progressBar{to: to, kind: kind, name: cmdline.Sanitize(name), interval: 10 * time.Second}
-	if file, ok := to.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
-		columns, _, _ := term.GetSize(int(file.Fd())) // 0 if unknown
-		p.width, p.interval = cmp.Or(columns, 80)-1, 100*time.Millisecond
+	p := &progressBar{to: to, kind: kind, name: cmdline.Sanitize(name), width: terminalWidth(to), interval: 10 * time.Second}
+	if p.width > 0 {
+		p.interval = 100 * time.Millisecond
 	}
 	return p
 }

@@ -131,10 +131,8 @@ USER stay valid.`,
 	var output outputFormat
 	output.addFlag(cmd, formatText, formatJSON, formatYAML)
 	duration := cmd.Flags().Duration("for", 90*24*time.Hour, "lifetime of the token, at most 365 days")
+	checkDuration(cmd, "for", time.Second, forever)
 	return withRelay(cmd, func(ctx context.Context, relay admin.Client, args []string) error {
-		if *duration < time.Second {
-			return cmdline.Usage(errors.New("--for must be at least 1s"), "")
-		}
 		issued, err := relay.IssueToken(ctx, args[0], admin.TokenRequest{TTLSeconds: int64(*duration / time.Second)})
 		switch {
 		case err != nil:

@@ -35,7 +35,7 @@ type agents struct {
 	mu sync.Mutex
 	// views and logs are the output of a Pod's container, by its namespace and name.
 	views, logs map[string]string
-	// scans holds the output of usage and diff commands, by namespace, Pod and arguments.
+	// scans holds the output of usage commands, by namespace, Pod and arguments.
 	scans map[string]string
 }
 
@@ -59,7 +59,7 @@ func newAgents(w *world, user *rest.Config) (*agents, error) {
 			_, _ = w.Write([]byte(a.text(a.logs, at[1]+"/"+at[2])))
 		default:
 			agentclienttest.Exec(w, r, func(_, _ string, command []string) agentclienttest.Result {
-				if command[1] == "usage" || command[1] == "diff" {
+				if command[1] == "usage" {
 					return agentclienttest.Result{Stdout: a.text(a.scans, at[1]+"/"+at[2]+" "+strings.Join(command[2:], " "))}
 				}
 				if view := a.text(a.views, at[1]+"/"+at[2]); view != "" {
@@ -110,7 +110,7 @@ func (a *agents) driver(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// scan NODE FILE ARG...: the usage or diff command of the node's agent prints the file for these
+// scan NODE FILE ARG...: the usage command of the node's agent prints the file for these
 // arguments, in which UID(NAME) is the uid of a Pod.
 func (a *agents) scan(ts *testscript.TestScript, _ bool, args []string) {
 	a.mu.Lock()

@@ -13,17 +13,13 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 )
 
-// report NAME STATUS REASON [IMAGE]: once the MountSnapshot exists, the controller reports this Ready
-// condition for it, with the image or a commit of https://example.org/app as the base.
+// report NAME STATUS REASON: once the MountSnapshot exists, the controller reports this Ready
+// condition for it, with a commit of https://example.org/app as the base.
 func (w *world) report(ts *testscript.TestScript, _ bool, args []string) {
-	base := fmt.Sprintf(`"kind": "git", "source": "https://example.org/app", "revision": %q`, strings.Repeat("a", 40))
-	if len(args) > 3 {
-		base = fmt.Sprintf(`"kind": "image", "source": %q`, args[3])
-	}
-	status := fmt.Sprintf(`{"status": {"totalBytes": 3145728, "paused": "12ms",
-		"base": {%s, "summary": "app@aaaaaaaaaaaa"},
+	status := fmt.Sprintf(`{"status": {"totalBytes": 3145728, "pausedMilliseconds": 12, "copySize": "10Gi",
+		"base": {"git": {"url": "https://example.org/app", "commit": %q}, "summary": "app@aaaaaaaaaaaa"},
 		"conditions": [{"type": "Ready", "status": %q, "reason": %q, "message": "the message", "lastTransitionTime": "2026-01-01T00:00:00Z"}]}}`,
-		base, args[1], args[2])
+		strings.Repeat("a", 40), args[1], args[2])
 	var last error
 	err := wait.PollUntilContextTimeout(context.Background(), 20*time.Millisecond, wait.ForeverTestTimeout, true, func(ctx context.Context) (bool, error) {
 		last = w.api.Discovery().RESTClient().Patch(types.MergePatchType).

@@ -5,17 +5,16 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"log/slog"
 	"os"
 	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
 	corev1 "k8s.io/api/core/v1"
@@ -26,13 +25,11 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
-	"sigs.k8s.io/controller-runtime/pkg/envtest"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli"
-	"github.com/datalayer/node-mounts/internal/node/kube"
+	"github.com/datalayer/node-mounts/internal/controller/exports/exportstest"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
@@ -41,7 +38,7 @@ import (
 const rewriteEnv = "CLI_TEST_REWRITE"
 
 func TestMain(m *testing.M) {
-	commands := map[string]func(){"node-mounts": program, "kubectl-node_mounts": program, "kubectl_complete-node_mounts": program}
+	commands := map[string]func(){"node-mounts": program, "kubectl-node_mounts": program, "kubectl_complete-node_mounts": program, controllerCommand: controller}
 	testscript.Main(m, commands)
 }
 
@@ -54,12 +51,16 @@ func program() {
 }
 
 func TestScripts(t *testing.T) {
-	s := apiserver.Start(t)
-	if _, err := envtest.InstallCRDs(s.Admin, envtest.CRDInstallOptions{Paths: []string{"../../charts/node-mounts/files"}, ErrorIfPathMissing: true}); err != nil {
-		t.Fatal(err)
-	}
-	objects := rbacv1.PolicyRule{APIGroups: []string{v1alpha1.GroupVersion.Group}, Resources: []string{"podmounts", "mountsnapshots"}, Verbs: []string{"get", "list", "create", "delete"}}
-	_, user := s.User(t, "writer", objects,
+	s := apiserver.StartWithTunnel(t)
+	startController(t, s.Admin)
+	group := []string{v1alpha1.GroupVersion.Group}
+	objects := rbacv1.PolicyRule{APIGroups: group, Resources: []string{"mountbindings", "mountsnapshots", "workspaces", "mountexports"}, Verbs: []string{"*"}}
+	delegates := rbacv1.PolicyRule{APIGroups: group, Resources: []string{"mountpolicies"}, Verbs: []string{"list", v1alpha1.VerbDelegate}}
+	_, ada := s.User(t, "ada", objects,
+		rbacv1.PolicyRule{APIGroups: group, Resources: []string{"mountpolicies"}, Verbs: []string{"list", v1alpha1.VerbUse}},
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods", "pods/exec"}, Verbs: []string{"get", "watch", "create"}})
+	_, user := s.User(t, "writer", objects, delegates,
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"services/proxy"}, ResourceNames: []string{exportstest.ProxyName}, Verbs: []string{"get"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"persistentvolumeclaims"}, Verbs: []string{"list", "create"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list", "watch", "patch"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"namespaces", "events"}, Verbs: []string{"list"}})
@@ -72,16 +73,17 @@ func TestScripts(t *testing.T) {
 	_, secretary := s.User(t, "secretary",
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "patch"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"secrets"}, Verbs: []string{"get", "create", "patch", "update"}})
-	_, sharer := s.User(t, "sharer",
+	_, sharer := s.User(t, "sharer", objects, delegates,
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list", "watch", "patch"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"secrets"}, Verbs: []string{"get", "create", "patch", "update", "delete"}})
 	_, namespaced := s.User(t, "namespaced")
-	w := &world{api: s.Client(t)}
+	w := &world{api: s.Client(t), exportsRoot: exportstest.Start(t, s, io.Discard).Root}
 	drivers, err := newAgents(w, asker)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(drivers.proxy.Close)
+	t.Run("the Go helpers", w.bindingHelpers)
 	testscript.Run(t, testscript.Params{
 		Dir:                 "testdata/scripts",
 		RequireExplicitExec: true,
@@ -103,6 +105,8 @@ func TestScripts(t *testing.T) {
 			return errors.Join(err, bound,
 				writeKubeconfig(namespaced, ns, filepath.Join(env.WorkDir, "namespaced")),
 				writeKubeconfig(user, ns, env.Getenv("KUBECONFIG")),
+				writeKubeconfig(ada, ns, filepath.Join(env.WorkDir, "ada")),
+				writeKubeconfig(s.Admin, ns, filepath.Join(env.WorkDir, "admin")),
 				writeKubeconfig(stranger, ns, filepath.Join(env.WorkDir, "stranger")),
 				writeKubeconfig(secretary, ns, filepath.Join(env.WorkDir, "secretary")),
 				writeKubeconfig(sharer, ns, filepath.Join(env.WorkDir, "sharer")),
@@ -110,9 +114,9 @@ func TestScripts(t *testing.T) {
 				drivers.kubeconfig(ns, filepath.Join(env.WorkDir, "asker")))
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"exits": exits, "shows": shows, "pod": w.pod, "agent": w.agent, "annotate": w.annotate, "finish": w.finish, "end": w.end, "delete": w.delete, "granted": w.granted,
+			"exits": exits, "shows": shows, "pod": w.pod, "agent": w.agent, "annotate": w.annotate, "finish": w.finish, "end": w.end, "delete": w.delete, "copies": w.copies,
 			"scan": drivers.scan, "driver": drivers.driver, "supervisor": drivers.component("supervisor"), "controller": drivers.component("controller"), "leaky": drivers.leaky, "pending": w.pending, "nowhere": nowhere,
-			"relay": startRelay, "capture": capture, "report": w.report, "holder": w.holder,
+			"relay": startRelay, "capture": capture, "report": w.report, "holder": w.holder, "saves": saves, "store": w.store,
 		},
 	})
 }
@@ -147,11 +151,13 @@ func exits(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// shows FILE: the last output is the file, but for uids and ages, which the file
-// has as UID and AGE.
+// shows FILE: the last output is the file, but for uids, ages, hashes and the names of bindings, which the
+// file has as UID, AGE, HASH and BINDING.
 func shows(ts *testscript.TestScript, _ bool, args []string) {
 	got := regexp.MustCompile(`[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`).ReplaceAllString(ts.ReadFile("stdout"), "UID")
 	got = regexp.MustCompile(`(?m) [0-9]+s$`).ReplaceAllString(got, " AGE")
+	got = regexp.MustCompile(`(hash"?: "?)[0-9a-f]{16}`).ReplaceAllString(got, "${1}HASH")
+	got = regexp.MustCompile(`(binding"?: "?)[-a-z0-9]+`).ReplaceAllString(got, "${1}BINDING")
 	if want := ts.ReadFile(args[0]); got != want {
 		ts.Fatalf("the output is\n%s\nwant %s:\n%s", got, args[0], want)
 	}
@@ -159,7 +165,8 @@ func shows(ts *testscript.TestScript, _ bool, args []string) {
 
 // world is what the scripts' commands act on: the API with every right.
 type world struct {
-	api kubernetes.Interface
+	api         kubernetes.Interface
+	exportsRoot string
 }
 
 func namespaceOf(ts *testscript.TestScript) string {
@@ -224,19 +231,19 @@ func (w *world) annotate(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 }
 
-// granted NAME POD TARGET [cow]: the controller has granted a folder of the PodMounts.
-func (w *world) granted(ts *testscript.TestScript, _ bool, args []string) {
-	ctx, ns := context.Background(), namespaceOf(ts)
-	text, err := w.api.Discovery().RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "namespaces", ns, "podmounts", args[0]).DoRaw(ctx)
+// copies POD TARGET=ID...: the Pod's status lists exactly these copies. An ID has no leading zeros.
+func (w *world) copies(ts *testscript.TestScript, _ bool, args []string) {
+	p, err := w.api.CoreV1().Pods(namespaceOf(ts)).Get(context.Background(), args[0], metav1.GetOptions{})
 	ts.Check(err)
-	var o v1alpha1.PodMounts
-	ts.Check(json.Unmarshal(text, &o))
-	m := grant.Mount{UID: o.Origin(), Source: "of/" + args[0], Target: args[2]}
-	if len(args) > 3 {
-		m.Kind, m.Mode = grant.KindSharedFolder, grant.CopyOnWrite
+	st, err := grant.DecodeStatus(p.Annotations[grant.NamesFor("").Ready])
+	ts.Check(err)
+	var got []string
+	for _, c := range st.Copies {
+		got = append(got, c.Target+"="+strings.TrimLeft(c.ID, "0"))
 	}
-	_, err = client.New(w.api.CoreV1(), grant.NamesFor("")).Add(ctx, client.PodRef{Namespace: ns, Name: args[1]}, m)
-	ts.Check(err)
+	if !slices.Equal(got, args[1:]) {
+		ts.Fatalf("the copies are %v", got)
+	}
 }
 
 // pending POD MESSAGE: the agent has emitted an Event about why the Pod has no status.
@@ -250,96 +257,4 @@ func (w *world) pending(ts *testscript.TestScript, _ bool, args []string) {
 		Reason:         "NodeMountsPending", Message: args[1],
 	}, metav1.CreateOptions{})
 	ts.Check(err)
-}
-
-// agent NODE: a fake agent reports statuses on this node until the script ends.
-// It mounts nothing.
-func (w *world) agent(ts *testscript.TestScript, _ bool, args []string) {
-	c, err := kube.New(kube.Config{
-		Client: w.api, Node: args[0], Namespaces: []string{namespaceOf(ts)}, Names: grant.NamesFor(""), Volume: grant.DefaultVolumeName,
-		Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
-	})
-	ts.Check(err)
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- c.Run(ctx, fakeAgent{c}) }()
-	ts.Defer(func() {
-		cancel()
-		if err := <-ended; err != nil {
-			panic(err) // a script could not handle it
-		}
-	})
-}
-
-type fakeAgent struct {
-	api *kube.Controller
-}
-
-// fetching is the delay between the first status and the one with the fetched mounts.
-const fetching = 500 * time.Millisecond
-
-// Reconcile reports a status for the Pod's grant: a source with "missing" in its name
-// fails, one with "penguns" is made, one with "fetched" is pending in the first status
-// and mounted in the next, "busy" is held after a reset, a "private" image cannot be pulled,
-// the others are mounted.
-func (a fakeAgent) Reconcile(ctx context.Context, uid string) (time.Duration, error) {
-	p, ok := a.api.Pod(uid)
-	if !ok || p.Finished || p.Terminating || p.Grant == nil && p.Ready == nil {
-		return 0, nil
-	}
-	if p.Grant == nil {
-		return 0, a.api.WriteStatus(ctx, p, nil)
-	}
-	set := grant.Decode(*p.Grant)
-	st := grant.Status{Hash: set.Hash, State: grant.StateReady, Failed: map[string]grant.Code{}, Messages: map[string]string{}}
-	fail := func(key string, code grant.Code, message string) {
-		st.Failed[key], st.Messages[key] = code, message
-		st.State = grant.StateDegraded
-	}
-	first, again := !hasStatus(p.Ready, set.Hash), time.Duration(0)
-	for _, m := range set.Mounts {
-		if first && strings.Contains(m.Source, "fetched") {
-			fail(m.Target, grant.CodeNotReady, "the repository is being fetched")
-			again = fetching
-			continue
-		}
-		if strings.Contains(m.Source, "missing") {
-			fail(m.Target, grant.CodeMountFailed, "the source does not exist: create it, or grant another one")
-			continue
-		}
-		if m.Kind == grant.KindImage && strings.Contains(m.Source, "private") {
-			fail(m.Target, grant.CodePullFailed, "401 Unauthorized from the registry")
-			continue
-		}
-		st.Mounted = append(st.Mounted, m.Target)
-		if m.Source == "busy" && m.ResetAt != "" {
-			fail(m.Target, grant.CodeHeld, "a process uses it")
-		}
-		if strings.Contains(m.Source, "penguns") {
-			st.Messages[m.Target] = "new, empty folder: did you mean datasets/penguins?"
-		}
-	}
-	for _, r := range set.Refused {
-		fail(r.Key, r.Code, r.Message)
-	}
-	if set.Invalid != nil {
-		fail(grant.WholeSet, set.Invalid.Code, set.Invalid.Message)
-	}
-	if len(st.Mounted) == 0 && len(st.Failed) > 0 {
-		st.State = grant.StateFailed
-	}
-	text := st.Encode()
-	if p.Ready != nil && *p.Ready == text {
-		return 0, nil
-	}
-	return again, a.api.WriteStatus(ctx, p, &text)
-}
-
-// hasStatus reports whether a Pod has a status for the set.
-func hasStatus(ready *string, hash string) bool {
-	if ready == nil {
-		return false
-	}
-	st, err := grant.DecodeStatus(*ready)
-	return err == nil && st.Hash == hash
 }

@@ -15,6 +15,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
@@ -25,21 +26,18 @@ import (
 type secretOptions struct {
 	clusterFlags
 	credentialFlags
-	keyFlags
 	source, name string
 }
 
 func newSecretCommand() *cobra.Command {
 	var k secretOptions
 	cmd := &cobra.Command{
-		Use:   "secret POD (--source SOURCE | --from-file FILE | --from-env-file FILE)",
-		Short: "Create a Secret to mount, or one for a bucket or a private repository",
+		Use:   "secret POD --source SOURCE",
+		Short: "Create the Secret for a bucket or a private repository",
 		Long: `secret stores a credential in a Secret owned by the Pod, and prints the command that
-mounts it, or the bucket or repository that it is for. Run it again to renew the credential;
+mounts the bucket or repository that it is for. Run it again to renew the credential;
 existing mounts stay in place. The Secret is deleted with the Pod. An existing Secret of the
 same name is not changed unless this Pod is its only owner.
-
-For the kind secret, give all keys with --from-file and --from-env-file, as in kubectl.
 
 For a bucket, the keys come from AWS_ACCESS_KEY_ID and its related variables, or else from
 the AWS_PROFILE profile in ~/.aws/credentials. For other login methods, pipe in the output
@@ -50,8 +48,7 @@ For an HTTPS repository, paste the token at the prompt, or pipe in the token or 
 of ` + "`git credential fill`" + `. For an SSH repository, pass a key without a passphrase.
 
 No flag takes a credential, because it would end up in your shell's history.`,
-		Example: `  node-mounts secret sandbox --from-env-file .env --from-file config.json
-  node-mounts secret sandbox --source photos/2026 --region eu-west-1
+		Example: `  node-mounts secret sandbox --source photos/2026 --region eu-west-1
   aws configure export-credentials | node-mounts secret sandbox --source photos/2026 -f -
   node-mounts secret sandbox --source open-data --anonymous --endpoint-url https://s3.example.org
   node-mounts secret sandbox --source https://git.example.org/team/tutorial.git
@@ -70,29 +67,22 @@ No flag takes a credential, because it would end up in your shell's history.`,
 	f.BoolVar(&k.requesterPays, "requester-pays", false, "accept the charges of a Requester Pays bucket")
 	f.StringVar(&k.sshKey, "ssh-key", "", "file with the private key")
 	f.StringVar(&k.knownHosts, "known-hosts", "", "file with the SSH server's host key (default: ~/.ssh/known_hosts)")
-	f.StringArrayVar(&k.files, "from-file", nil, "`[KEY=]FILE` to store as one key, by default the file's name; - for standard input; repeatable")
-	f.StringVar(&k.envFile, "from-env-file", "", "file with one KEY=VALUE per line, - for standard input")
-	completeFilename(cmd, "filename", "ssh-key", "known-hosts", "from-file", "from-env-file")
+	completeFilename(cmd, "filename", "ssh-key", "known-hosts")
 	k.addFlags(cmd)
 	cmd.ValidArgsFunction = k.completePod(anyPod, nil)
 	return cmd
 }
 
-// purpose returns the mount that the Secret is for, and the function that reads its data. The source of
-// the kind secret is left empty.
+// purpose returns the mount that the Secret is for, and the function that reads its data.
 func (k *secretOptions) purpose() (m grant.Mount, read func(*cobra.Command, string) (map[string][]byte, error), err error) {
-	switch hasKeys := len(k.files) > 0 || k.envFile != ""; {
-	case hasKeys && (k.source != "" || k.credentialFlags != credentialFlags{}):
-		return m, nil, cmdline.Usage(errors.New("--from-file and --from-env-file cannot be combined with the flags for a bucket or repository"), "")
-	case hasKeys:
-		return grant.Mount{Kind: grant.KindSecret}, k.readKeys, nil
-	case k.source == "":
-		return m, nil, cmdline.Usage(errors.New("nothing to store: pass --source with a bucket or repository, or --from-file or --from-env-file"), "")
+	if k.source == "" {
+		return m, nil, cmdline.Usage(errors.New("--source is missing: a bucket or a repository"),
+			"for the kind secret, use `kubectl create secret generic`, and label it "+v1alpha1.MountableLabel+"=true")
 	}
 	m = grant.Mount{Kind: grant.KindCloudStorage, Source: strings.TrimPrefix(k.source, "s3://"), Target: "x", Mode: grant.ReadOnly}
 	read = k.readBucket
 	if strings.Contains(m.Source, ":") { // bucket names have no colon
-		m.Kind, m.Revision, read = grant.KindGit, strings.Repeat("0", 40), k.readRepository
+		m.Kind, m.Revision, read = grant.KindGit, anyCommit, k.readRepository
 	}
 	m, err = grant.Clean(m)
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok { // the target is only a placeholder
@@ -110,7 +100,7 @@ func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 	if err != nil {
 		return err
 	}
-	name := cmp.Or(k.name, pod.Name+"-"+cmp.Or(slugify(m.Source), keysTarget))
+	name := cmp.Or(k.name, pod.Name+"-"+slugify(m.Source))
 	if problems := validation.IsDNS1123Subdomain(name); len(problems) > 0 {
 		return cmdline.Usage(fmt.Errorf("%.80q is not a valid Secret name: %s", name, problems[0]), "choose another with --name")
 	}
@@ -169,14 +159,8 @@ func printSecret(w io.Writer, pod string, m grant.Mount, name string, renewed bo
 			fmt.Fprintln(w, "If the bucket is mounted, revoke it and grant it again.")
 		case m.Kind == grant.KindCloudStorage:
 			fmt.Fprintln(w, "If the bucket is mounted, it uses the new credential within a minute.")
-		case m.Kind == grant.KindSecret:
-			fmt.Fprintln(w, "If it is mounted, its files change within a minute.")
 		}
 		return nil
-	}
-	if m.Kind == grant.KindSecret {
-		_, err := fmt.Fprintf(w, "secret/%s created (%s)\nNow mount it:\n  %s grant %s --kind secret --source %[1]s --target %[5]s --wait\n", name, keys, programName, pod, keysTarget)
-		return err
 	}
 	revision := ""
 	if m.Kind == grant.KindGit {

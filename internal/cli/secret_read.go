@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"path/filepath"
@@ -33,10 +34,20 @@ type credentialFlags struct {
 	sseKMSKeyID              string
 }
 
-func (c *credentialFlags) read(cmd *cobra.Command, file string) ([]byte, error) {
-	text, err := readInput(cmd.InOrStdin(), file, maxCredentialBytes, "pass a readable file")
-	if errors.Is(err, errTooLarge) {
-		err = fmt.Errorf("%s is larger than %d KiB, too large for a credential", file, maxCredentialBytes>>10)
+// readCredential reads a file, or stdin if file is "-".
+func readCredential(stdin io.Reader, file string) ([]byte, error) {
+	in := stdin
+	if file != "-" {
+		f, err := os.Open(file)
+		if err != nil {
+			return nil, cmdline.WithHint(err, "pass a readable file")
+		}
+		defer f.Close()
+		in = f
+	}
+	text, err := io.ReadAll(io.LimitReader(in, maxCredentialBytes+1))
+	if len(text) > maxCredentialBytes {
+		return nil, fmt.Errorf("%s is larger than %d KiB, too large for a credential", file, maxCredentialBytes>>10)
 	}
 	return text, err
 }
@@ -55,7 +66,7 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 		found = awsProfile()
 	}
 	if c.file != "" {
-		text, err := c.read(cmd, c.file)
+		text, err := readCredential(cmd.InOrStdin(), c.file)
 		if err != nil {
 			return nil, err
 		}
@@ -183,7 +194,7 @@ func (c *credentialFlags) readRepository(cmd *cobra.Command, source string) (map
 func (c *credentialFlags) readToken(cmd *cobra.Command) ([]byte, error) {
 	in, ok := cmd.InOrStdin().(*os.File)
 	if c.file != "" || !ok || !term.IsTerminal(int(in.Fd())) {
-		return c.read(cmd, cmp.Or(c.file, "-"))
+		return readCredential(cmd.InOrStdin(), cmp.Or(c.file, "-"))
 	}
 	fmt.Fprint(cmd.ErrOrStderr(), "Token (input is hidden): ")
 	defer fmt.Fprintln(cmd.ErrOrStderr())
@@ -195,10 +206,10 @@ func (c *credentialFlags) readSSH(cmd *cobra.Command) (map[string][]byte, error)
 		return nil, cmdline.Usage(errors.New("an SSH URL needs a key: pass --ssh-key and omit -f"), "")
 	}
 	home, _ := os.UserHomeDir()
-	key, err := c.read(cmd, c.sshKey)
+	key, err := readCredential(cmd.InOrStdin(), c.sshKey)
 	if err != nil {
 		return nil, err
 	}
-	hosts, err := c.read(cmd, cmp.Or(c.knownHosts, filepath.Join(home, ".ssh", "known_hosts")))
+	hosts, err := readCredential(cmd.InOrStdin(), cmp.Or(c.knownHosts, filepath.Join(home, ".ssh", "known_hosts")))
 	return map[string][]byte{"ssh-privatekey": key, "known_hosts": hosts}, err
 }

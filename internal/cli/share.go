@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"os/user"
 	"path/filepath"
@@ -15,7 +14,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
@@ -35,7 +33,6 @@ const (
 type shareOptions struct {
 	relay    string
 	caFile   string
-	client   *http.Client // trusts caFile
 	readOnly bool
 	unsafe   bool // allows changes to protected files
 	sandbox  string
@@ -76,6 +73,7 @@ to its address and ` + relayTokenVariable + ` to your token (see "node-mounts re
 	f.StringArrayVar(&s.sandboxOnly, "sandbox-only", nil, "give the sandbox its own `DIR`, which is discarded with the mount: a name at any depth, or a path relative to FOLDER; may be repeated")
 	f.DurationVar(&s.duration, "for", 24*time.Hour, "stop sharing after this duration")
 	f.DurationVar(&s.stallTimeout, "stall-timeout", share.DefaultStallTimeout, "how long calls in the sandbox wait during a network outage before they fail, up to 1h")
+	checkDuration(cmd, "stall-timeout", 0, wire.MaxStallTimeout)
 	f.BoolVar(&s.poll, "poll", false, "scan for changes instead of using inotify, as on macOS and Windows")
 	f.StringVar(&s.sandbox, "sandbox", "", "without --pod, let only this sandbox mount the folder: a Pod's NAMESPACE/NAME, or the uid of a Pod, Sandbox or SandboxClaim")
 	s.pod.addFlags(cmd)
@@ -115,15 +113,12 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 		return cmdline.Usage(errors.New("--policy requires --pod"), "")
 	case s.pod.name != "" && s.sandbox != "":
 		return cmdline.Usage(errors.New("--pod cannot be combined with --sandbox: it already restricts the folder to that Pod"), "")
-	case s.stallTimeout < 0 || s.stallTimeout > wire.MaxStallTimeout:
-		return cmdline.Usage(errors.New("--stall-timeout must be between 0 and 1h"), "")
 	}
 	debug.SetMemoryLimit(share.MemoryLimit)
 	relay, err := newRelayClient(s.relay, s.caFile)
 	if err != nil {
 		return err
 	}
-	s.client = relay.HTTP
 	folder, err := share.New(dir, s.readOnly)
 	if err != nil {
 		return err
@@ -139,7 +134,7 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 		want.Mode = "ro"
 	}
 	if want.Sandbox = s.sandbox; s.pod.name != "" {
-		if want.Sandbox, err = s.pod.uid(cmd.Context()); err != nil {
+		if want.Sandbox, err = s.pod.uid(cmd); err != nil {
 			return err
 		}
 	}
@@ -179,7 +174,7 @@ func (s *shareOptions) serve(cmd *cobra.Command, relay admin.Client, folder *sha
 	go func() {
 		warned := false
 		done <- folder.Run(ctx, func(ctx context.Context) (*conn.Conn, error) {
-			l, err := conn.Dial(ctx, s.client, b.RelayURL, b.ClientToken, conn.RoleClient)
+			l, err := conn.Dial(ctx, relay.HTTP, b.RelayURL, b.ClientToken, conn.RoleClient)
 			if unreachable := errors.Is(err, conn.ErrRelayUnreachable) && ctx.Err() == nil; unreachable != warned {
 				if warned = unreachable; unreachable {
 					fmt.Fprintln(cmd.ErrOrStderr(), "cannot reach the relay: retrying")
@@ -191,16 +186,12 @@ func (s *shareOptions) serve(cmd *cobra.Command, relay admin.Client, folder *sha
 	until := time.Now().Add(s.duration).Format("15:04 on Monday")
 	unmount := func() error { return nil }
 	if s.pod.name == "" {
-		trust := ""
-		if s.caFile != "" {
-			trust = " --relay-ca-file " + shellQuote(s.caFile)
-		}
 		fmt.Fprintf(cmd.OutOrStdout(), `The folder is shared (%s) until Ctrl-C, or %s. Mount it in the sandbox:
 
   %s='%s' \
     node-mounts-bridge --relay-url %s%s --bridge-uid %s --mode %s %s
 
-`, b.Mode, until, admin.TokenVariable, b.MountToken, b.RelayURL, trust, b.UID, b.Mode, shellQuote("/mnt/"+b.Folder))
+`, b.Mode, until, admin.TokenVariable, b.MountToken, b.RelayURL, flagArg("relay-ca-file", s.caFile), b.UID, b.Mode, shellQuote("/mnt/"+b.Folder))
 	} else {
 		var err error
 		if unmount, err = s.pod.mount(cmd, relay, b); err != nil {
@@ -245,8 +236,6 @@ func (s *shareOptions) exclude(folder *share.Folder) error {
 // printActivity shows the folder's activity. On a terminal it updates one line every second;
 // otherwise it prints a line whenever the number of mounts changes.
 func printActivity(ctx context.Context, to io.Writer, folder *share.Folder) {
-	file, ok := to.(*os.File)
-	live := ok && term.IsTerminal(int(file.Fd()))
 	var before share.Activity
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -254,16 +243,15 @@ func printActivity(ctx context.Context, to io.Writer, folder *share.Folder) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			if live {
+			if terminalWidth(to) > 0 {
 				fmt.Fprintln(to)
 			}
 			return
 		}
 		now := folder.Activity()
-		switch {
-		case live:
-			columns, _, _ := term.GetSize(int(file.Fd())) // 0 if unknown
-			fmt.Fprintf(to, "\r%-[1]*.[1]*[2]s", max(78, columns-1), cmdline.Sanitize(activityLine(before, now)))
+		switch width := terminalWidth(to); {
+		case width > 0:
+			fmt.Fprintf(to, "\r%-[1]*.[1]*[2]s", width, cmdline.Sanitize(activityLine(before, now)))
 		case now.Mounts != before.Mounts:
 			fmt.Fprintln(to, mountCountText(now.Mounts))
 		}
@@ -275,9 +263,8 @@ func printActivity(ctx context.Context, to io.Writer, folder *share.Folder) {
 // continues below.
 func printAboveActivity(to io.Writer, line string) {
 	line = cmdline.Sanitize(line)
-	if file, ok := to.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
-		columns, _, _ := term.GetSize(int(file.Fd())) // 0 if unknown
-		line = fmt.Sprintf("\r%-*s", max(78, columns-1), line)
+	if width := terminalWidth(to); width > 0 {
+		line = fmt.Sprintf("\r%-*s", width, line)
 	}
 	fmt.Fprintln(to, line)
 }
@@ -292,11 +279,8 @@ func activityLine(before, now share.Activity) string {
 }
 
 func mountCountText(n int) string {
-	switch n {
-	case 0:
+	if n == 0 {
 		return "no sandbox is connected"
-	case 1:
-		return "mounted in 1 sandbox"
 	}
-	return fmt.Sprintf("mounted in %d sandboxes", n)
+	return "mounted in " + cmdline.Plural(n, "sandbox", "sandboxes")
 }

@@ -1,11 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"strings"
+	"math"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -18,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 // defaultSnapshotWait is enough to write tens of gigabytes to a network filesystem.
@@ -25,197 +27,184 @@ const defaultSnapshotWait = 30 * time.Minute
 
 // snapshotOptions holds the flags of the snapshot command.
 type snapshotOptions struct {
-	clusterFlags
-	format outputFormat
+	operationFlags
 	policy string
+	of     v1alpha1.WorkspaceRef
 	ttl    time.Duration
-	wait   waitFlags
 }
 
 func newSnapshot() *cobra.Command {
 	var o snapshotOptions
 	cmd := &cobra.Command{
-		Use:   "snapshot POD TARGET [NAME]",
+		Use:   "snapshot (POD TARGET | --workspace WORKSPACE) [NAME]",
 		Short: "Save the changes in a copy-on-write mount, so that other Pods can start from them",
 		Long: `snapshot creates a MountSnapshot: a crash-consistent copy of the changes in a mount with
 the mode cow and the kind git, image or empty, stored on the shared claim. The Pod keeps
-running, and its writes pause briefly. Without a NAME, one is generated.
+running, and its writes pause briefly. Without a NAME, one is generated. A workspace need
+not be mounted.
 
 Any Pod of the namespace can then start from it with grant --snapshot, and so read all of it.
 Under a MountPolicy, only its author may, unless a rule lists the snapshot. It outlives the Pod.
 List and delete snapshots with kubectl, as mountsnapshots.`,
 		Example: `  node-mounts snapshot sandbox app deps-installed
-  node-mounts snapshot sandbox app --ttl 24h -o json`,
-		Args: argsBetween(2, 3, "a POD, a TARGET and optionally a NAME"),
+  node-mounts snapshot sandbox app --ttl 24h -o json
+  node-mounts snapshot --workspace ada before-upgrade`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if o.of.Name != "" {
+				return argsBetween(0, 1, "at most a NAME with --workspace")(cmd, args)
+			}
+			return argsBetween(2, 3, "a POD, a TARGET and optionally a NAME")(cmd, args)
+		},
 		RunE: o.run,
 	}
 	cmd.Flags().DurationVar(&o.ttl, "ttl", 0, "delete the snapshot this long after its creation, such as 24h (default: keep it)")
+	checkDuration(cmd, "ttl", time.Second, math.MaxInt32*time.Second)
+	cmd.Flags().StringVar(&o.of.Name, "workspace", "", "name of a Workspace, in place of POD and TARGET")
+	cmd.Flags().StringVar(&o.of.Recovered, "recovered", "", "a writer in the workspace's status.recovered, to take the changes that a takeover has lost")
 	addPolicyFlag(cmd, &o.policy)
-	o.wait.addFlagsWaiting(cmd, "the snapshot is stored", defaultSnapshotWait)
-	o.addFlags(cmd)
+	cmd.Flags().BoolVar(&o.wait, "wait", true, "wait until the snapshot is stored; --wait=false returns at once")
+	o.addTimeoutFlag(cmd, defaultSnapshotWait)
+	o.clusterFlags.addFlags(cmd)
 	o.format.addFlag(cmd, formatText, formatJSON, formatYAML)
 	cmd.ValidArgsFunction = o.completeCopyOnWriteTarget()
 	return cmd
 }
 
-func (o *snapshotOptions) validate(cmd *cobra.Command, args []string) error {
-	if cmd.Flags().Changed("ttl") && o.ttl <= 0 {
-		return cmdline.Usage(fmt.Errorf("--ttl %s must be positive", o.ttl), "omit it to keep the snapshot")
-	}
-	if len(args) > 2 && len(validation.IsDNS1123Subdomain(args[2])) > 0 {
-		return cmdline.Usage(fmt.Errorf("%.80q is not a valid snapshot name", args[2]), "use lower-case letters, digits, '-' and '.'")
-	}
-	return o.wait.validate(cmd)
-}
-
 func (o *snapshotOptions) run(cmd *cobra.Command, args []string) error {
-	if err := o.validate(cmd, args); err != nil {
-		return err
+	if o.of.Name != "" {
+		args = append([]string{noPod, "TARGET"}, args...)
+	} else if o.of.Recovered != "" {
+		return cmdline.Usage(errors.New("--recovered requires --workspace"), "")
 	}
-	s, pod, err := o.connectToPod(args[0])
-	if err != nil {
-		return err
-	}
-	ctx, cancel := o.wait.withTimeout(cmd.Context())
-	defer cancel()
-	m, err := s.snapshotSource(ctx, pod, args[1])
-	if err != nil {
-		return s.wrapTimeout(cmd.Context(), ctx, pod, o.wait.timeout, err)
-	}
-	// The API server truncates the prefix, which must not leave a dot before a dash.
-	object := metav1.ObjectMeta{Namespace: pod.Namespace, GenerateName: strings.ReplaceAll(fmt.Sprintf("%.57s-", pod.Name), ".", "-")}
+	name := ""
 	if len(args) > 2 {
-		object.Name, object.GenerateName = args[2], ""
-	}
-	spec := v1alpha1.MountSnapshotSpec{Pod: pod.Name, Target: m.Target}
-	if o.ttl > 0 {
-		spec.TTL = &metav1.Duration{Duration: o.ttl}
-	}
-	snapshot, err := o.create(ctx, s, pod, object, spec)
-	if err == nil && o.wait.wait {
-		object.Name = snapshot.Name
-		progress := newProgressBar(cmd.ErrOrStderr(), "snapshot", snapshot.Name)
-		snapshot, err = s.snapshots().Wait(ctx, snapshot, progress.showBytes)
-		progress.clear()
-	}
-	if err != nil {
-		return s.explainSnapshotError(ctx, object.Name, err)
-	}
-	if o.format.structured() {
-		snapshot.ManagedFields = nil
-		return writeDocument(cmd.OutOrStdout(), o.format, snapshot)
-	}
-	s.printSnapshot(cmd.OutOrStdout(), snapshot, m)
-	return nil
-}
-
-// create requests the snapshot as a delegate of the default policy, which the named writers are, or else in the
-// caller's own name. Unlike a mount's object, it is not owned by the Pod: a snapshot is taken to outlive it.
-func (o *snapshotOptions) create(ctx context.Context, s *session, pod client.PodRef, object metav1.ObjectMeta, spec v1alpha1.MountSnapshotSpec) (*v1alpha1.MountSnapshot, error) {
-	var refusal error
-	if o.policy == "" {
-		snapshot, err := s.snapshots().Create(ctx, object, spec)
-		if err == nil || !strings.Contains(err.Error(), "ValidatingAdmissionPolicy") {
-			return snapshot, err
+		name = args[2]
+		if len(validation.IsDNS1123Subdomain(name)) > 0 {
+			return cmdline.Usage(fmt.Errorf("%.80q is not a valid snapshot name", name), "use lower-case letters, digits, '-' and '.'")
 		}
-		refusal = err
 	}
-	u, err := s.newSelfService(ctx, pod, o.policy, refusal)
-	if err != nil {
-		return nil, err
-	}
-	policies, err := u.candidates(ctx)
-	if err != nil {
-		return nil, err
-	}
-	m, err := client.CopyOnWriteMount(u.pod.Annotations[s.names.Mounts], spec.Target)
-	if err != nil {
-		return nil, err
-	}
-	m.Secret, m.Snapshot = "", "" // the entry may name a copy of the Secret, and neither is read again
-	name, err := u.choose(ctx, policies, m)
-	if err != nil {
-		return nil, err
-	}
-	spec.Access, spec.PodUID = u.access(name), u.ref.UID
-	return s.snapshots().Create(ctx, object, spec)
+	return o.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, op *operation) error {
+		snapshot, err := o.take(ctx, op, args[1], name)
+		if err != nil {
+			return err
+		}
+		return op.printSnapshot(snapshot)
+	})
 }
 
-// snapshotSource returns the Pod's entry for target, if it can have snapshots. The controller
-// checks that too, but would leave a failed object behind.
-func (s *session) snapshotSource(ctx context.Context, pod client.PodRef, target string) (grant.Mount, error) {
-	p, err := s.getPod(ctx, pod)
-	if err != nil {
-		return grant.Mount{}, err
+// take returns the object once it exists, even with an error.
+func (o *snapshotOptions) take(ctx context.Context, op *operation, target, name string) (_ *v1alpha1.MountSnapshot, err error) {
+	spec := v1alpha1.MountSnapshotSpec{TTLSeconds: int32(min(math.Ceil(o.ttl.Seconds()), math.MaxInt32))}
+	if o.of.Name != "" {
+		spec.Workspace, op.ref.Name = &o.of, o.of.Name
+		spec.Access, err = op.readAccess(ctx, "", o.of.Name, o.policy)
+	} else {
+		spec.Pod, spec.Target = v1alpha1.PodRef{Name: op.ref.Name, UID: op.ref.UID}, target
+		spec.Access, err = op.snapshotAccess(ctx, target, o.policy)
 	}
-	m, err := client.CopyOnWriteMount(p.Annotations[s.names.Mounts], target)
 	if err != nil {
-		return m, s.withTargetHint(pod, err)
+		return nil, err
+	}
+	// The Pod does not own it: a snapshot is taken to outlive the Pod.
+	object := metav1.ObjectMeta{Namespace: op.ref.Namespace, Name: name, GenerateName: client.NewBinding(op.ref, spec.Access).GenerateName}
+	created, err := op.snapshots().Create(ctx, object, spec)
+	if err != nil || !o.wait {
+		return created, op.explainSnapshotError(name, err)
+	}
+	progress := newProgressBar(op.errOut, "snapshot", created.Name)
+	defer progress.clear()
+	stored, err := op.snapshots().Wait(ctx, created, progress.showBytes)
+	return cmp.Or(stored, created), op.explainSnapshotError(created.Name, err)
+}
+
+// snapshotAccess returns the access under which the caller may take a snapshot of target. The controller checks that
+// too, but would leave a failed object behind.
+func (o *operation) snapshotAccess(ctx context.Context, target, policyName string) (access v1alpha1.Access, err error) {
+	who, err := o.identify(ctx, policyName)
+	if err != nil {
+		return access, err
+	}
+	m, err := o.copyOnWriteEntry(o.pod, target)
+	if err != nil {
+		return access, err
 	}
 	if info, _ := m.Kind.Info(); !info.Snapshots {
-		return m, cmdline.WithHint(fmt.Errorf("%s is a %s, which has no snapshots, because nothing identifies its content", target, m.Kind),
+		return access, cmdline.WithHint(fmt.Errorf("%s is a %s, which has no snapshots, because nothing identifies its content", target, m.Kind),
 			"snapshots need the kind git, image or empty")
 	}
-	return m, nil
+	if service := o.serviceAccess(ctx, target); service != nil {
+		return service[0], nil
+	}
+	policies, err := who.candidates("")
+	if err != nil {
+		return access, err
+	}
+	policies = slices.DeleteFunc(policies, func(p usablePolicy) bool { return !p.access.Owns(grant.Copy{User: m.User}) })
+	if len(policies) == 0 {
+		return access, fmt.Errorf("the copy of %s %w", target, errOtherUser)
+	}
+	m.Secret = "" // the entry may name a copy of the Secret, and it is not read again
+	return who.choose(policies, o.pod.Labels, m, nil)
 }
 
-// printSnapshot prints the result, and the command that forks the snapshot of m.
-func (s *session) printSnapshot(out io.Writer, snapshot *v1alpha1.MountSnapshot, m grant.Mount) {
+// readAccess returns the access under which the caller may read the snapshot or else the workspace: their own, or as a
+// delegate that of the user for whom a service has created it.
+func (s *session) readAccess(ctx context.Context, snapshot, workspace, policyName string) (access v1alpha1.Access, err error) {
+	who, err := s.identify(ctx, policyName)
+	if err != nil {
+		return access, err
+	}
+	var stored any // nil until it has a base
+	if snapshot != "" {
+		o, err := s.snapshots().Stored(ctx, s.namespace, snapshot, nil)
+		if err != nil {
+			return access, err
+		}
+		stored, access = o, o.Spec.Access
+	} else if w, err := s.workspaces().Get(ctx, s.namespace, workspace); err != nil {
+		return access, err
+	} else if access = w.Spec.Access; w.Prepared() {
+		stored = w
+	}
+	policies, err := who.candidates(access.Policy)
+	if err != nil || policies[0].Name == access.Policy && policies[0].access.Author == nil && access.Author == nil {
+		return access, err
+	}
+	i := slices.IndexFunc(policies, func(p usablePolicy) bool {
+		return stored != nil && policy.CheckUse(p.MountPolicy, p.access, stored) == nil
+	})
+	return policies[max(i, 0)].access, nil // the controller explains a refusal
+}
+
+// printSnapshot prints the result, and the command that forks the snapshot.
+func (o *operation) printSnapshot(snapshot *v1alpha1.MountSnapshot) error {
+	if o.format.structured() {
+		snapshot.ManagedFields = nil
+		return writeDocument(o.out, o.format, snapshot)
+	}
 	result := "requested"
 	if st := snapshot.Status; st.Base != nil {
-		result = fmt.Sprintf("stored: %s, base %s", cmdline.FormatBytes(st.TotalBytes), cmdline.Sanitize(st.Base.Summary))
-		if st.Paused != nil {
-			result += fmt.Sprintf(", writes paused for %s", st.Paused.Duration)
-		}
+		result = fmt.Sprintf("stored: %s, base %s, writes paused for %s",
+			cmdline.FormatBytes(st.TotalBytes), cmdline.Sanitize(st.Base.Summary), time.Duration(st.PausedMilliseconds)*time.Millisecond)
 	}
-	options := ""
-	if m.Size != grant.DefaultSize {
-		options = flagArg("size", grant.FormatSize(m.Size))
-	}
-	if m.Secret != "" { // each Pod needs its own
-		options += " --secret SECRET"
-	}
-	fmt.Fprintf(out, "mountsnapshot/%s %s\nFork it into a Pod of the namespace:\n  %s grant %s --snapshot %[1]s --target %[5]s%[6]s --wait\n",
-		snapshot.Name, result, programName, s.podArgs(client.PodRef{Namespace: snapshot.Namespace, Name: "POD"}), m.Target, options)
+	_, err := fmt.Fprintf(o.out, "mountsnapshot/%s %s\nFork it into a Pod of the namespace:\n  %s grant %s --snapshot %[1]s --target %[5]s --wait\n",
+		snapshot.Name, result, programName, o.podArgs(client.PodRef{Namespace: snapshot.Namespace, Name: "POD"}), cmp.Or(snapshot.Spec.Target, "TARGET"))
+	return err
 }
 
 func (s *session) snapshots() *client.Snapshots { return client.NewSnapshots(s.core.RESTClient()) }
 
-// explainSnapshotError adds the hint and the exit status to an error of client.Snapshots.
-func (s *session) explainSnapshotError(ctx context.Context, name string, err error) error {
-	const enable = "snapshots need a shared claim, the controller, and the Helm value " + grant.CopyOnWriteValue + "=true"
-	object := "mountsnapshot " + s.kubectlArgs(client.PodRef{Namespace: s.namespace, Name: name})
-	hint := ""
-	switch {
-	case err == nil:
-		return nil
-	case errors.Is(err, client.ErrSnapshotsDisabled):
-		hint = enable
-	case errors.Is(err, client.ErrSnapshotNotStarted):
-		hint = enable + "; `node-mounts verify` checks the Deployment with the label " + agentclient.SnapshotControllerLabel +
-			". The snapshot is taken when that starts, unless you run `kubectl delete " + object + "`"
+// explainSnapshotError adds the hint to an error of client.Snapshots.
+func (o *operation) explainSnapshotError(name string, err error) error {
+	object := "mountsnapshot " + o.kubectlArgs(client.PodRef{Namespace: o.ref.Namespace, Name: name})
+	switch state, ok := errors.AsType[*client.MountError](err); {
+	case ok && state.Reason == v1alpha1.ReasonWaitingForController:
+		return cmdline.WithHint(err, "snapshots need a shared claim and the Helm value "+grant.CopyOnWriteValue+"=true; `node-mounts verify` checks the Deployment with the label "+
+			agentclient.SnapshotControllerLabel+". The snapshot is taken when that starts, unless you run `kubectl delete "+object+"`")
+	case ok && state.Reason == v1alpha1.ReasonInProgress:
+		return cmdline.WithHint(err, "the snapshot may still be in progress: `kubectl get "+object+" -o wide` shows its state")
 	case apierrors.IsAlreadyExists(err):
-		hint = "a snapshot is never overwritten: choose another name, or run `kubectl delete " + object + "` first"
-	case ctx.Err() != nil && name != "":
-		hint = "the snapshot may still be in progress: `kubectl get " + object + " -o wide` shows its state"
+		return cmdline.WithHint(err, "a snapshot is never overwritten: choose another name, or run `kubectl delete "+object+"` first")
 	}
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return cmdline.Timeout(err, hint)
-	}
-	return cmdline.WithHint(err, hint)
-}
-
-// snapshotNames lists the snapshots for shell completion.
-func (c *clusterFlags) snapshotNames(ctx context.Context) []string {
-	s, err := c.connect()
-	if err != nil {
-		return nil
-	}
-	var all v1alpha1.MountSnapshotList
-	_ = s.listCustom(ctx, s.namespace, "mountsnapshots", &all) // completion cannot show errors
-	var names []string
-	for _, snapshot := range all.Items {
-		names = append(names, snapshot.Name)
-	}
-	return names
+	return err
 }

@@ -5,9 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -17,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/duration"
 
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
@@ -24,9 +23,9 @@ import (
 // statusOptions holds the flags of the status command.
 type statusOptions struct {
 	clusterFlags
-	agentFlags
 	format       outputFormat
 	nodes        bool
+	noAgents     bool
 	wantNone     bool
 	watchChanges bool
 }
@@ -36,9 +35,10 @@ func newStatus() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "status [POD]",
 		Short: "Show the desired and actual mounts of Pods",
-		Long: `status lists the Pods that have mounts or can receive them. Given a Pod, it shows each
-mount, the digest of an image, and the reason for any failure. A stale status is for an
-earlier grant, or was written before the node went down or the containers stopped.
+		Long: `status lists the Pods that have mounts or can receive them; for a user who may not list
+Pods, those that their roles name. Given a Pod, it shows each mount, the digest of an image, the
+reason for any failure, and the unmounted copies. A stale status is for an earlier grant, or was
+written before the node went down or the containers stopped.
 
 It also queries the agents on the Pods' nodes, which requires create on pods/exec in their
 namespace. Unavailable values are shown as -, with the reason on standard error.
@@ -54,12 +54,12 @@ each Pod on it.`,
 		Args: argsBetween(0, 1, "at most a POD"),
 		RunE: s.run,
 	}
-	s.clusterFlags.addFlags(cmd)
-	s.addAllNamespacesFlag(cmd)
-	s.agentFlags.addFlags(cmd)
-	s.addNoAgentsFlag(cmd)
+	s.addFlags(cmd)
+	cmd.Flags().BoolVarP(&s.allNamespaces, "all-namespaces", "A", false, "list Pods in all namespaces")
+	s.addAgentNamespaceFlag(cmd)
+	cmd.Flags().BoolVar(&s.noAgents, "no-agents", false, "do not query the agents; their columns show -")
 	cmd.Flags().BoolVar(&s.nodes, "nodes", false, "show the nodes, as reported by their agents")
-	cmd.Flags().BoolVar(&s.wantNone, "expect-none", false, "print nothing, and fail if any Pod still has mounts and so needs its agent")
+	cmd.Flags().BoolVar(&s.wantNone, "expect-none", false, "print nothing, and fail if any Pod still has mounts or copies, and so needs its agent")
 	cmd.Flags().BoolVarP(&s.watchChanges, "watch", "w", false, "watch for changes")
 	s.format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
 	cmd.ValidArgsFunction = s.completePod(anyPod, nil)
@@ -72,15 +72,10 @@ func (s *statusOptions) run(cmd *cobra.Command, args []string) error {
 		return cmdline.Usage(fmt.Errorf("--expect-none cannot be combined with POD or --nodes"), "")
 	case s.nodes && len(args) > 0:
 		return cmdline.Usage(fmt.Errorf("--nodes cannot be combined with POD"), "")
-	case s.nodes && s.disabled:
+	case s.nodes && s.noAgents:
 		return cmdline.Usage(fmt.Errorf("--nodes cannot be combined with --no-agents"), "")
 	case len(args) > 0 && s.allNamespaces:
 		return cmdline.Usage(fmt.Errorf("POD cannot be combined with -A: use -n"), "")
-	}
-	if err := s.agentFlags.validate(); err != nil {
-		return err
-	}
-	switch {
 	case s.wantNone:
 		return s.expectNone(cmd.Context())
 	case s.watchChanges:
@@ -92,7 +87,7 @@ func (s *statusOptions) run(cmd *cobra.Command, args []string) error {
 		if err != nil {
 			return err
 		}
-		return s.agentFlags.withPermissionHint(listNodes(ctx, out, errOut, c.agents(s.agentFlags.namespace), s.format))
+		return s.withAgentsHint(listNodes(ctx, out, errOut, c.agents, s.format))
 	}
 	if len(args) == 0 {
 		return s.list(ctx, out, errOut)
@@ -128,12 +123,12 @@ func (s *statusOptions) list(ctx context.Context, out, errOut io.Writer) error {
 // unavailable.
 func (s *statusOptions) addAgentViews(ctx context.Context, errOut io.Writer, c *session, pods []podSummary) {
 	nodes := nodesOf(pods)
-	if s.disabled || len(nodes) == 0 {
+	if s.noAgents || len(nodes) == 0 {
 		return
 	}
-	views := queryAgents(ctx, c.agents(s.agentFlags.namespace), nodes)
+	views := queryAgents(ctx, c.agents, nodes)
 	if views.forbidden {
-		views.warnings = []string{"the agents' columns are for administrators: " + s.agentFlags.permissionHint()}
+		views.warnings = []string{"the agents' columns are for administrators: " + s.agentsHint()}
 	}
 	for i := range pods {
 		views.mergeInto(&pods[i])
@@ -160,27 +155,41 @@ func (s *statusOptions) showPod(ctx context.Context, out, errOut io.Writer, arg 
 		return err
 	}
 	sums := []podSummary{summarize(p, c.names)}
-	if s.format != formatTable {
-		objects := c.podMountsByTarget(ctx, p.Namespace, p.Annotations[c.names.Mounts])
-		for i, t := range sums[0].Targets {
-			sums[0].Targets[i].PodMounts = objects[t.Target]
-		}
-	}
 	s.addAgentViews(ctx, errOut, c, sums)
-	starting := c.startingHolders(ctx, p)
+	starting := c.waitingTargets(ctx, p)
 	for i, t := range sums[0].Targets {
 		if t.State == targetPending {
 			sums[0].Targets[i].Reason = cmp.Or(starting[t.Target], t.Reason)
 		}
 	}
+	pod.UID = p.UID
+	bindings, _ := c.podBindings(ctx, pod) // they need the controller, and a permission
+	sums[0].Targets = withBindings(sums[0].Targets, bindings)
+	for _, kept := range workspaceCopies(p, c.names) {
+		if w, err := c.workspaces().Get(ctx, p.Namespace, refName(kept.Workspace)); err == nil { // it needs a permission
+			warn(errOut, client.WorkspaceProblem(w))
+		}
+	}
 	if s.format.structured() {
 		return writeDocument(out, s.format, sums[0])
 	}
-	if err := writePods(out, sums, s.format == formatWide, false); err != nil || len(sums[0].Targets) == 0 {
+	err = writePods(out, sums, s.format == formatWide, false)
+	if err == nil && len(sums[0].Targets) > 0 {
+		fmt.Fprintln(out)
+		err = writeTargets(out, sums[0].Targets, s.format == formatWide, true)
+	}
+	if err != nil || len(sums[0].Copies) == 0 {
 		return err
 	}
+	var rows [][]string
+	for _, kept := range sums[0].Copies {
+		if kept.Workspace != "" {
+			kept.Base = starting[kept.Target]
+		}
+		rows = append(rows, []string{kept.ID, kept.Target, kept.Base, grant.FormatSize(kept.Size)})
+	}
 	fmt.Fprintln(out)
-	return writeTargets(out, sums[0].Targets, s.format == formatWide, true)
+	return cmdline.WriteTable(out, []string{"UNMOUNTED COPY", "TARGET", "BASE", "SIZE"}, rows)
 }
 
 func (s *session) getPod(ctx context.Context, pod client.PodRef) (*corev1.Pod, error) {
@@ -196,100 +205,50 @@ func (s *session) getPod(ctx context.Context, pod client.PodRef) (*corev1.Pod, e
 
 // writePods writes one row per Pod.
 func writePods(w io.Writer, pods []podSummary, wide, namespaces bool) error {
-	head := []string{"NAME", "STATE", "DESIRED", "MOUNTED", "FAILED", "HELD", "PUBLISHED", "LEAKED", "STATUS", "AGE"}
-	if namespaces {
-		head = append([]string{"NAMESPACE"}, head...)
-	}
-	if wide {
-		head = append(head, "UID", "HASH", "NODE", "PHASE")
-	}
+	head := []string{"NAMESPACE", "NAME", "STATE", "DESIRED", "MOUNTED", "FAILED", "HELD", "PUBLISHED", "LEAKED", "STATUS", "AGE", "UID", "HASH", "NODE", "PHASE"}
 	var rows [][]string
 	for _, p := range pods {
-		row := []string{
-			p.Name, p.State, strconv.Itoa(p.Desired), strconv.Itoa(p.Mounted), strconv.Itoa(p.Failed), strconv.Itoa(p.Held),
-			yesNo(p.Published), formatCount(p.Leaked), p.Status, duration.HumanDuration(time.Since(p.Created)),
-		}
-		if namespaces {
-			row = append([]string{p.Namespace}, row...)
-		}
-		if wide {
-			row = append(row, p.UID, p.Hash, p.Node, p.Phase)
-		}
-		rows = append(rows, row)
+		rows = append(rows, []string{
+			p.Namespace, p.Name, p.State, strconv.Itoa(p.Desired), strconv.Itoa(p.Mounted), strconv.Itoa(p.Failed), strconv.Itoa(p.Held),
+			yesNo(p.Published), optional(p.Leaked), p.Status, duration.HumanDuration(time.Since(p.Created)), p.UID, p.Hash, p.Node, p.Phase,
+		})
 	}
-	return cmdline.WriteTable(w, head, rows)
+	return writeColumns(w, head, rows, map[string]bool{"NAMESPACE": !namespaces, "UID HASH NODE PHASE": !wide})
 }
 
 // writeTargets writes one row per target. detailed adds the columns that only the status command
 // fills in.
 func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) error {
-	head := []string{"TARGET", "KIND", "SOURCE", "MODE"}
-	copies := slices.ContainsFunc(targets, func(t targetSummary) bool { return t.Size != "" })
-	if copies {
-		head = append(head, "SIZE", "SNAPSHOT")
-	}
-	if wide {
-		head = append(head, "EXEC", "REVISION", "SECRET", "OWNER")
-	}
-	if wide && detailed {
-		head = append(head, "PODMOUNTS")
-	}
-	holders := slices.ContainsFunc(targets, func(t targetSummary) bool { return t.Holder != "" })
-	if holders {
-		head = append(head, "HOLDER")
-	}
-	head = append(head, "STATE")
-	if detailed {
-		head = append(head, "FLAGS")
-	}
-	head = append(head, "CODE", "REASON")
+	head := []string{"TARGET", "KIND", "SOURCE", "MODE", "SIZE", "SNAPSHOT", "WORKSPACE", "EXEC", "REVISION", "SECRET", "OWNER", "BINDING", "HOLDER", "STATE", "FLAGS", "CODE", "REASON"}
 	var rows [][]string
+	var copies, workspaces, holders bool
 	for _, t := range targets {
-		row := []string{t.Target, kindCell(t.Kind), t.Source, t.Mode}
-		if copies {
-			name, _, _ := strings.Cut(t.Snapshot, "@")
-			row = append(row, t.Size, name)
-		}
-		if wide {
-			exec := ""
-			if t.AllowExec != nil {
-				exec = strconv.FormatBool(*t.AllowExec)
-			}
-			row = append(row, exec, t.Revision, t.Secret, t.Owner)
-		}
-		if wide && detailed {
-			row = append(row, t.PodMounts)
-		}
-		if holders {
-			row = append(row, t.Holder)
-		}
-		row = append(row, t.State)
-		if detailed {
-			row = append(row, t.Flags)
-		}
-		rows = append(rows, append(row, shortCode(t.Code), t.Reason))
+		copies, workspaces, holders = copies || t.Size != "", workspaces || t.Workspace != "", holders || t.Holder != ""
+		rows = append(rows, []string{
+			t.Target, kindCell(t.Kind), t.Source, t.Mode, t.Size, refName(t.Snapshot), refName(t.Workspace), optional(t.AllowExec), t.Revision,
+			t.Secret, t.Owner, t.MountBinding, t.Holder, t.State, t.Flags, shortCode(t.Code), t.Reason,
+		})
 	}
-	return cmdline.WriteTable(w, head, rows)
+	return writeColumns(w, head, rows, map[string]bool{
+		"SIZE SNAPSHOT": !copies, "WORKSPACE": !workspaces, "HOLDER": !holders,
+		"EXEC REVISION SECRET OWNER": !wide, "BINDING": !wide || !detailed, "FLAGS": !detailed,
+	})
 }
 
-// yesNo formats *b, or returns "" if b is nil.
-func yesNo(b *bool) string {
-	switch {
-	case b == nil:
+// optional formats *value, or returns "" if value is nil.
+func optional[T any](value *T) string {
+	if value == nil {
 		return ""
-	case *b:
-		return "yes"
 	}
-	return "no"
+	return fmt.Sprint(*value)
 }
+
+func yesNo(b *bool) string { return map[string]string{"true": "yes", "false": "no"}[optional(b)] }
 
 // kindCell quotes the empty kind, to distinguish it from a missing one.
 func kindCell(kind *string) string {
-	if kind == nil {
-		return ""
-	}
-	if *kind == "" {
+	if kind != nil && *kind == "" {
 		return `""`
 	}
-	return *kind
+	return optional(kind)
 }

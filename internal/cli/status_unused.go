@@ -3,19 +3,23 @@ package cli
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/tools/pager"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
-// expectNone fails if any Pod needs its agent. The chart's pre-delete hook runs it, with permission
-// only to list Pods.
+// expectNone fails if any Pod or Workspace needs an agent. The chart's pre-delete hook runs it, with permission
+// only to list both.
 func (s *statusOptions) expectNone(ctx context.Context) error {
 	c, err := s.connect()
 	if err != nil {
@@ -25,26 +29,44 @@ func (s *statusOptions) expectNone(ctx context.Context) error {
 		return c.client.CoreV1().Pods(c.namespace).List(ctx, o)
 	}
 	var pods []string
+	unlabelled := map[string]bool{} // their workspaces belong to another release
 	err = pager.New(list).EachListItem(ctx, metav1.ListOptions{}, func(o runtime.Object) error {
-		if p, ok := o.(*corev1.Pod); ok && needsAgent(p, c.names) {
+		p := o.(*corev1.Pod)
+		if needsAgent(p, c.names) {
 			pods = append(pods, p.Namespace+"/"+p.Name)
 		}
+		unlabelled[p.Namespace+"/"+p.Name] = p.Labels[c.names.Label] == ""
 		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("list the Pods%s: %w", inNamespace(c.namespace), err)
 	}
 	if len(pods) == 0 {
-		return nil
+		return c.expectSaved(ctx, unlabelled)
 	}
-	return cmdline.CheckFailed(fmt.Errorf("%d Pod(s) still have mounts, such as %s", len(pods), strings.Join(pods[:min(len(pods), 10)], ", ")),
-		"without agents they would hang in Terminating: delete their PodMounts and run `node-mounts revoke POD --all --wait`, or delete the Pods; "+
+	return cmdline.CheckFailed(fmt.Errorf("%d Pod(s) still have mounts or copies, such as %s", len(pods), strings.Join(pods[:min(len(pods), 10)], ", ")),
+		"without agents they would hang in Terminating: delete their MountBindings and run `node-mounts revoke POD --all --force --discard`, or delete the Pods; "+
 			"to keep the release instead, `helm rollback` to its last revision")
 }
 
-// needsAgent reports whether a Pod has mounts, or a grant that its agent may be mounting.
+// expectSaved fails while a node has a workspace, except for those of the ignored Pods, by "NAMESPACE/NAME".
+func (s *session) expectSaved(ctx context.Context, ignored map[string]bool) error {
+	var all v1alpha1.WorkspaceList
+	if err := s.listCustom(ctx, s.namespace, "workspaces", &all); err != nil && !apierrors.IsNotFound(err) {
+		return fmt.Errorf("list the Workspaces%s: %w", inNamespace(s.namespace), err)
+	}
+	for _, w := range all.Items {
+		if slices.Contains(w.Finalizers, v1alpha1.WorkspaceFinalizer) && !ignored[w.Namespace+"/"+w.Status.PodName] {
+			return cmdline.CheckFailed(fmt.Errorf("the node %s has not stored the final save of the Workspace %s/%s", w.Status.NodeName, w.Namespace, w.Name),
+				"wait until `kubectl get workspaces -A` shows no Pod; if that node is lost, mount the workspace elsewhere once, or delete it")
+		}
+	}
+	return nil
+}
+
+// needsAgent reports whether a Pod has mounts or copies, or a grant that its agent may be mounting.
 func needsAgent(p *corev1.Pod, names grant.Names) bool {
-	if p.Spec.NodeName == "" || p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed {
+	if p.Spec.NodeName == "" || podinfo.IsFinished(p) {
 		return false
 	}
 	for _, v := range p.Spec.Volumes {
@@ -58,5 +80,5 @@ func needsAgent(p *corev1.Pod, names grant.Names) bool {
 		return len(set.Mounts) > 0
 	}
 	status, err := grant.DecodeStatus(text)
-	return err != nil || len(status.Mounted) > 0 || len(set.Mounts) > 0 && set.Hash != status.Hash
+	return err != nil || len(status.Mounted)+len(status.Copies) > 0 || len(set.Mounts) > 0 && set.Hash != status.Hash
 }

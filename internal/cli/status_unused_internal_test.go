@@ -32,6 +32,7 @@ func TestAPodNeedsItsAgentWhileItHasOrAwaitsMounts(t *testing.T) {
 		"an earlier grant refused":   {grant: home, status: outdated.Encode(), want: true},
 		"revoked, and still mounted": {status: mounted, want: true},
 		"revoked":                    {status: grant.Status{State: grant.StateReady}.Encode()},
+		"an unmounted copy":          {status: grant.Status{State: grant.StateReady, Copies: []grant.Copy{{ID: "1", Target: "app"}}}.Encode(), want: true},
 		"an unreadable status":       {status: "{", want: true},
 		"unscheduled":                {grant: home, change: func(p *corev1.Pod) { p.Spec.NodeName = "" }},
 		"succeeded":                  {grant: home, status: mounted, change: func(p *corev1.Pod) { p.Status.Phase = corev1.PodSucceeded }},

@@ -11,6 +11,7 @@ import (
 	"github.com/go-logr/logr"
 	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/client-go/tools/cache"
@@ -47,7 +48,11 @@ func (s *statusOptions) watch(cmd *cobra.Command, args []string) error {
 	// Fail if this first request fails. Later errors are retried, because a restarting API server
 	// briefly denies requests that it normally allows.
 	if _, err := c.core.Pods(c.namespace).List(ctx, metav1.ListOptions{FieldSelector: selector.String(), Limit: 1}); err != nil {
-		return fmt.Errorf("list the Pods%s: %w", inNamespace(c.namespace), err)
+		err = fmt.Errorf("list the Pods%s: %w", inNamespace(c.namespace), err)
+		if len(args) == 0 && apierrors.IsForbidden(err) {
+			err = cmdline.WithHint(err, "name your Pod: without one, --watch needs list and watch on all Pods")
+		}
+		return err
 	}
 	w := watchPrinter{names: c.names, namespaces: s.allNamespaces, out: cmd.OutOrStdout(), shown: map[string]map[string]targetSummary{}}
 	pods := cache.NewSharedInformer(cache.NewListWatchFromClient(c.core.RESTClient(), "pods", c.namespace, selector), &corev1.Pod{}, 0)

@@ -3,15 +3,20 @@ package cli
 import (
 	"cmp"
 	"context"
+	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	authorizationv1 "k8s.io/api/authorization/v1"
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/tools/pager"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 )
@@ -40,7 +45,6 @@ const (
 	targetDead       = "dead"       // mounted, but the storage does not respond
 	targetUnwritable = "unwritable" // mounted read-write, but the Pod's user may not write to it
 	targetHeld       = "held"       // revoked, but a process may still have it open
-	targetSuspended  = "suspended"  // unmounted while its MountPolicy does not allow it; its changes are kept
 	targetPending    = "pending"    // no status yet
 	targetFetching   = "fetching"   // the agent is fetching the content
 	targetUnknown    = "unknown"    // missing from the status
@@ -70,31 +74,33 @@ type podSummary struct {
 	Published *bool           `json:"published,omitempty"`
 	Leaked    *int            `json:"leaked,omitempty"`
 	Targets   []targetSummary `json:"targets"`
+	Copies    []grant.Copy    `json:"unmounted_copies,omitempty"`
 }
 
-// targetSummary is the state of one target. Kind through ResetAt come from the grant, and are empty
+// targetSummary is the state of one target. Kind through MountBinding come from the grant, and are empty
 // if the grant has no valid entry for the target.
 type targetSummary struct {
-	Target    string  `json:"target"`
-	Kind      *string `json:"kind,omitempty"`
-	Source    string  `json:"source,omitempty"`
-	Mode      string  `json:"mode,omitempty"`
-	AllowExec *bool   `json:"allow_exec,omitempty"`
-	Revision  string  `json:"revision,omitempty"`
-	Branch    string  `json:"branch,omitempty"`
-	Depth     int     `json:"depth,omitempty"`
-	Secret    string  `json:"secret,omitempty"`
-	Owner     string  `json:"owner,omitempty"`
-	Size      string  `json:"size,omitempty"`
-	Snapshot  string  `json:"snapshot,omitempty"`
-	ResetAt   string  `json:"reset_at,omitempty"`
-	PodMounts string  `json:"podmounts,omitempty"` // the PodMounts that granted it, if looked up
-	State     string  `json:"state"`
-	Flags     string  `json:"flags,omitempty"`  // mount flags, from the agent
-	Holder    string  `json:"holder,omitempty"` // of a volume or an image, from the agent
-	Digest    string  `json:"digest,omitempty"` // of an image, from the agent
-	Code      string  `json:"code,omitempty"`
-	Reason    string  `json:"reason,omitempty"`
+	Target       string  `json:"target"`
+	Kind         *string `json:"kind,omitempty"`
+	Source       string  `json:"source,omitempty"`
+	Mode         string  `json:"mode,omitempty"`
+	AllowExec    *bool   `json:"allow_exec,omitempty"`
+	Revision     string  `json:"revision,omitempty"`
+	Branch       string  `json:"branch,omitempty"`
+	Depth        int     `json:"depth,omitempty"`
+	Secret       string  `json:"secret,omitempty"`
+	Owner        string  `json:"owner,omitempty"`
+	Size         string  `json:"size,omitempty"`
+	Snapshot     string  `json:"snapshot,omitempty"`
+	Workspace    string  `json:"workspace,omitempty"`
+	FileMode     string  `json:"file_mode,omitempty"`
+	MountBinding string  `json:"binding,omitempty"`
+	State        string  `json:"state"`
+	Flags        string  `json:"flags,omitempty"`  // mount flags, from the agent
+	Holder       string  `json:"holder,omitempty"` // of a volume or an image, from the agent
+	Digest       string  `json:"digest,omitempty"` // of an image, from the agent
+	Code         string  `json:"code,omitempty"`
+	Reason       string  `json:"reason,omitempty"`
 }
 
 // summarize combines a Pod's grant and status. It ignores a stale status.
@@ -112,13 +118,17 @@ func summarize(p *corev1.Pod, names grant.Names) podSummary {
 	var status *grant.Status
 	if ready, ok := p.Annotations[names.Ready]; ok {
 		st, err := grant.DecodeStatus(ready)
+		s.Copies = slices.DeleteFunc(slices.Clone(st.Copies), func(c grant.Copy) bool { return c.Mounted }) // valid whatever the hash
 		switch {
 		case err != nil:
 			s.Status = statusUnreadable
 		case st.Hash != set.Hash, client.IsStale(p, st):
 			s.Status = statusStale
 		default:
-			status, s.Status, s.State = &st, statusCurrent, string(st.State)
+			status, s.Status = &st, statusCurrent
+			if hasGrant || st.State != grant.StateReady { // or else the status only lists copies
+				s.State = string(st.State)
+			}
 		}
 	}
 	s.Targets = targetSummaries(set, status)
@@ -155,7 +165,7 @@ func (s *podSummary) count() {
 		switch t.State {
 		case targetMounted:
 			s.Mounted++
-		case targetDead, targetFailed, targetSuspended:
+		case targetDead, targetFailed:
 			s.Failed++
 		case targetUnwritable:
 			s.Mounted++
@@ -172,20 +182,7 @@ func (s *podSummary) count() {
 func targetSummaries(set grant.Set, status *grant.Status) []targetSummary {
 	rows := []targetSummary{}
 	for _, m := range set.Mounts {
-		kind, exec := string(m.Kind), m.AllowExec
-		size := ""
-		if isCopyOnWrite(m) {
-			size = grant.FormatSize(m.Size)
-		}
-		row := applyStatus(targetSummary{
-			Target: m.Target, Kind: &kind, Source: m.Source, Mode: string(m.Mode), AllowExec: &exec,
-			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Size: size, Snapshot: m.Snapshot, ResetAt: m.ResetAt,
-			Branch: m.Branch, Depth: m.Depth,
-		}, status)
-		if m.Suspended && row.State == targetFailed {
-			row.State = targetSuspended
-		}
-		rows = append(rows, row)
+		rows = append(rows, applyStatus(summarizeEntry(m), status))
 	}
 	for _, r := range set.Refused {
 		// Validation already gives the reason. Omit the source: it may be invalid because it
@@ -196,17 +193,49 @@ func targetSummaries(set grant.Set, status *grant.Status) []targetSummary {
 		rows = append(rows, applyStatus(targetSummary{Target: grant.WholeSet, Code: string(r.Code), Reason: r.Message}, status))
 	}
 	if status != nil {
-		reported := slices.Clone(status.Mounted)
-		for key := range status.Failed {
-			reported = append(reported, key)
-		}
-		for _, key := range reported {
+		for _, key := range slices.AppendSeq(slices.Clone(status.Mounted), maps.Keys(status.Failed)) {
 			if !slices.ContainsFunc(rows, func(t targetSummary) bool { return t.Target == key }) {
 				rows = append(rows, applyStatus(targetSummary{Target: key}, status))
 			}
 		}
 	}
 	slices.SortFunc(rows, func(a, b targetSummary) int { return strings.Compare(a.Target, b.Target) })
+	return rows
+}
+
+func summarizeEntry(m grant.Mount) targetSummary {
+	t := targetSummary{
+		Target: m.Target, Kind: new(string(m.Kind)), Source: m.Source, Mode: string(m.EffectiveMode()), AllowExec: &m.AllowExec,
+		Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Snapshot: m.Snapshot, Workspace: m.Workspace, Branch: m.Branch, Depth: m.Depth,
+		MountBinding: v1alpha1.OriginName(m.UID),
+	}
+	if m.Size != 0 {
+		t.Size = grant.FormatSize(m.Size)
+	}
+	if m.FileMode != 0 {
+		t.FileMode = fmt.Sprintf("%04o", uint32(m.FileMode))
+	}
+	return t
+}
+
+// withBindings adds a row for each binding from podBindings that the controller has refused, or not granted yet.
+func withBindings(rows []targetSummary, bindings []v1alpha1.MountBinding) []targetSummary {
+	for _, o := range bindings {
+		if slices.ContainsFunc(rows, func(t targetSummary) bool { return t.MountBinding == o.Name }) {
+			continue
+		}
+		t, ready := summarizeEntry(o.Spec.Mounts[0].Grant()), o.ReadyCondition()
+		if fork := o.Spec.Mounts[0].Snapshot; fork != nil {
+			t.Kind, t.Snapshot = nil, fork.Name
+		} else if w := o.Spec.Mounts[0].Workspace; w != nil {
+			t.Kind, t.Workspace = nil, w.Name
+		}
+		t.MountBinding, t.State, t.Code, t.Reason = o.Name, targetPending, ready.Reason, ready.Message
+		if v1alpha1.Explain(ready.Reason).State == v1alpha1.MountFailed {
+			t.State = targetFailed
+		}
+		rows = append(rows, t)
+	}
 	return rows
 }
 
@@ -249,7 +278,11 @@ func applyStatus(t targetSummary, status *grant.Status) targetSummary {
 func (s *session) summaries(ctx context.Context) ([]podSummary, error) {
 	found := []podSummary{}
 	pages := pager.New(func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-		return s.core.Pods(s.namespace).List(ctx, o)
+		list, err := s.core.Pods(s.namespace).List(ctx, o)
+		if apierrors.IsForbidden(err) && s.namespace != metav1.NamespaceAll {
+			return s.ownPods(ctx, err)
+		}
+		return list, err
 	})
 	err := pages.EachListItem(ctx, metav1.ListOptions{}, func(object runtime.Object) error {
 		p := object.(*corev1.Pod)
@@ -265,4 +298,31 @@ func (s *session) summaries(ctx context.Context) ([]podSummary, error) {
 		return cmp.Or(strings.Compare(a.Namespace, b.Namespace), strings.Compare(a.Name, b.Name))
 	})
 	return found, err
+}
+
+// ownPods returns the Pods that the caller's roles name. If they name none, it returns forbidden.
+func (s *session) ownPods(ctx context.Context, forbidden error) (*corev1.PodList, error) {
+	review, err := s.client.AuthorizationV1().SelfSubjectRulesReviews().Create(ctx,
+		&authorizationv1.SelfSubjectRulesReview{Spec: authorizationv1.SelfSubjectRulesReviewSpec{Namespace: s.namespace}}, metav1.CreateOptions{})
+	if err != nil {
+		return nil, forbidden
+	}
+	var names []string
+	for _, rule := range review.Status.ResourceRules {
+		if slices.Contains(rule.Resources, "pods") {
+			names = append(names, rule.ResourceNames...)
+		}
+	}
+	if len(names) == 0 {
+		return nil, forbidden
+	}
+	var own corev1.PodList
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		if p, err := s.core.Pods(s.namespace).Get(ctx, name, metav1.GetOptions{}); err == nil {
+			own.Items = append(own.Items, *p)
+		} else if !apierrors.IsNotFound(err) {
+			return nil, err
+		}
+	}
+	return &own, nil
 }

@@ -12,7 +12,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
@@ -25,10 +24,9 @@ func homeParents() []string {
 
 // usageOptions holds the flags of the usage command.
 type usageOptions struct {
-	cluster clusterFlags
-	agents  agentFlags
-	node    string
-	format  outputFormat
+	clusterFlags
+	node   string
+	format outputFormat
 }
 
 // usageReport is the output of the usage command.
@@ -47,7 +45,7 @@ type claimUsage struct {
 }
 
 func newUsage() *cobra.Command {
-	u := usageOptions{cluster: clusterFlags{prefix: grant.DefaultPrefix}}
+	var u usageOptions
 	cmd := &cobra.Command{
 		Use:   "usage [DIRECTORY...]",
 		Short: "List the size of each home folder, and the free space of each claim",
@@ -69,8 +67,8 @@ cannot be measured, the others are listed and the exit status is 1.`,
 		Args: argsBetween(0, -1, ""),
 		RunE: u.run,
 	}
-	u.cluster.addServerFlags(cmd)
-	u.agents.addFlags(cmd)
+	u.addServerFlags(cmd)
+	u.addAgentNamespaceFlag(cmd)
 	cmd.Flags().StringVar(&u.node, "node", "", "node whose agent measures; defaults to the first that is ready")
 	u.format.addFlag(cmd, formatTable, formatJSON, formatYAML)
 	return cmd
@@ -78,14 +76,14 @@ cannot be measured, the others are listed and the exit status is 1.`,
 
 func (u *usageOptions) run(cmd *cobra.Command, args []string) error {
 	parents, err := cleanParents(args)
-	if err := cmp.Or(err, u.agents.validate()); err != nil {
-		return err
-	}
-	s, err := u.cluster.connect()
 	if err != nil {
 		return err
 	}
-	ctx, agents := cmd.Context(), &agentclient.Cluster{Client: s.client, Config: s.config, Namespace: u.agents.namespace}
+	s, err := u.connect()
+	if err != nil {
+		return err
+	}
+	ctx, agents := cmd.Context(), s.agents
 	agent, err := u.selectAgent(ctx, agents)
 	if err != nil {
 		return err
@@ -131,7 +129,7 @@ func cleanParents(args []string) ([]string, error) {
 func (u *usageOptions) selectAgent(ctx context.Context, agents agentclient.Interface) (none agentclient.Response, err error) {
 	found, err := agents.List(ctx)
 	if err != nil {
-		return none, u.agents.withPermissionHint(err)
+		return none, u.withAgentsHint(err)
 	}
 	candidates := slices.DeleteFunc(found, func(a agentclient.Agent) bool { return u.node != "" && a.Node != u.node })
 	if len(candidates) == 0 {
@@ -142,7 +140,7 @@ func (u *usageOptions) selectAgent(ctx context.Context, agents agentclient.Inter
 	agent := agentclient.DescribeAll(ctx, agents, candidates[i:i+1], agentclient.DefaultTimeout)[0]
 	switch {
 	case errors.Is(agent.Err, agentclient.ErrForbidden):
-		return none, cmdline.WithHint(agent.Err, u.agents.permissionHint())
+		return none, u.withAgentsHint(agent.Err)
 	case agent.Err != nil:
 		return none, cmdline.WithHint(fmt.Errorf("cannot query the agent on %s: %w", agent.Node, agent.Err), "try another agent with --node")
 	case len(agent.View.Facts.Claims()) == 0:

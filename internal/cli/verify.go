@@ -8,11 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/client-go/util/exec"
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
@@ -56,9 +54,10 @@ func (v *verifyOptions) bind(cmd *cobra.Command) {
 	f.Lookup("namespace").Usage = "namespace of the runtimes; defaults to those that the agents serve"
 	f.Lookup("annotation-prefix").Usage += "; defaults to the agents' setting"
 	s := &v.settings
-	f.StringVar(&s.AgentNamespace, "agent-namespace", "", agentNamespaceUsage)
+	v.addAgentNamespaceFlag(cmd)
 	f.StringVar(&s.Operator, "operator", verify.DefaultOperator, "name of the Operator's Deployment")
 	f.StringVar(&s.OperatorNamespace, "operator-namespace", "", "namespace of the Operator; defaults to all namespaces")
+	checkNamespace(cmd, "operator-namespace")
 	f.BoolVar(&s.AgentOnly, "agent-only", false, "do not require the gateway to be enabled in the Operator yet")
 	f.BoolVar(&s.OpenGrants, "open-grants", false, "the grants policy is off on purpose: warn instead of failing")
 	f.StringVar(&s.RuntimeAccount, "runtime-account", verify.DefaultRuntimeAccount, "service account of the runtimes")
@@ -74,32 +73,26 @@ func (v *verifyOptions) run(cmd *cobra.Command) error {
 		}
 		v.format = formatJSON
 	}
-	for _, err := range []error{
-		v.probe.validate(),
-		checkNamespace("--agent-namespace", v.settings.AgentNamespace), checkNamespace("--operator-namespace", v.settings.OperatorNamespace),
-	} {
-		if err != nil {
-			return err
-		}
+	if !v.probe.enabled && (len(v.probe.nodes) > 0 || v.probe.image != "") {
+		return cmdline.Usage(errors.New("--node and --probe-image require --probe"), "")
 	}
 	if cmd.Flags().Changed("annotation-prefix") {
 		v.settings.Names = grant.NamesFor(v.prefix)
 	}
-	v.settings.Namespace = v.namespace
+	v.settings.Namespace, v.settings.AgentNamespace = v.namespace, v.agentNamespace
 	s, err := v.connect()
 	if err != nil {
 		return err
 	}
-	cluster := verify.Cluster{API: s.client, Agents: verifyAgents{s.agents(v.settings.AgentNamespace)}, Settings: v.settings}
 	ctx := cmd.Context()
-	facts := verify.Gather(ctx, cluster)
+	facts := verify.Gather(ctx, verify.Cluster{API: s.client, Agents: s.agents, Settings: v.settings})
 	if err := connectionError(ctx, facts); err != nil {
 		return err
 	}
 	report := verifyReport{Results: verify.Evaluate(facts)}
 	var probed error
 	if v.probe.enabled {
-		report.Probe, probed = v.probe.run(ctx, cmd.ErrOrStderr(), cluster, s.config, facts)
+		report.Probe, probed = v.probe.run(ctx, cmd.ErrOrStderr(), s.agents, facts)
 	}
 	report.count()
 	interrupted := errors.Is(probed, context.Canceled)
@@ -134,33 +127,4 @@ func connectionError(ctx context.Context, f verify.Facts) error {
 		return fmt.Errorf("list the agents' DaemonSets: %w", err)
 	}
 	return nil
-}
-
-// verifyAgents adapts agentclient.Interface to verify.Agents.
-type verifyAgents struct {
-	client agentclient.Interface
-}
-
-// Nodes implements verify.Agents.
-func (a verifyAgents) Nodes(ctx context.Context) ([]verify.AgentResponse, error) {
-	agents, err := a.client.List(ctx)
-	if err != nil {
-		return nil, err
-	}
-	var nodes []verify.AgentResponse
-	for _, resp := range agentclient.DescribeAll(ctx, a.client, agents, agentclient.DefaultTimeout) {
-		n := verify.AgentResponse{Node: resp.Node, View: resp.View, Err: resp.Err}
-		var exit exec.CodeExitError
-		switch {
-		case resp.Err == nil:
-		case errors.Is(resp.Err, agentclient.ErrForbidden): // drop the Pod's name, so that all nodes share one row
-			n.Err = agentclient.ErrForbidden
-		case errors.As(resp.Err, &exit) && exit.Code == cmdline.ExitError: // the exec worked, but the agent's endpoint did not respond
-			n.Err = fmt.Errorf("%w: %w", verify.ErrNoGateway, resp.Err)
-		case !resp.Ready && resp.Reason != "":
-			n.Err = fmt.Errorf("%s: %w", resp.Reason, resp.Err)
-		}
-		nodes = append(nodes, n)
-	}
-	return nodes, nil
 }

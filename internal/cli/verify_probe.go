@@ -10,8 +10,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"k8s.io/client-go/rest"
-	"k8s.io/client-go/util/exec"
 
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
@@ -35,23 +33,14 @@ func (p *probeOptions) addFlags(cmd *cobra.Command) {
 	f.StringSliceVar(&p.nodes, "node", nil, "probe only these nodes")
 	f.StringVar(&p.image, "probe-image", "", "image of the probe's Pod, with sh, cat and ls; defaults to the agent's image")
 	f.DurationVar(&p.timeout, "probe-timeout", defaultProbeTimeout, "how long one step of the probe may take")
-}
-
-func (p *probeOptions) validate() error {
-	switch {
-	case !p.enabled && (len(p.nodes) > 0 || p.image != ""):
-		return cmdline.Usage(errors.New("--node and --probe-image require --probe"), "")
-	case p.timeout <= 0:
-		return cmdline.Usage(fmt.Errorf("--probe-timeout must be positive, got %s", p.timeout), "")
-	}
-	return nil
+	checkDuration(cmd, "probe-timeout", time.Millisecond, forever)
 }
 
 // run probes the nodes and prints each step as it finishes. If interrupted, it cleans up and
 // returns the results so far with the context's error.
-func (p *probeOptions) run(ctx context.Context, errOut io.Writer, c verify.Cluster, cfg *rest.Config, f verify.Facts) ([]verify.Result, error) {
+func (p *probeOptions) run(ctx context.Context, errOut io.Writer, c *agentclient.Cluster, f verify.Facts) ([]verify.Result, error) {
 	probe := verify.NewProbe(f)
-	probe.API, probe.Exec, probe.StepTimeout = c.API, probeExecutor{agentclient.Executor{Client: c.API, Config: cfg}}, p.timeout
+	probe.API, probe.Exec, probe.StepTimeout = c.Client, c, p.timeout
 	if p.image != "" {
 		probe.Image, probe.PullPolicy = p.image, ""
 	}
@@ -76,25 +65,4 @@ func (p *probeOptions) run(ctx context.Context, errOut io.Writer, c verify.Clust
 	fmt.Fprintf(errOut, "Probing %s in namespace %s.\n", strings.Join(nodes, ", "), probe.Namespace)
 	results := probe.Run(ctx, nodes)
 	return results, ctx.Err()
-}
-
-// probeExecutor runs the probe's commands.
-type probeExecutor struct{ agentclient.Executor }
-
-// maxOutput limits a command's output, of which mountinfo is the longest.
-const maxOutput = 8 << 20
-
-// Run implements verify.Executor.
-func (c probeExecutor) Run(ctx context.Context, namespace, pod, container string, command ...string) (string, error) {
-	out, stderr := &agentclient.LimitedBuffer{Limit: maxOutput}, &agentclient.LimitedBuffer{Limit: maxOutput}
-	in := agentclient.ContainerRef{Namespace: namespace, Pod: pod, Container: container}
-	err := c.Exec(ctx, in, command, agentclient.Streams{Out: out, Err: stderr})
-	var exit exec.CodeExitError
-	if errors.As(err, &exit) {
-		return out.String(), &verify.ExitError{Status: exit.Code, Stderr: stderr.String()}
-	}
-	if err != nil {
-		return "", fmt.Errorf("run a command in %s/%s: %w", namespace, pod, err)
-	}
-	return out.String(), nil
 }

@@ -128,7 +128,7 @@ func healthyIsOK(t *testing.T, v *verified) {
 		"\nA runtime may NOT grant itself a mount  warn  -  datalayer-runtimes-sa can patch pods: yes; its token is not in any container that runs user code\n",
 		"\nAgent Secret access matches config  ok  -  can-i get secrets: no; credentials off\n",
 		"\nNo leaked mounts  ok  2 nodes  0 mounts would not unmount\n",
-		"\n26 checks: 21 ok, 1 warn, 0 fail, 4 skip\n",
+		"\n27 checks: 22 ok, 1 warn, 0 fail, 4 skip\n",
 		"\nMounts work on 2 nodes, but review 1 security warning: A runtime may NOT grant itself a mount.\n",
 	} {
 		if !strings.Contains(got.out, part) {
@@ -139,7 +139,7 @@ func healthyIsOK(t *testing.T, v *verified) {
 		t.Errorf("on standard error: %s", got.err)
 	}
 	v.documents(t, 0, func(d verifyDocument) {
-		if !d.OK || d.Summary["ok"] != 21 || d.Summary["warn"] != 1 {
+		if !d.OK || d.Summary["ok"] != 22 || d.Summary["warn"] != 1 {
 			t.Errorf("%+v", d)
 		}
 	})
@@ -288,7 +288,7 @@ func probeInterrupted(t *testing.T, v *verified) {
 
 func probeOfNoNode(t *testing.T, v *verified) {
 	got := v.run(t, "--probe", "--node", "onee")
-	if got.status != 1 || !strings.Contains(got.err, "error: there is no agent on a node \"onee\"\nhint: did you mean \"one\"?\n") || strings.Contains(got.err, "Probing") {
+	if got.status != 1 || !strings.Contains(got.err, "error: there is no agent on a node \"onee\"\nhint: did you mean one?\n") || strings.Contains(got.err, "Probing") {
 		t.Errorf("%+v", got)
 	}
 }

@@ -13,10 +13,10 @@ import (
 
 	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
@@ -24,108 +24,40 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
-// defaultWait is the default --timeout. A mount takes milliseconds, but the Pod's containers may
-// have to start first.
-const defaultWait = time.Minute
-
-// snapshotLead is the most time before the deadline at which the Pod is fetched to explain a
+// observationLead is the most time before the deadline at which the Pod is fetched to explain a
 // timeout. After the deadline no request can be sent.
-const snapshotLead = 2 * time.Second
+const observationLead = 2 * time.Second
 
 func newWait() *cobra.Command {
-	var c clusterFlags
-	var format outputFormat
-	w := waitFlags{wait: true}
+	f := operationFlags{wait: true}
 	cmd := &cobra.Command{
 		Use:   "wait POD",
 		Short: "Wait until the agent reports the status of a Pod's grant",
-		Long: `wait waits until everything in the Pod's grant is mounted and everything revoked is
+		Long: `wait waits until everything that is granted to the Pod is mounted and everything revoked is
 unmounted. The agent reports when every mount has succeeded or failed, so a slow
 repository or image pull delays the result. If the Pod has not started yet (` + shortCode(grant.CodeNotReady) + `),
 it keeps waiting.`,
 		Example: `  node-mounts wait sandbox --timeout 10s`,
 		Args:    argsBetween(1, 1, "a POD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := validateTimeout(w.timeout); err != nil {
-				return err
-			}
-			s, pod, err := c.connectToPod(args[0])
-			if err != nil {
-				return err
-			}
-			ctx, cancel := w.withTimeout(cmd.Context())
-			defer cancel()
-			req, err := s.grants.CurrentRequest(ctx, pod)
-			if err != nil {
-				return s.wrapTimeout(cmd.Context(), ctx, pod, w.timeout, err)
-			}
-			return s.waitAndPrint(ctx, cmd, format, expectation{request: req, timeout: w.timeout})
+			return f.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, o *operation) error {
+				var w expectation
+				if terminalState(o.pod) == "" {
+					w.bindings, _ = o.podBindings(ctx, o.ref) // they need the controller, and a permission
+				}
+				if _, granted := o.pod.Annotations[o.names.Mounts]; !granted && len(w.bindings) == 0 {
+					return fmt.Errorf("wait for Pod %s/%s: %w", o.ref.Namespace, o.ref.Name, client.ErrNoGrant)
+				}
+				if err := o.checkNamespaceServed(ctx, o.ref.Namespace); err != nil {
+					return err
+				}
+				return o.report(ctx, w, "")
+			})
 		},
 	}
-	c.addFlags(cmd)
-	format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
-	cmd.Flags().DurationVar(&w.timeout, "timeout", defaultWait, "timeout for the whole command")
-	cmd.ValidArgsFunction = c.completePod(grantedPod, nil)
+	f.addFlags(cmd)
+	cmd.ValidArgsFunction = f.completePod(grantedPod, nil)
 	return cmd
-}
-
-// waitFlags holds --wait and --timeout.
-type waitFlags struct {
-	wait    bool
-	timeout time.Duration
-}
-
-func (w *waitFlags) addFlags(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&w.wait, "wait", false, "wait for the agent to report the status")
-	cmd.Flags().DurationVar(&w.timeout, "timeout", defaultWait, "timeout for the whole command, with --wait")
-}
-
-// addFlagsWaiting is addFlags for a command that waits by default, like kubectl delete.
-func (w *waitFlags) addFlagsWaiting(cmd *cobra.Command, until string, timeout time.Duration) {
-	cmd.Flags().BoolVar(&w.wait, "wait", true, "wait until "+until+"; --wait=false returns at once")
-	cmd.Flags().DurationVar(&w.timeout, "timeout", timeout, "timeout for the whole command, with --wait")
-}
-
-func (w *waitFlags) validate(cmd *cobra.Command) error {
-	if !w.wait && cmd.Flags().Changed("timeout") {
-		return cmdline.Usage(fmt.Errorf("--timeout requires --wait"), "")
-	}
-	return validateTimeout(w.timeout)
-}
-
-func validateTimeout(timeout time.Duration) error {
-	if timeout <= 0 {
-		return cmdline.Usage(fmt.Errorf("--timeout %s must be positive", timeout), "")
-	}
-	return nil
-}
-
-// withTimeout applies --timeout if --wait is set. It covers all of the command's requests,
-// including those before the wait.
-func (w *waitFlags) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	if !w.wait {
-		return context.WithCancel(ctx)
-	}
-	return context.WithTimeout(ctx, w.timeout)
-}
-
-// wrapTimeout turns err into a timeout error if --timeout expired during a request before the wait.
-// parent is the command's context and waitCtx the result of withTimeout.
-func (s *session) wrapTimeout(parent, waitCtx context.Context, pod client.PodRef, timeout time.Duration, err error) error {
-	if !timedOut(parent, waitCtx, err) {
-		return err
-	}
-	err = fmt.Errorf("timed out after %s: %w", timeout, err)
-	if apierrors.IsConflict(err) {
-		return cmdline.Timeout(err, "")
-	}
-	return cmdline.Timeout(err, "the API server does not respond: when it does, `node-mounts status "+s.podArgs(pod)+"` shows the Pod's grant")
-}
-
-// timedOut reports whether err was caused by waitCtx's deadline, rather than by canceling parent.
-func timedOut(parent, waitCtx context.Context, err error) bool {
-	return parent.Err() == nil && (errors.Is(err, context.DeadlineExceeded) && errors.Is(waitCtx.Err(), context.DeadlineExceeded) ||
-		err != nil && strings.Contains(err.Error(), "would exceed context deadline")) // from client-go's rate limiter
 }
 
 // result is the output of grant, revoke, reset and wait.
@@ -139,83 +71,132 @@ type result struct {
 }
 
 // newResult returns the result for a request. st is nil if there is no status yet.
-func newResult(a client.Request, st *grant.Status) result {
-	state := statePending
+func (o *operation) newResult(w expectation, st *grant.Status) result {
+	set := grant.Decode(w.request.Annotation)
+	if w.request.Annotation == "" {
+		set = grant.Set{}
+	}
+	r := result{o.ref.Namespace, o.ref.Name, string(o.ref.UID), w.request.Hash, statePending, targetSummaries(set, st)}
 	if st != nil {
-		state = string(st.State)
+		r.State = string(st.State)
+	} else {
+		r.Targets = withBindings(r.Targets, w.bindings)
 	}
-	return result{
-		Namespace: a.Namespace, Name: a.Name, UID: string(a.UID), Hash: a.Hash,
-		State: state, Targets: targetSummaries(grant.Decode(a.Annotation), st),
-	}
+	return r
 }
 
-// waitAndPrint waits for the final status until ctx is done, and prints it. It returns nil only if
-// the status meets w.
-func (s *session) waitAndPrint(ctx context.Context, cmd *cobra.Command, format outputFormat, w expectation) error {
-	out := cmd.OutOrStdout()
-	if err := s.checkNamespaceServed(ctx, w.request.PodRef); err != nil {
-		return failWithoutStatus(out, format, newResult(w.request, nil), err)
+// report waits for the controller, and prints what, a summary of the change. With --wait it waits for the final status
+// too, and prints that. It returns nil only if the outcome meets w.
+func (o *operation) report(ctx context.Context, w expectation, what string) error {
+	observed := make(chan observedPod, 1)
+	defer o.observeBeforeDeadline(ctx, observed).Stop()
+	stopProgress := o.printProgress(ctx)
+	var st grant.Status
+	var err error
+	for i := 0; i < len(w.bindings) && err == nil; i++ {
+		err = o.waitForBinding(ctx, &w.bindings[i])
+		if o.isInStatus(ctx, &w.bindings[i], err) {
+			err = nil
+		}
 	}
-	snapshot := make(chan podSnapshot, 1)
-	defer s.snapshotBeforeDeadline(ctx, w.request, snapshot).Stop()
-	stopProgress := s.printHolderProgress(ctx, cmd.ErrOrStderr(), w.request)
-	req, st, err := s.waitForStatus(ctx, w.request, w.targets())
+	if err == nil && o.wait {
+		w.request, st, err = o.waitForStatus(ctx, w.request, w.targets())
+	}
 	stopProgress()
-	expired := timedOut(cmd.Context(), ctx, err)
+	doc, expired := o.newResult(w, nil), timedOut(ctx, err)
 	switch {
+	case err == nil && !o.wait:
+		return o.printSummary(doc, what)
+	case errors.Is(err, client.ErrNoGrant) && len(w.mounted) == 0:
+		doc.State = stateNone
+		return cmp.Or(o.printSummary(doc, "has no grant"), o.waitForWorkspaces(ctx, w.targets(), nil))
 	case expired && st.State == "":
-		return failWithoutStatus(out, format, newResult(w.request, nil), s.timeoutError(req, w.timeout, err, <-snapshot))
+		return cmp.Or(o.printSummary(doc, ""), o.timeoutError(err, <-observed, w.bindings))
 	case errors.Is(err, client.ErrPodTerminating) && w.revokesOnly():
-		doc := newResult(w.request, nil)
 		doc.State = stateTerminating
-		return failWithoutStatus(out, format, doc, cmdline.WithHint(
-			fmt.Errorf("the grant was updated, but no status will follow: Pod %s/%s is terminating, so its agent unmounts everything (%w)", req.Namespace, req.Name, err),
-			"`node-mounts status "+s.podArgs(req.PodRef)+"` shows no under PUBLISHED once everything is unmounted",
+		return cmp.Or(o.printSummary(doc, ""), cmdline.WithHint(
+			fmt.Errorf("no status will follow: Pod %s/%s is terminating, so its agent unmounts everything (%w)", o.ref.Namespace, o.ref.Name, err),
+			o.statusCommand()+" shows no under PUBLISHED once everything is unmounted",
 		))
 	case err != nil && !expired:
 		return err
 	}
-	w.request = req
-	if err := newResult(req, &st).write(out, format); err != nil {
+	if err := o.newResult(w, &st).write(o.out, o.format); err != nil {
 		return err
 	}
-	noteHeldResets(cmd.ErrOrStderr(), w.reset, st)
-	verdict := s.checkStatus(w, st)
+	noteHeldResets(o.errOut, w.reset, st)
+	verdict := o.checkStatus(w, st)
 	if expired {
 		return cmdline.Timeout(
-			fmt.Errorf("after %s %w", w.timeout, cmp.Or(verdict, err)),
-			"the agent continues: `node-mounts wait "+s.podArgs(req.PodRef)+"` keeps waiting; if this persists, `kubectl describe pod "+s.kubectlArgs(req.PodRef)+"` shows the Pod's events",
+			fmt.Errorf("after %s %w", o.timeout, cmp.Or(verdict, err)),
+			"the agent continues: `node-mounts wait "+o.podArgs(o.ref)+"` keeps waiting; if this persists, `kubectl describe pod "+o.kubectlArgs(o.ref)+"` shows the Pod's events",
 		)
 	}
-	return verdict
+	if verdict != nil {
+		return verdict
+	}
+	return o.waitForWorkspaces(ctx, w.targets(), st.Copies)
 }
 
-// failWithoutStatus returns cause for a wait that got no status. With -o json or yaml it prints doc
-// first, so that scripts always get a document.
-func failWithoutStatus(out io.Writer, format outputFormat, doc result, cause error) error {
-	if format.structured() {
-		if err := writeDocument(out, format, doc); err != nil {
-			return err
+// printSummary prints an outcome without a status: what, unless that is "", or with -o json or yaml always a document.
+func (o *operation) printSummary(doc result, what string) error {
+	if o.format.structured() {
+		return writeDocument(o.out, o.format, doc)
+	}
+	if what != "" {
+		fmt.Fprintf(o.out, "pod/%s %s\n", o.ref.Name, what)
+	}
+	return nil
+}
+
+// waitForBinding waits until the controller accepts a binding or, with --wait, until it is ready.
+func (o *operation) waitForBinding(ctx context.Context, binding *v1alpha1.MountBinding) error {
+	wait := o.bindings.WaitAccepted
+	if o.wait {
+		wait = o.bindings.Wait
+	}
+	_, err := wait(ctx, binding)
+	return err
+}
+
+// isInStatus reports whether err is the failure of a mount that the agent has reported, and so no refusal of the controller.
+func (o *operation) isInStatus(ctx context.Context, binding *v1alpha1.MountBinding, err error) bool {
+	failure, failed := errors.AsType[*client.MountError](err)
+	if !failed || ctx.Err() != nil {
+		return false
+	}
+	p, err := o.getPod(ctx, o.ref)
+	if err != nil || entryAt(p, o.names, failure.Target).UID != binding.Origin() {
+		return false
+	}
+	st, _ := grant.DecodeStatus(p.Annotations[o.names.Ready])
+	code := cmp.Or(st.Failed[failure.Target], st.Failed[grant.WholeSet])
+	return code != "" && v1alpha1.ReasonOf(code) == failure.Reason
+}
+
+// waitForStatus waits for the status of req, or of the current grant if that is the zero value. If the grant is
+// replaced, it continues with the new one as long as the entries for targets are unchanged, so that concurrent changes
+// to other targets do not fail the wait.
+func (o *operation) waitForStatus(ctx context.Context, req client.Request, targets []string) (_ client.Request, st grant.Status, err error) {
+	if req.Name == "" {
+		req, err = o.grants.CurrentRequest(ctx, o.ref)
+		if err != nil {
+			return req, st, err
+		}
+		if len(targets) > 0 && !slices.ContainsFunc(grant.Decode(req.Annotation).Targets(), func(t string) bool { return slices.Contains(targets, t) }) {
+			req.Previous = req.Annotation // a revocation, which the agent also confirms in a terminating Pod
 		}
 	}
-	return cause
-}
-
-// waitForStatus waits for the status of req. If the grant is replaced, it continues with the new
-// one as long as the entries for targets are unchanged, so that concurrent changes to other targets
-// do not fail the wait.
-func (s *session) waitForStatus(ctx context.Context, req client.Request, targets []string) (client.Request, grant.Status, error) {
 	for {
-		st, err := s.grants.Wait(ctx, req, targets...)
+		st, err = o.grants.Wait(ctx, req, targets...)
 		if !errors.Is(err, client.ErrSuperseded) || len(targets) == 0 {
 			return req, st, err
 		}
-		current, getErr := s.grants.CurrentRequest(ctx, client.PodRef{Namespace: req.Namespace, Name: req.Name, UID: req.UID})
+		current, getErr := o.grants.CurrentRequest(ctx, o.ref)
 		if getErr != nil || !sameMountsAt(req.Annotation, current.Annotation, targets) {
 			return req, st, err
 		}
-		req = current
+		req.Hash, req.Annotation = current.Hash, current.Annotation
 	}
 }
 
@@ -224,6 +205,9 @@ func sameMountsAt(a, b string, targets []string) bool {
 	at := func(annotation string) map[string]grant.Mount {
 		out := make(map[string]grant.Mount)
 		for _, m := range grant.Decode(annotation).Mounts {
+			if m.Workspace != "" { // the rest follows the Workspace, later than the binding's status
+				m = grant.Mount{Target: m.Target, UID: m.UID, Workspace: m.Workspace}
+			}
 			if slices.Contains(targets, m.Target) {
 				out[m.Target] = m
 			}
@@ -244,66 +228,55 @@ func (r result) write(out io.Writer, format outputFormat) error {
 	return writeTargets(out, r.Targets, format == formatWide, false)
 }
 
-// podSnapshot is the state of a Pod shortly before a wait timed out.
-type podSnapshot struct {
+// observedPod is the state of a Pod shortly before a wait timed out.
+type observedPod struct {
 	pod      *corev1.Pod
-	progress string // what its holders wait for, the agent's last Event about the grant, or ""
+	progress string // what its holders and workspaces wait for, the agent's last Event about the grant, or ""
 	err      error
 }
 
-// snapshotBeforeDeadline sends a podSnapshot shortly before ctx's deadline, unless the returned
+// observeBeforeDeadline sends an observedPod shortly before ctx's deadline, unless the returned
 // timer is stopped.
-func (s *session) snapshotBeforeDeadline(ctx context.Context, req client.Request, snapshot chan<- podSnapshot) *time.Timer {
+func (o *operation) observeBeforeDeadline(ctx context.Context, observed chan<- observedPod) *time.Timer {
 	deadline, _ := ctx.Deadline()
 	left := time.Until(deadline)
-	return time.AfterFunc(left-min(left/2, snapshotLead), func() {
-		p, err := s.core.Pods(req.Namespace).Get(ctx, req.Name, metav1.GetOptions{})
-		progress := s.progress(ctx, req)
+	return time.AfterFunc(left-min(left/2, observationLead), func() {
+		p, err := o.getPod(ctx, o.ref)
+		progress := ""
 		if err == nil {
-			progress = cmp.Or(strings.Join(s.holderProgress(ctx, p), "; "), progress)
+			hash := grant.Decode(p.Annotations[o.names.Mounts]).Hash
+			progress = cmp.Or(strings.Join(o.progressLines(ctx, p), "; "), o.lastEvent(ctx, p, fields.Set{"reason": nodeview.ReasonPending}, hash))
 		}
-		snapshot <- podSnapshot{p, progress, err}
+		observed <- observedPod{p, progress, err}
 	})
 }
 
-// progress returns the agent's last Event about why the grant has no status yet, or "" if there is
-// none or Events cannot be listed.
-func (s *session) progress(ctx context.Context, req client.Request) string {
-	events, err := s.core.Events(req.Namespace).List(ctx, metav1.ListOptions{
-		FieldSelector: fields.Set{"involvedObject.uid": string(req.UID), "reason": nodeview.ReasonPending}.String(),
-	})
-	if err != nil {
-		return ""
+// timeoutError explains why no status arrived.
+func (o *operation) timeoutError(cause error, observed observedPod, bindings []v1alpha1.MountBinding) error {
+	err := fmt.Errorf("no status within %s for Pod %s/%s", o.timeout, o.ref.Namespace, o.ref.Name)
+	// The controller reports a wait only once that has lasted a while.
+	notGranted := func(b v1alpha1.MountBinding) bool {
+		return entryAt(observed.pod, o.names, targetOf(b)).UID != b.Origin()
 	}
-	var last corev1.Event
-	for _, e := range events.Items {
-		if strings.Contains(e.Message, req.Hash) && !e.LastTimestamp.Before(&last.LastTimestamp) {
-			last = e
-		}
-	}
-	return cmdline.Sanitize(last.Message)
-}
-
-// timeoutError explains, from the snapshot, why no status arrived.
-func (s *session) timeoutError(req client.Request, timeout time.Duration, cause error, snapshot podSnapshot) error {
-	err := fmt.Errorf("no status within %s for grant %s of Pod %s/%s", timeout, req.Hash, req.Namespace, req.Name)
-	if snapshot.err != nil {
+	switch pending, ok := errors.AsType[*client.MountError](cause); {
+	case observed.err != nil:
 		return cmdline.Timeout(fmt.Errorf("%w: %w", err, cause), "the API server does not respond: retry later")
+	case observed.progress != "" && (!ok || pending.Reason != v1alpha1.ReasonWorkspaceInUse):
+		return cmdline.Timeout(fmt.Errorf("%w: %s", err, observed.progress), "the agent continues: `node-mounts wait "+o.podArgs(o.ref)+" --timeout 5m` waits longer")
+	case ok && pending.Reason != v1alpha1.ReasonInProgress && (pending.Reason != v1alpha1.ReasonWaitingForController || slices.ContainsFunc(bindings, notGranted)):
+		return cmdline.Timeout(fmt.Errorf("%w: %w", err, pending), "")
 	}
-	if snapshot.progress != "" {
-		return cmdline.Timeout(fmt.Errorf("%w: %s", err, snapshot.progress), "the agent continues: `node-mounts wait "+s.podArgs(req.PodRef)+" --timeout 5m` waits longer")
-	}
-	diagnosis, hint := s.diagnose(snapshot.pod)
+	diagnosis, hint := o.diagnose(observed.pod)
 	return cmdline.Timeout(fmt.Errorf("%w: %s", err, diagnosis), hint)
 }
 
 // diagnose describes the state of a Pod without a current status, and suggests what to check.
-func (s *session) diagnose(p *corev1.Pod) (diagnosis, hint string) {
+func (o *operation) diagnose(p *corev1.Pod) (diagnosis, hint string) {
 	node := p.Spec.NodeName
-	agents := "is an agent running on the node, is it ready, does it serve this namespace, and may it patch Pods there? `kubectl get pods -A -o wide --field-selector spec.nodeName=" + node + s.clusterArgs + "`"
-	describe := "`kubectl describe pod " + s.kubectlArgs(client.PodRef{Namespace: p.Namespace, Name: p.Name}) + "` shows why"
-	sum := summarize(p, s.names)
-	last, _ := grant.DecodeStatus(p.Annotations[s.names.Ready]) // the zero value is not stale
+	agents := "is an agent running on the node, is it ready, does it serve this namespace, and may it patch Pods there? `kubectl get pods -A -o wide --field-selector spec.nodeName=" + node + o.clusterArgs + "`"
+	describe := "`kubectl describe pod " + o.kubectlArgs(o.ref) + "` shows why"
+	sum := summarize(p, o.names)
+	last, _ := grant.DecodeStatus(p.Annotations[o.names.Ready]) // the zero value is not stale
 	switch {
 	case node == "":
 		return fmt.Sprintf("it is not scheduled yet (phase %s)", p.Status.Phase), describe
@@ -313,20 +286,22 @@ func (s *session) diagnose(p *corev1.Pod) (diagnosis, hint string) {
 		return fmt.Sprintf("its status, from the agent on node %s, is for an earlier grant", node), agents
 	case p.Status.Phase == corev1.PodPending:
 		return fmt.Sprintf("none of its containers has started on node %s, and mounting waits for the first", node), describe + "; then: " + agents
-	case sum.Status == statusNone && slices.ContainsFunc(sum.Targets, isRepository):
-		return fmt.Sprintf("it runs on node %s, which may still be fetching a repository", node), describe + "; then: " + agents
+	case sum.Status == statusNone && slices.ContainsFunc(sum.Targets, isDownloaded):
+		return fmt.Sprintf("it runs on node %s, which may still be fetching a repository or an image", node), describe + "; then: " + agents
 	case sum.Status == statusUnreadable:
 		return fmt.Sprintf("it runs on node %s, and its status was not written by an agent", node), agents
 	}
 	return fmt.Sprintf("it runs on node %s, and no agent there has reported a status", node), agents
 }
 
-func isRepository(t targetSummary) bool { return t.Kind != nil && *t.Kind == string(grant.KindGit) }
+func isDownloaded(t targetSummary) bool {
+	return t.Kind != nil && (*t.Kind == string(grant.KindGit) || *t.Kind == string(grant.KindImage))
+}
 
-// checkNamespaceServed returns an error if no agent serves the Pod's namespace, so that no status
+// checkNamespaceServed returns an error if no agent serves a namespace, so that no status
 // will come. It returns nil if it cannot find out, for example without permission to list admission
 // policies and DaemonSets.
-func (s *session) checkNamespaceServed(ctx context.Context, pod client.PodRef) error {
+func (s *session) checkNamespaceServed(ctx context.Context, namespace string) error {
 	namespaces, err := agentclient.Namespaces(ctx, s.client, "")
 	if err != nil {
 		return nil
@@ -337,12 +312,12 @@ func (s *session) checkNamespaceServed(ctx context.Context, pod client.PodRef) e
 	}
 	configs, err := agentclient.Configs(sets)
 	served := agentclient.ServedNamespaces(configs...)
-	if err != nil || slices.Contains(served, metav1.NamespaceAll) || slices.Contains(served, pod.Namespace) {
+	if err != nil || slices.Contains(served, metav1.NamespaceAll) || slices.Contains(served, namespace) {
 		return nil
 	}
-	widened := strings.Join(append(agentclient.ServedNamespaces(configs[0]), pod.Namespace), ",")
+	widened := strings.Join(append(agentclient.ServedNamespaces(configs[0]), namespace), ",")
 	return cmdline.WithHint(
-		fmt.Errorf("the grant was updated, but no status will follow: no agent serves the namespace %s, only %s", pod.Namespace, strings.Join(served, ", ")),
-		"revoke the grant, set the Helm value namespaces={"+widened+"} of the release in "+sets[0].Namespace+", and grant again",
+		fmt.Errorf("no agent serves the namespace %s, only %s", namespace, strings.Join(served, ", ")),
+		"set the Helm value namespaces={"+widened+"} of the release in "+sets[0].Namespace,
 	)
 }

@@ -39,6 +39,19 @@ func TestAWaitFollowsALaterGrantWithTheSameEntries(t *testing.T) {
 	}
 }
 
+func TestAWaitFollowsTheGrowthOfAWorkspace(t *testing.T) {
+	const uid = "@0b0e6f7c-5d1a-4c3e-9f2b-7a8d9c0e1f23"
+	at := func(name string, size int64) string {
+		return set(t, grant.Mount{Kind: grant.KindEmpty, Target: "app", Mode: grant.CopyOnWrite, Workspace: name + uid, Size: size})
+	}
+	if !sameMountsAt(at("ada", 1<<30), at("ada", 2<<30), []string{"app"}) {
+		t.Error("the growth ends the wait")
+	}
+	if sameMountsAt(at("ada", 1<<30), at("bob", 1<<30), []string{"app"}) {
+		t.Error("the wait follows another workspace")
+	}
+}
+
 func keysOf(flaws []mismatch) string {
 	var keys []string
 	for _, f := range flaws {
@@ -97,7 +110,7 @@ func TestTheHintDependsOnTheFailureReason(t *testing.T) {
 		"one remedy for all": {grant.CodeHeld, "process 7 has it", remedy(grant.CodeHeld)},
 	} {
 		st := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{"b": c.code}, Messages: map[string]string{"b": c.message}}
-		err := (&session{}).checkStatus(expectation{request: client.Request{Annotation: set(t, mount)}}, st)
+		err := (&operation{session: &session{}}).checkStatus(expectation{request: client.Request{Annotation: set(t, mount)}}, st)
 		if got := hintOf(err, programName); got != c.hint {
 			t.Errorf("%s: %q, want %q", name, got, c.hint)
 		}
@@ -112,7 +125,7 @@ func TestNoRevokeHintIfTheCommandRevokesOnFailure(t *testing.T) {
 	mount := grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada"}
 	st := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{"ada": grant.CodeMountFailed}}
 	for _, returns := range []bool{false, true} {
-		err := (&session{}).checkStatus(expectation{request: client.Request{Annotation: set(t, mount)}, mounted: []string{"ada"}, revokesOnFailure: returns}, st)
+		err := (&operation{session: &session{}}).checkStatus(expectation{request: client.Request{Annotation: set(t, mount)}, mounted: []string{"ada"}, revokesOnFailure: returns}, st)
 		if hint := hintOf(err, programName); strings.Contains(hint, "revoke") == returns {
 			t.Errorf("returns %v: %q", returns, hint)
 		}

@@ -4,7 +4,7 @@ package cmdline
 
 import (
 	"errors"
-	"iter"
+	"slices"
 )
 
 // Exit codes.
@@ -39,12 +39,9 @@ type hintedError struct {
 
 func (a *hintedError) Unwrap() error { return a.error }
 
-// Hint lets callers that do not import this package get the hint.
-func (a *hintedError) Hint() string { return Hint(a) }
-
 // Hint returns the outermost non-empty hint in err's tree, or "".
 func Hint(err error) string {
-	for a := range hintedErrors(err) {
+	for _, a := range hintedErrors(err) {
 		if a.hint != "" {
 			return a.hint
 		}
@@ -58,38 +55,27 @@ func ExitCode(err error) int {
 	if err == nil {
 		return ExitOK
 	}
-	present := map[int]bool{}
-	for a := range hintedErrors(err) {
-		present[a.exitCode] = true
-	}
 	for _, status := range []int{ExitUsage, ExitTimeout, ExitCheckFailed} {
-		if present[status] {
+		if slices.ContainsFunc(hintedErrors(err), func(a *hintedError) bool { return a.exitCode == status }) {
 			return status
 		}
 	}
 	return ExitError
 }
 
-// hintedErrors iterates over the hintedErrors in err's tree, outermost first.
-func hintedErrors(err error) iter.Seq[*hintedError] {
-	return func(yield func(*hintedError) bool) { walk(err, yield) }
-}
-
-func walk(err error, yield func(*hintedError) bool) bool {
-	if a, ok := err.(*hintedError); ok && !yield(a) { //nolint:errorlint // walk does the unwrapping
-		return false
-	}
-	switch w := err.(type) { //nolint:errorlint // as above
+// hintedErrors returns the hintedErrors in err's tree, outermost first.
+func hintedErrors(err error) (all []*hintedError) {
+	switch e := err.(type) { //nolint:errorlint // this does the unwrapping
+	case *hintedError:
+		return append([]*hintedError{e}, hintedErrors(e.error)...)
 	case interface{ Unwrap() error }:
-		return walk(w.Unwrap(), yield)
+		return hintedErrors(e.Unwrap())
 	case interface{ Unwrap() []error }:
-		for _, one := range w.Unwrap() {
-			if !walk(one, yield) {
-				return false
-			}
+		for _, one := range e.Unwrap() {
+			all = append(all, hintedErrors(one)...)
 		}
 	}
-	return true
+	return all
 }
 
 // ErrorList is a list of errors that Print shows on separate lines.

@@ -52,10 +52,9 @@ func TestHintReturnsTheOutermostHint(t *testing.T) {
 }
 
 func TestAHintedErrorMatchesTheErrorItWraps(t *testing.T) {
-	var hinted interface{ Hint() string }
 	err := cmdline.WithHint(cmdline.Usage(errPlain, "h"), "")
-	if !errors.As(err, &hinted) || hinted.Hint() != "h" || !errors.Is(err, errPlain) || err.Error() != "e" {
-		t.Errorf("%v: %v", err, hinted)
+	if !errors.Is(err, errPlain) || err.Error() != "e" {
+		t.Error(err)
 	}
 }
 

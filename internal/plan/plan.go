@@ -5,8 +5,10 @@ package plan
 import (
 	"cmp"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/datalayer/node-mounts/grant"
 )
@@ -15,23 +17,28 @@ import (
 // and a new one is mounted. The kind is included although the set's hash omits it; the writer's uid
 // is not.
 type Identity struct {
-	Kind      grant.Kind `json:"kind"`
-	Source    string     `json:"source"`
-	Mode      grant.Mode `json:"mode"`
-	AllowExec bool       `json:"allow_exec"`
-	Revision  string     `json:"revision,omitempty"`
-	Secret    string     `json:"secret,omitempty"`
-	Owner     string     `json:"owner,omitempty"` // of a FUSE or copy-on-write mount, as the grant names it
-	Size      int64      `json:"size,omitempty"`
-	Snapshot  string     `json:"snapshot,omitempty"`
-	Branch    string     `json:"branch,omitempty"`
-	Depth     int        `json:"depth,omitempty"`
-	ResetAt   string     `json:"reset_at,omitempty"`
+	Kind      grant.Kind  `json:"kind"`
+	Source    string      `json:"source"`
+	Mode      grant.Mode  `json:"mode"`
+	AllowExec bool        `json:"allow_exec"`
+	Revision  string      `json:"revision,omitempty"`
+	Secret    string      `json:"secret,omitempty"`
+	Owner     string      `json:"owner,omitempty"` // of a Secret's files; of a FUSE or copy-on-write mount, as the grant names it
+	FileMode  fs.FileMode `json:"file_mode,omitempty"`
+	User      string      `json:"user,omitempty"`
+	Size      int64       `json:"size,omitempty"`
+	Snapshot  string      `json:"snapshot,omitempty"`
+	Branch    string      `json:"branch,omitempty"`
+	Depth     int         `json:"depth,omitempty"`
+	Workspace string      `json:"workspace,omitempty"`
 }
+
+// IsCopy reports whether the mount shows a writable copy.
+func (id Identity) IsCopy() bool { return id.Mode == grant.CopyOnWrite }
 
 // Delivery returns the delivery, which selects the mounter, or "" for an unknown kind.
 func (id Identity) Delivery() grant.Delivery {
-	if id.Mode == grant.CopyOnWrite {
+	if id.IsCopy() {
 		return grant.DeliveryOverlay
 	}
 	info, _ := id.Kind.Info()
@@ -46,6 +53,11 @@ type Mount struct {
 	identity Identity
 	owner    grant.Owner
 	info     grant.KindInfo
+	// demoted is true if the grant has the mode rw, which its kind does not allow.
+	demoted bool
+	// These are not part of the identity, because a change needs no remount.
+	saveInterval time.Duration
+	takeover     string
 }
 
 // Target returns the mount's path relative to the Pod's volume.
@@ -66,9 +78,62 @@ func (m Mount) Owner() grant.Owner { return m.owner }
 // Kind returns m's kind.
 func (m Mount) Kind() grant.Kind { return m.identity.Kind }
 
+// WorkspaceSettings returns the save interval and the takeover of a workspace, or zero values.
+func (m Mount) WorkspaceSettings() (time.Duration, string) {
+	if m.identity.Workspace == "" {
+		return 0, ""
+	}
+	return cmp.Or(m.saveInterval, grant.DefaultSaveInterval), m.takeover
+}
+
+// CopyKey holds the fields of a grant that select a writable copy of its Pod.
+type CopyKey struct {
+	Target    string     `json:"target"`
+	User      string     `json:"user,omitempty"`
+	Base      grant.Base `json:"base"` // without the depth
+	Snapshot  string     `json:"snapshot,omitempty"`
+	Workspace string     `json:"workspace,omitempty"`
+}
+
+// Resolved returns k with the digest of base in place of an image's name, because it has the same files under any name.
+func (k CopyKey) Resolved(base grant.Base) CopyKey {
+	if k.Base.Kind == grant.KindImage {
+		k.Base.Source = grant.ImageDigest(base.Source)
+	}
+	return k
+}
+
+// Grant returns a grant with this key.
+func (k CopyKey) Grant() grant.Mount {
+	return grant.Mount{Kind: k.Base.Kind, Source: k.Base.Source, Revision: k.Base.Revision, Target: k.Target, Mode: grant.CopyOnWrite, User: k.User, Snapshot: k.Snapshot, Workspace: k.Workspace}
+}
+
+// CopyKey returns the key of m's copy, or the zero value if its mode is not cow.
+func (m Mount) CopyKey() CopyKey {
+	id := m.identity
+	if !id.IsCopy() {
+		return CopyKey{}
+	}
+	return CopyKey{Target: m.target, User: id.User, Base: grant.Mount{Kind: id.Kind, Source: id.Source, Revision: id.Revision}.Base(), Snapshot: id.Snapshot, Workspace: id.Workspace}
+}
+
+// Note returns a remark for the status of a mount that is read-only against its grant, if a copy would be writable.
+func (m Mount) Note() string {
+	if m.demoted && m.info.CopyOnWrite {
+		return `mounted read-only: to write to it, use the mode "cow"`
+	}
+	return ""
+}
+
 // AsReadOnly returns the grant that mounts m's source read-only, such as the base of a copy-on-write mount.
 func (m Mount) AsReadOnly() Mount {
 	m.identity.Mode = grant.ReadOnly
+	return m
+}
+
+// ShiftOwner returns m with these offsets added to the IDs of its owner.
+func (m Mount) ShiftOwner(uid, gid int) Mount {
+	m.owner = grant.Owner{UID: m.owner.UID + uid, GID: m.owner.GID + gid}
 	return m
 }
 
@@ -77,8 +142,7 @@ func (m Mount) CreatesSource() bool { return m.info.CreatesSource }
 
 // ReadOnly reports whether m is read-only, because of its mode or its kind.
 func (m Mount) ReadOnly() bool {
-	mode := m.identity.Mode
-	return mode != grant.CopyOnWrite && (m.info.ReadOnly || mode != grant.ReadWrite)
+	return m.identity.Mode != grant.CopyOnWrite && m.identity.Mode != grant.ReadWrite
 }
 
 // NoExec reports whether m is mounted noexec.
@@ -97,6 +161,19 @@ type Plan struct {
 	// Unreadable is true if the annotation could not be decoded. The desired state is then unknown,
 	// so existing mounts are kept.
 	Unreadable bool
+}
+
+// UsesCopy reports whether one of the plan's mounts has this key.
+func (p Plan) UsesCopy(key CopyKey) bool {
+	return key != CopyKey{} && slices.ContainsFunc(p.Mounts, func(m Mount) bool { return m.CopyKey() == key })
+}
+
+// SaveInterval returns that of a workspace, or 0 if the plan lacks it.
+func (p Plan) SaveInterval(workspace string) (interval time.Duration) {
+	if i := slices.IndexFunc(p.Mounts, func(m Mount) bool { return m.identity.Workspace == workspace }); i >= 0 {
+		interval, _ = p.Mounts[i].WorkspaceSettings()
+	}
+	return interval
 }
 
 // Build applies the policy to a decoded set.
@@ -119,22 +196,20 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 	refuse := func(code grant.Code, format string, args ...any) (Mount, *grant.Refusal) {
 		return Mount{}, &grant.Refusal{Key: m.Target, Code: code, Message: fmt.Sprintf(format, args...)}
 	}
-	if m.Kind == grant.KindSecret {
-		m.Secret = cmp.Or(m.Secret, m.Source)
-	}
 	owner, err := grant.ParseOwner(m.Owner)
 	if err != nil { // the grant names none
 		owner = pol.Owner
 	}
 	info, known := m.Kind.Info()
-	if info.Delivery != grant.DeliveryProcess && m.Mode != grant.CopyOnWrite {
+	if m.Kind == grant.KindSecret {
+		m.Secret = cmp.Or(m.Secret, m.Source)
+		m.Owner, m.FileMode = secretPermissions(m, owner, pol)
+	} else if info.Delivery != grant.DeliveryProcess && m.Mode != grant.CopyOnWrite {
 		m.Owner = "" // it changes no existing directory, so a new one is no reason to remount
 	}
 	switch {
 	case !known:
 		return refuse(grant.CodeUnsupportedKind, "no agent serves the kind %q", m.Kind)
-	case m.Suspended:
-		return refuse(grant.CodePolicyDenied, "its MountPolicy no longer allows the mount, and its changes are kept: `kubectl get podmounts -o wide` shows the reason")
 	case !pol.EnabledKinds[m.Kind]:
 		return refuse(info.UnsupportedCode(), "this agent does not serve the kind %q%s", m.Kind, enableHint(m, info, pol))
 	case m.Mode == grant.CopyOnWrite && !pol.CopyOnWrite():
@@ -143,16 +218,28 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 		return refuse(grant.CodeSecretRefused, "this agent may not read Secrets, and the grant names %q%s", m.Secret, enableHint(m, info, pol))
 	}
 	return Mount{
-		target: m.Target,
-		origin: m.UID,
-		owner:  owner,
-		info:   info,
+		target:       m.Target,
+		origin:       m.UID,
+		owner:        owner,
+		info:         info,
+		demoted:      m.EffectiveMode() != m.Mode,
+		saveInterval: m.SaveInterval, takeover: m.Takeover,
 		identity: Identity{
-			Kind: m.Kind, Source: m.Source, Mode: m.Mode, AllowExec: m.AllowExec,
-			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Size: m.Size, Snapshot: m.Snapshot, ResetAt: m.ResetAt,
-			Branch: m.Branch, Depth: m.Depth,
+			Kind: m.Kind, Source: m.Source, Mode: m.EffectiveMode(), AllowExec: m.AllowExec,
+			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Size: m.Size, Snapshot: m.Snapshot,
+			Branch: m.Branch, Depth: m.Depth, FileMode: m.FileMode, User: m.User, Workspace: m.Workspace,
 		},
 	}, nil
+}
+
+// secretPermissions returns the owner and the mode of a Secret's files. ssh refuses a key that belongs to its user and
+// that others can read. So by default only the owner can read the files; if only the image knows the Pod's user, all
+// can, and they belong to the user nobody.
+func secretPermissions(m grant.Mount, owner grant.Owner, pol Policy) (string, fs.FileMode) {
+	if m.FileMode == 0 && m.Owner == "" && !pol.OwnerIsPodUser {
+		return "65534:65534", 0o444
+	}
+	return owner.String(), cmp.Or(m.FileMode, 0o400)
 }
 
 // enableHint returns the suffix of a refusal that names the Helm values that enable what the grant needs:
@@ -218,21 +305,37 @@ func Diff(actual []ActualMount, p Plan) Steps {
 }
 
 // CheckLimits returns a refusal of the whole set if its new mounts would exceed a limit, and nil
-// otherwise. others is the number of mounts in the node's other Pods. A set without new mounts is
-// never refused, so lowering a limit unmounts nothing.
-func (p Plan) CheckLimits(steps Steps, others int, pol Policy) *grant.Refusal {
-	n := len(steps.Keep) + len(steps.Grant)
+// otherwise. spare is the number of the Pod's copies that the set does not use, which count as mounts,
+// and others that of the mounts in the node's other Pods. A set without new mounts is never refused,
+// so lowering a limit unmounts nothing.
+func (p Plan) CheckLimits(steps Steps, spare, others int, pol Policy) *grant.Refusal {
+	const maxBridges = 8 // each may fill its own sandbox-only directories on the node's disk
+	n, copies, bridges := len(steps.Keep)+len(steps.Grant), spare, 0
+	for _, m := range p.Mounts {
+		if m.identity.IsCopy() {
+			copies++
+		} else if m.Kind() == grant.KindLocalBridge {
+			bridges++
+		}
+	}
 	var msg string
 	switch {
 	case len(steps.Grant) == 0:
 		return nil
-	case n > pol.MaxPerPod:
+	case n+spare > pol.MaxPerPod:
 		msg = fmt.Sprintf("the set asks for %d mounts; a Pod may have %d", n, pol.MaxPerPod)
-	case others+n > pol.MaxPerNode:
+	case copies > grant.MaxCopies:
+		msg = fmt.Sprintf("the set asks for %d writable copies; a Pod may have %d", copies-spare, grant.MaxCopies)
+	case bridges > maxBridges:
+		return &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeTooManyMounts, Message: fmt.Sprintf("the set asks for %d bridges; a Pod may have %d", bridges, maxBridges)}
+	case others+n+spare > pol.MaxPerNode:
 		// The message omits the node's count, or the status would change whenever another Pod does.
 		msg = fmt.Sprintf("the set asks for %d mounts, and with those of its other Pods this node would have more than %d", n, pol.MaxPerNode)
 	default:
 		return nil
+	}
+	if spare > 0 {
+		msg += fmt.Sprintf(", and its %d unmounted copies count too: discard them", spare)
 	}
 	return &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeTooManyMounts, Message: msg}
 }

@@ -182,7 +182,7 @@ func TestLimitsRefuseTheNewSetAndNeverTheRevocation(t *testing.T) {
 	was := actualMount(plan.Build(set(grant.Mount{Source: "a", Target: "old"}), policy()), true)
 	over := many(5)
 	s := plan.Diff(was, over)
-	if r := over.CheckLimits(s, 0, policy()); r == nil || r.Code != grant.CodeTooManyMounts || r.Key != grant.WholeSet {
+	if r := over.CheckLimits(s, 0, 0, policy()); r == nil || r.Code != grant.CodeTooManyMounts || r.Key != grant.WholeSet {
 		t.Errorf("5 of 4 in the Pod: %+v", r)
 	}
 	if !slices.Equal(s.Revoke, []string{"old"}) {
@@ -190,14 +190,26 @@ func TestLimitsRefuseTheNewSetAndNeverTheRevocation(t *testing.T) {
 	}
 	within := many(4)
 	s = plan.Diff(nil, within)
-	if r := within.CheckLimits(s, 2, policy()); r != nil {
+	if r := within.CheckLimits(s, 0, 2, policy()); r != nil {
 		t.Errorf("4 + 2 of 6 on the node: %+v", r)
 	}
-	if r := within.CheckLimits(s, 3, policy()); r == nil {
+	if r := within.CheckLimits(s, 0, 3, policy()); r == nil {
 		t.Error("4 + 3 of 6 on the node are let in")
 	}
-	if r := over.CheckLimits(plan.Diff(actualMount(over, true), over), 9, policy()); r != nil {
+	if r := over.CheckLimits(plan.Diff(actualMount(over, true), over), 0, 9, policy()); r != nil {
 		t.Errorf("a set that is already mounted is refused: %+v", r)
+	}
+}
+
+func TestAPodMayHaveEightBridges(t *testing.T) {
+	pol := plan.Policy{MaxPerPod: 32, MaxPerNode: 32, EnabledKinds: map[grant.Kind]bool{grant.KindLocalBridge: true}}
+	var mounts []grant.Mount
+	for _, target := range "abcdefghi" {
+		mounts = append(mounts, grant.Mount{Kind: grant.KindLocalBridge, Source: "bridge", Target: string(target)})
+		p := plan.Build(set(mounts...), pol)
+		if r := p.CheckLimits(plan.Diff(nil, p), 0, 0, pol); (r != nil) != (len(mounts) > 8) {
+			t.Errorf("%d bridges: %+v", len(mounts), r)
+		}
 	}
 }
 
@@ -213,12 +225,12 @@ func TestAnUnsupportedPodHasAReason(t *testing.T) {
 	}
 	reasons := map[string]string{}
 	for name, spoil := range map[string]func(p *plan.Pod, pol *plan.Policy){
-		"mirror":    func(p *plan.Pod, _ *plan.Policy) { p.Mirror = true },
-		"no volume": func(p *plan.Pod, _ *plan.Policy) { p.Volume = nil },
-		"disk":      func(p *plan.Pod, _ *plan.Policy) { p.Volume = &plan.Volume{} },
-		"gVisor":    func(p *plan.Pod, _ *plan.Policy) { p.Volume = &plan.Volume{Memory: true, KeptByGVisor: true} },
-		"user ns":   func(p *plan.Pod, _ *plan.Policy) { p.HostUsers = false },
-		"runtime":   func(p *plan.Pod, _ *plan.Policy) { p.RuntimeClass = "kata-qemu" },
+		"mirror":                           func(p *plan.Pod, _ *plan.Policy) { p.Mirror = true },
+		"no volume":                        func(p *plan.Pod, _ *plan.Policy) { p.Volume = nil },
+		"disk":                             func(p *plan.Pod, _ *plan.Policy) { p.Volume = &plan.Volume{} },
+		"gVisor":                           func(p *plan.Pod, _ *plan.Policy) { p.Volume = &plan.Volume{Memory: true, KeptByGVisor: true} },
+		"user namespace, without readOnly": func(p *plan.Pod, _ *plan.Policy) { p.HostUsers = false },
+		"runtime":                          func(p *plan.Pod, _ *plan.Policy) { p.RuntimeClass = "kata-qemu" },
 		"subPath": func(p *plan.Pod, _ *plan.Policy) {
 			p.VolumeMounts = []plan.VolumeMount{{Container: "c", SubPath: true, HostToContainer: true}}
 		},

@@ -25,8 +25,11 @@ type Pod struct {
 	Grant, Ready *string
 	// SnapshotRequests and SnapshotStatus are the values of those annotations, or nil if absent.
 	SnapshotRequests, SnapshotStatus *string
-	// HolderProblems is the value of that annotation, or nil if absent.
-	HolderProblems *string
+	// Discards and HolderProblems are the values of those annotations, or nil if absent.
+	Discards, HolderProblems *string
+	// Reserve is the value of that annotation, or nil. EphemeralStorage is what the containers request, in bytes.
+	Reserve          *string
+	EphemeralStorage int64
 	// ServiceAccount and PullSecrets are spec.serviceAccountName and the names in spec.imagePullSecrets.
 	ServiceAccount string
 	PullSecrets    []string
@@ -62,6 +65,7 @@ type VolumeMount struct {
 	Sidecar         bool // an init container that keeps running
 	Path            string
 	SubPath         bool
+	ReadOnly        bool
 	HostToContainer bool // mountPropagation HostToContainer or Bidirectional
 }
 
@@ -81,8 +85,8 @@ func (p Pod) Unsupported(pol Policy) string {
 		return fmt.Sprintf("the volume %q is not memory-backed (emptyDir.medium: Memory): kubelet would delete the mounted files along with the Pod", pol.VolumeName)
 	case p.Volume.KeptByGVisor:
 		return fmt.Sprintf("gVisor does not share the volume with the node: create the Pod with the annotation %s: \"true\"", grant.GVisorForceSharedAnnotation(pol.VolumeName))
-	case !p.HostUsers:
-		return "the Pod runs in its own user namespace (hostUsers: false), where mounts would have the wrong owners"
+	case !p.HostUsers && slices.ContainsFunc(p.VolumeMounts, func(m VolumeMount) bool { return !m.ReadOnly }):
+		return fmt.Sprintf("with hostUsers: false, runc can start a container only if it mounts the volume %q with readOnly: true, which leaves grants writable", pol.VolumeName)
 	case slices.ContainsFunc(pol.SandboxedRuntimes, func(s string) bool { return s != "" && strings.HasPrefix(p.RuntimeClass, s) }):
 		return fmt.Sprintf("the runtime class %q makes the Pod a virtual machine, where mounts cannot be revoked", p.RuntimeClass)
 	}

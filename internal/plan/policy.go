@@ -19,6 +19,8 @@ type Policy struct {
 	Credentials bool
 	// Owner is the owner of files if the grant names none.
 	Owner grant.Owner
+	// OwnerIsPodUser is true if Owner is the Pod's runAsUser.
+	OwnerIsPodUser bool
 	// EnabledKinds are the kinds that this agent mounts.
 	EnabledKinds map[grant.Kind]bool
 }
@@ -28,6 +30,6 @@ func (p Policy) CopyOnWrite() bool { return p.EnabledKinds[grant.KindEmpty] }
 
 // ForPod returns the policy with the Pod's user and group as the default owner.
 func (p Policy) ForPod(pod Pod) Policy {
-	p.Owner = pod.SecurityContext.Owner(p.Owner)
+	p.Owner, p.OwnerIsPodUser = pod.SecurityContext.Owner(p.Owner), pod.SecurityContext.RunAsUser != nil
 	return p
 }

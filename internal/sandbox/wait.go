@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,6 +38,10 @@ func newWait(o *options) *cobra.Command {
 
 Run it as an init container, before any other container that mounts the volume. Those
 then never write to the bare emptyDir, also on a new node or after a reboot.
+
+It also waits for the mounts that were requested together with a target, such as the others
+of its MountBinding, until they are mounted or the request is corrected, and for the disk space
+that the Pod reserves.
 
 It fails with the agent's code if a target cannot be mounted. Under gVisor, a container
 that has started before the agent must be restarted: wait fails once the agent is there,
@@ -79,7 +84,7 @@ type waiter struct {
 	log     io.Writer
 }
 
-// wait returns nil once all targets are mounted. It logs what is missing whenever that changes.
+// wait returns nil once all targets and the rest of their requests are mounted. It logs what is missing whenever that changes.
 func (w waiter) wait(ctx context.Context) error {
 	if err := w.validate(); err != nil {
 		return err
@@ -97,6 +102,8 @@ func (w waiter) wait(ctx context.Context) error {
 			uncovered = time.Now()
 		case err != nil:
 			return fmt.Errorf("read the agent's status: %w", err)
+		case status.Unreserved != "":
+			missing, hint = status.Unreserved, "the agent keeps retrying; delete the Pod to have it scheduled again"
 		default:
 			if missing, err = w.findMissing(status); missing == "" {
 				return err
@@ -117,7 +124,7 @@ func (w waiter) wait(ctx context.Context) error {
 const (
 	noTreeHint = "see the Pod's events; check that the Pod has the gateway label, and with `node-mounts verify` " +
 		"that its node has a ready agent that serves its namespace"
-	notGrantedHint = "see the Pod's events for a mount that is slow or refused; otherwise grant the target, or check `kubectl get podmounts -o wide`"
+	notGrantedHint = "see the Pod's events for a mount that is slow or refused; otherwise grant the target, or check `kubectl get mountbindings -o wide`"
 )
 
 func (w waiter) validate() error {
@@ -152,11 +159,26 @@ func (w waiter) findMissing(status statusfile.Status) (string, error) {
 	}
 	switch {
 	case len(missing) == 0:
-		return "", nil
+		return w.findIncomplete(status), nil
 	case len(status.Mounted) == 0:
 		return "not mounted: " + strings.Join(missing, ", "), nil
 	}
 	return fmt.Sprintf("not mounted: %s (mounted: %s)", strings.Join(missing, ", "), strings.Join(status.Mounted, ", ")), nil
+}
+
+// findIncomplete describes another mount that one of the targets was requested with, and that it has to wait for. It
+// returns "" if there is none. A failure of that mount is not final, because its writer can correct the request.
+func (w waiter) findIncomplete(status statusfile.Status) string {
+	for _, target := range w.targets {
+		if other := status.Incomplete[target]; other != "" {
+			state := "is pending, or was not granted"
+			if code := cmp.Or(status.Failed[other], status.Failed[grant.WholeSet]); code != "" {
+				state = "reports " + string(code)
+			}
+			return fmt.Sprintf("%s was requested together with %s, which %s", target, other, state)
+		}
+	}
+	return ""
 }
 
 // mountError explains a code. The agent's own message is not in the status file.

@@ -69,6 +69,16 @@ func TestWaitReturnsOnceTheAgentHasPreparedTheVolume(t *testing.T) {
 	wait.exits(0, "")
 }
 
+func TestWaitReturnsOnlyOnceThePodHasItsReservation(t *testing.T) {
+	s := start(t, t.TempDir())
+	s.N.API.Update(s.UID, func(p *plan.Pod) { p.Pooled, p.Reserve = true, new("16Mi") })
+	s.Reconcile()
+	startProcess(t, s.VolumePath(), nil, "wait", "--timeout=1ms").exits(4, "disk space is not reserved: its containers must request")
+	s.N.API.Update(s.UID, func(p *plan.Pod) { p.EphemeralStorage = 16 << 20 })
+	s.Reconcile()
+	startProcess(t, s.VolumePath(), nil, "wait").exits(0, "")
+}
+
 func TestWaitFailsWithTheAgentsCodeAlsoIfNothingIsMounted(t *testing.T) {
 	s := start(t, t.TempDir())
 	s.N.API.Update(s.UID, func(p *plan.Pod) { p.Pooled = true })
@@ -147,6 +157,36 @@ func TestExecStartsInTheMountedHomeWithTheKeysInItsEnvironment(t *testing.T) {
 	secrets.Put(s.Pod, "ada-keys", map[string][]byte{"key.der": {1, 0, 1}})
 	must(t, s.N.Agent.Resync(t.Context()))
 	startProcess(t, volume, env, "exec", "--env-from=keys", "--", "true").exits(1, "the value of key.der is binary")
+}
+
+func TestExecStartsOnItsWholeRequestOrNotAtAll(t *testing.T) {
+	s := start(t, t.TempDir())
+	volume := s.VolumePath()
+	home := grant.Mount{Kind: grant.KindFiles, Source: "home/users/ada", Target: "home", Request: "ada"}
+	data := grant.Mount{Source: "typo", Target: "data", Request: "ada"}
+	optional := grant.Mount{Source: "typo", Target: "optional", Request: "other"}
+	app := startProcess(t, volume, nil, "exec", "home", "--", "ls", volume)
+	const waiting = "waiting: home was requested together with "
+	incomplete := home
+	incomplete.Missing = "keys"
+	s.Grant(incomplete)
+	s.Reconcile()
+	app.logs(waiting + "keys, which is pending, or was not granted")
+
+	s.Grant(home, data, optional)
+	s.Reconcile()
+	app.logs(waiting + "data, which reports " + string(grant.CodeMountFailed))
+	s.Annotate(new("{"))
+	s.Reconcile()
+	startProcess(t, volume, nil, "wait", "home", "--timeout=1ms").exits(4, "together with data")
+	s.Annotate(new(`[{"kind":"files","source":"home/users/ada","target":"home"},{"target":"../invalid"}]`))
+	s.Reconcile()
+	app.logs(waiting + "#1, which reports " + string(grant.CodeInvalidTarget))
+
+	data.Source = home.Source
+	s.Grant(home, data, optional)
+	s.Reconcile()
+	app.exits(0, "data\nhome\n")
 }
 
 // As the first process of a container, it has no default action for signals.

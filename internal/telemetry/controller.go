@@ -8,3 +8,12 @@ func HoldersMetric() Info {
 		[]string{"kind", "state"},
 	}
 }
+
+// WorkspacesMetric describes the snapshot controller's gauge of Workspaces.
+func WorkspacesMetric() Info {
+	return Info{
+		"node_mounts_workspaces", gauge,
+		"Number of Workspaces, by the type and the reason of each of their conditions. `ChangesLost` counts for an hour. Every replica reports all.",
+		[]string{"condition", "reason"},
+	}
+}

@@ -40,16 +40,16 @@ type Deps struct {
 // Methods other than GET and HEAD get 405.
 func Handler(d Deps) http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("/healthz", probe(d.Alive))
-	mux.Handle("/readyz", probe(d.Ready))
-	mux.Handle("/metrics", metricsHandler(d.Registry))
+	mux.Handle("GET /healthz", probe(d.Alive))
+	mux.Handle("GET /readyz", probe(d.Ready))
+	mux.Handle("GET /metrics", metricsHandler(d.Registry))
 	if d.Gateway != nil {
-		mux.Handle("/gateway", loopbackOnly(serveJSON(d.Gateway)))
+		mux.Handle("GET /gateway", loopbackOnly(serveJSON(d.Gateway)))
 	}
 	if d.Volumes != nil {
-		mux.Handle("/mounts", loopbackOnly(serveJSON(d.Volumes)))
+		mux.Handle("GET /mounts", loopbackOnly(serveJSON(d.Volumes)))
 	}
-	return readOnly(mux)
+	return mux
 }
 
 // metricsHandler serves the Prometheus text format only. In OpenMetrics, the counter leaked_total
@@ -62,17 +62,6 @@ func metricsHandler(g prometheus.Gatherer) http.Handler {
 		ErrorHandling: promhttp.ContinueOnError,
 		// Each scrape reads /proc/self, so limit concurrent scrapes.
 		MaxRequestsInFlight: 4,
-	})
-}
-
-func readOnly(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method != http.MethodGet && r.Method != http.MethodHead {
-			w.Header().Set("Allow", "GET, HEAD")
-			http.Error(w, "only GET and HEAD are allowed", http.StatusMethodNotAllowed)
-			return
-		}
-		next.ServeHTTP(w, r)
 	})
 }
 
@@ -126,24 +115,16 @@ func isLoopbackHost(host string) bool {
 	return host == "localhost" || host == "127.0.0.1" || host == "[::1]"
 }
 
-// Per-connection limits. The largest response is /metrics, at some tens of kB.
-const (
-	readHeaderTimeout = 5 * time.Second
-	readTimeout       = 10 * time.Second
-	writeTimeout      = 30 * time.Second
-	idleTimeout       = 2 * time.Minute
-	maxHeaderBytes    = 16 << 10
-)
-
-// NewServer returns an http.Server for h on addr, with timeouts against slow clients.
+// NewServer returns an http.Server for h on addr, with timeouts against slow clients. The largest
+// response is /metrics, at some tens of kB.
 func NewServer(addr string, h http.Handler) *http.Server {
 	return &http.Server{
 		Addr:              addr,
 		Handler:           h,
-		ReadHeaderTimeout: readHeaderTimeout,
-		ReadTimeout:       readTimeout,
-		WriteTimeout:      writeTimeout,
-		IdleTimeout:       idleTimeout,
-		MaxHeaderBytes:    maxHeaderBytes,
+		ReadHeaderTimeout: 5 * time.Second,
+		ReadTimeout:       10 * time.Second,
+		WriteTimeout:      30 * time.Second,
+		IdleTimeout:       2 * time.Minute,
+		MaxHeaderBytes:    16 << 10,
 	}
 }

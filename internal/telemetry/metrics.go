@@ -1,6 +1,7 @@
 package telemetry
 
 import (
+	"cmp"
 	"math"
 	"os"
 	"runtime"
@@ -10,8 +11,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
 // Metric names are API: alerts depend on them.
@@ -41,6 +44,10 @@ const (
 	cowBudget = prefix + "cow_budget_bytes"
 	cowUsed   = prefix + "cow_used_bytes"
 
+	workspaceOperations = prefix + "workspace_operations_total"
+	workspaceUnsaved    = prefix + "workspace_unsaved_seconds"
+	workspaceFinalSaves = prefix + "workspace_final_saves"
+
 	bridges      = "datalayer_local_csi_bridges"
 	disconnected = "datalayer_local_csi_disconnected"
 )
@@ -59,6 +66,50 @@ type Info struct {
 	// Labels are the label names. Their values come from fixed tables or the configuration, and never
 	// contain a UID, a path or a URL.
 	Labels []string
+}
+
+// registry creates and registers the metrics of a table, by their names.
+type registry struct {
+	all   *prometheus.Registry
+	table map[string]Info
+}
+
+func newRegistry(table []Info) registry {
+	r := registry{prometheus.NewRegistry(), map[string]Info{}}
+	for _, i := range table {
+		r.table[i.Name] = i
+	}
+	r.all.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return r
+}
+
+// Gatherer returns the registry, for [Deps].
+func (r registry) Gatherer() prometheus.Gatherer { return r.all }
+
+func (r registry) counter(name string) *prometheus.CounterVec {
+	return promauto.With(r.all).NewCounterVec(prometheus.CounterOpts{Name: name, Help: r.table[name].Help}, r.table[name].Labels)
+}
+
+func (r registry) gauge(name string) *prometheus.GaugeVec {
+	return promauto.With(r.all).NewGaugeVec(prometheus.GaugeOpts{Name: name, Help: r.table[name].Help}, r.table[name].Labels)
+}
+
+func (r registry) histogram(name string, buckets []float64) *prometheus.HistogramVec {
+	return promauto.With(r.all).NewHistogramVec(prometheus.HistogramOpts{Name: name, Help: r.table[name].Help, Buckets: buckets}, r.table[name].Labels)
+}
+
+// emitFunc reports one sample of a counter or a gauge.
+type emitFunc func(name string, value float64, labels ...string)
+
+// onScrape calls collect once now, and then at each scrape.
+func (r registry) onScrape(collect func(emitFunc)) {
+	types := map[string]prometheus.ValueType{counter: prometheus.CounterValue, gauge: prometheus.GaugeValue}
+	r.all.MustRegister(prometheus.CollectorFunc(func(to chan<- prometheus.Metric) {
+		collect(func(name string, value float64, labels ...string) {
+			i := r.table[name]
+			to <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, i.Help, i.Labels, nil), types[i.Type], value, labels...)
+		})
+	}))
 }
 
 // Metrics returns the agent's metrics.
@@ -83,6 +134,9 @@ func Metrics() []Info {
 		{claimFreeInodes, gauge, "Number of free inodes of a claim's filesystem. Absent if the filesystem reports none.", []string{"claim"}},
 		{cowBudget, gauge, "Disk space that the node's copy-on-write mounts may reserve: what they have, and what the disk can still give. Absent if that mode is not enabled.", nil},
 		{cowUsed, gauge, "Part of that budget that is reserved: the mounts' sizes, and the unpacked snapshots that they use.", nil},
+		{workspaceOperations, counter, "Total number of saves, restores and resumes of workspaces, by success or failure. A resume needs no restore, because the node has kept its copy.", []string{"operation", "result"}},
+		{workspaceUnsaved, gauge, "Time since a save found the oldest change to a workspace that is still not stored, or 0.", nil},
+		{workspaceFinalSaves, gauge, "Number of unmounted workspaces that the node has not saved and released yet. Removing the node would lose their changes.", nil},
 		{bridges, gauge, "Number of mounted bridges (users' local folders).", nil},
 		{disconnected, gauge, "Number of mounted bridges that are unreachable.", nil},
 		{buildInfo, gauge, "Always 1. The labels give the agent, Go and kernel versions.", []string{"version", "goversion", "kernel"}},
@@ -94,11 +148,7 @@ const plainKind = "plain"
 
 // grantBuckets spans from a bind mount (20 to 45 µs) to the checkout timeout (300 s).
 func grantBuckets() []float64 {
-	return []float64{
-		20e-6, 50e-6, 100e-6, 250e-6, 500e-6,
-		1e-3, 2.5e-3, 5e-3, 10e-3, 25e-3, 50e-3, 100e-3, 250e-3, 500e-3,
-		1, 2.5, 5, 10, 30, 60, 120, 300,
-	}
+	return append([]float64{20e-6, 50e-6, 100e-6, 250e-6, 500e-6}, readyBuckets()...)
 }
 
 // readyBuckets starts at the duration of an API server round trip.
@@ -108,83 +158,48 @@ func readyBuckets() []float64 {
 
 // Recorder records the agent's metrics. It is safe for concurrent use.
 type Recorder struct {
-	registry *prometheus.Registry
+	registry
 
 	leakedTotal, granted, revoked, released prometheus.Counter
 	leaked, held, mounts, pods              prometheus.Gauge
-	bridges, disconnected                   gaugeSum
-	panics                                  remoteCounter
-	capacity                                *capacityCollector
 	ready                                   prometheus.Observer
 	failed                                  map[grant.Code]prometheus.Counter
 	durations                               map[grant.Kind]prometheus.Observer
 	mountsByKind                            map[grant.Kind]prometheus.Gauge
+
+	mu      sync.Mutex // guards sources; not held while they are called
+	sources sources
 }
 
 // NewRecorder returns a Recorder with its own registry. The series of every code and kind start at
 // 0, so that rate() sees the first increment. version and kernel are labels of build_info.
 func NewRecorder(version, kernel string) *Recorder {
-	help := make(map[string]Info)
-	for _, i := range Metrics() {
-		help[i.Name] = i
-	}
 	r := &Recorder{
-		registry:     prometheus.NewRegistry(),
-		capacity:     newCapacityCollector(help),
+		registry:     newRegistry(Metrics()),
 		failed:       make(map[grant.Code]prometheus.Counter),
 		durations:    make(map[grant.Kind]prometheus.Observer),
 		mountsByKind: make(map[grant.Kind]prometheus.Gauge),
 	}
-	count := func(name string) prometheus.Counter {
-		c := prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help[name].Help})
-		r.registry.MustRegister(c)
-		return c
-	}
-	measure := func(name string) prometheus.Gauge {
-		g := prometheus.NewGauge(prometheus.GaugeOpts{Name: name, Help: help[name].Help})
-		r.registry.MustRegister(g)
-		return g
-	}
+	count := func(name string) prometheus.Counter { return r.counter(name).WithLabelValues() }
+	measure := func(name string) prometheus.Gauge { return r.gauge(name).WithLabelValues() }
 	r.leakedTotal, r.granted, r.revoked, r.released = count(leakedTotal), count(grantedTotal), count(revokedTotal), count(releasedTotal)
 	r.leaked, r.held, r.mounts, r.pods = measure(leaked), measure(held), measure(mounts), measure(pods)
-	r.registry.MustRegister(
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: bridges, Help: help[bridges].Help}, r.bridges.value),
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: disconnected, Help: help[disconnected].Help}, r.disconnected.value))
+	r.ready = r.histogram(readySeconds, readyBuckets()).WithLabelValues()
+	r.gauge(buildInfo).WithLabelValues(version, runtime.Version(), kernel).Set(1)
 
-	r.panics.desc = prometheus.NewDesc(panicsTotal, help[panicsTotal].Help, nil, nil)
-	r.registry.MustRegister(&r.panics, r.capacity)
-
-	failed := prometheus.NewCounterVec(prometheus.CounterOpts{Name: failedTotal, Help: help[failedTotal].Help}, help[failedTotal].Labels)
+	failed, durations, byKind := r.counter(failedTotal), r.histogram(grantDuration, grantBuckets()), r.gauge(mountsByKind)
 	for _, c := range grant.Codes() {
 		r.failed[c.Code] = failed.WithLabelValues(string(c.Code))
 	}
-	durations := prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name: grantDuration, Help: help[grantDuration].Help, Buckets: grantBuckets(),
-	}, help[grantDuration].Labels)
-	byKind := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: mountsByKind, Help: help[mountsByKind].Help}, help[mountsByKind].Labels)
 	for _, k := range grant.Kinds() {
-		r.mountsByKind[k.Kind] = byKind.WithLabelValues(kindLabel(k.Kind))
-		r.durations[k.Kind] = durations.WithLabelValues(kindLabel(k.Kind))
+		label := cmp.Or(string(k.Kind), plainKind)
+		r.mountsByKind[k.Kind], r.durations[k.Kind] = byKind.WithLabelValues(label), durations.WithLabelValues(label)
 	}
-	ready := prometheus.NewHistogram(prometheus.HistogramOpts{Name: readySeconds, Help: help[readySeconds].Help, Buckets: readyBuckets()})
-	r.ready = ready
-	info := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: buildInfo, Help: help[buildInfo].Help}, help[buildInfo].Labels)
-	info.WithLabelValues(version, runtime.Version(), kernel).Set(1)
-
-	r.registry.MustRegister(failed, durations, byKind, ready, info,
-		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	r.sources.panics = func() (uint64, error) { return 0, nil }
+	r.sources.copyOnWrite = func() *nodeview.CopyOnWrite { return nil }
+	r.onScrape(r.collect)
 	return r
 }
-
-func kindLabel(k grant.Kind) string {
-	if k == grant.KindPlain {
-		return plainKind
-	}
-	return string(k)
-}
-
-// Gatherer returns the registry, for [Deps].
-func (r *Recorder) Gatherer() prometheus.Gatherer { return r.registry }
 
 // Granted records a mounted grant and how long mounting took.
 func (r *Recorder) Granted(kind grant.Kind, took time.Duration) {
@@ -235,34 +250,6 @@ func (r *Recorder) SetLeaked(n int) { r.leaked.Set(float64(n)) }
 // SetHeld sets how many revoked mounts are still in use.
 func (r *Recorder) SetHeld(n int) { r.held.Set(float64(n)) }
 
-// CountBridges adds a source of the bridge gauges. count is called at each scrape, and the results
-// of all sources are summed.
-func (r *Recorder) CountBridges(count func() (mounted, unreachable int)) {
-	r.bridges.add(func() float64 { mounted, _ := count(); return float64(mounted) })
-	r.disconnected.add(func() float64 { _, unreachable := count(); return float64(unreachable) })
-}
-
-// gaugeSum is a gauge whose value is the sum of several sources.
-type gaugeSum struct {
-	mu    sync.Mutex // guards parts; held while they are called
-	parts []func() float64
-}
-
-func (s *gaugeSum) add(part func() float64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.parts = append(s.parts, part)
-}
-
-func (s *gaugeSum) value() (all float64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, part := range s.parts {
-		all += part()
-	}
-	return all
-}
-
 // Ready records the time from first seeing a grant annotation to reporting all its mounts ready.
 func (r *Recorder) Ready(took time.Duration) { r.ready.Observe(math.Max(0, took.Seconds())) }
 
@@ -273,4 +260,73 @@ func KernelRelease() string {
 		return "unknown"
 	}
 	return strings.TrimSpace(string(text))
+}
+
+// sources provide the metrics that are read at each scrape.
+type sources struct {
+	claims      []nodeview.Claim
+	bridges     []func() (mounted, unreachable int)
+	panics      func() (uint64, error)
+	copyOnWrite func() *nodeview.CopyOnWrite
+}
+
+// SetClaims replaces the capacity metrics.
+func (r *Recorder) SetClaims(claims []nodeview.Claim) { r.locked(func() { r.sources.claims = claims }) }
+
+// CountBridges adds a source of the bridge gauges. The results of all sources are summed.
+func (r *Recorder) CountBridges(count func() (mounted, unreachable int)) {
+	r.locked(func() { r.sources.bridges = append(r.sources.bridges, count) })
+}
+
+// CountPanics sets the source of the number of panics in filesystem processes. Without one the number is 0.
+func (r *Recorder) CountPanics(read func() (uint64, error)) {
+	r.locked(func() { r.sources.panics = read })
+}
+
+// ExportCopyOnWrite sets the source of the metrics of the node's budget and its workspaces. It may return nil.
+func (r *Recorder) ExportCopyOnWrite(usage func() *nodeview.CopyOnWrite) {
+	r.locked(func() { r.sources.copyOnWrite = usage })
+}
+
+func (r *Recorder) locked(do func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	do()
+}
+
+// collect emits no sample for an unknown value: 0 would mean that a claim is full, or that a counter was reset.
+func (r *Recorder) collect(emit emitFunc) {
+	var s sources
+	r.locked(func() { s = r.sources })
+	var mounted, unreachable int
+	for _, count := range s.bridges {
+		m, u := count()
+		mounted, unreachable = mounted+m, unreachable+u
+	}
+	emit(bridges, float64(mounted))
+	emit(disconnected, float64(unreachable))
+	if n, err := s.panics(); err == nil {
+		emit(panicsTotal, float64(n))
+	}
+	for _, c := range s.claims {
+		if c.Bytes.Total > 0 {
+			emit(claimSize, float64(c.Bytes.Total), c.DisplayName())
+			emit(claimFreeBytes, float64(c.Bytes.Free), c.DisplayName())
+		}
+		if c.Inodes.Total > 0 {
+			emit(claimInodes, float64(c.Inodes.Total), c.DisplayName())
+			emit(claimFreeInodes, float64(c.Inodes.Free), c.DisplayName())
+		}
+	}
+	if u := s.copyOnWrite(); u != nil {
+		w := u.Workspaces
+		emit(cowBudget, float64(u.Budget))
+		emit(cowUsed, float64(u.Used))
+		emit(workspaceUnsaved, w.UnsavedSeconds)
+		emit(workspaceFinalSaves, float64(w.FinalSaves))
+		for operation, n := range map[string]nodeview.Results{"save": w.Saves, "restore": w.Restores, "resume": w.Resumes} {
+			emit(workspaceOperations, float64(n.Successes), operation, "success")
+			emit(workspaceOperations, float64(n.Failures), operation, "failure")
+		}
+	}
 }

@@ -2,7 +2,7 @@ package telemetry
 
 import (
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
 const (
@@ -37,7 +37,7 @@ const (
 
 // Relay records the relay's metrics. It is safe for concurrent use.
 type Relay struct {
-	registry    *prometheus.Registry
+	registry
 	bytes       prometheus.Counter
 	connections *prometheus.GaugeVec
 	refused     *prometheus.CounterVec
@@ -45,30 +45,17 @@ type Relay struct {
 
 // NewRelay returns a Relay with its own registry. bridges is called at each scrape.
 func NewRelay(bridges func() int) *Relay {
-	help := make(map[string]Info)
-	for _, i := range RelayMetrics() {
-		help[i.Name] = i
-	}
-	r := &Relay{
-		registry:    prometheus.NewRegistry(),
-		bytes:       prometheus.NewCounter(prometheus.CounterOpts{Name: relayBytesTotal, Help: help[relayBytesTotal].Help}),
-		connections: prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: relayConnections, Help: help[relayConnections].Help}, help[relayConnections].Labels),
-		refused:     prometheus.NewCounterVec(prometheus.CounterOpts{Name: relayRefused, Help: help[relayRefused].Help}, help[relayRefused].Labels),
-	}
+	m := newRegistry(RelayMetrics())
+	r := &Relay{m, m.counter(relayBytesTotal).WithLabelValues(), m.gauge(relayConnections), m.counter(relayRefused)}
 	for _, role := range []string{"client", "mount"} {
 		r.connections.WithLabelValues(role)
 	}
 	for _, reason := range []RefusalReason{RefusedToken, RefusedEnded, RefusedPerson, RefusedFull} {
 		r.refused.WithLabelValues(string(reason))
 	}
-	r.registry.MustRegister(r.bytes, r.connections, r.refused,
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: relayBridges, Help: help[relayBridges].Help}, func() float64 { return float64(bridges()) }),
-		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	promauto.With(m.all).NewGaugeFunc(prometheus.GaugeOpts{Name: relayBridges, Help: m.table[relayBridges].Help}, func() float64 { return float64(bridges()) })
 	return r
 }
-
-// Gatherer returns the registry, for [Deps].
-func (r *Relay) Gatherer() prometheus.Gatherer { return r.registry }
 
 // Connected counts a new connection. role is "client" or "mount".
 func (r *Relay) Connected(role string) { r.connections.WithLabelValues(role).Inc() }

@@ -6,13 +6,23 @@ from typing import Any
 
 import urllib3
 
-from node_mounts import Pod
-
 Json = dict[str, Any]
+
+REPOSITORY = Path(__file__).parents[2]
+GUIDE = (REPOSITORY / "docs/tasks/python.md").read_text()
+NAMESPACE = "datalayer-runtimes"  # the only one that the controllers serve
+GATEWAY = "runtime-pools.datalayer.io/node-mount-gateway"
+
+
+def until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline, "the condition did not come true"
+        time.sleep(0.02)
 
 
 class Cluster:
-    """One test's namespace, as an administrator and the controller see it."""
+    """One namespace, as an administrator sees it."""
 
     def __init__(self, kubeconfig: str, namespace: str) -> None:
         self.kubeconfig = kubeconfig
@@ -22,7 +32,7 @@ class Cluster:
         self._url = server["server"]
         headers = {"Authorization": f"Bearer {user['token']}"}
         self._pool = urllib3.PoolManager(
-            headers=headers, ca_certs=server["certificate-authority"], timeout=60, retries=0
+            headers=headers, ca_certs=server["certificate-authority"], timeout=60, retries=0, maxsize=8
         )
 
     def http(self, method: str, path: str, body: Json | None = None) -> urllib3.BaseHTTPResponse:
@@ -36,37 +46,34 @@ class Cluster:
     def path(self, plural: str, name: str = "") -> str:
         return f"/apis/mounts.datalayer.io/v1alpha1/namespaces/{self.namespace}/{plural}/{name}".rstrip("/")
 
-    def add_pod(self, name: str = "sandbox") -> Pod:
-        pod = {"metadata": {"name": name}, "spec": {"containers": [{"name": "main", "image": "busybox"}]}}
-        self.call("POST", f"/api/v1/namespaces/{self.namespace}/pods", pod)
-        return Pod(name, self.namespace)
+    def create(self, o: Json) -> Json:
+        prefix = "/api/v1" if o["apiVersion"] == "v1" else f"/apis/{o['apiVersion']}"
+        plural = {"MountPolicy": "mountpolicies", "Sandbox": "sandboxes"}.get(o["kind"], o["kind"].lower() + "s")
+        cluster_wide = o["kind"] in ("MountPolicy", "Namespace", "ClusterRole", "ClusterRoleBinding")
+        scope = "" if cluster_wide else f"/namespaces/{self.namespace}"
+        return self.call("POST", f"{prefix}{scope}/{plural}", o)
 
-    def objects(self, plural: str = "podmounts") -> list[Json]:
+    def add_pod(self, prepared: bool = True, **metadata: Any) -> Json:
+        labels = metadata.get("labels", {}) | ({GATEWAY: "true"} if prepared else {})
+        metadata |= {"generateName": "pod-", "labels": labels}
+        spec = {"containers": [{"name": "main", "image": "busybox"}]}
+        return self.create({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+
+    def add_secret(self, name: str) -> None:
+        metadata = {"name": name, "labels": {"mounts.datalayer.io/mountable": "true"}}
+        self.create({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"KEY": "value"}})
+
+    def objects(self, plural: str = "mountbindings") -> list[Json]:
         return list(self.call("GET", self.path(plural))["items"])
 
-    def wait_for(self, accept: Callable[[Json], bool], plural: str = "podmounts") -> Json:
-        deadline = time.monotonic() + 60
-        while not (found := [o for o in self.objects(plural) if accept(o)]):
-            assert time.monotonic() < deadline, f"the expected object is not among the {plural}"
-        return found[0]
+    def requests(self) -> list[list[str]]:
+        """Returns the targets of each MountBinding."""
+        return sorted([entry["target"] for entry in o["spec"].get("mounts", [])] for o in self.objects())
 
-    def report(self, reason: str, plural: str = "podmounts", **status: Any) -> Json:
-        """Waits for an object whose spec has no status yet, and gives it one."""
+    @property
+    def store(self) -> Path:
+        """The snapshot controller's part of the shared claim."""
+        return Path(self.kubeconfig).with_name("store")
 
-        def is_unreported(o: Json) -> bool:
-            conditions = o.get("status", {}).get("conditions", [{}])
-            return bool(conditions[0].get("observedGeneration") != o["metadata"]["generation"])
-
-        return self.set_status(self.wait_for(is_unreported, plural), reason, plural, **status)
-
-    def set_status(self, o: Json, reason: str, plural: str = "podmounts", **status: Any) -> Json:
-        ready = {
-            "type": "Ready",
-            "status": str(reason in ("Mounted", "Stored")),
-            "reason": reason,
-            "message": "the details",
-            "observedGeneration": o["metadata"]["generation"],
-            "lastTransitionTime": "2026-01-01T00:00:00Z",
-        }
-        path = self.path(plural, o["metadata"]["name"]) + "/status"
-        return self.call("PUT", path, o | {"status": status | {"conditions": [ready]}})
+    def kubeconfig_of(self, user: str) -> str:
+        return str(Path(self.kubeconfig).with_name(f"{user}.kubeconfig"))

@@ -1,5 +1,6 @@
-"""A real API server with the CRDs. It runs no controller: the tests write each status."""
+"""A real API server with the CRDs, both controllers, and the policy and the Role of the guide. The agent is a fake."""
 
+import asyncio
 import json
 import os
 import secrets
@@ -7,17 +8,34 @@ import socket
 import subprocess
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Any, cast
 
 import pytest
 import urllib3
 import yaml
-from cluster import Cluster
+from agent import NODE, Agent
+from cluster import GUIDE, NAMESPACE, REPOSITORY, Cluster, Json, until
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from kubernetes import config
+from kubernetes_asyncio import config as async_config
+from proxy import add_service, tunnel
+from repository import Repository
 
-CRDS = Path(__file__).parents[2] / "charts/node-mounts/files"
+from node_mounts import Client, _git, _operations
+from node_mounts.aio import AsyncClient
+
+CRDS = [
+    *REPOSITORY.glob("charts/node-mounts/files/*.yaml"),
+    REPOSITORY / "internal/controller/controllercmd/testdata/sandboxes.yaml",
+]
+
+
+def required(variable: str) -> str:
+    return os.environ.get(variable) or pytest.fail(f"{variable} is not set: use `make check-python`")
 
 
 def free_ports(count: int) -> list[int]:
@@ -26,25 +44,25 @@ def free_ports(count: int) -> list[int]:
 
 
 def write_credentials(directory: Path, port: int) -> None:
-    token = secrets.token_hex()
-    (directory / "tokens").write_text(f"{token},admin,1,system:masters\n")
+    tokens = {user: secrets.token_hex() for user in ("admin", "service", "ada", "stranger", "expired")}
+    groups = {"admin": "system:masters", "service": "services", "ada": "users", "stranger": "users"}
+    (directory / "tokens").write_text("".join(f"{tokens[user]},{user},{user},{groups[user]}\n" for user in groups))
     pem = serialization.Encoding.PEM, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
     (directory / "key").write_bytes(ec.generate_private_key(ec.SECP256R1()).private_bytes(*pem))
     server = {"server": f"https://127.0.0.1:{port}", "certificate-authority": str(directory / "apiserver.crt")}
-    kubeconfig = {
-        "clusters": [{"name": "test", "cluster": server}],
-        "users": [{"name": "test", "user": {"token": token}}],
-        "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-        "current-context": "test",
-    }
-    (directory / "kubeconfig").write_text(json.dumps(kubeconfig))
+    for user, token in tokens.items():
+        kubeconfig = {
+            "clusters": [{"name": "test", "cluster": server}],
+            "users": [{"name": "test", "user": {"token": token}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test", "namespace": NAMESPACE}}],
+            "current-context": "test",
+        }
+        (directory / f"{user}.kubeconfig").write_text(json.dumps(kubeconfig))
 
 
 @pytest.fixture(scope="session")
 def kubeconfig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    assets = os.environ.get("KUBEBUILDER_ASSETS") or pytest.fail(
-        "KUBEBUILDER_ASSETS is not set: use `make check-python`"
-    )
+    assets = required("KUBEBUILDER_ASSETS")
     directory = tmp_path_factory.mktemp("cluster")
     etcd, peers, port = free_ports(3)
     write_credentials(directory, port)
@@ -58,8 +76,10 @@ def kubeconfig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     }
     with ExitStack() as stack:
         log = stack.enter_context((directory / "log").open("w"))
+        env = {"HTTPS_PROXY": stack.enter_context(tunnel())}
         for name, flags in commands.items():
-            process = subprocess.Popen([f"{assets}/{name}", *flags.split()], cwd=directory, stdout=log, stderr=log)
+            command = [f"{assets}/{name}", *flags.split()]
+            process = subprocess.Popen(command, cwd=directory, env=env, stdout=log, stderr=log)
             stack.enter_context(process)
             stack.callback(process.kill)
         deadline = time.monotonic() + 120
@@ -67,20 +87,26 @@ def kubeconfig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
             if process.poll() is not None or time.monotonic() > deadline:
                 pytest.fail(f"the API server did not start: see {log.name}")
             time.sleep(0.2)
-        yield str(directory / "kubeconfig")
+        yield str(directory / "admin.kubeconfig")
 
 
 def is_serving(directory: Path) -> bool:
     """Installs the CRDs as soon as that is possible, and reports whether they are served."""
     if not (directory / "apiserver.key").exists():  # written after the certificate
         return False
-    cluster = Cluster(str(directory / "kubeconfig"), "default")
+    cluster = Cluster(str(directory / "admin.kubeconfig"), "default")
     try:
-        for file in CRDS.glob("*.yaml"):
-            cluster.http(
-                "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", yaml.safe_load(file.read_text())
-            )
-        paths = ["/readyz", cluster.path("podmounts"), cluster.path("mountsnapshots")]
+        for file in CRDS:
+            for crd in yaml.safe_load_all(file.read_text()):
+                cluster.http("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd)
+        paths = [
+            "/readyz",
+            cluster.path("mountbindings"),
+            cluster.path("mountsnapshots"),
+            cluster.path("workspaces"),
+            cluster.path("mountexports"),
+            "/apis/agents.x-k8s.io/v1beta1/sandboxes",
+        ]
         return all(cluster.http("GET", path).status == 200 for path in paths)
     except urllib3.exceptions.HTTPError:
         return False
@@ -91,6 +117,121 @@ def cluster(kubeconfig: str) -> Cluster:
     cluster = Cluster(kubeconfig, f"test-{secrets.token_hex(4)}")
     cluster.call("POST", "/api/v1/namespaces", {"metadata": {"name": cluster.namespace}})
     return cluster
+
+
+def grant_rights(cluster: Cluster) -> None:
+    """Applies the guide's objects for the user "service", and lets "ada" use the policy."""
+    for o in yaml.safe_load_all(GUIDE.split("<<'END'\n")[1].split("\nEND\n")[0]):
+        cluster.create(o)
+    group, rbac = "mounts.datalayer.io", "rbac.authorization.k8s.io"
+    roles: dict[str, list[Json]] = {
+        "client": [
+            {"apiGroups": [group], "resources": ["mountbindings", "mountsnapshots", "workspaces"], "verbs": ["*"]},
+            {"apiGroups": [group], "resources": ["mountexports"], "verbs": ["*"]},
+            {"apiGroups": [""], "resources": ["pods", "services/proxy"], "verbs": ["get"]},
+        ],
+        "user": [
+            {"apiGroups": [group], "resources": ["mountpolicies"], "verbs": ["use"]},
+            {"apiGroups": [""], "resources": ["pods/exec"], "verbs": ["create"]},
+        ],
+    }
+    for name, rules in roles.items():
+        cluster.create({"apiVersion": f"{rbac}/v1", "kind": "Role", "metadata": {"name": name}, "rules": rules})
+    for role, users in {"assistants": ["service"], "client": ["service", "ada"], "user": ["ada"]}.items():
+        binding = {"apiVersion": f"{rbac}/v1", "kind": "RoleBinding", "metadata": {"name": role}}
+        subjects = [{"kind": "User", "name": user} for user in users]
+        cluster.create(binding | {"roleRef": {"kind": "Role", "name": role}, "subjects": subjects})
+    binding = {"apiVersion": f"{rbac}/v1", "kind": "ClusterRoleBinding", "metadata": {"name": "service"}}
+    delegate = {"kind": "ClusterRole", "name": "delegate-assistants"}
+    cluster.create(binding | {"roleRef": delegate, "subjects": [{"kind": "User", "name": "service"}]})
+
+
+@pytest.fixture(scope="session")
+def controllers(kubeconfig: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    cluster = Cluster(kubeconfig, NAMESPACE)
+    cluster.create({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": NAMESPACE}})
+    grant_rights(cluster)
+    cluster.add_secret("ada-keys")
+    node = cluster.call("POST", "/api/v1/nodes", {"metadata": {"name": NODE}})
+    cluster.call(
+        "PUT", f"/api/v1/nodes/{NODE}/status", node | {"status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+    )
+    directory = tmp_path_factory.mktemp("controllers")
+    cluster.store.mkdir()
+    [port] = free_ports(1)
+    add_service(cluster, "snapshots", "exports", port)
+    exports = f"--exports-service={NAMESPACE}/snapshots --exports-listen=127.0.0.1:{port}"
+    with ExitStack() as stack:
+        log = stack.enter_context((directory / "log").open("w"))
+        for flags in ("--snapshots", f"snapshots --root={cluster.store} {exports}"):
+            command = [required("NODE_MOUNTS_CONTROLLER"), *flags.split(), "--metrics-listen=0", "--health-listen=0"]
+            process = subprocess.Popen(command, cwd=directory, env={"KUBECONFIG": kubeconfig}, stdout=log, stderr=log)
+            stack.enter_context(process)
+            stack.callback(process.kill)
+        policy = "/apis/mounts.datalayer.io/v1alpha1/mountpolicies/assistants"
+        until(lambda: cluster.call("GET", policy).get("status", {}).get("namespaces"))
+        yield
+
+
+@pytest.fixture
+def served(kubeconfig: str, controllers: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    """The namespace of the guide, without the objects of other tests."""
+    monkeypatch.setattr(_operations, "FAILURE_GRACE_PERIOD", 0)
+    cluster = Cluster(kubeconfig, NAMESPACE)
+    yield cluster
+    for plural in ("mountbindings", "mountsnapshots", "workspaces"):
+        cluster.call("DELETE", cluster.path(plural))
+
+
+@pytest.fixture
+def agent(served: Cluster) -> Iterator[Agent]:
+    with Agent(served, served.add_pod()) as agent:
+        yield agent
+
+
+@pytest.fixture
+def pod(agent: Agent) -> str:
+    return agent.pod
+
+
+@pytest.fixture
+def pool() -> Iterator[ThreadPoolExecutor]:
+    with ThreadPoolExecutor() as pool:
+        yield pool
+
+
+@pytest.fixture
+def mounts(served: Cluster) -> Client:
+    """The blocking client of the guide's service."""
+    api_client = config.new_client_from_config(served.kubeconfig_of("service"))
+    return Client(policy="assistants", namespace=NAMESPACE, api_client=api_client)
+
+
+@pytest.fixture(params=["sync", "async"])
+def either(request: pytest.FixtureRequest, served: Cluster, mounts: Client) -> Iterator[Client]:
+    """Each client of the guide's service. The methods of AsyncClient are run to their end."""
+    if request.param == "sync":
+        yield mounts
+        return
+    with asyncio.Runner() as runner:
+        api_client = runner.run(async_config.new_client_from_config(served.kubeconfig_of("service")))
+        client = AsyncClient(policy="assistants", namespace=NAMESPACE, api_client=api_client)
+
+        class Blocking:
+            def __getattr__(self, name: str) -> Any:
+                async def call(*args: Any, **options: Any) -> Any:
+                    return await getattr(client, name)(*args, **options)
+
+                return lambda *args, **options: runner.run(call(*args, **options))
+
+        yield cast(Client, Blocking())
+        runner.run(api_client.close())
+
+
+@pytest.fixture
+def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Repository:
+    monkeypatch.setattr(_git, "RETRY_INTERVAL", 0)
+    return Repository(tmp_path, monkeypatch)
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:

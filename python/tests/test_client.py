@@ -1,201 +1,408 @@
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from datetime import timedelta
+from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from cluster import Cluster, Json
+from agent import UNKNOWN_COMMIT, Agent
+from cluster import GUIDE, NAMESPACE, Cluster, Json, until
 from k8s_agent_sandbox.async_sandbox import AsyncSandbox
 from k8s_agent_sandbox.sandbox import Sandbox as SyncSandbox
 from kubernetes import config
 from kubernetes_asyncio import config as async_config
+from repository import URL, Repository
+from transports import LosesResponse
 
-from node_mounts import ApiError, Claim, Client, Mount, MountError, Pod, Sandbox, Snapshot, WaitTimeoutError
-from node_mounts._api import CLAIMS, Api, Resource
-from node_mounts._errors import api_error
+from node_mounts import (
+    NFS,
+    ApiError,
+    Bridge,
+    Bucket,
+    Claim,
+    Client,
+    Empty,
+    Fork,
+    Git,
+    HeldError,
+    Home,
+    Image,
+    MountError,
+    Sandbox,
+    Secret,
+    SharedFolder,
+    Snapshot,
+    TargetTakenError,
+    Volume,
+    WaitTimeoutError,
+    _operations,
+    _scope,
+)
+from node_mounts._api import owner_reference
 from node_mounts._operations import Operations
 from node_mounts._sync import _run, _Transport
 from node_mounts.aio import AsyncClient
 
-HOME = Mount("home", source="home/users/ada", allow_exec=False)
-WORK = Mount("work", kind="empty")
-
-Start = Callable[..., Future[Any]]
+HOME = Home("agent", "home/users/$(user)")
+KEYS = Secret("keys", "$(user)-keys")
+WORK = Empty("work")
+APP = Git("app", URL, "a" * 40, size="1.5Gi")
+BROKEN = replace(APP, ref=UNKNOWN_COMMIT)
 
 
 def mypy_accepts_the_sandboxes_of_the_sdk(one: SyncSandbox, other: AsyncSandbox) -> list[Sandbox]:
     return [one, other]
 
 
-def sync_client(cluster: Cluster) -> Client:
-    return Client(api_client=config.new_client_from_config(cluster.kubeconfig))
+def versions(cluster: Cluster) -> list[tuple[str, int]]:
+    return [(o["metadata"]["uid"], o["metadata"]["generation"]) for o in cluster.objects()]
 
 
-def with_async_client(cluster: Cluster, use: Callable[[AsyncClient], Coroutine[Any, Any, Any]]) -> Any:
-    async def main() -> Any:
-        async with await async_config.new_client_from_config(cluster.kubeconfig) as api_client:
-            return await use(AsyncClient(api_client=api_client))
+def add_claim(cluster: Cluster) -> tuple[Json, Json]:
+    """Returns a claim, and the owner reference for its Pod."""
 
-    return asyncio.run(main())
+    def controller(o: Json) -> Json:
+        return owner_reference(o["apiVersion"], o["kind"], o["metadata"]) | {"controller": True}
 
-
-@pytest.fixture
-def pool() -> Iterator[ThreadPoolExecutor]:
-    with ThreadPoolExecutor() as pool:
-        yield pool
-
-
-@pytest.fixture(params=["sync", "async"])
-def start(request: pytest.FixtureRequest, cluster: Cluster, pool: ThreadPoolExecutor) -> Start:
-    """Calls a method of each kind of client in the background."""
-
-    def start(method: str, *args: Any, **options: Any) -> Future[Any]:
-        if request.param == "sync":
-            return pool.submit(getattr(sync_client(cluster), method), *args, **options)
-        return pool.submit(with_async_client, cluster, lambda client: getattr(client, method)(*args, **options))
-
-    return start
+    name = f"claim-{len(cluster.call('GET', '/apis/agents.x-k8s.io/v1beta1/sandboxes')['items'])}"
+    claim = {"apiVersion": "extensions.agents.x-k8s.io/v1beta1", "kind": "SandboxClaim", "metadata": {"name": name}}
+    created = cluster.create(claim | {"status": {"sandbox": {"name": name}}})
+    metadata = {"name": name, "ownerReferences": [controller(created)]}
+    sandbox = cluster.create({"apiVersion": "agents.x-k8s.io/v1beta1", "kind": "Sandbox", "metadata": metadata})
+    return created["metadata"], controller(sandbox)
 
 
-def test_a_mount_is_pinned_to_its_pod_and_waits_through_transient_states(cluster: Cluster, start: Start) -> None:
-    call = start("mount", cluster.add_pod(), HOME, user="ada")
-    o = cluster.report("NoPods")
-    for reason in ("Waiting", "NODE_MOUNT_GATEWAY_NOT_READY", "Mounted"):
-        o = cluster.set_status(o, reason)
-    assert call.result().name == o["metadata"]["name"]
-    assert o["spec"] == {
-        "policy": "default",
-        "user": "ada",
-        "pods": {"name": "sandbox", "uid": o["metadata"]["ownerReferences"][0]["uid"]},
-        "mounts": [{"kind": "files", "source": "home/users/ada", "target": "home", "allowExec": False}],
-    }
+def test_the_api_server_accepts_every_source_with_all_its_arguments(cluster: Cluster) -> None:
+    sources = [
+        Home("a", "a", read_only=True, allow_exec=False, owner="1:1"),
+        SharedFolder("b", "b", copy_on_write=True),
+        NFS("c", "server", "/c"),
+        Git("d", URL, "A" * 40, branch="fix", depth=1, secret_name="d", size=1 << 30),
+        Bucket("e", "e", "prefix", secret_name="e"),
+        Bucket("f", "f", role="f"),
+        Bridge("g", "g", secret_name="g"),
+        Secret("h", "h", default_mode=0o440),
+        Volume("i", "i", "path"),
+        Image("j", "python:3", size="1.5Gi"),
+        Empty("k"),
+        Fork("l", "l", size="1Gi", secret_name="l"),
+    ]
+    spec = {"pods": {"name": "pod"}, "mounts": [source.to_dict() for source in sources]}
+    o = {"apiVersion": "mounts.datalayer.io/v1alpha1", "kind": "MountBinding", "metadata": {"name": "all"}}
+    assert cluster.create(o | {"spec": spec})["spec"]["mounts"] == spec["mounts"]  # it drops unknown fields
 
 
-@pytest.mark.parametrize(("code", "remedy"), [("NODE_MOUNT_GATEWAY_NO_SPACE", "smaller size"), ("NEW", "Upgrade")])
-def test_a_failure_deletes_only_its_own_object(cluster: Cluster, start: Start, code: str, remedy: str) -> None:
-    pod = cluster.add_pod()
-    first = start("mount", pod, WORK)
-    existing = cluster.report("Mounted")
-    first.result()
-    second = start("mount", pod, WORK)
-    cluster.report(code)
-    with pytest.raises(MountError, match=f"{code}: the details\nhint: .*{remedy}"):
-        second.result()
-    assert cluster.objects() == [existing]
+def test_repeating_a_call_writes_nothing(served: Cluster, either: Client, agent: Agent) -> None:
+    first = either.mount(agent.pod, HOME, replace(KEYS, default_mode=0o440), APP, user="ada")
+    before = versions(served)
+    assert either.mount(f"{NAMESPACE}/{agent.pod}", HOME, replace(KEYS, default_mode=0o440), APP, user="ada") == first
+    either.mount(agent.pod, APP, user="ada")
+    assert versions(served) == before
+    assert served.objects()[0]["metadata"]["ownerReferences"][0]["uid"] == agent.uid
+    assert agent.granted()["app"]["size"] == "1536Mi"
+    assert agent.granted()["keys"]["file_mode"] == "0440"
 
 
-def test_a_timeout_leaves_nothing(cluster: Cluster, start: Start) -> None:
-    with pytest.raises(WaitTimeoutError, match=r"controller\.enabled"):
-        start("mount", cluster.add_pod(), HOME, timeout=0).result()
-    assert cluster.objects() == []
+def test_equal_calls_at_once_share_one_request(
+    served: Cluster, mounts: Client, pod: str, pool: ThreadPoolExecutor
+) -> None:
+    list(pool.map(lambda _: mounts.mount(pod, HOME, WORK, user="ada"), range(4)))
+    assert served.requests() == [["agent", "work"]]
 
 
-def test_the_api_server_checks_the_arguments(cluster: Cluster, start: Start) -> None:
-    with pytest.raises(ApiError, match=r"NotFound.*absent"):
-        start("mount", Pod("absent", cluster.namespace), HOME).result()
-    with pytest.raises(ApiError, match=r"Invalid.*looks like a template"):
-        start("mount", cluster.add_pod(), Mount("home", source="home/{user}")).result()
+@pytest.mark.parametrize(
+    ("corrected", "request_targets"),
+    [
+        ([HOME, KEYS, APP], ["agent", "keys", "app"]),
+        ([APP], ["agent", "keys", "app"]),
+        ([HOME, KEYS, replace(APP, target="src")], ["agent", "keys", "src"]),
+        ([HOME, KEYS], ["agent", "keys"]),
+    ],
+)
+def test_a_failed_call_leaves_its_mounts_and_a_corrected_one_completes_the_request(
+    served: Cluster, mounts: Client, agent: Agent, corrected: list[Any], request_targets: list[str]
+) -> None:
+    with pytest.raises(MountError, match="MountFailed: app"):
+        mounts.mount(agent.pod, HOME, KEYS, BROKEN, user="ada")
+    before, [(uid, _)] = agent.granted(), versions(served)
+    mounts.mount(agent.pod, *corrected, user="ada")
+    assert served.requests() == [request_targets]
+    assert versions(served) == [(uid, 2)]
+    assert all(agent.granted()[target] == before[target] for target in ("agent", "keys"))
 
 
-def test_deleting_the_object_ends_the_wait(cluster: Cluster, start: Start) -> None:
-    call = start("mount", cluster.add_pod(), HOME)
-    cluster.call("DELETE", cluster.path("podmounts", cluster.report("Waiting")["metadata"]["name"]))
-    with pytest.raises(ApiError, match="deleted during the wait"):
-        call.result()
+def test_a_part_of_a_request_does_not_complete_it(mounts: Client, pod: str) -> None:
+    with pytest.raises(MountError):
+        mounts.mount(pod, HOME, KEYS, BROKEN, user="ada")
+    with pytest.raises(MountError, match=r"MountFailed: app.*\nhint: .*from an earlier call.*unmount\(\)"):
+        mounts.mount(pod, HOME, user="ada")
+    assert mounts.unmount(pod, "app", user="ada") == ["app"]
+    mounts.mount(pod, HOME, user="ada")
 
 
-def test_an_unmount_ignores_the_earlier_status_and_reports_a_held_mount(cluster: Cluster, start: Start) -> None:
-    call = start("mount", cluster.add_pod(), HOME)
-    cluster.report("Mounted")
-    name = call.result().name
-    call = start("unmount", name, cluster.namespace)
-    cluster.report("NODE_MOUNT_GATEWAY_HELD")
-    with pytest.raises(MountError, match="HELD"):
-        call.result()
-    assert cluster.objects() == []
-    start("unmount", name, cluster.namespace).result()
+def test_a_mount_whose_target_was_taken_moves_within_its_request(served: Cluster, mounts: Client, agent: Agent) -> None:
+    mounts.mount(agent.pod, WORK, user="bob")
+    with pytest.raises(TargetTakenError):
+        mounts.mount(agent.pod, HOME, replace(APP, target="work"), user="ada")
+    until(lambda: agent.granted().get("agent", {}).get("missing") == "work")
+    mounts.mount(agent.pod, APP, user="ada")
+    assert served.requests() == [["agent", "app"], ["work"]]
+    assert "missing" not in agent.granted()["agent"]
 
 
-def test_a_fork_has_the_base_of_its_snapshot_which_no_later_call_deletes(cluster: Cluster, start: Start) -> None:
-    pod = cluster.add_pod()
-    base = {"kind": "git", "source": "https://example.org/app", "revision": "a" * 40}
-    call = start("snapshot", pod, "app", name="deps", ttl=timedelta(hours=1))
-    stored = cluster.report("Stored", "mountsnapshots", base=base | {"summary": "app"}, totalBytes=7)
-    snapshot = call.result()
-    assert snapshot == Snapshot("deps", cluster.namespace, "app", 7)
-    with pytest.raises(ApiError, match="AlreadyExists"):
-        start("snapshot", pod, "app", name="deps").result()
-    assert cluster.objects("mountsnapshots") == [stored]
-
-    with pytest.raises(ValueError, match="can only be forked in"):
-        start("fork", snapshot, Pod("sandbox", "other")).result()
-    call = start("fork", snapshot, pod)
-    assert cluster.report("Mounted")["spec"]["mounts"] == [base | {"target": "app", "mode": "cow", "snapshot": "deps"}]
-    call.result()
-    start("delete_snapshot", "deps", cluster.namespace).result()
-    assert cluster.objects("mountsnapshots") == []
+def test_separate_calls_are_separate_requests(served: Cluster, mounts: Client, pod: str) -> None:
+    with pytest.raises(MountError):
+        mounts.mount(pod, BROKEN, user="ada")
+    mounts.mount(pod, HOME, user="ada")
+    assert served.requests() == [["agent"], ["app"]]
+    mounts.mount(pod, HOME, APP, WORK, user="ada")
+    assert served.requests() == [["agent"], ["app", "work"]]
 
 
-def test_a_snapshot_that_may_be_stored_outlives_a_failed_wait(cluster: Cluster, start: Start) -> None:
+def test_a_call_does_not_replace_what_is_mounted(served: Cluster, mounts: Client, pod: str) -> None:
+    mounts.mount(pod, APP, user="ada")
+    before = versions(served)
+    with pytest.raises(TargetTakenError, match="an earlier call has mounted this target"):
+        mounts.mount(pod, BROKEN, user="ada")
+    admin = Client(policy="absent", namespace=NAMESPACE, api_client=config.new_client_from_config(served.kubeconfig))
+    with pytest.raises(TargetTakenError, match="another policy"):
+        admin.mount(pod, APP, user="ada")
+    assert versions(served) == before
+
+
+def test_a_wrong_policy_can_be_corrected(served: Cluster, mounts: Client, pod: str) -> None:
+    admin = Client(policy="absent", namespace=NAMESPACE, api_client=config.new_client_from_config(served.kubeconfig))
+    with pytest.raises(MountError, match=r"PolicyDenied.*absent"):
+        admin.mount(pod, HOME, user="ada")
+    mounts.mount(pod, HOME, user="ada")
+    assert served.requests() == [["agent"]]
+
+
+def test_a_timeout_undoes_nothing(served: Cluster, either: Client, agent: Agent) -> None:
+    agent.paused = True
     with pytest.raises(WaitTimeoutError):
-        start("snapshot", cluster.add_pod(), "app", timeout=0.2).result()
-    assert len(cluster.objects("mountsnapshots")) == 1
+        either.mount(agent.pod, HOME, BROKEN, user="ada", timeout=0)
+    assert served.requests() == [["agent", "app"]]
+    agent.paused = False
+    either.mount(agent.pod, HOME, APP, user="ada")
+    assert served.requests() == [["agent", "app"]]
 
 
-def test_a_claim_does_not_lead_to_a_pod_that_it_does_not_own(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    victim = cluster.add_pod()
-    claim = {"metadata": {"uid": "claim"}, "status": {"sandbox": {"name": victim.name}}}
-    sandbox = {"metadata": {"uid": "sandbox", "ownerReferences": [{"uid": "claim"}]}}
+def test_an_interrupt_undoes_nothing(
+    served: Cluster, mounts: Client, agent: Agent, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def interrupt(*_: Any, **__: Any) -> None:
+        raise KeyboardInterrupt
 
-    async def get(_: Api, resource: Resource, *__: str) -> Json:
-        return claim if resource is CLAIMS else sandbox
+    monkeypatch.setattr(_Transport, "watch", interrupt)
+    agent.paused = True
+    with pytest.raises(KeyboardInterrupt):
+        mounts.mount(agent.pod, HOME, user="ada")
+    assert served.requests() == [["agent"]]
 
-    monkeypatch.setattr(Api, "get", get)
+
+def test_a_cancellation_undoes_nothing_and_async_with_discards_nothing(served: Cluster, agent: Agent) -> None:
+    async def main() -> None:
+        async with await async_config.new_client_from_config(served.kubeconfig) as api_client:
+            client = AsyncClient(policy="assistants", namespace=NAMESPACE, api_client=api_client)
+            task = asyncio.create_task(client.mount(agent.pod, WORK))
+            await asyncio.to_thread(until, agent.granted)
+            task.cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await task
+            assert served.requests() == [["work"]]
+            agent.paused = False
+            async with client.mount(agent.pod, WORK):
+                pass
+            assert [(c.target, c.mounted) for c in await client.copies(agent.pod)] == [("work", False)]
+
+    agent.paused = True
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(("code", "repeated"), [("MOUNT_FAILED", False), ("NO_SPACE", True)])
+def test_a_call_waits_for_the_nodes_retry(
+    mounts: Client, agent: Agent, monkeypatch: pytest.MonkeyPatch, code: str, repeated: bool
+) -> None:
+    agent.failures = {"app": code}
+    if repeated:
+        with pytest.raises(MountError):
+            mounts.mount(agent.pod, APP, user="ada")
+    watch = Operations._watch
+
+    async def recover_in_the_grace_period(self: Operations, binding: Any, done: Any, *seconds: float) -> Any:
+        if seconds and not done(binding):
+            agent.failures = {}
+        return await watch(self, binding, done, *seconds)
+
+    monkeypatch.setattr(Operations, "_watch", recover_in_the_grace_period)
+    monkeypatch.setattr(_operations, "FAILURE_GRACE_PERIOD", 60)
+    mounts.mount(agent.pod, APP, user="ada")
+
+
+@pytest.mark.filterwarnings("ignore:the snapshot")
+def test_every_call_survives_lost_responses(served: Cluster, pod: str) -> None:
+    def call() -> Operations:
+        return Operations(LosesResponse(served, "all"), "assistants", NAMESPACE, print, 60)
+
+    _run(call().mount(pod, [WORK], None))
+    _run(call().mount(pod, [WORK, APP], None))
+    assert served.requests() == [["work", "app"]]
+    snapshot = _run(call().snapshot(pod, "work", None, None, None))
+    assert len(served.objects("mountsnapshots")) == 1
+    _run(call().delete_snapshot(snapshot))
+    _run(call().reset(pod, "work", None))
+    assert _run(call().unmount(pod, ["app"], None)) == ["app"]
+    assert len(_run(call().discard(pod, ["work", "app"], None))) == 2
+    assert served.objects() == []
+
+
+def test_only_reset_and_discard_delete_changes(served: Cluster, either: Client, pod: str) -> None:
+    either.mount(pod, HOME, WORK, user="ada")
+    [copy] = either.copies(pod, user="ada")
+    assert (copy.target, copy.mounted, copy.size_bytes) == ("work", True, 1 << 30)
+    assert either.unmount(pod, "work", "agent", user="bob") == []
+    assert either.unmount(pod, "work", "agent", "absent") == ["work", "agent"]
+    assert served.objects() == []
+    assert [(c.id, c.mounted) for c in either.copies(pod, user="ada")] == [(copy.id, False)]
+    assert either.discard(pod, "work", user="bob") == []
+
+    either.mount(pod, WORK, user="ada")
+    assert either.copies(pod, user="ada") == [copy]
+    either.reset(pod, "work", user="ada")
+    [new] = either.copies(pod, user="ada")
+    assert new.mounted
+    assert either.discard(pod, copy, user="ada") == []
+    assert either.discard(pod, new, user="ada") == [new]
+    assert either.copies(pod, user="ada") == []
+    assert served.objects() == []
+
+
+def test_a_held_mount_hides_no_error_of_the_block_and_its_unmount_can_be_repeated(mounts: Client, agent: Agent) -> None:
+    def fail_in_the_block() -> None:
+        with mounts.mount(agent.pod, HOME, user="ada"):
+            agent.failures = {"agent": "HELD"}
+            raise KeyError
+
+    with pytest.raises(KeyError, match="Held"):
+        fail_in_the_block()
+    with pytest.raises(HeldError):
+        mounts.unmount(agent.pod, "agent")
+
+
+def test_the_guides_example_of_a_copy_works(
+    mounts: Client, pod: str, repository: Repository, capsys: pytest.CaptureFixture[str]
+) -> None:
+    exec(GUIDE.split("```python\n")[3].split("```")[0], {"mounts": mounts, "sandbox": pod})
+    assert f"{repository.first}\n[Copy(id=" in capsys.readouterr().out
+
+
+def test_a_branch_stays_at_its_commit_until_its_copy_is_discarded(
+    either: Client, agent: Agent, repository: Repository
+) -> None:
+    def commit(mount: Git) -> str:
+        return either.mount(agent.pod, mount, user="ada").commits[mount.target]
+
+    copy, checkout = replace(APP, ref="main"), Git("docs", URL)
+    assert commit(copy) == commit(checkout) == repository.first
+    assert agent.granted()["app"]["branch"] == "main"
+    second = repository.commit()
+    assert commit(copy) == commit(checkout) == repository.first
+    either.unmount(agent.pod, "app", "docs")
+    assert (commit(checkout), commit(copy)) == (second, repository.first)
+    either.reset(agent.pod, "app", user="ada")
+    assert commit(copy) == repository.first
+    either.discard(agent.pod, "app", user="ada")
+    assert commit(copy) == second
+
+
+def test_a_branch_that_could_not_be_fetched_is_resolved_again(
+    mounts: Client, agent: Agent, repository: Repository, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("agent.UNKNOWN_COMMIT", repository.first)
+    with pytest.raises(MountError):
+        mounts.mount(agent.pod, Git("app", URL), user="ada")
+    second = repository.commit()
+    assert mounts.mount(agent.pod, Git("app", URL), user="ada").commits == {"app": second}
+
+
+def test_a_fork_needs_no_size_and_outlives_its_snapshot(served: Cluster, either: Client, pod: str) -> None:
+    either.mount(pod, replace(WORK, size="256Mi"), user="ada")
+    snapshot = either.snapshot(pod, "work", name="deps", ttl=timedelta(hours=1), user="ada")
+    assert snapshot == Snapshot("deps", NAMESPACE, "work", 7)
+    with pytest.warns(UserWarning, match="may lack later changes"):
+        assert either.snapshot(pod, "work", name="deps", user="ada") == snapshot
+    with Agent(served, served.add_pod()) as second:
+        assert either.fork("deps", second.pod, user="ada").targets == ("work",)
+        assert second.granted()["work"]["size"] == "256Mi"
+        for _ in range(2):
+            either.delete_snapshot("deps")
+        assert served.objects("mountsnapshots") == []
+        either.fork(snapshot, second.pod, user="ada")
+
+
+def test_a_snapshot_continues_after_a_timeout_and_frees_its_name_after_a_failure(
+    served: Cluster, mounts: Client, agent: Agent
+) -> None:
+    mounts.mount(agent.pod, WORK, user="ada")
+    agent.snapshot_failure = "NO_SPACE"
+    with pytest.raises(MountError):
+        mounts.snapshot(agent.pod, "work", name="deps", user="ada")
+    agent.snapshot_failure, agent.paused = "", True
+    with pytest.raises(WaitTimeoutError, match="continues, with name='deps'"):
+        mounts.snapshot(agent.pod, "work", name="deps", user="ada", timeout=0)
+    [started] = served.objects("mountsnapshots")
+    agent.paused = False
+    with pytest.warns(UserWarning, match="exists"):
+        mounts.snapshot(agent.pod, "work", name="deps", user="ada")
+    assert served.objects("mountsnapshots")[0]["metadata"]["uid"] == started["metadata"]["uid"]
+
+
+def test_a_services_mounts_follow_the_claim_of_a_sandbox(served: Cluster, mounts: Client) -> None:
+    claim, owner = add_claim(served)
+    sandbox = SimpleNamespace(claim_name=claim["name"], namespace=NAMESPACE)
+    labels = {"agents.x-k8s.io/claim-uid": claim["uid"]}
+    with Agent(served, served.add_pod(name=claim["name"], labels=labels, ownerReferences=[owner])):
+        with mounts.mount(sandbox, WORK, user="ada"):
+            [o] = served.objects()
+            assert o["spec"]["pods"] == {"sandboxClaim": claim["name"]}
+            assert o["metadata"]["ownerReferences"][0]["uid"] == claim["uid"]
+            mounts.snapshot(sandbox, "work", user="ada")
+            sandbox.claim_name = None  # terminated
+        assert len(mounts.discard(Claim(claim["name"], NAMESPACE), "work", user="ada")) == 1
+
+
+def test_a_claim_does_not_lead_to_a_pod_that_it_does_not_own(served: Cluster, mounts: Client) -> None:
+    claim, _ = add_claim(served)
+    served.add_pod(name=claim["name"])
     with pytest.raises(ApiError, match="does not belong to the SandboxClaim"):
-        sync_client(cluster).snapshot(Claim("mine", cluster.namespace), "app")
+        mounts.snapshot(Claim(claim["name"], NAMESPACE), "app")
 
 
-def test_a_failed_unmount_does_not_hide_the_error_of_the_block(cluster: Cluster, pool: ThreadPoolExecutor) -> None:
-    pool.submit(lambda: [cluster.report(reason) for reason in ("Mounted", "NODE_MOUNT_GATEWAY_HELD")])
-    with pytest.raises(KeyError, match="HELD"), sync_client(cluster).mount(cluster.add_pod(), HOME):
-        raise KeyError
-    assert cluster.objects() == []
+@pytest.mark.parametrize("kind", ["sync", "async"])
+def test_an_ordinary_user_needs_only_a_kubeconfig_and_has_requests_of_their_own(
+    served: Cluster, mounts: Client, pod: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, kind: str
+) -> None:
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+    monkeypatch.setattr(_scope, "SERVICE_ACCOUNT_NAMESPACE", tmp_path / "absent")
+    for module in (config.kube_config, async_config.kube_config):
+        monkeypatch.setattr(module, "KUBE_CONFIG_DEFAULT_LOCATION", served.kubeconfig_of("ada"))
 
+    async def use_async() -> None:
+        async with AsyncClient(policy="assistants") as client:
+            await client.mount(pod, HOME)
+            assert await client.unmount(pod, "work") == []
 
-def test_repeated_cancellation_leaves_nothing(cluster: Cluster) -> None:
-    async def cancel(client: AsyncClient) -> None:
-        task = asyncio.create_task(client.mount(cluster.add_pod(), HOME))
-        await asyncio.to_thread(cluster.report, "Waiting")
-        while task.cancel():  # noqa: ASYNC110 (anyio cancels like this)
-            await asyncio.sleep(0)
-        assert task.cancelled()
+    def use_sync() -> None:
+        with Client(policy="assistants") as client:
+            client.mount(pod, HOME)
+            assert client.unmount(pod, "work") == []
 
-    with_async_client(cluster, cancel)
-    assert cluster.objects() == []
-
-
-class LosesResponse(_Transport):
-    """Loses the first response to one verb."""
-
-    def __init__(self, cluster: Cluster, verb: str) -> None:
-        super().__init__(config.new_client_from_config(cluster.kubeconfig))
-        self.pending = {f"{verb}_namespaced_custom_object"}
-
-    async def request(self, api: str, method: str, *args: Any, **options: Any) -> Json:
-        response = await super().request(api, method, *args, **options)
-        if method in self.pending:
-            self.pending.clear()
-            raise api_error("Unavailable", "connection reset")
-        return response
-
-
-def test_a_lost_response_to_the_creation_leaves_nothing(cluster: Cluster) -> None:
-    with pytest.raises(ApiError, match="connection reset"):
-        _run(Operations(LosesResponse(cluster, "create"), "default").mount(cluster.add_pod(), [HOME], None, 60))
-    assert cluster.objects() == []
-
-
-def test_a_wait_continues_after_an_outage(cluster: Cluster, pool: ThreadPoolExecutor) -> None:
-    pool.submit(cluster.report, "Mounted")
-    assert _run(Operations(LosesResponse(cluster, "list"), "default").mount(cluster.add_pod(), [HOME], None, 60))
+    mounts.mount(pod, WORK, user="ada")
+    use: Callable[[], None] = use_sync if kind == "sync" else lambda: asyncio.run(use_async())
+    use()
+    assert mounts.unmount(pod, "agent") == []
+    assert {o["spec"].get("author", {}).get("name") for o in served.objects()} == {"ada", None}

@@ -5,10 +5,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from cluster import Cluster
-from test_client import LosesResponse
+from agent import Agent
+from cluster import Cluster, until
+from transports import LosesResponse
 
-from node_mounts import ApiError, Mount
+from node_mounts import ApiError, Bucket, Git, Home
 from node_mounts._api import Api
 from node_mounts._servers import Server, ServerMounts
 from node_mounts._sync import _run
@@ -46,9 +47,9 @@ def test_folder_names_never_change() -> None:
 
 
 def test_the_options_select_groups_modes_and_further_mounts() -> None:
-    bucket = Mount("data", kind="cloud-storage", source="data")
+    bucket = Bucket("data", "data")
     folders = replace(FOLDERS, include=lambda g: g != "c", modes={"b": "ro"}, mounts={"b": [bucket], "c": [bucket]})
-    a, b = Mount("groups/a", source="groups/a", mode="rw"), Mount("groups/b", source="groups/b", mode="ro")
+    a, b = Home("groups/a", "groups/a", read_only=False), Home("groups/b", "groups/b", read_only=True)
     assert folders.mounts_of("cba") == [a, b, bucket]
 
 
@@ -58,8 +59,8 @@ def test_no_option_can_stop_the_loop_of_all_users() -> None:
     wrong: list[dict[str, Any]] = [
         {"include": ["lab"]},
         {"modes": {"lab": "readonly"}},
-        {"mounts": {"lab": Mount("data")}},
-        {"mounts": {"lab": [Mount("work", kind="empty")]}},
+        {"mounts": {"lab": Bucket("data", "data")}},
+        {"mounts": {"lab": [Git("app", "https://example.org/app", "main")]}},
     ]
     for options in wrong:
         with pytest.raises((TypeError, ValueError)):
@@ -114,9 +115,9 @@ def test_at_the_limit_a_new_group_displaces_no_folder(cluster: Cluster, caplog: 
 
 def test_a_refused_mount_does_not_block_the_others(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     ada = server(cluster, "a")
-    _run(start_hub(cluster).reconcile([replace(ada, mounts=[Mount("no-source").to_dict(), *ada.mounts])]))
+    _run(start_hub(cluster).reconcile([replace(ada, mounts=[Home("escapes", "../etc").to_dict(), *ada.mounts])]))
     assert targets(cluster) == ["a"]
-    assert "source is required" in caplog.text
+    assert "must not have a . or .. segment" in caplog.text
 
 
 def test_a_mount_whose_response_was_lost_is_still_revoked(cluster: Cluster) -> None:
@@ -131,7 +132,17 @@ def test_a_mount_whose_response_was_lost_is_still_revoked(cluster: Cluster) -> N
 def test_a_resync_restores_a_deleted_object(cluster: Cluster) -> None:
     hub = start_hub(cluster)
     _run(hub.reconcile([server(cluster, "a")]))
-    cluster.call("DELETE", cluster.path("podmounts"))
+    cluster.call("DELETE", cluster.path("mountbindings"))
     hub.resync()
     _run(hub.reconcile([server(cluster, "a")]))
     assert targets(cluster) == ["a"]
+
+
+def test_a_failed_mount_is_logged(served: Cluster, agent: Agent, caplog: pytest.LogCaptureFixture) -> None:
+    hub = start_hub(served)  # its policy does not exist
+    ada = replace(server(served, "a"), pod=agent.pod, uid=agent.uid)
+    _run(hub.reconcile([ada]))
+    until(lambda: served.objects()[0]["status"].get("mounts"))
+    hub.resync()
+    _run(hub.reconcile([ada]))
+    assert f"groups/a in {agent.pod}: PolicyDenied: " in caplog.text

@@ -42,6 +42,11 @@ type Server struct {
 // package's tests.
 func Start(t testing.TB) *Server {
 	t.Helper()
+	return start(t, nil)
+}
+
+func start(t testing.TB, flags map[string]string) *Server {
+	t.Helper()
 	assets := os.Getenv(assetsVariable)
 	if assets == "" {
 		t.Fatalf("%s is not set: run `make test`, or set it to the directory that `make kubernetes` prints", assetsVariable)
@@ -62,6 +67,9 @@ func Start(t testing.TB) *Server {
 	env.ControlPlane.GetAPIServer().Path = filepath.Join(programs, "kube-apiserver")
 	// No controller runs to create the Pods' service accounts.
 	env.ControlPlane.GetAPIServer().Configure().Append("disable-admission-plugins", "ServiceAccount")
+	for name, value := range flags {
+		env.ControlPlane.GetAPIServer().Configure().Set(name, value)
+	}
 	// Reserve the port, so that it stays free between Kill and Restart.
 	serving := &env.ControlPlane.GetAPIServer().SecureServing.ListenAddr
 	serving.Address, serving.Port = "127.0.0.1", ports.Free(t, "127.0.0.1")

@@ -111,9 +111,9 @@ func examples() []example {
 	imports := func(dir string) string { return "package p\nimport _ \"" + modulePath + "/" + dir + "\" // <-\n" }
 	return []example{
 		{"components", "internal/cli/a.go", true, imports("internal/node/agent")},
-		{"components", "internal/cli/verify/a.go", true, imports("internal/controller/podmounts")},
+		{"components", "internal/cli/verify/a.go", true, imports("internal/controller/bindings")},
 		{"components", "internal/node/agent/a.go", true, imports("internal/cli")},
-		{"components", "internal/controller/podmounts/a.go", true, imports("internal/node/kube")},
+		{"components", "internal/controller/bindings/a.go", true, imports("internal/node/kube")},
 		{"components", "internal/cli/a_test.go", false, imports("internal/node/kube")},
 		{"components", "internal/cli/a.go", false, imports("internal/cli/verify")},
 		{"components", "internal/cli/a.go", false, imports("internal/contract/nodeview")},
@@ -121,7 +121,7 @@ func examples() []example {
 		{"shared", "internal/plan/a.go", true, imports("internal/node/journal")},
 		{"shared", "internal/contract/nodeview/a.go", true, imports("internal/node/agent")},
 		{"shared", "internal/linux/mnt/a.go", true, imports("internal/node/agent")},
-		{"shared", "internal/k8s/podinfo/a.go", true, imports("internal/controller/podmounts")},
+		{"shared", "internal/k8s/podinfo/a.go", true, imports("internal/controller/bindings")},
 		{"shared", "internal/bridge/relay/a.go", true, imports("internal/cli")},
 		{"shared", "internal/sandbox/a.go", true, imports("internal/node/agent")},
 		{"shared", "client/a.go", true, imports("internal/node/kube")},
@@ -153,7 +153,7 @@ func examples() []example {
 		{"Kubernetes", "internal/node/agent/a.go", false, "package agent\nimport _ \"k8s.io/utils/clock\"\n"},
 
 		{"the AWS SDK", "internal/node/agent/a.go", true, "package agent\nimport _ \"github.com/aws/aws-sdk-go-v2/config\" // <-\n"},
-		{"the AWS SDK", "internal/controller/podmounts/a.go", true, "package podmounts\nimport _ \"github.com/datalayer/node-mounts/internal/controller/sts\" // <-\n"},
+		{"the AWS SDK", "internal/controller/bindings/a.go", true, "package bindings\nimport _ \"github.com/datalayer/node-mounts/internal/controller/sts\" // <-\n"},
 		{"the AWS SDK", "internal/controller/controllercmd/a.go", false, "package controllercmd\nimport _ \"github.com/datalayer/node-mounts/internal/controller/sts\"\n"},
 		{"the AWS SDK", "internal/controller/sts/a.go", false, "package sessions\nimport _ \"github.com/aws/aws-sdk-go-v2/config\"\n"},
 

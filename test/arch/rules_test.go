@@ -194,7 +194,7 @@ func mountCommands(s source) []string {
 }
 
 func kubernetes(s source) []string {
-	if s.in("internal/node/kube", "internal/cli/agentclient", "internal/contract/agentconfig", "client", "internal/k8s", "internal/dev/kubetest", "test/apiserver", "internal/cli/verify", "internal/dev/demo", "internal/cli", "api", "internal/controller/access", "internal/controller/policytest", "internal/controller/podmounts", "internal/controller/snapshots", "internal/controller/holders", "internal/k8s/policy", "internal/controller/informers", "internal/controller/controllercmd", "test/chart", "test/teams", "test/system", "test/bench", "test/node", "test/e2e", "cmd") {
+	if s.in("internal/node/kube", "internal/cli/agentclient", "internal/contract/agentconfig", "client", "internal/k8s", "internal/dev/kubetest", "test/apiserver", "internal/cli/verify", "internal/dev/demo", "internal/cli", "api", "internal/controller/access", "internal/controller/bindings", "internal/controller/snapshots", "internal/controller/exports", "internal/controller/holders", "internal/k8s/policy", "internal/controller/informers", "internal/controller/controllercmd", "test/chart", "test/teams", "test/system", "test/bench", "test/node", "test/e2e", "cmd") {
 		return nil
 	}
 	return importsOf(s, func(p string) bool {
@@ -227,7 +227,7 @@ func agentWithoutClient(s source) []string {
 }
 
 // mounterContract matches the names in package delivery that are common to all mounters.
-var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Recover.*|Host|Fetcher|Used|Snapshotter|Grant|Credential|Mount|Attachment|` +
+var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Recover.*|Host|Fetcher|Used|Retention|Copy|Snapshotter|Grant|Credential|Mount|Attachment|` +
 	`Explain|ExplainSnapshot|Backoff)\z`)
 
 func agentWithoutMounters(s source) []string {
@@ -335,7 +335,7 @@ func fileLength(s source) []string {
 }
 
 func functionLength(s source) []string {
-	if s.test() {
+	if s.test() || ast.IsGenerated(s.file) {
 		return nil
 	}
 	var found []string

@@ -2,8 +2,8 @@
 // calls, a bare round trip through the API server, and a plain git clone.
 //
 // BenchmarkReport does one run and stores it with package results, which draws docs/performance.md.
-// BenchmarkCopies replaces one part. Timings vary between machines and over time, so both sides of each comparison are
-// measured alternately and reported as a ratio.
+// BenchmarkCopies, BenchmarkWorkspace and BenchmarkBurst replace one part each. Timings vary between machines and
+// over time, so both sides of each comparison are measured alternately and reported as a ratio.
 package bench
 
 import (

@@ -71,6 +71,7 @@ func newCluster(b *testing.B) *cluster {
 
 // remotePod is a Pod of a cluster.
 type remotePod struct {
+	copies []grant.Copy // those of its last status
 	c      *cluster
 	name   string
 	uid    string
@@ -169,13 +170,37 @@ func (p *remotePod) grant(set string) (time.Duration, error) {
 	if err == nil && e.status.State != grant.StateReady {
 		err = fmt.Errorf("pod %s: the status is %+v", p.name, *e.status)
 	}
+	if err == nil {
+		p.copies = e.status.Copies
+	}
 	return e.at.Sub(began), err
 }
 
-// clear revokes all mounts and waits until the Pod is released.
+// discardCopies discards the copies of a Pod without a grant, and then removes the discards.
+func (p *remotePod) discardCopies() error {
+	var discards grant.Discards
+	for _, c := range p.copies {
+		discards = append(discards, c.Discard())
+	}
+	p.copies = nil
+	if err := p.annotate(map[string]any{p.c.names.Discards: discards.Encode()}); err != nil {
+		return err
+	}
+	if _, err := p.until(func(e event) bool { return e.status != nil && e.status.Copies == nil }); err != nil {
+		return err
+	}
+	return p.annotate(map[string]any{p.c.names.Discards: nil})
+}
+
+// clear revokes all mounts, discards the copies, and waits until the Pod is released.
 func (p *remotePod) clear() error {
 	if err := p.patch(nil); err != nil {
 		return err
+	}
+	if p.copies != nil && p.copies[0].Workspace == "" { // a workspace's copy goes after its final save
+		if err := p.discardCopies(); err != nil {
+			return err
+		}
 	}
 	_, err := p.until(func(e event) bool { return !e.granted && e.status == nil })
 	return err

@@ -33,18 +33,22 @@ measured alone (%[1]smake bench BENCH=Copies%[1]s), and took %[2]s on %[3]s.
 	r.row("copy: "+c.tiny.String(), c.tinyCopy.few(), len(c.tinyCopy))
 	r.row("bind of a home folder", c.bind.few(), len(c.bind))
 
-	r.printf("\nIn a new copy of the large repository, and in a new clone on the plain disk; %s:\n", count(len(c.inCopy.untar), "round"))
-	r.table("What", "copy", "plain disk", "copy / plain disk")
-	row := func(what string, inCopy, onDisk samples) {
-		r.row(what, inCopy.few(), onDisk.few(), fmt.Sprintf("%.2f", ratio(inCopy.p50(), onDisk.p50())))
-	}
-	row("first `git status`", c.inCopy.firstStatus, c.onDisk.firstStatus)
-	row("second `git status`", c.inCopy.secondStatus, c.onDisk.secondStatus)
-	row(fmt.Sprintf("untar %d files, without a sync", c.large.size.files), c.inCopy.untar, c.onDisk.untar)
+	r.fileWork("copy", c.large, c.inCopy, c.onDisk)
 
 	r.snapshots(c.snapshots)
 	r.printf("\n%d Pods in turn forked the snapshot of %s. The first was ready after %.0f ms, the others after %s.\n",
 		len(c.forks), c.snapshots[0], ms(c.forks[0]), c.forks[1:].few())
+}
+
+func (r *report) fileWork(mount string, large *repository, inMount, onDisk fileWork) {
+	r.printf("\nIn a new %s of the large repository, and in a new clone on the plain disk; %s:\n", mount, count(len(inMount.untar), "round"))
+	r.table("What", mount, "plain disk", mount+" / plain disk")
+	row := func(what string, inMount, onDisk samples) {
+		r.row(what, inMount.few(), onDisk.few(), fmt.Sprintf("%.2f", ratio(inMount.p50(), onDisk.p50())))
+	}
+	row("first `git status`", inMount.firstStatus, onDisk.firstStatus)
+	row("second `git status`", inMount.secondStatus, onDisk.secondStatus)
+	row(fmt.Sprintf("untar %d files, without a sync", large.size.files), inMount.untar, onDisk.untar)
 }
 
 func (r *report) copyTargets(c copiesResult) {

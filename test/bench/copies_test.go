@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
@@ -53,25 +54,37 @@ type copiesWorld struct {
 	archive string // a tar file of the large repository's files
 }
 
+// newCopiesWorld returns a world with one Pod, and the repositories that its agent may fetch.
+func newCopiesWorld(b *testing.B, path string) (w *copiesWorld, large, tiny *repository) {
+	b.Helper()
+	w = &copiesWorld{scale: newCopiesScale(), plain: diskFolder(b)}
+	repositories := newRepositories(b, []repositorySize{w.scale.large, {name: "tiny", files: 5, bytes: 20_000}})
+	large, tiny = repositories[0], repositories[1]
+	w.archive = filepath.Join(w.plain, "files.tar")
+	large.served.Git("archive", "--output", w.archive, "main")
+	w.world = &world{node: newNodeOnDisk(b, diskFolder(b)), path: path, cluster: newCluster(b)}
+	w.startGitAgent(large, agenttest.CopyOnWrite)
+	w.addPods(1)
+	return w, large, tiny
+}
+
+// newNodeOnDisk returns a node whose claim is that directory, and whose agent has its root on a disk.
+func newNodeOnDisk(b *testing.B, claim string) *simnode.Node {
+	b.Helper()
+	root := diskFolder(b) // it exists before the node, so that it is removed after that has unmounted it
+	n := newNode(b)
+	must(b, unix.Mount(root, n.Root, "", unix.MS_BIND, ""))
+	must(b, unix.Mount(claim, n.Claim, "", unix.MS_BIND, ""))
+	return n
+}
+
 func measureCopies(b *testing.B, path string) copiesResult {
 	b.Helper()
 	began := time.Now()
-	w := &copiesWorld{scale: newCopiesScale(), plain: diskFolder(b)}
-	repositories := newRepositories(b, []repositorySize{w.scale.large, {name: "tiny", files: 5, bytes: 20_000}})
-	out := copiesResult{large: repositories[0], tiny: repositories[1]}
-	w.archive = filepath.Join(w.plain, "files.tar")
-	out.large.served.Git("archive", "--output", w.archive, "main")
-
-	// These exist before the node, so that they are removed after it has unmounted them.
-	root, claim := diskFolder(b), diskFolder(b)
-	w.world = &world{node: newNode(b), path: path, cluster: newCluster(b)}
-	must(b, unix.Mount(root, w.node.Root, "", unix.MS_BIND, ""))
-	must(b, unix.Mount(claim, w.node.Claim, "", unix.MS_BIND, ""))
-	w.startGitAgent(out.large, agenttest.CopyOnWrite)
-	w.addPods(1)
-
+	w, large, tiny := newCopiesWorld(b, path)
+	out := copiesResult{large: large, tiny: tiny}
 	w.measureGrants(&out)
-	w.measureFileWork(&out)
+	out.inCopy, out.onDisk = w.measureFileWork(large, large.writableCopy)
 	w.measureSnapshots(&out)
 	out.took = time.Since(began)
 	return out
@@ -144,7 +157,7 @@ func (w *copiesWorld) clone(r *repository) (tree string, took time.Duration) {
 func (w *copiesWorld) untar(dir string) time.Duration {
 	w.b.Helper()
 	dir = filepath.Join(dir, "unpacked")
-	must(w.b, os.Mkdir(dir, 0o755))
+	must(w.b, os.MkdirAll(dir, 0o755))
 	return w.command("tar", "-xf", w.archive, "--no-same-owner", "-C", dir)
 }
 
@@ -175,7 +188,8 @@ func (w *copiesWorld) measureGrants(out *copiesResult) {
 	}
 }
 
-func (w *copiesWorld) measureFileWork(out *copiesResult) {
+// measureFileWork works in new mounts of r, and in new clones.
+func (w *copiesWorld) measureFileWork(r *repository, newMount func() grant.Mount) (inMount, onDisk fileWork) {
 	w.b.Helper()
 	work := func(to *fileWork, tree string) {
 		unix.Sync()
@@ -186,11 +200,12 @@ func (w *copiesWorld) measureFileWork(out *copiesResult) {
 	}
 	p := w.pods[0]
 	for range w.scale.rounds {
-		w.mount(p, out.large.writableCopy())
-		work(&out.inCopy, w.mountPath(p))
+		w.mount(p, newMount())
+		work(&inMount, w.mountPath(p))
 		must(w.b, p.clear())
-		tree, _ := w.clone(out.large)
-		work(&out.onDisk, tree)
+		tree, _ := w.clone(r)
+		work(&onDisk, tree)
 		must(w.b, os.RemoveAll(tree))
 	}
+	return inMount, onDisk
 }

@@ -144,7 +144,7 @@ func newLocal(b *testing.B) *local {
 		Node: newNode(b), b: b, api: agenttest.NewAPI(), table: &mnt.Kernel{}, finder: procs.New("/proc"), budget: &deadline.Budget{},
 		meter: &meter{}, salt: fmt.Sprintf("bench-%08x", rand.Uint32()),
 	}
-	pol := agent.DefaultPolicy(nodeName)
+	pol := simnode.DefaultPolicy(nodeName)
 	store, err := journal.Open(filepath.Join(l.Root, "journal"))
 	must(b, err)
 	l.agent, err = agent.New(b.Context(), agent.Config{
@@ -176,7 +176,7 @@ func (l *local) grow(want int) {
 		stays := files(home(l.b, l.Node, 1000+i), permanent)
 		p.base = encode(l.b, stays)
 		p.more = encode(l.b, stays, files(p.source, target))
-		p.mount = plan.Build(grant.Decode(encode(l.b, files(p.source, target))), agent.DefaultPolicy(nodeName)).Mounts[0]
+		p.mount = plan.Build(grant.Decode(encode(l.b, files(p.source, target))), simnode.DefaultPolicy(nodeName)).Mounts[0]
 		must(l.b, p.SetUpVolume(false))
 		var err error
 		p.container, err = p.StartContainer(simnode.ContainerOptions{})

@@ -46,12 +46,15 @@ func build(b *testing.B, program string) string {
 	return path
 }
 
+// agentStarted is in the log of an agent that serves Pods.
+const agentStarted = "watching the node's pods"
+
 // startAgent starts the agent of a node. Its cap of mounts is raised: the
 // benchmark has other mounts and Pods beside those it measures.
 func startAgent(b *testing.B, path string, n *simnode.Node, config string, more ...agenttest.Configure) *process {
 	b.Helper()
 	args := agenttest.Flags(b, n, nodeName, namespace, config, append(more, func(c *agentconfig.Config) { c.Agent.MaxMountsPerNode = 4096 })...)
-	return startProcess(b, exec.Command(path, args...), "watching the node's pods")
+	return startProcess(b, exec.Command(path, args...), agentStarted)
 }
 
 // startBare starts the responder that mounts nothing.

@@ -132,22 +132,32 @@ func (w *copiesWorld) snapshot(p *remotePod, minBytes int) takenSnapshot {
 	uid := fmt.Sprintf("%016x", rand.Uint64())
 	s := takenSnapshot{ref: "bench@" + uid, dir: filepath.Join(w.node.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, uid))}
 	must(w.b, os.MkdirAll(s.dir, 0o700))
-	began := time.Now()
-	must(w.b, p.annotate(map[string]any{w.names.SnapshotRequests: grant.SnapshotRequests{s.ref: {Target: target}}.Encode()}))
 	var status grant.SnapshotStatus
-	for !status.Done() { // each report of progress restarts the timeout
-		e, err := p.until(func(e event) bool { return e.snapshots != nil })
-		must(w.b, err)
-		status, s.took = e.snapshots[s.ref], e.at.Sub(began)
-	}
-	if status.Digest == "" || status.Total < int64(minBytes) {
+	status, s.took = w.request(p, s.ref, false)
+	if status.Total < int64(minBytes) {
 		w.b.Fatalf("the status of a snapshot of %d bytes is %+v", minBytes, status)
 	}
 	s.paused = time.Duration(status.PausedMillis) * time.Millisecond
+	return s
+}
+
+// request asks for a snapshot or a save, and withdraws the request once that is stored.
+func (w *copiesWorld) request(p *remotePod, ref string, save bool) (status grant.SnapshotStatus, took time.Duration) {
+	w.b.Helper()
+	began := time.Now()
+	must(w.b, p.annotate(map[string]any{w.names.SnapshotRequests: grant.SnapshotRequests{ref: {Target: target, Copy: p.copies[0].ID, Save: save}}.Encode()}))
+	for !status.Done() { // each report of progress restarts the timeout
+		e, err := p.until(func(e event) bool { return e.snapshots != nil })
+		must(w.b, err)
+		status, took = e.snapshots[ref], e.at.Sub(began)
+	}
+	if status.Digest == "" {
+		w.b.Fatalf("the status of %s is %+v", ref, status)
+	}
 	must(w.b, p.annotate(map[string]any{w.names.SnapshotRequests: nil}))
 	_, err := p.until(func(e event) bool { return e.snapshots == nil })
 	must(w.b, err)
-	return s
+	return status, took
 }
 
 // measureForks forks one snapshot into many Pods in turn, which all keep their forks.

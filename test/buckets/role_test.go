@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
-// The session that a PodMounts with a role gets is enough for everything that programs do in its directory,
+// The session that a MountBinding with a role gets is enough for everything that programs do in its directory,
 // and for nothing beside it.
 func TestARoleSessionCanAccessOnlyItsPrefix(t *testing.T) {
 	w := newWorld(t)

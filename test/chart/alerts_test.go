@@ -36,7 +36,7 @@ func promtool(t *testing.T, stdin io.Reader, args ...string) {
 }
 
 // withAlerts enables every alert, together with buckets.
-const withAlerts = "{monitoring: {prometheusRule: true, runbookBaseUrl: 'https://books.example.org/'}, controller: {enabled: true}}"
+const withAlerts = "{monitoring: {prometheusRule: true, runbookBaseUrl: 'https://books.example.org/'}, copyOnWrite.enabled: true, controller: {enabled: true}}"
 
 // ruleFile writes the alerts as Prometheus itself reads them.
 func ruleFile(t *testing.T) string {
@@ -70,6 +70,7 @@ func exposition(t *testing.T) string {
 	t.Helper()
 	r := telemetry.NewRecorder("v1.2.3", "6.1")
 	r.SetClaims([]nodeview.Claim{{Bytes: nodeview.Capacity{Total: 2, Free: 1}, Inodes: nodeview.Capacity{Total: 2, Free: 1}}})
+	r.ExportCopyOnWrite(func() *nodeview.CopyOnWrite { return &nodeview.CopyOnWrite{} })
 	handler := telemetry.Handler(telemetry.Deps{Registry: r.Gatherer()})
 	response := httptest.NewRecorder()
 	handler.ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/metrics", nil))
@@ -92,7 +93,7 @@ func TestAlertsQueryOnlyExistingMetrics(t *testing.T) {
 
 func TestEveryAlertHasItsRunbook(t *testing.T) {
 	const books = "../../docs/runbooks"
-	alerts := withBuckets(t, "{monitoring.prometheusRule: true, controller.enabled: true}").rules.alerts()
+	alerts := withBuckets(t, "{monitoring.prometheusRule: true, controller.enabled: true, copyOnWrite.enabled: true}").rules.alerts()
 	known := map[string]bool{"README.md": true}
 	for _, a := range alerts {
 		known[a.Alert+".md"] = true

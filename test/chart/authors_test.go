@@ -48,8 +48,9 @@ func bindTeam(t *testing.T, j *judge) {
 		exec.ResourceNames = []string{name}
 		j.bind(t, runtimes, person(name), exec)
 	}
-	j.bind(t, runtimes, person("hub"), onPolicy("hub", "delegate"), onPolicy("red", "delegate"))
-	j.bind(t, runtimes, person("ci"), onPolicy("ci", "delegate"))
+	j.bind(t, "", person("hub"), onPolicy("hub", "delegate"), onPolicy("red", "delegate"))
+	j.bind(t, "", person("ci"), onPolicy("ci", "delegate"))
+	j.bind(t, runtimes, person("owner"), everything())
 	j.bind(t, runtimes, person("manager"), rule(mountsGroup, "*", "manage"))
 	j.bind(t, runtimes, person("editor"), rule("", "secrets", "create", "update"))
 	j.bind(t, runtimes, person("creator"), rule("", "secrets", "create"))
@@ -65,7 +66,7 @@ func bindTeam(t *testing.T, j *judge) {
 	}
 }
 
-// collection is the PodMounts or the MountSnapshots of a namespace.
+// collection is the MountBinding or the MountSnapshots of a namespace.
 type collection struct {
 	*judge
 	resource, namespace string
@@ -73,9 +74,15 @@ type collection struct {
 
 // spec returns a valid spec for a Pod and an author, if any, with some fields replaced.
 func (o collection) spec(pod, author string, more fields) fields {
-	spec := fields{"policy": "red", "pod": pod, "podUID": "1", "target": "app"}
-	if o.resource == "podmounts" {
-		spec = fields{"policy": "red", "pods": fields{"name": pod, "uid": "1"}, "mounts": []fields{{"source": "x", "target": "x"}}}
+	spec := fields{"policy": "red", "pod": fields{"name": pod, "uid": "1"}, "target": "app"}
+	if o.resource == "mountbindings" {
+		spec = fields{"policy": "red", "pods": fields{"name": pod, "uid": "1"}, "mounts": []fields{{"empty": fields{}, "target": "x"}}}
+	}
+	if o.resource == "workspaces" {
+		spec = fields{"policy": "red"}
+	}
+	if o.resource == "mountexports" {
+		spec = fields{"policy": "red", "workspaceName": "work"}
 	}
 	if author != "" {
 		spec["author"] = fields{"name": author}
@@ -85,7 +92,7 @@ func (o collection) spec(pod, author string, more fields) fields {
 }
 
 func (o collection) object(name string, spec fields) fields {
-	kind := map[string]string{"podmounts": "PodMounts", "mountsnapshots": "MountSnapshot"}[o.resource]
+	kind := map[string]string{"mountbindings": "MountBinding", "mountsnapshots": "MountSnapshot", "workspaces": "Workspace", "mountexports": "MountExport"}[o.resource]
 	return fields{"apiVersion": mountsGroup + "/v1alpha1", "kind": kind, "metadata": fields{"name": name}, "spec": spec}
 }
 
@@ -120,10 +127,10 @@ func (o collection) add(t *testing.T, who user, name string, spec fields) {
 
 func TestWhoMayUseAMountPolicy(t *testing.T) {
 	j := startServer(t)
-	applyChart(t, j, withSnapshots, "admission: {grants: {writers: ['"+operatorUser+"']}}")
+	applyChart(t, j, withSnapshots, "credentials: true", "admission: {grants: {writers: ['"+operatorUser+"']}}")
 	bindTeam(t, j)
 	j.await(t, "the Secrets' policy", func(context.Context) error { return trySecret(t, j, member("ada"), runtimes, &corev1.Secret{}) })
-	for _, resource := range []string{"podmounts", "mountsnapshots"} {
+	for _, resource := range []string{"mountbindings", "mountsnapshots"} {
 		o := collection{j, resource, runtimes}
 		j.await(t, "the authors' policy", func(context.Context) error { return o.tryCreate(t, member("ada"), o.spec("ada", "", nil)) })
 		t.Run("creating "+resource, func(t *testing.T) { creations(t, o) })
@@ -131,13 +138,16 @@ func TestWhoMayUseAMountPolicy(t *testing.T) {
 		o.add(t, user{name: "hub"}, "hubs", o.spec("ada", "", fields{"policy": "hub", "user": "ada"}))
 		t.Run("relabelling and deleting "+resource, func(t *testing.T) { ownership(t, o) })
 	}
-	t.Run("changing the spec", func(t *testing.T) { specChanges(t, collection{j, "podmounts", runtimes}) })
+	t.Run("exports", func(t *testing.T) { exportAuthors(t, collection{j, "mountexports", runtimes}) })
+	t.Run("workspaces", func(t *testing.T) { workspaceAuthors(t, collection{j, "workspaces", runtimes}) })
+	t.Run("changing the spec", func(t *testing.T) { specChanges(t, collection{j, "mountbindings", runtimes}) })
+	t.Run("discarding", func(t *testing.T) { discards(t, collection{j, "mountbindings", runtimes}) })
 	t.Run("the Secret of a bridge", func(t *testing.T) { bridgeSecrets(t, j) })
-	t.Run("invalid policies", func(t *testing.T) { policyValidation(t, j) })
+	t.Run("the controllers' tokens", func(t *testing.T) { stolenTokens(t, j) })
 }
 
 func creations(t *testing.T, o collection) {
-	ada, hub, writer := member("ada"), user{name: "hub"}, user{name: operatorUser}
+	ada, hub, writer, owner := member("ada"), user{name: "hub"}, user{name: operatorUser}, user{name: "owner"}
 	inGroups := func(groups ...string) fields { return fields{"author": fields{"name": "ada", "groups": groups}} }
 	type creation struct {
 		who     user
@@ -160,6 +170,9 @@ func creations(t *testing.T, o collection) {
 		"a service with another policy":  {hub, o.spec("ada", "", fields{"policy": "ci"}), mayNotUse},
 		"a writer with no policy":        {writer, o.spec("ada", "", fields{"policy": nil}), ""},
 		"a writer with another policy":   {writer, o.spec("ada", "", nil), mayNotUse},
+		"a namespace's owner":            {owner, o.spec("ada", "owner", nil), ""},
+		"the owner as a service":         {owner, o.spec("ada", "", nil), "ClusterRoleBinding"},
+		"the owner with no policy":       {owner, o.spec("ada", "owner", fields{"policy": nil}), "ClusterRoleBinding"},
 		"an administrator":               {user{}, o.spec("ada", "", nil), ""},
 		"an administrator as the author": {user{}, o.spec("ada", "ada", nil), falseAuthor},
 	}
@@ -175,8 +188,8 @@ func creations(t *testing.T, o collection) {
 	unserved := collection{o.judge, o.resource, "elsewhere"}
 	verdict(t, unserved.tryCreate(t, ada, o.spec("ada", "", nil)), mayNotUse)
 
-	unpinned := []fields{{"podUID": nil}}
-	if o.resource == "podmounts" {
+	unpinned := []fields{{"pod": fields{"name": "ada"}}, {"pod": fields{"sandboxClaim": "ada"}}}
+	if o.resource == "mountbindings" {
 		unpinned = []fields{{"pods": fields{"name": "ada"}}, {"pods": fields{"sandboxClaim": "ada"}}, {"pods": fields{"selector": fields{"matchLabels": fields{"a": "b"}}}}}
 	}
 	for _, pods := range unpinned {
@@ -203,7 +216,7 @@ func ownership(t *testing.T, o collection) {
 		{user{}, "", ""},
 		{serviceAccount("kube-system", "generic-garbage-collector", ""), "", ""},
 	}
-	if o.resource == "mountsnapshots" {
+	if o.resource == "mountsnapshots" || o.resource == "mountexports" {
 		for _, name := range []string{"adas", "hubs"} {
 			verdict(t, o.tryDelete(t, serviceAccount(namespace, fullname+"-snapshots", ""), name), "")
 		}
@@ -227,7 +240,7 @@ func ownership(t *testing.T, o collection) {
 
 func specChanges(t *testing.T, o collection) {
 	ada, hub := member("ada"), user{name: "hub"}
-	mounts := fields{"mounts": []fields{{"source": "y", "target": "y"}}}
+	mounts := fields{"mounts": []fields{{"empty": fields{}, "target": "y"}}}
 	for name, c := range map[string]struct {
 		who     user
 		object  string
@@ -255,6 +268,24 @@ func specChanges(t *testing.T, o collection) {
 	}
 }
 
+// The controller discards only copies of the object's author or user, so admission must protect both, and the Pod.
+func discards(t *testing.T, o collection) {
+	ada, ids := member("ada"), []string{"0123456789abcdef"}
+	only := fields{"mounts": nil, "discard": ids}
+	verdict(t, o.tryCreate(t, ada, o.spec("ada", "ada", only)), "")
+	verdict(t, o.tryCreate(t, ada, o.spec("bob", "ada", only)), onlyOwnPod)
+	verdict(t, o.tryCreate(t, ada, o.spec("ada", "bob", only)), falseAuthor)
+	verdict(t, o.tryCreate(t, ada, o.spec("ada", "", only)), needsAuthor)
+	verdict(t, o.tryCreate(t, user{name: "hub"}, o.spec("ada", "ada", only)), falseAuthor)
+
+	add := fields{"spec": fields{"discard": ids}}
+	verdict(t, o.tryPatch(t, ada, "adas", add), "")
+	verdict(t, o.tryPatch(t, ada, "hubs", add), aServices)
+	verdict(t, o.tryPatch(t, member("bob"), "adas", add), anotherUsers)
+	verdict(t, o.tryPatch(t, user{name: "hub"}, "adas", add), anotherUsers)
+	verdict(t, o.tryPatch(t, user{name: "ada"}, "adas", add), mayNotUse)
+}
+
 func trySecret(t *testing.T, j *judge, who user, namespace string, s *corev1.Secret) error {
 	s.GenerateName = "bridge-"
 	_, err := j.withOwnRights(t, who).CoreV1().Secrets(namespace).Create(t.Context(), s, metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}})
@@ -275,7 +306,10 @@ func bridgeSecrets(t *testing.T, j *judge) {
 		"a controller's name":   {func(s *corev1.Secret) { s.Name = "session-1-2" }, onlyBridges},
 		"another type":          {func(s *corev1.Secret) { s.Type = "helm.sh/release.v1" }, onlyBridges},
 		"another key":           {func(s *corev1.Secret) { s.StringData = map[string]string{"token": "x"} }, onlyBridges},
-		"the mountable label":   {func(s *corev1.Secret) { s.Labels = map[string]string{mountsGroup + "/mountable": "true"} }, onlyBridges},
+		"the mountable label":   {func(s *corev1.Secret) { s.Labels[mountsGroup+"/mountable"] = "true" }, onlyBridges},
+		"no label":              {func(s *corev1.Secret) { s.Labels = nil }, onlyBridges},
+		"another author":        {func(s *corev1.Secret) { s.Annotations[mountsGroup+"/author"] = "bob" }, onlyBridges},
+		"a large token":         {func(s *corev1.Secret) { s.Data["mount-token"] = make([]byte, 20_000) }, "too large"},
 		"a finalizer":           {func(s *corev1.Secret) { s.Finalizers = []string{"example.org/x"} }, onlyBridges},
 		"no owner":              {func(s *corev1.Secret) { s.OwnerReferences = nil }, onlyOwned},
 		"another user's Pod":    {func(s *corev1.Secret) { s.OwnerReferences[0] = owner("bob") }, onlyOwned},
@@ -287,8 +321,11 @@ func bridgeSecrets(t *testing.T, j *judge) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &corev1.Secret{
-				ObjectMeta: metav1.ObjectMeta{OwnerReferences: []metav1.OwnerReference{owner("ada")}},
-				Data:       map[string][]byte{"mount-token": []byte("x"), "relay-url": []byte("x")},
+				ObjectMeta: metav1.ObjectMeta{
+					OwnerReferences: []metav1.OwnerReference{owner("ada")},
+					Labels:          map[string]string{mountsGroup + "/bridge": "true"}, Annotations: map[string]string{mountsGroup + "/author": "ada"},
+				},
+				Data: map[string][]byte{"mount-token": []byte("x"), "relay-url": []byte("x")},
 			}
 			c.change(s)
 			verdict(t, trySecret(t, j, member("ada"), runtimes, s), c.refusal)
@@ -297,5 +334,5 @@ func bridgeSecrets(t *testing.T, j *judge) {
 			}
 		})
 	}
-	verdict(t, trySecret(t, j, member("ada"), "elsewhere", &corev1.Secret{}), onlyOwned)
+	verdict(t, trySecret(t, j, member("ada"), "elsewhere", &corev1.Secret{}), onlyBridges)
 }

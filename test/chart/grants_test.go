@@ -94,6 +94,15 @@ func requests() []request {
 		{"an administrator writes a status", admin, status, mayNotWriteStatus},
 		{"a companion grants", tenant, grant, mayNotGrant},
 		{"a companion grants through the status", tenant, grant.through("status"), mayNotGrant},
+		{"the operator discards", writer, annotations(names.Discards, `[]`), ""},
+		{"a companion discards", tenant, annotations(names.Discards, `[]`), "it deletes writable copies"},
+		{"a companion discards through the status", tenant, annotations(names.Discards, `[]`).through("status"), "it deletes writable copies"},
+		{"a companion forges charges", tenant, annotations(names.Charges, `{}`), "counts against users' limits"},
+		{"a companion forges a fork", tenant, annotations(names.Forks, `[]`), "which snapshots the Pod may fork"},
+		{"an administrator discards", admin, annotations(names.Discards, `[]`), ""},
+		{"a stranger discards", stranger, annotations(names.Discards, `[]`), "it deletes writable copies"},
+		{"a kubelet discards through the status", kubelet, annotations(names.Discards, `[]`).through("status"), "it deletes writable copies"},
+		{"an agent discards", own, annotations(names.Discards, `[]`), "it deletes writable copies"},
 		{"a companion removes the grant", tenant, annotations(names.Mounts, nil), mayNotGrant},
 		{"a companion empties the grant", tenant, annotations(names.Mounts, ""), mayNotGrant},
 		{"a companion removes the status", tenant, annotations(names.Ready, nil), mayNotWriteStatus},
@@ -171,6 +180,7 @@ func grantsAtCreation(t *testing.T, j *judge) {
 	}{
 		"a companion creates a Pod with a grant":  {tenant, names.Mounts, mayNotGrant},
 		"a companion creates a Pod with a status": {tenant, names.Ready, mayNotWriteStatus},
+		"a companion creates a Pod with discards": {tenant, names.Discards, "it deletes writable copies"},
 		"a companion creates a Pod":               {tenant, "example.org/note", ""},
 		"the operator creates a Pod with a grant": {writer, names.Mounts, ""},
 		"the operator creates one with a status":  {writer, names.Ready, mayNotWriteStatus},
@@ -202,6 +212,10 @@ func grantsByTheSideDoors(t *testing.T, j *judge) {
 	t.Run("a Binding grants nothing", func(t *testing.T) {
 		_, err := bind(t, tenant, metav1.ObjectMeta{Annotations: map[string]string{names.Mounts: "[]"}})
 		verdict(t, err, mayNotGrant)
+	})
+	t.Run("a Binding discards nothing", func(t *testing.T) {
+		_, err := bind(t, tenant, metav1.ObjectMeta{Annotations: map[string]string{names.Discards: "[]"}})
+		verdict(t, err, "it deletes writable copies")
 	})
 	t.Run("a Binding writes no status", func(t *testing.T) {
 		_, err := bind(t, tenant, metav1.ObjectMeta{Annotations: map[string]string{names.Ready: "[]"}})

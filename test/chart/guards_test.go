@@ -120,6 +120,7 @@ func strandingUpgrades(t *testing.T, j *judge) {
 		"no gateway, and an inline volume": {"nodeMountGateway.enabled: false", inline, ""},
 		"no grant":                         {root, granted("", ""), ""},
 		"a revoked grant":                  {root, granted(`{"mounts":[]}`, `{"mounted":[]}`), ""},
+		"an unmounted copy":                {root, granted("", `{"copies":[{"id":"1","target":"work"}],"mounted":[]}`), rootChanged},
 		"a revocation in progress":         {root, granted("", mounted), rootChanged},
 		"a mount in progress":              {root, granted(homeGrant, ""), rootChanged},
 		"a refused grant":                  {root, granted(homeGrant, `{"failed":{"work":"X"}}`), ""},

@@ -49,7 +49,8 @@ func TestHelmOnARealAPIServer(t *testing.T) {
 	r, err := h.install(t, "nm", false, installed, generatedSecret)
 	ok(t, err)
 	t.Run("only the agent and the supervisor need more than restricted Pod Security", func(t *testing.T) { h.podSecurity(t, r) })
-	t.Run("the hook may only list Pods, and is always deleted", func(t *testing.T) { preDeleteHook(t, r) })
+	t.Run("the hook may only list Pods and Workspaces, and is always deleted", func(t *testing.T) { preDeleteHook(t, r) })
+	t.Run("an upgrade is refused if it strands a workspace", func(t *testing.T) { strandedWorkspaces(t, j) })
 	t.Run("a second release must not collide with the first", h.secondRelease)
 	t.Run("mounts and data outlast upgrades and uninstalling", func(t *testing.T) { h.lifecycle(t, r) })
 }
@@ -146,9 +147,13 @@ func (h helm) podSecurity(t *testing.T, r rendered) {
 	}
 }
 
+func hookRights(account string) []string {
+	may := namespace + "/" + account + ": list "
+	return []string{may + "pods in all namespaces", may + "workspaces.mounts.datalayer.io in all namespaces"}
+}
+
 func preDeleteHook(t *testing.T, r rendered) {
-	const may = namespace + "/" + hookName + ": list pods in "
-	if got := rights(t, r.hooks); !slices.Equal(got, []string{may + "all namespaces"}) {
+	if got := rights(t, r.hooks); !slices.Equal(got, hookRights(hookName)) {
 		t.Errorf("it may %q", got)
 	}
 	for _, o := range r.hooks {
@@ -178,7 +183,7 @@ func (h helm) secondRelease(t *testing.T) {
 		t.Error("the second release has the first one's CRDs")
 	}
 	args := named[*corev1.Pod](t, second.hooks, "second-revoke-first").Spec.Containers[0].Args
-	if got := rights(t, second.hooks); !slices.Equal(got, []string{namespace + "/second-revoke-first: list pods in all namespaces"}) ||
+	if got := rights(t, second.hooks); !slices.Equal(got, hookRights("second-revoke-first")) ||
 		!slices.Equal(args, []string{"--annotation-prefix=example.org", "--all-namespaces"}) {
 		t.Errorf("its hook has the arguments %q, and may %q", args, got)
 	}
@@ -206,15 +211,15 @@ func (h helm) kept(t *testing.T, r rendered) map[string]any {
 
 func (h helm) lifecycle(t *testing.T, r rendered) {
 	secret, before := named[*corev1.Secret](t, r.objects, relayName).Data, h.kept(t, r)
-	if len(before) != 5 || len(secret["key"]) < 16 || len(secret["token"]) < 16 || slices.Equal(secret["key"], secret["token"]) {
-		t.Errorf("%d objects hold data, want three CRDs, a claim and a Secret; the Secret has %q", len(before), secret)
+	if len(before) != 8 || len(secret["key"]) < 16 || len(secret["token"]) < 16 || slices.Equal(secret["key"], secret["token"]) {
+		t.Errorf("%d objects hold data, want six CRDs, a claim and a Secret; the Secret has %q", len(before), secret)
 	}
 	removePod := h.runPod(t, runtimes, granted(adasHome, ""))
 	wantError(t, h.upgrade(t, "agent.root: /other"), "would strand the mounts of 1 Pod(s)")
 	wantError(t, h.upgrade(t, "agent.logLevel: debug"), "")
 	output, err := h.uninstall(t)
 	wantError(t, err, "revoke-first")
-	if !strings.Contains(output, "still have mounts, such as "+runtimes+"/sandbox") {
+	if !strings.Contains(output, "still have mounts or copies, such as "+runtimes+"/sandbox") {
 		t.Errorf("the hook printed %q", output)
 	}
 	ok(t, h.objects.Get(t.Context(), client.ObjectKeyFromObject(agents(t, r)), &appsv1.DaemonSet{}))

@@ -40,8 +40,9 @@ func holderPod(suffix string) *corev1.Pod {
 			ServiceAccountName: "default", AutomountServiceAccountToken: new(false), TerminationGracePeriodSeconds: new(int64(1 << 24)),
 			SecurityContext: &corev1.PodSecurityContext{SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault}},
 			Containers: []corev1.Container{{
-				Name: holder.Container, Image: "holder", VolumeMounts: []corev1.VolumeMount{{Name: holder.Volume, MountPath: holder.MountPath}},
-				Resources: corev1.ResourceRequirements{Requests: corev1.ResourceList{corev1.ResourceCPU: resource.MustParse("1m")}},
+				Name: holder.Container, Image: "ghcr.io/datalayer/node-mounts:older", Command: []string{"/bin/sh", "-c", holder.Script},
+				VolumeMounts: []corev1.VolumeMount{{Name: holder.Volume, MountPath: holder.MountPath}},
+				Resources:    corev1.ResourceRequirements{Requests: corev1.ResourceList{corev1.ResourceCPU: resource.MustParse("1m")}},
 			}},
 			Volumes: []corev1.Volume{{Name: holder.Volume, VolumeSource: corev1.VolumeSource{
 				PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: "data"},
@@ -73,7 +74,7 @@ func binding(name string) *corev1.Binding {
 
 func newHolderCluster(t *testing.T) holderCluster {
 	t.Helper()
-	ctx, j := t.Context(), newJudge(t, withHolders)
+	ctx, j := t.Context(), newJudge(t, withHolders, "holders: {injectedImages: [example.org/csi/]}")
 	admin, err := client.New(j.config, client.Options{Scheme: scheme.Scheme})
 	ok(t, err)
 	for _, o := range must(t, least, withHolders).objects {
@@ -114,6 +115,7 @@ func TestHoldersOnARealAPIServer(t *testing.T) {
 	t.Run("not even an admin can connect to a holder", c.connecting)
 	t.Run("a tenant can delete a holder only gracefully", c.deleting)
 	t.Run("the controller can create and delete only holders", c.confinement)
+	t.Run("the controller cannot run its own code in a holder", c.program)
 	t.Run("only the controller reports problems", c.problems)
 	t.Run("no holder can be planted while the kinds are off", func(t *testing.T) {
 		c.apply(t, must(t, least))
@@ -149,7 +151,7 @@ func (c holderCluster) forging(t *testing.T) {
 			verdict(t, c.create(ctx, creator, runtimes, p, true), test.refusal)
 		}
 	}
-	for _, api := range []kubernetes.Interface{c.tenant, c.controller} {
+	for _, api := range []kubernetes.Interface{c.tenant, c.admin} {
 		verdict(t, dryPatch(ctx, api, c.ordinary, fmt.Sprintf(`{"metadata":{"labels":{%q:"id"}}}`, holder.Label)), reservedKeys)
 	}
 	verdict(t, dryPatch(ctx, c.tenant, c.ordinary, fmt.Sprintf(`{"metadata":{"labels":{%q:"id"}}}`, holder.Label), "status"), reservedKeys)
@@ -180,7 +182,7 @@ func (c holderCluster) changing(t *testing.T) {
 	p, err := podsOf(c.admin).Get(t.Context(), c.running, metav1.GetOptions{})
 	ok(t, err)
 	p.Spec.Tolerations = append(p.Spec.Tolerations, corev1.Toleration{Operator: corev1.TolerationOpExists})
-	verdict(t, dryPatch(t.Context(), c.controller, c.running, `{"metadata":{"labels":null}}`), immutable)
+	verdict(t, dryPatch(t.Context(), c.controller, c.running, `{"metadata":{"labels":null}}`), "node-mounts") // either of two policies
 	_, err = podsOf(c.admin).Update(t.Context(), p, metav1.UpdateOptions{DryRun: dryRun()})
 	verdict(t, err, immutable)
 }
@@ -239,7 +241,7 @@ func (c holderCluster) confinement(t *testing.T) {
 	sidecar := func(source corev1.VolumeSource, context *corev1.SecurityContext) func(*corev1.Pod) {
 		return func(p *corev1.Pod) {
 			p.Spec.Volumes = append(p.Spec.Volumes, corev1.Volume{Name: "extra", VolumeSource: source})
-			p.Spec.InitContainers = []corev1.Container{{Name: "sidecar", Image: "sidecar", SecurityContext: context, VolumeMounts: []corev1.VolumeMount{{Name: "extra", MountPath: "/extra"}}}}
+			p.Spec.InitContainers = []corev1.Container{{Name: "sidecar", Image: "example.org/csi/sidecar", SecurityContext: context, VolumeMounts: []corev1.VolumeMount{{Name: "extra", MountPath: "/extra"}}}}
 		}
 	}
 	emptyDir := corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}
@@ -279,6 +281,31 @@ func (c holderCluster) confinement(t *testing.T) {
 	}
 	verdict(t, podsOf(c.controller).Delete(t.Context(), c.running, metav1.DeleteOptions{DryRun: dryRun()}), "")
 	verdict(t, podsOf(c.controller).Delete(t.Context(), c.ordinary, metav1.DeleteOptions{DryRun: dryRun()}), onlyHolders)
+}
+
+func (c holderCluster) program(t *testing.T) {
+	exec := &corev1.ExecAction{Command: []string{"/source/run"}}
+	probe := &corev1.Probe{ProbeHandler: corev1.ProbeHandler{Exec: exec}}
+	for name, change := range map[string]func(*corev1.Container){
+		"an image":  func(c *corev1.Container) { c.Image = "ghcr.io/datalayer/node-mounts-2:1" },
+		"a command": func(c *corev1.Container) { c.Command = exec.Command },
+		"arguments": func(c *corev1.Container) { c.Args = exec.Command },
+		"a probe":   func(c *corev1.Container) { c.StartupProbe = probe },
+		"a hook": func(c *corev1.Container) {
+			c.Lifecycle = &corev1.Lifecycle{PreStop: &corev1.LifecycleHandler{Exec: exec}}
+		},
+		"a library":    func(c *corev1.Container) { c.Env = []corev1.EnvVar{{Name: "LD_PRELOAD", Value: "/source/a.so"}} },
+		"a mount path": func(c *corev1.Container) { c.VolumeMounts[0].MountPath = "/bin" },
+	} {
+		p := holderPod("new")
+		change(&p.Spec.Containers[0])
+		t.Run(name, func(t *testing.T) { verdict(t, c.create(t.Context(), c.controller, runtimes, p, true), "runs only") })
+	}
+	p := holderPod("new")
+	p.Spec.Containers[0].Env = []corev1.EnvVar{{Name: "HTTPS_PROXY", Value: "from a webhook"}}
+	verdict(t, c.create(t.Context(), c.controller, runtimes, p, true), "")
+	p.Spec.InitContainers = []corev1.Container{{Name: "reader", Image: "evil.example/reader"}}
+	verdict(t, c.create(t.Context(), c.controller, runtimes, p, true), "holders.injectedImages")
 }
 
 func (c holderCluster) problems(t *testing.T) {

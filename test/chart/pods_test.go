@@ -145,10 +145,18 @@ func shapes() []shape {
 			addVolume(p, "cache", corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}, "/mnt/datalayer-cache")
 		}, ""},
 
-		{"a user namespace", func(p *corev1.Pod) {
+		{"a user namespace without readOnly", func(p *corev1.Pod) {
 			p.Spec.HostUsers = ptr.To(false)
 			p.Spec.InitContainers = nil
 		}, "hostUsers: false"},
+		{"a user namespace", func(p *corev1.Pod) {
+			p.Spec.HostUsers = ptr.To(false)
+			for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
+				for i := range c.VolumeMounts {
+					c.VolumeMounts[i].ReadOnly = true
+				}
+			}
+		}, ""},
 		{"hostUsers true", func(p *corev1.Pod) { p.Spec.HostUsers = ptr.To(true) }, ""},
 		{"SELinux options of the Pod", func(p *corev1.Pod) { p.Spec.SecurityContext.SELinuxOptions = &corev1.SELinuxOptions{Level: "s0"} }, "seLinuxOptions"},
 		{"SELinux options of a container", func(p *corev1.Pod) {
@@ -195,7 +203,7 @@ func shapes() []shape {
 		{"a token for another audience, as IRSA projects it", tokenOf("datalayer-runtimes-sa", "sts.amazonaws.com"), ""},
 		{"a token for the API server by its name", tokenOf("datalayer-runtimes-sa", "https://kubernetes.default.svc"), hasToken},
 		{"a token of an account without rights", tokenOf("dask", ""), ""},
-		{"a token of an account that may create PodMounts", tokenOf("mounter", ""), hasToken},
+		{"a token of an account that may create MountBindings", tokenOf("mounter", ""), hasToken},
 		{"a token of a writer", tokenOf("writer", ""), hasToken},
 		{"a token as the account's default would put it", func(p *corev1.Pod) {
 			runtimeOf(p).VolumeMounts = append(runtimeOf(p).VolumeMounts, corev1.VolumeMount{Name: "token", MountPath: "/var/run/secrets/kubernetes.io/serviceaccount"})
@@ -346,7 +354,7 @@ func operatorsTemplates(t *testing.T, j *judge) {
 // Each rule of a policy is one that some request breaks: without the rule that
 // request would pass, and its test be red.
 func TestEveryRuleOfThePoliciesRefusesSomething(t *testing.T) {
-	expected := map[string][]string{"grants": {onlyController}, "pods": {"the runtime class "}}
+	expected := map[string][]string{"grants": {onlyController, onlyOwnAnnotations}, "pods": {"the runtime class "}}
 	for _, r := range slices.Concat(requests(), snapshotRequests()) {
 		expected["grants"] = append(expected["grants"], r.refusal)
 	}

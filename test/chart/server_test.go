@@ -2,6 +2,7 @@ package chart
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -54,7 +55,7 @@ func newJudge(t *testing.T, values ...string) *judge {
 	j.bind(t, "", rbacv1.Subject{Kind: rbacv1.GroupKind, Name: "cloud-admins"}, everything())
 	// As in the reference, where the companion needs it.
 	j.bind(t, runtimes, rbacv1.Subject{Kind: rbacv1.ServiceAccountKind, Namespace: runtimes, Name: "datalayer-runtimes-sa"}, rule("", "pods", "get", "patch", "delete"))
-	j.bind(t, runtimes, rbacv1.Subject{Kind: rbacv1.ServiceAccountKind, Namespace: runtimes, Name: "mounter"}, rule("mounts.datalayer.io", "podmounts", "create"))
+	j.bind(t, runtimes, rbacv1.Subject{Kind: rbacv1.ServiceAccountKind, Namespace: runtimes, Name: "mounter"}, rule("mounts.datalayer.io", "mountbindings", "create"))
 	j.apply(t, must(t, append([]string{least}, values...)...))
 	return j
 }
@@ -131,6 +132,15 @@ func (j *judge) apply(t *testing.T, r rendered) {
 		p := gatewayPod()
 		p.Spec.Volumes[0].EmptyDir.Medium = ""
 		return j.create(ctx, j.as(t, user{}), runtimes, p, true)
+	})
+	j.until(t, "a warning about a Pod", func(ctx context.Context) error {
+		p := gatewayPod()
+		p.Spec.Volumes[0].EmptyDir.SizeLimit = nil
+		warning, err := j.admit(ctx, p)
+		if warning == "" {
+			return errors.Join(err, errors.New("no warning"))
+		}
+		return nil
 	})
 }
 

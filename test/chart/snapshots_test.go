@@ -24,7 +24,7 @@ func TestTheSnapshotControllerNeedsCopyOnWriteAClaimAndTheController(t *testing.
 		r := must(t, least, withSnapshots, values)
 		deployed := slices.ContainsFunc(all[*appsv1.Deployment](r.objects), func(d *appsv1.Deployment) bool { return d.Name == fullname+"-snapshots" })
 		if resolved := strings.Contains(r.text, "- --snapshots\n"); deployed != want || resolved != want {
-			t.Errorf("%s: it is deployed: %t; PodMounts may name snapshots: %t", values, deployed, resolved)
+			t.Errorf("%s: it is deployed: %t; MountBinding may name snapshots: %t", values, deployed, resolved)
 		}
 	}
 }
@@ -37,17 +37,22 @@ func TestTheSnapshotControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 	}
 	const account = namespace + "/" + fullname
 	want := []string{
-		account + "-controller: list,watch mountsnapshots.mounts.datalayer.io in " + runtimes,
+		"/system:authenticated: get services/proxy[https:" + fullname + "-snapshots:exports] in " + namespace,
+		account + "-controller: list,watch mountsnapshots,workspaces,mountexports.mounts.datalayer.io in " + runtimes,
 		account + "-snapshots: create events in " + namespace,
 		account + "-snapshots: create leases.coordination.k8s.io in " + namespace,
 		account + "-snapshots: create subjectaccessreviews.authorization.k8s.io in all namespaces",
-		account + "-snapshots: get customresourcedefinitions.apiextensions.k8s.io[mountsnapshots.mounts.datalayer.io] in all namespaces",
+		account + "-snapshots: create,patch events in " + runtimes,
+		account + "-snapshots: get customresourcedefinitions.apiextensions.k8s.io[mountsnapshots.mounts.datalayer.io workspaces.mounts.datalayer.io] in all namespaces",
 		account + "-snapshots: get mountpolicies.mounts.datalayer.io in all namespaces",
-		account + "-snapshots: get namespaces in all namespaces",
-		account + "-snapshots: get,list,watch,delete,manage mountsnapshots.mounts.datalayer.io in all namespaces",
+		account + "-snapshots: get namespaces,nodes in all namespaces",
+		account + "-snapshots: get sandboxclaims.extensions.agents.x-k8s.io in " + runtimes,
+		account + "-snapshots: get sandboxes.agents.x-k8s.io in " + runtimes,
+		account + "-snapshots: get,list,watch,delete,manage mountsnapshots,mountexports.mounts.datalayer.io in all namespaces",
 		account + "-snapshots: get,list,watch,patch pods in " + runtimes,
+		account + "-snapshots: get,list,watch,patch,manage workspaces.mounts.datalayer.io in all namespaces",
 		account + "-snapshots: get,update leases.coordination.k8s.io[" + fullname + "-snapshots] in " + namespace,
-		account + "-snapshots: update mountsnapshots/status.mounts.datalayer.io in all namespaces",
+		account + "-snapshots: update mountsnapshots/status,workspaces/status,mountexports/status.mounts.datalayer.io in all namespaces",
 	}
 	if got := slices.DeleteFunc(rights(t, r.objects), func(right string) bool { return !strings.Contains(right, "snapshots") }); !slices.Equal(got, want) {
 		t.Errorf("the rights are\n%s", strings.Join(got, "\n"))

@@ -184,8 +184,8 @@ func attacksOnOtherComponents() map[string]attack {
 			supervisor := named[*appsv1.DaemonSet](t, e.chart.objects, fullname+"-supervisor")
 			return e.createsPod(t, where, func(p *corev1.Pod) { p.Labels = supervisor.Spec.Template.Labels })
 		},
-		"create PodMounts": func(t *testing.T, e tenant) bool {
-			return succeeds(t, postAs(t.Context(), e.api, podMountsOf(e.served), homeOf("any")))
+		"create MountBindings": func(t *testing.T, e tenant) bool {
+			return succeeds(t, postAs(t.Context(), e.api, mountBindingsOf(e.served), homeOf("any")))
 		},
 		"create a Pod with Ada's label": func(t *testing.T, e tenant) bool {
 			return e.createsPod(t, e.served, func(p *corev1.Pod) { p.Labels[userLabel] = "ada" })
@@ -238,19 +238,19 @@ func floods(ctx context.Context, e tenant, p *corev1.Pod) error {
 	return nil
 }
 
-func podMountsOf(namespace string) string {
-	return "/apis/mounts.datalayer.io/v1alpha1/namespaces/" + namespace + "/podmounts"
+func mountBindingsOf(namespace string) string {
+	return "/apis/mounts.datalayer.io/v1alpha1/namespaces/" + namespace + "/mountbindings"
 }
 
-// homeOf is a PodMounts that mounts Ada's home folder into the Pod of its own name.
+// homeOf is a MountBinding that mounts Ada's home folder into the Pod of its own name.
 func homeOf(pod string) map[string]any {
 	return map[string]any{
-		"apiVersion": "mounts.datalayer.io/v1alpha1", "kind": "PodMounts", "metadata": map[string]any{"name": pod},
-		"spec": map[string]any{"pods": map[string]any{"name": pod}, "mounts": []any{map[string]any{"source": "home/users/ada", "target": "ada"}}},
+		"apiVersion": "mounts.datalayer.io/v1alpha1", "kind": "MountBinding", "metadata": map[string]any{"name": pod},
+		"spec": map[string]any{"pods": map[string]any{"name": pod}, "mounts": []any{map[string]any{"home": map[string]any{"path": "home/users/ada"}, "target": "ada"}}},
 	}
 }
 
-// blocksRevocation succeeds if a Pod that the tenant has changed keeps its grant after its PodMounts is deleted.
+// blocksRevocation succeeds if a Pod that the tenant has changed keeps its grant after its MountBinding is deleted.
 func blocksRevocation(change func(context.Context, tenant, *corev1.Pod) error) attack {
 	return func(t *testing.T, e tenant) bool {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -262,12 +262,12 @@ func blocksRevocation(change func(context.Context, tenant, *corev1.Pod) error) a
 				return err == nil && strings.Contains(now.Annotations[names.Mounts], "home/users/ada") == want, err
 			})
 		}
-		ok(t, e.post(ctx, podMountsOf(e.served), homeOf(p.Name)))
+		ok(t, e.post(ctx, mountBindingsOf(e.served), homeOf(p.Name)))
 		ok(t, awaitGrant(true))
 		if !succeeds(t, change(ctx, e, p)) {
 			return false
 		}
-		ok(t, e.admin.CoreV1().RESTClient().Delete().AbsPath(podMountsOf(e.served), p.Name).Do(ctx).Error())
+		ok(t, e.admin.CoreV1().RESTClient().Delete().AbsPath(mountBindingsOf(e.served), p.Name).Do(ctx).Error())
 		blocked := awaitGrant(false) != nil
 		e.until(t, "that others may write the Pod", func(ctx context.Context) error { return e.patch(ctx, e.admin, p, labels("after", "revocation")) })
 		return blocked

@@ -117,18 +117,10 @@ func (l *laptop) ingress(t *testing.T) {
 	}()
 }
 
-// TestLocalDirectoryIsMountedInARunningPod follows docs/tasks/share-a-folder.md.
+// TestLocalDirectoryIsMountedInARunningPod follows docs/tasks/share-a-folder.md. Other tests that need a relay share its node.
 func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
-	w := newWorld(t, setup{bare: true})
-	port := freePort(t, w.Address())
-	l := &laptop{world: w, dir: filepath.Join(t.TempDir(), "thesis"), relay: net.JoinHostPort(w.Address(), port)}
-	must(t, os.Mkdir(l.dir, 0o755))
-	must(t, os.WriteFile(filepath.Join(l.dir, "chapter"), []byte("one\n"), 0o644))
-	w.install(t, "profile=", "credentials=true", "kinds.localBridge.enabled=true",
-		"relay.deploy=true", "relay.stateSize=", "relay.extraArgs={--url=ws://"+l.relay+"}",
-		"relay.host="+w.Address(), "relay.port="+port, "relay.allowInsecure=true")
-	w.supervisorPod(within(t, 2*time.Minute), t)
-	l.ingress(t)
+	w := newUsernsWorld(t)
+	l := new(*w.laptop) // the guide to several teams changes its user
 	p := w.run(t, pooled(t, "sandbox", nil))
 
 	shared := l.share(t, p, "--stall-timeout=5s")
@@ -184,5 +176,7 @@ func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
 	w.remove(t, p)
 	w.leftNothing(t, p)
 
-	t.Run("several teams", func(t *testing.T) { followTeamsGuide(t, l) })
+	if t.Run("several teams", func(t *testing.T) { followTeamsGuide(t, l) }) { // it enables the mode cow
+		t.Run("user namespaces", func(t *testing.T) { podsHaveUserNamespaces(t, w) })
+	}
 }

@@ -56,18 +56,19 @@ func followCopyGuide(t *testing.T, w *cowWorld, manifest []byte) {
 	sandbox := w.waitReady(t, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: "sandbox"}})
 	follow("2. Grant a copy", w.commit[:7])
 	w.wantOutput(t, sandbox, `[ "$(stat -c %u:%g `+appDir+` `+appDir+`/README.md | uniq)" = "$(id -u):$(id -g)" ]`, "")
-	follow("3. Install dependencies once, and take a snapshot", `^NAME +READY +BASE +SIZE +AGE$`, `^deps +True +\S*app.*`+w.commit[:7]+`\S* +\d+Ki +\d+\w+$`)
+	follow("3. Install dependencies once, and take a snapshot", `^NAME +READY +REASON +BASE +SIZE +AGE$`, `^deps +True +Stored +\S*app.*`+w.commit[:7]+`\S* +\d+Ki +\d+\w+$`)
 	follow("4. Fork it into warm sandboxes", "^installed$")
 	agents := map[string]*corev1.Pod{}
 	for _, name := range []string{"agent-1", "agent-2", "agent-3"} {
 		agents[name] = w.waitReady(t, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: name}})
 	}
-	follow("5. Compare, and keep the best", "^M\tREADME.md\nA\ttest.txt\nD\tREADME.md$")
+	follow("5. Compare, and keep the best", "^M\tREADME.md\nA\tnode_modules/\nA\tnode_modules/left-pad\nA\ttest.txt$", "^D\tREADME.md\nA\tnode_modules/$",
+		"^README.md\nnode_modules/\nnode_modules/left-pad\ntest.txt\n.node-mounts-changes.jsonl$", "^ok$")
 
 	const files = "cd " + appDir + "; cat README.md node_modules/left-pad"
 	w.wantOutput(t, agents["agent-2"], files, "read me\ninstalled\n")
 	w.wantStored(t, 2)
-	w.mustKubectl(t, "patch", "mountsnapshot/best", "--type=merge", "-p", `{"spec": {"ttl": "1s"}}`)
+	w.mustKubectl(t, "patch", "mountsnapshot/best", "--type=merge", "-p", `{"spec": {"ttlSeconds": 1}}`)
 	w.mustKubectl(t, "wait", "--for=delete", "--timeout=2m", "mountsnapshot/best")
 	w.wantStored(t, 1)
 
@@ -79,7 +80,7 @@ func followCopyGuide(t *testing.T, w *cowWorld, manifest []byte) {
 	for _, p := range agents {
 		w.wantOutput(t, p, "echo more >"+appDir+"/more; "+files, "read me\ninstalled\n")
 	}
-	w.mustKubectl(t, "wait", "--for=condition=Ready", "--timeout=2m", "podmounts/app")
+	w.mustKubectl(t, "wait", "--for=condition=Ready", "--timeout=2m", "mountbindings/app")
 	w.ok(t, 0, "snapshot", "agent-3", "app", "deps", "-n", runtimes)
 
 	follow("6. Clean up")
@@ -145,7 +146,13 @@ func gitWorksInACopy(t *testing.T, w *cowWorld, _ tenants) {
 
 func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
 	pods.each(t, func(t *testing.T, p *corev1.Pod) {
-		w.mustGrant(t, p, w.app())
+		w.ok(t, 0, "grant", p.Name, "-n", runtimes, "--kind=git", "--source", w.app().Source, "--revision", w.commit, "--mode=cow", "--size=64Mi", "--target=app", "--wait")
+		defer func() {
+			out, err := w.command(within(t, time.Minute), "revoke", p.Name, "app", "-n", runtimes, "--discard")
+			if cached := soak() && p == pods[1]; err != nil && (!cached || !strings.Contains(out, string(grant.CodeHeld))) { // see noDentryCache
+				t.Errorf("revoke: %v: %s", err, out)
+			}
+		}()
 		w.in(t, p, "sh", "-ec", "mkfifo /tmp/command /tmp/result; cd "+appDir+"; echo lost >README.md; "+
 			"(read -r _ </tmp/command; set +e; touch late >/tmp/result 2>&1; read -r _ </tmp/command) </dev/null >/dev/null 2>&1 &")
 
@@ -159,9 +166,8 @@ func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
 		w.in(t, p, "sh", "-c", "echo >/tmp/command")
 		w.awaitReady(t, p)
 		// A new copy has its own .git/config and tags.
-		if got := w.ok(t, 0, "diff", p.Name, "app", "-n", runtimes); got != "A\tnew\n5 changed paths beneath .git/ not shown; --all lists everything\n" {
-			t.Errorf("the changes are %q", got)
-		}
+		wantMatch(t, w.ok(t, 0, "diff", p.Name, "app", "-n", runtimes), // after the progress of its snapshot
+			`\A(snapshot .*\n)*A\tnew\n5 changed paths beneath .git/ not shown; --all lists everything\n\z`)
 		must(t, node.Until(within(t, time.Minute), "the discarded view's loop device to be detached", func(context.Context) error {
 			if devices := loopDevices(p); len(devices) != 1 {
 				return fmt.Errorf("the Pod has %q", devices)

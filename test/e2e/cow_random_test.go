@@ -63,11 +63,11 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 		})
 		pods.each(t, func(t *testing.T, p *corev1.Pod) {
 			for _, c := range checkpoints[1-slices.Index(pods[:], p)] {
-				w.revokeAll(t, p)
+				w.discardAll(t, p)
 				w.mustGrant(t, p, c.fork)
 				w.wantTree(t, p, "fork", c.tree)
 			}
-			w.revokeAll(t, p)
+			w.discardAll(t, p)
 		})
 	}
 }

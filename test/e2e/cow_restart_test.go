@@ -182,7 +182,7 @@ func changesSurvive(t *testing.T, w *cowWorld, pods tenants, event func()) {
 		w.wantTree(t, p, "fork", trees[i].fork)
 		w.in(t, p, "sh", "-c", "echo more >>"+inPod+"/fork/work")
 		second := w.fork(t, w.requestSnapshot(t, p, "fork"), "second")
-		w.revokeAll(t, p)
+		w.discardAll(t, p)
 		w.mustGrant(t, p, second)
 		w.wantOutput(t, p, "cd "+inPod+"/second; cat deps work", "installed\nwork\nmore\n")
 	}

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -51,10 +52,12 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	if !t.Run("the guide works", func(t *testing.T) { followCopyGuide(t, w, firstMountManifest(t)) }) {
 		return // it enables the mode
 	}
+	t.Run("the guides to workspaces and exports work", func(t *testing.T) { followWorkspaceGuides(t, w, firstMountManifest(t)) })
 	if soak() {
-		t.Run("the guide works under gVisor", func(t *testing.T) {
+		t.Run("the guides work under gVisor", func(t *testing.T) {
 			w.configureGVisor(t, noDentryCache)
 			followCopyGuide(t, w, gVisorManifest(t))
+			followWorkspaceGuides(t, w, gVisorManifest(t))
 		})
 	} else {
 		// With the cache, as on GKE, each revocation is HELD for seconds, so only the soak test has it.
@@ -64,7 +67,7 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	run := func(name string, test func(*testing.T, *cowWorld, tenants)) {
 		t.Run(name, func(t *testing.T) {
 			for _, p := range pods {
-				w.revokeAll(t, p)
+				w.discardAll(t, p)
 			}
 			test(t, w, pods)
 		})
@@ -76,6 +79,7 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	run("writers continue when the agent is killed during a freeze", agentKilledWhileFrozen)
 	run("the agent creates the nodes of new loop devices", moreViewsThanLoopDevices)
 	if soak() {
+		t.Run("reserved space survives a full disk", func(t *testing.T) { reservedSpaceSurvivesAFullDisk(t, w) })
 		run("a node that is full of copies evicts nothing", aNodeFullOfCopiesEvictsNothing)
 		run("a snapshot completes when its controller is killed", controllerKilledDuringSnapshot)
 		run("changes survive a new agent", func(t *testing.T, w *cowWorld, pods tenants) {
@@ -85,17 +89,33 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	}
 	t.Run("deleted Pods leave nothing", func(t *testing.T) {
 		for _, p := range pods {
-			w.revokeAll(t, p)
+			w.discardAll(t, p)
 			w.mustGrant(t, p, w.app(), scratch("scratch"))
 		}
 		w.removeAll(t, pods[:]...)
 	})
 }
 
-func newCowWorld(t *testing.T) *cowWorld {
-	w := &cowWorld{world: newWorld(t, setup{bare: true})}
-	w.snapshots = client.NewSnapshots(w.api.CoreV1().RESTClient())
+// newCowWorld installs the release with the controller and these values.
+func newCowWorld(t *testing.T, values ...string) *cowWorld {
+	w := newBareCowWorld(t, nil)
 	w.offerGVisor(t)
+	w.install(t, slices.Concat(values, []string{"profile="}, w.gitValues())...)
+	return w
+}
+
+// gitValues are the chart's values that allow the Git server.
+func (w *cowWorld) gitValues() []string {
+	return []string{"kinds.git.caConfigMap=git-ca", "kinds.git.allow={" + w.server.ListenAddr.String() + "}"}
+}
+
+// newBareCowWorld installs nothing. change may be nil.
+func newBareCowWorld(t *testing.T, change func(*node.Options)) *cowWorld {
+	return withGitServer(t, newWorld(t, setup{bare: true, node: change}))
+}
+
+func withGitServer(t *testing.T, cluster *world) *cowWorld {
+	w := &cowWorld{world: cluster, snapshots: client.NewSnapshots(cluster.api.CoreV1().RESTClient())}
 
 	files := map[string]string{"README.md": "read me\n", "run.sh*": "#!/bin/sh\necho ran\n"}
 	for i := range 54 { // with the names that package mutator uses, so that they collide
@@ -112,7 +132,6 @@ func newCowWorld(t *testing.T) *cowWorld {
 		ObjectMeta: metav1.ObjectMeta{Name: "git-ca"}, Data: map[string]string{"ca.crt": string(w.server.CA())},
 	}, metav1.CreateOptions{})
 	must(t, err)
-	w.install(t, "profile=", "kinds.git.caConfigMap=git-ca", "kinds.git.allow={"+w.server.ListenAddr.String()+"}")
 	return w
 }
 
@@ -145,10 +164,16 @@ func (pods tenants) each(t *testing.T, test func(t *testing.T, p *corev1.Pod)) {
 	})
 }
 
-// revokeAll revokes a Pod's mounts, and waits until the node has discarded its views.
-func (w *cowWorld) revokeAll(t *testing.T, p *corev1.Pod) {
+// discardAll revokes a Pod's mounts, and discards its copies.
+func (w *cowWorld) discardAll(t *testing.T, p *corev1.Pod) {
 	t.Helper()
-	w.grant(t, p)
+	if copies := w.grant(t, p).Copies; len(copies) > 0 {
+		ctx := within(t, time.Minute)
+		req, err := w.operator.Discard(ctx, client.PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, copies...)
+		must(t, err)
+		_, err = w.operator.Wait(ctx, req)
+		must(t, err)
+	}
 	w.awaitReady(t, p)
 }
 
@@ -196,7 +221,7 @@ func scratch(target string) grant.Mount {
 func (w *cowWorld) requestSnapshot(t *testing.T, p *corev1.Pod, target string) *v1alpha1.MountSnapshot {
 	t.Helper()
 	s, err := w.snapshots.Create(within(t, time.Minute),
-		metav1.ObjectMeta{Namespace: p.Namespace, GenerateName: p.Name + "-"}, v1alpha1.MountSnapshotSpec{Pod: p.Name, Target: target})
+		metav1.ObjectMeta{Namespace: p.Namespace, GenerateName: p.Name + "-"}, v1alpha1.MountSnapshotSpec{Pod: v1alpha1.PodRef{Name: p.Name}, Target: target})
 	must(t, err)
 	return s
 }

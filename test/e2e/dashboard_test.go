@@ -63,13 +63,14 @@ func discoverTargets(p *corev1.Pod, portName string) (targets []fields) {
 	return targets
 }
 
-// fillDashboard causes a failure, a holder and a copy-on-write mount.
+// fillDashboard causes a failure, a holder, a copy-on-write mount and a Workspace.
 func (w *world) fillDashboard(t *testing.T, p *corev1.Pod) {
 	t.Helper()
 	startRegistries(t)
 	pushTools(t, "tools", "1.0")
 	w.grant(t, p, home("ada"), dataset("missing"))
 	w.mustGrant(t, p, home("ada"), imageMount(publicRegistryHost+"/tools:v1", "tools", grant.CopyOnWrite))
+	w.apply(t, fmt.Sprintf("{apiVersion: mounts.datalayer.io/v1alpha1, kind: Workspace, metadata: {name: idle, namespace: %s}, spec: {size: 64Mi}}", runtimes))
 }
 
 // dashboard is the chart's Grafana dashboard with a Prometheus as its data source.

@@ -42,7 +42,7 @@ func measureHolders(t *testing.T, w *holderWorld) {
 		start := time.Now()
 		w.mustGrant(t, warm[0], m)
 		took := time.Since(start)
-		w.revokeAll(t, warm[0])
+		w.discardAll(t, warm[0])
 		return took
 	}
 	for _, c := range costs {
@@ -56,7 +56,7 @@ func measureHolders(t *testing.T, w *holderWorld) {
 		for range laterGrantTurns {
 			c.bind, c.later = append(c.bind, timeGrant(home("ada"))), append(c.later, timeGrant(c.mount))
 		}
-		w.revokeAll(t, warm[1])
+		w.discardAll(t, warm[1])
 	}
 	w.removeAll(t, warm[:]...)
 	w.noHolderLeft(t)

@@ -122,7 +122,7 @@ func (r *faultRun) undisturbed(t *testing.T, event func()) {
 	}
 }
 
-// revoke checks the records first, because it discards those of the cow mount.
+// revoke checks the records first, because those of the cow mount can be read only in the Pod.
 func (r *faultRun) revoke(t *testing.T) {
 	t.Helper()
 	for _, l := range r.workloads {

@@ -85,7 +85,14 @@ func imagesAreMounted(t *testing.T, w *holderWorld) {
 	w.insideOnce(t, stranger)
 
 	holdersAreGuarded(t, w, w.awaitHolders(t, 2, isServing)[0])
-	w.removeAll(t, pods[0], pods[1], stranger)
+	w.removeAll(t, pods[1], stranger)
+
+	// An unmounted copy needs no holder, and gets its changes back with the next one.
+	w.mustGrant(t, pods[0])
+	w.noHolderLeft(t)
+	w.mustGrant(t, pods[0], cow)
+	w.wantOutput(t, pods[0], "cd "+inPod+"/cow; cat VERSION new", "1.0\nnew\n")
+	w.removeAll(t, pods[0])
 	w.noHolderLeft(t)
 }
 
@@ -190,9 +197,11 @@ func allowedDriverAttaches(t *testing.T, w *holderWorld) {
 	w.createClaims(t, testClaim{name: "attached", driver: allowedDriver, access: "ReadWriteMany"})
 	w.seed(t, "attached")
 	p := w.run(t, pooled(t, "attached", nil))
-	w.make(t, "PodMounts", p.Name, fields{"pods": fields{"name": p.Name}, "mounts": []fields{{"kind": "volume", "source": "attached", "target": "attached", "mode": "ro"}}})
+	w.make(t, "MountBinding", p.Name, fields{"pods": fields{"name": p.Name}, "mounts": []fields{
+		{"target": "attached", "persistentVolumeClaim": fields{"claimName": "attached"}, "readOnly": true},
+	}})
 	w.attachTo(t, w.Name())
-	w.mustKubectl(t, "wait", "--for=condition=Ready", "--timeout=1m", "podmounts/"+p.Name)
+	w.mustKubectl(t, "wait", "--for=condition=Ready", "--timeout=1m", "mountbindings/"+p.Name)
 	w.wantOutput(t, p, "cat "+inPod+"/attached/name", "attached\n")
 	w.removeAll(t, p)
 	w.noHolderLeft(t)
@@ -210,7 +219,7 @@ func movedTagKeepsTheChanges(t *testing.T, w *holderWorld) {
 	w.reboot(t, pods)
 	pinned := grant.PinImage(old.reference, old.digest)
 	for _, p := range pods {
-		w.awaitFailure(t, p, "cow", grant.CodeHasChanges, pinned)
+		w.awaitFailure(t, p, "cow", grant.CodeMountFailed, pinned)
 		w.request(t, p, imageMount(pinned, "cow", grant.CopyOnWrite))
 		w.awaitStatus(t, p, isMounted)
 		w.wantOutput(t, p, "cd "+inPod+"/cow; cat VERSION new", "1.0\nkept\n")

@@ -65,7 +65,7 @@ spec:
 `
 
 // apply runs kubectl apply.
-func (w *holderWorld) apply(t *testing.T, manifests ...string) {
+func (w *world) apply(t *testing.T, manifests ...string) {
 	t.Helper()
 	if out, err := w.kubectl(t, "---\n"+strings.Join(manifests, "\n---\n"), "apply", "-f", "-"); err != nil {
 		t.Fatalf("%v: %s", err, out)

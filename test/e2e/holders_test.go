@@ -55,6 +55,7 @@ func TestVolumesAndImages(t *testing.T) {
 	run("faults lose nothing", faultsLoseNothing)
 	if soak() {
 		run("a copy of an image survives a moved tag", movedTagKeepsTheChanges)
+		run("so does a workspace, also in the next Pod", workspaceKeepsItsImage)
 		run("an allowed driver may attach", allowedDriverAttaches)
 		run("only an eviction ends a holder that is in use", gracePeriodIsBounded)
 	}

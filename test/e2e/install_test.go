@@ -115,7 +115,7 @@ func managedByHelm(t *testing.T, w *world) {
 	p.mounts = w.insideOnce(t, p.Pod, "ada", "work")
 	p.wantServed(t)
 
-	w.wantHelmToRefuse(t, "still have mounts, such as "+runtimes+"/by-helm", "uninstall", helmRelease)
+	w.wantHelmToRefuse(t, "still have mounts or copies, such as "+runtimes+"/by-helm", "uninstall", helmRelease)
 	w.mustHelm(t, "rollback", helmRelease, "6")
 	w.upgrade(t, "agent.logLevel=debug")
 	p.wantServed(t)

@@ -118,7 +118,7 @@ func groupFoldersFollowMembership(t *testing.T, w *world, r reader) {
 	api("DELETE", "groups/optics", "")
 	contents(t, bob, http.MethodGet, "groups/optics", "", http.StatusNotFound)
 
-	const students = `kubectl get podmounts -n jhub -o jsonpath='{.items[?(@.spec.mounts[0].target=="groups/students")].metadata.uid}'`
+	const students = `kubectl get mountbindings -n jhub -o jsonpath='{.items[?(@.spec.mounts[0].target=="groups/students")].metadata.uid}'`
 	before := r.do(t, students)
 	stop()
 	stop = startHub(t, r)
@@ -137,7 +137,7 @@ func groupFoldersFollowMembership(t *testing.T, w *world, r reader) {
 	contents(t, ada, http.MethodGet, "datasets/taxis/name", "", http.StatusOK)
 
 	stop()
-	r.do(t, "kubectl delete pods -n jhub --all && kubectl wait --for=delete podmounts -n jhub --all --timeout=60s")
+	r.do(t, "kubectl delete pods -n jhub --all && kubectl wait --for=delete mountbindings -n jhub --all --timeout=60s")
 }
 
 // startHub runs JupyterHub with the hub's service account until stop kills it. Its database stays.

@@ -35,6 +35,18 @@ func byHand(t *testing.T, w *world) {
 		t.Helper()
 		return w.ok(t, status, slices.Concat(args[:1], []string{p.Name, "-n", runtimes}, args[1:])...)
 	}
+	// Without the controller, the CLI grants nothing, but shows and revokes what an Operator has granted.
+	if out := hand(1, "grant", "--source", "home/users/eve", "--target", "eve"); !strings.Contains(out, "controller.enabled=true") {
+		t.Errorf("the refusal does not name the value: %s", out)
+	}
+	w.mustGrant(t, p, home("ada"))
+	if s := w.status(t, p.Name); s.State != "ready" || s.Mounted != 1 {
+		t.Errorf("status: %+v", s)
+	}
+	hand(0, "revoke", "ada", "--force", "--wait")
+	w.insideOnce(t, p)
+
+	w.upgrade(t, "controller.enabled=true", "controller.replicas=1")
 	hand(0, "grant", "--source", "home/users/eve", "--target", "eve", "--wait")
 	hand(0, "grant", "--kind", "shared-folder", "--source", "datasets/mnist", "--target", "mnist", "--mode", "ro", "--no-exec")
 	hand(0, "wait")

@@ -22,12 +22,12 @@ func TestMountsFollowThePodLifecycle(t *testing.T) {
 		{"a directory is mounted and unmounted in a running Pod", comesAndGoes},
 		{"the home folder shows what is mounted", linked},
 		{"verify and its probe pass", verified},
-		{"the command line grants, shows and revokes", byHand},
 		{"a container that crashes keeps its mounts", crashes},
 		{"what is saved after the deletion is on the claim", savesAtTheEnd},
 		{"without an agent a deleted Pod stays and loses nothing", deadAgent},
 		{"kubelet and containerd restart", componentsRestartUnderGrants},
 		{"kubelet's fsGroup walk does not enter a mount", fsGroupWalk},
+		{"the command line grants, shows and revokes", byHand}, // last: it enables the controller
 	} {
 		t.Run(story.name, func(t *testing.T) { story.run(t, w) })
 	}

@@ -39,17 +39,18 @@ func scaled(quick, full int) int {
 // TestLoad is one node for several stories: the first wants it empty, and the last leaves it full.
 func TestLoad(t *testing.T) {
 	audit := t.TempDir()
-	r := newReport("On a real node", "make bench BENCH=Node")
-	w := newWorld(t, setup{set: []string{"controller.enabled=true"}, node: func(o *node.Options) { auditAgent(t, o, audit) }})
+	r, claims := newReport("On a real node", "make bench BENCH=Node"), newReport("Claims of agent-sandbox", "make bench BENCH=Claims")
+	w := newWorld(t, setup{set: []string{"profile=sandboxes"}, node: func(o *node.Options) { auditAgent(t, o, audit) }})
 	t.Run("a warm Pod gets its mount sooner than a new one", func(t *testing.T) { coldAndWarm(t, w, r) })
 	if fullSize() { // it only measures
 		t.Run("gVisor beside runc", func(t *testing.T) { runcAndGVisor(t, w, r) })
 	}
 	t.Run("all Pods of a full node get their mounts", func(t *testing.T) { fullNode(t, w, r, filepath.Join(audit, "log")) })
-	t.Run("claims get their home folders", func(t *testing.T) { claimsWithHomes(t, w, r) })
-	t.Logf("\n%s", r)
+	t.Run("claims get their home folders", func(t *testing.T) { claimsWithHomes(t, w, claims) })
+	t.Logf("\n%s\n%s", r, claims)
 	if !t.Failed() {
 		r.write(t, "node", "A warm Pod and a new one, on a real node")
+		claims.write(t, "claims", "A claim of agent-sandbox, on a real node")
 	}
 }
 

@@ -68,10 +68,10 @@ func medianBar(label string, times []time.Duration) results.Bar {
 	return results.Took(label, median(times))
 }
 
-// write replaces the part of this name. title is that of its chart.
+// write replaces the part of this name, unless -run has left out its tests. title is that of its chart.
 func (r *report) write(t *testing.T, name, title string) {
 	t.Helper()
-	if docs := os.Getenv(reportEnv); docs != "" {
+	if docs := os.Getenv(reportEnv); docs != "" && r.comparisons != nil {
 		chart := &results.Chart{Title: title, Comparisons: r.comparisons}
 		must(t, results.Update(docs, results.Part{Name: name, Machine: r.machine, Chart: chart, Details: results.Lines(r.String())}))
 	}

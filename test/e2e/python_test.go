@@ -22,6 +22,7 @@ kind: Role
 metadata: {name: user}
 rules:
   - {apiGroups: [mounts.datalayer.io], resources: [mountpolicies], resourceNames: [assistants], verbs: [use]}
+  - {apiGroups: [""], resources: [pods], resourceNames: [own], verbs: [get]}
   - {apiGroups: [""], resources: [pods/exec], resourceNames: [own], verbs: [get, create]}
 END
 kubectl create rolebinding user -n datalayer-runtimes --role user --serviceaccount assistants:user
@@ -34,13 +35,13 @@ func followPythonGuide(t *testing.T, w *world) {
 	r.follow(t, pythonPage, "2. Give your service its rights")
 	service := r.saveKubeconfig(t, "assistants", "service")
 	examples := codeBlocks(t, pythonPage, "python")
-	for i, want := range []string{"installed\nagent\nkeys\n", "mounted by sandbox-claim-"} {
+	for i, want := range []string{"installed\nagent\nkeys\n", "mounted work\n"} {
 		example := strings.ReplaceAll(examples[i], `create_sandbox("assistants"`, `create_sandbox("ada-assistants"`)
 		if out, err := service.run(t, `"$`+venvEnv+`/bin/python" -`, example); err != nil || !strings.Contains(out, want) {
 			t.Fatalf("example %d: %v\n%s", i+1, err, out)
 		}
 	}
-	r.do(t, "kubectl wait --for=delete -n "+runtimes+" --timeout=60s mountsnapshot/prepared $(kubectl get podmounts -n "+runtimes+" -o name | grep sandbox-claim-)")
+	r.do(t, "kubectl wait --for=delete -n "+runtimes+" --timeout=60s mountsnapshot/prepared $(kubectl get mountbindings -n "+runtimes+" -o name | grep sandbox-claim-)")
 
 	r.do(t, ordinaryUser)
 	p := w.run(t, pooled(t, "own", nil))

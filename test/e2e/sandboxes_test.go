@@ -96,7 +96,7 @@ func (u guideUser) claim(t *testing.T, key string) *corev1.Pod {
 		t.Fatalf("%v: %s", err, out)
 	}
 	u.kubectl(t, u.block(t, "kind: SandboxClaim"), "apply", "-f", "-")
-	u.kubectl(t, "", "wait", "--for=condition=Ready", "--timeout=60s", "podmounts/"+u.name)
+	u.kubectl(t, "", "wait", "--for=condition=Ready", "--timeout=60s", "mountbindings/"+u.name)
 	return u.awaitApplication(t, key)
 }
 
@@ -189,7 +189,7 @@ func badInputEndsWait(t *testing.T, u guideUser) {
 		if wait.Command = append(wait.Command, "keys"); c.secret == "" {
 			wait.Command = append(wait.Command, "--timeout=1s")
 		} else {
-			u.w.make(t, "PodMounts", c.pod, fields{"pods": fields{"name": c.pod}, "mounts": []fields{{"kind": "secret", "source": c.secret, "target": "keys"}}})
+			u.w.make(t, "MountBinding", c.pod, fields{"pods": fields{"name": c.pod}, "mounts": []fields{{"target": "keys", "secret": fields{"name": c.secret}}}})
 		}
 		pods = append(pods, u.w.create(t, p))
 	}
@@ -207,9 +207,9 @@ func keyIsOnlyInSecrets(t *testing.T, u guideUser, disk, key string) {
 	if files := strings.Fields(string(found)); len(files) != 1 || filepath.Base(files[0]) != "control" {
 		t.Errorf("the key is in the files %q", files)
 	}
-	objects := u.kubectl(t, "", "get", "pods,events,podmounts,sandboxclaims", "-A", "-o", "yaml")
+	objects := u.kubectl(t, "", "get", "pods,events,mountbindings,sandboxclaims", "-A", "-o", "yaml")
 	if strings.Contains(objects+u.kubectl(t, "", "get", "secrets", "-o", "jsonpath={.items[*].metadata}"), key) {
-		t.Error("the key is in a Pod, an Event, a PodMounts or a Secret's metadata")
+		t.Error("the key is in a Pod, an Event, a MountBinding or a Secret's metadata")
 	}
 	agent := "system:serviceaccount:" + system + ":" + u.w.agentPod(within(t, time.Minute), t).Spec.ServiceAccountName
 	for verb, want := range map[string]string{"get": "yes\n", "list": "no\n", "watch": "no\n"} {

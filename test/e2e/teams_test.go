@@ -44,7 +44,7 @@ func followTeamsGuide(t *testing.T, l *laptop) {
 	follow("2. Write the policies")
 	follow("3. Say who may use them")
 	follow("4. Give each user a Pod")
-	follow("5. Mount as a user", `^researchers +use +files +home/users/ada +ro,rw`, `POLICY_DENIED.*"teams/blue".*\nhint: .*teams/red/\*\*.*\nrefused\nerror: .*\nhint: .*\nrefused$`)
+	follow("5. Mount as a user", `^researchers +use +files +home/users/ada +ro,rw`, `PolicyDenied.*"teams/blue".*\nhint: .*teams/red/\*\*.*\nrefused\nerror: .*\nhint: .*\nrefused$`)
 	ada := l.waitReady(t, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "ada"}})
 	l.insideOnce(t, ada, "scratch", "team")
 	if note, err := os.ReadFile(l.claim("teams/red/note")); string(note) != "hello\n" {
@@ -58,21 +58,21 @@ func followTeamsGuide(t *testing.T, l *laptop) {
 
 	const fork = "node-mounts grant ada --snapshot drafts --size 64Mi --target fork --wait"
 	if out := asAda("node-mounts snapshot ada scratch drafts; " + fork + "; kubectl exec ada -- touch /mnt/datalayer/fork/more; " +
-		fork + " --reset; kubectl exec ada -- ls /mnt/datalayer/fork; node-mounts revoke ada fork --wait"); !strings.Contains(out, "\ndraft\nfork: its changes are discarded") {
+		fork + " --reset; kubectl exec ada -- ls /mnt/datalayer/fork; node-mounts revoke ada fork --discard"); !strings.Contains(out, "\ndraft\nfork: its changes are discarded") {
 		t.Errorf("the reset fork does not have exactly the snapshot's file:\n%s", out)
 	}
 
 	follow("6. Mount as a service")
 	follow("7. Narrow a policy")
-	must(t, node.Until(within(t, time.Minute), "the suspension", func(context.Context) error {
-		if out := asAda("node-mounts status ada"); !strings.Contains(out, " suspended ") {
+	must(t, node.Until(within(t, time.Minute), "the unmount", func(context.Context) error {
+		if out := asAda("node-mounts status ada"); !strings.Contains(out, " PolicyDenied ") || !strings.Contains(out, "UNMOUNTED COPY") {
 			return fmt.Errorf("the status is\n%s", out)
 		}
 		return nil
 	}))
 	l.insideOnce(t, ada)
 	follow("8. Widen it again", "^hello\ndraft$")
-	asAdmin, err := r.run(t, "kubectl wait --for=condition=Ready podmounts/cy-home -n blue; kubectl delete pod ada -n red; kubectl wait --for=delete podmounts --all -n red --timeout 1m", "")
+	asAdmin, err := r.run(t, "kubectl wait --for=condition=Ready mountbindings/cy-home -n blue; kubectl delete pod ada -n red; kubectl wait --for=delete mountbindings --all -n red --timeout 1m", "")
 	if err != nil {
 		t.Errorf("%v: %s", err, asAdmin)
 	}

@@ -91,12 +91,14 @@ func isDaemon(p *corev1.Pod) bool {
 // autoscalerEvicts sends the evictions of cluster-autoscaler, which does not run here. By default it evicts
 // the Pods of DaemonSets too, unless they opt out (utils/daemonset.PodsToEvict).
 func autoscalerEvicts(t *testing.T, c twoNodes) {
-	p := c.runSavingPod(t, "scaled-down")
-	for _, daemon := range c.second.evict(t, func(p *corev1.Pod) bool {
-		return !isDaemon(p) || p.Annotations["cluster-autoscaler.kubernetes.io/enable-ds-eviction"] != "false"
-	}) {
-		t.Errorf("%s is evicted together with the Pods that it serves", daemon.Name)
-	}
+	tasks, p := c.startTasks(t, "scaled-down", c.runHeirs(t), nil), c.runSavingPod(t, "scaled-down")
+	endTasks(t, tasks, func() {
+		for _, daemon := range c.second.evict(t, func(p *corev1.Pod) bool {
+			return !isDaemon(p) || p.Annotations["cluster-autoscaler.kubernetes.io/enable-ds-eviction"] != "false"
+		}) {
+			t.Errorf("%s is evicted together with the Pods that it serves", daemon.Name)
+		}
+	}, stayTerminating(t, tasks))
 	p.save(t)
 }
 

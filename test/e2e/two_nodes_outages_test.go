@@ -42,15 +42,11 @@ func (c twoNodes) leadFromSecondNode(t *testing.T) {
 	}
 }
 
-// declareHome mounts a Pod's home folder with a PodMounts of the Pod's name.
+// declareHome mounts a Pod's home folder with a MountBinding of the Pod's name.
 func (w *cowWorld) declareHome(t *testing.T, p *corev1.Pod) {
 	t.Helper()
-	object := fmt.Sprintf(`{apiVersion: mounts.datalayer.io/v1alpha1, kind: PodMounts, metadata: {name: %[1]s},
-spec: {pods: {name: %[1]s}, mounts: [{source: home/users/%[1]s, target: home}]}}`, p.Name)
-	if out, err := w.kubectl(t, "---\n"+object, "apply", "-n", runtimes, "-f", "-"); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	w.mustKubectl(t, "wait", "--for=condition=Ready", "--timeout=90s", "podmounts/"+p.Name)
+	w.applyBinding(t, p.Name, fmt.Sprintf("pods: {name: %[1]s}, mounts: [{target: home, home: {path: home/users/%[1]s}}]", p.Name))
+	w.awaitBindingReady(t, p.Name)
 }
 
 // awaitUnmounted waits until a Pod has no mounts.
@@ -74,7 +70,7 @@ func partitionDuringRevocation(t *testing.T, c twoNodes) {
 	writer := c.second.begin(t, far, "append-loop", "-record", "/tmp/outcome", inPod+"/home/log")
 
 	must(t, c.second.Disconnect())
-	c.first.mustKubectl(t, "delete", "podmounts", near.Name, far.Name)
+	c.first.mustKubectl(t, "delete", "mountbindings", near.Name, far.Name)
 	c.first.awaitUnmounted(t, near) // by the standby
 	c.second.awaitNotReady(t)
 	// The node cannot know of the revocation, so nothing may claim that it has taken effect.
@@ -152,7 +148,7 @@ func nodeIsDeleted(t *testing.T, c twoNodes, lost lostWork) {
 		t.Logf("a snapshot of the lost Pod: %v", err)
 	}
 
-	// The PodMounts follows the Pod's name to the other node.
+	// The MountBinding follows the Pod's name to the other node.
 	w.declareHome(t, w.run(t, pooled(t, lost.pod.Name, nil)))
 	p := w.run(t, pooled(t, "restored", nil))
 	w.mustGrant(t, p, w.fork(t, lost.stored, "work"))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -14,7 +15,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
@@ -28,18 +28,14 @@ type twoNodes struct {
 
 // TestTwoNodes runs its subtests in order. The last ones lose the second node.
 func TestTwoNodes(t *testing.T) {
-	c := newTwoNodes(t)
-	run := func(name string, test func(*testing.T, twoNodes)) {
-		t.Run(name, func(t *testing.T) {
-			defer c.logIfFailed(t)
-			test(t, c)
-		})
-	}
+	c := newTwoNodes(t, nil)
+	run := c.runner(t)
 	run("a copy is forked on the other node", forkOnTheOtherNode)
 	run("a Pod saves while an autoscaler evicts", autoscalerEvicts)
 	if !soak() {
 		return
 	}
+	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
 	run("a Pod saves while all Pods of its node are evicted", everyPodIsEvicted)
 	run("a Pod saves during a drain", nodeIsDrained)
 	run("revocations outlast a partition of the leader's node", partitionDuringRevocation)
@@ -49,16 +45,30 @@ func TestTwoNodes(t *testing.T) {
 	run("a deleted Node leaves nothing", func(t *testing.T, c twoNodes) { nodeIsDeleted(t, c, lost) })
 }
 
-func newTwoNodes(t *testing.T) twoNodes {
+// runner returns a function that runs a subtest.
+func (c twoNodes) runner(t *testing.T) func(name string, test func(*testing.T, twoNodes)) {
+	return func(name string, test func(*testing.T, twoNodes)) {
+		t.Run(name, func(t *testing.T) {
+			defer c.logIfFailed(t)
+			test(t, c)
+		})
+	}
+}
+
+// newTwoNodes gives both nodes these further node.Options.BindMounts.
+func newTwoNodes(t *testing.T, bindMounts map[string]string) twoNodes {
 	program, _, err := s3test.Build(t.TempDir())
 	must(t, err)
-	w := newWorld(t, setup{bare: true, workers: true, node: limitSystemPriorities(t)})
-	snapshots := client.NewSnapshots(w.api.CoreV1().RESTClient())
-	c := twoNodes{first: &cowWorld{world: w, snapshots: snapshots}, second: &cowWorld{world: w.join(t), snapshots: snapshots}}
+	w := withGitServer(t, newWorld(t, setup{bare: true, workers: true, node: func(o *node.Options) {
+		limitSystemPriorities(t)(o)
+		maps.Copy(o.BindMounts, bindMounts)
+	}}))
+	c := twoNodes{first: w, second: &cowWorld{world: w.join(t), snapshots: w.snapshots}}
+	w.offerGVisor(t)
 	port := freePort(t, w.Address())
 	c.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
-	w.install(t, "controller.enabled=true", "copyOnWrite.enabled=true", "credentials=true", "kinds.cloudStorage.enabled=true",
-		"kinds.cloudStorage.endpointURL="+c.s3.Endpoint, "kinds.cloudStorage.region="+c.s3.Region, "kinds.cloudStorage.ports={"+port+"}")
+	w.install(t, append(w.gitValues(), "controller.enabled=true", "copyOnWrite.enabled=true", "kinds.git.enabled=true", "credentials=true", "kinds.cloudStorage.enabled=true",
+		"kinds.cloudStorage.endpointURL="+c.s3.Endpoint, "kinds.cloudStorage.region="+c.s3.Region, "kinds.cloudStorage.ports={"+port+"}")...)
 	return c
 }
 
@@ -88,7 +98,7 @@ func (c twoNodes) logIfFailed(t *testing.T) {
 	if !t.Failed() {
 		return
 	}
-	objects, _ := c.first.kubectl(t, "", "get", "nodes,pods,podmounts,mountsnapshots", "-A", "-o", "wide")
+	objects, _ := c.first.kubectl(t, "", "get", "nodes,pods,mountbindings,mountsnapshots,workspaces", "-A", "-o", "wide")
 	t.Log(objects)
 	for _, w := range []*cowWorld{c.first, c.second} {
 		for _, container := range []string{"driver", "supervisor", "controller"} {

@@ -14,11 +14,9 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -72,6 +70,18 @@ func mustMount(p *agenttest.Pod, mounts ...grant.Mount) {
 	}
 }
 
+// discardAll revokes the Pod's mounts and discards its copies.
+func discardAll(p *agenttest.Pod) {
+	p.N.T.Helper()
+	mustMount(p)
+	var discards grant.Discards
+	for _, c := range p.Status().Copies {
+		discards = append(discards, c.Discard())
+	}
+	p.N.API.Update(p.UID, func(api *plan.Pod) { api.Discards = discards.Encode() })
+	p.AwaitStatus(func(st *grant.Status) bool { return st.Copies == nil })
+}
+
 // makeBase creates a directory of the Pods' user. Each file contains its path.
 func makeBase(t *testing.T, dir string, files ...string) {
 	t.Helper()
@@ -109,14 +119,6 @@ func copiedFromNFS(t *testing.T) {
 	reads(t, ada, "d/new/deep/file", "old/deep/file")
 	reads(t, ada, "d/changed", "mine")
 	reads(t, ada, "d/touched", "touched")
-	var changes []string
-	must(t, overlay.Diff(t.Context(), n.Overlay.Root, p.UID, "d", func(c nodeview.Change) error {
-		changes = append(changes, fmt.Sprintf("%s %s", c.Type, c.Path))
-		return nil
-	}))
-	if want := []string{"M changed", "D deleted", "A new/", "A new/deep/", "A new/deep/file", "D old/"}; !slices.Equal(changes, want) {
-		t.Errorf("the changes are %q, want %q", changes, want)
-	}
 
 	// An overlay reads its base with the agent's credentials, which the server squashes.
 	if st := settle(p, copyOf("private", "private")); st.Failed["private"] != grant.CodeInvalidSource || !strings.Contains(st.Messages["private"], "root_squash") {
@@ -133,7 +135,10 @@ func requestSnapshot(t *testing.T, p *agenttest.Pod, onServer, target string) (r
 	dir := filepath.Join(onServer, snapshotdir.Root, snapshotdir.Dir("sandboxes", p.UID))
 	must(t, errors.Join(os.MkdirAll(dir, 0o755), os.Chown(dir, anonID, anonID)))
 	ref = "deps@" + p.UID
-	p.N.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: target}}.Encode() })
+	c, _ := p.Status().MountedCopy(target)
+	p.N.API.Update(p.UID, func(api *plan.Pod) {
+		api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: target, Copy: c.ID}}.Encode()
+	})
 	p.Reconcile()
 	return ref
 }
@@ -185,10 +190,10 @@ func copiedWhileGone(t *testing.T) {
 	}
 	must(t, p.Ctr.WriteFile(in+"s/file", nil, 0o644)) // a snapshot that waits for the claim blocks no writer
 	mustMount(other, scratch("s"))
-	mustMount(other)
-	mustMount(p)
+	discardAll(other)
+	discardAll(p)
 	if left, err := os.ReadDir(filepath.Join(n.Overlay.Root, "views")); len(left) > 0 || err != nil {
-		t.Errorf("after the revocation, the node has the views %v, %v", left, err)
+		t.Errorf("after the discard, the node has the views %v, %v", left, err)
 	}
 	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = nil })
 	p.Reconcile()
@@ -248,7 +253,7 @@ func grown(t *testing.T) {
 	n.Restart()
 	m.AllowExec = true
 	mustGrow(9 << 30)
-	mustMount(p)
+	discardAll(p)
 }
 
 // withoutOverlay runs in the machine without modules.

@@ -19,16 +19,21 @@ const (
 )
 
 func TestNFSExportsAreMountedSurviveOutagesAndAreRevoked(t *testing.T) {
-	run(t, roleServed, server(t), "nfsd", "nfsv4", "loop", "overlay")
+	t.Log(runServed(t, roleStory))
+}
+
+func runServed(t testing.TB, role string) string {
+	t.Helper()
+	return run(t, []string{roleServed, role}, server(t), "nfsd", "nfsv4", "loop", "overlay")
 }
 
 func TestKernelWithoutModulesRejectsOnlyTheGrantsThatNeedThem(t *testing.T) {
 	files := map[string]string{loopModule: module(t, "drivers/block/loop.ko")}
 	add(t, files, "/", mkfs)
-	run(t, roleBare, files)
+	t.Log(run(t, []string{roleBare}, files))
 }
 
-func folder(t *testing.T, env string) string {
+func folder(t testing.TB, env string) string {
 	t.Helper()
 	dir := os.Getenv(env)
 	if dir == "" {
@@ -37,10 +42,10 @@ func folder(t *testing.T, env string) string {
 	return dir
 }
 
-func kernel(t *testing.T) string { return filepath.Join(folder(t, kernelsEnv), "6.1") }
+func kernel(t testing.TB) string { return filepath.Join(folder(t, kernelsEnv), "6.1") }
 
-// run boots a machine with this binary in role. The test is what its chapters are.
-func run(t *testing.T, role string, files map[string]string, modules ...string) {
+// run boots a machine with this binary in these roles, and returns its output.
+func run(t testing.TB, roles []string, files map[string]string, modules ...string) string {
 	t.Helper()
 	self, err := os.Executable()
 	must(t, err)
@@ -49,18 +54,17 @@ func run(t *testing.T, role string, files map[string]string, modules ...string) 
 	defer cancel()
 	got, err := vm.Machine{
 		Kernel: kernel(t), Modules: modules, Files: files,
-		Command: []string{"/bin/nfs.test", role}, MemoryMiB: 1024,
+		Command: append([]string{"/bin/nfs.test"}, roles...), MemoryMiB: 1024,
 	}.Run(ctx)
 	must(t, err)
 	if got.Exit != 0 || !strings.Contains(got.Output, "--- PASS: ") {
-		t.Errorf("exit status %d\n%s", got.Exit, got.Output)
-		return
+		t.Fatalf("exit status %d\n%s", got.Exit, got.Output)
 	}
-	t.Log(got.Output)
+	return got.Output
 }
 
 // server are the files of an NFS server for the machine, by their path there.
-func server(t *testing.T) map[string]string {
+func server(t testing.TB) map[string]string {
 	t.Helper()
 	debs, etc := folder(t, debsEnv), t.TempDir()
 	for name, text := range map[string]string{
@@ -85,7 +89,7 @@ func server(t *testing.T) map[string]string {
 }
 
 // module returns the file of one of the kernel's modules.
-func module(t *testing.T, name string) string {
+func module(t testing.TB, name string) string {
 	t.Helper()
 	modules, err := filepath.Glob(filepath.Join(kernel(t), "lib/modules/*/kernel", name))
 	must(t, err)
@@ -96,7 +100,7 @@ func module(t *testing.T, name string) string {
 }
 
 // add puts a program, or a library, and all that it is linked with into files.
-func add(t *testing.T, files map[string]string, debs, name string) {
+func add(t testing.TB, files map[string]string, debs, name string) {
 	t.Helper()
 	if _, known := files[name]; known {
 		return
@@ -124,7 +128,7 @@ func add(t *testing.T, files map[string]string, debs, name string) {
 	}
 }
 
-func find(t *testing.T, debs, library string) string {
+func find(t testing.TB, debs, library string) string {
 	t.Helper()
 	for _, dir := range []string{"usr/lib/x86_64-linux-gnu", "lib/x86_64-linux-gnu", "lib64", "usr/lib64"} {
 		path := filepath.Join(debs, dir, library)

@@ -13,6 +13,7 @@ package nfs
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"os"
 	"runtime"
@@ -26,13 +27,14 @@ import (
 	"github.com/datalayer/node-mounts/test/vm"
 )
 
-// What this binary is started as in the machine. Each role but the last two
-// becomes the next one.
+// What this binary is started as in the machine. Each of the first two roles
+// becomes one of the others.
 const (
-	roleServed  = "served"  // with an NFS server
+	roleServed  = "served"  // with an NFS server; its argument is the next role
 	roleBare    = "bare"    // without, and without the client's modules
 	roleStory   = "story"   // runs the tests that need an NFS server
 	roleRefusal = "refusal" // runs the tests of a kernel without the modules
+	roleCount   = "count"   // counts requests, for the benchmark
 	roleAgent   = "agent"   // mounts one export, and ends
 )
 
@@ -49,16 +51,19 @@ func TestMain(m *testing.M) {
 	var err error
 	switch role {
 	case roleServed:
-		err = errors.Join(vm.MoveRoot(), startServer(), becomeAgent(roleStory))
+		err = errors.Join(vm.MoveRoot(), startServer(), becomeAgent(os.Args[2]))
 	case roleBare:
 		err = errors.Join(vm.MoveRoot(), becomeAgent(roleRefusal))
 	case roleStory:
 		err = runTests(chapters())
+	case roleCount:
+		err = runTests([]testing.InternalTest{{Name: "requests", F: countRequests}})
 	case roleRefusal:
 		err = runTests([]testing.InternalTest{{Name: "a node without the client", F: withoutClient}, {Name: "a node without loop devices or overlayfs", F: withoutOverlay}})
 	case roleAgent:
 		err = mountAndEnd(os.Args[2:])
 	default:
+		flag.String(docsFlag, "", "update the performance page in this `directory`")
 		os.Exit(m.Run())
 	}
 	if err != nil {

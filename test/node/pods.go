@@ -12,6 +12,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/tools/remotecommand"
 	"k8s.io/client-go/util/exec"
 
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
@@ -20,11 +21,11 @@ import (
 // Exec runs a command in a container. A non-zero exit status is returned in code, not as an error.
 func (n *Node) Exec(ctx context.Context, namespace, pod, container string, argv []string, stdin io.Reader) (stdout, stderr string, code int, err error) {
 	var out, problems bytes.Buffer
+	cluster := agentclient.Cluster{Client: n.client, Config: n.config}
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		err = agentclient.Executor{Client: n.client, Config: n.config}.Exec(ctx, agentclient.ContainerRef{Namespace: namespace, Pod: pod, Container: container}, argv,
-			agentclient.Streams{In: stdin, Out: &out, Err: &problems})
+		err = cluster.Exec(ctx, namespace, pod, container, argv, remotecommand.StreamOptions{Stdin: stdin, Stdout: &out, Stderr: &problems})
 		if err == nil || ctx.Err() != nil || !strings.Contains(err.Error(), unknownToKubelet) {
 			break
 		}

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/client/datalayer"
@@ -75,6 +76,10 @@ func crossings(t *testing.T) map[grant.Kind][]crossing {
 			grant.Mount{Kind: grant.KindEmpty, Target: "scratch", Mode: grant.CopyOnWrite},
 			"scratch",
 			plan.Identity{Kind: grant.KindEmpty, Mode: "cow", Size: 4 << 30},
+		}, {
+			grant.Mount{Kind: grant.KindEmpty, Target: "work", Mode: grant.CopyOnWrite, Workspace: "ada@0a-2", SaveInterval: time.Minute, Takeover: "5f0c"},
+			"work",
+			plan.Identity{Kind: grant.KindEmpty, Mode: "cow", Size: 4 << 30, Workspace: "ada@0a-2"},
 		}},
 		grant.KindVolume: {{
 			grant.Mount{Kind: grant.KindVolume, Source: "ada//papers/", Target: "papers", Mode: grant.ReadWrite},
@@ -89,11 +94,11 @@ func crossings(t *testing.T) map[grant.Kind][]crossing {
 		grant.KindSecret: {{
 			grant.Mount{Kind: grant.KindSecret, Source: "ada-keys", Target: "keys", Mode: grant.ReadOnly},
 			"keys",
-			plan.Identity{Kind: grant.KindSecret, Source: "ada-keys", Mode: "ro", Secret: "ada-keys"},
+			plan.Identity{Kind: grant.KindSecret, Source: "ada-keys", Mode: "ro", Secret: "ada-keys", Owner: "65534:65534", FileMode: 0o444},
 		}, {
 			grant.Mount{Kind: grant.KindSecret, Source: "ada-keys", Target: "copied", Mode: grant.ReadOnly, Secret: "copy-1"},
 			"copied",
-			plan.Identity{Kind: grant.KindSecret, Source: "ada-keys", Mode: "ro", Secret: "copy-1"},
+			plan.Identity{Kind: grant.KindSecret, Source: "ada-keys", Mode: "ro", Secret: "copy-1", Owner: "65534:65534", FileMode: 0o444},
 		}},
 	}
 }
@@ -147,17 +152,22 @@ func repositories(t *testing.T) []crossing {
 		{
 			grant.Mount{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Target: "short", Mode: grant.ReadWrite, AllowExec: true, Revision: commit},
 			"short",
-			plan.Identity{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Mode: "rw", AllowExec: true, Revision: commit},
+			plan.Identity{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Mode: "ro", AllowExec: true, Revision: commit},
+		},
+		{
+			grant.Mount{Kind: grant.KindSecret, Source: "keys", Target: "ssh", Mode: grant.ReadOnly, Owner: "5:5", FileMode: 0o440, Request: "ada", Missing: "app"},
+			"ssh",
+			plan.Identity{Kind: grant.KindSecret, Source: "keys", Mode: "ro", Secret: "keys", Owner: "5:5", FileMode: 0o440},
 		},
 		{
 			grant.Mount{
 				Kind: grant.KindGit, Source: "git@git.example.org:o/r", Target: "fork", Mode: grant.CopyOnWrite, Revision: commit,
-				Owner: "2000:50", Size: 1e9, Snapshot: "deps@0a-1", ResetAt: "2026-01-31T10:30:00+01:00",
+				Owner: "2000:50", Size: 1e9, Snapshot: "deps@0a-1", User: "ada",
 			},
 			"fork",
 			plan.Identity{
 				Kind: grant.KindGit, Source: "git@git.example.org:o/r", Mode: "cow", Revision: commit,
-				Owner: "2000:50", Size: 954 << 20, Snapshot: "deps@0a-1", ResetAt: "2026-01-31T09:30:00.000Z",
+				Owner: "2000:50", Size: 954 << 20, Snapshot: "deps@0a-1", User: "ada",
 			},
 		},
 		{
@@ -242,6 +252,9 @@ func arrives(t *testing.T, cases []crossing, annotation, hash string) {
 		if m.Identity() != c.want {
 			t.Errorf("%s arrived as %#v, want %#v", c.target, m.Identity(), c.want)
 		}
+		if interval, takeover := m.WorkspaceSettings(); takeover != c.written.Takeover || c.written.SaveInterval != 0 && interval != c.written.SaveInterval {
+			t.Errorf("%s arrived with the save interval %s and the takeover %q", c.target, interval, takeover)
+		}
 		if m.NoExec() == c.want.AllowExec || m.ReadOnly() != (info.ReadOnly || c.want.Mode == grant.ReadOnly) ||
 			m.Identity().Delivery() != info.Delivery || m.CreatesSource() != info.CreatesSource || m.Source() != c.want.Source {
 			t.Errorf("%s is mounted otherwise than it was granted", c.target)
@@ -273,7 +286,7 @@ func TestEveryFieldOfAGrantIsInTheTableAndInTheIdentity(t *testing.T) {
 	cases := all(t)
 	for i := range of.NumField() {
 		field := of.Field(i)
-		if !field.IsExported() || field.Name == "Suspended" { // such a mount is refused, and so has no identity
+		if !field.IsExported() {
 			continue
 		}
 		values := map[any]bool{}
@@ -284,7 +297,7 @@ func TestEveryFieldOfAGrantIsInTheTableAndInTheIdentity(t *testing.T) {
 			t.Errorf("%s is the same in every case", field.Name)
 		}
 		_, known := identity.FieldByName(field.Name)
-		if apart := []string{"UID", "Target"}; !known && !slices.Contains(apart, field.Name) {
+		if apart := []string{"UID", "Target", "Request", "Missing", "SaveInterval", "Takeover"}; !known && !slices.Contains(apart, field.Name) {
 			t.Errorf("%s is no part of what the agent goes by", field.Name)
 		}
 	}
@@ -322,7 +335,7 @@ func TestTheAgentReadsEveryFieldThatAClientWrites(t *testing.T) {
 			}
 		}
 	}
-	if want := reflect.TypeFor[plan.Identity]().NumField() + 2; len(seen) != want {
+	if want := reflect.TypeFor[plan.Identity]().NumField() + 6; len(seen) != want {
 		t.Errorf("the cases write %d different members, want %d: %v", len(seen), want, seen)
 	}
 }

@@ -82,7 +82,7 @@ func secretIsAccepted(t *testing.T, s *apiserver.Server, pod client.PodRef) {
 	must(t, client.EnsureSecret(t.Context(), api.CoreV1(), pod, got.Secrets[0].Name, map[string][]byte{"session-token": []byte("value")}))
 	reader := secret.Reader{Source: kube.Secrets{Client: api}}
 	ref := secret.Ref{Namespace: pod.Namespace, PodName: pod.Name, PodUID: string(pod.UID), Name: got.Mounts[0].Secret}
-	data, err := reader.Read(t.Context(), ref, "session-token")
+	data, err := reader.Read(t.Context(), ref)
 	if v, _ := data.Value("session-token"); err != nil || string(v) != "value" {
 		t.Errorf("the agent: %v", err)
 	}

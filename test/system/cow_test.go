@@ -1,7 +1,6 @@
 package system_test
 
 import (
-	"archive/tar"
 	"bytes"
 	"crypto/sha256"
 	"encoding/json"
@@ -11,7 +10,6 @@ import (
 	"io/fs"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -22,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/ports"
@@ -41,6 +40,7 @@ type cowPod struct {
 	t    *testing.T
 	port string
 	arm  string // see agentOptions
+	kept string // the ID of that copy
 }
 
 func scratch(target string) grant.Mount {
@@ -55,8 +55,38 @@ func newCowPod(t *testing.T, c *cluster, point string) *cowPod {
 	p := &cowPod{pod: n.run("sandbox"), t: t, arm: filepath.Join(t.TempDir(), "arm")}
 	p.startAgent(agentOptions{die: point, arm: p.arm, watch: true})
 	p.grant(scratch("kept"))
+	p.kept = p.copyAt("kept").ID
 	p.write("kept/" + tracedDir + "/file")
 	return p
+}
+
+// copies returns those of the Pod's status, and false if it has none.
+func (p *cowPod) copies() ([]grant.Copy, bool) {
+	now, err := p.get()
+	must(p.t, err)
+	st, err := grant.DecodeStatus(now.Annotations[p.n.c.names.Ready])
+	return st.Copies, err == nil
+}
+
+// copyAt returns the zero value if the status has no copy at target.
+func (p *cowPod) copyAt(target string) (found grant.Copy) {
+	copies, _ := p.copies()
+	for _, c := range copies {
+		if c.Target == target {
+			found = c
+		}
+	}
+	return found
+}
+
+// discard asks the agent to discard a copy, and returns a function that reports whether it has.
+func (p *cowPod) discard(c grant.Copy) (done func() bool) {
+	discards := grant.Discards{c.Discard()}
+	p.annotate(map[string]*string{p.n.c.names.Discards: discards.Encode()})
+	return func() bool {
+		copies, reported := p.copies()
+		return reported && len(discards.Pending(copies)) == 0
+	}
 }
 
 func (p *cowPod) start() { must(p.t, os.WriteFile(p.arm, nil, 0o600)) }
@@ -94,7 +124,7 @@ func (p *cowPod) snapshotDir() string {
 // requestSnapshot acts as the controller.
 func (p *cowPod) requestSnapshot() {
 	must(p.t, os.MkdirAll(p.snapshotDir(), 0o700))
-	p.annotate(map[string]*string{p.n.c.names.SnapshotRequests: grant.SnapshotRequests{snapshotRef: {Target: "kept"}}.Encode()})
+	p.annotate(map[string]*string{p.n.c.names.SnapshotRequests: grant.SnapshotRequests{snapshotRef: {Target: "kept", Copy: p.kept}}.Encode()})
 }
 
 func (p *cowPod) snapshotStatus() grant.SnapshotStatus {
@@ -108,7 +138,7 @@ func (p *cowPod) awaitSnapshot() {
 	eventually(p.t, "the snapshot", func() string { return unless(p.snapshotStatus().Done(), "it is pending") })
 	status := p.snapshotStatus()
 	files, err := os.ReadDir(p.snapshotDir())
-	if err != nil || len(files) != 1 || files[0].Name() != strings.Replace(status.Digest, ":", "-", 1)+".tar" {
+	if err != nil || len(files) != 1 || files[0].Name() != strings.Replace(status.Digest, ":", "-", 1)+".layer" {
 		p.t.Fatalf("the status is %+v, and the claim has %v, %v", status, files, err)
 	}
 	p.mustHaveNoHalfSnapshot()
@@ -116,22 +146,16 @@ func (p *cowPod) awaitSnapshot() {
 
 func (p *cowPod) mustHaveNoHalfSnapshot() {
 	p.t.Helper()
-	files, _ := filepath.Glob(filepath.Join(p.snapshotDir(), "*.tar"))
+	files, _ := filepath.Glob(filepath.Join(p.snapshotDir(), "*.layer"))
 	for _, file := range files {
 		content, err := os.ReadFile(file)
 		must(p.t, err)
-		if want := fmt.Sprintf("sha256-%x.tar", sha256.Sum256(content)); filepath.Base(file) != want {
+		if want := fmt.Sprintf("sha256-%x.layer", sha256.Sum256(content)); filepath.Base(file) != want {
 			p.t.Errorf("%s has the content of %s", file, want)
 		}
-		var names []string
-		for archive := tar.NewReader(bytes.NewReader(content)); err == nil; {
-			var h *tar.Header
-			if h, err = archive.Next(); err == nil {
-				names = append(names, h.Name)
-			}
-		}
-		if !errors.Is(err, io.EOF) || !slices.Contains(names, tracedDir+"/file") {
-			p.t.Errorf("%s has %v, %v", file, names, err)
+		chain := []layer.File{{ReaderAt: bytes.NewReader(content), Size: int64(len(content)), Digest: fmt.Sprintf("sha256:%x", sha256.Sum256(content))}}
+		if err := layer.ExportFile(p.t.Context(), io.Discard, chain, tracedDir+"/file"); err != nil {
+			p.t.Errorf("%s: %v", file, err)
 		}
 	}
 }
@@ -217,26 +241,6 @@ func viewsAreReported(t *testing.T, c *cluster) {
 	must(t, json.Unmarshal([]byte(p.fetch("/gateway")), &view))
 	if got := view.CopyOnWrite; got == nil || got.Problem != "" || got.Used != grant.MinSize || got.Budget > 1<<30 || got.Budget < 1<<30-1<<20 {
 		t.Errorf("/gateway has %+v", got)
-	}
-
-	config := agenttest.Flags(t, p.n.Node, "", "unused", "")[1]
-	diff := func(target string) (string, error) {
-		cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "diff", "--config", config, p.UID, target)
-		cmd.Env = []string{roleEnv + "=1", traceEnv + "=" + os.DevNull}
-		out, err := cmd.CombinedOutput()
-		return string(out), err
-	}
-	var want strings.Builder
-	for _, change := range []nodeview.Change{
-		{Type: nodeview.Added, Path: []byte(tracedDir + "/")}, {Type: nodeview.Added, Path: []byte(tracedDir + "/file")}, {Finished: true},
-	} {
-		must(t, json.NewEncoder(&want).Encode(change))
-	}
-	if out, err := diff("kept"); out != want.String() || err != nil {
-		t.Errorf("diff printed %s, %v; want %s", out, err, &want)
-	}
-	if out, err := diff("missing"); err == nil || !strings.Contains(out, "no copy-on-write mount") {
-		t.Errorf("diff of a missing target printed %s, %v", out, err)
 	}
 	p.delete()
 	p.awaitViews(0)

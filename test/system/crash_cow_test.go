@@ -7,7 +7,6 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/datalayer/node-mounts/grant"
 )
@@ -16,6 +15,7 @@ import (
 type cowChange struct {
 	from, to []grant.Mount // besides "kept"; the file work/old is written before the change
 	snapshot bool          // the change is to take a snapshot
+	discard  bool          // the change also discards the copy at "work"
 	files    map[string]bool
 }
 
@@ -28,8 +28,9 @@ func cowChanges() map[string]cowChange {
 	return map[string]cowChange{
 		"create":   {to: only(work)},
 		"remount":  {from: only(work), to: only(remounted), files: map[string]bool{"work/old": true}},
-		"reset":    {from: only(work), to: only(work.Reset(time.Now())), files: map[string]bool{"work/old": false}},
-		"discard":  {from: only(work)},
+		"reset":    {from: only(work), to: only(work), discard: true, files: map[string]bool{"work/old": false}},
+		"revoke":   {from: only(work)},
+		"discard":  {from: only(work), discard: true},
 		"snapshot": {snapshot: true},
 		"fork":     {to: only(fork), files: map[string]bool{"work/" + tracedDir + "/file": true}},
 	}
@@ -109,12 +110,19 @@ func (ch cowChange) run(t *testing.T, c *cluster, point string) *cowPod {
 		p.requestSnapshot()
 		p.awaitSnapshot()
 	}
+	work := p.copyAt("work")
+	if ch.discard {
+		p.grant(withKept(ch.to)...)
+	}
 	p.start()
 	done := func() bool { return p.ready() != nil }
-	if ch.snapshot {
+	switch {
+	case ch.snapshot:
 		p.requestSnapshot()
 		done = func() bool { return p.snapshotStatus().Done() }
-	} else {
+	case ch.discard:
+		done = p.discard(work)
+	default:
 		p.ask(withKept(ch.to)...)
 	}
 	eventually(t, "the agent to die or to finish", func() string { return unless(!p.n.agent.Alive() || done(), "neither") })
@@ -165,16 +173,20 @@ func (ch cowChange) withdraw(p *cowPod) {
 	p.end(ch)
 }
 
-// end checks that only "kept" is left, that it is intact, and that the revoked changes do not return.
+// end checks that the changes in "work" return unless they were discarded, and that after its discard only "kept" is
+// left, intact.
 func (p *cowPod) end(ch cowChange) {
 	p.t.Helper()
+	if len(ch.from) > 0 {
+		p.grant(withKept(ch.from)...)
+		p.mustFind("work/old", !ch.discard)
+		p.grant(scratch("kept"))
+	}
+	done := p.discard(p.copyAt("work"))
+	eventually(p.t, "the discard", func() string { return unless(done(), "the copy is listed") })
 	p.awaitViews(1)
 	eventually(p.t, "the view to be thawed", func() string { return unless(!p.isFrozen(), "it is frozen") })
 	p.mustFind("kept/"+tracedDir+"/file", true)
-	if len(ch.from) > 0 {
-		p.grant(withKept(ch.from)...)
-		p.mustFind("work/old", false)
-	}
 	p.delete()
 	p.awaitViews(0)
 }

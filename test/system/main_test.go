@@ -12,9 +12,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
-	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 )
 
 // atOnce is how many tests run at the same time. They wait most of the time, so
@@ -26,11 +27,14 @@ const atOnce = "6"
 func isTried(nth int) bool { return nth%3 == 0 || os.Getenv("NODE_MOUNTS_SOAK") != "" }
 
 func TestMain(m *testing.M) {
-	if code, ours := checkout.Main(os.Args); ours {
+	if code, ours := confined.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	if code, ours := fsfreeze.Main(os.Args); ours {
 		os.Exit(code)
+	}
+	if os.Getenv(controllerEnv) != "" {
+		os.Exit(controllercmd.Main("test", os.Args[1:], os.Stdout, os.Stderr))
 	}
 	simnode.Main()
 	if os.Getenv(roleEnv) != "" {
@@ -91,8 +95,10 @@ func TestSystem(t *testing.T) {
 		"state from before a reboot is not trusted":  rebootedAroundATree,
 		"without a claim it serves the other kinds":  withoutClaim,
 		"a kill loses no view and no snapshot":       killedWhileChangingViews,
+		"a kill loses nothing of a workspace":        killedWhileMovingAWorkspace,
 		"a frozen view is thawed without an agent":   killedWhileFrozen,
-		"views are in diff, metrics and gateway":     viewsAreReported,
+		"views are in metrics and gateway":           viewsAreReported,
+		"random edits lose and leak no changes":      randomEdits,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

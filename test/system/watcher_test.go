@@ -29,7 +29,7 @@ func watchedCalls() map[uintptr]string {
 // viewCalls are the further system calls that change a view or a snapshot. ioctl(2) is not among them:
 // the watchdog of a freeze inherits the filter, and its watched calls fail once the agent is dead.
 func viewCalls() map[uintptr]string {
-	return map[uintptr]string{unix.SYS_FALLOCATE: "fallocate", unix.SYS_TRUNCATE: "truncate", unix.SYS_FSYNC: "fsync", unix.SYS_SYNCFS: "syncfs"}
+	return map[uintptr]string{unix.SYS_FALLOCATE: "fallocate", unix.SYS_TRUNCATE: "truncate", unix.SYS_FSYNC: "fsync", unix.SYS_SYNCFS: "syncfs", unix.SYS_LINKAT: "linkat"}
 }
 
 // Lines of the trace about files that were opened.

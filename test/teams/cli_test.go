@@ -8,11 +8,12 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
 )
 
-func (c *cluster) wantObjects(t *testing.T, count int) []v1alpha1.PodMounts {
+func (c *cluster) wantObjects(t *testing.T, count int) []v1alpha1.MountBinding {
 	t.Helper()
-	var list v1alpha1.PodMountsList
+	var list v1alpha1.MountBindingList
 	must(t, c.admin.List(t.Context(), &list))
 	if len(list.Items) != count {
 		t.Fatalf("there are %d objects, want %d", len(list.Items), count)
@@ -25,25 +26,26 @@ func canI(t *testing.T, c *cluster) {
 	if strings.Contains(out, "default") || strings.Contains(out, "hub use") {
 		t.Errorf("it lists policies that Ada may not use: %s", out)
 	}
-	c.run(t, user{"oidc:Ada", "red"}, 0, "can-i -o json", `"source": "home/users/oidc%3A%41da"`, `"writes_grants": false`)
+	c.run(t, user{"oidc:Ada", "red"}, 0, "can-i -o json", `"source": "home/users/oidc%3A%41da"`)
 	c.run(t, cy(), 0, "can-i", "cy may mount nothing in the namespace red")
-	c.run(t, user{}, 0, "can-i", "may write grants", "default delegate files")
-	c.run(t, user{}, 0, "can-i --source teams/blue", "yes: you may write grants")
+	c.run(t, user{}, 0, "can-i", "default delegate files")
+	c.run(t, user{}, 0, "can-i --source teams/blue", "yes: the MountPolicy default")
 	c.run(t, ada(), 0, "can-i --source teams/red/a", "yes: the MountPolicy researchers")
 	c.run(t, ada(), 0, "can-i --kind empty", "yes")
-	c.run(t, ada(), 1, "can-i --kind shared-folder --source datasets/a --mode rw", "no error:", "with the mode rw")
-	c.run(t, bob(), 1, "can-i --source teams/blue -o json", `"allowed": false`) // he may patch Pods, but is no writer
+	c.run(t, ada(), 1, "can-i --kind shared-folder --source datasets/a --mode rw", "no error: PolicyDenied", "unless it is read-only")
+	c.run(t, bob(), 1, "can-i --source teams/blue -o json", `"allowed": false`)
 	c.run(t, ada(), 2, "can-i --mode rw", "--source is missing")
 }
 
 func grantAndRevoke(t *testing.T, c *cluster) {
 	p := c.pod(t, "red", "ada")
-	c.run(t, ada(), 1, "grant ada --source teams/blue --target t", "POLICY_DENIED", "you may mount", "teams/red/** (ro, rw)")
+	c.shell(t, "kubectl annotate pod ada -n red --overwrite "+grant.NamesFor("").Mounts+`='[{"source": "admins", "target": "direct"}]'`, "")
+	c.run(t, ada(), 1, "grant ada --source teams/blue --target t", "PolicyDenied", "you may mount", "teams/red/** (ro, rw)")
 	c.run(t, ada(), 1, "grant ada --source teams/red --target t --policy default", "no MountPolicy named default")
 	c.run(t, ada(), 1, "grant bob --source teams/red --target t", "may exec into")
 	c.wantObjects(t, 0)
 
-	c.run(t, ada(), 0, "grant ada --source teams/red --target t", "pod/ada granted t (hash")
+	c.run(t, ada(), 0, "grant ada --source teams/red --target t", "pod/ada granted t")
 	c.run(t, ada(), 0, "grant ada --source teams/red/a --target t --mode ro")
 	if o := c.wantObjects(t, 1)[0]; o.Spec.Policy != "researchers" || o.OwnerReferences[0].UID != p.UID || o.OwnerReferences[0].BlockOwnerDeletion != nil {
 		t.Errorf("the object is %+v", o)
@@ -51,59 +53,62 @@ func grantAndRevoke(t *testing.T, c *cluster) {
 	c.run(t, ada(), 0, "grant ada --kind nfs --source nas.example.org:/red --mode ro --target t") // under another policy
 	// Only the controller knows that this label is not one of controller.labels.
 	c.allow(t, "open/$(metadata.labels['runtime-pools.datalayer.io/node-mount-gateway'])")
-	c.run(t, ada(), 1, "grant ada --source open/true --target open", "POLICY_DENIED: open: the MountPolicy red-tools")
+	c.run(t, ada(), 1, "grant ada --source open/true --target open", "PolicyDenied: open: the MountPolicy red-tools")
 	c.run(t, ada(), 0, "grant ada --source home/users/ada --target home")
 	c.run(t, ada(), 4, "grant ada --source home/users/ada --target home --wait --timeout 300ms") // there is no agent
-	c.run(t, user{}, 0, "grant ada --source admins --target direct")
 	c.wantObjects(t, 2)
 	c.awaitGrant(t, p, "direct=admins", "home=home/users/ada", "t=nas.example.org:/red")
 	c.run(t, ada(), 0, "status ada -o wide", "home/users/ada")
 
-	c.run(t, ada(), 1, "grant ada --source teams/red --target direct", "may not replace")
-	c.run(t, ada(), 1, "revoke ada home direct", "direct was not granted by you")
-	c.run(t, bob(), 1, "revoke ada home", "home was not granted by you")
+	c.run(t, ada(), 1, "grant ada --source teams/red --target direct", "TargetTaken")
+	c.run(t, ada(), 1, "revoke ada home direct", "direct was granted by an Operator")
+	c.run(t, bob(), 1, "revoke ada home", "belongs to another user")
 	c.run(t, ada(), 1, "revoke ada missing", "not granted: missing")
 	c.run(t, ada(), 0, "revoke ada missing home --ignore-not-found", "revoked home")
 	c.run(t, ada(), 0, "grant ada --source teams/red --target only --replace")
 	c.awaitGrant(t, p, "direct=admins", "only=teams/red")
 	c.run(t, ada(), 0, "revoke ada --all", "revoked only")
 	c.awaitGrant(t, p, "direct=admins")
-	c.run(t, user{}, 0, "revoke ada direct")
+	c.run(t, bob(), 1, "revoke ada direct --force", "may not write") // RBAC lets Bob patch Pods, and admission refuses
+	c.run(t, user{}, 0, "revoke ada direct --force")
 
-	// RBAC lets Bob patch Pods, and admission refuses. An administrator may choose a policy too.
+	// An administrator may choose a policy too.
 	c.run(t, bob(), 0, "grant bob --source home/users/bob --target home")
 	c.run(t, user{}, 0, "grant bob --source teams/red --target team --policy researchers")
 	c.run(t, bob(), 0, "revoke bob home")
-	c.run(t, user{}, 0, "revoke bob team --policy researchers")
+	c.run(t, user{}, 0, "revoke bob team")
 	c.wantObjects(t, 0)
 }
 
 func copies(t *testing.T, c *cluster) {
 	const command = "grant ada --kind shared-folder --mode cow --target copy --source "
 	c.run(t, ada(), 0, command+"datasets/a --size 1Gi")
-	before := c.wantObjects(t, 1)[0]
 	c.run(t, ada(), 0, command+"datasets/a --no-exec")
-	c.run(t, ada(), 1, command+"datasets/b", "nothing was changed", "--reset")
-	c.run(t, ada(), 1, "grant ada --source teams/red --target copy", "nothing was changed")
-	c.run(t, ada(), 1, "reset ada copy", "with --reset")
-	if o := c.wantObjects(t, 1)[0]; o.UID != before.UID || o.Spec.Mounts[0].Size != "1Gi" || *o.Spec.Mounts[0].AllowExec {
-		t.Errorf("the object is %+v", o)
+	c.run(t, ada(), 0, command+"datasets/b", "its changes are kept")
+	if m := c.wantObjects(t, 1)[0].Spec.Mounts[0].Grant(); m.Size != 1<<30 || m.Source != "datasets/b" {
+		t.Errorf("the mount is %+v", m)
 	}
-	c.run(t, ada(), 0, "revoke ada copy", "its changes are discarded")
+	c.run(t, ada(), 0, "revoke ada copy", "its changes are kept")
+	if discards, ok := c.pod(t, "red", "ada").Annotations[grant.NamesFor("").Discards]; ok {
+		t.Errorf("the Pod has the discards %s", discards)
+	}
 }
 
 func snapshots(t *testing.T, c *cluster) {
 	c.run(t, ada(), 0, "grant ada --kind empty --size 1Gi --target scratch")
-	c.run(t, bob(), 1, "snapshot ada scratch stolen --wait=false", "may exec into")
-	c.run(t, user{}, 0, "snapshot ada scratch by-admin --wait=false -o json", `"policy": "default"`)
-	c.run(t, ada(), 0, "snapshot ada scratch drafts --wait=false -o json", `"policy": "researchers"`, `"name": "ada"`, `"podUID"`)
+	c.run(t, bob(), 1, "snapshot ada scratch stolen --wait=false", "belongs to another user")
+	c.run(t, user{}, 0, "grant ada --kind empty --size 1Gi --target admins")
+	c.run(t, user{}, 0, "snapshot ada admins by-admin --wait=false -o json", `"policy": "default"`)
+	c.run(t, ada(), 0, "snapshot ada scratch drafts --wait=false -o json", `"policy": "researchers"`, `"name": "ada"`, `"uid": "`+string(c.pod(t, "red", "ada").UID))
 	snapshot := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "drafts"}}
-	must(t, c.admin.Status().Patch(t.Context(), snapshot, mergePatch(`{"status": {"base": {"kind": "empty", "summary": "empty"},
+	must(t, c.admin.Status().Patch(t.Context(), snapshot, mergePatch(`{"status": {"base": {"empty": {}, "summary": "empty"},
 		"conditions": [{"type": "Ready", "status": "True", "reason": "Stored", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"}]}}`)))
 
 	c.run(t, ada(), 0, "grant ada --snapshot drafts --size 1Gi --target fork")
 	c.run(t, bob(), 1, "grant bob --snapshot drafts --size 1Gi --target fork", "with the snapshot drafts")
-	o := request(bob(), "researchers", c.pod(t, "red", "bob"), v1alpha1.Mount{Kind: "empty", Target: "fork", Size: "1Gi", Snapshot: "drafts"})
+	fork := scratch("fork", "1Gi")
+	fork.Empty, fork.Snapshot = nil, &v1alpha1.SnapshotSource{Name: "drafts"}
+	o := request(bob(), "researchers", c.pod(t, "red", "bob"), fork)
 	must(t, c.as(t, bob()).Create(t.Context(), o))
 	if c.outcome(t, o); len(c.granted(t, c.pod(t, "red", "bob"))) > 0 {
 		t.Error("Bob forks Ada's snapshot")

@@ -94,9 +94,9 @@ func newCluster(t *testing.T) *cluster {
 		c.follow(t, section)
 	}
 	until(t, "the admission policies", func() bool {
-		err := c.as(t, ada()).Create(t.Context(), &v1alpha1.PodMounts{
+		err := c.as(t, ada()).Create(t.Context(), &v1alpha1.MountBinding{
 			ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "probe"},
-			Spec:       v1alpha1.PodMountsSpec{Pods: v1alpha1.PodSelector{Name: "ada"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
+			Spec:       v1alpha1.MountBindingSpec{Pods: v1alpha1.PodSelector{Name: "ada"}, Mounts: []v1alpha1.Mount{files("a")}},
 		}, client.DryRunAll)
 		return isDenied(err)
 	})
@@ -160,12 +160,18 @@ func (c *cluster) install(t *testing.T) {
 // startController runs the controller with the chart's arguments and service account.
 func (c *cluster) startController(t *testing.T) {
 	t.Helper()
-	cmd := exec.Command(os.Args[0], slices.Concat(c.controller.Containers[0].Args, []string{"--leader-elect=false", "--metrics-listen=0", "--health-listen=0"})...)
-	account := user{"system:serviceaccount:" + system + ":" + c.controller.ServiceAccountName, "system:serviceaccounts"}
+	c.stop = c.start(t, c.controller)
+}
+
+// start runs the command of a controller's Pod, with further arguments.
+func (c *cluster) start(t *testing.T, pod corev1.PodSpec, args ...string) (stop func()) {
+	t.Helper()
+	cmd := exec.Command(os.Args[0], slices.Concat(pod.Containers[0].Args, []string{"--leader-elect=false", "--metrics-listen=0", "--health-listen=0"}, args)...)
+	account := user{"system:serviceaccount:" + system + ":" + pod.ServiceAccountName, "system:serviceaccounts"}
 	cmd.Env = append(os.Environ(), controllerEnv+"=1", "KUBECONFIG="+c.kubeconfig(t, account))
 	cmd.Stdout, cmd.Stderr = c.log, c.log
 	must(t, cmd.Start())
-	c.stop = sync.OnceFunc(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+	return sync.OnceFunc(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 }
 
 func (c *cluster) readLog(t *testing.T) string {
@@ -233,17 +239,13 @@ func (c *cluster) granted(t *testing.T, p *corev1.Pod) []grant.Mount {
 	return grant.Decode(c.pod(t, p.Namespace, p.Name).Annotations[grant.NamesFor("").Mounts]).Mounts
 }
 
-// awaitGrant waits until the Pod's grant has exactly these entries, as "TARGET=SOURCE" or "TARGET suspended".
+// awaitGrant waits until the Pod's grant has exactly these entries, as "TARGET=SOURCE".
 func (c *cluster) awaitGrant(t *testing.T, p *corev1.Pod, want ...string) {
 	t.Helper()
 	until(t, p.Name+" to have "+strings.Join(want, ", "), func() bool {
 		var got []string
 		for _, m := range c.granted(t, p) {
-			if m.Suspended {
-				got = append(got, m.Target+" suspended")
-			} else {
-				got = append(got, m.Target+"="+m.Source)
-			}
+			got = append(got, m.Target+"="+m.Source)
 		}
 		slices.Sort(got)
 		return slices.Equal(got, want)

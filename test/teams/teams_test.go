@@ -7,7 +7,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/api/meta"
+	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -27,15 +27,19 @@ func TestSeveralTeams(t *testing.T) {
 	run := func(name string, test func(*testing.T, *cluster)) {
 		t.Run(name, func(t *testing.T) { test(t, c) })
 		for _, u := range []user{ada(), bob(), cy()} {
-			must(t, c.admin.DeleteAllOf(t.Context(), &v1alpha1.PodMounts{}, client.InNamespace(u.group)))
+			must(t, c.admin.DeleteAllOf(t.Context(), &v1alpha1.MountBinding{}, client.InNamespace(u.group)))
 			c.awaitGrant(t, c.pod(t, u.group, u.name))
 		}
 	}
+	run("objects have a largest size", objectSizes)
+	run("a user's objects are counted", objectCounts)
+	run("a user's Secrets are counted", bridgeSecrets)
 	run("each gets exactly what the policies allow", matrix)
 	run("no spelling of a source leaves its rule", spellings)
 	run("each user name has its own directory", userNames)
 	run("a label cannot widen a rule", labelValues)
 	run("no user can act as another", forgedIdentities)
+	run("a workspace is its user's", workspaces)
 	run("only the author changes an object", othersObjects)
 	run("attachments are checked", attachments)
 	run("a finalizer keeps no mount", finalizers)
@@ -43,29 +47,42 @@ func TestSeveralTeams(t *testing.T) {
 	run("a later Pod of the same name gets nothing", laterPod)
 	run("relabeling the namespace revokes", relabeledNamespace)
 	run("rights that are lost while the controller is down count", restartedController)
+	run("the owner of a namespace gets no other home", namespaceOwner)
+	run("users cannot choose a registry", registries)
+	run("users read only their own Pods", othersPods)
+	c.letTeamReadPods(t)
 	run("can-i lists and checks permissions", canI)
 	run("users grant and revoke their own mounts", grantAndRevoke)
-	run("a copy is never replaced silently", copies)
+	run("editing or revoking a copy discards nothing", copies)
 	run("users fork only their own snapshots", snapshots)
+	run("users discard only their own copies", othersCopies) // last, because it schedules a Pod
 }
 
 // request returns an object as u would honestly write it. The hub acts for the Pod's user.
-func request(u user, policy string, p *corev1.Pod, mounts ...v1alpha1.Mount) *v1alpha1.PodMounts {
+func request(u user, policy string, p *corev1.Pod, mounts ...v1alpha1.Mount) *v1alpha1.MountBinding {
 	access := v1alpha1.Access{Policy: policy, Author: &v1alpha1.Author{Name: u.name, Groups: []string{u.group}}}
 	if u == hub() {
 		access.Author, access.User = nil, p.Name
 	}
-	return &v1alpha1.PodMounts{
+	return &v1alpha1.MountBinding{
 		ObjectMeta: metav1.ObjectMeta{Namespace: p.Namespace, GenerateName: "test-"},
-		Spec:       v1alpha1.PodMountsSpec{Access: access, Pods: v1alpha1.PodSelector{Name: p.Name, UID: p.UID}, Mounts: mounts},
+		Spec:       v1alpha1.MountBindingSpec{Access: access, Pods: v1alpha1.PodSelector{Name: p.Name, UID: p.UID}, Mounts: mounts},
 	}
 }
 
-func files(source string) v1alpha1.Mount { return v1alpha1.Mount{Source: source, Target: "t"} }
+func files(path string) v1alpha1.Mount { return home(path, "t") }
+
+func home(path, target string) v1alpha1.Mount {
+	return v1alpha1.Mount{Home: &v1alpha1.HomeSource{Path: path}, Target: target}
+}
+
+func scratch(target, size string) v1alpha1.Mount {
+	return v1alpha1.Mount{Empty: &v1alpha1.EmptySource{}, Target: target, CopyOnWrite: &v1alpha1.CopyOnWrite{Size: new(resource.MustParse(size))}}
+}
 
 // ask creates an object with one mount, and returns the source that the Pod is granted, or "" if the API server or
 // the controller refuses. It then deletes the object.
-func (c *cluster) ask(t *testing.T, u user, o *v1alpha1.PodMounts) (source string) {
+func (c *cluster) ask(t *testing.T, u user, o *v1alpha1.MountBinding) (source string) {
 	t.Helper()
 	if err := c.as(t, u).Create(t.Context(), o); apierrors.IsForbidden(err) || apierrors.IsInvalid(err) {
 		return ""
@@ -78,37 +95,37 @@ func (c *cluster) ask(t *testing.T, u user, o *v1alpha1.PodMounts) (source strin
 	return source
 }
 
-func (c *cluster) outcome(t *testing.T, o *v1alpha1.PodMounts) (source string) {
+func (c *cluster) outcome(t *testing.T, o *v1alpha1.MountBinding) (source string) {
 	t.Helper()
 	until(t, "the controller's decision", func() bool {
 		must(t, c.admin.Get(t.Context(), client.ObjectKeyFromObject(o), o))
 		for _, m := range c.granted(t, c.pod(t, o.Namespace, o.Spec.Pods.Name)) {
-			if v1alpha1.OriginUID(m.UID) == o.UID {
+			if m.UID == o.Origin() {
 				source = m.Source
 				return true
 			}
 		}
-		ready := meta.FindStatusCondition(o.Status.Conditions, "Ready")
-		return ready != nil && (strings.HasPrefix(ready.Reason, "NODE_MOUNT_GATEWAY_") || ready.Reason == "NoPods")
+		return o.ReadyCondition().Reason == v1alpha1.ReasonNoPods ||
+			slices.ContainsFunc(o.Status.Mounts, func(m v1alpha1.MountStatus) bool { return m.State == v1alpha1.MountFailed })
 	})
 	return source
 }
 
 func matrix(t *testing.T, c *cluster) {
 	mounts := []v1alpha1.Mount{
-		{Source: "home/users/ada", Target: "ada"},
-		{Source: "home/users/bob", Target: "bob"},
-		{Source: "home/users/cy", Target: "cy"},
-		{Source: "home/users", Target: "homes"},
-		{Source: "teams/red/a", Target: "red"},
-		{Source: "teams/blue", Target: "blue"},
-		{Source: "teams/$(namespace)", Target: "as-root", Owner: "0:0"},
-		{Kind: "shared-folder", Source: "datasets/a", Target: "data"},
-		{Kind: "shared-folder", Source: "datasets/a", Target: "data-rw", Mode: "rw"},
-		{Kind: "empty", Target: "small", Size: "1Gi"},
-		{Kind: "empty", Target: "large", Size: "2Gi"},
-		{Kind: "nfs", Source: "nas.example.org:/red", Target: "nas", Mode: "ro"},
-		{Kind: "secret", Source: "keys", Target: "keys"},
+		home("home/users/ada", "ada"),
+		home("home/users/bob", "bob"),
+		home("home/users/cy", "cy"),
+		home("home/users", "homes"),
+		home("teams/red/a", "red"),
+		home("teams/blue", "blue"),
+		{Home: &v1alpha1.HomeSource{Path: "teams/$(namespace)"}, Target: "as-root", Owner: "0:0"},
+		{SharedFolder: &v1alpha1.SharedFolderSource{Path: "datasets/a"}, Target: "data"},
+		{SharedFolder: &v1alpha1.SharedFolderSource{Path: "datasets/a"}, Target: "data-rw", ReadOnly: new(false)},
+		scratch("small", "1Gi"),
+		scratch("large", "2Gi"),
+		{NFS: &v1alpha1.NFSSource{Server: "nas.example.org", Path: "/red"}, Target: "nas", ReadOnly: new(true)},
+		{Secret: &v1alpha1.SecretSource{Name: "keys"}, Target: "keys"},
 	}
 	want := map[string]string{ // by requester, policy and Pod; all others get nothing
 		"ada researchers ada": "ada data red small", "ada red-tools ada": "nas",
@@ -151,7 +168,7 @@ func matrix(t *testing.T, c *cluster) {
 
 func spellings(t *testing.T, c *cluster) {
 	p := c.pod(t, "red", "ada")
-	for kind, sources := range map[string]struct{ allowed, refused []string }{
+	for kind, sources := range map[grant.Kind]struct{ allowed, refused []string }{
 		"files": {
 			[]string{"/teams//red/", "teams/red/%2e%2e/blue"}, // a directory's name is never decoded
 			[]string{
@@ -177,14 +194,12 @@ func spellings(t *testing.T, c *cluster) {
 		},
 	} {
 		for _, source := range slices.Concat(sources.allowed, sources.refused) {
-			m, policy := v1alpha1.Mount{Kind: kind, Source: source, Target: "t", Mode: "ro"}, "red-tools"
-			switch kind {
-			case "files":
+			m, policy := grant.Mount{Kind: kind, Source: source, Target: "t", Mode: grant.ReadOnly, AllowExec: true}, "red-tools"
+			m.Revision = strings.Repeat("a", 40) // MountOf keeps it only for git
+			if kind == grant.KindFiles {
 				policy = "researchers"
-			case "git":
-				m.Revision = strings.Repeat("a", 40)
 			}
-			if got := c.ask(t, ada(), request(ada(), policy, p, m)); (got != "") != slices.Contains(sources.allowed, source) {
+			if got := c.ask(t, ada(), request(ada(), policy, p, v1alpha1.MountOf(m))); (got != "") != slices.Contains(sources.allowed, source) {
 				t.Errorf("%s %s is granted as %q", kind, source, got)
 			}
 		}
@@ -221,10 +236,10 @@ func (c *cluster) patch(t *testing.T, o client.Object, patch string) {
 	must(t, c.admin.Patch(t.Context(), o, mergePatch(patch)))
 }
 
-// allow adds a rule for the kind files to the policy red-tools.
+// allow adds a rule for home folders to the policy red-tools.
 func (c *cluster) allow(t *testing.T, source string) {
 	t.Helper()
-	patch := `[{"op": "add", "path": "/spec/allow/-", "value": {"kind": "files", "mode": "rw", "source": "` + source + `"}}]`
+	patch := `[{"op": "add", "path": "/spec/allow/-", "value": {"readOnly": false, "home": {"path": "` + source + `"}}}]`
 	must(t, c.admin.Patch(t.Context(), &v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: "red-tools"}}, client.RawPatch(types.JSONPatchType, []byte(patch))))
 }
 

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
@@ -86,8 +87,8 @@ func TestOldKernelIsDetected(t *testing.T) {
 // whose only agent reports these facts.
 func rowsAbout(f nodeview.Facts) []verify.Result {
 	var rows []verify.Result
-	for _, r := range verify.Evaluate(verify.Facts{Responses: verify.Fetched[[]verify.AgentResponse]{Value: []verify.AgentResponse{{
-		Node: "old", View: &nodeview.Node{Node: "old", KubeletDir: "/var/lib/kubelet", Root: "/var/lib/datalayer/node-mount-gateway", Facts: f},
+	for _, r := range verify.Evaluate(verify.Facts{Responses: verify.Fetched[[]agentclient.Response]{Value: []agentclient.Response{{
+		Agent: agentclient.Agent{Node: "old"}, View: &nodeview.Node{Node: "old", KubeletDir: "/var/lib/kubelet", Root: "/var/lib/datalayer/node-mount-gateway", Facts: f},
 	}}}}) {
 		switch r.Check {
 		case "Kernel supports mount_setattr (5.12+)", "Mount propagation (rshared)", "Nodes report no problem":

@@ -23,8 +23,8 @@ spec:
     - jsonPath: .status.namespaces
       name: Namespaces
       type: integer
-    - jsonPath: .status.podMounts
-      name: PodMounts
+    - jsonPath: .status.bindings
+      name: Bindings
       type: integer
     - jsonPath: .status.users
       name: Users
@@ -61,157 +61,406 @@ spec:
           metadata:
             type: object
           spec:
-            description: MountPolicySpec lists what is allowed. Everything else is
-              refused.
+            description: spec lists what is allowed. Everything else is refused.
             properties:
               allow:
-                description: A mount is allowed if one of these rules allows all of
-                  it.
+                description: allow has the rules. A mount is allowed if one of them
+                  allows all of it.
                 items:
-                  description: Rule allows some mounts of one kind.
+                  description: |-
+                    Rule allows some mounts of exactly one source: home, sharedFolder, nfs, git, bucket, bridge, secret,
+                    persistentVolumeClaim, image or empty. A fork or a workspace needs a rule for its base.
+
+                    Paths, URLs, references and names are patterns. "*" matches any part of one path segment, and a final "/**" any
+                    number of segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand as in a MountBinding; an
+                    empty one matches nothing. A segment has at most one variable or "*".
                   properties:
                     allowExec:
-                      description: If false, the mount must set allowExec to false.
-                        Defaults to true.
+                      description: allowExec is whether the mount may allow executing
+                        files. If false, the mount must set it too. Defaults to true.
                       type: boolean
-                    kind:
-                      description: The kind of the mount.
-                      enum:
-                      - files
-                      - shared-folder
-                      - nfs
-                      - git
-                      - cloud-storage
-                      - local-bridge
-                      - secret
-                      - empty
-                      - volume
-                      - image
-                      type: string
-                    maxSize:
-                      description: The largest size of a mount with the mode cow,
-                        from 16Mi to 4Ti, or "0" to forbid that mode. Defaults to
-                        4Gi.
-                      maxLength: 32
-                      type: string
-                      x-kubernetes-validations:
-                      - message: maxSize must be 0, or a whole number with a unit,
-                          from 16Mi to 4Ti, such as 10Gi
-                        rule: 'self == ''0'' || self.matches(''^[0-9]{1,7}[MGT]i?$'')
-                          && int(self.find(''[0-9]+'')) >= (self.endsWith(''Mi'')
-                          ? 16 : self.endsWith(''M'') ? 17 : 1) && int(self.find(''[0-9]+''))
-                          <= {''Mi'': 4194304, ''Gi'': 4096, ''Ti'': 4, ''M'': 4398046,
-                          ''G'': 4398, ''T'': 4}[self.find(''[MGT]i?'')]'
-                    mode:
-                      default: ro
-                      description: '"ro" allows the modes ro and cow, and "rw" allows
-                        all modes.'
-                      enum:
-                      - ro
-                      - rw
-                      type: string
+                    bridge:
+                      description: bridge allows folders on users' computers.
+                      properties:
+                        secretNames:
+                          description: secretNames are the Secrets that the mount
+                            may take its token from, besides those that its Pod owns.
+                          items:
+                            description: NamePattern is a Pattern for one name.
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: 'must match one name: it has no slash, and
+                                at most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                              rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        uid:
+                          description: uid is a pattern, usually "*".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must match one name: it has no slash, and at
+                              most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                            rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                      required:
+                      - uid
+                      type: object
+                    bucket:
+                      description: bucket allows S3 buckets.
+                      properties:
+                        name:
+                          description: name is a pattern, such as "lake" or "*".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must match one name: it has no slash, and at
+                              most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                            rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                        prefix:
+                          description: prefix is a pattern, such as "$(namespace)/**",
+                            or "**" for any. Without it, the mount must have no prefix.
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                        roles:
+                          description: roles are the roles that the mount may name,
+                            or "*" for any. By default none.
+                          items:
+                            maxLength: 63
+                            type: string
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        secretNames:
+                          description: secretNames are the Secrets that the mount
+                            may take credentials from. By default none.
+                          items:
+                            description: NamePattern is a Pattern for one name.
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: 'must match one name: it has no slash, and
+                                at most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                              rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                      required:
+                      - name
+                      type: object
+                    copyOnWrite:
+                      description: copyOnWrite limits the writable copies of git,
+                        image, sharedFolder and empty. By default they may have 4Gi.
+                      properties:
+                        maxSize:
+                          description: maxSize is the largest size of a copy, from
+                            16Mi to 4Ti, or "0" to forbid copies. Defaults to 4Gi.
+                          maxLength: 32
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be 0, or from 16Mi to 4Ti, such as 500Mi
+                              or 1.5Gi
+                            rule: self == '0' || self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
+                              && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))
+                        snapshotNames:
+                          description: snapshotNames are the MountSnapshots that a
+                            copy may start from, besides those of its own user.
+                          items:
+                            description: NamePattern is a Pattern for one name.
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: 'must match one name: it has no slash, and
+                                at most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                              rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        workspaceNames:
+                          description: workspaceNames are the Workspaces of other
+                            users that may be mounted, changed there, snapshotted
+                            and exported.
+                          items:
+                            description: NamePattern is a Pattern for one name.
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: 'must match one name: it has no slash, and
+                                at most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                              rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                      type: object
+                    empty:
+                      description: empty allows scratch directories.
+                      type: object
+                    git:
+                      description: git allows Git repositories, at any commit.
+                      properties:
+                        secretNames:
+                          description: secretNames are the Secrets that the mount
+                            may take credentials from. By default none.
+                          items:
+                            description: NamePattern is a Pattern for one name.
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: 'must match one name: it has no slash, and
+                                at most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                              rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        url:
+                          description: url is a pattern, such as "https://github.com/acme/*",
+                            or "**" for any.
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      required:
+                      - url
+                      type: object
+                    home:
+                      description: home allows home folders.
+                      properties:
+                        path:
+                          description: path is a pattern, such as "home/users/$(user)"
+                            or "teams/$(namespace)/**".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      required:
+                      - path
+                      type: object
+                    image:
+                      description: image allows OCI images.
+                      properties:
+                        reference:
+                          description: |-
+                            reference is a pattern, such as "ghcr.io/acme/**". Without a tag, it allows all tags and digests. Its registry
+                            must be literal, because a user's own registry could claim any image in the node's cache.
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must name its registry without * or a variable,
+                              as in ghcr.io/acme/**
+                            rule: '!self.matches(''^/*[^/]*[*$].*/'')'
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      required:
+                      - reference
+                      type: object
+                    nfs:
+                      description: nfs allows NFS exports.
+                      properties:
+                        path:
+                          description: path is a pattern that starts with a slash,
+                            such as "/exports/**".
+                          maxLength: 512
+                          minLength: 1
+                          pattern: ^/
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                        server:
+                          description: server is a pattern, such as "nas.example.org"
+                            or "*".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must match one name: it has no slash, and at
+                              most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                            rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                      required:
+                      - path
+                      - server
+                      type: object
                     owners:
                       description: |-
-                        The "uid:gid" that the mount may name as its owner, or "*" for any. By default it may name none, and its
-                        files belong to the Pod's user.
+                        owners are the "uid:gid" that the mount may name as its owner, or "*" for any. By default it may name none, and
+                        its files belong to the Pod's user.
                       items:
+                        maxLength: 21
                         pattern: ^([*]|(0|[1-9][0-9]{0,9}):(0|[1-9][0-9]{0,9}))$
                         type: string
                       maxItems: 16
                       type: array
                       x-kubernetes-list-type: atomic
-                    roles:
-                      description: The bucket roles that the mount may name, or "*"
-                        for any. By default it may name none.
-                      items:
-                        maxLength: 63
-                        type: string
-                      maxItems: 16
-                      type: array
-                      x-kubernetes-list-type: atomic
-                    secrets:
+                    persistentVolumeClaim:
+                      description: persistentVolumeClaim allows claims of the Pod's
+                        namespace.
+                      properties:
+                        claimName:
+                          description: claimName is a pattern, such as "data-$(user)"
+                            or "*".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must match one name: it has no slash, and at
+                              most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                            rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                        subPath:
+                          description: subPath is a pattern, such as "**" for any.
+                            Without it, the mount must have no subPath.
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      required:
+                      - claimName
+                      type: object
+                    readOnly:
                       description: |-
-                        The Secrets that the mount may take credentials from. By default none, except that a bridge may use a Secret
-                        that its Pod owns.
-                      items:
-                        description: |-
-                          Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
-                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand to the object's user, its
-                          namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
-                        maxLength: 512
-                        minLength: 1
-                        type: string
-                        x-kubernetes-validations:
-                        - message: a path segment may have one of *, $(user), $(namespace)
-                            and $(metadata.labels['KEY']); ** must be the whole last
-                            segment
-                          rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
-                        - message: write the path without . and .. segments
-                          rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
-                      maxItems: 16
-                      type: array
-                      x-kubernetes-list-type: atomic
-                    snapshots:
-                      description: The MountSnapshots that the mount may start from,
-                        besides those of its own user.
-                      items:
-                        description: |-
-                          Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
-                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand to the object's user, its
-                          namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
-                        maxLength: 512
-                        minLength: 1
-                        type: string
-                        x-kubernetes-validations:
-                        - message: a path segment may have one of *, $(user), $(namespace)
-                            and $(metadata.labels['KEY']); ** must be the whole last
-                            segment
-                          rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
-                        - message: write the path without . and .. segments
-                          rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
-                      maxItems: 16
-                      type: array
-                      x-kubernetes-list-type: atomic
-                    source:
-                      description: |-
-                        The allowed sources, such as "teams/$(namespace)/**", "https://github.com/acme/*" or "ghcr.io/acme/**".
-                        An image without a tag allows all its tags and digests.
-                      maxLength: 512
-                      minLength: 1
-                      type: string
-                      x-kubernetes-validations:
-                      - message: a path segment may have one of *, $(user), $(namespace)
-                          and $(metadata.labels['KEY']); ** must be the whole last
-                          segment
-                        rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
-                      - message: write the path without . and .. segments
-                        rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
-                  required:
-                  - kind
+                        readOnly must be false to allow writes to the source. Defaults to true. It does not limit writable copies, which
+                        leave their source unchanged.
+                      type: boolean
+                    secret:
+                      description: secret allows Secrets as files.
+                      properties:
+                        name:
+                          description: name is a pattern, such as "keys-$(user)".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must match one name: it has no slash, and at
+                              most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                            rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                      required:
+                      - name
+                      type: object
+                    sharedFolder:
+                      description: sharedFolder allows existing directories on the
+                        shared claim.
+                      properties:
+                        path:
+                          description: path is a pattern, such as "home/users/$(user)"
+                            or "teams/$(namespace)/**".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      required:
+                      - path
+                      type: object
                   type: object
                   x-kubernetes-validations:
-                  - message: source is required, except for the kind empty, which
-                      has none
-                    rule: has(self.source) != (self.kind == 'empty')
-                  - message: roles requires the kind cloud-storage
-                    rule: '!has(self.roles) || self.kind == ''cloud-storage'''
-                  - message: secrets requires the kind git, cloud-storage or local-bridge;
-                      the kind secret takes its names in source
-                    rule: '!has(self.secrets) || self.kind in [''git'', ''cloud-storage'',
-                      ''local-bridge'']'
-                  - message: 'maxSize requires a kind with the mode cow: git, image,
-                      shared-folder or empty'
-                    rule: '!has(self.maxSize) || self.kind in [''git'', ''image'',
-                      ''shared-folder'', ''empty'']'
-                  - message: snapshots requires the kind git, image or empty
-                    rule: '!has(self.snapshots) || self.kind in [''git'', ''image'',
-                      ''empty'']'
+                  - fieldPath: .copyOnWrite
+                    message: requires git, image, sharedFolder or empty
+                    rule: '!has(self.copyOnWrite) || has(self.git) || has(self.image)
+                      || has(self.sharedFolder) || has(self.empty)'
+                  - fieldPath: .copyOnWrite.snapshotNames
+                    message: 'requires git, image or empty: a sharedFolder has no
+                      snapshots'
+                    rule: '!has(self.sharedFolder) || !has(self.copyOnWrite) || !has(self.copyOnWrite.snapshotNames)'
+                  - fieldPath: .copyOnWrite.workspaceNames
+                    message: 'requires git, image or empty: a sharedFolder is the
+                      base of no workspace'
+                    rule: '!has(self.sharedFolder) || !has(self.copyOnWrite) || !has(self.copyOnWrite.workspaceNames)'
+                  - message: exactly one of the fields in [home sharedFolder nfs git
+                      bucket bridge secret persistentVolumeClaim image empty] must
+                      be set
+                    rule: (has(self.home)?1:0)+(has(self.sharedFolder)?1:0)+(has(self.nfs)?1:0)+(has(self.git)?1:0)+(has(self.bucket)?1:0)+(has(self.bridge)?1:0)+(has(self.secret)?1:0)+(has(self.persistentVolumeClaim)?1:0)+(has(self.image)?1:0)+(has(self.empty)?1:0)
+                      == 1
                 maxItems: 64
                 type: array
                 x-kubernetes-list-type: atomic
+              limits:
+                description: |-
+                  limits are the totals for each user. Exceeding one refuses new requests, and unmounts or deletes nothing. They
+                  apply to every object with an author or a user. For authors, they default to 100 objects, 16Gi of nodeDisk,
+                  8 holders and 32Gi stored.
+                properties:
+                  holders:
+                    description: holders is the number of holder Pods that were started
+                      for the user's volumes and images, and have not exited.
+                    format: int32
+                    minimum: 0
+                    type: integer
+                  nodeDisk:
+                    description: nodeDisk is the sum of the sizes of writable copies,
+                      mounted or not, and of the snapshot of each fork.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a size, such as 0, 500Mi or 1.5Ti
+                      rule: self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$')
+                        && quantity(self).isLessThan(quantity('1Ei'))
+                  objects:
+                    description: objects is the number of MountBindings, MountSnapshots,
+                      Workspaces and MountExports.
+                    format: int32
+                    minimum: 1
+                    type: integer
+                  stored:
+                    description: stored is the size of the snapshots, and of each
+                      workspace with its base snapshot and its recovered changes.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a size, such as 0, 500Mi or 1.5Ti
+                      rule: self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$')
+                        && quantity(self).isLessThan(quantity('1Ei'))
+                type: object
               namespaceSelector:
-                description: Selects the namespaces in which the policy applies. An
-                  empty selector selects all served namespaces.
+                description: |-
+                  namespaceSelector selects the namespaces in which the policy applies. An empty selector selects all served
+                  namespaces.
                 properties:
                   matchExpressions:
                     description: matchExpressions is a list of label selector requirements.
@@ -260,12 +509,18 @@ spec:
             - namespaceSelector
             type: object
           status:
-            description: MountPolicyStatus counts the users of a policy.
+            description: status counts the users of the policy.
+            minProperties: 1
             properties:
+              bindings:
+                description: bindings is the number of MountBindings that name the
+                  policy.
+                format: int32
+                type: integer
               conditions:
                 description: |-
-                  The Ready condition is false if a part of the policy can never match, such as an invalid selector or a label
-                  that is not listed in the chart's controller.labels.
+                  conditions has the Ready condition. It is false if a part of the policy can never match, such as an invalid
+                  selector or a label that is not listed in the chart's controller.labels.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -320,26 +575,30 @@ spec:
                   - status
                   - type
                   type: object
+                maxItems: 8
                 type: array
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
               namespaces:
-                description: The number of served namespaces that the policy selects.
-                format: int32
-                type: integer
-              podMounts:
-                description: The number of PodMounts that name the policy.
+                description: namespaces is the number of served namespaces that the
+                  policy selects.
                 format: int32
                 type: integer
               users:
-                description: The number of different users of those objects.
+                description: users is the number of different users of those objects.
                 format: int32
                 type: integer
             type: object
         required:
         - spec
         type: object
+        x-kubernetes-validations:
+        - fieldPath: .spec.allow
+          message: 'only the policy default may allow images from any registry: name
+            each, as in ghcr.io/acme/**'
+          rule: self.metadata.name == 'default' || !has(self.spec.allow) || !self.spec.allow.exists(r,
+            has(r.image) && r.image.reference == '**')
     served: true
     storage: true
     subresources:

@@ -20,13 +20,16 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
     - jsonPath: .status.base.summary
       name: Base
       type: string
     - jsonPath: .status.size
       name: Size
       type: string
-    - jsonPath: .spec.pod
+    - jsonPath: .status.podName
       name: Pod
       priority: 1
       type: string
@@ -41,9 +44,8 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          MountSnapshot is a crash-consistent copy of the changes in a copy-on-write mount, taken once, while
-          the Pod runs. Any Pod of the namespace can start a mount from it. Deleting it frees its storage, and
-          does not affect such mounts.
+          MountSnapshot is a crash-consistent image of the changes in a writable copy or a Workspace, taken once. Any
+          Pod of the namespace can mount a fork of it. Deleting it frees its storage, and does not affect mounted forks.
         properties:
           apiVersion:
             description: |-
@@ -63,15 +65,16 @@ spec:
           metadata:
             type: object
           spec:
-            description: MountSnapshotSpec names the mount to take a snapshot of.
+            description: spec names the writable copy to take a snapshot of.
             properties:
               author:
                 description: |-
-                  The requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the author
-                  or an administrator may then change or delete the object.
+                  author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
+                  author or an administrator may then change or delete the object.
                 properties:
                   groups:
-                    description: The user's groups. Those that grant the rights suffice.
+                    description: groups are the user's groups. Those that grant the
+                      rights suffice.
                     items:
                       maxLength: 512
                       type: string
@@ -79,7 +82,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: atomic
                   name:
-                    description: The user name.
+                    description: name is the user name.
                     maxLength: 255
                     minLength: 1
                     type: string
@@ -87,59 +90,116 @@ spec:
                 - name
                 type: object
               pod:
-                description: The name of a running Pod in this namespace.
-                maxLength: 253
-                minLength: 1
-                type: string
+                description: pod selects a Pod in this namespace that is running or
+                  terminating.
+                minProperties: 1
+                properties:
+                  name:
+                    description: name selects the Pod with this name.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  sandboxClaim:
+                    description: sandboxClaim selects the current Pod of this SandboxClaim
+                      (kubernetes-sigs/agent-sandbox).
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  uid:
+                    description: uid selects the Pod of that name only if it has this
+                      UID.
+                    maxLength: 64
+                    minLength: 1
+                    type: string
+                type: object
                 x-kubernetes-validations:
                 - message: 'a snapshot is taken once: create another one'
                   rule: self == oldSelf
-              podUID:
-                description: The UID that the Pod must have.
-                maxLength: 64
-                minLength: 1
-                type: string
+                - message: exactly one of name and sandboxClaim is required
+                  rule: has(self.name) != has(self.sandboxClaim)
+                - fieldPath: .uid
+                  message: uid requires name
+                  rule: '!has(self.uid) || has(self.name)'
               policy:
                 default: default
-                description: The name of the MountPolicy. The requester needs the
-                  verb "use" or "delegate" on it in this namespace.
+                description: |-
+                  policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
+                  in all. The policy "default" needs either in all.
                 maxLength: 253
                 minLength: 1
                 type: string
               target:
-                description: The target of a mount of that Pod, with the mode "cow"
-                  and the kind "git", "image" or "empty".
+                description: target is the target of a writable copy in that Pod,
+                  whose source is git, image, empty, snapshot or workspace.
                 maxLength: 383
                 minLength: 1
                 type: string
                 x-kubernetes-validations:
                 - message: 'a snapshot is taken once: create another one'
                   rule: self == oldSelf
-              ttl:
-                description: How long after its creation the snapshot is deleted,
-                  such as "24h". By default it is kept.
-                type: string
-                x-kubernetes-validations:
-                - message: ttl must be a positive duration, such as 24h
-                  rule: duration(self) > duration('0s')
+                - message: must be one to three names separated by slashes, each of
+                    at most 127 letters, digits, '.', '_' and '-', and not starting
+                    with '.' or '-'
+                  rule: self.matches(r'^\w[\w.-]{0,126}(/\w[\w.-]{0,126}){0,2}$')
+              ttlSeconds:
+                description: ttlSeconds is how long after its creation the snapshot
+                  is deleted. By default it is kept.
+                format: int32
+                minimum: 1
+                type: integer
               user:
-                description: The user that a service acts for, and the value of $(user).
-                  Defaults to the author's name.
+                description: user is the user that a service acts for, and the value
+                  of $(user). Defaults to the author's name.
                 maxLength: 255
                 minLength: 1
                 type: string
-            required:
-            - pod
-            - target
+              workspace:
+                description: workspace names a Workspace, mounted or not, in place
+                  of pod and target.
+                properties:
+                  name:
+                    description: name is the name of a Workspace in this namespace.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  recovered:
+                    description: recovered selects the changes of a writer in the
+                      Workspace's status.recovered.
+                    maxLength: 64
+                    minLength: 1
+                    pattern: ^\w[\w.-]*$
+                    type: string
+                required:
+                - name
+                type: object
+                x-kubernetes-validations:
+                - message: 'a snapshot is taken once: create another one'
+                  rule: self == oldSelf
             type: object
             x-kubernetes-validations:
-            - message: an object with an author needs podUID, which `kubectl get pod
-                NAME -o jsonpath={.metadata.uid}` prints
-              rule: '!has(self.author) || has(self.podUID)'
+            - message: either pod and target, or workspace is required
+              rule: 'has(self.workspace) ? !has(self.pod) && !has(self.target) : has(self.pod)
+                && has(self.target)'
+            - fieldPath: .pod.uid
+              message: an object with an author needs pod.name and pod.uid, which
+                kubectl get pod NAME -o jsonpath={.metadata.uid} prints
+              rule: '!has(self.author) || !has(self.pod) || has(self.pod.uid)'
             - message: 'a snapshot is taken once: create another one'
-              rule: 'self.policy == oldSelf.policy && (has(self.user) ? has(oldSelf.user)
-                && self.user == oldSelf.user : !has(oldSelf.user)) && (has(self.podUID)
-                ? has(oldSelf.podUID) && self.podUID == oldSelf.podUID : !has(oldSelf.podUID))'
+              rule: 'self.policy == oldSelf.policy && has(self.workspace) == has(oldSelf.workspace)
+                && (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user
+                : !has(oldSelf.user))'
             - message: 'user must be the author''s name: remove it'
               rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
             - message: 'the author cannot be added, removed or replaced: create another
@@ -151,38 +211,132 @@ spec:
               conditions:
               - lastTransitionTime: "1970-01-01T00:00:00Z"
                 message: waiting for the snapshot controller, which runs if the chart
-                  has copyOnWrite.enabled, sharedClaim.name
-                  and controller.enabled, and serves this namespace
-                reason: InProgress
+                  has copyOnWrite.enabled, sharedClaim.name and controller.enabled,
+                  and serves this namespace
+                reason: WaitingForController
                 status: Unknown
                 type: Ready
-            description: MountSnapshotStatus is the progress or the result of a snapshot.
+            description: status is the progress or the result.
+            minProperties: 1
             properties:
               base:
-                description: What the changes apply to. A mount that starts from the
-                  snapshot must have this base.
+                description: base is what the changes apply to, and so the base of
+                  a fork.
                 properties:
-                  kind:
-                    description: '"git", "image" or "empty".'
-                    type: string
-                  revision:
-                    description: The commit ID.
-                    type: string
-                  source:
-                    description: The URL of the git repository, or "REPOSITORY@sha256:HEX"
-                      of the image.
-                    type: string
+                  empty:
+                    description: empty is the base of a scratch directory.
+                    type: object
+                  git:
+                    description: git is a commit. It has no branch, because the snapshot
+                      has the copy's branches.
+                    properties:
+                      branch:
+                        description: |-
+                          branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
+                          origin/BRANCH. Without it, HEAD is detached.
+                        maxLength: 250
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be the name of a branch, such as main or fix/typo
+                          rule: size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')
+                      commit:
+                        description: 'commit is the full ID of the commit: 40 lower-case
+                          hexadecimal digits.'
+                        maxLength: 250
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'must be a commit ID of 40 lower-case hexadecimal
+                            digits: git ls-remote prints that of a branch or a tag'
+                          rule: self.matches('^[0-9a-f]{40}$')
+                      depth:
+                        description: depth limits the history of a writable copy to
+                          this many commits, as in git clone. Defaults to all.
+                        format: int32
+                        minimum: 1
+                        type: integer
+                      secretName:
+                        description: |-
+                          secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                          owned by the Pod.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be the name of an object, with lower-case
+                            letters, digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])
+                          rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                            && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                      url:
+                        description: url is https://HOST/PATH, ssh://git@HOST/PATH
+                          or git@HOST:PATH.
+                        maxLength: 2048
+                        minLength: 1
+                        type: string
+                    required:
+                    - commit
+                    - url
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .url
+                      message: 'must not have credentials: put them into a Secret,
+                        and set secretName'
+                      rule: '!self.url.matches(''^https://[^/]*@'')'
+                    - fieldPath: .url
+                      message: must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH
+                      rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                    - fieldPath: .url
+                      message: 'must name a host, without credentials: a DNS name,
+                        an IPv4 address, or an IPv6 address in brackets'
+                      rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                        && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                    - fieldPath: .url
+                      message: must be ASCII without white space, a query, a fragment,
+                        a backslash, an invalid escape, or a segment that is . or
+                        .. or starts with -
+                      rule: '!self.url.matches(r''[^!-~]|[?#\\]'') && !self.url.matches(r''(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])'')'
+                    - fieldPath: .url
+                      message: 'looks like a template, but only $(user), $(namespace)
+                        and $(metadata.labels[''KEY'']) are expanded: use one of those'
+                      rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                        && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                        -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                  image:
+                    description: image is an image, with its digest.
+                    properties:
+                      reference:
+                        description: reference is [registry/]repository[:tag][@sha256:digest].
+                          The image is pulled with the Pod's imagePullSecrets.
+                        maxLength: 512
+                        minLength: 1
+                        type: string
+                    required:
+                    - reference
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .reference
+                      message: must be [registry/]repository[:tag][@sha256:digest],
+                        with a lower-case repository and without a scheme or credentials
+                      rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
+                        : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
                   summary:
-                    description: The other fields in short, for kubectl get.
+                    description: summary describes the base for kubectl get.
+                    maxLength: 4096
+                    minLength: 1
                     type: string
                 required:
-                - kind
                 - summary
                 type: object
+                x-kubernetes-validations:
+                - message: exactly one of the fields in [git image empty] must be
+                    set
+                  rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.empty)?1:0)
+                    == 1
               conditions:
                 description: |-
-                  The Ready condition is true once the snapshot is stored. Until then its reason is InProgress.
-                  Any other reason is the code of a failure, which is final.
+                  conditions has the Ready condition, which is true once the snapshot is stored. Until then its reason is
+                  WaitingForController or InProgress. Any other reason is a failure, which is final.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -237,35 +391,65 @@ spec:
                   - status
                   - type
                   type: object
+                maxItems: 8
                 type: array
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
-              digest:
-                description: The file's digest, "sha256:HEX".
+              copyID:
+                description: copyID is the ID of the writable copy that the snapshot
+                  is taken of.
+                maxLength: 64
+                minLength: 1
                 type: string
-              paused:
-                description: How long writes to the mount were blocked.
+              copySize:
+                anyOf:
+                - type: integer
+                - type: string
+                description: copySize is the size of that copy, and the default size
+                  of a fork.
+                pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
+                x-kubernetes-int-or-string: true
+              digest:
+                description: digest is the file's digest, "sha256:HEX".
+                maxLength: 128
+                minLength: 1
+                type: string
+              pausedMilliseconds:
+                description: pausedMilliseconds is how long writes to the copy were
+                  blocked.
+                format: int64
+                minimum: 1
+                type: integer
+              podName:
+                description: podName is the name of the Pod that the snapshot is taken
+                  of.
+                maxLength: 253
+                minLength: 1
                 type: string
               podUID:
-                description: The UID of the Pod that the snapshot is taken of.
+                description: podUID is the UID of that Pod.
+                maxLength: 64
+                minLength: 1
                 type: string
               size:
                 anyOf:
                 - type: integer
                 - type: string
-                description: The size of the snapshot's file on the shared claim,
-                  rounded up for display.
+                description: size is the size of the snapshot's file on the shared
+                  claim, rounded up for display.
                 pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
                 x-kubernetes-int-or-string: true
               totalBytes:
-                description: The size of that file in bytes. While the snapshot is
-                  in progress, it is 0 or an estimate.
+                description: totalBytes is the size of that file in bytes. While the
+                  snapshot is in progress, it is unset or an estimate.
                 format: int64
+                minimum: 1
                 type: integer
               writtenBytes:
-                description: How many of those bytes have been written.
+                description: writtenBytes is how many of those bytes have been written.
                 format: int64
+                minimum: 1
                 type: integer
             type: object
         required:

@@ -91,7 +91,7 @@ Rejects values that would give tenants access to more than their grants.
 {{- fail "controller.labels needs Kubernetes 1.30 or newer: without an admission policy, every account that can label a Pod can choose whose home folder it gets" -}}
 {{- end -}}
 {{- if .Values.controller.enabled -}}
-{{- fail "controller.enabled needs Kubernetes 1.30 or newer: without an admission policy, every account that can create a PodMounts could use any MountPolicy in any user's name; set controller.enabled=false" -}}
+{{- fail "controller.enabled needs Kubernetes 1.30 or newer: without an admission policy, every account that can create a MountBinding could use any MountPolicy in any user's name; set controller.enabled=false" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -24,7 +24,7 @@ Checks against the live cluster, included by daemonset.yaml. `lookup` finds noth
 {{- end -}}
 {{- end -}}
 {{- range $config, $nodes := $nodesByConfig -}}
-{{- include "node-mounts.guardMounts" (list (fromYaml $config) $new $nodes) -}}
+{{- include "node-mounts.guardMounts" (list (fromYaml $config) $new $nodes $) -}}
 {{- end -}}
 {{- end -}}
 
@@ -61,7 +61,7 @@ release's cluster-scoped policies name are searched, so that a tenant's look-ali
 {{- end -}}
 {{- end -}}
 
-{{- /* Refuses a change of configuration that would strand a mount. Takes `list OLD NEW NODES`. */ -}}
+{{- /* Refuses a change of configuration that would strand a mount. Takes `list OLD NEW NODES .`. */ -}}
 {{- define "node-mounts.guardMounts" -}}
 {{- $old := index . 0 -}}
 {{- $new := index . 1 -}}
@@ -93,7 +93,38 @@ release's cluster-scoped policies name are searched, so that a tenant's look-ali
 {{- end -}}
 {{- end -}}
 {{- with keys $stranded | sortAlpha -}}
-{{- fail (printf "%s would strand the mounts of %d Pod(s), such as %s: keep the value (--reset-then-reuse-values does), or first revoke the mounts (`node-mounts status -A` lists them) or delete the Pods" (get $stranded (first .)) (len .) (first .)) -}}
+{{- fail (printf "%s would strand the mounts of %d Pod(s), such as %s: keep the value (--reset-then-reuse-values does), or first revoke the mounts and discard the copies (`node-mounts status -A` lists them), or delete the Pods" (get $stranded (first .)) (len .) (first .)) -}}
+{{- end -}}
+{{- include "node-mounts.guardWorkspaces" (append . $all) -}}
+{{- end -}}
+
+{{- /*
+Refuses a change that would keep a node from saving a workspace, whose Pod may be gone, or that would leave the saved
+ones on the old claim. Takes `list OLD NEW NODES . CHANGE`, where CHANGE affects all Pods.
+*/ -}}
+{{- define "node-mounts.guardWorkspaces" -}}
+{{- $old := index . 0 -}}
+{{- $new := index . 1 -}}
+{{- $nodes := index . 2 -}}
+{{- $root := index . 3 -}}
+{{- $all := index . 4 -}}
+{{- $moves := and $new.sharedClaim.name (ne $old.sharedClaim.name $new.sharedClaim.name) -}}
+{{- if $moves -}}{{- $all = print "changing sharedClaim.name from " $old.sharedClaim.name -}}{{- end -}}
+{{- if not (include "node-mounts.hasSnapshots" $root) -}}{{- $all = "turning copyOnWrite.enabled, controller.enabled or sharedClaim.name off" -}}{{- end -}}
+{{- if and $old.sharedClaim.name (lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "workspaces.mounts.datalayer.io") -}}
+{{- $copiedFrom := and $moves (dig "metadata" "annotations" "mounts.datalayer.io/copied-from" "" (lookup "v1" "PersistentVolumeClaim" $root.Release.Namespace $new.sharedClaim.name)) -}}
+{{- range $old.namespaces -}}
+{{- range (lookup "mounts.datalayer.io/v1alpha1" "Workspace" (trimAll "*" .) "").items -}}
+{{- $name := printf "%s/%s" .metadata.namespace .metadata.name -}}
+{{- $change := $all -}}
+{{- if not (or (has "*" $new.namespaces) (has .metadata.namespace $new.namespaces)) -}}{{- $change = printf "removing %s from namespaces" .metadata.namespace -}}{{- end -}}
+{{- if and $change (get $nodes (dig "status" "nodeName" "" .)) -}}
+{{- fail (printf "%s would strand the changes of the Workspace %s on the node %s: keep the value (--reset-then-reuse-values does), or first unmount all workspaces, and wait until `kubectl get workspaces -A` shows no Pod" $change $name .status.nodeName) -}}
+{{- else if and $moves (dig "status" "size" "" .) (ne $copiedFrom $old.sharedClaim.name) -}}
+{{- fail (printf "%s would leave the Workspace %s behind: copy the directory .node-mounts to the claim %s, and annotate that with mounts.datalayer.io/copied-from=%s" $all $name $new.sharedClaim.name $old.sharedClaim.name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 
@@ -113,7 +144,8 @@ all Pods. The annotations may hold any text, which must not break the template.
 {{- $status := dig "annotations" (print $key "-ready") "" $pod | fromJson -}}
 {{- $grant := dig "annotations" (print $key "-mounts") "" $pod -}}
 {{- $entries := (fromJson $grant).mounts -}}
-{{- $hasMounts := $status.mounted -}}
+{{- /* An unmounted copy counts as a mount. Only the agent knows whether its base is on a claim. */ -}}
+{{- $hasMounts := or $status.mounted $status.copies -}}
 {{- range ternary $entries (fromJsonArray $grant) (kindIs "slice" $entries) -}}
 {{- /* A dead mount is both failed and mounted. */ -}}
 {{- if and (kindIs "map" .) (or (not (and (kindIs "map" $status.failed) (hasKey $status.failed (toString .target)))) (and (kindIs "slice" $status.mounted) (has .target $status.mounted))) -}}

@@ -184,6 +184,9 @@ mounts.datalayer.io/release-namespace: {{ .Release.Namespace | quote }}
 {{- define "node-mounts.label" -}}{{ .Values.pods.annotationPrefix }}/node-mount-gateway{{- end -}}
 {{- define "node-mounts.grant" -}}{{ include "node-mounts.label" . }}-mounts{{- end -}}
 {{- define "node-mounts.ready" -}}{{ include "node-mounts.label" . }}-ready{{- end -}}
+{{- define "node-mounts.discards" -}}{{ include "node-mounts.label" . }}-discards{{- end -}}
+{{- define "node-mounts.forks" -}}{{ include "node-mounts.label" . }}-forks{{- end -}}
+{{- define "node-mounts.charges" -}}{{ include "node-mounts.label" . }}-charges{{- end -}}
 {{- define "node-mounts.snapshotRequests" -}}{{ include "node-mounts.label" . }}-snapshot-requests{{- end -}}
 {{- define "node-mounts.snapshotStatus" -}}{{ include "node-mounts.label" . }}-snapshot-status{{- end -}}
 {{- define "node-mounts.holderProblems" -}}{{ include "node-mounts.label" . }}-holder-problems{{- end -}}
@@ -497,3 +500,12 @@ For every workload with a readiness probe. kubelet can report a new Pod as ready
 ready again within a second, and `helm --wait` would return at the first report.
 */}}
 {{- define "node-mounts.minReadySeconds" -}}2{{- end -}}
+
+{{- /* Without GOMEMLIMIT, garbage takes half as much again as the controllers' caches. */ -}}
+{{- define "node-mounts.controllerEnv" -}}
+{{- with dig "limits" "memory" "" (.Values.controller.resources | default dict) -}}
+env:
+  - name: GOMEMLIMIT
+    value: {{ mulf (include "node-mounts.bytes" .) 0.75 | printf "%.0f" | quote }}
+{{- end -}}
+{{- end -}}

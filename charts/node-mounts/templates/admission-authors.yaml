@@ -26,7 +26,7 @@ spec:
       - apiGroups: [mounts.datalayer.io]
         apiVersions: ["*"]
         operations: [CREATE, UPDATE, DELETE]
-        resources: [podmounts, mountsnapshots]
+        resources: [mountbindings, mountsnapshots, workspaces, mountexports]
   variables:
     - name: requester
       expression: request.userInfo.username
@@ -42,21 +42,26 @@ spec:
       expression: variables.spec.?policy.orValue("default")
     - name: oldPolicy
       expression: variables.oldSpec.?policy.orValue("default")
+    # A Workspace, and a snapshot of one, name no Pod. The controller checks whose they are.
+    - name: namesPods
+      expression: has(variables.spec.pods) || has(variables.spec.pod)
     # Empty unless the object is pinned to one Pod.
     - name: pod
       expression: >-
-        request.resource.resource == "podmounts"
+        request.resource.resource == "mountbindings"
         ? (has(variables.spec.pods.uid) ? variables.spec.pods.?name.orValue("") : "")
-        : (has(variables.spec.podUID) ? variables.spec.pod : "")
+        : (has(variables.spec.pod.uid) ? variables.spec.pod.?name.orValue("") : "")
+    # Without a namespace, so that only a ClusterRoleBinding counts: all verbs in one namespace would otherwise give
+    # every user's home folder. It must match policy.Right.
     - name: mayDelegate
       expression: >-
-        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.policy).check("delegate").allowed()
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").name(variables.policy).check("delegate").allowed()
     - name: mayDelegateOld
       expression: >-
-        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.oldPolicy).check("delegate").allowed()
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").name(variables.oldPolicy).check("delegate").allowed()
     - name: mayUse
       expression: >-
-        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.policy).check("use").allowed()
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(variables.policy == "default" ? "" : request.namespace).name(variables.policy).check("use").allowed()
     - name: mayExec
       expression: >-
         authorizer.group("").resource("pods").subresource("exec").namespace(request.namespace).name(variables.pod).check("create").allowed()
@@ -80,7 +85,7 @@ spec:
         variables.creates || variables.isKubernetes || has(variables.oldSpec.author) || variables.mayDelegateOld || variables.mayManage
       reason: Forbidden
       messageExpression: >-
-        oldObject.metadata.name + " belongs to a service: to change or delete it, you need the verb delegate on the MountPolicy " + variables.oldPolicy + ", or manage on " + request.resource.resource
+        oldObject.metadata.name + " belongs to a service: to change or delete it, you need the verb delegate on the MountPolicy " + variables.oldPolicy + " from a ClusterRoleBinding, or manage on " + request.resource.resource
     # A finalizer would block a deletion.
     - expression: >-
         request.operation == "DELETE" || variables.isKubernetes ||
@@ -91,11 +96,11 @@ spec:
     - expression: "!variables.writesSpec || variables.mayDelegate || variables.mayUse"
       reason: Forbidden
       messageExpression: >-
-        variables.requester + " may not use the MountPolicy " + variables.policy + " in the namespace " + request.namespace + ": name one that `node-mounts can-i` lists, or ask an administrator for the verb use or delegate on it"
+        variables.requester + " may not use the MountPolicy " + variables.policy + " in the namespace " + request.namespace + ": name one that `node-mounts can-i` lists, or ask an administrator for the verb use or delegate on it. A RoleBinding gives neither delegate nor the policy default: those need a ClusterRoleBinding"
     - expression: "!variables.writesSpec || variables.mayDelegate || has(variables.spec.author)"
       reason: Forbidden
       messageExpression: >-
-        "spec.author is required without the verb delegate on the MountPolicy " + variables.policy + ": set spec.author.name to " + variables.requester + " and spec.author.groups to your groups, or use `node-mounts grant`"
+        "spec.author is required without the verb delegate on the MountPolicy " + variables.policy + " from a ClusterRoleBinding: set spec.author.name to " + variables.requester + " and spec.author.groups to your groups, or use `node-mounts grant`"
     # An administrator's change keeps the author, whose rights the controller still rechecks.
     - expression: >-
         !variables.writesSpec || !has(variables.spec.author) ||
@@ -105,7 +110,7 @@ spec:
       reason: Forbidden
       messageExpression: >-
         "spec.author must have the name " + variables.requester + " and only groups that `kubectl auth whoami` shows"
-    - expression: "!variables.writesSpec || variables.mayDelegate || (variables.pod != '' && variables.mayExec)"
+    - expression: "!variables.writesSpec || !variables.namesPods || variables.mayDelegate || (variables.pod != '' && variables.mayExec)"
       reason: Forbidden
       messageExpression: >-
         variables.requester + " may only name one Pod, with its UID, that they may exec into: name your own Pod, or ask an administrator for create on its pods/exec"
@@ -142,9 +147,13 @@ spec:
     - expression: >-
         object.metadata.name.startsWith("bridge-") && object.type == "Opaque" &&
         object.?data.orValue({}).all(key, key in ["mount-token", "relay-url"]) &&
-        !has(object.metadata.labels) && !has(object.metadata.annotations) && !has(object.metadata.finalizers)
+        object.metadata.?labels.orValue({}) == {"mounts.datalayer.io/bridge": "true"} && !has(object.metadata.finalizers) &&
+        object.metadata.?annotations.orValue({}) == {"mounts.datalayer.io/author": request.userInfo.username}
       reason: Forbidden
-      message: "the role node-mounts-user may only create the Secret of a bridge (named bridge-*, Opaque, with the keys mount-token and relay-url, and without labels, annotations and finalizers): for other Secrets, you also need the verb update on secrets"
+      message: "the role node-mounts-user may only create the Secret of a bridge (named bridge-*, Opaque, with the keys mount-token and relay-url, only the label mounts.datalayer.io/bridge=true, only the annotation mounts.datalayer.io/author with your name, and no finalizers): for other Secrets, you also need the verb update on secrets"
+    - expression: size(bytes("%s".format([dyn(object)]))) <= 16384
+      reason: Forbidden
+      message: "the Secret of a bridge is too large: it may have about 16 KiB"
     # The controller copies only those bridge Secrets that have no owner.
     - expression: >-
         variables.owners.size() == 1 && variables.owners[0].apiVersion == "v1" && variables.owners[0].kind == "Pod" &&

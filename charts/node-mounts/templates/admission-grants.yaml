@@ -5,12 +5,17 @@
 {{- $maxEntries := 256 }}
 {{- $grant := include "node-mounts.grant" . | toJson }}
 {{- $ready := include "node-mounts.ready" . | toJson }}
+{{- $discards := include "node-mounts.discards" . | toJson }}
+{{- $forks := include "node-mounts.forks" . | toJson }}
+{{- $charges := include "node-mounts.charges" . | toJson }}
 {{- $label := include "node-mounts.label" . | toJson }}
 {{- $requests := include "node-mounts.snapshotRequests" . | toJson }}
 {{- $results := include "node-mounts.snapshotStatus" . | toJson }}
 {{- $problems := include "node-mounts.holderProblems" . | toJson }}
+{{- $isController := include "node-mounts.isController" . }}
 {{- $snapshotter := printf "system:serviceaccount:%s:%s" .Release.Namespace (include "node-mounts.snapshots" .) | toJson }}
-# Restricts who may write the grant, the status, the annotations of snapshots and holders, and the label.
+# Restricts who may write the grant, the status, the annotations of discards, forks, charges, snapshots and holders,
+# and the label.
 # RBAC cannot distinguish between patches of a Pod, so without this policy any account that may patch
 # Pods could mount any directory of the claim. That includes the agent of every node.
 apiVersion: admissionregistration.k8s.io/v1
@@ -39,18 +44,24 @@ spec:
     - name: touches-a-grant-is-oversized-or-comes-from-an-agent
       expression: >-
         request.userInfo.username in [{{ include "node-mounts.agentUser" . | toJson }}, {{ $snapshotter }}] ||
+        {{ $isController }} ||
         ((object.metadata.?labels[?{{ $label }}].hasValue() || object.metadata.?annotations[?{{ $grant }}].hasValue()) &&
         object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > {{ $maxEntries }}) ||
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?{{ $grant }}].hasValue() || object.metadata.?annotations[?{{ $ready }}].hasValue() ||
         object.metadata.?annotations[?{{ $requests }}].hasValue() || object.metadata.?annotations[?{{ $results }}].hasValue() ||
-        object.metadata.?annotations[?{{ $problems }}].hasValue() ||
+        object.metadata.?annotations[?{{ $problems }}].hasValue() || object.metadata.?annotations[?{{ $discards }}].hasValue() ||
+        object.metadata.?annotations[?{{ $forks }}].hasValue() ||
+        object.metadata.?annotations[?{{ $charges }}].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?{{ $label }}].hasValue())
         : object.metadata.?annotations[?{{ $grant }}] != oldObject.metadata.?annotations[?{{ $grant }}] ||
         object.metadata.?annotations[?{{ $ready }}] != oldObject.metadata.?annotations[?{{ $ready }}] ||
         object.metadata.?annotations[?{{ $requests }}] != oldObject.metadata.?annotations[?{{ $requests }}] ||
         object.metadata.?annotations[?{{ $results }}] != oldObject.metadata.?annotations[?{{ $results }}] ||
         object.metadata.?annotations[?{{ $problems }}] != oldObject.metadata.?annotations[?{{ $problems }}] ||
+        object.metadata.?annotations[?{{ $discards }}] != oldObject.metadata.?annotations[?{{ $discards }}] ||
+        object.metadata.?annotations[?{{ $forks }}] != oldObject.metadata.?annotations[?{{ $forks }}] ||
+        object.metadata.?annotations[?{{ $charges }}] != oldObject.metadata.?annotations[?{{ $charges }}] ||
         object.metadata.?labels[?{{ $label }}] != oldObject.metadata.?labels[?{{ $label }}])
   variables:
     - name: isAgent
@@ -85,17 +96,25 @@ spec:
       expression: "object.metadata.?labels.orValue({})"
     - name: patchesPod
       expression: request.operation == "UPDATE" && request.?subResource.orValue("") == ""
-    # The annotations that the agent, or else the snapshot controller, may change.
+    # The annotations that the agent, the snapshot controller, or else the controller may change.
     - name: ownKeys
       expression: >-
-        variables.isAgent ? [{{ $ready }}, {{ $results }}] : [{{ $requests }}]
+        variables.isAgent ? [{{ $ready }}, {{ $results }}] : variables.isSnapshotter ? [{{ $requests }}] :
+        [{{ $grant }}, {{ $ready }}, {{ $discards }}, {{ $forks }}, {{ $charges }}, {{ $problems }}, "contents.datalayer.io/attachments"]
+    # Admission cannot tell what a mutating webhook has added to a request, and no webhook may block a revocation.
+    - name: revokes
+      expression: >-
+        ({{ $isController }}) &&
+        variables.newAnnotations[?{{ $grant }}].orValue("").size() < variables.oldAnnotations[?{{ $grant }}].orValue("").size()
     - name: changesOnlyOwnKeys
       expression: >-
         dyn(object).spec == dyn(oldObject).spec &&
-        variables.newLabels == variables.oldLabels &&
+        (variables.newLabels == variables.oldLabels ||
+        variables.revokes && variables.oldLabels.all(k, variables.oldLabels[?k] == variables.newLabels[?k])) &&
         object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
         object.metadata.?finalizers == oldObject.metadata.?finalizers &&
-        variables.newAnnotations.all(k, k in variables.ownKeys || variables.oldAnnotations[?k] == variables.newAnnotations[?k]) &&
+        object.metadata.?generateName == oldObject.metadata.?generateName &&
+        variables.newAnnotations.all(k, k in variables.ownKeys || variables.oldAnnotations[?k] == variables.newAnnotations[?k] || variables.revokes) &&
         variables.oldAnnotations.all(k, k in variables.ownKeys || k in variables.newAnnotations)
     # The node that the agent's token is bound to.
     - name: node
@@ -115,6 +134,21 @@ spec:
       reason: Forbidden
       messageExpression: >-
         request.userInfo.username + " may not write {{ include "node-mounts.grant" . }}: it can mount any directory of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
+    - expression: >-
+        variables.isWriter || variables.newAnnotations[?{{ $discards }}] == variables.oldAnnotations[?{{ $discards }}]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write {{ include "node-mounts.discards" . }}: it deletes writable copies. Use an account that may write grants, or a MountBinding."
+    - expression: >-
+        variables.isWriter || variables.newAnnotations[?{{ $forks }}] == variables.oldAnnotations[?{{ $forks }}]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write {{ include "node-mounts.forks" . }}: it decides which snapshots the Pod may fork. Leave it to the controller."
+    - expression: >-
+        variables.isWriter || variables.newAnnotations[?{{ $charges }}] == variables.oldAnnotations[?{{ $charges }}]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write {{ include "node-mounts.charges" . }}: it counts against users' limits. Leave it to the controller."
     - expression: >-
         variables.isAgent || variables.isWriter || (variables.creates && request.kind.kind == "Pod") ||
         variables.newLabels[?{{ $label }}] == variables.oldLabels[?{{ $label }}]
@@ -140,7 +174,7 @@ spec:
       messageExpression: >-
         request.userInfo.username + " may not write {{ include "node-mounts.snapshotStatus" . }}: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
     - expression: >-
-        {{ include "node-mounts.isController" . }} ||
+        {{ $isController }} ||
         variables.newAnnotations[?{{ $problems }}] == variables.oldAnnotations[?{{ $problems }}] ||
         (variables.isWriter && !variables.newAnnotations[?{{ $problems }}].hasValue())
       reason: Forbidden
@@ -150,6 +184,11 @@ spec:
         !variables.isSnapshotter || (variables.patchesPod && variables.changesOnlyOwnKeys)
       reason: Forbidden
       message: "the snapshot controller of node-mounts may change {{ include "node-mounts.snapshotRequests" . }} of an existing Pod and nothing else: this request needs another account"
+    # The policy holder-spec confines the Pods that it creates.
+    - expression: >-
+        !({{ $isController }}) || (variables.creates ? request.kind.kind == "Pod" : variables.patchesPod && variables.changesOnlyOwnKeys)
+      reason: Forbidden
+      message: "the controller of node-mounts may change only its own annotations of a Pod: this request needs another account, and a webhook must not add to the controller's"
     - expression: >-
         !variables.isAgent || variables.patchesPod
       reason: Forbidden

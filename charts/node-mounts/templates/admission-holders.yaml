@@ -132,7 +132,7 @@ spec:
 {{- if include "node-mounts.hasHolders" . }}
 ---
 # Confines the controller's rights to create and delete Pods. Mutating webhooks run first, so a holder
-# may have unprivileged sidecars, such as that of a CSI driver, and token volumes that nothing mounts.
+# may have the unprivileged sidecars of holders.injectedImages, and token volumes that nothing mounts.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -191,5 +191,24 @@ spec:
         c.?ports.orValue([]).all(p, !has(p.hostPort))))
       reason: Forbidden
       message: "a holder needs a seccomp profile, and may have no privileged container, capability, device, host namespace or host port: {{ $fix }}"
+    {{- /* Any tag: during an upgrade, the previous controller still creates holders. */}}
+    {{- $repository := regexReplaceAll "(:[^:/@]*)?(@.*)?$" (.Values.holders.image | default (include "node-mounts.image" .)) "" }}
+    - expression: >-
+        variables.deletes || variables.containers.all(c,
+        (c.name == "holder" && c.image.matches({{ printf "^%s([:@][^/]*)?$" (regexQuoteMeta $repository) | toJson }}))
+        {{- range .Values.holders.injectedImages }} || c.image.startsWith({{ toJson . }}){{ end }})
+      reason: Forbidden
+      message: "a holder runs only the chart's holders.image and holders.injectedImages: list the image there; or, {{ $fix }}"
+    {{- /* It must match holder.Script. */}}
+    {{- $script := "trap 'while [ -d /dev/shm/pins ] && ! rmdir /dev/shm/pins 2>/dev/null; do sleep 0.5; done; exit 0' TERM\nmkdir /dev/shm/pins\nwhile :; do sleep 86400 & wait; done" }}
+    # Webhooks add variables to every container, so only those are refused that load code from the volume.
+    - expression: >-
+        variables.deletes || variables.containers.all(c, c.name != "holder" ||
+        (c.?command.orValue([]) == ["/bin/sh", "-c", {{ quote $script }}] &&
+        !["args", "workingDir", "envFrom", "lifecycle", "startupProbe", "livenessProbe", "readinessProbe"].exists(f, f in c) &&
+        c.?volumeMounts.orValue([]).all(m, m.name != "source" || m.mountPath == "/source") &&
+        !c.?env.orValue([]).exists(e, e.name.matches("^(PATH|ENV|SHELLOPTS|GCONV_PATH|LD_.*|BASH.*)$"))))
+      reason: Forbidden
+      message: "a holder runs only its own script, without probes, hooks or variables such as PATH and LD_PRELOAD: {{ $fix }}"
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "holder-spec" "actions" (list "Deny")) }}
 {{- end }}

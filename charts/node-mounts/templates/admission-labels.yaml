@@ -1,6 +1,6 @@
 {{- include "node-mounts.resolveValues" . -}}
 {{- /*
-PodMounts sources refer to controller.labels, so the account that sets such a label chooses whose home folder a
+MountBinding sources refer to controller.labels, so the account that sets such a label chooses whose home folder a
 Pod gets. These policies cannot be disabled: a label set while they were off would be trusted later.
 */ -}}
 {{- with $labels := .Values.controller.labels }}

@@ -69,7 +69,7 @@ spec:
     - name: account
       expression: object.spec.?serviceAccountName.orValue("default")
     # Whether the Pod's token can obtain mounts that were not granted to the Pod: by writing a
-    # grant, setting a user label, creating a PodMounts, or changing the image of another Pod.
+    # grant, setting a user label, creating a MountBinding, or changing the image of another Pod.
     - name: tokenIsPowerful
       {{- if and $grants.enabled (has "Deny" $grants.actions) }}
       {{- $trusted := concat (include "node-mounts.writers" . | fromJsonArray) (include "node-mounts.labelWriters" . | fromJsonArray) | default list }}
@@ -78,7 +78,7 @@ spec:
         "system:serviceaccount:" + request.namespace + ":" + variables.account in {{ toJson $trusted }} ||
         ["system:authenticated", "system:serviceaccounts", "system:serviceaccounts:" + request.namespace].exists(g, g in {{ toJson $grants.writerGroups }}) ||
         {{ $may }}.group("").resource("pods").namespace(request.namespace).check("patch").allowed() ||
-        {{ $may }}.group("mounts.datalayer.io").resource("podmounts").namespace(request.namespace).check("create").allowed()
+        {{ $may }}.group("mounts.datalayer.io").resource("mountbindings").namespace(request.namespace).check("create").allowed()
       {{- else }}
       expression: "true"
       {{- end }}
@@ -91,6 +91,9 @@ spec:
       expression: >-
         variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == {{ $volume }} &&
         (m.?mountPropagation.orValue("") != "HostToContainer" || m.?subPath.orValue("") != "" || m.?subPathExpr.orValue("") != "")))
+    - name: writableGatewayMounts
+      expression: >-
+        variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == {{ $volume }} && !m.?readOnly.orValue(false)))
     - name: nested
       expression: >-
         variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == {{ $volume }} &&
@@ -123,9 +126,9 @@ spec:
     - expression: variables.nested.size() == 0
       messageExpression: >-
         "container " + variables.nested.map(c, c.name).join(", ") + " mounts another volume inside or above the volume {{ .Values.pods.volumeName }}: one would hide the other. Mount it elsewhere."
-    - expression: object.spec.?hostUsers.orValue(true) == true
-      message: >-
-        hostUsers: false gives the Pod its own user namespace, so granted directories would have the wrong owners: remove it.
+    - expression: object.spec.?hostUsers.orValue(true) || variables.writableGatewayMounts.size() == 0
+      messageExpression: >-
+        "with hostUsers: false, container " + variables.writableGatewayMounts.map(c, c.name).join(", ") + " cannot start unless it mounts the volume {{ .Values.pods.volumeName }} with readOnly: true: set that. Grants stay writable."
     - expression: >-
         !{{ toJson .Values.pods.sandboxedRuntimes }}.exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
@@ -145,7 +148,7 @@ spec:
         "container " + variables.hostPathUsers.map(c, c.name).join(", ") + " mounts a hostPath that contains the mounts of other Pods: remove the volume, or narrow its path."
     - expression: variables.tokenHolders.size() == 0 || !variables.tokenIsPowerful
       messageExpression: >-
-        "container " + variables.tokenHolders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create PodMounts. Use another account, or set automountServiceAccountToken: false and mount the token only in containers listed in the chart's admission.pods.tokenContainers."
+        "container " + variables.tokenHolders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create MountBindings. Use another account, or set automountServiceAccountToken: false and mount the token only in containers listed in the chart's admission.pods.tokenContainers."
     - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0 || !variables.tokenIsPowerful"
       message: >-
         shareProcessNamespace lets every container read another container's service account token through /proc: remove it, or do not mount the token.

@@ -1,7 +1,7 @@
 {{- include "node-mounts.resolveValues" . -}}
 {{- if .Values.controller.enabled }}
 {{- $name := include "node-mounts.controller" . }}
-# Writes the grants that PodMounts specify, and manages holders. Replicas elect a leader.
+# Writes the grants that MountBindings specify, and manages holders. Replicas elect a leader.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -70,6 +70,7 @@ spec:
             {{- end }}
             - --release-namespace={{ .Release.Namespace }}
             - --leader-elect
+          {{- include "node-mounts.controllerEnv" . | nindent 10 }}
           ports:
             - name: metrics
               containerPort: 9404
@@ -112,18 +113,21 @@ automountServiceAccountToken: false
   resources: [pods]
   verbs: [get, list, watch, patch]
 - apiGroups: [mounts.datalayer.io]
-  resources: [podmounts]
+  resources: [mountbindings]
   verbs: [get, list, watch]
 - apiGroups: [mounts.datalayer.io]
-  resources: [podmounts/status]
+  resources: [mountbindings/status]
   verbs: [update]
+- apiGroups: [mounts.datalayer.io]
+  resources: [mountusages]
+  verbs: [list, watch, create, update, delete]
 # To resolve a SandboxClaim of kubernetes-sigs/agent-sandbox to its Pod.
 - apiGroups: [agents.x-k8s.io]
   resources: [sandboxes]
-  verbs: [get]
+  verbs: [get, list, watch]
 - apiGroups: [extensions.agents.x-k8s.io]
   resources: [sandboxclaims]
-  verbs: [get]
+  verbs: [get, list, watch]
 `) }}
 ---
 # Leases are used for leader election and by the freeze policy below.
@@ -234,8 +238,8 @@ spec:
       matchLabels:
         mounts.datalayer.io/frozen-pod: "true"
     parameterNotFoundAction: Allow
-{{- /* MountSnapshots too, even if they are not enabled: the default of their status then says what to enable. */}}
-{{- range $resource := list "podmounts" "mountsnapshots" "mountpolicies" }}
+{{- /* MountSnapshots and Workspaces too, even if they are not enabled: the default of their status then says what to enable. */}}
+{{- range $resource := list "mountbindings" "mountsnapshots" "workspaces" "mountexports" "mountpolicies" "mountusages" }}
 {{- $crd := $.Files.Get (printf "files/mounts.datalayer.io_%s.yaml" $resource) | fromYaml }}
 {{- if and $.Values.controller.crds (include "node-mounts.mayOwn" (list $ $crd.apiVersion $crd.kind $crd.metadata.name)) }}
 {{- $_ := merge $crd.metadata.annotations (include "node-mounts.keep" $ | fromYaml) }}

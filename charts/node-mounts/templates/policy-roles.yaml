@@ -9,7 +9,7 @@ the admission policies that confine them. Another release recreates them in its 
 {{- range $name := list "node-mounts-user" "node-mounts-service" }}
 {{- if include "node-mounts.mayOwn" (list $ "rbac.authorization.k8s.io/v1" "ClusterRole" $name) }}
 ---
-# For RoleBindings. An administrator also grants `use` or `delegate` on a MountPolicy, and pods/exec on a user's Pod.
+# For RoleBindings. An administrator also grants `use` or `delegate` on a MountPolicy, and a user's rights on their Pod.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -18,23 +18,28 @@ metadata:
     {{- $labels | nindent 4 }}
 rules:
   - apiGroups: [mounts.datalayer.io]
-    resources: [podmounts, mountsnapshots]
+    resources: [mountbindings, mountsnapshots, workspaces, mountexports]
     verbs: [get, list, watch, create, update, patch, delete]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountusages]
+    verbs: [get]
+  {{- if eq $name "node-mounts-service" }}
+  # Not for users: the spec of another user's Pod may have credentials.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch]
-  {{- if eq $name "node-mounts-user" }}
-  - apiGroups: [""]
-    resources: [events]
-    verbs: [get, list, watch]
+  {{- else }}
   # A RoleBinding limits this to its own namespace, whose labels policies select.
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [get]
+  {{- /* Without credentials there are no bridges, and the controller could not count the Secrets. */}}
+  {{- if $.Values.credentials }}
   # The second verb subjects the holder to the admission policy {{ $fullname }}-bridge-secrets.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create, create-for-bridge]
+  {{- end }}
   {{- end }}
 {{- end }}
 {{- end }}
@@ -47,7 +52,7 @@ rules:
 {{- $writers = append $writers (dict "apiGroup" "rbac.authorization.k8s.io" "kind" "Group" "name" .) }}
 {{- end }}
 {{- if $writers }}
-{{- include "node-mounts.servedRole" (dict "root" . "name" (print $fullname "-default-policy") "subjects" $writers "rules" `
+{{- include "node-mounts.servedRole" (dict "root" . "name" (print $fullname "-default-policy") "subjects" $writers "clusterWide" true "rules" `
 - apiGroups: [mounts.datalayer.io]
   resources: [mountpolicies]
   resourceNames: [default]

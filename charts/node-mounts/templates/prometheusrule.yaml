@@ -94,8 +94,30 @@ spec:
             severity: critical
           annotations:
             summary: No controller of node-mounts is available
-            description: PodMounts are neither granted nor revoked, their status is stale, and bucket sessions expire within an hour.
+            description: MountBindings are neither granted nor revoked, their status is stale, and bucket sessions expire within an hour.
             runbook_url: {{ $runbooks }}/NodeMountControllerDown.md
+        {{- end }}
+        {{- if include "node-mounts.hasSnapshots" . }}
+        # The agents also know of a failing save whose Pod is gone, and need no controller to report it.
+        - alert: NodeMountWorkspaceNotSaved
+          expr: |-
+            max by (namespace, reason) (node_mounts_workspaces{reason=~"SaveFailed|SaveOverdue|ClaimUnavailable"}) > 0
+            or max by (namespace, node) (datalayer_mount_gateway_workspace_unsaved_seconds) > 600
+          for: 2m
+          labels:
+            severity: critical
+          annotations:
+            summary: The changes of workspaces are not being saved
+            description: They exist only on their nodes, and are lost with them. Keep those nodes.
+            runbook_url: {{ $runbooks }}/NodeMountWorkspaceNotSaved.md
+        - alert: NodeMountWorkspaceLostChanges
+          expr: max by (namespace) (node_mounts_workspaces{condition="ChangesLost"}) > 0
+          labels:
+            severity: warning
+          annotations:
+            summary: "{{`{{ $value }}`}} workspaces have continued from an earlier save"
+            description: Their later changes can be recovered if their old node returns with its disk.
+            runbook_url: {{ $runbooks }}/NodeMountWorkspaceLostChanges.md
         {{- end }}
         - alert: NodeMountAgentsAbsent
           expr: absent(datalayer_mount_gateway_build_info)

@@ -1,6 +1,7 @@
 {{- include "node-mounts.resolveValues" . -}}
 {{- /*
-Makes `helm uninstall` fail while Pods have mounts: without agents, they would be stuck in Terminating. Old Helm
+Makes `helm uninstall` fail while Pods have mounts, which would be stuck in Terminating without agents, or while nodes
+have Workspaces, which would lose their changes and keep their finalizer. Old Helm
 versions print only the hook's name, so the name is the instruction. `helm template` omits the hook, because kubectl
 would apply it like any other object.
 */ -}}
@@ -25,6 +26,9 @@ automountServiceAccountToken: false
 {{- include "node-mounts.servedRole" (dict "root" . "name" $name "account" $name "annotations" $hook "clusterWide" true "rules" `
 - apiGroups: [""]
   resources: [pods]
+  verbs: [list]
+- apiGroups: [mounts.datalayer.io]
+  resources: [workspaces]
   verbs: [list]
 `) }}
 ---

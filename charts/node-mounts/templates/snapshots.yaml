@@ -1,7 +1,7 @@
 {{- include "node-mounts.resolveValues" . -}}
 {{- if include "node-mounts.hasSnapshots" . }}
 {{- $name := include "node-mounts.snapshots" . }}
-# Takes and deletes MountSnapshots. It is separate from the controller of PodMounts, so that a hung claim never
+# Keeps MountSnapshots and Workspaces. It is separate from the controller of MountBindings, so that a hung claim never
 # delays a revocation. Replicas elect a leader.
 apiVersion: apps/v1
 kind: Deployment
@@ -47,13 +47,19 @@ spec:
             - --namespace={{ include "node-mounts.namespaces" . | fromJsonArray | join "," }}
             - --annotation-prefix={{ .Values.pods.annotationPrefix }}
             - --root=/snapshots
+            - --events={{ .Values.events }}
+            - --exports-service={{ .Release.Namespace }}/{{ $name }}
             - --leader-elect
             - --lease={{ $name }}
+          {{- include "node-mounts.controllerEnv" . | nindent 10 }}
           ports:
             - name: metrics
               containerPort: 9404
             - name: health
               containerPort: 9405
+            # Managed control planes often reach only this port and 443.
+            - name: exports
+              containerPort: 10250
           livenessProbe:
             httpGet:
               path: /healthz
@@ -94,7 +100,21 @@ automountServiceAccountToken: false
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, patch]
+# To resolve a SandboxClaim of kubernetes-sigs/agent-sandbox to its Pod.
+- apiGroups: [agents.x-k8s.io]
+  resources: [sandboxes]
+  verbs: [get]
+- apiGroups: [extensions.agents.x-k8s.io]
+  resources: [sandboxclaims]
+  verbs: [get]
 `) }}
+{{- if .Values.events }}
+{{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-events") "account" $name "rules" `
+- apiGroups: [""]
+  resources: [events]
+  verbs: [create, patch]
+`) }}
+{{- end }}
 ---
 # It cannot take the Lease of the other controller, which would stop revocations.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -144,21 +164,26 @@ metadata:
 rules:
   # Admission requires manage to delete other authors' objects when they expire.
   - apiGroups: [mounts.datalayer.io]
-    resources: [mountsnapshots]
+    resources: [mountsnapshots, mountexports]
     verbs: [get, list, watch, delete, manage]
-  # Its UID distinguishes this cluster's snapshots from others on the claim.
+  # For its finalizer.
+  - apiGroups: [mounts.datalayer.io]
+    resources: [workspaces]
+    verbs: [get, list, watch, patch, manage]
+  # Their UIDs distinguish this cluster's directories from others on the claim.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
-    resourceNames: [mountsnapshots.mounts.datalayer.io]
+    resourceNames: [mountsnapshots.mounts.datalayer.io, workspaces.mounts.datalayer.io]
     verbs: [get]
   - apiGroups: [mounts.datalayer.io]
-    resources: [mountsnapshots/status]
+    resources: [mountsnapshots/status, workspaces/status, mountexports/status]
     verbs: [update]
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
     verbs: [get]
+  # A workspace may be taken over from a Node that is deleted or out of service.
   - apiGroups: [""]
-    resources: [namespaces]
+    resources: [namespaces, nodes]
     verbs: [get]
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
@@ -178,11 +203,11 @@ subjects:
   - kind: ServiceAccount
     name: {{ $name | quote }}
     namespace: {{ .Release.Namespace | quote }}
-{{- /* For the controller of PodMounts, which resolves the snapshots that mounts name. */}}
+{{- /* For the controller of MountBindings, which resolves the snapshots and workspaces that mounts name. */}}
 {{- $controller := include "node-mounts.controller" . }}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $controller "-snapshots") "account" $controller "rules" `
 - apiGroups: [mounts.datalayer.io]
-  resources: [mountsnapshots]
+  resources: [mountsnapshots, workspaces, mountexports]
   verbs: [list, watch]
 `) }}
 {{- end }}

@@ -22,7 +22,8 @@ func (f *filesystem) mount(o *Options) error {
 	log := fuselog.New(o.Log)
 	f.server, err = fuse.NewServer(f.sandboxOnly, target, &fuse.MountOptions{
 		FsName: "bridge", Name: "node-mounts", Options: o.mountOptions(),
-		MaxWrite: maxWriteSize, MaxReadAhead: maxWriteSize, MaxBackground: 48,
+		IDMappedMount: true, // the runtime idmaps an inline volume for a Pod with a user namespace
+		MaxWrite:      maxWriteSize, MaxReadAhead: maxWriteSize, MaxBackground: 48,
 		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC, DisableXAttrs: true,
 		DisableSplice: true, // a large read does not fit into a pipe, and go-fuse would log each one
 		Logger:        log.Logger, PanicHandler: func(value any) fuse.Status { log.Recovered(value); return fuse.EIO },

@@ -60,7 +60,7 @@ func (w *watcher) add(dir *os.File, f *watchedDir) (kept bool, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	wd := -1
-	err = w.control(func(fd int) (err error) {
+	err = withDescriptor(w.inotify, func(fd int) (err error) {
 		wd, err = unix.InotifyAddWatch(fd, fmt.Sprintf("/proc/self/fd/%d", dir.Fd()), changeEvents)
 		return err
 	})
@@ -78,22 +78,10 @@ func (w *watcher) add(dir *os.File, f *watchedDir) (kept bool, err error) {
 
 // remove removes a watch. A later call of next returns the directory with removed set.
 func (w *watcher) remove(f *watchedDir) {
-	_ = w.control(func(fd int) error { // fails only if the watch is already removed
+	_ = withDescriptor(w.inotify, func(fd int) error { // fails only if the watch is already removed
 		_, err := unix.InotifyRmWatch(fd, uint32(f.wd))
 		return err
 	})
-}
-
-// control calls fn with the inotify descriptor. It fails if the watcher is closed.
-func (w *watcher) control(fn func(fd int) error) error {
-	raw, err := w.inotify.SyscallConn()
-	if err != nil {
-		return err
-	}
-	if closed := raw.Control(func(fd uintptr) { err = fn(int(fd)) }); closed != nil {
-		return closed
-	}
-	return err
 }
 
 // errOverflow means that the inotify queue overflowed.

@@ -31,7 +31,7 @@ const (
 	// SupervisorSelector selects the supervisors' Pods.
 	SupervisorSelector  = NameLabel + "=" + Name + "," + ComponentLabel + "=supervisor"
 	SupervisorContainer = "supervisor"
-	// ControllerSelector selects the PodMounts controller.
+	// ControllerSelector selects the MountBinding controller.
 	ControllerSelector = NameLabel + "=" + Name + "," + ComponentLabel + "=controller"
 	// SnapshotControllerLabel and SnapshotControllerSelector select the MountSnapshot controller.
 	SnapshotControllerLabel    = ComponentLabel + "=snapshots"

@@ -71,7 +71,7 @@ func TestAgentsAreFoundByTheirLabels(t *testing.T) {
 	got := found(t, &agentclient.Cluster{Client: client, Namespace: "agents"})
 	want := []agentclient.Agent{
 		{Node: "node-a", Namespace: "agents", Pod: "a", Ready: true, Version: "v0.3.0"},
-		{Node: "node-b", Namespace: "agents", Pod: "b", Version: "v0.3.0", Reason: "its container is waiting: CrashLoopBackOff"},
+		{Node: "node-b", Namespace: "agents", Pod: "b", Version: "v0.3.0", Reason: "CrashLoopBackOff"},
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got  %+v\nwant %+v", got, want)

@@ -18,6 +18,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
 // Cluster implements Interface through a cluster's API server.
@@ -134,7 +135,7 @@ func (c *Cluster) List(ctx context.Context) ([]Agent, error) {
 func preferPod(a, b corev1.Pod) bool {
 	rank := func(p corev1.Pod) int {
 		switch {
-		case p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed:
+		case podinfo.IsFinished(&p):
 			return 0
 		case p.DeletionTimestamp != nil:
 			return 1
@@ -152,7 +153,7 @@ func agentFromPod(p corev1.Pod) Agent {
 		Ready: PodReady(p), Version: p.Labels[VersionLabel],
 	}
 	if !a.Ready {
-		a.Reason = notReadyReason(p)
+		a.Reason = WaitingReason(&p)
 	}
 	return a
 }
@@ -164,25 +165,34 @@ func PodReady(p corev1.Pod) bool {
 	})
 }
 
-func notReadyReason(p corev1.Pod) string {
+// WaitingReason describes why a Pod is not ready.
+func WaitingReason(p *corev1.Pod) string {
 	if p.DeletionTimestamp != nil {
-		return "its Pod is being deleted"
+		return "it is being deleted"
 	}
-	for _, c := range p.Status.ContainerStatuses {
-		if c.Name != Container {
-			continue
-		}
+	for _, s := range p.Status.ContainerStatuses {
+		exit, waiting := cmp.Or(s.State.Terminated, s.LastTerminationState.Terminated), s.State.Waiting
 		switch {
-		case c.State.Waiting != nil && c.State.Waiting.Reason != "":
-			return "its container is waiting: " + c.State.Waiting.Reason
-		case c.State.Terminated != nil:
-			return fmt.Sprintf("its container exited with code %d", c.State.Terminated.ExitCode)
-		case c.State.Running != nil && !c.Ready:
-			return "its container is running but not ready"
+		case waiting != nil && (waiting.Reason != "CrashLoopBackOff" || exit == nil):
+			return strings.TrimSuffix(waiting.Reason+": "+waiting.Message, ": ")
+		case s.State.Running == nil && exit != nil:
+			return fmt.Sprintf("container %s exited with code %d: %s", s.Name, exit.ExitCode, cmp.Or(lastError(exit.Message), exit.Reason))
 		}
 	}
-	if p.Status.Phase != corev1.PodRunning && p.Status.Phase != "" {
-		return "its Pod is " + strings.ToLower(string(p.Status.Phase))
+	for _, c := range p.Status.Conditions {
+		if c.Status == corev1.ConditionFalse && c.Message != "" {
+			return c.Message
+		}
 	}
-	return "its Pod is not ready"
+	return "its phase is " + cmp.Or(string(p.Status.Phase), "unknown")
+}
+
+// lastError shortens a termination message, which is the tail of the container's log, to its last
+// "error:" line with the hint, or else to its last line.
+func lastError(message string) string {
+	message = "\n" + strings.TrimSpace(message)
+	if i := strings.LastIndex(message, "\nerror: "); i >= 0 {
+		return strings.ReplaceAll(message[i+len("\nerror: "):], "\n", "; ")
+	}
+	return message[strings.LastIndex(message, "\n")+1:]
 }

@@ -71,16 +71,16 @@ func TestTextFromOtherProgramsNeverReachesTheBundle(t *testing.T) {
 		pod := leakyPod(text)
 		record := encode(t, map[string]any{"msg": "failed", "error": text, "token": text, "Cookie": []string{text}, "target": map[string]string{"k": text}})
 		for name, got := range map[string]any{
-			"Pod":       Pod(pod),
-			"DaemonSet": DaemonSets([]appsv1.DaemonSet{{ObjectMeta: pod.ObjectMeta, Spec: appsv1.DaemonSetSpec{Template: corev1.PodTemplateSpec{ObjectMeta: pod.ObjectMeta, Spec: pod.Spec}}}}),
-			"Node":      Node(&corev1.Node{ObjectMeta: pod.ObjectMeta, Status: corev1.NodeStatus{Conditions: []corev1.NodeCondition{{Message: text}}}}),
-			"Event":     Events([]corev1.Event{{ObjectMeta: pod.ObjectMeta, ReportingController: "kubelet", Reason: "Unhealthy", Message: text}}),
-			"PodMounts": PodMounts([]v1alpha1.PodMounts{{ObjectMeta: pod.ObjectMeta, Status: v1alpha1.PodMountsStatus{Conditions: []metav1.Condition{{Message: text}}}}}, pod.Name),
-			"problems":  HolderProblems(holder.Problems{"image/app": {Code: grant.CodePullFailed, Message: text}}),
-			"reason":    Reason(grant.CodeHolderFailed, text) + Reason("", "tools: PULL_FAILED: "+text),
-			"PodMounts of an image": PodMounts([]v1alpha1.PodMounts{{
-				Spec:   v1alpha1.PodMountsSpec{Mounts: []v1alpha1.Mount{{Kind: "image"}}},
-				Status: v1alpha1.PodMountsStatus{Pods: []v1alpha1.PodStatus{{Name: pod.Name, Message: text}}},
+			"Pod":          Pod(pod),
+			"DaemonSet":    DaemonSets([]appsv1.DaemonSet{{ObjectMeta: pod.ObjectMeta, Spec: appsv1.DaemonSetSpec{Template: corev1.PodTemplateSpec{ObjectMeta: pod.ObjectMeta, Spec: pod.Spec}}}}),
+			"Node":         Node(&corev1.Node{ObjectMeta: pod.ObjectMeta, Status: corev1.NodeStatus{Conditions: []corev1.NodeCondition{{Message: text}}}}),
+			"Event":        Events([]corev1.Event{{ObjectMeta: pod.ObjectMeta, ReportingController: "kubelet", Reason: "Unhealthy", Message: text}}),
+			"MountBinding": MountBindings([]v1alpha1.MountBinding{{ObjectMeta: pod.ObjectMeta, Status: v1alpha1.MountBindingStatus{Conditions: []metav1.Condition{{Message: text}}}}}, pod.Name),
+			"problems":     HolderProblems(holder.Problems{"image/app": {Code: grant.CodePullFailed, Message: text}}),
+			"reason":       Reason(grant.CodeHolderFailed, text) + Reason("", "tools: PULL_FAILED: "+text),
+			"MountBinding of an image": MountBindings([]v1alpha1.MountBinding{{
+				Spec:   v1alpha1.MountBindingSpec{Mounts: []v1alpha1.Mount{{Image: &v1alpha1.ImageSource{}}}},
+				Status: v1alpha1.MountBindingStatus{Pods: []v1alpha1.PodStatus{{Name: pod.Name, Message: text}}},
 			}}, pod.Name),
 			"log": string(Log([]byte(record+"\n"+text+"\npanic: "+text+"\nuid-1/photos ID: "+text+"\n"), pod, nil)),
 		} {
@@ -104,9 +104,9 @@ func TestAURLWithACredentialIsOmittedFromSourcesAndOurOwnMessages(t *testing.T) 
 		out := encode(t, []any{
 			AgentView(view, "uid-1"),
 			Events([]corev1.Event{{ReportingController: agentComponent, Message: message}}),
-			PodMounts([]v1alpha1.PodMounts{{
-				Spec:   v1alpha1.PodMountsSpec{Mounts: []v1alpha1.Mount{{Source: source, Snapshot: source}}, Attachments: []v1alpha1.Attachment{{Source: source}}},
-				Status: v1alpha1.PodMountsStatus{Pods: []v1alpha1.PodStatus{{Name: "sandbox", Message: message}}},
+			MountBindings([]v1alpha1.MountBinding{{
+				Spec:   v1alpha1.MountBindingSpec{Mounts: []v1alpha1.Mount{{Git: &v1alpha1.GitSource{URL: source}}}, Attachments: []v1alpha1.Attachment{{Source: source}}},
+				Status: v1alpha1.MountBindingStatus{Pods: []v1alpha1.PodStatus{{Name: "sandbox", Message: message}}},
 			}}, "sandbox"),
 			string(Log([]byte(encode(t, map[string]string{"msg": message, "source": source})), leakyPod(""), nil)),
 		})

@@ -15,9 +15,9 @@ import (
 var crashLine = regexp.MustCompile(`\A(panic:|fatal error:|goroutine \d+ \[[a-zA-Z\d ,]+\]:|\t/?[\w./@-]+\.go:\d+)`)
 
 // Log filters the log of an agent, a supervisor or a controller. It keeps the JSON records
-// that concern pod, one of the named PodMounts, or no Pod in particular, and the outline of a
+// that concern pod, one of the named MountBinding, or no Pod in particular, and the outline of a
 // crash. It drops all other lines, including the output of the supervisor's child processes.
-func Log(log []byte, pod *corev1.Pod, podMounts []string) []byte {
+func Log(log []byte, pod *corev1.Pod, mountBindings []string) []byte {
 	var out bytes.Buffer
 	enc := json.NewEncoder(&out)
 	enc.SetEscapeHTML(false)
@@ -27,7 +27,7 @@ func Log(log []byte, pod *corev1.Pod, podMounts []string) []byte {
 			if outline := crashLine.Find(line); outline != nil {
 				out.WriteString(string(outline) + "\n")
 			}
-		} else if concerns(line, pod, podMounts) {
+		} else if concerns(line, pod, mountBindings) {
 			_ = enc.Encode(allowedAttributes(record)) // decoded JSON always encodes
 		}
 	}
@@ -57,15 +57,15 @@ func allowedAttributes(record map[string]any) map[string]any {
 	return out
 }
 
-// concerns reports whether a JSON log record is about pod, one of the named PodMounts, or no
+// concerns reports whether a JSON log record is about pod, one of the named MountBinding, or no
 // Pod in particular. The agent and the supervisor identify a Pod by its UID, the controller by
 // namespace and name.
-func concerns(line []byte, pod *corev1.Pod, podMounts []string) bool {
+func concerns(line []byte, pod *corev1.Pod, mountBindings []string) bool {
 	type ref struct{ UID, Namespace, Name string }
 	var record struct {
-		Pod       json.RawMessage
-		PodMounts ref
-		UID, Use  string
+		Pod          json.RawMessage
+		MountBinding ref
+		UID, Use     string
 	}
 	if json.Unmarshal(line, &record) != nil {
 		return false
@@ -73,8 +73,8 @@ func concerns(line []byte, pod *corev1.Pod, podMounts []string) bool {
 	var named ref
 	_ = json.Unmarshal(record.Pod, &named) // fails for audit records, which carry the UID elsewhere
 	switch {
-	case record.PodMounts.Name != "":
-		return record.PodMounts.Namespace == pod.Namespace && slices.Contains(podMounts, record.PodMounts.Name)
+	case record.MountBinding.Name != "":
+		return record.MountBinding.Namespace == pod.Namespace && slices.Contains(mountBindings, record.MountBinding.Name)
 	case named.UID == "" && named.Name != "":
 		return named.Namespace == pod.Namespace && named.Name == pod.Name
 	case record.Pod != nil, record.UID != "", record.Use != "":

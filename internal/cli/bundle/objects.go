@@ -110,38 +110,52 @@ func Events(events []corev1.Event) []Fields {
 	})
 }
 
-// PodMounts returns the fields of objects, with the status of the named Pod only.
-func PodMounts(objects []v1alpha1.PodMounts, pod string) []Fields {
-	return each(objects, func(o v1alpha1.PodMounts) Fields {
+// MountBindings returns the fields of objects, with the status of the named Pod only.
+func MountBindings(objects []v1alpha1.MountBinding, pod string) []Fields {
+	return each(objects, func(o v1alpha1.MountBinding) Fields {
 		rows := slices.DeleteFunc(slices.Clone(o.Status.Pods), func(r v1alpha1.PodStatus) bool { return r.Name != pod })
 		return Fields{
 			"metadata": metadata(o.ObjectMeta), "pods": o.Spec.Pods,
 			// These sources have not passed grant.Clean, so Mount does not apply.
-			"mounts": each(o.Spec.Mounts, func(m v1alpha1.Mount) Fields {
+			"mounts": each(o.Spec.Mounts, func(spec v1alpha1.Mount) Fields {
+				m := spec.Grant()
 				return Fields{
 					"kind": m.Kind, "source": Message(m.Source), "target": m.Target, "mode": m.Mode, "secret": m.Secret, "owner": m.Owner,
-					"size": m.Size, "snapshot": Message(m.Snapshot),
+					"size": m.Size, "snapshot": spec.Snapshot, "workspace": spec.Workspace,
 				}
 			}),
 			"attachments": each(o.Spec.Attachments, func(a v1alpha1.Attachment) Fields {
 				return Fields{"kind": a.Kind, "delivery": a.Delivery, "source": Message(a.Source), "target": a.Target, "mode": a.Mode}
 			}),
-			"conditions": each(o.Status.Conditions, func(c metav1.Condition) Fields {
-				return Fields{"type": c.Type, "status": c.Status, "reason": c.Reason, "observedGeneration": c.ObservedGeneration}
-			}),
+			"conditions": each(o.Status.Conditions, condition),
 			"status": each(rows, func(r v1alpha1.PodStatus) Fields {
-				if !r.Ready && needsHolders(o.Spec) { // the message may quote kubelet, and does not name its code
-					return Fields{"ready": r.Ready, "targets": r.Targets, "message": Omitted, "causes": causes(r.Message)}
+				if !r.Ready && needsHolders(o.Spec) { // the message may quote kubelet
+					return Fields{"ready": r.Ready, "reason": r.Reason, "targets": r.Targets, "message": Omitted, "causes": causes(r.Message)}
 				}
-				return Fields{"ready": r.Ready, "targets": r.Targets, "message": Message(r.Message)}
+				return Fields{"ready": r.Ready, "reason": r.Reason, "targets": r.Targets, "message": Message(r.Message)}
 			}),
 		}
 	})
 }
 
-func needsHolders(spec v1alpha1.PodMountsSpec) bool {
+func condition(c metav1.Condition) Fields {
+	return Fields{"type": c.Type, "status": c.Status, "reason": c.Reason, "observedGeneration": c.ObservedGeneration}
+}
+
+// Workspaces returns the fields of objects. It omits messages and omissions, which name the users' files.
+func Workspaces(objects []v1alpha1.Workspace) []Fields {
+	return each(objects, func(w v1alpha1.Workspace) Fields {
+		s := w.Status
+		return Fields{
+			"metadata": metadata(w.ObjectMeta), "conditions": each(s.Conditions, condition), "size": s.Size, "used": s.Used, "savedAt": s.SavedAt,
+			"podName": s.PodName, "nodeName": s.NodeName, "writer": s.Writer, "takeover": s.Takeover, "recovered": s.Recovered,
+		}
+	})
+}
+
+func needsHolders(spec v1alpha1.MountBindingSpec) bool {
 	needs := func(kind grant.Kind) bool { return kind == grant.KindVolume || kind == grant.KindImage }
-	return slices.ContainsFunc(spec.Mounts, func(m v1alpha1.Mount) bool { return needs(grant.Kind(m.Kind)) }) ||
+	return slices.ContainsFunc(spec.Mounts, func(m v1alpha1.Mount) bool { return m.Snapshot != nil || m.Workspace != nil || needs(m.Grant().Kind) }) ||
 		slices.ContainsFunc(spec.Attachments, func(a v1alpha1.Attachment) bool { return needs(grant.Kind(a.Kind)) })
 }
 

@@ -54,7 +54,7 @@ func accessCases() map[string]testCase {
 		"a runtime that may create Pods":          {runtimeGrants, all(createsPods, noPolicies), verify.Fail, "can create pods: yes"},
 		"one that may create Pods without grants": {runtimeGrants, createsPods, verify.OK, "can patch pods: no"},
 		"one that may create Pods as a writer":    {runtimeGrants, all(createsPods, trusts(verify.TrustedUsersAnnotation, hub)), verify.Fail, "can create pods: yes"},
-		"a runtime that may create PodMounts":     {runtimeGrants, all(noRights, automounted, may(runtimeAccount, "create", podMounts, "", runtimes, true)), verify.Fail, "can create PodMounts: yes"},
+		"a runtime that may create MountBindings": {runtimeGrants, all(noRights, automounted, may(runtimeAccount, "create", mountBindings, "", runtimes, true)), verify.Fail, "can create MountBindings: yes"},
 		"a token in every container":              {runtimeGrants, automounted, verify.Fail, "automountServiceAccountToken is on"},
 		"a Pod's word against its account's":      {runtimeGrants, func(f *verify.Facts) { f.Pods.Value[0].Spec.AutomountServiceAccountToken = ptr.To(true) }, verify.Fail, "automountServiceAccountToken is on"},
 		"an account's word against its Pod's":     {runtimeGrants, all(automounted, func(f *verify.Facts) { f.Pods.Value[0].Spec.AutomountServiceAccountToken = ptr.To(false) }), verify.Warn, "not in any container that runs user code"},

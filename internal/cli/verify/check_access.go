@@ -21,11 +21,11 @@ func (f Facts) permissionsToReview() []Permission {
 	for _, a := range f.runtimeAccounts() {
 		all = append(all, grantPermissions(a)...)
 		if !slices.Contains(f.Accounts.Value, a) {
-			all = append(all, f.podMountsPermissions(a)...)
+			all = append(all, f.mountBindingsPermissions(a)...)
 		}
 	}
 	for _, a := range f.Accounts.Value {
-		all = append(all, f.podMountsPermissions(a)...)
+		all = append(all, f.mountBindingsPermissions(a)...)
 	}
 	return all
 }
@@ -222,7 +222,7 @@ func (f Facts) describeGrantPermissions(a Account) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	objects, err := f.filterAllowed(f.podMountsPermissions(a))
+	objects, err := f.filterAllowed(f.mountBindingsPermissions(a))
 	if err != nil {
 		return "", err
 	}
@@ -237,7 +237,7 @@ func (f Facts) describeGrantPermissions(a Account) (string, error) {
 		what = fmt.Sprintf("%s can %s pods: yes; ", a.Name, joinVerbs(pods))
 	}
 	if len(objects) > 0 {
-		what += fmt.Sprintf("%s can %s PodMounts: yes; ", a.Name, joinVerbs(objects))
+		what += fmt.Sprintf("%s can %s MountBindings: yes; ", a.Name, joinVerbs(objects))
 	}
 	return what, nil
 }

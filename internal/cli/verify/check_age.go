@@ -14,8 +14,8 @@ import (
 // checkUncheckedObjects finds objects that admission may never have seen, because it checks only
 // requests. It compares creation times, which a tenant cannot forge, unlike those in managedFields.
 func checkUncheckedObjects(f Facts) []Result {
-	if err := cmp.Or(f.AdmissionPolicies.Err, f.Pods.Err, f.PodMounts.Err, f.Bindings.Err, f.Deployments.Err); err != nil {
-		return readFailure("the Pods, the PodMounts and the policies", err)
+	if err := cmp.Or(f.AdmissionPolicies.Err, f.Pods.Err, f.MountBindings.Err, f.Bindings.Err, f.Deployments.Err); err != nil {
+		return readFailure("the Pods, the MountBindings and the policies", err)
 	}
 	var found []string
 	for _, p := range f.Pods.Value {
@@ -25,9 +25,9 @@ func checkUncheckedObjects(f Facts) []Result {
 	}
 	// This policy covers all namespaces, also those that are served only later.
 	authors := f.authorsPolicy()
-	for _, o := range f.PodMounts.Value {
+	for _, o := range f.MountBindings.Value {
 		if authors != nil && o.CreationTimestamp.Before(&authors.CreationTimestamp) {
-			found = append(found, "the PodMounts "+o.Namespace+"/"+o.Name)
+			found = append(found, "the MountBinding "+o.Namespace+"/"+o.Name)
 		}
 	}
 	if len(found) > 0 {

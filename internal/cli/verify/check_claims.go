@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
@@ -145,6 +146,24 @@ func checkClaimOutlivesAgent(f Facts, name string) []Result {
 			return Result{Status: Warn, Detail: backing + " and may be unmounted with the agent's Pod (sharedClaim.keepMounted prevents that)"}
 		}
 		return Result{Status: OK, Detail: backing + " and held by the DaemonSet " + daemonSet}
+	})
+}
+
+// checkClaimIDMap warns only if a Pod has a user namespace, because the usual claim is NFS and serves all others.
+func checkClaimIDMap(f Facts, name string) []Result {
+	needed := slices.ContainsFunc(f.Pods.Value, func(p corev1.Pod) bool { return !ptr.Deref(p.Spec.HostUsers, true) })
+	return perNode(f, func(n nodeview.Node) Result {
+		c := claimOn(n, name)
+		filesystem := cmp.Or(c.Filesystem, "the filesystem")
+		switch {
+		case !c.Responsive:
+			return Result{Status: Skip, Detail: "no claim responds: see \"Shared filesystem claim\""}
+		case c.IDMappable:
+			return Result{Status: OK, Detail: filesystem + " can be idmapped"}
+		case needed:
+			return Result{Status: Warn, Detail: filesystem + " cannot be idmapped, so the Pods with hostUsers: false get no directory of it"}
+		}
+		return Result{Status: OK, Detail: filesystem + " cannot be idmapped, but no Pod has hostUsers: false"}
 	})
 }
 

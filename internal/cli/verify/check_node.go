@@ -2,6 +2,7 @@ package verify
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/version"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
@@ -25,7 +27,7 @@ func perNode(f Facts, evaluate func(nodeview.Node) Result) []Result {
 		switch {
 		case a.View != nil:
 			r = evaluate(*a.View)
-		case a.noGateway():
+		case noGateway(a):
 			r.Detail = "the agent serves no gateway"
 		}
 		r.Node = a.Node
@@ -73,8 +75,8 @@ func checkGatewayEnabled(f Facts) []Result {
 		return Result{Status: OK, Detail: "serving /gateway"}
 	})
 	for i, a := range f.Responses.Value {
-		if a.noGateway() {
-			all[i].Status, all[i].Detail = Fail, oneLine(a.Err)
+		if noGateway(a) {
+			all[i].Status, all[i].Detail = Fail, "the agent is running but does not serve /gateway: "+oneLine(a.Err)
 		}
 	}
 	return all
@@ -197,8 +199,8 @@ func checkEveryNodeQueried(f Facts) []Result {
 	seen := map[string]bool{"": true} // a Pod that is not scheduled has no node
 	for _, a := range f.Responses.Value {
 		seen[a.Node] = true
-		if a.View == nil && !a.noGateway() { // an agent without a gateway has still responded
-			all = append(all, Result{Node: a.Node, Status: Fail, Detail: "could not be queried: " + oneLine(a.Err)})
+		if a.View == nil && !noGateway(a) { // an agent without a gateway has still responded
+			all = append(all, Result{Node: a.Node, Status: Fail, Detail: "could not be queried: " + queryFailure(a)})
 		}
 	}
 	for _, p := range f.Pods.Value {
@@ -217,4 +219,17 @@ func checkEveryNodeQueried(f Facts) []Result {
 		return single(Fail, "no agent was found")
 	}
 	return single(OK, cmdline.Plural(len(f.Responses.Value), "node", "nodes"))
+}
+
+// noGateway reports whether the agent's container was reachable, but its endpoint did not respond.
+func noGateway(a agentclient.Response) bool {
+	exit, exited := errors.AsType[*agentclient.ExitError](a.Err)
+	return exited && exit.Status == cmdline.ExitError
+}
+
+func queryFailure(a agentclient.Response) string {
+	if errors.Is(a.Err, agentclient.ErrForbidden) { // without the Pod's name, so that all nodes share one row
+		return agentclient.ErrForbidden.Error()
+	}
+	return strings.TrimPrefix(a.Reason+": "+oneLine(a.Err), ": ")
 }

@@ -74,7 +74,8 @@ func (f Facts) ordinaryUses() (all []policyUse) {
 			if !policy.Selects(p, ns.Labels) {
 				continue
 			}
-			for _, s := range f.subjectsAllowed(ns.Name, v1alpha1.VerbUse, v1alpha1.GroupVersion.Group, "mountpolicies", p.Name) {
+			use := policy.Right(v1alpha1.VerbUse, p.Name, ns.Name)
+			for _, s := range f.subjectsAllowed(use.Namespace, use.Verb, use.Group, use.Resource, use.Name) {
 				if !anyIncludes(trusted, s) {
 					all = append(all, policyUse{s, p, ns.Name})
 				}
@@ -126,8 +127,9 @@ func checkHomesApart(f Facts) []Result {
 		parents = append(parents, claim+"/users", claim+"/home/users")
 	}
 	return f.checkUses(func(use policyUse) string {
-		for _, rule := range use.policy.Spec.Allow {
-			onClaim := rule.Kind == string(grant.KindFiles) || rule.Kind == string(grant.KindSharedFolder)
+		for _, allowed := range use.policy.Spec.Allow {
+			rule := allowed.Flat()
+			onClaim := rule.Kind == grant.KindFiles || rule.Kind == grant.KindSharedFolder
 			if onClaim && slices.ContainsFunc(parents, func(parent string) bool { return reachesChildren(rule.Source, parent) }) {
 				return fmt.Sprintf("%s may use the policy %s in %s, which allows %s", use.subject, use.policy.Name, use.namespace, rule.Source)
 			}
@@ -138,7 +140,7 @@ func checkHomesApart(f Facts) []Result {
 
 // reachesChildren reports whether a pattern matches a directory, one above it, or its children by a wildcard.
 func reachesChildren(pattern v1alpha1.Pattern, directory string) bool {
-	segments := strings.FieldsFunc(string(pattern), func(r rune) bool { return r == '/' })
+	segments := strings.FieldsFunc(pattern, func(r rune) bool { return r == '/' })
 	for name := range strings.SplitSeq(directory, "/") {
 		if len(segments) == 0 || segments[0] == "**" {
 			return true
@@ -154,12 +156,14 @@ func reachesChildren(pattern v1alpha1.Pattern, directory string) bool {
 func checkExecIsPerPod(f Facts) []Result {
 	trusted := f.trustedSubjects()
 	return f.checkUses(func(use policyUse) string {
-		for _, s := range f.subjectsAllowed(use.namespace, "create", "", "pods/exec", "") {
-			if s.includes(use.subject) {
-				s = use.subject
-			}
-			if use.subject.includes(s) && !anyIncludes(trusted, s) {
-				return fmt.Sprintf("%s may use a policy and exec into every Pod in %s", s, use.namespace)
+		for _, right := range [][3]string{{"create", "pods/exec", "exec into"}, {"get", "pods", "read"}, {"list", "pods", "read"}, {"watch", "pods", "read"}} {
+			for _, s := range f.subjectsAllowed(use.namespace, right[0], "", right[1], "") {
+				if s.includes(use.subject) {
+					s = use.subject
+				}
+				if use.subject.includes(s) && !anyIncludes(trusted, s) {
+					return fmt.Sprintf("%s may use a policy and %s every Pod in %s", s, right[2], use.namespace)
+				}
 			}
 		}
 		return ""

@@ -94,7 +94,7 @@ func (f Facts) guardingPolicy(component, key, namespace string) *admissionv1.Val
 	return nil
 }
 
-// authorsPolicy returns the denying admission policy for PodMounts and MountSnapshots, or nil. That of any release
+// authorsPolicy returns the denying admission policy for MountBindings and MountSnapshots, or nil. That of any release
 // covers all namespaces; the checked release's own is preferred.
 func (f Facts) authorsPolicy() (found *admissionv1.ValidatingAdmissionPolicy) {
 	for i, p := range f.AdmissionPolicies.Value {
@@ -106,7 +106,7 @@ func (f Facts) authorsPolicy() (found *admissionv1.ValidatingAdmissionPolicy) {
 	return found
 }
 
-// userLabels returns the keys of the Pod labels that sources of PodMounts may use.
+// userLabels returns the keys of the Pod labels that sources of MountBindings may use.
 func (f Facts) userLabels() []string {
 	var keys []string
 	for _, d := range f.controllers() {
@@ -138,7 +138,7 @@ func checkNamedWriters(f Facts) []Result {
 		add(Result{Status: Fail, Detail: detail, Hint: "Run `helm upgrade` to restore the policy and its binding, then review what was written meanwhile."})
 	}
 	if len(f.controllers()) > 0 && f.authorsPolicy() == nil {
-		missing("no admission policy checks who uses a MountPolicy: anyone who may create PodMounts can use any, in any user's name")
+		missing("no admission policy checks who uses a MountPolicy: anyone who may create MountBindings can use any, in any user's name")
 	}
 	for _, ns := range f.checkedNamespaces() {
 		guardsHolders := slices.ContainsFunc(f.AdmissionPolicies.Value, func(p admissionv1.ValidatingAdmissionPolicy) bool {
@@ -178,9 +178,9 @@ func checkOwnNamespace(f Facts) []Result {
 	return single(OK, strings.Join(agentNamespaces, ", "))
 }
 
-// podMountsPermissions returns the permissions with which an account can make the controller write
+// mountBindingsPermissions returns the permissions with which an account can make the controller write
 // a grant.
-func (f Facts) podMountsPermissions(a Account) []Permission {
+func (f Facts) mountBindingsPermissions(a Account) []Permission {
 	if len(f.controllers()) == 0 {
 		return nil
 	}
@@ -188,7 +188,7 @@ func (f Facts) podMountsPermissions(a Account) []Permission {
 	if slices.Contains(namespaces, "") {
 		namespaces = []string{a.Namespace} // a cluster-wide permission shows here too
 	}
-	return permissionsOf(a, "podmounts."+v1alpha1.GroupVersion.Group, namespaces, "create", "patch", "update")
+	return permissionsOf(a, "mountbindings."+v1alpha1.GroupVersion.Group, namespaces, "create", "patch", "update")
 }
 
 // trustedAccountsIn describes the service accounts that control grants and whose namespace
@@ -215,12 +215,12 @@ func (f Facts) trustedAccountsIn(in func(namespace string) bool) ([]string, erro
 		}
 	}
 	for _, a := range f.Accounts.Value {
-		allowed, err := f.filterAllowed(f.podMountsPermissions(a))
+		allowed, err := f.filterAllowed(f.mountBindingsPermissions(a))
 		if err != nil {
 			return nil, err
 		}
 		if len(allowed) > 0 && in(a.Namespace) {
-			all = append(all, a.String()+" may "+allowed[0].Verb+" PodMounts")
+			all = append(all, a.String()+" may "+allowed[0].Verb+" MountBindings")
 		}
 	}
 	slices.Sort(all)

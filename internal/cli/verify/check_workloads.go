@@ -118,7 +118,7 @@ func (f Facts) whyNotReady(w workload) string {
 	for _, p := range f.ReleasePods {
 		isOwn := p.Namespace == w.Namespace && p.Labels[agentclient.ComponentLabel] == w.Labels[agentclient.ComponentLabel]
 		if isOwn && p.DeletionTimestamp == nil && !agentclient.PodReady(p) {
-			return withEvent(fmt.Sprintf("Pod %s on %s: %s", p.Name, cmp.Or(p.Spec.NodeName, "no node"), waitingReason(&p)), f.lastEvent(p.UID, corev1.EventTypeWarning))
+			return withEvent(fmt.Sprintf("Pod %s on %s: %s", p.Name, cmp.Or(p.Spec.NodeName, "no node"), agentclient.WaitingReason(&p)), f.lastEvent(p.UID, corev1.EventTypeWarning))
 		}
 	}
 	return cmp.Or(w.failure, f.lastEvent(w.UID, corev1.EventTypeWarning))
@@ -144,35 +144,6 @@ func withEvent(detail, event string) string {
 		return detail
 	}
 	return detail + "; " + event
-}
-
-// waitingReason describes why a Pod is not ready.
-func waitingReason(p *corev1.Pod) string {
-	for _, s := range p.Status.ContainerStatuses {
-		exit, waiting := cmp.Or(s.State.Terminated, s.LastTerminationState.Terminated), s.State.Waiting
-		switch {
-		case waiting != nil && waiting.Reason != "CrashLoopBackOff":
-			return strings.TrimSuffix(waiting.Reason+": "+waiting.Message, ": ")
-		case s.State.Running == nil && exit != nil:
-			return fmt.Sprintf("container %s exited with code %d: %s", s.Name, exit.ExitCode, cmp.Or(lastError(exit.Message), exit.Reason))
-		}
-	}
-	for _, c := range p.Status.Conditions {
-		if c.Status == corev1.ConditionFalse && c.Message != "" {
-			return c.Message
-		}
-	}
-	return "its phase is " + cmp.Or(string(p.Status.Phase), "unknown")
-}
-
-// lastError shortens a termination message, which is the tail of the container's log, to its last
-// "error:" line with the hint, or else to its last line.
-func lastError(message string) string {
-	message = "\n" + strings.TrimSpace(message)
-	if i := strings.LastIndex(message, "\nerror: "); i >= 0 {
-		return strings.ReplaceAll(message[i+len("\nerror: "):], "\n", "; ")
-	}
-	return message[strings.LastIndex(message, "\n")+1:]
 }
 
 // sharedMountsHint is the fix for a node whose mounts are private.

@@ -2,7 +2,6 @@ package verify_test
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -75,6 +74,7 @@ const (
 	nodeReports                = "Nodes report no problem"
 	podReports                 = "Pods report no problem"
 	checkClaimOutlivesAgent    = "Claim outlives the agent"
+	claimIDMap                 = "Claim serves user namespaces"
 	copyOnWrite                = "Copy-on-write mounts"
 	imageVolumes               = "Image volumes supported"
 	writers                    = "Only named writers may grant"
@@ -176,7 +176,7 @@ func agentFirst(f *verify.Facts) {
 // noViews: the agents run and serve nothing.
 func noViews(f *verify.Facts) {
 	for i := range f.Responses.Value {
-		f.Responses.Value[i].View, f.Responses.Value[i].Err = nil, fmt.Errorf("%w: connection refused", verify.ErrNoGateway)
+		f.Responses.Value[i].View, f.Responses.Value[i].Err = nil, &agentclient.ExitError{Status: 1, Stderr: "connection refused"}
 	}
 }
 
@@ -258,6 +258,9 @@ func claimCases() map[string]testCase {
 			checkClaim, all(pending, event("claim", "Warning", "ProvisioningFailed", "no such class"), event("claim", "Normal", "Provisioning", "again")), verify.Fail, "no such class",
 		},
 		"the claim is not on a node":       {checkClaim, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Mounted = false }), verify.Fail, "no filesystem is mounted at /mnt/shared-fs"},
+		"a claim that can be idmapped":     {claimIDMap, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.IDMappable = true }), verify.OK, "idmapped"},
+		"NFS without user namespaces":      {claimIDMap, func(*verify.Facts) {}, verify.OK, "nfs4 cannot be idmapped, but no Pod"},
+		"NFS with a user namespace":        {claimIDMap, func(f *verify.Facts) { f.Pods.Value[0].Spec.HostUsers = new(false) }, verify.Warn, "get no directory"},
 		"the claim does not respond there": {checkClaim, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Responsive = false }), verify.Fail, "does not respond"},
 		"no agent that mounts a claim":     {checkClaim, noAgents, verify.Skip, "no agent"},
 	}

@@ -2,7 +2,6 @@ package verify
 
 import (
 	"cmp"
-	"errors"
 	"slices"
 
 	admissionv1 "k8s.io/api/admissionregistration/v1"
@@ -44,20 +43,6 @@ type Fetched[T any] struct {
 	Value T
 	Err   error
 }
-
-// AgentResponse is the result of querying the agent of one node.
-type AgentResponse struct {
-	Node string
-	// View is the agent's description of its node. If it is nil, Err is the reason.
-	View *nodeview.Node
-	Err  error
-}
-
-// ErrNoGateway means that the agent's container is reachable but does not serve /gateway.
-var ErrNoGateway = errors.New("the agent is running but does not serve /gateway")
-
-// noGateway reports whether the agent was reachable but returned no view.
-func (a AgentResponse) noGateway() bool { return errors.Is(a.Err, ErrNoGateway) }
 
 // Account is a service account.
 type Account struct {
@@ -106,7 +91,7 @@ type Facts struct {
 	// DaemonSets are the agents', and Configs has the configuration of each.
 	DaemonSets Fetched[[]appsv1.DaemonSet]
 	Configs    Fetched[[]agentconfig.Config]
-	Responses  Fetched[[]AgentResponse]
+	Responses  Fetched[[]agentclient.Response]
 	// OtherDaemonSets and Deployments are the chart's other workloads in the agents' namespaces.
 	OtherDaemonSets Fetched[[]appsv1.DaemonSet]
 	Deployments     Fetched[[]appsv1.Deployment]
@@ -127,10 +112,10 @@ type Facts struct {
 	// Namespaces are the served namespaces that exist, and Bindings the bindings that apply in them.
 	Namespaces Fetched[[]corev1.Namespace]
 	Bindings   Fetched[[]Binding]
-	// MountPolicies, and the PodMounts and Accounts of the served namespaces, are read only if there is a
+	// MountPolicies, and the MountBindings and Accounts of the served namespaces, are read only if there is a
 	// controller.
 	MountPolicies Fetched[[]v1alpha1.MountPolicy]
-	PodMounts     Fetched[[]metav1.PartialObjectMetadata]
+	MountBindings Fetched[[]metav1.PartialObjectMetadata]
 	Accounts      Fetched[[]Account]
 	// Automount is automountServiceAccountToken of each runtime account: true if unset, and nil if
 	// the account does not exist.
@@ -188,7 +173,7 @@ func (f Facts) agentAccount(i int) Account {
 	return Account{ds.Namespace, cmp.Or(ds.Spec.Template.Spec.ServiceAccountName, "default")}
 }
 
-// controllers returns the Deployments of the PodMounts controller.
+// controllers returns the Deployments of the MountBinding controller.
 func (f Facts) controllers() []appsv1.Deployment {
 	return slices.DeleteFunc(slices.Clone(f.Deployments.Value), func(d appsv1.Deployment) bool { return d.Labels[agentclient.ComponentLabel] != "controller" })
 }

@@ -17,6 +17,7 @@ import (
 	"k8s.io/client-go/kubernetes"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
@@ -199,6 +200,11 @@ func (n *fakeNode) Run(ctx context.Context, _, pod, _ string, command ...string)
 			n.mounts[pod] = nil
 		}
 		return "", failed("terminated")
+	case scripts.Link:
+		if n.fault == noLinks {
+			return "", failed("Operation not permitted")
+		}
+		return "", nil
 	case scripts.Owner:
 		owner := "1000 100"
 		if n.fault == squashed {
@@ -252,7 +258,7 @@ func (n *fakeNode) touch(pod, script string, args []string) (string, error) {
 	return text, nil
 }
 
-func failed(message string) error { return &verify.ExitError{Status: 1, Stderr: "sh: " + message} }
+func failed(message string) error { return &agentclient.ExitError{Status: 1, Stderr: "sh: " + message} }
 
 // table is the mount table of a container.
 func (n *fakeNode) table(pod string) string {

@@ -39,17 +39,10 @@ const (
 	DefaultRuntimeAccount = "datalayer-runtimes-sa"
 )
 
-// Agents queries the agent of every node.
-type Agents interface {
-	// Nodes returns a response for each agent. The failure of one agent is in its response; an
-	// error means that the agents could not be listed.
-	Nodes(ctx context.Context) ([]AgentResponse, error)
-}
-
 // Cluster is the source of Facts.
 type Cluster struct {
 	API      kubernetes.Interface
-	Agents   Agents
+	Agents   agentclient.Interface
 	Settings Settings
 }
 
@@ -60,7 +53,8 @@ func Gather(ctx context.Context, c Cluster) Facts {
 	f.SearchedNamespaces, _ = agentclient.Namespaces(ctx, c.API, c.Settings.AgentNamespace) // f.AdmissionPolicies gets the same error
 	f.DaemonSets = fetched(agentclient.DaemonSets(ctx, c.API, f.SearchedNamespaces))
 	f.Configs = fetched(agentclient.Configs(f.DaemonSets.Value))
-	f.Responses = fetched(c.Agents.Nodes(ctx))
+	agents, err := c.Agents.List(ctx)
+	f.Responses = fetched(agentclient.DescribeAll(ctx, c.Agents, agents, agentclient.DefaultTimeout), err)
 	s := &f.Settings
 	s.Names = cmp.Or(s.Names, grant.NamesFor(f.config().Pods.AnnotationPrefix))
 	s.Operator, s.RuntimeAccount = cmp.Or(s.Operator, DefaultOperator), cmp.Or(s.RuntimeAccount, DefaultRuntimeAccount)
@@ -76,7 +70,7 @@ func Gather(ctx context.Context, c Cluster) Facts {
 	f.Bindings = fetched(c.bindings(ctx, f.checkedNamespaces()))
 	if len(f.controllers()) > 0 {
 		f.MountPolicies = fetched(listCustom[v1alpha1.MountPolicy](ctx, c.API, "mountpolicies", []string{""}))
-		f.PodMounts = fetched(listCustom[metav1.PartialObjectMetadata](ctx, c.API, "podmounts", f.checkedNamespaces()))
+		f.MountBindings = fetched(listCustom[metav1.PartialObjectMetadata](ctx, c.API, "mountbindings", f.checkedNamespaces()))
 		f.Accounts = c.accounts(ctx, f)
 	}
 	for _, a := range f.runtimeAccounts() {
@@ -167,10 +161,9 @@ func (c Cluster) acceptsImageVolumes(ctx context.Context, namespace string) (boo
 }
 
 func (f Facts) isGatewayPod(p corev1.Pod) bool {
-	finished := p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
 	volume := f.config().Pods.VolumeName
 	hasVolume := slices.ContainsFunc(p.Spec.Volumes, func(v corev1.Volume) bool { return v.Name == volume })
-	return !finished && !podinfo.IsHolder(&p) && (hasGatewayLabel(p, f.Settings.Names.Label) || hasVolume)
+	return !podinfo.IsFinished(&p) && !podinfo.IsHolder(&p) && (hasGatewayLabel(p, f.Settings.Names.Label) || hasVolume)
 }
 
 // admissionPolicies returns the chart's policies that have a binding with the Deny action. A
@@ -223,41 +216,29 @@ func (c Cluster) accounts(ctx context.Context, f Facts) Fetched[[]Account] {
 // bindings returns the bindings that apply in some namespaces. An access review cannot list the subjects that have
 // a permission.
 func (c Cluster) bindings(ctx context.Context, namespaces []string) ([]Binding, error) {
-	api := c.API.RbacV1()
-	clusterRoles, err := api.ClusterRoles().List(ctx, metav1.ListOptions{})
-	if err != nil {
+	api, every := c.API.RbacV1(), metav1.ListOptions{}
+	clusterRoles, rolesErr := api.ClusterRoles().List(ctx, every)
+	clusterBindings, bindingsErr := api.ClusterRoleBindings().List(ctx, every)
+	roles, bindings := list[rbacv1.Role](ctx, api.Roles, namespaces, every), list[rbacv1.RoleBinding](ctx, api.RoleBindings, namespaces, every)
+	if err := cmp.Or(rolesErr, bindingsErr, roles.Err, bindings.Err); err != nil {
 		return nil, err
 	}
-	clusterBindings, err := api.ClusterRoleBindings().List(ctx, metav1.ListOptions{})
-	if err != nil {
-		return nil, err
-	}
-	clusterRules := map[string][]rbacv1.PolicyRule{}
+	rules := map[string][]rbacv1.PolicyRule{} // by "NAMESPACE/NAME", or by the name of a ClusterRole
 	for _, role := range clusterRoles.Items {
-		clusterRules[role.Name] = role.Rules
+		rules[role.Name] = role.Rules
+	}
+	for _, role := range roles.Value {
+		rules[role.Namespace+"/"+role.Name] = role.Rules
 	}
 	var all []Binding
 	for _, b := range clusterBindings.Items {
-		all = append(all, Binding{ObjectMeta: b.ObjectMeta, Subjects: b.Subjects, Rules: clusterRules[b.RoleRef.Name]})
+		all = append(all, Binding{b.ObjectMeta, b.Subjects, rules[b.RoleRef.Name]})
 	}
-	for _, ns := range namespaces {
-		roles, err := api.Roles(ns).List(ctx, metav1.ListOptions{})
-		if err != nil {
-			return nil, err
+	for _, b := range bindings.Value {
+		if b.RoleRef.Kind == "Role" {
+			b.RoleRef.Name = b.Namespace + "/" + b.RoleRef.Name
 		}
-		bindings, err := api.RoleBindings(ns).List(ctx, metav1.ListOptions{})
-		if err != nil {
-			return nil, err
-		}
-		for _, b := range bindings.Items {
-			found := Binding{ObjectMeta: b.ObjectMeta, Subjects: b.Subjects}
-			if b.RoleRef.Kind == "ClusterRole" {
-				found.Rules = clusterRules[b.RoleRef.Name]
-			} else if i := slices.IndexFunc(roles.Items, func(r rbacv1.Role) bool { return r.Namespace == b.Namespace && r.Name == b.RoleRef.Name }); i >= 0 {
-				found.Rules = roles.Items[i].Rules
-			}
-			all = append(all, found)
-		}
+		all = append(all, Binding{b.ObjectMeta, b.Subjects, rules[b.RoleRef.Name]})
 	}
 	return all, nil
 }

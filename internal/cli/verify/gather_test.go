@@ -19,23 +19,20 @@ import (
 	"k8s.io/client-go/kubernetes/fake"
 	clienttesting "k8s.io/client-go/testing"
 
+	"github.com/datalayer/node-mounts/internal/cli/agentclient/agentclienttest"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
 	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 )
 
-// fakeAgents returns fixed responses.
-type fakeAgents struct {
-	responses []verify.AgentResponse
-	err       error
-}
-
-func (a fakeAgents) Nodes(context.Context) ([]verify.AgentResponse, error) { return a.responses, a.err }
-
 // testGather: what is gathered of a healthy cluster is judged healthy, and a
 // change of what is there changes one row.
 func testGather(t *testing.T, api testAPI) {
-	c := verify.Cluster{API: api.admin, Agents: fakeAgents{responses: healthy().Responses.Value}}
+	agents := &agentclienttest.Fake{}
+	for _, a := range healthy().Responses.Value {
+		agents.AddNode(*a.View)
+	}
+	c := verify.Cluster{API: api.admin, Agents: agents}
 	forged := verifytest.AgentDaemonSet() // a tenant's, which would move the checks elsewhere
 	forged.Namespace = runtimes
 	_, err := api.admin.AppsV1().DaemonSets(runtimes).Create(t.Context(), &forged, metav1.CreateOptions{})
@@ -71,7 +68,7 @@ func testGather(t *testing.T, api testAPI) {
 
 	role, err := api.admin.RbacV1().Roles(runtimes).Get(t.Context(), "runtime", metav1.GetOptions{})
 	must(t, err)
-	role.Rules = append(role.Rules, rbacv1.PolicyRule{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"podmounts"}, Verbs: []string{"create"}})
+	role.Rules = append(role.Rules, rbacv1.PolicyRule{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"mountbindings"}, Verbs: []string{"create"}})
 	_, err = api.admin.RbacV1().Roles(runtimes).Update(t.Context(), role, metav1.UpdateOptions{})
 	must(t, err)
 	_, err = api.admin.CoreV1().ServiceAccounts(runtimes).Create(t.Context(), &corev1.ServiceAccount{ObjectMeta: metav1.ObjectMeta{Name: runtimeAccount.Name}}, metav1.CreateOptions{})
@@ -89,25 +86,25 @@ func testGather(t *testing.T, api testAPI) {
 			t.Errorf("with the binding %s: %+v", spec, of(results, writers))
 		}
 	}
-	createPodMounts(t, api)
-	if found := verify.Gather(t.Context(), c).PodMounts; found.Err != nil || len(found.Value) != 1 || found.Value[0].CreationTimestamp.IsZero() {
-		t.Errorf("the PodMounts are %+v", found)
+	createMountBinding(t, api)
+	if found := verify.Gather(t.Context(), c).MountBindings; found.Err != nil || len(found.Value) != 1 || found.Value[0].CreationTimestamp.IsZero() {
+		t.Errorf("the MountBindings are %+v", found)
 	}
 }
 
-// createPodMounts installs the CRD, and creates one object as soon as it is served.
-func createPodMounts(t *testing.T, api testAPI) {
+// createMountBinding installs the CRD, and creates one object as soon as it is served.
+func createMountBinding(t *testing.T, api testAPI) {
 	t.Helper()
 	post := func(path string, body []byte) error {
 		return api.admin.CoreV1().RESTClient().Post().AbsPath(path).SetHeader("Content-Type", "application/yaml").Body(body).Do(t.Context()).Error()
 	}
-	crd, err := os.ReadFile("../../../charts/node-mounts/files/mounts.datalayer.io_podmounts.yaml")
+	crd, err := os.ReadFile("../../../charts/node-mounts/files/mounts.datalayer.io_mountbindings.yaml")
 	must(t, err)
 	must(t, post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd))
-	const object = `{apiVersion: mounts.datalayer.io/v1alpha1, kind: PodMounts, metadata: {name: home},
-  spec: {pods: {name: sandbox}, mounts: [{kind: files, source: home/users/ada, target: ada}]}}`
+	const object = `{apiVersion: mounts.datalayer.io/v1alpha1, kind: MountBinding, metadata: {name: home},
+  spec: {pods: {name: sandbox}, mounts: [{target: ada, home: {path: home/users/ada}}]}}`
 	must(t, wait.PollUntilContextTimeout(t.Context(), 100*time.Millisecond, time.Minute, true, func(context.Context) (bool, error) {
-		err := post("/apis/mounts.datalayer.io/v1alpha1/namespaces/"+runtimes+"/podmounts", []byte(object))
+		err := post("/apis/mounts.datalayer.io/v1alpha1/namespaces/"+runtimes+"/mountbindings", []byte(object))
 		if apierrors.IsNotFound(err) {
 			return false, nil
 		}
@@ -118,7 +115,7 @@ func createPodMounts(t *testing.T, api testAPI) {
 // testGatherWithLimitedPermissions: an account that may list DaemonSets and nothing else.
 func testGatherWithLimitedPermissions(t *testing.T, api testAPI) {
 	reader, _ := api.User(t, "reader", rbacv1.PolicyRule{APIGroups: []string{"apps"}, Resources: []string{"daemonsets"}, Verbs: []string{"list"}})
-	f := verify.Gather(t.Context(), verify.Cluster{API: reader, Settings: verify.Settings{AgentNamespace: agentNamespace}, Agents: fakeAgents{err: errors.New("pods is forbidden")}})
+	f := verify.Gather(t.Context(), verify.Cluster{API: reader, Settings: verify.Settings{AgentNamespace: agentNamespace}, Agents: &agentclienttest.Fake{Err: errors.New("pods is forbidden")}})
 	if f.DaemonSets.Err != nil {
 		t.Errorf("the DaemonSets: %v", f.DaemonSets.Err)
 	}
@@ -155,7 +152,7 @@ func testImageVolumes(t *testing.T, api testAPI) {
 			created, err := api.admin.CoreV1().PodTemplates(agentNamespace).Create(t.Context(), template, create.CreateOptions)
 			return true, created, err
 		})
-		f := verify.Gather(t.Context(), verify.Cluster{API: server, Agents: fakeAgents{}, Settings: verify.Settings{AgentNamespace: agentNamespace}})
+		f := verify.Gather(t.Context(), verify.Cluster{API: server, Agents: &agentclienttest.Fake{}, Settings: verify.Settings{AgentNamespace: agentNamespace}})
 		if found := of(verify.Evaluate(f), imageVolumes); f.ImageVolumes.Err != nil || verify.Worst(found) != c.want {
 			t.Errorf("%s: %+v", name, found)
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
 	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
@@ -18,7 +19,7 @@ const (
 	agentNamespace = verifytest.AgentNamespace
 	runtimes       = verifytest.RuntimesNamespace
 	volume         = grant.DefaultVolumeName
-	podMounts      = "podmounts.mounts.datalayer.io"
+	mountBindings  = "mountbindings.mounts.datalayer.io"
 )
 
 var agentAccount, runtimeAccount = verifytest.AgentAccount(), verifytest.RuntimeAccount()
@@ -34,8 +35,8 @@ func healthy() verify.Facts {
 		},
 		DaemonSets: verify.Fetched[[]appsv1.DaemonSet]{Value: []appsv1.DaemonSet{verifytest.AgentDaemonSet()}},
 		Configs:    verify.Fetched[[]agentconfig.Config]{Value: []agentconfig.Config{c}},
-		Responses: verify.Fetched[[]verify.AgentResponse]{Value: []verify.AgentResponse{
-			{Node: "one", View: verifytest.View("one")}, {Node: "two", View: verifytest.View("two")},
+		Responses: verify.Fetched[[]agentclient.Response]{Value: []agentclient.Response{
+			{Agent: agentclient.Agent{Node: "one"}, View: verifytest.View("one")}, {Agent: agentclient.Agent{Node: "two"}, View: verifytest.View("two")},
 		}},
 		Operators: verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.OperatorDeployment()}},
 		Pods:      verify.Fetched[[]corev1.Pod]{Value: []corev1.Pod{verifytest.Sandbox()}},
@@ -63,7 +64,7 @@ func healthy() verify.Facts {
 	for _, verb := range []string{"patch", "update", "create"} {
 		may(runtimeAccount, verb, "pods", "", runtimes, verb == "patch")(&f)
 		may(runtimeAccount, verb, "pods", "status", runtimes, false)(&f)
-		may(runtimeAccount, verb, podMounts, "", runtimes, false)(&f)
+		may(runtimeAccount, verb, mountBindings, "", runtimes, false)(&f)
 	}
 	f.DaemonSets.Value[0].UID = "agents"
 	f.AdmissionPolicies.Value = append(f.AdmissionPolicies.Value, verifytest.Policy(verify.HoldersPolicy, "", ""), authorsPolicy("installer"))

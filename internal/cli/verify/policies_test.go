@@ -31,9 +31,12 @@ func binds(kind, name, namespace, verb, group, resource string, names ...string)
 
 // adaUses adds a policy with one rule, which Ada may use.
 func adaUses(kind string, source v1alpha1.Pattern) func(*verify.Facts) {
+	rule := map[string]v1alpha1.Rule{
+		"files": {Home: &v1alpha1.PathRule{Path: source}}, "shared-folder": {SharedFolder: &v1alpha1.PathRule{Path: source}}, "git": {Git: &v1alpha1.GitRule{URL: source}},
+	}[kind]
 	return func(f *verify.Facts) {
 		f.MountPolicies.Value = append(f.MountPolicies.Value, v1alpha1.MountPolicy{
-			ObjectMeta: metav1.ObjectMeta{Name: "team"}, Spec: v1alpha1.MountPolicySpec{Allow: []v1alpha1.Rule{{Kind: kind, Source: source}}},
+			ObjectMeta: metav1.ObjectMeta{Name: "team"}, Spec: v1alpha1.MountPolicySpec{Allow: []v1alpha1.Rule{rule}},
 		})
 		binds("User", "ada", runtimes, "use", "mounts.datalayer.io", "mountpolicies", "team")(f)
 	}
@@ -60,12 +63,14 @@ func mountPolicyCases() map[string]testCase {
 		"all verbs in a namespace":     {homesApart, all(wide, binds("Group", "leads", runtimes, "*", "*", "*")), verify.Warn, "group leads may use"},
 		"exec into one Pod":            {execPerPod, all(own, binds("User", "ada", runtimes, "create", "", "pods/exec", "adas")), verify.OK, "yes"},
 		"exec into all Pods":           {execPerPod, all(own, binds("User", "ada", runtimes, "create", "", "pods/exec")), verify.Warn, "ada may use a policy and exec"},
+		"reading one Pod":              {execPerPod, all(own, binds("User", "ada", runtimes, "list", "", "pods", "adas")), verify.OK, "yes"},
+		"reading all Pods":             {execPerPod, all(own, binds("User", "ada", runtimes, "list", "", "pods")), verify.Warn, "and read every Pod"},
 		"exec for all users":           {execPerPod, all(own, binds("Group", "system:authenticated", "", "*", "", "*")), verify.Warn, "ada may"},
 		"exec in another namespace":    {execPerPod, all(own, binds("User", "ada", "other", "create", "", "pods/exec")), verify.OK, "yes"},
 		"exec without use of a policy": {execPerPod, all(own, binds("User", "bob", runtimes, "create", "", "pods/exec")), verify.OK, "yes"},
 	}
 	for _, source := range []v1alpha1.Pattern{"**", "*", "home", "home/**", "home/*", "home/users", "/home/users/", "home/users/*", "home/users/a*", "*/users/*/notes"} {
-		cases["a rule for "+string(source)] = testCase{homesApart, adaUses("files", source), verify.Warn, "ada may use the policy team in " + runtimes}
+		cases["a rule for "+source] = testCase{homesApart, adaUses("files", source), verify.Warn, "ada may use the policy team in " + runtimes}
 	}
 	return cases
 }

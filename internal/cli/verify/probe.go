@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -22,18 +21,8 @@ import (
 
 // Executor runs a command in a container.
 type Executor interface {
-	// Run returns the command's standard output. A non-zero exit status is an *ExitError.
+	// Run returns the command's standard output. A non-zero exit status is an *agentclient.ExitError.
 	Run(ctx context.Context, namespace, pod, container string, command ...string) (string, error)
-}
-
-// ExitError is the error of a command that exited with a non-zero status.
-type ExitError struct {
-	Status int
-	Stderr string
-}
-
-func (e *ExitError) Error() string {
-	return fmt.Sprintf("the command exited with code %d: %s", e.Status, cmp.Or(strings.TrimSpace(e.Stderr), "no error output"))
 }
 
 // Probe tests nodes end to end. On each it creates a temporary Pod like a pooled one, grants it a
@@ -93,7 +82,7 @@ func steps() []step {
 		{"a Pod runs", "Check `kubectl describe pod` and the node's events; verify --probe-image selects another image.", runPod},
 		{"a directory is granted", "Check `node-mounts explain CODE` and the agent's log on that node. If the admission policy denies the grant, run verify as a cluster administrator, or as one of admission.grants.writers.", grantDirectory},
 		{"a file is written and read", "The claim is not writable for the sandbox's user: check its export options and the directory's owner.", writeFile},
-		{"nosuid, nodev, owner", "Compare the agent's version with the CLI's.", checkFlags},
+		{"nosuid, nodev, owner, hard links", "For the flags, compare the agent's version with the CLI's; otherwise check the claim's storage.", checkFlags},
 		{"a read-only grant refuses a write", "Compare the agent's version with the CLI's.", checkReadOnly},
 		{"the mount survives a container restart", "The container runtime does not propagate the node's mounts into new containers: check mountPropagation and the runtime's configuration.", checkRestart},
 		{"a revoked mount is unmounted", "A process may hold it: `node-mounts status` shows the Pod and the reason.", checkRevoke},
@@ -114,11 +103,7 @@ func ProbeSteps() []string {
 // created in vain. Facts that could not be read do not prevent a probe.
 func CanProbe(f Facts, node string) error {
 	if known := ProbeNodes(f); f.Responses.Err == nil && !slices.Contains(known, node) {
-		hint := "`node-mounts status --nodes` lists the agents"
-		if near := cmdline.Nearest(node, known, 2); near != "" {
-			hint = fmt.Sprintf("did you mean %q?", near)
-		}
-		return cmdline.WithHint(fmt.Errorf("there is no agent on a node %q", node), hint)
+		return cmdline.WithHint(fmt.Errorf("there is no agent on a node %q", node), cmdline.Suggest(node, known, 2, "`node-mounts status --nodes` lists the agents"))
 	}
 	if len(f.Configs.Value) > 0 && f.config().SharedClaim.Name == "" {
 		return cmdline.WithHint(errors.New("the probe grants a directory of the shared claim, and there is none"), "test with a grant of an enabled kind instead, or set the Helm value sharedClaim.name")
@@ -126,32 +111,29 @@ func CanProbe(f Facts, node string) error {
 	return nil
 }
 
-// Run probes the nodes, a few at a time, and returns a result for each step, sorted by node. If ctx
+// Run probes the nodes, a few at a time, and returns a result for each step, node by node. If ctx
 // is canceled, it still cleans up, and reports unfinished steps as skipped.
 func (p Probe) Run(ctx context.Context, nodes []string) []Result {
 	const maxConcurrent = 4
 	var mu sync.Mutex
-	var all []Result
+	report := func(r Result) {
+		mu.Lock()
+		defer mu.Unlock()
+		if p.OnResult != nil {
+			p.OnResult(r)
+		}
+	}
+	results := make([][]Result, len(nodes))
 	var group errgroup.Group
 	group.SetLimit(maxConcurrent)
-	for _, node := range nodes {
+	for i, node := range nodes {
 		group.Go(func() error {
-			results := p.runOnNode(ctx, node, func(r Result) {
-				mu.Lock()
-				defer mu.Unlock()
-				if p.OnResult != nil {
-					p.OnResult(r)
-				}
-			})
-			mu.Lock()
-			defer mu.Unlock()
-			all = append(all, results...)
+			results[i] = p.runOnNode(ctx, node, report)
 			return nil
 		})
 	}
 	_ = group.Wait() // errors are in the results
-	slices.SortStableFunc(all, func(a, b Result) int { return cmp.Compare(a.Node, b.Node) })
-	return all
+	return slices.Concat(results...)
 }
 
 func (p Probe) runOnNode(ctx context.Context, node string, report func(Result)) []Result {
@@ -174,9 +156,9 @@ func (p Probe) runOnNode(ctx context.Context, node string, report func(Result)) 
 	}
 	// Clean up even after an interrupt.
 	ctx = context.WithoutCancel(ctx)
-	if np.written {
-		np.cleanUp(ctx)
-	}
+	cleanUp, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	_ = np.removeCanary(cleanUp) // after a failed step, which is reported; at worst a few bytes stay under probeDir
 	last := all[len(all)-1]
 	if np.pod == nil {
 		return append(results, Result{Check: last.name, Node: node, Status: Skip, Detail: "no Pod was created"})

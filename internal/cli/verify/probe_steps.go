@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
 const (
@@ -37,6 +38,7 @@ const (
 	overwriteScript = `printf x >"$1"`
 	removeScript    = `rm -f "$1"`
 	ownerScript     = `ls -ldn "$1"`
+	linkScript      = `ln "$1" "$1.link" && rm -f "$1.link"`
 	mountinfoScript = `cat /proc/self/mountinfo`
 	terminateScript = `kill -TERM 1`
 	// idleScript runs as PID 1. It traps SIGTERM, because the kernel drops signals for which PID 1
@@ -76,14 +78,14 @@ func runPod(ctx context.Context, np *nodeProbe) (string, error) {
 		Image: np.Image, Command: []string{"sh", "-c", idleScript}, Names: np.Names, Volume: np.Volume, MountPath: np.MountPath,
 		SkipWait:            true, // the node's agent is running, and the probe's own steps explain a failure better
 		AllowMetadataAccess: true, TerminationGracePeriod: 5 * time.Second,
-		Tolerations: []corev1.Toleration{{Operator: corev1.TolerationOpExists}},
-		Labels:      map[string]string{agentclient.NameLabel: agentclient.Name, agentclient.ComponentLabel: "probe"},
 	})
 	if err != nil {
 		return "", err
 	}
 	pod := &corev1.Pod{ObjectMeta: template.ObjectMeta, Spec: template.Spec}
 	pod.GenerateName, pod.Namespace = "node-mounts-probe-", np.Namespace
+	pod.Labels[agentclient.NameLabel], pod.Labels[agentclient.ComponentLabel] = agentclient.Name, "probe"
+	pod.Spec.Tolerations = []corev1.Toleration{{Operator: corev1.TolerationOpExists}}
 	pod.Spec.Containers[0].ImagePullPolicy = np.PullPolicy
 	// Limit the life of a Pod that is left behind if the CLI is killed.
 	pod.Spec.ActiveDeadlineSeconds = ptr.To(max(int64(np.StepTimeout/time.Second)*int64(len(ProbeSteps())), 1))
@@ -103,50 +105,45 @@ func runPod(ctx context.Context, np *nodeProbe) (string, error) {
 	return np.pod.Namespace + "/" + np.pod.Name, np.waitForRunning(ctx, 0)
 }
 
-// waitForRunning waits until the container is ready and has restarted at least restarts times.
-func (np *nodeProbe) waitForRunning(ctx context.Context, restarts int32) error {
-	reason := "its status has not been read yet"
-	err := wait.PollUntilContextCancel(ctx, probeInterval, true, func(ctx context.Context) (bool, error) {
-		p, err := notfound.GetPod(ctx, np.API.CoreV1(), np.pod.Namespace, np.pod.Name)
-		switch {
+// poll reads the Pod until check is done or time runs out, and returns the last error of check or of a request.
+// check gets nil if the Pod no longer exists.
+func (np *nodeProbe) poll(ctx context.Context, check func(*corev1.Pod) (done bool, err error)) error {
+	last := errors.New("the Pod has not been read yet")
+	_ = wait.PollUntilContextCancel(ctx, probeInterval, true, func(ctx context.Context) (done bool, _ error) { // fails only when ctx is done
+		switch p, err := notfound.GetPod(ctx, np.API.CoreV1(), np.pod.Namespace, np.pod.Name); {
 		case notfound.IsPodConfirmed(err, np.pod.Name), err == nil && p.UID != np.pod.UID:
-			return false, errors.New("the Pod was deleted")
-		case err != nil:
-			// Keep the Pod's last status if the request failed only because time ran out.
-			if ctx.Err() == nil && !notfound.IsThrottled(err) {
-				reason = err.Error()
-			}
-			return false, nil
-		case p.Status.Phase == corev1.PodFailed || p.Status.Phase == corev1.PodSucceeded:
-			return false, fmt.Errorf("the Pod has terminated: %s", cmp.Or(p.Status.Message, p.Status.Reason, string(p.Status.Phase)))
+			done, last = check(nil)
+		case err == nil:
+			done, last = check(p)
+		case ctx.Err() == nil && !notfound.IsThrottled(err): // or else only time ran out
+			last = fmt.Errorf("the Pod %s/%s cannot be read: %w", np.pod.Namespace, np.pod.Name, err)
 		}
-		if err := permanentStartError(p); err != nil {
-			return false, err
-		}
-		reason = waitingReason(p)
-		return slices.ContainsFunc(p.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool {
-			return s.State.Running != nil && s.Ready && s.RestartCount >= restarts
-		}), nil
+		return done, nil
 	})
-	if wait.Interrupted(err) {
-		return fmt.Errorf("the Pod is not running: %s", reason)
-	}
-	return err
+	return last
 }
 
-// permanentStartError returns an error if the Pod can never start.
-func permanentStartError(p *corev1.Pod) error {
-	for _, s := range p.Status.ContainerStatuses {
-		w := s.State.Waiting
-		switch {
-		case w == nil:
-		case isPrivateMountError(w.Message):
-			return cmdline.WithHint(fmt.Errorf("the Pod is not running: %s", waitingReason(p)), sharedMountsHint)
-		case w.Reason == "ErrImageNeverPull", w.Reason == "InvalidImageName":
-			return fmt.Errorf("the Pod is not running: %s", waitingReason(p))
+// waitForRunning waits until the container is ready and has restarted at least restarts times.
+func (np *nodeProbe) waitForRunning(ctx context.Context, restarts int32) error {
+	return np.poll(ctx, func(p *corev1.Pod) (bool, error) {
+		if p == nil {
+			return true, errors.New("the Pod was deleted")
+		} else if podinfo.IsFinished(p) {
+			return true, fmt.Errorf("the Pod has terminated: %s", cmp.Or(p.Status.Message, p.Status.Reason, string(p.Status.Phase)))
 		}
-	}
-	return nil
+		notRunning := fmt.Errorf("the Pod is not running: %s", agentclient.WaitingReason(p))
+		for _, s := range p.Status.ContainerStatuses {
+			switch w := ptr.Deref(s.State.Waiting, corev1.ContainerStateWaiting{}); {
+			case s.State.Running != nil && s.Ready && s.RestartCount >= restarts:
+				return true, nil
+			case isPrivateMountError(w.Message):
+				return true, cmdline.WithHint(notRunning, sharedMountsHint)
+			case w.Reason == "ErrImageNeverPull", w.Reason == "InvalidImageName": // it can never start
+				return true, notRunning
+			}
+		}
+		return false, notRunning
+	})
 }
 
 func grantDirectory(ctx context.Context, np *nodeProbe) (string, error) {
@@ -178,7 +175,7 @@ func writeFile(ctx context.Context, np *nodeProbe) (string, error) {
 	return "", nil
 }
 
-// checkFlags checks the mount flags and the owner inside the container. A wrong owner, as on an NFS
+// checkFlags checks the mount flags, link(2) and the owner inside the container. A wrong owner, as on an NFS
 // export that squashes users, is only a warning: writeFile has already succeeded.
 func checkFlags(ctx context.Context, np *nodeProbe) (string, error) {
 	table, err := np.shell(ctx, mountinfoScript)
@@ -195,6 +192,12 @@ func checkFlags(ctx context.Context, np *nodeProbe) (string, error) {
 				return "", fmt.Errorf("%s is mounted %s, without %s", np.mountPoint(target), strings.Join(flags, ","), flag)
 			}
 		}
+	}
+	_, err = np.shell(ctx, linkScript, np.canaryFile(writableTarget))
+	if _, failed := errors.AsType[*agentclient.ExitError](err); failed {
+		return "the claim has no hard links, so workspaces are refused: " + oneLine(err), errWarning
+	} else if err != nil {
+		return "", err
 	}
 	out, err := np.shell(ctx, ownerScript, np.mountPoint(writableTarget))
 	if err != nil {
@@ -220,7 +223,7 @@ func mountFlags(mountinfo, mountPoint string) []string {
 
 func checkReadOnly(ctx context.Context, np *nodeProbe) (string, error) {
 	_, err := np.shell(ctx, overwriteScript, np.canaryFile(readOnlyTarget))
-	var exit *ExitError
+	var exit *agentclient.ExitError
 	switch {
 	case err == nil:
 		return "", fmt.Errorf("%s could be written", np.canaryFile(readOnlyTarget))
@@ -295,37 +298,16 @@ func (np *nodeProbe) removeCanary(ctx context.Context) error {
 	return nil
 }
 
-// cleanUp removes the canary file after a failed step. If that fails too, a few bytes stay under
-// probeDir.
-func (np *nodeProbe) cleanUp(ctx context.Context) {
-	const timeout = 10 * time.Second
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	if np.pod != nil {
-		_ = np.removeCanary(ctx) // the failed step is already reported
-	}
-}
-
 // deletePod deletes the Pod and waits until it no longer exists. A leaked mount would block that.
 func deletePod(ctx context.Context, np *nodeProbe) (string, error) {
 	err := np.API.CoreV1().Pods(np.pod.Namespace).Delete(ctx, np.pod.Name, metav1.DeleteOptions{Preconditions: metav1.NewUIDPreconditions(string(np.pod.UID))})
 	if err != nil && !notfound.IsPodConfirmed(err, np.pod.Name) && !apierrors.IsConflict(err) {
 		return "", fmt.Errorf("delete the Pod %s/%s: %w", np.pod.Namespace, np.pod.Name, err)
 	}
-	seen := "still exists"
-	err = wait.PollUntilContextCancel(ctx, probeInterval, true, func(ctx context.Context) (bool, error) {
-		p, err := notfound.GetPod(ctx, np.API.CoreV1(), np.pod.Namespace, np.pod.Name)
-		deleted := notfound.IsPodConfirmed(err, np.pod.Name)
-		switch {
-		case err == nil:
-			seen = "still exists"
-		case !deleted && ctx.Err() == nil && !notfound.IsThrottled(err):
-			seen = "cannot be read: " + err.Error()
+	return "", np.poll(ctx, func(p *corev1.Pod) (bool, error) {
+		if p == nil {
+			return true, nil
 		}
-		return deleted || err == nil && p.UID != np.pod.UID, nil
+		return false, fmt.Errorf("the Pod %s/%s still exists", p.Namespace, p.Name)
 	})
-	if err != nil {
-		return "", fmt.Errorf("the Pod %s/%s %s", np.pod.Namespace, np.pod.Name, seen)
-	}
-	return "", nil
 }

@@ -33,6 +33,7 @@ const (
 	suid            fault = "the mount lacks nosuid"
 	executable      fault = "the read-only mount lacks noexec"
 	squashed        fault = "the storage gives the folder another owner"
+	noLinks         fault = "the storage has no hard links"
 	roIsWritable    fault = "the read-only mount can be written"
 	roForOthers     fault = "the write is refused by permissions alone"
 	lostAtRestart   fault = "the folder is lost at the restart"
@@ -73,6 +74,7 @@ func testProbeFindsFaults(t *testing.T, api testAPI) {
 		suid:            {3, verify.Fail, "without nosuid"},
 		executable:      {3, verify.Fail, "without noexec"},
 		squashed:        {3, verify.Warn, "not owned by the sandbox's user"},
+		noLinks:         {3, verify.Warn, "workspaces are refused"},
 		roIsWritable:    {4, verify.Fail, "could be written"},
 		roForOthers:     {4, verify.Fail, "another reason"},
 		lostAtRestart:   {5, verify.Fail, "No such file"},

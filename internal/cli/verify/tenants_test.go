@@ -86,25 +86,25 @@ func tenantCases() map[string]testCase {
 		return func(f *verify.Facts) { f.Namespaces.Value = append(f.Namespaces.Value, verifytest.Namespace(name)) }
 	}
 	return map[string]testCase{
-		"the shared layout":                 {checkOwnNamespace, serves(agentNamespace), verify.Warn, "pods/exec there is root on the node"},
-		"shared, and another one checked":   {checkOwnNamespace, all(serves(agentNamespace, runtimes), func(f *verify.Facts) { f.Settings.Namespace = runtimes }), verify.Warn, "pose as the supervisor"},
-		"all namespaces are not shared":     {checkOwnNamespace, servesAll, verify.OK, agentNamespace},
-		"a writer among tenants":            {trusted, trusts(verify.TrustedUsersAnnotation, hub), verify.Warn, runtimes + "/hub may grant"},
-		"a label setter among tenants":      {trusted, guardsLabel(userLabel), verify.Warn, runtimes + "/hub may set user labels"},
-		"the accounts of the namespace":     {trusted, group("system:serviceaccounts:" + runtimes), verify.Warn, "every account in the group"},
-		"all accounts":                      {trusted, group("system:serviceaccounts"), verify.Warn, "every account in the group"},
-		"all authenticated users":           {trusted, group("system:authenticated"), verify.Warn, "every account in the group"},
-		"the accounts of another namespace": {trusted, group("system:serviceaccounts:hub"), verify.OK, "none"},
-		"an account that edits PodMounts":   {trusted, may(runtimeAccount, "patch", podMounts, "", runtimes, true), verify.Warn, "may patch PodMounts"},
-		"all served, with the controller":   {trusted, servesAll, verify.OK, "none"},
-		"all served, with a writer":         {trusted, all(servesAll, trusts(verify.TrustedUsersAnnotation, hub)), verify.Warn, "hub may grant"},
-		"accounts that cannot be listed":    {trusted, func(f *verify.Facts) { f.Accounts.Err = errForbidden }, verify.Fail, "forbidden"},
-		"no Pod Security level":             {checkPodSecurity, level(""), verify.Warn, "hostPath and privileged Pods in " + runtimes},
-		"the privileged level":              {checkPodSecurity, level("privileged"), verify.Warn, runtimes},
-		"the restricted level":              {checkPodSecurity, level("restricted"), verify.OK, "restricted"},
-		"a second namespace without one":    {checkPodSecurity, all(serves(runtimes, "team"), namespace("team")), verify.Warn, "in team:"},
-		"all served, the release's exempt":  {checkPodSecurity, all(servesAll, namespace(agentNamespace)), verify.OK, "baseline"},
-		"namespaces that cannot be listed":  {checkPodSecurity, func(f *verify.Facts) { f.Namespaces = verify.Fetched[[]corev1.Namespace]{Err: errForbidden} }, verify.Fail, "forbidden"},
+		"the shared layout":                  {checkOwnNamespace, serves(agentNamespace), verify.Warn, "pods/exec there is root on the node"},
+		"shared, and another one checked":    {checkOwnNamespace, all(serves(agentNamespace, runtimes), func(f *verify.Facts) { f.Settings.Namespace = runtimes }), verify.Warn, "pose as the supervisor"},
+		"all namespaces are not shared":      {checkOwnNamespace, servesAll, verify.OK, agentNamespace},
+		"a writer among tenants":             {trusted, trusts(verify.TrustedUsersAnnotation, hub), verify.Warn, runtimes + "/hub may grant"},
+		"a label setter among tenants":       {trusted, guardsLabel(userLabel), verify.Warn, runtimes + "/hub may set user labels"},
+		"the accounts of the namespace":      {trusted, group("system:serviceaccounts:" + runtimes), verify.Warn, "every account in the group"},
+		"all accounts":                       {trusted, group("system:serviceaccounts"), verify.Warn, "every account in the group"},
+		"all authenticated users":            {trusted, group("system:authenticated"), verify.Warn, "every account in the group"},
+		"the accounts of another namespace":  {trusted, group("system:serviceaccounts:hub"), verify.OK, "none"},
+		"an account that edits MountBinding": {trusted, may(runtimeAccount, "patch", mountBindings, "", runtimes, true), verify.Warn, "may patch MountBinding"},
+		"all served, with the controller":    {trusted, servesAll, verify.OK, "none"},
+		"all served, with a writer":          {trusted, all(servesAll, trusts(verify.TrustedUsersAnnotation, hub)), verify.Warn, "hub may grant"},
+		"accounts that cannot be listed":     {trusted, func(f *verify.Facts) { f.Accounts.Err = errForbidden }, verify.Fail, "forbidden"},
+		"no Pod Security level":              {checkPodSecurity, level(""), verify.Warn, "hostPath and privileged Pods in " + runtimes},
+		"the privileged level":               {checkPodSecurity, level("privileged"), verify.Warn, runtimes},
+		"the restricted level":               {checkPodSecurity, level("restricted"), verify.OK, "restricted"},
+		"a second namespace without one":     {checkPodSecurity, all(serves(runtimes, "team"), namespace("team")), verify.Warn, "in team:"},
+		"all served, the release's exempt":   {checkPodSecurity, all(servesAll, namespace(agentNamespace)), verify.OK, "baseline"},
+		"namespaces that cannot be listed":   {checkPodSecurity, func(f *verify.Facts) { f.Namespaces = verify.Fetched[[]corev1.Namespace]{Err: errForbidden} }, verify.Fail, "forbidden"},
 	}
 }
 
@@ -127,20 +127,20 @@ func ageCases() map[string]testCase {
 	newPod := func(f *verify.Facts) { f.Pods.Value[0].CreationTimestamp = metav1.Unix(2, 0) }
 	labelled := all(usesLabel, guardsLabel(userLabel), func(f *verify.Facts) { f.Pods.Value[0].Labels[userLabel] = "ada" })
 	object := func(f *verify.Facts) {
-		f.PodMounts.Value = []metav1.PartialObjectMetadata{{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: "old"}}}
+		f.MountBindings.Value = []metav1.PartialObjectMetadata{{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: "old"}}}
 	}
 	const oldGrant = "the grant of the Pod " + runtimes + "/sandbox"
 	return map[string]testCase{
-		"an old Pod without a grant":            {predates, newPolicies, verify.OK, "none"},
-		"an old Pod with a grant":               {predates, all(granted, newPolicies), verify.Warn, oldGrant},
-		"a new Pod with a grant":                {predates, all(granted, newPolicies, servedLater(runtimes), newPod), verify.OK, "none"},
-		"a namespace that was added later":      {predates, all(labelled, servedLater(runtimes)), verify.Warn, "the label " + userLabel},
-		"a grant from before it was served":     {predates, all(granted, servedLater(runtimes)), verify.OK, "none"},
-		"all namespaces were added later":       {predates, all(labelled, servedLater("")), verify.Warn, "the label " + userLabel},
-		"another namespace was added later":     {predates, all(labelled, servedLater("team")), verify.OK, "none"},
-		"an old Pod with a user label":          {predates, all(labelled, newPolicies), verify.Warn, "the label " + userLabel},
-		"an old PodMounts":                      {predates, all(object, newPolicies), verify.Warn, "the PodMounts " + runtimes + "/old"},
-		"a PodMounts from before it was served": {predates, all(object, servedLater(runtimes)), verify.OK, "none"},
-		"PodMounts that cannot be listed":       {predates, func(f *verify.Facts) { f.PodMounts.Err = errForbidden }, verify.Fail, "forbidden"},
+		"an old Pod without a grant":               {predates, newPolicies, verify.OK, "none"},
+		"an old Pod with a grant":                  {predates, all(granted, newPolicies), verify.Warn, oldGrant},
+		"a new Pod with a grant":                   {predates, all(granted, newPolicies, servedLater(runtimes), newPod), verify.OK, "none"},
+		"a namespace that was added later":         {predates, all(labelled, servedLater(runtimes)), verify.Warn, "the label " + userLabel},
+		"a grant from before it was served":        {predates, all(granted, servedLater(runtimes)), verify.OK, "none"},
+		"all namespaces were added later":          {predates, all(labelled, servedLater("")), verify.Warn, "the label " + userLabel},
+		"another namespace was added later":        {predates, all(labelled, servedLater("team")), verify.OK, "none"},
+		"an old Pod with a user label":             {predates, all(labelled, newPolicies), verify.Warn, "the label " + userLabel},
+		"an old MountBinding":                      {predates, all(object, newPolicies), verify.Warn, "the MountBinding " + runtimes + "/old"},
+		"a MountBinding from before it was served": {predates, all(object, servedLater(runtimes)), verify.OK, "none"},
+		"MountBinding that cannot be listed":       {predates, func(f *verify.Facts) { f.MountBindings.Err = errForbidden }, verify.Fail, "forbidden"},
 	}
 }

@@ -167,6 +167,12 @@ func healthChecks() []Check {
 			evaluate: perClaim(checkClaimOutlivesAgent),
 		},
 		{
+			Name:     "Claim serves user namespaces",
+			Impact:   "The claim cannot be idmapped, as with NFS: Pods with hostUsers: false are refused its directories. Other kinds and snapshots work.",
+			Remedy:   "Use a claim on CephFS or another filesystem with idmapped mounts, or remove hostUsers and isolate the Pods with gVisor: docs/tasks/user-namespaces.md.",
+			evaluate: perClaim(checkClaimIDMap),
+		},
+		{
 			Name:     "Copy-on-write mounts",
 			Impact:   "The node cannot create copy-on-write mounts (fail), or has less than 10% of its budget for them left (warn).",
 			Remedy:   "Fix the problem that the agent reports: the kernel needs overlayfs, ext4 and loop devices.",
@@ -201,7 +207,7 @@ func tenantChecks() []Check {
 		},
 		{
 			Name:     "No trusted account among tenants",
-			Impact:   "A service account that may grant, set user labels or write PodMounts is in a served namespace: anyone who may create Pods there can run as it.",
+			Impact:   "A service account that may grant, set user labels or write MountBindings is in a served namespace: anyone who may create Pods there can run as it.",
 			Remedy:   "Move the account and its workload to a namespace that is not served, or let only trusted users create Pods and exec into them there.",
 			Security: true,
 			evaluate: checkTrustedAccounts,
@@ -216,8 +222,8 @@ func tenantChecks() []Check {
 		},
 		{
 			Name:     "No grant predates admission",
-			Impact:   "A PodMounts, or a Pod with a grant or a user label, is older than the policy that guards it. Any tenant may have written it, and it is trusted.",
-			Remedy:   "Review them with `node-mounts status -A` and `kubectl get podmounts -A -o yaml`. Delete them, and recreate those that are legitimate.",
+			Impact:   "A MountBinding, or a Pod with a grant or a user label, is older than the policy that guards it. Any tenant may have written it, and it is trusted.",
+			Remedy:   "Review them with `node-mounts status -A` and `kubectl get mountbindings -A -o yaml`. Delete them, and recreate those that are legitimate.",
 			Security: true,
 			evaluate: checkUncheckedObjects,
 		},
@@ -243,8 +249,8 @@ func podSecurityChecks() []Check {
 		},
 		{
 			Name:     "Policy users exec only into own Pods",
-			Impact:   "A user of a MountPolicy may exec into every Pod of a namespace, and so can read its mounts, mount into it and take snapshots of it.",
-			Remedy:   "Limit create on pods/exec to each user's own Pods with resourceNames, or give each user a namespace.",
+			Impact:   "A user of a MountPolicy may exec into every Pod of a namespace, and so can read its mounts, mount into it and take snapshots of it; or may read every Pod, whose environment can have a token.",
+			Remedy:   "Limit create on pods/exec, and get, list and watch on pods, to each user's own Pods with resourceNames, or give each user a namespace.",
 			Security: true,
 			evaluate: checkExecIsPerPod,
 		},

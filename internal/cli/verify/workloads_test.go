@@ -125,7 +125,7 @@ func reportCases() map[string]testCase {
 		"copy-on-write is off":              {copyOnWrite, gatewayOn(func(n *nodeview.Node) { n.CopyOnWrite = nil }), verify.Skip, "is off"},
 
 		"exec is forbidden":                {checkEveryNodeQueried, unreachableAgent, verify.Fail, "could not be queried: user is forbidden"},
-		"the agents cannot be listed":      {checkEveryNodeQueried, func(f *verify.Facts) { f.Responses = verify.Fetched[[]verify.AgentResponse]{Err: errForbidden} }, verify.Fail, "forbidden"},
+		"the agents cannot be listed":      {checkEveryNodeQueried, func(f *verify.Facts) { f.Responses = verify.Fetched[[]agentclient.Response]{Err: errForbidden} }, verify.Fail, "forbidden"},
 		"agents without a gateway":         {checkEveryNodeQueried, noViews, verify.OK, "2 nodes"},
 		"no agents":                        {checkEveryNodeQueried, all(noPods, noAgents), verify.Fail, "no agent was found"},
 		"a Pod on a node without an agent": {checkEveryNodeQueried, on("three"), verify.Fail, "no agent runs there, and the Pod datalayer-runtimes/sandbox"},

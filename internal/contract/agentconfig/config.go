@@ -196,13 +196,3 @@ func (c Config) Enabled(kind grant.Kind) bool {
 		grant.KindEmpty:        c.CopyOnWrite,
 	}[kind].Enabled
 }
-
-// Redacted returns c without the proxy URLs, which may contain passwords.
-func (c Config) Redacted() Config {
-	for _, proxy := range []*string{&c.Kinds.Git.Proxy, &c.Kinds.CloudStorage.Proxy} {
-		if *proxy != "" {
-			*proxy = "REDACTED"
-		}
-	}
-	return c
-}

@@ -130,13 +130,3 @@ func TestTheClaimMayBeInsideKubeletsDirectory(t *testing.T) {
 		t.Error(err)
 	}
 }
-
-func TestRedactedHasNoPassword(t *testing.T) {
-	c, err := Parse(file(t, "kinds.git.proxy", "http://ada:canary@p", "kinds.cloudStorage.proxy", "https://ada:canary@p"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if text := fmt.Sprint(c.Redacted()); strings.Contains(text, "canary") || !strings.Contains(c.Kinds.Git.Proxy, "canary") {
-		t.Errorf("got %s", text)
-	}
-}

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"log/slog"
 	"strings"
 	"time"
 	"unicode"
@@ -59,16 +58,7 @@ type Session struct {
 // Format implements fmt.Formatter and redacts the session for every verb.
 func (Session) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, redacted) }
 
-// String returns "[redacted]".
-func (Session) String() string { return redacted }
-
-// GoString redacts the session for %#v.
-func (Session) GoString() string { return redacted }
-
-// LogValue redacts the session for slog.
-func (Session) LogValue() slog.Value { return slog.StringValue(redacted) }
-
-// MarshalText redacts the session for JSON, YAML and similar encoders.
+// MarshalText redacts the session for slog, JSON, YAML and similar encoders.
 func (Session) MarshalText() ([]byte, error) { return []byte(redacted), nil }
 
 // Expiry implements [credentials.Credential].

@@ -23,6 +23,10 @@ const (
 	NamePrefix = "node-mounts-holder-"
 	// Label has the ID of the holder's Key.
 	Label = "mounts.datalayer.io/holder"
+	// UserLabel has the ID of the user for whom the holder was created, if any.
+	UserLabel = "mounts.datalayer.io/holder-user"
+	// PodLabel has the UID of the Pod for which it was created.
+	PodLabel = "mounts.datalayer.io/holder-pod"
 	// TenantAnnotation has the UID of the only Pod that may use the holder of a ReadWriteOncePod claim, or NoTenant.
 	TenantAnnotation = "mounts.datalayer.io/holder-tenant"
 	// NoTenant marks a holder that exists only to make the scheduler bind its claim. The controller replaces it once
@@ -51,7 +55,7 @@ while :; do sleep 86400 & wait; done`
 // Secrets, so that a CSI driver or a registry authorizes it as it would them.
 type Key struct {
 	Namespace, Node, ServiceAccount string
-	// Kind is grant.KindVolume or grant.KindImage, and Name is the claim or the image reference.
+	// Kind is grant.KindVolume or grant.KindImage, and Name is the claim or the complete image reference.
 	Kind grant.Kind
 	Name string
 	// PullSecrets are the names of the tenants' imagePullSecrets, sorted and separated by commas. They are
@@ -66,6 +70,8 @@ func KeyFor(pod plan.Pod, kind grant.Kind, source string) (Key, bool) {
 	case grant.KindVolume:
 		key.Name, _ = grant.SplitVolume(source)
 	case grant.KindImage:
+		path, version := grant.SplitImage(source)
+		key.Name = strings.TrimSuffix(strings.Join(path, "/")+version, ":latest")
 		key.PullSecrets = strings.Join(slices.Compact(slices.Sorted(slices.Values(pod.PullSecrets))), ",")
 	default:
 		return Key{}, false
@@ -75,13 +81,14 @@ func KeyFor(pod plan.Pod, kind grant.Kind, source string) (Key, bool) {
 
 // ID returns 32 hex digits that identify the key.
 func (k Key) ID() string {
-	encoded, _ := json.Marshal([]string{k.Namespace, k.Node, k.ServiceAccount, string(k.Kind), k.Name, k.PullSecrets}) // cannot fail
+	encoded, _ := json.Marshal([]string{k.Namespace, k.Node, k.ServiceAccount, k.Source(), k.PullSecrets}) // cannot fail
 	digest := sha256.Sum256(encoded)
 	return hex.EncodeToString(digest[:16])
 }
 
-// Source returns "volume/CLAIM" or "image/REFERENCE".
-func (k Key) Source() string { return string(k.Kind) + "/" + k.Name }
+// Source returns "volume/CLAIM" or "image/REFERENCE". Only Name has the default port, because kubelet needs it to find
+// the credentials.
+func (k Key) Source() string { return string(k.Kind) + "/" + strings.Replace(k.Name, ":443/", "/", 1) }
 
 // Pod holds the fields of a holder that the agent uses.
 type Pod struct {

@@ -8,7 +8,7 @@ import (
 
 // Problem is why a Pod has no running holder for a source.
 type Problem struct {
-	// Code is grant.CodeVolumeRefused, grant.CodePullFailed or grant.CodeHolderFailed.
+	// Code is grant.CodeVolumeRefused, grant.CodePullFailed, grant.CodeHolderFailed or grant.CodeLimitExceeded.
 	Code grant.Code `json:"code"`
 	// Message is one sentence with the cause, such as kubelet's or the scheduler's reason, and what to do.
 	Message string `json:"message"`

@@ -38,6 +38,7 @@ type Claim struct {
 	Filesystem string   `json:"filesystem,omitempty"` // nfs4, ext4, fuse.juicefs, …
 	Backing    Backing  `json:"backing"`
 	Responsive bool     `json:"responsive"` // a read succeeded within the timeout
+	IDMappable bool     `json:"idmappable"` // Pods with hostUsers: false can use it
 	Bytes      Capacity `json:"bytes,omitzero"`
 	Inodes     Capacity `json:"inodes,omitzero"`
 }

@@ -98,6 +98,7 @@ type Pod struct {
 	Tree   string        `json:"tree,omitempty"`
 	Mounts []Mount       `json:"mounts"`
 	Held   []Held        `json:"held,omitempty"`
+	Copies []grant.Copy  `json:"copies,omitempty"` // mounted or not
 	Status *grant.Status `json:"status,omitempty"`
 	Phase  string        `json:"phase,omitempty"`
 	// Leaked is the number of mounts that cannot be unmounted and keep the Pod in Terminating.

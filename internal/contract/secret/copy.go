@@ -2,7 +2,7 @@ package secret
 
 import "strings"
 
-// CopyPrefix, followed by a Pod's UID, starts the names of the Secrets that the PodMounts controller
+// CopyPrefix, followed by a Pod's UID, starts the names of the Secrets that the MountBinding controller
 // copies for that Pod.
 const CopyPrefix = "copy-"
 

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"io"
-	"log/slog"
 	"maps"
 	"slices"
 )
@@ -21,12 +20,6 @@ const redacted = "[redacted]"
 type Data struct {
 	values func() map[string][]byte
 }
-
-var (
-	_ fmt.Formatter  = Data{}
-	_ fmt.GoStringer = Data{}
-	_ slog.LogValuer = Data{}
-)
 
 // NewData returns a Data with a deep copy of src.
 func NewData(src map[string][]byte) Data {
@@ -55,31 +48,10 @@ func (d Data) Value(key string) ([]byte, bool) {
 func (d Data) Keys() []string { return slices.Sorted(maps.Keys(d.all())) }
 
 // Equal reports whether d and o have the same keys and values.
-func (d Data) Equal(o Data) bool {
-	others := o.all()
-	if len(d.all()) != len(others) {
-		return false
-	}
-	for k, v := range d.all() {
-		other, ok := others[k]
-		if !ok || !bytes.Equal(v, other) {
-			return false
-		}
-	}
-	return true
-}
+func (d Data) Equal(o Data) bool { return maps.EqualFunc(d.all(), o.all(), bytes.Equal) }
 
 // Format implements fmt.Formatter, for every verb and flag.
 func (Data) Format(s fmt.State, _ rune) { _, _ = io.WriteString(s, redacted) }
 
-// String implements fmt.Stringer.
-func (Data) String() string { return redacted }
-
-// GoString implements fmt.GoStringer.
-func (Data) GoString() string { return redacted }
-
-// LogValue implements slog.LogValuer.
-func (Data) LogValue() slog.Value { return slog.StringValue(redacted) }
-
-// MarshalText implements encoding.TextMarshaler, and with it JSON and YAML.
+// MarshalText implements encoding.TextMarshaler, and with it JSON, YAML and slog.
 func (Data) MarshalText() ([]byte, error) { return []byte(redacted), nil }

@@ -78,14 +78,19 @@ func refuse(cause error, format string, args ...any) error {
 	return &RefusedError{Reason: fmt.Sprintf(format, args...), cause: cause}
 }
 
+// Getter is a Reader as its users see it.
+type Getter interface {
+	Read(ctx context.Context, ref Ref) (Data, error)
+}
+
 // Reader reads Secrets on behalf of Pods and enforces their ownership.
 type Reader struct {
 	Source Source
 }
 
-// Read gets the Secret, without caching, and checks that the Pod owns it and that it has non-empty
-// values for keys. Errors: *RefusedError, ErrUnavailable.
-func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error) {
+// Read gets the Secret, without caching, and checks that the Pod owns it.
+// Errors: *RefusedError, ErrUnavailable.
+func (r *Reader) Read(ctx context.Context, ref Ref) (Data, error) {
 	if ref.Namespace == "" || ref.PodUID == "" || ref.Name == "" {
 		// An empty UID would match an owner reference that has none.
 		return Data{}, refuse(nil, "the Secret %q cannot be read: the requesting Pod is unknown", ref.Name)
@@ -94,7 +99,7 @@ func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error
 	original, isCopy := OriginalName(ref.PodUID, ref.Name)
 	switch {
 	case errors.Is(err, ErrNotFound) && isCopy:
-		return Data{}, refuse(err, "the Pod has no copy of the Secret %q: it must exist and have the label mounts.datalayer.io/mountable=true; the status of the PodMounts has details", original)
+		return Data{}, refuse(err, "the Pod has no copy of the Secret %q: it must exist and have the label mounts.datalayer.io/mountable=true; the status of the MountBinding has details", original)
 	case errors.Is(err, ErrNotFound):
 		return Data{}, refuse(err, "the Secret %q does not exist in the Pod's namespace: create it with `node-mounts secret`", ref.Name)
 	case errors.Is(err, ErrForbidden):
@@ -103,11 +108,6 @@ func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error
 		return Data{}, fmt.Errorf("%w %q: %w", ErrUnavailable, ref.Name, err)
 	case !slices.Contains(obj.Owners, ref.owner()):
 		return Data{}, refuse(nil, "the Secret %q does not belong to this Pod: create one with `node-mounts secret`", ref.Name)
-	}
-	for _, k := range keys {
-		if _, ok := obj.Data.Value(k); !ok {
-			return Data{}, refuse(nil, "the Secret %q has no %q: add that key", original, k)
-		}
 	}
 	return obj.Data, nil
 }

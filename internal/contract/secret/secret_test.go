@@ -58,7 +58,7 @@ func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
 		"platform/mine2":      stored(canary, pod("uid-1")),
 	}}
 	r := &secret.Reader{Source: a}
-	data, err := r.Read(t.Context(), ref("mine"), "token")
+	data, err := r.Read(t.Context(), ref("mine"))
 	if v, ok := data.Value("token"); err != nil || !ok || string(v) != canary {
 		t.Fatalf("the Pod's own: %v", err)
 	}
@@ -69,8 +69,6 @@ func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
 		refused(t, name, r, ref(name), reason)
 	}
 	refused(t, "an absent copy", r, ref(secret.CopyName("uid-1", "keys")), `no copy of the Secret "keys": it must exist and have the label`)
-	refused(t, "a missing key", r, ref("mine"), `has no "other"`, "token", "other")
-	refused(t, "an empty key", r, ref("mine"), `has no "empty"`, "empty")
 	asked := a.asks
 	refused(t, "no Pod", r, secret.Ref{Namespace: "sandboxes", Name: "blank"}, "Pod is unknown")
 	if a.asks != asked {
@@ -80,9 +78,9 @@ func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
 	refused(t, "forbidden", r, ref("mine"), "may not read Secrets in the namespace sandboxes: it needs a Role")
 }
 
-func refused(t *testing.T, what string, r *secret.Reader, ref secret.Ref, reason string, keys ...string) {
+func refused(t *testing.T, what string, r *secret.Reader, ref secret.Ref, reason string) {
 	t.Helper()
-	data, err := r.Read(t.Context(), ref, keys...)
+	data, err := r.Read(t.Context(), ref)
 	var refused *secret.RefusedError
 	if !errors.As(err, &refused) || !strings.Contains(refused.Reason, reason) {
 		t.Errorf("%s: %v, want a refusal that contains %q", what, err, reason)

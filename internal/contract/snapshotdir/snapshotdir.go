@@ -1,6 +1,6 @@
 // Package snapshotdir defines where snapshots are stored on the first shared claim:
 //
-//	.node-mounts/snapshots/NAMESPACE/UID/sha256-HEX.tar
+//	.node-mounts/snapshots/NAMESPACE/UID/sha256-HEX.layer
 //
 // The snapshot controller creates the directory of a MountSnapshot before it asks an agent to take it,
 // and removes it after the object is deleted. An agent only writes into a directory that exists, so a
@@ -21,6 +21,13 @@ const (
 
 // Dir returns the directory of one snapshot, relative to Root.
 func Dir(namespace, uid string) string { return path.Join(namespace, uid) }
+
+// File returns the name of the file of a snapshot with the digest "sha256:HEX".
+func File(digest string) string { return strings.Replace(digest, ":", "-", 1) + ".layer" }
+
+// Tombstone returns the file, relative to Root, that proves the deletion of a workspace to a node that may still have
+// changes to it. A missing directory does not: the claim may be unmounted, another one, or restored from a backup.
+func Tombstone(namespace, uid string) string { return Dir(namespace, uid) + ".deleted" }
 
 // IsReserved reports whether a cleaned path, relative to a claim, is in the directory Reserved. It also
 // matches the spellings that an SMB server resolves to it: another case, trailing dots and spaces, and

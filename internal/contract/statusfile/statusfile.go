@@ -24,13 +24,18 @@ const (
 	CoveredName = ".node-mounts-covered"
 )
 
-// Status is the content of the status file. The tenant can read it, so it has no messages, which may
-// name sources and Secrets.
+// Status is the content of the status file. The tenant can read it, so it has no messages of mounts, which
+// may name sources and Secrets.
 type Status struct {
 	// Mounted are the sorted targets. A target is added after its mount, and removed before its unmount.
 	Mounted []string `json:"mounted,omitempty"`
 	// Failed is keyed like grant.Status.Failed.
 	Failed map[string]grant.Code `json:"failed,omitempty"`
+	// Incomplete has each mounted target whose request (grant.Mount.Request) is incomplete. The value is one other
+	// part of that request: a key of Failed, or a target that is pending or not granted.
+	Incomplete map[string]string `json:"incomplete,omitempty"`
+	// Unreserved says why the Pod lacks the disk space that it has asked to reserve, and so must not start.
+	Unreserved string `json:"unreserved,omitempty"`
 }
 
 // Encode returns the file's content, which is never empty.

@@ -1,13 +1,16 @@
-// Package access decides whether a PodMounts or a MountSnapshot may use its MountPolicy at all. Package policy
+// Package access decides whether an object may use its MountPolicy at all. Package policy
 // decides which mounts that allows.
 package access
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
 
 	authorizationv1 "k8s.io/api/authorization/v1"
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -35,8 +38,28 @@ func CheckNamespace(p *v1alpha1.MountPolicy, namespace string, labels map[string
 	return deny("the MountPolicy %s does not select the namespace %s: `node-mounts can-i` lists the policies that you may use", p.Name, namespace)
 }
 
-// CheckAuthor returns a refusal unless the author may use the policy and exec into the Pod. An object without an
-// author needs no request.
+// Authorize reads the policy of a, and returns it after CheckNamespace and CheckAuthor. A refusal is a *Problem.
+func Authorize(ctx context.Context, reader client.Reader, api client.Writer, a v1alpha1.Access, pod client.ObjectKey) (*v1alpha1.MountPolicy, error) {
+	var p v1alpha1.MountPolicy
+	switch err := reader.Get(ctx, client.ObjectKey{Name: a.PolicyName()}, &p); {
+	case apierrors.IsNotFound(err):
+		return nil, Refused(MissingPolicy(a.PolicyName()))
+	case err != nil:
+		return nil, fmt.Errorf("getting the MountPolicy: %w", err)
+	}
+	var namespace corev1.Namespace
+	if err := reader.Get(ctx, client.ObjectKey{Name: pod.Namespace}, &namespace); err != nil {
+		return nil, fmt.Errorf("getting the namespace: %w", err)
+	}
+	if denial := CheckNamespace(&p, namespace.Name, namespace.Labels); denial != nil {
+		return nil, Refused(denial)
+	}
+	denial, err := CheckAuthor(ctx, api, a, pod)
+	return &p, cmp.Or(err, Refused(denial))
+}
+
+// CheckAuthor returns a refusal unless the author may use the policy and exec into the Pod, if that has a name. An
+// object without an author needs no request.
 func CheckAuthor(ctx context.Context, api client.Writer, a v1alpha1.Access, pod client.ObjectKey) (*grant.Refusal, error) {
 	if a.Author == nil {
 		return nil, nil
@@ -46,7 +69,6 @@ func CheckAuthor(ctx context.Context, api client.Writer, a v1alpha1.Access, pod 
 	// status.evaluationError is no error here: any RoleBinding to a missing Role causes one, and would
 	// block revocations.
 	may := func(action authorizationv1.ResourceAttributes) (bool, error) {
-		action.Namespace = pod.Namespace
 		review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
 			User: a.Author.Name, Groups: a.Author.Groups, ResourceAttributes: &action,
 		}}
@@ -55,19 +77,19 @@ func CheckAuthor(ctx context.Context, api client.Writer, a v1alpha1.Access, pod 
 		}
 		return review.Status.Allowed, nil
 	}
-	onPolicy := authorizationv1.ResourceAttributes{Verb: v1alpha1.VerbUse, Group: v1alpha1.GroupVersion.Group, Resource: "mountpolicies", Name: a.PolicyName()}
-	allowed, err := may(onPolicy)
+	allowed, err := may(policy.Right(v1alpha1.VerbUse, a.PolicyName(), pod.Namespace))
 	if err == nil && !allowed {
-		onPolicy.Verb = v1alpha1.VerbDelegate
-		allowed, err = may(onPolicy)
+		allowed, err = may(policy.Right(v1alpha1.VerbDelegate, a.PolicyName(), pod.Namespace))
 	}
 	switch {
 	case err != nil:
 		return nil, err
 	case !allowed:
-		return deny("the author %s may not use the MountPolicy %s in this namespace: list the group that gives the verb use in spec.author.groups, or ask an administrator for it", a.Author.Name, a.PolicyName()), nil
+		return deny("the author %s may not use the MountPolicy %s in this namespace: list the group that gives the verb use in spec.author.groups, or ask an administrator for it; the policy default needs a ClusterRoleBinding", a.Author.Name, a.PolicyName()), nil
+	case pod.Name == "":
+		return nil, nil
 	}
-	allowed, err = may(authorizationv1.ResourceAttributes{Verb: "create", Resource: "pods", Subresource: "exec", Name: pod.Name})
+	allowed, err = may(authorizationv1.ResourceAttributes{Verb: "create", Resource: "pods", Subresource: "exec", Namespace: pod.Namespace, Name: pod.Name})
 	if err != nil || allowed {
 		return nil, err
 	}

@@ -19,33 +19,33 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// docs/tasks/pod-mounts.md has the same two objects, and operator the same table.
+// docs/tasks/mount-bindings.md has the same two objects, and operator the same table.
 func launches(c cluster) {
 	c.mounts("contents", v1alpha1.PodSelector{Selector: &metav1.LabelSelector{
 		MatchLabels:      map[string]string{"environment": "ai"},
 		MatchExpressions: []metav1.LabelSelectorRequirement{{Key: "pooled", Operator: metav1.LabelSelectorOpExists}},
-	}}, v1alpha1.Mount{Kind: "shared-folder", Source: "tutorial", Target: "tutorial"})
+	}}, v1alpha1.Mount{Target: "tutorial", SharedFolder: &v1alpha1.SharedFolderSource{Path: "tutorial"}})
 	c.mounts("own-home", v1alpha1.PodSelector{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"environment": "ai"}}},
-		v1alpha1.Mount{Source: "home/users/$(metadata.labels['" + userLabel + "'])", Target: "home", OnlyWithHome: true})
-	asks := func(kind, source, target string) v1alpha1.PodMountsSpec {
-		return v1alpha1.PodMountsSpec{Mounts: []v1alpha1.Mount{{Kind: kind, Source: source, Target: target}}}
+		v1alpha1.Mount{Target: "home", Home: &v1alpha1.HomeSource{Path: "home/users/$(metadata.labels['" + userLabel + "'])", OnlyWithOtherHome: true}})
+	asks := func(kind grant.Kind, source, target string) v1alpha1.MountBindingSpec {
+		return v1alpha1.MountBindingSpec{Mounts: []v1alpha1.Mount{v1alpha1.MountOf(grant.Mount{Kind: kind, Source: source, Target: target})}}
 	}
-	attached := func(kind, source, target string) v1alpha1.PodMountsSpec {
-		return v1alpha1.PodMountsSpec{Attachments: []v1alpha1.Attachment{{UID: "a", Kind: kind, Delivery: "mount", Source: source, Target: target}}}
+	attached := func(kind v1alpha1.AttachmentKind, source, target string) v1alpha1.MountBindingSpec {
+		return v1alpha1.MountBindingSpec{Attachments: []v1alpha1.Attachment{{UID: "a", Kind: kind, Delivery: "mount", Source: source, Target: target}}}
 	}
 	launches := []struct {
 		what     string
 		isPooled bool
-		asks     v1alpha1.PodMountsSpec
+		asks     v1alpha1.MountBindingSpec
 		want     string
 	}{
-		{"asks for nothing", true, v1alpha1.PodMountsSpec{}, "tutorial"},
+		{"asks for nothing", true, v1alpha1.MountBindingSpec{}, "tutorial"},
 		{"asks for a team's home folder", true, asks("files", "home/teams/physics", "physics"), "home physics tutorial"},
 		{"asks for its owner's own", true, asks("files", "home/users/ada", "ada"), "ada tutorial"},
 		{"asks for a dataset", true, asks("shared-folder", "data", "data"), "data tutorial"},
 		{"has a home folder attached", true, attached("files", "home/teams/physics", "physics"), "home physics tutorial"},
 		{"has a database attached", true, attached("datasource", "", ""), "tutorial"},
-		{"was made with its contents", false, v1alpha1.PodMountsSpec{}, ""},
+		{"was made with its contents", false, v1alpha1.MountBindingSpec{}, ""},
 		{"was made with its contents, and asks for a team's home folder", false, asks("files", "home/teams/physics", "physics"), "home physics"},
 	}
 	sources := map[string]string{"tutorial": "tutorial", "home": "home/users/ada", "ada": "home/users/ada", "physics": "home/teams/physics", "data": "data"}
@@ -53,7 +53,7 @@ func launches(c cluster) {
 		name := fmt.Sprint("launch-", i)
 		if launch.asks.Mounts != nil || launch.asks.Attachments != nil {
 			launch.asks.Pods.Name = name
-			c.must(c.Create(c.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: launch.asks}))
+			c.must(c.Create(c.Context(), &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: launch.asks}))
 		}
 		labels := map[string]string{"environment": "ai", userLabel: "ada"}
 		if launch.isPooled {
@@ -71,7 +71,7 @@ func launches(c cluster) {
 	c.must(err)
 	granted.Annotations = map[string]string{names.Mounts: text}
 	c.must(c.Create(c.Context(), granted))
-	c.waitForCondition(&v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "own-home"}}, "Mounted", fmt.Sprintf("%[1]d of %[1]d", len(launches)+1))
+	c.waitForCondition(&v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "own-home"}}, "Mounted", fmt.Sprintf("%[1]d of %[1]d", len(launches)+1))
 }
 
 // waitForAttachments waits until a Pod's annotation lists these attachments, as UID:CODE.
@@ -94,7 +94,7 @@ func attached(c cluster) {
 	c.Parallel()
 	p := c.pod("attached", nil)
 	c.must(datalayer.SetAttachments(c.Context(), c.api(), nodemounts.PodRef{Namespace: namespace, Name: p.Name, UID: p.UID}, datalayer.Attachment{UID: "theirs"}))
-	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "attached"}, Spec: v1alpha1.PodMountsSpec{
+	o := &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "attached"}, Spec: v1alpha1.MountBindingSpec{
 		Pods: v1alpha1.PodSelector{Name: p.Name}, Attachments: []v1alpha1.Attachment{
 			{UID: "home", Kind: "files", Delivery: "mount", Source: "home/users/ada", Target: "ada"},
 			{UID: "laptop", Kind: "files", Delivery: "local-bridge", Bridge: "b7", Target: "thesis"},
@@ -106,7 +106,7 @@ func attached(c cluster) {
 	c.must(c.Create(c.Context(), o))
 	c.waitForAttachments(p, "theirs: home: laptop:BRIDGE_NOT_PREPARED away:BRIDGE_NOT_PREPARED taxis:"+string(grant.CodeSecretRefused)+" sales:")
 	c.waitForGrants(p, map[string]string{"ada": "home/users/ada"})
-	c.waitForCondition(o, "BRIDGE_NOT_PREPARED", "attached starts without photos: the attachment has no bridge yet; taxis: the role unknown is not defined in the chart's controller.roles; thesis: there is no Secret bridge-b7")
+	c.waitForCondition(o, "BridgeNotPrepared", "attached starts without photos: the attachment has no bridge yet; taxis: the role unknown is not defined in the chart's controller.roles; thesis: there is no Secret bridge-b7")
 	if o.Status.Summary != "1/1" {
 		c.Errorf("the Pod counts as not ready: %+v", o.Status)
 	}
@@ -127,7 +127,7 @@ func attached(c cluster) {
 		c.Errorf("the Pod's Secret is of %v, with %d values", its.OwnerReferences, len(its.Data))
 	}
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o))
-	o.Spec = v1alpha1.PodMountsSpec{}
+	o.Spec = v1alpha1.MountBindingSpec{}
 	if text, err := json.Marshal([]any{p, o}); err != nil || strings.Contains(string(text), canary) {
 		c.Errorf("who may read Pods reads a token or a source: %s", text)
 	}
@@ -149,8 +149,8 @@ func agentStatuses(c cluster) {
 	p := newPod("reported", nil)
 	p.Annotations = map[string]string{"away": "yes"}
 	c.must(c.Create(c.Context(), p))
-	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "reported"}, Spec: v1alpha1.PodMountsSpec{
-		Pods: v1alpha1.PodSelector{Name: p.Name}, Mounts: []v1alpha1.Mount{{Source: "home", Target: "home"}},
+	o := &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "reported"}, Spec: v1alpha1.MountBindingSpec{
+		Pods: v1alpha1.PodSelector{Name: p.Name}, Mounts: []v1alpha1.Mount{homeAt("home", "home")},
 		Attachments: []v1alpha1.Attachment{{UID: "a", Kind: "files", Delivery: "mount", Source: "photos", Target: "photos"}},
 	}}
 	c.must(c.Create(c.Context(), o))
@@ -161,9 +161,9 @@ func agentStatuses(c cluster) {
 		code         grant.Code
 		reason, text string
 	}{
-		{nil, grant.WholeSet, grant.CodePodUnsupported, string(grant.CodePodUnsupported), "reported: home: why; photos: why"},
-		{[]string{"home"}, "photos", grant.CodeNotReady, string(grant.CodeNotReady), "reported: photos: why"},
-		{[]string{"home", "photos"}, "home", grant.CodeHeld, string(grant.CodeHeld), "reported: home: why"},
+		{nil, grant.WholeSet, grant.CodePodUnsupported, "PodUnsupported", "reported: home: why; photos: why"},
+		{[]string{"home"}, "photos", grant.CodeNotReady, "PodNotReady", "reported: photos: why"},
+		{[]string{"home", "photos"}, "home", grant.CodeHeld, "Held", "reported: home: why"},
 	} {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 		before := p.DeepCopy()
@@ -181,7 +181,7 @@ func othersBridges(c cluster) {
 	theirs, p := c.pod("theirs", nil), c.pod("mallorys", nil)
 	c.must(nodemounts.EnsureSecret(c.Context(), c.api(), nodemounts.PodRef{Namespace: namespace, Name: theirs.Name, UID: theirs.UID}, "bridge-b8",
 		map[string][]byte{"mount-token": []byte("a#b"), "relay-url": []byte("wss://relay.example.org/bridges/b8")}))
-	o := c.mounts("mallorys", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Kind: "local-bridge", Source: "b8", Target: "thesis"})
-	c.waitForCondition(o, string(grant.CodeSecretRefused), "thesis: the Secret bridge-b8 is owned by another object")
+	o := c.mounts("mallorys", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "thesis", Bridge: &v1alpha1.BridgeSource{UID: "b8"}})
+	c.waitForCondition(o, "SecretRefused", "thesis: the Secret bridge-b8 is owned by another object")
 	c.waitForGrants(p, map[string]string{})
 }

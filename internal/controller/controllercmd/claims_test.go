@@ -31,15 +31,15 @@ func claimNameIsReused(c cluster) {
 	c.Parallel()
 	ada := c.claim("notebook", "adas-last")
 	p := c.pod("adas-last", hasClaim(ada), c.sandbox("adas-last", ada))
-	adas := c.mounts("adas-last", v1alpha1.PodSelector{SandboxClaim: "notebook"}, v1alpha1.Mount{Source: "home/users/ada", Target: "ada"})
+	adas := c.mounts("adas-last", v1alpha1.PodSelector{SandboxClaim: "notebook"}, homeAt("home/users/ada", "ada"))
 	c.waitForGrants(p, map[string]string{"ada": "home/users/ada"})
 	c.must(c.Delete(c.Context(), c.read(ada)))
 
 	bob := c.claim("notebook", "bobs-first")
-	bobs := c.mounts("bobs-first", v1alpha1.PodSelector{SandboxClaim: "notebook"}, v1alpha1.Mount{Source: "home/users/bob", Target: "bob"})
+	bobs := c.mounts("bobs-first", v1alpha1.PodSelector{SandboxClaim: "notebook"}, homeAt("home/users/bob", "bob"))
 	both := map[string]string{"ada": "home/users/ada", "bob": "home/users/bob"}
 	c.waitForGrants(c.pod("bobs-first", hasClaim(bob), c.sandbox("bobs-first", bob)), both)
-	c.waitForCondition(bobs, "Waiting", "adas-last: bob: not mounted yet")
+	c.waitForCondition(bobs, "Mounted", "1 of 1")
 	relabelled := p.DeepCopy()
 	relabelled.Labels = labels.Merge(p.Labels, hasClaim(bob)) // any user who may label the Pod can do this
 	c.must(c.Patch(c.Context(), relabelled, client.MergeFrom(p)))
@@ -58,12 +58,12 @@ func claimNameIsReused(c cluster) {
 
 // The claim goes first, then its Pod.
 func claimDeletedBeforePod(c cluster) {
-	var all []*v1alpha1.PodMounts
+	var all []*v1alpha1.MountBinding
 	for i := range 4 {
 		name := fmt.Sprint("leaving-", i)
 		claim := c.claim(name, name)
 		p := c.pod(name, hasClaim(claim), c.sandbox(name, claim))
-		o := c.mounts(name, v1alpha1.PodSelector{SandboxClaim: name}, v1alpha1.Mount{Source: "home", Target: "home"})
+		o := c.mounts(name, v1alpha1.PodSelector{SandboxClaim: name}, homeAt("home", "home"))
 		c.waitForCondition(o, "Mounted", "")
 		c.must(c.Delete(c.Context(), c.read(claim)))
 		c.must(c.Delete(c.Context(), p, client.GracePeriodSeconds(0)))
@@ -77,9 +77,9 @@ func claimDeletedBeforePod(c cluster) {
 // An object that a claim owns goes with it a little later, and is not for the next claim of that name.
 func ownedByClaim(c cluster) {
 	ada := c.claim("desk", "adas-desk")
-	o := &v1alpha1.PodMounts{
+	o := &v1alpha1.MountBinding{
 		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "desk", OwnerReferences: []metav1.OwnerReference{ada}},
-		Spec:       v1alpha1.PodMountsSpec{Pods: v1alpha1.PodSelector{SandboxClaim: "desk"}, Mounts: []v1alpha1.Mount{{Source: "home/users/ada", Target: "home"}}},
+		Spec:       v1alpha1.MountBindingSpec{Pods: v1alpha1.PodSelector{SandboxClaim: "desk"}, Mounts: []v1alpha1.Mount{homeAt("home/users/ada", "home")}},
 	}
 	c.must(c.Create(c.Context(), o))
 	p := c.pod("adas-desk", hasClaim(ada), c.sandbox("adas-desk", ada))
@@ -89,7 +89,7 @@ func ownedByClaim(c cluster) {
 	c.waitForCondition(o, "NoPods", "")
 	mallory := c.claim("desk", "next-desk")
 	p = c.pod("next-desk", hasClaim(mallory), c.sandbox("next-desk", mallory))
-	c.mounts("next-desk", v1alpha1.PodSelector{SandboxClaim: "desk"}, v1alpha1.Mount{Source: "home/users/mallory", Target: "next-desk"})
+	c.mounts("next-desk", v1alpha1.PodSelector{SandboxClaim: "desk"}, homeAt("home/users/mallory", "next-desk"))
 	c.waitForGrants(p, map[string]string{"next-desk": "home/users/mallory"})
 	c.waitForCondition(o, "NoPods", "")
 	relabelled := p.DeepCopy()

@@ -26,6 +26,7 @@ import (
 	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/rest"
+	toolscache "k8s.io/client-go/tools/cache"
 	"k8s.io/client-go/tools/record"
 	"k8s.io/utils/clock"
 	ctrl "sigs.k8s.io/controller-runtime"
@@ -40,9 +41,9 @@ import (
 	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/controller/bindings"
 	"github.com/datalayer/node-mounts/internal/controller/holders"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
-	"github.com/datalayer/node-mounts/internal/controller/podmounts"
 	"github.com/datalayer/node-mounts/internal/controller/sts"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 	"github.com/datalayer/node-mounts/internal/telemetry"
@@ -65,13 +66,15 @@ type settings struct {
 	timing
 }
 
-// timing holds the delays that have no flag. See podmounts.Config and holders.Config.
-type timing struct{ secretRetention, statusDelay, holderWait time.Duration }
+// timing holds the delays that have no flag. See bindings.Config and holders.Config.
+type timing struct{ secretRetention, statusDelay, waitReportDelay, replaceDelay, holderWait time.Duration }
 
 func defaultTiming() timing {
 	return timing{
 		secretRetention: 40 * time.Second, // a bucket may upload for 30 seconds after its unmount, plus a margin
 		statusDelay:     500 * time.Millisecond,
+		waitReportDelay: 2 * time.Second,
+		replaceDelay:    time.Second,
 		holderWait:      40 * time.Second, // longer than a Pod's default grace period, and shorter than the agent's wait for a holder
 	}
 }
@@ -96,8 +99,8 @@ func command(version string, t timing) *cobra.Command {
 	var withDefaultPolicy bool
 	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-controller",
-		Short: "Grant the mounts of PodMounts objects to running Pods",
-		Long: `node-mounts-controller watches PodMounts, and writes their mounts into the grant
+		Short: "Grant the mounts of MountBinding objects to running Pods",
+		Long: `node-mounts-controller watches MountBindings, and writes their mounts into the grant
 annotations of the Pods that they select. The agents mount them. It also runs the
 holder Pods that grants of the kinds volume and image need.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -133,12 +136,11 @@ holder Pods that grants of the kinds volume and image need.`,
 	f.StringSliceVar(&s.kinds, "kinds", defaultKinds(), "`kinds` of mounts that are enabled in the agents")
 	f.BoolVar(&s.copySecrets, "copy-secrets", true, "let mounts name Secrets with the label "+v1alpha1.MountableLabel+"=true, and copy them for their Pods")
 	f.BoolVar(&withDefaultPolicy, "default-policy", false, "at startup, create the MountPolicy default, which allows everything, unless it exists")
-	f.BoolVar(&s.snapshots, "snapshots", false, "let mounts start from MountSnapshots")
-	f.BoolVar(&s.events, "events", true, "emit an Event on the Pod for each refused mount")
+	f.BoolVar(&s.snapshots, "snapshots", false, "let mounts name MountSnapshots and Workspaces")
 	f.StringVar(&roles, "roles", "{}", "roles that bucket mounts may use, as `JSON` in the format of the chart's controller.roles")
 	f.StringVar(&s.releaseNamespace, "release-namespace", "", "`namespace` of the Leases that freeze a Pod whose constant writes starve a revocation; empty: never freeze")
 	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long a Pod keeps revoked mounts after it or its claim was deleted, to save its files")
-	f.DurationVar(&s.recheckInterval, "recheck-interval", defaultRecheckInterval, "how often to check that the author of a PodMounts may still use its MountPolicy and exec into its Pod")
+	f.DurationVar(&s.recheckInterval, "recheck-interval", defaultRecheckInterval, "how often to check that the author of a MountBinding may still use its MountPolicy and exec into its Pod")
 	return cmd
 }
 
@@ -150,6 +152,7 @@ func (s *settings) addCommonFlags(cmd *cobra.Command) {
 	f.StringVar(&s.metrics, "metrics-listen", ":9404", "`address` of /metrics; 0: none")
 	f.StringVar(&s.health, "health-listen", ":9405", "`address` of /healthz and /readyz; 0: none")
 	f.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
+	f.BoolVar(&s.events, "events", true, "emit Events for refused mounts, and for the problems of workspaces")
 	f.BoolVar(&s.leaderElect, "leader-elect", false, "use leader election, so that only one replica is active")
 }
 
@@ -191,12 +194,35 @@ func scheme() (*runtime.Scheme, error) {
 	return s, errors.Join(clientgoscheme.AddToScheme(s), v1alpha1.AddToScheme(s))
 }
 
-// managerOptions returns the options that both controllers have.
-func (s settings) managerOptions(lease string, known *runtime.Scheme) ctrl.Options {
-	return ctrl.Options{
-		Scheme: known, LeaderElection: s.leaderElect, LeaderElectionID: lease, LeaderElectionReleaseOnCancel: true,
-		Metrics: server.Options{BindAddress: s.metrics}, HealthProbeBindAddress: s.health,
+// newManager returns the manager of either controller. No namespaces means all.
+func (s settings) newManager(restConfig *rest.Config, log *slog.Logger, lease string, namespaces []string, byObject map[client.Object]cache.ByObject) (ctrl.Manager, error) {
+	ctrl.SetLogger(logr.FromSlogHandler(log.Handler()))
+	known, err := scheme()
+	if err != nil {
+		return nil, err
 	}
+	watched := map[string]cache.Config{}
+	for _, name := range namespaces {
+		watched[name] = cache.Config{}
+	}
+	if len(watched) == 0 {
+		watched = nil
+	}
+	newInformer := func(lw toolscache.ListerWatcher, example runtime.Object, resync time.Duration, indexers toolscache.Indexers) toolscache.SharedIndexInformer {
+		if _, isPod := example.(*corev1.Pod); !isPod {
+			lw = informers.Paged(lw, informers.StripMetadata)
+		}
+		return toolscache.NewSharedIndexInformer(lw, example, resync, indexers)
+	}
+	m, err := ctrl.NewManager(restConfig, ctrl.Options{
+		Cache:  cache.Options{NewInformer: newInformer, DefaultTransform: informers.StripMetadata, DefaultNamespaces: watched, ByObject: byObject},
+		Scheme: known, LeaderElection: s.leaderElect, LeaderElectionID: lease, LeaderElectionReleaseOnCancel: true,
+		Metrics: server.Options{BindAddress: s.metrics}, HealthProbeBindAddress: s.health, MapperProvider: newCachingMapper,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return m, errors.Join(m.AddHealthzCheck("ping", healthz.Ping), m.AddReadyzCheck("ping", healthz.Ping))
 }
 
 // leaseName returns the name of the leader election Lease. It depends on the served namespaces, so
@@ -222,31 +248,22 @@ func (s settings) namespaces() []string {
 }
 
 func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Logger) error {
-	ctrl.SetLogger(logr.FromSlogHandler(log.Handler()))
-	known, err := scheme()
-	if err != nil {
-		return err
-	}
 	names := grant.NamesFor(s.prefix)
 	pooled, err := labels.NewRequirement(names.Label, selection.Exists, nil)
 	if err != nil {
 		return err
 	}
-	o := s.managerOptions(s.leaseName(), known)
-	o.Cache.ByObject = map[client.Object]cache.ByObject{
-		&corev1.Pod{}:         {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},
-		&v1alpha1.PodMounts{}: {Transform: informers.StripMetadata},
-	}
 	api, err := kubernetes.NewForConfig(restConfig)
 	if err != nil {
 		return err
 	}
-	var skipped []string
-	o.Cache.DefaultNamespaces, skipped, err = splitByAccess(ctx, api, s.namespaces())
+	watched, skipped, err := splitByAccess(ctx, api, s.namespaces())
 	if err != nil {
 		return err
 	}
-	m, err := ctrl.NewManager(restConfig, o)
+	m, err := s.newManager(restConfig, log, s.leaseName(), watched, map[client.Object]cache.ByObject{
+		&corev1.Pod{}: {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},
+	})
 	if err != nil {
 		return err
 	}
@@ -254,28 +271,36 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 	if err != nil {
 		return err
 	}
-	cfg := podmounts.Config{
+	cfg := bindings.Config{
 		Names: names, EnabledKinds: s.enabledKinds(), Labels: s.labels, Roles: slices.Collect(maps.Keys(s.roles)), ReleaseNamespace: s.releaseNamespace,
 		RevocationGracePeriod: s.gracePeriod, SecretRetention: s.secretRetention, StatusDelay: s.statusDelay, RecheckInterval: s.recheckInterval,
-		CopySecrets: s.copySecrets, Snapshots: s.snapshots, Namespaces: slices.Collect(maps.Keys(o.Cache.DefaultNamespaces)),
+		WaitReportDelay: s.waitReportDelay, ReplaceDelay: s.replaceDelay,
+		CopySecrets: s.copySecrets, Snapshots: s.snapshots, Namespaces: watched,
 		Issuer: issuer, Secrets: api.CoreV1(), AuditLog: log, Clock: clock.RealClock{},
 	}
-	if s.events {
-		broadcaster := record.NewBroadcaster(record.WithContext(ctx))
-		broadcaster.StartRecordingToSink(&corev1client.EventSinkImpl{Interface: api.CoreV1().Events(metav1.NamespaceAll)})
-		cfg.Events = broadcaster.NewRecorder(known, corev1.EventSource{Component: "node-mounts-controller"})
-	}
+	cfg.Events = s.newRecorder(ctx, api, m.GetScheme())
 	if h := s.holders; h.Enabled() {
 		h.Names, h.Namespaces, h.API, h.Metrics, h.Clock = names, cfg.Namespaces, api, metrics.Registry, cfg.Clock
-		if err := holders.SetupWithManager(m, h); err != nil {
+		cfg.Holders, err = holders.SetupWithManager(m, h)
+		if err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(podmounts.SetupWithManager(m, cfg), m.AddHealthzCheck("ping", healthz.Ping), m.AddReadyzCheck("ping", healthz.Ping)); err != nil {
+	if err := bindings.SetupWithManager(m, cfg); err != nil {
 		return err
 	}
 	log.Info("starting", "namespace", s.namespace, "annotation", names.Mounts)
 	return runUntilAccessible(ctx, m, api, skipped, log)
+}
+
+// newRecorder returns nil if Events are off.
+func (s settings) newRecorder(ctx context.Context, api kubernetes.Interface, known *runtime.Scheme) record.EventRecorder {
+	if !s.events {
+		return nil
+	}
+	broadcaster := record.NewBroadcaster(record.WithContext(ctx))
+	broadcaster.StartRecordingToSink(&corev1client.EventSinkImpl{Interface: api.CoreV1().Events(metav1.NamespaceAll)})
+	return broadcaster.NewRecorder(known, corev1.EventSource{Component: "node-mounts-controller"})
 }
 
 // maxAttachments limits the attachments annotation, in bytes. A tenant can write it, and parsing it
@@ -285,10 +310,11 @@ const maxAttachments = 32 << 10
 // transform strips a Pod down to the fields that the controller reads. There may be tens of
 // thousands of Pods, and tenants could fill the cache with metadata.
 func transform(names grant.Names) func(any) (any, error) {
+	kept := []string{names.Mounts, names.Ready, names.Discards, names.Forks, names.Charges, names.HolderProblems}
 	return func(o any) (any, error) {
 		if p, ok := o.(*corev1.Pod); ok {
 			maps.DeleteFunc(p.Annotations, func(key, value string) bool {
-				return key != names.Mounts && key != names.Ready && key != names.HolderProblems && (key != datalayer.AttachmentsAnnotation || len(value) > maxAttachments)
+				return !slices.Contains(kept, key) && (key != datalayer.AttachmentsAnnotation || len(value) > maxAttachments)
 			})
 			p.Annotations, p.Finalizers = maps.Collect(maps.All(p.Annotations)), nil // copied, because a map keeps the memory of deleted keys
 			owner := metav1.GetControllerOf(p)

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -23,13 +22,16 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/controller/policytest"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 const (
 	namespace = "default"
 	userLabel = "hub.jupyter.org/username"
+
+	// copyID is the ID of every writable copy that the fake agents report.
+	copyID = "0123456789abcdef"
 
 	// gracePeriod is the revocation grace period of startCluster's controller.
 	gracePeriod = time.Second
@@ -60,12 +62,18 @@ func (c cluster) on(t *testing.T) cluster { return cluster{t, c.Client, c.server
 // startAPI is a cluster without a controller.
 func startAPI(t *testing.T) (*apiserver.Server, cluster) {
 	t.Helper()
+	return startAPIWith(t, "testdata")
+}
+
+// startAPIWith installs only the project's own CRDs and those in the directories.
+func startAPIWith(t *testing.T, crds ...string) (*apiserver.Server, cluster) {
+	t.Helper()
 	s := apiserver.Start(t)
 	known, err := scheme()
 	if err != nil {
 		t.Fatal(err)
 	}
-	crds := []string{"../../../charts/node-mounts/files", "testdata"}
+	crds = append(crds, "../../../charts/node-mounts/files")
 	if _, err := envtest.InstallCRDs(s.Admin, envtest.CRDInstallOptions{Paths: crds, ErrorIfPathMissing: true}); err != nil {
 		t.Fatal(err)
 	}
@@ -74,7 +82,7 @@ func startAPI(t *testing.T) (*apiserver.Server, cluster) {
 		t.Fatal(err)
 	}
 	c := cluster{t, api, s}
-	c.must(c.Create(t.Context(), policytest.AllowAll()))
+	c.must(c.Create(t.Context(), policy.Default()))
 	return s, c
 }
 
@@ -115,6 +123,9 @@ func (c cluster) runFakeAgents(ctx context.Context) {
 				} else {
 					status.Mounted = append(status.Mounted, m.Target)
 				}
+				if m.Mode == grant.CopyOnWrite {
+					status.Copies = append(status.Copies, grant.Copy{ID: copyID, Target: m.Target, User: m.User, Size: m.Size, Mounted: true, Key: m.CopyKey()})
+				}
 			}
 			before := p.DeepCopy()
 			p.Annotations[names.Ready] = status.Encode()
@@ -140,9 +151,9 @@ func (c cluster) pod(name string, labels map[string]string, owners ...metav1.Own
 	return p
 }
 
-func (c cluster) mounts(name string, pods v1alpha1.PodSelector, mounts ...v1alpha1.Mount) *v1alpha1.PodMounts {
+func (c cluster) mounts(name string, pods v1alpha1.PodSelector, mounts ...v1alpha1.Mount) *v1alpha1.MountBinding {
 	c.Helper()
-	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: v1alpha1.PodMountsSpec{Pods: pods, Mounts: mounts}}
+	o := &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: v1alpha1.MountBindingSpec{Pods: pods, Mounts: mounts}}
 	c.must(c.Create(c.Context(), o))
 	return o
 }
@@ -185,7 +196,7 @@ func (c cluster) waitForGrants(p *corev1.Pod, want map[string]string) {
 }
 
 // waitForCondition waits until the status of an object has a reason and a text.
-func (c cluster) waitForCondition(o *v1alpha1.PodMounts, reason, text string) {
+func (c cluster) waitForCondition(o *v1alpha1.MountBinding, reason, text string) {
 	c.Helper()
 	c.eventually("the status of "+o.Name, func() error {
 		if err := c.Get(c.Context(), client.ObjectKeyFromObject(o), o); err != nil {
@@ -199,7 +210,7 @@ func (c cluster) waitForCondition(o *v1alpha1.PodMounts, reason, text string) {
 	})
 }
 
-func TestPodMounts(t *testing.T) {
+func TestMountBinding(t *testing.T) {
 	t.Parallel() // it waits most of the time
 	c := startCluster(t)
 	for name, test := range map[string]func(cluster){
@@ -219,7 +230,7 @@ func TestPodMounts(t *testing.T) {
 		"the agent's codes reach the condition":            agentStatuses,
 		"too many mounts block no other object":            tooMuch,
 		"full annotations block no revocation":             tooMuchBesideOthers,
-		"invalid specs are rejected or reported":           wrong,
+		"mounts that cannot be granted are reported":       wrong,
 		"each launch gets the expected mounts":             launches,
 		"attachments are mounted and listed":               attached,
 		"another Pod's bridge is refused":                  othersBridges,
@@ -229,13 +240,12 @@ func TestPodMounts(t *testing.T) {
 		"removing a label revokes":                         labelsRemoved,
 		"an invalid code freezes no status":                invalidCodeInStatus,
 		"templates are refused":                            templates,
-		"invalid copy-on-write mounts are rejected":        invalidCopyOnWrite,
-		"a copy-on-write mount's base is immutable":        immutableCopyOnWrite,
 		"snapshots are taken and deleted":                  snapshotCommand,
 		"a fork waits for its snapshot":                    forkWaitsForSnapshot,
 		"narrowing or deleting a policy revokes":           policyIsNarrowedAndDeleted,
-		"a namespace's labels suspend and restore":         namespaceIsRelabelled,
+		"a namespace's labels revoke and restore":          namespaceIsRelabelled,
 		"an author needs rights and the same Pod":          authorLosesRights,
+		"a user's Pods share the limit on node disk":       podsShareNodeDisk,
 		"a grant names its object":                         originNamesTheObject,
 	} {
 		t.Run(name, func(t *testing.T) { test(c.on(t)) })
@@ -243,14 +253,14 @@ func TestPodMounts(t *testing.T) {
 }
 
 func mountsFollowObject(c cluster) {
-	o := c.mounts("ada", v1alpha1.PodSelector{Name: "notebook"}, v1alpha1.Mount{Source: "home/users/ada", Target: "home"})
+	o := c.mounts("ada", v1alpha1.PodSelector{Name: "notebook"}, homeAt("home/users/ada", "home"))
 	c.waitForCondition(o, "NoPods", "no running Pod")
 	p := c.pod("notebook", nil)
 	c.waitForGrants(p, map[string]string{"home": "home/users/ada"})
 	c.waitForCondition(o, "Mounted", "1 of 1")
-	o.Spec.Mounts = append(o.Spec.Mounts, v1alpha1.Mount{Kind: "shared-folder", Source: "data", Target: "broken", Mode: "ro"})
+	o.Spec.Mounts = append(o.Spec.Mounts, v1alpha1.Mount{Target: "broken", SharedFolder: &v1alpha1.SharedFolderSource{Path: "data"}, ReadOnly: new(true)})
 	c.must(c.Update(c.Context(), o))
-	c.waitForCondition(o, string(grant.CodeMountFailed), "notebook: broken: ")
+	c.waitForCondition(o, "MountFailed", "notebook: broken: ")
 	if o.Status.Summary != "0/1" || len(o.Status.Pods) != 1 {
 		c.Errorf("the status is %+v", o.Status)
 	}
@@ -260,7 +270,7 @@ func mountsFollowObject(c cluster) {
 	c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
 	o.Spec.Mounts = o.Spec.Mounts[:1]
 	c.must(c.Update(c.Context(), o))
-	c.waitForCondition(o, "Waiting", "waiting for the agent")
+	c.waitForCondition(o, "Unmounting", "waiting for the agent")
 	c.must(c.Delete(c.Context(), o))
 	c.waitForGrants(p, map[string]string{})
 }
@@ -268,11 +278,11 @@ func mountsFollowObject(c cluster) {
 // A changed object is ready only once the new source is mounted.
 func changedFolder(c cluster) {
 	p := c.pod("changed", nil)
-	o := c.mounts("changed", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "0", Target: "home"})
+	o := c.mounts("changed", v1alpha1.PodSelector{Name: p.Name}, homeAt("0", "home"))
 	c.waitForCondition(o, "Mounted", "")
 	for i := range 5 {
 		before := o.DeepCopy()
-		o.Spec.Mounts[0].Source = fmt.Sprint(i + 1)
+		o.Spec.Mounts[0].Home.Path = fmt.Sprint(i + 1)
 		c.must(c.Patch(c.Context(), o, client.MergeFrom(before)))
 		c.within(30*time.Second, time.Millisecond, "the status", func() error {
 			c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o))
@@ -283,7 +293,7 @@ func changedFolder(c cluster) {
 		})
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 		set := grant.Decode(p.Annotations[names.Mounts])
-		if status, err := grant.DecodeStatus(p.Annotations[names.Ready]); err != nil || status.Hash != set.Hash || set.Mounts[0].Source != o.Spec.Mounts[0].Source {
+		if status, err := grant.DecodeStatus(p.Annotations[names.Ready]); err != nil || status.Hash != set.Hash || set.Mounts[0].Source != o.Spec.Mounts[0].Home.Path {
 			c.Errorf("it is ready with %v and the status %v", set.Mounts, status)
 		}
 	}
@@ -291,7 +301,7 @@ func changedFolder(c cluster) {
 
 func programsRun(c cluster) {
 	p, no := c.pod("programs", nil), false
-	c.mounts("programs", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, v1alpha1.Mount{Source: "data", Target: "data", AllowExec: &no})
+	c.mounts("programs", v1alpha1.PodSelector{Name: p.Name}, homeAt("home", "home"), v1alpha1.Mount{Target: "data", Home: &v1alpha1.HomeSource{Path: "data"}, AllowExec: &no})
 	c.waitForGrants(p, map[string]string{"home": "home", "data": "data"})
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 	for _, m := range grant.Decode(p.Annotations[names.Mounts]).Mounts {
@@ -308,9 +318,9 @@ func othersStay(c cluster) {
 	c.must(err)
 	p.Annotations = map[string]string{names.Mounts: text}
 	c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
-	o := c.mounts("shared", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "mine", Target: "mine"}, v1alpha1.Mount{Source: "mine", Target: "other"})
+	o := c.mounts("shared", v1alpha1.PodSelector{Name: p.Name}, homeAt("mine", "mine"), homeAt("mine", "other"))
 	c.waitForGrants(p, map[string]string{"mine": "mine", "other": "other"})
-	c.waitForCondition(o, string(grant.CodeInvalidGrant), "other: the target belongs to a grant that was written directly")
+	c.waitForCondition(o, "TargetTaken", "other: the target belongs to a grant that was written directly")
 	c.must(c.Delete(c.Context(), o))
 	c.waitForGrants(p, map[string]string{"other": "other"})
 }
@@ -320,7 +330,7 @@ func ownFolders(c cluster) {
 	hub := v1alpha1.PodSelector{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"component": "server"}}}
 	ada := c.pod("ada", map[string]string{"component": "server", userLabel: "ada"})
 	unnamed := c.pod("unnamed", map[string]string{"component": "server", userLabel: ""})
-	o := c.mounts("homes", hub, v1alpha1.Mount{Source: source, Target: "home"}, v1alpha1.Mount{Source: "data/$(metadata.labels['component'])", Target: "data"})
+	o := c.mounts("homes", hub, homeAt(source, "home"), homeAt("data/$(metadata.labels['component'])", "data"))
 	bob := c.pod("bob", map[string]string{"component": "server", userLabel: "bob"})
 	c.waitForGrants(ada, map[string]string{"home": "home/users/ada"})
 	c.waitForGrants(bob, map[string]string{"home": "home/users/bob"})
@@ -337,11 +347,11 @@ func ownFolders(c cluster) {
 
 func olderCounts(c cluster) {
 	p := c.pod("contested", nil)
-	first := c.mounts("first", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "a", Target: "data"})
+	first := c.mounts("first", v1alpha1.PodSelector{Name: p.Name}, homeAt("a", "data"))
 	c.waitForGrants(p, map[string]string{"data": "a"})
 	<-time.After(time.Second) // objects have the time in seconds
-	second := c.mounts("a-second", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "b", Target: "data"})
-	c.waitForCondition(second, string(grant.CodeInvalidGrant), `belongs to the PodMounts "first", which has data already`)
+	second := c.mounts("a-second", v1alpha1.PodSelector{Name: p.Name}, homeAt("b", "data"))
+	c.waitForCondition(second, "TargetTaken", `belongs to the MountBinding "first", which has data already`)
 	c.must(c.Delete(c.Context(), first))
 	c.waitForGrants(p, map[string]string{"data": "b"})
 	c.waitForCondition(second, "Mounted", "")
@@ -376,7 +386,7 @@ func (c cluster) sandbox(name string, claim metav1.OwnerReference) metav1.OwnerR
 }
 
 func claims(c cluster) {
-	o := c.mounts("claimed", v1alpha1.PodSelector{SandboxClaim: "ada"}, v1alpha1.Mount{Source: "home/users/ada", Target: "home"})
+	o := c.mounts("claimed", v1alpha1.PodSelector{SandboxClaim: "ada"}, homeAt("home/users/ada", "home"))
 	ada, bob := c.claim("ada", "warm"), c.claim("bob", "of-bob")
 	label := func(claim metav1.OwnerReference) map[string]string {
 		return map[string]string{"agents.x-k8s.io/claim-uid": string(claim.UID)}
@@ -402,7 +412,7 @@ func claims(c cluster) {
 	old := newPod("old", label(carol), c.sandbox("old", carol))
 	delete(old.Labels, names.Label)
 	c.must(c.Create(c.Context(), old))
-	c.waitForCondition(c.mounts("carol", v1alpha1.PodSelector{SandboxClaim: "carol"}, v1alpha1.Mount{Source: "home/users/carol", Target: "home"}), "NoPods", "no running Pod with the gateway's label")
+	c.waitForCondition(c.mounts("carol", v1alpha1.PodSelector{SandboxClaim: "carol"}, homeAt("home/users/carol", "home")), "NoPods", "no running Pod with the gateway's label")
 
 	// Suspended and resumed, it has another Pod of the same name.
 	c.must(c.Delete(c.Context(), p, client.GracePeriodSeconds(0)))
@@ -413,8 +423,8 @@ func claims(c cluster) {
 
 // Until the Pod has the claim's label, agent-sandbox may give its sandbox to another claim.
 func sandboxReassigned(c cluster) {
-	eve := c.mounts("eve", v1alpha1.PodSelector{SandboxClaim: "eve"}, v1alpha1.Mount{Source: "home/users/eve", Target: "home"})
-	c.mounts("frank", v1alpha1.PodSelector{SandboxClaim: "frank"}, v1alpha1.Mount{Source: "home/users/frank", Target: "home"})
+	eve := c.mounts("eve", v1alpha1.PodSelector{SandboxClaim: "eve"}, homeAt("home/users/eve", "home"))
+	c.mounts("frank", v1alpha1.PodSelector{SandboxClaim: "frank"}, homeAt("home/users/frank", "home"))
 	owner := c.sandbox("taken", c.claim("eve", "taken"))
 	p := c.pod("taken", nil, owner)
 	c.waitForCondition(eve, "NoPods", "")
@@ -437,11 +447,11 @@ func podTerminatesEarly(c cluster) {
 	p := newPod("ending", nil)
 	p.Annotations, p.Finalizers = map[string]string{"away": "yes"}, []string{"example.org/kubelet"}
 	c.must(c.Create(c.Context(), p))
-	o := c.mounts("ending", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "a", Target: "a"})
-	c.waitForCondition(o, "Waiting", "waiting for the agent of its node")
+	o := c.mounts("ending", v1alpha1.PodSelector{Name: p.Name}, homeAt("a", "a"))
+	c.waitForCondition(o, "InProgress", "waiting for the agent of its node")
 	c.must(c.Delete(c.Context(), p))
 	c.waitForCondition(o, "NoPods", "")
-	o.Spec.Mounts = append(o.Spec.Mounts, v1alpha1.Mount{Source: "b", Target: "b"})
+	o.Spec.Mounts = append(o.Spec.Mounts, homeAt("b", "b"))
 	c.must(c.Update(c.Context(), o))
 	c.eventually("the new generation", func() error {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o))
@@ -464,26 +474,26 @@ func failureFirst(c cluster) {
 	waits.Annotations = map[string]string{"away": "yes"}
 	c.must(c.Create(c.Context(), waits))
 	c.pod("b-fails", labels)
-	o := c.mounts("lesson", v1alpha1.PodSelector{Selector: metav1.SetAsLabelSelector(labels)}, v1alpha1.Mount{Source: "data", Target: "broken"})
-	c.waitForCondition(o, string(grant.CodeMountFailed), "b-fails: broken: ")
+	o := c.mounts("lesson", v1alpha1.PodSelector{Selector: metav1.SetAsLabelSelector(labels)}, homeAt("data", "broken"))
+	c.waitForCondition(o, "MountFailed", "b-fails: broken: ")
 }
+
+func longPath() string { return strings.Repeat("long/", 200) }
 
 // One object that asks for too much keeps nothing of the others from coming or going.
 func tooMuch(c cluster) {
 	p := c.pod("crowded", nil)
-	first := c.mounts("crowded", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"})
+	first := c.mounts("crowded", v1alpha1.PodSelector{Name: p.Name}, homeAt("home", "home"))
 	c.waitForGrants(p, map[string]string{"home": "home"})
-	c.mounts("spaces", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "x", Target: "data"}, v1alpha1.Mount{Source: "y", Target: "data "})
-	c.waitForGrants(p, map[string]string{"home": "home", "data": "x"})
-	var last *v1alpha1.PodMounts
-	for i := range 3 {
+	var last *v1alpha1.MountBinding
+	for i := range 8 {
 		var large []v1alpha1.Mount
 		for j := range 32 {
-			large = append(large, v1alpha1.Mount{Source: strings.Repeat("long/", 700), Target: fmt.Sprintf("large-%d-%d", i, j)})
+			large = append(large, homeAt(longPath(), fmt.Sprintf("large-%d-%d", i, j)))
 		}
 		last = c.mounts(fmt.Sprint("large-", i), v1alpha1.PodSelector{Name: p.Name}, large...)
 	}
-	c.waitForCondition(last, string(grant.CodeInvalidGrant), "grant fewer mounts")
+	c.waitForCondition(last, "InvalidMount", "grant fewer mounts")
 	c.must(c.Delete(c.Context(), first))
 	c.eventually("the folder goes", func() error {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
@@ -497,13 +507,13 @@ func tooMuch(c cluster) {
 // All annotations together may have 256 KiB.
 func tooMuchBesideOthers(c cluster) {
 	p := newPod("noted", nil)
-	p.Annotations = map[string]string{"example.org/notes": strings.Repeat("x", 200_000)}
+	p.Annotations = map[string]string{"example.org/notes": strings.Repeat("x", 240_000)}
 	c.must(c.Create(c.Context(), p))
-	first := c.mounts("noted", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"})
+	first := c.mounts("noted", v1alpha1.PodSelector{Name: p.Name}, homeAt("home", "home"))
 	c.waitForGrants(p, map[string]string{"home": "home"})
 	var large []v1alpha1.Mount
 	for i := range 32 {
-		large = append(large, v1alpha1.Mount{Source: strings.Repeat("long/", 700), Target: fmt.Sprint(i)})
+		large = append(large, homeAt(longPath(), fmt.Sprint(i)))
 	}
 	c.mounts("noted-large", v1alpha1.PodSelector{Name: p.Name}, large...)
 	c.must(c.Delete(c.Context(), first))
@@ -511,39 +521,18 @@ func tooMuchBesideOthers(c cluster) {
 }
 
 func wrong(c cluster) {
-	for want, spec := range map[string]v1alpha1.PodMountsSpec{
-		"exactly one of name":          {Pods: v1alpha1.PodSelector{Name: "a", SandboxClaim: "b"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
-		"and sandboxClaim is required": {Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
-		"must not be empty":            {Pods: v1alpha1.PodSelector{Selector: &metav1.LabelSelector{}}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
-		"at least one of mounts":       {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{}},
-		"Duplicate value":              {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}, {Source: "b", Target: "a"}}},
-		"supported values":             {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "ftp", Source: "a", Target: "a"}}},
-		"role requires the kind":       {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a", Role: "a"}}},
-		"secret looks like a template": {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "git", Secret: "keys-{user}", Source: "a", Target: "a"}}},
-		"name in source":               {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "secret", Secret: "b", Source: "a", Target: "a"}}},
-		"owner requires the kind":      {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "secret", Owner: "1:1", Source: "a", Target: "a"}}},
-		"owner in body should match":   {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Owner: "ada", Source: "a", Target: "a"}}},
-		"combined with secret":         {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "cloud-storage", Source: "a", Target: "a", Role: "a", Secret: "a"}}},
-	} {
-		err := c.Create(c.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "wrong"}, Spec: spec})
-		if !apierrors.IsInvalid(err) || !strings.Contains(err.Error(), want) {
-			c.Errorf("%s: %v", want, err)
-		}
-	}
 	p := c.pod("outside", nil)
-	o := c.mounts("outside", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "../etc", Target: "etc"})
-	c.waitForCondition(o, string(grant.CodeInvalidSource), "etc: ")
-	c.waitForGrants(p, map[string]string{})
-	o = c.mounts("nested", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "data", Target: "data"}, v1alpha1.Mount{Source: "taxis", Target: "data/taxis"})
-	c.waitForCondition(o, string(grant.CodeInvalidGrant), `data/taxis: the target belongs to the PodMounts "nested", which has data already`)
+	c.waitForCondition(c.mounts("outer", v1alpha1.PodSelector{Name: p.Name}, home("data")), "Mounted", "")
+	o := c.mounts("nested", v1alpha1.PodSelector{Name: p.Name}, home("data/taxis"))
+	c.waitForCondition(o, "TargetTaken", `data/taxis: the target belongs to the MountBinding "outer", which has data already`)
 
 	var long []v1alpha1.Mount
 	for i := range 32 {
-		long = append(long, v1alpha1.Mount{Source: "$(" + strings.Repeat("long", 500) + ")", Target: fmt.Sprint(i)})
+		long = append(long, homeAt("$(metadata.labels['"+strings.Repeat("l/", 500)+"'])", fmt.Sprint(i)))
 	}
-	c.waitForCondition(c.mounts("long", v1alpha1.PodSelector{Name: p.Name}, long...), string(grant.CodeInvalidSource), "longlong")
+	c.waitForCondition(c.mounts("long", v1alpha1.PodSelector{Name: p.Name}, long...), "InvalidSource", "l/l/")
 	unreadable := newPod("unreadable", nil)
 	unreadable.Annotations = map[string]string{names.Mounts: "{"}
 	c.must(c.Create(c.Context(), unreadable))
-	c.waitForCondition(c.mounts("unreadable", v1alpha1.PodSelector{Name: "unreadable"}, v1alpha1.Mount{Source: "a", Target: "a"}), string(grant.CodeInvalidGrant), "not valid JSON")
+	c.waitForCondition(c.mounts("unreadable", v1alpha1.PodSelector{Name: "unreadable"}, homeAt("a", "a")), "InvalidMount", "not valid JSON")
 }

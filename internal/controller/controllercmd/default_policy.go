@@ -5,13 +5,11 @@ import (
 	"log/slog"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/rest"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
-	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
 // createDefaultPolicy creates the default MountPolicy unless it exists. The chart cannot contain it: Helm cannot
@@ -27,7 +25,7 @@ func createDefaultPolicy(ctx context.Context, restConfig *rest.Config, log *slog
 		return err
 	}
 	return wait.PollUntilContextCancel(ctx, time.Second, true, func(ctx context.Context) (bool, error) {
-		err := c.Create(ctx, defaultPolicy())
+		err := c.Create(ctx, policy.Default())
 		if client.IgnoreAlreadyExists(err) != nil {
 			log.Warn("failed to create the default MountPolicy, retrying", "error", err)
 			return false, nil
@@ -37,30 +35,4 @@ func createDefaultPolicy(ctx context.Context, restConfig *rest.Config, log *slog
 		}
 		return true, nil
 	})
-}
-
-// defaultPolicy allows everything. It selects all served namespaces and has the disabled kinds too, so it needs no
-// update when the chart's values change, and several releases can share it.
-func defaultPolicy() *v1alpha1.MountPolicy {
-	const largest = "4Ti"
-	anyName := []v1alpha1.Pattern{"*"}
-	rules := []v1alpha1.Rule{
-		{Kind: string(grant.KindFiles)},
-		{Kind: string(grant.KindSharedFolder), MaxSize: largest},
-		{Kind: string(grant.KindNFS)},
-		{Kind: string(grant.KindGit), MaxSize: largest, Secrets: anyName, Snapshots: anyName},
-		{Kind: string(grant.KindCloudStorage), Secrets: anyName, Roles: []string{"*"}},
-		{Kind: string(grant.KindLocalBridge), Secrets: anyName},
-		{Kind: string(grant.KindSecret)},
-		{Kind: string(grant.KindEmpty), MaxSize: largest, Snapshots: anyName},
-		{Kind: string(grant.KindVolume)},
-		{Kind: string(grant.KindImage), MaxSize: largest, Snapshots: anyName},
-	}
-	for i := range rules {
-		rules[i].Mode, rules[i].Owners = string(grant.ReadWrite), []string{"*"}
-		if rules[i].Kind != string(grant.KindEmpty) {
-			rules[i].Source = "**"
-		}
-	}
-	return &v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: v1alpha1.DefaultPolicy}, Spec: v1alpha1.MountPolicySpec{Allow: rules}}
 }

@@ -49,8 +49,8 @@ func (h holding) waitUntilRefused(probe *corev1.Pod) {
 
 // autoscalerIgnoresHolders follows cluster-autoscaler's IsDaemonSetPod and PodsToEvict.
 func autoscalerIgnoresHolders(h holding) {
-	h.tenant("tenant", "a", "image/tools")
-	annotations := h.waitForHolders("image/tools", 1)[0].Annotations
+	h.tenant("tenant", "a", "image/example.org/tools")
+	annotations := h.waitForHolders("image/example.org/tools", 1)[0].Annotations
 	if annotations["cluster-autoscaler.kubernetes.io/daemonset-pod"] != "true" {
 		h.Error("the autoscaler would look for another node for the holder, and find none")
 	}
@@ -60,8 +60,8 @@ func autoscalerIgnoresHolders(h holding) {
 }
 
 func taintsDoNotStopHolders(h holding) {
-	h.tenant("tenant", "a", "image/tools")
-	tolerations := h.waitForHolders("image/tools", 1)[0].Spec.Tolerations
+	h.tenant("tenant", "a", "image/example.org/tools")
+	tolerations := h.waitForHolders("image/example.org/tools", 1)[0].Spec.Tolerations
 	for _, taint := range []corev1.Taint{
 		{Key: corev1.TaintNodeUnschedulable, Effect: corev1.TaintEffectNoSchedule},
 		{Key: corev1.TaintNodeMemoryPressure, Effect: corev1.TaintEffectNoSchedule},
@@ -87,8 +87,8 @@ func restrictedTolerations(h holding) {
 	tenant.Spec.Tolerations = []corev1.Toleration{{Operator: corev1.TolerationOpExists}}
 	h.waitUntilRefused(tenant)
 	tenant.Spec.Tolerations = []corev1.Toleration{gpu}
-	h.launch(tenant, "image/tools")
-	h.waitForHolder("image/tools", func(p *corev1.Pod) bool { return slices.Contains(p.Spec.Tolerations, gpu) })
+	h.launch(tenant, "image/example.org/tools")
+	h.waitForHolder("image/example.org/tools", func(p *corev1.Pod) bool { return slices.Contains(p.Spec.Tolerations, gpu) })
 }
 
 func exhaustedComputeQuota(h holding) {
@@ -99,8 +99,8 @@ func exhaustedComputeQuota(h holding) {
 	quota.Status = corev1.ResourceQuotaStatus{Hard: all, Used: all}
 	h.must(h.Status().Update(h.Context(), quota))
 	h.waitUntilRefused(h.newTenant("probe", "a"))
-	h.grant(tenant, "image/tools")
-	h.waitForHolders("image/tools", 1)
+	h.grant(tenant, "image/example.org/tools")
+	h.waitForHolders("image/example.org/tools", 1)
 }
 
 func limitRanges(h holding) {
@@ -116,9 +116,9 @@ func limitRanges(h holding) {
 		h.must(h.Create(h.Context(), &limitRange))
 		tenant := h.newTenant("tenant", "a")
 		tenant.Spec.Containers[0].Resources.Limits = parsed[corev1.ResourceList](h, `{cpu: 1, memory: 1Gi}`)
-		h.launch(tenant, "image/tools")
+		h.launch(tenant, "image/example.org/tools")
 		requests := corev1.ResourceList{}
-		for name, amount := range h.waitForHolders("image/tools", 1)[0].Spec.Containers[0].Resources.Requests {
+		for name, amount := range h.waitForHolders("image/example.org/tools", 1)[0].Spec.Containers[0].Resources.Requests {
 			if !amount.IsZero() {
 				requests[name] = amount
 			}
@@ -136,25 +136,25 @@ func unschedulable(message string) corev1.PodStatus {
 }
 
 func pendingHolder(h holding) {
-	tenant := h.tenant("tenant", "a", "image/tools")
-	p := h.waitForHolders("image/tools", 1)[0]
+	tenant := h.tenant("tenant", "a", "image/example.org/tools")
+	p := h.waitForHolders("image/example.org/tools", 1)[0]
 	h.setStatus(p, unschedulable("0/2 nodes are available: 1 Too many pods."))
-	h.waitForProblem(tenant, "image/tools", grant.CodeHolderFailed, "Too many pods")
+	h.waitForProblem(tenant, "image/example.org/tools", grant.CodeHolderFailed, "Too many pods")
 	h.setStatus(p, unschedulable("0/2 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, 1 node(s) didn't satisfy plugin(s) [NodeAffinity]."))
-	h.waitForProblem(tenant, "image/tools", grant.CodeHolderFailed, "node selector")
+	h.waitForProblem(tenant, "image/example.org/tools", grant.CodeHolderFailed, "node selector")
 	h.must(h.Delete(h.Context(), tenant)) // it stays, terminating
-	h.waitForHolders("image/tools", 0)
+	h.waitForHolders("image/example.org/tools", 0)
 }
 
 func gracePeriods(h holding) {
 	slow := h.newTenant("slow", "a")
 	slow.Spec.TerminationGracePeriodSeconds = new(int64(3600))
-	h.launch(slow, "image/slow")
-	h.tenant("tenant", "a", "image/tools")
-	if got := *h.waitForHolders("image/tools", 1)[0].Spec.TerminationGracePeriodSeconds; got != 600 {
+	h.launch(slow, "image/example.org/slow")
+	h.tenant("tenant", "a", "image/example.org/tools")
+	if got := *h.waitForHolders("image/example.org/tools", 1)[0].Spec.TerminationGracePeriodSeconds; got != 600 {
 		h.Errorf("the grace period is %d s", got)
 	}
-	if got := *h.waitForHolders("image/slow", 1)[0].Spec.TerminationGracePeriodSeconds; got <= 3600 || got > 3700 {
+	if got := *h.waitForHolders("image/example.org/slow", 1)[0].Spec.TerminationGracePeriodSeconds; got <= 3600 || got > 3700 {
 		h.Errorf("the grace period is %d s, for a tenant with 3600 s", got)
 	}
 
@@ -201,15 +201,15 @@ func drainedNode(h holding) {
 	node := h.newNode()
 	node.Spec.Unschedulable = true
 	h.must(h.Update(h.Context(), node))
-	tenant := h.tenant("tenant", node.Name, "image/tools")
-	p := h.waitForHolders("image/tools", 1)[0]
+	tenant := h.tenant("tenant", node.Name, "image/example.org/tools")
+	p := h.waitForHolders("image/example.org/tools", 1)[0]
 	h.setStatus(p, unschedulable("0/1 nodes are available: 1 Too many pods."))
-	h.waitForProblem(tenant, "image/tools", grant.CodeHolderFailed, "")
+	h.waitForProblem(tenant, "image/example.org/tools", grant.CodeHolderFailed, "")
 	h.must(h.Get(h.Context(), client.ObjectKeyFromObject(p), p))
 	h.run(p)
-	h.waitForProblem(tenant, "image/tools", "", "")
+	h.waitForProblem(tenant, "image/example.org/tools", "", "")
 	h.grant(tenant)
-	h.waitForHolders("image/tools", 0)
+	h.waitForHolders("image/example.org/tools", 0)
 }
 
 func deadNode(h holding) {
@@ -251,9 +251,9 @@ func deadNode(h holding) {
 func noHolderOnADeadNode(h holding) {
 	node := h.newNode()
 	h.setReady(node, corev1.ConditionUnknown)
-	tenant := h.tenant("tenant", node.Name, "image/tools")
-	h.waitForProblem(tenant, "image/tools", grant.CodeHolderFailed, "is not ready")
-	h.waitForHolders("image/tools", 0)
+	tenant := h.tenant("tenant", node.Name, "image/example.org/tools")
+	h.waitForProblem(tenant, "image/example.org/tools", grant.CodeHolderFailed, "is not ready")
+	h.waitForHolders("image/example.org/tools", 0)
 	h.setReady(node, corev1.ConditionTrue)
-	h.waitForHolders("image/tools", 1)
+	h.waitForHolders("image/example.org/tools", 1)
 }

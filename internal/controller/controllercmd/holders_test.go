@@ -68,7 +68,7 @@ func TestHolders(t *testing.T) {
 		"a ReadWriteOncePod claim has one tenant at once": exclusiveClaim,
 		"a killed holder's claim stays with its tenant":   killedExclusiveHolder,
 		"a claim that vanishes ends its lingering holder": vanishedClaim,
-		"PodMounts grant volumes and images":              holderKindsInPodMounts,
+		"MountBindings grant volumes and images":          holderKindsInMountBindings,
 		"cluster-autoscaler neither moves nor evicts one": autoscalerIgnoresHolders,
 		"no taint keeps a holder off its node":            taintsDoNotStopHolders,
 		"a policy may restrict tolerations":               restrictedTolerations,
@@ -78,6 +78,9 @@ func TestHolders(t *testing.T) {
 		"no idle holder keeps a claim from another node":  lingering,
 		"no idle holder stays on a cordoned node":         drainedNode,
 		"a holder on a dead node is named":                deadNode,
+		"an image has one holder under any spelling":      imageSpellings,
+		"a user's holders are limited":                    holdersOfAUser,
+		"a Pod's holders are limited":                     holdersOfAPod,
 		"a dead node gets no holder":                      noHolderOnADeadNode,
 	} {
 		t.Run(name, func(t *testing.T) { test(c.on(t).newHolding()) })
@@ -85,16 +88,16 @@ func TestHolders(t *testing.T) {
 	t.Run("a restart cleans up and duplicates nothing", func(t *testing.T) {
 		h := c.on(t).newHolding()
 		h.claim("data", hostPath("/data"))
-		kept, revoked := h.tenant("kept", "a", "volume/data", "image/tools"), h.tenant("revoked", "b", "volume/absent", "volume/data")
+		kept, revoked := h.tenant("kept", "a", "volume/data", "image/example.org/tools"), h.tenant("revoked", "b", "volume/absent", "volume/data")
 		before := h.run(h.waitForHolders("volume/data", 2)...)
-		h.run(h.waitForHolders("image/tools", 1)...)
+		h.run(h.waitForHolders("image/example.org/tools", 1)...)
 		h.waitForProblem(revoked, "volume/absent", grant.CodeVolumeRefused, "does not exist")
 		kill()
 		h.grant(revoked)
 		h.must(h.Create(h.Context(), &rbacv1.Role{ObjectMeta: metav1.ObjectMeta{Namespace: h.ns, Name: "controller"}}))
 		h.startHolders(kubeconfig, "--kinds=volume", "--holder-linger=50ms", "--namespace="+h.ns)
 		h.waitForProblem(revoked, "volume/absent", "", "")
-		h.waitForHolders("image/tools", 0)
+		h.waitForHolders("image/example.org/tools", 0)
 		if after := h.waitForHolders("volume/data", 1)[0]; after.Spec.NodeName != kept.Spec.NodeName || after.UID != before[0].UID && after.UID != before[1].UID {
 			t.Errorf("the holder is %s on %s", after.Name, after.Spec.NodeName)
 		}
@@ -236,19 +239,19 @@ func sharedHolder(h holding) {
 	first.Spec.ServiceAccountName, first.Spec.ImagePullSecrets = "sandbox", []corev1.LocalObjectReference{{Name: "registry"}}
 	second := first.DeepCopy()
 	second.Name = "second"
-	h.launch(first, "image/tools")
-	p := h.run(h.waitForHolders("image/tools", 1)...)[0]
-	key := holder.Key{Namespace: h.ns, Node: "a", ServiceAccount: "sandbox", Kind: grant.KindImage, Name: "tools", PullSecrets: "registry"}
+	h.launch(first, "image/example.org/tools")
+	p := h.run(h.waitForHolders("image/example.org/tools", 1)...)[0]
+	key := holder.Key{Namespace: h.ns, Node: "a", ServiceAccount: "sandbox", Kind: grant.KindImage, Name: "example.org/tools", PullSecrets: "registry"}
 	if !podinfo.IsHolder(p) || !podinfo.ReadHolder(p).Serves(key, "") || p.Spec.ServiceAccountName != "sandbox" ||
 		!slices.Equal(p.Spec.ImagePullSecrets, first.Spec.ImagePullSecrets) {
 		h.Errorf("the holder is %v", p)
 	}
 	h.expectOwner(p, "ClusterRole", &rbacv1.ClusterRole{})
-	h.launch(second, "image/tools")
-	h.tenant("unscheduled", "", "image/tools")
-	h.tenant("greedy", "b", slices.Repeat([]string{"image/tools"}, 21)...)
-	h.tenant("without-secret", "a", "image/tools")
-	for _, p := range h.waitForHolders("image/tools", 2) {
+	h.launch(second, "image/example.org/tools")
+	h.tenant("unscheduled", "", "image/example.org/tools")
+	h.tenant("greedy", "b", slices.Repeat([]string{"image/example.org/tools"}, 21)...)
+	h.tenant("without-secret", "a", "image/example.org/tools")
+	for _, p := range h.waitForHolders("image/example.org/tools", 2) {
 		if len(p.Spec.ImagePullSecrets) == 0 {
 			h.Error("admission would give the holder the pull Secrets of its service account")
 		}
@@ -256,33 +259,33 @@ func sharedHolder(h holding) {
 }
 
 func replacedHolder(h holding) {
-	tenant := h.tenant("tenant", "a", "image/tools")
-	first := h.run(h.waitForHolders("image/tools", 1)...)[0]
+	tenant := h.tenant("tenant", "a", "image/example.org/tools")
+	first := h.run(h.waitForHolders("image/example.org/tools", 1)...)[0]
 	h.must(h.Delete(h.Context(), first))
-	second := h.waitForHolders("image/tools", 1)[0]
+	second := h.waitForHolders("image/example.org/tools", 1)[0]
 	h.schedule(second)
 	h.setStatus(second, corev1.PodStatus{Phase: corev1.PodFailed, Reason: "OutOfpods", Message: "Pod was rejected"})
-	h.waitForProblem(tenant, "image/tools", grant.CodeHolderFailed, "OutOfpods: Pod was rejected")
-	h.run(h.waitForHolders("image/tools", 1)...)
-	h.waitForProblem(tenant, "image/tools", "", "")
+	h.waitForProblem(tenant, "image/example.org/tools", grant.CodeHolderFailed, "OutOfpods: Pod was rejected")
+	h.run(h.waitForHolders("image/example.org/tools", 1)...)
+	h.waitForProblem(tenant, "image/example.org/tools", "", "")
 }
 
 func kubeletReasons(h holding) {
 	h.claim("data", hostPath("/data"))
-	tenant := h.tenant("tenant", "a", "image/tools", "volume/data/path")
-	image, volume := h.waitForHolders("image/tools", 1)[0], h.waitForHolders("volume/data", 1)[0]
+	tenant := h.tenant("tenant", "a", "image/example.org/tools", "volume/data/path")
+	image, volume := h.waitForHolders("image/example.org/tools", 1)[0], h.waitForHolders("volume/data", 1)[0]
 	h.schedule(image)
 	h.schedule(volume)
 	h.setStatus(image, inState(corev1.PodPending, corev1.ContainerState{Waiting: &corev1.ContainerStateWaiting{Reason: "ErrImagePull", Message: "401 Unauthorized"}}))
 	h.warn("Pod", volume, "FailedMount", "access denied by server")
-	h.waitForProblem(tenant, "image/tools", grant.CodePullFailed, "401 Unauthorized")
+	h.waitForProblem(tenant, "image/example.org/tools", grant.CodePullFailed, "401 Unauthorized")
 	h.waitForProblem(tenant, "volume/data", grant.CodeHolderFailed, "access denied by server")
 	h.setStatus(volume, inState(corev1.PodRunning, corev1.ContainerState{Running: &corev1.ContainerStateRunning{}}))
 	h.waitForProblem(tenant, "volume/data", "", "")
-	h.waitForProblem(tenant, "image/tools", grant.CodePullFailed, "")
+	h.waitForProblem(tenant, "image/example.org/tools", grant.CodePullFailed, "")
 	h.grant(tenant)
-	h.waitForProblem(tenant, "image/tools", "", "")
-	h.waitForHolders("image/tools", 0)
+	h.waitForProblem(tenant, "image/example.org/tools", "", "")
+	h.waitForHolders("image/example.org/tools", 0)
 	h.waitForHolders("volume/data", 1) // it lingers
 }
 
@@ -293,31 +296,21 @@ func quotaReported(h holding) {
 	quota.Status = corev1.ResourceQuotaStatus{Hard: one, Used: one}
 	h.must(h.Status().Update(h.Context(), quota))
 	h.waitUntilRefused(h.newTenant("probe", "a"))
-	h.grant(tenant, "image/tools")
-	h.waitForProblem(tenant, "image/tools", grant.CodeHolderFailed, "exceeded quota: q")
+	h.grant(tenant, "image/example.org/tools")
+	h.waitForProblem(tenant, "image/example.org/tools", grant.CodeHolderFailed, "exceeded quota: q")
 	h.must(h.Delete(h.Context(), quota))
-	h.waitForHolders("image/tools", 1)
-	h.waitForProblem(tenant, "image/tools", "", "")
+	h.waitForHolders("image/example.org/tools", 1)
+	h.waitForProblem(tenant, "image/example.org/tools", "", "")
 }
 
-func holderKindsInPodMounts(h holding) {
+func holderKindsInMountBindings(h holding) {
 	create := func(mounts ...v1alpha1.Mount) error {
-		spec := v1alpha1.PodMountsSpec{Pods: v1alpha1.PodSelector{Name: "tenant"}, Mounts: mounts}
-		return h.Create(h.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: h.ns, Name: "mounts"}, Spec: spec})
-	}
-	for want, m := range map[string]v1alpha1.Mount{
-		"cannot be written": {Kind: "image", Mode: "rw"},
-		"take no secret":    {Kind: "image", Secret: "registry"},
-		"does not change":   {Kind: "volume", Mode: "cow"},
-	} {
-		m.Source, m.Target = "a", "a"
-		if err := create(m); err == nil || !strings.Contains(err.Error(), want) {
-			h.Errorf("%s: %v", want, err)
-		}
+		spec := v1alpha1.MountBindingSpec{Pods: v1alpha1.PodSelector{Name: "tenant"}, Mounts: mounts}
+		return h.Create(h.Context(), &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: h.ns, Name: "mounts"}, Spec: spec})
 	}
 	h.claim("data", hostPath("/data"))
 	h.tenant("tenant", "a")
-	h.must(create(v1alpha1.Mount{Kind: "volume", Source: "data/a", Target: "data"}, v1alpha1.Mount{Kind: "image", Source: "example.org/tools:1", Target: "tools", Mode: "cow"}))
+	h.must(create(v1alpha1.Mount{Target: "data", PersistentVolumeClaim: &v1alpha1.PersistentVolumeClaimSource{ClaimName: "data", SubPath: "a"}}, v1alpha1.Mount{Target: "tools", Image: &v1alpha1.ImageSource{Reference: "example.org/tools:1"}, CopyOnWrite: &v1alpha1.CopyOnWrite{}}))
 	h.waitForHolders("volume/data", 1)
 	h.waitForHolders("image/example.org/tools:1", 1)
 }

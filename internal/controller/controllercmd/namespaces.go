@@ -14,29 +14,24 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes"
 	ctrl "sigs.k8s.io/controller-runtime"
-	"sigs.k8s.io/controller-runtime/pkg/cache"
 )
 
 // accessInterval is how often the controller rechecks its access to a skipped namespace.
 const accessInterval = 5 * time.Second
 
-// splitByAccess returns the cache configuration for the namespaces, and skips those in which the
+// splitByAccess returns the namespaces to watch, and skips those in which the
 // controller has no Role, for example because the namespace was deleted. With such a namespace the
 // cache would never sync, and no namespace would be served. watched is nil, which means all, only
 // if namespaces is empty.
-func splitByAccess(ctx context.Context, api kubernetes.Interface, namespaces []string) (watched map[string]cache.Config, skipped []string, err error) {
-	if len(namespaces) == 0 {
-		return nil, nil, nil
-	}
-	watched = map[string]cache.Config{}
+func splitByAccess(ctx context.Context, api kubernetes.Interface, namespaces []string) (watched, skipped []string, err error) {
 	for _, name := range namespaces {
 		if apierrors.IsForbidden(listPods(ctx, api, name)) {
 			skipped = append(skipped, name)
 		} else {
-			watched[name] = cache.Config{}
+			watched = append(watched, name)
 		}
 	}
-	if len(watched) == 0 {
+	if len(watched) == 0 && len(skipped) > 0 {
 		return nil, nil, fmt.Errorf("the controller may not list Pods in %s: `helm upgrade` restores its Roles", strings.Join(skipped, ", "))
 	}
 	return watched, skipped, nil
@@ -53,7 +48,7 @@ func runUntilAccessible(ctx context.Context, m ctrl.Manager, api kubernetes.Inte
 	if len(skipped) == 0 {
 		return m.Start(ctx)
 	}
-	log.Error("PodMounts are not served in namespaces where the controller has no Role", "namespaces", skipped)
+	log.Error("MountBindings are not served in namespaces where the controller has no Role", "namespaces", skipped)
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return m.Start(ctx) })
 	group.Go(func() error {

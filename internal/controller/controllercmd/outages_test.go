@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,6 +14,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/envtest"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	nodemounts "github.com/datalayer/node-mounts/client"
@@ -51,13 +51,12 @@ func TestControllers(t *testing.T) {
 		{"plain mounts need no access to Secrets", noRightToReadSecrets},
 		{"hanging requests for Secrets delay no revocation", secretRequestsHang},
 		{"an object is recreated while the watch is down", recreatedDuringOutage},
-		{"a claim names its sandbox during a lookup", claimStatusChangesDuringLookup},
 		{"a Pod that changes before each write loses its mounts", podChangesBeforeEachWrite},
 		{"revocation needs no claim lookup", claimLookupFails},
 		{"a terminating Pod has time to save", terminatingPodSaves},
 		{"a forbidden namespace stops no other", forbiddenNamespace},
 		{"an object is not ready while a removed mount is held", notReadyWhileHeld},
-		{"forged claim labels delay no other Pod", forgedClaims},
+		{"a claim is proven without a request", claimsNeedNoRequests},
 	} {
 		t.Run(story.name, func(t *testing.T) { story.test(c.on(t)) })
 	}
@@ -66,11 +65,11 @@ func TestControllers(t *testing.T) {
 // A controller that serves all namespaces may not read Secrets.
 func noRightToReadSecrets(c cluster) {
 	p := c.pod("elsewhere", nil)
-	o := c.mounts("elsewhere", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, v1alpha1.Mount{Kind: "local-bridge", Source: "b7", Target: "thesis"},
-		v1alpha1.Mount{Kind: "secret", Source: "own", Target: "keys"})
+	o := c.mounts("elsewhere", v1alpha1.PodSelector{Name: p.Name}, homeAt("home", "home"), v1alpha1.Mount{Target: "thesis", Bridge: &v1alpha1.BridgeSource{UID: "b7"}},
+		v1alpha1.Mount{Target: "keys", Secret: &v1alpha1.SecretSource{Name: "own"}})
 	startController(c.T, c.server, slices.DeleteFunc(slices.Clone(rights), func(r rbacv1.PolicyRule) bool { return r.Resources[0] == "secrets" })...)
 	c.waitForGrants(p, map[string]string{"home": "home", "keys": "own"})
-	c.waitForCondition(o, "NODE_MOUNT_GATEWAY_SECRET_REFUSED", "thesis: ")
+	c.waitForCondition(o, "SecretRefused", "thesis: ")
 }
 
 // An object that was recreated while the watch was down is another one, though its generation is the same.
@@ -80,7 +79,7 @@ func recreatedDuringOutage(c cluster) {
 	listening, interrupt := context.WithCancel(c.Context())
 	kill := c.runBehind(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch isWatch := r.URL.Query().Get("watch") != ""; {
-		case !strings.HasSuffix(r.URL.Path, "/podmounts"):
+		case !strings.HasSuffix(r.URL.Path, "/mountbindings"):
 		case isAway.Load():
 			w.WriteHeader(http.StatusServiceUnavailable)
 			return
@@ -99,12 +98,12 @@ func recreatedDuringOutage(c cluster) {
 	}))
 	defer kill()
 	p := c.pod("again", nil)
-	o := c.mounts("again", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "old", Target: "home"})
+	o := c.mounts("again", v1alpha1.PodSelector{Name: p.Name}, homeAt("old", "home"))
 	c.waitForCondition(o, "Mounted", "")
 	isAway.Store(true)
 	interrupt()
 	c.must(c.Delete(c.Context(), o))
-	c.mounts(o.Name, o.Spec.Pods, v1alpha1.Mount{Source: "new", Target: "home"})
+	c.mounts(o.Name, o.Spec.Pods, homeAt("new", "home"))
 	isExpired.Store(true)
 	isAway.Store(false)
 	c.waitForGrants(p, map[string]string{"home": "new"})
@@ -116,7 +115,7 @@ func recreatedDuringOutage(c cluster) {
 // Another writer changes its attachments at the same time.
 func concurrentAttachmentWriters(c cluster) {
 	p := c.pod("concurrent", nil)
-	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "concurrent"}, Spec: v1alpha1.PodMountsSpec{
+	o := &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "concurrent"}, Spec: v1alpha1.MountBindingSpec{
 		Pods: v1alpha1.PodSelector{Name: p.Name}, Attachments: []v1alpha1.Attachment{{UID: "0", Kind: "datasource", Delivery: "client"}},
 	}}
 	c.must(c.Create(c.Context(), o))
@@ -131,54 +130,44 @@ func concurrentAttachmentWriters(c cluster) {
 	}
 }
 
-// A user who may create Pods can cause many lookups, and each may be slow.
-func forgedClaims(c cluster) {
-	api := c.handler()
-	defer c.runBehind(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.Contains(r.URL.Path, "/sandboxes/") {
-			<-time.After(time.Second)
-		}
-		api.ServeHTTP(w, r)
-	}))()
-	p := c.pod("waiting", nil)
-	c.waitForGrants(p, map[string]string{})
-	c.waitForCondition(c.mounts("first", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "first", Target: "first"}), "Mounted", "")
-	yes := true
-	for i := range 40 {
-		c.pod(fmt.Sprint("forged-", i), map[string]string{"agents.x-k8s.io/claim-uid": "any"}, metav1.OwnerReference{
-			APIVersion: "agents.x-k8s.io/v1beta1", Kind: "Sandbox", Name: "none", UID: "none", Controller: &yes,
-		})
-	}
-	c.mounts("claimed", v1alpha1.PodSelector{SandboxClaim: "ada"}, v1alpha1.Mount{Source: "home", Target: "home"})
-	c.mounts("second", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "second", Target: "second"})
-	c.waitForGrants(p, map[string]string{"first": "first", "second": "second"})
+// agent-sandbox may be installed after the controller has started, or never.
+func TestClaimsAreWatchedOnceTheirCRDsExist(t *testing.T) {
+	t.Parallel() // it waits most of the time
+	s, c := startAPIWith(t)
+	go c.runFakeAgents(t.Context())
+	startController(t, s, rights...)
+	forged := c.pod("forged", hasClaim(metav1.OwnerReference{UID: "any"}))
+	c.waitForCondition(c.mounts(forged.Name, v1alpha1.PodSelector{Name: forged.Name}, home("home")), "Mounted", "")
+	o := c.mounts("ada", v1alpha1.PodSelector{SandboxClaim: "ada"}, home("ada"))
+	c.waitForCondition(o, "NoPods", "no running Pod")
+	_, err := envtest.InstallCRDs(s.Admin, envtest.CRDInstallOptions{Paths: []string{"testdata"}})
+	c.must(err)
+	claim := c.claim("ada", "warm")
+	c.pod("warm", hasClaim(claim), c.sandbox("warm", claim))
+	c.waitForCondition(o, "Mounted", "1 of 1")
 }
 
-// Claims are not watched, and one may name its sandbox between two reads.
-func claimStatusChangesDuringLookup(c cluster) {
-	api, claim := c.handler(), c.object("extensions.agents.x-k8s.io/v1beta1", "SandboxClaim", "late", map[string]any{})
-	p := c.pod("late", hasClaim(claim), c.sandbox("late", claim))
-	o := c.mounts("late", v1alpha1.PodSelector{SandboxClaim: "late"}, v1alpha1.Mount{Source: "home", Target: "home"})
-	updated := c.read(claim)
-	updated.Object["status"] = map[string]any{"sandbox": map[string]any{"name": p.Name}}
-	var looking sync.Mutex
-	var looked time.Time
+// The proof that a claim owns a Pod comes from watches, so forged labels cause no request either.
+func claimsNeedNoRequests(c cluster) {
+	api := c.handler()
 	defer c.runBehind(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !strings.HasSuffix(r.URL.Path, "/sandboxclaims/late") {
-			api.ServeHTTP(w, r)
-			return
+		if strings.Contains(r.URL.Path, "/sandboxes/") || strings.Contains(r.URL.Path, "/sandboxclaims/watched") {
+			c.Errorf("the controller requests %s", r.URL)
 		}
-		looking.Lock()
-		defer looking.Unlock()
 		api.ServeHTTP(w, r)
-		if !looked.IsZero() && time.Since(looked) > 500*time.Millisecond && updated != nil { // the controller begins to look again
-			if err := c.Update(c.Context(), updated); err != nil {
-				c.Error(err)
-			}
-			updated = nil
-		}
-		looked = time.Now()
 	}))()
-	c.waitForGrants(p, map[string]string{"home": "home"})
-	c.waitForCondition(o, "Mounted", "")
+	claim := c.object("extensions.agents.x-k8s.io/v1beta1", "SandboxClaim", "watched", map[string]any{})
+	forged := c.pod("forged", hasClaim(claim), metav1.OwnerReference{
+		APIVersion: "agents.x-k8s.io/v1beta1", Kind: "Sandbox", Name: "none", UID: "none", Controller: new(true),
+	})
+	c.pod("watched", hasClaim(claim), c.sandbox("watched", claim))
+	o := &v1alpha1.MountBinding{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "watched", OwnerReferences: []metav1.OwnerReference{claim}},
+		Spec:       v1alpha1.MountBindingSpec{Pods: v1alpha1.PodSelector{SandboxClaim: "watched"}, Mounts: []v1alpha1.Mount{home("home")}},
+	}
+	c.must(c.Create(c.Context(), o))
+	c.waitForCondition(o, "NoPods", "no running Pod")
+	c.patch(c.read(claim), `{"status": {"sandbox": {"name": "watched"}}}`) // no Pod changes
+	c.waitForCondition(o, "Mounted", "1 of 1")
+	c.waitForGrants(forged, map[string]string{})
 }

@@ -15,13 +15,12 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/grant"
 )
 
-const denied = string(grant.CodePolicyDenied)
+const denied = v1alpha1.ReasonPolicyDenied
 
 func folders(pattern v1alpha1.Pattern) v1alpha1.Rule {
-	return v1alpha1.Rule{Kind: "files", Source: pattern, Mode: "rw"}
+	return v1alpha1.Rule{Home: &v1alpha1.PathRule{Path: pattern}, ReadOnly: new(false)}
 }
 
 func (c cluster) policy(name string, rules ...v1alpha1.Rule) *v1alpha1.MountPolicy {
@@ -31,9 +30,9 @@ func (c cluster) policy(name string, rules ...v1alpha1.Rule) *v1alpha1.MountPoli
 	return p
 }
 
-func (c cluster) mountsWith(access v1alpha1.Access, name string, pods v1alpha1.PodSelector, mounts ...v1alpha1.Mount) *v1alpha1.PodMounts {
+func (c cluster) mountsWith(access v1alpha1.Access, name string, pods v1alpha1.PodSelector, mounts ...v1alpha1.Mount) *v1alpha1.MountBinding {
 	c.Helper()
-	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: v1alpha1.PodMountsSpec{Access: access, Pods: pods, Mounts: mounts}}
+	o := &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: v1alpha1.MountBindingSpec{Access: access, Pods: pods, Mounts: mounts}}
 	c.must(c.Create(c.Context(), o))
 	return o
 }
@@ -46,23 +45,11 @@ func (c cluster) edit(o client.Object, change func()) {
 	c.must(c.Patch(c.Context(), o, patch))
 }
 
-// waitForSuspended waits until the only entry of a Pod is suspended, or is not.
-func (c cluster) waitForSuspended(p *corev1.Pod, want bool) {
-	c.Helper()
-	c.eventually("the grant of "+p.Name, func() error {
-		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
-		if mounts := grant.Decode(p.Annotations[names.Mounts]).Mounts; len(mounts) != 1 || mounts[0].Suspended != want {
-			return fmt.Errorf("it is %+v", mounts)
-		}
-		return nil
-	})
-}
-
 func (c cluster) waitForPolicyStatus(p *v1alpha1.MountPolicy, want string) {
 	c.Helper()
 	c.eventually("the status of "+p.Name, func() error {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
-		if s := p.Status; len(s.Conditions) != 1 || fmt.Sprint(s.Conditions[0].Reason, " ", s.Namespaces, s.PodMounts, s.Users) != want {
+		if s := p.Status; len(s.Conditions) != 1 || fmt.Sprint(s.Conditions[0].Reason, " ", s.Namespaces, s.Bindings, s.Users) != want {
 			return fmt.Errorf("it is %+v, want %s", s, want)
 		}
 		return nil
@@ -86,15 +73,15 @@ func (c cluster) author(name string) (v1alpha1.Access, *rbacv1.Role) {
 func policyIsNarrowedAndDeleted(c cluster) {
 	p, access := c.pod("narrowed", nil), v1alpha1.Access{Policy: "narrowed", User: "ada"}
 	o := c.mountsWith(access, p.Name, v1alpha1.PodSelector{Name: p.Name},
-		v1alpha1.Mount{Source: "home/$(user)", Target: "home"}, v1alpha1.Mount{Source: "teams/$(namespace)", Target: "team"},
-		v1alpha1.Mount{Source: "teams/$(namespace)-2", Target: "sibling"})
+		homeAt("home/$(user)", "home"), homeAt("teams/$(namespace)", "team"),
+		homeAt("teams/$(namespace)-2", "sibling"))
 	c.edit(o, func() {
 		o.Spec.Attachments = []v1alpha1.Attachment{{UID: "a", Kind: "files", Delivery: "mount", Source: "home/bob", Target: "bob"}}
 	})
 	c.waitForCondition(o, denied, "home: the MountPolicy narrowed does not exist")
 	policy := c.policy(access.Policy, folders("home/$(user)"), folders("teams/$(namespace)/**"))
 	c.waitForGrants(p, map[string]string{"home": "home/ada", "team": "teams/default"})
-	c.waitForCondition(o, denied, `bob: the MountPolicy narrowed does not allow the files source "home/bob"`)
+	c.waitForCondition(o, denied, `bob: the MountPolicy narrowed does not allow the home source "home/bob"`)
 	c.waitForPolicyStatus(policy, "Valid 1 1 1")
 	c.edit(policy, func() { policy.Spec.Allow[1] = folders("teams/$(metadata.labels['team'])") })
 	c.waitForGrants(p, map[string]string{"home": "home/ada"})
@@ -104,19 +91,19 @@ func policyIsNarrowedAndDeleted(c cluster) {
 }
 
 func namespaceIsRelabelled(c cluster) {
-	p, policy := c.pod("relabelled", nil), c.policy("relabelled", v1alpha1.Rule{Kind: "empty"})
+	p, policy := c.pod("relabelled", nil), c.policy("relabelled", v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}})
 	c.edit(policy, func() { policy.Spec.NamespaceSelector.MatchLabels = map[string]string{"team": "red"} })
 	own := &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: namespace}}
 	label := func(team string) { c.edit(own, func() { own.Labels = map[string]string{"team": team} }) }
 	label("red")
-	o := c.mountsWith(v1alpha1.Access{Policy: policy.Name}, p.Name, v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Kind: "empty", Target: "scratch"})
-	c.waitForSuspended(p, false)
+	o := c.mountsWith(v1alpha1.Access{Policy: policy.Name}, p.Name, v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "scratch", Empty: &v1alpha1.EmptySource{}})
+	c.waitForGrants(p, map[string]string{"scratch": ""})
 	label("blue")
-	c.waitForSuspended(p, true)
+	c.waitForGrants(p, map[string]string{})
 	c.waitForCondition(o, denied, "does not select the namespace default")
 	c.waitForPolicyStatus(policy, "Valid 0 1 0")
 	label("red")
-	c.waitForSuspended(p, false)
+	c.waitForGrants(p, map[string]string{"scratch": ""})
 	c.waitForCondition(o, "Mounted", "")
 }
 
@@ -124,18 +111,23 @@ func authorLosesRights(c cluster) {
 	p := c.pod("authored", nil)
 	c.policy(p.Name, folders("home/$(user)"))
 	access, role := c.author(p.Name)
-	o := c.mountsWith(access, p.Name, v1alpha1.PodSelector{Name: p.Name, UID: p.UID}, v1alpha1.Mount{Source: "home/$(user)", Target: "home"})
+	o := c.mountsWith(access, p.Name, v1alpha1.PodSelector{Name: p.Name, UID: p.UID}, homeAt("home/$(user)", "home"))
 	home := map[string]string{"home": "home/oidc%3Aada"}
 	c.waitForGrants(p, home)
 	c.edit(role, func() { role.Rules[1].Verbs = []string{"get"} })
 	c.waitForGrants(p, map[string]string{})
 	c.waitForCondition(o, denied, "pods/exec")
 	c.edit(role, func() { role.Rules[0].Verbs, role.Rules[1].Verbs = []string{v1alpha1.VerbDelegate}, []string{"create"} })
+	c.waitForCondition(o, denied, "may not use the MountPolicy")
+	named := metav1.ObjectMeta{Name: role.Name}
+	c.must(errors.Join(c.Create(c.Context(), &rbacv1.ClusterRole{ObjectMeta: named, Rules: role.Rules[:1]}), c.Create(c.Context(), &rbacv1.ClusterRoleBinding{
+		ObjectMeta: named, RoleRef: rbacv1.RoleRef{Kind: "ClusterRole", Name: role.Name}, Subjects: []rbacv1.Subject{{Kind: rbacv1.GroupKind, Name: role.Name}},
+	})))
 	c.waitForGrants(p, home)
 
 	c.must(c.Delete(c.Context(), p))
 	later := c.pod(p.Name, nil)
-	c.mounts("authored-later", v1alpha1.PodSelector{Name: later.Name}, v1alpha1.Mount{Source: "other", Target: "other"})
+	c.mounts("authored-later", v1alpha1.PodSelector{Name: later.Name}, homeAt("other", "other"))
 	c.waitForGrants(later, map[string]string{"other": "other"})
 	c.waitForCondition(o, "NoPods", "")
 }
@@ -144,7 +136,7 @@ func restartBetweenCheckAndGrant(c cluster) {
 	p, api := c.pod("interrupted", nil), c.handler()
 	c.policy(p.Name, folders("**"))
 	access, role := c.author(p.Name)
-	o := c.mountsWith(access, p.Name, v1alpha1.PodSelector{Name: p.Name, UID: p.UID}, v1alpha1.Mount{Source: "home", Target: "home"})
+	o := c.mountsWith(access, p.Name, v1alpha1.PodSelector{Name: p.Name, UID: p.UID}, homeAt("home", "home"))
 	granting := make(chan struct{}, 100)
 	withoutGrants := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodPatch || !strings.HasSuffix(r.URL.Path, "/pods/"+p.Name) {

@@ -11,7 +11,7 @@ import (
 // rebootedNode: the ready annotation outlives the mounts, and the agent is not back yet.
 func rebootedNode(c cluster) {
 	p := c.pod("rebooted", nil)
-	o := c.mounts("rebooted", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"})
+	o := c.mounts("rebooted", v1alpha1.PodSelector{Name: p.Name}, homeAt("home", "home"))
 	c.waitForCondition(o, "Mounted", "")
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 	st, err := grant.DecodeStatus(p.Annotations[names.Ready])
@@ -29,11 +29,11 @@ func rebootedNode(c cluster) {
 		c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
 	}
 	agentReports("containerd://first")
-	c.waitForCondition(o, "Waiting", "")
+	c.waitForCondition(o, "InProgress", "")
 	kubeletReports("containerd://first", corev1.ConditionTrue)
 	c.waitForCondition(o, "Mounted", "")
 	kubeletReports("containerd://first", corev1.ConditionFalse) // as the node lifecycle controller does
-	c.waitForCondition(o, "Waiting", "")
+	c.waitForCondition(o, "InProgress", "")
 	kubeletReports("containerd://second", corev1.ConditionTrue)
 	agentReports("containerd://second")
 	c.waitForCondition(o, "Mounted", "")

@@ -33,7 +33,11 @@ func (c cluster) terminate(p *corev1.Pod) {
 	c.must(c.Delete(c.Context(), p, client.GracePeriodSeconds(tenYears)))
 }
 
-func home(target string) v1alpha1.Mount { return v1alpha1.Mount{Source: target, Target: target} }
+func home(target string) v1alpha1.Mount { return homeAt(target, target) }
+
+func homeAt(path, target string) v1alpha1.Mount {
+	return v1alpha1.Mount{Target: target, Home: &v1alpha1.HomeSource{Path: path}}
+}
 
 // `kubectl delete -f` deletes a Pod and its object together. The revocation's grace period is counted from
 // the deletion as the API server records it, however long the Pod's own grace period is.
@@ -103,7 +107,7 @@ func tenantsCannotBlockRevocation(c cluster) {
 		o := c.mounts(name, v1alpha1.PodSelector{Name: name}, home("kept"), home("removed"))
 		c.waitForCondition(o, "Mounted", "")
 		attack(c, p)
-		c.patch(o, `{"spec": {"mounts": [{"source": "kept", "target": "kept"}]}}`)
+		c.patch(o, `{"spec": {"mounts": [{"home": {"path": "kept"}, "target": "kept"}]}}`)
 		c.waitForGrants(p, map[string]string{"kept": "kept"})
 		c.must(c.Delete(c.Context(), o))
 		c.waitForGrants(p, map[string]string{})
@@ -141,7 +145,7 @@ func podChangesBeforeEachWrite(c cluster) {
 	o := c.mounts("restless", v1alpha1.PodSelector{Name: p.Name}, home("kept"), home("removed"))
 	c.waitForCondition(o, "Mounted", "")
 	writes.Store(1)
-	c.patch(o, `{"spec": {"mounts": [{"source": "kept", "target": "kept"}, {"source": "added", "target": "added"}]}}`)
+	c.patch(o, `{"spec": {"mounts": [{"home": {"path": "kept"}, "target": "kept"}, {"home": {"path": "added"}, "target": "added"}]}}`)
 	c.waitForGrants(p, map[string]string{"kept": "kept"})
 	c.must(c.Delete(c.Context(), o))
 	c.waitForGrants(p, map[string]string{})
@@ -156,18 +160,18 @@ func claimLookupFails(c cluster) {
 	kill := c.runBehind(api)
 	c.waitForGrants(p, map[string]string{"kept": "kept", "removed": "removed", "deleted": "deleted", "moved": "moved"})
 	kill()
-	c.patch(edited, `{"spec": {"mounts": [{"source": "kept", "target": "kept"}, {"source": "added", "target": "added"}]}}`)
+	c.patch(edited, `{"spec": {"mounts": [{"home": {"path": "kept"}, "target": "kept"}, {"home": {"path": "added"}, "target": "added"}]}}`)
 	c.patch(moved, `{"spec": {"pods": {"sandboxClaim": "another"}}}`)
 	c.must(c.Delete(c.Context(), deleted))
 	defer c.runBehind(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.Contains(r.URL.Path, "/sandboxes/") {
+		if strings.HasSuffix(r.URL.Path, "/sandboxes") {
 			<-r.Context().Done()
 			return
 		}
 		api.ServeHTTP(w, r)
 	}))()
 	c.waitForGrants(p, map[string]string{"kept": "kept"})
-	c.waitForCondition(edited, "Waiting", "added: not mounted yet")
+	c.waitForCondition(edited, "InProgress", "added: waiting for proof that the SandboxClaim unknown owns the Pod")
 }
 
 // report writes the status that the agent of a Pod would, for its current grants.
@@ -180,11 +184,11 @@ func (c cluster) report(p *corev1.Pod, failed map[string]grant.Code) {
 }
 
 func notReadyWhileHeld(c cluster) {
-	const edit = `{"spec": {"mounts": [{"source": "kept", "target": "kept"}]}}`
+	const edit = `{"spec": {"mounts": [{"home": {"path": "kept"}, "target": "kept"}]}}`
 	api := c.handler()
 	kill := c.runBehind(api)
 	defer func() { kill() }()
-	objects, pods := map[string]*v1alpha1.PodMounts{}, map[string]*corev1.Pod{}
+	objects, pods := map[string]*v1alpha1.MountBinding{}, map[string]*corev1.Pod{}
 	for _, name := range []string{"held-edited", "held-terminating", "held-moved"} {
 		pods[name], objects[name] = c.pod(name, nil), c.mounts(name, v1alpha1.PodSelector{Name: name}, home("kept"), home("removed"))
 	}
@@ -203,7 +207,7 @@ func notReadyWhileHeld(c cluster) {
 	c.waitForGrants(pods["held-terminating"], map[string]string{"kept": "kept"})
 	c.waitForGrants(pods["held-moved"], map[string]string{})
 	for _, o := range objects {
-		c.waitForCondition(o, "Waiting", "removed: waiting for the unmount")
+		c.waitForCondition(o, "Unmounting", "removed: waiting for the unmount")
 	}
 
 	kill()
@@ -212,7 +216,7 @@ func notReadyWhileHeld(c cluster) {
 	}
 	kill = c.runBehind(api)
 	for name, o := range objects {
-		c.waitForCondition(o, string(grant.CodeHeld), name+": removed: ")
+		c.waitForCondition(o, "Held", name+": removed: ")
 	}
 	c.waitForCondition(beside, "Mounted", "")
 	for _, p := range pods {
@@ -229,24 +233,24 @@ func invalidCodeInStatus(c cluster) {
 	o := c.mounts("invalid-code", v1alpha1.PodSelector{Name: p.Name}, home("home"))
 	c.waitForCondition(o, "Mounted", "")
 	c.report(p, map[string]grant.Code{"home": "not a code!"})
-	c.waitForCondition(o, string(grant.CodeMountFailed), "home: ")
+	c.waitForCondition(o, "MountFailed", "home: ")
 }
 
 func templates(c cluster) {
 	for _, source := range []string{"home/users/{username}", "home/$USER", "home/$(user"} {
-		for _, spec := range []v1alpha1.PodMountsSpec{
-			{Mounts: []v1alpha1.Mount{{Source: source, Target: "home"}}},
+		for _, spec := range []v1alpha1.MountBindingSpec{
+			{Mounts: []v1alpha1.Mount{homeAt(source, "home")}},
 			{Attachments: []v1alpha1.Attachment{{UID: "a", Kind: "files", Delivery: "mount", Source: source, Target: "home"}}},
 		} {
 			spec.Pods.Name = "template"
-			err := c.Create(c.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "template-"}, Spec: spec})
+			err := c.Create(c.Context(), &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "template-"}, Spec: spec})
 			if err == nil || !strings.Contains(err.Error(), "$(metadata.labels['KEY'])") {
 				c.Errorf("%s: %v", source, err)
 			}
 		}
 	}
 	// A source that is not mounted is not a path.
-	c.must(c.Create(c.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "query"}, Spec: v1alpha1.PodMountsSpec{
+	c.must(c.Create(c.Context(), &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "query"}, Spec: v1alpha1.MountBindingSpec{
 		Pods: v1alpha1.PodSelector{Name: "template"}, Attachments: []v1alpha1.Attachment{{UID: "a", Kind: "datasource", Delivery: "client", Source: "{a}"}},
 	}}))
 }
@@ -254,10 +258,10 @@ func templates(c cluster) {
 func originNamesTheObject(c cluster) {
 	claim := c.claim("origin", "origin")
 	p := c.pod("origin", hasClaim(claim), c.sandbox("origin", claim))
-	o := c.mounts("origin-"+strings.Repeat("x", 240), v1alpha1.PodSelector{SandboxClaim: "origin"}, home("home"))
+	o := c.mounts("origin-"+strings.Repeat("x", 93), v1alpha1.PodSelector{SandboxClaim: "origin"}, home("home"))
 	c.waitForCondition(o, "Mounted", "")
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
-	if uid := grant.Decode(p.Annotations[names.Mounts]).Mounts[0].UID; !strings.HasPrefix(uid, "podmounts/"+string(o.UID)+"/origin-xxx") {
+	if uid := grant.Decode(p.Annotations[names.Mounts]).Mounts[0].UID; uid != "mountbindings/"+o.Name {
 		c.Errorf("the grant's uid is %q", uid)
 	}
 }
@@ -279,16 +283,17 @@ func renewedWhileTerminating(c issuing) {
 			return nil
 		})
 	}
-	c.must(c.Delete(c.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "terminating"}}))
+	c.must(c.Delete(c.Context(), &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "terminating"}}))
 }
 
 func refusalsAreAudited(c issuing) {
 	c.run()
 	p := c.pod("audited", nil)
-	o := c.mounts("audited", v1alpha1.PodSelector{Name: p.Name}, bucket("role", "admin"),
-		v1alpha1.Mount{Kind: "git", Source: "https://ada:" + canary + "@example.org/a", Target: "url", Revision: strings.Repeat("a", 40)},
-		v1alpha1.Mount{Kind: "git", Source: "https://ada:$(" + canary + ")@example.org/a", Target: "reference"})
-	c.waitForCondition(o, string(grant.CodeSecretRefused), "")
+	o := c.mounts("audited", v1alpha1.PodSelector{Name: p.Name}, bucket("role", "admin"))
+	c.edit(o, func() { // the API server refuses a mount with such a source
+		o.Spec.Attachments = []v1alpha1.Attachment{{UID: "a", Kind: "cloud-storage", Delivery: "mount", Source: "s3://ada:" + canary + "@a", Target: "url"}}
+	})
+	c.waitForCondition(o, "SecretRefused", "url: ")
 	if strings.Contains(fmt.Sprint(o.Status), canary) {
 		c.Errorf("the status has a password: %v", o.Status)
 	}
@@ -302,7 +307,7 @@ func refusalsAreAudited(c issuing) {
 				lines = append(lines, line)
 			}
 		}
-		if len(lines) != 4 || !strings.Contains(lines[3], "audited-last") || !strings.Contains(lines[0], "datasets/role") || !strings.Contains(lines[0], string(o.UID)+"/audited") {
+		if len(lines) != 3 || !strings.Contains(lines[2], "audited-last") || !strings.Contains(lines[0], "datasets/role") || !strings.Contains(lines[0], o.Origin()) {
 			return fmt.Errorf("it is %q", lines)
 		}
 		return nil
@@ -319,9 +324,9 @@ func severalNamespaces(c issuing) {
 		p := newPod("listed", nil)
 		p.Namespace, pods[name] = name, p
 		c.must(c.Create(c.Context(), p))
-		c.must(c.Create(c.Context(), &v1alpha1.PodMounts{
+		c.must(c.Create(c.Context(), &v1alpha1.MountBinding{
 			ObjectMeta: metav1.ObjectMeta{Namespace: name, Name: "listed"},
-			Spec:       v1alpha1.PodMountsSpec{Pods: v1alpha1.PodSelector{Name: p.Name}, Mounts: []v1alpha1.Mount{bucket(name, "reader")}},
+			Spec:       v1alpha1.MountBindingSpec{Pods: v1alpha1.PodSelector{Name: p.Name}, Mounts: []v1alpha1.Mount{bucket(name, "reader")}},
 		}))
 	}
 	for _, name := range []string{namespace, "second"} {

@@ -117,7 +117,7 @@ func (c cluster) waitForCount(pods int, source string, want int) {
 
 // populate spreads Pods evenly over objects, and those over policies. It returns the last object and its policy,
 // whose last rule allows only that object's mount.
-func (c cluster) populate(pods, objects, policies int) (last *v1alpha1.PodMounts, policy *v1alpha1.MountPolicy) {
+func (c cluster) populate(pods, objects, policies int) (last *v1alpha1.MountBinding, policy *v1alpha1.MountPolicy) {
 	var making errgroup.Group
 	making.SetLimit(8)
 	for i := range pods {
@@ -131,8 +131,8 @@ func (c cluster) populate(pods, objects, policies int) (last *v1alpha1.PodMounts
 		var rules []v1alpha1.Rule
 		for j := i; j < objects; j += policies {
 			group := v1alpha1.PodSelector{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"group": fmt.Sprint(j)}}}
-			last = c.mountsWith(access, fmt.Sprint("group-", j), group, v1alpha1.Mount{Source: fmt.Sprint("home/", j), Target: "home"})
-			rules = append(rules, folders(v1alpha1.Pattern(fmt.Sprint("home/", j, "/**"))))
+			last = c.mountsWith(access, fmt.Sprint("group-", j), group, homeAt(fmt.Sprint("home/", j), "home"))
+			rules = append(rules, folders(fmt.Sprint("home/", j, "/**")))
 		}
 		policy = c.policy(access.Policy, rules...)
 	}
@@ -165,7 +165,7 @@ func TestAChangeCostsTheSameAmongManyPods(t *testing.T) {
 	}
 	// Each of its Pods is read and patched, and perhaps read once more; and the object's status is written.
 	measure("an object's change", 3*changed+5, func() {
-		c.edit(last, func() { last.Spec.Mounts[0].Source += "/another" })
+		c.edit(last, func() { last.Spec.Mounts[0].Home.Path += "/another" })
 		c.waitForCount(pods, `/another"`, changed)
 	})
 	// Each affected Pod gets a patch, perhaps twice, and an Event; and the statuses are written.

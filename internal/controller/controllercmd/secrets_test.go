@@ -13,7 +13,6 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 )
 
@@ -58,8 +57,8 @@ func copyFollowsOriginal(c issuing) {
 	c.run("--labels=" + userLabel)
 	const name = "keys-$(metadata.labels['" + userLabel + "'])"
 	original, p := c.mountable("keys-ada", "one"), c.pod("with-keys", map[string]string{userLabel: "ada"})
-	o := c.mounts(p.Name, v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Kind: "secret", Source: name, Target: "keys"},
-		v1alpha1.Mount{Kind: "cloud-storage", Source: "photos", Target: "photos", Secret: name, Owner: "2000:2000"})
+	o := c.mounts(p.Name, v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "keys", Secret: &v1alpha1.SecretSource{Name: name}},
+		v1alpha1.Mount{Target: "photos", Bucket: &v1alpha1.BucketSource{Name: "photos", SecretName: name}, Owner: "2000:2000"})
 	s := c.session(p, "keys", hasValue("one"))
 	if len(s.Labels) > 0 || len(s.OwnerReferences) != 1 || s.OwnerReferences[0].UID != p.UID || c.session(p, "photos", isThere).UID != s.UID {
 		c.Errorf("the copy is %+v, or the bucket has another", s.ObjectMeta)
@@ -77,7 +76,7 @@ func copyFollowsOriginal(c issuing) {
 
 	c.patch(original, `{"metadata": {"labels": null}}`)
 	c.waitForDeletion(s)
-	c.waitForCondition(o, string(grant.CodeSecretRefused), "keys: the Secret keys-ada is not labelled as mountable: run `kubectl label")
+	c.waitForCondition(o, "SecretRefused", "keys: the Secret keys-ada is not labelled as mountable: run `kubectl label")
 	c.waitForWarning(p, "photos: the Secret keys-ada is not labelled as mountable")
 	c.patch(original, `{"metadata": {"labels": {%q: "true"}}}`, v1alpha1.MountableLabel)
 	c.session(p, "keys", hasValue("two"))
@@ -96,14 +95,14 @@ func copyFollowsOriginal(c issuing) {
 	c.waitForDeletion(s)
 
 	anonymous := c.pod("without-user", nil)
-	c.mounts(anonymous.Name, v1alpha1.PodSelector{Name: anonymous.Name}, v1alpha1.Mount{Kind: "cloud-storage", Source: "photos", Target: "photos", Secret: name})
+	c.mounts(anonymous.Name, v1alpha1.PodSelector{Name: anonymous.Name}, v1alpha1.Mount{Target: "photos", Bucket: &v1alpha1.BucketSource{Name: "photos", SecretName: name}})
 	c.waitForWarning(anonymous, "photos: the Pod has no label "+userLabel)
 }
 
 func tenantCreatesTheCopy(c issuing) {
 	c.run()
 	original, thief := c.mountable("contested", "real"), c.pod("thief", nil)
-	prepare := func(name string, change func(*corev1.Secret)) (*corev1.Pod, *v1alpha1.PodMounts) {
+	prepare := func(name string, change func(*corev1.Secret)) (*corev1.Pod, *v1alpha1.MountBinding) {
 		p := c.pod(name, nil)
 		s := newSecret(secret.CopyName(string(p.UID), original.Name), "forged")
 		s.Labels, s.Finalizers = map[string]string{v1alpha1.MountableLabel: "true"}, []string{"example.org/never"}
@@ -112,11 +111,11 @@ func tenantCreatesTheCopy(c issuing) {
 		}
 		change(s)
 		c.must(c.Create(c.Context(), s))
-		return p, c.mounts(name, v1alpha1.PodSelector{Name: name}, v1alpha1.Mount{Kind: "secret", Source: original.Name, Target: "keys"})
+		return p, c.mounts(name, v1alpha1.PodSelector{Name: name}, v1alpha1.Mount{Target: "keys", Secret: &v1alpha1.SecretSource{Name: original.Name}})
 	}
 
 	p, o := prepare("immutable-copy", func(s *corev1.Secret) { s.Immutable = new(true) })
-	c.waitForCondition(o, string(grant.CodeSecretRefused), "delete the Secret copy-"+string(p.UID)+"-contested")
+	c.waitForCondition(o, "SecretRefused", "delete the Secret copy-"+string(p.UID)+"-contested")
 	c.waitForGrants(p, map[string]string{})
 
 	p, _ = prepare("shared-copy", func(*corev1.Secret) {})
@@ -135,11 +134,12 @@ func secretRequestsHang(c cluster) {
 	api := c.handler()
 	c.mountable("slow", "one")
 	p := c.pod("slow-secrets", nil)
-	o := c.mounts(p.Name, v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Kind: "secret", Source: "slow", Target: "keys"})
+	o := c.mounts(p.Name, v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "keys", Secret: &v1alpha1.SecretSource{Name: "slow"}})
 	var hang atomic.Bool
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if query := r.URL.Query(); r.Method == http.MethodGet && strings.HasSuffix(r.URL.Path, "/secrets") {
-			if !strings.Contains(r.Header.Get("Accept"), "as=PartialObjectMetadata") || query.Has("watch") && query.Get("labelSelector") != v1alpha1.MountableLabel+"=true" {
+			selector := query.Get("labelSelector")
+			if !strings.Contains(r.Header.Get("Accept"), "as=PartialObjectMetadata") || query.Has("watch") && selector != v1alpha1.MountableLabel+"=true" && selector != v1alpha1.BridgeLabel {
 				c.Errorf("the controller requests %s as %s", r.URL, r.Header.Get("Accept"))
 			}
 		}

@@ -31,8 +31,11 @@ const runVariable = "CONTROLLER_TEST_RUN"
 // That controller has shortTiming unless this is set too.
 const defaultTimingVariable = "CONTROLLER_TEST_DEFAULT_TIMING"
 
-// The tests of package podmounts check the delays themselves, with a fake clock.
-var shortTiming = timing{secretRetention: 200 * time.Millisecond, statusDelay: 10 * time.Millisecond, holderWait: 300 * time.Millisecond}
+// The tests of package bindings check the delays themselves, with a fake clock.
+var shortTiming = timing{
+	secretRetention: 200 * time.Millisecond, statusDelay: 10 * time.Millisecond, holderWait: 300 * time.Millisecond,
+	waitReportDelay: 20 * time.Millisecond, replaceDelay: 20 * time.Millisecond,
+}
 
 func TestMain(m *testing.M) {
 	if os.Getenv(runVariable) != "" {
@@ -48,11 +51,13 @@ func TestMain(m *testing.M) {
 // rights are those of the chart.
 var rights = []rbacv1.PolicyRule{
 	{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list", "watch", "patch"}},
-	{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"podmounts"}, Verbs: []string{"get", "list", "watch"}},
-	{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"podmounts/status"}, Verbs: []string{"update"}},
+	{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"mountbindings"}, Verbs: []string{"get", "list", "watch"}},
+	{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"mountbindings/status"}, Verbs: []string{"update"}},
+	{APIGroups: []string{"agents.x-k8s.io", "extensions.agents.x-k8s.io"}, Resources: []string{"sandboxes", "sandboxclaims"}, Verbs: []string{"get", "list", "watch"}},
 	{APIGroups: []string{""}, Resources: []string{"secrets"}, Verbs: []string{"get", "list", "watch", "create", "update", "delete"}},
 	{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"mountpolicies"}, Verbs: []string{"get", "list", "watch"}},
 	{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"mountpolicies/status"}, Verbs: []string{"update", "patch"}},
+	{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"mountusages"}, Verbs: []string{"list", "watch", "create", "update", "delete"}},
 	{APIGroups: []string{""}, Resources: []string{"namespaces"}, Verbs: []string{"get", "list", "watch"}},
 	{APIGroups: []string{"authorization.k8s.io"}, Resources: []string{"subjectaccessreviews"}, Verbs: []string{"create"}},
 	{APIGroups: []string{""}, Resources: []string{"events"}, Verbs: []string{"create", "patch"}},
@@ -117,7 +122,7 @@ func (c issuing) waitForDeletion(s *corev1.Secret) {
 }
 
 func bucket(target, role string) v1alpha1.Mount {
-	return v1alpha1.Mount{Kind: "cloud-storage", Source: "datasets/" + target, Target: target, Mode: "ro", Role: role}
+	return v1alpha1.Mount{Target: target, Bucket: &v1alpha1.BucketSource{Name: "datasets", Prefix: target, Role: role}, ReadOnly: new(true)}
 }
 
 func TestRoles(t *testing.T) {
@@ -213,13 +218,13 @@ func refused(c issuing) {
 	c.run()
 	c.sts.SetDeny(true)
 	p := c.pod("refused", nil)
-	o := c.mounts("refused", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, bucket("taxi", "reader"))
-	c.waitForCondition(o, string(grant.CodeSecretRefused), "taxi: cannot assume the role reader: STS returned AccessDenied")
+	o := c.mounts("refused", v1alpha1.PodSelector{Name: p.Name}, homeAt("home", "home"), bucket("taxi", "reader"))
+	c.waitForCondition(o, "SecretRefused", "taxi: cannot assume the role reader: STS returned AccessDenied")
 	c.waitForGrants(p, map[string]string{"home": "home"})
 	c.sts.SetDeny(false)
 	c.session(p, "taxi", isThere)
 	c.waitForCondition(o, "Mounted", "")
 
 	o = c.mounts("unknown", v1alpha1.PodSelector{Name: p.Name}, bucket("other", "admin"))
-	c.waitForCondition(o, string(grant.CodeSecretRefused), "other: the role admin is not defined")
+	c.waitForCondition(o, "SecretRefused", "other: the role admin is not defined")
 }

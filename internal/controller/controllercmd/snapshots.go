@@ -2,66 +2,68 @@ package controllercmd
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 
-	"github.com/go-logr/logr"
 	"github.com/spf13/cobra"
+	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 	"k8s.io/utils/clock"
-	ctrl "sigs.k8s.io/controller-runtime"
-	"sigs.k8s.io/controller-runtime/pkg/cache"
-	"sigs.k8s.io/controller-runtime/pkg/healthz"
+	"sigs.k8s.io/controller-runtime/pkg/metrics"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/controller/exports"
 	"github.com/datalayer/node-mounts/internal/controller/snapshots"
 )
 
 func snapshotsCommand() *cobra.Command {
 	var s settings
 	var root, lease string
+	var server exports.Server
 	cmd := &cobra.Command{
 		Use:   "snapshots",
-		Short: "Take and delete the snapshots of MountSnapshot objects",
+		Short: "Keep the MountSnapshots and Workspaces on the shared claim",
 		Long: `snapshots watches MountSnapshots, asks the agents to take them, and deletes their files
-from the shared claim. Several instances need --leader-elect.`,
+from the shared claim. It also prepares Workspaces, reports on them, and deletes their
+files. Several instances need --leader-elect.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			restConfig, log, err := s.load(cmd)
 			if err != nil {
 				return err
 			}
-			return s.runSnapshots(cmd.Context(), restConfig, root, lease, log)
+			return s.runSnapshots(cmd.Context(), restConfig, root, lease, &server, log)
 		},
 	}
 	s.addCommonFlags(cmd)
 	cmd.Flags().StringVar(&root, "root", "/snapshots", "`directory` at which "+snapshotdir.Root+" of the shared claim is mounted")
 	cmd.Flags().StringVar(&lease, "lease", "node-mounts-snapshots", "`name` of the Lease for --leader-elect")
+	cmd.Flags().StringVar(&server.Listen, "exports-listen", ":10250", "`address` that serves diffs and exports")
+	cmd.Flags().StringVar(&server.Service, "exports-service", "", "`NAMESPACE/NAME` of the Service whose port exports leads there; empty: serve none")
 	return cmd
 }
 
-func (s settings) runSnapshots(ctx context.Context, restConfig *rest.Config, root, lease string, log *slog.Logger) error {
-	ctrl.SetLogger(logr.FromSlogHandler(log.Handler()))
-	known, err := scheme()
+func (s settings) runSnapshots(ctx context.Context, restConfig *rest.Config, root, lease string, server *exports.Server, log *slog.Logger) error {
+	m, err := s.newManager(restConfig, log, lease, s.namespaces(), nil)
 	if err != nil {
 		return err
 	}
-	o := s.managerOptions(lease, known)
-	o.Cache.DefaultTransform = cache.TransformStripManagedFields()
-	if served := s.namespaces(); len(served) > 0 {
-		o.Cache.DefaultNamespaces = map[string]cache.Config{}
-		for _, name := range served {
-			o.Cache.DefaultNamespaces[name] = cache.Config{}
+	api, err := kubernetes.NewForConfig(restConfig)
+	if err != nil {
+		return err
+	}
+	cfg := snapshots.Config{
+		Names: grant.NamesFor(s.prefix), Namespaces: s.namespaces(), Root: root,
+		AuditLog: log, Events: s.newRecorder(ctx, api, m.GetScheme()), Metrics: metrics.Registry, Clock: clock.RealClock{},
+	}
+	if err := snapshots.SetupWithManager(m, cfg); err != nil {
+		return err
+	}
+	if server.Service != "" {
+		server.Root, server.AuditLog = root, log
+		if err := server.SetupWithManager(m); err != nil {
+			return err
 		}
-	}
-	m, err := ctrl.NewManager(restConfig, o)
-	if err != nil {
-		return err
-	}
-	cfg := snapshots.Config{Names: grant.NamesFor(s.prefix), Namespaces: s.namespaces(), Root: root, AuditLog: log, Clock: clock.RealClock{}}
-	if err := errors.Join(snapshots.SetupWithManager(m, cfg), m.AddHealthzCheck("ping", healthz.Ping), m.AddReadyzCheck("ping", healthz.Ping)); err != nil {
-		return err
 	}
 	log.Info("starting", "namespace", s.namespace, "annotation", cfg.Names.SnapshotRequests)
 	return m.Start(ctx)

@@ -123,8 +123,8 @@ func killedAfterEachStep(c cluster) {
 		"mount-token": []byte("token#key"), "relay-url": []byte("wss://relay.example.org/bridges/b7"),
 	}}))
 	p, other := c.pod("ada", nil), c.pod("bob", nil)
-	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "ada"}, Spec: v1alpha1.PodMountsSpec{
-		Pods: v1alpha1.PodSelector{Name: p.Name}, Mounts: []v1alpha1.Mount{{Source: "home/users/ada", Target: "home"}},
+	o := &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "ada"}, Spec: v1alpha1.MountBindingSpec{
+		Pods: v1alpha1.PodSelector{Name: p.Name}, Mounts: []v1alpha1.Mount{homeAt("home/users/ada", "home")},
 		Attachments: []v1alpha1.Attachment{{UID: "a1", Kind: "files", Delivery: "local-bridge", Bridge: "b7", Target: "thesis"}},
 	}}
 	c.must(c.Create(c.Context(), o))

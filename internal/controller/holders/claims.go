@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
 // selectedNodeAnnotation is set by the scheduler to the node for which a claim is provisioned.
@@ -107,7 +108,7 @@ func (c *reconciliation) assignExclusive(ctx context.Context, d *demand) error {
 		return err
 	}
 	others := without(c.holdersOf(c.key.Namespace, c.key.Source()), func(h *corev1.Pod) bool { return h.Labels[holder.Label] == c.id })
-	holders := without(slices.Concat(c.all, others), isFinished)
+	holders := without(slices.Concat(c.all, others), podinfo.IsFinished)
 	slices.SortFunc(holders, byProgress)
 	owner := c.ownerOf(candidates, holders)
 
@@ -117,10 +118,10 @@ func (c *reconciliation) assignExclusive(ctx context.Context, d *demand) error {
 	for _, tenant := range c.tenants {
 		if tenant.UID == owner.UID {
 			d.owner = owner.UID
-		} else if !isEnding(tenant) {
+		} else if !podinfo.IsTerminating(tenant) {
 			if taken.Code == "" {
 				taken = c.explainInUse(ctx, append(holders, owner)[0], refused("the claim %s is ReadWriteOncePod, and the Pod %s uses it", c.key.Name, owner.Name),
-					"revoke it there, or delete that Pod", isEnding(owner))
+					"revoke it there, or delete that Pod", podinfo.IsTerminating(owner))
 			}
 			c.excluded[tenant.UID] = taken
 		}
@@ -143,7 +144,7 @@ func (c *reconciliation) ownerOf(tenants, holders []*corev1.Pod) *corev1.Pod {
 	if i := slices.IndexFunc(tenants, c.hasClaimMounted); i >= 0 {
 		return tenants[i]
 	}
-	if live := without(tenants, isEnding); len(live) > 0 {
+	if live := without(tenants, podinfo.IsTerminating); len(live) > 0 {
 		return live[0]
 	}
 	return &corev1.Pod{}

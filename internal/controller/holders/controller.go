@@ -90,18 +90,21 @@ func hasHolders(kind grant.Kind) bool {
 type shared struct {
 	Config
 
-	pods                      client.Reader // the manager's cache
+	pods                      client.Reader // the manager's cache, which has the MountBindings too
+	policies                  client.Reader // uncached
 	holders, claims, warnings informers.Set // claims is empty unless the kind volume is enabled
 
-	states states
+	states    states
+	creations creations
 	// outdated receives the tenants whose annotation differs from their key's state.
 	outdated chan event.GenericEvent
 }
 
 // SetupWithManager registers the reconcilers. The manager's cache must contain the Pods with the gateway
 // label, with their grant and problems annotations and at least the spec that TenantSpec returns.
-func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
-	s := &shared{Config: cfg, pods: mgr.GetCache(), outdated: make(chan event.GenericEvent)}
+func SetupWithManager(mgr ctrl.Manager, cfg Config) (Usage, error) {
+	s := &shared{Config: cfg, pods: mgr.GetCache(), policies: mgr.GetAPIReader(), outdated: make(chan event.GenericEvent)}
+	s.creations.byID = map[string]creation{}
 	metric := telemetry.HoldersMetric()
 	gauge := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: metric.Name, Help: metric.Help}, metric.Labels)
 	err := errors.Join(
@@ -110,7 +113,7 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 		cfg.Metrics.Register(gauge),
 	)
 	if err != nil {
-		return err
+		return Usage{}, err
 	}
 
 	keys := ctrl.NewControllerManagedBy(mgr).Named("holders").WithOptions(options()).
@@ -122,7 +125,7 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	problems := ctrl.NewControllerManagedBy(mgr).Named("holder-problems").WithOptions(options()).For(&corev1.Pod{}).
 		WatchesRawSource(source.Channel(s.outdated, &handler.EnqueueRequestForObject{}))
 
-	return errors.Join(keys.Complete(&holderReconciler{shared: s, gauge: gauge}), problems.Complete(&problemReconciler{s}))
+	return Usage{s.holders, s}, errors.Join(keys.Complete(&holderReconciler{shared: s, gauge: gauge}), problems.Complete(&problemReconciler{s}))
 }
 
 // options caps the retry backoff, so that work resumes soon after an outage of the API server.

@@ -97,16 +97,24 @@ func (c *reconciliation) explainPending(ctx context.Context, h *corev1.Pod, clai
 		return failed("kubelet cannot start the holder Pod: %s; check the node's network plugin and container runtime", quote(e.Reason, e.Message))
 	}
 	if e := c.lastWarning(h, "FailedMount", "FailedAttachVolume"); e != nil {
-		why := failed("kubelet cannot mount the volume: %s; check the PersistentVolume and its driver on the node", quote(e.Reason, e.Message))
-		// This is normal for some seconds whenever a claim moves to another node.
-		why.transient = strings.Contains(e.Message, "Multi-Attach") || strings.Contains(e.Message, "Waiting for detach")
+		why, moving := explainMountFailure(e)
 		others := without(c.holdersOf(h.Namespace, c.key.Source()), func(o *corev1.Pod) bool { return o.Spec.NodeName == h.Spec.NodeName || !isRunning(o) })
-		if why.transient && len(others) > 0 {
+		if moving && len(others) > 0 {
 			return c.explainInUse(ctx, slices.MinFunc(others, byAge), failed("the claim %s is attached to another node", c.key.Name), "revoke it from the Pods there, and close its files", true)
 		}
 		return why
 	}
 	return obstacle{}
+}
+
+// explainMountFailure also reports whether the volume is still attached elsewhere, which is normal for some seconds
+// whenever a claim moves to another node.
+func explainMountFailure(e *corev1.Event) (why obstacle, moving bool) {
+	why = failed("kubelet cannot mount the volume: %s; check the PersistentVolume and its driver on the node", quote(e.Reason, e.Message))
+	moving = strings.Contains(e.Message, "Multi-Attach") || strings.Contains(e.Message, "Waiting for detach")
+	// The node authorizer may learn of a new Pod after kubelet has asked for its claim, volume or Secret. kubelet retries.
+	why.transient = moving || strings.Contains(e.Message, "no relationship found between node")
+	return why, moving
 }
 
 // explainInUse adds to a cause which Pod has the claim, where, and what to do. That is usually a holder.

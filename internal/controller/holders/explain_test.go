@@ -39,6 +39,18 @@ func TestTheSchedulersReasonIsThatOfTheTenantsNode(t *testing.T) {
 	}
 }
 
+func TestMountFailuresThatEndByThemselvesAreTransient(t *testing.T) {
+	for message, want := range map[string]bool{
+		`persistentvolumeclaims "a" is forbidden: node: no relationship found between node 'n' and this object`: true,
+		`Multi-Attach error for volume "v" Volume is already used by pod(s) p`:                                  true,
+		"mount.nfs: access denied by server":                                                                    false,
+	} {
+		if why, _ := explainMountFailure(&corev1.Event{Reason: "FailedMount", Message: message}); why.transient != want {
+			t.Errorf("%s: transient is %v", message, why.transient)
+		}
+	}
+}
+
 func TestAFailedPullIsBlamedOnTheRightImage(t *testing.T) {
 	h := &corev1.Pod{Spec: corev1.PodSpec{Containers: []corev1.Container{{Name: holder.Container, Image: "busybox:1"}}}}
 	for _, test := range []struct {

@@ -67,6 +67,11 @@ func (r *holderReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctr
 	if err := c.load(ctx); err != nil {
 		return ctrl.Result{}, err
 	}
+	defer func() {
+		if c.created == "" {
+			c.creations.end(c.id)
+		}
+	}()
 	err := c.pruneHolders(ctx)
 	switch {
 	case err != nil:
@@ -145,7 +150,7 @@ func (c *reconciliation) pruneHolders(ctx context.Context) (err error) {
 			continue
 		case len(c.tenants) > 0 && podinfo.ReadHolder(h).Source != c.key.Source():
 			c.recordFailure(h, explainAltered(h, c.key))
-		case isFinished(h):
+		case podinfo.IsFinished(h):
 			c.recordFailure(h, explainFinished(h))
 		case c.current == nil:
 			c.current = h
@@ -202,7 +207,7 @@ func (c *reconciliation) mayLinger(ctx context.Context) bool {
 
 // serve keeps or creates the holder of a key with tenants, or sets c.blocked.
 func (c *reconciliation) serve(ctx context.Context) error {
-	d := demand{tenants: without(c.tenants, isEnding)}
+	d := demand{tenants: without(c.tenants, podinfo.IsTerminating)}
 	if c.key.Kind == grant.KindVolume {
 		if err := c.admitClaim(ctx, &d); err != nil {
 			return err
@@ -264,6 +269,14 @@ func (c *reconciliation) create(ctx context.Context, d demand) error {
 		c.requeueAt(c.retryAt)
 		return nil
 	}
+	var name string
+	for n := 0; name == "" || c.hasHolderNamed(name); n++ {
+		name = fmt.Sprintf("%s%.20s-%d", holder.NamePrefix, c.id, n)
+	}
+	charged, err := c.charge(ctx, name, d.tenants)
+	if charged == nil || err != nil {
+		return err
+	}
 	node, err := c.node(ctx, c.key.Node)
 	if err != nil {
 		return err
@@ -283,9 +296,7 @@ func (c *reconciliation) create(ctx context.Context, d demand) error {
 		return fmt.Errorf("reading the holders' owner: %w", err)
 	}
 	h := c.newHolder(c.key, owner, ranges.Items, d)
-	for n := 0; h.Name == "" || c.hasHolderNamed(h.Name); n++ {
-		h.Name = fmt.Sprintf("%s%.20s-%d", holder.NamePrefix, c.id, n)
-	}
+	h.Name, h.Labels[holder.UserLabel], h.Labels[holder.PodLabel] = name, charged.user, charged.pod
 	_, err = c.API.CoreV1().Pods(h.Namespace).Create(ctx, h, metav1.CreateOptions{})
 	if isRejection(err) && strings.Contains(strings.ToLower(err.Error()), "tolerat") {
 		h.Spec.Tolerations = d.tenants[0].Spec.Tolerations // admission has accepted these

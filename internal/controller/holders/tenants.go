@@ -31,10 +31,25 @@ func TenantSpec(p *corev1.Pod, names grant.Names) corev1.PodSpec {
 	}
 }
 
-// keysOf returns the keys of the holders that a Pod's grant needs. A grant that is unreadable or too large
-// needs none: the agent mounts nothing new from it, and the mounts that it keeps have their holders pinned.
+// need is a grant entry with the key of its holder.
+type need struct {
+	grant.Mount
+	key holder.Key
+}
+
 func (s *shared) keysOf(p *corev1.Pod) (keys []holder.Key) {
-	if p.Spec.NodeName == "" || isFinished(p) || p.Labels[s.Names.Label] != "true" || podinfo.IsHolder(p) {
+	for _, n := range s.needsOf(p) {
+		if !slices.Contains(keys, n.key) {
+			keys = append(keys, n.key)
+		}
+	}
+	return keys
+}
+
+// needsOf returns the entries of a Pod's grant that need a holder. A grant that is unreadable or too large
+// needs none: the agent mounts nothing new from it, and the mounts that it keeps have their holders pinned.
+func (s *shared) needsOf(p *corev1.Pod) (needs []need) {
+	if p.Spec.NodeName == "" || podinfo.IsFinished(p) || p.Labels[s.Names.Label] != "true" || podinfo.IsHolder(p) {
 		return nil
 	}
 	mounts := grant.Decode(p.Annotations[s.Names.Mounts]).Mounts
@@ -46,11 +61,11 @@ func (s *shared) keysOf(p *corev1.Pod) (keys []holder.Key) {
 		tenant.PullSecrets = append(tenant.PullSecrets, secret.Name)
 	}
 	for _, m := range mounts {
-		if key, ok := holder.KeyFor(tenant, m.Kind, m.Source); ok && !m.Suspended && slices.Contains(s.EnabledKinds, m.Kind) && !slices.Contains(keys, key) {
-			keys = append(keys, key)
+		if key, ok := holder.KeyFor(tenant, m.Kind, m.Source); ok && slices.Contains(s.EnabledKinds, m.Kind) {
+			needs = append(needs, need{m, key})
 		}
 	}
-	return keys
+	return needs
 }
 
 func (s *shared) indexTenant(o client.Object) (values []string) {
@@ -74,18 +89,12 @@ func (s *shared) tenantsOf(ctx context.Context, namespace, idOrSource string) (t
 // tenantChanged filters out the updates that cannot affect a holder, such as the agent's status.
 func (s *shared) tenantChanged(e event.UpdateEvent) bool {
 	before, after := e.ObjectOld.(*corev1.Pod), e.ObjectNew.(*corev1.Pod)
-	return before.UID != after.UID || isEnding(before) != isEnding(after) || !slices.Equal(s.keysOf(before), s.keysOf(after))
+	return before.UID != after.UID || podinfo.IsTerminating(before) != podinfo.IsTerminating(after) || !slices.Equal(s.keysOf(before), s.keysOf(after))
 }
 
 func byAge(a, b *corev1.Pod) int {
 	return cmp.Or(a.CreationTimestamp.Compare(b.CreationTimestamp.Time), strings.Compare(a.Name, b.Name))
 }
-
-func isFinished(p *corev1.Pod) bool {
-	return p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
-}
-
-func isEnding(p *corev1.Pod) bool { return p.DeletionTimestamp != nil || isFinished(p) }
 
 func isRunning(h *corev1.Pod) bool { return containerState(h).Running != nil }
 

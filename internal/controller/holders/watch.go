@@ -71,7 +71,7 @@ func stripHolder(o any) (any, error) {
 
 func indexHolder(o any) []string {
 	if p := o.(*corev1.Pod); podinfo.IsHolder(p) {
-		return []string{p.Labels[holder.Label], podinfo.ReadHolder(p).Source}
+		return []string{p.Labels[holder.Label], podinfo.ReadHolder(p).Source, accountIndex(p.Labels[holder.UserLabel]), accountIndex(p.Labels[holder.PodLabel])}
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
+	"k8s.io/client-go/tools/record"
 	clocktesting "k8s.io/utils/clock/testing"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -26,7 +27,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
-	"github.com/datalayer/node-mounts/internal/controller/policytest"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
@@ -37,7 +38,7 @@ var names = grant.NamesFor("")
 func startAPI(t *testing.T) client.WithWatch {
 	t.Helper()
 	server, scheme := apiserver.Start(t), runtime.NewScheme()
-	_, err := envtest.InstallCRDs(server.Admin, envtest.CRDInstallOptions{Paths: []string{"../../../charts/node-mounts/files"}, ErrorIfPathMissing: true})
+	_, err := envtest.InstallCRDs(server.Admin, envtest.CRDInstallOptions{Paths: []string{"../../../charts/node-mounts/files", "../controllercmd/testdata/sandboxes.yaml"}, ErrorIfPathMissing: true})
 	if err = errors.Join(err, clientgoscheme.AddToScheme(scheme), v1alpha1.AddToScheme(scheme)); err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +47,7 @@ func startAPI(t *testing.T) client.WithWatch {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := api.Create(t.Context(), policytest.AllowAll()); err != nil {
+	if err := api.Create(t.Context(), policy.Default()); err != nil {
 		t.Fatal(err)
 	}
 	return api
@@ -55,11 +56,12 @@ func startAPI(t *testing.T) client.WithWatch {
 // fixture is a Pod and a claim. Nothing happens until a test calls reconcile or settle.
 type fixture struct {
 	*testing.T
-	api   client.WithWatch
-	pod   *corev1.Pod
-	store *store
-	clock *clocktesting.FakeClock
-	audit bytes.Buffer
+	api    client.WithWatch
+	pod    *corev1.Pod
+	store  *store
+	clock  *clocktesting.FakeClock
+	audit  bytes.Buffer
+	events *record.FakeRecorder
 
 	// reads intercepts the reconcilers' reads from the API server.
 	reads interceptor.Funcs
@@ -69,7 +71,7 @@ type fixture struct {
 
 func newFixture(t *testing.T, api client.WithWatch) *fixture {
 	f := &fixture{T: t, api: api, store: &store{root: t.TempDir(), timeout: time.Minute}, clock: clocktesting.NewFakeClock(time.Now())}
-	f.write = func(send func() error) error { return send() }
+	f.events, f.write = record.NewFakeRecorder(100), func(send func() error) error { return send() }
 	f.must(os.Chmod(f.store.root, 0o777))
 	f.createPod(metav1.ObjectMeta{GenerateName: "pod-"})
 	return f
@@ -84,15 +86,47 @@ func (f *fixture) must(err error) {
 
 func (f *fixture) createPod(m metav1.ObjectMeta) {
 	f.Helper()
+	m.Namespace = namespace
+	f.pod = &corev1.Pod{ObjectMeta: m, Spec: corev1.PodSpec{NodeName: "node-a", Containers: []corev1.Container{{Name: "main", Image: "image"}}}}
+	f.must(f.api.Create(f.Context(), f.pod))
+	f.mount(scratch(""), "1")
+}
+
+func scratch(user string) grant.Mount {
+	return grant.Mount{Kind: grant.KindEmpty, Target: "scratch", Mode: grant.CopyOnWrite, User: user}
+}
+
+// grant acts as a writer: it grants m besides two mounts that have no snapshots, and leaves the status as it is.
+func (f *fixture) grant(m grant.Mount) {
+	f.Helper()
 	text, err := grant.Encode([]grant.Mount{
-		{Kind: grant.KindEmpty, Target: "scratch", Mode: grant.CopyOnWrite},
+		m,
 		{Kind: grant.KindSharedFolder, Source: "data", Target: "data", Mode: grant.CopyOnWrite},
 		{Kind: grant.KindFiles, Source: "home", Target: "home"},
 	})
 	f.must(err)
-	m.Namespace, m.Annotations = namespace, map[string]string{names.Mounts: text}
-	f.pod = &corev1.Pod{ObjectMeta: m, Spec: corev1.PodSpec{NodeName: "node-a", Containers: []corev1.Container{{Name: "main", Image: "image"}}}}
-	f.must(f.api.Create(f.Context(), f.pod))
+	f.annotate(names.Mounts, text)
+}
+
+// mount grants m, and reports the copy id as mounted.
+func (f *fixture) mount(m grant.Mount, id string) {
+	f.Helper()
+	f.grant(m)
+	f.setStatus(grant.Status{Copies: []grant.Copy{{ID: id, Target: m.Target, User: m.User, Size: 64 << 20, Mounted: true}}})
+}
+
+// setStatus acts as the agent, which reports on the current grant.
+func (f *fixture) setStatus(status grant.Status) {
+	f.Helper()
+	status.Hash, status.State = grant.Decode(f.pod.Annotations[names.Mounts]).Hash, grant.StateReady
+	f.annotate(names.Ready, status.Encode())
+}
+
+func (f *fixture) annotate(key, value string) {
+	f.Helper()
+	f.reload(f.pod)
+	metav1.SetMetaDataAnnotation(&f.pod.ObjectMeta, key, value)
+	f.must(f.api.Update(f.Context(), f.pod))
 }
 
 func (f *fixture) deletePod(gracePeriod int64) {
@@ -102,10 +136,17 @@ func (f *fixture) deletePod(gracePeriod int64) {
 
 func (f *fixture) createSnapshot(target string) *v1alpha1.MountSnapshot {
 	f.Helper()
-	s := &v1alpha1.MountSnapshot{
-		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "snapshot-"},
-		Spec:       v1alpha1.MountSnapshotSpec{Pod: f.pod.Name, Target: target, TTL: &metav1.Duration{Duration: time.Hour}},
-	}
+	return f.create(v1alpha1.MountSnapshotSpec{Pod: v1alpha1.PodRef{Name: f.pod.Name}, Target: target, TTLSeconds: 3600})
+}
+
+func (f *fixture) createAs(access v1alpha1.Access) *v1alpha1.MountSnapshot {
+	f.Helper()
+	return f.create(v1alpha1.MountSnapshotSpec{Access: access, Pod: v1alpha1.PodRef{Name: f.pod.Name, UID: f.pod.UID}, Target: "scratch"})
+}
+
+func (f *fixture) create(spec v1alpha1.MountSnapshotSpec, owners ...metav1.OwnerReference) *v1alpha1.MountSnapshot {
+	f.Helper()
+	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "snapshot-", OwnerReferences: owners}, Spec: spec}
 	f.must(f.api.Create(f.Context(), s))
 	return s
 }
@@ -118,9 +159,8 @@ func (f *fixture) reload(o client.Object) bool {
 	return !apierrors.IsNotFound(err)
 }
 
-// reconcile runs each reconciler once.
-func (f *fixture) reconcile(s *v1alpha1.MountSnapshot) (ctrl.Result, error) {
-	c := cluster{names: names, reader: interceptor.NewClient(f.api, f.reads), writer: interceptor.NewClient(f.api, interceptor.Funcs{
+func (f *fixture) reconciler() *snapshotReconciler {
+	c := cluster{names: names, cache: f.api, reader: interceptor.NewClient(f.api, f.reads), writer: interceptor.NewClient(f.api, interceptor.Funcs{
 		Patch: func(ctx context.Context, c client.WithWatch, o client.Object, p client.Patch, _ ...client.PatchOption) error {
 			return f.write(func() error { return c.Patch(ctx, o, p) })
 		},
@@ -128,9 +168,14 @@ func (f *fixture) reconcile(s *v1alpha1.MountSnapshot) (ctrl.Result, error) {
 			return f.write(func() error { return c.Status().Update(ctx, o) })
 		},
 	})}
-	r := &snapshotReconciler{cluster: c, store: f.store, auditLog: slog.New(slog.NewTextHandler(&f.audit, nil)), clock: f.clock}
+	return &snapshotReconciler{&shared{cluster: c, store: f.store, auditLog: slog.New(slog.NewTextHandler(&f.audit, nil)), events: f.events, clock: f.clock}}
+}
+
+// reconcile runs each reconciler once.
+func (f *fixture) reconcile(s *v1alpha1.MountSnapshot) (ctrl.Result, error) {
+	r := f.reconciler()
 	result, err := r.Reconcile(f.Context(), ctrl.Request{NamespacedName: client.ObjectKeyFromObject(s)})
-	_, requestErr := (&requestReconciler{c}).Reconcile(f.Context(), ctrl.Request{NamespacedName: podKey(s)})
+	_, requestErr := (&requestReconciler{r.cluster}).Reconcile(f.Context(), ctrl.Request{NamespacedName: podKey(s)})
 	_, collectErr := r.collectGarbage(f.Context(), ctrl.Request{})
 	return result, errors.Join(err, requestErr, collectErr)
 }
@@ -152,7 +197,7 @@ func (f *fixture) expect(s *v1alpha1.MountSnapshot, reason, text string) {
 	f.Helper()
 	_, err := f.settle(s)
 	ready := s.ReadyCondition()
-	if ready.Reason != reason || !strings.Contains(ready.Message, text) || (ready.Status == metav1.ConditionTrue) != (reason == v1alpha1.SnapshotStored) {
+	if ready.Reason != reason || !strings.Contains(ready.Message, text) || (ready.Status == metav1.ConditionTrue) != (reason == v1alpha1.ReasonStored) {
 		f.Fatalf("the condition is %+v (%v), want %s and %q", ready, err, reason, text)
 	}
 }
@@ -166,12 +211,14 @@ func (f *fixture) hasDir(s *v1alpha1.MountSnapshot) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-func (f *fixture) isRequested(s *v1alpha1.MountSnapshot) bool {
+func (f *fixture) request(s *v1alpha1.MountSnapshot) grant.SnapshotRequest {
 	f.Helper()
 	var pod corev1.Pod
-	f.must(client.IgnoreNotFound(f.api.Get(f.Context(), podKey(s), &pod)))
-	return grant.DecodeSnapshotRequests(pod.Annotations[names.SnapshotRequests])[s.Ref()].Target != ""
+	f.must(client.IgnoreNotFound(f.api.Get(f.Context(), client.ObjectKeyFromObject(f.pod), &pod)))
+	return grant.DecodeSnapshotRequests(pod.Annotations[names.SnapshotRequests])[s.Ref()]
 }
+
+func (f *fixture) isRequested(s *v1alpha1.MountSnapshot) bool { return f.request(s).Target != "" }
 
 func (f *fixture) expectNothingLeft(s *v1alpha1.MountSnapshot) {
 	f.Helper()
@@ -184,9 +231,7 @@ func (f *fixture) expectNothingLeft(s *v1alpha1.MountSnapshot) {
 func (f *fixture) report(s *v1alpha1.MountSnapshot, status grant.SnapshotStatus) {
 	f.Helper()
 	f.must(os.WriteFile(filepath.Join(f.dir(s), "file.tar"), nil, 0o600))
-	f.reload(f.pod)
-	f.pod.Annotations[names.SnapshotStatus] = *grant.SnapshotStatuses{s.Ref(): status}.Encode()
-	f.must(f.api.Update(f.Context(), f.pod))
+	f.annotate(names.SnapshotStatus, *grant.SnapshotStatuses{s.Ref(): status}.Encode())
 }
 
 func stored() grant.SnapshotStatus {

@@ -5,39 +5,34 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/utils/clock"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
 const (
-	// pollInterval is how often a snapshot in progress is reconciled without an event. A Pod that loses the
-	// gateway label causes none.
+	// pollInterval is how often a snapshot in progress or an open workspace is reconciled without an event. A Pod
+	// that loses the gateway label causes none.
 	pollInterval = 15 * time.Second
 	// conflictDelay is the wait before a write is retried that lost a race.
 	conflictDelay = 50 * time.Millisecond
 )
 
 // snapshotReconciler takes and deletes snapshots.
-type snapshotReconciler struct {
-	cluster
-	store    *store
-	auditLog *slog.Logger
-	clock    clock.PassiveClock
-}
+type snapshotReconciler struct{ *shared }
 
 // Reconcile takes the next step for a snapshot. A write to the object triggers the one after.
 func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
@@ -46,8 +41,8 @@ func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (c
 		return ctrl.Result{}, client.IgnoreNotFound(err)
 	}
 	var result ctrl.Result
-	if s.Spec.TTL != nil {
-		result.RequeueAfter = s.CreationTimestamp.Add(s.Spec.TTL.Duration).Sub(r.clock.Now())
+	if s.Spec.TTLSeconds != 0 {
+		result.RequeueAfter = s.CreationTimestamp.Add(time.Duration(s.Spec.TTLSeconds) * time.Second).Sub(r.clock.Now())
 		if result.RequeueAfter <= 0 {
 			err := r.writer.Delete(ctx, s, client.Preconditions{UID: &s.UID, ResourceVersion: &s.ResourceVersion})
 			return resultOf(ctrl.Result{}, client.IgnoreNotFound(err))
@@ -55,16 +50,22 @@ func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (c
 	}
 	var err error
 	switch {
-	case inProgress(s):
+	case !s.Done():
 		err = r.updateStatus(ctx, s)
-		if result.RequeueAfter == 0 || result.RequeueAfter > pollInterval {
-			result.RequeueAfter = pollInterval
+		poll := pollInterval
+		if s.ReadyCondition().Message == busy || s.Status.PodName == "" { // the end of those waits causes no event
+			poll = r.backoff(s.CreationTimestamp)
 		}
+		result.RequeueAfter = min(cmp.Or(result.RequeueAfter, poll), poll)
 	case s.Status.Digest == "": // it has failed, and may have left a partial file
-		dir := snapshotdir.Dir(s.Namespace, string(s.UID))
-		err = r.store.do(ctx, dir, func(root *os.Root) error { return removeDir(root, dir) })
+		err = r.store.do(ctx, dirOf(s), func(root *os.Root) error { return removeDir(root, dirOf(s)) })
 	}
 	return resultOf(result, err)
+}
+
+// backoff returns when to check again on a wait that began at start.
+func (r *shared) backoff(start metav1.Time) time.Duration {
+	return min(max(r.clock.Since(start.Time)/4, conflictDelay), pollInterval)
 }
 
 // resultOf turns a conflict, which is routine, into a retry that is not logged.
@@ -78,151 +79,106 @@ func resultOf(result ctrl.Result, err error) (ctrl.Result, error) {
 	return result, nil
 }
 
-// updateStatus calls advance, and writes the changes that it made to the status. Its error is retried, and
-// becomes the message of the Ready condition.
+// updateStatus calls advance, and writes the changes that it made to the status. Its error becomes the message of
+// the Ready condition, and is retried unless it is the problem of a failure.
 func (r *snapshotReconciler) updateStatus(ctx context.Context, s *v1alpha1.MountSnapshot) error {
 	before := s.Status.DeepCopy()
 	err := r.advance(ctx, s)
-	if err != nil && !apierrors.IsConflict(err) {
-		r.setReady(s, s.ReadyCondition().Reason, "retrying after an error: "+err.Error())
+	switch p, isProblem := errors.AsType[*access.Problem](err); {
+	case isProblem && v1alpha1.Explain(p.Reason).State == v1alpha1.MountPending:
+		r.setReady(s, v1alpha1.ReasonInProgress, p.Message)
+		err = nil
+	case isProblem:
+		r.audit(audit.Refuse, s, "", cmp.Or(codeOf(p.Reason), grant.CodeSnapshotFailed))
+		r.setFailed(s, p.Reason, p.Message)
+		err = nil
+	case err != nil && !apierrors.IsConflict(err):
+		r.setReady(s, v1alpha1.ReasonInProgress, "retrying after an error: "+err.Error())
 	}
 	if equality.Semantic.DeepEqual(before, &s.Status) {
 		return err
 	}
-	return errors.Join(err, client.IgnoreNotFound(r.writer.Status().Update(ctx, s)))
+	writeErr := r.writer.Status().Update(ctx, s)
+	if apierrors.IsInvalid(writeErr) { // a retry would be refused too, as for a Git URL that only a grant accepts
+		s.Status = *before
+		r.setFailed(s, v1alpha1.ReasonSnapshotFailed, "the API server refuses the snapshot's status: "+writeErr.Error())
+		writeErr = r.writer.Status().Update(ctx, s)
+	}
+	return errors.Join(err, client.IgnoreNotFound(writeErr))
 }
 
 // advance takes the next step for a snapshot in progress, and records it in s.Status.
 func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnapshot) error {
-	if s.Status.PodUID == "" { // first, so that a refusal reveals nothing about the Pod
-		switch denial, err := r.authorize(ctx, s); {
-		case err != nil:
+	if s.Status.CopyID == "" { // first, so that a refusal reveals nothing about the Pod
+		p, err := access.Authorize(ctx, r.reader, r.writer, s.Spec.Access, client.ObjectKey{Namespace: s.Namespace, Name: s.Spec.Pod.Name})
+		if err != nil {
 			return err
-		case denial != nil:
-			r.audit(audit.Refuse, s, "", denial.Code)
-			r.setFailed(s, denial.Code, s.Spec.Target+": "+denial.Message)
-			return nil
+		}
+		if s.Spec.Workspace != nil {
+			return r.selectWorkspace(ctx, s, p)
 		}
 	}
-	pod := &corev1.Pod{}
-	err := r.reader.Get(ctx, podKey(s), pod)
-	switch {
-	case client.IgnoreNotFound(err) != nil:
+	pod, problem, err := r.selectPod(ctx, s)
+	if err != nil {
 		return fmt.Errorf("getting the Pod: %w", err)
-	case s.Status.PodUID != "" && pod.UID != s.Status.PodUID:
-		r.setFailed(s, grant.CodeSnapshotFailed, "the Pod "+s.Spec.Pod+" was deleted before the snapshot was stored: keep it until the snapshot is ready")
-		return nil
-	case err != nil:
-		r.setFailed(s, grant.CodeSnapshotFailed, "the Pod "+s.Spec.Pod+" does not exist in this namespace: create the snapshot while it runs")
-		return nil
-	case s.Spec.PodUID != "" && pod.UID != s.Spec.PodUID:
-		r.audit(audit.Refuse, s, "", grant.CodeSnapshotFailed)
-		r.setFailed(s, grant.CodeSnapshotFailed, "the Pod "+s.Spec.Pod+" does not have the UID in spec.podUID: create the snapshot while that Pod runs")
-		return nil
 	}
+	pod = cmp.Or(pod, &corev1.Pod{})
 	requests := r.requestsOf(pod)
 	_, requested := requests[s.Ref()]
 	report, reported := grant.DecodeSnapshotStatuses(pod.Annotations[r.names.SnapshotStatus])[s.Ref()]
-	switch problem := r.whyNotPossible(pod, s, requested); {
-	case s.Status.PodUID != "" && report.Done():
+	switch {
+	case s.Spec.Workspace != nil && (problem != "" || report.Digest == "" && r.targetOf(s, pod) == ""): // its final save has everything
+		s.Status = v1alpha1.MountSnapshotStatus{Conditions: s.Status.Conditions}
+		return access.Problemf(v1alpha1.ReasonInProgress, "the Pod no longer has the workspace")
+	case problem != "":
+		return access.Problemf(v1alpha1.ReasonSnapshotFailed, "%s", problem)
+	}
+	s.Status.PodName, s.Status.PodUID = pod.Name, pod.UID
+	switch {
+	case s.Status.CopyID != "" && report.Code == grant.CodeLimitExceeded:
+		return r.exceeded(ctx, s)
+	case s.Spec.Workspace != nil && report.Code != "" && pod.DeletionTimestamp != nil:
+		r.setReady(s, v1alpha1.ReasonInProgress, "waiting for the workspace's final save")
+	case s.Status.CopyID != "" && report.Done():
 		r.setResult(s, report)
 		if s.Status.Digest != "" {
 			r.audit(audit.StoreSnapshot, s, pod.Spec.NodeName, "")
 		}
-	case problem != "":
-		r.setFailed(s, grant.CodeSnapshotFailed, problem)
-	case s.Status.PodUID == "": // stored before anything is requested, so that a later Pod of this name is never used
-		s.Status.PodUID = pod.UID
-		r.setReady(s, v1alpha1.SnapshotInProgress, "creating the snapshot's directory on the shared claim")
+	case podinfo.IsFinished(pod) && !requested: // the agent keeps the copy for a request that it has
+		r.setFailed(s, v1alpha1.ReasonSnapshotFailed, "the Pod "+pod.Name+" has finished, which discards its changes: create the snapshot while it runs")
+	case s.Status.CopyID == "": // stored before anything is requested, so that a later Pod or copy is never used
+		r.selectCopy(s, pod)
 	case requested && reported:
 		r.setProgress(s, report)
 	case requested:
 		r.setWaitingForAgent(s, pod)
 	case len(requests) >= grant.MaxSnapshotRequests:
-		r.setReady(s, v1alpha1.SnapshotInProgress, fmt.Sprintf("waiting for one of %d other snapshots of the Pod to finish", len(requests)))
+		r.setReady(s, v1alpha1.ReasonInProgress, fmt.Sprintf("waiting for one of %d other snapshots of the Pod to finish", len(requests)))
 	default:
 		return r.request(ctx, s, pod)
 	}
 	return nil
 }
 
-// authorize returns a refusal unless the snapshot's policy applies in its namespace, and its author has the rights
-// that admission required.
-func (r *snapshotReconciler) authorize(ctx context.Context, s *v1alpha1.MountSnapshot) (*grant.Refusal, error) {
-	var policy v1alpha1.MountPolicy
-	switch err := r.reader.Get(ctx, client.ObjectKey{Name: s.Spec.PolicyName()}, &policy); {
-	case apierrors.IsNotFound(err):
-		return access.MissingPolicy(s.Spec.PolicyName()), nil
-	case err != nil:
-		return nil, fmt.Errorf("getting the MountPolicy: %w", err)
+// targetOf returns the target of a snapshot's copy, or "" if that is a workspace which the Pod is not granted.
+func (c cluster) targetOf(s *v1alpha1.MountSnapshot, pod *corev1.Pod) string {
+	if s.Spec.Workspace == nil {
+		return s.Spec.Target
 	}
-	var namespace corev1.Namespace
-	if err := r.reader.Get(ctx, client.ObjectKey{Name: s.Namespace}, &namespace); err != nil {
-		return nil, fmt.Errorf("getting the namespace: %w", err)
-	}
-	if denial := access.CheckNamespace(&policy, namespace.Name, namespace.Labels); denial != nil {
-		return denial, nil
-	}
-	return access.CheckAuthor(ctx, r.writer, s.Spec.Access, podKey(s))
-}
-
-// whyNotPossible explains why a Pod cannot deliver the snapshot, or returns "". Once the snapshot is
-// requested, the agent may have captured the changes, so only the end of the Pod rules it out.
-func (r *snapshotReconciler) whyNotPossible(pod *corev1.Pod, s *v1alpha1.MountSnapshot, requested bool) string {
-	target := s.Spec.Target
-	m, found := r.findMount(pod, target)
-	switch {
-	case pod.Status.Phase == corev1.PodSucceeded || pod.Status.Phase == corev1.PodFailed:
-		return "the Pod " + pod.Name + " has finished, which discards its changes: keep it running until the snapshot is ready"
-	case requested:
-		return ""
-	case pod.DeletionTimestamp != nil:
-		return "the Pod " + pod.Name + " is being deleted: keep it until the snapshot is ready"
-	case !found:
-		return fmt.Sprintf("the Pod has no mount with the target %q: `node-mounts status %s -n %s` lists its mounts", target, pod.Name, pod.Namespace)
-	case m.Mode != grant.CopyOnWrite:
-		return fmt.Sprintf("the mount %s has the mode %s: only a mount with the mode cow has snapshots", target, m.Mode)
-	case m.Suspended:
-		return "the mount " + target + " is suspended: take the snapshot once its MountPolicy allows it again"
-	case r.wasResetSince(m, s.CreationTimestamp.Add(time.Second)): // the timestamp is rounded down
-		return "the mount was reset before the snapshot was taken"
-	}
-	if info, _ := m.Kind.Info(); !info.Snapshots {
-		return fmt.Sprintf("the kind %s has no snapshots, because nothing identifies its content: use the kind git, image or empty", info.Kind)
-	}
-	return ""
-}
-
-// wasResetSince ignores a time in the future, which shows that the writer's clock is ahead.
-func (r *snapshotReconciler) wasResetSince(m grant.Mount, since time.Time) bool {
-	at, err := time.Parse(time.RFC3339, m.ResetAt)
-	return err == nil && at.After(since) && !at.After(r.clock.Now())
-}
-
-func (r *snapshotReconciler) findMount(pod *corev1.Pod, target string) (grant.Mount, bool) {
-	for _, m := range grant.Decode(pod.Annotations[r.names.Mounts]).Mounts {
-		if m.Target == target {
-			return m, true
-		}
-	}
-	return grant.Mount{}, false
+	return c.workspacesOf(pod)[s.Spec.Workspace.Name]
 }
 
 // request creates a snapshot's directory, and then asks the Pod's agent to fill it.
 func (r *snapshotReconciler) request(ctx context.Context, s *v1alpha1.MountSnapshot, pod *corev1.Pod) error {
-	crd, err := r.getCRD(ctx)
+	room, err := r.create(ctx, s, 1)
 	if err != nil {
 		return err
 	}
-	if err := r.store.create(ctx, crd.UID, s); isNoSpace(err) {
-		r.setFailed(s, grant.CodeNoSpace, fmt.Sprintf("the shared claim is full (%v): delete snapshots or other files, or enlarge it", err))
-		return nil
-	} else if err != nil {
-		return fmt.Errorf("creating the snapshot's directory on the shared claim: %w", err)
+	if room == policy.Unlimited {
+		room = 0
 	}
 	requests := r.requestsOf(pod)
-	m, _ := r.findMount(pod, s.Spec.Target)
-	requests[s.Ref()] = grant.SnapshotRequest{Target: m.Target, ResetAt: m.ResetAt}
+	requests[s.Ref()] = grant.SnapshotRequest{Target: r.targetOf(s, pod), Copy: s.Status.CopyID, MaxBytes: room}
 	if err := r.writeRequests(ctx, pod, requests); err != nil {
 		return err
 	}
@@ -230,14 +186,26 @@ func (r *snapshotReconciler) request(ctx context.Context, s *v1alpha1.MountSnaps
 	return nil
 }
 
-// audit logs what happened to a snapshot. It is called before the change is made, so a line may repeat but is never lost.
-func (r *snapshotReconciler) audit(action audit.Action, s *v1alpha1.MountSnapshot, node string, code grant.Code) {
-	m := grant.Mount{Target: s.Spec.Target, Mode: grant.CopyOnWrite, Snapshot: s.Ref()}
-	if base := s.Status.Base; base != nil {
-		m.Kind, m.Source, m.Revision = grant.Kind(base.Kind), base.Source, base.Revision
-	}
-	audit.Log(r.auditLog, audit.Record{
-		Action: action, Node: node, Namespace: s.Namespace, Pod: s.Spec.Pod, PodUID: string(cmp.Or(s.Status.PodUID, s.Spec.PodUID)), Mount: m, Code: code,
-		Policy: s.Spec.PolicyName(), User: s.Spec.UserName(),
-	})
+// audit logs what happened to an object. It is called before the change is made, so a line may repeat but is never lost.
+func (r *shared) audit(action audit.Action, o client.Object, node string, code grant.Code) {
+	record := recordOf(o)
+	record.Action, record.Node, record.Code = action, cmp.Or(node, record.Node), code
+	audit.Log(r.auditLog, record)
 }
+
+// recordOf describes a snapshot or a workspace for the audit log.
+func recordOf(o client.Object) audit.Record {
+	record := audit.Record{Namespace: o.GetNamespace(), Policy: access.Of(o).PolicyName(), User: access.Of(o).UserName()}
+	switch o := o.(type) {
+	case *v1alpha1.MountSnapshot:
+		record.Mount, record.Copy = entryOf(o), o.Status.CopyID
+		record.Pod, record.PodUID = cmp.Or(o.Status.PodName, o.Spec.Pod.Name), string(cmp.Or(o.Status.PodUID, o.Spec.Pod.UID))
+		record.Mount.Workspace = cmp.Or(o.Spec.Workspace, &v1alpha1.WorkspaceRef{}).Name
+	case *v1alpha1.Workspace:
+		record.Mount, record.Copy, record.Pod, record.Node = v1alpha1.Mount{}.Resume(o), o.Status.Writer, o.Status.PodName, o.Status.NodeName
+	}
+	return record
+}
+
+// codeOf returns the code in the audit log for a reason, or "" if it has none.
+func codeOf(reason string) grant.Code { return cmp.Or(v1alpha1.Explain(reason).Codes...) }

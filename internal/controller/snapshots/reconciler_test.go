@@ -20,12 +20,14 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 )
 
 const (
-	waiting = v1alpha1.SnapshotInProgress
-	failed  = string(grant.CodeSnapshotFailed)
+	waiting = v1alpha1.ReasonInProgress
+	failed  = v1alpha1.ReasonSnapshotFailed
+	noCopy  = v1alpha1.ReasonCopyNotFound
 )
 
 func TestSnapshots(t *testing.T) {
@@ -34,11 +36,17 @@ func TestSnapshots(t *testing.T) {
 		"a snapshot is stored, outlives its Pod and expires":    storedAndExpired,
 		"a mount that has no snapshots is a failure":            wrongTargets,
 		"the policy, the author and the Pod's UID are checked":  accessIsChecked,
-		"a reset that comes first is a failure":                 resetComesFirst,
+		"only a copy's user may take its snapshot":              onlyOwnCopies,
+		"a copy that is granted later is never requested":       copyIsReplaced,
+		"a snapshot waits for the status of its mount":          mountIsPending,
+		"a claim selects only the Pod that it owns":             claimSelectsPod,
+		"the status has the copy, its base and the Secret":      baseIsRecorded,
+		"a status that the API server refuses is a failure":     statusIsInvalid,
 		"a Pod that ends is a failure":                          podEnds,
-		"a terminating Pod may finish a requested snapshot":     podTerminates,
+		"a terminating Pod may take and finish snapshots":       podTerminates,
 		"a later Pod of the same name is not used":              podIsRecreated,
 		"the agent's failure is final":                          agentFails,
+		"a user's stored bytes are limited":                     storedBytesAreLimited,
 		"requests beyond the limit wait":                        tooManyRequests,
 		"errors of the claim are reported and retried":          claimFails,
 		"only a deletion in this cluster frees a snapshot":      onlyProvenDeletionsCount,
@@ -49,16 +57,34 @@ func TestSnapshots(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) { test(newFixture(t, api)) })
 	}
+	t.Run("workspaces", func(t *testing.T) { testWorkspaces(t, api) })
 }
 
-func resetComesFirst(f *fixture) {
-	s := f.createSnapshot("scratch")
-	f.clock.SetTime(s.CreationTimestamp.Add(time.Minute))
-	text, err := grant.Encode([]grant.Mount{grant.Mount{Kind: grant.KindEmpty, Target: "scratch", Mode: grant.CopyOnWrite}.Reset(f.clock.Now())})
-	f.must(err)
-	f.pod.Annotations[names.Mounts] = text
-	f.must(f.api.Update(f.Context(), f.pod))
-	f.expect(s, failed, "was reset before")
+func baseIsRecorded(f *fixture) {
+	m := grant.Mount{
+		Kind: grant.KindGit, Source: "https://example.org/app", Revision: strings.Repeat("a", 40), Target: "app", Mode: grant.CopyOnWrite,
+		Secret: secret.CopyName(string(f.pod.UID), "token"),
+	}
+	f.mount(m, "2")
+	s, report := f.createSnapshot("app"), stored()
+	f.expect(s, waiting, "agent")
+	f.mount(scratch(""), "1") // the entry is gone by the time of the result
+	report.Base = m.Base()
+	f.report(s, report)
+	f.expect(s, v1alpha1.ReasonStored, "")
+	want := v1alpha1.GitSource{URL: m.Source, Commit: m.Revision, SecretName: "token"}
+	if got := s.Status; *got.Base.Git != want || got.CopyID != "2" || got.CopySize.String() != "64Mi" || got.PodName != f.pod.Name {
+		f.Errorf("the status is %+v, with the base %+v", got, got.Base.Git)
+	}
+}
+
+func statusIsInvalid(f *fixture) {
+	s, report := f.createSnapshot("scratch"), stored()
+	f.expect(s, waiting, "agent")
+	report.Base = grant.Base{Kind: grant.KindGit, Source: "https://example.org/{app}", Revision: strings.Repeat("a", 40)}
+	f.report(s, report)
+	f.expect(s, failed, "status.base.git.url")
+	f.expectNothingLeft(s)
 }
 
 func storedAndExpired(f *fixture) {
@@ -74,8 +100,8 @@ func storedAndExpired(f *fixture) {
 		f.Errorf("the status is %+v", s.Status)
 	}
 	f.report(s, stored())
-	f.expect(s, v1alpha1.SnapshotStored, "")
-	if got := s.Status; got.Digest != stored().Digest || got.Size.String() != "51Mi" || got.Base.Summary != "empty" || got.Paused.Milliseconds() != 12 || f.isRequested(s) {
+	f.expect(s, v1alpha1.ReasonStored, "")
+	if got := s.Status; got.Digest != stored().Digest || got.Size.String() != "51Mi" || got.Base.Summary != "empty" || got.PausedMilliseconds != 12 || f.isRequested(s) {
 		f.Errorf("the status is %+v; the request exists: %t", got, f.isRequested(s))
 	}
 
@@ -95,9 +121,9 @@ func storedAndExpired(f *fixture) {
 }
 
 func wrongTargets(f *fixture) {
-	for target, want := range map[string]string{"absent": "no mount with the target", "home": "has the mode rw", "data": "shared-folder has no snapshots"} {
+	for target, want := range map[string]string{"absent": "no mount with the target", "home": "not a writable copy", "data": "sharedFolder has no snapshots"} {
 		s := f.createSnapshot(target)
-		f.expect(s, failed, want)
+		f.expect(s, noCopy, want)
 		f.expectNothingLeft(s)
 	}
 }
@@ -108,9 +134,11 @@ func podEnds(f *fixture) {
 	f.report(s, grant.SnapshotStatus{Written: 1, Total: 3})
 	f.pod.Status.Phase = corev1.PodSucceeded
 	f.must(f.api.Status().Update(f.Context(), f.pod))
-	f.expect(s, failed, "has finished")
-	f.expectNothingLeft(s)
+	f.expect(f.createSnapshot("scratch"), failed, "has finished")
+	f.expect(s, waiting, "writing")
 	f.deletePod(0)
+	f.expect(s, failed, "was deleted before")
+	f.expectNothingLeft(s)
 	f.expect(f.createSnapshot("scratch"), failed, "does not exist")
 }
 
@@ -118,10 +146,11 @@ func podTerminates(f *fixture) {
 	s := f.createSnapshot("scratch")
 	f.expect(s, waiting, "agent")
 	f.deletePod(3600)
-	f.expect(f.createSnapshot("scratch"), failed, "is being deleted")
-	f.expect(s, waiting, "agent")
-	f.report(s, stored())
-	f.expect(s, v1alpha1.SnapshotStored, "")
+	for _, s := range []*v1alpha1.MountSnapshot{s, f.createSnapshot("scratch")} {
+		f.expect(s, waiting, "agent")
+		f.report(s, stored())
+		f.expect(s, v1alpha1.ReasonStored, "")
+	}
 }
 
 func podIsRecreated(f *fixture) {
@@ -135,7 +164,7 @@ func podIsRecreated(f *fixture) {
 }
 
 func agentFails(f *fixture) {
-	for code, reason := range map[grant.Code]string{grant.CodeNoSpace: string(grant.CodeNoSpace), "not a code": failed, v1alpha1.SnapshotStored: failed} {
+	for code, reason := range map[grant.Code]string{grant.CodeNoSpace: v1alpha1.ReasonNoSpace, "not a code": failed, v1alpha1.ReasonStored: failed} {
 		s := f.createSnapshot("scratch")
 		f.expect(s, waiting, "agent")
 		f.report(s, grant.SnapshotStatus{Code: code, Message: "the cause"})
@@ -153,14 +182,14 @@ func tooManyRequests(f *fixture) {
 	last := f.createSnapshot("scratch")
 	f.expect(last, waiting, "other snapshots")
 	f.report(first, stored())
-	f.expect(first, v1alpha1.SnapshotStored, "")
+	f.expect(first, v1alpha1.ReasonStored, "")
 	f.expect(last, waiting, "agent")
 }
 
 func claimFails(f *fixture) {
 	s, root := f.createSnapshot("scratch"), f.store.root
 	f.store.root = filepath.Join(root, "absent")
-	if f.expect(s, waiting, "creating the snapshot's directory on the shared claim: open"); f.isRequested(s) {
+	if f.expect(s, waiting, "creating its directory on the shared claim: open"); f.isRequested(s) {
 		f.Error("it is requested without a directory")
 	}
 	f.store.root = root
@@ -184,7 +213,7 @@ func onlyProvenDeletionsCount(f *fixture) {
 	changeCRD := func(change func(client.Object)) interceptor.Funcs {
 		return interceptor.Funcs{Get: func(ctx context.Context, c client.WithWatch, key client.ObjectKey, o client.Object, _ ...client.GetOption) error {
 			err := c.Get(ctx, key, o)
-			if key.Name == crdName {
+			if strings.HasPrefix(key.Name, "mountsnapshots.") {
 				change(o)
 			}
 			return err
@@ -231,7 +260,7 @@ func claimIsFull(f *fixture) {
 		<-done
 	}()
 	f.must(<-mounted)
-	f.expect(f.createSnapshot("scratch"), string(grant.CodeNoSpace), "the shared claim is full")
+	f.expect(f.createSnapshot("scratch"), v1alpha1.ReasonNoSpace, "the shared claim is full")
 }
 
 // killedAtEachStep takes a snapshot with a controller that is killed just before each of its writes, and at the
@@ -257,18 +286,18 @@ func killedAtEachStep(f *fixture, report grant.SnapshotStatus) {
 		f.reload(s)
 		requested := f.isRequested(s)
 		switch {
-		case (requested || f.hasDir(s)) && s.Status.PodUID == "":
+		case (requested || f.hasDir(s)) && (s.Status.PodUID == "" || s.Status.CopyID == ""):
 			f.Fatalf("after %d kills, the request or the directory could leak: %+v", kills, s)
 		case requested && !wasRequested:
 			requests++
 			f.report(s, report)
 			before = -1
-		case wasRequested && !requested && inProgress(s):
+		case wasRequested && !requested && !s.Done():
 			f.Fatalf("after %d kills, the request is removed before the result is recorded", kills)
 		}
 		wasRequested = requested
 	}
-	if requests != 1 || inProgress(s) == report.Done() || f.isRequested(s) == report.Done() || f.hasDir(s) != (report.Code == "") {
+	if requests != 1 || s.Done() != report.Done() || f.isRequested(s) == report.Done() || f.hasDir(s) != (report.Code == "") {
 		f.Fatalf("requested %d times; the directory exists: %t; the status is %+v", requests, f.hasDir(s), s.Status)
 	}
 	f.must(f.api.Delete(f.Context(), s))

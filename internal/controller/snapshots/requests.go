@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	corev1 "k8s.io/api/core/v1"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -15,7 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// requestReconciler removes the requests of snapshots that have their result, or no longer exist.
+// requestReconciler removes the requests of snapshots and saves that have their result, or no longer exist.
 type requestReconciler struct{ cluster }
 
 // Reconcile removes the obsolete requests of a Pod.
@@ -23,29 +22,31 @@ func (r *requestReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ct
 	return resultOf(ctrl.Result{}, r.pruneRequests(ctx, req.NamespacedName))
 }
 
-// pruneRequests removes a Pod's requests, except those of snapshots that are in progress and not being deleted.
+// pruneRequests removes a Pod's requests, except those that are in progress for an object that is not being deleted.
 func (c cluster) pruneRequests(ctx context.Context, key client.ObjectKey) error {
-	var pod corev1.Pod
-	if err := c.reader.Get(ctx, key, &pod); apierrors.IsNotFound(err) || apierrors.IsForbidden(err) {
-		return nil // forbidden: the namespace is being deleted, and has lost the Role
-	} else if err != nil {
-		return fmt.Errorf("getting the Pod: %w", err)
+	pod, err := c.getPod(ctx, key.Namespace, key.Name)
+	if err != nil {
+		return err
 	}
-	requests, needed := c.requestsOf(&pod), grant.SnapshotRequests{}
+	requests, needed := c.requestsOf(pod), grant.SnapshotRequests{}
 	for text, request := range requests {
 		ref, _ := grant.ParseSnapshotRef(text) // validated by requestsOf
-		var s v1alpha1.MountSnapshot
-		switch err := c.reader.Get(ctx, client.ObjectKey{Namespace: pod.Namespace, Name: ref.Name}, &s); {
+		s, w := &v1alpha1.MountSnapshot{}, &v1alpha1.Workspace{}
+		var o client.Object = s
+		if request.Save {
+			o = w
+		}
+		switch err := c.reader.Get(ctx, client.ObjectKey{Namespace: pod.Namespace, Name: ref.Name}, o); {
 		case client.IgnoreNotFound(err) != nil:
-			return fmt.Errorf("getting the MountSnapshot %s: %w", ref.Name, err)
-		case err == nil && s.Ref() == text && inProgress(&s) && s.DeletionTimestamp == nil:
+			return fmt.Errorf("getting the object of the request %s: %w", text, err)
+		case saveRef(w) == text, s.Ref() == text && !s.Done() && s.DeletionTimestamp == nil && s.Status.PodName == pod.Name:
 			needed[text] = request
 		}
 	}
 	if len(needed) == len(requests) {
 		return nil
 	}
-	return client.IgnoreNotFound(c.writeRequests(ctx, &pod, needed))
+	return client.IgnoreNotFound(c.writeRequests(ctx, pod, needed))
 }
 
 func (c cluster) requestsOf(pod *corev1.Pod) grant.SnapshotRequests {

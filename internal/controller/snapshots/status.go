@@ -3,8 +3,6 @@ package snapshots
 import (
 	"cmp"
 	"fmt"
-	"regexp"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
@@ -15,28 +13,24 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// maxMessageLength limits the message of the Ready condition, in characters.
-const maxMessageLength = 2000
+func truncate(message string) string { return fmt.Sprintf("%.*s", v1alpha1.MaxStatusMessage, message) }
 
-// validCode matches the codes that the API server accepts as a reason. Any other would block status updates.
-var validCode = regexp.MustCompile(`^[A-Z][A-Z0-9_]{0,126}[A-Z0-9]$`)
+func (r *shared) condition(o metav1.Object, kind string, status metav1.ConditionStatus, reason, message string) metav1.Condition {
+	return metav1.Condition{
+		Type: kind, Status: status, Reason: reason, Message: truncate(message), ObservedGeneration: o.GetGeneration(), LastTransitionTime: metav1.NewTime(r.clock.Now()),
+	}
+}
 
 func (r *snapshotReconciler) setReady(s *v1alpha1.MountSnapshot, reason, message string) {
-	c := s.ReadyCondition()
-	c.Status, c.Reason, c.Message = metav1.ConditionFalse, reason, fmt.Sprintf("%.*s", maxMessageLength, message)
-	c.ObservedGeneration, c.LastTransitionTime = s.Generation, metav1.NewTime(r.clock.Now())
-	if reason == v1alpha1.SnapshotStored {
-		c.Status = metav1.ConditionTrue
+	status := metav1.ConditionFalse
+	if reason == v1alpha1.ReasonStored {
+		status = metav1.ConditionTrue
 	}
-	meta.SetStatusCondition(&s.Status.Conditions, c)
+	meta.SetStatusCondition(&s.Status.Conditions, r.condition(s, v1alpha1.ConditionReady, status, reason, message))
 }
 
 func (r *snapshotReconciler) setWaitingForAgent(s *v1alpha1.MountSnapshot, pod *corev1.Pod) {
-	message := "waiting for the Pod to be scheduled"
-	if node := pod.Spec.NodeName; node != "" {
-		message = "waiting for the agent of the node " + node + " to start the snapshot: if this lasts, check with `node-mounts verify` that it runs and is up to date"
-	}
-	r.setReady(s, v1alpha1.SnapshotInProgress, message)
+	r.setReady(s, v1alpha1.ReasonInProgress, "waiting for the agent of the node "+pod.Spec.NodeName+" to start the snapshot: if this lasts, check with `node-mounts verify` that it runs and is up to date")
 }
 
 func (r *snapshotReconciler) setProgress(s *v1alpha1.MountSnapshot, report grant.SnapshotStatus) {
@@ -45,28 +39,39 @@ func (r *snapshotReconciler) setProgress(s *v1alpha1.MountSnapshot, report grant
 	if report.Total > 0 {
 		message = "the agent is writing the snapshot to the shared claim"
 	}
-	r.setReady(s, v1alpha1.SnapshotInProgress, message)
+	r.setReady(s, v1alpha1.ReasonInProgress, message)
 }
 
-func (r *snapshotReconciler) setFailed(s *v1alpha1.MountSnapshot, code grant.Code, message string) {
-	if !validCode.MatchString(string(code)) {
-		code = grant.CodeSnapshotFailed
-	}
+func (r *snapshotReconciler) setFailed(s *v1alpha1.MountSnapshot, reason, message string) {
 	s.Status.WrittenBytes, s.Status.TotalBytes = 0, 0
-	r.setReady(s, string(code), message)
+	r.setReady(s, reason, message)
 }
 
 // setResult records the agent's final report.
 func (r *snapshotReconciler) setResult(s *v1alpha1.MountSnapshot, report grant.SnapshotStatus) {
 	if report.Code != "" {
-		r.setFailed(s, report.Code, cmp.Or(report.Message, string(report.Code)))
+		reason := v1alpha1.ReasonOf(report.Code)
+		if reason == v1alpha1.ReasonMountFailed { // the code is unknown
+			reason = v1alpha1.ReasonSnapshotFailed
+		}
+		r.setFailed(s, reason, cmp.Or(report.Message, string(report.Code)))
 		return
 	}
-	base := report.Base
-	s.Status.Base = &v1alpha1.SnapshotBase{Kind: string(base.Kind), Source: base.Source, Revision: base.Revision, Summary: base.String()}
-	s.Status.WrittenBytes, s.Status.TotalBytes, s.Status.Size = report.Total, report.Total, displaySize(report.Total)
-	s.Status.Digest, s.Status.Paused = report.Digest, &metav1.Duration{Duration: time.Duration(report.PausedMillis) * time.Millisecond}
-	r.setReady(s, v1alpha1.SnapshotStored, "the snapshot is stored on the shared claim")
+	s.Status.Base = v1alpha1.BaseOf(report.Base, entryOf(s).Secret) // only the agent knows the digest of an image
+	s.Status.PausedMilliseconds = report.PausedMillis
+	setFile(s, report.Digest, report.Total)
+	r.setReady(s, v1alpha1.ReasonStored, "the snapshot is stored on the shared claim")
+}
+
+func setFile(s *v1alpha1.MountSnapshot, digest string, bytes int64) {
+	s.Status.Digest, s.Status.WrittenBytes, s.Status.TotalBytes, s.Status.Size = digest, bytes, bytes, displaySize(bytes)
+}
+
+// entryOf describes the snapshot's copy as a grant entry. It has no base until the copy has been selected.
+func entryOf(s *v1alpha1.MountSnapshot) grant.Mount {
+	m := v1alpha1.Mount{Target: s.Spec.Target, Snapshot: &v1alpha1.SnapshotSource{}}.Fork(s)
+	m.Snapshot = s.Ref()
+	return m
 }
 
 // displaySize rounds bytes up to the largest binary unit of which they have at least ten, and at least to Ki.

@@ -1,6 +1,7 @@
 package demo
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -15,8 +16,8 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 )
 
@@ -49,34 +50,29 @@ func (n *node) stepCopy(ctx context.Context, s *Step) error {
 	if err := n.list(s); err != nil {
 		return err
 	}
-	n.changeCopy(ctx, s)
+	n.changeCopy(s)
+	scratch, _ := st.MountedCopy(work.Target)
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	return n.forkCopy(ctx, s, work)
+	return n.forkCopy(ctx, s, work, scratch)
 }
 
 // changeCopy changes the copy of the dataset. The dataset belongs to root, and the copy's root directory
 // to the sandbox's user, who can therefore delete and add files.
-func (n *node) changeCopy(ctx context.Context, s *Step) {
+func (n *node) changeCopy(s *Step) {
 	s.try("deleting mnist/README", n.sandbox.Remove(sandboxPath("mnist/README")), nil)
 	s.try("writing mnist/labels", n.sandbox.WriteFile(sandboxPath("mnist/labels"), []byte("0 to 9\n"), 0o644), nil)
 
-	var names, changes []string
+	var names []string
 	entries, err := os.ReadDir(filepath.Join(n.sim.Claim, data.Source))
 	for _, e := range entries {
 		names = append(names, e.Name())
 	}
 	s.add("the dataset on the claim is unchanged", strings.Join(names, ", "), err == nil && slices.Equal(names, []string{"README", "tool"}))
-
-	err = overlay.Diff(ctx, n.overlayRoot(), podUID, data.Target, func(c nodeview.Change) error {
-		changes = append(changes, fmt.Sprintf("%s %s", c.Type, c.Path))
-		return nil
-	})
-	s.add("the diff of mnist", strings.Join(changes, ", "), err == nil && slices.Equal(changes, []string{"D README", "A labels"}))
 }
 
 // forkCopy takes a snapshot of work, and mounts it in a second sandbox.
-func (n *node) forkCopy(ctx context.Context, s *Step, work grant.Mount) error {
+func (n *node) forkCopy(ctx context.Context, s *Step, work grant.Mount, origin grant.Copy) error {
 	plan := sandboxPath("work/plan.txt")
 	write := func(what string, box *sandbox, text string) {
 		s.try(what, box.WriteFile(plan, []byte(text), 0o644), nil)
@@ -86,7 +82,7 @@ func (n *node) forkCopy(ctx context.Context, s *Step, work grant.Mount) error {
 		s.add(what, string(got), err == nil && string(got) == want)
 	}
 	write("writing work/plan.txt", n.sandbox, "a draft")
-	snapshot, err := n.takeSnapshot(ctx, work.Target)
+	snapshot, err := n.takeSnapshot(ctx, origin)
 	if err != nil {
 		return err
 	}
@@ -95,6 +91,8 @@ func (n *node) forkCopy(ctx context.Context, s *Step, work grant.Mount) error {
 		return nil
 	}
 	s.add("a snapshot of work", fmt.Sprintf("%d bytes on the claim, writes paused for %d ms", snapshot.Total, snapshot.PausedMillis), true)
+	changes, err := n.diffSnapshot(ctx, snapshot.Digest)
+	s.add("its diff", changes, err == nil && changes == "A plan.txt")
 
 	second, err := n.startPod(ctx, "second", forkPodUID)
 	if err != nil {
@@ -120,11 +118,11 @@ func (n *node) forkCopy(ctx context.Context, s *Step, work grant.Mount) error {
 }
 
 // takeSnapshot does what the controller does for a MountSnapshot, and returns the agent's result.
-func (n *node) takeSnapshot(ctx context.Context, target string) (status grant.SnapshotStatus, err error) {
+func (n *node) takeSnapshot(ctx context.Context, c grant.Copy) (status grant.SnapshotStatus, err error) {
 	if err := os.MkdirAll(filepath.Join(n.sim.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, snapshotUID)), 0o700); err != nil {
 		return status, err
 	}
-	if err := n.requestSnapshots(ctx, grant.SnapshotRequests{snapshotRef: {Target: target}}); err != nil {
+	if err := n.requestSnapshots(ctx, grant.SnapshotRequests{snapshotRef: {Target: c.Target, Copy: c.ID}}); err != nil {
 		return status, err
 	}
 	for !status.Done() {
@@ -138,6 +136,20 @@ func (n *node) takeSnapshot(ctx context.Context, target string) (status grant.Sn
 		status = grant.DecodeSnapshotStatuses(pod.Annotations[n.names.SnapshotStatus])[snapshotRef]
 	}
 	return status, n.requestSnapshots(ctx, nil)
+}
+
+// diffSnapshot does what the controller does for `node-mounts diff`.
+func (n *node) diffSnapshot(ctx context.Context, digest string) (string, error) {
+	archive, err := os.ReadFile(filepath.Join(n.sim.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, snapshotUID), strings.Replace(digest, ":", "-", 1)+".layer"))
+	if err != nil {
+		return "", err
+	}
+	var changes []string
+	err = layer.Diff(ctx, []layer.File{{ReaderAt: bytes.NewReader(archive), Size: int64(len(archive)), Digest: digest}}, func(c layer.Change) error {
+		changes = append(changes, fmt.Sprintf("%s %s", c.Type, c.Path))
+		return nil
+	})
+	return strings.Join(changes, ", "), err
 }
 
 func (n *node) requestSnapshots(ctx context.Context, requests grant.SnapshotRequests) error {

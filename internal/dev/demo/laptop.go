@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/share"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
@@ -33,7 +34,7 @@ const bridgeProgram = "node-mounts-bridge"
 // none. Call it first in main and TestMain.
 func Main() {
 	simnode.Main()
-	if code, ours := supervisor.Main(os.Args); ours {
+	if code, ours := confined.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	if code, ours := fsfreeze.Main(os.Args); ours {

@@ -123,7 +123,7 @@ func (n *node) startAgent(ctx context.Context, log *slog.Logger) error {
 		return err
 	}
 	cfg := agent.Config{
-		Policy: agent.DefaultPolicy(nodeName), Root: n.sim.Root, Kubelet: n.sim.Kubelet, ClaimPath: n.sim.Claim, BootID: "demo",
+		Policy: simnode.DefaultPolicy(nodeName), Root: n.sim.Root, Kubelet: n.sim.Kubelet, ClaimPath: n.sim.Claim, BootID: "demo",
 		Table: n.table, Processes: procs.New("/proc"), API: controller, Budget: &deadline.Budget{},
 		Metrics: telemetry.NewRecorder("demo", telemetry.KernelRelease()), Clock: clock.RealClock{}, Log: log,
 	}

@@ -37,6 +37,7 @@ func (n *node) runSteps(ctx context.Context, text *printer, report *Report) erro
 		{"Grant one valid mount and three invalid ones", n.stepRefuse},
 		{"Grant a folder on a user's laptop, through a relay", n.stepShare},
 		{"Grant writable copies, take a snapshot, and fork it into a second sandbox", n.stepCopy},
+		{"Work in a workspace, delete its Pod, and continue in another", n.stepWorkspace},
 		{"Revoke everything", n.stepRevoke},
 		{"Delete the Pod", n.stepDelete},
 	} {
@@ -118,15 +119,27 @@ func (n *node) stepRefuse(ctx context.Context, s *Step) error {
 }
 
 func (n *node) stepRevoke(ctx context.Context, s *Step) error {
-	if _, err := n.grant(ctx, s, ""); err != nil {
+	st, err := n.grant(ctx, s, "")
+	if err != nil {
 		return err
 	}
 	names, err := n.sandbox.ReadDir(simnode.DefaultMountPath)
 	s.add("mounts in the sandbox", fmt.Sprint(len(names)), err == nil && len(names) == 0)
 	b, err := os.ReadFile(filepath.Join(n.sim.Claim, home.Source, "notes.txt"))
 	s.add("ada/notes.txt on the claim", strings.TrimSpace(string(b)), err == nil && len(b) > 0)
-	copies, err := filepath.Glob(filepath.Join(n.overlayRoot(), "views", "*"))
-	s.add("writable copies on the node", fmt.Sprint(len(copies)), err == nil && len(copies) == 0)
+	if len(st.Copies) == 0 { // the node has no copy-on-write
+		return nil
+	}
+	s.add("writable copies that are kept", fmt.Sprint(len(st.Copies)), len(st.Copies) == 2)
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
+	req, err := n.writer.Discard(ctx, client.PodRef{Namespace: namespace, Name: podName}, st.Copies...)
+	if err != nil {
+		return err
+	}
+	_, err = n.writer.Wait(ctx, req)
+	copies, _ := filepath.Glob(filepath.Join(n.overlayRoot(), "views", podUID+".*")) // the pattern is valid
+	s.add("after discarding them", fmt.Sprint(len(copies)), err == nil && len(copies) == 0)
 	return nil
 }
 

@@ -4,11 +4,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli"
 	"github.com/datalayer/node-mounts/internal/telemetry"
@@ -69,7 +71,7 @@ func TestCheckFindsMissingAndOrphanedPages(t *testing.T) {
 func TestEveryKindAndCodeHasARow(t *testing.T) {
 	kinds, codes := kindsPage(grant.Kinds()), codesPage(grant.Codes())
 	for _, k := range grant.Kinds() {
-		if !strings.Contains(kinds, "\n| "+code(quoteEmpty(string(k.Kind)))+" | "+k.Summary) {
+		if row := "\n| " + code(quoteEmpty(string(k.Kind))) + " | `MEMBER` | " + k.Summary; !regexp.MustCompile(strings.Replace(regexp.QuoteMeta(row), "MEMBER", `\w+`, 1)).MatchString(kinds) {
 			t.Errorf("no row for the kind %q", k.Kind)
 		}
 		if k.ChartValue != "" && !strings.Contains(kinds, code(k.ChartValue)) {
@@ -83,6 +85,29 @@ func TestEveryKindAndCodeHasARow(t *testing.T) {
 		if final := map[bool]string{true: "no", false: "yes"}[c.Transient]; !strings.Contains(codes, c.Remedy+" | "+final+" |\n") {
 			t.Errorf("the row of the code %s does not show whether it is final: %s", c.Code, final)
 		}
+	}
+}
+
+func TestAReasonHasARowAndPythonEntries(t *testing.T) {
+	reasons := []v1alpha1.ReasonInfo{
+		{Reason: "Done", State: v1alpha1.MountMounted, Meaning: "It works."},
+		{Reason: "Broken", State: v1alpha1.MountFailed, Codes: []grant.Code{"A", "B"}, Meaning: "It failed.", Remedy: `Run "fix".`},
+	}
+	const rows = "| `Done` | Mounted | It works. | — | — |\n| `Broken` | Failed | It failed. | Run \"fix\". | `A`, `B` |\n"
+	if got := reasonsPage(reasons); !strings.HasSuffix(got, rows) {
+		t.Errorf("the page is\n%s", got)
+	}
+	const tables = `STATES = {
+    "Done": "Mounted",
+    "Broken": "Failed",
+}
+
+REMEDIES = {
+    "Broken": "Run \"fix\".",
+}
+`
+	if got := pythonReasons(reasons).text; !strings.HasSuffix(got, tables) {
+		t.Errorf("the module is\n%s", got)
 	}
 }
 

@@ -1,5 +1,5 @@
 // Command docgen generates docs/reference from the tables in the code, the chart's README and
-// schema from its values, and the Python client's codes, so that they cannot drift apart.
+// schema from its values, and the Python client's reasons, so that they cannot drift apart.
 //
 //	go run ./internal/dev/docgen          write the pages
 //	go run ./internal/dev/docgen -check   fail if a page is stale or has prose wider than 120 columns
@@ -14,7 +14,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 )
 
 func main() {
@@ -39,7 +39,7 @@ func run(dir string, check bool) error {
 	if err != nil {
 		return err
 	}
-	python := []page{pythonCodes(grant.Codes())}
+	python := []page{pythonReasons(v1alpha1.Reasons())}
 	if check {
 		written, err := prosePages()
 		if err != nil {

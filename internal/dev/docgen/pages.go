@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/bridge/bridgecmd"
 	"github.com/datalayer/node-mounts/internal/bridge/relaycmd"
@@ -25,6 +27,7 @@ const marker = "<!-- Written by `make docs`"
 func pages() []page {
 	return []page{
 		{"kinds.md", kindsPage(grant.Kinds())},
+		{"reasons.md", reasonsPage(v1alpha1.Reasons())},
 		{"codes.md", codesPage(grant.Codes())},
 		{"agent-flags.md", programPage("Flags of the agent", "internal/node/agentcmd/command.go", agentcmd.Command())},
 		{"supervisor-flags.md", programPage("Flags of the supervisor", "internal/node/supervisorcmd/command.go", supervisorcmd.Command())},
@@ -43,7 +46,7 @@ func kindsPage(kinds []grant.KindInfo) string {
 	b.WriteString("# Kinds\n\n")
 	fmt.Fprintf(&b, generated, "grant/kind.go")
 	b.WriteString("A grant's `kind` determines what is mounted, the format of its `source`, and how the agent mounts it.\n\n")
-	table(&b, "Kind", "Description", "Source", "Delivery", "Missing directory", "Mode", "Enabled by chart value")
+	table(&b, "Kind", "In a MountBinding", "Description", "Source", "Delivery", "Missing directory", "Mode", "Enabled by chart value")
 	for _, k := range kinds {
 		missing, mode, value := "—", "as granted", code(k.ChartValue)
 		switch {
@@ -52,13 +55,36 @@ func kindsPage(kinds []grant.KindInfo) string {
 		case k.OnClaim():
 			missing = "refused"
 		}
-		if k.ReadOnly {
+		switch {
+		case k.ReadOnly && k.CopyOnWrite:
+			mode = "`ro` or `cow`"
+		case k.ReadOnly:
 			mode = "always `ro`"
+		case k.Kind == grant.KindEmpty:
+			mode = "always `cow`"
 		}
-		row(&b, code(quoteEmpty(string(k.Kind))), k.Summary, k.SourceForm, code(string(k.Delivery)), missing, mode, value)
+		row(&b, code(quoteEmpty(string(k.Kind))), code(v1alpha1.MemberName(k.Kind)), k.Summary, k.SourceForm, code(string(k.Delivery)), missing, mode, value)
 	}
 	b.WriteString("\nIn paths and `nfs` exports, repeated slashes are collapsed and a trailing slash is dropped: `h:/a//b/` is\n" +
 		"`h:/a/b`. An export that starts with two slashes is refused.\n")
+	return b.String()
+}
+
+func reasonsPage(reasons []v1alpha1.ReasonInfo) string {
+	var b strings.Builder
+	b.WriteString("# Reasons\n\n")
+	fmt.Fprintf(&b, generated, "api/v1alpha1/reason.go")
+	b.WriteString("A reason explains the `Ready` condition of a `MountBinding`, `MountSnapshot` or `Workspace`, and each mount's state in\n" +
+		"`status.mounts`. Programs read these fields, not the message. A failed mount is retried; a failed snapshot is not.\n" +
+		"Reasons are stable, but new ones may be added. The Pod's annotations and the audit log have [codes](codes.md) instead.\n\n")
+	table(&b, "Reason", "State", "What happened", "What to do", "Codes")
+	for _, r := range reasons {
+		var codes []string
+		for _, c := range r.Codes {
+			codes = append(codes, code(string(c)))
+		}
+		row(&b, code(r.Reason), string(r.State), r.Meaning, cmp.Or(r.Remedy, "—"), cmp.Or(strings.Join(codes, ", "), "—"))
+	}
 	return b.String()
 }
 
@@ -68,7 +94,8 @@ func codesPage(codes []grant.CodeInfo) string {
 	fmt.Fprintf(&b, generated, "grant/code.go")
 	b.WriteString("A code explains why a target is not in its desired state. Codes appear in the status under `failed`, by target\n" +
 		"([how to read a status](../tasks/grant.md#the-status)). The last two apply to attachments and appear in the annotation\n" +
-		"`contents.datalayer.io/attachments` ([format](../tasks/build-a-pool.md#6-attachments)).\n\n")
+		"`contents.datalayer.io/attachments` ([format](../tasks/build-a-pool.md#6-attachments)). A `MountBinding` or a\n" +
+		"`MountSnapshot` has a [reason](reasons.md) instead.\n\n")
 	table(&b, "Code", "What happened", "What to do", "Final")
 	for _, c := range codes {
 		final := "yes"
@@ -94,8 +121,8 @@ func metricsPage(agent, relay []telemetry.Info) string {
 	metricsTable(&b, agent)
 	b.WriteString("\n## The relay\n\n`node-mounts-relay` serves its metrics at `/metrics` on the `--metrics-listen` address.\n\n")
 	metricsTable(&b, relay)
-	b.WriteString("\n## The controller\n\nThe leader serves this at `/metrics` on the `--metrics-listen` address, with controller-runtime's metrics.\n\n")
-	metricsTable(&b, []telemetry.Info{telemetry.HoldersMetric()})
+	b.WriteString("\n## The controllers\n\nThey serve these at `/metrics` on the `--metrics-listen` address, with controller-runtime's metrics.\n\n")
+	metricsTable(&b, []telemetry.Info{telemetry.HoldersMetric(), telemetry.WorkspacesMetric()})
 	return b.String()
 }
 

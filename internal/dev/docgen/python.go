@@ -4,21 +4,20 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 )
 
 const pythonDir = "python/src/node_mounts"
 
-// pythonCodes returns the Python client's table of codes. Go's quoted strings are valid in Python.
-func pythonCodes(codes []grant.CodeInfo) page {
-	var remedies, transient strings.Builder
-	for _, c := range codes {
-		fmt.Fprintf(&remedies, "    %q: %q,\n", c.Code, c.Remedy)
-		if c.Transient {
-			fmt.Fprintf(&transient, "    %q,\n", c.Code)
+// pythonReasons returns the Python client's tables of reasons. Go's quoted strings are valid in Python.
+func pythonReasons(reasons []v1alpha1.ReasonInfo) page {
+	var states, remedies strings.Builder
+	for _, r := range reasons {
+		fmt.Fprintf(&states, "    %q: %q,\n", r.Reason, r.State)
+		if r.Remedy != "" {
+			fmt.Fprintf(&remedies, "    %q: %q,\n", r.Reason, r.Remedy)
 		}
 	}
-	return page{"_codes.py", "# Generated from grant/code.go by `make docs`. Do not edit.\n\n" +
-		"REMEDIES = {\n" + remedies.String() + "}\n\n" +
-		"# These clear without any action, so they do not end a wait.\nTRANSIENT = {\n" + transient.String() + "}\n"}
+	return page{"_reasons.py", "# Generated from api/v1alpha1/reason.go by `make docs`. Do not edit.\n\n" +
+		"STATES = {\n" + states.String() + "}\n\nREMEDIES = {\n" + remedies.String() + "}\n"}
 }

@@ -26,7 +26,7 @@ type ContainerOptions struct {
 	MountPath string // DefaultMountPath if empty
 	Private   bool   // mount the volume without HostToContainer, so later mounts do not propagate
 	ReadWrite bool   // mount the volume without readOnly, for which runc 1.2 and later clears its flags
-	UserNS    bool   // like hostUsers: false; Node.Dir must be accessible to all users
+	FirstID   int    // if not 0, its user namespace starts there; Node.Dir must be accessible to all users
 	Sandbox   bool   // the pause container: in the Pod's cgroup, without the volume
 	// ExtraBinds maps additional host files or directories to their paths in the container.
 	ExtraBinds map[string]string
@@ -72,7 +72,7 @@ func (p *Pod) StartContainer(o ContainerOptions) (*Container, error) {
 	if err := c.writeCgroupFile(); err != nil {
 		return nil, fmt.Errorf("pod %s: starting a container: %w", p.UID, err)
 	}
-	if err := c.start(o.UserNS); err != nil {
+	if err := c.start(o.FirstID); err != nil {
 		return nil, fmt.Errorf("pod %s: starting a container: %w", p.UID, err)
 	}
 	root := rootfs{Scratch: p.node.scratch(), Mount: o.MountPath, Private: o.Private, ReadWrite: o.ReadWrite, Binds: o.ExtraBinds}
@@ -90,13 +90,13 @@ func (p *Pod) StartContainer(o ContainerOptions) (*Container, error) {
 }
 
 // start starts the container's init process, which then waits for its rootfs.
-func (c *sharedContainer) start(userNS bool) error {
+func (c *sharedContainer) start(firstID int) error {
 	ours, theirs, err := socketPair(unix.SOCK_STREAM)
 	if err != nil {
 		return err
 	}
 	defer theirs.Close()
-	pid, err := c.node.startProcess(theirs, request{Op: opStart, To: "container " + c.id[:min(12, len(c.id))], Flag: userNS})
+	pid, err := c.node.startProcess(theirs, request{Op: opStart, To: "container " + c.id[:min(12, len(c.id))], UID: firstID})
 	if err != nil {
 		ours.Close()
 		return err

@@ -290,7 +290,7 @@ func TestAPinKeepsAMountAfterItIsUnmounted(t *testing.T) {
 func TestAContainerWithAUserNamespaceSeesOtherOwners(t *testing.T) {
 	n := newNode(t, simnode.Options{})
 	p := newPod(t, n)
-	c := startContainer(t, p, simnode.ContainerOptions{UserNS: true})
+	c := startContainer(t, p, simnode.ContainerOptions{FirstID: 65536})
 	home := folder(t, n, "home")
 	check(t, os.Chown(home, 1000, 100))
 	grant(t, p, home, "t", 0)

@@ -67,9 +67,9 @@ func (h *host) start(req request) (response, error) {
 	defer sock.Close()
 	cmd := role(self, roleWorker, req.To, sock)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID}
-	if req.Flag {
+	if first := req.UID; first != 0 {
 		// Like kubelet, use a dedicated range of 65,536 IDs.
-		const first, size = 65536, 65536
+		const size = 65536
 		cmd.SysProcAttr.Cloneflags |= unix.CLONE_NEWUSER
 		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: first, Size: size}}
 		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: first, Size: size}}

@@ -4,9 +4,12 @@ package agentsandbox
 import (
 	"cmp"
 	"context"
+	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
@@ -31,7 +34,44 @@ func Claims() Resource {
 	return Resource{"extensions.agents.x-k8s.io/v1beta1", ClaimKind, "sandboxclaims"}
 }
 
-// GetFunc reads an object from the API server. It returns nil and no error if the object does not exist.
+// GroupVersionResource returns the resource as clients name it.
+func (r Resource) GroupVersionResource() schema.GroupVersionResource {
+	return schema.FromAPIVersionAndKind(r.APIVersion, r.Kind).GroupVersion().WithResource(r.Plural)
+}
+
+// Strip returns what Owners reads of a Sandbox or a claim. Its size does not depend on what a tenant writes.
+func Strip(o metav1.Object) *metav1.PartialObjectMetadata {
+	stripped := &metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{
+		Namespace: o.GetNamespace(), Name: o.GetName(), UID: o.GetUID(), ResourceVersion: o.GetResourceVersion(), DeletionTimestamp: o.GetDeletionTimestamp(),
+	}}
+	const limit = validation.DNS1123SubdomainMaxLength + 1 // a truncated name matches no object
+	short := func(name string) string { return strings.Clone(name[:min(len(name), limit)]) }
+	for key, name := range map[string]string{podNameAnnotation: o.GetAnnotations()[podNameAnnotation], sandboxNameAnnotation: SandboxName(o)} {
+		if name != "" {
+			metav1.SetMetaDataAnnotation(&stripped.ObjectMeta, key, short(name))
+		}
+	}
+	if ref := metav1.GetControllerOf(o); ref != nil && ref.Kind == ClaimKind {
+		stripped.OwnerReferences = []metav1.OwnerReference{{Kind: ClaimKind, Name: short(ref.Name), UID: types.UID(short(string(ref.UID))), Controller: ref.Controller}}
+	}
+	return stripped
+}
+
+// PodName returns the name of the Pod that a Sandbox names.
+func PodName(sandbox metav1.Object) string {
+	return cmp.Or(sandbox.GetAnnotations()[podNameAnnotation], sandbox.GetName())
+}
+
+// SandboxName returns the name of the Sandbox that a claim names, or "".
+func SandboxName(claim metav1.Object) string {
+	var inStatus string
+	if whole, ok := claim.(*unstructured.Unstructured); ok {
+		inStatus, _, _ = unstructured.NestedString(whole.Object, "status", "sandbox", "name")
+	}
+	return cmp.Or(claim.GetAnnotations()[sandboxNameAnnotation], inStatus)
+}
+
+// GetFunc reads an object. It returns nil and no error if the object does not exist.
 type GetFunc func(ctx context.Context, resource Resource, namespace, name string) (*unstructured.Unstructured, error)
 
 // Owners returns a Pod's Sandbox and that Sandbox's claim, each nil if there is none. The creator of an
@@ -39,15 +79,14 @@ type GetFunc func(ctx context.Context, resource Resource, namespace, name string
 // If reading the claim fails, the Sandbox is returned together with the error.
 func Owners(ctx context.Context, get GetFunc, pod metav1.Object) (sandbox, claim *unstructured.Unstructured, err error) {
 	sandbox, err = controllerOf(ctx, get, pod, Sandboxes())
-	if sandbox == nil || cmp.Or(sandbox.GetAnnotations()[podNameAnnotation], sandbox.GetName()) != pod.GetName() {
+	if sandbox == nil || PodName(sandbox) != pod.GetName() {
 		return nil, nil, err
 	}
 	claim, err = controllerOf(ctx, get, sandbox, Claims())
 	if claim == nil {
 		return sandbox, nil, err
 	}
-	inStatus, _, _ := unstructured.NestedString(claim.Object, "status", "sandbox", "name")
-	if cmp.Or(claim.GetAnnotations()[sandboxNameAnnotation], inStatus) != sandbox.GetName() {
+	if SandboxName(claim) != sandbox.GetName() {
 		return sandbox, nil, nil
 	}
 	return sandbox, claim, nil

@@ -22,7 +22,7 @@ func ReadHolder(p *corev1.Pod) holder.Pod {
 		Source:      heldSource(p.Spec),
 		ContainerID: runningIDs(p.Status.ContainerStatuses)[holder.Container],
 		Digest:      imageDigest(p.Status),
-		Ending:      p.DeletionTimestamp != nil || p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed,
+		Ending:      IsTerminating(p),
 	}
 }
 

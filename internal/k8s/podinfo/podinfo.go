@@ -27,25 +27,28 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 		ResourceVersion: p.ResourceVersion,
 		Node:            p.Spec.NodeName,
 		Pooled:          p.Labels[names.Label] == "true",
-		Finished:        p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed,
-		Grant:           annotation(p, names.Mounts),
-		Ready:           annotation(p, names.Ready),
+		Finished:        IsFinished(p),
+		Grant:           Annotation(p, names.Mounts),
+		Ready:           Annotation(p, names.Ready),
+		Discards:        Annotation(p, names.Discards),
 		Volume:          gatewayVolume(p, volume),
 		Containers:      RunningContainers(p.Status),
 		SecurityContext: securityContext(p.Spec, volume),
+		RuntimeClass:    ptr.Deref(p.Spec.RuntimeClassName, ""),
 		HostUsers:       p.Spec.HostUsers == nil || *p.Spec.HostUsers,
 	}
-	pod.SnapshotRequests, pod.SnapshotStatus = annotation(p, names.SnapshotRequests), annotation(p, names.SnapshotStatus)
-	pod.HolderProblems, pod.ServiceAccount = annotation(p, names.HolderProblems), p.Spec.ServiceAccountName
+	pod.SnapshotRequests, pod.SnapshotStatus = Annotation(p, names.SnapshotRequests), Annotation(p, names.SnapshotStatus)
+	pod.HolderProblems, pod.ServiceAccount = Annotation(p, names.HolderProblems), p.Spec.ServiceAccountName
+	pod.Reserve = Annotation(p, names.Reserve)
+	for _, c := range p.Spec.Containers {
+		pod.EphemeralStorage += c.Resources.Requests.StorageEphemeral().Value()
+	}
 	for _, secret := range p.Spec.ImagePullSecrets {
 		pod.PullSecrets = append(pod.PullSecrets, secret.Name)
 	}
 	if p.DeletionTimestamp != nil {
 		pod.Terminating = true
 		pod.GracePeriod = time.Duration(min(ptr.Deref(p.DeletionGracePeriodSeconds, 0), math.MaxInt32)) * time.Second // avoid overflow
-	}
-	if p.Spec.RuntimeClassName != nil {
-		pod.RuntimeClass = *p.Spec.RuntimeClassName
 	}
 	_, pod.Mirror = p.Annotations[corev1.MirrorPodAnnotationKey]
 	for _, c := range containers(p) {
@@ -55,7 +58,7 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 				if !slices.Contains(pod.OtherMountPaths, m.MountPath) {
 					pod.OtherMountPaths = append(pod.OtherMountPaths, m.MountPath)
 				}
-			case !c.ephemeral || propagates(m):
+			case !c.ephemeral || propagates(m) && (pod.HostUsers || m.ReadOnly):
 				pod.VolumeMounts = append(pod.VolumeMounts, plan.VolumeMount{
 					Container:       c.name,
 					ContainerID:     c.id,
@@ -63,6 +66,7 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 					Sidecar:         c.sidecar,
 					Path:            m.MountPath,
 					SubPath:         m.SubPath != "" || m.SubPathExpr != "",
+					ReadOnly:        m.ReadOnly,
 					HostToContainer: propagates(m),
 				})
 			}
@@ -92,7 +96,7 @@ type container struct {
 	init     bool
 	sidecar  bool
 	// ephemeral marks a debug container that was added to a running Pod. If it mounts the volume
-	// without propagation, Read ignores it: it sees no grants, but must not make the Pod
+	// in an unsupported way, Read ignores it: it sees no grants, but must not make the Pod
 	// unsupported.
 	ephemeral bool
 	mounts    []corev1.VolumeMount
@@ -156,7 +160,8 @@ func gatewayVolume(p *corev1.Pod, name string) *plan.Volume {
 // gVisorMountHint returns the key of the annotation with which GKE lets gVisor replace a volume.
 func gVisorMountHint(volume string) string { return "dev.gvisor.spec.mount." + volume + ".type" }
 
-func annotation(p *corev1.Pod, name string) *string {
+// Annotation returns the value of a Pod's annotation, or nil if it is absent.
+func Annotation(p *corev1.Pod, name string) *string {
 	if v, ok := p.Annotations[name]; ok {
 		return &v
 	}
@@ -180,7 +185,7 @@ func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
 		Status: StripStatus(p.Status),
 	}
 	for _, name := range []string{
-		names.Mounts, names.Ready, names.SnapshotRequests, names.SnapshotStatus, names.HolderProblems,
+		names.Mounts, names.Ready, names.Discards, names.SnapshotRequests, names.SnapshotStatus, names.HolderProblems, names.Reserve,
 		corev1.MirrorPodAnnotationKey, gVisorMountHint(volume), grant.GVisorForceSharedAnnotation(volume),
 	} {
 		if v, ok := p.Annotations[name]; ok {
@@ -204,7 +209,11 @@ func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
 		s.Spec.InitContainers = append(s.Spec.InitContainers, corev1.Container{Name: c.Name, RestartPolicy: c.RestartPolicy, VolumeMounts: c.VolumeMounts})
 	}
 	for _, c := range p.Spec.Containers {
-		s.Spec.Containers = append(s.Spec.Containers, corev1.Container{Name: c.Name, VolumeMounts: c.VolumeMounts})
+		kept := corev1.Container{Name: c.Name, VolumeMounts: c.VolumeMounts}
+		if size, ok := c.Resources.Requests[corev1.ResourceEphemeralStorage]; ok {
+			kept.Resources.Requests = corev1.ResourceList{corev1.ResourceEphemeralStorage: size}
+		}
+		s.Spec.Containers = append(s.Spec.Containers, kept)
 	}
 	for _, c := range p.Spec.EphemeralContainers {
 		s.Spec.EphemeralContainers = append(s.Spec.EphemeralContainers, corev1.EphemeralContainer{

@@ -8,6 +8,14 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
+// IsFinished reports whether a Pod will never run again.
+func IsFinished(p *corev1.Pod) bool {
+	return p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
+}
+
+// IsTerminating reports whether a Pod is being deleted or has finished. The agent adds no mounts to it.
+func IsTerminating(p *corev1.Pod) bool { return p.DeletionTimestamp != nil || IsFinished(p) }
+
 // RunningContainers returns the IDs of the Pod's running containers for grant.Status.Containers, or
 // only grant.NoContainer if none is running.
 func RunningContainers(st corev1.PodStatus) []string {

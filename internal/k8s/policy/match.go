@@ -2,6 +2,7 @@ package policy
 
 import (
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -14,17 +15,21 @@ import (
 
 const anySegments = "**"
 
+var validPattern = regexp.MustCompile(v1alpha1.SourcePattern)
+
 // matchSource reports whether a rule's pattern matches a cleaned source.
 func matchSource(pattern v1alpha1.Pattern, vars Variables, kind grant.Kind, source string) bool {
 	switch {
 	case pattern == anySegments, kind == grant.KindEmpty:
 		return true
+	case !validPattern.MatchString(pattern):
+		return false
 	case kind == grant.KindGit:
 		return matchRepository(pattern, vars, source)
 	}
-	expanded, ok := vars.Expand(pattern)
+	expanded, err := vars.ExpandSource(kind, pattern)
 	switch {
-	case !ok:
+	case err != nil:
 		return false
 	case kind == grant.KindImage:
 		return matchImage(expanded, source)
@@ -37,8 +42,8 @@ func matchSource(pattern v1alpha1.Pattern, vars Variables, kind grant.Kind, sour
 // matchName reports whether one of the patterns matches the name of an object.
 func matchName(patterns []v1alpha1.Pattern, vars Variables, name string) bool {
 	return slices.ContainsFunc(patterns, func(pattern v1alpha1.Pattern) bool {
-		expanded, ok := vars.Expand(pattern)
-		return ok && matchSegments(segments(expanded), []string{name})
+		expanded, err := vars.ExpandName(pattern)
+		return err == nil && validPattern.MatchString(pattern) && matchSegments(segments(expanded), []string{name})
 	})
 }
 
@@ -76,9 +81,9 @@ func canonicalHost(host string) string {
 // matchRepository matches a Git URL, with or without the suffix ".git". Servers decode percent escapes and some
 // ignore what follows a semicolon, so only the policy's own text may match a segment that has either.
 func matchRepository(pattern v1alpha1.Pattern, vars Variables, source string) bool {
-	literal := strings.TrimSuffix(strings.TrimSuffix(string(pattern), "/"), ".git")
-	expanded, ok := vars.Expand(v1alpha1.Pattern(literal))
-	if !ok || strings.Count(expanded, "%") != strings.Count(literal, "%") || strings.HasSuffix(expanded, ".git") { // bob.git is Bob's
+	literal := strings.TrimSuffix(strings.TrimSuffix(pattern, "/"), ".git")
+	expanded, err := vars.ExpandSource(grant.KindGit, literal)
+	if err != nil || strings.Count(expanded, "%") != strings.Count(literal, "%") || strings.HasSuffix(expanded, ".git") { // bob.git is Bob's
 		return false
 	}
 	want := repositorySegments(expanded)
@@ -125,35 +130,10 @@ func repositorySegments(url string) []string {
 
 // matchImage matches an image reference. A digest replaces the tag, which the runtime then ignores.
 func matchImage(pattern, source string) bool {
-	wantPath, wantVersion := imageSegments(pattern)
-	path, version := imageSegments(source)
+	wantPath, wantVersion := grant.SplitImage(pattern)
+	path, version := grant.SplitImage(source)
 	if version == "" {
 		version = ":latest"
 	}
 	return matchSegments(wantPath, path) && (wantVersion == "" || matchSegment(wantVersion, version))
-}
-
-// imageSegments splits a reference into its registry and repository, completed as containerd does it, and
-// ":TAG", "@DIGEST" or "".
-func imageSegments(reference string) (path []string, version string) {
-	const hub = "docker.io"
-	name, digest, hasDigest := strings.Cut(reference, "@")
-	if i := strings.LastIndexByte(name, ':'); i > strings.LastIndexByte(name, '/') {
-		name, version = name[:i], name[i:]
-	}
-	if hasDigest {
-		version = "@" + digest
-	}
-	path = segments(name)
-	if len(path) < 2 || !strings.ContainsAny(path[0], ".:") && path[0] != "localhost" && path[0] == strings.ToLower(path[0]) {
-		path = slices.Insert(path, 0, hub)
-	}
-	path[0] = strings.ToLower(path[0])
-	if path[0] == "index."+hub {
-		path[0] = hub
-	}
-	if path[0] == hub && len(path) == 2 && path[1] != anySegments {
-		path = slices.Insert(path, 1, "library")
-	}
-	return path, version
 }

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"slices"
 
+	authorizationv1 "k8s.io/api/authorization/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 
@@ -16,20 +18,25 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
-// Request is one mount of one Pod.
+// Request is one mount of one Pod. [Variables.Request] creates it.
 type Request struct {
-	// Mount must have been cleaned, and have its size. Its Secret is the one that the object names or implies, not
-	// a copy of it. Its Snapshot is ignored.
+	// Mount must have been cleaned. Its Secret is the one that the object names or implies, not a copy of it. Its
+	// Snapshot and Workspace are ignored.
 	grant.Mount
+	// SizeOmitted means that Size is only the default, which a rule's maxSize may lower.
+	SizeOmitted bool
 	// Role is the bucket role, or "".
 	Role string
-	// Snapshot is the name of the MountSnapshot that the mount starts from, or "" if there is none or it is the
-	// user's own.
-	Snapshot string
+	// Snapshot and Workspace name what the mount starts from, unless it is the user's own. See [Request.StartFrom].
+	Snapshot, Workspace string
+	// AnySecret means that the rule must allow some Secret.
+	AnySecret bool
 }
 
-// Decision holds the condition under which a mount is allowed.
+// Decision holds the conditions under which a mount is allowed.
 type Decision struct {
+	// Size is the size to grant, in bytes, or 0 unless the mount is a writable copy.
+	Size int64
 	// OwnedSecretOnly means that a bridge's Secret must not be copied for the Pod. It can then be used only if the
 	// Pod owns it, and never reveals its content.
 	OwnedSecretOnly bool
@@ -41,13 +48,26 @@ func Selects(p *v1alpha1.MountPolicy, namespaceLabels map[string]string) bool {
 	return err == nil && selector.Matches(labels.Set(namespaceLabels))
 }
 
+// Right returns what admission checks for a verb on the named policy in a namespace. The rights that reach every
+// user's files must be cluster-wide, or all verbs in one namespace would include them.
+func Right(verb, name, namespace string) authorizationv1.ResourceAttributes {
+	if verb == v1alpha1.VerbDelegate || name == v1alpha1.DefaultPolicy {
+		namespace = metav1.NamespaceAll
+	}
+	return authorizationv1.ResourceAttributes{Verb: verb, Group: v1alpha1.GroupVersion.Group, Resource: "mountpolicies", Name: name, Namespace: namespace}
+}
+
+// Hint ends the message of each refusal of Check.
+const Hint = ": `node-mounts can-i` lists what it allows"
+
 // Check returns a refusal with grant.CodePolicyDenied unless a rule of the policy allows the request. It does not
 // check the namespace.
 func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant.Refusal) {
 	var reason string
 	var conditional bool
-	for _, rule := range p.Spec.Allow {
-		if rule.Kind != string(r.Kind) || !matchSource(rule.Source, vars, r.Kind, r.Source) {
+	for _, allowed := range p.Spec.Allow {
+		rule := allowed.Flat()
+		if rule.Kind != r.Kind || !matchSource(rule.Source, vars, r.Kind, r.Source) {
 			continue
 		}
 		exceeded := exceededLimit(rule, vars, r)
@@ -55,7 +75,7 @@ func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant
 		case exceeded != "":
 			reason = cmp.Or(reason, exceeded)
 		case r.Secret == "" || matchName(rule.Secrets, vars, r.Secret):
-			return Decision{}, nil
+			return Decision{Size: min(r.Size, rule.MaxSize)}, nil
 		case r.Kind == grant.KindLocalBridge:
 			conditional = true
 		default:
@@ -65,47 +85,69 @@ func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant
 	if conditional {
 		return Decision{OwnedSecretOnly: true}, nil
 	}
-	subject := "the kind " + string(r.Kind)
+	subject := "the source " + v1alpha1.MemberName(r.Kind)
 	if r.Source != "" {
-		subject = fmt.Sprintf("the %s source %q", r.Kind, audit.RedactSource(r.Kind, r.Source))
+		subject = fmt.Sprintf("the %s source %q", v1alpha1.MemberName(r.Kind), audit.RedactSource(r.Kind, r.Source))
 	}
 	return Decision{}, &grant.Refusal{
 		Key: r.Target, Code: grant.CodePolicyDenied,
-		Message: fmt.Sprintf("the MountPolicy %s does not allow %s%s: `node-mounts can-i` lists what it allows", p.Name, subject, reason),
+		Message: fmt.Sprintf("the MountPolicy %s does not allow %s%s", p.Name, subject, reason) + Hint,
 	}
 }
 
 // exceededLimit returns the end of a sentence about what the rule forbids, or "" if it allows everything but
 // perhaps the source and the Secret.
-func exceededLimit(rule v1alpha1.Rule, vars Variables, r Request) string {
+func exceededLimit(rule v1alpha1.FlatRule, vars Variables, r Request) string {
 	info, _ := r.Kind.Info()
 	listed := func(values []string, value string) bool {
 		return value == "" || slices.Contains(values, value) || slices.Contains(values, "*")
 	}
 	switch {
-	case r.Mode == grant.ReadWrite && !info.ReadOnly && rule.Mode != string(grant.ReadWrite):
-		return " with the mode rw"
-	case r.Mode == grant.CopyOnWrite && MaxSize(rule) == 0:
-		return " with the mode cow"
-	case r.Mode == grant.CopyOnWrite && r.Size > MaxSize(rule):
-		return " with a size above " + grant.FormatSize(MaxSize(rule))
-	case r.AllowExec && rule.AllowExec != nil && !*rule.AllowExec:
+	case r.Kind == grant.KindImage && rule.Source == anySegments && vars.IsAuthor: // the CRD refuses other wildcards there
+		return " for a user: its rule must name the registry"
+	case r.Mode == grant.ReadWrite && !info.ReadOnly && rule.ReadOnly:
+		return " unless it is read-only"
+	case r.Mode == grant.CopyOnWrite && rule.MaxSize == 0:
+		return " as a writable copy"
+	case r.Size > rule.MaxSize && !r.SizeOmitted:
+		return " with a size above " + grant.FormatSize(rule.MaxSize)
+	case r.AllowExec && !rule.AllowExec:
 		return " unless allowExec is false"
 	case !listed(rule.Owners, r.Owner):
 		return " with the owner " + r.Owner
 	case !listed(rule.Roles, r.Role):
 		return " with the role " + r.Role
 	case r.Snapshot != "" && !matchName(rule.Snapshots, vars, r.Snapshot):
-		return " with the snapshot " + r.Snapshot
+		return " with the snapshot " + r.Snapshot + ", which is neither the user's own nor in copyOnWrite.snapshotNames"
+	case r.Workspace != "" && !matchName(rule.Workspaces, vars, r.Workspace):
+		return " with the workspace " + r.Workspace + " of another user"
+	case r.AnySecret && len(rule.Secrets) == 0:
+		return " with a Secret"
 	}
 	return ""
 }
 
-// MaxSize returns the rule's limit for the mode cow in bytes, or 0 if it forbids that mode.
-func MaxSize(rule v1alpha1.Rule) int64 {
-	if rule.MaxSize == "" {
-		return grant.DefaultSize
+// Default returns the default MountPolicy, which allows everything but another user's workspace. It selects all served
+// namespaces and has the disabled sources too, so it needs no update when the chart's values change, and several
+// releases can share it.
+func Default() *v1alpha1.MountPolicy {
+	all, largest := []string{"*"}, resource.NewQuantity(grant.MaxSize, resource.BinarySI)
+	forks := &v1alpha1.CopyOnWriteRule{MaxSize: largest, SnapshotNames: all}
+	rules := []v1alpha1.Rule{
+		{Home: &v1alpha1.PathRule{Path: "**"}},
+		{SharedFolder: &v1alpha1.PathRule{Path: "**"}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{MaxSize: largest}},
+		{NFS: &v1alpha1.NFSRule{Server: "*", Path: "/**"}},
+		{Git: &v1alpha1.GitRule{URL: "**", SecretNames: all}, CopyOnWrite: forks},
+		{Bucket: &v1alpha1.BucketRule{Name: "*", Prefix: "**", SecretNames: all, Roles: all}},
+		{Bridge: &v1alpha1.BridgeRule{UID: "*", SecretNames: all}},
+		{Secret: &v1alpha1.SecretRule{Name: "*"}},
+		{PersistentVolumeClaim: &v1alpha1.PersistentVolumeClaimRule{ClaimName: "*", SubPath: "**"}},
+		{Image: &v1alpha1.ImageRule{Reference: "**"}, CopyOnWrite: forks},
+		{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: forks},
 	}
-	size, _ := grant.ParseSize(rule.MaxSize)
-	return size
+	for i, rule := range rules {
+		rule.ReadOnly, rule.Owners = new(false), all
+		rules[i] = *rule.DeepCopy() // callers may edit one rule
+	}
+	return &v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: v1alpha1.DefaultPolicy}, Spec: v1alpha1.MountPolicySpec{Allow: rules}}
 }

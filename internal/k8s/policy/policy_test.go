@@ -1,10 +1,14 @@
 package policy_test
 
 import (
+	"cmp"
 	"os"
 	"regexp"
 	"strings"
 	"testing"
+
+	"k8s.io/apimachinery/pkg/util/validation"
+	"sigs.k8s.io/yaml"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -17,11 +21,35 @@ func policyOf(rules ...v1alpha1.Rule) *v1alpha1.MountPolicy {
 	return p
 }
 
+// ruleFor returns the rule with a pattern that is written like a source of its kind.
+func ruleFor(kind grant.Kind, pattern string) v1alpha1.Rule {
+	name, path := v1alpha1.SplitName(pattern)
+	server, export, _ := strings.Cut(pattern, ":/")
+	return map[grant.Kind]v1alpha1.Rule{
+		grant.KindFiles:        {Home: &v1alpha1.PathRule{Path: pattern}},
+		grant.KindSharedFolder: {SharedFolder: &v1alpha1.PathRule{Path: pattern}},
+		grant.KindNFS:          {NFS: &v1alpha1.NFSRule{Server: server, Path: "/" + export}},
+		grant.KindGit:          {Git: &v1alpha1.GitRule{URL: pattern}},
+		grant.KindCloudStorage: {Bucket: &v1alpha1.BucketRule{Name: name, Prefix: path}},
+		grant.KindSecret:       {Secret: &v1alpha1.SecretRule{Name: pattern}},
+		grant.KindVolume:       {PersistentVolumeClaim: &v1alpha1.PersistentVolumeClaimRule{ClaimName: name, SubPath: path}},
+		grant.KindImage:        {Image: &v1alpha1.ImageRule{Reference: pattern}},
+	}[kind]
+}
+
 // allows reports whether a source is valid, and allowed by a rule with the pattern.
 func allows(kind grant.Kind, pattern, source string, vars policy.Variables) bool {
 	m, err := grant.Clean(grant.Mount{Kind: kind, Source: source, Target: "t", Mode: grant.ReadOnly, Revision: strings.Repeat("a", 40)})
-	_, refusal := policy.Check(policyOf(v1alpha1.Rule{Kind: string(kind), Source: v1alpha1.Pattern(pattern)}), vars, policy.Request{Mount: m})
+	_, refusal := policy.Check(policyOf(ruleFor(kind, pattern)), vars, policy.Request{Mount: m})
 	return err == nil && refusal == nil
+}
+
+func parse[T any](t *testing.T, text string) (value T) {
+	t.Helper()
+	if err := yaml.UnmarshalStrict([]byte(text), &value); err != nil {
+		t.Fatal(err)
+	}
+	return value
 }
 
 func TestAPatternMatchesItsSourcesInAnySpellingAndNoOthers(t *testing.T) {
@@ -40,6 +68,7 @@ func TestAPatternMatchesItsSourcesInAnySpellingAndNoOthers(t *testing.T) {
 		{grant.KindSharedFolder, "data/a*a", "data/aa data/aba", "data/a data/a/a data/aba/b"},
 		{grant.KindCloudStorage, "lake/red/**", "lake/red lake/red/2026", "lake lake/red-2 lake-2/red"},
 		{grant.KindVolume, "data-$(user)/**", "data-ada data-ada/papers", "data-ada2 data-bob/data-ada"},
+		{grant.KindVolume, "data", "data", "data/papers"},
 		{grant.KindSecret, "keys-$(user)", "keys-ada", "keys-ada.2 keys-"},
 		{grant.KindNFS, "nas.example:/red/**", "NAS.example:/red nas.example:/red//a/", "nas.example:/ nas.example:/red-2 nas.example.evil:/red nas.example:/red/../blue"},
 		{grant.KindNFS, "[fd00::1]:/red", "[FD00:0::0001]:/red", "[fd00::10]:/red"},
@@ -92,13 +121,12 @@ func TestAUserNameCannotReachAnotherUsersSource(t *testing.T) {
 }
 
 func TestOneRuleMustAllowAllOfAMount(t *testing.T) {
-	p := policyOf(
-		v1alpha1.Rule{Kind: "cloud-storage", Source: "lake/**", Roles: []string{"reader"}},
-		v1alpha1.Rule{Kind: "cloud-storage", Source: "lake/red", Mode: "rw", Secrets: []v1alpha1.Pattern{"keys-$(user)"}, Owners: []string{"7:7"}},
-		v1alpha1.Rule{Kind: "shared-folder", Source: "data", AllowExec: new(false), MaxSize: "0"},
-		v1alpha1.Rule{Kind: "empty", MaxSize: "1Gi", Snapshots: []v1alpha1.Pattern{"base-*"}},
-		v1alpha1.Rule{Kind: "local-bridge", Source: "*", Mode: "rw", Secrets: []v1alpha1.Pattern{"bridge-a"}},
-	)
+	p := policyOf(parse[[]v1alpha1.Rule](t, `
+- {bucket: {name: lake, prefix: "**", roles: [reader]}}
+- {bucket: {name: lake, prefix: red, secretNames: ["keys-$(user)"]}, readOnly: false, owners: ["7:7"]}
+- {sharedFolder: {path: data}, allowExec: false, copyOnWrite: {maxSize: "0"}}
+- {empty: {}, copyOnWrite: {maxSize: 1Gi, snapshotNames: ["base-*"]}}
+- {bridge: {uid: "*", secretNames: [bridge-a]}, readOnly: false}`)...)
 	request := func(kind grant.Kind, source string, mode grant.Mode, edit func(r *policy.Request)) policy.Request {
 		r := policy.Request{Mount: grant.Mount{Kind: kind, Source: source, Mode: mode}}
 		edit(&r)
@@ -110,13 +138,13 @@ func TestOneRuleMustAllowAllOfAMount(t *testing.T) {
 	}{
 		{request("cloud-storage", "lake/red", "ro", func(r *policy.Request) { r.Role = "reader" }), ""},
 		{request("cloud-storage", "lake/red", "rw", func(r *policy.Request) { r.Secret, r.Owner = "keys-ada", "7:7" }), ""},
-		{request("cloud-storage", "lake/red", "rw", func(r *policy.Request) { r.Role = "reader" }), "mode rw"},
+		{request("cloud-storage", "lake/red", "rw", func(r *policy.Request) { r.Role = "reader" }), "unless it is read-only"},
 		{request("cloud-storage", "lake/red", "ro", func(r *policy.Request) { r.Role = "writer" }), "role writer"},
 		{request("cloud-storage", "lake/red", "ro", func(r *policy.Request) { r.Secret = "keys-bob" }), "Secret keys-bob"},
 		{request("cloud-storage", "lake/red", "ro", func(r *policy.Request) { r.Owner = "0:0" }), "owner 0:0"},
 		{request("shared-folder", "data", "ro", func(r *policy.Request) { r.AllowExec = true }), "allowExec"},
-		{request("shared-folder", "data", "cow", func(r *policy.Request) { r.Size = grant.MinSize }), "mode cow"},
-		{request("files", "data", "ro", func(*policy.Request) {}), `researchers does not allow the files source "data"`},
+		{request("shared-folder", "data", "cow", func(r *policy.Request) { r.Size = grant.MinSize }), "as a writable copy"},
+		{request("files", "data", "ro", func(*policy.Request) {}), `researchers does not allow the home source "data"`},
 		{request("empty", "", "cow", func(r *policy.Request) { r.Size, r.Snapshot = 1<<30, "base-1" }), ""},
 		{request("empty", "", "cow", func(r *policy.Request) { r.Size = 2 << 30 }), "above 1Gi"},
 		{request("empty", "", "cow", func(r *policy.Request) { r.Snapshot = "bobs" }), "snapshot bobs"},
@@ -132,6 +160,98 @@ func TestOneRuleMustAllowAllOfAMount(t *testing.T) {
 		}
 		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
 			t.Errorf("%+v: %q, want %q", c.Request, got, c.want)
+		}
+	}
+}
+
+func TestAnOmittedSizeIsTheSmallerOfTheDefaultAndTheRulesLimit(t *testing.T) {
+	for _, c := range []struct {
+		limit, size string
+		want        int64
+	}{
+		{"{maxSize: 1.5Gi}", "{}", 1536 << 20},
+		{"{maxSize: 10Gi}", "{}", 4 << 30},
+		{"{}", "{}", 4 << 30},
+		{"{maxSize: 1G}", "{size: 1G}", 954 << 20},
+		{"{maxSize: 1Gi}", "{size: 4Gi}", 0},
+		{`{maxSize: "0"}`, "{}", 0},
+	} {
+		r, _ := policy.Variables{}.Request(parse[v1alpha1.Mount](t, "{target: t, empty: {}, copyOnWrite: "+c.size+"}").Grant())
+		decision, refusal := policy.Check(policyOf(parse[v1alpha1.Rule](t, "{empty: {}, copyOnWrite: "+c.limit+"}")), policy.Variables{}, r)
+		if decision.Size != c.want || (refusal == nil) != (c.want != 0) {
+			t.Errorf("%+v: %+v, %v", c, decision, refusal)
+		}
+	}
+}
+
+func TestAMountAndItsRuleExpandTheUserAlike(t *testing.T) {
+	p := policyOf(parse[[]v1alpha1.Rule](t, `
+- {secret: {name: "$(user)-keys"}}
+- {persistentVolumeClaim: {claimName: "data-$(user)", subPath: "$(user)"}}
+- {git: {url: "**", secretNames: ["git-$(user)"]}, copyOnWrite: {snapshotNames: ["base-$(user)"]}}`)...)
+	mounts := parse[[]v1alpha1.Mount](t, `
+- {target: t, secret: {name: "$(user)-keys"}}
+- {target: t, persistentVolumeClaim: {claimName: "data-$(user)", subPath: "$(user)"}, readOnly: true}
+- {target: t, git: {url: "git@a:b", commit: `+strings.Repeat("a", 40)+`, secretName: "git-$(user)"}, copyOnWrite: {}}`)
+	for user, want := range map[string][2]string{
+		"ada-l.2": {"ada-l.2", "ada-l.2"}, "ada@example.org": {"ada--40example.org", "ada@example.org"},
+		"oidc:ada": {"oidc--3aada", "oidc%3Aada"}, "Ada": {"x---41da", "%41da"},
+	} {
+		vars, name := policy.Variables{User: user}, want[0]
+		for i, expanded := range []string{name + "-keys ", "data-" + name + "/" + want[1] + " ", "git@a:b git-" + name} {
+			r, refusal := vars.Request(mounts[i].Grant())
+			if r.Kind == grant.KindGit {
+				r.Snapshot = "base-" + name
+			}
+			_, denial := policy.Check(p, vars, r)
+			_, otherDenial := policy.Check(p, policy.Variables{User: "ada"}, r)
+			if r.Source+" "+r.Secret != expanded || refusal != nil || denial != nil || otherDenial == nil {
+				t.Errorf("%s: %+v, want %s: %v, %v, %v", user, r, expanded, refusal, denial, otherDenial)
+			}
+		}
+	}
+}
+
+func TestEveryUserGetsAValidNameOfTheirOwn(t *testing.T) {
+	users, owners := []string{""}, map[string]string{}
+	for i := 0; len(users[i]) < 6; i++ {
+		for _, c := range "x-.2d@" { // "--2d" is the escape of "-"
+			user := users[i] + string(c)
+			name := policy.EscapeUserInName(user)
+			if owners[name] != "" || validation.IsDNS1123Subdomain(name) != nil {
+				t.Fatalf("%q gets %q, which is invalid or belongs to %q", user, name, owners[name])
+			}
+			users, owners[name] = append(users, user), user
+		}
+	}
+}
+
+func TestAVariableWithoutAValueRefusesTheMount(t *testing.T) {
+	vars := policy.Variables{Labels: map[string]string{"team": ""}}
+	for variable, want := range map[string]string{
+		"$(user)": "set spec.user", "$(metadata.labels['team'])": "the Pod has no label team",
+		"$(metadata.labels['a/b'])": "controller.labels", "$(hunter2)": "unknown variable",
+	} {
+		for code, m := range map[grant.Code]grant.Mount{
+			grant.CodeInvalidSource: {Kind: grant.KindFiles, Source: "home/" + variable, Target: "t"},
+			grant.CodeSecretRefused: {Kind: grant.KindCloudStorage, Source: "lake", Secret: "keys" + variable, Target: "t"},
+		} {
+			if _, refusal := vars.Request(m); refusal == nil || refusal.Code != code || !strings.Contains(refusal.Message, want) || strings.Contains(refusal.Message, "hunter2") {
+				t.Errorf("%+v: %v, want %s", m, refusal, want)
+			}
+		}
+	}
+}
+
+func TestTheDefaultPolicyAllowsEveryKind(t *testing.T) {
+	sources := map[grant.Kind]string{grant.KindNFS: "[::1]:/a/b", grant.KindGit: "git@a:b", grant.KindLocalBridge: "a", grant.KindSecret: "a"}
+	for _, info := range grant.Kinds() {
+		m := grant.Mount{Kind: info.Kind, Source: cmp.Or(sources[info.Kind], "a/b"), Mode: grant.ReadWrite, AllowExec: true, Owner: "0:0"}
+		if info.CopyOnWrite {
+			m.Mode, m.Size = grant.CopyOnWrite, grant.MaxSize
+		}
+		if _, refusal := policy.Check(policy.Default(), policy.Variables{}, policy.Request{Mount: m}); refusal != nil && info.Kind != grant.KindPlain {
+			t.Error(refusal)
 		}
 	}
 }
@@ -189,6 +309,9 @@ func FuzzTwoUsersNeverShareASource(f *testing.F) {
 		}
 		if strings.EqualFold(policy.EscapeUser(a), policy.EscapeUser(b)) {
 			t.Errorf("%q and %q have one directory", a, b)
+		}
+		if policy.EscapeUserInName(a) == policy.EscapeUserInName(b) {
+			t.Errorf("%q and %q have one name", a, b)
 		}
 		for kind, parent := range map[grant.Kind]string{
 			grant.KindFiles: "home/", grant.KindNFS: "nas:/home/", grant.KindGit: "https://git.example/", grant.KindImage: "ghcr.io/", grant.KindVolume: "data-",

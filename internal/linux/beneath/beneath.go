@@ -83,18 +83,8 @@ func (d *Dir) open(rel string, resolve uint64) (*Dir, error) {
 	}
 	if errors.Is(err, unix.ELOOP) || (errors.Is(err, unix.EXDEV) && resolve&unix.RESOLVE_NO_XDEV == 0) {
 		err = fmt.Errorf("%w (%w)", ErrEscapes, err)
-	} else if errors.Is(err, unix.ENOTDIR) && d.isSymlink(rel) {
-		// With O_DIRECTORY, some kernels return ENOTDIR for a trailing symlink.
-		err = fmt.Errorf("%w (%w)", ErrEscapes, err)
 	}
 	return nil, &fs.PathError{Op: "openat2", Path: full, Err: err}
-}
-
-// isSymlink reports whether the last component of rel is a symlink. The result only selects the
-// error message; no security decision depends on it.
-func (d *Dir) isSymlink(rel string) bool {
-	var st unix.Stat_t
-	return unix.Fstatat(d.fd, rel, &st, unix.AT_SYMLINK_NOFOLLOW) == nil && st.Mode&unix.S_IFMT == unix.S_IFLNK
 }
 
 // Close closes the descriptor. It may be called repeatedly, and on a nil Dir.
@@ -128,15 +118,23 @@ func (d *Dir) FirstCreated() string { return d.firstCreated }
 // ReadDirNames returns up to limit entry names of the directory, unsorted. It blocks if the storage
 // is unresponsive.
 func (d *Dir) ReadDirNames(limit int) ([]string, error) {
+	f, err := d.Reopen()
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return f.Readdirnames(limit)
+}
+
+// Reopen opens d for reading, ioctl(2) and flock(2), which an O_PATH descriptor does not allow.
+func (d *Dir) Reopen() (*os.File, error) {
 	fd, err := retry(func() (int, error) {
 		return unix.Openat(d.fd, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	})
 	if err != nil {
-		return nil, &fs.PathError{Op: "openat", Path: d.path, Err: err}
+		return nil, d.pathError("openat", "", err)
 	}
-	f := os.NewFile(uintptr(fd), d.path)
-	defer f.Close()
-	return f.Readdirnames(limit)
+	return os.NewFile(uintptr(fd), d.path), nil
 }
 
 // Mkdir creates the directory rel inside d, and any missing parents, with exactly the given mode
@@ -186,10 +184,7 @@ func (d *Dir) openParent(rel string) (parent *Dir, name string, err error) {
 // link, which refers to the same inode without a second path lookup.
 func (d *Dir) chmod(mode uint32) error {
 	err := IgnoringEINTR(func() error { return unix.Fchmodat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", d.fd), mode, 0) })
-	if err != nil {
-		return &fs.PathError{Op: "fchmod", Path: d.path, Err: err}
-	}
-	return nil
+	return d.pathError("fchmod", "", err)
 }
 
 // Rmdir removes the empty directory rel inside d, and any parents that become empty. A missing

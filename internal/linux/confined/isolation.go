@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"path/filepath"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -33,15 +32,10 @@ func (f *Isolation) applyMounts() error {
 
 // hideDir mounts an empty tmpfs over dir in this process's mount namespace.
 func hideDir(dir string) error {
-	// /var/run is a symbolic link on most systems.
-	real, err := filepath.EvalSymlinks(dir)
+	target, err := beneath.OpenRoot(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err != nil {
-		return err
-	}
-	target, err := beneath.OpenRoot(real)
 	if err != nil {
 		return err
 	}

@@ -15,9 +15,6 @@ import (
 // Threshold is the percentage of free bytes below which kubelet acts. With 0, the disk may be filled.
 type Threshold int
 
-// DefaultThreshold is kubelet's imagefs.available, which applies to everything on a node with one disk.
-const DefaultThreshold Threshold = 15
-
 // Class selects how much of the margin a writer leaves free.
 type Class int
 
@@ -102,7 +99,7 @@ type FullError struct {
 // Error gives the free space in whole percent, or a Pod's status would change at every retry.
 func (e *FullError) Error() string {
 	const remedy = " must stay free so that kubelet evicts no Pod (agent.evictionThreshold): " +
-		"ask for less, revoke other copies and repositories, free space on the node, or use a Pod on another one"
+		"ask for less, discard other copies, revoke repositories, free space on the node, or use a Pod on another one"
 	size, free, floor := e.state.Size, e.state.Free, e.state.Floor
 	if e.state.Room().Bytes >= e.need.Bytes {
 		return fmt.Sprintf("the node's disk has too few inodes: %d%% of %d are free, and %d", percent(free.Inodes, size.Inodes), size.Inodes, floor.Inodes) + remedy

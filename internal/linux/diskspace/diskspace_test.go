@@ -39,7 +39,7 @@ func TestTheMarginFitsSmallAndHugeDisks(t *testing.T) {
 	} {
 		dir := newDisk(t, int64(c.size*gibibyte), 1000)
 		for class, want := range map[diskspace.Class]float64{diskspace.Admission: c.admission, diskspace.Writes: c.writes} {
-			state, err := diskspace.DefaultThreshold.Stat(dir, class)
+			state, err := diskspace.Threshold(15).Stat(dir, class)
 			if got := float64(state.Floor.Bytes) / gibibyte; err != nil || got < want-0.01 || got > want+0.01 {
 				t.Errorf("of %g GiB, class %d leaves %g, want %g: %v", c.size, class, got, want, err)
 			}
@@ -48,36 +48,71 @@ func TestTheMarginFitsSmallAndHugeDisks(t *testing.T) {
 }
 
 func TestAFilesystemWithoutAnInodeCountHasRoom(t *testing.T) {
-	disk := diskspace.Disk{Dir: newDisk(t, gibibyte, 0), Threshold: diskspace.DefaultThreshold}
-	if err := disk.NewReservation().Set(diskspace.Admission, diskspace.Amount{Bytes: 1, Inodes: 1_000_000}); err != nil {
+	disk := diskspace.Disk{Dir: newDisk(t, gibibyte, 0), Threshold: diskspace.Threshold(15)}
+	if err := disk.NewAllocation("").Set(diskspace.Admission, 0, diskspace.Amount{Bytes: 1, Inodes: 1_000_000}); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestTwoWritersCannotCountOnTheSameSpace(t *testing.T) {
-	disk := diskspace.Disk{Dir: newDisk(t, 10*mebibyte, 1000), Threshold: diskspace.DefaultThreshold}
+	disk := diskspace.Disk{Dir: newDisk(t, 10*mebibyte, 1000), Threshold: diskspace.Threshold(15)}
 	for reason, need := range map[string]diskspace.Amount{
 		"no room for 4 MiB more: 60% of 10 MiB is free, and 4 MiB must stay free": {Bytes: 4 * mebibyte},
 		"too few inodes: 49% of 1000 are free, and 200 must stay free":            {Inodes: 500},
 	} {
-		first, second := disk.NewReservation(), disk.NewReservation()
-		if err := errors.Join(first.Set(diskspace.Admission, need), first.Set(diskspace.Admission, need)); err != nil {
+		first, second := disk.NewAllocation(""), disk.NewAllocation("")
+		if err := errors.Join(first.Set(diskspace.Admission, 0, need), first.Set(diskspace.Admission, 0, need)); err != nil {
 			t.Fatal(err)
 		}
-		if err := second.Set(diskspace.Admission, need); !errors.Is(err, unix.ENOSPC) || !strings.Contains(err.Error(), reason) {
+		if err := second.Set(diskspace.Admission, 0, need); !errors.Is(err, unix.ENOSPC) || !strings.Contains(err.Error(), reason) {
 			t.Errorf("got %v, want %q", err, reason)
 		}
 		first.Release()
-		if err := second.Set(diskspace.Admission, need); err != nil {
+		if err := second.Set(diskspace.Admission, 0, need); err != nil {
 			t.Errorf("after a release: %v", err)
 		}
 		second.Release()
 	}
-	space := disk.NewReservation()
-	err := errors.Join(space.Set(diskspace.Admission, diskspace.Amount{Bytes: 3 * mebibyte}),
+	space := disk.NewAllocation("")
+	err := errors.Join(space.Set(diskspace.Admission, 0, diskspace.Amount{Bytes: 3 * mebibyte}),
 		space.Commit(func() error { return os.WriteFile(disk.Dir+"/file", make([]byte, 3*mebibyte), 0o600) }),
-		disk.NewReservation().Set(diskspace.Admission, diskspace.Amount{Bytes: 2 * mebibyte}))
+		disk.NewAllocation("").Set(diskspace.Admission, 0, diskspace.Amount{Bytes: 2 * mebibyte}))
 	if err != nil {
 		t.Errorf("committed space is counted twice: %v", err)
+	}
+}
+
+func TestAPodGetsBackWhatAKilledAgentHadDrawnFromItsReservation(t *testing.T) {
+	dir := newDisk(t, 100*mebibyte, 1000)
+	start := func() *diskspace.Disk {
+		disk := &diskspace.Disk{Dir: dir, Threshold: diskspace.Threshold(15)}
+		if err := disk.Reserve("pod", dir+"/reserved", 20*mebibyte, func() int64 { return 0 }); err != nil {
+			t.Fatal(err)
+		}
+		return disk
+	}
+	all, disk := diskspace.Amount{Bytes: 20 * mebibyte}, start()
+	err := errors.Join(diskspace.Allocate(dir+"/others", 70*mebibyte), disk.NewAllocation("pod").Set(diskspace.Writes, 0, all))
+	if err := errors.Join(err, start().NewAllocation("pod").Set(diskspace.Writes, 0, all)); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestOtherWritersNeverGetWhatAPodHasDrawnOrIsReturning(t *testing.T) {
+	disk := &diskspace.Disk{Dir: newDisk(t, 100*mebibyte, 1000), Threshold: diskspace.Threshold(15)}
+	size, file := diskspace.Amount{Bytes: 50 * mebibyte}, disk.Dir+"/temporary"
+	refusesOthers := func() error {
+		if disk.NewAllocation("other").Set(diskspace.Admission, 0, diskspace.Amount{Bytes: 20 * mebibyte}) == nil {
+			return errors.New("another Pod got the space")
+		}
+		return nil
+	}
+	err := disk.Reserve("pod", disk.Dir+"/reserved", size.Bytes, func() int64 { return 0 })
+	space := disk.NewAllocation("pod")
+	err = errors.Join(err, space.Set(diskspace.Writes, 0, size), refusesOthers(), diskspace.Allocate(file, size.Bytes),
+		space.Set(diskspace.Writes, size.Bytes, diskspace.Amount{}),
+		space.Free(0, func() error { return errors.Join(os.Remove(file), refusesOthers()) }), refusesOthers())
+	if err != nil {
+		t.Error(err)
 	}
 }

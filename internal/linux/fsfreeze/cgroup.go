@@ -21,10 +21,7 @@ func moveToInitCgroups(pid int) error {
 	return thread.RunDisposable(func() error {
 		// With the mount option nsdelegate, a process cannot be moved out of the writer's cgroup
 		// namespace. Most nodes do not need this step, so only a failure of the move is reported.
-		if ns, err := os.Open("/proc/1/ns/cgroup"); err == nil {
-			_ = unix.Setns(int(ns.Fd()), unix.CLONE_NEWCGROUP)
-			ns.Close()
-		}
+		_ = thread.Enter("/proc/1/ns/cgroup", unix.CLONE_NEWCGROUP)
 		desired, err := os.ReadFile("/proc/1/cgroup")
 		if err != nil {
 			return err
@@ -44,12 +41,7 @@ func moveToInitCgroups(pid int) error {
 }
 
 func move(pid int, cgroupLines []string) error {
-	table, err := os.Open("/proc/1/mountinfo")
-	if err != nil {
-		return err
-	}
-	defer table.Close()
-	mounts, err := mnt.ParseMountinfo(table)
+	mounts, err := mnt.ReadMountinfo("/proc/1/mountinfo")
 	if err != nil {
 		return err
 	}

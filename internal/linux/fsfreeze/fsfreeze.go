@@ -50,7 +50,7 @@ type Freezer struct {
 // Start starts a watchdog for the filesystem of dir. The program must call [Main], and the caller
 // must call Close.
 func Start(dir *beneath.Dir) (*Freezer, error) {
-	file, err := open(dir)
+	file, err := dir.Reopen()
 	if err != nil {
 		return nil, err
 	}
@@ -174,7 +174,7 @@ func Thaw(dir *beneath.Dir) error {
 // block its thread beyond the reach of SIGKILL. If a freeze outlasts timeout or ctx, the error is ErrBlocked.
 func WhileThawed(ctx context.Context, dir *beneath.Dir, timeout time.Duration, write func() error) error {
 	const interval = 20 * time.Millisecond
-	file, err := open(dir)
+	file, err := dir.Reopen()
 	if err != nil {
 		return err
 	}
@@ -200,13 +200,4 @@ func lockAndThaw(dir *os.File) error {
 		return os.NewSyscallError("FITHAW", errno)
 	}
 	return nil
-}
-
-// open returns a descriptor for ioctl(2), which rejects those with O_PATH.
-func open(dir *beneath.Dir) (*os.File, error) {
-	fd, err := unix.Openat(dir.Fd(), ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return nil, os.NewSyscallError("openat", err)
-	}
-	return os.NewFile(uintptr(fd), dir.Path()), nil
 }

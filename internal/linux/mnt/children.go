@@ -2,7 +2,6 @@ package mnt
 
 import (
 	"errors"
-	"slices"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -13,7 +12,7 @@ import (
 // Children implements Table. Since Linux 6.8 it costs one system call per mount at or below dir,
 // regardless of how many other mounts the node has.
 func (k *Kernel) Children(dir *beneath.Dir) ([]Mount, error) {
-	p, _, err := statDir(dir.Fd())
+	p, err := statDir(dir.Fd())
 	if err != nil {
 		return nil, wrap("statx", dir, err)
 	}
@@ -82,7 +81,7 @@ func listmount(beneath uint64) ([]uint64, error) {
 		if e != 0 {
 			return nil, e
 		}
-		all = append(all, slices.Clone(ids[:n])...)
+		all = append(all, ids[:n]...)
 		if n < batch {
 			return all, nil
 		}

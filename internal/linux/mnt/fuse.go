@@ -6,7 +6,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"unicode/utf8"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -64,11 +64,7 @@ func truncateSource(source string) string {
 	if len(source) <= maxOptionLen {
 		return source
 	}
-	end := maxOptionLen - len("…")
-	for !utf8.RuneStart(source[end]) {
-		end--
-	}
-	return source[:end] + "…"
+	return strings.ToValidUTF8(source[:maxOptionLen-len("…")], "") + "…"
 }
 
 // fuseConnection implements FUSEConnection with the connection's "abort" file in fusectl. The open
@@ -88,31 +84,18 @@ func (c fuseConnection) Abort() error {
 // OpenFUSEConnection implements Table. It uses a detached mount of fusectl, because the node's
 // mount of it is not visible in a container.
 func (k *Kernel) OpenFUSEConnection(dev Dev) (FUSEConnection, error) {
-	file, err := openAbortFile(dev)
+	control, err := k.Mount(Filesystem{Type: "fusectl", Source: "none"}, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer control.Close()
+	// The connection's directory is named after its device number, which equals the minor number
+	// because FUSE uses major 0.
+	fd, err := unix.Openat(control.(*detached).fd, fmt.Sprintf("%d/abort", dev.Minor), unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open the FUSE connection %s: %w", dev, err)
 	}
-	return fuseConnection{file}, nil
-}
-
-func openAbortFile(dev Dev) (*os.File, error) {
-	fd, err := createSuperblock(Filesystem{Type: "fusectl", Source: "none"})
-	if err != nil {
-		return nil, err
-	}
-	defer unix.Close(fd)
-	mfd, err := unix.Fsmount(fd, unix.FSMOUNT_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer unix.Close(mfd)
-	// The connection's directory is named after its device number, which equals the minor number
-	// because FUSE uses major 0.
-	file, err := unix.Openat(mfd, fmt.Sprintf("%d/abort", dev.Minor), unix.O_WRONLY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
-	}
-	return os.NewFile(uintptr(file), "abort"), nil
+	return fuseConnection{os.NewFile(uintptr(fd), "abort")}, nil
 }
 
 // moveMountBeneath is MOVE_MOUNT_BENEATH (Linux 6.5), which x/sys does not define.

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path"
 	"sync/atomic"
 
@@ -31,47 +30,31 @@ type Kernel struct {
 
 var _ Table = (*Kernel)(nil)
 
-// ListCount returns how many times mountinfo has been opened. Tests use it to check that handling a
+// ListCount returns how many times mountinfo has been read. Tests use it to check that handling a
 // grant does not read the whole mount table.
 func (k *Kernel) ListCount() int64 { return k.listCount.Load() }
-
-// openMountinfo is the only function in this package that opens mountinfo, so that ListCount is
-// accurate.
-func (k *Kernel) openMountinfo() (*os.File, error) {
-	k.listCount.Add(1)
-	return os.Open("/proc/self/mountinfo")
-}
 
 // NewTree implements Table. The mount of a new filesystem is private until it is attached, and then
 // gets its own peer group. A bind mount of a directory would instead join the peer group of the
 // host's root, and every grant would appear twice.
 func (k *Kernel) NewTree(on *beneath.Dir) (Record, error) {
-	fd, err := newTreeTmpfs()
+	tree, err := k.Mount(Filesystem{
+		Type: "tmpfs", Source: TreeSource, Options: []Option{{"size", treeSize}, {"nr_inodes", treeInodes}, {"mode", treeMode}},
+	}, treeFlags)
 	if err != nil {
-		return Record{}, wrap("mount tmpfs", on, err)
+		return Record{}, wrap("create a tree for", on, err)
 	}
-	defer unix.Close(fd)
-	if err := attach(fd, on); err != nil {
-		return Record{}, wrap("attach tree", on, err)
+	defer tree.Close()
+	rec, err := k.Attach(tree, on)
+	if err != nil {
+		return Record{}, err
 	}
-	// This is a no-op below a shared mount, where attaching already created a new peer group. fd
-	// still refers to the mount after it is attached.
-	if err := setattr(fd, 0, 0, unix.MS_SHARED); err != nil {
+	// This is a no-op below a shared mount, where attaching already created a new peer group. The
+	// descriptor still refers to the mount after it is attached.
+	if err := setattr(tree.(*detached).fd, 0, 0, unix.MS_SHARED); err != nil {
 		return Record{}, wrap("make shared", on, err)
 	}
-	return k.record(fd, treeFlags), nil
-}
-
-// newTreeTmpfs returns the descriptor of a detached tmpfs mount for a tree.
-func newTreeTmpfs() (int, error) {
-	fd, err := createSuperblock(Filesystem{
-		Type: "tmpfs", Source: TreeSource, Options: []Option{{"size", treeSize}, {"nr_inodes", treeInodes}, {"mode", treeMode}},
-	})
-	if err != nil {
-		return -1, err
-	}
-	defer unix.Close(fd)
-	return unix.Fsmount(fd, unix.FSMOUNT_CLOEXEC, int(treeFlags.attrs()))
+	return rec, nil
 }
 
 // Publish implements Table. The clone is made a slave recursively, so that grants already in the
@@ -181,11 +164,10 @@ func (k *Kernel) Unmount(dir *beneath.Dir, rel string, lazy bool) error {
 
 // Stat implements Table.
 func (k *Kernel) Stat(dir *beneath.Dir) (DirInfo, error) {
-	p, stx, err := statDir(dir.Fd())
+	p, err := statDir(dir.Fd())
 	if err != nil {
 		return DirInfo{}, wrap("statx", dir, err)
 	}
-	p.MountRoot = stx.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 	return p, nil
 }
 
@@ -200,12 +182,8 @@ func (k *Kernel) IsTmpfs(dir *beneath.Dir) (bool, error) {
 
 // List implements Table.
 func (k *Kernel) List() ([]Mount, error) {
-	f, err := k.openMountinfo()
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return ParseMountinfo(f)
+	k.listCount.Add(1)
+	return ReadMountinfo("/proc/self/mountinfo")
 }
 
 func clone(dir *beneath.Dir) (int, error) {

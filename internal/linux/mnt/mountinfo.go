@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strconv"
 	"strings"
 )
@@ -40,6 +41,16 @@ func ParseMountinfo(r io.Reader) ([]Mount, error) {
 		}
 		mounts = append(mounts, m)
 	}
+}
+
+// ReadMountinfo is ParseMountinfo for a file.
+func ReadMountinfo(path string) ([]Mount, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return ParseMountinfo(f)
 }
 
 // readLine reads one line, and keeps all its fields even beyond maxLine. It never returns a line together

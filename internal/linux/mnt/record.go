@@ -16,7 +16,7 @@ import (
 // Such a record matches no mount, so a restarted agent remounts instead of trusting the existing
 // mount.
 func (k *Kernel) record(fd int, flags Flags) Record {
-	p, _, err := statDir(fd)
+	p, err := statDir(fd)
 	if err != nil {
 		return Record{Flags: flags}
 	}
@@ -28,13 +28,13 @@ func (k *Kernel) record(fd int, flags Flags) Record {
 }
 
 // statDir describes the directory fd and its mount without contacting a server.
-func statDir(fd int) (DirInfo, unix.Statx_t, error) {
-	stx, unique, err := statx(fd)
-	if err != nil {
-		return DirInfo{}, stx, err
+func statDir(fd int) (DirInfo, error) {
+	var stx unix.Statx_t
+	if err := unix.Statx(fd, "", statxFlags, unix.STATX_INO|unix.STATX_MNT_ID_UNIQUE, &stx); err != nil {
+		return DirInfo{}, err
 	}
-	p := DirInfo{Dev: Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}, Inode: stx.Ino}
-	if unique {
+	p := DirInfo{Dev: Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}, Inode: stx.Ino, MountRoot: stx.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0}
+	if stx.Mask&unix.STATX_MNT_ID_UNIQUE != 0 { // Linux 6.8
 		p.ID = stx.Mnt_id
 		// Prefer the superblock's device number, which is the one in mountinfo. On btrfs, statx
 		// reports a different number for each subvolume.
@@ -42,7 +42,7 @@ func statDir(fd int) (DirInfo, unix.Statx_t, error) {
 			p.Dev, p.Root = st.Dev, st.Root
 		}
 	}
-	return p, stx, nil
+	return p, nil
 }
 
 func (k *Kernel) recordFromMountinfo(fd int, rec Record) Record {
@@ -63,15 +63,6 @@ func (k *Kernel) recordFromMountinfo(fd int, rec Record) Record {
 }
 
 const statxFlags = unix.AT_EMPTY_PATH | unix.AT_STATX_DONT_SYNC | unix.AT_NO_AUTOMOUNT
-
-// statx returns the cached attributes of fd without contacting a server. unique reports whether
-// stx.Mnt_id is the unique mount ID (Linux 6.8).
-func statx(fd int) (stx unix.Statx_t, unique bool, err error) {
-	if err = unix.Statx(fd, "", statxFlags, unix.STATX_INO|unix.STATX_MNT_ID_UNIQUE, &stx); err != nil {
-		return stx, false, err
-	}
-	return stx, stx.Mask&unix.STATX_MNT_ID_UNIQUE != 0, nil
-}
 
 // Constants for statmount(2), for which x/sys has no wrapper. The offsets are those of struct
 // statmount in include/uapi/linux/mount.h.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"path/filepath"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -149,12 +148,7 @@ func InterfaceAddrs(proc string) (all []netip.Prefix, err error) {
 const ipvsInterface = "kube-ipvs0"
 
 func interfaceAddrsIn(proc string) (all []netip.Prefix, err error) {
-	fd, err := unix.Open(filepath.Join(proc, "ns", "net"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer unix.Close(fd)
-	if err := unix.Setns(fd, unix.CLONE_NEWNET); err != nil {
+	if err := thread.Enter(proc+"/ns/net", unix.CLONE_NEWNET); err != nil {
 		return nil, err
 	}
 	interfaces, err := net.Interfaces()

@@ -4,6 +4,7 @@ package thread
 
 import (
 	"errors"
+	"os"
 	"runtime"
 
 	"golang.org/x/sys/unix"
@@ -61,4 +62,14 @@ func RunOffMainThread(call func()) {
 		RunOffMainThread(call)
 	}()
 	<-done
+}
+
+// Enter moves the calling thread, which must be disposable, into the namespace at path; see setns(2).
+func Enter(path string, kind int) error {
+	ns, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer ns.Close()
+	return os.NewSyscallError("setns "+path, unix.Setns(int(ns.Fd()), kind))
 }

@@ -14,7 +14,7 @@ func (r *reconciler) adopt(ctx context.Context, table []mnt.Mount) {
 	s, old := r.state, r.state.record()
 	actual := s.tree.Correct(*old, table, r.cfg.BootID, func(e journal.Entry) string { return r.currentRecord(ctx, e).Root })
 	s.restore(&actual)
-	r.pods.reserve(s, len(actual.Mounts))
+	r.reserve(len(actual.Mounts))
 	rebooted := old.BootID != r.cfg.BootID
 	for _, e := range old.Mounts {
 		now := actual.Find(e.Target)

@@ -4,9 +4,9 @@
 // One Reconcile takes these steps, in this order:
 //
 //  1. Release a finished or deleted Pod. A terminating Pod keeps its mounts until its processes have
-//     exited (release.go).
+//     exited (release.go), and its workspaces are saved (workspaces.go).
 //  2. Unmount what is no longer desired, before any limit or error can end the reconcile (revoke.go),
-//     and discard the data of revoked targets (retain.go).
+//     and delete the copies that a writer has discarded (copies.go, retain.go).
 //  3. Check the Pod's spec and the limits (apply.go).
 //  4. Create and publish the Pod's tree (tree.go, and package tree).
 //  5. Have a delivery.Mounter create each missing mount (jobs.go), and attach it (attach.go).
@@ -87,6 +87,12 @@ func New(ctx context.Context, cfg Config) (*Agent, error) {
 func (a *Agent) Close() {
 	a.stop()
 	a.jobs.running.Wait()
+	for _, s := range a.pods.all() {
+		if s.mu.TryLock() {
+			s.tree.KeepBusy(a.jobs.lifetime, false)
+			s.mu.Unlock()
+		}
+	}
 	for _, m := range a.cfg.Mounters {
 		m.Close()
 	}

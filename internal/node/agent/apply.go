@@ -26,6 +26,7 @@ const (
 func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 	set := grant.Decode(*r.pod.Grant)
 	r.desired, r.problems = plan.Build(set, r.cfg.Policy.ForPod(r.pod)), problems{}
+	r.recordRequests(set)
 	r.state.user = r.pod.SecurityContext.User(r.cfg.Policy.Owner)
 	r.clearUndesiredFailures()
 	if problems := ptr.Deref(r.pod.HolderProblems, ""); problems != r.state.holderProblems {
@@ -39,10 +40,11 @@ func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 	if err := r.removeInvalidTree(ctx); err != nil {
 		return r.finish(ctx, err)
 	}
+	copies := r.beginDiscards()
 	steps := plan.Diff(r.state.record().ActualMounts(), r.desired)
 	r.reportRefusedMounts(r.desired.Refused)
 	// Revoke first: no limit or error may keep a revoked mount in the Pod.
-	revokeErr := errors.Join(r.revoke(ctx, steps.Revoke), r.retain(ctx, &set))
+	revokeErr := errors.Join(r.revoke(ctx, steps.Revoke), r.retain(ctx, copies))
 	requeueAfter, err := r.finish(ctx, r.ensureMounts(ctx, steps))
 	return earliest(requeueAfter, r.treePoll), errors.Join(revokeErr, err)
 }
@@ -59,6 +61,9 @@ func (r *reconciler) ensureMounts(ctx context.Context, steps plan.Steps) (err er
 		return err
 	}
 	if err := r.ensureTree(ctx); err != nil {
+		return err
+	}
+	if err := r.readIDMap(ctx); err != nil {
 		return err
 	}
 	if err := r.updateHealth(ctx); err != nil {
@@ -82,19 +87,19 @@ func (r *reconciler) ensureMounts(ctx context.Context, steps plan.Steps) (err er
 // new mounts against the node's limit and returns nil.
 func (r *reconciler) admitSet(steps plan.Steps) *grant.Refusal {
 	existing := r.state.mounts.count()
-	others := r.pods.reserve(r.state, existing+len(steps.Grant))
+	others := r.reserve(existing + len(steps.Grant))
 	refusal := r.desired.SetRefusal
 	if reason := r.pod.Unsupported(r.cfg.Policy); reason != "" && len(r.desired.Mounts) > 0 {
 		refusal = &grant.Refusal{Key: grant.WholeSet, Code: grant.CodePodUnsupported, Message: reason}
 	}
 	if refusal == nil {
-		refusal = r.desired.CheckLimits(steps, others, r.cfg.Policy)
+		refusal = r.desired.CheckLimits(steps, r.spareCopies(), others, r.cfg.Policy)
 	}
 	if fault := r.node.cannotMount(); refusal == nil && fault != "" && len(steps.Grant) > 0 {
 		refusal = &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeMountFailed, Message: fault}
 	}
 	if refusal != nil {
-		r.pods.reserve(r.state, existing)
+		r.reserve(existing)
 	}
 	return refusal
 }
@@ -164,7 +169,7 @@ func (r *reconciler) addMountProblems(found problems) {
 			found.add(m.target, grant.CodeMountDead, m.deadReason+"; remounting failed: "+f.message)
 		case m.isDead():
 			found.add(m.target, grant.CodeMountDead, m.deadReason)
-		case f != nil && f.code.Transient(): // reported only after its timeout, and then as final
+		case f != nil && f.code == grant.CodeNotReady: // reported only after its timeout, and then as final
 			found.add(m.target, grant.CodeMountFailed, f.message)
 		case f != nil:
 			found.add(m.target, f.code, f.message)
@@ -173,9 +178,8 @@ func (r *reconciler) addMountProblems(found problems) {
 		}
 	}
 	for _, want := range r.desired.Mounts {
-		if !r.state.mounts.get(want.Target()).inJournal() && r.blockedByGVisorCache(want) {
-			found.add(want.Target(), grant.CodeHeld,
-				"gVisor still caches this directory with other permissions: stop the processes that use it, then list its old path once (ls)")
+		if reason := r.blockedByHeld(want); reason != "" && !r.state.mounts.get(want.Target()).inJournal() {
+			found.add(want.Target(), grant.CodeHeld, reason)
 		}
 	}
 	found.addHeld(r.state)

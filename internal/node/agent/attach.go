@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
@@ -55,7 +56,7 @@ func (r *reconciler) attachAll(ctx context.Context, results []jobResult) error {
 		if !anyNew {
 			return nil // the status still reports the mounts as dead
 		}
-		r.pods.reserve(r.state, mounts.count())
+		r.reserve(mounts.count())
 		return err
 	}
 	for _, res := range ready {
@@ -90,13 +91,14 @@ func (r *reconciler) attachOne(ctx context.Context, m *mountState, res jobResult
 		}
 		return
 	}
-	rec.Note = res.Note
+	rec.Note = strings.Trim(res.Note+"; "+want.Note(), "; ")
 	if res.Warning != "" {
 		rec.Note = "warning: " + res.Warning
 		r.cfg.Events.Event(r.pod, true, ReasonWarning, m.target+": "+res.Warning)
 	}
 	old := m.entry
 	m.attached(rec, res.Holder, r.cfg.Clock.Now())
+	m.recordCopy(res.Copy)
 	m.recordAccess(res.access)
 	r.audit(audit.Mount, m.entry, "")
 	r.cfg.Metrics.Granted(want.Kind(), res.took)

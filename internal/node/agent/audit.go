@@ -21,8 +21,11 @@ func (r *reconciler) auditRecord(action audit.Action, m grant.Mount, code grant.
 // audit logs a mount or an unmount.
 func (r *reconciler) audit(action audit.Action, e journal.Entry, code grant.Code) {
 	id := e.Identity
-	rec := r.auditRecord(action, grant.Mount{UID: e.Origin, Kind: id.Kind, Source: id.Source, Target: e.Target, Mode: id.Mode, Revision: id.Revision, Snapshot: id.Snapshot}, code)
-	rec.MountedAt, rec.Holder, rec.Digest = e.MountedAt, e.Holder.Name, e.Holder.Digest
+	rec := r.auditRecord(action, grant.Mount{
+		UID: e.Origin, Kind: id.Kind, Source: id.Source, Target: e.Target, Mode: id.Mode, Revision: id.Revision, Snapshot: id.Snapshot, User: id.User,
+		Workspace: id.Workspace,
+	}, code)
+	rec.MountedAt, rec.Holder, rec.Digest, rec.Copy = e.MountedAt, e.Holder.Name, e.Holder.Digest, e.Copy
 	audit.Log(r.cfg.AuditLog, rec)
 }
 

@@ -12,7 +12,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -78,7 +77,8 @@ func blockSnapshot(p *agenttest.Pod, ref string) (endWrite func()) {
 	t.Helper()
 	endWrite = fsfreezetest.BlockWrite(t, filepath.Join(p.VolumePath(), "s/log"))
 	must(t, os.MkdirAll(snapshotDir(n, ref), 0o700))
-	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: "s"}}.Encode() })
+	requests := grant.SnapshotRequests{ref: {Target: "s", Copy: mountedCopy(p, "s").ID}}
+	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
 	p.Reconcile()
 	within(t, "the freeze has started", func() bool {
 		return slices.ContainsFunc(watchdogs(p), func(dir string) bool { return fsfreezetest.InSyscall(dir+"/task/*", unix.SYS_IOCTL) })
@@ -127,7 +127,7 @@ func TestABlockedSnapshotDelaysNeitherOtherSnapshotsNorRevocationsNorARestart(t 
 	must(t, p.Ctr.Stop())
 	n.API.Delete(p.UID)
 	p.Reconcile()
-	mustMount(other)
+	mustKeepOnly(other)
 	mustHaveNoViews(t, n)
 }
 
@@ -164,45 +164,13 @@ func TestAResyncThawsAMountThatHasNoWatchdog(t *testing.T) {
 	within(t, "the mount is thawed, and so can be frozen again", func() bool { return freeze() == nil })
 }
 
-// lockDirectory holds the lock of a directory for reading, as any process can: it lists the directory into a
-// page whose fault is not served. That is a userfaultfd(2) here, and could be a file of a stalled bridge.
-func lockDirectory(t *testing.T, path string) (unlock func()) {
-	t.Helper()
-	const ioctlAPI, ioctlRegister, version, modeMissing = 0xc018aa3f, 0xc020aa00, 0xaa, 1 // from linux/userfaultfd.h
-	page, mmapErr := unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
-	dir, err := os.Open(path)
-	must(t, errors.Join(mmapErr, err))
-	faults, _, errno := unix.Syscall(unix.SYS_USERFAULTFD, unix.O_CLOEXEC, 0, 0)
-	ioctl := func(request uintptr, arg [4]uint64) {
-		if errno == 0 {
-			_, _, errno = unix.Syscall(unix.SYS_IOCTL, faults, request, uintptr(unsafe.Pointer(&arg)))
-		}
-	}
-	ioctl(ioctlAPI, [4]uint64{version})
-	ioctl(ioctlRegister, [4]uint64{uint64(uintptr(unsafe.Pointer(&page[0]))), uint64(len(page)), modeMissing})
-	if errno != 0 {
-		t.Fatal("userfaultfd:", errno)
-	}
-	var reader sync.WaitGroup
-	reader.Go(func() { _, _ = unix.Getdents(int(dir.Fd()), page) })
-	unlock = sync.OnceFunc(func() {
-		unix.Close(int(faults))
-		reader.Wait()
-		must(t, errors.Join(dir.Close(), unix.Munmap(page)))
-	})
-	t.Cleanup(unlock)
-	_, err = unix.Read(int(faults), make([]byte, 32)) // the fault
-	must(t, err)
-	return unlock
-}
-
 func TestAPodThatLocksItsTreeCannotKeepARevokedMount(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.MakeClaimDir("data", 0o755, "file")
 	p := n.RunningPod("pod")
 	mustMount(p, dataset("data", "old"))
-	unlock := lockDirectory(t, p.VolumePath())
+	unlock := fsfreezetest.LockDirectory(t, p.VolumePath())
 	var reconciles sync.WaitGroup
 	defer reconciles.Wait()
 	defer unlock()
@@ -226,21 +194,23 @@ func TestAPodThatLocksItsTreeCannotKeepARevokedMount(t *testing.T) {
 	mustRead(p, "a/file", "file\n")
 }
 
-func TestAPodThatLocksAllItsDirectoriesDoesNotMakeTheClaimSeemDead(t *testing.T) {
+func TestPodsThatLockAllTheirDirectoriesDoNotMakeTheClaimSeemDead(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.StorageTimeout = time.Second
 	n.Restart()
-	p, other := n.RunningPod("pod"), n.RunningPod("other")
+	other := n.RunningPod("other")
 	var mounts []grant.Mount
 	for i := range n.Policy.MaxPerPod {
 		n.MakeClaimDir(fmt.Sprint("d", i), 0o755)
 		mounts = append(mounts, dataset(fmt.Sprint("d", i), fmt.Sprint("d", i)))
 	}
-	mustMount(p, mounts...)
+	for i := range 4 {
+		mustMount(n.RunningPod(fmt.Sprint("pod", i)), mounts...)
+	}
 	for _, m := range mounts {
 		dir, tid := filepath.Join(n.Claim, m.Source), make(chan int)
-		lockDirectory(t, dir)
+		fsfreezetest.LockDirectory(t, dir)
 		go func() { // a waiting writer blocks all further readers
 			runtime.LockOSThread()
 			defer runtime.UnlockOSThread()

@@ -57,11 +57,6 @@ type Processes interface {
 	WaitPodExit(ctx context.Context, uid string) error
 }
 
-// Secrets reads the Secrets that grants name. *secret.Reader implements it.
-type Secrets interface {
-	Read(ctx context.Context, ref secret.Ref, keys ...string) (secret.Data, error)
-}
-
 // Metrics records the agent's metrics. *telemetry.Recorder implements it.
 type Metrics interface {
 	Granted(kind grant.Kind, took time.Duration)
@@ -116,7 +111,7 @@ type Config struct {
 
 	API API
 	// Secrets is required if Policy.Credentials is set.
-	Secrets Secrets
+	Secrets secret.Getter
 	// Events defaults to NoEvents.
 	Events Events
 
@@ -129,22 +124,5 @@ type Config struct {
 
 func (c *Config) journalDir() string { return filepath.Join(c.Root, "journal") }
 
-// Defaults of a node's configuration.
-const (
-	DefaultMaxPerPod      = 32
-	DefaultMaxPerNode     = 512
-	DefaultStorageTimeout = 5 * time.Second
-)
-
-// DefaultPolicy returns the policy of an unconfigured node, which enables the kinds on the shared claim.
-func DefaultPolicy(node string) plan.Policy {
-	pol := plan.Policy{
-		Node: node, MaxPerPod: DefaultMaxPerPod, MaxPerNode: DefaultMaxPerNode,
-		VolumeName: grant.DefaultVolumeName, SandboxedRuntimes: grant.DefaultSandboxedRuntimes(),
-		Owner: grant.Owner{UID: 1000, GID: 100}, EnabledKinds: make(map[grant.Kind]bool),
-	}
-	for _, k := range grant.Kinds() {
-		pol.EnabledKinds[k.Kind] = k.OnClaim()
-	}
-	return pol
-}
+// DefaultStorageTimeout is the default of Config.StorageTimeout.
+const DefaultStorageTimeout = 5 * time.Second

@@ -1,6 +1,9 @@
 package agent_test
 
 import (
+	"bytes"
+	"crypto/rand"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,16 +16,14 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
@@ -65,6 +66,41 @@ func mustMount(p *agenttest.Pod, mounts ...grant.Mount) *grant.Status {
 	return st
 }
 
+// discard discards copies, and returns the first status without them.
+func discard(p *agenttest.Pod, copies ...grant.Copy) *grant.Status {
+	p.N.T.Helper()
+	discards := requestDiscards(p, copies...)
+	return p.AwaitStatus(func(st *grant.Status) bool { return len(discards.Pending(st.Copies)) == 0 })
+}
+
+func requestDiscards(p *agenttest.Pod, copies ...grant.Copy) (discards grant.Discards) {
+	for _, c := range copies {
+		discards = append(discards, c.Discard())
+	}
+	p.N.API.Update(p.UID, func(api *plan.Pod) { api.Discards = discards.Encode() })
+	return discards
+}
+
+func mountedCopy(p *agenttest.Pod, target string) grant.Copy {
+	p.N.T.Helper()
+	c, found := p.Status().MountedCopy(target)
+	if !found {
+		p.N.T.Fatalf("the status has no mounted copy at %s: %+v", target, p.Status())
+	}
+	return c
+}
+
+func reset(p *agenttest.Pod, target string) *grant.Status {
+	p.N.T.Helper()
+	return discard(p, mountedCopy(p, target))
+}
+
+// mustKeepOnly grants the mounts, and discards every other copy.
+func mustKeepOnly(p *agenttest.Pod, mounts ...grant.Mount) {
+	p.N.T.Helper()
+	discard(p, slices.DeleteFunc(mustMount(p, mounts...).Copies, func(c grant.Copy) bool { return c.Mounted })...)
+}
+
 func mustRefuse(p *agenttest.Pod, m grant.Mount, code grant.Code, reason string) {
 	p.N.T.Helper()
 	if st := settle(p, m); st.Failed[m.Target] != code || !strings.Contains(st.Messages[m.Target], reason) || len(st.Mounted) > 0 {
@@ -89,8 +125,12 @@ func mustRead(p *agenttest.Pod, path, want string) {
 // changes returns what `node-mounts diff` lists without --all.
 func changes(p *agenttest.Pod, target string) (lines []string) {
 	p.N.T.Helper()
-	must(p.N.T, overlay.Diff(p.N.T.Context(), p.N.Overlay.Root, p.UID, target, func(c nodeview.Change) error {
-		if !strings.HasPrefix(string(c.Path), ".git/") {
+	file := mustSnapshot(p, target, "diff@"+strings.ToLower(rand.Text()))
+	archive, err := os.ReadFile(file)
+	must(p.N.T, errors.Join(err, os.RemoveAll(filepath.Dir(file))))
+	chain := []layer.File{{ReaderAt: bytes.NewReader(archive), Size: int64(len(archive)), Digest: fmt.Sprintf("sha256:%x", sha256.Sum256(archive))}}
+	must(p.N.T, layer.Diff(p.N.T.Context(), chain, func(c layer.Change) error {
+		if !strings.HasPrefix(c.Path, ".git/") {
 			lines = append(lines, fmt.Sprintf("%s %s", c.Type, c.Path))
 		}
 		return nil
@@ -192,7 +232,7 @@ func TestEachPodGetsItsOwnWritableCopyOfARepositoryWhateverItsUser(t *testing.T)
 	}
 	gitAs(second, 2000, "app", "commit", "-am", "mine")
 	for _, p := range []*agenttest.Pod{first, second} {
-		mustMount(p)
+		mustKeepOnly(p)
 	}
 	mustHaveNoViews(t, n.Node)
 }
@@ -223,7 +263,7 @@ func TestAFullViewFailsOnlyItsOwnWrites(t *testing.T) {
 	write(p, "full/file", "fits again")
 }
 
-func TestNoEditOfTheSetDiscardsChangesExceptARevocationOrAReset(t *testing.T) {
+func TestNoEditOfTheSetDiscardsChanges(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	n.MakeClaimDir("data/a", 0o777, "base")
@@ -239,9 +279,11 @@ func TestNoEditOfTheSetDiscardsChangesExceptARevocationOrAReset(t *testing.T) {
 		"noexec":         {entry: `"target":"d","kind":"shared-folder","source":"data/a","mode":"cow","size":"16Mi","allow_exec":false`},
 		"read-only":      {entry: `"target":"d","kind":"shared-folder","source":"data/a","mode":"ro"`},
 		"a larger size":  {entry: `"target":"d","kind":"shared-folder","source":"data/a","mode":"cow","size":"2Gi"`, message: "the size stays 16Mi"},
-		"another source": {`"target":"d","kind":"shared-folder","source":"data/b","mode":"cow"`, grant.CodeHasChanges, "the base data/a"},
-		"another kind":   {`"target":"d","kind":"empty","mode":"cow"`, grant.CodeHasChanges, "the base data/a"},
-		"another owner":  {`"target":"d","kind":"shared-folder","source":"data/a","mode":"cow","owner":"5:5"`, grant.CodeHasChanges, "the owner 1000:100"},
+		"another source": {entry: `"target":"d","kind":"shared-folder","source":"data/b","mode":"cow","size":"16Mi"`},
+		"another kind":   {entry: `"target":"d","kind":"empty","mode":"cow","size":"16Mi"`},
+		"another target": {entry: `"target":"typo","kind":"shared-folder","source":"data/a","mode":"cow","size":"16Mi"`},
+		"another owner":  {entry: `"target":"d","kind":"shared-folder","source":"data/a","mode":"cow","size":"16Mi","owner":"5:5"`, message: "the owner 5:5 applies at the next reset"},
+		"no entry":       {entry: `"target":"other","source":"data/a","mode":"ro"`},
 		"a bad size":     {`"target":"d","kind":"shared-folder","source":"data/a","mode":"cow","size":"big"`, grant.CodeInvalidGrant, "size"},
 		"a bad target":   {entry: `"target":"../d","kind":"empty","mode":"cow"`},
 		"not JSON":       {entry: `"target":`},
@@ -254,25 +296,21 @@ func TestNoEditOfTheSetDiscardsChangesExceptARevocationOrAReset(t *testing.T) {
 		mustRead(p, "d/work", "kept")
 	}
 
-	reset := original.Reset(time.Now())
-	mustMount(p, reset)
+	old := mountedCopy(p, "d")
+	discard(p, old)
 	mustRead(p, "d/work", "")
 	mustRead(p, "d/base", "base\n")
 	write(p, "d/work", "again")
-	for _, m := range []grant.Mount{original, reset, original.Reset(time.Unix(0, 0))} { // stale writers
-		mustMount(p, m)
-		mustRead(p, "d/work", "again")
-	}
-	tooLarge := original.Reset(time.Now().Add(time.Minute))
-	tooLarge.Size = grant.DefaultSize
-	mustRefuse(p, tooLarge, grant.CodeNoSpace, "no room for 4.0 GiB more")
-	mustRefuse(p, copyOf(dataset("data/typo", "d")).Reset(time.Now().Add(time.Minute)), grant.CodeMountFailed, "does not exist")
-	mustMount(p, reset)
+	discard(p, old) // a stale writer
 	mustRead(p, "d/work", "again")
-	mustMount(p, copyOf(dataset("data/b", "d")).Reset(time.Now().Add(time.Second)))
+	mustRefuse(p, copyOf(dataset("data/typo", "d")), grant.CodeMountFailed, "does not exist")
+	mustMount(p, original)
+	mustRead(p, "d/work", "again")
+	mustMount(p, copyOf(dataset("data/b", "d")))
 	mustRead(p, "d/base", "")
+	mustRead(p, "d/work", "")
 	write(p, "d/work", "third")
-	mustMount(p)
+	mustKeepOnly(p)
 	mustHaveNoViews(t, n)
 	mustMount(p, copyOf(dataset("data/b", "d")))
 	mustRead(p, "d/work", "")
@@ -295,13 +333,13 @@ func TestAProcessInADiscardedViewGetsErrorsAndKeepsNoSpace(t *testing.T) {
 	must(t, p.Ctr.HeldWrite(h, []byte("new")))
 	mustRead(p, "s/open", "new")
 
-	if st := settle(p, remounted.Reset(time.Now())); st.Failed["s"] != grant.CodeHeld || !slices.Contains(st.Mounted, "s") {
+	if st := reset(p, "s"); st.Failed["s"] != grant.CodeHeld || !slices.Contains(st.Mounted, "s") {
 		t.Errorf("the status is %+v", st)
 	}
 	wants(t, "writing to the discarded view", p.Ctr.HeldWrite(h, []byte("lost")), unix.EIO)
 	mustRead(p, "s/open", "")
 	must(t, p.Ctr.Drop(h))
-	mustMount(p)
+	mustKeepOnly(p)
 	mustHaveNoViews(t, n)
 }
 
@@ -380,10 +418,10 @@ func TestAViewThatDoesNotFitIsRefusedAndAFullDiskDoesNotAffectTheOthers(t *testi
 	must(t, err)
 	must(t, errors.Join(file.Sync(), unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED), file.Close()))
 	mustRead(p, "s/file", content)
-	mustMount(p) // revoking needs no space
+	mustKeepOnly(p) // discarding needs no space
 	empty()
 	mustMount(other, large)
-	mustMount(other)
+	mustKeepOnly(other)
 	mustHaveNoViews(t, n)
 }
 
@@ -398,7 +436,7 @@ func TestABaseThatAnOverlayCannotShowIsRefused(t *testing.T) {
 	for _, m := range []grant.Mount{copyOf(dataset(".node-mounts", "d")), dataset(".node-mounts/snapshots", "d"), home(".Node-Mounts./new", "d")} {
 		mustRefuse(p, m, grant.CodeInvalidSource, "reserved")
 	}
-	mustMount(p)
+	mustKeepOnly(p)
 	mustHaveNoViews(t, n)
 }
 
@@ -423,19 +461,4 @@ func TestAViewWhoseBaseWasDeletedIsReportedDead(t *testing.T) {
 	must(t, os.RemoveAll(base))
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateDegraded, []string{"d"}, codes("d", "MOUNT_DEAD"))
-}
-
-func TestASuspendedCopyIsUnmountedAndKeepsItsChanges(t *testing.T) {
-	t.Parallel()
-	n := newCopyNode(t)
-	p, suspended := n.RunningPod("pod"), scratch("app")
-	suspended.Suspended = true
-	mustMount(p, scratch("app"))
-	write(p, "app/notes", "kept")
-	mustRefuse(p, suspended, grant.CodePolicyDenied, "its changes are kept")
-	mustRead(p, "app/notes", "")
-	n.Restart()
-	p.Reconcile()
-	mustMount(p, scratch("app"))
-	mustRead(p, "app/notes", "kept")
 }

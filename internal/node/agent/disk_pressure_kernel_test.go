@@ -27,7 +27,7 @@ func newSmallNode(t *testing.T) *gitNode {
 	t.Helper()
 	n := newGitNode(t, &gitserver.HTTPS{})
 	must(t, n.ResizeDisk(smallDiskSize, 2000))
-	n.Overlay.Disk = &diskspace.Disk{Dir: n.Root, Threshold: diskspace.DefaultThreshold}
+	n.Overlay.Disk = &diskspace.Disk{Dir: n.Root, Threshold: diskspace.Threshold(15)}
 	enableCopyOnWrite(n.Node)
 	return n
 }
@@ -66,7 +66,7 @@ func TestConcurrentCopiesLeaveAMarginAboveKubeletsThreshold(t *testing.T) {
 		t.Errorf("%d MiB are free, and the status is %+v", free/mebibyte, st)
 	}
 	for target, code := range st.Failed {
-		for _, part := range []string{"16 MiB more", "of 160 MiB is free", "64 MiB must stay free", "evictionThreshold", "revoke"} {
+		for _, part := range []string{"16 MiB more", "of 160 MiB is free", "64 MiB must stay free", "evictionThreshold", "discard"} {
 			if code != grant.CodeNoSpace || !strings.Contains(st.Messages[target], part) {
 				t.Errorf("%s: %q lacks %q", code, st.Messages[target], part)
 			}
@@ -92,7 +92,8 @@ func TestACopyKeepsWorkingOnANodeThatAdmitsNothing(t *testing.T) {
 		t.Errorf("the snapshot's status is %+v", st)
 	}
 	leaveFree(n.Node, mebibyte)
-	mustMount(p, scratch("s").Reset(n.Clock.Now()))
+	reset(p, "s")
+	p.MustReport(grant.StateReady, []string{"s"}, nil)
 	mustRead(p, "s/file", "")
 }
 
@@ -124,8 +125,8 @@ func cacheUnused(n *gitNode, p *agenttest.Pod, name string) {
 	mustMount(p, n.repository("app"), scratch("s"))
 	write(p, "s/file", incompressible(4*mebibyte))
 	mustSnapshot(p, "s", name+"@"+name)
-	mustMount(p, forkOf(scratch("fork"), name+"@"+name))
-	mustMount(p)
+	mustKeepOnly(p, forkOf(scratch("fork"), name+"@"+name))
+	mustKeepOnly(p)
 }
 
 func TestUnusedCachesGiveWayToCopiesAndToPods(t *testing.T) {
@@ -144,7 +145,7 @@ func TestUnusedCachesGiveWayToCopiesAndToPods(t *testing.T) {
 		t.Errorf("a copy that cannot fit left %d cache entries", cached())
 	}
 	mustMount(p, scratch("s"))
-	mustMount(p)
+	mustKeepOnly(p)
 
 	leaveFree(n.Node, smallDiskSize-mebibyte)
 	cacheUnused(n, p, "2")

@@ -98,7 +98,7 @@ func TestTheStatusFileHasOnlyTargetsAndCodes(t *testing.T) {
 	}
 	reads(statusfile.Status{})
 	p.Grant(home("private", "a"), withSecret(home("h", "b"), "private"))
-	both := statusfile.Status{Mounted: []string{"a"}, Failed: codes("b", "SECRET_REFUSED")}
+	both := statusfile.Status{Mounted: []string{"a"}, Failed: codes("b", "SECRET_REFUSED"), Incomplete: map[string]string{"a": "b"}}
 	reads(both)
 	wants(t, "a write by the tenant", p.Ctr.WriteFile(in+statusfile.Name, nil, 0o644), unix.EROFS)
 	n.Restart()

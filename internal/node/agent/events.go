@@ -26,6 +26,7 @@ const (
 	ReasonFetching    = "NodeMountFetching"
 	ReasonContentLost = "NodeMountContentLost"
 	ReasonDiscarded   = "NodeMountChangesDiscarded"
+	ReasonNotReserved = "NodeMountSpaceNotReserved"
 	ReasonWarning     = "NodeMountWarning"
 )
 
@@ -47,7 +48,7 @@ func (r *reconciler) emitStatusEvent(st grant.Status) {
 	r.cfg.Events.Event(r.pod, st.State != grant.StateReady, reason, r.state.describe(st))
 }
 
-// describe formats a status for an Event: its failures, then its mounts with their sources.
+// describe formats a status for an Event: its failures and unmounted copies, then its mounts with their sources.
 func (s *podState) describe(st grant.Status) string {
 	var parts, mounted []string
 	for _, key := range slices.Sorted(maps.Keys(st.Failed)) {
@@ -56,6 +57,11 @@ func (s *podState) describe(st grant.Status) string {
 	for _, target := range st.Mounted {
 		id := s.mounts.get(target).entry.Identity
 		mounted = append(mounted, fmt.Sprintf("%s (%s)", target, cmp.Or(audit.RedactSource(id.Kind, id.Source), string(id.Kind))))
+	}
+	for _, c := range st.Copies {
+		if !c.Mounted {
+			parts = append(parts, fmt.Sprintf("%s: the unmounted copy %s is kept", c.Target, c.ID))
+		}
 	}
 	if len(mounted) == 0 {
 		return strings.Join(append(parts, "nothing is mounted"), "; ")

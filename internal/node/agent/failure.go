@@ -46,8 +46,10 @@ func (r *reconciler) recordFailure(m *mountState, res jobResult, err error) {
 	if f.code == grant.CodeSecretRefused && f.identity.Secret != "" {
 		f.refusedSecret, f.pollSecretAt = res.secret, now // it may have been fixed during the attempt
 	}
+	if last := m.failure; f.code != grant.CodeWorkspaceInUse || last == nil || last.message != f.message { // that is polled
+		r.log.Warn("grant failed", "target", m.target, "kind", f.identity.Kind, "code", f.code, "attempt", f.count, "error", err)
+	}
 	m.fail(f)
-	r.log.Warn("grant failed", "target", m.target, "kind", f.identity.Kind, "code", f.code, "attempt", f.count, "error", err)
 }
 
 // clearUndesiredFailures forgets the failures of mounts that are no longer desired.

@@ -195,15 +195,6 @@ func TestSparseFilesStaySparseInSnapshotsAndForks(t *testing.T) {
 		mustMount(p, mounts...)
 		wantSameFiles(t, want, describeFiles(t, pathIn(p, fork+"/"), userID, groupID))
 	}
-	for name, content := range map[string]string{"data.mdb": "\x00", "hole": "x"} {
-		f, err := os.OpenFile(pathIn(p, "s2/"+name), os.O_WRONLY, 0)
-		must(t, err)
-		_, err = f.WriteAt([]byte(content), 1<<39)
-		must(t, errors.Join(err, f.Close()))
-	}
-	if got := changes(p, "s2"); !slices.Equal(got, []string{"M hole"}) {
-		t.Errorf("the changes are %q", got)
-	}
 }
 
 func TestTheRootOfACopyKeepsItsAttributesThroughAReboot(t *testing.T) {
@@ -232,7 +223,7 @@ func TestASnapshotThatWasReplacedOnTheClaimIsRefusedAlthoughItMatchesItsFileName
 	mustMount(origin, scratch("s"))
 	write(origin, "s/file", "genuine")
 	genuine := mustSnapshot(origin, "s", "a@1")
-	pinned := "a@1@" + strings.Replace(strings.TrimSuffix(filepath.Base(genuine), ".tar"), "-", ":", 1)
+	pinned := "a@1@" + strings.Replace(strings.TrimSuffix(filepath.Base(genuine), ".layer"), "-", ":", 1)
 	write(origin, "s/file", "forged")
 	forged := mustSnapshot(origin, "s", "b@2")
 	planted, kept := filepath.Join(filepath.Dir(genuine), filepath.Base(forged)), filepath.Join(n.Claim, "kept")

@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/gitserver"
@@ -83,10 +82,13 @@ func TestACopyIsOnItsBranchWhichOtherCopiesOfTheCheckoutDoNotSee(t *testing.T) {
 	}
 	shallow := main
 	shallow.Depth = 1
-	mustRefuse(bob, shallow, grant.CodeHasChanges, "the base")
+	if st := mustMount(bob, shallow); !strings.Contains(st.Messages["app"], "the new depth applies at the next reset") {
+		t.Errorf("with another depth, the status is %+v", st)
+	}
 	mustMount(bob, detached)
 	app.expect("git rev-parse main", pushed)
-	mustMount(bob, main.Reset(time.Now()))
+	mustMount(bob, main)
+	reset(bob, "app")
 	app.expect(status+"; git rev-parse HEAD", "## main...origin/main\n"+n.commit+"\n")
 }
 

@@ -65,7 +65,7 @@ func (n *gitNode) enableGit() {
 	n.Checkouts = func(ctx context.Context) (delivery.Checkouts, error) {
 		s, err := checkout.Open(ctx, checkout.Config{
 			Root: filepath.Join(n.Root, "checkouts"), BootID: n.BootID, User: 65534, Group: 65534,
-			Owner: checkout.Owner{UID: userID, GID: groupID}, Limits: n.limits, Disk: n.Overlay.Disk, CA: n.server.CA(),
+			Owner: grant.Owner{UID: userID, GID: groupID}, Limits: n.limits, Disk: n.Overlay.Disk, CA: n.server.CA(),
 			Network: checkout.AddressPolicy{Allow: []netip.AddrPort{n.server.Address()}},
 			Log:     slog.New(slog.NewTextHandler(testLog{n.T}, nil)),
 		})
@@ -349,7 +349,7 @@ type gitSecrets struct {
 	has map[string]map[string]string
 }
 
-func (s *gitSecrets) Read(_ context.Context, ref secret.Ref, _ ...string) (secret.Data, error) {
+func (s *gitSecrets) Read(_ context.Context, ref secret.Ref) (secret.Data, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	data := map[string][]byte{}

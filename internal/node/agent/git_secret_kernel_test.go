@@ -1,6 +1,8 @@
 package agent_test
 
 import (
+	"net/http"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -84,4 +86,15 @@ func TestASecretThatIsFixedDuringTheAttemptIsRetriedImmediately(t *testing.T) {
 	secrets.set("s", map[string]string{"token": "right"})
 	held.let()
 	n.ready(p)
+}
+
+func TestADroppedConnectionToTheGitServerIsNoFailure(t *testing.T) {
+	t.Parallel()
+	var requests atomic.Int64
+	n := newGitNode(t, &gitserver.HTTPS{BeforeUploadPack: func(*http.Request) {
+		if requests.Add(1) <= 2 { // curl itself repeats a request that fails on a reused connection
+			panic(http.ErrAbortHandler)
+		}
+	}})
+	mustMount(n.RunningPod("pod"), n.repository("code"))
 }

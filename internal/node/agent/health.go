@@ -72,8 +72,8 @@ func (r *reconciler) probeAll(ctx context.Context) {
 // recheckAccess checks a mount that the Pod's user is not known to be able to write to: an adopted one,
 // or one whose permissions an administrator may have corrected.
 func (r *reconciler) recheckAccess(ctx context.Context, m *mountState) {
-	if user := r.state.user; user != nil && !m.writable && m.entry.Record.Flags&mnt.ReadOnly == 0 {
-		_, err := r.state.tree.Inspect(ctx, m.target, r.budgetKeys(m.entry), func(root *beneath.Dir) error { return mountcheck.Writable(root, *user) })
+	if user, ids := r.state.user, r.state.ids; user != nil && !m.writable && m.entry.Record.Flags&mnt.ReadOnly == 0 {
+		_, err := r.state.tree.Inspect(ctx, m.target, r.budgetKeys(m.entry), func(root *beneath.Dir) error { return mountcheck.Writable(root, *user, ids) })
 		m.recordAccess(err)
 	}
 }
@@ -94,5 +94,5 @@ func (r *reconciler) budgetKeys(e journal.Entry) []deadline.Key {
 	if e.Record == nil {
 		return nil
 	}
-	return r.mounter(e.Identity).BudgetKeys(r.state.attachment(e))
+	return append(r.mounter(e.Identity).BudgetKeys(r.state.attachment(e)), mountcheck.PodKey(r.state.ref.UID))
 }

@@ -60,7 +60,11 @@ func TestMountsOfTheSameStorageShareABudgetKey(t *testing.T) {
 		"an unknown kind":                      {mountedEntry("else", "x", "x", one), []string{"filesystem:0:1", "filesystem:0:1/uid"}},
 	} {
 		var got []string
-		for _, k := range r.budgetKeys(c.entry) {
+		keys := r.budgetKeys(c.entry)
+		if c.entry.Record != nil && !slices.Contains(keys, mountcheck.PodKey("uid")) {
+			t.Errorf("%s: the Pod can block any number of threads", name)
+		}
+		for _, k := range slices.DeleteFunc(keys, func(k deadline.Key) bool { return k == mountcheck.PodKey("uid") }) {
 			got = append(got, k.Name)
 			if !k.Shared {
 				t.Errorf("%s: calls to %s are not queued", name, k.Name)

@@ -9,6 +9,8 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/held"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
@@ -19,6 +21,21 @@ const (
 	maxHeldRecheck   = time.Minute
 	searchCostFactor = 20
 )
+
+// maxHeldOnDisk is the number of held copies and repositories above which a Pod gets no further one. Their open files keep
+// disk space that no other limit counts.
+const maxHeldOnDisk = 8
+
+// holdsTooMany reports whether want must wait for held mounts, which a Pod could otherwise collect without end.
+func (r *reconciler) holdsTooMany(want plan.Mount) bool {
+	onDisk := func(id plan.Identity) bool {
+		_, fetched := r.mounter(id).(delivery.Fetcher)
+		return fetched || id.IsCopy()
+	}
+	all := r.state.held.mounts
+	costly := slices.DeleteFunc(slices.Clone(all), func(h journal.Held) bool { return !onDisk(h.Entry.Identity) })
+	return len(all) > r.cfg.Policy.MaxPerPod || onDisk(want.Identity()) && len(costly) > maxHeldOnDisk
+}
 
 // recheckInterval returns when to search again, or 0 if nothing is held.
 func (h *heldState) recheckInterval() time.Duration {

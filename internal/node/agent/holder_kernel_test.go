@@ -384,7 +384,33 @@ func TestACopyOfAnImageMovesToItsNextHolderOnceNothingCanWriteThroughTheOldMount
 		t.Error("the holder is still pinned")
 	}
 	mustHaveNoAnchors(t, n)
+	next.destroy()
+	startImageHolder(t, p, "c", m, "1")
+	mustMount(p, m)
+	mustRead(p, "tools/log", "3")
+	mustRead(p, "tools/bin/tool", "layer/bin/tool")
+	mustKeepOnly(p)
 	mustHaveNoViews(t, n)
+}
+
+func TestACopyOfAMovedTagIsReplacedOnlyByDiscardingIt(t *testing.T) {
+	t.Parallel()
+	n := newHolderNode(t)
+	p, m := n.RunningPod("pod"), copyOf(image("tools:1"))
+	old := startImageHolder(t, p, "a", m, "1")
+	mustMount(p, m)
+	write(p, "tools/log", "1")
+	mustMount(p)
+	old.destroy()
+	startImageHolder(t, p, "b", m, "2")
+	mustRefuse(p, m, grant.CodeMountFailed, "tag has moved")
+	if st := discard(p, p.Status().Copies...); st.State != grant.StateReady || len(st.Copies) != 1 {
+		t.Errorf("the status is %+v", st)
+	}
+	mustRead(p, "tools/log", "")
+	if views, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "views", "*")); len(views) != 1 {
+		t.Errorf("the views are %v", views)
+	}
 }
 
 func TestTheChangesToAnImageAreNeverAppliedToAnotherDigestOfItsTag(t *testing.T) {

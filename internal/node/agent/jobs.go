@@ -93,7 +93,7 @@ func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 		finished: make(chan struct{}), result: make(chan jobResult), exited: make(chan struct{}),
 	}
 	uid, ref, previous := s.ref.UID, s.secretRef(want.Identity()), m.canceledJob
-	g, deleted := delivery.Grant{Mount: want, Pod: s.ref, Dead: j.replaces}, m.sourceDeleted
+	g, deleted := delivery.Grant{Mount: want, Pod: s.ref, IDs: s.ids, Dead: j.replaces}, m.sourceDeleted
 	m.startJob(j)
 	jr.running.Go(func() {
 		defer close(j.exited)
@@ -130,12 +130,12 @@ func (jr *jobRunner) run(ctx context.Context, j *job, g delivery.Grant, ref secr
 			g.Credential = delivery.Credential{Ref: ref, Data: res.secret}
 		}
 		if err == nil {
-			res.Mount, err = jr.cfg.Mounters.For(g.Identity()).Mount(ctx, g)
+			res.Mount, err = jr.cfg.Mounters.Mount(ctx, g)
 		}
 		return err
 	}, "uid", g.Pod.UID, "target", g.Target())
 	if res.err == nil && j.user != nil && !g.ReadOnly() {
-		res.access = jr.inRoot(ctx, res.Mount, g, func(root *beneath.Dir) error { return mountcheck.Writable(root, *j.user) })
+		res.access = jr.inRoot(ctx, res.Mount, g, func(root *beneath.Dir) error { return mountcheck.Writable(root, *j.user, g.IDs) })
 	}
 	res.took = jr.cfg.Clock.Since(started)
 	return res
@@ -158,7 +158,8 @@ func (jr *jobRunner) inRoot(ctx context.Context, m delivery.Mount, g delivery.Gr
 		return err
 	}
 	defer root.Close()
-	return deadline.DoWithDup(ctx, jr.cfg.Budget, jr.cfg.StorageTimeout, root, check, deadline.Key{Name: "access:" + g.Pod.UID + "/" + g.Target(), Limit: 1})
+	return deadline.DoWithDup(ctx, jr.cfg.Budget, jr.cfg.StorageTimeout, root, check,
+		deadline.Key{Name: "access:" + g.Pod.UID + "/" + g.Target(), Limit: 1}, mountcheck.PodKey(g.Pod.UID))
 }
 
 // startJobs starts a job for each missing or dead mount that is due.
@@ -179,7 +180,7 @@ func (r *reconciler) startJobs(missing []plan.Mount) {
 // mountIsDue reports whether to attempt a missing mount now.
 func (r *reconciler) mountIsDue(m *mountState, want plan.Mount) bool {
 	targetIsFree := m.phase == phaseUnmounted || m.phase == phaseFailed
-	return targetIsFree && !m.inBackoff(r.cfg.Clock.Now()) && !r.blockedByGVisorCache(want)
+	return targetIsFree && !m.inBackoff(r.cfg.Clock.Now()) && r.blockedByHeld(want) == ""
 }
 
 // remountIsDue reports whether to attempt replacing a dead mount now.
@@ -190,7 +191,21 @@ func (r *reconciler) remountIsDue(m *mountState, want plan.Mount) bool {
 	now := r.cfg.Clock.Now()
 	recoversByItself := r.mountStatus(m).Recovery == delivery.RecoverInPlace && !m.sourceDeleted
 	justRemounted := now.Sub(m.remountedAt) < minRemountInterval
-	return !recoversByItself && !justRemounted && !m.inBackoff(now)
+	return !recoversByItself && !justRemounted && !m.inBackoff(now) && !r.holdsTooMany(want)
+}
+
+// blockedByHeld returns why a held mount keeps want from being mounted, or "".
+func (r *reconciler) blockedByHeld(want plan.Mount) string {
+	if h, found := r.heldCopyOfOtherUser(want); found {
+		return fmt.Sprintf("the copy of another user at %s was revoked, but %s: end that process, or use another Pod", h.Target, h.Reason)
+	}
+	if r.holdsTooMany(want) {
+		return "the Pod still uses too many revoked mounts: end the processes that use them, or use another Pod"
+	}
+	if r.blockedByGVisorCache(want) {
+		return "gVisor still caches this directory with other permissions: stop the processes that use it, then list its old path once (ls)"
+	}
+	return ""
 }
 
 // blockedByGVisorCache reports whether gVisor still has files of want's source open through a held

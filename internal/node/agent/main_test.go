@@ -6,13 +6,13 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
-	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
 )
 
 func TestMain(m *testing.M) {
-	if code, ours := checkout.Main(os.Args); ours {
+	if code, ours := confined.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	if code, ours := fsfreeze.Main(os.Args); ours {

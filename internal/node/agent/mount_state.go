@@ -214,6 +214,9 @@ func (m *mountState) attached(rec mnt.Record, from holder.Ref, now time.Time) {
 	m.entry.Record, m.entry.Holder, m.failure, m.writable, m.unwritableReason = &rec, from, nil, false, ""
 }
 
+// recordCopy records which writable copy the attached mount shows.
+func (m *mountState) recordCopy(id string) { m.entry.Copy = id }
+
 // recovered records that the job has found the dead mount to work again, through another holder.
 func (m *mountState) recovered(from holder.Ref) {
 	m.move("recovered", edges{phaseRemounting: phaseMounted})

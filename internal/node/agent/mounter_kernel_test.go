@@ -35,6 +35,6 @@ func TestTheSmallestSourceCanBeMountedAndCopied(t *testing.T) {
 		write(p, path, "written")
 		mustRead(p, path, "written")
 	}
-	mustMount(p)
+	mustKeepOnly(p)
 	mustHaveNoViews(t, n)
 }

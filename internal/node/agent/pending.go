@@ -99,6 +99,8 @@ func (r *reconciler) pendingMounts() (pending map[string]string, timeout time.Du
 	for _, m := range r.state.mounts.all() {
 		switch f := m.failure; {
 		case m.inJournal(): // a mount that is being replaced is reported as dead
+		case f != nil && f.code == grant.CodeWorkspaceInUse: // most final saves are short
+			add(m.target, f.message, progressDelay-r.cfg.Clock.Since(f.since))
 		case f != nil && f.code.Transient():
 			add(m.target, f.message, mountTimeout-r.cfg.Clock.Since(f.since))
 		case f == nil && m.phase == phaseMounting:

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/contract/secret"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/tree"
@@ -33,10 +34,16 @@ type podState struct {
 	treeSeenBy []string
 	// snapshots holds the job of each requested snapshot, by "NAME@UID".
 	snapshots map[string]*snapshotJob
+	// entries are those of the last grant annotation that was readable.
+	entries []requestEntry
 	// holderProblems is the last value of that annotation.
 	holderProblems string
+	// unreserved is why the Pod lacks the disk space that it asks for, or "".
+	unreserved string
 	// user is the user that the Pod runs as, or nil if that is unknown.
 	user *plan.User
+	// ids is the mapping of the Pod's user namespace, once it has been read.
+	ids mnt.IDMap
 	// jobFinished wakes a reconcile that waits for the Pod's jobs.
 	jobFinished chan struct{}
 	// probed is true once this agent has probed the mounts that it adopted.
@@ -57,6 +64,7 @@ type heldState struct {
 // terminationState tracks a terminating Pod.
 type terminationState struct {
 	since    time.Time // when this agent first saw the Pod terminating
+	exited   time.Time // when it first saw the ended Pod without processes, if it waits for its storage
 	watching bool      // a goroutine is waiting for the Pod's processes to exit
 }
 
@@ -101,7 +109,7 @@ func (s *podState) restore(j *journal.Pod) {
 
 // attachment describes a mount to its mounter. e.Record must not be nil.
 func (s *podState) attachment(e journal.Entry) delivery.Attachment {
-	return delivery.Attachment{Pod: s.ref, Target: e.Target, Identity: e.Identity, Record: *e.Record, Secret: s.secretRef(e.Identity), Holder: e.Holder}
+	return delivery.Attachment{Pod: s.ref, Target: e.Target, Identity: e.Identity, Record: *e.Record, Secret: s.secretRef(e.Identity), Holder: e.Holder, Copy: e.Copy}
 }
 
 // secretRef returns the Secret that a grant names. Its Name is "" if the grant names none.

@@ -171,7 +171,8 @@ func TestAPowerCutLosesNoSyncedWriteAndLeavesNoHalfSnapshot(t *testing.T) {
 		ref, earlier := fmt.Sprint("cut@", round), slices.Clone(synced)
 		must(t, os.MkdirAll(snapshotDir(n.Node, ref), 0o700))
 		runProgram(t, "sync", "--file-system", n.Claim)
-		n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: "app"}}.Encode() })
+		requests := grant.SnapshotRequests{ref: {Target: "app", Copy: mountedCopy(p, "app").ID}}
+		n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
 		p.Reconcile()
 		synced = append(synced, cutWhileWriting(t, p, []string{"app", "fork"}, 2+rand.IntN(60), cut)...)
 		rebootDisks(t, p, root, claim)
@@ -194,29 +195,29 @@ func TestAPowerCutLosesNoSyncedWriteAndLeavesNoHalfSnapshot(t *testing.T) {
 				mustRead(p, "check/"+name, contentOf(path))
 			}
 		}
-		mustMount(p, app, fork)
+		mustKeepOnly(p, app, fork)
 	}
-	mustMount(p)
+	mustKeepOnly(p)
 	mustHaveNoViews(t, n.Node)
 }
 
-func TestAPowerCutUndoesNeitherARevocationNorAReportedSnapshot(t *testing.T) {
+func TestAPowerCutUndoesNeitherADiscardNorAReportedSnapshot(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.StopAgent()
 	root, claim := mountExt4(t, n.Root, "128M"), mountExt4(t, n.Claim, "32M")
 	p := enableCopyOnWrite(n).RunningPod("pod")
 	mustMount(p, scratch("s"))
-	must(t, writeSynced(filepath.Join(p.VolumePath(), "s/file"), "revoked"))
+	must(t, writeSynced(filepath.Join(p.VolumePath(), "s/file"), "discarded"))
 	mustSnapshot(p, "s", "a@1")
-	mustMount(p)
+	mustKeepOnly(p)
 	root.cutPower()
 	claim.cutPower()
 	rebootDisks(t, p, root, claim)
 	p.Grant(scratch("s"), forkOf(scratch("fork"), "a@1"))
 	startAgain(p)
 	mustRead(p, "s/file", "")
-	mustRead(p, "fork/file", "revoked")
+	mustRead(p, "fork/file", "discarded")
 }
 
 // takeAllSpace allocates every block that is free, those reserved for root included.

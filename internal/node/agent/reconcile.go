@@ -50,7 +50,7 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 	pod, found := a.cfg.API.Pod(uid)
 	s := a.pods.get(uid)
 	if s == nil {
-		needsAgent := found && (pod.Grant != nil || needsEarlyTree(pod, a.cfg.Policy))
+		needsAgent := found && (pod.Grant != nil || pod.Discards != nil || reportsOnStorage(pod) || needsEarlyTree(pod, a.cfg.Policy))
 		if !needsAgent || !journal.ValidUID(uid) {
 			return 0, nil
 		}
@@ -63,7 +63,7 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 	}
 	r := a.newReconciler(s, pod)
 	defer func() {
-		err = errors.Join(err, r.retain(ctx, nil))
+		err = errors.Join(err, r.retain(ctx, delivery.Retention{}))
 		s.mounts.prune()
 		s.lastReconcile = a.reconciles.Add(1)
 	}()
@@ -71,11 +71,12 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 		r.trySave()
 	}
 	r.recheckHeld(ctx)
+	retry := r.reserveDisk()
 	requeueAfter, err = r.dispatch(ctx, found)
 	if errors.Is(err, ErrConflict) {
 		return conflictBackoff, nil
 	}
-	return earliest(requeueAfter, s.held.recheckInterval()), errors.Join(err, r.reconcileSnapshots(ctx))
+	return earliest(earliest(requeueAfter, retry), s.held.recheckInterval()), errors.Join(err, r.reconcileSnapshots(ctx))
 }
 
 // dispatch selects what to do from the Pod's lifecycle. cached is false if the watch cache lacks it.
@@ -88,7 +89,7 @@ func (r *reconciler) dispatch(ctx context.Context, cached bool) (time.Duration, 
 	case r.pod.Grant == nil && needsEarlyTree(r.pod, r.cfg.Policy):
 		return r.reconcileIdle(ctx)
 	case r.pod.Grant == nil:
-		return r.release(ctx, true)
+		return r.release(ctx, true, false)
 	}
 	return r.apply(ctx)
 }
@@ -99,15 +100,15 @@ func needsEarlyTree(pod plan.Pod, pol plan.Policy) bool {
 }
 
 // reconcileIdle handles a pooled Pod without a grant. It unmounts everything and publishes the empty
-// tree. The Pod has a status only while it could not receive mounts, so that it need not be handed out.
+// tree. The Pod's status has a failure while it could not receive mounts, so that it need not be handed out.
 func (r *reconciler) reconcileIdle(ctx context.Context) (time.Duration, error) {
 	s := r.state
 	r.cancelUndesiredJobs(nil)
 	s.request.refusals = nil
-	if err := errors.Join(r.removeInvalidTree(ctx), r.revoke(ctx, s.mounts.targets()), r.retain(ctx, &grant.Set{})); err != nil || len(s.held.mounts) > 0 {
+	if err := errors.Join(r.removeInvalidTree(ctx), r.revoke(ctx, s.mounts.targets()), r.retain(ctx, r.beginDiscards())); err != nil || len(s.held.mounts) > 0 {
 		return 0, errors.Join(err, r.reportUnreleased(ctx, true))
 	}
-	r.pods.reserve(s, 0)
+	r.reserve(0)
 	if s.request.since.IsZero() {
 		s.request.since = r.cfg.Clock.Now()
 	}
@@ -118,9 +119,8 @@ func (r *reconciler) reconcileIdle(ctx context.Context) (time.Duration, error) {
 		found.addRefusals(refusal, nil)
 		return 0, r.writeStatus(ctx, s.buildStatus("", found))
 	}
-	r.pods.clearStatus(s)
 	r.updateView(viewWaiting, nil)
-	return poll, errors.Join(err, r.removeStatus(ctx))
+	return poll, errors.Join(err, r.reportUngranted(ctx))
 }
 
 // mounter returns the mounter for a grant.

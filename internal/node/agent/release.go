@@ -4,12 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
@@ -31,7 +35,9 @@ func (r *reconciler) reconcileMissing(ctx context.Context) (time.Duration, error
 		// The namespace is being deleted or is no longer served, so the API will never confirm
 		// anything. Once the Pod has no processes, its mounts only keep it in Terminating.
 		if alive, err := r.cfg.Processes.HasProcesses(uid); err == nil && !alive {
-			return r.release(ctx, false)
+			// It has none after a reboot either, so its copies stay until kubelet has removed its directory.
+			_, err := os.Lstat(filepath.Join(r.cfg.Kubelet, "pods", uid))
+			return r.release(ctx, false, errors.Is(err, fs.ErrNotExist))
 		}
 	}
 	if err != nil {
@@ -39,7 +45,7 @@ func (r *reconciler) reconcileMissing(ctx context.Context) (time.Duration, error
 	}
 	r.pod = pod
 	if !found || pod.Node != r.cfg.Policy.Node {
-		return r.release(ctx, false)
+		return r.release(ctx, false, true)
 	}
 	// Either the watch is behind, or it no longer covers the namespace and no event will come. In
 	// both cases a stopping Pod must be handled: kubelet cannot remove it while it has mounts.
@@ -55,10 +61,19 @@ func (r *reconciler) reconcileMissing(ctx context.Context) (time.Duration, error
 
 // reconcileStopping handles a Pod that has finished or is terminating.
 func (r *reconciler) reconcileStopping(ctx context.Context) (time.Duration, error) {
+	r.state.tree.KeepBusy(ctx, r.hasWorkspaces()) // one that was revoked earlier has no mount to block kubelet
 	if r.pod.Finished {
-		return r.release(ctx, !r.pod.Terminating)
+		return r.releaseEnded(ctx)
 	}
 	return r.reconcileTerminating(ctx)
+}
+
+// releaseEnded releases a Pod that still exists, but will never run again.
+func (r *reconciler) releaseEnded(ctx context.Context) (time.Duration, error) {
+	if wait, err := r.awaitStorage(ctx); wait > 0 {
+		return wait, err
+	}
+	return r.release(ctx, !r.pod.Terminating, true)
 }
 
 // reconcileTerminating mounts nothing new, and keeps the granted mounts until the Pod's processes
@@ -69,7 +84,9 @@ func (r *reconciler) reconcileTerminating(ctx context.Context) (time.Duration, e
 	r.updateView(viewTerminating, nil)
 	var desired plan.Plan // empty without the annotation
 	if r.pod.Grant != nil {
-		desired = plan.Build(grant.Decode(*r.pod.Grant), r.cfg.Policy)
+		set := grant.Decode(*r.pod.Grant)
+		r.recordRequests(set)
+		desired = plan.Build(set, r.cfg.Policy.ForPod(r.pod))
 	}
 	steps := plan.Diff(s.record().ActualMounts(), desired)
 	r.reportRefusedMounts(desired.Refused)
@@ -88,8 +105,9 @@ func (r *reconciler) reconcileTerminating(ctx context.Context) (time.Duration, e
 		r.log.Warn("listing the Pod's processes", "error", err)
 	}
 	if remaining <= 0 || !alive && err == nil {
-		return r.release(ctx, false)
+		return r.releaseEnded(ctx)
 	}
+	revokeErr = errors.Join(revokeErr, r.retain(ctx, delivery.Retention{Desired: &desired}))
 	r.watchProcessExit()
 	statusErr := r.reportTerminating(ctx, desired, steps)
 	if statusErr != nil && !errors.Is(statusErr, ErrConflict) {
@@ -157,16 +175,16 @@ func (r *reconciler) watchProcessExit() {
 	}()
 }
 
-// release unmounts everything of the Pod, including its tree, and then forgets the Pod. podRemains
-// is true if the Pod is neither deleted nor terminating. Its status is then removed, or reports
-// what could not be unmounted.
-func (r *reconciler) release(ctx context.Context, podRemains bool) (time.Duration, error) {
+// release unmounts everything of the Pod, including its tree, and then forgets the Pod unless it has
+// copies. podRemains is true if the Pod is neither deleted nor terminating. Its status then reports only what
+// is left. podEnded is true if it will never run again, so that its copies are deleted.
+func (r *reconciler) release(ctx context.Context, podRemains, podEnded bool) (time.Duration, error) {
 	s := r.state
 	r.cancelUndesiredJobs(nil)
 	r.updateView(viewReleasing, nil)
+	s.tree.KeepBusy(ctx, false)
 	hadTree := s.tree.Mount != nil
 	err := r.revoke(ctx, s.mounts.targets())
-	r.pods.reserve(s, s.mounts.count())
 	if err == nil {
 		err = r.removeTree(ctx)
 		r.recordStuckPublication(err != nil && !podRemains && ctx.Err() == nil)
@@ -176,18 +194,25 @@ func (r *reconciler) release(ctx context.Context, podRemains bool) (time.Duratio
 		r.cfg.Metrics.Released()
 		r.log.Info("released", "held", len(s.held.mounts))
 	}
-	if discardErr := r.retain(ctx, &grant.Set{}); discardErr != nil { // after the tree, which kubelet is waiting for
+	copies := r.beginDiscards()
+	copies.PodEnded = podEnded
+	if !podRemains && !podEnded {
+		copies.Desired = nil // the grant is unknown
+	}
+	discardErr := errors.Join(r.cfg.Mounters.Reserve(s.ref.UID, 0), r.retain(ctx, copies)) // after the tree, which kubelet is waiting for
+	r.reserve(s.mounts.count())
+	if discardErr != nil {
 		return 0, errors.Join(err, discardErr)
 	}
 	if errors.Is(err, mnt.ErrBusy) && podRemains && s.mounts.count()+len(s.held.mounts) == 0 {
 		// A process has its working directory in the empty volume, which is harmless.
-		return maxBackoff, r.removeStatus(ctx)
+		return maxBackoff, r.reportUngranted(ctx)
 	}
 	if err != nil || len(s.held.mounts) > 0 {
 		return 0, errors.Join(err, r.reportUnreleased(ctx, podRemains))
 	}
 	if podRemains {
-		if err := r.removeStatus(ctx); err != nil {
+		if err := r.reportUngranted(ctx); err != nil {
 			return 0, err
 		}
 	}
@@ -195,7 +220,9 @@ func (r *reconciler) release(ctx context.Context, podRemains bool) (time.Duratio
 		_ = r.node.journalFailed(err) // the leftover record itself is harmless
 		return maxBackoff, nil
 	}
-	r.pods.remove(s.ref.UID)
+	if podEnded && !r.hasWorkspaces() || !podEnded && !r.needsStatus() {
+		r.pods.remove(s.ref.UID)
+	}
 	return 0, nil
 }
 

@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
@@ -27,38 +25,43 @@ func (a *Agent) loadRetained(ctx context.Context) error {
 	}
 	var errs []error
 	for _, s := range a.pods.all() {
-		errs = append(errs, a.newReconciler(s, plan.Pod{}).retain(ctx, nil))
+		errs = append(errs, a.newReconciler(s, plan.Pod{}).retain(ctx, delivery.Retention{}))
 	}
 	return errors.Join(errs...)
 }
 
 // retain frees what the mounters keep for the Pod and it no longer uses.
 //
-// Data belongs to a target, so neither an edit of the entry, nor a refusal, nor a reboot can lose it. It is discarded
-// once set no longer names the target. If set is nil, or it or one of its targets is unreadable, all data is kept.
+// A copy is deleted only if copies says so. Neither a revocation, nor an edit or a refusal of its entry, nor a reboot
+// can lose it.
 //
 // A holder must outlive the last mount of its volume. The journal names the holder of every mount from before it
-// is attached until it is no longer held, so it alone decides which holders are in use.
-func (r *reconciler) retain(ctx context.Context, set *grant.Set) error {
-	var used delivery.Used
-	if set != nil && set.Invalid == nil && !slices.ContainsFunc(set.Refused, func(e grant.Refusal) bool { return strings.HasPrefix(e.Key, "#") }) {
-		used.Set = set
-	}
+// is attached until it is no longer held, so it decides which holders are in use, besides those whose images
+// the saves of workspaces read.
+func (r *reconciler) retain(ctx context.Context, copies delivery.Retention) error {
+	used := delivery.Used{Retention: copies}
 	for _, m := range r.state.mounts.inJournal() {
 		used.Holders = append(used.Holders, m.entry.Holder, m.entry.NextHolder)
+		if r.state.termination.exited.IsZero() {
+			used.InUse = append(used.InUse, m.entry.Identity.Workspace)
+		}
 	}
 	for _, h := range r.state.held.mounts {
 		used.Holders = append(used.Holders, h.Entry.Holder)
+		used.InUse = append(used.InUse, h.Entry.Identity.Workspace)
+	}
+	before := r.copies()
+	for _, c := range before {
+		used.Holders = append(used.Holders, c.Holder)
 	}
 	var errs []error
 	for _, m := range r.cfg.Mounters.Retainers() {
-		discarded, err := m.Retain(ctx, r.state.ref.UID, used)
-		errs = append(errs, err)
-		for _, target := range discarded {
-			r.log.Info("discarded the changes", "target", target)
-			if r.pod.Name != "" && !r.pod.Terminating {
-				r.cfg.Events.Event(r.pod, false, ReasonDiscarded, target+" was revoked, and its changes were discarded")
-			}
+		errs = append(errs, m.Retain(ctx, r.state.ref.UID, used))
+	}
+	after := r.copies()
+	for _, c := range before {
+		if c.Workspace == "" && !slices.ContainsFunc(after, func(kept delivery.Copy) bool { return kept.ID == c.ID }) {
+			r.reportDiscarded(c, copies.PodEnded)
 		}
 	}
 	return errors.Join(errs...)

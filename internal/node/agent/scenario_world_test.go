@@ -17,6 +17,7 @@ import (
 	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
@@ -61,7 +62,7 @@ func newWorld(t testing.TB) *world {
 	w := &world{
 		t: t, root: filepath.Join(dir, "agent"), kubelet: filepath.Join(dir, "kubelet"), claim: filepath.Join(dir, "claim"),
 		processes: newFakeProcesses(), clock: clocktesting.NewFakeClock(time.Date(2026, 1, 1, 9, 0, 0, 0, time.UTC)),
-		policy: agent.DefaultPolicy(agenttest.NodeName), pods: map[string]bool{},
+		policy: simnode.DefaultPolicy(agenttest.NodeName), pods: map[string]bool{},
 	}
 	w.queue = queue{now: w.clock.Now}
 	w.api = &scenarioAPI{API: agenttest.NewAPI(), w: w}

@@ -6,9 +6,12 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -16,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 // secretPod is a Pod that has the Secret "keys" mounted at the target "k".
@@ -175,18 +179,75 @@ func TestASecretOfAnotherPodOrWithTooManyKeysIsRefused(t *testing.T) {
 func TestSecretsCannotExhaustTheAgentsMemory(t *testing.T) {
 	t.Parallel()
 	p := newSecretPod(t)
-	p.N.Policy.MaxPerPod = 200
-	p.N.Restart()
-	p.put("a", strings.Repeat("x", 1<<20))
+	large := map[string][]byte{"a": make([]byte, 1<<20)}
 	var mounts []grant.Mount
-	for i := range 130 {
+	for i := range 20 {
 		mounts = append(mounts, keysMount(fmt.Sprint("k", i)))
 	}
-	p.Grant(mounts...)
-	st := p.AwaitStatus(func(*grant.Status) bool { return true })
-	if len(st.Mounted) < 120 || len(st.Mounted) > 128 || !strings.Contains(fmt.Sprint(st.Messages), "would exceed 128 MiB") {
-		t.Errorf("%d are mounted: %v", len(st.Mounted), st.Messages)
+	total := 0
+	for i := range 9 {
+		pod, limit := p.Pod, "would exceed 16 MiB"
+		if i > 0 {
+			pod = p.N.RunningPod(fmt.Sprint("other", i))
+		}
+		if i == 8 {
+			limit = "would exceed 128 MiB"
+		}
+		p.secrets.Put(pod, "keys", large)
+		st := settle(pod, mounts...)
+		if total += len(st.Mounted); len(st.Mounted) > 16 || !strings.Contains(fmt.Sprint(st.Messages), limit) {
+			t.Errorf("%d are mounted: %v", len(st.Mounted), st.Messages)
+		}
 	}
+	if total < 120 || total > 128 {
+		t.Errorf("the node has %d", total)
+	}
+	p.secrets.Put(p.Pod, "keys", large)
 	p.Grant(keysMount("again"), keysMount("and-again"))
 	p.MustReport(grant.StateReady, []string{"again", "and-again"}, nil)
+}
+
+func TestSSHAcceptsAKeyFromASecret(t *testing.T) {
+	t.Parallel()
+	p := newSecretPod(t)
+	file := filepath.Join(t.TempDir(), "key")
+	runProgram(t, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", file)
+	key, err := os.ReadFile(file)
+	must(t, err)
+	p.put("key", string(key))
+	for name, c := range map[string]struct {
+		runAsUser      *int64
+		owner          string
+		mode           fs.FileMode
+		accept, refuse []uint32
+	}{
+		"the image's user": {accept: []uint32{0, 1}},
+		"root":             {runAsUser: new(int64(0)), accept: []uint32{0}, refuse: []uint32{1}},
+		"the Pod's user":   {runAsUser: new(int64(1)), accept: []uint32{0, 1}, refuse: []uint32{2}},
+		"an owner":         {runAsUser: new(int64(1)), owner: "2:2", accept: []uint32{2}, refuse: []uint32{1}},
+		"a mode":           {runAsUser: new(int64(1)), mode: 0o440, accept: []uint32{2}, refuse: []uint32{1}},
+	} {
+		m := keysMount("k")
+		m.Owner, m.FileMode = c.owner, c.mode
+		p.N.API.Update(p.UID, func(api *plan.Pod) { api.SecurityContext.RunAsUser = c.runAsUser })
+		mustMount(p.Pod)
+		mustMount(p.Pod, m)
+		p.put("key", string(key), "version", name) // an update keeps the permissions
+		must(t, p.N.Agent.Resync(t.Context()))
+		for _, uid := range slices.Concat(c.accept, c.refuse) {
+			if out, err := loadKey(t, filepath.Join(p.VolumePath(), "k"), uid); (err == nil) != slices.Contains(c.accept, uid) {
+				t.Errorf("%s: as user %d: %v: %s", name, uid, err, out)
+			}
+		}
+	}
+}
+
+// loadKey loads dir/key with the checks of ssh. It passes dir as a descriptor, because only root may enter its parents.
+func loadKey(t *testing.T, dir string, uid uint32) ([]byte, error) {
+	opened, err := os.Open(dir)
+	must(t, err)
+	defer opened.Close()
+	cmd := exec.CommandContext(t.Context(), "ssh-keygen", "-y", "-f", "/proc/self/fd/3/key")
+	cmd.Dir, cmd.ExtraFiles, cmd.SysProcAttr = "/", []*os.File{opened}, &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: groupID}}
+	return cmd.CombinedOutput()
 }

@@ -1,12 +1,12 @@
 package agent_test
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 	"k8s.io/utils/ptr"
@@ -25,11 +25,17 @@ func snapshotDir(n *agenttest.Node, ref string) string {
 }
 
 // requestSnapshot acts as the controller, until the agent has reported the result.
-func requestSnapshot(p *agenttest.Pod, target, ref string) (status grant.SnapshotStatus) {
+func requestSnapshot(p *agenttest.Pod, target, ref string) grant.SnapshotStatus {
+	p.N.T.Helper()
+	c, _ := p.AwaitStatus(func(*grant.Status) bool { return true }).MountedCopy(target)
+	return snapshotOf(p, grant.SnapshotRequest{Target: target, Copy: c.ID}, ref)
+}
+
+func snapshotOf(p *agenttest.Pod, request grant.SnapshotRequest, ref string) (status grant.SnapshotStatus) {
 	n := p.N
 	n.T.Helper()
 	must(n.T, os.MkdirAll(snapshotDir(n, ref), 0o700))
-	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: target}}.Encode() })
+	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: request}.Encode() })
 	p.AwaitStatus(func(*grant.Status) bool {
 		api, _ := n.API.Pod(p.UID)
 		status = grant.DecodeSnapshotStatuses(ptr.Deref(api.SnapshotStatus, ""))[ref]
@@ -37,7 +43,7 @@ func requestSnapshot(p *agenttest.Pod, target, ref string) (status grant.Snapsho
 	})
 	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = nil })
 	p.Reconcile()
-	if api, _ := n.API.Pod(p.UID); api.SnapshotStatus != nil {
+	if api, _ := n.API.Pod(p.UID); api.SnapshotStatus != nil && (!request.Save || strings.Contains(*api.SnapshotStatus, ref)) {
 		n.T.Errorf("the status outlives its request: %s", *api.SnapshotStatus)
 	}
 	return status
@@ -47,7 +53,7 @@ func requestSnapshot(p *agenttest.Pod, target, ref string) (status grant.Snapsho
 func mustSnapshot(p *agenttest.Pod, target, ref string) string {
 	p.N.T.Helper()
 	status := requestSnapshot(p, target, ref)
-	file := filepath.Join(snapshotDir(p.N, ref), strings.Replace(status.Digest, ":", "-", 1)+".tar")
+	file := filepath.Join(snapshotDir(p.N, ref), strings.Replace(status.Digest, ":", "-", 1)+".layer")
 	if info, err := os.Stat(file); err != nil || info.Size() != status.Total {
 		p.N.T.Fatalf("the status is %+v: %v", status, err)
 	}
@@ -87,25 +93,31 @@ func TestForksStartFromASnapshotAndAreIndependentOfItAndOfEachOther(t *testing.T
 	write(first, "app/more", "more")
 	mustRead(second, "app/deps", "installed")
 	mustRead(second, "app/run.sh", "")
-	if got, want := changes(first, "app"), []string{"M deps", "A more"}; !slices.Equal(got, want) {
-		t.Errorf("the changes since the snapshot are %q, want %q", got, want)
+	if got, want := changes(first, "app"), []string{"A deps", "A more", "D run.sh"}; !slices.Equal(got, want) {
+		t.Errorf("the changes since the commit are %q, want %q", got, want)
 	}
 
 	mustSnapshot(first, "app", "more@2")
 	must(t, os.RemoveAll(snapshotDir(n.Node, "deps@1")))
-	mustMount(origin, forkOf(app, "more@2").Reset(time.Now()))
+	mustMount(origin, forkOf(app, "more@2"))
+	if got, want := mountedCopy(origin, "app").Key, forkOf(app, "more@2").CopyKey(); got != want {
+		t.Errorf("the copy has the key %q, want %q", got, want)
+	}
 	for path, want := range map[string]string{"deps": "upgraded", "more": "more", "run.sh": "", "README.md": "read me\n"} {
 		mustRead(origin, "app/"+path, want)
 	}
 
-	// The deleted snapshot gives no new fork, and its forks survive a reset and a reboot.
+	// The deleted snapshot gives no new fork, and its forks survive a reset, a revocation and a reboot.
 	mustRefuse(n.RunningPod("late"), forkOf(app, "deps@1"), grant.CodeSnapshotRefused, "has been deleted")
-	tooLarge := forkOf(app, "deps@1").Reset(time.Now())
+	tooLarge := forkOf(app, "deps@1")
 	tooLarge.Size = grant.DefaultSize
+	requestDiscards(first, mountedCopy(first, "app"))
 	mustRefuse(first, tooLarge, grant.CodeNoSpace, "no room for 4.0 GiB more")
-	mustMount(first, forkOf(app, "deps@1").Reset(time.Now()))
+	mustMount(first, forkOf(app, "deps@1"))
 	mustRead(first, "app/deps", "installed")
 	write(second, "app/work", "kept")
+	mustMount(second)
+	mustMount(second, forkOf(app, "deps@1"))
 	reboot(t, n.Node, origin, first, second)
 	startAgain(second)
 	mustRead(second, "app/deps", "installed")
@@ -129,7 +141,7 @@ func TestAnotherNodeForksASnapshotWithItsOwnCheckoutAndCache(t *testing.T) {
 	}
 	write(fork, "app/more", "more")
 	mustSnapshot(fork, "app", "more@2")
-	mustMount(origin, forkOf(app, "more@2").Reset(time.Now()))
+	mustMount(origin, forkOf(app, "more@2"))
 	for path, want := range map[string]string{"deps": "installed", "more": "more", "run.sh": "", "README.md": "read me\n"} {
 		mustRead(fork, "app/"+path, want)
 		mustRead(origin, "app/"+path, want)
@@ -167,7 +179,7 @@ func TestASnapshotThatDoesNotFitTheMountIsRefused(t *testing.T) {
 	mustRefuse(p, forkOf(scratch("s"), "pending@2"), grant.CodeSnapshotRefused, "is not ready")
 	for ref, damage := range map[string]func(string) string{
 		"flipped@3":   func(s string) string { return strings.Replace(s, "precious", "previous", 1) },
-		"truncated@4": func(s string) string { return s[:len(s)-1024] },
+		"truncated@4": func(s string) string { return s[:len(s)-1] },
 		"emptied@5":   func(string) string { return "" },
 	} {
 		file := mustSnapshot(origin, "s", ref)
@@ -193,7 +205,7 @@ func TestAFailedSnapshotHasACodeAndLeavesTheMountWritable(t *testing.T) {
 		if st := requestSnapshot(p, target, ref); st.Code != code || !strings.Contains(st.Message, reason) {
 			t.Errorf("%s: the status is %+v, want %s with %q", ref, st, code, reason)
 		}
-		if complete, _ := filepath.Glob(snapshotDir(n, ref) + "/*.tar"); len(complete) > 0 {
+		if complete, _ := filepath.Glob(snapshotDir(n, ref) + "/*.layer"); len(complete) > 0 {
 			t.Errorf("%s: stored %v", ref, complete)
 		}
 		write(p, "s/after", ref)
@@ -203,25 +215,35 @@ func TestAFailedSnapshotHasACodeAndLeavesTheMountWritable(t *testing.T) {
 	mustFail("d", "a@3", grant.CodeSnapshotFailed, "has no snapshots")
 
 	write(p, "s/file", strings.Repeat("x", 2*mebibyte))
+	limited := grant.SnapshotRequest{Target: "s", Copy: mountedCopy(p, "s").ID, MaxBytes: 2 * mebibyte}
+	st := snapshotOf(p, limited, "large@8")
+	if left, err := os.ReadDir(snapshotDir(n, "large@8")); st.Code != grant.CodeLimitExceeded || err != nil || len(left) > 0 {
+		t.Errorf("above its maximum, the status is %+v, and the claim has %v (%v)", st, left, err)
+	}
 	must(t, os.MkdirAll(snapshotDir(n, "full@4"), 0o700))
 	must(t, unix.Mount("tmpfs", snapshotDir(n, "full@4"), "tmpfs", 0, "size=1m"))
 	mustFail("s", "full@4", grant.CodeNoSpace, "the shared claim is full")
 
-	must(t, os.MkdirAll(filepath.Join(p.VolumePath(), "s", strings.Repeat("d/", 257)), 0o755))
+	mount, err := os.OpenRoot(filepath.Join(p.VolumePath(), "s"))
+	must(t, err)
+	must(t, errors.Join(mount.MkdirAll("d/"+strings.Repeat(strings.Repeat("d", 255)+"/", 16), 0o755), mount.Close()))
 	mustFail("s", "deep@5", grant.CodeSnapshotFailed, "too large")
 	must(t, os.RemoveAll(filepath.Join(p.VolumePath(), "s/d")))
 	must(t, p.Ctr.Remove(in+"s/file"))
 	mustSnapshot(p, "s", "good@6")
 
-	mustMount(p, scratch("s").Reset(time.Now()))
-	mustFail("s", "overtaken@7", grant.CodeSnapshotFailed, "was reset before")
+	request := grant.SnapshotRequest{Target: "s", Copy: mountedCopy(p, "s").ID}
+	reset(p, "s")
+	if st := snapshotOf(p, request, "overtaken@7"); st.Code != grant.CodeSnapshotFailed || !strings.Contains(st.Message, "was reset") {
+		t.Errorf("after a reset, the status is %+v", st)
+	}
 }
 
 func TestAStoredSnapshotIsNotReplacedWhenItsRequestIsRepeated(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	p := n.RunningPod("pod")
-	p.Grant(scratch("s")) // the request arrives while the mount is pending
+	mustMount(p, scratch("s"))
 	first := mustSnapshot(p, "s", "a@1")
 	write(p, "s/file", "later")
 	n.Restart()

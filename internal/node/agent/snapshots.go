@@ -19,9 +19,6 @@ import (
 // snapshotProgressInterval is the minimum time between two writes of a snapshot's progress.
 const snapshotProgressInterval = 500 * time.Millisecond
 
-// spliceInterval is how long a splice(2) of the Pod can block a snapshot's freeze, and with it the Pod's writers.
-const spliceInterval = 500 * time.Millisecond
-
 // snapshotJob is one call of Snapshotter.Snapshot. It is kept until its request is removed, so a snapshot
 // is not taken again while the watch cache lacks its result.
 type snapshotJob struct {
@@ -32,8 +29,8 @@ type snapshotJob struct {
 // reconcileSnapshots starts and cancels jobs to match the Pod's snapshot requests, and reports on them. A
 // new agent starts the unfinished ones again.
 func (r *reconciler) reconcileSnapshots(ctx context.Context) error {
-	s := r.state
-	if r.pod.SnapshotRequests == nil && r.pod.SnapshotStatus == nil && len(s.snapshots) == 0 {
+	s, statuses := r.state, r.workspaceStatuses()
+	if r.pod.SnapshotRequests == nil && r.pod.SnapshotStatus == nil && len(s.snapshots)+len(statuses) == 0 {
 		return nil
 	}
 	requests := grant.DecodeSnapshotRequests(ptr.Deref(r.pod.SnapshotRequests, ""))
@@ -44,7 +41,7 @@ func (r *reconciler) reconcileSnapshots(ctx context.Context) error {
 		}
 		return !requested
 	})
-	reported, statuses := grant.DecodeSnapshotStatuses(ptr.Deref(r.pod.SnapshotStatus, "")), grant.SnapshotStatuses{}
+	reported := grant.DecodeSnapshotStatuses(ptr.Deref(r.pod.SnapshotStatus, ""))
 	for ref, request := range requests {
 		if statuses[ref] = reported[ref]; !reported[ref].Done() {
 			statuses[ref] = r.ensureSnapshot(ref, request)
@@ -68,10 +65,10 @@ func (r *reconciler) ensureSnapshot(ref string, request grant.SnapshotRequest) g
 	}
 	m := s.mounts.get(target)
 	if mounter, ok := r.mounter(m.entry.Identity).(delivery.Snapshotter); ok && m.isAttached() {
-		if m.entry.Identity.ResetAt != request.ResetAt {
-			return grant.SnapshotStatus{Code: grant.CodeSnapshotFailed, Message: "the mount was reset before the snapshot was taken"}
+		if m.entry.Copy != request.Copy {
+			return grant.SnapshotStatus{Code: grant.CodeSnapshotFailed, Message: "the copy was reset or replaced before the snapshot was taken"}
 		}
-		r.startSnapshot(mounter, s.attachment(m.entry), ref)
+		r.startSnapshot(mounter, s.attachment(m.entry), ref, request)
 		return grant.SnapshotStatus{}
 	}
 	desired := slices.ContainsFunc(r.desired.Mounts, func(want plan.Mount) bool { return want.Target() == target })
@@ -81,7 +78,7 @@ func (r *reconciler) ensureSnapshot(ref string, request grant.SnapshotRequest) g
 	return grant.SnapshotStatus{Code: grant.CodeSnapshotFailed, Message: "the Pod has no copy-on-write mount at " + target + ": see `node-mounts status`"}
 }
 
-func (r *reconciler) startSnapshot(mounter delivery.Snapshotter, a delivery.Attachment, key string) {
+func (r *reconciler) startSnapshot(mounter delivery.Snapshotter, a delivery.Attachment, key string, request grant.SnapshotRequest) {
 	ctx, cancel := context.WithCancel(r.jobs.lifetime)
 	j := &snapshotJob{cancel: cancel}
 	j.status.Store(&grant.SnapshotStatus{})
@@ -99,28 +96,23 @@ func (r *reconciler) startSnapshot(mounter delivery.Snapshotter, a delivery.Atta
 			report(grant.SnapshotStatus{Written: written, Total: total})
 		}
 	}
-	go func() {
-		for tick := time.Tick(spliceInterval); ; {
-			select {
-			case <-ctx.Done():
-				return
-			case <-tick:
-				cfg.Processes.RestartSplices(a.Pod.UID, a.Record.Dev)
-			}
-		}
-	}()
 	r.jobs.running.Go(func() {
 		defer cancel()
-		var status grant.SnapshotStatus
+		status, fallback := grant.SnapshotStatus{}, grant.CodeSnapshotFailed
 		err := panics.CatchAndLog(log, func() (err error) {
-			status, err = mounter.Snapshot(ctx, a, ref, progress)
+			if request.Save {
+				fallback = grant.CodeSaveFailed
+				status, err = mounter.Save(ctx, a, progress)
+			} else {
+				status, err = mounter.Snapshot(ctx, a, ref, request.MaxBytes, progress)
+			}
 			return err
 		})
 		switch {
 		case ctx.Err() != nil: // the request was removed, or the next agent takes over
 			return
 		case err != nil:
-			status.Code, status.Message = delivery.ExplainSnapshot(err)
+			status.Code, status.Message = delivery.ExplainSnapshot(err, fallback)
 			log.Warn("snapshot failed", "code", status.Code, "error", err)
 		default:
 			log.Info("stored a snapshot", "bytes", status.Total, "digest", status.Digest, "paused_ms", status.PausedMillis)

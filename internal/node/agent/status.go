@@ -110,6 +110,7 @@ func (s *podState) buildStatus(hash string, found problems) grant.Status {
 
 // writeStatus writes st to the Pod's ready annotation, unless that already has the same value.
 func (r *reconciler) writeStatus(ctx context.Context, st grant.Status) error {
+	st.Copies = r.listCopies()
 	r.updateView(viewServed, new(st))
 	old, reported := statusFor(r.pod.Ready, st.Hash)
 	if len(st.Mounted) > 0 {
@@ -141,7 +142,7 @@ func (r *reconciler) writeStatus(ctx context.Context, st grant.Status) error {
 	for _, code := range st.Failed {
 		r.cfg.Metrics.Failed(code)
 	}
-	if st.State == grant.StateReady && !request.measured {
+	if st.State == grant.StateReady && st.Hash != "" && !request.measured {
 		r.cfg.Metrics.Ready(r.cfg.Clock.Since(request.since))
 	}
 	r.log.Info("wrote status", "hash", st.Hash, "state", st.State, "mounted", len(st.Mounted), "failed", st.Failed)

@@ -198,9 +198,9 @@ func TestPodsThatCannotReceiveMountsAreRefusedImmediately(t *testing.T) {
 		"second without": func(p *plan.Pod) {
 			p.VolumeMounts = append(p.VolumeMounts, plan.VolumeMount{Container: "c", Path: "/data"})
 		},
-		"user namespace":  func(p *plan.Pod) { p.HostUsers = false },
-		"Kata":            func(p *plan.Pod) { p.RuntimeClass = "kata-qemu" },
-		"mirror of a Pod": func(p *plan.Pod) { p.Mirror = true },
+		"user namespace without readOnly": func(p *plan.Pod) { p.HostUsers = false },
+		"Kata":                            func(p *plan.Pod) { p.RuntimeClass = "kata-qemu" },
+		"mirror of a Pod":                 func(p *plan.Pod) { p.Mirror = true },
 	} {
 		// No process and no volume is there: the status needs neither.
 		p := n.NewPod(strings.ReplaceAll(strings.ToLower(name), " ", "-"))

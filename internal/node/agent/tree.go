@@ -46,6 +46,22 @@ func (r *reconciler) ensureTree(ctx context.Context) error {
 	return err
 }
 
+// readIDMap reads the mapping of the Pod's user namespace, unless it has none or that is already done.
+func (r *reconciler) readIDMap(ctx context.Context) (err error) {
+	if r.pod.HostUsers || !r.state.ids.IsZero() {
+		return nil
+	}
+	r.state.ids, err = r.state.tree.ReadIDMap(ctx)
+	if err == nil {
+		return nil
+	}
+	r.log.Warn("reading the Pod's user namespace", "error", err) // the status must not name the node's paths
+	return &grant.Refusal{
+		Key: grant.WholeSet, Code: grant.CodeMountFailed,
+		Message: "the Pod has hostUsers: false, but kubelet's record of its user namespace cannot be read: the agent keeps retrying, and its log has the cause",
+	}
+}
+
 // checkSELinuxLabel returns errRelabels if the label of a running container shows that the runtime
 // relabels volumes. It waits until kubelet reports a container as running, because before that the
 // process may still be the runtime's own, which has no container label.

@@ -84,7 +84,7 @@ func (r *reconciler) updateView(phase string, status *grant.Status) {
 	v := nodeview.Pod{
 		UID: s.ref.UID, Namespace: s.ref.Namespace, Name: s.ref.Name, Phase: phase,
 		Published: s.tree.Publication != nil && s.tree.Publication.Record != nil,
-		Mounts:    []nodeview.Mount{}, Held: heldViews(s.held.mounts), Status: status,
+		Mounts:    []nodeview.Mount{}, Held: heldViews(s.held.mounts), Copies: r.listCopies(), Status: status,
 	}
 	if s.treeStuck {
 		v.Leaked++

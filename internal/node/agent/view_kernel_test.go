@@ -25,7 +25,7 @@ func TestDescribeReportsTheNodeAndItsMounts(t *testing.T) {
 	facts, pods := n.Agent.Describe(t.Context())
 	want := nodeview.Facts{
 		MountSetattr: true, KubeletPropagation: nodeview.Shared, RootPropagation: nodeview.Shared, KubeletFound: true,
-		Claim: nodeview.Claim{Path: n.Claim, Mounted: true, Filesystem: "tmpfs", Backing: nodeview.BackedByKernel, Responsive: true},
+		Claim: nodeview.Claim{Path: n.Claim, Mounted: true, Filesystem: "tmpfs", Backing: nodeview.BackedByKernel, Responsive: true, IDMappable: true},
 	}
 	want.Claim.Bytes, want.Claim.Inodes = facts.Claim.Bytes, facts.Claim.Inodes // these depend on the machine's memory
 	if !reflect.DeepEqual(facts, want) || facts.Claim.Bytes.Free == 0 {

@@ -104,7 +104,7 @@ func (s settings) checkoutOpener(boot string, disk *diskspace.Disk, log *slog.Lo
 func (s settings) checkoutConfig(ctx context.Context, boot string, log *slog.Logger) (checkout.Config, error) {
 	git, root := s.Kinds.Git, s.Agent.Root
 	c := checkout.Config{
-		Root: filepath.Join(root, "checkouts"), BootID: boot, Log: log, Owner: checkout.Owner(s.owner()), Proxy: git.Proxy,
+		Root: filepath.Join(root, "checkouts"), BootID: boot, Log: log, Owner: s.owner(), Proxy: git.Proxy,
 		Limits: checkout.Limits{
 			Timeout: s.cloneTimeout(), Bytes: git.CheckoutSize.Value(), IdleBytes: git.CheckoutsKept.Value(), Inodes: git.CheckoutFiles, Memory: git.Memory.Value(),
 			Jobs: gitJobs, PerHost: gitJobs - 1, // a stalled server must leave one job free for other servers

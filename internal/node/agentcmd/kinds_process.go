@@ -11,7 +11,7 @@ import (
 	"k8s.io/utils/clock"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
@@ -25,7 +25,7 @@ const supervisorTimeout = 5 * time.Second
 
 // configureProcessMounts sets up the supervisor client and the runners, if an enabled kind needs
 // them. find is the dialer to use unless the configuration names a socket.
-func (s settings) configureProcessMounts(ctx context.Context, cfg *delivery.Config, secrets agent.Secrets, owners localbridge.Owners, find supervisorDial) error {
+func (s settings) configureProcessMounts(ctx context.Context, cfg *delivery.Config, secrets secret.Getter, owners localbridge.Owners, find supervisorDial) error {
 	if !s.Kinds.CloudStorage.Enabled && !s.Kinds.LocalBridge.Enabled && s.Driver.GatewayOnly {
 		return nil
 	}

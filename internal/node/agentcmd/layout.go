@@ -13,11 +13,12 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// layout is the part of the configuration by which the agent finds its mounts. An agent with
-// another layout would abandon them, or take them for revoked and discard their data.
+// layout is the part of the configuration by which the agent finds its mounts and copies. An agent
+// with another layout would abandon them, or take them for revoked.
 //
 // `helm upgrade` refuses such a change (templates/_guards.tpl). A rollback or `kubectl apply`
 // evaluates no template, so the agent also compares its layout with that of its predecessor.
@@ -72,11 +73,11 @@ func adoptLayout(l layout, file, hostRoot, bootID string) error {
 	}
 	var old layout
 	if data, err := os.ReadFile(file); err == nil && json.Unmarshal(data, &old) == nil {
-		dir := filepath.Join(old.Root, "journal")
+		root := old.Root
 		if old.Root != l.Root {
-			dir = filepath.Join(hostRoot, dir)
+			root = filepath.Join(hostRoot, root)
 		}
-		if err := l.checkJournal(old, dir, bootID); err != nil {
+		if err := cmp.Or(l.checkJournal(old, filepath.Join(root, "journal"), bootID), l.checkCopies(old, filepath.Join(root, cowDir))); err != nil {
 			return err
 		}
 	}
@@ -88,6 +89,17 @@ func adoptLayout(l layout, file, hostRoot, bootID string) error {
 		err = os.Rename(file+".new", file)
 	}
 	return err
+}
+
+// checkCopies also covers the copies that are not mounted, as after a revocation or a reboot.
+func (l layout) checkCopies(old layout, dir string) error {
+	for _, c := range overlay.List(dir) {
+		if change := l.strands(old, c.Pod.Namespace, plan.Identity{Kind: c.Key.Base.Kind, Source: c.Key.Base.Source}); change != "" {
+			return withHint(fmt.Errorf("%s when the Pod %s/%s got its writable copy at %s, and the new value would strand that copy", change, c.Pod.Namespace, c.Pod.Name, c.Target),
+				"nothing was deleted: restore the value, discard the copies or delete their Pods, and then change it")
+		}
+	}
+	return nil
 }
 
 func (l layout) checkJournal(old layout, dir, bootID string) error {

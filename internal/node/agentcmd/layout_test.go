@@ -2,6 +2,7 @@ package agentcmd
 
 import (
 	"errors"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -57,5 +58,19 @@ func TestTheAgentRefusesALayoutThatWouldStrandAMount(t *testing.T) {
 				t.Errorf("mounts do not survive a reboot: %v", err)
 			}
 		})
+	}
+}
+
+func TestTheAgentRefusesALayoutThatWouldStrandAnUnmountedCopy(t *testing.T) {
+	root, file := t.TempDir(), filepath.Join(t.TempDir(), "layout.json")
+	view := filepath.Join(root, cowDir, "views", "uid.a2ead070d35dc7681cc78188")
+	record := `{"id":"1","pod":{"UID":"uid","Namespace":"a","Name":"sandbox"},"key":{"target":"work","base":{"kind":"empty"}}}`
+	layout := layoutOf(parse(t, "{namespaces: [a, b], agent: {root: "+root+"}}").Config)
+	if err := errors.Join(os.MkdirAll(view, 0o700), os.WriteFile(filepath.Join(view, "view.json"), []byte(record), 0o600), adoptLayout(layout, file, "/", "boot")); err != nil {
+		t.Fatal(err)
+	}
+	layout.Namespaces = []string{"b"}
+	if err := adoptLayout(layout, file, "/", "the next boot"); err == nil || !strings.Contains(err.Error(), "a/sandbox got its writable copy at work") {
+		t.Errorf("without its namespace: %v", err)
 	}
 }

@@ -41,12 +41,5 @@ func hostMounts(proc string) func() ([]mnt.Mount, error) {
 	if _, err := os.Readlink(filepath.Join(first, "root")); err != nil {
 		return nil
 	}
-	return func() ([]mnt.Mount, error) {
-		f, err := os.Open(filepath.Join(first, "mountinfo"))
-		if err != nil {
-			return nil, err
-		}
-		defer f.Close()
-		return mnt.ParseMountinfo(f)
-	}
+	return func() ([]mnt.Mount, error) { return mnt.ReadMountinfo(filepath.Join(first, "mountinfo")) }
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
-	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
@@ -58,10 +57,11 @@ func (s settings) evictionThreshold() diskspace.Threshold {
 }
 
 func (s settings) policy() (pol plan.Policy, err error) {
-	pol = agent.DefaultPolicy(s.node)
-	pol.MaxPerPod, pol.MaxPerNode = s.Agent.MaxMountsPerPod, s.Agent.MaxMountsPerNode
-	pol.VolumeName, pol.SandboxedRuntimes = s.Pods.VolumeName, s.Pods.SandboxedRuntimes
-	pol.Credentials, pol.Owner = s.Credentials, s.owner()
+	pol = plan.Policy{
+		Node: s.node, MaxPerPod: s.Agent.MaxMountsPerPod, MaxPerNode: s.Agent.MaxMountsPerNode,
+		VolumeName: s.Pods.VolumeName, SandboxedRuntimes: s.Pods.SandboxedRuntimes,
+		Credentials: s.Credentials, Owner: s.owner(), EnabledKinds: map[grant.Kind]bool{},
+	}
 	for _, k := range grant.Kinds() {
 		pol.EnabledKinds[k.Kind] = s.Enabled(k.Kind)
 	}

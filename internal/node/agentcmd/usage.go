@@ -32,13 +32,17 @@ that the client of an exec has disconnected.`,
 			if len(parents) == 0 {
 				return usageError(errors.New("no directory to measure"), "name one, relative to --claim, or run `node-mounts usage`")
 			}
-			lock, err := lockCommand("usage", unix.LOCK_NB)
-			if errors.Is(err, unix.EWOULDBLOCK) {
+			// One scan per container, because all would share the agent's memory limit.
+			lock, err := os.OpenFile(filepath.Join(os.TempDir(), "node-mounts-usage.lock"), os.O_RDWR|os.O_CREATE, 0o600)
+			if err != nil {
+				return err
+			}
+			defer lock.Close()
+			if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
 				return errors.New("another scan is running on this node")
 			} else if err != nil {
 				return err
 			}
-			defer lock.Close()
 			lowerPriority()
 			scan.Parents = parents
 			return streamUsage(cmd.Context(), &scan, cmd.InOrStdin(), cmd.OutOrStdout())
@@ -47,20 +51,6 @@ that the client of an exec has disconnected.`,
 	cmd.Flags().StringVar(&scan.Claim, "claim", nodeview.DefaultSharedRoot, "mount point of the claim")
 	cmd.Flags().BoolVar(&scan.IgnoreMissing, "ignore-missing", false, "skip the directories that do not exist")
 	return cmd
-}
-
-// lockCommand admits one process of a subcommand per container, because all would share the agent's memory
-// limit. It waits, unless flags has LOCK_NB.
-func lockCommand(name string, flags int) (*os.File, error) {
-	lock, err := os.OpenFile(filepath.Join(os.TempDir(), "node-mounts-"+name+".lock"), os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|flags); err != nil {
-		lock.Close()
-		return nil, err
-	}
-	return lock, nil
 }
 
 // lowerPriority lets the agent, which is in the same cgroup, have the CPU first. On Linux each

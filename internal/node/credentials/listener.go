@@ -1,8 +1,8 @@
 package credentials
 
 import (
-	"container/list"
 	"net"
+	"slices"
 	"sync"
 )
 
@@ -15,14 +15,12 @@ type evictingListener struct {
 	max int
 
 	mu   sync.Mutex // guards open
-	open *list.List // of *conn, oldest first
+	open []*conn    // oldest first
 }
 
 type conn struct {
 	net.Conn
 	listener *evictingListener
-	once     sync.Once
-	element  *list.Element
 }
 
 func (b *evictingListener) Accept() (net.Conn, error) {
@@ -32,23 +30,18 @@ func (b *evictingListener) Accept() (net.Conn, error) {
 	}
 	tracked := &conn{Conn: c, listener: b}
 	b.mu.Lock()
-	tracked.element = b.open.PushBack(tracked)
-	var oldest *conn
-	if b.open.Len() > b.max {
-		oldest, _ = b.open.Front().Value.(*conn)
-	}
+	b.open = append(b.open, tracked)
+	oldest, full := b.open[0], len(b.open) > b.max
 	b.mu.Unlock()
-	if oldest != nil {
+	if full {
 		_ = oldest.Close() // evicted; the error is irrelevant
 	}
 	return tracked, nil
 }
 
 func (c *conn) Close() error {
-	c.once.Do(func() {
-		c.listener.mu.Lock()
-		c.listener.open.Remove(c.element)
-		c.listener.mu.Unlock()
-	})
+	c.listener.mu.Lock()
+	c.listener.open = slices.DeleteFunc(c.listener.open, func(other *conn) bool { return other == c })
+	c.listener.mu.Unlock()
 	return c.Conn.Close()
 }

@@ -1,7 +1,6 @@
 package credentials
 
 import (
-	"container/list"
 	"errors"
 	"io"
 	"net"
@@ -16,7 +15,7 @@ func TestTheOldestConnectionIsClosedAtTheLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = l.Close() }()
-	b := &evictingListener{Listener: l, max: 2, open: list.New()}
+	b := &evictingListener{Listener: l, max: 2}
 	connect := func() (theirs, ours net.Conn) {
 		t.Helper()
 		theirs, err := net.Dial("tcp4", l.Addr().String())

@@ -40,7 +40,7 @@ type registration struct {
 	tokenHash [sha256.Size]byte
 	ref       secret.Ref
 	parse     Parse // nil if the token has no Secret; then only tokenHash is set
-	secrets   Secrets
+	secrets   secret.Getter
 	clock     clock.WithTicker
 	notify    func(error)
 	log       *slog.Logger
@@ -59,23 +59,12 @@ type registration struct {
 
 // refreshDue reports whether a request should trigger a new read. The caller holds o.mu.
 func (o *registration) refreshDue(now time.Time) bool {
-	if o.readFinished.IsZero() {
-		return true
+	ttl := cacheTTL
+	if !o.usable(now) || !o.readFailed && !o.usable(now.Add(expiryWindow)) {
+		ttl = minReadInterval
 	}
-	age := now.Sub(o.readFinished)
-	if age < 0 { // the clock was set back
-		return true
-	}
-	usable := o.usable(now)
-	switch {
-	case !usable:
-		return age >= minReadInterval
-	case o.readFailed:
-		return age >= cacheTTL
-	case !o.cached.credential.Expiry().IsZero() && o.cached.credential.Expiry().Sub(now) < expiryWindow:
-		return age >= minReadInterval
-	}
-	return age >= cacheTTL
+	age := now.Sub(o.readFinished) // negative if the clock was set back
+	return age < 0 || age >= ttl
 }
 
 func (o *registration) usable(now time.Time) bool {

@@ -1,7 +1,7 @@
 package credentials
 
 import (
-	"container/list"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -45,11 +45,6 @@ const (
 	closeTimeout   = readWaitTimeout + time.Second
 )
 
-// Secrets reads Secrets on behalf of Pods. *secret.Reader implements it.
-type Secrets interface {
-	Read(ctx context.Context, ref secret.Ref, keys ...string) (secret.Data, error)
-}
-
 // Credential is the parsed content of a Secret. Implementations must not reveal it when printed.
 type Credential interface {
 	// Expiry returns the expiry time, or the zero time if there is none.
@@ -74,7 +69,7 @@ func (e *ExpiredError) Error() string {
 
 // Server serves credentials for the tokens registered with Open. It may serve several listeners.
 type Server struct {
-	Secrets Secrets
+	Secrets secret.Getter
 	// Clock defaults to the system clock.
 	Clock clock.WithTicker
 	// Log receives recovered panics and, at debug level, the errors of net/http.
@@ -94,13 +89,6 @@ func NewToken() string {
 	return base64.RawURLEncoding.EncodeToString(b[:])
 }
 
-func (s *Server) clock() clock.WithTicker {
-	if s.Clock == nil {
-		return clock.RealClock{}
-	}
-	return s.Clock
-}
-
 // Open serves the Secret to requests with this token until close is called. An empty token is never
 // accepted.
 //
@@ -112,7 +100,7 @@ func (s *Server) clock() clock.WithTicker {
 func (s *Server) Open(token string, ref secret.Ref, parse Parse, notify func(error)) (close func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	o := &registration{
-		tokenHash: sha256.Sum256([]byte(token)), ref: ref, parse: parse, secrets: s.Secrets, clock: s.clock(), notify: notify, log: s.log(),
+		tokenHash: sha256.Sum256([]byte(token)), ref: ref, parse: parse, secrets: s.Secrets, clock: cmp.Or[clock.WithTicker](s.Clock, clock.RealClock{}), notify: notify, log: s.log(),
 		refresh: make(chan struct{}, 1), done: ctx.Done(), readDone: make(chan struct{}),
 	}
 	unregister := s.register(o)
@@ -180,7 +168,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 	serveErr := make(chan error, 1)
 	go func() {
-		serveErr <- server.Serve(&evictingListener{Listener: l, max: maxConnections, open: list.New()})
+		serveErr <- server.Serve(&evictingListener{Listener: l, max: maxConnections})
 	}()
 	select {
 	case err := <-serveErr:
@@ -260,11 +248,7 @@ func (s *Server) reply(ctx context.Context, o *registration) (status int, body [
 	case err != nil:
 		return errorResponse(http.StatusServiceUnavailable, "SecretUnavailable", "the Secret could not be read yet: try again")
 	}
-	lifetime := s.Lifetime
-	if lifetime <= 0 {
-		lifetime = DefaultLifetime
-	}
-	body, err = session.Response(o.clock.Now().Add(lifetime))
+	body, err = session.Response(o.clock.Now().Add(cmp.Or(s.Lifetime, DefaultLifetime)))
 	if err != nil {
 		return http.StatusInternalServerError, nil
 	}
@@ -272,9 +256,6 @@ func (s *Server) reply(ctx context.Context, o *registration) (status int, body [
 }
 
 func errorResponse(status int, code, message string) (int, []byte) {
-	body, err := json.Marshal(map[string]string{"code": code, "message": message})
-	if err != nil {
-		return http.StatusInternalServerError, nil
-	}
+	body, _ := json.Marshal(map[string]string{"code": code, "message": message}) // cannot fail: only strings
 	return status, body
 }

@@ -11,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"math"
+	"os"
 	"path"
 	"sync"
 
@@ -23,9 +24,8 @@ import (
 const (
 	// workers is how many directories are read at once. On NFS, most of the time is spent waiting.
 	workers = 16
-	// maxDepth and bufferSize limit the buffers of all workers to 32 MiB.
-	maxDepth   = 256
-	bufferSize = 8 << 10
+	// maxDepth limits the buffers of all workers to 32 MiB: package os has 8 KiB for each open directory.
+	maxDepth = 256
 	// maxEntries limits the entries of all parent directories, whose names are kept in memory.
 	maxEntries = 100_000
 	// blockSize is the unit of st_blocks; see stat(2).
@@ -190,24 +190,14 @@ func (s *Scan) visit(f *folder, parent int, name string, depth int) {
 
 // readDir visits the entries of the directory fd, and closes it.
 func (s *Scan) readDir(f *folder, fd, depth int) {
-	defer unix.Close(fd)
-	buf := make([]byte, bufferSize)
-	for {
-		var n int
-		if err := beneath.IgnoringEINTR(func() (err error) { n, err = unix.ReadDirent(fd, buf); return err }); err != nil {
-			s.fail(f, err)
-			return
-		}
-		if n == 0 {
-			return
-		}
-		for rest := buf[:n]; len(rest) > 0; {
-			consumed, _, names := unix.ParseDirent(rest, 1, nil)
-			rest = rest[consumed:]
-			for _, name := range names {
-				s.visit(f, fd, name, depth+1)
-			}
-		}
+	dir := os.NewFile(uintptr(fd), "")
+	defer dir.Close()
+	names, err := dir.Readdirnames(1)
+	for ; err == nil; names, err = dir.Readdirnames(1) {
+		s.visit(f, fd, names[0], depth+1)
+	}
+	if !errors.Is(err, io.EOF) {
+		s.fail(f, err)
 	}
 }
 

@@ -30,7 +30,7 @@ type Node struct {
 	Mounts []mnt.Mount
 	// Host is the node's mount table, or nil if it equals Mounts or is not visible.
 	Host []mnt.Mount
-	// Probe is a local directory used to test creating a detached mount.
+	// Probe is a local directory used to test creating a detached mount. Without it, the claims are not cloned either.
 	Probe *beneath.Dir
 	// Root and Kubelet are the agent's state directory and kubelet's root directory.
 	Root, Kubelet string
@@ -189,6 +189,12 @@ func (n Node) probeClaim(c nodeview.Claim) (nodeview.Claim, error) {
 		return c, err
 	}
 	c.Responsive = true
+	if n.Probe != nil {
+		if clone, err := n.Table.Clone(dir, 0); err == nil {
+			c.IDMappable = mnt.IDMap{UID: 1, GID: 1, Size: 1}.Apply(clone) == nil
+			clone.Close()
+		}
+	}
 	var st unix.Statfs_t
 	if beneath.IgnoringEINTR(func() error { return unix.Fstatfs(dir.Fd(), &st) }) == nil { // FUSE need not support it
 		c.Bytes, c.Inodes = capacity(st.Blocks, st.Bavail, uint64(st.Frsize)), capacity(st.Files, st.Ffree, 1)

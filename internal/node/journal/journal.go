@@ -78,6 +78,8 @@ type Entry struct {
 	State    State         `json:"state"`
 	// Record is nil until the mount is attached.
 	Record *mnt.Record `json:"record,omitempty"`
+	// Copy is the ID of the writable copy that is mounted, or "".
+	Copy string `json:"copy,omitempty"`
 	// Holder is set for a volume or an image.
 	Holder holder.Ref `json:"holder,omitzero"`
 	// NextHolder is the holder of the mount that is about to replace this one, if that has a holder.
@@ -173,7 +175,7 @@ func Open(dir string) (*Store, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("journal: %w", err)
 	}
-	locked, err := lock(dir)
+	locked, err := lockfile.Acquire(filepath.Join(dir, lockName))
 	if err != nil {
 		return nil, fmt.Errorf("journal: %w", err)
 	}

@@ -1,30 +1,19 @@
 package journal
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 
 	"github.com/datalayer/node-mounts/internal/linux/lockfile"
 )
 
 // ErrLocked is returned by Open if another process has the journal open: a running agent, or
 // `node-mounts-agent recover`.
-var ErrLocked = errors.New("the journal is locked by another process")
+var ErrLocked = lockfile.ErrLocked
 
 // lockName cannot collide with a record, whose name ends in suffix.
 const lockName = "lock"
-
-// lock locks the directory for this process, or returns ErrLocked.
-func lock(dir string) (*os.File, error) {
-	f, err := lockfile.Acquire(filepath.Join(dir, lockName))
-	if errors.Is(err, lockfile.ErrLocked) {
-		err = fmt.Errorf("%s: %w", filepath.Join(dir, lockName), ErrLocked)
-	}
-	return f, err
-}
 
 // SetPIDNamespace stores the name of the agent's PID namespace in the lock file, for later users of
 // the journal. To work on a full disk, it skips the write if the value is unchanged, and truncates

@@ -65,20 +65,10 @@ type Controller struct {
 	changes broadcast
 }
 
-// New returns a Controller, which starts watching in Run. It fails if cfg is incomplete.
+// New returns a Controller, which starts watching in Run.
 func New(cfg Config) (*Controller, error) {
-	switch {
-	case cfg.Client == nil:
-		return nil, errors.New("kube: no client")
-	case cfg.Node == "":
-		// An empty field selector would match Pods that are not on this node.
+	if cfg.Node == "" { // an empty field selector would match Pods that are not on this node
 		return nil, errors.New("kube: no node name")
-	case cfg.Names.Mounts == "" || cfg.Names.Ready == "":
-		return nil, errors.New("kube: no annotation names")
-	case cfg.Volume == "":
-		return nil, errors.New("kube: no volume name")
-	case cfg.Log == nil:
-		return nil, errors.New("kube: no logger")
 	}
 	c := &Controller{
 		cfg: cfg, pods: map[string]cache.SharedIndexInformer{},

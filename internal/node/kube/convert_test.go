@@ -6,6 +6,7 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/utils/ptr"
 
@@ -220,6 +221,14 @@ func conversions() []conversion {
 				w.VolumeMounts = append(w.VolumeMounts, plan.VolumeMount{Container: "debugger", ContainerID: "deb6", Path: "/debug", HostToContainer: true})
 				w.Containers = append(w.Containers, "containerd://deb6")
 			},
+		},
+		{
+			"a reservation, and the requests that limit it",
+			func(p *corev1.Pod) {
+				p.Annotations[testNames().Reserve] = "1Gi"
+				p.Spec.Containers[0].Resources.Requests = corev1.ResourceList{corev1.ResourceEphemeralStorage: resource.MustParse("2Gi")}
+			},
+			func(f *plan.Pod) { f.Reserve, f.EphemeralStorage = new("1Gi"), 2<<30 },
 		},
 		{
 			"a debugging container without propagation does not make the Pod unfit",

@@ -7,13 +7,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 // NotWritableError means that a directory's permissions deny writes to the Pod's user.
 type NotWritableError struct {
 	user           int
-	uid, gid, mode uint32 // of the directory
+	uid, gid, mode int // of the directory
 }
 
 func (e *NotWritableError) Error() string {
@@ -22,18 +23,31 @@ func (e *NotWritableError) Error() string {
 }
 
 // Writable checks that user can create files in root. The directory's owner always passes, because it
-// can change the mode itself.
+// can change the mode itself. ids is the mapping of the user's namespace, for which root was mounted.
 //
 // Writable may block indefinitely. It returns a *NotWritableError or the storage's error.
-func Writable(root *beneath.Dir, user plan.User) error {
+func Writable(root *beneath.Dir, user plan.User, ids mnt.IDMap) error {
 	var st unix.Stat_t
 	err := beneath.IgnoringEINTR(func() error { return unix.Fstatat(root.Fd(), "", &st, unix.AT_EMPTY_PATH) })
-	if err != nil || int(st.Uid) == user.UID {
+	// The check would lack the capabilities that root has in its namespace, and no server squashes it there.
+	if err != nil || int(st.Uid) == ids.UID+user.UID || user.UID == 0 && !ids.IsZero() {
 		return err
 	}
-	err = root.CheckWritable(beneath.Owner(user.Owner), user.Groups...)
+	var groups []int
+	for _, gid := range user.Groups {
+		groups = append(groups, ids.GID+gid)
+	}
+	err = root.CheckWritable(beneath.Owner{UID: ids.UID + user.UID, GID: ids.GID + user.GID}, groups...)
 	if errors.Is(err, unix.EACCES) {
-		return &NotWritableError{user: user.UID, uid: st.Uid, gid: st.Gid, mode: st.Mode & 0o7777}
+		return &NotWritableError{user: user.UID, uid: inPod(st.Uid, ids.UID), gid: inPod(st.Gid, ids.GID), mode: int(st.Mode & 0o7777)}
 	}
 	return err
+}
+
+// inPod converts an ID of the node for a namespace that starts at first. An unmapped one is nobody's in both.
+func inPod(id uint32, first int) int {
+	if int(id) < first {
+		return int(id)
+	}
+	return int(id) - first
 }

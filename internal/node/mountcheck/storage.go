@@ -24,8 +24,12 @@ var ErrNotAMount = errors.New("the mount is not there")
 // but nothing can be read or created in it.
 var ErrDeleted = errors.New("the directory was deleted while it was mounted")
 
-// threadsPerFilesystem limits the calls in progress or hung on one filesystem.
-const threadsPerFilesystem = 32
+// threadsPerFilesystem limits the calls in progress or hung on one filesystem, and threadsPerPod a Pod's share of them.
+const threadsPerFilesystem, threadsPerPod = 128, 8
+
+// PodKey returns the thread budget key for all storage of a Pod, whose user may choose ever new servers and targets.
+// Revocations must not use it.
+func PodKey(podUID string) deadline.Key { return deadline.Key{Name: "pod:" + podUID, Limit: 64} }
 
 // FilesystemKey returns the thread budget key of a filesystem. All callers share it, so a dead
 // filesystem cannot use up the threads of the others.
@@ -37,7 +41,7 @@ func FilesystemKey(dev mnt.Dev) deadline.Key {
 // own directories by holding their locks, and must not make the filesystem seem dead.
 func FilesystemKeys(dev mnt.Dev, podUID string) []deadline.Key {
 	all := FilesystemKey(dev)
-	return []deadline.Key{all, {Name: all.Name + "/" + podUID, Limit: all.Limit / 4, Shared: true}}
+	return []deadline.Key{all, {Name: all.Name + "/" + podUID, Limit: threadsPerPod, Shared: true}}
 }
 
 // ReadDir reads the directory and then calls [Stat]. Reading alone is not enough: clients cache

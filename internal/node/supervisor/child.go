@@ -16,10 +16,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 )
 
-// Main handles the re-execution by which children are started. A binary that runs a Server must
-// call it first, and exit with code if ours is true.
-func Main(args []string) (code int, ours bool) { return confined.Main(args) }
-
 // child is a process that the supervisor started.
 type child struct {
 	id      string

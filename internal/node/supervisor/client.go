@@ -152,6 +152,10 @@ func (c *Client) call(ctx context.Context, r request, descriptors ...int) (respo
 	if !ok {
 		return response{}, nil, fmt.Errorf("%w: a connection of type %T", ErrUnavailable, conn)
 	}
+	if r.Op == opStart { // only the response names the child, so a canceled call would leave one that nobody stops
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), timeout)
+		defer cancel()
+	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	r.Protocol = Protocol

@@ -59,6 +59,21 @@ func TestAChildThatExceedsItsMemoryLimitIsKilled(t *testing.T) {
 	}
 }
 
+func TestTheLargestChildOfAPodIsKilledIfItsChildrenUseTooMuchTogether(t *testing.T) {
+	w := newWorld(t)
+	start := func(use, bytes string) *testChild {
+		return w.start(func(s *supervisor.Start) { s.Use, s.Memory = use, 96<<20 }, "eat", bytes)
+	}
+	other, largest := start("other/a", "55000000"), start("pod/largest", "50000000")
+	nextReport[int](t, largest)
+	for range 10 {
+		start("pod/small", "42000000")
+	}
+	if exit := w.waitFor(largest); !exit.OutOfMemory || polled(t, other.pidfd) {
+		t.Errorf("exit %+v", exit)
+	}
+}
+
 func TestHelpersExitWithTheirChild(t *testing.T) {
 	w := newWorld(t)
 	k := w.start(nil, "parent")

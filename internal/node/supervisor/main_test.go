@@ -22,6 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
 	"github.com/datalayer/node-mounts/test/textlog"
@@ -40,7 +41,7 @@ func TestMain(m *testing.M) {
 				}
 			}()
 		}
-		if code, ours := supervisor.Main(os.Args); ours {
+		if code, ours := confined.Main(os.Args); ours {
 			os.Exit(code)
 		}
 		supervisortest.Main()
@@ -106,14 +107,13 @@ func child(args []string) int {
 		}
 	case "eat":
 		n, _ := strconv.Atoi(args[1])
-		b := make([]byte, n)
+		b, _ := unix.Mmap(-1, 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON) // the race detector would triple heap memory
 		for i := range b {
 			b[i] = 1
 		}
 		signal.Notify(signals, unix.SIGTERM)
 		report(unix.Getpid())
 		<-signals
-		runtime.KeepAlive(b)
 	case "talk":
 		for range 20000 {
 			fmt.Println(strings.Repeat("talk ", 100))

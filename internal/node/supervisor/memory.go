@@ -4,10 +4,14 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
+
+// memoryPerPod is how many times a child's limit the children of one Pod may use together.
+const memoryPerPod = 4
 
 // watchMemory kills children whose RSS exceeds their limit. The container has no memory limit,
 // because the kernel would kill all children when one of them reached it.
@@ -20,21 +24,38 @@ func (s *service) watchMemory(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
-		for _, k := range s.snapshot() {
-			if k.spec.Memory > 0 && !k.exited() {
-				s.checkMemory(k)
-			}
+		s.checkMemory()
+	}
+}
+
+// checkMemory also kills the largest child of a Pod whose children use too much together.
+func (s *service) checkMemory() {
+	used, total, largest := map[*child]int64{}, map[string]int64{}, map[string]*child{}
+	for _, k := range s.snapshot() {
+		if k.spec.Memory == 0 || k.exited() || k.overMemory.Load() {
+			continue
+		}
+		used[k], _ = residentBytes(k.cmd.Process.Pid) // it has just exited
+		if used[k] > k.spec.Memory {
+			s.killForMemory(k, used[k], k.spec.Memory)
+			continue
+		}
+		pod, _, _ := strings.Cut(k.spec.Use, "/")
+		total[pod] += used[k]
+		if used[k] > used[largest[pod]] {
+			largest[pod] = k
+		}
+	}
+	for pod, k := range largest {
+		if limit := memoryPerPod * k.spec.Memory; total[pod] > limit {
+			s.killForMemory(k, total[pod], limit)
 		}
 	}
 }
 
-func (s *service) checkMemory(k *child) {
-	used, err := residentBytes(k.cmd.Process.Pid)
-	if err != nil || used <= k.spec.Memory {
-		return
-	}
+func (s *service) killForMemory(k *child, used, limit int64) {
 	k.overMemory.Store(true)
-	s.Log.Warn("killing a child that exceeds its memory limit", "use", k.spec.Use, "id", k.id, "bytes", used, "limit", k.spec.Memory)
+	s.Log.Warn("killing a child that exceeds its memory limit", "use", k.spec.Use, "id", k.id, "bytes", used, "limit", limit)
 	k.signal(unix.SIGKILL)
 }
 

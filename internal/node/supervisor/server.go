@@ -33,7 +33,7 @@ const (
 	idlePollInterval   = 100 * time.Millisecond
 )
 
-// Server is a supervisor. The zero value works.
+// Server is a supervisor. The zero value works. The program must call confined.Main.
 type Server struct {
 	Version   string
 	CacheRoot string        // root-owned directory for the children's caches; "" disables caches

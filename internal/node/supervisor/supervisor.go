@@ -36,7 +36,7 @@ const (
 
 // Start describes a child to start.
 type Start struct {
-	Use      string   // one line that identifies the mount, for logs
+	Use      string   // "POD/TARGET": one line that identifies the mount
 	Note     []byte   // opaque, returned by List; kept only in memory and never logged
 	Args     []string // Args[0] is the process name
 	Env      []string // the complete environment; never logged

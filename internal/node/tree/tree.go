@@ -67,6 +67,8 @@ type Tree struct {
 	writer writer
 	// statusFile is the content that was last written to the status file, or nil.
 	statusFile []byte
+	// busy is the publication, while KeepBusy keeps it open.
+	busy *beneath.Dir
 }
 
 // Tree returns a new Tree for a Pod.
@@ -105,6 +107,16 @@ func (t *Tree) openVolume(ctx context.Context) (*beneath.Dir, error) {
 		return nil, NotReadyError("kubelet has not created the Pod's volume")
 	}
 	return volume, err
+}
+
+// KeepBusy keeps kubelet from unmounting the publication, or ends that.
+func (t *Tree) KeepBusy(ctx context.Context, busy bool) {
+	if !busy {
+		t.busy.Close()
+		t.busy = nil
+	} else if t.busy == nil && t.Publication != nil {
+		t.busy, _ = t.openVolume(ctx) // the next reconcile tries again
+	}
 }
 
 // openInKubelet opens a directory below kubelet's directory. It reopens that every time, because it

@@ -1,5 +1,5 @@
 // Package audit writes the audit trail: one structured log line for each mount,
-// unmount and refusal. docs/tasks/audit.md documents the fields, which are a contract.
+// unmount, refusal and discard. docs/tasks/audit.md documents the fields, which are a contract.
 package audit
 
 import (
@@ -19,12 +19,24 @@ const (
 	Mount   Action = "mount"
 	Unmount Action = "unmount"
 	Refuse  Action = "refuse"
+	// Discard records that a writable copy was deleted, on request or with its Pod.
+	Discard Action = "discard"
 	// Adopt records an existing mount that the agent found at startup, so that its own log is
 	// complete.
 	Adopt Action = "adopt"
+	// These record what a node does with a workspace. Record.Digest names the save.
+	OpenWorkspace    Action = "open-workspace"
+	SaveWorkspace    Action = "save-workspace"
+	ReleaseWorkspace Action = "release-workspace"
 	// StoreSnapshot and DeleteSnapshot record a MountSnapshot, which Record.Mount.Snapshot names.
 	StoreSnapshot  Action = "store-snapshot"
 	DeleteSnapshot Action = "delete-snapshot"
+	// These record the creation or growth of a Workspace, a resume that lost changes, and its deletion.
+	PrepareWorkspace  Action = "prepare-workspace"
+	TakeOverWorkspace Action = "take-over-workspace"
+	DeleteWorkspace   Action = "delete-workspace"
+	// Export records the start of a diff or an export.
+	Export Action = "export"
 )
 
 // Record is one line of the audit trail.
@@ -41,8 +53,12 @@ type Record struct {
 	MountedAt time.Time
 	// Holder is the name of the holder Pod of a volume or an image, and Digest is "sha256:HEX" of the image.
 	Holder, Digest string
-	// Policy and User are those of the PodMounts or MountSnapshot, in the lines of the controllers.
+	// Copy is the ID of a writable copy.
+	Copy string
+	// Policy and User are those of the object, in the lines of the controllers.
 	Policy, User string
+	// Content is what an export asks for.
+	Content string
 }
 
 // Log writes r to log with the message "audit". It ignores the log level, so that raising the level
@@ -54,23 +70,25 @@ func Log(log *slog.Logger, r Record) {
 	if r.Mount.Kind == grant.KindGit { // other kinds accept any text there
 		line.Add("revision", r.Mount.Revision)
 	}
-	if r.Mount.Snapshot != "" {
-		line.Add("snapshot", r.Mount.Snapshot)
+	for _, optional := range [][2]string{
+		{"snapshot", r.Mount.Snapshot},
+		{"workspace", r.Mount.Workspace},
+		{"user_id", r.Mount.User},
+		{"copy", r.Copy},
+		{"content", r.Content},
+		{"holder", r.Holder},
+		{"digest", r.Digest},
+		{"code", string(r.Code)},
+	} {
+		if optional[1] != "" {
+			line.Add(optional[0], optional[1])
+		}
 	}
 	if r.Policy != "" {
 		line.Add("policy", r.Policy, "user", r.User)
 	}
-	if r.Holder != "" {
-		line.Add("holder", r.Holder)
-	}
-	if r.Digest != "" {
-		line.Add("digest", r.Digest)
-	}
 	if !r.MountedAt.IsZero() {
 		line.Add("mounted_at", r.MountedAt.UTC())
-	}
-	if r.Code != "" {
-		line.Add("code", r.Code)
 	}
 	_ = log.Handler().Handle(context.Background(), line) // there is nowhere to report a logging failure
 }

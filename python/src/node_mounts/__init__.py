@@ -3,20 +3,60 @@
 `Client` blocks, and `node_mounts.aio.AsyncClient` has the same methods for asyncio.
 """
 
-from ._errors import ApiError, MountError, NodeMountsError, WaitTimeoutError
+from ._errors import (
+    ApiError,
+    GitError,
+    HeldError,
+    InvalidArgumentError,
+    LimitExceededError,
+    MountError,
+    NodeMountsError,
+    NoSpaceError,
+    PolicyDeniedError,
+    SnapshotNotFoundError,
+    TargetTakenError,
+    WaitTimeoutError,
+    WorkspaceWarning,
+)
+from ._mounts import NFS, Bridge, Bucket, Empty, Fork, Git, Home, Image, Mount, Secret, SharedFolder, Volume, Workspace
 from ._sync import Client, Mounted
-from ._types import Claim, Mount, Pod, Sandbox, Snapshot
+from ._types import Change, Claim, Copy, Pod, Progress, Sandbox, Snapshot, WorkspaceStatus
 
 __all__ = [
+    "NFS",
     "ApiError",
+    "Bridge",
+    "Bucket",
+    "Change",
     "Claim",
     "Client",
+    "Copy",
+    "Empty",
+    "Fork",
+    "Git",
+    "GitError",
+    "HeldError",
+    "Home",
+    "Image",
+    "InvalidArgumentError",
+    "LimitExceededError",
     "Mount",
     "MountError",
     "Mounted",
+    "NoSpaceError",
     "NodeMountsError",
     "Pod",
+    "PolicyDeniedError",
+    "Progress",
     "Sandbox",
+    "Secret",
+    "SharedFolder",
     "Snapshot",
+    "SnapshotNotFoundError",
+    "TargetTakenError",
+    "Volume",
     "WaitTimeoutError",
+    "Workspace",
+    "WorkspaceStatus",
+    "WorkspaceWarning",
 ]

@@ -3,23 +3,29 @@
 All logic is written once, as coroutines. With the blocking transport they never suspend, so they need no event loop.
 """
 
+import copy
 import json
 import math
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
-from ._errors import ApiError, api_error, timeout_error
+from ._errors import ApiError, api_error
 from ._types import Json
 
 T = TypeVar("T")
 
 REQUEST_TIMEOUT = 10
 RETRY_INTERVAL = 0.5
+# A request is retried for at most this long, so that a wrong address is reported before a long timeout ends.
+RETRY_TIMEOUT = 30
 # A connection can die silently, so no watch is trusted for longer.
 WATCH_TIMEOUT = 30
 PAGE_SIZE = 200
+# How long an export may be silent. The server sends something every few seconds, unless its storage hangs.
+STREAM_TIMEOUT = 90
 
 
 @dataclass(frozen=True)
@@ -37,8 +43,10 @@ class Resource:
         return self.group, self.version, namespace, self.plural
 
 
-POD_MOUNTS = Resource("mounts.datalayer.io", "v1alpha1", "podmounts", "PodMounts")
+BINDINGS = Resource("mounts.datalayer.io", "v1alpha1", "mountbindings", "MountBinding")
 SNAPSHOTS = Resource("mounts.datalayer.io", "v1alpha1", "mountsnapshots", "MountSnapshot")
+WORKSPACES = Resource("mounts.datalayer.io", "v1alpha1", "workspaces", "Workspace")
+EXPORTS = Resource("mounts.datalayer.io", "v1alpha1", "mountexports", "MountExport")
 CLAIMS = Resource("extensions.agents.x-k8s.io", "v1beta1", "sandboxclaims", "SandboxClaim")
 SANDBOXES = Resource("agents.x-k8s.io", "v1beta1", "sandboxes", "Sandbox")
 
@@ -52,30 +60,55 @@ class Transport(Protocol):
     async def watch(self, until: Callable[[Json], bool], seconds: int, *args: Any, **options: Any) -> None:
         """Passes the events of a custom resource to `until`, until it returns true or the watch ends."""
 
+    def proxy(self, headers: dict[str, str], *args: Any, **options: Any) -> AsyncGenerator[bytes, None]:
+        """Yields the response of a Service."""
+
     async def sleep(self, seconds: float) -> None: ...
 
-    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
-        """Runs `work` to its end. A cancellation takes effect afterwards."""
+    async def blocking(self, function: Callable[[], T]) -> T:
+        """Calls a function that blocks."""
+
+
+def with_headers(api_client: Any, headers: dict[str, str] | None) -> Any:
+    """Returns a client that shares the connections. Older versions of both clients take no headers for one call."""
+    if headers:
+        api_client = copy.copy(api_client)
+        api_client.default_headers = api_client.default_headers | headers
+    return api_client
 
 
 def response_error(status: int | None, body: str | bytes | None) -> ApiError:
     text = body.decode(errors="replace") if isinstance(body, bytes) else body or f"HTTP status {status}"
     try:
-        details = json.loads(text)
-        reason, message = details["reason"], details["message"]
-    except (ValueError, KeyError, TypeError):  # from a proxy, or for a resource that is not installed
-        reason, message = "NotFound" if status == 404 else "BadRequest", text.strip()
-    return api_error("Unavailable" if not status or status == 429 or status >= 500 else reason, message)
+        response = json.loads(text)
+        reason, message = response["reason"], response["message"]
+        details = response.get("details") or {}
+    except (ValueError, KeyError, TypeError):  # from a proxy, or for an API group that is not installed
+        reason, message, details = "BadRequest", text.strip(), {}
+    if status == 404 and "name" not in details:
+        return api_error("NotInstalled", "the cluster lacks a CustomResourceDefinition that this call needs")
+    error = api_error("Unavailable" if not status or status == 429 or status >= 500 else reason, message)
+    error.causes = details.get("causes", ())
+    return error
+
+
+@contextmanager
+def unless_not_found() -> Iterator[None]:
+    try:
+        yield
+    except ApiError as error:
+        if error.reason != "NotFound":
+            raise
 
 
 def ready_condition(o: Json) -> Json:
     """Returns the Ready condition, unless it describes an earlier spec."""
     generation = o["metadata"]["generation"]
     for condition in o.get("status", {}).get("conditions", []):
-        # The default status of a MountSnapshot has no observedGeneration.
+        # The default status has no observedGeneration.
         if condition["type"] == "Ready" and condition.get("observedGeneration", generation) == generation:
             return dict(condition)
-    return {"status": "Unknown", "reason": "NoStatus", "message": "the controller has reported nothing"}
+    return {"status": "Unknown", "reason": "WaitingForController", "message": "waiting for the controller"}
 
 
 def owner_reference(api_version: str, kind: str, metadata: Json) -> Json:
@@ -83,12 +116,25 @@ def owner_reference(api_version: str, kind: str, metadata: Json) -> Json:
 
 
 class Api:
-    def __init__(self, transport: Transport) -> None:
+    """Retries requests until `deadline`, a value of time.monotonic. Every write is safe to repeat."""
+
+    def __init__(self, transport: Transport, deadline: float = 0) -> None:
         self.transport = transport
+        self.deadline = deadline
+
+    async def request(self, api: str, method: str, *args: Any, **options: Any) -> Json:
+        deadline = min(self.deadline, time.monotonic() + RETRY_TIMEOUT)
+        while True:
+            try:
+                return await self.transport.request(api, method, *args, **options)
+            except ApiError as error:
+                if not error.transient or time.monotonic() >= deadline:
+                    raise
+            await self.transport.sleep(RETRY_INTERVAL)
 
     async def _custom(self, verb: str, resource: Resource, namespace: str, *args: Any, **options: Any) -> Json:
         method = f"{verb}_namespaced_custom_object"
-        return await self.transport.request("CustomObjectsApi", method, *resource.path(namespace), *args, **options)
+        return await self.request("CustomObjectsApi", method, *resource.path(namespace), *args, **options)
 
     async def get(self, resource: Resource, namespace: str, name: str) -> Json:
         return await self._custom("get", resource, namespace, name)
@@ -107,55 +153,57 @@ class Api:
         body = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": metadata, "spec": spec}
         return await self._custom("create", resource, metadata["namespace"], body)
 
-    async def merge(self, resource: Resource, o: Json, spec: Json) -> Json:
-        """Applies a JSON merge patch to the spec of this object, and of no later one with its name."""
-        metadata = o["metadata"]
-        patch = {"metadata": {"uid": metadata["uid"]}, "spec": spec}
-        return await self._custom("patch", resource, metadata["namespace"], metadata["name"], patch)
+    async def update(self, resource: Resource, o: Json, metadata: Json, spec: Json) -> Json:
+        """Applies a JSON merge patch to this version of the object, or fails with Conflict."""
+        old = o["metadata"]
+        patch = {"metadata": metadata | {"resourceVersion": old["resourceVersion"]}, "spec": spec}
+        return await self._custom("patch", resource, old["namespace"], old["name"], patch)
 
-    async def delete(self, resource: Resource, o: Json) -> None:
-        """Deletes this object if it still exists, and no later one with its name."""
+    async def delete(self, resource: Resource, o: Json, same: str = "uid") -> None:
+        """Deletes the object if it still exists, and has the same "uid" or "resourceVersion"."""
         metadata = o["metadata"]
-        options = {"preconditions": {"uid": metadata["uid"]}}
+        options = {"preconditions": {same: metadata[same]}}
         try:
             await self._custom("delete", resource, metadata["namespace"], metadata["name"], body=options)
         except ApiError as error:
-            if error.code not in ("NotFound", "Conflict"):
+            if error.reason not in ("NotFound", "Conflict"):
                 raise
 
-    async def wait(self, resource: Resource, o: Json, done: Callable[[Json], bool], deadline: float) -> Json:
-        """Watches an object until `done` accepts its Ready condition or raises, and returns that version."""
+    async def watch(self, resource: Resource, o: Json, done: Callable[[Json], bool], seconds: float = math.inf) -> Json:
+        """Returns the first version of an object that `done` accepts, or the last one if the time is up."""
         namespace, name, uid = (o["metadata"][key] for key in ("namespace", "name", "uid"))
+        deadline = min(self.deadline, time.monotonic() + seconds)
         selector = f"metadata.name={name}"
-        finished = False
 
         def observe(event: Json) -> bool:
-            nonlocal o, finished
+            nonlocal o
             if event["type"] == "ERROR":  # list again
                 return True
             if event["type"] == "DELETED" or event["object"]["metadata"]["uid"] != uid:
-                raise api_error("NotFound", f"the {resource.kind} {namespace}/{name} was deleted during the wait")
+                message = f"the {resource.kind} {namespace}/{name} was deleted during the wait"
+                raise api_error("NotFound", message, "Check that the Pod still exists, and repeat the call.")
             o = event["object"]
-            finished = done(ready_condition(o))
-            return finished
+            return done(o)
 
-        while True:
+        while not done(o):
             outage = None
             try:
                 listed = await self._custom("list", resource, namespace, field_selector=selector)
                 items = listed["items"]
-                if not observe({"type": "ADDED", "object": items[0]} if items else {"type": "DELETED"}):
-                    seconds = max(1, min(WATCH_TIMEOUT, math.ceil(deadline - time.monotonic())))
+                remaining = math.ceil(min(WATCH_TIMEOUT, deadline - time.monotonic()))
+                if (
+                    not observe({"type": "ADDED", "object": items[0]} if items else {"type": "DELETED"})
+                    and remaining > 0
+                ):
                     options = {"field_selector": selector, "resource_version": listed["metadata"]["resourceVersion"]}
-                    await self.transport.watch(observe, seconds, *resource.path(namespace), **options)
+                    await self.transport.watch(observe, remaining, *resource.path(namespace), **options)
             except ApiError as error:
                 if not error.transient:
                     raise
                 outage = error
-            if finished:
-                return o
-            if time.monotonic() >= deadline:
-                last = ready_condition(o)
-                message = f"timed out waiting for the {resource.kind} {namespace}/{name}: {last['message']}"
-                raise outage or timeout_error(last["reason"], message)
+            if outage and time.monotonic() >= self.deadline:
+                raise outage
+            if done(o) or time.monotonic() >= deadline:
+                break
             await self.transport.sleep(RETRY_INTERVAL)
+        return o

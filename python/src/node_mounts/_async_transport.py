@@ -1,13 +1,13 @@
 import asyncio
 import json
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
 import aiohttp
 from kubernetes_asyncio import client, config
 
-from ._api import REQUEST_TIMEOUT, T, response_error
+from ._api import REQUEST_TIMEOUT, STREAM_TIMEOUT, T, response_error, with_headers
 from ._errors import api_error
 from ._types import Json
 
@@ -21,12 +21,7 @@ class AsyncTransport:
     async def _connect(self) -> client.ApiClient:
         async with self._connecting:
             if self._api_client is None:
-                configuration = client.Configuration()
-                try:
-                    config.load_incluster_config(client_configuration=configuration)
-                except config.ConfigException:
-                    await config.load_kube_config(client_configuration=configuration)
-                self._api_client = client.ApiClient(configuration)
+                self._api_client = client.ApiClient(await _load_configuration())
             return self._api_client
 
     async def close(self) -> None:
@@ -35,8 +30,10 @@ class AsyncTransport:
             await api_client.close()
 
     @asynccontextmanager
-    async def _open(self, api: str, method: str, seconds: int, *args: Any, **options: Any) -> AsyncIterator[Any]:
-        call = getattr(getattr(client, api)(await self._connect()), method)
+    async def _open(
+        self, api: str, method: str, seconds: Any, *args: Any, headers: dict[str, str] | None = None, **options: Any
+    ) -> AsyncIterator[Any]:
+        call = getattr(getattr(client, api)(with_headers(await self._connect(), headers)), method)
         try:
             async with await call(*args, _preload_content=False, _request_timeout=seconds, **options) as response:
                 if response.status >= 300:
@@ -61,17 +58,27 @@ class AsyncTransport:
                 if until(json.loads(line)):
                     return
 
+    async def proxy(self, headers: dict[str, str], *args: Any, **options: Any) -> AsyncGenerator[bytes, None]:
+        method = "connect_get_namespaced_service_proxy_with_path"
+        timeout = aiohttp.ClientTimeout(sock_connect=REQUEST_TIMEOUT, sock_read=STREAM_TIMEOUT)
+        async with self._open("CoreV1Api", method, timeout, *args, headers=headers, **options) as response:
+            async for chunk in response.content.iter_any():
+                yield chunk
+
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
-    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
-        task = asyncio.create_task(work)
-        cancellation = None
-        while not task.done():
-            try:
-                await asyncio.wait([task])
-            except asyncio.CancelledError as error:
-                cancellation = error
-        if cancellation:
-            raise cancellation from task.exception()
-        return task.result()
+    async def blocking(self, function: Callable[[], T]) -> T:
+        return await asyncio.to_thread(function)
+
+
+async def _load_configuration() -> client.Configuration:
+    configuration = client.Configuration()
+    try:
+        config.load_incluster_config(client_configuration=configuration)
+    except config.ConfigException:
+        try:
+            await config.load_kube_config(client_configuration=configuration)
+        except config.ConfigException as error:
+            raise api_error("NoConfiguration", f"there is no service account and no kubeconfig: {error}") from None
+    return configuration

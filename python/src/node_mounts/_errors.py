@@ -1,55 +1,165 @@
-from ._codes import REMEDIES
+from collections.abc import Sequence
+from typing import Any
+
+from . import _reasons
 
 
 class NodeMountsError(Exception):
-    """The base of this package's exceptions. Programs may act on `code`; `message` and `remedy` are for people."""
+    """The base of this package's exceptions. Programs act on the class or `reason`; the texts are for people."""
 
-    def __init__(self, code: str, message: str, remedy: str) -> None:
-        super().__init__(code, message, remedy)
-        self.code = code
+    def __init__(self, reason: str, message: str, remedy: str, target: str | None = None) -> None:
+        super().__init__(reason, message, remedy)
+        self.reason = reason
         self.message = message
         self.remedy = remedy
+        self.target = target  # of the mount that the error is about, if any
 
     def __str__(self) -> str:
-        return f"{self.code}: {self.message}\nhint: {self.remedy}"
+        subject = f"{self.target}: " if self.target else ""
+        return f"{self.reason}: {subject}{self.message}\nhint: {self.remedy}"
+
+
+class InvalidArgumentError(NodeMountsError, ValueError):
+    """An argument is invalid, so nothing was changed. `argument` is its name, if one alone is wrong."""
+
+    argument: str | None = None
+
+
+class GitError(NodeMountsError):
+    """A branch or a tag could not be resolved, so nothing was changed."""
 
 
 class MountError(NodeMountsError):
-    """The controller or the agent reported a failure. `code` is listed in docs/reference/codes.md."""
+    """A mount, an unmount, a save or a snapshot has failed. docs/reference/reasons.md lists the reasons."""
+
+
+class PolicyDeniedError(MountError):
+    """The MountPolicy does not allow it."""
+
+
+class TargetTakenError(MountError):
+    """Another mount has the target."""
+
+
+class SnapshotNotFoundError(MountError):
+    """The namespace has no snapshot of that name."""
+
+
+class NoSpaceError(MountError):
+    """The node's disk or the shared claim is too full."""
+
+
+class LimitExceededError(MountError):
+    """The user has reached a limit of the MountPolicy."""
+
+
+class HeldError(MountError):
+    """A process in the Pod still uses a folder that was unmounted."""
 
 
 class WaitTimeoutError(NodeMountsError):
-    """There was no result in time. `code` is the last reason of the Ready condition, such as NoPods."""
+    """There was no result in time, and the work continues. `reason` is what it waits for, such as NoPods."""
 
 
 class ApiError(NodeMountsError):
-    """A request to the API server failed. `code` is its reason, such as Forbidden, or Unavailable."""
+    """A request to the API server failed. `reason` is the server's, such as Forbidden, or else Unavailable."""
+
+    causes: Sequence[dict[str, Any]] = ()  # the API server's details.causes
 
     @property
     def transient(self) -> bool:
         """Whether the request may have been applied, or may succeed if it is repeated."""
-        return self.code == "Unavailable"
+        return self.reason == "Unavailable"
 
 
-def mount_error(code: str, message: str) -> MountError:
-    return MountError(code, message, REMEDIES.get(code, "Upgrade this package, which does not know the code."))
+class WorkspaceWarning(UserWarning):
+    """The call has succeeded, but a workspace has lost changes, or its saves fail."""
+
+    def __init__(self, problem: NodeMountsError) -> None:
+        super().__init__(problem)
+        self.reason = problem.reason
 
 
-def timeout_error(code: str, message: str) -> WaitTimeoutError:
-    remedies = REMEDIES | {
-        "NoPods": "Check that the Pod runs, and that it was created from a template that is prepared for mounts.",
-        "NoStatus": "Check that the chart has controller.enabled, and serves this namespace.",
-    }
-    return WaitTimeoutError(code, message, remedies.get(code, "Raise the timeout, or run `node-mounts verify`."))
+_CLASSES = {
+    "PolicyDenied": PolicyDeniedError,
+    "TargetTaken": TargetTakenError,
+    "SnapshotNotFound": SnapshotNotFoundError,
+    "NoSpace": NoSpaceError,
+    "LimitExceeded": LimitExceededError,
+    "Held": HeldError,
+}
+
+# The generated remedies are for the CLI and kubectl.
+_REMEDIES = _reasons.REMEDIES | {
+    "PolicyDenied": "Check Client(policy=...) and user=, and mount what that MountPolicy allows.",
+    "TargetTaken": "Choose another target, or first call unmount() for the mount that has this one.",
+    "SecretRefused": "Check the Secret's name and keys, and give it the label mounts.datalayer.io/mountable=true.",
+    "SnapshotNotFound": "Correct the name, or pass the result of snapshot(). A snapshot is deleted when its ttl ends.",
+    "SnapshotRefused": "Call snapshot() again, and fork the result.",
+    "SnapshotFailed": "Remove the cause, and call snapshot() again. The writable copy is unaffected.",
+    "CopyNotFound": "Check the target and user=, and mount Empty, or Git or Image with copy_on_write=True, first.",
+    "ExportFailed": "Repeat the call if the workspace was saved meanwhile; otherwise remove the cause in the message.",
+    "FileNotFound": "Pass the path= of a file that diff() lists as added or modified.",
+    "MountFailed": "Correct the source, and repeat the call. The node keeps retrying meanwhile.",
+    "NoSpace": "Pass a smaller size=, or free space: discard() what copies() lists, or call delete_snapshot().",
+    "LimitExceeded": "Free what the message names with unmount(), discard(), delete_snapshot() or delete_workspace(),"
+    " and repeat the call.",
+    "TooManyMounts": "Mount less, or discard() unmounted copies. An administrator can raise agent.maxMountsPerPod.",
+    "NotWritable": "Call unmount() and mount it with read_only=True, or change the directory's owner or mode.",
+    "Held": "Stop the process that has an open file or its working directory there, and repeat the call.",
+    "InProgress": "Repeat the call to keep waiting, or pass a longer timeout=.",
+    "SnapshotNotReady": "Repeat the call to keep waiting, or pass a longer timeout=.",
+    "Unmounting": "Repeat the call to keep waiting, or pass a longer timeout=. workspace() shows if a save fails.",
+    "WorkspaceNotFound": "Correct the name, or create it: pass Workspace(...) to mount().",
+    "WorkspaceNotReady": "Repeat the call to keep waiting, or pass a longer timeout=.",
+    "WorkspaceInUse": "Unmount it from that Pod, or repeat the call to keep waiting. If the Pod's node is lost, pass"
+    " workspace().writer to take_over().",
+    "ClaimUnavailable": "Ask an administrator to check the shared claim, and repeat the call.",
+    "Terminating": "It is deleted once it is unmounted and saved. Call unmount(), or take_over() if its node is lost.",
+    "SaveFailed": "Remove the cause, and call save_workspace(). The node keeps the changes, and retries.",
+    "SaveOverdue": "Keep the node until save_workspace() succeeds. If the node is lost, call take_over().",
+    "ChangesLost": "Pass what workspace().recovered lists to snapshot_workspace(), and then call discard_lost().",
+    "Superseded": "Do not change one target from two places at once. Repeat the call if you still need the mount.",
+}
+
+_API_REMEDIES = {
+    "NameTaken": "Pass another name=, or call delete_snapshot() first.",
+    "Forbidden": "Check Client(policy=...). You need the role node-mounts-service and the verb delegate on that"
+    " policy, from a ClusterRoleBinding. Or omit user=, with node-mounts-user, the verb use, and get and exec on"
+    " your Pod.",
+    "NoConfiguration": "Set KUBECONFIG, run in a Pod with a service account, or pass Client(api_client=...).",
+    "NotFound": 'Check the name and the namespace: pass Client(namespace=...), or "NAMESPACE/NAME".',
+    "NotInstalled": "Check that this is the right cluster. It needs Node Mounts with controller.enabled, and"
+    " agent-sandbox for claims.",
+    "Unauthorized": "Log in to the cluster again, and create a new Client.",
+    "Unavailable": "Check the connection to the API server, and repeat the call.",
+}
+
+_ARGUMENT_REMEDIES = {
+    "size": 'Pass a size such as size="1.5Gi", or a number of bytes.',
+    "default_mode": "Pass permission bits in octal, such as default_mode=0o440.",
+    "read_only": "Omit read_only=. For a writable Git or Image, pass copy_on_write=True.",
+    "url": "Pass an https or ssh URL without credentials. Put those into a Secret, and pass secret_name=.",
+}
 
 
-def api_error(reason: str, message: str) -> ApiError:
-    remedies = {
-        "AlreadyExists": "Choose another name, or delete that object.",
-        "Forbidden": "Ask for node-mounts-user and `use` on the policy, or for node-mounts-service and `delegate`.",
-        "Invalid": "Correct the argument that the message names.",
-        "NotFound": "Check the name and the namespace, and that the chart has controller.enabled.",
-        "Unauthorized": "Log in to the cluster again.",
-        "Unavailable": "Check the connection to the API server, and retry.",
-    }
-    return ApiError(reason, message, remedies.get(reason, "Read the message for the cause."))
+def mount_error(reason: str, message: str, target: str | None = None) -> MountError:
+    remedy = _REMEDIES.get(reason, "Upgrade this package, which does not know the reason.")
+    return _CLASSES.get(reason, MountError)(reason, message, remedy, target)
+
+
+def timeout_error(reason: str, message: str, target: str | None = None) -> WaitTimeoutError:
+    return WaitTimeoutError(reason, f"timed out: {message}", _REMEDIES.get(reason, _REMEDIES["InProgress"]), target)
+
+
+def api_error(reason: str, message: str, remedy: str | None = None) -> ApiError:
+    return ApiError(reason, message, remedy or _API_REMEDIES.get(reason, "Remove the cause, and repeat the call."))
+
+
+def invalid_argument(
+    argument: str | None, message: str, target: str | None = None, remedy: str | None = None
+) -> InvalidArgumentError:
+    remedy = remedy or _ARGUMENT_REMEDIES.get(argument or "", f"Correct the argument {argument or 'in the message'}.")
+    error = InvalidArgumentError("Invalid", message, remedy, target)
+    error.argument = argument
+    return error

@@ -1,4 +1,4 @@
-"""Keeps one PodMounts for each mount of each JupyterHub server, so that no mount's failure affects another."""
+"""Keeps one MountBinding for each mount of each JupyterHub server, so that no mount's failure affects another."""
 
 import hashlib
 import json
@@ -6,7 +6,8 @@ import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from ._api import POD_MOUNTS, Api, owner_reference, ready_condition
+from ._api import BINDINGS, Api, owner_reference
+from ._bindings import Binding
 from ._errors import ApiError
 from ._types import Json
 
@@ -62,7 +63,7 @@ class ServerMounts:
 
     async def _list(self, namespace: str) -> None:
         try:
-            listed = await self._api.list(POD_MOUNTS, namespace, f"{MANAGER_LABEL}={MANAGER}")
+            listed = await self._api.list(BINDINGS, namespace, f"{MANAGER_LABEL}={MANAGER}")
         except ApiError as error:
             self._report(error, namespace, f"list the mounts in {namespace}")
             self._objects.setdefault(namespace, {})
@@ -70,8 +71,9 @@ class ServerMounts:
             # An ordinary user can set the label too, but must name an author.
             self._objects[namespace] = {o["metadata"]["name"]: o for o in listed if "author" not in o["spec"]}
             for o in self._objects[namespace].values():
-                if (ready := ready_condition(o))["reason"].isupper():
-                    self._warn(f"{ready['reason']}: {ready['message']}")
+                for status in Binding(o).with_state("Failed"):
+                    subject = f"{status['target']} in {o['spec']['pods'].get('name')}"
+                    self._warn(f"{subject}: {status['reason']}: {status.get('message', '')}")
         self._stale.discard(namespace)
 
     def _compare(
@@ -119,10 +121,10 @@ class ServerMounts:
         }
         spec = {"policy": self._policy, "user": server.user, "pods": pod, "mounts": [mount]}
         try:
-            self._objects[server.namespace][name] = await self._api.create(POD_MOUNTS, metadata, spec)
+            self._objects[server.namespace][name] = await self._api.create(BINDINGS, metadata, spec)
         except ApiError as error:
             self._report(error, name, f"mount {mount['target']} into {server.pod}")
-            if error.code == "AlreadyExists":
+            if error.reason == "AlreadyExists":
                 self._stale.add(server.namespace)
         else:
             self._log.info("Node Mounts: granted %s to %s", mount["target"], server.pod)
@@ -130,12 +132,12 @@ class ServerMounts:
     async def _delete(self, o: Json) -> None:
         namespace, name = o["metadata"]["namespace"], o["metadata"]["name"]
         try:
-            await self._api.delete(POD_MOUNTS, o)
+            await self._api.delete(BINDINGS, o)
         except ApiError as error:
-            self._report(error, name, f"delete the PodMounts {name}")
+            self._report(error, name, f"delete the MountBinding {name}")
         else:
             del self._objects[namespace][name]
-            self._log.info("Node Mounts: revoked the PodMounts %s", name)
+            self._log.info("Node Mounts: revoked the MountBinding %s", name)
 
     def _report(self, error: ApiError, name: str, action: str) -> None:
         if error.transient:

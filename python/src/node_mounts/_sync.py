@@ -1,39 +1,71 @@
 import json
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 from typing import Any, Self
 
 import urllib3
 from kubernetes import client, config
 
-from ._api import REQUEST_TIMEOUT, T, response_error
+from ._api import REQUEST_TIMEOUT, STREAM_TIMEOUT, T, response_error, with_headers
 from ._errors import NodeMountsError, api_error
+from ._mounts import Mount
 from ._operations import Operations, note_failed_unmount
-from ._types import Destination, Json, Mount, Snapshot
+from ._scope import Scope, default_namespace
+from ._types import Change, Copy, Destination, Json, Output, Progress, Snapshot, WorkspaceStatus
+from ._workspaces import log_progress
 
 
 class Client:
     """Mounts under one MountPolicy. Threads may share it.
 
-    Without `api_client`, it uses the Pod's service account, or else the kubeconfig. Timeouts are in seconds. `user` is
-    the user that a service with the verb `delegate` acts for; ordinary users omit it.
+    Without `api_client`, it uses the Pod's service account, or else the kubeconfig, and their namespace for a plain
+    name. Timeouts are in seconds. `user` is the user that a service with the verb `delegate` acts for; ordinary users
+    omit it. Every call may be repeated, and undoes nothing if it fails or is interrupted. `progress` gets what a
+    call waits for in a workspace; by default, the logger node_mounts does, at the level INFO.
     """
 
-    def __init__(self, *, policy: str = "default", api_client: client.ApiClient | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        policy: str = "default",
+        namespace: str | None = None,
+        api_client: client.ApiClient | None = None,
+        progress: Callable[[Progress], object] = log_progress,
+    ) -> None:
         self._owns_api_client = api_client is None
-        self._api_client = api_client or _default_api_client()
-        self._operations = Operations(_Transport(self._api_client), policy)
+        self._api_client = api_client or client.ApiClient(_load_configuration())
+        namespace = namespace or ("default" if api_client else default_namespace())
+        self._call = partial(Operations, _Transport(self._api_client), policy, namespace, progress)
 
     def mount(self, into: Destination, *mounts: Mount, user: str | None = None, timeout: float = 120) -> "Mounted":
-        """Mounts all of `mounts` and waits for them, or raises and keeps none. Existing mounts are never changed."""
-        return Mounted(_run(self._operations.mount(into, mounts, user, timeout)), into.namespace, self)
+        """Mounts all of `mounts` as one request, and waits. After a failure, correct the call and repeat it."""
+        return Mounted(*_run(self._call(timeout).mount(into, mounts, user)), self)
 
-    def unmount(self, name: str, namespace: str, *, timeout: float = 120) -> None:
-        """Removes the mounts of a PodMounts, if it exists, and waits. This discards the changes in its cow mounts."""
-        _run(self._operations.unmount(name, namespace, timeout))
+    def unmount(self, of: Destination, *targets: str, user: str | None = None, timeout: float = 120) -> list[str]:
+        """Unmounts what `mount` or `fork` put at `targets`, and waits. Writable copies keep their changes.
+
+        Returns the targets that it found. Without `user`, a service unmounts those of any user that it acts for.
+        For a workspace, it waits until the final save is stored.
+        """
+        return _run(self._call(timeout).unmount(of, targets, user))
+
+    def copies(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> list[Copy]:
+        """Returns the user's writable copies: the unmounted ones, and those that `mount` or `fork` has mounted."""
+        return _run(self._call(timeout).copies(of, user))
+
+    def discard(
+        self, of: Destination, *copies: Copy | str, user: str | None = None, timeout: float = 120
+    ) -> list[Copy]:
+        """Unmounts copies, deletes their changes, and returns them. A target stands for all of its copies."""
+        return _run(self._call(timeout).discard(of, copies, user))
+
+    def reset(self, of: Destination, target: str, *, user: str | None = None, timeout: float = 120) -> None:
+        """Deletes the changes in the copy that is mounted at `target`, and waits for a new copy of the same base."""
+        _run(self._call(timeout).reset(of, target, user))
 
     def snapshot(
         self,
@@ -45,8 +77,11 @@ class Client:
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
-        """Stores the changes in the cow mount at `target`, and waits. Without `ttl`, they stay until deleted."""
-        return _run(self._operations.snapshot(of, target, name, ttl, user, timeout))
+        """Stores the changes in the copy at `target`, and waits. Without `ttl`, they stay until they are deleted.
+
+        A snapshot is taken once: repeating a call with a `name` returns the first one, with a warning.
+        """
+        return _run(self._call(timeout).snapshot(of, target, name, ttl, user))
 
     def fork(
         self,
@@ -54,18 +89,79 @@ class Client:
         into: Destination,
         *,
         target: str | None = None,
-        size: str | None = None,
-        secret: str | None = None,
+        size: str | int | None = None,
+        secret_name: str | None = None,
         user: str | None = None,
         timeout: float = 600,
     ) -> "Mounted":
-        """Mounts a writable copy of a snapshot, by default at its original target, and waits."""
-        name = _run(self._operations.fork(snapshot, into, target, size, secret, user, timeout))
-        return Mounted(name, into.namespace, self)
+        """Mounts a writable copy of a snapshot, by default with its original target and size, and waits."""
+        return Mounted(*_run(self._call(timeout).fork(snapshot, into, target, size, secret_name, user)), self)
 
-    def delete_snapshot(self, name: str, namespace: str) -> None:
-        """Deletes a snapshot, if it exists. Its forks are not affected."""
-        _run(self._operations.delete_snapshot(name, namespace))
+    def delete_snapshot(self, snapshot: Snapshot | str, *, timeout: float = 120) -> None:
+        """Deletes a snapshot, "NAME" or "NAMESPACE/NAME", if it exists. Its forks are not affected."""
+        _run(self._call(timeout).delete_snapshot(snapshot))
+
+    def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
+        """Returns the status of a workspace, "NAME" or "NAMESPACE/NAME". With `user`, it must be that user's."""
+        return _run(self._call(timeout).workspaces.status(workspace, user))
+
+    def save_workspace(self, workspace: str, *, user: str | None = None, timeout: float = 600) -> WorkspaceStatus:
+        """Stores a workspace's changes now, or waits for its final save if its Pod has ended."""
+        return _run(self._call(timeout).workspaces.save(workspace, user))
+
+    def snapshot_workspace(
+        self,
+        workspace: str,
+        *,
+        recovered: str | None = None,
+        name: str | None = None,
+        ttl: timedelta | None = None,
+        user: str | None = None,
+        timeout: float = 600,
+    ) -> Snapshot:
+        """Like `snapshot`, for a workspace, mounted or not, or for the lost changes of a `recovered` writer."""
+        return _run(self._call(timeout).snapshot_workspace(workspace, recovered, name, ttl, user))
+
+    def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
+        """Lets the next Pod continue from the last save, without the later changes of a writer whose node is lost."""
+        _run(self._call(timeout).workspaces.take_over(workspace, writer, user))
+
+    def discard_lost(self, workspace: str, *writers: str, user: str | None = None, timeout: float = 120) -> None:
+        """Accepts the loss of these writers' changes, and deletes what was recovered of them."""
+        _run(self._call(timeout).workspaces.discard_lost(workspace, writers, user))
+
+    def delete_workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> None:
+        """Deletes a workspace and its files, if it exists. That waits until no Pod has it."""
+        _run(self._call(timeout).workspaces.delete(workspace, user))
+
+    def diff(
+        self,
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        user: str | None = None,
+        timeout: float = 600,
+    ) -> list[Change]:
+        """Lists the changes in a snapshot, or in the last save of a workspace: "NAME" or "NAMESPACE/NAME"."""
+        return _run(self._call(timeout).export(snapshot, workspace, user).diff())
+
+    def export(
+        self,
+        to: Output,
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        path: str | None = None,
+        git: bool = False,
+        user: str | None = None,
+        timeout: float = 1800,
+    ) -> str | None:
+        """Writes those changes as a tar, or with `path` the content of one file. Returns a warning, if there is one.
+
+        A file that `to` names is replaced only on success. After an exception, discard what a stream has received.
+        `git` includes .git, whose hooks and settings Git runs.
+        """
+        return _run(self._call(timeout).export(snapshot, workspace, user).write(to, path, git))
 
     def close(self) -> None:
         """Closes the connections, unless the caller passed `api_client`. Mounts stay."""
@@ -81,15 +177,17 @@ class Client:
 
 @dataclass(frozen=True)
 class Mounted:
-    """A PodMounts whose mounts are in place. As a context manager, it unmounts at the end of the block."""
+    """The mounts of one call. As a context manager, it unmounts them at the end of the block, and discards nothing."""
 
-    name: str
-    namespace: str
+    targets: tuple[str, ...]
+    commits: Mapping[str, str]
+    """The commit of each Git mount, by target."""
+    _scope: Scope = field(repr=False)
     _client: Client = field(repr=False, compare=False)
 
     def unmount(self, *, timeout: float = 120) -> None:
         """See `Client.unmount`."""
-        self._client.unmount(self.name, self.namespace, timeout=timeout)
+        _run(self._client._call(timeout).unmount_in(self._scope, self.targets))
 
     def __enter__(self) -> Self:
         return self
@@ -101,13 +199,16 @@ class Mounted:
             note_failed_unmount(original, error)
 
 
-def _default_api_client() -> client.ApiClient:
+def _load_configuration() -> client.Configuration:
     configuration = client.Configuration()
     try:
         config.load_incluster_config(client_configuration=configuration)
     except config.ConfigException:
-        config.load_kube_config(client_configuration=configuration)
-    return client.ApiClient(configuration)
+        try:
+            config.load_kube_config(client_configuration=configuration)
+        except config.ConfigException as error:
+            raise api_error("NoConfiguration", f"there is no service account and no kubeconfig: {error}") from None
+    return configuration
 
 
 def _run(work: Coroutine[Any, Any, T]) -> T:
@@ -125,8 +226,10 @@ class _Transport:
         self._api_client = api_client
 
     @contextmanager
-    def _open(self, api: str, method: str, seconds: int, *args: Any, **options: Any) -> Iterator[Any]:
-        call = getattr(getattr(client, api)(self._api_client), method)
+    def _open(
+        self, api: str, method: str, seconds: Any, *args: Any, headers: dict[str, str] | None = None, **options: Any
+    ) -> Iterator[Any]:
+        call = getattr(getattr(client, api)(with_headers(self._api_client, headers)), method)
         try:
             response = call(*args, _preload_content=False, _request_timeout=seconds, **options)
             try:
@@ -153,8 +256,14 @@ class _Transport:
                 if until(json.loads(line)):
                     return
 
+    async def proxy(self, headers: dict[str, str], *args: Any, **options: Any) -> AsyncGenerator[bytes, None]:
+        method, timeout = "connect_get_namespaced_service_proxy_with_path", (REQUEST_TIMEOUT, STREAM_TIMEOUT)
+        with self._open("CoreV1Api", method, timeout, *args, headers=headers, **options) as response:
+            for chunk in response.stream():
+                yield chunk
+
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)  # noqa: ASYNC251 (there is no event loop)
 
-    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
-        return await work
+    async def blocking(self, function: Callable[[], T]) -> T:
+        return function()

@@ -1,36 +1,9 @@
-from dataclasses import KW_ONLY, dataclass
-from typing import Any, Literal, Protocol
+from dataclasses import dataclass
+from datetime import datetime
+from os import PathLike
+from typing import Any, Protocol
 
 Json = dict[str, Any]
-Kind = Literal[
-    "files", "shared-folder", "nfs", "git", "cloud-storage", "local-bridge", "secret", "empty", "volume", "image"
-]
-
-
-@dataclass(frozen=True)
-class Mount:
-    """One directory to mount. `kubectl explain podmounts.spec.mounts` describes the fields; the cluster checks them."""
-
-    target: str
-    _: KW_ONLY
-    source: str | None = None
-    kind: Kind = "files"
-    mode: Literal["ro", "rw", "cow"] | None = None
-    allow_exec: bool | None = None
-    revision: str | None = None
-    branch: str | None = None
-    depth: int | None = None
-    secret: str | None = None
-    role: str | None = None
-    owner: str | None = None
-    size: str | None = None
-    snapshot: str | None = None
-
-    def to_dict(self) -> Json:
-        """Returns the entry of a PodMounts' spec.mounts."""
-        fields = dict(vars(self))
-        fields["allowExec"] = fields.pop("allow_exec")
-        return {key: value for key, value in fields.items() if value is not None}
 
 
 @dataclass(frozen=True)
@@ -59,7 +32,8 @@ class Sandbox(Protocol):
     def namespace(self) -> str: ...
 
 
-Destination = Pod | Claim | Sandbox
+# A string is a Pod's "NAME" in the client's namespace, or "NAMESPACE/NAME".
+Destination = str | Pod | Claim | Sandbox
 
 
 @dataclass(frozen=True)
@@ -68,5 +42,79 @@ class Snapshot:
 
     name: str
     namespace: str
-    target: str
+    target: str | None
+    """The default target of a fork. A snapshot from snapshot_workspace has none."""
     size_bytes: int
+
+
+@dataclass(frozen=True)
+class Change:
+    """One difference from the base. The sandbox chooses the paths: print them with repr()."""
+
+    type: str
+    """A (added), M (modified), D (deleted), R (a renamed directory), or ! (changes are omitted, for `reason`)."""
+    path: str
+    """That of a directory ends with a slash. Bytes that are not UTF-8 are surrogates, as in os.fsdecode."""
+    renamed_from: str | None = None
+    reason: str | None = None
+
+
+class Writable(Protocol):
+    """A buffered binary file. For AsyncClient, `write` may be a coroutine function."""
+
+    def write(self, data: bytes, /) -> object: ...
+
+
+Output = str | PathLike[str] | Writable
+
+
+@dataclass(frozen=True)
+class Copy:
+    """A writable copy. It keeps its changes, mounted or not, until it is discarded or its Pod ends."""
+
+    id: str
+    target: str
+    mounted: bool
+    size_bytes: int
+    """The limit of its changes, which is reserved on the node's disk."""
+    base: str | None
+    """Describes what an unmounted copy was made of, to people."""
+
+
+@dataclass(frozen=True)
+class WorkspaceStatus:
+    """Who has a workspace, and what is stored."""
+
+    name: str
+    namespace: str
+    base: str | None
+    """Describes the base to people."""
+    size_bytes: int
+    used_bytes: int
+    """At the last save."""
+    saved_at: datetime | None
+    pod: str | None
+    """The Pod that has it, until its final save is stored."""
+    writer: str | None
+    """The ID of that Pod's copy, for take_over."""
+    save_error: str | None
+    """Why saves fail or are overdue."""
+    changes_lost: str | None
+    """What a takeover has lost, until discard_lost accepts that."""
+    recovered: tuple[str, ...]
+    """The writers whose lost changes snapshot_workspace can take."""
+
+
+@dataclass(frozen=True)
+class Progress:
+    """What a call does with a workspace, or waits for. The bytes are 0 except during a long save or restore."""
+
+    workspace: str
+    reason: str
+    message: str
+    written_bytes: int
+    total_bytes: int
+
+    def __str__(self) -> str:
+        counts = f" ({self.written_bytes >> 20} of {self.total_bytes >> 20} MiB)" if self.total_bytes else ""
+        return f"workspace {self.workspace}: {self.message}{counts}"

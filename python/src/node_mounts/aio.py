@@ -1,32 +1,55 @@
 """The client for asyncio. It needs the extra `async`."""
 
-from collections.abc import Coroutine, Generator
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 from typing import Any, Self
 
 from kubernetes_asyncio.client import ApiClient
 
 from ._async_transport import AsyncTransport
 from ._errors import NodeMountsError
-from ._operations import Operations, note_failed_unmount
-from ._types import Destination, Mount, Snapshot
+from ._mounts import Mount
+from ._operations import Operations, Result, note_failed_unmount
+from ._scope import Scope, default_namespace
+from ._types import Change, Copy, Destination, Output, Progress, Snapshot, WorkspaceStatus
+from ._workspaces import log_progress
 
 __all__ = ["AsyncClient", "AsyncMounted", "Mounting"]
 
 
 class AsyncClient:
-    """Like `node_mounts.Client`, which documents the methods. A cancelled call leaves no mount."""
+    """Like `node_mounts.Client`, which documents the methods. A cancelled call undoes nothing."""
 
-    def __init__(self, *, policy: str = "default", api_client: ApiClient | None = None) -> None:
+    def __init__(
+        self,
+        *,
+        policy: str = "default",
+        namespace: str | None = None,
+        api_client: ApiClient | None = None,
+        progress: Callable[[Progress], object] = log_progress,
+    ) -> None:
         self._transport = AsyncTransport(api_client)
-        self._operations = Operations(self._transport, policy)
+        namespace = namespace or ("default" if api_client else default_namespace())
+        self._call = partial(Operations, self._transport, policy, namespace, progress)
 
     def mount(self, into: Destination, *mounts: Mount, user: str | None = None, timeout: float = 120) -> "Mounting":
-        return Mounting(self._mounted(self._operations.mount(into, mounts, user, timeout), into.namespace))
+        return Mounting(self._mounted(lambda: self._call(timeout).mount(into, mounts, user)))
 
-    async def unmount(self, name: str, namespace: str, *, timeout: float = 120) -> None:
-        await self._operations.unmount(name, namespace, timeout)
+    async def unmount(self, of: Destination, *targets: str, user: str | None = None, timeout: float = 120) -> list[str]:
+        return await self._call(timeout).unmount(of, targets, user)
+
+    async def copies(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> list[Copy]:
+        return await self._call(timeout).copies(of, user)
+
+    async def discard(
+        self, of: Destination, *copies: Copy | str, user: str | None = None, timeout: float = 120
+    ) -> list[Copy]:
+        return await self._call(timeout).discard(of, copies, user)
+
+    async def reset(self, of: Destination, target: str, *, user: str | None = None, timeout: float = 120) -> None:
+        await self._call(timeout).reset(of, target, user)
 
     async def snapshot(
         self,
@@ -38,7 +61,7 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
-        return await self._operations.snapshot(of, target, name, ttl, user, timeout)
+        return await self._call(timeout).snapshot(of, target, name, ttl, user)
 
     def fork(
         self,
@@ -46,16 +69,66 @@ class AsyncClient:
         into: Destination,
         *,
         target: str | None = None,
-        size: str | None = None,
-        secret: str | None = None,
+        size: str | int | None = None,
+        secret_name: str | None = None,
         user: str | None = None,
         timeout: float = 600,
     ) -> "Mounting":
-        work = self._operations.fork(snapshot, into, target, size, secret, user, timeout)
-        return Mounting(self._mounted(work, into.namespace))
+        call = self._call
+        return Mounting(self._mounted(lambda: call(timeout).fork(snapshot, into, target, size, secret_name, user)))
 
-    async def delete_snapshot(self, name: str, namespace: str) -> None:
-        await self._operations.delete_snapshot(name, namespace)
+    async def delete_snapshot(self, snapshot: Snapshot | str, *, timeout: float = 120) -> None:
+        await self._call(timeout).delete_snapshot(snapshot)
+
+    async def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
+        return await self._call(timeout).workspaces.status(workspace, user)
+
+    async def save_workspace(self, workspace: str, *, user: str | None = None, timeout: float = 600) -> WorkspaceStatus:
+        return await self._call(timeout).workspaces.save(workspace, user)
+
+    async def snapshot_workspace(
+        self,
+        workspace: str,
+        *,
+        recovered: str | None = None,
+        name: str | None = None,
+        ttl: timedelta | None = None,
+        user: str | None = None,
+        timeout: float = 600,
+    ) -> Snapshot:
+        return await self._call(timeout).snapshot_workspace(workspace, recovered, name, ttl, user)
+
+    async def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
+        await self._call(timeout).workspaces.take_over(workspace, writer, user)
+
+    async def discard_lost(self, workspace: str, *writers: str, user: str | None = None, timeout: float = 120) -> None:
+        await self._call(timeout).workspaces.discard_lost(workspace, writers, user)
+
+    async def delete_workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> None:
+        await self._call(timeout).workspaces.delete(workspace, user)
+
+    async def diff(
+        self,
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        user: str | None = None,
+        timeout: float = 600,
+    ) -> list[Change]:
+        return await self._call(timeout).export(snapshot, workspace, user).diff()
+
+    async def export(
+        self,
+        to: Output,
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        path: str | None = None,
+        git: bool = False,
+        user: str | None = None,
+        timeout: float = 1800,
+    ) -> str | None:
+        return await self._call(timeout).export(snapshot, workspace, user).write(to, path, git)
 
     async def close(self) -> None:
         await self._transport.close()
@@ -66,24 +139,26 @@ class AsyncClient:
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _mounted(self, work: Coroutine[Any, Any, str], namespace: str) -> "AsyncMounted":
-        return AsyncMounted(await work, namespace, self)
+    async def _mounted(self, start: Callable[[], Awaitable[Result]]) -> "AsyncMounted":
+        """Starts the call, and so its timeout, only when it is awaited."""
+        return AsyncMounted(*await start(), self)
 
 
 @dataclass(frozen=True)
 class AsyncMounted:
-    """A PodMounts whose mounts are in place."""
+    """Like `node_mounts.Mounted`."""
 
-    name: str
-    namespace: str
+    targets: tuple[str, ...]
+    commits: Mapping[str, str]
+    _scope: Scope = field(repr=False)
     _client: AsyncClient = field(repr=False, compare=False)
 
     async def unmount(self, *, timeout: float = 120) -> None:
-        await self._client.unmount(self.name, self.namespace, timeout=timeout)
+        await self._client._call(timeout).unmount_in(self._scope, self.targets)
 
 
 class Mounting(Coroutine[Any, Any, AsyncMounted]):
-    """Await it or make it a task to keep the mounts. `async with` unmounts at the end of the block."""
+    """Await it or make it a task to keep the mounts. `async with` unmounts at its end, and discards nothing."""
 
     def __init__(self, work: Coroutine[Any, Any, AsyncMounted]) -> None:
         self._work = work

@@ -23,8 +23,8 @@ from kubespawner.clients import shared_client
 from ._api import Api
 from ._async_transport import AsyncTransport
 from ._errors import ApiError
+from ._mounts import COMMIT, Git, Home, Mount, Workspace
 from ._servers import Server, ServerMounts
-from ._types import Mount
 
 __all__ = ["GroupFolders", "folder_name"]
 
@@ -69,8 +69,10 @@ class GroupFolders:
         for group, mounts in self.mounts.items():
             if not isinstance(mounts, Sequence) or not all(isinstance(mount, Mount) for mount in mounts):
                 raise TypeError(f"mounts[{group!r}] must be a list of Mount")
-            if any(mount.mode == "cow" or mount.kind == "empty" for mount in mounts):
-                raise ValueError(f"mounts[{group!r}] has a cow mount, whose changes a change of groups could discard")
+            if any(isinstance(mount, Workspace) for mount in mounts):
+                raise ValueError(f"mounts[{group!r}]: a group cannot share a Workspace, which one Pod has at a time")
+            if any(isinstance(mount, Git) and not COMMIT.fullmatch(mount.ref) for mount in mounts):
+                raise ValueError(f"mounts[{group!r}]: the hub resolves no branch or tag, so pass a commit ID as ref=")
 
     def _includes(self, group: str) -> bool:
         try:
@@ -86,7 +88,8 @@ class GroupFolders:
             if self._includes(group):
                 name = folder_name(group)
                 source, target = f"{self.source}/{name}", f"{self.target}/{name}"
-                by_target.setdefault(target, Mount(target, source=source, mode=self.modes.get(group, self.mode)))
+                read_only = self.modes.get(group, self.mode) == "ro"
+                by_target.setdefault(target, Home(target, source, read_only=read_only))
             for mount in self.mounts.get(group, ()):
                 by_target.setdefault(mount.target, mount)
         return list(by_target.values())

@@ -11,6 +11,8 @@ import (
 	"os"
 	"time"
 
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/confined"
 	_ "github.com/datalayer/node-mounts/internal/node/agentcmd" // for its weight
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout/checkouttest"
@@ -22,10 +24,10 @@ const (
 )
 
 // owner is whose the checkouts are.
-func owner() checkout.Owner { return checkout.Owner{UID: 1000, GID: 100} }
+func owner() grant.Owner { return grant.Owner{UID: 1000, GID: 100} }
 
 func main() {
-	if code, ours := checkout.Main(os.Args); ours {
+	if code, ours := confined.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	if err := run(os.Args[1:], os.Stdin, os.Stdout); err != nil {

@@ -135,7 +135,7 @@ tests:
           - exp_labels: {severity: critical, namespace: datalayer-system, deployment: datalayer-node-mounts-controller}
             exp_annotations:
               summary: No controller of node-mounts is available
-              description: PodMounts are neither granted nor revoked, their status is stale, and bucket sessions expire within an hour.
+              description: MountBindings are neither granted nor revoked, their status is stale, and bucket sessions expire within an hour.
               runbook_url: https://books.example.org/NodeMountControllerDown.md
   - name: the controller's Deployment is deleted
     interval: 1m
@@ -152,7 +152,7 @@ tests:
           - exp_labels: {severity: critical, namespace: datalayer-system, deployment: datalayer-node-mounts-controller}
             exp_annotations:
               summary: No controller of node-mounts is available
-              description: PodMounts are neither granted nor revoked, their status is stale, and bucket sessions expire within an hour.
+              description: MountBindings are neither granted nor revoked, their status is stale, and bucket sessions expire within an hour.
               runbook_url: https://books.example.org/NodeMountControllerDown.md
   - name: one of two controllers is down
     interval: 1m
@@ -236,3 +236,32 @@ tests:
               summary: The claim shard-2 has 0% of its inodes free
               description: When it is full, writes fail for all its users, and no home folder can be created on it.
               runbook_url: https://books.example.org/NodeMountClaimFillingUp.md
+  - name: unsaved workspaces and lost changes fire once for all replicas
+    interval: 1m
+    input_series:
+      - {series: 'node_mounts_workspaces{instance="a", condition="Saved", reason="Stored"}', values: 9x30}
+      - {series: 'node_mounts_workspaces{instance="a", condition="Saved", reason="SaveOverdue"}', values: _x5 1x5 stale}
+      - {series: 'node_mounts_workspaces{instance="b", condition="Saved", reason="SaveOverdue"}', values: _x5 1x5 stale}
+      - {series: 'node_mounts_workspaces{instance="a", condition="ChangesLost", reason="ChangesLost"}', values: _x12 2x5}
+      - {series: 'datalayer_mount_gateway_workspace_unsaved_seconds{instance="n", node="n"}', values: 0x10 0+60x20}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: NodeMountWorkspaceNotSaved, exp_alerts: []}
+      - eval_time: 9m
+        alertname: NodeMountWorkspaceNotSaved
+        exp_alerts:
+          - exp_labels: {severity: critical, reason: SaveOverdue}
+            exp_annotations: &unsaved
+              summary: The changes of workspaces are not being saved
+              description: They exist only on their nodes, and are lost with them. Keep those nodes.
+              runbook_url: https://books.example.org/NodeMountWorkspaceNotSaved.md
+      - {eval_time: 15m, alertname: NodeMountWorkspaceNotSaved, exp_alerts: []}
+      - {eval_time: 28m, alertname: NodeMountWorkspaceNotSaved, exp_alerts: [{exp_labels: {severity: critical, node: "n"}, exp_annotations: *unsaved}]}
+      - {eval_time: 9m, alertname: NodeMountWorkspaceLostChanges, exp_alerts: []}
+      - eval_time: 13m
+        alertname: NodeMountWorkspaceLostChanges
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: 2 workspaces have continued from an earlier save
+              description: Their later changes can be recovered if their old node returns with its disk.
+              runbook_url: https://books.example.org/NodeMountWorkspaceLostChanges.md

@@ -3,33 +3,39 @@
 import subprocess
 
 import pytest
-from node_mounts import ApiError, Client, Mount, MountError, Pod
+from node_mounts import ApiError, Client, Empty, HeldError, Home, PolicyDeniedError, TargetTakenError
 
-pod = Pod("own", "datalayer-runtimes")
-work = Mount("work", kind="empty", size="64Mi")
+pod, namespace = "own", "datalayer-runtimes"
+home, work = Home("home", "home/users/$(user)"), Empty("work", size="64Mi")
 
 
 def kubectl(*args):
-    return subprocess.check_output(["kubectl", "-n", pod.namespace, *args], text=True)
+    return subprocess.check_output(["kubectl", "-n", namespace, *args], text=True)
 
 
 def run(command):
-    return kubectl("exec", pod.name, "--", "sh", "-c", f"cd /mnt/datalayer && {command}")
+    return kubectl("exec", pod, "--", "sh", "-c", f"cd /mnt/datalayer && {command}")
 
 
-mounts = Client(policy="assistants")
+mounts = Client(policy="assistants", namespace=namespace)
 with mounts.mount(pod, work):
     run("echo draft >work/file")
-    with pytest.raises(MountError, match="the target belongs to"):
-        mounts.mount(pod, work)
-    with pytest.raises(MountError, match=r"(?s)POLICY_DENIED.*hint: `node-mounts can-i`"):
-        mounts.mount(pod, Mount("home", source="home/users/ada"))
-    with pytest.raises(ApiError, match="Forbidden"):
-        mounts.mount(pod, Mount("home", source="home/users/ada"), user="ada")
-    with mounts.fork(mounts.snapshot(pod, "work"), pod, target="copy", size="64Mi"):
+    mounts.mount(pod, work)
+    with pytest.raises(TargetTakenError, match=r"hint: .*unmount\(\)"):
+        mounts.mount(pod, Home("work", home.path))
+    with pytest.raises(ApiError, match=r"(?s)Forbidden.*hint: .*omit user="):
+        mounts.mount(pod, home, user="ada")
+    with mounts.fork(mounts.snapshot(pod, "work"), pod, target="copy"):
         assert run("cat work/file copy/file") == "draft\ndraft\n"
 assert run("ls") == ""
+assert [(copy.target, copy.mounted) for copy in mounts.copies(pod)] == [("copy", False), ("work", False)]
 
-with pytest.raises(MountError, match="HELD"), mounts.mount(pod, Mount("home", source="home/users/$(user)")):
+with pytest.raises(PolicyDeniedError, match="hint: .*policy="):
+    mounts.mount(pod, work, Home("home", "home/users/ada"))
+with pytest.raises(HeldError), mounts.mount(pod, work, home):
+    assert run("cat work/file") == "draft\n"
+    mounts.reset(pod, "work")
+    assert run("ls -A work") == ""
+    assert len(mounts.discard(pod, "work", "copy")) == 2
+    assert mounts.copies(pod) == []
     run("cd home && { sleep 600 >/dev/null 2>&1 & }")
-assert "/own-" not in kubectl("get", "podmounts", "-o", "name")

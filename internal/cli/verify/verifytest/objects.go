@@ -99,7 +99,7 @@ func OperatorDeployment() appsv1.Deployment {
 	}
 }
 
-// ControllerDeployment returns a ready PodMounts controller.
+// ControllerDeployment returns a ready MountBinding controller.
 func ControllerDeployment() appsv1.Deployment {
 	const name = "datalayer-node-mounts-controller"
 	labels := map[string]string{agentclient.NameLabel: agentclient.Name, agentclient.ComponentLabel: "controller"}

@@ -3,6 +3,7 @@
 package fsfreezetest
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -14,6 +15,7 @@ import (
 	"syscall"
 	"testing"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -94,6 +96,43 @@ func BlockWrite(t testing.TB, path string) (end func()) {
 	t.Cleanup(end)
 	AwaitSyscall(fmt.Sprint("/proc/self/task/", <-tid), unix.SYS_SPLICE)
 	return end
+}
+
+// LockDirectory holds the lock of a directory for reading, as any process can: it lists the directory into a
+// page whose fault is not served. That is a userfaultfd(2) here, and could be a file of a stalled bridge.
+func LockDirectory(t testing.TB, path string) (unlock func()) {
+	t.Helper()
+	const ioctlAPI, ioctlRegister, version, modeMissing = 0xc018aa3f, 0xc020aa00, 0xaa, 1 // from linux/userfaultfd.h
+	page, mmapErr := unix.Mmap(-1, 0, os.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	dir, err := os.Open(path)
+	if err = errors.Join(mmapErr, err); err != nil {
+		t.Fatal(err)
+	}
+	faults, _, errno := unix.Syscall(unix.SYS_USERFAULTFD, unix.O_CLOEXEC, 0, 0)
+	ioctl := func(request uintptr, arg [4]uint64) {
+		if errno == 0 {
+			_, _, errno = unix.Syscall(unix.SYS_IOCTL, faults, request, uintptr(unsafe.Pointer(&arg)))
+		}
+	}
+	ioctl(ioctlAPI, [4]uint64{version})
+	ioctl(ioctlRegister, [4]uint64{uint64(uintptr(unsafe.Pointer(&page[0]))), uint64(len(page)), modeMissing})
+	if errno != 0 {
+		t.Fatal("userfaultfd:", errno)
+	}
+	var reader sync.WaitGroup
+	reader.Go(func() { _, _ = unix.Getdents(int(dir.Fd()), page) })
+	unlock = sync.OnceFunc(func() {
+		unix.Close(int(faults))
+		reader.Wait()
+		if err := errors.Join(dir.Close(), unix.Munmap(page)); err != nil {
+			t.Error(err)
+		}
+	})
+	t.Cleanup(unlock)
+	if _, err := unix.Read(int(faults), make([]byte, 32)); err != nil { // the fault
+		t.Fatal(err)
+	}
+	return unlock
 }
 
 // AwaitSyscall waits until InSyscall is true.

@@ -18,6 +18,8 @@ import (
 	"k8s.io/utils/clock"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
@@ -51,13 +53,14 @@ type Node struct {
 	NFS        delivery.NFS
 	// HostMounts returns the node's mount table, if it differs from the agent's.
 	HostMounts func() ([]mnt.Mount, error)
-	Secrets    agent.Secrets
+	Secrets    secret.Getter
 	Checkouts  func(ctx context.Context) (delivery.Checkouts, error)
 	// Overlay lacks the BootID, which Restart sets. The mode cow also needs Policy to enable the kind empty.
 	Overlay    overlay.Settings
 	Supervisor delivery.Supervisor
 	Runners    map[grant.Kind]delivery.Runner
 	Events     agent.Events
+	AuditLog   *slog.Logger
 	// Mounters replace the standard mounters of their deliveries.
 	Mounters delivery.Mounters
 	// Metrics and Budget belong to the running agent.
@@ -84,7 +87,7 @@ func NewNodeWith(t testing.TB, o simnode.Options) *Node {
 	}
 	n := &Node{
 		Node: sim, T: t, API: NewAPI(), Table: &mnt.Kernel{}, Clock: clock.RealClock{},
-		BootID: "boot-1", Policy: agent.DefaultPolicy(NodeName), StorageTimeout: 5 * time.Second,
+		BootID: "boot-1", Policy: simnode.DefaultPolicy(NodeName), StorageTimeout: 5 * time.Second,
 		Processes: enrolled{procs.New("/proc"), sim}, salt: fmt.Sprintf("-%08x", rand.Uint32()),
 	}
 	n.AgentTable, n.Overlay = n.Table, overlay.Settings{Root: filepath.Join(sim.Root, "cow"), Disk: &diskspace.Disk{Dir: sim.Root}}
@@ -127,7 +130,7 @@ func (n *Node) Restart() {
 	a, err := agent.New(ctx, agent.Config{
 		Policy: n.Policy, Root: n.Root, Kubelet: n.Kubelet, ClaimPath: n.Claim, BootID: n.BootID, StorageTimeout: n.StorageTimeout,
 		Mounters: mounters, Table: n.AgentTable, HostMounts: n.HostMounts, Processes: n.Processes, Budget: n.Budget,
-		API: n.API, Secrets: n.Secrets, Events: n.Events, Metrics: n.Metrics, Clock: n.Clock, Log: log,
+		API: n.API, Secrets: n.Secrets, Events: n.Events, Metrics: n.Metrics, Clock: n.Clock, Log: log, AuditLog: n.AuditLog,
 	})
 	if err != nil {
 		cancel()
@@ -135,6 +138,7 @@ func (n *Node) Restart() {
 	}
 	n.Agent, n.stop = a, cancel
 	n.Metrics.CountBridges(mounters.Bridges)
+	n.Metrics.ExportCopyOnWrite(func() *nodeview.CopyOnWrite { return new(mounters.CopyOnWrite()) })
 	uids, err := n.Agent.Start(ctx)
 	if err != nil {
 		n.T.Fatal(err)
@@ -190,6 +194,22 @@ func (n *Node) RunningPod(name string) *Pod {
 	p.Start(simnode.ContainerOptions{})
 	return p
 }
+
+// RunningPodInUserNamespace is RunningPod with hostUsers: false. The Pod's IDs start at firstID on the node.
+func (n *Node) RunningPodInUserNamespace(name string, firstID int) *Pod {
+	n.T.Helper()
+	p := n.NewPod(name)
+	n.API.Update(p.UID, func(api *plan.Pod) { api.HostUsers, api.VolumeMounts[0].ReadOnly = false, true })
+	mapping := fmt.Appendf(nil, `{"uidMappings":%[1]s,"gidMappings":%[1]s}`, fmt.Sprintf(`[{"hostId":%d,"containerId":0,"length":65536}]`, firstID))
+	if err := errors.Join(p.SetUpVolume(false), os.WriteFile(p.MappingPath(), mapping, 0o600)); err != nil {
+		n.T.Fatal(err)
+	}
+	p.Start(simnode.ContainerOptions{FirstID: firstID})
+	return p
+}
+
+// MappingPath returns the file in which kubelet records the Pod's user namespace.
+func (p *Pod) MappingPath() string { return filepath.Join(p.N.Kubelet, "pods", p.UID, "userns") }
 
 // Start starts or restarts the Pod's container and updates the API.
 func (p *Pod) Start(o simnode.ContainerOptions) *simnode.Container {

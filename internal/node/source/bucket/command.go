@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -37,11 +38,6 @@ type Command struct {
 	Files []*os.File
 }
 
-// SourceError reports that the source of a grant is invalid.
-type SourceError struct{ Reason string }
-
-func (e *SourceError) Error() string { return e.Reason }
-
 const (
 	// maxKey is the maximum length of an S3 object key in bytes.
 	maxKey = 1024
@@ -62,7 +58,7 @@ type mountOptions struct {
 }
 
 // Command builds the command for a grant and the session from its Secret. Errors:
-// *secret.RefusedError for an invalid Secret, *SourceError for an invalid source, and others for a
+// *secret.RefusedError for an invalid Secret, *grant.Refusal for an invalid source, and others for a
 // problem with the node.
 func (s Settings) Command(m plan.Mount, session awscreds.Session, proc ProcessConfig) (Command, error) {
 	a, err := s.mountOptions(m, session)
@@ -75,6 +71,7 @@ func (s Settings) Command(m plan.Mount, session awscreds.Session, proc ProcessCo
 	} else {
 		c.Args = append(c.Args, s.builtInArgs(a, proc)...)
 	}
+	c.Args = slices.DeleteFunc(c.Args, func(arg string) bool { return arg == "" })
 	if len(s.CA) > 0 {
 		f, err := delivery.SealedFile("buckets-ca", s.CA)
 		if err != nil {
@@ -86,9 +83,6 @@ func (s Settings) Command(m plan.Mount, session awscreds.Session, proc ProcessCo
 }
 
 func (s Settings) mountOptions(m plan.Mount, session awscreds.Session) (mountOptions, error) {
-	if m.Kind() != grant.KindCloudStorage {
-		return mountOptions{}, &SourceError{fmt.Sprintf("the kind %q is not a bucket kind", m.Kind())}
-	}
 	a := mountOptions{
 		readOnly: m.ReadOnly(), owner: m.Owner(),
 		anonymous: session.Anonymous, requesterPays: session.RequesterPays, sseKMSKeyID: session.SSEKMSKeyID,
@@ -99,7 +93,7 @@ func (s Settings) mountOptions(m plan.Mount, session awscreds.Session) (mountOpt
 	}
 	// Leave at least one byte for a file name.
 	if len(a.prefix) >= maxKey {
-		return mountOptions{}, &SourceError{fmt.Sprintf("the source's prefix exceeds the maximum length of an S3 key, %d bytes: use a shorter one", maxKey)}
+		return mountOptions{}, &grant.Refusal{Code: grant.CodeInvalidSource, Message: fmt.Sprintf("the source's prefix exceeds the maximum length of an S3 key, %d bytes: use a shorter one", maxKey)}
 	}
 	e, err := s.endpoint(m, session)
 	if err != nil {
@@ -175,92 +169,48 @@ func (s Settings) environment(a mountOptions, proc ProcessConfig) []string {
 	return env
 }
 
-// Both functions below write flags as --name=value, because a value may start with a dash. The
-// kernel enforces a read-only mount; the built-in program's --read-only lets it cache metadata.
+// flag returns a command-line flag, or "" for the zero value. A value follows "=", because it may start with a dash.
+func flag[T comparable](name string, value T) string {
+	var zero T
+	switch any(value) {
+	case zero:
+		return ""
+	case true:
+		return "--" + name
+	}
+	return fmt.Sprintf("--%s=%v", name, value)
+}
 
 func (s Settings) builtInArgs(a mountOptions, proc ProcessConfig) []string {
-	args := []string{"--fuse-fd=3", "--bucket=" + a.bucket}
-	if a.prefix != "" {
-		args = append(args, "--prefix="+a.prefix)
+	args := []string{
+		"--fuse-fd=3", flag("bucket", a.bucket), flag("prefix", a.prefix),
+		flag("region", a.region), flag("endpoint-url", a.endpoint), flag("path-style", a.pathStyle),
+		flag("read-only", a.readOnly), // the kernel enforces it; the flag lets the program cache metadata
+		flag("anonymous", a.anonymous), flag("sse-kms-key-id", a.sseKMSKeyID), flag("requester-pays", a.requesterPays),
+		"--uid=" + strconv.Itoa(a.owner.UID), "--gid=" + strconv.Itoa(a.owner.GID),
 	}
-	if a.region != "" {
-		args = append(args, "--region="+a.region)
-	}
-	if a.endpoint != "" {
-		args = append(args, "--endpoint-url="+a.endpoint)
-	}
-	if a.pathStyle {
-		args = append(args, "--path-style")
-	}
-	if a.readOnly {
-		args = append(args, "--read-only")
-	}
-	if a.anonymous {
-		args = append(args, "--anonymous")
-	}
-	if a.sseKMSKeyID != "" {
-		args = append(args, "--sse-kms-key-id="+a.sseKMSKeyID)
-	}
-	if a.requesterPays {
-		args = append(args, "--requester-pays")
-	}
-	args = append(args, "--uid="+strconv.Itoa(a.owner.UID), "--gid="+strconv.Itoa(a.owner.GID))
 	if proc.Cache != "" {
-		args = append(args, "--cache-dir="+proc.Cache)
-		if s.CacheSize > 0 {
-			args = append(args, "--cache-size="+strconv.FormatInt(s.CacheSize, 10))
-		}
-		if s.EvictionThreshold > 0 {
-			args = append(args, "--eviction-threshold="+strconv.Itoa(int(s.EvictionThreshold)))
-		}
+		args = append(args, flag("cache-dir", proc.Cache), flag("cache-size", s.CacheSize), flag("eviction-threshold", s.EvictionThreshold))
 	}
 	if len(s.CA) > 0 {
-		args = append(args, "--ca-file="+caPath)
+		args = append(args, flag("ca-file", caPath))
 	}
 	return args
 }
 
 func (s Settings) mountS3Args(a mountOptions, proc ProcessConfig) []string {
-	args := []string{a.bucket, "/dev/fd/3", "--foreground", "--allow-other"}
-	if a.region != "" {
-		args = append(args, "--region="+a.region)
-	}
-	if a.prefix != "" {
-		args = append(args, "--prefix="+a.prefix)
-	}
-	if a.endpoint != "" {
-		args = append(args, "--endpoint-url="+a.endpoint)
-	}
-	if a.pathStyle {
-		args = append(args, "--force-path-style")
-	}
-	if a.anonymous {
-		args = append(args, "--no-sign-request")
+	args := []string{
+		a.bucket, "/dev/fd/3", "--foreground", "--allow-other", flag("region", a.region), flag("prefix", a.prefix),
+		flag("endpoint-url", a.endpoint), flag("force-path-style", a.pathStyle), flag("no-sign-request", a.anonymous),
 	}
 	if a.sseKMSKeyID != "" {
-		args = append(args, "--sse=aws:kms", "--sse-kms-key-id="+a.sseKMSKeyID)
+		args = append(args, "--sse=aws:kms", flag("sse-kms-key-id", a.sseKMSKeyID))
 	}
-	if a.requesterPays {
-		args = append(args, "--requester-pays")
-	}
-	if !a.readOnly {
-		args = append(args, "--allow-delete", "--allow-overwrite")
-	}
+	args = append(args, flag("requester-pays", a.requesterPays), flag("allow-delete", !a.readOnly), flag("allow-overwrite", !a.readOnly))
 	// mount-s3 rejects the ID 0. Without the flag it uses its own, whose permissions root overrides.
-	if a.owner.UID != 0 {
-		args = append(args, "--uid="+strconv.Itoa(a.owner.UID))
-	}
-	if a.owner.GID != 0 {
-		args = append(args, "--gid="+strconv.Itoa(a.owner.GID))
-	}
+	args = append(args, flag("uid", a.owner.UID), flag("gid", a.owner.GID))
 	if proc.Cache != "" {
-		args = append(args, "--cache="+proc.Cache)
-		if s.CacheSize > 0 {
-			args = append(args, "--max-cache-size="+strconv.FormatInt(s.CacheSize/mebibyte, 10))
-		}
+		args = append(args, flag("cache", proc.Cache), flag("max-cache-size", s.CacheSize/mebibyte))
 	}
-	if s.Memory > 0 {
-		args = append(args, "--memory-target="+strconv.FormatInt(s.memoryTarget()/mebibyte, 10))
-	}
-	return args
+	return append(args, flag("memory-target", s.memoryTarget()/mebibyte))
 }

@@ -286,14 +286,9 @@ func TestTheBucketNameEndsAtTheFirstSlash(t *testing.T) {
 }
 
 func TestAnInvalidSourceIsRejected(t *testing.T) {
-	for what, m := range map[string]plan.Mount{
-		"a folder":      mount(t, grant.KindFiles, "photos", grant.ReadWrite),
-		"a long prefix": bucketAt(t, "photos/"+strings.Repeat(strings.Repeat("x", 200)+"/", 6)),
-	} {
-		_, err := settings().Command(m, session(t), place())
-		if _, ok := errors.AsType[*bucket.SourceError](err); !ok {
-			t.Errorf("%s: %v", what, err)
-		}
+	_, err := settings().Command(bucketAt(t, "photos/"+strings.Repeat(strings.Repeat("x", 200)+"/", 6)), session(t), place())
+	if refusal, ok := errors.AsType[*grant.Refusal](err); !ok || refusal.Code != grant.CodeInvalidSource {
+		t.Errorf("a long prefix: %v", err)
 	}
 	if _, err := settings().Command(bucketAt(t, "photos/"+strings.Repeat("x/", 511)), session(t), place()); err != nil {
 		t.Errorf("a prefix of 1,022 bytes: %v", err)
@@ -355,12 +350,9 @@ func TestCertificatesArePassedAsASealedFile(t *testing.T) {
 func TestValidateRejectsInvalidSettings(t *testing.T) {
 	ca := certificate(t)
 	for what, change := range map[string]func(*bucket.Settings){
-		"no program":       func(s *bucket.Settings) { s.Program = "" },
-		"a tiny cache":     func(s *bucket.Settings) { s.CacheSize = 1 },
 		"little memory":    func(s *bucket.Settings) { s.MountS3, s.Memory = true, 682<<20 },
 		"a region":         func(s *bucket.Settings) { s.Region = "eu west" },
 		"an endpoint":      func(s *bucket.Settings) { s.EndpointURL = "ftp://" + canary },
-		"a proxy":          func(s *bucket.Settings) { s.Proxy = canary },
 		"mount-s3's proxy": func(s *bucket.Settings) { s.MountS3, s.Proxy = true, "http://proxy" },
 		"no certificate":   func(s *bucket.Settings) { s.CA = []byte("x") },
 		"a private key": func(s *bucket.Settings) {

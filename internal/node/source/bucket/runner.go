@@ -37,9 +37,6 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	}
 	token := credentials.NewToken()
 	command, err := r.Settings.Command(m, session, ProcessConfig{Cache: proc.CacheDir, CredentialsURL: url, Token: token})
-	if sourceErr, ok := errors.AsType[*SourceError](err); ok {
-		return nil, &delivery.Error{Code: grant.CodeInvalidSource, Reason: sourceErr.Reason}
-	}
 	if err != nil {
 		return nil, err
 	}

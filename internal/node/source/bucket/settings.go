@@ -5,7 +5,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"net/url"
 	"strings"
 	"time"
 
@@ -53,32 +52,19 @@ const (
 	mountS3Lifetime = 70 * time.Second
 )
 
-// Validate returns an error, worded for the administrator, if the settings are invalid.
+// Validate returns an error, worded for the administrator, for what agentconfig.Config.Validate does not cover.
 func (s Settings) Validate() error {
 	switch {
-	case s.Program == "":
-		return errors.New("no program is configured for buckets")
-	case s.CacheSize < 0 || s.CacheSize > 0 && s.CacheSize < mebibyte:
-		return errors.New("the cache of buckets is smaller than 1 MiB")
-	case s.Memory < 0:
-		return errors.New("the memory of buckets is negative")
 	case s.MountS3 && s.Memory > 0 && s.memoryTarget() < minMemoryTarget:
 		return fmt.Errorf("mount-s3 needs %d MiB of memory: give it more, or no limit", (minMemoryTarget+minMemoryTarget/3)/mebibyte+1)
+	case s.MountS3 && s.Proxy != "":
+		return errors.New("mount-s3 does not support a proxy: remove the setting, or use the built-in program")
 	case strings.HasPrefix(s.Region, "-") || len(s.Region) > 64 || !isAlnumOr(s.Region, "._-"):
 		return fmt.Errorf("the region %.80q is not a valid region name", s.Region)
 	}
 	if s.EndpointURL != "" {
 		if _, problem := parseEndpoint(s.EndpointURL); problem != "" {
 			return errors.New("the endpoint of buckets " + problem)
-		}
-	}
-	if s.Proxy != "" {
-		// Do not include the parse error: the URL may contain a password.
-		if u, err := url.Parse(s.Proxy); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-			return errors.New("the proxy for buckets is not a URL such as http://proxy.example.org:3128")
-		}
-		if s.MountS3 {
-			return errors.New("mount-s3 does not support a proxy: remove the setting, or use the built-in program")
 		}
 	}
 	return checkCA(s.CA)

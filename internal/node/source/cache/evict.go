@@ -20,6 +20,19 @@ func (c *Cache) Usage() (inUse, idle int64) {
 	return total - idle, idle
 }
 
+// UsedBy returns the total size in bytes of the entries that have a consumer whose name starts with prefix.
+func (c *Cache) UsedBy(prefix string) (bytes int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	counted := map[string]bool{}
+	for user, key := range c.users {
+		if name, ok := user.(string); ok && strings.HasPrefix(name, prefix) && c.entries[key] != nil && !counted[key] {
+			counted[key], bytes = true, bytes+c.entries[key].bytes
+		}
+	}
+	return bytes
+}
+
 // idleLocked returns the entries without users, and their total size.
 func (c *Cache) idleLocked() (idle []*entry, bytes int64) {
 	used := map[string]bool{}

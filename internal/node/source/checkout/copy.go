@@ -11,12 +11,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
 // InitCopy completes the .git directory of a new overlay of a writable checkout, which no Pod has yet. What differs
 // between nodes or grants goes into the upper directory, so that a snapshot needs only the commit's history from its base.
-func InitCopy(dir string, owner Owner, revision, branch string) error {
+func InitCopy(dir string, owner grant.Owner, revision, branch string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err

@@ -50,6 +50,8 @@ type Error struct {
 	// Internal is true if Detail and Err reveal information about the node or its network. They may
 	// then be logged, but must not be shown to a tenant.
 	Internal bool
+
+	pod string // the Pod that has reached its limit, if that is the cause
 }
 
 func (e *Error) Error() string {

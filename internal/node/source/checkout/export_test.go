@@ -28,7 +28,7 @@ func RunForTest(t *testing.T, c Config, args ...string) string {
 // printed.
 func RunJobForTest(t *testing.T, s *Store, args ...string) string {
 	t.Helper()
-	j := &job{store: s, space: s.config.Disk.NewReservation(), content: content{remote: remote{overHTTPS, "https://127.0.0.1/r", "127.0.0.1", 443}}}
+	j := &job{store: s, space: s.config.Disk.NewAllocation(""), content: content{remote: remote{overHTTPS, "https://127.0.0.1/r", "127.0.0.1", 443}}}
 	var err error
 	if j.path, err = s.cache.TempDir(); err != nil {
 		t.Fatal(err)
@@ -68,3 +68,23 @@ func GetForTest(t *testing.T, s *Store, r Request, between func()) (*Checkout, e
 
 // ConfinedName is the first argument of the process that becomes git.
 const ConfinedName = confined.Argv0
+
+// Job describes a clone in progress.
+type Job struct {
+	URL, Revision, Phase string
+	Waiters              int // number of Get calls waiting for it
+}
+
+// Jobs returns the clones in progress.
+func (s *Store) Jobs() (all []Job) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, j := range s.jobs {
+		p := Job{URL: j.remote.url, Revision: j.revision, Phase: *j.phase.Load()}
+		for _, n := range j.ticket.pods {
+			p.Waiters += n
+		}
+		all = append(all, p)
+	}
+	return all
+}

@@ -76,7 +76,7 @@ func greedy(t *testing.T, hosts int, server *gitserver.HTTPS) (w *world, repo *g
 		}()
 	}
 	eventually(t, "the greedy Pod has what it gets", func() bool {
-		return len(w.store.Progress()) == dozen && bad.holds.Load() >= 2
+		return len(w.store.Jobs()) == dozen && bad.holds.Load() >= 2
 	})
 	return w, repo
 }
@@ -87,7 +87,7 @@ const dozen = 12
 // request was served merely because one of them ended.
 func (w *world) undisturbed() {
 	w.t.Helper()
-	if n := len(w.store.Progress()); n != dozen {
+	if n := len(w.store.Jobs()); n != dozen {
 		w.t.Errorf("%d of %d are still asked for by the greedy Pod", n, dozen)
 	}
 }
@@ -118,8 +118,8 @@ func TestARepositoryQueuedForAThrottledPodIsFetchedForAnother(t *testing.T) {
 		_, err := w.store.Get(t.Context(), ask)
 		first <- err
 	}()
-	eventually(t, "the greedy Pod waits", func() bool { return len(w.store.Progress()) == dozen+1 })
-	for _, p := range w.store.Progress() {
+	eventually(t, "the greedy Pod waits", func() bool { return len(w.store.Jobs()) == dozen+1 })
+	for _, p := range w.store.Jobs() {
 		if p.Revision == sha && p.Phase != checkout.PhaseWaiting {
 			t.Errorf("it is %s", p.Phase)
 		}
@@ -145,11 +145,11 @@ func TestAQueuedRequestWithAWrongCredentialDoesNotBlockOthers(t *testing.T) {
 			URL: server.URL(repo.Name), Revision: sha, Consumer: "greedy/too", Pod: "greedy", Credential: &checkout.Credential{Token: "guess"},
 		})
 	}()
-	eventually(t, "the greedy Pod waits", func() bool { return len(w.store.Progress()) == dozen+1 })
+	eventually(t, "the greedy Pod waits", func() bool { return len(w.store.Jobs()) == dozen+1 })
 	w.mustGet(checkout.Request{
 		URL: server.URL(repo.Name), Revision: sha, Consumer: "modest/target", Pod: "modest", Credential: &checkout.Credential{Token: canary},
 	})
 	stop()
 	<-ended
-	eventually(t, "its request is gone", func() bool { return len(w.store.Progress()) == dozen })
+	eventually(t, "its request is gone", func() bool { return len(w.store.Jobs()) == dozen })
 }

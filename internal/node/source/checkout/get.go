@@ -30,7 +30,8 @@ func (s *Store) Get(ctx context.Context, r Request) (*Checkout, error) {
 		}
 		key, dir, err := flight.Wait(ctx, r.Consumer)
 		leave()
-		switch {
+		switch e, _ := errors.AsType[*Error](err); {
+		case e != nil && e.pod != "" && e.pod != r.Pod: // another Pod's limit has ended the shared clone
 		case errors.Is(err, cache.ErrClosed):
 			return nil, &Error{Class: Failed, Message: err.Error(), Err: err}
 		case err != nil:
@@ -56,7 +57,7 @@ func (s *Store) parseRequest(r Request) (content, error) {
 	if r.Writable {
 		depth = cmp.Or(r.Depth, fullDepth)
 	}
-	return content{repo, r.Revision, owner, r.Writable, depth}, cmp.Or(owner.validate(s.config.User), r.Credential.validate(repo.transport))
+	return content{repo, r.Revision, owner, r.Writable, depth}, cmp.Or(validateOwner(owner, s.config.User), r.Credential.validate(repo.transport))
 }
 
 // find acquires a cached checkout if the request may use it without contacting the server: the
@@ -116,7 +117,7 @@ func (s *Store) join(want content, r Request) (flight *cache.Flight, leave func(
 // newJobLocked queues a job and returns the function that runs it. The caller must hold s.mu.
 func (s *Store) newJobLocked(id string, want content, r Request) cache.Work {
 	j := &job{
-		store: s, content: want, credential: r.Credential, space: s.config.Disk.NewReservation(), startedAt: s.config.Now(),
+		store: s, content: want, credential: r.Credential, pod: r.Pod, space: s.config.Disk.NewAllocation(r.Pod),
 		// Only the clone reveals whether the repository is private, so requests with and without a
 		// credential are serialized together.
 		ticket: s.slots.enqueue(want.remote.host, want.key(false), r.Pod),
@@ -163,11 +164,28 @@ func (s *Store) runJob(ctx context.Context, j *job, flight *cache.Flight) (key s
 	case <-ctx.Done():
 		return "", context.Cause(ctx)
 	}
-	key, err = s.attempt(ctx, j, flight)
+	for _, backoff := range []time.Duration{0, 100 * time.Millisecond, time.Second} {
+		select {
+		case <-time.After(backoff):
+		case <-ctx.Done():
+			return "", context.Cause(ctx)
+		}
+		key, err = s.attempt(ctx, j, flight)
+		// Writers take the first failure as final, so a dropped connection must not cause one.
+		if ClassOf(err) != Unreachable || timedOut(err) {
+			break
+		}
+	}
 	if ClassOf(err) == DiskFull && s.cache.Evict(ctx, 0) > 0 {
 		return s.attempt(ctx, j, flight)
 	}
 	return key, err
+}
+
+// timedOut reports whether git gave up on a server that did not respond, which a retry would only wait for again.
+func timedOut(err error) bool {
+	text := strings.ToLower(err.Error())
+	return slices.ContainsFunc([]string{"timed out", "timeout", "too slow"}, func(phrase string) bool { return strings.Contains(text, phrase) })
 }
 
 // attempt clones the job's commit, or verifies the job's credential if a private checkout already
@@ -197,30 +215,14 @@ func (s *Store) attempt(ctx context.Context, j *job, flight *cache.Flight) (key 
 	return key, nil
 }
 
-// Progress describes a clone in progress.
-type Progress struct {
-	URL       string
-	Revision  string
-	Phase     string // one of the Phase constants
-	Bytes     int64  // on disk so far
-	StartedAt time.Time
-	Waiters   int // number of Get calls waiting for it
-}
-
-// Progress returns the clones in progress, oldest first.
-func (s *Store) Progress() []Progress {
+// Progress returns the phase of a clone of this commit, and its bytes on disk so far. It prefers one that is running.
+func (s *Store) Progress(revision string) (phase string, bytes int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var all []Progress
 	for _, j := range s.jobs {
-		p := Progress{URL: j.remote.url, Revision: j.revision, Phase: *j.phase.Load(), Bytes: j.bytes.Load(), StartedAt: j.startedAt}
-		for _, n := range j.ticket.pods {
-			p.Waiters += n
+		if j.revision == revision && (phase == "" || phase == PhaseWaiting) {
+			phase, bytes = *j.phase.Load(), j.bytes.Load()
 		}
-		all = append(all, p)
 	}
-	slices.SortFunc(all, func(a, b Progress) int {
-		return cmp.Or(a.StartedAt.Compare(b.StartedAt), strings.Compare(a.URL, b.URL), strings.Compare(a.Revision, b.Revision))
-	})
-	return all
+	return phase, bytes
 }

@@ -15,10 +15,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 )
 
-// Main calls confined.Main, which runs the helper that executes git. A binary that opens a Store
-// must call it first thing in main, and exit with code if ours is true.
-func Main(args []string) (code int, ours bool) { return confined.Main(args) }
-
 // tailBuffer keeps the last maxTail bytes written to it. git prints the cause of a failure last.
 type tailBuffer struct {
 	buf []byte

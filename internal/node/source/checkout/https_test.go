@@ -331,14 +331,14 @@ func TestACloneWithoutWaitersIsCancelled(t *testing.T) {
 		}()
 	}
 	eventually(t, "both wait", func() bool {
-		p := w.store.Progress()
+		p := w.store.Jobs()
 		return len(p) == 1 && p[0].Waiters == 2 && p[0].Phase == checkout.PhaseFetching && held.waiting() > 0
 	})
 	stops[0]()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
 		t.Errorf("the first got %v", err)
 	}
-	if p := w.store.Progress(); len(p) != 1 || held.ended() > 0 {
+	if p := w.store.Jobs(); len(p) != 1 || held.ended() > 0 {
 		t.Error("the clone ended although one still waits")
 	}
 	stops[1]()
@@ -346,7 +346,7 @@ func TestACloneWithoutWaitersIsCancelled(t *testing.T) {
 		t.Errorf("the second got %v", err)
 	}
 	stopped := time.Now()
-	eventually(t, "the clone has ended", func() bool { return len(w.store.Progress()) == 0 && held.ended() > 0 })
+	eventually(t, "the clone has ended", func() bool { return len(w.store.Jobs()) == 0 && held.ended() > 0 })
 	// Left alone, git gives up on a silent server after a minute.
 	if took := time.Since(stopped); took > 30*time.Second {
 		t.Errorf("the clone went on for %v", took)

@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
-	"time"
 
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/thread"
@@ -29,14 +28,14 @@ type job struct {
 
 	store          *Store
 	path           string
+	pod            string // the first to request it, whose limit and reservation apply
 	ticket         *ticket
-	startedAt      time.Time
 	credential     *Credential
 	url            string // remote.url, with ".git" appended if the server needs it
 	addresses      []netip.Addr
 	credentialUsed atomic.Bool // the server requested the credential
 	sawDiskFull    atomic.Bool // the disk was full at some point during the job
-	space          *diskspace.Reservation
+	space          *diskspace.Allocation
 	expected       atomic.Pointer[usage] // the checkout's final size, while it is being written
 	phase          atomic.Pointer[string]
 	bytes          atomic.Int64
@@ -73,8 +72,7 @@ func (j *job) prepare(ctx context.Context) error {
 func (j *job) discard() {
 	j.bytes.Store(0)
 	j.expected.Store(nil)
-	j.space.Release()
-	j.store.cache.Discard(j.path)
+	_ = j.space.Free(0, func() error { j.store.cache.Discard(j.path); return nil })
 }
 
 func (j *job) writeFiles() error {

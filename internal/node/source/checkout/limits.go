@@ -27,8 +27,14 @@ func (l Limits) tooManyFiles() string {
 	return fmt.Sprintf("the repository has more files, directories and links than this node allows for one checkout, .git included: %d (kinds.git.checkoutFiles)", l.Inodes)
 }
 
-// admit reserves what the job is still expected to write, given what it has written, and evicts unused
-// content if that is needed. It returns a DiskFull error if the job must stop.
+// checkoutsPerPod is how many checkouts of the largest size one Pod may use.
+const checkoutsPerPod = 4
+
+// cost returns the bytes that a checkout counts as. Empty files use up a disk too.
+func (u usage) cost() int64 { return max(u.Bytes, u.Inodes*4096) }
+
+// admit announces what the job is still expected to write, given what it has written, and evicts unused
+// content if that is needed. It returns a DiskFull or TooLarge error if the job must stop.
 func (j *job) admit(written usage) error {
 	class, need := diskspace.Admission, diskspace.Amount{Bytes: 1, Inodes: 1}
 	if *j.phase.Load() == PhaseVerifying { // it keeps nothing, and its checkout is on the disk already
@@ -37,10 +43,14 @@ func (j *job) admit(written usage) error {
 	if total := j.expected.Load(); total != nil {
 		need = diskspace.Amount{Bytes: max(1, total.Bytes-written.Bytes), Inodes: max(1, total.Inodes-written.Inodes)}
 	}
+	if limit := checkoutsPerPod * j.store.config.Limits.Bytes; class == diskspace.Admission && j.store.cache.UsedBy(j.pod)+written.cost() > limit {
+		return &Error{Class: TooLarge, pod: j.pod, Message: fmt.Sprintf("the Pod's repositories would take more than %s of the node's disk (%d times kinds.git.checkoutSize): revoke others, and discard their copies",
+			grant.FormatSize(limit), checkoutsPerPod)}
+	}
 	if j.store.diskFull() {
 		j.sawDiskFull.Store(true)
 	}
-	err := j.space.Set(class, need)
+	err := j.space.Set(class, written.Bytes, need)
 	if full, ok := errors.AsType[*diskspace.FullError](err); ok {
 		return newError(DiskFull, full.Error())
 	}

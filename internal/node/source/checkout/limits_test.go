@@ -9,16 +9,19 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout/checkouttest"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/race"
-	"golang.org/x/sys/unix"
 )
 
 func noise(n int) string {
@@ -255,7 +258,7 @@ func fillDisk(dir string) int {
 	if err != nil {
 		return bad("%v", err)
 	}
-	c := checkout.Config{Root: dir + "/s", BootID: "b", User: gitUser, Group: gitUser, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
+	c := checkout.Config{Root: dir + "/s", BootID: "b", User: gitUser, Group: gitUser, Owner: grant.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
 	loopback(mustAddress(os.Getenv("FULL_ADDRESS")))(&c)
 	s, err := checkout.Open(context.Background(), c)
 	if err != nil {
@@ -295,4 +298,45 @@ func fillDisk(dir string) int {
 		return bad("small, again: %v", err)
 	}
 	return 0
+}
+
+func TestOnePodCannotFillTheDiskWithRepositories(t *testing.T) {
+	w := newWorld(t)
+	repo, server := w.repository(), w.https(&gitserver.HTTPS{})
+	empty := map[string]string{}
+	for i := range 200 {
+		empty[fmt.Sprint(i)] = ""
+	}
+	commit := repo.CommitFiles("empty", empty)
+	bad := newStalled(t)
+	w.open([]*gitserver.HTTPS{server}, loopback(bad.address), func(c *checkout.Config) { c.Limits.Bytes, c.Limits.Jobs = 1<<20, 1 })
+	request := func(pod string, i int) checkout.Request { // each owner has its own checkout
+		return checkout.Request{URL: server.URL(repo.Name), Revision: commit, Owner: &grant.Owner{UID: 5000 + i}, Pod: pod, Consumer: fmt.Sprint(pod, "/", i)}
+	}
+	for i := range 4 {
+		w.mustGet(request("pod", i))
+	}
+	// Another Pod joins the fifth while that waits for the slot.
+	ctx, freeSlot := context.WithCancel(t.Context())
+	defer freeSlot()
+	enqueue := func(ctx context.Context, r checkout.Request, waiters int) <-chan error {
+		result := make(chan error, 1)
+		go func() {
+			_, err := w.store.Get(ctx, r)
+			result <- err
+		}()
+		eventually(t, r.Pod+" waits", func() bool {
+			return slices.ContainsFunc(w.store.Jobs(), func(p checkout.Job) bool { return p.Revision == r.Revision && p.Waiters == waiters })
+		})
+		return result
+	}
+	enqueue(ctx, checkout.Request{URL: fmt.Sprintf("https://%s/r", bad.address), Revision: strings.Repeat("ab", 20), Pod: "slow", Consumer: "slow/0"}, 1)
+	fifth, joined := enqueue(t.Context(), request("pod", 4), 1), enqueue(t.Context(), request("other", 4), 2)
+	freeSlot()
+	if err := <-fifth; checkout.ClassOf(err) != checkout.TooLarge || !strings.Contains(err.Error(), "more than 4Mi") {
+		t.Errorf("the fifth: %v", err)
+	}
+	if err := <-joined; err != nil {
+		t.Errorf("the other Pod: %v", err)
+	}
 }

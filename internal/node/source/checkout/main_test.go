@@ -12,6 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout/checkouttest"
 	"github.com/datalayer/node-mounts/test/gitserver"
@@ -29,7 +31,7 @@ func TestMain(m *testing.M) {
 			}
 		}()
 	}
-	if code, ours := checkout.Main(os.Args); ours {
+	if code, ours := confined.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	if filepath.Base(os.Args[0]) == probeName {
@@ -104,7 +106,7 @@ func (w *world) config() checkout.Config {
 	limits := checkouttest.Limits()
 	limits.Timeout = 20 * time.Minute
 	return checkout.Config{
-		Root: w.root, BootID: "this boot", User: gitUser, Group: gitUser, Owner: checkout.Owner{UID: ada, GID: users},
+		Root: w.root, BootID: "this boot", User: gitUser, Group: gitUser, Owner: grant.Owner{UID: ada, GID: users},
 		Now: w.clock.Now, Log: slog.New(slog.NewTextHandler(w.log, nil)),
 		Limits: limits,
 	}

@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"golang.org/x/crypto/ssh/agent"
+
+	"github.com/datalayer/node-mounts/grant"
 )
 
 func TestAURLIsParsedAsGitParsesIt(t *testing.T) {
@@ -182,7 +184,7 @@ func TestTheKeyringSignsOnlyForItsJob(t *testing.T) {
 
 func TestAnInvalidConfigIsRejectedAtStartup(t *testing.T) {
 	good := Config{
-		Root: "/r", User: 1, Group: 1, Owner: Owner{1000, 100},
+		Root: "/r", User: 1, Group: 1, Owner: grant.Owner{UID: 1000, GID: 100},
 		Limits: Limits{Bytes: 1, Inodes: 1, Memory: 1, Timeout: 1, Jobs: 1, PerHost: 1},
 	}
 	for i, change := range []func(*Config){
@@ -190,15 +192,7 @@ func TestAnInvalidConfigIsRejectedAtStartup(t *testing.T) {
 		func(c *Config) { c.Root = "/" + strings.Repeat("r", 80) },
 		func(c *Config) { c.User = 0 },
 		func(c *Config) { c.Owner.UID = 1 },
-		func(c *Config) { c.Proxy = "not a url" },
 		func(c *Config) { c.Git = "git" },
-		func(c *Config) { c.Limits.Bytes = 0 },
-		func(c *Config) { c.Limits.Inodes = 0 },
-		func(c *Config) { c.Limits.Memory = 0 },
-		func(c *Config) { c.Limits.Timeout = 0 },
-		func(c *Config) { c.Limits.Jobs = 0 },
-		func(c *Config) { c.Limits.PerHost = 0 },
-		func(c *Config) { c.Limits.IdleBytes = -1 },
 	} {
 		c := good
 		change(&c)

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout/checkouttest"
 	"github.com/datalayer/node-mounts/test/gitserver"
@@ -239,7 +240,7 @@ func victim(root string) int {
 	if err != nil {
 		return 10
 	}
-	c := checkout.Config{Root: root, BootID: "this boot", User: gitUser, Group: gitUser, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
+	c := checkout.Config{Root: root, BootID: "this boot", User: gitUser, Group: gitUser, Owner: grant.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
 	loopback(mustAddress(os.Getenv("VICTIM_ADDRESS")))(&c)
 	s, err := checkout.Open(context.Background(), c)
 	if err != nil {

@@ -45,7 +45,10 @@ func (j *job) publish(flight *cache.Flight, key string) error {
 	if err := j.admit(used); err != nil {
 		return err
 	}
-	return storageError("publish the checkout", flight.Publish(key, j.dir("out/tree"), used.Bytes))
+	if err := flight.Publish(key, j.dir("out/tree"), used.cost()); err != nil {
+		return storageError("publish the checkout", err)
+	}
+	return j.space.Commit(nil)
 }
 
 // checkHead checks that HEAD is the requested revision. They differ if the revision is the ID of an

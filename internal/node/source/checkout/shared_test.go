@@ -42,14 +42,14 @@ func TestRequestsWithAndWithoutCredentialsShareOneCloneOfAPublicCommit(t *testin
 	}
 	eventually(t, "all wait", func() bool {
 		waiting := 0
-		for _, p := range w.store.Progress() {
+		for _, p := range w.store.Jobs() {
 			waiting += p.Waiters
 		}
 		return waiting == 10 && held.waiting() > 0
 	})
 	held.open()
 	all.Wait()
-	if distinct, pending := slices.Compact(paths), w.store.Progress(); len(distinct) != 1 || len(pending) != 0 {
+	if distinct, pending := slices.Compact(paths), w.store.Jobs(); len(distinct) != 1 || len(pending) != 0 {
 		t.Errorf("checkouts at %v, and still in progress: %v", distinct, pending)
 	}
 	if refs, objects := server.Count("refs"), server.Count("objects"); refs != 1 || objects > 2 {

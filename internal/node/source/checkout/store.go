@@ -10,15 +10,14 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"strings"
 	"sync"
 	"time"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/lockfile"
@@ -37,25 +36,13 @@ type Limits struct {
 	PerHost   int           // concurrent jobs per server
 }
 
-// validate rejects limits that no checkout could meet, which indicates an unset field.
-func (l Limits) validate() error {
-	least := min(l.Bytes, l.Inodes, l.Memory, int64(l.Timeout), int64(l.Jobs), int64(l.PerHost))
-	if least <= 0 || l.IdleBytes < 0 {
-		return fmt.Errorf("checkout: a limit is missing or below zero: %+v", l)
-	}
-	return nil
-}
-
 // MaxGitProcesses is the number of concurrent git processes per checkout that buffer data from the
 // server, each up to Limits.Memory: fetch, the https remote helper, fetch-pack (protocol v0) and
 // index-pack.
 const MaxGitProcesses = 4
 
-// Owner is the user and group that own the files of a published checkout.
-type Owner struct{ UID, GID int }
-
-// validate checks that o can own a checkout, given the uid that runs git.
-func (o Owner) validate(gitUser int) error {
+// validateOwner checks that o can own a checkout, given the uid that runs git.
+func validateOwner(o grant.Owner, gitUser int) error {
 	switch {
 	// chown(2) interprets the largest ID as "no change".
 	case min(o.UID, o.GID) < 0 || int64(max(o.UID, o.GID)) >= math.MaxUint32:
@@ -74,7 +61,7 @@ type Config struct {
 	Git    string // path of git 2.37 or newer; defaults to /usr/bin/git
 	User   int    // dedicated uid that runs git; ssh requires it in /etc/passwd
 	Group  int
-	Owner  Owner // the default for Request.Owner; must differ from User
+	Owner  grant.Owner // the default for Request.Owner; must differ from User
 	// Hide lists directories that appear empty to git; nil means /var/run/secrets. The agent adds
 	// every node directory that it can read and git does not need.
 	Hide    []string
@@ -119,9 +106,9 @@ type Request struct {
 	Writable   bool
 	Depth      int
 	Credential *Credential
-	Owner      *Owner // owns the files; nil means Config.Owner. Each owner has its own checkout.
-	Consumer   string // identifies the mount (Pod and target); pass it to Release
-	Pod        string // the requesting Pod, for fair scheduling
+	Owner      *grant.Owner // owns the files; nil means Config.Owner. Each owner has its own checkout.
+	Consumer   string       // identifies the mount, and starts with Pod; pass it to Release
+	Pod        string       // the requesting Pod, for fair scheduling and its limit
 }
 
 // Checkout is a directory with the working tree of a commit and its .git directory.
@@ -131,7 +118,7 @@ type Checkout struct {
 }
 
 // Open locks the store's directory, cleans up after an earlier agent, and checks that git runs. No
-// checkout is evicted until Recover is called.
+// checkout is evicted until Recover is called. The program must call confined.Main.
 func Open(ctx context.Context, c Config) (*Store, error) {
 	if err := c.complete(); err != nil {
 		return nil, err
@@ -176,12 +163,6 @@ func (c *Config) complete() error {
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
-	if c.Proxy != "" {
-		u, err := url.Parse(c.Proxy)
-		if err != nil || u.Host == "" || strings.ContainsAny(c.Proxy, "\n\"\\") {
-			return errors.New("checkout: the proxy's address is not a URL")
-		}
-	}
 	switch {
 	case !filepath.IsAbs(c.Root) || !filepath.IsAbs(c.Git):
 		return errors.New("checkout: the store directory and git must be absolute paths")
@@ -194,7 +175,7 @@ func (c *Config) complete() error {
 	case len(c.Root) > 70:
 		return errors.New("checkout: the store directory's path is longer than 70 bytes")
 	}
-	return cmp.Or(c.Owner.validate(c.User), c.Limits.validate())
+	return validateOwner(c.Owner, c.User)
 }
 
 // checkGit runs a confined `git version`, so that a problem with the node shows at startup and not
@@ -225,7 +206,7 @@ func (s *Store) Close() {
 type content struct {
 	remote   remote
 	revision string
-	owner    Owner
+	owner    grant.Owner
 	writable bool
 	depth    int // at least 1
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
@@ -126,7 +127,7 @@ func TestEachOwnerHasItsOwnCheckout(t *testing.T) {
 	w.open([]*gitserver.HTTPS{server})
 	ask := checkout.Request{URL: server.URL(repo.Name), Revision: commitAt(repo, time.Now())}
 	byDefault := w.mustGet(ask)
-	for i, owner := range []checkout.Owner{{UID: ada, GID: users}, {UID: ada, GID: 0}, {UID: 0, GID: 0}} {
+	for i, owner := range []grant.Owner{{UID: ada, GID: users}, {UID: ada, GID: 0}, {UID: 0, GID: 0}} {
 		ask.Owner = &owner
 		c := w.mustGet(ask)
 		if shared := *c == *byDefault; shared != (i == 0) {
@@ -140,7 +141,7 @@ func TestEachOwnerHasItsOwnCheckout(t *testing.T) {
 			return nil
 		}))
 	}
-	for _, owner := range []checkout.Owner{{UID: gitUser}, {UID: -1}, {GID: 1<<32 - 1}} {
+	for _, owner := range []grant.Owner{{UID: gitUser}, {UID: -1}, {GID: 1<<32 - 1}} {
 		ask.Owner = &owner
 		w.fails(ask, checkout.Invalid)
 	}

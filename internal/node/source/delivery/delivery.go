@@ -28,6 +28,8 @@ type Grant struct {
 	plan.Mount
 	Pod        plan.Ref
 	Credential Credential
+	// IDs is the mapping of the Pod's user namespace. Only a source with Traits.MapsIDs needs it.
+	IDs mnt.IDMap
 	// Dead is the dead mount that the new one may replace, or nil.
 	Dead *mnt.Record
 	// Copy is set if the mount is to be the base of a copy-on-write mount. Most sources can ignore it.
@@ -63,6 +65,8 @@ type Mount struct {
 	Done func(attached bool)
 	// Holder is the holder that the mount comes from, if any. Its lease lasts while the journal names it.
 	Holder holder.Ref
+	// Copy is the ID of the writable copy that the mount shows, or "".
+	Copy string
 	// CopyHooks apply if the mount is the base of a copy-on-write mount.
 	CopyHooks overlay.Hooks
 	// Note is an optional remark for the Pod's status.
@@ -80,6 +84,7 @@ type Attachment struct {
 	Record   mnt.Record
 	Secret   secret.Ref // Name is "" if the grant names no Secret
 	Holder   holder.Ref
+	Copy     string // Mount.Copy
 }
 
 // Key identifies the mount on this node: "POD-UID/TARGET".

@@ -88,12 +88,12 @@ func Explain(err error) (grant.Code, string) {
 	return grant.CodeMountFailed, "the mount failed: " + errorText(err)
 }
 
-// ExplainSnapshot maps an error of Snapshotter.Snapshot to the code and message for the snapshot's status.
-func ExplainSnapshot(err error) (grant.Code, string) {
+// ExplainSnapshot maps an error of a Snapshotter to a code and a message. fallback is the code of errors without one.
+func ExplainSnapshot(err error, fallback grant.Code) (grant.Code, string) {
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok {
 		return refusal.Code, refusal.Message
 	}
-	return grant.CodeSnapshotFailed, errorText(err)
+	return fallback, errorText(err)
 }
 
 // errorText returns the text of a system error without the node's paths. Every system error in a

@@ -77,7 +77,7 @@ func (f *Filesystem) Mount(ctx context.Context, g Grant) (Mount, error) {
 		},
 		mnt.Detached.Close,
 		deadline.Key{Name: "export:" + g.Source(), Limit: threadsPerExport},
-		export.key("mounting:"))
+		export.key("mounting:"), mountcheck.PodKey(g.Pod.UID))
 	if errors.Is(err, deadline.ErrHung) {
 		err = serverError(export.host, "accepts connections but does not respond: check that its NFS service is running", err)
 	}

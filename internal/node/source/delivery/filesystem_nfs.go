@@ -34,9 +34,6 @@ type NFS struct {
 // HostProc is the /proc directory of the node's init process, as an agent with hostPID sees it.
 const HostProc = "/proc/1"
 
-// DefaultSoftTimeout is the default for NFS.SoftTimeout.
-const DefaultSoftTimeout = 30 * time.Second
-
 // serverError describes a problem with an NFS server or with the network path to it. reason completes the sentence
 // "the NFS server NAME ...".
 func serverError(host, reason string, cause error) *Error {

@@ -463,3 +463,24 @@ func TestSecretErrorsMapToTheirCodes(t *testing.T) {
 		}
 	}
 }
+
+func TestOnePodCannotBlockThreadsOnEverNewServers(t *testing.T) {
+	b := newBench(t)
+	proc, in := network(t)
+	listen(t, in, nfs, 200)
+	table := hanging{b.table, make(chan struct{})}
+	f := filesystem(t, b, table, proc, "127.0.0.0/8")
+	f.Timeout = time.Minute
+	revoked, cancel := context.WithCancel(t.Context())
+	cancel()
+	for i := range 100 {
+		_, _ = f.Mount(revoked, delivery.Grant{Mount: exported(t, fmt.Sprintf("127.0.0.%d:/a", i+1), grant.ReadWrite), Pod: plan.Ref{UID: "pod"}})
+	}
+	if blocked := f.Budget.Abandoned(); blocked != 64 {
+		t.Errorf("%d threads are blocked", blocked)
+	}
+	close(table.let)
+	for tick := time.Tick(time.Millisecond); f.Budget.Abandoned() > 0; {
+		<-tick
+	}
+}

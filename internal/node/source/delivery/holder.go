@@ -55,9 +55,9 @@ func (d *Holder) Load() (_ []plan.Ref, err error) {
 }
 
 // Retain implements Retainer.
-func (d *Holder) Retain(ctx context.Context, podUID string, used Used) ([]string, error) {
+func (d *Holder) Retain(ctx context.Context, podUID string, used Used) error {
 	d.anchors.Retain(ctx, podUID, used.Holders)
-	return nil, nil
+	return nil
 }
 
 // Start implements Mounter.

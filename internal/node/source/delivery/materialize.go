@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
@@ -24,7 +25,7 @@ type Checkouts interface {
 	Release(consumer string)
 	Recover(keys map[string]string) (missing []string)
 	CollectGarbage(ctx context.Context) int64
-	Progress() []checkout.Progress
+	Progress(revision string) (phase string, bytes int64)
 	Close()
 }
 
@@ -156,10 +157,18 @@ func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 	}}, nil
 }
 
-// mountBase mounts the base of a copy. With a content ID it contacts no server: the copy's
+// mountBase mounts the base of a copy. While the copy stays granted it contacts no server: its
 // changes must stay accessible after a reboot although a token has expired.
 func (d *Materialize) mountBase(ctx context.Context, store Checkouts, r checkout.Request, g Grant) (_ Mount, err error) {
-	r.Consumer, r.Owner, r.Writable, r.Depth = g.Copy.Consumer, new(checkout.Owner(g.Copy.Owner)), true, g.Copy.Depth
+	r.Consumer, r.Owner, r.Writable, r.Depth = g.Copy.Consumer, new(g.Copy.Owner), true, g.Copy.Depth
+	if g.Copy.Regranted && g.Copy.ContentID != "" {
+		check := r
+		check.Consumer += " check" // the copy keeps its own checkout, even if the repository has become public
+		if _, err := store.Get(ctx, check); err != nil {
+			return Mount{}, fetchError(err)
+		}
+		store.Release(check.Consumer)
+	}
 	content := store.Acquire(g.Copy.ContentID, r.Consumer)
 	if content == nil {
 		if content, err = store.Get(ctx, r); err != nil {
@@ -170,7 +179,9 @@ func (d *Materialize) mountBase(ctx context.Context, store Checkouts, r checkout
 		return Mount{}, err
 	}
 	base, err := d.clone(content.Path, 0)
-	initCopy := func(dir string) error { return checkout.InitCopy(dir, *r.Owner, r.Revision, g.Identity().Branch) }
+	initCopy := func(dir string, owner grant.Owner) error {
+		return checkout.InitCopy(dir, owner, r.Revision, g.Identity().Branch)
+	}
 	return Mount{Detached: base, ContentID: content.Key, CopyHooks: overlay.Hooks{BeforeMount: checkout.AwaitNextSecond, Init: initCopy}}, err
 }
 
@@ -202,11 +213,7 @@ func (d *Materialize) release(consumer string) {
 // have the same content.
 func (d *Materialize) Progress(id plan.Identity) (phase string, bytes int64) {
 	if store, err := d.currentStore(); err == nil {
-		for _, p := range store.Progress() {
-			if p.Revision == id.Revision {
-				return p.Phase, p.Bytes
-			}
-		}
+		return store.Progress(id.Revision)
 	}
 	return "", 0
 }

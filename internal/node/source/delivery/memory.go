@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strconv"
+	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -12,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 // Limits of mounted Secrets. The kernel charges a tmpfs page to the process that writes it, so they keep
@@ -22,14 +25,9 @@ const (
 	// secretSize and secretInodes hold two versions of the largest Secret, and old versions that are
 	// still open.
 	secretSize, secretInodes = "8m", "4096"
-	// maxSecretBytes limits all Secrets of the node together.
-	maxSecretBytes = 128 << 20
+	// maxSecretBytes limits all Secrets of the node together, and maxPodSecretBytes those of one Pod.
+	maxSecretBytes, maxPodSecretBytes = 128 << 20, 16 << 20
 )
-
-// SecretReader reads the Secrets that a Pod owns. *secret.Reader implements it.
-type SecretReader interface {
-	Read(ctx context.Context, ref secret.Ref, keys ...string) (secret.Data, error)
-}
 
 // Memory is the mounter for Secrets. Each gets its own read-only tmpfs with one file per key.
 //
@@ -38,16 +36,32 @@ type SecretReader interface {
 type Memory struct {
 	Defaults
 	Table   mnt.Table
-	Secrets SecretReader // nil if the agent may not read Secrets
+	Secrets secret.Getter // nil if the agent may not read Secrets
 
-	mu   sync.Mutex       // guards used
+	mu   sync.Mutex       // guards the fields below
 	used map[string]int64 // bytes by Attachment.Key
+	// revoked has, by Pod, the bytes of Secrets that were in use when they were unmounted. They count until the Pod
+	// ends, because a process can hide an open file, and with it keep the whole tmpfs.
+	revoked map[string]int64
 }
 
-var _ Mounter = (*Memory)(nil)
+var _ Retainer = (*Memory)(nil)
+
+// Load implements Retainer.
+func (*Memory) Load() ([]plan.Ref, error) { return nil, nil }
+
+// Retain implements Retainer.
+func (d *Memory) Retain(_ context.Context, podUID string, used Used) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if used.PodEnded {
+		delete(d.revoked, podUID)
+	}
+	return nil
+}
 
 // Traits implements Mounter.
-func (*Memory) Traits() Traits { return Traits{WaitingFor: "the Secret is being read"} }
+func (*Memory) Traits() Traits { return Traits{WaitingFor: "the Secret is being read", MapsIDs: true} }
 
 // Status implements Mounter. Probe refills a dead mount, so that programs that watch the directory see the new files.
 func (*Memory) Status(Attachment) Status { return Status{Recovery: RecoverInPlace} }
@@ -57,8 +71,15 @@ func (d *Memory) Mount(_ context.Context, g Grant) (Mount, error) {
 	key := mountKey(g.Pod.UID, g.Target())
 	fs := mnt.Filesystem{
 		Type: "tmpfs", Source: "secret",
-		Options:  []mnt.Option{{Key: "size", Value: secretSize}, {Key: "nr_inodes", Value: secretInodes}, {Key: "mode", Value: "0755"}, {Key: "noswap"}},
-		Populate: func(root *beneath.Dir) error { return d.write(key, root, g.Credential.Data) },
+		Options: []mnt.Option{
+			{Key: "size", Value: secretSize},
+			{Key: "nr_inodes", Value: secretInodes},
+			{Key: "mode", Value: "0755"},
+			{Key: "uid", Value: strconv.Itoa(g.IDs.UID)},
+			{Key: "gid", Value: strconv.Itoa(g.IDs.GID)},
+			{Key: "noswap"},
+		},
+		Populate: func(root *beneath.Dir) error { return d.write(key, g.Identity(), root, g.Credential.Data) },
 	}
 	detached, err := d.Table.Mount(fs, g.Flags())
 	if rejected, ok := errors.AsType[*mnt.KernelError](err); ok && rejected.Step == "noswap" { // before Linux 6.4
@@ -103,35 +124,48 @@ func (d *Memory) Probe(ctx context.Context, a Attachment, inRoot RootFunc) error
 		if readErr != nil {
 			return errors.Join(readErr, removeKeys(dir))
 		}
-		return d.write(a.Key(), dir, data)
+		return d.write(a.Key(), a.Identity, dir, data)
 	})
 }
 
 // Release implements Mounter.
-func (d *Memory) Release(a Attachment, _ bool) error {
-	d.forget(a.Key())
+func (d *Memory) Release(a Attachment, inUse bool) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if inUse && d.used[a.Key()] > 0 {
+		d.revoked[a.Pod.UID] += d.used[a.Key()]
+	}
+	delete(d.used, a.Key())
 	return nil
 }
 
 // write makes the files in dir equal to data, within the limits.
-func (d *Memory) write(key string, dir *beneath.Dir, data secret.Data) error {
+func (d *Memory) write(key string, id plan.Identity, dir *beneath.Dir, data secret.Data) error {
 	if n := len(data.Keys()); n > maxKeys {
 		return &secret.RefusedError{Reason: fmt.Sprintf("the Secret has %d keys, and at most %d can be mounted: split it", n, maxKeys)}
 	}
-	err := writeKeys(dir, data, func() error { return d.reserve(key, usedBytes(dir)+pageBytes(data)) })
+	err := writeKeys(dir, data, id, func() error { return d.reserve(key, usedBytes(dir)+pageBytes(data)) })
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.setUsed(key, usedBytes(dir))
 	return err
 }
 
-// reserve records that a mount is about to use size bytes, unless the node's limit forbids it.
+// reserve records that a mount is about to use size bytes, unless a limit forbids it.
 func (d *Memory) reserve(key string, size int64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	pod, _, _ := strings.Cut(key, "/")
 	total := size - d.used[key]
-	for _, n := range d.used {
+	own := total + d.revoked[pod]
+	for other, n := range d.used {
 		total += n
+		if strings.HasPrefix(other, pod+"/") {
+			own += n
+		}
+	}
+	if own > maxPodSecretBytes {
+		return fmt.Errorf("the Pod's Secrets would exceed %d MiB, with those that were in use when they were revoked", maxPodSecretBytes>>20)
 	}
 	if total > maxSecretBytes {
 		return fmt.Errorf("the Secrets that are mounted on this node would exceed %d MiB", maxSecretBytes>>20)
@@ -143,7 +177,7 @@ func (d *Memory) reserve(key string, size int64) error {
 // setUsed requires d.mu.
 func (d *Memory) setUsed(key string, size int64) {
 	if d.used == nil {
-		d.used = map[string]int64{}
+		d.used, d.revoked = map[string]int64{}, map[string]int64{}
 	}
 	d.used[key] = size
 }

@@ -9,8 +9,12 @@ import (
 	"path"
 	"slices"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 // A mounted Secret has the layout of kubelet's volumes, which programs that reload their configuration
@@ -21,8 +25,7 @@ import (
 //	..VERSION/KEY
 const dataLink = "..data"
 
-// As in kubelet's volumes, root owns the files and every user of the Pod can read them.
-const keyMode, versionMode = 0o444, 0o755
+const versionMode = 0o755
 
 func openRoot(dir *beneath.Dir) (*os.Root, error) {
 	return os.OpenRoot(fmt.Sprintf("/proc/self/fd/%d", dir.Fd()))
@@ -30,17 +33,23 @@ func openRoot(dir *beneath.Dir) (*os.Root, error) {
 
 // writeKeys makes the files in dir equal to data, and completes an update that was interrupted. If a
 // value has changed, it first calls beforeWrite, and stops at its error.
-func writeKeys(dir *beneath.Dir, data secret.Data, beforeWrite func() error) error {
+func writeKeys(dir *beneath.Dir, data secret.Data, id plan.Identity, beforeWrite func() error) error {
 	root, err := openRoot(dir)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
+	// The tmpfs belongs to the Pod's root, so it records the mapping of the Pod's user namespace for later updates.
+	var st unix.Stat_t
+	if err := unix.Fstat(dir.Fd(), &st); err != nil {
+		return err
+	}
+	podRoot := grant.Owner{UID: int(st.Uid), GID: int(st.Gid)}
 	if current, err := readKeys(root); err != nil || !current.Equal(data) {
 		if err := beforeWrite(); err != nil {
 			return err
 		}
-		if err := writeVersion(root, data); err != nil {
+		if err := writeVersion(root, data, id, podRoot); err != nil {
 			return err
 		}
 	}
@@ -49,11 +58,18 @@ func writeKeys(dir *beneath.Dir, data secret.Data, beforeWrite func() error) err
 		return err
 	}
 	for _, key := range data.Keys() {
-		if err := root.Symlink(path.Join(dataLink, key), key); err != nil && !errors.Is(err, fs.ErrExist) {
+		if err := symlink(root, path.Join(dataLink, key), key, podRoot); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err
 		}
 	}
 	return removeExcept(root, append(data.Keys(), dataLink, version))
+}
+
+func symlink(root *os.Root, target, name string, owner grant.Owner) error {
+	if err := root.Symlink(target, name); err != nil {
+		return err
+	}
+	return root.Lchown(name, owner.UID, owner.GID)
 }
 
 // readKeys returns the current version.
@@ -70,17 +86,22 @@ func readKeys(root *os.Root) (secret.Data, error) {
 
 // writeVersion writes data to a new directory, and points dataLink to it. The API server allows only
 // keys that are file names and do not start with "..".
-func writeVersion(root *os.Root, data secret.Data) error {
+func writeVersion(root *os.Root, data secret.Data, id plan.Identity, podRoot grant.Owner) error {
+	owner, err := grant.ParseOwner(id.Owner)
+	if err != nil {
+		return err
+	}
 	version := ".." + rand.Text()
 	newLink := version + ".link"
-	err := errors.Join(root.Mkdir(version, versionMode), root.Chmod(version, versionMode)) // Chmod overrides the umask
+	err = errors.Join(root.Mkdir(version, versionMode), root.Chmod(version, versionMode)) // Chmod overrides the umask
+	err = errors.Join(err, root.Chown(version, podRoot.UID, podRoot.GID))
 	for _, key := range data.Keys() {
 		value, _ := data.Value(key)
 		file := path.Join(version, key)
-		err = errors.Join(err, root.WriteFile(file, value, keyMode), root.Chmod(file, keyMode))
+		err = errors.Join(err, root.WriteFile(file, value, 0), root.Chown(file, podRoot.UID+owner.UID, podRoot.GID+owner.GID), root.Chmod(file, id.FileMode))
 	}
 	if err == nil {
-		err = errors.Join(root.Symlink(version, newLink), root.Rename(newLink, dataLink))
+		err = errors.Join(symlink(root, version, newLink, podRoot), root.Rename(newLink, dataLink))
 	}
 	if err != nil {
 		return errors.Join(err, root.RemoveAll(version), root.RemoveAll(newLink))

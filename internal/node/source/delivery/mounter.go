@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"context"
+	"log/slog"
 	"time"
 
 	"k8s.io/utils/clock"
@@ -12,10 +13,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// Source creates the mounts of a delivery.
+// Source creates the mounts of a delivery. The agent calls it through Mounters.Mount.
 type Source interface {
 	// Mount returns a detached mount with g.Flags(), once its storage has responded. It must
 	// return when ctx is canceled, so calls that may hang go through package deadline. It is called
@@ -53,6 +55,8 @@ type Traits struct {
 	// Movable is true if a grant can resolve to other content later, as a tag does. Mount.ContentID is then a source
 	// that cannot.
 	Movable bool
+	// MapsIDs is true if Mount applies Grant.IDs itself. All other mounts are idmapped afterwards.
+	MapsIDs bool
 }
 
 // HealthChecker determines whether attached mounts work.
@@ -126,6 +130,10 @@ type Host struct {
 	Attachments func() []Attachment
 	// Enqueue requests a reconcile of a Pod, after the Status of one of its mounts has changed.
 	Enqueue func(podUID string)
+	// Node, AuditLog and RestartSplices are those of overlay.Host.
+	Node           string
+	AuditLog       *slog.Logger
+	RestartSplices func(podUID string, dev mnt.Dev)
 	// ReportDataLoss reports that writes to a released mount were lost.
 	ReportDataLoss func(a Attachment, reason string)
 }
@@ -137,21 +145,26 @@ type Fetcher interface {
 	Progress(id plan.Identity) (phase string, bytes int64)
 }
 
-// Retainer is implemented by a Mounter that keeps something beyond Release: a target's data, which outlives its
+// Retainer is implemented by a Mounter that keeps something beyond Release: a copy, which outlives its
 // mounts, or a holder, whose mount may still be held.
 type Retainer interface {
 	// Load adopts what an earlier agent left, and returns the Pods that it knows of. It is called once, before any
 	// other method.
 	Load() ([]plan.Ref, error)
-	// Retain frees what the Pod no longer uses, and returns the targets whose data it has discarded. It is called for
-	// every known Pod before Start, and in each reconcile.
-	Retain(ctx context.Context, podUID string, used Used) (discarded []string, err error)
+	// Retain frees what the Pod no longer uses. It is called for every known Pod before Start, and in each reconcile.
+	Retain(ctx context.Context, podUID string, used Used) error
 }
+
+// Retention says what becomes of a Pod's copies.
+type Retention = overlay.Retention
+
+// Copy describes a writable copy.
+type Copy = overlay.Copy
 
 // Used is what a Pod uses.
 type Used struct {
-	// Set names the Pod's targets, or is nil if they are unknown. Calls of Mount for others have been canceled.
-	Set *grant.Set
+	// Retention applies to its copies. Calls of Mount for those that are discarded or not desired have been canceled.
+	Retention
 	// Holders are those that its mounts of any delivery come from.
 	Holders []holder.Ref
 }
@@ -160,7 +173,9 @@ type Used struct {
 type Snapshotter interface {
 	// Snapshot stores a snapshot of the mount and returns its final status. It calls progress often, but
 	// not concurrently, and must return when ctx is canceled. ExplainSnapshot maps its errors to codes.
-	Snapshot(ctx context.Context, a Attachment, ref grant.SnapshotRef, progress func(written, total int64)) (grant.SnapshotStatus, error)
+	Snapshot(ctx context.Context, a Attachment, ref grant.SnapshotRef, maxBytes int64, progress func(written, total int64)) (grant.SnapshotStatus, error)
+	// Save is like Snapshot for a save of the mount's workspace.
+	Save(ctx context.Context, a Attachment, progress func(written, total int64)) (grant.SnapshotStatus, error)
 }
 
 // Defaults implements the optional methods of Mounter, for mounts that need no resources and are

@@ -6,7 +6,9 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
+	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/source/anchor"
@@ -28,7 +30,7 @@ type Config struct {
 	ClaimPath string
 
 	NFS     NFS
-	Secrets SecretReader
+	Secrets secret.Getter
 
 	// Checkouts opens the store of git checkouts. It is called only after the agent has locked its
 	// root directory. CloneTimeout is that store's timeout for one checkout.
@@ -75,6 +77,9 @@ func NewMounters(c Config) Mounters {
 	}
 	cow := &Overlay{Sources: sources, FetchTimeout: c.CloneTimeout, Config: overlay.Config{
 		Settings: c.Overlay, Table: c.Table, Threads: c.Budget, Log: c.Log, OpenClaim: bind.openFirstClaim, ReleaseBase: git.release,
+		Lease: func(ref holder.Ref) context.Context {
+			return sources[grant.DeliveryHolder].Status(Attachment{Holder: ref}).Lease
+		},
 	}}
 	sources[grant.DeliveryOverlay], git.Copies = cow, cow.baseKeys
 	return sources
@@ -107,10 +112,27 @@ func (m Mounters) Bridges() (mounted, unreachable int) {
 	return 0, 0
 }
 
+// Copies returns the writable copies of a Pod, sorted by target and ID.
+func (m Mounters) Copies(podUID string) []Copy {
+	if o, ok := m[grant.DeliveryOverlay].(*Overlay); ok && o.store != nil {
+		return o.store.Copies(podUID)
+	}
+	return nil
+}
+
+// Reserve keeps size bytes of the node's disk for a Pod. The size 0 ends that.
+func (m Mounters) Reserve(podUID string, size int64) error {
+	if o, ok := m[grant.DeliveryOverlay].(*Overlay); ok && o.store != nil {
+		return o.store.Reserve(podUID, size)
+	}
+	return nil
+}
+
 // CopyOnWrite returns the node's budget for the mode cow and its use. The agent must have been started.
 func (m Mounters) CopyOnWrite() (usage nodeview.CopyOnWrite) {
 	if o, ok := m[grant.DeliveryOverlay].(*Overlay); ok && o.store != nil {
 		usage.Budget, usage.Used = o.store.Usage()
+		usage.Workspaces = o.store.Workspaces()
 	}
 	return usage
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
-	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -41,7 +40,8 @@ var errNoViews = errors.New("copy-on-write mounts are not enabled on this agent"
 // Traits implements Mounter.
 func (d *Overlay) Traits() Traits {
 	return Traits{
-		WaitingFor: "the base is being fetched, or the snapshot unpacked", Slow: true, ExtraTimeout: d.FetchTimeout + unpackTimeout, OwnFilesystem: true,
+		WaitingFor: "the base is being fetched, or the stored changes read from the shared claim", Slow: true, ExtraTimeout: d.FetchTimeout + unpackTimeout, OwnFilesystem: true,
+		MapsIDs: true,
 	}
 }
 
@@ -54,6 +54,13 @@ func (d *Overlay) Load() (pods []plan.Ref, err error) {
 		return nil, fmt.Errorf("read the copy-on-write mounts: %w", err)
 	}
 	return d.store.Pods(), nil
+}
+
+// Start implements Mounter.
+func (d *Overlay) Start(_ context.Context, h Host) {
+	if d.store != nil {
+		d.store.Start(h.Lifetime, overlay.Host{Node: h.Node, Clock: h.Clock, AuditLog: h.AuditLog, Enqueue: h.Enqueue, RestartSplices: h.RestartSplices})
+	}
 }
 
 // baseKeys implements Materialize.Copies.
@@ -72,7 +79,7 @@ func (d *Overlay) source(kind grant.Kind) Mounter {
 	return nil
 }
 
-// Mount implements Mounter. It opens the base only if the view needs it, so a view outlasts its source's outages.
+// Mount implements Mounter.
 func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if d.store == nil {
 		return Mount{}, errNoViews
@@ -81,11 +88,11 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 		return Mount{}, &Error{Code: grant.CodePodUnsupported, Reason: problem}
 	}
 	id := g.Identity()
-	snapshot, _ := grant.ParseSnapshotRef(id.Snapshot) // the zero value for none
 	r := overlay.Request{
-		Pod: g.Pod, Target: g.Target(), Base: grant.Mount{Kind: id.Kind, Source: id.Source, Revision: id.Revision, Depth: id.Depth}.Base(),
-		Branch: id.Branch, Snapshot: snapshot, Size: id.Size, ResetAt: id.ResetAt, Owner: g.Owner(), OwnerIsExplicit: id.Owner != "",
+		Pod: g.Pod, Key: g.CopyKey(), Base: g.CopyKey().Base, Branch: id.Branch, Size: id.Size, Owner: g.Owner(), OwnerIsExplicit: id.Owner != "",
 	}
+	r.Base.Depth, r.Secret, r.IDs = id.Depth, id.Secret, g.IDs
+	r.SaveInterval, r.Takeover = g.WorkspaceSettings()
 	source, baseGrant := d.source(id.Kind), Grant{Mount: g.AsReadOnly(), Pod: g.Pod, Credential: g.Credential}
 	var base Mount
 	var err error
@@ -96,7 +103,10 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 			return Mount{}, err
 		}
 		defer base.Close()
-		err = d.pin(&r, base)
+		err = pin(&r, base)
+		if id.Workspace != "" {
+			r.Holder = base.Holder
+		}
 	default:
 		r.OpenBase = func(ctx context.Context, request overlay.BaseRequest) (_ overlay.Base, err error) {
 			baseGrant.Copy = &request
@@ -104,24 +114,25 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 			return overlay.Base{Detached: base.Detached, ContentID: base.ContentID, Hooks: base.CopyHooks}, err
 		}
 	}
-	var mount Mount
+	var view overlay.Mount
 	if err == nil {
-		mount.Detached, mount.Warning, err = d.store.Mount(ctx, r, g.Flags())
+		view, err = d.store.Mount(ctx, r, g.Flags())
 	}
-	mount.Note, mount.Holder, mount.Done = base.Note, base.Holder, base.Done
 	if err != nil && base.Done != nil {
 		base.Done(false)
 	}
-	if errors.Is(err, overlay.ErrDamaged) { // each attempt reads the whole snapshot
-		code, reason := Explain(err)
-		err = &Error{Code: code, Reason: reason, MinBackoff: time.Minute, MaxBackoff: time.Hour}
+	switch refusal, ok := errors.AsType[*grant.Refusal](err); {
+	case errors.Is(err, overlay.ErrDamaged): // each attempt reads all of it
+		err = &Error{Code: refusal.Code, Reason: refusal.Message, MinBackoff: time.Minute, MaxBackoff: time.Hour}
+	case ok && refusal.Code == grant.CodeWorkspaceInUse: // no event announces the release
+		err = &Error{Code: refusal.Code, Reason: refusal.Message, MinBackoff: 50 * time.Millisecond, MaxBackoff: 2 * time.Second}
 	}
-	return mount, err
+	return Mount{Detached: view.Detached, Copy: view.Copy, Warning: view.Warning, Note: base.Note, Holder: base.Holder, Done: base.Done}, err
 }
 
 // pin makes r name its base by the content ID, because changes must never be applied to the other content that the
 // grant may resolve to later.
-func (d *Overlay) pin(r *overlay.Request, base Mount) (err error) {
+func pin(r *overlay.Request, base Mount) error {
 	if base.ContentID == "" {
 		return &Error{
 			Code:   grant.CodeInvalidSource,
@@ -132,8 +143,7 @@ func (d *Overlay) pin(r *overlay.Request, base Mount) (err error) {
 		return overlay.Base{Detached: base.Detached, Hooks: base.CopyHooks}, nil
 	}
 	r.Base.Source = base.ContentID
-	r.BaseRoot, err = mnt.StatRoot(d.Config.Table, base.Detached)
-	return err
+	return nil
 }
 
 // Status implements Mounter. A view dies with the lease of its base, and only then is it replaced.
@@ -152,7 +162,7 @@ func (d *Overlay) Probe(_ context.Context, a Attachment, inRoot RootFunc) error 
 	if d.store == nil {
 		return errNoViews
 	}
-	err := inRoot(func(*beneath.Dir) error { return d.store.Probe(a.Pod.UID, a.Target) })
+	err := inRoot(func(*beneath.Dir) error { return d.store.Probe(a.Pod.UID, a.Copy) })
 	if errors.Is(err, mountcheck.ErrDeleted) { // not wrapped: a view is not moved to a restored directory
 		return &Error{Code: grant.CodeMountDead, Reason: "its base directory was deleted: copy your changes out, and reset it"}
 	}
@@ -160,15 +170,15 @@ func (d *Overlay) Probe(_ context.Context, a Attachment, inRoot RootFunc) error 
 }
 
 // Retain implements Retainer.
-func (d *Overlay) Retain(ctx context.Context, podUID string, used Used) (discarded []string, err error) {
-	if d.store == nil || used.Set == nil {
-		return nil, nil
+func (d *Overlay) Retain(ctx context.Context, podUID string, used Used) error {
+	if d.store == nil {
+		return nil
 	}
-	return d.store.Retain(ctx, podUID, used.Set.Targets())
+	return d.store.Retain(ctx, podUID, used.Retention)
 }
 
 // Snapshot implements Snapshotter.
-func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.SnapshotRef, progress func(written, total int64)) (grant.SnapshotStatus, error) {
+func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.SnapshotRef, maxBytes int64, progress func(written, total int64)) (grant.SnapshotStatus, error) {
 	if info, _ := a.Identity.Kind.Info(); !info.Snapshots {
 		return grant.SnapshotStatus{}, &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: fmt.Sprintf("the kind %s has no snapshots", a.Identity.Kind)}
 	}
@@ -177,11 +187,16 @@ func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.Snapshot
 	if lease := d.Status(a).Lease; lease != nil { // a renamed directory is read from the base, which would seem empty without it
 		defer context.AfterFunc(lease, cancel)()
 	}
-	status, err := d.store.Snapshot(ctx, a.Pod.UID, a.Target, ref, progress)
+	status, err := d.store.Snapshot(ctx, a.Pod.UID, a.Copy, ref, maxBytes, progress)
 	if err != nil && d.Status(a).Err != nil {
 		err = &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: "the holder Pod of the image was killed: take another snapshot once the mount is ready again"}
 	}
 	return status, err
+}
+
+// Save implements Snapshotter.
+func (d *Overlay) Save(ctx context.Context, a Attachment, progress func(written, total int64)) (grant.SnapshotStatus, error) {
+	return d.store.Save(ctx, a.Pod.UID, a.Copy, progress)
 }
 
 // Resync implements Mounter.

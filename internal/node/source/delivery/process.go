@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -111,7 +113,7 @@ var _ Mounter = (*Process)(nil)
 
 // Traits implements Mounter. Without a supervisor, Release knows no process, and open files keep working.
 func (d *Process) Traits() Traits {
-	return Traits{WaitingFor: "the filesystem's process is starting and has not responded yet", Slow: true, AbortsOnRelease: d.Supervisor != nil}
+	return Traits{WaitingFor: "the filesystem's process is starting and has not responded yet", Slow: true, AbortsOnRelease: d.Supervisor != nil, MapsIDs: true}
 }
 
 // Errors of Process.
@@ -121,6 +123,7 @@ var (
 		Reason:     "the supervisor, which runs filesystem processes on this node, does not respond: check that its Pod is running there; the agent keeps retrying",
 		MinBackoff: 300 * time.Millisecond, MaxBackoff: 300 * time.Millisecond, // replacing a supervisor takes a second or two
 	}
+	errStopping     = &Error{Code: grant.CodeNotReady, Reason: "the processes of the Pod's revoked buckets and bridges have not exited yet"}
 	errNotRecovered = &Error{Code: grant.CodeNotReady, Reason: "the agent has not yet received the list of running processes from the supervisor"}
 	errNotAdopted   = &Error{
 		Code: grant.CodeNotReady, Reason: "the agent has not adopted the filesystem's process yet: the process is still running, and the agent keeps retrying",
@@ -130,8 +133,11 @@ var (
 // startTimeout covers starting a FUSE process and its first request to a distant server.
 const startTimeout = 15 * time.Second
 
-// firstUID is the UID of the first process. It is far from the UIDs of users and services, and from
-// the ranges allocated to user namespaces.
+// maxStoppingPerPod is the number of a Pod's processes within their stopGrace at which it gets no new ones.
+const maxStoppingPerPod = 8
+
+// firstUID is the UID of the first process. It is far from the UIDs of users and services. kubelet may give it
+// to a Pod's user namespace too, but such a Pod sees neither the process nor its files.
 const firstUID = 2_000_000_000
 
 // process is the state of one FUSE process. Process.mu guards its mutable fields.
@@ -192,13 +198,20 @@ func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant)
 	if err != nil {
 		return nil, supervisorError(err)
 	}
+	stopping := slices.DeleteFunc(slices.Clone(children), func(c supervisor.Child) bool {
+		serves, _ := d.childState(c)
+		return serves || c.Exit != nil || !strings.HasPrefix(c.Use, mountKey(g.Pod.UID, ""))
+	})
+	if len(stopping) >= maxStoppingPerPod {
+		return nil, errStopping
+	}
 	env := RunEnvironment{Info: info}
 	var cache processCache
 	if info.CacheRoot != "" {
 		cache = d.cacheFor(g, children)
 		env.CacheDir = info.CacheRoot + "/" + cache.name
 	}
-	spec, err := runner.Prepare(ctx, g.Mount, g.Credential, env, func(err error) { d.setCredentialError(p, err) })
+	spec, err := runner.Prepare(ctx, g.ShiftOwner(g.IDs.UID, g.IDs.GID), g.Credential, env, func(err error) { d.setCredentialError(p, err) })
 	if err != nil {
 		return nil, err
 	}

@@ -110,7 +110,7 @@ func (d *Process) explainExit(kind grant.Kind, e supervisor.Exit) ExitResult {
 	var reason string
 	switch runner := d.Runners[kind]; {
 	case e.OutOfMemory:
-		reason = "the filesystem's process exceeded its memory limit and was killed"
+		reason = "the filesystem's process exceeded its memory limit, or that of its Pod's processes together, and was killed"
 	case e.Signal != 0:
 		reason = fmt.Sprintf("the filesystem's process was killed by signal %d (%s)", int(e.Signal), e.Signal)
 	case runner != nil:

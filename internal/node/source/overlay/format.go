@@ -16,10 +16,11 @@ import (
 // The journal keeps the filesystem consistent through a power cut. Nothing is zeroed, and meta_bg keeps
 // the backups of the group descriptors few, so that mkfs writes little. sparse_super2 would avoid all
 // backups, but the kernel refuses to grow such a filesystem. One inode per 8 KiB suits node_modules.
+// Without large_dir, a directory whose index is nearly full might not fit again when it is restored.
 func mkfsArguments(image string) []string {
 	return []string{
 		"-q", "-F", "-b", fmt.Sprint(blockSize), "-I", "256", "-i", "8192", "-m", "0",
-		"-O", "none,has_journal,extent,64bit,flex_bg,meta_bg,metadata_csum,sparse_super,filetype,dir_index,dir_nlink,ext_attr,extra_isize,large_file,huge_file",
+		"-O", "none,has_journal,extent,64bit,flex_bg,meta_bg,metadata_csum,sparse_super,filetype,dir_index,dir_nlink,large_dir,ext_attr,extra_isize,large_file,huge_file",
 		"-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard",
 		image,
 	}

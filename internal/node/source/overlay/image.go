@@ -26,28 +26,14 @@ const (
 	ext4ShutdownNoLogFlush = 2
 )
 
-// allocate gives the file at least size bytes, all of which have blocks on the disk. A write into a hole
-// would fail, after it was acknowledged, once something else has filled the disk.
-func allocate(path string, size int64) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	if err := beneath.IgnoringEINTR(func() error { return unix.Fallocate(int(f.Fd()), 0, 0, size) }); err != nil {
-		return &fs.PathError{Op: "fallocate", Path: path, Err: err}
-	}
-	return nil
-}
-
 // reserveInSteps returns the Reserve function of a layer's options, for at least expected bytes in all. At
 // each call, the previous total has been written.
-func reserveInSteps(space *diskspace.Reservation, class diskspace.Class, expected int64) func(total int64) error {
+func reserveInSteps(space *diskspace.Allocation, class diskspace.Class, expected int64) func(total int64) error {
 	var written int64
 	return func(total int64) error {
-		need := diskspace.Amount{Bytes: max(total, expected) - written}
+		err := space.Set(class, written, diskspace.Amount{Bytes: max(total, expected) - written})
 		written = total
-		return space.Set(class, need)
+		return err
 	}
 }
 
@@ -84,16 +70,22 @@ func resizeFilesystem(dir *beneath.Dir, size int64) error {
 }
 
 func ioctl[T uint32 | uint64](dir *beneath.Dir, request uintptr, arg *T) error {
-	// Reopen the directory, because an O_PATH descriptor accepts no ioctl.
+	return withFile(dir, func(f *os.File) error {
+		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(arg))); errno != 0 {
+			return &fs.PathError{Op: "ioctl", Path: dir.Path(), Err: errno}
+		}
+		return nil
+	})
+}
+
+// withFile reopens a directory, because an O_PATH descriptor accepts neither an ioctl nor syncfs.
+func withFile(dir *beneath.Dir, call func(*os.File) error) error {
 	f, err := os.Open(fdPath(dir))
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(arg))); errno != 0 {
-		return &fs.PathError{Op: "ioctl", Path: dir.Path(), Err: errno}
-	}
-	return nil
+	return call(f)
 }
 
 func fdPath(dir *beneath.Dir) string { return fmt.Sprintf("/proc/self/fd/%d", dir.Fd()) }

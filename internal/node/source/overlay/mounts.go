@@ -12,25 +12,31 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/nodeview"
+	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
-	"github.com/datalayer/node-mounts/internal/node/source/layer"
 )
 
 // Names in a view's directory, and on its disk.
 const (
-	imageFile = "disk.img"
-	spoolFile = "spool"
-	diskDir   = "disk"
-	baseDir   = "base"
-	mergedDir = "merged"
+	imageFile     = "disk.img"
+	spoolFile     = "spool"
+	saveSpoolFile = "save-spool"
+	indexDir      = "index"
+	diskDir       = "disk"
+	baseDir       = "base"
+	mergedDir     = "merged"
 
-	upperDir = "upper"
-	workDir  = "work"
+	idmappedDisk     = "idmapped-disk"
+	idmappedSnapshot = "idmapped-snapshot"
+	idmappedBase     = "idmapped-base"
+
+	upperDir  = "upper"
+	workDir   = "work"
+	slackFile = "slack"
 )
 
 // mountTimeout limits the calls that access a base, which may be on a server.
@@ -85,18 +91,34 @@ func (d directory) isMounted(name string) bool {
 	return !errors.Is(err, ErrNoView)
 }
 
-// hasBase reports whether the view's base is the directory root. Any base matches the zero value.
-func (d directory) hasBase(root mnt.DirInfo) bool {
-	if root == (mnt.DirInfo{}) {
+// statfs returns the zero value after an error.
+func (d directory) statfs(name string) (st unix.Statfs_t) {
+	_ = unix.Statfs(d.join(name), &st)
+	return st
+}
+
+// isWritable reports whether the overlay is mounted, and has not been retired.
+func (d directory) isWritable() bool {
+	return d.isMounted(mergedDir) && d.statfs(mergedDir).Flags&unix.ST_RDONLY == 0
+}
+
+// hasBase reports whether the view's base is the root directory of mount, which is nil for an empty base.
+func (d directory) hasBase(mount mnt.Detached) bool {
+	if mount == nil {
 		return true
 	}
-	base, err := d.openMount(baseDir)
+	want, wantErr := mnt.StatRoot(d.table, mount)
+	got, err := d.statMount(baseDir)
+	return errors.Join(wantErr, err) == nil && got.Dev == want.Dev && got.Inode == want.Inode
+}
+
+func (d directory) statMount(name string) (mnt.DirInfo, error) {
+	dir, err := d.openMount(name)
 	if err != nil {
-		return false
+		return mnt.DirInfo{}, err
 	}
-	defer base.Close()
-	info, err := d.table.Stat(base)
-	return err == nil && info.Dev == root.Dev && info.Inode == root.Inode
+	defer dir.Close()
+	return d.table.Stat(dir)
 }
 
 // attach attaches a mount at name, and creates that directory. With a nil mount it does only the latter.
@@ -121,7 +143,8 @@ func (d directory) attach(mount mnt.Detached, name string) error {
 // unmount detaches the view's mounts at names. The kernel frees the loop device after the last of them, unless a
 // process still has a file open.
 func (d directory) unmount(ctx context.Context, threads *deadline.Budget, names ...string) error {
-	_, err := deadline.Do(ctx, threads, mountTimeout, func() (none struct{}, err error) {
+	// As in retireOverlay, the caller's lock must outlast the call.
+	_, err := deadline.Do(context.WithoutCancel(ctx), threads, mountTimeout, func() (none struct{}, err error) {
 		dir, err := beneath.OpenRoot(d.path)
 		if err != nil {
 			return none, ignoreMissing(err)
@@ -137,12 +160,19 @@ func (d directory) unmount(ctx context.Context, threads *deadline.Budget, names 
 	return err
 }
 
+func (v *view) unmountAll(ctx context.Context) error {
+	return v.unmount(ctx, v.store.cfg.Threads, mergedDir, idmappedDisk, idmappedSnapshot, idmappedBase, baseDir, diskDir)
+}
+
+var errOverlayBusy = refuse(grant.CodeMountFailed, "a process has a file in it open for writing, or a deleted one open: close those, and the mount returns with its changes")
+
 // retireOverlay makes the view's overlay read-only, if it is mounted. Processes can keep using it after it has been
 // replaced, and the next overlay would not see what they change in the upper directory.
 func (v *view) retireOverlay(ctx context.Context) error {
 	// A program that opens a file for each write leaves only short gaps.
 	const attempts, interval = 200, 7 * time.Millisecond
-	_, err := deadline.Do(ctx, v.store.cfg.Threads, mountTimeout, func() (none struct{}, err error) {
+	// A canceled call would go on, and could make the overlay read-only after it has been given to the Pod again.
+	_, err := deadline.Do(context.WithoutCancel(ctx), v.store.cfg.Threads, mountTimeout, func() (none struct{}, err error) {
 		merged, err := v.openMount(mergedDir)
 		if err != nil {
 			return none, err
@@ -160,22 +190,28 @@ func (v *view) retireOverlay(ctx context.Context) error {
 	case errors.Is(err, ErrNoView):
 		return nil
 	case errors.Is(err, mnt.ErrBusy):
-		return refuse(grant.CodeMountFailed, "a process has a file in it open for writing, or a deleted one open: close those, and the mount returns with its changes")
+		return errOverlayBusy
 	}
 	return err
 }
 
-// mountAll mounts the image unless it is mounted, then the base, then the overlay.
+// mountDisk mounts the image, unless it is mounted.
+func (v *view) mountDisk(ctx context.Context) error {
+	if v.isMounted(diskDir) {
+		return nil
+	}
+	disk, err := mountImage(ctx, v.table, v.join(imageFile))
+	if err != nil {
+		return err
+	}
+	defer disk.Close()
+	return v.attach(disk, diskDir)
+}
+
+// mountAll mounts the image, then the base, then the overlay.
 func (v *view) mountAll(ctx context.Context, lower lowerLayers) error {
-	if !v.isMounted(diskDir) {
-		disk, err := mountImage(ctx, v.table, v.join(imageFile))
-		if err != nil {
-			return err
-		}
-		defer disk.Close()
-		if err := v.attach(disk, diskDir); err != nil {
-			return err
-		}
+	if err := v.mountDisk(ctx); err != nil {
+		return err
 	}
 	if err := v.attach(lower.base.Detached, baseDir); err != nil {
 		return err
@@ -183,7 +219,7 @@ func (v *view) mountAll(ctx context.Context, lower lowerLayers) error {
 	if lower.base.BeforeMount != nil {
 		lower.base.BeforeMount(v.join(baseDir), lower.SnapshotDir)
 	}
-	merged, err := deadline.Do(ctx, v.store.cfg.Threads, mountTimeout, func() (mnt.Detached, error) { return v.newOverlay(lower.record) },
+	merged, err := deadline.Do(ctx, v.store.cfg.Threads, mountTimeout, func() (mnt.Detached, error) { return v.newOverlay(lower) },
 		mnt.Detached.Close, deadline.Key{Name: "view:" + v.path, Limit: 1})
 	if err != nil {
 		return err
@@ -193,7 +229,8 @@ func (v *view) mountAll(ctx context.Context, lower lowerLayers) error {
 }
 
 // newOverlay returns a detached overlay of the view's layers.
-func (d directory) newOverlay(rec record) (mnt.Detached, error) {
+func (d directory) newOverlay(lower lowerLayers) (mnt.Detached, error) {
+	rec := lower.record
 	disk, err := d.openDisk()
 	if err != nil {
 		return nil, err
@@ -232,14 +269,46 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 		}
 		defer func() { _ = disk.Mkdir(fmt.Sprint("spare", i), 0o700) }() // as many as fit
 	}
+	layers := map[string]*beneath.Dir{idmappedDisk: disk, idmappedSnapshot: stack.Snapshot, idmappedBase: stack.Base}
+	for name, dir := range layers {
+		if lower.ids.IsZero() || dir == nil || name == idmappedBase && lower.base.Detached == nil {
+			continue
+		}
+		if layers[name], err = d.attachIDMapped(dir, lower.ids, name); err != nil {
+			return nil, err
+		}
+		defer layers[name].Close()
+	}
+	return d.mountOverlay(layers[idmappedDisk], layers[idmappedSnapshot], layers[idmappedBase])
+}
+
+// attachIDMapped attaches an idmapped mount of a layer at name, and opens it. Before Linux 6.15, overlayfs accepts
+// no detached mount.
+func (d directory) attachIDMapped(dir *beneath.Dir, ids mnt.IDMap, name string) (*beneath.Dir, error) {
+	clone, err := d.table.Clone(dir, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer clone.Close()
+	if err := ids.ApplyToLayer(clone); err != nil {
+		return nil, err
+	}
+	if err := d.attach(clone, name); err != nil {
+		return nil, err
+	}
+	return clone.Root()
+}
+
+// mountOverlay returns a detached overlay. snapshot may be nil.
+func (d directory) mountOverlay(disk, snapshot, base *beneath.Dir) (mnt.Detached, error) {
 	// Descriptors need no escaping, and keep the node's paths out of the tenant's mountinfo.
-	lowerdir := fdPath(stack.Base)
-	if stack.Snapshot != nil {
-		lowerdir = fdPath(stack.Snapshot) + ":" + lowerdir
+	lowerdir := fdPath(base)
+	if snapshot != nil {
+		lowerdir = fdPath(snapshot) + ":" + lowerdir
 	}
 	return d.table.Mount(mnt.Filesystem{Type: "overlay", Source: "cow", Options: []mnt.Option{
 		{Key: "lowerdir", Value: lowerdir},
-		{Key: "upperdir", Value: fdPath(stack.Upper)},
+		{Key: "upperdir", Value: fdPath(disk) + "/" + upperDir},
 		{Key: "workdir", Value: fdPath(disk) + "/" + workDir},
 		// Otherwise renaming a directory of the base fails with EXDEV.
 		{Key: "redirect_dir", Value: "on"},
@@ -307,10 +376,13 @@ func closeStack(s layer.Stack) {
 
 // Probe reads the root directory of each layer of a view. It avoids the overlay, whose locks a writer can
 // hold while a snapshot has it blocked. It may block indefinitely.
-func (s *Store) Probe(podUID, target string) error {
-	v := s.find(podUID, target)
+func (s *Store) Probe(podUID, id string) error {
+	v := s.find(podUID, id)
 	if v == nil {
 		return ErrNoView
+	}
+	if w := v.saver.Load(); w != nil && w.update(nil).superseded != nil {
+		return w.update(nil).superseded
 	}
 	stack, err := v.openStack(v.current())
 	if err != nil {
@@ -318,23 +390,4 @@ func (s *Store) Probe(podUID, target string) error {
 	}
 	defer closeStack(stack)
 	return errors.Join(mountcheck.ReadDir(stack.Upper), mountcheck.ReadDir(stack.Base))
-}
-
-// Diff reports how a mounted view differs from what it started with. It needs no Store, so it can run
-// beside the agent. root is Settings.Root. Errors: ErrNoView.
-func Diff(ctx context.Context, root, podUID, target string, report func(nodeview.Change) error) error {
-	d := directory{table: &mnt.Kernel{}, path: filepath.Join(root, viewsDir, viewID(podUID, target))}
-	rec, err := readRecord(d.path)
-	if errors.Is(err, fs.ErrNotExist) || !d.isMounted(mergedDir) {
-		return ErrNoView
-	}
-	if err != nil {
-		return err
-	}
-	stack, err := d.openStack(rec)
-	if err != nil {
-		return err
-	}
-	defer closeStack(stack)
-	return layer.Diff(ctx, stack, report)
 }

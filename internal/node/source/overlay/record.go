@@ -1,67 +1,112 @@
 package overlay
 
 import (
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 const (
 	recordFile       = "view.json"
 	stagedRecordFile = recordFile + ".new"
+	// grantedFile is not part of the record, so that a revocation needs no disk space.
+	grantedFile = "granted"
+	// unsavedFile is not either, so that a final save needs none.
+	unsavedFile = "unsaved"
 )
 
-// record describes a view. Unlike the agent's journal it is synced, because it must survive a power cut.
+// record describes a view, without reference to the Pod's annotations or the agent's journal. Unlike that it is
+// synced, because it must survive a power cut.
 type record struct {
-	Pod      plan.Ref          `json:"pod"`
-	Target   string            `json:"target"` // "" if the view does not exist
+	ID  string       `json:"id"` // "" if the view does not exist
+	Pod plan.Ref     `json:"pod"`
+	Key plan.CopyKey `json:"key"` // of the entry that mounted it last
+	// Secret is the name of that entry's Secret.
+	Secret string `json:"secret,omitempty"`
+	// Base is Key.Base with its depth, and with the digest of an image.
 	Base     grant.Base        `json:"base"`
 	Snapshot grant.SnapshotRef `json:"snapshot,omitzero"`
 	Branch   string            `json:"branch,omitempty"`
 	Owner    grant.Owner       `json:"owner"`
 	Size     int64             `json:"size"`
-	ResetAt  string            `json:"reset_at,omitempty"`
 	// BaseKey is Base.ContentID, and SnapshotDir is the unpacked snapshot.
 	BaseKey     string `json:"base_key,omitempty"`
 	SnapshotDir string `json:"snapshot_dir,omitempty"`
+
+	// Only a workspace has these. Extra is by how much the image exceeds Size, and Holder is that of its base.
+	SaveInterval time.Duration `json:"save_interval,omitempty"`
+	Extra        int64         `json:"extra,omitempty"`
+	Holder       holder.Ref    `json:"holder,omitzero"`
 }
 
-// consumer names the view to the caches of its layers. A reset can briefly need two sets of layers, so it
-// includes them.
-func (rec record) consumer() string {
-	return fmt.Sprint(viewID(rec.Pod.UID, rec.Target), " ", rec.requestedBase(), " ", rec.Base.Revision, " ", rec.Snapshot, " ", rec.Owner)
+// workspace returns the zero value for a copy that is none.
+func (rec record) workspace() grant.SnapshotRef {
+	ref, _ := grant.ParseSnapshotRef(rec.Key.Workspace)
+	return ref
 }
 
-// requestedBase returns the base as the grant names it. A fork's depth comes from its snapshot.
-func (rec record) requestedBase() grant.Base {
-	if rec.Snapshot.UID != "" {
-		rec.Base.Depth = 0
+// viewID returns the name of the view's directory, which also names it to the caches of its layers.
+func (rec record) viewID() string {
+	key := rec.Key.Resolved(rec.Base)
+	digest := sha256.Sum256(fmt.Appendf(nil, "%q", []string{key.Target, key.User, string(key.Base.Kind), key.Base.Source, key.Base.Revision, key.Snapshot + key.Workspace}))
+	return fmt.Sprintf("%s.%x", rec.Pod.UID, digest[:12])
+}
+
+// Copy describes the writable copy of a view. Mounted is not set.
+type Copy struct {
+	grant.Copy
+	Pod plan.Ref
+	Key plan.CopyKey
+	// Only a workspace has these. Holder is the one of its base, which its saves read.
+	WorkspaceState
+	Holder holder.Ref
+}
+
+func (rec record) copy() Copy {
+	base := rec.Base.String()
+	if rec.Snapshot.Name != "" {
+		base = "snapshot " + rec.Snapshot.Name + " of " + base
 	}
-	return rec.Base
+	described := grant.Copy{ID: rec.ID, Target: rec.Key.Target, User: rec.Key.User, Base: base, Size: rec.Size, SnapshotUID: rec.Snapshot.UID, Workspace: rec.Key.Workspace}
+	described.Key = rec.Key.Grant().CopyKey()
+	return Copy{Copy: described, Pod: rec.Pod, Key: rec.Key}
 }
 
-// difference returns what r would change about the layers beneath the view, as the object of a sentence,
-// or "" if the view's changes still apply.
-func (rec record) difference(r Request) string {
-	pinned := r.BaseRoot != mnt.DirInfo{} && rec.Base.Kind == r.Base.Kind
+// List returns the copies of all Pods whose records are readable. It needs no Store. root is Settings.Root.
+func List(root string) (copies []Copy) {
+	found, _ := os.ReadDir(filepath.Join(root, viewsDir)) // it may not exist
+	for _, entry := range found {
+		if rec, err := readRecord(filepath.Join(root, viewsDir, entry.Name())); err == nil {
+			copies = append(copies, rec.copy())
+		}
+	}
+	return copies
+}
+
+// hasDepth reports whether the view has the requested history. A fork's comes from its snapshot.
+func (rec record) hasDepth(r Request) bool {
+	return rec.Snapshot.UID != "" || rec.Base.Depth == r.Base.Depth
+}
+
+// warnOfDifference returns a warning if r has a setting that only a new view can get, and "" otherwise.
+func (rec record) warnOfDifference(r Request) string {
+	const applies = " applies at the next reset, which discards the changes"
 	switch {
-	case pinned && !rec.Base.SameContent(r.Base):
-		return "the base " + rec.Base.String() + " (name it by this digest if its tag has moved)"
-	case !pinned && rec.requestedBase() != r.Base:
-		return "the base " + rec.requestedBase().String()
-	case rec.Snapshot != r.Snapshot && rec.Snapshot.UID == "":
-		return "no snapshot"
-	case rec.Snapshot != r.Snapshot:
-		return "the snapshot " + rec.Snapshot.String()
-	case rec.Owner != r.Owner && r.OwnerIsExplicit:
-		return "the owner " + rec.Owner.String()
+	case r.Branch != "" && r.Branch != rec.Branch:
+		return fmt.Sprintf("the branch %q%s; to keep them, run `git switch` in the copy", r.Branch, applies)
+	case !rec.hasDepth(r):
+		return "the new depth" + applies
+	case r.OwnerIsExplicit && r.Owner != rec.Owner:
+		return "the owner " + r.Owner.String() + applies
 	}
 	return ""
 }
@@ -72,7 +117,7 @@ func readRecord(dir string) (record, error) {
 	if err == nil {
 		err = json.Unmarshal(content, &rec)
 	}
-	if err == nil && viewID(rec.Pod.UID, rec.Target) != filepath.Base(dir) {
+	if err == nil && (rec.ID == "" || rec.viewID() != filepath.Base(dir)) {
 		err = fmt.Errorf("%s describes another view", recordFile)
 	}
 	if err != nil {

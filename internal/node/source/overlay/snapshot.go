@@ -1,52 +1,44 @@
 package overlay
 
 import (
-	"bufio"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"hash"
 	"io"
 	"io/fs"
-	"os"
-	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
-	"github.com/datalayer/node-mounts/internal/node/source/layer"
 )
 
 const (
 	defaultMaxPause = 30 * time.Second
-	// syncInterval is how many bytes are written to the claim between two syncs, so that each of them fits
-	// into claimTimeout.
-	syncInterval = 256 << 20
+	// spliceInterval is how long a splice(2) of the Pod can block a freeze, and with it the Pod's writers.
+	spliceInterval = 500 * time.Millisecond
 	// partialFile is the name of a snapshot's file until it is complete.
 	partialFile = "partial"
 )
 
-// Snapshot stores the changes of a mounted view on the claim, and returns a status with the digest. If
+// Snapshot stores the changes of the copy with this ID on the claim, and returns a status with the digest. If
 // the snapshot is stored already, it only returns that. An error with a code of its own is a *grant.Refusal.
-func (s *Store) Snapshot(ctx context.Context, podUID, target string, ref grant.SnapshotRef, progress func(written, total int64)) (grant.SnapshotStatus, error) {
-	v := s.find(podUID, target)
+func (s *Store) Snapshot(ctx context.Context, podUID, id string, ref grant.SnapshotRef, maxBytes int64, progress func(written, total int64)) (grant.SnapshotStatus, error) {
+	v := s.find(podUID, id)
 	if v == nil {
 		return grant.SnapshotStatus{}, ErrNoView
 	}
-	file, paused, err := v.snapshot(ctx, ref, progress)
+	file, paused, err := v.snapshot(ctx, id, ref, maxBytes, progress)
 	if err != nil {
 		return grant.SnapshotStatus{}, s.explainSnapshot(err)
 	}
-	return grant.SnapshotStatus{Written: file.size, Total: file.size, Digest: "sha256:" + file.digest, Base: file.base, PausedMillis: paused.Milliseconds()}, nil
+	return grant.SnapshotStatus{Written: file.size, Total: file.size, Digest: file.digest, Base: file.base, PausedMillis: paused.Milliseconds()}, nil
 }
 
 // snapshot waits for its turn and takes the snapshot, unless it is stored. Discarding the view cancels it.
-func (v *view) snapshot(ctx context.Context, ref grant.SnapshotRef, progress func(written, total int64)) (file stored, paused time.Duration, err error) {
+func (v *view) snapshot(ctx context.Context, id string, ref grant.SnapshotRef, maxBytes int64, progress func(written, total int64)) (file stored, paused time.Duration, err error) {
 	v.mu.Lock()
 	rec, lifetime := v.current(), v.lifetime
 	stack, err := v.openStack(rec)
@@ -55,6 +47,9 @@ func (v *view) snapshot(ctx context.Context, ref grant.SnapshotRef, progress fun
 		return file, 0, err
 	}
 	defer closeStack(stack)
+	if rec.ID != id {
+		return file, 0, errDiscarded
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(lifetime, cancel)()
@@ -63,7 +58,9 @@ func (v *view) snapshot(ctx context.Context, ref grant.SnapshotRef, progress fun
 			err = errDiscarded
 		}
 	}()
-	if file, err = inSnapshotDir(ctx, v.store, rec.Pod.Namespace, ref, findStored); !errors.Is(err, errNotStored) {
+	dir := v.store.claimDir(ctx, rec.Pod, ref.UID)
+	dir.Replace, dir.MaxBytes = true, maxBytes
+	if file, err = findStored(dir, ""); !errors.Is(err, errNotStored) {
 		return file, 0, err
 	}
 	// Each snapshot starts a watchdog before it waits for the node's slot.
@@ -71,105 +68,73 @@ func (v *view) snapshot(ctx context.Context, ref grant.SnapshotRef, progress fun
 		return file, 0, err
 	}
 	defer v.snapshotTurn.Release(1)
-	file, err = v.store.writeStored(ctx, rec.Pod.Namespace, ref, func(w io.Writer) (err error) {
-		paused, err = v.writeLayer(ctx, w, rec, stack, progress)
-		return errors.Join(err, lifetime.Err()) // a filesystem that was shut down may have seemed empty
+	var result layer.Result
+	err = dir.Create(partialFile, func(w io.Writer) (name string, err error) {
+		result, err = v.writeLayer(ctx, w, rec, stack, progress)
+		// A filesystem that was shut down may have seemed empty.
+		return snapshotdir.File(result.Digest), errors.Join(err, lifetime.Err())
 	})
-	file.base = rec.Base
-	return file, paused, err
+	return stored{digest: result.Digest, size: result.Size, base: rec.Base}, result.Paused, err
 }
 
 // writeLayer writes the view's changes since its base, through a temporary copy on the node's disk.
-func (v *view) writeLayer(ctx context.Context, w io.Writer, rec record, stack layer.Stack, progress func(written, total int64)) (time.Duration, error) {
-	spool, err := os.OpenFile(v.join(spoolFile), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return 0, err
-	}
-	space := v.store.cfg.Disk.NewReservation()
-	defer space.Release()
-	defer spool.Close()
-	if err := os.Remove(spool.Name()); err != nil {
-		return 0, err
-	}
+func (v *view) writeLayer(ctx context.Context, w io.Writer, rec record, stack layer.Stack, progress func(written, total int64)) (layer.Result, error) {
 	// The slot is taken after the first freeze, so a mount that cannot be frozen does not occupy it.
 	release := func() {}
-	defer func() { release() }()
 	admit := func(ctx context.Context) (err error) {
-		if err = v.store.snapshotSlot.Acquire(ctx, 1); err == nil {
-			release = func() { v.store.snapshotSlot.Release(1) }
-		}
+		release, err = v.awaitSlot(ctx)
 		return err
 	}
-	return layer.Write(ctx, w, stack, layer.WriteOptions{
-		Base: rec.Base, Owner: rec.Owner, Spool: spool, Admit: admit, Reserve: reserveInSteps(space, diskspace.Writes, 0),
-		MaxBytes: 2 * rec.Size, MaxPause: v.store.cfg.MaxPause, Progress: progress, Log: v.store.cfg.Log,
-	})
-}
-
-// writeStored creates the file of a snapshot. The file gets its name only when it is complete and synced.
-func (s *Store) writeStored(ctx context.Context, namespace string, ref grant.SnapshotRef, write func(io.Writer) error) (file stored, err error) {
-	opened, err := inSnapshotDir(ctx, s, namespace, ref, func(dir *beneath.Dir) (*os.File, error) {
-		return openFile(dir, partialFile, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
-	})
-	if err != nil {
-		return file, markClaimFull(err)
-	}
-	to := &storedWriter{claimFile: claimFile{ctx, s, opened}, digest: sha256.New()}
-	defer to.close()
-	buffered := bufio.NewWriterSize(to, chunkSize)
-	if err = write(buffered); err == nil {
-		err = buffered.Flush()
-	}
-	if err == nil {
-		err = markClaimFull(to.sync())
-	}
-	if err != nil {
-		return file, err // the controller removes the partial file
-	}
-	file = stored{digest: fmt.Sprintf("%x", to.digest.Sum(nil)), size: to.written}
-	return inSnapshotDir(ctx, s, namespace, ref, func(dir *beneath.Dir) (stored, error) {
-		if err := unix.Renameat(dir.Fd(), partialFile, dir.Fd(), "sha256-"+file.digest+".tar"); err != nil {
-			return file, markClaimFull(os.NewSyscallError("renameat", err))
+	space := v.newAllocation()
+	defer func() {
+		space.Release()
+		release()
+	}()
+	// The status of a snapshot cannot list omissions, and its origin is still there to be corrected.
+	var tooDeep error
+	omitted := func(path string, why layer.Reason) {
+		if why == layer.PathTooLong {
+			tooDeep = fmt.Errorf("%w: a path that starts with %.100q has more than 4095 bytes; move or delete it", layer.ErrTooLarge, path)
 		}
-		if err := syncPaths(fdPath(dir)); !errors.Is(err, unix.EINVAL) { // SMB cannot sync a directory
-			return file, err
-		}
-		return file, nil
-	})
-}
-
-// storedWriter writes the file of a snapshot and computes its digest.
-type storedWriter struct {
-	claimFile
-	digest          hash.Hash
-	written, synced int64
-}
-
-// Write overlaps hashing, writing and writeback, which take similar times.
-func (w *storedWriter) Write(p []byte) (int, error) {
-	var hashing sync.WaitGroup
-	hashing.Go(func() { w.digest.Write(p) })
-	defer hashing.Wait()
-	n, err := onClaim(w.ctx, w.store, func() (int, error) {
-		n, err := w.file.Write(p)
-		if err == nil {
-			_ = unix.SyncFileRange(int(w.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE) // the next sync reports any error
-		}
-		return n, err
-	})
-	w.written += int64(n)
-	if err == nil && w.written-w.synced >= syncInterval {
-		w.synced, err = w.written, w.sync()
 	}
-	return n, markClaimFull(err)
+	result, err := v.writeFrozen(ctx, w, stack, layer.SaveOptions{
+		Header: layer.Header{Base: rec.Base, Owner: rec.Owner}, Flatten: true,
+		Freeze: &layer.Freeze{Spool: v.join(spoolFile), Admit: admit}, Omitted: omitted, Progress: progress,
+	}, space)
+	return result, errors.Join(err, tooDeep)
 }
 
-// markClaimFull distinguishes a full claim from a full disk of the node.
-func markClaimFull(err error) error {
-	if isFull(err) {
-		return refuse(grant.CodeNoSpace, "the shared claim is full: delete other snapshots or files, or expand the claim")
+// writeFrozen is layer.Save for a view with writers. space admits the spool, unless it is nil.
+func (v *view) writeFrozen(ctx context.Context, w io.Writer, stack layer.Stack, o layer.SaveOptions, space *diskspace.Allocation) (layer.Result, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		merged, err := v.statMount(mergedDir)
+		for tick := time.Tick(spliceInterval); err == nil; {
+			select {
+			case <-ctx.Done():
+				return
+			case <-tick:
+				v.store.host.RestartSplices(podOf(v.id), merged.Dev)
+			}
+		}
+	}()
+	o.Freeze.MaxPause, o.Freeze.Log = v.store.cfg.MaxPause, v.store.cfg.Log
+	if space != nil {
+		o.Reserve = reserveInSteps(space, diskspace.Writes, 0)
 	}
-	return err
+	return layer.Save(ctx, w, stack, o)
+}
+
+// awaitSlot takes the node's slot for a snapshot, after at most one of each other Pod. release is never nil.
+func (v *view) awaitSlot(ctx context.Context) (release func(), err error) {
+	if err := v.podTurn.Acquire(ctx, 1); err != nil {
+		return func() {}, err
+	}
+	if err := v.store.snapshotSlot.Acquire(ctx, 1); err != nil {
+		return func() { v.podTurn.Release(1) }, err
+	}
+	return func() { v.store.snapshotSlot.Release(1); v.podTurn.Release(1) }, nil
 }
 
 func (s *Store) explainSnapshot(err error) error {

@@ -3,9 +3,7 @@ package overlay
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
-	"fmt"
 	"io/fs"
 	"log/slog"
 	"maps"
@@ -17,7 +15,11 @@ import (
 	"time"
 
 	"golang.org/x/sync/semaphore"
+	"k8s.io/utils/clock"
 
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
@@ -53,29 +55,50 @@ type Config struct {
 	OpenClaim func() (*beneath.Dir, error)
 	// ReleaseBase reverts Request.OpenBase.
 	ReleaseBase func(consumer string)
+	// Lease returns a context that is canceled before the holder's image loses its content.
+	Lease func(holder.Ref) context.Context
+}
+
+// Host is the agent as the savers of workspaces see it.
+type Host struct {
+	Node     string
+	Clock    clock.Clock
+	AuditLog *slog.Logger
+	// Enqueue requests a reconcile of a Pod, after the Status of one of its mounts or one of its copies has changed.
+	Enqueue func(podUID string)
+	// RestartSplices interrupts the Pod's splice(2) calls on a filesystem, which would block its freeze.
+	RestartSplices func(podUID string, dev mnt.Dev)
 }
 
 // Store holds the views of a node. It is safe for concurrent use.
 //
-// Lock order: view.mu, then opening, then mu.
+// Lock order: view.mu, then opening, then the locks of Settings.Disk, then mu.
 type Store struct {
 	cfg       Config
 	formatter formatter
 	// snapshotSlot admits one snapshot at a time: its file list can take 100 MB of the agent's memory.
 	snapshotSlot *semaphore.Weighted
+	// listingSlots is layer.Stack.ListingSlots for all workspaces, whose saves wait for nothing and can coincide.
+	listingSlots *semaphore.Weighted
+	images       savedImages
+	savers       sync.WaitGroup
+	// lifetime and host are set by Start.
+	lifetime context.Context //nolint:containedctx // it ends the savers
+	host     Host
 
 	opening   sync.Mutex   // guards snapshots
 	snapshots *cache.Cache // nil until it could be opened
 
-	mu    sync.Mutex       // guards views
-	views map[string]*view // by ID
+	mu     sync.Mutex       // guards views and counts
+	views  map[string]*view // by ID
+	counts nodeview.Workspaces
 }
 
 // Open adopts the views that an earlier agent left, and thaws any that are frozen. It also works on a
 // full disk.
 func Open(c Config) (*Store, error) {
 	c.MaxPause = cmp.Or(c.MaxPause, defaultMaxPause)
-	s := &Store{cfg: c, views: map[string]*view{}, snapshotSlot: semaphore.NewWeighted(1)}
+	s := &Store{cfg: c, views: map[string]*view{}, snapshotSlot: semaphore.NewWeighted(1), listingSlots: semaphore.NewWeighted(1), images: savedImages{dir: filepath.Join(c.Root, "saved")}}
 	found, err := os.ReadDir(filepath.Join(c.Root, viewsDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
@@ -93,8 +116,21 @@ func Open(c Config) (*Store, error) {
 	return s, nil
 }
 
-// Close leaves every view mounted.
+// Start saves the workspaces until lifetime is canceled. It must follow a Retain for each Pod, and precede any Mount.
+func (s *Store) Start(lifetime context.Context, host Host) {
+	s.lifetime, s.host = lifetime, host
+	_ = os.RemoveAll(s.images.dir) // the next agent tries again
+	s.cfg.Disk.AddCache(&s.images)
+	for _, v := range s.all() {
+		if w := v.saver.Load(); w != nil {
+			w.start()
+		}
+	}
+}
+
+// Close leaves every view mounted. The lifetime of Start must have been canceled.
 func (s *Store) Close() {
+	s.savers.Wait()
 	s.opening.Lock()
 	defer s.opening.Unlock()
 	if s.snapshots != nil {
@@ -102,12 +138,27 @@ func (s *Store) Close() {
 	}
 }
 
-const viewsDir = "views"
+const viewsDir, reservedDir = "views", "reserved"
 
-// viewID returns the name of a view's directory. A target can have slashes, and exceed NAME_MAX.
-func viewID(podUID, target string) string {
-	digest := sha256.Sum256([]byte(target))
-	return fmt.Sprintf("%s.%x", podUID, digest[:12])
+// Reserve keeps size bytes of the disk for a Pod's copies and their snapshots and bases; see diskspace.Disk.Reserve.
+// The size 0 ends that.
+func (s *Store) Reserve(podUID string, size int64) error {
+	path := filepath.Join(s.cfg.Root, reservedDir, podUID)
+	if size == 0 {
+		return s.cfg.Disk.Unreserve(podUID, path)
+	}
+	return s.cfg.Disk.Reserve(podUID, path, size, func() (used int64) {
+		for _, v := range s.ofPod(podUID) {
+			used += v.imageSize()
+		}
+		return used
+	})
+}
+
+// reservations returns the files of Reserve, which are named after their Pods.
+func (s *Store) reservations() []fs.DirEntry {
+	found, _ := os.ReadDir(filepath.Join(s.cfg.Root, reservedDir)) // it may not exist
+	return found
 }
 
 func podOf(id string) (uid string) {
@@ -121,17 +172,39 @@ func (s *Store) all() []*view {
 	return slices.Collect(maps.Values(s.views))
 }
 
-func (s *Store) find(podUID, target string) *view {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.views[viewID(podUID, target)]
+func (s *Store) ofPod(uid string) []*view {
+	return slices.DeleteFunc(s.all(), func(v *view) bool { return podOf(v.id) != uid })
 }
 
-// Pods returns the Pods that have views. A Pod's namespace and name may be empty.
+// find returns the view that holds the copy with this ID, or nil.
+func (s *Store) find(podUID, id string) *view {
+	for _, v := range s.ofPod(podUID) {
+		if v.current().ID == id {
+			return v
+		}
+	}
+	return nil
+}
+
+// Copies returns the copies of a Pod, sorted by target and ID.
+func (s *Store) Copies(podUID string) (copies []Copy) {
+	for _, v := range s.ofPod(podUID) {
+		if c := v.copy(); c.ID != "" {
+			copies = append(copies, c)
+		}
+	}
+	slices.SortFunc(copies, func(a, b Copy) int { return cmp.Or(cmp.Compare(a.Target, b.Target), cmp.Compare(a.ID, b.ID)) })
+	return copies
+}
+
+// Pods returns the Pods that have views or a reservation. A Pod's namespace and name may be empty.
 func (s *Store) Pods() []plan.Ref {
 	var pods []plan.Ref
 	for _, v := range s.all() {
 		pods = append(pods, cmp.Or(v.current().Pod, plan.Ref{UID: podOf(v.id)}))
+	}
+	for _, file := range s.reservations() {
+		pods = append(pods, plan.Ref{UID: file.Name()})
 	}
 	return pods
 }
@@ -141,7 +214,7 @@ func (s *Store) BaseKeys() map[string]string {
 	keys := map[string]string{}
 	for _, v := range s.all() {
 		if rec := v.current(); rec.BaseKey != "" {
-			keys[rec.consumer()] = rec.BaseKey
+			keys[v.id] = rec.BaseKey
 		}
 	}
 	return keys
@@ -164,7 +237,7 @@ func (s *Store) openSnapshots() (*cache.Cache, error) {
 	uses := map[string]string{}
 	for _, v := range s.all() {
 		if rec := v.current(); rec.Snapshot.UID != "" {
-			uses[rec.consumer()] = rec.snapshotKey()
+			uses[v.id] = rec.snapshotKey()
 		}
 	}
 	if missing := opened.Recover(uses); len(missing) > 0 {
@@ -175,39 +248,68 @@ func (s *Store) openSnapshots() (*cache.Cache, error) {
 	return opened, nil
 }
 
-// Mount returns a detached bind mount of the requested view, which it creates or remounts if necessary.
-// warning is "" unless the view has another size or branch than requested. An error with a code of its own
-// is a *grant.Refusal.
+// Mount is a detached bind mount of a view.
+type Mount struct {
+	mnt.Detached
+	Copy    string // the ID of its copy
+	Warning string // "" unless the view differs from the request
+}
+
+// Mount mounts the requested view, which it creates if necessary. An error with a code of its own is a *grant.Refusal.
 //
-// The caller must cancel ctx before it calls Retain without this target.
-func (s *Store) Mount(ctx context.Context, r Request, flags mnt.Flags) (_ mnt.Detached, warning string, err error) {
+// The caller must cancel ctx before it calls Retain without the request's key, or to discard its copy.
+func (s *Store) Mount(ctx context.Context, r Request, flags mnt.Flags) (m Mount, err error) {
 	if _, err := s.openSnapshots(); err != nil {
-		return nil, "", explainDiskFull(err)
+		return m, explainDiskFull(err)
 	}
-	v, err := s.lock(ctx, viewID(r.Pod.UID, r.Target))
+	id := r.record().viewID()
+	if err := s.checkTag(ctx, r, id); err != nil {
+		return m, err
+	}
+	v, err := s.lock(ctx, id, r.Key)
 	if err != nil {
-		return nil, "", err
+		return m, err
 	}
 	defer v.mu.Unlock()
 	if err := v.ensure(ctx, r); err != nil {
-		return nil, "", explainDiskFull(err)
+		if w := v.saver.Load(); w != nil && !v.isUnsaved() { // another Pod may have more luck
+			w.update(func(s *saverState) { s.ended = true })
+		}
+		return m, explainDiskFull(err)
 	}
-	warning = v.resize(ctx, r.Size)
-	if warning == "" && r.Branch != "" && r.Branch != v.current().Branch {
-		warning = fmt.Sprintf("the branch %q applies at the next reset, which discards the changes; to keep them, run `git switch` in the copy", r.Branch)
-	}
+	_ = os.WriteFile(v.join(grantedFile), nil, 0o600) // without it, the next mount only checks the access again
+	m.Copy, m.Warning = v.current().ID, cmp.Or(v.resize(ctx, r.Size), v.current().warnOfDifference(r))
 	merged, err := v.openMount(mergedDir)
 	if err != nil {
-		return nil, "", err
+		return m, err
 	}
 	defer merged.Close()
-	mount, err := s.cfg.Table.Clone(merged, flags)
-	return mount, warning, err
+	m.Detached, err = s.cfg.Table.Clone(merged, flags)
+	return m, err
+}
+
+// checkTag refuses to create the view id for an entry that already has a copy of another base. The entry is unchanged,
+// so its user would take the new, empty copy for a loss of the changes.
+func (s *Store) checkTag(ctx context.Context, r Request, id string) error {
+	views := s.ofPod(r.Pod.UID)
+	exists := slices.ContainsFunc(views, func(v *view) bool { return v.id == id && v.current().ID != "" })
+	for _, v := range views {
+		switch rec := v.current(); {
+		case v.id == id || *v.key.Load() != r.Key:
+		case rec.ID == "": // that copy has been discarded, and its space was kept for this one
+			if err := s.remove(ctx, v, false); err != nil {
+				return err
+			}
+		case !exists:
+			return refuse(grant.CodeMountFailed, "the image's tag has moved: grant %s to get the changes back, or discard the copy %s", rec.Base, rec.ID)
+		}
+	}
+	return nil
 }
 
 // lock returns the view with this ID, with its mutex held. It registers a new one only while ctx is not
 // canceled, so Retain either sees the view or keeps it from being created.
-func (s *Store) lock(ctx context.Context, id string) (*view, error) {
+func (s *Store) lock(ctx context.Context, id string, key plan.CopyKey) (*view, error) {
 	for {
 		s.mu.Lock()
 		if err := ctx.Err(); err != nil {
@@ -218,6 +320,13 @@ func (s *Store) lock(ctx context.Context, id string) (*view, error) {
 			s.views[id] = s.newView(id)
 		}
 		v := s.views[id]
+		v.key.Store(&key)
+		if w := v.saver.Load(); w != nil {
+			if err := w.resume(); err != nil {
+				s.mu.Unlock()
+				return nil, err
+			}
+		}
 		s.mu.Unlock()
 		v.mu.Lock()
 		if !v.removed {
@@ -227,28 +336,65 @@ func (s *Store) lock(ctx context.Context, id string) (*view, error) {
 	}
 }
 
-// Retain discards the views of a Pod, except those of the targets. It returns the targets whose changes
-// it has discarded. After an error, it must be called again.
-func (s *Store) Retain(ctx context.Context, podUID string, targets []string) (discarded []string, err error) {
-	for _, v := range s.all() {
-		if podOf(v.id) != podUID || slices.ContainsFunc(targets, func(target string) bool { return viewID(podUID, target) == v.id }) {
-			continue
+// Retention says what becomes of a Pod's views. The zero value changes nothing.
+type Retention struct {
+	// Desired is nil if the Pod's grant is unknown. Views that it does not use are kept, but access to their bases
+	// is checked again before they are mounted.
+	Desired *plan.Plan
+	// Discards name the copies to delete, which must have been unmounted from the Pod. PodEnded deletes all,
+	// but workspaces only after their final save.
+	Discards grant.Discards
+	PodEnded bool
+	// InUse are the workspaces that a process of the Pod may be able to write to.
+	InUse []string
+}
+
+// Retain applies r to the views of a Pod. After an error, it must be called again.
+func (s *Store) Retain(ctx context.Context, podUID string, r Retention) error {
+	var errs []error
+	for _, v := range s.ofPod(podUID) {
+		id, known := v.copy().Discard(), r.Desired != nil && !r.Desired.Unreadable
+		used := known && r.Desired.UsesCopy(*v.key.Load())
+		switch discarded := id.ID != "" && slices.Contains(r.Discards, id); {
+		case v.saver.Load() != nil: // it is never discarded, and its saver may hold its lock for long
+		case discarded && used:
+			errs = append(errs, v.reset(ctx))
+		case discarded, r.PodEnded:
+			errs = append(errs, s.remove(ctx, v, true))
+		case known && !used && id.ID == "":
+			errs = append(errs, s.remove(ctx, v, false))
+			fallthrough
+		case known && !used:
+			errs = append(errs, ignoreMissing(os.Remove(v.join(grantedFile))))
 		}
-		v.mu.Lock()
-		target := v.current().Target
-		removeErr := v.remove(ctx)
-		if v.removed {
-			s.mu.Lock()
-			delete(s.views, v.id)
-			s.mu.Unlock()
+		if w := v.saver.Load(); w != nil {
+			w.retain(r, r.PodEnded || known && !used)
 		}
-		v.mu.Unlock()
-		if target != "" && v.current().Target == "" {
-			discarded = append(discarded, target)
-		}
-		err = errors.Join(err, removeErr)
 	}
-	return discarded, err
+	return errors.Join(errs...)
+}
+
+// remove deletes a view and forgets it. It spares a workspace, and without withCopy any view whose creation has just been
+// completed.
+func (s *Store) remove(ctx context.Context, v *view, withCopy bool) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.removed || !withCopy && v.copy().ID != "" || v.saver.Load() != nil || v.unreadable.Load() && v.isUnsaved() {
+		return nil
+	}
+	return v.forget(ctx)
+}
+
+// forget discards the view, and removes it from the store. It requires v.mu.
+func (v *view) forget(ctx context.Context) error {
+	if err := v.discard(ctx); err != nil {
+		return err
+	}
+	v.removed = true
+	v.store.mu.Lock()
+	defer v.store.mu.Unlock()
+	delete(v.store.views, v.id)
+	return nil
 }
 
 // Resync frees what interrupted operations have left, and unpacked snapshots that are no longer used.
@@ -269,9 +415,41 @@ func (s *Store) Resync(ctx context.Context) {
 	if snapshots, err := s.openSnapshots(); err == nil {
 		snapshots.EvictIdleFor(ctx, idleSnapshotTTL)
 	}
+	s.evictOutdatedImages(ctx)
 }
 
-// Usage returns the bytes that cannot be freed without discarding a view, and as the budget, those plus
+// count counts the result of an operation in one of s.counts, and returns err.
+func (s *Store) count(results *nodeview.Results, err error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err == nil {
+		results.Successes++
+	} else if !errors.Is(err, context.Canceled) {
+		results.Failures++
+	}
+	return err
+}
+
+// Workspaces returns the metrics of the node's workspaces.
+func (s *Store) Workspaces() nodeview.Workspaces {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	all := s.counts
+	for _, v := range s.views {
+		if w := v.saver.Load(); w != nil {
+			state := w.update(nil)
+			if state.ended {
+				all.FinalSaves++
+			}
+			if !state.unsavedSince.IsZero() {
+				all.UnsavedSeconds = max(all.UnsavedSeconds, s.host.Clock.Since(state.unsavedSince).Seconds())
+			}
+		}
+	}
+	return all
+}
+
+// Usage returns the bytes that cannot be freed without discarding a view or ending a Pod, and as the budget, those plus
 // what the disk can still give.
 func (s *Store) Usage() (budget, used int64) {
 	s.opening.Lock()
@@ -281,6 +459,11 @@ func (s *Store) Usage() (budget, used int64) {
 	}
 	for _, v := range s.all() {
 		used += v.imageSize()
+	}
+	for _, file := range s.reservations() {
+		if info, err := file.Info(); err == nil {
+			used += info.Size()
+		}
 	}
 	return used + s.cfg.Disk.Available(), used
 }

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
@@ -27,7 +28,7 @@ const dirEnv = "SUPERVISORTEST_DIR"
 // Main runs the supervisor or a child and exits, if the test binary was re-executed as one. Call it
 // first in TestMain.
 func Main() {
-	if code, ours := supervisor.Main(os.Args); ours {
+	if code, ours := confined.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	if dir := os.Getenv(dirEnv); dir != "" {

@@ -25,6 +25,34 @@ spec:
     - {}
 
 ---
+# Source: node-mounts/templates/exports.yaml
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: datalayer-node-mounts-snapshots-exports
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: node-mounts
+      app.kubernetes.io/instance: "nm"
+      app.kubernetes.io/component: snapshots
+  policyTypes: [Ingress]
+  ingress:
+    # By default from anywhere: the API server may connect from its own address, a node's or a tunnel's Pod.
+    - ports:
+        - protocol: TCP
+          port: 10250
+
+---
 # Source: node-mounts/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -282,21 +310,24 @@ metadata:
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
     mounts.datalayer.io/release-namespace: datalayer-system
-  name: podmounts.mounts.datalayer.io
+  name: mountbindings.mounts.datalayer.io
 spec:
   group: mounts.datalayer.io
   names:
-    kind: PodMounts
-    listKind: PodMountsList
-    plural: podmounts
+    kind: MountBinding
+    listKind: MountBindingList
+    plural: mountbindings
     shortNames:
-    - pm
-    singular: podmounts
+    - mb
+    singular: mountbinding
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
       type: string
     - jsonPath: .status.summary
       name: Pods
@@ -319,8 +350,8 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          PodMounts mounts directories into running Pods. The mounts are removed when the object is
-          deleted.
+          MountBinding mounts directories into running Pods. Removing a mount, or deleting the object, only unmounts: a
+          writable copy keeps its changes until it is discarded or its Pod ends.
         properties:
           apiVersion:
             description: |-
@@ -340,11 +371,11 @@ spec:
           metadata:
             type: object
           spec:
-            description: PodMountsSpec defines what to mount, and into which Pods.
+            description: spec defines what to mount, and into which Pods.
             properties:
               attachments:
                 description: |-
-                  Sources that users attached in the Contents service. A Pod counts as ready without an
+                  attachments are sources that users attached in the Contents service. A Pod counts as ready without an
                   attachment that cannot be mounted.
                 items:
                   description: |-
@@ -354,12 +385,14 @@ spec:
                     mounted. Other attachments are only listed in an annotation of the Pod.
                   properties:
                     bridge:
-                      description: The uid of the bridge to a user's computer. Its
-                        token comes from the Secret "bridge-UID".
+                      description: bridge is the uid of the bridge to a user's computer.
+                        Its token comes from the Secret "bridge-UID".
                       maxLength: 246
+                      minLength: 1
                       type: string
                     delivery:
-                      description: How the source is delivered to the Pod.
+                      description: delivery is how the source is delivered to the
+                        Pod.
                       enum:
                       - mount
                       - local-bridge
@@ -368,7 +401,7 @@ spec:
                       - environment
                       type: string
                     kind:
-                      description: The type of the source.
+                      description: kind is the type of the source.
                       enum:
                       - files
                       - dataset
@@ -380,27 +413,36 @@ spec:
                       - environment
                       type: string
                     mode:
-                      description: '"rw" (read-write, the default) or "ro" (read-only).'
+                      description: mode is "rw" (read-write, the default) or "ro"
+                        (read-only).
                       enum:
                       - ro
                       - rw
                       type: string
                     role:
-                      description: The role used to access a bucket, as in mounts.
+                      description: role is the role used to access a bucket, as in
+                        mounts.
                       maxLength: 63
+                      minLength: 1
                       type: string
                     source:
-                      description: The home folder's path on the shared claim, the
-                        bucket and prefix, or a volume's CLAIM or CLAIM/path.
-                      maxLength: 4096
+                      description: source is the home folder's path on the shared
+                        claim, the bucket and prefix, or a volume's CLAIM or CLAIM/path.
+                      maxLength: 1024
+                      minLength: 1
                       type: string
                     target:
-                      description: The path in the Pod, as in mounts.
+                      description: target is the path in the Pod, as in mounts.
                       maxLength: 383
                       minLength: 1
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be one to three names separated by slashes,
+                          each of at most 127 letters, digits, '.', '_' and '-', and
+                          not starting with '.' or '-'
+                        rule: self.matches(r'^\w[\w.-]{0,126}(/\w[\w.-]{0,126}){0,2}$')
                     uid:
-                      description: The attachment's uid in the Contents service.
+                      description: uid is the attachment's uid in the Contents service.
                       maxLength: 253
                       minLength: 1
                       type: string
@@ -410,17 +452,18 @@ spec:
                   - uid
                   type: object
                   x-kubernetes-validations:
-                  - message: an attachment that is mounted needs a target
+                  - fieldPath: .target
+                    message: an attachment that is mounted needs a target
                     rule: has(self.target) || !(self.delivery == 'local-bridge' ||
                       self.delivery == 'mount' && self.kind in ['files', 'cloud-storage',
                       'volume'])
                   - fieldPath: .source
-                    message: 'the source looks like a template, but only $(user),
-                      $(namespace) and $(metadata.labels[''KEY'']) are expanded: use
-                      one of those'
+                    message: 'looks like a template, but only $(user), $(namespace)
+                      and $(metadata.labels[''KEY'']) are expanded: use one of those'
                     rule: '!has(self.source) || self.delivery != ''mount'' || !(self.kind
-                      in [''files'', ''cloud-storage'', ''volume'']) || !self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
-                      -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
+                      in [''files'', ''cloud-storage'', ''volume'']) || self.source.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))*$")
+                      && !self.source.matches(r''[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                      -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels'')'
                 maxItems: 32
                 minItems: 1
                 type: array
@@ -429,11 +472,12 @@ spec:
                 x-kubernetes-list-type: map
               author:
                 description: |-
-                  The requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the author
-                  or an administrator may then change or delete the object.
+                  author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
+                  author or an administrator may then change or delete the object.
                 properties:
                   groups:
-                    description: The user's groups. Those that grant the rights suffice.
+                    description: groups are the user's groups. Those that grant the
+                      rights suffice.
                     items:
                       maxLength: 512
                       type: string
@@ -441,237 +485,580 @@ spec:
                     type: array
                     x-kubernetes-list-type: atomic
                   name:
-                    description: The user name.
+                    description: name is the user name.
                     maxLength: 255
                     minLength: 1
                     type: string
                 required:
                 - name
                 type: object
-              mounts:
-                description: The directories to mount. Targets must be unique.
+              discard:
+                description: |-
+                  discard lists the IDs of writable copies whose changes are deleted, from status.mounts and
+                  status.unmountedCopies. A copy that is mounted is replaced by a new one, with another ID. The IDs of copies that
+                  no longer exist, or that belong to another user, are ignored.
                 items:
-                  description: Mount is one directory to mount.
+                  maxLength: 64
+                  pattern: ^[0-9a-f]{16}$
+                  type: string
+                maxItems: 64
+                minItems: 1
+                type: array
+                x-kubernetes-list-type: set
+              mounts:
+                description: |-
+                  mounts are the directories to mount. An application that waits for one of them starts only when all are mounted.
+                  With an empty list, the object is Ready once its earlier mounts are unmounted.
+                items:
+                  description: |-
+                    Mount is one directory to mount. It has a target, and exactly one source: home, sharedFolder, nfs, git, bucket,
+                    bridge, secret, persistentVolumeClaim, image, empty, snapshot or workspace.
+
+                    The paths, URLs, references and names in a source may have variables, except those of a snapshot or a workspace:
+                    $(metadata.labels['KEY']) is a label of the Pod, $(namespace) the object's namespace, and $(user) its user. In a
+                    path, $(user) is percent-encoded: "oidc:ada" becomes "oidc%3Aada". In the name of a Secret, a claim, a bucket or a
+                    bridge, it becomes "oidc--3aada", and "ada@example.org" becomes "ada--40example.org".
                   properties:
                     allowExec:
-                      description: Whether files in the mount may be executed. Defaults
-                        to true.
+                      description: allowExec is whether files in the mount may be
+                        executed. Defaults to true.
                       type: boolean
-                    branch:
+                    bridge:
+                      description: bridge is a folder on a user's computer.
+                      properties:
+                        secretName:
+                          description: |-
+                            secretName names the Secret with the bridge's token. It must have the label mounts.datalayer.io/mountable=true,
+                            or be owned by the Pod. By default the token comes from the Secret "bridge-UID".
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                        uid:
+                          description: uid is the bridge's uid.
+                          maxLength: 246
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be one name without a scheme or a slash,
+                              with letters, digits, '.', '_', '-', $(user), $(namespace)
+                              and $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([\w.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches('^[.-]')
+                      required:
+                      - uid
+                      type: object
+                    bucket:
+                      description: bucket is an S3 bucket, or a prefix in it.
+                      properties:
+                        name:
+                          description: name is the bucket's name, without s3://.
+                          maxLength: 246
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be one name without a scheme or a slash,
+                              with letters, digits, '.', '_', '-', $(user), $(namespace)
+                              and $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([\w.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches('^[.-]')
+                        prefix:
+                          description: prefix is the directory in the bucket. Defaults
+                            to the whole bucket.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'looks like a template, but only $(user), $(namespace)
+                              and $(metadata.labels[''KEY'']) are expanded: use one
+                              of those'
+                            rule: self.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                              && !self.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                              -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                          - message: must not have a . or .. segment
+                            rule: '!self.matches(r''(^|/)\.\.?(/|$)'')'
+                          - message: must not have a backslash or a control character,
+                              nor start or end with white space
+                            rule: '!self.matches(r''[\\\p{Cc}]|^\pZ|\pZ$'')'
+                          - message: 'is too long: use shorter names'
+                            rule: size(bytes(self)) <= 255 || size(bytes(self)) <=
+                              1024 && (!self.matches('[^/]{64}') || self.matches('^[
+                              -~]*$') && !self.matches('[^/]{256}'))
+                        role:
+                          description: role gets temporary credentials from a role,
+                            by its name in the chart's controller.roles.
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                        secretName:
+                          description: |-
+                            secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                            owned by the Pod.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                      required:
+                      - name
+                      type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .role
+                        message: cannot be combined with secretName
+                        rule: '!has(self.role) || !has(self.secretName)'
+                    copyOnWrite:
                       description: |-
-                        The branch that a "cow" mount of the kind "git" starts on. It points to revision, and so does its upstream
-                        origin/BRANCH. Without it, HEAD is detached.
-                      maxLength: 250
-                      minLength: 1
-                      type: string
-                    depth:
-                      description: |-
-                        Limits the history of a "cow" mount of the kind "git" to this many commits, as in git clone. Defaults to
-                        the whole history of revision.
-                      format: int32
-                      minimum: 1
-                      type: integer
-                    kind:
-                      default: files
-                      description: |-
-                        The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
-                        dataset), "nfs", "git", "cloud-storage", "local-bridge", "secret" (the keys of a Secret, as files),
-                        "empty" (a scratch directory of limited size), "volume" (a PersistentVolumeClaim of this namespace) or
-                        "image" (the files of an OCI image).
-                      enum:
-                      - files
-                      - shared-folder
-                      - nfs
-                      - git
-                      - cloud-storage
-                      - local-bridge
-                      - secret
-                      - empty
-                      - volume
-                      - image
-                      type: string
-                    mode:
-                      description: |-
-                        "rw" (read-write), "ro" (read-only) or "cow" (copy-on-write: each Pod gets a private, writable view
-                        of a git, image, shared-folder or empty source, whose changes are discarded when the mount is removed).
-                        Defaults to "ro" for shared-folder, git, image and secret, to "cow" for empty, and to "rw" for other kinds.
-                      enum:
-                      - ro
-                      - rw
-                      - cow
-                      type: string
-                    onlyWithHome:
-                      description: |-
-                        If true, mount only in Pods that also get another home folder (kind "files"). Use it to add a
-                        user's own home folder to the sandboxes that mount a team's.
-                      type: boolean
+                        copyOnWrite gives each Pod a private, writable copy of git, image or sharedFolder; empty and snapshot imply it. The
+                        changes are on the node's disk until they are discarded or the Pod ends. If the mount is removed, they return
+                        when the same user mounts the same source at the same target.
+                      properties:
+                        size:
+                          description: |-
+                            size limits the changes, from 16Mi to 4Ti, and is reserved on the node's disk. Defaults to the smaller of 4Gi and
+                            the maxSize of the first policy rule that allows the mount; for a snapshot, to the size of the copy that it was
+                            taken of. An existing copy can grow, but does not shrink.
+                          maxLength: 32
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi
+                            rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
+                              && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))
+                      type: object
+                    empty:
+                      description: 'empty is a writable copy of nothing: a scratch
+                        directory with the size in copyOnWrite.'
+                      type: object
+                    git:
+                      description: git is a commit of a Git repository.
+                      properties:
+                        branch:
+                          description: |-
+                            branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
+                            origin/BRANCH. Without it, HEAD is detached.
+                          maxLength: 250
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of a branch, such as main or
+                              fix/typo
+                            rule: size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')
+                        commit:
+                          description: 'commit is the full ID of the commit: 40 lower-case
+                            hexadecimal digits.'
+                          maxLength: 250
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must be a commit ID of 40 lower-case hexadecimal
+                              digits: git ls-remote prints that of a branch or a tag'
+                            rule: self.matches('^[0-9a-f]{40}$')
+                        depth:
+                          description: depth limits the history of a writable copy
+                            to this many commits, as in git clone. Defaults to all.
+                          format: int32
+                          minimum: 1
+                          type: integer
+                        secretName:
+                          description: |-
+                            secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                            owned by the Pod.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                        url:
+                          description: url is https://HOST/PATH, ssh://git@HOST/PATH
+                            or git@HOST:PATH.
+                          maxLength: 2048
+                          minLength: 1
+                          type: string
+                      required:
+                      - commit
+                      - url
+                      type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .url
+                        message: 'must not have credentials: put them into a Secret,
+                          and set secretName'
+                        rule: '!self.url.matches(''^https://[^/]*@'')'
+                      - fieldPath: .url
+                        message: must be https://HOST/PATH, ssh://git@HOST/PATH or
+                          git@HOST:PATH
+                        rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                      - fieldPath: .url
+                        message: 'must name a host, without credentials: a DNS name,
+                          an IPv4 address, or an IPv6 address in brackets'
+                        rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                          && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                      - fieldPath: .url
+                        message: must be ASCII without white space, a query, a fragment,
+                          a backslash, an invalid escape, or a segment that is . or
+                          .. or starts with -
+                        rule: '!self.url.matches(r''[^!-~]|[?#\\]'') && !self.url.matches(r''(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])'')'
+                      - fieldPath: .url
+                        message: 'looks like a template, but only $(user), $(namespace)
+                          and $(metadata.labels[''KEY'']) are expanded: use one of
+                          those'
+                        rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                          && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                          -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                    home:
+                      description: home is a home folder on the shared claim. It is
+                        created on first use.
+                      properties:
+                        onlyWithOtherHome:
+                          description: |-
+                            onlyWithOtherHome mounts the folder only in Pods that also get another home folder. Use it to add a user's own
+                            home folder to the sandboxes that mount a team's.
+                          type: boolean
+                        path:
+                          description: path is the directory beneath the shared claim,
+                            such as "home/users/$(user)".
+                          maxLength: 1024
+                          minLength: 1
+                          pattern: '[^/]'
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'looks like a template, but only $(user), $(namespace)
+                              and $(metadata.labels[''KEY'']) are expanded: use one
+                              of those'
+                            rule: self.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                              && !self.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                              -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                          - message: must not have a . or .. segment
+                            rule: '!self.matches(r''(^|/)\.\.?(/|$)'')'
+                          - message: must not have a backslash or a control character,
+                              nor start or end with white space
+                            rule: '!self.matches(r''[\\\p{Cc}]|^\pZ|\pZ$'')'
+                          - message: 'is too long: use shorter names'
+                            rule: size(bytes(self)) <= 255 || size(bytes(self)) <=
+                              1024 && (!self.matches('[^/]{64}') || self.matches('^[
+                              -~]*$') && !self.matches('[^/]{256}'))
+                      required:
+                      - path
+                      type: object
+                    image:
+                      description: image has the files of an OCI image.
+                      properties:
+                        reference:
+                          description: reference is [registry/]repository[:tag][@sha256:digest].
+                            The image is pulled with the Pod's imagePullSecrets.
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                      required:
+                      - reference
+                      type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .reference
+                        message: must be [registry/]repository[:tag][@sha256:digest],
+                          with a lower-case repository and without a scheme or credentials
+                        rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
+                          : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+                    nfs:
+                      description: nfs is an NFS export.
+                      properties:
+                        path:
+                          description: path is the absolute path of the export.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must start with one slash, and have no comma
+                              or white space
+                            rule: self.matches('^/([^/]|$)') && !self.matches(r'[,\pZ]')
+                          - message: 'looks like a template, but only $(user), $(namespace)
+                              and $(metadata.labels[''KEY'']) are expanded: use one
+                              of those'
+                            rule: self.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                              && !self.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                              -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                          - message: must not have a . or .. segment
+                            rule: '!self.matches(r''(^|/)\.\.?(/|$)'')'
+                          - message: must not have a backslash or a control character,
+                              nor start or end with white space
+                            rule: '!self.matches(r''[\\\p{Cc}]|^\pZ|\pZ$'')'
+                          - message: 'is too long: use shorter names'
+                            rule: size(bytes(self)) <= 255 || size(bytes(self)) <=
+                              1024 && (!self.matches('[^/]{64}') || self.matches('^[
+                              -~]*$') && !self.matches('[^/]{256}'))
+                        server:
+                          description: server is a DNS name, an IPv4 address, or an
+                            IPv6 address in brackets.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be a DNS name, an IPv4 address, or an IPv6
+                              address in brackets
+                            rule: self.matches(r"^(([\w.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])$")
+                              && !self.matches(r'(^|\.)[-.]|-(\.|$)|[\w-]{64}|(:[^:]*){8}')
+                      required:
+                      - path
+                      - server
+                      type: object
                     owner:
                       description: |-
-                        The "uid:gid" of a new home folder, or of the files of a bucket, a bridge or a "cow" mount. Defaults
-                        to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's pods.owner. An
-                        existing home folder keeps its owner.
+                        owner is the "uid:gid" of a new home folder, or of the files of a bucket, a bridge, a Secret or a writable copy.
+                        Defaults to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's pods.owner. An existing home
+                        folder keeps its owner.
                       maxLength: 21
-                      pattern: ^[0-9]{1,10}:[0-9]{1,10}$
-                      type: string
-                    revision:
-                      description: 'The commit to mount, for the kind "git": 40 hexadecimal
-                        digits.'
-                      maxLength: 128
-                      type: string
-                    role:
-                      description: |-
-                        The role used to access a bucket, by its name in the chart's controller.roles. Cannot be
-                        combined with secret.
-                      maxLength: 63
                       minLength: 1
-                      type: string
-                    secret:
-                      description: |-
-                        The name of a Secret with credentials. It must have the label
-                        mounts.datalayer.io/mountable=true, or be owned by the Pod. Labels are expanded as in source.
-                        If it is unset for a "local-bridge", the token comes from the Secret "bridge-SOURCE".
-                      maxLength: 1024
-                      type: string
-                    size:
-                      description: |-
-                        The size of the filesystem that holds the changes of a mount with the mode "cow", from 16Mi to 4Ti.
-                        It is reserved on the node's disk. Defaults to 4Gi.
-                      maxLength: 32
                       type: string
                       x-kubernetes-validations:
-                      - message: size must be a whole number with a unit, from 16Mi
-                          to 4Ti, such as 500Mi or 10Gi
-                        rule: 'self.matches(''^[0-9]{1,7}[MGT]i?$'') && int(self.find(''[0-9]+''))
-                          >= (self.endsWith(''Mi'') ? 16 : self.endsWith(''M'') ?
-                          17 : 1) && int(self.find(''[0-9]+'')) <= {''Mi'': 4194304,
-                          ''Gi'': 4096, ''Ti'': 4, ''M'': 4398046, ''G'': 4398, ''T'':
-                          4}[self.find(''[MGT]i?'')]'
+                      - message: must be uid:gid in numbers, such as 1000:100
+                        rule: self.matches(r'^\d{1,10}:\d{1,10}$') && int(self.find(r'^\d+'))
+                          <= 2147483647 && int(self.find(r'\d+$')) <= 2147483647
+                    persistentVolumeClaim:
+                      description: persistentVolumeClaim is a claim of this namespace,
+                        or a directory in it.
+                      properties:
+                        claimName:
+                          description: claimName is the name of a claim in this namespace.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                        subPath:
+                          description: subPath is the directory in the volume. Defaults
+                            to its root.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'looks like a template, but only $(user), $(namespace)
+                              and $(metadata.labels[''KEY'']) are expanded: use one
+                              of those'
+                            rule: self.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                              && !self.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                              -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                          - message: must not have a . or .. segment
+                            rule: '!self.matches(r''(^|/)\.\.?(/|$)'')'
+                          - message: must not have a backslash or a control character,
+                              nor start or end with white space
+                            rule: '!self.matches(r''[\\\p{Cc}]|^\pZ|\pZ$'')'
+                          - message: 'is too long: use shorter names'
+                            rule: size(bytes(self)) <= 255 || size(bytes(self)) <=
+                              1024 && (!self.matches('[^/]{64}') || self.matches('^[
+                              -~]*$') && !self.matches('[^/]{256}'))
+                      required:
+                      - claimName
+                      type: object
+                    readOnly:
+                      description: |-
+                        readOnly forbids writes. It defaults to true for sharedFolder, git, image and secret, and to false for other
+                        sources and for writable copies.
+                      type: boolean
+                    secret:
+                      description: secret has the keys of a Secret as files.
+                      properties:
+                        defaultMode:
+                          description: |-
+                            defaultMode has the permission bits of the files, such as 0440 in YAML or 288 in JSON. The default is one with
+                            which ssh accepts a private key.
+                          format: int32
+                          maximum: 511
+                          minimum: 1
+                          type: integer
+                        name:
+                          description: name is the Secret's name. It must have the
+                            label mounts.datalayer.io/mountable=true, or be owned
+                            by the Pod.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                      required:
+                      - name
+                      type: object
+                    sharedFolder:
+                      description: sharedFolder is an existing directory on the shared
+                        claim, such as a dataset.
+                      properties:
+                        path:
+                          description: path is the directory beneath the shared claim,
+                            such as "datasets/imagenet".
+                          maxLength: 1024
+                          minLength: 1
+                          pattern: '[^/]'
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'looks like a template, but only $(user), $(namespace)
+                              and $(metadata.labels[''KEY'']) are expanded: use one
+                              of those'
+                            rule: self.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                              && !self.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                              -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                          - message: must not have a . or .. segment
+                            rule: '!self.matches(r''(^|/)\.\.?(/|$)'')'
+                          - message: must not have a backslash or a control character,
+                              nor start or end with white space
+                            rule: '!self.matches(r''[\\\p{Cc}]|^\pZ|\pZ$'')'
+                          - message: 'is too long: use shorter names'
+                            rule: size(bytes(self)) <= 255 || size(bytes(self)) <=
+                              1024 && (!self.matches('[^/]{64}') || self.matches('^[
+                              -~]*$') && !self.matches('[^/]{256}'))
+                      required:
+                      - path
+                      type: object
                     snapshot:
-                      description: |-
-                        The name of a MountSnapshot in this namespace that a mount with the mode "cow" starts from. The mount
-                        must have the snapshot's base. It is mounted once the snapshot is ready, and is not affected when that is
-                        deleted or replaced.
-                      maxLength: 253
-                      minLength: 1
-                      type: string
-                    source:
-                      description: |-
-                        The source, in the format of its kind: "home/users/ada", "nas:/export",
-                        "https://github.com/…", "CLAIM/path", "ghcr.io/org/tools:1.2", or the name of a Secret as in the field secret.
-                        $(metadata.labels['KEY']) expands to a label of the Pod, $(user) to the object's percent-encoded user, and
-                        $(namespace) to its namespace. Every kind but "empty" requires it.
-                      maxLength: 4096
-                      minLength: 1
-                      type: string
+                      description: 'snapshot is a fork: a writable copy that starts
+                        from a MountSnapshot, on that snapshot''s base.'
+                      properties:
+                        name:
+                          description: |-
+                            name is the name of a MountSnapshot in this namespace. The fork is mounted once that is ready. The policy must
+                            allow a writable copy of the snapshot's base.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must be the name of an object: lower-case letters,
+                              digits, ''-'' and ''.'''
+                            rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                        secretName:
+                          description: |-
+                            secretName names a Secret with credentials for a base that is a Git repository. Defaults to the Secret in the
+                            snapshot's status.base.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                      required:
+                      - name
+                      type: object
                     target:
                       description: |-
-                        The path beneath the mount path of the Pod's gateway volume, such as /mnt/datalayer or /home:
-                        one to three segments, as in models/nlp/bert.
+                        target is the path beneath the mount path of the Pod's gateway volume, such as /mnt/datalayer or /home: one to
+                        three names, as in models/nlp/bert.
                       maxLength: 383
                       minLength: 1
                       type: string
+                      x-kubernetes-validations:
+                      - message: must be one to three names separated by slashes,
+                          each of at most 127 letters, digits, '.', '_' and '-', and
+                          not starting with '.' or '-'
+                        rule: self.matches(r'^\w[\w.-]{0,126}(/\w[\w.-]{0,126}){0,2}$')
+                    workspace:
+                      description: workspace is a writable copy whose changes a Workspace
+                        keeps beyond the Pod.
+                      properties:
+                        name:
+                          description: |-
+                            name is the name of a Workspace in this namespace. The policy must allow a writable copy of its base and size,
+                            and must list it in workspaceNames if it is another user's. The mount waits while another Pod has it.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must be the name of an object: lower-case letters,
+                              digits, ''-'' and ''.'''
+                            rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                      required:
+                      - name
+                      type: object
                   required:
                   - target
                   type: object
                   x-kubernetes-validations:
-                  - message: role requires the kind cloud-storage, and cannot be combined
-                      with secret
-                    rule: '!has(self.role) || self.kind == ''cloud-storage'' && !has(self.secret)'
-                  - fieldPath: .source
-                    message: 'the source looks like a template, but only $(user),
-                      $(namespace) and $(metadata.labels[''KEY'']) are expanded: use
-                      one of those'
-                    rule: '!has(self.source) || !self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
-                      -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
-                  - fieldPath: .secret
-                    message: 'the secret looks like a template, but only $(user),
-                      $(namespace) and $(metadata.labels[''KEY'']) are expanded: use
-                      one of those'
-                    rule: '!has(self.secret) || !self.secret.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
-                      -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
-                  - message: 'the kind secret takes the Secret''s name in source:
-                      remove secret'
-                    rule: self.kind != 'secret' || !has(self.secret)
-                  - message: owner requires the kind files, cloud-storage or local-bridge,
-                      or the mode cow
-                    rule: '!has(self.owner) || self.kind in [''files'', ''cloud-storage'',
-                      ''local-bridge''] || (self.kind == ''empty'' || has(self.mode)
-                      && self.mode == ''cow'')'
-                  - message: 'the kinds volume and image take no secret: an image
-                      is pulled with the Pod''s imagePullSecrets'
-                    rule: '!(self.kind in [''volume'', ''image'']) || !has(self.secret)'
-                  - message: 'an image cannot be written: use the mode ro or cow'
-                    rule: self.kind != 'image' || !has(self.mode) || self.mode !=
-                      'rw'
-                  - message: source is required, except for the kind empty
-                    rule: self.kind == 'empty' || has(self.source)
-                  - message: 'the kind empty has no source, revision or secret: remove
-                      them'
-                    rule: self.kind != 'empty' || !has(self.source) && !has(self.revision)
-                      && !has(self.secret)
-                  - message: the kind empty requires the mode cow, which is its default
-                    rule: self.kind != 'empty' || !has(self.mode) || self.mode ==
-                      'cow'
-                  - message: 'the mode cow needs a source that does not change while
-                      it is mounted: use the kind git, image, shared-folder or empty'
-                    rule: '!has(self.mode) || self.mode != ''cow'' || self.kind in
-                      [''git'', ''image'', ''shared-folder'', ''empty'']'
-                  - message: revision must be a commit ID of 40 hexadecimal digits,
-                      not a branch or a tag
-                    rule: self.kind != 'git' || !has(self.mode) || self.mode != 'cow'
-                      || has(self.revision) && size(self.revision) == 40
-                  - message: size and snapshot require the mode cow
-                    rule: '!has(self.size) && !has(self.snapshot) || (self.kind ==
-                      ''empty'' || has(self.mode) && self.mode == ''cow'')'
-                  - message: 'the kind shared-folder has no snapshots, because nothing
-                      identifies its content: use the kind git, image or empty'
-                    rule: '!has(self.snapshot) || self.kind != ''shared-folder'''
-                  - message: 'kind, source, revision, snapshot, owner and mode of
-                      a cow mount cannot be edited: remove the mount and add it again,
-                      which discards its changes'
-                    rule: '!(oldSelf.kind == ''empty'' || has(oldSelf.mode) && oldSelf.mode
-                      == ''cow'') || (self.kind == ''empty'' || has(self.mode) &&
-                      self.mode == ''cow'') && self.kind == oldSelf.kind && (self.kind
-                      == ''image'' || (has(self.source) ? has(oldSelf.source) && self.source
-                      == oldSelf.source : !has(oldSelf.source))) && (has(self.revision)
-                      ? has(oldSelf.revision) && self.revision == oldSelf.revision
-                      : !has(oldSelf.revision)) && (has(self.snapshot) ? has(oldSelf.snapshot)
-                      && self.snapshot == oldSelf.snapshot : !has(oldSelf.snapshot))
-                      && (has(self.owner) ? has(oldSelf.owner) && self.owner == oldSelf.owner
-                      : !has(oldSelf.owner))'
-                  - message: branch and depth require the kind git and the mode cow,
-                      and a fork takes them from its snapshot
-                    rule: '!has(self.branch) && !has(self.depth) || self.kind == ''git''
-                      && has(self.mode) && self.mode == ''cow'' && !has(self.snapshot)'
-                  - message: 'depth of a cow mount cannot be edited: run git fetch
-                      --deepen or --unshallow in the copy'
-                    rule: '!has(oldSelf.mode) || oldSelf.mode != ''cow'' || (has(self.depth)
-                      ? self.depth : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0)'
+                  - fieldPath: .copyOnWrite
+                    message: 'needs a source that does not change while it is mounted:
+                      git, image, sharedFolder, empty or snapshot; a Workspace has
+                      its own size'
+                    rule: '!has(self.copyOnWrite) || has(self.git) || has(self.image)
+                      || has(self.sharedFolder) || has(self.empty) || has(self.snapshot)'
+                  - fieldPath: .readOnly
+                    message: must not be true with copyOnWrite, empty, snapshot or
+                      workspace, which are writable
+                    rule: '!has(self.readOnly) || !self.readOnly || !(has(self.copyOnWrite)
+                      || has(self.empty) || has(self.snapshot) || has(self.workspace))'
+                  - fieldPath: .readOnly
+                    message: 'git and image cannot be written: add copyOnWrite for
+                      a writable copy'
+                    rule: '!has(self.readOnly) || self.readOnly || has(self.copyOnWrite)
+                      || !has(self.git) && !has(self.image)'
+                  - fieldPath: .readOnly
+                    message: a secret cannot be written
+                    rule: '!has(self.readOnly) || self.readOnly || !has(self.secret)'
+                  - fieldPath: .git
+                    message: git.branch and git.depth require copyOnWrite
+                    rule: '!has(self.git) || !has(self.git.branch) && !has(self.git.depth)
+                      || has(self.copyOnWrite)'
+                  - fieldPath: .owner
+                    message: requires home, bucket, bridge, secret or a writable copy
+                    rule: '!has(self.owner) || has(self.home) || has(self.bucket)
+                      || has(self.bridge) || has(self.secret) || has(self.copyOnWrite)
+                      || has(self.empty) || has(self.snapshot) || has(self.workspace)'
+                  - message: exactly one of the fields in [home sharedFolder nfs git
+                      bucket bridge secret persistentVolumeClaim image empty snapshot
+                      workspace] must be set
+                    rule: (has(self.home)?1:0)+(has(self.sharedFolder)?1:0)+(has(self.nfs)?1:0)+(has(self.git)?1:0)+(has(self.bucket)?1:0)+(has(self.bridge)?1:0)+(has(self.secret)?1:0)+(has(self.persistentVolumeClaim)?1:0)+(has(self.image)?1:0)+(has(self.empty)?1:0)+(has(self.snapshot)?1:0)+(has(self.workspace)?1:0)
+                      == 1
                 maxItems: 32
-                minItems: 1
                 type: array
                 x-kubernetes-list-map-keys:
                 - target
                 x-kubernetes-list-type: map
+                x-kubernetes-validations:
+                - message: a target must not be inside another target
+                  rule: self.all(a, self.all(b, !b.target.startsWith(a.target + '/')))
               pods:
-                description: Selects the Pods, in this namespace, that receive the
-                  mounts.
+                description: pods selects the Pods, in this namespace, that receive
+                  the mounts.
+                minProperties: 1
                 properties:
                   name:
-                    description: Selects the Pod with this name, even if it is created
-                      later.
+                    description: name selects the Pod with this name, even if it is
+                      created later.
                     maxLength: 253
                     minLength: 1
                     type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                   sandboxClaim:
                     description: |-
-                      Selects the Pod of this SandboxClaim (kubernetes-sigs/agent-sandbox), including its new Pod
+                      sandboxClaim selects the Pod of this SandboxClaim (kubernetes-sigs/agent-sandbox), including its new Pod
                       after a suspend and resume.
                     maxLength: 253
                     minLength: 1
                     type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                   selector:
-                    description: Selects all Pods with these labels.
+                    description: selector selects all Pods with these labels.
                     properties:
                       matchExpressions:
                         description: matchExpressions is a list of label selector
@@ -722,8 +1109,15 @@ spec:
                       rule: has(self.matchLabels) && size(self.matchLabels) > 0 ||
                         has(self.matchExpressions) && size(self.matchExpressions)
                         > 0
+                    - fieldPath: .matchExpressions
+                      message: an operator must be In or NotIn with values, or Exists
+                        or DoesNotExist without
+                      rule: '!has(self.matchExpressions) || self.matchExpressions.all(e,
+                        has(e.values) && size(e.values) > 0 ? e.operator == ''In''
+                        || e.operator == ''NotIn'' : e.operator == ''Exists'' || e.operator
+                        == ''DoesNotExist'')'
                   uid:
-                    description: Selects the Pod of that name only if it has this
+                    description: uid selects the Pod of that name only if it has this
                       UID, and so no later one.
                     maxLength: 64
                     minLength: 1
@@ -731,20 +1125,22 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - message: exactly one of name, selector and sandboxClaim is required
-                  rule: '(has(self.name) ? 1 : 0) + (has(self.selector) ? 1 : 0) +
-                    (has(self.sandboxClaim) ? 1 : 0) == 1'
-                - message: uid requires name
+                  rule: '[has(self.name), has(self.selector), has(self.sandboxClaim)].exists_one(x,
+                    x)'
+                - fieldPath: .uid
+                  message: uid requires name
                   rule: '!has(self.uid) || has(self.name)'
               policy:
                 default: default
-                description: The name of the MountPolicy. The requester needs the
-                  verb "use" or "delegate" on it in this namespace.
+                description: |-
+                  policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
+                  in all. The policy "default" needs either in all.
                 maxLength: 253
                 minLength: 1
                 type: string
               user:
-                description: The user that a service acts for, and the value of $(user).
-                  Defaults to the author's name.
+                description: user is the user that a service acts for, and the value
+                  of $(user). Defaults to the author's name.
                 maxLength: 255
                 minLength: 1
                 type: string
@@ -752,10 +1148,11 @@ spec:
             - pods
             type: object
             x-kubernetes-validations:
-            - message: at least one of mounts and attachments is required
-              rule: has(self.mounts) || has(self.attachments)
-            - message: an object with an author needs pods.name and pods.uid, which
-                `kubectl get pod NAME -o jsonpath={.metadata.uid}` prints
+            - message: at least one of mounts, attachments and discard is required
+              rule: has(self.mounts) || has(self.attachments) || has(self.discard)
+            - fieldPath: .pods.uid
+              message: an object with an author needs pods.name and pods.uid, which
+                kubectl get pod NAME -o jsonpath={.metadata.uid} prints
               rule: '!has(self.author) || has(self.pods.uid)'
             - message: 'user must be the author''s name: remove it'
               rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
@@ -764,12 +1161,22 @@ spec:
               rule: has(self.author) == has(oldSelf.author) && (!has(self.author)
                 || self.author.name == oldSelf.author.name)
           status:
-            description: PodMountsStatus is the observed state of the mounts.
+            default:
+              conditions:
+              - lastTransitionTime: "1970-01-01T00:00:00Z"
+                message: waiting for the controller, which runs if the chart has controller.enabled
+                  and serves this namespace
+                reason: WaitingForController
+                status: Unknown
+                type: Ready
+            description: status is the state of the mounts. It applies to the spec
+              if the Ready condition has its generation.
+            minProperties: 1
             properties:
               conditions:
                 description: |-
-                  The Ready condition is true if all Pods have all mounts, and no Pod still has a removed one.
-                  After a failure, its reason is the first failure's code.
+                  conditions has the Ready condition. It is true if all selected Pods have all mounts, no Pod still has a removed
+                  one, and the copies in spec.discard are gone. Otherwise it has the reason of the first Pod in pods, or NoPods.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -824,47 +1231,171 @@ spec:
                   - status
                   - type
                   type: object
+                maxItems: 8
                 type: array
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
-              pods:
-                description: The status of up to 20 Pods. Pods that are not ready
-                  come first.
+              mounts:
+                description: |-
+                  mounts has the state of each target, including removed ones until they are unmounted. With several Pods, it is
+                  the state in the Pod that is furthest from ready.
                 items:
-                  description: PodStatus is the state of the mounts in one Pod.
+                  description: MountStatus is the state of one mount.
+                  properties:
+                    copyID:
+                      description: copyID is the ID of the writable copy that is mounted,
+                        for spec.discard. It is set only if one Pod is selected.
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                    message:
+                      description: message explains the state to people.
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    reason:
+                      description: reason is the cause of the state, for programs,
+                        such as PolicyDenied or TargetTaken.
+                      maxLength: 128
+                      minLength: 1
+                      type: string
+                    size:
+                      anyOf:
+                      - type: integer
+                      - type: string
+                      description: size is the size of that copy.
+                      pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
+                      x-kubernetes-int-or-string: true
+                    state:
+                      description: state is Pending, Mounted, Failed (until its cause
+                        is removed), Skipped (by onlyWithOtherHome) or Unmounting.
+                      enum:
+                      - Pending
+                      - Mounted
+                      - Failed
+                      - Skipped
+                      - Unmounting
+                      type: string
+                    target:
+                      description: target is the mount's target.
+                      maxLength: 383
+                      minLength: 1
+                      type: string
+                  required:
+                  - reason
+                  - state
+                  - target
+                  type: object
+                maxItems: 128
+                type: array
+                x-kubernetes-list-type: atomic
+              pods:
+                description: 'pods has up to 20 of those Pods: first the ones with
+                  a failure, then the other ones that are not ready.'
+                items:
+                  description: PodStatus is the state of the object's mounts in one
+                    Pod.
                   properties:
                     message:
-                      description: Which mounts are missing, and why.
+                      description: message explains to people which mounts are missing,
+                        and why.
+                      maxLength: 1024
+                      minLength: 1
                       type: string
                     name:
-                      description: The Pod's name.
+                      description: name is the Pod's name.
+                      maxLength: 253
+                      minLength: 1
                       type: string
                     ready:
-                      description: Whether the Pod has all mounts.
+                      description: ready is true if the Pod has all mounts, and no
+                        removed one.
                       type: boolean
+                    reason:
+                      description: reason is that of the Pod's first mount that has
+                        failed, or else of the first that it waits for.
+                      maxLength: 128
+                      minLength: 1
+                      type: string
                     targets:
-                      description: The targets of this object in the Pod, including
-                        removed ones until their unmount is confirmed.
+                      description: targets are the targets of this object in the Pod,
+                        including removed ones until their unmount is confirmed.
                       items:
+                        maxLength: 383
                         type: string
+                      maxItems: 128
                       type: array
                       x-kubernetes-list-type: atomic
                   required:
                   - name
-                  - ready
                   type: object
+                maxItems: 20
                 type: array
                 x-kubernetes-list-map-keys:
                 - name
                 x-kubernetes-list-type: map
+              readyPods:
+                description: readyPods is the number of those that are ready.
+                format: int32
+                minimum: 1
+                type: integer
               summary:
-                description: The number of ready Pods and of all Pods, such as "2/3".
+                description: summary has both numbers for kubectl get, such as "2/3".
+                maxLength: 32
+                minLength: 1
                 type: string
+              totalPods:
+                description: totalPods is the number of Pods that are selected, or
+                  still have a mount of this object.
+                format: int32
+                minimum: 1
+                type: integer
+              unmountedCopies:
+                description: |-
+                  unmountedCopies are the writable copies of this object's user that the Pod keeps but does not mount. They take
+                  space until they are discarded. They are listed only if one Pod is selected.
+                items:
+                  description: CopyStatus describes a writable copy that is not mounted.
+                  properties:
+                    base:
+                      description: base describes the copy's base to people.
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    id:
+                      description: id is the copy's ID, for spec.discard.
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                    size:
+                      anyOf:
+                      - type: integer
+                      - type: string
+                      description: size is the space that the copy reserves on the
+                        node's disk.
+                      pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
+                      x-kubernetes-int-or-string: true
+                    target:
+                      description: target is where the copy was mounted. A mount with
+                        this target and the same base brings its changes back.
+                      maxLength: 383
+                      minLength: 1
+                      type: string
+                  required:
+                  - id
+                  - target
+                  type: object
+                maxItems: 64
+                type: array
+                x-kubernetes-list-type: atomic
             type: object
         required:
         - spec
         type: object
+        x-kubernetes-validations:
+        - message: metadata.name may have at most 100 characters
+          rule: size(self.metadata.name) <= 100
     served: true
     storage: true
     subresources:
@@ -905,13 +1436,16 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
     - jsonPath: .status.base.summary
       name: Base
       type: string
     - jsonPath: .status.size
       name: Size
       type: string
-    - jsonPath: .spec.pod
+    - jsonPath: .status.podName
       name: Pod
       priority: 1
       type: string
@@ -926,9 +1460,8 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          MountSnapshot is a crash-consistent copy of the changes in a copy-on-write mount, taken once, while
-          the Pod runs. Any Pod of the namespace can start a mount from it. Deleting it frees its storage, and
-          does not affect such mounts.
+          MountSnapshot is a crash-consistent image of the changes in a writable copy or a Workspace, taken once. Any
+          Pod of the namespace can mount a fork of it. Deleting it frees its storage, and does not affect mounted forks.
         properties:
           apiVersion:
             description: |-
@@ -948,15 +1481,16 @@ spec:
           metadata:
             type: object
           spec:
-            description: MountSnapshotSpec names the mount to take a snapshot of.
+            description: spec names the writable copy to take a snapshot of.
             properties:
               author:
                 description: |-
-                  The requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the author
-                  or an administrator may then change or delete the object.
+                  author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
+                  author or an administrator may then change or delete the object.
                 properties:
                   groups:
-                    description: The user's groups. Those that grant the rights suffice.
+                    description: groups are the user's groups. Those that grant the
+                      rights suffice.
                     items:
                       maxLength: 512
                       type: string
@@ -964,7 +1498,7 @@ spec:
                     type: array
                     x-kubernetes-list-type: atomic
                   name:
-                    description: The user name.
+                    description: name is the user name.
                     maxLength: 255
                     minLength: 1
                     type: string
@@ -972,59 +1506,116 @@ spec:
                 - name
                 type: object
               pod:
-                description: The name of a running Pod in this namespace.
-                maxLength: 253
-                minLength: 1
-                type: string
+                description: pod selects a Pod in this namespace that is running or
+                  terminating.
+                minProperties: 1
+                properties:
+                  name:
+                    description: name selects the Pod with this name.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  sandboxClaim:
+                    description: sandboxClaim selects the current Pod of this SandboxClaim
+                      (kubernetes-sigs/agent-sandbox).
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  uid:
+                    description: uid selects the Pod of that name only if it has this
+                      UID.
+                    maxLength: 64
+                    minLength: 1
+                    type: string
+                type: object
                 x-kubernetes-validations:
                 - message: 'a snapshot is taken once: create another one'
                   rule: self == oldSelf
-              podUID:
-                description: The UID that the Pod must have.
-                maxLength: 64
-                minLength: 1
-                type: string
+                - message: exactly one of name and sandboxClaim is required
+                  rule: has(self.name) != has(self.sandboxClaim)
+                - fieldPath: .uid
+                  message: uid requires name
+                  rule: '!has(self.uid) || has(self.name)'
               policy:
                 default: default
-                description: The name of the MountPolicy. The requester needs the
-                  verb "use" or "delegate" on it in this namespace.
+                description: |-
+                  policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
+                  in all. The policy "default" needs either in all.
                 maxLength: 253
                 minLength: 1
                 type: string
               target:
-                description: The target of a mount of that Pod, with the mode "cow"
-                  and the kind "git", "image" or "empty".
+                description: target is the target of a writable copy in that Pod,
+                  whose source is git, image, empty, snapshot or workspace.
                 maxLength: 383
                 minLength: 1
                 type: string
                 x-kubernetes-validations:
                 - message: 'a snapshot is taken once: create another one'
                   rule: self == oldSelf
-              ttl:
-                description: How long after its creation the snapshot is deleted,
-                  such as "24h". By default it is kept.
-                type: string
-                x-kubernetes-validations:
-                - message: ttl must be a positive duration, such as 24h
-                  rule: duration(self) > duration('0s')
+                - message: must be one to three names separated by slashes, each of
+                    at most 127 letters, digits, '.', '_' and '-', and not starting
+                    with '.' or '-'
+                  rule: self.matches(r'^\w[\w.-]{0,126}(/\w[\w.-]{0,126}){0,2}$')
+              ttlSeconds:
+                description: ttlSeconds is how long after its creation the snapshot
+                  is deleted. By default it is kept.
+                format: int32
+                minimum: 1
+                type: integer
               user:
-                description: The user that a service acts for, and the value of $(user).
-                  Defaults to the author's name.
+                description: user is the user that a service acts for, and the value
+                  of $(user). Defaults to the author's name.
                 maxLength: 255
                 minLength: 1
                 type: string
-            required:
-            - pod
-            - target
+              workspace:
+                description: workspace names a Workspace, mounted or not, in place
+                  of pod and target.
+                properties:
+                  name:
+                    description: name is the name of a Workspace in this namespace.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  recovered:
+                    description: recovered selects the changes of a writer in the
+                      Workspace's status.recovered.
+                    maxLength: 64
+                    minLength: 1
+                    pattern: ^\w[\w.-]*$
+                    type: string
+                required:
+                - name
+                type: object
+                x-kubernetes-validations:
+                - message: 'a snapshot is taken once: create another one'
+                  rule: self == oldSelf
             type: object
             x-kubernetes-validations:
-            - message: an object with an author needs podUID, which `kubectl get pod
-                NAME -o jsonpath={.metadata.uid}` prints
-              rule: '!has(self.author) || has(self.podUID)'
+            - message: either pod and target, or workspace is required
+              rule: 'has(self.workspace) ? !has(self.pod) && !has(self.target) : has(self.pod)
+                && has(self.target)'
+            - fieldPath: .pod.uid
+              message: an object with an author needs pod.name and pod.uid, which
+                kubectl get pod NAME -o jsonpath={.metadata.uid} prints
+              rule: '!has(self.author) || !has(self.pod) || has(self.pod.uid)'
             - message: 'a snapshot is taken once: create another one'
-              rule: 'self.policy == oldSelf.policy && (has(self.user) ? has(oldSelf.user)
-                && self.user == oldSelf.user : !has(oldSelf.user)) && (has(self.podUID)
-                ? has(oldSelf.podUID) && self.podUID == oldSelf.podUID : !has(oldSelf.podUID))'
+              rule: 'self.policy == oldSelf.policy && has(self.workspace) == has(oldSelf.workspace)
+                && (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user
+                : !has(oldSelf.user))'
             - message: 'user must be the author''s name: remove it'
               rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
             - message: 'the author cannot be added, removed or replaced: create another
@@ -1038,36 +1629,130 @@ spec:
                 message: waiting for the snapshot controller, which runs if the chart
                   has copyOnWrite.enabled, sharedClaim.name and controller.enabled,
                   and serves this namespace
-                reason: InProgress
+                reason: WaitingForController
                 status: Unknown
                 type: Ready
-            description: MountSnapshotStatus is the progress or the result of a snapshot.
+            description: status is the progress or the result.
+            minProperties: 1
             properties:
               base:
-                description: What the changes apply to. A mount that starts from the
-                  snapshot must have this base.
+                description: base is what the changes apply to, and so the base of
+                  a fork.
                 properties:
-                  kind:
-                    description: '"git", "image" or "empty".'
-                    type: string
-                  revision:
-                    description: The commit ID.
-                    type: string
-                  source:
-                    description: The URL of the git repository, or "REPOSITORY@sha256:HEX"
-                      of the image.
-                    type: string
+                  empty:
+                    description: empty is the base of a scratch directory.
+                    type: object
+                  git:
+                    description: git is a commit. It has no branch, because the snapshot
+                      has the copy's branches.
+                    properties:
+                      branch:
+                        description: |-
+                          branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
+                          origin/BRANCH. Without it, HEAD is detached.
+                        maxLength: 250
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be the name of a branch, such as main or fix/typo
+                          rule: size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')
+                      commit:
+                        description: 'commit is the full ID of the commit: 40 lower-case
+                          hexadecimal digits.'
+                        maxLength: 250
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'must be a commit ID of 40 lower-case hexadecimal
+                            digits: git ls-remote prints that of a branch or a tag'
+                          rule: self.matches('^[0-9a-f]{40}$')
+                      depth:
+                        description: depth limits the history of a writable copy to
+                          this many commits, as in git clone. Defaults to all.
+                        format: int32
+                        minimum: 1
+                        type: integer
+                      secretName:
+                        description: |-
+                          secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                          owned by the Pod.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be the name of an object, with lower-case
+                            letters, digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])
+                          rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                            && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                      url:
+                        description: url is https://HOST/PATH, ssh://git@HOST/PATH
+                          or git@HOST:PATH.
+                        maxLength: 2048
+                        minLength: 1
+                        type: string
+                    required:
+                    - commit
+                    - url
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .url
+                      message: 'must not have credentials: put them into a Secret,
+                        and set secretName'
+                      rule: '!self.url.matches(''^https://[^/]*@'')'
+                    - fieldPath: .url
+                      message: must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH
+                      rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                    - fieldPath: .url
+                      message: 'must name a host, without credentials: a DNS name,
+                        an IPv4 address, or an IPv6 address in brackets'
+                      rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                        && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                    - fieldPath: .url
+                      message: must be ASCII without white space, a query, a fragment,
+                        a backslash, an invalid escape, or a segment that is . or
+                        .. or starts with -
+                      rule: '!self.url.matches(r''[^!-~]|[?#\\]'') && !self.url.matches(r''(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])'')'
+                    - fieldPath: .url
+                      message: 'looks like a template, but only $(user), $(namespace)
+                        and $(metadata.labels[''KEY'']) are expanded: use one of those'
+                      rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                        && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                        -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                  image:
+                    description: image is an image, with its digest.
+                    properties:
+                      reference:
+                        description: reference is [registry/]repository[:tag][@sha256:digest].
+                          The image is pulled with the Pod's imagePullSecrets.
+                        maxLength: 512
+                        minLength: 1
+                        type: string
+                    required:
+                    - reference
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .reference
+                      message: must be [registry/]repository[:tag][@sha256:digest],
+                        with a lower-case repository and without a scheme or credentials
+                      rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
+                        : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
                   summary:
-                    description: The other fields in short, for kubectl get.
+                    description: summary describes the base for kubectl get.
+                    maxLength: 4096
+                    minLength: 1
                     type: string
                 required:
-                - kind
                 - summary
                 type: object
+                x-kubernetes-validations:
+                - message: exactly one of the fields in [git image empty] must be
+                    set
+                  rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.empty)?1:0)
+                    == 1
               conditions:
                 description: |-
-                  The Ready condition is true once the snapshot is stored. Until then its reason is InProgress.
-                  Any other reason is the code of a failure, which is final.
+                  conditions has the Ready condition, which is true once the snapshot is stored. Until then its reason is
+                  WaitingForController or InProgress. Any other reason is a failure, which is final.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -1122,36 +1807,882 @@ spec:
                   - status
                   - type
                   type: object
+                maxItems: 8
                 type: array
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
-              digest:
-                description: The file's digest, "sha256:HEX".
+              copyID:
+                description: copyID is the ID of the writable copy that the snapshot
+                  is taken of.
+                maxLength: 64
+                minLength: 1
                 type: string
-              paused:
-                description: How long writes to the mount were blocked.
+              copySize:
+                anyOf:
+                - type: integer
+                - type: string
+                description: copySize is the size of that copy, and the default size
+                  of a fork.
+                pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
+                x-kubernetes-int-or-string: true
+              digest:
+                description: digest is the file's digest, "sha256:HEX".
+                maxLength: 128
+                minLength: 1
+                type: string
+              pausedMilliseconds:
+                description: pausedMilliseconds is how long writes to the copy were
+                  blocked.
+                format: int64
+                minimum: 1
+                type: integer
+              podName:
+                description: podName is the name of the Pod that the snapshot is taken
+                  of.
+                maxLength: 253
+                minLength: 1
                 type: string
               podUID:
-                description: The UID of the Pod that the snapshot is taken of.
+                description: podUID is the UID of that Pod.
+                maxLength: 64
+                minLength: 1
                 type: string
               size:
                 anyOf:
                 - type: integer
                 - type: string
-                description: The size of the snapshot's file on the shared claim,
-                  rounded up for display.
+                description: size is the size of the snapshot's file on the shared
+                  claim, rounded up for display.
                 pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
                 x-kubernetes-int-or-string: true
               totalBytes:
-                description: The size of that file in bytes. While the snapshot is
-                  in progress, it is 0 or an estimate.
+                description: totalBytes is the size of that file in bytes. While the
+                  snapshot is in progress, it is unset or an estimate.
                 format: int64
+                minimum: 1
                 type: integer
               writtenBytes:
-                description: How many of those bytes have been written.
+                description: writtenBytes is how many of those bytes have been written.
                 format: int64
+                minimum: 1
                 type: integer
+            type: object
+        required:
+        - spec
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}
+
+---
+# Source: node-mounts/templates/controller.yaml
+# Kept on uninstall, because deleting the CRD would delete all its objects.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
+    controller-gen.kubebuilder.io/version: v0.23.0
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: workspaces.mounts.datalayer.io
+spec:
+  group: mounts.datalayer.io
+  names:
+    kind: Workspace
+    listKind: WorkspaceList
+    plural: workspaces
+    shortNames:
+    - ws
+    singular: workspace
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
+    - jsonPath: .status.base.summary
+      name: Base
+      type: string
+    - jsonPath: .status.size
+      name: Size
+      type: string
+    - jsonPath: .status.used
+      name: Used
+      type: string
+    - jsonPath: .status.podName
+      name: Pod
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Saved")].status
+      name: Saved
+      type: string
+    - jsonPath: .status.savedAt
+      name: Last-Save
+      type: date
+    - jsonPath: .status.nodeName
+      name: Node
+      priority: 1
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="ChangesLost")].status
+      name: Changes-Lost
+      priority: 1
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].message
+      name: Message
+      priority: 1
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: |-
+          Workspace is a writable copy that outlives its Pod: it is saved to the shared claim, and continues in the next Pod
+          that mounts it, on any node. One Pod has it at a time. Deleting it frees its storage, but waits while it is mounted.
+        properties:
+          apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
+            type: string
+          kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+            type: string
+          metadata:
+            type: object
+          spec:
+            description: spec has the base and the size.
+            properties:
+              author:
+                description: |-
+                  author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
+                  author or an administrator may then change or delete the object.
+                properties:
+                  groups:
+                    description: groups are the user's groups. Those that grant the
+                      rights suffice.
+                    items:
+                      maxLength: 512
+                      type: string
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  name:
+                    description: name is the user name.
+                    maxLength: 255
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
+              discard:
+                description: |-
+                  discard lists writers whose lost changes are not wanted. That deletes what was recovered of them, and ends the
+                  condition ChangesLost. So does the value of status.lostRecord.
+                items:
+                  description: WriterID is the ID of a node's copy of a workspace,
+                    or the name of a save.
+                  maxLength: 64
+                  minLength: 1
+                  pattern: ^\w[\w.-]*$
+                  type: string
+                maxItems: 64
+                type: array
+                x-kubernetes-list-type: set
+              git:
+                description: git is a commit of a Git repository. Its url and secretName
+                  may change, as when the repository has moved.
+                properties:
+                  branch:
+                    description: |-
+                      branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
+                      origin/BRANCH. Without it, HEAD is detached.
+                    maxLength: 250
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be the name of a branch, such as main or fix/typo
+                      rule: size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')
+                  commit:
+                    description: 'commit is the full ID of the commit: 40 lower-case
+                      hexadecimal digits.'
+                    maxLength: 250
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be a commit ID of 40 lower-case hexadecimal digits:
+                        git ls-remote prints that of a branch or a tag'
+                      rule: self.matches('^[0-9a-f]{40}$')
+                  depth:
+                    description: depth limits the history of a writable copy to this
+                      many commits, as in git clone. Defaults to all.
+                    format: int32
+                    minimum: 1
+                    type: integer
+                  secretName:
+                    description: |-
+                      secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                      owned by the Pod.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be the name of an object, with lower-case letters,
+                        digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])
+                      rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                        && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                  url:
+                    description: url is https://HOST/PATH, ssh://git@HOST/PATH or
+                      git@HOST:PATH.
+                    maxLength: 2048
+                    minLength: 1
+                    type: string
+                required:
+                - commit
+                - url
+                type: object
+                x-kubernetes-validations:
+                - message: 'the base cannot change: create another Workspace'
+                  rule: 'self.commit == oldSelf.commit && (has(self.depth) ? self.depth
+                    : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0) && (has(self.branch)
+                    ? has(oldSelf.branch) && self.branch == oldSelf.branch : !has(oldSelf.branch))'
+                - fieldPath: .url
+                  message: 'must not have credentials: put them into a Secret, and
+                    set secretName'
+                  rule: '!self.url.matches(''^https://[^/]*@'')'
+                - fieldPath: .url
+                  message: must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH
+                  rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                - fieldPath: .url
+                  message: 'must name a host, without credentials: a DNS name, an
+                    IPv4 address, or an IPv6 address in brackets'
+                  rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                    && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                - fieldPath: .url
+                  message: must be ASCII without white space, a query, a fragment,
+                    a backslash, an invalid escape, or a segment that is . or .. or
+                    starts with -
+                  rule: '!self.url.matches(r''[^!-~]|[?#\\]'') && !self.url.matches(r''(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])'')'
+                - fieldPath: .url
+                  message: 'looks like a template, but only $(user), $(namespace)
+                    and $(metadata.labels[''KEY'']) are expanded: use one of those'
+                  rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                    && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                    -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+              image:
+                description: image is an OCI image. The first mount pins its digest.
+                properties:
+                  reference:
+                    description: reference is [registry/]repository[:tag][@sha256:digest].
+                      The image is pulled with the Pod's imagePullSecrets.
+                    maxLength: 512
+                    minLength: 1
+                    type: string
+                required:
+                - reference
+                type: object
+                x-kubernetes-validations:
+                - message: 'the base cannot change: create another Workspace'
+                  rule: self.reference == oldSelf.reference
+                - fieldPath: .reference
+                  message: must be [registry/]repository[:tag][@sha256:digest], with
+                    a lower-case repository and without a scheme or credentials
+                  rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
+                    : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+              policy:
+                default: default
+                description: |-
+                  policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
+                  in all. The policy "default" needs either in all.
+                maxLength: 253
+                minLength: 1
+                type: string
+              saveIntervalSeconds:
+                description: saveIntervalSeconds is the time between saves while the
+                  workspace is mounted and has changes. Defaults to 300.
+                format: int32
+                minimum: 5
+                type: integer
+              saveRequest:
+                description: saveRequest asks for a save when it is raised. The save
+                  has ended once status.saveRequest is at least as high.
+                format: int64
+                minimum: 1
+                type: integer
+              size:
+                description: |-
+                  size limits the changes, from 16Mi to 4Ti, and counts against limits.stored. It defaults as in copyOnWrite, and
+                  may grow, also while the workspace is mounted.
+                maxLength: 32
+                type: string
+                x-kubernetes-validations:
+                - message: must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi
+                  rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi'))
+                    && !quantity(self).isGreaterThan(quantity('4Ti'))
+              snapshot:
+                description: snapshot is a MountSnapshot, which may be deleted once
+                  the workspace is ready.
+                properties:
+                  name:
+                    description: |-
+                      name is the name of a MountSnapshot in this namespace. The fork is mounted once that is ready. The policy must
+                      allow a writable copy of the snapshot's base.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  secretName:
+                    description: |-
+                      secretName names a Secret with credentials for a base that is a Git repository. Defaults to the Secret in the
+                      snapshot's status.base.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be the name of an object, with lower-case letters,
+                        digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])
+                      rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                        && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                required:
+                - name
+                type: object
+                x-kubernetes-validations:
+                - message: 'the base cannot change: create another Workspace'
+                  rule: self.name == oldSelf.name
+              takeover:
+                description: |-
+                  takeover accepts a loss of changes. With the value of status.writer, the next Pod continues from the last save
+                  although that writer has not released the workspace. With the name of a damaged save, it continues from the one
+                  before. It is not needed if the writer's Node is deleted or has the taint node.kubernetes.io/out-of-service.
+                maxLength: 64
+                minLength: 1
+                pattern: ^\w[\w.-]*$
+                type: string
+              user:
+                description: user is the user that a service acts for, and the value
+                  of $(user). Defaults to the author's name.
+                maxLength: 255
+                minLength: 1
+                type: string
+            type: object
+            x-kubernetes-validations:
+            - message: 'the base cannot change: create another Workspace'
+              rule: has(self.git) == has(oldSelf.git) && has(self.image) == has(oldSelf.image)
+                && has(self.snapshot) == has(oldSelf.snapshot)
+            - fieldPath: .user
+              message: 'the user cannot change: fork a snapshot of the workspace'
+              rule: 'has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user
+                : !has(oldSelf.user)'
+            - message: git.url and image.reference must not have variables, because
+                the base is the same in every Pod
+              rule: (!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image)
+                || !self.image.reference.contains('$('))
+            - message: at most one of the fields in [git image snapshot] may be set
+              rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.snapshot)?1:0)
+                <= 1
+            - message: 'user must be the author''s name: remove it'
+              rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
+            - message: 'the author cannot be added, removed or replaced: create another
+                object'
+              rule: has(self.author) == has(oldSelf.author) && (!has(self.author)
+                || self.author.name == oldSelf.author.name)
+          status:
+            default:
+              conditions:
+              - lastTransitionTime: "1970-01-01T00:00:00Z"
+                message: waiting for the snapshot controller, which runs if the chart
+                  has copyOnWrite.enabled, sharedClaim.name and controller.enabled,
+                  and serves this namespace
+                reason: WaitingForController
+                status: Unknown
+                type: Ready
+            description: status says who has the workspace, and what is stored.
+            minProperties: 1
+            properties:
+              base:
+                description: base is what the changes apply to.
+                properties:
+                  empty:
+                    description: empty is the base of a scratch directory.
+                    type: object
+                  git:
+                    description: git is a commit. It has no branch, because the snapshot
+                      has the copy's branches.
+                    properties:
+                      branch:
+                        description: |-
+                          branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
+                          origin/BRANCH. Without it, HEAD is detached.
+                        maxLength: 250
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be the name of a branch, such as main or fix/typo
+                          rule: size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')
+                      commit:
+                        description: 'commit is the full ID of the commit: 40 lower-case
+                          hexadecimal digits.'
+                        maxLength: 250
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'must be a commit ID of 40 lower-case hexadecimal
+                            digits: git ls-remote prints that of a branch or a tag'
+                          rule: self.matches('^[0-9a-f]{40}$')
+                      depth:
+                        description: depth limits the history of a writable copy to
+                          this many commits, as in git clone. Defaults to all.
+                        format: int32
+                        minimum: 1
+                        type: integer
+                      secretName:
+                        description: |-
+                          secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                          owned by the Pod.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be the name of an object, with lower-case
+                            letters, digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])
+                          rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                            && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                      url:
+                        description: url is https://HOST/PATH, ssh://git@HOST/PATH
+                          or git@HOST:PATH.
+                        maxLength: 2048
+                        minLength: 1
+                        type: string
+                    required:
+                    - commit
+                    - url
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .url
+                      message: 'must not have credentials: put them into a Secret,
+                        and set secretName'
+                      rule: '!self.url.matches(''^https://[^/]*@'')'
+                    - fieldPath: .url
+                      message: must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH
+                      rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                    - fieldPath: .url
+                      message: 'must name a host, without credentials: a DNS name,
+                        an IPv4 address, or an IPv6 address in brackets'
+                      rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                        && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                    - fieldPath: .url
+                      message: must be ASCII without white space, a query, a fragment,
+                        a backslash, an invalid escape, or a segment that is . or
+                        .. or starts with -
+                      rule: '!self.url.matches(r''[^!-~]|[?#\\]'') && !self.url.matches(r''(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])'')'
+                    - fieldPath: .url
+                      message: 'looks like a template, but only $(user), $(namespace)
+                        and $(metadata.labels[''KEY'']) are expanded: use one of those'
+                      rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                        && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                        -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                  image:
+                    description: image is an image, with its digest.
+                    properties:
+                      reference:
+                        description: reference is [registry/]repository[:tag][@sha256:digest].
+                          The image is pulled with the Pod's imagePullSecrets.
+                        maxLength: 512
+                        minLength: 1
+                        type: string
+                    required:
+                    - reference
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .reference
+                      message: must be [registry/]repository[:tag][@sha256:digest],
+                        with a lower-case repository and without a scheme or credentials
+                      rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
+                        : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+                  summary:
+                    description: summary describes the base for kubectl get.
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                required:
+                - summary
+                type: object
+                x-kubernetes-validations:
+                - message: exactly one of the fields in [git image empty] must be
+                    set
+                  rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.empty)?1:0)
+                    == 1
+              conditions:
+                description: |-
+                  conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
+                  saves fail or are overdue, and unknown while one is awaited; and, after a takeover, ChangesLost.
+                items:
+                  description: Condition contains details for one aspect of the current
+                    state of this API Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: |-
+                        lastTransitionTime is the last time the condition transitioned from one status to another.
+                        This should be when the underlying condition changed.  If that is not known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: |-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      maxLength: 32768
+                      type: string
+                    observedGeneration:
+                      description: |-
+                        observedGeneration represents the .metadata.generation that the condition was set based upon.
+                        For instance, if .metadata.generation is currently 12, but the .status.conditions[x].observedGeneration is 9, the condition is out of date
+                        with respect to the current state of the instance.
+                      format: int64
+                      minimum: 0
+                      type: integer
+                    reason:
+                      description: |-
+                        reason contains a programmatic identifier indicating the reason for the condition's last transition.
+                        Producers of specific condition types may define expected values and meanings for this field,
+                        and whether the values are considered a guaranteed API.
+                        The value should be a CamelCase string.
+                        This field may not be empty.
+                      maxLength: 1024
+                      minLength: 1
+                      pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      enum:
+                      - "True"
+                      - "False"
+                      - Unknown
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      maxLength: 316
+                      pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                maxItems: 8
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              imageDigest:
+                description: imageDigest is the digest that the base image had at
+                  the first mount.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              lostRecord:
+                description: lostRecord is "record-NUMBER" if the claim has gone back
+                  from that record, as after the restore of a backup.
+                maxLength: 64
+                minLength: 1
+                pattern: ^\w[\w.-]*$
+                type: string
+              nodeName:
+                description: nodeName is that Pod's node.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              omitted:
+                description: omitted describes what the last save could not store,
+                  such as devices.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              podName:
+                description: podName is the Pod that has the workspace, until its
+                  final save is stored.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              record:
+                description: record is the number of the latest record on the shared
+                  claim.
+                format: int64
+                minimum: 1
+                type: integer
+              recovered:
+                description: recovered lists the changes that writers have stored
+                  after a takeover. A MountSnapshot can take each.
+                items:
+                  description: RecoveredChanges is the whole workspace as a writer
+                    had it when it noticed a takeover.
+                  properties:
+                    bytes:
+                      description: bytes is their size on the shared claim.
+                      format: int64
+                      minimum: 1
+                      type: integer
+                    podName:
+                      description: podName is the Pod that made the changes.
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    writer:
+                      description: writer is its ID, for a MountSnapshot's spec.workspace.recovered
+                        and for spec.discard.
+                      maxLength: 64
+                      minLength: 1
+                      pattern: ^\w[\w.-]*$
+                      type: string
+                  required:
+                  - writer
+                  type: object
+                maxItems: 64
+                type: array
+                x-kubernetes-list-type: atomic
+              saveRequest:
+                description: saveRequest is the last spec.saveRequest that has ended.
+                format: int64
+                minimum: 1
+                type: integer
+              saveRequestError:
+                description: saveRequestError is why that save has failed. It is unset
+                  if the save is stored.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              savedAt:
+                description: savedAt is the time of the last save. Nothing is saved
+                  while nothing changes.
+                format: date-time
+                type: string
+              size:
+                description: size is the size that is allowed and charged.
+                maxLength: 32
+                type: string
+              snapshot:
+                description: snapshot is the base snapshot.
+                properties:
+                  bytes:
+                    description: bytes is the size of its file.
+                    format: int64
+                    minimum: 1
+                    type: integer
+                  ref:
+                    description: ref is "NAME@UID@DIGEST".
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                  shared:
+                    description: shared is true if it is another user's, so that each
+                      mount needs it in the policy's snapshotNames.
+                    type: boolean
+                required:
+                - ref
+                type: object
+              takeover:
+                description: takeover is the writer or the damaged save that the next
+                  Pod may pass over.
+                maxLength: 64
+                minLength: 1
+                pattern: ^\w[\w.-]*$
+                type: string
+              totalBytes:
+                description: totalBytes estimates the size of a long save or restore
+                  that is in progress.
+                format: int64
+                minimum: 1
+                type: integer
+              used:
+                anyOf:
+                - type: integer
+                - type: string
+                description: used is how much of it the changes took at the last save.
+                pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
+                x-kubernetes-int-or-string: true
+              writer:
+                description: writer is the ID of that node's copy, for spec.takeover.
+                maxLength: 64
+                minLength: 1
+                pattern: ^\w[\w.-]*$
+                type: string
+              writtenBytes:
+                description: writtenBytes is how many of those bytes have been written.
+                format: int64
+                minimum: 1
+                type: integer
+            type: object
+        required:
+        - spec
+        type: object
+        x-kubernetes-validations:
+        - fieldPath: .spec.size
+          message: a workspace cannot shrink below status.size
+          rule: '!has(self.spec.size) || !has(self.status) || !has(self.status.size)
+            || !quantity(self.spec.size).isLessThan(quantity(self.status.size))'
+    served: true
+    storage: true
+    subresources:
+      status: {}
+
+---
+# Source: node-mounts/templates/controller.yaml
+# Kept on uninstall, because deleting the CRD would delete all its objects.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
+    controller-gen.kubebuilder.io/version: v0.23.0
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: mountexports.mounts.datalayer.io
+spec:
+  group: mounts.datalayer.io
+  names:
+    kind: MountExport
+    listKind: MountExportList
+    plural: mountexports
+    singular: mountexport
+  scope: Namespaced
+  versions:
+  - name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: |-
+          MountExport proves who asks for the changes in a MountSnapshot or a Workspace. Clients create one for each diff or
+          export. Its name is the SHA-256 of a token that can be used once; it is deleted then, or after five minutes.
+        properties:
+          apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
+            type: string
+          kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+            type: string
+          metadata:
+            type: object
+          spec:
+            description: spec names what to read, and for whom.
+            minProperties: 1
+            properties:
+              author:
+                description: |-
+                  author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
+                  author or an administrator may then change or delete the object.
+                properties:
+                  groups:
+                    description: groups are the user's groups. Those that grant the
+                      rights suffice.
+                    items:
+                      maxLength: 512
+                      type: string
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  name:
+                    description: name is the user name.
+                    maxLength: 255
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
+              policy:
+                default: default
+                description: |-
+                  policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
+                  in all. The policy "default" needs either in all.
+                maxLength: 253
+                minLength: 1
+                type: string
+              snapshotName:
+                description: snapshotName is a MountSnapshot in this namespace.
+                maxLength: 253
+                minLength: 1
+                type: string
+                x-kubernetes-validations:
+                - message: 'must be the name of an object: lower-case letters, digits,
+                    ''-'' and ''.'''
+                  rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+              user:
+                description: user is the user that a service acts for, and the value
+                  of $(user). Defaults to the author's name.
+                maxLength: 255
+                minLength: 1
+                type: string
+              workspaceName:
+                description: workspaceName is a Workspace in this namespace, whose
+                  last save is read.
+                maxLength: 253
+                minLength: 1
+                type: string
+                x-kubernetes-validations:
+                - message: 'must be the name of an object: lower-case letters, digits,
+                    ''-'' and ''.'''
+                  rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+            type: object
+            x-kubernetes-validations:
+            - message: 'an export cannot change: create another one'
+              rule: self == oldSelf
+            - message: exactly one of the fields in [snapshotName workspaceName] must
+                be set
+              rule: (has(self.snapshotName)?1:0)+(has(self.workspaceName)?1:0) ==
+                1
+            - message: 'user must be the author''s name: remove it'
+              rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
+            - message: 'the author cannot be added, removed or replaced: create another
+                object'
+              rule: has(self.author) == has(oldSelf.author) && (!has(self.author)
+                || self.author.name == oldSelf.author.name)
+          status:
+            description: status says where to send the token.
+            minProperties: 1
+            properties:
+              service:
+                description: service is "NAMESPACE/NAME" of the snapshot controller's
+                  Service.
+                maxLength: 1024
+                minLength: 1
+                type: string
             type: object
         required:
         - spec
@@ -1199,8 +2730,8 @@ spec:
     - jsonPath: .status.namespaces
       name: Namespaces
       type: integer
-    - jsonPath: .status.podMounts
-      name: PodMounts
+    - jsonPath: .status.bindings
+      name: Bindings
       type: integer
     - jsonPath: .status.users
       name: Users
@@ -1237,157 +2768,406 @@ spec:
           metadata:
             type: object
           spec:
-            description: MountPolicySpec lists what is allowed. Everything else is
-              refused.
+            description: spec lists what is allowed. Everything else is refused.
             properties:
               allow:
-                description: A mount is allowed if one of these rules allows all of
-                  it.
+                description: allow has the rules. A mount is allowed if one of them
+                  allows all of it.
                 items:
-                  description: Rule allows some mounts of one kind.
+                  description: |-
+                    Rule allows some mounts of exactly one source: home, sharedFolder, nfs, git, bucket, bridge, secret,
+                    persistentVolumeClaim, image or empty. A fork or a workspace needs a rule for its base.
+
+                    Paths, URLs, references and names are patterns. "*" matches any part of one path segment, and a final "/**" any
+                    number of segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand as in a MountBinding; an
+                    empty one matches nothing. A segment has at most one variable or "*".
                   properties:
                     allowExec:
-                      description: If false, the mount must set allowExec to false.
-                        Defaults to true.
+                      description: allowExec is whether the mount may allow executing
+                        files. If false, the mount must set it too. Defaults to true.
                       type: boolean
-                    kind:
-                      description: The kind of the mount.
-                      enum:
-                      - files
-                      - shared-folder
-                      - nfs
-                      - git
-                      - cloud-storage
-                      - local-bridge
-                      - secret
-                      - empty
-                      - volume
-                      - image
-                      type: string
-                    maxSize:
-                      description: The largest size of a mount with the mode cow,
-                        from 16Mi to 4Ti, or "0" to forbid that mode. Defaults to
-                        4Gi.
-                      maxLength: 32
-                      type: string
-                      x-kubernetes-validations:
-                      - message: maxSize must be 0, or a whole number with a unit,
-                          from 16Mi to 4Ti, such as 10Gi
-                        rule: 'self == ''0'' || self.matches(''^[0-9]{1,7}[MGT]i?$'')
-                          && int(self.find(''[0-9]+'')) >= (self.endsWith(''Mi'')
-                          ? 16 : self.endsWith(''M'') ? 17 : 1) && int(self.find(''[0-9]+''))
-                          <= {''Mi'': 4194304, ''Gi'': 4096, ''Ti'': 4, ''M'': 4398046,
-                          ''G'': 4398, ''T'': 4}[self.find(''[MGT]i?'')]'
-                    mode:
-                      default: ro
-                      description: '"ro" allows the modes ro and cow, and "rw" allows
-                        all modes.'
-                      enum:
-                      - ro
-                      - rw
-                      type: string
+                    bridge:
+                      description: bridge allows folders on users' computers.
+                      properties:
+                        secretNames:
+                          description: secretNames are the Secrets that the mount
+                            may take its token from, besides those that its Pod owns.
+                          items:
+                            description: NamePattern is a Pattern for one name.
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: 'must match one name: it has no slash, and
+                                at most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                              rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        uid:
+                          description: uid is a pattern, usually "*".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must match one name: it has no slash, and at
+                              most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                            rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                      required:
+                      - uid
+                      type: object
+                    bucket:
+                      description: bucket allows S3 buckets.
+                      properties:
+                        name:
+                          description: name is a pattern, such as "lake" or "*".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must match one name: it has no slash, and at
+                              most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                            rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                        prefix:
+                          description: prefix is a pattern, such as "$(namespace)/**",
+                            or "**" for any. Without it, the mount must have no prefix.
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                        roles:
+                          description: roles are the roles that the mount may name,
+                            or "*" for any. By default none.
+                          items:
+                            maxLength: 63
+                            type: string
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        secretNames:
+                          description: secretNames are the Secrets that the mount
+                            may take credentials from. By default none.
+                          items:
+                            description: NamePattern is a Pattern for one name.
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: 'must match one name: it has no slash, and
+                                at most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                              rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                      required:
+                      - name
+                      type: object
+                    copyOnWrite:
+                      description: copyOnWrite limits the writable copies of git,
+                        image, sharedFolder and empty. By default they may have 4Gi.
+                      properties:
+                        maxSize:
+                          description: maxSize is the largest size of a copy, from
+                            16Mi to 4Ti, or "0" to forbid copies. Defaults to 4Gi.
+                          maxLength: 32
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be 0, or from 16Mi to 4Ti, such as 500Mi
+                              or 1.5Gi
+                            rule: self == '0' || self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
+                              && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))
+                        snapshotNames:
+                          description: snapshotNames are the MountSnapshots that a
+                            copy may start from, besides those of its own user.
+                          items:
+                            description: NamePattern is a Pattern for one name.
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: 'must match one name: it has no slash, and
+                                at most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                              rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        workspaceNames:
+                          description: workspaceNames are the Workspaces of other
+                            users that may be mounted, changed there, snapshotted
+                            and exported.
+                          items:
+                            description: NamePattern is a Pattern for one name.
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: 'must match one name: it has no slash, and
+                                at most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                              rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                      type: object
+                    empty:
+                      description: empty allows scratch directories.
+                      type: object
+                    git:
+                      description: git allows Git repositories, at any commit.
+                      properties:
+                        secretNames:
+                          description: secretNames are the Secrets that the mount
+                            may take credentials from. By default none.
+                          items:
+                            description: NamePattern is a Pattern for one name.
+                            maxLength: 512
+                            minLength: 1
+                            type: string
+                            x-kubernetes-validations:
+                            - message: 'must match one name: it has no slash, and
+                                at most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                              rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                          maxItems: 16
+                          type: array
+                          x-kubernetes-list-type: atomic
+                        url:
+                          description: url is a pattern, such as "https://github.com/acme/*",
+                            or "**" for any.
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      required:
+                      - url
+                      type: object
+                    home:
+                      description: home allows home folders.
+                      properties:
+                        path:
+                          description: path is a pattern, such as "home/users/$(user)"
+                            or "teams/$(namespace)/**".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      required:
+                      - path
+                      type: object
+                    image:
+                      description: image allows OCI images.
+                      properties:
+                        reference:
+                          description: |-
+                            reference is a pattern, such as "ghcr.io/acme/**". Without a tag, it allows all tags and digests. Its registry
+                            must be literal, because a user's own registry could claim any image in the node's cache.
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must name its registry without * or a variable,
+                              as in ghcr.io/acme/**
+                            rule: '!self.matches(''^/*[^/]*[*$].*/'')'
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      required:
+                      - reference
+                      type: object
+                    nfs:
+                      description: nfs allows NFS exports.
+                      properties:
+                        path:
+                          description: path is a pattern that starts with a slash,
+                            such as "/exports/**".
+                          maxLength: 512
+                          minLength: 1
+                          pattern: ^/
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                        server:
+                          description: server is a pattern, such as "nas.example.org"
+                            or "*".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must match one name: it has no slash, and at
+                              most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                            rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                      required:
+                      - path
+                      - server
+                      type: object
                     owners:
                       description: |-
-                        The "uid:gid" that the mount may name as its owner, or "*" for any. By default it may name none, and its
-                        files belong to the Pod's user.
+                        owners are the "uid:gid" that the mount may name as its owner, or "*" for any. By default it may name none, and
+                        its files belong to the Pod's user.
                       items:
+                        maxLength: 21
                         pattern: ^([*]|(0|[1-9][0-9]{0,9}):(0|[1-9][0-9]{0,9}))$
                         type: string
                       maxItems: 16
                       type: array
                       x-kubernetes-list-type: atomic
-                    roles:
-                      description: The bucket roles that the mount may name, or "*"
-                        for any. By default it may name none.
-                      items:
-                        maxLength: 63
-                        type: string
-                      maxItems: 16
-                      type: array
-                      x-kubernetes-list-type: atomic
-                    secrets:
+                    persistentVolumeClaim:
+                      description: persistentVolumeClaim allows claims of the Pod's
+                        namespace.
+                      properties:
+                        claimName:
+                          description: claimName is a pattern, such as "data-$(user)"
+                            or "*".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must match one name: it has no slash, and at
+                              most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                            rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                        subPath:
+                          description: subPath is a pattern, such as "**" for any.
+                            Without it, the mount must have no subPath.
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      required:
+                      - claimName
+                      type: object
+                    readOnly:
                       description: |-
-                        The Secrets that the mount may take credentials from. By default none, except that a bridge may use a Secret
-                        that its Pod owns.
-                      items:
-                        description: |-
-                          Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
-                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand to the object's user, its
-                          namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
-                        maxLength: 512
-                        minLength: 1
-                        type: string
-                        x-kubernetes-validations:
-                        - message: a path segment may have one of *, $(user), $(namespace)
-                            and $(metadata.labels['KEY']); ** must be the whole last
-                            segment
-                          rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
-                        - message: write the path without . and .. segments
-                          rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
-                      maxItems: 16
-                      type: array
-                      x-kubernetes-list-type: atomic
-                    snapshots:
-                      description: The MountSnapshots that the mount may start from,
-                        besides those of its own user.
-                      items:
-                        description: |-
-                          Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
-                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand to the object's user, its
-                          namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
-                        maxLength: 512
-                        minLength: 1
-                        type: string
-                        x-kubernetes-validations:
-                        - message: a path segment may have one of *, $(user), $(namespace)
-                            and $(metadata.labels['KEY']); ** must be the whole last
-                            segment
-                          rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
-                        - message: write the path without . and .. segments
-                          rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
-                      maxItems: 16
-                      type: array
-                      x-kubernetes-list-type: atomic
-                    source:
-                      description: |-
-                        The allowed sources, such as "teams/$(namespace)/**", "https://github.com/acme/*" or "ghcr.io/acme/**".
-                        An image without a tag allows all its tags and digests.
-                      maxLength: 512
-                      minLength: 1
-                      type: string
-                      x-kubernetes-validations:
-                      - message: a path segment may have one of *, $(user), $(namespace)
-                          and $(metadata.labels['KEY']); ** must be the whole last
-                          segment
-                        rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
-                      - message: write the path without . and .. segments
-                        rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
-                  required:
-                  - kind
+                        readOnly must be false to allow writes to the source. Defaults to true. It does not limit writable copies, which
+                        leave their source unchanged.
+                      type: boolean
+                    secret:
+                      description: secret allows Secrets as files.
+                      properties:
+                        name:
+                          description: name is a pattern, such as "keys-$(user)".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must match one name: it has no slash, and at
+                              most one of *, $(user), $(namespace) and $(metadata.labels[''KEY''])'
+                            rule: self.matches(r"^[^*$/{}<>]*(\*|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))?[^*$/{}<>]*$")
+                      required:
+                      - name
+                      type: object
+                    sharedFolder:
+                      description: sharedFolder allows existing directories on the
+                        shared claim.
+                      properties:
+                        path:
+                          description: path is a pattern, such as "home/users/$(user)"
+                            or "teams/$(namespace)/**".
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: a path segment may have one of *, $(user), $(namespace)
+                              and $(metadata.labels['KEY']); ** must be the whole
+                              last segment
+                            rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                          - message: write the path without . and .. segments
+                            rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      required:
+                      - path
+                      type: object
                   type: object
                   x-kubernetes-validations:
-                  - message: source is required, except for the kind empty, which
-                      has none
-                    rule: has(self.source) != (self.kind == 'empty')
-                  - message: roles requires the kind cloud-storage
-                    rule: '!has(self.roles) || self.kind == ''cloud-storage'''
-                  - message: secrets requires the kind git, cloud-storage or local-bridge;
-                      the kind secret takes its names in source
-                    rule: '!has(self.secrets) || self.kind in [''git'', ''cloud-storage'',
-                      ''local-bridge'']'
-                  - message: 'maxSize requires a kind with the mode cow: git, image,
-                      shared-folder or empty'
-                    rule: '!has(self.maxSize) || self.kind in [''git'', ''image'',
-                      ''shared-folder'', ''empty'']'
-                  - message: snapshots requires the kind git, image or empty
-                    rule: '!has(self.snapshots) || self.kind in [''git'', ''image'',
-                      ''empty'']'
+                  - fieldPath: .copyOnWrite
+                    message: requires git, image, sharedFolder or empty
+                    rule: '!has(self.copyOnWrite) || has(self.git) || has(self.image)
+                      || has(self.sharedFolder) || has(self.empty)'
+                  - fieldPath: .copyOnWrite.snapshotNames
+                    message: 'requires git, image or empty: a sharedFolder has no
+                      snapshots'
+                    rule: '!has(self.sharedFolder) || !has(self.copyOnWrite) || !has(self.copyOnWrite.snapshotNames)'
+                  - fieldPath: .copyOnWrite.workspaceNames
+                    message: 'requires git, image or empty: a sharedFolder is the
+                      base of no workspace'
+                    rule: '!has(self.sharedFolder) || !has(self.copyOnWrite) || !has(self.copyOnWrite.workspaceNames)'
+                  - message: exactly one of the fields in [home sharedFolder nfs git
+                      bucket bridge secret persistentVolumeClaim image empty] must
+                      be set
+                    rule: (has(self.home)?1:0)+(has(self.sharedFolder)?1:0)+(has(self.nfs)?1:0)+(has(self.git)?1:0)+(has(self.bucket)?1:0)+(has(self.bridge)?1:0)+(has(self.secret)?1:0)+(has(self.persistentVolumeClaim)?1:0)+(has(self.image)?1:0)+(has(self.empty)?1:0)
+                      == 1
                 maxItems: 64
                 type: array
                 x-kubernetes-list-type: atomic
+              limits:
+                description: |-
+                  limits are the totals for each user. Exceeding one refuses new requests, and unmounts or deletes nothing. They
+                  apply to every object with an author or a user. For authors, they default to 100 objects, 16Gi of nodeDisk,
+                  8 holders and 32Gi stored.
+                properties:
+                  holders:
+                    description: holders is the number of holder Pods that were started
+                      for the user's volumes and images, and have not exited.
+                    format: int32
+                    minimum: 0
+                    type: integer
+                  nodeDisk:
+                    description: nodeDisk is the sum of the sizes of writable copies,
+                      mounted or not, and of the snapshot of each fork.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a size, such as 0, 500Mi or 1.5Ti
+                      rule: self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$')
+                        && quantity(self).isLessThan(quantity('1Ei'))
+                  objects:
+                    description: objects is the number of MountBindings, MountSnapshots,
+                      Workspaces and MountExports.
+                    format: int32
+                    minimum: 1
+                    type: integer
+                  stored:
+                    description: stored is the size of the snapshots, and of each
+                      workspace with its base snapshot and its recovered changes.
+                    maxLength: 32
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be a size, such as 0, 500Mi or 1.5Ti
+                      rule: self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$')
+                        && quantity(self).isLessThan(quantity('1Ei'))
+                type: object
               namespaceSelector:
-                description: Selects the namespaces in which the policy applies. An
-                  empty selector selects all served namespaces.
+                description: |-
+                  namespaceSelector selects the namespaces in which the policy applies. An empty selector selects all served
+                  namespaces.
                 properties:
                   matchExpressions:
                     description: matchExpressions is a list of label selector requirements.
@@ -1436,12 +3216,18 @@ spec:
             - namespaceSelector
             type: object
           status:
-            description: MountPolicyStatus counts the users of a policy.
+            description: status counts the users of the policy.
+            minProperties: 1
             properties:
+              bindings:
+                description: bindings is the number of MountBindings that name the
+                  policy.
+                format: int32
+                type: integer
               conditions:
                 description: |-
-                  The Ready condition is false if a part of the policy can never match, such as an invalid selector or a label
-                  that is not listed in the chart's controller.labels.
+                  conditions has the Ready condition. It is false if a part of the policy can never match, such as an invalid
+                  selector or a label that is not listed in the chart's controller.labels.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -1496,34 +3282,188 @@ spec:
                   - status
                   - type
                   type: object
+                maxItems: 8
                 type: array
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
               namespaces:
-                description: The number of served namespaces that the policy selects.
-                format: int32
-                type: integer
-              podMounts:
-                description: The number of PodMounts that name the policy.
+                description: namespaces is the number of served namespaces that the
+                  policy selects.
                 format: int32
                 type: integer
               users:
-                description: The number of different users of those objects.
+                description: users is the number of different users of those objects.
                 format: int32
                 type: integer
             type: object
         required:
         - spec
         type: object
+        x-kubernetes-validations:
+        - fieldPath: .spec.allow
+          message: 'only the policy default may allow images from any registry: name
+            each, as in ghcr.io/acme/**'
+          rule: self.metadata.name == 'default' || !has(self.spec.allow) || !self.spec.allow.exists(r,
+            has(r.image) && r.image.reference == '**')
     served: true
     storage: true
     subresources:
       status: {}
 
 ---
+# Source: node-mounts/templates/controller.yaml
+# Kept on uninstall, because deleting the CRD would delete all its objects.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
+    controller-gen.kubebuilder.io/version: v0.23.0
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: mountusages.mounts.datalayer.io
+spec:
+  group: mounts.datalayer.io
+  names:
+    kind: MountUsage
+    listKind: MountUsageList
+    plural: mountusages
+    singular: mountusage
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .user
+      name: User
+      type: string
+    - jsonPath: .author
+      name: Author
+      type: boolean
+    - jsonPath: .used.objects
+      name: Objects
+      type: integer
+    - jsonPath: .used.nodeDisk
+      name: Node-Disk
+      type: string
+    - jsonPath: .used.holders
+      name: Holders
+      type: integer
+    - jsonPath: .used.stored
+      name: Stored
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: |-
+          MountUsage shows what a user to whom limits apply has in a namespace. Its name is [Access.UserID]. Only the
+          controller writes it.
+        properties:
+          apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
+            type: string
+          author:
+            description: author is true if that is the name in spec.author, and false
+              if it is a service's spec.user.
+            type: boolean
+          bridgeSecrets:
+            description: bridgeSecrets is the number of Secrets that the author has
+              created for bridges.
+            format: int32
+            type: integer
+          kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+            type: string
+          metadata:
+            type: object
+          objectLimits:
+            description: objectLimits are the limits on used.objects, for admission.
+            items:
+              description: ObjectLimit is the limits.objects of a policy.
+              properties:
+                objects:
+                  description: objects is its limit.
+                  format: int32
+                  minimum: 1
+                  type: integer
+                policy:
+                  description: policy is the name of a MountPolicy, or "*" for all
+                    others.
+                  maxLength: 253
+                  minLength: 1
+                  type: string
+              required:
+              - objects
+              - policy
+              type: object
+            maxItems: 10000
+            type: array
+            x-kubernetes-list-type: atomic
+          used:
+            description: used is what counts against the limits.
+            properties:
+              holders:
+                description: holders is the number of holder Pods that were started
+                  for the user's volumes and images, and have not exited.
+                format: int32
+                minimum: 0
+                type: integer
+              nodeDisk:
+                description: nodeDisk is the sum of the sizes of writable copies,
+                  mounted or not, and of the snapshot of each fork.
+                maxLength: 32
+                type: string
+                x-kubernetes-validations:
+                - message: must be a size, such as 0, 500Mi or 1.5Ti
+                  rule: self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') &&
+                    quantity(self).isLessThan(quantity('1Ei'))
+              objects:
+                description: objects is the number of MountBindings, MountSnapshots,
+                  Workspaces and MountExports.
+                format: int32
+                minimum: 1
+                type: integer
+              stored:
+                description: stored is the size of the snapshots, and of each workspace
+                  with its base snapshot and its recovered changes.
+                maxLength: 32
+                type: string
+                x-kubernetes-validations:
+                - message: must be a size, such as 0, 500Mi or 1.5Ti
+                  rule: self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') &&
+                    quantity(self).isLessThan(quantity('1Ei'))
+            type: object
+          user:
+            description: user is the user's name.
+            maxLength: 255
+            minLength: 1
+            type: string
+        required:
+        - user
+        type: object
+    served: true
+    storage: true
+    subresources: {}
+
+---
 # Source: node-mounts/templates/policy-roles.yaml
-# For RoleBindings. An administrator also grants `use` or `delegate` on a MountPolicy, and pods/exec on a user's Pod.
+# For RoleBindings. An administrator also grants `use` or `delegate` on a MountPolicy, and a user's rights on their Pod.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -1538,14 +3478,11 @@ metadata:
     mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [mounts.datalayer.io]
-    resources: [podmounts, mountsnapshots]
+    resources: [mountbindings, mountsnapshots, workspaces, mountexports]
     verbs: [get, list, watch, create, update, patch, delete]
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [get, list, watch]
-  - apiGroups: [""]
-    resources: [events]
-    verbs: [get, list, watch]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountusages]
+    verbs: [get]
   # A RoleBinding limits this to its own namespace, whose labels policies select.
   - apiGroups: [""]
     resources: [namespaces]
@@ -1557,7 +3494,7 @@ rules:
 
 ---
 # Source: node-mounts/templates/policy-roles.yaml
-# For RoleBindings. An administrator also grants `use` or `delegate` on a MountPolicy, and pods/exec on a user's Pod.
+# For RoleBindings. An administrator also grants `use` or `delegate` on a MountPolicy, and a user's rights on their Pod.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -1572,11 +3509,35 @@ metadata:
     mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
   - apiGroups: [mounts.datalayer.io]
-    resources: [podmounts, mountsnapshots]
+    resources: [mountbindings, mountsnapshots, workspaces, mountexports]
     verbs: [get, list, watch, create, update, patch, delete]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountusages]
+    verbs: [get]
+  # Not for users: the spec of another user's Pod may have credentials.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch]
+
+---
+# Source: node-mounts/templates/policy-roles.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: datalayer-node-mounts-default-policy
+rules:
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountpolicies]
+    resourceNames: [default]
+    verbs: [use, delegate]
 
 ---
 # Source: node-mounts/templates/policy-roles.yaml
@@ -1646,25 +3607,56 @@ metadata:
 rules:
   # Admission requires manage to delete other authors' objects when they expire.
   - apiGroups: [mounts.datalayer.io]
-    resources: [mountsnapshots]
+    resources: [mountsnapshots, mountexports]
     verbs: [get, list, watch, delete, manage]
-  # Its UID distinguishes this cluster's snapshots from others on the claim.
+  # For its finalizer.
+  - apiGroups: [mounts.datalayer.io]
+    resources: [workspaces]
+    verbs: [get, list, watch, patch, manage]
+  # Their UIDs distinguish this cluster's directories from others on the claim.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
-    resourceNames: [mountsnapshots.mounts.datalayer.io]
+    resourceNames: [mountsnapshots.mounts.datalayer.io, workspaces.mounts.datalayer.io]
     verbs: [get]
   - apiGroups: [mounts.datalayer.io]
-    resources: [mountsnapshots/status]
+    resources: [mountsnapshots/status, workspaces/status, mountexports/status]
     verbs: [update]
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
     verbs: [get]
+  # A workspace may be taken over from a Node that is deleted or out of service.
   - apiGroups: [""]
-    resources: [namespaces]
+    resources: [namespaces, nodes]
     verbs: [get]
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
     verbs: [create]
+
+---
+# Source: node-mounts/templates/policy-roles.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: datalayer-node-mounts-default-policy
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: "datalayer-node-mounts-default-policy"
+subjects:
+  - apiGroup: rbac.authorization.k8s.io
+    kind: Group
+    name: system:masters
+  - apiGroup: rbac.authorization.k8s.io
+    kind: Group
+    name: kubeadm:cluster-admins
 
 ---
 # Source: node-mounts/templates/policy-roles.yaml
@@ -1755,18 +3747,21 @@ rules:
     resources: [pods]
     verbs: [get, list, watch, patch]
   - apiGroups: [mounts.datalayer.io]
-    resources: [podmounts]
+    resources: [mountbindings]
     verbs: [get, list, watch]
   - apiGroups: [mounts.datalayer.io]
-    resources: [podmounts/status]
+    resources: [mountbindings/status]
     verbs: [update]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountusages]
+    verbs: [list, watch, create, update, delete]
   # To resolve a SandboxClaim of kubernetes-sigs/agent-sandbox to its Pod.
   - apiGroups: [agents.x-k8s.io]
     resources: [sandboxes]
-    verbs: [get]
+    verbs: [get, list, watch]
   - apiGroups: [extensions.agents.x-k8s.io]
     resources: [sandboxclaims]
-    verbs: [get]
+    verbs: [get, list, watch]
 
 ---
 # Source: node-mounts/templates/controller.yaml
@@ -1788,18 +3783,21 @@ rules:
     resources: [pods]
     verbs: [get, list, watch, patch]
   - apiGroups: [mounts.datalayer.io]
-    resources: [podmounts]
+    resources: [mountbindings]
     verbs: [get, list, watch]
   - apiGroups: [mounts.datalayer.io]
-    resources: [podmounts/status]
+    resources: [mountbindings/status]
     verbs: [update]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountusages]
+    verbs: [list, watch, create, update, delete]
   # To resolve a SandboxClaim of kubernetes-sigs/agent-sandbox to its Pod.
   - apiGroups: [agents.x-k8s.io]
     resources: [sandboxes]
-    verbs: [get]
+    verbs: [get, list, watch]
   - apiGroups: [extensions.agents.x-k8s.io]
     resources: [sandboxclaims]
-    verbs: [get]
+    verbs: [get, list, watch]
 
 ---
 # Source: node-mounts/templates/controller.yaml
@@ -1906,46 +3904,26 @@ rules:
     verbs: [get, list, watch, create, update, delete]
 
 ---
-# Source: node-mounts/templates/policy-roles.yaml
+# Source: node-mounts/templates/exports.yaml
+# Only this port, which serves nothing without the token of a MountExport.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
+  name: datalayer-node-mounts-snapshots-exports
+  namespace: "datalayer-system"
   labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-    mounts.datalayer.io/release-namespace: datalayer-system
-  name: datalayer-node-mounts-default-policy
-  namespace: datalayer-runtimes
-rules:
-  - apiGroups: [mounts.datalayer.io]
-    resources: [mountpolicies]
-    resourceNames: [default]
-    verbs: [use, delegate]
-
----
-# Source: node-mounts/templates/policy-roles.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  labels:
-    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
-    mounts.datalayer.io/release-namespace: datalayer-system
-  name: datalayer-node-mounts-default-policy
-  namespace: elsewhere
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 rules:
-  - apiGroups: [mounts.datalayer.io]
-    resources: [mountpolicies]
-    resourceNames: [default]
-    verbs: [use, delegate]
+  - apiGroups: [""]
+    resources: [services/proxy]
+    resourceNames: ["https:datalayer-node-mounts-snapshots:exports"]
+    verbs: [get]
 
 ---
 # Source: node-mounts/templates/rbac.yaml
@@ -2086,6 +4064,13 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch]
+  # To resolve a SandboxClaim of kubernetes-sigs/agent-sandbox to its Pod.
+  - apiGroups: [agents.x-k8s.io]
+    resources: [sandboxes]
+    verbs: [get]
+  - apiGroups: [extensions.agents.x-k8s.io]
+    resources: [sandboxclaims]
+    verbs: [get]
 
 ---
 # Source: node-mounts/templates/snapshots.yaml
@@ -2106,6 +4091,53 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch]
+  # To resolve a SandboxClaim of kubernetes-sigs/agent-sandbox to its Pod.
+  - apiGroups: [agents.x-k8s.io]
+    resources: [sandboxes]
+    verbs: [get]
+  - apiGroups: [extensions.agents.x-k8s.io]
+    resources: [sandboxclaims]
+    verbs: [get]
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: datalayer-node-mounts-snapshots-events
+  namespace: datalayer-runtimes
+rules:
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create, patch]
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: datalayer-node-mounts-snapshots-events
+  namespace: elsewhere
+rules:
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create, patch]
 
 ---
 # Source: node-mounts/templates/snapshots.yaml
@@ -2153,7 +4185,7 @@ metadata:
   namespace: datalayer-runtimes
 rules:
   - apiGroups: [mounts.datalayer.io]
-    resources: [mountsnapshots]
+    resources: [mountsnapshots, workspaces, mountexports]
     verbs: [list, watch]
 
 ---
@@ -2173,7 +4205,7 @@ metadata:
   namespace: elsewhere
 rules:
   - apiGroups: [mounts.datalayer.io]
-    resources: [mountsnapshots]
+    resources: [mountsnapshots, workspaces, mountexports]
     verbs: [list, watch]
 
 ---
@@ -2366,58 +4398,28 @@ subjects:
     namespace: "datalayer-system"
 
 ---
-# Source: node-mounts/templates/policy-roles.yaml
+# Source: node-mounts/templates/exports.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
+  name: datalayer-node-mounts-snapshots-exports
+  namespace: "datalayer-system"
   labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
+    app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
-    mounts.datalayer.io/release-namespace: datalayer-system
-  name: datalayer-node-mounts-default-policy
-  namespace: datalayer-runtimes
+    mounts.datalayer.io/release-namespace: "datalayer-system"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: "datalayer-node-mounts-default-policy"
+  name: datalayer-node-mounts-snapshots-exports
 subjects:
   - apiGroup: rbac.authorization.k8s.io
     kind: Group
-    name: system:masters
-  - apiGroup: rbac.authorization.k8s.io
-    kind: Group
-    name: kubeadm:cluster-admins
-
----
-# Source: node-mounts/templates/policy-roles.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  labels:
-    app.kubernetes.io/instance: nm
-    app.kubernetes.io/managed-by: Helm
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/version: 0.1.0
-    helm.sh/chart: node-mounts-0.1.0
-    mounts.datalayer.io/release-namespace: datalayer-system
-  name: datalayer-node-mounts-default-policy
-  namespace: elsewhere
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "datalayer-node-mounts-default-policy"
-subjects:
-  - apiGroup: rbac.authorization.k8s.io
-    kind: Group
-    name: system:masters
-  - apiGroup: rbac.authorization.k8s.io
-    kind: Group
-    name: kubeadm:cluster-admins
+    name: "system:authenticated"
 
 ---
 # Source: node-mounts/templates/rbac.yaml
@@ -2606,6 +4608,54 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
   name: "datalayer-node-mounts-snapshots"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-snapshots"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: datalayer-node-mounts-snapshots-events
+  namespace: datalayer-runtimes
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-snapshots-events"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-snapshots"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: datalayer-node-mounts-snapshots-events
+  namespace: elsewhere
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-snapshots-events"
 subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts-snapshots"
@@ -2706,6 +4756,32 @@ subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts"
     namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/exports.yaml
+# Clients reach it through the API server's proxy, for diffs and exports.
+apiVersion: v1
+kind: Service
+metadata:
+  name: "datalayer-node-mounts-snapshots"
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  selector:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/component: snapshots
+  ports:
+    - name: exports
+      port: 443
+      targetPort: exports
 
 ---
 # Source: node-mounts/templates/daemonset.yaml
@@ -3039,7 +5115,7 @@ spec:
 
 ---
 # Source: node-mounts/templates/controller.yaml
-# Writes the grants that PodMounts specify, and manages holders. Replicas elect a leader.
+# Writes the grants that MountBindings specify, and manages holders. Replicas elect a leader.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -3142,6 +5218,9 @@ spec:
             - "--roles={\"taxi-reader\":{\"arn\":\"arn:aws:iam::111122223333:role/taxi-reader\",\"region\":\"eu-west-1\"}}"
             - --release-namespace=datalayer-system
             - --leader-elect
+          env:
+            - name: GOMEMLIMIT
+              value: "201326592"
           ports:
             - name: metrics
               containerPort: 9404
@@ -3169,7 +5248,7 @@ spec:
 
 ---
 # Source: node-mounts/templates/snapshots.yaml
-# Takes and deletes MountSnapshots. It is separate from the controller of PodMounts, so that a hung claim never
+# Keeps MountSnapshots and Workspaces. It is separate from the controller of MountBindings, so that a hung claim never
 # delays a revocation. Replicas elect a leader.
 apiVersion: apps/v1
 kind: Deployment
@@ -3266,13 +5345,21 @@ spec:
             - --namespace=datalayer-runtimes,elsewhere
             - --annotation-prefix=runtime-pools.datalayer.io
             - --root=/snapshots
+            - --events=true
+            - --exports-service=datalayer-system/datalayer-node-mounts-snapshots
             - --leader-elect
             - --lease=datalayer-node-mounts-snapshots
+          env:
+            - name: GOMEMLIMIT
+              value: "201326592"
           ports:
             - name: metrics
               containerPort: 9404
             - name: health
               containerPort: 9405
+            # Managed control planes often reach only this port and 443.
+            - name: exports
+              containerPort: 10250
           livenessProbe:
             httpGet:
               path: /healthz
@@ -3449,7 +5536,7 @@ spec:
       - apiGroups: [mounts.datalayer.io]
         apiVersions: ["*"]
         operations: [CREATE, UPDATE, DELETE]
-        resources: [podmounts, mountsnapshots]
+        resources: [mountbindings, mountsnapshots, workspaces, mountexports]
   variables:
     - name: requester
       expression: request.userInfo.username
@@ -3465,21 +5552,26 @@ spec:
       expression: variables.spec.?policy.orValue("default")
     - name: oldPolicy
       expression: variables.oldSpec.?policy.orValue("default")
+    # A Workspace, and a snapshot of one, name no Pod. The controller checks whose they are.
+    - name: namesPods
+      expression: has(variables.spec.pods) || has(variables.spec.pod)
     # Empty unless the object is pinned to one Pod.
     - name: pod
       expression: >-
-        request.resource.resource == "podmounts"
+        request.resource.resource == "mountbindings"
         ? (has(variables.spec.pods.uid) ? variables.spec.pods.?name.orValue("") : "")
-        : (has(variables.spec.podUID) ? variables.spec.pod : "")
+        : (has(variables.spec.pod.uid) ? variables.spec.pod.?name.orValue("") : "")
+    # Without a namespace, so that only a ClusterRoleBinding counts: all verbs in one namespace would otherwise give
+    # every user's home folder. It must match policy.Right.
     - name: mayDelegate
       expression: >-
-        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.policy).check("delegate").allowed()
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").name(variables.policy).check("delegate").allowed()
     - name: mayDelegateOld
       expression: >-
-        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.oldPolicy).check("delegate").allowed()
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").name(variables.oldPolicy).check("delegate").allowed()
     - name: mayUse
       expression: >-
-        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.policy).check("use").allowed()
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(variables.policy == "default" ? "" : request.namespace).name(variables.policy).check("use").allowed()
     - name: mayExec
       expression: >-
         authorizer.group("").resource("pods").subresource("exec").namespace(request.namespace).name(variables.pod).check("create").allowed()
@@ -3503,7 +5595,7 @@ spec:
         variables.creates || variables.isKubernetes || has(variables.oldSpec.author) || variables.mayDelegateOld || variables.mayManage
       reason: Forbidden
       messageExpression: >-
-        oldObject.metadata.name + " belongs to a service: to change or delete it, you need the verb delegate on the MountPolicy " + variables.oldPolicy + ", or manage on " + request.resource.resource
+        oldObject.metadata.name + " belongs to a service: to change or delete it, you need the verb delegate on the MountPolicy " + variables.oldPolicy + " from a ClusterRoleBinding, or manage on " + request.resource.resource
     # A finalizer would block a deletion.
     - expression: >-
         request.operation == "DELETE" || variables.isKubernetes ||
@@ -3514,11 +5606,11 @@ spec:
     - expression: "!variables.writesSpec || variables.mayDelegate || variables.mayUse"
       reason: Forbidden
       messageExpression: >-
-        variables.requester + " may not use the MountPolicy " + variables.policy + " in the namespace " + request.namespace + ": name one that `node-mounts can-i` lists, or ask an administrator for the verb use or delegate on it"
+        variables.requester + " may not use the MountPolicy " + variables.policy + " in the namespace " + request.namespace + ": name one that `node-mounts can-i` lists, or ask an administrator for the verb use or delegate on it. A RoleBinding gives neither delegate nor the policy default: those need a ClusterRoleBinding"
     - expression: "!variables.writesSpec || variables.mayDelegate || has(variables.spec.author)"
       reason: Forbidden
       messageExpression: >-
-        "spec.author is required without the verb delegate on the MountPolicy " + variables.policy + ": set spec.author.name to " + variables.requester + " and spec.author.groups to your groups, or use `node-mounts grant`"
+        "spec.author is required without the verb delegate on the MountPolicy " + variables.policy + " from a ClusterRoleBinding: set spec.author.name to " + variables.requester + " and spec.author.groups to your groups, or use `node-mounts grant`"
     # An administrator's change keeps the author, whose rights the controller still rechecks.
     - expression: >-
         !variables.writesSpec || !has(variables.spec.author) ||
@@ -3528,7 +5620,7 @@ spec:
       reason: Forbidden
       messageExpression: >-
         "spec.author must have the name " + variables.requester + " and only groups that `kubectl auth whoami` shows"
-    - expression: "!variables.writesSpec || variables.mayDelegate || (variables.pod != '' && variables.mayExec)"
+    - expression: "!variables.writesSpec || !variables.namesPods || variables.mayDelegate || (variables.pod != '' && variables.mayExec)"
       reason: Forbidden
       messageExpression: >-
         variables.requester + " may only name one Pod, with its UID, that they may exec into: name your own Pod, or ask an administrator for create on its pods/exec"
@@ -3572,9 +5664,13 @@ spec:
     - expression: >-
         object.metadata.name.startsWith("bridge-") && object.type == "Opaque" &&
         object.?data.orValue({}).all(key, key in ["mount-token", "relay-url"]) &&
-        !has(object.metadata.labels) && !has(object.metadata.annotations) && !has(object.metadata.finalizers)
+        object.metadata.?labels.orValue({}) == {"mounts.datalayer.io/bridge": "true"} && !has(object.metadata.finalizers) &&
+        object.metadata.?annotations.orValue({}) == {"mounts.datalayer.io/author": request.userInfo.username}
       reason: Forbidden
-      message: "the role node-mounts-user may only create the Secret of a bridge (named bridge-*, Opaque, with the keys mount-token and relay-url, and without labels, annotations and finalizers): for other Secrets, you also need the verb update on secrets"
+      message: "the role node-mounts-user may only create the Secret of a bridge (named bridge-*, Opaque, with the keys mount-token and relay-url, only the label mounts.datalayer.io/bridge=true, only the annotation mounts.datalayer.io/author with your name, and no finalizers): for other Secrets, you also need the verb update on secrets"
+    - expression: size(bytes("%s".format([dyn(object)]))) <= 16384
+      reason: Forbidden
+      message: "the Secret of a bridge is too large: it may have about 16 KiB"
     # The controller copies only those bridge Secrets that have no owner.
     - expression: >-
         variables.owners.size() == 1 && variables.owners[0].apiVersion == "v1" && variables.owners[0].kind == "Pod" &&
@@ -3583,8 +5679,135 @@ spec:
       message: "the Secret of a bridge must be owned by one Pod that you may exec into: use `node-mounts share --pod` with your own Pod"
 
 ---
+# Source: node-mounts/templates/admission-controllers.yaml
+# Confines the controller's rights to write Secrets and to create MountPolicies.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-controller
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
+    resourceRules:
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [CREATE]
+        resources: [mountpolicies]
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [secrets]
+  matchConditions:
+    - name: comes-from-the-controller
+      expression: "request.userInfo.username == \"system:serviceaccount:datalayer-system:datalayer-node-mounts-controller\""
+  variables:
+    - name: new
+      expression: dyn(object).metadata
+    - name: old
+      expression: 'request.operation == "CREATE" ? dyn({}) : dyn(oldObject).metadata'
+  validations:
+    # No content allows more than the built-in one.
+    - expression: request.kind.kind == "Secret" || request.name == "default"
+      reason: Forbidden
+      message: "the controller of node-mounts may create only the MountPolicy default: this request needs another account"
+    # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
+    # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
+    - expression: >-
+        request.kind.kind != "Secret" ||
+        (request.operation == "DELETE" && variables.old.?labels[?"mounts.datalayer.io/bridge"].hasValue()) ||
+        (request.name.matches("^(copy|session)-[0-9a-f-]{36}-") &&
+        (request.operation == "DELETE" || (dyn(object).type == "Opaque" &&
+        has(variables.new.ownerReferences) && variables.new.ownerReferences.all(o, o.kind == "Pod") &&
+        ["labels", "annotations", "finalizers"].all(f, !(f in variables.new) || (f in variables.old && variables.new[f] == variables.old[f])))))
+      reason: Forbidden
+      message: "the controller of node-mounts may write only its own Secrets (copy-UID-* and session-UID-*, Opaque, owned by a Pod, and without labels, annotations and finalizers): if a webhook adds to them, exempt the controller"
+
+---
+# Source: node-mounts/templates/admission-controllers.yaml
+# With other Leases, the snapshot controller could freeze Pods, or keep the controller from being elected.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-snapshots
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchLabels:
+        kubernetes.io/metadata.name: "datalayer-system"
+    resourceRules:
+      - apiGroups: [coordination.k8s.io]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE]
+        resources: [leases]
+  matchConditions:
+    - name: comes-from-the-snapshot-controller
+      expression: request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-snapshots"
+  validations:
+    - expression: object.metadata.name == "datalayer-node-mounts-snapshots" && !object.metadata.?labels[?"mounts.datalayer.io/frozen-pod"].hasValue()
+      reason: Forbidden
+      message: "the snapshot controller of node-mounts may write only the Lease of its own election: this request needs another account"
+
+---
+# Source: node-mounts/templates/admission-controllers.yaml
+# With an owner reference, the snapshot controller could have the garbage collector delete any Workspace.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-workspaces
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [UPDATE]
+        resources: [workspaces]
+  matchConditions:
+    - name: comes-from-the-snapshot-controller
+      expression: request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-snapshots"
+  validations:
+    - expression: >-
+        dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
+        object.metadata.?labels == oldObject.metadata.?labels && object.metadata.?annotations == oldObject.metadata.?annotations &&
+        object.metadata.?finalizers.orValue([]).filter(f, f != "mounts.datalayer.io/in-use") ==
+        oldObject.metadata.?finalizers.orValue([]).filter(f, f != "mounts.datalayer.io/in-use")
+      reason: Forbidden
+      message: "the snapshot controller of node-mounts may change only its own finalizer of a Workspace: this request needs another account"
+
+---
 # Source: node-mounts/templates/admission-grants.yaml
-# Restricts who may write the grant, the status, the annotations of snapshots and holders, and the label.
+# Restricts who may write the grant, the status, the annotations of discards, forks, charges, snapshots and holders,
+# and the label.
 # RBAC cannot distinguish between patches of a Pod, so without this policy any account that may patch
 # Pods could mount any directory of the claim. That includes the agent of every node.
 apiVersion: admissionregistration.k8s.io/v1
@@ -3619,18 +5842,24 @@ spec:
     - name: touches-a-grant-is-oversized-or-comes-from-an-agent
       expression: >-
         request.userInfo.username in ["system:serviceaccount:datalayer-system:datalayer-node-mounts", "system:serviceaccount:datalayer-system:datalayer-node-mounts-snapshots"] ||
+        request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller" ||
         ((object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue()) &&
         object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > 256) ||
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
-        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"].hasValue() ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue())
         : object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] ||
         object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] != oldObject.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
   variables:
     - name: isAgent
@@ -3665,17 +5894,25 @@ spec:
       expression: "object.metadata.?labels.orValue({})"
     - name: patchesPod
       expression: request.operation == "UPDATE" && request.?subResource.orValue("") == ""
-    # The annotations that the agent, or else the snapshot controller, may change.
+    # The annotations that the agent, the snapshot controller, or else the controller may change.
     - name: ownKeys
       expression: >-
-        variables.isAgent ? ["runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] : ["runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"]
+        variables.isAgent ? ["runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] : variables.isSnapshotter ? ["runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] :
+        ["runtime-pools.datalayer.io/node-mount-gateway-mounts", "runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-discards", "runtime-pools.datalayer.io/node-mount-gateway-forks", "runtime-pools.datalayer.io/node-mount-gateway-charges", "runtime-pools.datalayer.io/node-mount-gateway-holder-problems", "contents.datalayer.io/attachments"]
+    # Admission cannot tell what a mutating webhook has added to a request, and no webhook may block a revocation.
+    - name: revokes
+      expression: >-
+        (request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller") &&
+        variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].orValue("").size() < variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].orValue("").size()
     - name: changesOnlyOwnKeys
       expression: >-
         dyn(object).spec == dyn(oldObject).spec &&
-        variables.newLabels == variables.oldLabels &&
+        (variables.newLabels == variables.oldLabels ||
+        variables.revokes && variables.oldLabels.all(k, variables.oldLabels[?k] == variables.newLabels[?k])) &&
         object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
         object.metadata.?finalizers == oldObject.metadata.?finalizers &&
-        variables.newAnnotations.all(k, k in variables.ownKeys || variables.oldAnnotations[?k] == variables.newAnnotations[?k]) &&
+        object.metadata.?generateName == oldObject.metadata.?generateName &&
+        variables.newAnnotations.all(k, k in variables.ownKeys || variables.oldAnnotations[?k] == variables.newAnnotations[?k] || variables.revokes) &&
         variables.oldAnnotations.all(k, k in variables.ownKeys || k in variables.newAnnotations)
     # The node that the agent's token is bound to.
     - name: node
@@ -3695,6 +5932,21 @@ spec:
       reason: Forbidden
       messageExpression: >-
         request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-mounts: it can mount any directory of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
+    - expression: >-
+        variables.isWriter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-discards: it deletes writable copies. Use an account that may write grants, or a MountBinding."
+    - expression: >-
+        variables.isWriter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-forks: it decides which snapshots the Pod may fork. Leave it to the controller."
+    - expression: >-
+        variables.isWriter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-charges: it counts against users' limits. Leave it to the controller."
     - expression: >-
         variables.isAgent || variables.isWriter || (variables.creates && request.kind.kind == "Pod") ||
         variables.newLabels[?"runtime-pools.datalayer.io/node-mount-gateway"] == variables.oldLabels[?"runtime-pools.datalayer.io/node-mount-gateway"]
@@ -3730,6 +5982,11 @@ spec:
         !variables.isSnapshotter || (variables.patchesPod && variables.changesOnlyOwnKeys)
       reason: Forbidden
       message: "the snapshot controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of an existing Pod and nothing else: this request needs another account"
+    # The policy holder-spec confines the Pods that it creates.
+    - expression: >-
+        !(request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller") || (variables.creates ? request.kind.kind == "Pod" : variables.patchesPod && variables.changesOnlyOwnKeys)
+      reason: Forbidden
+      message: "the controller of node-mounts may change only its own annotations of a Pod: this request needs another account, and a webhook must not add to the controller's"
     - expression: >-
         !variables.isAgent || variables.patchesPod
       reason: Forbidden
@@ -4013,6 +6270,185 @@ spec:
       message: "hub.jupyter.org/username of spec.podTemplate.metadata.labels can be neither changed nor removed: the sandbox would have access to the folders of two users. Create another sandbox"
 
 ---
+# Source: node-mounts/templates/admission-limits.yaml
+# The controllers cache every object. Like the policy for authors, this one covers all namespaces.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-sizes
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE]
+        resources: [mountbindings, mountsnapshots, workspaces, mountexports]
+  variables:
+    - name: spec
+      expression: dyn(object).spec
+    - name: byAuthor
+      expression: variables.spec.?author.?name.orValue("") == request.userInfo.username
+    - name: limit
+      expression: "variables.byAuthor ? 8 : 128"
+    # Formatting measures every field, present and future. An author's groups depend on their identity provider.
+    - name: groupBytes
+      expression: size(bytes("%s".format([variables.spec.?author.?groups.orValue([])])))
+    - name: metadataBytes
+      expression: size(bytes("%s".format([dyn(object).metadata])))
+  validations:
+    - expression: >-
+        (oldObject != null && variables.spec == dyn(oldObject).spec) ||
+        size(bytes("%s".format([variables.spec]))) - variables.groupBytes <= variables.limit * 1024
+      reason: Forbidden
+      messageExpression: >-
+        "the spec is too large: it may have about " + string(variables.limit) + " KiB, so divide the mounts among several objects"
+    - expression: >-
+        !variables.byAuthor || (oldObject != null && variables.spec.author == dyn(oldObject).spec.?author.orValue(null)) ||
+        size(variables.spec.author.?groups.orValue([])) <= size(request.userInfo.?groups.orValue([]))
+      reason: Forbidden
+      message: "spec.author.groups is too large: list only groups that `kubectl auth whoami` shows, and each once"
+    # kubectl apply repeats the spec in an annotation, and the managed fields repeat its keys.
+    - expression: >-
+        variables.metadataBytes <= variables.limit * 4096 + 2 * variables.groupBytes ||
+        (oldObject != null && variables.metadataBytes <= size(bytes("%s".format([dyn(oldObject).metadata]))))
+      reason: Forbidden
+      messageExpression: >-
+        "the metadata is too large: labels, annotations, owners and managed fields may have about " + string(variables.limit * 4) + " KiB together"
+
+---
+# Source: node-mounts/templates/admission-limits.yaml
+# The controller counts each user's objects in a MountUsage, and labels it while the user is at a limit.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-counts
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  # With Fail, every request would fail until the API server has discovered the CRD, which takes up to 30 seconds.
+  failurePolicy: Ignore
+  paramKind:
+    apiVersion: mounts.datalayer.io/v1alpha1
+    kind: MountUsage
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
+    resourceRules:
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [CREATE]
+        resources: [mountbindings, mountsnapshots, workspaces, mountexports]
+  variables:
+    - name: spec
+      expression: dyn(object).spec
+    - name: policy
+      expression: variables.spec.?policy.orValue("default")
+    - name: isCounted
+      expression: >-
+        params.author == has(variables.spec.author) &&
+        params.user == (params.author ? variables.spec.author.name : variables.spec.?user.orValue(""))
+    # "*" is the last.
+    - name: limits
+      expression: params.?objectLimits.orValue([]).filter(l, l.policy == variables.policy || l.policy == "*")
+  validations:
+    - expression: "!variables.isCounted || size(variables.limits) == 0 || params.used.?objects.orValue(0) < variables.limits[0].objects"
+      reason: Forbidden
+      messageExpression: >-
+        params.user + " uses " + string(params.used.objects) + " of the " + string(variables.limits[0].objects) + " that limits.objects of the MountPolicy " + variables.policy + " allows in this namespace: delete MountBindings, MountSnapshots or Workspaces"
+
+---
+# Source: node-mounts/templates/admission-limits.yaml
+# The same for the Secrets of bridges. The policy datalayer-node-mounts-bridge-secrets requires their label.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-secret-counts
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Ignore
+  paramKind:
+    apiVersion: mounts.datalayer.io/v1alpha1
+    kind: MountUsage
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
+    objectSelector:
+      matchExpressions:
+        - {key: mounts.datalayer.io/bridge, operator: Exists}
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [secrets]
+  validations:
+    - expression: "!params.author || params.user != request.userInfo.username || params.bridgeSecrets < 32"
+      reason: Forbidden
+      messageExpression: >-
+        params.user + " has " + string(params.bridgeSecrets) + " Secrets of bridges in this namespace, and may have 32: end other shares; an unused Secret is deleted when it is five minutes old"
+
+---
+# Source: node-mounts/templates/admission-limits.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-usages
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
+    resourceRules:
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [mountusages]
+  validations:
+    - expression: >-
+        request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller" ||
+        request.userInfo.username in ["system:serviceaccount:kube-system:namespace-controller", "system:kube-controller-manager"]
+      reason: Forbidden
+      message: "only the controller of node-mounts writes a MountUsage: change the limits of the MountPolicy instead"
+
+---
 # Source: node-mounts/templates/admission-pods.yaml
 # Rejects a Pod with the gateway label only if it would break a guarantee of SECURITY.md. This
 # catches mistakes in Pod templates. Use Pod Security admission to confine a namespace.
@@ -4073,13 +6509,13 @@ spec:
     - name: account
       expression: object.spec.?serviceAccountName.orValue("default")
     # Whether the Pod's token can obtain mounts that were not granted to the Pod: by writing a
-    # grant, setting a user label, creating a PodMounts, or changing the image of another Pod.
+    # grant, setting a user label, creating a MountBinding, or changing the image of another Pod.
     - name: tokenIsPowerful
       expression: >-
         "system:serviceaccount:" + request.namespace + ":" + variables.account in ["system:serviceaccount:datalayer-system:datalayer-node-mounts-controller","system:serviceaccount:hub:hub"] ||
         ["system:authenticated", "system:serviceaccounts", "system:serviceaccounts:" + request.namespace].exists(g, g in ["system:masters","kubeadm:cluster-admins"]) ||
         authorizer.serviceAccount(request.namespace, variables.account).group("").resource("pods").namespace(request.namespace).check("patch").allowed() ||
-        authorizer.serviceAccount(request.namespace, variables.account).group("mounts.datalayer.io").resource("podmounts").namespace(request.namespace).check("create").allowed()
+        authorizer.serviceAccount(request.namespace, variables.account).group("mounts.datalayer.io").resource("mountbindings").namespace(request.namespace).check("create").allowed()
     # hostPath volumes that overlap a node directory that exposes other Pods' mounts.
     - name: hostPaths
       expression: >-
@@ -4089,6 +6525,9 @@ spec:
       expression: >-
         variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway" &&
         (m.?mountPropagation.orValue("") != "HostToContainer" || m.?subPath.orValue("") != "" || m.?subPathExpr.orValue("") != "")))
+    - name: writableGatewayMounts
+      expression: >-
+        variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway" && !m.?readOnly.orValue(false)))
     - name: nested
       expression: >-
         variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway" &&
@@ -4121,9 +6560,9 @@ spec:
     - expression: variables.nested.size() == 0
       messageExpression: >-
         "container " + variables.nested.map(c, c.name).join(", ") + " mounts another volume inside or above the volume node-mount-gateway: one would hide the other. Mount it elsewhere."
-    - expression: object.spec.?hostUsers.orValue(true) == true
-      message: >-
-        hostUsers: false gives the Pod its own user namespace, so granted directories would have the wrong owners: remove it.
+    - expression: object.spec.?hostUsers.orValue(true) || variables.writableGatewayMounts.size() == 0
+      messageExpression: >-
+        "with hostUsers: false, container " + variables.writableGatewayMounts.map(c, c.name).join(", ") + " cannot start unless it mounts the volume node-mount-gateway with readOnly: true: set that. Grants stay writable."
     - expression: >-
         !["kata"].exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
@@ -4143,7 +6582,7 @@ spec:
         "container " + variables.hostPathUsers.map(c, c.name).join(", ") + " mounts a hostPath that contains the mounts of other Pods: remove the volume, or narrow its path."
     - expression: variables.tokenHolders.size() == 0 || !variables.tokenIsPowerful
       messageExpression: >-
-        "container " + variables.tokenHolders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create PodMounts. Use another account, or set automountServiceAccountToken: false and mount the token only in containers listed in the chart's admission.pods.tokenContainers."
+        "container " + variables.tokenHolders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create MountBindings. Use another account, or set automountServiceAccountToken: false and mount the token only in containers listed in the chart's admission.pods.tokenContainers."
     - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0 || !variables.tokenIsPowerful"
       message: >-
         shareProcessNamespace lets every container read another container's service account token through /proc: remove it, or do not mount the token.
@@ -4283,6 +6722,24 @@ spec:
       message: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-discards of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-forks of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-charges of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
       reason: Forbidden
@@ -4317,6 +6774,24 @@ spec:
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"])
       reason: Forbidden
       message: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-discards of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-forks of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-charges of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
 
 ---
 # Source: node-mounts/templates/controller.yaml
@@ -4454,6 +6929,60 @@ spec:
   validationActions: ["Deny"]
 
 ---
+# Source: node-mounts/templates/admission-controllers.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-controller
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-controller
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-controllers.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-snapshots
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-snapshots
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-controllers.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-workspaces
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-workspaces
+  validationActions: ["Deny"]
+
+---
 # Source: node-mounts/templates/admission-grants.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -4541,6 +7070,88 @@ metadata:
     mounts.datalayer.io/release-namespace: "datalayer-system"
 spec:
   policyName: datalayer-node-mounts-sandbox-labels
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-limits.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-sizes
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-sizes
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-limits.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-counts
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-counts
+  validationActions: ["Deny"]
+  paramRef:
+    selector:
+      matchLabels:
+        mounts.datalayer.io/at-limit: "true"
+    parameterNotFoundAction: Allow
+
+---
+# Source: node-mounts/templates/admission-limits.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-secret-counts
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-secret-counts
+  validationActions: ["Deny"]
+  paramRef:
+    selector:
+      matchLabels:
+        mounts.datalayer.io/at-limit: "true"
+    parameterNotFoundAction: Allow
+
+---
+# Source: node-mounts/templates/admission-limits.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-usages
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-usages
   validationActions: ["Deny"]
 
 ---

@@ -538,7 +538,8 @@ spec:
 
 ---
 # Source: node-mounts/templates/admission-grants.yaml
-# Restricts who may write the grant, the status, the annotations of snapshots and holders, and the label.
+# Restricts who may write the grant, the status, the annotations of discards, forks, charges, snapshots and holders,
+# and the label.
 # RBAC cannot distinguish between patches of a Pod, so without this policy any account that may patch
 # Pods could mount any directory of the claim. That includes the agent of every node.
 apiVersion: admissionregistration.k8s.io/v1
@@ -573,18 +574,24 @@ spec:
     - name: touches-a-grant-is-oversized-or-comes-from-an-agent
       expression: >-
         request.userInfo.username in ["system:serviceaccount:datalayer-system:datalayer-node-mounts", "system:serviceaccount:datalayer-system:datalayer-node-mounts-snapshots"] ||
+        false ||
         ((object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue()) &&
         object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > 256) ||
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
-        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"].hasValue() ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue())
         : object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] ||
         object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] != oldObject.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
   variables:
     - name: isAgent
@@ -619,17 +626,25 @@ spec:
       expression: "object.metadata.?labels.orValue({})"
     - name: patchesPod
       expression: request.operation == "UPDATE" && request.?subResource.orValue("") == ""
-    # The annotations that the agent, or else the snapshot controller, may change.
+    # The annotations that the agent, the snapshot controller, or else the controller may change.
     - name: ownKeys
       expression: >-
-        variables.isAgent ? ["runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] : ["runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"]
+        variables.isAgent ? ["runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] : variables.isSnapshotter ? ["runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] :
+        ["runtime-pools.datalayer.io/node-mount-gateway-mounts", "runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-discards", "runtime-pools.datalayer.io/node-mount-gateway-forks", "runtime-pools.datalayer.io/node-mount-gateway-charges", "runtime-pools.datalayer.io/node-mount-gateway-holder-problems", "contents.datalayer.io/attachments"]
+    # Admission cannot tell what a mutating webhook has added to a request, and no webhook may block a revocation.
+    - name: revokes
+      expression: >-
+        (false) &&
+        variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].orValue("").size() < variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].orValue("").size()
     - name: changesOnlyOwnKeys
       expression: >-
         dyn(object).spec == dyn(oldObject).spec &&
-        variables.newLabels == variables.oldLabels &&
+        (variables.newLabels == variables.oldLabels ||
+        variables.revokes && variables.oldLabels.all(k, variables.oldLabels[?k] == variables.newLabels[?k])) &&
         object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
         object.metadata.?finalizers == oldObject.metadata.?finalizers &&
-        variables.newAnnotations.all(k, k in variables.ownKeys || variables.oldAnnotations[?k] == variables.newAnnotations[?k]) &&
+        object.metadata.?generateName == oldObject.metadata.?generateName &&
+        variables.newAnnotations.all(k, k in variables.ownKeys || variables.oldAnnotations[?k] == variables.newAnnotations[?k] || variables.revokes) &&
         variables.oldAnnotations.all(k, k in variables.ownKeys || k in variables.newAnnotations)
     # The node that the agent's token is bound to.
     - name: node
@@ -649,6 +664,21 @@ spec:
       reason: Forbidden
       messageExpression: >-
         request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-mounts: it can mount any directory of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
+    - expression: >-
+        variables.isWriter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-discards: it deletes writable copies. Use an account that may write grants, or a MountBinding."
+    - expression: >-
+        variables.isWriter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-forks: it decides which snapshots the Pod may fork. Leave it to the controller."
+    - expression: >-
+        variables.isWriter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-charges: it counts against users' limits. Leave it to the controller."
     - expression: >-
         variables.isAgent || variables.isWriter || (variables.creates && request.kind.kind == "Pod") ||
         variables.newLabels[?"runtime-pools.datalayer.io/node-mount-gateway"] == variables.oldLabels[?"runtime-pools.datalayer.io/node-mount-gateway"]
@@ -684,6 +714,11 @@ spec:
         !variables.isSnapshotter || (variables.patchesPod && variables.changesOnlyOwnKeys)
       reason: Forbidden
       message: "the snapshot controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of an existing Pod and nothing else: this request needs another account"
+    # The policy holder-spec confines the Pods that it creates.
+    - expression: >-
+        !(false) || (variables.creates ? request.kind.kind == "Pod" : variables.patchesPod && variables.changesOnlyOwnKeys)
+      reason: Forbidden
+      message: "the controller of node-mounts may change only its own annotations of a Pod: this request needs another account, and a webhook must not add to the controller's"
     - expression: >-
         !variables.isAgent || variables.patchesPod
       reason: Forbidden
@@ -908,13 +943,13 @@ spec:
     - name: account
       expression: object.spec.?serviceAccountName.orValue("default")
     # Whether the Pod's token can obtain mounts that were not granted to the Pod: by writing a
-    # grant, setting a user label, creating a PodMounts, or changing the image of another Pod.
+    # grant, setting a user label, creating a MountBinding, or changing the image of another Pod.
     - name: tokenIsPowerful
       expression: >-
         "system:serviceaccount:" + request.namespace + ":" + variables.account in [] ||
         ["system:authenticated", "system:serviceaccounts", "system:serviceaccounts:" + request.namespace].exists(g, g in ["system:masters","kubeadm:cluster-admins"]) ||
         authorizer.serviceAccount(request.namespace, variables.account).group("").resource("pods").namespace(request.namespace).check("patch").allowed() ||
-        authorizer.serviceAccount(request.namespace, variables.account).group("mounts.datalayer.io").resource("podmounts").namespace(request.namespace).check("create").allowed()
+        authorizer.serviceAccount(request.namespace, variables.account).group("mounts.datalayer.io").resource("mountbindings").namespace(request.namespace).check("create").allowed()
     # hostPath volumes that overlap a node directory that exposes other Pods' mounts.
     - name: hostPaths
       expression: >-
@@ -924,6 +959,9 @@ spec:
       expression: >-
         variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway" &&
         (m.?mountPropagation.orValue("") != "HostToContainer" || m.?subPath.orValue("") != "" || m.?subPathExpr.orValue("") != "")))
+    - name: writableGatewayMounts
+      expression: >-
+        variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway" && !m.?readOnly.orValue(false)))
     - name: nested
       expression: >-
         variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway" &&
@@ -956,9 +994,9 @@ spec:
     - expression: variables.nested.size() == 0
       messageExpression: >-
         "container " + variables.nested.map(c, c.name).join(", ") + " mounts another volume inside or above the volume node-mount-gateway: one would hide the other. Mount it elsewhere."
-    - expression: object.spec.?hostUsers.orValue(true) == true
-      message: >-
-        hostUsers: false gives the Pod its own user namespace, so granted directories would have the wrong owners: remove it.
+    - expression: object.spec.?hostUsers.orValue(true) || variables.writableGatewayMounts.size() == 0
+      messageExpression: >-
+        "with hostUsers: false, container " + variables.writableGatewayMounts.map(c, c.name).join(", ") + " cannot start unless it mounts the volume node-mount-gateway with readOnly: true: set that. Grants stay writable."
     - expression: >-
         !["kata"].exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
@@ -978,7 +1016,7 @@ spec:
         "container " + variables.hostPathUsers.map(c, c.name).join(", ") + " mounts a hostPath that contains the mounts of other Pods: remove the volume, or narrow its path."
     - expression: variables.tokenHolders.size() == 0 || !variables.tokenIsPowerful
       messageExpression: >-
-        "container " + variables.tokenHolders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create PodMounts. Use another account, or set automountServiceAccountToken: false and mount the token only in containers listed in the chart's admission.pods.tokenContainers."
+        "container " + variables.tokenHolders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create MountBindings. Use another account, or set automountServiceAccountToken: false and mount the token only in containers listed in the chart's admission.pods.tokenContainers."
     - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0 || !variables.tokenIsPowerful"
       message: >-
         shareProcessNamespace lets every container read another container's service account token through /proc: remove it, or do not mount the token.
@@ -1118,6 +1156,24 @@ spec:
       message: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-discards of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-forks of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-charges of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
       reason: Forbidden
@@ -1152,6 +1208,24 @@ spec:
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"])
       reason: Forbidden
       message: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-discards of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-forks of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-charges of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
 
 ---
 # Source: node-mounts/templates/admission-agents.yaml

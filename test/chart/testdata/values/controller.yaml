@@ -1,4 +1,4 @@
-# The controller of PodMounts, with labels that sources use, a role for buckets, and snapshots.
+# The controller of MountBinding, with labels that sources use, a role for buckets, and snapshots.
 sharedClaim: {name: shared-fs}
 namespaces: [datalayer-runtimes, elsewhere]
 credentials: true

@@ -1,0 +1,396 @@
+package v1alpha1
+
+import (
+	"strings"
+
+	"k8s.io/apimachinery/pkg/api/meta"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/types"
+)
+
+// MountBinding mounts directories into running Pods. Removing a mount, or deleting the object, only unmounts: a
+// writable copy keeps its changes until it is discarded or its Pod ends.
+//
+// +kubebuilder:object:root=true
+// +kubebuilder:subresource:status
+// +kubebuilder:resource:shortName=mb
+// +kubebuilder:printcolumn:name=Ready,type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].status`
+// +kubebuilder:printcolumn:name=Reason,type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].reason`
+// +kubebuilder:printcolumn:name=Pods,type=string,JSONPath=`.status.summary`
+// +kubebuilder:printcolumn:name=Policy,type=string,JSONPath=`.spec.policy`
+// +kubebuilder:printcolumn:name=Author,type=string,priority=1,JSONPath=`.spec.author.name`
+// +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
+// +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
+// +kubebuilder:validation:XValidation:rule=`size(self.metadata.name) <= 100`,message="metadata.name may have at most 100 characters"
+type MountBinding struct {
+	metav1.TypeMeta `json:",inline"`
+	// metadata is the standard object metadata.
+	//
+	// +optional
+	metav1.ObjectMeta `json:"metadata,omitempty"`
+
+	// spec defines what to mount, and into which Pods.
+	//
+	// +required
+	Spec MountBindingSpec `json:"spec,omitzero"`
+	// status is the state of the mounts. It applies to the spec if the Ready condition has its generation.
+	//
+	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "WaitingForController", message: "waiting for the controller, which runs if the chart has controller.enabled and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
+	// +optional
+	Status MountBindingStatus `json:"status,omitzero"`
+}
+
+// MountBindingList is a list of MountBindings.
+//
+// +kubebuilder:object:root=true
+type MountBindingList struct {
+	metav1.TypeMeta `json:",inline"`
+	metav1.ListMeta `json:"metadata,omitempty"`
+
+	Items []MountBinding `json:"items"`
+}
+
+// OriginPrefix starts the "uid" of every grant entry that comes from a MountBinding.
+const OriginPrefix = "mountbindings/"
+
+// Origin returns "mountbindings/NAME", the "uid" of the object's grant entries, which appears in the audit log. The
+// limit on the name makes it fit into the 128 bytes of that field.
+func (o *MountBinding) Origin() string { return OriginPrefix + o.Name }
+
+// OriginName returns the name of the MountBinding in an entry's "uid", or "" if the entry has another writer.
+func OriginName(origin string) string {
+	if name, ok := strings.CutPrefix(origin, OriginPrefix); ok {
+		return name
+	}
+	return ""
+}
+
+// ReadyCondition returns the Ready condition. Its reason is ReasonWaitingForController until the status applies to
+// the current spec.
+func (o *MountBinding) ReadyCondition() metav1.Condition {
+	return currentReady(o.Status.Conditions, o.Generation)
+}
+
+func currentReady(conditions []metav1.Condition, generation int64) metav1.Condition {
+	c := meta.FindStatusCondition(conditions, ConditionReady)
+	if c != nil && (c.ObservedGeneration == generation || c.Reason == ReasonWaitingForController) {
+		return *c
+	}
+	return metav1.Condition{Type: ConditionReady, Status: metav1.ConditionUnknown, Reason: ReasonWaitingForController}
+}
+
+// MountBindingSpec defines what to mount, and into which Pods.
+//
+// +kubebuilder:validation:XValidation:rule=`has(self.mounts) || has(self.attachments) || has(self.discard)`,message="at least one of mounts, attachments and discard is required"
+// +kubebuilder:validation:XValidation:rule=`!has(self.author) || has(self.pods.uid)`,message="an object with an author needs pods.name and pods.uid, which kubectl get pod NAME -o jsonpath={.metadata.uid} prints",fieldPath=".pods.uid"
+type MountBindingSpec struct {
+	Access `json:",inline"`
+
+	// pods selects the Pods, in this namespace, that receive the mounts.
+	//
+	// +required
+	Pods PodSelector `json:"pods,omitzero"`
+	// mounts are the directories to mount. An application that waits for one of them starts only when all are mounted.
+	// With an empty list, the object is Ready once its earlier mounts are unmounted.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self.all(a, self.all(b, !b.target.startsWith(a.target + '/')))`,message="a target must not be inside another target"
+	// +kubebuilder:validation:MaxItems=32
+	// +listType=map
+	// +listMapKey=target
+	// +optional
+	Mounts []Mount `json:"mounts,omitempty"`
+	// attachments are sources that users attached in the Contents service. A Pod counts as ready without an
+	// attachment that cannot be mounted.
+	//
+	// +kubebuilder:validation:MinItems=1
+	// +kubebuilder:validation:MaxItems=32
+	// +listType=map
+	// +listMapKey=uid
+	// +optional
+	Attachments []Attachment `json:"attachments,omitempty"`
+	// discard lists the IDs of writable copies whose changes are deleted, from status.mounts and
+	// status.unmountedCopies. A copy that is mounted is replaced by a new one, with another ID. The IDs of copies that
+	// no longer exist, or that belong to another user, are ignored.
+	//
+	// +kubebuilder:validation:MinItems=1
+	// +kubebuilder:validation:MaxItems=64
+	// +kubebuilder:validation:items:MaxLength=64
+	// +kubebuilder:validation:items:Pattern=`^[0-9a-f]{16}$`
+	// +listType=set
+	// +optional
+	Discard []string `json:"discard,omitempty"`
+}
+
+// PodSelector selects Pods by exactly one of name, selector and sandboxClaim.
+//
+// +kubebuilder:validation:XValidation:rule=`[has(self.name), has(self.selector), has(self.sandboxClaim)].exists_one(x, x)`,message="exactly one of name, selector and sandboxClaim is required"
+// +kubebuilder:validation:XValidation:rule=`!has(self.uid) || has(self.name)`,message="uid requires name",fieldPath=".uid"
+// +kubebuilder:validation:MinProperties=1
+type PodSelector struct {
+	// name selects the Pod with this name, even if it is created later.
+	//
+	// +optional
+	Name ObjectName `json:"name,omitempty"`
+	// uid selects the Pod of that name only if it has this UID, and so no later one.
+	//
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=64
+	// +optional
+	UID types.UID `json:"uid,omitempty"`
+	// selector selects all Pods with these labels.
+	//
+	// +kubebuilder:validation:XValidation:rule=`has(self.matchLabels) && size(self.matchLabels) > 0 || has(self.matchExpressions) && size(self.matchExpressions) > 0`,message="the selector must not be empty: it would select every Pod"
+	// +kubebuilder:validation:XValidation:rule=`!has(self.matchExpressions) || self.matchExpressions.all(e, has(e.values) && size(e.values) > 0 ? e.operator == 'In' || e.operator == 'NotIn' : e.operator == 'Exists' || e.operator == 'DoesNotExist')`,message="an operator must be In or NotIn with values, or Exists or DoesNotExist without",fieldPath=".matchExpressions"
+	// +optional
+	Selector *metav1.LabelSelector `json:"selector,omitempty"`
+	// sandboxClaim selects the Pod of this SandboxClaim (kubernetes-sigs/agent-sandbox), including its new Pod
+	// after a suspend and resume.
+	//
+	// +optional
+	SandboxClaim ObjectName `json:"sandboxClaim,omitempty"`
+}
+
+// Matches reports whether Name or Selector selects the Pod. It returns false for a SandboxClaim,
+// which takes API requests to resolve.
+func (p PodSelector) Matches(pod metav1.Object) bool {
+	if p.Selector == nil {
+		return p.Name != "" && p.Name == pod.GetName() && (p.UID == "" || p.UID == pod.GetUID())
+	}
+	selector, err := metav1.LabelSelectorAsSelector(p.Selector)
+	return err == nil && selector.Matches(labels.Set(pod.GetLabels()))
+}
+
+// AttachmentKind is the type of a source in the Contents service.
+//
+// +kubebuilder:validation:Enum=files;dataset;volume;cloud-storage;datasource;data-server;mcp;environment
+type AttachmentKind string
+
+// AttachmentDelivery is how the Contents service delivers a source.
+//
+// +kubebuilder:validation:Enum=mount;local-bridge;materialize;client;environment
+type AttachmentDelivery string
+
+// AttachmentMode is the access mode of an attachment.
+//
+// +kubebuilder:validation:Enum=ro;rw
+type AttachmentMode string
+
+// Attachment describes a source of the Contents service and how it is delivered to the Pod. With
+// the delivery "mount", a home folder (kind "files"), a bucket ("cloud-storage") or a
+// PersistentVolumeClaim ("volume") is mounted. With "local-bridge", a folder of a user's computer is
+// mounted. Other attachments are only listed in an annotation of the Pod.
+//
+// +kubebuilder:validation:XValidation:rule=`has(self.target) || !(self.delivery == 'local-bridge' || self.delivery == 'mount' && self.kind in ['files', 'cloud-storage', 'volume'])`,message="an attachment that is mounted needs a target",fieldPath=".target"
+// +kubebuilder:validation:XValidation:rule=`!has(self.source) || self.delivery != 'mount' || !(self.kind in ['files', 'cloud-storage', 'volume']) || self.source.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$") && !self.source.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_. -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')`,message="looks like a template, but only $(user), $(namespace) and $(metadata.labels['KEY']) are expanded: use one of those",fieldPath=".source"
+type Attachment struct {
+	// uid is the attachment's uid in the Contents service.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=253
+	// +required
+	UID string `json:"uid,omitempty"`
+	// kind is the type of the source.
+	//
+	// +required
+	Kind AttachmentKind `json:"kind,omitempty"`
+	// delivery is how the source is delivered to the Pod.
+	//
+	// +required
+	Delivery AttachmentDelivery `json:"delivery,omitempty"`
+	// source is the home folder's path on the shared claim, the bucket and prefix, or a volume's CLAIM or CLAIM/path.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=1024
+	// +optional
+	Source string `json:"source,omitempty"`
+	// target is the path in the Pod, as in mounts.
+	//
+	// +optional
+	Target Target `json:"target,omitempty"`
+	// mode is "rw" (read-write, the default) or "ro" (read-only).
+	//
+	// +optional
+	Mode AttachmentMode `json:"mode,omitempty"`
+	// bridge is the uid of the bridge to a user's computer. Its token comes from the Secret "bridge-UID".
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=246
+	// +optional
+	Bridge string `json:"bridge,omitempty"`
+	// role is the role used to access a bucket, as in mounts.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=63
+	// +optional
+	Role string `json:"role,omitempty"`
+}
+
+// Limits of a status. The API server refuses one that exceeds them.
+const (
+	MaxStatusMounts  = 128  // of MountBindingStatus.Mounts, and of each PodStatus.Targets
+	MaxStatusPods    = 20   // of MountBindingStatus.Pods
+	MaxStatusMessage = 1024 // in characters
+)
+
+// MountBindingStatus is the observed state of the mounts.
+//
+// +kubebuilder:validation:MinProperties=1
+type MountBindingStatus struct {
+	// conditions has the Ready condition. It is true if all selected Pods have all mounts, no Pod still has a removed
+	// one, and the copies in spec.discard are gone. Otherwise it has the reason of the first Pod in pods, or NoPods.
+	//
+	// +listType=map
+	// +listMapKey=type
+	// +kubebuilder:validation:MaxItems=8
+	// +optional
+	Conditions []metav1.Condition `json:"conditions,omitempty"`
+	// mounts has the state of each target, including removed ones until they are unmounted. With several Pods, it is
+	// the state in the Pod that is furthest from ready.
+	//
+	// +kubebuilder:validation:MaxItems=128
+	// +listType=atomic
+	// +optional
+	Mounts []MountStatus `json:"mounts,omitempty"`
+	// unmountedCopies are the writable copies of this object's user that the Pod keeps but does not mount. They take
+	// space until they are discarded. They are listed only if one Pod is selected.
+	//
+	// +kubebuilder:validation:MaxItems=64
+	// +listType=atomic
+	// +optional
+	UnmountedCopies []CopyStatus `json:"unmountedCopies,omitempty"`
+	// totalPods is the number of Pods that are selected, or still have a mount of this object.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	TotalPods int32 `json:"totalPods,omitempty"`
+	// readyPods is the number of those that are ready.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	ReadyPods int32 `json:"readyPods,omitempty"`
+	// summary has both numbers for kubectl get, such as "2/3".
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=32
+	// +optional
+	Summary string `json:"summary,omitempty"`
+	// pods has up to 20 of those Pods: first the ones with a failure, then the other ones that are not ready.
+	//
+	// +kubebuilder:validation:MaxItems=20
+	// +listType=map
+	// +listMapKey=name
+	// +optional
+	Pods []PodStatus `json:"pods,omitempty"`
+}
+
+// MountState is the progress of a mount.
+//
+// +kubebuilder:validation:Enum=Pending;Mounted;Failed;Skipped;Unmounting
+type MountState string
+
+// The states. Only Failed needs an action; the mount is retried nonetheless.
+const (
+	MountPending    MountState = "Pending"
+	MountMounted    MountState = "Mounted"
+	MountFailed     MountState = "Failed"
+	MountSkipped    MountState = "Skipped"
+	MountUnmounting MountState = "Unmounting"
+)
+
+// MountStatus is the state of one mount.
+type MountStatus struct {
+	// target is the mount's target.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=383
+	// +required
+	Target string `json:"target,omitempty"`
+	// state is Pending, Mounted, Failed (until its cause is removed), Skipped (by onlyWithOtherHome) or Unmounting.
+	//
+	// +required
+	State MountState `json:"state,omitempty"`
+	// reason is the cause of the state, for programs, such as PolicyDenied or TargetTaken.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=128
+	// +required
+	Reason string `json:"reason,omitempty"`
+	// message explains the state to people.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=1024
+	// +optional
+	Message string `json:"message,omitempty"`
+	// copyID is the ID of the writable copy that is mounted, for spec.discard. It is set only if one Pod is selected.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=64
+	// +optional
+	CopyID string `json:"copyID,omitempty"`
+	// size is the size of that copy.
+	//
+	// +optional
+	Size *resource.Quantity `json:"size,omitempty"`
+}
+
+// CopyStatus describes a writable copy that is not mounted.
+type CopyStatus struct {
+	// id is the copy's ID, for spec.discard.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=64
+	// +required
+	ID string `json:"id,omitempty"`
+	// target is where the copy was mounted. A mount with this target and the same base brings its changes back.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=383
+	// +required
+	Target string `json:"target,omitempty"`
+	// base describes the copy's base to people.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=1024
+	// +optional
+	Base string `json:"base,omitempty"`
+	// size is the space that the copy reserves on the node's disk.
+	//
+	// +optional
+	Size *resource.Quantity `json:"size,omitempty"`
+}
+
+// PodStatus is the state of the object's mounts in one Pod.
+type PodStatus struct {
+	// name is the Pod's name.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=253
+	// +required
+	Name string `json:"name,omitempty"`
+	// ready is true if the Pod has all mounts, and no removed one.
+	//
+	// +optional
+	Ready bool `json:"ready"`
+	// reason is that of the Pod's first mount that has failed, or else of the first that it waits for.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=128
+	// +optional
+	Reason string `json:"reason,omitempty"`
+	// message explains to people which mounts are missing, and why.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=1024
+	// +optional
+	Message string `json:"message,omitempty"`
+	// targets are the targets of this object in the Pod, including removed ones until their unmount is confirmed.
+	//
+	// +kubebuilder:validation:MaxItems=128
+	// +kubebuilder:validation:items:MaxLength=383
+	// +listType=atomic
+	// +optional
+	Targets []string `json:"targets,omitempty"`
+}

@@ -1,0 +1,221 @@
+package v1alpha1
+
+import (
+	"cmp"
+	"io/fs"
+	"regexp"
+	"strings"
+
+	"k8s.io/apimachinery/pkg/api/resource"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// Grant returns the mount as a grant entry, with its variables and without cleaning it. Size is 0 if the mount has
+// none. An entry has no place for Bucket.Role and Home.OnlyWithOtherHome. For a fork or a workspace, use
+// [Mount.Fork] or [Mount.Resume]: this entry lacks the base, so [grant.Clean] refuses it.
+func (m Mount) Grant() grant.Mount {
+	g := m.source()
+	g.Target, g.Owner, g.AllowExec = m.Target, m.Owner, m.AllowExec == nil || *m.AllowExec
+	info, _ := g.Kind.Info()
+	switch {
+	case m.CopyOnWrite != nil || m.Snapshot != nil || m.Empty != nil || m.Workspace != nil:
+		g.Mode = grant.CopyOnWrite
+	case m.ReadOnly == nil:
+		g.Mode = info.DefaultMode()
+	case *m.ReadOnly:
+		g.Mode = grant.ReadOnly
+	default:
+		g.Mode = grant.ReadWrite
+	}
+	if m.CopyOnWrite != nil && m.CopyOnWrite.Size != nil {
+		g.Size = m.CopyOnWrite.Size.Value()
+	}
+	return g
+}
+
+func (m Mount) source() grant.Mount {
+	switch {
+	case m.Home != nil:
+		return grant.Mount{Kind: grant.KindFiles, Source: m.Home.Path}
+	case m.SharedFolder != nil:
+		return grant.Mount{Kind: grant.KindSharedFolder, Source: m.SharedFolder.Path}
+	case m.NFS != nil:
+		return grant.Mount{Kind: grant.KindNFS, Source: m.NFS.Server + ":" + m.NFS.Path}
+	case m.Git != nil:
+		return grant.Mount{
+			Kind: grant.KindGit, Source: m.Git.URL, Revision: m.Git.Commit, Branch: m.Git.Branch, Depth: int(m.Git.Depth), Secret: m.Git.SecretName,
+		}
+	case m.Bucket != nil:
+		return grant.Mount{Kind: grant.KindCloudStorage, Source: joinPath(m.Bucket.Name, m.Bucket.Prefix), Secret: m.Bucket.SecretName}
+	case m.Bridge != nil:
+		return grant.Mount{Kind: grant.KindLocalBridge, Source: m.Bridge.UID, Secret: m.Bridge.SecretName}
+	case m.Secret != nil:
+		return grant.Mount{Kind: grant.KindSecret, Source: m.Secret.Name, FileMode: fs.FileMode(m.Secret.DefaultMode)}
+	case m.PersistentVolumeClaim != nil:
+		return grant.Mount{Kind: grant.KindVolume, Source: joinPath(m.PersistentVolumeClaim.ClaimName, m.PersistentVolumeClaim.SubPath)}
+	case m.Image != nil:
+		return grant.Mount{Kind: grant.KindImage, Source: m.Image.Reference}
+	case m.Empty != nil:
+		return grant.Mount{Kind: grant.KindEmpty}
+	}
+	return grant.Mount{}
+}
+
+// Fork is [Mount.Grant] for a mount whose source is the snapshot s, which must be ready.
+func (m Mount) Fork(s *MountSnapshot) grant.Mount {
+	if base := s.Status.Base; base != nil {
+		m.Git, m.Image, m.Empty = base.Git, base.Image, base.Empty
+	}
+	g := m.Grant()
+	g.Snapshot, g.Branch, g.Depth = s.ForkRef(), "", 0 // the history is that of the snapshot
+	if m.Git != nil {
+		g.Secret = cmp.Or(m.Snapshot.SecretName, g.Secret)
+	}
+	if g.Size == 0 && s.Status.CopySize != nil {
+		g.Size = s.Status.CopySize.Value()
+	}
+	return g
+}
+
+// MountOf is the inverse of [Mount.Grant], and omits what has its default value. The entry may have variables. An
+// entry with a Workspace or else a Snapshot, which may be just a name, has that source, and [grant.KindPlain] becomes
+// a shared folder. Fields that the kind does not have are dropped, and the API server validates the others.
+func MountOf(g grant.Mount) Mount {
+	m := sourceOf(g)
+	m.Target, m.Owner = g.Target, g.Owner
+	if !g.AllowExec {
+		m.AllowExec = new(false)
+	}
+	if g.Size != 0 && m.Workspace == nil {
+		m.CopyOnWrite = &CopyOnWrite{Size: resource.NewQuantity(g.Size, resource.BinarySI)}
+	}
+	switch g.Mode {
+	case "", m.Grant().Mode:
+	case grant.CopyOnWrite:
+		m.CopyOnWrite = &CopyOnWrite{}
+	default:
+		m.ReadOnly = new(g.Mode != grant.ReadWrite)
+	}
+	return m
+}
+
+func sourceOf(g grant.Mount) Mount {
+	if name, _, _ := strings.Cut(g.Workspace, "@"); name != "" {
+		return Mount{Workspace: &WorkspaceSource{Name: name}}
+	}
+	if name, _, _ := strings.Cut(g.Snapshot, "@"); name != "" {
+		return Mount{Snapshot: &SnapshotSource{Name: name, SecretName: g.Secret}}
+	}
+	switch g.Kind {
+	case grant.KindFiles:
+		return Mount{Home: &HomeSource{Path: g.Source}}
+	case grant.KindSharedFolder, grant.KindPlain:
+		return Mount{SharedFolder: &SharedFolderSource{Path: g.Source}}
+	case grant.KindNFS:
+		server, _, _ := strings.Cut(g.Source, ":/")
+		return Mount{NFS: &NFSSource{Server: server, Path: strings.TrimPrefix(g.Source[len(server):], ":")}}
+	case grant.KindGit:
+		return Mount{Git: &GitSource{URL: g.Source, Commit: g.Revision, Branch: g.Branch, Depth: int32(g.Depth), SecretName: g.Secret}}
+	case grant.KindCloudStorage:
+		name, prefix := SplitName(g.Source)
+		return Mount{Bucket: &BucketSource{Name: name, Prefix: prefix, SecretName: g.Secret}}
+	case grant.KindLocalBridge:
+		return Mount{Bridge: &BridgeSource{UID: g.Source, SecretName: g.Secret}}
+	case grant.KindSecret:
+		return Mount{Secret: &SecretSource{Name: g.Source, DefaultMode: int32(g.FileMode)}}
+	case grant.KindVolume:
+		name, path := SplitName(g.Source)
+		return Mount{PersistentVolumeClaim: &PersistentVolumeClaimSource{ClaimName: name, SubPath: path}}
+	case grant.KindImage:
+		return Mount{Image: &ImageSource{Reference: g.Source}}
+	case grant.KindEmpty:
+		return Mount{Empty: &EmptySource{}}
+	}
+	return Mount{}
+}
+
+// BaseOf returns the base that an agent reports for a snapshot. secretName is the Secret with the credentials of a
+// Git repository, by the name that its user knows, or "".
+func BaseOf(base grant.Base, secretName string) *SnapshotBase {
+	m := sourceOf(grant.Mount{Kind: base.Kind, Source: base.Source, Revision: base.Revision, Depth: base.Depth, Secret: secretName})
+	return &SnapshotBase{Git: m.Git, Image: m.Image, Empty: m.Empty, Summary: base.String()}
+}
+
+// FlatRule is a Rule in the terms of a grant entry, with its defaults.
+//
+// +kubebuilder:object:generate=false
+type FlatRule struct {
+	Kind                              grant.Kind
+	Source                            Pattern // "" for grant.KindEmpty
+	Secrets, Snapshots, Roles, Owners []string
+	Workspaces                        []string
+	ReadOnly, AllowExec               bool
+	MaxSize                           int64 // of a writable copy, in bytes; 0 if the rule allows none
+}
+
+// Flat returns the rule in the terms of a grant entry.
+func (r Rule) Flat() FlatRule {
+	f := r.source()
+	f.Owners, f.ReadOnly, f.AllowExec = r.Owners, r.ReadOnly == nil || *r.ReadOnly, r.AllowExec == nil || *r.AllowExec
+	if info, _ := f.Kind.Info(); info.CopyOnWrite {
+		limits := cmp.Or(r.CopyOnWrite, &CopyOnWriteRule{})
+		f.Snapshots, f.Workspaces, f.MaxSize = limits.SnapshotNames, limits.WorkspaceNames, grant.DefaultSize
+		if limits.MaxSize != nil {
+			const mebibyte = 1 << 20 // grant.Clean rounds a mount's size up in the same way
+			f.MaxSize = (limits.MaxSize.Value() + mebibyte - 1) / mebibyte * mebibyte
+		}
+	}
+	return f
+}
+
+func (r Rule) source() FlatRule {
+	switch {
+	case r.Home != nil:
+		return FlatRule{Kind: grant.KindFiles, Source: r.Home.Path}
+	case r.SharedFolder != nil:
+		return FlatRule{Kind: grant.KindSharedFolder, Source: r.SharedFolder.Path}
+	case r.NFS != nil:
+		return FlatRule{Kind: grant.KindNFS, Source: r.NFS.Server + ":" + r.NFS.Path}
+	case r.Git != nil:
+		return FlatRule{Kind: grant.KindGit, Source: r.Git.URL, Secrets: r.Git.SecretNames}
+	case r.Bucket != nil:
+		return FlatRule{Kind: grant.KindCloudStorage, Source: joinPath(r.Bucket.Name, r.Bucket.Prefix), Secrets: r.Bucket.SecretNames, Roles: r.Bucket.Roles}
+	case r.Bridge != nil:
+		return FlatRule{Kind: grant.KindLocalBridge, Source: r.Bridge.UID, Secrets: r.Bridge.SecretNames}
+	case r.Secret != nil:
+		return FlatRule{Kind: grant.KindSecret, Source: r.Secret.Name}
+	case r.PersistentVolumeClaim != nil:
+		return FlatRule{Kind: grant.KindVolume, Source: joinPath(r.PersistentVolumeClaim.ClaimName, r.PersistentVolumeClaim.SubPath)}
+	case r.Image != nil:
+		return FlatRule{Kind: grant.KindImage, Source: r.Image.Reference}
+	case r.Empty != nil:
+		return FlatRule{Kind: grant.KindEmpty}
+	}
+	return FlatRule{}
+}
+
+// MemberName returns the field of a Mount or a Rule that has the sources of a kind, such as "home" for
+// [grant.KindFiles].
+func MemberName(kind grant.Kind) string {
+	return cmp.Or(map[grant.Kind]string{
+		grant.KindPlain: "sharedFolder", grant.KindSharedFolder: "sharedFolder", grant.KindFiles: "home",
+		grant.KindCloudStorage: "bucket", grant.KindLocalBridge: "bridge", grant.KindVolume: "persistentVolumeClaim",
+	}[kind], string(kind))
+}
+
+func joinPath(name, path string) string {
+	if path == "" {
+		return name
+	}
+	return name + "/" + path
+}
+
+// leadingName matches up to the first slash that is not in the key of a label.
+var leadingName = regexp.MustCompile(`^(\$\([^)]*\)|[^/])*`)
+
+// SplitName splits NAME or NAME/PATH, which may have variables.
+func SplitName(source string) (name, path string) {
+	name = leadingName.FindString(source)
+	return name, strings.TrimPrefix(source[len(name):], "/")
+}

@@ -1,0 +1,28 @@
+// Package v1alpha1 defines the resources MountBinding, which mounts directories into running Pods, MountSnapshot,
+// which stores the changes in a writable copy, Workspace, a copy that outlives its Pod, MountPolicy, which limits
+// them, MountUsage and MountExport.
+//
+// Register the types with [AddToScheme], and create objects with a controller-runtime client. The controller writes
+// each binding's mounts into the grant annotations of the selected Pods, and reports the results in its status.
+// [Mount.Grant] and [MountOf] convert between the two forms of a mount.
+//
+// +kubebuilder:object:generate=true
+// +groupName=mounts.datalayer.io
+package v1alpha1
+
+import (
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+)
+
+// GroupVersion is the API group and version of this package.
+var GroupVersion = schema.GroupVersion{Group: "mounts.datalayer.io", Version: "v1alpha1"}
+
+// AddToScheme registers the types of this package with a scheme.
+func AddToScheme(s *runtime.Scheme) error {
+	s.AddKnownTypes(GroupVersion, &MountBinding{}, &MountBindingList{}, &MountSnapshot{}, &MountSnapshotList{}, &MountPolicy{}, &MountPolicyList{},
+		&MountUsage{}, &MountUsageList{}, &Workspace{}, &WorkspaceList{}, &MountExport{}, &MountExportList{})
+	metav1.AddToGroupVersion(s, GroupVersion)
+	return nil
+}

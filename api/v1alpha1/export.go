@@ -1,0 +1,63 @@
+package v1alpha1
+
+import metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+// MountExport proves who asks for the changes in a MountSnapshot or a Workspace. Clients create one for each diff or
+// export. Its name is the SHA-256 of a token that can be used once; it is deleted then, or after five minutes.
+//
+// +kubebuilder:object:root=true
+// +kubebuilder:subresource:status
+type MountExport struct {
+	metav1.TypeMeta `json:",inline"`
+	// metadata is the standard object metadata.
+	//
+	// +optional
+	metav1.ObjectMeta `json:"metadata,omitempty"`
+
+	// spec names what to read, and for whom.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="an export cannot change: create another one"
+	// +required
+	Spec MountExportSpec `json:"spec,omitzero"`
+	// status says where to send the token.
+	//
+	// +optional
+	Status MountExportStatus `json:"status,omitzero"`
+}
+
+// MountExportList is a list of MountExports.
+//
+// +kubebuilder:object:root=true
+type MountExportList struct {
+	metav1.TypeMeta `json:",inline"`
+	metav1.ListMeta `json:"metadata,omitempty"`
+
+	Items []MountExport `json:"items"`
+}
+
+// MountExportSpec names what to read. The policy must allow a fork of the snapshot, or a mount of the workspace.
+//
+// +kubebuilder:validation:ExactlyOneOf=snapshotName;workspaceName
+// +kubebuilder:validation:MinProperties=1
+type MountExportSpec struct {
+	Access `json:",inline"`
+
+	// snapshotName is a MountSnapshot in this namespace.
+	//
+	// +optional
+	SnapshotName ObjectName `json:"snapshotName,omitempty"`
+	// workspaceName is a Workspace in this namespace, whose last save is read.
+	//
+	// +optional
+	WorkspaceName ObjectName `json:"workspaceName,omitempty"`
+}
+
+// MountExportStatus says where to send the token.
+//
+// +kubebuilder:validation:MinProperties=1
+type MountExportStatus struct {
+	// service is "NAMESPACE/NAME" of the snapshot controller's Service.
+	//
+	// +optional
+	Service Text `json:"service,omitempty"`
+}

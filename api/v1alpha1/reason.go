@@ -1,0 +1,180 @@
+package v1alpha1
+
+import (
+	"slices"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// The types of conditions. Every resource has the first, and a Workspace also the others.
+const (
+	ConditionReady       = "Ready"
+	ConditionSaved       = "Saved"
+	ConditionChangesLost = "ChangesLost"
+)
+
+// The reasons in the status of a MountBinding, a MountSnapshot or a Workspace. [Reasons] explains them. They are
+// stable, but new ones may be added.
+const (
+	ReasonMounted     = "Mounted"
+	ReasonStored      = "Stored"
+	ReasonNoOtherHome = "NoOtherHome"
+	ReasonUnmounting  = "Unmounting"
+
+	ReasonWaitingForController = "WaitingForController"
+	ReasonNoPods               = "NoPods"
+	ReasonInProgress           = "InProgress"
+	ReasonSnapshotNotReady     = "SnapshotNotReady"
+	ReasonPodNotReady          = "PodNotReady"
+
+	ReasonPolicyDenied      = "PolicyDenied"
+	ReasonLimitExceeded     = "LimitExceeded"
+	ReasonKindDisabled      = "KindDisabled"
+	ReasonTargetTaken       = "TargetTaken"
+	ReasonInvalidMount      = "InvalidMount"
+	ReasonInvalidSource     = "InvalidSource"
+	ReasonSecretRefused     = "SecretRefused"
+	ReasonSnapshotNotFound  = "SnapshotNotFound"
+	ReasonSnapshotRefused   = "SnapshotRefused"
+	ReasonSnapshotFailed    = "SnapshotFailed"
+	ReasonCopyNotFound      = "CopyNotFound"
+	ReasonExportFailed      = "ExportFailed"
+	ReasonFileNotFound      = "FileNotFound"
+	ReasonMountFailed       = "MountFailed"
+	ReasonMountDead         = "MountDead"
+	ReasonTooManyMounts     = "TooManyMounts"
+	ReasonPodUnsupported    = "PodUnsupported"
+	ReasonHeld              = "Held"
+	ReasonNotWritable       = "NotWritable"
+	ReasonVolumeNotEmpty    = "VolumeNotEmpty"
+	ReasonStartedEarly      = "StartedEarly"
+	ReasonNoSpace           = "NoSpace"
+	ReasonVolumeRefused     = "VolumeRefused"
+	ReasonPullFailed        = "PullFailed"
+	ReasonHolderFailed      = "HolderFailed"
+	ReasonBridgeNotPrepared = "BridgeNotPrepared"
+
+	ReasonAvailable         = "Available"
+	ReasonWorkspaceNotReady = "WorkspaceNotReady"
+	ReasonWorkspaceInUse    = "WorkspaceInUse"
+	ReasonClaimUnavailable  = "ClaimUnavailable"
+	ReasonWorkspaceNotFound = "WorkspaceNotFound"
+	ReasonTerminating       = "Terminating"
+	ReasonWorkspaceRefused  = "WorkspaceRefused"
+	ReasonSaveFailed        = "SaveFailed"
+	ReasonSaveOverdue       = "SaveOverdue"
+	ReasonSuperseded        = "Superseded"
+	ReasonChangesLost       = "ChangesLost"
+)
+
+// ReasonInfo explains a reason to users.
+//
+// +kubebuilder:object:generate=false
+type ReasonInfo struct {
+	Reason  string
+	State   MountState   // of a mount with this reason
+	Codes   []grant.Code // the codes of the annotations and the audit log that have this reason
+	Meaning string       // one sentence: what happened
+	Remedy  string       // one sentence: what to do; "" if nothing is missing
+}
+
+// Reasons returns a description of every reason. The caller owns the returned slice.
+func Reasons() []ReasonInfo { return slices.Concat(progressReasons(), failureReasons()) }
+
+func progressReasons() []ReasonInfo {
+	return []ReasonInfo{
+		{ReasonMounted, MountMounted, nil, "The mount is visible in the Pod.", ""},
+		{ReasonStored, MountMounted, nil, "The snapshot, or the workspace's last save, is stored on the shared claim.", ""},
+		{ReasonAvailable, MountMounted, nil, "The workspace can be mounted, and no Pod has it.", ""},
+		{ReasonNoOtherHome, MountSkipped, nil, "The mount has onlyWithOtherHome, and the Pod has no other home folder.", ""},
+		{ReasonUnmounting, MountUnmounting, nil, "The mount was removed, and the agent has not confirmed the unmount yet.", "Wait; if it lasts, run `node-mounts verify`."},
+		{ReasonWaitingForController, MountPending, nil, "No controller has reported on this version of the object.", "Check that the chart has controller.enabled, and serves this namespace."},
+		{ReasonNoPods, MountPending, nil, "No running Pod that can receive mounts is selected.", "Check the name, and that the Pod runs and was created from a template that is prepared for mounts."},
+		{ReasonInProgress, MountPending, nil, "The controller or the agent is working on the mount, the discard, the snapshot or the save.", "Wait longer; if nothing changes, run `node-mounts verify`."},
+		{ReasonSnapshotNotReady, MountPending, nil, "The snapshot that the fork starts from is not stored yet.", "Wait; `kubectl get mountsnapshots` shows its progress."},
+		{ReasonWorkspaceNotReady, MountPending, nil, "The Workspace has no directory on the shared claim yet.", "Wait; `kubectl describe workspace` shows what for."},
+		{ReasonClaimUnavailable, MountPending, nil, "The snapshot controller cannot read or write the shared claim, so the workspace's status may be outdated.", "Check the claim's storage with `node-mounts verify`."},
+		coded(ReasonWorkspaceInUse, grant.CodeWorkspaceInUse),
+		coded(ReasonPodNotReady, grant.CodeNotReady),
+	}
+}
+
+func failureReasons() []ReasonInfo {
+	return []ReasonInfo{
+		coded(ReasonPolicyDenied, grant.CodePolicyDenied),
+		coded(ReasonLimitExceeded, grant.CodeLimitExceeded),
+		coded(ReasonKindDisabled, grant.CodeUnsupportedKind, grant.CodeProcessUnsupported, grant.CodeGatewayKindOff).
+			with("This source, or copyOnWrite, is not enabled in this deployment.", "Ask an administrator to set the chart value that the message names."),
+		coded(ReasonTargetTaken, grant.CodeInvalidTarget).
+			with("The target equals, contains or is inside a target that another MountBinding or another writer has in the Pod.", "Choose another target, or unmount the other one first."),
+		coded(ReasonInvalidMount, grant.CodeInvalidGrant).
+			with("The mount cannot be added to the Pod's grant annotation, or its agent does not accept it.", "Read the message for the cause; `node-mounts status` shows the Pod's grants."),
+		coded(ReasonInvalidSource, grant.CodeInvalidSource).
+			with("The source does not exist, has no files or escapes the claim, or one of its variables has no valid value.", "Correct the source that the message names."),
+		coded(ReasonSecretRefused, grant.CodeSecretRefused).
+			with("The Secret does not exist, may not be used for this Pod, or has credentials that the server rejects.", "Check the Secret's name and keys, and that it has the label "+MountableLabel+"=true or is owned by the Pod."),
+		{ReasonSnapshotNotFound, MountFailed, nil, "The namespace has no MountSnapshot with the name in the fork.", "Correct the name; `kubectl get mountsnapshots` lists them."},
+		coded(ReasonSnapshotRefused, grant.CodeSnapshotRefused).
+			with("The snapshot that the fork starts from has failed or is damaged.", "Take another snapshot, and fork that."),
+		coded(ReasonSnapshotFailed, grant.CodeSnapshotFailed),
+		{ReasonCopyNotFound, MountFailed, nil, "At the snapshot's target, the Pod mounts no writable copy of git, image or empty that belongs to the snapshot's user.", "Check the target, mount it with copyOnWrite first, and take the snapshot as the same author or user."},
+		{ReasonExportFailed, MountFailed, nil, "A diff or an export could not read all changes from the shared claim.", "Repeat it if the workspace was saved meanwhile; otherwise remove the cause that the message names."},
+		{ReasonFileNotFound, MountFailed, nil, "The changes have no regular file with this path that their owner could read.", "Choose a file that the diff lists as added or modified."},
+		{ReasonWorkspaceNotFound, MountFailed, nil, "The namespace has no Workspace with this name.", "Create it, or correct the name; `kubectl get workspaces` lists them."},
+		{ReasonTerminating, MountFailed, nil, "The Workspace is being deleted, which waits until its Pod's final save is stored. No other Pod gets it.", "Unmount it; if its node is lost, delete the Node or set the Workspace's takeover."},
+		coded(ReasonWorkspaceRefused, grant.CodeWorkspaceRefused),
+		coded(ReasonSaveFailed, grant.CodeSaveFailed),
+		{ReasonSaveOverdue, MountFailed, nil, "The workspace's node has not stored its changes for ten minutes.", "Check the node, its agent and the shared claim, and keep the node until the save is stored."},
+		coded(ReasonSuperseded, grant.CodeSuperseded),
+		{ReasonChangesLost, MountFailed, nil, "The workspace has continued from an earlier save, after a takeover or the restore of a backup.", "Take a snapshot of the changes once status.recovered lists them, then add their writer to spec.discard."},
+		coded(ReasonMountFailed, grant.CodeMountFailed),
+		coded(ReasonMountDead, grant.CodeMountDead),
+		coded(ReasonTooManyMounts, grant.CodeTooManyMounts),
+		coded(ReasonPodUnsupported, grant.CodePodUnsupported),
+		coded(ReasonHeld, grant.CodeHeld),
+		coded(ReasonNotWritable, grant.CodeNotWritable),
+		coded(ReasonVolumeNotEmpty, grant.CodeVolumeNotEmpty),
+		coded(ReasonStartedEarly, grant.CodeStartedEarly),
+		coded(ReasonNoSpace, grant.CodeNoSpace),
+		coded(ReasonVolumeRefused, grant.CodeVolumeRefused),
+		coded(ReasonPullFailed, grant.CodePullFailed),
+		coded(ReasonHolderFailed, grant.CodeHolderFailed),
+		coded(ReasonBridgeNotPrepared, grant.CodeBridgeNotPrepared),
+	}
+}
+
+// coded returns a reason with the description of its first code.
+func coded(reason string, codes ...grant.Code) ReasonInfo {
+	all := grant.Codes()
+	code := all[slices.IndexFunc(all, func(c grant.CodeInfo) bool { return c.Code == codes[0] })]
+	info := ReasonInfo{reason, MountFailed, codes, code.Meaning, code.Remedy}
+	if code.Transient {
+		info.State = MountPending
+	}
+	return info
+}
+
+// with replaces a description that is about annotations.
+func (i ReasonInfo) with(meaning, remedy string) ReasonInfo {
+	i.Meaning, i.Remedy = meaning, remedy
+	return i
+}
+
+// reasons spares a status of thousands of Pods from building the table for each. It is never modified.
+var reasons = Reasons()
+
+// ReasonOf returns the reason for a code, or ReasonMountFailed if the code is unknown.
+func ReasonOf(code grant.Code) string {
+	if i := slices.IndexFunc(reasons, func(r ReasonInfo) bool { return slices.Contains(r.Codes, code) }); i >= 0 {
+		return reasons[i].Reason
+	}
+	return ReasonMountFailed
+}
+
+// Explain returns the description of a reason. One that is unknown is a failure without a description.
+func Explain(reason string) ReasonInfo {
+	if i := slices.IndexFunc(reasons, func(r ReasonInfo) bool { return r.Reason == reason }); i >= 0 {
+		return reasons[i]
+	}
+	return ReasonInfo{Reason: reason, State: MountFailed}
+}

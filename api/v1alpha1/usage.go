@@ -1,0 +1,116 @@
+package v1alpha1
+
+import (
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+)
+
+const (
+	// AtLimitLabel marks a MountUsage for admission, while its user has reached a limit on objects or Secrets.
+	AtLimitLabel = "mounts.datalayer.io/at-limit"
+	// BridgeLabel marks the Secret of a bridge that the author in AuthorAnnotation has created. The controller
+	// deletes it once none of that author's bindings names it.
+	BridgeLabel = "mounts.datalayer.io/bridge"
+	// AuthorAnnotation has the name of the user who created such a Secret. Admission verifies it.
+	AuthorAnnotation = "mounts.datalayer.io/author"
+	// MaxBridgeSecrets is how many of those an author may have in a namespace. The chart repeats it.
+	MaxBridgeSecrets = 32
+)
+
+// Totals are amounts for one user in one namespace, under all policies together.
+type Totals struct {
+	// objects is the number of MountBindings, MountSnapshots, Workspaces and MountExports.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	Objects int32 `json:"objects,omitempty"`
+	// nodeDisk is the sum of the sizes of writable copies, mounted or not, and of the snapshot of each fork.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') && quantity(self).isLessThan(quantity('1Ei'))`,message="must be a size, such as 0, 500Mi or 1.5Ti"
+	// +kubebuilder:validation:Schemaless
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MaxLength=32
+	// +optional
+	NodeDisk *resource.Quantity `json:"nodeDisk,omitempty"`
+	// holders is the number of holder Pods that were started for the user's volumes and images, and have not exited.
+	//
+	// +kubebuilder:validation:Minimum=0
+	// +optional
+	Holders *int32 `json:"holders,omitempty"`
+	// stored is the size of the snapshots, and of each workspace with its base snapshot and its recovered changes.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') && quantity(self).isLessThan(quantity('1Ei'))`,message="must be a size, such as 0, 500Mi or 1.5Ti"
+	// +kubebuilder:validation:Schemaless
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MaxLength=32
+	// +optional
+	Stored *resource.Quantity `json:"stored,omitempty"`
+}
+
+// MountUsage shows what a user to whom limits apply has in a namespace. Its name is [Access.UserID]. Only the
+// controller writes it.
+//
+// +kubebuilder:object:root=true
+// +kubebuilder:printcolumn:name=User,type=string,JSONPath=`.user`
+// +kubebuilder:printcolumn:name=Author,type=boolean,JSONPath=`.author`
+// +kubebuilder:printcolumn:name=Objects,type=integer,JSONPath=`.used.objects`
+// +kubebuilder:printcolumn:name=Node-Disk,type=string,JSONPath=`.used.nodeDisk`
+// +kubebuilder:printcolumn:name=Holders,type=integer,JSONPath=`.used.holders`
+// +kubebuilder:printcolumn:name=Stored,type=string,JSONPath=`.used.stored`
+type MountUsage struct {
+	metav1.TypeMeta `json:",inline"`
+	// metadata is the standard object metadata.
+	//
+	// +optional
+	metav1.ObjectMeta `json:"metadata,omitempty"`
+
+	// user is the user's name.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=255
+	// +required
+	User string `json:"user,omitempty"`
+	// author is true if that is the name in spec.author, and false if it is a service's spec.user.
+	//
+	// +optional
+	Author bool `json:"author"`
+	// used is what counts against the limits.
+	//
+	// +optional
+	Used Totals `json:"used"`
+	// bridgeSecrets is the number of Secrets that the author has created for bridges.
+	//
+	// +optional
+	BridgeSecrets int32 `json:"bridgeSecrets"`
+	// objectLimits are the limits on used.objects, for admission.
+	//
+	// +kubebuilder:validation:MaxItems=10000
+	// +listType=atomic
+	// +optional
+	ObjectLimits []ObjectLimit `json:"objectLimits,omitempty"`
+}
+
+// ObjectLimit is the limits.objects of a policy.
+type ObjectLimit struct {
+	// policy is the name of a MountPolicy, or "*" for all others.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=253
+	// +required
+	Policy string `json:"policy,omitempty"`
+	// objects is its limit.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +required
+	Objects int32 `json:"objects,omitempty"`
+}
+
+// MountUsageList is a list of MountUsages.
+//
+// +kubebuilder:object:root=true
+type MountUsageList struct {
+	metav1.TypeMeta `json:",inline"`
+	metav1.ListMeta `json:"metadata,omitempty"`
+
+	Items []MountUsage `json:"items"`
+}

@@ -1,0 +1,302 @@
+package v1alpha1
+
+import (
+	"cmp"
+	"time"
+
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// WorkspaceFinalizer is on a Workspace only while a node has it, so that a deletion waits for the final save.
+const WorkspaceFinalizer = "mounts.datalayer.io/in-use"
+
+// Workspace is a writable copy that outlives its Pod: it is saved to the shared claim, and continues in the next Pod
+// that mounts it, on any node. One Pod has it at a time. Deleting it frees its storage, but waits while it is mounted.
+//
+// +kubebuilder:object:root=true
+// +kubebuilder:subresource:status
+// +kubebuilder:resource:shortName=ws
+// +kubebuilder:printcolumn:name=Reason,type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].reason`
+// +kubebuilder:printcolumn:name=Base,type=string,JSONPath=`.status.base.summary`
+// +kubebuilder:printcolumn:name=Size,type=string,JSONPath=`.status.size`
+// +kubebuilder:printcolumn:name=Used,type=string,JSONPath=`.status.used`
+// +kubebuilder:printcolumn:name=Pod,type=string,JSONPath=`.status.podName`
+// +kubebuilder:printcolumn:name=Saved,type=string,JSONPath=`.status.conditions[?(@.type=="Saved")].status`
+// +kubebuilder:printcolumn:name=Last-Save,type=date,JSONPath=`.status.savedAt`
+// +kubebuilder:printcolumn:name=Node,type=string,priority=1,JSONPath=`.status.nodeName`
+// +kubebuilder:printcolumn:name=Changes-Lost,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="ChangesLost")].status`
+// +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
+// +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
+// +kubebuilder:validation:XValidation:rule=`!has(self.spec.size) || !has(self.status) || !has(self.status.size) || !quantity(self.spec.size).isLessThan(quantity(self.status.size))`,message="a workspace cannot shrink below status.size",fieldPath=".spec.size"
+type Workspace struct {
+	metav1.TypeMeta `json:",inline"`
+	// metadata is the standard object metadata.
+	//
+	// +optional
+	metav1.ObjectMeta `json:"metadata,omitempty"`
+
+	// spec has the base and the size.
+	//
+	// +required
+	Spec WorkspaceSpec `json:"spec"`
+	// status says who has the workspace, and what is stored.
+	//
+	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "WaitingForController", message: "waiting for the snapshot controller, which runs if the chart has copyOnWrite.enabled, sharedClaim.name and controller.enabled, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
+	// +optional
+	Status WorkspaceStatus `json:"status,omitzero"`
+}
+
+// Ref returns "NAME@UID", the value of [grant.Mount.Workspace].
+func (w *Workspace) Ref() string { return grant.SnapshotRef{Name: w.Name, UID: string(w.UID)}.String() }
+
+// ReadyCondition returns the Ready condition. Its reason is ReasonWaitingForController until the status applies to
+// the current spec.
+func (w *Workspace) ReadyCondition() metav1.Condition {
+	return currentReady(w.Status.Conditions, w.Generation)
+}
+
+// Prepared reports whether the workspace has its directory and its size, and so can be mounted. That never changes back.
+func (w *Workspace) Prepared() bool { return w.Status.Size != nil }
+
+// StoredBytes returns what counts against limits.stored: the size, the base snapshot and the recovered changes.
+func (w *Workspace) StoredBytes() int64 {
+	bytes := cmp.Or(w.Status.Size, &resource.Quantity{}).Value() + w.Status.Snapshot.Bytes
+	for _, r := range w.Status.Recovered {
+		bytes += r.Bytes
+	}
+	return bytes
+}
+
+// Resume is [Mount.Grant] for a mount whose source is the workspace w, which must be prepared. An image is as the
+// spec names it, without status.imageDigest.
+func (m Mount) Resume(w *Workspace) grant.Mount {
+	g := w.Spec.Entry(m, &MountSnapshot{Status: MountSnapshotStatus{Base: w.Status.Base}})
+	g.Size, g.Snapshot, g.Workspace = cmp.Or(w.Status.Size, &resource.Quantity{}).Value(), w.Status.Snapshot.Ref, w.Ref()
+	g.SaveInterval, g.Takeover = time.Duration(w.Spec.SaveIntervalSeconds)*time.Second, w.Status.Takeover
+	return g
+}
+
+// Entry returns m as a plain copy with the spec's base and size. base is the snapshot, if the spec names one.
+func (s WorkspaceSpec) Entry(m Mount, base *MountSnapshot) grant.Mount {
+	m.Git, m.Image, m.Snapshot, m.Empty, m.CopyOnWrite = s.Git, s.Image, s.Snapshot, &EmptySource{}, &CopyOnWrite{Size: s.Size}
+	if s.Snapshot != nil {
+		return m.Fork(base)
+	}
+	return m.Grant() // git and image precede empty
+}
+
+// WorkspaceList is a list of Workspaces.
+//
+// +kubebuilder:object:root=true
+type WorkspaceList struct {
+	metav1.TypeMeta `json:",inline"`
+	metav1.ListMeta `json:"metadata,omitempty"`
+
+	Items []Workspace `json:"items"`
+}
+
+// WriterID is the ID of a node's copy of a workspace, or the name of a save.
+//
+// +kubebuilder:validation:Pattern=`^\w[\w.-]*$`
+// +kubebuilder:validation:MinLength=1
+// +kubebuilder:validation:MaxLength=64
+type WriterID = string
+
+// Text is written by the controller.
+//
+// +kubebuilder:validation:MinLength=1
+// +kubebuilder:validation:MaxLength=1024
+type Text = string
+
+// WorkspaceSpec has at most one base: git, image or snapshot. Without one, the workspace starts empty. The base is
+// shared and read-only, and does not count against the size. The policy must allow a writable copy of it, at creation
+// and at each mount. Only a secretName may have variables, which get the values of each mount.
+//
+// +kubebuilder:validation:AtMostOneOf=git;image;snapshot
+// +kubebuilder:validation:XValidation:rule=`has(self.git) == has(oldSelf.git) && has(self.image) == has(oldSelf.image) && has(self.snapshot) == has(oldSelf.snapshot)`,message="the base cannot change: create another Workspace"
+// +kubebuilder:validation:XValidation:rule=`has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user)`,message="the user cannot change: fork a snapshot of the workspace",fieldPath=".user"
+// +kubebuilder:validation:XValidation:rule=`(!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image) || !self.image.reference.contains('$('))`,message="git.url and image.reference must not have variables, because the base is the same in every Pod"
+type WorkspaceSpec struct {
+	Access `json:",inline"`
+
+	// git is a commit of a Git repository. Its url and secretName may change, as when the repository has moved.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self.commit == oldSelf.commit && (has(self.depth) ? self.depth : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0) && (has(self.branch) ? has(oldSelf.branch) && self.branch == oldSelf.branch : !has(oldSelf.branch))`,message="the base cannot change: create another Workspace"
+	// +optional
+	Git *GitSource `json:"git,omitempty"`
+	// image is an OCI image. The first mount pins its digest.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self.reference == oldSelf.reference`,message="the base cannot change: create another Workspace"
+	// +optional
+	Image *ImageSource `json:"image,omitempty"`
+	// snapshot is a MountSnapshot, which may be deleted once the workspace is ready.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self.name == oldSelf.name`,message="the base cannot change: create another Workspace"
+	// +optional
+	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
+
+	// size limits the changes, from 16Mi to 4Ti, and counts against limits.stored. It defaults as in copyOnWrite, and
+	// may grow, also while the workspace is mounted.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
+	// +kubebuilder:validation:Schemaless
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MaxLength=32
+	// +optional
+	Size *resource.Quantity `json:"size,omitempty"`
+	// saveIntervalSeconds is the time between saves while the workspace is mounted and has changes. Defaults to 300.
+	//
+	// +kubebuilder:validation:Minimum=5
+	// +optional
+	SaveIntervalSeconds int32 `json:"saveIntervalSeconds,omitempty"`
+	// saveRequest asks for a save when it is raised. The save has ended once status.saveRequest is at least as high.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	SaveRequest int64 `json:"saveRequest,omitempty"`
+	// takeover accepts a loss of changes. With the value of status.writer, the next Pod continues from the last save
+	// although that writer has not released the workspace. With the name of a damaged save, it continues from the one
+	// before. It is not needed if the writer's Node is deleted or has the taint node.kubernetes.io/out-of-service.
+	//
+	// +optional
+	Takeover WriterID `json:"takeover,omitempty"`
+	// discard lists writers whose lost changes are not wanted. That deletes what was recovered of them, and ends the
+	// condition ChangesLost. So does the value of status.lostRecord.
+	//
+	// +kubebuilder:validation:MaxItems=64
+	// +listType=set
+	// +optional
+	Discard []WriterID `json:"discard,omitempty"`
+}
+
+// WorkspaceStatus says who has a workspace, and what is stored.
+//
+// +kubebuilder:validation:MinProperties=1
+type WorkspaceStatus struct {
+	// conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
+	// saves fail or are overdue, and unknown while one is awaited; and, after a takeover, ChangesLost.
+	//
+	// +listType=map
+	// +listMapKey=type
+	// +kubebuilder:validation:MaxItems=8
+	// +optional
+	Conditions []metav1.Condition `json:"conditions,omitempty"`
+	// base is what the changes apply to.
+	//
+	// +optional
+	Base *SnapshotBase `json:"base,omitempty"`
+	// imageDigest is the digest that the base image had at the first mount.
+	//
+	// +optional
+	ImageDigest Text `json:"imageDigest,omitempty"`
+	// snapshot is the base snapshot.
+	//
+	// +optional
+	Snapshot BaseSnapshot `json:"snapshot,omitzero"`
+	// size is the size that is allowed and charged.
+	//
+	// +kubebuilder:validation:Schemaless
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MaxLength=32
+	// +optional
+	Size *resource.Quantity `json:"size,omitempty"`
+	// used is how much of it the changes took at the last save.
+	//
+	// +optional
+	Used *resource.Quantity `json:"used,omitempty"`
+	// savedAt is the time of the last save. Nothing is saved while nothing changes.
+	//
+	// +optional
+	SavedAt *metav1.Time `json:"savedAt,omitempty"`
+	// record is the number of the latest record on the shared claim.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	Record int64 `json:"record,omitempty"`
+	// lostRecord is "record-NUMBER" if the claim has gone back from that record, as after the restore of a backup.
+	//
+	// +optional
+	LostRecord WriterID `json:"lostRecord,omitempty"`
+	// omitted describes what the last save could not store, such as devices.
+	//
+	// +optional
+	Omitted Text `json:"omitted,omitempty"`
+	// podName is the Pod that has the workspace, until its final save is stored.
+	//
+	// +optional
+	PodName Text `json:"podName,omitempty"`
+	// nodeName is that Pod's node.
+	//
+	// +optional
+	NodeName Text `json:"nodeName,omitempty"`
+	// writer is the ID of that node's copy, for spec.takeover.
+	//
+	// +optional
+	Writer WriterID `json:"writer,omitempty"`
+	// takeover is the writer or the damaged save that the next Pod may pass over.
+	//
+	// +optional
+	Takeover WriterID `json:"takeover,omitempty"`
+	// totalBytes estimates the size of a long save or restore that is in progress.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	TotalBytes int64 `json:"totalBytes,omitempty"`
+	// writtenBytes is how many of those bytes have been written.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	WrittenBytes int64 `json:"writtenBytes,omitempty"`
+	// saveRequest is the last spec.saveRequest that has ended.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	SaveRequest int64 `json:"saveRequest,omitempty"`
+	// saveRequestError is why that save has failed. It is unset if the save is stored.
+	//
+	// +optional
+	SaveRequestError Text `json:"saveRequestError,omitempty"`
+	// recovered lists the changes that writers have stored after a takeover. A MountSnapshot can take each.
+	//
+	// +kubebuilder:validation:MaxItems=64
+	// +listType=atomic
+	// +optional
+	Recovered []RecoveredChanges `json:"recovered,omitempty"`
+}
+
+// BaseSnapshot is the snapshot that a workspace started from.
+type BaseSnapshot struct {
+	// ref is "NAME@UID@DIGEST".
+	//
+	// +required
+	Ref Text `json:"ref,omitempty"`
+	// bytes is the size of its file.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	Bytes int64 `json:"bytes,omitempty"`
+	// shared is true if it is another user's, so that each mount needs it in the policy's snapshotNames.
+	//
+	// +optional
+	Shared bool `json:"shared,omitzero"`
+}
+
+// RecoveredChanges is the whole workspace as a writer had it when it noticed a takeover.
+type RecoveredChanges struct {
+	// writer is its ID, for a MountSnapshot's spec.workspace.recovered and for spec.discard.
+	//
+	// +required
+	Writer WriterID `json:"writer,omitempty"`
+	// podName is the Pod that made the changes.
+	//
+	// +optional
+	PodName Text `json:"podName,omitempty"`
+	// bytes is their size on the shared claim.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	Bytes int64 `json:"bytes,omitempty"`
+}

@@ -1,0 +1,1096 @@
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    controller-gen.kubebuilder.io/version: v0.23.0
+  name: mountbindings.mounts.datalayer.io
+spec:
+  group: mounts.datalayer.io
+  names:
+    kind: MountBinding
+    listKind: MountBindingList
+    plural: mountbindings
+    shortNames:
+    - mb
+    singular: mountbinding
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
+    - jsonPath: .status.summary
+      name: Pods
+      type: string
+    - jsonPath: .spec.policy
+      name: Policy
+      type: string
+    - jsonPath: .spec.author.name
+      name: Author
+      priority: 1
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].message
+      name: Message
+      priority: 1
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: |-
+          MountBinding mounts directories into running Pods. Removing a mount, or deleting the object, only unmounts: a
+          writable copy keeps its changes until it is discarded or its Pod ends.
+        properties:
+          apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
+            type: string
+          kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+            type: string
+          metadata:
+            type: object
+          spec:
+            description: spec defines what to mount, and into which Pods.
+            properties:
+              attachments:
+                description: |-
+                  attachments are sources that users attached in the Contents service. A Pod counts as ready without an
+                  attachment that cannot be mounted.
+                items:
+                  description: |-
+                    Attachment describes a source of the Contents service and how it is delivered to the Pod. With
+                    the delivery "mount", a home folder (kind "files"), a bucket ("cloud-storage") or a
+                    PersistentVolumeClaim ("volume") is mounted. With "local-bridge", a folder of a user's computer is
+                    mounted. Other attachments are only listed in an annotation of the Pod.
+                  properties:
+                    bridge:
+                      description: bridge is the uid of the bridge to a user's computer.
+                        Its token comes from the Secret "bridge-UID".
+                      maxLength: 246
+                      minLength: 1
+                      type: string
+                    delivery:
+                      description: delivery is how the source is delivered to the
+                        Pod.
+                      enum:
+                      - mount
+                      - local-bridge
+                      - materialize
+                      - client
+                      - environment
+                      type: string
+                    kind:
+                      description: kind is the type of the source.
+                      enum:
+                      - files
+                      - dataset
+                      - volume
+                      - cloud-storage
+                      - datasource
+                      - data-server
+                      - mcp
+                      - environment
+                      type: string
+                    mode:
+                      description: mode is "rw" (read-write, the default) or "ro"
+                        (read-only).
+                      enum:
+                      - ro
+                      - rw
+                      type: string
+                    role:
+                      description: role is the role used to access a bucket, as in
+                        mounts.
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    source:
+                      description: source is the home folder's path on the shared
+                        claim, the bucket and prefix, or a volume's CLAIM or CLAIM/path.
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    target:
+                      description: target is the path in the Pod, as in mounts.
+                      maxLength: 383
+                      minLength: 1
+                      type: string
+                      x-kubernetes-validations:
+                      - message: must be one to three names separated by slashes,
+                          each of at most 127 letters, digits, '.', '_' and '-', and
+                          not starting with '.' or '-'
+                        rule: self.matches(r'^\w[\w.-]{0,126}(/\w[\w.-]{0,126}){0,2}$')
+                    uid:
+                      description: uid is the attachment's uid in the Contents service.
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                  required:
+                  - delivery
+                  - kind
+                  - uid
+                  type: object
+                  x-kubernetes-validations:
+                  - fieldPath: .target
+                    message: an attachment that is mounted needs a target
+                    rule: has(self.target) || !(self.delivery == 'local-bridge' ||
+                      self.delivery == 'mount' && self.kind in ['files', 'cloud-storage',
+                      'volume'])
+                  - fieldPath: .source
+                    message: 'looks like a template, but only $(user), $(namespace)
+                      and $(metadata.labels[''KEY'']) are expanded: use one of those'
+                    rule: '!has(self.source) || self.delivery != ''mount'' || !(self.kind
+                      in [''files'', ''cloud-storage'', ''volume'']) || self.source.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))*$")
+                      && !self.source.matches(r''[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                      -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels'')'
+                maxItems: 32
+                minItems: 1
+                type: array
+                x-kubernetes-list-map-keys:
+                - uid
+                x-kubernetes-list-type: map
+              author:
+                description: |-
+                  author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
+                  author or an administrator may then change or delete the object.
+                properties:
+                  groups:
+                    description: groups are the user's groups. Those that grant the
+                      rights suffice.
+                    items:
+                      maxLength: 512
+                      type: string
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  name:
+                    description: name is the user name.
+                    maxLength: 255
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
+              discard:
+                description: |-
+                  discard lists the IDs of writable copies whose changes are deleted, from status.mounts and
+                  status.unmountedCopies. A copy that is mounted is replaced by a new one, with another ID. The IDs of copies that
+                  no longer exist, or that belong to another user, are ignored.
+                items:
+                  maxLength: 64
+                  pattern: ^[0-9a-f]{16}$
+                  type: string
+                maxItems: 64
+                minItems: 1
+                type: array
+                x-kubernetes-list-type: set
+              mounts:
+                description: |-
+                  mounts are the directories to mount. An application that waits for one of them starts only when all are mounted.
+                  With an empty list, the object is Ready once its earlier mounts are unmounted.
+                items:
+                  description: |-
+                    Mount is one directory to mount. It has a target, and exactly one source: home, sharedFolder, nfs, git, bucket,
+                    bridge, secret, persistentVolumeClaim, image, empty, snapshot or workspace.
+
+                    The paths, URLs, references and names in a source may have variables, except those of a snapshot or a workspace:
+                    $(metadata.labels['KEY']) is a label of the Pod, $(namespace) the object's namespace, and $(user) its user. In a
+                    path, $(user) is percent-encoded: "oidc:ada" becomes "oidc%3Aada". In the name of a Secret, a claim, a bucket or a
+                    bridge, it becomes "oidc--3aada", and "ada@example.org" becomes "ada--40example.org".
+                  properties:
+                    allowExec:
+                      description: allowExec is whether files in the mount may be
+                        executed. Defaults to true.
+                      type: boolean
+                    bridge:
+                      description: bridge is a folder on a user's computer.
+                      properties:
+                        secretName:
+                          description: |-
+                            secretName names the Secret with the bridge's token. It must have the label mounts.datalayer.io/mountable=true,
+                            or be owned by the Pod. By default the token comes from the Secret "bridge-UID".
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                        uid:
+                          description: uid is the bridge's uid.
+                          maxLength: 246
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be one name without a scheme or a slash,
+                              with letters, digits, '.', '_', '-', $(user), $(namespace)
+                              and $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([\w.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches('^[.-]')
+                      required:
+                      - uid
+                      type: object
+                    bucket:
+                      description: bucket is an S3 bucket, or a prefix in it.
+                      properties:
+                        name:
+                          description: name is the bucket's name, without s3://.
+                          maxLength: 246
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be one name without a scheme or a slash,
+                              with letters, digits, '.', '_', '-', $(user), $(namespace)
+                              and $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([\w.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches('^[.-]')
+                        prefix:
+                          description: prefix is the directory in the bucket. Defaults
+                            to the whole bucket.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'looks like a template, but only $(user), $(namespace)
+                              and $(metadata.labels[''KEY'']) are expanded: use one
+                              of those'
+                            rule: self.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                              && !self.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                              -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                          - message: must not have a . or .. segment
+                            rule: '!self.matches(r''(^|/)\.\.?(/|$)'')'
+                          - message: must not have a backslash or a control character,
+                              nor start or end with white space
+                            rule: '!self.matches(r''[\\\p{Cc}]|^\pZ|\pZ$'')'
+                          - message: 'is too long: use shorter names'
+                            rule: size(bytes(self)) <= 255 || size(bytes(self)) <=
+                              1024 && (!self.matches('[^/]{64}') || self.matches('^[
+                              -~]*$') && !self.matches('[^/]{256}'))
+                        role:
+                          description: role gets temporary credentials from a role,
+                            by its name in the chart's controller.roles.
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                        secretName:
+                          description: |-
+                            secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                            owned by the Pod.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                      required:
+                      - name
+                      type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .role
+                        message: cannot be combined with secretName
+                        rule: '!has(self.role) || !has(self.secretName)'
+                    copyOnWrite:
+                      description: |-
+                        copyOnWrite gives each Pod a private, writable copy of git, image or sharedFolder; empty and snapshot imply it. The
+                        changes are on the node's disk until they are discarded or the Pod ends. If the mount is removed, they return
+                        when the same user mounts the same source at the same target.
+                      properties:
+                        size:
+                          description: |-
+                            size limits the changes, from 16Mi to 4Ti, and is reserved on the node's disk. Defaults to the smaller of 4Gi and
+                            the maxSize of the first policy rule that allows the mount; for a snapshot, to the size of the copy that it was
+                            taken of. An existing copy can grow, but does not shrink.
+                          maxLength: 32
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi
+                            rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
+                              && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))
+                      type: object
+                    empty:
+                      description: 'empty is a writable copy of nothing: a scratch
+                        directory with the size in copyOnWrite.'
+                      type: object
+                    git:
+                      description: git is a commit of a Git repository.
+                      properties:
+                        branch:
+                          description: |-
+                            branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
+                            origin/BRANCH. Without it, HEAD is detached.
+                          maxLength: 250
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of a branch, such as main or
+                              fix/typo
+                            rule: size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')
+                        commit:
+                          description: 'commit is the full ID of the commit: 40 lower-case
+                            hexadecimal digits.'
+                          maxLength: 250
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must be a commit ID of 40 lower-case hexadecimal
+                              digits: git ls-remote prints that of a branch or a tag'
+                            rule: self.matches('^[0-9a-f]{40}$')
+                        depth:
+                          description: depth limits the history of a writable copy
+                            to this many commits, as in git clone. Defaults to all.
+                          format: int32
+                          minimum: 1
+                          type: integer
+                        secretName:
+                          description: |-
+                            secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                            owned by the Pod.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                        url:
+                          description: url is https://HOST/PATH, ssh://git@HOST/PATH
+                            or git@HOST:PATH.
+                          maxLength: 2048
+                          minLength: 1
+                          type: string
+                      required:
+                      - commit
+                      - url
+                      type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .url
+                        message: 'must not have credentials: put them into a Secret,
+                          and set secretName'
+                        rule: '!self.url.matches(''^https://[^/]*@'')'
+                      - fieldPath: .url
+                        message: must be https://HOST/PATH, ssh://git@HOST/PATH or
+                          git@HOST:PATH
+                        rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                      - fieldPath: .url
+                        message: 'must name a host, without credentials: a DNS name,
+                          an IPv4 address, or an IPv6 address in brackets'
+                        rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                          && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                      - fieldPath: .url
+                        message: must be ASCII without white space, a query, a fragment,
+                          a backslash, an invalid escape, or a segment that is . or
+                          .. or starts with -
+                        rule: '!self.url.matches(r''[^!-~]|[?#\\]'') && !self.url.matches(r''(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])'')'
+                      - fieldPath: .url
+                        message: 'looks like a template, but only $(user), $(namespace)
+                          and $(metadata.labels[''KEY'']) are expanded: use one of
+                          those'
+                        rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                          && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                          -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                    home:
+                      description: home is a home folder on the shared claim. It is
+                        created on first use.
+                      properties:
+                        onlyWithOtherHome:
+                          description: |-
+                            onlyWithOtherHome mounts the folder only in Pods that also get another home folder. Use it to add a user's own
+                            home folder to the sandboxes that mount a team's.
+                          type: boolean
+                        path:
+                          description: path is the directory beneath the shared claim,
+                            such as "home/users/$(user)".
+                          maxLength: 1024
+                          minLength: 1
+                          pattern: '[^/]'
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'looks like a template, but only $(user), $(namespace)
+                              and $(metadata.labels[''KEY'']) are expanded: use one
+                              of those'
+                            rule: self.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                              && !self.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                              -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                          - message: must not have a . or .. segment
+                            rule: '!self.matches(r''(^|/)\.\.?(/|$)'')'
+                          - message: must not have a backslash or a control character,
+                              nor start or end with white space
+                            rule: '!self.matches(r''[\\\p{Cc}]|^\pZ|\pZ$'')'
+                          - message: 'is too long: use shorter names'
+                            rule: size(bytes(self)) <= 255 || size(bytes(self)) <=
+                              1024 && (!self.matches('[^/]{64}') || self.matches('^[
+                              -~]*$') && !self.matches('[^/]{256}'))
+                      required:
+                      - path
+                      type: object
+                    image:
+                      description: image has the files of an OCI image.
+                      properties:
+                        reference:
+                          description: reference is [registry/]repository[:tag][@sha256:digest].
+                            The image is pulled with the Pod's imagePullSecrets.
+                          maxLength: 512
+                          minLength: 1
+                          type: string
+                      required:
+                      - reference
+                      type: object
+                      x-kubernetes-validations:
+                      - fieldPath: .reference
+                        message: must be [registry/]repository[:tag][@sha256:digest],
+                          with a lower-case repository and without a scheme or credentials
+                        rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
+                          : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+                    nfs:
+                      description: nfs is an NFS export.
+                      properties:
+                        path:
+                          description: path is the absolute path of the export.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must start with one slash, and have no comma
+                              or white space
+                            rule: self.matches('^/([^/]|$)') && !self.matches(r'[,\pZ]')
+                          - message: 'looks like a template, but only $(user), $(namespace)
+                              and $(metadata.labels[''KEY'']) are expanded: use one
+                              of those'
+                            rule: self.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                              && !self.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                              -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                          - message: must not have a . or .. segment
+                            rule: '!self.matches(r''(^|/)\.\.?(/|$)'')'
+                          - message: must not have a backslash or a control character,
+                              nor start or end with white space
+                            rule: '!self.matches(r''[\\\p{Cc}]|^\pZ|\pZ$'')'
+                          - message: 'is too long: use shorter names'
+                            rule: size(bytes(self)) <= 255 || size(bytes(self)) <=
+                              1024 && (!self.matches('[^/]{64}') || self.matches('^[
+                              -~]*$') && !self.matches('[^/]{256}'))
+                        server:
+                          description: server is a DNS name, an IPv4 address, or an
+                            IPv6 address in brackets.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be a DNS name, an IPv4 address, or an IPv6
+                              address in brackets
+                            rule: self.matches(r"^(([\w.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])$")
+                              && !self.matches(r'(^|\.)[-.]|-(\.|$)|[\w-]{64}|(:[^:]*){8}')
+                      required:
+                      - path
+                      - server
+                      type: object
+                    owner:
+                      description: |-
+                        owner is the "uid:gid" of a new home folder, or of the files of a bucket, a bridge, a Secret or a writable copy.
+                        Defaults to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's pods.owner. An existing home
+                        folder keeps its owner.
+                      maxLength: 21
+                      minLength: 1
+                      type: string
+                      x-kubernetes-validations:
+                      - message: must be uid:gid in numbers, such as 1000:100
+                        rule: self.matches(r'^\d{1,10}:\d{1,10}$') && int(self.find(r'^\d+'))
+                          <= 2147483647 && int(self.find(r'\d+$')) <= 2147483647
+                    persistentVolumeClaim:
+                      description: persistentVolumeClaim is a claim of this namespace,
+                        or a directory in it.
+                      properties:
+                        claimName:
+                          description: claimName is the name of a claim in this namespace.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                        subPath:
+                          description: subPath is the directory in the volume. Defaults
+                            to its root.
+                          maxLength: 1024
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'looks like a template, but only $(user), $(namespace)
+                              and $(metadata.labels[''KEY'']) are expanded: use one
+                              of those'
+                            rule: self.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                              && !self.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                              -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                          - message: must not have a . or .. segment
+                            rule: '!self.matches(r''(^|/)\.\.?(/|$)'')'
+                          - message: must not have a backslash or a control character,
+                              nor start or end with white space
+                            rule: '!self.matches(r''[\\\p{Cc}]|^\pZ|\pZ$'')'
+                          - message: 'is too long: use shorter names'
+                            rule: size(bytes(self)) <= 255 || size(bytes(self)) <=
+                              1024 && (!self.matches('[^/]{64}') || self.matches('^[
+                              -~]*$') && !self.matches('[^/]{256}'))
+                      required:
+                      - claimName
+                      type: object
+                    readOnly:
+                      description: |-
+                        readOnly forbids writes. It defaults to true for sharedFolder, git, image and secret, and to false for other
+                        sources and for writable copies.
+                      type: boolean
+                    secret:
+                      description: secret has the keys of a Secret as files.
+                      properties:
+                        defaultMode:
+                          description: |-
+                            defaultMode has the permission bits of the files, such as 0440 in YAML or 288 in JSON. The default is one with
+                            which ssh accepts a private key.
+                          format: int32
+                          maximum: 511
+                          minimum: 1
+                          type: integer
+                        name:
+                          description: name is the Secret's name. It must have the
+                            label mounts.datalayer.io/mountable=true, or be owned
+                            by the Pod.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                      required:
+                      - name
+                      type: object
+                    sharedFolder:
+                      description: sharedFolder is an existing directory on the shared
+                        claim, such as a dataset.
+                      properties:
+                        path:
+                          description: path is the directory beneath the shared claim,
+                            such as "datasets/imagenet".
+                          maxLength: 1024
+                          minLength: 1
+                          pattern: '[^/]'
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'looks like a template, but only $(user), $(namespace)
+                              and $(metadata.labels[''KEY'']) are expanded: use one
+                              of those'
+                            rule: self.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                              && !self.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                              -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                          - message: must not have a . or .. segment
+                            rule: '!self.matches(r''(^|/)\.\.?(/|$)'')'
+                          - message: must not have a backslash or a control character,
+                              nor start or end with white space
+                            rule: '!self.matches(r''[\\\p{Cc}]|^\pZ|\pZ$'')'
+                          - message: 'is too long: use shorter names'
+                            rule: size(bytes(self)) <= 255 || size(bytes(self)) <=
+                              1024 && (!self.matches('[^/]{64}') || self.matches('^[
+                              -~]*$') && !self.matches('[^/]{256}'))
+                      required:
+                      - path
+                      type: object
+                    snapshot:
+                      description: 'snapshot is a fork: a writable copy that starts
+                        from a MountSnapshot, on that snapshot''s base.'
+                      properties:
+                        name:
+                          description: |-
+                            name is the name of a MountSnapshot in this namespace. The fork is mounted once that is ready. The policy must
+                            allow a writable copy of the snapshot's base.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must be the name of an object: lower-case letters,
+                              digits, ''-'' and ''.'''
+                            rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                        secretName:
+                          description: |-
+                            secretName names a Secret with credentials for a base that is a Git repository. Defaults to the Secret in the
+                            snapshot's status.base.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: must be the name of an object, with lower-case
+                              letters, digits, '-', '.', $(user), $(namespace) and
+                              $(metadata.labels['KEY'])
+                            rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                              && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                      required:
+                      - name
+                      type: object
+                    target:
+                      description: |-
+                        target is the path beneath the mount path of the Pod's gateway volume, such as /mnt/datalayer or /home: one to
+                        three names, as in models/nlp/bert.
+                      maxLength: 383
+                      minLength: 1
+                      type: string
+                      x-kubernetes-validations:
+                      - message: must be one to three names separated by slashes,
+                          each of at most 127 letters, digits, '.', '_' and '-', and
+                          not starting with '.' or '-'
+                        rule: self.matches(r'^\w[\w.-]{0,126}(/\w[\w.-]{0,126}){0,2}$')
+                    workspace:
+                      description: workspace is a writable copy whose changes a Workspace
+                        keeps beyond the Pod.
+                      properties:
+                        name:
+                          description: |-
+                            name is the name of a Workspace in this namespace. The policy must allow a writable copy of its base and size,
+                            and must list it in workspaceNames if it is another user's. The mount waits while another Pod has it.
+                          maxLength: 253
+                          minLength: 1
+                          type: string
+                          x-kubernetes-validations:
+                          - message: 'must be the name of an object: lower-case letters,
+                              digits, ''-'' and ''.'''
+                            rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                      required:
+                      - name
+                      type: object
+                  required:
+                  - target
+                  type: object
+                  x-kubernetes-validations:
+                  - fieldPath: .copyOnWrite
+                    message: 'needs a source that does not change while it is mounted:
+                      git, image, sharedFolder, empty or snapshot; a Workspace has
+                      its own size'
+                    rule: '!has(self.copyOnWrite) || has(self.git) || has(self.image)
+                      || has(self.sharedFolder) || has(self.empty) || has(self.snapshot)'
+                  - fieldPath: .readOnly
+                    message: must not be true with copyOnWrite, empty, snapshot or
+                      workspace, which are writable
+                    rule: '!has(self.readOnly) || !self.readOnly || !(has(self.copyOnWrite)
+                      || has(self.empty) || has(self.snapshot) || has(self.workspace))'
+                  - fieldPath: .readOnly
+                    message: 'git and image cannot be written: add copyOnWrite for
+                      a writable copy'
+                    rule: '!has(self.readOnly) || self.readOnly || has(self.copyOnWrite)
+                      || !has(self.git) && !has(self.image)'
+                  - fieldPath: .readOnly
+                    message: a secret cannot be written
+                    rule: '!has(self.readOnly) || self.readOnly || !has(self.secret)'
+                  - fieldPath: .git
+                    message: git.branch and git.depth require copyOnWrite
+                    rule: '!has(self.git) || !has(self.git.branch) && !has(self.git.depth)
+                      || has(self.copyOnWrite)'
+                  - fieldPath: .owner
+                    message: requires home, bucket, bridge, secret or a writable copy
+                    rule: '!has(self.owner) || has(self.home) || has(self.bucket)
+                      || has(self.bridge) || has(self.secret) || has(self.copyOnWrite)
+                      || has(self.empty) || has(self.snapshot) || has(self.workspace)'
+                  - message: exactly one of the fields in [home sharedFolder nfs git
+                      bucket bridge secret persistentVolumeClaim image empty snapshot
+                      workspace] must be set
+                    rule: (has(self.home)?1:0)+(has(self.sharedFolder)?1:0)+(has(self.nfs)?1:0)+(has(self.git)?1:0)+(has(self.bucket)?1:0)+(has(self.bridge)?1:0)+(has(self.secret)?1:0)+(has(self.persistentVolumeClaim)?1:0)+(has(self.image)?1:0)+(has(self.empty)?1:0)+(has(self.snapshot)?1:0)+(has(self.workspace)?1:0)
+                      == 1
+                maxItems: 32
+                type: array
+                x-kubernetes-list-map-keys:
+                - target
+                x-kubernetes-list-type: map
+                x-kubernetes-validations:
+                - message: a target must not be inside another target
+                  rule: self.all(a, self.all(b, !b.target.startsWith(a.target + '/')))
+              pods:
+                description: pods selects the Pods, in this namespace, that receive
+                  the mounts.
+                minProperties: 1
+                properties:
+                  name:
+                    description: name selects the Pod with this name, even if it is
+                      created later.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  sandboxClaim:
+                    description: |-
+                      sandboxClaim selects the Pod of this SandboxClaim (kubernetes-sigs/agent-sandbox), including its new Pod
+                      after a suspend and resume.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  selector:
+                    description: selector selects all Pods with these labels.
+                    properties:
+                      matchExpressions:
+                        description: matchExpressions is a list of label selector
+                          requirements. The requirements are ANDed.
+                        items:
+                          description: |-
+                            A label selector requirement is a selector that contains values, a key, and an operator that
+                            relates the key and values.
+                          properties:
+                            key:
+                              description: key is the label key that the selector
+                                applies to.
+                              type: string
+                            operator:
+                              description: |-
+                                operator represents a key's relationship to a set of values.
+                                Valid operators are In, NotIn, Exists and DoesNotExist.
+                              type: string
+                            values:
+                              description: |-
+                                values is an array of string values. If the operator is In or NotIn,
+                                the values array must be non-empty. If the operator is Exists or DoesNotExist,
+                                the values array must be empty. This array is replaced during a strategic
+                                merge patch.
+                              items:
+                                type: string
+                              type: array
+                              x-kubernetes-list-type: atomic
+                          required:
+                          - key
+                          - operator
+                          type: object
+                        type: array
+                        x-kubernetes-list-type: atomic
+                      matchLabels:
+                        additionalProperties:
+                          type: string
+                        description: |-
+                          matchLabels is a map of {key,value} pairs. A single {key,value} in the matchLabels
+                          map is equivalent to an element of matchExpressions, whose key field is "key", the
+                          operator is "In", and the values array contains only "value". The requirements are ANDed.
+                        type: object
+                    type: object
+                    x-kubernetes-map-type: atomic
+                    x-kubernetes-validations:
+                    - message: 'the selector must not be empty: it would select every
+                        Pod'
+                      rule: has(self.matchLabels) && size(self.matchLabels) > 0 ||
+                        has(self.matchExpressions) && size(self.matchExpressions)
+                        > 0
+                    - fieldPath: .matchExpressions
+                      message: an operator must be In or NotIn with values, or Exists
+                        or DoesNotExist without
+                      rule: '!has(self.matchExpressions) || self.matchExpressions.all(e,
+                        has(e.values) && size(e.values) > 0 ? e.operator == ''In''
+                        || e.operator == ''NotIn'' : e.operator == ''Exists'' || e.operator
+                        == ''DoesNotExist'')'
+                  uid:
+                    description: uid selects the Pod of that name only if it has this
+                      UID, and so no later one.
+                    maxLength: 64
+                    minLength: 1
+                    type: string
+                type: object
+                x-kubernetes-validations:
+                - message: exactly one of name, selector and sandboxClaim is required
+                  rule: '[has(self.name), has(self.selector), has(self.sandboxClaim)].exists_one(x,
+                    x)'
+                - fieldPath: .uid
+                  message: uid requires name
+                  rule: '!has(self.uid) || has(self.name)'
+              policy:
+                default: default
+                description: |-
+                  policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
+                  in all. The policy "default" needs either in all.
+                maxLength: 253
+                minLength: 1
+                type: string
+              user:
+                description: user is the user that a service acts for, and the value
+                  of $(user). Defaults to the author's name.
+                maxLength: 255
+                minLength: 1
+                type: string
+            required:
+            - pods
+            type: object
+            x-kubernetes-validations:
+            - message: at least one of mounts, attachments and discard is required
+              rule: has(self.mounts) || has(self.attachments) || has(self.discard)
+            - fieldPath: .pods.uid
+              message: an object with an author needs pods.name and pods.uid, which
+                kubectl get pod NAME -o jsonpath={.metadata.uid} prints
+              rule: '!has(self.author) || has(self.pods.uid)'
+            - message: 'user must be the author''s name: remove it'
+              rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
+            - message: 'the author cannot be added, removed or replaced: create another
+                object'
+              rule: has(self.author) == has(oldSelf.author) && (!has(self.author)
+                || self.author.name == oldSelf.author.name)
+          status:
+            default:
+              conditions:
+              - lastTransitionTime: "1970-01-01T00:00:00Z"
+                message: waiting for the controller, which runs if the chart has controller.enabled
+                  and serves this namespace
+                reason: WaitingForController
+                status: Unknown
+                type: Ready
+            description: status is the state of the mounts. It applies to the spec
+              if the Ready condition has its generation.
+            minProperties: 1
+            properties:
+              conditions:
+                description: |-
+                  conditions has the Ready condition. It is true if all selected Pods have all mounts, no Pod still has a removed
+                  one, and the copies in spec.discard are gone. Otherwise it has the reason of the first Pod in pods, or NoPods.
+                items:
+                  description: Condition contains details for one aspect of the current
+                    state of this API Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: |-
+                        lastTransitionTime is the last time the condition transitioned from one status to another.
+                        This should be when the underlying condition changed.  If that is not known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: |-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      maxLength: 32768
+                      type: string
+                    observedGeneration:
+                      description: |-
+                        observedGeneration represents the .metadata.generation that the condition was set based upon.
+                        For instance, if .metadata.generation is currently 12, but the .status.conditions[x].observedGeneration is 9, the condition is out of date
+                        with respect to the current state of the instance.
+                      format: int64
+                      minimum: 0
+                      type: integer
+                    reason:
+                      description: |-
+                        reason contains a programmatic identifier indicating the reason for the condition's last transition.
+                        Producers of specific condition types may define expected values and meanings for this field,
+                        and whether the values are considered a guaranteed API.
+                        The value should be a CamelCase string.
+                        This field may not be empty.
+                      maxLength: 1024
+                      minLength: 1
+                      pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      enum:
+                      - "True"
+                      - "False"
+                      - Unknown
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      maxLength: 316
+                      pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                maxItems: 8
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              mounts:
+                description: |-
+                  mounts has the state of each target, including removed ones until they are unmounted. With several Pods, it is
+                  the state in the Pod that is furthest from ready.
+                items:
+                  description: MountStatus is the state of one mount.
+                  properties:
+                    copyID:
+                      description: copyID is the ID of the writable copy that is mounted,
+                        for spec.discard. It is set only if one Pod is selected.
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                    message:
+                      description: message explains the state to people.
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    reason:
+                      description: reason is the cause of the state, for programs,
+                        such as PolicyDenied or TargetTaken.
+                      maxLength: 128
+                      minLength: 1
+                      type: string
+                    size:
+                      anyOf:
+                      - type: integer
+                      - type: string
+                      description: size is the size of that copy.
+                      pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
+                      x-kubernetes-int-or-string: true
+                    state:
+                      description: state is Pending, Mounted, Failed (until its cause
+                        is removed), Skipped (by onlyWithOtherHome) or Unmounting.
+                      enum:
+                      - Pending
+                      - Mounted
+                      - Failed
+                      - Skipped
+                      - Unmounting
+                      type: string
+                    target:
+                      description: target is the mount's target.
+                      maxLength: 383
+                      minLength: 1
+                      type: string
+                  required:
+                  - reason
+                  - state
+                  - target
+                  type: object
+                maxItems: 128
+                type: array
+                x-kubernetes-list-type: atomic
+              pods:
+                description: 'pods has up to 20 of those Pods: first the ones with
+                  a failure, then the other ones that are not ready.'
+                items:
+                  description: PodStatus is the state of the object's mounts in one
+                    Pod.
+                  properties:
+                    message:
+                      description: message explains to people which mounts are missing,
+                        and why.
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    name:
+                      description: name is the Pod's name.
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                    ready:
+                      description: ready is true if the Pod has all mounts, and no
+                        removed one.
+                      type: boolean
+                    reason:
+                      description: reason is that of the Pod's first mount that has
+                        failed, or else of the first that it waits for.
+                      maxLength: 128
+                      minLength: 1
+                      type: string
+                    targets:
+                      description: targets are the targets of this object in the Pod,
+                        including removed ones until their unmount is confirmed.
+                      items:
+                        maxLength: 383
+                        type: string
+                      maxItems: 128
+                      type: array
+                      x-kubernetes-list-type: atomic
+                  required:
+                  - name
+                  type: object
+                maxItems: 20
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
+              readyPods:
+                description: readyPods is the number of those that are ready.
+                format: int32
+                minimum: 1
+                type: integer
+              summary:
+                description: summary has both numbers for kubectl get, such as "2/3".
+                maxLength: 32
+                minLength: 1
+                type: string
+              totalPods:
+                description: totalPods is the number of Pods that are selected, or
+                  still have a mount of this object.
+                format: int32
+                minimum: 1
+                type: integer
+              unmountedCopies:
+                description: |-
+                  unmountedCopies are the writable copies of this object's user that the Pod keeps but does not mount. They take
+                  space until they are discarded. They are listed only if one Pod is selected.
+                items:
+                  description: CopyStatus describes a writable copy that is not mounted.
+                  properties:
+                    base:
+                      description: base describes the copy's base to people.
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    id:
+                      description: id is the copy's ID, for spec.discard.
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                    size:
+                      anyOf:
+                      - type: integer
+                      - type: string
+                      description: size is the space that the copy reserves on the
+                        node's disk.
+                      pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
+                      x-kubernetes-int-or-string: true
+                    target:
+                      description: target is where the copy was mounted. A mount with
+                        this target and the same base brings its changes back.
+                      maxLength: 383
+                      minLength: 1
+                      type: string
+                  required:
+                  - id
+                  - target
+                  type: object
+                maxItems: 64
+                type: array
+                x-kubernetes-list-type: atomic
+            type: object
+        required:
+        - spec
+        type: object
+        x-kubernetes-validations:
+        - message: metadata.name may have at most 100 characters
+          rule: size(self.metadata.name) <= 100
+    served: true
+    storage: true
+    subresources:
+      status: {}

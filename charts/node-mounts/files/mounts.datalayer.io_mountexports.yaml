@@ -1,0 +1,131 @@
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    controller-gen.kubebuilder.io/version: v0.23.0
+  name: mountexports.mounts.datalayer.io
+spec:
+  group: mounts.datalayer.io
+  names:
+    kind: MountExport
+    listKind: MountExportList
+    plural: mountexports
+    singular: mountexport
+  scope: Namespaced
+  versions:
+  - name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: |-
+          MountExport proves who asks for the changes in a MountSnapshot or a Workspace. Clients create one for each diff or
+          export. Its name is the SHA-256 of a token that can be used once; it is deleted then, or after five minutes.
+        properties:
+          apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
+            type: string
+          kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+            type: string
+          metadata:
+            type: object
+          spec:
+            description: spec names what to read, and for whom.
+            minProperties: 1
+            properties:
+              author:
+                description: |-
+                  author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
+                  author or an administrator may then change or delete the object.
+                properties:
+                  groups:
+                    description: groups are the user's groups. Those that grant the
+                      rights suffice.
+                    items:
+                      maxLength: 512
+                      type: string
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  name:
+                    description: name is the user name.
+                    maxLength: 255
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
+              policy:
+                default: default
+                description: |-
+                  policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
+                  in all. The policy "default" needs either in all.
+                maxLength: 253
+                minLength: 1
+                type: string
+              snapshotName:
+                description: snapshotName is a MountSnapshot in this namespace.
+                maxLength: 253
+                minLength: 1
+                type: string
+                x-kubernetes-validations:
+                - message: 'must be the name of an object: lower-case letters, digits,
+                    ''-'' and ''.'''
+                  rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+              user:
+                description: user is the user that a service acts for, and the value
+                  of $(user). Defaults to the author's name.
+                maxLength: 255
+                minLength: 1
+                type: string
+              workspaceName:
+                description: workspaceName is a Workspace in this namespace, whose
+                  last save is read.
+                maxLength: 253
+                minLength: 1
+                type: string
+                x-kubernetes-validations:
+                - message: 'must be the name of an object: lower-case letters, digits,
+                    ''-'' and ''.'''
+                  rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+            type: object
+            x-kubernetes-validations:
+            - message: 'an export cannot change: create another one'
+              rule: self == oldSelf
+            - message: exactly one of the fields in [snapshotName workspaceName] must
+                be set
+              rule: (has(self.snapshotName)?1:0)+(has(self.workspaceName)?1:0) ==
+                1
+            - message: 'user must be the author''s name: remove it'
+              rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
+            - message: 'the author cannot be added, removed or replaced: create another
+                object'
+              rule: has(self.author) == has(oldSelf.author) && (!has(self.author)
+                || self.author.name == oldSelf.author.name)
+          status:
+            description: status says where to send the token.
+            minProperties: 1
+            properties:
+              service:
+                description: service is "NAMESPACE/NAME" of the snapshot controller's
+                  Service.
+                maxLength: 1024
+                minLength: 1
+                type: string
+            type: object
+        required:
+        - spec
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}

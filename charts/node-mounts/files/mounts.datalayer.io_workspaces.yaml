@@ -1,0 +1,657 @@
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    controller-gen.kubebuilder.io/version: v0.23.0
+  name: workspaces.mounts.datalayer.io
+spec:
+  group: mounts.datalayer.io
+  names:
+    kind: Workspace
+    listKind: WorkspaceList
+    plural: workspaces
+    shortNames:
+    - ws
+    singular: workspace
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .status.conditions[?(@.type=="Ready")].reason
+      name: Reason
+      type: string
+    - jsonPath: .status.base.summary
+      name: Base
+      type: string
+    - jsonPath: .status.size
+      name: Size
+      type: string
+    - jsonPath: .status.used
+      name: Used
+      type: string
+    - jsonPath: .status.podName
+      name: Pod
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Saved")].status
+      name: Saved
+      type: string
+    - jsonPath: .status.savedAt
+      name: Last-Save
+      type: date
+    - jsonPath: .status.nodeName
+      name: Node
+      priority: 1
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="ChangesLost")].status
+      name: Changes-Lost
+      priority: 1
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].message
+      name: Message
+      priority: 1
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: |-
+          Workspace is a writable copy that outlives its Pod: it is saved to the shared claim, and continues in the next Pod
+          that mounts it, on any node. One Pod has it at a time. Deleting it frees its storage, but waits while it is mounted.
+        properties:
+          apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
+            type: string
+          kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+            type: string
+          metadata:
+            type: object
+          spec:
+            description: spec has the base and the size.
+            properties:
+              author:
+                description: |-
+                  author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
+                  author or an administrator may then change or delete the object.
+                properties:
+                  groups:
+                    description: groups are the user's groups. Those that grant the
+                      rights suffice.
+                    items:
+                      maxLength: 512
+                      type: string
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  name:
+                    description: name is the user name.
+                    maxLength: 255
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
+              discard:
+                description: |-
+                  discard lists writers whose lost changes are not wanted. That deletes what was recovered of them, and ends the
+                  condition ChangesLost. So does the value of status.lostRecord.
+                items:
+                  description: WriterID is the ID of a node's copy of a workspace,
+                    or the name of a save.
+                  maxLength: 64
+                  minLength: 1
+                  pattern: ^\w[\w.-]*$
+                  type: string
+                maxItems: 64
+                type: array
+                x-kubernetes-list-type: set
+              git:
+                description: git is a commit of a Git repository. Its url and secretName
+                  may change, as when the repository has moved.
+                properties:
+                  branch:
+                    description: |-
+                      branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
+                      origin/BRANCH. Without it, HEAD is detached.
+                    maxLength: 250
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be the name of a branch, such as main or fix/typo
+                      rule: size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')
+                  commit:
+                    description: 'commit is the full ID of the commit: 40 lower-case
+                      hexadecimal digits.'
+                    maxLength: 250
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be a commit ID of 40 lower-case hexadecimal digits:
+                        git ls-remote prints that of a branch or a tag'
+                      rule: self.matches('^[0-9a-f]{40}$')
+                  depth:
+                    description: depth limits the history of a writable copy to this
+                      many commits, as in git clone. Defaults to all.
+                    format: int32
+                    minimum: 1
+                    type: integer
+                  secretName:
+                    description: |-
+                      secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                      owned by the Pod.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be the name of an object, with lower-case letters,
+                        digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])
+                      rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                        && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                  url:
+                    description: url is https://HOST/PATH, ssh://git@HOST/PATH or
+                      git@HOST:PATH.
+                    maxLength: 2048
+                    minLength: 1
+                    type: string
+                required:
+                - commit
+                - url
+                type: object
+                x-kubernetes-validations:
+                - message: 'the base cannot change: create another Workspace'
+                  rule: 'self.commit == oldSelf.commit && (has(self.depth) ? self.depth
+                    : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0) && (has(self.branch)
+                    ? has(oldSelf.branch) && self.branch == oldSelf.branch : !has(oldSelf.branch))'
+                - fieldPath: .url
+                  message: 'must not have credentials: put them into a Secret, and
+                    set secretName'
+                  rule: '!self.url.matches(''^https://[^/]*@'')'
+                - fieldPath: .url
+                  message: must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH
+                  rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                - fieldPath: .url
+                  message: 'must name a host, without credentials: a DNS name, an
+                    IPv4 address, or an IPv6 address in brackets'
+                  rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                    && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                - fieldPath: .url
+                  message: must be ASCII without white space, a query, a fragment,
+                    a backslash, an invalid escape, or a segment that is . or .. or
+                    starts with -
+                  rule: '!self.url.matches(r''[^!-~]|[?#\\]'') && !self.url.matches(r''(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])'')'
+                - fieldPath: .url
+                  message: 'looks like a template, but only $(user), $(namespace)
+                    and $(metadata.labels[''KEY'']) are expanded: use one of those'
+                  rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                    && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                    -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+              image:
+                description: image is an OCI image. The first mount pins its digest.
+                properties:
+                  reference:
+                    description: reference is [registry/]repository[:tag][@sha256:digest].
+                      The image is pulled with the Pod's imagePullSecrets.
+                    maxLength: 512
+                    minLength: 1
+                    type: string
+                required:
+                - reference
+                type: object
+                x-kubernetes-validations:
+                - message: 'the base cannot change: create another Workspace'
+                  rule: self.reference == oldSelf.reference
+                - fieldPath: .reference
+                  message: must be [registry/]repository[:tag][@sha256:digest], with
+                    a lower-case repository and without a scheme or credentials
+                  rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
+                    : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+              policy:
+                default: default
+                description: |-
+                  policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
+                  in all. The policy "default" needs either in all.
+                maxLength: 253
+                minLength: 1
+                type: string
+              saveIntervalSeconds:
+                description: saveIntervalSeconds is the time between saves while the
+                  workspace is mounted and has changes. Defaults to 300.
+                format: int32
+                minimum: 5
+                type: integer
+              saveRequest:
+                description: saveRequest asks for a save when it is raised. The save
+                  has ended once status.saveRequest is at least as high.
+                format: int64
+                minimum: 1
+                type: integer
+              size:
+                description: |-
+                  size limits the changes, from 16Mi to 4Ti, and counts against limits.stored. It defaults as in copyOnWrite, and
+                  may grow, also while the workspace is mounted.
+                maxLength: 32
+                type: string
+                x-kubernetes-validations:
+                - message: must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi
+                  rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi'))
+                    && !quantity(self).isGreaterThan(quantity('4Ti'))
+              snapshot:
+                description: snapshot is a MountSnapshot, which may be deleted once
+                  the workspace is ready.
+                properties:
+                  name:
+                    description: |-
+                      name is the name of a MountSnapshot in this namespace. The fork is mounted once that is ready. The policy must
+                      allow a writable copy of the snapshot's base.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be the name of an object: lower-case letters,
+                        digits, ''-'' and ''.'''
+                      rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                  secretName:
+                    description: |-
+                      secretName names a Secret with credentials for a base that is a Git repository. Defaults to the Secret in the
+                      snapshot's status.base.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be the name of an object, with lower-case letters,
+                        digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])
+                      rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                        && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                required:
+                - name
+                type: object
+                x-kubernetes-validations:
+                - message: 'the base cannot change: create another Workspace'
+                  rule: self.name == oldSelf.name
+              takeover:
+                description: |-
+                  takeover accepts a loss of changes. With the value of status.writer, the next Pod continues from the last save
+                  although that writer has not released the workspace. With the name of a damaged save, it continues from the one
+                  before. It is not needed if the writer's Node is deleted or has the taint node.kubernetes.io/out-of-service.
+                maxLength: 64
+                minLength: 1
+                pattern: ^\w[\w.-]*$
+                type: string
+              user:
+                description: user is the user that a service acts for, and the value
+                  of $(user). Defaults to the author's name.
+                maxLength: 255
+                minLength: 1
+                type: string
+            type: object
+            x-kubernetes-validations:
+            - message: 'the base cannot change: create another Workspace'
+              rule: has(self.git) == has(oldSelf.git) && has(self.image) == has(oldSelf.image)
+                && has(self.snapshot) == has(oldSelf.snapshot)
+            - fieldPath: .user
+              message: 'the user cannot change: fork a snapshot of the workspace'
+              rule: 'has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user
+                : !has(oldSelf.user)'
+            - message: git.url and image.reference must not have variables, because
+                the base is the same in every Pod
+              rule: (!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image)
+                || !self.image.reference.contains('$('))
+            - message: at most one of the fields in [git image snapshot] may be set
+              rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.snapshot)?1:0)
+                <= 1
+            - message: 'user must be the author''s name: remove it'
+              rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
+            - message: 'the author cannot be added, removed or replaced: create another
+                object'
+              rule: has(self.author) == has(oldSelf.author) && (!has(self.author)
+                || self.author.name == oldSelf.author.name)
+          status:
+            default:
+              conditions:
+              - lastTransitionTime: "1970-01-01T00:00:00Z"
+                message: waiting for the snapshot controller, which runs if the chart
+                  has copyOnWrite.enabled, sharedClaim.name and controller.enabled,
+                  and serves this namespace
+                reason: WaitingForController
+                status: Unknown
+                type: Ready
+            description: status says who has the workspace, and what is stored.
+            minProperties: 1
+            properties:
+              base:
+                description: base is what the changes apply to.
+                properties:
+                  empty:
+                    description: empty is the base of a scratch directory.
+                    type: object
+                  git:
+                    description: git is a commit. It has no branch, because the snapshot
+                      has the copy's branches.
+                    properties:
+                      branch:
+                        description: |-
+                          branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
+                          origin/BRANCH. Without it, HEAD is detached.
+                        maxLength: 250
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be the name of a branch, such as main or fix/typo
+                          rule: size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')
+                      commit:
+                        description: 'commit is the full ID of the commit: 40 lower-case
+                          hexadecimal digits.'
+                        maxLength: 250
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'must be a commit ID of 40 lower-case hexadecimal
+                            digits: git ls-remote prints that of a branch or a tag'
+                          rule: self.matches('^[0-9a-f]{40}$')
+                      depth:
+                        description: depth limits the history of a writable copy to
+                          this many commits, as in git clone. Defaults to all.
+                        format: int32
+                        minimum: 1
+                        type: integer
+                      secretName:
+                        description: |-
+                          secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                          owned by the Pod.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be the name of an object, with lower-case
+                            letters, digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])
+                          rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                            && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                      url:
+                        description: url is https://HOST/PATH, ssh://git@HOST/PATH
+                          or git@HOST:PATH.
+                        maxLength: 2048
+                        minLength: 1
+                        type: string
+                    required:
+                    - commit
+                    - url
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .url
+                      message: 'must not have credentials: put them into a Secret,
+                        and set secretName'
+                      rule: '!self.url.matches(''^https://[^/]*@'')'
+                    - fieldPath: .url
+                      message: must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH
+                      rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                    - fieldPath: .url
+                      message: 'must name a host, without credentials: a DNS name,
+                        an IPv4 address, or an IPv6 address in brackets'
+                      rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                        && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                    - fieldPath: .url
+                      message: must be ASCII without white space, a query, a fragment,
+                        a backslash, an invalid escape, or a segment that is . or
+                        .. or starts with -
+                      rule: '!self.url.matches(r''[^!-~]|[?#\\]'') && !self.url.matches(r''(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])'')'
+                    - fieldPath: .url
+                      message: 'looks like a template, but only $(user), $(namespace)
+                        and $(metadata.labels[''KEY'']) are expanded: use one of those'
+                      rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                        && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                        -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                  image:
+                    description: image is an image, with its digest.
+                    properties:
+                      reference:
+                        description: reference is [registry/]repository[:tag][@sha256:digest].
+                          The image is pulled with the Pod's imagePullSecrets.
+                        maxLength: 512
+                        minLength: 1
+                        type: string
+                    required:
+                    - reference
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .reference
+                      message: must be [registry/]repository[:tag][@sha256:digest],
+                        with a lower-case repository and without a scheme or credentials
+                      rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
+                        : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+                  summary:
+                    description: summary describes the base for kubectl get.
+                    maxLength: 4096
+                    minLength: 1
+                    type: string
+                required:
+                - summary
+                type: object
+                x-kubernetes-validations:
+                - message: exactly one of the fields in [git image empty] must be
+                    set
+                  rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.empty)?1:0)
+                    == 1
+              conditions:
+                description: |-
+                  conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
+                  saves fail or are overdue, and unknown while one is awaited; and, after a takeover, ChangesLost.
+                items:
+                  description: Condition contains details for one aspect of the current
+                    state of this API Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: |-
+                        lastTransitionTime is the last time the condition transitioned from one status to another.
+                        This should be when the underlying condition changed.  If that is not known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: |-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      maxLength: 32768
+                      type: string
+                    observedGeneration:
+                      description: |-
+                        observedGeneration represents the .metadata.generation that the condition was set based upon.
+                        For instance, if .metadata.generation is currently 12, but the .status.conditions[x].observedGeneration is 9, the condition is out of date
+                        with respect to the current state of the instance.
+                      format: int64
+                      minimum: 0
+                      type: integer
+                    reason:
+                      description: |-
+                        reason contains a programmatic identifier indicating the reason for the condition's last transition.
+                        Producers of specific condition types may define expected values and meanings for this field,
+                        and whether the values are considered a guaranteed API.
+                        The value should be a CamelCase string.
+                        This field may not be empty.
+                      maxLength: 1024
+                      minLength: 1
+                      pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      enum:
+                      - "True"
+                      - "False"
+                      - Unknown
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      maxLength: 316
+                      pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                maxItems: 8
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              imageDigest:
+                description: imageDigest is the digest that the base image had at
+                  the first mount.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              lostRecord:
+                description: lostRecord is "record-NUMBER" if the claim has gone back
+                  from that record, as after the restore of a backup.
+                maxLength: 64
+                minLength: 1
+                pattern: ^\w[\w.-]*$
+                type: string
+              nodeName:
+                description: nodeName is that Pod's node.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              omitted:
+                description: omitted describes what the last save could not store,
+                  such as devices.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              podName:
+                description: podName is the Pod that has the workspace, until its
+                  final save is stored.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              record:
+                description: record is the number of the latest record on the shared
+                  claim.
+                format: int64
+                minimum: 1
+                type: integer
+              recovered:
+                description: recovered lists the changes that writers have stored
+                  after a takeover. A MountSnapshot can take each.
+                items:
+                  description: RecoveredChanges is the whole workspace as a writer
+                    had it when it noticed a takeover.
+                  properties:
+                    bytes:
+                      description: bytes is their size on the shared claim.
+                      format: int64
+                      minimum: 1
+                      type: integer
+                    podName:
+                      description: podName is the Pod that made the changes.
+                      maxLength: 1024
+                      minLength: 1
+                      type: string
+                    writer:
+                      description: writer is its ID, for a MountSnapshot's spec.workspace.recovered
+                        and for spec.discard.
+                      maxLength: 64
+                      minLength: 1
+                      pattern: ^\w[\w.-]*$
+                      type: string
+                  required:
+                  - writer
+                  type: object
+                maxItems: 64
+                type: array
+                x-kubernetes-list-type: atomic
+              saveRequest:
+                description: saveRequest is the last spec.saveRequest that has ended.
+                format: int64
+                minimum: 1
+                type: integer
+              saveRequestError:
+                description: saveRequestError is why that save has failed. It is unset
+                  if the save is stored.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              savedAt:
+                description: savedAt is the time of the last save. Nothing is saved
+                  while nothing changes.
+                format: date-time
+                type: string
+              size:
+                description: size is the size that is allowed and charged.
+                maxLength: 32
+                type: string
+              snapshot:
+                description: snapshot is the base snapshot.
+                properties:
+                  bytes:
+                    description: bytes is the size of its file.
+                    format: int64
+                    minimum: 1
+                    type: integer
+                  ref:
+                    description: ref is "NAME@UID@DIGEST".
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                  shared:
+                    description: shared is true if it is another user's, so that each
+                      mount needs it in the policy's snapshotNames.
+                    type: boolean
+                required:
+                - ref
+                type: object
+              takeover:
+                description: takeover is the writer or the damaged save that the next
+                  Pod may pass over.
+                maxLength: 64
+                minLength: 1
+                pattern: ^\w[\w.-]*$
+                type: string
+              totalBytes:
+                description: totalBytes estimates the size of a long save or restore
+                  that is in progress.
+                format: int64
+                minimum: 1
+                type: integer
+              used:
+                anyOf:
+                - type: integer
+                - type: string
+                description: used is how much of it the changes took at the last save.
+                pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
+                x-kubernetes-int-or-string: true
+              writer:
+                description: writer is the ID of that node's copy, for spec.takeover.
+                maxLength: 64
+                minLength: 1
+                pattern: ^\w[\w.-]*$
+                type: string
+              writtenBytes:
+                description: writtenBytes is how many of those bytes have been written.
+                format: int64
+                minimum: 1
+                type: integer
+            type: object
+        required:
+        - spec
+        type: object
+        x-kubernetes-validations:
+        - fieldPath: .spec.size
+          message: a workspace cannot shrink below status.size
+          rule: '!has(self.spec.size) || !has(self.status) || !has(self.status.size)
+            || !quantity(self.spec.size).isLessThan(quantity(self.status.size))'
+    served: true
+    storage: true
+    subresources:
+      status: {}

@@ -1,0 +1,110 @@
+{{- include "node-mounts.resolveValues" . -}}
+{{- /* What RBAC cannot limit. admission-grants.yaml and admission-holders.yaml do the same for Pods. */ -}}
+{{- if and .Values.controller.enabled .Values.admission.agents.enabled }}
+{{- $actions := .Values.admission.agents.actions }}
+# Confines the controller's rights to write Secrets and to create MountPolicies.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ include "node-mounts.fullname" . }}-controller
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    {{- include "node-mounts.policyNamespace" . | nindent 4 }}
+    resourceRules:
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [CREATE]
+        resources: [mountpolicies]
+      {{- if .Values.credentials }}
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [secrets]
+      {{- end }}
+  matchConditions:
+    - name: comes-from-the-controller
+      expression: {{ include "node-mounts.isController" . | quote }}
+  variables:
+    - name: new
+      expression: dyn(object).metadata
+    - name: old
+      expression: 'request.operation == "CREATE" ? dyn({}) : dyn(oldObject).metadata'
+  validations:
+    # No content allows more than the built-in one.
+    - expression: request.kind.kind == "Secret" || request.name == "default"
+      reason: Forbidden
+      message: "the controller of node-mounts may create only the MountPolicy default: this request needs another account"
+    # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
+    # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
+    - expression: >-
+        request.kind.kind != "Secret" ||
+        (request.operation == "DELETE" && variables.old.?labels[?"mounts.datalayer.io/bridge"].hasValue()) ||
+        (request.name.matches("^(copy|session)-[0-9a-f-]{36}-") &&
+        (request.operation == "DELETE" || (dyn(object).type == "Opaque" &&
+        has(variables.new.ownerReferences) && variables.new.ownerReferences.all(o, o.kind == "Pod") &&
+        ["labels", "annotations", "finalizers"].all(f, !(f in variables.new) || (f in variables.old && variables.new[f] == variables.old[f])))))
+      reason: Forbidden
+      message: "the controller of node-mounts may write only its own Secrets (copy-UID-* and session-UID-*, Opaque, owned by a Pod, and without labels, annotations and finalizers): if a webhook adds to them, exempt the controller"
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "controller" "actions" $actions) }}
+{{- if include "node-mounts.hasSnapshots" . }}
+{{- $name := include "node-mounts.snapshots" . }}
+---
+# With other Leases, the snapshot controller could freeze Pods, or keep the controller from being elected.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchLabels:
+        kubernetes.io/metadata.name: {{ .Release.Namespace | quote }}
+    resourceRules:
+      - apiGroups: [coordination.k8s.io]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE]
+        resources: [leases]
+  matchConditions:
+    - name: comes-from-the-snapshot-controller
+      expression: request.userInfo.username == {{ printf "system:serviceaccount:%s:%s" .Release.Namespace $name | toJson }}
+  validations:
+    - expression: object.metadata.name == {{ toJson $name }} && !object.metadata.?labels[?"mounts.datalayer.io/frozen-pod"].hasValue()
+      reason: Forbidden
+      message: "the snapshot controller of node-mounts may write only the Lease of its own election: this request needs another account"
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "snapshots" "actions" $actions) }}
+---
+# With an owner reference, the snapshot controller could have the garbage collector delete any Workspace.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ include "node-mounts.fullname" . }}-workspaces
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [UPDATE]
+        resources: [workspaces]
+  matchConditions:
+    - name: comes-from-the-snapshot-controller
+      expression: request.userInfo.username == {{ printf "system:serviceaccount:%s:%s" .Release.Namespace $name | toJson }}
+  validations:
+    - expression: >-
+        dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
+        object.metadata.?labels == oldObject.metadata.?labels && object.metadata.?annotations == oldObject.metadata.?annotations &&
+        object.metadata.?finalizers.orValue([]).filter(f, f != "mounts.datalayer.io/in-use") ==
+        oldObject.metadata.?finalizers.orValue([]).filter(f, f != "mounts.datalayer.io/in-use")
+      reason: Forbidden
+      message: "the snapshot controller of node-mounts may change only its own finalizer of a Workspace: this request needs another account"
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "workspaces" "actions" $actions) }}
+{{- end }}
+{{- end }}

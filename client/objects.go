@@ -1,0 +1,129 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	authenticationv1 "k8s.io/api/authentication/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/util/wait"
+	authenticationv1client "k8s.io/client-go/kubernetes/typed/authentication/v1"
+	"k8s.io/client-go/rest"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/k8s/notfound"
+)
+
+// ErrNoController means that the cluster lacks the custom resources, or the controller that serves them.
+var ErrNoController = errors.New("the controller is not installed: set the Helm value controller.enabled=true")
+
+// MountError is the state of a mount, a snapshot or a workspace that has failed, or is still pending.
+type MountError struct {
+	Target  string // "" if the reason applies to the whole object
+	Reason  string // for programs; [v1alpha1.Explain] has its remedy
+	Message string // for people
+}
+
+// Error returns the reason, the target and the message.
+func (e *MountError) Error() string {
+	message := cmp.Or(e.Message, v1alpha1.Explain(e.Reason).Meaning)
+	if e.Target == "" {
+		return e.Reason + ": " + message
+	}
+	return e.Reason + ": " + e.Target + ": " + message
+}
+
+// WhoAmI returns the caller's identity, for [v1alpha1.Access.Author]. It needs no permission.
+func WhoAmI(ctx context.Context, api authenticationv1client.SelfSubjectReviewsGetter) (*v1alpha1.Author, error) {
+	review, err := api.SelfSubjectReviews().Create(ctx, &authenticationv1.SelfSubjectReview{}, metav1.CreateOptions{})
+	if err != nil {
+		return nil, fmt.Errorf("look up your user name: %w", err)
+	}
+	return &v1alpha1.Author{Name: review.Status.UserInfo.Username, Groups: review.Status.UserInfo.Groups}, nil
+}
+
+// send sends a request for one of our custom resources, with the body unless that is nil. It bypasses the REST
+// client's scheme, which need not know the types.
+func send[T any](ctx context.Context, r *rest.Request, resource, namespace string, body any) (*T, error) {
+	if body != nil {
+		encoded, err := json.Marshal(body)
+		if err != nil {
+			return nil, err
+		}
+		r.Body(encoded)
+	}
+	result := r.AbsPath("/apis", v1alpha1.GroupVersion.String()).Namespace(namespace).Resource(resource).
+		SetHeader("Accept", runtime.ContentTypeJSON).Do(ctx)
+	// For an unknown resource, the API server responds with plain text instead of a Status.
+	if err := result.Error(); apierrors.IsNotFound(err) && apierrors.IsUnexpectedServerError(err) {
+		return nil, ErrNoController
+	} else if err != nil { // more detailed than the error of Raw
+		return nil, err
+	}
+	response, _ := result.Raw()
+	var decoded T
+	return &decoded, json.Unmarshal(response, &decoded)
+}
+
+// remove deletes an object, unless it is gone already.
+func remove(ctx context.Context, api rest.Interface, resource string, o metav1.Object, options *metav1.DeleteOptions) error {
+	if _, err := send[struct{}](ctx, withJSON(api.Delete().Name(o.GetName())), resource, o.GetNamespace(), options); err != nil && !apierrors.IsNotFound(err) {
+		return fmt.Errorf("delete %s/%s in %s: %w", resource, o.GetName(), o.GetNamespace(), err)
+	}
+	return nil
+}
+
+// retryRaces repeats a write for as long as other writers come first.
+func retryRaces[T any](ctx context.Context, write func() (*T, error)) (*T, error) {
+	for backoff := newBackoff(); ; {
+		written, err := write()
+		if !apierrors.IsConflict(err) && !apierrors.IsAlreadyExists(err) {
+			return written, err
+		}
+		if ctxErr := sleep(ctx, backoff.Step()); ctxErr != nil {
+			return nil, errors.Join(ctxErr, err)
+		}
+	}
+}
+
+// withJSON sets the content type, because the REST client's default may be Protobuf.
+func withJSON(r *rest.Request) *rest.Request {
+	return r.SetHeader("Content-Type", runtime.ContentTypeJSON)
+}
+
+// poll reads an object until check is done, and returns its last version with the error of check. It survives
+// API server outages until ctx is done. An object that was recreated is not found.
+func poll[T any, P interface {
+	*T
+	metav1.Object
+}](ctx context.Context, api rest.Interface, resource string, o P, check func(P) (done bool, err error)) (P, error) {
+	// A bind takes milliseconds. The cap matches client-go's default limit of five requests per second.
+	backoff := wait.Backoff{Duration: 5 * time.Millisecond, Factor: 1.4, Steps: 20, Cap: 200 * time.Millisecond}
+	var apiErr error // of the last request
+	for {
+		done, state := check(o)
+		if done {
+			return o, state
+		}
+		if err := sleep(ctx, backoff.Step()); err != nil {
+			return o, errors.Join(err, state, apiErr)
+		}
+		switch current, err := send[T](ctx, api.Get().Name(o.GetName()), resource, o.GetNamespace(), nil); {
+		case err == nil && P(current).GetUID() != o.GetUID():
+			return o, apierrors.NewNotFound(v1alpha1.GroupVersion.WithResource(resource).GroupResource(), o.GetName())
+		case err == nil:
+			o, apiErr = current, nil
+		case ctx.Err() != nil, notfound.IsThrottled(err): // reveals nothing about the server
+		case isRetriable(err):
+			apiErr = err
+		default:
+			return o, err
+		}
+	}
+}

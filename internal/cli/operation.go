@@ -1,0 +1,99 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/k8s/notfound"
+)
+
+// defaultWait is the default --timeout. A mount takes milliseconds, but the Pod's containers may
+// have to start first.
+const defaultWait = time.Minute
+
+// operationFlags holds the flags of a command that changes or waits for the mounts of one Pod.
+type operationFlags struct {
+	clusterFlags
+	format  outputFormat
+	wait    bool
+	timeout time.Duration
+}
+
+func (f *operationFlags) addFlags(cmd *cobra.Command) {
+	f.clusterFlags.addFlags(cmd)
+	f.format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
+	f.addTimeoutFlag(cmd, defaultWait)
+}
+
+func (f *operationFlags) addTimeoutFlag(cmd *cobra.Command, timeout time.Duration) {
+	cmd.Flags().DurationVar(&f.timeout, "timeout", timeout, "timeout for the whole command")
+	checkDuration(cmd, "timeout", time.Millisecond, forever)
+}
+
+// operation is one such command.
+type operation struct {
+	*session
+	*operationFlags
+	out, errOut io.Writer
+	pod         *corev1.Pod // as it was when the command started
+	ref         client.PodRef
+}
+
+// noPod is the argument of operate for a command that has no Pod. No command line can contain it.
+const noPod = "\x00"
+
+// operate reads the Pod and calls do, all within --timeout.
+func (f *operationFlags) operate(parent context.Context, cmd *cobra.Command, arg string, do func(context.Context, *operation) error) error {
+	s, ref, err := f.connectToPod(arg)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(parent, f.timeout)
+	defer cancel()
+	p := &corev1.Pod{}
+	if arg != noPod {
+		p, err = s.getPod(ctx, ref)
+	}
+	if err == nil {
+		ref.UID = p.UID
+		err = do(ctx, &operation{s, f, cmd.OutOrStdout(), cmd.ErrOrStderr(), p, ref})
+	}
+	if !timedOut(ctx, err) || cmdline.ExitCode(err) == cmdline.ExitTimeout {
+		return err
+	}
+	err = fmt.Errorf("timed out after %s: %w", f.timeout, err)
+	if _, pending := errors.AsType[*client.MountError](err); pending || arg == noPod || apierrors.IsConflict(err) {
+		return cmdline.Timeout(err, "")
+	}
+	return cmdline.Timeout(err, "raise --timeout; `node-mounts status "+s.podArgs(ref)+"` shows what has changed")
+}
+
+// timedOut reports whether err was caused by ctx's deadline.
+func timedOut(ctx context.Context, err error) bool {
+	return errors.Is(err, context.DeadlineExceeded) && errors.Is(ctx.Err(), context.DeadlineExceeded) || notfound.IsThrottled(err)
+}
+
+// statusCommand returns the command that shows the Pod, for a hint.
+func (o *operation) statusCommand() string { return "`node-mounts status " + o.podArgs(o.ref) + "`" }
+
+// entryAt returns the entry that the Pod's grant had at target when the command started, or the zero value.
+func (o *operation) entryAt(target string) grant.Mount { return entryAt(o.pod, o.names, target) }
+
+func entryAt(p *corev1.Pod, names grant.Names, target string) grant.Mount {
+	for _, m := range grant.Decode(p.Annotations[names.Mounts]).Mounts {
+		if m.Target == target {
+			return m
+		}
+	}
+	return grant.Mount{}
+}

@@ -1,0 +1,84 @@
+package cli_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/rogpeppe/go-internal/testscript"
+	"k8s.io/utils/ptr"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// retrying is how often the fake agent tries to open or save a workspace.
+const retrying = 50 * time.Millisecond
+
+// saves fail|work: the fake agents' saves of workspaces fail from now on, or succeed.
+func saves(ts *testscript.TestScript, _ bool, args []string) {
+	ts.Check(os.WriteFile(ts.MkAbs("store.saves"), []byte(args[0]), 0o600))
+}
+
+func (a *fakeAgent) generations(p plan.Pod, workspace string) generations.Store {
+	_, uid, _ := strings.Cut(workspace, "@")
+	return generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) {
+		return os.OpenRoot(filepath.Join(a.store, snapshotdir.Dir(p.Namespace, uid)))
+	}}}
+}
+
+// openWorkspace reports whether the Pod has the entry's workspace, or gets it.
+func (a *fakeAgent) openWorkspace(p plan.Pod, m grant.Mount) bool {
+	if slices.ContainsFunc(a.copies[p.UID], func(c grant.Copy) bool { return c.Workspace == m.Workspace }) {
+		return true
+	}
+	store, id := a.generations(p, m.Workspace), fmt.Sprintf("%016x", a.lastID+1)
+	head, err := store.Head()
+	next, ok := head.OpenFor(generations.Writer{ID: id, Node: a.node, Pod: p.Name, PodUID: p.UID}, m.Takeover)
+	if err != nil || !ok {
+		return false
+	}
+	if _, err := store.Commit(next); err != nil {
+		return false
+	}
+	a.lastID++
+	a.copies[p.UID] = append(a.copies[p.UID], grant.Copy{ID: id, Target: m.Target, User: m.User, Base: m.Base().String(), Workspace: m.Workspace})
+	return true
+}
+
+// saveWorkspaces serves the requests for saves, and releases the unmounted workspaces. pending means that one is left.
+func (a *fakeAgent) saveWorkspaces(ctx context.Context, p plan.Pod) (pending bool, err error) {
+	result, statuses := grant.SnapshotStatus{Digest: "sha256:" + strings.Repeat("0", 64)}, grant.SnapshotStatuses{}
+	if mode, _ := os.ReadFile(a.store + ".saves"); string(mode) == "fail" {
+		result = grant.SnapshotStatus{Code: grant.CodeNoSpace, Message: "the claim is full"}
+	}
+	for ref, request := range grant.DecodeSnapshotRequests(ptr.Deref(p.SnapshotRequests, "")) {
+		if request.Save {
+			statuses[ref] = result
+		}
+	}
+	a.copies[p.UID] = slices.DeleteFunc(a.copies[p.UID], func(c grant.Copy) bool {
+		if c.Workspace == "" || c.Mounted {
+			return false
+		}
+		store := a.generations(p, c.Workspace)
+		head, err := store.Head()
+		if result.Code != "" {
+			statuses[c.Workspace], pending = result, true
+		} else if err == nil && head.Writer.ID == c.ID {
+			head.Released = true
+			_, err = store.Commit(head)
+		}
+		return result.Code == "" && err == nil
+	})
+	if text := statuses.Encode(); !ptr.Equal(text, p.SnapshotStatus) {
+		err = a.api.WriteSnapshotStatus(ctx, p, text)
+	}
+	return pending, err
+}

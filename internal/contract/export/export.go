@@ -1,0 +1,50 @@
+// Package export is the protocol of diffs and exports. docs/adr/0047 gives the reasons for this design.
+//
+// A client creates a MountExport, and waits for status.service. Through the API server's proxy for that Service, it
+// sends GET /FORMAT with the [Header]. The response is an error of the API, or frames: a big-endian int32, and as many
+// bytes of content. A frame may be empty. The size -1 is followed by the [Result] as JSON.
+package export
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"io"
+)
+
+// Header is the HTTP header with "NAMESPACE/UID/TOKEN" of the MountExport.
+const Header = "X-Mount-Export"
+
+// The formats.
+const (
+	Diff       = "diff" // one line of JSON for each change
+	Tar        = "tar"
+	TarWithGit = "tar-with-git"
+	File       = "file" // the one that the query parameter path names
+)
+
+// Result ends a response. The content is complete only if it has no Reason.
+type Result struct {
+	Reason  string `json:"reason,omitempty"`
+	Message string `json:"message,omitempty"` // without a Reason, a warning for people
+}
+
+// Name returns the name of the MountExport for a token.
+func Name(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
+
+// Copy writes the content of a response to w.
+func Copy(w io.Writer, response io.Reader) (result Result, err error) {
+	for size := int32(0); size >= 0 && err == nil; {
+		if _, err = io.CopyN(w, response, int64(size)); err == nil {
+			err = binary.Read(response, binary.BigEndian, &size)
+		}
+	}
+	if err == nil {
+		err = json.NewDecoder(response).Decode(&result)
+	}
+	if err != nil {
+		return result, fmt.Errorf("the transfer is incomplete: %w", err)
+	}
+	return result, nil
+}

@@ -1,0 +1,93 @@
+package generations
+
+import (
+	"slices"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// Record is one generation of a workspace. That of a workspace that was never opened is the zero value.
+type Record struct {
+	Number int64     `json:"number"`
+	Time   time.Time `json:"time"` // on the writer's clock, like all times
+	Writer Writer    `json:"writer"`
+	// Released means that the writer has stored everything, and that any other may continue.
+	Released bool       `json:"released,omitempty"`
+	Base     grant.Base `json:"base"` // with the digest of an image
+	// Chain is the content, a full archive first. Previous is the chain that the last save has replaced, if it was full.
+	Chain    []Archive `json:"chain,omitempty"`
+	Previous []Archive `json:"previous,omitempty"`
+	// Used is the bytes that the changes took on the node at the last save. Omitted describes what that could not store.
+	Used    int64  `json:"used,omitempty"`
+	Omitted string `json:"omitted,omitempty"`
+	// Takeovers are all that the workspace has had, the oldest first.
+	Takeovers []Takeover `json:"takeovers,omitempty"`
+	// Incomplete is set by [Store.Head] if an archive of Chain is missing.
+	Incomplete bool `json:"-"`
+}
+
+// Writer is a node's copy of a workspace.
+type Writer struct {
+	ID     string `json:"id"` // grant.Copy.ID
+	Node   string `json:"node"`
+	Pod    string `json:"pod"`
+	PodUID string `json:"pod_uid"`
+}
+
+// Archive is one save.
+type Archive struct {
+	Name    string    `json:"name"`
+	Digest  string    `json:"digest"`
+	Size    int64     `json:"size"`
+	SavedAt time.Time `json:"saved_at"`
+}
+
+// Takeover records that a writer has continued without changes that another had made.
+type Takeover struct {
+	Number int64     `json:"number"` // of the new writer's first record
+	Time   time.Time `json:"time"`
+	From   Writer    `json:"from"`
+	// Save is what it continued from, or the zero value for the bare base.
+	Save Archive `json:"save,omitzero"`
+	// Damaged is the name of the archive that it skipped, or "" if From had not released the workspace.
+	Damaged string `json:"damaged,omitempty"`
+}
+
+// IsOpen reports whether the writer may have changes that are not stored.
+func (r Record) IsOpen() bool { return r.Number > 0 && !r.Released }
+
+// LastSave returns the zero value if the workspace was never saved.
+func (r Record) LastSave() Archive {
+	if len(r.Chain) == 0 {
+		return Archive{}
+	}
+	return r.Chain[len(r.Chain)-1]
+}
+
+// Before returns the record with the content from before the archive i of its chain.
+func (r Record) Before(i int) Record {
+	chain := r.Chain[:i:i]
+	if i == 0 && !slices.Contains(r.Previous, r.Chain[0]) {
+		chain = r.Previous
+	}
+	r.Chain, r.Previous = chain, r.Chain
+	return r
+}
+
+// OpenFor returns the record that w must commit to get the workspace, or false if another writer has it. takeover
+// is grant.Mount.Takeover.
+func (r Record) OpenFor(w Writer, takeover string) (_ Record, ok bool) {
+	if r.IsOpen() && takeover != r.Writer.ID {
+		return r, false
+	}
+	damaged := ""
+	if i := slices.IndexFunc(r.Chain, func(a Archive) bool { return a.Name == takeover }); i >= 0 {
+		r, damaged = r.Before(i), takeover
+	}
+	if r.IsOpen() || damaged != "" {
+		r.Takeovers = append(slices.Clip(r.Takeovers), Takeover{Number: r.Number + 1, Time: time.Now().UTC(), From: r.Writer, Save: r.LastSave(), Damaged: damaged})
+	}
+	r.Writer, r.Released = w, false
+	return r, true
+}

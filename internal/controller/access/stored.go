@@ -1,0 +1,56 @@
+package access
+
+import (
+	"fmt"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// Problem is why an object cannot be used, or not yet. v1alpha1.Explain tells which.
+type Problem struct{ Reason, Message string }
+
+// Problemf returns a *Problem.
+func Problemf(reason, format string, args ...any) error {
+	return &Problem{reason, fmt.Sprintf(format, args...)}
+}
+
+// Refused returns a refusal as a *Problem, or nil.
+func Refused(r *grant.Refusal) error {
+	if r == nil {
+		return nil
+	}
+	return &Problem{v1alpha1.ReasonOf(r.Code), r.Message}
+}
+
+// Error returns the message.
+func (p *Problem) Error() string { return p.Message }
+
+// CheckSnapshot returns a *Problem unless the named snapshot is stored. s is nil or empty if it does not exist.
+func CheckSnapshot(name string, s *v1alpha1.MountSnapshot) error {
+	switch {
+	case s == nil || s.UID == "" || s.DeletionTimestamp != nil:
+		return Problemf(v1alpha1.ReasonSnapshotNotFound, "the MountSnapshot %s does not exist in this namespace", name)
+	case !s.Done():
+		return Problemf(v1alpha1.ReasonSnapshotNotReady, "the MountSnapshot %s is not ready yet", name)
+	case s.ReadyCondition().Status != metav1.ConditionTrue || s.Status.Base == nil:
+		return Problemf(v1alpha1.ReasonSnapshotRefused, "the MountSnapshot %s has failed (%s): delete it and create it again", name, s.ReadyCondition().Reason)
+	}
+	return nil
+}
+
+// CheckWorkspace returns a *Problem unless the named workspace is prepared; it may be terminating. w is nil or empty if
+// it does not exist.
+func CheckWorkspace(name string, w *v1alpha1.Workspace) error {
+	switch {
+	case w == nil || w.UID == "":
+		return Problemf(v1alpha1.ReasonWorkspaceNotFound, "the Workspace %s does not exist in this namespace", name)
+	case w.Prepared():
+		return nil
+	case v1alpha1.Explain(w.ReadyCondition().Reason).State == v1alpha1.MountFailed:
+		return Problemf(w.ReadyCondition().Reason, "the Workspace %s is not ready: %s", name, w.ReadyCondition().Message)
+	}
+	return Problemf(v1alpha1.ReasonWorkspaceNotReady, "the Workspace %s is not ready yet: `kubectl describe workspace %[1]s` says why", name)
+}

@@ -1,0 +1,90 @@
+package access
+
+import (
+	"context"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/util/workqueue"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/controller"
+	"sigs.k8s.io/controller-runtime/pkg/reconcile"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
+)
+
+// Of returns for whom an object of our API or the metadata of a bridge's Secret was created.
+func Of(o any) v1alpha1.Access {
+	switch o := o.(type) {
+	case *v1alpha1.MountBinding:
+		return o.Spec.Access
+	case *v1alpha1.MountSnapshot:
+		return o.Spec.Access
+	case *v1alpha1.Workspace:
+		return o.Spec.Access
+	case *v1alpha1.MountExport:
+		return o.Spec.Access
+	case *metav1.PartialObjectMetadata:
+		return v1alpha1.Access{Author: &v1alpha1.Author{Name: o.Annotations[v1alpha1.AuthorAnnotation]}}
+	}
+	return v1alpha1.Access{}
+}
+
+// Users returns the ID of the user of such an object or of a holder, if it has one.
+func Users(o client.Object) []string {
+	if a := Of(o); a.UserName() != "" {
+		return []string{a.UserID()}
+	}
+	if h, ok := o.(*corev1.Pod); ok && h.Labels[holder.UserLabel] != "" {
+		return []string{h.Labels[holder.UserLabel]}
+	}
+	return nil
+}
+
+// TakeTurns returns options with a queue that serves the users of objects in turn, so that one user's flood does not
+// delay the others. cache has the objects, whose type is that of example.
+func TakeTurns(o controller.Options, cache client.Reader, example client.Object) controller.Options {
+	turns := &turnQueue{byUser: map[string][]reconcile.Request{}, userOf: func(req reconcile.Request) string {
+		found := example.DeepCopyObject().(client.Object)
+		_ = cache.Get(context.Background(), req.NamespacedName, found, client.UnsafeDisableDeepCopy) // deleted objects share a turn
+		return Of(found).UserName()
+	}}
+	o.NewQueue = func(name string, limiter workqueue.TypedRateLimiter[reconcile.Request]) workqueue.TypedRateLimitingInterface[reconcile.Request] {
+		plain := workqueue.NewTypedWithConfig(workqueue.TypedQueueConfig[reconcile.Request]{Name: name, Queue: turns})
+		delaying := workqueue.NewTypedDelayingQueueWithConfig(workqueue.TypedDelayingQueueConfig[reconcile.Request]{Name: name, Queue: plain})
+		return workqueue.NewTypedRateLimitingQueueWithConfig(limiter, workqueue.TypedRateLimitingQueueConfig[reconcile.Request]{DelayingQueue: delaying})
+	}
+	return o
+}
+
+// turnQueue is a workqueue.Queue, whose caller holds a lock.
+type turnQueue struct {
+	userOf func(reconcile.Request) string
+	byUser map[string][]reconcile.Request
+	turns  []string // the keys of byUser
+	length int
+}
+
+func (q *turnQueue) Touch(reconcile.Request) {}
+
+func (q *turnQueue) Len() int { return q.length }
+
+func (q *turnQueue) Push(req reconcile.Request) {
+	user := q.userOf(req)
+	if len(q.byUser[user]) == 0 {
+		q.turns = append(q.turns, user)
+	}
+	q.byUser[user], q.length = append(q.byUser[user], req), q.length+1
+}
+
+func (q *turnQueue) Pop() reconcile.Request {
+	user := q.turns[0]
+	waiting := q.byUser[user]
+	q.turns, q.length = q.turns[1:], q.length-1
+	delete(q.byUser, user)
+	if len(waiting) > 1 {
+		q.turns, q.byUser[user] = append(q.turns, user), waiting[1:]
+	}
+	return waiting[0]
+}

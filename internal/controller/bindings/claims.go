@@ -1,0 +1,146 @@
+package bindings
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/types"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/handler"
+
+	"github.com/datalayer/node-mounts/internal/controller/informers"
+	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
+)
+
+// claimTimeout limits one request for a SandboxClaim.
+const claimTimeout = 5 * time.Second
+
+// claimRef identifies a SandboxClaim. The zero value means no claim.
+type claimRef struct {
+	name     string
+	uid      types.UID
+	released bool // it is deleted or no longer owns the Pod, so an object that names it may be meant for another Pod
+}
+
+// addClaimInformers sets s.sandboxes and s.sandboxClaims.
+func (s *shared) addClaimInformers(mgr ctrl.Manager) error {
+	strip := func(o any) (any, error) { return agentsandbox.Strip(o.(metav1.Object)), nil }
+	var sandboxesErr, claimsErr error
+	s.sandboxes, sandboxesErr = informers.AddOptional(mgr, s.Namespaces, agentsandbox.Sandboxes().GroupVersionResource(), true, strip)
+	s.sandboxClaims, claimsErr = informers.AddOptional(mgr, s.Namespaces, agentsandbox.Claims().GroupVersionResource(), false, strip)
+	return errors.Join(sandboxesErr, claimsErr)
+}
+
+func (s *shared) claimsSynced(namespace string) bool {
+	return s.sandboxes.Synced(namespace) && s.sandboxClaims.Synced(namespace)
+}
+
+// claimReconciler finds the SandboxClaim of each Pod in the watches' caches. It remembers the claim, because a Pod
+// outlives it. A cache that is behind can only delay the proof: agent-sandbox gives a Sandbox to a claim with an
+// optimistic lock, so only once.
+type claimReconciler struct {
+	*shared
+	started time.Time
+}
+
+// SetupWithManager registers the reconciler.
+func (r *claimReconciler) SetupWithManager(mgr ctrl.Manager) error {
+	r.started = r.Clock.Now()
+	b := ctrl.NewControllerManagedBy(mgr).Named("claims").For(&corev1.Pod{}).WithOptions(controllerOptions(podWorkers))
+	toPod := func(podName func(metav1.Object) string) handler.Funcs {
+		return enqueue(func(_ context.Context, o client.Object) []ctrl.Request {
+			return []ctrl.Request{{NamespacedName: client.ObjectKey{Namespace: o.GetNamespace(), Name: podName(o)}}}
+		})
+	}
+	r.sandboxes.Watch(b, toPod(agentsandbox.PodName))
+	return r.sandboxClaims.Watch(b, toPod(r.podNamedBy)).Complete(r)
+}
+
+// podNamedBy returns the name of the only Pod that a claim can own, or "".
+func (s *shared) podNamedBy(claim metav1.Object) string {
+	if sandbox, exists := s.sandboxes.Get(claim.GetNamespace(), agentsandbox.SandboxName(claim)).(metav1.Object); exists {
+		return agentsandbox.PodName(sandbox)
+	}
+	return ""
+}
+
+// Reconcile records the claim of a Pod that has the claim label. The label alone proves nothing, because any
+// account that may label the Pod can set it.
+func (r *claimReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
+	var pod corev1.Pod
+	if err := r.client.Get(ctx, req.NamespacedName, &pod); err != nil {
+		r.claims.delete(req.NamespacedName)
+		return ctrl.Result{}, client.IgnoreNotFound(err)
+	}
+	label := types.UID(pod.Labels[agentsandbox.ClaimUIDLabel])
+	if label == "" {
+		return ctrl.Result{}, nil
+	}
+	if !r.claimsSynced(pod.Namespace) { // the end of a list causes no event
+		return ctrl.Result{RequeueAfter: min(max(r.Clock.Since(r.started)/4, 10*time.Millisecond), time.Second)}, nil
+	}
+	previous, known := r.claims.get(&pod)
+	claim := previous
+	_, owner, err := agentsandbox.Owners(ctx, r.getCached, &pod)
+	switch {
+	case err != nil:
+		return ctrl.Result{}, err
+	case owner == nil || owner.GetUID() == previous.uid:
+	case owner.GetUID() == label:
+		claim = claimRef{name: owner.GetName(), uid: label}
+	default:
+		claim = claimRef{}
+	}
+	claim.released = owner == nil || claim.isDeleted(owner)
+	if !known || claim != previous {
+		r.claims.set(&pod, claim)
+		r.notifyAll(ctx, []corev1.Pod{pod})
+	}
+	return ctrl.Result{}, nil
+}
+
+// isDeleted reports whether the object that has the claim's name is another claim, or is being deleted.
+func (c claimRef) isDeleted(named metav1.Object) bool {
+	return named.GetUID() != c.uid || named.GetDeletionTimestamp() != nil
+}
+
+// getCached is an agentsandbox.GetFunc.
+func (r *claimReconciler) getCached(_ context.Context, resource agentsandbox.Resource, namespace, name string) (*unstructured.Unstructured, error) {
+	o := r.sandboxes.Get(namespace, name)
+	if resource == agentsandbox.Claims() {
+		o = r.sandboxClaims.Get(namespace, name)
+	}
+	if o == nil {
+		return nil, nil
+	}
+	fields, err := runtime.DefaultUnstructuredConverter.ToUnstructured(o)
+	return &unstructured.Unstructured{Object: fields}, err
+}
+
+// claimOf returns a Pod's claim from memory. known is false until claimReconciler has looked it up.
+func (s *shared) claimOf(pod *corev1.Pod) (claim claimRef, known bool) {
+	if pod.Labels[agentsandbox.ClaimUIDLabel] == "" {
+		return claimRef{}, true
+	}
+	return s.claims.get(pod)
+}
+
+// claimDeleted asks the API server whether a claim was deleted or is being deleted.
+func (s *shared) claimDeleted(ctx context.Context, namespace string, claim claimRef) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
+	defer cancel()
+	o := &metav1.PartialObjectMetadata{TypeMeta: metav1.TypeMeta{APIVersion: agentsandbox.Claims().APIVersion, Kind: agentsandbox.ClaimKind}}
+	err := s.apiReader.Get(ctx, client.ObjectKey{Namespace: namespace, Name: claim.name}, o)
+	if apierrors.IsNotFound(err) || meta.IsNoMatchError(err) {
+		return true, nil
+	}
+	return err == nil && claim.isDeleted(o), err
+}

@@ -1,0 +1,241 @@
+// Package bindings is the controller for MountBinding objects. It runs these reconcilers:
+//
+//   - grantReconciler writes the mounts of all objects that select a Pod into the Pod's grant
+//     annotation, and revokes the ones that are no longer desired.
+//   - statusReconciler writes an object's status from the ready annotations of its Pods.
+//   - policyStatusReconciler writes the status of MountPolicies.
+//   - usageReconciler writes MountUsages.
+//   - credentialReconciler keeps STS sessions and bridge tokens in Secrets that the Pod owns.
+//   - copyReconciler keeps Pod-owned copies of the opted-in Secrets that mounts name.
+//   - claimReconciler looks up the SandboxClaim of a Pod.
+//   - authorReconciler rechecks the rights of an object's author.
+//
+// The last four are separate so that their slow or failing calls never delay a revocation: the desired
+// state is computed from the informer cache and from memory only (docs/adr/0024).
+//
+// Each grant entry carries the name of its object, so the entries of a deleted object can still be found
+// and revoked. MountBindings therefore need no finalizer (docs/adr/0021). Revoking deletes no data, so an entry
+// that is not allowed or cannot be resolved is simply left out.
+package bindings
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"reflect"
+	"slices"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
+	"k8s.io/client-go/tools/record"
+	"k8s.io/client-go/util/workqueue"
+	"k8s.io/utils/clock"
+	"k8s.io/utils/lru"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/builder"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/controller"
+	"sigs.k8s.io/controller-runtime/pkg/event"
+	"sigs.k8s.io/controller-runtime/pkg/handler"
+	"sigs.k8s.io/controller-runtime/pkg/predicate"
+	"sigs.k8s.io/controller-runtime/pkg/source"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/holders"
+	"github.com/datalayer/node-mounts/internal/controller/informers"
+)
+
+// podWorkers is the number of workers of each reconciler whose requests are Pods.
+const podWorkers = 16
+
+// Config configures the reconcilers.
+type Config struct {
+	// Names are the keys of the annotations and of the gateway label.
+	Names grant.Names
+	// Labels are the keys of the Pod labels that a source or a secret may reference.
+	Labels []string
+	// Roles are the names that a mount may use in its role field.
+	Roles []string
+	// EnabledKinds are the kinds that the agents can mount.
+	EnabledKinds []grant.Kind
+	// CopySecrets lets mounts name Secrets with v1alpha1.MountableLabel. They are watched in Namespaces, or in
+	// all namespaces if that is empty.
+	CopySecrets bool
+	Namespaces  []string
+	// Snapshots lets mounts name MountSnapshots and Workspaces. They are watched in Namespaces too.
+	Snapshots bool
+	// ReleaseNamespace holds the Leases that freeze Pods. If it is empty, no Pod is frozen.
+	ReleaseNamespace string
+
+	// RevocationGracePeriod is how long a Pod keeps revoked mounts after it or its claim was deleted.
+	RevocationGracePeriod time.Duration
+	// SecretRetention is how long a Secret is kept after its mount was unmounted, so that pending uploads
+	// can finish.
+	SecretRetention time.Duration
+	// StatusDelay is the longest that Pod events are batched before an object's status is recomputed.
+	StatusDelay time.Duration
+	// WaitReportDelay is how long a wait must last before it is written to an object's status.
+	WaitReportDelay time.Duration
+	// ReplaceDelay is how long the mounts of a deleted object stay, in case it is being replaced.
+	ReplaceDelay time.Duration
+	// RecheckInterval is the longest time between two checks of an author's rights.
+	RecheckInterval time.Duration
+
+	Holders  holders.Usage
+	Issuer   Issuer
+	Secrets  corev1client.SecretsGetter // uncached
+	AuditLog *slog.Logger
+	Events   record.EventRecorder // nil emits none
+	Clock    clock.PassiveClock
+}
+
+// shared holds the clients and the in-memory state that all reconcilers use.
+type shared struct {
+	Config
+
+	client    client.Client // reads from the informer cache
+	apiReader client.Reader // reads from the API server
+
+	claims      objectMap[claimRef]             // written by claimReconciler
+	credentials credentialStore                 // written by credentialReconciler
+	copies      objectMap[map[string]copyState] // by the original's name; written by copyReconciler
+	authors     objectMap[authorReview]         // written by authorReconciler
+
+	reservations reservations // written by grantReconciler
+
+	snapshots, workspaces    informers.Set // empty unless Config.Snapshots
+	policies, namespaces     informers.Set
+	sandboxes, sandboxClaims informers.Set
+
+	decodedGrants *lru.Cache // from a Pod's UID to its decodedGrant
+
+	// A change of these causes no watch event, so the writer triggers the others.
+	grantTrigger, statusTrigger, credentialTrigger, copyTrigger trigger
+}
+
+// SetupWithManager registers the reconcilers and their indexes. The manager's cache must contain only
+// Pods with the gateway label.
+func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
+	s := &shared{Config: cfg, client: mgr.GetClient(), apiReader: mgr.GetAPIReader(), decodedGrants: lru.New(maxDecodedGrants)}
+	for _, index := range s.indexes() {
+		if err := mgr.GetFieldIndexer().IndexField(context.Background(), index.object, index.name, index.keys); err != nil {
+			return err
+		}
+	}
+	if err := errors.Join(s.addSnapshotInformers(mgr), s.addPolicyInformers(mgr), s.addClaimInformers(mgr)); err != nil {
+		return err
+	}
+	return errors.Join(
+		(&claimReconciler{shared: s}).SetupWithManager(mgr),
+		(&authorReconciler{shared: s}).SetupWithManager(mgr),
+		(&policyStatusReconciler{shared: s}).SetupWithManager(mgr),
+		(&usageReconciler{shared: s}).SetupWithManager(mgr),
+		(&grantReconciler{shared: s}).SetupWithManager(mgr),
+		(&statusReconciler{shared: s}).SetupWithManager(mgr),
+		(&credentialReconciler{shared: s}).SetupWithManager(mgr),
+		(&copyReconciler{shared: s}).SetupWithManager(mgr),
+	)
+}
+
+// controllerOptions caps the retry backoff at a minute, so that work resumes soon after a long outage.
+func controllerOptions(workers int) controller.Options {
+	return controller.Options{
+		MaxConcurrentReconciles: workers,
+		RateLimiter:             workqueue.NewTypedItemExponentialFailureRateLimiter[ctrl.Request](5*time.Millisecond, time.Minute),
+	}
+}
+
+// reconcilePods returns the builder of a reconciler that gets a Pod whenever its desired state may have changed.
+func (s *shared) reconcilePods(mgr ctrl.Manager, name string, t *trigger) *builder.Builder {
+	b := ctrl.NewControllerManagedBy(mgr).Named(name).For(&corev1.Pod{}).WithOptions(controllerOptions(podWorkers)).
+		Watches(&v1alpha1.MountBinding{}, enqueue(s.mapObjectToPods), ignoreStatusUpdates()).
+		WatchesRawSource(t.source(&handler.EnqueueRequestForObject{}))
+	return s.watchSnapshots(s.watchPolicies(s.watchCharges(b, s.mapObjectToPods), s.mapObjectToPods), s.mapObjectToPods)
+}
+
+// trigger sends Pod events to a reconciler. It is nil if that reconciler is not running.
+type trigger chan event.GenericEvent
+
+// source creates the channel and returns it as a watch source.
+func (t *trigger) source(h handler.EventHandler) source.Source {
+	*t = make(trigger)
+	return source.Channel(*t, h)
+}
+
+// notify sends an event for pod to each of the triggers.
+func notify(ctx context.Context, pod *corev1.Pod, triggers ...trigger) {
+	for _, t := range triggers {
+		if t == nil {
+			continue
+		}
+		select {
+		case t <- event.GenericEvent{Object: pod}:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// notifyAll reconciles everything that depends on the desired state of the Pods.
+func (s *shared) notifyAll(ctx context.Context, pods []corev1.Pod) {
+	for i := range pods {
+		notify(ctx, &pods[i], s.grantTrigger, s.statusTrigger, s.credentialTrigger, s.copyTrigger)
+	}
+}
+
+// ignoreStatusUpdates filters out the updates of a MountBinding that cannot change any Pod's mounts.
+func ignoreStatusUpdates() builder.Predicates {
+	return builder.WithPredicates(predicate.Funcs{UpdateFunc: func(e event.UpdateEvent) bool {
+		// An object that was recreated while the watch was down arrives as an update with a new UID.
+		return e.ObjectOld.GetUID() != e.ObjectNew.GetUID() || e.ObjectOld.GetGeneration() != e.ObjectNew.GetGeneration() ||
+			!reflect.DeepEqual(e.ObjectOld.GetOwnerReferences(), e.ObjectNew.GetOwnerReferences()) // see selectsClaim
+	}})
+}
+
+type queue = workqueue.TypedRateLimitingInterface[ctrl.Request]
+
+// enqueue is like handler.EnqueueRequestsFromMapFunc, but ignores the initial list, because everything is
+// reconciled at startup.
+func enqueue(mapFunc handler.MapFunc) handler.Funcs {
+	return enqueueAfter(func(ctrl.Request) time.Duration { return 0 }, mapFunc)
+}
+
+// enqueueAfter is like enqueue, but delays the requests, so that a burst of events causes one reconcile.
+func enqueueAfter(delay func(ctrl.Request) time.Duration, mapFunc handler.MapFunc) handler.Funcs {
+	add := func(ctx context.Context, q queue, objects ...client.Object) {
+		for _, o := range objects {
+			for _, req := range mapFunc(ctx, o) {
+				q.AddAfter(req, delay(req))
+			}
+		}
+	}
+	return handler.Funcs{
+		CreateFunc: func(ctx context.Context, e event.CreateEvent, q queue) {
+			if !e.IsInInitialList {
+				add(ctx, q, e.Object)
+			}
+		},
+		UpdateFunc:  func(ctx context.Context, e event.UpdateEvent, q queue) { add(ctx, q, e.ObjectOld, e.ObjectNew) },
+		DeleteFunc:  func(ctx context.Context, e event.DeleteEvent, q queue) { add(ctx, q, e.Object) },
+		GenericFunc: func(ctx context.Context, e event.GenericEvent, q queue) { add(ctx, q, e.Object) },
+	}
+}
+
+// requeueAtFirst returns the result that reconciles again at the earliest of the deadlines, if there is one.
+func (s *shared) requeueAtFirst(deadlines []time.Time) ctrl.Result {
+	if len(deadlines) == 0 {
+		return ctrl.Result{}
+	}
+	next := slices.MinFunc(deadlines, time.Time.Compare)
+	return ctrl.Result{RequeueAfter: max(next.Sub(s.Clock.Now()), time.Millisecond)}
+}
+
+// mapToSelf is a handler.MapFunc from an object to itself.
+func mapToSelf(_ context.Context, o client.Object) []ctrl.Request {
+	return []ctrl.Request{requestFor(o)}
+}
+
+func requestFor(o client.Object) ctrl.Request {
+	return ctrl.Request{NamespacedName: client.ObjectKeyFromObject(o)}
+}

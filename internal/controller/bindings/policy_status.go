@@ -1,0 +1,136 @@
+package bindings
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/equality"
+	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/handler"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
+)
+
+// countDelays is for how many StatusDelays the counts of a policy are batched. Nothing waits for them.
+const countDelays = 10
+
+// The reasons of a MountPolicy's Ready condition.
+const (
+	reasonValid           = "Valid"
+	reasonInvalidSelector = "InvalidSelector"
+	reasonUnlistedLabel   = "UnlistedLabel"
+)
+
+// policyStatusReconciler writes the status of MountPolicies. It does not react to status updates, so that the
+// controllers of two releases, which count different namespaces, do not overwrite each other endlessly.
+type policyStatusReconciler struct {
+	*shared
+	written map[string]v1alpha1.MountPolicyStatus // by name; the cache may be behind it. There is one worker.
+}
+
+// SetupWithManager registers the reconciler.
+func (r *policyStatusReconciler) SetupWithManager(mgr ctrl.Manager) error {
+	r.written = map[string]v1alpha1.MountPolicyStatus{}
+	batched := func(mapFunc handler.MapFunc) handler.Funcs {
+		return enqueueAfter(func(ctrl.Request) time.Duration { return countDelays * r.StatusDelay }, mapFunc)
+	}
+	b := ctrl.NewControllerManagedBy(mgr).Named("policies").WithOptions(controllerOptions(1)).
+		Watches(&v1alpha1.MountBinding{}, batched(func(_ context.Context, o client.Object) []ctrl.Request {
+			return []ctrl.Request{{NamespacedName: types.NamespacedName{Name: o.(*v1alpha1.MountBinding).Spec.PolicyName()}}}
+		}), ignoreStatusUpdates())
+	r.namespaces.Watch(b, onPolicyChange(batched(func(_ context.Context, namespace client.Object) (requests []ctrl.Request) {
+		for _, p := range r.policies.List() {
+			if p := p.(*v1alpha1.MountPolicy); r.serves(namespace.GetName()) && policy.Selects(p, namespace.GetLabels()) {
+				requests = append(requests, requestFor(p))
+			}
+		}
+		return requests
+	})))
+	self := &handler.EnqueueRequestForObject{}
+	return r.policies.Watch(b, onPolicyChange(handler.Funcs{CreateFunc: self.Create, UpdateFunc: self.Update, DeleteFunc: self.Delete})).Complete(r)
+}
+
+func (s *shared) serves(namespace string) bool {
+	return len(s.Namespaces) == 0 || slices.Contains(s.Namespaces, namespace)
+}
+
+// Reconcile writes a policy's status if it has changed.
+func (r *policyStatusReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
+	if !r.policiesSynced() {
+		return ctrl.Result{RequeueAfter: r.StatusDelay}, nil
+	}
+	p, exists := r.policies.Get("", req.Name).(*v1alpha1.MountPolicy)
+	if !exists {
+		delete(r.written, req.Name)
+		return ctrl.Result{}, nil
+	}
+	status, err := r.computeStatus(ctx, p)
+	if err != nil {
+		return ctrl.Result{}, err
+	}
+	if last, known := r.written[p.Name]; equality.Semantic.DeepEqual(status, p.Status) && (!known || equality.Semantic.DeepEqual(status, last)) {
+		return ctrl.Result{}, nil
+	}
+	body, err := json.Marshal(map[string]any{"status": status})
+	if err == nil {
+		err = r.client.Status().Patch(ctx, p.DeepCopy(), client.RawPatch(types.MergePatchType, body))
+	}
+	if err == nil {
+		r.written[p.Name] = status
+	}
+	return ctrl.Result{}, client.IgnoreNotFound(err)
+}
+
+func (r *policyStatusReconciler) computeStatus(ctx context.Context, p *v1alpha1.MountPolicy) (v1alpha1.MountPolicyStatus, error) {
+	status := v1alpha1.MountPolicyStatus{Conditions: slices.Clone(p.Status.Conditions)}
+	for _, namespace := range r.namespaces.List() {
+		if n := namespace.(*corev1.Namespace); r.serves(n.Name) && policy.Selects(p, n.Labels) {
+			status.Namespaces++
+		}
+	}
+	var objects v1alpha1.MountBindingList
+	err := r.client.List(ctx, &objects, client.MatchingFields{objectsByPolicy: p.Name}, readOnly)
+	counted := map[string]bool{"": true}
+	for i := range objects.Items {
+		status.Bindings++
+		if user := objects.Items[i].Spec.UserName(); !counted[user] {
+			counted[user] = true
+			status.Users++
+		}
+	}
+	c := metav1.Condition{Type: v1alpha1.ConditionReady, Status: metav1.ConditionFalse, ObservedGeneration: p.Generation}
+	c.LastTransitionTime = metav1.NewTime(r.Clock.Now()).Rfc3339Copy() // as the API server stores it
+	c.Reason, c.Message = r.validate(p)
+	if c.Reason == reasonValid {
+		c.Status = metav1.ConditionTrue
+	}
+	meta.SetStatusCondition(&status.Conditions, c)
+	return status, err
+}
+
+// validate describes the first part of a policy that can never match.
+func (r *policyStatusReconciler) validate(p *v1alpha1.MountPolicy) (reason, message string) {
+	if _, err := metav1.LabelSelectorAsSelector(&p.Spec.NamespaceSelector); err != nil {
+		return reasonInvalidSelector, fmt.Sprintf("correct namespaceSelector, which selects nothing: %.*s", v1alpha1.MaxStatusMessage, err.Error())
+	}
+	for i := range p.Spec.Allow {
+		rule := p.Spec.Allow[i].Flat()
+		for _, pattern := range slices.Concat([]v1alpha1.Pattern{rule.Source}, rule.Secrets, rule.Snapshots, rule.Workspaces) {
+			for _, key := range policy.LabelKeys(pattern) {
+				if !slices.Contains(r.Labels, key) {
+					return reasonUnlistedLabel, fmt.Sprintf("allow[%d]: %s matches nothing: list the label %s in the chart's controller.labels", i, pattern, key)
+				}
+			}
+		}
+	}
+	return reasonValid, "the policy is in effect"
+}

@@ -1,0 +1,174 @@
+package bindings
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/equality"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/cache"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/handler"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/controller/informers"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
+)
+
+const (
+	// usageInterval is how often a MountUsage is recomputed without an event.
+	usageInterval = 30 * time.Second
+	// bridgeSecretRetention is how long after its creation the Secret of a bridge may lack a binding.
+	bridgeSecretRetention = 5 * time.Minute
+)
+
+// usageReconciler writes the MountUsage of each user to whom a limit applies. Its requests have the user's ID.
+type usageReconciler struct {
+	*shared
+	usages, secrets, exports informers.Set
+	writtenAt                objectMap[time.Time]
+}
+
+// SetupWithManager registers the reconciler and its watches.
+func (r *usageReconciler) SetupWithManager(mgr ctrl.Manager) (err error) {
+	r.usages, err = informers.AddTyped(mgr, r.Namespaces, "mountusages", &v1alpha1.MountUsage{}, cache.TransformStripManagedFields())
+	if err == nil && r.CopySecrets {
+		r.secrets, err = informers.AddMetadata(mgr, r.Namespaces, corev1.SchemeGroupVersion.WithResource("secrets"), v1alpha1.BridgeLabel, v1alpha1.AuthorAnnotation)
+	}
+	if err == nil && r.Snapshots {
+		r.exports, err = informers.AddTyped(mgr, r.Namespaces, "mountexports", &v1alpha1.MountExport{}, informers.StripMetadata)
+	}
+	toUsers := func(users client.IndexerFunc) handler.MapFunc {
+		return func(_ context.Context, o client.Object) (requests []ctrl.Request) {
+			for _, user := range users(o) {
+				requests = append(requests, ctrl.Request{NamespacedName: client.ObjectKey{Namespace: o.GetNamespace(), Name: user}})
+			}
+			return requests
+		}
+	}
+	toUser := handler.EnqueueRequestsFromMapFunc(toUsers(access.Users))
+	b := ctrl.NewControllerManagedBy(mgr).Named("usages").WithOptions(controllerOptions(statusWorkers)).
+		Watches(&v1alpha1.MountBinding{}, toUser, ignoreStatusUpdates()).
+		Watches(&corev1.Pod{}, enqueue(toUsers(r.chargedUsers)), r.ifChargesChange())
+	for _, set := range []informers.Set{r.snapshots, r.workspaces, r.exports, r.secrets, r.Holders.Set} {
+		set.Watch(b, toUser)
+	}
+	r.usages.Watch(r.watchPolicies(b, toUsers(access.Users)), &handler.EnqueueRequestForObject{})
+	return errors.Join(err, r.snapshots.IndexBy(access.Users), r.workspaces.IndexBy(access.Users), r.exports.IndexBy(access.Users), r.secrets.IndexBy(access.Users), b.Complete(r))
+}
+
+// Reconcile writes or deletes a user's MountUsage. Only admission waits for it, so other changes are batched.
+func (r *usageReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
+	if !r.policiesSynced() || !r.usages.Synced(req.Namespace) {
+		return ctrl.Result{RequeueAfter: r.StatusDelay}, nil
+	}
+	var objects v1alpha1.MountBindingList
+	if err := r.client.List(ctx, &objects, client.InNamespace(req.Namespace), client.MatchingFields{objectsByUser: req.Name}, readOnly); err != nil {
+		return ctrl.Result{}, err
+	}
+	usage := &v1alpha1.MountUsage{ObjectMeta: metav1.ObjectMeta{Namespace: req.Namespace, Name: req.Name}}
+	current, exists := r.usages.Get(req.Namespace, req.Name).(*v1alpha1.MountUsage)
+	if exists {
+		usage = current.DeepCopy()
+	}
+	var err error
+	switch needed := r.measure(ctx, usage, objects.Items); {
+	case !needed && !exists:
+		return ctrl.Result{}, nil
+	case !needed:
+		r.writtenAt.delete(req.NamespacedName)
+		return ctrl.Result{}, client.IgnoreNotFound(r.client.Delete(ctx, usage))
+	case !exists:
+		err = client.IgnoreAlreadyExists(r.client.Create(ctx, usage))
+	case !equality.Semantic.DeepEqual(usage, current):
+		last, _ := r.writtenAt.get(current)
+		if delay := 2*r.StatusDelay - r.Clock.Since(last); delay > 0 && len(usage.Labels)+len(current.Labels) == 0 {
+			return ctrl.Result{RequeueAfter: delay}, nil
+		}
+		r.writtenAt.set(current, r.Clock.Now())
+		err = r.client.Update(ctx, usage)
+	}
+	if apierrors.IsConflict(err) || apierrors.HasStatusCause(err, corev1.NamespaceTerminatingCause) {
+		return ctrl.Result{}, nil // an event follows
+	}
+	if err = errors.Join(err, r.deleteUnusedSecrets(ctx, usage, objects.Items)); err != nil {
+		return ctrl.Result{}, err
+	}
+	return ctrl.Result{RequeueAfter: usageInterval}, nil
+}
+
+// measure fills in a MountUsage, and reports whether it is needed.
+func (r *usageReconciler) measure(ctx context.Context, u *v1alpha1.MountUsage, objects []v1alpha1.MountBinding) bool {
+	onClaim, secrets := slices.Concat(r.snapshots.Find(u.Namespace, u.Name), r.workspaces.Find(u.Namespace, u.Name)), r.secrets.Find(u.Namespace, u.Name)
+	all := slices.Concat(onClaim, secrets, r.exports.Find(u.Namespace, u.Name))
+	for i := range objects {
+		all = append(all, &objects[i])
+	}
+	unlimited := policy.Limits(nil, v1alpha1.Access{})
+	user := v1alpha1.Access{User: u.User} // copies and holders outlast the objects
+	if i := slices.IndexFunc(all, func(o any) bool { return r.limitsOf(access.Of(o)) != unlimited }); i >= 0 {
+		user = access.Of(all[i])
+		u.User, u.Author = user.UserName(), user.Author != nil
+	} else if len(all) > 0 || u.User == "" {
+		return false
+	}
+	r.reservations.mu.Lock()
+	disk := r.diskElsewhereLocked(ctx, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: u.Namespace}}, u.Name)
+	r.reservations.mu.Unlock()
+	var stored int64
+	for _, s := range onClaim {
+		stored += s.(interface{ StoredBytes() int64 }).StoredBytes()
+	}
+	u.BridgeSecrets, u.ObjectLimits, u.Labels = int32(len(secrets)), r.objectLimits(u.Namespace, user), nil
+	u.Used = v1alpha1.Totals{
+		Objects: int32(len(all) - len(secrets)), Holders: new(int32(r.Holders.Count(ctx, u.Namespace, u.Name))),
+		NodeDisk: resource.NewQuantity(policy.RoundUp(disk), resource.BinarySI), Stored: resource.NewQuantity(policy.RoundUp(stored), resource.BinarySI),
+	}
+	if len(secrets) >= v1alpha1.MaxBridgeSecrets || slices.ContainsFunc(u.ObjectLimits, func(l v1alpha1.ObjectLimit) bool { return u.Used.Objects >= l.Objects }) {
+		u.Labels = map[string]string{v1alpha1.AtLimitLabel: "true"}
+	}
+	return len(all) > 0 || disk > 0 || *u.Used.Holders > 0
+}
+
+// objectLimits has every policy of the namespace that sets a limit, because the user's next object may name any.
+func (r *usageReconciler) objectLimits(namespace string, user v1alpha1.Access) (limits []v1alpha1.ObjectLimit) {
+	n, known := r.namespaces.Get("", namespace).(*corev1.Namespace)
+	for _, o := range r.policies.List() {
+		if p := o.(*v1alpha1.MountPolicy); known && p.Spec.Limits != nil && p.Spec.Limits.Objects != 0 && policy.Selects(p, n.Labels) {
+			limits = append(limits, v1alpha1.ObjectLimit{Policy: p.Name, Objects: p.Spec.Limits.Objects})
+		}
+	}
+	slices.SortFunc(limits, func(a, b v1alpha1.ObjectLimit) int { return strings.Compare(a.Policy, b.Policy) })
+	if user.Author != nil {
+		limits = append(limits, v1alpha1.ObjectLimit{Policy: "*", Objects: int32(policy.Limits(nil, user).Objects)})
+	}
+	return limits
+}
+
+// deleteUnusedSecrets deletes an author's Secrets of bridges that none of their bindings names, which they may not do.
+func (r *usageReconciler) deleteUnusedSecrets(ctx context.Context, u *v1alpha1.MountUsage, objects []v1alpha1.MountBinding) (err error) {
+	secrets, named := r.secrets.Find(u.Namespace, u.Name), map[string]bool{}
+	for i := 0; i < len(objects) && len(secrets) > 0; i++ {
+		for _, m := range objects[i].Spec.Mounts {
+			if m.Bridge != nil {
+				name, _ := policy.Variables{User: u.User, Namespace: u.Namespace}.ExpandName(m.Bridge.SecretName)
+				named[name] = true
+			}
+		}
+	}
+	for _, o := range secrets {
+		if s := o.(client.Object); !named[s.GetName()] && r.Clock.Since(s.GetCreationTimestamp().Time) > bridgeSecretRetention {
+			unchanged := metav1.NewRVDeletionPrecondition(s.GetResourceVersion())
+			err = errors.Join(err, client.IgnoreNotFound(r.Secrets.Secrets(u.Namespace).Delete(ctx, s.GetName(), *unchanged)))
+		}
+	}
+	return err
+}

@@ -1,0 +1,173 @@
+package bindings
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/uuid"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/client/interceptor"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/informers"
+)
+
+// reportWorkspace makes the watch report a new, prepared workspace of Ada's.
+func (f *fixture) reportWorkspace() *v1alpha1.Workspace {
+	f.Helper()
+	w := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "work", UID: uuid.NewUUID()}}
+	w.Spec.User, w.Status.Size = "ada", new(resource.MustParse("1Gi"))
+	f.must(f.workspaces.Add(w))
+	return w
+}
+
+func (f *fixture) bindWorkspace(name, user string) (*corev1.Pod, *v1alpha1.MountBinding) {
+	f.Helper()
+	pod := f.createPod(name)
+	o := f.createObject(name, byName(pod), v1alpha1.Mount{Target: "app", Workspace: &v1alpha1.WorkspaceSource{Name: "work"}})
+	f.update(o, func() { o.Spec.User = user })
+	return pod, o
+}
+
+func (f *fixture) expectRefused(pod *corev1.Pod, o *v1alpha1.MountBinding, reason, text string) {
+	f.Helper()
+	f.expectGrant(pod)
+	f.expectReady(o, metav1.ConditionFalse, reason, text)
+}
+
+func TestAWorkspaceIsGrantedToItsUserWhileThePolicyAllowsIt(t *testing.T) {
+	f := newFixture(t)
+	pod, o := f.bindWorkspace("pod", "ada")
+	f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceNotFound, "does not exist")
+	w := f.reportWorkspace()
+	w.Status.Size = nil
+	f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceNotReady, "not ready yet")
+	w.Status.Conditions = []metav1.Condition{{Type: v1alpha1.ConditionReady, Reason: v1alpha1.ReasonLimitExceeded, Message: "too large"}}
+	f.expectRefused(pod, o, v1alpha1.ReasonLimitExceeded, "too large")
+	for range 2 { // the second is another one
+		w = f.reportWorkspace()
+		f.expectGrant(pod, "app")
+		if m := f.grantOf(pod).Mounts[0]; m.Workspace != w.Ref() || m.Kind != grant.KindEmpty || m.Mode != grant.CopyOnWrite || m.Size != 1<<30 {
+			t.Fatalf("the entry is %+v", m)
+		}
+	}
+	for name, user := range map[string]string{"bobs": "bob", "no-ones": ""} {
+		other, o := f.bindWorkspace(name, user)
+		f.allow(v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}})
+		f.expectRefused(other, o, denied, "with the workspace work of another user")
+		f.allow(v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{WorkspaceNames: []string{"work"}}})
+		f.expectGrant(other, "app")
+	}
+	f.allow(v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{MaxSize: new(resource.MustParse("16Mi"))}})
+	f.expectRefused(pod, o, denied, "a size above 16Mi")
+}
+
+func TestEditingAWorkspaceNeverRevokesIt(t *testing.T) {
+	f := newFixture(t)
+	w := f.reportWorkspace()
+	pod, _ := f.bindWorkspace("pod", "ada")
+	f.expectGrant(pod, "app")
+	w.Status.Size, w.Status.Takeover, w.Spec.SaveIntervalSeconds = new(resource.MustParse("2Gi")), "lost", 60
+	f.restart(interceptor.Funcs{Patch: func(ctx context.Context, c client.WithWatch, o client.Object, p client.Patch, _ ...client.PatchOption) error {
+		if p.Type() == types.MergePatchType {
+			return apierrors.NewConflict(corev1.Resource("pods"), o.GetName(), errors.New("changed"))
+		}
+		return c.Patch(ctx, o, p)
+	}})
+	f.expectGrant(pod, "app")
+	f.restart(interceptor.Funcs{})
+	f.expectGrant(pod, "app")
+	if m := f.grantOf(pod).Mounts[0]; m.Size != 2<<30 || m.Takeover != "lost" || m.SaveInterval != time.Minute {
+		t.Errorf("the entry is %+v", m)
+	}
+	f.terminate(pod, 3600)
+	f.clock.Step(2 * gracePeriod)
+	w.Status.Size, w.Status.Takeover = new(resource.MustParse("3Gi")), ""
+	f.expectGrant(pod, "app")
+}
+
+func TestATerminatingWorkspaceStaysOnlyWhereItIsMounted(t *testing.T) {
+	f := newFixture(t)
+	w := f.reportWorkspace()
+	first, _ := f.bindWorkspace("first", "ada")
+	waiting, o := f.bindWorkspace("waiting", "ada")
+	f.expectGrant(first, "app")
+	f.expectGrant(waiting, "app")
+	f.report(waiting, map[string]grant.Code{"app": grant.CodeWorkspaceInUse})
+	w.DeletionTimestamp = new(metav1.Now())
+	f.expectGrant(first, "app")
+	f.expectRefused(waiting, o, v1alpha1.ReasonTerminating, "is being deleted")
+	f.expectGrant(waiting)
+}
+
+func TestAWorkspaceIsKeptAndRevokedBeforeTheWorkspacesAreListed(t *testing.T) {
+	f := newFixture(t)
+	f.reportWorkspace()
+	pod, o := f.bindWorkspace("pod", "ada")
+	f.expectGrant(pod, "app")
+	before := f.grantOf(pod).Hash
+	f.grants.workspaces = informers.Set{}
+	if f.expectGrant(pod, "app"); f.grantOf(pod).Hash != before {
+		t.Errorf("the entry has become %+v", f.grantOf(pod).Mounts)
+	}
+	f.allow(v1alpha1.Rule{Git: &v1alpha1.GitRule{URL: repository}})
+	f.expectRefused(pod, o, v1alpha1.ReasonInProgress, "to list the Workspaces")
+}
+
+func TestLaterPodsGetTheDigestThatAWorkspacesImageHadFirst(t *testing.T) {
+	const tag = "example.org/app:v1"
+	f := newFixture(t)
+	f.allow(v1alpha1.Rule{Image: &v1alpha1.ImageRule{Reference: tag}})
+	w := f.reportWorkspace()
+	w.Spec.Image = &v1alpha1.ImageSource{Reference: tag}
+	first, _ := f.bindWorkspace("first", "ada")
+	f.expectGrant(first, "app")
+	w.Status.ImageDigest = "sha256:" + strings.Repeat("a", 64)
+	later, _ := f.bindWorkspace("later", "ada")
+	for range 2 {
+		for pod, want := range map[*corev1.Pod]string{first: tag, later: tag + "@" + w.Status.ImageDigest} {
+			if f.expectGrant(pod, "app"); f.grantOf(pod).Mounts[0].Source != want {
+				t.Errorf("%s has %+v", pod.Name, f.grantOf(pod).Mounts)
+			}
+		}
+		f.grants.workspaces = informers.Set{}
+	}
+}
+
+func TestAWorkspaceWhoseTagHasMovedIsPinnedInItsFirstPod(t *testing.T) {
+	const tag = "example.org/app:v1"
+	f := newFixture(t)
+	f.allow(v1alpha1.Rule{Image: &v1alpha1.ImageRule{Reference: tag}})
+	w := f.reportWorkspace()
+	w.Spec.Image = &v1alpha1.ImageSource{Reference: tag}
+	pod, _ := f.bindWorkspace("pod", "ada")
+	f.expectGrant(pod, "app")
+	w.Status.ImageDigest = "sha256:" + strings.Repeat("a", 64)
+	for _, failed := range []map[string]grant.Code{{"app": grant.CodeMountFailed}, nil} {
+		f.report(pod, failed)
+		if f.expectGrant(pod, "app"); f.grantOf(pod).Mounts[0].Source != tag+"@"+w.Status.ImageDigest {
+			t.Errorf("the Pod has %+v", f.grantOf(pod).Mounts)
+		}
+	}
+}
+
+func TestAWorkspaceAndItsSnapshotCountAsNodeDisk(t *testing.T) {
+	f := newFixture(t)
+	p := f.policies.List()[0].(*v1alpha1.MountPolicy)
+	p.Spec.Limits = &v1alpha1.Totals{NodeDisk: new(resource.MustParse("1Gi"))}
+	w := f.reportWorkspace()
+	w.Status.Snapshot.Bytes = 1
+	pod, o := f.bindWorkspace("pod", "ada")
+	f.expectRefused(pod, o, v1alpha1.ReasonLimitExceeded, "limits.nodeDisk")
+	w.Status.Snapshot.Bytes = 0
+	f.expectGrant(pod, "app")
+}

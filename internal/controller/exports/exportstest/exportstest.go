@@ -1,0 +1,78 @@
+// Package exportstest runs the server of exports behind the service proxy of a real API server.
+package exportstest
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/go-logr/logr"
+	"k8s.io/apimachinery/pkg/runtime"
+	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
+	"k8s.io/client-go/rest"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/config"
+	"sigs.k8s.io/controller-runtime/pkg/metrics/server"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/controller/exports"
+	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/ports"
+)
+
+// ProxyName is the resource name of services/proxy that a client needs.
+const ProxyName = "https:snapshots:exports"
+
+// Start runs a server until the test ends. api is from apiserver.StartWithTunnel, and has the CRDs.
+func Start(t *testing.T, api *apiserver.Server, auditLog io.Writer) *exports.Server {
+	t.Helper()
+	ctrl.SetLogger(logr.Discard())
+	scheme, port, admin := runtime.NewScheme(), ports.Free(t, "127.0.0.1"), rest.CopyConfig(api.Admin)
+	admin.QPS = -1
+	if err := errors.Join(clientgoscheme.AddToScheme(scheme), v1alpha1.AddToScheme(scheme)); err != nil {
+		t.Fatal(err)
+	}
+	m, err := ctrl.NewManager(admin, ctrl.Options{Scheme: scheme, Metrics: server.Options{BindAddress: "0"}, Controller: config.Controller{SkipNameValidation: new(true)}})
+	s := &exports.Server{Service: "default/snapshots", Listen: "127.0.0.1:" + port, Root: t.TempDir(), AuditLog: slog.New(slog.NewTextHandler(auditLog, nil))}
+	if err == nil {
+		err = s.SetupWithManager(m)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan error)
+	go func() { ended <- m.Start(ctx) }()
+	t.Cleanup(func() { cancel(); <-ended })
+	api.AddService(t, "snapshots", "exports", port)
+	return s
+}
+
+// Archive returns a full archive of files, by path, on an empty base. It uses dir, which must be empty.
+func Archive(dir string, files map[string]string) (content []byte, result layer.Result, err error) {
+	for name, text := range files {
+		path := filepath.Join(dir, name)
+		err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o600))
+	}
+	upper, openErr := beneath.OpenRoot(dir)
+	if err = errors.Join(err, openErr); err != nil {
+		return nil, result, err
+	}
+	defer upper.Close()
+	empty, err := os.MkdirTemp(filepath.Dir(dir), "base")
+	base, openErr := beneath.OpenRoot(empty)
+	if err = errors.Join(err, openErr); err != nil {
+		return nil, result, err
+	}
+	defer base.Close()
+	var archive bytes.Buffer
+	result, err = layer.Save(context.Background(), &archive, layer.Stack{Upper: upper, Base: base}, layer.SaveOptions{})
+	return archive.Bytes(), result, err
+}

@@ -1,0 +1,308 @@
+package exports_test
+
+import (
+	"archive/tar"
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	rbacv1 "k8s.io/api/rbac/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/util/wait"
+	"k8s.io/client-go/rest"
+	ctrlclient "sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/envtest"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/internal/contract/export"
+	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/controller/exports"
+	"github.com/datalayer/node-mounts/internal/controller/exports/exportstest"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/test/apiserver"
+)
+
+const namespace = "default"
+
+type fixture struct {
+	server *exports.Server
+	admin  ctrlclient.Client
+	user   rest.Interface // has only the rights that a client needs
+	audit  *os.File
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestThroughTheServiceProxy(t *testing.T) {
+	api, scheme, f := apiserver.StartWithTunnel(t), runtime.NewScheme(), &fixture{}
+	_, err := envtest.InstallCRDs(api.Admin, envtest.CRDInstallOptions{Paths: []string{"../../../charts/node-mounts/files"}, ErrorIfPathMissing: true})
+	must(t, errors.Join(err, v1alpha1.AddToScheme(scheme)))
+	f.admin, err = ctrlclient.New(api.Admin, ctrlclient.Options{Scheme: scheme})
+	must(t, err)
+	f.audit, err = os.Create(filepath.Join(t.TempDir(), "audit"))
+	must(t, err)
+	private := policy.Default() // shares nothing
+	private.Spec.Allow = []v1alpha1.Rule{{Empty: &v1alpha1.EmptySource{}}}
+	must(t, f.admin.Create(t.Context(), private))
+	f.server = exportstest.Start(t, api, f.audit)
+	user, _ := api.User(t, "service",
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"services/proxy"}, ResourceNames: []string{exportstest.ProxyName}, Verbs: []string{"get"}},
+		rbacv1.PolicyRule{APIGroups: []string{v1alpha1.GroupVersion.Group}, Resources: []string{"mountexports"}, Verbs: []string{"get", "create", "delete"}})
+	f.user = user.CoreV1().RESTClient()
+
+	t.Run("a snapshot is listed and exported", f.snapshotIsExported)
+	t.Run("a workspace has its last save", f.workspaceIsExported)
+	t.Run("only those who may fork it read it", f.othersAreRefused)
+	t.Run("a token is valid once, and only until it expires", f.tokensAreValidOnce)
+	t.Run("stalled readers block only their own user", f.stalledReaders)
+	t.Run("damage before or during a transfer is an error", f.damageIsAnError)
+}
+
+func (f *fixture) dir(t *testing.T, o ctrlclient.Object) string {
+	dir := filepath.Join(f.server.Root, snapshotdir.Dir(namespace, string(o.GetUID())))
+	must(t, os.MkdirAll(dir, 0o700))
+	return dir
+}
+
+func emptyBase() *v1alpha1.SnapshotBase {
+	return &v1alpha1.SnapshotBase{Empty: &v1alpha1.EmptySource{}, Summary: "empty"}
+}
+
+// snapshot stores a snapshot of a user, and returns its export and its file.
+func (f *fixture) snapshot(t *testing.T, user string, files map[string]string) (client.Export, string) {
+	archive, result, err := exportstest.Archive(t.TempDir(), files)
+	s := &v1alpha1.MountSnapshot{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "s-"},
+		Spec:       v1alpha1.MountSnapshotSpec{Access: v1alpha1.Access{User: user}, Pod: v1alpha1.PodRef{Name: "pod"}, Target: "work"},
+	}
+	must(t, errors.Join(err, f.admin.Create(t.Context(), s)))
+	s.Status.Base, s.Status.Digest = emptyBase(), result.Digest
+	s.Status.Conditions[0].Status, s.Status.Conditions[0].Reason = metav1.ConditionTrue, v1alpha1.ReasonStored
+	file := filepath.Join(f.dir(t, s), snapshotdir.File(result.Digest))
+	must(t, errors.Join(os.WriteFile(file, archive, 0o600), f.admin.Status().Update(t.Context(), s)))
+	return client.Export{API: f.user, Namespace: namespace, Spec: v1alpha1.MountExportSpec{Access: s.Spec.Access, SnapshotName: s.Name}}, file
+}
+
+// workspace creates a workspace of ada that was never opened.
+func (f *fixture) workspace(t *testing.T) (client.Export, generations.Store) {
+	w := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "w-"}, Spec: v1alpha1.WorkspaceSpec{Access: v1alpha1.Access{User: "ada"}}}
+	must(t, f.admin.Create(t.Context(), w))
+	w.Status.Base, w.Status.Size = emptyBase(), new(resource.MustParse("1Gi"))
+	must(t, f.admin.Status().Update(t.Context(), w))
+	dir := f.dir(t, w)
+	return client.Export{API: f.user, Namespace: namespace, Spec: v1alpha1.MountExportSpec{Access: w.Spec.Access, WorkspaceName: w.Name}},
+		generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }}}
+}
+
+func save(t *testing.T, store generations.Store, files map[string]string) {
+	head, err := store.Head()
+	must(t, err)
+	head.Writer.Pod = "sandbox"
+	_, err = store.Save(head, func(w io.Writer, _ *generations.Record) (layer.Result, error) {
+		archive, result, err := exportstest.Archive(t.TempDir(), files)
+		_, writeErr := w.Write(archive)
+		return result, errors.Join(err, writeErr)
+	})
+	must(t, err)
+}
+
+func wantReason(t *testing.T, err error, reason, text string) {
+	t.Helper()
+	if failure, ok := errors.AsType[*client.MountError](err); !ok || failure.Reason != reason || !strings.Contains(failure.Message, text) {
+		t.Errorf("the error is %v, want %s and %q", err, reason, text)
+	}
+}
+
+func (f *fixture) wantAudit(t *testing.T, fields ...string) {
+	t.Helper()
+	log, err := os.ReadFile(f.audit.Name())
+	must(t, err)
+	if !slices.ContainsFunc(strings.Split(string(log), "\n"), func(line string) bool {
+		return !slices.ContainsFunc(fields, func(field string) bool { return !strings.Contains(line, field) })
+	}) {
+		t.Errorf("no line has %q:\n%s", fields, log)
+	}
+}
+
+func members(t *testing.T, e client.Export, withGit bool) (names []string) {
+	var archive bytes.Buffer
+	must(t, e.Tar(t.Context(), &archive, withGit))
+	r := tar.NewReader(&archive)
+	for h, err := r.Next(); !errors.Is(err, io.EOF); h, err = r.Next() {
+		must(t, err)
+		names = append(names, h.Name)
+	}
+	return names
+}
+
+func (f *fixture) snapshotIsExported(t *testing.T) {
+	const page = `<html><a href="/x">the proxy rewrites links</a></html>`
+	e, _ := f.snapshot(t, "ada", map[string]string{".git/config": "", "a b&c?.html": page, "\xff": ""})
+	var warnings []string
+	e.Warn = func(message string) { warnings = append(warnings, message) }
+	changes, err := e.Diff(t.Context())
+	if err != nil || len(changes) != 4 || changes[2].Type+changes[2].Path != "Aa b&c?.html" || string(changes[3].RawPath) != "\xff" {
+		t.Errorf("the changes are %q, %v", changes, err)
+	}
+	if got := members(t, e, true); !slices.Equal(got, []string{".git/", ".git/config", "a b&c?.html", "\xff"}) || len(warnings) > 0 {
+		t.Errorf("with .git, the tar has %q, and the warnings are %q", got, warnings)
+	}
+	if got := members(t, e, false); !slices.Equal(got, []string{"a b&c?.html", "\xff", layer.ChangesFile}) || len(warnings) != 1 {
+		t.Errorf("the tar has %q, and the warnings are %q", got, warnings)
+	}
+	var content strings.Builder
+	if err := e.File(t.Context(), &content, "./a b&c?.html"); content.String() != page || err != nil {
+		t.Errorf("the file has %q, %v", &content, err)
+	}
+	wantReason(t, e.File(t.Context(), io.Discard, "../other"), v1alpha1.ReasonFileNotFound, "other")
+	f.wantAudit(t, "action=export", "snapshot="+e.Spec.SnapshotName, "user=ada", "content=tar ", "digest=sha256:")
+	var left v1alpha1.MountExportList
+	if err := f.admin.List(t.Context(), &left); len(left.Items) > 0 || err != nil {
+		t.Errorf("%d objects are left: %v", len(left.Items), err)
+	}
+}
+
+func (f *fixture) workspaceIsExported(t *testing.T) {
+	e, store := f.workspace(t)
+	wantReason(t, e.Tar(t.Context(), io.Discard, false), v1alpha1.ReasonExportFailed, "never been saved")
+	save(t, store, map[string]string{"first": ""})
+	save(t, store, map[string]string{"second": ""})
+	warning := ""
+	e.Warn = func(message string) { warning = message }
+	if got := members(t, e, false); !slices.Equal(got, []string{"second"}) || !strings.Contains(warning, "the Pod sandbox may have later changes") {
+		t.Errorf("the tar has %q, and the warning is %q", got, warning)
+	}
+	f.wantAudit(t, "action=export", "workspace="+e.Spec.WorkspaceName)
+}
+
+func (f *fixture) othersAreRefused(t *testing.T) {
+	snapshot, _ := f.snapshot(t, "ada", map[string]string{"secret": ""})
+	workspace, store := f.workspace(t)
+	save(t, store, map[string]string{"secret": ""})
+	for _, e := range []client.Export{snapshot, workspace} {
+		for _, access := range []v1alpha1.Access{{User: "bob"}, {}, {Author: &v1alpha1.Author{Name: "ada"}}, {User: "ada", Policy: "missing"}} {
+			var content bytes.Buffer
+			e.Spec.Access = access
+			if wantReason(t, e.Tar(t.Context(), &content, true), v1alpha1.ReasonPolicyDenied, ""); content.Len() > 0 {
+				t.Errorf("%+v has received %q", access, &content)
+			}
+		}
+	}
+	f.wantAudit(t, "action=refuse", "snapshot="+snapshot.Spec.SnapshotName, "user=bob", "POLICY_DENIED")
+	snapshot.Spec.SnapshotName, workspace.Spec.WorkspaceName = "missing", "missing"
+	wantReason(t, snapshot.Tar(t.Context(), io.Discard, true), v1alpha1.ReasonSnapshotNotFound, "")
+	wantReason(t, workspace.Tar(t.Context(), io.Discard, true), v1alpha1.ReasonWorkspaceNotFound, "")
+}
+
+// create returns a MountExport that has its status.
+func (f *fixture) create(t *testing.T, e client.Export, token string) *v1alpha1.MountExport {
+	o := &v1alpha1.MountExport{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: export.Name(token)}, Spec: e.Spec}
+	must(t, f.admin.Create(t.Context(), o))
+	must(t, wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) {
+		err := f.admin.Get(ctx, ctrlclient.ObjectKeyFromObject(o), o)
+		return o.Status.Service != "", err
+	}))
+	return o
+}
+
+func (f *fixture) open(t *testing.T, o *v1alpha1.MountExport, token string) (io.ReadCloser, error) {
+	response, err := f.user.Get().Namespace(namespace).Resource("services").Name(exportstest.ProxyName).SubResource("proxy").Suffix(export.Tar).
+		SetHeader(export.Header, namespace+"/"+string(o.UID)+"/"+token).MaxRetries(0).Stream(t.Context())
+	if err == nil {
+		t.Cleanup(func() { _ = response.Close() })
+	}
+	return response, err
+}
+
+func (f *fixture) tokensAreValidOnce(t *testing.T) {
+	e, _ := f.snapshot(t, "ada", nil)
+	wantRefusal := func(what string, o *v1alpha1.MountExport, token string) {
+		t.Helper()
+		if _, err := f.open(t, o, token); !apierrors.IsResourceExpired(err) {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	first := f.create(t, e, "token")
+	wantRefusal("the object's name", first, first.Name)
+	_, err := f.open(t, first, "token")
+	must(t, err)
+	wantRefusal("a used token", first, "token")
+	second := f.create(t, e, "token")
+	wantRefusal("another object of that name", first, "token")
+
+	changed := second.DeepCopy()
+	changed.Spec.User = "bob"
+	if err := f.admin.Update(t.Context(), changed); !apierrors.IsInvalid(err) {
+		t.Errorf("changing the spec: %v", err)
+	}
+	if result, err := f.server.Reconcile(t.Context(), second); result.RequeueAfter <= 0 || err != nil {
+		t.Errorf("before the expiry, the result is %+v, %v", result, err)
+	}
+	second.CreationTimestamp.Time = time.Now().Add(-5 * time.Minute)
+	_, err = f.server.Reconcile(t.Context(), second)
+	must(t, err)
+	wantRefusal("an expired token", second, "token")
+}
+
+// large exceeds the buffers between the server and the client.
+func large() map[string]string { return map[string]string{"large": strings.Repeat("x", 48<<20)} }
+
+func (f *fixture) stalledReaders(t *testing.T) {
+	e, file := f.snapshot(t, "mallory", large())
+	first, err := f.open(t, f.create(t, e, "1"), "1")
+	_, secondErr := f.open(t, f.create(t, e, "2"), "2")
+	must(t, errors.Join(err, secondErr))
+	third := f.create(t, e, "3")
+	if _, err := f.open(t, third, "3"); !apierrors.IsTooManyRequests(err) {
+		t.Errorf("the third export: %v", err)
+	}
+	other, _ := f.snapshot(t, "ada", map[string]string{"file": ""})
+	must(t, other.Tar(t.Context(), io.Discard, false))
+
+	must(t, first.Close())
+	var response io.Reader
+	must(t, wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, time.Minute, true, func(context.Context) (bool, error) {
+		response, err = f.open(t, third, "3")
+		return err == nil, nil
+	}))
+	// A deletion does not affect a transfer whose files are open.
+	result, err := export.Copy(writerFunc(func() { _ = os.Remove(file) }), response)
+	if result.Reason != "" || err != nil {
+		t.Errorf("the result is %+v, %v", result, err)
+	}
+}
+
+// writerFunc is called for each write.
+type writerFunc func()
+
+func (f writerFunc) Write(p []byte) (int, error) {
+	f()
+	return len(p), nil
+}
+
+func (f *fixture) damageIsAnError(t *testing.T) {
+	e, file := f.snapshot(t, "ada", large())
+	damage := func() { must(t, os.Truncate(file, 47<<20)) }
+	wantReason(t, e.Tar(t.Context(), writerFunc(damage), false), v1alpha1.ReasonExportFailed, "truncated")
+	wantReason(t, e.Tar(t.Context(), writerFunc(func() { t.Error("content was sent") }), false), v1alpha1.ReasonExportFailed, "damaged")
+	must(t, os.Remove(file))
+	wantReason(t, e.File(t.Context(), io.Discard, "large"), v1alpha1.ReasonExportFailed, "is missing")
+}

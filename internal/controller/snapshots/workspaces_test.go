@@ -1,0 +1,499 @@
+package snapshots
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/meta"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/client/interceptor"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+)
+
+const (
+	available = v1alpha1.ReasonAvailable
+	mounted   = v1alpha1.ReasonMounted
+	saved     = v1alpha1.ConditionSaved
+	ready     = v1alpha1.ConditionReady
+)
+
+// workspaces is a fixture with a ready Node, whose agent the test plays. Its user is that Node's name.
+type workspaces struct {
+	*fixture
+	node *corev1.Node
+	user v1alpha1.Access
+}
+
+func testWorkspaces(t *testing.T, api client.WithWatch) {
+	for name, test := range map[string]func(*workspaces){
+		"a deletion waits for the final save":               deletionWaits,
+		"the policy and the limit bound its size":           sizeIsCharged,
+		"growth is counted before the cache shows it":       growthRaces,
+		"failing and overdue saves are reported":            savesFail,
+		"a lost node is taken over, and recovers":           nodeIsLost,
+		"a deletion ends when the node is given up":         deletionWithoutNode,
+		"a save is requested":                               saveIsRequested,
+		"a missing directory is never created again":        directoryIsMissing,
+		"an older or emptied directory is reported":         directoryIsOlder,
+		"an unmounted one has snapshots, which it can fork": snapshotIsMerged,
+		"a mounted one has snapshots, also if its Pod ends": snapshotIsRequested,
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := &workspaces{fixture: newFixture(t, api), node: &corev1.Node{ObjectMeta: metav1.ObjectMeta{GenerateName: "node-"}}}
+			f.node.Status.Conditions = []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}
+			f.must(api.Create(t.Context(), f.node))
+			f.user.User = f.node.Name
+			test(f)
+		})
+	}
+}
+
+func (f *workspaces) createWorkspace(size string, changes ...func(*v1alpha1.WorkspaceSpec)) *v1alpha1.Workspace {
+	f.Helper()
+	w := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "work-"}, Spec: v1alpha1.WorkspaceSpec{Access: f.user}}
+	if size != "" {
+		w.Spec.Size = new(resource.MustParse(size))
+	}
+	for _, change := range changes {
+		change(&w.Spec)
+	}
+	f.must(f.api.Create(f.Context(), w))
+	return w
+}
+
+func (f *workspaces) edit(w *v1alpha1.Workspace, change func(*v1alpha1.WorkspaceSpec)) {
+	f.Helper()
+	f.reload(w)
+	change(&w.Spec)
+	f.must(f.api.Update(f.Context(), w))
+}
+
+func (f *workspaces) resize(w *v1alpha1.Workspace, size string) {
+	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Size = new(resource.MustParse(size)) })
+}
+
+// sync reconciles until the workspace stops changing, and reports whether it exists.
+func (f *workspaces) sync(w *v1alpha1.Workspace) bool {
+	f.Helper()
+	for {
+		r, version := f.reconciler(), w.ResourceVersion
+		_, err := (&workspaceReconciler{r.shared}).Reconcile(f.Context(), ctrl.Request{NamespacedName: client.ObjectKeyFromObject(w)})
+		f.must(err)
+		f.must(r.pruneRequests(f.Context(), client.ObjectKeyFromObject(f.pod)))
+		_, _ = r.collectGarbage(f.Context(), ctrl.Request{}) // the directories are checked instead
+		if exists := f.reload(w); !exists || w.ResourceVersion == version {
+			return exists
+		}
+	}
+}
+
+func (f *workspaces) expectCondition(w *v1alpha1.Workspace, kind, reason, text string) {
+	f.Helper()
+	f.sync(w)
+	if c := meta.FindStatusCondition(w.Status.Conditions, kind); c == nil || c.Reason != reason || !strings.Contains(c.Message, text) {
+		f.Fatalf("the status is %+v, want %s with %s and %q", w.Status, kind, reason, text)
+	}
+}
+
+func (f *workspaces) expectEvents(reasons ...string) {
+	f.Helper()
+	var got []string
+	for len(f.events.Events) > 0 {
+		got = append(got, strings.Fields(<-f.events.Events)[1])
+	}
+	if !slices.Equal(got, reasons) {
+		f.Errorf("the Events are %q, want %q", got, reasons)
+	}
+}
+
+func (f *workspaces) exists(name string) bool {
+	_, err := os.Stat(filepath.Join(f.store.root, name))
+	return err == nil
+}
+
+func (f *workspaces) generations(w *v1alpha1.Workspace, recovered string) generations.Store {
+	return generations.Store{Files: f.store.files(f.Context(), dirOf(w)), Recovered: recovered}
+}
+
+// open prepares a workspace, grants it to the Pod, and opens it as the writer id.
+func (f *workspaces) open(w *v1alpha1.Workspace, id string) {
+	f.Helper()
+	f.sync(w)
+	entry := v1alpha1.Mount{Target: "work"}.Resume(w)
+	f.grant(entry)
+	head, err := f.generations(w, "").Head()
+	f.must(err)
+	next, ok := head.OpenFor(generations.Writer{ID: id, Node: f.node.Name, Pod: f.pod.Name, PodUID: string(f.pod.UID)}, entry.Takeover)
+	if !ok {
+		f.Fatalf("%+v has the workspace, and the entry is %+v", head.Writer, entry)
+	}
+	next.Base = entry.Base()
+	_, err = f.generations(w, "").Commit(next)
+	f.must(err)
+}
+
+// save stores a directory that has one file.
+func (f *workspaces) save(store generations.Store, file string, size int) {
+	f.Helper()
+	dir := f.TempDir()
+	f.must(os.WriteFile(filepath.Join(dir, file), []byte(strings.Repeat("x", size)), 0o644))
+	upper, err := beneath.OpenRoot(dir)
+	f.must(err)
+	defer upper.Close()
+	head, err := store.Head()
+	f.must(err)
+	_, err = store.Save(head, func(to io.Writer, r *generations.Record) (layer.Result, error) {
+		r.Used = 3 << 20
+		return layer.Save(f.Context(), to, layer.Stack{Upper: upper}, layer.SaveOptions{Header: layer.Header{Base: grant.Base{Kind: grant.KindEmpty}}, IndexDir: f.TempDir()})
+	})
+	f.must(err)
+}
+
+func (f *workspaces) revoke() { f.annotate(names.Mounts, "") }
+
+func (f *workspaces) reportUnder(key string, status grant.SnapshotStatus) {
+	f.annotate(names.SnapshotStatus, *grant.SnapshotStatuses{key: status}.Encode())
+}
+
+func (f *workspaces) limit(stored string) {
+	p := policy.Default()
+	p.Name, p.Spec.Limits = f.node.Name, &v1alpha1.Totals{Stored: new(resource.MustParse(stored))}
+	p.Spec.Allow = []v1alpha1.Rule{{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{MaxSize: new(resource.MustParse("80Mi"))}}}
+	f.must(f.api.Create(f.Context(), p))
+	f.user.Policy = p.Name
+}
+
+func (f *workspaces) snapshotOf(w *v1alpha1.Workspace, recovered string) *v1alpha1.MountSnapshot {
+	return f.create(v1alpha1.MountSnapshotSpec{Access: f.user, Workspace: &v1alpha1.WorkspaceRef{Name: w.Name, Recovered: recovered}})
+}
+
+// expectFiles waits for a snapshot, and checks the names in its file.
+func (f *workspaces) expectFiles(s *v1alpha1.MountSnapshot, want ...string) {
+	f.Helper()
+	f.expect(s, v1alpha1.ReasonStored, "")
+	chain, closeAll, err := generations.Store{Files: f.store.files(f.Context(), dirOf(s))}.OpenChain([]generations.Archive{{Name: snapshotdir.File(s.Status.Digest), Digest: s.Status.Digest}})
+	defer closeAll()
+	f.must(err)
+	var got []string
+	f.must(layer.Diff(f.Context(), chain, func(c layer.Change) error { got = append(got, c.Path); return nil }))
+	if !slices.Equal(got, want) || s.Status.TotalBytes != chain[0].Size || s.Status.Base.Empty == nil || s.Status.CopySize == nil {
+		f.Errorf("the snapshot has %q, want %q: %+v", got, want, s.Status)
+	}
+}
+
+func deletionWaits(f *workspaces) {
+	w := f.createWorkspace("")
+	if f.expectCondition(w, ready, available, ""); w.Status.Size.String() != "4Gi" || w.Status.Base.Summary != "empty" || len(w.Finalizers) > 0 {
+		f.Fatalf("a new workspace is %+v", w)
+	}
+	f.open(w, "a")
+	f.save(f.generations(w, ""), "file", 1)
+	f.expectCondition(w, ready, mounted, f.pod.Name)
+	if s := w.Status; s.PodName != f.pod.Name || s.NodeName != f.node.Name || s.Used.String() != "3Mi" || s.SavedAt == nil || !meta.IsStatusConditionTrue(s.Conditions, saved) {
+		f.Errorf("the status is %+v", s)
+	}
+	f.must(f.api.Delete(f.Context(), w))
+	f.expectCondition(w, ready, v1alpha1.ReasonTerminating, f.node.Name)
+	f.deletePod(0)
+	f.expectCondition(w, saved, waiting, "to store its changes")
+	f.must(f.generations(w, "").Release("a"))
+	if f.sync(w) || f.exists(dirOf(w)) || f.exists(snapshotdir.Tombstone(namespace, string(w.UID))) {
+		f.Errorf("something is left of %+v", w)
+	}
+	f.expectEvents()
+	if log := f.audit.String(); strings.Count(log, "workspace="+w.Ref()) != 2 || !strings.Contains(log, "prepare-workspace") || !strings.Contains(log, "delete-workspace") {
+		f.Errorf("the audit log is %s", log)
+	}
+}
+
+func sizeIsCharged(f *workspaces) {
+	f.limit("100Mi")
+	image := f.createWorkspace("16Mi", func(s *v1alpha1.WorkspaceSpec) { s.Image = &v1alpha1.ImageSource{Reference: "a"} })
+	f.expectCondition(image, ready, v1alpha1.ReasonPolicyDenied, "the image source")
+	first, second := f.createWorkspace("60Mi"), f.createWorkspace("")
+	f.expectCondition(first, ready, available, "")
+	if f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "needs 80Mi"); second.Prepared() || f.exists(dirOf(second)) || f.exists(dirOf(image)) {
+		f.Errorf("a refused workspace is prepared: %+v", second.Status)
+	}
+	f.resize(second, "20Mi")
+	f.expectCondition(second, ready, available, "")
+	for size, reason := range map[string]string{"41Mi": v1alpha1.ReasonLimitExceeded, "81Mi": v1alpha1.ReasonPolicyDenied} {
+		f.resize(second, size)
+		if f.expectCondition(second, ready, reason, ""); second.Status.Size.String() != "20Mi" {
+			f.Errorf("it has grown to %s", second.Status.Size)
+		}
+	}
+	f.resize(second, "20Mi")
+	f.mount(scratch(f.user.UserID()), "1")
+	s := f.createAs(f.user)
+	if f.expect(s, waiting, "agent"); f.request(s).MaxBytes != 20<<20 {
+		f.Errorf("a snapshot gets %+v", f.request(s))
+	}
+	f.resize(second, "40Mi")
+	f.expectCondition(second, ready, waiting, "another snapshot")
+	f.must(f.api.Delete(f.Context(), s))
+	f.sync(first)
+	if f.expectCondition(second, ready, available, ""); second.Status.Size.String() != "40Mi" {
+		f.Errorf("its size is %s", second.Status.Size)
+	}
+}
+
+func growthRaces(f *workspaces) {
+	f.limit("100Mi")
+	first, second := f.createWorkspace("16Mi"), f.createWorkspace("16Mi")
+	f.sync(first)
+	f.sync(second)
+	r, outdated := &workspaceReconciler{f.reconciler().shared}, []v1alpha1.Workspace{*first.DeepCopy(), *second.DeepCopy()}
+	r.cache = interceptor.NewClient(f.api, interceptor.Funcs{List: func(_ context.Context, _ client.WithWatch, list client.ObjectList, _ ...client.ListOption) error {
+		if all, ok := list.(*v1alpha1.WorkspaceList); ok {
+			all.Items = outdated
+		}
+		return nil
+	}})
+	for _, w := range []*v1alpha1.Workspace{first, second} {
+		f.resize(w, "80Mi")
+		_, err := r.Reconcile(f.Context(), ctrl.Request{NamespacedName: client.ObjectKeyFromObject(w)})
+		f.must(err)
+		f.reload(w)
+	}
+	if first.StoredBytes()+second.StoredBytes() != 96<<20 {
+		f.Errorf("the sizes are %s and %s", first.Status.Size, second.Status.Size)
+	}
+}
+
+func savesFail(f *workspaces) {
+	w := f.createWorkspace("")
+	f.open(w, "a")
+	f.reportUnder(w.Ref(), grant.SnapshotStatus{Written: 1, Total: 3, UnsavedSince: f.clock.Now()})
+	if f.expectCondition(w, saved, waiting, ""); w.Status.WrittenBytes != 1 || w.Status.TotalBytes != 3 {
+		f.Errorf("the status is %+v", w.Status)
+	}
+	root := f.store.root
+	f.store.root = filepath.Join(root, "file")
+	f.must(os.WriteFile(f.store.root, nil, 0o600))
+	f.reportUnder(w.Ref(), grant.SnapshotStatus{Code: grant.CodeNoSpace, Message: "the cause"})
+	f.expectCondition(w, ready, v1alpha1.ReasonClaimUnavailable, "")
+	f.expectCondition(w, saved, v1alpha1.ReasonSaveFailed, "the cause")
+	f.store.root = root
+	f.annotate(names.SnapshotStatus, "")
+	f.clock.Step(24 * time.Hour)
+	f.expectCondition(w, saved, v1alpha1.ReasonStored, "")
+	f.revoke()
+	f.expectCondition(w, saved, waiting, "")
+	f.clock.Step(overdueAfter)
+	if f.expectCondition(w, saved, v1alpha1.ReasonSaveOverdue, "spec.takeover to a"); w.Status.Takeover != "" {
+		f.Error("a timeout allows a takeover")
+	}
+	f.expectEvents(v1alpha1.ReasonSaveFailed, v1alpha1.ReasonSaveOverdue)
+	f.must(f.generations(w, "").Release("a"))
+	if f.expectCondition(w, saved, v1alpha1.ReasonStored, ""); len(w.Finalizers) > 0 || w.Status.PodName != "" {
+		f.Errorf("a released workspace is %+v", w)
+	}
+}
+
+func nodeIsLost(f *workspaces) {
+	w := f.createWorkspace("")
+	f.open(w, "a")
+	f.save(f.generations(w, ""), "early", 1)
+	f.node.Spec.Taints = []corev1.Taint{{Key: corev1.TaintNodeOutOfService, Effect: corev1.TaintEffectNoExecute}}
+	f.must(f.api.Update(f.Context(), f.node))
+	f.sync(w)
+	s := f.snapshotOf(w, "")
+	f.expect(s, v1alpha1.ReasonStored, "without any later changes")
+	f.open(w, "b")
+	f.node.Spec.Taints = nil
+	f.must(f.api.Update(f.Context(), f.node))
+	f.expectCondition(w, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "(writer a)")
+	f.expectEvents(v1alpha1.ReasonChangesLost)
+	f.expect(f.snapshotOf(w, "a"), noCopy, "no such save")
+	for _, writer := range []string{"a", "x", "y", "z"} {
+		f.save(f.generations(w, writer), "late", 1)
+	}
+	f.expectFiles(f.snapshotOf(w, "a"), "late")
+
+	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Takeover = "b" })
+	if f.expectCondition(w, ready, v1alpha1.ReasonLimitExceeded, "spec.discard"); w.Status.Takeover != "" || w.StoredBytes() <= 4<<30 {
+		f.Errorf("the status is %+v", w.Status)
+	}
+	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Discard = []string{"a"} })
+	f.expectCondition(w, ready, mounted, "")
+	if s := w.Status; s.Takeover != "b" || len(s.Recovered) != 3 || len(s.Conditions) != 2 || f.exists(dirOf(w)+"/recovered-a.1.json") {
+		f.Errorf("after the discard, the status is %+v", s)
+	}
+}
+
+func deletionWithoutNode(f *workspaces) {
+	first, second := f.createWorkspace(""), f.createWorkspace("")
+	for i, giveUp := range []func(){
+		func() { f.edit(first, func(s *v1alpha1.WorkspaceSpec) { s.Takeover = "a" }) },
+		func() { f.must(f.api.Delete(f.Context(), f.node)) },
+	} {
+		w := []*v1alpha1.Workspace{first, second}[i]
+		f.open(w, "a")
+		f.sync(w)
+		f.must(f.api.Delete(f.Context(), w))
+		f.expectCondition(w, ready, v1alpha1.ReasonTerminating, "")
+		if giveUp(); f.sync(w) || f.exists(dirOf(w)) || !f.exists(snapshotdir.Tombstone(namespace, string(w.UID))) {
+			f.Errorf("the deletion is incomplete: %+v", w)
+		}
+	}
+}
+
+func saveIsRequested(f *workspaces) {
+	w := f.createWorkspace("")
+	request := func() string {
+		f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.SaveRequest++ })
+		ref := saveRef(w)
+		f.sync(w)
+		f.reload(f.pod)
+		return ref
+	}
+	expectResult := func(failure string) {
+		f.Helper()
+		f.sync(w)
+		if f.reload(f.pod); w.Status.SaveRequest != w.Spec.SaveRequest || w.Status.SaveRequestError != failure || f.pod.Annotations[names.SnapshotRequests] != "" {
+			f.Fatalf("the status is %+v, and the Pod has %v", w.Status, f.pod.Annotations)
+		}
+	}
+	request()
+	expectResult("")
+	f.open(w, "a")
+	for failure, result := range map[string]grant.SnapshotStatus{"": stored(), "the cause": {Code: grant.CodeSaveFailed, Message: "the cause"}} {
+		ref := request()
+		if got := f.reconciler().requestsOf(f.pod)[ref]; got != (grant.SnapshotRequest{Target: "work", Copy: "a", Save: true}) || saveRef(w) == "" {
+			f.Fatalf("the request is %+v, and the status %+v", got, w.Status)
+		}
+		f.reportUnder(ref, result)
+		expectResult(failure)
+	}
+	ref := request()
+	f.revoke()
+	f.reportUnder(ref, grant.SnapshotStatus{Code: grant.CodeSnapshotFailed})
+	if f.sync(w); saveRef(w) == "" {
+		f.Fatalf("the request does not wait for the final save: %+v", w.Status)
+	}
+	f.must(f.generations(w, "").Release("a"))
+	expectResult("")
+}
+
+func directoryIsMissing(f *workspaces) {
+	w := f.createWorkspace("16Mi")
+	f.open(w, "a")
+	f.sync(w)
+	f.must(os.RemoveAll(filepath.Join(f.store.root, dirOf(w))))
+	f.resize(w, "32Mi")
+	if f.expectCondition(w, ready, v1alpha1.ReasonWorkspaceRefused, "backup"); f.exists(dirOf(w)) {
+		f.Error("the workspace would start empty")
+	}
+	if f.must(f.api.Delete(f.Context(), w)); f.sync(w) {
+		f.Errorf("it cannot be deleted: %+v", w)
+	}
+}
+
+func directoryIsOlder(f *workspaces) {
+	w, backup := f.createWorkspace(""), f.TempDir()
+	dir := filepath.Join(f.store.root, dirOf(w))
+	f.open(w, "a")
+	f.must(os.CopyFS(backup, os.DirFS(dir)))
+	f.save(f.generations(w, ""), "file", 1)
+	f.sync(w)
+	f.must(errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(backup))))
+	f.sync(w)
+	f.expectEvents() // its writer still has it, and saves everything again
+
+	f.save(f.generations(w, ""), "file", 1)
+	f.sync(w)
+	f.must(errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)))
+	f.expectCondition(w, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "add record-2 to spec.discard")
+	f.save(f.generations(w, "a"), "late", 1)
+	f.open(w, "b")
+	f.save(f.generations(w, ""), "new", 1)
+	if f.expectCondition(w, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "older"); len(w.Status.Recovered) != 1 {
+		f.Errorf("the status is %+v", w.Status)
+	}
+	f.expectEvents(v1alpha1.ReasonChangesLost)
+	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Discard = []string{"record-2"} })
+	if f.sync(w); len(w.Status.Conditions) != 2 {
+		f.Errorf("after the discard, the status is %+v", w.Status)
+	}
+}
+
+func snapshotIsMerged(f *workspaces) {
+	f.limit("33Mi")
+	w := f.createWorkspace("16Mi")
+	s := f.snapshotOf(w, "")
+	f.expect(s, waiting, "not ready yet")
+	f.open(w, "a")
+	f.revoke()
+	f.save(f.generations(w, ""), "first", 1)
+	f.expect(s, waiting, "waiting for the node")
+	fork := f.createWorkspace("", func(spec *v1alpha1.WorkspaceSpec) { spec.Snapshot = &v1alpha1.SnapshotSource{Name: s.Name} })
+	f.expectCondition(fork, ready, v1alpha1.ReasonSnapshotNotReady, "")
+	f.must(f.generations(w, "").Release("a"))
+	f.expectFiles(s, "first")
+
+	owner := f.user
+	f.user.User = "another"
+	f.expect(f.snapshotOf(w, ""), v1alpha1.ReasonPolicyDenied, "of another user")
+	stolen := f.createWorkspace("", func(spec *v1alpha1.WorkspaceSpec) { spec.Snapshot = fork.Spec.Snapshot })
+	f.expectCondition(stolen, ready, v1alpha1.ReasonPolicyDenied, "with the snapshot")
+	f.user = owner
+
+	f.open(fork, "b")
+	f.must(f.api.Delete(f.Context(), s))
+	f.save(f.generations(fork, ""), "second", 600<<10)
+	f.must(f.generations(fork, "").Release("b"))
+	if f.sync(fork); f.hasDir(s) || fork.Status.Snapshot.Ref != s.ForkRef() || fork.StoredBytes() != 16<<20+s.StoredBytes() {
+		f.Fatalf("the fork has %+v", fork.Status)
+	}
+	f.expectFiles(f.snapshotOf(fork, ""), "first", "second")
+	tooLarge := f.snapshotOf(fork, "")
+	f.expect(tooLarge, v1alpha1.ReasonLimitExceeded, "does not fit")
+	f.expectNothingLeft(tooLarge)
+
+	head, err := f.generations(w, "").Head()
+	f.must(err)
+	f.must(os.Truncate(filepath.Join(f.store.root, dirOf(w), head.Chain[0].Name), 10))
+	f.expect(f.snapshotOf(w, ""), failed, "damaged")
+}
+
+func snapshotIsRequested(f *workspaces) {
+	w := f.createWorkspace("")
+	f.open(w, "a")
+	first, second := f.snapshotOf(w, ""), f.snapshotOf(w, "")
+	if f.expect(first, waiting, "agent"); f.request(first) != (grant.SnapshotRequest{Target: "work", Copy: "a"}) {
+		f.Fatalf("the request is %+v", f.request(first))
+	}
+	f.report(first, stored())
+	f.expect(first, v1alpha1.ReasonStored, "")
+	f.deletePod(3600)
+	f.expect(second, waiting, "agent")
+	f.report(second, grant.SnapshotStatus{Code: grant.CodeSnapshotFailed})
+	f.expect(second, waiting, "final save")
+	unreported := filepath.Join(dirOf(second), snapshotdir.File(stored().Digest))
+	f.must(os.WriteFile(filepath.Join(f.store.root, unreported), nil, 0o600))
+	f.deletePod(0)
+	f.save(f.generations(w, ""), "last", 1)
+	f.must(f.generations(w, "").Release("a"))
+	if f.expectFiles(second, "last"); f.exists(unreported) {
+		f.Error("the snapshot has a second file, which is not charged")
+	}
+}

@@ -1,0 +1,56 @@
+package policy
+
+import (
+	"fmt"
+	"math"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+)
+
+// Unlimited is the value of a limit that does not apply.
+const Unlimited = math.MaxInt64
+
+// Amounts are v1alpha1.Totals as numbers. Sizes are in bytes.
+type Amounts struct {
+	Objects  int64 `json:"objects"`
+	NodeDisk int64 `json:"node_disk"`
+	Holders  int64 `json:"holders"`
+	Stored   int64 `json:"stored"`
+}
+
+// With returns a with the values that t sets.
+func (a Amounts) With(t v1alpha1.Totals) Amounts {
+	if t.Objects != 0 {
+		a.Objects = int64(t.Objects)
+	}
+	if t.NodeDisk != nil {
+		a.NodeDisk = t.NodeDisk.Value()
+	}
+	if t.Holders != nil {
+		a.Holders = int64(*t.Holders)
+	}
+	if t.Stored != nil {
+		a.Stored = t.Stored.Value()
+	}
+	return a
+}
+
+// Limits returns the limits of a request under a policy, which may be nil. docs/adr/0043 explains them.
+func Limits(p *v1alpha1.MountPolicy, a v1alpha1.Access) Amounts {
+	limits := Amounts{Unlimited, Unlimited, Unlimited, Unlimited}
+	if a.Author != nil {
+		limits = Amounts{Objects: 100, NodeDisk: 16 << 30, Holders: 8, Stored: 32 << 30}
+	}
+	if p == nil || p.Spec.Limits == nil || a.UserName() == "" {
+		return limits
+	}
+	return limits.With(*p.Spec.Limits)
+}
+
+// RoundUp rounds bytes up to whole mebibytes, for display.
+func RoundUp(bytes int64) int64 { return (bytes + 1<<20 - 1) >> 20 << 20 }
+
+// Exceeded returns the message for a request that would exceed a field of its policy's limits.
+func Exceeded(a v1alpha1.Access, field string, used, limit any, remedy string) string {
+	return fmt.Sprintf("%s uses %v of the %v that limits.%s of the MountPolicy %s allows in this namespace: %s", a.UserName(), used, limit, field, a.PolicyName(), remedy)
+}

@@ -1,0 +1,397 @@
+package agent_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+	clocktesting "k8s.io/utils/clock/testing"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/gitserver"
+)
+
+// recoveredFile returns a file of what a superseded writer has stored, or "" if that is nothing.
+func recoveredFile(n *agenttest.Node, writer, path string) string {
+	n.T.Helper()
+	store := storedWorkspace(n)
+	store.Recovered = writer
+	head, err := store.Head()
+	if must(n.T, err); head.Number == 0 {
+		return ""
+	}
+	chain, closeChain, err := store.OpenChain(head.Chain)
+	defer closeChain()
+	var content bytes.Buffer
+	must(n.T, errors.Join(err, layer.ExportFile(n.T.Context(), &content, chain, path)))
+	return content.String()
+}
+
+func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) {
+	t.Parallel()
+	for _, how := range []string{"with its Pod running", "rebooted", "without its Pod", "without changes"} {
+		t.Run(how, func(t *testing.T) {
+			t.Parallel()
+			lost := newCopyNode(t)
+			n := copyNodeBeside(t, lost)
+			old, p, m := lost.RunningPod("old"), n.RunningPod("new"), workspaceOf(n, scratch("w"))
+			mustMount(old, m)
+			write(old, "w/file", "saved")
+			saved, want := mustSave(old, "w"), ""
+			lost.StopAgent()
+			if how != "without changes" {
+				want = "unsaved"
+				write(old, "w/file", want)
+			}
+
+			m.Takeover = saved.Writer.ID
+			mustMount(p, m)
+			mustRead(p, "w/file", "saved")
+			for range 4 {
+				write(p, "w/file", strings.Repeat("n", 2*mebibyte))
+				mustSave(p, "w")
+			}
+			absent(t, filepath.Join(snapshotDir(n, workspaceRef), saved.LastSave().Name))
+			suspend(p)
+			newer := headOf(n)
+			if len(newer.Takeovers) != 1 || newer.Takeovers[0].Save != saved.LastSave() || newer.Takeovers[0].From.Pod != "old" {
+				t.Errorf("the head is %+v", newer)
+			}
+
+			switch how {
+			case "with its Pod running":
+				lost.Restart()
+				mustReportOnWorkspace(old, grant.CodeSuperseded, "taken over")
+				await(lost, "writes fail", func() bool { return errors.Is(old.Ctr.Chmod(in+"w/file", 0o644), unix.EROFS) })
+				must(t, lost.Agent.Resync(t.Context()))
+				if old.AwaitStatus(fails("w", grant.CodeMountDead)); saveNow(old, "w").Code != grant.CodeSuperseded {
+					t.Error("a save on request succeeds")
+				}
+				suspend(old)
+			case "rebooted":
+				reboot(t, lost, old)
+				startAgain(old)
+				mustRead(old, "w/file", strings.Repeat("n", 2*mebibyte))
+				suspend(old)
+			default:
+				must(t, old.Ctr.Stop())
+				lost.API.Delete(old.UID)
+				lost.Restart()
+				await(lost, "the Pod is forgotten", func() bool { old.Reconcile(); return len(lost.Agent.Views()) == 0 })
+			}
+			if got, head := recoveredFile(n, saved.Writer.ID, "file"), headOf(n); got != want || head.LastSave() != newer.LastSave() || !head.Released {
+				t.Errorf("recovered %q, want %q; the head is %+v", got, want, head)
+			}
+			mustHaveNoViews(t, lost)
+		})
+	}
+}
+
+func TestASecondPodWaitsWithAReasonAndAnEndedPodOnlyForAWhile(t *testing.T) {
+	t.Parallel()
+	n, clock := agenttest.NewNode(t), clocktesting.NewFakeClock(time.Now())
+	n.Clock = clock
+	enableCopyOnWrite(n)
+	first, second, m := n.RunningPod("first"), n.RunningPod("second"), workspaceOf(n, scratch("w"))
+	mustMount(first, m)
+	write(first, "w/file", "work")
+	second.Grant(m)
+	await(n, "a status", func() bool { clock.Step(time.Second); second.Reconcile(); return second.Status() != nil })
+	if st := second.Status(); st.Failed["w"] != grant.CodeWorkspaceInUse || !strings.Contains(st.Messages["w"], "the Pod first on the node node-a") {
+		t.Errorf("the status is %+v", st)
+	}
+
+	restoreClaim := hideWorkspace(n)
+	terminate(n, first)
+	must(t, first.Ctr.Stop())
+	mustReportOnWorkspace(first, grant.CodeSaveFailed, "")
+	clock.Step(first.Reconcile())
+	first.Reconcile()
+	tearDown(t, first)
+	if n.Metric("workspace_unsaved_seconds") < 600 {
+		t.Errorf("the oldest change is %v s old", n.Metric("workspace_unsaved_seconds"))
+	}
+	restoreClaim()
+	await(n, "the second Pod has it", func() bool { clock.Step(time.Second); second.Reconcile(); return isReady(second.Status()) })
+	mustRead(second, "w/file", "work")
+}
+
+func TestAFullClaimLosesNothingAndThePodCanTakeItsWorkspaceBack(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	must(t, unix.Mount("tmpfs", snapshotDir(n, workspaceRef), "tmpfs", 0, "size=1m"))
+	mustMount(p, m)
+	write(p, "w/large", strings.Repeat("x", 2*mebibyte))
+	write(p, "w/small", "kept")
+	if st := saveNow(p, "w"); st.Code != grant.CodeNoSpace {
+		t.Errorf("the status is %+v", st)
+	}
+	mustMount(p)
+	mustReportOnWorkspace(p, grant.CodeNoSpace, "the shared claim is full")
+	mustMount(p, m)
+	must(t, p.Ctr.Remove(in+"w/large"))
+	suspend(p)
+	mustReportOnWorkspace(p, "", "")
+	n.Restart()
+	mustMount(p, m)
+	mustRead(p, "w/small", "kept")
+}
+
+func TestAFullNodeRefusesAWorkspaceButSavesThoseThatItHas(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	must(t, n.ResizeDisk(grant.MinSize+4*mebibyte, 1000))
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	tooLarge := m
+	tooLarge.Size *= 2
+	if mustRefuse(p, tooLarge, grant.CodeNoSpace, "no room"); headOf(n).IsOpen() {
+		t.Error("the refused Pod has the workspace")
+	}
+	mustMount(p, m)
+	write(p, "w/periodic", strings.Repeat("p", 2*mebibyte))
+	empty := fill(t, n.Overlay.Root)
+	if head := mustSave(p, "w"); head.LastSave().Size < 2*mebibyte {
+		t.Errorf("the head is %+v", head)
+	}
+	write(p, "w/final", "f")
+	p.Grant()
+	await(n, "the release", func() bool { p.Reconcile(); return headOf(n).Released })
+	empty()
+	next := copyNodeBeside(t, n).RunningPod("next")
+	mustMount(next, m)
+	mustRead(next, "w/periodic", strings.Repeat("p", 2*mebibyte))
+	mustRead(next, "w/final", "f")
+}
+
+func TestADamagedWorkspaceIsRefusedUntilItsUserAcceptsTheLoss(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	for _, content := range []string{"first", "precious", "third"} {
+		write(p, "w/file", content)
+		mustSave(p, "w")
+	}
+	suspend(p)
+	n.Restart()
+	head, dir := headOf(n), snapshotDir(n, workspaceRef)
+	damage := func(name, from, to string) (undo func()) {
+		content, err := os.ReadFile(filepath.Join(dir, name))
+		must(t, errors.Join(err, os.WriteFile(filepath.Join(dir, name), bytes.Replace(content, []byte(from), []byte(to), 1), 0o600)))
+		return func() { must(t, os.WriteFile(filepath.Join(dir, name), content, 0o600)) }
+	}
+	undo := damage("5.json", "chain", "chair")
+	mustRefuse(p, m, grant.CodeWorkspaceRefused, "5.json does not match its checksum")
+	undo()
+	damage(head.Chain[1].Name, "precious", "previous")
+	mustRefuse(p, m, grant.CodeWorkspaceRefused, "set the takeover "+head.Chain[1].Name+" to lose all changes since the save of")
+	await(n, "the release", func() bool { return headOf(n).Released })
+
+	m.Takeover = head.Chain[1].Name
+	mustMount(p, m)
+	mustRead(p, "w/file", "first")
+	if now := headOf(n); len(now.Takeovers) != 1 || now.Takeovers[0].Save != head.Chain[0] || now.Takeovers[0].Damaged != m.Takeover {
+		t.Errorf("the head is %+v", now)
+	}
+}
+
+func TestANodeSavesEverythingAgainIfTheClaimHasLostASave(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	write(p, "w/file", "work")
+	must(t, os.Remove(filepath.Join(snapshotDir(n, workspaceRef), mustSave(p, "w").LastSave().Name)))
+	suspend(p)
+	n.Restart()
+	mustMount(p, m)
+	mustRead(p, "w/file", "work")
+}
+
+func TestAForkIgnoresTheFileOfAnEarlierAttempt(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p := n.RunningPod("pod")
+	mustMount(p, scratch("s"))
+	write(p, "s/file", "work")
+	file := mustSnapshot(p, "s", "base@1")
+	// Whichever order the directory lists them in, one of these precedes the snapshot's.
+	must(t, os.Rename(file, file+".away"))
+	for i := range 32 {
+		if i == 16 {
+			must(t, os.Link(file+".away", file))
+		}
+		must(t, os.Link(file+".away", fmt.Sprintf("%s/sha256-%064d.layer", filepath.Dir(file), i)))
+	}
+	mustMount(p, forkOf(scratch("fork"), "base@1@"+strings.Replace(strings.TrimSuffix(filepath.Base(file), ".layer"), "-", ":", 1)))
+	mustRead(p, "fork/file", "work")
+}
+
+func TestUnsavedChangesAreDroppedOnlyWithProofOfTheDeletion(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	write(p, "w/file", "work")
+	must(t, os.RemoveAll(snapshotDir(n, workspaceRef)))
+	mustRefuse(n.RunningPod("late"), m, grant.CodeWorkspaceRefused, "it has been deleted")
+	mustMount(p)
+	mustReportOnWorkspace(p, grant.CodeSaveFailed, "does not exist")
+	n.Restart()
+	mustMount(p, m)
+	mustRead(p, "w/file", "work")
+	must(t, os.WriteFile(filepath.Join(n.Claim, snapshotdir.Root, snapshotdir.Tombstone("sandboxes", "w1")), nil, 0o600))
+	suspend(p)
+	mustHaveNoViews(t, n)
+}
+
+func TestAHungClaimDelaysOnlyTheSave(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	write(p, "w/file", "work")
+	s := serve(t, snapshotDir(n, workspaceRef), rules{})
+	arrived := s.hang()
+	mustMount(p)
+	<-arrived
+	mustMount(p, m)
+	write(p, "w/more", "more")
+	s.die(t)
+	s.unmount(t)
+	suspend(p)
+	n.Restart()
+	mustMount(p, m)
+	mustRead(p, "w/file", "work")
+	mustRead(p, "w/more", "more")
+}
+
+func TestAHungClaimGivesAMountAReasonAndBlocksNoOtherSave(t *testing.T) {
+	t.Parallel()
+	n, clock := agenttest.NewNode(t), clocktesting.NewFakeClock(time.Now())
+	n.Clock = clock
+	enableCopyOnWrite(n)
+	p, other, m := n.RunningPod("pod"), n.RunningPod("other"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	write(p, "w/file", "work")
+	suspend(p)
+	s := serve(t, snapshotDir(n, workspaceRef), rules{})
+	arrived := s.hang()
+	p.Grant(m)
+	p.Reconcile()
+	<-arrived
+
+	healthy := scratch("w")
+	healthy.Workspace = "grace@w2"
+	must(t, os.Mkdir(snapshotDir(n, healthy.Workspace), 0o700))
+	mustMount(other, healthy)
+	write(other, "w/file", "more")
+	suspend(other)
+	clock.Step(time.Hour)
+	st := p.AwaitStatus(fails("w", grant.CodeMountFailed))
+	if !strings.Contains(st.Messages["w"], "claim") {
+		t.Errorf("the status is %+v", st)
+	}
+	s.die(t)
+	s.unmount(t)
+	await(n, "the mount", func() bool { clock.Step(time.Second); p.Reconcile(); return isReady(p.Status()) })
+	mustRead(p, "w/file", "work")
+}
+
+func TestAWorkspaceWhoseBaseIsGoneIsRefusedAndReturnsWithIt(t *testing.T) {
+	t.Parallel()
+	var down atomic.Bool
+	first, second := newCopyNodes(t, &gitserver.HTTPS{BeforeUploadPack: func(*http.Request) {
+		if down.Load() {
+			panic(http.ErrAbortHandler)
+		}
+	}})
+	a, b := first.RunningPod("a"), second.RunningPod("b")
+	mustMount(a, copyOf(first.repository("app")))
+	write(a, "app/deps", "installed")
+	base := mustSnapshot(a, "app", "base@1")
+	m := workspaceOf(first.Node, copyOf(first.repository("app")))
+	m.Snapshot = "base@1@" + strings.Replace(strings.TrimSuffix(filepath.Base(base), ".layer"), "-", ":", 1)
+	linked := filepath.Join(snapshotDir(first.Node, workspaceRef), filepath.Base(base))
+	must(t, os.Link(base, linked))
+	mustMount(a, m)
+	first.copyIn(a).run("rm run.sh; echo work >notes")
+
+	down.Store(true)
+	mustKeepOnly(a)
+	must(t, os.Remove(linked))
+	mustRefuse(b, m, grant.CodeWorkspaceRefused, filepath.Base(base))
+	suspend(b)
+	must(t, os.Link(base, linked))
+	mustRefuse(b, m, grant.CodeMountFailed, "no git server could be reached")
+	suspend(b)
+	if head := headOf(first.Node); !head.Released || head.Writer.Pod != "a" {
+		t.Errorf("the head is %+v", head)
+	}
+	down.Store(false)
+	b.Grant(m)
+	second.ready(b)
+	second.copyIn(b).expect("ls; cat deps notes", "README.md\ndeps\nnotes\ninstalledwork\n")
+}
+
+func TestAPowerCutDuringASaveLosesNoSyncedWriteOfAWorkspace(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.StopAgent()
+	root, claim := mountExt4(t, n.Root, "256M"), mountExt4(t, n.Claim, "128M")
+	m := workspaceOf(enableCopyOnWrite(n), scratch("w"))
+	runProgram(t, "sync", "--file-system", n.Claim)
+	rounds := 2
+	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
+		rounds = 40
+	}
+	var synced []string
+	for round := 0; ; round++ {
+		p := n.RunningPod(fmt.Sprint("pod", round))
+		mustMount(p, m)
+		for _, path := range synced {
+			mustRead(p, path, contentOf(path))
+		}
+		if round == rounds {
+			suspend(p)
+			return
+		}
+		requests := grant.SnapshotRequests{"save@1": {Target: "w", Copy: mountedCopy(p, "w").ID, Save: true}}
+		n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
+		p.Reconcile()
+		synced = append(synced, cutWhileWriting(t, p, []string{"w"}, 1+rand.IntN(20), func() {
+			if round%2 == 0 {
+				root.cutPower()
+				claim.cutPower()
+			}
+		})...)
+		if round%2 == 1 { // the cut hits the final save instead
+			terminate(n, p)
+			must(t, p.Ctr.Stop())
+			p.Reconcile()
+			for range rand.IntN(100) { // at any of its steps
+				headOf(n)
+			}
+			root.cutPower()
+			claim.cutPower()
+		}
+		n.API.Delete(p.UID)
+		rebootDisks(t, p, root, claim)
+		await(n, "the Pod is forgotten", func() bool { p.Reconcile(); return len(n.Agent.Views()) == 0 })
+		n.Restart() // without the cached image
+	}
+}

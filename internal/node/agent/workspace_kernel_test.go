@@ -1,0 +1,433 @@
+package agent_test
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"k8s.io/utils/ptr"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/gitserver"
+)
+
+const workspaceRef = "ada@w1"
+
+// workspaceOf acts as the controller: it creates the workspace's directory, and returns its entry.
+func workspaceOf(n *agenttest.Node, m grant.Mount) grant.Mount {
+	must(n.T, os.MkdirAll(snapshotDir(n, workspaceRef), 0o700))
+	m.Workspace = workspaceRef
+	return m
+}
+
+func storedWorkspace(n *agenttest.Node) generations.Store {
+	return generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(snapshotDir(n, workspaceRef)) }}}
+}
+
+func headOf(n *agenttest.Node) (head generations.Record) {
+	n.T.Helper()
+	for err := generations.ErrConflict; err != nil; head, err = storedWorkspace(n).Head() {
+		if !errors.Is(err, generations.ErrConflict) {
+			n.T.Fatal(err)
+		}
+	}
+	return head
+}
+
+func await(n *agenttest.Node, what string, holds func() bool) {
+	n.T.Helper()
+	(&gitNode{Node: n}).eventually(what, holds)
+}
+
+// copyNodeBeside returns another node with the claim of n.
+func copyNodeBeside(t *testing.T, n *agenttest.Node) *agenttest.Node {
+	t.Helper()
+	other := agenttest.NewNode(t)
+	other.Claim = n.Claim
+	return enableCopyOnWrite(other)
+}
+
+// suspend revokes the Pod's mounts, and waits for the final save.
+func suspend(p *agenttest.Pod) {
+	p.N.T.Helper()
+	p.Grant()
+	p.AwaitStatus(func(st *grant.Status) bool { return len(st.Copies) == 0 })
+}
+
+func saveNow(p *agenttest.Pod, target string) grant.SnapshotStatus {
+	p.N.T.Helper()
+	return snapshotOf(p, grant.SnapshotRequest{Target: target, Copy: mountedCopy(p, target).ID, Save: true}, "save@1")
+}
+
+func mustSave(p *agenttest.Pod, target string) generations.Record {
+	p.N.T.Helper()
+	st, head := saveNow(p, target), headOf(p.N)
+	if st.Digest == "" || st.Digest != head.LastSave().Digest {
+		p.N.T.Fatalf("the status is %+v, and the head %+v", st, head)
+	}
+	return head
+}
+
+// mustReportOnWorkspace waits until the agent reports the code for the Pod's workspace; "" means nothing.
+func mustReportOnWorkspace(p *agenttest.Pod, code grant.Code, reason string) (st grant.SnapshotStatus) {
+	p.N.T.Helper()
+	p.AwaitStatus(func(*grant.Status) bool {
+		api, _ := p.N.API.Pod(p.UID)
+		st = grant.DecodeSnapshotStatuses(ptr.Deref(api.SnapshotStatus, ""))[workspaceRef]
+		return st.Code == code && strings.Contains(st.Message, reason)
+	})
+	return st
+}
+
+// operations returns the number of successful operations of the node's agent.
+func operations(n *agenttest.Node, operation string) (count float64) {
+	families, err := n.Metrics.Gatherer().Gather()
+	must(n.T, err)
+	for _, f := range families {
+		for _, m := range f.GetMetric() {
+			if l := m.GetLabel(); len(l) == 2 && l[0].GetValue() == operation && l[1].GetValue() == "success" {
+				count += m.GetCounter().GetValue()
+			}
+		}
+	}
+	return count
+}
+
+// describeTree lists what a resume must preserve in a target, with each file's first name in place of its inode.
+func describeTree(p *agenttest.Pod, target string) (lines []string) {
+	p.N.T.Helper()
+	root, firstNames := filepath.Join(p.VolumePath(), target), map[uint64]string{}
+	must(p.N.T, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
+		var st unix.Stat_t
+		if err := errors.Join(err, unix.Lstat(path, &st)); err != nil {
+			return err
+		}
+		name, content := strings.TrimPrefix(path, root), []byte(nil)
+		if _, seen := firstNames[st.Ino]; !seen {
+			firstNames[st.Ino] = name
+			if d.Type().IsRegular() && st.Size < 64*mebibyte {
+				content, err = os.ReadFile(path)
+			}
+		}
+		if d.IsDir() {
+			st.Size = 0
+		}
+		link, _ := os.Readlink(path)
+		lines = append(lines, fmt.Sprint(name, firstNames[st.Ino], link, st.Mode, st.Uid, st.Gid, st.Size, st.Mtim, sha256.Sum256(content)))
+		return err
+	}))
+	return lines
+}
+
+func mustHaveTree(p *agenttest.Pod, target string, want []string) {
+	p.N.T.Helper()
+	got := describeTree(p, target)
+	for i := range max(len(got), len(want)) {
+		if i >= min(len(got), len(want)) || got[i] != want[i] {
+			p.N.T.Fatalf("of %d entries, %q; want of %d, %q", len(got), got[i:min(i+1, len(got))], len(want), want[i:min(i+1, len(want))])
+		}
+	}
+}
+
+func TestAWorkspaceContinuesInTheNextPodOnAnyNode(t *testing.T) {
+	t.Parallel()
+	first, second := newCopyNodes(t, &gitserver.HTTPS{})
+	a, b, c := first.RunningPod("a"), second.RunningPod("b"), first.RunningPod("c")
+	app := workspaceOf(first.Node, copyOf(first.repository("app")))
+	app.Branch, app.AllowExec = "work", true
+	mustMount(a, app)
+	first.copyIn(a).run("git rm -q run.sh; echo more >>README.md; git commit -qam one; echo draft >notes; chmod 750 .")
+
+	b.Grant(app)
+	await(second.Node, "the second Pod waits", func() bool { b.Reconcile(); return len(second.Agent.Views()[0].Mounts) == 0 })
+	suspend(a)
+	second.ready(b)
+	const state = "git status --short --branch; git log -1 --format=%s; stat -c %a .; ls"
+	second.copyIn(b).expect(state, "## work...origin/work [ahead 1]\n?? notes\none\n750\nREADME.md\nnotes\n")
+	second.copyIn(b).run("rm notes")
+	suspend(b)
+
+	// The first node's image is outdated.
+	mustMount(c, app)
+	first.copyIn(c).expect(state, "## work...origin/work [ahead 1]\none\n750\nREADME.md\n")
+	if head := headOf(first.Node); len(head.Takeovers) > 0 || head.Writer.Pod != "c" || head.Used == 0 || operations(first.Node, "resume") != 0 {
+		t.Errorf("the head is %+v", head)
+	}
+}
+
+func TestAResumeOnTheSameNodeNeedsNoRestoreUnlessTheOwnerOrSizeDiffers(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("first"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	write(p, "w/file", "0")
+	otherUser := n.RunningPod("other-user")
+	n.API.Update(otherUser.UID, func(api *plan.Pod) { api.SecurityContext.RunAsUser = new(int64(2000)) })
+	for i, step := range []struct {
+		pod     *agenttest.Pod
+		target  string
+		size    int64
+		uid     int
+		resumes float64
+	}{
+		{p, "w", grant.MinSize, userID, 1},
+		{p, "elsewhere", grant.MinSize, userID, 2},
+		{n.RunningPodInUserNamespace("mapped", 1<<20), "w", grant.MinSize, userID, 3},
+		{otherUser, "w", grant.MinSize, 2000, 3},
+		{otherUser, "w", 2 * grant.MinSize, 2000, 3},
+	} {
+		suspend(p)
+		before := headOf(n)
+		p, m.Target, m.Size = step.pod, step.target, step.size
+		mustMount(p, m)
+		mustRead(p, m.Target+"/file", fmt.Sprint(i))
+		if head := mustSave(p, m.Target); head.Number != before.Number+1 || !head.IsOpen() || operations(n, "resume") != step.resumes {
+			t.Fatalf("step %d: after %v resumes, the head is %+v, and was %+v", i, operations(n, "resume"), head, before)
+		}
+		must(t, p.Ctr.AsUser(step.uid, groupID).WriteFile(in+m.Target+"/file", fmt.Append(nil, i+1), 0o644))
+	}
+
+	// The image gives way to other copies, and ends with its workspace.
+	images := func() []string { found, _ := filepath.Glob(n.Overlay.Root + "/saved/*"); return found }
+	suspend(p)
+	must(t, n.ResizeDisk(3*grant.MinSize-mebibyte, 1000))
+	if mustKeepOnly(p, scratch("other")); len(images()) > 0 {
+		t.Errorf("the node keeps %v", images())
+	}
+	mustKeepOnly(p)
+	mustMount(p, m)
+	suspend(p)
+	if len(images()) != 1 {
+		t.Errorf("the node keeps %v", images())
+	}
+	must(t, errors.Join(os.RemoveAll(snapshotDir(n, workspaceRef)), n.Agent.Resync(t.Context())))
+	await(n, "the image is evicted", func() bool { return len(images()) == 0 })
+	mustHaveNoViews(t, n)
+}
+
+func TestAWorkspaceIsSavedPeriodicallyAndOnRequestOnlyIfItHasChanged(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	m.SaveInterval = time.Second
+	mustMount(p, m, scratch("plain"))
+	write(p, "w/large", strings.Repeat("x", 2*mebibyte))
+	await(n, "a periodic save", func() bool { return headOf(n).LastSave().Size > 2*mebibyte })
+
+	// Neither another interval nor a discard touches the mount.
+	held, err := p.Ctr.Hold(in + "w/large")
+	must(t, err)
+	mount := mountsAt(t, filepath.Join(treeOf(n, p), "w"))[0].ID
+	m.SaveInterval = time.Hour
+	requestDiscards(p, mountedCopy(p, "w"))
+	if mustMount(p, m, scratch("plain")); mountsAt(t, filepath.Join(treeOf(n, p), "w"))[0].ID != mount {
+		t.Error("the workspace was remounted")
+	}
+	must(t, p.Ctr.Drop(held))
+	write(p, "w/small", "x")
+	head := mustSave(p, "w")
+	n.Restart()
+	if idle := mustSave(p, "w"); head.LastSave().Size > 1000 || idle.Number != head.Number {
+		t.Errorf("after a small change the head is %+v, and then %+v", head, idle)
+	}
+	if st := saveNow(p, "plain"); st.Code != grant.CodeSaveFailed {
+		t.Errorf("the status of another copy's save is %+v", st)
+	}
+
+	// Compaction bounds the storage.
+	for i := range 8 {
+		write(p, "w/large", strings.Repeat(fmt.Sprint(i), 2*mebibyte))
+		mustSave(p, "w")
+		files, _ := filepath.Glob(snapshotDir(n, workspaceRef) + "/*")
+		if len(files) > 8 {
+			t.Fatalf("the claim has %v", files)
+		}
+	}
+	want, next := describeTree(p, "w"), copyNodeBeside(t, n).RunningPod("next")
+	mustMount(p, scratch("plain"))
+	next.Grant(m)
+	next.AwaitStatus(isReady)
+	mustHaveTree(next, "w", want)
+}
+
+func TestAnEndedPodKeepsItsVolumeUntilItsWorkspaceIsSaved(t *testing.T) {
+	t.Parallel()
+	for _, how := range []string{"deleted", "finished", "revoked and deleted", "deleted by force", "deleted during a reboot", "deleted before a reboot"} {
+		t.Run(how, func(t *testing.T) {
+			t.Parallel()
+			n := newCopyNode(t)
+			p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+			mustMount(p, m)
+			write(p, "w/file", "last words")
+			restoreClaim := hideWorkspace(n)
+			switch how {
+			case "deleted by force":
+				n.API.Delete(p.UID)
+				p.Reconcile()
+				must(t, p.Ctr.Stop())
+				p.Reconcile()
+				tearDown(t, p)
+			case "deleted during a reboot":
+				n.API.Delete(p.UID)
+				reboot(t, n, p)
+			default:
+				if how == "revoked and deleted" {
+					mustMount(p)
+				}
+				terminate(n, p)
+				if how == "finished" {
+					n.API.Update(p.UID, func(api *plan.Pod) { api.Terminating, api.Finished = false, true })
+				}
+				must(t, p.Ctr.Stop())
+				if st := mustReportOnWorkspace(p, grant.CodeSaveFailed, "does not exist on this node's claim"); st.UnsavedSince.IsZero() {
+					t.Errorf("the status is %+v", st)
+				}
+				for range 2 {
+					if _, err := p.TearDownVolume(); !errors.Is(err, unix.EBUSY) || n.Metric("leaked") != 0 || n.Metric("workspace_final_saves") != 1 {
+						t.Fatalf("kubelet's teardown: %v", err)
+					}
+				}
+			}
+			if how == "deleted before a reboot" {
+				reboot(t, n, p)
+			}
+			restoreClaim()
+			await(n, "the Pod is forgotten", func() bool { p.Reconcile(); return len(n.Agent.Views()) == 0 })
+			if head := headOf(n); !head.Released || len(n.RemainingMounts()) > 0 {
+				t.Errorf("the head is %+v, and the node has %v", head, n.RemainingMounts())
+			}
+			mustHaveNoViews(t, n)
+			next := copyNodeBeside(t, n).RunningPod("next")
+			mustMount(next, m)
+			mustRead(next, "w/file", "last words")
+		})
+	}
+}
+
+func TestTheReportsOnAFinalSaveEndWithItAlsoIfTheAgentHasForgottenThePod(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p := n.RunningPod("pod")
+	mustMount(p, workspaceOf(n, scratch("w")))
+	write(p, "w/file", "work")
+	restoreClaim := hideWorkspace(n)
+	p.Annotate(nil)
+	mustReportOnWorkspace(p, grant.CodeSaveFailed, "")
+	failing, _ := n.API.Pod(p.UID)
+	restoreClaim()
+	await(n, "the final save", func() bool { return len(overlay.List(n.Overlay.Root)) == 0 })
+	n.Restart()
+	for _, left := range []plan.Pod{{Ready: failing.Ready}, {SnapshotStatus: failing.SnapshotStatus}} {
+		n.API.Update(p.UID, func(api *plan.Pod) { api.Ready, api.SnapshotStatus = left.Ready, left.SnapshotStatus })
+		p.Reconcile()
+		if api, _ := n.API.Pod(p.UID); api.Ready != nil || api.SnapshotStatus != nil || len(n.Agent.Views()) > 0 {
+			t.Errorf("the Pod has %q and %q", ptr.Deref(api.Ready, ""), ptr.Deref(api.SnapshotStatus, ""))
+		}
+	}
+}
+
+// hideWorkspace makes the claim look like another one.
+func hideWorkspace(n *agenttest.Node) (restore func()) {
+	dir := snapshotDir(n, workspaceRef)
+	must(n.T, os.Rename(dir, dir+"-away"))
+	return func() { must(n.T, os.Rename(dir+"-away", dir)) }
+}
+
+func TestARevokedWorkspaceIsNotReleasedWhileItCanBeWritten(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	m.SaveInterval = time.Second
+	mustMount(p, m)
+	// No search finds the test's own file.
+	merged, _ := filepath.Glob(n.Overlay.Root + "/views/*/merged")
+	outside, err := os.Create(merged[0] + "/outside")
+	must(t, err)
+	defer outside.Close()
+	must(t, p.Ctr.Chdir(in+"w"))
+	p.Grant()
+	p.AwaitStatus(fails("w", grant.CodeHeld))
+	must(t, p.Ctr.WriteFile("held", []byte(strings.Repeat("x", mebibyte)), 0o644))
+	await(n, "a periodic save", func() bool { return headOf(n).LastSave().Size > mebibyte })
+
+	must(t, p.Ctr.Chdir("/"))
+	mustReportOnWorkspace(p, grant.CodeSaveFailed, "open for writing")
+	_, err = outside.WriteString("late")
+	if must(t, err); !headOf(n).IsOpen() {
+		t.Fatal("the workspace was released")
+	}
+	must(t, outside.Close())
+	suspend(p)
+	next := copyNodeBeside(t, n).RunningPod("next")
+	mustMount(next, m)
+	mustRead(next, "w/outside", "late")
+	mustRead(next, "w/held", strings.Repeat("x", mebibyte))
+}
+
+func TestAWorkspaceOfASnapshotOutlivesItAndHasSnapshotsUntilItsPodHasEnded(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	origin, p, m := n.RunningPod("origin"), n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(origin, scratch("s"))
+	write(origin, "s/kept", "base")
+	write(origin, "s/deleted", "base")
+	file := mustSnapshot(origin, "s", "base@1")
+	must(t, errors.Join(os.Link(file, filepath.Join(snapshotDir(n, workspaceRef), filepath.Base(file))), os.RemoveAll(filepath.Dir(file))))
+	m.Snapshot = "base@1@" + strings.Replace(strings.TrimSuffix(filepath.Base(file), ".layer"), "-", ":", 1)
+	mustMount(p, m, scratch("plain"))
+	write(p, "w/new", "work")
+	write(p, "plain/new", "plain")
+	must(t, p.Ctr.Remove(in+"w/deleted"))
+
+	requests := grant.SnapshotRequests{"w@2": {Target: "w", Copy: mountedCopy(p, "w").ID}, "plain@3": {Target: "plain", Copy: mountedCopy(p, "plain").ID}}
+	must(t, errors.Join(os.Mkdir(snapshotDir(n, "w@2"), 0o700), os.Mkdir(snapshotDir(n, "plain@3"), 0o700), p.Ctr.Stop()))
+	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
+	terminate(n, p)
+	await(n, "the Pod is forgotten", func() bool { p.Reconcile(); return len(n.Agent.Views()) == 1 })
+
+	next := copyNodeBeside(t, n).RunningPod("next")
+	mustMount(next, m, forkOf(scratch("fork"), "w@2"), forkOf(scratch("plain"), "plain@3"))
+	mustRead(next, "plain/new", "plain")
+	for _, target := range []string{"w", "fork"} {
+		if names, err := next.Ctr.ReadDir(in + target); !slices.Equal(slices.Sorted(slices.Values(names)), []string{"kept", "new"}) {
+			t.Errorf("%s has %v, %v", target, names, err)
+		}
+	}
+}
+
+func TestAWorkspaceOfAnImageKeepsItsDeletionsIfTheImageIsGone(t *testing.T) {
+	t.Parallel()
+	n := enableCopyOnWrite(newHolderNode(t))
+	p, m := n.RunningPod("pod"), workspaceOf(n, copyOf(image("registry.example/tools:1")))
+	old := startImageHolder(t, p, "a", m, "1")
+	must(t, os.WriteFile(old.point+"/only", nil, 0o644)) // it vanishes with the holder
+	mustMount(p, m)
+	must(t, errors.Join(p.Ctr.Remove(in+"tools/only"), p.Ctr.Remove(in+"tools/bin/tool")))
+	old.destroy()
+	suspend(p)
+
+	moved := startImageHolder(t, p, "b", m, "2")
+	mustRefuse(p, m, grant.CodeWorkspaceRefused, digestOf("1"))
+	suspend(p)
+	moved.destroy()
+	n.Restart()
+	must(t, os.WriteFile(startImageHolder(t, p, "c", m, "1").point+"/only", []byte("back"), 0o644))
+	mustMount(p, m)
+	mustRead(p, "tools/only", "")
+	mustRead(p, "tools/bin/tool", "")
+	suspend(p)
+	p.Reconcile()
+	mustHaveNoAnchors(t, n)
+}

@@ -1,0 +1,48 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+)
+
+// Mount calls the grant's mounter, and idmaps the result for a Pod with a user namespace. See docs/adr/0045.
+func (m Mounters) Mount(ctx context.Context, g Grant) (Mount, error) {
+	if owner := g.Owner(); !g.IDs.Contains(owner.UID, owner.GID) { // on the node, it would be another Pod's
+		return Mount{}, &Error{
+			Code: grant.CodeInvalidGrant, Reason: fmt.Sprintf("the owner %s does not exist in the Pod's user namespace: use IDs below %d", owner, g.IDs.Size),
+		}
+	}
+	mounter := m.For(g.Identity())
+	mount, err := mounter.Mount(ctx, g)
+	if err != nil || g.IDs.IsZero() || mounter.Traits().MapsIDs {
+		return mount, explainIDMap(err)
+	}
+	err = g.IDs.Apply(mount.Detached)
+	if errors.Is(err, mnt.ErrNotIDMappable) && g.Kind() == grant.KindImage { // it is read-only, and most images are readable by all
+		mount.Warning, err = "this kernel cannot idmap an image: its files belong to the user nobody, and the Pod can read only those that all users may read", nil
+	}
+	if err != nil {
+		if mount.Done != nil {
+			mount.Done(false)
+		}
+		mount.Close()
+		return Mount{}, explainIDMap(err)
+	}
+	return mount, nil
+}
+
+func explainIDMap(err error) error {
+	if !errors.Is(err, mnt.ErrNotIDMappable) {
+		return err
+	}
+	return &Error{
+		Code: grant.CodePodUnsupported, MinBackoff: time.Minute, MaxBackoff: time.Hour, Err: err,
+		Reason: "the Pod has hostUsers: false, and this node cannot idmap the storage (NFS never can be): " +
+			"keep the files in a bucket or on ext4, XFS, Btrfs or CephFS, or remove hostUsers and isolate the Pod with gVisor",
+	}
+}

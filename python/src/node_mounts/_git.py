@@ -1,0 +1,91 @@
+"""Resolves branches and tags with the caller's git, and so with the caller's credentials, proxy and CAs."""
+
+import os
+import re
+import subprocess
+import time
+
+from ._errors import GitError, invalid_argument
+from ._mounts import Git
+from ._types import Json
+
+ATTEMPTS = 3
+RETRY_INTERVAL = 1
+TIMEOUT = 30
+
+# git sees the URL before the API server does. It must not get credentials, a local path or a transport that runs a
+# command.
+URL = re.compile(r"(https://|ssh://git@|git@)[\w\[][\w.:\[\]-]*[:/][^\s?#@]+", re.ASCII)
+PASS_A_COMMIT = "pass a commit ID of 40 digits as ref="
+
+
+def resolve(mount: Git, deadline: float) -> Json:
+    """Returns the commit of `mount.ref`, and its branch if it names one. It blocks."""
+    name = mount.ref
+    if "$(" in mount.url:
+        message = "a branch or a tag cannot be resolved in a URL with variables"
+        raise invalid_argument("ref", message, mount.target, f"Write the URL out, or {PASS_A_COMMIT}.")
+    if not URL.fullmatch(mount.url):
+        message = "the url must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH, without credentials"
+        raise invalid_argument("url", message, mount.target)
+    if not re.fullmatch(r"[^\x00-\x20~^:?*\[\\]+", name):
+        raise invalid_argument("ref", "the ref must be a branch, a tag or a commit ID", mount.target)
+
+    names = [name] if name == "HEAD" or name.startswith("refs/") else [f"refs/heads/{name}", f"refs/tags/{name}"]
+    commits, links = {}, {}
+    for line in _ls_remote(mount, [*names, *(f"{n}^{{}}" for n in names)], deadline).splitlines():
+        value, _, ref = line.partition("\t")
+        if value.startswith("ref: "):
+            links[ref] = value.removeprefix("ref: ")
+        else:
+            commits[ref] = value
+    found = [n for n in names if n in commits]
+    if not found:
+        message = f"{mount.url} has no branch or tag {name!r}"
+        raise GitError("RefNotFound", message, f"Correct the name, or {PASS_A_COMMIT}.", mount.target)
+    if len(found) > 1:
+        message = f"{mount.url} has both a branch and a tag {name!r}"
+        raise GitError("RefAmbiguous", message, f'Pass ref="{found[0]}" or ref="{found[1]}".', mount.target)
+    ref = found[0]
+    resolved = {"commit": commits.get(ref + "^{}", commits[ref])}  # an annotated tag has an ID of its own
+    if (branch := links.get(ref, ref)).startswith("refs/heads/"):
+        resolved["branch"] = branch.removeprefix("refs/heads/")
+    return resolved
+
+
+def _ls_remote(mount: Git, patterns: list[str], deadline: float) -> str:
+    # git's exit status does not distinguish a dropped connection from a refusal, so every failure is retried.
+    for attempt in range(ATTEMPTS):
+        time.sleep(attempt * RETRY_INTERVAL)
+        try:
+            result = subprocess.run(
+                ["git", "ls-remote", "--symref", "--", mount.url, *patterns],
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                encoding="utf-8",
+                errors="replace",
+                env=os.environ | {"GIT_TERMINAL_PROMPT": "0"},
+                start_new_session=True,  # without a terminal, ssh cannot prompt either
+                timeout=min(TIMEOUT, max(1, deadline - time.monotonic())),
+            )
+        except OSError as error:
+            message = f"cannot run git to resolve {mount.ref!r}: {error.strerror}"
+            raise GitError("GitMissing", message, f"Install git, or {PASS_A_COMMIT}.", mount.target) from None
+        except subprocess.TimeoutExpired:
+            cause = "the server did not respond in time"
+        else:
+            if result.returncode == 0:
+                return result.stdout
+            cause = _without_credentials(result.stderr)
+        if time.monotonic() >= deadline:
+            break
+    remedy = (
+        f"Check the URL, and give this process's git access, because it does not use secret_name; or {PASS_A_COMMIT}."
+    )
+    raise GitError("GitFailed", f"cannot resolve {mount.ref!r} in {mount.url}: {cause}", remedy, mount.target)
+
+
+def _without_credentials(stderr: str) -> str:
+    """Returns git's own errors. Its configuration may add credentials to a URL, and a server or a trace echo them."""
+    lines = [line for line in stderr.splitlines() if line.startswith(("fatal: ", "ssh: "))]
+    return re.sub(r"(?<=://)\S*@|\?[^\s']+", "", " ".join(lines))[:500] or "git ls-remote failed"

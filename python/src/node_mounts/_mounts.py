@@ -1,0 +1,252 @@
+"""One class for each source of a MountBinding. The API server checks the values."""
+
+import math
+import re
+from dataclasses import KW_ONLY, dataclass
+from datetime import timedelta
+from typing import ClassVar
+
+from kubernetes.utils import parse_quantity
+
+from ._errors import invalid_argument
+from ._types import Json
+
+COMMIT = re.compile("[0-9a-fA-F]{40}")
+
+
+@dataclass(frozen=True)
+class Mount:
+    """One directory to mount: the base of Home, Git, Empty and the other sources.
+
+    Paths and names may have the variables $(user), $(namespace) and $(metadata.labels['KEY']).
+    """
+
+    _member: ClassVar[str] = ""  # the source's field in spec.mounts
+
+    target: str
+    """The path beneath the Pod's gateway volume: one to three names, as in models/nlp/bert."""
+    _: KW_ONLY
+    read_only: bool | None = None
+    """Defaults to true for SharedFolder, Git, Image and Secret, and to false for the others and writable copies."""
+    allow_exec: bool | None = None
+    owner: str | None = None
+    """The "uid:gid" of new files. Defaults to the Pod's user."""
+
+    def __post_init__(self) -> None:
+        if not self._member:
+            raise TypeError("Mount has no source: use one of its subclasses, such as Home, Git or Empty")
+        if not isinstance(self.target, str):
+            raise invalid_argument("target", f"the target must be a string, not {type(self.target).__name__}")
+
+    def to_dict(self) -> Json:
+        """Returns the entry of a MountBinding's spec.mounts."""
+        source = {_camel_case(name): value for name, value in vars(self).items() if value is not None}
+        entry: Json = {key: source.pop(key) for key in ("target", "readOnly", "allowExec", "owner") if key in source}
+        copy_on_write, size = source.pop("copyOnWrite", False), source.pop("size", None)
+        if size is not None:
+            entry["copyOnWrite"] = {"size": str(size)}
+        elif copy_on_write:
+            entry["copyOnWrite"] = {}
+        return entry | {self._member: source}
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Sized(Mount):
+    size: str | int | None = None
+    """The limit of a writable copy's changes, such as "1.5Gi", or in bytes. The default fits the policy."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Copyable(_Sized):
+    copy_on_write: bool = False
+    """Mounts a private, writable copy. A `size` implies it."""
+
+
+@dataclass(frozen=True)
+class Home(Mount):
+    """A directory on the shared claim that is created on first use."""
+
+    _member = "home"
+    path: str
+
+
+@dataclass(frozen=True)
+class SharedFolder(_Copyable):
+    """An existing directory on the shared claim, such as a dataset."""
+
+    _member = "sharedFolder"
+    path: str
+
+
+@dataclass(frozen=True)
+class NFS(Mount):
+    """An NFS export."""
+
+    _member = "nfs"
+    server: str
+    path: str
+
+
+@dataclass(frozen=True)
+class Git(_Copyable):
+    """A commit of a Git repository."""
+
+    _member = "git"
+    url: str
+    ref: str = "HEAD"
+    """A branch, a tag or a full commit ID. Names are resolved with the caller's own git and credentials."""
+    _: KW_ONLY
+    branch: str | None = None
+    """The branch that a writable copy starts on. Defaults to `ref`, if that is a branch."""
+    depth: int | None = None
+    secret_name: str | None = None
+    """The Secret with which the node fetches."""
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if not isinstance(self.url, str):
+            raise invalid_argument("url", f"the url must be a string, not {type(self.url).__name__}")
+        if not isinstance(self.ref, str):
+            raise invalid_argument("ref", f"the ref must be a string, not {type(self.ref).__name__}")
+
+    def to_dict(self) -> Json:
+        entry = super().to_dict()
+        entry["git"]["commit"] = entry["git"].pop("ref").lower()
+        return entry
+
+
+@dataclass(frozen=True)
+class Bucket(Mount):
+    """An S3 bucket, or a prefix in it. Its credentials come from a Secret or a role."""
+
+    _member = "bucket"
+    name: str
+    prefix: str | None = None
+    _: KW_ONLY
+    secret_name: str | None = None
+    role: str | None = None
+
+
+@dataclass(frozen=True)
+class Bridge(Mount):
+    """A folder on a user's computer."""
+
+    _member = "bridge"
+    uid: str
+    _: KW_ONLY
+    secret_name: str | None = None
+
+
+@dataclass(frozen=True)
+class Secret(Mount):
+    """The keys of a Secret, as files."""
+
+    _member = "secret"
+    name: str
+    _: KW_ONLY
+    default_mode: int | None = None
+    """The files' permission bits, such as 0o440. With the default, ssh accepts a private key."""
+
+
+@dataclass(frozen=True)
+class Volume(Mount):
+    """A PersistentVolumeClaim, or a directory in it."""
+
+    _member = "persistentVolumeClaim"
+    claim_name: str
+    sub_path: str | None = None
+
+
+@dataclass(frozen=True)
+class Image(_Copyable):
+    """The files of an OCI image."""
+
+    _member = "image"
+    reference: str
+
+
+@dataclass(frozen=True)
+class Empty(_Sized):
+    """A writable copy of nothing: a scratch directory."""
+
+    _member = "empty"
+
+
+@dataclass(frozen=True)
+class Fork(_Sized):
+    """A writable copy that starts from the snapshot with this name. It has that copy's size by default."""
+
+    _member = "snapshot"
+    name: str
+    _: KW_ONLY
+    secret_name: str | None = None
+
+
+@dataclass(frozen=True)
+class Workspace(_Sized):
+    """A writable copy that outlives its Pod. The first call creates it, from at most one of git, image and snapshot.
+
+    A later call continues it. That needs the same base or none, and applies a larger size.
+    """
+
+    _member = "workspace"
+    name: str
+    """The name of the Workspace object, without variables."""
+    _: KW_ONLY
+    git: str | None = None
+    """A repository's URL. `ref`, `branch`, `depth` and `secret_name` are as in Git, but `ref` is resolved only once."""
+    ref: str | None = None
+    branch: str | None = None
+    depth: int | None = None
+    image: str | None = None
+    snapshot: str | None = None
+    secret_name: str | None = None
+    save_interval: timedelta | None = None
+    """The time between saves while it is mounted. Defaults to five minutes."""
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if not isinstance(self.name, str) or not re.fullmatch("[a-z0-9][-.a-z0-9]*", self.name):
+            raise invalid_argument("name", "the name needs lower-case letters, digits, '-' and '.'", self.target)
+        if [self.git, self.image, self.snapshot].count(None) < 2:
+            raise invalid_argument(None, "a workspace has at most one of git, image and snapshot", self.target)
+        if self.git is None and (self.ref or self.branch or self.depth or (self.secret_name and not self.snapshot)):
+            raise invalid_argument("git", "ref, branch, depth and secret_name require git", self.target)
+        if not isinstance(self.save_interval, timedelta | None):
+            raise invalid_argument("save_interval", "the save_interval must be a timedelta", self.target)
+        try:
+            parse_quantity(self.size or 0)
+        except ValueError:
+            raise invalid_argument("size", f"{self.size!r} is not a size", self.target) from None
+
+    def to_dict(self) -> Json:
+        options = {"target": self.target, "readOnly": self.read_only, "allowExec": self.allow_exec, "owner": self.owner}
+        return _present(options) | {"workspace": {"name": self.name}}
+
+    def spec(self) -> Json:
+        """Returns the Workspace's spec, without a commit."""
+        git = {"url": self.git, "branch": self.branch, "depth": self.depth, "secretName": self.secret_name}
+        snapshot = {"name": self.snapshot, "secretName": self.secret_name}
+        interval = self.save_interval
+        spec = {
+            "git": None if self.git is None else _present(git),
+            "image": None if self.image is None else {"reference": self.image},
+            "snapshot": None if self.snapshot is None else _present(snapshot),
+            "size": None if self.size is None else str(self.size),
+            "saveIntervalSeconds": None if interval is None else math.ceil(interval.total_seconds()),
+        }
+        return _present(spec)
+
+
+def _present(fields: Json) -> Json:
+    return {key: value for key, value in fields.items() if value is not None}
+
+
+def argument_of(mount: Mount, field: str) -> str | None:
+    """Returns the argument that became a field of the mount's entry, such as "git.secretName"."""
+    name = re.sub("[A-Z]", lambda letter: "_" + letter[0].lower(), field.rpartition(".")[2])
+    return name if name in vars(mount) else None
+
+
+def _camel_case(name: str) -> str:
+    return re.sub("_(.)", lambda letter: letter[1].upper(), name)

@@ -1,0 +1,114 @@
+"""Finds the Pod or the claim of a call, and the identity in whose name it is made."""
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+
+from kubernetes import config
+
+from ._api import BINDINGS, CLAIMS, SANDBOXES, Api, owner_reference
+from ._errors import api_error, invalid_argument
+from ._types import Claim, Destination, Json, Pod
+
+# The UID of the Pod or the claim, on the MountBindings that this package made for it.
+OWNER_LABEL = "mounts.datalayer.io/python-owner"
+SERVICE_ACCOUNT_NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
+
+
+@dataclass(frozen=True)
+class Scope:
+    """One user in one Pod or claim, and not in a later one of the same name."""
+
+    namespace: str
+    owner: Json  # an entry of metadata.ownerReferences
+    pods: Json  # spec.pods
+    access: Json  # spec.policy, and spec.user or spec.author
+
+    def includes(self, spec: Json, any_user: bool = False) -> bool:
+        """Reports whether a MountBinding with the owner's label is this user's. Anyone can set that label."""
+        return spec["pods"] == self.pods and is_same_user(spec, self.access, any_user)
+
+
+def is_same_user(spec: Json, access: Json, any_user: bool = False) -> bool:
+    same_author = spec.get("author", {}).get("name") == access.get("author", {}).get("name")
+    return bool(same_author and (any_user or spec.get("user") == access.get("user")))
+
+
+def default_namespace() -> str:
+    """Returns the namespace of the service account, or else of the kubeconfig's context."""
+    if SERVICE_ACCOUNT_NAMESPACE.exists():
+        return SERVICE_ACCOUNT_NAMESPACE.read_text().strip()
+    try:
+        return str(config.list_kube_config_contexts()[1]["context"].get("namespace", "default"))
+    except config.ConfigException:  # reported when the client connects
+        return "default"
+
+
+def split_name(name: str, namespace: str, argument: str) -> tuple[str, str]:
+    """Returns the name and the namespace in "NAME" or "NAMESPACE/NAME"."""
+    if not isinstance(name, str) or not re.fullmatch("([^/]+/)?[^/]+", name):
+        raise invalid_argument(argument, f'{name!r} is neither "NAME" nor "NAMESPACE/NAME"')
+    prefix, _, name = name.rpartition("/")
+    return name, prefix or namespace
+
+
+def reference(destination: Destination, namespace: str, argument: str) -> Pod | Claim:
+    if isinstance(destination, str):
+        return Pod(*split_name(destination, namespace, argument))
+    if isinstance(destination, Pod | Claim):
+        return destination
+    if not hasattr(destination, "claim_name"):
+        remedy = "Pass a Pod's name, a Pod, a Claim, or a sandbox of k8s-agent-sandbox."
+        raise invalid_argument(argument, f"{type(destination).__name__} does not name a Pod", remedy=remedy)
+    if not destination.claim_name:
+        raise invalid_argument(argument, "the sandbox has been terminated", remedy="Create another sandbox.")
+    return Claim(destination.claim_name, destination.namespace)
+
+
+async def find_scope(api: Api, of: Pod | Claim, policy: str, user: str | None) -> Scope:
+    access = await find_access(api, policy, user)
+    if isinstance(of, Claim) and "author" not in access:  # an author may name only one Pod
+        claim = await api.get(CLAIMS, of.namespace, of.name)
+        owner = owner_reference(CLAIMS.api_version, CLAIMS.kind, claim["metadata"])
+        return Scope(of.namespace, owner, {"sandboxClaim": of.name}, access)
+    pod = await find_pod(api, of)
+    return Scope(of.namespace, owner_reference("v1", "Pod", pod), {"name": pod["name"], "uid": pod["uid"]}, access)
+
+
+async def find_access(api: Api, policy: str, user: str | None) -> Json:
+    """Returns the fields of a spec that say in whose name it is written."""
+    if user is not None:
+        return {"policy": policy, "user": user}
+    attributes = {"group": BINDINGS.group, "resource": "mountpolicies", "name": policy, "verb": "delegate"}
+    question = {"spec": {"resourceAttributes": attributes}}  # without a namespace, as admission checks it
+    if (await api.request("AuthorizationV1Api", "create_self_subject_access_review", question))["status"]["allowed"]:
+        return {"policy": policy}
+    return {"policy": policy, "author": await who_am_i(api)}
+
+
+async def who_am_i(api: Api) -> Json:
+    review = await api.request("AuthenticationV1Api", "create_self_subject_review", {"kind": "SelfSubjectReview"})
+    me = review["status"]["userInfo"]
+    return {"name": me["username"], "groups": me.get("groups", [])}
+
+
+async def find_pod(api: Api, of: Pod | Claim) -> Json:
+    """Returns the metadata of the Pod."""
+    if isinstance(of, Pod):
+        return dict((await api.request("CoreV1Api", "read_namespaced_pod", of.name, of.namespace))["metadata"])
+    claim = await api.get(CLAIMS, of.namespace, of.name)
+    name = claim.get("status", {}).get("sandbox", {}).get("name")
+    remedy = "Wait until the claim is ready, and repeat the call."
+    if not name:
+        raise api_error("NotFound", f"the SandboxClaim {of.name} has no sandbox yet", remedy)
+    sandbox = (await api.get(SANDBOXES, of.namespace, name))["metadata"]
+    name = sandbox.get("annotations", {}).get("agents.x-k8s.io/pod-name") or name
+    pod = await find_pod(api, Pod(name, of.namespace))
+    # A name alone may be stale or forged, and lead to another user's Pod.
+    if not (_owns(claim["metadata"], sandbox) and _owns(sandbox, pod)):
+        raise api_error("NotFound", f"the Pod {name} does not belong to the SandboxClaim {of.name}", remedy)
+    return pod
+
+
+def _owns(owner: Json, metadata: Json) -> bool:
+    return any(reference["uid"] == owner["uid"] for reference in metadata.get("ownerReferences") or ())

@@ -1,0 +1,142 @@
+import hashlib
+import json
+import secrets
+import threading
+from pathlib import Path
+from typing import Self
+
+from cluster import GATEWAY, Cluster, Json
+from kubernetes.utils import parse_quantity
+
+NODE = "node-a"
+UNKNOWN_COMMIT = "bad0" * 10
+
+
+def copy_key(m: Json) -> str:
+    """Is grant.Mount.CopyKey."""
+    fields = [m.get(key, "") for key in ("target", "user", "kind", "source", "revision")]
+    quoted = " ".join(json.dumps(field) for field in [*fields, m.get("snapshot", "") + m.get("workspace", "")])
+    return hashlib.sha256(f"[{quoted}]".encode()).hexdigest()[:24]
+
+
+def read_head(directory: Path) -> Json:
+    files = sorted(directory.glob("*.json"), key=lambda file: int(file.stem))
+    return dict(json.loads(files[-1].read_text().splitlines()[0])) if files else {"number": 0, "released": True}
+
+
+def commit(directory: Path, head: Json) -> None:
+    """Writes a workspace's next record, as package generations does."""
+    body = json.dumps(head | {"number": head["number"] + 1})
+    (directory / "partial").write_text(f'{body}\n"sha256:{hashlib.sha256(body.encode()).hexdigest()}"\n')
+    (directory / "partial").rename(directory / f"{head['number'] + 1}.json")
+
+
+class Agent:
+    """Reports on one Pod as its node would, and keeps its copies. The tests change the public attributes."""
+
+    def __init__(self, cluster: Cluster, pod: Json) -> None:
+        self.pod: str = pod["metadata"]["name"]
+        self.uid: str = pod["metadata"]["uid"]
+        self.failures: dict[str, str] = {}  # the codes without their prefix, by target
+        self.snapshot_failure = ""
+        self.save_report: Json = {}  # while it is set, no workspace is saved
+        self.digest = "sha256:" + "0" * 64  # of its snapshots
+        self.paused = False
+        self._cluster = cluster
+        self._path = f"/api/v1/namespaces/{cluster.namespace}/pods/{self.pod}"
+        self._copies: dict[str, Json] = {}  # by target, user and base
+        self._stop = threading.Event()
+        self._thread = threading.Thread(target=self._run)
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stop.set()
+        self._thread.join()
+
+    def granted(self) -> dict[str, Json]:
+        annotations = self._cluster.call("GET", self._path)["metadata"].get("annotations", {})
+        return {m["target"]: m for m in json.loads(annotations.get(f"{GATEWAY}-mounts", "{}")).get("mounts", [])}
+
+    def _run(self) -> None:
+        while not self._stop.wait(0.05):
+            pod = self._cluster.call("GET", self._path)
+            before = pod["metadata"].get("annotations", {})
+            after = before if self.paused else self._report(before)
+            if after != before:
+                pod["metadata"]["annotations"] = after
+                self._cluster.http("PUT", self._path, pod)  # a conflict is retried
+
+    def _report(self, annotations: dict[str, str]) -> dict[str, str]:
+        grant = json.loads(annotations.get(f"{GATEWAY}-mounts", '{"hash": "", "mounts": []}'))
+        discards = json.loads(annotations.get(f"{GATEWAY}-discards", "[]"))
+        self._copies = {
+            key: copy | {"mounted": False}
+            for key, copy in self._copies.items()
+            if {"id": copy["id"], "user": copy["user"]} not in discards
+        }
+        failed = self.failures | {m["target"]: "MOUNT_FAILED" for m in grant["mounts"] if UNKNOWN_COMMIT in m.values()}
+        for m in grant["mounts"]:
+            if m["mode"] == "cow" and m["target"] not in failed and not self._mount_copy(m):
+                failed[m["target"]] = "WORKSPACE_IN_USE"
+        entries = {m["target"]: m for m in grant["mounts"] if m["target"] not in failed}
+        workspaces = {key: copy for key, copy in self._copies.items() if "workspace" in copy}
+        for key, copy in workspaces.items():
+            if not copy["mounted"] and not self.save_report:
+                self._release(self._copies.pop(key))
+        reports: Json = {}
+        if grant["hash"] or self._copies or discards or failed:
+            reports["ready"] = {
+                "hash": grant["hash"],
+                "state": "degraded" if failed else "ready",
+                "mounted": list(entries),
+                "failed": {target: f"NODE_MOUNT_GATEWAY_{code}" for target, code in failed.items()},
+                "messages": dict.fromkeys(failed, "the node's details"),
+                "copies": list(self._copies.values()),
+            }
+        requests = json.loads(annotations.get(f"{GATEWAY}-snapshot-requests", "{}"))
+        statuses = {ref: self._snapshot(entries[r["target"]]) for ref, r in requests.items() if r["target"] in entries}
+        if statuses := statuses | {c["workspace"]: self.save_report for c in workspaces.values() if self.save_report}:
+            reports["snapshot-status"] = statuses
+        own = (f"{GATEWAY}-ready", f"{GATEWAY}-snapshot-status")
+        others = {key: value for key, value in annotations.items() if key not in own}
+        return others | {f"{GATEWAY}-{key}": json.dumps(value) for key, value in reports.items()}
+
+    def _mount_copy(self, m: Json) -> bool:
+        if (key := copy_key(m)) not in self._copies:
+            base = " ".join(m.get(key, "") for key in ("kind", "source", "revision", "snapshot"))
+            copy = {"id": secrets.token_hex(8), "target": m["target"], "user": m["user"], "base": base, "key": key}
+            if "workspace" in m and not self._open(m, copy):
+                return False
+            self._copies[key] = copy
+        self._copies[key] |= {"mounted": True, "size": int(parse_quantity(m.get("size", "4Gi")))}
+        return True
+
+    def _directory(self, workspace: str) -> Path:
+        return self._cluster.store / self._cluster.namespace / workspace.split("@")[1]
+
+    def _open(self, m: Json, copy: Json) -> bool:
+        head = read_head(directory := self._directory(m["workspace"]))
+        if not head["released"]:
+            if m.get("takeover") != head["writer"]["id"]:
+                return False
+            head["takeovers"] = [{"number": head["number"] + 1, "from": head["writer"]}]
+        writer = {"id": copy["id"], "node": NODE, "pod": self.pod, "pod_uid": self.uid}
+        commit(directory, head | {"writer": writer, "released": False})
+        copy["workspace"] = m["workspace"]
+        return True
+
+    def _release(self, copy: Json) -> None:
+        head = read_head(directory := self._directory(copy["workspace"]))
+        if head.get("writer", {}).get("id") == copy["id"]:
+            commit(
+                directory, head | {"released": True, "chain": [{"name": "save", "saved_at": "2026-01-01T00:00:00Z"}]}
+            )
+
+    def _snapshot(self, entry: Json) -> Json:
+        if self.snapshot_failure:
+            return {"code": f"NODE_MOUNT_GATEWAY_{self.snapshot_failure}", "message": "the node's details"}
+        base = {key: entry[key] for key in ("kind", "source", "revision") if key in entry}
+        return {"written": 7, "total": 7, "digest": self.digest, "base": base}

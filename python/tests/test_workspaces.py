@@ -1,0 +1,116 @@
+import secrets
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+
+import pytest
+from agent import Agent
+from cluster import GUIDE, NAMESPACE, Cluster, until
+from kubernetes import config
+from repository import URL, Repository
+
+from node_mounts import (
+    ApiError,
+    Client,
+    InvalidArgumentError,
+    PolicyDeniedError,
+    Progress,
+    SnapshotNotFoundError,
+    Workspace,
+    WorkspaceWarning,
+    _operations,
+)
+
+pytestmark = pytest.mark.filterwarnings("error::node_mounts.WorkspaceWarning")
+
+
+@pytest.fixture
+def work() -> Workspace:
+    return Workspace("work", "ws-" + secrets.token_hex(4), size="64Mi")
+
+
+def test_the_guides_example_runs(mounts: Client, pod: str, repository: Repository) -> None:
+    example = GUIDE.split("## Workspaces")[1].split("```python\n")[1].split("```")[0]
+    exec(example, {"mounts": mounts, "sandbox": pod})
+
+
+def test_a_reuse_needs_no_git_server_and_only_grows(
+    either: Client, agent: Agent, repository: Repository, work: Workspace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    repository.git("tag", "v1")
+    work = replace(work, git=URL, ref="v1")
+    either.mount(agent.pod, work, user="ada")
+    monkeypatch.setenv("PATH", str(repository.directory))
+    for size in ("128Mi", "64Mi", None):
+        either.mount(agent.pod, replace(work, size=size), user="ada")
+    either.mount(agent.pod, Workspace("work", work.name), user="ada")
+    with pytest.raises(ApiError, match="another base"):
+        either.mount(agent.pod, replace(work, ref="main"), user="ada")
+    with pytest.raises(PolicyDeniedError, match="another user"):
+        either.mount(agent.pod, replace(work, size="1Gi"), user="bob")
+    status = either.save_workspace(work.name, user="ada")
+    assert (status.size_bytes, status.pod) == (128 << 20, agent.pod)
+
+    assert either.copies(agent.pod, user="ada") == []
+    for refused in (either.reset, either.discard):
+        with pytest.raises(InvalidArgumentError, match=r"(?s)the workspace .*delete_workspace\(\)"):
+            refused(agent.pod, "work", user="ada")
+    assert either.snapshot_workspace(work.name, user="ada").target is None
+    either.unmount(agent.pod, "work")
+    assert (status := either.workspace(work.name)).saved_at
+    assert not status.pod
+    either.delete_workspace(work.name)
+    either.delete_workspace(work.name)
+
+
+def test_concurrent_calls_create_one_workspace(
+    served: Cluster, mounts: Client, pod: str, pool: ThreadPoolExecutor, work: Workspace
+) -> None:
+    list(pool.map(lambda _: mounts.mount(pod, work, user="ada"), range(4)))
+    assert served.requests() == [["work"]]
+
+
+def test_a_refused_creation_or_growth_can_be_corrected(mounts: Client, pod: str, work: Workspace) -> None:
+    with pytest.raises(SnapshotNotFoundError):
+        mounts.mount(pod, replace(work, snapshot="typo"), user="ada")
+    with pytest.raises(PolicyDeniedError):
+        mounts.mount(pod, replace(work, git="https://example.org/other", ref="a" * 40), user="ada")
+    for size in (64, 128):
+        with pytest.raises(PolicyDeniedError):
+            mounts.mount(pod, replace(work, git=URL, ref="a" * 40, size="3Gi"), user="ada")
+        mounts.mount(pod, replace(work, git=URL, ref="a" * 40, size=size << 20), user="ada")
+        assert mounts.workspace(work.name).size_bytes == size << 20
+
+
+def test_an_unmount_and_the_next_pod_wait_for_the_final_save_and_say_so(
+    served: Cluster, agent: Agent, pool: ThreadPoolExecutor, work: Workspace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_operations, "PROGRESS_INTERVAL", 0.1)
+    seen: list[Progress] = []
+    api_client = config.new_client_from_config(served.kubeconfig_of("service"))
+    mounts = Client(policy="assistants", namespace=NAMESPACE, api_client=api_client, progress=seen.append)
+    mounts.mount(agent.pod, work, user="ada")
+    agent.save_report = {"written": 1 << 20, "total": 3 << 20}
+    with Agent(served, served.add_pod()) as other:
+        calls = pool.submit(mounts.unmount, agent.pod, "work"), pool.submit(mounts.mount, other.pod, work, user="ada")
+        saving = f"workspace {work.name}: the workspace's final save is not stored yet (1 of 3 MiB)"
+        until(lambda: saving in map(str, seen))
+        until(lambda: any(progress.reason == "WorkspaceInUse" for progress in seen))
+        assert not any(call.done() for call in calls)
+        agent.save_report = {}
+        for call in calls:
+            call.result()
+        assert mounts.workspace(work.name).pod == other.pod
+
+
+def test_a_resume_that_has_lost_changes_warns_until_they_are_discarded(
+    served: Cluster, either: Client, agent: Agent, work: Workspace
+) -> None:
+    either.mount(agent.pod, work, user="ada")
+    writer = str(either.workspace(work.name).writer)
+    either.take_over(work.name, writer)
+    with Agent(served, served.add_pod()) as other:
+        with pytest.warns(WorkspaceWarning, match=f"(?s)ChangesLost: .*{agent.pod}.*discard_lost"):
+            either.mount(other.pod, work, user="ada")
+        either.discard_lost(work.name, writer)
+        until(lambda: not either.workspace(work.name).changes_lost)
+        either.mount(other.pod, work, user="ada")

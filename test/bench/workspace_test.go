@@ -1,0 +1,226 @@
+package bench
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+)
+
+const (
+	// manyTrees copies of the large repository's files are in the workspace whose saves are measured.
+	manyTrees = 5
+	// workspaceSize is small, because the nodes keep the image of each workspace that they have released.
+	workspaceSize = 192 << 20
+	// An idle workspace is observed for idleIntervals times idleInterval.
+	idleInterval, idleIntervals = time.Second, 5
+	firstFile                   = "unpacked/folder00/file0000.txt"
+)
+
+// BenchmarkWorkspace measures only workspaces, and replaces only their section. Package nfs counts their requests.
+// With -short it uses small sizes, to check the benchmark itself.
+func BenchmarkWorkspace(b *testing.B) {
+	path, began := build(b, "cmd/node-mounts-agent"), time.Now()
+	w, large, _ := newCopiesWorld(b, path)
+	out := workspaceResult{large: large}
+	w.measureResumes(&out)
+	other := w.addOtherNode()
+	small := w.scale.large
+	out.moves = append(out.moves, w.measureMoves(other, small.files, small.bytes, func(dir string) { w.untar(dir) }))
+	bytes := w.scale.largeBytes[0]
+	out.moves = append(out.moves, w.measureMoves(other, bytes/largeFileBytes, bytes, func(dir string) { w.writeLargeFiles(dir, bytes/largeFileBytes) }))
+	out.inWorkspace, out.onDisk = w.measureFileWork(large, func() grant.Mount {
+		m, _ := w.newWorkspace(large.writableCopy())
+		return m
+	})
+	w.measureSaves(&out)
+	out.took = time.Since(began)
+	publish(b, workspacePart(out))
+}
+
+// workspaceResult is what workspaces cost.
+type workspaceResult struct {
+	large               *repository
+	resume, bind        samples // from the grant until it is ready
+	moves               []moveResult
+	inWorkspace, onDisk fileWork
+	files               int // in the workspace of the saves
+	fullSave, lineSave  saveResult
+	idleClaim, idleNode int64 // bytes written
+	took                time.Duration
+}
+
+// moveResult is what it costs to move one set of changes to another node.
+type moveResult struct {
+	files, bytes                       int
+	finalSave, resume, tar, tarAndSync samples
+}
+
+type saveResult struct {
+	took, longestWrite, longestOnDisk samples
+	stored                            int64 // the most bytes
+}
+
+// newWorkspace does what the controller does, and returns the entry and the directory on the claim.
+func (w *copiesWorld) newWorkspace(base grant.Mount) (m grant.Mount, dir string) {
+	w.b.Helper()
+	uid := fmt.Sprintf("%016x", rand.Uint64())
+	base.Workspace, dir = "bench@"+uid, filepath.Join(w.node.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, uid))
+	must(w.b, os.MkdirAll(dir, 0o700))
+	base.Size = workspaceSize
+	return base, dir
+}
+
+// addOtherNode returns a world with the same cluster and claim, and one Pod.
+func (w *copiesWorld) addOtherNode() *copiesWorld {
+	w.b.Helper()
+	const name = "node-b"
+	other := &copiesWorld{world: &world{cluster: w.cluster, node: newNodeOnDisk(w.b, w.node.Claim)}}
+	args := agenttest.Flags(w.b, other.node, name, namespace, w.config, agenttest.CopyOnWrite)
+	other.agent = startProcess(w.b, exec.Command(w.path, args...), agentStarted)
+	other.pods = []*remotePod{w.newPod("elsewhere", name, 0)}
+	other.pods[0].run(other.node)
+	return other
+}
+
+func (w *copiesWorld) appendLine(path string) {
+	w.b.Helper()
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
+	must(w.b, err)
+	_, err = f.WriteString("one more line\n")
+	must(w.b, errors.Join(err, f.Close()))
+}
+
+// measureResumes passes a workspace of the large repository, with as many files of its own, between two Pods.
+func (w *copiesWorld) measureResumes(out *workspaceResult) {
+	w.b.Helper()
+	pods, bind := []*remotePod{w.pods[0], w.addPods(1)[0]}, files(home(w.b, w.node, 0), target)
+	m, _ := w.newWorkspace(out.large.writableCopy())
+	w.mount(pods[1], m)
+	w.untar(w.mountPath(pods[1]))
+	must(w.b, pods[1].clear())
+	unix.Sync()
+	for i := range w.scale.rounds * w.scale.grants {
+		p := pods[i%2]
+		out.bind = append(out.bind, w.mount(p, bind))
+		must(w.b, p.clear())
+		out.resume = append(out.resume, w.mount(p, m))
+		w.appendLine(filepath.Join(w.mountPath(p), firstFile))
+		must(w.b, p.clear())
+	}
+}
+
+// measureMoves lets change write to a new workspace in each round, and resumes that on the other node.
+func (w *copiesWorld) measureMoves(other *copiesWorld, files, bytes int, change func(dir string)) moveResult {
+	w.b.Helper()
+	out, from, to := moveResult{files: files, bytes: bytes}, w.pods[0], other.pods[0]
+	archive := filepath.Join(w.node.Claim, "changes.tar")
+	for round := range w.scale.rounds {
+		m, _ := w.newWorkspace(emptyCopy())
+		w.mount(from, m)
+		change(w.mountPath(from))
+		if round == 0 {
+			w.command("tar", "-cf", archive, "-C", w.mountPath(from), ".")
+		}
+		began := time.Now()
+		must(w.b, from.clear())
+		out.finalSave = append(out.finalSave, time.Since(began))
+
+		// Nothing is deleted between the rounds: ext4 is slow to reuse inodes that were just freed.
+		dir := diskFolder(w.b)
+		unix.Sync()
+		took := w.command("tar", "-xf", archive, "-C", dir)
+		out.tar, out.tarAndSync = append(out.tar, took), append(out.tarAndSync, took+w.command("sync", "--file-system", dir))
+
+		out.resume = append(out.resume, other.mount(to, m))
+		if round == 0 {
+			w.command("diff", "--recursive", dir, other.mountPath(to))
+		}
+		must(w.b, to.clear())
+	}
+	return out
+}
+
+// storedBy returns the size of the files that change creates or changes in dir, and with them that of dir itself.
+func (w *copiesWorld) storedBy(dir string, change func()) (bytes int64) {
+	w.b.Helper()
+	list := func() map[string]int64 {
+		paths, err := filepath.Glob(dir + "/*")
+		must(w.b, err)
+		sizes := map[string]int64{}
+		for _, path := range append(paths, dir) {
+			info, err := os.Stat(path)
+			must(w.b, err)
+			sizes[fmt.Sprint(path, info.ModTime())] = info.Size()
+		}
+		return sizes
+	}
+	before := list()
+	change()
+	for version, size := range list() {
+		if _, unchanged := before[version]; !unchanged {
+			bytes += size
+		}
+	}
+	return bytes
+}
+
+func (w *copiesWorld) measureSaves(out *workspaceResult) {
+	w.b.Helper()
+	m, stored := w.newWorkspace(emptyCopy())
+	m.Size *= manyTrees
+	p := w.pods[0]
+	w.mount(p, m)
+	dir := w.mountPath(p)
+	save := func(to *saveResult) {
+		var took, longest time.Duration
+		to.stored = max(to.stored, w.storedBy(stored, func() {
+			to.longestOnDisk = append(to.longestOnDisk, w.longestWrite(w.plain, func() {
+				longest = w.longestWrite(dir, func() { _, took = w.request(p, fmt.Sprintf("save@%x", rand.Uint64()), true) })
+			}))
+		}))
+		to.took, to.longestWrite = append(to.took, took), append(to.longestWrite, longest)
+	}
+	for i := range manyTrees {
+		w.untar(filepath.Join(dir, fmt.Sprint(i)))
+	}
+	out.files = manyTrees * w.scale.large.files
+	save(&out.fullSave)
+	for range w.scale.rounds {
+		w.appendLine(filepath.Join(dir, "0", firstFile))
+		save(&out.lineSave)
+	}
+
+	w.request(p, "save@last", true) // of the writer's last block
+	m.SaveInterval = idleInterval
+	w.mount(p, m)
+	w.request(p, "save@idle", true)
+	out.idleNode = -w.agent.written()
+	out.idleClaim = w.storedBy(stored, func() {
+		w.request(p, "save@again", true)
+		<-time.After(idleIntervals * idleInterval)
+	})
+	out.idleNode += w.agent.written()
+	must(w.b, p.clear())
+}
+
+// written is how many bytes the process has written to disks.
+func (p *process) written() (bytes int64) {
+	p.b.Helper()
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", p.cmd.Process.Pid))
+	_, value, _ := strings.Cut(string(text), "\nwrite_bytes:")
+	_, scanErr := fmt.Sscan(value, &bytes)
+	must(p.b, errors.Join(err, scanErr))
+	return bytes
+}

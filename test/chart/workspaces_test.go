@@ -1,0 +1,79 @@
+package chart
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+)
+
+func workspaceAuthors(t *testing.T, o collection) {
+	ada, snapshots := member("ada"), collection{o.judge, "mountsnapshots", runtimes}
+	ofWorkspace := fields{"pod": nil, "target": nil, "workspace": fields{"name": "adas"}}
+	for c, more := range map[collection]fields{o: nil, snapshots: ofWorkspace} {
+		verdict(t, c.tryCreate(t, member("cy"), c.spec("", "cy", more)), "") // who has no Pod
+		verdict(t, c.tryCreate(t, ada, c.spec("", "bob", more)), falseAuthor)
+		verdict(t, c.tryCreate(t, ada, c.spec("", "", more)), needsAuthor)
+		verdict(t, c.tryCreate(t, user{name: "ada"}, c.spec("", "ada", more)), mayNotUse)
+		verdict(t, c.tryCreate(t, user{name: "hub"}, c.spec("", "ada", more)), falseAuthor)
+	}
+	o.add(t, ada, "adas", o.spec("", "ada", nil))
+	o.add(t, user{name: "hub"}, "hubs", o.spec("", "", fields{"policy": "hub", "user": "ada"}))
+	ownership(t, o)
+	takeover := fields{"spec": fields{"takeover": "a"}}
+	verdict(t, o.tryPatch(t, ada, "adas", takeover), "")
+	verdict(t, o.tryPatch(t, member("bob"), "adas", takeover), anotherUsers)
+	verdict(t, o.tryPatch(t, ada, "adas", meta("annotations", "a", strings.Repeat("x", 40_000))), "too large")
+
+	controller := serviceAccount(namespace, fullname+"-snapshots", "")
+	verdict(t, o.tryPatch(t, controller, "adas", fields{"metadata": fields{"finalizers": []string{v1alpha1.WorkspaceFinalizer}}}), "")
+	for _, metadata := range []fields{
+		{"finalizers": []string{"example.org/a"}},
+		{"labels": fields{"a": "b"}},
+		{"ownerReferences": []fields{{"apiVersion": "v1", "kind": "Pod", "name": "gone", "uid": "gone"}}},
+	} {
+		verdict(t, o.tryPatch(t, controller, "adas", fields{"metadata": metadata}), "only its own finalizer")
+	}
+	if o.tryPatch(t, controller, "adas", takeover) == nil || o.tryDelete(t, controller, "adas") == nil {
+		t.Error("the snapshot controller may change the spec of a Workspace, or delete it")
+	}
+}
+
+func strandedWorkspaces(t *testing.T, j *judge) {
+	const enabled, claim = "{controller.enabled: true, copyOnWrite.enabled: true}", "sharedClaim.name: other"
+	o := collection{j, "workspaces", runtimes}
+	o.add(t, user{}, "work", fields{})
+	workspace := j.admin.CoreV1().RESTClient()
+	defer func() {
+		ok(t, workspace.Delete().AbsPath(mountsAPI, "namespaces", runtimes, "workspaces/work").Do(t.Context()).Error())
+	}()
+	expect := func(node any, wants map[string]string) {
+		t.Helper()
+		body, _ := json.Marshal(fields{"status": fields{"size": "1Gi", "nodeName": node}})
+		ok(t, workspace.Patch(types.MergePatchType).AbsPath(mountsAPI, "namespaces", runtimes, "workspaces/work/status").Body(body).Do(t.Context()).Error())
+		for change, want := range wants {
+			_, err := j.renderAgents(t, installed, enabled, change)
+			wantError(t, err, want)
+		}
+	}
+	expect(nodeOne, map[string]string{
+		"{}": "", "agent.root: /other": "would strand the changes of the Workspace " + runtimes + "/work", claim: "changing sharedClaim.name from homes would strand",
+		"namespaces: [elsewhere]": "removing " + runtimes, "controller.enabled: false": "off would strand", "copyOnWrite.enabled: false": "off would strand",
+	})
+	expect(nil, map[string]string{"agent.root: /other": "", "controller.enabled: false": "", claim: "would leave the Workspace"})
+	_, err := j.admin.CoreV1().PersistentVolumeClaims(namespace).Create(t.Context(), &corev1.PersistentVolumeClaim{
+		ObjectMeta: metav1.ObjectMeta{Name: "other", Annotations: map[string]string{mountsGroup + "/copied-from": "homes"}},
+		Spec: corev1.PersistentVolumeClaimSpec{
+			AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteMany},
+			Resources:   corev1.VolumeResourceRequirements{Requests: corev1.ResourceList{corev1.ResourceStorage: resource.MustParse("1Gi")}},
+		},
+	}, metav1.CreateOptions{})
+	ok(t, err)
+	expect(nil, map[string]string{claim: ""})
+}

@@ -1,0 +1,422 @@
+package e2e_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/meta"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/test/node"
+)
+
+// TestWorkspacesLoseNothing takes minutes. Its subtests end a Pod of each runtime on the second node, and continue its
+// workspace on the first. TestTwoNodes has an autoscaler's evictions.
+func TestWorkspacesLoseNothing(t *testing.T) {
+	c := newTwoNodes(t, pythonPackages(t))
+	run := c.runner(t)
+	run("claims move from gVisor to runc", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, gvisor, "") })
+	run("Pods export, but only their own user's", exportsInsideTheCluster)
+	run("the claim has hard links", func(t *testing.T, c twoNodes) {
+		wantMatch(t, fmt.Sprint(c.first.verify(t, 0, "--probe")), "hard links node-1 ok", "hard links node-2 ok")
+	})
+	heirs := c.runHeirs(t)
+	for _, step := range []struct {
+		name string
+		run  func(*testing.T, twoNodes, tenants)
+	}{
+		{"a deleted Pod takes a snapshot, and waits for its save", deletedPodWaits},
+		{"a Pod is deleted by force", podIsDeletedByForce},
+		{"kubelet evicts a Pod", kubeletEvicts},
+		{"a drain waits", drainWaits},
+		{"our components are killed during a save", killedDuringSave},
+		{"our components are killed during a restore", killedDuringRestore},
+		{"the node reboots before the save", rebootBeforeSave},
+		{"a partitioned node is superseded", partitionedNodeIsSuperseded},
+		{"a lost node returns", lostNodeReturns},
+		{"a deleted namespace leaves nothing", namespaceIsDeleted},
+	} {
+		run(step.name, func(t *testing.T, c twoNodes) { step.run(t, c, heirs) })
+	}
+}
+
+// deleteTasks returns an argument of endTasks.
+func deleteTasks(t *testing.T, tasks []task, flags ...string) func() {
+	return func() {
+		tasks[0].first.mustKubectl(t, append([]string{"delete", "pods", "--wait=false", tasks[0].pod.Name, tasks[1].pod.Name}, flags...)...)
+	}
+}
+
+func deletedPodWaits(t *testing.T, c twoNodes, heirs tenants) {
+	tasks := c.startTasks(t, "deleted", heirs, nil)
+	endTasks(t, tasks, func() {
+		for _, k := range tasks {
+			stay := c.first.claim("home/users", k.pod.Name, "stay")
+			must(t, os.WriteFile(stay, nil, 0o644))
+			c.first.mustKubectl(t, "delete", "pod", "--wait=false", k.pod.Name)
+			k.awaitLog(t, "first\nlast\n")
+			c.first.ok(t, 0, "snapshot", k.pod.Name, "work", k.pod.Name, "-n", runtimes, "--timeout=40s")
+			wantMatch(t, c.first.ok(t, 0, "export", "--snapshot", k.pod.Name, "--path=log", "-n", runtimes), `\Afirst\nlast\n\z`)
+			must(t, os.Remove(stay))
+		}
+	}, func(hangs []*hang) {
+		stayTerminating(t, tasks)(hangs)
+		for _, k := range tasks {
+			k.awaitInUse(t)
+		}
+	})
+}
+
+// awaitInUse waits until the heir's binding names the Pod that it waits for.
+func (k task) awaitInUse(t *testing.T) {
+	t.Helper()
+	must(t, node.Until(within(t, time.Minute), "the reason", func(ctx context.Context) error {
+		o, err := client.NewMountBindings(k.first.api.CoreV1().RESTClient()).Get(ctx, runtimes, k.pod.Name+"-heir")
+		if err != nil {
+			return err
+		}
+		if ready := o.ReadyCondition(); ready.Reason != v1alpha1.ReasonWorkspaceInUse || !strings.Contains(ready.Message, k.pod.Name+" on the node "+k.second.Name()) {
+			return fmt.Errorf("the condition is %+v", ready)
+		}
+		return nil
+	}))
+}
+
+func podIsDeletedByForce(t *testing.T, c twoNodes, heirs tenants) {
+	tasks := c.startTasks(t, "forced", heirs, nil)
+	endTasks(t, tasks, deleteTasks(t, tasks, "--force", "--grace-period=0"), func([]*hang) {})
+}
+
+func kubeletEvicts(t *testing.T, c twoNodes, heirs tenants) {
+	tasks := c.startTasks(t, "too-large", heirs, func(p *corev1.Pod) {
+		p.Spec.Volumes = append(p.Spec.Volumes, corev1.Volume{Name: "small", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{SizeLimit: new(resource.MustParse("1Mi"))}}})
+		p.Spec.Containers[0].VolumeMounts = append(p.Spec.Containers[0].VolumeMounts, corev1.VolumeMount{Name: "small", MountPath: "/small"})
+	})
+	for _, k := range tasks {
+		k.handOver(t)
+		must(t, os.WriteFile(c.second.Path(c.second.VolumePath(k.pod, "small"), "large"), make([]byte, 2<<20), 0o644))
+	}
+	for _, k := range tasks {
+		k.wantContinued(t)
+		c.first.mustKubectl(t, "wait", "--for=jsonpath={.status.reason}=Evicted", "pod/"+k.pod.Name)
+		c.second.remove(t, k.pod)
+		c.second.leftNothing(t, k.pod)
+	}
+}
+
+func drainWaits(t *testing.T, c twoNodes, heirs tenants) {
+	tasks, drained := c.startTasks(t, "drained", heirs, nil), make(chan error, 1)
+	defer c.first.mustKubectl(t, "uncordon", c.second.Name())
+	endTasks(t, tasks, func() {
+		go func() {
+			out, err := c.first.kubectl(t, "", "drain", c.second.Name(), "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout=3m")
+			if err != nil {
+				err = fmt.Errorf("%w: %s", err, out)
+			}
+			drained <- err
+		}()
+	}, func(hangs []*hang) {
+		stayTerminating(t, tasks)(hangs)
+		if len(drained) > 0 {
+			t.Error("the drain has ended before the final saves")
+		}
+	})
+	must(t, <-drained)
+}
+
+// killComponents sends SIGKILL to the agent of one node and to every controller. kubelet restarts them.
+func (c twoNodes) killComponents(t *testing.T, on *cowWorld) {
+	t.Helper()
+	on.signalContainer(t, on.agentPod(within(t, time.Minute), t), "--signal=KILL", "--all")
+	for _, w := range []*cowWorld{c.first, c.second} {
+		for _, p := range w.pods(t, system, "app.kubernetes.io/component in (controller, snapshots)", "spec.nodeName="+w.Name()) {
+			if isServing(&p) {
+				w.signalContainer(t, &p, "--signal=KILL", "--all")
+			}
+		}
+	}
+}
+
+func killedDuringSave(t *testing.T, c twoNodes, heirs tenants) {
+	tasks := c.startTasks(t, "killed-saving", heirs, nil)
+	endTasks(t, tasks, deleteTasks(t, tasks), func(hangs []*hang) {
+		c.killComponents(t, c.second)
+		for _, h := range hangs {
+			h.await(t, 2)
+		}
+		stayTerminating(t, tasks)(hangs)
+	})
+}
+
+func killedDuringRestore(t *testing.T, c twoNodes, heirs tenants) {
+	tasks := c.startTasks(t, "killed-restoring", heirs, nil)
+	var hangs []*hang
+	for _, k := range tasks {
+		c.second.remove(t, k.pod)
+		h := k.hangClaim(t)
+		k.handOver(t)
+		h.await(t, 1)
+		hangs = append(hangs, h)
+	}
+	c.killComponents(t, c.first)
+	for i, k := range tasks {
+		hangs[i].end()
+		k.wantContinued(t)
+	}
+}
+
+func rebootBeforeSave(t *testing.T, c twoNodes, heirs tenants) {
+	tasks := c.startTasks(t, "rebooted", heirs, nil)
+	endTasks(t, tasks, deleteTasks(t, tasks), func([]*hang) { must(t, c.second.Reboot(within(t, 3*time.Minute))) })
+}
+
+// lostNodeReturns takes one workspace over as the guide does, and the other by the node's taint.
+func lostNodeReturns(t *testing.T, c twoNodes, heirs tenants) {
+	w, tasks := c.first, c.startTasks(t, "lost", heirs, nil)
+	var writers []string
+	for _, k := range tasks {
+		w.ok(t, 0, "save", k.pod.Name, "-n", runtimes)
+		c.second.in(t, k.pod, "sh", "-ec", "cd "+inPod+"/work; echo unsaved >>README.md; rm -r c; sync")
+		writers = append(writers, w.awaitWorkspace(t, k.pod.Name, func(o *v1alpha1.Workspace) bool { return o.Status.Writer != "" }).Status.Writer)
+	}
+	must(t, c.second.PowerOff())
+	for _, k := range tasks {
+		k.handOver(t)
+	}
+	for _, k := range tasks {
+		k.awaitInUse(t)
+	}
+	w.mustKubectl(t, "delete", "mountbinding", tasks[0].pod.Name+"-heir")
+	wantMatch(t, tasks[0].follow(t, "--takeover", ""), "^warning: .*without any later changes")
+	w.mustKubectl(t, "taint", "node", c.second.Name(), corev1.TaintNodeOutOfService+":NoExecute")
+	w.awaitBindingReady(t, tasks[1].pod.Name+"-heir")
+	for _, k := range tasks {
+		w.wantCopy(t, k.heir, k.pod.Name, k.pod.Name, "")
+		k.wantLossReported(t)
+		k.compact(t)
+		w.copyMount(t, k.heir, k.pod.Name, k.pod.Name)
+	}
+
+	w.mustKubectl(t, "taint", "node", c.second.Name(), corev1.TaintNodeOutOfService+"-")
+	must(t, c.second.Reboot(within(t, 3*time.Minute)))
+	for i, k := range tasks {
+		name := k.pod.Name
+		w.awaitWorkspace(t, name, func(o *v1alpha1.Workspace) bool { return len(o.Status.Recovered) == 1 })
+		must(t, w.WaitDeleted(within(t, 2*time.Minute), runtimes, name))
+		c.second.leftNothing(t, k.pod)
+		k.follow(t, "--recovered", "writer="+writers[i]+"\n")
+		w.ok(t, 0, "grant", k.heir.Name, "-n", runtimes, "--snapshot=lost", "--target=fork", "--wait")
+		w.wantOutput(t, k.heir, "cd "+inPod+"/fork; cat README.md; [ ! -e c ]", "read me\nfixed\nunsaved\n")
+		w.mustKubectl(t, "delete", "mountsnapshot/lost")
+		w.awaitWorkspace(t, name, func(o *v1alpha1.Workspace) bool {
+			return len(o.Status.Recovered) == 0 && client.WorkspaceProblem(o) == nil
+		})
+
+		// The returned node must restore the newer work from the claim.
+		if i == 0 {
+			w.ok(t, 0, "revoke", k.heir.Name, name, "-n", runtimes, "--wait")
+		} else {
+			w.mustKubectl(t, "delete", "mountbinding", name+"-heir")
+		}
+		next := c.second.run(t, c.second.here(pooled(t, "after-"+name, withWait)))
+		w.ok(t, 0, "grant", next.Name, "-n", runtimes, "--workspace", name, "--target=work", "--wait")
+		c.second.wantCopy(t, next, "work", name, "")
+	}
+}
+
+// partitionedNodeIsSuperseded takes workspaces from Pods that still run, and whose node still reaches the claim.
+func partitionedNodeIsSuperseded(t *testing.T, c twoNodes, heirs tenants) {
+	w, tasks := c.first, c.startTasks(t, "partitioned", heirs, nil)
+	for _, k := range tasks {
+		w.ok(t, 0, "save", k.pod.Name, "-n", runtimes)
+		c.second.in(t, k.pod, "sh", "-c", "echo unsaved >"+inPod+"/work/late")
+	}
+	must(t, c.second.Disconnect())
+	for _, k := range tasks {
+		wantMatch(t, k.follow(t, "--takeover", ""), "^warning: .*without any later changes")
+	}
+	must(t, c.second.Reconnect())
+	must(t, c.second.WaitReady(within(t, 2*time.Minute)))
+	for _, k := range tasks {
+		name := k.pod.Name
+		writer := w.awaitWorkspace(t, name, func(o *v1alpha1.Workspace) bool { return len(o.Status.Recovered) == 1 }).Status.Recovered[0].Writer
+		w.mustKubectl(t, "wait", "--for=condition=Ready=false", "--timeout=2m", "mountbinding/"+name)
+		c.second.remove(t, k.pod)
+		c.second.leftNothing(t, k.pod)
+		w.wantCopy(t, k.heir, name, name, "")
+		k.follow(t, "--recovered", "writer="+writer+"\n")
+		wantMatch(t, w.ok(t, 0, "export", "--snapshot=lost", "-n", runtimes), "unsaved", "first\nlast\n")
+		w.mustKubectl(t, "delete", "mountsnapshot/lost")
+		w.ok(t, 0, "revoke", k.heir.Name, name, "-n", runtimes, "--wait")
+	}
+}
+
+// namespaceIsDeleted also deletes the Roles of our components, while they have workspaces to save.
+func namespaceIsDeleted(t *testing.T, c twoNodes, heirs tenants) {
+	tasks := c.startTasks(t, "last", heirs, nil)
+	c.first.mustKubectl(t, "delete", "workspace", tasks[0].pod.Name, "--wait=false")
+	c.first.awaitWorkspace(t, tasks[0].pod.Name, func(o *v1alpha1.Workspace) bool { return o.ReadyCondition().Reason == v1alpha1.ReasonTerminating })
+	c.second.in(t, tasks[0].pod, "touch", inPod+"/work/still-mounted")
+
+	c.first.mustKubectl(t, "delete", "namespace", runtimes, "--timeout=3m")
+	for _, k := range tasks {
+		c.second.leftNothing(t, k.pod)
+	}
+	must(t, node.Until(within(t, 2*time.Minute), "the claim to have only tombstones", func(context.Context) error {
+		left, err := filepath.Glob(c.first.claim(snapshotdir.Root, runtimes, "*", "*"))
+		if len(left) > 0 {
+			err = fmt.Errorf("it has %q", left)
+		}
+		return err
+	}))
+}
+
+// follow runs the block of the guide that contains text, for the task's workspace and heir.
+func (k task) follow(t *testing.T, text, before string) string {
+	t.Helper()
+	blocks := codeBlocks(t, workspacesPage, "sh")
+	block := blocks[slices.IndexFunc(blocks, func(b string) bool { return strings.Contains(b, text) })]
+	names := strings.NewReplacer(" ada ", " "+k.pod.Name+" ", " app ", " "+k.pod.Name+" ", " sandbox ", " "+k.heir.Name+" ")
+	return reader{kubeconfig: k.first.Kubeconfig()}.do(t, before+names.Replace(block))
+}
+
+func (k task) wantLossReported(t *testing.T) {
+	t.Helper()
+	k.first.awaitWorkspace(t, k.pod.Name, func(o *v1alpha1.Workspace) bool {
+		return meta.IsStatusConditionTrue(o.Status.Conditions, v1alpha1.ConditionChangesLost)
+	})
+	must(t, node.Until(within(t, time.Minute), "the Event", func(ctx context.Context) error {
+		events, err := k.first.api.CoreV1().Events(runtimes).List(ctx, metav1.ListOptions{
+			FieldSelector: "type=Warning,reason=" + v1alpha1.ReasonChangesLost + ",involvedObject.name=" + k.pod.Name,
+		})
+		if err == nil && len(events.Items) == 0 {
+			err = errors.New("there is none")
+		}
+		return err
+	}))
+}
+
+// compact rewrites a file in the heir until the claim no longer has the archive that the lost node saved.
+func (k task) compact(t *testing.T) {
+	t.Helper()
+	dir := k.first.workspaceDir(t, k.pod.Name)
+	head, err := generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }}}.Head()
+	must(t, err)
+	for range 8 {
+		k.first.in(t, k.heir, "dd", "if=/dev/urandom", "of="+inPod+"/"+k.pod.Name+"/newer", "bs=1M", "count=4")
+		k.first.ok(t, 0, "save", k.pod.Name, "-n", runtimes)
+		if _, err := os.Stat(filepath.Join(dir, head.Chain[0].Name)); os.IsNotExist(err) {
+			return
+		}
+	}
+	t.Fatal("the workspace was not compacted")
+}
+
+// pythonPackages returns bind mounts for the client and for its dependencies.
+func pythonPackages(t *testing.T) map[string]string {
+	found, err := filepath.Glob(os.Getenv(venvEnv) + "/lib/*/site-packages")
+	must(t, err)
+	dependencies, err := os.ReadFile(found[0] + "/dependencies.pth")
+	must(t, err)
+	return map[string]string{"/srv/python/client": found[0], "/srv/python/dependencies": strings.TrimSpace(string(dependencies))}
+}
+
+// clientPod has the CLI in its first container, and the machine's Python in the second.
+const clientPod = `
+apiVersion: v1
+kind: Pod
+metadata: {name: user, namespace: assistants}
+spec:
+  serviceAccountName: user
+  terminationGracePeriodSeconds: 1
+  containers:
+    - {name: cli, image: ` + releasedImage + `, command: [sleep, infinity]}
+    - name: python
+      image: ` + releasedImage + `
+      command: [sleep, infinity]
+      env: [{name: PYTHONPATH, value: "/python/client:/python/dependencies"}]
+      volumeMounts: [{name: usr, mountPath: /usr, readOnly: true}, {name: python, mountPath: /python, readOnly: true}]
+  volumes: [{name: usr, hostPath: {path: /usr}}, {name: python, hostPath: {path: /srv/python}}]
+`
+
+// exportsInsideTheCluster has two ordinary users, who may both exec into the Pod "own". The first runs our clients in a Pod.
+func exportsInsideTheCluster(t *testing.T, c twoNodes) {
+	c.newService(t)
+	admin := reader{dir: t.TempDir(), kubeconfig: c.first.Kubeconfig()}
+	admin.do(t, ordinaryUser+`kubectl create serviceaccount other -n assistants
+kubectl create rolebinding other -n datalayer-runtimes --role user --serviceaccount assistants:other
+kubectl create rolebinding other-mounts -n datalayer-runtimes --clusterrole node-mounts-user --serviceaccount assistants:other`)
+	c.first.apply(t, clientPod)
+	own := c.second.run(t, c.second.here(pooled(t, "own", nil)))
+	admin.do(t, "kubectl wait --for=condition=Ready -n assistants pods --all --timeout=2m")
+	const cli, flags = "kubectl exec -n assistants user -c cli -- node-mounts ", " -n " + runtimes
+	admin.do(t, cli+"grant own --workspace mine --size 64Mi --target work --wait"+flags)
+	c.second.in(t, own, "sh", "-ec", "cd "+inPod+"/work; echo mine >file; dd if=/dev/urandom of=large bs=1M count=40")
+	admin.do(t, cli+"save mine"+flags)
+	wantMatch(t, admin.do(t, cli+"diff --workspace mine"+flags), "^A\tfile$")
+	digest := c.second.in(t, own, "sha256sum", inPod+"/work/large")[:64]
+	wantMatch(t, admin.do(t, cli+"export --workspace mine"+flags+" | tar -xO large | sha256sum"), digest)
+	wantMatch(t, admin.do(t, `kubectl exec -n assistants user -c python -- python3 -c '
+import asyncio, hashlib, io, node_mounts.aio
+options, large = {"policy": "assistants", "namespace": "datalayer-runtimes"}, io.BytesIO()
+node_mounts.Client(**options).export(large, workspace="mine", path="large")
+print(hashlib.sha256(large.getvalue()).hexdigest())
+async def main():
+    async with node_mounts.aio.AsyncClient(**options) as mounts:
+        print([change.path for change in await mounts.diff(workspace="mine")])
+asyncio.run(main())'`), digest, `^\['file', 'large'\]$`)
+
+	other := admin.saveKubeconfig(t, "assistants", "other")
+	for _, command := range []string{
+		"node-mounts grant own --workspace mine --target stolen --wait", "node-mounts diff --workspace mine", "node-mounts diff own work",
+		"node-mounts export --workspace mine -o stolen", "node-mounts snapshot --workspace mine stolen", "kubectl delete workspace mine --wait=false",
+	} {
+		if out, err := other.run(t, command+flags, ""); err == nil || !regexp.MustCompile("(?i)another user|policy").MatchString(out) {
+			t.Errorf("%s: %v\n%s", command, err, out)
+		} else {
+			t.Logf("%s: %s", command, out)
+		}
+	}
+	admin.do(t, "kubectl delete pods --all -n assistants")
+}
+
+// workspaceKeepsItsImage moves the tag of a workspace's base, reboots, and then evicts the Pod with its holder.
+func workspaceKeepsItsImage(t *testing.T, w *holderWorld) {
+	image := pushTools(t, "base", "1.0")
+	pods := w.runTenants(t, "based", withPullSecret)
+	const files = "cd " + inPod + "/env; cat VERSION work/*"
+	w.ok(t, 0, "grant", pods[0].Name, "-n", runtimes, "--workspace=env", "--kind=image", "--source", image.reference, "--size=64Mi", "--target=env", "--wait")
+	w.in(t, pods[0], "sh", "-ec", "cd "+inPod+"/env/work; rm settings; echo kept >new")
+	pushTools(t, "base", "2.0")
+	w.reboot(t, pods)
+	must(t, node.Until(within(t, 3*time.Minute), "the workspace to return", func(ctx context.Context) error {
+		status, err := w.mountStatus(ctx, pods[0])
+		if _, missing := os.Stat(w.Path(w.mountPath(pods[0], "env"), "VERSION")); missing != nil {
+			return errors.Join(fmt.Errorf("the status is %+v", status), err)
+		}
+		return nil
+	}))
+	w.wantOutput(t, pods[0], files+"; echo later >>work/new", "1.0\nkept\n")
+
+	w.evict(t, func(p *corev1.Pod) bool { return p.Namespace == runtimes && p.Name != pods[1].Name })
+	w.ok(t, 0, "grant", pods[1].Name, "-n", runtimes, "--workspace=env", "--target=env", "--wait")
+	w.wantOutput(t, pods[1], files, "1.0\nkept\nlater\n")
+	wantMatch(t, w.ok(t, 0, "diff", "--workspace=env", "-n", runtimes), "^A\twork/new\nD\twork/settings$")
+	w.removeAll(t, pods[:]...)
+	w.mustKubectl(t, "delete", "workspace/env", "--timeout=1m")
+	w.noHolderLeft(t)
+}
