@@ -90,7 +90,7 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 				must(t, old.Ctr.Stop())
 				lost.API.Delete(old.UID)
 				lost.Restart()
-				await(lost, "the Pod is forgotten", func() bool { old.Reconcile(); return len(lost.Agent.Views()) == 0 })
+				awaitForgotten(old)
 			}
 			if got, head := recoveredFile(n, saved.Writer.ID, "file"), headOf(n); got != want || head.LastSave() != newer.LastSave() || !head.Released {
 				t.Errorf("recovered %q, want %q; the head is %+v", got, want, head)
@@ -391,7 +391,7 @@ func TestAPowerCutDuringASaveLosesNoSyncedWriteOfAWorkspace(t *testing.T) {
 		}
 		n.API.Delete(p.UID)
 		rebootDisks(t, p, root, claim)
-		await(n, "the Pod is forgotten", func() bool { p.Reconcile(); return len(n.Agent.Views()) == 0 })
+		awaitForgotten(p)
 		n.Restart() // without the cached image
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -64,6 +65,26 @@ func suspend(p *agenttest.Pod) {
 	p.N.T.Helper()
 	p.Grant()
 	p.AwaitStatus(func(st *grant.Status) bool { return len(st.Copies) == 0 })
+	awaitNoViewsOf(p)
+}
+
+// awaitNoViewsOf waits for the savers' cleanup, which continues after the agent has stopped listing the workspaces.
+func awaitNoViewsOf(p *agenttest.Pod) {
+	p.N.T.Helper()
+	await(p.N, "the Pod's views are removed", func() bool {
+		left, _ := filepath.Glob(filepath.Join(p.N.Overlay.Root, "views", p.UID+".*"))
+		return len(left) == 0
+	})
+}
+
+// awaitForgotten waits until the agent has nothing left of an ended Pod.
+func awaitForgotten(p *agenttest.Pod) {
+	p.N.T.Helper()
+	await(p.N, "the Pod is forgotten", func() bool {
+		p.Reconcile()
+		return !slices.ContainsFunc(p.N.Agent.Views(), func(v nodeview.Pod) bool { return v.UID == p.UID })
+	})
+	awaitNoViewsOf(p)
 }
 
 func saveNow(p *agenttest.Pod, target string) grant.SnapshotStatus {
@@ -304,7 +325,7 @@ func TestAnEndedPodKeepsItsVolumeUntilItsWorkspaceIsSaved(t *testing.T) {
 				reboot(t, n, p)
 			}
 			restoreClaim()
-			await(n, "the Pod is forgotten", func() bool { p.Reconcile(); return len(n.Agent.Views()) == 0 })
+			awaitForgotten(p)
 			if head := headOf(n); !head.Released || len(n.RemainingMounts()) > 0 {
 				t.Errorf("the head is %+v, and the node has %v", head, n.RemainingMounts())
 			}
@@ -395,7 +416,7 @@ func TestAWorkspaceOfASnapshotOutlivesItAndHasSnapshotsUntilItsPodHasEnded(t *te
 	must(t, errors.Join(os.Mkdir(snapshotDir(n, "w@2"), 0o700), os.Mkdir(snapshotDir(n, "plain@3"), 0o700), p.Ctr.Stop()))
 	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
 	terminate(n, p)
-	await(n, "the Pod is forgotten", func() bool { p.Reconcile(); return len(n.Agent.Views()) == 1 })
+	awaitForgotten(p)
 
 	next := copyNodeBeside(t, n).RunningPod("next")
 	mustMount(next, m, forkOf(scratch("fork"), "w@2"), forkOf(scratch("plain"), "plain@3"))
