@@ -9,11 +9,11 @@ from agent import Agent
 from cluster import Cluster, until
 from transports import LosesResponse
 
-from node_mounts import ApiError, Bucket, Git, Home
+from node_mounts import ApiError, Bucket, Client, Git, Home, PolicyDeniedError, Workspace
 from node_mounts._api import Api
 from node_mounts._servers import Server, ServerMounts
 from node_mounts._sync import _run
-from node_mounts.jupyterhub import GroupFolders, _pod_uid, folder_name
+from node_mounts.jupyterhub import GroupFolders, _pod_uid, folder_name, server_pod
 
 FOLDERS = GroupFolders(policy="hub")
 NAMES = [
@@ -44,6 +44,7 @@ def test_every_group_gets_a_valid_folder_of_its_own(cluster: Cluster) -> None:
 def test_folder_names_never_change() -> None:
     assert folder_name("physics_2026") == "physics_2026"
     assert folder_name("Lab 7/Optics") == "lab-7-optics--54260dc4c8a6e8921757"
+    assert folder_name("物理") == "x--a454f17872a14b8ae11e"
 
 
 def test_the_options_select_groups_modes_and_further_mounts() -> None:
@@ -103,6 +104,26 @@ def test_only_the_users_own_pod_gets_mounts(user: str, uid: str | None) -> None:
     assert _pod_uid(spawner) is None
     spawner.pod_id = "uid-1"
     assert _pod_uid(spawner) == uid
+
+
+def test_users_with_one_pod_name_share_no_workspace(served: Cluster, mounts: Client, agent: Agent, pod: str) -> None:
+    def mount_home(user: str, metadata: dict[str, Any]) -> None:
+        spawner = SimpleNamespace(user=SimpleNamespace(name=user))
+        mounts.mount(server_pod(spawner, {"metadata": metadata}), Workspace("jovyan", pod, size="1Gi"), user=user)
+
+    metadata = served.call("GET", f"/api/v1/namespaces/{served.namespace}/pods/{pod}")["metadata"]
+    adas, bobs = (metadata | {"annotations": {"hub.jupyter.org/username": user}} for user in ("ada", "bob"))
+    with pytest.raises(ApiError, match="another user's"):
+        mount_home("ada", bobs)
+    with pytest.raises(ApiError, match="replaced"):
+        mount_home("ada", adas | {"uid": "of-the-previous-pod"})
+    assert not served.objects()
+
+    mount_home("ada", adas)
+    mounts.unmount(pod, "jovyan")
+    with pytest.raises(PolicyDeniedError, match="another user"):
+        mount_home("bob", bobs)
+    assert not agent.granted()
 
 
 def test_at_the_limit_a_new_group_displaces_no_folder(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:

@@ -95,7 +95,10 @@ async def who_am_i(api: Api) -> Json:
 async def find_pod(api: Api, of: Pod | Claim) -> Json:
     """Returns the metadata of the Pod."""
     if isinstance(of, Pod):
-        return dict((await api.request("CoreV1Api", "read_namespaced_pod", of.name, of.namespace))["metadata"])
+        pod = dict((await api.request("CoreV1Api", "read_namespaced_pod", of.name, of.namespace))["metadata"])
+        if of.uid not in (None, pod["uid"]):
+            raise api_error("NotFound", f"the Pod {of.name} has been replaced", "Check whose the new Pod is.")
+        return pod
     claim = await api.get(CLAIMS, of.namespace, of.name)
     name = claim.get("status", {}).get("sandbox", {}).get("name")
     remedy = "Wait until the claim is ready, and repeat the call."

@@ -12,6 +12,8 @@ class Pod:
 
     name: str
     namespace: str
+    uid: str | None = None
+    """If it is set, a Pod with another UID counts as not found."""
 
 
 @dataclass(frozen=True)

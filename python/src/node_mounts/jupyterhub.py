@@ -22,11 +22,12 @@ from kubespawner.clients import shared_client
 
 from ._api import Api
 from ._async_transport import AsyncTransport
-from ._errors import ApiError
+from ._errors import ApiError, api_error
 from ._mounts import COMMIT, Git, Home, Mount, Workspace
 from ._servers import Server, ServerMounts
+from ._types import Json, Pod
 
-__all__ = ["GroupFolders", "folder_name"]
+__all__ = ["GroupFolders", "folder_name", "server_pod"]
 
 # The hub has no hook for changes of membership. It keeps the groups in memory, so polling them is cheap.
 POLL_INTERVAL = 1
@@ -34,13 +35,25 @@ RESYNC_INTERVAL = 30
 RETRY_INTERVAL = 3
 
 
-def folder_name(group: str) -> str:
+def folder_name(name: str) -> str:
     """Returns the folder for a group's or a user's name. Different names get different folders, even ignoring case."""
-    if len(group) <= 63 and re.fullmatch(r"[a-z0-9]+([_-][a-z0-9]+)*", group):
-        return group
+    if len(name) <= 63 and re.fullmatch(r"[a-z0-9]+([_-][a-z0-9]+)*", name):
+        return name
     # No name that is kept as it is contains two dashes in a row.
-    readable = "-".join(re.findall(r"[a-z0-9]+", group.lower()))[:40].rstrip("-") or "group"
-    return f"{readable}--{hashlib.sha256(group.encode(errors='surrogatepass')).hexdigest()[:20]}"
+    readable = "-".join(re.findall(r"[a-z0-9]+", name.lower()))[:40].rstrip("-") or "x"
+    return f"{readable}--{hashlib.sha256(name.encode(errors='surrogatepass')).hexdigest()[:20]}"
+
+
+def server_pod(spawner: Any, pod: Json) -> Pod:
+    """Returns the destination for mounts in KubeSpawner's after_pod_created_hook, given that hook's arguments.
+
+    KubeSpawner finds Pods by name, and can give two users the same one. Raises ApiError if the Pod is not the user's.
+    """
+    metadata = pod["metadata"]
+    if not _belongs_to(spawner, metadata):
+        message = f"the Pod {metadata['name']} is another user's, or is being deleted"
+        raise api_error("NotFound", message, "Start the server again.")
+    return Pod(metadata["name"], metadata["namespace"], metadata["uid"])
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -146,5 +159,9 @@ def _pod_uid(spawner: Any) -> str | None:
     # Until the spawn has its own Pod, one with the user's name may be that of a user who was renamed.
     if spawner.pending == "spawn" and metadata.get("uid") != getattr(spawner, "pod_id", None):
         return None
+    return metadata["uid"] if _belongs_to(spawner, metadata) else None
+
+
+def _belongs_to(spawner: Any, metadata: Json) -> bool:
     owner = metadata.get("annotations", {}).get("hub.jupyter.org/username")
-    return metadata["uid"] if owner == spawner.user.name and not metadata.get("deletionTimestamp") else None
+    return owner == spawner.user.name and not metadata.get("deletionTimestamp")
