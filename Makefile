@@ -180,11 +180,13 @@ REGISTRY  := $(CACHE)/debs-registry
 KERNELS   := $(CACHE)/kernels
 
 .PHONY: e2e-downloads vm-downloads
-e2e-downloads: vm-downloads $(RUNC)/installed $(HELM)/installed $(PYTHON_DEPS)/installed
+e2e-downloads: $(RUNC)/installed $(HELM)/installed $(PYTHON_DEPS)/installed
 	@tools/debs $(NODE_DEBS) containernetworking-plugins
 	@tools/debs $(PROMETHEUS) prometheus
 	@tools/debs $(REGISTRY) docker-registry
 
+# A plain `make e2e` boots no virtual machine.
+e2e: $(if $(E2E),vm-downloads)
 vm-downloads:
 	@tools/debs -r $(NFS_DEBS) nfs-kernel-server
 	@test/vm/kernels $(KERNELS)
@@ -210,7 +212,8 @@ $(CODING_AGENT):
 
 # These tests run only if E2E selects them. A part of `make soak` must do that for each.
 E2E_OPERATIONS       := ReleaseChanges|LeakAlert|FUSEBacked|TestVerify|KubeletDir|PrivateMounts|DisabledKind
-export E2E_SOAK_ONLY := OneUser|TestWorkspaces|FileWatchers|CodingAgent|JupyterHub|TestLoad|$(E2E_OPERATIONS)
+E2E_KERNELS          := NFSExports|Kernel|SELinux|AMachineThat
+export E2E_SOAK_ONLY := OneUser|TestWorkspaces|FileWatchers|CodingAgent|JupyterHub|TestLoad|$(E2E_OPERATIONS)|$(E2E_KERNELS)
 
 .PHONY: e2e e2e-build
 e2e-build: $(RUNTIMES) image test-images e2e-venv
@@ -269,12 +272,11 @@ prebuilt-linter:
 		micromamba create -q -y -p $(TOOLS)/conda --override-channels -c conda-forge golangci-lint==$${version#v} && \
 		ln -s conda/bin/golangci-lint $(TOOLS)/golangci-lint; } || echo "no prebuilt golangci-lint: make check will compile it"
 
-.PHONY: cross cross-quick
+.PHONY: cross
 cross: ## check that everything compiles for macOS, Windows and arm64
-	@tools/cross all
-
-cross-quick: ## the part of `make cross` that CI runs: the packages with platform-specific code
-	@tools/cross quick
+	GOOS=darwin GOARCH=arm64 $(BUILD) -o /dev/null ./cmd/node-mounts
+	GOOS=windows GOARCH=amd64 $(BUILD) -o /dev/null ./cmd/node-mounts
+	$(MAKE) binaries ARCH=arm64
 
 .PHONY: check-modules
 check-modules:
@@ -369,7 +371,7 @@ $(RUNC)/installed $(HELM)/installed $(STORES)/installed $(OLDEST)/installed $(RE
 	@touch $@
 
 # Keep each part under an hour on two cores. .github/workflows/soak.yml runs each as a job.
-SOAK_PARTS := stores buckets bucket-checker bridge controller crashes saves node load operations guides copies volumes workspaces tenants upgrade race release
+SOAK_PARTS := stores buckets bucket-checker bridge controller crashes saves node load operations kernels guides copies volumes workspaces tenants upgrade race release
 SOAK       := $(SOAK_PARTS:%=soak-%)
 SOAK_TEST   = NODE_MOUNTS_SOAK=1 KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -C $(1) -count=1 -timeout 55m
 SOAK_E2E    = NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run '$(1)'" E2E_JOBS=1
@@ -413,6 +415,10 @@ soak-load:
 
 soak-operations:
 	$(MAKE) e2e E2E="-run '$(E2E_OPERATIONS)'"
+
+# NFS, SELinux and old kernels, in emulated machines.
+soak-kernels:
+	$(MAKE) e2e E2E="-run '$(E2E_KERNELS)'"
 
 soak-guides:
 	$(call SOAK_E2E,CodingAgent|JupyterHub)

@@ -58,6 +58,19 @@ jobs:
           .ci/run packages
       - run: make race-quick
 
+  cross:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: make cross
+
   share:
     strategy:
       fail-fast: false

@@ -51,14 +51,13 @@ func faultsLoseNothing(t *testing.T, w *holderWorld) {
 		}
 	}
 	run("holders are killed, and the next ones evicted", holdersAreKilledAndEvicted)
-	// kubelet is first, because a new one forgets the volumes of Pods that have exited.
-	components := []string{node.Kubelet, "agent", node.Containerd, "controller"}
-	for i, component := range components[:scaled(1, len(components))] {
-		run("holders are deleted, and then "+component+" is killed", func(t *testing.T, r *faultRun) { holdersAreDeleted(t, r, component) })
-		order := slices.Concat(components[i:], components[:i]) // over all rotations, each component is killed at each step
-		run(fmt.Sprint("kill ", order), func(t *testing.T, r *faultRun) { killAtEachStep(t, r, order) })
-	}
 	if soak() {
+		components := []string{node.Kubelet, "agent", node.Containerd, "controller"}
+		for i, component := range components {
+			run("holders are deleted, and then "+component+" is killed", func(t *testing.T, r *faultRun) { holdersAreDeleted(t, r, component) })
+			order := slices.Concat(components[i:], components[:i]) // over all rotations, each component is killed at each step
+			run(fmt.Sprint("kill ", order), func(t *testing.T, r *faultRun) { killAtEachStep(t, r, order) })
+		}
 		for _, component := range components {
 			run("holders are killed without "+component, func(t *testing.T, r *faultRun) { holdersAreKilledWithout(t, r, component) })
 		}
