@@ -229,6 +229,8 @@ func (f *fakeS3) serve(w http.ResponseWriter, r *http.Request) {
 		if is.writer != "" {
 			w.Header().Set("X-Amz-Meta-Node-Mounts-Writer", is.writer)
 		}
+		f.mu.Unlock() // as on S3, a slow download delays no other request
+		defer f.mu.Lock()
 		http.ServeContent(w, r, "", is.at, bytes.NewReader(is.content))
 	case r.Method == http.MethodPut && r.Header.Get("X-Amz-Copy-Source") != "":
 		if is, ok := f.copySource(w, r); ok && f.holds(w, r, key) {

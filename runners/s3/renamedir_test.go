@@ -167,8 +167,8 @@ func TestAServerThatIgnoresConditionsIsReportedAndCompared(t *testing.T) {
 	}
 	f.fault.Store(&ignore)
 	a, b := start(t, s, e), start(t, s, e)
-	if want := "conditions on: PutObject, CompleteMultipartUpload, CopyObject, DeleteObject, directory markers\n"; !strings.HasSuffix(a.stderr.String(), want) || len(f.objects)+f.openUploads() > 0 {
-		t.Errorf("it leaves %d objects, and reports %q", len(f.objects), a.stderr)
+	if want := "conditions on: PutObject, CompleteMultipartUpload, CopyObject, DeleteObject, directory markers\n"; !strings.HasSuffix(a.stderr.String(), want) || len(f.keys(""))+f.openUploads() > 0 {
+		t.Errorf("it leaves %d objects, and reports %q", len(f.keys("")), a.stderr)
 	}
 	b.names("")
 	if first, second := os.Mkdir(a.path("lock"), 0o755), os.Mkdir(b.path("lock"), 0o755); first != nil || !errors.Is(second, syscall.EEXIST) {

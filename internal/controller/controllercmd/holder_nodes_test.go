@@ -181,13 +181,7 @@ func lingering(h holding) {
 		for name, spec := range claims {
 			h.claim(name, spec)
 			tenant := h.tenant(name, "a", "volume/"+name)
-			p := h.run(h.waitForHolders("volume/"+name, 1)...)[0]
-			// The report's withdrawal shows that the controller has seen the holder run.
-			running := p.Status
-			h.setStatus(p, inState(corev1.PodPending, corev1.ContainerState{Waiting: &corev1.ContainerStateWaiting{Reason: "CreateContainerError"}}))
-			h.waitForProblem(tenant, "volume/"+name, grant.CodeHolderFailed, "")
-			h.setStatus(p, running)
-			h.waitForProblem(tenant, "volume/"+name, "", "")
+			h.runObserved(tenant, "volume/"+name)
 			h.grant(tenant)
 			h.waitForHolders("volume/"+name, 1-i)
 		}
@@ -197,17 +191,26 @@ func lingering(h holding) {
 	}
 }
 
+// runObserved starts a source's holder, and waits until the controller has seen it run. Holders and tenants have
+// separate watches, so it might otherwise see the tenant's next change first, and delete the holder as pending.
+func (h holding) runObserved(tenant *corev1.Pod, source string) *corev1.Pod {
+	h.Helper()
+	p := h.waitForHolders(source, 1)[0]
+	waiting := &corev1.ContainerStateWaiting{Reason: "CreateContainerError"}
+	h.schedule(p)
+	h.setStatus(p, inState(corev1.PodPending, corev1.ContainerState{Waiting: waiting}))
+	h.waitForProblem(tenant, source, grant.CodeHolderFailed, "")
+	h.setStatus(p, inState(corev1.PodRunning, corev1.ContainerState{Running: &corev1.ContainerStateRunning{}}))
+	h.waitForProblem(tenant, source, "", "")
+	return p
+}
+
 func drainedNode(h holding) {
 	node := h.newNode()
 	node.Spec.Unschedulable = true
 	h.must(h.Update(h.Context(), node))
 	tenant := h.tenant("tenant", node.Name, "image/example.org/tools")
-	p := h.waitForHolders("image/example.org/tools", 1)[0]
-	h.setStatus(p, unschedulable("0/1 nodes are available: 1 Too many pods."))
-	h.waitForProblem(tenant, "image/example.org/tools", grant.CodeHolderFailed, "")
-	h.must(h.Get(h.Context(), client.ObjectKeyFromObject(p), p))
-	h.run(p)
-	h.waitForProblem(tenant, "image/example.org/tools", "", "")
+	h.runObserved(tenant, "image/example.org/tools")
 	h.grant(tenant)
 	h.waitForHolders("image/example.org/tools", 0)
 }
@@ -217,7 +220,7 @@ func deadNode(h holding) {
 	h.claim("pod", csiVolume("cephfs", corev1.ReadWriteOncePod))
 	h.claim("node", csiVolume("cephfs", corev1.ReadWriteOnce))
 	first := h.tenant("first", node.Name, "volume/pod", "volume/node")
-	old := h.run(h.waitForHolders("volume/pod", 1)[0], h.waitForHolders("volume/node", 1)[0])
+	old := []*corev1.Pod{h.runObserved(first, "volume/pod"), h.runObserved(first, "volume/node")}
 	h.setReady(node, corev1.ConditionUnknown)
 	h.must(h.Delete(h.Context(), first)) // it stays, terminating
 
