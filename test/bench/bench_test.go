@@ -1,9 +1,9 @@
 // Package bench measures the cost of a grant relative to three baselines: the raw system
 // calls, a bare round trip through the API server, and a plain git clone.
 //
-// BenchmarkReport does one run and stores it with package results, which draws docs/performance.md.
-// BenchmarkCopies, BenchmarkBuckets, BenchmarkWorkspace and BenchmarkBurst replace one part each. Timings vary between
-// machines and over time, so both sides of each comparison are measured alternately and reported as a ratio.
+// Each benchmark runs once, whatever b.N is, and replaces its part of docs/performance.md through package results.
+// Timings vary between machines and over time, so both sides of each comparison are measured alternately and reported
+// as a ratio.
 package bench
 
 import (
@@ -47,9 +47,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// BenchmarkReport makes one run, whatever b.N is, and reports it.
-func BenchmarkReport(b *testing.B) {
-	requirePeers(b, "rclone", "sshfs", "/usr/sbin/sshd")
+// BenchmarkAgent measures bind mounts, reconciles, grants through the API server, and checkouts.
+func BenchmarkAgent(b *testing.B) {
 	began := time.Now()
 	// First: all parts measure the same source.
 	path, fetch := build(b, "cmd/node-mounts-agent"), build(b, "test/bench/fetch")
@@ -57,15 +56,7 @@ func BenchmarkReport(b *testing.B) {
 	checkouts := measureCheckouts(b, fetch, repositories)
 	unix.Sync() // what was written is not to be written while the rest is measured
 	kernel := measureKernel(b)
-	var copies copiesResult
-	// A sub-benchmark stops its cluster and frees its disk space before the rest is measured.
-	if !b.Run("copies", func(b *testing.B) { copies = measureCopies(b, path) }) {
-		b.FailNow()
-	}
-	unix.Sync()
 	api := measureAPI(b, path, repositories)
-	buckets := measureBuckets(b)
-	bridge := measureBridge(b)
 	var r report
 	r.targets(kernel, api)
 	r.kernel(kernel)
@@ -74,7 +65,7 @@ func BenchmarkReport(b *testing.B) {
 	r.process(api)
 	r.repositories(checkouts, api)
 	r.end(time.Since(began))
-	publish(b, copiesPart(copies), bucketsPart(buckets), bridgePart(bridge), r.part("agent", nil))
+	publish(b, r.part("agent", nil))
 }
 
 // BenchmarkCopies measures only writable copies, and replaces only their section of the report. With
@@ -92,11 +83,7 @@ func BenchmarkBuckets(b *testing.B) {
 // BenchmarkBridge measures only the bridge, and replaces only its section of the report.
 func BenchmarkBridge(b *testing.B) {
 	requirePeers(b, "sshfs", "/usr/sbin/sshd")
-	publish(b, bridgePart(measureBridge(b)))
-}
-
-func measureBridge(b *testing.B) map[string]measured {
-	return benchmarks(b, "../../internal/bridge/bridgefs", "BenchmarkBridge/", "1x")
+	publish(b, bridgePart(benchmarks(b, "../../internal/bridge/bridgefs", "BenchmarkBridge/", "1x")))
 }
 
 func requirePeers(b *testing.B, programs ...string) {

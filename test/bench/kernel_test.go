@@ -76,6 +76,8 @@ func (l *local) place(p *localPod) place {
 	defer trees.Close()
 	tree, err := trees.Open(p.UID)
 	must(l.b, err)
+	// The agent does this around each change. Its cost is in the reconciles, not in the binds.
+	must(l.b, l.table.SetImmutable(tree, ".", false))
 	return place{claim: claim, tree: tree, pod: p}
 }
 

@@ -147,5 +147,5 @@ func (l latency) where() string {
 func mb(bytes int64) string { return fmt.Sprintf("%.0f", float64(bytes)/1e6) }
 
 func (r *report) end(took time.Duration) {
-	r.printf("\nThe whole run took %s.\n", took.Round(time.Second))
+	r.printf("\n`make bench BENCH=Agent` took %s.\n", took.Round(time.Second))
 }
