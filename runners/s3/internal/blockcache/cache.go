@@ -49,7 +49,7 @@ type Cache struct {
 	mu       sync.Mutex
 	unpinned sync.Cond // signaled when a buffer may have become available
 	blocks   map[blockID]*block
-	readers  map[*Reader]time.Time // when each last read ahead
+	readers  map[*Reader]bool // those that share the read-ahead windows
 
 	// The lists hold blocks, least recently used first. Those in memory are spare if they are on disk or
 	// have been read to their end, and needed otherwise.
@@ -90,7 +90,7 @@ func New(file *os.File, diskShare func(used int64) int64) (*Cache, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("mmap", err)
 	}
-	c := &Cache{file: file, diskShare: diskShare, blocks: map[blockID]*block{}, readers: map[*Reader]time.Time{}}
+	c := &Cache{file: file, diskShare: diskShare, blocks: map[blockID]*block{}, readers: map[*Reader]bool{}}
 	c.unpinned.L = &c.mu
 	for off := 0; off < memorySize; off += BlockSize {
 		c.freeBuffers = append(c.freeBuffers, memory[off:off+BlockSize:off+BlockSize])

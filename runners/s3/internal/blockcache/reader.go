@@ -39,7 +39,12 @@ type Reader struct {
 	runs []run // most recently used first
 	// read is the bytes that it has returned, and fetched those that it has requested.
 	read, fetched int64
+	pending       int       // calls of ReadAt that have not returned
+	lastReturn    time.Time // of ReadAt
 }
+
+// isIdle is false while a read waits for its data, however slow the network is.
+func (r *Reader) isIdle() bool { return r.pending == 0 && time.Since(r.lastReturn) > readerIdleTime }
 
 // run is a range that was read sequentially.
 type run struct{ start, end int64 }
@@ -75,6 +80,8 @@ func (c *Cache) ReadAt(r *Reader, o Object, p []byte, off int64) (n int, err err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	r.pending++
+	defer func() { r.pending, r.lastReturn = r.pending-1, time.Now() }()
 	this, end := &call{Object: o, reader: r}, off+int64(len(p))
 	c.fetchMissing(this, off, end, c.window(this, r, r.advance(off, int64(len(p)))))
 	for retried := false; n < len(p); {
@@ -103,9 +110,9 @@ func (c *Cache) window(this *call, r *Reader, before run) int64 {
 	if before.start == 0 {
 		window = max(4*length, InitialReadSize-BlockSize) // such files are mostly read to their end
 	}
-	maps.DeleteFunc(c.readers, func(_ *Reader, last time.Time) bool { return time.Since(last) > readerIdleTime })
+	maps.DeleteFunc(c.readers, func(other *Reader, _ bool) bool { return other.isIdle() })
 	if delete(c.readers, r); window > InitialReadSize && before.end+reorderDistance < this.Size {
-		c.readers[r] = time.Now()
+		c.readers[r] = true
 	}
 	readers := max(1, int64(len(c.readers)))
 	inMemory := memoryWindows / readers
