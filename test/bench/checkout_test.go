@@ -66,16 +66,15 @@ func timed(do func(*repository) (string, error)) func(*repository) (string, time
 	}
 }
 
-// arrived holds what was made against what was asked for.
+// arrived checks that tree has the repository's commit and number of files.
 func (r *repository) arrived(tree string) error {
 	files, err := filepath.Glob(tree + "/folder*/*")
 	if err != nil {
 		return err
 	}
-	// The commit is where the history was cut, whatever git calls it.
-	commit, err := os.ReadFile(tree + "/.git/shallow")
+	commit, err := exec.Command("git", "--git-dir", tree+"/.git", "rev-parse", "HEAD").CombinedOutput()
 	if err != nil {
-		return err
+		return fmt.Errorf("%s: %w: %s", tree, err, commit)
 	}
 	if string(commit) != r.commit+"\n" || len(files) != r.size.files {
 		return fmt.Errorf("%s: %d files of %q, expected %d of %s", tree, len(files), commit, r.size.files, r.commit)
