@@ -65,8 +65,8 @@ func (l *lookout) processes(memory bool) (found []string) {
 	return found
 }
 
-// disk searches every file in the temporary directories; in the system's shared ones,
-// only the files of git's user.
+// disk searches every file in the test's temporary directory. In the system's shared ones, it searches the files
+// of git's user, through the directories that git can write to: a walk of all others can outlast git's timeout.
 func (l *lookout) disk() (found []string) {
 	// The store lies in the first.
 	for _, dir := range []string{os.TempDir(), "/tmp", "/var/tmp", "/dev/shm"} {
@@ -78,12 +78,16 @@ func (l *lookout) disk() (found []string) {
 			if d.IsDir() && l.except != "" && strings.HasPrefix(d.Name(), l.except) {
 				return fs.SkipDir
 			}
-			if !d.Type().IsRegular() {
-				return nil
-			}
 			info, err := d.Info()
-			if err != nil || shared && info.Sys().(*syscall.Stat_t).Uid != gitUser {
+			if err != nil {
 				return nil //nolint:nilerr // gone
+			}
+			foreign := shared && info.Sys().(*syscall.Stat_t).Uid != gitUser
+			if foreign && d.IsDir() && info.Mode()&0o022 == 0 {
+				return fs.SkipDir
+			}
+			if foreign || !d.Type().IsRegular() {
+				return nil
 			}
 			content, err := os.ReadFile(p)
 			if err == nil && l.finds(string(content)) {
