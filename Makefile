@@ -140,12 +140,12 @@ demo: ## mount folders into a running sandbox, on this machine and without a clu
 	@$(GO) build -o bin/demo ./internal/dev/demo/cmd
 	@bin/demo
 
-# Compiling Kubernetes takes longer than all of `make test`, so the tests that need it have their own target.
+# Compiling Kubernetes and its client takes longer than all of `make test`, so the tests that need them have their own target.
 .PHONY: test test-integration test-debs
 test: $(TOOLS)/gotestsum test-debs ## run the tests that need no Kubernetes, including those on the kernel (root)
 	@$(TEST) tools/gotest standalone
 
-test-integration: $(TOOLS)/gotestsum kubernetes test-debs ## run the tests on a real API server (root)
+test-integration: $(TOOLS)/gotestsum kubernetes test-debs ## run the tests that need Kubernetes' client or a real API server (root)
 	@tools/debs $(PROMETHEUS) prometheus
 	@$(TEST) tools/gotest integration
 
@@ -211,9 +211,9 @@ $(CODING_AGENT):
 	@tools/coding-agent-assets $@
 
 # These tests run only if E2E selects them. A part of `make soak` must do that for each.
-E2E_OPERATIONS       := ReleaseChanges|LeakAlert|FUSEBacked|TestVerify|KubeletDir|PrivateMounts|DisabledKind
+E2E_OPERATIONS       := ReleaseChanges|LeakAlert|FUSEBacked|TestVerify|KubeletDir|PrivateMounts|DisabledKind|InlineVolume|AgentRollout
 E2E_KERNELS          := NFSExports|Kernel|SELinux|AMachineThat
-export E2E_SOAK_ONLY := OneUser|TestWorkspaces|FileWatchers|CodingAgent|JupyterHub|TestLoad|$(E2E_OPERATIONS)|$(E2E_KERNELS)
+export E2E_SOAK_ONLY := OneUser|TestWorkspaces|FileWatchers|CodingAgent|JupyterHub|TestLoad|CopyOnWrite|VolumesAndImages|ARealNode|$(E2E_OPERATIONS)|$(E2E_KERNELS)
 
 .PHONY: e2e e2e-build
 e2e-build: $(RUNTIMES) image test-images e2e-venv
