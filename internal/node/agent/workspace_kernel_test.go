@@ -238,6 +238,32 @@ func TestAResumeOnTheSameNodeNeedsNoRestoreUnlessTheOwnerOrSizeDiffers(t *testin
 	mustHaveNoViews(t, n)
 }
 
+// The reader is outside the Pod, like a backup or a virus scanner, so the release does not wait for it.
+func TestAReaderOfAnEvictedImageGetsErrorsAndKeepsNoSpace(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	must(t, n.ResizeDisk(grant.MinSize+4*mebibyte, 1000))
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	write(p, "w/file", "content")
+	paths, err := filepath.Glob(n.Overlay.Root + "/views/*/disk/upper/file")
+	must(t, err)
+	reader, err := os.Open(paths[0])
+	must(t, err)
+	defer reader.Close()
+	suspend(p)
+
+	mustMount(p, scratch("other"))
+	must(t, unix.Fadvise(int(reader.Fd()), 0, 0, unix.FADV_DONTNEED))
+	data := make([]byte, len("content"))
+	if _, err := reader.Read(data); !errors.Is(err, unix.EIO) {
+		t.Errorf("read %q from the evicted image: %v, want EIO", data, err)
+	}
+	mustKeepOnly(p)
+	mustMount(p, m)
+	mustRead(p, "w/file", "content")
+}
+
 func TestAWorkspaceIsSavedPeriodicallyAndOnRequestOnlyIfItHasChanged(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)

@@ -78,7 +78,8 @@ func (c *savedImages) take(to directory, rec record, save generations.Archive) b
 
 // remove requires c.mu.
 func (c *savedImages) remove(i int) {
-	_ = os.RemoveAll(filepath.Join(c.dir, c.entries[i].ID)) // or the next agent does
+	dir := directory{path: filepath.Join(c.dir, c.entries[i].ID)}
+	_ = errors.Join(dir.removeImage(), os.RemoveAll(dir.path)) // or the next agent does
 	c.entries = slices.Delete(c.entries, i, i+1)
 }
 

@@ -423,8 +423,8 @@ func (v *view) discardChanges(ctx context.Context) error {
 }
 
 // removeImage also truncates the image, or a process with open files would keep its disk space.
-func (v *view) removeImage() error {
-	return errors.Join(ignoreMissing(os.Truncate(v.join(imageFile), 0)), ignoreMissing(os.Remove(v.join(imageFile))))
+func (d directory) removeImage() error {
+	return errors.Join(ignoreMissing(os.Truncate(d.join(imageFile), 0)), ignoreMissing(os.Remove(d.join(imageFile))))
 }
 
 // discard removes everything of the view, and releases its layers.
