@@ -112,7 +112,7 @@ func (s *Server) Serve(ctx context.Context, l *net.UnixListener) error {
 func (s *service) awaitIdle() {
 	s.Log.Info("terminating", "delay", s.ShutdownDelay.String())
 	for end := time.Now().Add(s.ShutdownDelay); time.Now().Before(end); time.Sleep(idlePollInterval) {
-		if !slices.ContainsFunc(s.snapshot(), func(k *child) bool { return !k.exited() }) {
+		if !slices.ContainsFunc(s.snapshot(), func(k *child) bool { return s.view(k).Exit == nil }) {
 			return
 		}
 	}
