@@ -29,7 +29,7 @@ func shellEnv() []string {
 // sh runs a script in a folder and returns what it prints.
 func sh(t *testing.T, dir, script string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // only for hangs: beside other tests, 4 s can become 60
 	defer cancel()
 	cmd := shellIn(ctx, dir, script)
 	cmd.Env = shellEnv()

@@ -36,7 +36,7 @@ func TestADirectoryWithTooManyNamesIsRefused(t *testing.T) {
 	c := start(t, 0)
 	long := strings.Repeat("n", 240)
 	dir := c.fill(t, wire.MaxMessageSize/len(long), long)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute) // it would go on for ever
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute) // it would go on for ever
 	defer cancel()
 	if out, err := exec.CommandContext(ctx, "ls", "-U", dir).Output(); err == nil || len(out) > 0 || ctx.Err() != nil {
 		t.Errorf("ls prints %d bytes: %v, %v", len(out), err, ctx.Err())
