@@ -115,7 +115,8 @@ func (c *Cache) window(this *call, r *Reader, before run) int64 {
 		c.readers[r] = true
 	}
 	readers := max(1, int64(len(c.readers)))
-	inMemory := memoryWindows / readers
+	// The other readers also need memory for their current reads, of up to 1 MiB.
+	inMemory := max(memoryWindows-(readers-1)<<20, memorySize/2) / readers
 	window = min(window, maxWindow, max(inMemory, min(diskLimit/2, diskWindows)/readers))
 	// Streaming an object that cannot fit would only evict the others, and at the speed of the disk.
 	this.useDisk = this.Size <= diskLimit || length < maxWindow || window > inMemory
