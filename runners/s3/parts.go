@@ -181,7 +181,7 @@ func (f *filesystem) evict(wb *writeBuffer, p *part, spill bool) {
 		if !spill {
 			return s.upload.PutPart(ctx, p.number, content)
 		}
-		to.version, err = to.temporary.Put(ctx, content)
+		to.version, err = to.temporary.Put(content)
 		if objectstore.IsAccessDenied(err) && hasSpilled { // the program may rely on it by now, so wait as in an outage
 			return objectstore.SafeError("the server no longer allows temporary objects")
 		} else if objectstore.IsAccessDenied(err) {

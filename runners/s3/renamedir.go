@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -239,7 +238,7 @@ func (r *dirRename) begin(allowReplace bool) error {
 		return r.resume(existing)
 	}
 	err = objectstore.RetryIdempotent(func() error {
-		_, err := r.intent.Put(context.Background(), io.NewSectionReader(strings.NewReader(""), 0, 0))
+		_, err := r.intent.Put(io.NewSectionReader(strings.NewReader(""), 0, 0))
 		return err
 	})
 	if objectstore.IsAccessDenied(err) { // credentials for one directory can rename, but not resume

@@ -210,7 +210,7 @@ func (f *filesystem) stopStream(wb *writeBuffer) {
 	}
 	s.sealed = true
 	s.cancel()
-	for s.pending > 0 { // a part must not punch a hole into later content
+	for s.pending > 0 { // a part must neither punch a hole into later content nor arrive after its removal
 		f.changed.Wait()
 	}
 	wb.stream = nil

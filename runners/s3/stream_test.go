@@ -5,12 +5,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path"
 	"path/filepath"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -154,6 +157,37 @@ func TestAStreamCanStartAgainOrBeSizedFirst(t *testing.T) {
 	copy(want[largeFile/2:], pattern(largeFile))
 	f.want(t, "file", want)
 	f.wantNoUploads(t)
+}
+
+// A server that has received a request executes it, even if the client hangs up.
+func TestADiscardedStreamLeavesNoTemporaryObjectOnASlowServer(t *testing.T) {
+	for name, discard := range map[string]func(*os.File) error{
+		"truncate": func(file *os.File) error { return file.Truncate(0) },
+		"unlink":   func(file *os.File) error { return os.Remove(file.Name()) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, _, file := startStream(t)
+			var delayed atomic.Bool
+			received, executed := make(chan struct{}, 1), make(chan struct{})
+			f.intercept(func(w http.ResponseWriter, r *http.Request) {
+				if r.Method == http.MethodPut && strings.Contains(r.URL.Path, "/part-") && !delayed.Swap(true) {
+					defer close(executed)
+					body, _ := io.ReadAll(r.Body)
+					r.Body = io.NopCloser(bytes.NewReader(body))
+					received <- struct{}{}
+					time.Sleep(time.Second) // the server's latency
+				}
+				f.serve(w, r)
+			})
+			for len(received) == 0 {
+				_, err := file.Write(pattern(smallPart / 16))
+				must(t, err)
+			}
+			must(t, errors.Join(discard(file), file.Close()))
+			<-executed
+			f.wantNoUploads(t)
+		})
+	}
 }
 
 func TestSeveralStreamsShareTheCache(t *testing.T) {

@@ -45,9 +45,10 @@ func (s *Store) SharedTemporary(name string) *Temporary {
 	return &Temporary{Path: TempDir + "/" + name, store: s}
 }
 
-// Put uploads the object. It may be repeated with the same content.
-func (t *Temporary) Put(ctx context.Context, content *io.SectionReader) (Version, error) {
-	return t.store.putObject(ctx, t.Path, content, nil, condition{})
+// Put uploads the object. It may be repeated with the same content. It cannot be canceled, because the
+// server could still execute it after [Remove].
+func (t *Temporary) Put(content *io.SectionReader) (Version, error) {
+	return t.store.putObject(context.Background(), t.Path, content, nil, condition{})
 }
 
 // Remove aborts uploads and deletes objects. Those for which that fails are left to [Store.RemoveAbandoned].
