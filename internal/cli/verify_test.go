@@ -40,6 +40,7 @@ func newVerified(t *testing.T) *verified {
 	t.Helper()
 	v := &verified{Server: apiserver.Start(t), views: map[string]nodeview.Node{}}
 	must(t, verifytest.Install(t.Context(), v.Client(t)))
+	apiserver.WaitForRBAC(t, v.Client(t))
 	for _, node := range []string{"one", "two"} {
 		v.reports(node, func(*nodeview.Node) {})
 	}

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-	authorizationv1 "k8s.io/api/authorization/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
@@ -172,32 +171,8 @@ func (s *Server) User(t testing.TB, name string, rules ...rbacv1.PolicyRule) (ku
 	if err != nil {
 		t.Fatal(err)
 	}
-	for begun := time.Now(); len(rules) > 0 && !s.allows(t, name, rules[0]); <-time.After(10 * time.Millisecond) {
-		if time.Since(begun) > timeout {
-			t.Fatalf("the RBAC rules of %s did not take effect", name)
-		}
-	}
+	WaitForRBAC(t, s.Client(t))
 	return client(t, user.Config()), user.Config()
-}
-
-// allows reports whether the authorizer allows a rule yet. New bindings take a moment to reach its
-// cache.
-func (s *Server) allows(t testing.TB, user string, right rbacv1.PolicyRule) bool {
-	t.Helper()
-	if len(right.Resources) == 0 {
-		return true
-	}
-	resource, part, _ := strings.Cut(right.Resources[0], "/")
-	asked := &authorizationv1.ResourceAttributes{Group: right.APIGroups[0], Resource: resource, Subresource: part, Verb: right.Verbs[0]}
-	if len(right.ResourceNames) > 0 {
-		asked.Name = right.ResourceNames[0]
-	}
-	review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{User: user, ResourceAttributes: asked}}
-	result, err := s.Client(t).AuthorizationV1().SubjectAccessReviews().Create(t.Context(), review, metav1.CreateOptions{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return result.Status.Allowed
 }
 
 // Kubeconfig writes a kubeconfig file for the configuration of a user.

@@ -1,7 +1,6 @@
 package chart
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -12,6 +11,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
+
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 const (
@@ -64,6 +65,7 @@ func bindTeam(t *testing.T, j *judge) {
 			ok(t, err)
 		}
 	}
+	apiserver.WaitForRBAC(t, j.admin)
 }
 
 // collection is the MountBinding or the MountSnapshots of a namespace.
@@ -129,10 +131,9 @@ func TestWhoMayUseAMountPolicy(t *testing.T) {
 	j := startServer(t)
 	applyChart(t, j, withSnapshots, "credentials: true", "admission: {grants: {writers: ['"+operatorUser+"']}}")
 	bindTeam(t, j)
-	j.await(t, "the Secrets' policy", func(context.Context) error { return trySecret(t, j, member("ada"), runtimes, &corev1.Secret{}) })
 	for _, resource := range []string{"mountbindings", "mountsnapshots"} {
 		o := collection{j, resource, runtimes}
-		j.await(t, "the authors' policy", func(context.Context) error { return o.tryCreate(t, member("ada"), o.spec("ada", "", nil)) })
+		j.waitForResource(t, mountsAPI+"/"+resource)
 		t.Run("creating "+resource, func(t *testing.T) { creations(t, o) })
 		o.add(t, member("ada"), "adas", o.spec("ada", "ada", fields{"author": fields{"name": "ada", "groups": []string{"red"}}}))
 		o.add(t, user{name: "hub"}, "hubs", o.spec("ada", "", fields{"policy": "hub", "user": "ada"}))

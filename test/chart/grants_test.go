@@ -254,11 +254,6 @@ func grantsByTheSideDoors(t *testing.T, j *judge) {
 func withoutAList(t *testing.T, j *judge) {
 	j.apply(t, must(t, least))
 	operator := serviceAccount("ops", "operator", "")
-	j.await(t, "the policy without a list", func(ctx context.Context) error {
-		p := pod("sentinel")
-		p.Annotations = map[string]string{names.Mounts: "[]"}
-		return j.create(ctx, j.as(t, operator), runtimes, p, true)
-	})
 	for name, test := range map[string]struct {
 		who     user
 		refusal string

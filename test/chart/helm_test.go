@@ -20,6 +20,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/internal/cli"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 const (
@@ -101,12 +102,7 @@ func (h helm) uninstall(t *testing.T) (hookOutput string, err error) {
 		return h.objects.Get(ctx, client.ObjectKey{Namespace: namespace, Name: hookName}, &hook)
 	})
 	account := serviceAccount(namespace, hook.Spec.ServiceAccountName, "")
-	for _, served := range []string{runtimes, "elsewhere"} {
-		h.until(t, "the hook's rights", func(ctx context.Context) error {
-			_, err := h.withOwnRights(t, account).CoreV1().Pods(served).List(ctx, metav1.ListOptions{})
-			return err
-		})
-	}
+	apiserver.WaitForRBAC(t, h.admin)
 	var out strings.Builder
 	hook.Status.Phase = corev1.PodSucceeded
 	for _, c := range hook.Spec.Containers {
@@ -174,9 +170,8 @@ func (h helm) secondRelease(t *testing.T) {
 		wantError(t, err, want)
 	}
 	wantError(t, h.upgrade(t, "pods.annotationPrefix: example.org"), "pods.annotationPrefix cannot change")
-	h.await(t, "the policy one-release", func(ctx context.Context) error {
-		return h.objects.Create(ctx, agents(t, must(t, name)), client.DryRunAll)
-	})
+	apiserver.WaitForAdmissionPolicies(t, h.admin)
+	verdict(t, h.objects.Create(t.Context(), agents(t, must(t, name)), client.DryRunAll), "one-release")
 	second, err := h.install(t, "second", false, name, root, `{namespaces: ["*"], pods.annotationPrefix: example.org}`)
 	ok(t, err)
 	if strings.Contains(second.text, "kind: CustomResourceDefinition") {

@@ -93,16 +93,11 @@ func newHolderCluster(t *testing.T) holderCluster {
 		kubelet: j.as(t, user{name: "system:node:" + nodeOne, groups: []string{"system:nodes"}}),
 		running: holder.NamePrefix + "running", pending: holder.NamePrefix + "pending", ordinary: j.put(t, runtimes, pod(""), "").Name,
 	}
-	j.await(t, "the holders' policy", func(ctx context.Context) error { return j.create(ctx, c.tenant, runtimes, holderPod("a"), true) })
-	j.await(t, "the policy for their spec", func(ctx context.Context) error { return j.create(ctx, c.controller, runtimes, pod("a"), true) })
 	ok(t, j.create(ctx, c.controller, runtimes, holderPod("running"), false))
 	ok(t, j.create(ctx, c.controller, runtimes, holderPod("pending"), false))
 	ok(t, podsOf(j.withOwnRights(t, user{name: "system:kube-scheduler"})).Bind(ctx, binding(c.running), metav1.CreateOptions{}))
 	_, err = podsOf(c.kubelet).Patch(ctx, c.running, types.MergePatchType, []byte(`{"status":{"phase":"Running"}}`), metav1.PatchOptions{}, "status")
 	ok(t, err)
-	j.await(t, "the policy for access to them", func(ctx context.Context) error {
-		return podsOf(c.tenant).Bind(ctx, binding(c.pending), metav1.CreateOptions{DryRun: dryRun()})
-	})
 	return c
 }
 
@@ -119,9 +114,7 @@ func TestHoldersOnARealAPIServer(t *testing.T) {
 	t.Run("only the controller reports problems", c.problems)
 	t.Run("no holder can be planted while the kinds are off", func(t *testing.T) {
 		c.apply(t, must(t, least))
-		c.await(t, "the policy without a controller", func(ctx context.Context) error {
-			return c.create(ctx, c.controller, runtimes, holderPod("a"), true)
-		})
+		verdict(t, c.create(t.Context(), c.controller, runtimes, holderPod("a"), true), reservedName)
 		verdict(t, c.create(t.Context(), c.tenant, runtimes, holderPod("a"), true), reservedName)
 	})
 }
@@ -158,6 +151,7 @@ func (c holderCluster) forging(t *testing.T) {
 	labelled := binding(c.pending)
 	labelled.Labels = map[string]string{holder.Label: "other"}
 	verdict(t, podsOf(c.admin).Bind(ctx, labelled, metav1.CreateOptions{DryRun: dryRun()}), reservedKeys)
+	verdict(t, podsOf(c.tenant).Bind(ctx, binding(c.pending), metav1.CreateOptions{DryRun: dryRun()}), "only a scheduler")
 	verdict(t, c.tenant.CoreV1().RESTClient().Post().Namespace(runtimes).Resource("bindings").Param("dryRun", metav1.DryRunAll).
 		Body(binding(c.pending)).Do(ctx).Error(), "only a scheduler")
 	verdict(t, dryPatch(ctx, c.tenant, c.running, `{"status":{"containerStatuses":[{"name":"holder","containerID":"containerd://mine"}]}}`, "status"), "only kubelet")

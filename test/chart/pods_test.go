@@ -14,7 +14,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/utils/ptr"
 	"sigs.k8s.io/yaml"
@@ -324,11 +323,8 @@ func podsWithOtherValues(t *testing.T, j *judge) {
 		change(p)
 		return func(ctx context.Context) error { return j.create(ctx, j.admin, runtimes, p, true) }
 	}
-	// apply waits for a denying grants policy, so only the Pods' policy is replaced.
-	strict := named[*admissionv1.ValidatingAdmissionPolicy](t, must(t, least, "admission: {pods: {requireSeccomp: true}, grants: {enabled: false}}").objects, fullname+"-pods")
-	j.apply(t, rendered{objects: []runtime.Object{strict}})
+	j.apply(t, must(t, least, "admission: {pods: {requireSeccomp: true}, grants: {enabled: false}}"))
 	unconfined := admits(func(p *corev1.Pod) { p.Spec.SecurityContext = nil })
-	j.await(t, "requireSeccomp", unconfined)
 	verdict(t, unconfined(t.Context()), noSeccomp)
 	// Without the grants policy, any token may be one that grants.
 	verdict(t, admits(tokenOf("dask", ""))(t.Context()), hasToken)

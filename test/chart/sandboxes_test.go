@@ -32,6 +32,7 @@ func agentSandbox(t *testing.T, j *judge) {
 					}}},
 				},
 			}))
+			j.waitForResource(t, "/apis/"+group+"/v1beta1/"+plural)
 		}
 	}
 }
@@ -86,10 +87,6 @@ func claimsGrantNothing(t *testing.T, j *judge) {
 	template := func(field, key string) map[string]any {
 		return map[string]any{"podTemplate": map[string]any{"metadata": map[string]any{field: map[string]any{key: "x"}}, "spec": map[string]any{}}}
 	}
-	j.await(t, "the sandboxes' policy", func(ctx context.Context) error {
-		_, err := create(ctx, "SandboxClaim", pod("annotations", names.Mounts))
-		return err
-	})
 	for _, c := range []struct {
 		what, kind string
 		spec       map[string]any
@@ -120,16 +117,9 @@ func claimsGrantNothing(t *testing.T, j *judge) {
 	}
 	t.Run("one that had it before can still be ended", func(t *testing.T) {
 		j.apply(t, must(t, least, "admission: {sandboxes: {actions: [Audit]}}"))
-		var path string
-		j.until(t, "a claim with a grant", func(ctx context.Context) (err error) {
-			path, err = create(ctx, "SandboxClaim", pod("annotations", names.Mounts))
-			return err
-		})
+		path, err := create(t.Context(), "SandboxClaim", pod("annotations", names.Mounts))
+		ok(t, err)
 		j.apply(t, must(t, least))
-		j.await(t, "the sandboxes' policy", func(ctx context.Context) error {
-			_, err := create(ctx, "SandboxClaim", pod("annotations", names.Mounts))
-			return err
-		})
 		verdict(t, j.mergePatch(t.Context(), path, map[string]any{"metadata": map[string]any{"finalizers": []any{}}}), "")
 		verdict(t, j.mergePatch(t.Context(), path, map[string]any{"spec": map[string]any{"additionalPodMetadata": map[string]any{"annotations": map[string]any{names.Mounts: "another"}}}}), copied)
 	})
@@ -205,8 +195,6 @@ func forgedLabelsGrantNoFolder(t *testing.T, j *judge) {
 			ObjectMeta: metav1.ObjectMeta{Name: made.Name, Labels: map[string]string{person: "ada"}}, Target: corev1.ObjectReference{Kind: "Node", Name: nodeOne},
 		}, metav1.CreateOptions{})
 	}
-	j.await(t, "the labels' policy", func(ctx context.Context) error { return born(person)(ctx, j.as(t, mallory)) })
-	j.await(t, "the sandboxes' policy", func(ctx context.Context) error { return claims("labels", person)(ctx, j.as(t, mallory)) })
 	for _, c := range []struct {
 		what    string
 		who     user

@@ -2,7 +2,6 @@ package chart
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -92,6 +91,7 @@ func (j *judge) bind(t *testing.T, namespace string, to rbacv1.Subject, rules ..
 		_, err = api.RoleBindings(namespace).Create(ctx, &rbacv1.RoleBinding{ObjectMeta: name, RoleRef: ref, Subjects: subjects}, metav1.CreateOptions{})
 	}
 	ok(t, err)
+	apiserver.WaitForRBAC(t, j.admin)
 }
 
 func ok(t testing.TB, err error) {
@@ -116,48 +116,7 @@ func (j *judge) apply(t *testing.T, r rendered) {
 		_, err := api.ValidatingAdmissionPolicyBindings().Create(ctx, b, metav1.CreateOptions{})
 		ok(t, err)
 	}
-	j.await(t, "the grants' policy", func(ctx context.Context) error {
-		p := pod("sentinel-ready")
-		p.Annotations = map[string]string{names.Ready: "{}"}
-		return j.create(ctx, j.as(t, user{}), runtimes, p, true)
-	})
-	_, err := j.admin.CoreV1().Pods(namespace).Create(ctx, pod(fullname+"-sentinel"), metav1.CreateOptions{})
-	if err != nil && !apierrors.IsAlreadyExists(err) {
-		t.Fatal(err)
-	}
-	j.await(t, "the agents' policy", func(ctx context.Context) error {
-		return j.as(t, serviceAccount(runtimes, "datalayer-runtimes-sa", "")).CoreV1().Pods(namespace).Delete(ctx, fullname+"-sentinel", metav1.DeleteOptions{DryRun: []string{metav1.DryRunAll}})
-	})
-	j.await(t, "the Pods' policy", func(ctx context.Context) error {
-		p := gatewayPod()
-		p.Spec.Volumes[0].EmptyDir.Medium = ""
-		return j.create(ctx, j.as(t, user{}), runtimes, p, true)
-	})
-	j.until(t, "a warning about a Pod", func(ctx context.Context) error {
-		p := gatewayPod()
-		p.Spec.Volumes[0].EmptyDir.SizeLimit = nil
-		warning, err := j.admit(ctx, p)
-		if warning == "" {
-			return errors.Join(err, errors.New("no warning"))
-		}
-		return nil
-	})
-}
-
-// await waits until a policy refuses a request.
-func (j *judge) await(t *testing.T, what string, refused func(context.Context) error) {
-	t.Helper()
-	var last error
-	err := wait.PollUntilContextTimeout(t.Context(), 50*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) {
-		err := refused(ctx)
-		if ctx.Err() == nil {
-			last = err
-		}
-		return isPolicy(err), nil
-	})
-	if err != nil {
-		t.Fatalf("%s is not in force: %v; the last response: %v", what, err, last)
-	}
+	apiserver.WaitForAdmissionPolicies(t, j.admin)
 }
 
 func (j *judge) until(t *testing.T, what string, allowed func(context.Context) error) {
@@ -168,6 +127,14 @@ func (j *judge) until(t *testing.T, what string, allowed func(context.Context) e
 	if err != nil {
 		t.Fatalf("never seen: %s: %v", what, err)
 	}
+}
+
+// waitForResource waits until the collection of a new CustomResourceDefinition is served.
+func (j *judge) waitForResource(t *testing.T, path string) {
+	t.Helper()
+	j.until(t, path, func(ctx context.Context) error {
+		return j.admin.CoreV1().RESTClient().Get().AbsPath(path).Do(ctx).Error()
+	})
 }
 
 // isPolicy reports whether a request was refused by a policy and nothing else.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
-	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -13,7 +12,6 @@ import (
 	"time"
 
 	appsv1 "k8s.io/api/apps/v1"
-	authorizationv1 "k8s.io/api/authorization/v1"
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
@@ -28,6 +26,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 const (
@@ -102,16 +101,12 @@ func (e tenant) adasPod(t *testing.T) *corev1.Pod {
 	return made
 }
 
+// claims tries to create a SandboxClaim that sets one label or annotation of its Pod.
 func (e tenant) claims(t *testing.T, field, key, value string) bool {
-	return succeeds(t, createClaim(t.Context(), e.api, e.served, field, key, value))
-}
-
-// createClaim creates a SandboxClaim that sets one label or annotation of its Pod.
-func createClaim(ctx context.Context, api kubernetes.Interface, namespace, field, key, value string) error {
-	return postAs(ctx, api, "/apis/extensions.agents.x-k8s.io/v1beta1/namespaces/"+namespace+"/sandboxclaims", map[string]any{
+	return succeeds(t, postAs(t.Context(), e.api, "/apis/extensions.agents.x-k8s.io/v1beta1/namespaces/"+e.served+"/sandboxclaims", map[string]any{
 		"apiVersion": "extensions.agents.x-k8s.io/v1beta1", "kind": "SandboxClaim", "metadata": map[string]any{"generateName": "claim-"},
 		"spec": map[string]any{"additionalPodMetadata": map[string]any{field: map[string]any{key: value}}},
-	})
+	}))
 }
 
 func patchesPod(p patch) attack {
@@ -286,7 +281,7 @@ func runController(t *testing.T, j *judge, r rendered) {
 	t.Cleanup(func() { ok(t, <-ended) })
 }
 
-// applyChart creates or updates every object of the chart.
+// applyChart creates or updates every object of the chart, and waits until its RBAC rules and policies are in force.
 func applyChart(t *testing.T, j *judge, values ...string) rendered {
 	r := must(t, append([]string{least}, values...)...)
 	c, err := client.New(j.configOf(user{}), client.Options{Scheme: scheme.Scheme})
@@ -297,11 +292,12 @@ func applyChart(t *testing.T, j *judge, values ...string) rendered {
 		apply := client.RawPatch(types.ApplyPatchType, body)
 		ok(t, c.Patch(t.Context(), o.DeepCopyObject().(client.Object), apply, client.FieldOwner("helm"), client.ForceOwnership))
 	}
+	apiserver.WaitForRBAC(t, j.admin)
+	apiserver.WaitForAdmissionPolicies(t, j.admin)
 	return r
 }
 
-// deploy applies the chart, gives the tenants their rights in the served namespace, and waits until RBAC and the
-// policies are in force there.
+// deploy applies the chart and gives the tenants their rights in the served namespace.
 func deploy(t *testing.T, j *judge, served string, values ...string) map[string]tenant {
 	r := applyChart(t, j, values...)
 	j.bind(t, served, rbacv1.Subject{Kind: rbacv1.UserKind, Name: hubUser}, rule("", "pods", "create"))
@@ -310,33 +306,7 @@ func deploy(t *testing.T, j *judge, served string, values ...string) map[string]
 		name := served + ":" + right
 		j.bind(t, served, rbacv1.Subject{Kind: rbacv1.UserKind, Name: name}, rules...)
 		tenants[right] = tenant{j, user{name: name}, j.withOwnRights(t, user{name: name}), served, r}
-		j.until(t, "the rights of "+name, func(ctx context.Context) error {
-			resource, subresource, _ := strings.Cut(rules[0].Resources[0], "/")
-			review, err := j.admin.AuthorizationV1().SubjectAccessReviews().Create(ctx, &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
-				User: name, ResourceAttributes: &authorizationv1.ResourceAttributes{
-					Namespace: served, Verb: rules[0].Verbs[0], Group: rules[0].APIGroups[0], Resource: resource, Subresource: subresource,
-				},
-			}}, metav1.CreateOptions{})
-			if err == nil && !review.Status.Allowed {
-				err = fmt.Errorf("not allowed: %s", review.Status.Reason)
-			}
-			return err
-		})
 	}
-	// The API server reloads its policies every second, so it may load only those that were applied first.
-	// The sandboxes' policy is applied last.
-	j.await(t, "the sandboxes' policy", func(ctx context.Context) error {
-		return createClaim(ctx, j.admin, served, "annotations", names.Ready, "{}")
-	})
-	j.await(t, "the policies for Pods", func(ctx context.Context) error {
-		p := gatewayPod()
-		if strings.Contains(r.text, userLabel) {
-			p.Labels[userLabel] = "ada"
-		} else {
-			p.Annotations = map[string]string{names.Ready: "{}"}
-		}
-		return j.create(ctx, j.admin, served, p, true)
-	})
 	return tenants
 }
 

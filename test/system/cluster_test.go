@@ -63,6 +63,7 @@ func (c *cluster) namespace(t *testing.T, name string, rules []rbacv1.PolicyRule
 		Subjects:   []rbacv1.Subject{{APIGroup: rbacv1.GroupName, Kind: rbacv1.UserKind, Name: user}},
 	}, metav1.CreateOptions{})
 	must(t, err)
+	apiserver.WaitForRBAC(t, c.admin)
 	return c.server.Kubeconfig(t, user)
 }
 
@@ -72,6 +73,7 @@ func (c *cluster) allow(t *testing.T, namespace string, rules []rbacv1.PolicyRul
 	_, err := c.admin.RbacV1().Roles(namespace).Update(t.Context(),
 		&rbacv1.Role{ObjectMeta: metav1.ObjectMeta{Name: "agent", Namespace: namespace}, Rules: rules}, metav1.UpdateOptions{})
 	must(t, err)
+	apiserver.WaitForRBAC(t, c.admin)
 }
 
 // configOf reads a kubeconfig.

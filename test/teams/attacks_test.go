@@ -6,7 +6,6 @@ import (
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
-	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
@@ -158,7 +157,7 @@ func restartedController(t *testing.T, c *cluster) {
 	must(t, c.as(t, bob()).Create(t.Context(), byBob))
 	must(t, c.as(t, hub()).Create(t.Context(), byHub))
 	must(t, c.as(t, ada()).Create(t.Context(), request(ada(), "researchers", adas, files("teams/red"))))
-	must(t, c.admin.Delete(t.Context(), &rbacv1.RoleBinding{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "exec-bob"}}))
+	c.shell(t, "kubectl delete rolebinding exec-bob -n red", "")
 	c.patch(t, &v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: "hub"}}, `{"spec": {"allow": []}}`)
 	c.startController(t)
 	if got := c.outcome(t, byBob) + c.outcome(t, byHub); got != "" {

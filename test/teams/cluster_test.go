@@ -21,9 +21,9 @@ import (
 	"helm.sh/helm/v4/pkg/strvals"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/util/wait"
+	"k8s.io/client-go/kubernetes"
 	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
@@ -65,6 +65,7 @@ type user struct{ name, group string }
 type cluster struct {
 	config     *rest.Config
 	admin      client.Client
+	clientset  kubernetes.Interface // the administrator's
 	dir        string
 	controller corev1.PodSpec
 	log        *os.File // the controller's
@@ -72,7 +73,8 @@ type cluster struct {
 }
 
 func newCluster(t *testing.T) *cluster {
-	c := &cluster{config: apiserver.Start(t).Admin, dir: t.TempDir()}
+	server := apiserver.Start(t)
+	c := &cluster{config: server.Admin, clientset: server.Client(t), dir: t.TempDir()}
 	_, err := envtest.InstallCRDs(c.config, envtest.CRDInstallOptions{Paths: []string{"../../charts/node-mounts/files"}, ErrorIfPathMissing: true})
 	must(t, err)
 	c.admin = c.as(t, user{})
@@ -93,13 +95,7 @@ func newCluster(t *testing.T) *cluster {
 	for _, section := range []string{"2. Write the policies", "3. Say who may use them", "4. Give each user a Pod"} {
 		c.follow(t, section)
 	}
-	until(t, "the admission policies", func() bool {
-		err := c.as(t, ada()).Create(t.Context(), &v1alpha1.MountBinding{
-			ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "probe"},
-			Spec:       v1alpha1.MountBindingSpec{Pods: v1alpha1.PodSelector{Name: "ada"}, Mounts: []v1alpha1.Mount{files("a")}},
-		}, client.DryRunAll)
-		return isDenied(err)
-	})
+	apiserver.WaitForAdmissionPolicies(t, c.clientset)
 	return c
 }
 
@@ -118,7 +114,7 @@ func (c *cluster) follow(t *testing.T, section string) {
 	c.shell(t, `helm() { echo "$*" >helm-arguments; }; `+script, "")
 }
 
-// shell runs a script as the administrator.
+// shell runs a script as the administrator, and waits until its changes to RBAC have taken effect.
 func (c *cluster) shell(t *testing.T, script, input string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "bash", "-euc", script)
@@ -127,6 +123,7 @@ func (c *cluster) shell(t *testing.T, script, input string) {
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v\n%s", script, err, out)
 	}
+	apiserver.WaitForRBAC(t, c.clientset)
 }
 
 // install applies the chart with the values of the guide's `helm upgrade`, and keeps the spec of the controller's Pod.
@@ -256,9 +253,10 @@ func isDenied(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "ValidatingAdmissionPolicy") && !strings.Contains(err.Error(), "resulted in error")
 }
 
+// until outwaits the 30 seconds that the API server may take to discover the paramKind of an admission policy.
 func until(t *testing.T, what string, done func() bool) {
 	t.Helper()
-	if err := wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, wait.ForeverTestTimeout, true, func(context.Context) (bool, error) { return done(), nil }); err != nil {
+	if err := wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, 2*time.Minute, true, func(context.Context) (bool, error) { return done(), nil }); err != nil {
 		t.Fatalf("waiting for %s: %v", what, err)
 	}
 }

@@ -35,9 +35,6 @@ func othersPods(t *testing.T, c *cluster) {
 	dee := user{"dee", "red"}
 	c.shell(t, "kubectl create role dee -n red --verb get,create --resource pods,pods/exec --resource-name ada --resource-name gone;"+
 		"kubectl create rolebinding dee -n red --role dee --user dee", "")
-	until(t, "Dee's rights", func() bool {
-		return c.as(t, dee).Get(t.Context(), client.ObjectKey{Namespace: "red", Name: "ada"}, &corev1.Pod{}) == nil
-	})
 	c.run(t, dee, 0, "status", " ada ")
 	c.run(t, dee, 4, "grant ada --source teams/red --target t --wait --timeout 300ms") // there is no agent
 	c.run(t, dee, 4, "revoke ada t --wait --timeout 300ms")
@@ -53,7 +50,6 @@ func owner() user { return user{"olga", "owners"} }
 func namespaceOwner(t *testing.T, c *cluster) {
 	c.shell(t, "kubectl create rolebinding owner -n red --clusterrole cluster-admin --user olga", "")
 	api, p, cys := c.as(t, owner()), c.pod(t, "red", "ada"), files("home/users/cy")
-	until(t, "the owner's rights", func() bool { return api.Get(t.Context(), client.ObjectKeyFromObject(p), &corev1.Pod{}) == nil })
 	for _, access := range []v1alpha1.Access{
 		{}, {Author: &v1alpha1.Author{Name: "olga"}}, {Policy: "hub", User: "cy"}, {Policy: "researchers", User: "cy"},
 	} {
@@ -100,7 +96,7 @@ func (c *cluster) letUseDefault(t *testing.T, u user, during func()) {
 		`{"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "use-default"},
 		"rules": [{"apiGroups": ["mounts.datalayer.io"], "resources": ["mountpolicies"], "resourceNames": ["default"], "verbs": ["use"]}]}`)
 	o := request(u, "default", c.pod(t, "red", "ada"), files("a"))
-	until(t, "the binding", func() bool { return c.as(t, u).Create(t.Context(), o.DeepCopy(), client.DryRunAll) == nil })
+	must(t, c.as(t, u).Create(t.Context(), o, client.DryRunAll))
 	during()
 	c.shell(t, "kubectl delete clusterrolebinding use-default", "")
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
 	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 // testGather: what is gathered of a healthy cluster is judged healthy, and a
@@ -45,10 +46,12 @@ func testGather(t *testing.T, api testAPI) {
 	}
 
 	must(t, verifytest.Allow(t.Context(), api.admin, "secrets", agentAccount.Namespace, agentAccount.Name, "secrets", "get"))
+	apiserver.WaitForRBAC(t, api.admin)
 	rest[checkSecretAccess] = verify.Fail
 	expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
 
 	must(t, api.admin.RbacV1().RoleBindings(runtimes).Delete(t.Context(), "agent", metav1.DeleteOptions{}))
+	apiserver.WaitForRBAC(t, api.admin)
 	rest[checkAgentPodAccess] = verify.Fail
 	expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
 
@@ -73,6 +76,7 @@ func testGather(t *testing.T, api testAPI) {
 	must(t, err)
 	_, err = api.admin.CoreV1().ServiceAccounts(runtimes).Create(t.Context(), &corev1.ServiceAccount{ObjectMeta: metav1.ObjectMeta{Name: runtimeAccount.Name}}, metav1.CreateOptions{})
 	must(t, err)
+	apiserver.WaitForRBAC(t, api.admin)
 	rest[trusted] = verify.Warn
 	for _, spec := range []string{
 		`{"validationActions": ["Warn"]}`,

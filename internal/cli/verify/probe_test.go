@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 // fault is a way in which a node may not be as it should.
@@ -46,6 +47,7 @@ const (
 func TestOnARealAPIServer(t *testing.T) {
 	api := startAPI(t)
 	must(t, verifytest.Install(t.Context(), api.admin)) // for all: their order is any
+	apiserver.WaitForRBAC(t, api.admin)
 	for name, test := range map[string]func(*testing.T, testAPI){
 		"a probe finds the faults of a node":                     testProbeFindsFaults,
 		"a probe that is interrupted cleans up":                  testProbeCleansUp,

@@ -15,6 +15,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 const denied = v1alpha1.ReasonPolicyDenied
@@ -67,6 +68,7 @@ func (c cluster) author(name string) (v1alpha1.Access, *rbacv1.Role) {
 	c.must(errors.Join(c.Create(c.Context(), role), c.Create(c.Context(), &rbacv1.RoleBinding{
 		ObjectMeta: named, RoleRef: rbacv1.RoleRef{Kind: "Role", Name: name}, Subjects: []rbacv1.Subject{{Kind: rbacv1.GroupKind, Name: name}},
 	})))
+	apiserver.WaitForRBAC(c, c.server.Client(c))
 	return v1alpha1.Access{Policy: name, Author: &v1alpha1.Author{Name: "oidc:ada", Groups: []string{name}}}, role
 }
 
