@@ -85,7 +85,7 @@ type agentProcess struct {
 // start starts the agent on the node.
 func start(t *testing.T, n *simnode.Node, config string, more ...agenttest.Configure) *agentProcess {
 	t.Helper()
-	port := ports.Free(t, "")
+	port := ports.Reserve(t)
 	more = append(more, agenttest.HealthPort(port), func(c *agentconfig.Config) { c.Agent.LogLevel, c.Events = "debug", false })
 	cmd := exec.Command("/proc/self/exe", agenttest.Flags(t, n, "node-a", "runtimes", config, more...)...)
 	cmd.Env = append(os.Environ(), agentEnv+"=1")
@@ -295,7 +295,7 @@ func TestWithoutTheAPITheAgentRunsAndIsNotReady(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	a := start(t, node, kubeconfig(t, "http://127.0.0.1:"+ports.Free(t, "")))
+	a := start(t, node, kubeconfig(t, "http://127.0.0.1:"+ports.Reserve(t)))
 	a.WaitForLog("cannot be watched")
 	if status, body := a.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(body, "not been listed") {
 		t.Errorf("/readyz: %d %s", status, body)

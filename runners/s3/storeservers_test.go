@@ -65,7 +65,7 @@ func startVersityGW(t *testing.T) (*server, string) {
 
 // newStoreServer chooses the address and key of a store. Garage prescribes the key's format.
 func newStoreServer(t *testing.T) (s *server, port string) {
-	port = ports.Free(t, "127.0.0.1")
+	port = ports.Reserve(t)
 	return &server{
 		t: t, Endpoint: "http://127.0.0.1:" + port, Region: "us-east-1",
 		Credentials: credentials{AccessKeyID: "GK" + strings.Repeat("1", 24), SecretAccessKey: strings.Repeat("2", 64)},
@@ -97,7 +97,7 @@ rpc_secret = "%[3]s"
 [s3_api]
 s3_region = "%[4]s"
 api_bind_addr = "127.0.0.1:%[5]s"
-`, dir, ports.Free(t, "127.0.0.1"), strings.Repeat("3", 64), s.Region, port), 0o600))
+`, dir, ports.Reserve(t), strings.Repeat("3", 64), s.Region, port), 0o600))
 	garage := func(args ...string) *exec.Cmd {
 		return storeCommand(dir, "garage", append([]string{"--config", "garage.toml"}, args...)...)
 	}
@@ -128,9 +128,9 @@ func startSeaweedFS(t *testing.T) (*server, string) {
 	}
 	for _, part := range []string{"master", "volume", "filer", "s3"} {
 		if part != "s3" {
-			args = append(args, "-"+part+".port", ports.Free(t, "127.0.0.1"))
+			args = append(args, "-"+part+".port", ports.Reserve(t))
 		}
-		grpc := ports.Free(t, "127.0.0.1")
+		grpc := ports.Reserve(t)
 		args = append(args, "-"+part+".port.grpc", grpc)
 		t.Cleanup(func() { _ = os.Remove("/tmp/seaweedfs-" + part + "-grpc-" + grpc + ".sock") }) // no flag moves it
 	}

@@ -7,6 +7,7 @@ package apiserver
 import (
 	"errors"
 	"fmt"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -69,9 +70,11 @@ func start(t testing.TB, flags map[string]string) *Server {
 	for name, value := range flags {
 		env.ControlPlane.GetAPIServer().Configure().Set(name, value)
 	}
-	// Reserve the port, so that it stays free between Kill and Restart.
+	// envtest picks ephemeral ports, which another test can take before a start or a Restart.
+	env.ControlPlane.Etcd.URL = &url.URL{Scheme: "http", Host: "127.0.0.1:" + ports.Reserve(t)}
+	env.ControlPlane.Etcd.Configure().Set("listen-peer-urls", "http://127.0.0.1:"+ports.Reserve(t))
 	serving := &env.ControlPlane.GetAPIServer().SecureServing.ListenAddr
-	serving.Address, serving.Port = "127.0.0.1", ports.Free(t, "127.0.0.1")
+	serving.Address, serving.Port = "127.0.0.1", ports.Reserve(t)
 	// envtest would delete its own certificate directory on Stop, and Restart needs the same
 	// certificates.
 	env.ControlPlane.GetAPIServer().CertDir = t.TempDir()

@@ -31,7 +31,7 @@ func TestBucketsSurviveComponentRestarts(t *testing.T) {
 	program, _, err := s3test.Build(t.TempDir())
 	must(t, err)
 	w := newWorld(t, setup{bare: true})
-	port := freePort(t, w.Address())
+	port := ports.Reserve(t)
 	s3 := s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
 	s3.Put(bucketName, "data", []byte("data\n"))
 	s3.Put(bucketName, "large", make([]byte, 64<<20))                                                        // each mount of it begins without a page in a cache
@@ -51,12 +51,6 @@ func TestBucketsSurviveComponentRestarts(t *testing.T) {
 	} {
 		t.Run(story.name, func(t *testing.T) { story.run(t, w, s3) })
 	}
-}
-
-// freePort returns an unused port of the address.
-func freePort(t *testing.T, address string) string {
-	t.Helper()
-	return ports.Free(t, address)
 }
 
 // bucketOf is a grant of a bucket, whose session is in a Secret with the Pod's name.

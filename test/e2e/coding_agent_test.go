@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/test/gitserver"
+	"github.com/datalayer/node-mounts/test/ports"
 )
 
 // codingAgentEnv is the directory that tools/coding-agent-assets fills.
@@ -87,7 +88,7 @@ func newOfflineReader(t *testing.T) reader {
 	repo := gitserver.NewRepository(t, root, "jpvanhal/inflection.git")
 	repo.Git("--work-tree="+assets+"/repository", "add", "--all")
 	repo.Git("tag", "0.5.1", repo.Commit("main", repo.Git("write-tree")))
-	server := &gitserver.HTTPS{ListenAddr: netip.MustParseAddrPort(n.Address() + ":" + freePort(t, n.Address()))}
+	server := &gitserver.HTTPS{ListenAddr: netip.MustParseAddrPort(n.Address() + ":" + ports.Reserve(t))}
 	server.Start(t, root)
 	must(t, os.WriteFile(root+"/ca.crt", server.CA(), 0o644))
 	must(t, os.WriteFile(root+"/agent-sandbox.yaml", []byte(agentSandboxManifest(t)), 0o644))

@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/ports"
 )
 
 const (
@@ -126,7 +127,7 @@ func withGitServer(t *testing.T, cluster *world) *cowWorld {
 	w.repo = gitserver.NewRepository(t, root, "app.git")
 	w.repo.Git("config", "http.receivepack", "true")
 	w.commit = w.repo.CommitFiles("main", files)
-	w.server = &gitserver.HTTPS{ListenAddr: netip.MustParseAddrPort(w.Address() + ":" + freePort(t, w.Address()))}
+	w.server = &gitserver.HTTPS{ListenAddr: netip.MustParseAddrPort(w.Address() + ":" + ports.Reserve(t))}
 	w.server.Start(t, root)
 	_, err := w.api.CoreV1().ConfigMaps(system).Create(within(t, time.Minute), &corev1.ConfigMap{
 		ObjectMeta: metav1.ObjectMeta{Name: "git-ca"}, Data: map[string]string{"ca.crt": string(w.server.CA())},

@@ -13,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/gitserver"
+	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
@@ -21,7 +22,7 @@ import (
 func TestGitRepositoriesAreMounted(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	root := t.TempDir()
-	at := netip.MustParseAddrPort(w.Address() + ":" + freePort(t, w.Address()))
+	at := netip.MustParseAddrPort(w.Address() + ":" + ports.Reserve(t))
 	unblocked := make(chan struct{})
 	letGo := sync.OnceFunc(func() { close(unblocked) })
 	server := &gitserver.HTTPS{Username: "x-access-token", Password: "canary-ab12cd", ListenAddr: at, BeforeUploadPack: func(r *http.Request) {

@@ -23,6 +23,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
@@ -91,7 +92,7 @@ func TestJupyterHubServersGetTheirFolders(t *testing.T) {
 func serveWeather(t *testing.T, w *world) []string {
 	program, _, err := s3test.Build(t.TempDir())
 	must(t, err)
-	port := freePort(t, w.Address())
+	port := ports.Reserve(t)
 	s3 := s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, weatherBucket)
 	s3.Put(weatherBucket, "readme.txt", []byte("sunny\n"))
 	key := s3.Key()

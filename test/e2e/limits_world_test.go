@@ -24,6 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
@@ -83,7 +84,7 @@ func newTeamsWorld(t *testing.T) *teamsWorld {
 			<-r.Context().Done()
 		}
 	}
-	port := freePort(t, w.Address())
+	port := ports.Reserve(t)
 	w.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
 	w.s3.Put(bucketName, "data", []byte("data\n"))
 	startRegistries(t)

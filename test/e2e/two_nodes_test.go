@@ -16,6 +16,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
@@ -65,7 +66,7 @@ func newTwoNodes(t *testing.T, bindMounts map[string]string) twoNodes {
 	}}))
 	c := twoNodes{first: w, second: &cowWorld{world: w.join(t), snapshots: w.snapshots}}
 	w.offerGVisor(t)
-	port := freePort(t, w.Address())
+	port := ports.Reserve(t)
 	c.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
 	w.install(t, append(w.gitValues(), "controller.enabled=true", "copyOnWrite.enabled=true", "kinds.git.enabled=true", "credentials=true", "kinds.cloudStorage.enabled=true",
 		"kinds.cloudStorage.endpointURL="+c.s3.Endpoint, "kinds.cloudStorage.region="+c.s3.Region, "kinds.cloudStorage.ports={"+port+"}")...)

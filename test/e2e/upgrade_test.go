@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
@@ -85,7 +86,7 @@ func newUpgradeWorld(t *testing.T) *upgradeWorld {
 	for _, n := range []*cowWorld{c.first, c.second} {
 		must(t, n.Import(within(t, 2*time.Minute), previous+"/image.tar"))
 	}
-	s3Port, relayPort := freePort(t, w.Address()), freePort(t, w.Address())
+	s3Port, relayPort := ports.Reserve(t), ports.Reserve(t)
 	c.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), s3Port)}, bucketName)
 	c.laptop = &laptop{world: w.world, relay: net.JoinHostPort(w.Address(), relayPort), commands: previous}
 	c.createSources(t)

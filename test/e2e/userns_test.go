@@ -16,6 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
@@ -58,7 +59,7 @@ func newUsernsWorld(t *testing.T) *usernsWorld {
 	program, _, err := s3test.Build(t.TempDir())
 	must(t, err)
 	w := &usernsWorld{holderWorld: &holderWorld{cowWorld: newBareCowWorld(t, nil)}}
-	s3Port, relayPort := freePort(t, w.Address()), freePort(t, w.Address())
+	s3Port, relayPort := ports.Reserve(t), ports.Reserve(t)
 	w.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), s3Port)}, bucketName)
 	w.laptop = &laptop{world: w.world, dir: filepath.Join(t.TempDir(), "thesis"), relay: net.JoinHostPort(w.Address(), relayPort)}
 	must(t, os.Mkdir(w.laptop.dir, 0o755))

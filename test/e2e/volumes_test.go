@@ -18,6 +18,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/ports"
 )
 
 // shared is what `node-mounts share` prints for who mounts the folder.
@@ -68,7 +69,7 @@ func (l *laptop) startsSharing(t *testing.T) (printed string, end func()) {
 // TestLocalDirectoryIsMountedAsAnInlineVolume has a real kubelet mount it, beside the gateway.
 func TestLocalDirectoryIsMountedAsAnInlineVolume(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
-	port := freePort(t, w.Address())
+	port := ports.Reserve(t)
 	l := &laptop{world: w, dir: filepath.Join(t.TempDir(), "thesis"), relay: net.JoinHostPort(w.Address(), port)}
 	must(t, os.Mkdir(l.dir, 0o755))
 	must(t, os.WriteFile(filepath.Join(l.dir, "chapter"), []byte("one\n"), 0o644))

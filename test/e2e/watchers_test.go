@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/ports"
 )
 
 // startWatchers runs watchfiles and Node.js's fs.watch, which print the names that change.
@@ -35,7 +36,7 @@ console.log("node ready")
 func TestFileWatchersInAPodSeeTheLaptopsChanges(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	must(t, w.Import(within(t, 5*time.Minute), os.Getenv("NODE_MOUNTS_WATCHERS")))
-	port := freePort(t, w.Address())
+	port := ports.Reserve(t)
 	l := &laptop{world: w, relay: net.JoinHostPort(w.Address(), port)}
 	w.install(t, "profile=", "controller.replicas=1", "credentials=true", "kinds.localBridge.enabled=true", "relay.deploy=true", "relay.stateSize=",
 		"relay.extraArgs={--url=ws://"+l.relay+"}", "relay.host="+w.Address(), "relay.port="+port, "relay.allowInsecure=true")

@@ -61,7 +61,7 @@ func startSSH(t testing.TB, root, protocol string) *SSH {
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	must(t, os.Chmod(dir, 0o755))
-	s := &SSH{address: netip.MustParseAddrPort("127.0.0.1:" + ports.Free(t, "127.0.0.1"))}
+	s := &SSH{address: netip.MustParseAddrPort("127.0.0.1:" + ports.Reserve(t))}
 	for _, name := range []string{"host", "key", "other"} {
 		if out, err := exec.Command("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", filepath.Join(dir, name)).CombinedOutput(); err != nil {
 			t.Fatalf("ssh-keygen: %v: %s", err, out)

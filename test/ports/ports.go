@@ -1,33 +1,40 @@
-// Package ports finds ports for test servers that need a port number in advance: a program
+// Package ports reserves ports for test servers that need a port number in advance: a program
 // that accepts no listener, or one that restarts on the same port.
 package ports
 
 import (
 	"math/rand/v2"
-	"net"
 	"strconv"
 	"testing"
+
+	"golang.org/x/sys/unix"
 )
 
 // Ephemeral ports begin at 32768 (ip_local_port_range), and Kubernetes' node ports at 30000.
-// A port below both is never assigned by chance, however long it is unused.
 const from, to = 20000, 30000
 
-// Free returns an unused port of the address; "" means every address.
-func Free(t testing.TB, address string) string {
+// Reserve returns a TCP port that no other call returns, in any process, until the test ends. The server
+// must set SO_REUSEADDR, as Go's listeners do.
+//
+// The reservation is a socket that is bound exclusively and only then allows reuse; see socket(7). It never
+// listens, so the copy that a child process has between fork and exec cannot block the server either.
+func Reserve(t testing.TB) string {
 	t.Helper()
-	var last error
-	for range 100 {
-		port := strconv.Itoa(from + rand.IntN(to-from))
-		l, err := net.Listen("tcp", net.JoinHostPort(address, port))
-		if err == nil {
-			err = l.Close()
-		}
-		if err == nil {
-			return port
-		}
-		last = err
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.Fatalf("no port is free: %v", last)
+	t.Cleanup(func() { _ = unix.Close(fd) })
+	for range 100 {
+		port := from + rand.IntN(to-from)
+		if err = unix.Bind(fd, &unix.SockaddrInet4{Port: port}); err != nil {
+			continue
+		}
+		if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1); err != nil {
+			t.Fatal(err)
+		}
+		return strconv.Itoa(port)
+	}
+	t.Fatalf("no port is free: %v", err)
 	return ""
 }

@@ -16,7 +16,7 @@ import (
 func withoutClaim(t *testing.T, c *cluster) {
 	n := c.node(t)
 	p := n.run("sandbox")
-	port := ports.Free(t, "127.0.0.1")
+	port := ports.Reserve(t)
 	n.startAgent(agentOptions{config: []agenttest.Configure{agenttest.HealthPort(port), func(c *agentconfig.Config) { c.SharedClaim.Name = "" }}})
 	st := p.awaitStatus(p.ask(home("home/users/ada", "ada"), dataset("datasets/cats", "cats")))
 	for _, target := range []string{"ada", "cats"} {

@@ -66,7 +66,7 @@ func withoutPatch(t *testing.T, c *cluster) {
 	}
 	n := c.nodeWith(t, rules)
 	p := n.run("sandbox")
-	port := ports.Free(t, "")
+	port := ports.Reserve(t)
 	n.startAgent(agentOptions{config: []agenttest.Configure{agenttest.HealthPort(port)}})
 	ready := func() string {
 		resp, err := http.Get("http://127.0.0.1:" + port + "/readyz")

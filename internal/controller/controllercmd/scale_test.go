@@ -29,7 +29,7 @@ type controller struct {
 
 func startController(t *testing.T, s *apiserver.Server, rights ...rbacv1.PolicyRule) controller {
 	t.Helper()
-	c := controller{T: t, metrics: "127.0.0.1:" + ports.Free(t, "127.0.0.1")}
+	c := controller{T: t, metrics: "127.0.0.1:" + ports.Reserve(t)}
 	cmd := exec.Command(os.Args[0], "--namespace", namespace, "--metrics-listen", c.metrics, "--health-listen", "0")
 	s.User(t, "controller", rights...)
 	cmd.Env = append(os.Environ(), runVariable+"=1", defaultTimingVariable+"=1", "KUBECONFIG="+s.Kubeconfig(t, "controller"))

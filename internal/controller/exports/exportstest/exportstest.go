@@ -34,7 +34,7 @@ const ProxyName = "https:snapshots:exports"
 func Start(t *testing.T, api *apiserver.Server, auditLog io.Writer) *exports.Server {
 	t.Helper()
 	ctrl.SetLogger(logr.Discard())
-	scheme, port, admin := runtime.NewScheme(), ports.Free(t, "127.0.0.1"), rest.CopyConfig(api.Admin)
+	scheme, port, admin := runtime.NewScheme(), ports.Reserve(t), rest.CopyConfig(api.Admin)
 	admin.QPS = -1
 	if err := errors.Join(clientgoscheme.AddToScheme(scheme), v1alpha1.AddToScheme(scheme)); err != nil {
 		t.Fatal(err)
