@@ -22,10 +22,10 @@ if [ "${DATALAYER_NODE_MOUNT_GATEWAY_ENABLED:-}" != true ]; then
 fi
 
 values="profile=datalayer,admission.grants.writers={system:serviceaccount:$namespace:$account}"
-values+=,sharedClaim.name=${DATALAYER_SHARED_FS_VOLUME_CLAIM_NAME:?the gateway needs a claim}
+values+=,sharedVolume.claimName=${DATALAYER_SHARED_FS_VOLUME_CLAIM_NAME:?the gateway needs a claim}
 values+=,credentials=${DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS:-false}
-values+=,kinds.cloudStorage.enabled=${DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS:-false}
-values+=,kinds.localBridge.enabled=${DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES:-false}
+values+=,kinds.bucket.enabled=${DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS:-false}
+values+=,kinds.bridge.enabled=${DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES:-false}
 values+=,kinds.git.enabled=${DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES:-false}
 helm upgrade --install node-mounts "$(dirname "$0")/node-mounts" -n node-mounts-system --reset-then-reuse-values \
 	--set "$values" "$@"

@@ -11,7 +11,7 @@ import (
 // This test of package datalayer is part of the suite, so that it also runs on a real API server.
 func aPodListsItsAttachments(t *testing.T, p *pod) {
 	p.UID = p.now().UID
-	l := datalayer.Launch{Pod: p.PodRef, EnabledKinds: []grant.Kind{grant.KindLocalBridge}, Credentials: true}
+	l := datalayer.Launch{Pod: p.PodRef, EnabledKinds: []grant.Kind{grant.KindBridge}, Credentials: true}
 	l.Attachments = []datalayer.Attachment{
 		{UID: "a1", Kind: "files", Delivery: "local-bridge", Bridge: "b7", Target: "thesis", Mode: grant.ReadOnly},
 		{UID: "a2", Kind: "datasource", Delivery: "client", Source: "postgres://ada:" + canary + "@db", Target: "sales"},

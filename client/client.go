@@ -5,7 +5,7 @@
 //
 //	c := client.New(clientset.CoreV1(), grant.NamesFor(""))
 //	pod := client.PodRef{Namespace: "sandboxes", Name: "notebook"}
-//	req, err := c.Add(ctx, pod, grant.Mount{Kind: grant.KindFiles, Source: "home/users/ada", Target: "ada"})
+//	req, err := c.Add(ctx, pod, grant.Mount{Kind: grant.KindHome, Source: "home/users/ada", Target: "ada"})
 //	if err != nil {
 //		return err
 //	}

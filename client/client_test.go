@@ -60,7 +60,7 @@ func requests(api *kubetest.Client) int { return len(api.Actions()) }
 func TestABadGrantIsRefusedBeforeAnythingIsSent(t *testing.T) {
 	p, api := inMemory(t)
 	before := requests(api)
-	bad := grant.Mount{Kind: grant.KindFiles, Source: "../etc", Target: "etc"}
+	bad := grant.Mount{Kind: grant.KindHome, Source: "../etc", Target: "etc"}
 	for what, try := range map[string]func() (client.Request, error){
 		"grant": func() (client.Request, error) { return p.client.Grant(t.Context(), p.PodRef, home("ada"), bad) },
 		"add":   func() (client.Request, error) { return p.client.Add(t.Context(), p.PodRef, home("ada"), bad) },

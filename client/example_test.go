@@ -34,7 +34,7 @@ func Example() {
 	defer cancel()
 	pod := client.PodRef{Namespace: "datalayer-runtimes", Name: "pool-7x2vq", UID: "5f0c3f1e-2d6a-4c55-9e0e-6a0f6c1d7b42"}
 	req, err := c.Add(ctx, pod, grant.Mount{
-		Kind: grant.KindFiles, Source: "home/users/01H-eric", Target: "eric",
+		Kind: grant.KindHome, Source: "home/users/01H-eric", Target: "eric",
 		Mode: grant.ReadWrite, AllowExec: true,
 	})
 	if err != nil {

@@ -185,7 +185,7 @@ func wants(t testing.TB, err, want error) {
 }
 
 func home(target string) grant.Mount {
-	return grant.Mount{Kind: grant.KindFiles, Source: "home/users/" + target, Target: target, AllowExec: true}
+	return grant.Mount{Kind: grant.KindHome, Source: "home/users/" + target, Target: target, AllowExec: true}
 }
 
 func ready(a client.Request, mounted ...string) grant.Status {

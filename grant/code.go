@@ -140,7 +140,7 @@ func agentCodes() []CodeInfo {
 func copyOnWriteCodes() []CodeInfo {
 	return []CodeInfo{
 		{
-			Code: CodeNoSpace, Meaning: "The node's disk or the shared claim has no room for the mount, the checkout or the snapshot.",
+			Code: CodeNoSpace, Meaning: "The node's disk or the shared volume has no room for the mount, the checkout or the snapshot.",
 			Remedy: "Ask for a smaller size, discard other writable copies or delete snapshots, or have an admin free space or change the limit that the message names.",
 		},
 		{
@@ -156,11 +156,11 @@ func copyOnWriteCodes() []CodeInfo {
 			Remedy: "Wait, or unmount it from the Pod that the message names; if that node is lost, delete the Node or set the Workspace's takeover.", Transient: true,
 		},
 		{
-			Code: CodeWorkspaceRefused, Meaning: "The workspace does not exist on the shared claim, has another base or is damaged, or the claim has no hard links.",
+			Code: CodeWorkspaceRefused, Meaning: "The workspace does not exist on the shared volume, has another base or is damaged, or the claim has no hard links.",
 			Remedy: "Read the message for the cause; the workspace is unchanged.",
 		},
 		{
-			Code: CodeSaveFailed, Meaning: "The workspace's changes are not stored on the shared claim yet; its node keeps them.",
+			Code: CodeSaveFailed, Meaning: "The workspace's changes are not stored on the shared volume yet; its node keeps them.",
 			Remedy: "Read the message for the cause, and keep the node until a retry has succeeded.",
 		},
 		{
@@ -173,7 +173,7 @@ func copyOnWriteCodes() []CodeInfo {
 func holderCodes() []CodeInfo {
 	return []CodeInfo{
 		{
-			Code: CodeVolumeRefused, Meaning: "The PersistentVolumeClaim does not exist in the Pod's namespace, is being deleted, is on another node, is a block device or a disk that must be attached, is in use as ReadWriteOncePod, or is a shared claim of this deployment.",
+			Code: CodeVolumeRefused, Meaning: "The PersistentVolumeClaim does not exist in the Pod's namespace, is being deleted, is on another node, is a block device or a disk that must be attached, is in use as ReadWriteOncePod, or is a shared volume of this deployment.",
 			Remedy: "Read the message for the cause; the mount appears as soon as the claim can be used on the Pod's node.",
 		},
 		{

@@ -59,7 +59,7 @@ func (e entry) cleanCopyOnWrite(m *Mount) (problem string) {
 			"use the kind git, image, shared-folder or empty", m.Kind)
 	}
 	bytes, sizeErr := ParseSize(cmp.Or(size, FormatSize(DefaultSize)))
-	_, refErr := ParseSnapshotRef(snapshot)
+	_, refErr := ParseObjectRef(snapshot)
 	switch {
 	case sizeErr != nil:
 		return describeField("size", size) + ": " + sizeErr.Error()
@@ -106,7 +106,7 @@ func (m Mount) encodedSaveInterval() string {
 func (e entry) cleanWorkspace(m *Mount) (problem string) {
 	m.Workspace, m.Takeover = e.text["workspace"], e.text["takeover"]
 	m.SaveInterval, _ = time.ParseDuration(e.text["save_interval"])
-	ref, err := ParseSnapshotRef(m.Workspace)
+	ref, err := ParseObjectRef(m.Workspace)
 	switch info, _ := m.Kind.Info(); {
 	case m.Workspace+m.Takeover+e.text["save_interval"] == "":
 	case err != nil || ref.Digest != "":

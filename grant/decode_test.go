@@ -160,7 +160,7 @@ func TestTheWritersHashIsKeptIfItIsValid(t *testing.T) {
 }
 
 func TestTheHashDecidesWhetherWhiteSpaceIsSignificant(t *testing.T) {
-	written, err := Encode([]Mount{valid(KindFiles, "/home/u /")})
+	written, err := Encode([]Mount{valid(KindHome, "/home/u /")})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -279,7 +279,7 @@ func TestHostileAnnotationsCostBoundedMemory(t *testing.T) {
 }
 
 func TestWhiteSpaceNeverBelongsToAnAddress(t *testing.T) {
-	written, err := Encode([]Mount{valid(KindFiles, "/home/u /"), {Kind: KindNFS, Source: "h:/e", Target: "n"}})
+	written, err := Encode([]Mount{valid(KindHome, "/home/u /"), {Kind: KindNFS, Source: "h:/e", Target: "n"}})
 	if err != nil {
 		t.Fatal(err)
 	}

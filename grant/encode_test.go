@@ -89,7 +89,7 @@ func TestTheHashCoversWhatIsMountedAndNothingElse(t *testing.T) {
 	same := hash(func(*Mount) {})
 	for name, change := range map[string]func(*Mount){
 		"uid":  func(m *Mount) { m.UID = "u" },
-		"kind": func(m *Mount) { m.Kind = KindFiles },
+		"kind": func(m *Mount) { m.Kind = KindHome },
 	} {
 		if hash(change) != same {
 			t.Errorf("%s changes the hash", name)

@@ -9,7 +9,7 @@ import (
 // The annotation includes the hash that the agent repeats in its status.
 func ExampleEncode() {
 	mounts := []grant.Mount{{
-		Kind: grant.KindFiles, Source: "home/users/01H-eric", Target: "eric",
+		Kind: grant.KindHome, Source: "home/users/01H-eric", Target: "eric",
 		Mode: grant.ReadWrite, AllowExec: true,
 	}}
 	annotation, err := grant.Encode(mounts)

@@ -8,7 +8,7 @@ import (
 
 // Chart values that enable the kinds with [DeliveryHolder].
 const (
-	VolumesValue = "kinds.volume.enabled"
+	VolumesValue = "kinds.persistentVolumeClaim.enabled"
 	ImagesValue  = "kinds.image.enabled"
 )
 

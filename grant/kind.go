@@ -2,18 +2,19 @@ package grant
 
 import "slices"
 
-// Kind is the type of a mount. It determines the format of the source and the [Delivery].
+// Kind is the type of a mount, as the annotations spell it. It determines the format of the source and
+// the [Delivery]. Show users its [Kind.Name] instead.
 type Kind string
 
 // The kinds, in the order of Kinds.
 const (
 	KindPlain        Kind = ""
-	KindFiles        Kind = "files"
+	KindHome         Kind = "files"
 	KindSharedFolder Kind = "shared-folder"
 	KindNFS          Kind = "nfs"
 	KindGit          Kind = "git"
-	KindCloudStorage Kind = "cloud-storage"
-	KindLocalBridge  Kind = "local-bridge"
+	KindBucket       Kind = "cloud-storage"
+	KindBridge       Kind = "local-bridge"
 	KindSecret       Kind = "secret"
 	KindEmpty        Kind = "empty"
 	KindVolume       Kind = "volume"
@@ -44,7 +45,11 @@ const (
 
 // KindInfo describes a Kind.
 type KindInfo struct {
-	Kind     Kind
+	// Kind is the value in the annotations.
+	Kind Kind
+	// Name is what users read and type: the member of a MountBinding's mount that has this kind.
+	// [KindPlain] has no member of its own, and shares the name of [KindSharedFolder].
+	Name     string
 	Delivery Delivery
 
 	Summary    string // a short description, as a phrase
@@ -65,38 +70,38 @@ type KindInfo struct {
 	keepsSpaces bool
 }
 
-// claimValue is the chart value that names the shared claim.
-const claimValue = "sharedClaim.name"
+// sharedVolumeValue is the chart value that names the shared volume.
+const sharedVolumeValue = "sharedVolume.claimName"
 
 // CopyOnWriteValue is the chart value that enables the mode [CopyOnWrite], and with it [KindEmpty].
 const CopyOnWriteValue = "copyOnWrite.enabled"
 
 // Kinds returns a description of every Kind. The caller owns the returned slice.
-func Kinds() []KindInfo { return slices.Concat(claimKinds(), otherKinds(), holderKinds()) }
+func Kinds() []KindInfo { return slices.Concat(sharedVolumeKinds(), otherKinds(), holderKinds()) }
 
-func claimKinds() []KindInfo {
+func sharedVolumeKinds() []KindInfo {
 	return []KindInfo{
 		{
-			Kind: KindPlain, Delivery: DeliveryBind,
-			Summary:    "an existing directory of the claim",
-			SourceForm: "path beneath the claim",
-			ChartValue: claimValue,
+			Kind: KindPlain, Name: "sharedFolder", Delivery: DeliveryBind,
+			Summary:    "an existing directory of the shared volume",
+			SourceForm: "path beneath the shared volume",
+			ChartValue: sharedVolumeValue,
 			source:     relativeSource, keepsSpaces: true,
 		},
 		{
-			Kind: KindFiles, Delivery: DeliveryBind,
+			Kind: KindHome, Name: "home", Delivery: DeliveryBind,
 			Summary:       "the home folder of a person, team or organization",
-			SourceForm:    "path beneath the claim",
+			SourceForm:    "path beneath the shared volume",
 			CreatesSource: true,
-			ChartValue:    claimValue,
+			ChartValue:    sharedVolumeValue,
 			source:        relativeSource, keepsSpaces: true,
 		},
 		{
-			Kind: KindSharedFolder, Delivery: DeliveryBind,
-			Summary:    "a dataset that an administrator put on the claim",
-			SourceForm: "path beneath the claim",
+			Kind: KindSharedFolder, Name: "sharedFolder", Delivery: DeliveryBind,
+			Summary:    "a dataset that an administrator put on the shared volume",
+			SourceForm: "path beneath the shared volume",
 			Shared:     true, CopyOnWrite: true,
-			ChartValue: claimValue,
+			ChartValue: sharedVolumeValue,
 			source:     relativeSource, keepsSpaces: true,
 		},
 	}
@@ -105,14 +110,14 @@ func claimKinds() []KindInfo {
 func otherKinds() []KindInfo {
 	return []KindInfo{
 		{
-			Kind: KindNFS, Delivery: DeliveryFilesystem,
-			Summary:    "an NFS export other than the claim",
+			Kind: KindNFS, Name: "nfs", Delivery: DeliveryFilesystem,
+			Summary:    "an NFS export other than the shared volume",
 			SourceForm: "host:/export",
 			ChartValue: "kinds.nfs.enabled",
 			source:     nfsSource,
 		},
 		{
-			Kind: KindGit, Delivery: DeliveryMaterialize,
+			Kind: KindGit, Name: "git", Delivery: DeliveryMaterialize,
 			Summary:    "a repository at a pinned commit",
 			SourceForm: "https://host/path, ssh://git@host/path or git@host:path, with the full commit id as revision",
 			ReadOnly:   true, CopyOnWrite: true, Snapshots: true,
@@ -120,21 +125,21 @@ func otherKinds() []KindInfo {
 			source:     gitSource,
 		},
 		{
-			Kind: KindCloudStorage, Delivery: DeliveryProcess,
+			Kind: KindBucket, Name: "bucket", Delivery: DeliveryProcess,
 			Summary:    "a bucket of an object store, or a prefix in it",
 			SourceForm: "bucket or bucket/prefix",
-			ChartValue: "kinds.cloudStorage.enabled", NeedsCredentials: true,
+			ChartValue: "kinds.bucket.enabled", NeedsCredentials: true,
 			source: bucketSource, keepsSpaces: true,
 		},
 		{
-			Kind: KindLocalBridge, Delivery: DeliveryProcess,
+			Kind: KindBridge, Name: "bridge", Delivery: DeliveryProcess,
 			Summary:    "a folder on a person's own computer",
 			SourceForm: "bridge uid",
-			ChartValue: "kinds.localBridge.enabled", NeedsCredentials: true,
+			ChartValue: "kinds.bridge.enabled", NeedsCredentials: true,
 			source: bridgeSource,
 		},
 		{
-			Kind: KindSecret, Delivery: DeliveryMemory,
+			Kind: KindSecret, Name: "secret", Delivery: DeliveryMemory,
 			Summary:    "the keys of a Secret, as files in memory",
 			SourceForm: "name of the Secret",
 			ReadOnly:   true,
@@ -142,7 +147,7 @@ func otherKinds() []KindInfo {
 			source: secretSource,
 		},
 		{
-			Kind: KindEmpty, Delivery: DeliveryOverlay,
+			Kind: KindEmpty, Name: "empty", Delivery: DeliveryOverlay,
 			Summary:     "an empty directory of limited size on the node's disk",
 			SourceForm:  "none",
 			CopyOnWrite: true, Snapshots: true,
@@ -155,14 +160,14 @@ func otherKinds() []KindInfo {
 func holderKinds() []KindInfo {
 	return []KindInfo{
 		{
-			Kind: KindVolume, Delivery: DeliveryHolder,
+			Kind: KindVolume, Name: "persistentVolumeClaim", Delivery: DeliveryHolder,
 			Summary:    "a PersistentVolumeClaim of the Pod's namespace, or a directory in it",
 			SourceForm: "claim or claim/path",
 			ChartValue: VolumesValue,
 			source:     volumeSource, keepsSpaces: true,
 		},
 		{
-			Kind: KindImage, Delivery: DeliveryHolder,
+			Kind: KindImage, Name: "image", Delivery: DeliveryHolder,
 			Summary:    "the files of an OCI image",
 			SourceForm: "[registry/]repository[:tag][@sha256:digest]",
 			ReadOnly:   true, CopyOnWrite: true, Snapshots: true,
@@ -172,8 +177,8 @@ func holderKinds() []KindInfo {
 	}
 }
 
-// OnClaim reports whether sources of this kind are directories of the shared claim.
-func (i KindInfo) OnClaim() bool { return i.Delivery == DeliveryBind }
+// OnSharedVolume reports whether sources of this kind are directories of the shared volume.
+func (i KindInfo) OnSharedVolume() bool { return i.Delivery == DeliveryBind }
 
 // DefaultMode returns the mode that tools should grant if the user did not specify one.
 func (i KindInfo) DefaultMode() Mode {
@@ -196,7 +201,7 @@ func (i KindInfo) UnsupportedCode() Code {
 
 // HelmSetting returns the argument of Helm's --set that enables the kind.
 func (i KindInfo) HelmSetting() string {
-	if i.OnClaim() {
+	if i.OnSharedVolume() {
 		return i.ChartValue + "=CLAIM"
 	}
 	return i.ChartValue + "=true"
@@ -213,4 +218,25 @@ func (k Kind) Info() (KindInfo, bool) {
 		}
 	}
 	return KindInfo{}, false
+}
+
+// Name returns the name of k in the API, such as "home" for [KindHome]. An unknown kind is returned as it is.
+func (k Kind) Name() string {
+	info, known := k.Info()
+	if !known {
+		return string(k)
+	}
+	return info.Name
+}
+
+// ParseKind returns the kind that a user means by name, or false if there is none. It accepts the API's names,
+// such as "home", and those of the annotations, such as "files".
+func ParseKind(name string) (Kind, bool) {
+	for _, info := range kinds {
+		if info.Kind != KindPlain && info.Name == name {
+			return info.Kind, true
+		}
+	}
+	_, known := Kind(name).Info()
+	return Kind(name), known
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func files(source, target string) grant.Mount {
-	return grant.Mount{Kind: grant.KindFiles, Source: source, Target: target, Mode: grant.ReadWrite, AllowExec: true}
+	return grant.Mount{Kind: grant.KindHome, Source: source, Target: target, Mode: grant.ReadWrite, AllowExec: true}
 }
 
 func mustMerge(t *testing.T, annotation string, add []grant.Mount, remove ...string) string {

@@ -59,7 +59,7 @@ type Mount struct {
 	// Size is the size in bytes of the filesystem that holds the changes, from MinSize to MaxSize. Clean
 	// rounds it up to a multiple of 1 MiB, and treats 0 as DefaultSize. It is "10Gi" or the like in JSON.
 	Size int64
-	// Snapshot is "NAME@UID@DIGEST" of the MountSnapshot that the mount starts from, or "". See [SnapshotRef].
+	// Snapshot is "NAME@UID@DIGEST" of the MountSnapshot that the mount starts from, or "". See [ObjectRef].
 	Snapshot string
 	// Branch is the branch that a copy of a repository starts on, with its upstream, or "" for a detached HEAD.
 	// Depth limits the copy's history as in git-clone(1); 0 means all. A fork takes both from its Snapshot.

@@ -47,7 +47,7 @@ func TestASourceOnTheClaimStaysBeneathIt(t *testing.T) {
 	segment := strings.Repeat("s", 255)
 	checkSources(t, []sourceCase{
 		{KindPlain, "a/b", "a/b"},
-		{KindFiles, "//a///b//", "a/b"},
+		{KindHome, "//a///b//", "a/b"},
 		{KindSharedFolder, " a ", "a"},
 		{KindPlain, "\x1c\x1d\x1e\x1f\u0085\u00a0\u3000a\u2029", "a"},
 		{KindPlain, "\u200ba\ufeff", "\u200ba\ufeff"},
@@ -155,25 +155,25 @@ func TestAGitSourceReachesNoFileFlagOrOtherTransport(t *testing.T) {
 
 func TestABucketSourceStartsWithABucket(t *testing.T) {
 	checkSources(t, []sourceCase{
-		{KindCloudStorage, "/b/", "b"},
-		{KindCloudStorage, "b.u_c-k/a b/ü", "b.u_c-k/a b/ü"},
-		{KindCloudStorage, "b/../c", ""},
-		{KindCloudStorage, "--endpoint-url=x", ""},
-		{KindCloudStorage, "bü/p", ""},
-		{KindCloudStorage, "s3://b/p", ""},
-		{KindCloudStorage, "", ""},
+		{KindBucket, "/b/", "b"},
+		{KindBucket, "b.u_c-k/a b/ü", "b.u_c-k/a b/ü"},
+		{KindBucket, "b/../c", ""},
+		{KindBucket, "--endpoint-url=x", ""},
+		{KindBucket, "bü/p", ""},
+		{KindBucket, "s3://b/p", ""},
+		{KindBucket, "", ""},
 	})
 }
 
 func TestABridgeSourceIsOneUID(t *testing.T) {
 	checkSources(t, []sourceCase{
-		{KindLocalBridge, "01H.x_y-z", "01H.x_y-z"},
-		{KindLocalBridge, "/01H/", "01H"},
-		{KindLocalBridge, "a/b", ""},
-		{KindLocalBridge, "-a", ""},
-		{KindLocalBridge, "..", ""},
-		{KindLocalBridge, "a b", ""},
-		{KindLocalBridge, "", ""},
+		{KindBridge, "01H.x_y-z", "01H.x_y-z"},
+		{KindBridge, "/01H/", "01H"},
+		{KindBridge, "a/b", ""},
+		{KindBridge, "-a", ""},
+		{KindBridge, "..", ""},
+		{KindBridge, "a b", ""},
+		{KindBridge, "", ""},
 		{KindSecret, " ada.keys-1 ", "ada.keys-1"},
 		{KindSecret, "other/keys", ""},
 		{KindSecret, "Keys", ""},
@@ -181,7 +181,7 @@ func TestABridgeSourceIsOneUID(t *testing.T) {
 }
 
 func TestTheFieldsOfAMountAreTrimmedAndChecked(t *testing.T) {
-	base := valid(KindFiles, "home/u")
+	base := valid(KindHome, "home/u")
 	long := strings.Repeat("a", 127)
 	for _, c := range []struct {
 		name   string
@@ -248,7 +248,7 @@ func TestAUIDThatCannotBeShownIsDropped(t *testing.T) {
 		"a\nb":                   "",
 		"\xff":                   "",
 	} {
-		m := valid(KindFiles, "home/u")
+		m := valid(KindHome, "home/u")
 		m.UID = uid
 		cleaned, err := Clean(m)
 		if err != nil || cleaned.UID != want {
@@ -279,7 +279,7 @@ func TestASourceChangedAfterCleaningIsTrimmedAgain(t *testing.T) {
 	if m, err = Clean(m); err != nil || m.Source != "b" {
 		t.Errorf("%+v, %v", m, err)
 	}
-	m, err = Clean(valid(KindCloudStorage, "/b/p /"))
+	m, err = Clean(valid(KindBucket, "/b/p /"))
 	if err != nil || m.Source != "b/p " {
 		t.Fatalf("%+v, %v", m, err)
 	}
@@ -299,16 +299,16 @@ func TestAMessageNeverRepeatsCredentials(t *testing.T) {
 		valid(KindGit, "https://h.example/o/r?token=hunter2"),
 		valid(KindGit, "https://h.example/o/r#hunter2"),
 		valid(KindNFS, "https://user:hunter2@h.example/o/r"),
-		valid(KindCloudStorage, "https://user:hunter2@h.example/o/r"),
+		valid(KindBucket, "https://user:hunter2@h.example/o/r"),
 		valid(KindPlain, "https://user:hunter2@h.example/../r"),
 		valid(KindNFS, "user:hunter2@h:/x"),
 		valid(KindNFS, "hunter2%40h"),
 		valid(KindPlain, "user:hunter2@h/../x"),
 		valid(KindPlain, "user:hunter2/../x"),
-		valid(KindFiles, "//h/share?password=hunter2/.."),
-		valid(KindCloudStorage, "b/AKIA:hunter2@/../x"),
-		valid(KindCloudStorage, "b/"+strings.Repeat("x", 20)+"hunter2"+strings.Repeat("x", 60)+"/../x"),
-		valid(KindLocalBridge, "bridge=hunter2&x"),
+		valid(KindHome, "//h/share?password=hunter2/.."),
+		valid(KindBucket, "b/AKIA:hunter2@/../x"),
+		valid(KindBucket, "b/"+strings.Repeat("x", 20)+"hunter2"+strings.Repeat("x", 60)+"/../x"),
+		valid(KindBridge, "bridge=hunter2&x"),
 		{Target: "t", Kind: "https://user:hunter2@h", Source: "a"},
 		{Target: "https://user:hunter2@h", Source: "a"},
 		{Target: "t", Source: "a", Mode: "user:hunter2@"},
@@ -329,7 +329,7 @@ func TestAMessageNeverRepeatsCredentials(t *testing.T) {
 
 func TestAMessageRepeatsWhatIsPlainlyAPath(t *testing.T) {
 	for _, source := range []string{"../etc", "home/../x", "a\\b"} {
-		if _, err := Clean(valid(KindFiles, source)); err == nil || !strings.Contains(err.Error(), strconv.Quote(source)) {
+		if _, err := Clean(valid(KindHome, source)); err == nil || !strings.Contains(err.Error(), strconv.Quote(source)) {
 			t.Errorf("%q: %v", source, err)
 		}
 	}

@@ -8,30 +8,30 @@ import (
 	"time"
 )
 
-// SnapshotRef identifies a MountSnapshot in the Pod's namespace. The UID pins it, as a commit ID pins
+// ObjectRef identifies a MountSnapshot in the Pod's namespace. The UID pins it, as a commit ID pins
 // a repository: a later snapshot of the same name is another one.
-type SnapshotRef struct {
+type ObjectRef struct {
 	Name, UID string
 	// Digest is the MountSnapshot's status.digest, which a fork's content must have. If it is "", a fork
 	// trusts everyone who can write to the claim's directory of snapshots.
 	Digest string `json:",omitempty"`
 }
 
-// ParseSnapshotRef parses "NAME@UID" or "NAME@UID@DIGEST".
-func ParseSnapshotRef(text string) (SnapshotRef, error) {
+// ParseObjectRef parses "NAME@UID" or "NAME@UID@DIGEST".
+func ParseObjectRef(text string) (ObjectRef, error) {
 	name, uid, _ := strings.Cut(text, "@")
 	uid, digest, hasDigest := strings.Cut(uid, "@")
 	if hasDigest && (!strings.HasPrefix(digest, "sha256:") || ImageDigest("name@"+digest) != digest) {
-		return SnapshotRef{}, errors.New("want sha256:HEX after NAME@UID@, as in the MountSnapshot's status.digest")
+		return ObjectRef{}, errors.New("want sha256:HEX after NAME@UID@, as in the MountSnapshot's status.digest")
 	}
 	if !validSecretName(name) || !consistsOf(uid, 64, func(c byte) bool { return isLower(c) || isDigit(c) || c == '-' }) {
-		return SnapshotRef{}, errors.New("want NAME@UID of a MountSnapshot, which `node-mounts grant` and MountBindings look up by its name")
+		return ObjectRef{}, errors.New("want NAME@UID of a MountSnapshot, which `node-mounts grant` and MountBindings look up by its name")
 	}
-	return SnapshotRef{Name: name, UID: uid, Digest: digest}, nil
+	return ObjectRef{Name: name, UID: uid, Digest: digest}, nil
 }
 
 // String returns "NAME@UID", or "NAME@UID@DIGEST".
-func (r SnapshotRef) String() string {
+func (r ObjectRef) String() string {
 	if r.Digest == "" {
 		return r.Name + "@" + r.UID
 	}
@@ -108,7 +108,7 @@ func DecodeSnapshotRequests(annotation string) SnapshotRequests {
 		return valid
 	}
 	for ref, request := range all {
-		if _, err := ParseSnapshotRef(ref); err == nil && validTarget(request.Target) {
+		if _, err := ParseObjectRef(ref); err == nil && validTarget(request.Target) {
 			valid[ref] = request
 		}
 	}

@@ -85,10 +85,10 @@ func TestEveryKindHasOneRowThatDescribesIt(t *testing.T) {
 		if !slices.Contains(deliveries, string(row.Delivery)) || row.Summary == "" || row.SourceForm == "" || row.source == nil {
 			t.Errorf("%q: incomplete row %+v", row.Kind, row)
 		}
-		if row.CreatesSource != (row.Kind == KindFiles) {
+		if row.CreatesSource != (row.Kind == KindHome) {
 			t.Errorf("%q: only home folders are created", row.Kind)
 		}
-		if (row.ChartValue == claimValue) != (row.Delivery == DeliveryBind) || row.ChartValue == "" {
+		if (row.ChartValue == sharedVolumeValue) != (row.Delivery == DeliveryBind) || row.ChartValue == "" {
 			t.Errorf("%q: binds need the claim, all else has a switch; got %q", row.Kind, row.ChartValue)
 		}
 		if info, ok := row.Kind.Info(); !ok || info.Kind != row.Kind {

@@ -200,7 +200,7 @@ type Attachment struct {
 	//
 	// +required
 	Delivery AttachmentDelivery `json:"delivery,omitempty"`
-	// source is the home folder's path on the shared claim, the bucket and prefix, or a volume's CLAIM or CLAIM/path.
+	// source is the home folder's path on the shared volume, the bucket and prefix, or a volume's CLAIM or CLAIM/path.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=1024

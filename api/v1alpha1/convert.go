@@ -37,7 +37,7 @@ func (m Mount) Grant() grant.Mount {
 func (m Mount) source() grant.Mount {
 	switch {
 	case m.Home != nil:
-		return grant.Mount{Kind: grant.KindFiles, Source: m.Home.Path}
+		return grant.Mount{Kind: grant.KindHome, Source: m.Home.Path}
 	case m.SharedFolder != nil:
 		return grant.Mount{Kind: grant.KindSharedFolder, Source: m.SharedFolder.Path}
 	case m.NFS != nil:
@@ -47,9 +47,9 @@ func (m Mount) source() grant.Mount {
 			Kind: grant.KindGit, Source: m.Git.URL, Revision: m.Git.Commit, Branch: m.Git.Branch, Depth: int(m.Git.Depth), Secret: m.Git.SecretName,
 		}
 	case m.Bucket != nil:
-		return grant.Mount{Kind: grant.KindCloudStorage, Source: joinPath(m.Bucket.Name, m.Bucket.Prefix), Secret: m.Bucket.SecretName}
+		return grant.Mount{Kind: grant.KindBucket, Source: joinPath(m.Bucket.Name, m.Bucket.Prefix), Secret: m.Bucket.SecretName}
 	case m.Bridge != nil:
-		return grant.Mount{Kind: grant.KindLocalBridge, Source: m.Bridge.UID, Secret: m.Bridge.SecretName}
+		return grant.Mount{Kind: grant.KindBridge, Source: m.Bridge.UID, Secret: m.Bridge.SecretName}
 	case m.Secret != nil:
 		return grant.Mount{Kind: grant.KindSecret, Source: m.Secret.Name, FileMode: fs.FileMode(m.Secret.DefaultMode)}
 	case m.PersistentVolumeClaim != nil:
@@ -108,7 +108,7 @@ func sourceOf(g grant.Mount) Mount {
 		return Mount{Snapshot: &SnapshotSource{Name: name, SecretName: g.Secret}}
 	}
 	switch g.Kind {
-	case grant.KindFiles:
+	case grant.KindHome:
 		return Mount{Home: &HomeSource{Path: g.Source}}
 	case grant.KindSharedFolder, grant.KindPlain:
 		return Mount{SharedFolder: &SharedFolderSource{Path: g.Source}}
@@ -117,10 +117,10 @@ func sourceOf(g grant.Mount) Mount {
 		return Mount{NFS: &NFSSource{Server: server, Path: strings.TrimPrefix(g.Source[len(server):], ":")}}
 	case grant.KindGit:
 		return Mount{Git: &GitSource{URL: g.Source, Commit: g.Revision, Branch: g.Branch, Depth: int32(g.Depth), SecretName: g.Secret}}
-	case grant.KindCloudStorage:
+	case grant.KindBucket:
 		name, prefix := SplitName(g.Source)
 		return Mount{Bucket: &BucketSource{Name: name, Prefix: prefix, SecretName: g.Secret}}
-	case grant.KindLocalBridge:
+	case grant.KindBridge:
 		return Mount{Bridge: &BridgeSource{UID: g.Source, SecretName: g.Secret}}
 	case grant.KindSecret:
 		return Mount{Secret: &SecretSource{Name: g.Source, DefaultMode: int32(g.FileMode)}}
@@ -172,7 +172,7 @@ func (r Rule) Flat() FlatRule {
 func (r Rule) source() FlatRule {
 	switch {
 	case r.Home != nil:
-		return FlatRule{Kind: grant.KindFiles, Source: r.Home.Path}
+		return FlatRule{Kind: grant.KindHome, Source: r.Home.Path}
 	case r.SharedFolder != nil:
 		return FlatRule{Kind: grant.KindSharedFolder, Source: r.SharedFolder.Path}
 	case r.NFS != nil:
@@ -180,9 +180,9 @@ func (r Rule) source() FlatRule {
 	case r.Git != nil:
 		return FlatRule{Kind: grant.KindGit, Source: r.Git.URL, Secrets: r.Git.SecretNames}
 	case r.Bucket != nil:
-		return FlatRule{Kind: grant.KindCloudStorage, Source: joinPath(r.Bucket.Name, r.Bucket.Prefix), Secrets: r.Bucket.SecretNames, Roles: r.Bucket.Roles}
+		return FlatRule{Kind: grant.KindBucket, Source: joinPath(r.Bucket.Name, r.Bucket.Prefix), Secrets: r.Bucket.SecretNames, Roles: r.Bucket.Roles}
 	case r.Bridge != nil:
-		return FlatRule{Kind: grant.KindLocalBridge, Source: r.Bridge.UID, Secrets: r.Bridge.SecretNames}
+		return FlatRule{Kind: grant.KindBridge, Source: r.Bridge.UID, Secrets: r.Bridge.SecretNames}
 	case r.Secret != nil:
 		return FlatRule{Kind: grant.KindSecret, Source: r.Secret.Name}
 	case r.PersistentVolumeClaim != nil:
@@ -196,11 +196,11 @@ func (r Rule) source() FlatRule {
 }
 
 // MemberName returns the field of a Mount or a Rule that has the sources of a kind, such as "home" for
-// [grant.KindFiles].
+// [grant.KindHome].
 func MemberName(kind grant.Kind) string {
 	return cmp.Or(map[grant.Kind]string{
-		grant.KindPlain: "sharedFolder", grant.KindSharedFolder: "sharedFolder", grant.KindFiles: "home",
-		grant.KindCloudStorage: "bucket", grant.KindLocalBridge: "bridge", grant.KindVolume: "persistentVolumeClaim",
+		grant.KindPlain: "sharedFolder", grant.KindSharedFolder: "sharedFolder", grant.KindHome: "home",
+		grant.KindBucket: "bucket", grant.KindBridge: "bridge", grant.KindVolume: "persistentVolumeClaim",
 	}[kind], string(kind))
 }
 

@@ -79,11 +79,11 @@ type Mount struct {
 	// +required
 	Target Target `json:"target,omitempty"`
 
-	// home is a home folder on the shared claim. It is created on first use.
+	// home is a home folder on the shared volume. It is created on first use.
 	//
 	// +optional
 	Home *HomeSource `json:"home,omitempty"`
-	// sharedFolder is an existing directory on the shared claim, such as a dataset.
+	// sharedFolder is an existing directory on the shared volume, such as a dataset.
 	//
 	// +optional
 	SharedFolder *SharedFolderSource `json:"sharedFolder,omitempty"`
@@ -170,7 +170,7 @@ type CopyOnWrite struct {
 
 // HomeSource is a home folder.
 type HomeSource struct {
-	// path is the directory beneath the shared claim, such as "home/users/$(user)".
+	// path is the directory beneath the shared volume, such as "home/users/$(user)".
 	//
 	// +kubebuilder:validation:Pattern=`[^/]`
 	// +required
@@ -182,9 +182,9 @@ type HomeSource struct {
 	OnlyWithOtherHome bool `json:"onlyWithOtherHome,omitzero"`
 }
 
-// SharedFolderSource is an existing directory on the shared claim.
+// SharedFolderSource is an existing directory on the shared volume.
 type SharedFolderSource struct {
-	// path is the directory beneath the shared claim, such as "datasets/imagenet".
+	// path is the directory beneath the shared volume, such as "datasets/imagenet".
 	//
 	// +kubebuilder:validation:Pattern=`[^/]`
 	// +required

@@ -121,7 +121,7 @@ type Rule struct {
 	//
 	// +optional
 	Home *PathRule `json:"home,omitempty"`
-	// sharedFolder allows existing directories on the shared claim.
+	// sharedFolder allows existing directories on the shared volume.
 	//
 	// +optional
 	SharedFolder *PathRule `json:"sharedFolder,omitempty"`
@@ -206,7 +206,7 @@ type CopyOnWriteRule struct {
 	WorkspaceNames []NamePattern `json:"workspaceNames,omitempty"`
 }
 
-// PathRule matches directories on the shared claim.
+// PathRule matches directories on the shared volume.
 type PathRule struct {
 	// path is a pattern, such as "home/users/$(user)" or "teams/$(namespace)/**".
 	//

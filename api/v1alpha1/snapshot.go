@@ -35,19 +35,19 @@ type MountSnapshot struct {
 	Spec MountSnapshotSpec `json:"spec,omitzero"`
 	// status is the progress or the result.
 	//
-	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "WaitingForController", message: "waiting for the snapshot controller, which runs if the chart has copyOnWrite.enabled, sharedClaim.name and controller.enabled, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
+	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "WaitingForController", message: "waiting for the snapshot controller, which runs if the chart has copyOnWrite.enabled, sharedVolume.claimName and controller.enabled, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
 	// +optional
 	Status MountSnapshotStatus `json:"status,omitzero"`
 }
 
 // Ref returns "NAME@UID", the snapshot's key in [grant.SnapshotRequests].
 func (s *MountSnapshot) Ref() string {
-	return grant.SnapshotRef{Name: s.Name, UID: string(s.UID)}.String()
+	return grant.ObjectRef{Name: s.Name, UID: string(s.UID)}.String()
 }
 
 // ForkRef returns the value of [grant.Mount.Snapshot] that starts a mount from this snapshot, once it is ready.
 func (s *MountSnapshot) ForkRef() string {
-	return grant.SnapshotRef{Name: s.Name, UID: string(s.UID), Digest: s.Status.Digest}.String()
+	return grant.ObjectRef{Name: s.Name, UID: string(s.UID), Digest: s.Status.Digest}.String()
 }
 
 // ReadyCondition returns the Ready condition. Its reason is ReasonWaitingForController if there is none yet.
@@ -191,7 +191,7 @@ type MountSnapshotStatus struct {
 	//
 	// +optional
 	Base *SnapshotBase `json:"base,omitempty"`
-	// size is the size of the snapshot's file on the shared claim, rounded up for display.
+	// size is the size of the snapshot's file on the shared volume, rounded up for display.
 	//
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string

@@ -13,7 +13,7 @@ import (
 // WorkspaceFinalizer is on a Workspace only while a node has it, so that a deletion waits for the final save.
 const WorkspaceFinalizer = "mounts.datalayer.io/in-use"
 
-// Workspace is a writable copy that outlives its Pod: it is saved to the shared claim, and continues in the next Pod
+// Workspace is a writable copy that outlives its Pod: it is saved to the shared volume, and continues in the next Pod
 // that mounts it, on any node. One Pod has it at a time. Deleting it frees its storage, but waits while it is mounted.
 //
 // +kubebuilder:object:root=true
@@ -44,13 +44,13 @@ type Workspace struct {
 	Spec WorkspaceSpec `json:"spec"`
 	// status says who has the workspace, and what is stored.
 	//
-	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "WaitingForController", message: "waiting for the snapshot controller, which runs if the chart has copyOnWrite.enabled, sharedClaim.name and controller.enabled, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
+	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "WaitingForController", message: "waiting for the snapshot controller, which runs if the chart has copyOnWrite.enabled, sharedVolume.claimName and controller.enabled, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
 	// +optional
 	Status WorkspaceStatus `json:"status,omitzero"`
 }
 
 // Ref returns "NAME@UID", the value of [grant.Mount.Workspace].
-func (w *Workspace) Ref() string { return grant.SnapshotRef{Name: w.Name, UID: string(w.UID)}.String() }
+func (w *Workspace) Ref() string { return grant.ObjectRef{Name: w.Name, UID: string(w.UID)}.String() }
 
 // ReadyCondition returns the Ready condition. Its reason is ReasonWaitingForController until the status applies to
 // the current spec.
@@ -218,7 +218,7 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	SavedAt *metav1.Time `json:"savedAt,omitempty"`
-	// record is the number of the latest record on the shared claim.
+	// record is the number of the latest record on the shared volume.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -306,7 +306,7 @@ type RecoveredChanges struct {
 	//
 	// +optional
 	PodName Text `json:"podName,omitempty"`
-	// bytes is their size on the shared claim.
+	// bytes is their size on the shared volume.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991

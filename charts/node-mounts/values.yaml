@@ -44,11 +44,11 @@ image:
 imagePullSecrets: []
 
 # The PersistentVolumeClaim that every agent mounts. It holds home folders, datasets and snapshots.
-sharedClaim:
+sharedVolume:
   # ReadWriteMany claim in the release's namespace that holds the directories to grant. Without one, the kinds `files`, `shared-folder` and `""` are disabled, and another kind must be enabled.
   # @schema name
-  name: ""
-  # Further ReadWriteMany claims, by name: with `{shard-2: homes-2}`, the source `shard-2/users/ada` is `users/ada` on the claim `homes-2`. A name has up to 32 lower-case letters, digits and dashes, and is not `default`. `null` removes one. Requires `name`.
+  claimName: ""
+  # Further ReadWriteMany claims, by name: with `{shard-2: homes-2}`, the source `shard-2/users/ada` is `users/ada` on the claim `homes-2`. A name has up to 32 lower-case letters, digits and dashes, and is not `default`. `null` removes one. Requires `claimName`.
   # @schema extraClaims
   extra: {}
   # Path at which the agent mounts the claim. The extra claims are at this path plus `.d/NAME`.
@@ -57,7 +57,7 @@ sharedClaim:
   # Keep the claims mounted while an agent is replaced, with a DaemonSet for each. Use it with CSI drivers that serve a mount from a process that exits with the last Pod using the claim.
   keepMounted: false
 
-# The kinds that do not need the shared claim. Each is off, unless the profile enables it. Turning one off ends its mounts and deletes no data.
+# The kinds that do not need the shared volume. Each is off, unless the profile enables it. Turning one off ends its mounts and deletes no data.
 kinds:
   git:
     # Enable the kind `git`: a repository at a commit, fetched once per node and mounted read-only. Private repositories require `credentials`.
@@ -96,7 +96,7 @@ kinds:
     # Ports that the NetworkPolicy opens for git. Include the proxy's port.
     # @schema ports
     ports: [443, 22]
-  cloudStorage:
+  bucket:
     # Enable the kind `cloud-storage`: S3 buckets, each served by a process in the supervisor. Requires `credentials`.
     # @schema boolean
     enabled: null
@@ -137,7 +137,7 @@ kinds:
     # NetworkPolicy peers for those ports. Empty allows everything except link-local addresses, metadata services, `networkPolicy.nodeCidrs` and `apiServer.cidr`.
     # @schema [peer]
     egressTo: []
-  localBridge:
+  bridge:
     # Enable the kind `local-bridge`: users' local folders, each served by a process in the supervisor. Requires `credentials` and `relay.host`.
     # @schema boolean
     enabled: null
@@ -158,7 +158,7 @@ kinds:
     # Enable the kind `secret`: the keys of a Secret as read-only files in memory. Requires `credentials`.
     # @schema boolean
     enabled: null
-  volume:
+  persistentVolumeClaim:
     # Enable the kind `volume`: a PersistentVolumeClaim of the Pod's namespace. Requires the controller, and lets it create holder Pods in the served namespaces: see `holders`.
     # @schema boolean
     enabled: null
@@ -168,7 +168,7 @@ kinds:
     enabled: null
 
 copyOnWrite:
-  # Enable the mode `cow`, a private writable copy of a repository, an image or a shared folder, and the kind `empty`. The nodes need overlayfs and loop devices. With `sharedClaim` and the controller, this also enables MountSnapshots, which are stored on that claim. Off, unless the profile enables it.
+  # Enable the mode `cow`, a private writable copy of a repository, an image or a shared folder, and the kind `empty`. The nodes need overlayfs and loop devices. With `sharedVolume` and the controller, this also enables MountSnapshots, which are stored on that claim. Off, unless the profile enables it.
   # @schema boolean
   enabled: null
 
@@ -272,7 +272,7 @@ controller:
     # MountBindings, MountSnapshots, Workspaces, MountExports and Secrets of bridges. The controllers keep them in memory: see `resources`.
     # @schema {minimum: 1, maximum: 1000000}
     objects: 1000
-    # Snapshots and workspaces on the shared claim. Keep it well below the claim's size.
+    # Snapshots and workspaces on the shared volume. Keep it well below the claim's size.
     # @schema size
     stored: 512Gi
   # Pod labels that sources and Secret names may refer to, each with the accounts that may set it: `{node-mounts/home: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this regardless of `admission`, and makes each label immutable once set.
@@ -290,7 +290,7 @@ controller:
   # Priority class, also of the snapshot controller.
   # @schema optionalName
   priorityClassName: system-cluster-critical
-  # Node selector, also of the snapshot controller, whose nodes must be able to mount the shared claim.
+  # Node selector, also of the snapshot controller, whose nodes must be able to mount the shared volume.
   nodeSelector:
     kubernetes.io/os: linux
   # Tolerations, also of the snapshot controller. The default replaces the replica of a lost node after 30 seconds instead of five minutes.
@@ -344,7 +344,7 @@ supervisor:
   # Seconds that the processes get to upload pending writes when the supervisor shuts down.
   # @schema {minimum: 1, maximum: 3600}
   graceSeconds: 25
-  # Requests and limits. Do not set a memory limit: one process could get all of them killed. `kinds.cloudStorage.memory` limits each process.
+  # Requests and limits. Do not set a memory limit: one process could get all of them killed. `kinds.bucket.memory` limits each process.
   # @schema resources
   resources:
     requests:
@@ -505,10 +505,10 @@ admission:
 nodeMountGateway:
   # Run the gateway. Set to `false`, with `driver.gatewayOnly: false`, to run only the CSI driver.
   enabled: true
-  # `sharedClaim.name`.
+  # `sharedVolume.claimName`.
   # @schema optionalName
   sharedFilesystemClaim: null
-  # `sharedClaim.mountPath`.
+  # `sharedVolume.mountPath`.
   # @schema path
   sharedFilesystemMountPath: null
   # `agent.root`.
@@ -526,10 +526,10 @@ nodeMountGateway:
   # `credentials`.
   # @schema boolean
   credentials: null
-  # `kinds.localBridge.enabled`.
+  # `kinds.bridge.enabled`.
   # @schema boolean
   localBridges: null
-  # `kinds.cloudStorage.enabled`.
+  # `kinds.bucket.enabled`.
   # @schema boolean
   buckets: null
   # `kinds.git.enabled`.

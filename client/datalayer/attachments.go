@@ -35,7 +35,7 @@ type Attachment struct {
 	// "datasource" and others. It is not a [grant.Kind].
 	Kind     string `json:"kind,omitempty"`
 	Delivery string `json:"delivery,omitempty"`
-	// Source is the home folder's path beneath the shared claim, the bucket and prefix, or a volume's
+	// Source is the home folder's path beneath the shared volume, the bucket and prefix, or a volume's
 	// PersistentVolumeClaim in the Pod's namespace, as CLAIM or CLAIM/path. It is not written to the annotation.
 	Source string     `json:"-"`
 	Target string     `json:"target,omitempty"`
@@ -54,12 +54,12 @@ func (a Attachment) Mount() (grant.Mount, bool) {
 	m := grant.Mount{UID: a.UID, Source: a.Source, Target: a.Target}
 	switch {
 	case a.Delivery == DeliveryLocalBridge:
-		m.Kind, m.Source, m.AllowExec = grant.KindLocalBridge, a.Bridge, true
+		m.Kind, m.Source, m.AllowExec = grant.KindBridge, a.Bridge, true
 		m.Secret = BridgeSecretName(a.Bridge)
-	case a.Delivery == DeliveryMount && a.Kind == string(grant.KindFiles):
-		m.Kind, m.AllowExec = grant.KindFiles, true
-	case a.Delivery == DeliveryMount && a.Kind == string(grant.KindCloudStorage):
-		m.Kind = grant.KindCloudStorage
+	case a.Delivery == DeliveryMount && a.Kind == string(grant.KindHome):
+		m.Kind, m.AllowExec = grant.KindHome, true
+	case a.Delivery == DeliveryMount && a.Kind == string(grant.KindBucket):
+		m.Kind = grant.KindBucket
 	case a.Delivery == DeliveryMount && a.Kind == string(grant.KindVolume):
 		m.Kind, m.AllowExec = grant.KindVolume, true
 	default:
@@ -82,10 +82,10 @@ func (w *resolver) addAttachment(field string, a Attachment) {
 		a.Target = ""
 	case w.checkSupported(m) != nil || info.NeedsCredentials && !w.launch.Credentials:
 		a.Code = grant.CodeGatewayKindOff
-	case m.Kind == grant.KindLocalBridge && a.Bridge == "":
+	case m.Kind == grant.KindBridge && a.Bridge == "":
 		a.Code = grant.CodeBridgeNotPrepared
 	default:
-		if m.Kind == grant.KindCloudStorage {
+		if m.Kind == grant.KindBucket {
 			m.Secret = SecretName(w.launch.Pod, m.Target)
 		}
 		w.addMount(field, m)

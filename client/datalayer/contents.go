@@ -37,9 +37,9 @@ type Content struct {
 	// Private means that the repository needs credentials. Buckets always do.
 	Private bool
 
-	Server string // nfs: the NFS server; empty means the shared claim
+	Server string // nfs: the NFS server; empty means the shared volume
 	Path   string // nfs: the absolute path of the export on Server
-	// SubPath is the directory beneath the shared claim, for type nfs without a Server.
+	// SubPath is the directory beneath the shared volume, for type nfs without a Server.
 	SubPath string
 
 	Bucket string // s3
@@ -151,13 +151,13 @@ func (c Content) source() (grant.Mount, *grant.Refusal) {
 	case c.Type == ContentS3 && (bucket == "" || strings.Contains(bucket, "/")):
 		return invalid("the bucket is empty or has a slash: name it, and move the rest to prefix")
 	case c.Type == ContentS3: // the trailing slash protects white space at the end of the prefix, which is significant
-		return grant.Mount{Kind: grant.KindCloudStorage, Source: bucket + "/" + strings.TrimSpace(c.Prefix) + "/"}, nil
+		return grant.Mount{Kind: grant.KindBucket, Source: bucket + "/" + strings.TrimSpace(c.Prefix) + "/"}, nil
 	case c.Type != ContentNFS:
 		return grant.Mount{}, &grant.Refusal{Code: grant.CodeUnsupportedKind, Message: `the type must be "git", "nfs" or "s3"`}
 	case server == "" && path == "" && c.SubPath != "":
 		return grant.Mount{Kind: grant.KindSharedFolder, Source: c.SubPath}, nil
 	case server == "" || path == "" || c.SubPath != "":
-		return invalid("set either subPath, for the shared claim, or both server and path")
+		return invalid("set either subPath, for the shared volume, or both server and path")
 	case strings.Contains(server, "/"):
 		return invalid("the server is not a valid host: use a DNS name or an address")
 	case strings.Contains(server, ":") && !strings.HasPrefix(server, "["): // an IPv6 address

@@ -66,7 +66,7 @@ func TestEveryTypeOfContentBecomesAGrantOfItsKind(t *testing.T) {
 		{Kind: grant.KindGit, Source: "https://git.example.org/o/r.git", Target: "private", AllowExec: true, Revision: commit, Secret: datalayer.SecretName(l.Pod, "private")},
 		{Kind: grant.KindSharedFolder, Source: "datasets/penguins", Target: "penguins"},
 		{Kind: grant.KindNFS, Source: "filer.example.org:/srv/climate", Target: "climate"},
-		{Kind: grant.KindCloudStorage, Source: "b/taxi", Target: "taxi", Secret: datalayer.SecretName(l.Pod, "taxi")},
+		{Kind: grant.KindBucket, Source: "b/taxi", Target: "taxi", Secret: datalayer.SecretName(l.Pod, "taxi")},
 	} {
 		want.Mode = grant.ReadOnly
 		if got[i] != want {

@@ -155,7 +155,7 @@ func (w *resolver) addMount(field string, m grant.Mount) {
 func (w *resolver) addHome() {
 	home, hasHome := strings.Trim(w.launch.Home.Source, "/"), false
 	for _, m := range w.result.Mounts {
-		if m.Kind == grant.KindFiles {
+		if m.Kind == grant.KindHome {
 			hasHome = true
 			if m.Source == home {
 				return

@@ -10,7 +10,7 @@ import (
 )
 
 func home(target string) grant.Mount {
-	return grant.Mount{Kind: grant.KindFiles, Source: "home/users/" + target, Target: target, AllowExec: true}
+	return grant.Mount{Kind: grant.KindHome, Source: "home/users/" + target, Target: target, AllowExec: true}
 }
 
 // docs/tasks/build-a-pool.md describes these cases.
@@ -63,9 +63,9 @@ func TestEachLaunchGetsTheExpectedMounts(t *testing.T) {
 }
 
 func TestAnAttachmentBecomesAMountOfItsKind(t *testing.T) {
-	want := map[string]grant.Kind{"files mount": grant.KindFiles, "cloud-storage mount": grant.KindCloudStorage, "volume mount": grant.KindVolume}
+	want := map[string]grant.Kind{"files mount": grant.KindHome, "cloud-storage mount": grant.KindBucket, "volume mount": grant.KindVolume}
 	for _, kind := range []string{"files", "dataset", "volume", "cloud-storage", "datasource", "data-server", "mcp", "environment"} {
-		want[kind+" local-bridge"] = grant.KindLocalBridge
+		want[kind+" local-bridge"] = grant.KindBridge
 		for _, delivery := range []string{"mount", "local-bridge", "materialize", "client", "environment"} {
 			m, is := datalayer.Attachment{Kind: kind, Delivery: delivery, Source: "s", Target: "t", Bridge: "b7"}.Mount()
 			if as, mounted := want[kind+" "+delivery]; is != mounted || m.Kind != as {
@@ -88,7 +88,7 @@ func TestASandboxStartsWithoutAnUnavailableAttachment(t *testing.T) {
 		"a bridge":            {bridge, func(*datalayer.Launch) {}, "", "bridge-01hb"},
 		"no bridge yet":       {missing, func(*datalayer.Launch) {}, "BRIDGE_NOT_PREPARED", ""},
 		"a bucket":            {photos, func(*datalayer.Launch) {}, "", datalayer.SecretName(everything().Pod, "photos")},
-		"bridges are off":     {bridge, func(l *datalayer.Launch) { l.EnabledKinds = []grant.Kind{grant.KindFiles} }, "GATEWAY_KIND_OFF", ""},
+		"bridges are off":     {bridge, func(l *datalayer.Launch) { l.EnabledKinds = []grant.Kind{grant.KindHome} }, "GATEWAY_KIND_OFF", ""},
 		"Secrets are off":     {photos, func(l *datalayer.Launch) { l.Credentials = false }, "GATEWAY_KIND_OFF", ""},
 		"both, and no bridge": {missing, func(l *datalayer.Launch) { l.Credentials, l.EnabledKinds = false, nil }, "GATEWAY_KIND_OFF", ""},
 	} {
@@ -116,7 +116,7 @@ func TestAVolumeAttachmentIsGrantedIfItsKindIsEnabled(t *testing.T) {
 	if !slices.Equal(got.Mounts, []grant.Mount{want}) || got.Attachments[0].Code != "" {
 		t.Errorf("enabled: %+v", got)
 	}
-	l.EnabledKinds = []grant.Kind{grant.KindFiles}
+	l.EnabledKinds = []grant.Kind{grant.KindHome}
 	got, err = datalayer.ResolveLaunch(nil, l)
 	must(t, err)
 	if len(got.Mounts) > 0 || got.Attachments[0].Code != grant.CodeGatewayKindOff {
@@ -126,9 +126,9 @@ func TestAVolumeAttachmentIsGrantedIfItsKindIsEnabled(t *testing.T) {
 
 func TestProblemsOfALaunchAreListedByField(t *testing.T) {
 	l := everything()
-	l.Mounts = []grant.Mount{home("team"), {Kind: grant.KindFiles, Source: "../etc", Target: "etc"}}
+	l.Mounts = []grant.Mount{home("team"), {Kind: grant.KindHome, Source: "../etc", Target: "etc"}}
 	l.Attachments = []datalayer.Attachment{{Kind: "files", Delivery: "mount", Source: "home/b", Target: "team"}, {Kind: "files", Delivery: "mount", Source: "home/c", Target: "."}}
-	l.Home = grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "team/ada"}
+	l.Home = grant.Mount{Kind: grant.KindHome, Source: "home/ada", Target: "team/ada"}
 	_, err := datalayer.ResolveLaunch([]datalayer.Content{dataset("team")}, l)
 	want := []string{"contents[0]", "launch.attachments[0]", "launch.attachments[1]", "launch.home", "launch.mounts[1]"}
 	if fields := badFields(t, err); !slices.Equal(fields, want) {

@@ -38,7 +38,7 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 	put(t, nodeview.ClaimPath(node.Claim, "small")+"/f", strings.Repeat("x", 512<<10))
 	_, config := cluster(t)
 	a := start(t, node, config, func(c *agentconfig.Config) {
-		c.SharedClaim.Extra = map[string]string{"missing": "a", "small": "b", "unlimited": "c"}
+		c.SharedVolume.Extra = map[string]string{"missing": "a", "small": "b", "unlimited": "c"}
 	})
 	a.WaitForLog("watching the node's pods")
 	var metrics string

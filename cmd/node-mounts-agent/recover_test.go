@@ -66,7 +66,7 @@ func grantedTargets(t *testing.T, n *agenttest.Node, name string) *agenttest.Pod
 	n.MakeClaimDir("home/"+name, 0o777, "notes")
 	n.MakeClaimDir("datasets/"+name, 0o755, "notes")
 	p.Grant(
-		grant.Mount{Kind: grant.KindFiles, Source: "home/" + name, Target: "home", AllowExec: true},
+		grant.Mount{Kind: grant.KindHome, Source: "home/" + name, Target: "home", AllowExec: true},
 		grant.Mount{Kind: grant.KindSharedFolder, Source: "datasets/" + name, Target: "data", Mode: grant.ReadOnly},
 	)
 	p.MustReport(grant.StateReady, []string{"data", "home"}, nil)

@@ -71,7 +71,7 @@ that contains a label of the Pod is listed, but never gives a yes.`,
 		RunE: c.run,
 	}
 	f := cmd.Flags()
-	f.StringVar(&c.kind, "kind", string(grant.KindFiles), "kind: "+kindNames())
+	f.StringVar(&c.kind, "kind", string(grant.KindHome), "kind: "+kindNames())
 	f.StringVar(&c.source, "source", "", "what to mount, as for grant")
 	f.StringVar(&c.mode, "mode", "", "rw, ro or cow (default: as for grant)")
 	c.addFlags(cmd)

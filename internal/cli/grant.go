@@ -87,7 +87,7 @@ func (g *grantOptions) addMountFlags(cmd *cobra.Command) {
 	f, m := cmd.Flags(), &g.entry
 	f.StringVar(&m.Source, "source", "", "what to mount: a directory on the shared volume, or the address or name that the kind requires")
 	f.StringVar(&m.Target, "target", "", "name of the directory in the Pod")
-	f.StringVar(&g.kind, "kind", string(grant.KindFiles), `kind: `+kindNames())
+	f.StringVar(&g.kind, "kind", string(grant.KindHome), `kind: `+kindNames())
 	f.StringVar(&g.mode, "mode", "", "rw, ro or cow (default: cow for empty and with --snapshot, ro for shared-folder, git, image and secret, otherwise rw)")
 	f.BoolVar(&g.noExec, "no-exec", false, "mount with noexec")
 	f.StringVar(&m.Revision, "revision", "", "commit ID, branch, tag or HEAD, for kind git")
@@ -347,7 +347,7 @@ func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 		return "--kind image pulls with the Pod's imagePullSecrets: omit --secret"
 	case m.Secret != "" && v1alpha1.MountOf(m).Grant().Secret == "" && m.Snapshot == "":
 		return fmt.Sprintf("--kind %s takes no credentials: omit --secret", m.Kind)
-	case m.Kind == grant.KindCloudStorage && m.Secret == "" && m.Mode != grant.ReadOnly:
+	case m.Kind == grant.KindBucket && m.Secret == "" && m.Mode != grant.ReadOnly:
 		return "--secret is missing: a writable bucket needs the name of a Secret; `node-mounts secret` creates one. For a public bucket, pass --mode ro"
 	}
 	return ""

@@ -173,7 +173,7 @@ func (a *fakeAgent) updateCopies(uid string, mounted []grant.Mount) {
 		if m.Mode != grant.CopyOnWrite {
 			continue
 		}
-		snapshot, _ := grant.ParseSnapshotRef(m.Snapshot)
+		snapshot, _ := grant.ParseObjectRef(m.Snapshot)
 		i := slices.IndexFunc(copies, func(c grant.Copy) bool {
 			return c.Target == m.Target && c.Workspace == m.Workspace && c.User == m.User && c.Base == m.Base().String() && c.SnapshotUID == snapshot.UID
 		})

@@ -79,7 +79,7 @@ func (k *secretOptions) purpose() (m grant.Mount, read func(*cobra.Command, stri
 		return m, nil, cmdline.Usage(errors.New("--source is missing: a bucket or a repository"),
 			"for the kind secret, use `kubectl create secret generic`, and label it "+v1alpha1.MountableLabel+"=true")
 	}
-	m = grant.Mount{Kind: grant.KindCloudStorage, Source: strings.TrimPrefix(k.source, "s3://"), Target: "x", Mode: grant.ReadOnly}
+	m = grant.Mount{Kind: grant.KindBucket, Source: strings.TrimPrefix(k.source, "s3://"), Target: "x", Mode: grant.ReadOnly}
 	read = k.readBucket
 	if strings.Contains(m.Source, ":") { // bucket names have no colon
 		m.Kind, m.Revision, read = grant.KindGit, anyCommit, k.readRepository
@@ -114,7 +114,7 @@ func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 		return err
 	}
 	var keep []string
-	if m.Kind == grant.KindCloudStorage {
+	if m.Kind == grant.KindBucket {
 		keep = k.keptBucketKeys(cmd)
 	}
 	renewed, err := writeSecret(cmd.Context(), s, pod, name, data, keep)
@@ -155,9 +155,9 @@ func printSecret(w io.Writer, pod string, m grant.Mount, name string, renewed bo
 	if renewed {
 		fmt.Fprintf(w, "secret/%s renewed (%s)\n", name, keys)
 		switch {
-		case m.Kind == grant.KindCloudStorage && data[awscreds.KeyAnonymous] != nil:
+		case m.Kind == grant.KindBucket && data[awscreds.KeyAnonymous] != nil:
 			fmt.Fprintln(w, "If the bucket is mounted, revoke it and grant it again.")
-		case m.Kind == grant.KindCloudStorage:
+		case m.Kind == grant.KindBucket:
 			fmt.Fprintln(w, "If the bucket is mounted, it uses the new credential within a minute.")
 		}
 		return nil

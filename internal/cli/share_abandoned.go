@@ -27,7 +27,7 @@ func (b *binder) makeRoom(ctx context.Context, relay admin.Client, owner string)
 		return err
 	}
 	bridgesInPod := slices.DeleteFunc(grant.Decode(b.pod.Annotations[b.names.Mounts]).Mounts, func(m grant.Mount) bool {
-		return m.Kind != grant.KindLocalBridge
+		return m.Kind != grant.KindBridge
 	})
 	if len(bridgesInPod) >= grant.MaxBridges {
 		maps.DeleteFunc(shares, func(_ string, o v1alpha1.MountBinding) bool { return o.Spec.Pods.UID != b.ref.UID })

@@ -53,7 +53,7 @@ func (p *podShare) uid(cmd *cobra.Command) (uid string, err error) {
 // mount creates the bridge's Secret and binding, and waits for the mount. unmount undoes both.
 func (p *podShare) mount(cmd *cobra.Command, relay admin.Client, bridge admin.CreateResponse) (unmount func() error, err error) {
 	m, err := grant.Clean(grant.Mount{
-		Kind: grant.KindLocalBridge, Source: bridge.UID, Target: cmp.Or(p.target, bridge.Folder), Mode: grant.Mode(bridge.Mode), AllowExec: true,
+		Kind: grant.KindBridge, Source: bridge.UID, Target: cmp.Or(p.target, bridge.Folder), Mode: grant.Mode(bridge.Mode), AllowExec: true,
 		Secret: bridgeSecretName(bridge.Bridge),
 	})
 	if err != nil {

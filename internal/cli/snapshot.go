@@ -39,7 +39,7 @@ func newSnapshot() *cobra.Command {
 		Use:   "snapshot (POD TARGET | --workspace WORKSPACE) [NAME]",
 		Short: "Save the changes in a copy-on-write mount, so that other Pods can start from them",
 		Long: `snapshot creates a MountSnapshot: a crash-consistent copy of the changes in a mount with
-the mode cow and the kind git, image or empty, stored on the shared claim. The Pod keeps
+the mode cow and the kind git, image or empty, stored on the shared volume. The Pod keeps
 running, and its writes pause briefly. Without a NAME, one is generated. A workspace need
 not be mounted.
 
@@ -199,7 +199,7 @@ func (o *operation) explainSnapshotError(name string, err error) error {
 	object := "mountsnapshot " + o.kubectlArgs(client.PodRef{Namespace: o.ref.Namespace, Name: name})
 	switch state, ok := errors.AsType[*client.MountError](err); {
 	case ok && state.Reason == v1alpha1.ReasonWaitingForController:
-		return cmdline.WithHint(err, "snapshots need a shared claim and the Helm value "+grant.CopyOnWriteValue+"=true; `node-mounts verify` checks the Deployment with the label "+
+		return cmdline.WithHint(err, "snapshots need a shared volume and the Helm value "+grant.CopyOnWriteValue+"=true; `node-mounts verify` checks the Deployment with the label "+
 			agentclient.SnapshotControllerLabel+". The snapshot is taken when that starts, unless you run `kubectl delete "+object+"`")
 	case ok && state.Reason == v1alpha1.ReasonInProgress:
 		return cmdline.WithHint(err, "the snapshot may still be in progress: `kubectl get "+object+" -o wide` shows its state")

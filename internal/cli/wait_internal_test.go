@@ -19,7 +19,7 @@ func set(t *testing.T, mounts ...grant.Mount) string {
 
 // Eight people grant at once: each waits for the folder that is theirs.
 func TestAWaitFollowsALaterGrantWithTheSameEntries(t *testing.T) {
-	mine := grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true}
+	mine := grant.Mount{Kind: grant.KindHome, Source: "home/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true}
 	other := grant.Mount{Source: "d", Target: "data", Mode: grant.ReadOnly}
 	changed := mine
 	changed.Mode = grant.ReadOnly
@@ -61,7 +61,7 @@ func keysOf(flaws []mismatch) string {
 }
 
 func TestAStatusIsCheckedOnlyForTheCommandsTargets(t *testing.T) {
-	ada := grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada"}
+	ada := grant.Mount{Kind: grant.KindHome, Source: "home/ada", Target: "ada"}
 	data := grant.Mount{Source: "d", Target: "data"}
 	both, alone, nothing := set(t, ada, data), set(t, ada), set(t)
 	held, dead, full := grant.CodeHeld, grant.CodeMountDead, grant.CodeTooManyMounts
@@ -98,7 +98,7 @@ func TestAStatusIsCheckedOnlyForTheCommandsTargets(t *testing.T) {
 
 // A Secret is refused for many reasons, and "create it" fixes only one of them.
 func TestTheHintDependsOnTheFailureReason(t *testing.T) {
-	mount := grant.Mount{Kind: grant.KindCloudStorage, Source: "b", Target: "b", Mode: grant.ReadOnly, Secret: "s"}
+	mount := grant.Mount{Kind: grant.KindBucket, Source: "b", Target: "b", Mode: grant.ReadOnly, Secret: "s"}
 	const reason = `endpoint-url is not https: use an https:// address`
 	for name, c := range map[string]struct {
 		code          grant.Code
@@ -122,7 +122,7 @@ func TestTheHintDependsOnTheFailureReason(t *testing.T) {
 }
 
 func TestNoRevokeHintIfTheCommandRevokesOnFailure(t *testing.T) {
-	mount := grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada"}
+	mount := grant.Mount{Kind: grant.KindHome, Source: "home/ada", Target: "ada"}
 	st := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{"ada": grant.CodeMountFailed}}
 	for _, returns := range []bool{false, true} {
 		err := (&operation{session: &session{}}).checkStatus(expectation{request: client.Request{Annotation: set(t, mount)}, mounted: []string{"ada"}, revokesOnFailure: returns}, st)

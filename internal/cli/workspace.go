@@ -29,7 +29,7 @@ func newSave() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "save WORKSPACE",
 		Short: "Store a workspace's changes now, and wait",
-		Long: `save returns once everything that was written to a workspace is on the shared claim. If its
+		Long: `save returns once everything that was written to a workspace is on the shared volume. If its
 Pod has ended, it waits for the final save. List and delete workspaces with kubectl.`,
 		Example: `  node-mounts save ada`,
 		Args:    argsBetween(1, 1, "a WORKSPACE"),

@@ -313,7 +313,7 @@ func (p Plan) CheckLimits(steps Steps, spare, others int, pol Policy) *grant.Ref
 	for _, m := range p.Mounts {
 		if m.identity.IsCopy() {
 			copies++
-		} else if m.Kind() == grant.KindLocalBridge {
+		} else if m.Kind() == grant.KindBridge {
 			bridges++
 		}
 	}

@@ -13,7 +13,7 @@ import (
 func policy() plan.Policy {
 	return plan.Policy{
 		Node: "n", MaxPerPod: 4, MaxPerNode: 6, VolumeName: "gw", SandboxedRuntimes: []string{"kata"},
-		EnabledKinds: map[grant.Kind]bool{grant.KindPlain: true, grant.KindFiles: true, grant.KindSharedFolder: true},
+		EnabledKinds: map[grant.Kind]bool{grant.KindPlain: true, grant.KindHome: true, grant.KindSharedFolder: true},
 	}
 }
 
@@ -72,13 +72,13 @@ func TestTheRefusalOfADisabledKindExplainsHowToEnableIt(t *testing.T) {
 		"nfs":                        {grant.Mount{Kind: grant.KindNFS}, policy(), "Helm value kinds.nfs.enabled=true"},
 		"git":                        {grant.Mount{Kind: grant.KindGit}, policy(), "Helm value kinds.git.enabled=true"},
 		"git with a Secret":          {grant.Mount{Kind: grant.KindGit, Secret: "x"}, policy(), "Helm value kinds.git.enabled=true,credentials=true"},
-		"a bucket":                   {grant.Mount{Kind: grant.KindCloudStorage}, policy(), "Helm value kinds.cloudStorage.enabled=true,credentials=true"},
-		"a bucket, with credentials": {grant.Mount{Kind: grant.KindCloudStorage, Secret: "x"}, readers, "Helm value kinds.cloudStorage.enabled=true"},
-		"a folder of the claim":      {grant.Mount{Kind: grant.KindPlain}, policy(), "Helm value sharedClaim.name=CLAIM"},
-		"a Secret":                   {grant.Mount{Kind: grant.KindFiles, Secret: "x"}, policy(), "Helm value credentials=true"},
+		"a bucket":                   {grant.Mount{Kind: grant.KindBucket}, policy(), "Helm value kinds.bucket.enabled=true,credentials=true"},
+		"a bucket, with credentials": {grant.Mount{Kind: grant.KindBucket, Secret: "x"}, readers, "Helm value kinds.bucket.enabled=true"},
+		"a folder of the claim":      {grant.Mount{Kind: grant.KindPlain}, policy(), "Helm value sharedVolume.claimName=CLAIM"},
+		"a Secret":                   {grant.Mount{Kind: grant.KindHome, Secret: "x"}, policy(), "Helm value credentials=true"},
 	} {
 		c.mount.Source, c.mount.Target = "s", "t"
-		c.pol.EnabledKinds = map[grant.Kind]bool{grant.KindFiles: true}
+		c.pol.EnabledKinds = map[grant.Kind]bool{grant.KindHome: true}
 		p := plan.Build(set(c.mount), c.pol)
 		if len(p.Refused) != 1 || !strings.HasSuffix(p.Refused[0].Message, c.want) {
 			t.Errorf("%s: %+v, want %q", name, p.Refused, c.want)
@@ -94,13 +94,13 @@ func wantRefused(t *testing.T, p plan.Plan, code grant.Code) {
 }
 
 func TestASecretIsRefusedOnAnAgentThatMayNotReadSecretsAndOnlyAfterTheKind(t *testing.T) {
-	m := grant.Mount{Kind: grant.KindFiles, Source: "s", Target: "t", Secret: "x"}
+	m := grant.Mount{Kind: grant.KindHome, Source: "s", Target: "t", Secret: "x"}
 	wantRefused(t, plan.Build(set(m), policy()), grant.CodeSecretRefused)
-	m.Kind = grant.KindCloudStorage
+	m.Kind = grant.KindBucket
 	wantRefused(t, plan.Build(set(m), policy()), grant.CodeProcessUnsupported)
 	pol := policy()
 	pol.Credentials = true
-	m.Kind = grant.KindFiles
+	m.Kind = grant.KindHome
 	if p := plan.Build(set(m), pol); len(p.Mounts) != 1 {
 		t.Errorf("with credentials: %+v", p)
 	}
@@ -116,7 +116,7 @@ func TestAGitMountIsReadOnlyRegardlessOfTheMode(t *testing.T) {
 }
 
 func TestAnyChangeOfIdentityRemountsAGrant(t *testing.T) {
-	base := grant.Mount{Kind: grant.KindFiles, Source: "a", Target: "t", Mode: grant.ReadWrite, AllowExec: true}
+	base := grant.Mount{Kind: grant.KindHome, Source: "a", Target: "t", Mode: grant.ReadWrite, AllowExec: true}
 	was := actualMount(plan.Build(set(base), policy()), true)
 	if s := plan.Diff(was, plan.Build(set(base), policy())); len(s.Revoke)+len(s.Grant) != 0 || len(s.Keep) != 1 {
 		t.Fatalf("the same set: %+v", s)
@@ -202,10 +202,10 @@ func TestLimitsRefuseTheNewSetAndNeverTheRevocation(t *testing.T) {
 }
 
 func TestAPodMayHaveEightBridges(t *testing.T) {
-	pol := plan.Policy{MaxPerPod: 32, MaxPerNode: 32, EnabledKinds: map[grant.Kind]bool{grant.KindLocalBridge: true}}
+	pol := plan.Policy{MaxPerPod: 32, MaxPerNode: 32, EnabledKinds: map[grant.Kind]bool{grant.KindBridge: true}}
 	var mounts []grant.Mount
 	for _, target := range "abcdefghi" {
-		mounts = append(mounts, grant.Mount{Kind: grant.KindLocalBridge, Source: "bridge", Target: string(target)})
+		mounts = append(mounts, grant.Mount{Kind: grant.KindBridge, Source: "bridge", Target: string(target)})
 		p := plan.Build(set(mounts...), pol)
 		if r := p.CheckLimits(plan.Diff(nil, p), 0, 0, pol); (r != nil) != (len(mounts) > 8) {
 			t.Errorf("%d bridges: %+v", len(mounts), r)

@@ -75,7 +75,7 @@ func (s pod) mounts(targets ...string) {
 	s.t.Helper()
 	var all []grant.Mount
 	for _, target := range targets {
-		all = append(all, grant.Mount{Kind: grant.KindFiles, Source: "home/users/ada", Target: target})
+		all = append(all, grant.Mount{Kind: grant.KindHome, Source: "home/users/ada", Target: target})
 	}
 	s.Grant(all...)
 	s.AwaitStatus(func(st *grant.Status) bool { return st.State == grant.StateReady })

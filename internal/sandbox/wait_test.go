@@ -143,7 +143,7 @@ func TestExecStartsInTheMountedHomeWithTheKeysInItsEnvironment(t *testing.T) {
 	env := []string{"HOME=" + volume + "/ada", "API_KEY=placeholder"}
 	app := startProcess(t, volume, env, "exec", "--env-from=keys", "ada", "--", "sh", "-c", `echo "$$ $(pwd) $API_KEY [${EMPTY-unset}]"; exit 7`)
 	app.logs("waiting: the agent has not prepared " + volume)
-	home := grant.Mount{Kind: grant.KindFiles, Source: "home/users/ada", Target: "ada"}
+	home := grant.Mount{Kind: grant.KindHome, Source: "home/users/ada", Target: "ada"}
 	s.Grant(home)
 	s.Reconcile()
 	app.logs("waiting: not mounted: keys (mounted: ada)")
@@ -162,7 +162,7 @@ func TestExecStartsInTheMountedHomeWithTheKeysInItsEnvironment(t *testing.T) {
 func TestExecStartsOnItsWholeRequestOrNotAtAll(t *testing.T) {
 	s := start(t, t.TempDir())
 	volume := s.VolumePath()
-	home := grant.Mount{Kind: grant.KindFiles, Source: "home/users/ada", Target: "home", Request: "ada"}
+	home := grant.Mount{Kind: grant.KindHome, Source: "home/users/ada", Target: "home", Request: "ada"}
 	data := grant.Mount{Source: "typo", Target: "data", Request: "ada"}
 	optional := grant.Mount{Source: "typo", Target: "optional", Request: "other"}
 	app := startProcess(t, volume, nil, "exec", "home", "--", "ls", volume)

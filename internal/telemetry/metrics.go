@@ -36,10 +36,10 @@ const (
 	panicsTotal   = prefix + "filesystem_panics_total"
 	buildInfo     = prefix + "build_info"
 
-	claimSize       = prefix + "claim_size_bytes"
-	claimFreeBytes  = prefix + "claim_free_bytes"
-	claimInodes     = prefix + "claim_inodes"
-	claimFreeInodes = prefix + "claim_free_inodes"
+	claimSize       = prefix + "shared_volume_size_bytes"
+	claimFreeBytes  = prefix + "shared_volume_free_bytes"
+	claimInodes     = prefix + "shared_volume_inodes"
+	claimFreeInodes = prefix + "shared_volume_free_inodes"
 
 	cowBudget = prefix + "cow_budget_bytes"
 	cowUsed   = prefix + "cow_used_bytes"

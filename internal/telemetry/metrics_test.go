@@ -46,7 +46,7 @@ func exercise(r *Recorder) {
 	r.Revoked()
 	r.Released()
 	r.Leaked()
-	r.SetMounts(map[grant.Kind]int{grant.KindFiles: 2, "unknown": 1})
+	r.SetMounts(map[grant.Kind]int{grant.KindHome: 2, "unknown": 1})
 	r.SetPods(2)
 	r.SetLeaked(1)
 	r.CountBridges(func() (int, int) { return 2, 1 })
@@ -223,8 +223,8 @@ func TestTheKernelReleaseIsRead(t *testing.T) {
 
 func TestAKindReturnsToZeroWithItsLastMount(t *testing.T) {
 	r := NewRecorder("v1", "6.1.0")
-	r.SetMounts(map[grant.Kind]int{grant.KindFiles: 2, grant.KindImage: 1})
-	r.SetMounts(map[grant.Kind]int{grant.KindFiles: 3, grant.KindPlain: 1})
+	r.SetMounts(map[grant.Kind]int{grant.KindHome: 2, grant.KindImage: 1})
+	r.SetMounts(map[grant.Kind]int{grant.KindHome: 3, grant.KindPlain: 1})
 	got := map[string]float64{}
 	for _, m := range families(t, r)[mountsByKind].GetMetric() {
 		if n := m.GetGauge().GetValue(); n != 0 {

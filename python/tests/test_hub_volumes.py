@@ -35,7 +35,7 @@ def jhub(kubeconfig: str) -> Iterator[Cluster]:
     command = [
         *(f"{required('NODE_MOUNTS_HELM')}/helm", "template", "node-mounts", str(REPOSITORY / "charts/node-mounts")),
         *("--namespace=node-mounts-system", "--api-versions=admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy"),
-        f"--set=profile=jupyterhub,sharedClaim.name=shared,namespaces={{{cluster.namespace}}}",
+        f"--set=profile=jupyterhub,sharedVolume.claimName=shared,namespaces={{{cluster.namespace}}}",
         "--show-only=templates/admission-pods.yaml",
     ]
     objects = list(yaml.safe_load_all(subprocess.run(command, check=True, stdout=subprocess.PIPE).stdout))

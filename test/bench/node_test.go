@@ -65,7 +65,7 @@ func home(b *testing.B, n *simnode.Node, i int) string {
 
 // files is a grant of a home folder.
 func files(source, target string) grant.Mount {
-	return grant.Mount{Kind: grant.KindFiles, Source: source, Target: target, Mode: grant.ReadWrite, AllowExec: true}
+	return grant.Mount{Kind: grant.KindHome, Source: source, Target: target, Mode: grant.ReadWrite, AllowExec: true}
 }
 
 // encode is the grant annotation of a set.

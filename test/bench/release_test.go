@@ -61,7 +61,7 @@ func newRelease(b *testing.B) *release {
 	config.QPS, config.WarningHandler = -1, rest.NoWarnings{}
 	c := &release{b: b, config: config, admin: kubernetes.NewForConfigOrDie(config), objects: dynamic.NewForConfigOrDie(config)}
 	helm := exec.Command(filepath.Join(os.Getenv(helmEnv), "helm"), "template", "node-mounts", "../../charts/node-mounts", "-n", releaseNamespace,
-		"--kube-version=v1.37.0", "--set", "profile=sandboxes,sharedClaim.name=shared,namespaces={"+namespace+"}")
+		"--kube-version=v1.37.0", "--set", "profile=sandboxes,sharedVolume.claimName=shared,namespaces={"+namespace+"}")
 	helm.Stderr = os.Stderr
 	manifest, err := helm.Output()
 	must(b, err)

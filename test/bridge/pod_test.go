@@ -57,14 +57,14 @@ func newWorld(t *testing.T) *world {
 
 	supervisor := supervisortest.Start(t).Client()
 	w.Node = agenttest.NewNode(t)
-	w.Policy.EnabledKinds[grant.KindLocalBridge], w.Policy.Credentials = true, true
+	w.Policy.EnabledKinds[grant.KindBridge], w.Policy.Credentials = true, true
 	w.StopAgent()
 	life, end := context.WithCancel(context.Background())
 	t.Cleanup(end)
 	log := slog.New(slog.DiscardHandler)
 	reader := &secret.Reader{Source: w.secrets}
 	w.Secrets, w.Supervisor = reader, supervisor
-	w.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
+	w.Runners = map[grant.Kind]delivery.Runner{grant.KindBridge: &localbridge.Runner{
 		Program: bridgeProgram(t), RelayHost: relayHost, CA: w.ca, Owners: owners, SandboxOnlySize: 1 << 20,
 		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: log}, Listener: supervisor.Listener, Log: log, Context: life},
 	}}
@@ -105,7 +105,7 @@ func (w *world) put(p *agenttest.Pod, token, url string) {
 func secretOf(p *agenttest.Pod) string { return "bridge-of-" + p.UID }
 
 func (w *world) grant(p *agenttest.Pod) grant.Mount {
-	return grant.Mount{Kind: grant.KindLocalBridge, Source: w.bridge.UID, Target: "thesis", Mode: grant.ReadWrite, AllowExec: true, Secret: secretOf(p)}
+	return grant.Mount{Kind: grant.KindBridge, Source: w.bridge.UID, Target: "thesis", Mode: grant.ReadWrite, AllowExec: true, Secret: secretOf(p)}
 }
 
 // granted is a running Pod that has the folder.

@@ -101,7 +101,7 @@ func newWorld(t testing.TB, args ...string) *world {
 	}
 	t.Cleanup(func() { w.end() })
 	w.Node = agenttest.NewNode(t)
-	w.Policy.EnabledKinds[grant.KindCloudStorage], w.Policy.Credentials = true, true
+	w.Policy.EnabledKinds[grant.KindBucket], w.Policy.Credentials = true, true
 	w.restart()
 	return w
 }
@@ -122,7 +122,7 @@ func (w *world) restart() {
 	var life context.Context
 	life, w.end = context.WithCancel(context.Background())
 	w.Secrets, w.Supervisor = reader, client
-	w.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: &bucket.Runner{
+	w.Runners = map[grant.Kind]delivery.Runner{grant.KindBucket: &bucket.Runner{
 		Settings: settings, Credentials: &credentials.Endpoint{
 			Server:   &credentials.Server{Secrets: reader, Clock: w.credentialClock, Log: log, Lifetime: settings.CredentialLifetime()},
 			Listener: client.Listener, Log: log, Context: life,
@@ -140,7 +140,7 @@ func (w *world) pod(name string) (*agenttest.Pod, *simnode.Container) {
 
 // bucketGrant is a grant with a Secret called session.
 func bucketGrant(source string, mode grant.Mode) grant.Mount {
-	return grant.Mount{Kind: grant.KindCloudStorage, Source: source, Target: "data", Mode: mode, AllowExec: true, Secret: "session"}
+	return grant.Mount{Kind: grant.KindBucket, Source: source, Target: "data", Mode: mode, AllowExec: true, Secret: "session"}
 }
 
 // granted is a running Pod with one bucket, ready.

@@ -45,7 +45,7 @@ func upgradeWithNodesDown(t *testing.T, j *judge) {
 }
 
 func TestTheAutoscalerEvictsNoDaemonSet(t *testing.T) {
-	sets := all[*appsv1.DaemonSet](withBuckets(t, "sharedClaim.keepMounted: true").objects)
+	sets := all[*appsv1.DaemonSet](withBuckets(t, "sharedVolume.keepMounted: true").objects)
 	if len(sets) != 3 {
 		t.Fatalf("%d DaemonSets, want the agents, the supervisors and those that keep the claim mounted", len(sets))
 	}

@@ -62,8 +62,8 @@ func TestTheAgentAcceptsItsArgumentsAndFindsItsConfiguration(t *testing.T) {
 
 func TestTheChartsDefaultsAreTheAgents(t *testing.T) {
 	want := agentconfig.Default()
-	want.SharedClaim.Name = "shared-fs"
-	if got := configIn(t, must(t, "sharedClaim.name: shared-fs")); !equality.Semantic.DeepEqual(got, want) {
+	want.SharedVolume.ClaimName = "shared-fs"
+	if got := configIn(t, must(t, "sharedVolume.claimName: shared-fs")); !equality.Semantic.DeepEqual(got, want) {
 		t.Errorf("the chart has\n%+v\nand the agent\n%+v", got, want)
 	}
 }
@@ -73,16 +73,16 @@ func TestEveryKeyOfTheConfigurationFollowsItsValue(t *testing.T) {
 namespaces: [red, blue]
 credentials: true
 events: false
-sharedClaim: {name: homes, extra: {shard-2: homes-2}, mountPath: /claim}
+sharedVolume: {claimName: homes, extra: {shard-2: homes-2}, mountPath: /claim}
 kinds:
   git: {enabled: true, timeoutSeconds: 60, checkoutSize: 1Gi, checkoutFiles: 10000000, checkoutsKept: "0", memory: 300Mi, user: "7:8",
     caConfigMap: a, proxy: "http://p:1", allow: ["10.0.0.7:443", "[fd00::7]:22"], deny: [10.0.0.0/8]}
-  cloudStorage: {enabled: true, program: /opt/s3, region: eu-west-1, endpointURL: "https://minio", pathStyle: false, caConfigMap: b,
+  bucket: {enabled: true, program: /opt/s3, region: eu-west-1, endpointURL: "https://minio", pathStyle: false, caConfigMap: b,
     cacheSize: 3Gi, memory: 2Gi, insecure: true, allow: [minio, "10.0.0.7:9000"], deny: [172.16.0.0/12], proxy: "http://p:2"}
-  localBridge: {enabled: true, sandboxOnlySize: 4Gi}
+  bridge: {enabled: true, sandboxOnlySize: 4Gi}
   nfs: {enabled: true, servers: [nas.example.org, 10.0.0.0/8], timeout: 45s}
   secret: {enabled: true}
-  volume: {enabled: true}
+  persistentVolumeClaim: {enabled: true}
   image: {enabled: true}
 copyOnWrite: {enabled: true}
 pods: {annotationPrefix: example.org, volumeName: other, mountPath: /other, owner: "5:6", sandboxedRuntimes: [a, b]}
@@ -95,7 +95,7 @@ networkPolicy: {nodeCidrs: [10.1.0.0/16]}`
 	const derived = `
 agent.root: /data/nm
 kinds.git: {caFile: /etc/node-mounts/git-ca/ca.crt, deny: [10.0.0.0/8, 10.1.0.0/16]}
-kinds.cloudStorage: {caFile: /etc/node-mounts/s3-ca/ca.crt, deny: [172.16.0.0/12, 10.1.0.0/16]}
+kinds.bucket: {caFile: /etc/node-mounts/s3-ca/ca.crt, deny: [172.16.0.0/12, 10.1.0.0/16]}
 relay.caFile: /etc/node-mounts/relay-ca/ca.crt
 supervisor: ` + namespace + "/app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts"
 	got, want := flatten(t, configIn(t, must(t, values))), flatten(t, merge(t, values, derived))
@@ -112,16 +112,16 @@ func TestEachNameOfDatalayersChartRendersLikeOurs(t *testing.T) {
 	const base, gateway = "{profile: datalayer, kinds.nfs.enabled: true, relay.host: relay.example.org}", "nodeMountGateway."
 	untested := flatten(t, the(t).Values)
 	for _, c := range []struct{ name, value, conflicting, ours, needs string }{
-		{gateway + "sharedFilesystemClaim", "a", "b", "sharedClaim.name: a", ""},
-		{gateway + "sharedFilesystemMountPath", "/a", "/b", "sharedClaim.mountPath: /a", ""},
+		{gateway + "sharedFilesystemClaim", "a", "b", "sharedVolume.claimName: a", ""},
+		{gateway + "sharedFilesystemMountPath", "/a", "/b", "sharedVolume.mountPath: /a", ""},
 		{gateway + "root", "/a", "/b", "agent.root: /a", ""},
 		{gateway + "namespace", "a", "b", "namespaces: [a]", ""},
 		{gateway + "namespace", `""`, "b", `namespaces: ["*"]`, ""},
 		{gateway + "maxMountsPerPod", "1", "2", "agent.maxMountsPerPod: 1", ""},
 		{gateway + "maxMountsPerNode", "1", "2", "agent.maxMountsPerNode: 1", ""},
 		{gateway + "credentials", "true", "false", "credentials: true", ""},
-		{gateway + "localBridges", "true", "false", "kinds.localBridge.enabled: true", "credentials: true"},
-		{gateway + "buckets", "true", "false", "kinds.cloudStorage.enabled: true", "credentials: true"},
+		{gateway + "localBridges", "true", "false", "kinds.bridge.enabled: true", "credentials: true"},
+		{gateway + "buckets", "true", "false", "kinds.bucket.enabled: true", "credentials: true"},
 		{gateway + "repositories", "true", "false", "kinds.git.enabled: true", ""},
 		{gateway + "cloneTimeoutSeconds", "1", "2", "kinds.git.timeoutSeconds: 1", ""},
 		{"driver.allowInsecureRelay", "true", "false", "relay.allowInsecure: true", ""},
@@ -144,22 +144,22 @@ func TestAProfileEnablesWhatItsGuideUsesAndEveryValueOverridesIt(t *testing.T) {
 	for values, want := range map[string]string{
 		"{}":                  "controller",
 		"profile: datalayer":  "",
-		"profile: jupyterhub": "cloud-storage controller credentials",
-		"profile: sandboxes":  "controller credentials empty git image secret volume",
+		"profile: jupyterhub": "bucket controller credentials",
+		"profile: sandboxes":  "controller credentials empty git image persistentVolumeClaim secret",
 
 		"{profile: datalayer, controller.enabled: true}":                                  "controller",
 		"{profile: jupyterhub, credentials: false}":                                       "controller",
 		"{profile: jupyterhub, nodeMountGateway.buckets: false, kinds.nfs.enabled: true}": "controller credentials nfs",
-		"{profile: sandboxes, credentials: false, kinds.git.enabled: false}":              "controller empty image volume",
+		"{profile: sandboxes, credentials: false, kinds.git.enabled: false}":              "controller empty image persistentVolumeClaim",
 		"{profile: sandboxes, copyOnWrite.enabled: false, kinds.secret.enabled: false, controller.enabled: false, " +
-			"kinds.image.enabled: false, kinds.volume.enabled: false}": "credentials git",
+			"kinds.image.enabled: false, kinds.persistentVolumeClaim.enabled: false}": "credentials git",
 		"{nodeMountGateway.enabled: false, driver.gatewayOnly: false, relay.host: relay.example.org}": "",
 	} {
-		r := must(t, "sharedClaim.name: shared-fs", values)
+		r := must(t, "sharedVolume.claimName: shared-fs", values)
 		config := configIn(t, r)
 		enabled := map[string]bool{"credentials": config.Credentials, "controller": strings.Contains(r.text, "/node-mounts-controller]")}
 		for _, k := range grant.Kinds() {
-			enabled[string(k.Kind)] = !k.OnClaim() && config.Enabled(k.Kind)
+			enabled[k.Name] = !k.OnSharedVolume() && config.Enabled(k.Kind)
 		}
 		maps.DeleteFunc(enabled, func(_ string, on bool) bool { return !on })
 		if got := strings.Join(slices.Sorted(maps.Keys(enabled)), " "); got != want {
@@ -173,8 +173,8 @@ func TestAProfileEnablesWhatItsGuideUsesAndEveryValueOverridesIt(t *testing.T) {
 
 // Helm removes a key that is set to null, default included. The schema allows that only where it means "empty".
 func TestNullIsRefusedByTheSchemaOrMeansEmpty(t *testing.T) {
-	const everything = `{profile: sandboxes, sharedClaim: {name: shared-fs, keepMounted: true}, driver.gatewayOnly: false,
-kinds: {cloudStorage: {enabled: true}, localBridge: {enabled: true}, nfs: {enabled: true}},
+	const everything = `{profile: sandboxes, sharedVolume: {claimName: shared-fs, keepMounted: true}, driver.gatewayOnly: false,
+kinds: {bucket: {enabled: true}, bridge: {enabled: true}, nfs: {enabled: true}},
 relay: {deploy: true, existingSecret: relay, host: relay.example.org, ingress: {enabled: true}},
 monitoring: {podMonitor: true, dashboard: true, prometheusRule: true}}`
 	var schema map[string]any

@@ -19,7 +19,7 @@ import (
 // installed are the values of the release whose upgrades are tested.
 const installed = `
 namespaces: [` + runtimes + `, elsewhere]
-sharedClaim: {name: homes, extra: {shard-2: homes-2}}
+sharedVolume: {claimName: homes, extra: {shard-2: homes-2}}
 kinds.git.enabled: true
 driver.gatewayOnly: false
 relay.host: relay.example.org`
@@ -81,7 +81,7 @@ func granted(grant, status string, changes ...func(*corev1.Pod)) *corev1.Pod {
 // The first rows are those of agentcmd's TestTheAgentRefusesALayoutThatWouldStrandAMount.
 func strandingUpgrades(t *testing.T, j *judge) {
 	const (
-		mounted, root, claim = `{"mounted":["work"]}`, "agent.root: /other", "sharedClaim.name: other"
+		mounted, root, claim = `{"mounted":["work"]}`, "agent.root: /other", "sharedVolume.claimName: other"
 		rootChanged          = "changing agent.root from /var/lib/datalayer/node-mount-gateway would strand the mounts of 1 Pod(s), such as " + runtimes + "/sandbox"
 		homeMoved            = "users/ada off the claim homes "
 		homeGrant            = `{"mounts":[{"kind":"files","source":"users/ada","target":"work"}]}`
@@ -108,8 +108,8 @@ func strandingUpgrades(t *testing.T, j *judge) {
 		"its claim replaced":     {claim, home, homeMoved},
 		"another claim replaced": {claim, shard, ""},
 		"not on a claim":         {claim, repository, ""},
-		"its claim removed":      {"sharedClaim.extra.shard-2: null", shard, "shard-2/ada off the claim homes-2"},
-		"its source shadowed":    {"sharedClaim.extra.users: new", home, homeMoved},
+		"its claim removed":      {"sharedVolume.extra.shard-2: null", shard, "shard-2/ada off the claim homes-2"},
+		"its source shadowed":    {"sharedVolume.extra.users: new", home, homeMoved},
 
 		"a namespace that does not exist":  {"namespaces: [absent]", granted("", ""), "the served namespace absent does not exist"},
 		"its kind turned off":              {"kinds.git.enabled: false", repository, ""},
@@ -126,7 +126,7 @@ func strandingUpgrades(t *testing.T, j *judge) {
 		"a refused grant":                  {root, granted(homeGrant, `{"failed":{"work":"X"}}`), ""},
 		"a dead mount":                     {claim, granted(homeGrant, `{"failed":{"work":"X"},"mounted":["work"]}`), homeMoved},
 		"a grant that is a list":           {claim, granted(`[{"source":"users/ada","target":"work"}]`, mounted), homeMoved},
-		"a source with a leading slash":    {"sharedClaim.extra.shard-2: other", granted(`[{"source":"/shard-2/ada","target":"work"}]`, mounted), "off the claim homes-2"},
+		"a source with a leading slash":    {"sharedVolume.extra.shard-2: other", granted(`[{"source":"/shard-2/ada","target":"work"}]`, mounted), "off the claim homes-2"},
 		"a finished Pod":                   {root, granted(homeGrant, mounted, func(p *corev1.Pod) { p.Status.Phase = corev1.PodSucceeded }), ""},
 		"an unscheduled Pod":               {root, granted(homeGrant, "", func(p *corev1.Pod) { p.Spec.NodeName = "" }), ""},
 		"an agent that is not ready":       {root, granted(homeGrant, mounted, func(p *corev1.Pod) { p.Spec.NodeName = nodeTwo }), ""},

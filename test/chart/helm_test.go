@@ -161,7 +161,7 @@ func preDeleteHook(t *testing.T, r rendered) {
 }
 
 func (h helm) secondRelease(t *testing.T) {
-	const name, root = "{fullnameOverride: second, sharedClaim.name: homes}", "agent.root: /var/lib/second"
+	const name, root = "{fullnameOverride: second, sharedVolume.claimName: homes}", "agent.root: /var/lib/second"
 	for values, want := range map[string]string{
 		"{}":                                    "already use agent.root",
 		"{" + root + ", namespaces: [default]}": "already use pods.annotationPrefix",

@@ -8,26 +8,26 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 )
 
-const withHolders = "{kinds.volume.enabled: true, kinds.image.enabled: true, controller: {enabled: true}}"
+const withHolders = "{kinds.persistentVolumeClaim.enabled: true, kinds.image.enabled: true, controller: {enabled: true}}"
 
 func controllerArguments(t *testing.T, values ...string) []string {
 	t.Helper()
 	return named[*appsv1.Deployment](t, must(t, values...).objects, fullname+"-controller").Spec.Template.Spec.Containers[0].Args
 }
 
-func TestWithoutASharedClaimTheControllerProtectsNone(t *testing.T) {
-	if args := controllerArguments(t, withHolders); !slices.Contains(args, "--shared-claims=") {
+func TestWithoutASharedVolumeTheControllerProtectsNone(t *testing.T) {
+	if args := controllerArguments(t, withHolders); !slices.Contains(args, "--shared-volume-claims=") {
 		t.Errorf("the arguments are %q", args)
 	}
 }
 
 func TestTheControllerGetsTheHoldersValues(t *testing.T) {
-	args := controllerArguments(t, least, withHolders, `{sharedClaim.extra: {b: homes-2, gone: null}, agent.maxMountsPerPod: 7,
+	args := controllerArguments(t, least, withHolders, `{sharedVolume.extra: {b: homes-2, gone: null}, agent.maxMountsPerPod: 7,
 holders: {linger: 1h30m, gracePeriod: 90s, resources: {requests: {memory: 8Mi}}, image: "busybox:1", podLabels: {a: "b"}, podAnnotations: {c: "d"}, allowAttach: [one.example.org, two.example.org]}}`)
 	for _, want := range []string{
 		"--holder-image=busybox:1", "--holder-linger=1h30m", `--holder-labels={"a":"b"}`, `--holder-annotations={"c":"d"}`,
 		`--holder-resources={"requests":{"memory":"8Mi"}}`, "--holder-grace-period=90s", "--holder-owner=" + fullname + "-controller-holders",
-		"--holder-allow-attach=one.example.org,two.example.org", "--shared-claims=homes-2,shared-fs", "--max-mounts-per-pod=7",
+		"--holder-allow-attach=one.example.org,two.example.org", "--shared-volume-claims=homes-2,shared-fs", "--max-mounts-per-pod=7",
 	} {
 		if !slices.Contains(args, want) {
 			t.Errorf("%s is not in %q", want, args)
@@ -60,7 +60,7 @@ func TestEachKindAddsOnlyTheRightsThatItNeeds(t *testing.T) {
 
 func TestHolderValuesThatCannotWorkAreRefused(t *testing.T) {
 	for values, wantErr := range map[string]string{
-		"kinds.volume.enabled: true":                                 "kinds.volume needs controller.enabled",
+		"kinds.persistentVolumeClaim.enabled: true":                  "kinds.persistentVolumeClaim needs controller.enabled",
 		"kinds.image.enabled: true":                                  "kinds.image needs controller.enabled",
 		"holders: {linger: soon}":                                    "linger",
 		"holders: {podLabels: {" + names.Label + `: "true"}}`:        "which node-mounts reserves",

@@ -37,7 +37,7 @@ func defaultPolicy(t *testing.T, j *judge) {
 	j.until(t, "the default policy", read)
 	for _, k := range grant.Kinds() {
 		request := policy.Request{Mount: grant.Mount{Kind: k.Kind, Source: "a/b", Mode: grant.ReadWrite, AllowExec: true, Owner: "1:1"}}
-		if k.Kind == grant.KindSecret || k.Kind == grant.KindLocalBridge {
+		if k.Kind == grant.KindSecret || k.Kind == grant.KindBridge {
 			request.Source = "a" // a name has no slash
 		}
 		if _, refusal := policy.Check(&p, policy.Variables{}, request); refusal != nil && k.Kind != grant.KindPlain {

@@ -67,15 +67,15 @@ func TestTheAgentMayDoThisAndNothingElse(t *testing.T) {
 			agent + ": get secrets in blue", agent + ": get secrets in red",
 			agent + ": get,list,watch,patch pods in blue", agent + ": get,list,watch,patch pods in red",
 		}},
-		"with buckets": {"{events: false, kinds.cloudStorage.enabled: true, credentials: true}", []string{
+		"with buckets": {"{events: false, kinds.bucket.enabled: true, credentials: true}", []string{
 			agent + ": get secrets in datalayer-runtimes", agent + ": get,list,watch,patch pods in datalayer-runtimes", agent + ": list pods in " + namespace,
 		}},
-		"with bridges": {"{events: false, kinds.localBridge.enabled: true, credentials: true, relay: {host: relay.example.org}}", []string{
+		"with bridges": {"{events: false, kinds.bridge.enabled: true, credentials: true, relay: {host: relay.example.org}}", []string{
 			agent + ": get sandboxclaims.extensions.agents.x-k8s.io in datalayer-runtimes", agent + ": get sandboxes.agents.x-k8s.io in datalayer-runtimes",
 			agent + ": get secrets in datalayer-runtimes", agent + ": get,list,watch,patch pods in datalayer-runtimes", agent + ": list pods in " + namespace,
 		}},
 		"without events":                     {"events: false", []string{agent + ": get,list,watch,patch pods in datalayer-runtimes"}},
-		"with keepMounted, which needs none": {"{events: false, sharedClaim.keepMounted: true}", []string{agent + ": get,list,watch,patch pods in datalayer-runtimes"}},
+		"with keepMounted, which needs none": {"{events: false, sharedVolume.keepMounted: true}", []string{agent + ": get,list,watch,patch pods in datalayer-runtimes"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if got := rights(t, must(t, least, test.values).objects); !slices.Equal(got, test.want) {
@@ -86,7 +86,7 @@ func TestTheAgentMayDoThisAndNothingElse(t *testing.T) {
 }
 
 func TestTheControllerWritesSecretsInEachServedNamespace(t *testing.T) {
-	r := must(t, least, "{namespaces: [red, blue], credentials: true, kinds.localBridge.enabled: true, relay: {host: relay.example.org}, controller: {enabled: true}}")
+	r := must(t, least, "{namespaces: [red, blue], credentials: true, kinds.bridge.enabled: true, relay: {host: relay.example.org}, controller: {enabled: true}}")
 	got := slices.DeleteFunc(rights(t, r.objects), func(right string) bool {
 		return !strings.Contains(right, "-controller: ") || !strings.Contains(right, " secrets ")
 	})
@@ -115,7 +115,7 @@ func TestTheControllersAccessToSecretsAndEventsFollowsTheValues(t *testing.T) {
 func TestTheChartRenderedWithoutAClusterIsSafeToApply(t *testing.T) {
 	variants := valuesFiles(t)
 	for _, profile := range []string{"sandboxes", "jupyterhub", "datalayer"} {
-		variants[profile] = "{sharedClaim.name: shared-fs, profile: " + profile + "}"
+		variants[profile] = "{sharedVolume.claimName: shared-fs, profile: " + profile + "}"
 	}
 	entersPods := regexp.MustCompile(`\*|pods/(exec|attach|ephemeralcontainers|portforward|proxy)|nodes/proxy`)
 	for name, values := range variants {

@@ -10,36 +10,36 @@ import (
 func TestWhatCannotWorkIsRefusedInOneSentence(t *testing.T) {
 	for name, test := range map[string]struct{ values, want string }{
 		"nothing to run":                       {"nodeMountGateway.enabled: false", "there is nothing to run: leave nodeMountGateway.enabled at true"},
-		"no claim":                             {`sharedClaim.name: ""`, "there is nothing to mount: set sharedClaim.name"},
-		"keeping no claim mounted":             {`{sharedClaim.name: "", kinds.nfs.enabled: true, sharedClaim.keepMounted: true}`, "sharedClaim.keepMounted requires sharedClaim.name"},
-		"an extra claim without a first":       {`{sharedClaim.name: "", kinds.nfs.enabled: true, sharedClaim.extra: {a: b}}`, "sharedClaim.extra requires sharedClaim.name"},
-		"an extra claim called default":        {"sharedClaim.extra: {default: b}", "choose another name"},
-		"an extra claim with a slash":          {"sharedClaim.extra: {a/b: c}", "a/b"},
-		"an empty extra claim":                 {`sharedClaim.extra: {a: ""}`, "extra"},
-		"one claim under two names":            {"sharedClaim.extra: {a: c, b: c}", "sharedClaim.extra.b repeats the claim c"},
+		"no claim":                             {`sharedVolume.claimName: ""`, "there is nothing to mount: set sharedVolume.claimName"},
+		"keeping no claim mounted":             {`{sharedVolume.claimName: "", kinds.nfs.enabled: true, sharedVolume.keepMounted: true}`, "sharedVolume.keepMounted requires sharedVolume.claimName"},
+		"an extra claim without a first":       {`{sharedVolume.claimName: "", kinds.nfs.enabled: true, sharedVolume.extra: {a: b}}`, "sharedVolume.extra requires sharedVolume.claimName"},
+		"an extra claim called default":        {"sharedVolume.extra: {default: b}", "choose another name"},
+		"an extra claim with a slash":          {"sharedVolume.extra: {a/b: c}", "a/b"},
+		"an empty extra claim":                 {`sharedVolume.extra: {a: ""}`, "extra"},
+		"one claim under two names":            {"sharedVolume.extra: {a: c, b: c}", "sharedVolume.extra.b repeats the claim c"},
 		"root among the extra claims":          {"agent.root: /mnt/shared-fs.d/x", ") overlap: "},
 		"the release among its tenants":        {"namespaces: [" + namespace + "]", "or accept that with allowSharedNamespace=true"},
 		"the release in a list of tenants":     {"namespaces: [red, " + namespace + "]", "or accept that with allowSharedNamespace=true"},
 		"the Secrets of all namespaces":        {`{namespaces: ["*"], credentials: true}`, "list the served ones in namespaces"},
 		"an empty name among the namespaces":   {`namespaces: [""]`, "namespaces"},
-		"roles without buckets":                {`controller: {roles: {a: {arn: "arn:aws:iam::1:role/a", region: eu-west-1}}}`, "controller.roles needs kinds.cloudStorage.enabled"},
+		"roles without buckets":                {`controller: {roles: {a: {arn: "arn:aws:iam::1:role/a", region: eu-west-1}}}`, "controller.roles needs kinds.bucket.enabled"},
 		"a role without an ARN":                {`controller: {roles: {a: {region: eu-west-1}}}`, "arn"},
 		"the CSI driver":                       {"driver.gatewayOnly: false", "driver.gatewayOnly=false needs relay.host"},
-		"bridges without Secrets":              {"{kinds.localBridge.enabled: true, relay: {host: relay.example.org}}", "kinds.localBridge needs credentials"},
-		"bridges without a relay":              {"{kinds.localBridge.enabled: true, credentials: true}", "kinds.localBridge.enabled needs relay.host"},
+		"bridges without Secrets":              {"{kinds.bridge.enabled: true, relay: {host: relay.example.org}}", "kinds.bridge needs credentials"},
+		"bridges without a relay":              {"{kinds.bridge.enabled: true, credentials: true}", "kinds.bridge.enabled needs relay.host"},
 		"a relay whose Secret would change":    {"relay.deploy: true", "relay.existingSecret"},
 		"all namespaces and another":           {`namespaces: ["*", red]`, "namespaces"},
 		"an unknown profile":                   {"profile: sandbox", "profile"},
 		"a way to no relay":                    {"relay: {ingress: {enabled: true}}", "relay.ingress exposes the relay of this release"},
 		"the kind secret without credentials":  {"kinds.secret.enabled: true", "kinds.secret needs credentials"},
-		"buckets without Secrets":              {"kinds.cloudStorage.enabled: true", "kinds.cloudStorage needs credentials"},
-		"buckets of root":                      {`{kinds.cloudStorage.enabled: true, credentials: true, pods.owner: "0:100"}`, "pods.owner (0:100) is root"},
-		"buckets of root's group":              {`{kinds.cloudStorage.enabled: true, credentials: true, pods.owner: "100:0"}`, "pods.owner (100:0) is root"},
-		"too little for mount-s3":              {"{kinds.cloudStorage.enabled: true, credentials: true, kinds.cloudStorage: {program: /usr/bin/mount-s3}}", "less than mount-s3 needs"},
-		"a proxy for mount-s3":                 {`{kinds.cloudStorage.enabled: true, credentials: true, kinds.cloudStorage: {program: /usr/bin/mount-s3, memory: 1Gi, proxy: "http://p:1"}}`, "not supported by mount-s3"},
-		"a memory limit for all buckets":       {"{kinds.cloudStorage.enabled: true, credentials: true, supervisor: {resources: {limits: {memory: 1Gi}}}}", "get the processes of all mounts killed"},
-		"a bucket endpoint without scheme":     {"kinds.cloudStorage: {endpointURL: minio.example.org}", "endpointURL"},
-		"a bucket program by name":             {"kinds.cloudStorage: {program: mount-s3}", "program"},
+		"buckets without Secrets":              {"kinds.bucket.enabled: true", "kinds.bucket needs credentials"},
+		"buckets of root":                      {`{kinds.bucket.enabled: true, credentials: true, pods.owner: "0:100"}`, "pods.owner (0:100) is root"},
+		"buckets of root's group":              {`{kinds.bucket.enabled: true, credentials: true, pods.owner: "100:0"}`, "pods.owner (100:0) is root"},
+		"too little for mount-s3":              {"{kinds.bucket.enabled: true, credentials: true, kinds.bucket: {program: /usr/bin/mount-s3}}", "less than mount-s3 needs"},
+		"a proxy for mount-s3":                 {`{kinds.bucket.enabled: true, credentials: true, kinds.bucket: {program: /usr/bin/mount-s3, memory: 1Gi, proxy: "http://p:1"}}`, "not supported by mount-s3"},
+		"a memory limit for all buckets":       {"{kinds.bucket.enabled: true, credentials: true, supervisor: {resources: {limits: {memory: 1Gi}}}}", "get the processes of all mounts killed"},
+		"a bucket endpoint without scheme":     {"kinds.bucket: {endpointURL: minio.example.org}", "endpointURL"},
+		"a bucket program by name":             {"kinds.bucket: {program: mount-s3}", "program"},
 		"no time for a supervisor's processes": {"supervisor: {graceSeconds: 0}", "graceSeconds"},
 		"a git that is root":                   {`kinds.git: {user: "0:0"}`, "user"},
 		"a size without a number":              {"kinds.git: {checkoutSize: much}", "checkoutSize"},
@@ -50,13 +50,13 @@ func TestWhatCannotWorkIsRefusedInOneSentence(t *testing.T) {
 		"root in the claim":                    {"agent.root: /mnt/shared-fs/x", ") overlap: "},
 		"root in kubelet's folder":             {"agent.root: /var/lib/kubelet/x", ") overlap: "},
 		"root is kubelet's folder":             {"agent.root: /var/lib/kubelet/", ") overlap: "},
-		"the claim in root":                    {"sharedClaim.mountPath: /var/lib/datalayer/node-mount-gateway/x", ") overlap: "},
+		"the claim in root":                    {"sharedVolume.mountPath: /var/lib/datalayer/node-mount-gateway/x", ") overlap: "},
 		"kubelet's folder in the claim":        {"agent.kubeletDir: /mnt/shared-fs/kubelet", ") overlap: "},
-		"the claim in kubelet's folder":        {"sharedClaim.mountPath: /var/lib/kubelet/pods", ") overlap: "},
+		"the claim in kubelet's folder":        {"sharedVolume.mountPath: /var/lib/kubelet/pods", ") overlap: "},
 		"root is the agent's program":          {"agent.root: /usr/local/bin", "agent.root (/usr/local/bin) is inside the system directory /usr"},
 		"root is the system's":                 {"agent.root: /etc/", "agent.root (/etc) is inside the system directory /etc"},
-		"the claim is the container's own":     {"sharedClaim.mountPath: /tmp", "sharedClaim.mountPath (/tmp) is inside the system directory /tmp"},
-		"the claim in the kernel's folder":     {"sharedClaim.mountPath: /proc/x", "is inside the system directory /proc"},
+		"the claim is the container's own":     {"sharedVolume.mountPath: /tmp", "sharedVolume.mountPath (/tmp) is inside the system directory /tmp"},
+		"the claim in the kernel's folder":     {"sharedVolume.mountPath: /proc/x", "is inside the system directory /proc"},
 		"kubelet in the system's folder":       {"agent.kubeletDir: /dev/kubelet", "agent.kubeletDir (/dev/kubelet) is inside the system directory /dev"},
 		"alerts without runbooks":              {`monitoring: {prometheusRule: true, runbookBaseUrl: ""}`, "needs monitoring.runbookBaseUrl"},
 		"denied with a warning":                {"admission: {pods: {actions: [Deny, Warn]}}", "admission.pods.actions has Deny and Warn"},
@@ -96,11 +96,11 @@ func TestWhatCannotWorkIsRefusedInOneSentence(t *testing.T) {
 
 func TestTheChartCanEnableEveryKindOfTheTable(t *testing.T) {
 	for _, k := range grant.Kinds() {
-		if k.OnClaim() {
+		if k.OnSharedVolume() {
 			continue
 		}
 		r := must(t, "{relay.host: relay.example.org, credentials: true, "+k.ChartValue+": true}")
-		if !strings.Contains(r.text, "--kinds="+string(k.Kind)+"\n") || !configIn(t, r).Enabled(k.Kind) {
+		if !strings.Contains(r.text, "--kinds="+k.Name+"\n") || !configIn(t, r).Enabled(k.Kind) {
 			t.Errorf("%s does not enable %s in both the controller and the agent", k.ChartValue, k.Kind)
 		}
 	}

@@ -32,7 +32,7 @@ const (
 )
 
 // least is the smallest installation: agents with a claim, and no controller.
-const least = "{profile: datalayer, sharedClaim.name: shared-fs}"
+const least = "{profile: datalayer, sharedVolume.claimName: shared-fs}"
 
 // the returns the chart as programs get it.
 func the(t testing.TB) *chartv2.Chart {

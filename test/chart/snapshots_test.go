@@ -18,7 +18,7 @@ func TestTheSnapshotControllerNeedsCopyOnWriteAClaimAndTheController(t *testing.
 	for values, want := range map[string]bool{
 		"{}":                           true,
 		"copyOnWrite.enabled: false":   false,
-		`sharedClaim.name: ""`:         false,
+		`sharedVolume.claimName: ""`:   false,
 		"controller: {enabled: false}": false,
 	} {
 		r := must(t, least, withSnapshots, values)

@@ -17,7 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/kube"
 )
 
-const buckets = "{kinds.cloudStorage.enabled: true, credentials: true}"
+const buckets = "{kinds.bucket.enabled: true, credentials: true}"
 
 func supervisors(t testing.TB, r rendered) *appsv1.DaemonSet {
 	t.Helper()
@@ -90,7 +90,7 @@ func TestTheSupervisorsSocketIsWhereTheAgentExpectsIt(t *testing.T) {
 		t.Errorf("it runs with %v, and has %v", args, mounts)
 	}
 	// What the agent asks the API for finds the supervisor's Pods and no others.
-	r := withBuckets(t, "sharedClaim.keepMounted: true")
+	r := withBuckets(t, "sharedVolume.keepMounted: true")
 	_, text, _ := strings.Cut(configIn(t, r).Supervisor, "/")
 	selector, err := apilabels.Parse(text)
 	if err != nil {
@@ -161,7 +161,7 @@ func TestTheSupervisorReachesDNSAndBucketsAndHasNoIngress(t *testing.T) {
 	if chosen != 1 {
 		t.Errorf("%d policies choose the supervisor", chosen)
 	}
-	stores := withBuckets(t, "kinds.cloudStorage: {ports: [9000, 443], egressTo: [{namespaceSelector: {matchLabels: {app: minio}}}]}")
+	stores := withBuckets(t, "kinds.bucket: {ports: [9000, 443], egressTo: [{namespaceSelector: {matchLabels: {app: minio}}}]}")
 	to := named[*networkingv1.NetworkPolicy](t, stores.objects, fullname+"-supervisor").Spec.Egress[1]
 	if len(to.Ports) != 2 || len(to.To) != 1 || to.To[0].NamespaceSelector.MatchLabels["app"] != "minio" {
 		t.Errorf("of the stores that are named it reaches %+v", to)

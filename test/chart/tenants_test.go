@@ -37,7 +37,7 @@ const (
 	// everyComponent turns on all that a tenant could attack, and leaves the values of security at their defaults.
 	everyComponent = `
 credentials: true
-kinds: {cloudStorage: {enabled: true}, localBridge: {enabled: true}}
+kinds: {bucket: {enabled: true}, bridge: {enabled: true}}
 relay: {deploy: true, existingSecret: relay, host: relay.example.org}
 controller: {enabled: true, labels: {` + userLabel + `: ["` + hubUser + `"]}}`
 )

@@ -96,8 +96,8 @@ func TestEveryValueLandsInItsPlace(t *testing.T) {
 		find                 finder
 		byDefault, withValue string
 	}{
-		{"sharedClaim.name: other", ofMount("shared"), claim, "other at /mnt/shared-fs HostToContainer"},
-		{"sharedClaim.mountPath: /other", ofMount("shared"), claim, "shared-fs at /other HostToContainer"},
+		{"sharedVolume.claimName: other", ofMount("shared"), claim, "other at /mnt/shared-fs HostToContainer"},
+		{"sharedVolume.mountPath: /other", ofMount("shared"), claim, "shared-fs at /other HostToContainer"},
 		{"agent.root: /data/nm/", ofMount("root"), root + " at " + root + " Bidirectional", "/data/nm at /data/nm Bidirectional"},
 		{"agent.kubeletDir: /data/kubelet", ofMount("kubelet"), "/var/lib/kubelet at /var/lib/kubelet Bidirectional", "/data/kubelet at /data/kubelet Bidirectional"},
 		{"kinds.git.enabled: true", egresses, "[53 53] [443 6443 8443 16443]", "[53 53] [443 22] [443 6443 8443 16443]"},
@@ -113,7 +113,7 @@ func TestEveryValueLandsInItsPlace(t *testing.T) {
 		{"image: {repository: r.example/n, tag: t}", image, defaultImage, "r.example/n:t"},
 		{`image: {tag: t, digest: "` + digest + `"}`, image, defaultImage, "ghcr.io/datalayer/node-mounts@" + digest},
 		{"monitoring.prometheusRule: true", func(_ testing.TB, r rendered) string { return fmt.Sprint(r.rules != nil) }, "false", "true"},
-		{"sharedClaim.keepMounted: true", func(_ testing.TB, r rendered) string { return fmt.Sprint(len(all[*appsv1.DaemonSet](r.objects))) }, "1", "2"},
+		{"sharedVolume.keepMounted: true", func(_ testing.TB, r rendered) string { return fmt.Sprint(len(all[*appsv1.DaemonSet](r.objects))) }, "1", "2"},
 	} {
 		if before, after := p.find(t, defaults), p.find(t, must(t, least, p.values)); before != p.byDefault || after != p.withValue {
 			t.Errorf("%s changes %q to %q, want %q to %q", p.values, before, after, p.byDefault, p.withValue)
@@ -172,7 +172,7 @@ func TestTheProfileIsAnAnnotationBeforeItIsAField(t *testing.T) {
 }
 
 func TestThePodsThatKeepTheClaimMountedAreUnprivileged(t *testing.T) {
-	r := must(t, least, "sharedClaim.keepMounted: true")
+	r := must(t, least, "sharedVolume.keepMounted: true")
 	set := named[*appsv1.DaemonSet](t, r.objects, fullname+"-keep-mounted")
 	spec := set.Spec.Template.Spec
 	c := spec.Containers[0]
@@ -218,15 +218,15 @@ fullnameOverride: "%[1]s"
 image: {repository: "%[1]s", tag: "30"}
 imagePullSecrets: [{name: "%[1]s"}]
 agent: {priorityClassName: "%[1]s", nodeSelector: {pool: "%[1]s"}}
-sharedClaim: {name: "%[1]s", keepMounted: true}
+sharedVolume: {claimName: "%[1]s", keepMounted: true}
 namespaces: ["%[1]s"]
 credentials: true
-kinds: {git: {enabled: true, caConfigMap: "%[1]s"}, cloudStorage: {enabled: true, caConfigMap: "%[1]s"}}
+kinds: {git: {enabled: true, caConfigMap: "%[1]s"}, bucket: {enabled: true, caConfigMap: "%[1]s"}}
 relay: {caConfigMap: "%[1]s"}
 monitoring: {prometheusRule: true, runbookBaseUrl: "https://books.example.org"}
 `, name))
-			if c := configIn(t, r); c.SharedClaim.Name != name || c.Namespaces[0] != name {
-				t.Errorf("the agent has the claim %q and the namespaces %q", c.SharedClaim.Name, c.Namespaces)
+			if c := configIn(t, r); c.SharedVolume.ClaimName != name || c.Namespaces[0] != name {
+				t.Errorf("the agent has the claim %q and the namespaces %q", c.SharedVolume.ClaimName, c.Namespaces)
 			}
 			for _, role := range all[*rbacv1.RoleBinding](r.objects) {
 				if role.Namespace != name && role.Namespace != namespace {

@@ -46,7 +46,7 @@ func workspaceAuthors(t *testing.T, o collection) {
 }
 
 func strandedWorkspaces(t *testing.T, j *judge) {
-	const enabled, claim = "{controller.enabled: true, copyOnWrite.enabled: true}", "sharedClaim.name: other"
+	const enabled, claim = "{controller.enabled: true, copyOnWrite.enabled: true}", "sharedVolume.claimName: other"
 	o := collection{j, "workspaces", runtimes}
 	o.add(t, user{}, "work", fields{})
 	workspace := j.admin.CoreV1().RESTClient()
@@ -63,7 +63,7 @@ func strandedWorkspaces(t *testing.T, j *judge) {
 		}
 	}
 	expect(nodeOne, map[string]string{
-		"{}": "", "agent.root: /other": "would strand the changes of the Workspace " + runtimes + "/work", claim: "changing sharedClaim.name from homes would strand",
+		"{}": "", "agent.root: /other": "would strand the changes of the Workspace " + runtimes + "/work", claim: "changing sharedVolume.claimName from homes would strand",
 		"namespaces: [elsewhere]": "removing " + runtimes, "controller.enabled: false": "off would strand", "copyOnWrite.enabled: false": "off would strand",
 	})
 	expect(nil, map[string]string{"agent.root: /other": "", "controller.enabled: false": "", claim: "would leave the Workspace"})

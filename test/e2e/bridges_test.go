@@ -169,7 +169,7 @@ func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
 	}
 
 	// A folder of the same name that the Pod has already stays.
-	w.mustGrant(t, p, grant.Mount{Kind: grant.KindFiles, Source: "home/users/ada", Target: "thesis"})
+	w.mustGrant(t, p, grant.Mount{Kind: grant.KindHome, Source: "home/users/ada", Target: "thesis"})
 	taken := l.program(t, "node-mounts", "share", l.dir, "--pod", p.Name, "-n", p.Namespace)
 	if err := taken.Run(); exitCode(err) != 2 {
 		t.Errorf("a name that is taken: share ends with %v", err)

@@ -34,9 +34,9 @@ func TestBucketsSurviveComponentRestarts(t *testing.T) {
 	port := ports.Reserve(t)
 	s3 := s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
 	s3.Put(bucketName, "data", []byte("data\n"))
-	s3.Put(bucketName, "large", make([]byte, 64<<20))                                                        // each mount of it begins without a page in a cache
-	w.install(t, "credentials=true", "kinds.cloudStorage.enabled=true", "supervisor.shutdownDelaySeconds=1", // TestTwoNodes has the default
-		"kinds.cloudStorage.endpointURL="+s3.Endpoint, "kinds.cloudStorage.region="+s3.Region, "kinds.cloudStorage.ports={"+port+"}")
+	s3.Put(bucketName, "large", make([]byte, 64<<20))                                                  // each mount of it begins without a page in a cache
+	w.install(t, "credentials=true", "kinds.bucket.enabled=true", "supervisor.shutdownDelaySeconds=1", // TestTwoNodes has the default
+		"kinds.bucket.endpointURL="+s3.Endpoint, "kinds.bucket.region="+s3.Region, "kinds.bucket.ports={"+port+"}")
 	w.supervisorPod(within(t, 2*time.Minute), t)
 	for _, story := range []struct {
 		name string
@@ -55,7 +55,7 @@ func TestBucketsSurviveComponentRestarts(t *testing.T) {
 
 // bucketOf is a grant of a bucket, whose session is in a Secret with the Pod's name.
 func bucketOf(p *corev1.Pod, target string, mode grant.Mode) grant.Mount {
-	return grant.Mount{Kind: grant.KindCloudStorage, Source: bucketName, Target: target, Mode: mode, Secret: p.Name}
+	return grant.Mount{Kind: grant.KindBucket, Source: bucketName, Target: target, Mode: mode, Secret: p.Name}
 }
 
 // supervisorPod is the Pod of the supervisor, Ready.
@@ -96,7 +96,7 @@ func bucketComesAndGoes(t *testing.T, w *world, s3 *s3test.Server) {
 	w.wantUnprivilegedChild(t, key)
 
 	w.mustGrant(t, p, home("ada"), grant.Mount{
-		Kind: grant.KindCloudStorage, Source: bucketName, Target: "bucket", Mode: grant.ReadOnly, Secret: p.Name,
+		Kind: grant.KindBucket, Source: bucketName, Target: "bucket", Mode: grant.ReadOnly, Secret: p.Name,
 	})
 	w.refused(t, p, "sh", "-c", "echo x >"+inPod+"/bucket/more")
 	w.mustGrant(t, p, home("ada"))

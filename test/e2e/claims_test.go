@@ -30,7 +30,7 @@ func addsAClaim(t *testing.T, n *node.Node, r reader) {
 	}
 	must(t, os.MkdirAll(n.Path("/srv/homes-2"), 0o755))
 	do("kubectl apply -f -", secondClaim)
-	do(upgradeCommand+"sharedClaim.extra.shard-2=homes-2", "")
+	do(upgradeCommand+"sharedVolume.extra.shard-2=homes-2", "")
 	do("node-mounts grant sandbox -n "+runtimes+" --source shard-2/users/ada --target second --wait", "")
 	do("kubectl exec sandbox -n "+runtimes+" -- sh -c 'echo kept >/mnt/datalayer/second/note'", "")
 	if note, err := os.ReadFile(n.Path("/srv/homes-2/users/ada/note")); err != nil || string(note) != "kept\n" {
@@ -40,7 +40,7 @@ func addsAClaim(t *testing.T, n *node.Node, r reader) {
 	if out := r.follow(t, "docs/tasks/manage-capacity.md", "Watch the free space"); !regexp.MustCompile(`(?m)^\d+\s+\S+/home/users/ada$`).MatchString(out) {
 		t.Errorf("the page's command does not list the home folder:\n%s", out)
 	}
-	if out, err := r.run(t, upgradeCommand+"sharedClaim.extra.shard-2=null", ""); err == nil || !strings.Contains(out, "moving shard-2/users/ada off the claim homes-2") {
+	if out, err := r.run(t, upgradeCommand+"sharedVolume.extra.shard-2=null", ""); err == nil || !strings.Contains(out, "moving shard-2/users/ada off the claim homes-2") {
 		t.Errorf("Helm removes a claim that is in use: %v\n%s", err, out)
 	}
 }

@@ -269,7 +269,7 @@ func (w *world) mustGrant(t *testing.T, p *corev1.Pod, mounts ...grant.Mount) {
 
 // home is a grant of a home folder.
 func home(name string) grant.Mount {
-	return grant.Mount{Kind: grant.KindFiles, Source: "home/users/" + name, Target: name, Mode: grant.ReadWrite, AllowExec: true}
+	return grant.Mount{Kind: grant.KindHome, Source: "home/users/" + name, Target: name, Mode: grant.ReadWrite, AllowExec: true}
 }
 
 // dataset is a read-only grant of a folder that nothing may be run from.

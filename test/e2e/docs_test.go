@@ -87,7 +87,7 @@ func movesAClaim(t *testing.T, n *node.Node, r reader) {
 	must(t, os.WriteFile(n.Path("/srv/homes/old/thesis"), []byte("chapter one\n"), 0o644))
 	do("kubectl apply -f - && kubectl wait -n "+runtimes+" --for=jsonpath='{.status.phase}'=Bound pvc/"+claimName, tenantsClaim)
 	do("node-mounts grant sandbox -n "+runtimes+" --source home/users/ada --target ada --replace --wait", "")
-	if out, err := r.run(t, upgradeCommand+"sharedClaim.name="+claimName, ""); err == nil || !strings.Contains(out, "off the claim shared in sharedClaim would strand") {
+	if out, err := r.run(t, upgradeCommand+"sharedVolume.claimName="+claimName, ""); err == nil || !strings.Contains(out, "off the claim shared in sharedVolume would strand") {
 		t.Errorf("Helm changes the claim under a mount: %v\n%s", err, out)
 	}
 	do("node-mounts revoke sandbox -n "+runtimes+" --all --wait", "")

@@ -39,7 +39,7 @@ func (w *world) createEarlyPods(t *testing.T, class string) earlyPods {
 	app := pod("app", "echo started >>starts", func(r *client.Runtime) { withWait(r); r.MountPath, r.Home = "/home", "/home/jovyan" })
 	const write = "echo unsaved >" + inPod + "/notebook && : >/tmp/wrote"
 	return earlyPods{
-		app:   w.create(t, granted(t, app, grant.Mount{Kind: grant.KindFiles, Source: "home/users/" + app.Name, Target: "jovyan"})),
+		app:   w.create(t, granted(t, app, grant.Mount{Kind: grant.KindHome, Source: "home/users/" + app.Name, Target: "jovyan"})),
 		warm:  w.create(t, pod("warm", write, withWait)),
 		wrote: w.create(t, pod("wrote", write, func(*client.Runtime) {})),
 	}

@@ -60,7 +60,7 @@ func (w *world) mustHelm(t *testing.T, args ...string) {
 // off unless a value enables it or sets a profile; the tests that follow the docs have the default.
 func installArgs(values ...string) []string {
 	return slices.Concat([]string{"upgrade", "--install", helmRelease, chartDir, "--reset-values"}, testNodeValues(),
-		setFlags("profile=datalayer", "sharedClaim.name="+claimName), setFlags(values...))
+		setFlags("profile=datalayer", "sharedVolume.claimName="+claimName), setFlags(values...))
 }
 
 // install runs installArgs, and waits for the Pods.
@@ -84,7 +84,7 @@ func (w *world) upgrade(t *testing.T, values ...string) {
 func render(t *testing.T, values ...string) string {
 	t.Helper()
 	cmd := helmCommand(t, slices.Concat([]string{"template", helmRelease, chartDir, "--kube-version", "1.30.0"}, testNodeValues(),
-		setFlags("sharedClaim.name="+claimName), setFlags(values...))...)
+		setFlags("sharedVolume.claimName="+claimName), setFlags(values...))...)
 	cmd.Stderr = t.Output()
 	manifests, err := cmd.Output()
 	must(t, err)

@@ -8,7 +8,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// sharedAgain is a claim of the served namespace whose volume is the directory of the release's shared claim.
+// sharedAgain is a claim of the served namespace whose volume is the directory of the release's shared volume.
 const sharedAgain = `
 {apiVersion: v1, kind: PersistentVolume, metadata: {name: shared-again}, spec: {
   capacity: {storage: 1Gi}, accessModes: [ReadWriteMany], hostPath: {path: ` + claimPath + `}}}

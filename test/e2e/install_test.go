@@ -95,7 +95,7 @@ func managedByHelm(t *testing.T, w *world) {
 
 	w.wantHelmToRefuse(t, "changing agent.root from "+agentRoot+" would strand the mounts of 1 Pod(s), such as "+runtimes+"/by-helm", upgradeArgs("agent.root="+firstRoot)...)
 	w.wantHelmToRefuse(t, "removing "+runtimes+" from namespaces would strand", upgradeArgs("namespaces={default}")...)
-	w.wantHelmToRefuse(t, "already use agent.root", "install", "second", chartDir, "--set", "sharedClaim.name="+claimName+",fullnameOverride=second")
+	w.wantHelmToRefuse(t, "already use agent.root", "install", "second", chartDir, "--set", "sharedVolume.claimName="+claimName+",fullnameOverride=second")
 
 	w.mustHelm(t, "rollback", helmRelease, "1")
 	w.awaitDiagnosis(t, "agent.root was "+agentRoot)

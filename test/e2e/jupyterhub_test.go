@@ -98,7 +98,7 @@ func serveWeather(t *testing.T, w *world) []string {
 	key := s3.Key()
 	return []string{
 		"AWS_ACCESS_KEY_ID=" + key.AccessKeyID, "AWS_SECRET_ACCESS_KEY=" + key.SecretAccessKey, "AWS_REGION=" + s3.Region,
-		fmt.Sprintf("S3_VALUES=kinds.cloudStorage.endpointURL=%s,kinds.cloudStorage.ports={%s}", s3.Endpoint, port),
+		fmt.Sprintf("S3_VALUES=kinds.bucket.endpointURL=%s,kinds.bucket.ports={%s}", s3.Endpoint, port),
 	}
 }
 

@@ -33,7 +33,7 @@ import (
 // Pods. The subtests run in order. Ada keeps what she has taken, except what stalls: those subtests check blue themselves.
 //
 // The limits are the defaults, except limits.stored (256Mi), kinds.git.checkoutSize (1Mi), and the cacheSize (64Mi) and
-// memory (128Mi) of kinds.cloudStorage. Other tests reach these:
+// memory (128Mi) of kinds.bucket. Other tests reach these:
 //   - a node's mounts, memory for Secrets and daemons, which take many Pods: TestLimitsRefuseTheNewSetAndNeverTheRevocation,
 //     TestSecretsCannotExhaustTheAgentsMemory and TestRunningAndExitedChildrenAreLimited
 //   - threads on NFS servers and for snapshots: TestOnePodCannotBlockThreadsOnEverNewServers and

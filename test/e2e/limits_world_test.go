@@ -89,9 +89,9 @@ func newTeamsWorld(t *testing.T) *teamsWorld {
 	w.s3.Put(bucketName, "data", []byte("data\n"))
 	startRegistries(t)
 	w.install(t, append(w.gitValues(), "profile=", "controller.replicas=1", "credentials=true", "supervisor.shutdownDelaySeconds=1",
-		"kinds.git.enabled=true", "kinds.image.enabled=true", "kinds.secret.enabled=true", "kinds.localBridge.enabled=true", "relay.host=relay.example.org",
-		"kinds.cloudStorage.enabled=true", "kinds.cloudStorage.endpointURL="+w.s3.Endpoint, "kinds.cloudStorage.region="+w.s3.Region, "kinds.cloudStorage.ports={"+port+"}",
-		"kinds.git.checkoutSize=1Mi", "kinds.cloudStorage.cacheSize=64Mi", "kinds.cloudStorage.memory=128Mi")...)
+		"kinds.git.enabled=true", "kinds.image.enabled=true", "kinds.secret.enabled=true", "kinds.bridge.enabled=true", "relay.host=relay.example.org",
+		"kinds.bucket.enabled=true", "kinds.bucket.endpointURL="+w.s3.Endpoint, "kinds.bucket.region="+w.s3.Region, "kinds.bucket.ports={"+port+"}",
+		"kinds.git.checkoutSize=1Mi", "kinds.bucket.cacheSize=64Mi", "kinds.bucket.memory=128Mi")...)
 	tag(t, w.Node, os.Getenv(imageEnv), releasedImage)
 	tag(t, w.Node, sandboxImage, "docker.io/library/busybox:1.37")
 

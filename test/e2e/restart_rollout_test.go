@@ -136,7 +136,7 @@ func TestFUSEBackedClaimRecoversAfterItsServerExits(t *testing.T) {
 	w.mustGrant(t, p, home("ada"), dataset("mnist"))
 
 	t.Run("without a holder", func(t *testing.T) {
-		if r := w.outlives(t); r.Status != "warn" || !strings.Contains(r.Detail, "sharedClaim.keepMounted") {
+		if r := w.outlives(t); r.Status != "warn" || !strings.Contains(r.Detail, "sharedVolume.keepMounted") {
 			t.Errorf("verify reports %+v", r)
 		}
 		loop := w.begin(t, p, "append-loop", "-record", "/tmp/writes", inPod+"/ada/log")
@@ -178,7 +178,7 @@ func TestFUSEBackedClaimRecoversAfterItsServerExits(t *testing.T) {
 		w.comeBack(t, p, "after the crash")
 	})
 	t.Run("with one", func(t *testing.T) {
-		w.install(t, "sharedClaim.keepMounted=true")
+		w.install(t, "sharedVolume.keepMounted=true")
 		ctx := within(t, 2*time.Minute)
 		must(t, node.Until(ctx, "the holder", func(ctx context.Context) error {
 			d, err := w.api.AppsV1().DaemonSets(system).Get(ctx, release+"-keep-mounted", metav1.GetOptions{})

@@ -68,8 +68,8 @@ func newTwoNodes(t *testing.T, bindMounts map[string]string) twoNodes {
 	w.offerGVisor(t)
 	port := ports.Reserve(t)
 	c.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
-	w.install(t, append(w.gitValues(), "controller.enabled=true", "copyOnWrite.enabled=true", "kinds.git.enabled=true", "credentials=true", "kinds.cloudStorage.enabled=true",
-		"kinds.cloudStorage.endpointURL="+c.s3.Endpoint, "kinds.cloudStorage.region="+c.s3.Region, "kinds.cloudStorage.ports={"+port+"}")...)
+	w.install(t, append(w.gitValues(), "controller.enabled=true", "copyOnWrite.enabled=true", "kinds.git.enabled=true", "credentials=true", "kinds.bucket.enabled=true",
+		"kinds.bucket.endpointURL="+c.s3.Endpoint, "kinds.bucket.region="+c.s3.Region, "kinds.bucket.ports={"+port+"}")...)
 	return c
 }
 

@@ -96,9 +96,9 @@ func newUpgradeWorld(t *testing.T) *upgradeWorld {
 	repository, version, _ := strings.Cut(previousImage, ":")
 	w.mustHelm(t, slices.Concat([]string{"install", helmRelease, previous + "/chart", "--wait"}, setFlags(w.gitValues()...), setFlags(
 		"image.repository="+repository, "image.tag="+version, "image.pullPolicy=Never", "apiServer.port=443",
-		"profile=sandboxes", "sharedClaim.name="+claimName, "holders.linger=1s",
-		"kinds.cloudStorage.enabled=true", "kinds.cloudStorage.endpointURL="+c.s3.Endpoint, "kinds.cloudStorage.region="+c.s3.Region, "kinds.cloudStorage.ports={"+s3Port+"}",
-		"kinds.localBridge.enabled=true", "relay.deploy=true", `relay.nodeSelector.kubernetes\.io/hostname=`+w.Name(), "relay.extraArgs={--url=ws://"+c.laptop.relay+"}",
+		"profile=sandboxes", "sharedVolume.claimName="+claimName, "holders.linger=1s",
+		"kinds.bucket.enabled=true", "kinds.bucket.endpointURL="+c.s3.Endpoint, "kinds.bucket.region="+c.s3.Region, "kinds.bucket.ports={"+s3Port+"}",
+		"kinds.bridge.enabled=true", "relay.deploy=true", `relay.nodeSelector.kubernetes\.io/hostname=`+w.Name(), "relay.extraArgs={--url=ws://"+c.laptop.relay+"}",
 		"relay.host="+w.Address(), "relay.port="+relayPort, "relay.allowInsecure=true"))...)
 	c.laptop.ingress(t)
 	return c

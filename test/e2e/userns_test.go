@@ -69,9 +69,9 @@ func newUsernsWorld(t *testing.T) *usernsWorld {
 	w.mustKubectl(t, "create", "secret", "docker-registry", pullSecret,
 		"--docker-server="+registryHost, "--docker-username="+registryUser, "--docker-password="+registryPassword)
 	w.install(t, append(w.gitValues(), "profile=", "controller.replicas=1", "credentials=true", "driver.gatewayOnly=false",
-		"kinds.git.enabled=true", "kinds.volume.enabled=true", "kinds.image.enabled=true", "kinds.secret.enabled=true",
-		"kinds.cloudStorage.enabled=true", "kinds.cloudStorage.endpointURL="+w.s3.Endpoint, "kinds.cloudStorage.region="+w.s3.Region, "kinds.cloudStorage.ports={"+s3Port+"}",
-		"kinds.localBridge.enabled=true", "relay.deploy=true", "relay.stateSize=", "relay.extraArgs={--url=ws://"+w.laptop.relay+"}",
+		"kinds.git.enabled=true", "kinds.persistentVolumeClaim.enabled=true", "kinds.image.enabled=true", "kinds.secret.enabled=true",
+		"kinds.bucket.enabled=true", "kinds.bucket.endpointURL="+w.s3.Endpoint, "kinds.bucket.region="+w.s3.Region, "kinds.bucket.ports={"+s3Port+"}",
+		"kinds.bridge.enabled=true", "relay.deploy=true", "relay.stateSize=", "relay.extraArgs={--url=ws://"+w.laptop.relay+"}",
 		"relay.host="+w.Address(), "relay.port="+relayPort, "relay.allowInsecure=true")...)
 	w.supervisorPod(within(t, 2*time.Minute), t)
 	w.laptop.ingress(t)

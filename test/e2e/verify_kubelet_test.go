@@ -65,7 +65,7 @@ func TestVerifyReportsWhyTheAgentsDoNotStart(t *testing.T) {
 		},
 	}, metav1.CreateOptions{})
 	must(t, err)
-	w.mustHelm(t, installArgs("sharedClaim.name=unbound")...)
+	w.mustHelm(t, installArgs("sharedVolume.claimName=unbound")...)
 	w.awaitDiagnosis(t, "unbound is Pending, not Bound; ProvisioningFailed")
 
 	w.install(t)

@@ -38,7 +38,7 @@ func TestFileWatchersInAPodSeeTheLaptopsChanges(t *testing.T) {
 	must(t, w.Import(within(t, 5*time.Minute), os.Getenv("NODE_MOUNTS_WATCHERS")))
 	port := ports.Reserve(t)
 	l := &laptop{world: w, relay: net.JoinHostPort(w.Address(), port)}
-	w.install(t, "profile=", "controller.replicas=1", "credentials=true", "kinds.localBridge.enabled=true", "relay.deploy=true", "relay.stateSize=",
+	w.install(t, "profile=", "controller.replicas=1", "credentials=true", "kinds.bridge.enabled=true", "relay.deploy=true", "relay.stateSize=",
 		"relay.extraArgs={--url=ws://"+l.relay+"}", "relay.host="+w.Address(), "relay.port="+port, "relay.allowInsecure=true")
 	w.supervisorPod(within(t, 2*time.Minute), t)
 	w.offerGVisor(t)

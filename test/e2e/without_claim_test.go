@@ -5,11 +5,11 @@ import (
 	"testing"
 )
 
-// TestDisabledKindReportsHowToEnableIt begins without a shared claim, is refused a home
+// TestDisabledKindReportsHowToEnableIt begins without a shared volume, is refused a home
 // folder, and sets the value that the refusal names.
 func TestDisabledKindReportsHowToEnableIt(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
-	w.install(t, "sharedClaim.name=", "kinds.git.enabled=true")
+	w.install(t, "sharedVolume.claimName=", "kinds.git.enabled=true")
 	p := w.run(t, pooled(t, "early", nil))
 	refusal := w.grant(t, p, home("ada")).Messages["ada"]
 	_, value, named := strings.Cut(refusal, "the Helm value ")

@@ -21,7 +21,7 @@ const (
 			Summary:    "a directory that no longer changes",
 			SourceForm: "path beneath the claim",
 			ReadOnly:   true,
-			ChartValue: claimValue,
+			ChartValue: sharedVolumeValue,
 			source:     relativeSource, keepsSpaces: true,
 		},
 	}

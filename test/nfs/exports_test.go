@@ -327,7 +327,7 @@ func unresponsiveServer(t *testing.T) {
 		stuck.Reconcile()
 		done <- time.Since(began)
 	}()
-	other.Grant(grant.Mount{Kind: grant.KindFiles, Source: "users/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true})
+	other.Grant(grant.Mount{Kind: grant.KindHome, Source: "users/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true})
 	other.MustReport(grant.StateReady, []string{"ada"}, map[string]grant.Code{})
 	t.Logf("the other Pod has its home after %s", time.Since(began))
 	select {
@@ -439,7 +439,7 @@ func outage(t *testing.T, n *agenttest.Node, p *agenttest.Pod, file string) {
 	}
 	other := n.RunningPod("neighbour" + file)
 	n.MakeClaimDir("users/"+file, 0o777)
-	other.Grant(grant.Mount{Kind: grant.KindFiles, Source: "users/" + file, Target: "home", Mode: grant.ReadWrite, AllowExec: true})
+	other.Grant(grant.Mount{Kind: grant.KindHome, Source: "users/" + file, Target: "home", Mode: grant.ReadWrite, AllowExec: true})
 	must(t, within(t, "another Pod's home", 10*time.Second, func() error { other.Reconcile(); return nil }))
 	other.MustHaveStatus(grant.StateReady, []string{"home"}, map[string]grant.Code{})
 }
@@ -527,7 +527,7 @@ func withoutClient(t *testing.T) {
 	n.MakeClaimDir("users/ada", 0o777)
 	p := n.RunningPod("bare")
 	p.Grant(export(silent, "/", "data", grant.ReadWrite),
-		grant.Mount{Kind: grant.KindFiles, Source: "users/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true})
+		grant.Mount{Kind: grant.KindHome, Source: "users/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true})
 	st := p.MustReport(grant.StateDegraded, []string{"ada"}, map[string]grant.Code{"data": grant.CodeMountFailed})
 	if !strings.Contains(st.Messages["data"], "kernel has no NFS client: load its modules") {
 		t.Errorf("the message is %q", st.Messages["data"])

@@ -123,7 +123,7 @@ func countRequests(t *testing.T) {
 	workspace := counted{t, scratch("w"), first.RunningPod("a"), second.RunningPod("b")}
 	workspace.mount.Workspace = "ada@w1"
 	must(t, os.MkdirAll(filepath.Join(onServer, snapshotdir.Root, snapshotdir.Dir("sandboxes", "w1")), 0o700))
-	home := counted{t, grant.Mount{Kind: grant.KindFiles, Source: "home/users/ada", Target: "w", Mode: grant.ReadWrite}, first.RunningPod("c"), second.RunningPod("d")}
+	home := counted{t, grant.Mount{Kind: grant.KindHome, Source: "home/users/ada", Target: "w", Mode: grant.ReadWrite}, first.RunningPod("c"), second.RunningPod("d")}
 	makeBase(t, filepath.Join(onServer, home.mount.Source), "0/0")
 	for _, step := range countedSteps() {
 		count := func(c counted) int {

@@ -50,7 +50,7 @@ func inUserNamespace(t *testing.T) {
 	p, q := n.RunningPodInUserNamespace("origin", first), n.RunningPodInUserNamespace("fork", second)
 	secrets.Put(p, "keys", map[string][]byte{"key": []byte("value")})
 	st := settle(p, scratch("s"), grant.Mount{Kind: grant.KindSecret, Source: "keys", Target: "keys", Owner: "1000:100"},
-		export(address, "/squash", "export", grant.ReadWrite), grant.Mount{Kind: grant.KindFiles, Source: "userns", Target: "home"}, copyOf("userns", "copy"))
+		export(address, "/squash", "export", grant.ReadWrite), grant.Mount{Kind: grant.KindHome, Source: "userns", Target: "home"}, copyOf("userns", "copy"))
 	for _, target := range []string{"export", "home", "copy"} {
 		if len(st.Mounted) != 2 || st.Failed[target] != grant.CodePodUnsupported || !strings.Contains(st.Messages[target], "in a bucket") {
 			t.Fatalf("the status is %+v", st)

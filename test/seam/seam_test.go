@@ -62,15 +62,15 @@ func crossings(t *testing.T) map[grant.Kind][]crossing {
 	}
 	return map[grant.Kind][]crossing{
 		grant.KindPlain:        bound(grant.KindPlain),
-		grant.KindFiles:        bound(grant.KindFiles),
+		grant.KindHome:         bound(grant.KindHome),
 		grant.KindSharedFolder: append(bound(grant.KindSharedFolder), datasets(t)...),
 		grant.KindNFS:          exports(t),
 		grant.KindGit:          repositories(t),
-		grant.KindCloudStorage: buckets(t),
-		grant.KindLocalBridge: {{
-			grant.Mount{UID: "ponté", Kind: grant.KindLocalBridge, Source: "01HBRIDGE", Target: "laptop", Mode: grant.ReadWrite, Secret: "bridge-01hbridge"},
+		grant.KindBucket:       buckets(t),
+		grant.KindBridge: {{
+			grant.Mount{UID: "ponté", Kind: grant.KindBridge, Source: "01HBRIDGE", Target: "laptop", Mode: grant.ReadWrite, Secret: "bridge-01hbridge"},
 			"laptop",
-			plan.Identity{Kind: grant.KindLocalBridge, Source: "01HBRIDGE", Mode: "rw", Secret: "bridge-01hbridge"},
+			plan.Identity{Kind: grant.KindBridge, Source: "01HBRIDGE", Mode: "rw", Secret: "bridge-01hbridge"},
 		}},
 		grant.KindEmpty: {{
 			grant.Mount{Kind: grant.KindEmpty, Target: "scratch", Mode: grant.CopyOnWrite},
@@ -182,15 +182,15 @@ func buckets(t *testing.T) []crossing {
 	t.Helper()
 	return []crossing{
 		content(t, datalayer.Content{Target: "taxi", Type: datalayer.ContentS3, Bucket: "my-bucket", Prefix: "/year=2020/été/"},
-			"taxi", plan.Identity{Kind: grant.KindCloudStorage, Source: "my-bucket/year=2020/été", Mode: "ro", Secret: datalayer.SecretName(owner(), "taxi")}),
+			"taxi", plan.Identity{Kind: grant.KindBucket, Source: "my-bucket/year=2020/été", Mode: "ro", Secret: datalayer.SecretName(owner(), "taxi")}),
 		content(t, datalayer.Content{Target: "all", Type: datalayer.ContentS3, Bucket: "my-bucket", Mode: grant.ReadWrite},
-			"all", plan.Identity{Kind: grant.KindCloudStorage, Source: "my-bucket", Mode: "rw", Secret: datalayer.SecretName(owner(), "all")}),
+			"all", plan.Identity{Kind: grant.KindBucket, Source: "my-bucket", Mode: "rw", Secret: datalayer.SecretName(owner(), "all")}),
 		content(t, datalayer.Content{Target: "spaced", Type: datalayer.ContentS3, Bucket: "b", Prefix: "a /"},
-			"spaced", plan.Identity{Kind: grant.KindCloudStorage, Source: "b/a ", Mode: "ro", Secret: datalayer.SecretName(owner(), "spaced")}),
+			"spaced", plan.Identity{Kind: grant.KindBucket, Source: "b/a ", Mode: "ro", Secret: datalayer.SecretName(owner(), "spaced")}),
 		{
-			grant.Mount{Kind: grant.KindCloudStorage, Source: "b/p", Target: "tools", Mode: grant.ReadOnly, AllowExec: true, Secret: "s3-session.abc", Owner: "2000:50"},
+			grant.Mount{Kind: grant.KindBucket, Source: "b/p", Target: "tools", Mode: grant.ReadOnly, AllowExec: true, Secret: "s3-session.abc", Owner: "2000:50"},
 			"tools",
-			plan.Identity{Kind: grant.KindCloudStorage, Source: "b/p", Mode: "ro", AllowExec: true, Secret: "s3-session.abc", Owner: "2000:50"},
+			plan.Identity{Kind: grant.KindBucket, Source: "b/p", Mode: "ro", AllowExec: true, Secret: "s3-session.abc", Owner: "2000:50"},
 		},
 	}
 }

@@ -74,7 +74,7 @@ func TestAGrantArrivesWholeThroughARealAPIServer(t *testing.T) {
 func secretIsAccepted(t *testing.T, s *apiserver.Server, pod client.PodRef) {
 	api := s.Client(t)
 	got, err := datalayer.ResolveLaunch([]datalayer.Content{{Target: "Taxi", Type: datalayer.ContentS3, Bucket: "b"}},
-		datalayer.Launch{Pod: pod, EnabledKinds: []grant.Kind{grant.KindCloudStorage}, Credentials: true})
+		datalayer.Launch{Pod: pod, EnabledKinds: []grant.Kind{grant.KindBucket}, Credentials: true})
 	must(t, err)
 	if len(got.Secrets) != 1 {
 		t.Fatalf("%+v", got)

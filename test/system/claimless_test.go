@@ -11,16 +11,16 @@ import (
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
-// withoutClaim: an agent without a shared claim is ready, and reports which
+// withoutClaim: an agent without a shared volume is ready, and reports which
 // setting the kinds of a claim need.
 func withoutClaim(t *testing.T, c *cluster) {
 	n := c.node(t)
 	p := n.run("sandbox")
 	port := ports.Reserve(t)
-	n.startAgent(agentOptions{config: []agenttest.Configure{agenttest.HealthPort(port), func(c *agentconfig.Config) { c.SharedClaim.Name = "" }}})
+	n.startAgent(agentOptions{config: []agenttest.Configure{agenttest.HealthPort(port), func(c *agentconfig.Config) { c.SharedVolume.ClaimName = "" }}})
 	st := p.awaitStatus(p.ask(home("home/users/ada", "ada"), dataset("datasets/cats", "cats")))
 	for _, target := range []string{"ada", "cats"} {
-		if st.Failed[target] != grant.CodeUnsupportedKind || !strings.Contains(st.Messages[target], "Helm value sharedClaim.name=CLAIM") {
+		if st.Failed[target] != grant.CodeUnsupportedKind || !strings.Contains(st.Messages[target], "Helm value sharedVolume.claimName=CLAIM") {
 			t.Errorf("%s: %s: %s", target, st.Failed[target], st.Messages[target])
 		}
 	}

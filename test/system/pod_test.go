@@ -193,7 +193,7 @@ func targets(mounts []grant.Mount) []string {
 }
 
 func home(source, target string) grant.Mount {
-	return grant.Mount{Kind: grant.KindFiles, Source: source, Target: target, Mode: grant.ReadWrite, AllowExec: true}
+	return grant.Mount{Kind: grant.KindHome, Source: source, Target: target, Mode: grant.ReadWrite, AllowExec: true}
 }
 
 func dataset(source, target string) grant.Mount {

@@ -51,9 +51,9 @@ const (
 	controllerPod = "controller"
 	// values are those of the installation that the guide upgrades: the other kinds of its policies, and a label that a rule may use.
 	values = `
-sharedClaim: {name: shared}
+sharedVolume: {claimName: shared}
 credentials: true
-kinds: {git: {enabled: true}, nfs: {enabled: true}, image: {enabled: true}, localBridge: {enabled: true}}
+kinds: {git: {enabled: true}, nfs: {enabled: true}, image: {enabled: true}, bridge: {enabled: true}}
 relay: {host: relay.example.org}
 controller: {recheckInterval: 1s, labels: {example.org/project: ["system:serviceaccount:hub:hub"]}}`
 )

@@ -203,7 +203,7 @@ func spellings(t *testing.T, c *cluster) {
 		for _, source := range slices.Concat(sources.allowed, sources.refused) {
 			m, policy := grant.Mount{Kind: kind, Source: source, Target: "t", Mode: grant.ReadOnly, AllowExec: true}, "red-tools"
 			m.Revision = strings.Repeat("a", 40) // MountOf keeps it only for git
-			if kind == grant.KindFiles {
+			if kind == grant.KindHome {
 				policy = "researchers"
 			}
 			if got := c.ask(t, ada(), request(ada(), policy, p, v1alpha1.MountOf(m))); (got != "") != slices.Contains(sources.allowed, source) {

@@ -72,7 +72,7 @@ func nodeWithSELinux(t *testing.T) {
 	n.StorageTimeout = time.Hour // an emulated processor may be slow; the test has an end of its own
 	n.Restart()
 	p := n.RunningPod("pod")
-	p.Grant(grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada", Mode: grant.ReadWrite})
+	p.Grant(grant.Mount{Kind: grant.KindHome, Source: "home/ada", Target: "ada", Mode: grant.ReadWrite})
 	p.MustReport(grant.StateReady, []string{"ada"}, nil)
 
 	// A runtime that labels has the kernel do it at exec, for this thread's children.

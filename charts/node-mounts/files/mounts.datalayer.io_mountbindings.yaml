@@ -121,7 +121,7 @@ spec:
                       type: string
                     source:
                       description: source is the home folder's path on the shared
-                        claim, the bucket and prefix, or a volume's CLAIM or CLAIM/path.
+                        volume, the bucket and prefix, or a volume's CLAIM or CLAIM/path.
                       maxLength: 1024
                       minLength: 1
                       type: string
@@ -412,8 +412,8 @@ spec:
                           && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
                           -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
                     home:
-                      description: home is a home folder on the shared claim. It is
-                        created on first use.
+                      description: home is a home folder on the shared volume. It
+                        is created on first use.
                       properties:
                         onlyWithOtherHome:
                           description: |-
@@ -421,7 +421,7 @@ spec:
                             home folder to the sandboxes that mount a team's.
                           type: boolean
                         path:
-                          description: path is the directory beneath the shared claim,
+                          description: path is the directory beneath the shared volume,
                             such as "home/users/$(user)".
                           maxLength: 1024
                           minLength: 1
@@ -592,10 +592,10 @@ spec:
                       type: object
                     sharedFolder:
                       description: sharedFolder is an existing directory on the shared
-                        claim, such as a dataset.
+                        volume, such as a dataset.
                       properties:
                         path:
-                          description: path is the directory beneath the shared claim,
+                          description: path is the directory beneath the shared volume,
                             such as "datasets/imagenet".
                           maxLength: 1024
                           minLength: 1

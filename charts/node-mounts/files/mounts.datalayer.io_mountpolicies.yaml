@@ -380,7 +380,7 @@ spec:
                       type: object
                     sharedFolder:
                       description: sharedFolder allows existing directories on the
-                        shared claim.
+                        shared volume.
                       properties:
                         path:
                           description: path is a pattern, such as "home/users/$(user)"

@@ -212,7 +212,7 @@ spec:
               conditions:
               - lastTransitionTime: "1970-01-01T00:00:00Z"
                 message: waiting for the snapshot controller, which runs if the chart
-                  has copyOnWrite.enabled, sharedClaim.name and controller.enabled,
+                  has copyOnWrite.enabled, sharedVolume.claimName and controller.enabled,
                   and serves this namespace
                 reason: WaitingForController
                 status: Unknown
@@ -435,7 +435,7 @@ spec:
                 type: string
               size:
                 description: size is the size of the snapshot's file on the shared
-                  claim, rounded up for display.
+                  volume, rounded up for display.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string

@@ -57,7 +57,7 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          Workspace is a writable copy that outlives its Pod: it is saved to the shared claim, and continues in the next Pod
+          Workspace is a writable copy that outlives its Pod: it is saved to the shared volume, and continues in the next Pod
           that mounts it, on any node. One Pod has it at a time. Deleting it frees its storage, but waits while it is mounted.
         properties:
           apiVersion:
@@ -324,7 +324,7 @@ spec:
               conditions:
               - lastTransitionTime: "1970-01-01T00:00:00Z"
                 message: waiting for the snapshot controller, which runs if the chart
-                  has copyOnWrite.enabled, sharedClaim.name and controller.enabled,
+                  has copyOnWrite.enabled, sharedVolume.claimName and controller.enabled,
                   and serves this namespace
                 reason: WaitingForController
                 status: Unknown
@@ -541,7 +541,7 @@ spec:
                 type: string
               record:
                 description: record is the number of the latest record on the shared
-                  claim.
+                  volume.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
@@ -554,7 +554,7 @@ spec:
                     had it when it noticed a takeover.
                   properties:
                     bytes:
-                      description: bytes is their size on the shared claim.
+                      description: bytes is their size on the shared volume.
                       format: int64
                       maximum: 9007199254740991
                       minimum: 1

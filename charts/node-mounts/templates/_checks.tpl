@@ -8,10 +8,10 @@ sentence that ends with the fix.
 {{- fail "there is nothing to run: leave nodeMountGateway.enabled at true; to remove the agents, revoke all grants and uninstall the release (without agents, existing mounts are never unmounted)" -}}
 {{- end -}}
 {{- if and $.Values.nodeMountGateway.enabled (not (include "node-mounts.kinds" .)) -}}
-{{- fail "there is nothing to mount: set sharedClaim.name to the claim with the directories to grant, choose a profile, or enable one of kinds" -}}
+{{- fail "there is nothing to mount: set sharedVolume.claimName to the claim with the directories to grant, choose a profile, or enable one of kinds" -}}
 {{- end -}}
-{{- if and .Values.sharedClaim.keepMounted (not $.Values.sharedClaim.name) -}}
-{{- fail "sharedClaim.keepMounted requires sharedClaim.name: set both or neither" -}}
+{{- if and .Values.sharedVolume.keepMounted (not $.Values.sharedVolume.claimName) -}}
+{{- fail "sharedVolume.keepMounted requires sharedVolume.claimName: set both or neither" -}}
 {{- end -}}
 {{- include "node-mounts.checkClaims" . -}}
 {{- include "node-mounts.checkAccess" . -}}
@@ -22,8 +22,8 @@ sentence that ends with the fix.
 {{- if and .Values.relay.ingress.enabled (not (and .Values.relay.deploy .Values.relay.host)) -}}
 {{- fail "relay.ingress exposes the relay of this release: set relay.deploy, and set relay.host to its host name" -}}
 {{- end -}}
-{{- if and .Values.controller.roles (not $.Values.kinds.cloudStorage.enabled) -}}
-{{- fail "controller.roles needs kinds.cloudStorage.enabled: roles apply only to bucket mounts" -}}
+{{- if and .Values.controller.roles (not $.Values.kinds.bucket.enabled) -}}
+{{- fail "controller.roles needs kinds.bucket.enabled: roles apply only to bucket mounts" -}}
 {{- end -}}
 {{- range $name, $actions := dict "agents" .Values.admission.agents.actions "grants" .Values.admission.grants.actions "pods" .Values.admission.pods.actions "sandboxes" .Values.admission.sandboxes.actions -}}
 {{- if and (has "Deny" $actions) (has "Warn" $actions) -}}
@@ -36,24 +36,24 @@ sentence that ends with the fix.
 {{- end -}}
 
 {{- define "node-mounts.checkClaims" -}}
-{{- $first := .Values.sharedClaim.name -}}
+{{- $first := .Values.sharedVolume.claimName -}}
 {{- $seen := list $first -}}
 {{- range $name, $claim := include "node-mounts.extraClaims" . | fromJson -}}
 {{- if not $first -}}
-{{- fail "sharedClaim.extra requires sharedClaim.name: set that to the first claim" -}}
+{{- fail "sharedVolume.extra requires sharedVolume.claimName: set that to the first claim" -}}
 {{- end -}}
 {{- if eq $name "default" -}}
-{{- fail "sharedClaim.extra has the name default, which means the first claim in metrics and reports: choose another name" -}}
+{{- fail "sharedVolume.extra has the name default, which means the first claim in metrics and reports: choose another name" -}}
 {{- end -}}
 {{- if has $claim $seen -}}
-{{- fail (printf "sharedClaim.extra.%s repeats the claim %s, and kubelet may never start a Pod that has one claim twice: give each name its own claim" $name $claim) -}}
+{{- fail (printf "sharedVolume.extra.%s repeats the claim %s, and kubelet may never start a Pod that has one claim twice: give each name its own claim" $name $claim) -}}
 {{- end -}}
 {{- $seen = append $seen $claim -}}
 {{- end -}}
 {{- end -}}
 
 {{- define "node-mounts.checkHolders" -}}
-{{- range $name := list "volume" "image" -}}
+{{- range $name := list "persistentVolumeClaim" "image" -}}
 {{- if (get $.Values.kinds $name).enabled -}}
 {{- if not $.Values.controller.enabled -}}
 {{- fail (printf "kinds.%s needs controller.enabled: the controller creates the holder Pods that they are mounted from" $name) -}}
@@ -100,13 +100,13 @@ Rejects values that would give tenants access to more than their grants.
 Checks the prerequisites of bridges and of the kinds that read a Secret.
 */ -}}
 {{- define "node-mounts.checkBridges" -}}
-{{- range $name := list "localBridge" "cloudStorage" "secret" -}}
+{{- range $name := list "bridge" "bucket" "secret" -}}
 {{- if and (get $.Values.kinds $name).enabled (not $.Values.credentials) -}}
 {{- fail (printf "kinds.%s needs credentials=true: grants of that kind refer to a Secret" $name) -}}
 {{- end -}}
 {{- end -}}
 {{- if and (include "node-mounts.hasBridges" .) (not .Values.relay.host) -}}
-{{- fail (printf "%s needs relay.host: set it to the relay that users' computers connect to" (ternary "kinds.localBridge.enabled" "driver.gatewayOnly=false" $.Values.kinds.localBridge.enabled)) -}}
+{{- fail (printf "%s needs relay.host: set it to the relay that users' computers connect to" (ternary "kinds.bridge.enabled" "driver.gatewayOnly=false" $.Values.kinds.bridge.enabled)) -}}
 {{- end -}}
 {{- end -}}
 
@@ -115,20 +115,20 @@ Rejects bucket settings that the agent would reject at startup, and a container 
 which one tenant's process could get all the others killed.
 */ -}}
 {{- define "node-mounts.checkBuckets" -}}
-{{- if $.Values.kinds.cloudStorage.enabled -}}
+{{- if $.Values.kinds.bucket.enabled -}}
 {{- if regexMatch "(^|:)0+(:|$)" $.Values.pods.owner -}}
 {{- fail (printf "pods.owner (%s) is root, but it owns the files of bucket mounts: choose an unprivileged uid and gid" $.Values.pods.owner) -}}
 {{- end -}}
-{{- if eq (base $.Values.kinds.cloudStorage.program) "mount-s3" -}}
-{{- if lt (float64 (include "node-mounts.bytes" $.Values.kinds.cloudStorage.memory)) (mulf 683.0 1048576.0) -}}
-{{- fail (printf "kinds.cloudStorage.memory (%s) is less than mount-s3 needs: set it to 683Mi or more" $.Values.kinds.cloudStorage.memory) -}}
+{{- if eq (base $.Values.kinds.bucket.program) "mount-s3" -}}
+{{- if lt (float64 (include "node-mounts.bytes" $.Values.kinds.bucket.memory)) (mulf 683.0 1048576.0) -}}
+{{- fail (printf "kinds.bucket.memory (%s) is less than mount-s3 needs: set it to 683Mi or more" $.Values.kinds.bucket.memory) -}}
 {{- end -}}
-{{- if $.Values.kinds.cloudStorage.proxy -}}
-{{- fail "kinds.cloudStorage.proxy is not supported by mount-s3: leave one of them at its default" -}}
+{{- if $.Values.kinds.bucket.proxy -}}
+{{- fail "kinds.bucket.proxy is not supported by mount-s3: leave one of them at its default" -}}
 {{- end -}}
 {{- end -}}
 {{- if ((.Values.supervisor.resources | default dict).limits | default dict).memory -}}
-{{- fail "supervisor.resources.limits.memory would let one mount get the processes of all mounts killed: remove it, and limit each process with kinds.cloudStorage.memory" -}}
+{{- fail "supervisor.resources.limits.memory would let one mount get the processes of all mounts killed: remove it, and limit each process with kinds.bucket.memory" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -155,18 +155,18 @@ agent rejects them at startup too.
 */ -}}
 {{- define "node-mounts.checkPaths" -}}
 {{- $root := clean .Values.agent.root -}}
-{{- $shared := clean .Values.sharedClaim.mountPath -}}
+{{- $shared := clean .Values.sharedVolume.mountPath -}}
 {{- $kubelet := clean .Values.agent.kubeletDir -}}
 {{- $pairs := list
-  (list "agent.root" $root "sharedClaim.mountPath" $shared)
+  (list "agent.root" $root "sharedVolume.mountPath" $shared)
   (list "agent.root" $root "agent.kubeletDir" $kubelet)
-  (list "sharedClaim.mountPath" $shared "agent.kubeletDir" $kubelet)
-  (list "agent.root" $root "the directory of sharedClaim.extra" (printf "%s.d" $shared))
-  (list "agent.kubeletDir" $kubelet "the directory of sharedClaim.extra" (printf "%s.d" $shared))
+  (list "sharedVolume.mountPath" $shared "agent.kubeletDir" $kubelet)
+  (list "agent.root" $root "the directory of sharedVolume.extra" (printf "%s.d" $shared))
+  (list "agent.kubeletDir" $kubelet "the directory of sharedVolume.extra" (printf "%s.d" $shared))
 -}}
 {{- /* A volume at one of these paths would hide the container's files, such as the agent's binary, or expose the node's. */ -}}
 {{- $system := list "/bin" "/boot" "/dev" "/etc" "/lib" "/lib64" "/proc" "/sbin" "/sys" "/tmp" "/usr" -}}
-{{- range $name, $path := dict "agent.root" $root "sharedClaim.mountPath" $shared "agent.kubeletDir" $kubelet -}}
+{{- range $name, $path := dict "agent.root" $root "sharedVolume.mountPath" $shared "agent.kubeletDir" $kubelet -}}
 {{- range $system -}}
 {{- if hasPrefix (printf "%s/" .) (printf "%s/" $path) -}}
 {{- fail (printf "%s (%s) is inside the system directory %s: use a dedicated directory under /var or /mnt" $name $path .) -}}

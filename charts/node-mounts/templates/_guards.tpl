@@ -77,7 +77,7 @@ release's cluster-scoped policies name are searched, so that a tenant's look-ali
 {{- if ne $old.agent.kubeletDir $new.agent.kubeletDir -}}{{- $inline = print "changing agent.kubeletDir from " $old.agent.kubeletDir -}}{{- end -}}
 {{- if and $new.driver.gatewayOnly (not $old.driver.gatewayOnly) -}}{{- $inline = "turning driver.gatewayOnly on" -}}{{- end -}}
 {{- $stranded := dict -}}
-{{- if or $all $inline (ne (toJson (pick $old "namespaces" "sharedClaim")) (toJson (pick $new "namespaces" "sharedClaim"))) -}}
+{{- if or $all $inline (ne (toJson (pick $old "namespaces" "sharedVolume")) (toJson (pick $new "namespaces" "sharedVolume"))) -}}
 {{- range $old.namespaces -}}
 {{- range $pod := (lookup "v1" "Pod" (trimAll "*" .) "").items -}}
 {{- if and (get $nodes (dig "spec" "nodeName" "" $pod)) (not (has $pod.status.phase (list "Succeeded" "Failed"))) -}}
@@ -108,11 +108,11 @@ ones on the old claim. Takes `list OLD NEW NODES . CHANGE`, where CHANGE affects
 {{- $nodes := index . 2 -}}
 {{- $root := index . 3 -}}
 {{- $all := index . 4 -}}
-{{- $moves := and $new.sharedClaim.name (ne $old.sharedClaim.name $new.sharedClaim.name) -}}
-{{- if $moves -}}{{- $all = print "changing sharedClaim.name from " $old.sharedClaim.name -}}{{- end -}}
-{{- if not (include "node-mounts.hasSnapshots" $root) -}}{{- $all = "turning copyOnWrite.enabled, controller.enabled or sharedClaim.name off" -}}{{- end -}}
-{{- if and $old.sharedClaim.name (lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "workspaces.mounts.datalayer.io") -}}
-{{- $copiedFrom := and $moves (dig "metadata" "annotations" "mounts.datalayer.io/copied-from" "" (lookup "v1" "PersistentVolumeClaim" $root.Release.Namespace $new.sharedClaim.name)) -}}
+{{- $moves := and $new.sharedVolume.claimName (ne $old.sharedVolume.claimName $new.sharedVolume.claimName) -}}
+{{- if $moves -}}{{- $all = print "changing sharedVolume.claimName from " $old.sharedVolume.claimName -}}{{- end -}}
+{{- if not (include "node-mounts.hasSnapshots" $root) -}}{{- $all = "turning copyOnWrite.enabled, controller.enabled or sharedVolume.claimName off" -}}{{- end -}}
+{{- if and $old.sharedVolume.claimName (lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "workspaces.mounts.datalayer.io") -}}
+{{- $copiedFrom := and $moves (dig "metadata" "annotations" "mounts.datalayer.io/copied-from" "" (lookup "v1" "PersistentVolumeClaim" $root.Release.Namespace $new.sharedVolume.claimName)) -}}
 {{- range $old.namespaces -}}
 {{- range (lookup "mounts.datalayer.io/v1alpha1" "Workspace" (trimAll "*" .) "").items -}}
 {{- $name := printf "%s/%s" .metadata.namespace .metadata.name -}}
@@ -120,8 +120,8 @@ ones on the old claim. Takes `list OLD NEW NODES . CHANGE`, where CHANGE affects
 {{- if not (or (has "*" $new.namespaces) (has .metadata.namespace $new.namespaces)) -}}{{- $change = printf "removing %s from namespaces" .metadata.namespace -}}{{- end -}}
 {{- if and $change (get $nodes (dig "status" "nodeName" "" .)) -}}
 {{- fail (printf "%s would strand the changes of the Workspace %s on the node %s: keep the value (--reset-then-reuse-values does), or first unmount all workspaces, and wait until `kubectl get workspaces -A` shows no Pod" $change $name .status.nodeName) -}}
-{{- else if and $moves (dig "status" "size" "" .) (ne $copiedFrom $old.sharedClaim.name) -}}
-{{- fail (printf "%s would leave the Workspace %s behind: copy the directory .node-mounts to the claim %s, and annotate that with mounts.datalayer.io/copied-from=%s" $all $name $new.sharedClaim.name $old.sharedClaim.name) -}}
+{{- else if and $moves (dig "status" "size" "" .) (ne $copiedFrom $old.sharedVolume.claimName) -}}
+{{- fail (printf "%s would leave the Workspace %s behind: copy the directory .node-mounts to the claim %s, and annotate that with mounts.datalayer.io/copied-from=%s" $all $name $new.sharedVolume.claimName $old.sharedVolume.claimName) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -151,9 +151,9 @@ all Pods. The annotations may hold any text, which must not break the template.
 {{- if and (kindIs "map" .) (or (not (and (kindIs "map" $status.failed) (hasKey $status.failed (toString .target)))) (and (kindIs "slice" $status.mounted) (has .target $status.mounted))) -}}
 {{- $hasMounts = true -}}
 {{- $directory := toString .source | trimAll "/" | splitList "/" | first -}}
-{{- $claim := get $old.sharedClaim.extra $directory | default $old.sharedClaim.name -}}
-{{- if and $claim (has (.kind | default "") (list "" "files" "shared-folder")) (kindIs "string" .source) (ne $claim (get $new.sharedClaim.extra $directory | default $new.sharedClaim.name)) -}}
-{{- $change = $change | default (printf "moving %s off the claim %s in sharedClaim" .source $claim) -}}
+{{- $claim := get $old.sharedVolume.extra $directory | default $old.sharedVolume.claimName -}}
+{{- if and $claim (has (.kind | default "") (list "" "files" "shared-folder")) (kindIs "string" .source) (ne $claim (get $new.sharedVolume.extra $directory | default $new.sharedVolume.claimName)) -}}
+{{- $change = $change | default (printf "moving %s off the claim %s in sharedVolume" .source $claim) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

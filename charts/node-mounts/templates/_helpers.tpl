@@ -79,49 +79,49 @@ argocd.argoproj.io/sync-options: Delete=false,Prune=false
 kustomize.toolkit.fluxcd.io/prune: disabled
 {{- end -}}
 
-{{- /* sharedClaim.extra as JSON, without the names that were removed with null. */ -}}
+{{- /* sharedVolume.extra as JSON, without the names that were removed with null. */ -}}
 {{- define "node-mounts.extraClaims" -}}
 {{- $claims := dict -}}
-{{- range $name, $claim := .Values.sharedClaim.extra -}}
+{{- range $name, $claim := .Values.sharedVolume.extra -}}
 {{- if $claim -}}{{- $_ := set $claims $name $claim -}}{{- end -}}
 {{- end -}}
 {{- toJson $claims -}}
 {{- end -}}
 
-{{- /* The object names of all shared claims, as a JSON list. */ -}}
-{{- define "node-mounts.sharedClaims" -}}
-{{- append (include "node-mounts.extraClaims" . | fromJson | values) .Values.sharedClaim.name | compact | sortAlpha | toJson -}}
+{{- /* The object names of all shared volumes, as a JSON list. */ -}}
+{{- define "node-mounts.sharedVolumeClaims" -}}
+{{- append (include "node-mounts.extraClaims" . | fromJson | values) .Values.sharedVolume.claimName | compact | sortAlpha | toJson -}}
 {{- end -}}
 
-{{- /* The enabled kinds, comma-separated. Empty if nothing can be mounted. */ -}}
+{{- /* The enabled kinds by their names in the API, comma-separated. Empty if nothing can be mounted. */ -}}
 {{- define "node-mounts.kinds" -}}
 {{- $on := list -}}
-{{- $claim := dict "enabled" .Values.sharedClaim.name -}}
-{{- $groups := merge (dict "files" $claim "shared-folder" $claim "empty" .Values.copyOnWrite) .Values.kinds -}}
+{{- $shared := dict "enabled" .Values.sharedVolume.claimName -}}
+{{- $groups := merge (dict "home" $shared "sharedFolder" $shared "empty" .Values.copyOnWrite) .Values.kinds -}}
 {{- range $kind, $group := $groups -}}
-{{- if $group.enabled -}}{{- $on = append $on (kebabcase $kind) -}}{{- end -}}
+{{- if $group.enabled -}}{{- $on = append $on $kind -}}{{- end -}}
 {{- end -}}
 {{- join "," $on -}}
 {{- end -}}
 
 {{- /* "true" if an enabled kind is served by a FUSE process, otherwise empty. */ -}}
 {{- define "node-mounts.hasSupervisor" -}}
-{{- if or .Values.kinds.cloudStorage.enabled (include "node-mounts.hasBridges" .) -}}true{{- end -}}
+{{- if or .Values.kinds.bucket.enabled (include "node-mounts.hasBridges" .) -}}true{{- end -}}
 {{- end -}}
 
 {{- /* "true" if bridges are enabled, as grants or as CSI volumes, otherwise empty. */ -}}
 {{- define "node-mounts.hasBridges" -}}
-{{- if or .Values.kinds.localBridge.enabled (not .Values.driver.gatewayOnly) -}}true{{- end -}}
+{{- if or .Values.kinds.bridge.enabled (not .Values.driver.gatewayOnly) -}}true{{- end -}}
 {{- end -}}
 
 {{- /* "true" if snapshots of copy-on-write mounts can be taken, otherwise empty. */ -}}
 {{- define "node-mounts.hasSnapshots" -}}
-{{- if and .Values.copyOnWrite.enabled .Values.sharedClaim.name .Values.controller.enabled -}}true{{- end -}}
+{{- if and .Values.copyOnWrite.enabled .Values.sharedVolume.claimName .Values.controller.enabled -}}true{{- end -}}
 {{- end -}}
 
 {{- /* "true" if an enabled kind is mounted from holders, otherwise empty. */ -}}
 {{- define "node-mounts.hasHolders" -}}
-{{- if or .Values.kinds.volume.enabled .Values.kinds.image.enabled -}}true{{- end -}}
+{{- if or .Values.kinds.persistentVolumeClaim.enabled .Values.kinds.image.enabled -}}true{{- end -}}
 {{- end -}}
 
 {{- /* The directory of the CSI driver's socket on the node. */ -}}

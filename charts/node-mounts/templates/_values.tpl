@@ -10,15 +10,15 @@ the profile decides the switches that are still null.
 {{- end -}}
 {{- /* Datalayer's name and value, then our name, its group and its default. */ -}}
 {{- range list
-  (list "nodeMountGateway.sharedFilesystemClaim" $gateway.sharedFilesystemClaim "sharedClaim.name" $v.sharedClaim "")
-  (list "nodeMountGateway.sharedFilesystemMountPath" $gateway.sharedFilesystemMountPath "sharedClaim.mountPath" $v.sharedClaim "/mnt/shared-fs")
+  (list "nodeMountGateway.sharedFilesystemClaim" $gateway.sharedFilesystemClaim "sharedVolume.claimName" $v.sharedVolume "")
+  (list "nodeMountGateway.sharedFilesystemMountPath" $gateway.sharedFilesystemMountPath "sharedVolume.mountPath" $v.sharedVolume "/mnt/shared-fs")
   (list "nodeMountGateway.root" $gateway.root "agent.root" $v.agent "/var/lib/datalayer/node-mount-gateway")
   (list "nodeMountGateway.namespace" $gateway.namespace "namespaces" $v (list "datalayer-runtimes"))
   (list "nodeMountGateway.maxMountsPerPod" $gateway.maxMountsPerPod "agent.maxMountsPerPod" $v.agent 32)
   (list "nodeMountGateway.maxMountsPerNode" $gateway.maxMountsPerNode "agent.maxMountsPerNode" $v.agent 512)
   (list "nodeMountGateway.credentials" $gateway.credentials "credentials" $v nil)
-  (list "nodeMountGateway.localBridges" $gateway.localBridges "kinds.localBridge.enabled" $v.kinds.localBridge nil)
-  (list "nodeMountGateway.buckets" $gateway.buckets "kinds.cloudStorage.enabled" $v.kinds.cloudStorage nil)
+  (list "nodeMountGateway.localBridges" $gateway.localBridges "kinds.bridge.enabled" $v.kinds.bridge nil)
+  (list "nodeMountGateway.buckets" $gateway.buckets "kinds.bucket.enabled" $v.kinds.bucket nil)
   (list "nodeMountGateway.repositories" $gateway.repositories "kinds.git.enabled" $v.kinds.git nil)
   (list "nodeMountGateway.cloneTimeoutSeconds" $gateway.cloneTimeoutSeconds "kinds.git.timeoutSeconds" $v.kinds.git 300)
   (list "driver.allowInsecureRelay" $v.driver.allowInsecureRelay "relay.allowInsecure" $v.relay false)
@@ -55,10 +55,10 @@ the profile decides the switches that are still null.
   (list $v.copyOnWrite $sandboxes)
   (list $v.kinds.git $sandboxes)
   (list $v.kinds.image $sandboxes)
-  (list $v.kinds.volume $sandboxes)
+  (list $v.kinds.persistentVolumeClaim $sandboxes)
   (list $v.kinds.secret (and $sandboxes $v.credentials))
-  (list $v.kinds.cloudStorage (and $jupyterhub $v.credentials))
-  (list $v.kinds.localBridge false)
+  (list $v.kinds.bucket (and $jupyterhub $v.credentials))
+  (list $v.kinds.bridge false)
   (list $v.kinds.nfs false)
 -}}
 {{- if not (kindIs "bool" (first .).enabled) -}}
@@ -72,17 +72,17 @@ the profile decides the switches that are still null.
 {{- $v := .Values -}}
 {{- $kinds := deepCopy $v.kinds -}}
 {{- $relay := pick $v.relay "host" "allowInsecure" "caConfigMap" -}}
-{{- range $volume, $group := dict "git-ca" $kinds.git "s3-ca" $kinds.cloudStorage "relay-ca" $relay -}}
+{{- range $volume, $group := dict "git-ca" $kinds.git "s3-ca" $kinds.bucket "relay-ca" $relay -}}
 {{- if $group.caConfigMap -}}{{- $_ := set $group "caFile" (printf "/etc/node-mounts/%s/ca.crt" $volume) -}}{{- end -}}
 {{- range list "caConfigMap" "ports" "egressTo" -}}{{- $_ := unset $group . -}}{{- end -}}
 {{- end -}}
-{{- range list $kinds.git $kinds.cloudStorage -}}
+{{- range list $kinds.git $kinds.bucket -}}
 {{- $_ := set . "deny" (concat (.deny | default list) $v.networkPolicy.nodeCidrs) -}}
 {{- end -}}
 {{- $directories := dict "root" (clean $v.agent.root) "kubeletDir" (clean $v.agent.kubeletDir) -}}
 {{- toYaml (dict
   "namespaces" $v.namespaces "credentials" $v.credentials "events" $v.events "kinds" $kinds "copyOnWrite" $v.copyOnWrite "relay" $relay
-  "sharedClaim" (dict "name" $v.sharedClaim.name "extra" (include "node-mounts.extraClaims" . | fromJson) "mountPath" (clean $v.sharedClaim.mountPath))
+  "sharedVolume" (dict "claimName" $v.sharedVolume.claimName "extra" (include "node-mounts.extraClaims" . | fromJson) "mountPath" (clean $v.sharedVolume.mountPath))
   "pods" (set (deepCopy $v.pods) "mountPath" (clean $v.pods.mountPath))
   "agent" (merge (pick $v.agent "maxMountsPerPod" "maxMountsPerNode" "evictionThreshold" "healthPort" "logLevel") $directories)
   "nodeMountGateway" (pick $v.nodeMountGateway "enabled") "driver" (pick $v.driver "gatewayOnly")

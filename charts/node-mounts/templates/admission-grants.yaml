@@ -133,7 +133,7 @@ spec:
         variables.newAnnotations[?{{ $grant }}] == variables.oldAnnotations[?{{ $grant }}]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write {{ include "node-mounts.grant" . }}: it can mount any directory of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
+        request.userInfo.username + " may not write {{ include "node-mounts.grant" . }}: it can mount any directory of the shared volume. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
     - expression: >-
         variables.isWriter || variables.newAnnotations[?{{ $discards }}] == variables.oldAnnotations[?{{ $discards }}]
       reason: Forbidden

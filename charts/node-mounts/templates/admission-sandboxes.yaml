@@ -30,7 +30,7 @@ spec:
         !dyn(object).?{{ $value }}.hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?{{ $value }} == dyn(object).?{{ $value }})
       reason: Forbidden
-      message: {{ printf "%s of %s would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod" $key $field | toJson }}
+      message: {{ printf "%s of %s would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod" $key $field | toJson }}
     {{- end }}
     {{- end }}
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "sandboxes" "actions" $policy.actions) }}

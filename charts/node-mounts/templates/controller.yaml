@@ -66,7 +66,7 @@ spec:
             - {{ printf "--holder-labels=%s" (toJson .Values.holders.podLabels) | quote }}
             - {{ printf "--holder-annotations=%s" (toJson .Values.holders.podAnnotations) | quote }}
             - --holder-allow-attach={{ join "," .Values.holders.allowAttach }}
-            - --shared-claims={{ include "node-mounts.sharedClaims" . | fromJsonArray | join "," }}
+            - --shared-volume-claims={{ include "node-mounts.sharedVolumeClaims" . | fromJsonArray | join "," }}
             - --max-mounts-per-pod={{ .Values.agent.maxMountsPerPod | int64 }}
             {{- end }}
             - --release-namespace={{ .Release.Namespace }}

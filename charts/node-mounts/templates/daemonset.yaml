@@ -111,14 +111,14 @@ spec:
             - name: kubelet
               mountPath: {{ $kubelet }}
               mountPropagation: Bidirectional
-            {{- if $.Values.sharedClaim.name }}
+            {{- if $.Values.sharedVolume.claimName }}
             - name: shared
-              mountPath: {{ clean $.Values.sharedClaim.mountPath }}
+              mountPath: {{ clean $.Values.sharedVolume.mountPath }}
               mountPropagation: HostToContainer
             {{- end }}
             {{- range $name, $_ := $extraClaims }}
             - name: shared-{{ $name }}
-              mountPath: {{ clean $.Values.sharedClaim.mountPath }}.d/{{ $name }}
+              mountPath: {{ clean $.Values.sharedVolume.mountPath }}.d/{{ $name }}
               mountPropagation: HostToContainer
             {{- end }}
             {{- if not .Values.driver.gatewayOnly }}
@@ -137,7 +137,7 @@ spec:
               mountPath: /etc/node-mounts/git-ca
               readOnly: true
             {{- end }}
-            {{- if $.Values.kinds.cloudStorage.caConfigMap }}
+            {{- if $.Values.kinds.bucket.caConfigMap }}
             - name: s3-ca
               mountPath: /etc/node-mounts/s3-ca
               readOnly: true
@@ -194,7 +194,7 @@ spec:
           hostPath:
             path: {{ $kubelet }}
             type: Directory
-        {{- with $.Values.sharedClaim.name }}
+        {{- with $.Values.sharedVolume.claimName }}
         - name: shared
           persistentVolumeClaim:
             claimName: {{ . | quote }}
@@ -224,7 +224,7 @@ spec:
           configMap:
             name: {{ . | quote }}
         {{- end }}
-        {{- with $.Values.kinds.cloudStorage.caConfigMap }}
+        {{- with $.Values.kinds.bucket.caConfigMap }}
         - name: s3-ca
           configMap:
             name: {{ . | quote }}

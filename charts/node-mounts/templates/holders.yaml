@@ -2,7 +2,7 @@
 {{- /* The rights that the controller needs for holders. admission-holders.yaml confines them. */ -}}
 {{- if include "node-mounts.hasHolders" . }}
 {{- $account := include "node-mounts.controller" . }}
-{{- $volumes := .Values.kinds.volume.enabled }}
+{{- $volumes := .Values.kinds.persistentVolumeClaim.enabled }}
 {{- $labels := include "node-mounts.labels" . }}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $account "-holders") "account" $account "rules" (printf `
 # This role owns the holders, so that the garbage collector deletes them with it.
@@ -65,33 +65,33 @@ subjects:
   - kind: ServiceAccount
     name: {{ $account | quote }}
     namespace: {{ .Release.Namespace | quote }}
-{{- if and $volumes .Values.sharedClaim.name }}
+{{- if and $volumes .Values.sharedVolume.claimName }}
 ---
-# To refuse a tenant's claim that is bound to the storage of a shared claim.
+# To refuse a tenant's claim that is bound to the storage of a shared volume.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ $account }}-shared-claims
+  name: {{ $account }}-shared-volumes
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- $labels | nindent 4 }}
 rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
-    resourceNames: {{ include "node-mounts.sharedClaims" . }}
+    resourceNames: {{ include "node-mounts.sharedVolumeClaims" . }}
     verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ $account }}-shared-claims
+  name: {{ $account }}-shared-volumes
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- $labels | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: {{ $account }}-shared-claims
+  name: {{ $account }}-shared-volumes
 subjects:
   - kind: ServiceAccount
     name: {{ $account | quote }}

@@ -1,7 +1,7 @@
 {{- include "node-mounts.resolveValues" . -}}
-{{- if .Values.sharedClaim.keepMounted }}
+{{- if .Values.sharedVolume.keepMounted }}
 {{- /* One DaemonSet per claim: with OnDelete, running Pods would not get a claim that is added later. */}}
-{{- $components := dict "keep-mounted" .Values.sharedClaim.name }}
+{{- $components := dict "keep-mounted" .Values.sharedVolume.claimName }}
 {{- range $name, $claim := include "node-mounts.extraClaims" . | fromJson }}
 {{- $_ := set $components (printf "keep-mounted-%s" $name) $claim }}
 {{- end }}

@@ -40,11 +40,11 @@ spec:
             description: Sandboxes are running without requested mounts. The code label gives the reason.
             runbook_url: {{ $runbooks }}/NodeMountGrantsFailing.md
         # Every agent reports the same filesystem, so there is one alert per claim and resource.
-        - alert: NodeMountClaimFillingUp
+        - alert: NodeMountSharedVolumeFillingUp
           expr: |-
             min by (namespace, claim, resource) (
-              label_replace(datalayer_mount_gateway_claim_free_bytes / datalayer_mount_gateway_claim_size_bytes, "resource", "bytes", "", "")
-              or label_replace(datalayer_mount_gateway_claim_free_inodes / datalayer_mount_gateway_claim_inodes, "resource", "inodes", "", "")
+              label_replace(datalayer_mount_gateway_shared_volume_free_bytes / datalayer_mount_gateway_shared_volume_size_bytes, "resource", "bytes", "", "")
+              or label_replace(datalayer_mount_gateway_shared_volume_free_inodes / datalayer_mount_gateway_shared_volume_inodes, "resource", "inodes", "", "")
             ) < 0.1
           for: 5m
           labels:
@@ -52,7 +52,7 @@ spec:
           annotations:
             summary: The claim {{`{{ $labels.claim }} has {{ $value | humanizePercentage }} of its {{ $labels.resource }}`}} free
             description: When it is full, writes fail for all its users, and no home folder can be created on it.
-            runbook_url: {{ $runbooks }}/NodeMountClaimFillingUp.md
+            runbook_url: {{ $runbooks }}/NodeMountSharedVolumeFillingUp.md
         # The NotReady alerts need kube-state-metrics. Without it, only NodeMountAgentsAbsent
         # fires.
         - alert: NodeMountAgentNotReady

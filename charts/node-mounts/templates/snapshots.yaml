@@ -86,7 +86,7 @@ spec:
       volumes:
         - name: shared
           persistentVolumeClaim:
-            claimName: {{ .Values.sharedClaim.name | quote }}
+            claimName: {{ .Values.sharedVolume.claimName | quote }}
 ---
 {{ include "node-mounts.controllerBudget" (list . "snapshots") }}
 ---

@@ -130,17 +130,17 @@ spec:
         {{- end }}
       {{- end }}
     {{- end }}
-    {{- if .Values.kinds.cloudStorage.enabled }}
+    {{- if .Values.kinds.bucket.enabled }}
     # Buckets. A tenant's Secret specifies the endpoint, and its host name can resolve to any
     # address, so sensitive addresses are excluded.
     - ports:
-        {{- range .Values.kinds.cloudStorage.ports }}
+        {{- range .Values.kinds.bucket.ports }}
         - protocol: TCP
           port: {{ . }}
         {{- end }}
       to:
-        {{- if .Values.kinds.cloudStorage.egressTo }}
-        {{- toYaml .Values.kinds.cloudStorage.egressTo | nindent 8 }}
+        {{- if .Values.kinds.bucket.egressTo }}
+        {{- toYaml .Values.kinds.bucket.egressTo | nindent 8 }}
         {{- else }}
         {{- include "node-mounts.externalPeers" . | nindent 8 }}
         {{- end }}

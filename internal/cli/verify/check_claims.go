@@ -26,7 +26,7 @@ const (
 func perClaim(evaluate func(f Facts, name string) []Result) func(Facts) []Result {
 	return func(f Facts) []Result {
 		var all []Result
-		for _, name := range append([]string{""}, slices.Sorted(maps.Keys(f.config().SharedClaim.Extra))...) {
+		for _, name := range append([]string{""}, slices.Sorted(maps.Keys(f.config().SharedVolume.Extra))...) {
 			for _, r := range evaluate(f, name) {
 				if name != "" {
 					r.Detail = name + ": " + r.Detail
@@ -86,7 +86,7 @@ func checkClaimOnNode(n nodeview.Node, name, object string) Result {
 
 // claimObjectName returns the name of a claim's PersistentVolumeClaim, or "".
 func (f Facts) claimObjectName(name string) string {
-	return cmp.Or(f.config().SharedClaim.Extra[name], f.config().SharedClaim.Name)
+	return cmp.Or(f.config().SharedVolume.Extra[name], f.config().SharedVolume.ClaimName)
 }
 
 // checkClaimObject checks the PersistentVolumeClaim object.
@@ -143,7 +143,7 @@ func checkClaimOutlivesAgent(f Facts, name string) []Result {
 			backing = cmp.Or(c.Filesystem, "the filesystem") + " may be served by a process"
 		}
 		if daemonSet == "" {
-			return Result{Status: Warn, Detail: backing + " and may be unmounted with the agent's Pod (sharedClaim.keepMounted prevents that)"}
+			return Result{Status: Warn, Detail: backing + " and may be unmounted with the agent's Pod (sharedVolume.keepMounted prevents that)"}
 		}
 		return Result{Status: OK, Detail: backing + " and held by the DaemonSet " + daemonSet}
 	})

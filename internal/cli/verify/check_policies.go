@@ -134,13 +134,13 @@ func (f Facts) checkUses(describe func(policyUse) string) []Result {
 
 func checkHomesApart(f Facts) []Result {
 	parents := []string{"home/users"}
-	for claim := range f.config().SharedClaim.Extra {
+	for claim := range f.config().SharedVolume.Extra {
 		parents = append(parents, claim+"/users", claim+"/home/users")
 	}
 	return f.checkUses(func(use policyUse) string {
 		for _, allowed := range use.policy.Spec.Allow {
 			rule := allowed.Flat()
-			onClaim := rule.Kind == grant.KindFiles || rule.Kind == grant.KindSharedFolder
+			onClaim := rule.Kind == grant.KindHome || rule.Kind == grant.KindSharedFolder
 			if onClaim && slices.ContainsFunc(parents, func(parent string) bool { return reachesChildren(rule.Source, parent) }) {
 				return fmt.Sprintf("%s may use the policy %s in %s, which allows %s", use.subject, use.policy.Name, use.namespace, rule.Source)
 			}

@@ -212,7 +212,7 @@ func nodeCases() map[string]testCase {
 		}), verify.Fail, "1 mount would not unmount"},
 		"a leak of a Pod that is forgotten": {checkLeakedMounts, gatewayOn(func(n *nodeview.Node) { n.Leaked = 1 }), verify.Fail, "1 mount would not unmount"},
 		"no agent at all":                   {checkKernel, func(f *verify.Facts) { f.Responses.Value = nil }, verify.Skip, "no agent was queried"},
-		"a claim kept by a process":         {checkClaimOutlivesAgent, fuse, verify.Warn, "fuse.juicefs is served by a process and may be unmounted with the agent's Pod (sharedClaim.keepMounted"},
+		"a claim kept by a process":         {checkClaimOutlivesAgent, fuse, verify.Warn, "fuse.juicefs is served by a process and may be unmounted with the agent's Pod (sharedVolume.keepMounted"},
 		"a claim kept by something unknown": {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Backing = nodeview.BackingUnknown }), verify.Warn, "may be served by a process"},
 		"a claim that is kept mounted":      {checkClaimOutlivesAgent, all(fuse, keepMounted), verify.OK, "held by the DaemonSet"},
 		"nothing mounted to outlive":        {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Mounted = false }), verify.Skip, "no claim is mounted"},
@@ -240,7 +240,7 @@ func claimless(f *verify.Facts) {
 	for i := range f.Responses.Value {
 		f.Responses.Value[i].View.Facts.Claim = nodeview.Claim{}
 	}
-	config(f).SharedClaim.Name = ""
+	config(f).SharedVolume.ClaimName = ""
 }
 
 func claimCases() map[string]testCase {

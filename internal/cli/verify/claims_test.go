@@ -11,7 +11,7 @@ import (
 func withExtraClaim(change func(*nodeview.Claim)) func(*verify.Facts) {
 	return func(f *verify.Facts) {
 		const path = "/mnt/shared-fs.d/shard-2"
-		config(f).SharedClaim.Extra = map[string]string{"shard-2": "homes-2"}
+		config(f).SharedVolume.Extra = map[string]string{"shard-2": "homes-2"}
 		pvc := firstClaim(f).DeepCopy()
 		pvc.Name = "homes-2"
 		f.Claims.Value = append(f.Claims.Value, *pvc)

@@ -28,7 +28,7 @@ var agentAccount, runtimeAccount = verifytest.AgentAccount(), verifytest.Runtime
 // installation.
 func healthy() verify.Facts {
 	c := agentconfig.Default()
-	c.SharedClaim.Name, c.Kinds.Image.Enabled = "datalayer-shared-fs", true
+	c.SharedVolume.ClaimName, c.Kinds.Image.Enabled = "datalayer-shared-fs", true
 	f := verify.Facts{
 		Settings: verify.Settings{
 			Names: grant.NamesFor(""), Operator: verify.DefaultOperator, RuntimeAccount: verify.DefaultRuntimeAccount, Companions: []string{client.DefaultCompanion},
@@ -41,7 +41,7 @@ func healthy() verify.Facts {
 		Operators: verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.OperatorDeployment()}},
 		Pods:      verify.Fetched[[]corev1.Pod]{Value: []corev1.Pod{verifytest.Sandbox()}},
 		Claims: verify.Fetched[[]corev1.PersistentVolumeClaim]{Value: []corev1.PersistentVolumeClaim{{
-			ObjectMeta: metav1.ObjectMeta{Namespace: agentNamespace, Name: c.SharedClaim.Name, UID: "claim"},
+			ObjectMeta: metav1.ObjectMeta{Namespace: agentNamespace, Name: c.SharedVolume.ClaimName, UID: "claim"},
 			Spec:       corev1.PersistentVolumeClaimSpec{AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteMany}},
 			Status:     corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimBound},
 		}}},

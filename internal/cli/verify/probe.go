@@ -105,8 +105,8 @@ func CanProbe(f Facts, node string) error {
 	if known := ProbeNodes(f); f.Responses.Err == nil && !slices.Contains(known, node) {
 		return cmdline.WithHint(fmt.Errorf("there is no agent on a node %q", node), cmdline.Suggest(node, known, 2, "`node-mounts status --nodes` lists the agents"))
 	}
-	if len(f.Configs.Value) > 0 && f.config().SharedClaim.Name == "" {
-		return cmdline.WithHint(errors.New("the probe grants a directory of the shared claim, and there is none"), "test with a grant of an enabled kind instead, or set the Helm value sharedClaim.name")
+	if len(f.Configs.Value) > 0 && f.config().SharedVolume.ClaimName == "" {
+		return cmdline.WithHint(errors.New("the probe grants a directory of the shared volume, and there is none"), "test with a grant of an enabled kind instead, or set the Helm value sharedVolume.claimName")
 	}
 	return nil
 }

@@ -149,8 +149,8 @@ func (np *nodeProbe) waitForRunning(ctx context.Context, restarts int32) error {
 func grantDirectory(ctx context.Context, np *nodeProbe) (string, error) {
 	source := probeDir + "/" + np.node
 	request, err := np.grants.Grant(ctx, np.podRef(),
-		grant.Mount{Kind: grant.KindFiles, Source: source, Target: writableTarget, Mode: grant.ReadWrite, AllowExec: true},
-		grant.Mount{Kind: grant.KindFiles, Source: source, Target: readOnlyTarget, Mode: grant.ReadOnly})
+		grant.Mount{Kind: grant.KindHome, Source: source, Target: writableTarget, Mode: grant.ReadWrite, AllowExec: true},
+		grant.Mount{Kind: grant.KindHome, Source: source, Target: readOnlyTarget, Mode: grant.ReadOnly})
 	if err != nil {
 		return "", err
 	}

@@ -87,7 +87,7 @@ func basicChecks() []Check {
 		{
 			Name:   "Shared filesystem claim",
 			Impact: "There is nothing to bind: home folders cannot be granted, or would be on the node's disk.",
-			Remedy: "Create the claims in sharedClaim.name and sharedClaim.extra in the release's namespace, with a storage class that supports ReadWriteMany and has a running provisioner. " +
+			Remedy: "Create the claims in sharedVolume.claimName and sharedVolume.extra in the release's namespace, with a storage class that supports ReadWriteMany and has a running provisioner. " +
 				"Check the storage if it does not respond.",
 			evaluate: perClaim(checkClaim),
 		},
@@ -169,7 +169,7 @@ func healthChecks() []Check {
 		{
 			Name:     "Claim outlives the agent",
 			Impact:   "A process serves the claim's filesystem and may exit when the agent's Pod is replaced, which breaks every home folder on the node.",
-			Remedy:   "Set the Helm value sharedClaim.keepMounted: a DaemonSet then mounts the claim, and upgrades do not restart it.",
+			Remedy:   "Set the Helm value sharedVolume.keepMounted: a DaemonSet then mounts the claim, and upgrades do not restart it.",
 			evaluate: perClaim(checkClaimOutlivesAgent),
 		},
 		{

@@ -30,17 +30,17 @@ const (
 
 // Config is the content of the file.
 type Config struct {
-	Namespaces  []string    `json:"namespaces"`
-	Credentials bool        `json:"credentials"`
-	Events      bool        `json:"events"`
-	SharedClaim SharedClaim `json:"sharedClaim"`
-	Kinds       Kinds       `json:"kinds"`
-	CopyOnWrite Switch      `json:"copyOnWrite"`
-	Pods        Pods        `json:"pods"`
-	Agent       Agent       `json:"agent"`
-	Relay       Relay       `json:"relay"`
-	Gateway     Switch      `json:"nodeMountGateway"`
-	Driver      Driver      `json:"driver"`
+	Namespaces   []string     `json:"namespaces"`
+	Credentials  bool         `json:"credentials"`
+	Events       bool         `json:"events"`
+	SharedVolume SharedVolume `json:"sharedVolume"`
+	Kinds        Kinds        `json:"kinds"`
+	CopyOnWrite  Switch       `json:"copyOnWrite"`
+	Pods         Pods         `json:"pods"`
+	Agent        Agent        `json:"agent"`
+	Relay        Relay        `json:"relay"`
+	Gateway      Switch       `json:"nodeMountGateway"`
+	Driver       Driver       `json:"driver"`
 	// Supervisor locates the supervisor: NAMESPACE/LABEL-SELECTOR of its Pods, or the path of its
 	// socket. It is empty if nothing needs one.
 	Supervisor string `json:"supervisor"`
@@ -51,22 +51,22 @@ type Switch struct {
 	Enabled bool `json:"enabled"`
 }
 
-// SharedClaim names the claims that the agent has mounted.
-type SharedClaim struct {
-	Name      string            `json:"name"`
+// SharedVolume names the claims that the agent has mounted.
+type SharedVolume struct {
+	ClaimName string            `json:"claimName"`
 	Extra     map[string]string `json:"extra"`
 	MountPath string            `json:"mountPath"`
 }
 
-// Kinds holds the settings of the kinds that do not need the shared claim.
+// Kinds holds the settings of the kinds that do not need the shared volume.
 type Kinds struct {
-	Git          Git          `json:"git"`
-	CloudStorage CloudStorage `json:"cloudStorage"`
-	LocalBridge  LocalBridge  `json:"localBridge"`
-	NFS          NFS          `json:"nfs"`
-	Secret       Switch       `json:"secret"`
-	Volume       Switch       `json:"volume"`
-	Image        Switch       `json:"image"`
+	Git                   Git    `json:"git"`
+	Bucket                Bucket `json:"bucket"`
+	Bridge                Bridge `json:"bridge"`
+	NFS                   NFS    `json:"nfs"`
+	Secret                Switch `json:"secret"`
+	PersistentVolumeClaim Switch `json:"persistentVolumeClaim"`
+	Image                 Switch `json:"image"`
 }
 
 // Git holds the settings of the kind git.
@@ -85,8 +85,8 @@ type Git struct {
 	Deny           []netip.Prefix    `json:"deny"` // includes networkPolicy.nodeCidrs
 }
 
-// CloudStorage holds the settings of the kind cloud-storage.
-type CloudStorage struct {
+// Bucket holds the settings of the kind cloud-storage.
+type Bucket struct {
 	Switch
 
 	Program     string            `json:"program"`
@@ -102,8 +102,8 @@ type CloudStorage struct {
 	Proxy       string            `json:"proxy"`
 }
 
-// LocalBridge holds the settings of the kind local-bridge.
-type LocalBridge struct {
+// Bridge holds the settings of the kind local-bridge.
+type Bridge struct {
 	Switch
 
 	SandboxOnlySize resource.Quantity `json:"sandboxOnlySize"`
@@ -154,12 +154,12 @@ func Default() Config {
 	size := resource.MustParse
 	return Config{
 		Namespaces: []string{nodeview.DefaultNamespace}, Events: true, Gateway: Switch{Enabled: true}, Driver: Driver{GatewayOnly: true},
-		SharedClaim: SharedClaim{MountPath: nodeview.DefaultSharedRoot},
+		SharedVolume: SharedVolume{MountPath: nodeview.DefaultSharedRoot},
 		Kinds: Kinds{
-			Git:          Git{TimeoutSeconds: 300, CheckoutSize: size("2Gi"), CheckoutFiles: 200_000, CheckoutsKept: size("10Gi"), Memory: size("256Mi")},
-			CloudStorage: CloudStorage{Program: "/usr/local/bin/node-mounts-s3", PathStyle: true, CacheSize: size("1Gi"), Memory: size("512Mi")},
-			LocalBridge:  LocalBridge{SandboxOnlySize: size("5Gi")},
-			NFS:          NFS{Timeout: metav1.Duration{Duration: 30 * time.Second}},
+			Git:    Git{TimeoutSeconds: 300, CheckoutSize: size("2Gi"), CheckoutFiles: 200_000, CheckoutsKept: size("10Gi"), Memory: size("256Mi")},
+			Bucket: Bucket{Program: "/usr/local/bin/node-mounts-s3", PathStyle: true, CacheSize: size("1Gi"), Memory: size("512Mi")},
+			Bridge: Bridge{SandboxOnlySize: size("5Gi")},
+			NFS:    NFS{Timeout: metav1.Duration{Duration: 30 * time.Second}},
 		},
 		Pods: Pods{
 			AnnotationPrefix: grant.DefaultPrefix, VolumeName: grant.DefaultVolumeName, MountPath: grant.DefaultMountPath,
@@ -182,17 +182,17 @@ func (c Config) ServedNamespaces() []string {
 
 // Enabled reports whether the agent mounts grants of a kind.
 func (c Config) Enabled(kind grant.Kind) bool {
-	if info, _ := kind.Info(); info.OnClaim() {
-		return c.SharedClaim.Name != ""
+	if info, _ := kind.Info(); info.OnSharedVolume() {
+		return c.SharedVolume.ClaimName != ""
 	}
 	return map[grant.Kind]Switch{
-		grant.KindGit:          c.Kinds.Git.Switch,
-		grant.KindCloudStorage: c.Kinds.CloudStorage.Switch,
-		grant.KindLocalBridge:  c.Kinds.LocalBridge.Switch,
-		grant.KindNFS:          c.Kinds.NFS.Switch,
-		grant.KindSecret:       c.Kinds.Secret,
-		grant.KindVolume:       c.Kinds.Volume,
-		grant.KindImage:        c.Kinds.Image,
-		grant.KindEmpty:        c.CopyOnWrite,
+		grant.KindGit:    c.Kinds.Git.Switch,
+		grant.KindBucket: c.Kinds.Bucket.Switch,
+		grant.KindBridge: c.Kinds.Bridge.Switch,
+		grant.KindNFS:    c.Kinds.NFS.Switch,
+		grant.KindSecret: c.Kinds.Secret,
+		grant.KindVolume: c.Kinds.PersistentVolumeClaim,
+		grant.KindImage:  c.Kinds.Image,
+		grant.KindEmpty:  c.CopyOnWrite,
 	}[kind].Enabled
 }

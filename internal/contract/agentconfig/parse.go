@@ -36,8 +36,8 @@ func ParseAnyVersion(data []byte) (Config, error) {
 
 // Validate returns an error that names the first invalid key. It never contains a proxy's URL.
 func (c Config) Validate() error {
-	git, s3, agent := c.Kinds.Git, c.Kinds.CloudStorage, c.Agent
-	bridges := c.Kinds.LocalBridge.Enabled || !c.Driver.GatewayOnly
+	git, s3, agent := c.Kinds.Git, c.Kinds.Bucket, c.Agent
+	bridges := c.Kinds.Bridge.Enabled || !c.Driver.GatewayOnly
 	_, ownerErr := grant.ParseOwner(c.Pods.Owner)
 	gitUser, _ := grant.ParseOwner(git.User)
 	return cmp.Or(
@@ -58,16 +58,16 @@ func (c Config) Validate() error {
 		atLeast("kinds.git.checkoutsKept", git.CheckoutsKept.Value(), 0),
 		// The limit already applies to the agent's binary, before it execs git.
 		atLeast("kinds.git.memory", git.Memory.Value(), 128),
-		atLeast("kinds.cloudStorage.cacheSize", s3.CacheSize.Value(), 64),
-		atLeast("kinds.cloudStorage.memory", s3.Memory.Value(), 128),
-		atLeast("kinds.localBridge.sandboxOnlySize", c.Kinds.LocalBridge.SandboxOnlySize.Value(), 0),
+		atLeast("kinds.bucket.cacheSize", s3.CacheSize.Value(), 64),
+		atLeast("kinds.bucket.memory", s3.Memory.Value(), 128),
+		atLeast("kinds.bridge.sandboxOnlySize", c.Kinds.Bridge.SandboxOnlySize.Value(), 0),
 		require(git.User == "" || gitUser.UID > 0 && gitUser.GID > 0, "kinds.git.user must be uid:gid in numbers, and not root"),
 		proxyURL("kinds.git.proxy", git.Proxy),
-		proxyURL("kinds.cloudStorage.proxy", s3.Proxy),
+		proxyURL("kinds.bucket.proxy", s3.Proxy),
 		require(!strings.ContainsAny(c.Relay.Host, "/@ "), "relay.host must be HOST or HOST:PORT"),
-		require(c.Credentials || !s3.Enabled && !c.Kinds.LocalBridge.Enabled && !c.Kinds.Secret.Enabled, "kinds.cloudStorage, kinds.localBridge and kinds.secret need credentials"),
-		require(c.Supervisor != "" || !s3.Enabled && !bridges, "kinds.cloudStorage, kinds.localBridge and the CSI driver need a supervisor"),
-		require(c.Relay.Host != "" || !bridges, "kinds.localBridge and the CSI driver need relay.host"),
+		require(c.Credentials || !s3.Enabled && !c.Kinds.Bridge.Enabled && !c.Kinds.Secret.Enabled, "kinds.bucket, kinds.bridge and kinds.secret need credentials"),
+		require(c.Supervisor != "" || !s3.Enabled && !bridges, "kinds.bucket, kinds.bridge and the CSI driver need a supervisor"),
+		require(c.Relay.Host != "" || !bridges, "kinds.bridge and the CSI driver need relay.host"),
 		require(c.Gateway.Enabled || !c.Driver.GatewayOnly, "there is nothing to serve: set nodeMountGateway.enabled, or driver.gatewayOnly to false"),
 	)
 }
@@ -83,10 +83,10 @@ func (c Config) validateNames() error {
 	for _, name := range c.ServedNamespaces() {
 		errs = append(errs, dnsLabel("namespaces", name))
 	}
-	for name := range c.SharedClaim.Extra {
-		errs = append(errs, dnsLabel("sharedClaim.extra", name),
-			require(name != nodeview.DefaultClaim, "sharedClaim.extra: the name default means the first claim"),
-			require(c.SharedClaim.Name != "", "sharedClaim.extra needs sharedClaim.name"))
+	for name := range c.SharedVolume.Extra {
+		errs = append(errs, dnsLabel("sharedVolume.extra", name),
+			require(name != nodeview.DefaultClaim, "sharedVolume.extra: the name default means the first claim"),
+			require(c.SharedVolume.ClaimName != "", "sharedVolume.extra needs sharedVolume.claimName"))
 	}
 	return cmp.Or(errs...)
 }
@@ -97,9 +97,9 @@ func (c Config) validateNames() error {
 func (c Config) validatePaths() error {
 	type dir struct{ key, path string }
 	root, kubelet := dir{"agent.root", c.Agent.Root}, dir{"agent.kubeletDir", c.Agent.KubeletDir}
-	claim := dir{"sharedClaim.mountPath", c.SharedClaim.MountPath}
-	extra := dir{"the directory of sharedClaim.extra", nodeview.ExtraClaimsDir(claim.path)}
-	for _, d := range []dir{root, kubelet, claim, {"pods.mountPath", c.Pods.MountPath}, {"kinds.cloudStorage.program", c.Kinds.CloudStorage.Program}} {
+	claim := dir{"sharedVolume.mountPath", c.SharedVolume.MountPath}
+	extra := dir{"the directory of sharedVolume.extra", nodeview.ExtraClaimsDir(claim.path)}
+	for _, d := range []dir{root, kubelet, claim, {"pods.mountPath", c.Pods.MountPath}, {"kinds.bucket.program", c.Kinds.Bucket.Program}} {
 		if !path.IsAbs(d.path) || d.path == "/" || d.path != path.Clean(d.path) {
 			return fmt.Errorf("%s (%.80q) must be an absolute, clean path other than /", d.key, d.path)
 		}

@@ -25,7 +25,7 @@ type Files interface {
 	Delete(name string) error
 }
 
-// Dir implements Files for a directory on the shared claim. An error with a code of its own is a *grant.Refusal.
+// Dir implements Files for a directory on the shared volume. An error with a code of its own is a *grant.Refusal.
 type Dir struct {
 	OpenRoot func() (*os.Root, error)
 	// Do, unless it is nil, runs each call that can hang, and may abandon it. An abandoned call keeps using its
@@ -49,7 +49,7 @@ func do[T any](d Dir, call func() (T, error)) (none T, err error) {
 	})
 	switch {
 	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EDQUOT): // not wrapped, or it would pass for the node's disk
-		return none, &grant.Refusal{Code: grant.CodeNoSpace, Message: "the shared claim is full: delete other snapshots or files, or expand the claim"}
+		return none, &grant.Refusal{Code: grant.CodeNoSpace, Message: "the shared volume is full: delete other snapshots or files, or expand the claim"}
 	case err != nil:
 		return none, err
 	}
@@ -129,7 +129,7 @@ func (d Dir) publish(root *os.Root, temp, name string) (err error) {
 	if d.Replace {
 		err = root.Rename(temp, name)
 	} else if err = root.Link(temp, name); errors.Is(err, unix.EPERM) || errors.Is(err, errors.ErrUnsupported) {
-		return &grant.Refusal{Code: grant.CodeWorkspaceRefused, Message: "the shared claim has no hard links, which keep two nodes from writing one workspace: use NFS, CephFS or the like"}
+		return &grant.Refusal{Code: grant.CodeWorkspaceRefused, Message: "the shared volume has no hard links, which keep two nodes from writing one workspace: use NFS, CephFS or the like"}
 	} else if err == nil || isSameFile(root, temp, name) { // NFS repeats a request whose response was lost
 		err = nil
 		_ = root.Remove(temp) // or the next writer does

@@ -34,7 +34,7 @@ var (
 	// ErrConflict means that the head has changed. The caller starts again from the new one, which may be its own.
 	ErrConflict = errors.New("the workspace has changed meanwhile")
 	// ErrDamaged means that the head cannot be determined.
-	ErrDamaged = errors.New("the workspace's record on the shared claim is damaged")
+	ErrDamaged = errors.New("the workspace's record on the shared volume is damaged")
 	// ErrNewer means that the head has a format that this release does not know.
 	ErrNewer = errors.New("a newer release of Node Mounts has saved the workspace, which is intact: upgrade to that release")
 )

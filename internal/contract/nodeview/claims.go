@@ -30,7 +30,7 @@ func SplitSource(source string, extra []string) (name, rel string) {
 	return "", source
 }
 
-// Claim is a shared claim on the node.
+// Claim is a shared volume on the node.
 type Claim struct {
 	Name       string   `json:"name,omitempty"` // "" for the first claim
 	Path       string   `json:"path"`

@@ -8,6 +8,6 @@ const (
 	DefaultReleaseNamespace = "node-mounts-system"
 	// DefaultRoot is the agent's state directory on the node.
 	DefaultRoot = "/var/lib/datalayer/node-mount-gateway"
-	// DefaultSharedRoot is the path at which the agent mounts the shared claim.
+	// DefaultSharedRoot is the path at which the agent mounts the shared volume.
 	DefaultSharedRoot = "/mnt/shared-fs"
 )

@@ -1,4 +1,4 @@
-// Package snapshotdir defines where snapshots are stored on the first shared claim:
+// Package snapshotdir defines where snapshots are stored on the first shared volume:
 //
 //	.node-mounts/snapshots/NAMESPACE/UID/sha256-HEX.layer
 //

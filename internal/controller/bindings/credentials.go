@@ -64,7 +64,7 @@ type credentialReconciler struct {
 
 // SetupWithManager registers the reconciler, unless no mount can need credentials.
 func (r *credentialReconciler) SetupWithManager(mgr ctrl.Manager) error {
-	if len(r.Roles) == 0 && !slices.Contains(r.EnabledKinds, grant.KindLocalBridge) {
+	if len(r.Roles) == 0 && !slices.Contains(r.EnabledKinds, grant.KindBridge) {
 		return nil
 	}
 	return r.reconcilePods(mgr, "sessions", &r.credentialTrigger).Complete(r.onceSynced(r))
@@ -203,7 +203,7 @@ func (r *credentialReconciler) refresh(ctx context.Context, pod *corev1.Pod, m d
 	var expires time.Time
 	var err error
 	switch {
-	case m.Kind == grant.KindLocalBridge:
+	case m.Kind == grant.KindBridge:
 		data, expires, err = r.bridgeToken(ctx, pod.Namespace, m.Mount)
 	case sharesSession(m.Mount):
 		data, expires, err = r.sharedSession(ctx, pod.Namespace, m, c.expires)
@@ -270,7 +270,7 @@ func (r *credentialReconciler) validUntil(m grant.Mount, expires time.Time) cred
 
 func maxBackoff(m grant.Mount) time.Duration {
 	switch {
-	case m.Kind == grant.KindLocalBridge:
+	case m.Kind == grant.KindBridge:
 		return maxBridgeBackoff
 	case sharesSession(m):
 		return maxSharedBackoff

@@ -221,12 +221,12 @@ func (spec mountSpec) rank(granted []grant.Mount) int {
 func homesOf(specs []mountSpec, granted []grant.Mount) (homes []string, pending string) {
 	var certain bool
 	for _, m := range granted {
-		if !isManaged(m.UID) && m.Kind == grant.KindFiles {
+		if !isManaged(m.UID) && m.Kind == grant.KindHome {
 			homes, certain = append(homes, m.Source), true
 		}
 	}
 	for _, spec := range specs {
-		if spec.refusal == nil && spec.cleaned.Kind == grant.KindFiles && !spec.needsOtherHome() {
+		if spec.refusal == nil && spec.cleaned.Kind == grant.KindHome && !spec.needsOtherHome() {
 			homes, pending = append(homes, spec.cleaned.Source), spec.permission.pending
 			certain = certain || pending == ""
 		}
@@ -259,7 +259,7 @@ func (s *shared) mountSpecs(pod *corev1.Pod, o *v1alpha1.MountBinding, permissio
 			attachment.Target = ""
 		case !slices.Contains(s.EnabledKinds, m.Kind):
 			problems = append(problems, spec.problem(grant.CodeGatewayKindOff, fmt.Sprintf("the kind %s is not enabled", m.Kind)))
-		case m.Kind == grant.KindLocalBridge && a.Bridge == "":
+		case m.Kind == grant.KindBridge && a.Bridge == "":
 			problems = append(problems, spec.problem(grant.CodeBridgeNotPrepared, "the attachment has no bridge yet"))
 		default:
 			specs = append(specs, spec)
@@ -292,7 +292,7 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 	if i := slices.IndexFunc(targets, func(other string) bool { return grant.Overlap(other, m.Target) }); i >= 0 {
 		return desiredMount{}, &grant.Refusal{Code: grant.CodeInvalidTarget, Message: fmt.Sprintf("the target belongs to %s: choose another one", targetOwners[targets[i]])}
 	}
-	needsBridgeToken := m.Kind == grant.KindLocalBridge && m.Secret == "" && slices.Contains(s.EnabledKinds, m.Kind)
+	needsBridgeToken := m.Kind == grant.KindBridge && m.Secret == "" && slices.Contains(s.EnabledKinds, m.Kind)
 	desired := desiredMount{Mount: m, spec: spec}
 	switch {
 	case spec.role() != "" || needsBridgeToken:

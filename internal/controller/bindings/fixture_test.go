@@ -103,7 +103,7 @@ func newFixture(t *testing.T) *fixture {
 func (f *fixture) restart(funcs interceptor.Funcs) {
 	c := interceptor.NewClient(f.api, funcs)
 	s := &shared{client: c, apiReader: c, decodedGrants: lru.New(1), snapshots: informers.ForStore(f.snapshots), Config: Config{
-		Names: names, Roles: []string{"reader"}, EnabledKinds: []grant.Kind{grant.KindFiles, grant.KindCloudStorage, grant.KindLocalBridge, grant.KindSecret, grant.KindGit},
+		Names: names, Roles: []string{"reader"}, EnabledKinds: []grant.Kind{grant.KindHome, grant.KindBucket, grant.KindBridge, grant.KindSecret, grant.KindGit},
 		CopySecrets: true, Snapshots: true, Events: f.events, StatusDelay: statusDelay, RecheckInterval: recheckInterval,
 		ReleaseNamespace: releaseNamespace, RevocationGracePeriod: gracePeriod, SecretRetention: secretRetention,
 		Issuer: f.issuer, Secrets: secrets{api: c}, AuditLog: slog.New(slog.NewJSONHandler(&f.audit, nil)), Clock: f.clock,

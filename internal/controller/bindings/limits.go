@@ -118,7 +118,7 @@ func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant
 	}
 	for _, m := range slices.Concat(s.managedMounts(pod), entries) {
 		if m.Mode == grant.CopyOnWrite {
-			fork, _ := grant.ParseSnapshotRef(m.Snapshot) // it has no UID if there is none
+			fork, _ := grant.ParseObjectRef(m.Snapshot) // it has no UID if there is none
 			c.raise(m.User, m.CopyKey(), m.Size+max(unpacked[fork.UID], s.baseBytes(pod, m.Workspace)))
 		}
 	}

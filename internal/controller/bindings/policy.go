@@ -115,7 +115,7 @@ func (s *shared) check(pod *corev1.Pod, p permission, vars policy.Variables, r p
 		}
 		return decision, nil
 	}
-	implied := r.Kind == grant.KindLocalBridge && r.Secret == ""
+	implied := r.Kind == grant.KindBridge && r.Secret == ""
 	if implied {
 		r.Secret = datalayer.BridgeSecretName(r.Source)
 	}

@@ -29,7 +29,7 @@ type session struct {
 }
 
 func sharesSession(m grant.Mount) bool {
-	return m.Kind == grant.KindCloudStorage && m.Mode == grant.ReadOnly
+	return m.Kind == grant.KindBucket && m.Mode == grant.ReadOnly
 }
 
 // sharedSession returns the session of all such mounts in a namespace. A Pod that has it already, which previous

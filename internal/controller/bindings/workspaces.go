@@ -77,7 +77,7 @@ func (s *shared) baseBytes(pod *corev1.Pod, ref string) int64 {
 }
 
 func errSnapshotsDisabled() error {
-	return access.Problemf(v1alpha1.ReasonKindDisabled, "snapshots and workspaces are not enabled: set the chart's %s and sharedClaim.name", grant.CopyOnWriteValue)
+	return access.Problemf(v1alpha1.ReasonKindDisabled, "snapshots and workspaces are not enabled: set the chart's %s and sharedVolume.claimName", grant.CopyOnWriteValue)
 }
 
 // refusalOf converts an *access.Problem with a snapshot or a workspace. A wait has no code.

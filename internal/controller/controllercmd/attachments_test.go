@@ -67,7 +67,7 @@ func launches(c cluster) {
 		c.waitForGrants(c.pod(name, labels), want)
 	}
 	granted := newPod("launch-granted", map[string]string{"environment": "ai", userLabel: "ada"}) // its owner's own, by the command
-	text, err := grant.Encode([]grant.Mount{{Kind: grant.KindFiles, Source: "home/users/ada", Target: "home"}})
+	text, err := grant.Encode([]grant.Mount{{Kind: grant.KindHome, Source: "home/users/ada", Target: "home"}})
 	c.must(err)
 	granted.Annotations = map[string]string{names.Mounts: text}
 	c.must(c.Create(c.Context(), granted))

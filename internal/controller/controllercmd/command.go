@@ -183,15 +183,18 @@ func (s settings) load(cmd *cobra.Command) (*rest.Config, *slog.Logger, error) {
 func defaultKinds() (all []string) {
 	for _, k := range grant.Kinds() {
 		if k.Kind != grant.KindPlain && k.Delivery != grant.DeliveryHolder {
-			all = append(all, string(k.Kind))
+			all = append(all, k.Name)
 		}
 	}
 	return all
 }
 
+// enabledKinds returns the kinds that --kinds names. A kind that this version does not know is left out.
 func (s settings) enabledKinds() (all []grant.Kind) {
-	for _, k := range s.kinds {
-		all = append(all, grant.Kind(k))
+	for _, name := range s.kinds {
+		if kind, known := grant.ParseKind(name); known {
+			all = append(all, kind)
+		}
 	}
 	return all
 }

@@ -35,7 +35,7 @@ func (h *holderFlags) add(cmd *cobra.Command) {
 	f.StringVar(&h.labels, "holder-labels", "{}", "additional labels of the holders, as `JSON`")
 	f.StringVar(&h.annotations, "holder-annotations", "{}", "additional annotations of the holders, as `JSON`")
 	f.StringSliceVar(&h.config.AllowAttach, "holder-allow-attach", nil, "CSI `drivers` of shared filesystems whose volumes are accepted although they must be attached")
-	f.StringSliceVar(&h.config.SharedClaims, "shared-claims", nil, "`names` of the shared claims in --release-namespace, which the kind volume refuses")
+	f.StringSliceVar(&h.config.SharedVolumeClaims, "shared-volume-claims", nil, "`names` of the shared volumes in --release-namespace, which the kind volume refuses")
 	f.IntVar(&h.config.MaxMountsPerPod, "max-mounts-per-pod", defaultMaxMountsPerPod, "the agents' limit; a grant with more mounts gets no holders")
 }
 
@@ -47,8 +47,8 @@ func (h *holderFlags) parse(s settings) (holders.Config, error) {
 	case !cfg.Enabled():
 	case cfg.Image == "" || cfg.Owner == "":
 		return cfg, errors.New("the kinds volume and image need --holder-image and --holder-owner")
-	case len(cfg.SharedClaims) > 0 && cfg.ReleaseNamespace == "":
-		return cfg, errors.New("--shared-claims needs --release-namespace")
+	case len(cfg.SharedVolumeClaims) > 0 && cfg.ReleaseNamespace == "":
+		return cfg, errors.New("--shared-volume-claims needs --release-namespace")
 	}
 	err := errors.Join(
 		decodeFlag("holder-resources", h.resources, &cfg.Resources),

@@ -31,7 +31,7 @@ type holding struct {
 func (c cluster) startHolders(kubeconfig string, args ...string) (kill func()) {
 	cmd := exec.Command(os.Args[0], append([]string{
 		"--namespace=", "--metrics-listen=0", "--health-listen=0", "--log-level=error", "--holder-image=busybox:1", "--holder-owner=controller",
-		"--release-namespace=default", "--shared-claims=shared", "--holder-allow-attach=cephfs", "--max-mounts-per-pod=20",
+		"--release-namespace=default", "--shared-volume-claims=shared", "--holder-allow-attach=cephfs", "--max-mounts-per-pod=20",
 	}, args...)...)
 	cmd.Env, cmd.Stderr = append(os.Environ(), runVariable+"=1", "KUBECONFIG="+kubeconfig), os.Stderr
 	c.must(cmd.Start())

@@ -24,9 +24,9 @@ func snapshotsCommand(t timing) *cobra.Command {
 	stored := resource.QuantityValue{Quantity: resource.MustParse("512Gi")}
 	cmd := &cobra.Command{
 		Use:   "snapshots",
-		Short: "Keep the MountSnapshots and Workspaces on the shared claim",
+		Short: "Keep the MountSnapshots and Workspaces on the shared volume",
 		Long: `snapshots watches MountSnapshots, asks the agents to take them, and deletes their files
-from the shared claim. It also prepares Workspaces, reports on them, and deletes their
+from the shared volume. It also prepares Workspaces, reports on them, and deletes their
 files. Several instances need --leader-elect.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -38,7 +38,7 @@ files. Several instances need --leader-elect.`,
 		},
 	}
 	s.addCommonFlags(cmd)
-	cmd.Flags().StringVar(&root, "root", "/snapshots", "`directory` at which "+snapshotdir.Root+" of the shared claim is mounted")
+	cmd.Flags().StringVar(&root, "root", "/snapshots", "`directory` at which "+snapshotdir.Root+" of the shared volume is mounted")
 	cmd.Flags().StringVar(&lease, "lease", "node-mounts-snapshots", "`name` of the Lease for --leader-elect")
 	cmd.Flags().Var(&stored, "namespace-stored", "total `size` of the snapshots and workspaces of all authors of a namespace")
 	cmd.Flags().StringVar(&server.Listen, "exports-listen", ":10250", "`address` that serves diffs and exports")

@@ -43,7 +43,7 @@ func (c *reconciliation) admitClaim(ctx context.Context, d *demand) (err error) 
 
 func (c *reconciliation) checkClaim(ctx context.Context, claim *corev1.PersistentVolumeClaim) (obstacle, error) {
 	switch {
-	case claim.Namespace == c.ReleaseNamespace && slices.Contains(c.SharedClaims, claim.Name):
+	case claim.Namespace == c.ReleaseNamespace && slices.Contains(c.SharedVolumeClaims, claim.Name):
 		return refusedAsShared(claim.Name), nil
 	case claim.DeletionTimestamp != nil:
 		return refused("the claim %s is being deleted: revoke its mounts, so that the deletion can finish", claim.Name), nil

@@ -65,9 +65,9 @@ type Config struct {
 
 	// AllowAttach names the CSI drivers whose volumes are accepted although they must be attached.
 	AllowAttach []string
-	// SharedClaims are the claims of ReleaseNamespace that hold the files of all users.
-	SharedClaims     []string
-	ReleaseNamespace string
+	// SharedVolumeClaims are the claims of ReleaseNamespace that hold the files of all users.
+	SharedVolumeClaims []string
+	ReleaseNamespace   string
 
 	// Linger is how long a running holder is kept after its last grant is gone.
 	Linger time.Duration

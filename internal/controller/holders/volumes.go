@@ -22,7 +22,7 @@ import (
 // requests, so they are concurrent.
 func (c *reconciliation) checkVolume(ctx context.Context, volume *corev1.PersistentVolume) (obstacle, error) {
 	var checks []func() (obstacle, error)
-	for _, name := range c.SharedClaims {
+	for _, name := range c.SharedVolumeClaims {
 		checks = append(checks, func() (obstacle, error) { return c.checkNotShared(ctx, volume, name) })
 	}
 	checks = append(checks,
@@ -41,8 +41,8 @@ func (c *reconciliation) checkVolume(ctx context.Context, volume *corev1.Persist
 	return obstacle{}, errors.Join(errs...)
 }
 
-func (c *reconciliation) checkNotShared(ctx context.Context, volume *corev1.PersistentVolume, sharedClaim string) (obstacle, error) {
-	claim, err := c.API.CoreV1().PersistentVolumeClaims(c.ReleaseNamespace).Get(ctx, sharedClaim, metav1.GetOptions{})
+func (c *reconciliation) checkNotShared(ctx context.Context, volume *corev1.PersistentVolume, claimName string) (obstacle, error) {
+	claim, err := c.API.CoreV1().PersistentVolumeClaims(c.ReleaseNamespace).Get(ctx, claimName, metav1.GetOptions{})
 	if err != nil || claim.Spec.VolumeName == "" {
 		return obstacle{}, client.IgnoreNotFound(err)
 	}

@@ -2,7 +2,7 @@
 //
 //  1. If its MountPolicy and its author allow it, the object gets status.podUID and status.copyID, which tie it
 //     to one Pod, and to one writable copy of its user.
-//  2. Its directory is created on the shared claim (package snapshotdir). Under a limit on stored bytes, that waits
+//  2. Its directory is created on the shared volume (package snapshotdir). Under a limit on stored bytes, that waits
 //     until the size of the user's other directories is final, and the request gets the rest as its maximum.
 //  3. A request is added to the Pod's annotation. The agent writes the file, and reports in another annotation.
 //  4. The progress, and then the result, are copied to the object's status.
@@ -59,7 +59,7 @@ type Config struct {
 	Names grant.Names
 	// Cache creates the informers of the served namespaces.
 	Cache *informers.Cache
-	// Root is where snapshotdir.Root of the shared claim is mounted.
+	// Root is where snapshotdir.Root of the shared volume is mounted.
 	Root string
 	// NamespaceStored is how many bytes all authors of a namespace may store together.
 	NamespaceStored int64

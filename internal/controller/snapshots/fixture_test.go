@@ -102,7 +102,7 @@ func (f *fixture) grant(m grant.Mount) {
 	text, err := grant.Encode([]grant.Mount{
 		m,
 		{Kind: grant.KindSharedFolder, Source: "data", Target: "data", Mode: grant.CopyOnWrite},
-		{Kind: grant.KindFiles, Source: "home", Target: "home"},
+		{Kind: grant.KindHome, Source: "home", Target: "home"},
 	})
 	f.must(err)
 	f.annotate(names.Mounts, text)

@@ -40,7 +40,7 @@ func (r *shared) collectGarbage(ctx context.Context, _ ctrl.Request) (ctrl.Resul
 		return err
 	})
 	if err != nil {
-		return ctrl.Result{}, fmt.Errorf("reading the index on the shared claim: %w", err)
+		return ctrl.Result{}, fmt.Errorf("reading the index on the shared volume: %w", err)
 	}
 	exists := map[string]bool{}
 	for _, kind := range []string{"MountSnapshotList", "WorkspaceList"} {

@@ -66,7 +66,7 @@ func (r *snapshotReconciler) merge(ctx context.Context, s *v1alpha1.MountSnapsho
 	var result layer.Result
 	progress := &progressWriter{report: func(written int64) error {
 		s.Status.WrittenBytes, s.Status.TotalBytes = written, max(written, head.ChainSize()+w.Status.Snapshot.Bytes)
-		r.setReady(s, v1alpha1.ReasonInProgress, "writing the snapshot to the shared claim")
+		r.setReady(s, v1alpha1.ReasonInProgress, "writing the snapshot to the shared volume")
 		return r.writer.Status().Update(ctx, s) // fails if the snapshot was deleted
 	}}
 	to := r.store.files(ctx, dirOf(s))
@@ -103,7 +103,7 @@ func (r *snapshotReconciler) merge(ctx context.Context, s *v1alpha1.MountSnapsho
 
 func mergeChain(ctx context.Context, to io.Writer, w *v1alpha1.Workspace, store generations.Store, head generations.Record) (layer.Result, error) {
 	archives := head.Chain
-	base, noBase := grant.ParseSnapshotRef(w.Status.Snapshot.Ref)
+	base, noBase := grant.ParseObjectRef(w.Status.Snapshot.Ref)
 	if noBase == nil {
 		archives = append([]generations.Archive{{Name: snapshotdir.File(base.Digest), Digest: base.Digest}}, archives...)
 	}

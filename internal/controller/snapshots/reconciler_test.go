@@ -189,7 +189,7 @@ func tooManyRequests(f *fixture) {
 func claimFails(f *fixture) {
 	s, root := f.createSnapshot("scratch"), f.store.root
 	f.store.root = filepath.Join(root, "absent")
-	if f.expect(s, waiting, "creating its directory on the shared claim: open"); f.isRequested(s) {
+	if f.expect(s, waiting, "creating its directory on the shared volume: open"); f.isRequested(s) {
 		f.Error("it is requested without a directory")
 	}
 	f.store.root = root
@@ -260,7 +260,7 @@ func claimIsFull(f *fixture) {
 		<-done
 	}()
 	f.must(<-mounted)
-	f.expect(f.createSnapshot("scratch"), v1alpha1.ReasonNoSpace, "the shared claim is full")
+	f.expect(f.createSnapshot("scratch"), v1alpha1.ReasonNoSpace, "the shared volume is full")
 }
 
 // killedAtEachStep takes a snapshot with a controller that is killed just before each of its writes, and at the

@@ -30,7 +30,7 @@ func (c cluster) pruneRequests(ctx context.Context, key client.ObjectKey) error 
 	}
 	requests, needed := c.requestsOf(pod), grant.SnapshotRequests{}
 	for text, request := range requests {
-		ref, _ := grant.ParseSnapshotRef(text) // validated by requestsOf
+		ref, _ := grant.ParseObjectRef(text) // validated by requestsOf
 		s, w := &v1alpha1.MountSnapshot{}, &v1alpha1.Workspace{}
 		var o client.Object = s
 		if request.Save {

@@ -106,7 +106,7 @@ func (r *snapshotReconciler) selectCopy(s *v1alpha1.MountSnapshot, pod *corev1.P
 		secretName, _ := secret.OriginalName(string(pod.UID), m.Secret)
 		s.Status.CopyID, s.Status.CopySize = c.ID, resource.NewQuantity(c.Size, resource.BinarySI)
 		s.Status.Base = v1alpha1.BaseOf(m.Base(), secretName)
-		r.setReady(s, v1alpha1.ReasonInProgress, "creating the snapshot's directory on the shared claim")
+		r.setReady(s, v1alpha1.ReasonInProgress, "creating the snapshot's directory on the shared volume")
 	case code != "" && code != grant.CodeNotReady:
 		r.setFailed(s, v1alpha1.ReasonCopyNotFound, "the mount "+target+" has failed: "+cmp.Or(status.Messages[target], status.Messages[grant.WholeSet], string(code)))
 	default:

@@ -37,7 +37,7 @@ func (r *snapshotReconciler) setProgress(s *v1alpha1.MountSnapshot, report grant
 	s.Status.WrittenBytes, s.Status.TotalBytes = report.Written, report.Total
 	message := "the agent is capturing the changes"
 	if report.Total > 0 {
-		message = "the agent is writing the snapshot to the shared claim"
+		message = "the agent is writing the snapshot to the shared volume"
 	}
 	r.setReady(s, v1alpha1.ReasonInProgress, message)
 }
@@ -60,7 +60,7 @@ func (r *snapshotReconciler) setResult(s *v1alpha1.MountSnapshot, report grant.S
 	s.Status.Base = v1alpha1.BaseOf(report.Base, entryOf(s).Secret) // only the agent knows the digest of an image
 	s.Status.PausedMilliseconds = report.PausedMillis
 	setFile(s, report.Digest, report.Total)
-	r.setReady(s, v1alpha1.ReasonStored, "the snapshot is stored on the shared claim")
+	r.setReady(s, v1alpha1.ReasonStored, "the snapshot is stored on the shared volume")
 }
 
 func setFile(s *v1alpha1.MountSnapshot, digest string, bytes int64) {

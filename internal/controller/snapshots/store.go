@@ -30,7 +30,7 @@ const (
 	indexDir = ".index"
 )
 
-// store creates and removes the directories of snapshots and workspaces on the shared claim.
+// store creates and removes the directories of snapshots and workspaces on the shared volume.
 type store struct {
 	root    string
 	timeout time.Duration
@@ -90,13 +90,13 @@ func syncDir(root *os.Root, name string) error {
 	return nil
 }
 
-// claimProblem returns an error of the shared claim as an *access.Problem, or nil.
+// claimProblem returns an error of the shared volume as an *access.Problem, or nil.
 func claimProblem(doing string, err error) error {
 	if _, isProblem := errors.AsType[*access.Problem](err); isProblem || err == nil {
 		return err
 	}
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return access.Problemf(v1alpha1.ReasonNoSpace, "the shared claim is full (%v): delete snapshots or other files, or enlarge it", err)
+		return access.Problemf(v1alpha1.ReasonNoSpace, "the shared volume is full (%v): delete snapshots or other files, or enlarge it", err)
 	}
-	return access.Problemf(v1alpha1.ReasonClaimUnavailable, "%s on the shared claim: %v", doing, err)
+	return access.Problemf(v1alpha1.ReasonClaimUnavailable, "%s on the shared volume: %v", doing, err)
 }

@@ -39,7 +39,7 @@ func readHead(store generations.Store) (generations.Record, error) {
 		head, err = store.Head()
 	}
 	if errors.Is(err, generations.ErrDamaged) || errors.Is(err, fs.ErrNotExist) {
-		return head, access.Problemf(v1alpha1.ReasonWorkspaceRefused, "%v: restore the workspace's directory on the shared claim from a backup, or delete the Workspace", err)
+		return head, access.Problemf(v1alpha1.ReasonWorkspaceRefused, "%v: restore the workspace's directory on the shared volume from a backup, or delete the Workspace", err)
 	}
 	return head, claimProblem("reading the workspace", err)
 }
@@ -63,7 +63,7 @@ func (c cluster) workspacesOf(pod client.Object) map[string]string {
 		return targets
 	}
 	for _, m := range grant.Decode(pod.GetAnnotations()[c.names.Mounts]).Mounts {
-		if ref, err := grant.ParseSnapshotRef(m.Workspace); err == nil {
+		if ref, err := grant.ParseObjectRef(m.Workspace); err == nil {
 			targets[ref.Name] = m.Target
 		}
 	}
@@ -179,7 +179,7 @@ func (r *workspaceReconciler) setSaved(w *v1alpha1.Workspace, pod *corev1.Pod, n
 // describeLoss describes the last loss of changes, or returns "" if its user has discarded that.
 func describeLoss(w *v1alpha1.Workspace, head generations.Record) string {
 	if lost := w.Status.LostRecord; lost != "" && !slices.Contains(w.Spec.Discard, lost) {
-		return "the workspace's directory on the shared claim was emptied or replaced by an older one: status.recovered lists what a node still had; to accept the loss, add " + lost + " to spec.discard"
+		return "the workspace's directory on the shared volume was emptied or replaced by an older one: status.recovered lists what a node still had; to accept the loss, add " + lost + " to spec.discard"
 	}
 	if len(head.Takeovers) == 0 || slices.Contains(w.Spec.Discard, head.Takeovers[len(head.Takeovers)-1].From.ID) {
 		return ""

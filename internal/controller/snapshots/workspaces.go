@@ -128,7 +128,7 @@ func (r *workspaceReconciler) linkSnapshot(ctx context.Context, s *v1alpha1.Moun
 		return syncDir(root, dirOf(w))
 	})
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported) {
-		return access.Problemf(v1alpha1.ReasonWorkspaceRefused, "the snapshot's file is missing, or the shared claim has no hard links: %v", err)
+		return access.Problemf(v1alpha1.ReasonWorkspaceRefused, "the snapshot's file is missing, or the shared volume has no hard links: %v", err)
 	}
 	return claimProblem("linking the snapshot", err)
 }
@@ -186,5 +186,5 @@ func saveRef(w *v1alpha1.Workspace) string {
 	if w.Spec.SaveRequest <= w.Status.SaveRequest {
 		return ""
 	}
-	return grant.SnapshotRef{Name: w.Name, UID: fmt.Sprint(w.UID, "-", w.Spec.SaveRequest)}.String()
+	return grant.ObjectRef{Name: w.Name, UID: fmt.Sprint(w.UID, "-", w.Spec.SaveRequest)}.String()
 }

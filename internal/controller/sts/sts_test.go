@@ -25,7 +25,7 @@ const reader = "arn:aws:iam::111122223333:role/reader"
 var pod = client.PodRef{Namespace: "agents", Name: "sandbox"}
 
 func bucket(source string, mode grant.Mode) grant.Mount {
-	return grant.Mount{Kind: grant.KindCloudStorage, Source: source, Target: "data", Mode: mode}
+	return grant.Mount{Kind: grant.KindBucket, Source: source, Target: "data", Mode: mode}
 }
 
 func start(t *testing.T, region string) (*ststest.Server, *sts.Issuer) {

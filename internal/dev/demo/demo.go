@@ -138,7 +138,7 @@ func (n *node) createDataset() error {
 }
 
 var (
-	home    = grant.Mount{Kind: grant.KindFiles, Source: "home/users/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true}
+	home    = grant.Mount{Kind: grant.KindHome, Source: "home/users/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true}
 	data    = grant.Mount{Kind: grant.KindSharedFolder, Source: "datasets/mnist", Target: "mnist", Mode: grant.ReadOnly}
 	escape  = grant.Mount{Kind: grant.KindSharedFolder, Source: "datasets/escape", Target: "escape", Mode: grant.ReadOnly}
 	missing = grant.Mount{Kind: grant.KindSharedFolder, Source: "datasets/none", Target: "none", Mode: grant.ReadOnly}

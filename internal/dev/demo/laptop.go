@@ -116,8 +116,8 @@ func (l *laptop) configureAgent(ctx context.Context, cfg *agent.Config, sources 
 	client := &supervisor.Client{Dial: dial, Timeout: statusTimeout}
 	reader := &secret.Reader{Source: l}
 	sources.Supervisor, cfg.Secrets = client, reader
-	cfg.Policy.EnabledKinds[grant.KindLocalBridge], cfg.Policy.Credentials = true, true
-	sources.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
+	cfg.Policy.EnabledKinds[grant.KindBridge], cfg.Policy.Credentials = true, true
+	sources.Runners = map[grant.Kind]delivery.Runner{grant.KindBridge: &localbridge.Runner{
 		Program: program, RelayHost: "127.0.0.1", Insecure: true,
 		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: cfg.Log}, Listener: client.Listener, Log: cfg.Log, Context: ctx},
 	}}
@@ -126,7 +126,7 @@ func (l *laptop) configureAgent(ctx context.Context, cfg *agent.Config, sources 
 
 // stepShare grants the laptop's folder.
 func (n *node) stepShare(ctx context.Context, s *Step) error {
-	thesis := grant.Mount{Kind: grant.KindLocalBridge, Source: n.laptop.bridge.UID, Target: "thesis", Mode: grant.ReadWrite, AllowExec: true, Secret: "laptop"}
+	thesis := grant.Mount{Kind: grant.KindBridge, Source: n.laptop.bridge.UID, Target: "thesis", Mode: grant.ReadWrite, AllowExec: true, Secret: "laptop"}
 	if _, err := n.grant(ctx, s, "thesis", home, thesis); err != nil {
 		return err
 	}

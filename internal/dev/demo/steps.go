@@ -70,7 +70,7 @@ func (n *node) stepGrant(ctx context.Context, s *Step) error {
 	text := []byte("hello from the sandbox\n")
 	s.try("writing ada/notes.txt", n.sandbox.WriteFile(sandboxPath("ada/notes.txt"), text, 0o644), nil)
 	b, err := os.ReadFile(filepath.Join(n.sim.Claim, home.Source, "notes.txt"))
-	s.add("the same bytes on the shared claim", fmt.Sprintf("%q", b), err == nil && string(b) == string(text))
+	s.add("the same bytes on the shared volume", fmt.Sprintf("%q", b), err == nil && string(b) == string(text))
 	_, err = n.sandbox.ReadFile(sandboxPath("mnist/README"))
 	s.try("reading mnist/README", err, nil)
 	s.try("writing mnist/README", n.sandbox.WriteFile(sandboxPath("mnist/README"), text, 0o644), unix.EROFS)
@@ -101,7 +101,7 @@ func (n *node) stepRefuse(ctx context.Context, s *Step) error {
 	if err := os.Symlink("/etc", filepath.Join(n.sim.Claim, escape.Source)); err != nil {
 		return err
 	}
-	bucket := grant.Mount{Kind: grant.KindCloudStorage, Source: "my-bucket", Target: "bucket", Mode: grant.ReadOnly, Secret: "s3-session"}
+	bucket := grant.Mount{Kind: grant.KindBucket, Source: "my-bucket", Target: "bucket", Mode: grant.ReadOnly, Secret: "s3-session"}
 	st, err := n.grant(ctx, s, "", home, escape, missing, bucket)
 	if err != nil {
 		return err

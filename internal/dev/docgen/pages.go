@@ -52,7 +52,7 @@ func kindsPage(kinds []grant.KindInfo) string {
 		switch {
 		case k.CreatesSource:
 			missing = "created"
-		case k.OnClaim():
+		case k.OnSharedVolume():
 			missing = "refused"
 		}
 		switch {

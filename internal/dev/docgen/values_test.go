@@ -55,7 +55,7 @@ func TestTheChartsValuesAreAllExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"sharedClaim.name", "apiServer.port", "monitoring.prometheusRule", "registrar.image.tag", "agent.tolerations"} {
+	for _, name := range []string{"sharedVolume.claimName", "apiServer.port", "monitoring.prometheusRule", "registrar.image.tag", "agent.tolerations"} {
 		if !strings.Contains(pages[0].text, "\n| `"+name+"` | ") {
 			t.Errorf("no row for %s", name)
 		}

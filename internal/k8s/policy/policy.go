@@ -76,7 +76,7 @@ func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant
 			reason = cmp.Or(reason, exceeded)
 		case r.Secret == "" || matchName(rule.Secrets, vars, r.Secret):
 			return Decision{Size: min(r.Size, rule.MaxSize)}, nil
-		case r.Kind == grant.KindLocalBridge:
+		case r.Kind == grant.KindBridge:
 			conditional = true
 		default:
 			reason = cmp.Or(reason, " with the Secret "+r.Secret)

@@ -26,11 +26,11 @@ func ruleFor(kind grant.Kind, pattern string) v1alpha1.Rule {
 	name, path := v1alpha1.SplitName(pattern)
 	server, export, _ := strings.Cut(pattern, ":/")
 	return map[grant.Kind]v1alpha1.Rule{
-		grant.KindFiles:        {Home: &v1alpha1.PathRule{Path: pattern}},
+		grant.KindHome:         {Home: &v1alpha1.PathRule{Path: pattern}},
 		grant.KindSharedFolder: {SharedFolder: &v1alpha1.PathRule{Path: pattern}},
 		grant.KindNFS:          {NFS: &v1alpha1.NFSRule{Server: server, Path: "/" + export}},
 		grant.KindGit:          {Git: &v1alpha1.GitRule{URL: pattern}},
-		grant.KindCloudStorage: {Bucket: &v1alpha1.BucketRule{Name: name, Prefix: path}},
+		grant.KindBucket:       {Bucket: &v1alpha1.BucketRule{Name: name, Prefix: path}},
 		grant.KindSecret:       {Secret: &v1alpha1.SecretRule{Name: pattern}},
 		grant.KindVolume:       {PersistentVolumeClaim: &v1alpha1.PersistentVolumeClaimRule{ClaimName: name, SubPath: path}},
 		grant.KindImage:        {Image: &v1alpha1.ImageRule{Reference: pattern}},
@@ -59,14 +59,14 @@ func TestAPatternMatchesItsSourcesInAnySpellingAndNoOthers(t *testing.T) {
 		kind                      grant.Kind
 		pattern, allowed, refused string
 	}{
-		{grant.KindFiles, "teams/$(namespace)/**", "teams/red /teams//red/ teams/red/a/b teams/red/%2e%2e", "teams teams/red-2 teams/Red teams/red/../blue teams/red%2F..%2Fblue teams/re"},
-		{grant.KindFiles, "home/users/$(user)", "home/users/ada", "home/users home/users/ada2 home/users/ada/notes home/users/$(user) home/users/*"},
-		{grant.KindFiles, "teams/$(metadata.labels['example.org/team'])", "teams/owls", "teams/red"},
-		{grant.KindFiles, "teams/$(metadata.labels['unset'])/**", "", "teams teams/red"},
-		{grant.KindFiles, "keys-$(user)-*", "", "keys-ada-1 keys-ada-smith-1"},
-		{grant.KindFiles, "**/public", "", "a/public"},
+		{grant.KindHome, "teams/$(namespace)/**", "teams/red /teams//red/ teams/red/a/b teams/red/%2e%2e", "teams teams/red-2 teams/Red teams/red/../blue teams/red%2F..%2Fblue teams/re"},
+		{grant.KindHome, "home/users/$(user)", "home/users/ada", "home/users home/users/ada2 home/users/ada/notes home/users/$(user) home/users/*"},
+		{grant.KindHome, "teams/$(metadata.labels['example.org/team'])", "teams/owls", "teams/red"},
+		{grant.KindHome, "teams/$(metadata.labels['unset'])/**", "", "teams teams/red"},
+		{grant.KindHome, "keys-$(user)-*", "", "keys-ada-1 keys-ada-smith-1"},
+		{grant.KindHome, "**/public", "", "a/public"},
 		{grant.KindSharedFolder, "data/a*a", "data/aa data/aba", "data/a data/a/a data/aba/b"},
-		{grant.KindCloudStorage, "lake/red/**", "lake/red lake/red/2026", "lake lake/red-2 lake-2/red"},
+		{grant.KindBucket, "lake/red/**", "lake/red lake/red/2026", "lake lake/red-2 lake-2/red"},
 		{grant.KindVolume, "data-$(user)/**", "data-ada data-ada/papers", "data-ada2 data-bob/data-ada"},
 		{grant.KindVolume, "data", "data", "data/papers"},
 		{grant.KindSecret, "keys-$(user)", "keys-ada", "keys-ada.2 keys-"},
@@ -103,7 +103,7 @@ func TestAUserNameCannotReachAnotherUsersSource(t *testing.T) {
 	for _, user := range []string{"", "*", "**", ".", "..", "ada/", "/ada", "bob/../ada", "Ada", "ada.", "ada ", "%61da", "$(namespace)", "ada:latest", "ada@x", "ada.git"} {
 		vars := policy.Variables{User: user, Namespace: "ada", Labels: map[string]string{"user": user}}
 		for _, variable := range []string{"$(user)", "$(metadata.labels['user'])"} {
-			for kind, parent := range map[grant.Kind]string{grant.KindFiles: "home/", grant.KindGit: "https://git.example/", grant.KindImage: "ghcr.io/acme/"} {
+			for kind, parent := range map[grant.Kind]string{grant.KindHome: "home/", grant.KindGit: "https://git.example/", grant.KindImage: "ghcr.io/acme/"} {
 				for _, rest := range []string{"", "/**"} {
 					if allows(kind, parent+variable+rest, parent+"ada", vars) || allows(kind, parent+variable+rest, parent, vars) {
 						t.Errorf("%q gets Ada's source from %s", user, parent+variable+rest)
@@ -233,8 +233,8 @@ func TestAVariableWithoutAValueRefusesTheMount(t *testing.T) {
 		"$(metadata.labels['a/b'])": "controller.labels", "$(hunter2)": "unknown variable",
 	} {
 		for code, m := range map[grant.Code]grant.Mount{
-			grant.CodeInvalidSource: {Kind: grant.KindFiles, Source: "home/" + variable, Target: "t"},
-			grant.CodeSecretRefused: {Kind: grant.KindCloudStorage, Source: "lake", Secret: "keys" + variable, Target: "t"},
+			grant.CodeInvalidSource: {Kind: grant.KindHome, Source: "home/" + variable, Target: "t"},
+			grant.CodeSecretRefused: {Kind: grant.KindBucket, Source: "lake", Secret: "keys" + variable, Target: "t"},
 		} {
 			if _, refusal := vars.Request(m); refusal == nil || refusal.Code != code || !strings.Contains(refusal.Message, want) || strings.Contains(refusal.Message, "hunter2") {
 				t.Errorf("%+v: %v, want %s", m, refusal, want)
@@ -244,7 +244,7 @@ func TestAVariableWithoutAValueRefusesTheMount(t *testing.T) {
 }
 
 func TestTheDefaultPolicyAllowsEveryKind(t *testing.T) {
-	sources := map[grant.Kind]string{grant.KindNFS: "[::1]:/a/b", grant.KindGit: "git@a:b", grant.KindLocalBridge: "a", grant.KindSecret: "a"}
+	sources := map[grant.Kind]string{grant.KindNFS: "[::1]:/a/b", grant.KindGit: "git@a:b", grant.KindBridge: "a", grant.KindSecret: "a"}
 	for _, info := range grant.Kinds() {
 		m := grant.Mount{Kind: info.Kind, Source: cmp.Or(sources[info.Kind], "a/b"), Mode: grant.ReadWrite, AllowExec: true, Owner: "0:0"}
 		if info.CopyOnWrite {
@@ -287,13 +287,13 @@ func FuzzAPatternMatchesWhatItsModelMatches(f *testing.F) {
 	f.Add("**", "a", "")
 	valid := regexp.MustCompile(v1alpha1.SourcePattern)
 	f.Fuzz(func(t *testing.T, pattern, source, user string) {
-		m, err := grant.Clean(grant.Mount{Kind: grant.KindFiles, Source: source, Target: "t"})
+		m, err := grant.Clean(grant.Mount{Kind: grant.KindHome, Source: source, Target: "t"})
 		if err != nil || pattern != strings.ToValidUTF8(pattern, "") || len(pattern) > 512 {
 			return
 		}
 		onlyUser := !strings.Contains(strings.ReplaceAll(pattern, "$(user)", ""), "$(")
 		want := valid.MatchString(pattern) && onlyUser && naiveMatch(pattern, m.Source, user)
-		if got := allows(grant.KindFiles, pattern, source, policy.Variables{User: user}); got != want {
+		if got := allows(grant.KindHome, pattern, source, policy.Variables{User: user}); got != want {
 			t.Errorf("%q allows %q for %q: %v", pattern, source, user, got)
 		}
 	})
@@ -314,7 +314,7 @@ func FuzzTwoUsersNeverShareASource(f *testing.F) {
 			t.Errorf("%q and %q have one name", a, b)
 		}
 		for kind, parent := range map[grant.Kind]string{
-			grant.KindFiles: "home/", grant.KindNFS: "nas:/home/", grant.KindGit: "https://git.example/", grant.KindImage: "ghcr.io/", grant.KindVolume: "data-",
+			grant.KindHome: "home/", grant.KindNFS: "nas:/home/", grant.KindGit: "https://git.example/", grant.KindImage: "ghcr.io/", grant.KindVolume: "data-",
 		} {
 			if rest != "" && kind == grant.KindGit {
 				rest += "/app"

@@ -88,7 +88,7 @@ func (v Variables) Request(m grant.Mount) (Request, *grant.Refusal) {
 // stays, and is an error: an empty one would name another directory, such as the parent of all home folders.
 func (v Variables) ExpandSource(kind grant.Kind, text string) (string, error) {
 	name := ""
-	if kind == grant.KindSecret || kind == grant.KindVolume || kind == grant.KindCloudStorage || kind == grant.KindLocalBridge {
+	if kind == grant.KindSecret || kind == grant.KindVolume || kind == grant.KindBucket || kind == grant.KindBridge {
 		name, _ = v1alpha1.SplitName(text)
 	}
 	path, pathErr := v.expand(text[len(name):], EscapeUser(v.User))

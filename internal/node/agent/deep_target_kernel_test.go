@@ -12,7 +12,7 @@ func TestNestedTargetsAreMountedAndUnmounted(t *testing.T) {
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
 	asked := func(target string) grant.Mount {
-		return grant.Mount{Kind: grant.KindFiles, Source: "home/" + target, Target: target, Mode: grant.ReadWrite}
+		return grant.Mount{Kind: grant.KindHome, Source: "home/" + target, Target: target, Mode: grant.ReadWrite}
 	}
 	p.Grant(asked("models/nlp/bert"), asked("models/yolo"), asked("ada"))
 	p.MustReport(grant.StateReady, []string{"ada", "models/nlp/bert", "models/yolo"}, nil)

@@ -89,7 +89,7 @@ func TestTurningOffAKindIsReportedToATerminatingPod(t *testing.T) {
 	p := n.RunningPod("pod")
 	mustMount(p, home("home/ada", "ada"))
 	n.API.Update(p.UID, func(api *plan.Pod) { api.Terminating, api.GracePeriod = true, time.Hour })
-	n.Policy.EnabledKinds[grant.KindFiles], n.Events = false, events
+	n.Policy.EnabledKinds[grant.KindHome], n.Events = false, events
 	n.Restart()
 	p.Reconcile()
 	mustWarnOnce(t, events, "ada")
@@ -103,7 +103,7 @@ func TestTurningOffBucketsReportsWhichWritesWereNotUploaded(t *testing.T) {
 	p := n.RunningPod("pod")
 	mustMount(p, bucketGrant("good", "good", grant.ReadWrite))
 	other, _ := n.running("bad", grant.ReadWrite)
-	n.Policy.EnabledKinds[grant.KindCloudStorage], n.Runners = false, nil // bridges keep the supervisor
+	n.Policy.EnabledKinds[grant.KindBucket], n.Runners = false, nil // bridges keep the supervisor
 	n.Restart()
 	p.Reconcile()
 	within(t, "its process has exited", func() bool { return len(n.supervisor.Children()) == 1 })
@@ -126,7 +126,7 @@ func TestAFileOfADisabledBucketCanBeWrittenAndIsReportedHeldIfTheAgentHasNoSuper
 	write(p, "data/open", "")
 	file, err := c.Hold(in + "data/open")
 	must(t, err)
-	n.Policy.EnabledKinds[grant.KindCloudStorage], n.Runners, n.Supervisor = false, nil, nil
+	n.Policy.EnabledKinds[grant.KindBucket], n.Runners, n.Supervisor = false, nil, nil
 	n.Restart()
 	p.Reconcile()
 	mustWarnOnce(t, events, "data")

@@ -43,19 +43,19 @@ func testReconciler(cfg Config, entries ...journal.Entry) *reconciler {
 
 func TestMountsOfTheSameStorageShareABudgetKey(t *testing.T) {
 	one, two := mnt.Dev{Major: 0, Minor: 1}, mnt.Dev{Major: 0, Minor: 2}
-	incomplete := mountedEntry(grant.KindFiles, "h/u1", "u1", one)
+	incomplete := mountedEntry(grant.KindHome, "h/u1", "u1", one)
 	incomplete.Record = nil
 	r := testReconciler(Config{Mounters: delivery.NewMounters(delivery.Config{})})
 	for name, c := range map[string]struct {
 		entry journal.Entry
 		want  []string
 	}{
-		"a directory of the claim":             {mountedEntry(grant.KindFiles, "h/u1", "u1", one), []string{"filesystem:0:1", "filesystem:0:1/uid"}},
+		"a directory of the claim":             {mountedEntry(grant.KindHome, "h/u1", "u1", one), []string{"filesystem:0:1", "filesystem:0:1/uid"}},
 		"a directory of a claim beneath it":    {mountedEntry(grant.KindSharedFolder, "remote/u1", "u1", two), []string{"filesystem:0:2", "filesystem:0:2/uid"}},
 		"an export":                            {mountedEntry(grant.KindNFS, "nas.example:/a", "a", one), []string{"server:nas.example"}},
 		"another export of the same server":    {mountedEntry(grant.KindNFS, "nas.example:/b", "b", two), []string{"server:nas.example"}},
 		"a checkout":                           {mountedEntry(grant.KindGit, "https://example.org/r", "r", one), []string{"filesystem:0:1", "filesystem:0:1/uid"}},
-		"a bucket, which has its own process":  {mountedEntry(grant.KindCloudStorage, "s3://b", "b", one), nil},
+		"a bucket, which has its own process":  {mountedEntry(grant.KindBucket, "s3://b", "b", one), nil},
 		"an entry of an agent that was killed": {incomplete, nil},
 		"an unknown kind":                      {mountedEntry("else", "x", "x", one), []string{"filesystem:0:1", "filesystem:0:1/uid"}},
 	} {
@@ -100,7 +100,7 @@ func probingReconciler(t *testing.T, targets []string, result func(target string
 		if err := os.MkdirAll(filepath.Join(dir, "uid", target), 0o755); err != nil {
 			t.Fatal(err)
 		}
-		entries = append(entries, mountedEntry(grant.KindFiles, target, target, mnt.Dev{Minor: uint32(i)}))
+		entries = append(entries, mountedEntry(grant.KindHome, target, target, mnt.Dev{Minor: uint32(i)}))
 	}
 	trees, err := beneath.OpenRoot(dir)
 	if err != nil {

@@ -39,7 +39,7 @@ func wants(t testing.TB, what string, err, want error) {
 
 // home is a writable grant of a folder that is made on first use.
 func home(source, target string) grant.Mount {
-	return grant.Mount{Kind: grant.KindFiles, Source: source, Target: target, Mode: grant.ReadWrite, AllowExec: true}
+	return grant.Mount{Kind: grant.KindHome, Source: source, Target: target, Mode: grant.ReadWrite, AllowExec: true}
 }
 
 // dataset is a read-only grant of a folder that must exist.

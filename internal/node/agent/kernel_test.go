@@ -44,7 +44,7 @@ func TestAHomeFolderIsMountedAndUnmountedInARunningPod(t *testing.T) {
 	n.MakeClaimDir("datasets/mnist", 0o755, "train")
 	p := n.RunningPod("pod-1")
 	p.Grant(
-		grant.Mount{Kind: grant.KindFiles, Source: "home/users/u1", Target: "u1", AllowExec: true},
+		grant.Mount{Kind: grant.KindHome, Source: "home/users/u1", Target: "u1", AllowExec: true},
 		grant.Mount{Kind: grant.KindSharedFolder, Source: "datasets/mnist", Target: "mnist", Mode: grant.ReadOnly},
 	)
 	p.MustReport(grant.StateReady, []string{"mnist", "u1"}, nil)

@@ -83,7 +83,7 @@ func TestALostSupervisorResponseDuringARolloutDoesNotAffectTheTenant(t *testing.
 			pid, writes := n.supervisor.PID(p.UID+"/data"), n.API.StatusWrites()
 			kept := &failingPidfd{Supervisor: n.supervisor.Client(), errs: fails.pidfd}
 			n.Supervisor = kept
-			n.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: &failingResume{folders: n.folders, errs: fails.resume}}
+			n.Runners = map[grant.Kind]delivery.Runner{grant.KindBucket: &failingResume{folders: n.folders, errs: fails.resume}}
 			n.Restart()
 			p.Reconcile()
 			must(t, n.Agent.Resync(t.Context()))

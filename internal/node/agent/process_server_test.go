@@ -172,9 +172,9 @@ func newProcessNode(t testing.TB) *processNode {
 	must(t, os.Chmod(root, 0o755))
 	n := &processNode{supervisor: supervisortest.Start(t), folders: &folders{root: root, reports: map[string]func(error){}}}
 	n.Node = agenttest.NewNode(t)
-	n.Policy.EnabledKinds[grant.KindCloudStorage] = true
+	n.Policy.EnabledKinds[grant.KindBucket] = true
 	n.Supervisor = n.supervisor.Client()
-	n.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: n.folders}
+	n.Runners = map[grant.Kind]delivery.Runner{grant.KindBucket: n.folders}
 	n.Restart()
 	return n
 }
@@ -191,7 +191,7 @@ func (n *processNode) folder(name string, files ...string) {
 }
 
 func bucketGrant(source, target string, mode grant.Mode) grant.Mount {
-	return grant.Mount{Kind: grant.KindCloudStorage, Source: source, Target: target, Mode: mode, AllowExec: true}
+	return grant.Mount{Kind: grant.KindBucket, Source: source, Target: target, Mode: mode, AllowExec: true}
 }
 
 // within waits for something that other processes bring about.

@@ -92,7 +92,7 @@ func (w *world) statusOf(uid string) grant.Status {
 func files(targets ...string) *string {
 	var set []grant.Mount
 	for _, target := range targets {
-		set = append(set, grant.Mount{Kind: grant.KindFiles, Source: "home/" + target, Target: target, Mode: grant.ReadWrite, AllowExec: true})
+		set = append(set, grant.Mount{Kind: grant.KindHome, Source: "home/" + target, Target: target, Mode: grant.ReadWrite, AllowExec: true})
 	}
 	text, err := grant.Encode(set)
 	if err != nil {

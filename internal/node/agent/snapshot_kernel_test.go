@@ -222,7 +222,7 @@ func TestAFailedSnapshotHasACodeAndLeavesTheMountWritable(t *testing.T) {
 	}
 	must(t, os.MkdirAll(snapshotDir(n, "full@4"), 0o700))
 	must(t, unix.Mount("tmpfs", snapshotDir(n, "full@4"), "tmpfs", 0, "size=1m"))
-	mustFail("s", "full@4", grant.CodeNoSpace, "the shared claim is full")
+	mustFail("s", "full@4", grant.CodeNoSpace, "the shared volume is full")
 
 	mount, err := os.OpenRoot(filepath.Join(p.VolumePath(), "s"))
 	must(t, err)

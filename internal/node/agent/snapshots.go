@@ -83,7 +83,7 @@ func (r *reconciler) startSnapshot(mounter delivery.Snapshotter, a delivery.Atta
 	j := &snapshotJob{cancel: cancel}
 	j.status.Store(&grant.SnapshotStatus{})
 	r.state.snapshots[key] = j
-	ref, _ := grant.ParseSnapshotRef(key) // requests are validated
+	ref, _ := grant.ParseObjectRef(key) // requests are validated
 	cfg, log := r.cfg, r.log.With("target", a.Target, "snapshot", key)
 	report := func(status grant.SnapshotStatus) {
 		j.status.Store(&status)

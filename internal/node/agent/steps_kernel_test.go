@@ -385,7 +385,7 @@ func TestNothingIsCreatedOnAnUnmountedClaimAndGrantsSucceedOnceItIsMounted(t *te
 	n.Restart()
 	p.Grant(home("h/1", "t1"), home("h/3", "t3"))
 	p.MustReport(grant.StateDegraded, []string{"t1"}, codes("t3", "MOUNT_FAILED"))
-	if fault := n.Agent.Fault(); !strings.Contains(fault, "the shared claim is not mounted") {
+	if fault := n.Agent.Fault(); !strings.Contains(fault, "the shared volume is not mounted") {
 		t.Errorf("the fault is %q", fault)
 	}
 	absent(t, filepath.Join(n.Claim, "h"))

@@ -39,7 +39,7 @@ func TestDescribeReportsTheNodeAndItsMounts(t *testing.T) {
 		t.Errorf("the Pod: %+v", got)
 	}
 	mount := nodeview.Mount{
-		Target: "ada", Kind: grant.KindFiles, Source: "home/ada", Mode: grant.ReadWrite, AllowExec: true, State: "mounted", Flags: "rw,nosuid,nodev",
+		Target: "ada", Kind: grant.KindHome, Source: "home/ada", Mode: grant.ReadWrite, AllowExec: true, State: "mounted", Flags: "rw,nosuid,nodev",
 	}
 	if !reflect.DeepEqual(got.Mounts, []nodeview.Mount{mount}) {
 		t.Errorf("mounts: %+v", got.Mounts)

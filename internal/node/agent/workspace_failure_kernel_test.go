@@ -141,7 +141,7 @@ func TestAFullClaimLosesNothingAndThePodCanTakeItsWorkspaceBack(t *testing.T) {
 		t.Errorf("the status is %+v", st)
 	}
 	mustMount(p)
-	mustReportOnWorkspace(p, grant.CodeNoSpace, "the shared claim is full")
+	mustReportOnWorkspace(p, grant.CodeNoSpace, "the shared volume is full")
 	mustMount(p, m)
 	must(t, p.Ctr.Remove(in+"w/large"))
 	suspend(p)

@@ -115,7 +115,7 @@ func (s settings) checkoutConfig(ctx context.Context, boot string, log *slog.Log
 	if s.claimPath() != "" {
 		c.Hide = append(c.Hide, s.claimPath())
 	}
-	if len(s.SharedClaim.Extra) > 0 {
+	if len(s.SharedVolume.Extra) > 0 {
 		c.Hide = append(c.Hide, nodeview.ExtraClaimsDir(s.claimPath()))
 	}
 	user, err := s.gitUser(log)

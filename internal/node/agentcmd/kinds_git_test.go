@@ -26,7 +26,7 @@ func TestGitSeesNothingOfTheNodeAndReachesNeitherNodeNorAPIServer(t *testing.T) 
 		t.Fatal(err)
 	}
 	s := parse(t, `
-sharedClaim: {name: homes, extra: {shard-2: homes-2}}
+sharedVolume: {claimName: homes, extra: {shard-2: homes-2}}
 kinds: {git: {checkoutsKept: 0, deny: [10.9.0.0/16], timeoutSeconds: 60, user: "7:8", caFile: `+ca+`}}`)
 	c, err := s.checkoutConfig(t.Context(), "boot", slog.New(slog.DiscardHandler))
 	if err != nil {

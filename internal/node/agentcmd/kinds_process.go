@@ -26,7 +26,7 @@ const supervisorTimeout = 5 * time.Second
 // configureProcessMounts sets up the supervisor client and the runners, if an enabled kind needs
 // them. find is the dialer to use unless the configuration names a socket.
 func (s settings) configureProcessMounts(ctx context.Context, cfg *delivery.Config, secrets secret.Getter, owners localbridge.Owners, find supervisorDial) error {
-	if !s.Kinds.CloudStorage.Enabled && !s.Kinds.LocalBridge.Enabled && s.Driver.GatewayOnly {
+	if !s.Kinds.Bucket.Enabled && !s.Kinds.Bridge.Enabled && s.Driver.GatewayOnly {
 		return nil
 	}
 	if filepath.IsAbs(s.Supervisor) {
@@ -39,18 +39,18 @@ func (s settings) configureProcessMounts(ctx context.Context, cfg *delivery.Conf
 		Listener: k.Listener, Log: cfg.Log, Context: ctx,
 	}
 	cfg.Runners = map[grant.Kind]delivery.Runner{}
-	if s.Kinds.LocalBridge.Enabled {
+	if s.Kinds.Bridge.Enabled {
 		runner, err := s.bridgeRunner(endpoint, owners)
 		if err != nil {
 			return err
 		}
-		cfg.Runners[grant.KindLocalBridge] = runner
+		cfg.Runners[grant.KindBridge] = runner
 	}
-	if !s.Kinds.CloudStorage.Enabled {
+	if !s.Kinds.Bucket.Enabled {
 		return nil
 	}
 	runner, err := s.bucketRunner(ctx, endpoint)
-	cfg.Runners[grant.KindCloudStorage] = runner
+	cfg.Runners[grant.KindBucket] = runner
 	return err
 }
 
@@ -59,12 +59,12 @@ func (s settings) bridgeRunner(endpoint *credentials.Endpoint, owners localbridg
 	return &localbridge.Runner{
 		Program: "/usr/local/bin/node-mounts-bridge", Memory: 512 << 20, Credentials: endpoint, Owners: owners,
 		RelayHost: strings.ToLower(s.Relay.Host), Insecure: s.Relay.AllowInsecure, CA: ca,
-		SandboxOnlySize: s.Kinds.LocalBridge.SandboxOnlySize.Value(), EvictionThreshold: s.evictionThreshold(),
+		SandboxOnlySize: s.Kinds.Bridge.SandboxOnlySize.Value(), EvictionThreshold: s.evictionThreshold(),
 	}, err
 }
 
 func (s settings) bucketSettings() bucket.Settings {
-	c := s.Kinds.CloudStorage
+	c := s.Kinds.Bucket
 	return bucket.Settings{
 		Program: c.Program, MountS3: filepath.Base(c.Program) == "mount-s3", Region: c.Region, EndpointURL: c.EndpointURL, PathStyle: c.PathStyle,
 		Proxy: c.Proxy, CacheSize: c.CacheSize.Value(), Memory: c.Memory.Value(), EvictionThreshold: s.evictionThreshold(),
@@ -79,11 +79,11 @@ func (s settings) bucketRunner(ctx context.Context, endpoint *credentials.Endpoi
 	}
 	set := s.bucketSettings()
 	set.Endpoints.Deny = slices.Concat(set.Endpoints.Deny, denied)
-	if set.CA, err = readCA("kinds.cloudStorage", s.Kinds.CloudStorage.CAFile); err != nil {
+	if set.CA, err = readCA("kinds.bucket", s.Kinds.Bucket.CAFile); err != nil {
 		return nil, err
 	}
 	if err := set.Validate(); err != nil {
-		return nil, usageError(err, "correct the Helm values in kinds.cloudStorage")
+		return nil, usageError(err, "correct the Helm values in kinds.bucket")
 	}
 	return &bucket.Runner{Settings: set, Credentials: endpoint}, nil
 }

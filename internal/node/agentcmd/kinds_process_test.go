@@ -34,7 +34,7 @@ func found(context.Context) (net.Conn, error) { return nil, errFound }
 func TestOnlyEnabledKindsGetARunner(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
 	for kinds, want := range map[string][]grant.Kind{
-		"": nil, "cloudStorage: {enabled: true}": {grant.KindCloudStorage}, "localBridge: {enabled: true}": {grant.KindLocalBridge},
+		"": nil, "bucket: {enabled: true}": {grant.KindBucket}, "bridge: {enabled: true}": {grant.KindBridge},
 	} {
 		s := parse(t, "{credentials: true, supervisor: a/b=c, relay: {host: relay}, kinds: {"+kinds+"}}")
 		cfg := delivery.Config{Log: slog.New(slog.DiscardHandler)}
@@ -61,10 +61,10 @@ func TestTheSupervisorIsFoundByItsPodsOrByItsSocket(t *testing.T) {
 	}
 }
 
-// runnerOf returns the runner for the given keys of kinds.cloudStorage.
+// runnerOf returns the runner for the given keys of kinds.bucket.
 func runnerOf(t *testing.T, keys string) (*bucket.Runner, error) {
 	t.Helper()
-	return parse(t, "kinds: {cloudStorage: {"+keys+"}}").bucketRunner(t.Context(), nil)
+	return parse(t, "kinds: {bucket: {"+keys+"}}").bucketRunner(t.Context(), nil)
 }
 
 func certificate(t *testing.T) []byte {
@@ -100,7 +100,7 @@ func TestASecretCannotPointABucketAtTheNodeOrTheAPIServer(t *testing.T) {
 	if !r.Settings.Endpoints.Insecure || !strings.Contains(string(r.Settings.CA), "CERTIFICATE") || r.Settings.MountS3 {
 		t.Errorf("%+v", r.Settings.Endpoints)
 	}
-	if _, err := runnerOf(t, "caFile: /missing"); err == nil || !strings.Contains(err.Error(), "kinds.cloudStorage.caFile") {
+	if _, err := runnerOf(t, "caFile: /missing"); err == nil || !strings.Contains(err.Error(), "kinds.bucket.caFile") {
 		t.Errorf("a missing file: %v", err)
 	}
 	t.Setenv("KUBERNETES_SERVICE_HOST", "api.invalid")
@@ -116,7 +116,7 @@ func TestMountS3IsRecognizedByItsName(t *testing.T) {
 		t.Errorf("%v, %v", r, err)
 	}
 	_, err = runnerOf(t, "endpointURL: ftp://minio.example.org")
-	if cmdline.ExitCode(err) != cmdline.ExitUsage || !strings.Contains(cmdline.Hint(err), "kinds.cloudStorage") {
+	if cmdline.ExitCode(err) != cmdline.ExitUsage || !strings.Contains(cmdline.Hint(err), "kinds.bucket") {
 		t.Errorf("an endpoint that is none: %v", err)
 	}
 }

@@ -33,7 +33,7 @@ type layout struct {
 func layoutOf(c agentconfig.Config) layout {
 	return layout{
 		Root: c.Agent.Root, KubeletDir: c.Agent.KubeletDir, AnnotationPrefix: c.Pods.AnnotationPrefix, VolumeName: c.Pods.VolumeName,
-		Gateway: c.Gateway.Enabled, Namespaces: c.ServedNamespaces(), Claim: c.SharedClaim.Name, ExtraClaims: c.SharedClaim.Extra,
+		Gateway: c.Gateway.Enabled, Namespaces: c.ServedNamespaces(), Claim: c.SharedVolume.ClaimName, ExtraClaims: c.SharedVolume.Extra,
 	}
 }
 
@@ -59,8 +59,8 @@ func (l layout) strands(old layout, namespace string, mount plan.Identity) strin
 		return "nodeMountGateway.enabled was true"
 	case l.Namespaces != nil && !slices.Contains(l.Namespaces, namespace) && !slices.Equal(l.Namespaces, old.Namespaces):
 		return "namespaces included " + namespace
-	case info.OnClaim() && old.Claim != "" && l.claimOf(mount.Source) != old.claimOf(mount.Source):
-		return fmt.Sprintf("sharedClaim had %s on the claim %s", mount.Source, old.claimOf(mount.Source))
+	case info.OnSharedVolume() && old.Claim != "" && l.claimOf(mount.Source) != old.claimOf(mount.Source):
+		return fmt.Sprintf("sharedVolume had %s on the claim %s", mount.Source, old.claimOf(mount.Source))
 	}
 	return ""
 }

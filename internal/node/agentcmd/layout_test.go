@@ -13,7 +13,7 @@ import (
 )
 
 func TestTheAgentRefusesALayoutThatWouldStrandAMount(t *testing.T) {
-	home, shard := plan.Identity{Kind: grant.KindFiles, Source: "users/ada"}, plan.Identity{Source: "shard-2/ada"}
+	home, shard := plan.Identity{Kind: grant.KindHome, Source: "users/ada"}, plan.Identity{Source: "shard-2/ada"}
 	repository := plan.Identity{Kind: grant.KindGit, Source: "https://example.org/a.git"}
 	for name, c := range map[string]struct {
 		change func(*layout)
@@ -37,7 +37,7 @@ func TestTheAgentRefusesALayoutThatWouldStrandAMount(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			root, file := t.TempDir(), filepath.Join(t.TempDir(), "layout.json")
-			old := layoutOf(parse(t, "{namespaces: [a, b], sharedClaim: {name: homes, extra: {shard-2: homes-2}}, agent: {root: "+root+"}}").Config)
+			old := layoutOf(parse(t, "{namespaces: [a, b], sharedVolume: {claimName: homes, extra: {shard-2: homes-2}}, agent: {root: "+root+"}}").Config)
 			store, err := journal.Open(filepath.Join(root, "journal"))
 			if err != nil {
 				t.Fatal(err)

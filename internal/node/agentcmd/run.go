@@ -80,7 +80,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	recorder := telemetry.NewRecorder(version, telemetry.KernelRelease())
 	group, ctx := errgroup.WithContext(ctx)
 	cfg := agent.Config{
-		Policy: pol, Root: s.Agent.Root, Kubelet: s.Agent.KubeletDir, ClaimPath: s.claimPath(), ExtraClaims: slices.Sorted(maps.Keys(s.SharedClaim.Extra)), BootID: boot,
+		Policy: pol, Root: s.Agent.Root, Kubelet: s.Agent.KubeletDir, ClaimPath: s.claimPath(), ExtraClaims: slices.Sorted(maps.Keys(s.SharedVolume.Extra)), BootID: boot,
 		Table: &mnt.Kernel{}, Processes: procs.New(procDir), API: controller, Budget: &deadline.Budget{},
 		Metrics: recorder, Clock: clock.RealClock{}, Log: log, HostMounts: hostMounts(procDir),
 		Secrets: &secret.Reader{Source: kube.Secrets{Client: client}},

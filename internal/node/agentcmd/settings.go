@@ -41,10 +41,10 @@ func (s *settings) load() error {
 
 // claimPath returns the mount point of the first claim, or "" if there is none.
 func (s settings) claimPath() string {
-	if s.SharedClaim.Name == "" {
+	if s.SharedVolume.ClaimName == "" {
 		return ""
 	}
-	return s.SharedClaim.MountPath
+	return s.SharedVolume.MountPath
 }
 
 func (s settings) owner() grant.Owner {

@@ -22,7 +22,7 @@ func podOf(req *csi.NodePublishVolumeRequest) plan.Ref {
 func (d *Driver) audit(action audit.Action, v volume, code grant.Code) {
 	audit.Log(d.Log, audit.Record{
 		Action: action, Node: d.Node, Namespace: v.Pod.Namespace, Pod: v.Pod.Name, PodUID: v.Pod.UID, Code: code, MountedAt: v.MountedAt,
-		Mount: grant.Mount{UID: v.ID, Kind: grant.KindLocalBridge, Source: v.Bridge, Target: v.Target, Mode: v.Mode},
+		Mount: grant.Mount{UID: v.ID, Kind: grant.KindBridge, Source: v.Bridge, Target: v.Target, Mode: v.Mode},
 	})
 }
 
@@ -48,7 +48,7 @@ func (d *Driver) auditRefusal(req *csi.NodePublishVolumeRequest, err error) {
 	v := volume{ID: req.GetVolumeId(), Target: req.GetTargetPath(), Pod: podOf(req)}
 	attributes := req.GetVolumeContext()
 	if m, err := grant.Clean(grant.Mount{
-		Kind: grant.KindLocalBridge, Source: attributes[attributeBridge], Target: "volume", Mode: grant.Mode(attributes[attributeMode]),
+		Kind: grant.KindBridge, Source: attributes[attributeBridge], Target: "volume", Mode: grant.Mode(attributes[attributeMode]),
 	}); err == nil {
 		v.Bridge, v.Mode = m.Source, m.Mode
 	}

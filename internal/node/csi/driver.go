@@ -66,7 +66,7 @@ func New(o Options) (*Driver, error) {
 		return nil, err
 	}
 	d.process = &delivery.Process{
-		Owner: "csi", Table: o.Table, Supervisor: o.Supervisor, Runners: map[grant.Kind]delivery.Runner{grant.KindLocalBridge: o.Bridges},
+		Owner: "csi", Table: o.Table, Supervisor: o.Supervisor, Runners: map[grant.Kind]delivery.Runner{grant.KindBridge: o.Bridges},
 		Budget: &d.budget, Log: o.Log,
 	}
 	return d, nil

@@ -65,7 +65,7 @@ func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delive
 	if problem != "" {
 		return refuse(invalid("%s %s", attributeRelay, problem))
 	}
-	desired, err := grant.Clean(grant.Mount{Kind: grant.KindLocalBridge, Source: attributes[attributeBridge], Target: "volume", Mode: mode, AllowExec: true})
+	desired, err := grant.Clean(grant.Mount{Kind: grant.KindBridge, Source: attributes[attributeBridge], Target: "volume", Mode: mode, AllowExec: true})
 	if err != nil {
 		return refuse(invalid("%s: %v", attributeBridge, err))
 	}
@@ -81,7 +81,7 @@ func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delive
 	if named := attributes[attributeSandbox]; sandbox != "" && named != "" && named != path.Base(sandbox) {
 		return refuse(status.Errorf(codes.PermissionDenied, "the bridge is bound to another sandbox than %s: use that sandbox's bridge, or correct the attribute", attributeSandbox))
 	}
-	policy := plan.Policy{Owner: d.Owner, EnabledKinds: map[grant.Kind]bool{grant.KindLocalBridge: true}}
+	policy := plan.Policy{Owner: d.Owner, EnabledKinds: map[grant.Kind]bool{grant.KindBridge: true}}
 	v := volume{ID: req.GetVolumeId(), Target: req.GetTargetPath(), Pod: podOf(req), Bridge: desired.Source, Mode: mode, Sandbox: sandbox, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
 	return v, delivery.Grant{
 		Mount: plan.Build(grant.Set{Mounts: []grant.Mount{desired}}, policy).Mounts[0],

@@ -45,7 +45,7 @@ func (v volume) isSame(o volume) bool {
 func (v volume) activeMount() delivery.Attachment {
 	return delivery.Attachment{
 		Pod: plan.Ref{UID: v.Bridge}, Target: "volume", Record: v.Record,
-		Identity: plan.Identity{Kind: grant.KindLocalBridge, Source: v.Bridge, Mode: v.Mode},
+		Identity: plan.Identity{Kind: grant.KindBridge, Source: v.Bridge, Mode: v.Mode},
 	}
 }
 

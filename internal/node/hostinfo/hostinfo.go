@@ -1,5 +1,5 @@
 // Package hostinfo inspects the node: whether its kernel supports the required mount calls, whether
-// mounts propagate to Pods, and the state of the shared claims. It changes nothing on the node.
+// mounts propagate to Pods, and the state of the shared volumes. It changes nothing on the node.
 package hostinfo
 
 import (

@@ -23,7 +23,7 @@ func record() journal.Pod {
 		Version: journal.Version, BootID: "b", UID: uid, Namespace: "ns", Name: "p",
 		Tree: &journal.TreeMount{Record: rec}, Publication: &journal.TreeMount{},
 		Mounts: []journal.Entry{
-			{Target: "a", Identity: plan.Identity{Kind: grant.KindFiles, Source: "s", Mode: grant.ReadWrite}, State: journal.Mounted, Record: rec},
+			{Target: "a", Identity: plan.Identity{Kind: grant.KindHome, Source: "s", Mode: grant.ReadWrite}, State: journal.Mounted, Record: rec},
 			{Target: "b", State: journal.Granting},
 		},
 		Held: []journal.Held{{Target: "c", Record: *rec, Busy: true, Nested: []mnt.Record{{Root: "/n"}}, Reason: "w"}},

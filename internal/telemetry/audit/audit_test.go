@@ -19,7 +19,7 @@ import (
 )
 
 func TestAURLInPlaceOfAPathIsNotLogged(t *testing.T) {
-	m, err := grant.Clean(grant.Mount{Kind: grant.KindFiles, Source: "https://ada:canary@example.org/x.git", Target: "x", Revision: "canary"})
+	m, err := grant.Clean(grant.Mount{Kind: grant.KindHome, Source: "https://ada:canary@example.org/x.git", Target: "x", Revision: "canary"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +31,7 @@ func TestAURLInPlaceOfAPathIsNotLogged(t *testing.T) {
 }
 
 func TestTheSignatureOfAPresignedURLIsNotLogged(t *testing.T) {
-	if got := audit.RedactSource(grant.KindCloudStorage, "photos/2026?X-Amz-Signature=canary"); got != "photos/2026?(redacted)" {
+	if got := audit.RedactSource(grant.KindBucket, "photos/2026?X-Amz-Signature=canary"); got != "photos/2026?(redacted)" {
 		t.Error(got)
 	}
 }

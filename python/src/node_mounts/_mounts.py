@@ -64,7 +64,7 @@ class _Copyable(_Sized):
 
 @dataclass(frozen=True)
 class Home(Mount):
-    """A directory on the shared claim that is created on first use."""
+    """A directory on the shared volume that is created on first use."""
 
     _member = "home"
     path: str
@@ -72,7 +72,7 @@ class Home(Mount):
 
 @dataclass(frozen=True)
 class SharedFolder(_Copyable):
-    """An existing directory on the shared claim, such as a dataset."""
+    """An existing directory on the shared volume, such as a dataset."""
 
     _member = "sharedFolder"
     path: str

@@ -77,7 +77,7 @@ REMEDIES = {
     "Terminating": "Unmount it; if its node is lost, delete the Node or set the Workspace's takeover.",
     "WorkspaceRefused": "Read the message for the cause; the workspace is unchanged.",
     "SaveFailed": "Read the message for the cause, and keep the node until a retry has succeeded.",
-    "SaveOverdue": "Check the node, its agent and the shared claim, and keep the node until the save is stored.",
+    "SaveOverdue": "Check the node, its agent and the shared volume, and keep the node until the save is stored.",
     "Superseded": "Unmount it, and take a snapshot of the recovered changes that the Workspace lists.",
     "ChangesLost": "Take a snapshot of the changes once status.recovered lists them, then add their writer to spec.discard.",
     "MountFailed": "Read the message for the kernel's or the server's error; the agent keeps retrying.",

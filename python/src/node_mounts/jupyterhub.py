@@ -80,7 +80,7 @@ def check_pods(config: Any, *, volume: str = "node-mount-gateway") -> None:
 
 @dataclass(frozen=True, kw_only=True)
 class GroupFolders:
-    """Mounts SOURCE/GROUP of the shared claim at TARGET/GROUP, in every server of every member."""
+    """Mounts SOURCE/GROUP of the shared volume at TARGET/GROUP, in every server of every member."""
 
     policy: str
     """The MountPolicy on which the hub's service account has the verb `delegate`."""

@@ -46,14 +46,14 @@ func View(node string) *nodeview.Node {
 				Bytes: nodeview.Capacity{Total: 1 << 40, Free: 1 << 39}, Inodes: nodeview.Capacity{Total: 1_000_000, Free: 900_000},
 			},
 		},
-		Serves:      []grant.Kind{grant.KindPlain, grant.KindFiles, grant.KindSharedFolder, grant.KindCloudStorage, grant.KindEmpty},
+		Serves:      []grant.Kind{grant.KindPlain, grant.KindHome, grant.KindSharedFolder, grant.KindBucket, grant.KindEmpty},
 		CopyOnWrite: &nodeview.CopyOnWrite{Budget: 64 << 30, Used: 4 << 30},
 		Supervisor:  &nodeview.Supervisor{Reachable: true, Version: "v1.2.3", Instance: "SUPERVISOR", Children: 1},
 		Pods:        []nodeview.Pod{{UID: "u", Namespace: RuntimesNamespace, Name: "sandbox", Published: true, Tree: "tmpfs"}},
 	}
 }
 
-// ClaimVolume returns a volume for the shared claim.
+// ClaimVolume returns a volume for the shared volume.
 func ClaimVolume(name string) corev1.Volume {
 	return corev1.Volume{Name: name, VolumeSource: corev1.VolumeSource{
 		PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: "datalayer-shared-fs"},
@@ -67,7 +67,7 @@ func AgentDaemonSet() appsv1.DaemonSet {
 		Spec: appsv1.DaemonSetSpec{
 			Selector: &metav1.LabelSelector{MatchLabels: AgentLabels()},
 			Template: corev1.PodTemplateSpec{
-				ObjectMeta: metav1.ObjectMeta{Labels: AgentLabels(), Annotations: map[string]string{agentconfig.Annotation: "sharedClaim: {name: datalayer-shared-fs}"}},
+				ObjectMeta: metav1.ObjectMeta{Labels: AgentLabels(), Annotations: map[string]string{agentconfig.Annotation: "sharedVolume: {claimName: datalayer-shared-fs}"}},
 				Spec: corev1.PodSpec{
 					ServiceAccountName: "datalayer-node-mounts",
 					Volumes:            []corev1.Volume{ClaimVolume("shared")},

@@ -233,7 +233,7 @@ func (t *Table) MountTmpfs(point string) {
 	t.mountNew(point, memoryMajor, "tmpfs", "tmpfs", 0)
 }
 
-// MountDisk mounts a new disk filesystem on point, such as the shared claim or a filesystem nested
+// MountDisk mounts a new disk filesystem on point, such as the shared volume or a filesystem nested
 // in it.
 func (t *Table) MountDisk(point string) {
 	t.mu.Lock()

@@ -43,7 +43,7 @@ func mount(t *testing.T, kind grant.Kind, source string, mode grant.Mode) plan.M
 
 func bucketAt(t *testing.T, source string) plan.Mount {
 	t.Helper()
-	return mount(t, grant.KindCloudStorage, source, grant.ReadWrite)
+	return mount(t, grant.KindBucket, source, grant.ReadWrite)
 }
 
 // session is one whose keys are canaries, with other keys beside them.
@@ -169,7 +169,7 @@ func TestEachProgramGetsItsOwnFlags(t *testing.T) {
 		if err := c.settings.Validate(); err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
-		got, err := c.settings.Command(mount(t, grant.KindCloudStorage, c.source, c.mode), c.session, c.at)
+		got, err := c.settings.Command(mount(t, grant.KindBucket, c.source, c.mode), c.session, c.at)
 		if err != nil {
 			t.Errorf("%s: %v", what, err)
 			continue

@@ -121,7 +121,7 @@ func isCanonicalHost(host string) bool {
 // check returns why the policy denies e, or "" if it is allowed.
 func (r EndpointPolicy) check(e endpoint) (problem string) {
 	if e.scheme != "https" && !r.Insecure {
-		return "is not https, and this node allows nothing else: write an https:// URL, or set kinds.cloudStorage.insecure=true"
+		return "is not https, and this node allows nothing else: write an https:// URL, or set kinds.bucket.insecure=true"
 	}
 	port := cmp.Or(e.port, map[string]string{"https": "443", "http": "80"}[e.scheme])
 	for _, allowed := range r.Allow {

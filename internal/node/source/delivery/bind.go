@@ -13,7 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 )
 
-// Bind is the mounter for directories on the shared claims.
+// Bind is the mounter for directories on the shared volumes.
 type Bind struct {
 	Defaults
 	Table mnt.Table

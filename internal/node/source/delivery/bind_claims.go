@@ -15,15 +15,15 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// ErrClaimMissing means that the shared claim is not mounted at its configured path. Nothing is
+// ErrClaimMissing means that the shared volume is not mounted at its configured path. Nothing is
 // created there: a home folder on the agent's own disk would be lost with the agent.
-var ErrClaimMissing = &Error{Code: grant.CodeMountFailed, Reason: "the shared claim is not mounted on this node: check the agent's volume and sharedClaim.mountPath"}
+var ErrClaimMissing = &Error{Code: grant.CodeMountFailed, Reason: "the shared volume is not mounted on this node: check the agent's volume and sharedVolume.mountPath"}
 
 // ErrClaimAmbiguous means that the first claim has a directory with the name of an extra claim. A
 // source could then mean either, and a user would get an empty home folder in place of theirs.
 var ErrClaimAmbiguous = &Error{
 	Code:   grant.CodeMountFailed,
-	Reason: "the first claim has a directory with the name of this claim: move that directory away, or choose another name in sharedClaim.extra",
+	Reason: "the first claim has a directory with the name of this claim: move that directory away, or choose another name in sharedVolume.extra",
 }
 
 // claimError names the extra claim that err is about.

@@ -2,7 +2,7 @@
 //
 // Every kind of grant has a delivery (see grant.KindInfo), and every delivery has a Mounter:
 //
-//	bind         Bind         a directory on the shared claim
+//	bind         Bind         a directory on the shared volume
 //	filesystem   Filesystem   an NFS export
 //	materialize  Materialize  a git checkout on the node's disk
 //	process      Process      a FUSE filesystem: buckets and bridges, each with a Runner

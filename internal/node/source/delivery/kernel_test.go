@@ -89,7 +89,7 @@ func newBench(t *testing.T) *bench {
 }
 
 // home is made on first use; folder must exist.
-func home(t testing.TB, source string) plan.Mount   { return planned(t, grant.KindFiles, source) }
+func home(t testing.TB, source string) plan.Mount   { return planned(t, grant.KindHome, source) }
 func folder(t testing.TB, source string) plan.Mount { return planned(t, "", source) }
 
 // planned is a writable grant of the source at "target", as the agent plans it.

@@ -26,7 +26,7 @@ type Config struct {
 	// ExtraClaims are the names of the claims besides the one at ClaimPath.
 	ExtraClaims []string
 
-	// ClaimPath is the mount point of the shared claim, or "" if there is none.
+	// ClaimPath is the mount point of the shared volume, or "" if there is none.
 	ClaimPath string
 
 	NFS     NFS
@@ -107,7 +107,7 @@ func (m Mounters) Retainers() (all []Retainer) {
 // Bridges returns the number of mounted bridges, and how many of them are unreachable.
 func (m Mounters) Bridges() (mounted, unreachable int) {
 	if p, ok := m[grant.DeliveryProcess].(*Process); ok {
-		return p.Count(grant.KindLocalBridge)
+		return p.Count(grant.KindBridge)
 	}
 	return 0, 0
 }

@@ -40,7 +40,7 @@ var errNoViews = errors.New("copy-on-write mounts are not enabled on this agent"
 // Traits implements Mounter.
 func (d *Overlay) Traits() Traits {
 	return Traits{
-		WaitingFor: "the base is being fetched, or the stored changes read from the shared claim", Slow: true, ExtraTimeout: d.FetchTimeout + unpackTimeout, OwnFilesystem: true,
+		WaitingFor: "the base is being fetched, or the stored changes read from the shared volume", Slow: true, ExtraTimeout: d.FetchTimeout + unpackTimeout, OwnFilesystem: true,
 		MapsIDs: true,
 	}
 }
@@ -178,7 +178,7 @@ func (d *Overlay) Retain(ctx context.Context, podUID string, used Used) error {
 }
 
 // Snapshot implements Snapshotter.
-func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.SnapshotRef, maxBytes int64, progress func(written, total int64)) (grant.SnapshotStatus, error) {
+func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRef, maxBytes int64, progress func(written, total int64)) (grant.SnapshotStatus, error) {
 	if info, _ := a.Identity.Kind.Info(); !info.Snapshots {
 		return grant.SnapshotStatus{}, &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: fmt.Sprintf("the kind %s has no snapshots", a.Identity.Kind)}
 	}

@@ -52,7 +52,7 @@ func (s *Store) unpackSnapshot(ctx context.Context, rec *record) (dir string, er
 		})
 	}
 	if rec.Key.Workspace != "" && (errors.Is(err, layer.ErrDamaged) || errors.Is(err, errNotStored)) {
-		return "", errors.Join(ErrDamaged, refuse(grant.CodeWorkspaceRefused, "the workspace's base, the file %s on the shared claim, is damaged or missing: "+
+		return "", errors.Join(ErrDamaged, refuse(grant.CodeWorkspaceRefused, "the workspace's base, the file %s on the shared volume, is damaged or missing: "+
 			"restore it from a backup", snapshotdir.File(rec.Snapshot.Digest)))
 	} else if err != nil {
 		return "", explainUnpack(rec.Snapshot.Name, err)

@@ -246,13 +246,13 @@ func (d directory) newOverlay(lower lowerLayers) (mnt.Detached, error) {
 	defer closeStack(stack)
 	// Other bases are the agent's own directories, or images. Before Linux 6.8 the check reads the whole mount table.
 	kind, _ := rec.Base.Kind.Info()
-	if kind.OnClaim() {
+	if kind.OnSharedVolume() {
 		if err := d.checkBase(stack.Base); err != nil {
 			return nil, err
 		}
 	}
 	// The tenant may change the root later. Only the permissions on the claim keep applying.
-	if _, err := os.Lstat(fdPath(disk) + "/" + workDir); errors.Is(err, fs.ErrNotExist) || kind.OnClaim() {
+	if _, err := os.Lstat(fdPath(disk) + "/" + workDir); errors.Is(err, fs.ErrNotExist) || kind.OnSharedVolume() {
 		if err := setRootAttributes(stack, rec.Owner); err != nil {
 			return nil, err
 		}

@@ -33,11 +33,11 @@ type record struct {
 	// Secret is the name of that entry's Secret.
 	Secret string `json:"secret,omitempty"`
 	// Base is Key.Base with its depth, and with the digest of an image.
-	Base     grant.Base        `json:"base"`
-	Snapshot grant.SnapshotRef `json:"snapshot,omitzero"`
-	Branch   string            `json:"branch,omitempty"`
-	Owner    grant.Owner       `json:"owner"`
-	Size     int64             `json:"size"`
+	Base     grant.Base      `json:"base"`
+	Snapshot grant.ObjectRef `json:"snapshot,omitzero"`
+	Branch   string          `json:"branch,omitempty"`
+	Owner    grant.Owner     `json:"owner"`
+	Size     int64           `json:"size"`
 	// BaseKey is Base.ContentID, and SnapshotDir is the unpacked snapshot.
 	BaseKey     string `json:"base_key,omitempty"`
 	SnapshotDir string `json:"snapshot_dir,omitempty"`
@@ -49,8 +49,8 @@ type record struct {
 }
 
 // workspace returns the zero value for a copy that is none.
-func (rec record) workspace() grant.SnapshotRef {
-	ref, _ := grant.ParseSnapshotRef(rec.Key.Workspace)
+func (rec record) workspace() grant.ObjectRef {
+	ref, _ := grant.ParseObjectRef(rec.Key.Workspace)
 	return ref
 }
 

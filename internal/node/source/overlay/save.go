@@ -200,7 +200,7 @@ func (s *Store) explainSave(err error) error {
 	case errors.Is(err, fsfreeze.ErrTimeout), errors.Is(err, fsfreeze.ErrBlocked):
 		return refuse(grant.CodeSaveFailed, "the writes to the workspace could not be paused and copied within %s: stop the process that keeps writing", s.cfg.MaxPause)
 	case isFull(err):
-		return refuse(grant.CodeNoSpace, "neither the node's disk nor the shared claim has room for the save: free space on the claim")
+		return refuse(grant.CodeNoSpace, "neither the node's disk nor the shared volume has room for the save: free space on the claim")
 	}
 	return err
 }

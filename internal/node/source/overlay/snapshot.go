@@ -25,7 +25,7 @@ const (
 
 // Snapshot stores the changes of the copy with this ID on the claim, and returns a status with the digest. If
 // the snapshot is stored already, it only returns that. An error with a code of its own is a *grant.Refusal.
-func (s *Store) Snapshot(ctx context.Context, podUID, id string, ref grant.SnapshotRef, maxBytes int64, progress func(written, total int64)) (grant.SnapshotStatus, error) {
+func (s *Store) Snapshot(ctx context.Context, podUID, id string, ref grant.ObjectRef, maxBytes int64, progress func(written, total int64)) (grant.SnapshotStatus, error) {
 	v := s.find(podUID, id)
 	if v == nil {
 		return grant.SnapshotStatus{}, ErrNoView
@@ -38,7 +38,7 @@ func (s *Store) Snapshot(ctx context.Context, podUID, id string, ref grant.Snaps
 }
 
 // snapshot waits for its turn and takes the snapshot, unless it is stored. Discarding the view cancels it.
-func (v *view) snapshot(ctx context.Context, id string, ref grant.SnapshotRef, maxBytes int64, progress func(written, total int64)) (file stored, paused time.Duration, err error) {
+func (v *view) snapshot(ctx context.Context, id string, ref grant.ObjectRef, maxBytes int64, progress func(written, total int64)) (file stored, paused time.Duration, err error) {
 	v.mu.Lock()
 	rec, lifetime := v.current(), v.lifetime
 	stack, err := v.openStack(rec)

@@ -48,7 +48,7 @@ type Request struct {
 
 // record returns the record of a new view, without an ID.
 func (r Request) record() record {
-	snapshot, _ := grant.ParseSnapshotRef(r.Key.Snapshot) // the zero value for none
+	snapshot, _ := grant.ParseObjectRef(r.Key.Snapshot) // the zero value for none
 	return record{
 		Pod: r.Pod, Key: r.Key, Secret: r.Secret, Base: r.Base, Snapshot: snapshot, Branch: r.Branch, Owner: r.Owner, Size: r.Size,
 		SaveInterval: r.SaveInterval, Holder: r.Holder,

@@ -209,7 +209,7 @@ func explainDamage(store generations.Store, head generations.Record, cause error
 	if save := head.Before(i).LastSave(); save.Name != "" {
 		before = "the save of " + save.SavedAt.Format(time.RFC3339)
 	}
-	return errors.Join(ErrDamaged, refuse(grant.CodeWorkspaceRefused, "the workspace's file %s on the shared claim is damaged or missing: "+
+	return errors.Join(ErrDamaged, refuse(grant.CodeWorkspaceRefused, "the workspace's file %s on the shared volume is damaged or missing: "+
 		"restore it from a backup, or set the takeover %[1]s to lose all changes since %s", head.Chain[i].Name, before))
 }
 

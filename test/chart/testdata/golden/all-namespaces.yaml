@@ -184,7 +184,10 @@ spec:
             gatewayOnly: true
           events: false
           kinds:
-            cloudStorage:
+            bridge:
+              enabled: false
+              sandboxOnlySize: 5Gi
+            bucket:
               allow: []
               cacheSize: 1Gi
               deny:
@@ -216,16 +219,13 @@ spec:
               user: 4321:4322
             image:
               enabled: false
-            localBridge:
-              enabled: false
-              sandboxOnlySize: 5Gi
             nfs:
               enabled: false
               servers: []
               timeout: 30s
-            secret:
+            persistentVolumeClaim:
               enabled: false
-            volume:
+            secret:
               enabled: false
           namespaces:
           - '*'
@@ -240,11 +240,11 @@ spec:
           relay:
             allowInsecure: false
             host: ""
-          sharedClaim:
+          sharedVolume:
+            claimName: shared-fs
             extra:
               shard-2: homes-2
             mountPath: /claim
-            name: shared-fs
           supervisor: ""
     spec:
       nodeSelector:
@@ -645,11 +645,11 @@ spec:
             description: Sandboxes are running without requested mounts. The code label gives the reason.
             runbook_url: https://books.example.org/NodeMountGrantsFailing.md
         # Every agent reports the same filesystem, so there is one alert per claim and resource.
-        - alert: NodeMountClaimFillingUp
+        - alert: NodeMountSharedVolumeFillingUp
           expr: |-
             min by (namespace, claim, resource) (
-              label_replace(datalayer_mount_gateway_claim_free_bytes / datalayer_mount_gateway_claim_size_bytes, "resource", "bytes", "", "")
-              or label_replace(datalayer_mount_gateway_claim_free_inodes / datalayer_mount_gateway_claim_inodes, "resource", "inodes", "", "")
+              label_replace(datalayer_mount_gateway_shared_volume_free_bytes / datalayer_mount_gateway_shared_volume_size_bytes, "resource", "bytes", "", "")
+              or label_replace(datalayer_mount_gateway_shared_volume_free_inodes / datalayer_mount_gateway_shared_volume_inodes, "resource", "inodes", "", "")
             ) < 0.1
           for: 5m
           labels:
@@ -657,7 +657,7 @@ spec:
           annotations:
             summary: The claim {{ $labels.claim }} has {{ $value | humanizePercentage }} of its {{ $labels.resource }} free
             description: When it is full, writes fail for all its users, and no home folder can be created on it.
-            runbook_url: https://books.example.org/NodeMountClaimFillingUp.md
+            runbook_url: https://books.example.org/NodeMountSharedVolumeFillingUp.md
         # The NotReady alerts need kube-state-metrics. Without it, only NodeMountAgentsAbsent
         # fires.
         - alert: NodeMountAgentNotReady
@@ -937,7 +937,7 @@ spec:
         variables.newAnnotations[?"example.org/node-mount-gateway-mounts"] == variables.oldAnnotations[?"example.org/node-mount-gateway-mounts"]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write example.org/node-mount-gateway-mounts: it can mount any directory of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
+        request.userInfo.username + " may not write example.org/node-mount-gateway-mounts: it can mount any directory of the shared volume. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
     - expression: >-
         variables.isWriter || variables.newAnnotations[?"example.org/node-mount-gateway-discards"] == variables.oldAnnotations[?"example.org/node-mount-gateway-discards"]
       reason: Forbidden
@@ -1425,103 +1425,103 @@ spec:
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-mounts"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-mounts"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-mounts"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-mounts of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-mounts of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-ready"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-ready"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-ready"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-ready of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-ready of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-snapshot-requests of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-snapshot-requests of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-snapshot-status of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-snapshot-status of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-holder-problems"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-holder-problems"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-holder-problems"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-holder-problems of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-holder-problems of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-discards"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-discards"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-discards"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-discards of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-discards of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-forks"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-forks"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-forks"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-forks of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-forks of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-charges"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-charges"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-charges"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-charges of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-charges of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?labels[?"example.org/node-mount-gateway"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"example.org/node-mount-gateway"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"example.org/node-mount-gateway"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway of spec.additionalPodMetadata.labels would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway of spec.additionalPodMetadata.labels would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-mounts"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-mounts"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-mounts"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-mounts of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-mounts of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-ready"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-ready"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-ready"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-snapshot-requests of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-snapshot-requests of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-snapshot-status of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-snapshot-status of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-holder-problems"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-holder-problems"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-holder-problems"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-holder-problems of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-holder-problems of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-discards"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-discards"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-discards"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-discards of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-discards of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-forks"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-forks"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-forks"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-forks of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-forks of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-charges"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-charges"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-charges"])
       reason: Forbidden
-      message: "example.org/node-mount-gateway-charges of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "example.org/node-mount-gateway-charges of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 
 ---
 # Source: node-mounts/templates/admission-agents.yaml

@@ -438,7 +438,7 @@ spec:
                       type: string
                     source:
                       description: source is the home folder's path on the shared
-                        claim, the bucket and prefix, or a volume's CLAIM or CLAIM/path.
+                        volume, the bucket and prefix, or a volume's CLAIM or CLAIM/path.
                       maxLength: 1024
                       minLength: 1
                       type: string
@@ -729,8 +729,8 @@ spec:
                           && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
                           -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
                     home:
-                      description: home is a home folder on the shared claim. It is
-                        created on first use.
+                      description: home is a home folder on the shared volume. It
+                        is created on first use.
                       properties:
                         onlyWithOtherHome:
                           description: |-
@@ -738,7 +738,7 @@ spec:
                             home folder to the sandboxes that mount a team's.
                           type: boolean
                         path:
-                          description: path is the directory beneath the shared claim,
+                          description: path is the directory beneath the shared volume,
                             such as "home/users/$(user)".
                           maxLength: 1024
                           minLength: 1
@@ -909,10 +909,10 @@ spec:
                       type: object
                     sharedFolder:
                       description: sharedFolder is an existing directory on the shared
-                        claim, such as a dataset.
+                        volume, such as a dataset.
                       properties:
                         path:
-                          description: path is the directory beneath the shared claim,
+                          description: path is the directory beneath the shared volume,
                             such as "datasets/imagenet".
                           maxLength: 1024
                           minLength: 1
@@ -1638,7 +1638,7 @@ spec:
               conditions:
               - lastTransitionTime: "1970-01-01T00:00:00Z"
                 message: waiting for the snapshot controller, which runs if the chart
-                  has copyOnWrite.enabled, sharedClaim.name and controller.enabled,
+                  has copyOnWrite.enabled, sharedVolume.claimName and controller.enabled,
                   and serves this namespace
                 reason: WaitingForController
                 status: Unknown
@@ -1861,7 +1861,7 @@ spec:
                 type: string
               size:
                 description: size is the size of the snapshot's file on the shared
-                  claim, rounded up for display.
+                  volume, rounded up for display.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string
@@ -1959,7 +1959,7 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          Workspace is a writable copy that outlives its Pod: it is saved to the shared claim, and continues in the next Pod
+          Workspace is a writable copy that outlives its Pod: it is saved to the shared volume, and continues in the next Pod
           that mounts it, on any node. One Pod has it at a time. Deleting it frees its storage, but waits while it is mounted.
         properties:
           apiVersion:
@@ -2226,7 +2226,7 @@ spec:
               conditions:
               - lastTransitionTime: "1970-01-01T00:00:00Z"
                 message: waiting for the snapshot controller, which runs if the chart
-                  has copyOnWrite.enabled, sharedClaim.name and controller.enabled,
+                  has copyOnWrite.enabled, sharedVolume.claimName and controller.enabled,
                   and serves this namespace
                 reason: WaitingForController
                 status: Unknown
@@ -2443,7 +2443,7 @@ spec:
                 type: string
               record:
                 description: record is the number of the latest record on the shared
-                  claim.
+                  volume.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
@@ -2456,7 +2456,7 @@ spec:
                     had it when it noticed a takeover.
                   properties:
                     bytes:
-                      description: bytes is their size on the shared claim.
+                      description: bytes is their size on the shared volume.
                       format: int64
                       maximum: 9007199254740991
                       minimum: 1
@@ -3109,7 +3109,7 @@ spec:
                       type: object
                     sharedFolder:
                       description: sharedFolder allows existing directories on the
-                        shared claim.
+                        shared volume.
                       properties:
                         path:
                           description: path is a pattern, such as "home/users/$(user)"
@@ -4994,7 +4994,10 @@ spec:
             gatewayOnly: true
           events: true
           kinds:
-            cloudStorage:
+            bridge:
+              enabled: false
+              sandboxOnlySize: 5Gi
+            bucket:
               allow: []
               cacheSize: 1Gi
               deny: null
@@ -5019,17 +5022,14 @@ spec:
               user: ""
             image:
               enabled: false
-            localBridge:
-              enabled: false
-              sandboxOnlySize: 5Gi
             nfs:
               enabled: false
               servers: []
               timeout: 30s
+            persistentVolumeClaim:
+              enabled: false
             secret:
               enabled: true
-            volume:
-              enabled: false
           namespaces:
           - datalayer-runtimes
           - elsewhere
@@ -5045,10 +5045,10 @@ spec:
           relay:
             allowInsecure: false
             host: ""
-          sharedClaim:
+          sharedVolume:
+            claimName: shared-fs
             extra: {}
             mountPath: /mnt/shared-fs
-            name: shared-fs
           supervisor: datalayer-system/app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts
     spec:
       priorityClassName: "system-node-critical"
@@ -5358,7 +5358,7 @@ spec:
             - --namespace=datalayer-runtimes,elsewhere
             - --annotation-prefix=runtime-pools.datalayer.io
             - --labels=hub.jupyter.org/username
-            - --kinds=cloud-storage,empty,files,secret,shared-folder
+            - --kinds=bucket,empty,home,secret,sharedFolder
             - --copy-secrets=true
             - --snapshots
             - --default-policy=true
@@ -6086,7 +6086,7 @@ spec:
         variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-mounts: it can mount any directory of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-mounts: it can mount any directory of the shared volume. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
     - expression: >-
         variables.isWriter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"]
       reason: Forbidden
@@ -6962,103 +6962,103 @@ spec:
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-mounts of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-mounts of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-discards of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-discards of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-forks of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-forks of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-charges of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-charges of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway of spec.additionalPodMetadata.labels would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway of spec.additionalPodMetadata.labels would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-mounts of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-mounts of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-discards of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-discards of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-forks of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-forks of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-charges of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-charges of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 
 ---
 # Source: node-mounts/templates/controller.yaml

@@ -5,7 +5,7 @@ imagePullSecrets: [{name: registry}]
 profile: datalayer
 namespaces: ["*"]
 events: false
-sharedClaim: {name: shared-fs, mountPath: /claim, extra: {shard-2: homes-2, removed: null}, keepMounted: true}
+sharedVolume: {claimName: shared-fs, mountPath: /claim, extra: {shard-2: homes-2, removed: null}, keepMounted: true}
 kinds:
   git: {enabled: true, timeoutSeconds: 60, checkoutSize: 512Mi, checkoutFiles: 5000, checkoutsKept: "0", memory: 1Gi, user: "4321:4322", caConfigMap: roots, proxy: "http://proxy.example.org:3128", allow: ["10.0.0.7:8443"], deny: [10.0.0.0/8], ports: [3128, 22]}
 pods: {annotationPrefix: example.org, volumeName: folders, mountPath: /folders, owner: "0:0", sandboxedRuntimes: []}

@@ -1,8 +1,8 @@
-# Only buckets, without a shared claim, and with all their values.
+# Only buckets, without a shared volume, and with all their values.
 profile: datalayer
 credentials: true
 kinds:
-  cloudStorage:
+  bucket:
     enabled: true
     program: /usr/local/bin/node-mounts-s3
     region: eu-west-1

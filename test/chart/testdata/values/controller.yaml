@@ -1,8 +1,8 @@
 # The controller of MountBinding, with labels that sources use, a role for buckets, and snapshots.
-sharedClaim: {name: shared-fs}
+sharedVolume: {claimName: shared-fs}
 namespaces: [datalayer-runtimes, elsewhere]
 credentials: true
-kinds: {cloudStorage: {enabled: true}, secret: {enabled: true}}
+kinds: {bucket: {enabled: true}, secret: {enabled: true}}
 copyOnWrite: {enabled: true}
 controller:
   labels: {hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}

@@ -1,2 +1,2 @@
 profile: datalayer
-sharedClaim: {name: shared-fs}
+sharedVolume: {claimName: shared-fs}
