@@ -1,19 +1,18 @@
 package main
 
 import (
-	"context"
 	"encoding/json"
+	"fmt"
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
-	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
@@ -42,12 +41,13 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 	})
 	a.WaitForLog("watching the node's pods")
 	var metrics string
-	if err := wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, timeout, true, func(context.Context) (bool, error) {
+	await.NoError(t, "the capacity is reported", func() error {
 		_, metrics = a.get("/metrics")
-		return strings.Contains(metrics, `claim_size_bytes{claim="default"}`), nil
-	}); err != nil {
-		t.Fatalf("%v:\n%s", err, metrics)
-	}
+		if !strings.Contains(metrics, `claim_size_bytes{claim="default"}`) {
+			return fmt.Errorf("the metrics are:\n%s", metrics)
+		}
+		return nil
+	})
 	for sample, want := range map[string]bool{
 		`claim_size_bytes{claim="small"} 1.048576e+06`: true, `claim_free_bytes{claim="small"} 524288`: true,
 		`claim_inodes{claim="small"} 100`: true, `claim_free_inodes{claim="small"} 98`: true,

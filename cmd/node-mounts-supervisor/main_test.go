@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/node/supervisorcmd"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
@@ -171,7 +172,7 @@ func start(t *testing.T, before string, attr *syscall.SysProcAttr, args ...strin
 		}
 	})
 	c.Client = &supervisor.Client{Dial: supervisor.DialSocket(socket), Timeout: testTimeout}
-	c.eventually("the supervisor is listening", func() bool {
+	await.Until(c.t, "the supervisor is listening", func() bool {
 		select {
 		case <-c.done:
 			t.Fatal("it has ended")
@@ -181,20 +182,6 @@ func start(t *testing.T, before string, attr *syscall.SysProcAttr, args ...strin
 		return err == nil
 	})
 	return c
-}
-
-func (c *running) eventually(what string, holds func() bool) {
-	c.t.Helper()
-	ticker := time.NewTicker(5 * time.Millisecond)
-	defer ticker.Stop()
-	late := time.After(testTimeout)
-	for !holds() {
-		select {
-		case <-ticker.C:
-		case <-late:
-			c.t.Fatalf("%s: not within %v", what, testTimeout)
-		}
-	}
 }
 
 // child starts a child and returns what it tells first, and its pidfd.
@@ -294,13 +281,7 @@ func TestAfterSIGTERMTheSupervisorServesUntilItsLastChildExits(t *testing.T) {
 	if err := c.cmd.Process.Signal(unix.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	for tick, timeout := time.Tick(time.Millisecond), time.After(testTimeout); !strings.Contains(c.log.String(), `"terminating"`); {
-		select {
-		case <-tick:
-		case <-timeout:
-			t.Fatal("the supervisor did not log the signal")
-		}
-	}
+	await.Until(t, "the signal is logged", func() bool { return strings.Contains(c.log.String(), `"terminating"`) })
 	second, _, _ := c.child("", "wait")
 	for _, k := range []supervisor.Child{first, second} {
 		if err := c.Stop(t.Context(), k.ID, time.Minute); err != nil {
@@ -358,12 +339,12 @@ func TestAsPID1TheSupervisorReapsOrphans(t *testing.T) {
 		}
 		return pids
 	}
-	c.eventually("the child alone is left", func() bool { return len(left()) == 1 })
+	await.Until(c.t, "the child alone is left", func() bool { return len(left()) == 1 })
 	if err := c.Stop(t.Context(), k.ID, time.Minute); err != nil {
 		t.Fatal(err)
 	}
 	c.ended(pidfd)
-	c.eventually("nothing is left", func() bool { return len(left()) == 0 })
+	await.Until(c.t, "nothing is left", func() bool { return len(left()) == 0 })
 }
 
 func TestThreeCapabilitiesSuffice(t *testing.T) {
@@ -397,7 +378,7 @@ func TestThreeCapabilitiesSuffice(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.ended(pidfd)
-	c.eventually("the cache is removed", func() bool {
+	await.Until(c.t, "the cache is removed", func() bool {
 		_, err := os.Stat(c.caches + "/cache")
 		return os.IsNotExist(err)
 	})
@@ -438,7 +419,7 @@ func TestTheSupervisorSurvivesAClosedLog(t *testing.T) {
 		_ = cmd.Process.Kill()
 		<-done
 	}()
-	c.eventually("the supervisor is listening", func() bool {
+	await.Until(c.t, "the supervisor is listening", func() bool {
 		_, err := c.Info(t.Context())
 		return err == nil
 	})

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
-	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 	"k8s.io/utils/ptr"
@@ -24,6 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
 	"github.com/datalayer/node-mounts/internal/node/kube"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const controllerCommand = "node-mounts-controller"
@@ -48,10 +48,10 @@ func startController(t *testing.T, admin *rest.Config) {
 			t.Logf("the controller's log:\n%s", &log)
 		}
 	})
-	must(t, wait.PollUntilContextTimeout(t.Context(), 50*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) {
-		status, err := kubernetes.NewForConfigOrDie(admin).RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "mountpolicies", "default").DoRaw(ctx)
-		return err == nil && strings.Contains(string(status), `"Ready"`), nil
-	}))
+	await.Until(t, "the default policy has a status", func() bool {
+		status, err := kubernetes.NewForConfigOrDie(admin).RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "mountpolicies", "default").DoRaw(t.Context())
+		return err == nil && strings.Contains(string(status), `"Ready"`)
+	})
 }
 
 // agent NODE: a fake agent reports statuses on this node until the script ends.

@@ -4,18 +4,20 @@ import (
 	"archive/tar"
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/contract/statusfile"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func (s pod) runInBackground() {
@@ -28,9 +30,7 @@ func (s pod) runInBackground() {
 // shows waits until the home directory holds exactly these paths, with " -> " and the destination for links.
 func (s pod) shows(want ...string) {
 	s.t.Helper()
-	tick, late := time.NewTicker(time.Millisecond), time.After(testTimeout)
-	defer tick.Stop()
-	for {
+	await.NoError(s.t, "the links", func() error {
 		var there []string
 		_ = fs.WalkDir(os.DirFS(s.home), ".", func(name string, _ fs.DirEntry, _ error) error { // entries may vanish
 			if dest, err := os.Readlink(filepath.Join(s.home, name)); err == nil {
@@ -41,15 +41,11 @@ func (s pod) shows(want ...string) {
 			}
 			return nil
 		})
-		if strings.Join(there, "\n") == strings.Join(want, "\n") {
-			return
+		if !slices.Equal(there, want) {
+			return fmt.Errorf("the home folder has %q, want %q", there, want)
 		}
-		select {
-		case <-tick.C:
-		case <-late:
-			s.t.Fatalf("the home folder has %q, want %q", there, want)
-		}
-	}
+		return nil
+	})
 }
 
 func TestALinkIsCreatedAndRemovedWithItsMount(t *testing.T) {

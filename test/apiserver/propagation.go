@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"time"
 
 	admissionv1 "k8s.io/api/admissionregistration/v1"
 	authorizationv1 "k8s.io/api/authorization/v1"
@@ -12,8 +11,9 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/rand"
-	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // The API server reads RBAC objects and admission policies from informers, so a change takes effect some time after its
@@ -41,9 +41,12 @@ func WaitForRBAC(t testing.TB, admin kubernetes.Interface) {
 		review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
 			User: marker.Name, ResourceAttributes: &authorizationv1.ResourceAttributes{Namespace: namespace, Resource: "markers", Verb: verb},
 		}}
-		poll(t, "RBAC", func(ctx context.Context) (bool, error) {
-			result, err := admin.AuthorizationV1().SubjectAccessReviews().Create(ctx, review, metav1.CreateOptions{})
-			return err == nil && result.Status.Allowed, err
+		await.Until(t, "the RBAC rules have taken effect", func() bool {
+			result, err := admin.AuthorizationV1().SubjectAccessReviews().Create(t.Context(), review, metav1.CreateOptions{})
+			if err != nil {
+				t.Fatalf("reviewing access: %v", err)
+			}
+			return result.Status.Allowed
 		})
 	}
 }
@@ -53,14 +56,17 @@ func WaitForRBAC(t testing.TB, admin kubernetes.Interface) {
 func WaitForAdmissionPolicies(t testing.TB, admin kubernetes.Interface) {
 	t.Helper()
 	api, marker := admin.AdmissionregistrationV1(), newMarker()
-	denied := func(want bool) wait.ConditionWithContextFunc {
-		return func(ctx context.Context) (bool, error) {
+	denied := func(want bool) func() bool {
+		return func() bool {
 			dryRun := metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}}
-			_, err := admin.CoreV1().Namespaces().Create(ctx, &corev1.Namespace{ObjectMeta: marker}, dryRun)
+			_, err := admin.CoreV1().Namespaces().Create(t.Context(), &corev1.Namespace{ObjectMeta: marker}, dryRun)
 			if err != nil && strings.Contains(err.Error(), "ValidatingAdmissionPolicy '"+marker.Name+"'") {
-				return want, nil
+				return want
 			}
-			return !want, err
+			if err != nil {
+				t.Fatalf("creating a namespace in a dry run: %v", err)
+			}
+			return !want
 		}
 	}
 	defer create(t, api.ValidatingAdmissionPolicies(), &admissionv1.ValidatingAdmissionPolicy{
@@ -80,10 +86,10 @@ func WaitForAdmissionPolicies(t testing.TB, admin kubernetes.Interface) {
 		ObjectMeta: marker,
 		Spec:       admissionv1.ValidatingAdmissionPolicyBindingSpec{PolicyName: marker.Name, ValidationActions: []admissionv1.ValidationAction{admissionv1.Deny}},
 	})
-	poll(t, "the admission policies", denied(true))
+	await.Until(t, "the admission policies", denied(true))
 	// A reload reads the policies one by one, so it may have read some before the marker arrived. The next one cannot.
 	unbind()
-	poll(t, "the next reload of the admission policies", denied(false))
+	await.Until(t, "the next reload of the admission policies", denied(false))
 }
 
 func newMarker() metav1.ObjectMeta { return metav1.ObjectMeta{Name: "marker-" + rand.String(10)} }
@@ -102,12 +108,5 @@ func create[T metav1.Object](t testing.TB, api resourceClient[T], object T) (rem
 		if err := api.Delete(t.Context(), object.GetName(), metav1.DeleteOptions{}); err != nil {
 			t.Error(err)
 		}
-	}
-}
-
-func poll(t testing.TB, what string, done wait.ConditionWithContextFunc) {
-	t.Helper()
-	if err := wait.PollUntilContextTimeout(t.Context(), 50*time.Millisecond, timeout, true, done); err != nil {
-		t.Fatalf("waiting for %s: %v", what, err)
 	}
 }

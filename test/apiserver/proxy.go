@@ -10,12 +10,13 @@ import (
 	"path/filepath"
 	"strconv"
 	"testing"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // podIP is in the endpoints of Services, which may not have a loopback address.
@@ -86,12 +87,11 @@ func (s *Server) AddService(t testing.TB, name, portName, port string) {
 	if err := errors.Join(err, podErr, statusErr, serviceErr, sliceErr, endpointsErr); err != nil {
 		t.Fatal(err)
 	}
-	for begun := time.Now(); ; <-time.After(10 * time.Millisecond) {
+	await.NoError(t, "the proxy reaches the Service", func() error {
 		response, err := api.CoreV1().Services(meta.Namespace).ProxyGet("https", name, portName, "probe", nil).DoRaw(ctx)
-		if !apierrors.IsServiceUnavailable(err) {
-			return
-		} else if time.Since(begun) > timeout/4 {
-			t.Fatalf("%v: %s", err, response)
+		if apierrors.IsServiceUnavailable(err) {
+			return fmt.Errorf("%w: %s", err, response)
 		}
-	}
+		return nil
+	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // copiesScale is how much is measured of writable copies.
@@ -115,7 +116,7 @@ func (w *copiesWorld) addPods(n int) []*remotePod {
 // mount grants m alone, after a pause, and returns how long it took until it was ready.
 func (w *copiesWorld) mount(p *remotePod, m grant.Mount) time.Duration {
 	w.b.Helper()
-	<-time.After(pause)
+	await.Expiry(pause) // of the rate limit of the agent's client
 	took, err := p.grant(encode(w.b, m))
 	must(w.b, err)
 	return took

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"fmt"
+	"maps"
 	"sync"
 	"testing"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -263,9 +265,13 @@ func (w *world) changes() (accepted, refused int) {
 		_, err := p.grant(set)
 		must(w.b, err)
 	}
-	// A patch too many follows within the pass that its own event causes.
-	<-time.After(time.Second)
-	after := w.patches()
+	// A patch too many follows within the reconcile that its own event causes, so count until the counts are stable.
+	var after map[string]int
+	await.Within(timeout).Every(time.Second).Until(w.b, "the agent is idle", func() bool {
+		previous := after
+		after = w.patches()
+		return maps.Equal(previous, after)
+	})
 	must(w.b, p.clear())
 	for code, n := range after {
 		if n -= before[code]; code == "200" {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -107,7 +108,7 @@ func (w *copiesWorld) longestWrite(dir string, during func()) (longest time.Dura
 	done := make(chan error, 1)
 	go func() {
 		var err error
-		for block := make([]byte, 4096); err == nil && ctx.Err() == nil; <-time.After(writeInterval) {
+		for block := make([]byte, 4096); err == nil && ctx.Err() == nil; await.SimulatedLatency(writeInterval) {
 			began := time.Now()
 			_, err = file.WriteAt(block, 0)
 			longest = max(longest, time.Since(began))

@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -209,7 +210,7 @@ func (w *copiesWorld) measureSaves(out *workspaceResult) {
 	out.idleNode = -w.agent.written()
 	out.idleClaim = w.storedBy(stored, func() {
 		w.request(p, "save@again", true)
-		<-time.After(idleIntervals * idleInterval)
+		await.Expiry(idleIntervals * idleInterval)
 	})
 	out.idleNode += w.agent.written()
 	must(w.b, p.clear())

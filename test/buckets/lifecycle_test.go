@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func itoa(n int) string { return strconv.Itoa(n) }
@@ -157,7 +158,7 @@ func TestPendingWritesAreUploadedWhenThePodTerminates(t *testing.T) {
 	must(t, p.Ctr.Stop())
 	w.API.Delete(p.UID)
 	p.Reconcile()
-	w.within(time.Minute, "the process has ended", func() bool { return len(w.supervisor.Children()) == 0 })
+	await.Until(w.t, "the process has ended", func() bool { return len(w.supervisor.Children()) == 0 })
 	if got, err := os.ReadFile(filepath.Join(w.s3.Dir, bucketName, "last")); err != nil || !bytes.Equal(got, content) {
 		t.Errorf("the server has %d bytes, %v", len(got), err)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
@@ -36,7 +37,7 @@ func (w *world) refused(name, source string, data map[string][]byte, code, messa
 	}
 	p.Annotate(nil)
 	p.Reconcile()
-	w.within(time.Minute, "no process is left", func() bool { return len(w.supervisor.Children()) == 0 })
+	await.Until(w.t, "no process is left", func() bool { return len(w.supervisor.Children()) == 0 })
 }
 
 func TestAWrongBucketIsNeverMounted(t *testing.T) {
@@ -183,7 +184,7 @@ func TestOneMountCannotFetchTheCredentialsOfAnother(t *testing.T) {
 	token := w.tokenOf(p.UID + "/more")
 	p.Grant(bucketGrant(bucketName, grant.ReadWrite))
 	p.AwaitStatus(isReady)
-	w.within(time.Minute, "the token is of no use", func() bool {
+	await.Until(w.t, "the token is of no use", func() bool {
 		status, _ := w.fetchCredentials(token)
 		return status == http.StatusForbidden
 	})

@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
@@ -139,7 +140,7 @@ func TestASessionThatIsNotRefreshedIsAnErrorAndNoHang(t *testing.T) {
 	}
 	w.secrets.Put(p, "session", w.s3.Session(hour).Data())
 	p.AwaitStatus(isReady)
-	w.within(20*time.Second, "it is read again", func() bool {
+	await.Within(20*time.Second).Until(w.t, "it is read again", func() bool {
 		got, err := c.ReadFile(in + "data/a.txt")
 		return err == nil && string(got) == "a"
 	})

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const modelSize = 256 << 20
@@ -80,7 +81,7 @@ func (w *world) distantEndpoint() (string, *atomic.Int64) {
 	proxy := httptest.NewServer(&httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.Scheme, r.Out.URL.Host = server.Scheme, server.Host
-			<-time.After(30 * time.Millisecond)
+			await.SimulatedLatency(30 * time.Millisecond)
 		},
 		ModifyResponse: func(r *http.Response) error { r.Body = countingBody{r.Body, total}; return nil },
 	})
@@ -110,7 +111,7 @@ func mountRclone(w *world, endpoint string, pods int) (m modelMounts) {
 		cmd.Env, cmd.Stderr = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + cache}, os.Stderr
 		must(w.t, cmd.Start())
 		w.t.Cleanup(func() { _, _, _ = unix.Unmount(dir, unix.MNT_DETACH), cmd.Process.Kill(), cmd.Wait() })
-		w.within(time.Minute, "rclone mounts", func() bool { _, err := os.Stat(dir + "/model"); return err == nil })
+		await.Until(w.t, "rclone mounts", func() bool { _, err := os.Stat(dir + "/model"); return err == nil })
 		m.dirs, m.caches, m.pids = append(m.dirs, dir), append(m.caches, cache), append(m.pids, cmd.Process.Pid)
 	}
 	return m

@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
@@ -52,7 +53,7 @@ func (w *world) readyReaders(name string, n int, data map[string][]byte) (all []
 
 func (w *world) awaitAll(all []reader, matches func(*grant.Status) bool) {
 	w.t.Helper()
-	w.within(time.Minute, "the status of all Pods", func() bool {
+	await.Until(w.t, "the status of all Pods", func() bool {
 		return len(slices.DeleteFunc(slices.Clone(all), func(r reader) bool {
 			r.Reconcile()
 			return r.Status() != nil && matches(r.Status())
@@ -70,7 +71,7 @@ func (r reader) download() error {
 
 func (w *world) wantDaemons(n int) {
 	w.t.Helper()
-	w.within(time.Minute, itoa(n)+" daemons", func() bool { return len(w.supervisor.Children()) == n })
+	await.Until(w.t, itoa(n)+" daemons", func() bool { return len(w.supervisor.Children()) == n })
 }
 
 // newSharingWorld has objects for reader.download, and a clock that decides when Secrets are read again.
@@ -151,7 +152,7 @@ func TestPodsShareOneDaemonUntilTheLastLeaves(t *testing.T) {
 	stays.Grant()
 	stays.MustReport(grant.StateReady, nil, nil) // the last Pod's files are cut off
 	w.wantDaemons(0)
-	w.within(time.Minute, "the cache is removed", func() bool { _, err := os.Stat(cache); return errors.Is(err, os.ErrNotExist) })
+	await.Until(w.t, "the cache is removed", func() bool { _, err := os.Stat(cache); return errors.Is(err, os.ErrNotExist) })
 }
 
 // The guide and SECURITY.md state this limit, and its two remedies.
@@ -168,7 +169,7 @@ func TestAHeldDirectoryOfASharedBucketReadsLaterObjectsUntilItsPodEnds(t *testin
 		r.MustReport(grant.StateDegraded, nil, map[string]grant.Code{"data": grant.CodeHeld})
 	}
 	w.s3.Put(bucketName, "later", []byte("published later"))
-	w.within(time.Minute, "the revoked Pod reads the later object", func() bool {
+	await.Until(w.t, "the revoked Pod reads the later object", func() bool {
 		got, _ := deleted.Ctr.ReadFile("../later")
 		return string(got) == "published later"
 	})

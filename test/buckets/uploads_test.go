@@ -13,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestACacheGoesToTheNextDaemonOfItsMountAndIsRemovedWithTheMount(t *testing.T) {
@@ -46,7 +47,7 @@ func TestACacheGoesToTheNextDaemonOfItsMountAndIsRemovedWithTheMount(t *testing.
 
 	w.API.TakeQueued(p.UID)
 	kill()
-	w.within(time.Minute, "the exit is noticed", func() bool { return w.API.TakeQueued(p.UID) })
+	await.Until(w.t, "the exit is noticed", func() bool { return w.API.TakeQueued(p.UID) })
 	p.Grant(bucketGrant(bucketName+"/other", grant.ReadWrite))
 	p.AwaitStatus(isReady)
 	other := w.setting(use, "cmdline", "--cache-dir")
@@ -55,7 +56,7 @@ func TestACacheGoesToTheNextDaemonOfItsMountAndIsRemovedWithTheMount(t *testing.
 	}
 	p.Grant()
 	p.AwaitStatus(isReady)
-	w.within(20*time.Second, "the caches are removed", func() bool {
+	await.Within(20*time.Second).Until(w.t, "the caches are removed", func() bool {
 		_, first := os.Stat(cache)
 		_, second := os.Stat(other)
 		return errors.Is(first, os.ErrNotExist) && errors.Is(second, os.ErrNotExist)
@@ -83,5 +84,5 @@ func TestTheMultipartUploadOfAKilledDaemonIsAborted(t *testing.T) {
 	}
 	must(t, unix.Kill(w.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 	p.AwaitStatus(agenttest.Remounted("data", 1))
-	w.within(time.Minute, "the upload is aborted", func() bool { return uploads() == 0 })
+	await.Until(w.t, "the upload is aborted", func() bool { return uploads() == 0 })
 }

@@ -5,13 +5,13 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestADaemonsLaterWarningsReachThePod(t *testing.T) {
@@ -30,14 +30,14 @@ func TestADaemonsLaterWarningsReachThePod(t *testing.T) {
 		must(t, os.WriteFile(fmt.Sprintf("/proc/%d/fd/2", pid), []byte("warning: "+text+"\n"), 0))
 	}
 	count := func(text string) int { return strings.Count(events.String(), agent.ReasonWarning+" data: "+text+"\n") }
-	reported := func(text string) { w.within(time.Minute, text, func() bool { return count(text) > 0 }) }
+	reported := func(text string) { await.Until(w.t, text, func() bool { return count(text) > 0 }) }
 	inStatus := func(text string) {
 		p.AwaitEnqueuedStatus(func(st *grant.Status) bool { return isReady(st) && st.Messages["data"] == "warning: "+text })
 		reported(text)
 	}
 	kill := func() {
 		must(t, unix.Kill(pid, unix.SIGKILL))
-		w.within(time.Minute, "the daemon exits", func() bool { return len(w.supervisor.Children()) == 0 })
+		await.Until(w.t, "the daemon exits", func() bool { return len(w.supervisor.Children()) == 0 })
 	}
 
 	start("job")
@@ -58,7 +58,7 @@ func TestADaemonsLaterWarningsReachThePod(t *testing.T) {
 
 	start("revoked")
 	must(t, unix.Kill(pid, unix.SIGSTOP)) // as if it were still uploading
-	w.within(time.Minute, "the daemon stops", func() bool { return strings.Contains(read(t, fmt.Sprintf("/proc/%d/stat", pid)), ") T ") })
+	await.Until(w.t, "the daemon stops", func() bool { return strings.Contains(read(t, fmt.Sprintf("/proc/%d/stat", pid)), ") T ") })
 	p.Grant()
 	p.AwaitStatus(isReady)
 	w.StopAgent()

@@ -194,21 +194,6 @@ func failedWith(code string) func(st *grant.Status) bool {
 	return func(st *grant.Status) bool { return st.Failed["data"] == grant.Code("NODE_MOUNT_GATEWAY_"+code) }
 }
 
-// within waits for something that other processes bring about.
-func (w *world) within(bound time.Duration, what string, holds func() bool) {
-	w.t.Helper()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	late := time.After(bound)
-	for !holds() {
-		select {
-		case <-tick.C:
-		case <-late:
-			w.t.Fatalf("not within %v: %s", bound, what)
-		}
-	}
-}
-
 func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {

@@ -1,7 +1,6 @@
 package chart
 
 import (
-	"context"
 	"reflect"
 	"slices"
 	"strings"
@@ -21,6 +20,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/cli"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -98,8 +98,8 @@ func (h helm) uninstall(t *testing.T) (hookOutput string, err error) {
 		ended <- err
 	}()
 	var hook corev1.Pod
-	h.until(t, "the hook's Pod", func(ctx context.Context) error {
-		return h.objects.Get(ctx, client.ObjectKey{Namespace: namespace, Name: hookName}, &hook)
+	await.NoError(t, "the hook's Pod", func() error {
+		return h.objects.Get(t.Context(), client.ObjectKey{Namespace: namespace, Name: hookName}, &hook)
 	})
 	account := serviceAccount(namespace, hook.Spec.ServiceAccountName, "")
 	apiserver.WaitForRBAC(t, h.admin)

@@ -13,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // wantInvalid wants a request refused by a CRD's validation.
@@ -34,7 +35,7 @@ func defaultPolicy(t *testing.T, j *judge) {
 		return json.Unmarshal(text, &p)
 	}
 	const homes, exec = "Policies keep home folders apart", "Policy users exec only into own Pods"
-	j.until(t, "the default policy", read)
+	await.NoError(t, "the default policy", func() error { return read(t.Context()) })
 	for _, k := range grant.Kinds() {
 		request := policy.Request{Mount: grant.Mount{Kind: k.Kind, Source: "a/b", Mode: grant.ReadWrite, AllowExec: true, Owner: "1:1"}}
 		if k.Kind == grant.KindSecret || k.Kind == grant.KindBridge {

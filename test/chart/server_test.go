@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	admissionv1 "k8s.io/api/admissionregistration/v1"
 	corev1 "k8s.io/api/core/v1"
@@ -16,7 +15,6 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
@@ -25,6 +23,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 var names = grant.NamesFor("")
@@ -119,21 +118,11 @@ func (j *judge) apply(t *testing.T, r rendered) {
 	apiserver.WaitForAdmissionPolicies(t, j.admin)
 }
 
-func (j *judge) until(t *testing.T, what string, allowed func(context.Context) error) {
-	t.Helper()
-	err := wait.PollUntilContextTimeout(t.Context(), 50*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) {
-		return allowed(ctx) == nil, nil
-	})
-	if err != nil {
-		t.Fatalf("never seen: %s: %v", what, err)
-	}
-}
-
 // waitForResource waits until the collection of a new CustomResourceDefinition is served.
 func (j *judge) waitForResource(t *testing.T, path string) {
 	t.Helper()
-	j.until(t, path, func(ctx context.Context) error {
-		return j.admin.CoreV1().RESTClient().Get().AbsPath(path).Do(ctx).Error()
+	await.NoError(t, path, func() error {
+		return j.admin.CoreV1().RESTClient().Get().AbsPath(path).Do(t.Context()).Error()
 	})
 }
 
@@ -313,10 +302,10 @@ func runtimeClasses(t *testing.T, j *judge, classes ...string) {
 	for _, name := range classes {
 		_, err := j.admin.NodeV1().RuntimeClasses().Create(t.Context(), &nodev1.RuntimeClass{ObjectMeta: metav1.ObjectMeta{Name: name}, Handler: "runc"}, metav1.CreateOptions{})
 		ok(t, err)
-		j.until(t, "the runtime class "+name, func(ctx context.Context) error {
+		await.NoError(t, "the runtime class "+name, func() error {
 			p := pod("sentinel")
 			p.Spec.RuntimeClassName = &name
-			return j.create(ctx, j.admin, "elsewhere", p, true)
+			return j.create(t.Context(), j.admin, "elsewhere", p, true)
 		})
 	}
 }

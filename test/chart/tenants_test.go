@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"fmt"
 	"io"
 	"maps"
 	"slices"
@@ -19,7 +20,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/kubernetes/scheme"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -27,6 +27,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -268,9 +269,17 @@ func blocksRevocation(change func(context.Context, tenant, *corev1.Pod) error) a
 		defer cancel()
 		p := e.adasPod(t)
 		awaitGrant := func(want bool) error {
-			return wait.PollUntilContextTimeout(ctx, 100*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) {
+			ctx, cancel := context.WithTimeout(ctx, time.Minute)
+			defer cancel()
+			return await.Poll(ctx, "the grant", func() error {
 				now, err := e.admin.CoreV1().Pods(p.Namespace).Get(ctx, p.Name, metav1.GetOptions{})
-				return err == nil && strings.Contains(now.Annotations[names.Mounts], "home/users/ada") == want, err
+				if err != nil {
+					return err
+				}
+				if grants := now.Annotations[names.Mounts]; strings.Contains(grants, "home/users/ada") != want {
+					return fmt.Errorf("the Pod's grants are %q", grants)
+				}
+				return nil
 			})
 		}
 		ok(t, e.post(ctx, mountBindingsOf(e.served), homeOf(p.Name)))
@@ -280,7 +289,7 @@ func blocksRevocation(change func(context.Context, tenant, *corev1.Pod) error) a
 		}
 		ok(t, e.admin.CoreV1().RESTClient().Delete().AbsPath(mountBindingsOf(e.served), p.Name).Do(ctx).Error())
 		blocked := awaitGrant(false) != nil
-		e.until(t, "that others may write the Pod", func(ctx context.Context) error { return e.patch(ctx, e.admin, p, labels("after", "revocation")) })
+		await.NoError(t, "that others may write the Pod", func() error { return e.patch(ctx, e.admin, p, labels("after", "revocation")) })
 		return blocked
 	}
 }
@@ -368,8 +377,8 @@ func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
 		j.bind(t, "elsewhere", rbacv1.Subject{Kind: rbacv1.UserKind, Name: "owner"}, everything())
 		ok(t, j.admin.CoreV1().Namespaces().Delete(t.Context(), "elsewhere", metav1.DeleteOptions{}))
 		controller := j.withOwnRights(t, serviceAccount("kube-system", "namespace-controller", ""))
-		j.until(t, "the Roles' deletion", func(ctx context.Context) error {
-			return controller.RbacV1().Roles("elsewhere").DeleteCollection(ctx, metav1.DeleteOptions{DryRun: dryRun()}, metav1.ListOptions{})
+		await.NoError(t, "the Roles' deletion", func() error {
+			return controller.RbacV1().Roles("elsewhere").DeleteCollection(t.Context(), metav1.DeleteOptions{DryRun: dryRun()}, metav1.ListOptions{})
 		})
 		// Its Pods may run for as long as their grace period says, and must still lose their mounts.
 		if deletesOurRoles(t, j.withOwnRights(t, user{name: "owner"}), chart, "elsewhere") {

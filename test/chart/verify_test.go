@@ -1,7 +1,6 @@
 package chart
 
 import (
-	"context"
 	"errors"
 	"slices"
 	"testing"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/cli/agentclient/agentclienttest"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // wantVerdicts runs verify, and compares the verdicts of some checks.
@@ -91,8 +91,8 @@ func TestVerifyWarnsOnlyOfWhatATenantCanDo(t *testing.T) {
 func (j *judge) awaitNextSecond(t *testing.T) {
 	t.Helper()
 	start := metav1.Now().Rfc3339Copy()
-	j.until(t, "a later creation time", func(ctx context.Context) error {
-		p, err := j.admin.CoreV1().Pods("elsewhere").Create(ctx, pod("clock"), metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}})
+	await.NoError(t, "a later creation time", func() error {
+		p, err := j.admin.CoreV1().Pods("elsewhere").Create(t.Context(), pod("clock"), metav1.CreateOptions{DryRun: []string{metav1.DryRunAll}})
 		if err == nil && !p.CreationTimestamp.After(start.Time) {
 			return errors.New("it is still the same second")
 		}

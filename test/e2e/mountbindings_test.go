@@ -1,7 +1,6 @@
 package e2e_test
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -11,7 +10,8 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/util/wait"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // TestMountBindings runs its subtests in order. The last one uninstalls the release.
@@ -81,13 +81,11 @@ func followBindingsGuide(t *testing.T, w *cowWorld) {
 	}
 	// The chart's Role lets the controller report a refusal on the Pod.
 	do("", "patch", "-n", runtimes, "mountbindings/ada", "--type=json", "-p", `[{"op": "add", "path": "/spec/mounts/-", "value": {"target": "keys", "secret": {"name": "absent"}}}]`)
-	err = wait.PollUntilContextCancel(within(t, time.Minute), 100*time.Millisecond, true, func(ctx context.Context) (bool, error) {
-		events, err := w.api.CoreV1().Events(runtimes).List(ctx, metav1.ListOptions{FieldSelector: "reason=NodeMountRefused,involvedObject.name=sandbox"})
-		return err == nil && len(events.Items) > 0, err
+	await.Until(t, "an Event for the refused mount", func() bool {
+		events, err := w.api.CoreV1().Events(runtimes).List(within(t, time.Minute), metav1.ListOptions{FieldSelector: "reason=NodeMountRefused,involvedObject.name=sandbox"})
+		must(t, err)
+		return len(events.Items) > 0
 	})
-	if err != nil {
-		t.Errorf("no Event for the refused mount: %v", err)
-	}
 	do(object, "delete", "-f", "-")
 	w.awaitUnmounted(t, p)
 

@@ -1,7 +1,6 @@
 package e2e_test
 
 import (
-	"context"
 	"crypto/rand"
 	"fmt"
 	"os"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -124,16 +124,15 @@ func (u guideUser) awaitApplication(t *testing.T, key string) *corev1.Pod {
 // awaitOutput repeats a script in a Pod until it prints want.
 func (u guideUser) awaitOutput(t *testing.T, pod string, timeout time.Duration, script, want string) {
 	t.Helper()
-	tick := time.NewTicker(500 * time.Millisecond) // each attempt starts a process in the Pod
-	defer tick.Stop()
-	must(t, node.Until(within(t, timeout), script+" in "+pod, func(ctx context.Context) error {
+	const interval = 500 * time.Millisecond // each attempt starts a process in the Pod
+	ctx := within(t, timeout)
+	await.Within(timeout).Every(interval).NoError(t, script+" in "+pod, func() error {
 		out, stderr, _, err := u.w.Exec(ctx, runtimes, pod, "sandbox", []string{"sh", "-c", script}, nil)
 		if err != nil || out != want {
-			<-tick.C
 			return fmt.Errorf("it prints %q, %s, %w", out, stderr, err)
 		}
 		return nil
-	}))
+	})
 }
 
 // TestMountsFollowASandboxClaim uses the pool and the YAML of docs/tasks/agent-sandbox.md, with the controller of that project.

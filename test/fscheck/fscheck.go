@@ -39,6 +39,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // Options configure [Check], and declare what the filesystem is allowed to do.
@@ -227,7 +229,7 @@ func (c *checker) injectFaults() {
 		c.faults.end(true)
 	}
 	if c.InjectFault != nil && !c.failed.Load() {
-		<-time.After(c.faults.grace)
+		await.Expiry(c.faults.grace)
 	}
 }
 

@@ -1,7 +1,9 @@
 package fscheck
 
 import (
+	"context"
 	"fmt"
+	"io"
 	"io/fs"
 	"math/rand/v2"
 	"os"
@@ -12,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestMain(m *testing.M) {
@@ -69,7 +73,7 @@ func TestAnIncorrectResultIsDetected(t *testing.T) {
 		},
 		"an old version comes back": func(dir string, r *rand.Rand) error {
 			path, data := pick(dir, r)
-			<-time.After(20 * time.Millisecond)
+			await.SimulatedLatency(20 * time.Millisecond) // of a cache that writes back late
 			return change(path, func(f *os.File) error {
 				_, err := f.WriteAt(data, 0)
 				return err
@@ -134,7 +138,9 @@ func emptyFolder(t *testing.T, parent string) string {
 
 // pick returns a file that is not empty, if there is one soon.
 func pick(dir string, r *rand.Rand) (path string, data []byte) {
-	for range 100 {
+	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
+	defer cancel()
+	err := await.Poll(ctx, "a file with content", func() error {
 		var files []string
 		_ = filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 			if err == nil && entry.Type().IsRegular() {
@@ -142,15 +148,19 @@ func pick(dir string, r *rand.Rand) (path string, data []byte) {
 			}
 			return nil
 		})
-		if len(files) > 0 {
-			path = files[r.IntN(len(files))]
-			if data, _ = os.ReadFile(path); len(data) > 0 {
-				return path, data
-			}
+		if len(files) == 0 {
+			return fs.ErrNotExist
 		}
-		<-time.After(time.Millisecond)
+		path = files[r.IntN(len(files))]
+		if data, _ = os.ReadFile(path); len(data) == 0 {
+			return io.EOF
+		}
+		return nil
+	})
+	if err != nil {
+		return filepath.Join(dir, "none"), []byte{0}
 	}
-	return filepath.Join(dir, "none"), []byte{0}
+	return path, data
 }
 
 func change(path string, do func(*os.File) error) error {

@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -182,7 +183,7 @@ func copiedWhileGone(t *testing.T) {
 	must(t, stopServer())
 	t.Cleanup(func() {
 		must(t, resumeServer())
-		eventually(t, "the blocked threads return", func() bool { return n.Budget.Abandoned() == 0 })
+		await.Within(timeout).Every(pollInterval).Until(t, "the blocked threads return", func() bool { return n.Budget.Abandoned() == 0 })
 	})
 	ref := requestSnapshot(t, p, onServer, "s")
 	if st := awaitState(t, p, grant.StateDegraded); st.Failed["d"] != grant.CodeMountDead || len(st.Failed) != 1 {

@@ -24,6 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -33,7 +34,9 @@ const (
 	bound       = 3 * time.Second
 	// timeout limits each wait of a test.
 	timeout = 90 * time.Second
-	in      = simnode.DefaultMountPath + "/"
+	// pollInterval leaves the processor of an emulated machine to the work that a test waits for.
+	pollInterval = 200 * time.Millisecond
+	in           = simnode.DefaultMountPath + "/"
 )
 
 func chapters() []testing.InternalTest {
@@ -119,25 +122,11 @@ func within(t *testing.T, what string, most time.Duration, call func() error) er
 	}
 }
 
-// eventually repeats call until it is true.
-func eventually(t *testing.T, what string, call func() bool) {
-	t.Helper()
-	tick := time.NewTicker(200 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.After(timeout); !call(); {
-		select {
-		case <-tick.C:
-		case <-end:
-			t.Fatalf("not after %s: %s", timeout, what)
-		}
-	}
-}
-
 // awaitState resyncs and reconciles until the Pod's status has the state.
 func awaitState(t *testing.T, p *agenttest.Pod, state grant.State) *grant.Status {
 	t.Helper()
 	var st *grant.Status
-	eventually(t, "the state "+string(state), func() bool {
+	await.Within(timeout).Every(pollInterval).Until(t, "the state "+string(state), func() bool {
 		must(t, p.N.Agent.Resync(t.Context()))
 		p.Reconcile()
 		st = p.Status()
@@ -340,7 +329,7 @@ func unresponsiveServer(t *testing.T) {
 	if st.Failed["silent"] != grant.CodeMountFailed || !strings.Contains(st.Messages["silent"], "accepts connections but does not respond") {
 		t.Errorf("%+v", st)
 	}
-	eventually(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
+	await.Within(timeout).Every(pollInterval).Until(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
 	t.Logf("the thread was back after %s", time.Since(began).Round(time.Second))
 	unix.Close(fd)
 }
@@ -452,7 +441,7 @@ func stops(t *testing.T) {
 	outage(t, n, p, "new1")
 	must(t, resumeServer())
 	awaitState(t, p, grant.StateReady)
-	eventually(t, "the sandbox reads on", func() bool {
+	await.Within(timeout).Every(pollInterval).Until(t, "the sandbox reads on", func() bool {
 		got, err := p.Ctr.ReadFile(in + "data/deep/new2")
 		return err == nil && string(got) == "new\n"
 	})
@@ -465,7 +454,7 @@ func unplugged(t *testing.T) {
 	outage(t, n, p, "new3")
 	must(t, link(true))
 	awaitState(t, p, grant.StateReady)
-	eventually(t, "the sandbox reads on", func() bool {
+	await.Within(timeout).Every(pollInterval).Until(t, "the sandbox reads on", func() bool {
 		got, err := p.Ctr.ReadFile(in + "data/deep/new4")
 		return err == nil && string(got) == "new\n"
 	})
@@ -492,12 +481,12 @@ func revokedWhileGone(t *testing.T) {
 			t.Errorf("%s still has %v, %v", pod.UID, names, err)
 		}
 	}
-	eventually(t, "nothing is mounted, and the status reports that", func() bool {
+	await.Within(timeout).Every(pollInterval).Until(t, "nothing is mounted, and the status reports that", func() bool {
 		_, err := n.Agent.Reconcile(t.Context(), p.UID)
 		st := p.Status()
 		return err == nil && st != nil && st.State == grant.StateReady && len(st.Mounted) == 0
 	})
-	eventually(t, "the one that is in use is called held", func() bool {
+	await.Within(timeout).Every(pollInterval).Until(t, "the one that is in use is called held", func() bool {
 		_, err := n.Agent.Reconcile(t.Context(), held.UID)
 		st := held.Status()
 		return err == nil && st != nil && st.Failed["data"] == grant.CodeHeld
@@ -506,7 +495,7 @@ func revokedWhileGone(t *testing.T) {
 	awaitState(t, held, grant.StateReady)
 	must(t, deleted.Ctr.Stop())
 	n.API.Delete(deleted.UID)
-	eventually(t, "a Pod that is deleted is released", func() bool {
+	await.Within(timeout).Every(pollInterval).Until(t, "a Pod that is deleted is released", func() bool {
 		_, err := n.Agent.Reconcile(t.Context(), deleted.UID)
 		_, statErr := os.Lstat(filepath.Join(n.Root, "pods", deleted.UID))
 		return err == nil && errors.Is(statErr, os.ErrNotExist)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // onlyVersion3 is the last chapter: the server is another one from here on. Its
@@ -26,7 +27,7 @@ func onlyVersion3(t *testing.T) {
 	must(t, stopServer())
 	portmapper, err := startPortmapper()
 	must(t, err)
-	eventually(t, "the portmapper listens", func() bool { return isOpen(portmapperPort) })
+	await.Within(timeout).Every(pollInterval).Until(t, "the portmapper listens", func() bool { return isOpen(portmapperPort) })
 	must(t, onNode(func() error { return command("rpc.mountd", "-N", "2") }))
 	must(t, resumeServer(version3()...))
 
@@ -42,7 +43,7 @@ func onlyVersion3(t *testing.T) {
 	outage(t, n, p, "new5")
 	must(t, resumeServer(version3()...))
 	awaitState(t, p, grant.StateReady)
-	eventually(t, "the sandbox reads on", func() bool {
+	await.Within(timeout).Every(pollInterval).Until(t, "the sandbox reads on", func() bool {
 		got, err := p.Ctr.ReadFile(in + "data/deep/new6")
 		return err == nil && string(got) == "new\n"
 	})
@@ -126,12 +127,12 @@ func withoutPortmapper(t *testing.T, n *agenttest.Node) {
 	must(t, err)
 	began := time.Now()
 	refuses(t, n, "silent-portmapper", address, grant.ReadOnly, "does not respond")
-	eventually(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
+	await.Within(timeout).Every(pollInterval).Until(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
 	t.Logf("the thread was back after %s", time.Since(began).Round(time.Second))
 	unix.Close(fd)
 	another, err := startPortmapper() // which knows no service
 	must(t, err)
-	eventually(t, "another portmapper listens", func() bool { return isOpen(portmapperPort) })
+	await.Within(timeout).Every(pollInterval).Until(t, "another portmapper listens", func() bool { return isOpen(portmapperPort) })
 	refuses(t, n, "no-mountd", address, grant.ReadOnly, "no mountd is registered with its portmapper")
 	must(t, another.Process.Kill())
 	_ = another.Wait()
@@ -153,7 +154,7 @@ func staysAtTheAddress(t *testing.T, n *agenttest.Node) {
 	must(t, err)
 	defer func() { _ = l.Close() }()
 	refuses(t, n, "sent-away", "["+address6+"]", grant.ReadOnly, "does not respond")
-	eventually(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
+	await.Within(timeout).Every(pollInterval).Until(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
 	if !wasCalled(ours) {
 		t.Error("the node did not connect to the port that the portmapper named")
 	}

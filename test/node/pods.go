@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -16,21 +15,21 @@ import (
 	"k8s.io/client-go/util/exec"
 
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // Exec runs a command in a container. A non-zero exit status is returned in code, not as an error.
 func (n *Node) Exec(ctx context.Context, namespace, pod, container string, argv []string, stdin io.Reader) (stdout, stderr string, code int, err error) {
 	var out, problems bytes.Buffer
 	cluster := agentclient.Cluster{Client: n.client, Config: n.config}
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	// If ctx ends first, err is the result of the last attempt.
+	_ = await.Poll(ctx, "kubelet knows the Pod", func() error {
 		err = cluster.Exec(ctx, namespace, pod, container, argv, remotecommand.StreamOptions{Stdin: stdin, Stdout: &out, Stderr: &problems})
-		if err == nil || ctx.Err() != nil || !strings.Contains(err.Error(), unknownToKubelet) {
-			break
+		if err != nil && strings.Contains(err.Error(), unknownToKubelet) {
+			return err
 		}
-		<-tick.C
-	}
+		return nil
+	})
 	var exit exec.CodeExitError
 	if errors.As(err, &exit) {
 		return out.String(), problems.String(), exit.Code, nil

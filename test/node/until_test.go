@@ -28,7 +28,7 @@ func TestUntilReportsTheLastErrorOnTimeout(t *testing.T) {
 					calls++
 					return c.errs[min(calls, len(c.errs))-1]
 				})
-				if err == nil || !strings.Contains(err.Error(), "waited 300ms for it: ") || !strings.Contains(err.Error(), c.wantErr) {
+				if err == nil || !strings.Contains(err.Error(), "it: not within 300ms: ") || !strings.Contains(err.Error(), c.wantErr) {
 					t.Errorf("%v, want %q", err, c.wantErr)
 				}
 			})

@@ -91,8 +91,13 @@ func TestLateRequestsAreExecutedWithoutTheirClients(t *testing.T) {
 			if ends {
 				s.control("DELETE", "/fault", nil)
 			} else {
-				for deadline := time.Now().Add(lateness + 10*time.Second); (s.has(name) || !s.has("large")) && time.Now().Before(deadline); {
-					<-time.After(10 * time.Millisecond)
+				// This module cannot import test/await: it needs other versions of the AWS SDK than the main module.
+				deadline := time.Now().Add(lateness + 10*time.Second)
+				for now := range time.Tick(10 * time.Millisecond) {
+					executed := !s.has(name) && s.has("large")
+					if executed || now.After(deadline) {
+						break
+					}
 				}
 			}
 			got, _ := os.ReadFile(filepath.Join(s.dir, "data", "large"))

@@ -21,6 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -28,8 +29,6 @@ const (
 	// that has nothing else to do. It is more than the longest pause of a client
 	// whose API server was away: client-go's reflector tries again after 30 to 60 s.
 	testTimeout = 2 * time.Minute
-	// glance is the pause between two looks at what sends no events.
-	glance = 20 * time.Millisecond
 )
 
 // node is a node with its claim, its kubelet, which is the test, and at most one
@@ -203,35 +202,23 @@ func at(table []mnt.Mount, point string) int {
 	return count
 }
 
-// eventually looks until what it waits for holds. ready returns what is missing.
-func eventually(t testing.TB, what string, ready func() (missing string)) {
+// eventually is [await.NoError] for a check that describes what is wrong, or returns "".
+func eventually(t testing.TB, what string, check func() (problem string)) {
 	t.Helper()
-	end := time.After(testTimeout)
-	for {
-		missing := ready()
-		if missing == "" {
-			return
-		}
-		select {
-		case <-time.After(glance):
-		case <-end:
-			t.Fatalf("waiting for %s: %s", what, missing)
-		}
-	}
+	await.NoError(t, what, asError(check))
 }
 
-// throughout looks again and again for d, and fails at the first time that
-// something is wrong.
-func throughout(t testing.TB, d time.Duration, wrong func() string) {
+// throughout is [await.Throughout] for such a check.
+func throughout(t testing.TB, period time.Duration, check func() (problem string)) {
 	t.Helper()
-	for end := time.After(d); ; {
-		if w := wrong(); w != "" {
-			t.Fatal(w)
+	await.Throughout(t, period, "nothing changes", asError(check))
+}
+
+func asError(check func() (problem string)) func() error {
+	return func() error {
+		if problem := check(); problem != "" {
+			return errors.New(problem)
 		}
-		select {
-		case <-time.After(glance):
-		case <-end:
-			return
-		}
+		return nil
 	}
 }

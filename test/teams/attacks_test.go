@@ -13,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func mergePatch(text string) client.Patch { return client.RawPatch(types.MergePatchType, []byte(text)) }
@@ -110,7 +111,7 @@ func othersCopies(t *testing.T, c *cluster) {
 		o.Spec.Discard, want = ids, append(want, copies[i].Discard())
 		must(t, c.as(t, u).Create(t.Context(), o))
 		var got grant.Discards
-		until(t, "the discard of "+ids[i], func() bool {
+		await.Until(t, "the discard of "+ids[i], func() bool {
 			got = grant.DecodeDiscards(c.pod(t, p.Namespace, p.Name).Annotations[grant.NamesFor("").Discards]).Pending(copies)
 			return len(got) >= len(want)
 		})

@@ -14,7 +14,6 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"helm.sh/helm/v4/pkg/action"
 	"helm.sh/helm/v4/pkg/chart/common"
@@ -24,7 +23,6 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes"
 	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
 	"k8s.io/client-go/rest"
@@ -39,6 +37,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli"
 	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -252,7 +251,7 @@ func (c *cluster) granted(t *testing.T, p *corev1.Pod) []grant.Mount {
 // awaitGrant waits until the Pod's grant has exactly these entries, as "TARGET=SOURCE".
 func (c *cluster) awaitGrant(t *testing.T, p *corev1.Pod, want ...string) {
 	t.Helper()
-	until(t, p.Name+" to have "+strings.Join(want, ", "), func() bool {
+	await.Until(t, p.Name+" to have "+strings.Join(want, ", "), func() bool {
 		var got []string
 		for _, m := range c.granted(t, p) {
 			got = append(got, m.Target+"="+m.Source)
@@ -264,14 +263,6 @@ func (c *cluster) awaitGrant(t *testing.T, p *corev1.Pod, want ...string) {
 
 func isDenied(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "ValidatingAdmissionPolicy") && !strings.Contains(err.Error(), "resulted in error")
-}
-
-// until outwaits the 30 seconds that the API server may take to discover the paramKind of an admission policy.
-func until(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	if err := wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, 2*time.Minute, true, func(context.Context) (bool, error) { return done(), nil }); err != nil {
-		t.Fatalf("waiting for %s: %v", what, err)
-	}
 }
 
 func must(t *testing.T, err error) {

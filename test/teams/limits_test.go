@@ -13,6 +13,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func isDeniedFor(err error, text string) bool {
@@ -89,7 +90,7 @@ func objectCounts(t *testing.T, c *cluster) {
 	}
 	must(t, api.Create(t.Context(), binding))
 	must(t, api.Create(t.Context(), snapshot))
-	until(t, "Ada's limit", func() bool {
+	await.Until(t, "Ada's limit", func() bool {
 		return isDeniedFor(try(ada(), "researchers"), "ada uses 2 of the 2 that limits.objects of the MountPolicy researchers allows")
 	})
 	must(t, try(ada(), "red-tools"))
@@ -103,9 +104,9 @@ func objectCounts(t *testing.T, c *cluster) {
 		t.Errorf("another account than the controller may write the usage: %v", err)
 	}
 	must(t, api.Delete(t.Context(), snapshot))
-	until(t, "room for Ada", func() bool { return try(ada(), "researchers") == nil })
+	await.Until(t, "room for Ada", func() bool { return try(ada(), "researchers") == nil })
 	must(t, api.Delete(t.Context(), binding))
-	until(t, "no usage of Ada, nor of the hub's user", func() bool {
+	await.Until(t, "no usage of Ada, nor of the hub's user", func() bool {
 		var list v1alpha1.MountUsageList
 		must(t, c.admin.List(t.Context(), &list))
 		return !slices.ContainsFunc(list.Items, func(u v1alpha1.MountUsage) bool { return u.User == "ada" })
@@ -125,7 +126,7 @@ func bridgeSecrets(t *testing.T, c *cluster) {
 	for range v1alpha1.MaxBridgeSecrets {
 		must(t, create(bob(), "token"))
 	}
-	until(t, "Bob's limit", func() bool { return isDeniedFor(create(bob(), "token", client.DryRunAll), "bob has 32 Secrets") })
+	await.Until(t, "Bob's limit", func() bool { return isDeniedFor(create(bob(), "token", client.DryRunAll), "bob has 32 Secrets") })
 	must(t, create(ada(), "token", client.DryRunAll))
 	must(t, c.as(t, bob()).Create(t.Context(), request(bob(), "researchers", c.pod(t, "red", "bob"), files("a")), client.DryRunAll))
 	must(t, c.admin.DeleteAllOf(t.Context(), &corev1.Secret{}, client.InNamespace("red"), client.HasLabels{v1alpha1.BridgeLabel}))

@@ -13,6 +13,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // The subtests in this file are about the owner of the namespace red, who has all verbs in it.
@@ -58,7 +59,7 @@ func limitsOutlastSabotage(t *testing.T, c *cluster) {
 	must(t, api.Status().Update(t.Context(), quota))
 	controller := c.as(t, user{"system:serviceaccount:" + system + ":" + c.controller.ServiceAccountName, "system:serviceaccounts"})
 	usage := &v1alpha1.MountUsage{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "usage"}, User: "olga"}
-	until(t, "the quota", func() bool {
+	await.Until(t, "the quota", func() bool {
 		return strings.Contains(fmt.Sprint(controller.Create(t.Context(), usage.DeepCopy(), client.DryRunAll)), "exceeded quota")
 	})
 
@@ -73,7 +74,7 @@ func limitsOutlastSabotage(t *testing.T, c *cluster) {
 	first, try := workspaceOf(owner(), "red"), func() error { return api.Create(t.Context(), workspaceOf(owner(), "red"), client.DryRunAll) }
 	must(t, api.Create(t.Context(), first))
 	must(t, api.Create(t.Context(), workspaceOf(owner(), "red")))
-	until(t, "Olga's limit", func() bool { return isDeniedFor(try(), "olga uses 2 of the 2 that limits.objects") })
+	await.Until(t, "Olga's limit", func() bool { return isDeniedFor(try(), "olga uses 2 of the 2 that limits.objects") })
 	must(t, c.as(t, bob()).Create(t.Context(), workspaceOf(bob(), "red"), client.DryRunAll))
 	if err := api.Create(t.Context(), usage); !isDenied(err) {
 		t.Errorf("Olga may create a MountUsage: %v", err)
@@ -84,7 +85,7 @@ func limitsOutlastSabotage(t *testing.T, c *cluster) {
 		t.Errorf("Olga may delete the MountRestriction: %v", err)
 	}
 	must(t, api.Delete(t.Context(), first))
-	until(t, "room for Olga", func() bool { return try() == nil })
+	await.Until(t, "room for Olga", func() bool { return try() == nil })
 }
 
 // A status has what an object is charged, and room for a megabyte.
@@ -124,12 +125,12 @@ func namespaceObjects(t *testing.T, c *cluster) {
 	next, secret := serviceAccount(5), bridgeSecretOf("olga")
 	must(t, c.as(t, owner()).Create(t.Context(), secret))
 	const refusal = "of the 6 objects that the chart's controller.namespaceLimits.objects allows"
-	until(t, "the limit of red", func() bool { return isDeniedFor(try(next, workspaceOf(next, "red")), refusal) })
-	until(t, "the limit on Secrets", func() bool { return isDeniedFor(try(next, bridgeSecretOf(next.name)), refusal) })
+	await.Until(t, "the limit of red", func() bool { return isDeniedFor(try(next, workspaceOf(next, "red")), refusal) })
+	await.Until(t, "the limit on Secrets", func() bool { return isDeniedFor(try(next, bridgeSecretOf(next.name)), refusal) })
 	must(t, try(cy(), workspaceOf(cy(), "blue")))
 	must(t, try(hub(), request(hub(), "hub", c.pod(t, "red", "ada"), files("home/users/ada"))))
 	must(t, c.as(t, owner()).Delete(t.Context(), secret))
-	until(t, "room in red", func() bool { return try(next, workspaceOf(next, "red")) == nil })
+	await.Until(t, "room in red", func() bool { return try(next, workspaceOf(next, "red")) == nil })
 }
 
 func namespaceStorage(t *testing.T, c *cluster) {
@@ -143,7 +144,7 @@ func namespaceStorage(t *testing.T, c *cluster) {
 	}
 	defer c.start(t, deployments.Items[0].Spec.Template.Spec, "--root="+t.TempDir(), "--exports-service=", "--namespace-stored=2Gi")()
 	prepared, refused := map[string]int{}, 0
-	until(t, "the controller's decisions", func() bool {
+	await.Until(t, "the controller's decisions", func() bool {
 		var all v1alpha1.WorkspaceList
 		must(t, c.admin.List(t.Context(), &all))
 		prepared, refused = map[string]int{}, 0

@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient/agentclienttest"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // year10000 is valid, but the API server converts it to UTC, and then writes a year that it cannot read itself.
@@ -123,7 +124,7 @@ func staleController(t *testing.T, c *cluster) {
 	must(t, c.as(t, hub()).Create(ctx, ofAda))
 	c.awaitGrant(t, adas, "t=home/users/ada")
 	c.stop()
-	defer until(t, "the controller to count the objects of red again", func() bool {
+	defer await.Until(t, "the controller to count the objects of red again", func() bool {
 		return c.as(t, ada()).Create(ctx, request(ada(), "researchers", adas, files("teams/red")), client.DryRunAll) == nil
 	})
 	defer c.startController(t)
@@ -144,7 +145,7 @@ func staleController(t *testing.T, c *cluster) {
 	must(t, c.as(t, hub()).Create(ctx, ofCy))
 	c.awaitGrant(t, cys, "t=home/users/cy")
 	must(t, c.as(t, hub()).Delete(ctx, ofAda))
-	until(t, "verify to fail", func() bool {
+	await.Until(t, "verify to fail", func() bool {
 		facts := verify.Gather(ctx, verify.Cluster{API: c.clientset, Agents: &agentclienttest.Fake{}})
 		return slices.ContainsFunc(verify.Evaluate(facts), func(r verify.Result) bool {
 			return r.Status == verify.Fail && strings.Contains(r.Detail, "has not seen changes to mountbindings in red")

@@ -20,11 +20,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/relay"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func awaitClients(t *testing.T, at admin.Client, bridge string, clients int) {
 	t.Helper()
-	until(t, "the clients of the bridge "+bridge, func() bool {
+	await.Until(t, "the clients of the bridge "+bridge, func() bool {
 		state, err := at.State(t.Context(), bridge)
 		return err == nil && state.Clients == clients
 	})
@@ -43,7 +44,7 @@ func (c *cluster) shareAndKill(t *testing.T, at admin.Client, p *corev1.Pod, tar
 		output, _ = cmd.CombinedOutput()
 		close(ended)
 	}()
-	until(t, "the grant of "+target, func() bool {
+	await.Until(t, "the grant of "+target, func() bool {
 		select {
 		case <-ended:
 			t.Fatalf("the share of %s with %s has ended:\n%s", target, p.Name, output)
@@ -100,7 +101,7 @@ func killedShares(t *testing.T, c *cluster) {
 			c.shareAndKill(t, at, p, fmt.Sprint("killed-", i))
 		}
 	}
-	until(t, "room for more Secrets", func() bool {
+	await.Until(t, "room for more Secrets", func() bool {
 		var secrets corev1.SecretList
 		must(t, c.admin.List(t.Context(), &secrets, client.InNamespace("red"), client.HasLabels{v1alpha1.BridgeLabel}))
 		return len(secrets.Items) < v1alpha1.MaxBridgeSecrets

@@ -14,6 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func ada() user { return user{"ada", "red"} }
@@ -104,7 +105,7 @@ func (c *cluster) ask(t *testing.T, u user, o *v1alpha1.MountBinding) (source st
 
 func (c *cluster) outcome(t *testing.T, o *v1alpha1.MountBinding) (source string) {
 	t.Helper()
-	until(t, "the controller's decision", func() bool {
+	await.Until(t, "the controller's decision", func() bool {
 		must(t, c.admin.Get(t.Context(), client.ObjectKeyFromObject(o), o))
 		for _, m := range c.granted(t, c.pod(t, o.Namespace, o.Spec.Pods.Name)) {
 			if m.UID == o.Origin() {
@@ -152,7 +153,7 @@ func matrix(t *testing.T, c *cluster) {
 					t.Fatalf("%s: %v", key, err)
 				}
 				c.outcome(t, o)
-				until(t, key+" to get exactly "+want[key], func() bool {
+				await.Until(t, key+" to get exactly "+want[key], func() bool {
 					var got []string
 					for _, m := range c.granted(t, p) {
 						got = append(got, m.Target)
@@ -165,7 +166,7 @@ func matrix(t *testing.T, c *cluster) {
 			}
 		}
 	}
-	until(t, "an audit record with the policy and the user", func() bool {
+	await.Until(t, "an audit record with the policy and the user", func() bool {
 		return slices.ContainsFunc(strings.Split(c.readLog(t), "\n"), func(line string) bool {
 			return strings.Contains(line, `"source":"teams/blue"`) && strings.Contains(line, `"policy":"researchers"`) &&
 				strings.Contains(line, `"user":"ada"`) && strings.Contains(line, string(grant.CodePolicyDenied))
@@ -257,7 +258,7 @@ func labelValues(t *testing.T, c *cluster) {
 		return c.as(t, u).Patch(t.Context(), p, mergePatch(`{"metadata": {"labels": {"example.org/project": "`+value+`"}}}`))
 	}
 	c.shell(t, "kubectl create role label -n red --verb patch --resource pods; kubectl create rolebinding label -n red --role label --user bob --serviceaccount hub:hub", "")
-	until(t, "admission to refuse Bob's own label", func() bool { return isDenied(label(bob(), "x")) })
+	await.Until(t, "admission to refuse Bob's own label", func() bool { return isDenied(label(bob(), "x")) })
 	for _, value := range []string{"a/b", "*", "$(user)", "a:b", ".."} {
 		if err := label(hub(), value); !apierrors.IsInvalid(err) {
 			t.Errorf("the label %q: %v", value, err)
@@ -269,7 +270,7 @@ func labelValues(t *testing.T, c *cluster) {
 		}
 	}
 	must(t, label(hub(), "x"))
-	until(t, "the label's project", func() bool { return c.ask(t, bob(), request(bob(), "red-tools", p, files("projects/x"))) != "" })
+	await.Until(t, "the label's project", func() bool { return c.ask(t, bob(), request(bob(), "red-tools", p, files("projects/x"))) != "" })
 	if c.ask(t, bob(), request(bob(), "red-tools", p, files("projects/x2"))) != "" {
 		t.Error("the label x gets the project x2")
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // workspaces also runs the snapshot controller with the chart's arguments and rights, and plays the agent.
@@ -25,23 +26,23 @@ func workspaces(t *testing.T, c *cluster) {
 	mount := v1alpha1.Mount{Target: "work", Workspace: &v1alpha1.WorkspaceSource{Name: "work"}}
 	binding := request(ada(), "researchers", p, mount)
 	w := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "work"}, Spec: v1alpha1.WorkspaceSpec{Access: binding.Spec.Access}}
-	await := func(what string, o client.Object, done func() bool) {
+	awaitObject := func(what string, o client.Object, done func() bool) {
 		t.Helper()
-		until(t, what, func() bool { return c.admin.Get(t.Context(), client.ObjectKeyFromObject(o), o) == nil && done() })
+		await.Until(t, what, func() bool { return c.admin.Get(t.Context(), client.ObjectKeyFromObject(o), o) == nil && done() })
 	}
 	must(t, c.as(t, ada()).Create(t.Context(), binding))
 	must(t, c.as(t, ada()).Create(t.Context(), w))
 	c.awaitGrant(t, p, "work=")
 	usage := &v1alpha1.MountUsage{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: w.Spec.UserID()}}
-	await("the charge", usage, func() bool { return usage.Used.Objects == 2 && usage.Used.Stored.Value() == c.granted(t, p)[0].Size })
+	awaitObject("the charge", usage, func() bool { return usage.Used.Objects == 2 && usage.Used.Stored.Value() == c.granted(t, p)[0].Size })
 
 	theft := request(bob(), "researchers", c.pod(t, "red", "bob"), mount)
 	snapshot := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "theft"}}
 	snapshot.Spec = v1alpha1.MountSnapshotSpec{Access: theft.Spec.Access, Workspace: &v1alpha1.WorkspaceRef{Name: w.Name}}
 	must(t, c.as(t, bob()).Create(t.Context(), theft))
 	must(t, c.as(t, bob()).Create(t.Context(), snapshot))
-	await("the refusal of Bob's mount", theft, func() bool { return theft.ReadyCondition().Reason == v1alpha1.ReasonPolicyDenied })
-	await("the refusal of Bob's snapshot", snapshot, func() bool { return snapshot.ReadyCondition().Reason == v1alpha1.ReasonPolicyDenied })
+	awaitObject("the refusal of Bob's mount", theft, func() bool { return theft.ReadyCondition().Reason == v1alpha1.ReasonPolicyDenied })
+	awaitObject("the refusal of Bob's snapshot", snapshot, func() bool { return snapshot.ReadyCondition().Reason == v1alpha1.ReasonPolicyDenied })
 	must(t, c.as(t, bob()).Delete(t.Context(), snapshot))
 
 	dir := filepath.Join(root, snapshotdir.Dir("red", string(w.UID)))
@@ -53,17 +54,17 @@ func workspaces(t *testing.T, c *cluster) {
 	})
 	must(t, err)
 	must(t, c.admin.Delete(t.Context(), binding)) // an event of the Pod
-	await("the finalizer", w, func() bool { return len(w.Finalizers) == 1 })
-	until(t, "the Event", func() bool {
+	awaitObject("the finalizer", w, func() bool { return len(w.Finalizers) == 1 })
+	await.Until(t, "the Event", func() bool {
 		var events corev1.EventList
 		must(t, c.admin.List(t.Context(), &events, client.MatchingFields{"reason": v1alpha1.ReasonChangesLost}))
 		return len(events.Items) > 0
 	})
 	c.run(t, user{}, 3, "status --expect-none", "has not stored the final save of the Workspace red/work")
 	must(t, c.as(t, ada()).Delete(t.Context(), w))
-	await("the deletion to wait", w, func() bool { return w.ReadyCondition().Reason == v1alpha1.ReasonTerminating })
+	awaitObject("the deletion to wait", w, func() bool { return w.ReadyCondition().Reason == v1alpha1.ReasonTerminating })
 	must(t, store.Release("b"))
-	until(t, "the deletion", func() bool {
+	await.Until(t, "the deletion", func() bool {
 		_, err := os.Stat(dir)
 		return os.IsNotExist(err) && apierrors.IsNotFound(c.admin.Get(t.Context(), client.ObjectKeyFromObject(w), w))
 	})

@@ -3,6 +3,7 @@ package verify_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -20,6 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // testAPI is a real API server with the users of the tests.
@@ -91,17 +93,20 @@ func (n *fakeNode) probe(bound time.Duration) verify.Probe {
 
 // later calls f when there is a Pod, and a grant where one is waited for.
 func (n *fakeNode) later(f func()) {
+	isReady := func(p corev1.Pod) bool { return n.fault != mute || p.Annotations[grant.NamesFor("").Mounts] != "" }
 	go func() {
-		tick := time.NewTicker(20 * time.Millisecond)
-		defer tick.Stop()
-		for n.t.Context().Err() == nil {
-			<-tick.C
-			if list, err := n.api.CoreV1().Pods(n.namespace).List(n.t.Context(), metav1.ListOptions{}); err == nil && slices.ContainsFunc(list.Items, func(p corev1.Pod) bool {
-				return n.fault != mute || p.Annotations[grant.NamesFor("").Mounts] != ""
-			}) {
-				f()
-				return
+		err := await.Poll(n.t.Context(), "a Pod", func() error {
+			list, err := n.api.CoreV1().Pods(n.namespace).List(n.t.Context(), metav1.ListOptions{})
+			if err != nil {
+				return err
 			}
+			if !slices.ContainsFunc(list.Items, isReady) {
+				return errors.New("there is none")
+			}
+			return nil
+		})
+		if err == nil {
+			f()
 		}
 	}()
 }

@@ -1,13 +1,11 @@
 package verify_test
 
 import (
-	"context"
 	"errors"
 	"os"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
@@ -15,7 +13,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes/fake"
 	clienttesting "k8s.io/client-go/testing"
 
@@ -24,6 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
 	"github.com/datalayer/node-mounts/internal/contract/agentconfig"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // testGather: what is gathered of a healthy cluster is judged healthy, and a
@@ -107,13 +105,11 @@ func createMountBinding(t *testing.T, api testAPI) {
 	must(t, post("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", crd))
 	const object = `{apiVersion: mounts.datalayer.io/v1alpha1, kind: MountBinding, metadata: {name: home},
   spec: {pods: {name: sandbox}, mounts: [{target: ada, home: {path: home/users/ada}}]}}`
-	must(t, wait.PollUntilContextTimeout(t.Context(), 100*time.Millisecond, time.Minute, true, func(context.Context) (bool, error) {
-		err := post("/apis/mounts.datalayer.io/v1alpha1/namespaces/"+runtimes+"/mountbindings", []byte(object))
-		if apierrors.IsNotFound(err) {
-			return false, nil
-		}
-		return true, err
-	}))
+	await.Until(t, "the CRD is served", func() bool {
+		err = post("/apis/mounts.datalayer.io/v1alpha1/namespaces/"+runtimes+"/mountbindings", []byte(object))
+		return !apierrors.IsNotFound(err)
+	})
+	must(t, err)
 }
 
 // testGatherWithLimitedPermissions: an account that may list DaemonSets and nothing else.

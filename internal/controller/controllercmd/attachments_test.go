@@ -17,6 +17,7 @@ import (
 	nodemounts "github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // docs/tasks/mount-bindings.md has the same two objects, and operator the same table.
@@ -135,7 +136,7 @@ func attached(c cluster) {
 	c.must(c.Delete(c.Context(), o))
 	c.waitForGrants(p, map[string]string{})
 	c.waitForAttachments(p, "theirs:")
-	c.within(time.Minute, 100*time.Millisecond, "the Pod's Secret goes", func() error {
+	await.Within(time.Minute).Every(100*time.Millisecond).NoError(c, "the Pod's Secret goes", func() error {
 		if err := c.Get(c.Context(), client.ObjectKeyFromObject(&its), &its); !apierrors.IsNotFound(err) {
 			return errors.Join(err, errors.New("it is there"))
 		}

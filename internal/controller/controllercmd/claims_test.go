@@ -10,6 +10,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func hasClaim(claim metav1.OwnerReference) map[string]string {
@@ -46,10 +47,11 @@ func claimNameIsReused(c cluster) {
 	c.waitForGrants(p, map[string]string{"ada": "home/users/ada"})
 	c.must(c.Delete(c.Context(), adas))
 	c.waitForGrants(p, map[string]string{})
-	c.eventually("the Pod is left alone", func() error {
-		before := p.ResourceVersion
-		<-time.After(time.Second)
-		if c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p)); p.ResourceVersion != before {
+	previous := ""
+	await.Within(2*time.Minute).Every(time.Second).NoError(c, "the Pod is left alone", func() error {
+		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
+		if p.ResourceVersion != previous {
+			previous = p.ResourceVersion
 			return fmt.Errorf("it has changed again: %v", p.Annotations)
 		}
 		return nil
@@ -95,8 +97,10 @@ func ownedByClaim(c cluster) {
 	relabelled := p.DeepCopy()
 	relabelled.Labels = labels.Merge(p.Labels, hasClaim(ada)) // any user who may label the Pod can do this
 	c.must(c.Patch(c.Context(), relabelled, client.MergeFrom(p)))
-	<-time.After(2 * time.Second)
-	c.waitForGrants(p, map[string]string{"next-desk": "home/users/mallory"})
+	// The controller looks up a Pod's claim in the background, and nothing shows that it has finished.
+	await.Throughout(c, 2*time.Second, "the label grants nothing", func() error {
+		return c.checkGrants(p, map[string]string{"next-desk": "home/users/mallory"})
+	})
 
 	// Its author applies it again, for the next claim.
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o))

@@ -25,6 +25,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -133,7 +134,7 @@ func (c cluster) runFakeAgents(ctx context.Context) {
 			p.Annotations[names.Ready] = status.Encode()
 			_ = c.Patch(ctx, p, client.MergeFromWithOptions(before, client.MergeFromWithOptimisticLock{}))
 		}
-		<-time.After(20 * time.Millisecond)
+		await.SimulatedLatency(20 * time.Millisecond)
 	}
 }
 
@@ -162,20 +163,7 @@ func (c cluster) mounts(name string, pods v1alpha1.PodSelector, mounts ...v1alph
 
 func (c cluster) eventually(what string, is func() error) {
 	c.Helper()
-	c.within(2*time.Minute, 20*time.Millisecond, what, is) // an informer backs off for up to a minute
-}
-
-func (c cluster) within(limit, interval time.Duration, what string, is func() error) {
-	c.Helper()
-	for late := time.Now().Add(limit); ; <-time.After(interval) {
-		err := is()
-		if err == nil {
-			return
-		}
-		if time.Now().After(late) {
-			c.Fatalf("%s: %v", what, err)
-		}
-	}
+	await.NoError(c, what, is)
 }
 
 // waitForGrants waits until a Pod is granted these sources, by their targets.
@@ -288,7 +276,7 @@ func changedFolder(c cluster) {
 		before := o.DeepCopy()
 		o.Spec.Mounts[0].Home.Path = fmt.Sprint(i + 1)
 		c.must(c.Patch(c.Context(), o, client.MergeFrom(before)))
-		c.within(30*time.Second, time.Millisecond, "the status", func() error {
+		await.Within(30*time.Second).Every(time.Millisecond).NoError(c, "the status", func() error {
 			c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o))
 			if is := o.Status.Conditions[0]; is.ObservedGeneration != o.Generation || is.Reason != "Mounted" {
 				return errors.New("it is not ready")
@@ -353,7 +341,7 @@ func olderCounts(c cluster) {
 	p := c.pod("contested", nil)
 	first := c.mounts("first", v1alpha1.PodSelector{Name: p.Name}, homeAt("a", "data"))
 	c.waitForGrants(p, map[string]string{"data": "a"})
-	<-time.After(time.Second) // objects have the time in seconds
+	await.Expiry(time.Until(first.CreationTimestamp.Add(time.Second))) // creation times have whole seconds
 	second := c.mounts("a-second", v1alpha1.PodSelector{Name: p.Name}, homeAt("b", "data"))
 	c.waitForCondition(second, "TargetTaken", `belongs to the MountBinding "first", which has data already`)
 	c.must(c.Delete(c.Context(), first))

@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // limited returns the access of a user under a new policy that allows scratch space and images up to limits.
@@ -177,7 +178,7 @@ func TestManyPodsAreServedDuringAFloodOfObjects(t *testing.T) {
 	t.Setenv("KUBE_FEATURE_WatchListClient", "false") // as on Kubernetes 1.30
 	began, is := time.Now(), startController(t, s, rights...)
 	o := c.mountsWith(ada, "ada", v1alpha1.PodSelector{Name: adas.Name, UID: adas.UID}, home("home"))
-	c.within(5*time.Minute, time.Second/10, "the first status", func() error {
+	await.Within(5*time.Minute).Every(time.Second/10).NoError(c, "the first status", func() error {
 		if c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o)); o.Status.TotalPods == 0 {
 			return fmt.Errorf("it is %+v", o.Status)
 		}
@@ -194,7 +195,7 @@ func TestManyPodsAreServedDuringAFloodOfObjects(t *testing.T) {
 	t.Logf("%d MB of memory so far", is.memory())
 	c.waitForUsage(namespace, eve, policy.Amounts{Objects: objects})
 	last := &v1alpha1.MountBinding{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: fmt.Sprint("eve-", objects-1)}}
-	c.within(20*time.Minute, time.Second, "the status of the last object", func() error {
+	await.Within(20*time.Minute).Every(time.Second).NoError(c, "the status of the last object", func() error {
 		if c.must(c.Get(c.Context(), client.ObjectKeyFromObject(last), last)); last.ReadyCondition().Reason != v1alpha1.ReasonLimitExceeded {
 			return fmt.Errorf("it is %+v", last.ReadyCondition())
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	nodemounts "github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/client/datalayer"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestEachSetOfNamespacesHasItsOwnValidLeaseName(t *testing.T) {
@@ -126,7 +127,7 @@ func concurrentAttachmentWriters(c cluster) {
 		o.Spec.Attachments[0].UID = fmt.Sprint(i + 1)
 		c.must(c.Patch(c.Context(), o, client.MergeFrom(before)))
 		c.must(datalayer.SetAttachments(c.Context(), api, nodemounts.PodRef{Namespace: namespace, Name: p.Name, UID: p.UID}, datalayer.Attachment{UID: fmt.Sprint("theirs-", i)}))
-		<-time.After(10 * time.Millisecond)
+		await.SimulatedLatency(10 * time.Millisecond)
 	}
 }
 

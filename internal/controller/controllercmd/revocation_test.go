@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const tenYears = 10 * 365 * 24 * 3600
@@ -56,8 +57,10 @@ func terminatingPodSaves(c cluster) {
 		c.waitForCondition(o, "NoPods", "")
 		c.must(c.Delete(c.Context(), o))
 		if seconds == tenYears {
-			<-time.After(time.Second) // time to revoke by mistake
-			c.waitForGrants(p, map[string]string{"home": "home"})
+			// A terminating Pod gets no new grant that could serve as a barrier.
+			await.Throughout(c, time.Second, "the Pod keeps its grant", func() error {
+				return c.checkGrants(p, map[string]string{"home": "home"})
+			})
 		}
 		pods = append(pods, p)
 	}

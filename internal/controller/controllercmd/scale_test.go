@@ -18,6 +18,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
@@ -112,11 +113,12 @@ func (c controller) waitUntilIdle(in cluster) {
 	activity := func() int {
 		return c.requests() + c.reconciles() + c.sum(`controller_runtime_reconcile_total{controller="mountbindings"`)
 	}
-	in.within(10*time.Minute, 0, "the controller", func() error {
-		before := activity()
-		<-time.After(defaultTiming().waitReportDelay + time.Second)
-		if now := activity(); now != before {
-			return fmt.Errorf("%d requests and reconciles more", now-before)
+	before := -1
+	await.Within(10*time.Minute).Every(defaultTiming().waitReportDelay+time.Second).NoError(in, "the controller is idle", func() error {
+		more := activity() - before
+		before += more
+		if more != 0 {
+			return fmt.Errorf("%d requests and reconciles more", more)
 		}
 		return nil
 	})
@@ -126,7 +128,7 @@ func (c controller) waitUntilIdle(in cluster) {
 func (c cluster) waitForCount(pods int, source string, want int) {
 	c.Helper()
 	// To list them all costs the API server as much as hundreds of changes.
-	c.within(time.Duration(2+pods/400)*time.Minute, time.Duration(100+pods)*time.Millisecond, source, func() error {
+	await.Within(time.Duration(2+pods/400)*time.Minute).Every(time.Duration(100+pods)*time.Millisecond).NoError(c, source, func() error {
 		all := metav1.PartialObjectMetadataList{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "PodList"}}
 		c.must(c.List(c.Context(), &all))
 		has := 0

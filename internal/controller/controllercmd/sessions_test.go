@@ -22,6 +22,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/sts/ststest"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
@@ -121,7 +122,7 @@ func isThere(*corev1.Secret) error { return nil }
 
 func (c issuing) waitForDeletion(s *corev1.Secret) {
 	c.Helper()
-	c.within(time.Minute, 100*time.Millisecond, "the Secret goes", func() error {
+	await.Within(time.Minute).Every(100*time.Millisecond).NoError(c, "the Secret goes", func() error {
 		if err := c.Get(c.Context(), client.ObjectKeyFromObject(s), &corev1.Secret{}); !apierrors.IsNotFound(err) {
 			return cmp.Or(err, errors.New("it is there"))
 		}

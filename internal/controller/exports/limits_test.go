@@ -1,7 +1,6 @@
 package exports_test
 
 import (
-	"context"
 	"crypto/tls"
 	"fmt"
 	"io"
@@ -14,11 +13,11 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/contract/export"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // stall starts an export for each of six service accounts of a new namespace, reads none, and returns how many have started.
@@ -84,10 +83,10 @@ func (f *fixture) idleConnections(t *testing.T) {
 
 func (f *fixture) unknownTokens(t *testing.T) {
 	unknown := &v1alpha1.MountExport{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, UID: "unknown"}}
-	must(t, wait.PollUntilContextTimeout(t.Context(), time.Millisecond, time.Minute, true, func(context.Context) (bool, error) {
+	await.Within(time.Minute).Every(time.Millisecond).Until(t, "the rate limit is reached", func() bool {
 		_, err := f.open(t, unknown, "unknown")
-		return apierrors.IsTooManyRequests(err), nil
-	}))
+		return apierrors.IsTooManyRequests(err)
+	})
 	e, _ := f.snapshot(t, "ada", map[string]string{"file": ""})
 	must(t, e.Tar(t.Context(), io.Discard, false))
 }

@@ -3,7 +3,6 @@ package exports_test
 import (
 	"archive/tar"
 	"bytes"
-	"context"
 	"errors"
 	"io"
 	"os"
@@ -18,7 +17,6 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes"
 	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
 	"k8s.io/client-go/rest"
@@ -35,6 +33,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const namespace = "default"
@@ -234,10 +233,10 @@ func (f *fixture) othersAreRefused(t *testing.T) {
 func (f *fixture) create(t *testing.T, e client.Export, token string) *v1alpha1.MountExport {
 	o := &v1alpha1.MountExport{ObjectMeta: metav1.ObjectMeta{Namespace: e.Namespace, Name: export.Name(token)}, Spec: e.Spec}
 	must(t, f.admin.Create(t.Context(), o))
-	must(t, wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) {
-		err := f.admin.Get(ctx, ctrlclient.ObjectKeyFromObject(o), o)
-		return o.Status.Service != "", err
-	}))
+	await.Until(t, "the export has its status", func() bool {
+		must(t, f.admin.Get(t.Context(), ctrlclient.ObjectKeyFromObject(o), o))
+		return o.Status.Service != ""
+	})
 	return o
 }
 
@@ -297,10 +296,10 @@ func (f *fixture) stalledReaders(t *testing.T) {
 
 	must(t, first.Close())
 	var response io.Reader
-	must(t, wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, time.Minute, true, func(context.Context) (bool, error) {
+	await.Within(time.Minute).Every(10*time.Millisecond).NoError(t, "the third export starts", func() error {
 		response, err = f.open(t, third, "3")
-		return err == nil, nil
-	}))
+		return err
+	})
 	// A deletion does not affect a transfer whose files are open.
 	result, err := export.Copy(writerFunc(func() { _ = os.Remove(file) }), response)
 	if result.Reason != "" || err != nil {

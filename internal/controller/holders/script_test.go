@@ -10,9 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"k8s.io/apimachinery/pkg/util/wait"
-
 	"github.com/datalayer/node-mounts/internal/contract/holder"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestTheScriptOutlivesSIGTERMUntilItIsUnpinned(t *testing.T) {
@@ -32,15 +31,11 @@ func TestTheScriptOutlivesSIGTERMUntilItIsUnpinned(t *testing.T) {
 	sh.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	must(sh.Start())
 	defer func() { _ = syscall.Kill(-sh.Process.Pid, syscall.SIGKILL) }() // its sleep
-	until := func(done func() bool) {
-		t.Helper()
-		must(wait.PollUntilContextCancel(ctx, 5*time.Millisecond, true, func(context.Context) (bool, error) { return done(), nil }))
-	}
 
 	pin := filepath.Join(pins, "a")
-	until(func() bool { return os.WriteFile(pin, nil, 0o600) == nil })
+	await.NoError(t, "the holder can be pinned", func() error { return os.WriteFile(pin, nil, 0o600) })
 	must(sh.Process.Signal(syscall.SIGTERM))
-	until(func() bool { lines, _ := os.ReadFile(attempts); return len(lines) >= 2 })
+	await.Until(t, "two attempts to exit", func() bool { lines, _ := os.ReadFile(attempts); return len(lines) >= 2 })
 	must(os.Remove(pin))
 	must(sh.Wait())
 	if err := os.WriteFile(pin, nil, 0o600); err == nil {

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestACallWithinTheTimeoutReturnsItsResult(t *testing.T) {
@@ -180,7 +181,7 @@ func TestCallsToSlowStorageQueueForALimitedTime(t *testing.T) {
 		key := deadline.Key{Name: "storage", Limit: 1, Shared: true}
 		const bound = time.Second
 		call := func(ctx context.Context, takes time.Duration) error {
-			_, err := deadline.Do(ctx, &b, bound, func() (int, error) { <-time.After(takes); return 0, nil }, nil, key)
+			_, err := deadline.Do(ctx, &b, bound, func() (int, error) { await.SimulatedLatency(takes); return 0, nil }, nil, key)
 			return err
 		}
 		var all sync.WaitGroup

@@ -4,14 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"runtime"
 	"sync"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/telemetry/panics"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestRunDisposableDestroysItsThread(t *testing.T) {
@@ -36,18 +35,11 @@ func TestRunDisposableDestroysItsThread(t *testing.T) {
 		if tid == os.Getpid() {
 			t.Error("it was the first thread")
 		}
-		until := time.Now().Add(10 * time.Second)
-		for {
+		await.Until(t, fmt.Sprintf("thread %d has exited", tid), func() bool {
 			_, err := os.Stat(fmt.Sprintf("/proc/self/task/%d", tid))
-			if errors.Is(err, os.ErrNotExist) {
-				return true
-			}
-			if time.Now().After(until) {
-				t.Errorf("thread %d is still there: %v", tid, err)
-				return true
-			}
-			runtime.Gosched()
-		}
+			return errors.Is(err, os.ErrNotExist)
+		})
+		return true
 	})
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze/fsfreezetest"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // spliceFIFO is a tenant's program that copies the FIFO dir/pipe to dir/log, as pv does.
@@ -54,7 +55,7 @@ func TestASnapshotSucceedsWhileThePodWaitsInSplice(t *testing.T) {
 		}
 		exited <- err
 	}()
-	within(t, "the tenant waits in splice", func() bool {
+	await.Until(t, "the tenant waits in splice", func() bool {
 		ps, _ := n.Processes.List(p.UID)
 		for _, process := range ps {
 			if fsfreezetest.InSyscall(fmt.Sprintf("/proc/%d/task/*", process.PID), unix.SYS_SPLICE) {
@@ -80,7 +81,7 @@ func blockSnapshot(p *agenttest.Pod, ref string) (endWrite func()) {
 	requests := grant.SnapshotRequests{ref: {Target: "s", Copy: mountedCopy(p, "s").ID}}
 	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
 	p.Reconcile()
-	within(t, "the freeze has started", func() bool {
+	await.Until(t, "the freeze has started", func() bool {
 		return slices.ContainsFunc(watchdogs(p), func(dir string) bool { return fsfreezetest.InSyscall(dir+"/task/*", unix.SYS_IOCTL) })
 	})
 	return endWrite
@@ -113,7 +114,7 @@ func TestABlockedSnapshotDelaysNeitherOtherSnapshotsNorRevocationsNorARestart(t 
 		p.Reconcile()
 	}
 	mustSnapshot(p, "t", "sibling@3")
-	within(t, "only the first watchdog is left", func() bool { return len(watchdogs(p)) == 1 })
+	await.Until(t, "only the first watchdog is left", func() bool { return len(watchdogs(p)) == 1 })
 
 	larger := scratch("s")
 	larger.Size *= 2
@@ -161,7 +162,7 @@ func TestAResyncThawsAMountThatHasNoWatchdog(t *testing.T) {
 	must(t, freeze())
 	defer func() { must(t, exec.Command("fsfreeze", "--unfreeze", disks[0]).Run()) }()
 	must(t, n.Agent.Resync(t.Context()))
-	within(t, "the mount is thawed, and so can be frozen again", func() bool { return freeze() == nil })
+	await.Until(t, "the mount is thawed, and so can be frozen again", func() bool { return freeze() == nil })
 }
 
 func TestAPodThatLocksItsTreeCannotKeepARevokedMount(t *testing.T) {
@@ -181,12 +182,12 @@ func TestAPodThatLocksItsTreeCannotKeepARevokedMount(t *testing.T) {
 		p.Grant(dataset("data", "a"))
 		_, _ = n.Agent.Reconcile(t.Context(), p.UID)
 	})
-	within(t, "the revoked mount is gone", func() bool {
+	await.Until(t, "the revoked mount is gone", func() bool {
 		return !slices.ContainsFunc(n.RemainingMounts(), func(point string) bool { return strings.HasSuffix(point, "/old") })
 	})
 	unlock()
 	reconciles.Wait()
-	within(t, "the blocked calls have returned", func() bool { return n.Budget.Abandoned() == 0 })
+	await.Until(t, "the blocked calls have returned", func() bool { return n.Budget.Abandoned() == 0 })
 	p.AwaitStatus(func(st *grant.Status) bool { return st.State == grant.StateReady })
 	if names, err := p.Ctr.ReadDir(in); err != nil || slices.Contains(names, "b") || slices.Contains(names, "old") {
 		t.Errorf("the volume has %v, %v", names, err)

@@ -9,6 +9,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // hangingClaim is a mount table whose look at the claim's root does not come back.
@@ -45,7 +46,7 @@ func TestAClaimThatHangsKeepsNoOtherKindFromBeingServed(t *testing.T) {
 		t.Errorf("the status is %+v", st)
 	}
 	close(h.end)
-	within(t, "the claim is found again", func() bool {
+	await.Until(t, "the claim is found again", func() bool {
 		must(t, n.Agent.Resync(t.Context()))
 		return n.Agent.Fault() == ""
 	})

@@ -25,6 +25,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -153,7 +154,7 @@ func awaitNoLoopDevices(t *testing.T, n *agenttest.Node) {
 		backing, _ := os.ReadFile(path)
 		return strings.Contains(string(backing), n.Overlay.Root)
 	}
-	(&gitNode{Node: n}).eventually("the loop devices are detached", func() bool {
+	await.Until(n.T, "the loop devices are detached", func() bool {
 		attached, _ := filepath.Glob("/sys/block/loop*/loop/backing_file")
 		return !slices.ContainsFunc(attached, isOurs)
 	})

@@ -10,6 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -106,10 +107,10 @@ func TestTurningOffBucketsReportsWhichWritesWereNotUploaded(t *testing.T) {
 	n.Policy.EnabledKinds[grant.KindBucket], n.Runners = false, nil // bridges keep the supervisor
 	n.Restart()
 	p.Reconcile()
-	within(t, "its process has exited", func() bool { return len(n.supervisor.Children()) == 1 })
+	await.Until(t, "its process has exited", func() bool { return len(n.supervisor.Children()) == 1 })
 	other.Reconcile()
 	mustWarnOnce(t, events, "good")
-	within(t, "the loss is reported", func() bool {
+	await.Until(t, "the loss is reported", func() bool {
 		return strings.Contains(events.String(), "data has stopped, and some writes to it were not stored: 2 files could not be stored")
 	})
 	if strings.Contains(events.String(), agent.ReasonContentLost+" good") {
@@ -135,5 +136,5 @@ func TestAFileOfADisabledBucketCanBeWrittenAndIsReportedHeldIfTheAgentHasNoSuper
 	}
 	must(t, c.HeldWrite(file, []byte("late")))
 	must(t, c.Drop(file))
-	within(t, "the process has exited", func() bool { return len(n.supervisor.Children()) == 0 })
+	await.Until(t, "the process has exited", func() bool { return len(n.supervisor.Children()) == 0 })
 }

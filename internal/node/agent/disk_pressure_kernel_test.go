@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -155,6 +156,6 @@ func TestUnusedCachesGiveWayToCopiesAndToPods(t *testing.T) {
 	defer running.Wait()
 	defer stop()
 	leaveFree(n.Node, writesFloor)
-	n.eventually("the caches are evicted", func() bool { return cached() == 0 })
+	await.Until(n.T, "the caches are evicted", func() bool { return cached() == 0 })
 	mustRead(reader, "app/README.md", "read me\n")
 }

@@ -29,6 +29,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/checkout/checkouttest"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -118,20 +119,6 @@ func (n *gitNode) checkouts() []string {
 	return keys
 }
 
-func (n *gitNode) eventually(what string, holds func() bool) {
-	n.T.Helper()
-	ticker := time.NewTicker(5 * time.Millisecond)
-	defer ticker.Stop()
-	late := time.After(time.Minute)
-	for !holds() {
-		select {
-		case <-ticker.C:
-		case <-late:
-			n.T.Fatalf("%s: not within a minute", what)
-		}
-	}
-}
-
 // stall delays the responses of a server until it is released.
 type stall struct {
 	came, release chan struct{}
@@ -195,7 +182,7 @@ func TestOnlyUnusedCheckoutsAreCollected(t *testing.T) {
 	q.Annotate(nil)
 	q.Reconcile()
 	must(t, n.Agent.Resync(t.Context()))
-	n.eventually("the checkout is collected", func() bool { return len(n.checkouts()) == 0 })
+	await.Until(n.T, "the checkout is collected", func() bool { return len(n.checkouts()) == 0 })
 	if got := n.server.Count("objects"); got == 0 {
 		t.Error("this test's server was not asked")
 	}
@@ -214,7 +201,7 @@ func TestACheckoutThatWasUnmountedExternallyIsCollected(t *testing.T) {
 	must(t, n.Agent.Resync(t.Context()))
 	p.Reconcile()
 	must(t, n.Agent.Resync(t.Context()))
-	n.eventually("the checkout is collected", func() bool { return len(n.checkouts()) == 0 })
+	await.Until(n.T, "the checkout is collected", func() bool { return len(n.checkouts()) == 0 })
 }
 
 func TestARestartedAgentKeepsTheMountAndFetchesNothing(t *testing.T) {

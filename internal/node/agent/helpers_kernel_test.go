@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // The user that a sandbox runs as.
@@ -140,13 +140,12 @@ func stillMounted(err error) bool { return errors.Is(err, unix.EBUSY) || errors.
 // what they are open on is busy.
 func tearDown(t testing.TB, p *agenttest.Pod) {
 	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	how, err := p.TearDownVolume()
-	for end := time.Now().Add(testTimeout); stillMounted(err) && time.Now().Before(end); {
-		<-tick.C
+	var how string
+	var err error
+	await.Until(t, "the volume is not busy", func() bool {
 		how, err = p.TearDownVolume()
-	}
+		return !stillMounted(err)
+	})
 	if how == "disk" || err != nil {
 		t.Errorf("kubelet's teardown took the branch %q: %v", how, err)
 	}

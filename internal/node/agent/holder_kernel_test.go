@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func newHolderNode(t *testing.T) *agenttest.Node {
@@ -197,7 +198,7 @@ func TestAHolderThatTheLastAgentPinnedForNothingIsReleased(t *testing.T) {
 	must(t, unix.Unmount(treeOf(n, p)+"/data", 0))
 	must(t, os.RemoveAll(filepath.Join(n.Root, "journal")))
 	n.Restart()
-	(&gitNode{Node: n}).eventually("the holder is released", h.Delete)
+	await.Until(n.T, "the holder is released", h.Delete)
 }
 
 func TestAPodGetsNothingFromAHolderThatIsNotItsOwn(t *testing.T) {
@@ -221,7 +222,7 @@ func TestAPodGetsNothingFromAHolderThatIsNotItsOwn(t *testing.T) {
 			h.Update()
 			p.Grant(volume("ada"))
 			p.Reconcile()
-			(&gitNode{Node: n}).eventually("the job waits", clock.HasWaiters)
+			await.Until(n.T, "the job waits", clock.HasWaiters)
 			clock.Step(time.Minute)
 			p.AwaitEnqueuedStatus(fails("data", grant.CodeHolderFailed))
 			mustHaveNoAnchors(t, n)

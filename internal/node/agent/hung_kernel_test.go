@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // threads is how many threads one filesystem may cost.
@@ -65,7 +66,7 @@ func TestManyMountsOnOneHungStorageCostAFewThreadsAndAllRecover(t *testing.T) {
 	p.MustReport(grant.StateDegraded, targets, dead)
 	mustCostFew(t, n, "the first pass of a new agent")
 	s.resume()
-	within(t, "the lost threads have come back", func() bool { return n.Budget.Abandoned() == 0 })
+	await.Until(t, "the lost threads have come back", func() bool { return n.Budget.Abandoned() == 0 })
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateReady, targets, nil)
 	for target, id := range ids2(t, p) {
@@ -115,7 +116,7 @@ func TestAPodOnHealthyStorageIsServedBehindManyWhoseStorageHangs(t *testing.T) {
 	}
 	mustCostFew(t, n, "the first passes of a new agent")
 	s.resume()
-	within(t, "the lost threads have come back", func() bool { return n.Budget.Abandoned() == 0 })
+	await.Until(t, "the lost threads have come back", func() bool { return n.Budget.Abandoned() == 0 })
 	must(t, n.Agent.Resync(t.Context()))
 	for p := range all {
 		p.Reconcile()
@@ -172,7 +173,7 @@ func TestHungBucketsDoNotPreventProbingAnother(t *testing.T) {
 	for _, target := range []string{"one", "two"} {
 		must(t, unix.Kill(n.supervisor.PID(p.UID+"/"+target), unix.SIGCONT))
 	}
-	within(t, "the lost threads have come back", func() bool { return n.Budget.Abandoned() == 0 })
+	await.Until(t, "the lost threads have come back", func() bool { return n.Budget.Abandoned() == 0 })
 	must(t, n.Agent.Resync(t.Context()))
 	p.AwaitStatus(isReady)
 }
@@ -188,14 +189,14 @@ func TestACanceledProbeChangesNothing(t *testing.T) {
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateDegraded, []string{"data"}, codes("data", "MOUNT_DEAD"))
 	must(t, unix.Kill(pid, unix.SIGCONT))
-	within(t, "the lost thread has come back", func() bool { return n.Budget.Abandoned() == 0 })
+	await.Until(t, "the lost thread has come back", func() bool { return n.Budget.Abandoned() == 0 })
 	pause(t, pid)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	must(t, n.Agent.Resync(ended))
 	p.MustReport(grant.StateDegraded, []string{"data"}, codes("data", "MOUNT_DEAD"))
 	must(t, unix.Kill(pid, unix.SIGCONT))
-	within(t, "the lost thread has come back", func() bool { return n.Budget.Abandoned() == 0 })
+	await.Until(t, "the lost thread has come back", func() bool { return n.Budget.Abandoned() == 0 })
 	must(t, n.Agent.Resync(t.Context()))
 	p.AwaitStatus(isReady)
 }

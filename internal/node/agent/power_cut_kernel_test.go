@@ -21,6 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -52,7 +53,7 @@ func (d ext4Disk) mount() {
 	d.t.Helper()
 	var device *os.File
 	var err error
-	(&gitNode{Node: &agenttest.Node{T: d.t}}).eventually("the disk is unused", func() bool {
+	await.Until(d.t, "the disk is unused", func() bool {
 		device, err = loop.Attach(d.image)
 		return !errors.Is(err, loop.ErrAttached)
 	})

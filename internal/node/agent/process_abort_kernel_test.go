@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // stopHook is a supervisor that does something before it stops a process, once.
@@ -83,7 +84,7 @@ func TestARevocationNeverAbortsAConnectionByDeviceNumber(t *testing.T) {
 	for name, prepare := range map[string]func(n *processNode, p *agenttest.Pod) (gone func()){
 		"it hangs": func(n *processNode, p *agenttest.Pod) func() {
 			pause(t, n.supervisor.PID(p.UID+"/data"))
-			within(t, "a sweep has found it", func() bool {
+			await.Until(t, "a sweep has found it", func() bool {
 				must(t, n.Agent.Resync(t.Context()))
 				p.Reconcile()
 				st := p.Status()

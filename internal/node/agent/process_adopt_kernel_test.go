@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // failingPidfd is a supervisor whose next responses to Pidfd are errors.
@@ -87,11 +88,11 @@ func TestALostSupervisorResponseDuringARolloutDoesNotAffectTheTenant(t *testing.
 			n.Restart()
 			p.Reconcile()
 			must(t, n.Agent.Resync(t.Context()))
-			within(t, "it was taken over", func() bool {
+			await.Until(t, "it was taken over", func() bool {
 				p.Reconcile()
 				return kept.given() == 1+len(fails.resume) && n.supervisor.PID(p.UID+"/data") == pid
 			})
-			within(t, "no pass is asked for", func() bool { p.Reconcile(); return !n.API.TakeQueued(p.UID) })
+			await.Until(t, "no pass is asked for", func() bool { p.Reconcile(); return !n.API.TakeQueued(p.UID) })
 			if got, err := c.HeldRead(h); err != nil || string(got) != "a.txt\n" {
 				t.Errorf("the tenant's open file: %q, %v", got, err)
 			}
@@ -120,7 +121,7 @@ func TestAProcessThatExitedBeforeItsAdoptionIsReplaced(t *testing.T) {
 		if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
 			t.Errorf("%v: %q, %v", gone, got, err)
 		}
-		within(t, "the one before has ended", func() bool { return len(n.supervisor.Children()) == 1 })
+		await.Until(t, "the one before has ended", func() bool { return len(n.supervisor.Children()) == 1 })
 	}
 }
 
@@ -142,5 +143,5 @@ func TestARevocationStopsAProcessThatIsNotAdoptedYet(t *testing.T) {
 		t.Error("it was not stopped")
 	}
 	must(t, unix.Kill(stopped, unix.SIGCONT))
-	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
+	await.Until(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // recordEvents restarts the agent with a recorder for its Events.
@@ -33,14 +34,14 @@ func (n *processNode) mustReportNoDataLoss(p *agenttest.Pod, events *recordedEve
 	p.Grant()
 	p.AwaitStatus(isReady)
 	end()
-	within(t, "the process has ended", func() bool { return n.folders.ended() > ended })
+	await.Until(t, "the process has ended", func() bool { return n.folders.ended() > ended })
 	// Once a later loss is reported, any earlier one has been too.
 	n.folder("after", "a.txt", unstorableName)
 	p.Grant(bucketGrant("after", "after", grant.ReadWrite))
 	p.AwaitStatus(isReady)
 	p.Grant()
 	p.AwaitStatus(isReady)
-	within(t, "the later loss is reported", func() bool { return strings.Contains(events.String(), agent.ReasonContentLost+" after ") })
+	await.Until(t, "the later loss is reported", func() bool { return strings.Contains(events.String(), agent.ReasonContentLost+" after ") })
 	if strings.Contains(events.String(), agent.ReasonContentLost+" data ") {
 		t.Errorf("the events are:\n%s", events)
 	}
@@ -89,7 +90,7 @@ func TestAResyncJustAfterAProcessExitsKeepsItsExitStatus(t *testing.T) {
 		for range 5 {
 			before := w.lists.Load()
 			must(t, n.Agent.Resync(t.Context()))
-			within(t, "the supervisor was asked what runs", func() bool { return w.lists.Load() > before })
+			await.Until(t, "the supervisor was asked what runs", func() bool { return w.lists.Load() > before })
 		}
 	}))
 	n.mustReportNoDataLoss(p, events, func() {})

@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func isReady(st *grant.Status) bool { return st.State == grant.StateReady }
@@ -63,7 +64,7 @@ func TestAFUSEMountIsGrantedAndRevoked(t *testing.T) {
 		p.Grant()
 		p.AwaitStatus(isReady)
 		absent(t, filepath.Join(treeOf(n.Node, p), "data"))
-		within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
+		await.Until(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 		must(t, c.Stop())
 		n.API.Delete(p.UID)
 		p.Reconcile()
@@ -90,7 +91,7 @@ func TestAProcessThatFailsToStartIsAFailureAndLeavesNothing(t *testing.T) {
 			t.Errorf("%s: %+v", source, st)
 		}
 		absent(t, filepath.Join(treeOf(n.Node, p), "data"))
-		within(t, "no process is left", func() bool { return len(n.supervisor.Children()) == 0 })
+		await.Until(t, "no process is left", func() bool { return len(n.supervisor.Children()) == 0 })
 	}
 }
 
@@ -203,7 +204,7 @@ func TestADeadProcessIsNotReplacedByAnUnresponsiveOne(t *testing.T) {
 	if names, err := c.ReadDir(in + "data"); err == nil {
 		t.Errorf("a dead mount lists %q", names)
 	}
-	within(t, "the one that does not respond has ended", func() bool { return len(n.supervisor.Children()) == 0 })
+	await.Until(t, "the one that does not respond has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 	must(t, os.Remove(silent))
 	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
@@ -225,7 +226,7 @@ func TestASupervisorThatIsReplacedCostsItsMountsASecond(t *testing.T) {
 	}
 	for range 5 {
 		var again time.Duration
-		within(t, "it was tried", func() bool { again = p.Reconcile(); return again > 100*time.Millisecond })
+		await.Until(t, "it was tried", func() bool { again = p.Reconcile(); return again > 100*time.Millisecond })
 		if again > time.Second {
 			t.Errorf("the next attempt is in %v, although replacing a supervisor takes only a second or two", again)
 		}
@@ -262,7 +263,7 @@ func TestAnAgentThatCannotReachTheSupervisorReportsNothingAboutUnknownProcesses(
 		t.Errorf("%d status writes, want %d: %+v", got, writes, p.Status())
 	}
 	must(t, os.Rename(socket+".away", socket))
-	within(t, "the agent has heard from the supervisor", func() bool { p.Reconcile(); return n.API.TakeQueued(p.UID) || isReady(p.Status()) })
+	await.Until(t, "the agent has heard from the supervisor", func() bool { p.Reconcile(); return n.API.TakeQueued(p.UID) || isReady(p.Status()) })
 	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" || len(n.supervisor.Children()) != 1 {
 		t.Errorf("%q, %v, %v", got, err, n.supervisor.Children())
@@ -281,7 +282,7 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 	pause(t, hung)
 	// A sweep leaves out a Pod whose pass is under way.
 	var st *grant.Status
-	within(t, "a sweep has found it", func() bool {
+	await.Until(t, "a sweep has found it", func() bool {
 		must(t, n.Agent.Resync(t.Context()))
 		p.Reconcile()
 		st = p.Status()
@@ -301,7 +302,7 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 	}
 	third.Grant()
 	third.AwaitStatus(isReady)
-	within(t, "its process has ended", func() bool { return len(n.supervisor.Children()) == 2 })
+	await.Until(t, "its process has ended", func() bool { return len(n.supervisor.Children()) == 2 })
 	stuck := waits(t, filepath.Join(treeOf(n.Node, p), "data"), func() error {
 		_, err := c.ReadDir(in + "data")
 		return err
@@ -317,7 +318,7 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 		t.Error("a call into the revoked mount still waits")
 	}
 	must(t, unix.Kill(hung, unix.SIGKILL)) // as the supervisor does in the end
-	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 1 })
+	await.Until(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 1 })
 }
 
 func TestARevocationUnblocksCallersOfAProcessWhoseHangIsUndetected(t *testing.T) {
@@ -346,7 +347,7 @@ func TestARevocationUnblocksCallersOfAProcessWhoseHangIsUndetected(t *testing.T)
 		t.Errorf("the process was not given its time to store what was written: %v", left)
 	}
 	must(t, unix.Kill(pid, unix.SIGCONT))
-	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
+	await.Until(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }
 
 func TestOpenFilesOfARevokedFUSEMountFail(t *testing.T) {
@@ -363,7 +364,7 @@ func TestOpenFilesOfARevokedFUSEMountFail(t *testing.T) {
 	if _, err := c.HeldRead(held); err == nil {
 		t.Error("what was revoked can be read on")
 	}
-	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
+	await.Until(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }
 
 func TestDataLossInARevokedMountIsReported(t *testing.T) {
@@ -398,14 +399,14 @@ func TestDataLossInARevokedMountIsReported(t *testing.T) {
 	p.Grant(in[0])
 	p.AwaitStatus(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 1 })
 	must(t, unix.Kill(stopped, unix.SIGKILL)) // as the supervisor does in the end
-	within(t, "the other losses are reported", func() bool {
+	await.Until(t, "the other losses are reported", func() bool {
 		return reported(agent.ReasonContentLost, "bad ", "2 files could not be stored") &&
 			reported(agent.ReasonContentLost, "taken ", "2 files could not be stored") &&
 			reported(agent.ReasonContentLost, "killed ", "killed by signal 9 (killed)")
 	})
 	p.Grant()
 	p.AwaitStatus(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 0 })
-	within(t, "every process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
+	await.Until(t, "every process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 	if reported(agent.ReasonContentLost, "good ") {
 		t.Errorf("Events report a loss of what was stored:\n%s", events)
 	}
@@ -420,7 +421,7 @@ func TestAnOrphanedProcessIsStopped(t *testing.T) {
 	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "data"), 0))
 	n.Restart()
 	p.AwaitStatus(isReady)
-	within(t, "one process is left", func() bool { return len(n.supervisor.Children()) == 1 })
+	await.Until(t, "one process is left", func() bool { return len(n.supervisor.Children()) == 1 })
 }
 
 func TestAProcessThatNeverHadAMountIsStopped(t *testing.T) {
@@ -444,7 +445,7 @@ func TestAProcessThatNeverHadAMountIsStopped(t *testing.T) {
 	}
 	ended := func(id string) {
 		t.Helper()
-		within(t, "it has ended", func() bool {
+		await.Until(t, "it has ended", func() bool {
 			child, err := n.supervisor.Client().Child(t.Context(), id)
 			must(t, err)
 			if child.Exit != nil && child.Exit.Signal != unix.SIGTERM {
@@ -526,8 +527,8 @@ func TestADeletedPodLeavesNoProcessAndItsLostWritesAreReported(t *testing.T) {
 	must(t, c.Stop())
 	n.API.Delete(p.UID)
 	p.Reconcile()
-	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
-	within(t, "the loss is reported", func() bool { return strings.Contains(events.String(), agent.ReasonContentLost+" data ") })
+	await.Until(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
+	await.Until(t, "the loss is reported", func() bool { return strings.Contains(events.String(), agent.ReasonContentLost+" data ") })
 	clean(t, n.Node, p)
 	if _, err := os.Stat(filepath.Join(n.folders.root, "bucket/b.txt")); err != nil {
 		t.Error(err)
@@ -542,7 +543,7 @@ func TestAnExternalUnmountStopsTheMountsProcess(t *testing.T) {
 	p.Annotate(nil)
 	must(t, n.Agent.Resync(t.Context()))
 	p.Reconcile()
-	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
+	await.Until(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }
 
 func TestAPodDeletedWhileTheSupervisorIsUnreachableLeavesNoProcess(t *testing.T) {
@@ -559,7 +560,7 @@ func TestAPodDeletedWhileTheSupervisorIsUnreachableLeavesNoProcess(t *testing.T)
 	n.API.Delete(p.UID)
 	p.Reconcile()
 	must(t, os.Rename(socket+".away", socket))
-	within(t, "the process has ended", func() bool {
+	await.Until(t, "the process has ended", func() bool {
 		_, children, err := n.supervisor.Client().List(t.Context())
 		return err == nil && !slices.ContainsFunc(children, func(c supervisor.Child) bool { return c.Exit == nil })
 	})

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestAServerOutageUnderAMountIsReported(t *testing.T) {
@@ -26,7 +27,7 @@ func TestAServerOutageUnderAMountIsReported(t *testing.T) {
 			return does(p.Status())
 		}
 	}
-	within(t, "it is reported", swept(isDead("data")))
+	await.Until(t, "it is reported", swept(isDead("data")))
 	if st := p.Status(); st.State != grant.StateDegraded || !strings.Contains(st.Messages["data"], "cannot reach its server: EHOSTUNREACH") {
 		t.Errorf("the status is %+v", st)
 	}
@@ -34,7 +35,7 @@ func TestAServerOutageUnderAMountIsReported(t *testing.T) {
 		t.Errorf("what the process can respond by itself: %v", err)
 	}
 	must(t, os.Remove(down))
-	within(t, "its recovery is reported", swept(isReady))
+	await.Until(t, "its recovery is reported", swept(isReady))
 	if got := n.supervisor.PID(p.UID + "/data"); got != pid {
 		t.Errorf("the process was replaced: %d, was %d", got, pid)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // unswappable is a mount table in which nothing takes the place of another mount, while
@@ -41,7 +42,7 @@ func TestTheLastFailureOfARemountedMountStaysInItsStatusUntilItIsRevoked(t *test
 	// No status write succeeds, and the remount does not wait for one.
 	n.API.SetError(agent.ErrConflict)
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-	within(t, "it is remounted", func() bool {
+	await.Until(t, "it is remounted", func() bool {
 		p.Reconcile()
 		return strings.Contains(events.String(), "Warning "+agent.ReasonRemounted+" data")
 	})
@@ -71,7 +72,7 @@ func TestAFailedSwapIsRetriedWithBackoff(t *testing.T) {
 	for want := range 2 {
 		tried := s.n.Load()
 		var again time.Duration
-		within(t, "it was tried", func() bool { again = p.Reconcile(); return s.n.Load() > tried })
+		await.Until(t, "it was tried", func() bool { again = p.Reconcile(); return s.n.Load() > tried })
 		if least := 450 * time.Millisecond << want; again < least {
 			t.Errorf("after failure %d the next try is due in %v, expected %v or more", want+1, again, least)
 		}
@@ -79,7 +80,7 @@ func TestAFailedSwapIsRetriedWithBackoff(t *testing.T) {
 			t.Errorf("%d tries, expected %d", got, tried+1)
 		}
 	}
-	within(t, "no process is left", func() bool { return len(n.supervisor.Children()) == 0 })
+	await.Until(t, "no process is left", func() bool { return len(n.supervisor.Children()) == 0 })
 	if after := mountsAt(t, point); len(after) != 1 || after[0].ID != before[0].ID {
 		t.Errorf("the mounts at the target are %+v, were %+v", after, before)
 	}

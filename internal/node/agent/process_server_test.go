@@ -27,6 +27,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // folderEnv makes the test binary, run by a supervisor, a filesystem that shows this
@@ -194,32 +195,12 @@ func bucketGrant(source, target string, mode grant.Mode) grant.Mount {
 	return grant.Mount{Kind: grant.KindBucket, Source: source, Target: target, Mode: mode, AllowExec: true}
 }
 
-// within waits for something that other processes bring about.
-func within(t testing.TB, what string, holds func() bool) {
-	t.Helper()
-	withinTime(t, time.Minute, what, holds)
-}
-
-func withinTime(t testing.TB, bound time.Duration, what string, holds func() bool) {
-	t.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	late := time.After(bound)
-	for !holds() {
-		select {
-		case <-tick.C:
-		case <-late:
-			t.Fatalf("not within %v: %s", bound, what)
-		}
-	}
-}
-
 // pause stops a process, and returns when none of its threads runs any more: the one
 // that takes the signal notifies the others, which respond until then.
 func pause(t testing.TB, pid int) {
 	t.Helper()
 	must(t, unix.Kill(pid, unix.SIGSTOP))
-	within(t, "every thread has stopped", func() bool {
+	await.Until(t, "every thread has stopped", func() bool {
 		threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/[0-9]*/stat", pid))
 		must(t, err)
 		return len(threads) > 0 && !slices.ContainsFunc(threads, func(path string) bool {
@@ -254,7 +235,7 @@ func waits(t testing.TB, point string, read func() error) <-chan error {
 	before := calls(t, point)
 	ended := make(chan error, 1)
 	go func() { ended <- read() }()
-	within(t, "a call waits", func() bool { return calls(t, point) > before })
+	await.Until(t, "a call waits", func() bool { return calls(t, point) > before })
 	return ended
 }
 

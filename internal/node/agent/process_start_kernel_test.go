@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // gated is a supervisor that starts nothing before its gate is opened, and counts who waits
@@ -101,7 +102,7 @@ func TestPodsThatWaitForTheirProcessesBlockNoOtherPod(t *testing.T) {
 	if st := q.Status(); st == nil || st.State != grant.StateReady {
 		t.Errorf("another Pod's status is %+v", st)
 	}
-	within(t, "all of them wait", func() bool { return g.count() == len(pods) })
+	await.Until(t, "all of them wait", func() bool { return g.count() == len(pods) })
 	for _, p := range pods {
 		for range 3 {
 			p.Reconcile()
@@ -182,19 +183,19 @@ func TestACanceledProcessStartLeavesNothing(t *testing.T) {
 				p.Reconcile()
 				switch begun {
 				case "not begun":
-					within(t, "it waits", func() bool { return g.count() == 1 })
+					await.Until(t, "it waits", func() bool { return g.count() == 1 })
 				case "silent":
-					within(t, "it runs", func() bool { return len(n.supervisor.Children()) == 1 })
+					await.Until(t, "it runs", func() bool { return len(n.supervisor.Children()) == 1 })
 				case "ready": // and no pass has taken it
-					within(t, "it waits", func() bool { return g.count() == 1 })
+					await.Until(t, "it waits", func() bool { return g.count() == 1 })
 					must(t, os.Remove(silent))
 					g.open()
-					within(t, "a pass is asked for", func() bool { return n.API.TakeQueued(p.UID) })
+					await.Until(t, "a pass is asked for", func() bool { return n.API.TakeQueued(p.UID) })
 				}
 				end(n, p)
-				within(t, "none waits, and none runs", func() bool { return g.count() == 0 && len(n.supervisor.Children()) == 0 })
+				await.Until(t, "none waits, and none runs", func() bool { return g.count() == 0 && len(n.supervisor.Children()) == 0 })
 				if name != "the agent ends" { // what it has goes with it
-					within(t, "what it had is given back", func() bool { return n.folders.ended() >= 1 })
+					await.Until(t, "what it had is given back", func() bool { return n.folders.ended() >= 1 })
 				}
 				if name == "the Pod is deleted" {
 					clean(t, n.Node, p)
@@ -216,7 +217,7 @@ func TestARemountBlocksNoOtherMount(t *testing.T) {
 	g.shut()
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 	p.AwaitStatus(isDead("data"))
-	within(t, "one is on its way", func() bool { p.Reconcile(); return g.count() == 1 })
+	await.Until(t, "one is on its way", func() bool { p.Reconcile(); return g.count() == 1 })
 	for range 3 {
 		if again := p.Reconcile(); again != 0 {
 			t.Errorf("it is requeued in %v, although the job enqueues it", again)
@@ -241,9 +242,9 @@ func TestARemountBlocksNoOtherMount(t *testing.T) {
 	g.shut()
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 	p.AwaitStatus(isDead("data"))
-	within(t, "one is on its way", func() bool { p.Reconcile(); return g.count() == 1 })
+	await.Until(t, "one is on its way", func() bool { p.Reconcile(); return g.count() == 1 })
 	p.Grant()
 	p.AwaitStatus(isReady)
 	absent(t, filepath.Join(treeOf(n.Node, p), "data"))
-	within(t, "none waits, and none runs", func() bool { return g.count() == 0 && len(n.supervisor.Children()) == 0 })
+	await.Until(t, "none waits, and none runs", func() bool { return g.count() == 0 && len(n.supervisor.Children()) == 0 })
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // observed checks the samples of one of the agent's histograms.
@@ -51,7 +52,7 @@ func TestTheTimeToReadyCountsFromTheRequest(t *testing.T) {
 	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
 	clock.Step(time.Hour)
 	s.resume()
-	eventually(t, "the storage is back", nil, func() bool { return n.Budget.Abandoned() == 0 })
+	await.Until(t, "the storage is back", func() bool { return n.Budget.Abandoned() == 0 })
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	observed(t, n, "ready_seconds", 2, 3*time.Second)
@@ -61,7 +62,7 @@ func TestTheTimeToReadyCountsFromTheRequest(t *testing.T) {
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
 	s.resume()
-	eventually(t, "the storage is back", nil, func() bool { return n.Budget.Abandoned() == 0 })
+	await.Until(t, "the storage is back", func() bool { return n.Budget.Abandoned() == 0 })
 	n.Restart()
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	observed(t, n, "ready_seconds", 0, 0)

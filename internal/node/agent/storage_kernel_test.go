@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // shortTimeout is how long an agent waits for storage in these tests.
@@ -49,32 +50,6 @@ func (b *bindCounter) Attach(m mnt.Detached, target *beneath.Dir) (mnt.Record, e
 	return b.Table.Attach(m, target)
 }
 
-// eventually waits for ok, as long as something else has not ended.
-func eventually(t testing.TB, what string, ended <-chan struct{}, ok func() bool) {
-	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for late := time.After(time.Minute); ; {
-		over := false
-		select {
-		case <-ended:
-			over = true // and what has come before counts
-		default:
-		}
-		if ok() {
-			return
-		}
-		if over {
-			t.Fatalf("it ended before: %s", what)
-		}
-		select {
-		case <-tick.C:
-		case <-late:
-			t.Fatalf("not within a minute: %s", what)
-		}
-	}
-}
-
 func TestStorageThatHangsUnderOnePodDelaysNoOtherAndNoneOfItsOtherGrants(t *testing.T) {
 	t.Parallel()
 	// Below the storage's root the source itself hangs; its root is opened without
@@ -97,8 +72,17 @@ func TestStorageThatHangsUnderOnePodDelaysNoOtherAndNoneOfItsOtherGrants(t *test
 			}()
 			<-arrived
 			q.MustReport(grant.StateReady, []string{"u2"}, nil)
-			eventually(t, "the Pod's other grant is mounted", ended, func() bool {
+			await.Until(t, "the Pod's other grant is mounted", func() bool {
+				hasEnded := false
+				select {
+				case <-ended:
+					hasEnded = true
+				default:
+				}
 				_, err := p.Ctr.ReadFile(in + "u2/f")
+				if err != nil && hasEnded {
+					t.Fatalf("the reconcile ended without the Pod's other grant: %v", err)
+				}
 				return err == nil
 			})
 			<-ended
@@ -127,7 +111,7 @@ func TestStorageThatHangsUnderOnePodDelaysNoOtherAndNoneOfItsOtherGrants(t *test
 				t.Errorf("%d mounts were made, of which 2 are to be seen", made)
 			}
 			s.resume()
-			eventually(t, "the lost thread has come back", nil, func() bool { return n.Budget.Abandoned() == 0 })
+			await.Until(t, "the lost thread has come back", func() bool { return n.Budget.Abandoned() == 0 })
 			clock.Step(30 * time.Second)
 			p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 			p.Annotate(nil)
@@ -185,7 +169,7 @@ func TestAGrantWhoseStorageHangsIsDeadUntilItRespondsAgain(t *testing.T) {
 	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
 	undisturbed(t, n, p, before)
 	s.resume()
-	eventually(t, "the lost thread has come back", nil, func() bool { return n.Budget.Abandoned() == 0 })
+	await.Until(t, "the lost thread has come back", func() bool { return n.Budget.Abandoned() == 0 })
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	undisturbed(t, n, p, before)

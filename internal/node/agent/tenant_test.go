@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // tenantArg makes a copy of the running binary the program of a tenant who wants
@@ -251,14 +252,8 @@ func forking(t *testing.T, n *agenttest.Node, p *agenttest.Pod, what string) (le
 		if text := output(); text != "" {
 			t.Errorf("the child could not read any more, this held nothing: %s", text)
 		}
-		end := time.After(testTimeout)
-		for processes(t, n, p) != before { // its program lies in u2
-			select {
-			case <-time.After(time.Millisecond):
-			case <-end:
-				t.Fatal("the child does not end")
-			}
-		}
+		// The child's program lies in u2.
+		await.Until(t, "the child has exited", func() bool { return processes(t, n, p) == before })
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestDescribeReportsTheNodeAndItsMounts(t *testing.T) {
@@ -146,7 +147,7 @@ func TestAHungClaimDelaysDescribeByItsTimeoutAndCostsOneThread(t *testing.T) {
 		t.Errorf("%d threads are lost", lost)
 	}
 	s.resume()
-	eventually(t, "the thread is back", nil, func() bool { return n.Budget.Abandoned() == 0 })
+	await.Until(t, "the thread is back", func() bool { return n.Budget.Abandoned() == 0 })
 	want.Responsive = true
 	if facts, _ := n.Agent.Describe(t.Context()); facts.Claim != want {
 		t.Errorf("when it responds again: %+v", facts.Claim)

@@ -21,6 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -75,7 +76,7 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 			case "with its Pod running":
 				lost.Restart()
 				mustReportOnWorkspace(old, grant.CodeSuperseded, "taken over")
-				await(lost, "writes fail", func() bool { return errors.Is(old.Ctr.Chmod(in+"w/file", 0o644), unix.EROFS) })
+				await.Until(lost.T, "writes fail", func() bool { return errors.Is(old.Ctr.Chmod(in+"w/file", 0o644), unix.EROFS) })
 				must(t, lost.Agent.Resync(t.Context()))
 				if old.AwaitStatus(fails("w", grant.CodeMountDead)); saveNow(old, "w").Code != grant.CodeSuperseded {
 					t.Error("a save on request succeeds")
@@ -109,7 +110,7 @@ func TestASecondPodWaitsWithAReasonAndAnEndedPodOnlyForAWhile(t *testing.T) {
 	mustMount(first, m)
 	write(first, "w/file", "work")
 	second.Grant(m)
-	await(n, "a status", func() bool { clock.Step(time.Second); second.Reconcile(); return second.Status() != nil })
+	await.Until(n.T, "a status", func() bool { clock.Step(time.Second); second.Reconcile(); return second.Status() != nil })
 	if st := second.Status(); st.Failed["w"] != grant.CodeWorkspaceInUse || !strings.Contains(st.Messages["w"], "the Pod first on the node node-a") {
 		t.Errorf("the status is %+v", st)
 	}
@@ -125,7 +126,7 @@ func TestASecondPodWaitsWithAReasonAndAnEndedPodOnlyForAWhile(t *testing.T) {
 		t.Errorf("the oldest change is %v s old", n.Metric("workspace_unsaved_seconds"))
 	}
 	restoreClaim()
-	await(n, "the second Pod has it", func() bool { clock.Step(time.Second); second.Reconcile(); return isReady(second.Status()) })
+	await.Until(n.T, "the second Pod has it", func() bool { clock.Step(time.Second); second.Reconcile(); return isReady(second.Status()) })
 	mustRead(second, "w/file", "work")
 }
 
@@ -169,7 +170,7 @@ func TestAFullNodeRefusesAWorkspaceButSavesThoseThatItHas(t *testing.T) {
 	}
 	write(p, "w/final", "f")
 	p.Grant()
-	await(n, "the release", func() bool { p.Reconcile(); return headOf(n).Released })
+	await.Until(n.T, "the release", func() bool { p.Reconcile(); return headOf(n).Released })
 	empty()
 	next := copyNodeBeside(t, n).RunningPod("next")
 	mustMount(next, m)
@@ -199,7 +200,7 @@ func TestADamagedWorkspaceIsRefusedUntilItsUserAcceptsTheLoss(t *testing.T) {
 	undo()
 	damage(head.Chain[1].Name, "precious", "previous")
 	mustRefuse(p, m, grant.CodeWorkspaceRefused, "set the takeover "+head.Chain[1].Name+" to lose all changes since the save of")
-	await(n, "the release", func() bool { return headOf(n).Released })
+	await.Until(n.T, "the release", func() bool { return headOf(n).Released })
 
 	m.Takeover = head.Chain[1].Name
 	mustMount(p, m)
@@ -308,7 +309,7 @@ func TestAHungClaimGivesAMountAReasonAndBlocksNoOtherSave(t *testing.T) {
 	}
 	s.die(t)
 	s.unmount(t)
-	await(n, "the mount", func() bool { clock.Step(time.Second); p.Reconcile(); return isReady(p.Status()) })
+	await.Until(n.T, "the mount", func() bool { clock.Step(time.Second); p.Reconcile(); return isReady(p.Status()) })
 	mustRead(p, "w/file", "work")
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -47,11 +48,6 @@ func headOf(n *agenttest.Node) (head generations.Record) {
 	return head
 }
 
-func await(n *agenttest.Node, what string, holds func() bool) {
-	n.T.Helper()
-	(&gitNode{Node: n}).eventually(what, holds)
-}
-
 // copyNodeBeside returns another node with the claim of n.
 func copyNodeBeside(t *testing.T, n *agenttest.Node) *agenttest.Node {
 	t.Helper()
@@ -71,7 +67,7 @@ func suspend(p *agenttest.Pod) {
 // awaitNoViewsOf waits for the savers' cleanup, which continues after the agent has stopped listing the workspaces.
 func awaitNoViewsOf(p *agenttest.Pod) {
 	p.N.T.Helper()
-	await(p.N, "the Pod's views are removed", func() bool {
+	await.Until(p.N.T, "the Pod's views are removed", func() bool {
 		left, _ := filepath.Glob(filepath.Join(p.N.Overlay.Root, "views", p.UID+".*"))
 		return len(left) == 0
 	})
@@ -80,7 +76,7 @@ func awaitNoViewsOf(p *agenttest.Pod) {
 // awaitForgotten waits until the agent has nothing left of an ended Pod.
 func awaitForgotten(p *agenttest.Pod) {
 	p.N.T.Helper()
-	await(p.N, "the Pod is forgotten", func() bool {
+	await.Until(p.N.T, "the Pod is forgotten", func() bool {
 		p.Reconcile()
 		return !slices.ContainsFunc(p.N.Agent.Views(), func(v nodeview.Pod) bool { return v.UID == p.UID })
 	})
@@ -172,7 +168,7 @@ func TestAWorkspaceContinuesInTheNextPodOnAnyNode(t *testing.T) {
 	first.copyIn(a).run("git rm -q run.sh; echo more >>README.md; git commit -qam one; echo draft >notes; chmod 750 .")
 
 	b.Grant(app)
-	await(second.Node, "the second Pod waits", func() bool { b.Reconcile(); return len(second.Agent.Views()[0].Mounts) == 0 })
+	await.Until(second.T, "the second Pod waits", func() bool { b.Reconcile(); return len(second.Agent.Views()[0].Mounts) == 0 })
 	suspend(a)
 	second.ready(b)
 	const state = "git status --short --branch; git log -1 --format=%s; stat -c %a .; ls"
@@ -234,7 +230,7 @@ func TestAResumeOnTheSameNodeNeedsNoRestoreUnlessTheOwnerOrSizeDiffers(t *testin
 		t.Errorf("the node keeps %v", images())
 	}
 	must(t, errors.Join(os.RemoveAll(snapshotDir(n, workspaceRef)), n.Agent.Resync(t.Context())))
-	await(n, "the image is evicted", func() bool { return len(images()) == 0 })
+	await.Until(n.T, "the image is evicted", func() bool { return len(images()) == 0 })
 	mustHaveNoViews(t, n)
 }
 
@@ -271,7 +267,7 @@ func TestAWorkspaceIsSavedPeriodicallyAndOnRequestOnlyIfItHasChanged(t *testing.
 	m.SaveInterval = time.Second
 	mustMount(p, m, scratch("plain"))
 	write(p, "w/large", strings.Repeat("x", 2*mebibyte))
-	await(n, "a periodic save", func() bool { return headOf(n).LastSave().Size > 2*mebibyte })
+	await.Until(n.T, "a periodic save", func() bool { return headOf(n).LastSave().Size > 2*mebibyte })
 
 	// Neither another interval nor a discard touches the mount.
 	held, err := p.Ctr.Hold(in + "w/large")
@@ -374,7 +370,7 @@ func TestTheReportsOnAFinalSaveEndWithItAlsoIfTheAgentHasForgottenThePod(t *test
 	mustReportOnWorkspace(p, grant.CodeSaveFailed, "")
 	failing, _ := n.API.Pod(p.UID)
 	restoreClaim()
-	await(n, "the final save", func() bool { return len(overlay.List(n.Overlay.Root)) == 0 })
+	await.Until(n.T, "the final save", func() bool { return len(overlay.List(n.Overlay.Root)) == 0 })
 	n.Restart()
 	for _, left := range []plan.Pod{{Ready: failing.Ready}, {SnapshotStatus: failing.SnapshotStatus}} {
 		n.API.Update(p.UID, func(api *plan.Pod) { api.Ready, api.SnapshotStatus = left.Ready, left.SnapshotStatus })
@@ -407,7 +403,7 @@ func TestARevokedWorkspaceIsNotReleasedWhileItCanBeWritten(t *testing.T) {
 	p.Grant()
 	p.AwaitStatus(fails("w", grant.CodeHeld))
 	must(t, p.Ctr.WriteFile("held", []byte(strings.Repeat("x", mebibyte)), 0o644))
-	await(n, "a periodic save", func() bool { return headOf(n).LastSave().Size > mebibyte })
+	await.Until(n.T, "a periodic save", func() bool { return headOf(n).LastSave().Size > mebibyte })
 
 	must(t, p.Ctr.Chdir("/"))
 	mustReportOnWorkspace(p, grant.CodeSaveFailed, "open for writing")

@@ -14,6 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestATokenGetsItsOwnSessionInTheSDKFormat(t *testing.T) {
@@ -273,7 +274,7 @@ func TestAHungAPIDoesNotDelayAValidSession(t *testing.T) {
 	w.step(5 * time.Second)
 	first := make(chan reply, 1)
 	go func() { first <- w.get("t") }()
-	w.until("the Secret is not read", func() bool { return w.api.readCount() > before })
+	await.Until(w, "the Secret is read", func() bool { return w.api.readCount() > before })
 	w.step(2 * time.Second)
 	if got := <-first; got.AccessKeyID != "ONE" {
 		t.Fatalf("%d %s", got.status, got.body)
@@ -299,7 +300,7 @@ func TestAClosedSessionIsNeitherServedNorReported(t *testing.T) {
 	w.api.remove("s")
 	before := w.api.readCount()
 	w.step(secret.PollInterval)
-	w.until("the other one is not polled", func() bool { return w.api.readCount() > before })
+	await.Until(w, "the other one is polled", func() bool { return w.api.readCount() > before })
 	w.wantNoReport("closed", reported)
 	// The same token may be opened again: an agent that comes back adopts it.
 	w.open("t", "other")
@@ -314,7 +315,7 @@ func TestARequestThatWaitsWhenItsSessionIsClosedGetsNothing(t *testing.T) {
 	_, closeIt := w.open("t", "s")
 	got := make(chan reply, 1)
 	go func() { got <- w.get("t") }()
-	w.until("the request does not wait", func() bool { return w.clock.HasWaiters() })
+	await.Until(w, "the request waits", func() bool { return w.clock.HasWaiters() })
 	closeIt()
 	if r := <-got; r.status != http.StatusForbidden || r.body != "" {
 		t.Errorf("%d %s", r.status, r.body)

@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/awscreds"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const canary = "canary-5be20c"
@@ -186,22 +187,8 @@ func (w *world) wantNoReport(what string, reported reports) {
 // step advances the clock once a timer is waiting on it.
 func (w *world) step(d time.Duration) {
 	w.Helper()
-	w.until("no timer is waiting", w.clock.HasWaiters)
+	await.Until(w, "a timer is waiting", w.clock.HasWaiters)
 	w.clock.Step(d)
-}
-
-func (w *world) until(what string, done func() bool) {
-	w.Helper()
-	deadline := time.After(testTimeout)
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for !done() {
-		select {
-		case <-tick.C:
-		case <-deadline:
-			w.Fatal(what)
-		}
-	}
 }
 
 // reply is a response, with the fields as SDKs name them.

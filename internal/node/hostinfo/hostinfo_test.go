@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestBackingIsInferredFromTypeAndSource(t *testing.T) {
@@ -132,15 +133,7 @@ func TestAHungClaimCostsOneThreadHoweverOftenItIsProbed(t *testing.T) {
 		t.Errorf("%d threads are lost", got)
 	}
 	close(hanging)
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for late := time.After(time.Minute); budget.Abandoned() != 0; {
-		select {
-		case <-tick.C:
-		case <-late:
-			t.Fatal("the thread does not come back")
-		}
-	}
+	await.Until(t, "the thread has returned", func() bool { return budget.Abandoned() == 0 })
 }
 
 func TestAFreeCountAboveTheTotalMeansNoLimit(t *testing.T) {

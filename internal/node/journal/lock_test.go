@@ -3,6 +3,7 @@ package journal_test
 import (
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -22,7 +23,8 @@ func TestMain(m *testing.M) {
 			defer s.Close() // or it is garbage, and collected with its lock
 		}
 		fmt.Println(err)
-		<-time.After(time.Hour) // with nothing to wait for, the runtime would end it
+		_, _ = io.Copy(io.Discard, os.Stdin) // blocks until the test kills this process
+		return
 	}
 	os.Exit(m.Run())
 }
@@ -70,6 +72,9 @@ func TestAProcessThatIsKilledLeavesNoLock(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "journal")
 	cmd := exec.Command("/proc/self/exe")
 	cmd.Env = append(os.Environ(), dirEnv+"="+dir)
+	if _, err := cmd.StdinPipe(); err != nil {
+		t.Fatal(err)
+	}
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)

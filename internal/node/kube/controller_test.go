@@ -23,6 +23,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/dev/kubetest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // reconciler records each reconcile and calls act in it.
@@ -140,9 +141,9 @@ func run(t *testing.T, client *kubetest.Client, log io.Writer, r Reconciler, bod
 	})
 }
 
-// pass lets d go by.
+// pass advances the fake clock by d, and waits for all that this causes.
 func pass(d time.Duration) {
-	<-time.After(d)
+	await.Expiry(d)
 	synctest.Wait()
 }
 
@@ -383,7 +384,7 @@ func TestReconcilesAreSerialPerPodAndConcurrentAcrossPods(t *testing.T) {
 	}
 	client := newAPI(t, pods...)
 	r := &reconciler{act: func(context.Context, string, int) (time.Duration, error) {
-		<-time.After(time.Second)
+		await.SimulatedLatency(time.Second)
 		return 0, nil
 	}}
 	run(t, client, io.Discard, r, func(c *Controller, _ func()) {
@@ -432,7 +433,7 @@ func TestStoppingWaitsForReconcilesInFlightAndStartsNone(t *testing.T) {
 	client := newAPI(t, pods...)
 	r, log := &reconciler{act: func(ctx context.Context, _ string, _ int) (time.Duration, error) {
 		<-ctx.Done()
-		<-time.After(time.Second) // a step that is not interrupted
+		await.SimulatedLatency(time.Second) // a step that is not interrupted
 		return 0, ctx.Err()
 	}}, &journal{}
 	run(t, client, log, r, func(_ *Controller, stop func()) {

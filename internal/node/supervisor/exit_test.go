@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestAChildThatDoesNotStopIsKilledAfterItsGrace(t *testing.T) {
@@ -96,7 +97,7 @@ func TestHelpersExitWithTheirChild(t *testing.T) {
 			if exit := w.waitFor(k); exit.Code != 0 || exit.Output != "goodbye" {
 				t.Errorf("exit %+v", exit)
 			}
-			eventually(t, "the helper has ended", func() bool { return len(processesOf(ada)) == 0 })
+			await.Until(t, "the helper has ended", func() bool { return len(processesOf(ada)) == 0 })
 		})
 	}
 }
@@ -141,7 +142,7 @@ func TestACacheIsPrivateAndRemovedWithItsChild(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.waitFor(k)
-	eventually(t, "the cache is removed", func() bool { return len(names(t, w.caches)) == 0 })
+	await.Until(t, "the cache is removed", func() bool { return len(names(t, w.caches)) == 0 })
 
 	// What another user has put there is not touched, what the same has left is.
 	for name, uid := range map[string]int{"squat": ada + 1, "mine": ada} {
@@ -170,7 +171,7 @@ func TestACacheIsPrivateAndRemovedWithItsChild(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.serve(time.Minute)
-	eventually(t, "leftovers are removed", func() bool {
+	await.Until(t, "leftovers are removed", func() bool {
 		got := names(t, w.caches)
 		return len(got) == 1 && got[0] == "lost+found"
 	})
@@ -292,7 +293,7 @@ func TestDuringShutdownTheSupervisorRespondsButStartsNothing(t *testing.T) {
 		defer close(stopped)
 		w.stop()
 	}()
-	eventually(t, "it ends", func() bool { return strings.Contains(w.log.String(), "shutting down") })
+	await.Until(t, "it ends", func() bool { return strings.Contains(w.log.String(), "shutting down") })
 	if _, err := w.tryStart(nil, "exit", "0", ""); !errors.Is(err, supervisor.ErrUnavailable) || !strings.Contains(err.Error(), "shutting down") {
 		t.Errorf("a start: %v", err)
 	}

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func (w *world) dial() *net.UnixConn {
@@ -186,7 +187,7 @@ func TestDisconnectedClientsLeakNothing(t *testing.T) {
 	}
 	write.Close()
 	exe.Close()
-	eventually(t, "the children are ended", func() bool {
+	await.Until(t, "the children are ended", func() bool {
 		_, all, err := w.List(t.Context())
 		if err != nil {
 			t.Fatal(err)
@@ -199,7 +200,7 @@ func TestDisconnectedClientsLeakNothing(t *testing.T) {
 		return len(all) == 20 && len(processesOf(ada)) == 0
 	})
 	read.Close()
-	eventually(t, "nothing is open", func() bool { return len(names(t, "/proc/self/fd")) <= before })
+	await.Until(t, "nothing is open", func() bool { return len(names(t, "/proc/self/fd")) <= before })
 }
 
 func TestAClientThatDoesNotReadIsDisconnected(t *testing.T) {
@@ -213,7 +214,7 @@ func TestAClientThatDoesNotReadIsDisconnected(t *testing.T) {
 	if _, err := c.Write([]byte(`{"protocol":1,"op":"list"}`)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the supervisor gives up", func() bool { return strings.Contains(w.log.String(), "sending a response failed") })
+	await.Until(t, "the supervisor gives up", func() bool { return strings.Contains(w.log.String(), "sending a response failed") })
 	if _, all, err := w.List(t.Context()); err != nil || len(all) != 30 {
 		t.Errorf("%d, %v", len(all), err)
 	}
@@ -318,7 +319,7 @@ func TestOnlyRootIsServed(t *testing.T) {
 	if code, out := ask(); code != 0 {
 		t.Errorf("another user got a response: %d %s", code, out)
 	}
-	eventually(t, "the refusal is in the log", func() bool { return strings.Contains(w.log.String(), `"uid":12345,"error":null`) })
+	await.Until(t, "the refusal is in the log", func() bool { return strings.Contains(w.log.String(), `"uid":12345,"error":null`) })
 }
 
 func TestTheSocketMustBeOwnedByRoot(t *testing.T) {

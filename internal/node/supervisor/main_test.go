@@ -373,21 +373,6 @@ func polled(t *testing.T, f *os.File) (is bool) {
 	return is
 }
 
-// eventually waits for a condition that another process brings about.
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	ticker := time.NewTicker(5 * time.Millisecond)
-	defer ticker.Stop()
-	late := time.After(testTimeout)
-	for !holds() {
-		select {
-		case <-ticker.C:
-		case <-late:
-			t.Fatalf("%s: not within %v", what, testTimeout)
-		}
-	}
-}
-
 // processesOf are the processes of a user, and zombies that are left to this process.
 func processesOf(uid int) (found []string) {
 	dirs, _ := filepath.Glob("/proc/[0-9]*")

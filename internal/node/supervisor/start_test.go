@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestAChildHasWhatItWasGivenAndNothingElse(t *testing.T) {
@@ -105,7 +106,7 @@ func TestTheExitIsRecordedOnceThePidfdIsReadable(t *testing.T) {
 			t.Errorf("%v does not contain the exit code", exit)
 		}
 	}
-	eventually(t, "the words are in the log", func() bool {
+	await.Until(t, "the words are in the log", func() bool {
 		return strings.Contains(w.log.String(), ": the endpoint is gone\n") && strings.Contains(w.log.String(), "\npod/target ")
 	})
 }
@@ -314,11 +315,11 @@ func TestTwoHundredStartsLeakNothing(t *testing.T) {
 		}
 	}
 	t.Run("a few", func(t *testing.T) { inner(t, 0, 3) })
-	eventually(t, "quiet", quiet)
+	await.Until(t, "quiet", quiet)
 	before := open()
 	t.Run("many", func(t *testing.T) { inner(t, 3, 203) })
-	eventually(t, "no process and no cache is left", quiet)
-	eventually(t, fmt.Sprintf("%d descriptors are open as before", before), func() bool { return open() <= before })
+	await.Until(t, "no process and no cache is left", quiet)
+	await.Until(t, fmt.Sprintf("%d descriptors are open as before", before), func() bool { return open() <= before })
 }
 
 func TestEnvironmentAndNoteAreNeverPrinted(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestAURLInPlaceOfAPathIsNotLogged(t *testing.T) {
@@ -60,7 +61,7 @@ func TestTheDocumentedQueryFindsThePodsThatMountedADirectoryOnAGivenDay(t *testi
 			r := audit.Record{Pod: pod, PodUID: pod, Mount: grant.Mount{Source: c.source, Target: "t"}, MountedAt: noon(c.mounted)}
 			on := func(day int, action audit.Action, code grant.Code) {
 				if day != never {
-					<-time.After(time.Until(noon(day)))
+					await.Expiry(time.Until(noon(day))) // advances the fake clock
 					r.Action, r.Code = action, code
 					audit.Log(log, r)
 				}

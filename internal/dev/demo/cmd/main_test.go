@@ -13,11 +13,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/dev/demo"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // mainEnv makes the test binary the program.
@@ -94,21 +94,18 @@ func startHalfway(t *testing.T, p *process) (output *os.File) {
 	must(t, p.Start())
 	t.Cleanup(func() { _ = p.Process.Kill() })
 	in.Close()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for late := time.After(time.Minute); len(p.left(t)) == 0; {
+	await.Until(t, "the demo has made its node", func() bool {
+		if len(p.left(t)) > 0 {
+			return true
+		}
 		var info unix.Siginfo
 		err := unix.Waitid(unix.P_PID, p.Process.Pid, &info, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT, nil)
 		if must(t, err); info.Signo != 0 {
 			_ = p.Wait()
 			t.Fatalf("%v: %s", p.ProcessState, p.errs.String())
 		}
-		select {
-		case <-tick.C:
-		case <-late:
-			t.Fatal("it makes no node")
-		}
-	}
+		return false
+	})
 	return output
 }
 

@@ -3,6 +3,7 @@
 package fsfreezetest
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -14,13 +15,13 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // Enter re-executes the test binary in new mount and PID namespaces, and returns there. The test is
@@ -137,9 +138,13 @@ func LockDirectory(t testing.TB, path string) (unlock func()) {
 
 // AwaitSyscall waits until InSyscall is true.
 func AwaitSyscall(pattern string, number int) {
-	for !InSyscall(pattern, number) {
-		time.Sleep(time.Millisecond)
-	}
+	// Without a deadline, Poll cannot fail.
+	_ = await.Poll(context.Background(), "the system call", func() error {
+		if !InSyscall(pattern, number) {
+			return errors.New("no thread is in it")
+		}
+		return nil
+	})
 }
 
 // InSyscall reports whether a thread whose directory in /proc matches pattern is blocked in the system call.

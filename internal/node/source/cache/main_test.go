@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // TestMain runs the tests in their own mount namespace.
@@ -99,7 +101,7 @@ func (f *fixture) expectOnDisk(want string) {
 
 func (f *fixture) awaitWaiters(key string, n int) {
 	f.t.Helper()
-	eventually(f.t, func() bool {
+	await.Until(f.t, "the callers wait", func() bool {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		return f.flights[key] != nil && f.flights[key].waiters == n
@@ -108,7 +110,7 @@ func (f *fixture) awaitWaiters(key string, n int) {
 
 func (f *fixture) awaitFlights() {
 	f.t.Helper()
-	eventually(f.t, func() bool {
+	await.Until(f.t, "nothing is running", func() bool {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		return len(f.running) == 0
@@ -117,19 +119,7 @@ func (f *fixture) awaitFlights() {
 
 func (f *fixture) awaitCleanup() {
 	f.t.Helper()
-	eventually(f.t, func() bool { return f.list(jobsDir) == "[]" })
-}
-
-func eventually(t *testing.T, holds func() bool) {
-	t.Helper()
-	tick, late := time.Tick(time.Millisecond), time.After(time.Minute)
-	for !holds() {
-		select {
-		case <-tick:
-		case <-late:
-			t.Fatal("the condition did not hold within a minute")
-		}
-	}
+	await.Until(f.t, "no job directory is left", func() bool { return f.list(jobsDir) == "[]" })
 }
 
 func expectContent(t *testing.T, dir, want string) {

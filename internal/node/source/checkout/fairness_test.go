@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -75,7 +76,7 @@ func greedy(t *testing.T, hosts int, server *gitserver.HTTPS) (w *world, repo *g
 			})
 		}()
 	}
-	eventually(t, "the greedy Pod has what it gets", func() bool {
+	await.Until(t, "the greedy Pod has what it gets", func() bool {
 		return len(w.store.Jobs()) == dozen && bad.holds.Load() >= 2
 	})
 	return w, repo
@@ -118,7 +119,7 @@ func TestARepositoryQueuedForAThrottledPodIsFetchedForAnother(t *testing.T) {
 		_, err := w.store.Get(t.Context(), ask)
 		first <- err
 	}()
-	eventually(t, "the greedy Pod waits", func() bool { return len(w.store.Jobs()) == dozen+1 })
+	await.Until(t, "the greedy Pod waits", func() bool { return len(w.store.Jobs()) == dozen+1 })
 	for _, p := range w.store.Jobs() {
 		if p.Revision == sha && p.Phase != checkout.PhaseWaiting {
 			t.Errorf("it is %s", p.Phase)
@@ -145,11 +146,11 @@ func TestAQueuedRequestWithAWrongCredentialDoesNotBlockOthers(t *testing.T) {
 			URL: server.URL(repo.Name), Revision: sha, Consumer: "greedy/too", Pod: "greedy", Credential: &checkout.Credential{Token: "guess"},
 		})
 	}()
-	eventually(t, "the greedy Pod waits", func() bool { return len(w.store.Jobs()) == dozen+1 })
+	await.Until(t, "the greedy Pod waits", func() bool { return len(w.store.Jobs()) == dozen+1 })
 	w.mustGet(checkout.Request{
 		URL: server.URL(repo.Name), Revision: sha, Consumer: "modest/target", Pod: "modest", Credential: &checkout.Credential{Token: canary},
 	})
 	stop()
 	<-ended
-	eventually(t, "its request is gone", func() bool { return len(w.store.Jobs()) == dozen })
+	await.Until(t, "its request is gone", func() bool { return len(w.store.Jobs()) == dozen })
 }

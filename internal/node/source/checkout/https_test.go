@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -330,7 +331,7 @@ func TestACloneWithoutWaitersIsCancelled(t *testing.T) {
 			ended <- err
 		}()
 	}
-	eventually(t, "both wait", func() bool {
+	await.Until(t, "both wait", func() bool {
 		p := w.store.Jobs()
 		return len(p) == 1 && p[0].Waiters == 2 && p[0].Phase == checkout.PhaseFetching && held.waiting() > 0
 	})
@@ -346,7 +347,7 @@ func TestACloneWithoutWaitersIsCancelled(t *testing.T) {
 		t.Errorf("the second got %v", err)
 	}
 	stopped := time.Now()
-	eventually(t, "the clone has ended", func() bool { return len(w.store.Jobs()) == 0 && held.ended() > 0 })
+	await.Until(t, "the clone has ended", func() bool { return len(w.store.Jobs()) == 0 && held.ended() > 0 })
 	// Left alone, git gives up on a silent server after a minute.
 	if took := time.Since(stopped); took > 30*time.Second {
 		t.Errorf("the clone went on for %v", took)

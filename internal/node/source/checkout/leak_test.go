@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -223,7 +224,7 @@ func TestTheTokenDoesNotLeak(t *testing.T) {
 		done <- err
 	}()
 	// git's https sends the password, so it is in that one's memory.
-	eventually(t, "the server is asked for objects", func() bool { l.nothing(l.processes(false)); return held.waiting() > 0 })
+	await.Until(t, "the server is asked for objects", func() bool { l.nothing(l.processes(false)); return held.waiting() > 0 })
 	l.nothing(l.processes(false))
 	l.nothing(l.disk())
 	held.open()
@@ -278,7 +279,7 @@ func TestThePrivateKeyDoesNotLeak(t *testing.T) {
 		done <- err
 	}()
 	writer := -1
-	eventually(t, "the server looks for the commit", func() bool {
+	await.Until(t, "the server looks for the commit", func() bool {
 		l.nothing(l.processes(true))
 		var err error
 		writer, err = unix.Open(hold, unix.O_WRONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)

@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout/checkouttest"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/race"
 )
@@ -206,7 +207,7 @@ func TestCheckoutsFromAnEarlierBootAreDeletedInTheBackground(t *testing.T) {
 	}
 	close(held)
 	<-opened
-	eventually(t, "it has gone", func() bool { return len(list(t, filepath.Join(w.root, "jobs"))) == 0 })
+	await.Until(t, "it has gone", func() bool { return len(list(t, filepath.Join(w.root, "jobs"))) == 0 })
 }
 
 // holdsRemoval blocks the goroutine that logs a removal, until it is released.
@@ -325,7 +326,7 @@ func TestOnePodCannotFillTheDiskWithRepositories(t *testing.T) {
 			_, err := w.store.Get(ctx, r)
 			result <- err
 		}()
-		eventually(t, r.Pod+" waits", func() bool {
+		await.Until(t, r.Pod+" waits", func() bool {
 			return slices.ContainsFunc(w.store.Jobs(), func(p checkout.Job) bool { return p.Revision == r.Revision && p.Waiters == waiters })
 		})
 		return result

@@ -215,21 +215,6 @@ func content(t *testing.T, c *checkout.Checkout, name string) string {
 	return string(b)
 }
 
-// eventually waits for a condition that another process brings about.
-func eventually(t *testing.T, what string, holds func() bool) {
-	t.Helper()
-	ticker := time.NewTicker(10 * time.Millisecond)
-	defer ticker.Stop()
-	late := time.After(2 * time.Minute)
-	for !holds() {
-		select {
-		case <-ticker.C:
-		case <-late:
-			t.Fatalf("%s: not within two minutes", what)
-		}
-	}
-}
-
 func loopback(a netip.AddrPort) func(*checkout.Config) {
 	return func(c *checkout.Config) { c.Network.Allow = append(c.Network.Allow, a) }
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout/checkouttest"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -206,7 +207,7 @@ func TestAKilledAgentLeavesNoProcessesAndTheNextRemovesItsGarbage(t *testing.T) 
 	if err := agent.Start(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the agent clones", func() bool { return held.waiting() > 0 })
+	await.Until(t, "the agent clones", func() bool { return held.waiting() > 0 })
 	if len(list(t, filepath.Join(w.root, "jobs"))) == 0 || len(confinedProcesses(t, w.root)) < 2 {
 		t.Fatal("there is no half checkout to be left behind")
 	}
@@ -218,7 +219,7 @@ func TestAKilledAgentLeavesNoProcessesAndTheNextRemovesItsGarbage(t *testing.T) 
 	}
 	_ = agent.Wait()
 	killed := time.Now()
-	eventually(t, "git has ended with the agent", func() bool { return len(confinedProcesses(t, w.root)) == 0 })
+	await.Until(t, "git has ended with the agent", func() bool { return len(confinedProcesses(t, w.root)) == 0 })
 	// Left alone, git gives up on a silent server after a minute.
 	if took := time.Since(killed); took > 30*time.Second {
 		t.Errorf("git went on for %v without the agent", took)
@@ -228,7 +229,7 @@ func TestAKilledAgentLeavesNoProcessesAndTheNextRemovesItsGarbage(t *testing.T) 
 	}
 	held.open()
 	w.open([]*gitserver.HTTPS{server})
-	eventually(t, "what was left has gone", func() bool { return len(list(t, filepath.Join(w.root, "jobs"))) == 0 })
+	await.Until(t, "what was left has gone", func() bool { return len(list(t, filepath.Join(w.root, "jobs"))) == 0 })
 	w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha})
 }
 

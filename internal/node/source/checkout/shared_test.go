@@ -14,6 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/linux/netaddr/netaddrtest"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -40,7 +41,7 @@ func TestRequestsWithAndWithoutCredentialsShareOneCloneOfAPublicCommit(t *testin
 			paths[i] = c.Path
 		})
 	}
-	eventually(t, "all wait", func() bool {
+	await.Until(t, "all wait", func() bool {
 		waiting := 0
 		for _, p := range w.store.Jobs() {
 			waiting += p.Waiters

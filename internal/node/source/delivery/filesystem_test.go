@@ -23,6 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/netaddr/netaddrtest"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // network is a network namespace with a loopback interface of its own. proc is
@@ -283,15 +284,7 @@ func TestAnUnresponsiveServerCostsOneThreadPerExportAndSixInAll(t *testing.T) {
 	}
 	close(table.let)
 	f.Timeout = 30 * time.Second
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for late := time.After(time.Minute); b.bind.Budget.Abandoned() > 0; {
-		select {
-		case <-tick.C:
-		case <-late:
-			t.Fatal("the threads do not come back")
-		}
-	}
+	await.Until(t, "the threads have returned", func() bool { return b.bind.Budget.Abandoned() == 0 })
 	_, err := b.deliver(t, f, exported(t, "127.0.0.1:/a", grant.ReadWrite))
 	must(t, err)
 	b.undo(t)
@@ -480,7 +473,5 @@ func TestOnePodCannotBlockThreadsOnEverNewServers(t *testing.T) {
 		t.Errorf("%d threads are blocked", blocked)
 	}
 	close(table.let)
-	for tick := time.Tick(time.Millisecond); f.Budget.Abandoned() > 0; {
-		<-tick
-	}
+	await.Until(t, "the threads have returned", func() bool { return f.Budget.Abandoned() == 0 })
 }

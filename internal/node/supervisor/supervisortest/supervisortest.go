@@ -19,6 +19,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
@@ -121,19 +122,10 @@ func (k *Process) Start() {
 	if err := <-started; err != nil {
 		k.t.Fatal(err)
 	}
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	expired := time.After(time.Minute)
-	for {
-		if _, err := k.Client().Info(k.t.Context()); err == nil {
-			return
-		}
-		select {
-		case <-tick.C:
-		case <-expired:
-			k.t.Fatal("the supervisor does not respond")
-		}
-	}
+	await.NoError(k.t, "the supervisor responds", func() error {
+		_, err := k.Client().Info(k.t.Context())
+		return err
+	})
 }
 
 // Kill kills the supervisor, and with it its children.
