@@ -19,7 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
-// deniedRechecks is how many times more often a denied author is rechecked, who may be waiting for a RoleBinding.
+// deniedRechecks divides Config.RecheckInterval for an author who was denied, and may be waiting for a RoleBinding.
 const deniedRechecks = 8
 
 // authorReview is the result of the last check of an author's rights.
@@ -60,16 +60,24 @@ func (r *authorReconciler) onPodUpdate(ctx context.Context, e event.UpdateEvent,
 func (r *authorReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
 	var o v1alpha1.MountBinding
 	err := r.client.Get(ctx, req.NamespacedName, &o)
-	// A placeholder names no Pod, so its review would not hold for the repaired object, whose generation may be the same.
-	if isPlaceholder := decode.Problem(&o) != ""; err != nil || o.Spec.Author == nil || isPlaceholder {
+	if err != nil {
 		r.authors.delete(req.NamespacedName)
 		return ctrl.Result{}, client.IgnoreNotFound(err)
+	}
+	// The placeholder for an object that cannot be decoded names no Pod. Its review would not hold for the repaired
+	// object, whose generation may be the same.
+	isPlaceholder := decode.Problem(&o) != ""
+	if o.Spec.Author == nil || isPlaceholder {
+		r.authors.delete(req.NamespacedName)
+		return ctrl.Result{}, nil
 	}
 	pods, err := r.podsFor(ctx, &o)
 	if err != nil {
 		return ctrl.Result{}, err
 	}
-	if !slices.ContainsFunc(pods, func(pod corev1.Pod) bool { return !podinfo.IsFinished(&pod) }) { // an object may outlive its Pod by far
+	// A binding may outlive its Pods by far, and then causes no more requests.
+	hasLivePod := slices.ContainsFunc(pods, func(pod corev1.Pod) bool { return !podinfo.IsFinished(&pod) })
+	if !hasLivePod {
 		r.authors.delete(req.NamespacedName)
 		return ctrl.Result{}, nil
 	}

@@ -55,6 +55,26 @@ func hasEntry(mounts []grant.Mount, id entryID) bool {
 	return slices.ContainsFunc(mounts, func(m grant.Mount) bool { return idOf(m) == id })
 }
 
+// confirmClaim reports whether a Pod may get its new mounts as far as its SandboxClaim is concerned. A MountBinding that
+// no claim owns applies to whichever claim has the name, so it may be meant for a later claim that the watch has not
+// reported yet. For such a binding, the API server must confirm that the Pod's claim still exists.
+func (r *grantReconciler) confirmClaim(ctx context.Context, pod *corev1.Pod, desired []desiredMount) (bool, error) {
+	current := r.managedMounts(pod)
+	inDoubt := func(m desiredMount) bool { return namesAnyClaim(m.spec.object) && !containsMount(current, m.Mount) }
+	if !slices.ContainsFunc(desired, inDoubt) {
+		return true, nil
+	}
+	claim, _ := r.claimOf(pod)
+	if claim.name == "" {
+		return false, nil
+	}
+	deleted, err := r.claimDeleted(ctx, pod.Namespace, claim)
+	if err != nil {
+		return false, err
+	}
+	return !deleted, nil
+}
+
 // confirmNewMounts reports whether a Pod's new mounts may be granted as the cache describes them. It asks the API server
 // only if there is a reason to doubt the cache:
 //
@@ -74,7 +94,8 @@ func (r *grantReconciler) confirmNewMounts(ctx context.Context, pod *corev1.Pod,
 		isNew := !keepsMount(current, m.Mount)
 		_, wasGranted := granted[idOf(m.Mount)]
 		wasRemoved := wasGranted && !hasEntry(current, idOf(m.Mount))
-		inDoubt := isNew && (watchFails || wasRemoved)
+		cacheIsSuspect := watchFails || wasRemoved
+		inDoubt := isNew && cacheIsSuspect
 		if !inDoubt || confirmed[m.spec.object.Name] {
 			continue
 		}
@@ -99,21 +120,24 @@ func (r *grantReconciler) isUpToDate(ctx context.Context, spec mountSpec) (bool,
 		return false, nil
 	}
 	sameSpec := func(cached, stored client.Object) bool {
-		return stored.GetUID() == cached.GetUID() && stored.GetGeneration() == cached.GetGeneration() && stored.GetDeletionTimestamp() == nil
+		isDeleted := stored.GetUID() != cached.GetUID() || stored.GetDeletionTimestamp() != nil
+		return !isDeleted && stored.GetGeneration() == cached.GetGeneration()
 	}
 	sameLabels := func(cached, stored client.Object) bool { return maps.Equal(cached.GetLabels(), stored.GetLabels()) }
-	ours, core := v1alpha1.GroupVersion.String(), corev1.SchemeGroupVersion.String()
-	for _, check := range []struct {
+	ours := v1alpha1.GroupVersion.String()
+	checks := []struct {
 		kind   metav1.TypeMeta
 		cached client.Object
 		same   func(cached, stored client.Object) bool
 	}{
 		{metav1.TypeMeta{APIVersion: ours, Kind: "MountBinding"}, spec.object, sameSpec},
 		{metav1.TypeMeta{APIVersion: ours, Kind: "MountPolicy"}, spec.permission.policy, sameSpec},
-		{metav1.TypeMeta{APIVersion: core, Kind: "Namespace"}, namespace, sameLabels},
-	} {
+		{metav1.TypeMeta{APIVersion: "v1", Kind: "Namespace"}, namespace, sameLabels},
+	}
+	for _, check := range checks {
 		stored := &metav1.PartialObjectMetadata{TypeMeta: check.kind}
-		switch err := r.apiReader.Get(ctx, client.ObjectKeyFromObject(check.cached), stored); {
+		err := r.apiReader.Get(ctx, client.ObjectKeyFromObject(check.cached), stored)
+		switch {
 		case apierrors.IsNotFound(err):
 			return false, nil
 		case err != nil:

@@ -7,7 +7,7 @@
 //   - usageReconciler writes MountUsages.
 //   - restrictionReconciler writes MountRestrictions, by which admission limits the number of objects.
 //   - credentialReconciler keeps STS sessions and bridge tokens in Secrets that the Pod owns.
-//   - copyReconciler keeps Pod-owned copies of the opted-in Secrets that mounts name.
+//   - secretCopyReconciler keeps Pod-owned copies of the mountable Secrets that mounts name.
 //   - claimReconciler looks up the SandboxClaim of a Pod.
 //   - authorReconciler rechecks the rights of an object's author.
 //
@@ -109,10 +109,10 @@ type shared struct {
 	client    client.Client // reads from the informer cache
 	apiReader client.Reader // reads from the API server
 
-	claims      objectMap[claimRef]             // written by claimReconciler
-	credentials credentialStore                 // written by credentialReconciler
-	copies      objectMap[map[string]copyState] // by the original's name; written by copyReconciler
-	authors     objectMap[authorReview]         // written by authorReconciler
+	claims       objectMap[claimRef]                   // written by claimReconciler
+	credentials  credentialStore                       // written by credentialReconciler
+	secretCopies objectMap[map[string]secretCopyState] // by the original's name; written by secretCopyReconciler
+	authors      objectMap[authorReview]               // written by authorReconciler
 
 	reservations reservations // written by grantReconciler
 
@@ -124,7 +124,7 @@ type shared struct {
 	decodedGrants *lru.Cache // from a Pod's UID to its decodedGrant
 
 	// A change of these causes no watch event, so the writer triggers the others.
-	grantTrigger, statusTrigger, credentialTrigger, copyTrigger trigger
+	grantTrigger, statusTrigger, credentialTrigger, secretCopyTrigger trigger
 }
 
 // SetupWithManager registers the reconcilers and their indexes.
@@ -158,7 +158,7 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 		(&grantReconciler{shared: s}).SetupWithManager(mgr),
 		(&statusReconciler{shared: s}).SetupWithManager(mgr),
 		(&credentialReconciler{shared: s}).SetupWithManager(mgr),
-		(&copyReconciler{shared: s}).SetupWithManager(mgr),
+		(&secretCopyReconciler{shared: s}).SetupWithManager(mgr),
 	)
 }
 
@@ -210,7 +210,7 @@ func notify(ctx context.Context, pod *corev1.Pod, triggers ...trigger) {
 // notifyAll reconciles everything that depends on the desired state of the Pods.
 func (s *shared) notifyAll(ctx context.Context, pods []corev1.Pod) {
 	for i := range pods {
-		notify(ctx, &pods[i], s.grantTrigger, s.statusTrigger, s.credentialTrigger, s.copyTrigger)
+		notify(ctx, &pods[i], s.grantTrigger, s.statusTrigger, s.credentialTrigger, s.secretCopyTrigger)
 	}
 }
 

@@ -73,15 +73,17 @@ func (r *credentialReconciler) SetupWithManager(mgr ctrl.Manager) error {
 // Reconcile refreshes and deletes the Secrets of a Pod that are due, and requeues for the next one.
 func (r *credentialReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
 	var pod corev1.Pod
-	if err := r.client.Get(ctx, req.NamespacedName, &pod); apierrors.IsNotFound(err) {
+	err := r.client.Get(ctx, req.NamespacedName, &pod)
+	if apierrors.IsNotFound(err) {
 		r.credentials.deletePod(req.NamespacedName) // the garbage collector deletes the Secrets
 		return ctrl.Result{}, nil
-	} else if err != nil {
-		return ctrl.Result{}, err
+	}
+	if err != nil {
+		return ctrl.Result{}, fmt.Errorf("getting the Pod: %w", err)
 	}
 	desired, err := r.desiredState(ctx, &pod)
 	if err != nil {
-		return ctrl.Result{}, err
+		return ctrl.Result{}, fmt.Errorf("computing the desired mounts: %w", err)
 	}
 	if err := r.adoptSecrets(ctx, &r.credentials, secretPrefix, pod.Namespace); err != nil {
 		return ctrl.Result{}, err
@@ -96,7 +98,8 @@ func (r *credentialReconciler) Reconcile(ctx context.Context, req ctrl.Request) 
 	}
 	for _, m := range desired.mounts {
 		if m.managedSecret && !podinfo.IsFinished(&pod) {
-			deadlines = append(deadlines, r.refreshIfDue(ctx, &pod, m))
+			nextRefresh := r.refreshIfDue(ctx, &pod, m)
+			deadlines = append(deadlines, nextRefresh)
 		}
 	}
 	return r.requeueAtFirst(deadlines), nil
@@ -111,22 +114,28 @@ func (s *shared) adoptSecrets(ctx context.Context, store *credentialStore, prefi
 		return nil
 	}
 	const pageSize = 100
-	for next := ""; ; {
-		// Metadata only: a tenant can make each Secret a megabyte.
+	var next string
+	for {
+		// Only the metadata is listed, because a tenant can make each Secret a megabyte.
 		list := &metav1.PartialObjectMetadataList{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "SecretList"}}
 		err := s.apiReader.List(ctx, list, client.InNamespace(namespace), client.Limit(pageSize), client.Continue(next))
 		if apierrors.IsForbidden(err) {
 			break // the chart grants access to Secrets only in the namespaces that it lists
 		}
 		if err != nil {
-			return err
+			return fmt.Errorf("listing the Secrets of an earlier controller: %w", err)
 		}
 		for _, secret := range list.Items {
-			if owners := secret.OwnerReferences; len(owners) == 1 && strings.HasPrefix(secret.Name, prefix+string(owners[0].UID)+"-") {
-				store.set(types.NamespacedName{Namespace: namespace, Name: owners[0].Name}, secret.Name, credential{exists: true})
+			if len(secret.OwnerReferences) != 1 {
+				continue
+			}
+			pod := secret.OwnerReferences[0]
+			if strings.HasPrefix(secret.Name, prefix+string(pod.UID)+"-") {
+				store.set(types.NamespacedName{Namespace: namespace, Name: pod.Name}, secret.Name, credential{exists: true})
 			}
 		}
-		if next = list.Continue; next == "" {
+		next = list.Continue
+		if next == "" {
 			break
 		}
 	}
@@ -160,8 +169,9 @@ func (s *shared) deleteUnused(ctx context.Context, store *credentialStore, pod *
 			continue
 		}
 		if c.exists {
-			if err := s.Secrets.Secrets(pod.Namespace).Delete(ctx, name, metav1.DeleteOptions{}); client.IgnoreNotFound(err) != nil {
-				return nil, err
+			err := s.Secrets.Secrets(pod.Namespace).Delete(ctx, name, metav1.DeleteOptions{})
+			if client.IgnoreNotFound(err) != nil {
+				return nil, fmt.Errorf("deleting the unused Secret %s: %w", name, err)
 			}
 		}
 		store.delete(key, name)
@@ -178,7 +188,9 @@ func (r *credentialReconciler) refreshIfDue(ctx context.Context, pod *corev1.Pod
 	}
 	// If the agent reports that the credentials were rejected, refresh early: a user may fix the cause.
 	status, _ := r.agentStatus(pod)
-	if soon := r.Clock.Now().Add(maxBackoff(m.Mount)); status.Failed[m.Target] == grant.CodeSecretRefused && c.refreshAt.After(soon) {
+	wasRejected := status.Failed[m.Target] == grant.CodeSecretRefused
+	soon := r.Clock.Now().Add(maxBackoff(m.Mount))
+	if wasRejected && c.refreshAt.After(soon) {
 		c.refreshAt = soon
 	}
 	r.credentials.set(client.ObjectKeyFromObject(pod), m.Secret, c)
@@ -190,52 +202,62 @@ func (r *credentialReconciler) refreshIfDue(ctx context.Context, pod *corev1.Pod
 
 // refresh obtains new credentials for a mount, writes them to its Secret and returns the new state. An
 // adopted Secret is kept if its credentials have not expired.
-func (r *credentialReconciler) refresh(ctx context.Context, pod *corev1.Pod, m desiredMount, c credential) credential {
+func (r *credentialReconciler) refresh(ctx context.Context, pod *corev1.Pod, m desiredMount, state credential) credential {
 	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
-	if c.exists && c.refreshAt.IsZero() {
-		if c = r.readSecret(ctx, pod.Namespace, m.Mount); r.Clock.Now().Before(c.refreshAt) {
-			return c
+	if isAdopted := state.exists && state.refreshAt.IsZero(); isAdopted {
+		state = r.readSecret(ctx, pod.Namespace, m.Mount)
+		if r.Clock.Now().Before(state.refreshAt) {
+			return state
 		}
 	}
-	ref := nodemounts.PodRef{Namespace: pod.Namespace, Name: pod.Name, UID: pod.UID}
-	var data map[string][]byte
-	var expires time.Time
-	var err error
-	switch {
-	case m.Kind == grant.KindBridge:
-		data, expires, err = r.bridgeToken(ctx, pod.Namespace, m.Mount)
-	case sharesSession(m.Mount):
-		data, expires, err = r.sharedSession(ctx, pod.Namespace, m, c.expires)
-	default:
-		data, expires, err = r.Issuer.Session(ctx, ref, m.spec.role(), m.Mount)
-	}
-	if err == nil {
-		err = nodemounts.EnsureSecret(ctx, r.Secrets, ref, m.Secret, data)
-	}
+	expires, err := r.writeCredentials(ctx, pod, m, state.expires)
 	if err == nil {
 		return r.validUntil(m.Mount, expires)
 	}
 	log.FromContext(ctx).Error(err, "failed to refresh credentials", "kind", m.Kind, "role", m.spec.role(), "target", m.Target)
-	if !errors.As(err, &c.refusal) {
-		c.refusal = &grant.Refusal{Code: grant.CodeSecretRefused, Message: "cannot write the credentials to a Secret: see the controller's log"}
+	refusal, isRefusal := errors.AsType[*grant.Refusal](err)
+	if !isRefusal {
+		refusal = &grant.Refusal{Code: grant.CodeSecretRefused, Message: "cannot write the credentials to a Secret: see the controller's log"}
 	}
-	c.backoff = min(max(2*c.backoff, time.Second), maxBackoff(m.Mount))
-	c.refreshAt = r.Clock.Now().Add(jitter(c.backoff))
-	return c
+	state.refusal = refusal
+	state.backoff = nextBackoff(state.backoff, maxBackoff(m.Mount))
+	state.refreshAt = r.Clock.Now().Add(jitter(state.backoff))
+	return state
+}
+
+// writeCredentials obtains credentials for a mount, writes them to its Secret, and returns their expiry. previous is
+// the expiry of those that the Secret has now.
+func (r *credentialReconciler) writeCredentials(ctx context.Context, pod *corev1.Pod, m desiredMount, previous time.Time) (expires time.Time, err error) {
+	ref := nodemounts.PodRef{Namespace: pod.Namespace, Name: pod.Name, UID: pod.UID}
+	var data map[string][]byte
+	switch {
+	case m.Kind == grant.KindBridge:
+		data, expires, err = r.bridgeToken(ctx, pod.Namespace, m.Mount)
+	case sharesSession(m.Mount):
+		data, expires, err = r.sharedSession(ctx, pod.Namespace, m, previous)
+	default:
+		data, expires, err = r.Issuer.Session(ctx, ref, m.spec.role(), m.Mount)
+	}
+	if err != nil {
+		return time.Time{}, fmt.Errorf("obtaining credentials: %w", err)
+	}
+	return expires, nodemounts.EnsureSecret(ctx, r.Secrets, ref, m.Secret, data)
 }
 
 // bridgeToken returns the data for a Pod's Secret, copied from the bridge's own Secret.
 func (r *credentialReconciler) bridgeToken(ctx context.Context, namespace string, m grant.Mount) (data map[string][]byte, expires time.Time, err error) {
 	name := datalayer.BridgeSecretName(m.Source)
 	secret, err := r.Secrets.Secrets(namespace).Get(ctx, name, metav1.GetOptions{})
-	if err != nil && !apierrors.IsNotFound(err) {
-		return nil, expires, err
+	if apierrors.IsNotFound(err) {
+		secret = &corev1.Secret{} // reported below, like a Secret that lacks its keys
+	} else if err != nil {
+		return nil, expires, fmt.Errorf("getting the Secret %s: %w", name, err)
 	}
-	if err == nil && len(secret.OwnerReferences) > 0 { // such as a bridge that was shared with one other Pod
+	if len(secret.OwnerReferences) > 0 { // such as a bridge that was shared with one other Pod
 		return nil, expires, &grant.Refusal{Key: m.Target, Code: grant.CodeSecretRefused, Message: "the Secret " + name + " is owned by another object"}
 	}
-	if err != nil || len(secret.Data[admin.KeyMountToken]) == 0 || len(secret.Data[admin.KeyRelayURL]) == 0 {
+	if len(secret.Data[admin.KeyMountToken]) == 0 || len(secret.Data[admin.KeyRelayURL]) == 0 {
 		return nil, expires, &grant.Refusal{
 			Key: m.Target, Code: grant.CodeBridgeNotPrepared,
 			Message: "there is no Secret " + name + " with " + admin.KeyMountToken + " and " + admin.KeyRelayURL + " yet",
@@ -258,7 +280,8 @@ func (r *credentialReconciler) readSecret(ctx context.Context, namespace string,
 	return r.validUntil(m, expires)
 }
 
-// validUntil returns the state of an existing Secret, with a refresh after 3/8 to 3/4 of its remaining lifetime.
+// validUntil returns the state of an existing Secret, with a refresh after 3/8 to 3/4 of its remaining lifetime. A
+// shared session is refreshed sharedRefreshMargin before its expiry instead, unless that time is near or has passed.
 func (r *credentialReconciler) validUntil(m grant.Mount, expires time.Time) credential {
 	now := r.Clock.Now()
 	wait := jitter(expires.Sub(now) / 4 * 3)
@@ -276,6 +299,11 @@ func maxBackoff(m grant.Mount) time.Duration {
 		return maxSharedBackoff
 	}
 	return maxSessionBackoff
+}
+
+// nextBackoff doubles a backoff, which starts at one second, up to limit.
+func nextBackoff(previous, limit time.Duration) time.Duration {
+	return min(max(2*previous, time.Second), limit)
 }
 
 // jitter returns a random duration from d/2 to d, so that Pods that started together do not refresh together.

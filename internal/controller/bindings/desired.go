@@ -87,7 +87,7 @@ type desiredMount struct {
 	spec          mountSpec
 	managedSecret bool // credentialReconciler creates the mount's Secret
 
-	// original is the Secret that the spec names, if copyReconciler decides how it is used.
+	// original is the Secret that the spec names, if secretCopyReconciler decides how it is used.
 	original string
 	use      secretUse
 }
@@ -297,11 +297,11 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 	switch {
 	case spec.role() != "" || needsBridgeToken:
 		desired.managedSecret, desired.Secret = true, secretName(pod, spec.role(), m)
-	case s.mayNeedCopy(pod, m) && !spec.decision.OwnedSecretOnly:
-		state, _ := s.copyStateOf(pod, secretOf(m))
+	case s.mayNeedSecretCopy(pod, m) && !spec.decision.OwnedSecretOnly:
+		state, _ := s.secretCopyStateOf(pod, secretOf(m))
 		desired.original, desired.use = secretOf(m), state.secretUse
 		if !state.direct {
-			desired.Secret = copyName(pod, desired.original)
+			desired.Secret = secretCopyName(pod, desired.original)
 		}
 	}
 	return desired, nil

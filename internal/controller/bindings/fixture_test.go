@@ -65,12 +65,12 @@ type fixture struct {
 	policies, namespaces     toolscache.Store
 	sandboxes, sandboxClaims toolscache.Store
 
-	claims      *claimReconciler
-	grants      *grantReconciler
-	credentials *credentialReconciler
-	copies      *copyReconciler
-	statuses    *statusReconciler
-	authors     *authorReconciler
+	claims       *claimReconciler
+	grants       *grantReconciler
+	credentials  *credentialReconciler
+	secretCopies *secretCopyReconciler
+	statuses     *statusReconciler
+	authors      *authorReconciler
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -114,7 +114,7 @@ func (f *fixture) restart(funcs interceptor.Funcs) {
 	f.authors = &authorReconciler{shared: s}
 	f.claims, f.grants = &claimReconciler{shared: s}, &grantReconciler{shared: s}
 	f.credentials, f.statuses = &credentialReconciler{shared: s}, &statusReconciler{shared: s}
-	f.copies = &copyReconciler{shared: s, watch: informers.ForStore(f.watched)}
+	f.secretCopies = &secretCopyReconciler{shared: s, watch: informers.ForStore(f.watched)}
 }
 
 func (f *fixture) must(err error) {

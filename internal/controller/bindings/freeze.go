@@ -3,6 +3,7 @@ package bindings
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	coordinationv1 "k8s.io/api/coordination/v1"
@@ -32,7 +33,9 @@ func (r *grantReconciler) writeOrFreeze(ctx context.Context, pod *corev1.Pod, wr
 	}
 	first, cancel := context.WithTimeout(ctx, starvedAfter)
 	defer cancel()
-	if err := write(first); err == nil || !errors.Is(first.Err(), context.DeadlineExceeded) {
+	err := write(first)
+	isStarved := err != nil && errors.Is(first.Err(), context.DeadlineExceeded)
+	if !isStarved {
 		return err
 	}
 	log.FromContext(ctx).Info("freezing the Pod: a revocation is starved by other writes")
@@ -44,8 +47,8 @@ func (r *grantReconciler) writeOrFreeze(ctx context.Context, pod *corev1.Pod, wr
 	defer retryUnfreeze(ctx, func() error { return client.IgnoreNotFound(r.client.Delete(ctx, lease)) })
 	frozen, cancel := context.WithTimeout(ctx, maxFrozen)
 	defer cancel()
-	if err := client.IgnoreAlreadyExists(r.client.Create(frozen, lease)); err != nil {
-		return err
+	if err := r.client.Create(frozen, lease); client.IgnoreAlreadyExists(err) != nil {
+		return fmt.Errorf("freezing the Pod: %w", err)
 	}
 	return write(frozen)
 }

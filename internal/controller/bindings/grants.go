@@ -34,21 +34,21 @@ const (
 	maxEventLength = 700
 )
 
-// grantReconciler writes the grant annotation of Pods, and their attachments, discards, forks and charges.
+// grantReconciler writes the grant annotation of Pods, and the annotations that accompany it: attachments, discards,
+// forks and charges. Its fields hold what it remembers of each Pod between two reconciles.
 type grantReconciler struct {
 	*shared
-	graceStart objectMap[time.Time] // when the Pod or its claim was deleted; set by the first revocation
-	orphanedAt objectMap[time.Time] // since when the Pod has entries of a deleted object
-	reported   objectMap[[]problem] // the current refusals that are already in the audit log and in Events
-	granted    objectMap[grantedEntries]
-	// unrevoked has the Pods whose last revocation has failed, and since when.
-	unrevoked objectMap[time.Time]
+	graceStart objectMap[time.Time]      // when the Pod or its SandboxClaim was deleted; set by the first revocation
+	orphanedAt objectMap[time.Time]      // since when the Pod has entries of a deleted MountBinding
+	reported   objectMap[[]problem]      // the current refusals that are already in the audit log and in Events
+	granted    objectMap[grantedEntries] // the entries that the Pod has had; see confirmNewMounts
+	unrevoked  objectMap[time.Time]      // since when a revocation in the Pod has been failing
 }
 
 // SetupWithManager registers the reconciler, its metric, and the removal of stale freeze Leases at startup.
 func (r *grantReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	if err := mgr.Add(manager.RunnableFunc(r.unfreezeAll)); err != nil {
-		return err
+		return fmt.Errorf("registering the removal of stale Leases: %w", err)
 	}
 	if err := r.Metrics.Register(r.unrevokedGauge()); err != nil {
 		return fmt.Errorf("registering the metric of revocations: %w", err)
@@ -56,71 +56,94 @@ func (r *grantReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	return r.reconcilePods(mgr, "pods", &r.grantTrigger).Complete(r.onceSynced(r))
 }
 
-// Reconcile makes a Pod's annotations match the objects that select it.
+// Reconcile makes a Pod's annotations match the MountBindings that select it.
 func (r *grantReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
 	var pod corev1.Pod
 	err := r.client.Get(ctx, req.NamespacedName, &pod)
 	if apierrors.IsNotFound(err) {
-		r.graceStart.delete(req.NamespacedName)
-		r.orphanedAt.delete(req.NamespacedName)
-		r.reported.delete(req.NamespacedName)
-		r.granted.delete(req.NamespacedName)
+		r.forget(req.NamespacedName)
 		return ctrl.Result{}, r.revokeUnlabelled(ctx, req.NamespacedName)
 	}
 	if err != nil {
-		return ctrl.Result{}, err
+		return ctrl.Result{}, fmt.Errorf("getting the Pod: %w", err)
 	}
 	desired, err := r.desiredState(ctx, &pod)
 	if err != nil {
-		return ctrl.Result{}, err
+		return ctrl.Result{}, fmt.Errorf("computing the desired mounts: %w", err)
 	}
-	defer r.rememberGranted(ctx, &pod) // after any write, which replaces pod
+	defer r.rememberGranted(ctx, &pod) // Each write below replaces pod with the response.
+
 	mounts := desired.withMissing(r.grantable(&pod, desired.mounts))
 	current := r.managedMounts(&pod)
 	kept := slices.DeleteFunc(slices.Clone(current), func(m grant.Mount) bool { return !keepsMount(mounts, m) })
-	delay := r.remainingReplaceDelay(ctx, &pod, mounts)
-	if len(kept) < len(current) {
-		if delay = max(delay, r.remainingGrace(ctx, &pod)); delay > 0 {
+	needsRevocation := len(kept) < len(current)
+	hasNewEntry := slices.ContainsFunc(mounts, func(m grant.Mount) bool { return !slices.Contains(current, m) })
+
+	replaceDelay := r.remainingReplaceDelay(ctx, &pod, mounts)
+	if needsRevocation {
+		grace := r.remainingGrace(ctx, &pod)
+		if delay := max(replaceDelay, grace); delay > 0 {
 			return ctrl.Result{RequeueAfter: delay}, nil
 		}
 	}
-	var written bool
-	if !podinfo.IsTerminating(&pod) && slices.ContainsFunc(mounts, func(m grant.Mount) bool { return !slices.Contains(current, m) }) {
-		if !r.reserve(ctx, &pod, desired) { // the next attempt refuses a copy, so this cannot starve a revocation
+
+	var replaced bool
+	var replaceErr, revokeErr error
+	if hasNewEntry && !podinfo.IsTerminating(&pod) {
+		if !r.reserve(ctx, &pod, desired) {
+			// The next attempt refuses the copy that no longer fits, so this cannot starve a revocation.
 			return ctrl.Result{RequeueAfter: time.Millisecond}, nil
 		}
-		written, err = r.replaceGrant(ctx, &pod, desired, mounts)
+		replaced, replaceErr = r.replaceGrant(ctx, &pod, desired, mounts)
 	}
-	var revokeErr error
-	if !written && len(kept) < len(current) { // a tenant can make replaceGrant fail in many ways
+	// A tenant can make replaceGrant fail in many ways, so a revocation must not depend on it.
+	if needsRevocation && !replaced {
 		revokeErr = r.revoke(ctx, &pod, desired.withMissing(kept), kept)
 	}
 	r.recordRevocation(&pod, revokeErr)
-	err = errors.Join(err, revokeErr)
-	if errors.Is(err, revocation.ErrStale) {
+	if errors.Is(revokeErr, revocation.ErrStale) {
 		return ctrl.Result{RequeueAfter: time.Second}, nil
 	}
+
+	var annotateErr error
 	if !podinfo.IsTerminating(&pod) {
 		r.reportRefusals(&pod, r.allProblems(&pod, desired))
-		_, annotateErr := r.annotate(ctx, &pod, r.otherAnnotations(&pod, desired, r.managedMounts(&pod)))
-		err = errors.Join(err, annotateErr)
+		annotations := r.otherAnnotations(&pod, desired, r.managedMounts(&pod))
+		_, annotateErr = r.annotate(ctx, &pod, annotations)
 	}
-	if err == nil && slices.ContainsFunc(desired.problems, func(p problem) bool { return p.code == grant.CodeLimitExceeded }) {
+	if err := errors.Join(replaceErr, revokeErr, annotateErr); err != nil {
+		return ctrl.Result{}, err
+	}
+	if slices.ContainsFunc(desired.problems, func(p problem) bool { return p.code == grant.CodeLimitExceeded }) {
 		return ctrl.Result{RequeueAfter: limitRetryInterval}, nil
 	}
-	return ctrl.Result{}, err
+	return ctrl.Result{}, nil
+}
+
+// forget drops what is remembered of a Pod that has left the cache. revokeUnlabelled decides about r.unrevoked.
+func (r *grantReconciler) forget(pod types.NamespacedName) {
+	r.graceStart.delete(pod)
+	r.orphanedAt.delete(pod)
+	r.reported.delete(pod)
+	r.granted.delete(pod)
 }
 
 // remainingReplaceDelay returns how long the entries of deleted objects may still stay, if removing them is the only
 // change to a Pod's mounts. `kubectl replace --force` deletes an object and creates it again, and a remount would
 // take the working directory from the Pod's processes.
 func (r *grantReconciler) remainingReplaceDelay(ctx context.Context, pod *corev1.Pod, mounts []grant.Mount) time.Duration {
-	current := r.managedMounts(pod)
-	owned := slices.DeleteFunc(slices.Clone(current), func(m grant.Mount) bool {
+	isOrphan := func(m grant.Mount) bool {
+		if containsMount(mounts, m) {
+			return false
+		}
 		key := client.ObjectKey{Namespace: pod.Namespace, Name: v1alpha1.OriginName(m.UID)}
-		return !containsMount(mounts, m) && apierrors.IsNotFound(r.client.Get(ctx, key, &v1alpha1.MountBinding{}))
-	})
-	if len(owned) == len(current) || !sameMounts(owned, mounts) {
+		err := r.client.Get(ctx, key, &v1alpha1.MountBinding{})
+		return apierrors.IsNotFound(err)
+	}
+	current := r.managedMounts(pod)
+	withoutOrphans := slices.DeleteFunc(slices.Clone(current), isOrphan)
+	removesOnlyOrphans := len(withoutOrphans) < len(current) && sameMounts(withoutOrphans, mounts)
+	if !removesOnlyOrphans {
 		r.orphanedAt.delete(client.ObjectKeyFromObject(pod))
 		return 0
 	}
@@ -137,18 +160,8 @@ func (r *grantReconciler) remainingReplaceDelay(ctx context.Context, pod *corev1
 // starts once per Pod and does not depend on the Pod's own, so a tenant cannot extend it.
 func (r *grantReconciler) remainingGrace(ctx context.Context, pod *corev1.Pod) time.Duration {
 	start, _ := r.graceStart.get(pod)
-	switch claim, _ := r.claimOf(pod); {
-	case !start.IsZero():
-	case pod.DeletionTimestamp != nil: // the timestamp is the end of the Pod's own grace period
-		start = pod.DeletionTimestamp.Add(-time.Duration(ptr.Deref(pod.DeletionGracePeriodSeconds, 0)) * time.Second)
-	case claim.name != "":
-		deleted, err := r.claimDeleted(ctx, pod.Namespace, claim)
-		if err != nil {
-			log.FromContext(ctx).Error(err, "revoking without a grace period")
-		}
-		if deleted {
-			start = r.Clock.Now()
-		}
+	if start.IsZero() {
+		start = r.shutdownStart(ctx, pod)
 	}
 	now := r.Clock.Now()
 	if start.After(now) { // clock skew, or a grace period that overflows a Duration
@@ -156,6 +169,27 @@ func (r *grantReconciler) remainingGrace(ctx context.Context, pod *corev1.Pod) t
 	}
 	r.graceStart.set(pod, start)
 	return start.Add(r.RevocationGracePeriod).Sub(now)
+}
+
+// shutdownStart returns when a Pod was deleted, or the current time if only its SandboxClaim was. It returns the zero
+// time if neither is known to be deleted.
+func (r *grantReconciler) shutdownStart(ctx context.Context, pod *corev1.Pod) time.Time {
+	if pod.DeletionTimestamp != nil { // The timestamp is the end of the Pod's own grace period.
+		ownGrace := time.Duration(ptr.Deref(pod.DeletionGracePeriodSeconds, 0)) * time.Second
+		return pod.DeletionTimestamp.Add(-ownGrace)
+	}
+	claim, _ := r.claimOf(pod)
+	if claim.name == "" {
+		return time.Time{}
+	}
+	deleted, err := r.claimDeleted(ctx, pod.Namespace, claim)
+	if err != nil {
+		log.FromContext(ctx).Error(err, "revoking without a grace period")
+	}
+	if !deleted {
+		return time.Time{}
+	}
+	return r.Clock.Now()
 }
 
 // revokeUnlabelled revokes the grants of a Pod that left the cache because it lost the gateway label. Its
@@ -169,73 +203,93 @@ func (r *grantReconciler) revokeUnlabelled(ctx context.Context, name types.Names
 		r.unrevoked.delete(name)
 		return nil
 	}
-	err := r.revoke(ctx, &pod, nil, nil)
+	err := client.IgnoreNotFound(r.keepOnly(ctx, &pod, nil))
 	r.recordRevocation(&pod, err)
 	return err
 }
 
 // replaceGrant replaces the managed entries of a Pod's grant, unless the Pod has changed since it was read.
 func (r *grantReconciler) replaceGrant(ctx context.Context, pod *corev1.Pod, desired desiredState, mounts []grant.Mount) (written bool, err error) {
-	current := r.managedMounts(pod)
-	if slices.ContainsFunc(desired.mounts, func(m desiredMount) bool { return namesAnyClaim(m.spec.object) && !containsMount(current, m.Mount) }) {
-		// The object may be meant for a later claim of that name, which the watch has not reported yet.
-		claim, _ := r.claimOf(pod)
-		if claim.name == "" {
-			return false, nil
-		}
-		if deleted, err := r.claimDeleted(ctx, pod.Namespace, claim); deleted || err != nil {
-			return false, err
-		}
+	confirmed, err := r.confirmClaim(ctx, pod, desired.mounts)
+	if err != nil || !confirmed {
+		return false, err
 	}
-	if confirmed, err := r.confirmNewMounts(ctx, pod, desired.mounts); !confirmed {
+	confirmed, err = r.confirmNewMounts(ctx, pod, desired.mounts)
+	if err != nil || !confirmed {
 		return false, err
 	}
 	values := r.otherAnnotations(pod, desired, mounts)
-	if !sameMounts(current, mounts) {
+	if !sameMounts(r.managedMounts(pod), mounts) {
 		values[r.Names.Ready] = ""
 	}
 	values[r.Names.Mounts], err = r.mergeGrant(pod, mounts)
-	if err == nil {
-		written, err = r.annotate(ctx, pod, values)
+	if _, refused := errors.AsType[*grant.Refusal](err); refused {
+		return false, nil // The grant is unreadable or would be too large. mergeProblems reports that.
 	}
-	if _, refused := errors.AsType[*grant.Refusal](err); refused || apierrors.IsInvalid(err) {
-		return false, nil // too large for the Pod; the objects' status reports it
+	if err != nil {
+		return false, fmt.Errorf("merging the grant: %w", err)
+	}
+	written, err = r.annotate(ctx, pod, values)
+	if apierrors.IsInvalid(err) {
+		return false, nil // The Pod's annotations would be too large together. The status shows the mounts as missing.
 	}
 	return written, err
 }
 
-// revoke removes all managed entries from a Pod's grant but the marked ones, which come from withMissing. The patch
-// does not conflict with other writes to the Pod. If the marks exceed the size limit of its annotations, the same
-// entries are kept unmarked.
+// revoke removes all managed entries from a Pod's grant but the kept ones. marked and unmarked both list those, with and
+// without the fields that withMissing sets. The marks can exceed the size limit of the Pod's annotations, which must
+// not prevent a revocation, so a failed attempt is repeated without them.
 func (r *grantReconciler) revoke(ctx context.Context, pod *corev1.Pod, marked, unmarked []grant.Mount) error {
-	text, err := r.mergeGrant(pod, marked)
-	if err == nil {
-		err = r.writeOrFreeze(ctx, pod, func(ctx context.Context) error {
-			written, err := revocation.Write(ctx, podClient{r.shared, pod.Namespace}, pod, r.Names, &text)
-			if err == nil {
-				*pod = *written
-			}
-			return err
-		})
-	}
-	switch {
-	case errors.Is(err, revocation.ErrStale):
-		return err
-	case err != nil && !slices.Equal(marked, unmarked):
-		return r.revoke(ctx, pod, unmarked, unmarked)
+	err := r.keepOnly(ctx, pod, marked)
+	failed := err != nil && !errors.Is(err, revocation.ErrStale)
+	if failed && !slices.Equal(marked, unmarked) {
+		err = r.keepOnly(ctx, pod, unmarked)
 	}
 	return client.IgnoreNotFound(err)
 }
 
-// otherAnnotations returns the annotations that must change for a Pod whose grant has these managed entries.
+// keepOnly makes kept the only managed entries of a Pod's grant, with a patch that does not conflict with other writes
+// to the Pod. After a write, *pod is the response.
+func (r *grantReconciler) keepOnly(ctx context.Context, pod *corev1.Pod, kept []grant.Mount) error {
+	text, err := r.mergeGrant(pod, kept)
+	if err != nil {
+		return fmt.Errorf("merging the grant: %w", err)
+	}
+	return r.writeOrFreeze(ctx, pod, func(ctx context.Context) error {
+		written, err := revocation.Write(ctx, podClient{r.shared, pod.Namespace}, pod, r.Names, &text)
+		if err != nil {
+			return err
+		}
+		*pod = *written
+		return nil
+	})
+}
+
+// otherAnnotations returns the annotations, apart from the grant itself, that must change for a Pod whose grant has
+// these managed entries.
 func (r *grantReconciler) otherAnnotations(pod *corev1.Pod, desired desiredState, entries []grant.Mount) map[string]string {
 	forks := r.forksAfter(pod, desired.mounts, entries)
-	values := map[string]string{r.Names.Forks: encodeList(forks), r.Names.Charges: r.chargesOf(pod, slices.Concat(r.forksOf(pod), forks), entries...).encode()}
-	if status, err := grant.DecodeStatus(pod.Annotations[r.Names.Ready]); err == nil { // otherwise the copies are unknown
-		values[r.Names.Discards] = encodeList(append(grant.DecodeDiscards(pod.Annotations[r.Names.Discards]), desired.discards...).Pending(status.Copies))
+	oldAndNewForks := slices.Concat(r.forksOf(pod), forks)
+	values := map[string]string{
+		r.Names.Forks:   encodeList(forks),
+		r.Names.Charges: r.chargesOf(pod, oldAndNewForks, entries...).encode(),
 	}
-	current := datalayer.PodAttachments(pod)
-	updated := slices.DeleteFunc(slices.Clone(current), func(a datalayer.Attachment) bool { return isManaged(a.AttachedBy) })
+	// Without a status the Pod's copies are unknown, so the discards stay as they are.
+	if status, err := grant.DecodeStatus(pod.Annotations[r.Names.Ready]); err == nil {
+		discards := append(grant.DecodeDiscards(pod.Annotations[r.Names.Discards]), desired.discards...)
+		values[r.Names.Discards] = encodeList(discards.Pending(status.Copies))
+	}
+	if attachments := r.attachmentsAfter(pod, desired); !slices.Equal(attachments, datalayer.PodAttachments(pod)) {
+		values[datalayer.AttachmentsAnnotation] = encodeList(attachments)
+	}
+	maps.DeleteFunc(values, func(name, value string) bool { return pod.Annotations[name] == value })
+	return values
+}
+
+// attachmentsAfter returns the attachments that a Pod should list: those of other writers, and the desired ones, each
+// with the code of its refusal if it has one.
+func (r *grantReconciler) attachmentsAfter(pod *corev1.Pod, desired desiredState) []datalayer.Attachment {
+	attachments := slices.DeleteFunc(datalayer.PodAttachments(pod), func(a datalayer.Attachment) bool { return isManaged(a.AttachedBy) })
 	problems := slices.Concat(desired.problems, r.credentialProblems(pod, desired.mounts))
 	for _, a := range desired.attachments {
 		for _, p := range problems {
@@ -243,13 +297,9 @@ func (r *grantReconciler) otherAnnotations(pod *corev1.Pod, desired desiredState
 				a.Code = p.code
 			}
 		}
-		updated = append(updated, a)
+		attachments = append(attachments, a)
 	}
-	if !slices.Equal(current, updated) {
-		values[datalayer.AttachmentsAnnotation] = encodeList(updated)
-	}
-	maps.DeleteFunc(values, func(name, value string) bool { return pod.Annotations[name] == value })
-	return values
+	return attachments
 }
 
 // encodeList returns JSON, or "" for an empty list.
@@ -295,7 +345,8 @@ func (r *grantReconciler) reportRefusals(pod *corev1.Pod, problems []problem) {
 	previous, _ := r.reported.get(pod)
 	problems = slices.DeleteFunc(problems, func(p problem) bool { return p.code == "" })
 	for _, p := range problems {
-		if !slices.ContainsFunc(previous, func(old problem) bool { return old.mount == p.mount && old.code == p.code }) {
+		isAudited := slices.ContainsFunc(previous, func(old problem) bool { return old.mount == p.mount && old.code == p.code })
+		if !isAudited {
 			audit.Log(r.AuditLog, audit.Record{
 				Action: audit.Refuse, Node: pod.Spec.NodeName, Namespace: pod.Namespace, Pod: pod.Name, PodUID: string(pod.UID), Mount: p.mount, Code: p.code,
 				Policy: p.policy, User: p.user,

@@ -307,7 +307,7 @@ func TestABindingWithASecretCostsTheControllerThreeWrites(t *testing.T) {
 	})
 	f.reconcile(f.statuses, o)
 	pod := f.createPod("pod")
-	f.reconcile(f.copies, pod)
+	f.reconcile(f.secretCopies, pod)
 	f.reconcile(f.grants, pod)
 	f.reconcile(f.statuses, o)
 	f.report(pod, nil)

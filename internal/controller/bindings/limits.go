@@ -1,7 +1,6 @@
 package bindings
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
@@ -24,28 +23,34 @@ import (
 )
 
 const (
-	// maxAuthorMounts is how many mounts of one author are evaluated for a Pod. Each of their objects' statuses
-	// evaluates them all.
+	// maxAuthorMounts is how many mounts of one author are evaluated for a Pod. The status of each of the author's
+	// MountBindings evaluates them all, so the work grows with the square of their number.
 	maxAuthorMounts = 128
-	// limitRetryInterval is how often a refused copy is retried without an event. A reservation ends without one.
+	// limitRetryInterval is how often a refused copy is retried. The end of a reservation frees disk space, but causes
+	// no event.
 	limitRetryInterval = 30 * time.Second
 )
 
-// withinBound returns an object, or only its mounts that the Pod has if its author has asked for too many. It
-// returns nil if none remains. asked counts the mounts by user, and targets are those that the Pod has from the object.
-func (d *desiredState) withinBound(o *v1alpha1.MountBinding, targets []string, asked map[string]int) *v1alpha1.MountBinding {
+// withinBound applies maxAuthorMounts to a MountBinding. It returns the binding as it is while its author is below that
+// limit. Otherwise it returns only the part that the Pod already has, which are the mounts at targets, or nil if there
+// is none. counted has the number of mounts of each user so far, including all that the Pod has.
+func (d *desiredState) withinBound(o *v1alpha1.MountBinding, targets []string, counted map[string]int) *v1alpha1.MountBinding {
 	if o.Spec.Author == nil {
 		return o
 	}
-	if user := o.Spec.UserID(); asked[user] < maxAuthorMounts {
-		asked[user] += max(len(o.Spec.Mounts)+len(o.Spec.Attachments), len(targets), 1) - len(targets)
+	user := o.Spec.UserID()
+	requested := len(o.Spec.Mounts) + len(o.Spec.Attachments)
+	if counted[user] < maxAuthorMounts {
+		cost := max(requested, len(targets), 1) // A binding without mounts counts as one.
+		counted[user] += cost - len(targets)
 		return o
 	}
-	if len(targets) == 0 || len(targets) < len(o.Spec.Mounts)+len(o.Spec.Attachments) {
-		d.ignored = append(d.ignored, o.UID)
-	}
 	if len(targets) == 0 {
+		d.ignored = append(d.ignored, o.UID)
 		return nil
+	}
+	if len(targets) < requested {
+		d.ignored = append(d.ignored, o.UID)
 	}
 	o = o.DeepCopy()
 	o.Spec.Mounts = slices.DeleteFunc(o.Spec.Mounts, func(m v1alpha1.Mount) bool { return !slices.Contains(targets, m.Target) })
@@ -53,12 +58,15 @@ func (d *desiredState) withinBound(o *v1alpha1.MountBinding, targets []string, a
 	return o
 }
 
-// charges is the content of the annotation Names.Charges: the bytes of a Pod's copies, by user and grant.Mount.CopyKey.
-// It is written with the grant, because that write removes the status, which lists the unmounted copies.
+// charges is the content of the annotation Names.Charges: the bytes that a Pod's copies count against the limit
+// nodeDisk, by user and grant.Mount.CopyKey. The agent's status also lists the copies, but a new grant removes that
+// status, and the unmounted copies would not count until the agent reports again.
 type charges map[string]map[string]int64
 
+// raise makes the charge for a copy at least bytes. A copy without a user is not charged.
 func (c charges) raise(user, key string, bytes int64) {
-	if user == "" || user == (v1alpha1.Access{}).UserID() {
+	anonymous := v1alpha1.Access{}.UserID()
+	if user == "" || user == anonymous {
 		return
 	}
 	if c[user] == nil {
@@ -82,83 +90,85 @@ func (c charges) encode() string {
 	return string(text)
 }
 
+// recordedCharges decodes a Pod's annotation. The result is never nil, and empty for a finished Pod, whose copies are
+// deleted.
 func (s *shared) recordedCharges(pod *corev1.Pod) charges {
-	var c charges
-	if podinfo.IsFinished(pod) || json.Unmarshal([]byte(pod.Annotations[s.Names.Charges]), &c) != nil || c == nil {
+	if podinfo.IsFinished(pod) {
 		return charges{}
 	}
-	return c
+	var recorded charges
+	err := json.Unmarshal([]byte(pod.Annotations[s.Names.Charges]), &recorded)
+	if err != nil || recorded == nil {
+		return charges{}
+	}
+	return recorded
 }
 
 func (s *shared) chargedUsers(pod client.Object) []string {
 	return slices.Collect(maps.Keys(s.recordedCharges(pod.(*corev1.Pod))))
 }
 
-// chargesOf returns the copies that a Pod may have, with those of further entries.
+// chargesOf returns the charges for all copies that a Pod may have once these entries are added to its grant. A copy is
+// charged with its size, and with the size of the snapshot that the node unpacks beneath it.
 func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant.Mount) charges {
-	unpacked := map[string]int64{}
+	snapshotBytes := map[string]int64{} // by UID
 	for _, f := range forks {
-		unpacked[string(f.Snapshot.UID)] = f.Snapshot.Status.TotalBytes
+		snapshotBytes[string(f.Snapshot.UID)] = f.Snapshot.Status.TotalBytes
 	}
-	c := s.recordedCharges(pod)
+	unpackedBytes := func(snapshotUID, workspace string) int64 {
+		return max(snapshotBytes[snapshotUID], s.baseBytes(pod, workspace))
+	}
+	recorded := s.recordedCharges(pod)
+	result := recorded
 	if status, upToDate := s.agentStatus(pod); upToDate {
-		recorded := c
-		c = charges{}
-		for _, kept := range status.Copies {
-			if _, taken := c[kept.User][kept.Key]; taken { // by a copy of the same tag of an image
-				kept.Key = kept.ID
+		// The status shows which copies still exist, so it replaces the recorded charges.
+		result = charges{}
+		for _, c := range status.Copies {
+			key := c.Key
+			if _, taken := result[c.User][key]; taken { // Two copies have one key if the tag of their image has moved.
+				key = c.ID
 			}
-			c.raise(kept.User, kept.Key, kept.Size+max(unpacked[kept.SnapshotUID], s.baseBytes(pod, kept.Workspace)))
+			result.raise(c.User, key, c.Size+unpackedBytes(c.SnapshotUID, c.Workspace))
 		}
-		for _, m := range s.managedMounts(pod) { // a copy that was reset is not listed, but keeps its space for the next one
-			if key := m.CopyKey(); m.Mode == grant.CopyOnWrite && c[m.User][key] == 0 {
-				c.raise(m.User, key, recorded[m.User][key])
+		// A mounted copy that is being reset is not listed, but keeps its space for its replacement.
+		for _, m := range s.managedMounts(pod) {
+			if key := m.CopyKey(); m.Mode == grant.CopyOnWrite && result[m.User][key] == 0 {
+				result.raise(m.User, key, recorded[m.User][key])
 			}
 		}
 	}
 	for _, m := range slices.Concat(s.managedMounts(pod), entries) {
 		if m.Mode == grant.CopyOnWrite {
-			fork, _ := grant.ParseObjectRef(m.Snapshot) // it has no UID if there is none
-			c.raise(m.User, m.CopyKey(), m.Size+max(unpacked[fork.UID], s.baseBytes(pod, m.Workspace)))
+			fork, _ := grant.ParseObjectRef(m.Snapshot) // The UID is empty if m is no fork.
+			result.raise(m.User, m.CopyKey(), m.Size+unpackedBytes(fork.UID, m.Workspace))
 		}
 	}
-	return c
+	return result
 }
 
-// chargeCopy adds a desired copy to d.charges, and reports whether it may be mounted. One that exists always may,
-// but it grows only if there is room.
+// chargeCopy adds a desired copy to d.charges, and reports whether it may be mounted. A copy that exists always may,
+// but if it may not grow, m.Size is set back to its current size. Mounts that are no copies always may.
 func (s *shared) chargeCopy(ctx context.Context, pod *corev1.Pod, d *desiredState, m *desiredMount) bool {
-	access := m.spec.object.Spec.Access
-	if m.Mode != grant.CopyOnWrite || access.UserName() == "" {
+	if m.Mode != grant.CopyOnWrite || m.spec.object.Spec.UserName() == "" {
 		return true
 	}
 	if d.charges == nil {
-		d.charges, d.room = s.chargesOf(pod, s.forksOf(pod)), map[string]int64{}
+		d.charges = s.chargesOf(pod, s.forksOf(pod))
+		d.room = map[string]int64{}
 	}
-	key, unpacked := m.CopyKey(), cmp.Or(m.spec.snapshot, &v1alpha1.MountSnapshot{}).Status.TotalBytes+s.baseBytes(pod, m.Workspace)
+	unpacked := s.baseBytes(pod, m.Workspace)
+	if m.spec.snapshot != nil {
+		unpacked += m.spec.snapshot.Status.TotalBytes
+	}
+	key := m.CopyKey()
 	charged, exists := d.charges[m.User][key]
-	more, limit := m.Size+unpacked-charged, policy.Limits(m.spec.permission.policy, access).NodeDisk
-	switch {
-	case more <= 0 || podinfo.IsFinished(pod):
+	growth := m.Size + unpacked - charged
+	if growth <= 0 || podinfo.IsFinished(pod) {
 		return true
-	case podinfo.IsTerminating(pod):
-	case m.spec.permission.pending != "":
-		d.problems = append(d.problems, m.spec.postponed(v1alpha1.ReasonInProgress, "waiting for "+m.spec.permission.pending))
-	case limit == policy.Unlimited:
-		d.charges.raise(m.User, key, charged+more)
+	}
+	if s.admitGrowth(ctx, pod, d, *m, growth) {
+		d.charges.raise(m.User, key, charged+growth)
 		return true
-	default:
-		s.reservations.mu.Lock()
-		here, elsewhere := d.charges.total(m.User), s.diskElsewhereLocked(ctx, pod, m.User)
-		s.reservations.mu.Unlock()
-		if here+elsewhere+more <= limit {
-			d.charges.raise(m.User, key, charged+more)
-			d.room[m.User] = limit - here - more
-			return true
-		}
-		remedy := "this copy needs " + grant.FormatSize(policy.RoundUp(more)) + " more: ask for a smaller size, or discard other copies, which count even when they are unmounted"
-		d.problems = append(d.problems, m.spec.problem(grant.CodeLimitExceeded,
-			policy.Exceeded(access, "nodeDisk", grant.FormatSize(policy.RoundUp(here+elsewhere)), grant.FormatSize(limit), remedy)))
 	}
 	m.Size = max(charged-unpacked, grant.MinSize)
 	for _, granted := range s.managedMounts(pod) {
@@ -169,8 +179,36 @@ func (s *shared) chargeCopy(ctx context.Context, pod *corev1.Pod, d *desiredStat
 	return exists
 }
 
-// reservations holds the charges that are being written, until the cache has another version of their Pod. The write
-// is conditional on its version, so by then the cache has them, or the write has failed.
+// admitGrowth reports whether the user of a copy may take growth more bytes of node disk. If so, it records in d.room
+// what remains for the user's other Pods. If not, it adds the reason to d.problems, unless the Pod is terminating.
+func (s *shared) admitGrowth(ctx context.Context, pod *corev1.Pod, d *desiredState, m desiredMount, growth int64) bool {
+	if podinfo.IsTerminating(pod) {
+		return false
+	}
+	if pending := m.spec.permission.pending; pending != "" {
+		d.problems = append(d.problems, m.spec.postponed(v1alpha1.ReasonInProgress, "waiting for "+pending))
+		return false
+	}
+	access := m.spec.object.Spec.Access
+	limit := policy.Limits(m.spec.permission.policy, access).NodeDisk
+	if limit == policy.Unlimited {
+		return true
+	}
+	here := d.charges.total(m.User)
+	used := here + s.diskElsewhere(ctx, client.ObjectKeyFromObject(pod), m.User)
+	if used+growth <= limit {
+		d.room[m.User] = limit - here - growth
+		return true
+	}
+	remedy := "this copy needs " + grant.FormatSize(policy.RoundUp(growth)) + " more: ask for a smaller size, or discard other copies, which count even when they are unmounted"
+	message := policy.Exceeded(access, "nodeDisk", grant.FormatSize(policy.RoundUp(used)), grant.FormatSize(limit), remedy)
+	d.problems = append(d.problems, m.spec.problem(grant.CodeLimitExceeded, message))
+	return false
+}
+
+// reservations holds the charges that are being written to a Pod and are not in the cache yet, so that two Pods that are
+// reconciled together cannot both take a user's last bytes. A reservation ends when the cache has another version of
+// its Pod. The write is conditional on the version, so by then the cache has the charges, or the write has failed.
 type reservations struct {
 	mu    sync.Mutex // guards byPod; only the cache is read under it
 	byPod map[reservationKey]int64
@@ -181,20 +219,37 @@ type reservationKey struct {
 	version, user string
 }
 
-// diskElsewhereLocked returns a user's bytes in the other Pods of a Pod's namespace.
-func (s *shared) diskElsewhereLocked(ctx context.Context, pod *corev1.Pod, user string) (bytes int64) {
+// diskElsewhere returns the bytes that are charged to a user, or reserved, in the other Pods of a Pod's namespace.
+func (s *shared) diskElsewhere(ctx context.Context, pod client.ObjectKey, user string) int64 {
+	s.reservations.mu.Lock()
+	defer s.reservations.mu.Unlock()
+	return s.diskElsewhereLocked(ctx, pod, user)
+}
+
+// diskInNamespace is diskElsewhere for all Pods of a namespace.
+func (s *shared) diskInNamespace(ctx context.Context, namespace, user string) int64 {
+	return s.diskElsewhere(ctx, client.ObjectKey{Namespace: namespace}, user)
+}
+
+// diskElsewhereLocked is diskElsewhere for a caller that holds s.reservations.mu. It also drops ended reservations.
+func (s *shared) diskElsewhereLocked(ctx context.Context, pod client.ObjectKey, user string) (bytes int64) {
 	byName := map[string]int64{}
-	for key, reserved := range s.reservations.byPod { // first, so that the list is at least as new
+	// The reservations come first, so that the Pods listed below have the charges of each one that has ended.
+	for key, reserved := range s.reservations.byPod {
 		var cached corev1.Pod
-		if s.client.Get(ctx, key.pod, &cached, readOnly) != nil || cached.ResourceVersion != key.version {
+		err := s.client.Get(ctx, key.pod, &cached, readOnly)
+		if hasEnded := err != nil || cached.ResourceVersion != key.version; hasEnded {
 			delete(s.reservations.byPod, key)
-		} else if key.user == user && key.pod.Namespace == pod.Namespace {
+			continue
+		}
+		if key.user == user && key.pod.Namespace == pod.Namespace {
 			byName[key.pod.Name] = reserved
 		}
 	}
 	pods, _ := s.findPods(ctx, pod.Namespace, podsByUser, user) // reads only the cache
 	for i := range pods {
-		byName[pods[i].Name] = max(byName[pods[i].Name], s.recordedCharges(&pods[i]).total(user))
+		recorded := s.recordedCharges(&pods[i]).total(user)
+		byName[pods[i].Name] = max(byName[pods[i].Name], recorded)
 	}
 	delete(byName, pod.Name)
 	for _, size := range byName {
@@ -203,18 +258,20 @@ func (s *shared) diskElsewhereLocked(ctx context.Context, pod *corev1.Pod, user 
 	return bytes
 }
 
-// reserve precedes the write of a desired state. It fails if another Pod has taken the room since that was computed.
+// reserve records the charges of a desired state before it is written. It returns false if another Pod has taken the
+// disk space since that state was computed.
 func (s *shared) reserve(ctx context.Context, pod *corev1.Pod, d desiredState) bool {
 	s.reservations.mu.Lock()
 	defer s.reservations.mu.Unlock()
 	if s.reservations.byPod == nil {
 		s.reservations.byPod = map[reservationKey]int64{}
 	}
+	podKey := client.ObjectKeyFromObject(pod)
 	for user, room := range d.room {
-		if s.diskElsewhereLocked(ctx, pod, user) > room {
+		if s.diskElsewhereLocked(ctx, podKey, user) > room {
 			return false
 		}
-		key := reservationKey{client.ObjectKeyFromObject(pod), pod.ResourceVersion, user}
+		key := reservationKey{podKey, pod.ResourceVersion, user}
 		s.reservations.byPod[key] = max(s.reservations.byPod[key], d.charges.total(user))
 	}
 	return true
@@ -228,14 +285,16 @@ func (s *shared) watchCharges(b *builder.Builder, mapObject handler.MapFunc) *bu
 		}
 		return mapObject(ctx, o)
 	}
-	return s.Pods.Watch(b, enqueue(func(ctx context.Context, pod client.Object) (requests []ctrl.Request) {
+	mapPod := func(ctx context.Context, pod client.Object) (requests []ctrl.Request) {
 		for _, user := range s.chargedUsers(pod) {
 			requests = append(requests, s.mapObjects(ctx, ifLimited, client.InNamespace(pod.GetNamespace()), client.MatchingFields{objectsByUser: user})...)
 		}
 		return requests
-	}), s.ifChargesChange())
+	}
+	return s.Pods.Watch(b, enqueue(mapPod), s.ifChargesChange())
 }
 
+// ifChargesChange filters out the updates of a Pod that cannot change the result of recordedCharges.
 func (s *shared) ifChargesChange() predicate.Predicate {
 	return predicate.Funcs{UpdateFunc: func(e event.UpdateEvent) bool {
 		before, after := e.ObjectOld.(*corev1.Pod), e.ObjectNew.(*corev1.Pod)

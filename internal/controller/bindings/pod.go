@@ -17,6 +17,7 @@ func isManaged(uid string) bool { return strings.HasPrefix(uid, v1alpha1.OriginP
 // maxDecodedGrants is enough for the Pods that are being reconciled. Each reconcile reads a grant several times.
 const maxDecodedGrants = 256
 
+// decodedGrant is a grant annotation and the result of decoding it.
 type decodedGrant struct {
 	text string
 	set  grant.Set
@@ -46,9 +47,12 @@ func (s *shared) mergeGrant(pod *corev1.Pod, mounts []grant.Mount) (string, erro
 // agentStatus decodes a Pod's ready annotation. upToDate is true if the status describes the Pod's current
 // grant, or if the Pod has no grant.
 func (s *shared) agentStatus(pod *corev1.Pod) (status grant.Status, upToDate bool) {
-	text := pod.Annotations[s.Names.Mounts]
 	status, err := grant.DecodeStatus(pod.Annotations[s.Names.Ready])
-	return status, text == "" || err == nil && status.Hash == s.grantOf(pod).Hash && !nodemounts.IsStale(pod, status)
+	if pod.Annotations[s.Names.Mounts] == "" {
+		return status, true
+	}
+	describesGrant := err == nil && status.Hash == s.grantOf(pod).Hash
+	return status, describesGrant && !nodemounts.IsStale(pod, status)
 }
 
 // containsMount reports whether one of mounts equals m, apart from the fields that cause no remount.

@@ -17,14 +17,17 @@ type podClient struct {
 
 func (c podClient) Get(ctx context.Context, name string, _ metav1.GetOptions) (*corev1.Pod, error) {
 	pod := &corev1.Pod{}
-	return pod, c.apiReader.Get(ctx, client.ObjectKey{Namespace: c.namespace, Name: name}, pod)
+	err := c.apiReader.Get(ctx, client.ObjectKey{Namespace: c.namespace, Name: name}, pod)
+	return pod, err
 }
 
 func (c podClient) Patch(ctx context.Context, name string, patchType types.PatchType, patch []byte, _ metav1.PatchOptions, _ ...string) (*corev1.Pod, error) {
 	pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: c.namespace, Name: name}}
-	return pod, c.client.Patch(ctx, pod, client.RawPatch(patchType, patch))
+	err := c.client.Patch(ctx, pod, client.RawPatch(patchType, patch))
+	return pod, err
 }
 
 func (c podClient) Update(ctx context.Context, pod *corev1.Pod, _ metav1.UpdateOptions) (*corev1.Pod, error) {
-	return pod, c.client.Update(ctx, pod)
+	err := c.client.Update(ctx, pod)
+	return pod, err
 }

@@ -2,7 +2,6 @@ package bindings
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -15,12 +14,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
-// permission is what the caches and the memory say about an object's use of its MountPolicy.
+// permission is whether a MountBinding may use its MountPolicy at all, as far as is known without an API request.
 type permission struct {
 	policy *v1alpha1.MountPolicy // nil if it is not known, or does not exist
 	denial *grant.Refusal        // applies to all mounts
-	// pending names what is not known yet, or is "". The object then keeps its entries and gets no new ones. What
-	// is known still applies, so that a slow review delays no revocation.
+	// pending completes the sentence "waiting for …" while something is not known yet, and is "" otherwise. Meanwhile
+	// the binding keeps its entries and gets no new ones. What is known still applies, so that a slow review delays no
+	// revocation.
 	pending string
 }
 
@@ -55,7 +55,9 @@ func (s *shared) permissionOf(o *v1alpha1.MountBinding) permission {
 // permissionFor is permissionOf for one of the Pods that the object selects.
 func (s *shared) permissionFor(o *v1alpha1.MountBinding, pod *corev1.Pod) permission {
 	p := s.permissionOf(o)
-	if claim, known := s.claimOf(pod); o.Spec.Pods.SandboxClaim != "" && (!known || claim.released) {
+	claim, known := s.claimOf(pod)
+	claimOwnsPod := known && !claim.released
+	if o.Spec.Pods.SandboxClaim != "" && !claimOwnsPod {
 		p.pending = "proof that the SandboxClaim " + o.Spec.Pods.SandboxClaim + " owns the Pod"
 	}
 	return p
@@ -64,8 +66,9 @@ func (s *shared) permissionFor(o *v1alpha1.MountBinding, pod *corev1.Pod) permis
 // admit expands and validates a spec for one Pod, and applies its policy.
 func (s *shared) admit(pod *corev1.Pod, spec mountSpec, discards grant.Discards) (a admission) {
 	m := spec.Grant()
+	startsFromStore := spec.Snapshot != nil || spec.Workspace != nil
 	switch {
-	case spec.permission.denial != nil && (spec.Snapshot != nil || spec.Workspace != nil):
+	case spec.permission.denial != nil && startsFromStore: // A denied user must not learn what is in the store.
 		a.refusal = spec.permission.denial
 	case spec.Snapshot != nil:
 		if a = s.findSnapshot(pod, spec, discards); a.refusal == nil {
@@ -80,57 +83,69 @@ func (s *shared) admit(pod *corev1.Pod, spec mountSpec, discards grant.Discards)
 	if a.refusal != nil {
 		return a
 	}
-	user, labels := spec.object.Spec.Access, map[string]string{}
+	user := spec.object.Spec.Access
+	labels := map[string]string{}
 	for _, key := range s.Labels {
 		labels[key] = pod.Labels[key]
 	}
-	m.UID, m.User, m.Request = spec.object.Origin(), user.UserID(), spec.request
+	m.UID = spec.object.Origin()
+	m.User = user.UserID()
+	m.Request = spec.request
 	vars := policy.VariablesOf(user, pod.Namespace, labels)
 	request, refusal := vars.Request(m)
 	request.Role = spec.role()
 	request.StartFrom(user, a.snapshot)
 	request.StartFrom(user, a.workspace)
-	a.cleaned, a.refusal = request.Mount, refusal
-	switch name := secretOf(a.cleaned); {
-	case refusal != nil:
-	case isControllerSecret(pod, name):
-		a.refusal = &grant.Refusal{Code: grant.CodeSecretRefused, Message: "the name of the Secret " + name + " is reserved for the controller: name another one"}
-	default:
-		a.decision, a.refusal = s.check(pod, spec.permission, vars, request)
+	a.cleaned = request.Mount
+	if refusal != nil {
+		a.refusal = refusal
+		return a
 	}
+	if name := secretOf(a.cleaned); isControllerSecret(pod, name) {
+		a.refusal = &grant.Refusal{Code: grant.CodeSecretRefused, Message: "the name of the Secret " + name + " is reserved for the controller: name another one"}
+		return a
+	}
+	a.decision, a.refusal = s.check(pod, spec.permission, vars, request)
 	return a
 }
 
-// check applies an object's policy to one of its mounts.
-func (s *shared) check(pod *corev1.Pod, p permission, vars policy.Variables, r policy.Request) (policy.Decision, *grant.Refusal) {
-	switch {
-	case p.denial != nil:
+// check applies a MountBinding's policy to one of its mounts.
+func (s *shared) check(pod *corev1.Pod, p permission, vars policy.Variables, request policy.Request) (policy.Decision, *grant.Refusal) {
+	if p.denial != nil {
 		return policy.Decision{}, p.denial
-	case p.policy == nil: // what only the policy decides stays as it is, so that a restart remounts nothing
-		decision := policy.Decision{Size: r.Size, OwnedSecretOnly: r.Secret != "" && s.grantReads(pod, r.Secret)}
-		for _, m := range s.managedMounts(pod) {
-			if m.Target == r.Target && r.SizeOmitted {
-				decision.Size = min(m.Size, r.Size)
-			}
-		}
-		return decision, nil
 	}
-	implied := r.Kind == grant.KindBridge && r.Secret == ""
-	if implied {
-		r.Secret = datalayer.BridgeSecretName(r.Source)
+	if p.policy == nil {
+		return s.currentDecision(pod, request), nil
 	}
-	decision, denial := policy.Check(p.policy, vars, r)
-	if implied && decision.OwnedSecretOnly { // the token would be copied from that Secret
+	// A bridge without a secretName gets a copy of the token in the bridge's own Secret, so the policy must allow that.
+	usesDefaultSecret := request.Kind == grant.KindBridge && request.Secret == ""
+	if usesDefaultSecret {
+		request.Secret = datalayer.BridgeSecretName(request.Source)
+	}
+	decision, denial := policy.Check(p.policy, vars, request)
+	if usesDefaultSecret && decision.OwnedSecretOnly {
 		denial = &grant.Refusal{Code: grant.CodePolicyDenied, Message: fmt.Sprintf(
-			"the MountPolicy %s does not allow the Secret %s: set secretName to one that the Pod owns", p.policy.Name, r.Secret)}
+			"the MountPolicy %s does not allow the Secret %s: set secretName to one that the Pod owns", p.policy.Name, request.Secret)}
 	}
 	return decision, denial
+}
+
+// currentDecision infers a policy's decision from the Pod's grant. It stands in while the policy is unknown, so that a
+// restart of the controller changes no entry and remounts nothing.
+func (s *shared) currentDecision(pod *corev1.Pod, request policy.Request) policy.Decision {
+	decision := policy.Decision{Size: request.Size, OwnedSecretOnly: request.Secret != "" && s.grantReads(pod, request.Secret)}
+	for _, m := range s.managedMounts(pod) {
+		if m.Target == request.Target && request.SizeOmitted {
+			decision.Size = min(m.Size, request.Size)
+		}
+	}
+	return decision
 }
 
 // isControllerSecret reports whether the controller writes a Secret of this name for the Pod. A mount that named
 // one would get another Secret's content past the policy.
 func isControllerSecret(pod *corev1.Pod, name string) bool {
-	return slices.ContainsFunc([]string{copyName(pod, ""), secretPrefix + string(pod.UID) + "-"}, func(prefix string) bool {
-		return strings.HasPrefix(name, prefix)
-	})
+	isCopy := strings.HasPrefix(name, secretCopyName(pod, ""))
+	isSession := strings.HasPrefix(name, secretPrefix+string(pod.UID)+"-")
+	return isCopy || isSession
 }

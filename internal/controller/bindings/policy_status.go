@@ -9,6 +9,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
@@ -24,7 +25,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
 
-// countDelays is for how many StatusDelays the counts of a policy are batched. Nothing waits for them.
+// countDelays is how long changes to the counts of a policy are batched, as a multiple of Config.StatusDelay. Nothing
+// waits for these counts.
 const countDelays = 10
 
 // The reasons of a MountPolicy's Ready condition.
@@ -38,7 +40,9 @@ const (
 // controllers of two releases, which count different namespaces, do not overwrite each other endlessly.
 type policyStatusReconciler struct {
 	*shared
-	written map[string]v1alpha1.MountPolicyStatus // by name; the cache may be behind it. There is one worker.
+	// written has the last status that was written to each policy, by name, because the cache may not have it yet. It
+	// needs no lock: there is one worker.
+	written map[string]v1alpha1.MountPolicyStatus
 }
 
 // SetupWithManager registers the reconciler.
@@ -57,16 +61,23 @@ func (r *policyStatusReconciler) SetupWithManager(mgr ctrl.Manager) error {
 		onBindingEvent.Generic(ctx, event.GenericEvent{Object: e.Object}, q)
 	}
 	r.Bindings.Watch(b, onBindingEvent, ignoreStatusUpdates())
-	r.namespaces.Watch(b, onPolicyChange(batched(func(_ context.Context, namespace client.Object) (requests []ctrl.Request) {
-		for _, p := range r.policies.List() {
-			if p := p.(*v1alpha1.MountPolicy); r.serves(namespace.GetName()) && policy.Selects(p, namespace.GetLabels()) {
-				requests = append(requests, requestFor(p))
-			}
-		}
-		return requests
-	})))
+	r.namespaces.Watch(b, onPolicyChange(batched(r.mapNamespaceToPolicies)))
 	self := &handler.EnqueueRequestForObject{}
-	return r.policies.Watch(b, onPolicyChange(handler.Funcs{CreateFunc: self.Create, UpdateFunc: self.Update, DeleteFunc: self.Delete})).Complete(r)
+	r.policies.Watch(b, onPolicyChange(handler.Funcs{CreateFunc: self.Create, UpdateFunc: self.Update, DeleteFunc: self.Delete}))
+	return b.Complete(r)
+}
+
+// mapNamespaceToPolicies is a handler.MapFunc from a served namespace to the policies that select it.
+func (r *policyStatusReconciler) mapNamespaceToPolicies(_ context.Context, namespace client.Object) (requests []ctrl.Request) {
+	if !r.serves(namespace.GetName()) {
+		return nil
+	}
+	for _, o := range r.policies.List() {
+		if p := o.(*v1alpha1.MountPolicy); policy.Selects(p, namespace.GetLabels()) {
+			requests = append(requests, requestFor(p))
+		}
+	}
+	return requests
 }
 
 // waitForBindings is a source without events that delays the start of the reconciler, so that a restart does not turn
@@ -100,17 +111,24 @@ func (r *policyStatusReconciler) Reconcile(ctx context.Context, req ctrl.Request
 	if err != nil {
 		return ctrl.Result{}, err
 	}
-	if last, known := r.written[p.Name]; equality.Semantic.DeepEqual(status, p.Status) && (!known || equality.Semantic.DeepEqual(status, last)) {
+	last, hasWritten := r.written[p.Name]
+	differsFromLast := hasWritten && !equality.Semantic.DeepEqual(status, last)
+	if equality.Semantic.DeepEqual(status, p.Status) && !differsFromLast {
 		return ctrl.Result{}, nil
 	}
 	body, err := json.Marshal(map[string]any{"status": status})
-	if err == nil {
-		err = r.client.Status().Patch(ctx, p.DeepCopy(), client.RawPatch(types.MergePatchType, body))
+	if err != nil {
+		return ctrl.Result{}, fmt.Errorf("encoding the status: %w", err)
 	}
-	if err == nil {
-		r.written[p.Name] = status
+	err = r.client.Status().Patch(ctx, p.DeepCopy(), client.RawPatch(types.MergePatchType, body))
+	if apierrors.IsNotFound(err) {
+		return ctrl.Result{}, nil
 	}
-	return ctrl.Result{}, client.IgnoreNotFound(err)
+	if err != nil {
+		return ctrl.Result{}, fmt.Errorf("writing the status: %w", err)
+	}
+	r.written[p.Name] = status
+	return ctrl.Result{}, nil
 }
 
 func (r *policyStatusReconciler) computeStatus(ctx context.Context, p *v1alpha1.MountPolicy) (v1alpha1.MountPolicyStatus, error) {
@@ -121,15 +139,17 @@ func (r *policyStatusReconciler) computeStatus(ctx context.Context, p *v1alpha1.
 		}
 	}
 	var objects v1alpha1.MountBindingList
-	err := r.client.List(ctx, &objects, client.MatchingFields{objectsByPolicy: p.Name}, readOnly)
-	counted := map[string]bool{"": true}
+	if err := r.client.List(ctx, &objects, client.MatchingFields{objectsByPolicy: p.Name}, readOnly); err != nil {
+		return status, fmt.Errorf("listing the policy's MountBindings: %w", err)
+	}
+	users := map[string]bool{}
 	for i := range objects.Items {
-		status.Bindings++
-		if user := objects.Items[i].Spec.UserName(); !counted[user] {
-			counted[user] = true
-			status.Users++
+		if user := objects.Items[i].Spec.UserName(); user != "" {
+			users[user] = true
 		}
 	}
+	status.Bindings = int32(len(objects.Items))
+	status.Users = int32(len(users))
 	c := metav1.Condition{Type: v1alpha1.ConditionReady, Status: metav1.ConditionFalse, ObservedGeneration: p.Generation}
 	c.LastTransitionTime = metav1.NewTime(r.Clock.Now()).Rfc3339Copy() // as the API server stores it
 	c.Reason, c.Message = r.validate(p)
@@ -137,10 +157,10 @@ func (r *policyStatusReconciler) computeStatus(ctx context.Context, p *v1alpha1.
 		c.Status = metav1.ConditionTrue
 	}
 	meta.SetStatusCondition(&status.Conditions, c)
-	return status, err
+	return status, nil
 }
 
-// validate describes the first part of a policy that can never match.
+// validate describes the first part of a policy that can never match. If there is none, the reason is reasonValid.
 func (r *policyStatusReconciler) validate(p *v1alpha1.MountPolicy) (reason, message string) {
 	if _, err := metav1.LabelSelectorAsSelector(&p.Spec.NamespaceSelector); err != nil {
 		return reasonInvalidSelector, fmt.Sprintf("correct namespaceSelector, which selects nothing: %.*s", v1alpha1.MaxStatusMessage, err.Error())

@@ -51,7 +51,7 @@ func TestARefusedMountGetsNoCredentialsAndIsNoHome(t *testing.T) {
 		v1alpha1.Mount{Target: "own", Home: &v1alpha1.HomeSource{Path: "home/$(user)", OnlyWithOtherHome: true}},
 		v1alpha1.Mount{Target: "implied", Bridge: &v1alpha1.BridgeSource{UID: "b1"}},
 		v1alpha1.Mount{Target: "named", Bridge: &v1alpha1.BridgeSource{UID: "b2", SecretName: "keys"}},
-		v1alpha1.Mount{Target: "copy", Bridge: &v1alpha1.BridgeSource{UID: "b3", SecretName: copyName(pod, "keys")}})
+		v1alpha1.Mount{Target: "copy", Bridge: &v1alpha1.BridgeSource{UID: "b3", SecretName: secretCopyName(pod, "keys")}})
 	f.update(o, func() { o.Spec.User = "ada" })
 	f.reconcile(f.credentials, pod)
 	f.expectGrant(pod, "named")
@@ -75,7 +75,7 @@ func TestARefusedMountLosesItsCopy(t *testing.T) {
 	f.allow()
 	f.expectGrant(pod)
 	f.report(pod, nil)
-	f.reconcile(f.copies, pod)
+	f.reconcile(f.secretCopies, pod)
 	f.clock.Step(secretRetention)
 	f.expectCopy(pod, "keys", "")
 }

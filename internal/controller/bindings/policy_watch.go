@@ -2,7 +2,7 @@ package bindings
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"maps"
 	"time"
 
@@ -20,23 +20,40 @@ import (
 	"github.com/datalayer/node-mounts/internal/controller/informers"
 )
 
-// maxPolicyWait is how long statuses are not written after a start, while the policies are unknown.
+// maxPolicyWait is the longest that the status reconcilers wait for their informers after a start.
 const maxPolicyWait = 10 * time.Second
 
 // addPolicyInformers sets s.policies and s.namespaces.
-func (s *shared) addPolicyInformers(mgr ctrl.Manager) error {
-	var policiesErr, namespacesErr error
-	s.policies, policiesErr = s.Cache.Add(informers.Resource{
+func (s *shared) addPolicyInformers(mgr ctrl.Manager) (err error) {
+	s.policies, err = s.Cache.Add(informers.Resource{
 		Name: v1alpha1.GroupVersion.WithResource("mountpolicies"), Example: &v1alpha1.MountPolicy{}, ClusterScoped: true,
 		Transform: cache.TransformStripManagedFields(),
 	})
-	s.namespaces, namespacesErr = s.Cache.Add(informers.Resource{
+	if err != nil {
+		return fmt.Errorf("watching MountPolicies: %w", err)
+	}
+	s.namespaces, err = s.Cache.Add(informers.Resource{
 		Name: corev1.SchemeGroupVersion.WithResource("namespaces"), Example: &corev1.Namespace{}, ClusterScoped: true,
 		Transform: stripNamespace,
 	})
-	return errors.Join(policiesErr, namespacesErr, mgr.Add(s.policies.OnSynced(s.notifyNamespace)), mgr.Add(s.namespaces.OnSynced(s.notifyNamespace)))
+	if err != nil {
+		return fmt.Errorf("watching namespaces: %w", err)
+	}
+	return s.notifyWhenSynced(mgr, s.policies, s.namespaces)
 }
 
+// notifyWhenSynced reconciles the Pods again when one of the informers has finished its initial list. Their mounts may
+// have been waiting for that, and it causes no event.
+func (s *shared) notifyWhenSynced(mgr ctrl.Manager, sets ...informers.Set) error {
+	for _, set := range sets {
+		if err := mgr.Add(set.OnSynced(s.notifyNamespace)); err != nil {
+			return fmt.Errorf("registering the wait for an informer: %w", err)
+		}
+	}
+	return nil
+}
+
+// stripNamespace is a cache transform that keeps only what policies select by.
 func stripNamespace(o any) (any, error) {
 	if n, ok := o.(*corev1.Namespace); ok {
 		n.ObjectMeta = metav1.ObjectMeta{Name: n.Name, ResourceVersion: n.ResourceVersion, Labels: n.Labels}
@@ -46,7 +63,8 @@ func stripNamespace(o any) (any, error) {
 
 func (s *shared) policiesSynced() bool { return s.policies.Synced("") && s.namespaces.Synced("") }
 
-// notifyNamespace reconciles the Pods of a namespace, or of all. Those that are not cached yet are reconciled when they are.
+// notifyNamespace reconciles the Pods of a namespace, or of all if it is "". A Pod that is not cached yet is reconciled
+// when it arrives.
 func (s *shared) notifyNamespace(ctx context.Context, namespace string) {
 	var pods corev1.PodList
 	_ = s.client.List(ctx, &pods, client.InNamespace(namespace), readOnly) // reads only the cache

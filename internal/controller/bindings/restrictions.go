@@ -64,7 +64,8 @@ func (r *restrictionReconciler) SetupWithManager(mgr ctrl.Manager) (err error) {
 	// An update changes no count, unless it replaces an object, or changes its policy or the author of a Secret.
 	onUpdate := toNamespace.UpdateFunc
 	toNamespace.UpdateFunc = func(ctx context.Context, e event.UpdateEvent, q queue) {
-		before, after := access.Of(e.ObjectOld), access.Of(e.ObjectNew)
+		before := access.Of(e.ObjectOld)
+		after := access.Of(e.ObjectNew)
 		if before.UserID() != after.UserID() || before.Policy != after.Policy {
 			onUpdate(ctx, e, q)
 		}
@@ -85,12 +86,14 @@ func (r *restrictionReconciler) SetupWithManager(mgr ctrl.Manager) (err error) {
 	}
 	r.policies.Watch(b, toAll)
 	r.namespaces.Watch(b, toSameName) // which also counts each namespace at startup
-	return r.restrictions.Watch(b, toSameName).Complete(r)
+	r.restrictions.Watch(b, toSameName)
+	return b.Complete(r)
 }
 
-// requestsFor returns none for a namespace that is not served: its MountRestriction may be another release's.
+// requestsFor returns the request for a namespace, or none if it is not served: its MountRestriction may belong to
+// another release.
 func (r *restrictionReconciler) requestsFor(namespace string) []ctrl.Request {
-	if len(r.Namespaces) > 0 && !slices.Contains(r.Namespaces, namespace) {
+	if !r.serves(namespace) {
 		return nil
 	}
 	return []ctrl.Request{{NamespacedName: client.ObjectKey{Name: namespace}}}
@@ -124,7 +127,8 @@ func (r *restrictionReconciler) Reconcile(ctx context.Context, req ctrl.Request)
 	if r.namespaces.Get("", req.Name) != nil {
 		result.RequeueAfter = countInterval
 	}
-	if objects, err := r.listCounted(ctx, req.Name); err == nil {
+	objects, err := r.listCounted(ctx, req.Name)
+	if err == nil {
 		r.failingSince.Delete(req.Name)
 		r.restrict(next, objects)
 	} else {
@@ -135,8 +139,18 @@ func (r *restrictionReconciler) Reconcile(ctx context.Context, req ctrl.Request)
 		result = retry
 		next.AllAuthors = "the controller of node-mounts cannot count the objects in this namespace: ask an administrator to run `node-mounts verify`, and to read the controller's log"
 	}
-	var err error
-	switch needed := next.AllAuthors != "" || len(next.Users) > 0; {
+	if err := r.write(ctx, current, next); err != nil {
+		return ctrl.Result{}, err
+	}
+	return result, nil
+}
+
+// write turns the current MountRestriction, which is nil if there is none, into next. One that restricts no user is
+// deleted.
+func (r *restrictionReconciler) write(ctx context.Context, current, next *v1alpha1.MountRestriction) (err error) {
+	exists := current != nil
+	needed := next.AllAuthors != "" || len(next.Users) > 0
+	switch {
 	case !needed && exists:
 		err = r.client.Delete(ctx, next, client.Preconditions{ResourceVersion: &next.ResourceVersion})
 	case needed && !exists:
@@ -146,9 +160,9 @@ func (r *restrictionReconciler) Reconcile(ctx context.Context, req ctrl.Request)
 	}
 	isOutdated := apierrors.IsConflict(err) || apierrors.IsAlreadyExists(err) || apierrors.IsNotFound(err) // an event follows
 	if err != nil && !isOutdated {
-		return ctrl.Result{}, fmt.Errorf("writing the MountRestriction: %w", err)
+		return fmt.Errorf("writing the MountRestriction: %w", err)
 	}
-	return result, nil
+	return nil
 }
 
 // listCounted returns the objects of a namespace, and the metadata of its Secrets of bridges.
@@ -174,7 +188,9 @@ func (r *restrictionReconciler) listCounted(ctx context.Context, namespace strin
 
 // restrict fills in a MountRestriction from the result of listCounted.
 func (r *restrictionReconciler) restrict(next *v1alpha1.MountRestriction, objects []client.Object) {
-	next.AllAuthors, next.Users, next.ObjectLimits = "", nil, r.objectLimits(next.Name)
+	next.AllAuthors = ""
+	next.Users = nil
+	next.ObjectLimits = r.objectLimits(next.Name)
 	users, ofAuthors := r.countByUser(objects)
 	if ofAuthors >= r.NamespaceObjects {
 		next.AllAuthors = fmt.Sprintf("the users of this namespace have %d of the %d objects that the chart's controller.namespaceLimits.objects allows: "+
@@ -198,7 +214,8 @@ func (r *restrictionReconciler) countByUser(objects []client.Object) (users []v1
 		name     string
 		isAuthor bool
 	}
-	counts, isLimited := map[key]v1alpha1.RestrictedUser{}, map[key]bool{}
+	counts := map[key]v1alpha1.RestrictedUser{}
+	isLimited := map[key]bool{}
 	for _, o := range objects {
 		a := access.Of(o)
 		k := key{a.UserName(), a.Author != nil}
@@ -232,6 +249,7 @@ func (r *restrictionReconciler) countByUser(objects []client.Object) (users []v1
 	return users, ofAuthors
 }
 
+// isAtLimit reports whether a user has reached the limit on Secrets of bridges, or any of the limits on objects.
 func isAtLimit(u v1alpha1.RestrictedUser, limits []v1alpha1.ObjectLimit) bool {
 	isReached := func(l v1alpha1.ObjectLimit) bool {
 		applies := l.Policy != anyPolicy || u.Author
@@ -240,11 +258,14 @@ func isAtLimit(u v1alpha1.RestrictedUser, limits []v1alpha1.ObjectLimit) bool {
 	return u.BridgeSecrets >= v1alpha1.MaxBridgeSecrets || slices.ContainsFunc(limits, isReached)
 }
 
-// objectLimits has every policy of the namespace that sets a limit, because a user's next object may name any.
+// objectLimits returns the limit of every policy that selects a namespace and sets one, because a user's next object
+// may name any of them. The default for authors comes last.
 func (r *restrictionReconciler) objectLimits(namespace string) (limits []v1alpha1.ObjectLimit) {
 	n, known := r.namespaces.Get("", namespace).(*corev1.Namespace)
 	for _, o := range r.policies.List() {
-		if p := o.(*v1alpha1.MountPolicy); known && p.Spec.Limits != nil && p.Spec.Limits.Objects != 0 && policy.Selects(p, n.Labels) {
+		p := o.(*v1alpha1.MountPolicy)
+		limitsObjects := p.Spec.Limits != nil && p.Spec.Limits.Objects != 0
+		if limitsObjects && known && policy.Selects(p, n.Labels) {
 			limits = append(limits, v1alpha1.ObjectLimit{Policy: p.Name, Objects: p.Spec.Limits.Objects})
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -41,8 +42,8 @@ const maxIndexedLabels = 64
 
 // Index keys that stand for no particular label.
 const (
-	manyLabels = "many labels"
-	anyLabels  = "any labels" // of a selector that has only expressions
+	manyLabels = "many labels" // of a Pod that has more than maxIndexedLabels
+	anyLabels  = "any labels"  // of a selector that has only expressions
 )
 
 // readOnly skips the deep copy for lists whose items are not modified.
@@ -130,9 +131,13 @@ func podKeys(pod client.Object) []string {
 	return keys
 }
 
-// requestOf returns the grant.Mount.Request of an object's mounts. Another claim makes it another request.
+// requestOf returns the grant.Mount.Request of a MountBinding's mounts. It includes the name of the SandboxClaim, so
+// that the entries that were granted for one claim do not count for another.
 func requestOf(o *v1alpha1.MountBinding) string {
-	return strings.TrimSuffix(o.Origin()+"@"+o.Spec.Pods.SandboxClaim, "@")
+	if o.Spec.Pods.SandboxClaim == "" {
+		return o.Origin()
+	}
+	return o.Origin() + "@" + o.Spec.Pods.SandboxClaim
 }
 
 // selects reports whether an object applies to a Pod. While the Pod's claim is unknown, as after a restart, or
@@ -151,23 +156,35 @@ func (s *shared) selects(o *v1alpha1.MountBinding, pod *corev1.Pod) bool {
 	if !known {
 		claim = claimRef{name: o.Spec.Pods.SandboxClaim, uid: types.UID(pod.Labels[agentsandbox.ClaimUIDLabel])}
 	}
-	return selectsClaim(o, claim) && (known && !claim.released || slices.ContainsFunc(s.managedMounts(pod), func(m grant.Mount) bool {
-		return strings.HasPrefix(m.Request+"/", requestOf(o)+"/") // see mountSpecs for attachments
-	}))
+	if !selectsClaim(o, claim) {
+		return false
+	}
+	claimOwnsPod := known && !claim.released
+	return claimOwnsPod || s.hasEntryOf(pod, requestOf(o))
+}
+
+// hasEntryOf reports whether a Pod's grant has a managed entry of a request, or of one of its attachments, whose
+// requests are REQUEST/INDEX.
+func (s *shared) hasEntryOf(pod *corev1.Pod, request string) bool {
+	return slices.ContainsFunc(s.managedMounts(pod), func(m grant.Mount) bool {
+		return m.Request == request || strings.HasPrefix(m.Request, request+"/")
+	})
 }
 
 // selectsClaim reports whether an object names a claim. An object that is owned by a claim never applies
 // to a later claim of the same name, even if it has not been garbage collected yet.
 func selectsClaim(o *v1alpha1.MountBinding, claim claimRef) bool {
-	return claim.name != "" && claim.name == o.Spec.Pods.SandboxClaim && !slices.ContainsFunc(o.OwnerReferences, func(owner metav1.OwnerReference) bool {
-		return owner.Kind == agentsandbox.ClaimKind && owner.UID != claim.uid
-	})
+	namesClaim := claim.name != "" && claim.name == o.Spec.Pods.SandboxClaim
+	isOtherClaim := func(owner metav1.OwnerReference) bool { return isClaim(owner) && owner.UID != claim.uid }
+	return namesClaim && !slices.ContainsFunc(o.OwnerReferences, isOtherClaim)
 }
 
 // namesAnyClaim reports whether an object applies to whichever claim has the name, because no claim owns it.
 func namesAnyClaim(o *v1alpha1.MountBinding) bool {
-	return o.Spec.Pods.SandboxClaim != "" && !slices.ContainsFunc(o.OwnerReferences, func(owner metav1.OwnerReference) bool { return owner.Kind == agentsandbox.ClaimKind })
+	return o.Spec.Pods.SandboxClaim != "" && !slices.ContainsFunc(o.OwnerReferences, isClaim)
 }
+
+func isClaim(owner metav1.OwnerReference) bool { return owner.Kind == agentsandbox.ClaimKind }
 
 // findPods returns the Pods with a key of an index, or all if the key is anyLabels. They must not be modified.
 func (s *shared) findPods(ctx context.Context, namespace, index, key string) ([]corev1.Pod, error) {
@@ -176,8 +193,10 @@ func (s *shared) findPods(ctx context.Context, namespace, index, key string) ([]
 		options = append(options, client.MatchingFields{index: key})
 	}
 	var found corev1.PodList
-	err := s.client.List(ctx, &found, options...)
-	return found.Items, err
+	if err := s.client.List(ctx, &found, options...); err != nil {
+		return nil, fmt.Errorf("listing Pods: %w", err)
+	}
+	return found.Items, nil
 }
 
 // podsFor returns the Pods that an object selects, and those that still have grant entries from it.
@@ -206,7 +225,10 @@ func (s *shared) podsFor(ctx context.Context, o *v1alpha1.MountBinding) ([]corev
 func (s *shared) objectsFor(ctx context.Context, pod *corev1.Pod) (objects []v1alpha1.MountBinding, err error) {
 	collect := func(options ...client.ListOption) {
 		var list v1alpha1.MountBindingList
-		err = errors.Join(err, s.client.List(ctx, &list, append(options, client.InNamespace(pod.Namespace), readOnly)...))
+		options = append(options, client.InNamespace(pod.Namespace), readOnly)
+		if listErr := s.client.List(ctx, &list, options...); listErr != nil {
+			err = errors.Join(err, fmt.Errorf("listing MountBindings: %w", listErr))
+		}
 		objects = append(objects, slices.DeleteFunc(list.Items, func(o v1alpha1.MountBinding) bool { return !s.selects(&o, pod) })...)
 	}
 	if len(pod.Labels) > maxIndexedLabels {
@@ -225,10 +247,11 @@ func (s *shared) objectsFor(ctx context.Context, pod *corev1.Pod) (objects []v1a
 // selectorKeysOf returns every key of objectsBySelector under which an object that selects pod may be.
 func (s *shared) selectorKeysOf(pod *corev1.Pod) []string {
 	keys := append(podKeys(pod), anyLabels)
-	switch claim, known := s.claimOf(pod); {
+	claim, known := s.claimOf(pod)
+	switch {
 	case claim.name != "":
 		keys = append(keys, selectorKey(v1alpha1.PodSelector{SandboxClaim: claim.name}))
-	case !known:
+	case !known: // Until the claim is known, only the bindings of the Pod's entries can select it by that claim.
 		for _, m := range s.managedMounts(pod) {
 			keys = append(keys, m.UID)
 		}

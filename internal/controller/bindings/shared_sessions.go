@@ -10,18 +10,21 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Pods share a daemon only while their Secrets are equal, except for two minutes (docs/adr/0048). So all Pods
-// replace a shared session at the same time before its expiry, and retry soon.
+// Pods that read the same bucket share one FUSE daemon, as long as their Secrets differ for at most two minutes
+// (docs/adr/0048). So they all get the same session, replace it at the same time before its expiry, and retry soon.
 const (
 	sharedRefreshMargin = 20 * time.Minute
 	maxSharedBackoff    = time.Minute
 )
 
-// sharedSessions holds the current session of read-only mounts, by namespace, role and source.
+// sharedSessions holds the current sessions of read-only bucket mounts. The zero value is ready to use.
 type sharedSessions struct {
-	mu    sync.Mutex // guards byKey
-	byKey map[[3]string]session
+	mu    sync.Mutex // guards byKey; not held during a call to STS, so that a slow one delays no other role
+	byKey map[sessionKey]session
 }
+
+// sessionKey is what mounts must have in common to share a session.
+type sessionKey struct{ namespace, role, source string }
 
 type session struct {
 	data    map[string][]byte
@@ -32,27 +35,48 @@ func sharesSession(m grant.Mount) bool {
 	return m.Kind == grant.KindBucket && m.Mode == grant.ReadOnly
 }
 
-// sharedSession returns the session of all such mounts in a namespace. A Pod that has it already, which previous
-// shows, was rejected by the store and gets one for itself: replacing the shared one could split a rotation.
-func (r *credentialReconciler) sharedSession(ctx context.Context, namespace string, m desiredMount, previous time.Time) (data map[string][]byte, expires time.Time, err error) {
-	s, key := &r.sessions, [3]string{namespace, m.spec.role(), m.Source}
+// dropExpiring forgets the sessions that are due to be replaced.
+func (s *sharedSessions) dropExpiring(now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.byKey, func(_ [3]string, old session) bool { return old.expires.Sub(r.Clock.Now()) <= sharedRefreshMargin })
-	if !s.byKey[key].expires.After(previous) {
-		s.mu.Unlock() // a slow STS must not delay other roles
-		data, expires, err = r.Issuer.Session(ctx, nodemounts.PodRef{Namespace: namespace, Name: "read-only"}, m.spec.role(), m.Mount)
-		s.mu.Lock()
+	maps.DeleteFunc(s.byKey, func(_ sessionKey, old session) bool { return old.expires.Sub(now) <= sharedRefreshMargin })
+}
+
+// expiringAfter returns the session of a key, if there is one that expires after t.
+func (s *sharedSessions) expiringAfter(key sessionKey, t time.Time) (session, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	current := s.byKey[key]
+	return current, current.expires.After(t)
+}
+
+func (s *sharedSessions) setIfAbsent(key sessionKey, issued session) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.byKey == nil {
+		s.byKey = map[sessionKey]session{}
 	}
-	current, found := s.byKey[key]
-	if current.expires.After(previous) {
+	if _, exists := s.byKey[key]; !exists {
+		s.byKey[key] = issued
+	}
+}
+
+// sharedSession returns the session that a read-only mount shares with all like it in its namespace. previous is the
+// expiry of the session that the Pod has now. If that is the shared one, the Pod asks because S3 has rejected it, and
+// gets a session of its own: replacing the shared one could leave the other Pods with two different sessions.
+func (r *credentialReconciler) sharedSession(ctx context.Context, namespace string, m desiredMount, previous time.Time) (data map[string][]byte, expires time.Time, err error) {
+	key := sessionKey{namespace, m.spec.role(), m.Source}
+	r.sessions.dropExpiring(r.Clock.Now())
+	if current, isNewer := r.sessions.expiringAfter(key, previous); isNewer {
 		return current.data, current.expires, nil
 	}
-	if s.byKey == nil {
-		s.byKey = map[[3]string]session{}
+	data, expires, err = r.Issuer.Session(ctx, nodemounts.PodRef{Namespace: namespace, Name: "read-only"}, m.spec.role(), m.Mount)
+	if err == nil {
+		r.sessions.setIfAbsent(key, session{data, expires})
 	}
-	if !found && err == nil {
-		s.byKey[key] = session{data, expires}
+	// Another Pod may have obtained a session in the meantime. The first one is the shared one.
+	if current, isNewer := r.sessions.expiringAfter(key, previous); isNewer {
+		return current.data, current.expires, nil
 	}
 	return data, expires, err
 }

@@ -2,7 +2,7 @@ package bindings
 
 import (
 	"context"
-	"errors"
+	"fmt"
 
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/builder"
@@ -14,15 +14,23 @@ import (
 )
 
 // addSnapshotInformers sets s.snapshots, s.workspaces and s.exports, if snapshots are enabled.
-func (s *shared) addSnapshotInformers(mgr ctrl.Manager) error {
+func (s *shared) addSnapshotInformers(mgr ctrl.Manager) (err error) {
 	if !s.Snapshots {
 		return nil
 	}
-	var snapshotsErr, workspacesErr, exportsErr error
-	s.snapshots, snapshotsErr = s.addByUser(informers.Custom("mountsnapshots", &v1alpha1.MountSnapshot{}))
-	s.workspaces, workspacesErr = s.addByUser(informers.Custom("workspaces", &v1alpha1.Workspace{}))
-	s.exports, exportsErr = s.addByUser(informers.Custom("mountexports", &v1alpha1.MountExport{}))
-	return errors.Join(snapshotsErr, workspacesErr, exportsErr, mgr.Add(s.snapshots.OnSynced(s.notifyNamespace)), mgr.Add(s.workspaces.OnSynced(s.notifyNamespace)))
+	s.snapshots, err = s.addByUser(informers.Custom("mountsnapshots", &v1alpha1.MountSnapshot{}))
+	if err != nil {
+		return fmt.Errorf("watching MountSnapshots: %w", err)
+	}
+	s.workspaces, err = s.addByUser(informers.Custom("workspaces", &v1alpha1.Workspace{}))
+	if err != nil {
+		return fmt.Errorf("watching Workspaces: %w", err)
+	}
+	s.exports, err = s.addByUser(informers.Custom("mountexports", &v1alpha1.MountExport{}))
+	if err != nil {
+		return fmt.Errorf("watching MountExports: %w", err)
+	}
+	return s.notifyWhenSynced(mgr, s.snapshots, s.workspaces)
 }
 
 // watchSnapshots makes b reconcile what mapObject returns for each object whose snapshot or workspace changes.
@@ -30,5 +38,6 @@ func (s *shared) watchSnapshots(b *builder.Builder, mapObject handler.MapFunc) *
 	h := handler.EnqueueRequestsFromMapFunc(func(ctx context.Context, changed client.Object) []ctrl.Request {
 		return s.mapObjects(ctx, mapObject, client.InNamespace(changed.GetNamespace()), client.MatchingFields{objectsBySnapshot: changed.GetName()})
 	})
-	return s.workspaces.Watch(s.snapshots.Watch(b, h), h)
+	s.snapshots.Watch(b, h)
+	return s.workspaces.Watch(b, h)
 }

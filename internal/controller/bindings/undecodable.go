@@ -16,7 +16,8 @@ import (
 )
 
 // reportUndecodable replaces the status of a MountBinding or a MountPolicy that cannot be decoded by a condition that
-// says so. These statuses hold nothing that cannot be computed again, so this repairs an object whose status was the cause.
+// names the problem. placeholder is what package decode has put into the cache instead of the object. These statuses
+// hold nothing that cannot be computed again, so this also repairs an object whose status was the cause.
 func (s *shared) reportUndecodable(ctx context.Context, placeholder client.Object, current []metav1.Condition) (ctrl.Result, error) {
 	conditions := slices.Clone(current)
 	meta.SetStatusCondition(&conditions, metav1.Condition{

@@ -21,7 +21,8 @@ func (r *grantReconciler) recordRevocation(pod *corev1.Pod, err error) {
 	switch {
 	case err == nil:
 		r.unrevoked.delete(client.ObjectKeyFromObject(pod))
-	case errors.Is(err, revocation.ErrStale): // the next reconcile has the result
+	case errors.Is(err, revocation.ErrStale):
+		// The revocation was based on an outdated grant. The next reconcile repeats it.
 	default:
 		if _, known := r.unrevoked.get(pod); !known {
 			r.unrevoked.set(pod, r.Clock.Now())
@@ -32,6 +33,7 @@ func (r *grantReconciler) recordRevocation(pod *corev1.Pod, err error) {
 	}
 }
 
+// unrevokedGauge returns the metric of how long the oldest failing revocation has been failing, in seconds.
 func (r *grantReconciler) unrevokedGauge() prometheus.Collector {
 	info := telemetry.RevocationFailingMetric()
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: info.Name, Help: info.Help}, func() (longest float64) {

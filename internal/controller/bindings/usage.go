@@ -3,6 +3,7 @@ package bindings
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -30,11 +31,12 @@ const (
 	bridgeSecretRetention = 5 * time.Minute
 )
 
-// usageReconciler writes the MountUsage of each user to whom a limit applies. Its requests have the user's ID.
+// usageReconciler writes the MountUsage of each user to whom a limit applies. The name in a request is the
+// user's ID, which is also the name of the MountUsage.
 type usageReconciler struct {
 	*shared
 	usages    informers.Set
-	writtenAt objectMap[time.Time]
+	writtenAt objectMap[time.Time] // when each MountUsage was last updated
 	// usedSecrets has, for each MountUsage, the names of its user's Secrets that a binding has named.
 	usedSecrets objectMap[map[string]bool]
 }
@@ -59,7 +61,7 @@ func (r *usageReconciler) SetupWithManager(mgr ctrl.Manager) (err error) {
 		Name: v1alpha1.GroupVersion.WithResource("mountusages"), Example: &v1alpha1.MountUsage{}, Transform: cache.TransformStripManagedFields(),
 	})
 	if err != nil {
-		return err
+		return fmt.Errorf("watching MountUsages: %w", err)
 	}
 	toUsers := func(users client.IndexerFunc) handler.MapFunc {
 		return func(_ context.Context, o client.Object) (requests []ctrl.Request) {
@@ -76,110 +78,157 @@ func (r *usageReconciler) SetupWithManager(mgr ctrl.Manager) (err error) {
 	for _, set := range []informers.Set{r.snapshots, r.workspaces, r.exports, r.secrets, r.Holders.Set} {
 		set.Watch(b, toUser)
 	}
-	r.usages.Watch(r.watchPolicies(b, toUsers(access.Users)), &handler.EnqueueRequestForObject{})
+	r.watchPolicies(b, toUsers(access.Users))
+	r.usages.Watch(b, &handler.EnqueueRequestForObject{})
 	return b.Complete(r.onceSynced(r))
 }
 
-// Reconcile writes or deletes a user's MountUsage. No limit depends on it, so changes are batched.
+// Reconcile writes or deletes a user's MountUsage, and deletes their unused Secrets of bridges. No limit depends on the
+// MountUsage, so changes are batched.
 func (r *usageReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
 	if !r.policiesSynced() || !r.usages.Synced(req.Namespace) {
 		return ctrl.Result{RequeueAfter: r.StatusDelay}, nil
 	}
-	var objects v1alpha1.MountBindingList
-	if err := r.client.List(ctx, &objects, client.InNamespace(req.Namespace), client.MatchingFields{objectsByUser: req.Name}, readOnly); err != nil {
-		return ctrl.Result{}, err
+	var bindings v1alpha1.MountBindingList
+	if err := r.client.List(ctx, &bindings, client.InNamespace(req.Namespace), client.MatchingFields{objectsByUser: req.Name}, readOnly); err != nil {
+		return ctrl.Result{}, fmt.Errorf("listing the user's MountBindings: %w", err)
 	}
 	usage := &v1alpha1.MountUsage{ObjectMeta: metav1.ObjectMeta{Namespace: req.Namespace, Name: req.Name}}
 	current, exists := r.usages.Get(req.Namespace, req.Name).(*v1alpha1.MountUsage)
 	if exists {
 		usage = current.DeepCopy()
-		delete(usage.Annotations, decode.Annotation) // the controller computes all of it, so it replaces one that cannot be decoded
+		// The controller computes the whole object, so it replaces one that cannot be decoded.
+		delete(usage.Annotations, decode.Annotation)
 	}
-	var err error
-	switch needed := r.measure(ctx, usage, objects.Items); {
+	needed := r.measure(ctx, usage, bindings.Items)
+	var writeErr error
+	switch {
 	case !needed && !exists:
 		return ctrl.Result{}, nil
 	case !needed:
-		r.writtenAt.delete(req.NamespacedName)
-		r.usedSecrets.delete(req.NamespacedName)
-		return ctrl.Result{}, client.IgnoreNotFound(r.client.Delete(ctx, usage))
+		return ctrl.Result{}, r.deleteUsage(ctx, usage)
 	case !exists:
-		err = client.IgnoreAlreadyExists(r.client.Create(ctx, usage))
+		writeErr = client.IgnoreAlreadyExists(r.client.Create(ctx, usage))
 	case !equality.Semantic.DeepEqual(usage, current):
 		last, _ := r.writtenAt.get(current)
 		if delay := 2*r.StatusDelay - r.Clock.Since(last); delay > 0 {
-			return ctrl.Result{RequeueAfter: delay}, r.deleteUnusedSecrets(ctx, usage, objects.Items)
+			return ctrl.Result{RequeueAfter: delay}, r.deleteUnusedSecrets(ctx, usage, bindings.Items)
 		}
 		r.writtenAt.set(current, r.Clock.Now())
-		err = r.client.Update(ctx, usage)
+		writeErr = r.client.Update(ctx, usage)
 	}
-	if apierrors.IsConflict(err) || apierrors.HasStatusCause(err, corev1.NamespaceTerminatingCause) {
+	if apierrors.IsConflict(writeErr) || apierrors.HasStatusCause(writeErr, corev1.NamespaceTerminatingCause) {
 		return ctrl.Result{}, nil // an event follows
 	}
-	if err = errors.Join(err, r.deleteUnusedSecrets(ctx, usage, objects.Items)); err != nil {
+	if writeErr != nil {
+		writeErr = fmt.Errorf("writing the MountUsage: %w", writeErr)
+	}
+	deleteErr := r.deleteUnusedSecrets(ctx, usage, bindings.Items)
+	if err := errors.Join(writeErr, deleteErr); err != nil {
 		return ctrl.Result{}, err
 	}
 	return ctrl.Result{RequeueAfter: usageInterval}, nil
 }
 
-// measure fills in a MountUsage, and reports whether it is needed.
-func (r *usageReconciler) measure(ctx context.Context, u *v1alpha1.MountUsage, objects []v1alpha1.MountBinding) bool {
-	onClaim, secrets := slices.Concat(r.snapshots.Find(u.Namespace, u.Name), r.workspaces.Find(u.Namespace, u.Name)), r.secrets.Find(u.Namespace, u.Name)
-	all := slices.Concat(onClaim, secrets, r.exports.Find(u.Namespace, u.Name))
-	for i := range objects {
-		all = append(all, &objects[i])
+func (r *usageReconciler) deleteUsage(ctx context.Context, usage *v1alpha1.MountUsage) error {
+	key := client.ObjectKeyFromObject(usage)
+	r.writtenAt.delete(key)
+	r.usedSecrets.delete(key)
+	if err := r.client.Delete(ctx, usage); client.IgnoreNotFound(err) != nil {
+		return fmt.Errorf("deleting the MountUsage: %w", err)
 	}
-	unlimited := policy.Limits(nil, v1alpha1.Access{})
-	if i := slices.IndexFunc(all, func(o any) bool { return r.limitsOf(access.Of(o)) != unlimited }); i >= 0 {
-		user := access.Of(all[i])
-		u.User, u.Author = user.UserName(), user.Author != nil
-	} else if len(all) > 0 || u.User == "" { // copies and holders outlast the objects
-		return false
-	}
-	r.reservations.mu.Lock()
-	disk := r.diskElsewhereLocked(ctx, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: u.Namespace}}, u.Name)
-	r.reservations.mu.Unlock()
-	var stored int64
-	for _, s := range onClaim {
-		stored += s.(interface{ StoredBytes() int64 }).StoredBytes()
-	}
-	u.BridgeSecrets = int32(len(secrets))
-	u.Used = v1alpha1.Totals{
-		Objects: int32(len(all) - len(secrets)), Holders: new(int32(r.Holders.Count(ctx, u.Namespace, u.Name))),
-		NodeDisk: resource.NewQuantity(policy.RoundUp(disk), resource.BinarySI), Stored: resource.NewQuantity(policy.RoundUp(stored), resource.BinarySI),
-	}
-	return len(all) > 0 || disk > 0 || *u.Used.Holders > 0
+	return nil
 }
 
-// deleteUnusedSecrets deletes an author's Secrets of bridges that none of their bindings names, which they may not do.
-// A new one waits for its binding. One that has had a binding does not wait if the author has many, or a series of short
-// shares would reach the limit.
-func (r *usageReconciler) deleteUnusedSecrets(ctx context.Context, u *v1alpha1.MountUsage, objects []v1alpha1.MountBinding) (err error) {
-	hasPlaceholder := slices.ContainsFunc(objects, func(o v1alpha1.MountBinding) bool { return decode.Problem(&o) != "" })
-	if hasPlaceholder || r.Bindings.Stale(u.Namespace) {
-		return nil // which Secrets the bindings name is unknown
+// measure fills in a MountUsage. It reports whether that should exist: a limit applies to the user, who has something
+// that counts.
+func (r *usageReconciler) measure(ctx context.Context, usage *v1alpha1.MountUsage, bindings []v1alpha1.MountBinding) (needed bool) {
+	namespace, userID := usage.Namespace, usage.Name
+	inStore := slices.Concat(r.snapshots.Find(namespace, userID), r.workspaces.Find(namespace, userID))
+	secrets := r.secrets.Find(namespace, userID)
+	all := slices.Concat(inStore, secrets, r.exports.Find(namespace, userID))
+	for i := range bindings {
+		all = append(all, &bindings[i])
 	}
-	secrets, named := r.secrets.Find(u.Namespace, u.Name), map[string]bool{}
-	for i := 0; i < len(objects) && len(secrets) > 0; i++ {
-		for _, m := range objects[i].Spec.Mounts {
-			if m.Bridge != nil {
-				name, _ := policy.Variables{User: u.User, Namespace: u.Namespace}.ExpandName(m.Bridge.SecretName)
-				named[name] = true
+	// Copies and holders outlast the user's objects. An existing MountUsage then still names the user.
+	if len(all) == 0 && usage.User == "" {
+		return false
+	}
+	if len(all) > 0 {
+		unlimited := policy.Limits(nil, v1alpha1.Access{})
+		limited := slices.IndexFunc(all, func(o any) bool { return r.limitsOf(access.Of(o)) != unlimited })
+		if limited < 0 {
+			return false
+		}
+		user := access.Of(all[limited])
+		usage.User = user.UserName()
+		usage.Author = user.Author != nil
+	}
+	disk := r.diskInNamespace(ctx, namespace, userID)
+	holders := r.Holders.Count(ctx, namespace, userID)
+	var stored int64
+	for _, o := range inStore {
+		stored += o.(interface{ StoredBytes() int64 }).StoredBytes()
+	}
+	usage.BridgeSecrets = int32(len(secrets))
+	usage.Used = v1alpha1.Totals{
+		Objects:  int32(len(all) - len(secrets)),
+		Holders:  new(int32(holders)),
+		NodeDisk: resource.NewQuantity(policy.RoundUp(disk), resource.BinarySI),
+		Stored:   resource.NewQuantity(policy.RoundUp(stored), resource.BinarySI),
+	}
+	return len(all) > 0 || disk > 0 || holders > 0
+}
+
+// deleteUnusedSecrets deletes an author's Secrets of bridges that none of their bindings names. Authors may create such
+// Secrets, but not delete them. A Secret is kept for bridgeSecretRetention, because it is created before its binding.
+// If the author has many, one whose binding has come and gone is deleted at once, or a series of short shares would
+// reach the limit.
+func (r *usageReconciler) deleteUnusedSecrets(ctx context.Context, usage *v1alpha1.MountUsage, bindings []v1alpha1.MountBinding) error {
+	hasUndecodable := slices.ContainsFunc(bindings, func(o v1alpha1.MountBinding) bool { return decode.Problem(&o) != "" })
+	if hasUndecodable || r.Bindings.Stale(usage.Namespace) {
+		return nil // It is unknown which Secrets the bindings name.
+	}
+	secrets := r.secrets.Find(usage.Namespace, usage.Name)
+	var named map[string]bool
+	if len(secrets) > 0 {
+		named = bridgeSecretNames(bindings, policy.Variables{User: usage.User, Namespace: usage.Namespace})
+	}
+	hasMany := len(secrets) > v1alpha1.MaxBridgeSecrets/2
+	usedBefore, _ := r.usedSecrets.get(usage)
+	used := map[string]bool{}
+	var errs []error
+	for _, o := range secrets {
+		secret := o.(client.Object)
+		name := secret.GetName()
+		used[name] = named[name] || usedBefore[name]
+		if named[name] {
+			continue
+		}
+		isOld := r.Clock.Since(secret.GetCreationTimestamp().Time) > bridgeSecretRetention
+		isInTheWay := hasMany && used[name]
+		if isOld || isInTheWay {
+			ifUnchanged := metav1.NewRVDeletionPrecondition(secret.GetResourceVersion())
+			err := r.Secrets.Secrets(usage.Namespace).Delete(ctx, name, *ifUnchanged)
+			if client.IgnoreNotFound(err) != nil {
+				errs = append(errs, fmt.Errorf("deleting the unused Secret %s: %w", name, err))
 			}
 		}
 	}
-	usedBefore, _ := r.usedSecrets.get(u)
-	used, hasMany := map[string]bool{}, len(secrets) > v1alpha1.MaxBridgeSecrets/2
-	for _, o := range secrets {
-		s := o.(client.Object)
-		used[s.GetName()] = named[s.GetName()] || usedBefore[s.GetName()]
-		isOld := r.Clock.Since(s.GetCreationTimestamp().Time) > bridgeSecretRetention
-		isInTheWay := hasMany && used[s.GetName()]
-		if !named[s.GetName()] && (isOld || isInTheWay) {
-			unchanged := metav1.NewRVDeletionPrecondition(s.GetResourceVersion())
-			err = errors.Join(err, client.IgnoreNotFound(r.Secrets.Secrets(u.Namespace).Delete(ctx, s.GetName(), *unchanged)))
+	r.usedSecrets.set(usage, used)
+	return errors.Join(errs...)
+}
+
+// bridgeSecretNames returns the set of the Secrets that the bridges of these bindings name.
+func bridgeSecretNames(bindings []v1alpha1.MountBinding, vars policy.Variables) map[string]bool {
+	names := map[string]bool{}
+	for i := range bindings {
+		for _, m := range bindings[i].Spec.Mounts {
+			if m.Bridge != nil {
+				name, _ := vars.ExpandName(m.Bridge.SecretName)
+				names[name] = true
+			}
 		}
 	}
-	r.usedSecrets.set(u, used)
-	return err
+	return names
 }

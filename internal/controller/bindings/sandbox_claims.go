@@ -2,7 +2,7 @@ package bindings
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -25,31 +25,38 @@ const claimTimeout = 5 * time.Second
 
 // claimRef identifies a SandboxClaim. The zero value means no claim.
 type claimRef struct {
-	name     string
-	uid      types.UID
-	released bool // it is deleted or no longer owns the Pod, so an object that names it may be meant for another Pod
+	name string
+	uid  types.UID
+	// released is true if the claim is deleted or no longer owns the Pod. A MountBinding that names it may then be meant
+	// for another Pod.
+	released bool
 }
 
 // addClaimInformers sets s.sandboxes and s.sandboxClaims.
-func (s *shared) addClaimInformers() error {
+func (s *shared) addClaimInformers() (err error) {
 	strip := func(o any) (any, error) { return agentsandbox.Strip(o.(metav1.Object)), nil }
-	var sandboxesErr, claimsErr error
-	s.sandboxes, sandboxesErr = s.Cache.Add(informers.Resource{
+	s.sandboxes, err = s.Cache.Add(informers.Resource{
 		Name: agentsandbox.Sandboxes().GroupVersionResource(), Example: &metav1.PartialObjectMetadata{}, Optional: true, Transform: strip,
 	})
-	s.sandboxClaims, claimsErr = s.Cache.Add(informers.Resource{
+	if err != nil {
+		return fmt.Errorf("watching Sandboxes: %w", err)
+	}
+	s.sandboxClaims, err = s.Cache.Add(informers.Resource{
 		Name: agentsandbox.Claims().GroupVersionResource(), Example: &unstructured.Unstructured{}, Optional: true, Transform: strip,
 	})
-	return errors.Join(sandboxesErr, claimsErr)
+	if err != nil {
+		return fmt.Errorf("watching SandboxClaims: %w", err)
+	}
+	return nil
 }
 
 func (s *shared) claimsSynced(namespace string) bool {
 	return s.sandboxes.Synced(namespace) && s.sandboxClaims.Synced(namespace)
 }
 
-// claimReconciler finds the SandboxClaim of each Pod in the watches' caches. It remembers the claim, because a Pod
-// outlives it. A cache that is behind can only delay the proof: agent-sandbox gives a Sandbox to a claim with an
-// optimistic lock, so only once.
+// claimReconciler finds the SandboxClaim that owns each Pod, from the informers' caches. It remembers the claim, because
+// a Pod outlives it. A cache that is behind can delay the result, but not make it wrong: agent-sandbox assigns a
+// Sandbox to a claim only once, with an optimistic lock.
 type claimReconciler struct {
 	*shared
 	started time.Time
@@ -66,7 +73,8 @@ func (r *claimReconciler) SetupWithManager(mgr ctrl.Manager) error {
 		})
 	}
 	r.sandboxes.Watch(b, toPod(agentsandbox.PodName))
-	return r.sandboxClaims.Watch(b, toPod(r.podNamedBy)).Complete(r.onceSynced(r))
+	r.sandboxClaims.Watch(b, toPod(r.podNamedBy))
+	return b.Complete(r.onceSynced(r))
 }
 
 // podNamedBy returns the name of the only Pod that a claim can own, or "".
@@ -89,20 +97,22 @@ func (r *claimReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl
 	if label == "" {
 		return ctrl.Result{}, nil
 	}
-	if !r.claimsSynced(pod.Namespace) { // the end of a list causes no event
-		return ctrl.Result{RequeueAfter: min(max(r.Clock.Since(r.started)/4, 10*time.Millisecond), time.Second)}, nil
+	if !r.claimsSynced(pod.Namespace) {
+		// The end of the initial list causes no event. Poll, and less often the longer it takes.
+		interval := min(max(r.Clock.Since(r.started)/4, 10*time.Millisecond), time.Second)
+		return ctrl.Result{RequeueAfter: interval}, nil
 	}
 	previous, known := r.claims.get(&pod)
-	claim := previous
 	_, owner, err := agentsandbox.Owners(ctx, r.getCached, &pod)
+	if err != nil {
+		return ctrl.Result{}, fmt.Errorf("finding the Pod's SandboxClaim: %w", err)
+	}
+	var claim claimRef // It stays empty if a new owner does not match the label.
 	switch {
-	case err != nil:
-		return ctrl.Result{}, err
 	case owner == nil || owner.GetUID() == previous.uid:
+		claim = previous
 	case owner.GetUID() == label:
 		claim = claimRef{name: owner.GetName(), uid: label}
-	default:
-		claim = claimRef{}
 	}
 	claim.released = owner == nil || claim.isDeleted(owner)
 	if !known || claim != previous {
@@ -147,5 +157,8 @@ func (s *shared) claimDeleted(ctx context.Context, namespace string, claim claim
 	if apierrors.IsNotFound(err) || meta.IsNoMatchError(err) {
 		return true, nil
 	}
-	return err == nil && claim.isDeleted(o), err
+	if err != nil {
+		return false, fmt.Errorf("getting the SandboxClaim %s: %w", claim.name, err)
+	}
+	return claim.isDeleted(o), nil
 }

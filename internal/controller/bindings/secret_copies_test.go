@@ -53,9 +53,9 @@ func (f *fixture) createOwned(pod *corev1.Pod, name string) *corev1.Secret {
 // RequeueAfter.
 func (f *fixture) expectCopy(pod *corev1.Pod, original, want string) time.Duration {
 	f.Helper()
-	requeue := f.reconcile(f.copies, pod)
+	requeue := f.reconcile(f.secretCopies, pod)
 	var s corev1.Secret
-	f.must(client.IgnoreNotFound(f.api.Get(f.Context(), client.ObjectKey{Namespace: namespace, Name: copyName(pod, original)}, &s)))
+	f.must(client.IgnoreNotFound(f.api.Get(f.Context(), client.ObjectKey{Namespace: namespace, Name: secretCopyName(pod, original)}, &s)))
 	if got := string(s.Data["key"]); got != want {
 		f.Fatalf("the copy of %s has %q, want %q", original, got, want)
 	}
@@ -96,7 +96,7 @@ func TestASecretIsGrantedOnlyAfterItsCopyExistsAndIsNotPolled(t *testing.T) {
 	}
 	f.expectGrant(pod, "home", "keys")
 	for _, m := range f.grantOf(pod).Mounts {
-		if m.Target == "keys" && (m.Source != "keys" || m.Secret != copyName(pod, "keys") || m.Mode != grant.ReadOnly) {
+		if m.Target == "keys" && (m.Source != "keys" || m.Secret != secretCopyName(pod, "keys") || m.Mode != grant.ReadOnly) {
 			t.Errorf("the entry is %+v", m)
 		}
 	}
@@ -164,7 +164,7 @@ func TestAPodsOwnSecretMayBeCreatedAfterTheRefusal(t *testing.T) {
 	pod := f.createPod("pod")
 	f.createObject("o", byName(pod), secretMount("late", "keys"))
 	requeue := f.expectCopy(pod, "late", "")
-	f.expectReads(pod, copyName(pod, "late"))
+	f.expectReads(pod, secretCopyName(pod, "late"))
 	f.createOwned(pod, "late")
 	f.clock.Step(requeue)
 	f.expectCopy(pod, "late", "")
@@ -177,7 +177,7 @@ func TestEachReasonToRefuseASecretIsReportedOnce(t *testing.T) {
 	o := f.createObject("o", byName(pod), secretMount("keys", "keys"))
 	expect := func(text string) {
 		t.Helper()
-		f.clock.Step(maxCopyBackoff)
+		f.clock.Step(maxSecretCopyBackoff)
 		f.expectCopy(pod, "keys", "")
 		f.expectGrant(pod, "keys")
 		f.expectGrant(pod, "keys")
@@ -249,7 +249,7 @@ func TestADeletedCopyIsRestoredWhenTheAgentRefusesIt(t *testing.T) {
 	f.createObject("o", byName(pod), secretMount("keys", "keys"))
 	f.expectCopy(pod, "keys", "one")
 	f.expectGrant(pod, "keys")
-	f.delete(newSecret(copyName(pod, "keys"), ""))
+	f.delete(newSecret(secretCopyName(pod, "keys"), ""))
 	f.report(pod, map[string]grant.Code{"keys": grant.CodeSecretRefused})
 	f.clock.Step(f.expectCopy(pod, "keys", ""))
 	f.expectCopy(pod, "keys", "one")
