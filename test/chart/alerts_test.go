@@ -50,10 +50,12 @@ func ruleFile(t *testing.T) string {
 }
 
 func TestPrometheusAcceptsTheAlerts(t *testing.T) {
+	t.Parallel()
 	promtool(t, nil, "check", "rules", "--lint=all", "--lint-fatal", ruleFile(t))
 }
 
 func TestAlertsFireWhenTheyShould(t *testing.T) {
+	t.Parallel()
 	file := ruleFile(t)
 	text, err := os.ReadFile("testdata/alerts.yaml")
 	ok(t, err)
@@ -63,6 +65,7 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 }
 
 func TestPrometheusAcceptsTheAgentsMetrics(t *testing.T) {
+	t.Parallel()
 	promtool(t, strings.NewReader(exposition(t)), "check", "metrics")
 }
 
@@ -81,6 +84,7 @@ var ownMetric = regexp.MustCompile(`datalayer_[a-z_]+`)
 
 // An alert on a metric that no component exports never fires.
 func TestAlertsQueryOnlyExistingMetrics(t *testing.T) {
+	t.Parallel()
 	served := exposition(t)
 	for _, a := range withBuckets(t, withAlerts).rules.alerts() {
 		for _, name := range ownMetric.FindAllString(a.Expr, -1) {
@@ -92,6 +96,7 @@ func TestAlertsQueryOnlyExistingMetrics(t *testing.T) {
 }
 
 func TestEveryAlertHasItsRunbook(t *testing.T) {
+	t.Parallel()
 	const books = "../../docs/runbooks"
 	alerts := withBuckets(t, "{monitoring.prometheusRule: true, controller.enabled: true, copyOnWrite.enabled: true}").rules.alerts()
 	known := map[string]bool{"README.md": true}
@@ -122,6 +127,7 @@ func TestEveryAlertHasItsRunbook(t *testing.T) {
 }
 
 func TestThereIsNoAlertForAComponentThatIsOff(t *testing.T) {
+	t.Parallel()
 	for _, a := range must(t, least, "monitoring.prometheusRule: true").rules.alerts() {
 		if strings.Contains(a.Alert, "Controller") || strings.Contains(strings.ToLower(a.Alert+a.Expr), "supervisor") {
 			t.Errorf("there is %s: %s", a.Alert, a.Expr)

@@ -129,6 +129,7 @@ func (o collection) add(t *testing.T, who user, name string, spec fields) {
 }
 
 func TestWhoMayUseAMountPolicy(t *testing.T) {
+	t.Parallel()
 	j := startServer(t)
 	applyChart(t, j, withSnapshots, "credentials: true", "admission: {grants: {writers: ['"+operatorUser+"']}}")
 	bindTeam(t, j)

@@ -45,6 +45,7 @@ func upgradeWithNodesDown(t *testing.T, j *judge) {
 }
 
 func TestTheAutoscalerEvictsNoDaemonSet(t *testing.T) {
+	t.Parallel()
 	sets := all[*appsv1.DaemonSet](withBuckets(t, "sharedVolume.keepMounted: true").objects)
 	if len(sets) != 3 {
 		t.Fatalf("%d DaemonSets, want the agents, the supervisors and those that keep the claim mounted", len(sets))
@@ -57,6 +58,7 @@ func TestTheAutoscalerEvictsNoDaemonSet(t *testing.T) {
 }
 
 func TestBothControllersAreHighlyAvailable(t *testing.T) {
+	t.Parallel()
 	r := must(t, least, "{controller: {enabled: true}, copyOnWrite.enabled: true}")
 	for _, name := range []string{fullname + "-controller", fullname + "-snapshots"} {
 		d, budget := named[*appsv1.Deployment](t, r.objects, name), named[*policyv1.PodDisruptionBudget](t, r.objects, name)

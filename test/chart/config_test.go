@@ -45,6 +45,7 @@ func flatten(t testing.TB, v any) map[string]any {
 }
 
 func TestTheAgentAcceptsItsArgumentsAndFindsItsConfiguration(t *testing.T) {
+	t.Parallel()
 	for name, values := range valuesFiles(t) {
 		t.Run(name, func(t *testing.T) {
 			r := must(t, values)
@@ -61,6 +62,7 @@ func TestTheAgentAcceptsItsArgumentsAndFindsItsConfiguration(t *testing.T) {
 }
 
 func TestTheChartsDefaultsAreTheAgents(t *testing.T) {
+	t.Parallel()
 	want := agentconfig.Default()
 	want.SharedVolume.ClaimName = "shared-fs"
 	if got := configIn(t, must(t, "sharedVolume.claimName: shared-fs")); !equality.Semantic.DeepEqual(got, want) {
@@ -69,6 +71,7 @@ func TestTheChartsDefaultsAreTheAgents(t *testing.T) {
 }
 
 func TestEveryKeyOfTheConfigurationFollowsItsValue(t *testing.T) {
+	t.Parallel()
 	const values = `
 namespaces: [red, blue]
 credentials: true
@@ -109,6 +112,7 @@ supervisor: ` + namespace + "/app.kubernetes.io/component=supervisor,app.kuberne
 
 // A default that _values.tpl repeats wrongly would look like a conflict, and fail the first rendering.
 func TestEachNameOfDatalayersChartRendersLikeOurs(t *testing.T) {
+	t.Parallel()
 	const base, gateway = "{profile: datalayer, kinds.nfs.enabled: true, relay.host: relay.example.org}", "nodeMountGateway."
 	untested := flatten(t, the(t).Values)
 	for _, c := range []struct{ name, value, conflicting, ours, needs string }{
@@ -141,6 +145,7 @@ func TestEachNameOfDatalayersChartRendersLikeOurs(t *testing.T) {
 }
 
 func TestAProfileEnablesWhatItsGuideUsesAndEveryValueOverridesIt(t *testing.T) {
+	t.Parallel()
 	for values, want := range map[string]string{
 		"{}":                  "controller",
 		"profile: datalayer":  "",
@@ -173,6 +178,7 @@ func TestAProfileEnablesWhatItsGuideUsesAndEveryValueOverridesIt(t *testing.T) {
 
 // Helm removes a key that is set to null, default included. The schema allows that only where it means "empty".
 func TestNullIsRefusedByTheSchemaOrMeansEmpty(t *testing.T) {
+	t.Parallel()
 	const everything = `{profile: sandboxes, sharedVolume: {claimName: shared-fs, keepMounted: true}, driver.gatewayOnly: false,
 kinds: {bucket: {enabled: true}, bridge: {enabled: true}, nfs: {enabled: true}},
 relay: {deploy: true, existingSecret: relay, host: relay.example.org, ingress: {enabled: true}},

@@ -23,6 +23,7 @@ func exportAuthors(t *testing.T, o collection) {
 }
 
 func TestThePortOfExportsAdmitsNoPodOfAServedNamespace(t *testing.T) {
+	t.Parallel()
 	peers := func(values string) []networkingv1.NetworkPolicyPeer {
 		r := must(t, least, withSnapshots, values)
 		return named[*networkingv1.NetworkPolicy](t, r.objects, fullname+"-snapshots-exports").Spec.Ingress[0].From

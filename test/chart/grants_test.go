@@ -140,6 +140,7 @@ func requests() []request {
 
 // One API server for all: it takes ten seconds to start.
 func TestThePoliciesOnARealAPIServer(t *testing.T) {
+	t.Parallel()
 	j := newJudge(t, "admission: {grants: {writers: ["+operatorUser+", system:serviceaccount:"+runtimes+":writer]}}")
 	t.Run("a Pod with the label can receive folders safely", func(t *testing.T) { podsWithTheLabel(t, j) })
 	t.Run("the client's Pod templates and the policy agree", func(t *testing.T) { operatorsTemplates(t, j) })

@@ -16,12 +16,14 @@ func controllerArguments(t *testing.T, values ...string) []string {
 }
 
 func TestWithoutASharedVolumeTheControllerProtectsNone(t *testing.T) {
+	t.Parallel()
 	if args := controllerArguments(t, withHolders); !slices.Contains(args, "--shared-volume-claims=") {
 		t.Errorf("the arguments are %q", args)
 	}
 }
 
 func TestTheControllerGetsTheHoldersValues(t *testing.T) {
+	t.Parallel()
 	args := controllerArguments(t, least, withHolders, `{sharedVolume.extra: {b: homes-2, gone: null}, agent.maxMountsPerPod: 7,
 holders: {linger: 1h30m, gracePeriod: 90s, resources: {requests: {memory: 8Mi}}, image: "busybox:1", podLabels: {a: "b"}, podAnnotations: {c: "d"}, allowAttach: [one.example.org, two.example.org]}}`)
 	for _, want := range []string{
@@ -36,6 +38,7 @@ holders: {linger: 1h30m, gracePeriod: 90s, resources: {requests: {memory: 8Mi}},
 }
 
 func TestEachKindAddsOnlyTheRightsThatItNeeds(t *testing.T) {
+	t.Parallel()
 	base := rights(t, must(t, least, "controller: {enabled: true}").objects)
 	both := []string{"create,delete pods in " + runtimes, "get nodes in all namespaces", "get,list,watch events in " + runtimes, "list limitranges in " + runtimes}
 	both = append(both, "get roles,clusterroles.rbac.authorization.k8s.io["+fullname+"-controller-holders] in "+runtimes)
@@ -59,6 +62,7 @@ func TestEachKindAddsOnlyTheRightsThatItNeeds(t *testing.T) {
 }
 
 func TestHolderValuesThatCannotWorkAreRefused(t *testing.T) {
+	t.Parallel()
 	for values, wantErr := range map[string]string{
 		"kinds.persistentVolumeClaim.enabled: true":                  "kinds.persistentVolumeClaim needs controller.enabled",
 		"kinds.image.enabled: true":                                  "kinds.image needs controller.enabled",

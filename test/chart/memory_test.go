@@ -30,6 +30,7 @@ func needed(t testing.TB, each string) string {
 }
 
 func TestTheMemoryLimitCoversWhatTenantsCanMakeTheAgentUse(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		values []string
 		want   string
@@ -65,6 +66,7 @@ func TestTheMemoryLimitCoversWhatTenantsCanMakeTheAgentUse(t *testing.T) {
 }
 
 func TestAMemoryLimitThatTenantsCanReachGetsAWarning(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct{ set, git string }{
 		"in Gi": {"2Gi", "256Mi"}, "with a point": {"1.6Gi", "256Mi"}, "of a thousand": {"2G", "256Mi"}, "in bytes": {"2147483648", "256Mi"},
 		"almost": {"4607Mi", "256Mi"}, "with more for git": {"8Gi", "1Gi"},
@@ -84,6 +86,7 @@ func TestAMemoryLimitThatTenantsCanReachGetsAWarning(t *testing.T) {
 }
 
 func TestAGitMemoryLimitTooLowToStartGitIsRefused(t *testing.T) {
+	t.Parallel()
 	for _, git := range []string{"127Mi", "32Mi", `"134217727"`} {
 		_, err := render(t, least, repositories, "kinds.git: {memory: "+git+"}")
 		if err == nil || !strings.Contains(err.Error(), "set it to 128Mi or more") {
@@ -98,6 +101,7 @@ func mebibytes(q resource.Quantity) string {
 }
 
 func TestAMemoryLimitThatOneRepositoryReachesIsRefused(t *testing.T) {
+	t.Parallel()
 	for _, set := range []string{"512Mi", "1535Mi", "1.4Gi", "1000000000", "1G", "1500000000000m"} {
 		_, err := render(t, least, repositories, "agent.resources: {limits: {memory: "+set+"}}")
 		if err == nil || !strings.Contains(err.Error(), "is less than one git fetch may use (1536Mi)") {

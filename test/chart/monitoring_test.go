@@ -37,6 +37,7 @@ func selects(t *testing.T, selector *metav1.LabelSelector, p corev1.PodTemplateS
 }
 
 func TestTheNetworkPoliciesAdmitThePodMonitorsPorts(t *testing.T) {
+	t.Parallel()
 	r := must(t, least, `{monitoring: {podMonitor: true}, agent.healthPort: 9900, controller: {enabled: true},
 		copyOnWrite.enabled: true, relay: {deploy: true, existingSecret: relay, host: relay.example.org}}`)
 	pods := []corev1.PodTemplateSpec{agents(t, r).Spec.Template}
@@ -78,6 +79,7 @@ func TestTheNetworkPoliciesAdmitThePodMonitorsPorts(t *testing.T) {
 const dashboardFile = "../../charts/node-mounts/dashboards/node-mounts.json"
 
 func TestTheSidecarGetsTheDashboardUnchanged(t *testing.T) {
+	t.Parallel()
 	file, err := os.ReadFile(dashboardFile)
 	ok(t, err)
 	config := named[*corev1.ConfigMap](t, must(t, least, "monitoring: {dashboard: true}").objects, fullname+"-dashboard")
@@ -88,6 +90,7 @@ func TestTheSidecarGetsTheDashboardUnchanged(t *testing.T) {
 
 // Grafana writes the UID of one installation's data source into a panel that is edited there.
 func TestPanelsUseTheDataSourceVariableAndExistingMetrics(t *testing.T) {
+	t.Parallel()
 	file, err := os.ReadFile(dashboardFile)
 	ok(t, err)
 	var dashboard struct {

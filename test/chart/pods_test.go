@@ -354,6 +354,7 @@ func operatorsTemplates(t *testing.T, j *judge) {
 // Each rule of a policy is one that some request breaks: without the rule that
 // request would pass, and its test be red.
 func TestEveryRuleOfThePoliciesRefusesSomething(t *testing.T) {
+	t.Parallel()
 	expected := map[string][]string{"grants": {onlyController, onlyOwnAnnotations}, "pods": {"the runtime class "}}
 	for _, r := range slices.Concat(requests(), snapshotRequests()) {
 		expected["grants"] = append(expected["grants"], r.refusal)

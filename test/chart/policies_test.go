@@ -54,6 +54,7 @@ func defaultPolicy(t *testing.T, j *judge) {
 }
 
 func TestWithoutTheDefaultPolicyTheControllerMayCreateNone(t *testing.T) {
+	t.Parallel()
 	r := must(t, least, "controller: {enabled: true, defaultPolicy: false}")
 	if all := strings.Join(rights(t, r.objects), "\n"); strings.Contains(all, "create mountpolicies") || !strings.Contains(r.text, "--default-policy=false") {
 		t.Errorf("the rights are\n%s", all)

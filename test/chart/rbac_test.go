@@ -51,6 +51,7 @@ func rights(t testing.TB, objects []runtime.Object) []string {
 }
 
 func TestTheAgentMayDoThisAndNothingElse(t *testing.T) {
+	t.Parallel()
 	const agent = namespace + "/" + fullname
 	for name, test := range map[string]struct {
 		values string
@@ -86,6 +87,7 @@ func TestTheAgentMayDoThisAndNothingElse(t *testing.T) {
 }
 
 func TestTheControllerWritesSecretsInEachServedNamespace(t *testing.T) {
+	t.Parallel()
 	r := must(t, least, "{namespaces: [red, blue], credentials: true, kinds.bridge.enabled: true, relay: {host: relay.example.org}, controller: {enabled: true}}")
 	got := slices.DeleteFunc(rights(t, r.objects), func(right string) bool {
 		return !strings.Contains(right, "-controller: ") || !strings.Contains(right, " secrets ")
@@ -97,6 +99,7 @@ func TestTheControllerWritesSecretsInEachServedNamespace(t *testing.T) {
 }
 
 func TestTheControllersAccessToSecretsAndEventsFollowsTheValues(t *testing.T) {
+	t.Parallel()
 	for _, on := range []bool{false, true} {
 		r := must(t, least, fmt.Sprintf("{credentials: %t, events: %t, controller: {enabled: true}}", on, on))
 		args := all[*appsv1.Deployment](r.objects)[0].Spec.Template.Spec.Containers[0].Args
@@ -113,6 +116,7 @@ func TestTheControllersAccessToSecretsAndEventsFollowsTheValues(t *testing.T) {
 
 // `helm template | kubectl apply` and Argo CD apply every object, hooks included.
 func TestTheChartRenderedWithoutAClusterIsSafeToApply(t *testing.T) {
+	t.Parallel()
 	variants := valuesFiles(t)
 	for _, profile := range []string{"sandboxes", "jupyterhub", "datalayer"} {
 		variants[profile] = "{sharedVolume.claimName: shared-fs, profile: " + profile + "}"

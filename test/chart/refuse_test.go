@@ -8,6 +8,7 @@ import (
 )
 
 func TestWhatCannotWorkIsRefusedInOneSentence(t *testing.T) {
+	t.Parallel()
 	for name, test := range map[string]struct{ values, want string }{
 		"nothing to run":                       {"nodeMountGateway.enabled: false", "there is nothing to run: leave nodeMountGateway.enabled at true"},
 		"no claim":                             {`sharedVolume.claimName: ""`, "there is nothing to mount: set sharedVolume.claimName"},
@@ -95,6 +96,7 @@ func TestWhatCannotWorkIsRefusedInOneSentence(t *testing.T) {
 }
 
 func TestTheChartCanEnableEveryKindOfTheTable(t *testing.T) {
+	t.Parallel()
 	for _, k := range grant.Kinds() {
 		if k.OnSharedVolume() {
 			continue
@@ -107,6 +109,7 @@ func TestTheChartCanEnableEveryKindOfTheTable(t *testing.T) {
 }
 
 func TestAClusterWithoutAdmissionPoliciesIsRefusedUnlessThatIsAccepted(t *testing.T) {
+	t.Parallel()
 	for values, want := range map[string]string{
 		"{}": "or accept that with admission.grants.enabled=false",
 		"{controller: {labels: {a: [b]}}, admission: {grants: {enabled: false}}}": "controller.labels needs Kubernetes 1.30",
@@ -118,10 +121,12 @@ func TestAClusterWithoutAdmissionPoliciesIsRefusedUnlessThatIsAccepted(t *testin
 }
 
 func TestTheDefaultsAloneFailWithWhatIsMissing(t *testing.T) {
+	t.Parallel()
 	_, err := render(t)
 	wantError(t, err, "there is nothing to mount")
 }
 
 func TestHelmsGlobalValuesAreAccepted(t *testing.T) {
+	t.Parallel()
 	must(t, least, "global: {anything: [1]}")
 }

@@ -21,6 +21,7 @@ func withRelay(t testing.TB, more ...string) (rendered, corev1.PodTemplateSpec) 
 }
 
 func TestTheRelayAcceptsItsFlags(t *testing.T) {
+	t.Parallel()
 	_, pod := withRelay(t, "relay: {host: relay.example.org, extraArgs: [--max-bridges=5]}")
 	if err := relaycmd.Command().ParseFlags(pod.Spec.Containers[0].Args); err != nil {
 		t.Error(err)
@@ -28,6 +29,7 @@ func TestTheRelayAcceptsItsFlags(t *testing.T) {
 }
 
 func TestWithoutAClaimTheRelayForgetsItsBridges(t *testing.T) {
+	t.Parallel()
 	r, pod := withRelay(t, `relay: {stateSize: ""}`)
 	if pod.Spec.Volumes[0].EmptyDir == nil || len(all[*corev1.PersistentVolumeClaim](r.objects)) != 0 {
 		t.Errorf("its state is in %+v", pod.Spec.Volumes)
@@ -36,6 +38,7 @@ func TestWithoutAClaimTheRelayForgetsItsBridges(t *testing.T) {
 
 // Policies add up, so none but its own may choose the relay's Pod.
 func TestTheRelayIsChosenByItsServiceAndItsPolicyAlone(t *testing.T) {
+	t.Parallel()
 	r, pod := withRelay(t)
 	for _, p := range all[*networkingv1.NetworkPolicy](r.objects) {
 		selector, err := metav1.LabelSelectorAsSelector(&p.Spec.PodSelector)

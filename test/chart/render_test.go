@@ -278,6 +278,7 @@ func (p *prometheusRule) alerts() []alert {
 
 // Without this, every other rendering could pass with a misspelled field.
 func TestAnUnknownFieldFailsADecoding(t *testing.T) {
+	t.Parallel()
 	_, _, err := strictDecoder().Decode([]byte("apiVersion: v1\nkind: ServiceAccount\nautomountToken: false"), nil, nil)
 	wantError(t, err, "automountToken")
 }

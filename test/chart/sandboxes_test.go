@@ -239,6 +239,7 @@ func forgedLabelsGrantNoFolder(t *testing.T, j *judge) {
 
 // The guard of the user labels is the same whatever else is turned off.
 func TestNoValueWeakensTheGuardOfUserLabels(t *testing.T) {
+	t.Parallel()
 	const guarded = "controller: {enabled: true, labels: {example.org/person: [hub]}}"
 	guards := func(r rendered) (all []any) {
 		for _, name := range []string{fullname + "-labels", fullname + "-sandbox-labels"} {

@@ -15,6 +15,7 @@ import (
 const withSnapshots = "{copyOnWrite.enabled: true, controller: {enabled: true}}"
 
 func TestTheSnapshotControllerNeedsCopyOnWriteAClaimAndTheController(t *testing.T) {
+	t.Parallel()
 	for values, want := range map[string]bool{
 		"{}":                           true,
 		"copyOnWrite.enabled: false":   false,
@@ -30,6 +31,7 @@ func TestTheSnapshotControllerNeedsCopyOnWriteAClaimAndTheController(t *testing.
 }
 
 func TestTheSnapshotControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
+	t.Parallel()
 	r := must(t, least, withSnapshots)
 	mounts := named[*appsv1.Deployment](t, r.objects, fullname+"-snapshots").Spec.Template.Spec.Containers[0].VolumeMounts
 	if len(mounts) != 1 || mounts[0].SubPath != snapshotdir.Root {

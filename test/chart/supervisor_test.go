@@ -30,6 +30,7 @@ func withBuckets(t testing.TB, more ...string) rendered {
 }
 
 func TestThereIsASupervisorOnlyWhereAKindNeedsIt(t *testing.T) {
+	t.Parallel()
 	if text := must(t, least, "{kinds.git.enabled: true, kinds.nfs.enabled: true, credentials: true}").text; strings.Contains(text, "node-mounts-supervisor") {
 		t.Error("there is one that nothing needs")
 	}
@@ -41,6 +42,7 @@ func TestThereIsASupervisorOnlyWhereAKindNeedsIt(t *testing.T) {
 }
 
 func TestTheSupervisorsPodMayDoNoMoreThanItMust(t *testing.T) {
+	t.Parallel()
 	set := supervisors(t, withBuckets(t))
 	spec := set.Spec.Template.Spec
 	c := spec.Containers[0]
@@ -74,6 +76,7 @@ func TestTheSupervisorsPodMayDoNoMoreThanItMust(t *testing.T) {
 
 // The agent reaches the socket through kubelet's folder, by these names.
 func TestTheSupervisorsSocketIsWhereTheAgentExpectsIt(t *testing.T) {
+	t.Parallel()
 	set := supervisors(t, withBuckets(t))
 	spec := set.Spec.Template.Spec
 	for _, v := range spec.Volumes {
@@ -104,6 +107,7 @@ func TestTheSupervisorsSocketIsWhereTheAgentExpectsIt(t *testing.T) {
 }
 
 func TestTheSupervisorsChildrenGetTheConfiguredGracePeriod(t *testing.T) {
+	t.Parallel()
 	for seconds, more := range map[int64]string{25: "{}", 600: "supervisor: {graceSeconds: 600}"} {
 		spec := supervisors(t, withBuckets(t, more)).Spec.Template.Spec
 		if !slices.Contains(spec.Containers[0].Args, fmt.Sprintf("--grace=%ds", seconds)) || !slices.Contains(spec.Containers[0].Args, "--shutdown-delay=30s") ||
@@ -114,6 +118,7 @@ func TestTheSupervisorsChildrenGetTheConfiguredGracePeriod(t *testing.T) {
 }
 
 func TestTheSupervisorHasNoStorageLimitForWhichKubeletWouldEvictIt(t *testing.T) {
+	t.Parallel()
 	for _, v := range supervisors(t, withBuckets(t)).Spec.Template.Spec.Volumes {
 		if v.EmptyDir.SizeLimit != nil {
 			t.Errorf("the volume %s is limited to %v", v.Name, v.EmptyDir.SizeLimit)
@@ -123,6 +128,7 @@ func TestTheSupervisorHasNoStorageLimitForWhichKubeletWouldEvictIt(t *testing.T)
 
 // Policies add up, so none but its own may choose the supervisor's Pods.
 func TestTheSupervisorReachesDNSAndBucketsAndHasNoIngress(t *testing.T) {
+	t.Parallel()
 	r := withBuckets(t, "networkPolicy: {nodeCidrs: [10.1.0.0/16, \"fd01::/64\"]}", "apiServer: {cidr: 10.96.0.1/32}")
 	pod := apilabels.Set(supervisors(t, r).Spec.Template.Labels)
 	chosen := 0

@@ -5,8 +5,9 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
-	"io"
 	"maps"
+	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -25,7 +26,6 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/internal/cli/verify"
-	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
 	"github.com/datalayer/node-mounts/test/apiserver"
 	"github.com/datalayer/node-mounts/test/await"
 )
@@ -297,13 +297,19 @@ func blocksRevocation(change func(context.Context, tenant, *corev1.Pod) error) a
 // runController runs the controller with the account and the arguments that the chart gives it.
 func runController(t *testing.T, j *judge, r rendered) {
 	spec := named[*appsv1.Deployment](t, r.objects, fullname+"-controller").Spec.Template.Spec
-	t.Setenv("KUBECONFIG", j.kubeconfig(t, serviceAccount(namespace, spec.ServiceAccountName, "")))
-	cmd := controllercmd.Command()
-	cmd.SetArgs(slices.Concat(spec.Containers[0].Args, []string{"--leader-elect=false", "--metrics-listen=0", "--health-listen=0", "--revocation-grace-period=1s"}))
-	cmd.SetErr(io.Discard)
-	ended := make(chan error, 1)
-	go func() { ended <- cmd.ExecuteContext(t.Context()) }()
-	t.Cleanup(func() { ok(t, <-ended) })
+	args := slices.Concat(spec.Containers[0].Args, []string{"--leader-elect=false", "--metrics-listen=0", "--health-listen=0", "--revocation-grace-period=1s"})
+	kubeconfig := j.kubeconfig(t, serviceAccount(namespace, spec.ServiceAccountName, ""))
+	cmd := exec.Command(os.Args[0], args...)
+	cmd.Env = append(os.Environ(), controllerVariable+"=1", "KUBECONFIG="+kubeconfig)
+	var log strings.Builder
+	cmd.Stderr = &log
+	ok(t, cmd.Start())
+	t.Cleanup(func() {
+		ok(t, cmd.Process.Signal(os.Interrupt))
+		if err := cmd.Wait(); err != nil {
+			t.Errorf("the controller ends with %v:\n%s", err, &log)
+		}
+	})
 }
 
 // applyChart creates or updates every object of the chart, and waits until its RBAC rules and policies are in force.
@@ -351,6 +357,7 @@ func try(t *testing.T, tenants map[string]tenant, exposed map[string][]string, g
 }
 
 func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
+	t.Parallel()
 	const ownNamespace = "Release has its own namespace"
 	j := startServer(t)
 	agentSandbox(t, j)

@@ -11,6 +11,7 @@ import (
 // SECURITY.md's limits of the stolen tokens rely on admission for the rights that RBAC gives, and on the absence of
 // all others.
 func TestNoTokenHasARightThatAdmissionDoesNotConfine(t *testing.T) {
+	t.Parallel()
 	const write = "create update patch delete deletecollection"
 	forAll := map[string]string{
 		"serviceaccounts": write + " impersonate", "serviceaccounts/token": write, "users": "impersonate", "groups": "impersonate",

@@ -74,6 +74,7 @@ func egresses(t testing.TB, r rendered) string {
 
 // The values that only the agent reads are covered by TestEveryKeyOfTheConfigurationFollowsItsValue.
 func TestEveryValueLandsInItsPlace(t *testing.T) {
+	t.Parallel()
 	type finder = func(testing.TB, rendered) string
 	ofMount := func(volume string) finder {
 		return func(t testing.TB, r rendered) string { t.Helper(); return mount(t, r, volume) }
@@ -124,6 +125,7 @@ func TestEveryValueLandsInItsPlace(t *testing.T) {
 const defaultImage = "ghcr.io/datalayer/node-mounts:0.1.0"
 
 func TestTheAgentsPodHasOnlyThePrivilegesItNeeds(t *testing.T) {
+	t.Parallel()
 	set := agents(t, must(t, least))
 	spec, c := set.Spec.Template.Spec, driver(t, must(t, least))
 	if !spec.HostPID || spec.HostNetwork || spec.HostIPC || spec.ShareProcessNamespace != nil {
@@ -153,6 +155,7 @@ func TestTheAgentsPodHasOnlyThePrivilegesItNeeds(t *testing.T) {
 }
 
 func TestTheProfileIsAnAnnotationBeforeItIsAField(t *testing.T) {
+	t.Parallel()
 	r, err := renderFor(t, cluster{"v1.29.4-eks-1"}, least, "admission: {grants: {enabled: false}}")
 	if err != nil {
 		t.Fatal(err)
@@ -172,6 +175,7 @@ func TestTheProfileIsAnAnnotationBeforeItIsAField(t *testing.T) {
 }
 
 func TestThePodsThatKeepTheClaimMountedAreUnprivileged(t *testing.T) {
+	t.Parallel()
 	r := must(t, least, "sharedVolume.keepMounted: true")
 	set := named[*appsv1.DaemonSet](t, r.objects, fullname+"-keep-mounted")
 	spec := set.Spec.Template.Spec
@@ -189,6 +193,7 @@ func TestThePodsThatKeepTheClaimMountedAreUnprivileged(t *testing.T) {
 }
 
 func TestMonitoringReachesTheAgentsAndTenantsDoNot(t *testing.T) {
+	t.Parallel()
 	policy := named[*networkingv1.NetworkPolicy](t, must(t, least).objects, fullname)
 	from := policy.Spec.Ingress[0].From
 	if len(policy.Spec.Ingress) != 1 || len(from) != 1 || from[0].NamespaceSelector == nil {
@@ -203,6 +208,7 @@ func TestMonitoringReachesTheAgentsAndTenantsDoNot(t *testing.T) {
 }
 
 func TestNotesEndInTheVerifyCommand(t *testing.T) {
+	t.Parallel()
 	notes := strings.TrimSpace(must(t, least).notes)
 	if !strings.HasSuffix(notes, "\n  node-mounts verify") {
 		t.Errorf("they end in %q", notes[max(0, len(notes)-60):])
@@ -211,6 +217,7 @@ func TestNotesEndInTheVerifyCommand(t *testing.T) {
 
 // Names that are numbers or words of YAML stay names.
 func TestNamesThatLookLikeOtherThings(t *testing.T) {
+	t.Parallel()
 	for _, name := range []string{"123", "1e3", "0x1f", "true", "no", "null", "y"} {
 		t.Run(name, func(t *testing.T) {
 			r := must(t, fmt.Sprintf(`

@@ -52,7 +52,6 @@ spec:
           port: 8443
         - protocol: TCP
           port: 16443
-
 ---
 # Source: node-mounts/templates/priority-quota.yaml
 # Some clusters, such as GKE's, admit the system priority classes only where a ResourceQuota names them. This one
@@ -78,7 +77,6 @@ spec:
       - scopeName: PriorityClass
         operator: In
         values: ["system-node-critical"]
-
 ---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: v1
@@ -96,7 +94,6 @@ metadata:
     mounts.datalayer.io/release-namespace: "datalayer-system"
 # The agents' Pods opt in to the token. Other Pods that use this account get none by default.
 automountServiceAccountToken: false
-
 ---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -116,7 +113,6 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch]
-
 ---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -136,7 +132,6 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create, patch]
-
 ---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -160,7 +155,6 @@ subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts"
     namespace: "datalayer-system"
-
 ---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -184,7 +178,6 @@ subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts"
     namespace: "datalayer-system"
-
 ---
 # Source: node-mounts/templates/daemonset.yaml
 apiVersion: apps/v1
@@ -414,7 +407,6 @@ spec:
         - name: tmp
           emptyDir:
             sizeLimit: 64Mi
-
 ---
 # Source: node-mounts/templates/admission-agents.yaml
 # Access to an agent's container is root on the node. A sandbox's service account may patch and
@@ -459,7 +451,6 @@ spec:
       reason: Forbidden
       messageExpression: >-
         request.userInfo.username + " may not touch " + request.?name.orValue("its Pods") + ": the agents of node-mounts are root on their nodes, and Pods named datalayer-node-mounts-* are reserved for them. Use another account, or another name for your Pod."
-
 ---
 # Source: node-mounts/templates/admission-agents.yaml
 # The admin of a served namespace may delete any Role in it. Without this release's Roles, the
@@ -503,7 +494,6 @@ spec:
         authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("datalayer-node-mounts-roles").check("delete").allowed()
       reason: Forbidden
       message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's namespaces"
-
 ---
 # Source: node-mounts/templates/admission-agents.yaml
 # The agents of a second release would crash on the journal's lock. Helm refuses that release as a whole; this policy is
@@ -538,7 +528,6 @@ spec:
         !object.spec.template.spec.?volumes.orValue([]).exists(v, has(v.hostPath) && v.hostPath.path == "/var/lib/datalayer/node-mount-gateway")
       reason: Forbidden
       message: "the agents of the DaemonSet datalayer-system/datalayer-node-mounts already use this agent.root: give a second release its own agent.root and pods.annotationPrefix"
-
 ---
 # Source: node-mounts/templates/admission-grants.yaml
 # Restricts who may write the grant, the status, the annotations of discards, forks, charges, snapshots and holders,
@@ -742,7 +731,6 @@ spec:
     - key: grant-changed
       valueExpression: >-
         variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] ? "" : "true"
-
 ---
 # Source: node-mounts/templates/admission-grants.yaml
 # These subresources store metadata without all the validation of a Pod. With an invalid value, the API server would
@@ -792,7 +780,6 @@ spec:
         authorizer.group("").resource(request.resource.resource).subresource(request.?subResource.orValue("")).check("create").allowed()
       reason: Forbidden
       message: "in a namespace whose Pods receive mounts, only an account that may bind Pods in all namespaces may add labels or annotations to a Binding: omit them"
-
 ---
 # Source: node-mounts/templates/admission-holders.yaml
 # The agents mount from holders, so only the controller may create one, and it cannot be changed.
@@ -861,7 +848,6 @@ spec:
         request.userInfo.username in ["system:serviceaccount:kube-system:generic-garbage-collector", "system:kube-controller-manager"]))
       reason: Forbidden
       message: "a holder of node-mounts cannot be changed, because other Pods' mounts come from it: delete it, and the controller replaces it"
-
 ---
 # Source: node-mounts/templates/admission-holders.yaml
 # A holder serves several Pods, so rights in its namespace are not enough to enter, kill or move it.
@@ -934,7 +920,6 @@ spec:
         variables.subresource != "status" || dyn(object).status == dyn(oldObject).status || variables.isSystem
       reason: Forbidden
       message: "only kubelet and the control plane may report the status of a holder of node-mounts: leave it unchanged"
-
 ---
 # Source: node-mounts/templates/admission-pods.yaml
 # Rejects a Pod with the gateway label only if it would break a guarantee of SECURITY.md. This
@@ -1073,7 +1058,6 @@ spec:
     - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0 || !variables.tokenIsPowerful"
       message: >-
         shareProcessNamespace lets every container read another container's service account token through /proc: remove it, or do not mount the token.
-
 ---
 # Source: node-mounts/templates/admission-pods.yaml
 # Warns about risky settings in Pods with the gateway label.
@@ -1139,7 +1123,6 @@ spec:
         object.spec.?securityContext.?seccompProfile.?type.orValue("")) in ["RuntimeDefault", "Localhost"])
       message: >-
         a container has no seccomp profile, so it can create a mount namespace and hide a mount from revocation: set securityContext.seccompProfile.type: RuntimeDefault on the Pod.
-
 ---
 # Source: node-mounts/templates/admission-sandboxes.yaml
 # agent-sandbox copies annotations and labels from these objects onto running Pods with its own
@@ -1279,7 +1262,6 @@ spec:
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"])
       reason: Forbidden
       message: "runtime-pools.datalayer.io/node-mount-gateway-charges of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
-
 ---
 # Source: node-mounts/templates/admission-agents.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1297,7 +1279,6 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-agents
   validationActions: ["Deny"]
-
 ---
 # Source: node-mounts/templates/admission-agents.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1315,7 +1296,6 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-roles
   validationActions: ["Deny"]
-
 ---
 # Source: node-mounts/templates/admission-agents.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1333,7 +1313,6 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-one-release
   validationActions: ["Deny"]
-
 ---
 # Source: node-mounts/templates/admission-grants.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1351,7 +1330,6 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-grants
   validationActions: ["Deny"]
-
 ---
 # Source: node-mounts/templates/admission-grants.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1369,7 +1347,6 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-subresources
   validationActions: ["Deny"]
-
 ---
 # Source: node-mounts/templates/admission-holders.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1387,7 +1364,6 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-holders
   validationActions: ["Deny"]
-
 ---
 # Source: node-mounts/templates/admission-holders.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1405,7 +1381,6 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-holder-access
   validationActions: ["Deny"]
-
 ---
 # Source: node-mounts/templates/admission-pods.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1423,7 +1398,6 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-pods
   validationActions: ["Deny"]
-
 ---
 # Source: node-mounts/templates/admission-pods.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1441,7 +1415,6 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-pod-warnings
   validationActions: ["Warn"]
-
 ---
 # Source: node-mounts/templates/admission-sandboxes.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -1459,7 +1432,6 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-sandboxes
   validationActions: ["Deny"]
-
 ---
 # NOTES.txt
 # Agents of node-mounts 0.1.0 serve the Pods of datalayer-runtimes from the claim shared-fs.
