@@ -149,8 +149,8 @@ test-integration: $(TOOLS)/gotestsum kubernetes test-debs ## run the tests that 
 	@tools/debs $(PROMETHEUS) prometheus
 	@$(TEST) tools/gotest integration
 
-TEST = KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) PROMTOOL=$(PROMETHEUS)/usr/bin/promtool SQLITE=$(SQLITE) PYTHON=$(PYTHON) \
-	tools/test $(TOOLS)/gotestsum
+TEST_ENV = KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) PROMTOOL=$(PROMETHEUS)/usr/bin/promtool SQLITE=$(SQLITE) PYTHON=$(PYTHON)
+TEST     = $(TEST_ENV) tools/test $(TOOLS)/gotestsum
 
 test-debs:
 	@tools/debs -r $(SQLITE) sqlite3
@@ -209,11 +209,6 @@ CODING_AGENT := $(CACHE)/coding-agent-$(shell cat python/requirements-test.txt t
 e2e: $(if $(findstring CodingAgent,$(E2E)),$(CODING_AGENT))
 $(CODING_AGENT):
 	@tools/coding-agent-assets $@
-
-# These tests run only if E2E selects them. A part of `make soak` must do that for each.
-E2E_OPERATIONS       := ReleaseChanges|LeakAlert|FUSEBacked|TestVerify|KubeletDir|PrivateMounts|DisabledKind|InlineVolume|AgentRollout
-E2E_KERNELS          := NFSExports|Kernel|SELinux|AMachineThat
-export E2E_SOAK_ONLY := OneUser|TestWorkspaces|FileWatchers|CodingAgent|JupyterHub|TestLoad|CopyOnWrite|VolumesAndImages|ARealNode|$(E2E_OPERATIONS)|$(E2E_KERNELS)
 
 .PHONY: e2e e2e-build
 e2e-build: $(RUNTIMES) image test-images e2e-venv
@@ -362,7 +357,9 @@ release: $(RELEASE_TOOLS)/installed ## build a release into dist/, without publi
 	@PATH="$(RELEASE_TOOLS)/bin:$$PATH" tools/release $(IMAGE)
 
 test-release: $(RELEASE_TOOLS)/installed ## after `make release`: install a real node from dist/ alone (root)
-	@PATH="$(RELEASE_TOOLS)/bin:$$PATH" NODE_MOUNTS_DIST=$(CURDIR)/dist NODE_MOUNTS_CACHE=$(CACHE) $(MAKE) e2e E2E="-run TestRelease"
+	@$(RELEASE_TEST_ENV) $(MAKE) e2e E2E="-run TestRelease"
+
+RELEASE_TEST_ENV = PATH="$(RELEASE_TOOLS)/bin:$$PATH" NODE_MOUNTS_DIST=$(CURDIR)/dist NODE_MOUNTS_CACHE=$(CACHE)
 
 # For the release workflow.
 publish: $(RELEASE_TOOLS)/installed
@@ -370,7 +367,7 @@ publish: $(RELEASE_TOOLS)/installed
 
 check-workflows: $(WORKFLOW_TOOLS)/installed ## lint the GitHub workflows and the release scripts (micromamba)
 	PATH="$(WORKFLOW_TOOLS)/bin:$$PATH" actionlint
-	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,emulate image-index publish release version wine)
+	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,emulate image-index publish release soak version wine)
 
 $(RUNC)/installed:           PACKAGES = $(RUNC_PACKAGE)
 $(HELM)/installed:           PACKAGES = $(HELM_PACKAGE)
@@ -385,11 +382,12 @@ $(RUNC)/installed $(HELM)/installed $(STORES)/installed $(OLDEST)/installed $(RE
 	@micromamba create -q -y -p $(@D) --override-channels -c conda-forge $(PACKAGES)
 	@touch $@
 
-# Keep each part under an hour on two cores. .github/workflows/soak.yml runs each as a job.
+# A test joins a part with a directive (see test/soak). Keep each part under an hour on two cores.
+# .github/workflows/soak.yml runs each as a job.
 SOAK_PARTS := stores buckets bucket-checker bridge controller crashes saves node load operations kernels guides copies volumes workspaces tenants upgrade race release
 SOAK       := $(SOAK_PARTS:%=soak-%)
-SOAK_TEST   = NODE_MOUNTS_SOAK=1 KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -C $(1) -count=1 -timeout 55m
-SOAK_E2E    = NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run '$(1)'" E2E_JOBS=1
+# At full size, a test on real nodes needs the machine to itself.
+SOAK_ENV    = E2E_JOBS=1
 
 .PHONY: soak soak-parts $(SOAK)
 soak: ## run the long and full-size tests (root; hours; `make soak-PART` runs one of `make soak-parts`)
@@ -398,69 +396,26 @@ soak: ## run the long and full-size tests (root; hours; `make soak-PART` runs on
 soak-parts:
 	@echo $(SOAK_PARTS)
 
+$(SOAK): soak-%: kubernetes test-debs
+	$(TEST_ENV) $(SOAK_ENV) tools/soak run $* $(SOAK_FLAGS)
+
+# What some parts run or need besides their tests.
 soak-stores: stores
-
-soak-buckets:
-	$(call SOAK_TEST,.) ./test/buckets
-	$(call SOAK_TEST,runners/s3) -parallel 4 -skip NoByteIsLost .
-
-# Its five cases must run at once.
-soak-bucket-checker:
-	$(call SOAK_TEST,runners/s3) -parallel 5 -run NoByteIsLost .
-
 soak-bridge: test-wine
-	$(call SOAK_TEST,.) ./internal/bridge/...
-	$(call SOAK_E2E,FileWatchers)
-
-soak-controller: kubernetes test-oldest
-	$(call SOAK_TEST,.) -run 'ManyPods|TestTheAPIServer|TestNoObjectStops' ./internal/controller/controllercmd ./api/v1alpha1
-
-soak-crashes: kubernetes
-	$(call SOAK_TEST,.) -run System ./test/system
-
-soak-saves:
-	$(call SOAK_TEST,.) -run 'PowerCut|Random|ManyNames|FullWorkspace' ./internal/node/agent ./internal/layer ./internal/contract/generations
-
-soak-node:
-	$(call SOAK_E2E,GVisor|Lifecycle|ARealNode)
-
-# It starts a hundred Pods at once, and needs the machine to itself.
-soak-load:
-	$(call SOAK_E2E,TestLoad)
-
-soak-operations:
-	$(MAKE) e2e E2E="-run '$(E2E_OPERATIONS)'"
-
-# NFS, SELinux and old kernels, in emulated machines.
-soak-kernels:
-	$(MAKE) e2e E2E="-run '$(E2E_KERNELS)'"
-
-soak-guides:
-	$(call SOAK_E2E,CodingAgent|JupyterHub)
-
-soak-copies:
-	$(call SOAK_E2E,CopyOnWrite)
-
-soak-volumes:
-	$(call SOAK_E2E,VolumesAndImages)
-
-soak-workspaces:
-	$(call SOAK_E2E,TwoNodes|TestWorkspaces)
-
-soak-tenants:
-	$(call SOAK_E2E,OneUser)
+soak-controller: test-oldest
+soak-race: race
+soak-release: release
+soak-release: SOAK_ENV = $(RELEASE_TEST_ENV)
+soak-operations soak-kernels: SOAK_ENV =
+soak-buckets: SOAK_FLAGS = -parallel 4
+# Its five cases must run at once.
+soak-bucket-checker: SOAK_FLAGS = -parallel 5
 
 # The last release before this commit or, until there is one, a fixed commit.
 UPGRADE_FROM ?= $(or $(shell git describe --tags --abbrev=0 --match 'v[0-9]*' --exclude '*-*' HEAD^ 2>/dev/null),684064a2)
 
 soak-upgrade: ## upgrade two busy nodes from the last release, and roll back (root; UPGRADE_FROM=REVISION)
-	@previous=$$(tools/previous-version $(UPGRADE_FROM) $(CACHE)) && \
-		NODE_MOUNTS_PREVIOUS=$$previous $(MAKE) e2e E2E="-run TestUpgradeUnderLoad"
-
-soak-race: race
-
-soak-release: release
-	$(MAKE) test-release
+soak-upgrade: SOAK_ENV = NODE_MOUNTS_PREVIOUS=$$(tools/previous-version $(UPGRADE_FROM) $(CACHE))
 
 .PHONY: clean
 clean: ## remove bin/ and dist/ (the tools stay in the cache)

@@ -22,11 +22,13 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/test/apiserver"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // server is an API server with the chart's CRDs.
 type server struct{ api rest.Interface }
 
+//soak:also controller
 func TestTheAPIServer(t *testing.T) {
 	config := rest.CopyConfig(apiserver.Start(t).Admin)
 	config.QPS = -1
@@ -258,10 +260,8 @@ func mutations(t *testing.T, random *rand.Rand, fields string) (all []any) {
 }
 
 func (s server) agreesWithClean(t *testing.T) {
-	random, rounds := rand.New(rand.NewPCG(1, 1)), 40
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		rounds = 1000
-	}
+	random := rand.New(rand.NewPCG(1, 1))
+	rounds := soak.Size(40, 1000)
 	var accepted, refused int
 	for range rounds {
 		for _, fields := range validMounts() {

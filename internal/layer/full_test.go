@@ -13,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // untilFull repeats a step in a mount until its filesystem is full.
@@ -98,11 +99,10 @@ func TestHolesAndPreallocatedRangesTakeNoSpace(t *testing.T) {
 }
 
 // In a soak run, the file has as many names as ext4 allows, and the directory is listed in several parts.
+//
+//soak:also saves
 func TestAFileWithManyNamesIsRestored(t *testing.T) {
-	names := 100
-	if soak() {
-		names = 65000
-	}
+	names := soak.Size(100, 65000)
 	v := newView(t)
 	dir, long := v.stack.Upper.Fd(), strings.Repeat("n", 240)
 	create(t, v.stack.Upper.Path(), "f")

@@ -29,8 +29,6 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func soak() bool { return os.Getenv("NODE_MOUNTS_SOAK") != "" }
-
 func testBase() grant.Base {
 	return grant.Base{Kind: grant.KindGit, Source: "https://example.com/app", Revision: strings.Repeat("3f", 20)}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/test/mutator"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // applyChanges changes before as the list says. It takes the state of what is added or modified from after.
@@ -65,11 +66,9 @@ func wantChanges(t *testing.T, before, after tree, changes []layer.Change) {
 	}
 }
 
+//soak:also saves
 func TestRandomChangesSurviveSavesResumesAndGenerationsOfForks(t *testing.T) {
-	seeds := uint64(2)
-	if soak() {
-		seeds = 300
-	}
+	seeds := soak.Size(uint64(2), 300)
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			m := mutator.Mutator{Rand: rand.New(rand.NewPCG(seed, 0)), Root: t.TempDir()}

@@ -18,14 +18,12 @@ import (
 	"github.com/datalayer/node-mounts/test/fscheck"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // sample returns how many iterations a probabilistic test runs: all of them only in make soak.
 func sample[N int | time.Duration](all N) N {
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		return all
-	}
-	return all / 5
+	return soak.Size(all/5, all)
 }
 
 // checkTime is how long a check runs: seconds, 45 minutes in make soak, or NODE_MOUNTS_CHECK_TIME.
@@ -35,10 +33,7 @@ func checkTime(t *testing.T) time.Duration {
 		must(t, err)
 		return d
 	}
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		return 45 * time.Minute
-	}
-	return 15 * time.Second
+	return soak.Size(15*time.Second, 45*time.Minute)
 }
 
 func checkSeed(t *testing.T) uint64 {
@@ -60,6 +55,8 @@ func refuses(operation string, err syscall.Errno) bool {
 }
 
 // Random operations of several processes are compared with a model.
+//
+//soak:also bucket-checker
 func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 	for _, c := range []struct {
 		name                          string
@@ -170,6 +167,8 @@ func (m *mount) replace(s *server, e *endpoint) *mount {
 }
 
 // Two nodes write the same files: each object is always one writer's, whole.
+//
+//soak:also buckets
 func TestTwoNodesThatWriteTheSameFiles(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)

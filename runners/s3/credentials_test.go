@@ -16,17 +16,19 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // sessions returns the lifetime of a session, and how often it is renewed while a file is read. Renewal
 // at half of the lifetime leaves the runner seconds to fetch it; with less, a busy machine uses an expired one.
 func sessions() (ttl time.Duration, count int) {
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
+	if soak.Enabled() {
 		return 12 * time.Second, 20
 	}
 	return 4 * time.Second, 5
 }
 
+//soak:also buckets
 func TestAnOpenDescriptorOutlivesSessions(t *testing.T) {
 	ttl, count := sessions()
 	s := startServer(t)

@@ -549,6 +549,8 @@ func TestAnIdleDescriptorHidesNoNewerFile(t *testing.T) {
 }
 
 // The kernel still knows the file that was there, and the program does not.
+//
+//soak:also buckets
 func TestTruncateThatReturnsZeroTruncates(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("old"))
@@ -687,6 +689,8 @@ func withLatency(t *testing.T, s *server) (url string) {
 }
 
 // The same race with random delays: a program saves its state while others open it.
+//
+//soak:also buckets
 func TestAProcessCanSaveItsStateWhileOthersReadIt(t *testing.T) {
 	for what, flags := range map[string]int{"to read": os.O_RDONLY, "to append": os.O_WRONLY | os.O_APPEND} {
 		t.Run(what, func(t *testing.T) {

@@ -183,6 +183,8 @@ func endsLate(t *testing.T, fault string) {
 }
 
 // The kernel releases a descriptor some time after its close.
+//
+//soak:also buckets
 func TestAFileIsReplacedRightAfterItsClose(t *testing.T) {
 	s, m := mountBucket(t)
 	var before, after map[string]int

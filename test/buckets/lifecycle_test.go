@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 func itoa(n int) string { return strconv.Itoa(n) }
@@ -66,12 +67,13 @@ func TestRestartingTheAgentDoesNotDisruptMounts(t *testing.T) {
 	}
 }
 
+//soak:also buckets
 func TestAProcessThatIsKilledIsReplacedWhileItsCachesAreWarm(t *testing.T) {
 	w := newWorld(t)
 	w.s3.Put(bucketName, "a.txt", []byte("a"))
 	p, c := w.granted("pod", bucketName, grant.ReadWrite, w.s3.Key())
 	mounts, point := w.mounts(c), filepath.Join(w.Root, "pods", p.UID, "data")
-	for i := range often(10, 50) {
+	for i := range soak.Size(10, 50) {
 		_, err := c.ReadDir(in + "data")
 		must(t, err)
 		end := func() {}

@@ -21,6 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/soak"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
@@ -29,6 +30,7 @@ const hour = time.Hour
 // sessionLength is how long the sessions of these tests last.
 const sessionLength = 8 * time.Second
 
+//soak:also buckets
 func TestAnOpenFileStaysReadableAcrossSessionExpiry(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
@@ -38,7 +40,7 @@ func TestAnOpenFileStaysReadableAcrossSessionExpiry(t *testing.T) {
 	for i := range 2 * unread {
 		w.s3.Put(bucketName, "unread/"+itoa(i), []byte("unread"))
 	}
-	ends := often(5, 20)
+	ends := soak.Size(5, 20)
 	const each = 2 << 20 // is read by one session, and no other
 	w.s3.Put(bucketName, "long", bytes.Repeat(content, (ends+1)*each/len(content)))
 	p, c := w.grantedForAWhile("pod", bucketName, grant.ReadOnly)

@@ -26,17 +26,6 @@ import (
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
-// soak makes the tests that wait for sessions to end and for processes to be killed
-// do so more often.
-var soak = os.Getenv("NODE_MOUNTS_SOAK") != ""
-
-func often(few, many int) int {
-	if soak {
-		return many
-	}
-	return few
-}
-
 // The programs, built once for all tests.
 var serverProgram, filesystemProgram string
 

@@ -125,6 +125,8 @@ func (l *laptop) dialRelay(ctx context.Context) (net.Conn, error) {
 }
 
 // TestLocalDirectoryIsMountedInARunningPod follows docs/tasks/share-a-folder.md. Other tests that need a relay share its node.
+//
+//soak:also node
 func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
 	w := newUsernsWorld(t)
 	l := new(*w.laptop) // the guide to several teams changes its user

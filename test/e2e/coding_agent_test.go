@@ -43,6 +43,8 @@ with SandboxClient() as sandboxes, Client(policy="coding-agent", namespace=NAMES
 END`
 
 // TestCodingAgentGuideWorksAsPrinted pastes the page's commands in their order, on an empty cluster.
+//
+//soak:only guides
 func TestCodingAgentGuideWorksAsPrinted(t *testing.T) {
 	r := newOfflineReader(t)
 	blocks := codeBlocks(t, agentSandboxPage, "sh")

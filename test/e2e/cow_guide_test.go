@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 const copyGuide = "docs/tasks/copy-a-repository.md"
@@ -149,7 +150,7 @@ func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
 		w.ok(t, 0, "grant", p.Name, "-n", runtimes, "--kind=git", "--source", w.app().Source, "--revision", w.commit, "--mode=cow", "--size=64Mi", "--target=app", "--wait")
 		defer func() {
 			out, err := w.command(within(t, time.Minute), "revoke", p.Name, "app", "-n", runtimes, "--discard")
-			if cached := soak() && p == pods[1]; err != nil && (!cached || !strings.Contains(out, string(grant.CodeHeld))) { // see noDentryCache
+			if cached := soak.Enabled() && p == pods[1]; err != nil && (!cached || !strings.Contains(out, string(grant.CodeHeld))) { // see noDentryCache
 				t.Errorf("revoke: %v: %s", err, out)
 			}
 		}()

@@ -21,6 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 const (
@@ -32,8 +33,6 @@ const (
 	// noDentryCache is the setting of docs/tasks/gvisor.md.
 	noDentryCache = `dcache = "0"`
 )
-
-func soak() bool { return os.Getenv("NODE_MOUNTS_SOAK") != "" }
 
 // cowWorld is a world with a Git server, for mounts with the mode cow.
 type cowWorld struct {
@@ -48,13 +47,15 @@ type cowWorld struct {
 type tenants [2]*corev1.Pod
 
 // TestCopyOnWriteMounts runs its subtests in order, on one node and mostly in the same two Pods.
+//
+//soak:only copies
 func TestCopyOnWriteMounts(t *testing.T) {
 	w := newCowWorld(t)
 	if !t.Run("the guide works", func(t *testing.T) { followCopyGuide(t, w, firstMountManifest(t)) }) {
 		return // it enables the mode
 	}
 	t.Run("the guides to workspaces and exports work", func(t *testing.T) { followWorkspaceGuides(t, w, firstMountManifest(t)) })
-	if soak() {
+	if soak.Enabled() {
 		t.Run("the guides work under gVisor", func(t *testing.T) {
 			w.configureGVisor(t, noDentryCache)
 			followCopyGuide(t, w, gVisorManifest(t))
@@ -79,7 +80,7 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	run("a copy and its forks equal a shadow copy", copiesEqualTheirShadows)
 	run("writers continue when the agent is killed during a freeze", agentKilledWhileFrozen)
 	run("the agent creates the nodes of new loop devices", moreViewsThanLoopDevices)
-	if soak() {
+	if soak.Enabled() {
 		t.Run("reserved space survives a full disk", func(t *testing.T) { reservedSpaceSurvivesAFullDisk(t, w) })
 		run("a node that is full of copies evicts nothing", aNodeFullOfCopiesEvictsNothing)
 		run("a snapshot completes when its controller is killed", controllerKilledDuringSnapshot)

@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // gvisor is the runtime class, and what containerd calls it.
@@ -42,6 +43,7 @@ func (w *world) configureGVisor(t *testing.T, setting string) {
 	t.Cleanup(func() { must(t, os.WriteFile(w.Path(file), before, 0o644)) })
 }
 
+//soak:also node
 func TestMountsInGVisorPods(t *testing.T) {
 	w := newWorld(t, setup{})
 	w.offerGVisor(t)
@@ -132,10 +134,8 @@ func restartInGVisor(t *testing.T, w *world) {
 // startsInGVisor starts Pods five at a time: each gets its folder, or a status with the reason.
 func startsInGVisor(t *testing.T, w *world) {
 	const together = 5
-	rounds, served := 1, 0
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		rounds = 10
-	}
+	rounds := soak.Size(1, 10)
+	served := 0
 	for round := range rounds {
 		var pods [together]*corev1.Pod
 		for i := range pods {

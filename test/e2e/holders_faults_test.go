@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 const (
@@ -51,7 +52,7 @@ func faultsLoseNothing(t *testing.T, w *holderWorld) {
 		}
 	}
 	run("holders are killed, and the next ones evicted", holdersAreKilledAndEvicted)
-	if soak() {
+	if soak.Enabled() {
 		components := []string{node.Kubelet, "agent", node.Containerd, "controller"}
 		for i, component := range components {
 			run("holders are deleted, and then "+component+" is killed", func(t *testing.T, r *faultRun) { holdersAreDeleted(t, r, component) })
@@ -65,7 +66,7 @@ func faultsLoseNothing(t *testing.T, w *holderWorld) {
 	}
 	t.Run("a held mount keeps its holder", func(t *testing.T) { heldMountKeepsItsHolder(t, w, pods) })
 	w.removeAll(t, pods[:]...)
-	if soak() {
+	if soak.Enabled() {
 		w.configureGVisor(t, `dcache = "-1"`) // the default
 		pods = w.runTenants(t, "cached", withPullSecret)
 		run("holders are killed under gVisor's dentry cache", holdersAreKilledUnderCache)
@@ -180,7 +181,7 @@ func (w *holderWorld) awaitTeardown(t *testing.T, pods []corev1.Pod) {
 			if _, err := os.Stat(w.Path(w.KubeletDir(), "pods", string(p.UID))); err == nil {
 				return errors.New("kubelet has its directory")
 			}
-			if !soak() {
+			if !soak.Enabled() {
 				return nil
 			}
 			ids, err := w.Run(ctx, "ctr", "-n", "k8s.io", "containers", "list", "-q", `labels."io.kubernetes.pod.uid"==`+string(p.UID))

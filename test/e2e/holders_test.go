@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 const pullSecret = "pull"
@@ -28,6 +29,8 @@ type holderWorld struct {
 }
 
 // TestVolumesAndImages runs its subtests in order on one node. Each leaves no holder.
+//
+//soak:only volumes
 func TestVolumesAndImages(t *testing.T) {
 	w := newHolderWorld(t)
 	run := func(name string, test func(*testing.T, *holderWorld)) {
@@ -48,11 +51,11 @@ func TestVolumesAndImages(t *testing.T) {
 	run("an image is run, changed and forked", imagesAreMounted)
 	run("refusals have a code and a reason", refusalsAreExplained)
 	run("a full, tainted and cordoned node gets a holder", closedNodeGetsAHolder)
-	if soak() { // before the first reboot, which ends provision
+	if soak.Enabled() { // before the first reboot, which ends provision
 		run("the guides work under gVisor", func(t *testing.T, w *holderWorld) { followHolderGuides(t, w, gVisorManifest(t)) })
 	}
 	run("faults lose nothing", faultsLoseNothing)
-	if soak() {
+	if soak.Enabled() {
 		run("a copy of an image survives a moved tag", movedTagKeepsTheChanges)
 		run("so does a workspace, also in the next Pod", workspaceKeepsItsImage)
 		run("an allowed driver may attach", allowedDriverAttaches)
@@ -61,16 +64,16 @@ func TestVolumesAndImages(t *testing.T) {
 
 	w.upgrade(t, "holders.linger=1h")
 	run("a ReadWriteOncePod claim is handed over", exclusiveClaimIsHandedOver)
-	if soak() {
+	if soak.Enabled() {
 		run("claims move between nodes, also from a dead one", claimsMoveBetweenNodes)
 	}
 	run("lingering holders block nothing", lingeringHoldersBlockNothing)
 }
 
 func newHolderWorld(t *testing.T) *holderWorld {
-	w := &holderWorld{cowWorld: &cowWorld{world: newWorld(t, setup{bare: true, workers: soak(), node: func(o *node.Options) {
+	w := &holderWorld{cowWorld: &cowWorld{world: newWorld(t, setup{bare: true, workers: soak.Enabled(), node: func(o *node.Options) {
 		o.BindMounts = map[string]string{programsInNode: programsDir()}
-		if soak() { // for a second node
+		if soak.Enabled() { // for a second node
 			o.BindMounts[volumesDir] = t.TempDir()
 		}
 	}})}}

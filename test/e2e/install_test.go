@@ -17,6 +17,8 @@ import (
 )
 
 // TestTheReleaseChangesUnderMounts runs its subtests in order, and each continues with the release of the previous one.
+//
+//soak:only operations
 func TestTheReleaseChangesUnderMounts(t *testing.T) {
 	w := newWorld(t, setup{set: []string{"profile=sandboxes", "controller.replicas=1", "agent.root=" + firstRoot}})
 	w.upgrade(t, "agent.root="+agentRoot) // allowed while nothing is mounted

@@ -25,6 +25,7 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // jupyterEnv is the archive of jupyterImage.
@@ -54,6 +55,8 @@ unset BASH_ENV
 
 // TestJupyterHubServersGetTheirFolders runs every command of docs/tasks/jupyterhub.md, in order, on an empty cluster.
 // The real hub and KubeSpawner start real Jupyter servers from the page's values.
+//
+//soak:only guides
 func TestJupyterHubServersGetTheirFolders(t *testing.T) {
 	n := startNode(t, nil)
 	tag(t, n, importAgent(t, n), "registry.example.org/node-mounts:dev")
@@ -233,7 +236,7 @@ func homeOutlivesServer(t *testing.T, w *world, r reader, u hubUser) {
 
 func homesAreOnTheSharedVolume(t *testing.T, w *world, r reader) {
 	users := []hubUser{{"grace", gvisor, 2000}}
-	if soak() {
+	if soak.Enabled() {
 		users = append(users, hubUser{"ada", "", 1000}, hubUser{"joan", gvisor, 1000}, hubUser{"mary", "", 2000})
 	}
 	for _, u := range users {

@@ -27,6 +27,8 @@ const prometheusEnv = "NODE_MOUNTS_PROMETHEUS"
 
 // TestLeakAlertFiresUntilTheLeakIsFixed scrapes the release with a real Prometheus that has the
 // chart's own PodMonitor and alerts. On the way, every query of the dashboard must return data.
+//
+//soak:only operations
 func TestLeakAlertFiresUntilTheLeakIsFixed(t *testing.T) {
 	bin := filepath.Join(os.Getenv(prometheusEnv), "usr/bin")
 	if _, err := os.Stat(filepath.Join(bin, "prometheus")); err != nil {

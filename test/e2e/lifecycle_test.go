@@ -10,6 +10,8 @@ import (
 )
 
 // TestMountsFollowThePodLifecycle installs once and runs its subtests in order.
+//
+//soak:also node
 func TestMountsFollowThePodLifecycle(t *testing.T) {
 	w := newWorld(t, setup{node: withCommands})
 	must(t, os.MkdirAll(w.claim("datasets/mnist"), 0o755))

@@ -42,6 +42,8 @@ import (
 //   - the disk space of a bridge: TestEachPodHasItsOwnSandboxOnlyDirectoryWithinTheNodesLimit
 //   - the agent's workers: TestBlockedReconcilesDoNotKeepOtherPodsWaiting. The rate of Events is client-go's
 //   - the order of turns: TestUsersTakeTurnsInTheQueue and TestASnapshotWaitsForAtMostOneOfEachOtherPod
+//
+//soak:only tenants
 func TestOneUserCannotHurtAnotherTeam(t *testing.T) {
 	w := newTeamsWorld(t)
 	before := w.components(t)

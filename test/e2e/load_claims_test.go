@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // fields are those of an object.
@@ -89,7 +90,7 @@ func claimsWithHomes(t *testing.T, w *world, r *report) {
 // manyAtOnce has many people come at once, and both controllers killed meanwhile.
 func manyAtOnce(t *testing.T, w *world) {
 	size := scaled(4, 20)
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
+	if soak.Enabled() {
 		size = min(100, w.room(t))
 	}
 	w.pool(t, size)

@@ -21,12 +21,13 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 const grantsPerPod = 4
 
 // fullSize reports whether this is `make soak`, or a report is written.
-func fullSize() bool { return soak() || os.Getenv(reportEnv) != "" }
+func fullSize() bool { return soak.Enabled() || os.Getenv(reportEnv) != "" }
 
 // scaled returns full in a full-size run, and quick otherwise.
 func scaled(quick, full int) int {
@@ -37,6 +38,8 @@ func scaled(quick, full int) int {
 }
 
 // TestLoad is one node for several stories: the first wants it empty, and the last leaves it full.
+//
+//soak:only load
 func TestLoad(t *testing.T) {
 	audit := t.TempDir()
 	r, claims := newReport("On a real node", "make bench BENCH=Node"), newReport("Claims of agent-sandbox", "make bench BENCH=Claims")

@@ -19,6 +19,8 @@ import (
 
 // TestMountsSurviveAnAgentRollout has a claim that the kernel keeps, and that
 // kubelet mounts and unmounts together with the agent's Pod.
+//
+//soak:only operations
 func TestMountsSurviveAnAgentRollout(t *testing.T) {
 	w := newWorld(t, setup{bare: true, volume: &corev1.PersistentVolumeSource{Local: &corev1.LocalVolumeSource{Path: claimPath}}})
 	host(t, w.Node, "mount", "-t", "tmpfs", "claim", claimPath)
@@ -124,6 +126,8 @@ func (b busyness) endWell(t *testing.T) {
 // TestFUSEBackedClaimRecoversAfterItsServerExits has a claim whose server ends when
 // the last Pod of the node does that uses it, as CSI drivers of FUSE filesystems
 // do it.
+//
+//soak:only operations
 func TestFUSEBackedClaimRecoversAfterItsServerExits(t *testing.T) {
 	w := newWorld(t, setup{bare: true, volume: &corev1.PersistentVolumeSource{
 		FlexVolume: &corev1.FlexPersistentVolumeSource{Driver: servedDriver},

@@ -17,12 +17,15 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 const sandboxImage = "docker.io/datalayer/node-mounts-sandbox:test"
 
 // TestARealNodeBehavesAsTheAgentExpects proves the node itself, with binds made by
 // hand where the agent would make them.
+//
+//soak:only node
 func TestARealNodeBehavesAsTheAgentExpects(t *testing.T) {
 	n := startNode(t, nil)
 	t.Run("together", func(t *testing.T) {
@@ -38,7 +41,7 @@ func TestARealNodeBehavesAsTheAgentExpects(t *testing.T) {
 			})
 		}
 	})
-	if soak() { // other tests restart components and reboot, with mounts
+	if soak.Enabled() { // other tests restart components and reboot, with mounts
 		t.Run("components restart one by one", func(t *testing.T) { componentsRestart(t, n) })
 		t.Run("after a reboot the same Pods run", func(t *testing.T) { reboots(t, n) })
 	}
@@ -277,6 +280,8 @@ func TestTheHostIsLeftAsItWas(t *testing.T) {
 
 // TestNodeWorksWithACustomKubeletDir has the agent's image on it, and does by hand
 // what a privileged Pod of the agent does.
+//
+//soak:only operations
 func TestNodeWorksWithACustomKubeletDir(t *testing.T) {
 	n := startNode(t, func(o *node.Options) { o.KubeletDir = "/data/kubelet" })
 	start := time.Now()
@@ -312,6 +317,8 @@ func hostPath(name, path string) corev1.Volume {
 
 // kubelet shares its own folder whatever the node does, so a Pod with a volume runs.
 // One with a folder of the node that shall propagate is refused, by the runtime.
+//
+//soak:only operations
 func TestNodeWithPrivateMountsRejectsPropagation(t *testing.T) {
 	n := startNode(t, func(o *node.Options) { o.PrivateMounts = true })
 	run(t, n, sandbox("volume"))

@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // twoNodes is a cluster with buckets, writable copies and the controllers. The first node also runs the
@@ -28,15 +29,17 @@ type twoNodes struct {
 }
 
 // TestTwoNodes runs its subtests in order. The last ones lose the second node.
+//
+//soak:also workspaces
 func TestTwoNodes(t *testing.T) {
 	c := newTwoNodes(t, nil)
 	run := c.runner(t)
 	run("a copy is forked on the other node", forkOnTheOtherNode)
 	run("a Pod saves while an autoscaler evicts", autoscalerEvicts)
-	if !soak() {
+	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
+	if !soak.Enabled() {
 		return
 	}
-	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
 	run("a Pod saves while all Pods of its node are evicted", everyPodIsEvicted)
 	run("a Pod saves during a drain", nodeIsDrained)
 	run("revocations outlast a partition of the leader's node", partitionDuringRevocation)

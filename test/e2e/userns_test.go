@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/s3test"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // usernsWorld is a world that serves every kind but nfs, which test/nfs covers.
@@ -41,7 +42,7 @@ func podsHaveUserNamespaces(t *testing.T, w *usernsWorld) {
 	run("a shared folder is mounted, also as an inline volume", bridgeInUserNamespaces)
 	run("the other kinds have the same owners in each range", kindsInUserNamespaces)
 	run("snapshots are forked in both directions", forksAcrossUserNamespaces)
-	if soak() {
+	if soak.Enabled() {
 		run("mounts survive a new agent and a reboot", func(t *testing.T, w *usernsWorld) {
 			w.replaceAgent(t)
 			w.reboot(t, tenants{w.user, w.root})

@@ -26,6 +26,8 @@ import (
 
 // TestVerifyFindsEachFault makes one thing wrong at a time, on a cluster that is
 // well before and after.
+//
+//soak:only operations
 func TestVerifyFindsEachFault(t *testing.T) {
 	// The policy would keep the Pods of a bad shape out.
 	w := newWorld(t, setup{set: []string{"admission.pods.enabled=false"}})

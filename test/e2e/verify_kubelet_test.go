@@ -13,6 +13,8 @@ import (
 )
 
 // TestWrongKubeletDirIsReported installs with the default directory first, and then with the right one.
+//
+//soak:only operations
 func TestWrongKubeletDirIsReported(t *testing.T) {
 	const elsewhere = "/data/kubelet"
 	w := newWorld(t, setup{bare: true, node: func(o *node.Options) { o.KubeletDir = elsewhere }})
@@ -37,12 +39,14 @@ func TestWrongKubeletDirIsReported(t *testing.T) {
 	}
 }
 
+//soak:only operations
 func TestPrivateMountsAreReportedWithAHint(t *testing.T) {
 	w := newWorld(t, setup{bare: true, node: func(o *node.Options) { o.PrivateMounts = true }})
 	w.mustHelm(t, installArgs()...)
 	w.awaitDiagnosis(t, "The node's mounts are private: run `mount --make-rshared /`")
 }
 
+//soak:only operations
 func TestVerifyReportsWhyTheAgentsDoNotStart(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	label := func(level string) {

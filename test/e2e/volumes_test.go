@@ -67,6 +67,8 @@ func (l *laptop) startsSharing(t *testing.T) (printed string, end func()) {
 }
 
 // TestLocalDirectoryIsMountedAsAnInlineVolume has a real kubelet mount it, beside the gateway.
+//
+//soak:only operations
 func TestLocalDirectoryIsMountedAsAnInlineVolume(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	port := ports.Reserve(t)

@@ -7,6 +7,8 @@ import (
 
 // TestDisabledKindReportsHowToEnableIt begins without a shared volume, is refused a home
 // folder, and sets the value that the refusal names.
+//
+//soak:only operations
 func TestDisabledKindReportsHowToEnableIt(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	w.install(t, "sharedVolume.claimName=", "kinds.git.enabled=true")

@@ -26,6 +26,8 @@ import (
 
 // TestWorkspacesLoseNothing takes minutes. Its subtests end a Pod of each runtime on the second node, and continue its
 // workspace on the first. TestTwoNodes has an autoscaler's evictions.
+//
+//soak:only workspaces
 func TestWorkspacesLoseNothing(t *testing.T) {
 	c := newTwoNodes(t, pythonPackages(t))
 	run := c.runner(t)

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // cowChange is a change of the target "work", or a snapshot of "kept", during which an agent is killed.
@@ -45,7 +46,7 @@ func isSampled(points []string, point, next string) bool {
 	n := len(points)
 	// Before the first unmount, the journal calls a mount held that is still mounted.
 	sample := map[string][]string{"finished": {points[n/4], points[n*3/4]}, "withdrawn": {points[n/2], "before:umount2:1"}}
-	return slices.Contains(sample[next], point) || os.Getenv("NODE_MOUNTS_SOAK") != ""
+	return slices.Contains(sample[next], point) || soak.Enabled()
 }
 
 // killedWhileChangingViews makes each change once to count the agent's calls, and then again for each

@@ -10,6 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // workspaceSteps returns what an agent is killed during. Each starts with a mounted workspace that has the unsaved
@@ -78,7 +79,7 @@ func killedWhileMovingAWorkspace(t *testing.T, c *cluster) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			points := []string{"before:linkat:1"}
-			if os.Getenv("NODE_MOUNTS_SOAK") != "" {
+			if soak.Enabled() {
 				whole, _ := runWorkspaceStep(t, c, name, "")
 				points = cowPoints(whole.n.agent.calls())
 				whole.delete()

@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // atOnce is how many tests run at the same time. They wait most of the time, so
@@ -24,7 +25,7 @@ const atOnce = "6"
 
 // isTried reports whether an agent is killed at a point, of those of one kind: at the first of each three, and
 // in make soak at all.
-func isTried(nth int) bool { return nth%3 == 0 || os.Getenv("NODE_MOUNTS_SOAK") != "" }
+func isTried(nth int) bool { return nth%3 == 0 || soak.Enabled() }
 
 func TestMain(m *testing.M) {
 	if code, ours := confined.Main(os.Args); ours {
@@ -65,6 +66,8 @@ func flagGiven(name string) bool {
 }
 
 // TestSystem is one test because all of it shares one API server.
+//
+//soak:also crashes
 func TestSystem(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)

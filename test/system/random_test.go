@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // The values that the random edits choose from. There are few, so that edits often bring a copy back.
@@ -68,7 +69,7 @@ type model struct {
 // user, or one who may not mount the base. NODE_MOUNTS_SEED repeats the edits of a run, but not their timing.
 func randomEdits(t *testing.T, c *cluster) {
 	seed, steps := uint64(1), 18
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
+	if soak.Enabled() {
 		seed, steps = rand.Uint64(), 500
 	}
 	if given, err := strconv.ParseUint(os.Getenv("NODE_MOUNTS_SEED"), 10, 64); err == nil {

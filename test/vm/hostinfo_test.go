@@ -69,6 +69,8 @@ func printFacts() error {
 }
 
 // A kernel older than 5.12 has no mount_setattr.
+//
+//soak:only kernels
 func TestOldKernelIsDetected(t *testing.T) {
 	for kernel, want := range map[string]verify.Status{"5.10": verify.Fail, "6.1": verify.OK} {
 		f := factsOn(t, kernel)

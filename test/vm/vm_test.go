@@ -72,6 +72,7 @@ func kernels(t *testing.T) string {
 	return dir
 }
 
+//soak:only kernels
 func TestCommandRunsOnAnotherKernelAndReturnsItsExitStatus(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {
@@ -104,6 +105,7 @@ func TestCommandRunsOnAnotherKernelAndReturnsItsExitStatus(t *testing.T) {
 	}
 }
 
+//soak:only kernels
 func TestAMachineThatDoesNotBootIsAnErrorWithItsConsole(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -14,12 +14,13 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
 	"github.com/datalayer/node-mounts/test/fscheck"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // checkTime is how long a check runs: ten minutes in make soak, otherwise NODE_MOUNTS_CHECK_TIME or
 // ten seconds.
 func checkTime(t *testing.T) time.Duration {
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
+	if soak.Enabled() {
 		return 10 * time.Minute
 	}
 	if text := os.Getenv("NODE_MOUNTS_CHECK_TIME"); text != "" {
@@ -60,6 +61,8 @@ func (c *chain) edit(name string, content []byte, inPlace bool) error {
 }
 
 // Random operations of several processes on one side, and edits on the other, are compared with a model.
+//
+//soak:also bridge
 func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 	t.Run("a link that works", func(t *testing.T) {
 		t.Parallel()
@@ -100,6 +103,8 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 }
 
 // The checker does not know of the stalls, so no operation may fail.
+//
+//soak:also bridge
 func TestManyProcessesWithLargeFilesNoticeNoStall(t *testing.T) {
 	for name, watch := range map[string]option{"with a watcher": manyCachedFiles, "without": polling} {
 		t.Run(name, func(t *testing.T) {
@@ -108,7 +113,7 @@ func TestManyProcessesWithLargeFilesNoticeNoStall(t *testing.T) {
 			c.far.Throttle(100_000_000 / 8)
 			o := c.options(t)
 			o.Workers, o.Processes, o.LargeFiles, o.WriteBackend = 32, 32, true, nil
-			if os.Getenv("NODE_MOUNTS_SOAK") == "" {
+			if !soak.Enabled() {
 				o.Duration = 10 * time.Second
 			}
 			ctx, stop := context.WithTimeout(t.Context(), o.Duration)

@@ -11,6 +11,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fs"
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // foreignFS is a world-writable filesystem whose files belong to another user, like a data partition or a
@@ -58,12 +60,11 @@ func TestFilesCanBeCreatedOnAFilesystemOwnedByAnotherUser(t *testing.T) {
 
 // iCloud and OneDrive keep placeholders on a laptop, and download a file when it is read. In make soak,
 // that takes longer than the timeout for a disk.
+//
+//soak:also bridge
 func TestAFileThatIsSlowToDownloadFromCloudStorageIsRead(t *testing.T) {
 	t.Parallel()
-	fetching := 100 * time.Millisecond
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		fetching = 40 * time.Second
-	}
+	fetching := soak.Size(100*time.Millisecond, 40*time.Second)
 	c := startOnForeignFS(t, fetching)
 	c.onLaptop(t, "echo one >f")
 	c.waitForName(t, "f")

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // If holdVariable is set, this program opens and maps that file, and reads it for each line of input.
@@ -215,15 +217,14 @@ func TestTheMountRecoversSoonAfterTheLaptopChangesAddress(t *testing.T) {
 
 // The kernel has requested megabytes when the first of them arrive. In make soak, they take longer than
 // the timeout for a disk.
+//
+//soak:also bridge
 func TestALargeFileIsReadOverASlowLine(t *testing.T) {
 	t.Parallel()
 	c := start(t, 0)
 	want := bytes.Repeat([]byte("a line\n"), 1_200_000)
 	write(t, filepath.Join(c.laptop, "data"), string(want))
-	rate := 4_000_000
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		rate = 100_000
-	}
+	rate := soak.Size(4_000_000, 100_000)
 	c.far.Throttle(rate)
 	if got, err := os.ReadFile(filepath.Join(c.mount, "data")); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("%d of %d bytes are read, %v", len(got), len(want), err)

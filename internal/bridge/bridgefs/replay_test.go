@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
 	"github.com/datalayer/node-mounts/internal/bridge/replayer"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // startWatched shares a folder that a script has prepared, and watches paths in the mount.
@@ -69,11 +70,9 @@ func TestAnIdleWatcherGetsTheChangesDuringAndAfterAnOutage(t *testing.T) {
 	})
 }
 
+//soak:also bridge
 func TestALargeCheckoutIsReplayedWithoutARequestForEachFile(t *testing.T) {
-	files := 500
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		files = 10_000
-	}
+	files := soak.Size(500, 10_000)
 	c, w := startWatched(t, manyCachedFiles, fmt.Sprintf("seq %d | xargs touch", files), ".")
 	var events []string
 	for i := range files {

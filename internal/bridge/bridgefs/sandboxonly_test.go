@@ -160,6 +160,7 @@ func TestSandboxOnlyDirectoriesPassThePOSIXTests(t *testing.T) {
 	}
 }
 
+//soak:also bridge
 func TestSandboxOnlyDirectoriesPassTheChecker(t *testing.T) {
 	c, _ := startSandboxOnly(t, 1<<30, "")
 	dir := filepath.Join(c.mount, "node_modules")

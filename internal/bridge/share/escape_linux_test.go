@@ -14,15 +14,15 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // A hostile sandbox tries to reach files outside the shared folder, and excluded ones inside it, while
 // links and directories change constantly.
+//
+//soak:also bridge
 func TestNothingOutsideTheFolderOrExcludedIsReadOrChanged(t *testing.T) {
-	tries := 20_000
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		tries = 1_000_000
-	}
+	tries := soak.Size(20_000, 1_000_000)
 	outside := t.TempDir()
 	shared := filepath.Join(outside, "shared")
 	secret := filepath.Join(outside, "secret")

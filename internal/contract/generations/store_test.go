@@ -16,6 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 var errCrash = errors.New("the call was abandoned")
@@ -166,11 +167,9 @@ func (c *client) session(id string) {
 	c.released[id] = true
 }
 
+//soak:also saves
 func TestRandomWritersWithCrashesAndOutdatedListingsNeverLoseASave(t *testing.T) {
-	seeds := uint64(20)
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		seeds = 1000
-	}
+	seeds := soak.Size(uint64(20), 1000)
 	for seed := range seeds {
 		s := &server{
 			t: t, random: rand.New(rand.NewPCG(seed, 0)), files: map[string][]byte{}, listings: [][]string{nil},

@@ -18,13 +18,16 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // TestNoObjectStopsTheControllers writes whatever the API server accepts into each field of each of our kinds, and
 // checks that another user of the same namespace notices nothing. `make test-oldest` runs it on Kubernetes 1.30.
 //
 // There is no admission policy here, so Mallory can do more than in a real cluster. She writes every hostile number, time
-// and quantity, and a random sample of the other changes; NODE_MOUNTS_SOAK makes her write all.
+// and quantity, and a random sample of the other changes; in `make soak`, all of them.
+//
+//soak:also controller
 func TestNoObjectStopsTheControllers(t *testing.T) {
 	t.Parallel()
 	_, c := startAPI(t)
@@ -146,7 +149,7 @@ func (c cluster) mutations() (all []mutation) {
 	const sampleOneIn = 12
 	seed := rand.Uint64()
 	c.Logf("the random seed is %d", seed)
-	random, takeAll := rand.New(rand.NewPCG(seed, 0)), os.Getenv("NODE_MOUNTS_SOAK") != ""
+	random, takeAll := rand.New(rand.NewPCG(seed, 0)), soak.Enabled()
 	for _, crd := range c.ownCRDs() {
 		kind, _, _ := unstructured.NestedString(crd.Object, "spec", "names", "kind")
 		covered := map[string]bool{"": true, ".apiVersion": true, ".kind": true, ".metadata": true}

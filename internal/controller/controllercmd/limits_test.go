@@ -2,7 +2,6 @@ package controllercmd
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -18,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/test/await"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // limited returns the access of a user under a new policy that allows scratch space and images up to limits.
@@ -145,12 +145,10 @@ func holdersOfAPod(h holding) {
 }
 
 // The objects are as large as admission lets an author's be, and were created while no controller ran.
+//
+//soak:only controller
 func TestManyPodsAreServedDuringAFloodOfObjects(t *testing.T) {
-	if os.Getenv("NODE_MOUNTS_SOAK") == "" {
-		t.Log("only `make soak` floods the controller")
-		return
-	}
-	const objects = 3000
+	objects := soak.Size[int64](500, 3000)
 	s, c := startAPI(t)
 	eve, _ := c.author("eve")
 	ada, role := c.author("ada")

@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/test/apiserver"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/ports"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // controller is a process, and counts its requests itself.
@@ -168,9 +169,10 @@ func (c cluster) populate(pods, objects, policies int) (last *v1alpha1.MountBind
 	return last, policy
 }
 
+//soak:also controller
 func TestAChangeCostsTheSameAmongManyPods(t *testing.T) {
 	pods, objects, policies := 200, 20, 4
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
+	if soak.Enabled() {
 		pods, objects, policies = 10_000, 1_000, 100
 	}
 	s, c := startAPI(t)

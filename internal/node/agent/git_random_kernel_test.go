@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/test/gitserver"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // randomOperation returns a command that changes files or the repository. It may fail, like a user's.
@@ -52,10 +53,11 @@ func (w workTree) backdate(start time.Time, last *time.Time) (files []string) {
 	return files
 }
 
+//soak:also saves
 func TestRandomOperationsHaveTheSameResultInACopyAndInAClone(t *testing.T) {
 	t.Parallel()
 	seeds, steps := []uint64{1}, 90
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
+	if soak.Enabled() {
 		steps = 300
 		for range 10 {
 			seeds = append(seeds, rand.Uint64())

@@ -23,6 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // ext4Disk is a filesystem on a loop device.
@@ -140,6 +141,7 @@ func cutWhileWriting(t *testing.T, p *agenttest.Pod, targets []string, count int
 	return synced
 }
 
+//soak:also saves
 func TestAPowerCutLosesNoSyncedWriteAndLeavesNoHalfSnapshot(t *testing.T) {
 	t.Parallel()
 	var down atomic.Bool
@@ -163,10 +165,7 @@ func TestAPowerCutLosesNoSyncedWriteAndLeavesNoHalfSnapshot(t *testing.T) {
 	must(t, os.RemoveAll(snapshotDir(n.Node, "deps@deleted")))
 	down.Store(true)
 
-	rounds := 3
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		rounds = 40
-	}
+	rounds := soak.Size(3, 40)
 	var synced []string
 	for round := range rounds {
 		ref, earlier := fmt.Sprint("cut@", round), slices.Clone(synced)

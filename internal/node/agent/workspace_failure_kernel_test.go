@@ -23,6 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // recoveredFile returns a file of what a superseded writer has stored, or "" if that is nothing.
@@ -349,6 +350,7 @@ func TestAWorkspaceWhoseBaseIsGoneIsRefusedAndReturnsWithIt(t *testing.T) {
 	second.copyIn(b).expect("ls; cat deps notes", "README.md\ndeps\nnotes\ninstalledwork\n")
 }
 
+//soak:also saves
 func TestAPowerCutDuringASaveLosesNoSyncedWriteOfAWorkspace(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
@@ -356,10 +358,7 @@ func TestAPowerCutDuringASaveLosesNoSyncedWriteOfAWorkspace(t *testing.T) {
 	root, claim := mountExt4(t, n.Root, "256M"), mountExt4(t, n.Claim, "128M")
 	m := workspaceOf(enableCopyOnWrite(n), scratch("w"))
 	runProgram(t, "sync", "--file-system", n.Claim)
-	rounds := 2
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		rounds = 40
-	}
+	rounds := soak.Size(2, 40)
 	var synced []string
 	for round := 0; ; round++ {
 		p := n.RunningPod(fmt.Sprint("pod", round))

@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // untilFull calls create with new paths in dir until the filesystem is full.
@@ -62,15 +63,14 @@ func mustResumeElsewhere(p, next *agenttest.Pod, m grant.Mount) {
 	mustHaveTree(next, m.Target, want)
 }
 
+//soak:also saves
 func TestAFullWorkspaceIsSavedAndRestoredAndNeverExceedsItsSize(t *testing.T) {
 	t.Parallel()
 	for name, create := range waysToFillAWorkspace() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			n, generations := newCopyNode(t), 1
-			if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-				generations = 20
-			}
+			n := newCopyNode(t)
+			generations := soak.Size(1, 20)
 			p, next, m := n.RunningPod("a"), copyNodeBeside(t, n).RunningPod("b"), workspaceOf(n, scratch("w"))
 			mustMount(p, m)
 			var first int64
