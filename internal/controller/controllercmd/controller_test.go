@@ -13,9 +13,12 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/util/wait"
+	"k8s.io/apimachinery/pkg/watch"
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/rest"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -107,35 +110,53 @@ func startCluster(t *testing.T) cluster {
 	return c
 }
 
-// runFakeAgents reports a status for each grant.
+// runFakeAgents reports a status for each grant. It watches, because polling all Pods would cost the API server more
+// than the tests themselves do.
 func (c cluster) runFakeAgents(ctx context.Context) {
-	for ctx.Err() == nil {
-		var pods corev1.PodList
-		_ = c.List(ctx, &pods)
-		for i := range pods.Items {
-			p := &pods.Items[i]
-			text := p.Annotations[names.Mounts]
-			set := grant.Decode(text)
-			if status, err := grant.DecodeStatus(p.Annotations[names.Ready]); text == "" || err == nil && status.Hash == set.Hash || p.Annotations["away"] != "" {
+	pods := c.api().Pods(metav1.NamespaceAll)
+	wait.UntilWithContext(ctx, func(ctx context.Context) {
+		changes, err := pods.Watch(ctx, metav1.ListOptions{})
+		if err != nil {
+			return
+		}
+		defer changes.Stop()
+		for change := range changes.ResultChan() {
+			p, isPod := change.Object.(*corev1.Pod)
+			if !isPod || change.Type == watch.Deleted {
 				continue
 			}
-			status := grant.Status{Hash: set.Hash, State: grant.StateReady, Failed: map[string]grant.Code{}}
-			for _, m := range set.Mounts {
-				if strings.HasPrefix(m.Target, "broken") {
-					status.State, status.Failed[m.Target] = grant.StateDegraded, grant.CodeMountFailed
-				} else {
-					status.Mounted = append(status.Mounted, m.Target)
-				}
-				if m.Mode == grant.CopyOnWrite {
-					status.Copies = append(status.Copies, grant.Copy{ID: copyID, Target: m.Target, User: m.User, Size: m.Size, Mounted: true, Key: m.CopyKey()})
-				}
+			// A conflict is followed by another change. After other errors, a new watch delivers all Pods again.
+			if err := c.reportStatus(ctx, p); client.IgnoreNotFound(err) != nil && !apierrors.IsConflict(err) {
+				return
 			}
-			before := p.DeepCopy()
-			p.Annotations[names.Ready] = status.Encode()
-			_ = c.Patch(ctx, p, client.MergeFromWithOptions(before, client.MergeFromWithOptimisticLock{}))
 		}
-		await.SimulatedLatency(20 * time.Millisecond)
+	}, 50*time.Millisecond)
+}
+
+// reportStatus writes the status of a Pod's grant, unless it is up to date or the Pod's node is away.
+func (c cluster) reportStatus(ctx context.Context, p *corev1.Pod) error {
+	text := p.Annotations[names.Mounts]
+	if text == "" || p.Annotations["away"] != "" {
+		return nil
 	}
+	set := grant.Decode(text)
+	if status, err := grant.DecodeStatus(p.Annotations[names.Ready]); err == nil && status.Hash == set.Hash {
+		return nil
+	}
+	status := grant.Status{Hash: set.Hash, State: grant.StateReady, Failed: map[string]grant.Code{}}
+	for _, m := range set.Mounts {
+		if strings.HasPrefix(m.Target, "broken") {
+			status.State, status.Failed[m.Target] = grant.StateDegraded, grant.CodeMountFailed
+		} else {
+			status.Mounted = append(status.Mounted, m.Target)
+		}
+		if m.Mode == grant.CopyOnWrite {
+			status.Copies = append(status.Copies, grant.Copy{ID: copyID, Target: m.Target, User: m.User, Size: m.Size, Mounted: true, Key: m.CopyKey()})
+		}
+	}
+	before := p.DeepCopy()
+	p.Annotations[names.Ready] = status.Encode()
+	return c.Patch(ctx, p, client.MergeFromWithOptions(before, client.MergeFromWithOptimisticLock{}))
 }
 
 func newPod(name string, labels map[string]string, owners ...metav1.OwnerReference) *corev1.Pod {
