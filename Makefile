@@ -26,14 +26,18 @@ GO_VERSION := $(shell $(GO) env GOVERSION 2>/dev/null || true)
 TOOLS_ID := $(shell { cat tools/go.sum; echo $(GO_VERSION); } | sha256sum | cut -c1-12)
 TOOLS    := $(CACHE)/tools-$(TOOLS_ID)
 
-# etcd and the Kubernetes components for tests, as one cached binary. If KUBEBUILDER_ASSETS
-# is set, that directory is used instead. Keep the versions of the modules that
-# test/kubernetes/go.mod shares with go.mod equal: client-go is then compiled only once.
-KUBERNETES_ID      := $(shell { cat test/kubernetes/go.sum test/kubernetes/main.go; echo $(GO_VERSION); } | sha256sum | cut -c1-12)
-KUBERNETES         := $(CACHE)/kubernetes-$(KUBERNETES_ID)
-KUBERNETES_VERSION  = $(shell cd test/kubernetes && $(GO) list -m -f '{{.Version}}' k8s.io/kubernetes)
-KUBERNETES_NAMES   := etcd kube-apiserver kubelet kube-controller-manager kube-scheduler kubectl
-KUBEBUILDER_ASSETS ?= $(KUBERNETES)
+# conda-forge's builds of Kubernetes and etcd, on which every change is tested. To test another
+# Kubernetes, set KUBEBUILDER_ASSETS to the directory of its programs.
+KUBERNETES_PACKAGES := kubernetes-server==1.34.3 kubernetes-client==1.34.3 etcd==3.4.16
+KUBERNETES          := $(CACHE)/kubernetes-prebuilt-$(shell echo $(KUBERNETES_PACKAGES) | sha256sum | cut -c1-12)
+KUBEBUILDER_ASSETS  ?= $(KUBERNETES)/bin
+
+# The newest Kubernetes with etcd, as one binary that only `make test-newest` compiles. Keep the versions of
+# the modules that test/kubernetes/go.mod shares with go.mod equal: client-go is then compiled only once.
+NEWEST_ID      := $(shell { cat test/kubernetes/go.sum test/kubernetes/main.go; echo $(GO_VERSION); } | sha256sum | cut -c1-12)
+NEWEST         := $(CACHE)/kubernetes-$(NEWEST_ID)
+NEWEST_VERSION  = $(shell cd test/kubernetes && $(GO) list -m -f '{{.Version}}' k8s.io/kubernetes)
+NEWEST_NAMES   := etcd kube-apiserver kubelet kube-controller-manager kube-scheduler kubectl
 
 # The image of `make image`, and its architecture: amd64 or arm64.
 IMAGE   ?= ghcr.io/datalayer/node-mounts
@@ -140,12 +144,12 @@ demo: ## mount folders into a running sandbox, on this machine and without a clu
 	@$(GO) build -o bin/demo ./internal/dev/demo/cmd
 	@bin/demo
 
-# Compiling Kubernetes and its client takes longer than all of `make test`, so the tests that need them have their own target.
+# Compiling Kubernetes' client takes minutes, and its API server needs micromamba, so the tests that need either have their own target.
 .PHONY: test test-integration test-debs
 test: $(TOOLS)/gotestsum test-debs ## run the tests that need no Kubernetes, including those on the kernel (root)
 	@$(TEST) tools/gotest standalone
 
-test-integration: $(TOOLS)/gotestsum kubernetes test-debs ## run the tests that need Kubernetes' client or a real API server (root)
+test-integration: $(TOOLS)/gotestsum kubernetes test-debs ## run the tests that need Kubernetes' client or a real API server (root, micromamba)
 	@tools/debs $(PROMETHEUS) prometheus
 	@$(TEST) tools/gotest integration
 
@@ -157,7 +161,7 @@ test-debs:
 	@tools/debs -r $(PYTHON) python3-minimal
 
 .PHONY: race race-quick need-cc
-race: need-cc $(TOOLS)/gotestsum kubernetes test-debs ## test the concurrent packages with the race detector (root, gcc)
+race: need-cc $(TOOLS)/gotestsum kubernetes test-debs ## test the concurrent packages with the race detector (root, gcc, micromamba)
 	@$(TEST) tools/race all
 
 race-quick: need-cc $(TOOLS)/gotestsum test-debs ## the part of `make race` for every change: agent, supervisor, bridge
@@ -273,10 +277,11 @@ cross: ## check that everything compiles for macOS, Windows and arm64
 	GOOS=windows GOARCH=amd64 $(BUILD) -o /dev/null ./cmd/node-mounts
 	$(MAKE) binaries ARCH=arm64
 
+# `make test-newest` checks test/kubernetes, which saves downloading Kubernetes' source here.
 .PHONY: check-modules
 check-modules:
 	$(GO) mod tidy -diff
-	@for m in $(MODULES) test/kubernetes tools/apilint; do (set -x; $(GO) -C $$m mod tidy -diff) || exit; done
+	@for m in $(MODULES) tools/apilint; do (set -x; $(GO) -C $$m mod tidy -diff) || exit; done
 
 # Not part of `make check`: it needs the Go vulnerability database, and its result changes without a commit.
 GOVULNCHECK_VERSION := v1.11.0
@@ -344,6 +349,11 @@ test-oldest: $(OLDEST)/installed ## test the CRDs, the admission policies and ho
 		-skip 'TestThePoliciesOn/./(a_user_namespace|through_resize)' ./api/v1alpha1 ./test/chart
 	KUBEBUILDER_ASSETS=$(OLDEST)/bin $(GO) test -count=1 -timeout 30m -run 'TestNoObjectStops|CannotBeDecoded' ./internal/controller/controllercmd
 
+.PHONY: test-newest
+test-newest: $(NEWEST)/kubernetes ## compile the newest Kubernetes, and run test-integration, check-python and e2e on it (root, micromamba)
+	$(GO) -C test/kubernetes mod tidy -diff
+	$(MAKE) --keep-going --jobs=1 test-integration check-python e2e KUBEBUILDER_ASSETS=$(NEWEST)
+
 .PHONY: test-wine
 test-wine: ## test the Windows build of `share` under Wine, against a Linux mount (root, amd64; installs Wine with apt-get)
 	tools/wine $(CACHE)/wine
@@ -369,13 +379,14 @@ check-workflows: $(WORKFLOW_TOOLS)/installed ## lint the GitHub workflows and th
 	PATH="$(WORKFLOW_TOOLS)/bin:$$PATH" actionlint
 	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,emulate image-index publish release soak version wine)
 
+$(KUBERNETES)/installed:     PACKAGES = $(KUBERNETES_PACKAGES)
 $(RUNC)/installed:           PACKAGES = $(RUNC_PACKAGE)
 $(HELM)/installed:           PACKAGES = $(HELM_PACKAGE)
 $(STORES)/installed:         PACKAGES = $(STORE_PACKAGES)
 $(OLDEST)/installed:         PACKAGES = $(OLDEST_PACKAGES)
 $(RELEASE_TOOLS)/installed:  PACKAGES = $(RELEASE_PACKAGES)
 $(WORKFLOW_TOOLS)/installed: PACKAGES = $(WORKFLOW_PACKAGES)
-$(RUNC)/installed $(HELM)/installed $(STORES)/installed $(OLDEST)/installed $(RELEASE_TOOLS)/installed $(WORKFLOW_TOOLS)/installed:
+$(addsuffix /installed,$(KUBERNETES) $(RUNC) $(HELM) $(STORES) $(OLDEST) $(RELEASE_TOOLS) $(WORKFLOW_TOOLS)):
 	@command -v micromamba >/dev/null || { echo "make: $(PACKAGES) are installed with micromamba, which is not in PATH." >&2; \
 		echo "hint: see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html" >&2; exit 1; }
 	@echo "installing $(PACKAGES) (once; cached in $(@D))"
@@ -384,7 +395,7 @@ $(RUNC)/installed $(HELM)/installed $(STORES)/installed $(OLDEST)/installed $(RE
 
 # A test joins a part with a directive (see test/soak). Keep each part under an hour on two cores.
 # .github/workflows/soak.yml runs each as a job.
-SOAK_PARTS := stores buckets bucket-checker bridge controller crashes saves node load operations kernels guides copies volumes workspaces tenants upgrade race release
+SOAK_PARTS := newest stores buckets bucket-checker bridge controller crashes saves node load operations kernels guides copies volumes workspaces tenants upgrade race release
 SOAK       := $(SOAK_PARTS:%=soak-%)
 # At full size, a test on real nodes needs the machine to itself.
 SOAK_ENV    = E2E_JOBS=1
@@ -400,6 +411,8 @@ $(SOAK): soak-%: kubernetes test-debs
 	$(TEST_ENV) $(SOAK_ENV) tools/soak run $* $(SOAK_FLAGS)
 
 # What some parts run or need besides their tests.
+soak-newest: test-newest
+soak-newest: override KUBEBUILDER_ASSETS = $(NEWEST)
 soak-stores: stores
 soak-bridge: test-wine
 soak-controller: test-oldest
@@ -422,21 +435,22 @@ clean: ## remove bin/ and dist/ (the tools stay in the cache)
 	rm -rf bin dist
 
 .PHONY: kubernetes
-kubernetes: ## build Kubernetes for the tests (once; about 8 minutes on two cores)
-ifeq ($(KUBEBUILDER_ASSETS),$(KUBERNETES))
-kubernetes: $(KUBERNETES)/kubernetes
+kubernetes: ## install Kubernetes for the tests, and print KUBEBUILDER_ASSETS for a plain `go test` (micromamba)
+	@echo "KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS)"
+ifeq ($(KUBEBUILDER_ASSETS),$(KUBERNETES)/bin)
+kubernetes: $(KUBERNETES)/installed
 endif
 
 # The version is linked in as upstream's build does it: kubectl and the API server compare versions.
 # Without inlining and DWARF, the packages that only this binary uses compile a fifth faster.
-$(KUBERNETES)/kubernetes:
-	@mkdir -p $(KUBERNETES)
-	@echo "building Kubernetes $(KUBERNETES_VERSION) (once, about 8 minutes on two cores; cached in $(KUBERNETES))"
-	@cd test/kubernetes && version=$(KUBERNETES_VERSION) && minor=$${version#v1.} && minor=$${minor%%.*} && \
+$(NEWEST)/kubernetes:
+	@mkdir -p $(NEWEST)
+	@echo "building Kubernetes $(NEWEST_VERSION) (once, about 8 minutes on two cores; cached in $(NEWEST))"
+	@cd test/kubernetes && version=$(NEWEST_VERSION) && minor=$${version#v1.} && minor=$${minor%%.*} && \
 	X=k8s.io/component-base/version && \
 	$(BUILD) -gcflags 'k8s.io/kubernetes/...=-l -dwarf=false' \
 		-ldflags "-s -w -X $$X.gitVersion=$$version -X $$X.gitMajor=1 -X $$X.gitMinor=$$minor" -o $@.$$$$ . && \
-	for name in $(KUBERNETES_NAMES); do ln -sfn kubernetes $(KUBERNETES)/$$name; done && mv $@.$$$$ $@
+	for name in $(NEWEST_NAMES); do ln -sfn kubernetes $(NEWEST)/$$name; done && mv $@.$$$$ $@
 
 # Built under a temporary name, so that an interrupted build leaves no partial binary.
 $(TOOLS)/golangci-lint: PACKAGE = github.com/golangci/golangci-lint/v2/cmd/golangci-lint

@@ -33,13 +33,18 @@ jobs:
           init-shell: none
       - id: go
         run: echo "version=$(go env GOVERSION)" >>"$GITHUB_OUTPUT"
-      # Kubernetes, containerd and gVisor take longer to compile than the tests take to run.
+      # containerd and gVisor take five minutes to compile.
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/node-mounts/runtimes-*
+          key: runtimes-${{ steps.go.outputs.version }}-${{ hashFiles('tools/runtimes') }}
+      # It is saved only when a dependency or the compiler's flags change: our own packages compile quickly.
       - uses: actions/cache@v4
         with:
           path: |
-            ~/.cache/node-mounts/kubernetes-*
-            ~/.cache/node-mounts/runtimes-*
-          key: tests-${{ steps.go.outputs.version }}-${{ hashFiles('test/kubernetes/go.sum', 'test/kubernetes/main.go', 'tools/runtimes') }}
+            ~/.cache/go-build
+            /go/pkg/mod
+          key: go-${{ steps.go.outputs.version }}-${{ hashFiles('**/go.sum', '.ci/run') }}
       - run: .ci/run
 
   race:

@@ -29,7 +29,7 @@ jobs:
         part: ${{ fromJSON(needs.parts.outputs.names) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    # As in ci.yml, whose cache it reads.
+    # As in ci.yml, whose containerd and gVisor it uses.
     container:
       image: golang:1.26-bookworm
       options: --privileged --init --cgroupns=host
@@ -47,10 +47,8 @@ jobs:
         run: echo "version=$(go env GOVERSION)" >>"$GITHUB_OUTPUT"
       - uses: actions/cache/restore@v4
         with:
-          path: |
-            ~/.cache/node-mounts/kubernetes-*
-            ~/.cache/node-mounts/runtimes-*
-          key: tests-${{ steps.go.outputs.version }}-${{ hashFiles('test/kubernetes/go.sum', 'test/kubernetes/main.go', 'tools/runtimes') }}
+          path: ~/.cache/node-mounts/runtimes-*
+          key: runtimes-${{ steps.go.outputs.version }}-${{ hashFiles('tools/runtimes') }}
       - run: |
           git config --global --add safe.directory "$PWD"
           .ci/run packages

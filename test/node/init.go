@@ -96,10 +96,10 @@ func (s *initProcess) start(o request) (int, error) {
 		return 0, err
 	}
 	defer none.Close()
-	// Not os.StartProcess: its handle wants to wait for the child itself.
+	// Not os.StartProcess: its handle wants to wait for the child itself. GOGC trades memory for CPU time.
 	pid, err := syscall.ForkExec(o.Args[0], o.Args, &syscall.ProcAttr{
 		Dir:   "/",
-		Env:   []string{"PATH=" + os.Getenv("PATH"), "HOME=/root", "LANG=C.UTF-8"},
+		Env:   []string{"PATH=" + os.Getenv("PATH"), "HOME=/root", "LANG=C.UTF-8", "GOGC=400"},
 		Files: []uintptr{none.Fd(), log.Fd(), log.Fd()},
 		Sys:   &syscall.SysProcAttr{Setsid: true},
 	})
