@@ -29,6 +29,8 @@ type Copy struct {
 	Workspace string `json:"workspace,omitempty"`
 	// Key is the [Mount.CopyKey] of the entry that mounted it last.
 	Key string `json:"key,omitempty"`
+	// Loss is set if the copy is a workspace that was resumed without some of its changes.
+	Loss Loss `json:"changes_lost,omitzero"`
 }
 
 // CopyKey returns a digest of the fields that select a writable copy. Entries with the same one get the same copy.
@@ -48,6 +50,9 @@ func (s Status) MountedCopy(target string) (Copy, bool) {
 
 func (c Copy) members() object {
 	members := object{"id": c.ID, "target": c.Target, "base": truncate(c.Base, maxBase), "size": c.Size, "mounted": c.Mounted}
+	if c.Loss.Cause != "" {
+		members["changes_lost"] = c.Loss
+	}
 	return members.withOptional(object{"user": c.User, "snapshot_uid": c.SnapshotUID, "workspace": c.Workspace, "key": c.Key})
 }
 

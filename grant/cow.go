@@ -102,13 +102,21 @@ func (m Mount) encodedSaveInterval() string {
 	return m.SaveInterval.String()
 }
 
+func (m Mount) encodedMinRecord() string {
+	if m.MinRecord == 0 {
+		return ""
+	}
+	return strconv.FormatInt(m.MinRecord, 10)
+}
+
 // cleanWorkspace validates the fields of a workspace, and sets them in m, which must have its mode and snapshot.
 func (e entry) cleanWorkspace(m *Mount) (problem string) {
 	m.Workspace, m.Takeover = e.text["workspace"], e.text["takeover"]
 	m.SaveInterval, _ = time.ParseDuration(e.text["save_interval"])
+	m.MinRecord, _ = strconv.ParseInt(e.text["min_record"], 10, 64)
 	ref, err := ParseObjectRef(m.Workspace)
 	switch info, _ := m.Kind.Info(); {
-	case m.Workspace+m.Takeover+e.text["save_interval"] == "":
+	case m.Workspace+m.Takeover+e.text["save_interval"]+e.text["min_record"] == "":
 	case err != nil || ref.Digest != "":
 		return describeField("workspace", m.Workspace) + " is not NAME@UID of a Workspace"
 	case m.Mode != CopyOnWrite || !info.Snapshots || strings.Count(m.Snapshot, "@") == 1:
@@ -117,6 +125,8 @@ func (e entry) cleanWorkspace(m *Mount) (problem string) {
 		return describeField("save_interval", e.text["save_interval"]) + " is not a duration of at least 1s, such as 5m"
 	case m.Takeover != "" && !consistsOf(m.Takeover, 64, isName):
 		return describeField("takeover", m.Takeover) + " names neither a copy nor a save"
+	case e.text["min_record"] != "" && m.MinRecord <= 0:
+		return describeField("min_record", e.text["min_record"]) + " is not a positive whole number"
 	}
 	return ""
 }

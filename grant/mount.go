@@ -72,6 +72,9 @@ type Mount struct {
 	// Takeover accepts a loss of changes, or is "". It is the ID of the [Copy] that has not released the workspace, or
 	// the name of a damaged save. Changing it or SaveInterval remounts nothing.
 	Takeover string
+	// MinRecord is the highest record that the workspace is known to have had in the store, or 0. If the agent finds an
+	// older one, it reports a [Loss]. Changing it remounts nothing. It is a string of digits in JSON.
+	MinRecord int64
 
 	// exact is a copy of Source if that is cleaned but starts or ends with white space ("/home/u /"
 	// cleans to "home/u "). Trimming it again would name a different directory.
@@ -180,7 +183,7 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 		{CodeInvalidGrant, []string{"owner"}, e.cleanOwner},
 		{CodeInvalidGrant, []string{"size", "snapshot"}, e.cleanCopyOnWrite},
 		{CodeInvalidGrant, []string{"branch", "depth"}, e.cleanHistory},
-		{CodeInvalidGrant, []string{"workspace", "save_interval", "takeover"}, e.cleanWorkspace},
+		{CodeInvalidGrant, []string{"workspace", "save_interval", "takeover", "min_record"}, e.cleanWorkspace},
 		{CodeInvalidGrant, []string{"file_mode"}, e.cleanFileMode},
 		{CodeInvalidGrant, []string{"user", "request", "missing"}, e.cleanRequest},
 	} {

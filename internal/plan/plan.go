@@ -58,6 +58,7 @@ type Mount struct {
 	// These are not part of the identity, because a change needs no remount.
 	saveInterval time.Duration
 	takeover     string
+	minRecord    int64
 }
 
 // Target returns the mount's path relative to the Pod's volume.
@@ -85,6 +86,9 @@ func (m Mount) WorkspaceSettings() (time.Duration, string) {
 	}
 	return cmp.Or(m.saveInterval, grant.DefaultSaveInterval), m.takeover
 }
+
+// MinRecord returns grant.Mount.MinRecord.
+func (m Mount) MinRecord() int64 { return m.minRecord }
 
 // CopyKey holds the fields of a grant that select a writable copy of its Pod.
 type CopyKey struct {
@@ -223,7 +227,7 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 		owner:        owner,
 		info:         info,
 		demoted:      m.EffectiveMode() != m.Mode,
-		saveInterval: m.SaveInterval, takeover: m.Takeover,
+		saveInterval: m.SaveInterval, takeover: m.Takeover, minRecord: m.MinRecord,
 		identity: Identity{
 			Kind: m.Kind, Source: m.Source, Mode: m.EffectiveMode(), AllowExec: m.AllowExec,
 			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Size: m.Size, Snapshot: m.Snapshot,

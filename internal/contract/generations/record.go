@@ -55,6 +55,8 @@ type Takeover struct {
 	Save Archive `json:"save,omitzero"`
 	// Damaged is the name of the archive that it skipped, or "" if From had not released the workspace.
 	Damaged string `json:"damaged,omitempty"`
+	// Resumed is true once a writer has mounted the workspace after the takeover, and so has told its Pod of the loss.
+	Resumed bool `json:"resumed,omitempty"`
 }
 
 // IsOpen reports whether the writer may have changes that are not stored.
@@ -93,4 +95,38 @@ func (r Record) OpenFor(w Writer, takeover string) (_ Record, ok bool) {
 	}
 	r.Writer, r.Released = w, false
 	return r, true
+}
+
+// Loss returns what the writer of r must tell its Pod. r is a result of OpenFor, and minRecord is
+// grant.Mount.MinRecord. A takeover is reported until [Store.MarkResumed], because the writer that made it may have
+// failed to mount the workspace.
+func (r Record) Loss(minRecord int64) grant.Loss {
+	loss := grant.Loss{SavedAt: r.LastSave().SavedAt.Truncate(time.Second)}
+	switch {
+	case r.Number < minRecord:
+		loss.Cause = grant.LossRollback
+	case !r.awaitsResume():
+		return grant.Loss{}
+	case r.Takeovers[len(r.Takeovers)-1].Damaged != "":
+		loss.Cause = grant.LossDamage
+	default:
+		loss.Cause = grant.LossTakeover
+	}
+	return loss
+}
+
+// awaitsResume reports whether no writer has mounted the workspace since its last takeover.
+func (r Record) awaitsResume() bool {
+	return len(r.Takeovers) > 0 && !r.Takeovers[len(r.Takeovers)-1].Resumed
+}
+
+// MarkResumed records that the writer of head has mounted the workspace, and returns the new head. It commits nothing
+// unless that is the first mount after a takeover. If it fails, the next writer reports the same loss again.
+func (s Store) MarkResumed(head Record) (Record, error) {
+	if !head.awaitsResume() {
+		return head, nil
+	}
+	head.Takeovers = slices.Clone(head.Takeovers)
+	head.Takeovers[len(head.Takeovers)-1].Resumed = true
+	return s.Commit(head)
 }

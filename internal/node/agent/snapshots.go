@@ -102,7 +102,9 @@ func (r *reconciler) startSnapshot(mounter delivery.Snapshotter, a delivery.Atta
 		err := panics.CatchAndLog(log, func() (err error) {
 			if request.Save {
 				fallback = grant.CodeSaveFailed
-				status, err = mounter.Save(ctx, a, progress)
+				var saved grant.Checkpoint
+				saved, err = mounter.Save(ctx, a)
+				status = grant.SnapshotStatus{Written: saved.Bytes, Total: saved.Bytes, Digest: saved.Digest}
 			} else {
 				status, err = mounter.Snapshot(ctx, a, ref, request.MaxBytes, progress)
 			}

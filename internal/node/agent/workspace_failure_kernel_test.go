@@ -62,6 +62,7 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 			m.Takeover = saved.Writer.ID
 			mustMount(p, m)
 			mustRead(p, "w/file", "saved")
+			mustHaveLost(p, "w", grant.Loss{Cause: grant.LossTakeover, SavedAt: saved.LastSave().SavedAt})
 			for range 4 {
 				write(p, "w/file", strings.Repeat("n", 2*mebibyte))
 				mustSave(p, "w")
@@ -206,6 +207,7 @@ func TestADamagedWorkspaceIsRefusedUntilItsUserAcceptsTheLoss(t *testing.T) {
 	m.Takeover = head.Chain[1].Name
 	mustMount(p, m)
 	mustRead(p, "w/file", "first")
+	mustHaveLost(p, "w", grant.Loss{Cause: grant.LossDamage, SavedAt: head.Chain[0].SavedAt})
 	if now := headOf(n); len(now.Takeovers) != 1 || now.Takeovers[0].Save != head.Chain[0] || now.Takeovers[0].Damaged != m.Takeover {
 		t.Errorf("the head is %+v", now)
 	}
@@ -305,7 +307,7 @@ func TestAHungClaimGivesAMountAReasonAndBlocksNoOtherSave(t *testing.T) {
 	suspend(other)
 	clock.Step(time.Hour)
 	st := p.AwaitStatus(fails("w", grant.CodeMountFailed))
-	if !strings.Contains(st.Messages["w"], "claim") {
+	if !strings.Contains(st.Messages["w"], "shared volume") {
 		t.Errorf("the status is %+v", st)
 	}
 	s.die(t)

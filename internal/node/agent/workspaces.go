@@ -32,14 +32,18 @@ func reportsOnStorage(pod plan.Pod) bool {
 func (r *reconciler) workspaceStatuses() grant.SnapshotStatuses {
 	statuses := grant.SnapshotStatuses{}
 	for _, c := range r.copies() {
-		if j := r.state.mounts.get(c.Target).job; j != nil && c.Status.Restoring {
+		if j := r.state.mounts.get(c.Target).job; j != nil && c.Progress.Restoring {
 			j.started = r.cfg.Clock.Now() // a restore may take any time, because each of its reads has a timeout
 		}
-		if c.Err != nil {
-			c.Status.Code, c.Status.Message = delivery.ExplainSnapshot(c.Err, grant.CodeSaveFailed)
+		status := grant.SnapshotStatus{Restoring: c.Progress.Restoring, Written: c.Progress.Written, Total: c.Progress.Total}
+		if c.Err != nil || c.Progress.Total > 0 {
+			status.UnsavedSince = c.UnsavedSince
 		}
-		if r.pod.UID != "" && c.Status != (grant.SnapshotStatus{}) {
-			statuses[c.Workspace] = c.Status
+		if c.Err != nil {
+			status.Code, status.Message = delivery.ExplainSnapshot(c.Err, grant.CodeSaveFailed)
+		}
+		if r.pod.UID != "" && status != (grant.SnapshotStatus{}) {
+			statuses[c.Workspace] = status
 		}
 	}
 	return statuses

@@ -93,6 +93,7 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 	}
 	r.Base.Depth, r.Secret, r.IDs = id.Depth, id.Secret, g.IDs
 	r.SaveInterval, r.Takeover = g.WorkspaceSettings()
+	r.MinRecord = g.MinRecord()
 	source, baseGrant := d.source(id.Kind), Grant{Mount: g.AsReadOnly(), Pod: g.Pod, Credential: g.Credential}
 	var base Mount
 	var err error
@@ -195,8 +196,8 @@ func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRe
 }
 
 // Save implements Snapshotter.
-func (d *Overlay) Save(ctx context.Context, a Attachment, progress func(written, total int64)) (grant.SnapshotStatus, error) {
-	return d.store.Save(ctx, a.Pod.UID, a.Copy, progress)
+func (d *Overlay) Save(ctx context.Context, a Attachment) (grant.Checkpoint, error) {
+	return d.store.Save(ctx, a.Pod.UID, a.Copy)
 }
 
 // Resync implements Mounter.

@@ -46,6 +46,8 @@ type record struct {
 	SaveInterval time.Duration `json:"save_interval,omitempty"`
 	Extra        int64         `json:"extra,omitempty"`
 	Holder       holder.Ref    `json:"holder,omitzero"`
+	// Loss is what the workspace lacked when this copy opened it.
+	Loss grant.Loss `json:"loss,omitzero"`
 }
 
 // workspace returns the zero value for a copy that is none.
@@ -66,6 +68,8 @@ type Copy struct {
 	grant.Copy
 	Pod plan.Ref
 	Key plan.CopyKey
+	// Unreadable is true if the node's record of the copy is damaged. ID is then not the one that the copy had.
+	Unreadable bool
 	// Only a workspace has these. Holder is the one of its base, which its saves read.
 	WorkspaceState
 	Holder holder.Ref
@@ -77,6 +81,7 @@ func (rec record) copy() Copy {
 		base = "snapshot " + rec.Snapshot.Name + " of " + base
 	}
 	described := grant.Copy{ID: rec.ID, Target: rec.Key.Target, User: rec.Key.User, Base: base, Size: rec.Size, SnapshotUID: rec.Snapshot.UID, Workspace: rec.Key.Workspace}
+	described.Loss = rec.Loss
 	described.Key = rec.Key.Grant().CopyKey()
 	return Copy{Copy: described, Pod: rec.Pod, Key: rec.Key}
 }

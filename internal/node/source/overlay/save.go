@@ -19,28 +19,37 @@ import (
 
 const supersededMessage = "the workspace was taken over: this Pod's later changes are stored as recovered, and are not part of it"
 
-// Save saves the workspace whose copy has this ID, and returns a status with the digest of its last save.
-func (s *Store) Save(ctx context.Context, podUID, id string, progress func(written, total int64)) (grant.SnapshotStatus, error) {
+// saveKind is the reason for a save.
+type saveKind int
+
+const (
+	periodicSave saveKind = iota
+	requestedSave
+	finalSave
+)
+
+// Save saves the workspace whose copy has this ID, and returns its newest checkpoint.
+func (s *Store) Save(ctx context.Context, podUID, id string) (grant.Checkpoint, error) {
 	var w *saver
 	if v := s.find(podUID, id); v != nil {
 		w = v.saver.Load()
 	}
 	if w == nil {
-		return grant.SnapshotStatus{}, refuse(grant.CodeSaveFailed, "the mount is not a workspace")
+		return grant.Checkpoint{}, refuse(grant.CodeSaveFailed, "the mount is not a workspace")
 	}
 	if err := w.turn.Acquire(ctx, 1); err != nil {
-		return grant.SnapshotStatus{}, err
+		return grant.Checkpoint{}, err
 	}
 	defer w.turn.Release(1)
-	saved, err := w.saveMounted(ctx, progress)
+	saved, err := w.saveMounted(ctx, requestedSave)
 	if err := cmp.Or(w.report(ctx, err), w.update(nil).superseded); err != nil {
-		return grant.SnapshotStatus{}, err
+		return grant.Checkpoint{}, err
 	}
-	return grant.SnapshotStatus{Written: saved.Size, Total: saved.Size, Digest: saved.Digest, Base: w.rec.Base}, nil
+	return grant.Checkpoint{Digest: saved.Digest, Bytes: saved.Size}, nil
 }
 
 // saveMounted saves a view that may have writers.
-func (w *saver) saveMounted(ctx context.Context, progress func(written, total int64)) (generations.Archive, error) {
+func (w *saver) saveMounted(ctx context.Context, kind saveKind) (generations.Archive, error) {
 	w.mu.Lock()
 	stack, err := w.openLayers(ctx)
 	w.mu.Unlock()
@@ -48,7 +57,7 @@ func (w *saver) saveMounted(ctx context.Context, progress func(written, total in
 		return generations.Archive{}, err
 	}
 	defer stack.close()
-	return w.saveChanges(ctx, stack, true, progress)
+	return w.saveChanges(ctx, stack, true, kind)
 }
 
 // layers is a view's stack, without the base unless that is certain to be intact. A save would take what is missing
@@ -107,12 +116,12 @@ func (w *saver) readHead(ctx context.Context) (store generations.Store, head gen
 	if head.Incomplete { // a full save repairs that
 		parent = ""
 	}
-	w.update(func(s *saverState) { s.parent = parent })
+	w.update(func(s *saverState) { s.parent, s.Record = parent, head.Number })
 	return store, head, nil
 }
 
 // saveChanges commits what has changed since the last save, and returns the last save. It requires w.turn.
-func (w *saver) saveChanges(ctx context.Context, stack layers, hasWriters bool, progress func(written, total int64)) (generations.Archive, error) {
+func (w *saver) saveChanges(ctx context.Context, stack layers, hasWriters bool, kind saveKind) (generations.Archive, error) {
 	// A restore holds every archive of the chain open, and reads what is obsolete in them too.
 	const maxChain, minObsolete = 64, 1 << 20
 	if err := w.podMemory.Acquire(ctx, 1); err != nil {
@@ -120,26 +129,37 @@ func (w *saver) saveChanges(ctx context.Context, stack layers, hasWriters bool, 
 	}
 	defer w.podMemory.Release(1)
 	stack.ListingSlots = w.store.listingSlots
-	store, head, headErr := w.readHead(ctx)
 	_ = os.MkdirAll(w.join(indexDir), 0o700) // without an index, the save is full
-	changed, full, err := layer.Changes(ctx, stack.Stack, w.join(indexDir), w.update(nil).parent)
+	// The store may hang, so new changes are reported before it is read. That needs a parent which is certain, because
+	// layer.Changes deletes the indexes of all others. If it is not, the copy already counts as unsaved.
+	var changed, full int64
+	var err error
+	before := w.update(nil)
+	compared := before.UnsavedSince.IsZero()
+	if compared {
+		changed, full, err = layer.Changes(ctx, stack.Stack, w.join(indexDir), before.parent)
+	}
+	if changed > 0 {
+		w.markUnsaved()
+	}
+	store, head, headErr := w.readHead(ctx)
+	if parent := w.update(nil).parent; !compared || parent != before.parent {
+		changed, full, err = layer.Changes(ctx, stack.Stack, w.join(indexDir), parent)
+	}
 	// A claim that fails is no reason to report a periodic save that has nothing to store.
-	if periodic := hasWriters && progress == nil; err == nil && changed == 0 && (headErr == nil || periodic) {
-		w.update(func(s *saverState) { s.unsavedSince = time.Time{} })
+	if err == nil && changed == 0 && (headErr == nil || kind == periodicSave) {
+		w.update(func(s *saverState) { s.UnsavedSince = time.Time{} })
 		return head.LastSave(), nil
 	}
-	w.update(func(s *saverState) { s.unsavedSince = cmp.Or(s.unsavedSince, w.store.host.Clock.Now().UTC()) })
+	w.markUnsaved()
 	if err := cmp.Or(headErr, err); err != nil {
 		return generations.Archive{}, err
 	}
 	for _, a := range head.Chain {
 		changed += a.Size
 	}
-	if progress == nil {
-		progress = w.progress(false)
-	}
 	o := layer.SaveOptions{
-		Header: layer.Header{Parent: head.LastSave().Digest}, IndexDir: w.join(indexDir), Progress: progress,
+		Header: layer.Header{Parent: head.LastSave().Digest}, IndexDir: w.join(indexDir), Progress: w.progress(false),
 		Full: len(head.Chain) == 0 || len(head.Chain) >= maxChain || changed > 2*full+minObsolete,
 	}
 	head, err = store.Save(head, func(to io.Writer, next *generations.Record) (layer.Result, error) {
@@ -163,7 +183,9 @@ func (w *saver) saveChanges(ctx context.Context, stack layers, hasWriters bool, 
 		code = grant.CodeSuperseded
 	}
 	w.audit(audit.SaveWorkspace, head.LastSave().Digest, code)
-	w.update(func(s *saverState) { s.parent, s.unsavedSince = head.LastSave().Digest, time.Time{} })
+	w.update(func(s *saverState) {
+		s.parent, s.Record, s.UnsavedSince = head.LastSave().Digest, head.Number, time.Time{}
+	})
 	return head.LastSave(), w.store.count(&w.store.counts.Saves, nil)
 }
 

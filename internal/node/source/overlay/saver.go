@@ -41,11 +41,17 @@ type saver struct {
 	state   saverState
 }
 
-// WorkspaceState is what the claim cannot say about a workspace.
+// WorkspaceState is what only the node knows about an open workspace. The agent reports it on the Pod. It does not
+// change while the workspace is idle.
 type WorkspaceState struct {
-	// Status has neither a code nor a message. Err is why the last save failed, or else that the view is superseded.
-	Status grant.SnapshotStatus
-	Err    error
+	// Record is the number of the last record that the copy has committed or read, or 0 if that is not known yet.
+	Record int64
+	// UnsavedSince is when the node found the changes that are not stored yet, or zero if there are none. After a
+	// restart, the agent assumes that there are some until it has looked.
+	UnsavedSince time.Time
+	Progress     grant.Progress
+	// Err is why the last save failed, or else that the copy is superseded.
+	Err error
 }
 
 type saverState struct {
@@ -55,11 +61,15 @@ type saverState struct {
 	ended, inUse bool
 	interrupt    context.CancelFunc // ends the final save
 	superseded   error
-	unsavedSince time.Time // when a save found changes that are still not stored
-	parent       string    // the digest of the last save that is known to be committed
+	parent       string // the digest of the last save that is known to be committed
 }
 
 func (s saverState) isFinal() bool { return s.ended && !s.inUse }
+
+// describe returns a text that changes whenever the agent has something new to report.
+func (s saverState) describe() string {
+	return fmt.Sprint(s.Record, s.UnsavedSince, s.Progress, s.Err, s.superseded)
+}
 
 // newSaver requires the view's record.
 func (v *view) newSaver() *saver {
@@ -83,7 +93,7 @@ func (w *saver) update(change func(*saverState)) saverState {
 		default:
 		}
 	}
-	if w.state.Status != old.Status || fmt.Sprint(w.state.Err, w.state.superseded) != fmt.Sprint(old.Err, old.superseded) {
+	if w.state.describe() != old.describe() {
 		w.store.host.Enqueue(w.rec.Pod.UID)
 	}
 	return w.state
@@ -124,10 +134,15 @@ func (w *saver) progress(restoring bool) func(done, total int64) {
 		if clock.Since(reportedAt) >= progressInterval {
 			reportedAt = clock.Now()
 			w.update(func(s *saverState) {
-				s.Status = grant.SnapshotStatus{Restoring: restoring, Written: done, Total: total, UnsavedSince: s.unsavedSince}
+				s.Progress = grant.Progress{Restoring: restoring, Written: done, Total: total}
 			})
 		}
 	}
+}
+
+// markUnsaved records that the copy has changes which are not stored.
+func (w *saver) markUnsaved() {
+	w.update(func(s *saverState) { s.UnsavedSince = cmp.Or(s.UnsavedSince, w.store.host.Clock.Now().UTC()) })
 }
 
 func (w *saver) audit(action audit.Action, digest string, code grant.Code) {
@@ -146,6 +161,7 @@ func (w *saver) start() {
 	last := host.Clock.Now()
 	if w.isUnsaved() {
 		last = time.Time{}
+		w.markUnsaved()
 	}
 	w.store.savers.Go(func() {
 		defer stop()
@@ -198,7 +214,7 @@ func (w *saver) step(ctx context.Context, due bool) error {
 			return nil
 		}
 	}
-	_, err := w.saveMounted(ctx, nil)
+	_, err := w.saveMounted(ctx, periodicSave)
 	return w.report(ctx, err)
 }
 
@@ -207,10 +223,10 @@ func (w *saver) report(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() == nil {
 		w.store.cfg.Log.Warn("saving a workspace", "pod", w.rec.Pod, "workspace", w.rec.Key.Workspace, "error", err)
 		err = w.store.count(&w.store.counts.Saves, w.store.explainSave(explainClaim(grant.CodeSaveFailed, err)))
-		w.update(func(s *saverState) { s.Status, s.Err = grant.SnapshotStatus{UnsavedSince: s.unsavedSince}, err })
+		w.update(func(s *saverState) { s.Progress, s.Err = grant.Progress{}, err })
 		return err
 	}
-	w.update(func(s *saverState) { s.Status, s.Err = grant.SnapshotStatus{}, nil })
+	w.update(func(s *saverState) { s.Progress, s.Err = grant.Progress{}, nil })
 	return err
 }
 
@@ -228,7 +244,7 @@ func (w *saver) finish(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		saved, err := w.saveChanges(ctx, stack, writers != nil, nil)
+		saved, err := w.saveChanges(ctx, stack, writers != nil, finalSave)
 		stack.close()
 		switch {
 		case errors.Is(err, fs.ErrNotExist) && w.isDeleted(ctx):

@@ -441,8 +441,8 @@ func (s *Store) Workspaces() nodeview.Workspaces {
 			if state.ended {
 				all.FinalSaves++
 			}
-			if !state.unsavedSince.IsZero() {
-				all.UnsavedSeconds = max(all.UnsavedSeconds, s.host.Clock.Since(state.unsavedSince).Seconds())
+			if !state.UnsavedSince.IsZero() {
+				all.UnsavedSeconds = max(all.UnsavedSeconds, s.host.Clock.Since(state.UnsavedSince).Seconds())
 			}
 		}
 	}

@@ -41,6 +41,7 @@ type Request struct {
 	// These are for a workspace. Holder is that of an image.
 	SaveInterval time.Duration
 	Takeover     string
+	MinRecord    int64
 	Holder       holder.Ref
 	// OpenBase is nil for an empty base. It must keep the base on the node, through reboots, until Config.ReleaseBase.
 	OpenBase func(ctx context.Context, r BaseRequest) (Base, error)
@@ -143,9 +144,11 @@ func (v *view) copy() Copy {
 		rec.ID, rec.Base, rec.Size = digest[:min(len(digest), 2*idBytes)], rec.Key.Base, v.imageSize()
 	}
 	c := rec.copy()
+	c.Unreadable = v.unreadable.Load()
 	if w := v.saver.Load(); w != nil {
 		state := w.update(nil)
-		c.Status, c.Err = state.Status, cmp.Or(state.Err, state.superseded)
+		c.WorkspaceState = state.WorkspaceState
+		c.Err = cmp.Or(state.Err, state.superseded)
 		if rec.Holder.ID != "" && v.store.cfg.Lease(rec.Holder).Err() == nil {
 			c.Holder = rec.Holder
 		}

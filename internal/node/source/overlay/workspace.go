@@ -49,6 +49,7 @@ func (v *view) openWorkspace(ctx context.Context, r Request, rec record) error {
 	default:
 		rec.Base.Depth = next.Base.Depth
 	}
+	rec.Loss = next.Loss(r.MinRecord)
 	lower, err := v.openLower(ctx, r, rec)
 	if err != nil {
 		return err
@@ -67,9 +68,10 @@ func (v *view) openWorkspace(ctx context.Context, r Request, rec record) error {
 	w := v.newSaver()
 	w.start()
 	next.Base = lower.Base
-	if _, err := store.Commit(next); err != nil {
+	if next, err = store.Commit(next); err != nil {
 		return explainClaim(grant.CodeWorkspaceRefused, err)
 	}
+	w.update(func(s *saverState) { s.Record = next.Number })
 	if cached {
 		err = v.store.count(&v.store.counts.Resumes, v.mountAll(ctx, lower))
 	} else {
@@ -78,7 +80,10 @@ func (v *view) openWorkspace(ctx context.Context, r Request, rec record) error {
 	if err != nil {
 		return err
 	}
-	w.update(func(s *saverState) { s.parent = next.LastSave().Digest })
+	if marked, err := store.MarkResumed(next); err == nil { // otherwise the next writer reports the loss too
+		next = marked
+	}
+	w.update(func(s *saverState) { s.parent, s.Record = next.LastSave().Digest, next.Number })
 	w.audit(audit.OpenWorkspace, next.LastSave().Digest, "")
 	if err := os.WriteFile(v.join(unsavedFile), nil, 0o600); err != nil {
 		return err
@@ -92,7 +97,7 @@ func (w *saver) restore(ctx context.Context, lower lowerLayers, head generations
 		return err
 	}
 	defer w.podMemory.Release(1)
-	defer w.update(func(s *saverState) { s.Status = grant.SnapshotStatus{} })
+	defer w.update(func(s *saverState) { s.Progress = grant.Progress{} })
 	if err := w.mountDisk(ctx); err != nil {
 		return err
 	}
