@@ -24,7 +24,7 @@ const (
 	CodeVolumeNotEmpty     Code = "NODE_MOUNT_GATEWAY_VOLUME_NOT_EMPTY"
 	CodeStartedEarly       Code = "NODE_MOUNT_GATEWAY_STARTED_EARLY"
 
-	// These apply to copy-on-write mounts and their snapshots.
+	// These apply to writable copies and their snapshots.
 	CodeNoSpace         Code = "NODE_MOUNT_GATEWAY_NO_SPACE"
 	CodeSnapshotRefused Code = "NODE_MOUNT_GATEWAY_SNAPSHOT_REFUSED"
 	CodeSnapshotFailed  Code = "NODE_MOUNT_GATEWAY_SNAPSHOT_FAILED"
@@ -78,7 +78,7 @@ func agentCodes() []CodeInfo {
 			Remedy: "Use a documented kind, and enable it with its chart value.",
 		},
 		{
-			Code: CodeInvalidSource, Meaning: "The source or the revision has the wrong format for its kind, the source escapes the claim, the bucket does not exist, or the image has no files.",
+			Code: CodeInvalidSource, Meaning: "The source or the revision has the wrong format for its kind, the source escapes the shared volume, the bucket does not exist, or the image has no files.",
 			Remedy: "Write the source in the format of its kind; a git grant also needs a full commit id.",
 		},
 		{
@@ -156,7 +156,7 @@ func copyOnWriteCodes() []CodeInfo {
 			Remedy: "Wait, or unmount it from the Pod that the message names; if that node is lost, delete the Node or set the Workspace's takeover.", Transient: true,
 		},
 		{
-			Code: CodeWorkspaceRefused, Meaning: "The workspace does not exist on the shared volume, has another base or is damaged, or the claim has no hard links.",
+			Code: CodeWorkspaceRefused, Meaning: "The workspace does not exist on the shared volume, has another base or is damaged, or the shared volume has no hard links.",
 			Remedy: "Read the message for the cause; the workspace is unchanged.",
 		},
 		{
@@ -174,7 +174,7 @@ func holderCodes() []CodeInfo {
 	return []CodeInfo{
 		{
 			Code: CodeVolumeRefused, Meaning: "The PersistentVolumeClaim does not exist in the Pod's namespace, is being deleted, is on another node, is a block device or a disk that must be attached, is in use as ReadWriteOncePod, or is a shared volume of this deployment.",
-			Remedy: "Read the message for the cause; the mount appears as soon as the claim can be used on the Pod's node.",
+			Remedy: "Read the message for the cause; the mount appears as soon as the PersistentVolumeClaim can be used on the Pod's node.",
 		},
 		{
 			Code: CodePullFailed, Meaning: "kubelet could not pull the image with the Pod's imagePullSecrets.",
@@ -190,7 +190,7 @@ func holderCodes() []CodeInfo {
 func policyCodes() []CodeInfo {
 	return []CodeInfo{{
 		Code: CodePolicyDenied, Meaning: "The object's MountPolicy does not exist, does not select its namespace or does not allow the mount, or its author may no longer use that policy or exec into the Pod.",
-		Remedy: "`node-mounts can-i` lists what you may mount; a copy-on-write mount keeps its changes, and returns once it is allowed again.",
+		Remedy: "`node-mounts can-i` lists what you may mount; a writable copy keeps its changes, and returns once it is allowed again.",
 	}, {
 		Code: CodeLimitExceeded, Meaning: "The mount, its growth or the snapshot would exceed a limit for its user or Pod; what exists is unaffected.",
 		Remedy: "Free what the message names, and repeat the command (a MountBinding retries by itself); `node-mounts can-i` shows your use and limits.",

@@ -35,7 +35,8 @@ type Copy struct {
 
 // CopyKey returns a digest of the fields that select a writable copy. Entries with the same one get the same copy.
 func (m Mount) CopyKey() string {
-	digest := sha256.Sum256(fmt.Appendf(nil, "%q", []string{m.Target, m.User, string(m.Kind), m.Source, m.Base().Revision, m.Snapshot + m.Workspace}))
+	fields := []string{m.Target, m.User, string(m.Kind), m.Source, m.Base().Revision, m.Snapshot + m.Workspace}
+	digest := sha256.Sum256(fmt.Appendf(nil, "%q", fields))
 	return fmt.Sprintf("%x", digest[:12])
 }
 
@@ -78,8 +79,9 @@ func DecodeDiscards(annotation string) Discards {
 	return all
 }
 
-// Pending returns the discards that name one of copies, each once and in their order. Writers store only those,
-// which keeps the annotation small and drops no request of another writer.
+// Pending returns the discards that name one of copies, each once and in the order of copies. The copy of a workspace
+// cannot be discarded. Writers store only the pending discards, which keeps the annotation small and drops no request
+// of another writer.
 func (d Discards) Pending(copies []Copy) Discards {
 	var pending Discards
 	for _, c := range copies {

@@ -25,7 +25,8 @@ func ParseSize(text string) (int64, error) {
 	suffix := strings.TrimLeft(text, "0123456789")
 	n, err := strconv.ParseInt(strings.TrimSuffix(text, suffix), 10, 64)
 	unit := units[suffix]
-	if err != nil || unit == 0 || n > MaxSize/unit || n*unit < MinSize {
+	isWellFormed := err == nil && unit != 0
+	if !isWellFormed || n > MaxSize/unit || n*unit < MinSize {
 		return 0, errors.New("want a whole number with a unit, from 16Mi to 4Ti, such as 500Mi or 10Gi")
 	}
 	return (n*unit + mebibyte - 1) / mebibyte * mebibyte, nil
@@ -35,8 +36,9 @@ func ParseSize(text string) (int64, error) {
 func FormatSize(bytes int64) string {
 	units := []string{"", "Ki", "Mi", "Gi", "Ti"}
 	i := 0
-	for ; i < len(units)-1 && bytes > 0 && bytes%1024 == 0; i++ {
+	for i < len(units)-1 && bytes > 0 && bytes%1024 == 0 {
 		bytes /= 1024
+		i++
 	}
 	return fmt.Sprint(bytes, units[i])
 }
@@ -44,7 +46,8 @@ func FormatSize(bytes int64) string {
 // cleanCopyOnWrite validates the fields that only the mode CopyOnWrite has, and sets them in m.
 func (e entry) cleanCopyOnWrite(m *Mount) (problem string) {
 	info, _ := m.Kind.Info()
-	size, snapshot := trimSpace(e.text["size"]), trimSpace(e.text["snapshot"])
+	size := trimSpace(e.text["size"])
+	snapshot := trimSpace(e.text["snapshot"])
 	switch {
 	case m.Mode != CopyOnWrite && size != "":
 		return `size requires the mode "cow"`
@@ -111,22 +114,29 @@ func (m Mount) encodedMinRecord() string {
 
 // cleanWorkspace validates the fields of a workspace, and sets them in m, which must have its mode and snapshot.
 func (e entry) cleanWorkspace(m *Mount) (problem string) {
-	m.Workspace, m.Takeover = e.text["workspace"], e.text["takeover"]
-	m.SaveInterval, _ = time.ParseDuration(e.text["save_interval"])
-	m.MinRecord, _ = strconv.ParseInt(e.text["min_record"], 10, 64)
+	m.Workspace = e.text["workspace"]
+	m.Takeover = e.text["takeover"]
+	interval := e.text["save_interval"]
+	m.SaveInterval, _ = time.ParseDuration(interval) // An invalid one is 0, and is refused below.
+	minRecord := e.text["min_record"]
+	m.MinRecord, _ = strconv.ParseInt(minRecord, 10, 64)
+	if noneIsSet := cmp.Or(m.Workspace, m.Takeover, interval, minRecord) == ""; noneIsSet {
+		return ""
+	}
 	ref, err := ParseObjectRef(m.Workspace)
-	switch info, _ := m.Kind.Info(); {
-	case m.Workspace+m.Takeover+e.text["save_interval"]+e.text["min_record"] == "":
+	info, _ := m.Kind.Info()
+	snapshotLacksDigest := strings.Count(m.Snapshot, "@") == 1
+	switch {
 	case err != nil || ref.Digest != "":
 		return describeField("workspace", m.Workspace) + " is not NAME@UID of a Workspace"
-	case m.Mode != CopyOnWrite || !info.Snapshots || strings.Count(m.Snapshot, "@") == 1:
+	case m.Mode != CopyOnWrite || !info.Snapshots || snapshotLacksDigest:
 		return `a workspace requires the mode "cow", the kind git, image or empty, and the digest of its snapshot if it has one`
-	case e.text["save_interval"] != "" && m.SaveInterval < time.Second:
-		return describeField("save_interval", e.text["save_interval"]) + " is not a duration of at least 1s, such as 5m"
+	case interval != "" && m.SaveInterval < time.Second:
+		return describeField("save_interval", interval) + " is not a duration of at least 1s, such as 5m"
 	case m.Takeover != "" && !consistsOf(m.Takeover, 64, isName):
 		return describeField("takeover", m.Takeover) + " names neither a copy nor a save"
-	case e.text["min_record"] != "" && m.MinRecord <= 0:
-		return describeField("min_record", e.text["min_record"]) + " is not a positive whole number"
+	case minRecord != "" && m.MinRecord <= 0:
+		return describeField("min_record", minRecord) + " is not a positive whole number"
 	}
 	return ""
 }

@@ -57,7 +57,8 @@ func decode(annotation string) (Set, [][]byte) {
 		}
 		hash, _ = top["hash"].text()
 		hash = validHash(hash)
-		if items, ok = elements(top["mounts"].raw, MaxEntries); !ok {
+		items, ok = elements(top["mounts"].raw, MaxEntries)
+		if !ok {
 			return unreadable("the annotation has no list of mounts: write an empty list to grant none"), nil
 		}
 	}
@@ -78,10 +79,13 @@ func Entries(annotation string) map[string]Mount {
 		e := decodeEntry(item)
 		m := Mount{UID: sanitizeUID(e.text["uid"]), Request: e.text["request"]}
 		m.Target, _ = e.targetKey()
+		// Each of these steps sets its fields only if they are valid, so its problem can be ignored.
 		e.cleanMode(&m)
-		if e.faults["kind"] == "" && e.cleanKind(&m) == "" {
-			e.cleanSource(&m)
-			e.cleanRevision(&m)
+		if e.faults["kind"] == "" {
+			if problem := e.cleanKind(&m); problem == "" {
+				e.cleanSource(&m)
+				e.cleanRevision(&m)
+			}
 		}
 		entries[indexKey(i)] = m
 		if _, taken := entries[m.Target]; !taken && m.Target != "" {
@@ -112,13 +116,15 @@ func unreadable(message string) Set {
 // annotation's hash matches only the untrimmed sources.
 func decodeSet(items [][]byte, hash string) Set {
 	entries := make([]entry, len(items))
-	spaced := false
+	isAmbiguous := false
 	for i, item := range items {
 		entries[i] = decodeEntry(item)
-		spaced = spaced || trimSpace(entries[i].text["source"]) != entries[i].text["source"]
+		if source := entries[i].text["source"]; trimSpace(source) != source {
+			isAmbiguous = true
+		}
 	}
 	set := cleanSet(entries)
-	if spaced && hash != "" && Hash(set.Mounts) != hash {
+	if isAmbiguous && hash != "" && Hash(set.Mounts) != hash {
 		for i := range entries {
 			entries[i].exact = true
 		}
@@ -133,6 +139,7 @@ func decodeSet(items [][]byte, hash string) Set {
 	return set
 }
 
+// decodeEntry parses one element of the list of mounts, and fills in the defaults of mode and allow_exec.
 func decodeEntry(raw []byte) entry {
 	fields, ok := members(raw, MountFields()...)
 	if !ok {
@@ -140,10 +147,11 @@ func decodeEntry(raw []byte) entry {
 	}
 	e := entry{text: map[string]string{"mode": string(ReadWrite), "allow_exec": "true"}, faults: map[string]string{}}
 	for key, m := range fields {
-		switch literal := string(m.raw); {
+		literal := string(m.raw)
+		switch {
 		case key == "allow_exec" && literal != "true" && literal != "false":
 			e.faults[key] = cmp.Or(m.fault, faultBool)
-		case key == "allow_exec" || key == "depth":
+		case key == "allow_exec" || key == "depth": // the two fields that are not JSON strings
 			e.text[key], e.faults[key] = literal, m.fault
 		default:
 			e.text[key], e.faults[key] = m.text()
@@ -159,8 +167,8 @@ func cleanSet(entries []entry) Set {
 	var seen []string
 	for i, e := range entries {
 		if target, problem := e.targetKey(); problem == "" {
-			if problem = overlapProblem(seen, target); problem != "" {
-				set.Refused = append(set.Refused, Refusal{Key: indexKey(i), Code: CodeInvalidTarget, Message: problem})
+			if overlap := overlapProblem(seen, target); overlap != "" {
+				set.Refused = append(set.Refused, Refusal{Key: indexKey(i), Code: CodeInvalidTarget, Message: overlap})
 				continue
 			}
 			seen = append(seen, target)
@@ -193,8 +201,9 @@ func byTarget(a, b Mount) int { return strings.Compare(a.Target, b.Target) }
 // validHash returns the trimmed hash if it is safe to repeat in a status (1 to 128 printable
 // characters), and "" otherwise.
 func validHash(hash string) string {
-	if hash = trimSpace(hash); consistsOf(hash, 128, isPrintable) {
-		return hash
+	hash = trimSpace(hash)
+	if !consistsOf(hash, 128, isPrintable) {
+		return ""
 	}
-	return ""
+	return hash
 }

@@ -59,8 +59,8 @@ func Hash(mounts []Mount) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// hashedMembers returns what Hash covers. A member that Datalayer's format lacks counts only if it is set, so
-// that the hash of any other set is Datalayer's.
+// hashedMembers returns the members of an entry that Hash covers. The first six are those of Datalayer's format. The
+// others count only if they are set, so that a set without them has the same hash in Datalayer's implementation.
 func (m Mount) hashedMembers() object {
 	members := object{
 		"allow_exec": m.AllowExec, "mode": m.Mode, "revision": m.Revision, "secret": m.Secret, "source": m.Source, "target": m.Target,

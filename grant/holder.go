@@ -13,7 +13,7 @@ const (
 )
 
 // SplitVolume splits a cleaned source of [KindVolume] into the name of the PersistentVolumeClaim and the
-// path beneath its root, which is "" for the whole claim.
+// path beneath its root, which is "" for the whole volume.
 func SplitVolume(source string) (claim, path string) {
 	claim, path, _ = strings.Cut(source, "/")
 	return claim, path
@@ -22,10 +22,13 @@ func SplitVolume(source string) (claim, path string) {
 // volumeSource cleans CLAIM[/path].
 func volumeSource(text string) (cleaned, problem string) {
 	cleaned, problem = relativeSource(text)
-	if claim, _ := SplitVolume(cleaned); problem == "" && !validSecretName(claim) { // both are DNS subdomains
+	if problem != "" {
+		return "", problem
+	}
+	if claim, _ := SplitVolume(cleaned); !validObjectName(claim) {
 		return "", "does not start with the name of a PersistentVolumeClaim: use lower-case letters, digits, '-' and '.'"
 	}
-	return cleaned, problem
+	return cleaned, ""
 }
 
 // The grammar of repository names and tags is that of the OCI distribution specification.
@@ -63,8 +66,9 @@ func PinImage(reference, digest string) string {
 	return reference + "@" + digest
 }
 
-// SplitImage splits a reference, or a pattern for one, into its registry and repository, completed as containerd does
-// it, and ":TAG", "@DIGEST" or "".
+// SplitImage splits an image reference, or a policy's pattern for one. path has the registry and the segments of the
+// repository, completed as containerd does it: "alpine" becomes docker.io, library, alpine. version is "@DIGEST" if
+// there is a digest, and otherwise ":TAG" or "".
 func SplitImage(reference string) (path []string, version string) {
 	const hub = "docker.io"
 	name, digest, hasDigest := strings.Cut(reference, "@")
@@ -75,7 +79,7 @@ func SplitImage(reference string) (path []string, version string) {
 		version = "@" + digest
 	}
 	path = strings.FieldsFunc(name, func(r rune) bool { return r == '/' })
-	if len(path) < 2 || !strings.ContainsAny(path[0], ".:") && path[0] != "localhost" && path[0] == strings.ToLower(path[0]) {
+	if len(path) < 2 || !isRegistry(path[0]) {
 		path = slices.Insert(path, 0, hub)
 	}
 	path[0] = strings.ToLower(path[0])
@@ -86,4 +90,10 @@ func SplitImage(reference string) (path []string, version string) {
 		path = slices.Insert(path, 1, "library")
 	}
 	return path, version
+}
+
+// isRegistry reports whether the first segment of a reference is a host, and not part of a repository on Docker Hub.
+func isRegistry(segment string) bool {
+	hasUpperCase := segment != strings.ToLower(segment)
+	return strings.ContainsAny(segment, ".:") || segment == "localhost" || hasUpperCase
 }

@@ -49,7 +49,8 @@ func members(raw []byte, names ...string) (map[string]member, bool) {
 		if i < 0 {
 			continue
 		}
-		name, m := names[i], member{raw: value}
+		name := names[i]
+		m := member{raw: value}
 		if written != name {
 			m.fault = faultSpelling
 		} else if _, again := found[name]; again {
@@ -84,12 +85,16 @@ func elements(raw []byte, limit int) ([][]byte, bool) {
 
 // text decodes a member as a string, which is "" if it is absent or has a fault.
 func (m member) text() (text, fault string) {
-	switch {
-	case m.fault != "" || m.raw == nil:
+	if m.fault != "" || m.raw == nil {
 		return "", m.fault
-	case m.raw[0] != '"' || json.Unmarshal(m.raw, &text) != nil:
+	}
+	if m.raw[0] != '"' { // Unmarshal would accept null.
 		return "", faultType
-	case !isValidText(m.raw):
+	}
+	if err := json.Unmarshal(m.raw, &text); err != nil {
+		return "", faultType
+	}
+	if !isValidText(m.raw) {
 		return "", faultText
 	}
 	return text, ""
@@ -98,7 +103,8 @@ func (m member) text() (text, fault string) {
 // isValidText reports whether a JSON string is valid Unicode. encoding/json replaces invalid UTF-8
 // and lone surrogates with U+FFFD, which would turn a source into a different path.
 func isValidText(raw []byte) bool {
-	return utf8.Valid(raw) && !escapedSurrogate.Match(escapedBackslashOrPair.ReplaceAll(raw, nil))
+	withoutPairs := escapedBackslashOrPair.ReplaceAll(raw, nil)
+	return utf8.Valid(raw) && !escapedSurrogate.Match(withoutPairs)
 }
 
 var (
@@ -109,7 +115,7 @@ var (
 // object is a JSON object to encode.
 type object map[string]any
 
-// withOptional sets the members in o, and omits those that are "" or 0.
+// withOptional sets the members in o, and returns o. A member that is "" or 0 is removed from o instead.
 func (o object) withOptional(members object) object {
 	for key, value := range members {
 		o[key] = value
@@ -128,7 +134,8 @@ func canonical(v any) []byte {
 	enc.SetEscapeHTML(false)
 	_ = enc.Encode(v) // cannot fail for this package's types
 	ascii := make([]byte, 0, text.Len())
-	for _, unit := range utf16.Encode([]rune(strings.TrimSuffix(text.String(), "\n"))) {
+	runes := []rune(strings.TrimSuffix(text.String(), "\n"))
+	for _, unit := range utf16.Encode(runes) {
 		if unit < 0x7f {
 			ascii = append(ascii, byte(unit))
 		} else {

@@ -58,9 +58,9 @@ type KindInfo struct {
 	CreatesSource    bool   // a missing source directory is created
 	ReadOnly         bool   // the mode ReadWrite is mounted read-only
 	CopyOnWrite      bool   // allows the mode CopyOnWrite, because its content does not change
-	Snapshots        bool   // a copy-on-write mount of it can have snapshots
+	Snapshots        bool   // a copy of it can have snapshots
 	Shared           bool   // used by many users, so the default mode is read-only
-	ChartValue       string // the chart value that enables the kind: a bool, or the claim's name
+	ChartValue       string // the chart value that enables the kind: a bool, or the name of the shared volume's claim
 	NeedsCredentials bool   // the agent must be allowed to read Secrets
 
 	// source cleans a source of this kind. A problem completes a sentence that starts with the

@@ -26,8 +26,8 @@ func Merge(annotation string, add []Mount, remove ...string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	set, fresh := decode(added)
-	fresh = protectSpaces(set.Mounts, fresh)
+	addedSet, addedItems := decode(added)
+	addedItems = protectSpaces(addedSet.Mounts, addedItems)
 	dropped := slices.Clone(remove)
 	for _, m := range add {
 		dropped = append(dropped, trimSpace(m.Target))
@@ -37,12 +37,12 @@ func Merge(annotation string, add []Mount, remove ...string) (string, error) {
 		return problem == "" && slices.Contains(dropped, target)
 	})
 	others := decodeSet(items, "").Targets()
-	for _, m := range set.Mounts {
+	for _, m := range addedSet.Mounts {
 		if problem := overlapProblem(others, m.Target); problem != "" {
 			return "", &Refusal{Key: m.Target, Code: CodeInvalidTarget, Message: problem}
 		}
 	}
-	return encodeItems(append(items, fresh...))
+	return encodeItems(append(items, addedItems...))
 }
 
 // Targets returns the sorted targets of all entries, including refused entries whose target is

@@ -18,7 +18,7 @@ const (
 	ReadOnly Mode = "ro"
 	// ReadWrite allows writes, subject to file permissions.
 	ReadWrite Mode = "rw"
-	// CopyOnWrite gives the Pod a private, writable view of a source that stays unchanged. The changes are
+	// CopyOnWrite gives the Pod a private, writable copy of a source that stays unchanged. The changes are
 	// on the node's disk, and are kept until they are discarded or the Pod ends. See [Copy].
 	CopyOnWrite Mode = "cow"
 )
@@ -37,7 +37,7 @@ type Mount struct {
 	// the Secret to read in place of Source, such as a copy of it.
 	Secret string
 	// Owner is "UID:GID" in decimal, or "" for the user and group that the Pod runs as. It owns a home
-	// folder that the grant creates, and the files of a bucket, a bridge, a Secret or a copy-on-write mount.
+	// folder that the grant creates, and the files of a bucket, a bridge, a Secret or a copy.
 	Owner string
 	// FileMode holds the permission bits of the files of KindSecret, or 0 for a default that ssh accepts. It is
 	// "0440" or the like in JSON.
@@ -67,7 +67,8 @@ type Mount struct {
 	Depth  int
 	// Workspace is "NAME@UID" of the Workspace that keeps the changes beyond the Pod, or "". The other fields name its base.
 	Workspace string
-	// SaveInterval is the time between its saves, at least a second, or 0 for [DefaultSaveInterval]. It is "5m0s" or the like in JSON.
+	// SaveInterval is the time between the workspace's saves, at least a second, or 0 for [DefaultSaveInterval]. It is
+	// "5m0s" or the like in JSON.
 	SaveInterval time.Duration
 	// Takeover accepts a loss of changes, or is "". It is the ID of the [Copy] that has not released the workspace, or
 	// the name of a damaged save. Changing it or SaveInterval remounts nothing.
@@ -128,6 +129,7 @@ type entry struct {
 	notObject bool // the array element is not a JSON object
 }
 
+// entryOf returns m as an annotation would have it, so that a caller's mount passes the same validation.
 func entryOf(m Mount) entry {
 	m.Mode = cmp.Or(m.Mode, ReadWrite)
 	e := entry{text: map[string]string{}, faults: map[string]string{}, exact: m.exact != "" && m.exact == m.Source}
@@ -139,7 +141,11 @@ func entryOf(m Mount) entry {
 		}
 	}
 	if m.Size != 0 {
-		e.text["size"] = fmt.Sprint(m.Size>>20+min(m.Size&(1<<20-1), 1), "Mi")
+		mebibytes := m.Size >> 20
+		if m.Size%(1<<20) != 0 {
+			mebibytes++
+		}
+		e.text["size"] = fmt.Sprint(mebibytes, "Mi")
 	}
 	return e
 }
@@ -170,7 +176,7 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 		return refuse(indexKey(index), CodeInvalidTarget, problem)
 	}
 	m := Mount{UID: sanitizeUID(e.text["uid"]), Target: target}
-	for _, step := range []struct {
+	steps := []struct {
 		code  Code
 		keys  []string
 		clean func(m *Mount) (problem string) // sets these fields in m, which has those of the earlier steps
@@ -186,7 +192,8 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 		{CodeInvalidGrant, []string{"workspace", "save_interval", "takeover", "min_record"}, e.cleanWorkspace},
 		{CodeInvalidGrant, []string{"file_mode"}, e.cleanFileMode},
 		{CodeInvalidGrant, []string{"user", "request", "missing"}, e.cleanRequest},
-	} {
+	}
+	for _, step := range steps {
 		for _, key := range step.keys {
 			if fault := e.faults[key]; fault != "" {
 				return refuse(target, step.code, key+" "+fault)
@@ -220,7 +227,8 @@ func (e entry) cleanMode(m *Mount) (problem string) {
 	if mode != ReadOnly && mode != ReadWrite && mode != CopyOnWrite {
 		return describeField("mode", e.text["mode"]) + ` is not "ro", "rw" or "cow"`
 	}
-	m.Mode, m.AllowExec = mode, e.text["allow_exec"] == "true"
+	m.Mode = mode
+	m.AllowExec = e.text["allow_exec"] == "true"
 	return ""
 }
 
@@ -245,8 +253,9 @@ func (e entry) cleanSource(m *Mount) (problem string) {
 // kept because it is part of the hash.
 func (e entry) cleanRevision(m *Mount) (problem string) {
 	revision := trimSpace(e.text["revision"])
+	isCommitID := len(revision) == 40 && consistsOf(revision, 40, isLowerHex)
 	switch {
-	case m.Kind == KindGit && (len(revision) != 40 || !consistsOf(revision, 40, isLowerHex)):
+	case m.Kind == KindGit && !isCommitID:
 		return describeField("revision", revision) + " is not a commit id of 40 lower-case hex digits: pin the commit, not a branch or a tag"
 	case revision != "" && !consistsOf(revision, 128, isPrintable):
 		return describeField("revision", revision) + " is not printable ASCII of at most 128 characters"
@@ -257,7 +266,7 @@ func (e entry) cleanRevision(m *Mount) (problem string) {
 
 func (e entry) cleanSecret(m *Mount) (problem string) {
 	m.Secret = trimSpace(e.text["secret"])
-	if m.Secret != "" && !validSecretName(m.Secret) {
+	if m.Secret != "" && !validObjectName(m.Secret) {
 		// The value is never quoted: a user may have pasted the secret itself.
 		return "secret is not the name of a Kubernetes Secret: use lower-case letters, digits, '-' and '.'"
 	}
@@ -293,7 +302,9 @@ func (e entry) cleanFileMode(m *Mount) (problem string) {
 }
 
 func (e entry) cleanRequest(m *Mount) (problem string) {
-	m.User, m.Request, m.Missing = e.text["user"], e.text["request"], e.text["missing"]
+	m.User = e.text["user"]
+	m.Request = e.text["request"]
+	m.Missing = e.text["missing"]
 	switch {
 	case m.User != "" && !consistsOf(m.User, 128, isName):
 		return "user is not an ID of at most 128 letters, digits, '.', '_' and '-'"

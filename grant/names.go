@@ -33,7 +33,7 @@ const (
 func DefaultSandboxedRuntimes() []string { return []string{"kata"} }
 
 // GVisorForceSharedAnnotation returns the key of the annotation that, set to "true", makes gVisor
-// use the node's copy of an emptyDir. Without it, gVisor on some platforms (GKE) substitutes an
+// use the emptyDir's directory on the node. Without it, gVisor on some platforms (GKE) substitutes an
 // internal filesystem.
 func GVisorForceSharedAnnotation(volume string) string {
 	return "dev.gvisor.empty-dir." + volume + ".force-shared"

@@ -13,7 +13,7 @@ import (
 type ObjectRef struct {
 	Name, UID string
 	// Digest is the MountSnapshot's status.digest, which a fork's content must have. If it is "", a fork
-	// trusts everyone who can write to the claim's directory of snapshots.
+	// trusts everyone who can write to the store.
 	Digest string `json:",omitempty"`
 }
 
@@ -21,10 +21,11 @@ type ObjectRef struct {
 func ParseObjectRef(text string) (ObjectRef, error) {
 	name, uid, _ := strings.Cut(text, "@")
 	uid, digest, hasDigest := strings.Cut(uid, "@")
-	if hasDigest && (!strings.HasPrefix(digest, "sha256:") || ImageDigest("name@"+digest) != digest) {
+	isValidDigest := digest != "" && ImageDigest("name@"+digest) == digest
+	if hasDigest && !isValidDigest {
 		return ObjectRef{}, errors.New("want sha256:HEX after NAME@UID@, as in the MountSnapshot's status.digest")
 	}
-	if !validSecretName(name) || !consistsOf(uid, 64, func(c byte) bool { return isLower(c) || isDigit(c) || c == '-' }) {
+	if !validObjectName(name) || !consistsOf(uid, 64, func(c byte) bool { return isLower(c) || isDigit(c) || c == '-' }) {
 		return ObjectRef{}, errors.New("want NAME@UID of a MountSnapshot, which `node-mounts grant` and MountBindings look up by its name")
 	}
 	return ObjectRef{Name: name, UID: uid, Digest: digest}, nil
@@ -60,10 +61,15 @@ func (m Mount) Base() Base {
 // its tag resolves to. The agent's own bases, such as that of a snapshot, always have a digest.
 func (b Base) SameContent(other Base) bool {
 	if b.Kind == KindImage && other.Kind == KindImage {
-		own, others := ImageDigest(b.Source), ImageDigest(other.Source)
+		own := ImageDigest(b.Source)
+		others := ImageDigest(other.Source)
 		return own == others || own == "" || others == ""
 	}
-	return b.Kind == other.Kind && b.Revision == other.Revision && (b.Revision != "" || b.Source == other.Source)
+	if b.Kind != other.Kind || b.Revision != other.Revision {
+		return false
+	}
+	isSameCommit := b.Revision != ""
+	return isSameCommit || b.Source == other.Source
 }
 
 // String returns "empty", a source, or "SOURCE@REVISION" with the first 12 digits of a commit ID, and its

@@ -22,7 +22,7 @@ const (
 	problemSpace      = "has white space or a control character: remove it"
 )
 
-// relativeSource cleans a path beneath the claim. It refuses ".." lexically: openat2 with
+// relativeSource cleans a path beneath a volume. It refuses ".." lexically: openat2 with
 // RESOLVE_BENEATH accepts "a/../b", which is not the directory that a reviewer or a policy would
 // expect.
 func relativeSource(text string) (cleaned, problem string) {
@@ -34,7 +34,7 @@ func relativeSource(text string) (cleaned, problem string) {
 	case problem != "":
 		return "", problem
 	case cleaned == "":
-		return "", "names no directory: write a path beneath the claim"
+		return "", "names no directory: write a path beneath the volume"
 	case len(cleaned) > maxPath:
 		return "", "is longer than 4096 bytes: use a shorter path"
 	}
@@ -97,7 +97,7 @@ func noSource(text string) (cleaned, problem string) {
 
 // secretSource validates the name of a Secret.
 func secretSource(text string) (cleaned, problem string) {
-	if !validSecretName(text) {
+	if !validObjectName(text) {
 		return "", "is not the name of a Kubernetes Secret: use lower-case letters, digits, '-' and '.'"
 	}
 	return text, ""
@@ -110,8 +110,8 @@ func nfsSource(text string) (cleaned, problem string) {
 		return "", "is longer than 2048 bytes: use a shorter export"
 	}
 	host, export, found := cutHost(text)
-	// "nfs://server/export" would otherwise name an export of a host called nfs.
-	if !found || !strings.HasPrefix(export, "/") || strings.HasPrefix(export, "//") {
+	isURL := strings.HasPrefix(export, "//") // "nfs://server/export" would otherwise name an export of the host nfs.
+	if !found || !strings.HasPrefix(export, "/") || isURL {
 		return "", "is not of the form host:/export"
 	}
 	if !validHost(host) {
@@ -217,11 +217,15 @@ func cutHost(text string) (host, rest string, found bool) {
 	return text[:end+i], text[end+i+1:], true
 }
 
+// validHost accepts a DNS name, an IPv4 address, or an IPv6 address in brackets.
 func validHost(host string) bool {
 	if inner, ok := strings.CutPrefix(host, "["); ok {
 		inner, closed := strings.CutSuffix(inner, "]")
 		address, err := netip.ParseAddr(inner)
-		return closed && err == nil && address.Is6() && address.Zone() == ""
+		if !closed || err != nil {
+			return false
+		}
+		return address.Is6() && address.Zone() == ""
 	}
 	if len(host) > 253 {
 		return false

@@ -95,7 +95,8 @@ func (s Status) Encode() string {
 			out.Mounted = append(out.Mounted, target)
 		}
 	}
-	failedDropped, mountedDropped := len(s.Failed)-len(out.Failed), len(mounted)-len(out.Mounted)
+	failedDropped := len(s.Failed) - len(out.Failed)
+	mountedDropped := len(mounted) - len(out.Mounted)
 	if _, exists := s.Messages[WholeSet]; !exists && failedDropped+mountedDropped > 0 {
 		out.Messages[WholeSet] = fmt.Sprintf("The status is too long: %d failures and %d mounts are not listed.", failedDropped, mountedDropped)
 	}
@@ -121,7 +122,8 @@ type encodedStatus struct {
 // budget is the number of bytes that are left in the annotation.
 type budget int
 
-// take subtracts an element of an array, or the key and the value of a member, if that fits with its separators.
+// take reports whether values fit into the budget, and subtracts their encoded size if they do. values are one element
+// of an array, or the key and the value of one member of an object.
 func (b *budget) take(values ...any) bool {
 	size := budget(len(canonical(values)) - 1) // one of the brackets stands for the comma
 	if size > *b {
@@ -211,13 +213,21 @@ func DecodeStatus(annotation string) (Status, error) {
 	return s, nil
 }
 
-// decodeOptional decodes a list or a map, and reports whether it is well-formed. It sets into only if that has
-// an element, so that equal statuses compare equal.
+// decodeOptional decodes a list or a map that may be absent, and reports whether it is well-formed. It leaves into nil
+// if there is no element, so that equal statuses compare equal.
 func decodeOptional[T any](m member, into *T) bool {
+	if m.fault != "" {
+		return false
+	}
+	if m.raw == nil {
+		return true
+	}
 	var value T
-	ok := m.fault == "" && (m.raw == nil || json.Unmarshal(m.raw, &value) == nil)
-	if ok && reflect.ValueOf(value).Len() > 0 {
+	if err := json.Unmarshal(m.raw, &value); err != nil {
+		return false
+	}
+	if reflect.ValueOf(value).Len() > 0 {
 		*into = value
 	}
-	return ok
+	return true
 }

@@ -17,7 +17,8 @@ const maxQuoted = 80
 func trimSpace(s string) string { return strings.TrimFunc(s, isSpace) }
 
 func isSpace(r rune) bool {
-	return unicode.IsSpace(r) || (r >= 0x1c && r <= 0x1f)
+	isSeparator := r >= 0x1c && r <= 0x1f
+	return unicode.IsSpace(r) || isSeparator
 }
 
 // truncate shortens s to at most limit bytes without splitting a rune.
@@ -62,13 +63,14 @@ func consistsOf(s string, limit int, ok func(byte) bool) bool {
 
 func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 func isLower(c byte) bool { return c >= 'a' && c <= 'z' }
-func isAlnum(c byte) bool { return isDigit(c) || isLower(c) || (c >= 'A' && c <= 'Z') }
+func isUpper(c byte) bool { return c >= 'A' && c <= 'Z' }
+func isAlnum(c byte) bool { return isDigit(c) || isLower(c) || isUpper(c) }
 
 // isName accepts the bytes of targets, buckets and bridge uids.
-func isName(c byte) bool { return isAlnum(c) || c == '.' || c == '_' || c == '-' }
+func isName(c byte) bool { return isAlnum(c) || strings.IndexByte("._-", c) >= 0 }
 
 func isPrintable(c byte) bool { return c >= 0x20 && c <= 0x7e }
-func isLowerHex(c byte) bool  { return isDigit(c) || (c >= 'a' && c <= 'f') }
+func isLowerHex(c byte) bool  { return strings.IndexByte("0123456789abcdef", c) >= 0 }
 
 // maxSegments is the maximum number of path segments in a target.
 const maxSegments = 3
@@ -87,8 +89,9 @@ func Overlap(a, b string) bool {
 	return strings.HasPrefix(a+"/", b+"/") || strings.HasPrefix(b+"/", a+"/")
 }
 
-// validSecretName accepts what the Kubernetes API accepts as a Secret's name.
-func validSecretName(s string) bool {
+// validObjectName accepts a DNS subdomain, which the Kubernetes API requires as the name of a Secret, a
+// PersistentVolumeClaim or a custom resource.
+func validObjectName(s string) bool {
 	if len(s) > 253 {
 		return false
 	}
