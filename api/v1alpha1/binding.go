@@ -35,7 +35,8 @@ type MountBinding struct {
 	//
 	// +required
 	Spec MountBindingSpec `json:"spec,omitzero"`
-	// status is the state of the mounts. It applies to the spec if the Ready condition has its generation.
+	// status is the state of the mounts. It describes the current spec once the observedGeneration of the Ready
+	// condition equals metadata.generation.
 	//
 	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "WaitingForController", message: "waiting for the controller, which runs if the chart has controller.enabled and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
 	// +optional
@@ -73,12 +74,19 @@ func (o *MountBinding) ReadyCondition() metav1.Condition {
 	return currentReady(o.Status.Conditions, o.Generation)
 }
 
+// currentReady returns the Ready condition if it describes this generation, and otherwise one that waits for the
+// controller.
 func currentReady(conditions []metav1.Condition, generation int64) metav1.Condition {
+	waiting := metav1.Condition{Type: ConditionReady, Status: metav1.ConditionUnknown, Reason: ReasonWaitingForController}
 	c := meta.FindStatusCondition(conditions, ConditionReady)
-	if c != nil && (c.ObservedGeneration == generation || c.Reason == ReasonWaitingForController) {
+	if c == nil {
+		return waiting
+	}
+	isDefault := c.Reason == ReasonWaitingForController // The CRD's default has no generation, but a helpful message.
+	if c.ObservedGeneration == generation || isDefault {
 		return *c
 	}
-	return metav1.Condition{Type: ConditionReady, Status: metav1.ConditionUnknown, Reason: ReasonWaitingForController}
+	return waiting
 }
 
 // MountBindingSpec defines what to mount, and into which Pods.
@@ -133,7 +141,7 @@ type PodSelector struct {
 	//
 	// +optional
 	Name ObjectName `json:"name,omitempty"`
-	// uid selects the Pod of that name only if it has this UID, and so no later one.
+	// uid restricts name to the Pod with this UID, so that a later Pod of the same name is not selected.
 	//
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MinLength=1
@@ -157,7 +165,9 @@ type PodSelector struct {
 // which takes API requests to resolve.
 func (p PodSelector) Matches(pod metav1.Object) bool {
 	if p.Selector == nil {
-		return p.Name != "" && p.Name == pod.GetName() && (p.UID == "" || p.UID == pod.GetUID())
+		nameMatches := p.Name != "" && p.Name == pod.GetName()
+		uidMatches := p.UID == "" || p.UID == pod.GetUID()
+		return nameMatches && uidMatches
 	}
 	selector, err := metav1.LabelSelectorAsSelector(p.Selector)
 	return err == nil && selector.Matches(labels.Set(pod.GetLabels()))
@@ -267,19 +277,19 @@ type MountBindingStatus struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	TotalPods int32 `json:"totalPods,omitempty"`
-	// readyPods is the number of those that are ready.
+	// readyPods is how many of the totalPods are ready.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	ReadyPods int32 `json:"readyPods,omitempty"`
-	// summary has both numbers for kubectl get, such as "2/3".
+	// summary is readyPods and totalPods for kubectl get, such as "2/3".
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=32
 	// +optional
 	Summary string `json:"summary,omitempty"`
-	// pods has up to 20 of those Pods: first the ones with a failure, then the other ones that are not ready.
+	// pods has the state in up to 20 Pods: first the ones with a failure, then the other ones that are not ready.
 	//
 	// +kubebuilder:validation:MaxItems=20
 	// +listType=map
@@ -332,7 +342,7 @@ type MountStatus struct {
 	// +kubebuilder:validation:MaxLength=64
 	// +optional
 	CopyID string `json:"copyID,omitempty"`
-	// size is the size of that copy.
+	// size is the space that the mounted copy reserves on the node's disk.
 	//
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
@@ -384,7 +394,7 @@ type PodStatus struct {
 	//
 	// +optional
 	Ready bool `json:"ready"`
-	// reason is that of the Pod's first mount that has failed, or else of the first that it waits for.
+	// reason is the reason of the Pod's first failed mount or, if none has failed, of its first pending one.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=128

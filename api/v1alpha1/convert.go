@@ -11,15 +11,17 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Grant returns the mount as a grant entry, with its variables and without cleaning it. Size is 0 if the mount has
-// none. An entry has no place for Bucket.Role and Home.OnlyWithOtherHome. For a fork or a workspace, use
+// Grant returns the mount as a grant entry. It neither expands variables nor cleans the entry. Size is 0 if the mount
+// has none. An entry has no field for Bucket.Role and Home.OnlyWithOtherHome. For a fork or a workspace, use
 // [Mount.Fork] or [Mount.Resume]: this entry lacks the base, so [grant.Clean] refuses it.
 func (m Mount) Grant() grant.Mount {
 	g := m.source()
-	g.Target, g.Owner, g.AllowExec = m.Target, m.Owner, m.AllowExec == nil || *m.AllowExec
+	g.Target = m.Target
+	g.Owner = m.Owner
+	g.AllowExec = trueByDefault(m.AllowExec)
 	info, _ := g.Kind.Info()
 	switch {
-	case m.CopyOnWrite != nil || m.Snapshot != nil || m.Empty != nil || m.Workspace != nil:
+	case m.isCopy():
 		g.Mode = grant.CopyOnWrite
 	case m.ReadOnly == nil:
 		g.Mode = info.DefaultMode()
@@ -33,6 +35,14 @@ func (m Mount) Grant() grant.Mount {
 	}
 	return g
 }
+
+// isCopy reports whether the mount is a writable copy: it asks for one, or has a source that is always one.
+func (m Mount) isCopy() bool {
+	isAlwaysCopy := m.Snapshot != nil || m.Empty != nil || m.Workspace != nil
+	return m.CopyOnWrite != nil || isAlwaysCopy
+}
+
+func trueByDefault(b *bool) bool { return b == nil || *b }
 
 func (m Mount) source() grant.Mount {
 	switch {
@@ -68,7 +78,8 @@ func (m Mount) Fork(s *MountSnapshot) grant.Mount {
 		m.Git, m.Image, m.Empty = base.Git, base.Image, base.Empty
 	}
 	g := m.Grant()
-	g.Snapshot, g.Branch, g.Depth = s.ForkRef(), "", 0 // the history is that of the snapshot
+	g.Snapshot = s.ForkRef()
+	g.Branch, g.Depth = "", 0 // A fork has the branches and the history of its snapshot.
 	if m.Git != nil {
 		g.Secret = cmp.Or(m.Snapshot.SecretName, g.Secret)
 	}
@@ -91,7 +102,7 @@ func MountOf(g grant.Mount) Mount {
 		m.CopyOnWrite = &CopyOnWrite{Size: resource.NewQuantity(g.Size, resource.BinarySI)}
 	}
 	switch g.Mode {
-	case "", m.Grant().Mode:
+	case "", m.Grant().Mode: // m has this mode already
 	case grant.CopyOnWrite:
 		m.CopyOnWrite = &CopyOnWrite{}
 	default:
@@ -146,21 +157,27 @@ func BaseOf(base grant.Base, secretName string) *SnapshotBase {
 //
 // +kubebuilder:object:generate=false
 type FlatRule struct {
-	Kind                              grant.Kind
-	Source                            Pattern // "" for grant.KindEmpty
-	Secrets, Snapshots, Roles, Owners []string
-	Workspaces                        []string
-	ReadOnly, AllowExec               bool
-	MaxSize                           int64 // of a writable copy, in bytes; 0 if the rule allows none
+	Kind   grant.Kind
+	Source Pattern // in the format of a grant entry's source; "" for grant.KindEmpty
+
+	// These are the rule's secretNames, snapshotNames, workspaceNames, roles and owners.
+	Secrets, Snapshots, Workspaces, Roles, Owners []string
+
+	ReadOnly, AllowExec bool
+	MaxSize             int64 // of a writable copy, in bytes; 0 if the rule allows none
 }
 
 // Flat returns the rule in the terms of a grant entry.
 func (r Rule) Flat() FlatRule {
 	f := r.source()
-	f.Owners, f.ReadOnly, f.AllowExec = r.Owners, r.ReadOnly == nil || *r.ReadOnly, r.AllowExec == nil || *r.AllowExec
+	f.Owners = r.Owners
+	f.ReadOnly = trueByDefault(r.ReadOnly)
+	f.AllowExec = trueByDefault(r.AllowExec)
 	if info, _ := f.Kind.Info(); info.CopyOnWrite {
 		limits := cmp.Or(r.CopyOnWrite, &CopyOnWriteRule{})
-		f.Snapshots, f.Workspaces, f.MaxSize = limits.SnapshotNames, limits.WorkspaceNames, grant.DefaultSize
+		f.Snapshots = limits.SnapshotNames
+		f.Workspaces = limits.WorkspaceNames
+		f.MaxSize = grant.DefaultSize
 		if limits.MaxSize != nil {
 			const mebibyte = 1 << 20 // grant.Clean rounds a mount's size up in the same way
 			f.MaxSize = (limits.MaxSize.Value() + mebibyte - 1) / mebibyte * mebibyte
@@ -198,10 +215,8 @@ func (r Rule) source() FlatRule {
 // MemberName returns the field of a Mount or a Rule that has the sources of a kind, such as "home" for
 // [grant.KindHome].
 func MemberName(kind grant.Kind) string {
-	return cmp.Or(map[grant.Kind]string{
-		grant.KindPlain: "sharedFolder", grant.KindSharedFolder: "sharedFolder", grant.KindHome: "home",
-		grant.KindBucket: "bucket", grant.KindBridge: "bridge", grant.KindVolume: "persistentVolumeClaim",
-	}[kind], string(kind))
+	info, _ := kind.Info()
+	return cmp.Or(info.Name, string(kind))
 }
 
 func joinPath(name, path string) string {

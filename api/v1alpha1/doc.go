@@ -1,6 +1,12 @@
-// Package v1alpha1 defines the resources MountBinding, which mounts directories into running Pods, MountSnapshot,
-// which stores the changes in a writable copy, Workspace, a copy that outlives its Pod, MountPolicy, which limits
-// them, MountUsage, MountRestriction and MountExport.
+// Package v1alpha1 defines the custom resources of Node Mounts:
+//
+//   - [MountBinding] mounts directories into running Pods.
+//   - [MountSnapshot] stores the changes in a writable copy, as they were at one moment.
+//   - [Workspace] is a writable copy that outlives its Pod.
+//   - [MountExport] authorizes one download of the changes in a snapshot or a workspace.
+//   - [MountPolicy] defines what the objects above may mount, and how much.
+//   - [MountUsage] shows how much of those limits a user has used.
+//   - [MountRestriction] lists the users who may create no more objects.
 //
 // Register the types with [AddToScheme], and create objects with a controller-runtime client. The controller writes
 // each binding's mounts into the grant annotations of the selected Pods, and reports the results in its status.

@@ -2,8 +2,9 @@ package v1alpha1
 
 import metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-// MountExport proves who asks for the changes in a MountSnapshot or a Workspace. Clients create one for each diff or
-// export. Its name is the SHA-256 of a token that can be used once; it is deleted then, or after five minutes.
+// MountExport authorizes one download of the changes in a MountSnapshot or a Workspace. For each diff or export, a
+// client chooses a random token, creates a MountExport whose name is the token's SHA-256, and sends the token to the
+// snapshot controller. The object is deleted when the token is used, or after five minutes.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
@@ -19,7 +20,7 @@ type MountExport struct {
 	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="an export cannot change: create another one"
 	// +required
 	Spec MountExportSpec `json:"spec,omitzero"`
-	// status says where to send the token.
+	// status names the Service to which the client sends its token.
 	//
 	// +optional
 	Status MountExportStatus `json:"status,omitzero"`
@@ -52,7 +53,7 @@ type MountExportSpec struct {
 	WorkspaceName ObjectName `json:"workspaceName,omitempty"`
 }
 
-// MountExportStatus says where to send the token.
+// MountExportStatus names the Service to which the client sends its token.
 //
 // +kubebuilder:validation:MinProperties=1
 type MountExportStatus struct {

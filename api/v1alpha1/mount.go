@@ -62,8 +62,8 @@ type PathTemplate = string
 //
 // The paths, URLs, references and names in a source may have variables, except those of a snapshot or a workspace:
 // $(metadata.labels['KEY']) is a label of the Pod, $(namespace) the object's namespace, and $(user) its user. In a
-// path, $(user) is percent-encoded: "oidc:ada" becomes "oidc%3Aada". In the name of a Secret, a claim, a bucket or a
-// bridge, it becomes "oidc--3aada", and "ada@example.org" becomes "ada--40example.org".
+// path, $(user) is percent-encoded: "oidc:ada" becomes "oidc%3Aada". In the name of a Secret, a PersistentVolumeClaim, a
+// bucket or a bridge, it becomes "oidc--3aada", and "ada@example.org" becomes "ada--40example.org".
 //
 // +kubebuilder:validation:ExactlyOneOf=home;sharedFolder;nfs;git;bucket;bridge;secret;persistentVolumeClaim;image;empty;snapshot;workspace
 // +kubebuilder:validation:XValidation:rule=`!has(self.copyOnWrite) || has(self.git) || has(self.image) || has(self.sharedFolder) || has(self.empty) || has(self.snapshot)`,message="needs a source that does not change while it is mounted: git, image, sharedFolder, empty or snapshot; a Workspace has its own size",fieldPath=".copyOnWrite"
@@ -107,7 +107,7 @@ type Mount struct {
 	//
 	// +optional
 	Secret *SecretSource `json:"secret,omitempty"`
-	// persistentVolumeClaim is a claim of this namespace, or a directory in it.
+	// persistentVolumeClaim is a PersistentVolumeClaim of this namespace, or a directory in it.
 	//
 	// +optional
 	PersistentVolumeClaim *PersistentVolumeClaimSource `json:"persistentVolumeClaim,omitempty"`
@@ -115,7 +115,8 @@ type Mount struct {
 	//
 	// +optional
 	Image *ImageSource `json:"image,omitempty"`
-	// empty is a writable copy of nothing: a scratch directory with the size in copyOnWrite.
+	// empty is a scratch directory on the node's disk: a writable copy that starts without files. copyOnWrite.size
+	// limits it.
 	//
 	// +optional
 	Empty *EmptySource `json:"empty,omitempty"`
@@ -156,9 +157,9 @@ type Mount struct {
 
 // CopyOnWrite configures a writable copy.
 type CopyOnWrite struct {
-	// size limits the changes, from 16Mi to 4Ti, and is reserved on the node's disk. Defaults to the smaller of 4Gi and
-	// the maxSize of the first policy rule that allows the mount; for a snapshot, to the size of the copy that it was
-	// taken of. An existing copy can grow, but does not shrink.
+	// size is the space for the changes, from 16Mi to 4Ti. It is reserved on the node's disk. Defaults to the smaller of
+	// 4Gi and the maxSize of the first policy rule that allows the mount; for a fork, to the size of the copy that its
+	// snapshot was taken of. An existing copy can grow, but does not shrink.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
@@ -276,7 +277,7 @@ type BucketSource struct {
 
 // BridgeSource is a folder on a user's computer.
 type BridgeSource struct {
-	// uid is the bridge's uid.
+	// uid identifies the bridge at its relay.
 	//
 	// +required
 	UID IDTemplate `json:"uid,omitempty"`
@@ -293,8 +294,8 @@ type SecretSource struct {
 	//
 	// +required
 	Name NameTemplate `json:"name,omitempty"`
-	// defaultMode has the permission bits of the files, such as 0440 in YAML or 288 in JSON. The default is one with
-	// which ssh accepts a private key.
+	// defaultMode has the permission bits of the files, such as 0440 in YAML or 288 in JSON. By default they are
+	// strict enough for ssh to accept a private key.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=511
@@ -304,7 +305,7 @@ type SecretSource struct {
 
 // PersistentVolumeClaimSource is a PersistentVolumeClaim, or a directory in it.
 type PersistentVolumeClaimSource struct {
-	// claimName is the name of a claim in this namespace.
+	// claimName is the name of a PersistentVolumeClaim in this namespace.
 	//
 	// +required
 	ClaimName NameTemplate `json:"claimName,omitempty"`

@@ -14,8 +14,8 @@ import (
 // DefaultPolicy is the MountPolicy of an object that names none.
 const DefaultPolicy = "default"
 
-// RBAC verbs that admission checks in the namespace of an object with an [Access]. VerbDelegate, and VerbUse on
-// the DefaultPolicy, count only from a ClusterRoleBinding.
+// The RBAC verbs that admission checks when an object with an [Access] is written. A RoleBinding in the object's
+// namespace suffices, except for VerbDelegate and for VerbUse on the DefaultPolicy, which need a ClusterRoleBinding.
 const (
 	// VerbUse, on a MountPolicy, lets users apply it in their own name to one Pod that they may exec into.
 	VerbUse = "use"
@@ -53,7 +53,7 @@ type MountPolicy struct {
 	//
 	// +required
 	Spec MountPolicySpec `json:"spec"`
-	// status counts the users of the policy.
+	// status shows whether the policy is valid, and counts what uses it.
 	//
 	// +optional
 	Status MountPolicyStatus `json:"status,omitzero"`
@@ -76,15 +76,15 @@ type MountPolicySpec struct {
 	//
 	// +required
 	NamespaceSelector metav1.LabelSelector `json:"namespaceSelector"`
-	// allow has the rules. A mount is allowed if one of them allows all of it.
+	// allow has the rules. A mount is allowed if a single rule allows its source and all its options.
 	//
 	// +kubebuilder:validation:MaxItems=64
 	// +listType=atomic
 	// +optional
 	Allow []Rule `json:"allow,omitempty"`
-	// limits are the totals for each user. Exceeding one refuses new requests, and unmounts or deletes nothing. They
-	// apply to every object with an author or a user. For authors, they default to 100 objects, 16Gi of nodeDisk,
-	// 8 holders and 32Gi stored.
+	// limits are the most that each user may have in a namespace. A request that would exceed one is refused; nothing
+	// is unmounted or deleted. They apply to every object with an author or a user. For authors, they default to
+	// 100 objects, 16Gi of nodeDisk, 8 holders and 32Gi stored.
 	//
 	// +optional
 	Limits *Totals `json:"limits,omitempty"`
@@ -145,7 +145,7 @@ type Rule struct {
 	//
 	// +optional
 	Secret *SecretRule `json:"secret,omitempty"`
-	// persistentVolumeClaim allows claims of the Pod's namespace.
+	// persistentVolumeClaim allows PersistentVolumeClaims of the Pod's namespace.
 	//
 	// +optional
 	PersistentVolumeClaim *PersistentVolumeClaimRule `json:"persistentVolumeClaim,omitempty"`
@@ -163,7 +163,8 @@ type Rule struct {
 	//
 	// +optional
 	ReadOnly *bool `json:"readOnly,omitempty"`
-	// allowExec is whether the mount may allow executing files. If false, the mount must set it too. Defaults to true.
+	// allowExec is whether the mount may allow executing files. If false, only mounts that set allowExec to false are
+	// allowed. Defaults to true.
 	//
 	// +optional
 	AllowExec *bool `json:"allowExec,omitempty"`
@@ -198,7 +199,7 @@ type CopyOnWriteRule struct {
 	// +listType=atomic
 	// +optional
 	SnapshotNames []NamePattern `json:"snapshotNames,omitempty"`
-	// workspaceNames are the Workspaces of other users that may be mounted, changed there, snapshotted and exported.
+	// workspaceNames are the Workspaces of other users that a user may mount, write to, take snapshots of and export.
 	//
 	// +kubebuilder:validation:MaxItems=16
 	// +listType=atomic
@@ -303,14 +304,14 @@ type PersistentVolumeClaimRule struct {
 // ImageRule matches OCI images.
 type ImageRule struct {
 	// reference is a pattern, such as "ghcr.io/acme/**". Without a tag, it allows all tags and digests. Its registry
-	// must be literal, because a user's own registry could claim any image in the node's cache.
+	// must be literal, because a user's own registry could vouch for the digest of any image in the node's cache.
 	//
 	// +kubebuilder:validation:XValidation:rule=`!self.matches('^/*[^/]*[*$].*/')`,message="must name its registry without * or a variable, as in ghcr.io/acme/**"
 	// +required
 	Reference Pattern `json:"reference,omitempty"`
 }
 
-// MountPolicyStatus counts the users of a policy.
+// MountPolicyStatus shows whether a policy is valid, and counts what uses it.
 //
 // +kubebuilder:validation:MinProperties=1
 type MountPolicyStatus struct {
@@ -334,7 +335,7 @@ type MountPolicyStatus struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	Bindings int32 `json:"bindings"`
-	// users is the number of different users of those objects.
+	// users is the number of different users of those MountBindings.
 	//
 	// +kubebuilder:validation:Minimum=0
 	// +kubebuilder:validation:Maximum=2147483647
@@ -347,8 +348,8 @@ type MountPolicyStatus struct {
 // +kubebuilder:validation:XValidation:rule=`!has(self.author) || !has(self.user) || self.user == self.author.name`,message="user must be the author's name: remove it"
 // +kubebuilder:validation:XValidation:rule=`has(self.author) == has(oldSelf.author) && (!has(self.author) || self.author.name == oldSelf.author.name)`,message="the author cannot be added, removed or replaced: create another object"
 type Access struct {
-	// policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
-	// in all. The policy "default" needs either in all.
+	// policy is the name of the MountPolicy. The requester needs the RBAC verb "use" on it in this namespace, or the verb
+	// "delegate" from a ClusterRoleBinding. For the policy "default", "use" must come from a ClusterRoleBinding too.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=253
@@ -361,8 +362,8 @@ type Access struct {
 	// +kubebuilder:validation:MaxLength=255
 	// +optional
 	User string `json:"user,omitempty"`
-	// author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
-	// author or an administrator may then change or delete the object.
+	// author is the requester, as `kubectl auth whoami` shows it. It is required unless the requester has the verb
+	// "delegate". If it is set, only the author or an administrator may change or delete the object.
 	//
 	// +optional
 	Author *Author `json:"author,omitempty"`
@@ -376,7 +377,7 @@ type Author struct {
 	// +kubebuilder:validation:MaxLength=255
 	// +required
 	Name string `json:"name,omitempty"`
-	// groups are the user's groups. Those that grant the rights suffice.
+	// groups are the user's groups. It is enough to list those through which the user has the required rights.
 	//
 	// +kubebuilder:validation:MaxItems=256
 	// +kubebuilder:validation:items:MaxLength=512
@@ -406,5 +407,6 @@ func (a Access) UserID() string {
 // Owns reports whether the object may take a snapshot of a writable copy, or discard it. A copy that was granted
 // without a user, through the annotation, belongs to the objects that have neither an author nor a user.
 func (a Access) Owns(c grant.Copy) bool {
-	return c.User == a.UserID() || c.User == "" && a.UserName() == ""
+	bothAnonymous := c.User == "" && a.UserName() == ""
+	return c.User == a.UserID() || bothAnonymous
 }

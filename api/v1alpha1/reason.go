@@ -94,7 +94,7 @@ func progressReasons() []ReasonInfo {
 		{ReasonInProgress, MountPending, nil, "The controller or the agent is working on the mount, the discard, the snapshot or the save.", "Wait longer; if nothing changes, run `node-mounts verify`."},
 		{ReasonSnapshotNotReady, MountPending, nil, "The snapshot that the fork starts from is not stored yet.", "Wait; `kubectl get mountsnapshots` shows its progress."},
 		{ReasonWorkspaceNotReady, MountPending, nil, "The Workspace has no directory on the shared volume yet.", "Wait; `kubectl describe workspace` shows what for."},
-		{ReasonClaimUnavailable, MountPending, nil, "The snapshot controller cannot read or write the shared volume, so the workspace's status may be outdated.", "Check the claim's storage with `node-mounts verify`."},
+		{ReasonClaimUnavailable, MountPending, nil, "The snapshot controller cannot read or write the shared volume, so the workspace's status may be outdated.", "Check the shared volume's storage with `node-mounts verify`."},
 		coded(ReasonWorkspaceInUse, grant.CodeWorkspaceInUse),
 		coded(ReasonPodNotReady, grant.CodeNotReady),
 	}
@@ -111,7 +111,7 @@ func failureReasons() []ReasonInfo {
 		coded(ReasonInvalidMount, grant.CodeInvalidGrant).
 			with("The mount cannot be added to the Pod's grant annotation, or its agent does not accept it.", "Read the message for the cause; `node-mounts status` shows the Pod's grants."),
 		coded(ReasonInvalidSource, grant.CodeInvalidSource).
-			with("The source does not exist, has no files or escapes the claim, or one of its variables has no valid value.", "Correct the source that the message names."),
+			with("The source does not exist, has no files or escapes the shared volume, or one of its variables has no valid value.", "Correct the source that the message names."),
 		coded(ReasonSecretRefused, grant.CodeSecretRefused).
 			with("The Secret does not exist, may not be used for this Pod, or has credentials that the server rejects.", "Check the Secret's name and keys, and that it has the label "+MountableLabel+"=true or is owned by the Pod."),
 		{ReasonSnapshotNotFound, MountFailed, nil, "The namespace has no MountSnapshot with the name in the fork.", "Correct the name; `kubectl get mountsnapshots` lists them."},
@@ -156,13 +156,14 @@ func coded(reason string, codes ...grant.Code) ReasonInfo {
 	return info
 }
 
-// with replaces a description that is about annotations.
+// with replaces the code's description, where that speaks of annotations that a user of the API never sees.
 func (i ReasonInfo) with(meaning, remedy string) ReasonInfo {
 	i.Meaning, i.Remedy = meaning, remedy
 	return i
 }
 
-// reasons spares a status of thousands of Pods from building the table for each. It is never modified.
+// reasons is built once, because the status of a MountBinding may look up reasons for thousands of Pods. It is never
+// modified.
 var reasons = Reasons()
 
 // ReasonOf returns the reason for a code, or ReasonMountFailed if the code is unknown.

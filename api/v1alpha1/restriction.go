@@ -5,9 +5,10 @@ import metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 // MaxRestrictedUsers is the limit of MountRestriction.Users.
 const MaxRestrictedUsers = 4000
 
-// MountRestriction tells admission who may create no more objects in the namespace of the same name. It exists only
-// while a limit is reached there, and only the controller writes it. It is cluster-scoped, so that the owner of that
-// namespace can neither change it nor keep it from being created.
+// MountRestriction lists the users who have reached a limit on objects in a namespace, so that admission can refuse
+// their new ones. It has the name of that namespace, and exists only while a limit is reached there. Only the
+// controller writes it. It is cluster-scoped, so that the owner of the namespace can neither change it nor keep it
+// from being created.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:resource:scope=Cluster
@@ -21,7 +22,7 @@ type MountRestriction struct {
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
 	// allAuthors is the message with which every new object with an author, and every new Secret of a bridge, is
-	// refused. If it is unset, only the listed users are.
+	// refused. If it is unset, only those of the listed users are refused.
 	//
 	// +optional
 	AllAuthors Text `json:"allAuthors,omitempty"`
@@ -31,7 +32,7 @@ type MountRestriction struct {
 	// +listType=atomic
 	// +optional
 	Users []RestrictedUser `json:"users,omitempty"`
-	// objectLimits are those of the policies that select the namespace, followed by the default for authors.
+	// objectLimits has the limits.objects of each policy that selects the namespace, followed by the default for authors.
 	//
 	// +kubebuilder:validation:MaxItems=10000
 	// +listType=atomic
@@ -47,7 +48,7 @@ type RestrictedUser struct {
 	// +kubebuilder:validation:MaxLength=255
 	// +required
 	Name string `json:"name,omitempty"`
-	// author is true if that is the name in spec.author, and false if it is a service's spec.user.
+	// author is true if the name is from spec.author, and false if it is from the spec.user that a service has set.
 	//
 	// +optional
 	Author bool `json:"author"`
@@ -67,13 +68,13 @@ type RestrictedUser struct {
 
 // ObjectLimit is the limits.objects of a policy.
 type ObjectLimit struct {
-	// policy is the name of a MountPolicy, or "*" for all others. That limit applies only to authors.
+	// policy is the name of a MountPolicy, or "*" for all others. The limit for "*" applies only to authors.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=253
 	// +required
 	Policy string `json:"policy,omitempty"`
-	// objects is its limit.
+	// objects is how many objects a user may have under that policy.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=2147483647

@@ -11,7 +11,7 @@ const (
 	BridgeLabel = "mounts.datalayer.io/bridge"
 	// AuthorAnnotation has the name of the user who created such a Secret. Admission verifies it.
 	AuthorAnnotation = "mounts.datalayer.io/author"
-	// MaxBridgeSecrets is how many of those an author may have in a namespace. The chart repeats it.
+	// MaxBridgeSecrets is how many such Secrets an author may have in a namespace. The chart repeats it.
 	MaxBridgeSecrets = 32
 )
 
@@ -47,8 +47,8 @@ type Totals struct {
 	Stored *resource.Quantity `json:"stored,omitempty"`
 }
 
-// MountUsage shows what a user to whom limits apply has in a namespace. Its name is [Access.UserID]. Only the
-// controller writes it.
+// MountUsage shows how much one user has in a namespace, to compare with the limits of a MountPolicy. It exists only
+// for users to whom a limit applies, and only the controller writes it. Its name is a digest of the user's name.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:printcolumn:name=User,type=string,JSONPath=`.user`
@@ -70,7 +70,7 @@ type MountUsage struct {
 	// +kubebuilder:validation:MaxLength=255
 	// +required
 	User string `json:"user,omitempty"`
-	// author is true if that is the name in spec.author, and false if it is a service's spec.user.
+	// author is true if the name is from spec.author, and false if it is from the spec.user that a service has set.
 	//
 	// +optional
 	Author bool `json:"author"`

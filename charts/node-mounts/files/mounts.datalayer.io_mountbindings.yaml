@@ -166,12 +166,12 @@ spec:
                 x-kubernetes-list-type: map
               author:
                 description: |-
-                  author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
-                  author or an administrator may then change or delete the object.
+                  author is the requester, as `kubectl auth whoami` shows it. It is required unless the requester has the verb
+                  "delegate". If it is set, only the author or an administrator may change or delete the object.
                 properties:
                   groups:
-                    description: groups are the user's groups. Those that grant the
-                      rights suffice.
+                    description: groups are the user's groups. It is enough to list
+                      those through which the user has the required rights.
                     items:
                       maxLength: 512
                       type: string
@@ -210,8 +210,8 @@ spec:
 
                     The paths, URLs, references and names in a source may have variables, except those of a snapshot or a workspace:
                     $(metadata.labels['KEY']) is a label of the Pod, $(namespace) the object's namespace, and $(user) its user. In a
-                    path, $(user) is percent-encoded: "oidc:ada" becomes "oidc%3Aada". In the name of a Secret, a claim, a bucket or a
-                    bridge, it becomes "oidc--3aada", and "ada@example.org" becomes "ada--40example.org".
+                    path, $(user) is percent-encoded: "oidc:ada" becomes "oidc%3Aada". In the name of a Secret, a PersistentVolumeClaim, a
+                    bucket or a bridge, it becomes "oidc--3aada", and "ada@example.org" becomes "ada--40example.org".
                   properties:
                     allowExec:
                       description: allowExec is whether files in the mount may be
@@ -234,7 +234,7 @@ spec:
                             rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
                               && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
                         uid:
-                          description: uid is the bridge's uid.
+                          description: uid identifies the bridge at its relay.
                           maxLength: 246
                           minLength: 1
                           type: string
@@ -317,9 +317,9 @@ spec:
                       properties:
                         size:
                           description: |-
-                            size limits the changes, from 16Mi to 4Ti, and is reserved on the node's disk. Defaults to the smaller of 4Gi and
-                            the maxSize of the first policy rule that allows the mount; for a snapshot, to the size of the copy that it was
-                            taken of. An existing copy can grow, but does not shrink.
+                            size is the space for the changes, from 16Mi to 4Ti. It is reserved on the node's disk. Defaults to the smaller of
+                            4Gi and the maxSize of the first policy rule that allows the mount; for a fork, to the size of the copy that its
+                            snapshot was taken of. An existing copy can grow, but does not shrink.
                           maxLength: 32
                           type: string
                           x-kubernetes-validations:
@@ -328,8 +328,9 @@ spec:
                               && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))
                       type: object
                     empty:
-                      description: 'empty is a writable copy of nothing: a scratch
-                        directory with the size in copyOnWrite.'
+                      description: |-
+                        empty is a scratch directory on the node's disk: a writable copy that starts without files. copyOnWrite.size
+                        limits it.
                       type: object
                     git:
                       description: git is a commit of a Git repository.
@@ -519,11 +520,12 @@ spec:
                         rule: self.matches(r'^\d{1,10}:\d{1,10}$') && int(self.find(r'^\d+'))
                           <= 2147483647 && int(self.find(r'\d+$')) <= 2147483647
                     persistentVolumeClaim:
-                      description: persistentVolumeClaim is a claim of this namespace,
-                        or a directory in it.
+                      description: persistentVolumeClaim is a PersistentVolumeClaim
+                        of this namespace, or a directory in it.
                       properties:
                         claimName:
-                          description: claimName is the name of a claim in this namespace.
+                          description: claimName is the name of a PersistentVolumeClaim
+                            in this namespace.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -568,8 +570,8 @@ spec:
                       properties:
                         defaultMode:
                           description: |-
-                            defaultMode has the permission bits of the files, such as 0440 in YAML or 288 in JSON. The default is one with
-                            which ssh accepts a private key.
+                            defaultMode has the permission bits of the files, such as 0440 in YAML or 288 in JSON. By default they are
+                            strict enough for ssh to accept a private key.
                           format: int32
                           maximum: 511
                           minimum: 1
@@ -812,8 +814,8 @@ spec:
                         || e.operator == ''NotIn'' : e.operator == ''Exists'' || e.operator
                         == ''DoesNotExist'')'
                   uid:
-                    description: uid selects the Pod of that name only if it has this
-                      UID, and so no later one.
+                    description: uid restricts name to the Pod with this UID, so that
+                      a later Pod of the same name is not selected.
                     maxLength: 64
                     minLength: 1
                     type: string
@@ -828,8 +830,8 @@ spec:
               policy:
                 default: default
                 description: |-
-                  policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
-                  in all. The policy "default" needs either in all.
+                  policy is the name of the MountPolicy. The requester needs the RBAC verb "use" on it in this namespace, or the verb
+                  "delegate" from a ClusterRoleBinding. For the policy "default", "use" must come from a ClusterRoleBinding too.
                 maxLength: 253
                 minLength: 1
                 type: string
@@ -864,8 +866,9 @@ spec:
                 reason: WaitingForController
                 status: Unknown
                 type: Ready
-            description: status is the state of the mounts. It applies to the spec
-              if the Ready condition has its generation.
+            description: |-
+              status is the state of the mounts. It describes the current spec once the observedGeneration of the Ready
+              condition equals metadata.generation.
             minProperties: 1
             properties:
               conditions:
@@ -956,7 +959,8 @@ spec:
                       minLength: 1
                       type: string
                     size:
-                      description: size is the size of that copy.
+                      description: size is the space that the mounted copy reserves
+                        on the node's disk.
                       maxLength: 32
                       pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                       type: string
@@ -984,8 +988,8 @@ spec:
                 type: array
                 x-kubernetes-list-type: atomic
               pods:
-                description: 'pods has up to 20 of those Pods: first the ones with
-                  a failure, then the other ones that are not ready.'
+                description: 'pods has the state in up to 20 Pods: first the ones
+                  with a failure, then the other ones that are not ready.'
                 items:
                   description: PodStatus is the state of the object's mounts in one
                     Pod.
@@ -1006,8 +1010,8 @@ spec:
                         removed one.
                       type: boolean
                     reason:
-                      description: reason is that of the Pod's first mount that has
-                        failed, or else of the first that it waits for.
+                      description: reason is the reason of the Pod's first failed
+                        mount or, if none has failed, of its first pending one.
                       maxLength: 128
                       minLength: 1
                       type: string
@@ -1029,13 +1033,14 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               readyPods:
-                description: readyPods is the number of those that are ready.
+                description: readyPods is how many of the totalPods are ready.
                 format: int32
                 maximum: 2147483647
                 minimum: 1
                 type: integer
               summary:
-                description: summary has both numbers for kubectl get, such as "2/3".
+                description: summary is readyPods and totalPods for kubectl get, such
+                  as "2/3".
                 maxLength: 32
                 minLength: 1
                 type: string

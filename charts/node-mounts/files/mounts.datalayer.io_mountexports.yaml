@@ -18,8 +18,9 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          MountExport proves who asks for the changes in a MountSnapshot or a Workspace. Clients create one for each diff or
-          export. Its name is the SHA-256 of a token that can be used once; it is deleted then, or after five minutes.
+          MountExport authorizes one download of the changes in a MountSnapshot or a Workspace. For each diff or export, a
+          client chooses a random token, creates a MountExport whose name is the token's SHA-256, and sends the token to the
+          snapshot controller. The object is deleted when the token is used, or after five minutes.
         properties:
           apiVersion:
             description: |-
@@ -44,12 +45,12 @@ spec:
             properties:
               author:
                 description: |-
-                  author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
-                  author or an administrator may then change or delete the object.
+                  author is the requester, as `kubectl auth whoami` shows it. It is required unless the requester has the verb
+                  "delegate". If it is set, only the author or an administrator may change or delete the object.
                 properties:
                   groups:
-                    description: groups are the user's groups. Those that grant the
-                      rights suffice.
+                    description: groups are the user's groups. It is enough to list
+                      those through which the user has the required rights.
                     items:
                       maxLength: 512
                       type: string
@@ -67,8 +68,8 @@ spec:
               policy:
                 default: default
                 description: |-
-                  policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
-                  in all. The policy "default" needs either in all.
+                  policy is the name of the MountPolicy. The requester needs the RBAC verb "use" on it in this namespace, or the verb
+                  "delegate" from a ClusterRoleBinding. For the policy "default", "use" must come from a ClusterRoleBinding too.
                 maxLength: 253
                 minLength: 1
                 type: string
@@ -112,7 +113,7 @@ spec:
               rule: has(self.author) == has(oldSelf.author) && (!has(self.author)
                 || self.author.name == oldSelf.author.name)
           status:
-            description: status says where to send the token.
+            description: status names the Service to which the client sends its token.
             minProperties: 1
             properties:
               service:

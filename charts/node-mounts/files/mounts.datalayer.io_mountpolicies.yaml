@@ -64,8 +64,8 @@ spec:
             description: spec lists what is allowed. Everything else is refused.
             properties:
               allow:
-                description: allow has the rules. A mount is allowed if one of them
-                  allows all of it.
+                description: allow has the rules. A mount is allowed if a single rule
+                  allows its source and all its options.
                 items:
                   description: |-
                     Rule allows some mounts of exactly one source: home, sharedFolder, nfs, git, bucket, bridge, secret,
@@ -76,8 +76,9 @@ spec:
                     empty one matches nothing. A segment has at most one variable or "*".
                   properties:
                     allowExec:
-                      description: allowExec is whether the mount may allow executing
-                        files. If false, the mount must set it too. Defaults to true.
+                      description: |-
+                        allowExec is whether the mount may allow executing files. If false, only mounts that set allowExec to false are
+                        allowed. Defaults to true.
                       type: boolean
                     bridge:
                       description: bridge allows folders on users' computers.
@@ -192,8 +193,8 @@ spec:
                           x-kubernetes-list-type: atomic
                         workspaceNames:
                           description: workspaceNames are the Workspaces of other
-                            users that may be mounted, changed there, snapshotted
-                            and exported.
+                            users that a user may mount, write to, take snapshots
+                            of and export.
                           items:
                             description: NamePattern is a Pattern for one name.
                             maxLength: 512
@@ -269,7 +270,7 @@ spec:
                         reference:
                           description: |-
                             reference is a pattern, such as "ghcr.io/acme/**". Without a tag, it allows all tags and digests. Its registry
-                            must be literal, because a user's own registry could claim any image in the node's cache.
+                            must be literal, because a user's own registry could vouch for the digest of any image in the node's cache.
                           maxLength: 512
                           minLength: 1
                           type: string
@@ -329,8 +330,8 @@ spec:
                       type: array
                       x-kubernetes-list-type: atomic
                     persistentVolumeClaim:
-                      description: persistentVolumeClaim allows claims of the Pod's
-                        namespace.
+                      description: persistentVolumeClaim allows PersistentVolumeClaims
+                        of the Pod's namespace.
                       properties:
                         claimName:
                           description: claimName is a pattern, such as "data-$(user)"
@@ -422,9 +423,9 @@ spec:
                 x-kubernetes-list-type: atomic
               limits:
                 description: |-
-                  limits are the totals for each user. Exceeding one refuses new requests, and unmounts or deletes nothing. They
-                  apply to every object with an author or a user. For authors, they default to 100 objects, 16Gi of nodeDisk,
-                  8 holders and 32Gi stored.
+                  limits are the most that each user may have in a namespace. A request that would exceed one is refused; nothing
+                  is unmounted or deleted. They apply to every object with an author or a user. For authors, they default to
+                  100 objects, 16Gi of nodeDisk, 8 holders and 32Gi stored.
                 properties:
                   holders:
                     description: holders is the number of holder Pods that were started
@@ -511,7 +512,8 @@ spec:
             - namespaceSelector
             type: object
           status:
-            description: status counts the users of the policy.
+            description: status shows whether the policy is valid, and counts what
+              uses it.
             minProperties: 1
             properties:
               bindings:
@@ -592,7 +594,7 @@ spec:
                 minimum: 0
                 type: integer
               users:
-                description: users is the number of different users of those objects.
+                description: users is the number of different users of those MountBindings.
                 format: int32
                 maximum: 2147483647
                 minimum: 0

@@ -25,14 +25,15 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          MountRestriction tells admission who may create no more objects in the namespace of the same name. It exists only
-          while a limit is reached there, and only the controller writes it. It is cluster-scoped, so that the owner of that
-          namespace can neither change it nor keep it from being created.
+          MountRestriction lists the users who have reached a limit on objects in a namespace, so that admission can refuse
+          their new ones. It has the name of that namespace, and exists only while a limit is reached there. Only the
+          controller writes it. It is cluster-scoped, so that the owner of the namespace can neither change it nor keep it
+          from being created.
         properties:
           allAuthors:
             description: |-
               allAuthors is the message with which every new object with an author, and every new Secret of a bridge, is
-              refused. If it is unset, only the listed users are.
+              refused. If it is unset, only those of the listed users are refused.
             maxLength: 1024
             minLength: 1
             type: string
@@ -54,20 +55,21 @@ spec:
           metadata:
             type: object
           objectLimits:
-            description: objectLimits are those of the policies that select the namespace,
-              followed by the default for authors.
+            description: objectLimits has the limits.objects of each policy that selects
+              the namespace, followed by the default for authors.
             items:
               description: ObjectLimit is the limits.objects of a policy.
               properties:
                 objects:
-                  description: objects is its limit.
+                  description: objects is how many objects a user may have under that
+                    policy.
                   format: int32
                   maximum: 2147483647
                   minimum: 1
                   type: integer
                 policy:
                   description: policy is the name of a MountPolicy, or "*" for all
-                    others. That limit applies only to authors.
+                    others. The limit for "*" applies only to authors.
                   maxLength: 253
                   minLength: 1
                   type: string
@@ -85,8 +87,8 @@ spec:
               description: RestrictedUser is a user who has reached a limit.
               properties:
                 author:
-                  description: author is true if that is the name in spec.author,
-                    and false if it is a service's spec.user.
+                  description: author is true if the name is from spec.author, and
+                    false if it is from the spec.user that a service has set.
                   type: boolean
                 bridgeSecrets:
                   description: bridgeSecrets is the number of Secrets that the author

@@ -69,12 +69,12 @@ spec:
             properties:
               author:
                 description: |-
-                  author is the requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the
-                  author or an administrator may then change or delete the object.
+                  author is the requester, as `kubectl auth whoami` shows it. It is required unless the requester has the verb
+                  "delegate". If it is set, only the author or an administrator may change or delete the object.
                 properties:
                   groups:
-                    description: groups are the user's groups. Those that grant the
-                      rights suffice.
+                    description: groups are the user's groups. It is enough to list
+                      those through which the user has the required rights.
                     items:
                       maxLength: 512
                       type: string
@@ -131,8 +131,8 @@ spec:
               policy:
                 default: default
                 description: |-
-                  policy is the name of the MountPolicy. The requester needs the verb "use" on it in this namespace, or "delegate"
-                  in all. The policy "default" needs either in all.
+                  policy is the name of the MountPolicy. The requester needs the RBAC verb "use" on it in this namespace, or the verb
+                  "delegate" from a ClusterRoleBinding. For the policy "default", "use" must come from a ClusterRoleBinding too.
                 maxLength: 253
                 minLength: 1
                 type: string

@@ -37,8 +37,8 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          MountUsage shows what a user to whom limits apply has in a namespace. Its name is [Access.UserID]. Only the
-          controller writes it.
+          MountUsage shows how much one user has in a namespace, to compare with the limits of a MountPolicy. It exists only
+          for users to whom a limit applies, and only the controller writes it. Its name is a digest of the user's name.
         properties:
           apiVersion:
             description: |-
@@ -48,8 +48,8 @@ spec:
               More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
             type: string
           author:
-            description: author is true if that is the name in spec.author, and false
-              if it is a service's spec.user.
+            description: author is true if the name is from spec.author, and false
+              if it is from the spec.user that a service has set.
             type: boolean
           bridgeSecrets:
             description: bridgeSecrets is the number of Secrets that the author has
