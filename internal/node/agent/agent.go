@@ -93,9 +93,7 @@ func (a *Agent) Close() {
 			s.mu.Unlock()
 		}
 	}
-	for _, m := range a.cfg.Mounters {
-		m.Close()
-	}
+	a.cfg.Mounters.Close()
 	a.trees.Dir.Close()
 	a.cfg.Journal.Close()
 }

@@ -99,5 +99,5 @@ func (r *reconciler) budgetKeys(e journal.Entry) []deadline.Key {
 	if e.Record == nil {
 		return nil
 	}
-	return append(r.mounter(e.Identity).BudgetKeys(r.state.attachment(e)), mountcheck.PodKey(r.state.ref.UID))
+	return append(r.cfg.Mounters.BudgetKeys(r.state.attachment(e)), mountcheck.PodKey(r.state.ref.UID))
 }

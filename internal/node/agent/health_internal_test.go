@@ -108,7 +108,7 @@ func probingReconciler(t *testing.T, targets []string, result func(target string
 	}
 	t.Cleanup(trees.Close)
 	mounters := delivery.NewMounters(delivery.Config{})
-	mounters[grant.DeliveryBind] = scriptedProbes{mounters[grant.DeliveryBind], result}
+	mounters.ByDelivery[grant.DeliveryBind] = scriptedProbes{mounters.ByDelivery[grant.DeliveryBind], result}
 	r := testReconciler(Config{Budget: &deadline.Budget{}, Table: allMounted{}, StorageTimeout: time.Minute, Mounters: mounters}, entries...)
 	r.trees.Dir = trees
 	return r

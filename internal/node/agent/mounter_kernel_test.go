@@ -28,7 +28,7 @@ func (m memory) Mount(_ context.Context, g delivery.Grant) (delivery.Mount, erro
 func TestTheSmallestSourceCanBeMountedAndCopied(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Mounters = delivery.Mounters{grant.DeliveryBind: memory{table: n.Table}}
+	n.Mounters = delivery.ByDelivery{grant.DeliveryBind: memory{table: n.Table}}
 	p := enableCopyOnWrite(n).RunningPod("pod")
 	mustMount(p, home("new", "plain"), copyOf(dataset("new", "copy")))
 	for _, path := range []string{"plain/file", "copy/file"} {

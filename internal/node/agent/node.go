@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
@@ -115,8 +113,8 @@ func (a *Agent) findFault(ctx context.Context, table []mnt.Mount) string {
 
 // findMounterFault checks every mounter and returns the first problem, or "".
 func (a *Agent) findMounterFault(ctx context.Context, table []mnt.Mount) (fault string) {
-	for _, d := range slices.Sorted(maps.Keys(a.cfg.Mounters)) {
-		if err := a.cfg.Mounters[d].CheckNode(ctx, table); err != nil && fault == "" {
+	for _, checker := range a.cfg.Mounters.NodeCheckers() {
+		if err := checker.CheckNode(ctx, table); err != nil && fault == "" {
 			_, fault = delivery.Explain(err)
 		}
 	}

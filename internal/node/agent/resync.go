@@ -3,9 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
-	"maps"
 	"os"
-	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -60,16 +58,16 @@ func (a *Agent) Start(ctx context.Context) (uids []string, err error) {
 		s.mu.Unlock()
 		uids = append(uids, uid)
 	}
-	for _, d := range slices.Sorted(maps.Keys(a.cfg.Mounters)) {
-		a.cfg.Mounters[d].Start(ctx, delivery.Host{
+	a.cfg.Mounters.Start(ctx, func(d grant.Delivery) delivery.Host {
+		return delivery.Host{
 			Lifetime: a.jobs.lifetime, Clock: a.cfg.Clock, Enqueue: a.cfg.API.Enqueue, ReportDataLoss: a.reportDataLoss, ReportWarning: a.reportWarning,
 			Node: a.cfg.Policy.Node, AuditLog: a.cfg.AuditLog, RestartSplices: a.cfg.Processes.RestartSplices,
 			Clone: func(ctx context.Context, uid, target string, flags mnt.Flags) (mnt.Detached, error) {
 				return a.trees.Tree(uid).Clone(ctx, target, flags)
 			},
 			Attachments: func() []delivery.Attachment { return a.attachments(d) },
-		})
-	}
+		}
+	})
 	return uids, nil
 }
 
@@ -151,7 +149,7 @@ func (a *Agent) resync(ctx context.Context, due bool) error {
 			return nil
 		})
 	}
-	for _, m := range a.cfg.Mounters {
+	for _, m := range a.cfg.Mounters.Maintainers() {
 		go func() { // garbage collection may take longer than a resync
 			_ = panics.CatchAndLog(a.cfg.Log, func() error { m.Resync(a.jobs.lifetime); return nil })
 		}()

@@ -242,7 +242,7 @@ func (unmappable) Mount(_ context.Context, g delivery.Grant) (delivery.Mount, er
 func TestAnImageThatCannotBeIDMappedIsMountedWithAWarning(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Mounters, n.Policy.EnabledKinds[grant.KindImage] = delivery.Mounters{grant.DeliveryHolder: unmappable{}}, true
+	n.Mounters, n.Policy.EnabledKinds[grant.KindImage] = delivery.ByDelivery{grant.DeliveryHolder: unmappable{}}, true
 	n.Restart()
 	p := n.RunningPodInUserNamespace("pod", lowRange)
 	if st := mustMount(p, grant.Mount{Kind: grant.KindImage, Source: "example.org/tools:1", Target: "tools"}); !strings.Contains(st.Messages["tools"], "nobody") {

@@ -62,7 +62,7 @@ type Node struct {
 	Events     agent.Events
 	AuditLog   *slog.Logger
 	// Mounters replace the standard mounters of their deliveries.
-	Mounters delivery.Mounters
+	Mounters delivery.ByDelivery
 	// Metrics and Budget belong to the running agent.
 	Metrics *telemetry.Recorder
 	Budget  *deadline.Budget
@@ -126,7 +126,7 @@ func (n *Node) Restart() {
 		ClaimPath: n.Claim, NFS: n.NFS, Secrets: n.Secrets, Overlay: n.Overlay, Holders: n.HolderSettings(), Pods: n.API,
 		Checkouts: n.Checkouts, CloneTimeout: 5 * time.Minute, Supervisor: n.Supervisor, Runners: n.Runners,
 	})
-	maps.Copy(mounters, n.Mounters)
+	maps.Copy(mounters.ByDelivery, n.Mounters)
 	a, err := agent.New(ctx, agent.Config{
 		Policy: n.Policy, Root: n.Root, Kubelet: n.Kubelet, ClaimPath: n.Claim, BootID: n.BootID, StorageTimeout: n.StorageTimeout,
 		Mounters: mounters, Table: n.AgentTable, HostMounts: n.HostMounts, Processes: n.Processes, Budget: n.Budget,

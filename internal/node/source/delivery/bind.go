@@ -33,7 +33,10 @@ type Bind struct {
 	ambiguous atomic.Pointer[[]string]
 }
 
-var _ Mounter = (*Bind)(nil)
+var (
+	_ Mounter     = (*Bind)(nil)
+	_ NodeChecker = (*Bind)(nil)
+)
 
 // Traits implements Mounter.
 func (*Bind) Traits() Traits { return Traits{WaitingFor: "the shared volume has not responded yet"} }

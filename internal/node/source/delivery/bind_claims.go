@@ -78,7 +78,7 @@ func (b *Bind) openFirstClaim() (*beneath.Dir, error) {
 	return claim, nil
 }
 
-// CheckNode implements Mounter. It checks that every configured claim is mounted and has an
+// CheckNode implements NodeChecker. It checks that every configured claim is mounted and has an
 // unambiguous name. The checks run in parallel, so they take one timeout.
 func (b *Bind) CheckNode(ctx context.Context, table []mnt.Mount) error {
 	if b.Claim == "" {

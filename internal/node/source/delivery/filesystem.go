@@ -25,7 +25,10 @@ type Filesystem struct {
 	Budget *deadline.Budget
 }
 
-var _ Mounter = (*Filesystem)(nil)
+var (
+	_ Mounter  = (*Filesystem)(nil)
+	_ Budgeter = (*Filesystem)(nil)
+)
 
 const (
 	// threadsPerServer is how many threads may be blocked on one server, for existing mounts and
@@ -42,7 +45,7 @@ func (*Filesystem) Probe(_ context.Context, _ Attachment, inRoot RootFunc) error
 	return inRoot(mountcheck.Stat)
 }
 
-// BudgetKeys implements Mounter: all mounts of a server hang together. New mounts have a separate
+// BudgetKeys implements Budgeter: all mounts of a server hang together. New mounts have a separate
 // budget, because mounting uses further services such as the portmapper, whose failure does not
 // affect existing mounts.
 func (*Filesystem) BudgetKeys(a Attachment) []deadline.Key {

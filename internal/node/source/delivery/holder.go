@@ -32,8 +32,9 @@ type Holder struct {
 }
 
 var (
-	_ Mounter  = (*Holder)(nil)
-	_ Retainer = (*Holder)(nil)
+	_ Mounter    = (*Holder)(nil)
+	_ Maintainer = (*Holder)(nil)
+	_ Retainer   = (*Holder)(nil)
 )
 
 var errHolderLost = &grant.Refusal{
@@ -60,13 +61,13 @@ func (d *Holder) Retain(ctx context.Context, podUID string, used Used) error {
 	return nil
 }
 
-// Start implements Mounter.
+// Start implements Maintainer.
 func (d *Holder) Start(_ context.Context, host Host) {
 	d.host = host
 	d.anchors.Start(host.Lifetime, host.Enqueue)
 }
 
-// Resync implements Mounter.
+// Resync implements Maintainer.
 func (d *Holder) Resync(ctx context.Context) { d.anchors.Resync(ctx) }
 
 // Mount implements Mounter.

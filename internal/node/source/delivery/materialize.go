@@ -57,8 +57,10 @@ type Materialize struct {
 }
 
 var (
-	_ Mounter = (*Materialize)(nil)
-	_ Fetcher = (*Materialize)(nil)
+	_ Mounter    = (*Materialize)(nil)
+	_ Maintainer = (*Materialize)(nil)
+	_ Closer     = (*Materialize)(nil)
+	_ Fetcher    = (*Materialize)(nil)
 )
 
 var errNoStore = errors.New("repositories are not enabled on this agent")
@@ -68,7 +70,7 @@ func (d *Materialize) Traits() Traits {
 	return Traits{WaitingFor: "the repository is being fetched", Slow: true, ExtraTimeout: d.Timeout}
 }
 
-// Start implements Mounter. It opens the store.
+// Start implements Maintainer. It opens the store.
 func (d *Materialize) Start(ctx context.Context, host Host) {
 	d.attachments = host.Attachments
 	d.openStore(ctx)
@@ -218,7 +220,7 @@ func (d *Materialize) Progress(id plan.Identity) (phase string, bytes int64) {
 	return "", 0
 }
 
-// Resync implements Mounter. It retries opening the store and removes unused checkouts that exceed
+// Resync implements Maintainer. It retries opening the store and removes unused checkouts that exceed
 // the cache.
 func (d *Materialize) Resync(ctx context.Context) {
 	d.openStore(ctx)
@@ -230,7 +232,7 @@ func (d *Materialize) Resync(ctx context.Context) {
 	store.CollectGarbage(ctx)
 }
 
-// Close implements Mounter. It closes the store and leaves all checkouts on disk.
+// Close implements Closer. It closes the store and leaves all checkouts on disk.
 func (d *Materialize) Close() {
 	d.mu.Lock()
 	store := d.store

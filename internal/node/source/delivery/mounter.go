@@ -27,17 +27,22 @@ type Source interface {
 	Traits() Traits
 }
 
-// Mounter is all that the agent knows about a delivery. Its methods are called concurrently.
-// A Source that embeds Defaults is one.
+// Mounter is what every delivery can do with a mount. A Source that embeds Defaults is one. Its methods are called
+// concurrently.
+//
+// A delivery that needs more also implements Maintainer, Closer, NodeChecker, Budgeter, Fetcher, Retainer or Snapshotter.
 type Mounter interface {
 	Source
 	// Release frees the resources of a mount that has been unmounted. It may be called more than
-	// once for a mount, and before Start. With abort, a process may still be using the mount and
-	// should get errors from now on. The caller only logs the error; Resync must finish the cleanup.
+	// once for a mount, and before Maintainer.Start. With abort, a process may still be using the mount and
+	// should get errors from now on. The caller only logs the error; Maintainer.Resync must finish the cleanup.
 	Release(a Attachment, abort bool) error
-
-	HealthChecker
-	Lifecycle
+	// Probe contacts the storage of a mount and returns an error if the mount is dead. The agent
+	// calls it in every resync. It must access the mount only through inRoot.
+	Probe(ctx context.Context, a Attachment, inRoot RootFunc) error
+	// Status returns what the mounter knows about a mount without I/O. The agent calls it in every
+	// reconcile.
+	Status(a Attachment) Status
 }
 
 // ErrShared is the result of a Release that has not cut off open files, because other mounts need the filesystem.
@@ -63,23 +68,10 @@ type Traits struct {
 	MapsIDs bool
 }
 
-// HealthChecker determines whether attached mounts work.
-type HealthChecker interface {
-	// Probe contacts the storage of a mount and returns an error if the mount is dead. The agent
-	// calls it in every resync. It must access the mount only through inRoot.
-	Probe(ctx context.Context, a Attachment, inRoot RootFunc) error
-	// Status returns what the mounter knows about a mount without I/O. The agent calls it in every
-	// reconcile.
-	Status(a Attachment) Status
-	// BudgetKeys identifies the storage that the mount shares with others. Such mounts hang
-	// together, so they share a limit on blocked threads.
-	BudgetKeys(a Attachment) []deadline.Key
-}
-
 // RootFunc calls check with the root directory of a mount, under a timeout.
 type RootFunc func(check func(root *beneath.Dir) error) error
 
-// Status is the result of HealthChecker.Status.
+// Status is the result of Mounter.Status.
 type Status struct {
 	// Monitored is true if the mounter tracks the mount's health continuously. Otherwise Err
 	// is unset, and the result of the last Probe applies.
@@ -114,18 +106,33 @@ const (
 	RecoverByRemount
 )
 
-// Lifecycle manages the resources that a mounter keeps for its mounts, such as processes and files.
-type Lifecycle interface {
+// Maintainer is implemented by a Mounter that keeps resources for its mounts, such as processes and files.
+type Maintainer interface {
 	// Start adopts the resources that an earlier agent left. It is called once, before any Mount.
 	// If adoption fails, Start returns promptly and the mounter retries later.
 	Start(ctx context.Context, host Host)
+	// Resync frees unused resources. It is called periodically in a new goroutine, so calls may overlap.
+	Resync(ctx context.Context)
+}
+
+// Closer is implemented by a Mounter that has something to release when the agent stops.
+type Closer interface {
+	// Close must leave all mounts working.
+	Close()
+}
+
+// NodeChecker is implemented by a Mounter that needs something of the node.
+type NodeChecker interface {
 	// CheckNode returns an error if the mounter cannot mount anything on this node. That fails the
 	// agent's readiness probe but does not affect other mounters. table is the current mount table.
 	CheckNode(ctx context.Context, table []mnt.Mount) error
-	// Resync frees unused resources. It is called periodically in a new goroutine, so calls may overlap.
-	Resync(ctx context.Context)
-	// Close releases the mounter's own resources. All mounts must keep working.
-	Close()
+}
+
+// Budgeter is implemented by a Mounter whose mounts do not hang filesystem by filesystem.
+type Budgeter interface {
+	// BudgetKeys identifies the storage that the mount shares with others. Such mounts hang
+	// together, so they share a limit on blocked threads.
+	BudgetKeys(a Attachment) []deadline.Key
 }
 
 // Host is the agent as a mounter sees it.
@@ -190,7 +197,7 @@ type Snapshotter interface {
 	Save(ctx context.Context, a Attachment) (grant.Checkpoint, error)
 }
 
-// Defaults implements the optional methods of Mounter, for mounts that need no resources and are
+// Defaults implements the methods that Mounter adds to Source, for mounts that need no resources and are
 // healthy if their root directory can be read.
 type Defaults struct{}
 
@@ -204,20 +211,3 @@ func (Defaults) Probe(_ context.Context, _ Attachment, inRoot RootFunc) error {
 
 // Status reports that the mount is not monitored.
 func (Defaults) Status(Attachment) Status { return Status{} }
-
-// BudgetKeys returns the keys of the mount's filesystem.
-func (Defaults) BudgetKeys(a Attachment) []deadline.Key {
-	return mountcheck.FilesystemKeys(a.Record.Dev, a.Pod.UID)
-}
-
-// Start does nothing.
-func (Defaults) Start(context.Context, Host) {}
-
-// CheckNode returns nil.
-func (Defaults) CheckNode(context.Context, []mnt.Mount) error { return nil }
-
-// Resync does nothing.
-func (Defaults) Resync(context.Context) {}
-
-// Close does nothing.
-func (Defaults) Close() {}

@@ -3,6 +3,8 @@ package delivery
 import (
 	"context"
 	"log/slog"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -11,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/anchor"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -56,20 +59,31 @@ type HolderSettings struct {
 	HostMounts func() ([]mnt.Mount, error)
 }
 
-// Mounters holds one Mounter per delivery. It can be used by only one agent.
-type Mounters map[grant.Delivery]Mounter
+// ByDelivery has one Mounter for each delivery.
+type ByDelivery map[grant.Delivery]Mounter
+
+// Mounters holds the mounters of a node. It can be used by only one agent.
+type Mounters struct {
+	// ByDelivery may be changed before the agent starts, as tests do.
+	ByDelivery ByDelivery
+
+	// These two also keep something for the whole node, which the agent and its metrics ask for.
+	overlay *Overlay
+	process *Process
+}
 
 // NewMounters returns the mounters of all deliveries. That includes disabled ones, because mounts
 // from an earlier configuration must still be probed and released.
 func NewMounters(c Config) Mounters {
 	bind := &Bind{Table: c.Table, Claim: c.ClaimPath, ExtraClaims: c.ExtraClaims, Timeout: c.StorageTimeout, Budget: c.Budget}
 	git := &Materialize{Table: c.Table, Open: c.Checkouts, Timeout: c.CloneTimeout, Log: c.Log}
-	sources := Mounters{
+	process := &Process{Table: c.Table, Supervisor: c.Supervisor, Runners: c.Runners, Budget: c.Budget, Log: c.Log}
+	sources := ByDelivery{
 		grant.DeliveryBind:        bind,
 		grant.DeliveryFilesystem:  &Filesystem{Table: c.Table, NFS: c.NFS, Timeout: c.StorageTimeout, Budget: c.Budget},
 		grant.DeliveryMaterialize: git,
 		grant.DeliveryMemory:      &Memory{Table: c.Table, Secrets: c.Secrets},
-		grant.DeliveryProcess:     &Process{Table: c.Table, Supervisor: c.Supervisor, Runners: c.Runners, Budget: c.Budget, Log: c.Log},
+		grant.DeliveryProcess:     process,
 		grant.DeliveryHolder: &Holder{Pods: c.Pods, Config: anchor.Config{
 			Root: c.Holders.Root, Processes: c.Holders.Processes, HostMounts: c.Holders.HostMounts,
 			Table: c.Table, Threads: c.Budget, Timeout: c.StorageTimeout, Log: c.Log,
@@ -81,58 +95,76 @@ func NewMounters(c Config) Mounters {
 			return sources[grant.DeliveryHolder].Status(Attachment{Holder: ref}).Lease
 		},
 	}}
-	sources[grant.DeliveryOverlay], git.Copies = cow, cow.baseKeys
-	return sources
+	sources[grant.DeliveryOverlay] = cow
+	git.Copies = cow.baseKeys
+	return Mounters{ByDelivery: sources, overlay: cow, process: process}
 }
 
 // For returns the mounter of a grant. An unknown kind, from a newer agent's journal or a damaged
 // one, is treated as a bind mount so that it can be unmounted.
 func (m Mounters) For(id plan.Identity) Mounter {
-	if mounter, ok := m[id.Delivery()]; ok {
+	if mounter, ok := m.ByDelivery[id.Delivery()]; ok {
 		return mounter
 	}
-	return m[grant.DeliveryBind]
+	return m.ByDelivery[grant.DeliveryBind]
+}
+
+// deliveries returns the deliveries in a fixed order.
+func (m Mounters) deliveries() []grant.Delivery { return slices.Sorted(maps.Keys(m.ByDelivery)) }
+
+// implementing returns the mounters that implement the optional interface T.
+func implementing[T any](m Mounters) []T {
+	var found []T
+	for _, d := range m.deliveries() {
+		if mounter, ok := m.ByDelivery[d].(T); ok {
+			found = append(found, mounter)
+		}
+	}
+	return found
 }
 
 // Retainers returns the mounters that implement Retainer.
-func (m Mounters) Retainers() (all []Retainer) {
-	for _, mounter := range m {
-		if r, ok := mounter.(Retainer); ok {
-			all = append(all, r)
+func (m Mounters) Retainers() []Retainer { return implementing[Retainer](m) }
+
+// Maintainers returns the mounters that implement Maintainer.
+func (m Mounters) Maintainers() []Maintainer { return implementing[Maintainer](m) }
+
+// NodeCheckers returns the mounters that implement NodeChecker.
+func (m Mounters) NodeCheckers() []NodeChecker { return implementing[NodeChecker](m) }
+
+// Start starts each Maintainer, with the Host of its delivery.
+func (m Mounters) Start(ctx context.Context, hostOf func(grant.Delivery) Host) {
+	for _, d := range m.deliveries() {
+		if maintainer, ok := m.ByDelivery[d].(Maintainer); ok {
+			maintainer.Start(ctx, hostOf(d))
 		}
 	}
-	return all
+}
+
+// Close closes each Closer.
+func (m Mounters) Close() {
+	for _, closer := range implementing[Closer](m) {
+		closer.Close()
+	}
+}
+
+// BudgetKeys identifies the storage that a mount shares with others. That is its filesystem, unless its mounter is a
+// Budgeter.
+func (m Mounters) BudgetKeys(a Attachment) []deadline.Key {
+	if budgeter, ok := m.For(a.Identity).(Budgeter); ok {
+		return budgeter.BudgetKeys(a)
+	}
+	return mountcheck.FilesystemKeys(a.Record.Dev, a.Pod.UID)
 }
 
 // Bridges returns the number of mounted bridges, and how many of them are unreachable.
-func (m Mounters) Bridges() (mounted, unreachable int) {
-	if p, ok := m[grant.DeliveryProcess].(*Process); ok {
-		return p.Count(grant.KindBridge)
-	}
-	return 0, 0
-}
+func (m Mounters) Bridges() (mounted, unreachable int) { return m.process.Count(grant.KindBridge) }
 
 // Copies returns the writable copies of a Pod, sorted by target and ID.
-func (m Mounters) Copies(podUID string) []Copy {
-	if o, ok := m[grant.DeliveryOverlay].(*Overlay); ok && o.store != nil {
-		return o.store.Copies(podUID)
-	}
-	return nil
-}
+func (m Mounters) Copies(podUID string) []Copy { return m.overlay.describe(podUID) }
 
 // Reserve keeps size bytes of the node's disk for a Pod. The size 0 ends that.
-func (m Mounters) Reserve(podUID string, size int64) error {
-	if o, ok := m[grant.DeliveryOverlay].(*Overlay); ok && o.store != nil {
-		return o.store.Reserve(podUID, size)
-	}
-	return nil
-}
+func (m Mounters) Reserve(podUID string, size int64) error { return m.overlay.reserve(podUID, size) }
 
 // CopyOnWrite returns the node's budget for the mode cow and its use. The agent must have been started.
-func (m Mounters) CopyOnWrite() (usage nodeview.CopyOnWrite) {
-	if o, ok := m[grant.DeliveryOverlay].(*Overlay); ok && o.store != nil {
-		usage.Budget, usage.Used = o.store.Usage()
-		usage.Workspaces = o.store.Workspaces()
-	}
-	return usage
-}
+func (m Mounters) CopyOnWrite() nodeview.CopyOnWrite { return m.overlay.usage() }

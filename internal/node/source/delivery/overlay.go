@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
@@ -22,7 +23,7 @@ type Overlay struct {
 	Defaults
 	// Config has an empty Root if this process does not manage the node's views.
 	Config  overlay.Config
-	Sources Mounters
+	Sources ByDelivery
 	// FetchTimeout is how long a source may take to fetch a base.
 	FetchTimeout time.Duration
 
@@ -31,6 +32,8 @@ type Overlay struct {
 
 var (
 	_ Mounter     = (*Overlay)(nil)
+	_ Maintainer  = (*Overlay)(nil)
+	_ Closer      = (*Overlay)(nil)
 	_ Retainer    = (*Overlay)(nil)
 	_ Snapshotter = (*Overlay)(nil)
 )
@@ -56,7 +59,7 @@ func (d *Overlay) Load() (pods []plan.Ref, err error) {
 	return d.store.Pods(), nil
 }
 
-// Start implements Mounter.
+// Start implements Maintainer.
 func (d *Overlay) Start(_ context.Context, h Host) {
 	if d.store != nil {
 		d.store.Start(h.Lifetime, overlay.Host{Node: h.Node, Clock: h.Clock, AuditLog: h.AuditLog, Enqueue: h.Enqueue, RestartSplices: h.RestartSplices})
@@ -69,6 +72,28 @@ func (d *Overlay) baseKeys() map[string]string {
 		return map[string]string{}
 	}
 	return d.store.BaseKeys()
+}
+
+func (d *Overlay) describe(podUID string) []Copy {
+	if d.store == nil {
+		return nil
+	}
+	return d.store.Copies(podUID)
+}
+
+func (d *Overlay) reserve(podUID string, size int64) error {
+	if d.store == nil {
+		return nil
+	}
+	return d.store.Reserve(podUID, size)
+}
+
+func (d *Overlay) usage() (usage nodeview.CopyOnWrite) {
+	if d.store != nil {
+		usage.Budget, usage.Used = d.store.Usage()
+		usage.Workspaces = d.store.Workspaces()
+	}
+	return usage
 }
 
 // source returns the mounter of a kind's bases, or nil if they are empty.
@@ -200,14 +225,14 @@ func (d *Overlay) Save(ctx context.Context, a Attachment) (grant.Checkpoint, err
 	return d.store.Save(ctx, a.Pod.UID, a.Copy)
 }
 
-// Resync implements Mounter.
+// Resync implements Maintainer.
 func (d *Overlay) Resync(ctx context.Context) {
 	if d.store != nil {
 		d.store.Resync(ctx)
 	}
 }
 
-// Close implements Mounter.
+// Close implements Closer.
 func (d *Overlay) Close() {
 	if d.store != nil {
 		d.store.Close()

@@ -113,7 +113,11 @@ type Process struct {
 	lastUID   int
 }
 
-var _ Mounter = (*Process)(nil)
+var (
+	_ Mounter    = (*Process)(nil)
+	_ Maintainer = (*Process)(nil)
+	_ Budgeter   = (*Process)(nil)
+)
 
 // Traits implements Mounter. Without a supervisor, Release knows no process, and open files keep working.
 func (d *Process) Traits() Traits {

@@ -50,7 +50,7 @@ func (d *Process) Status(a Attachment) Status {
 	return status
 }
 
-// BudgetKeys implements Mounter. Processes hang independently, and a hung one blocks one thread per mount.
+// BudgetKeys implements Budgeter. Processes hang independently, and a hung one blocks one thread per mount.
 func (*Process) BudgetKeys(Attachment) []deadline.Key { return nil }
 
 // RecordProbe stores the result of probing the filesystem dev, for Health.

@@ -23,7 +23,7 @@ const (
 	recoverMaxBackoff = 30 * time.Second
 )
 
-// Start implements Mounter. It calls adoptAll, and retries in the background if that fails. In the
+// Start implements Maintainer. It calls adoptAll, and retries in the background if that fails. In the
 // meantime only Pods with process mounts have to wait.
 func (d *Process) Start(ctx context.Context, host Host) {
 	d.host = host
@@ -213,7 +213,7 @@ func (d *Process) findOrRegister(mounts []Attachment, c supervisor.Child, info s
 	return p
 }
 
-// Resync implements Mounter. It stops processes that serve no mount. They remain if an agent died while
+// Resync implements Maintainer. It stops processes that serve no mount. They remain if an agent died while
 // starting one, or if the request to stop one did not reach the supervisor.
 func (d *Process) Resync(ctx context.Context) {
 	if d.Supervisor == nil || !d.isRecovered() {

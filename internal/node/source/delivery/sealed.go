@@ -17,17 +17,17 @@ func SealedFile(name string, content []byte) (*os.File, error) {
 		fd, err = unix.MemfdCreate(name, flags)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("memfd_create: %w", err)
+		return nil, fmt.Errorf("creating a memfd: %w", err)
 	}
 	f := os.NewFile(uintptr(fd), name)
 	if _, err := f.Write(content); err != nil {
 		f.Close()
-		return nil, err
+		return nil, fmt.Errorf("writing the memfd: %w", err)
 	}
 	const seals = unix.F_SEAL_SEAL | unix.F_SEAL_SHRINK | unix.F_SEAL_GROW | unix.F_SEAL_WRITE
 	if _, err := unix.FcntlInt(f.Fd(), unix.F_ADD_SEALS, seals); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("seal: %w", err)
+		return nil, fmt.Errorf("sealing the memfd: %w", err)
 	}
 	return f, nil
 }
