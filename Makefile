@@ -30,7 +30,8 @@ TOOLS    := $(CACHE)/tools-$(TOOLS_ID)
 # Kubernetes, set KUBEBUILDER_ASSETS to the directory of its programs.
 KUBERNETES_PACKAGES := kubernetes-server==1.34.3 kubernetes-client==1.34.3 etcd==3.4.16
 KUBERNETES          := $(CACHE)/kubernetes-prebuilt-$(shell echo $(KUBERNETES_PACKAGES) | sha256sum | cut -c1-12)
-KUBEBUILDER_ASSETS  ?= $(KUBERNETES)/bin
+KUBERNETES_PROGRAMS := $(KUBERNETES)/programs-$(shell sha256sum tools/kubernetes-programs | cut -c1-12)
+KUBEBUILDER_ASSETS  ?= $(KUBERNETES_PROGRAMS)
 
 # The newest Kubernetes with etcd, as one binary that only `make test-newest` compiles. Keep the versions of
 # the modules that test/kubernetes/go.mod shares with go.mod equal: client-go is then compiled only once.
@@ -377,7 +378,7 @@ publish: $(RELEASE_TOOLS)/installed
 
 check-workflows: $(WORKFLOW_TOOLS)/installed ## lint the GitHub workflows and the release scripts (micromamba)
 	PATH="$(WORKFLOW_TOOLS)/bin:$$PATH" actionlint
-	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,emulate image-index publish release soak version wine)
+	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,emulate image-index kubernetes-programs publish release soak version wine)
 
 $(KUBERNETES)/installed:     PACKAGES = $(KUBERNETES_PACKAGES)
 $(RUNC)/installed:           PACKAGES = $(RUNC_PACKAGE)
@@ -437,9 +438,12 @@ clean: ## remove bin/ and dist/ (the tools stay in the cache)
 .PHONY: kubernetes
 kubernetes: ## install Kubernetes for the tests, and print KUBEBUILDER_ASSETS for a plain `go test` (micromamba)
 	@echo "KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS)"
-ifeq ($(KUBEBUILDER_ASSETS),$(KUBERNETES)/bin)
-kubernetes: $(KUBERNETES)/installed
+ifeq ($(KUBEBUILDER_ASSETS),$(KUBERNETES_PROGRAMS))
+kubernetes: $(KUBERNETES_PROGRAMS)
 endif
+
+$(KUBERNETES_PROGRAMS): | $(KUBERNETES)/installed
+	@tools/kubernetes-programs $(KUBERNETES)/bin $@
 
 # The version is linked in as upstream's build does it: kubectl and the API server compare versions.
 # Without inlining and DWARF, the packages that only this binary uses compile a fifth faster.

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -67,9 +66,6 @@ func start(t testing.TB, flags map[string]string) *Server {
 	env.ControlPlane.GetAPIServer().Path = filepath.Join(programs, "kube-apiserver")
 	// No controller runs to create the Pods' service accounts.
 	env.ControlPlane.GetAPIServer().Configure().Append("disable-admission-plugins", "ServiceAccount")
-	if hasFeatureGate(t, assets, "ImageVolume") { // the kind image needs it, and it is off by default before 1.35
-		env.ControlPlane.GetAPIServer().Configure().Set("feature-gates", "ImageVolume=true")
-	}
 	for name, value := range flags {
 		env.ControlPlane.GetAPIServer().Configure().Set(name, value)
 	}
@@ -91,17 +87,6 @@ func start(t testing.TB, flags map[string]string) *Server {
 		}
 	})
 	return &Server{env: env, Admin: cfg}
-}
-
-// hasFeatureGate reports whether the API server has a switch for a feature. It has none if it predates the feature, or
-// if the feature is always on.
-func hasFeatureGate(t testing.TB, assets, feature string) bool {
-	t.Helper()
-	help, err := exec.CommandContext(t.Context(), filepath.Join(assets, "kube-apiserver"), "--help").Output()
-	if err != nil {
-		t.Fatalf("kube-apiserver --help: %v", err)
-	}
-	return strings.Contains(string(help), feature+"=true|false")
 }
 
 // Kill kills the API server and leaves etcd running. A graceful stop would wait for open watches.
