@@ -26,6 +26,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"path/filepath"
 	"sync/atomic"
 
@@ -67,10 +68,11 @@ func New(ctx context.Context, cfg Config) (*Agent, error) {
 	dir, err := tree.OpenDir(filepath.Join(cfg.Root, "pods"))
 	if err != nil {
 		cfg.Journal.Close()
-		return nil, err
+		return nil, fmt.Errorf("opening the directory of the Pods' trees: %w", err)
 	}
 	trees := &tree.Node{
-		Dir: dir, Kubelet: cfg.Kubelet, VolumeName: cfg.Policy.VolumeName, Table: cfg.Table, Budget: cfg.Budget, StorageTimeout: cfg.StorageTimeout, Log: cfg.Log,
+		Dir: dir, Kubelet: cfg.Kubelet, VolumeName: cfg.Policy.VolumeName,
+		Table: cfg.Table, Budget: cfg.Budget, StorageTimeout: cfg.StorageTimeout, Log: cfg.Log,
 	}
 	lifetime, stop := context.WithCancel(ctx)
 	return &Agent{
@@ -89,7 +91,7 @@ func (a *Agent) Close() {
 	a.jobs.running.Wait()
 	for _, s := range a.pods.all() {
 		if s.mu.TryLock() {
-			s.tree.KeepBusy(a.jobs.lifetime, false)
+			s.tree.StopKeepingBusy()
 			s.mu.Unlock()
 		}
 	}

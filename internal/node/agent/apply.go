@@ -25,16 +25,15 @@ const (
 // apply reconciles a live Pod that has a grant annotation, and writes its status at most once.
 func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 	set := grant.Decode(*r.pod.Grant)
-	r.desired, r.problems = plan.Build(set, r.cfg.Policy.ForPod(r.pod)), problems{}
+	r.desired = plan.Build(set, r.cfg.Policy.ForPod(r.pod))
+	r.problems = problems{}
 	r.recordRequests(set)
 	r.state.user = r.pod.SecurityContext.User(r.cfg.Policy.Owner)
 	r.clearUndesiredFailures()
-	if problems := ptr.Deref(r.pod.HolderProblems, ""); problems != r.state.holderProblems {
-		r.state.holderProblems = problems
-		r.state.resetBackoffs() // the controller reports other problems, or none
-	}
+	r.observeHolderProblems()
 	r.cancelUndesiredJobs(r.desired.Mounts)
-	if r.state.request.observe(r.pod, r.cfg.Clock.Now()) {
+	isNewRequest := r.state.request.observe(r.pod, r.cfg.Clock.Now())
+	if isNewRequest {
 		r.startRequest()
 	}
 	if err := r.removeInvalidTree(ctx); err != nil {
@@ -44,16 +43,29 @@ func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 	steps := r.diff(r.desired)
 	r.reportRefusedMounts(r.desired.Refused)
 	// Revoke first: no limit or error may keep a revoked mount in the Pod.
-	revokeErr := errors.Join(r.revoke(ctx, steps.Revoke), r.retain(ctx, copies))
-	requeueAfter, err := r.finish(ctx, r.ensureMounts(ctx, steps))
-	return earliest(requeueAfter, r.treePoll), errors.Join(revokeErr, err)
+	revokeErr := r.revoke(ctx, steps.Revoke)
+	retainErr := r.retain(ctx, copies)
+	mountErr := r.ensureMounts(ctx, steps)
+	requeueAfter, err := r.finish(ctx, mountErr)
+	return earliest(requeueAfter, r.treePoll), errors.Join(revokeErr, retainErr, err)
 }
 
-// diff returns the steps from the Pod's mounts to desired. They replace the mounts that a mounter has excluded.
+// observeHolderProblems makes failed mounts due for a retry when the controller changes what it
+// reports about the Pod's holders, because the cause of their failure may be gone.
+func (r *reconciler) observeHolderProblems() {
+	reported := ptr.Deref(r.pod.HolderProblems, "")
+	if reported != r.state.holderProblems {
+		r.state.holderProblems = reported
+		r.state.resetBackoffs()
+	}
+}
+
+// diff returns the steps that lead from the Pod's mounts to the desired ones. A mount whose mounter
+// reports it as excluded is marked for unmounting first, so that the steps revoke and recreate it.
 func (r *reconciler) diff(desired plan.Plan) plan.Steps {
 	for _, m := range r.state.mounts.attached() {
 		if status := r.mountStatus(m); status.Excluded {
-			r.cfg.Events.Event(r.pod, true, ReasonUnmounted, m.target+" was unmounted: "+status.Err.Error())
+			r.emitWarning(ReasonUnmounted, m.target+" was unmounted: "+status.Err.Error())
 			m.beginUnmount()
 		}
 	}
@@ -65,7 +77,8 @@ func (r *reconciler) diff(desired plan.Plan) plan.Steps {
 func (r *reconciler) ensureMounts(ctx context.Context, steps plan.Steps) (err error) {
 	refusal := r.admitSet(steps)
 	r.problems.addRefusals(refusal, r.desired.Refused)
-	if r.state.mounts.count() == 0 && (refusal != nil || len(steps.Grant) == 0) {
+	nothingToMount := refusal != nil || len(steps.Grant) == 0
+	if nothingToMount && r.state.mounts.count() == 0 {
 		if needsEarlyTree(r.pod, r.cfg.Policy) {
 			r.treePoll, err = r.ensureEmptyTree(ctx)
 		}
@@ -81,38 +94,57 @@ func (r *reconciler) ensureMounts(ctx context.Context, steps plan.Steps) (err er
 		return err
 	}
 	if refusal == nil && r.node.cannotMount() == "" {
-		r.pollRefusedSecrets(ctx)
-		r.startJobs(steps.Grant)
-		err := r.attachResults(ctx)
-		if unwritable, ok := errors.AsType[*journalError](err); ok {
-			r.problems.add(grant.WholeSet, grant.CodeMountFailed, unwritable.Error())
-		} else if err != nil {
+		if err := r.createMounts(ctx, steps.Grant); err != nil {
 			return err
 		}
-		r.reportFetches()
 	}
 	return r.verify(ctx)
+}
+
+// createMounts starts the jobs that are due, and attaches the results that arrive in time. An
+// unwritable journal is recorded as a problem and not returned, so that existing mounts are still verified.
+func (r *reconciler) createMounts(ctx context.Context, missing []plan.Mount) error {
+	r.pollRefusedSecrets(ctx)
+	r.startJobs(missing)
+	err := r.attachResults(ctx)
+	if unwritable, ok := errors.AsType[*journalError](err); ok {
+		r.problems.add(grant.WholeSet, grant.CodeMountFailed, unwritable.Error())
+	} else if err != nil {
+		return err
+	}
+	r.reportFetches()
+	return nil
 }
 
 // admitSet returns the reason why the Pod can get no new mounts. If there is none, it reserves the
 // new mounts against the node's limit and returns nil.
 func (r *reconciler) admitSet(steps plan.Steps) *grant.Refusal {
 	existing := r.state.mounts.count()
+	// Reserve before checking, so that two Pods cannot both take the node's last free mounts.
 	others := r.reserve(existing + len(steps.Grant))
-	refusal := r.desired.SetRefusal
-	if reason := r.pod.Unsupported(r.cfg.Policy); reason != "" && len(r.desired.Mounts) > 0 {
-		refusal = &grant.Refusal{Key: grant.WholeSet, Code: grant.CodePodUnsupported, Message: reason}
-	}
-	if refusal == nil {
-		refusal = r.desired.CheckLimits(steps, r.spareCopies(), others, r.cfg.Policy)
-	}
-	if fault := r.node.cannotMount(); refusal == nil && fault != "" && len(steps.Grant) > 0 {
-		refusal = &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeMountFailed, Message: fault}
-	}
+	refusal := r.findSetRefusal(steps, others)
 	if refusal != nil {
 		r.reserve(existing)
 	}
 	return refusal
+}
+
+// findSetRefusal returns the first reason to refuse the whole set, or nil. others is the number of
+// mounts that the node's other Pods have reserved.
+func (r *reconciler) findSetRefusal(steps plan.Steps, others int) *grant.Refusal {
+	if reason := r.pod.Unsupported(r.cfg.Policy); reason != "" && len(r.desired.Mounts) > 0 {
+		return &grant.Refusal{Key: grant.WholeSet, Code: grant.CodePodUnsupported, Message: reason}
+	}
+	if r.desired.SetRefusal != nil {
+		return r.desired.SetRefusal
+	}
+	if refusal := r.desired.CheckLimits(steps, r.spareCopies(), others, r.cfg.Policy); refusal != nil {
+		return refusal
+	}
+	if fault := r.node.cannotMount(); fault != "" && len(steps.Grant) > 0 {
+		return &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeMountFailed, Message: fault}
+	}
+	return nil
 }
 
 // finish writes the status, unless a mount is pending, and returns the result of the reconcile.
@@ -142,9 +174,11 @@ func (r *reconciler) finish(ctx context.Context, err error) (time.Duration, erro
 	}
 	r.addMountProblems(r.problems)
 	defer r.auditRefusals()
-	if err == nil || notReady != "" {
+	mayBePending := err == nil || notReady != ""
+	if mayBePending {
 		r.updateStatusFile(ctx)
-		if requeueAfter, err := r.withholdStatus(ctx, notReady); requeueAfter > 0 {
+		requeueAfter, err := r.withholdStatus(ctx, notReady)
+		if requeueAfter > 0 {
 			return requeueAfter, err
 		}
 	}
@@ -152,10 +186,19 @@ func (r *reconciler) finish(ctx context.Context, err error) (time.Duration, erro
 		r.problems.add(grant.WholeSet, code, message)
 		r.updateStatusFile(ctx)
 	}
-	if err := r.writeStatus(ctx, r.state.buildStatus(r.desired.Hash, r.problems)); err != nil {
+	status := r.state.buildStatus(r.desired.Hash, r.problems)
+	if err := r.writeStatus(ctx, status); err != nil {
 		return 0, errors.Join(retryErr, err)
 	}
-	return r.requeueAfter(code == grant.CodeNotReady || r.problems.anyInvisible()), retryErr
+	delay := r.nextRetryDelay()
+	waitsForContainers := code == grant.CodeNotReady || r.problems.anyInvisible()
+	if waitsForContainers {
+		delay = earliest(delay, maxPollInterval)
+	}
+	if delay == 0 && r.problems.has(grant.WholeSet) {
+		delay = maxBackoff // a limit or a fault can clear without an event for this Pod
+	}
+	return delay, retryErr
 }
 
 // kubeletPollInterval returns when to check again on a Pod that is not ready for its mounts, or 0
@@ -175,12 +218,14 @@ func (r *reconciler) kubeletPollInterval() time.Duration {
 // addMountProblems adds the dead, failed, timed-out, held and unwritable mounts to found.
 func (r *reconciler) addMountProblems(found problems) {
 	for _, m := range r.state.mounts.all() {
-		switch f := m.failure; {
+		f := m.failure
+		switch {
 		case m.isDead() && f != nil && f.message != m.deadReason:
 			found.add(m.target, grant.CodeMountDead, m.deadReason+"; remounting failed: "+f.message)
 		case m.isDead():
 			found.add(m.target, grant.CodeMountDead, m.deadReason)
-		case f != nil && f.code == grant.CodeNotReady: // reported only after its timeout, and then as final
+		case f != nil && f.code == grant.CodeNotReady:
+			// The status is withheld until this mount's timeout has passed, so the result is final.
 			found.add(m.target, grant.CodeMountFailed, f.message)
 		case f != nil:
 			found.add(m.target, f.code, f.message)
@@ -201,25 +246,18 @@ func (r *reconciler) addMountProblems(found problems) {
 	}
 }
 
-// requeueAfter returns the delay until the next retry or remount is due, or 0 if only an event can
-// change anything. poll is true while the agent waits for kubelet or a container.
-func (r *reconciler) requeueAfter(poll bool) (delay time.Duration) {
-	within := func(d time.Duration) { delay = earliest(delay, max(d, minPollInterval)) }
+// nextRetryDelay returns the delay until the next retry or remount is due, or 0 if none is scheduled.
+func (r *reconciler) nextRetryDelay() (delay time.Duration) {
+	dueIn := func(d time.Duration) { delay = earliest(delay, max(d, minPollInterval)) }
 	now := r.cfg.Clock.Now()
 	for _, m := range r.state.mounts.all() {
 		switch {
-		case m.job != nil: // the job enqueues the Pod
+		case m.job != nil: // the job enqueues the Pod when it finishes
 		case m.failure != nil:
-			within(m.failure.nextAction().Sub(now))
+			dueIn(m.failure.nextAction().Sub(now))
 		case m.isDead() && r.mountStatus(m).NeedsRemount():
-			within(minRemountInterval - now.Sub(m.remountedAt))
+			dueIn(minRemountInterval - now.Sub(m.remountedAt))
 		}
-	}
-	if poll {
-		within(maxPollInterval)
-	}
-	if r.problems.has(grant.WholeSet) && delay == 0 {
-		return maxBackoff
 	}
 	return delay
 }

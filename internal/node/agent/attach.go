@@ -25,30 +25,33 @@ func (r *reconciler) attachAll(ctx context.Context, results []jobResult) error {
 	anyNew := false
 	for _, res := range results {
 		m := mounts.get(res.job.mount.Target())
+		// A dead mount whose new mount shows the same directory through the same holder would gain nothing.
+		unchanged := res.sameRoot && res.Holder == m.entry.Holder
 		switch {
 		case res.err != nil && !res.job.optional:
 			r.recordFailure(m, res, res.err)
-		case res.err != nil, res.sameRoot && res.Holder == m.entry.Holder:
+		case res.err != nil, unchanged:
 			res.done(false)
 			m.abort() // not a failure: the dead mount waits for its storage
 			m.clearFailure()
 		case res.sameRoot: // keep the old mount, with the files that are open in it
 			res.done(true)
 			m.recovered(res.Holder)
-			r.trySave()
+			r.tryWriteJournal()
 			r.log.Info("the mount works again", "target", m.target, "holder", res.Holder.Name)
 		case m.phase == phaseRemounting:
 			m.beginSwap(res.Holder)
 			ready = append(ready, res)
 		default:
 			m.beginAttach(mounts.nextOrder(), res.Holder, r.cfg.Clock.Now())
-			ready, anyNew = append(ready, res), true
+			ready = append(ready, res)
+			anyNew = true
 		}
 	}
 	if len(ready) == 0 {
 		return nil
 	}
-	if err := r.save(); err != nil {
+	if err := r.writeJournal(); err != nil {
 		for _, res := range ready {
 			res.done(false)
 			mounts.get(res.job.mount.Target()).abort()
@@ -60,33 +63,27 @@ func (r *reconciler) attachAll(ctx context.Context, results []jobResult) error {
 		return err
 	}
 	for _, res := range ready {
-		r.attachOne(ctx, mounts.get(res.job.mount.Target()), res)
+		m := mounts.get(res.job.mount.Target())
+		r.attachOne(ctx, m, res)
 	}
 	r.updateStatusFile(ctx)
-	r.trySave()
+	r.tryWriteJournal()
 	return nil
 }
 
 // attachOne attaches one mount and records the outcome.
 func (r *reconciler) attachOne(ctx context.Context, m *mountState, res jobResult) {
-	want, isRemount := res.job.mount, m.phase == phaseRemounting
+	want := res.job.mount
+	isRemount := m.phase == phaseRemounting
 	var rec mnt.Record
 	err := panics.CatchAndLog(r.log, func() (err error) {
-		for _, other := range r.state.mounts.targets() {
-			if !isRemount && other != m.target && grant.Overlap(other, m.target) {
-				res.done(false)
-				return fmt.Errorf("%w: %s is not unmounted yet", tree.ErrOccupied, other)
-			}
-		}
-		rec, err = r.state.tree.Attach(ctx, res.Detached, m.target, isRemount, res.done)
-		if flags := (delivery.Grant{Mount: want}).Flags(); err == nil && rec.Flags&flags != flags {
-			err = fmt.Errorf("the mount has the flags %s, but the grant requires %s", rec.Flags, flags)
-		}
+		rec, err = r.moveIntoTree(ctx, m, res)
 		return err
 	}, "target", m.target)
 	if err != nil {
 		r.recordFailure(m, res, err)
-		if !isRemount && !errors.Is(err, deadline.ErrHung) { // undoing would block too: the next reconcile does it
+		// After a timeout, undoing would block too, so the next reconcile does it.
+		if !isRemount && !errors.Is(err, deadline.ErrHung) {
 			r.undoAttach(ctx, m)
 		}
 		return
@@ -94,7 +91,7 @@ func (r *reconciler) attachOne(ctx context.Context, m *mountState, res jobResult
 	rec.Note = strings.Trim(res.Note+"; "+want.Note(), "; ")
 	if res.Warning != "" {
 		rec.Note = delivery.WarningPrefix + res.Warning
-		r.cfg.Events.Event(r.pod, true, ReasonWarning, m.target+": "+res.Warning)
+		r.emitWarning(ReasonWarning, m.target+": "+res.Warning)
 	}
 	old := m.entry
 	m.attached(rec, res.Holder, r.cfg.Clock.Now())
@@ -106,7 +103,7 @@ func (r *reconciler) attachOne(ctx context.Context, m *mountState, res jobResult
 	if !isRemount {
 		return
 	}
-	r.cfg.Events.Event(r.pod, true, ReasonRemounted, m.target+" was remounted after it had failed: "+m.entry.LastFailure)
+	r.emitWarning(ReasonRemounted, m.target+" was remounted after it had failed: "+m.entry.LastFailure)
 	if res.job.traits.AbortsOnRelease {
 		r.auditUnmounted(old)
 	} else {
@@ -114,9 +111,33 @@ func (r *reconciler) attachOne(ctx context.Context, m *mountState, res jobResult
 	}
 }
 
+// moveIntoTree attaches a job's mount at its target, or swaps it for the dead mount there, and
+// checks that it has the flags of its grant. It arranges for res.done to be called.
+func (r *reconciler) moveIntoTree(ctx context.Context, m *mountState, res jobResult) (mnt.Record, error) {
+	move := r.state.tree.Replace
+	if m.phase != phaseRemounting {
+		move = r.state.tree.Attach
+		for _, other := range r.state.mounts.targets() {
+			if other != m.target && grant.Overlap(other, m.target) {
+				res.done(false)
+				return mnt.Record{}, fmt.Errorf("%w: %s is not unmounted yet", tree.ErrOccupied, other)
+			}
+		}
+	}
+	rec, err := move(ctx, res.Detached, m.target, res.done)
+	if err != nil {
+		return mnt.Record{}, err
+	}
+	required := delivery.Grant{Mount: res.job.mount}.Flags()
+	if rec.Flags&required != required {
+		return mnt.Record{}, fmt.Errorf("the mount has the flags %s, but the grant requires %s", rec.Flags, required)
+	}
+	return rec, nil
+}
+
 // undoAttach removes what a failed attach has left. If that fails too, the next reconcile revokes it.
 func (r *reconciler) undoAttach(ctx context.Context, m *mountState) {
-	if err := r.state.tree.UnmountTarget(ctx, m.target, false); err != nil {
+	if err := r.state.tree.UnmountTarget(ctx, m.target); err != nil {
 		r.log.Error("undoing a failed grant", "target", m.target, "error", err)
 		return
 	}

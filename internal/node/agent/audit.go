@@ -14,7 +14,8 @@ import (
 func (r *reconciler) auditRecord(action audit.Action, m grant.Mount, code grant.Code) audit.Record {
 	ref := r.state.ref
 	return audit.Record{
-		Action: action, Node: cmp.Or(r.cfg.Policy.Node, r.state.journal.node), Namespace: ref.Namespace, Pod: ref.Name, PodUID: ref.UID, Mount: m, Code: code,
+		Action: action, Node: cmp.Or(r.cfg.Policy.Node, r.state.journal.node),
+		Namespace: ref.Namespace, Pod: ref.Name, PodUID: ref.UID, Mount: m, Code: code,
 	}
 }
 
@@ -22,10 +23,12 @@ func (r *reconciler) auditRecord(action audit.Action, m grant.Mount, code grant.
 func (r *reconciler) audit(action audit.Action, e journal.Entry, code grant.Code) {
 	id := e.Identity
 	rec := r.auditRecord(action, grant.Mount{
-		UID: e.Origin, Kind: id.Kind, Source: id.Source, Target: e.Target, Mode: id.Mode, Revision: id.Revision, Snapshot: id.Snapshot, User: id.User,
-		Workspace: id.Workspace,
+		UID: e.Origin, Kind: id.Kind, Source: id.Source, Target: e.Target, Mode: id.Mode,
+		Revision: id.Revision, Snapshot: id.Snapshot, User: id.User, Workspace: id.Workspace,
 	}, code)
-	rec.MountedAt, rec.Holder, rec.Digest, rec.Copy = e.MountedAt, e.Holder.Name, e.Holder.Digest, e.Copy
+	rec.MountedAt = e.MountedAt
+	rec.Holder, rec.Digest = e.Holder.Name, e.Holder.Digest
+	rec.Copy = e.Copy
 	audit.Log(r.cfg.AuditLog, rec)
 }
 
@@ -36,7 +39,8 @@ func (r *reconciler) auditUnmounted(e journal.Entry) {
 	}
 }
 
-// auditedRefusal identifies a refusal in the audit trail. The message distinguishes two invalid sources.
+// auditedRefusal identifies a refusal that is in the audit trail, so that it is logged only once. An
+// invalid source is left out of the record, so the message is kept to distinguish two of them.
 type auditedRefusal struct {
 	audit.Record
 	message string
@@ -54,8 +58,8 @@ func (r *reconciler) auditRefusals() {
 	var current []auditedRefusal
 	for _, key := range slices.Sorted(maps.Keys(r.problems)) {
 		p := r.problems[key]
-		wasMounted := p.code == grant.CodeHeld || p.code == grant.CodeMountDead || p.code == grant.CodeNotWritable || p.invisible
-		if wasMounted || p.code.Transient() || pending[key] != "" {
+		mayStillSucceed := p.code.Transient() || pending[key] != ""
+		if p.concernsExistingMount() || mayStillSucceed {
 			continue
 		}
 		for _, m := range r.refusedMounts(key, entries) {

@@ -30,7 +30,7 @@ var (
 	ErrForbidden = errors.New("the agent has no Role in the Pod's namespace")
 )
 
-// API is the agent's view of Kubernetes.
+// API is all that the agent needs from Kubernetes.
 type API interface {
 	// Pod returns a Pod of this node from the watch cache.
 	Pod(uid string) (plan.Pod, bool)

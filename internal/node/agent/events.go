@@ -42,10 +42,27 @@ type NoEvents struct{}
 // Event implements Events.
 func (NoEvents) Event(plan.Pod, bool, string, string) {}
 
+// emitWarning emits an Event of the type Warning about the Pod.
+func (r *reconciler) emitWarning(reason, message string) {
+	r.cfg.Events.Event(r.pod, true, reason, message)
+}
+
+// emitNormal emits an Event of the type Normal about the Pod.
+func (r *reconciler) emitNormal(reason, message string) {
+	r.cfg.Events.Event(r.pod, false, reason, message)
+}
+
 // emitStatusEvent emits the Event for a status that has been written.
 func (r *reconciler) emitStatusEvent(st grant.Status) {
-	reason := map[grant.State]string{grant.StateReady: ReasonReady, grant.StateDegraded: ReasonDegraded, grant.StateFailed: ReasonFailed}[st.State]
-	r.cfg.Events.Event(r.pod, st.State != grant.StateReady, reason, r.state.describe(st))
+	message := r.state.describe(st)
+	switch st.State {
+	case grant.StateReady:
+		r.emitNormal(ReasonReady, message)
+	case grant.StateDegraded:
+		r.emitWarning(ReasonDegraded, message)
+	case grant.StateFailed:
+		r.emitWarning(ReasonFailed, message)
+	}
 }
 
 // describe formats a status for an Event: its failures and unmounted copies, then its mounts with their sources.
@@ -56,7 +73,8 @@ func (s *podState) describe(st grant.Status) string {
 	}
 	for _, target := range st.Mounted {
 		id := s.mounts.get(target).entry.Identity
-		mounted = append(mounted, fmt.Sprintf("%s (%s)", target, cmp.Or(audit.RedactSource(id.Kind, id.Source), string(id.Kind))))
+		source := cmp.Or(audit.RedactSource(id.Kind, id.Source), string(id.Kind))
+		mounted = append(mounted, fmt.Sprintf("%s (%s)", target, source))
 	}
 	for _, c := range st.Copies {
 		if !c.Mounted {
@@ -78,11 +96,12 @@ func eventSubject(key string) string {
 }
 
 // reportRefusedMounts emits an Event for each mount that is about to be unmounted although no user has revoked it, as
-// when its kind is turned off. The status reads the same as for a grant that was never mounted.
+// when its kind is turned off. Only the Event shows that, because the status is the same as for a grant that was
+// never mounted.
 func (r *reconciler) reportRefusedMounts(refused []grant.Refusal) {
 	for _, refusal := range refused {
 		if r.state.mounts.get(refusal.Key).isAttached() {
-			r.cfg.Events.Event(r.pod, true, ReasonUnmounted, refusal.Key+" was unmounted, and no stored data was deleted: "+refusal.Message)
+			r.emitWarning(ReasonUnmounted, refusal.Key+" was unmounted, and no stored data was deleted: "+refusal.Message)
 		}
 	}
 }
@@ -90,13 +109,18 @@ func (r *reconciler) reportRefusedMounts(refused []grant.Refusal) {
 // reportWarning logs and emits a mount's warning, and has it written to the status.
 func (a *Agent) reportWarning(m delivery.Attachment, text string) {
 	a.cfg.Log.Warn("a mount has a warning", "pod", m.Pod, "target", m.Target, "warning", text)
-	a.cfg.Events.Event(plan.Pod{UID: m.Pod.UID, Namespace: m.Pod.Namespace, Name: m.Pod.Name}, true, ReasonWarning, m.Target+": "+text)
+	a.emitWarning(m.Pod, ReasonWarning, m.Target+": "+text)
 	a.cfg.API.Enqueue(m.Pod.UID)
 }
 
 // reportDataLoss logs and emits that writes to a mount were lost.
 func (a *Agent) reportDataLoss(m delivery.Attachment, reason string) {
 	a.cfg.Log.Error("content is lost", "pod", m.Pod, "target", m.Target, "reason", reason)
-	pod := plan.Pod{UID: m.Pod.UID, Namespace: m.Pod.Namespace, Name: m.Pod.Name}
-	a.cfg.Events.Event(pod, true, ReasonContentLost, fmt.Sprintf("%s has stopped, and some writes to it were not stored: %s", m.Target, reason))
+	a.emitWarning(m.Pod, ReasonContentLost, fmt.Sprintf("%s has stopped, and some writes to it were not stored: %s", m.Target, reason))
+}
+
+// emitWarning emits an Event of the type Warning about a Pod, outside of a reconcile.
+func (a *Agent) emitWarning(ref plan.Ref, reason, message string) {
+	pod := plan.Pod{UID: ref.UID, Namespace: ref.Namespace, Name: ref.Name}
+	a.cfg.Events.Event(pod, true, reason, message)
 }

@@ -38,15 +38,19 @@ func (f *failure) nextAction() time.Time {
 func (r *reconciler) recordFailure(m *mountState, res jobResult, err error) {
 	now := r.cfg.Clock.Now()
 	f := failure{identity: res.job.mount.Identity(), count: 1, since: now}
-	if last := m.failure; last != nil {
+	last := m.failure
+	if last != nil {
 		f.count, f.since = last.count+1, last.since
 	}
 	f.code, f.message = delivery.Explain(err)
 	f.retryAt = now.Add(delivery.Backoff(err, f.count))
 	if f.code == grant.CodeSecretRefused && f.identity.Secret != "" {
-		f.refusedSecret, f.pollSecretAt = res.secret, now // it may have been fixed during the attempt
+		f.refusedSecret = res.secret
+		f.pollSecretAt = now // it may have been fixed during the attempt
 	}
-	if last := m.failure; f.code != grant.CodeWorkspaceInUse || last == nil || last.message != f.message { // that is polled
+	// A workspace that is in use is retried at short intervals, which would flood the log.
+	repeatsWait := f.code == grant.CodeWorkspaceInUse && last != nil && last.message == f.message
+	if !repeatsWait {
 		r.log.Warn("grant failed", "target", m.target, "kind", f.identity.Kind, "code", f.code, "attempt", f.count, "error", err)
 	}
 	m.fail(f)
@@ -67,12 +71,16 @@ func (r *reconciler) pollRefusedSecrets(ctx context.Context) {
 	now := r.cfg.Clock.Now()
 	for _, m := range r.state.mounts.withFailure() {
 		f := m.failure
-		if f.pollSecretAt.IsZero() || now.Before(f.pollSecretAt) || !m.inBackoff(now) {
+		pollIsDue := !f.pollSecretAt.IsZero() && !now.Before(f.pollSecretAt)
+		if !pollIsDue || !m.inBackoff(now) {
 			continue
 		}
 		f.pollSecretAt = now.Add(secret.PollInterval)
 		data, err := r.cfg.Secrets.Read(ctx, r.state.secretRef(f.identity))
-		if !errors.Is(err, secret.ErrUnavailable) && (err != nil || !data.Equal(f.refusedSecret)) {
+		if errors.Is(err, secret.ErrUnavailable) {
+			continue // whether it has changed is unknown
+		}
+		if err != nil || !data.Equal(f.refusedSecret) {
 			f.retryAt = now
 		}
 	}

@@ -30,13 +30,23 @@ func (r *reconciler) updateHealth(ctx context.Context) error {
 		if status.Monitored {
 			setHealth(m, status.Err)
 		}
-		if rec, note := *m.entry.Record, delivery.WarningPrefix+status.Warning; status.Warning != "" && rec.Note != note {
-			rec.Note = note
-			m.updateRecord(rec)
-			r.trySave()
+		if status.Warning != "" {
+			r.recordWarning(m, status.Warning)
 		}
 	}
 	return nil
+}
+
+// recordWarning makes a mounter's warning the note of the mount, which the status shows.
+func (r *reconciler) recordWarning(m *mountState, warning string) {
+	rec := *m.entry.Record
+	note := delivery.WarningPrefix + warning
+	if rec.Note == note {
+		return
+	}
+	rec.Note = note
+	m.updateRecord(rec)
+	r.tryWriteJournal()
 }
 
 // mountStatus returns what the mounter knows about an attached mount.
@@ -44,6 +54,7 @@ func (r *reconciler) mountStatus(m *mountState) delivery.Status {
 	return r.mounter(m.entry.Identity).Status(r.state.attachment(m.entry))
 }
 
+// setHealth marks the mount as healthy if err is nil, and otherwise as dead for that reason.
 func setHealth(m *mountState, err error) {
 	if err == nil {
 		m.markHealthy()
@@ -63,7 +74,9 @@ func (r *reconciler) probeAll(ctx context.Context) {
 	for _, m := range r.state.mounts.attached() {
 		probes.Go(func() { // each goroutine modifies only its own m
 			err := panics.CatchAndLog(r.log, func() error { return r.probe(ctx, m.entry) }, "target", m.target)
-			if skipped := errors.Is(err, deadline.ErrQueueTimeout) || err != nil && ctx.Err() != nil; !skipped {
+			canceled := err != nil && ctx.Err() != nil
+			neverStarted := errors.Is(err, deadline.ErrQueueTimeout)
+			if !canceled && !neverStarted {
 				setHealth(m, err)
 			}
 			if err == nil {
@@ -74,21 +87,30 @@ func (r *reconciler) probeAll(ctx context.Context) {
 	probes.Wait()
 }
 
-// recheckAccess checks a mount that the Pod's user is not known to be able to write to: an adopted one,
-// or one whose permissions an administrator may have corrected.
+// recheckAccess checks whether the Pod's user can write to a mount, unless that is already known. It
+// is unknown for an adopted mount, and an administrator may have corrected the permissions of another.
 func (r *reconciler) recheckAccess(ctx context.Context, m *mountState) {
-	if user, ids := r.state.user, r.state.ids; user != nil && !m.writable && m.entry.Record.Flags&mnt.ReadOnly == 0 {
-		_, err := r.state.tree.Inspect(ctx, m.target, r.budgetKeys(m.entry), func(root *beneath.Dir) error { return mountcheck.Writable(root, *user, ids) })
-		m.recordAccess(err)
+	user := r.state.user
+	if user == nil || m.writable {
+		return
 	}
+	if m.entry.Record.Flags&mnt.ReadOnly != 0 {
+		return
+	}
+	ids := r.state.ids // the check may outlive the Pod's lock
+	check := func(root *beneath.Dir) error { return mountcheck.Writable(root, *user, ids) }
+	_, err := r.state.tree.Inspect(ctx, m.target, r.budgetKeys(m.entry), check)
+	m.recordAccess(err)
 }
 
+// probe asks the mounter to contact the storage of an attached mount, and returns why it is dead, or nil.
 func (r *reconciler) probe(ctx context.Context, e journal.Entry) error {
-	mounter, a := r.mounter(e.Identity), r.state.attachment(e)
-	if status := mounter.Status(a); status.NeedsRemount() {
-		return status.Err // it may still respond
+	mounter := r.mounter(e.Identity)
+	attachment := r.state.attachment(e)
+	if status := mounter.Status(attachment); status.NeedsRemount() {
+		return status.Err // the mount may still respond, so a probe would wrongly succeed
 	}
-	return mounter.Probe(ctx, a, func(check func(root *beneath.Dir) error) error {
+	return mounter.Probe(ctx, attachment, func(check func(root *beneath.Dir) error) error {
 		_, err := r.state.tree.Inspect(ctx, e.Target, r.budgetKeys(e), check)
 		return err
 	})
@@ -99,5 +121,6 @@ func (r *reconciler) budgetKeys(e journal.Entry) []deadline.Key {
 	if e.Record == nil {
 		return nil
 	}
-	return append(r.cfg.Mounters.BudgetKeys(r.state.attachment(e)), mountcheck.PodKey(r.state.ref.UID))
+	keys := r.cfg.Mounters.BudgetKeys(r.state.attachment(e))
+	return append(keys, mountcheck.PodKey(r.state.ref.UID))
 }

@@ -26,15 +26,28 @@ const (
 // disk space that no other limit counts.
 const maxHeldOnDisk = 8
 
-// holdsTooMany reports whether want must wait for held mounts, which a Pod could otherwise collect without end.
+// holdsTooMany reports whether the Pod holds so many revoked mounts that want must wait. Without this
+// limit, a Pod could collect them without end.
 func (r *reconciler) holdsTooMany(want plan.Mount) bool {
-	onDisk := func(id plan.Identity) bool {
-		_, fetched := r.mounter(id).(delivery.Fetcher)
-		return fetched || id.IsCopy()
+	if len(r.state.held.mounts) > r.cfg.Policy.MaxPerPod {
+		return true
 	}
-	all := r.state.held.mounts
-	costly := slices.DeleteFunc(slices.Clone(all), func(h journal.Held) bool { return !onDisk(h.Entry.Identity) })
-	return len(all) > r.cfg.Policy.MaxPerPod || onDisk(want.Identity()) && len(costly) > maxHeldOnDisk
+	if !r.usesNodeDisk(want.Identity()) {
+		return false
+	}
+	heldOnDisk := 0
+	for _, h := range r.state.held.mounts {
+		if r.usesNodeDisk(h.Entry.Identity) {
+			heldOnDisk++
+		}
+	}
+	return heldOnDisk > maxHeldOnDisk
+}
+
+// usesNodeDisk reports whether a mount keeps its files on the node's disk.
+func (r *reconciler) usesNodeDisk(id plan.Identity) bool {
+	_, isFetched := r.mounter(id).(delivery.Fetcher)
+	return isFetched || id.IsCopy()
 }
 
 // recheckInterval returns when to search again, or 0 if nothing is held.
@@ -50,7 +63,7 @@ func (r *reconciler) recordHeld(ctx context.Context, unmounted []journal.Held) {
 	for _, h := range r.stillHeld(ctx, unmounted) {
 		r.state.held.mounts = append(r.state.held.mounts, h)
 		r.audit(audit.Unmount, h.Entry, grant.CodeHeld)
-		r.cfg.Events.Event(r.pod, true, ReasonHeld, fmt.Sprintf("%s was revoked, but %s", h.Target, h.Reason))
+		r.emitWarning(ReasonHeld, fmt.Sprintf("%s was revoked, but %s", h.Target, h.Reason))
 		r.log.Error("mount is held", "target", h.Target, "reason", h.Reason)
 	}
 }
@@ -65,23 +78,25 @@ func (r *reconciler) recheckHeld(ctx context.Context) {
 	started := r.cfg.Clock.Now()
 	h.mounts = r.stillHeld(ctx, h.mounts)
 	h.searchTook = r.cfg.Clock.Since(started)
-	r.trySave()
+	r.tryWriteJournal()
 }
 
 // stillHeld returns the candidates that are held, each with its Reason, and reports the others as revoked.
 func (r *reconciler) stillHeld(ctx context.Context, candidates []journal.Held) []journal.Held {
-	q := held.Search{
+	search := held.Search{
 		Processes: r.cfg.Processes, Budget: r.cfg.Budget, Root: r.cfg.Root, PodUID: r.state.ref.UID,
 		Candidates: candidates, AlreadyHeld: r.state.held.mounts, OtherVolumes: r.pod.OtherMountPaths,
 	}
 	for _, m := range r.state.mounts.attached() {
-		q.Granted = append(q.Granted, *m.entry.Record)
+		search.Granted = append(search.Granted, *m.entry.Record)
 	}
-	return slices.DeleteFunc(q.Run(ctx), func(h journal.Held) bool {
-		if h.Reason == "" {
+	results := search.Run(ctx)
+	isFree := func(h journal.Held) bool { return h.Reason == "" }
+	for _, h := range results {
+		if isFree(h) {
 			r.reportRevoked(h.Target)
 			r.audit(audit.Unmount, h.Entry, "")
 		}
-		return h.Reason == ""
-	})
+	}
+	return slices.DeleteFunc(results, isFree)
 }

@@ -92,8 +92,12 @@ func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 		started: jr.cfg.Clock.Now(), cancel: cancel,
 		finished: make(chan struct{}), result: make(chan jobResult), exited: make(chan struct{}),
 	}
-	uid, ref, previous := s.ref.UID, s.secretRef(want.Identity()), m.canceledJob
-	g, deleted := delivery.Grant{Mount: want, Pod: s.ref, IDs: s.ids, Dead: j.replaces}, m.sourceDeleted
+	// Read the Pod's state now, because the goroutine does not hold s.mu.
+	g := delivery.Grant{Mount: want, Pod: s.ref, IDs: s.ids, Dead: j.replaces}
+	secretRef := s.secretRef(want.Identity())
+	previous := m.canceledJob
+	// A restored directory may get the inode number of the deleted one, and would then seem to be the same.
+	canCompareRoots := g.Dead != nil && !m.sourceDeleted
 	m.startJob(j)
 	jr.running.Go(func() {
 		defer close(j.exited)
@@ -101,16 +105,17 @@ func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 		if previous != nil {
 			<-previous // two jobs for one target would release each other's resources
 		}
-		res := jr.run(ctx, j, g, ref)
-		// A restored directory may get the inode number of the deleted one.
-		res.sameRoot = res.err == nil && g.Dead != nil && !deleted && jr.hasDeadRoot(ctx, res.Mount, g)
+		res := jr.run(ctx, j, g, secretRef)
+		if res.err == nil && canCompareRoots {
+			res.sameRoot = jr.hasDeadRoot(ctx, res.Mount, g)
+		}
 		close(j.finished)
 		select {
 		case s.jobFinished <- struct{}{}:
 		default: // a wakeup is already pending
 		}
 		if j.background.Load() {
-			jr.cfg.API.Enqueue(uid)
+			jr.cfg.API.Enqueue(g.Pod.UID)
 		}
 		select {
 		case j.result <- res:
@@ -123,19 +128,23 @@ func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 // run reads the grant's Secret and calls the mounter. It reads the Secret even if the kind does not
 // use one, so that naming a forbidden Secret never appears to work.
 func (jr *jobRunner) run(ctx context.Context, j *job, g delivery.Grant, ref secret.Ref) jobResult {
-	started, res := jr.cfg.Clock.Now(), jobResult{job: j}
+	started := jr.cfg.Clock.Now()
+	res := jobResult{job: j}
 	res.err = panics.CatchAndLog(jr.cfg.Log, func() (err error) {
 		if ref.Name != "" {
 			res.secret, err = jr.cfg.Secrets.Read(ctx, ref)
+			if err != nil {
+				return err
+			}
 			g.Credential = delivery.Credential{Ref: ref, Data: res.secret}
 		}
-		if err == nil {
-			res.Mount, err = jr.cfg.Mounters.Mount(ctx, g)
-		}
+		res.Mount, err = jr.cfg.Mounters.Mount(ctx, g)
 		return err
 	}, "uid", g.Pod.UID, "target", g.Target())
-	if res.err == nil && j.user != nil && !g.ReadOnly() {
-		res.access = jr.inRoot(ctx, res.Mount, g, func(root *beneath.Dir) error { return mountcheck.Writable(root, *j.user, g.IDs) })
+	needsWriteAccess := j.user != nil && !g.ReadOnly()
+	if res.err == nil && needsWriteAccess {
+		check := func(root *beneath.Dir) error { return mountcheck.Writable(root, *j.user, g.IDs) }
+		res.access = jr.inRoot(ctx, res.Mount, g, check)
 	}
 	res.took = jr.cfg.Clock.Since(started)
 	return res
@@ -188,17 +197,28 @@ func (r *reconciler) remountIsDue(m *mountState, want plan.Mount) bool {
 	if m.phase != phaseDead || m.entry.Identity != want.Identity() {
 		return false
 	}
-	// Moving a copy to its next holder fails writes that still succeed, so the status must say so first.
-	if m.entry.Holder.ID != "" && want.Identity().IsCopy() {
-		st, reported := statusFor(r.pod.Ready, r.desired.Hash)
-		if reported && slices.Contains(st.Mounted, m.target) && st.Failed[m.target] != grant.CodeMountDead {
-			return false
-		}
+	// Moving a copy to its next holder fails writes that still succeed, so the status must report the
+	// mount as dead first.
+	isCopyOnHolder := m.entry.Holder.ID != "" && want.Identity().IsCopy()
+	if isCopyOnHolder && r.isReportedAsWorking(m.target) {
+		return false
+	}
+	recoversByItself := r.mountStatus(m).Recovery == delivery.RecoverInPlace && !m.sourceDeleted
+	if recoversByItself {
+		return false
 	}
 	now := r.cfg.Clock.Now()
-	recoversByItself := r.mountStatus(m).Recovery == delivery.RecoverInPlace && !m.sourceDeleted
 	justRemounted := now.Sub(m.remountedAt) < minRemountInterval
-	return !recoversByItself && !justRemounted && !m.inBackoff(now) && !r.holdsTooMany(want)
+	if justRemounted || m.inBackoff(now) {
+		return false
+	}
+	return !r.holdsTooMany(want)
+}
+
+// isReportedAsWorking reports whether the Pod's current status lists target as mounted and not as dead.
+func (r *reconciler) isReportedAsWorking(target string) bool {
+	st, reported := statusFor(r.pod.Ready, r.desired.Hash)
+	return reported && slices.Contains(st.Mounted, target) && st.Failed[target] != grant.CodeMountDead
 }
 
 // blockedByHeld returns why a held mount keeps want from being mounted, or "".
@@ -221,15 +241,27 @@ func (r *reconciler) blockedByHeld(want plan.Mount) string {
 func (r *reconciler) blockedByGVisorCache(want plan.Mount) bool {
 	flags := delivery.Grant{Mount: want}.Flags()
 	conflicts := func(h journal.Held) bool {
-		source := h.Entry.Identity.Source
-		sameFiles := grant.Overlap(source, want.Source()) || source == "" && h.Target == want.Target()
-		if r.mounter(h.Entry.Identity).Traits().OwnFilesystem || r.mounter(want.Identity()).Traits().OwnFilesystem {
-			sameFiles = h.Target == want.Target()
-		}
-		return sameFiles && (h.Record.Flags^flags)&(mnt.ReadOnly|mnt.NoExec) != 0
+		permissionsDiffer := (h.Record.Flags^flags)&(mnt.ReadOnly|mnt.NoExec) != 0
+		return permissionsDiffer && r.mayShareFiles(h, want)
 	}
-	return slices.ContainsFunc(r.state.held.mounts, conflicts) &&
-		slices.ContainsFunc(r.cfg.Processes.ListCached(r.state.ref.UID), func(p procs.Process) bool { return p.Gofer })
+	if !slices.ContainsFunc(r.state.held.mounts, conflicts) {
+		return false
+	}
+	processes := r.cfg.Processes.ListCached(r.state.ref.UID)
+	return slices.ContainsFunc(processes, func(p procs.Process) bool { return p.Gofer })
+}
+
+// mayShareFiles reports whether want could show a file with the same device and inode as a held mount.
+func (r *reconciler) mayShareFiles(h journal.Held, want plan.Mount) bool {
+	sameTarget := h.Target == want.Target()
+	if r.mounter(h.Entry.Identity).Traits().OwnFilesystem || r.mounter(want.Identity()).Traits().OwnFilesystem {
+		return sameTarget
+	}
+	source := h.Entry.Identity.Source
+	if source == "" && sameTarget { // a mount that was found only in the mount table has no known source
+		return true
+	}
+	return grant.Overlap(source, want.Source())
 }
 
 // attachResults attaches the result of each job as it finishes. It returns when all remaining jobs
@@ -241,14 +273,16 @@ func (r *reconciler) attachResults(ctx context.Context) error {
 	for {
 		// Take results before checking for foreground jobs: a job that finished just before it was
 		// moved to the background does not enqueue the Pod.
-		if results := r.takeResults(); len(results) > 0 {
+		results := r.takeResults()
+		if len(results) > 0 {
 			if err := r.attachAll(ctx, results); err != nil {
 				return err
 			}
 			continue
 		}
 		running := r.state.mounts.withJob()
-		if !slices.ContainsFunc(running, func(m *mountState) bool { return !m.job.background.Load() }) {
+		inForeground := func(m *mountState) bool { return !m.job.background.Load() }
+		if !slices.ContainsFunc(running, inForeground) {
 			return ctx.Err()
 		}
 		select {
@@ -313,7 +347,7 @@ func (r *reconciler) reportFetches() {
 		if j := m.job; !j.fetchReported && r.isFetch(j) {
 			j.fetchReported = true
 			id := j.mount.Identity()
-			r.cfg.Events.Event(r.pod, false, ReasonFetching, fmt.Sprintf("%s: fetching %s at %s", m.target, id.Source, id.Revision))
+			r.emitNormal(ReasonFetching, fmt.Sprintf("%s: fetching %s at %s", m.target, id.Source, id.Revision))
 			r.log.Info("fetching", "target", m.target, "source", id.Source, "revision", id.Revision)
 		}
 	}

@@ -134,7 +134,8 @@ func (m *mountState) move(transition string, allowed edges) {
 	if next == phaseUnmounted && m.failure != nil {
 		next = phaseFailed
 	}
-	m.phase, m.entry.State = next, next.journalState()
+	m.phase = next
+	m.entry.State = next.journalState()
 	if next != phaseMounting && next != phaseRemounting {
 		m.job, m.entry.NextHolder = nil, holder.Ref{}
 	}
@@ -142,7 +143,9 @@ func (m *mountState) move(transition string, allowed edges) {
 		m.deadReason, m.sourceDeleted = "", false
 	}
 	if !m.inJournal() {
-		m.entry, m.order, m.seenBy, m.remountedAt = journal.Entry{}, 0, nil, time.Time{}
+		m.entry, m.order = journal.Entry{}, 0
+		m.seenBy = nil
+		m.remountedAt = time.Time{}
 	}
 }
 
@@ -206,12 +209,17 @@ func (m *mountState) beginSwap(from holder.Ref) {
 // attached records that the new mount, or the replacement of the dead one, is in the tree.
 func (m *mountState) attached(rec mnt.Record, from holder.Ref, now time.Time) {
 	if m.phase == phaseRemounting {
-		m.entry.Origin, m.entry.MountedAt = m.job.mount.Origin(), now.UTC()
-		m.entry.Remounts, m.entry.LastFailure = m.entry.Remounts+1, m.deadReason
-		m.remountedAt, m.seenBy = now, nil
+		m.entry.Origin = m.job.mount.Origin()
+		m.entry.MountedAt = now.UTC()
+		m.entry.Remounts++
+		m.entry.LastFailure = m.deadReason
+		m.remountedAt = now
+		m.seenBy = nil
 	}
 	m.move("attached", edges{phaseAttaching: phaseMounted, phaseRemounting: phaseMounted})
-	m.entry.Record, m.entry.Holder, m.failure, m.writable, m.unwritableReason = &rec, from, nil, false, ""
+	m.entry.Record, m.entry.Holder = &rec, from
+	m.failure = nil
+	m.writable, m.unwritableReason = false, ""
 }
 
 // recordCopy records which writable copy the attached mount shows.
@@ -220,7 +228,8 @@ func (m *mountState) recordCopy(id string) { m.entry.Copy = id }
 // recovered records that the job has found the dead mount to work again, through another holder.
 func (m *mountState) recovered(from holder.Ref) {
 	m.move("recovered", edges{phaseRemounting: phaseMounted})
-	m.entry.Holder, m.failure = from, nil
+	m.entry.Holder = from
+	m.failure = nil
 }
 
 // markDead records that the mount does not work, or updates the reason.
@@ -300,7 +309,8 @@ func (m *mountState) markSeen(containerID string) {
 	if m.seenBy == nil {
 		m.seenBy = map[string]bool{}
 	}
-	m.seenBy[containerID], m.entry.Verified = true, true
+	m.seenBy[containerID] = true
+	m.entry.Verified = true
 }
 
 // retainSeen forgets that the mount was seen by any container other than these.

@@ -72,9 +72,10 @@ func (n *nodeState) setFault(field *string, fault string) {
 func (a *Agent) checkNode(ctx context.Context) error {
 	table, err := a.cfg.Table.List()
 	if err != nil {
-		return err
+		return fmt.Errorf("reading the mount table: %w", err)
 	}
-	fault, mounterFault := a.findFault(ctx, table), ""
+	fault := a.findFault(ctx, table)
+	mounterFault := ""
 	if fault == "" {
 		mounterFault = a.findMounterFault(ctx, table)
 	}
@@ -83,7 +84,8 @@ func (a *Agent) checkNode(ctx context.Context) error {
 	defer n.mu.Unlock()
 	n.setFault(&n.fault, fault)
 	n.setFault(&n.mounterFault, mounterFault)
-	n.table, n.checkedAt = table, a.cfg.Clock.Now()
+	n.table = table
+	n.checkedAt = a.cfg.Clock.Now()
 	return nil
 }
 
@@ -114,7 +116,8 @@ func (a *Agent) findFault(ctx context.Context, table []mnt.Mount) string {
 // findMounterFault checks every mounter and returns the first problem, or "".
 func (a *Agent) findMounterFault(ctx context.Context, table []mnt.Mount) (fault string) {
 	for _, checker := range a.cfg.Mounters.NodeCheckers() {
-		if err := checker.CheckNode(ctx, table); err != nil && fault == "" {
+		err := checker.CheckNode(ctx, table)
+		if err != nil && fault == "" {
 			_, fault = delivery.Explain(err)
 		}
 	}

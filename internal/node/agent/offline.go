@@ -49,7 +49,9 @@ func OpenOffline(ctx context.Context, cfg Config) (*Offline, error) {
 		return nil, err
 	}
 	o := &Offline{agent: a}
-	if err := errors.Join(o.load(), a.loadRetained(ctx)); err != nil {
+	loadErr := o.load()
+	retainedErr := a.loadRetained(ctx)
+	if err := errors.Join(loadErr, retainedErr); err != nil {
 		a.Close()
 		return nil, err
 	}
@@ -64,7 +66,7 @@ func (o *Offline) load() error {
 	a := o.agent
 	table, err := a.cfg.Table.List()
 	if err != nil {
-		return err
+		return fmt.Errorf("reading the mount table: %w", err)
 	}
 	for _, dir := range []string{a.cfg.Root, a.cfg.Kubelet} {
 		if !mnt.IsShared(table, dir) {
@@ -79,9 +81,11 @@ func (o *Offline) load() error {
 		return err
 	}
 	// A publication blocks kubelet even if its tree and its record are lost.
+	kubeletPods := path.Join(a.cfg.Kubelet, "pods") + "/"
 	for _, m := range table {
-		uid, _, _ := strings.Cut(strings.TrimPrefix(m.Point, path.Join(a.cfg.Kubelet, "pods")+"/"), "/")
-		if m.Source == mnt.TreeSource && journal.ValidUID(uid) && m.Point == a.trees.Tree(uid).VolumePath() {
+		uid, _, _ := strings.Cut(strings.TrimPrefix(m.Point, kubeletPods), "/")
+		isPodVolume := journal.ValidUID(uid) && m.Point == a.trees.Tree(uid).VolumePath()
+		if isPodVolume && m.Source == mnt.TreeSource {
 			a.pods.add(uid)
 		}
 	}
@@ -130,7 +134,7 @@ func (o *Offline) Recover(ctx context.Context, uid string, force bool) (Recovery
 	}
 	table, err := a.cfg.Table.List()
 	if err != nil {
-		return rec, err
+		return rec, fmt.Errorf("reading the mount table: %w", err)
 	}
 	s.mu.Lock()
 	a.newReconciler(s, plan.Pod{}).adopt(ctx, table)
@@ -168,13 +172,16 @@ func (o *Offline) checkNotRunning(uid string) error {
 func (o *Offline) checkPIDNamespace() error {
 	own, err := os.Readlink(pidNamespacePath)
 	if err != nil {
+		return fmt.Errorf("identifying this process's PID namespace: %w", err)
+	}
+	ofAgent, err := o.agent.cfg.Journal.PIDNamespace()
+	if err != nil {
 		return err
 	}
-	agents, err := o.agent.cfg.Journal.PIDNamespace()
-	if err == nil && agents != own {
-		err = fmt.Errorf("the agent ran in another PID namespace (%s) than this one (%s)", agents, own)
+	if ofAgent != own {
+		return fmt.Errorf("the agent ran in another PID namespace (%s) than this one (%s)", ofAgent, own)
 	}
-	return err
+	return nil
 }
 
 // remainingMounts returns the Pod's mount points from a fresh mount table, independently of what
@@ -182,7 +189,7 @@ func (o *Offline) checkPIDNamespace() error {
 func (o *Offline) remainingMounts(uid string) ([]string, error) {
 	table, err := o.agent.cfg.Table.List()
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("reading the mount table after the release: %w", err)
 	}
 	t := o.agent.trees.Tree(uid)
 	volume := t.VolumePath()

@@ -48,13 +48,22 @@ type requestState struct {
 // delivered the write, makes no new request.
 func (q *requestState) observe(pod plan.Pod, now time.Time) (isNew bool) {
 	st, reported := statusFor(pod.Ready, grant.Decode(*pod.Grant).Hash)
-	statusRemoved := !reported && q.statusVersion != "" && q.statusVersion != pod.ResourceVersion
-	if isNew = q.since.IsZero() || q.annotation != *pod.Grant || statusRemoved; isNew {
+	changedSinceStatus := q.statusVersion != "" && q.statusVersion != pod.ResourceVersion
+	statusRemoved := changedSinceStatus && !reported
+	isFirst := q.since.IsZero()
+	isNew = isFirst || q.annotation != *pod.Grant || statusRemoved
+	if isNew {
+		q.annotation = *pod.Grant
+		q.since = now
+		q.statusVersion = ""
 		// If the status exists already, the start of the request is unknown and is not measured.
-		q.annotation, q.since, q.statusVersion, q.measured = *pod.Grant, now, "", reported
+		q.measured = reported
 	}
 	if reported {
-		q.statusVersion, q.measured = pod.ResourceVersion, q.measured || st.State == grant.StateReady
+		q.statusVersion = pod.ResourceVersion
+		if st.State == grant.StateReady {
+			q.measured = true
+		}
 	}
 	return isNew
 }
@@ -73,7 +82,8 @@ func (r *reconciler) startRequest() {
 	}
 	for _, want := range r.desired.Mounts {
 		m := r.state.mounts.get(want.Target())
-		if st.Failed[m.target] == grant.CodeMountFailed && m.failure == nil && !m.inJournal() {
+		hasNoResult := m.failure == nil && !m.inJournal()
+		if hasNoResult && st.Failed[m.target] == grant.CodeMountFailed {
 			m.restoreFailure(failure{identity: want.Identity(), code: grant.CodeMountFailed, message: st.Messages[m.target]})
 		}
 	}
@@ -93,13 +103,16 @@ func (r *reconciler) pendingMounts() (pending map[string]string, timeout time.Du
 	}
 	add := func(target, reason string, left time.Duration) {
 		if left > 0 {
-			pending[target], timeout = reason, earliest(timeout, left)
+			pending[target] = reason
+			timeout = earliest(timeout, left)
 		}
 	}
 	for _, m := range r.state.mounts.all() {
-		switch f := m.failure; {
+		f := m.failure
+		switch {
 		case m.inJournal(): // a mount that is being replaced is reported as dead
-		case f != nil && f.code == grant.CodeWorkspaceInUse: // most final saves are short
+		case f != nil && f.code == grant.CodeWorkspaceInUse:
+			// The previous Pod's final save is usually short, so wait a moment before reporting it.
 			add(m.target, f.message, progressDelay-r.cfg.Clock.Since(f.since))
 		case f != nil && f.code.Transient():
 			add(m.target, f.message, mountTimeout-r.cfg.Clock.Since(f.since))
@@ -115,22 +128,31 @@ func (r *reconciler) pendingMounts() (pending map[string]string, timeout time.Du
 func (r *reconciler) withholdStatus(ctx context.Context, notReady tree.NotReadyError) (time.Duration, error) {
 	pending, delay := r.pendingMounts()
 	st, reported := statusFor(r.pod.Ready, r.desired.Hash)
-	outdated := reported && (len(pending) > 0 || r.listsMissingMount(st))
-	if len(pending) > 0 {
-		delay = earliest(delay, r.requeueAfter(notReady != ""))
+	statusIsOutdated := false
+	if reported {
+		statusIsOutdated = len(pending) > 0 || r.listsMissingMount(st)
 	}
-	if poll := r.kubeletPollInterval(); notReady != "" && poll > 0 {
-		pending[grant.WholeSet], delay = string(notReady), earliest(delay, poll)
+	podIsWaiting := notReady != ""
+	if len(pending) > 0 {
+		delay = earliest(delay, r.nextRetryDelay())
+		if podIsWaiting {
+			delay = earliest(delay, maxPollInterval)
+		}
+	}
+	if poll := r.kubeletPollInterval(); podIsWaiting && poll > 0 {
+		pending[grant.WholeSet] = string(notReady)
+		delay = earliest(delay, poll)
 	}
 	if len(pending) == 0 {
 		return 0, nil
 	}
-	r.updateView(viewWaiting, nil)
-	if outdated {
+	r.updateView(viewWaiting)
+	if statusIsOutdated {
 		return delay, r.removeStatus(ctx)
 	}
-	if quiet := progressDelay - r.cfg.Clock.Since(r.state.request.since); quiet > 0 {
-		return min(delay, quiet), nil
+	untilProgressEvent := progressDelay - r.cfg.Clock.Since(r.state.request.since)
+	if untilProgressEvent > 0 {
+		return min(delay, untilProgressEvent), nil
 	}
 	if !reported {
 		r.reportProgress(pending)
@@ -154,6 +176,6 @@ func (r *reconciler) reportProgress(pending map[string]string) {
 	message := fmt.Sprintf("set %s is pending: %s; %s", r.desired.Hash, strings.Join(parts, "; "), r.state.describe(st))
 	if request := &r.state.request; message != request.lastProgress {
 		request.lastProgress = message
-		r.cfg.Events.Event(r.pod, false, ReasonPending, message)
+		r.emitNormal(ReasonPending, message)
 	}
 }

@@ -30,15 +30,17 @@ type podState struct {
 
 	// treeStuck is true if the Pod has no processes left but its publication cannot be unmounted.
 	treeStuck bool
-	// treeSeenBy holds the IDs of the running containers that checkEarlyStart has found to be in order.
+	// treeSeenBy holds the IDs of the running containers that are known not to have started before the
+	// tree was published.
 	treeSeenBy []string
 	// snapshots holds the job of each requested snapshot, by "NAME@UID".
 	snapshots map[string]*snapshotJob
-	// entries are those of the last grant annotation that was readable.
+	// entries are the entries of the last readable grant annotation. The status file is built from them.
 	entries []requestEntry
-	// holderProblems is the last value of that annotation.
+	// holderProblems is the last seen value of the annotation in which the controller reports why the
+	// Pod's holders cannot start.
 	holderProblems string
-	// unreserved is why the Pod lacks the disk space that it asks for, or "".
+	// unreserved is the reason why the disk space that the Pod requests is not reserved, or "".
 	unreserved string
 	// user is the user that the Pod runs as, or nil if that is unknown.
 	user *plan.User
@@ -68,7 +70,8 @@ type terminationState struct {
 	watching bool      // a goroutine is waiting for the Pod's processes to exit
 }
 
-// journalState holds the remaining fields of journal.Pod.
+// journalState holds the fields of the Pod's journal record that no other part of podState has, and
+// whether the record on disk is current.
 type journalState struct {
 	bootID, node string
 	dirty        bool // the last write failed
@@ -76,7 +79,11 @@ type journalState struct {
 
 func newPodState(uid, bootID string, trees *tree.Node) *podState {
 	return &podState{
-		ref: plan.Ref{UID: uid}, tree: trees.Tree(uid), journal: journalState{bootID: bootID}, snapshots: map[string]*snapshotJob{}, jobFinished: make(chan struct{}, 1),
+		ref:         plan.Ref{UID: uid},
+		tree:        trees.Tree(uid),
+		journal:     journalState{bootID: bootID},
+		snapshots:   map[string]*snapshotJob{},
+		jobFinished: make(chan struct{}, 1),
 	}
 }
 
@@ -94,7 +101,8 @@ func (s *podState) record() *journal.Pod {
 
 // restore is the inverse of record.
 func (s *podState) restore(j *journal.Pod) {
-	s.ref, s.journal.bootID, s.journal.node = j.Ref(), j.BootID, j.Node
+	s.ref = j.Ref()
+	s.journal.bootID, s.journal.node = j.BootID, j.Node
 	s.tree.Mount, s.tree.Publication, s.tree.StaleDevices = j.Tree, j.Publication, j.StaleDevices
 	s.held.mounts = j.Held
 	for _, m := range s.mounts.inJournal() {
@@ -103,13 +111,17 @@ func (s *podState) restore(j *journal.Pod) {
 		}
 	}
 	for _, e := range j.Mounts {
-		s.mounts.get(e.Target).adopt(e, s.mounts.nextOrder())
+		order := s.mounts.nextOrder()
+		s.mounts.get(e.Target).adopt(e, order)
 	}
 }
 
 // attachment describes a mount to its mounter. e.Record must not be nil.
 func (s *podState) attachment(e journal.Entry) delivery.Attachment {
-	return delivery.Attachment{Pod: s.ref, Target: e.Target, Identity: e.Identity, Record: *e.Record, Secret: s.secretRef(e.Identity), Holder: e.Holder, Copy: e.Copy}
+	return delivery.Attachment{
+		Pod: s.ref, Target: e.Target, Identity: e.Identity, Record: *e.Record,
+		Secret: s.secretRef(e.Identity), Holder: e.Holder, Copy: e.Copy,
+	}
 }
 
 // secretRef returns the Secret that a grant names. Its Name is "" if the grant names none.

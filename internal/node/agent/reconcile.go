@@ -16,7 +16,7 @@ import (
 // conflictBackoff is the requeue delay after ErrConflict. The watch event usually arrives sooner.
 const conflictBackoff = 100 * time.Millisecond
 
-// maxBackoff is the requeue delay of a Pod that only a change without an event can help.
+// maxBackoff is the requeue delay of a Pod that waits for a change which causes no watch event.
 const maxBackoff = 30 * time.Second
 
 // reconciler performs one reconcile or resync of one Pod, while state.mu is held.
@@ -36,11 +36,14 @@ type reconciler struct {
 	// Set by apply.
 	desired  plan.Plan
 	problems problems
-	treePoll time.Duration // the result of ensureEmptyTree
+	treePoll time.Duration // when to try again to publish the empty tree, or 0
 }
 
 func (a *Agent) newReconciler(s *podState, pod plan.Pod) *reconciler {
-	return &reconciler{cfg: a.cfg, trees: a.trees, node: a.node, pods: a.pods, jobs: a.jobs, pod: pod, state: s, log: a.cfg.Log.With("pod", s.ref)}
+	return &reconciler{
+		cfg: a.cfg, trees: a.trees, node: a.node, pods: a.pods, jobs: a.jobs,
+		pod: pod, state: s, log: a.cfg.Log.With("pod", s.ref),
+	}
 }
 
 // Reconcile brings the mounts and the status of one Pod up to date. The caller must call it again
@@ -50,8 +53,8 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 	pod, found := a.cfg.API.Pod(uid)
 	s := a.pods.get(uid)
 	if s == nil {
-		needsAgent := found && (pod.Grant != nil || pod.Discards != nil || reportsOnStorage(pod) || needsEarlyTree(pod, a.cfg.Policy))
-		if !needsAgent || !journal.ValidUID(uid) {
+		isOurs := found && a.needsAgent(pod)
+		if !isOurs || !journal.ValidUID(uid) {
 			return 0, nil
 		}
 		s = a.pods.add(uid)
@@ -63,33 +66,45 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 	}
 	r := a.newReconciler(s, pod)
 	defer func() {
-		err = errors.Join(err, r.retain(ctx, delivery.Retention{}))
+		retainErr := r.retain(ctx, delivery.Retention{})
+		err = errors.Join(err, retainErr)
 		s.mounts.prune()
 		s.lastReconcile = a.reconciles.Add(1)
 	}()
 	if s.journal.dirty {
-		r.trySave()
+		r.tryWriteJournal()
 	}
 	r.recheckHeld(ctx)
-	retry := r.reserveDisk()
-	requeueAfter, err = r.dispatch(ctx, found)
+	reserveRetry := r.reserveDisk()
+	if found && pod.Node == a.cfg.Policy.Node {
+		requeueAfter, err = r.dispatch(ctx)
+	} else {
+		requeueAfter, err = r.reconcileMissing(ctx)
+	}
 	if errors.Is(err, ErrConflict) {
 		return conflictBackoff, nil
 	}
-	return earliest(earliest(requeueAfter, retry), s.held.recheckInterval()), errors.Join(err, r.reconcileSnapshots(ctx))
+	requeueAfter = earliest(requeueAfter, reserveRetry)
+	requeueAfter = earliest(requeueAfter, s.held.recheckInterval())
+	snapshotErr := r.reconcileSnapshots(ctx)
+	return requeueAfter, errors.Join(err, snapshotErr)
 }
 
-// dispatch selects what to do from the Pod's lifecycle. cached is false if the watch cache lacks it.
-func (r *reconciler) dispatch(ctx context.Context, cached bool) (time.Duration, error) {
+// needsAgent reports whether the agent has anything to do for a Pod of which it has no state yet.
+func (a *Agent) needsAgent(pod plan.Pod) bool {
+	hasRequest := pod.Grant != nil || pod.Discards != nil
+	return hasRequest || reportsOnStorage(pod) || needsEarlyTree(pod, a.cfg.Policy)
+}
+
+// dispatch selects what to do from the lifecycle of a Pod that the watch cache has.
+func (r *reconciler) dispatch(ctx context.Context) (time.Duration, error) {
 	switch {
-	case !cached || r.pod.Node != r.cfg.Policy.Node:
-		return r.reconcileMissing(ctx)
 	case r.pod.Finished, r.pod.Terminating:
 		return r.reconcileStopping(ctx)
 	case r.pod.Grant == nil && needsEarlyTree(r.pod, r.cfg.Policy):
 		return r.reconcileIdle(ctx)
 	case r.pod.Grant == nil:
-		return r.release(ctx, true, false)
+		return r.release(ctx, podUngranted)
 	}
 	return r.apply(ctx)
 }
@@ -100,13 +115,19 @@ func needsEarlyTree(pod plan.Pod, pol plan.Policy) bool {
 }
 
 // reconcileIdle handles a pooled Pod without a grant. It unmounts everything and publishes the empty
-// tree. The Pod's status has a failure while it could not receive mounts, so that it need not be handed out.
+// tree. If the Pod could not receive mounts, its status reports that, so that its pool can avoid handing it out.
 func (r *reconciler) reconcileIdle(ctx context.Context) (time.Duration, error) {
 	s := r.state
 	r.cancelUndesiredJobs(nil)
 	s.request.refusals = nil
-	if err := errors.Join(r.removeInvalidTree(ctx), r.revoke(ctx, s.mounts.targets()), r.retain(ctx, r.beginDiscards())); err != nil || len(s.held.mounts) > 0 {
-		return 0, errors.Join(err, r.reportUnreleased(ctx, true))
+	// Each step runs even if an earlier one has failed.
+	treeErr := r.removeInvalidTree(ctx)
+	revokeErr := r.revoke(ctx, s.mounts.targets())
+	copies := r.beginDiscards()
+	retainErr := r.retain(ctx, copies)
+	if err := errors.Join(treeErr, revokeErr, retainErr); err != nil || len(s.held.mounts) > 0 {
+		statusErr := r.reportUnreleased(ctx)
+		return 0, errors.Join(err, statusErr)
 	}
 	r.reserve(0)
 	if s.request.since.IsZero() {
@@ -119,8 +140,9 @@ func (r *reconciler) reconcileIdle(ctx context.Context) (time.Duration, error) {
 		found.addRefusals(refusal, nil)
 		return 0, r.writeStatus(ctx, s.buildStatus("", found))
 	}
-	r.updateView(viewWaiting, nil)
-	return poll, errors.Join(err, r.reportUngranted(ctx))
+	r.updateView(viewWaiting)
+	statusErr := r.reportUngranted(ctx)
+	return poll, errors.Join(err, statusErr)
 }
 
 // mounter returns the mounter for a grant.
@@ -128,8 +150,11 @@ func (r *reconciler) mounter(id plan.Identity) delivery.Mounter { return r.cfg.M
 
 // earliest returns the shorter of two delays, where 0 means never.
 func earliest(a, b time.Duration) time.Duration {
-	if a == 0 || b == 0 {
-		return a + b
+	if a == 0 {
+		return b
+	}
+	if b == 0 {
+		return a
 	}
 	return min(a, b)
 }

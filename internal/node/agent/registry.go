@@ -51,7 +51,7 @@ func (r *podRegistry) remove(uid string) {
 	r.updateGauges()
 }
 
-// all returns a snapshot of the Pods by UID.
+// all returns the Pods by UID, in a map that the caller owns.
 func (r *podRegistry) all() map[string]*podState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -70,7 +70,7 @@ func (r *podRegistry) reserve(s *podState, n int) (others int) {
 	return others
 }
 
-// setView replaces the Pod's view. If v has no status, the previous one is kept.
+// setView replaces the Pod's entry in the node view. If v has no status, the previous one is kept.
 func (r *podRegistry) setView(s *podState, v nodeview.Pod) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -99,7 +99,7 @@ func (r *podRegistry) views() []nodeview.Pod {
 	return out
 }
 
-// updateGauges requires r.mu.
+// updateGauges sets the gauges to the totals of all Pods. It requires r.mu.
 func (r *podRegistry) updateGauges() {
 	var pods, leaked, held int
 	mounts := make(map[grant.Kind]int)

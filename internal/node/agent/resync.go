@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"time"
 
@@ -35,6 +36,7 @@ const (
 // Start adopts the mounts that an earlier agent left, from the journal and the mount table, and
 // starts the mounters. It mounts and unmounts nothing. The caller must reconcile the returned Pods.
 func (a *Agent) Start(ctx context.Context) (uids []string, err error) {
+	// An unwritable journal is a fault of the node, but must not keep the agent from unmounting.
 	if err := a.savePIDNamespace(); err != nil && !isJournalError(err) {
 		return nil, err
 	}
@@ -42,7 +44,9 @@ func (a *Agent) Start(ctx context.Context) (uids []string, err error) {
 	if err != nil {
 		a.cfg.Log.Error("some records cannot be read: the mounts of those Pods will be recreated", "error", err)
 	}
-	if err := errors.Join(a.loadPods(records), a.loadRetained(ctx)); err != nil {
+	podsErr := a.loadPods(records)
+	retainedErr := a.loadRetained(ctx)
+	if err := errors.Join(podsErr, retainedErr); err != nil {
 		return nil, err
 	}
 	if err := a.checkNode(ctx); err != nil {
@@ -78,7 +82,7 @@ func (a *Agent) loadPods(records []journal.Pod) error {
 	}
 	trees, err := os.ReadDir(a.trees.Dir.Path())
 	if err != nil {
-		return err
+		return fmt.Errorf("listing the Pods' trees: %w", err)
 	}
 	for _, t := range trees {
 		if journal.ValidUID(t.Name()) {
@@ -105,7 +109,8 @@ func (a *Agent) attachments(d grant.Delivery) []delivery.Attachment {
 
 // Run calls Resync periodically, and as soon as a fault of the node changes, until ctx is canceled.
 func (a *Agent) Run(ctx context.Context) error {
-	for last := a.cfg.Clock.Now(); ; {
+	lastResync := a.cfg.Clock.Now()
+	for {
 		interval := ResyncInterval
 		if a.Fault() != "" {
 			interval = faultCheckInterval
@@ -115,11 +120,12 @@ func (a *Agent) Run(ctx context.Context) error {
 			return ctx.Err()
 		case <-a.cfg.Clock.After(interval):
 		}
-		due := a.cfg.Clock.Since(last) >= ResyncInterval
-		if due {
-			last = a.cfg.Clock.Now()
+		step := a.resyncIfFaultChanged
+		if a.cfg.Clock.Since(lastResync) >= ResyncInterval {
+			step = a.Resync
+			lastResync = a.cfg.Clock.Now()
 		}
-		if err := panics.CatchAndLog(a.cfg.Log, func() error { return a.resync(ctx, due) }); err != nil {
+		if err := panics.CatchAndLog(a.cfg.Log, func() error { return step(ctx) }); err != nil {
 			a.cfg.Log.Error("resync failed", "error", err)
 		}
 	}
@@ -128,30 +134,63 @@ func (a *Agent) Run(ctx context.Context) error {
 // Resync detects changes that cause no event: mounts that another process created or unmounted,
 // storage that stopped responding, and faults of the node. It reads the mount table once, and
 // enqueues every Pod.
-func (a *Agent) Resync(ctx context.Context) error { return a.resync(ctx, true) }
-
-// resync checks the node. It goes on to the Pods only if that is due or the node's fault has changed,
-// because their probes contact every server and read every mounted Secret.
-func (a *Agent) resync(ctx context.Context, due bool) error {
-	round, fault := resyncRound{reconciles: a.reconciles.Load()}, a.Fault()
-	if err := a.checkNode(ctx); err != nil || !due && a.Fault() == fault {
+func (a *Agent) Resync(ctx context.Context) error {
+	round, err := a.beginResync(ctx)
+	if err != nil {
 		return err
 	}
-	round.table, round.faultCleared = a.node.cachedTable(), fault != "" && a.Fault() == ""
+	return a.resyncPods(ctx, round)
+}
+
+// resyncIfFaultChanged checks the node, and goes on to the Pods only if the node's fault has changed,
+// because their probes contact every server and read every mounted Secret.
+func (a *Agent) resyncIfFaultChanged(ctx context.Context) error {
+	round, err := a.beginResync(ctx)
+	if err != nil {
+		return err
+	}
+	if !round.faultChanged {
+		return nil
+	}
+	return a.resyncPods(ctx, round)
+}
+
+// beginResync checks the node, and returns what it has found.
+func (a *Agent) beginResync(ctx context.Context) (resyncRound, error) {
+	round := resyncRound{reconciles: a.reconciles.Load()}
+	before := a.Fault()
+	if err := a.checkNode(ctx); err != nil {
+		return resyncRound{}, err
+	}
+	after := a.Fault()
+	round.table = a.node.cachedTable()
+	round.faultChanged = after != before
+	round.faultCleared = round.faultChanged && after == ""
+	return round, nil
+}
+
+// resyncPods corrects, probes and enqueues every Pod, and starts the garbage collection of every mounter.
+func (a *Agent) resyncPods(ctx context.Context, round resyncRound) error {
 	probeCtx, cancel := context.WithTimeout(ctx, resyncProbeTimeout)
 	defer cancel()
 	var group errgroup.Group
 	group.SetLimit(resyncParallelism)
 	for uid, s := range a.pods.all() {
 		group.Go(func() error {
-			_ = panics.CatchAndLog(a.cfg.Log, func() error { a.resyncPod(ctx, probeCtx, s, round); return nil }, "uid", uid)
+			_ = panics.CatchAndLog(a.cfg.Log, func() error {
+				a.resyncPod(ctx, probeCtx, s, round)
+				return nil
+			}, "uid", uid)
 			a.cfg.API.Enqueue(uid)
 			return nil
 		})
 	}
 	for _, m := range a.cfg.Mounters.Maintainers() {
 		go func() { // garbage collection may take longer than a resync
-			_ = panics.CatchAndLog(a.cfg.Log, func() error { m.Resync(a.jobs.lifetime); return nil })
+			_ = panics.CatchAndLog(a.cfg.Log, func() error {
+				m.Resync(a.jobs.lifetime)
+				return nil
+			})
 		}()
 	}
 	return group.Wait()
@@ -163,10 +202,12 @@ type resyncRound struct {
 	// reconciles is Agent.reconciles before table was read. The table is outdated for a Pod that has
 	// been reconciled since.
 	reconciles int64
-	// faultCleared is true if the node has just become able to mount.
-	faultCleared bool
+	// faultChanged is true if the node's fault differs from that of the last check, and faultCleared if
+	// the node has just become able to mount.
+	faultChanged, faultCleared bool
 }
 
+// resyncPod corrects one Pod's state from the mount table, and probes its mounts until probeCtx ends.
 func (a *Agent) resyncPod(ctx, probeCtx context.Context, s *podState, round resyncRound) {
 	if !s.mu.TryLock() {
 		return // a reconcile is running; the next resync covers the Pod

@@ -50,13 +50,16 @@ func (r *reconciler) revoke(ctx context.Context, targets []string) error {
 		if rev.err != nil {
 			errs = append(errs, rev.err)
 			r.reportStuck(rev.mount, rev.err)
-		} else if aborted := r.recordUnmounted(rev.mount, rev.inUse); !aborted && rev.held != nil {
+			continue
+		}
+		aborted := r.recordUnmounted(rev.mount, rev.inUse)
+		if !aborted && rev.held != nil {
 			candidates = append(candidates, *rev.held)
 		}
 	}
 	// Search only after all unmounts, or two mounts of one source would look like copies of each other.
 	r.recordHeld(ctx, candidates)
-	r.trySave()
+	r.tryWriteJournal()
 	return errors.Join(errs...)
 }
 
@@ -67,7 +70,7 @@ func (r *reconciler) forgetMounts(targets []string) {
 		r.auditUnmounted(m.entry)
 		m.lost()
 	}
-	r.trySave()
+	r.tryWriteJournal()
 }
 
 // revocation is the progress of one target during revoke.
@@ -90,13 +93,15 @@ func (r *reconciler) identifyMounts(root *beneath.Dir, revoked []*revocation) {
 	for _, rev := range revoked {
 		e := rev.mount.entry
 		i := slices.IndexFunc(children, func(m mnt.Mount) bool { return m.RelativeTo(root.Path()) == e.Target })
+		isMounted := i >= 0
 		var rec mnt.Record
 		switch {
 		case e.Record != nil:
-			if rec = *e.Record; i >= 0 && children[i].Dev == rec.Dev {
+			rec = *e.Record
+			if isMounted && children[i].Dev == rec.Dev {
 				rec.Root = children[i].Root
 			}
-		case i >= 0:
+		case isMounted:
 			rec = mnt.Record{Dev: children[i].Dev, Root: children[i].Root}
 		default:
 			continue
@@ -109,19 +114,7 @@ func (r *reconciler) identifyMounts(root *beneath.Dir, revoked []*revocation) {
 // all of them as held, so that the next agent knows what to search for if this one is killed.
 func (r *reconciler) unmountRecorded(ctx context.Context, revoked []*revocation) {
 	held := &r.state.held
-	// Merge existing entries for the same mounts. Before Linux 6.8, which has unique mount IDs, such
-	// an entry may also be from an earlier mount of the same directory.
-	others := slices.DeleteFunc(held.mounts, func(h journal.Held) bool {
-		for _, rev := range revoked {
-			if rev.held != nil && rev.held.Target == h.Target && mayBeSameMount(rev.held.Record, h.Record) {
-				if h.Busy {
-					rev.held.Busy, rev.held.BusyExplained = true, h.BusyExplained
-				}
-				return true
-			}
-		}
-		return false
-	})
+	others := mergeHeld(held.mounts, revoked)
 	saveIntent := func() {
 		held.mounts = slices.Clone(others)
 		for _, rev := range revoked {
@@ -129,32 +122,54 @@ func (r *reconciler) unmountRecorded(ctx context.Context, revoked []*revocation)
 				held.mounts = append(held.mounts, *rev.held)
 			}
 		}
-		r.trySave()
+		r.tryWriteJournal()
 	}
 	saveIntent()
-	r.unmountAll(ctx, revoked, false)
+	r.unmountAll(ctx, revoked, r.state.tree.UnmountTarget)
 	busy := slices.DeleteFunc(slices.Clone(revoked), func(rev *revocation) bool { return !errors.Is(rev.err, mnt.ErrBusy) })
 	if len(busy) > 0 {
 		r.markBusy(busy)
 		saveIntent()
-		r.unmountAll(ctx, busy, true)
+		r.unmountAll(ctx, busy, r.state.tree.UnmountTargetLazily)
 	}
 	held.mounts = others
 }
 
-// mayBeSameMount allows for a record from the mount table, which has neither an ID nor an inode. A mount
-// has such a record if an agent was killed while it revoked it.
-func mayBeSameMount(a, b mnt.Record) bool {
-	return a.Dev == b.Dev && a.Root == b.Root && a.Flags == b.Flags && (a.ID == b.ID || a.ID == 0 || b.ID == 0)
+// mergeHeld finds the held mounts that are being revoked again, carries what is known about them over to
+// their revocations, and returns the other held mounts. Before Linux 6.8, which has unique mount IDs, a
+// match may also be an earlier mount of the same directory.
+func mergeHeld(held []journal.Held, revoked []*revocation) (others []journal.Held) {
+	others = held[:0]
+	for _, h := range held {
+		i := slices.IndexFunc(revoked, func(rev *revocation) bool {
+			return rev.held != nil && rev.held.Target == h.Target && mayBeSameMount(rev.held.Record, h.Record)
+		})
+		switch {
+		case i < 0:
+			others = append(others, h)
+		case h.Busy:
+			revoked[i].held.Busy = true
+			revoked[i].held.BusyExplained = h.BusyExplained
+		}
+	}
+	return others
 }
 
-// unmountAll unmounts in parallel and sets each revocation's err.
-func (r *reconciler) unmountAll(ctx context.Context, revoked []*revocation, lazy bool) {
+// mayBeSameMount reports whether two records can describe one mount. A record that was taken from the
+// mount table has no ID. A mount has such a record if an agent was killed while it revoked the mount.
+func mayBeSameMount(a, b mnt.Record) bool {
+	sameDirectory := a.Dev == b.Dev && a.Root == b.Root
+	idsConflict := a.ID != 0 && b.ID != 0 && a.ID != b.ID
+	return sameDirectory && a.Flags == b.Flags && !idsConflict
+}
+
+// unmountAll calls unmount for all targets in parallel, and sets each revocation's err.
+func (r *reconciler) unmountAll(ctx context.Context, revoked []*revocation, unmount func(ctx context.Context, target string) error) {
 	var unmounts sync.WaitGroup
 	for _, rev := range revoked {
 		target := rev.mount.target
 		unmounts.Go(func() {
-			rev.err = panics.CatchAndLog(r.log, func() error { return r.state.tree.UnmountTarget(ctx, target, lazy) }, "target", target)
+			rev.err = panics.CatchAndLog(r.log, func() error { return unmount(ctx, target) }, "target", target)
 		})
 	}
 	unmounts.Wait()
@@ -179,7 +194,9 @@ func (r *reconciler) markBusy(busy []*revocation) {
 				h.Nested = append(h.Nested, mnt.Record{Dev: m.Dev, Root: m.Root})
 			}
 		}
-		h.Busy, h.BusyExplained = true, len(h.Nested) > 0 || r.cfg.Budget.AbandonedFor(r.state.tree.MountKey(h.Target).Name) > 0
+		agentIsBlocked := r.cfg.Budget.AbandonedFor(r.state.tree.MountKey(h.Target).Name) > 0
+		h.Busy = true
+		h.BusyExplained = len(h.Nested) > 0 || agentIsBlocked
 	}
 }
 
@@ -187,7 +204,7 @@ func (r *reconciler) markBusy(busy []*revocation) {
 func (r *reconciler) reportStuck(m *mountState, err error) {
 	if m.phase != phaseStuck {
 		r.cfg.Metrics.Leaked()
-		r.cfg.Events.Event(r.pod, true, ReasonHeld, m.target+" was revoked, but "+unmountFailedReason)
+		r.emitWarning(ReasonHeld, m.target+" was revoked, but "+unmountFailedReason)
 	}
 	m.unmountFailed()
 	r.log.Error("unmount failed", "target", m.target, "error", err)
@@ -212,7 +229,8 @@ func (r *reconciler) reportRevoked(target string) {
 	r.log.Info("revoked", "target", target)
 }
 
-// releaseResources calls Mounter.Release for a mount that no longer exists, and reports whether other mounts keep them.
+// releaseResources calls Mounter.Release for a mount that no longer exists. It reports whether the
+// resources stay because other mounts share them.
 func (r *reconciler) releaseResources(e journal.Entry, abort bool) (shared bool) {
 	if e.Record == nil {
 		return false

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/journal"
 )
 
 // problems collects the failures for one status, keyed like grant.Status.Failed: by target, or by
@@ -19,6 +20,17 @@ type problem struct {
 	message string
 	// invisible is true if the target is mounted on the node but a container does not see it.
 	invisible bool
+}
+
+// concernsExistingMount reports whether the problem is about a mount that was made, as opposed to a
+// grant that was refused or could not be mounted.
+func (p problem) concernsExistingMount() bool {
+	switch p.code {
+	case grant.CodeHeld, grant.CodeMountDead, grant.CodeNotWritable:
+		return true
+	default:
+		return p.invisible
+	}
 }
 
 func (p problems) has(key string) bool {
@@ -83,11 +95,7 @@ func (s *podState) buildStatus(hash string, found problems) grant.Status {
 			continue
 		}
 		st.Mounted = append(st.Mounted, m.target)
-		note := m.entry.Record.Note
-		if e := m.entry; e.Remounts > 0 { // the remount may have come before any status could report the failure
-			note = strings.TrimPrefix(fmt.Sprintf("%s; remounts: %d; last failure: %s", note, e.Remounts, e.LastFailure), "; ")
-		}
-		if note != "" {
+		if note := statusNote(m.entry); note != "" {
 			st.Messages[m.target] = note
 		}
 	}
@@ -95,7 +103,9 @@ func (s *podState) buildStatus(hash string, found problems) grant.Status {
 	anySuccess := len(st.Mounted) > 0
 	for key, p := range found {
 		st.Failed[key], st.Messages[key] = p.code, p.message
-		anySuccess = anySuccess || p.code == grant.CodeHeld // a held mount was mounted successfully
+		if p.code == grant.CodeHeld {
+			anySuccess = true // a held mount was mounted successfully
+		}
 	}
 	switch {
 	case len(found) == 0:
@@ -108,17 +118,36 @@ func (s *podState) buildStatus(hash string, found problems) grant.Status {
 	return st
 }
 
+// statusNote returns the message that the status has for an attached mount, or "". It mentions
+// remounts, because one can happen before any status has reported the failure that caused it.
+func statusNote(e journal.Entry) string {
+	if e.Remounts == 0 {
+		return e.Record.Note
+	}
+	note := fmt.Sprintf("%s; remounts: %d; last failure: %s", e.Record.Note, e.Remounts, e.LastFailure)
+	return strings.TrimPrefix(note, "; ")
+}
+
+// keepsContainers reports whether st should keep the container IDs of old, the previous status for
+// the same set. Readers compare those IDs with the Pod's to detect a status from before a reboot.
+func keepsContainers(old, st grant.Status) bool {
+	if old.Containers == nil {
+		return false
+	}
+	// While no container runs, a stale status must stay stale: the node may be shutting down.
+	// A failure is kept current, because it may be the reason why the container exits.
+	staysStale := slices.Contains(st.Containers, grant.NoContainer) && len(st.Failed) == 0
+	return !old.IsStale(st.Containers) || staysStale
+}
+
 // writeStatus writes st to the Pod's ready annotation, unless that already has the same value.
 func (r *reconciler) writeStatus(ctx context.Context, st grant.Status) error {
 	st.Copies = r.listCopies()
-	r.updateView(viewServed, new(st))
+	r.updateViewWithStatus(st)
 	old, reported := statusFor(r.pod.Ready, st.Hash)
 	if len(st.Mounted) > 0 {
 		st.Containers = r.pod.Containers
-		// While no container runs, a stale status must stay stale: the node may be shutting down.
-		// A failure is kept current, because it may be the reason why the container exits.
-		staysStale := slices.Contains(st.Containers, grant.NoContainer) && len(st.Failed) == 0
-		if reported && old.Containers != nil && (!old.IsStale(st.Containers) || staysStale) {
+		if reported && keepsContainers(old, st) {
 			st.Containers = old.Containers
 		}
 	}
@@ -135,14 +164,17 @@ func (r *reconciler) writeStatus(ctx context.Context, st grant.Status) error {
 	}
 	request := &r.state.request
 	request.statusVersion = r.pod.ResourceVersion
-	if old.Containers = st.Containers; reported && old.Encode() == value { // only a container has restarted
+	old.Containers = st.Containers
+	onlyContainersChanged := reported && old.Encode() == value
+	if onlyContainersChanged {
 		return nil
 	}
 	r.emitStatusEvent(st)
 	for _, code := range st.Failed {
 		r.cfg.Metrics.Failed(code)
 	}
-	if st.State == grant.StateReady && st.Hash != "" && !request.measured {
+	grantsAreReady := st.State == grant.StateReady && st.Hash != ""
+	if grantsAreReady && !request.measured {
 		r.cfg.Metrics.Ready(r.cfg.Clock.Since(request.since))
 	}
 	r.log.Info("wrote status", "hash", st.Hash, "state", st.State, "mounted", len(st.Mounted), "failed", st.Failed)

@@ -39,7 +39,11 @@ func (r *reconciler) ensureTree(ctx context.Context) error {
 	if t.Mount == nil {
 		r.state.treeSeenBy = nil
 	}
-	err = t.Ensure(ctx, alive, r.save, func() { r.updateStatusFile(ctx) })
+	err = t.Ensure(ctx, tree.EnsureOptions{
+		HasProcess:    alive,
+		WriteJournal:  r.writeJournal,
+		BeforePublish: func() { r.updateStatusFile(ctx) },
+	})
 	if errors.Is(err, tree.ErrLost) && t.Mount == nil { // the next reconcile recreates it with its mounts
 		r.forgetMounts(r.state.mounts.targets())
 	}
@@ -66,9 +70,10 @@ func (r *reconciler) readIDMap(ctx context.Context) (err error) {
 // relabels volumes. It waits until kubelet reports a container as running, because before that the
 // process may still be the runtime's own, which has no container label.
 func (r *reconciler) checkSELinuxLabel() error {
-	ps, err := r.cfg.Processes.List(r.pod.UID)
-	for _, p := range ps {
-		if !slices.ContainsFunc(r.pod.VolumeMounts, func(c plan.VolumeMount) bool { return c.ContainerID != "" && c.ContainerID == p.Container }) {
+	processes, listErr := r.cfg.Processes.List(r.pod.UID) // an incomplete list may be enough
+	for _, p := range processes {
+		runsProcess := func(c plan.VolumeMount) bool { return c.ContainerID != "" && c.ContainerID == p.Container }
+		if !slices.ContainsFunc(r.pod.VolumeMounts, runsProcess) {
 			continue
 		}
 		labelled, err := r.cfg.Processes.HasContainerLabel(p)
@@ -80,8 +85,8 @@ func (r *reconciler) checkSELinuxLabel() error {
 		}
 		return err
 	}
-	if err != nil {
-		return err
+	if listErr != nil {
+		return listErr
 	}
 	return tree.NotReadyError(noContainerRunning)
 }
@@ -110,22 +115,30 @@ func (r *reconciler) removeTree(ctx context.Context) error {
 		}
 	}
 	err := r.trees.Dir.Rmdir(r.state.ref.UID)
-	if slices.ContainsFunc([]error{unix.ENOSPC, unix.EDQUOT, unix.EIO, unix.EROFS}, func(diskErr error) bool { return errors.Is(err, diskErr) }) {
+	if isDiskError(err) {
 		_ = r.node.journalFailed(err)
-		err = nil
+	} else if err != nil {
+		return err
 	}
-	if err == nil && mounted {
+	if mounted {
 		t.Mount = nil
-		r.trySave()
+		r.tryWriteJournal()
 	}
-	return err
+	return nil
 }
 
-// recordStuckPublication counts a publication that could not be unmounted as leaked, once. It is not
-// a leak while the Pod has processes: one may keep the volume busy, and kubelet is about to kill it.
-func (r *reconciler) recordStuckPublication(failed bool) {
+// isDiskError reports whether err means that the disk is full, read-only or failing.
+func isDiskError(err error) bool {
+	diskErrors := []error{unix.ENOSPC, unix.EDQUOT, unix.EIO, unix.EROFS}
+	return slices.ContainsFunc(diskErrors, func(diskErr error) bool { return errors.Is(err, diskErr) })
+}
+
+// recordStuckPublication is called when the tree of a deleted Pod could not be removed. It counts a
+// publication that is still mounted as leaked, once. That is not a leak while the Pod has processes: one
+// may keep the volume busy, and kubelet is about to kill it.
+func (r *reconciler) recordStuckPublication() {
 	t := r.state.tree
-	stuck := failed && (t.Publication != nil || len(t.StaleDevices) > 0)
+	stuck := t.Publication != nil || len(t.StaleDevices) > 0
 	if stuck {
 		alive, _ := r.cfg.Processes.HasProcesses(r.state.ref.UID) // in doubt, it is a leak
 		stuck = !alive

@@ -41,12 +41,15 @@ func (r *reconciler) verify(ctx context.Context) error {
 		return unverifiable(fmt.Sprintf("the container's mounts cannot be read: %v", err))
 	}
 	// `node-mounts-sandbox wait` exits and is restarted if it has started early, which is no failure.
-	if views = slices.DeleteFunc(views, func(v mountcheck.View) bool { return v.Use.RunsOnce() && r.startedEarly(v) }); len(views) == 0 {
+	views = slices.DeleteFunc(views, func(v mountcheck.View) bool { return v.Use.RunsOnce() && r.startedEarly(v) })
+	if len(views) == 0 {
 		return unverifiable("an init container started before the agent, and has to be restarted")
 	}
 	for _, m := range attached {
-		if slices.ContainsFunc(views, func(v mountcheck.View) bool { return !v.HasMount(m.target, *m.entry.Record) }) {
-			m.updateRecord(r.currentRecord(ctx, m.entry)) // the source may have been renamed
+		lacksMount := func(v mountcheck.View) bool { return !v.HasMount(m.target, *m.entry.Record) }
+		if slices.ContainsFunc(views, lacksMount) {
+			rec := r.currentRecord(ctx, m.entry) // the source may have been renamed
+			m.updateRecord(rec)
 		}
 	}
 	r.compareViews(views, attached)
@@ -62,7 +65,9 @@ func uncheckedContainers(containers []plan.VolumeMount, mounts []*mountState) []
 	var unchecked []plan.VolumeMount
 	for _, c := range containers {
 		ids = append(ids, c.ContainerID)
-		if c.ContainerID != "" && c.HostToContainer && slices.ContainsFunc(mounts, func(m *mountState) bool { return !m.seenBy[c.ContainerID] }) {
+		canReceiveMounts := c.ContainerID != "" && c.HostToContainer
+		isUnseen := func(m *mountState) bool { return !m.seenBy[c.ContainerID] }
+		if canReceiveMounts && slices.ContainsFunc(mounts, isUnseen) {
 			unchecked = append(unchecked, c)
 		}
 	}
@@ -75,7 +80,8 @@ func uncheckedContainers(containers []plan.VolumeMount, mounts []*mountState) []
 // readViews reads the containers' mount tables. It tries the cached processes first, because
 // listing processes costs more than all the rest of a reconcile.
 func (r *reconciler) readViews(containers []plan.VolumeMount) ([]mountcheck.View, error) {
-	finder, uid := r.cfg.Processes, r.state.ref.UID
+	finder := r.cfg.Processes
+	uid := r.state.ref.UID
 	views, err := mountcheck.ReadViews(finder, containers, finder.ListCached(uid))
 	if err == nil && len(views) == len(containers) {
 		return views, nil
@@ -97,31 +103,36 @@ func (r *reconciler) currentRecord(ctx context.Context, e journal.Entry) mnt.Rec
 func (r *reconciler) compareViews(views []mountcheck.View, mounts []*mountState) {
 	changed := false
 	for _, v := range views {
+		id := v.Use.ContainerID
 		for _, m := range mounts {
-			switch id := v.Use.ContainerID; {
+			switch {
 			case m.seenBy[id]:
 			case v.HasMount(m.target, *m.entry.Record):
-				changed = changed || !m.entry.Verified
+				if !m.entry.Verified {
+					changed = true
+				}
 				m.markSeen(id)
 			default:
 				code, reason := r.explainInvisible(v, m)
-				r.problems.addInvisible(m.target, code, fmt.Sprintf("the mount exists on the node but container %q does not see it: %s", v.Use.Container, reason))
+				message := fmt.Sprintf("the mount exists on the node but container %q does not see it: %s", v.Use.Container, reason)
+				r.problems.addInvisible(m.target, code, message)
 			}
 		}
 	}
 	if changed {
-		r.trySave()
+		r.tryWriteJournal()
 	}
 }
 
 // explainInvisible returns the likely reason why a container does not see a mount, with a remedy.
 func (r *reconciler) explainInvisible(v mountcheck.View, m *mountState) (grant.Code, string) {
+	hasVolume := slices.ContainsFunc(v.Mounts, func(other mnt.Mount) bool { return other.Point == v.Use.Path })
 	switch {
 	case v.IsCovered(m.target, *m.entry.Record):
 		return grant.CodeMountFailed, "another mount covers it, so files written there are not stored: remove the VOLUME at that path from the image, or use another target"
 	case r.startedEarly(v):
 		return grant.CodeStartedEarly, startedEarlyMessage
-	case v.Gofer && !slices.ContainsFunc(v.Mounts, func(other mnt.Mount) bool { return other.Point == v.Use.Path }):
+	case v.Gofer && !hasVolume:
 		return grant.CodeMountFailed, fmt.Sprintf("gVisor does not share the volume with the node: create the Pod with the annotation %s: \"true\", and do not set overlay2 or file-access-mounts for runsc",
 			grant.GVisorForceSharedAnnotation(r.cfg.Policy.VolumeName))
 	}

@@ -72,7 +72,7 @@ func (r *reconciler) awaitStorage(ctx context.Context) (time.Duration, error) {
 		return 0, nil
 	}
 	r.cancelUndesiredJobs(nil)
-	defer r.updateView(viewTerminating, nil)
+	defer r.updateView(viewTerminating)
 	err := r.revoke(ctx, slices.DeleteFunc(s.mounts.targets(), func(target string) bool {
 		id := s.mounts.get(target).entry.Identity
 		return id.Workspace != "" || snapshots && id.IsCopy()

@@ -37,7 +37,7 @@ func (t *Tree) Correct(j journal.Pod, table []mnt.Mount, bootID string, currentR
 	}
 	publication := c.findPublication(j.Publication, tree)
 	propagates := tree.Peer != 0
-	if recorded := j.Tree != nil && j.Tree.Record != nil && j.Tree.Record.Matches(tree); !recorded || !propagates {
+	if !describes(j.Tree, tree) || !propagates {
 		// None of the mounts can be trusted. The tree itself stays if it is published: that shows that it
 		// is complete, and it could not be replaced while a process such as gVisor has the volume open.
 		j.Tree = &journal.TreeMount{Record: recordOf(tree), Invalid: publication == nil || !propagates}
@@ -55,6 +55,11 @@ func (t *Tree) Correct(j journal.Pod, table []mnt.Mount, bootID string, currentR
 	return j
 }
 
+// describes reports whether recorded, which may be nil, is the record of m.
+func describes(recorded *journal.TreeMount, m mnt.Mount) bool {
+	return recorded != nil && recorded.Record != nil && recorded.Record.Matches(m)
+}
+
 func recordOf(m mnt.Mount) *mnt.Record { return &mnt.Record{Dev: m.Dev, Root: m.Root, Flags: m.Flags} }
 
 func markRevoking(entries []journal.Entry) {
@@ -67,11 +72,16 @@ func markRevoking(entries []journal.Entry) {
 // volume, have the tree's device and root and the right flags, and be a slave of the tree's peer group.
 func (c comparison) findPublication(recorded *journal.TreeMount, tree mnt.Mount) *journal.TreeMount {
 	m, ok := mnt.FindMount(c.table, c.volumePath)
-	if !ok || m.Point != c.volumePath || m.Dev != tree.Dev || m.Root != tree.Root || m.Master != tree.Peer ||
-		m.Flags&mnt.PublicationFlags != mnt.PublicationFlags {
+	if !ok || m.Point != c.volumePath {
 		return nil
 	}
-	if recorded != nil && recorded.Record != nil && recorded.Record.Matches(m) {
+	showsTree := m.Dev == tree.Dev && m.Root == tree.Root
+	receivesMounts := m.Master == tree.Peer
+	hasFlags := m.Flags&mnt.PublicationFlags == mnt.PublicationFlags
+	if !showsTree || !receivesMounts || !hasFlags {
+		return nil
+	}
+	if describes(recorded, m) {
 		return recorded
 	}
 	return &journal.TreeMount{Record: recordOf(m)}
@@ -81,7 +91,8 @@ func (c comparison) findPublication(recorded *journal.TreeMount, tree mnt.Mount)
 func (c comparison) treeDevicesOnVolume() []mnt.Dev {
 	var devs []mnt.Dev
 	for _, m := range c.table {
-		if m.Point == c.volumePath && m.Source == mnt.TreeSource && !slices.Contains(devs, m.Dev) {
+		isTreeOnVolume := m.Point == c.volumePath && m.Source == mnt.TreeSource
+		if isTreeOnVolume && !slices.Contains(devs, m.Dev) {
 			devs = append(devs, m.Dev)
 		}
 	}
@@ -93,7 +104,11 @@ func (c comparison) correctEntries(recorded []journal.Entry, tree mnt.Mount) []j
 	out := slices.Clone(recorded)
 	for _, m := range c.table {
 		target := m.RelativeTo(tree.Point)
-		if m.Parent == tree.ID && target != "" && !slices.ContainsFunc(out, func(e journal.Entry) bool { return e.Target == target }) {
+		if m.Parent != tree.ID || target == "" {
+			continue
+		}
+		hasEntry := slices.ContainsFunc(out, func(e journal.Entry) bool { return e.Target == target })
+		if !hasEntry {
 			out = append(out, journal.Entry{Target: target})
 		}
 	}
@@ -126,6 +141,8 @@ func (c comparison) correctEntry(e journal.Entry, m mnt.Mount) journal.Entry {
 			return e
 		}
 	}
-	e.State, e.Record, e.Holder = journal.Revoking, recordOf(m), cmp.Or(next, e.Holder)
+	e.State = journal.Revoking
+	e.Record = recordOf(m)
+	e.Holder = cmp.Or(next, e.Holder)
 	return e
 }

@@ -27,14 +27,21 @@ var errVolumeNotEmpty = &grant.Refusal{
 		"move them out of the volume, which is only in memory; the init container `node-mounts-sandbox wait` prevents this",
 }
 
-// Ensure mounts the tree and publishes it on the Pod's volume, unless that is already done. It calls save to write the
-// journal around each mount, and prepare before the Pod can see the tree. After ErrLost, Mount is nil if the next call
-// can recreate it.
-//
-// Nothing is published unless alive, which means that the Pod has a process. kubelet mounts the volume and then applies
-// fsGroup recursively, crossing into any mounts: home folders went from 0700 to 2770 and changed
-// owner. It starts the Pod's first process only after that.
-func (t *Tree) Ensure(ctx context.Context, alive bool, save func() error, prepare func()) error {
+// EnsureOptions are the arguments of Ensure.
+type EnsureOptions struct {
+	// HasProcess is true if the Pod has a process. Until then the tree is not published, because kubelet
+	// mounts the volume and then applies fsGroup recursively, crossing into any mounts: home folders went
+	// from 0700 to 2770 and changed owner. kubelet starts the Pod's first process only after that.
+	HasProcess bool
+	// WriteJournal is called before and after each mount.
+	WriteJournal func() error
+	// BeforePublish is called just before the Pod can see the tree.
+	BeforePublish func()
+}
+
+// Ensure mounts the tree and publishes it on the Pod's volume, unless that is already done. After ErrLost,
+// Mount is nil if the next call can recreate the tree.
+func (t *Tree) Ensure(ctx context.Context, opts EnsureOptions) error {
 	if len(t.StaleDevices) > 0 {
 		// Do this before opening the volume, which would keep the stale mount busy.
 		if err := t.unpublish(ctx); err != nil {
@@ -47,22 +54,30 @@ func (t *Tree) Ensure(ctx context.Context, alive bool, save func() error, prepar
 	}
 	defer volume.Close()
 	if t.Mount == nil || t.Mount.Record == nil {
-		if err := t.mount(save); err != nil {
+		if err := t.mount(opts.WriteJournal); err != nil {
 			return err
 		}
 	}
-	var info mnt.DirInfo
 	root, err := t.Open()
-	if err == nil {
-		defer root.Close()
-		info, err = t.node.Table.Stat(root)
+	if errors.Is(err, fs.ErrNotExist) {
+		return t.forgetLost(ctx)
 	}
-	switch {
-	case err != nil && !errors.Is(err, fs.ErrNotExist):
+	if err != nil {
 		return err
-	case t.isRoot(info):
-		return t.publish(ctx, root, volume, alive, save, prepare)
 	}
+	defer root.Close()
+	info, err := t.node.Table.Stat(root)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if !t.isRoot(info) {
+		return t.forgetLost(ctx)
+	}
+	return t.publish(ctx, root, volume, opts)
+}
+
+// forgetLost cleans up after a tree that another process has unmounted. Its error is always ErrLost.
+func (t *Tree) forgetLost(ctx context.Context) error {
 	if err := t.unpublish(ctx); err != nil {
 		return errors.Join(ErrLost, err)
 	}
@@ -71,9 +86,10 @@ func (t *Tree) Ensure(ctx context.Context, alive bool, save func() error, prepar
 }
 
 // mount mounts a new, empty tree.
-func (t *Tree) mount(save func() error) error {
-	t.Mount, t.statusFile = &journal.TreeMount{}, nil
-	if err := save(); err != nil {
+func (t *Tree) mount(writeJournal func() error) error {
+	t.Mount = &journal.TreeMount{}
+	t.statusFile = nil
+	if err := writeJournal(); err != nil {
 		return err
 	}
 	if err := t.node.Dir.Mkdir(t.uid, 0o755); err != nil {
@@ -89,12 +105,12 @@ func (t *Tree) mount(save func() error) error {
 		return err
 	}
 	t.Mount.Record = &rec
-	_ = save() // publish saves again before it uses the tree
+	_ = writeJournal() // publish writes it again before it uses the tree
 	return nil
 }
 
 // publish attaches the tree on the volume, unless it is already there.
-func (t *Tree) publish(ctx context.Context, tree, volume *beneath.Dir, alive bool, save func() error, prepare func()) error {
+func (t *Tree) publish(ctx context.Context, tree, volume *beneath.Dir, opts EnsureOptions) error {
 	info, err := t.node.Table.Stat(volume)
 	if err != nil {
 		return err
@@ -102,7 +118,7 @@ func (t *Tree) publish(ctx context.Context, tree, volume *beneath.Dir, alive boo
 	if t.isRoot(info) {
 		return nil
 	}
-	if !alive {
+	if !opts.HasProcess {
 		return ErrNoProcess
 	}
 	isTmpfs := false
@@ -119,9 +135,9 @@ func (t *Tree) publish(ctx context.Context, tree, volume *beneath.Dir, alive boo
 	if err := t.sealVolume(ctx, volume); err != nil {
 		return err
 	}
-	prepare()
+	opts.BeforePublish()
 	t.Publication = &journal.TreeMount{}
-	if err := save(); err != nil {
+	if err := opts.WriteJournal(); err != nil {
 		return err
 	}
 	rec, err := t.node.Table.Publish(tree, volume)
@@ -129,7 +145,7 @@ func (t *Tree) publish(ctx context.Context, tree, volume *beneath.Dir, alive boo
 		return err
 	}
 	t.Publication.Record = &rec
-	_ = save()
+	_ = opts.WriteJournal() // after a failure, the next agent finds the publication in the mount table
 	return nil
 }
 
@@ -141,19 +157,29 @@ func (t *Tree) sealVolume(ctx context.Context, volume *beneath.Dir) error {
 		if err := checkEmpty(volume); err != nil {
 			return err
 		}
-		_ = volume.Touch(statusfile.CoveredName) // without it, `wait` ends only with its timeout
-		err := mnt.RetryWhileBusy(ctx, func() error { return t.node.Table.Reconfigure(volume, true) })
-		if errors.Is(err, mnt.ErrBusy) { // a deleted file is still open
-			err = errVolumeNotEmpty
-		}
+		// The marker shows `node-mounts-sandbox wait` that it has the covered tmpfs open. Without it, that
+		// command ends only with its timeout.
+		_ = volume.Touch(statusfile.CoveredName)
+		err := t.makeReadOnly(ctx, volume)
 		if err == nil {
-			err = checkEmpty(volume) // a file may have been created since the first check
+			return nil
 		}
-		if err != nil {
-			return errors.Join(err, t.node.Table.Reconfigure(volume, false), volume.Unlink(statusfile.CoveredName))
-		}
-		return nil
+		undoErr := t.node.Table.Reconfigure(volume, false)
+		unlinkErr := volume.Unlink(statusfile.CoveredName)
+		return errors.Join(err, undoErr, unlinkErr)
 	}, t.volumeKey())
+}
+
+// makeReadOnly makes the superblock of an empty volume read-only, or returns errVolumeNotEmpty.
+func (t *Tree) makeReadOnly(ctx context.Context, volume *beneath.Dir) error {
+	err := mnt.RetryWhileBusy(ctx, func() error { return t.node.Table.Reconfigure(volume, true) })
+	if errors.Is(err, mnt.ErrBusy) { // a deleted file is still open
+		return errVolumeNotEmpty
+	}
+	if err != nil {
+		return err
+	}
+	return checkEmpty(volume) // a file may have been created since the caller's check
 }
 
 func checkEmpty(volume *beneath.Dir) error {
@@ -171,10 +197,14 @@ func checkEmpty(volume *beneath.Dir) error {
 // because every tree is a separate tmpfs. Correct checks the publication's flags and
 // propagation in the mount table.
 func (t *Tree) isRoot(dir mnt.DirInfo) bool {
-	return dir.MountRoot && t.Mount != nil && t.Mount.Record != nil && dir.Dev == t.Mount.Record.Dev
+	if t.Mount == nil || t.Mount.Record == nil {
+		return false
+	}
+	return dir.MountRoot && dir.Dev == t.Mount.Record.Dev
 }
 
 // isPublication reports whether dir is the root of the current publication or of a stale one.
 func (t *Tree) isPublication(dir mnt.DirInfo) bool {
-	return t.isRoot(dir) || dir.MountRoot && slices.Contains(t.StaleDevices, dir.Dev)
+	isStale := dir.MountRoot && slices.Contains(t.StaleDevices, dir.Dev)
+	return isStale || t.isRoot(dir)
 }

@@ -19,37 +19,62 @@ import (
 // cause that.
 var ErrOccupied = &grant.Refusal{Code: grant.CodeMountFailed, Message: "something else occupies the target in the Pod's tree"}
 
-// Attach attaches m at target, or with replace, swaps it for the mount there. The calls wait for the locks of the tree
-// and the mount point, which a tenant can hold, and for the replaced mount. They may therefore outlive Attach, and
-// done is called once when m is no longer needed.
-func (t *Tree) Attach(ctx context.Context, m mnt.Detached, target string, replace bool, done func(attached bool)) (mnt.Record, error) {
-	var taken atomic.Bool // by the call, which may never start
-	defer func() {
-		if !taken.Swap(true) {
-			done(false)
-		}
-	}()
-	change, keys := t.node.Table.Swap, []deadline.Key{t.MountKey(target)}
-	if !replace {
-		// The mount point is not created any earlier, so that the sandbox sees no empty directory while it waits.
-		err := t.do(ctx, localTimeout, func(root *beneath.Dir) error { return t.writer.createMountPoint(t.node.Table, root, target) }, t.treeKey())
-		if err != nil {
-			return mnt.Record{}, err
-		}
-		// The target stays in the journal while it cannot be unmounted, so a late mount is not overlooked.
-		change, keys = t.attach, []deadline.Key{t.unmountKey(target), t.treeKey()}
+// Attach creates the mount point target and attaches m there. The system calls wait for the locks of the tree and the
+// mount point, which a tenant can hold, so they may outlive Attach. done is called once, when m is no longer needed.
+func (t *Tree) Attach(ctx context.Context, m mnt.Detached, target string, done func(attached bool)) (mnt.Record, error) {
+	pending := &pendingMount{mount: m, done: done}
+	defer pending.abandon()
+	// The mount point is not created any earlier, so that the sandbox sees no empty directory while it waits.
+	create := func(root *beneath.Dir) error { return t.writer.createMountPoint(t.node.Table, root, target) }
+	if err := t.do(ctx, localTimeout, create, t.treeKey()); err != nil {
+		return mnt.Record{}, err
 	}
+	// The key makes an unmount fail while this call is blocked. The target then stays in the journal, so a
+	// mount that completes late is not overlooked.
+	return t.move(ctx, pending, target, t.attach, t.unmountKey(target), t.treeKey())
+}
+
+// Replace is like Attach, but swaps m for the mount at target. It may also wait for that mount.
+func (t *Tree) Replace(ctx context.Context, m mnt.Detached, target string, done func(attached bool)) (mnt.Record, error) {
+	pending := &pendingMount{mount: m, done: done}
+	defer pending.abandon()
+	return t.move(ctx, pending, target, t.node.Table.Swap, t.MountKey(target))
+}
+
+// pendingMount is a detached mount on its way into the tree. The call that attaches it runs under a timeout, and may
+// start late or never. Either that call or its caller takes the mount, whichever comes first, and then calls done.
+type pendingMount struct {
+	mount mnt.Detached
+	done  func(attached bool)
+	taken atomic.Bool
+}
+
+// take reports whether the caller is the first, and so has to call done.
+func (p *pendingMount) take() bool { return !p.taken.Swap(true) }
+
+// abandon reports the mount as not attached, unless the call that attaches it has started.
+func (p *pendingMount) abandon() {
+	if p.take() {
+		p.done(false)
+	}
+}
+
+// moveFunc puts a detached mount at target, in the tree with this root.
+type moveFunc func(m mnt.Detached, tree *beneath.Dir, target string) (mnt.Record, error)
+
+// move calls moveMount under a timeout.
+func (t *Tree) move(ctx context.Context, pending *pendingMount, target string, moveMount moveFunc, keys ...deadline.Key) (mnt.Record, error) {
 	return deadline.Do(ctx, t.node.Budget, localTimeout, func() (rec mnt.Record, err error) {
-		if taken.Swap(true) {
+		if !pending.take() {
 			return rec, context.Canceled
 		}
-		defer func() { done(err == nil) }()
+		defer func() { pending.done(err == nil) }()
 		root, err := t.Open()
 		if err != nil {
 			return rec, err
 		}
 		defer root.Close()
-		return change(m, root, target)
+		return moveMount(pending.mount, root, target)
 	}, nil, keys...)
 }
 
@@ -65,7 +90,8 @@ func (t *Tree) attach(m mnt.Detached, tree *beneath.Dir, target string) (mnt.Rec
 	return t.node.Table.Attach(m, point)
 }
 
-// Clone returns a detached copy of what is at target. It uses none of the Pod's state, so the caller must check the result.
+// Clone returns a detached bind mount of what is at target. It uses none of the Pod's state, so the caller must
+// check that the result is the mount that it expects.
 func (t *Tree) Clone(ctx context.Context, target string, flags mnt.Flags) (mnt.Detached, error) {
 	return deadline.Do(ctx, t.node.Budget, localTimeout, func() (mnt.Detached, error) {
 		root, err := t.node.Dir.Open(t.uid + "/" + target)
@@ -78,16 +104,27 @@ func (t *Tree) Clone(ctx context.Context, target string, flags mnt.Flags) (mnt.D
 }
 
 // UnmountTarget unmounts target and removes its mount point. It returns mnt.ErrBusy if the
-// mount is in use, unless lazy is set. Removing the mount point also detaches anything mounted on
-// it in other mount namespaces (since Linux 3.18). That includes a copy that a tenant made private
-// in its own namespace, which unmount propagation would not reach.
-func (t *Tree) UnmountTarget(ctx context.Context, target string, lazy bool) error {
+// mount is in use. Removing the mount point also detaches anything mounted on it in other mount
+// namespaces (since Linux 3.18). That includes a copy of the mount that a tenant made private in its
+// own namespace, which unmount propagation would not reach.
+func (t *Tree) UnmountTarget(ctx context.Context, target string) error {
+	return t.removeTarget(ctx, target, func(tree *beneath.Dir) error { return t.node.Table.Unmount(tree, target, false) })
+}
+
+// UnmountTargetLazily is like UnmountTarget, but also detaches a mount that is in use.
+func (t *Tree) UnmountTargetLazily(ctx context.Context, target string) error {
+	return t.removeTarget(ctx, target, func(tree *beneath.Dir) error { return t.node.Table.Unmount(tree, target, true) })
+}
+
+// removeTarget calls unmount with the tree's root, and then removes the mount point target.
+func (t *Tree) removeTarget(ctx context.Context, target string, unmount func(tree *beneath.Dir) error) error {
 	err := t.do(ctx, unmountTimeout, func(tree *beneath.Dir) error {
-		err := mnt.RetryWhileBusy(ctx, func() error { return t.node.Table.Unmount(tree, target, lazy) })
+		err := mnt.RetryWhileBusy(ctx, func() error { return unmount(tree) })
 		if err != nil && !errors.Is(err, mnt.ErrNotMounted) {
 			return err
 		}
-		if err = t.writer.removeMountPoint(t.node.Table, tree, target); err == nil {
+		err = t.writer.removeMountPoint(t.node.Table, tree, target)
+		if err == nil {
 			return nil
 		}
 		if _, notAMount := t.statMount(tree, target, nil); notAMount != nil {
@@ -128,12 +165,15 @@ func (t *Tree) statMount(tree *beneath.Dir, target string, check func(root *bene
 	}
 	defer root.Close()
 	info, err := t.node.Table.Stat(root)
-	if err == nil && !info.MountRoot {
-		err = fmt.Errorf("%s: %w", root.Path(), mountcheck.ErrNotAMount)
+	if err != nil {
+		return info, err
 	}
-	if err == nil && check != nil {
-		tree.Close() // check may hang, and must not keep the tree busy
-		err = check(root)
+	if !info.MountRoot {
+		return info, fmt.Errorf("%s: %w", root.Path(), mountcheck.ErrNotAMount)
 	}
-	return info, err
+	if check == nil {
+		return info, nil
+	}
+	tree.Close() // check may hang, and must not keep the tree busy
+	return info, check(root)
 }

@@ -55,15 +55,16 @@ func OpenDir(dir string) (*beneath.Dir, error) {
 	return beneath.OpenRoot(dir)
 }
 
-// Tree is the tree of one Pod, mounted or not. Only Inspect and UnmountTarget may be called concurrently.
+// Tree is the tree of one Pod, mounted or not. Only Inspect and the methods that unmount a target may
+// be called concurrently.
 type Tree struct {
-	// These fields are those of journal.Pod.
+	// These fields are stored in the journal. journal.Pod documents them; Mount is its field Tree.
 	Mount, Publication *journal.TreeMount
 	StaleDevices       []mnt.Dev
 
 	node *Node
 	uid  string
-	// writer is also used by calls that have timed out.
+	// writer has its own lock, because a call that has timed out may still be using it.
 	writer writer
 	// statusFile is the content that was last written to the status file, or nil.
 	statusFile []byte
@@ -109,14 +110,17 @@ func (t *Tree) openVolume(ctx context.Context) (*beneath.Dir, error) {
 	return volume, err
 }
 
-// KeepBusy keeps kubelet from unmounting the publication, or ends that.
-func (t *Tree) KeepBusy(ctx context.Context, busy bool) {
-	if !busy {
-		t.busy.Close()
-		t.busy = nil
-	} else if t.busy == nil && t.Publication != nil {
+// KeepBusy opens the publication, which keeps kubelet from unmounting it, until StopKeepingBusy.
+func (t *Tree) KeepBusy(ctx context.Context) {
+	if t.busy == nil && t.Publication != nil {
 		t.busy, _ = t.openVolume(ctx) // the next reconcile tries again
 	}
+}
+
+// StopKeepingBusy undoes KeepBusy. It does nothing if the publication is not open.
+func (t *Tree) StopKeepingBusy() {
+	t.busy.Close()
+	t.busy = nil
 }
 
 // openInKubelet opens a directory below kubelet's directory. It reopens that every time, because it
@@ -156,13 +160,18 @@ func (t *Tree) WriteStatusFile(ctx context.Context, content []byte) error {
 	device := t.Mount.Record.Dev
 	t.statusFile = nil
 	err := t.do(ctx, localTimeout, func(root *beneath.Dir) error {
-		if info, err := t.node.Table.Stat(root); err != nil || !info.MountRoot || info.Dev != device {
+		info, err := t.node.Table.Stat(root)
+		if err != nil {
+			return ErrLost
+		}
+		if !info.MountRoot || info.Dev != device {
 			return ErrLost
 		}
 		return t.writer.writeStatusFile(t.node.Table, root, content)
 	}, t.treeKey())
-	if err == nil {
-		t.statusFile = content
+	if err != nil {
+		return err
 	}
-	return err
+	t.statusFile = content
+	return nil
 }

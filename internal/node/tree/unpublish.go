@@ -16,8 +16,15 @@ import (
 // that keeps them busy should stay noticeable, as a Pod that is stuck in Terminating.
 func (t *Tree) Unmount(ctx context.Context) error {
 	err := t.unpublish(ctx)
-	if errors.Is(err, mnt.ErrBusy) && (t.detachWithMounts(ctx) || t.UnmountOrphanedCopies(ctx, nil)) {
-		err = t.unpublish(ctx)
+	if errors.Is(err, mnt.ErrBusy) {
+		// The cause may be a mount that was left in the publication, and not a process.
+		unmounted := t.detachWithMounts(ctx)
+		if !unmounted {
+			unmounted = t.UnmountOrphanedCopies(ctx, nil)
+		}
+		if unmounted {
+			err = t.unpublish(ctx)
+		}
 	}
 	if err != nil {
 		return err
@@ -49,7 +56,8 @@ func (t *Tree) unpublish(ctx context.Context) error {
 		err := mnt.RetryWhileBusy(ctx, func() (err error) {
 			// Check before every attempt. kubelet may have unmounted the publication in the meantime,
 			// and the topmost mount would then be kubelet's tmpfs.
-			if published, err = t.isPublished(parent); err != nil || !published {
+			published, err = t.isPublished(parent)
+			if err != nil || !published {
 				return err
 			}
 			return t.node.Table.Unmount(parent, t.node.VolumeName, false)
@@ -77,7 +85,10 @@ func (t *Tree) isPublished(parent *beneath.Dir) (bool, error) {
 	}
 	defer volume.Close()
 	info, err := t.node.Table.Stat(volume)
-	return err == nil && t.isPublication(info), err
+	if err != nil {
+		return false, err
+	}
+	return t.isPublication(info), nil
 }
 
 // grantFlags are set on every mount of a grant and on its submounts.
@@ -105,7 +116,8 @@ func (t *Tree) UnmountOrphanedCopies(ctx context.Context, targets []string) bool
 	unmounted := false
 	for _, m := range mounts {
 		target := m.RelativeTo(t.VolumePath())
-		if target == "" || m.Flags&grantFlags != grantFlags || slices.Contains(targets, target) {
+		isGrant := target != "" && m.Flags&grantFlags == grantFlags
+		if !isGrant || slices.Contains(targets, target) {
 			continue
 		}
 		err := mnt.RetryWhileBusy(ctx, func() error { return t.node.Table.Unmount(volume, target, false) })
@@ -128,7 +140,11 @@ func (t *Tree) detachWithMounts(ctx context.Context) bool {
 		}
 		mounts, err := t.node.Table.Children(tree)
 		tree.Close()
-		return len(mounts) > 0 && t.node.Table.Unmount(t.node.Dir, t.uid, true) == nil, err
+		if len(mounts) == 0 {
+			return false, err
+		}
+		unmountErr := t.node.Table.Unmount(t.node.Dir, t.uid, true)
+		return unmountErr == nil, err
 	}, nil, t.volumeKey())
 	return detached
 }

@@ -19,20 +19,32 @@ func (t *Tree) ReadIDMap(ctx context.Context) (mnt.IDMap, error) {
 		return os.ReadFile(path.Join(t.node.Kubelet, "pods", t.uid, "userns"))
 	}, nil, t.volumeKey())
 	if err != nil {
-		return mnt.IDMap{}, err
+		return mnt.IDMap{}, fmt.Errorf("reading kubelet's ID mappings: %w", err)
 	}
 	var file struct { // userNamespace in kubelet's userns_manager.go
-		UIDMappings, GIDMappings []struct{ HostID, ContainerID, Length uint32 }
+		UIDMappings, GIDMappings []idRange
 	}
 	if err := json.Unmarshal(content, &file); err != nil {
-		return mnt.IDMap{}, fmt.Errorf("decode: %w", err)
+		return mnt.IDMap{}, fmt.Errorf("decoding kubelet's ID mappings: %w", err)
 	}
-	const minLength = 1 << 16 // kubelet's minimum, which includes the user nobody
-	if uids, gids := file.UIDMappings, file.GIDMappings; len(uids) == 1 && len(gids) == 1 {
-		u, g := uids[0], gids[0]
-		if u.ContainerID == 0 && g.ContainerID == 0 && u.HostID > 0 && g.HostID > 0 && u.Length == g.Length && u.Length >= minLength {
-			return mnt.IDMap{UID: int(u.HostID), GID: int(g.HostID), Size: int(u.Length)}, nil
-		}
+	if len(file.UIDMappings) != 1 || len(file.GIDMappings) != 1 {
+		return mnt.IDMap{}, errNotOneRange
 	}
-	return mnt.IDMap{}, errors.New("it is not a single range")
+	uids, gids := file.UIDMappings[0], file.GIDMappings[0]
+	bothComplete := uids.isComplete() && gids.isComplete()
+	if !bothComplete || uids.Length != gids.Length {
+		return mnt.IDMap{}, errNotOneRange
+	}
+	return mnt.IDMap{UID: int(uids.HostID), GID: int(gids.HostID), Size: int(uids.Length)}, nil
+}
+
+var errNotOneRange = errors.New("kubelet's ID mappings are not a single range")
+
+// idRange is one mapping of user or group IDs in kubelet's file.
+type idRange struct{ HostID, ContainerID, Length uint32 }
+
+// isComplete reports whether the range maps all IDs of the Pod, from root to nobody, to unprivileged IDs of the node.
+func (r idRange) isComplete() bool {
+	const minLength = 1 << 16 // kubelet's minimum
+	return r.ContainerID == 0 && r.HostID > 0 && r.Length >= minLength
 }

@@ -26,17 +26,21 @@ type writer struct {
 }
 
 // change calls do while the paths are mutable. The caller must hold w.mu.
-func (w *writer) change(table mnt.Table, tree *beneath.Dir, do func() error, paths ...string) (err error) {
-	for _, p := range paths {
-		err = errors.Join(err, table.SetImmutable(tree, p, false))
+func (w *writer) change(table mnt.Table, tree *beneath.Dir, do func() error, paths ...string) error {
+	setImmutable := func(immutable bool) error {
+		var errs []error
+		for _, p := range paths {
+			err := table.SetImmutable(tree, p, immutable)
+			errs = append(errs, err)
+		}
+		return errors.Join(errs...)
 	}
+	err := setImmutable(false)
 	if err == nil {
 		err = do()
 	}
-	for _, p := range paths {
-		err = errors.Join(err, table.SetImmutable(tree, p, true))
-	}
-	return err
+	restoreErr := setImmutable(true) // also after a failure, which may have left some paths mutable
+	return errors.Join(err, restoreErr)
 }
 
 func (w *writer) writeStatusFile(table mnt.Table, tree *beneath.Dir, content []byte) error {
@@ -55,7 +59,10 @@ func (w *writer) createMountPoint(table mnt.Table, tree *beneath.Dir, target str
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.change(table, tree, func() error {
-		return errors.Join(tree.Mkdir(target, mountPointMode), table.SetImmutable(tree, target, true))
+		mkdirErr := tree.Mkdir(target, mountPointMode)
+		// Protect the directory even if Mkdir has failed, because it may exist nevertheless.
+		immutableErr := table.SetImmutable(tree, target, true)
+		return errors.Join(mkdirErr, immutableErr)
 	}, path.Dir(target))
 }
 
@@ -77,9 +84,10 @@ func (w *writer) removeMountPoint(table mnt.Table, tree *beneath.Dir, target str
 
 func isEmptyOrMissing(tree *beneath.Dir, rel string) bool {
 	dir, err := tree.OpenTarget(rel)
-	if err == nil {
-		defer dir.Close()
-		_, err = dir.ReadDirNames(1)
+	if err != nil {
+		return errors.Is(err, fs.ErrNotExist)
 	}
+	defer dir.Close()
+	_, err = dir.ReadDirNames(1)
 	return errors.Is(err, io.EOF) || errors.Is(err, fs.ErrNotExist)
 }

@@ -10,24 +10,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// save writes the Pod's record before a mount. If it fails, the mount must not happen: an agent that
+// writeJournal writes the Pod's record before a mount. If it fails, the mount must not happen: an agent that
 // is killed would leave a mount that no record lists. The error is a *journalError.
-func (r *reconciler) save() error {
+func (r *reconciler) writeJournal() error {
 	j := &r.state.journal
-	j.bootID, j.node = r.cfg.BootID, cmp.Or(r.cfg.Policy.Node, j.node)
+	j.bootID = r.cfg.BootID
+	j.node = cmp.Or(r.cfg.Policy.Node, j.node) // Offline does not know the node's name
 	err := r.cfg.Journal.Save(r.state.record())
 	j.dirty = err != nil
 	return r.node.journalFailed(err)
 }
 
-// trySave writes the Pod's record after a mount or unmount. A failure stops nothing, and every
+// tryWriteJournal writes the Pod's record after a mount or unmount. A failure stops nothing, and every
 // reconcile starts by retrying the write. If the agent is killed first, the outdated record is safe:
 //   - It may list a mount that was unmounted. The next agent finds it missing, removes its mount
 //     point, and searches for uses again.
 //   - It may list an attached mount as granting. The next agent unmounts and recreates it.
 //   - It may lack the IDs that identify open files of an unmounted mount. The next agent then misses
 //     a process that holds such a file; the mount is still unreachable by path, and the Pod is released.
-func (r *reconciler) trySave() { _ = r.save() }
+func (r *reconciler) tryWriteJournal() { _ = r.writeJournal() }
 
 // journalError means that the journal cannot be written, so nothing new can be mounted.
 type journalError struct {
@@ -37,10 +38,11 @@ type journalError struct {
 
 // Error omits anything specific to a Pod, because the message appears in the status of all Pods.
 func (e *journalError) Error() string {
-	cause, remedy := e.cause, "check the node's disk: the agent resumes once it can write there"
+	cause := e.cause
 	if errno, ok := errors.AsType[syscall.Errno](e.cause); ok {
 		cause = errno
 	}
+	remedy := "check the node's disk: the agent resumes once it can write there"
 	if errors.Is(e.cause, unix.ENOSPC) || errors.Is(e.cause, unix.EDQUOT) {
 		remedy = "free space on the node: the agent resumes automatically"
 	}
@@ -75,7 +77,8 @@ func (a *Agent) checkJournal() error {
 	if err := a.savePIDNamespace(); err != nil {
 		return err
 	}
-	return a.node.journalFailed(a.cfg.Journal.CheckWritable())
+	err := a.cfg.Journal.CheckWritable()
+	return a.node.journalFailed(err)
 }
 
 const pidNamespacePath = "/proc/self/ns/pid"
@@ -85,7 +88,8 @@ const pidNamespacePath = "/proc/self/ns/pid"
 func (a *Agent) savePIDNamespace() error {
 	ns, err := os.Readlink(pidNamespacePath)
 	if err != nil {
-		return err
+		return fmt.Errorf("identifying the agent's PID namespace: %w", err)
 	}
-	return a.node.journalFailed(a.cfg.Journal.SetPIDNamespace(ns))
+	err = a.cfg.Journal.SetPIDNamespace(ns)
+	return a.node.journalFailed(err)
 }

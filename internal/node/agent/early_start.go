@@ -13,8 +13,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// A Pod can start before the agent: on a new node, after a reboot, or while the claim is slow. This file
-// handles the containers that saw kubelet's bare tmpfs; see docs/adr/0029.
+// A Pod can start before the agent has published its tree: on a new node, after a reboot, or while the
+// shared volume is slow to mount. This file handles the containers that saw kubelet's bare tmpfs instead
+// of the tree. See docs/adr/0029.
 
 const startedEarlyMessage = "gVisor opened the volume before the agent had prepared it: " +
 	"restart the container, or use another Pod; the init container `node-mounts-sandbox wait` prevents this"
@@ -27,7 +28,8 @@ func (r *reconciler) ensureEmptyTree(ctx context.Context) (poll time.Duration, e
 		return 0, nil
 	}
 	err = r.ensureTree(ctx)
-	if _, notReady := errors.AsType[tree.NotReadyError](err); notReady || errors.Is(err, tree.ErrLost) {
+	_, notReady := errors.AsType[tree.NotReadyError](err)
+	if notReady || errors.Is(err, tree.ErrLost) {
 		return earliest(r.kubeletPollInterval(), maxPollInterval), nil
 	}
 	if err != nil {
@@ -37,7 +39,8 @@ func (r *reconciler) ensureEmptyTree(ctx context.Context) (poll time.Duration, e
 }
 
 // checkEarlyStart returns a *grant.Refusal if a running container does not see the tree. It reads the
-// mount table of each container once. What it cannot read, verify reports after the first grant.
+// mount table of each container once. It ignores a table that it cannot read, because verify reports that
+// after the first grant.
 func (r *reconciler) checkEarlyStart() error {
 	s := r.state
 	var seen []string
@@ -57,7 +60,8 @@ func (r *reconciler) checkEarlyStart() error {
 	views, _ := r.readViews(unchecked)
 	for _, v := range views {
 		if r.startedEarly(v) {
-			return &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeStartedEarly, Message: "container " + v.Use.Container + ": " + startedEarlyMessage}
+			message := "container " + v.Use.Container + ": " + startedEarlyMessage
+			return &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeStartedEarly, Message: message}
 		}
 		s.treeSeenBy = append(s.treeSeenBy, v.Use.ContainerID)
 	}

@@ -38,7 +38,8 @@ func (a *Agent) Views() []nodeview.Pod {
 func (a *Agent) withProgress(mounts []nodeview.Mount) []nodeview.Mount {
 	out := append([]nodeview.Mount{}, mounts...)
 	for i, m := range out {
-		if fetcher, ok := a.cfg.Mounters.For(plan.Identity{Kind: m.Kind}).(delivery.Fetcher); ok && m.Progress != nil {
+		fetcher, ok := a.cfg.Mounters.For(plan.Identity{Kind: m.Kind}).(delivery.Fetcher)
+		if ok && m.Progress != nil {
 			progress := *m.Progress
 			progress.Phase, progress.Bytes = fetcher.Progress(plan.Identity{Kind: m.Kind, Source: m.Source, Revision: m.Revision})
 			out[i].Progress = &progress
@@ -51,7 +52,8 @@ func (a *Agent) withProgress(mounts []nodeview.Mount) []nodeview.Mount {
 // reads the mount table once and probes the claims with a timeout. Callers must not call it
 // concurrently, so that a hung claim blocks only one thread.
 func (a *Agent) Describe(ctx context.Context) (nodeview.Facts, []nodeview.Pod) {
-	cfg, pods := a.cfg, a.Views()
+	cfg := a.cfg
+	pods := a.Views()
 	table, err := cfg.Table.List()
 	if err != nil {
 		cfg.Log.Error("reading the mount table", "error", err)
@@ -63,10 +65,11 @@ func (a *Agent) Describe(ctx context.Context) (nodeview.Facts, []nodeview.Pod) {
 			pods[i].Tree = m.FSType
 		}
 	}
-	return hostinfo.Gather(ctx, hostinfo.Node{
+	facts := hostinfo.Gather(ctx, hostinfo.Node{
 		Table: cfg.Table, Mounts: table, Host: a.hostMounts(), Probe: a.trees.Dir, Root: cfg.Root, Kubelet: cfg.Kubelet, SELinux: cfg.Policy.SELinux,
 		Claim: cfg.ClaimPath, ExtraClaims: cfg.ExtraClaims, Timeout: cfg.StorageTimeout, Budget: cfg.Budget,
-	}), pods
+	})
+	return facts, pods
 }
 
 // Claims probes the claims with a timeout, and returns their state and capacity. It must be called
@@ -78,13 +81,26 @@ func (a *Agent) Claims(ctx context.Context) []nodeview.Claim {
 	})
 }
 
-// updateView updates the Pod's entry in /gateway, and the gauges. A nil status keeps the last one.
-func (r *reconciler) updateView(phase string, status *grant.Status) {
+// updateView updates the Pod's entry in the node view, which /gateway serves, and the gauges. The entry
+// keeps its last status.
+func (r *reconciler) updateView(phase string) {
+	r.pods.setView(r.state, r.buildView(phase))
+}
+
+// updateViewWithStatus is like updateView for a Pod whose status is due, and replaces the entry's status.
+func (r *reconciler) updateViewWithStatus(status grant.Status) {
+	v := r.buildView(viewServed)
+	v.Status = &status
+	r.pods.setView(r.state, v)
+}
+
+// buildView returns the Pod's entry for the node view, without a status.
+func (r *reconciler) buildView(phase string) nodeview.Pod {
 	s := r.state
 	v := nodeview.Pod{
 		UID: s.ref.UID, Namespace: s.ref.Namespace, Name: s.ref.Name, Phase: phase,
 		Published: s.tree.Publication != nil && s.tree.Publication.Record != nil,
-		Mounts:    []nodeview.Mount{}, Held: heldViews(s.held.mounts), Copies: r.listCopies(), Status: status,
+		Mounts:    []nodeview.Mount{}, Held: heldViews(s.held.mounts), Copies: r.listCopies(),
 	}
 	if s.treeStuck {
 		v.Leaked++
@@ -100,7 +116,7 @@ func (r *reconciler) updateView(phase string, status *grant.Status) {
 			v.Mounts = append(v.Mounts, r.jobView(m.job))
 		}
 	}
-	r.pods.setView(s, v)
+	return v
 }
 
 func mountView(e journal.Entry) nodeview.Mount {
@@ -118,7 +134,8 @@ func mountView(e journal.Entry) nodeview.Mount {
 func (r *reconciler) jobView(j *job) nodeview.Mount {
 	m := mountView(journal.Entry{Target: j.mount.Target(), Identity: j.mount.Identity(), State: journal.Granting})
 	if r.isFetch(j) {
-		m.State, m.Progress = nodeview.StateFetching, &nodeview.Progress{Since: j.started}
+		m.State = nodeview.StateFetching
+		m.Progress = &nodeview.Progress{Since: j.started}
 	}
 	return m
 }
