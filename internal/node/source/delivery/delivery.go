@@ -8,7 +8,7 @@
 //	process      Process      a FUSE filesystem: buckets and bridges, each with a Runner
 //	memory       Memory       the keys of a Secret in a tmpfs
 //	holder       Holder       a PersistentVolumeClaim or an image, which kubelet mounts in a holder Pod
-//	overlay      Overlay      a private, writable view of any of the above: every grant with the mode cow
+//	overlay      Overlay      a private, writable copy of any of the above: every grant with the mode cow
 //
 // A Mounter returns a detached mount. Attaching, replacing and unmounting it is the caller's job,
 // and is the same for all of them. A new kind that uses an existing delivery needs only an entry
@@ -55,7 +55,8 @@ type Credential struct {
 	Data secret.Data
 }
 
-// Mount is the result of Source.Mount: a detached mount with its flags already set, the ID of its content, and a lease.
+// Mount is the result of Source.Mount: a detached mount with its flags already set, and what the agent has to
+// record, report and release for it.
 type Mount struct {
 	mnt.Detached
 	// ContentID lets the source find exactly this content again, or is "" if the grant's fields do.

@@ -41,9 +41,12 @@ func (e *Error) Unwrap() error { return e.Err }
 func Backoff(err error, count int) time.Duration {
 	first, last := 500*time.Millisecond, 30*time.Second
 	if e, ok := errors.AsType[*Error](err); ok {
-		first, last = cmp.Or(e.MinBackoff, first), cmp.Or(e.MaxBackoff, last)
+		first = cmp.Or(e.MinBackoff, first)
+		last = cmp.Or(e.MaxBackoff, last)
 	}
-	return min(first<<min(max(count-1, 0), 10), last)
+	const maxDoublings = 10 // prevents an overflow
+	doublings := min(max(count-1, 0), maxDoublings)
+	return min(first<<doublings, last)
 }
 
 // Explain maps an error of a mounter to the code and message for the Pod's status.

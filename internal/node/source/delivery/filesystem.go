@@ -56,6 +56,7 @@ func (*Filesystem) BudgetKeys(a Attachment) []deadline.Key {
 	return []deadline.Key{export.key("server:")}
 }
 
+// key returns a budget key that all exports of the server share.
 func (e export) key(prefix string) deadline.Key {
 	return deadline.Key{Name: prefix + e.host, Limit: threadsPerServer, Shared: true}
 }
@@ -73,14 +74,14 @@ func (f *Filesystem) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if err != nil {
 		return Mount{}, err
 	}
-	timeout := f.Timeout // the call may outlive Mount
-	detached, err := deadline.Do(ctx, f.Budget, 2*timeout,
-		func() (mnt.Detached, error) {
-			return f.NFS.mount(f.Table, export, addresses, timeout, g.ReadOnly(), g.Flags())
-		},
-		mnt.Detached.Close,
-		deadline.Key{Name: "export:" + g.Source(), Limit: threadsPerExport},
-		export.key("mounting:"), mountcheck.PodKey(g.Pod.UID))
+	request := nfsRequest{export: export, addresses: addresses, timeout: f.Timeout, readOnly: g.ReadOnly(), flags: g.Flags()}
+	mount := func() (mnt.Detached, error) { return f.NFS.mount(f.Table, request) }
+	keys := []deadline.Key{
+		{Name: "export:" + g.Source(), Limit: threadsPerExport},
+		export.key("mounting:"),
+		mountcheck.PodKey(g.Pod.UID),
+	}
+	detached, err := deadline.Do(ctx, f.Budget, 2*f.Timeout, mount, mnt.Detached.Close, keys...)
 	if errors.Is(err, deadline.ErrHung) {
 		err = serverError(export.host, "accepts connections but does not respond: check that its NFS service is running", err)
 	}

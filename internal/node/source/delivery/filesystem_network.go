@@ -25,7 +25,10 @@ func enterHostNamespaces(proc string) error {
 	if os.Getpid() == 1 {
 		return errors.New("the agent does not see the node's processes (hostPID)")
 	}
-	return errors.Join(thread.Enter(proc+"/ns/net", unix.CLONE_NEWNET), thread.Enter(proc+"/ns/uts", unix.CLONE_NEWUTS))
+	if err := thread.Enter(proc+"/ns/net", unix.CLONE_NEWNET); err != nil {
+		return err
+	}
+	return thread.Enter(proc+"/ns/uts", unix.CLONE_NEWUTS)
 }
 
 // probePort opens and closes a TCP connection and returns its local address. It detects an absent
@@ -40,5 +43,6 @@ func probePort(server netip.Addr, port uint16, timeout time.Duration) (netip.Add
 		return netip.Addr{}, err
 	}
 	defer func() { _ = conn.Close() }()
-	return conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap().WithZone(""), nil
+	local := conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr()
+	return local.Unmap().WithZone(""), nil
 }

@@ -69,18 +69,9 @@ func parseExport(source string) (export, error) {
 // resolve returns the allowed addresses of a server. The mount uses a checked address and never the
 // name, because a second lookup could return a different address.
 func (n NFS) resolve(ctx context.Context, host string, timeout time.Duration) ([]netip.Addr, error) {
-	addresses := []netip.Addr{}
-	if a, err := netip.ParseAddr(host); err == nil {
-		addresses = append(addresses, a)
-	} else {
-		if !n.Servers.mayResolve(host) {
-			return nil, refuseServer(host, notAllowed)
-		}
-		ctx, cancel := context.WithTimeout(ctx, timeout)
-		defer cancel()
-		if addresses, err = n.Resolve(ctx, host); err != nil {
-			return nil, serverError(host, "has no address: "+dnsReason(err), err)
-		}
+	addresses, err := n.lookUp(ctx, host, timeout)
+	if err != nil {
+		return nil, err
 	}
 	var allowed []netip.Addr
 	reason := "has no address"
@@ -98,6 +89,24 @@ func (n NFS) resolve(ctx context.Context, host string, timeout time.Duration) ([
 	return allowed, nil
 }
 
+// lookUp returns all addresses of a server, allowed or not. host may be an address itself.
+func (n NFS) lookUp(ctx context.Context, host string, timeout time.Duration) ([]netip.Addr, error) {
+	if address, err := netip.ParseAddr(host); err == nil {
+		return []netip.Addr{address}, nil
+	}
+	if !n.Servers.mayResolve(host) {
+		return nil, refuseServer(host, notAllowed)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	addresses, err := n.Resolve(ctx, host)
+	if err != nil {
+		return nil, serverError(host, "has no address: "+dnsReason(err), err)
+	}
+	return addresses, nil
+}
+
+// dnsReason describes a failed lookup without naming the node's resolver.
 func dnsReason(err error) string {
 	if dns, ok := errors.AsType[*net.DNSError](err); ok && dns.IsNotFound {
 		return "the name does not exist"
@@ -105,6 +114,7 @@ func dnsReason(err error) string {
 	return "the name could not be looked up"
 }
 
+// refuseServer returns the error for a server that the node's settings do not allow.
 func refuseServer(host, reason string) error {
 	return &Error{Code: grant.CodeInvalidSource, Reason: serverError(host, reason, nil).Reason}
 }
@@ -114,19 +124,44 @@ func refuseServer(host, reason string) error {
 // write.
 const version3 = "3"
 
+// versions4 returns the minor versions of NFS 4, in the order in which they are tried.
+func versions4() []string { return []string{"4.2", "4.1", "4.0"} }
+
+// nfsRequest is one attempt to mount an export.
+type nfsRequest struct {
+	export    export
+	addresses []netip.Addr // the allowed addresses of its server
+	timeout   time.Duration
+	readOnly  bool
+	flags     mnt.Flags
+}
+
 // versions returns the NFS versions to try, in order.
-func versions(readOnly bool) []string {
-	all := []string{"4.2", "4.1", "4.0"}
-	if readOnly {
-		all = append(all, version3)
+func (r nfsRequest) versions() []string {
+	if r.readOnly {
+		return append(versions4(), version3)
 	}
-	return all
+	return versions4()
+}
+
+// connect returns the first of the server's addresses that accepts a connection, and the node's
+// address on that connection.
+func (r nfsRequest) connect() (server, client netip.Addr, err error) {
+	timeout := r.timeout / time.Duration(len(r.addresses))
+	for _, server = range r.addresses {
+		client, err = probePort(server, nfsPort, timeout)
+		if err == nil {
+			return server, client, nil
+		}
+	}
+	reason := fmt.Sprintf("cannot be reached at %s, port %d: %s", server, nfsPort, errorText(err))
+	return netip.Addr{}, netip.Addr{}, serverError(r.export.host, reason, err)
 }
 
 // mount returns a detached mount of the export.
-func (n NFS) mount(table mnt.Table, e export, addresses []netip.Addr, timeout time.Duration, readOnly bool, flags mnt.Flags) (m mnt.Detached, err error) {
+func (n NFS) mount(table mnt.Table, r nfsRequest) (m mnt.Detached, err error) {
 	err = thread.RunDisposable(func() (err error) {
-		m, err = n.mountOnThread(table, e, addresses, timeout, readOnly, flags)
+		m, err = n.mountOnThread(table, r)
 		return err
 	})
 	return m, err
@@ -134,34 +169,29 @@ func (n NFS) mount(table mnt.Table, e export, addresses []netip.Addr, timeout ti
 
 // mountOnThread implements mount. It must run on a disposable thread, because it enters the node's
 // network namespace.
-func (n NFS) mountOnThread(table mnt.Table, e export, addresses []netip.Addr, timeout time.Duration, readOnly bool, flags mnt.Flags) (mnt.Detached, error) {
+func (n NFS) mountOnThread(table mnt.Table, r nfsRequest) (mnt.Detached, error) {
 	if err := enterHostNamespaces(n.HostProc); err != nil {
 		return nil, fmt.Errorf("entering the node's network: %w", err)
 	}
-	var server, client netip.Addr
-	var err error
-	for _, server = range addresses {
-		if client, err = probePort(server, nfsPort, timeout/time.Duration(len(addresses))); err == nil {
-			break
-		}
-	}
+	server, client, err := r.connect()
 	if err != nil {
-		return nil, serverError(e.host, fmt.Sprintf("cannot be reached at %s, port %d: %s", server, nfsPort, errorText(err)), err)
+		return nil, err
 	}
 	if client == server && !n.Servers.containsAddress(server) {
 		// Only the connection reveals that a non-loopback address belongs to the node.
-		return nil, refuseServer(e.host, isNodeItself)
+		return nil, refuseServer(r.export.host, isNodeItself)
 	}
-	for _, version := range versions(readOnly) {
+	for _, version := range r.versions() {
 		if version == version3 {
-			if err := probePortmapper(server, e, timeout); err != nil {
+			if err := probePortmapper(server, r.export, r.timeout); err != nil {
 				return nil, err
 			}
 		}
+		fs := mnt.Filesystem{
+			Type: fsType(version), Source: mountSource(server, r.export), Options: n.settings(server, client, version), ReadOnly: r.readOnly,
+		}
 		var m mnt.Detached
-		m, err = table.Mount(mnt.Filesystem{
-			Type: fsType(version), Source: mountSource(server, e), Options: n.settings(server, client, version), ReadOnly: readOnly,
-		}, flags)
+		m, err = table.Mount(fs, r.flags)
 		if err == nil {
 			return m, nil
 		}
@@ -170,7 +200,7 @@ func (n NFS) mountOnThread(table mnt.Table, e export, addresses []netip.Addr, ti
 			break
 		}
 	}
-	return nil, explainMountError(e, readOnly, err)
+	return nil, explainMountError(r, err)
 }
 
 // probePortmapper connects to the portmapper, which the kernel contacts first for NFS 3: a firewall
@@ -179,7 +209,7 @@ func probePortmapper(server netip.Addr, e export, timeout time.Duration) error {
 	_, err := probePort(server, portmapperPort, timeout/2)
 	if err != nil {
 		return serverError(e.host, fmt.Sprintf("%s, and its portmapper, which NFS 3 needs, cannot be reached at %s, port %d: %s",
-			noCommonVersion(versions(false)), server, portmapperPort, errorText(err)), err)
+			noCommonVersion(versions4()), server, portmapperPort, errorText(err)), err)
 	}
 	return nil
 }
@@ -233,6 +263,7 @@ func (n NFS) settings(server, client netip.Addr, version string) []mnt.Option {
 		mnt.Option{Key: "nolock"})
 }
 
+// isUnknownVersion reports whether the node's kernel has rejected the option that selects the version.
 func isUnknownVersion(err error) bool {
 	k, ok := errors.AsType[*mnt.KernelError](err)
 	return ok && k.Step == "vers"
@@ -252,23 +283,25 @@ func noCommonVersion(versions []string) string {
 
 const enableNFS4 = "turn NFS 4 on at the server"
 
-// versionAdvice returns the reason, with a remedy, for a server with which no version
-// worked.
-func versionAdvice(readOnly bool, err error) string {
-	switch without := isModuleMissing(err); {
-	case without && readOnly:
-		return noCommonVersion(versions(false)) + ", and this node's kernel has no NFS 3: load its module (modprobe nfsv3), or " + enableNFS4
-	case without:
-		return noCommonVersion(versions(false)) + ": load the module of this node's kernel (modprobe nfsv4)"
-	case !readOnly:
-		return noCommonVersion(versions(false)) + ", and NFS 3 is for read-only grants only, because its locks do not hold between sandboxes: grant it read-only, or " + enableNFS4
+// versionAdvice returns the reason, with a remedy, for a server with which no version worked.
+func versionAdvice(r nfsRequest, err error) string {
+	noVersion4 := noCommonVersion(versions4())
+	moduleMissing := isModuleMissing(err)
+	switch {
+	case moduleMissing && r.readOnly:
+		return noVersion4 + ", and this node's kernel has no NFS 3: load its module (modprobe nfsv3), or " + enableNFS4
+	case moduleMissing:
+		return noVersion4 + ": load the module of this node's kernel (modprobe nfsv4)"
+	case !r.readOnly:
+		return noVersion4 + ", and NFS 3 is for read-only grants only, because its locks do not hold between sandboxes: grant it read-only, or " + enableNFS4
 	}
-	return noCommonVersion(versions(true)) + ": " + enableNFS4
+	return noCommonVersion(r.versions()) + ": " + enableNFS4
 }
 
 // explainMountError converts the error of an NFS mount call into an Error with a specific
 // reason.
-func explainMountError(e export, readOnly bool, err error) error {
+func explainMountError(r nfsRequest, err error) error {
+	e := r.export
 	detail := ""
 	if k, ok := errors.AsType[*mnt.KernelError](err); ok && k.Message != "" {
 		detail = " (" + k.Message + ")"
@@ -287,7 +320,7 @@ func explainMountError(e export, readOnly bool, err error) error {
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
 		return refused("does not let this node mount %s", e.path)
 	case errors.Is(err, unix.EPROTONOSUPPORT), isUnknownVersion(err):
-		return refused("%s", versionAdvice(readOnly, err))
+		return refused("%s", versionAdvice(r, err))
 	case errors.Is(err, unix.EOPNOTSUPP):
 		return refused("has only NFS 3 for this node, and no mountd is registered with its portmapper: start mountd with version 3, or %s", enableNFS4)
 	case errors.Is(err, unix.ETIMEDOUT):

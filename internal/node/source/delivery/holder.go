@@ -21,7 +21,8 @@ import (
 // pullTimeout is how long a mount may be pending while its holder starts. Images of models take that long.
 const pullTimeout = 30 * time.Minute
 
-// Holder is the mounter for PersistentVolumeClaims and images. Its mounts are bind mounts of anchors.
+// Holder is the mounter for PersistentVolumeClaims and images. kubelet mounts each of them in a holder Pod, the agent
+// keeps a clone of that mount (an anchor, see package anchor), and every grant is a bind mount of the anchor.
 type Holder struct {
 	Defaults
 	Pods   Pods
@@ -49,8 +50,9 @@ func (*Holder) Traits() Traits {
 
 // Load implements Retainer. Only the journal records which Pods use a holder.
 func (d *Holder) Load() (_ []plan.Ref, err error) {
-	if d.anchors, err = anchor.Open(d.Config); err != nil {
-		return nil, fmt.Errorf("read the holders in use: %w", err)
+	d.anchors, err = anchor.Open(d.Config)
+	if err != nil {
+		return nil, fmt.Errorf("reading the holders in use: %w", err)
 	}
 	return nil, nil
 }
@@ -83,7 +85,8 @@ func (d *Holder) Mount(ctx context.Context, g Grant) (Mount, error) {
 	}
 	mount.Holder = a.Ref()
 	if digest := mount.Holder.Digest; digest != "" {
-		mount.Note, mount.ContentID = "image "+digest, grant.PinImage(g.Source(), digest)
+		mount.Note = "image " + digest
+		mount.ContentID = grant.PinImage(g.Source(), digest)
 	}
 	mount.Done = func(attached bool) {
 		if attached {
@@ -110,8 +113,9 @@ func (d *Holder) clone(ctx context.Context, a *anchor.Anchor, g Grant) (Mount, e
 		if err := checkSource(source, g); err != nil {
 			return mount, err
 		}
-		if path == "" && !g.ReadOnly() && chownIfNew(source, g.Owner()) {
-			mount.Note = fmt.Sprintf("the volume was empty and belonged to root: its owner is now %s", g.Owner())
+		isWritableRoot := path == "" && !g.ReadOnly()
+		if isWritableRoot {
+			mount.Note = chownIfNew(source, g.Owner())
 		}
 		mount.Detached, err = d.Config.Table.Clone(source, g.Flags())
 		return mount, err
@@ -135,19 +139,35 @@ func openBeneath(a *anchor.Anchor, path string) (*beneath.Dir, error) {
 	return dir, err
 }
 
-// chownIfNew gives the root of a newly provisioned volume to owner, and reports whether it did. Unlike fsGroup,
-// it never changes the owner or the mode of a user's files. Where the storage refuses, the agent's check for
-// write access reports the consequence.
-func chownIfNew(root *beneath.Dir, owner grant.Owner) bool {
+// chownIfNew gives the root of a newly provisioned volume to owner. It returns a note for the status if it did,
+// and otherwise "". Unlike fsGroup, it never changes the owner or the mode of a user's files. If the storage
+// refuses, the agent's check for write access reports the consequence.
+func chownIfNew(root *beneath.Dir, owner grant.Owner) (note string) {
+	if owner.UID == 0 || !isNewVolume(root) {
+		return ""
+	}
+	if err := unix.Fchownat(root.Fd(), "", owner.UID, owner.GID, unix.AT_EMPTY_PATH); err != nil {
+		return ""
+	}
+	return fmt.Sprintf("the volume was empty and belonged to root: its owner is now %s", owner)
+}
+
+// isNewVolume reports whether a volume is known to be as mkfs has left it: empty, and writable only by root.
+func isNewVolume(root *beneath.Dir) bool {
 	var st unix.Stat_t
-	if unix.Fstat(root.Fd(), &st) != nil || st.Uid != 0 || st.Gid != 0 || st.Mode&unix.S_IWOTH != 0 || owner.UID == 0 {
+	if err := unix.Fstat(root.Fd(), &st); err != nil {
+		return false
+	}
+	ownedByRoot := st.Uid == 0 && st.Gid == 0
+	worldWritable := st.Mode&unix.S_IWOTH != 0
+	if !ownedByRoot || worldWritable {
 		return false
 	}
 	names, err := root.ReadDirNames(2)
-	if err != nil && !errors.Is(err, io.EOF) || slices.ContainsFunc(names, func(name string) bool { return name != "lost+found" }) {
+	if err != nil && !errors.Is(err, io.EOF) {
 		return false
 	}
-	return unix.Fchownat(root.Fd(), "", owner.UID, owner.GID, unix.AT_EMPTY_PATH) == nil
+	return !slices.ContainsFunc(names, func(name string) bool { return name != "lost+found" })
 }
 
 // Status implements Mounter. A mount is dead as soon as its holder has exited, although it may still respond:

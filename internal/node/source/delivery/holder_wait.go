@@ -14,8 +14,9 @@ import (
 const (
 	// noHolderTimeout is how long a mount waits while no holder is starting and the controller reports no reason.
 	noHolderTimeout = 45 * time.Second
-	// pinRetryInterval is the delay before the next attempt at a holder that is reported as running, but is not.
-	pinRetryInterval = 50 * time.Millisecond
+	// unreachableRetryInterval is the delay before the next attempt at a holder that kubelet reports as running,
+	// but whose process the agent cannot find or enter.
+	unreachableRetryInterval = 50 * time.Millisecond
 )
 
 // Pods is the watch cache of the node's Pods.
@@ -47,11 +48,12 @@ func (d *Holder) awaitAnchor(ctx context.Context, g Grant) (*anchor.Anchor, erro
 		a, err := d.acquire(ctx, g)
 		var retry <-chan time.Time
 		expired := timeout.C()
+		starting := errors.Is(err, errHolderStarting)
 		switch {
-		case errors.Is(err, errHolderStarting):
-			expired = nil
+		case starting:
+			expired = nil // pulling an image may take much longer
 		case errors.Is(err, errHolderUnreachable):
-			retry = time.After(pinRetryInterval)
+			retry = time.After(unreachableRetryInterval)
 		case !errors.Is(err, errNoHolder):
 			return a, err
 		}
@@ -63,7 +65,7 @@ func (d *Holder) awaitAnchor(ctx context.Context, g Grant) (*anchor.Anchor, erro
 		case <-changed:
 		case <-retry:
 		}
-		if expired == nil {
+		if starting {
 			timeout.Reset(noHolderTimeout)
 		}
 	}
@@ -89,7 +91,8 @@ func (d *Holder) acquire(ctx context.Context, g Grant) (*anchor.Anchor, error) {
 			if !errors.Is(err, anchor.ErrNotRunning) {
 				return a, err
 			}
-			reason, hasProblem = errHolderUnreachable, false
+			reason = errHolderUnreachable
+			hasProblem = false // a holder has started, so the reported problem is outdated
 		}
 	}
 	if hasProblem {

@@ -12,19 +12,25 @@ import (
 
 // Mount calls the grant's mounter, and idmaps the result for a Pod with a user namespace. See docs/adr/0045.
 func (m Mounters) Mount(ctx context.Context, g Grant) (Mount, error) {
-	if owner := g.Owner(); !g.IDs.Contains(owner.UID, owner.GID) { // on the node, it would be another Pod's
+	// An ID outside the Pod's range would map to one that the node has given to another Pod.
+	if owner := g.Owner(); !g.IDs.Contains(owner.UID, owner.GID) {
 		return Mount{}, &Error{
 			Code: grant.CodeInvalidGrant, Reason: fmt.Sprintf("the owner %s does not exist in the Pod's user namespace: use IDs below %d", owner, g.IDs.Size),
 		}
 	}
 	mounter := m.For(g.Identity())
 	mount, err := mounter.Mount(ctx, g)
-	if err != nil || g.IDs.IsZero() || mounter.Traits().MapsIDs {
+	if err != nil {
 		return mount, explainIDMap(err)
 	}
+	if g.IDs.IsZero() || mounter.Traits().MapsIDs {
+		return mount, nil
+	}
 	err = g.IDs.Apply(mount.Detached)
-	if errors.Is(err, mnt.ErrNotIDMappable) && g.Kind() == grant.KindImage { // it is read-only, and most images are readable by all
-		mount.Warning, err = "this kernel cannot idmap an image: its files belong to the user nobody, and the Pod can read only those that all users may read", nil
+	if errors.Is(err, mnt.ErrNotIDMappable) && g.Kind() == grant.KindImage {
+		// An image is still useful without the mapping: it is read-only, and most are readable by all users.
+		mount.Warning = "this kernel cannot idmap an image: its files belong to the user nobody, and the Pod can read only those that all users may read"
+		return mount, nil
 	}
 	if err != nil {
 		if mount.Done != nil {
@@ -36,6 +42,7 @@ func (m Mounters) Mount(ctx context.Context, g Grant) (Mount, error) {
 	return mount, nil
 }
 
+// explainIDMap replaces mnt.ErrNotIDMappable by an Error with a remedy, and returns other errors as they are.
 func explainIDMap(err error) error {
 	if !errors.Is(err, mnt.ErrNotIDMappable) {
 		return err

@@ -79,8 +79,11 @@ func (d *Materialize) Start(ctx context.Context, host Host) {
 // openStore opens the store, unless it is open, and registers the checkouts that are mounted. After
 // a failure, Mount returns the error and the next Resync retries.
 func (d *Materialize) openStore(ctx context.Context) {
-	if d.Open == nil || !d.opening.TryLock() {
+	if d.Open == nil {
 		return
+	}
+	if !d.opening.TryLock() {
+		return // an earlier call is still running
 	}
 	defer d.opening.Unlock()
 	if store, _ := d.currentStore(); store != nil || ctx.Err() != nil {
@@ -97,9 +100,12 @@ func (d *Materialize) openStore(ctx context.Context) {
 		keys[a.Key()] = checkoutKey(a.Record)
 	}
 	missing := store.Recover(keys)
-	if !d.setStore(store, nil) {
+	accepted := d.setStore(store, nil)
+	if !accepted {
 		store.Close()
-	} else if len(missing) > 0 {
+		return
+	}
+	if len(missing) > 0 {
 		d.Log.Warn("mounted checkouts are missing from the disk", "mounts", missing)
 	}
 }
@@ -112,10 +118,11 @@ func checkoutKey(rec mnt.Record) string { return path.Base(path.Dir(rec.Root)) }
 func (d *Materialize) setStore(store Checkouts, err error) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !d.closed {
-		d.store, d.openErr = store, err
+	if d.closed {
+		return false
 	}
-	return !d.closed
+	d.store, d.openErr = store, err
+	return true
 }
 
 func (d *Materialize) currentStore() (Checkouts, error) {
@@ -159,21 +166,24 @@ func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 	}}, nil
 }
 
-// mountBase mounts the base of a copy. While the copy stays granted it contacts no server: its
-// changes must stay accessible after a reboot although a token has expired.
-func (d *Materialize) mountBase(ctx context.Context, store Checkouts, r checkout.Request, g Grant) (_ Mount, err error) {
-	r.Consumer, r.Owner, r.Writable, r.Depth = g.Copy.Consumer, new(g.Copy.Owner), true, g.Copy.Depth
+// mountBase mounts the checkout that is the base of a copy. It contacts the server only for a new copy, or for one
+// that is granted again after a revocation. Otherwise an expired token would make the copy's changes inaccessible
+// after a reboot.
+func (d *Materialize) mountBase(ctx context.Context, store Checkouts, r checkout.Request, g Grant) (Mount, error) {
+	r.Consumer = g.Copy.Consumer
+	r.Owner = new(g.Copy.Owner)
+	r.Writable = true
+	r.Depth = g.Copy.Depth
 	if g.Copy.Regranted && g.Copy.ContentID != "" {
-		check := r
-		check.Consumer += " check" // the copy keeps its own checkout, even if the repository has become public
-		if _, err := store.Get(ctx, check); err != nil {
+		if err := checkAccess(ctx, store, r); err != nil {
 			return Mount{}, fetchError(err)
 		}
-		store.Release(check.Consumer)
 	}
 	content := store.Acquire(g.Copy.ContentID, r.Consumer)
 	if content == nil {
-		if content, err = store.Get(ctx, r); err != nil {
+		var err error
+		content, err = store.Get(ctx, r)
+		if err != nil {
 			return Mount{}, fetchError(err)
 		}
 	}
@@ -181,12 +191,29 @@ func (d *Materialize) mountBase(ctx context.Context, store Checkouts, r checkout
 		return Mount{}, err
 	}
 	base, err := d.clone(content.Path, 0)
+	if err != nil {
+		return Mount{}, err
+	}
 	initCopy := func(dir string, owner grant.Owner) error {
 		return checkout.InitCopy(dir, owner, r.Revision, g.Identity().Branch)
 	}
-	return Mount{Detached: base, ContentID: content.Key, CopyHooks: overlay.Hooks{BeforeMount: checkout.AwaitNextSecond, Init: initCopy}}, err
+	hooks := overlay.Hooks{BeforeMount: checkout.AwaitNextSecond, Init: initCopy}
+	return Mount{Detached: base, ContentID: content.Key, CopyHooks: hooks}, nil
 }
 
+// checkAccess verifies that the request's credential may still read the repository. It uses a separate consumer,
+// so that the copy keeps its own checkout even if the request now leads to another, as when the repository has
+// become public.
+func checkAccess(ctx context.Context, store Checkouts, r checkout.Request) error {
+	r.Consumer += " check"
+	if _, err := store.Get(ctx, r); err != nil {
+		return err
+	}
+	store.Release(r.Consumer)
+	return nil
+}
+
+// clone returns a read-only bind mount of a checkout's directory.
 func (d *Materialize) clone(dir string, flags mnt.Flags) (mnt.Detached, error) {
 	source, err := beneath.OpenRoot(dir)
 	if err != nil {
@@ -225,8 +252,11 @@ func (d *Materialize) Progress(id plan.Identity) (phase string, bytes int64) {
 func (d *Materialize) Resync(ctx context.Context) {
 	d.openStore(ctx)
 	store, err := d.currentStore()
-	if err != nil || !d.collecting.TryLock() {
+	if err != nil {
 		return
+	}
+	if !d.collecting.TryLock() {
+		return // an earlier call is still running
 	}
 	defer d.collecting.Unlock()
 	store.CollectGarbage(ctx)
@@ -236,7 +266,8 @@ func (d *Materialize) Resync(ctx context.Context) {
 func (d *Materialize) Close() {
 	d.mu.Lock()
 	store := d.store
-	d.store, d.openErr, d.closed = nil, nil, true
+	d.store, d.openErr = nil, nil
+	d.closed = true
 	d.mu.Unlock()
 	if store != nil {
 		store.Close()

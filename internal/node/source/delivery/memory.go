@@ -82,18 +82,19 @@ func (d *Memory) Mount(_ context.Context, g Grant) (Mount, error) {
 		Populate: func(root *beneath.Dir) error { return d.write(key, g.Identity(), root, g.Credential.Data) },
 	}
 	detached, err := d.Table.Mount(fs, g.Flags())
-	if rejected, ok := errors.AsType[*mnt.KernelError](err); ok && rejected.Step == "noswap" { // before Linux 6.4
+	rejected, isKernelError := errors.AsType[*mnt.KernelError](err)
+	if isKernelError && rejected.Step == "noswap" { // this last option needs Linux 6.4
 		fs.Options = fs.Options[:len(fs.Options)-1]
 		detached, err = d.Table.Mount(fs, g.Flags())
+	}
+	if err != nil {
+		d.forget(key)
+		return Mount{}, err
 	}
 	done := func(attached bool) {
 		if !attached {
 			d.forget(key)
 		}
-	}
-	if err != nil {
-		done(false)
-		return Mount{}, err
 	}
 	return Mount{Detached: detached, Done: done}, nil
 }
@@ -107,8 +108,9 @@ func (d *Memory) Probe(ctx context.Context, a Attachment, inRoot RootFunc) error
 	}
 	data, readErr := d.Secrets.Read(ctx, a.Secret)
 	_, refused := errors.AsType[*secret.RefusedError](readErr)
+	unreachable := readErr != nil && !refused
 	return inRoot(func(root *beneath.Dir) error {
-		if readErr != nil && !refused && hasKeys(root) {
+		if unreachable && hasKeys(root) {
 			return nil
 		}
 		writable, err := d.Table.CloneWritable(root)
@@ -122,7 +124,8 @@ func (d *Memory) Probe(ctx context.Context, a Attachment, inRoot RootFunc) error
 		}
 		defer dir.Close()
 		if readErr != nil {
-			return errors.Join(readErr, removeKeys(dir))
+			removeErr := removeKeys(dir)
+			return errors.Join(readErr, removeErr)
 		}
 		return d.write(a.Key(), a.Identity, dir, data)
 	})
@@ -144,7 +147,9 @@ func (d *Memory) write(key string, id plan.Identity, dir *beneath.Dir, data secr
 	if n := len(data.Keys()); n > maxKeys {
 		return &secret.RefusedError{Reason: fmt.Sprintf("the Secret has %d keys, and at most %d can be mounted: split it", n, maxKeys)}
 	}
-	err := writeKeys(dir, data, id, func() error { return d.reserve(key, usedBytes(dir)+pageBytes(data)) })
+	// The old and the new version exist together for a moment.
+	reserve := func() error { return d.reserve(key, usedBytes(dir)+pageBytes(data)) }
+	err := writeKeys(dir, data, id, reserve)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.setUsed(key, usedBytes(dir))
@@ -156,25 +161,26 @@ func (d *Memory) reserve(key string, size int64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	pod, _, _ := strings.Cut(key, "/")
-	total := size - d.used[key]
-	own := total + d.revoked[pod]
+	growth := size - d.used[key]
+	nodeTotal := growth
+	podTotal := growth + d.revoked[pod]
 	for other, n := range d.used {
-		total += n
+		nodeTotal += n
 		if strings.HasPrefix(other, pod+"/") {
-			own += n
+			podTotal += n
 		}
 	}
-	if own > maxPodSecretBytes {
+	if podTotal > maxPodSecretBytes {
 		return fmt.Errorf("the Pod's Secrets would exceed %d MiB, with those that were in use when they were revoked", maxPodSecretBytes>>20)
 	}
-	if total > maxSecretBytes {
+	if nodeTotal > maxSecretBytes {
 		return fmt.Errorf("the Secrets that are mounted on this node would exceed %d MiB", maxSecretBytes>>20)
 	}
 	d.setUsed(key, size)
 	return nil
 }
 
-// setUsed requires d.mu.
+// setUsed records how many bytes a mount uses. It requires d.mu.
 func (d *Memory) setUsed(key string, size int64) {
 	if d.used == nil {
 		d.used, d.revoked = map[string]int64{}, map[string]int64{}

@@ -45,7 +45,9 @@ func writeKeys(dir *beneath.Dir, data secret.Data, id plan.Identity, beforeWrite
 		return err
 	}
 	podRoot := grant.Owner{UID: int(st.Uid), GID: int(st.Gid)}
-	if current, err := readKeys(root); err != nil || !current.Equal(data) {
+	current, err := readKeys(root)
+	upToDate := err == nil && current.Equal(data)
+	if !upToDate {
 		if err := beforeWrite(); err != nil {
 			return err
 		}
@@ -55,7 +57,7 @@ func writeKeys(dir *beneath.Dir, data secret.Data, id plan.Identity, beforeWrite
 	}
 	version, err := root.Readlink(dataLink)
 	if err != nil {
-		return err
+		return fmt.Errorf("finding the current version of the Secret: %w", err)
 	}
 	for _, key := range data.Keys() {
 		if err := symlink(root, path.Join(dataLink, key), key, podRoot); err != nil && !errors.Is(err, fs.ErrExist) {
@@ -75,38 +77,66 @@ func symlink(root *os.Root, target, name string, owner grant.Owner) error {
 // readKeys returns the current version.
 func readKeys(root *os.Root) (secret.Data, error) {
 	entries, err := fs.ReadDir(root.FS(), dataLink)
+	if err != nil {
+		return secret.Data{}, err
+	}
 	values := map[string][]byte{}
 	for _, entry := range entries {
-		if values[entry.Name()], err = root.ReadFile(path.Join(dataLink, entry.Name())); err != nil {
-			break
+		value, err := root.ReadFile(path.Join(dataLink, entry.Name()))
+		if err != nil {
+			return secret.Data{}, err
 		}
+		values[entry.Name()] = value
 	}
-	return secret.NewData(values), err
+	return secret.NewData(values), nil
 }
 
-// writeVersion writes data to a new directory, and points dataLink to it. The API server allows only
-// keys that are file names and do not start with "..".
-func writeVersion(root *os.Root, data secret.Data, id plan.Identity, podRoot grant.Owner) error {
+// writeVersion writes data to a new directory, and points dataLink to it. After a failure, the
+// previous version is still the current one.
+func writeVersion(root *os.Root, data secret.Data, id plan.Identity, podRoot grant.Owner) (err error) {
 	owner, err := grant.ParseOwner(id.Owner)
 	if err != nil {
 		return err
 	}
+	ownerOnNode := grant.Owner{UID: podRoot.UID + owner.UID, GID: podRoot.GID + owner.GID}
 	version := ".." + rand.Text()
 	newLink := version + ".link"
-	err = errors.Join(root.Mkdir(version, versionMode), root.Chmod(version, versionMode)) // Chmod overrides the umask
-	err = errors.Join(err, root.Chown(version, podRoot.UID, podRoot.GID))
+	defer func() {
+		if err != nil {
+			versionErr := root.RemoveAll(version)
+			linkErr := root.RemoveAll(newLink)
+			err = errors.Join(err, versionErr, linkErr)
+		}
+	}()
+	if err := root.Mkdir(version, versionMode); err != nil {
+		return err
+	}
+	if err := setOwnerAndMode(root, version, podRoot, versionMode); err != nil {
+		return err
+	}
+	// The API server allows only keys that are file names and do not start with "..".
 	for _, key := range data.Keys() {
 		value, _ := data.Value(key)
 		file := path.Join(version, key)
-		err = errors.Join(err, root.WriteFile(file, value, 0), root.Chown(file, podRoot.UID+owner.UID, podRoot.GID+owner.GID), root.Chmod(file, id.FileMode))
+		if err := root.WriteFile(file, value, 0); err != nil {
+			return err
+		}
+		if err := setOwnerAndMode(root, file, ownerOnNode, id.FileMode); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		err = errors.Join(symlink(root, version, newLink, podRoot), root.Rename(newLink, dataLink))
+	if err := symlink(root, version, newLink, podRoot); err != nil {
+		return err
 	}
-	if err != nil {
-		return errors.Join(err, root.RemoveAll(version), root.RemoveAll(newLink))
+	return root.Rename(newLink, dataLink)
+}
+
+// setOwnerAndMode sets the mode exactly, whereas the umask applies when a file is created.
+func setOwnerAndMode(root *os.Root, name string, owner grant.Owner, mode fs.FileMode) error {
+	if err := root.Chown(name, owner.UID, owner.GID); err != nil {
+		return err
 	}
-	return nil
+	return root.Chmod(name, mode)
 }
 
 // hasKeys reports whether dir holds a version of a Secret.
@@ -122,7 +152,9 @@ func removeKeys(dir *beneath.Dir) error {
 		return err
 	}
 	defer root.Close()
-	return errors.Join(root.RemoveAll(dataLink), removeExcept(root, nil))
+	linkErr := root.RemoveAll(dataLink)
+	filesErr := removeExcept(root, nil) // the values must go even if the link could not be removed
+	return errors.Join(linkErr, filesErr)
 }
 
 // removeExcept removes the entries of root that are not in keep. root is a detached mount without
@@ -131,7 +163,8 @@ func removeExcept(root *os.Root, keep []string) error {
 	entries, err := fs.ReadDir(root.FS(), ".")
 	for _, entry := range entries {
 		if !slices.Contains(keep, entry.Name()) {
-			err = errors.Join(err, root.RemoveAll(entry.Name()))
+			removeErr := root.RemoveAll(entry.Name())
+			err = errors.Join(err, removeErr)
 		}
 	}
 	return err

@@ -1,14 +1,12 @@
 package delivery
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
 	"os"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -102,15 +100,15 @@ type Process struct {
 	Log        *slog.Logger
 
 	host       Host     // set by Start
-	shareLocks sync.Map // by share key, a channel that is closed at the unlock
+	shareLocks sync.Map // maps each locked share key to a channel that is closed when it is unlocked
 
-	mu        sync.Mutex
-	recovered bool // the supervisor has listed its processes
+	mu        sync.Mutex // guards the fields below, and the mutable fields of every process and processMount
+	recovered bool       // the supervisor has listed its processes
 	// processes holds the process of every attached or nearly attached mount, even after it has
 	// exited, by the device of its filesystem.
 	processes map[mnt.Dev]*process
 	watched   map[string]bool // supervisor IDs of the processes that a goroutine waits for
-	lastUID   int
+	lastUID   int             // the highest UID that a process has been given
 }
 
 var (
@@ -141,7 +139,8 @@ var (
 // startTimeout covers starting a FUSE process and its first request to a distant server.
 const startTimeout = 15 * time.Second
 
-// maxStoppingPerPod is the number of a Pod's processes within their stopGrace at which it gets no new ones.
+// maxStoppingPerPod limits the processes of a Pod that were asked to stop and have not exited yet. At the
+// limit, the Pod gets no new process.
 const maxStoppingPerPod = 8
 
 // firstUID is the UID of the first process. It is far from the UIDs of users and services. kubelet may give it
@@ -178,6 +177,10 @@ type processMount struct {
 	credentialErr  error  // why its credential is no longer usable
 }
 
+func newProcessMount(podUID, target string) *processMount {
+	return &processMount{podUID: podUID, target: target, cleanup: func() {}}
+}
+
 func (m *processMount) key() string { return mountKey(m.podUID, m.target) }
 
 // Mount implements Mounter.
@@ -195,17 +198,22 @@ func (d *Process) Mount(ctx context.Context, g Grant) (Mount, error) {
 	return d.mountNew(ctx, g, "")
 }
 
-// mountNew creates a FUSE mount, starts its process and waits for the first response.
+// mountNew creates a FUSE mount, starts its process and waits for the first response. Later grants with
+// the same shareKey may share the process; none has the key "".
 func (d *Process) mountNew(ctx context.Context, g Grant, shareKey string) (Mount, error) {
-	m := &processMount{podUID: g.Pod.UID, target: g.Target(), cleanup: func() {}}
-	p := &process{key: m.key(), shareKey: shareKey, kind: g.Kind(), mounts: map[string]*processMount{m.key(): m}, adopted: true, exited: make(chan struct{})}
+	m := newProcessMount(g.Pod.UID, g.Target())
+	p := &process{
+		key: m.key(), shareKey: shareKey, kind: g.Kind(), adopted: true,
+		mounts: map[string]*processMount{m.key(): m}, exited: make(chan struct{}),
+	}
 	detached, err := d.start(ctx, p, m, g)
 	if err != nil {
 		d.discard(p, m)
 		return Mount{}, err
 	}
 	var warning string
-	if err = d.awaitFirstResponse(ctx, detached, p); err == nil && !g.ReadOnly() {
+	err = d.awaitFirstResponse(ctx, detached, p)
+	if err == nil && !g.ReadOnly() {
 		warning, err = d.fetchWarning(ctx, p)
 	}
 	if err != nil {
@@ -217,7 +225,8 @@ func (d *Process) mountNew(ctx context.Context, g Grant, shareKey string) (Mount
 	return Mount{Detached: detached, Warning: warning, Done: d.doneFunc(p, m, g)}, nil
 }
 
-// doneFunc returns the Mount.Done of m.
+// doneFunc returns the Mount.Done of m. It discards m if it was not attached, and otherwise forgets the dead
+// mount that m has replaced.
 func (d *Process) doneFunc(p *process, m *processMount, g Grant) func(bool) {
 	return func(attached bool) {
 		d.mu.Lock()
@@ -231,16 +240,28 @@ func (d *Process) doneFunc(p *process, m *processMount, g Grant) func(bool) {
 	}
 }
 
+// countStopping returns how many of a Pod's processes still run although they serve no mount.
+func (d *Process) countStopping(children []supervisor.Child, podUID string) int {
+	count := 0
+	for _, c := range children {
+		belongsToPod := strings.HasPrefix(c.Use, mountKey(podUID, ""))
+		if !belongsToPod || c.Exit != nil {
+			continue
+		}
+		if serves, _ := d.childState(c); !serves {
+			count++
+		}
+	}
+	return count
+}
+
+// start creates the FUSE mount of g, and has the supervisor start its process and its helper.
 func (d *Process) start(ctx context.Context, p *process, m *processMount, g Grant) (mnt.Detached, error) {
 	info, children, err := d.Supervisor.List(ctx)
 	if err != nil {
 		return nil, supervisorError(err)
 	}
-	stopping := slices.DeleteFunc(slices.Clone(children), func(c supervisor.Child) bool {
-		serves, _ := d.childState(c)
-		return serves || c.Exit != nil || !strings.HasPrefix(c.Use, mountKey(g.Pod.UID, ""))
-	})
-	if len(stopping) >= maxStoppingPerPod {
+	if d.countStopping(children, g.Pod.UID) >= maxStoppingPerPod {
 		return nil, errStopping
 	}
 	env := RunEnvironment{Info: info}
@@ -249,11 +270,14 @@ func (d *Process) start(ctx context.Context, p *process, m *processMount, g Gran
 		cache = d.cacheFor(g, children)
 		env.CacheDir = info.CacheRoot + "/" + cache.name
 	}
-	spec, err := d.Runners[p.kind].Prepare(ctx, g.ShiftOwner(g.IDs.UID, g.IDs.GID), g.Credential, env, func(err error) { d.setCredentialError(p, m, err) })
+	onCredential := func(err error) { d.setCredentialError(p, m, err) }
+	spec, err := d.Runners[p.kind].Prepare(ctx, g.ShiftOwner(g.IDs.UID, g.IDs.GID), g.Credential, env, onCredential)
 	if err != nil {
 		return nil, err
 	}
-	m.cleanup, p.resumeData, p.supervisor = sync.OnceFunc(spec.Cleanup), spec.ResumeData, info
+	m.cleanup = sync.OnceFunc(spec.Cleanup)
+	p.resumeData = spec.ResumeData
+	p.supervisor = info
 	defer closeAll(spec.Files)
 	if spec.Helper != nil {
 		defer spec.Helper.Socket.Close()
@@ -290,7 +314,12 @@ func (d *Process) startChild(ctx context.Context, p *process, g Grant, detached 
 	if err != nil {
 		return err
 	}
-	uid := cmp.Or(cache.uid, d.register(p, info.Dev, conn))
+	uid := d.register(p, info.Dev, conn)
+	inheritsCache := cache.uid != 0
+	if inheritsCache {
+		uid = cache.uid
+	}
+	wantsToKeepCache := spec.KeepCache && cache.name != ""
 	executable, err := os.Open(spec.Executable)
 	if err != nil {
 		return &Error{Code: grant.CodeProcessUnsupported, Reason: "the agent's image has no " + spec.Executable}
@@ -300,7 +329,7 @@ func (d *Process) startChild(ctx context.Context, p *process, g Grant, detached 
 	_, child, pidfd, err := d.Supervisor.Start(ctx, supervisor.Start{
 		Use: p.key, Note: note.encode(), Args: spec.Args, Env: spec.Env, UID: uid, GID: uid,
 		Memory: spec.MemoryLimit, Program: executable, Files: append([]*os.File{device}, spec.Files...),
-		CacheName: cache.name, KeepCache: cache.uid != 0 || spec.KeepCache && cache.name != "",
+		CacheName: cache.name, KeepCache: inheritsCache || wantsToKeepCache,
 	})
 	if err != nil {
 		return supervisorError(err)
@@ -353,9 +382,12 @@ func (d *Process) fetchWarning(ctx context.Context, p *process) (string, error) 
 // setCredentialError is the onCredential callback of a Runner.
 func (d *Process) setCredentialError(p *process, m *processMount, err error) {
 	d.mu.Lock()
-	changed := !errors.Is(m.credentialErr, credentials.ErrExcluded) && fmt.Sprint(err) != fmt.Sprint(m.credentialErr)
+	wasExcluded := errors.Is(m.credentialErr, credentials.ErrExcluded) // that is final
+	// The error's text goes into the Pod's status, so another text needs a reconcile.
+	changed := !wasExcluded && fmt.Sprint(err) != fmt.Sprint(m.credentialErr)
 	if changed {
-		m.credentialErr, p.probeErr = err, nil // the probe used the previous credential
+		m.credentialErr = err
+		p.probeErr = nil // the probe used the previous credential
 	}
 	current := d.processes[p.dev] == p
 	d.mu.Unlock()
@@ -370,7 +402,8 @@ type childNote struct {
 	Dev      mnt.Dev `json:"dev"`
 	Runner   []byte  `json:"runner,omitempty"`
 	ShareKey string  `json:"shareKey,omitempty"`
-	// The grant that it was started for, which the journal forgets at the unmount.
+	// These fields identify the grant that the process was started for. The journal forgets it at the
+	// unmount, but lost writes may have to be reported after that.
 	Pod      plan.Ref      `json:"pod"`
 	Target   string        `json:"target"`
 	Identity plan.Identity `json:"identity"`

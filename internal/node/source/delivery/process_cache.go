@@ -54,7 +54,10 @@ func (d *Process) adoptCache(a Attachment, children []supervisor.Child) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !p.adopted {
-		p.adopted, p.keepsCache, p.exit = true, true, &ExitResult{Err: unwatchedExit(), DataLoss: d.explainExit(p.kind, *c.Exit).DataLoss}
+		dataLoss := d.explainExit(p.kind, *c.Exit).DataLoss
+		p.adopted = true
+		p.keepsCache = true
+		p.exit = &ExitResult{Err: unwatchedExit(), DataLoss: dataLoss}
 		close(p.exited)
 	}
 }

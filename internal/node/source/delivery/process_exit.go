@@ -38,7 +38,9 @@ func (d *Process) watch(p *process, c supervisor.Child, pidfd *os.File) {
 	if d.watched == nil {
 		d.watched = make(map[string]bool)
 	}
-	p.childID, p.keepsCache, d.watched[c.ID] = c.ID, c.KeptCache != "", true
+	p.childID = c.ID
+	p.keepsCache = c.KeptCache != ""
+	d.watched[c.ID] = true
 	d.mu.Unlock()
 	exited := make(chan error)
 	go func() { exited <- procs.WaitExit(d.host.Lifetime, pidfd) }()
@@ -51,7 +53,11 @@ func (d *Process) watch(p *process, c supervisor.Child, pidfd *os.File) {
 		if err != nil {
 			d.Log.Error("watching a filesystem's process", "use", p.key, "error", err)
 		}
-		_ = panics.CatchAndLog(d.Log, func() error { d.recordExit(p, d.fetchExit(p)); return nil }, "use", p.key)
+		_ = panics.CatchAndLog(d.Log, func() error {
+			exit := d.fetchExit(p)
+			d.recordExit(p, exit)
+			return nil
+		}, "use", p.key)
 	}()
 }
 
@@ -60,7 +66,8 @@ func (d *Process) recordExit(p *process, exit ExitResult) {
 	d.mu.Lock()
 	p.exit = &exit
 	delete(d.watched, p.childID)
-	current, released := d.processes[p.dev] == p, p.released
+	current := d.processes[p.dev] == p
+	released := p.released
 	var mounts []processMount
 	for _, m := range p.mounts {
 		mounts = append(mounts, *m)
@@ -83,6 +90,7 @@ func (d *Process) recordExit(p *process, exit ExitResult) {
 	}
 }
 
+// reportDataLoss reports lost writes, unless the mount was read-only and so had none.
 func (d *Process) reportDataLoss(a Attachment, reason string) {
 	if a.Identity.Mode != grant.ReadOnly {
 		d.host.ReportDataLoss(a, reason)
@@ -119,7 +127,8 @@ func (d *Process) forgetChild(id string) {
 // explainExit interprets an exit. The kind's Runner interprets the process's own exit codes.
 func (d *Process) explainExit(kind grant.Kind, e supervisor.Exit) ExitResult {
 	var reason string
-	switch runner := d.Runners[kind]; {
+	runner := d.Runners[kind]
+	switch {
 	case e.OutOfMemory:
 		reason = "the filesystem's process exceeded its memory limit, or that of its Pod's processes together, and was killed"
 	case e.Signal != 0:
@@ -137,14 +146,15 @@ func (d *Process) explainExit(kind grant.Kind, e supervisor.Exit) ExitResult {
 // lastError returns the text of the last "error: " line of a process's output, or else its last
 // line. It ignores warnings and lines of the FUSE log.
 func lastError(output string) string {
-	lines := slices.DeleteFunc(strings.Split(strings.TrimSpace(output), "\n"), func(line string) bool {
+	lines := strings.Split(strings.TrimSpace(output), "\n")
+	lines = slices.DeleteFunc(lines, func(line string) bool {
 		return strings.HasPrefix(line, fuselog.Prefix) || strings.HasPrefix(line, supervisor.WarningPrefix)
 	})
 	if len(lines) == 0 {
 		return ""
 	}
-	for i := len(lines) - 1; i >= 0; i-- {
-		if text, ok := strings.CutPrefix(lines[i], "error: "); ok {
+	for _, line := range slices.Backward(lines) {
+		if text, ok := strings.CutPrefix(line, "error: "); ok {
 			return text
 		}
 	}
@@ -189,11 +199,18 @@ func (d *Process) Release(a Attachment, abort bool) error {
 	if exit != nil && exit.DataLoss != "" { // the process exited before the release
 		d.reportDataLoss(a, exit.DataLoss)
 	}
-	return errors.Join(d.stop(p, stopGrace), d.closeConnection(p, abort))
+	stopErr := d.stop(p, stopGrace)
+	if !abort {
+		d.closeConnection(p)
+		return stopErr
+	}
+	abortErr := d.abortConnection(p)
+	return errors.Join(stopErr, abortErr)
 }
 
-// unregister removes a mount. If that was its process's last, it also removes and returns the process. shared is
-// true if the process may have others. The key matters also because device numbers are reused, as after a reboot.
+// unregister removes a mount. If it was the last mount of its process, unregister also removes that process and
+// returns it. shared is true if the process may have other mounts. The mount is identified by both its device and
+// its key, because device numbers are reused, for example after a reboot.
 func (d *Process) unregister(dev mnt.Dev, key string) (last *process, shared bool) {
 	cleanup := func() {}
 	defer func() { cleanup() }() // without the lock, which onCredential takes
@@ -216,8 +233,9 @@ func (d *Process) unregister(dev mnt.Dev, key string) (last *process, shared boo
 
 // forget drops a mount of a process that has already exited.
 func (d *Process) forget(dev mnt.Dev, key string) {
-	if p, _ := d.unregister(dev, key); p != nil {
-		_ = d.closeConnection(p, false) // only an abort can fail
+	p, _ := d.unregister(dev, key)
+	if p != nil {
+		d.closeConnection(p)
 		d.releaseCache(p)
 	}
 }
@@ -229,12 +247,15 @@ func (d *Process) discard(p *process, m *processMount) {
 	registered := d.processes[p.dev] == p
 	d.mu.Unlock()
 	if registered {
-		if _, shared := d.unregister(p.dev, m.key()); shared {
+		_, shared := d.unregister(p.dev, m.key())
+		if shared {
 			return
 		}
 	}
 	defer m.cleanup()
-	if err := errors.Join(d.stop(p, 0), d.closeConnection(p, true)); err != nil {
+	stopErr := d.stop(p, 0)
+	abortErr := d.abortConnection(p)
+	if err := errors.Join(stopErr, abortErr); err != nil {
 		d.Log.Warn("discarding a filesystem's process", "use", p.key, "error", err)
 	}
 }
@@ -242,7 +263,8 @@ func (d *Process) discard(p *process, m *processMount) {
 // stop asks the supervisor to stop an unregistered process, unless it has already exited.
 func (d *Process) stop(p *process, grace time.Duration) error {
 	d.mu.Lock()
-	id, exited := p.childID, p.exit != nil
+	id := p.childID
+	exited := p.exit != nil
 	d.mu.Unlock()
 	if id == "" { // it never started
 		return nil
@@ -259,27 +281,38 @@ func (d *Process) stop(p *process, grace time.Duration) error {
 	return nil
 }
 
-// closeConnection closes the FUSE connection. With abort, all blocked and future calls on it fail;
-// a stopped or hung process would never complete them. A running process treats the abort as an
-// unmount and still uploads pending writes.
-func (d *Process) closeConnection(p *process, abort bool) error {
+// takeConnection returns the process's FUSE connection, or nil, and leaves closing it to the caller.
+func (d *Process) takeConnection(p *process) mnt.FUSEConnection {
 	d.mu.Lock()
+	defer d.mu.Unlock()
 	conn := p.conn
 	p.conn = nil
-	d.mu.Unlock()
+	return conn
+}
+
+// closeConnection closes the agent's handle of the FUSE connection. Calls on the filesystem keep working.
+func (d *Process) closeConnection(p *process) {
+	if conn := d.takeConnection(p); conn != nil {
+		conn.Close()
+	}
+}
+
+// abortConnection makes all blocked and future calls on the FUSE connection fail, and closes it. A
+// stopped or hung process would never complete them. A running process treats the abort as an unmount
+// and still uploads pending writes.
+func (d *Process) abortConnection(p *process) error {
+	conn := d.takeConnection(p)
 	if conn == nil {
 		return nil
 	}
 	defer conn.Close()
-	if !abort {
-		return nil
-	}
 	if err := conn.Abort(); err != nil {
 		return fmt.Errorf("aborting the FUSE connection: %w", err)
 	}
 	return nil
 }
 
+// supervisorError explains a failed request to the supervisor for the Pod's status.
 func supervisorError(err error) error {
 	if errors.Is(err, supervisor.ErrUnavailable) {
 		return errors.Join(errNoSupervisor, err)

@@ -37,15 +37,21 @@ func (d *Process) Status(a Attachment) Status {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if p := d.processes[a.Record.Dev]; p != nil {
-		status.Warning = p.warning
-		switch m := p.mounts[a.Key()]; {
-		case m == nil || m.credentialErr == nil || p.exit != nil:
-		case errors.Is(m.credentialErr, credentials.ErrExcluded):
-			status.Err, status.Excluded = m.credentialErr, true
-		default:
-			status.Err = &Error{Code: grant.CodeMountDead, Reason: "nothing new can be read or written: " + m.credentialErr.Error()}
-		}
+	p := d.processes[a.Record.Dev]
+	if p == nil {
+		return status
+	}
+	status.Warning = p.warning
+	m := p.mounts[a.Key()]
+	if m == nil || p.exit != nil {
+		return status
+	}
+	switch {
+	case errors.Is(m.credentialErr, credentials.ErrExcluded):
+		status.Err = m.credentialErr
+		status.Excluded = true
+	case m.credentialErr != nil:
+		status.Err = &Error{Code: grant.CodeMountDead, Reason: "nothing new can be read or written: " + m.credentialErr.Error()}
 	}
 	return status
 }
@@ -66,8 +72,11 @@ func (d *Process) RecordProbe(dev mnt.Dev, err error) {
 func (d *Process) HasExited(dev mnt.Dev) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	if !d.recovered {
+		return false
+	}
 	p := d.processes[dev]
-	return d.recovered && (p == nil || p.exit != nil)
+	return p == nil || p.exit != nil
 }
 
 // Count returns the number of mounted filesystems of a kind, and how many of them cannot reach

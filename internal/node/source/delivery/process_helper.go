@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"context"
+	"fmt"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -22,21 +23,22 @@ type Helper struct {
 	Socket *os.File
 }
 
-// startHelper needs Linux 5.15, to mount a FUSE connection twice.
+// startHelper mounts the filesystem a second time, which needs Linux 5.15, and has the supervisor start the
+// helper with the root of that mount.
 func (d *Process) startHelper(ctx context.Context, p *process, fs mnt.Filesystem, spec *ProcessSpec) error {
 	mount, err := d.Table.Mount(fs, mnt.NoExec)
 	if err != nil {
-		return err
+		return fmt.Errorf("mounting the filesystem a second time: %w", err)
 	}
 	defer mount.Close()
 	dir, err := mount.Root()
 	if err != nil {
-		return err
+		return fmt.Errorf("opening the root of the second mount: %w", err)
 	}
 	defer dir.Close()
 	fd, err := unix.FcntlInt(uintptr(dir.Fd()), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
-		return err
+		return fmt.Errorf("duplicating the descriptor of that root: %w", err)
 	}
 	root := os.NewFile(uintptr(fd), "root")
 	defer root.Close()

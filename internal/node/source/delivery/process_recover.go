@@ -81,16 +81,26 @@ func (d *Process) adoptAll(ctx context.Context) error {
 		}
 	}
 	for i, mounts := range byChild {
-		a, err := mounts[0], d.adopt(ctx, mounts, children[i], info)
+		err := d.adopt(ctx, mounts, children[i], info)
 		if errors.Is(err, supervisor.ErrUnavailable) {
 			return supervisorError(err) // the remaining calls would fail too
 		}
 		if err != nil {
-			d.Log.Warn("cannot adopt a filesystem's process, leaving it running", "use", a.Key(), "error", err)
-			failed = errors.Join(failed, fmt.Errorf("%w: %s: %w", errNotAdopted, a.Key(), err))
+			key := mounts[0].Key()
+			d.Log.Warn("cannot adopt a filesystem's process, leaving it running", "use", key, "error", err)
+			failed = errors.Join(failed, fmt.Errorf("%w: %s: %w", errNotAdopted, key, err))
 		}
 	}
+	d.markRecovered(children)
+	d.releaseRevoked(found)
+	d.Resync(ctx)
+	return failed
+}
+
+// markRecovered allows new mounts. Their processes get UIDs that none of the supervisor's children has.
+func (d *Process) markRecovered(children []supervisor.Child) {
 	d.mu.Lock()
+	defer d.mu.Unlock()
 	d.recovered = true
 	d.lastUID = max(d.lastUID, firstUID)
 	for _, c := range children {
@@ -98,26 +108,33 @@ func (d *Process) adoptAll(ctx context.Context) error {
 			d.lastUID = max(d.lastUID, c.UID)
 		}
 	}
-	d.mu.Unlock()
-	now := d.host.Attachments()
-	for _, a := range found { // a concurrent Release may have found no process to stop
-		if slices.ContainsFunc(now, func(b Attachment) bool { return b.Key() == a.Key() && b.Record.Dev == a.Record.Dev }) {
+}
+
+// releaseRevoked releases those of the adopted mounts that were revoked during the adoption. Their own
+// Release may have come too early to find a process to stop.
+func (d *Process) releaseRevoked(adopted []Attachment) {
+	current := d.host.Attachments()
+	for _, a := range adopted {
+		isSame := func(b Attachment) bool { return b.Key() == a.Key() && b.Record.Dev == a.Record.Dev }
+		if slices.ContainsFunc(current, isSame) {
 			continue
 		}
 		if err := d.Release(a, false); err != nil && !errors.Is(err, ErrShared) {
 			d.Log.Warn("releasing a mount", "use", a.Key(), "error", err)
 		}
 	}
-	d.Resync(ctx)
-	return failed
 }
 
 // findChild returns the index of the running process of a mount, or -1.
 func (d *Process) findChild(children []supervisor.Child, a Attachment) int {
 	for i, c := range slices.Backward(children) { // an older one, which is stopping, may have had the same device number
-		n := decodeNote(c)
-		shares := n.ShareKey != "" && n.Pod.Namespace == a.Pod.Namespace && n.Identity.Source == a.Identity.Source
-		if c.Exit == nil && (shares || c.Use == a.Key()) && n.Owner == d.Owner && n.Dev == a.Record.Dev {
+		if c.Exit != nil || !d.servesDevice(c, a.Record.Dev) {
+			continue
+		}
+		note := decodeNote(c)
+		sameSource := note.Pod.Namespace == a.Pod.Namespace && note.Identity.Source == a.Identity.Source
+		isShared := note.ShareKey != "" && sameSource
+		if isShared || c.Use == a.Key() {
 			return i
 		}
 	}
@@ -165,28 +182,33 @@ func (d *Process) adopt(ctx context.Context, mounts []Attachment, c supervisor.C
 // resume serves the Secret of a mount to its process, which is running already.
 func (d *Process) resume(ctx context.Context, p *process, key string, ref secret.Ref) error {
 	d.mu.Lock()
-	m, runner := p.mounts[key], d.Runners[p.kind]
+	m := p.mounts[key]
+	runner := d.Runners[p.kind]
 	d.mu.Unlock()
 	if m == nil || runner == nil { // the process of a disabled kind is watched too, for lost writes
 		return nil
 	}
-	cleanup, err := runner.Resume(ctx, p.resumeData, ref, RunEnvironment{Info: p.supervisor}, func(err error) { d.setCredentialError(p, m, err) })
+	onCredential := func(err error) { d.setCredentialError(p, m, err) }
+	cleanup, err := runner.Resume(ctx, p.resumeData, ref, RunEnvironment{Info: p.supervisor}, onCredential)
 	if err != nil {
 		return err
 	}
 	d.mu.Lock()
+	obsolete := cleanup // if the mount has ended in the meantime
 	if p.mounts[key] == m && p.exit == nil {
-		m.cleanup, cleanup = sync.OnceFunc(cleanup), m.cleanup
+		obsolete = m.cleanup // of an earlier attempt
+		m.cleanup = sync.OnceFunc(cleanup)
 	}
 	d.mu.Unlock()
-	cleanup() // that of an earlier attempt, or the new one if the mount has ended in the meantime
+	obsolete()
 	return nil
 }
 
-// findOrRegister returns the process of these mounts, which may not be adopted yet. It registers them together,
-// so that none is released as the last.
+// findOrRegister returns the process of these mounts, which may not be adopted yet. It registers all of them at
+// once. Otherwise the release of one could take it for the last, and stop the process that the others use.
 func (d *Process) findOrRegister(mounts []Attachment, c supervisor.Child, info supervisor.Info) *process {
-	a, note := mounts[0], decodeNote(c)
+	a := mounts[0]
+	note := decodeNote(c)
 	d.mu.Lock()
 	p := d.processes[a.Record.Dev]
 	d.mu.Unlock()
@@ -204,7 +226,9 @@ func (d *Process) findOrRegister(mounts []Attachment, c supervisor.Child, info s
 		mounts: map[string]*processMount{}, exited: make(chan struct{}),
 	}
 	for _, a := range mounts {
-		p.mounts[a.Key()] = &processMount{podUID: a.Pod.UID, target: a.Target, attached: true, cleanup: func() {}}
+		m := newProcessMount(a.Pod.UID, a.Target)
+		m.attached = true
+		p.mounts[a.Key()] = m
 	}
 	if warning, ok := strings.CutPrefix(a.Record.Note, WarningPrefix); ok {
 		p.warning = warning
@@ -225,12 +249,16 @@ func (d *Process) Resync(ctx context.Context) {
 	}
 	for _, c := range children {
 		serves, watched := d.childState(c)
+		owner := decodeNote(c).Owner
+		exited := c.Exit != nil
 		switch {
-		case decodeNote(c).Owner == helperOwner && c.Exit != nil:
+		case owner == helperOwner && exited:
 			err = d.Supervisor.Forget(ctx, c.ID)
-		case serves, decodeNote(c).Owner != d.Owner, c.Exit != nil && watched:
+		case serves, owner != d.Owner:
 			continue
-		case c.Exit == nil:
+		case exited && watched: // its goroutine is about to fetch the exit status
+			continue
+		case !exited:
 			d.Log.Info("stopping an orphaned process", "use", c.Use, "child", c.ID)
 			err = d.Supervisor.Stop(ctx, c.ID, stopGrace)
 		default:
@@ -250,5 +278,9 @@ func (d *Process) childState(c supervisor.Child) (serves, watched bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.processes[decodeNote(c).Dev]
-	return p != nil && (p.childID == "" || p.childID == c.ID), d.watched[c.ID]
+	if p != nil {
+		isStarting := p.childID == ""
+		serves = isStarting || p.childID == c.ID
+	}
+	return serves, d.watched[c.ID]
 }

@@ -22,13 +22,17 @@ type Sharer interface {
 
 // mountShared clones the mount of an identical grant, or else starts a process that later grants can share.
 func (d *Process) mountShared(ctx context.Context, sharer Sharer, g Grant) (Mount, error) {
-	key := fmt.Sprintf("%s %s %s", g.Pod.Namespace, g.Flags(), sharer.ShareKey(g.ShiftOwner(g.IDs.UID, g.IDs.GID), g.Credential))
+	options := sharer.ShareKey(g.ShiftOwner(g.IDs.UID, g.IDs.GID), g.Credential)
+	key := fmt.Sprintf("%s %s %s", g.Pod.Namespace, g.Flags(), options)
 	unlock := d.lockShare(ctx, key)
 	d.mu.Lock()
 	candidates := maps.Clone(d.processes)
 	d.mu.Unlock()
 	for _, p := range candidates {
-		if p.shareKey != key || d.Health(p.dev) != nil || !sharer.Uses(ctx, p.resumeData, g.Credential) {
+		if p.shareKey != key || d.Health(p.dev) != nil {
+			continue
+		}
+		if !sharer.Uses(ctx, p.resumeData, g.Credential) {
 			continue
 		}
 		m, err := d.join(ctx, p, g)
@@ -43,19 +47,27 @@ func (d *Process) mountShared(ctx context.Context, sharer Sharer, g Grant) (Moun
 		unlock()
 		return m, err
 	}
-	done := m.Done // before Linux 6.15, only an attached mount can be cloned
-	m.Done = func(attached bool) { done(attached); unlock() }
+	// The lock is held until the attach, because only an attached mount can be cloned before Linux 6.15.
+	done := m.Done
+	m.Done = func(attached bool) {
+		done(attached)
+		unlock()
+	}
 	return m, nil
 }
 
 // lockShare makes simultaneous grants wait for the first one's process. It gives up after startTimeout, so that a
 // stuck Pod costs the others only the sharing.
 func (d *Process) lockShare(ctx context.Context, key string) (unlock func()) {
-	unlocked, expired := make(chan struct{}), time.After(startTimeout)
+	unlocked := make(chan struct{})
+	expired := time.After(startTimeout)
 	for {
 		other, locked := d.shareLocks.LoadOrStore(key, unlocked)
 		if !locked {
-			return func() { d.shareLocks.Delete(key); close(unlocked) }
+			return func() {
+				d.shareLocks.Delete(key)
+				close(unlocked)
+			}
 		}
 		select {
 		case <-other.(chan struct{}):
@@ -69,20 +81,11 @@ func (d *Process) lockShare(ctx context.Context, key string) (unlock func()) {
 
 // join returns a clone of one of p's mounts, and adds it to them.
 func (d *Process) join(ctx context.Context, p *process, g Grant) (Mount, error) {
-	m := &processMount{podUID: g.Pod.UID, target: g.Target(), cleanup: func() {}}
-	var original *processMount
-	d.mu.Lock()
-	for _, other := range p.mounts {
-		if other.attached {
-			original = other
-		}
-	}
-	if original == nil || d.processes[p.dev] != p || p.mounts[m.key()] != nil {
-		d.mu.Unlock()
+	m := newProcessMount(g.Pod.UID, g.Target())
+	original := d.addMount(p, m)
+	if original == nil {
 		return Mount{}, mnt.ErrNotMounted
 	}
-	p.mounts[m.key()] = m
-	d.mu.Unlock()
 	done := d.doneFunc(p, m, g)
 	clone, err := d.host.Clone(ctx, original.podUID, original.target, g.Flags())
 	if err != nil {
@@ -97,14 +100,35 @@ func (d *Process) join(ctx context.Context, p *process, g Grant) (Mount, error) 
 	return Mount{Detached: clone, Done: done}, nil
 }
 
+// addMount adds m to the mounts of p, and returns an attached one that can be cloned. It returns nil, and
+// adds nothing, if there is none, if p has been released, or if it has a mount at m's target already.
+func (d *Process) addMount(p *process, m *processMount) (original *processMount) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.processes[p.dev] != p || p.mounts[m.key()] != nil {
+		return nil
+	}
+	for _, other := range p.mounts {
+		if other.attached {
+			p.mounts[m.key()] = m
+			return other
+		}
+	}
+	return nil
+}
+
 // activateClone verifies that a clone of original shows p's filesystem and works, and serves its Secret.
 func (d *Process) activateClone(ctx context.Context, p *process, original *processMount, clone mnt.Detached, g Grant) error {
 	root, err := mnt.StatRoot(d.Table, clone)
-	d.mu.Lock()
-	released := p.mounts[original.key()] != original // its target may have another grant by now, with a reused device number
-	d.mu.Unlock()
-	if err != nil || released || root.Dev != p.dev {
+	if err != nil {
 		return errors.Join(mnt.ErrNotMounted, err)
+	}
+	// If the original was released, its target may have another grant by now, with a reused device number.
+	d.mu.Lock()
+	released := p.mounts[original.key()] != original
+	d.mu.Unlock()
+	if released || root.Dev != p.dev {
+		return mnt.ErrNotMounted
 	}
 	if err := d.resume(ctx, p, mountKey(g.Pod.UID, g.Target()), g.Credential.Ref); err != nil {
 		return err

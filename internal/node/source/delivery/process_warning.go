@@ -44,7 +44,7 @@ func (d *Process) recordWarning(p *process, c supervisor.Child) {
 
 // reportUnwatchedExit reports the writes that a process lost while no agent was watching it.
 func (d *Process) reportUnwatchedExit(c supervisor.Child) {
-	d.recordWarning(&process{}, c)
+	d.recordWarning(&process{}, c) // no earlier warning is known, so the last one counts as new
 	a := decodeNote(c).attachment()
 	if loss := d.explainExit(a.Identity.Kind, *c.Exit).DataLoss; loss != "" {
 		d.reportDataLoss(a, loss)
