@@ -62,7 +62,7 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 	if err := json.Unmarshal([]byte(body), &view); err != nil {
 		t.Fatal(err)
 	}
-	if extra := view.Facts.ExtraClaims; len(extra) != 3 || extra[0].Mounted || extra[1].Bytes.Free != 512<<10 || !strings.HasPrefix(view.Reason, "claim missing: ") {
+	if extra := view.Facts.ExtraClaims; len(extra) != 3 || extra[0].Mounted || extra[1].Bytes.Free != 512<<10 || !strings.HasPrefix(view.Reason, "shared volume missing: ") {
 		t.Errorf("/gateway: %s", body)
 	}
 }

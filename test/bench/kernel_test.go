@@ -92,7 +92,7 @@ func (l *local) binds(others int) bind {
 	out := bind{pods: len(l.pods), others: others, table: l.mounts()}
 	d := &delivery.Bind{
 		Table: l.table, Budget: l.budget,
-		Claim: l.Claim, Timeout: agent.DefaultStorageTimeout,
+		SharedVolume: l.Claim, Timeout: agent.DefaultStorageTimeout,
 	}
 	ways := []struct {
 		to    *samples

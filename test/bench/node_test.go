@@ -150,7 +150,7 @@ func newLocal(b *testing.B) *local {
 	l.agent, err = agent.New(b.Context(), agent.Config{
 		Mounters: delivery.NewMounters(delivery.Config{
 			Table: meteredTable{l.table, l.meter}, Budget: l.budget, StorageTimeout: agent.DefaultStorageTimeout,
-			ClaimPath: l.Claim,
+			SharedVolume: l.Claim,
 		}),
 		Policy: pol, Root: l.Root, Kubelet: l.Kubelet, BootID: "bench",
 		Journal:   meteredJournal{store, l.meter},

@@ -88,10 +88,10 @@ type Config struct {
 	Policy plan.Policy
 	// Root is the agent's directory for trees and the journal. Kubelet is kubelet's root directory.
 	Root, Kubelet string
-	// ClaimPath is the mount point of the first claim, or "" if there is none. ExtraClaims are the names
-	// of the others. Only Describe and Claims use them.
-	ClaimPath   string
-	ExtraClaims []string
+	// SharedVolume is the mount point of the first shared volume, or "" if there is none. ExtraVolumes are the names
+	// of the others. Only Describe and SharedVolumes use them.
+	SharedVolume string
+	ExtraVolumes []string
 	// BootID identifies the current boot of the node. Mounts recorded under another one are gone.
 	BootID string
 	// StorageTimeout is how long a mount may take to respond to a probe; 0 selects the default.

@@ -267,8 +267,9 @@ func (r *reconciler) mayShareFiles(h journal.Held, want plan.Mount) bool {
 // attachResults attaches the result of each job as it finishes. It returns when all remaining jobs
 // have taken long enough to be moved to the background.
 func (r *reconciler) attachResults(ctx context.Context) error {
-	slowTimer, fastTimer := time.NewTimer(slowJobWait), time.NewTimer(fastJobWait)
+	slowTimer := time.NewTimer(slowJobWait)
 	defer slowTimer.Stop()
+	fastTimer := time.NewTimer(fastJobWait)
 	defer fastTimer.Stop()
 	for {
 		// Take results before checking for foreground jobs: a job that finished just before it was

@@ -49,8 +49,8 @@ func (a *Agent) withProgress(mounts []nodeview.Mount) []nodeview.Mount {
 }
 
 // Describe returns the current state of the node and its Pods, except for the kernel release. It
-// reads the mount table once and probes the claims with a timeout. Callers must not call it
-// concurrently, so that a hung claim blocks only one thread.
+// reads the mount table once and probes the shared volumes with a timeout. Callers must not call it
+// concurrently, so that a hung shared volume blocks only one thread.
 func (a *Agent) Describe(ctx context.Context) (nodeview.Facts, []nodeview.Pod) {
 	cfg := a.cfg
 	pods := a.Views()
@@ -67,17 +67,17 @@ func (a *Agent) Describe(ctx context.Context) (nodeview.Facts, []nodeview.Pod) {
 	}
 	facts := hostinfo.Gather(ctx, hostinfo.Node{
 		Table: cfg.Table, Mounts: table, Host: a.hostMounts(), Probe: a.trees.Dir, Root: cfg.Root, Kubelet: cfg.Kubelet, SELinux: cfg.Policy.SELinux,
-		Claim: cfg.ClaimPath, ExtraClaims: cfg.ExtraClaims, Timeout: cfg.StorageTimeout, Budget: cfg.Budget,
+		SharedVolume: cfg.SharedVolume, ExtraVolumes: cfg.ExtraVolumes, Timeout: cfg.StorageTimeout, Budget: cfg.Budget,
 	})
 	return facts, pods
 }
 
-// Claims probes the claims with a timeout, and returns their state and capacity. It must be called
+// SharedVolumes probes the shared volumes with a timeout, and returns their state and capacity. It must be called
 // after Start.
-func (a *Agent) Claims(ctx context.Context) []nodeview.Claim {
+func (a *Agent) SharedVolumes(ctx context.Context) []nodeview.Claim {
 	cfg := a.cfg
-	return hostinfo.Claims(ctx, hostinfo.Node{
-		Table: cfg.Table, Mounts: a.node.cachedTable(), Claim: cfg.ClaimPath, ExtraClaims: cfg.ExtraClaims, Timeout: cfg.StorageTimeout, Budget: cfg.Budget,
+	return hostinfo.SharedVolumes(ctx, hostinfo.Node{
+		Table: cfg.Table, Mounts: a.node.cachedTable(), SharedVolume: cfg.SharedVolume, ExtraVolumes: cfg.ExtraVolumes, Timeout: cfg.StorageTimeout, Budget: cfg.Budget,
 	})
 }
 

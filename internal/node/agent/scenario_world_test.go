@@ -127,10 +127,10 @@ func (w *world) moved(place string) {
 func (w *world) agentConfig(table mnt.Table, log *slog.Logger) agent.Config {
 	budget := &deadline.Budget{}
 	return agent.Config{
-		Policy: w.policy, Root: w.root, Kubelet: w.kubelet, ClaimPath: w.claim, BootID: fmt.Sprintf("boot-%d", w.boots),
+		Policy: w.policy, Root: w.root, Kubelet: w.kubelet, SharedVolume: w.claim, BootID: fmt.Sprintf("boot-%d", w.boots),
 		Mounters: delivery.NewMounters(delivery.Config{
 			Table: table, Budget: budget, Log: log, StorageTimeout: agent.DefaultStorageTimeout,
-			ClaimPath: w.claim,
+			SharedVolume: w.claim,
 		}),
 		Table: table, Processes: w.processes, API: w.api, Budget: budget, Metrics: w.metrics, Clock: w.clock, Log: log,
 	}

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// gatewayTimeout covers the probe of the claim and reading the mount table.
+	// gatewayTimeout covers the probe of the shared volume and reading the mount table.
 	gatewayTimeout = 20 * time.Second
 	// maxResponseBytes is enough for 20,000 mounts with long sources.
 	maxResponseBytes = 64 << 20

@@ -112,11 +112,11 @@ func (s settings) checkoutConfig(ctx context.Context, boot string, log *slog.Log
 		// git needs none of the node's directories, and could read them on a kernel without Landlock.
 		Hide: []string{"/var/run/secrets", filepath.Dir(agentconfig.Path), s.Agent.KubeletDir, filepath.Join(root, "pods"), filepath.Join(root, "journal")},
 	}
-	if s.claimPath() != "" {
-		c.Hide = append(c.Hide, s.claimPath())
+	if s.sharedVolumePath() != "" {
+		c.Hide = append(c.Hide, s.sharedVolumePath())
 	}
 	if len(s.SharedVolume.Extra) > 0 {
-		c.Hide = append(c.Hide, nodeview.ExtraClaimsDir(s.claimPath()))
+		c.Hide = append(c.Hide, nodeview.ExtraClaimsDir(s.sharedVolumePath()))
 	}
 	user, err := s.gitUser(log)
 	if err != nil {

@@ -80,7 +80,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	recorder := telemetry.NewRecorder(version, telemetry.KernelRelease())
 	group, ctx := errgroup.WithContext(ctx)
 	cfg := agent.Config{
-		Policy: pol, Root: s.Agent.Root, Kubelet: s.Agent.KubeletDir, ClaimPath: s.claimPath(), ExtraClaims: slices.Sorted(maps.Keys(s.SharedVolume.Extra)), BootID: boot,
+		Policy: pol, Root: s.Agent.Root, Kubelet: s.Agent.KubeletDir, SharedVolume: s.sharedVolumePath(), ExtraVolumes: slices.Sorted(maps.Keys(s.SharedVolume.Extra)), BootID: boot,
 		Table: &mnt.Kernel{}, Processes: procs.New(procDir), API: controller, Budget: &deadline.Budget{},
 		Metrics: recorder, Clock: clock.RealClock{}, Log: log, HostMounts: hostMounts(procDir),
 		Secrets: &secret.Reader{Source: kube.Secrets{Client: client}},
@@ -119,7 +119,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 		return err
 	}
 	log.Info("starting", "version", version, "node", s.node, "namespaces", s.ServedNamespaces(), "kernel", telemetry.KernelRelease(),
-		"annotation", names.Mounts, "shared_root", s.claimPath(), "extra_claims", cfg.ExtraClaims, "root", s.Agent.Root, "kubelet_dir", s.Agent.KubeletDir)
+		"annotation", names.Mounts, "shared_root", s.sharedVolumePath(), "extra_claims", cfg.ExtraVolumes, "root", s.Agent.Root, "kubelet_dir", s.Agent.KubeletDir)
 	group.Go(func() error { disk.Run(ctx); return nil })
 	group.Go(func() error { return n.serve(ctx, group, recorder) })
 	err = group.Wait()
@@ -141,8 +141,8 @@ func (s settings) inspectNode() (bootID string, pol plan.Policy, err error) {
 func (s settings) mounterConfig(cfg agent.Config, pods delivery.Pods, disk *diskspace.Disk) (delivery.Config, error) {
 	nfs, err := s.nfsConfig()
 	return delivery.Config{
-		Log: cfg.Log, StorageTimeout: agent.DefaultStorageTimeout, ClaimPath: cfg.ClaimPath,
-		ExtraClaims: cfg.ExtraClaims, NFS: nfs, Checkouts: s.checkoutOpener(cfg.BootID, disk, cfg.Log), CloneTimeout: s.cloneTimeout(),
+		Log: cfg.Log, StorageTimeout: agent.DefaultStorageTimeout, SharedVolume: cfg.SharedVolume,
+		ExtraVolumes: cfg.ExtraVolumes, NFS: nfs, Checkouts: s.checkoutOpener(cfg.BootID, disk, cfg.Log), CloneTimeout: s.cloneTimeout(),
 		Overlay: s.overlaySettings(cfg.BootID, disk), Holders: s.holderSettings(), Pods: pods,
 	}, err
 }
@@ -201,7 +201,7 @@ func (n *node) serve(ctx context.Context, group *errgroup.Group, r *telemetry.Re
 // result, so it never waits for storage.
 func (n *node) exportCapacity(ctx context.Context, r *telemetry.Recorder) {
 	for {
-		r.SetClaims(n.gateway.Claims(ctx))
+		r.SetClaims(n.gateway.SharedVolumes(ctx))
 		select {
 		case <-ctx.Done():
 			return

@@ -39,8 +39,8 @@ func (s *settings) load() error {
 	return nil
 }
 
-// claimPath returns the mount point of the first claim, or "" if there is none.
-func (s settings) claimPath() string {
+// sharedVolumePath returns the mount point of the first shared volume, or "" if there is none.
+func (s settings) sharedVolumePath() string {
 	if s.SharedVolume.ClaimName == "" {
 		return ""
 	}

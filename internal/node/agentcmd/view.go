@@ -10,7 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// view returns the document for /gateway. Calls are serialized, so that while the claim hangs only
+// view returns the document for /gateway. Calls are serialized, so that while the shared volume hangs only
 // the first one waits for the timeout and the others get its result immediately.
 func (n *node) view(ctx context.Context) nodeview.Node {
 	n.viewMu.Lock()

@@ -11,7 +11,7 @@ import (
 
 // Backing infers what serves a filesystem from its type and source. A CSI driver's FUSE process, or
 // a tunnel to an NFS server, may run in a Pod. Replacing that Pod then breaks every mount of the
-// claim.
+// shared volume.
 //
 // virtiofs counts as kernel-backed, because its process runs outside the machine.
 func Backing(m mnt.Mount) nodeview.Backing {

@@ -30,17 +30,17 @@ type Node struct {
 	Mounts []mnt.Mount
 	// Host is the node's mount table, or nil if it equals Mounts or is not visible.
 	Host []mnt.Mount
-	// Probe is a local directory used to test creating a detached mount. Without it, the claims are not cloned either.
+	// Probe is a local directory used to test creating a detached mount. Without it, the shared volumes are not cloned either.
 	Probe *beneath.Dir
 	// Root and Kubelet are the agent's state directory and kubelet's root directory.
 	Root, Kubelet string
 	SELinux       bool
-	// Claim is the path of the first claim, and ExtraClaims are the names of the others. Timeout
+	// SharedVolume is the path of the first shared volume, and ExtraVolumes are the names of the others. Timeout
 	// limits the probe of each.
-	Claim       string
-	ExtraClaims []string
-	Timeout     time.Duration
-	Budget      *deadline.Budget
+	SharedVolume string
+	ExtraVolumes []string
+	Timeout      time.Duration
+	Budget       *deadline.Budget
 }
 
 // localTimeout limits calls on the node's local disk. They only block if a dead filesystem is
@@ -51,13 +51,13 @@ const localTimeout = 2 * time.Second
 // for the caller to set.
 func Gather(ctx context.Context, n Node) nodeview.Facts {
 	f := nodeview.Facts{
-		MountSetattr:       n.Probe != nil && n.Table.Probe(n.Probe) == nil,
+		MountSetattr:       n.canMount(),
 		KubeletPropagation: Propagation(n.Mounts, n.Host, n.Kubelet),
 		RootPropagation:    Propagation(n.Mounts, n.Host, n.Root),
 		KubeletFound:       n.kubeletFound(ctx),
 		SELinux:            n.SELinux,
 	}
-	for _, c := range Claims(ctx, n) {
+	for _, c := range SharedVolumes(ctx, n) {
 		if c.Name == "" {
 			f.Claim = c
 		} else {
@@ -119,6 +119,14 @@ func ProbeFailedMessage(probeErr error) string {
 	return "cannot create mounts with the required flags"
 }
 
+// canMount reports whether the agent can create a test mount.
+func (n Node) canMount() bool {
+	if n.Probe == nil {
+		return false
+	}
+	return n.Table.Probe(n.Probe) == nil
+}
+
 // kubeletFound is HasPodsDir, with errors treated as false.
 func (n Node) kubeletFound(ctx context.Context) bool {
 	found, err := HasPodsDir(ctx, n.Budget, n.Kubelet)
@@ -139,42 +147,44 @@ func NoPodsDirMessage(kubelet string) string {
 	return kubelet + ` has no directory "pods", so it is not kubelet's --root-dir: set the Helm value agent.kubeletDir to that directory`
 }
 
-// Claims probes all claims in parallel, and returns them within n.Timeout, beginning with the first.
-func Claims(ctx context.Context, n Node) []nodeview.Claim {
-	if n.Claim == "" {
+// SharedVolumes probes all shared volumes in parallel, and returns them within n.Timeout, beginning with the first.
+func SharedVolumes(ctx context.Context, n Node) []nodeview.Claim {
+	if n.SharedVolume == "" {
 		return nil
 	}
-	claims := make([]nodeview.Claim, 1+len(n.ExtraClaims))
+	volumes := make([]nodeview.Claim, 1+len(n.ExtraVolumes))
 	var probes sync.WaitGroup
-	for i, name := range append([]string{""}, n.ExtraClaims...) {
-		probes.Go(func() { claims[i] = n.claim(ctx, name) })
+	for i, name := range append([]string{""}, n.ExtraVolumes...) {
+		probes.Go(func() { volumes[i] = n.describeVolume(ctx, name) })
 	}
 	probes.Wait()
-	return claims
+	return volumes
 }
 
-// claim describes the filesystem at a claim's path and probes it. The description comes from the
+// describeVolume describes the filesystem at a shared volume's path and probes it. The description comes from the
 // mount table, so it is available even if the storage hangs.
-func (n Node) claim(ctx context.Context, name string) nodeview.Claim {
-	c := nodeview.Claim{Name: name, Path: nodeview.ClaimPath(n.Claim, name), Backing: nodeview.BackingUnknown}
+func (n Node) describeVolume(ctx context.Context, name string) nodeview.Claim {
+	c := nodeview.Claim{Name: name, Path: nodeview.ClaimPath(n.SharedVolume, name), Backing: nodeview.BackingUnknown}
 	m, ok := mnt.FindMount(n.Mounts, c.Path)
 	if ok && m.Point == filepath.Clean(c.Path) {
-		c.Mounted, c.Filesystem, c.Backing = true, m.FSType, Backing(m)
+		c.Mounted = true
+		c.Filesystem = m.FSType
+		c.Backing = Backing(m)
 	}
 	if n.Budget == nil {
 		return c
 	}
 	// The first key keeps repeated probes from blocking more threads.
 	keys := []deadline.Key{{Name: "probe:" + c.Path, Limit: 1}, mountcheck.FilesystemKey(m.Dev)}
-	probed, err := deadline.Do(ctx, n.Budget, n.Timeout, func() (nodeview.Claim, error) { return n.probeClaim(c) }, nil, keys...)
+	probed, err := deadline.Do(ctx, n.Budget, n.Timeout, func() (nodeview.Claim, error) { return n.probeVolume(c) }, nil, keys...)
 	if err != nil {
 		return c
 	}
 	return probed
 }
 
-// probeClaim completes c with what only the storage knows. It may block indefinitely.
-func (n Node) probeClaim(c nodeview.Claim) (nodeview.Claim, error) {
+// probeVolume completes c with what only the storage knows. It may block indefinitely.
+func (n Node) probeVolume(c nodeview.Claim) (nodeview.Claim, error) {
 	dir, err := beneath.OpenRoot(c.Path)
 	if err != nil {
 		return c, err
@@ -190,16 +200,26 @@ func (n Node) probeClaim(c nodeview.Claim) (nodeview.Claim, error) {
 	}
 	c.Responsive = true
 	if n.Probe != nil {
-		if clone, err := n.Table.Clone(dir, 0); err == nil {
-			c.IDMappable = mnt.IDMap{UID: 1, GID: 1, Size: 1}.Apply(clone) == nil
-			clone.Close()
-		}
+		c.IDMappable = n.isIDMappable(dir)
 	}
 	var st unix.Statfs_t
-	if beneath.IgnoringEINTR(func() error { return unix.Fstatfs(dir.Fd(), &st) }) == nil { // FUSE need not support it
-		c.Bytes, c.Inodes = capacity(st.Blocks, st.Bavail, uint64(st.Frsize)), capacity(st.Files, st.Ffree, 1)
+	err = beneath.IgnoringEINTR(func() error { return unix.Fstatfs(dir.Fd(), &st) })
+	if err == nil { // a FUSE filesystem need not support statfs
+		c.Bytes = capacity(st.Blocks, st.Bavail, uint64(st.Frsize))
+		c.Inodes = capacity(st.Files, st.Ffree, 1)
 	}
 	return c, nil
+}
+
+// isIDMappable reports whether the filesystem of dir supports idmapped mounts, by trying one on a detached clone.
+func (n Node) isIDMappable(dir *beneath.Dir) bool {
+	clone, err := n.Table.Clone(dir, 0)
+	if err != nil {
+		return false
+	}
+	defer clone.Close()
+	anyMapping := mnt.IDMap{UID: 1, GID: 1, Size: 1}
+	return anyMapping.Apply(clone) == nil
 }
 
 // capacity converts two counts of statfs(2). A filesystem without a limit reports a total of 0 or,

@@ -119,7 +119,7 @@ func TestAHungClaimCostsOneThreadHoweverOftenItIsProbed(t *testing.T) {
 	hanging := make(chan struct{})
 	budget := &deadline.Budget{}
 	n := Node{
-		Table: mnttest.New(), Claim: claim, Mounts: table(t, "1 0 8:1 / "+claim+" rw - fuse.test storage rw\n"), Kubelet: "/none",
+		Table: mnttest.New(), SharedVolume: claim, Mounts: table(t, "1 0 8:1 / "+claim+" rw - fuse.test storage rw\n"), Kubelet: "/none",
 		Timeout: 20 * time.Millisecond, Budget: budget,
 	}
 	n.Table = stuck{n.Table, hanging}

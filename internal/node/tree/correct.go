@@ -28,7 +28,8 @@ func (t *Tree) Correct(j journal.Pod, table []mnt.Mount, bootID string, currentR
 		j = journal.Pod{UID: j.UID, Namespace: j.Namespace, Name: j.Name, Node: j.Node}
 	}
 	j.BootID = bootID
-	j.Mounts, j.Held = slices.Clone(j.Mounts), slices.Clone(j.Held)
+	j.Mounts = slices.Clone(j.Mounts)
+	j.Held = slices.Clone(j.Held)
 	tree, ok := mnt.FindMount(table, t.Path())
 	if !ok || tree.Point != t.Path() {
 		j.Tree, j.Publication, j.Mounts = nil, nil, nil

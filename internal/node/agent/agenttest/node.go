@@ -123,12 +123,12 @@ func (n *Node) Restart() {
 	n.Overlay.BootID = n.BootID
 	mounters := delivery.NewMounters(delivery.Config{
 		Table: n.AgentTable, Budget: n.Budget, Log: log, StorageTimeout: n.StorageTimeout,
-		ClaimPath: n.Claim, NFS: n.NFS, Secrets: n.Secrets, Overlay: n.Overlay, Holders: n.HolderSettings(), Pods: n.API,
+		SharedVolume: n.Claim, NFS: n.NFS, Secrets: n.Secrets, Overlay: n.Overlay, Holders: n.HolderSettings(), Pods: n.API,
 		Checkouts: n.Checkouts, CloneTimeout: 5 * time.Minute, Supervisor: n.Supervisor, Runners: n.Runners,
 	})
 	maps.Copy(mounters.ByDelivery, n.Mounters)
 	a, err := agent.New(ctx, agent.Config{
-		Policy: n.Policy, Root: n.Root, Kubelet: n.Kubelet, ClaimPath: n.Claim, BootID: n.BootID, StorageTimeout: n.StorageTimeout,
+		Policy: n.Policy, Root: n.Root, Kubelet: n.Kubelet, SharedVolume: n.Claim, BootID: n.BootID, StorageTimeout: n.StorageTimeout,
 		Mounters: mounters, Table: n.AgentTable, HostMounts: n.HostMounts, Processes: n.Processes, Budget: n.Budget,
 		API: n.API, Secrets: n.Secrets, Events: n.Events, Metrics: n.Metrics, Clock: n.Clock, Log: log, AuditLog: n.AuditLog,
 	})

@@ -11,16 +11,17 @@ import (
 // newDirectoryNote returns the status note for a source directory that was just created, with a
 // suggestion if the name looks like a typo: a mistyped dataset is created just like a new user's
 // home folder. created is the first directory that was missing, or "" if the source existed.
-func newDirectoryNote(claim *beneath.Dir, created, source string, firstClaim bool) string {
+func (b *Bind) newDirectoryNote(volume *beneath.Dir, volumePath, created, source string) string {
 	const note = "new, empty folder"
+	onExtraVolume := volumePath != b.SharedVolume
 	switch {
 	case created == "":
 		return ""
-	case !firstClaim, strings.HasPrefix(source, "home/"):
+	case onExtraVolume, strings.HasPrefix(source, "home/"):
 		// These names may identify people, and other users can read the status.
 		return note
 	}
-	if similar := similarSource(claim, created, source); similar != "" {
+	if similar := similarSource(volume, created, source); similar != "" {
 		return note + ": did you mean " + similar + "?"
 	}
 	return note
@@ -28,16 +29,17 @@ func newDirectoryNote(claim *beneath.Dir, created, source string, firstClaim boo
 
 // similarSource returns an existing source that differs from source only by a typo in the name of
 // the created directory, or "".
-func similarSource(claim *beneath.Dir, created, source string) string {
+func similarSource(volume *beneath.Dir, created, source string) string {
 	const (
 		maxNames = 1000 // a directory may have millions
 		maxTypos = 2    // a transposition counts as two
 	)
 	parent, typed := path.Split(created)
-	parentDir := claim
+	parentDir := volume
 	if parent != "" {
 		var err error
-		if parentDir, err = claim.Open(path.Clean(parent)); err != nil {
+		parentDir, err = volume.Open(path.Clean(parent))
+		if err != nil {
 			return ""
 		}
 		defer parentDir.Close()
@@ -48,7 +50,7 @@ func similarSource(claim *beneath.Dir, created, source string) string {
 	}
 	for i, name := range names {
 		if name == typed {
-			names[i] = ""
+			names[i] = "" // the directory that was just created
 		}
 	}
 	name := cmdline.Nearest(typed, names, min(maxTypos, len(typed)/2))
@@ -56,7 +58,7 @@ func similarSource(claim *beneath.Dir, created, source string) string {
 		return ""
 	}
 	source = parent + name + strings.TrimPrefix(source, created)
-	dir, err := claim.Open(source)
+	dir, err := volume.Open(source)
 	if err != nil {
 		return ""
 	}

@@ -62,19 +62,19 @@ func Explain(err error) (grant.Code, string) {
 	}
 	if modeErr, ok := errors.AsType[*beneath.UnexpectedModeError](err); ok {
 		return grant.CodeMountFailed, modeErr.Error() + ": the storage drops the sticky bit or sets its own modes, so the sandbox user could not write there: " +
-			"create the directory on the claim and chown it to that user, or use storage that keeps modes"
+			"create the directory on the shared volume and chown it to that user, or use storage that keeps modes"
 	}
 	switch {
 	case errors.Is(err, secret.ErrUnavailable):
 		return grant.CodeMountFailed, "the Secret cannot be read from the API server: the agent keeps retrying"
 	case errors.Is(err, beneath.ErrEscapes):
-		return grant.CodeInvalidSource, "the source leads outside the claim or through a symbolic link: name the real directory"
+		return grant.CodeInvalidSource, "the source leads outside the shared volume or through a symbolic link: name the real directory"
 	case errors.Is(err, unix.ENOTDIR):
 		return grant.CodeInvalidSource, "the source is not a directory"
 	case errors.Is(err, unix.ENAMETOOLONG):
 		return grant.CodeInvalidSource, "a name in the source is too long for the filesystem"
 	case errors.Is(err, unix.EROFS):
-		return grant.CodeMountFailed, "the claim, or the filesystem of the source, is mounted read-only on this node: mount it writable, or grant it ro"
+		return grant.CodeMountFailed, "the shared volume, or the filesystem of the source, is mounted read-only on this node: mount it writable, or grant it ro"
 	case errors.Is(err, beneath.ErrNotWritable):
 		return grant.CodeMountFailed, "the storage made the new directory unwritable for the sandbox user: " + errorText(err)
 	case errors.Is(err, mnt.ErrBusy):

@@ -82,7 +82,7 @@ func newBench(t *testing.T) *bench {
 	budget := &deadline.Budget{}
 	const bound = 5 * time.Second
 	b.bind = &delivery.Bind{
-		Table: b.table, Claim: b.claim, Timeout: bound,
+		Table: b.table, SharedVolume: b.claim, Timeout: bound,
 		Budget: budget,
 	}
 	return b
@@ -217,11 +217,11 @@ func TestARefusedSourceIsNotCreatedAndHasAReason(t *testing.T) {
 func TestNothingIsCreatedIfTheClaimIsNotMounted(t *testing.T) {
 	b := newBench(t)
 	must(t, unix.Unmount(b.claim, 0))
-	wants(t, "a bare folder", b.bind.CheckNode(t.Context(), nil), delivery.ErrClaimMissing)
+	wants(t, "a bare folder", b.bind.CheckNode(t.Context(), nil), delivery.ErrVolumeMissing)
 	_, err := b.deliver(t, b.bind, home(t, "users/ada"))
-	wants(t, "a home on a bare folder", err, delivery.ErrClaimMissing)
+	wants(t, "a home on a bare folder", err, delivery.ErrVolumeMissing)
 	must(t, os.Remove(b.claim)) // it is empty
-	wants(t, "no folder", b.bind.CheckNode(t.Context(), nil), delivery.ErrClaimMissing)
+	wants(t, "no folder", b.bind.CheckNode(t.Context(), nil), delivery.ErrVolumeMissing)
 	must(t, os.Mkdir(b.claim, 0o755))
 	must(t, unix.Mount(filepath.Join(b.fs, "shared"), b.claim, "", unix.MS_BIND, ""))
 	must(t, b.bind.CheckNode(t.Context(), nil))

@@ -24,13 +24,13 @@ type Config struct {
 	Table  mnt.Table
 	Budget *deadline.Budget
 	Log    *slog.Logger
-	// StorageTimeout is how long the claim or an NFS server may take to respond.
+	// StorageTimeout is how long the shared volume or an NFS server may take to respond.
 	StorageTimeout time.Duration
-	// ExtraClaims are the names of the claims besides the one at ClaimPath.
-	ExtraClaims []string
+	// ExtraVolumes are the names of the shared volumes besides the one at SharedVolume.
+	ExtraVolumes []string
 
-	// ClaimPath is the mount point of the shared volume, or "" if there is none.
-	ClaimPath string
+	// SharedVolume is the mount point of the shared volume, or "" if there is none.
+	SharedVolume string
 
 	NFS     NFS
 	Secrets secret.Getter
@@ -75,7 +75,7 @@ type Mounters struct {
 // NewMounters returns the mounters of all deliveries. That includes disabled ones, because mounts
 // from an earlier configuration must still be probed and released.
 func NewMounters(c Config) Mounters {
-	bind := &Bind{Table: c.Table, Claim: c.ClaimPath, ExtraClaims: c.ExtraClaims, Timeout: c.StorageTimeout, Budget: c.Budget}
+	bind := &Bind{Table: c.Table, SharedVolume: c.SharedVolume, ExtraVolumes: c.ExtraVolumes, Timeout: c.StorageTimeout, Budget: c.Budget}
 	git := &Materialize{Table: c.Table, Open: c.Checkouts, Timeout: c.CloneTimeout, Log: c.Log}
 	process := &Process{Table: c.Table, Supervisor: c.Supervisor, Runners: c.Runners, Budget: c.Budget, Log: c.Log}
 	sources := ByDelivery{
@@ -90,7 +90,7 @@ func NewMounters(c Config) Mounters {
 		}},
 	}
 	cow := &Overlay{Sources: sources, FetchTimeout: c.CloneTimeout, Config: overlay.Config{
-		Settings: c.Overlay, Table: c.Table, Threads: c.Budget, Log: c.Log, OpenClaim: bind.openFirstClaim, ReleaseBase: git.release,
+		Settings: c.Overlay, Table: c.Table, Threads: c.Budget, Log: c.Log, OpenClaim: bind.openFirstVolume, ReleaseBase: git.release,
 		Lease: func(ref holder.Ref) context.Context {
 			return sources[grant.DeliveryHolder].Status(Attachment{Holder: ref}).Lease
 		},

@@ -25,7 +25,7 @@ func (b *bench) addClaim(t *testing.T, name string) string {
 	path := nodeview.ClaimPath(b.claim, name)
 	must(t, os.MkdirAll(path, 0o755))
 	must(t, unix.Mount(name, path, "tmpfs", 0, "mode=0755"))
-	b.bind.ExtraClaims = append(b.bind.ExtraClaims, name)
+	b.bind.ExtraVolumes = append(b.bind.ExtraVolumes, name)
 	return path
 }
 
@@ -77,12 +77,12 @@ func TestNothingIsCreatedIfAnExtraClaimIsNotMounted(t *testing.T) {
 	shard := b.addClaim(t, "shard-2")
 	must(t, unix.Unmount(shard, 0))
 	err := b.checkNode(t)
-	wants(t, "the node check", err, delivery.ErrClaimMissing)
-	if _, text := delivery.Explain(err); !strings.HasPrefix(text, "claim shard-2: ") {
+	wants(t, "the node check", err, delivery.ErrVolumeMissing)
+	if _, text := delivery.Explain(err); !strings.HasPrefix(text, "shared volume shard-2: ") {
 		t.Errorf("the message does not name the claim: %s", text)
 	}
 	_, err = b.mountHome(t, "shard-2/users/ada")
-	wants(t, "a home folder", err, delivery.ErrClaimMissing)
+	wants(t, "a home folder", err, delivery.ErrVolumeMissing)
 	if created := append(namesIn(t, shard), namesIn(t, b.claim)...); len(created) > 0 {
 		t.Errorf("created %v", created)
 	}
@@ -94,9 +94,9 @@ func TestAnExtraClaimDoesNotHideADirectoryOfTheFirst(t *testing.T) {
 	b := newBench(t)
 	shard, hidden := b.addClaim(t, "home"), filepath.Join(b.claim, "home")
 	must(t, os.MkdirAll(hidden+"/users/ada", 0o755))
-	wants(t, "the node check", b.checkNode(t), delivery.ErrClaimAmbiguous)
+	wants(t, "the node check", b.checkNode(t), delivery.ErrVolumeAmbiguous)
 	_, err := b.mountHome(t, "home/users/ada")
-	wants(t, "a home folder", err, delivery.ErrClaimAmbiguous)
+	wants(t, "a home folder", err, delivery.ErrVolumeAmbiguous)
 	if created := namesIn(t, shard); len(created) > 0 {
 		t.Errorf("created %v", created)
 	}
@@ -107,7 +107,7 @@ func TestAnExtraClaimDoesNotHideADirectoryOfTheFirst(t *testing.T) {
 	_, err = b.mountHome(t, "home/users/ada")
 	must(t, err)
 
-	b.bind.ExtraClaims = nil // the file keeps a removed name from being used on the first claim
+	b.bind.ExtraVolumes = nil // the file keeps a removed name from being used on the first claim
 	_, err = b.mountHome(t, "home/users/ada")
 	wants(t, "a removed name", err, unix.ENOTDIR)
 }
