@@ -17,8 +17,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // sharedFolder is a running `node-mounts share`.
@@ -123,15 +125,19 @@ func TestShareStaysUnder200MBAgainstAHostileMount(t *testing.T) {
 		})
 	}
 	close(connected)
-	<-time.After(4 * time.Second)
+	checkMemory := func() error {
+		if peak := s.peakMemory(); peak > 200e6 && !hasRaceDetector() {
+			return fmt.Errorf("share used %d MB", peak/1e6)
+		}
+		return nil
+	}
+	await.Throughout(t, 4*time.Second, "share stays under 200 MB", checkMemory)
 	for _, m := range all {
 		m.Close()
 	}
 	attackers.Wait()
 	t.Logf("share used %d MB", s.peakMemory()/1e6)
-	if s.peakMemory() > 200e6 && !hasRaceDetector() {
-		t.Error("that is too much")
-	}
+	must(t, checkMemory())
 }
 
 func hasRaceDetector() bool {
@@ -204,15 +210,16 @@ func TestOnlyATerminatingSignalEndsACallDuringAStall(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(s.dir, "f"), []byte("content\n"), 0o644))
 	mount := s.mount()
 	must(t, s.cmd.Process.Signal(syscall.SIGSTOP))
-	<-time.After(1500 * time.Millisecond)
+	await.Expiry(1500 * time.Millisecond) // after a second of silence, the mount no longer uses its cache
 	script := `sh -c 'trap : ALRM INT; echo started; read line <%s/f && echo $line'`
 	timed, interrupted := run(t, fmt.Sprintf(script, mount)), run(t, fmt.Sprintf(script, mount))
 	timed.until("started")
 	interrupted.until("started")
-	<-time.After(200 * time.Millisecond)
+	bridgetest.AwaitBlocked(t, timed.cmd.Process.Pid)
+	bridgetest.AwaitBlocked(t, interrupted.cmd.Process.Pid)
 	must(t, errors.Join(timed.cmd.Process.Signal(syscall.SIGALRM), interrupted.cmd.Process.Signal(syscall.SIGINT)))
 	interrupted.until("Interrupted system call")
-	<-time.After(4 * time.Second) // an unknown signal would have ended it by now
+	await.Expiry(4 * time.Second) // after 5 s of silence, an unknown signal would have ended the call
 	must(t, s.cmd.Process.Signal(syscall.SIGCONT))
 	timed.until("content")
 }

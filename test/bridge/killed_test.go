@@ -1,34 +1,28 @@
 package bridge
 
 import (
-	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // waitForClients waits until the relay has so many connections from the computer that shares a folder.
 func waitForClients(t *testing.T, at addresses, folder string, clients int) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
-	for poll := time.Tick(10 * time.Millisecond); ; <-poll {
-		list, err := adminOf(at).List(ctx)
-		if err != nil {
-			t.Fatalf("waiting for %d clients of %s: %v", clients, folder, err)
-		}
-		if slices.ContainsFunc(list.Bridges, func(b admin.State) bool { return b.Folder == folder && b.Clients == clients }) {
-			return
-		}
-	}
+	await.Until(t, fmt.Sprintf("%d clients of %s", clients, folder), func() bool {
+		list, err := adminOf(at).List(t.Context())
+		must(t, err)
+		return slices.ContainsFunc(list.Bridges, func(b admin.State) bool { return b.Folder == folder && b.Clients == clients })
+	})
 }
 
 func TestKilledSharesMakeRoomForNewOnesAndASleepingLaptopKeepsItsOwn(t *testing.T) {

@@ -3,6 +3,7 @@ package bridge
 import (
 	"context"
 	"encoding/pem"
+	"fmt"
 	"log/slog"
 	"net/http/httptest"
 	"os"
@@ -23,6 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
 	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // world is a node that serves folders of laptops, with a relay and a laptop.
@@ -126,17 +128,13 @@ const chapter = simnode.DefaultMountPath + "/thesis/chapter"
 // reads waits until a container reads a text, "" for an error.
 func reads(t *testing.T, c *simnode.Container, want string) {
 	t.Helper()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for late := time.Now().Add(20 * time.Second); ; <-tick.C {
+	await.Within(20*time.Second).NoError(t, fmt.Sprintf("the container reads %q", want), func() error {
 		text, err := c.ReadFile(chapter)
-		if string(text) == want && (err == nil) == (want != "") {
-			return
+		if string(text) != want || (err == nil) != (want != "") {
+			return fmt.Errorf("it reads %q, %w", text, err)
 		}
-		if time.Now().After(late) {
-			t.Fatalf("it reads %q, %v, and not %q", text, err, want)
-		}
-	}
+		return nil
+	})
 }
 
 func TestAFolderOfALaptopIsInRunningPods(t *testing.T) {
@@ -190,7 +188,7 @@ func TestARenewedTokenTakesEffectWithoutRemounting(t *testing.T) {
 	p, c := w.granted("a")
 	reads(t, c, "one")
 	w.put(p, good, w.bridge.RelayURL)
-	<-time.After(time.Until(expires))
+	await.Expiry(time.Until(expires))
 	w.stop()
 	reads(t, c, "")
 	w.share()

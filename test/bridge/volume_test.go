@@ -28,6 +28,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/csi"
 	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
@@ -64,14 +65,7 @@ func (k *kubelet) startDriver() {
 	go func() { ended <- driver.Serve(ctx, "unix://"+k.socket) }()
 	k.end = func() { cancel(); must(k.t, <-ended) }
 	k.t.Cleanup(cancel)
-	for late := time.Now().Add(20 * time.Second); ; <-time.After(10 * time.Millisecond) {
-		if _, err := os.Stat(k.socket); err == nil {
-			return
-		}
-		if time.Now().After(late) {
-			k.t.Fatal("the driver does not listen")
-		}
-	}
+	await.NoError(k.t, "the driver listens", func() error { _, err := os.Stat(k.socket); return err })
 }
 
 // volume is what kubelet asks for: the folder of the laptop, in the Pod of that name.
@@ -93,15 +87,13 @@ func (k *kubelet) volume(pod string, mode grant.Mode) *spec.NodePublishVolumeReq
 // publish goes on as kubelet does while the driver is not ready.
 func (k *kubelet) publish(q *spec.NodePublishVolumeRequest) {
 	k.t.Helper()
-	for late := time.Now().Add(20 * time.Second); ; <-time.After(50 * time.Millisecond) {
+	await.NoError(k.t, "the driver is ready", func() error {
 		_, err := k.NodePublishVolume(k.t.Context(), q)
-		if err == nil {
-			return
+		if status.Code(err) != codes.Unavailable {
+			must(k.t, err)
 		}
-		if status.Code(err) != codes.Unavailable || time.Now().After(late) {
-			k.t.Fatal(err)
-		}
-	}
+		return err
+	})
 }
 
 func (k *kubelet) unpublish(q *spec.NodePublishVolumeRequest) {
@@ -140,15 +132,13 @@ func (k *kubelet) stats(q *spec.NodePublishVolumeRequest, condition string) []*s
 // until waits for a condition.
 func (k *kubelet) until(q *spec.NodePublishVolumeRequest, begins string, limit time.Duration) {
 	k.t.Helper()
-	for late := time.Now().Add(limit); ; <-time.After(50 * time.Millisecond) {
+	await.Within(limit).NoError(k.t, fmt.Sprintf("the volume's condition %q", begins), func() error {
 		is := k.condition(q)
 		if strings.HasPrefix(is, begins) && (begins != "" || is == "") {
-			return
+			return nil
 		}
-		if time.Now().After(late) {
-			k.t.Fatalf("the volume's condition is %q, and not %q", is, begins)
-		}
-	}
+		return fmt.Errorf("it is %q", is)
+	})
 }
 
 func chapterOf(q *spec.NodePublishVolumeRequest) string {
@@ -290,11 +280,7 @@ func TestAVolumeThatIsReadOnlyCannotBeWrittenTo(t *testing.T) {
 // awaitNoProcess waits, because a replayer exits after its daemon.
 func (k *kubelet) awaitNoProcess() {
 	k.t.Helper()
-	for late := time.Now().Add(10 * time.Second); len(k.running()) > 0; <-time.After(50 * time.Millisecond) {
-		if time.Now().After(late) {
-			k.t.Fatal("the bridge's process is left")
-		}
-	}
+	await.Within(10*time.Second).Until(k.t, "the bridge's processes have exited", func() bool { return len(k.running()) == 0 })
 }
 
 // running are the processes of bridges.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestAPodGetsInotifyEventsAndRevocationLeavesNoProcess(t *testing.T) {
@@ -24,15 +25,13 @@ func TestAPodGetsInotifyEventsAndRevocationLeavesNoProcess(t *testing.T) {
 
 	p.Grant()
 	p.AwaitStatus(isReady)
-	for late := time.Now().Add(20 * time.Second); ; <-time.After(20 * time.Millisecond) {
+	await.Within(20*time.Second).NoError(t, "no process is left", func() error {
 		must(t, w.Agent.Resync(t.Context()))
 		_, children, err := w.Supervisor.List(t.Context())
 		must(t, err)
-		if len(children) == 0 {
-			return
+		if len(children) != 0 {
+			return fmt.Errorf("the supervisor still has %+v", children)
 		}
-		if time.Now().After(late) {
-			t.Fatalf("the supervisor still has %+v", children)
-		}
-	}
+		return nil
+	})
 }

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // benchContent fills the shared folder. Each mount has its own repository, because git writes to it.
@@ -112,15 +113,13 @@ func sshfs(b *testing.B, folder string, distance time.Duration) (mount string, l
 	link = bridgetest.NewProxy(b, "127.0.0.1:22022", distance/2)
 	_, port, _ := strings.Cut(link.Address(), ":")
 	at := filepath.Join(dir, "mnt")
-	var out []byte
-	for range 50 {
+	await.NoError(b, "sshd listens, and sshfs mounts", func() error {
 		options := "StrictHostKeyChecking=no,UserKnownHostsFile=/dev/null,IdentityFile=" + dir + "/user"
-		if out, err = exec.Command(program, "-p", port, "-o", options, "root@127.0.0.1:"+folder, at).CombinedOutput(); err == nil {
-			b.Cleanup(func() { _ = unix.Unmount(at, unix.MNT_DETACH) })
-			return at, link
+		if out, err := exec.Command(program, "-p", port, "-o", options, "root@127.0.0.1:"+folder, at).CombinedOutput(); err != nil {
+			return fmt.Errorf("%w: %s", err, out)
 		}
-		<-time.After(100 * time.Millisecond) // it does not listen yet
-	}
-	b.Fatalf("sshfs does not mount: %s", out)
-	return "", nil
+		return nil
+	})
+	b.Cleanup(func() { _ = unix.Unmount(at, unix.MNT_DETACH) })
+	return at, link
 }

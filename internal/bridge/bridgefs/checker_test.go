@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/fscheck"
 	"github.com/datalayer/node-mounts/test/soak"
 )
@@ -41,7 +42,8 @@ func (c *chain) options(t *testing.T) fscheck.Options {
 	}
 }
 
-// notifyDelay is after how long the other side sees an edit, on a busy machine too.
+// notifyDelay is how long the checker allows the mount to be stale after an edit, on a busy machine too. It cannot use
+// awaitNotifications, because its edits go on during outages.
 const notifyDelay = 200 * time.Millisecond
 
 // pollDelay is the documented bound for a laptop without a watcher, and a little more.
@@ -53,7 +55,7 @@ const saving = ".new"
 // edit is what an editor on the laptop does.
 func (c *chain) edit(name string, content []byte, inPlace bool) error {
 	path := filepath.Join(c.laptop, name)
-	defer func() { <-time.After(notifyDelay) }()
+	defer await.Expiry(notifyDelay)
 	if inPlace {
 		return os.WriteFile(path, content, 0o644)
 	}
@@ -83,9 +85,10 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 			restore := c.interrupt(r)
 			return func() {
 				restore()
-				for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline) && syscall.Statfs(c.mount, &syscall.Statfs_t{}) != nil; {
-					<-time.After(50 * time.Millisecond)
-				}
+				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+				defer cancel()
+				// If the mount stays disconnected, the checker reports the calls that fail.
+				_ = await.Poll(ctx, "the mount has reconnected", func() error { return syscall.Statfs(c.mount, &syscall.Statfs_t{}) })
 			}
 		}
 		fscheck.Check(t, o)
@@ -95,7 +98,7 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 		c := start(t, 2*time.Millisecond, polling, manyCachedFiles)
 		o := c.options(t)
 		o.WriteBackend = func(name string, content []byte, inPlace bool) error {
-			defer func() { <-time.After(pollDelay - notifyDelay) }()
+			defer await.Expiry(pollDelay - notifyDelay)
 			return c.edit(name, content, inPlace)
 		}
 		fscheck.Check(t, o)
@@ -120,9 +123,9 @@ func TestManyProcessesWithLargeFilesNoticeNoStall(t *testing.T) {
 			var stalls sync.WaitGroup
 			stalls.Go(func() {
 				for r := rand.New(rand.NewPCG(o.Seed, 0)); ctx.Err() == nil; {
-					<-time.After(4 * time.Second)
+					await.SimulatedLatency(4 * time.Second) // between two stalls
 					end := c.interrupt(r)
-					<-time.After(time.Duration(r.Int64N(int64(5 * time.Second))))
+					await.SimulatedLatency(time.Duration(r.Int64N(int64(5 * time.Second))))
 					end()
 				}
 			})

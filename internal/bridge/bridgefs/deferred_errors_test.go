@@ -12,6 +12,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fs"
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // fullDisk is a network filesystem that is full. As on NFS or a bucket, writes fail only at close.
@@ -59,10 +61,9 @@ func TestACloseThatFailsWhileDisconnectedIsReportedLater(t *testing.T) {
 	c, f := writeOnFullDisk(t)
 	_, err := f.Stat() // waits until the laptop has acknowledged the write
 	must(t, err)
-	c.near.Cut()
-	<-time.After(notifyDelay)
+	c.endSession(t)
 	c.near.Restore()
-	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, "thesis")); return err })
+	await.NoError(t, "the mount has reconnected", func() error { _, err := os.Stat(filepath.Join(c.mount, "thesis")); return err })
 	if f.Close() == nil {
 		t.Error("close returned 0, and the laptop's disk has not kept the file")
 	}
@@ -80,12 +81,12 @@ func loseNote(t *testing.T) *chain {
 	if f.Close() == nil {
 		t.Fatal("close worked without a link")
 	}
-	<-time.After(notifyDelay)
+	c.endSession(t)
 	if _, err = os.Stat(filepath.Join(c.mount, "note")); err == nil { // the kernel forgets the file
 		t.Fatal("stat worked without a link")
 	}
 	c.near.Restore()
-	c.eventually(t, func() error { _, err := os.Stat(c.mount); return err })
+	await.NoError(t, "the mount has reconnected", func() error { _, err := os.Stat(c.mount); return err })
 	return c
 }
 
@@ -117,18 +118,17 @@ func TestTruncatingAFileClearsItsWriteError(t *testing.T) {
 func TestTheBytesOfAFailedWriteDoNotStay(t *testing.T) {
 	c := start(t, 0, stallTimeout(0))
 	page := make([]byte, os.Getpagesize())
-	write(t, filepath.Join(c.laptop, "file"), string(page))
+	c.writeOnLaptop(t, "file", string(page))
 	f, err := os.OpenFile(filepath.Join(c.mount, "file"), os.O_RDWR, 0)
 	must(t, err)
 	defer f.Close()
-	c.near.Cut()
-	<-time.After(notifyDelay)
+	c.endSession(t)
 	page[0] = 1
 	if _, err := f.WriteAt(page, 0); err == nil && f.Sync() == nil {
 		t.Fatal("it was written without a link")
 	}
 	c.near.Restore()
-	c.eventually(t, func() error {
+	await.NoError(t, "the mount has reconnected", func() error {
 		if _, err := f.ReadAt(page, 0); err != nil || page[0] == 0 {
 			return err
 		}

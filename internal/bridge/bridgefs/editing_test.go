@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // withAndWithoutWatcher runs a test for both ways in which a laptop finds its changes.
@@ -51,9 +53,9 @@ func TestAReaderSeesNoErrorDuringAtomicSaves(t *testing.T) {
 		path := filepath.Join(laptop, "f")
 		for i := range 40 {
 			must(t, errors.Join(os.WriteFile(path+saving, []byte("text"), 0o644), os.Link(path, path+"~"), os.Rename(path+saving, path)))
-			<-time.After(time.Duration(i%3) * 5 * time.Millisecond)
+			await.SimulatedLatency(time.Duration(i%3) * 5 * time.Millisecond)
 			must(t, os.Remove(path+"~"))
-			<-time.After(time.Millisecond << (i % 9)) // both faster and slower than a round trip
+			await.SimulatedLatency(time.Millisecond << (i % 9)) // both faster and slower than a round trip
 		}
 	})
 }
@@ -62,7 +64,7 @@ func TestARepeatedGrepDownloadsNoContent(t *testing.T) {
 	withAndWithoutWatcher(t, func(t *testing.T, watch option) {
 		laptop := t.TempDir()
 		sh(t, laptop, "truncate -s 50K $(seq 40); truncate -s 200K a b c; truncate -s 1M d")
-		<-time.After(notifyDelay) // content with a recent ctime is not cached
+		await.Expiry(racyPeriod)
 		c := startIn(t, laptop, 0, watch, manyCachedFiles)
 		sh(t, c.mount, "! grep -r needle")
 		first := c.far.Bytes()

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"runtime"
 	"testing"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // A program looks at each file of a large data set. The agent ends a mount that takes too much memory.
@@ -18,7 +20,7 @@ func TestUnusedFilesAreEvicted(t *testing.T) {
 	dir := c.fill(t, 10_000, "")
 	before := used()
 	sh(t, dir, "find . -size +1")
-	c.eventually(t, func() error {
+	await.NoError(t, "the memory is released", func() error {
 		if more := used() - before; more > 4000 {
 			return fmt.Errorf("%d KiB more are used", more)
 		}

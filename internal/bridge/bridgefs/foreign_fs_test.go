@@ -12,6 +12,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
@@ -34,7 +35,7 @@ func (f *foreignFS) Setattr(ctx context.Context, h fs.FileHandle, in *fuse.SetAt
 }
 
 func (f *foreignFS) Open(ctx context.Context, flags uint32) (fs.FileHandle, uint32, syscall.Errno) {
-	<-time.After(f.fetching)
+	await.SimulatedLatency(f.fetching)
 	return f.LoopbackNode.Open(ctx, flags)
 }
 

@@ -179,7 +179,7 @@ func (c *chain) fill(t *testing.T, count int, prefix string) string {
 	if err := os.Rename(dir, filepath.Join(c.laptop, "many")); err != nil {
 		t.Fatal(err)
 	}
-	<-time.After(notifyDelay)
+	c.awaitNotifications(t)
 	return filepath.Join(c.mount, "many")
 }
 

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // Where flushVariable is set, this program changes that file through a mapping, as numpy.memmap does,
@@ -45,7 +47,7 @@ func flush(path string) error {
 func TestALostMmapWriteIsAnErrorAtEachFsync(t *testing.T) {
 	c := start(t, 2*time.Millisecond, stallTimeout(0))
 	must(t, os.WriteFile(filepath.Join(c.laptop, "array"), bytes.Repeat([]byte("0"), os.Getpagesize()), 0o644))
-	<-time.After(notifyDelay)
+	c.awaitNotifications(t)
 	cmd := exec.Command("/proc/self/exe")
 	cmd.Env = append(os.Environ(), flushVariable+"="+filepath.Join(c.mount, "array"))
 	in, err1 := cmd.StdinPipe()
@@ -62,11 +64,10 @@ func TestALostMmapWriteIsAnErrorAtEachFsync(t *testing.T) {
 		return strings.ReplaceAll(strings.TrimSpace(line), "\n", "; ")
 	}
 	send("")
-	c.near.Cut()
-	<-time.After(notifyDelay)
+	c.endSession(t)
 	t.Log("without a link: ", send("flush"))
 	c.near.Restore()
-	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, "array")); return err })
+	await.NoError(t, "the mount has reconnected", func() error { _, err := os.Stat(filepath.Join(c.mount, "array")); return err })
 	for range 3 {
 		result := send("flush")
 		text, err := os.ReadFile(filepath.Join(c.laptop, "array"))
@@ -85,7 +86,7 @@ func TestMmapWritesOnTheLaptopAreVisibleAfterClose(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(c.laptop, name), []byte("old"), 0o644))
 	}
 	for range 2 {
-		<-time.After(notifyDelay)
+		c.awaitNotifications(t)
 		sh(t, c.mount, "cat *")
 	}
 	for _, name := range strings.Split("abcdefgh", "") {
@@ -96,7 +97,7 @@ func TestMmapWritesOnTheLaptopAreVisibleAfterClose(t *testing.T) {
 		copy(memory, "new")
 		must(t, errors.Join(unix.Munmap(memory), f.Close()))
 	}
-	<-time.After(notifyDelay)
+	c.awaitNotifications(t)
 	if got := sh(t, c.mount, "cat *"); got != strings.Repeat("new", 8) {
 		t.Errorf("the sandbox reads %s", got)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
@@ -107,14 +108,12 @@ const allWork, noneWorks = "aaa++", "-----"
 // waitReconnected waits until the folder can be read again.
 func (h *holder) waitReconnected(want string) {
 	h.t.Helper()
-	var got string
-	for range 200 {
-		if got, _ = h.reads(); got == want {
-			return
+	await.NoError(h.t, "the mount has reconnected", func() error {
+		if got, _ := h.reads(); got != want {
+			return fmt.Errorf("the reads return %s, want %s", got, want)
 		}
-		<-time.After(50 * time.Millisecond)
-	}
-	h.t.Errorf("after the outage the reads return %s, want %s", got, want)
+		return nil
+	})
 }
 
 func TestAfterTheStallTimeoutEveryCallFailsAndNothingStaleIsRead(t *testing.T) {
@@ -130,7 +129,7 @@ func TestAfterTheStallTimeoutEveryCallFailsAndNothingStaleIsRead(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := start(t, 2*time.Millisecond, stallTimeout(0))
-			write(t, filepath.Join(c.laptop, "f"), "a")
+			c.writeOnLaptop(t, "f", "a")
 			h := c.hold(t, "f")
 			h.want(allWork)
 			o.begin(c)
@@ -156,10 +155,10 @@ func TestAfterTheStallTimeoutEveryCallFailsAndNothingStaleIsRead(t *testing.T) {
 func TestTheMountRecoversSoonAfterALongOutage(t *testing.T) {
 	c := start(t, 0)
 	c.near.Cut()
-	<-time.After(6500 * time.Millisecond)
+	await.Expiry(6500 * time.Millisecond) // a backoff without a limit would now be longer than 6 s
 	c.near.Restore()
 	restored := time.Now()
-	c.eventually(t, func() error { _, err := os.Stat(c.mount); return err })
+	await.NoError(t, "the mount has reconnected", func() error { _, err := os.Stat(c.mount); return err })
 	if took := time.Since(restored); took > 4*time.Second {
 		t.Errorf("it is back after %s", took)
 	}
@@ -199,7 +198,7 @@ func TestTheLaptopClosesTheFilesOfADisconnectedMount(t *testing.T) {
 		t.Fatal("the laptop has not opened it")
 	}
 	c.far.Freeze()
-	c.eventually(t, isOpen)
+	await.NoError(t, "the laptop closes the file", isOpen)
 }
 
 // The laptop comes home, and has another address there.
@@ -208,8 +207,8 @@ func TestTheMountRecoversSoonAfterTheLaptopChangesAddress(t *testing.T) {
 	c := start(t, 0)
 	c.far.Blackhole()
 	moved := time.Now()
-	<-time.After(4 * time.Second) // until each end has noticed
-	c.eventually(t, func() error { _, err := os.ReadDir(c.mount); return err })
+	must(t, os.Mkdir(filepath.Join(c.laptop, "moved"), 0o755)) // only a new connection can show it
+	c.waitForName(t, "moved")
 	if took := time.Since(moved); took > 15*time.Second {
 		t.Errorf("it is back after %s", took)
 	}
@@ -223,7 +222,7 @@ func TestALargeFileIsReadOverASlowLine(t *testing.T) {
 	t.Parallel()
 	c := start(t, 0)
 	want := bytes.Repeat([]byte("a line\n"), 1_200_000)
-	write(t, filepath.Join(c.laptop, "data"), string(want))
+	c.writeOnLaptop(t, "data", string(want))
 	rate := soak.Size(4_000_000, 100_000)
 	c.far.Throttle(rate)
 	if got, err := os.ReadFile(filepath.Join(c.mount, "data")); err != nil || !bytes.Equal(got, want) {
@@ -233,7 +232,7 @@ func TestALargeFileIsReadOverASlowLine(t *testing.T) {
 
 func TestAfterARevocationNothingIsRead(t *testing.T) {
 	c := start(t, 20*time.Millisecond)
-	write(t, filepath.Join(c.laptop, "f"), "a")
+	c.writeOnLaptop(t, "f", "a")
 	h := c.hold(t, "f")
 	h.want(allWork)
 	if err := c.relay.Revoke(t.Context(), c.bridge.UID); err != nil {
@@ -250,7 +249,6 @@ func write(t *testing.T, path, content string) {
 	if err := os.WriteFile(path, []byte(content), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	<-time.After(notifyDelay)
 }
 
 // A write that cannot be delivered fails the next call, instead of appearing to have succeeded.

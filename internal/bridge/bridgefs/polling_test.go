@@ -5,13 +5,14 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // waitForName waits until a scan has shown the sandbox a new name.
 func (c *chain) waitForName(t *testing.T, name string) {
 	t.Helper()
-	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, name)); return err })
+	await.NoError(t, name+" is in the mount", func() error { _, err := os.Stat(filepath.Join(c.mount, name)); return err })
 }
 
 func TestWithoutAWatcherARepeatedGitStatusIsServedFromTheCache(t *testing.T) {
@@ -40,7 +41,7 @@ func TestWithoutAWatcherContentIsRevalidatedAtOpen(t *testing.T) {
 		}
 		must(t, os.WriteFile(path, []byte(want), 0o644))
 		if i%3 == 0 {
-			<-time.After(30 * time.Millisecond) // old enough for its content to be cached
+			await.Expiry(racyPeriod) // old enough for its content to be cached
 		}
 		if got, err := os.ReadFile(filepath.Join(c.mount, "f")); err != nil || string(got) != want {
 			t.Fatalf("version %d has %d bytes, and %d are read: %v", i, len(want), len(got), err)
@@ -58,7 +59,7 @@ func TestWithoutAWatcherTheLaptopsChangesAppearWithinTheBound(t *testing.T) {
 	// "brief" is in no scan, and only the mount has seen it.
 	sh(t, c.laptop, `rm kept/brief kept/removed; echo b >>kept/grown; mv kept/renamed kept/new; mv moved elsewhere
 		mkdir moved; touch moved/other elsewhere/sub/g; chmod 600 elsewhere/sub/f`)
-	<-time.After(pollDelay)
+	await.Expiry(pollDelay)
 	if got, want := sh(t, c.mount, list), sh(t, c.laptop, list); got != want {
 		t.Errorf("the sandbox has\n%swant\n%s", got, want)
 	}

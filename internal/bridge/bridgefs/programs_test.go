@@ -44,7 +44,7 @@ func sh(t *testing.T, dir, script string) string {
 func (c *chain) onLaptop(t *testing.T, script string) {
 	t.Helper()
 	sh(t, c.laptop, script)
-	<-time.After(notifyDelay)
+	c.awaitNotifications(t)
 }
 
 // A repository that was made on the laptop: the first status in the sandbox looks at each file, as
@@ -67,15 +67,14 @@ func TestGitDoesNotRehashUnchangedFiles(t *testing.T) {
 
 func TestPythonImportsFromAFolder(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
-	write(t, filepath.Join(c.laptop, "thesis.py"), "import chapters.one\nprint(chapters.one.words)\n")
+	c.writeOnLaptop(t, "thesis.py", "import chapters.one\nprint(chapters.one.words)\n")
 	must(t, os.Mkdir(filepath.Join(c.laptop, "chapters"), 0o755))
-	write(t, filepath.Join(c.laptop, "chapters/one.py"), "words = 100\n")
+	c.writeOnLaptop(t, "chapters/one.py", "words = 100\n")
 	python := unpacked.Program("PYTHON", "python3")
 	if got := sh(t, c.mount, python+" thesis.py"); got != "100\n" {
 		t.Errorf("it prints %q", got)
 	}
-	write(t, filepath.Join(c.laptop, "chapters/one.py"), "words = 2000\n")
-	<-time.After(notifyDelay)
+	c.writeOnLaptop(t, "chapters/one.py", "words = 2000\n")
 	if got := sh(t, c.mount, python+" thesis.py"); got != "2000\n" {
 		t.Errorf("after an edit on the laptop it prints %q", got)
 	}
@@ -98,10 +97,10 @@ func TestTwoProgramsShareADatabase(t *testing.T) {
 // sed -i saves as editors do: it writes a new file, and gives it the name of the old one.
 func TestAnEditorsSaveIsVisibleOnTheOtherSide(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
-	write(t, filepath.Join(c.laptop, "chapter"), "one\n")
+	c.writeOnLaptop(t, "chapter", "one\n")
 	for _, save := range []struct{ in, see, words string }{{c.mount, c.laptop, "two"}, {c.laptop, c.mount, "three"}, {c.mount, c.laptop, "four"}} {
 		sh(t, save.in, "sed -i s/.*/"+save.words+"/ chapter")
-		<-time.After(notifyDelay)
+		c.awaitNotifications(t)
 		if got := sh(t, save.see, "cat chapter; ls"); got != save.words+"\nchapter\n" {
 			t.Errorf("the other side has %q", got)
 		}

@@ -23,8 +23,8 @@ func TestARenamedWorkingDirectoryStillShowsItsFiles(t *testing.T) {
 	if err := os.Mkdir(filepath.Join(c.laptop, "one"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	write(t, filepath.Join(c.laptop, "one/f"), "content\n")
-	cmd := exec.Command("sh", "-ec", `cd "$1/one"; ls; mv "$2/one" "$2/two"; sleep 0.3; cat f; tar cf - . | tar tf -; ls "$1"`, "sh", c.mount, c.laptop)
+	c.writeOnLaptop(t, "one/f", "content\n")
+	cmd := exec.Command("sh", "-ec", `cd "$1/one"; ls; mv "$2/one" "$2/two"; until [ -e "$1/two" ]; do sleep 0.01; done; cat f; tar cf - . | tar tf -; ls "$1"`, "sh", c.mount, c.laptop)
 	out, err := cmd.CombinedOutput()
 	if want := "f\ncontent\n./\n./f\ntwo\n"; err != nil || string(out) != want {
 		t.Errorf("%q, %v; want %q", out, err, want)
@@ -53,7 +53,7 @@ func TestADirectoryWithTooManyNamesIsRefused(t *testing.T) {
 
 func TestAFileMovedOutOfTheFolderCanNoLongerBeRead(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
-	write(t, filepath.Join(c.laptop, "f"), "shared")
+	c.writeOnLaptop(t, "f", "shared")
 	f, err := os.OpenFile(filepath.Join(c.mount, "f"), os.O_RDWR, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -64,7 +64,7 @@ func TestAFileMovedOutOfTheFolderCanNoLongerBeRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	write(t, private, "my password")
-	<-time.After(notifyDelay)
+	c.awaitNotifications(t)
 	b := make([]byte, 100)
 	if n, _ := f.ReadAt(b, 0); string(b[:n]) == "my password" {
 		t.Error("the sandbox reads what was never shared")
@@ -79,7 +79,7 @@ func TestAFileMovedOutOfTheFolderCanNoLongerBeRead(t *testing.T) {
 func TestARenamedDirectoryKeepsAllEntries(t *testing.T) {
 	c := start(t, 20*time.Millisecond)
 	must(t, os.MkdirAll(filepath.Join(c.laptop, "0/sub"), 0o755))
-	write(t, filepath.Join(c.laptop, "0/sub/f"), "the owner's")
+	c.writeOnLaptop(t, "0/sub/f", "the owner's")
 	dir, err := unix.Open(filepath.Join(c.mount, "0/sub"), unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	must(t, err)
 	defer unix.Close(dir)
@@ -101,7 +101,7 @@ func TestARenamedDirectoryKeepsAllEntries(t *testing.T) {
 		default:
 		}
 	}
-	<-time.After(500 * time.Millisecond)
+	c.awaitNotifications(t)
 	if _, err = os.Stat(filepath.Join(c.mount, "0/sub/f")); err != nil {
 		t.Error(err)
 	}
@@ -143,7 +143,7 @@ func TestAFileCanBeOpenedByItsRemainingHardLink(t *testing.T) {
 func TestADirectoryThatCannotBeReadCannotBeOpened(t *testing.T) {
 	c := start(t, 0, stallTimeout(0))
 	must(t, os.Mkdir(filepath.Join(c.laptop, "dir"), 0o755))
-	write(t, filepath.Join(c.laptop, "dir/file"), "content")
+	c.writeOnLaptop(t, "dir/file", "content")
 	dir := filepath.Join(c.mount, "dir")
 	_, err := os.Lstat(dir)
 	must(t, err)

@@ -5,18 +5,18 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestTheClientMeasuresTheRoundTripTime(t *testing.T) {
 	const there = 100 * time.Millisecond
 	c := start(t, there)
 	var rtt time.Duration
-	for range 100 { // it is measured each second
-		if rtt = c.folder.Activity().RTT; rtt != 0 {
-			break
-		}
-		<-time.After(50 * time.Millisecond)
-	}
+	await.Until(t, "the first measurement", func() bool {
+		rtt = c.folder.Activity().RTT
+		return rtt != 0
+	})
 	if rtt < there || rtt > 2*there {
 		t.Errorf("the measured RTT is %s, want about %s", rtt, there)
 	}
@@ -26,11 +26,7 @@ func TestALostConnectionIsDetectedWithinSeconds(t *testing.T) {
 	c := start(t, 0)
 	c.far.Freeze()
 	defer c.far.Restore()
-	for deadline := time.Now().Add(10 * time.Second); c.folder.Activity().Mounts != 0; <-time.After(50 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("the client still reports a mount")
-		}
-	}
+	await.Within(10*time.Second).Until(t, "the client reports no mount", func() bool { return c.folder.Activity().Mounts == 0 })
 }
 
 // Builds compare file times, so all must come from one clock, including those that touch sets.

@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/bridgefs"
 	"github.com/datalayer/node-mounts/internal/bridge/sandboxonly"
 	"github.com/datalayer/node-mounts/internal/bridge/share"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/fscheck"
 )
 
@@ -71,7 +72,7 @@ func TestSandboxOnlyDirectoriesFollowTheirParent(t *testing.T) {
 
 	wantOutput(t, c.mount, "mv web site; mv site/node_modules other/.venv; cat other/.venv/a site/dist/b", "one two")
 	sh(t, c.laptop, "mkdir site/dist; touch site/last; mv site www")
-	c.eventually(t, func() error { _, err := os.Stat(at("www/last")); return err })
+	await.NoError(t, "the file appears", func() error { _, err := os.Stat(at("www/last")); return err })
 	wantOutput(t, c.mount, "ls www; cat www/dist/b; mv www/dist/b .; rm -r other", "dist last two")
 	wantOutput(t, c.laptop, "ls; cat b", "b file www two")
 }
@@ -100,7 +101,7 @@ func TestSandboxOnlyDirectoriesShareOneLimit(t *testing.T) {
 	at := func(name string) string { return filepath.Join(c.mount, "node_modules", name) }
 	free := func(blocks, files uint64) {
 		t.Helper()
-		c.eventually(t, func() error { // the kernel reports a deleted inode asynchronously
+		await.NoError(t, "the deleted file is released", func() error { // the kernel reports a deleted inode asynchronously
 			var s unix.Statfs_t
 			if err := unix.Statfs(at(""), &s); err != nil || s.Blocks*uint64(s.Bsize) != size || s.Bavail != blocks || s.Ffree != files {
 				return fmt.Errorf("statfs: %+v, %w; want %d free blocks and %d free inodes", s, err, blocks, files)

@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // A write counts at once, even while it is in flight. This directory has too many files to be watched,
@@ -29,7 +31,7 @@ func TestAFileSizeIsNeverStale(t *testing.T) {
 				t.Error(err)
 			}
 			written.Add(int64(n))
-			<-time.After(time.Millisecond)
+			await.SimulatedLatency(time.Millisecond)
 		}
 	})
 	defer writing.Wait()

@@ -11,6 +11,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // stall is longer than it takes both peers to drop a silent connection.
@@ -36,7 +39,7 @@ func (c *chain) background(t *testing.T, script string) (*exec.Cmd, <-chan error
 // waitForFile waits until a file exists on the laptop.
 func (c *chain) waitForFile(t *testing.T, name string) {
 	t.Helper()
-	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.laptop, name)); return err })
+	await.NoError(t, name+" is on the laptop", func() error { _, err := os.Stat(filepath.Join(c.laptop, name)); return err })
 }
 
 func TestGitCheckoutWaitsThroughAnOutage(t *testing.T) {
@@ -55,7 +58,7 @@ func TestGitCheckoutWaitsThroughAnOutage(t *testing.T) {
 			_, done := c.background(t, "git checkout full")
 			c.waitForFile(t, "105")
 			begin(c)
-			<-time.After(stall)
+			await.Expiry(stall)
 			c.near.Restore()
 			c.far.Restore()
 			must(t, <-done)
@@ -93,12 +96,12 @@ func TestAppendsAndRenamesTakeEffectOnce(t *testing.T) {
 func TestNothingIsServedFromTheCacheDuringAStall(t *testing.T) {
 	t.Parallel()
 	c := start(t, 2*time.Millisecond)
-	write(t, filepath.Join(c.laptop, "f"), "a")
+	c.writeOnLaptop(t, "f", "a")
 	h := c.hold(t, "f")
 	h.want(allWork)
 	c.far.Freeze()
 	write(t, filepath.Join(c.laptop, "f"), "b")
-	<-time.After(1500 * time.Millisecond) // the connection is silent, and not yet dropped
+	await.Expiry(1500 * time.Millisecond) // the connection is silent, and not yet dropped
 	time.AfterFunc(stall, c.far.Restore)
 	h.want("bbb++")
 }
@@ -115,7 +118,9 @@ func TestASignalEndsACallDuringAnOutage(t *testing.T) {
 		cmd, done := c.background(t, "exec "+script)
 		callers, results = append(callers, cmd), append(results, done)
 	}
-	<-time.After(500 * time.Millisecond)
+	for _, cmd := range callers {
+		bridgetest.AwaitBlocked(t, cmd.Process.Pid)
+	}
 	for _, cmd := range callers {
 		must(t, cmd.Process.Signal(syscall.SIGKILL))
 	}
@@ -140,7 +145,7 @@ func TestCallsFailAfterTheStallTimeoutAndThenAtOnce(t *testing.T) {
 		}
 	}
 	c.far.Restore()
-	c.eventually(t, func() error { return os.Mkdir(filepath.Join(c.mount, "d"), 0o755) })
+	await.NoError(t, "the mount has reconnected", func() error { return os.Mkdir(filepath.Join(c.mount, "d"), 0o755) })
 }
 
 func TestAnEndOfSharingDoesNotWaitForTheStallTimeout(t *testing.T) {
@@ -148,7 +153,7 @@ func TestAnEndOfSharingDoesNotWaitForTheStallTimeout(t *testing.T) {
 	for name, end := range map[string]func(*testing.T, *chain){
 		"revoked during an outage": func(t *testing.T, c *chain) {
 			c.far.Cut()
-			<-time.After(notifyDelay)
+			c.awaitDisconnected(t)
 			must(t, c.relay.Revoke(t.Context(), c.bridge.UID))
 		},
 		"stopped on the laptop": func(t *testing.T, c *chain) { must(t, c.folder.Close()) },
@@ -156,7 +161,7 @@ func TestAnEndOfSharingDoesNotWaitForTheStallTimeout(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			c := start(t, 2*time.Millisecond, stallTimeout(time.Hour))
-			write(t, filepath.Join(c.laptop, "f"), "a")
+			c.writeOnLaptop(t, "f", "a")
 			h := c.hold(t, "f")
 			h.want(allWork)
 			end(t, c)

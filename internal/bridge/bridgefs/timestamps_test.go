@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // startOnCoarseTimeFS is start, with the laptop's folder on a disk that notes times in whole seconds, and not
@@ -44,9 +46,9 @@ func TestAFileWrittenTwiceWithinOneTimestampIsReread(t *testing.T) {
 func TestAFileTheLaptopWritesTwiceWithinOneTimestampIsReread(t *testing.T) {
 	c := startOnCoarseTimeFS(t)
 	begun := time.Now()
-	<-time.After(begun.Truncate(time.Second).Add(1100 * time.Millisecond).Sub(begun)) // both in one second
+	await.Expiry(begun.Truncate(time.Second).Add(1100 * time.Millisecond).Sub(begun)) // both in one second
 	must(t, os.WriteFile(filepath.Join(c.laptop, "state"), []byte("one"), 0o644))
-	<-time.After(notifyDelay)
+	c.waitForName(t, "state")
 	f, err := os.Open(filepath.Join(c.mount, "state"))
 	must(t, err)
 	defer f.Close()
@@ -54,7 +56,8 @@ func TestAFileTheLaptopWritesTwiceWithinOneTimestampIsReread(t *testing.T) {
 	_, err = f.ReadAt(got, 0)
 	must(t, err)
 	must(t, os.WriteFile(filepath.Join(c.laptop, "state"), []byte("two"), 0o644))
-	<-time.After(2 * time.Second)
+	c.awaitNotifications(t)
+	await.Expiry(2 * time.Second) // the racy period of a timestamp with whole seconds
 	if _, err = f.ReadAt(got, 0); err != nil || string(got) != "two" {
 		t.Errorf("seconds later %q is read by the descriptor, %v", got, err)
 	}
@@ -68,11 +71,10 @@ func TestADescriptorOfARemovedFileReachesNoOtherWithoutBirthTimes(t *testing.T) 
 	c := startOnCoarseTimeFS(t)
 	scratch := c.create(t, "scratch")
 	must(t, os.Remove(filepath.Join(c.mount, "scratch")))
-	c.near.Cut() // the laptop closes it
-	<-time.After(notifyDelay)
+	c.endSession(t)
 	must(t, os.WriteFile(filepath.Join(c.laptop, "thesis"), []byte("a year of work"), 0o644))
 	c.near.Restore()
-	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, "thesis")); return err })
+	await.NoError(t, "the mount has reconnected", func() error { _, err := os.Stat(filepath.Join(c.mount, "thesis")); return err })
 	_, err := scratch.WriteString("scratch")
 	t.Log(err, scratch.Sync())
 	if text, err := os.ReadFile(filepath.Join(c.laptop, "thesis")); err != nil || string(text) != "a year of work" {

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func must(t testing.TB, err error) {
@@ -147,8 +149,7 @@ func TestADescriptorOfARemovedFileReachesNoOther(t *testing.T) {
 	old := c.create(t, "old")
 	number := inode(t, filepath.Join(c.laptop, "old"))
 	must(t, os.Remove(filepath.Join(c.mount, "old")))
-	c.near.Cut() // the laptop closes it
-	<-time.After(notifyDelay)
+	c.endSession(t)
 	other := ""
 	for i := 0; i < 100 && other == ""; i++ {
 		name := fmt.Sprint("new", i)
@@ -162,7 +163,7 @@ func TestADescriptorOfARemovedFileReachesNoOther(t *testing.T) {
 		return
 	}
 	c.near.Restore()
-	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, other)); return err })
+	await.NoError(t, "the mount has reconnected", func() error { _, err := os.Stat(filepath.Join(c.mount, other)); return err })
 	failed := old.Truncate(4560)
 	if attr, err := os.Stat(filepath.Join(c.laptop, other)); err != nil || attr.Size() != 0 || failed == nil {
 		t.Errorf("truncate of the removed file: %v; the other one: %v, %v", failed, attr, err)
@@ -176,20 +177,6 @@ func inode(t *testing.T, path string) uint64 {
 	return attr.Sys().(*syscall.Stat_t).Ino
 }
 
-// eventually waits until the other end can be reached again.
-func (c *chain) eventually(t *testing.T, do func() error) {
-	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); ; <-time.After(50 * time.Millisecond) {
-		err := do()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
-	}
-}
-
 // A lost write that has not been reported yet is reported to a process that opens the file afterwards.
 func TestALostWriteIsReportedToTheFirstFsync(t *testing.T) {
 	c := start(t, 20*time.Millisecond, stallTimeout(0))
@@ -197,11 +184,10 @@ func TestALostWriteIsReportedToTheFirstFsync(t *testing.T) {
 	c.near.Freeze() // so that it never arrives
 	_, err := f.WriteString("lost")
 	must(t, err)
-	c.near.Cut()
-	<-time.After(notifyDelay)
+	c.endSession(t)
 	c.near.Restore()
 	var second *os.File
-	c.eventually(t, func() (err error) {
+	await.NoError(t, "the mount has reconnected", func() (err error) {
 		second, err = os.OpenFile(filepath.Join(c.mount, "f"), os.O_RDWR, 0)
 		return err
 	})
@@ -222,7 +208,7 @@ func TestAStatInterruptedByADisconnectReturnsNoStaleAttributes(t *testing.T) {
 	c.near.Freeze() // so that it never arrives
 	_, err = f.WriteString("lost")
 	must(t, err)
-	time.AfterFunc(notifyDelay, c.near.Cut)
+	time.AfterFunc(200*time.Millisecond, c.near.Cut) // most likely while the next call waits
 	if attr, err := f.Stat(); err == nil && attr.Size() != 8 {
 		t.Errorf("after 8 bytes were written, there are %d", attr.Size())
 	}

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // Proxy is a TCP proxy that injects faults.
@@ -159,7 +161,7 @@ func (p *Proxy) receive(from net.Conn, inFlight chan<- chunk) {
 			return
 		}
 		if wait := time.Until(linkFree) - slack; wait > 0 {
-			<-time.After(wait)
+			await.SimulatedLatency(wait)
 		}
 	}
 }
@@ -181,7 +183,7 @@ func (p *Proxy) forward(from, to net.Conn, blackholed <-chan struct{}) {
 	go p.receive(from, inFlight)
 	for next := range inFlight {
 		if wait := time.Until(next.due); wait > 0 {
-			<-time.After(wait)
+			await.SimulatedLatency(wait)
 		}
 		p.mu.Lock()
 		frozen := p.frozen

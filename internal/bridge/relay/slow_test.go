@@ -63,7 +63,9 @@ func TestAShortMessageDoesNotWaitForLongOnes(t *testing.T) {
 		for client.Send(wire.Message{Type: wire.MsgReply, Body: make([]byte, 1<<20)}) == nil {
 		}
 	}()
-	<-time.After(time.Second)
+	if _, err := mount.Receive(); err != nil { // by now the next long message is under way
+		t.Fatal(err)
+	}
 	begun := time.Now()
 	if err := client.Send(wire.Message{Type: wire.MsgReply, ID: 7}); err != nil {
 		t.Fatal(err)
