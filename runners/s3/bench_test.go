@@ -16,6 +16,8 @@ import (
 
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // BenchmarkBucket measures the SDK alone, this filesystem and, if it is installed, rclone mount,
@@ -262,11 +264,9 @@ func mountRclone(t testing.TB, s *server, w workload, cache string) (string, int
 		_ = command.Process.Kill()
 		_ = command.Wait()
 	})
-	for began := time.Now(); time.Since(began) < time.Minute; <-time.After(10 * time.Millisecond) {
-		if after, err := os.Stat(dir); err == nil && !os.SameFile(before, after) {
-			return dir, command.Process.Pid
-		}
-	}
-	t.Fatal("rclone did not mount within a minute")
-	return "", 0
+	await.Until(t, "rclone has mounted", func() bool {
+		after, err := os.Stat(dir)
+		return err == nil && !os.SameFile(before, after)
+	})
+	return dir, command.Process.Pid
 }

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
@@ -67,7 +68,7 @@ func TestAnOpenDescriptorOutlivesSessions(t *testing.T) {
 	}
 	for range count {
 		e.set(s.session(ttl))
-		<-time.After(ttl / 2) // the Secret is renewed in time
+		await.Expiry(ttl / 2) // the Secret is renewed in time
 	}
 	close(stop)
 	readers.Wait()
@@ -104,13 +105,13 @@ func TestAnExpiredSessionFailsAtOnceAndTheNextWorksAtOnce(t *testing.T) {
 	must(t, readAt(f, content[:4096], 0))
 	short := s.session(time.Second)
 	e.set(short)
-	eventually(t, "the runner has the short session", func() error {
+	await.NoError(t, "the runner has the short session", func() error {
 		_ = os.WriteFile(m.path("before"), []byte("x"), 0o644) // on a slow machine its time is over already
 		if e.served() == 0 {
 			return errors.New("it has not been requested")
 		}
 		return nil
-	}, nil)
+	})
 	waitExpired(t, short)
 
 	off := int64(20 << 20)
@@ -147,7 +148,7 @@ func waitExpired(t *testing.T, c credentials) {
 	t.Helper()
 	ends, err := time.Parse(time.RFC3339, c.Expiration)
 	must(t, err)
-	<-time.After(time.Until(ends) + 100*time.Millisecond)
+	await.Expiry(time.Until(ends) + 100*time.Millisecond)
 }
 
 func TestPermanentKeysAreReplaced(t *testing.T) {
@@ -159,11 +160,13 @@ func TestPermanentKeysAreReplaced(t *testing.T) {
 	m := start(t, s, e)
 	m.write("file", "one")
 	e.set(second)
-	eventually(t, "the new key is used", func() error {
+	await.NoError(t, "the new key is used", func() error {
 		s.control("DELETE", "/keys/"+first.AccessKeyID, nil)
-		return os.WriteFile(m.path("file"), []byte("two"), 0o644)
-	}, func() {
-		s.control("POST", "/keys", &first) // for the next attempt to revoke
+		err := os.WriteFile(m.path("file"), []byte("two"), 0o644)
+		if err != nil {
+			s.control("POST", "/keys", &first) // for the next attempt to revoke
+		}
+		return err
 	})
 	if got := string(s.object("file")); got != "two" {
 		t.Errorf("got %q", got)
@@ -172,24 +175,6 @@ func TestPermanentKeysAreReplaced(t *testing.T) {
 
 // testTimeout is how long a test waits for what takes milliseconds.
 const testTimeout = time.Minute
-
-// eventually tries until do succeeds.
-func eventually(t *testing.T, what string, do func() error, between func()) {
-	t.Helper()
-	deadline := time.Now().Add(testTimeout)
-	for {
-		err := do()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: not within %s: %v", what, testTimeout, err)
-		}
-		if between != nil {
-			between()
-		}
-	}
-}
 
 func TestAnUnresponsiveEndpointCausesNoDelayWhileTheSessionIsValid(t *testing.T) {
 	s := startServer(t)
@@ -221,7 +206,7 @@ func TestTheSessionOutlastsAnAgentThatDoesNotKnowTheTokenYet(t *testing.T) {
 	e := startEndpoint(t, s.session(time.Hour))
 	m := start(t, s, e)
 	e.refuse(http.StatusForbidden)
-	eventually(t, "the endpoint gets a request", func() error {
+	await.NoError(t, "the endpoint gets a request", func() error {
 		m.write("new", "x")
 		e.mu.Lock()
 		defer e.mu.Unlock()
@@ -229,7 +214,7 @@ func TestTheSessionOutlastsAnAgentThatDoesNotKnowTheTokenYet(t *testing.T) {
 			return errors.New("the credentials are still cached")
 		}
 		return nil
-	}, nil)
+	})
 }
 
 func TestARefusedSecretEndsTheSession(t *testing.T) {
@@ -238,12 +223,12 @@ func TestARefusedSecretEndsTheSession(t *testing.T) {
 	e := startEndpoint(t, s.session(time.Hour))
 	m := start(t, s, e)
 	e.refuse(404)
-	eventually(t, "the session is not used any more", func() error {
+	await.NoError(t, "the session is not used any more", func() error {
 		if err := os.WriteFile(m.path("new"), []byte("x"), 0o644); !errors.Is(err, syscall.EIO) {
 			return fmt.Errorf("got %v", err) //nolint:errorlint // it may be nil
 		}
 		return nil
-	}, nil)
+	})
 	e.set(s.session(time.Hour))
 	m.wantContent("file", "x")
 }
@@ -284,7 +269,7 @@ func TestAnEndpointOfS3ThatIsDown(t *testing.T) {
 			if err := within(t, 2*idleTimeout, "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
 				t.Errorf("after it: %v", err)
 			}
-			eventually(t, "a listing", func() error { _, err := os.ReadDir(m.path("dir")); return err }, nil)
+			await.NoError(t, "a listing", func() error { _, err := os.ReadDir(m.path("dir")); return err })
 			m.wantContent("dir/file", "x")
 			again, err := os.Open(m.path("file"))
 			must(t, err)
@@ -333,13 +318,18 @@ func TestConcurrentRequestsShareOneWaitForAnUnresponsiveEndpoint(t *testing.T) {
 	for i := range calls {
 		s.put(fmt.Sprint("f", i), []byte("x"))
 	}
-	e := startEndpoint(t, s.session(4*time.Second))
+	e := startEndpoint(t, s.session(time.Hour))
 	m := start(t, s, e)
-	m.names("")
+	session := s.session(4 * time.Second)
+	e.set(session)
+	await.Until(t, "the runner has the short session", func() bool {
+		_, _ = os.ReadDir(m.dir) // on a slow machine it has expired already
+		return e.served() > 0
+	})
 	until := make(chan struct{})
 	defer close(until)
 	e.silence(until)
-	<-time.After(5 * time.Second)
+	waitExpired(t, session)
 	var all sync.WaitGroup
 	for i := range calls {
 		all.Go(func() {

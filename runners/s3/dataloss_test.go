@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // These are black-box tests: they use only a mount, a server and a shell.
@@ -431,7 +433,7 @@ func TestAFailedUploadReplacesNoNewerFile(t *testing.T) {
 			}
 			p.pass()
 			silent.wake()
-			eventually(t, "storing works again", func() error { return m.shell("echo newer >y") }, nil)
+			await.NoError(t, "storing works again", func() error { return m.shell("echo newer >y") })
 			s.wantObject("y", "newer\n")
 			late.wake()
 			s.wantObject("y", "newer\n")

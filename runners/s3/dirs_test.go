@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // mountFakeS3 mounts a flat bucket twice. Its keys have the content "work". The first mount's
@@ -49,7 +50,7 @@ func TestAFileThatIsBeingRenamedMovesWithItsDirectory(t *testing.T) {
 	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("X-Amz-Copy-Source") != "" {
 			close(copying)
-			<-time.After(negativeTTL / 2) // it is large
+			await.SimulatedLatency(negativeTTL / 2) // it is large
 		}
 		f.ServeHTTP(w, r)
 	}, "dir/a")
@@ -71,7 +72,7 @@ func TestReaddirIncludesEntriesCreatedAfterOpendir(t *testing.T) {
 		dir, err := openDir(m.dir)
 		must(t, err)
 		c.by.write(c.name, "x")
-		<-time.After(c.after)
+		await.Expiry(c.after)
 		if names, err := dir.Readdirnames(-1); !slices.Contains(names, c.name) {
 			t.Errorf("%s is not among %q, %v", c.name, names, err)
 		}
@@ -87,7 +88,7 @@ func TestAnOpenedDirectoryIsReadOnceWithoutTheServer(t *testing.T) {
 	must(t, err)
 	defer dir.Close()
 	s.fault("refuse")
-	<-time.After(negativeTTL)
+	await.Expiry(negativeTTL)
 	if names, err := dir.Readdirnames(-1); len(names) != 1 || err != nil {
 		t.Errorf("it has %q, %v", names, err)
 	}
@@ -206,12 +207,12 @@ func TestALockThatAnotherPodReleasedIsFreeAfterASecond(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m, other := mountFakeS3(t, (*fakeS3).ServeHTTP)
 			must(t, lock(other.path("lock")))
-			<-time.After(negativeTTL)
+			await.Expiry(negativeTTL)
 			if err := lock(m.path("lock")); !errors.Is(err, os.ErrExist) {
 				t.Fatalf("the second Pod got %v", err)
 			}
 			must(t, os.Remove(other.path("lock")))
-			<-time.After(negativeTTL)
+			await.Expiry(negativeTTL)
 			must(t, lock(m.path("lock")))
 		})
 	}

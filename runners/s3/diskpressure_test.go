@@ -6,9 +6,10 @@ import (
 	"os"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // On a disk of smallDiskSize, kubelet evicts below 48 MiB. Caches leave cacheFloor, and writes writesFloor.
@@ -66,13 +67,12 @@ func TestBlockCachesLeaveAMarginAndGiveTheirSpaceBack(t *testing.T) {
 	}
 	const taken = 2 * room
 	disk.take(t, taken)
-	for ticks, late := time.Tick(10*time.Millisecond), time.After(time.Minute); disk.free(t) < cacheFloor+room-taken; {
-		select {
-		case <-ticks:
-		case <-late:
-			t.Fatalf("idle mounts keep %d KiB", (cacheFloor+room-taken-disk.free(t))>>10)
+	await.NoError(t, "idle mounts release their space", func() error {
+		if kept := cacheFloor + room - taken - disk.free(t); kept > 0 {
+			return fmt.Errorf("they keep %d KiB", kept>>10)
 		}
-	}
+		return nil
+	})
 }
 
 func TestWritesStreamOnATightDiskAndFailBeforeKubeletEvicts(t *testing.T) {
@@ -177,17 +177,12 @@ func TestDuCountsTheCacheAndTheNextDaemonRemovesIt(t *testing.T) {
 	content, dir := pattern(size), cacheDir(t)
 	wantUse := func(what string, want int64) {
 		t.Helper()
-		for ticks, late := time.Tick(10*time.Millisecond), time.After(testTimeout); ; {
-			got, _ := diskUse(t, dir)
-			if got>>20 == want>>20 {
-				return
+		await.NoError(t, what, func() error {
+			if got, _ := diskUse(t, dir); got>>20 != want>>20 {
+				return fmt.Errorf("du counts %d bytes, want %d", got, want)
 			}
-			select {
-			case <-ticks:
-			case <-late:
-				t.Fatalf("%s: du counts %d bytes, want %d", what, got, want)
-			}
-		}
+			return nil
+		})
 	}
 	_, m, _ := mountCounted(t, map[string][]byte{"read": content}, "--cache-dir", dir)
 	must(t, errors.Join(m.readUncached("read", content), os.WriteFile(m.path("closed"), content, 0o644)))

@@ -23,6 +23,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // fakeS3 is a flat bucket, as on AWS. A file and a directory can have the same name, which test/s3server
@@ -389,7 +391,7 @@ func TestAFileHiddenByADirectoryAppearsWhenTheDirectoryIsMoved(t *testing.T) {
 	must(t, os.Mkdir(a.path("results"), 0o755))
 	a.write("results/other", "of another node")
 	must(t, f.Close())
-	<-time.After(afterTTL)
+	await.Expiry(afterTTL)
 	b.wantContent("results/other", "of another node")
 	must(t, b.shell("mv results folder"))
 	b.wantContent("results", "a day's work")

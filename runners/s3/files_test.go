@@ -10,7 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func mountBucket(t testing.TB, args ...string) (*server, *mount) {
@@ -235,7 +236,7 @@ func TestADirectorySurvivesTheRemovalOfItsLastFile(t *testing.T) {
 	}
 	m := startWithShortTTL(t, s)
 	must(t, m.shell("mkdir done; rm removed/a; mv moved/a done; rm -r deep/er"))
-	<-time.After(2 * time.Second)
+	await.Expiry(shortListingTTL + minKernelTTL)
 	must(t, m.shell("for d in removed moved deep; do echo 1 >one; echo 2 >two; mv one $d; mv two $d; done"))
 	for _, dir := range []string{"removed", "moved", "deep"} {
 		if got := m.names(dir); got != "one two" {

@@ -10,12 +10,22 @@ import (
 	"net/http/httptest"
 	"os"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
-// retried is longer than the background retry of a failed upload takes.
-const retried = 2*writebackInterval + 2*time.Second
+// finishRetries stops the daemon, which retries all failed uploads and deletes before it exits. Whatever a retry
+// would do to the bucket has then been done.
+func (m *mount) finishRetries() {
+	m.t.Helper()
+	must(m.t, m.command.Process.Signal(syscall.SIGTERM))
+	if status := m.wait(shutdownTimeout + testTimeout); status != 0 {
+		m.t.Errorf("exit status %d", status)
+	}
+}
 
 // startIngress starts an ingress in front of the server. While its backend is down, it responds 404
 // with a line of text, as Traefik and the default backend of ingress-nginx do.
@@ -65,7 +75,8 @@ func TestLoseNothingToAnIngressWithoutABackend(t *testing.T) {
 				t.Error("it returned 0, and no request reached the store")
 			}
 			away.Store(false)
-			<-time.After(retried)
+			s.eventuallyHas(t, "f", c.wants)
+			m.finishRetries()
 			s.wantObject("f", c.wants)
 		})
 	}
@@ -91,9 +102,8 @@ func TestLoseNoWrittenFileToAnIngressWithoutABackend(t *testing.T) {
 		}
 	}
 	away.Store(false)
-	<-time.After(retried)
-	s.wantObject("part", "ABC3456789")
-	s.wantObject("new", "a new file")
+	s.eventuallyHas(t, "part", "ABC3456789")
+	s.eventuallyHas(t, "new", "a new file")
 }
 
 var locks = map[string]func(name string) error{
@@ -152,7 +162,7 @@ func TestAnotherNodesAppendSurvivesALostResponse(t *testing.T) {
 				e := startEndpoint(t, s.Credentials)
 				b := start(t, s, e)
 				a := start(t, s, e, "--endpoint-url", lose(t, s, "PUT", func() {
-					eventually(t, "the line is appended", func() error { return b.add("log", "line of b\n", os.O_WRONLY|os.O_APPEND, 0) }, nil)
+					await.NoError(t, "the line is appended", func() error { return b.add("log", "line of b\n", os.O_WRONLY|os.O_APPEND, 0) })
 				}))
 				if operation == "rename" {
 					t.Logf("mv: %v", os.Rename(a.path("tmp"), a.path("log")))
@@ -221,7 +231,7 @@ func TestLoseNoNewerFileToARetry(t *testing.T) {
 				if err := broken.add("f", "half a res", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0); err == nil {
 					t.Fatal("the upload succeeded")
 				}
-				<-time.After(time.Second) // it is tried again at once
+				await.SimulatedLatency(time.Second) // of the other node; meanwhile the upload is retried, and fails
 				good.write("f", "the whole result")
 				p.serveErrorPages()
 				err := broken.shell(script)

@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"strings"
 	"syscall"
@@ -11,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func (m *mount) statfs() error { return statfs(m.dir) }
@@ -29,16 +31,12 @@ func statfs(name string) error {
 // until calls statfs until it returns want.
 func (m *mount) until(want error, limit time.Duration) {
 	m.t.Helper()
-	deadline := time.Now().Add(limit)
-	for {
-		err := within(m.t, 2*objectstore.HealthTimeout, "statfs", m.statfs)
-		if errors.Is(err, want) {
-			return
+	await.Within(limit).NoError(m.t, fmt.Sprintf("statfs returns %v", want), func() error {
+		if err := within(m.t, 2*objectstore.HealthTimeout, "statfs", m.statfs); !errors.Is(err, want) {
+			return fmt.Errorf("got %v", err) //nolint:errorlint // it may be nil
 		}
-		if time.Now().After(deadline) {
-			m.t.Fatalf("statfs: got %v after %s, want %v", err, limit, want)
-		}
-	}
+		return nil
+	})
 }
 
 func (s *server) requests() (sum int) {

@@ -14,9 +14,10 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // dropsResponse is a proxy that forwards the first matching request, calls then, and closes the
@@ -201,12 +202,12 @@ func TestTheSourceOfARenameWithALateDeleteCanBeOverwritten(t *testing.T) {
 		t.Error("the upload succeeded")
 	}
 	s.clearFaults()
-	eventually(t, "it is stored", func() error {
+	await.NoError(t, "it is stored", func() error {
 		if got := string(s.object("y")); got != "new" {
 			return fmt.Errorf("y is %q", got)
 		}
 		return nil
-	}, nil)
+	})
 	s.wantObject("z", "old content")
 }
 
@@ -379,7 +380,7 @@ func TestAFileThatCannotBeUploadedCanBeRemoved(t *testing.T) {
 	if err := os.WriteFile(m.path("file"), []byte("x"), 0o644); err == nil {
 		t.Error("the upload succeeded")
 	}
-	<-time.After(2 * writebackInterval) // it is tried again and again
+	s.waitFor("put", s.countOf("put")+1) // a retry hangs too
 	must(t, within(t, idleTimeout+testTimeout/2, "unlink", func() error { return os.Remove(m.path("file")) }))
 }
 
@@ -407,7 +408,7 @@ func TestAFileStaysWritableAfterItsRenameDespiteLookups(t *testing.T) {
 	defer f.Close()
 	writeAt(t, f, "one\n", 0)
 	must(t, f.Sync())
-	<-time.After(2 * afterTTL)
+	await.Expiry(2 * afterTTL)
 	must(t, os.Rename(m.path("tmp"), m.path("final")))
 	writeAt(t, f, "two\n", 4)
 	must(t, f.Sync())

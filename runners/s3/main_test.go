@@ -37,6 +37,7 @@ const (
 	insideVariable = "NODE_MOUNTS_S3_TEST_SERVER"
 	// If this is set, the runner caches listings for only a second.
 	shortTTLVariable = "NODE_MOUNTS_S3_TEST_SHORT_TTL"
+	shortListingTTL  = time.Second
 	// If this is set, its idle timeout is one second instead of ten.
 	shortTimeoutVariable = "NODE_MOUNTS_S3_TEST_SHORT_TIMEOUT"
 	// Unless this is set, it retries throttled requests for two seconds instead of a minute.
@@ -58,7 +59,7 @@ func TestMain(m *testing.M) {
 	}
 	if os.Getenv(runVariable) != "" {
 		if os.Getenv(shortTTLVariable) != "" {
-			listingTTL = time.Second
+			listingTTL = shortListingTTL
 		}
 		if os.Getenv(shortTimeoutVariable) != "" {
 			idleTimeout = time.Second
@@ -506,6 +507,7 @@ func start(t testing.TB, s *server, e *endpoint, args ...string) *mount {
 	t.Helper()
 	m := launch(t, s, e, args...)
 	if _, err := os.ReadDir(m.dir); err != nil {
+		_ = m.command.Process.Kill() // it may be running, and fail only this call
 		<-m.ended
 		t.Fatalf("%v\n%s", err, m.stderr)
 	}

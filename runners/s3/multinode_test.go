@@ -21,6 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/test/unpacked"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // What several nodes and ordinary programs do, and what a user has afterwards. A second
@@ -81,7 +82,7 @@ func TestWritesInADirectoryThatBrieflyVanishedAreUploaded(t *testing.T) {
 	dir, err := unix.Open(m.path("job"), unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	must(t, err)
 	defer unix.Close(dir)
-	<-time.After(1100 * time.Millisecond)
+	await.Expiry(shortListingTTL)
 	known, err := unix.Openat(dir, "state", unix.O_RDONLY, 0)
 	must(t, err)
 	must(t, unix.Close(known))
@@ -105,7 +106,7 @@ func TestWritesInADirectoryThatBrieflyVanishedAreUploaded(t *testing.T) {
 			continue
 		}
 		s.wantObject("job/state", want)
-		<-time.After(2 * time.Second)
+		await.Expiry(shortListingTTL + minKernelTTL)
 	}
 	must(t, m.command.Process.Signal(syscall.SIGTERM))
 	t.Log("exit status", m.wait(callTime))
@@ -130,7 +131,7 @@ func TestADirectoryThatAnotherNodeHasRemovedIsGone(t *testing.T) {
 	b.names("run")
 	b.wantContent("run/deep/file", "0\n")
 	must(t, os.RemoveAll(a.path("run")))
-	<-time.After(negativeTTL)
+	await.Expiry(negativeTTL)
 	_, _ = os.Stat(b.path("missing")) // lists the directory again
 	must(t, b.shell("rm -rf run"))
 	must(t, b.shell("mkdir run; touch run/new"))
@@ -144,7 +145,7 @@ func TestCopyingADirectoryIncludesAnotherNodesFiles(t *testing.T) {
 	_, a, b := nodes(t, "run/one")
 	b.names("run")
 	a.write("run/report", "precious")
-	<-time.After(negativeTTL)
+	await.Expiry(negativeTTL)
 	if got := b.names("run"); got != "one report" {
 		t.Errorf("got %q", got)
 	}
@@ -210,7 +211,7 @@ func TestAFailedUploadIsNotRetriedOverANewerFile(t *testing.T) {
 	}
 	good.write("result", "the whole result")
 	p.serveErrorPages()
-	<-time.After(writebackInterval + 2*time.Second)
+	broken.finishRetries()
 	s.wantObject("result", "the whole result")
 }
 
@@ -284,7 +285,7 @@ func TestALogHasTheLinesOfAllNodes(t *testing.T) {
 			defer log.Close()
 			must(t, do(a))
 			must(t, log.Sync())
-			<-time.After(2 * negativeTTL)
+			await.Expiry(2 * negativeTTL)
 			must(t, b.add("log", "of b\n", os.O_APPEND|os.O_WRONLY, 0))
 			_, err = log.WriteString("of a\n")
 			t.Log(errors.Join(err, log.Sync())) // it may fail
@@ -352,7 +353,7 @@ func TestADirectoryWhoseOnlyFileIsReplacedStays(t *testing.T) {
 	m.command.Env = append(m.command.Env, shortTTLVariable+"=1")
 	m.begin()
 	m.names("")
-	<-time.After(1100 * time.Millisecond)
+	await.Expiry(shortListingTTL)
 	m.wantContent("job/state", "0")
 	dir, err := unix.Open(m.path("job"), unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	must(t, err)
@@ -365,7 +366,7 @@ func TestADirectoryWhoseOnlyFileIsReplacedStays(t *testing.T) {
 	p.mu.Lock()
 	p.came, p.until = came, until
 	p.mu.Unlock()
-	<-time.After(1100 * time.Millisecond)
+	await.Expiry(shortListingTTL)
 	listed := make(chan string, 1)
 	go func() { listed <- m.names("") }()
 	select {
@@ -486,7 +487,7 @@ func TestAFailedRenameLeavesTheTargetIntact(t *testing.T) {
 func TestARenameThatAnotherNodeHasDoneStays(t *testing.T) {
 	s, a, b := nodes(t, "conf")
 	a.write("conf.new", "a day's work")
-	<-time.After(2 * negativeTTL)
+	await.Expiry(2 * negativeTTL)
 	f := a.openToWrite("conf")
 	writeAt(t, f, "1", 0)
 	s.control("POST", "/fault?kind=unavailable&operation=copy", nil)
@@ -538,11 +539,11 @@ func TestAnIdleDescriptorHidesNoNewerFile(t *testing.T) {
 	m.openToWrite("config")
 	m.wantContent("config", "old")
 	s.put("config", []byte("new"))
-	<-time.After(2 * afterTTL)
+	await.Expiry(2 * afterTTL)
 	m.names("")
 	m.wantContent("config", "new")
 	must(t, os.Remove(filepath.Join(s.dir, "config")))
-	<-time.After(2 * afterTTL)
+	await.Expiry(2 * afterTTL)
 	if got := m.names(""); got != "" {
 		t.Errorf("it was removed, and there is %q", got)
 	}
@@ -558,12 +559,12 @@ func TestTruncateThatReturnsZeroTruncates(t *testing.T) {
 	m := startWithShortTTL(t, s)
 	for range sample(20) {
 		s.put("file", []byte("old"))
-		<-time.After(700 * time.Millisecond)
+		await.SimulatedLatency(700 * time.Millisecond) // so that the listing expires before the kernel's entry
 		m.write("file", "mine")
 		_, err := os.Stat(m.path("file"))
 		must(t, err)
 		s.put("file", []byte("theirs"))
-		<-time.After(400 * time.Millisecond)
+		await.Expiry(shortListingTTL - 600*time.Millisecond)
 		_, _ = os.Stat(m.path("missing")) // lists the directory again
 		if err := syscall.Truncate(m.path("file"), 0); err == nil {
 			if got := s.object("file"); len(got) != 0 {
@@ -606,7 +607,7 @@ func TestTheFirstOpenReadsTheCurrentObject(t *testing.T) {
 	m.names("")
 	m.wantContent("part-0", "old")
 	s.put("part-1", []byte("new"))
-	<-time.After(prefetchTTL)
+	await.Expiry(prefetchTTL)
 	m.wantContent("part-1", "new")
 }
 
@@ -680,7 +681,7 @@ func TestOpeningAFileDoesNotDisturbItsWriter(t *testing.T) {
 
 // withLatency is a proxy that delays each request by up to 60 ms, like a server in another region.
 func withLatency(t *testing.T, s *server) (url string) {
-	wait := func() { <-time.After(time.Duration(rand.IntN(30)) * time.Millisecond) }
+	wait := func() { await.SimulatedLatency(time.Duration(rand.IntN(30)) * time.Millisecond) }
 	return intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
 		wait()
 		p.ServeHTTP(w, r)
@@ -737,7 +738,7 @@ func TestAFileThatWasReplacedTwiceIsOpened(t *testing.T) {
 	s, _, m := nodes(t, "log")
 	m.wantContent("log", "0\n")
 	s.put("log", []byte("0\n1\n"))
-	<-time.After(negativeTTL)
+	await.Expiry(negativeTTL)
 	_, _ = os.Stat(m.path("missing")) // lists the directory again
 	s.put("log", []byte("0\n1\n2\n"))
 	must(t, m.add("log", "3\n", os.O_APPEND|os.O_WRONLY, 0))
@@ -755,7 +756,7 @@ func TestAFileThatIsReplacedDuringAListingIsThere(t *testing.T) {
 	f := m.openToWrite("f")
 	writeAt(t, f, "new", 0)
 	other.write("f", "of another node")
-	<-time.After(2 * negativeTTL) // the cached listing expires
+	await.Expiry(2 * negativeTTL) // the cached listing expires
 	listing, listed := p.hold(t, "GET"), make(chan error)
 	go func() {
 		_, err := os.ReadDir(m.dir)
@@ -860,7 +861,7 @@ func TestEveryLineThatWasAppendedIsThere(t *testing.T) {
 					failed++
 				}
 				mu.Unlock()
-				<-time.After(time.Duration(rand.IntN(50)) * time.Millisecond)
+				await.SimulatedLatency(time.Duration(rand.IntN(50)) * time.Millisecond)
 			}
 		})
 	}
@@ -889,7 +890,7 @@ func TestAFileThatAnotherNodeCreatedIsFoundWithinSeconds(t *testing.T) {
 	_, a, b := nodes(t)
 	b.names("")
 	a.write("result", "42")
-	<-time.After(negativeTTL)
+	await.Expiry(negativeTTL)
 	b.wantContent("result", "42")
 }
 

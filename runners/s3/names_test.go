@@ -14,7 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // oddNames are what a key may hold and what libraries like to write differently: most
@@ -219,7 +220,7 @@ func TestADirectoryThatHidesAFileStaysTheSame(t *testing.T) {
 	m := startWithShortTTL(t, s)
 	before, err := os.Stat(m.path("run"))
 	must(t, err)
-	<-time.After(afterTTL)
+	await.Expiry(afterTTL)
 	m.names("")
 	after, err := os.Stat(m.path("run"))
 	must(t, err)

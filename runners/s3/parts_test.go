@@ -11,9 +11,10 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // wantFinalWarning stops the runner, and checks that it has printed a warning.
@@ -172,12 +173,12 @@ func TestAnUploadThatIsDeniedIsReportedWhileItIsRetried(t *testing.T) {
 	must(t, err)
 	f.intercept(func(w http.ResponseWriter, _ *http.Request) { f.refuse(w, http.StatusForbidden, "AccessDenied") })
 	_ = file.Close()
-	eventually(t, "it warns", func() error {
+	await.NoError(t, "it warns", func() error {
 		if !strings.Contains(m.stderr.String(), "warning: 1 file(s) are not uploaded yet") {
 			return errors.New(m.stderr.String())
 		}
 		return nil
-	}, func() { <-time.After(50 * time.Millisecond) })
+	})
 }
 
 func TestOneDeniedSpillDoesNotEndRandomAccess(t *testing.T) {

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestAClosedFileIsUploadedBeforeTheRunnerCanDie(t *testing.T) {
@@ -85,17 +88,14 @@ func TestFailedUploadsAtShutdownAreReported(t *testing.T) {
 // waitFor waits until the server has counted that many requests for an operation.
 func (s *server) waitFor(operation string, times int) {
 	s.t.Helper()
-	deadline := time.Now().Add(testTimeout)
-	for {
-		var counts map[string]int
-		s.control("GET", "/stats", &counts)
-		if counts[operation] >= times {
-			return
-		}
-		if time.Now().After(deadline) {
-			s.t.Fatalf("the server counted %v", counts)
-		}
-	}
+	await.Until(s.t, fmt.Sprintf("%d requests of the kind %s", times, operation), func() bool { return s.countOf(operation) >= times })
+}
+
+func (s *server) countOf(operation string) int {
+	s.t.Helper()
+	var counts map[string]int
+	s.control("GET", "/stats", &counts)
+	return counts[operation]
 }
 
 func TestUnmountingStopsTheRunner(t *testing.T) {

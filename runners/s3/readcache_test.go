@@ -13,10 +13,11 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // traffic counts the requests to a fakeS3.
@@ -88,7 +89,7 @@ func TestAReadOnlyMountSeesChangesAfterTheTTL(t *testing.T) {
 	m.begin()
 	must(t, m.shell("find; cat a/b/file"))
 	f.reset("a/b/file")
-	<-time.After(afterTTL)
+	await.Expiry(afterTTL)
 	if m.wantContent("a/b/file", ""); m.names("a/b") != "file" {
 		t.Errorf("it lists %q", m.names("a/b"))
 	}

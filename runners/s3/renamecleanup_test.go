@@ -12,18 +12,20 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // wantWarning waits until the last warning of a mount, which the Pod gets, contains a text.
 func (m *mount) wantWarning(t *testing.T, text string) {
 	t.Helper()
-	eventually(t, "it warns", func() error {
+	await.NoError(t, "it warns", func() error {
 		warnings := strings.Split(m.stderr.String(), "warning: ")
 		if last, _, _ := strings.Cut(warnings[len(warnings)-1], "\n"); len(warnings) == 1 || !strings.Contains(last, text) {
 			return fmt.Errorf("the last warning lacks %q: %s", text, m.stderr)
 		}
 		return nil
-	}, storePollInterval)
+	})
 }
 
 // failDeletes responds to DELETE requests with a status and code, until the returned function is called.

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"os"
 	"testing"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // Python's NamedTemporaryFile, and os.replace before the with ends.
@@ -72,10 +74,10 @@ func TestTheBytesOfAFailedWriteDoNotStay(t *testing.T) {
 	if _, err := f.WriteAt([]byte("f"), 0); err == nil {
 		t.Fatal("a part of a file that is gone was changed")
 	}
-	eventually(t, "the kernel forgets it", func() error {
+	await.NoError(t, "the kernel forgets it", func() error {
 		if readAt(f, []byte("fork"), 0) == nil {
 			return errors.New("it is read")
 		}
 		return nil
-	}, nil)
+	})
 }

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 const (
@@ -70,7 +72,7 @@ func (s *slowStore) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if isDownload {
 		s.count("GETs", 1)
 	}
-	<-time.After(slowStoreLatency)
+	await.SimulatedLatency(slowStoreLatency)
 	switch query := r.URL.Query(); {
 	case isDownload && s.serveObject(w, r, key):
 	case key == writtenKey && (query.Has("uploads") || query.Has("uploadId")):
@@ -153,7 +155,7 @@ func (b *throttledBody) Read(p []byte) (int, error) {
 	b.store.count(b.unit, float64(n)/1e6)
 	b.due = b.due.Add(time.Duration(float64(n) / slowStoreBandwidth * float64(time.Second)))
 	if wait := time.Until(b.due); wait > 2*time.Millisecond {
-		<-time.After(wait)
+		await.SimulatedLatency(wait)
 	}
 	return n, err
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/ports"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
@@ -102,7 +103,7 @@ api_bind_addr = "127.0.0.1:%[5]s"
 		return storeCommand(dir, "garage", append([]string{"--config", "garage.toml"}, args...)...)
 	}
 	startStoreProcess(t, garage("server"))
-	eventually(t, "Garage responds", func() error { return garage("status").Run() }, storePollInterval)
+	await.Within(testTimeout).Every(storePollInterval).NoError(t, "Garage responds", func() error { return garage("status").Run() })
 	node, _, _ := strings.Cut(storeOutput(t, garage("node", "id", "--quiet")), "@")
 	for _, args := range [][]string{
 		{"layout", "assign", "--zone", "test", "--capacity", "10G", node},
@@ -184,17 +185,18 @@ func startStoreProcess(t *testing.T, command *exec.Cmd) {
 	})
 }
 
-func storePollInterval() { <-time.After(100 * time.Millisecond) }
+// storePollInterval is long, because each check of a real store starts a program or sends several requests.
+const storePollInterval = 100 * time.Millisecond
 
 // createStoreBucket returns when the store accepts data, which can be later than it accepts buckets.
 func createStoreBucket(t *testing.T, s *server) {
 	t.Helper()
 	client, name, key := s.sdkClient(), aws.String(bucketName), aws.String("ready")
-	eventually(t, "the store accepts an object", func() error {
+	await.Within(testTimeout).Every(storePollInterval).NoError(t, "the store accepts an object", func() error {
 		_, _ = client.CreateBucket(t.Context(), &s3.CreateBucketInput{Bucket: name}) // an earlier attempt may have created it
 		_, err := client.PutObject(t.Context(), &s3.PutObjectInput{Bucket: name, Key: key, Body: bytes.NewReader(pattern(1 << 20))})
 		return err
-	}, storePollInterval)
+	})
 }
 
 // sdkClient returns a client that keeps as many connections as it uses.
@@ -316,7 +318,7 @@ func isProbeKey(key string) bool { return strings.HasPrefix(key, ".node-mounts-p
 // wantNoLeftovers checks for probe keys and multipart uploads, which a mount may remove in the background.
 func (p storePrefix) wantNoLeftovers() {
 	p.t.Helper()
-	eventually(p.t, "the mounts clean up", func() error {
+	await.Within(testTimeout).Every(storePollInterval).NoError(p.t, "the mounts clean up", func() error {
 		if keys := p.pendingUploads(); len(keys) > 0 {
 			return fmt.Errorf("multipart uploads are left: %q", keys)
 		}
@@ -326,5 +328,5 @@ func (p storePrefix) wantNoLeftovers() {
 			}
 		}
 		return nil
-	}, storePollInterval)
+	})
 }

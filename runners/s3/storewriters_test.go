@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -19,6 +20,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // multipartFileSize is large enough for a multipart upload, and fits in the default cache.
@@ -309,12 +312,12 @@ func TestStoresProtectSimultaneousWritersAsReported(t *testing.T) {
 		}
 		slices.Sort(unenforced)
 		r.wantNoLeftovers()
-		eventually(t, "the warning matches", func() error {
+		await.Within(testTimeout).Every(storePollInterval).NoError(t, "the warning matches", func() error {
 			if warned := r.fast.warnedOperations(); !slices.Equal(warned, unenforced) {
 				return fmt.Errorf("the mount warns of %q, but the store did not enforce %q", warned, unenforced)
 			}
 			return nil
-		}, storePollInterval)
+		})
 		defects := storeDefects(r.storePrefix, !slices.Contains(unenforced, "directory markers"))
 		wantStoreRow(t, s.name, append(row, strings.Join(defects, "; ")))
 	})
@@ -362,12 +365,19 @@ func losesReusedName(p storePrefix, m *mount) bool {
 	m.write("reused/file", "content")
 	must(p.t, os.RemoveAll(m.path("reused")))
 	m.write("reused", "content")
-	for began := time.Now(); slices.Contains(p.listKeys(), "reused"); storePollInterval() {
-		if p.name != "SeaweedFS" || time.Since(began) > 3*time.Minute {
-			return false
-		}
+	isLost := func() bool { return !slices.Contains(p.listKeys(), "reused") }
+	if p.name != "SeaweedFS" {
+		return isLost()
 	}
-	return true
+	ctx, cancel := context.WithTimeout(p.t.Context(), 3*time.Minute)
+	defer cancel()
+	err := await.Poll(ctx, "the loss", func() error {
+		if !isLost() {
+			return os.ErrExist
+		}
+		return nil
+	})
+	return err == nil
 }
 
 // markersAreAtomic sends bursts of requests for one marker, because a held request cannot show that

@@ -20,6 +20,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // streamCache holds a third of largeFile, both in bytes.
@@ -62,7 +64,7 @@ func (f *fakeS3) want(t *testing.T, key string, want []byte) {
 
 func (f *fakeS3) wantNoUploads(t *testing.T) {
 	t.Helper()
-	eventually(t, "all multipart uploads have ended", func() error {
+	await.NoError(t, "all multipart uploads have ended", func() error {
 		if n := f.openUploads(); n > 0 {
 			return fmt.Errorf("%d are open", n)
 		}
@@ -70,7 +72,7 @@ func (f *fakeS3) wantNoUploads(t *testing.T) {
 			return fmt.Errorf("temporary objects are left: %q", left)
 		}
 		return nil
-	}, nil)
+	})
 }
 
 // The cache is a disk of exactly its size.
@@ -175,7 +177,7 @@ func TestADiscardedStreamLeavesNoTemporaryObjectOnASlowServer(t *testing.T) {
 					body, _ := io.ReadAll(r.Body)
 					r.Body = io.NopCloser(bytes.NewReader(body))
 					received <- struct{}{}
-					time.Sleep(time.Second) // the server's latency
+					await.SimulatedLatency(time.Second)
 				}
 				f.serve(w, r)
 			})
@@ -275,24 +277,24 @@ func TestAbandonedUploadsAreAborted(t *testing.T) {
 		_, err = file.Write(pattern(largeFile))
 		must(t, err)
 		// A request that the server executes after the cleanup is left to the lifecycle rule.
-		eventually(t, "no part is in flight", func() error {
+		await.NoError(t, "no part is in flight", func() error {
 			if records, _ := filepath.Glob(dir + "/upload-*"); len(records) != 1+len(f.keys(".node-mounts-tmp/")) {
 				return fmt.Errorf("%d are recorded", len(records))
 			}
 			return nil
-		}, nil)
+		})
 		must(t, m.command.Process.Kill())
 		if <-m.ended; f.openUploads() != 1 {
 			t.Fatalf("%d uploads are open", f.openUploads())
 		}
 		start(t, s, e, "--cache-dir", dir)
 		f.wantNoUploads(t)
-		eventually(t, "the record is removed", func() error {
+		await.NoError(t, "the record is removed", func() error {
 			if left, _ := filepath.Glob(dir + "/*"); len(left) > 1 { // the running daemon has its temporary directory
 				return fmt.Errorf("left: %q", left)
 			}
 			return nil
-		}, nil)
+		})
 	})
 }
 

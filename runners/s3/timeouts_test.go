@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // callLimit is the longest that a call may take while the server does not respond. It includes the calls
@@ -94,11 +95,11 @@ func wantTimeouts(t *testing.T, fault string) {
 	must(t, within(t, time.Second, "stat of the root", func() error { _, err := os.Stat(m.dir); return err }))
 
 	s.clearFaults()
-	eventually(t, "everything works", func() error {
+	await.NoError(t, "everything works", func() error {
 		return within(t, callLimit, "a call", func() error {
 			return errors.Join(at(read)(), os.WriteFile(m.path("written"), []byte("whole"), 0o644), os.WriteFile(m.path("new"), []byte("whole"), 0o644))
 		})
-	}, nil)
+	})
 	for _, name := range []string{"written", "new"} {
 		if got := string(s.object(name)); got != "whole" {
 			t.Errorf("%s is %.40q", name, got)
@@ -129,7 +130,7 @@ func TestASlowServerIsUsedAgainAfterAnOutage(t *testing.T) {
 	s.put("file", []byte("x"))
 	var wait atomic.Int64
 	url := intercept(t, s, func(p *interceptor, w http.ResponseWriter, r *http.Request) {
-		<-time.After(time.Duration(wait.Load()))
+		await.SimulatedLatency(time.Duration(wait.Load()))
 		p.ServeHTTP(w, r)
 	})
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
@@ -138,7 +139,7 @@ func TestASlowServerIsUsedAgainAfterAnOutage(t *testing.T) {
 		t.Error("it was read")
 	}
 	wait.Store(int64(objectstore.ReprobeTimeout * 3 / 2))
-	eventually(t, "it is read", func() error { _, err := os.ReadFile(m.path("file")); return err }, nil)
+	await.NoError(t, "it is read", func() error { _, err := os.ReadFile(m.path("file")); return err })
 }
 
 // Python calls getcwd, which fails if the kernel has dropped the directory's dentry.
@@ -150,7 +151,7 @@ func TestAWorkingDirectorySurvivesAnOutage(t *testing.T) {
 	must(t, err)
 	defer cwd.Close()
 	s.fault("refuse")
-	<-time.After(afterTTL)
+	await.Expiry(afterTTL)
 	_, _ = os.Stat(m.path("home"))
 	s.clearFaults()
 	if now, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", cwd.Fd())); err != nil || now != m.path("home") {
@@ -170,13 +171,13 @@ func TestADirectoryThatCannotBeReadCannotBeOpened(t *testing.T) {
 		t.Errorf("it was opened, and reading it returned %v", err)
 	}
 	s.clearFaults()
-	eventually(t, "it is read", func() error {
+	await.NoError(t, "it is read", func() error {
 		entries, err := os.ReadDir(m.path("dir"))
 		if err == nil && len(entries) != 1 {
 			t.Errorf("it has %d names", len(entries))
 		}
 		return err
-	}, nil)
+	})
 }
 
 func TestOneStalledRequestIsRetried(t *testing.T) {

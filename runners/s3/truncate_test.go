@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"os"
 	"testing"
-	"time"
 
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/race"
 )
 
@@ -23,7 +23,7 @@ func TestTruncateAppliesToAnotherNodesUpload(t *testing.T) {
 			}
 			writeAt(t, w, "AAAAAAAAAA", 0)
 			must(t, w.Close())
-			<-time.After(2 * negativeTTL)
+			await.Expiry(2 * negativeTTL)
 			b.write("f", "the result of b")
 			if err := os.Truncate(a.path("f"), 3); err != nil {
 				must(t, os.Truncate(a.path("f"), 3)) // the first call may report the replacement

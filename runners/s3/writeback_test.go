@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // outage is how long the server is down: long enough for a background retry.
@@ -40,12 +42,12 @@ func (m *mount) openToWrite(name string) *os.File {
 // eventuallyHas waits until the filesystem has stored an object by itself.
 func (s *server) eventuallyHas(t *testing.T, key, want string) {
 	t.Helper()
-	eventually(t, "it is stored", func() error {
+	await.NoError(t, "it is stored", func() error {
 		if !s.has(key) || string(s.object(key)) != want {
 			return errors.New("it is not stored")
 		}
 		return nil
-	}, func() { <-time.After(100 * time.Millisecond) })
+	})
 }
 
 func writeAt(t *testing.T, f *os.File, text string, off int64) {
@@ -69,9 +71,9 @@ func TestAFileIsUploadedAfterAnOutage(t *testing.T) {
 			if err := f.Sync(); err == nil {
 				t.Fatal("fsync without a server worked")
 			}
-			<-time.After(outage)
+			await.Expiry(outage)
 			s.clearFaults()
-			eventually(t, "fsync works again", f.Sync, nil)
+			await.NoError(t, "fsync works again", f.Sync)
 			if got := s.object("big"); !bytes.Equal(got, want) {
 				t.Errorf("fsync returned 0, and the object has %d bytes, at 10 %q", len(got), got[10:13])
 			}
@@ -138,8 +140,13 @@ func TestAFileIsUploadedAfterAnOutageWhileStillOpen(t *testing.T) {
 	writeAt(t, table, "half a line", 4)
 	s.clearFaults()
 	s.eventuallyHas(t, "log", "0\n1\n")
-	<-time.After(time.Second)
-	s.wantObject("table", "0\n")
+	// Both uploads would have started at the same tick, and nothing shows that one was skipped.
+	await.Throughout(t, time.Second, "the unfinished file is not uploaded", func() error {
+		if got := string(s.object("table")); got != "0\n" {
+			return fmt.Errorf("the object is %q", got)
+		}
+		return nil
+	})
 }
 
 // The server is away for some seconds when the grant is revoked, and comes back within the
@@ -161,16 +168,16 @@ func endsLate(t *testing.T, fault string) {
 			writeAt(t, unclosed, "written, not closed", 0)
 			s.fault(fault)
 			if known { // the agent's health check has detected the outage
-				eventually(t, "statfs reports the outage", func() error {
+				await.NoError(t, "statfs reports the outage", func() error {
 					var is syscall.Statfs_t
 					if syscall.Statfs(m.dir, &is) == nil {
 						return fmt.Errorf("statfs works")
 					}
 					return nil
-				}, nil)
+				})
 			}
 			must(t, m.command.Process.Signal(syscall.SIGTERM))
-			<-time.After(3 * time.Second)
+			await.SimulatedLatency(3 * time.Second) // of the server's recovery
 			s.clearFaults()
 			if status := m.wait(shutdownTimeout + testTimeout); status != 0 {
 				t.Errorf("exit status %d", status)
@@ -213,7 +220,7 @@ func TestFsyncUploadsWhileOtherHandlesAreOpen(t *testing.T) {
 	a := m.openToWrite("file")
 	writeAt(t, a, "a", 0)
 	must(t, a.Sync())
-	<-time.After(afterTTL)
+	await.Expiry(afterTTL)
 	b := m.openToWrite("file")
 	writeAt(t, b, "b", 1)
 	writeAt(t, a, "c", 2)
@@ -233,7 +240,7 @@ func TestAnOlderUploadDoesNotOvertakeANewerOne(t *testing.T) {
 	s.put("file", []byte("0123456789"))
 	m := startWithShortTTL(t, s)
 	a := m.openToWrite("file")
-	<-time.After(afterTTL)
+	await.Expiry(afterTTL)
 	_, err := os.Stat(m.path("file"))
 	must(t, err)
 	s.control("POST", "/fault?kind=hang&operation=put&times=1", nil)

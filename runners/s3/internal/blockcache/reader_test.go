@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 // link is a network connection that all downloads share. It leaves the content of their buffers as it is.
@@ -20,7 +22,7 @@ type link struct {
 
 func (l link) Read(p []byte) (int, error) {
 	l.busy <- struct{}{}
-	time.Sleep(time.Duration(len(p)) * time.Second / l.bytesPerSecond)
+	await.SimulatedLatency(time.Duration(len(p)) * time.Second / l.bytesPerSecond)
 	<-l.busy
 	return len(p), nil
 }
