@@ -108,7 +108,7 @@ func rules() []rule {
 		},
 		{
 			"tests do not sleep",
-			"a sleep is too short on a loaded machine and too long on any other; wait for the event",
+			"a sleep is too short on a loaded machine and too long on any other; wait for the event, or see package test/await",
 			noSleep,
 		},
 		{
@@ -364,19 +364,6 @@ func noInit(s source) []string {
 			found = append(found, s.at(f.Pos())+": func init")
 		}
 	}
-	return found
-}
-
-func noSleep(s source) []string {
-	if !s.test() {
-		return nil
-	}
-	var found []string
-	s.selects(func(importPath, name string, pos token.Pos) {
-		if importPath == "time" && name == "Sleep" {
-			found = append(found, s.at(pos)+": time.Sleep")
-		}
-	})
 	return found
 }
 
