@@ -3,7 +3,6 @@
 package access
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -41,10 +40,11 @@ func CheckNamespace(p *v1alpha1.MountPolicy, namespace string, labels map[string
 // Authorize reads the policy of a, and returns it after CheckNamespace and CheckAuthor. A refusal is a *Problem.
 func Authorize(ctx context.Context, reader client.Reader, api client.Writer, a v1alpha1.Access, pod client.ObjectKey) (*v1alpha1.MountPolicy, error) {
 	var p v1alpha1.MountPolicy
-	switch err := reader.Get(ctx, client.ObjectKey{Name: a.PolicyName()}, &p); {
-	case apierrors.IsNotFound(err):
+	err := reader.Get(ctx, client.ObjectKey{Name: a.PolicyName()}, &p)
+	if apierrors.IsNotFound(err) {
 		return nil, Refused(MissingPolicy(a.PolicyName()))
-	case err != nil:
+	}
+	if err != nil {
 		return nil, fmt.Errorf("getting the MountPolicy: %w", err)
 	}
 	var namespace corev1.Namespace
@@ -55,7 +55,10 @@ func Authorize(ctx context.Context, reader client.Reader, api client.Writer, a v
 		return nil, Refused(denial)
 	}
 	denial, err := CheckAuthor(ctx, api, a, pod)
-	return &p, cmp.Or(err, Refused(denial))
+	if err != nil {
+		return &p, err
+	}
+	return &p, Refused(denial)
 }
 
 // CheckAuthor returns a refusal unless the author may use the policy and exec into the Pod, if that has a name. An
@@ -66,32 +69,42 @@ func CheckAuthor(ctx context.Context, api client.Writer, a v1alpha1.Access, pod 
 	}
 	ctx, cancel := context.WithTimeout(ctx, reviewTimeout)
 	defer cancel()
-	// status.evaluationError is no error here: any RoleBinding to a missing Role causes one, and would
-	// block revocations.
-	may := func(action authorizationv1.ResourceAttributes) (bool, error) {
+	use := policy.Right(v1alpha1.VerbUse, a.PolicyName(), pod.Namespace)
+	delegate := policy.Right(v1alpha1.VerbDelegate, a.PolicyName(), pod.Namespace)
+	mayUse, err := hasAnyRight(ctx, api, a.Author, use, delegate)
+	if err != nil {
+		return nil, err
+	}
+	if !mayUse {
+		return deny("the author %s may not use the MountPolicy %s in this namespace: list the group that gives the verb use in spec.author.groups, or ask an administrator for it; the policy default needs a ClusterRoleBinding", a.Author.Name, a.PolicyName()), nil
+	}
+	if pod.Name == "" {
+		return nil, nil
+	}
+	exec := authorizationv1.ResourceAttributes{Verb: "create", Resource: "pods", Subresource: "exec", Namespace: pod.Namespace, Name: pod.Name}
+	mayExec, err := hasAnyRight(ctx, api, a.Author, exec)
+	if err != nil {
+		return nil, err
+	}
+	if !mayExec {
+		return deny("the author %s may not apply the MountPolicy %s to the Pod %s: ask an administrator for create on pods/exec", a.Author.Name, a.PolicyName(), pod.Name), nil
+	}
+	return nil, nil
+}
+
+// hasAnyRight asks the API server whether an author has one of the rights, and stops at the first. It ignores
+// status.evaluationError: any RoleBinding to a missing Role causes one, which would then block revocations.
+func hasAnyRight(ctx context.Context, api client.Writer, author *v1alpha1.Author, rights ...authorizationv1.ResourceAttributes) (bool, error) {
+	for _, right := range rights {
 		review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
-			User: a.Author.Name, Groups: a.Author.Groups, ResourceAttributes: &action,
+			User: author.Name, Groups: author.Groups, ResourceAttributes: &right,
 		}}
 		if err := api.Create(ctx, review); err != nil {
 			return false, fmt.Errorf("checking the rights of the author: %w", err)
 		}
-		return review.Status.Allowed, nil
+		if review.Status.Allowed {
+			return true, nil
+		}
 	}
-	allowed, err := may(policy.Right(v1alpha1.VerbUse, a.PolicyName(), pod.Namespace))
-	if err == nil && !allowed {
-		allowed, err = may(policy.Right(v1alpha1.VerbDelegate, a.PolicyName(), pod.Namespace))
-	}
-	switch {
-	case err != nil:
-		return nil, err
-	case !allowed:
-		return deny("the author %s may not use the MountPolicy %s in this namespace: list the group that gives the verb use in spec.author.groups, or ask an administrator for it; the policy default needs a ClusterRoleBinding", a.Author.Name, a.PolicyName()), nil
-	case pod.Name == "":
-		return nil, nil
-	}
-	allowed, err = may(authorizationv1.ResourceAttributes{Verb: "create", Resource: "pods", Subresource: "exec", Namespace: pod.Namespace, Name: pod.Name})
-	if err != nil || allowed {
-		return nil, err
-	}
-	return deny("the author %s may not apply the MountPolicy %s to the Pod %s: ask an administrator for create on pods/exec", a.Author.Name, a.PolicyName(), pod.Name), nil
+	return false, nil
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 )
 
-// Problem is why an object cannot be used, or not yet. v1alpha1.Explain tells which.
+// Problem is an error with a reason and a message for an object's status. The State in v1alpha1.Explain(Reason) shows
+// whether it is a failure or only a wait.
 type Problem struct{ Reason, Message string }
 
 // Problemf returns a *Problem.

@@ -14,7 +14,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 )
 
-// Of returns for whom an object of our API or the metadata of a bridge's Secret was created.
+// Of returns the policy and the user of one of our custom resources, or of a bridge's Secret, given as its metadata.
+// For any other value it returns the zero value.
 func Of(o any) v1alpha1.Access {
 	switch o := o.(type) {
 	case *v1alpha1.MountBinding:
@@ -31,7 +32,8 @@ func Of(o any) v1alpha1.Access {
 	return v1alpha1.Access{}
 }
 
-// Users returns the ID of the user of such an object or of a holder, if it has one.
+// Users is an index function that returns the ID of an object's user, if it has one. It accepts what Of does, and
+// holder Pods.
 func Users(o client.Object) []string {
 	if a := Of(o); a.UserName() != "" {
 		return []string{a.UserID()}
@@ -42,9 +44,9 @@ func Users(o client.Object) []string {
 	return nil
 }
 
-// TakeTurns returns options with a queue that serves namespaces in turn, and within each the users of its objects. So
-// a flood delays no other user, and a flood from many accounts no other namespace. cache has the objects, whose type is
-// that of example.
+// TakeTurns returns options with a fair queue: it serves namespaces in turn, and within each namespace its users in
+// turn. One user's flood of objects then delays no other user, and a flood from many accounts delays no other
+// namespace. To find the user of a request, it reads an object of the type of example from cache.
 func TakeTurns(o controller.Options, cache client.Reader, example client.Object) controller.Options {
 	turns := newFairQueue(func(req reconcile.Request) string {
 		found := example.DeepCopyObject().(client.Object)

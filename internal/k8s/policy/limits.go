@@ -48,7 +48,10 @@ func Limits(p *v1alpha1.MountPolicy, a v1alpha1.Access) Amounts {
 }
 
 // RoundUp rounds bytes up to whole mebibytes, for display.
-func RoundUp(bytes int64) int64 { return (bytes + 1<<20 - 1) >> 20 << 20 }
+func RoundUp(bytes int64) int64 {
+	const mebibyte = 1 << 20
+	return (bytes + mebibyte - 1) &^ (mebibyte - 1)
+}
 
 // Exceeded returns the message for a request that would exceed a field of its policy's limits.
 func Exceeded(a v1alpha1.Access, field string, used, limit any, remedy string) string {

@@ -52,17 +52,24 @@ func segments(path string) []string {
 	return strings.FieldsFunc(path, func(r rune) bool { return r == '/' })
 }
 
+// matchSegments matches a path segment by segment. A final "**" matches any further segments, or none.
 func matchSegments(pattern, path []string) bool {
-	if last := len(pattern) - 1; last >= 0 && pattern[last] == anySegments && len(path) >= last {
+	last := len(pattern) - 1
+	isOpenEnded := last >= 0 && pattern[last] == anySegments
+	if isOpenEnded && len(path) >= last {
 		pattern, path = pattern[:last], path[:last]
 	}
 	return slices.EqualFunc(pattern, path, matchSegment)
 }
 
+// matchSegment matches one segment against a pattern with at most one "*".
 func matchSegment(pattern, segment string) bool {
-	prefix, suffix, wildcard := strings.Cut(pattern, "*")
+	prefix, suffix, hasWildcard := strings.Cut(pattern, "*")
+	if !hasWildcard {
+		return segment == pattern
+	}
 	rest, hasPrefix := strings.CutPrefix(segment, prefix)
-	return hasPrefix && (rest == "" && !wildcard || wildcard && strings.HasSuffix(rest, suffix))
+	return hasPrefix && strings.HasSuffix(rest, suffix)
 }
 
 // exportSegments splits host:/export.
@@ -71,7 +78,8 @@ func exportSegments(export string) []string {
 	return append([]string{canonicalHost(host)}, segments(path)...)
 }
 
-// canonicalHost keeps a trailing dot, because a name without one is also looked up in the search domains.
+// canonicalHost returns one spelling for all that name the same host. It keeps a trailing dot, because a name without
+// one is also looked up in the search domains.
 func canonicalHost(host string) string {
 	if address, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil && address.Is6() {
 		return "[" + address.String() + "]"
@@ -84,14 +92,21 @@ func canonicalHost(host string) string {
 func matchRepository(pattern v1alpha1.Pattern, vars Variables, source string) bool {
 	literal := strings.TrimSuffix(strings.TrimSuffix(pattern, "/"), ".git")
 	expanded, err := vars.ExpandSource(grant.KindGit, literal)
-	if err != nil || strings.Count(expanded, "%") != strings.Count(literal, "%") || strings.HasSuffix(expanded, ".git") { // bob.git is Bob's
+	if err != nil {
+		return false
+	}
+	variableHasEscape := strings.Count(expanded, "%") != strings.Count(literal, "%")
+	variableAddsSuffix := strings.HasSuffix(expanded, ".git") // The user "bob.git" must not get the repository of "bob".
+	if variableHasEscape || variableAddsSuffix {
 		return false
 	}
 	want := repositorySegments(expanded)
 	matches := func(url string) bool {
 		path := repositorySegments(url)
 		for i, segment := range path {
-			if strings.ContainsAny(strings.ReplaceAll(segment, "%20", ""), "%;") && (i >= len(want) || want[i] != segment) {
+			isAmbiguous := strings.ContainsAny(strings.ReplaceAll(segment, "%20", ""), "%;") // An escaped space is harmless.
+			isSpelledOut := i < len(want) && want[i] == segment
+			if isAmbiguous && !isSpelledOut {
 				return false
 			}
 		}
@@ -114,9 +129,9 @@ func repositorySegments(url string) []string {
 		}
 	}
 	rest, isSCP := strings.CutPrefix(url, "git@")
-	brackets := strings.IndexByte(rest, ']') + 1
-	if !strings.HasPrefix(rest, "[") {
-		brackets = 0
+	brackets := 0 // the length of an IPv6 address in brackets, whose colons do not end the host
+	if strings.HasPrefix(rest, "[") {
+		brackets = strings.IndexByte(rest, ']') + 1
 	}
 	host, path, hasPath := strings.Cut(rest[brackets:], ":")
 	if !isSCP || !hasPath {
@@ -134,5 +149,6 @@ func matchImage(pattern, source string) bool {
 	wantPath, wantVersion := grant.SplitImage(pattern)
 	path, version := grant.SplitImage(source)
 	version = cmp.Or(version, ":latest")
-	return matchSegments(wantPath, path) && (wantVersion == "" || matchSegment(wantVersion, version))
+	versionMatches := wantVersion == "" || matchSegment(wantVersion, version)
+	return matchSegments(wantPath, path) && versionMatches
 }

@@ -29,7 +29,8 @@ type Request struct {
 	Role string
 	// Snapshot and Workspace name what the mount starts from, unless it is the user's own. See [Request.StartFrom].
 	Snapshot, Workspace string
-	// AnySecret means that the rule must allow some Secret.
+	// AnySecret means that the source needs credentials, but the Secret is not known. The rule must then list at least
+	// one in its secretNames.
 	AnySecret bool
 }
 
@@ -48,8 +49,8 @@ func Selects(p *v1alpha1.MountPolicy, namespaceLabels map[string]string) bool {
 	return err == nil && selector.Matches(labels.Set(namespaceLabels))
 }
 
-// Right returns what admission checks for a verb on the named policy in a namespace. The rights that reach every
-// user's files must be cluster-wide, or all verbs in one namespace would include them.
+// Right returns the RBAC right that admission checks for a verb on the named policy in a namespace. The rights that
+// reach every user's files must be cluster-wide. Otherwise a Role with all verbs in one namespace would include them.
 func Right(verb, name, namespace string) authorizationv1.ResourceAttributes {
 	if verb == v1alpha1.VerbDelegate || name == v1alpha1.DefaultPolicy {
 		namespace = metav1.NamespaceAll
@@ -63,8 +64,8 @@ const Hint = ": `node-mounts can-i` lists what it allows"
 // Check returns a refusal with grant.CodePolicyDenied unless a rule of the policy allows the request. It does not
 // check the namespace.
 func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant.Refusal) {
-	var reason string
-	var conditional bool
+	var reason string // why the first rule for this source does not allow the request
+	var allowsOwnedSecret bool
 	for _, allowed := range p.Spec.Allow {
 		rule := allowed.Flat()
 		if rule.Kind != r.Kind || !matchSource(rule.Source, vars, r.Kind, r.Source) {
@@ -77,12 +78,12 @@ func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant
 		case r.Secret == "" || matchName(rule.Secrets, vars, r.Secret):
 			return Decision{Size: min(r.Size, rule.MaxSize)}, nil
 		case r.Kind == grant.KindBridge:
-			conditional = true
+			allowsOwnedSecret = true // A later rule may still allow the Secret itself.
 		default:
 			reason = cmp.Or(reason, " with the Secret "+r.Secret)
 		}
 	}
-	if conditional {
+	if allowsOwnedSecret {
 		return Decision{OwnedSecretOnly: true}, nil
 	}
 	subject := "the source " + v1alpha1.MemberName(r.Kind)
@@ -131,7 +132,8 @@ func exceededLimit(rule v1alpha1.FlatRule, vars Variables, r Request) string {
 // namespaces and has the disabled sources too, so it needs no update when the chart's values change, and several
 // releases can share it.
 func Default() *v1alpha1.MountPolicy {
-	all, largest := []string{"*"}, resource.NewQuantity(grant.MaxSize, resource.BinarySI)
+	all := []string{"*"}
+	largest := resource.NewQuantity(grant.MaxSize, resource.BinarySI)
 	forks := &v1alpha1.CopyOnWriteRule{MaxSize: largest, SnapshotNames: all}
 	rules := []v1alpha1.Rule{
 		{Home: &v1alpha1.PathRule{Path: "**"}},
@@ -146,7 +148,8 @@ func Default() *v1alpha1.MountPolicy {
 		{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: forks},
 	}
 	for i, rule := range rules {
-		rule.ReadOnly, rule.Owners = new(false), all
+		rule.ReadOnly = new(false)
+		rule.Owners = all
 		rules[i] = *rule.DeepCopy() // callers may edit one rule
 	}
 	return &v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: v1alpha1.DefaultPolicy}, Spec: v1alpha1.MountPolicySpec{Allow: rules}}

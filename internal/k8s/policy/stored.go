@@ -12,22 +12,36 @@ func VariablesOf(a v1alpha1.Access, namespace string, labels map[string]string) 
 	return Variables{User: a.UserName(), Namespace: namespace, Labels: labels, IsAuthor: a.Author != nil}
 }
 
-// StartFrom names what a rule must share with a for a mount of stored: a MountSnapshot, a Workspace, or nil.
+// StartFrom records that the mount starts from stored, which is a *MountSnapshot, a *Workspace, or nil. If that does
+// not belong to the requester a, it sets r.Snapshot or r.Workspace, so that a rule must list it by name.
 func (r *Request) StartFrom(a v1alpha1.Access, stored any) {
-	if s, _ := stored.(*v1alpha1.MountSnapshot); s != nil && (a.UserName() == "" || a.UserID() != s.Spec.UserID()) {
-		r.Snapshot = s.Name
+	if snapshot, _ := stored.(*v1alpha1.MountSnapshot); snapshot != nil && !ownsSnapshot(a, snapshot) {
+		r.Snapshot = snapshot.Name
 	}
-	w, _ := stored.(*v1alpha1.Workspace)
-	if w == nil {
+	workspace, _ := stored.(*v1alpha1.Workspace)
+	if workspace == nil {
 		return
 	}
-	// Without a user, only the policy tells the workspaces of two services apart.
-	if a.UserID() != w.Spec.UserID() || a.UserName() == "" && a.PolicyName() != w.Spec.PolicyName() {
-		r.Workspace = w.Name
+	if !ownsWorkspace(a, workspace) {
+		r.Workspace = workspace.Name
 	}
-	if w.Status.Snapshot.Shared {
-		r.Snapshot, _, _ = strings.Cut(w.Status.Snapshot.Ref, "@")
+	if workspace.Status.Snapshot.Shared {
+		r.Snapshot, _, _ = strings.Cut(workspace.Status.Snapshot.Ref, "@")
 	}
+}
+
+// ownsSnapshot reports whether a snapshot is the requester's own. A requester without a user owns none.
+func ownsSnapshot(a v1alpha1.Access, s *v1alpha1.MountSnapshot) bool {
+	return a.UserName() != "" && a.UserID() == s.Spec.UserID()
+}
+
+// ownsWorkspace reports whether a workspace is the requester's own.
+func ownsWorkspace(a v1alpha1.Access, w *v1alpha1.Workspace) bool {
+	if a.UserID() != w.Spec.UserID() {
+		return false
+	}
+	// Without a user, only the policy distinguishes the workspaces of two services.
+	return a.UserName() != "" || a.PolicyName() == w.Spec.PolicyName()
 }
 
 // CheckUse returns a refusal unless the policy allows a to read stored, a ready MountSnapshot or a prepared Workspace:
@@ -39,16 +53,20 @@ func CheckUse(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any) *grant.Ref
 
 // CheckCopy is CheckUse for a size in bytes, or 0 for the default.
 func CheckCopy(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any, size int64) (Decision, *grant.Refusal) {
-	m, vars := v1alpha1.Mount{Target: "any", AllowExec: new(false), Snapshot: &v1alpha1.SnapshotSource{}}, VariablesOf(a, "", nil)
+	m := v1alpha1.Mount{Target: "any", AllowExec: new(false), Snapshot: &v1alpha1.SnapshotSource{}}
+	vars := VariablesOf(a, "", nil)
 	var entry grant.Mount
 	switch o := stored.(type) {
 	case *v1alpha1.MountSnapshot:
-		entry, vars.Namespace = m.Fork(o), o.Namespace
+		entry = m.Fork(o)
+		vars.Namespace = o.Namespace
 	case *v1alpha1.Workspace:
-		entry, vars.Namespace = m.Resume(o), o.Namespace
+		entry = m.Resume(o)
+		vars.Namespace = o.Namespace
 	}
 	needsSecret := entry.Secret != ""
-	entry.Size, entry.Secret = size, ""
+	entry.Secret = ""
+	entry.Size = size
 	r, refusal := vars.Request(entry)
 	if refusal != nil {
 		return Decision{}, refusal

@@ -1,10 +1,10 @@
 package policy
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -36,7 +36,8 @@ func EscapeUser(name string) string {
 	var b strings.Builder
 	for i, c := range []byte(name) {
 		innerDot := c == '.' && i > 0 && i < len(name)-1
-		if innerDot || 'a' <= c && c <= 'z' || '0' <= c && c <= '9' || c == '@' || c == '_' || c == '-' {
+		safeSymbol := c == '@' || c == '_' || c == '-'
+		if isLowerOrDigit(c) || safeSymbol || innerDot {
 			b.WriteByte(c)
 		} else {
 			fmt.Fprintf(&b, "%%%02X", c)
@@ -51,12 +52,14 @@ func EscapeUser(name string) string {
 // never get the same name, because only an escape has two dashes in a row, and only a first one has three.
 func EscapeUserInName(name string) string {
 	plain := func(i int) bool {
-		return 0 <= i && i < len(name) && ('a' <= name[i] && name[i] <= 'z' || '0' <= name[i] && name[i] <= '9')
+		return 0 <= i && i < len(name) && isLowerOrDigit(name[i])
 	}
 	var b strings.Builder
 	for i, c := range []byte(name) {
+		isSeparator := c == '-' || c == '.'
+		isInnerSeparator := isSeparator && plain(i-1) && plain(i+1)
 		switch {
-		case plain(i), (c == '-' || c == '.') && plain(i-1) && plain(i+1):
+		case plain(i) || isInnerSeparator:
 			b.WriteByte(c)
 		case i == 0:
 			fmt.Fprintf(&b, "x---%02x", c)
@@ -65,6 +68,12 @@ func EscapeUserInName(name string) string {
 		}
 	}
 	return b.String()
+}
+
+func isLowerOrDigit(c byte) bool {
+	isLower := 'a' <= c && c <= 'z'
+	isDigit := '0' <= c && c <= '9'
+	return isLower || isDigit
 }
 
 // Request expands the variables of an entry from [v1alpha1.Mount.Grant] or [v1alpha1.Mount.Fork], and cleans it. The
@@ -87,13 +96,17 @@ func (v Variables) Request(m grant.Mount) (Request, *grant.Refusal) {
 // ExpandSource replaces the variables in a source, or in a pattern for sources. A variable without a usable value
 // stays, and is an error: an empty one would name another directory, such as the parent of all home folders.
 func (v Variables) ExpandSource(kind grant.Kind, text string) (string, error) {
-	name := ""
-	if kind == grant.KindSecret || kind == grant.KindVolume || kind == grant.KindBucket || kind == grant.KindBridge {
+	// The sources of these kinds start with a name, in which $(user) is escaped in another way than in a path.
+	var name string
+	if slices.Contains([]grant.Kind{grant.KindSecret, grant.KindVolume, grant.KindBucket, grant.KindBridge}, kind) {
 		name, _ = v1alpha1.SplitName(text)
 	}
 	path, pathErr := v.expand(text[len(name):], EscapeUser(v.User))
-	name, err := v.ExpandName(name)
-	return name + path, cmp.Or(err, pathErr)
+	name, nameErr := v.ExpandName(name)
+	if nameErr != nil {
+		return name + path, nameErr
+	}
+	return name + path, pathErr
 }
 
 // ExpandName is ExpandSource for the name of a Secret or a MountSnapshot.
@@ -101,6 +114,8 @@ func (v Variables) ExpandName(text string) (string, error) {
 	return v.expand(text, EscapeUserInName(v.User))
 }
 
+// expand replaces the variables in text, with user as the value of $(user). The error describes the last variable that
+// has no usable value.
 func (v Variables) expand(text, user string) (expanded string, err error) {
 	expanded = variable.ReplaceAllStringFunc(text, func(reference string) string {
 		key := variable.FindStringSubmatch(reference)[1]
