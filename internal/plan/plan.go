@@ -23,7 +23,7 @@ type Identity struct {
 	AllowExec bool        `json:"allow_exec"`
 	Revision  string      `json:"revision,omitempty"`
 	Secret    string      `json:"secret,omitempty"`
-	Owner     string      `json:"owner,omitempty"` // of a Secret's files; of a FUSE or copy-on-write mount, as the grant names it
+	Owner     string      `json:"owner,omitempty"` // resolved for a Secret; as in the grant for a FUSE mount or a copy; else ""
 	FileMode  fs.FileMode `json:"file_mode,omitempty"`
 	User      string      `json:"user,omitempty"`
 	Size      int64       `json:"size,omitempty"`
@@ -73,7 +73,7 @@ func (m Mount) Identity() Identity { return m.identity }
 // Source returns the source, in the format of m's kind.
 func (m Mount) Source() string { return m.identity.Source }
 
-// Owner returns the owner of a directory that m creates, and of the files of a FUSE or copy-on-write mount.
+// Owner returns the owner of a directory that m creates, and of the files of a FUSE mount or a copy.
 func (m Mount) Owner() grant.Owner { return m.owner }
 
 // Kind returns m's kind.
@@ -99,7 +99,8 @@ type CopyKey struct {
 	Workspace string     `json:"workspace,omitempty"`
 }
 
-// Resolved returns k with the digest of base in place of an image's name, because it has the same files under any name.
+// Resolved returns k with an image's reference replaced by the digest in base, which is what that reference has resolved
+// to. An image has the same files under any name, so all its names select the same copy.
 func (k CopyKey) Resolved(base grant.Base) CopyKey {
 	if k.Base.Kind == grant.KindImage {
 		k.Base.Source = grant.ImageDigest(base.Source)
@@ -118,10 +119,12 @@ func (m Mount) CopyKey() CopyKey {
 	if !id.IsCopy() {
 		return CopyKey{}
 	}
-	return CopyKey{Target: m.target, User: id.User, Base: grant.Mount{Kind: id.Kind, Source: id.Source, Revision: id.Revision}.Base(), Snapshot: id.Snapshot, Workspace: id.Workspace}
+	base := grant.Mount{Kind: id.Kind, Source: id.Source, Revision: id.Revision}.Base()
+	return CopyKey{Target: m.target, User: id.User, Base: base, Snapshot: id.Snapshot, Workspace: id.Workspace}
 }
 
-// Note returns a remark for the status of a mount that is read-only against its grant, if a copy would be writable.
+// Note returns a message for the status, or "". There is one if the grant has the mode rw, but its kind can be written
+// only as a copy.
 func (m Mount) Note() string {
 	if m.demoted && m.info.CopyOnWrite {
 		return `mounted read-only: to write to it, use the mode "cow"`
@@ -129,7 +132,7 @@ func (m Mount) Note() string {
 	return ""
 }
 
-// AsReadOnly returns the grant that mounts m's source read-only, such as the base of a copy-on-write mount.
+// AsReadOnly returns the grant that mounts m's source read-only, such as the base of a copy.
 func (m Mount) AsReadOnly() Mount {
 	m.identity.Mode = grant.ReadOnly
 	return m
@@ -172,7 +175,7 @@ func (p Plan) UsesCopy(key CopyKey) bool {
 	return key != CopyKey{} && slices.ContainsFunc(p.Mounts, func(m Mount) bool { return m.CopyKey() == key })
 }
 
-// SaveInterval returns that of a workspace, or 0 if the plan lacks it.
+// SaveInterval returns the time between the saves of a workspace, or 0 if the plan does not mount it.
 func (p Plan) SaveInterval(workspace string) (interval time.Duration) {
 	if i := slices.IndexFunc(p.Mounts, func(m Mount) bool { return m.identity.Workspace == workspace }); i >= 0 {
 		interval, _ = p.Mounts[i].WorkspaceSettings()
@@ -205,17 +208,18 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 		owner = pol.Owner
 	}
 	info, known := m.Kind.Info()
+	ownsAllFiles := info.Delivery == grant.DeliveryProcess || m.Mode == grant.CopyOnWrite
 	if m.Kind == grant.KindSecret {
 		m.Secret = cmp.Or(m.Secret, m.Source)
 		m.Owner, m.FileMode = secretPermissions(m, owner, pol)
-	} else if info.Delivery != grant.DeliveryProcess && m.Mode != grant.CopyOnWrite {
-		m.Owner = "" // it changes no existing directory, so a new one is no reason to remount
+	} else if !ownsAllFiles {
+		m.Owner = "" // The owner applies only to a directory that is created, so a new one is no reason to remount.
 	}
 	switch {
 	case !known:
 		return refuse(grant.CodeUnsupportedKind, "no agent serves the kind %q", m.Kind)
 	case !pol.EnabledKinds[m.Kind]:
-		return refuse(info.UnsupportedCode(), "this agent does not serve the kind %q%s", m.Kind, enableHint(m, info, pol))
+		return refuse(info.UnsupportedCode(), "this agent does not serve the kind %q%s", info.Name, enableHint(m, info, pol))
 	case m.Mode == grant.CopyOnWrite && !pol.CopyOnWrite():
 		return refuse(grant.CodeUnsupportedKind, "this agent does not serve the mode %q%s", m.Mode, enableHint(m, info, pol))
 	case m.Secret != "" && !pol.Credentials:
@@ -256,7 +260,8 @@ func enableHint(m grant.Mount, info grant.KindInfo, pol Policy) string {
 	if m.Mode == grant.CopyOnWrite && m.Kind != grant.KindEmpty && !pol.CopyOnWrite() {
 		values = append(values, grant.CopyOnWriteValue+"=true")
 	}
-	if !pol.Credentials && (m.Secret != "" || info.NeedsCredentials) {
+	readsSecret := m.Secret != "" || info.NeedsCredentials
+	if readsSecret && !pol.Credentials {
 		values = append(values, "credentials=true")
 	}
 	if values == nil {
@@ -289,13 +294,14 @@ func Diff(actual []ActualMount, p Plan) Steps {
 		desired[m.target] = m
 	}
 	kept := make(map[string]bool, len(actual))
-	for _, st := range actual {
-		m, ok := desired[st.Target]
-		switch {
-		case st.Mounted && (ok && m.identity == st.Identity || p.Unreadable):
-			kept[st.Target] = true
-		default:
-			s.Revoke = append(s.Revoke, st.Target)
+	for _, existing := range actual {
+		m, isDesired := desired[existing.Target]
+		isUnchanged := isDesired && m.identity == existing.Identity
+		mayStay := isUnchanged || p.Unreadable
+		if existing.Mounted && mayStay {
+			kept[existing.Target] = true
+		} else {
+			s.Revoke = append(s.Revoke, existing.Target)
 		}
 	}
 	for _, m := range p.Mounts {
@@ -309,11 +315,15 @@ func Diff(actual []ActualMount, p Plan) Steps {
 }
 
 // CheckLimits returns a refusal of the whole set if its new mounts would exceed a limit, and nil
-// otherwise. spare is the number of the Pod's copies that the set does not use, which count as mounts,
-// and others that of the mounts in the node's other Pods. A set without new mounts is never refused,
+// otherwise. unusedCopies is the number of the Pod's copies that the set does not use; they count as mounts.
+// inOtherPods is the number of mounts in the node's other Pods. A set without new mounts is never refused,
 // so lowering a limit unmounts nothing.
-func (p Plan) CheckLimits(steps Steps, spare, others int, pol Policy) *grant.Refusal {
-	n, copies, bridges := len(steps.Keep)+len(steps.Grant), spare, 0
+func (p Plan) CheckLimits(steps Steps, unusedCopies, inOtherPods int, pol Policy) *grant.Refusal {
+	if len(steps.Grant) == 0 {
+		return nil
+	}
+	mounts := len(steps.Keep) + len(steps.Grant)
+	var copies, bridges int
 	for _, m := range p.Mounts {
 		if m.identity.IsCopy() {
 			copies++
@@ -321,24 +331,23 @@ func (p Plan) CheckLimits(steps Steps, spare, others int, pol Policy) *grant.Ref
 			bridges++
 		}
 	}
-	var msg string
+	var discardHint string
+	if unusedCopies > 0 {
+		discardHint = fmt.Sprintf(", and its %d unmounted copies count too: discard them", unusedCopies)
+	}
+	refuse := func(format string, args ...any) *grant.Refusal {
+		return &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeTooManyMounts, Message: fmt.Sprintf(format, args...)}
+	}
 	switch {
-	case len(steps.Grant) == 0:
-		return nil
-	case n+spare > pol.MaxPerPod:
-		msg = fmt.Sprintf("the set asks for %d mounts; a Pod may have %d", n, pol.MaxPerPod)
-	case copies > grant.MaxCopies:
-		msg = fmt.Sprintf("the set asks for %d writable copies; a Pod may have %d", copies-spare, grant.MaxCopies)
+	case mounts+unusedCopies > pol.MaxPerPod:
+		return refuse("the set asks for %d mounts; a Pod may have %d%s", mounts, pol.MaxPerPod, discardHint)
+	case copies+unusedCopies > grant.MaxCopies:
+		return refuse("the set asks for %d writable copies; a Pod may have %d%s", copies, grant.MaxCopies, discardHint)
 	case bridges > grant.MaxBridges:
-		return &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeTooManyMounts, Message: fmt.Sprintf("the set asks for %d bridges; a Pod may have %d", bridges, grant.MaxBridges)}
-	case others+n+spare > pol.MaxPerNode:
+		return refuse("the set asks for %d bridges; a Pod may have %d", bridges, grant.MaxBridges)
+	case inOtherPods+mounts+unusedCopies > pol.MaxPerNode:
 		// The message omits the node's count, or the status would change whenever another Pod does.
-		msg = fmt.Sprintf("the set asks for %d mounts, and with those of its other Pods this node would have more than %d", n, pol.MaxPerNode)
-	default:
-		return nil
+		return refuse("the set asks for %d mounts, and with those of its other Pods this node would have more than %d%s", mounts, pol.MaxPerNode, discardHint)
 	}
-	if spare > 0 {
-		msg += fmt.Sprintf(", and its %d unmounted copies count too: discard them", spare)
-	}
-	return &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeTooManyMounts, Message: msg}
+	return nil
 }

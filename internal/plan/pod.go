@@ -27,8 +27,9 @@ type Pod struct {
 	SnapshotRequests, SnapshotStatus *string
 	// Discards and HolderProblems are the values of those annotations, or nil if absent.
 	Discards, HolderProblems *string
-	// Reserve is the value of that annotation, or nil. EphemeralStorage is what the containers request, in bytes.
-	Reserve          *string
+	// Reserve is the value of the annotation that reserves node disk space for the Pod's copies, or nil if absent.
+	Reserve *string
+	// EphemeralStorage is the sum of the containers' requests for it, in bytes.
 	EphemeralStorage int64
 	// ServiceAccount and PullSecrets are spec.serviceAccountName and the names in spec.imagePullSecrets.
 	ServiceAccount string
@@ -94,18 +95,16 @@ func (p Pod) Unsupported(pol Policy) string {
 }
 
 func unsupportedVolumeMounts(mounts []VolumeMount, volume string) string {
-	propagates := false
-	for _, u := range mounts {
-		switch {
-		case u.SubPath:
-			return fmt.Sprintf("container %q mounts the volume %q with a subPath, which no later mount reaches", u.Container, volume)
-		case u.HostToContainer:
-			propagates = propagates || !u.Init
-		default:
-			return fmt.Sprintf("container %q mounts the volume %q without mountPropagation: HostToContainer, so no later mount reaches it", u.Container, volume)
+	for _, m := range mounts {
+		if m.SubPath {
+			return fmt.Sprintf("container %q mounts the volume %q with a subPath, which no later mount reaches", m.Container, volume)
+		}
+		if !m.HostToContainer {
+			return fmt.Sprintf("container %q mounts the volume %q without mountPropagation: HostToContainer, so no later mount reaches it", m.Container, volume)
 		}
 	}
-	if !propagates {
+	inRegularContainer := slices.ContainsFunc(mounts, func(m VolumeMount) bool { return !m.Init })
+	if !inRegularContainer {
 		return fmt.Sprintf("no container mounts the volume %q with mountPropagation: HostToContainer", volume)
 	}
 	return ""

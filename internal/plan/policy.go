@@ -30,6 +30,7 @@ func (p Policy) CopyOnWrite() bool { return p.EnabledKinds[grant.KindEmpty] }
 
 // ForPod returns the policy with the Pod's user and group as the default owner.
 func (p Policy) ForPod(pod Pod) Policy {
-	p.Owner, p.OwnerIsPodUser = pod.SecurityContext.Owner(p.Owner), pod.SecurityContext.RunAsUser != nil
+	p.Owner = pod.SecurityContext.Owner(p.Owner)
+	p.OwnerIsPodUser = pod.SecurityContext.RunAsUser != nil
 	return p
 }
