@@ -46,7 +46,8 @@ func Strip(o metav1.Object) *metav1.PartialObjectMetadata {
 	}}
 	const limit = validation.DNS1123SubdomainMaxLength + 1 // a truncated name matches no object
 	short := func(name string) string { return strings.Clone(name[:min(len(name), limit)]) }
-	for key, name := range map[string]string{podNameAnnotation: o.GetAnnotations()[podNameAnnotation], sandboxNameAnnotation: SandboxName(o)} {
+	annotations := map[string]string{podNameAnnotation: o.GetAnnotations()[podNameAnnotation], sandboxNameAnnotation: SandboxName(o)}
+	for key, name := range annotations {
 		if name != "" {
 			metav1.SetMetaDataAnnotation(&stripped.ObjectMeta, key, short(name))
 		}
@@ -79,14 +80,17 @@ type GetFunc func(ctx context.Context, resource Resource, namespace, name string
 // If reading the claim fails, the Sandbox is returned together with the error.
 func Owners(ctx context.Context, get GetFunc, pod metav1.Object) (sandbox, claim *unstructured.Unstructured, err error) {
 	sandbox, err = controllerOf(ctx, get, pod, Sandboxes())
-	if sandbox == nil || PodName(sandbox) != pod.GetName() {
+	if err != nil {
 		return nil, nil, err
 	}
+	if sandbox == nil || PodName(sandbox) != pod.GetName() {
+		return nil, nil, nil
+	}
 	claim, err = controllerOf(ctx, get, sandbox, Claims())
-	if claim == nil {
+	if err != nil {
 		return sandbox, nil, err
 	}
-	if SandboxName(claim) != sandbox.GetName() {
+	if claim == nil || SandboxName(claim) != sandbox.GetName() {
 		return sandbox, nil, nil
 	}
 	return sandbox, claim, nil
@@ -95,13 +99,19 @@ func Owners(ctx context.Context, get GetFunc, pod metav1.Object) (sandbox, claim
 // controllerOf returns the controller of o, or nil if that is not an existing object of the resource.
 func controllerOf(ctx context.Context, get GetFunc, o metav1.Object, resource Resource) (*unstructured.Unstructured, error) {
 	ref := metav1.GetControllerOf(o)
+	if ref == nil || ref.Kind != resource.Kind {
+		return nil, nil
+	}
 	// The API server accepts any name in an owner reference, including "a/b" and "..".
-	if ref == nil || ref.Kind != resource.Kind || len(validation.IsDNS1123Subdomain(ref.Name)) > 0 {
+	if problems := validation.IsDNS1123Subdomain(ref.Name); len(problems) > 0 {
 		return nil, nil
 	}
 	owner, err := get(ctx, resource, o.GetNamespace(), ref.Name)
-	if err != nil || owner == nil || owner.GetUID() != ref.UID {
+	if err != nil {
 		return nil, err
+	}
+	if owner == nil || owner.GetUID() != ref.UID {
+		return nil, nil
 	}
 	return owner, nil
 }

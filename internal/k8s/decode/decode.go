@@ -56,16 +56,16 @@ func Object(data []byte, o metav1.Object) error {
 	}
 	placeholder, err := placeholderOf(data)
 	if err != nil {
-		return fmt.Errorf("decode the metadata of an object: %w", err)
+		return fmt.Errorf("decoding the metadata of an object: %w", err)
 	}
 	undecodable := &Error{Kind: placeholder.Kind, Name: placeholder.Name, Cause: cause}
 	metav1.SetMetaDataAnnotation(&placeholder.ObjectMeta, Annotation, undecodable.Error())
 	text, err := json.Marshal(placeholder)
 	if err != nil {
-		return fmt.Errorf("encode the placeholder of the %s %s: %w", placeholder.Kind, placeholder.Name, err)
+		return fmt.Errorf("encoding the placeholder of the %s %s: %w", placeholder.Kind, placeholder.Name, err)
 	}
 	if err := replace(text, o); err != nil {
-		return fmt.Errorf("decode the placeholder of the %s %s: %w", placeholder.Kind, placeholder.Name, err)
+		return fmt.Errorf("decoding the placeholder of the %s %s: %w", placeholder.Kind, placeholder.Name, err)
 	}
 	return undecodable
 }
@@ -146,7 +146,7 @@ func placeholderOf(data []byte) (placeholder, error) {
 // valueOrZero returns the zero value if data is empty or cannot be decoded.
 func valueOrZero[T any](data []byte) T {
 	var value, zero T
-	if kubejson.Unmarshal(data, &value) != nil {
+	if err := kubejson.Unmarshal(data, &value); err != nil {
 		return zero
 	}
 	return value

@@ -49,7 +49,7 @@ func EachItem(list io.Reader, visit func(item []byte) error) (metav1.ListMeta, e
 		}
 	})
 	if err != nil {
-		return metav1.ListMeta{}, fmt.Errorf("decode a list: %w", err)
+		return metav1.ListMeta{}, fmt.Errorf("decoding a list: %w", err)
 	}
 	return meta, nil
 }
@@ -91,7 +91,8 @@ func eachMember(decoder *json.Decoder, readValue func(name string) error) error 
 
 // eachElement reads a JSON array, or null.
 func eachElement(decoder *json.Decoder, visit func([]byte) error) error {
-	switch start, err := decoder.Token(); {
+	start, err := decoder.Token()
+	switch {
 	case err != nil:
 		return err
 	case start == nil:

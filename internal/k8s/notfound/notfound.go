@@ -30,14 +30,14 @@ func GetPod(ctx context.Context, from corev1client.PodsGetter, namespace, name s
 	// An empty resource version makes this a quorum read. "0" could return a stale copy.
 	p, err := from.Pods(namespace).Get(ctx, name, metav1.GetOptions{})
 	switch {
-	case err == nil && !IsExpectedObject(p, namespace, name):
-		return nil, ErrUnexpectedObject
-	case err == nil:
-		return p, nil
 	case apierrors.IsNotFound(err) && !IsPodConfirmed(err, name):
 		return nil, fmt.Errorf("%w: %w", ErrUnconfirmed, err)
+	case err != nil:
+		return nil, err
+	case !IsExpectedObject(p, namespace, name):
+		return nil, ErrUnexpectedObject
 	}
-	return nil, err
+	return p, nil
 }
 
 // IsPodConfirmed is IsConfirmed for a Pod.
@@ -49,12 +49,15 @@ func IsPodConfirmed(err error, name string) bool { return IsConfirmed(err, podsR
 // client-go synthesizes the same Status for any 404 whose body it cannot decode, but marks it with
 // a cause.
 func IsConfirmed(err error, resource, name string) bool {
-	var status apierrors.APIStatus
-	if !apierrors.IsNotFound(err) || apierrors.IsUnexpectedServerError(err) || !errors.As(err, &status) {
+	if !apierrors.IsNotFound(err) || apierrors.IsUnexpectedServerError(err) {
 		return false
 	}
-	d := status.Status().Details
-	return d != nil && d.Kind == resource && d.Name == name
+	var status apierrors.APIStatus
+	if !errors.As(err, &status) {
+		return false
+	}
+	details := status.Status().Details
+	return details != nil && details.Kind == resource && details.Name == name
 }
 
 // IsExpectedObject reports whether o is the object that was requested. Any JSON object, such as

@@ -30,14 +30,21 @@ func ReadHolder(p *corev1.Pod) holder.Pod {
 // claim, or one whole image that the registry has authorized. The content of a mount therefore never depends on
 // metadata, even in a Pod that admission has not checked.
 func heldSource(spec corev1.PodSpec) string {
-	c := slices.IndexFunc(spec.Containers, func(c corev1.Container) bool { return c.Name == holder.Container })
-	v := slices.IndexFunc(spec.Volumes, func(v corev1.Volume) bool { return v.Name == holder.Volume })
-	if c < 0 || v < 0 || len(spec.Containers[c].VolumeMounts) != 1 {
+	containerIndex := slices.IndexFunc(spec.Containers, func(c corev1.Container) bool { return c.Name == holder.Container })
+	volumeIndex := slices.IndexFunc(spec.Volumes, func(v corev1.Volume) bool { return v.Name == holder.Volume })
+	if containerIndex < 0 || volumeIndex < 0 {
 		return ""
 	}
-	mount, volume := spec.Containers[c].VolumeMounts[0], spec.Volumes[v]
+	mounts := spec.Containers[containerIndex].VolumeMounts
+	if len(mounts) != 1 {
+		return ""
+	}
+	isExpectedMount := mounts[0].Name == holder.Volume && mounts[0].MountPath == holder.MountPath
+	if !isExpectedMount || hasSubPath(mounts[0]) {
+		return ""
+	}
+	volume := spec.Volumes[volumeIndex]
 	switch {
-	case mount.Name != holder.Volume || mount.MountPath != holder.MountPath || mount.SubPath != "" || mount.SubPathExpr != "":
 	case volume.PersistentVolumeClaim != nil:
 		return holder.Key{Kind: grant.KindVolume, Name: volume.PersistentVolumeClaim.ClaimName}.Source()
 	case volume.Image != nil && volume.Image.PullPolicy == corev1.PullAlways:
@@ -50,7 +57,8 @@ func heldSource(spec corev1.PodSpec) string {
 func imageDigest(st corev1.PodStatus) string {
 	for _, c := range st.ContainerStatuses {
 		for _, m := range c.VolumeMounts {
-			if c.Name == holder.Container && m.Name == holder.Volume && m.VolumeStatus != nil && m.VolumeStatus.Image != nil {
+			isHeld := c.Name == holder.Container && m.Name == holder.Volume
+			if isHeld && m.VolumeStatus != nil && m.VolumeStatus.Image != nil {
 				return grant.ImageDigest(m.VolumeStatus.Image.ImageRef)
 			}
 		}
@@ -64,5 +72,6 @@ func keepHolder(stripped, p *corev1.Pod) {
 	if tenant, ok := p.Annotations[holder.TenantAnnotation]; ok {
 		stripped.Annotations[holder.TenantAnnotation] = tenant
 	}
-	stripped.Spec.Volumes, stripped.Status.ContainerStatuses = p.Spec.Volumes, p.Status.ContainerStatuses
+	stripped.Spec.Volumes = p.Spec.Volumes
+	stripped.Status.ContainerStatuses = p.Status.ContainerStatuses
 }

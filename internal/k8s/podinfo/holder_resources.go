@@ -7,11 +7,12 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 )
 
-// HolderResources returns the smallest requests and limits that include the configured ones and satisfy a
-// namespace's LimitRanges. Zero fits on a full node and in an exhausted quota. It is explicit, because a LimitRange
-// fills in a missing value and a quota refuses one.
+// HolderResources returns the smallest requests and limits for a holder that include the configured ones and satisfy
+// a namespace's LimitRanges. The default is zero, which fits on a full node and in an exhausted quota. The zero is
+// written out, because a LimitRange would fill in a missing value, and a quota would refuse one.
 func HolderResources(configured corev1.ResourceRequirements, ranges []corev1.LimitRange) corev1.ResourceRequirements {
-	requests, limits := corev1.ResourceList{corev1.ResourceCPU: {}, corev1.ResourceMemory: {}}, corev1.ResourceList{}
+	requests := corev1.ResourceList{corev1.ResourceCPU: {}, corev1.ResourceMemory: {}}
+	limits := corev1.ResourceList{}
 	maps.Copy(requests, configured.Requests)
 	maps.Copy(limits, configured.Limits)
 	hasRatio := map[corev1.ResourceName]bool{}
@@ -20,6 +21,7 @@ func HolderResources(configured corev1.ResourceRequirements, ranges []corev1.Lim
 			if item.Type == corev1.LimitTypePersistentVolumeClaim {
 				continue
 			}
+			// Every resource that the item mentions gets a request, of at least the item's minimum.
 			for _, list := range []corev1.ResourceList{item.Min, item.Max, item.Default, item.DefaultRequest, item.MaxLimitRequestRatio} {
 				for name := range list {
 					requests[name] = larger(requests[name], item.Min[name])
@@ -35,7 +37,8 @@ func HolderResources(configured corev1.ResourceRequirements, ranges []corev1.Lim
 	}
 	for name, request := range requests {
 		// A limit of zero means none, except for ephemeral storage: kubelet would evict the Pod.
-		if _, ok := limits[name]; !ok && (!request.IsZero() || hasRatio[name] || name == corev1.ResourceEphemeralStorage) {
+		needsLimit := !request.IsZero() || hasRatio[name] || name == corev1.ResourceEphemeralStorage
+		if _, isConfigured := limits[name]; needsLimit && !isConfigured {
 			limits[name] = sufficient[name]
 		}
 		limits[name] = larger(limits[name], request)

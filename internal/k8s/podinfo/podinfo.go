@@ -35,11 +35,14 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 		Containers:      RunningContainers(p.Status),
 		SecurityContext: securityContext(p.Spec, volume),
 		RuntimeClass:    ptr.Deref(p.Spec.RuntimeClassName, ""),
-		HostUsers:       p.Spec.HostUsers == nil || *p.Spec.HostUsers,
+		HostUsers:       ptr.Deref(p.Spec.HostUsers, true),
+		ServiceAccount:  p.Spec.ServiceAccountName,
+
+		SnapshotRequests: Annotation(p, names.SnapshotRequests),
+		SnapshotStatus:   Annotation(p, names.SnapshotStatus),
+		HolderProblems:   Annotation(p, names.HolderProblems),
+		Reserve:          Annotation(p, names.Reserve),
 	}
-	pod.SnapshotRequests, pod.SnapshotStatus = Annotation(p, names.SnapshotRequests), Annotation(p, names.SnapshotStatus)
-	pod.HolderProblems, pod.ServiceAccount = Annotation(p, names.HolderProblems), p.Spec.ServiceAccountName
-	pod.Reserve = Annotation(p, names.Reserve)
 	for _, c := range p.Spec.Containers {
 		pod.EphemeralStorage += c.Resources.Requests.StorageEphemeral().Value()
 	}
@@ -48,24 +51,27 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 	}
 	if p.DeletionTimestamp != nil {
 		pod.Terminating = true
-		pod.GracePeriod = time.Duration(min(ptr.Deref(p.DeletionGracePeriodSeconds, 0), math.MaxInt32)) * time.Second // avoid overflow
+		seconds := min(ptr.Deref(p.DeletionGracePeriodSeconds, 0), math.MaxInt32) // More could overflow a Duration.
+		pod.GracePeriod = time.Duration(seconds) * time.Second
 	}
 	_, pod.Mirror = p.Annotations[corev1.MirrorPodAnnotationKey]
 	for _, c := range containers(p) {
 		for _, m := range c.mounts {
+			allowedByRuntime := pod.HostUsers || m.ReadOnly // see plan.Pod.Unsupported
+			isSupported := propagates(m) && allowedByRuntime
 			switch {
 			case m.Name != volume:
 				if !slices.Contains(pod.OtherMountPaths, m.MountPath) {
 					pod.OtherMountPaths = append(pod.OtherMountPaths, m.MountPath)
 				}
-			case !c.ephemeral || propagates(m) && (pod.HostUsers || m.ReadOnly):
+			case !c.ephemeral || isSupported:
 				pod.VolumeMounts = append(pod.VolumeMounts, plan.VolumeMount{
 					Container:       c.name,
 					ContainerID:     c.id,
 					Init:            c.init,
 					Sidecar:         c.sidecar,
 					Path:            m.MountPath,
-					SubPath:         m.SubPath != "" || m.SubPathExpr != "",
+					SubPath:         hasSubPath(m),
 					ReadOnly:        m.ReadOnly,
 					HostToContainer: propagates(m),
 				})
@@ -83,7 +89,8 @@ func securityContext(spec corev1.PodSpec, volume string) plan.SecurityContext {
 	for _, c := range spec.Containers {
 		if slices.ContainsFunc(c.VolumeMounts, func(m corev1.VolumeMount) bool { return m.Name == volume }) {
 			own := ptr.Deref(c.SecurityContext.DeepCopy(), corev1.SecurityContext{})
-			ids.RunAsUser, ids.RunAsGroup = cmp.Or(own.RunAsUser, ids.RunAsUser), cmp.Or(own.RunAsGroup, ids.RunAsGroup)
+			ids.RunAsUser = cmp.Or(own.RunAsUser, ids.RunAsUser)
+			ids.RunAsGroup = cmp.Or(own.RunAsGroup, ids.RunAsGroup)
 			break
 		}
 	}
@@ -137,10 +144,13 @@ func runningIDs(statuses []corev1.ContainerStatus) map[string]string {
 	return ids
 }
 
+// propagates reports whether mounts that the node makes beneath a volume reach the container.
 func propagates(m corev1.VolumeMount) bool {
-	return m.MountPropagation != nil &&
-		(*m.MountPropagation == corev1.MountPropagationHostToContainer || *m.MountPropagation == corev1.MountPropagationBidirectional)
+	mode := ptr.Deref(m.MountPropagation, corev1.MountPropagationNone)
+	return mode == corev1.MountPropagationHostToContainer || mode == corev1.MountPropagationBidirectional
 }
+
+func hasSubPath(m corev1.VolumeMount) bool { return m.SubPath != "" || m.SubPathExpr != "" }
 
 // gatewayVolume returns the emptyDir with that name, or nil. The agent must not publish on a volume
 // of any other type.

@@ -37,8 +37,12 @@ func RunningContainers(st corev1.PodStatus) []string {
 func NodeLost(st corev1.PodStatus) bool {
 	var unready, containersReady bool
 	for _, c := range st.Conditions {
-		unready = unready || c.Type == corev1.PodReady && c.Status == corev1.ConditionFalse && c.Reason != "ReadinessGatesNotReady"
-		containersReady = containersReady || c.Type == corev1.ContainersReady && c.Status == corev1.ConditionTrue
+		switch {
+		case c.Type == corev1.PodReady && c.Status == corev1.ConditionFalse && c.Reason != "ReadinessGatesNotReady":
+			unready = true
+		case c.Type == corev1.ContainersReady && c.Status == corev1.ConditionTrue:
+			containersReady = true
+		}
 	}
 	return unready && containersReady
 }

@@ -59,7 +59,8 @@ func patchFor(p *corev1.Pod, names grant.Names, grants *string) []byte {
 	}
 	change := map[string]string{"op": "remove", "path": path(names.Mounts)}
 	if grants != nil {
-		change["op"], change["value"] = "replace", *grants
+		change["op"] = "replace"
+		change["value"] = *grants
 	}
 	patch, _ := json.Marshal([]map[string]string{ // strings cannot fail
 		{"op": "test", "path": "/metadata/uid", "value": string(p.UID)},
@@ -75,7 +76,7 @@ func patchFor(p *corev1.Pod, names grant.Names, grants *string) []byte {
 func update(ctx context.Context, pods Pods, p *corev1.Pod, names grant.Names, grants *string) (*corev1.Pod, error) {
 	current, err := pods.Get(ctx, p.Name, metav1.GetOptions{})
 	if err != nil {
-		return nil, fmt.Errorf("read the Pod, after the API server refused a patch: %w", err)
+		return nil, fmt.Errorf("reading the Pod, after the API server refused a patch: %w", err)
 	}
 	text, hasGrant := current.Annotations[names.Mounts]
 	if current.UID != p.UID || !hasGrant || text != p.Annotations[names.Mounts] {
@@ -86,11 +87,12 @@ func update(ctx context.Context, pods Pods, p *corev1.Pod, names grant.Names, gr
 	if grants != nil {
 		current.Annotations[names.Mounts] = *grants
 	}
-	// One empty entry resets the list, so that the agent's patches work again, and it can report the unmount.
+	// One empty entry makes the API server reset managedFields. The agent's patches then work again, so that it can
+	// report the unmount.
 	current.ManagedFields = []metav1.ManagedFieldsEntry{{}}
 	written, err := pods.Update(ctx, current, metav1.UpdateOptions{})
 	if err != nil {
-		return nil, fmt.Errorf("update the Pod, after the API server refused a patch: %w", err)
+		return nil, fmt.Errorf("updating the Pod, after the API server refused a patch: %w", err)
 	}
 	return written, nil
 }
