@@ -33,7 +33,7 @@ func refusalsAreExplained(t *testing.T, w *holderWorld) {
 		{claimMount("missing"), grant.CodeVolumeRefused, "does not exist|not found"},
 		{claimMount("elsewhere"), grant.CodeVolumeRefused, "node-2"},
 		{claimMount("disk"), grant.CodeVolumeRefused, "attach"},
-		{claimMount("shared-again"), grant.CodeVolumeRefused, "shared filesystem of Node Mounts"},
+		{claimMount("shared-again"), grant.CodeVolumeRefused, "shared volume of Node Mounts"},
 		{claimMount("broken"), grant.CodeHolderFailed, "no such volume"},
 		{imageMount(registryHost+"/tools:absent", "absent", grant.ReadOnly), grant.CodePullFailed, "not found"},
 		{imageMount(artifact, "artifact", grant.ReadOnly), grant.CodeInvalidSource, "OCI artifact"},

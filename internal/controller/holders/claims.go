@@ -21,7 +21,7 @@ import (
 // selectedNodeAnnotation is set by the scheduler to the node for which a claim is provisioned.
 const selectedNodeAnnotation = "volume.kubernetes.io/selected-node"
 
-// admitClaim completes the demand for a claim, or sets c.blocked if the claim must have no holder.
+// admitClaim completes the demand for a PersistentVolumeClaim, or sets c.blocked if the claim must have no holder.
 func (c *reconciliation) admitClaim(ctx context.Context, d *demand) (err error) {
 	claim := c.cachedClaim(c.key.Namespace, c.key.Source())
 	if claim == nil { // it may have been created together with the grant
@@ -29,18 +29,23 @@ func (c *reconciliation) admitClaim(ctx context.Context, d *demand) (err error) 
 		if apierrors.IsNotFound(err) {
 			c.blocked = refused("the PersistentVolumeClaim %s does not exist in the namespace %s: create it, or correct the source", c.key.Name, c.key.Namespace)
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return fmt.Errorf("reading the claim: %w", err)
 		}
 	}
 	d.claim = claim
 	c.blocked, err = c.checkClaim(ctx, claim)
-	if err != nil || c.blocked.Code != "" || !isExclusive(claim) {
+	if err != nil {
 		return err
+	}
+	if c.blocked.exists() || !isExclusive(claim) {
+		return nil
 	}
 	return c.assignExclusive(ctx, d)
 }
 
+// checkClaim returns why a claim must have no holder on the key's node, or not yet.
 func (c *reconciliation) checkClaim(ctx context.Context, claim *corev1.PersistentVolumeClaim) (obstacle, error) {
 	switch {
 	case claim.Namespace == c.ReleaseNamespace && slices.Contains(c.SharedVolumeClaims, claim.Name):
@@ -53,18 +58,19 @@ func (c *reconciliation) checkClaim(ctx context.Context, claim *corev1.Persisten
 		return refused("the claim %s has the volumeMode Block: use a claim with a filesystem", claim.Name), nil
 	case claim.Spec.VolumeName == "":
 		return c.checkUnbound(ctx, claim)
-	case c.current != nil && c.accepted == claim.UID:
+	case c.current != nil && c.accepted == claim.UID: // Its volume was checked for the current holder.
 		return obstacle{}, nil
 	}
 	volume, err := c.API.CoreV1().PersistentVolumes().Get(ctx, claim.Spec.VolumeName, metav1.GetOptions{})
 	if apierrors.IsNotFound(err) {
 		return refused("the PersistentVolume %s of the claim %s does not exist: create it, or use another claim", claim.Spec.VolumeName, claim.Name), nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return obstacle{}, fmt.Errorf("reading the claim's volume: %w", err)
 	}
 	why, err := c.checkVolume(ctx, volume)
 	switch {
-	case err != nil || why.Code != "":
+	case err != nil || why.exists():
 		return why, err
 	case claim.Status.Phase != corev1.ClaimBound && c.current == nil:
 		return c.explainUnbound(claim), nil
@@ -82,11 +88,13 @@ func (c *reconciliation) checkUnbound(ctx context.Context, claim *corev1.Persist
 	class, err := c.API.StorageV1().StorageClasses().Get(ctx, storageClassOf(claim), metav1.GetOptions{})
 	if apierrors.IsNotFound(err) { // the name may still match that of a static volume
 		return c.explainUnbound(claim), nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return obstacle{}, fmt.Errorf("reading the claim's StorageClass: %w", err)
 	}
-	// A provisioner without a CSIDriver need not be a CSI driver at all.
-	if why, err := c.checkDriver(ctx, class.Provisioner, isDiskProvisioner(class.Provisioner)); err != nil || why.Code != "" {
+	// A provisioner without a CSIDriver need not be a CSI driver at all, so it is refused only if it is known to attach.
+	attachesByDefault := isDiskProvisioner(class.Provisioner)
+	if why, err := c.checkDriver(ctx, class.Provisioner, attachesByDefault); err != nil || why.exists() {
 		return why, err
 	}
 	if node := claim.Annotations[selectedNodeAnnotation]; node != "" && node != c.key.Node {
@@ -100,15 +108,16 @@ func (c *reconciliation) checkUnbound(ctx context.Context, claim *corev1.Persist
 	return obstacle{}, nil
 }
 
-// assignExclusive gives a ReadWriteOncePod claim to one tenant. The tenants may have different keys, so the
-// choice depends only on what all reconciles see.
+// assignExclusive gives a ReadWriteOncePod claim to one tenant, the owner, and excludes the key's other tenants. The
+// tenants of a claim may have different keys, which are reconciled independently, so the choice depends only on what
+// all those reconciles see.
 func (c *reconciliation) assignExclusive(ctx context.Context, d *demand) error {
 	candidates, err := c.tenantsOf(ctx, c.key.Namespace, c.key.Source())
 	if err != nil {
 		return err
 	}
-	others := without(c.holdersOf(c.key.Namespace, c.key.Source()), func(h *corev1.Pod) bool { return h.Labels[holder.Label] == c.id })
-	holders := without(slices.Concat(c.all, others), podinfo.IsFinished)
+	ofOtherKeys := without(c.holdersOf(c.key.Namespace, c.key.Source()), func(h *corev1.Pod) bool { return h.Labels[holder.Label] == c.id })
+	holders := without(slices.Concat(c.all, ofOtherKeys), podinfo.IsFinished)
 	slices.SortFunc(holders, byProgress)
 	owner := c.ownerOf(candidates, holders)
 
@@ -118,23 +127,38 @@ func (c *reconciliation) assignExclusive(ctx context.Context, d *demand) error {
 	for _, tenant := range c.tenants {
 		if tenant.UID == owner.UID {
 			d.owner = owner.UID
-		} else if !podinfo.IsTerminating(tenant) {
-			if taken.Code == "" {
-				taken = c.explainInUse(ctx, append(holders, owner)[0], refused("the claim %s is ReadWriteOncePod, and the Pod %s uses it", c.key.Name, owner.Name),
-					"revoke it there, or delete that Pod", podinfo.IsTerminating(owner))
-			}
-			c.excluded[tenant.UID] = taken
+			continue
 		}
+		if podinfo.IsTerminating(tenant) {
+			continue
+		}
+		if !taken.exists() {
+			taken = c.explainTaken(ctx, owner, holders)
+		}
+		c.excluded[tenant.UID] = taken
 	}
-	if len(holders) > 0 && holders[0] != c.current { // the scheduler would hold back a second one, or preempt the first
-		d.busy = c.explainInUse(ctx, holders[0], refused("the claim %s is ReadWriteOncePod, and its previous holder has not ended", c.key.Name),
-			"unmount it from the Pod that had it, and close its files there", true)
+	// The scheduler would hold back a second holder, or preempt the first.
+	if len(holders) > 0 && holders[0] != c.current {
+		cause := refused("the claim %s is ReadWriteOncePod, and its previous holder has not ended", c.key.Name).asTransient()
+		d.busy = c.explainInUse(ctx, holders[0], cause, "unmount it from the Pod that had it, and close its files there")
 	}
 	return nil
 }
 
-// ownerOf returns the tenant that has a holder, or else the one that still has the mount of a killed holder, or else
-// the oldest one that is not ending, or else an empty Pod.
+// explainTaken explains to the other tenants of a ReadWriteOncePod claim that owner has it.
+func (c *reconciliation) explainTaken(ctx context.Context, owner *corev1.Pod, holders []*corev1.Pod) obstacle {
+	cause := refused("the claim %s is ReadWriteOncePod, and the Pod %s uses it", c.key.Name, owner.Name)
+	cause.transient = podinfo.IsTerminating(owner)
+	user := owner
+	if len(holders) > 0 {
+		user = holders[0]
+	}
+	return c.explainInUse(ctx, user, cause, "revoke it there, or delete that Pod")
+}
+
+// ownerOf chooses the tenant that gets a ReadWriteOncePod claim. In order of preference, that is the one that has a
+// holder, the one that still has the mount of a killed holder, or the oldest one that is not terminating. If there is
+// none, it returns an empty Pod.
 func (c *reconciliation) ownerOf(tenants, holders []*corev1.Pod) *corev1.Pod {
 	for _, h := range holders {
 		if i := slices.IndexFunc(tenants, func(t *corev1.Pod) bool { return string(t.UID) == h.Annotations[holder.TenantAnnotation] }); i >= 0 {
@@ -150,6 +174,7 @@ func (c *reconciliation) ownerOf(tenants, holders []*corev1.Pod) *corev1.Pod {
 	return &corev1.Pod{}
 }
 
+// hasClaimMounted reports whether a tenant's current status lists a mount of the key's claim.
 func (c *reconciliation) hasClaimMounted(tenant *corev1.Pod) bool {
 	set := grant.Decode(tenant.Annotations[c.Names.Mounts])
 	status, _ := grant.DecodeStatus(tenant.Annotations[c.Names.Ready])
@@ -159,8 +184,8 @@ func (c *reconciliation) hasClaimMounted(tenant *corev1.Pod) bool {
 	})
 }
 
-// predates reports whether a holder has the volume of an earlier claim of the same name. That one can be deleted
-// under it once its finalizer has been removed.
+// predates reports whether a holder is older than a claim, and so has the volume of an earlier claim of the same name.
+// A claim can be deleted while a holder uses it, if its finalizer is removed.
 func predates(h *corev1.Pod, claim *corev1.PersistentVolumeClaim) bool {
 	return h.CreationTimestamp.Before(&claim.CreationTimestamp)
 }
@@ -172,7 +197,11 @@ func (c *reconciliation) excludesOtherNodes(ctx context.Context, claim *corev1.P
 		return false
 	}
 	volume, err := c.API.CoreV1().PersistentVolumes().Get(ctx, claim.Spec.VolumeName, metav1.GetOptions{})
-	return err != nil || volume.Spec.Local == nil && volume.Spec.HostPath == nil
+	if err != nil {
+		return true
+	}
+	isOnNode := volume.Spec.Local != nil || volume.Spec.HostPath != nil
+	return !isOnNode
 }
 
 func isReadOnly(claim *corev1.PersistentVolumeClaim) bool {

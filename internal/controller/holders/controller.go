@@ -6,14 +6,16 @@
 //   - problemReconciler writes those reasons into a tenant's annotation. It is separate so that the annotation,
 //     which covers several keys, has a single writer.
 //
+// A tenant is a Pod whose grant needs a holder.
+//
 // A holder is always deleted with a grace period of weeks. It then runs on while the agent has it pinned, so no
 // decision of this package takes a volume from under a mount.
 //
-// What is kept in memory only delays things: after a restart, the linger and the backoff start again.
+// The state in memory affects only timing: after a restart, an idle holder lingers again and the backoff starts again.
 package holders
 
 import (
-	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -117,12 +119,13 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) (Usage, error) {
 	s.creations.byID = map[string]creation{}
 	metric := telemetry.HoldersMetric()
 	gauge := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: metric.Name, Help: metric.Help}, metric.Labels)
-	err = errors.Join(
-		cfg.Pods.AddIndex(tenantIndex, s.indexTenant),
-		s.addInformers(),
-		cfg.Metrics.Register(gauge),
-	)
-	if err != nil {
+	if err := cfg.Metrics.Register(gauge); err != nil {
+		return Usage{}, fmt.Errorf("registering the metric of holders: %w", err)
+	}
+	if err := cfg.Pods.AddIndex(tenantIndex, s.indexTenant); err != nil {
+		return Usage{}, err
+	}
+	if err := s.addInformers(); err != nil {
 		return Usage{}, err
 	}
 
@@ -136,10 +139,13 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) (Usage, error) {
 		WatchesRawSource(source.Channel(s.outdated, &handler.EnqueueRequestForObject{}))
 	cfg.Pods.Watch(problems, &handler.EnqueueRequestForObject{})
 
-	return Usage{s.holders, s}, errors.Join(
-		keys.Complete(informers.OnceSynced(&holderReconciler{shared: s, gauge: gauge}, cfg.Pods, cfg.Bindings, s.holders)),
-		problems.Complete(informers.OnceSynced(&problemReconciler{s}, cfg.Pods)),
-	)
+	if err := keys.Complete(informers.OnceSynced(&holderReconciler{shared: s, gauge: gauge}, cfg.Pods, cfg.Bindings, s.holders)); err != nil {
+		return Usage{}, fmt.Errorf("registering the reconciler of holders: %w", err)
+	}
+	if err := problems.Complete(informers.OnceSynced(&problemReconciler{s}, cfg.Pods)); err != nil {
+		return Usage{}, fmt.Errorf("registering the reconciler of holder problems: %w", err)
+	}
+	return Usage{s.holders, s}, nil
 }
 
 // options caps the retry backoff, so that work resumes soon after an outage of the API server.

@@ -17,11 +17,26 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 )
 
+// This file turns what the API server, the scheduler and kubelet report into a message with a remedy. They give most
+// causes only as text, so it has to match their wording. Text that is not recognized gets a general remedy.
+
 // obstacle is why a tenant has no running holder. The zero value means that none is known.
 type obstacle struct {
 	holder.Problem
 	// transient is true if it normally ends by itself. It is then reported only after Config.WaitTimeout.
 	transient bool
+}
+
+func (o obstacle) exists() bool { return o.Code != "" }
+
+func (o obstacle) asTransient() obstacle {
+	o.transient = true
+	return o
+}
+
+// mentions reports whether text contains one of the phrases.
+func mentions(text string, phrases ...string) bool {
+	return slices.ContainsFunc(phrases, func(phrase string) bool { return strings.Contains(text, phrase) })
 }
 
 func newObstacle(code grant.Code, format string, args ...any) obstacle {
@@ -41,20 +56,32 @@ const needsImageVolumes = "the kind image needs the Kubernetes feature ImageVolu
 // isRejection reports whether the API server refused a holder, as opposed to being busy or unreachable. A
 // webhook chooses its own status code, and one that cannot be called causes an internal error.
 func isRejection(err error) bool {
-	_, responded := errors.AsType[*apierrors.StatusError](err)
-	return responded && !apierrors.IsAlreadyExists(err) && !apierrors.IsConflict(err) && !apierrors.IsTooManyRequests(err) &&
-		!apierrors.IsTimeout(err) && !apierrors.IsServerTimeout(err) && !apierrors.IsServiceUnavailable(err) &&
-		(!apierrors.IsInternalError(err) || strings.Contains(err.Error(), "webhook"))
+	if _, responded := errors.AsType[*apierrors.StatusError](err); !responded {
+		return false
+	}
+	lostRace := apierrors.IsAlreadyExists(err) || apierrors.IsConflict(err)
+	isBusy := apierrors.IsTooManyRequests(err) || apierrors.IsServiceUnavailable(err)
+	timedOut := apierrors.IsTimeout(err) || apierrors.IsServerTimeout(err)
+	if lostRace || isBusy || timedOut {
+		return false
+	}
+	return !apierrors.IsInternalError(err) || mentions(err.Error(), "webhook")
+}
+
+// rejectsTolerations reports whether admission refused a holder because of its tolerations.
+func rejectsTolerations(err error) bool {
+	return isRejection(err) && mentions(strings.ToLower(err.Error()), "tolerat")
 }
 
 func explainRejection(err error, key holder.Key) obstacle {
-	text, remedy := err.Error(), "allow holders in this namespace, or adapt them with the chart's holders values"
+	text := err.Error()
+	remedy := "allow holders in this namespace, or adapt them with the chart's holders values"
 	switch {
-	case strings.Contains(text, "quota"):
+	case mentions(text, "quota"):
 		remedy = "raise the ResourceQuota, or change the chart's holders.resources"
-	case key.Kind == grant.KindImage && (strings.Contains(text, "spec.volumes[") || strings.Contains(text, "volumeMounts[") || strings.Contains(text, "volume type")):
+	case key.Kind == grant.KindImage && mentions(text, "spec.volumes[", "volumeMounts[", "volume type"):
 		remedy = needsImageVolumes
-	case key.Kind == grant.KindImage && strings.Contains(text, "-holder-spec"): // the chart's policy sees the Pod without its image volume
+	case key.Kind == grant.KindImage && mentions(text, "-holder-spec"): // the chart's policy sees the Pod without its image volume
 		remedy = "otherwise the API server dropped its image volume: " + needsImageVolumes
 	}
 	return failed("the API server refused the holder Pod: %s; %s", quote(text), remedy)
@@ -98,47 +125,53 @@ func (c *reconciliation) explainPending(ctx context.Context, h *corev1.Pod, clai
 	}
 	if e := c.lastWarning(h, "FailedMount", "FailedAttachVolume"); e != nil {
 		why, moving := explainMountFailure(e)
-		others := without(c.holdersOf(h.Namespace, c.key.Source()), func(o *corev1.Pod) bool { return o.Spec.NodeName == h.Spec.NodeName || !isRunning(o) })
-		if moving && len(others) > 0 {
-			return c.explainInUse(ctx, slices.MinFunc(others, byAge), failed("the claim %s is attached to another node", c.key.Name), "revoke it from the Pods there, and close its files", true)
+		onOtherNodes := without(c.holdersOf(h.Namespace, c.key.Source()), func(o *corev1.Pod) bool { return o.Spec.NodeName == h.Spec.NodeName || !isRunning(o) })
+		if moving && len(onOtherNodes) > 0 {
+			cause := failed("the claim %s is attached to another node", c.key.Name).asTransient()
+			return c.explainInUse(ctx, slices.MinFunc(onOtherNodes, byAge), cause, "revoke it from the Pods there, and close its files")
 		}
 		return why
 	}
 	return obstacle{}
 }
 
-// explainMountFailure also reports whether the volume is still attached elsewhere, which is normal for some seconds
-// whenever a claim moves to another node.
+// explainMountFailure explains an event about a volume that cannot be mounted. moving is true if the volume is still
+// attached elsewhere, which is normal for some seconds whenever a claim moves to another node.
 func explainMountFailure(e *corev1.Event) (why obstacle, moving bool) {
 	why = failed("kubelet cannot mount the volume: %s; check the PersistentVolume and its driver on the node", quote(e.Reason, e.Message))
-	moving = strings.Contains(e.Message, "Multi-Attach") || strings.Contains(e.Message, "Waiting for detach")
+	moving = mentions(e.Message, "Multi-Attach", "Waiting for detach")
 	// The node authorizer may learn of a new Pod after kubelet has asked for its claim, volume or Secret. kubelet retries.
-	why.transient = moving || strings.Contains(e.Message, "no relationship found between node")
+	authorizerIsBehind := mentions(e.Message, "no relationship found between node")
+	why.transient = moving || authorizerIsBehind
 	return why, moving
 }
 
-// explainInUse adds to a cause which Pod has the claim, where, and what to do. That is usually a holder.
-func (c *reconciliation) explainInUse(ctx context.Context, user *corev1.Pod, cause obstacle, remedy string, transient bool) obstacle {
+// explainInUse adds to a cause which Pod uses the claim, on which node, and what to do. That user is usually a holder.
+// If its node is down, the claim is not released without an administrator, so the result is never transient.
+func (c *reconciliation) explainInUse(ctx context.Context, user *corev1.Pod, cause obstacle, remedy string) obstacle {
 	c.requeueAt(c.now.Add(pollInterval))
 	if node, err := c.node(ctx, user.Spec.NodeName); err == nil && isDown(node) {
-		remedy, transient = "that node is not ready; once it is powered off, delete the Node or give it the taint "+corev1.TaintNodeOutOfService+":NoExecute", false
+		remedy = "that node is not ready; once it is powered off, delete the Node or give it the taint " + corev1.TaintNodeOutOfService + ":NoExecute"
+		cause.transient = false
 	}
-	cause.Message, cause.transient = fmt.Sprintf("%s (%s, on the node %s): %s", cause.Message, user.Name, cmp.Or(user.Spec.NodeName, "of its tenant"), remedy), transient
+	cause.Message = fmt.Sprintf("%s (%s, on the node %s): %s", cause.Message, user.Name, cmp.Or(user.Spec.NodeName, "of its tenant"), remedy)
 	return cause
 }
 
 func (c *reconciliation) explainUnscheduled(h *corev1.Pod, claim *corev1.PersistentVolumeClaim) obstacle {
 	scheduled := condition(h, corev1.PodScheduled)
-	// The scheduler's view of a claim may be behind ours.
-	aboutClaim := strings.Contains(strings.ToLower(scheduled.Message), "persistentvolumeclaim")
+	// The scheduler's cache may be behind ours, so what it reports about a claim may be outdated.
+	aboutClaim := mentions(strings.ToLower(scheduled.Message), "persistentvolumeclaim")
 	if scheduled.Reason == corev1.PodReasonUnschedulable && !aboutClaim {
-		reason, remedy := schedulerReason(scheduled.Message), "make room on the node"
+		reason := schedulerReason(scheduled.Message)
+		remedy := "make room on the node"
 		switch {
 		case reason == "": // the holder's own affinity matches the node
-			reason, remedy = "it does not match the node selector that admission has added", "correct the node's labels or the namespace's selector"
-		case strings.Contains(reason, "persistent volumes"):
+			reason = "it does not match the node selector that admission has added"
+			remedy = "correct the node's labels or the namespace's selector"
+		case mentions(reason, "persistent volumes"):
 			remedy = "create a PersistentVolume for the claim there"
-		case strings.Contains(reason, "taint"), strings.Contains(reason, "unschedulable"):
+		case mentions(reason, "taint", "unschedulable"):
 			remedy = "allow holders to tolerate all taints"
 		}
 		why := failed("the holder Pod cannot be scheduled on the node %s: %s; %s, or use a Pod on another node", c.key.Node, reason, remedy)
@@ -148,19 +181,15 @@ func (c *reconciliation) explainUnscheduled(h *corev1.Pod, claim *corev1.Persist
 	if claim != nil && claim.Status.Phase != corev1.ClaimBound {
 		return c.explainUnbound(claim)
 	}
-	why := failed("the holder Pod has not been scheduled on the node %s: %s; check the scheduler, and which Pods use the volume",
-		c.key.Node, cmp.Or(schedulerReason(scheduled.Message), "no reason is given"))
-	why.transient = true
-	return why
+	return failed("the holder Pod has not been scheduled on the node %s: %s; check the scheduler, and which Pods use the volume",
+		c.key.Node, cmp.Or(schedulerReason(scheduled.Message), "no reason is given")).asTransient()
 }
 
 func (c *reconciliation) explainUnbound(claim *corev1.PersistentVolumeClaim) obstacle {
 	if e := c.lastWarning(claim, "ProvisioningFailed", "VolumeMismatch", "FailedBinding"); e != nil {
 		return failed("the claim %s gets no volume: %s; check its StorageClass and provisioner", claim.Name, quote(e.Reason, e.Message))
 	}
-	why := failed("the claim %s is still not bound: `kubectl describe pvc %s -n %s` shows what it waits for", claim.Name, claim.Name, claim.Namespace)
-	why.transient = true
-	return why
+	return failed("the claim %s is still not bound: `kubectl describe pvc %s -n %s` shows what it waits for", claim.Name, claim.Name, claim.Namespace).asTransient()
 }
 
 // pullBackOff matches what kubelet puts before the last pull's error while it backs off.
@@ -176,7 +205,7 @@ func (c *reconciliation) explainWaiting(h *corev1.Pod, waiting *corev1.Container
 		return failed("kubelet cannot start the holder's container: %s; %s", quote(waiting.Reason, waiting.Message), remedy)
 	}
 	cause := quote(pullBackOff.ReplaceAllString(waiting.Message, ""))
-	if cause == "" && c.pending.Code != "" { // an older kubelet does not repeat the error
+	if cause == "" && c.pending.exists() { // an older kubelet does not repeat the error
 		return c.pending
 	}
 	cause = cmp.Or(cause, waiting.Reason)
@@ -186,14 +215,19 @@ func (c *reconciliation) explainWaiting(h *corev1.Pod, waiting *corev1.Container
 	return newObstacle(grant.CodePullFailed, "kubelet cannot pull %s: %s; check the reference and the Pod's imagePullSecrets", c.key.Name, cause)
 }
 
-// isAboutOwnImage tells the two images of a holder apart: kubelet reports both as the container's reason. The
-// runtime may have added a registry or a tag, and one repository's name may contain the other's.
+// isAboutOwnImage reports whether a pull error is about the holder's own image and not that of its volume: kubelet
+// reports both as the container's reason. The runtime may have added a registry or a tag, and one repository's name may
+// contain the other's.
 func isAboutOwnImage(message, own, volume string) bool {
 	repository := func(reference string) string { return strings.TrimSuffix(grant.PinImage(reference, ""), "@") }
 	if repository(own) != repository(volume) {
-		own, volume = repository(own), repository(volume)
+		own = repository(own)
+		volume = repository(volume)
 	}
-	return strings.Contains(message, own) && (!strings.Contains(message, volume) || len(own) > len(volume))
+	if mentions(message, own) && mentions(message, volume) {
+		return len(own) > len(volume) // The shorter name is then only part of the longer one.
+	}
+	return mentions(message, own)
 }
 
 func condition(p *corev1.Pod, kind corev1.PodConditionType) corev1.PodCondition {
@@ -210,11 +244,18 @@ func condition(p *corev1.Pod, kind corev1.PodConditionType) corev1.PodCondition 
 func (s *shared) lastWarning(o client.Object, reasons ...string) (last *corev1.Event) {
 	for _, found := range s.warnings.Find(o.GetNamespace(), string(o.GetUID())) {
 		e := found.(*corev1.Event)
-		if slices.Contains(reasons, e.Reason) && (last == nil || cmp.Or(e.CreationTimestamp.Compare(last.CreationTimestamp.Time), strings.Compare(e.Name, last.Name)) > 0) {
+		if !slices.Contains(reasons, e.Reason) {
+			continue
+		}
+		if last == nil || isNewer(e, last) {
 			last = e
 		}
 	}
 	return last
+}
+
+func isNewer(a, b *corev1.Event) bool {
+	return cmp.Or(a.CreationTimestamp.Compare(b.CreationTimestamp.Time), strings.Compare(a.Name, b.Name)) > 0
 }
 
 // maxQuote limits the text of another component in a message, in characters.
@@ -234,16 +275,19 @@ var (
 
 // quote joins the parts of another component's report, and makes it stable and short.
 func quote(parts ...string) string {
-	text := noise.ReplaceAllString(strings.Join(slices.DeleteFunc(parts, func(p string) bool { return p == "" }), ": "), "")
+	parts = slices.DeleteFunc(parts, func(p string) bool { return p == "" })
+	text := noise.ReplaceAllString(strings.Join(parts, ": "), "")
 	text = identifiers.ReplaceAllStringFunc(text, func(id string) string {
 		if strings.HasPrefix(id, "sha256:") || strings.HasPrefix(id, "pvc-") { // these name the image or the volume
 			return id
 		}
 		return "…"
 	})
-	return truncate(strings.Trim(strings.Join(strings.Fields(text), " "), ".,; "))
+	oneLine := strings.Join(strings.Fields(text), " ")
+	return truncate(strings.Trim(oneLine, ".,; "))
 }
 
+// schedulerReason returns the part of the scheduler's message that is about the holder's node.
 func schedulerReason(message string) string {
 	return strings.TrimPrefix(quote(schedulerNoise.ReplaceAllString(message, "")), "1 ")
 }

@@ -45,7 +45,10 @@ func (u Usage) Count(ctx context.Context, namespace, user string) int {
 	return len(counted)
 }
 
-// accountIndex returns the value by which holders are found that have an account in holder.UserLabel or holder.PodLabel.
+// Each holder is charged to two accounts: the user and the Pod for which it was created, as holder.UserLabel and
+// holder.PodLabel record them. The user's limit applies if there is one, and otherwise the Pod's.
+
+// accountIndex returns the index value under which the holders of an account are found.
 func accountIndex(account string) string { return "account " + account }
 
 // creations holds the holders that are being created, by their key's ID, until the cache has them.
@@ -65,22 +68,36 @@ func (c *creations) end(id string) {
 	delete(c.byID, id)
 }
 
-// chargedTo returns the holders that were created for a user or a Pod, and those of them that are idle. It leaves
-// out the ones that serve only others, which the account can do nothing about.
+// chargedTo returns the holders that count against an account, and those of them that are idle. It leaves out the ones
+// that now serve only other accounts, because this account cannot end them.
 func (s *shared) chargedTo(ctx context.Context, namespace, account string) (counted, idle []*corev1.Pod) {
 	for _, h := range without(s.holdersOf(namespace, accountIndex(account)), podinfo.IsFinished) {
 		id := h.Labels[holder.Label]
 		tenants, _ := s.tenantsOf(ctx, namespace, id) // reads only the cache
-		if len(tenants) == 0 && h.DeletionTimestamp == nil {
+		switch {
+		case h.DeletionTimestamp != nil:
+			counted = append(counted, h)
+		case len(tenants) == 0:
+			counted = append(counted, h)
 			idle = append(idle, h)
-		}
-		if len(tenants) == 0 || h.DeletionTimestamp != nil || slices.ContainsFunc(tenants, func(p *corev1.Pod) bool {
-			return slices.ContainsFunc(s.needsOf(p), func(n need) bool { return (n.User == account || string(p.UID) == account) && n.key.ID() == id })
-		}) {
+		case s.isNeededBy(account, tenants, id):
 			counted = append(counted, h)
 		}
 	}
 	return counted, idle
+}
+
+// isNeededBy reports whether one of the tenants needs the key with this ID on behalf of an account.
+func (s *shared) isNeededBy(account string, tenants []*corev1.Pod, id string) bool {
+	for _, tenant := range tenants {
+		for _, n := range s.needsOf(tenant) {
+			isOfAccount := n.User == account || string(tenant.UID) == account
+			if isOfAccount && n.key.ID() == id {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // charge returns the accounts of the first tenant whose limit has room for a new holder. If there is none, it returns
@@ -93,7 +110,8 @@ func (c *reconciliation) charge(ctx context.Context, name string, tenants []*cor
 			if apierrors.IsNotFound(err) { // the entry is about to be revoked, or its binding to be replaced
 				c.requeueAt(c.now.Add(time.Second))
 				continue
-			} else if err != nil {
+			}
+			if err != nil {
 				return nil, fmt.Errorf("reading the limit on holders: %w", err)
 			}
 			next := creation{name: client.ObjectKey{Namespace: tenant.Namespace, Name: name}, pod: string(tenant.UID)}
@@ -101,68 +119,103 @@ func (c *reconciliation) charge(ctx context.Context, name string, tenants []*cor
 				next.user = access.UserID()
 			}
 			why, err := c.reserve(ctx, next, access, limit)
-			if why.Code == "" || err != nil {
-				return &next, err
+			if err != nil {
+				return nil, err
+			}
+			if !why.exists() {
+				return &next, nil
 			}
 			refusals[tenant.UID] = why
 		}
 	}
 	maps.Copy(refusals, c.excluded)
-	c.excluded, c.rejection = refusals, obstacle{}
+	c.excluded = refusals
+	c.rejection = obstacle{}
 	return nil, nil
 }
 
-// limitOf returns the user of an entry, and their limit.
+// limitOf returns the user of a grant entry, and that user's limit on holders. An entry that does not come from a
+// MountBinding has neither.
 func (c *reconciliation) limitOf(ctx context.Context, m grant.Mount) (v1alpha1.Access, int64, error) {
-	var o v1alpha1.MountBinding
-	var p v1alpha1.MountPolicy
-	var err error
+	var binding v1alpha1.MountBinding
 	if name := v1alpha1.OriginName(m.UID); name != "" {
-		err = c.pods.Get(ctx, client.ObjectKey{Namespace: c.key.Namespace, Name: name}, &o)
+		if err := c.pods.Get(ctx, client.ObjectKey{Namespace: c.key.Namespace, Name: name}, &binding); err != nil {
+			return v1alpha1.Access{}, 0, err
+		}
 	}
-	if o.Spec.UserName() != "" {
-		err = c.policies.Get(ctx, client.ObjectKey{Name: o.Spec.PolicyName()}, &p)
+	access := binding.Spec.Access
+	var p v1alpha1.MountPolicy
+	if access.UserName() != "" {
+		if err := c.policies.Get(ctx, client.ObjectKey{Name: access.PolicyName()}, &p); err != nil {
+			return v1alpha1.Access{}, 0, err
+		}
 	}
-	return o.Spec.Access, policy.Limits(&p, o.Spec.Access).Holders, err
+	return access, policy.Limits(&p, access).Holders, nil
 }
 
-// reserve records a creation if it is within the user's limit, or else the Pod's. If not, their idle holders yield.
-func (c *reconciliation) reserve(ctx context.Context, next creation, access v1alpha1.Access, limit int64) (why obstacle, err error) {
-	account, perPod := next.user, limit == policy.Unlimited
+// reserve records a creation if it is within the user's limit or, for a user without one, within the Pod's. Otherwise
+// it returns why not, and deletes the account's idle holders to make room for the next attempt.
+func (c *reconciliation) reserve(ctx context.Context, next creation, access v1alpha1.Access, limit int64) (obstacle, error) {
+	account := next.user
+	perPod := limit == policy.Unlimited
 	if perPod {
-		account, limit = next.pod, int64(c.MaxMountsPerPod)
+		account = next.pod
+		limit = int64(c.MaxMountsPerPod)
 	}
 	c.creations.mu.Lock()
 	counted, idle := c.chargedTo(ctx, next.name.Namespace, account)
-	used := len(counted)
-	for id, other := range c.creations.byID {
-		cached := slices.ContainsFunc(counted, func(h *corev1.Pod) bool { return h.Name == other.name.Name })
-		if !cached && id != c.id && other.name.Namespace == next.name.Namespace && (other.user == account || other.pod == account) {
-			used++
-		}
-	}
-	if int64(used) < limit {
+	used := len(counted) + c.uncachedCreationsLocked(next.name.Namespace, account, counted)
+	hasRoom := int64(used) < limit
+	if hasRoom {
 		c.creations.byID[c.id] = next
 	}
 	c.creations.mu.Unlock()
-	if int64(used) < limit {
+	if hasRoom {
 		return obstacle{}, nil
 	}
+
 	const remedy = "unmount other volumes or images, and close the files that are still open in unmounted ones"
-	why = newObstacle(grant.CodeLimitExceeded, "%s", policy.Exceeded(access, "holders", used, limit, remedy))
+	why := newObstacle(grant.CodeLimitExceeded, "%s", policy.Exceeded(access, "holders", used, limit, remedy))
 	if perPod {
 		why.Message = fmt.Sprintf("the Pod has %d holders, and agent.maxMountsPerPod is %d: %s", used, limit, remedy)
 	}
-	why.transient = len(idle) > 0 || slices.ContainsFunc(counted, func(h *corev1.Pod) bool {
-		grace := time.Duration(ptr.Deref(h.DeletionGracePeriodSeconds, 0)) * time.Second
-		return h.DeletionTimestamp != nil && c.now.Sub(h.DeletionTimestamp.Add(-grace)) < exitTime
-	})
-	c.requeueAt(c.now.Add(limitInterval))
+	why.transient = len(idle) > 0 || slices.ContainsFunc(counted, c.isAboutToExit)
 	if why.transient {
 		c.requeueAt(c.now.Add(exitInterval))
+	} else {
+		c.requeueAt(c.now.Add(limitInterval))
 	}
+	var errs []error
 	for _, h := range idle {
-		err = errors.Join(err, c.delete(ctx, h))
+		if err := c.delete(ctx, h); err != nil {
+			errs = append(errs, err)
+		}
 	}
-	return why, err
+	return why, errors.Join(errs...)
+}
+
+// uncachedCreationsLocked counts the holders of other keys that are being created for an account, and are not among
+// cached yet. The caller holds c.creations.mu.
+func (c *reconciliation) uncachedCreationsLocked(namespace, account string, cached []*corev1.Pod) (count int) {
+	for id, other := range c.creations.byID {
+		if id == c.id || other.name.Namespace != namespace {
+			continue
+		}
+		isOfAccount := other.user == account || other.pod == account
+		isCached := slices.ContainsFunc(cached, func(h *corev1.Pod) bool { return h.Name == other.name.Name })
+		if isOfAccount && !isCached {
+			count++
+		}
+	}
+	return count
+}
+
+// isAboutToExit reports whether a holder was deleted less than exitTime ago.
+func (c *reconciliation) isAboutToExit(h *corev1.Pod) bool {
+	if h.DeletionTimestamp == nil {
+		return false
+	}
+	grace := time.Duration(ptr.Deref(h.DeletionGracePeriodSeconds, 0)) * time.Second
+	deletedAt := h.DeletionTimestamp.Add(-grace) // The timestamp is the end of the grace period.
+	return c.now.Sub(deletedAt) < exitTime
 }

@@ -50,7 +50,8 @@ func (d demand) tenantAnnotation() string {
 func (d demand) gracePeriod(configured time.Duration) int64 {
 	seconds := int64(configured.Seconds())
 	for _, tenant := range d.tenants {
-		seconds = max(seconds, min(ptr.Deref(tenant.Spec.TerminationGracePeriodSeconds, 0), ownDeletionSeconds)+graceMarginSeconds)
+		ofTenant := min(ptr.Deref(tenant.Spec.TerminationGracePeriodSeconds, 0), ownDeletionSeconds)
+		seconds = max(seconds, ofTenant+graceMarginSeconds)
 	}
 	return seconds
 }

@@ -25,7 +25,8 @@ func (r *problemReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ct
 	if err := r.pods.Get(ctx, req.NamespacedName, &pod, client.UnsafeDisableDeepCopy); err != nil {
 		return ctrl.Result{}, client.IgnoreNotFound(err)
 	}
-	current, desired := r.reportedProblems(&pod), holder.Problems{}
+	current := r.reportedProblems(&pod)
+	desired := holder.Problems{}
 	for _, key := range r.keysOf(&pod) {
 		problem, known := r.states.problem(key.ID(), pod.UID)
 		if !known {
@@ -42,9 +43,10 @@ func (r *problemReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ct
 	// The UID cannot be changed, so the patch fails for another Pod of the same name.
 	patch, err := json.Marshal(map[string]any{"metadata": map[string]any{"uid": pod.UID, "annotations": map[string]*string{r.Names.HolderProblems: annotation}}})
 	if err != nil {
-		return ctrl.Result{}, err
+		return ctrl.Result{}, fmt.Errorf("encoding the annotation %s: %w", r.Names.HolderProblems, err)
 	}
-	if _, err := r.API.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, patch, metav1.PatchOptions{}); client.IgnoreNotFound(err) != nil {
+	_, err = r.API.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, patch, metav1.PatchOptions{})
+	if client.IgnoreNotFound(err) != nil {
 		return ctrl.Result{}, fmt.Errorf("writing the annotation %s: %w", r.Names.HolderProblems, err)
 	}
 	return ctrl.Result{}, nil

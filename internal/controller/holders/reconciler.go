@@ -67,19 +67,12 @@ func (r *holderReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctr
 			c.creations.end(c.id)
 		}
 	}()
-	err := c.pruneHolders(ctx)
-	switch {
-	case err != nil:
-	case len(c.tenants) == 0:
-		err = c.expire(ctx)
-	default:
-		c.idleSince = time.Time{}
-		err = c.serve(ctx)
-	}
-	if apierrors.IsForbidden(err) {
+	err := c.converge(ctx)
+	lacksPermission := apierrors.IsForbidden(err)
+	if lacksPermission {
 		c.blocked = failed("the controller lacks a permission: %s; run `node-mounts verify`", quote(err.Error()))
 	}
-	if err == nil || apierrors.IsForbidden(err) {
+	if err == nil || lacksPermission { // After any other error, the earlier problems stay until the retry.
 		c.publish(ctx)
 	}
 	r.count(c)
@@ -90,6 +83,18 @@ func (r *holderReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctr
 		r.states.forget(c.id)
 	}
 	return c.result, nil
+}
+
+// converge creates and deletes the key's holders.
+func (c *reconciliation) converge(ctx context.Context) error {
+	if err := c.pruneHolders(ctx); err != nil {
+		return err
+	}
+	if len(c.tenants) == 0 {
+		return c.expire(ctx)
+	}
+	c.idleSince = time.Time{}
+	return c.serve(ctx)
 }
 
 // load reads the key's tenants and holders.
@@ -103,19 +108,31 @@ func (c *reconciliation) load(ctx context.Context) (err error) {
 		c.key = keys[slices.IndexFunc(keys, func(k holder.Key) bool { return k.ID() == c.id })]
 	}
 	c.all = c.holdersOf(c.key.Namespace, c.id)
-	if c.created != "" && !c.hasHolderNamed(c.created) {
-		switch h, err := c.API.CoreV1().Pods(c.key.Namespace).Get(ctx, c.created, metav1.GetOptions{}); {
-		case err == nil && h.Labels[holder.Label] == c.id:
-			c.all = append(c.all, h)
-		case err == nil || apierrors.IsNotFound(err):
-			c.created = ""
-		default:
-			return fmt.Errorf("reading the new holder: %w", err)
-		}
-	} else {
-		c.created = ""
+	if err := c.loadCreated(ctx); err != nil {
+		return err
 	}
 	slices.SortFunc(c.all, byProgress)
+	return nil
+}
+
+// loadCreated adds the holder that was created last to c.all, if the cache does not have it yet. It clears c.created
+// once the cache has it, or if it does not exist.
+func (c *reconciliation) loadCreated(ctx context.Context) error {
+	if c.created == "" || c.hasHolderNamed(c.created) {
+		c.created = ""
+		return nil
+	}
+	h, err := c.API.CoreV1().Pods(c.key.Namespace).Get(ctx, c.created, metav1.GetOptions{})
+	switch {
+	case apierrors.IsNotFound(err):
+		c.created = ""
+	case err != nil:
+		return fmt.Errorf("reading the new holder: %w", err)
+	case h.Labels[holder.Label] != c.id: // Another Pod has the name.
+		c.created = ""
+	default:
+		c.all = append(c.all, h)
+	}
 	return nil
 }
 
@@ -138,7 +155,8 @@ func byProgress(a, b *corev1.Pod) int {
 }
 
 // pruneHolders sets c.current, and deletes the holders that have finished, are unusable or are duplicates.
-func (c *reconciliation) pruneHolders(ctx context.Context) (err error) {
+func (c *reconciliation) pruneHolders(ctx context.Context) error {
+	var errs []error
 	for _, h := range c.all {
 		switch {
 		case h.DeletionTimestamp != nil:
@@ -151,11 +169,14 @@ func (c *reconciliation) pruneHolders(ctx context.Context) (err error) {
 			c.current = h
 			continue
 		}
-		err = errors.Join(err, c.delete(ctx, h))
+		if err := c.delete(ctx, h); err != nil {
+			errs = append(errs, err)
+		}
 	}
-	return err
+	return errors.Join(errs...)
 }
 
+// recordFailure notes that a holder has failed, once per holder, and delays its replacement.
 func (c *reconciliation) recordFailure(h *corev1.Pod, why obstacle) {
 	if c.failed == h.UID {
 		return
@@ -163,7 +184,7 @@ func (c *reconciliation) recordFailure(h *corev1.Pod, why obstacle) {
 	if c.now.Sub(h.CreationTimestamp.Time) > 2*maxBackoff {
 		c.failures = 0
 	}
-	// One that was killed, as by a reboot, is replaced without a report, unless that happens again.
+	// A holder that was killed, as by a reboot, is replaced without a report, unless that happens again.
 	if c.failures > 0 || !hasRun(h) {
 		c.failure = why
 	}
@@ -186,15 +207,21 @@ func (c *reconciliation) expire(ctx context.Context) error {
 	return c.deleteCurrent(ctx)
 }
 
-// mayLinger reports whether the idle c.current can be used again, and is known to be in nothing's way.
+// mayLinger reports whether the idle c.current can be used again, and is known to block neither a claim nor a drain.
 func (c *reconciliation) mayLinger(ctx context.Context) bool {
-	h, kind := podinfo.ReadHolder(c.current), kindOf(c.current)
-	if !isRunning(c.current) || h.Tenant != "" || !slices.Contains(c.EnabledKinds, kind) {
+	h := podinfo.ReadHolder(c.current)
+	kind := kindOf(c.current)
+	servesAnyTenant := h.Tenant == ""
+	isReusable := isRunning(c.current) && servesAnyTenant && slices.Contains(c.EnabledKinds, kind)
+	if !isReusable {
 		return false
 	}
-	if claim := c.cachedClaim(c.key.Namespace, h.Source); kind == grant.KindVolume &&
-		(claim == nil || claim.DeletionTimestamp != nil || predates(c.current, claim) || c.excludesOtherNodes(ctx, claim)) {
-		return false
+	if kind == grant.KindVolume {
+		claim := c.cachedClaim(c.key.Namespace, h.Source)
+		isDeleted := claim == nil || claim.DeletionTimestamp != nil || predates(c.current, claim)
+		if isDeleted || c.excludesOtherNodes(ctx, claim) {
+			return false
+		}
 	}
 	node, err := c.node(ctx, c.current.Spec.NodeName)
 	return err == nil && !node.Spec.Unschedulable // a drain does not evict a holder that was created during it
@@ -207,24 +234,25 @@ func (c *reconciliation) serve(ctx context.Context) error {
 		if err := c.admitClaim(ctx, &d); err != nil {
 			return err
 		}
-		if c.blocked.Code != "" {
+		if c.blocked.exists() {
 			c.requeueAt(c.now.Add(pollInterval))
 			return c.deleteCurrent(ctx)
 		}
 	}
 	switch {
 	case c.current != nil && !c.meets(d):
-		// The deletion's event creates the next one, which the cache would otherwise show as a duplicate.
+		// The replacement waits for the deletion's event. Until then, the cache would show it as a duplicate.
 		c.blocked = d.busy
 		return c.deleteCurrent(ctx)
 	case c.current != nil && isRunning(c.current):
 		c.failure, c.rejection, c.pending = obstacle{}, obstacle{}, obstacle{}
 		return nil
 	case c.current != nil:
-		c.rejection, c.pending = obstacle{}, c.explainPending(ctx, c.current, d.claim)
+		c.rejection = obstacle{}
+		c.pending = c.explainPending(ctx, c.current, d.claim)
 	case len(d.tenants) == 0:
 		return nil
-	case d.busy.Code != "":
+	case d.busy.exists():
 		c.blocked = d.busy
 		return nil
 	default:
@@ -243,10 +271,11 @@ func (c *reconciliation) serve(ctx context.Context) error {
 // meets reports whether c.current is of use for a demand.
 func (c *reconciliation) meets(d demand) bool {
 	h := c.current
+	isForOtherTenant := h.Annotations[holder.TenantAnnotation] != d.tenantAnnotation()
+	hasEarlierClaim := d.claim != nil && predates(h, d.claim)
+	lacksOwner := d.claim != nil && isExclusive(d.claim) && d.owner == ""
 	switch {
-	case h.Annotations[holder.TenantAnnotation] != d.tenantAnnotation(), d.claim != nil && predates(h, d.claim):
-		return false
-	case d.claim != nil && isExclusive(d.claim) && d.owner == "":
+	case isForOtherTenant || hasEarlierClaim || lacksOwner:
 		return false
 	case isRunning(h):
 		return true
@@ -255,79 +284,6 @@ func (c *reconciliation) meets(d demand) bool {
 	}
 	// A holder that cannot start must not outlive the correction of holders.image.
 	return c.ours || imageOf(h) == c.Image
-}
-
-// create creates a holder unless the key is backing off. Its name is the first free one, so a controller that
-// has not seen the last holder yet chooses the same name again.
-func (c *reconciliation) create(ctx context.Context, d demand) error {
-	if c.now.Before(c.retryAt) {
-		c.requeueAt(c.retryAt)
-		return nil
-	}
-	var name string
-	for n := 0; name == "" || c.hasHolderNamed(name); n++ {
-		name = fmt.Sprintf("%s%.20s-%d", holder.NamePrefix, c.id, n)
-	}
-	charged, err := c.charge(ctx, name, d.tenants)
-	if charged == nil || err != nil {
-		return err
-	}
-	node, err := c.node(ctx, c.key.Node)
-	if err != nil {
-		return err
-	}
-	if isDown(node) { // a holder could not end there, and would keep its claim from other nodes
-		why := failed("the node %s is not ready: repair it, or use a Pod on another node", node.Name)
-		why.transient = true
-		c.reject(why)
-		return nil
-	}
-	ranges, err := c.API.CoreV1().LimitRanges(c.key.Namespace).List(ctx, metav1.ListOptions{})
-	if err != nil {
-		return fmt.Errorf("listing the LimitRanges: %w", err)
-	}
-	owner, err := c.owner(ctx)
-	if err != nil {
-		return fmt.Errorf("reading the holders' owner: %w", err)
-	}
-	h := c.newHolder(c.key, owner, ranges.Items, d)
-	h.Name, h.Labels[holder.UserLabel], h.Labels[holder.PodLabel] = name, charged.user, charged.pod
-	_, err = c.API.CoreV1().Pods(h.Namespace).Create(ctx, h, metav1.CreateOptions{})
-	if isRejection(err) && strings.Contains(strings.ToLower(err.Error()), "tolerat") {
-		h.Spec.Tolerations = d.tenants[0].Spec.Tolerations // admission has accepted these
-		_, err = c.API.CoreV1().Pods(h.Namespace).Create(ctx, h, metav1.CreateOptions{})
-	}
-	c.created = h.Name // even after an error, the request may have been applied
-	switch {
-	case err == nil:
-		c.rejection, c.ours = obstacle{}, true
-		ctrl.LoggerFrom(ctx).Info("created a holder", "holder", h.Name, "node", node.Name, "source", c.key.Source())
-		return nil
-	case isRejection(err):
-		c.reject(explainRejection(err, c.key))
-		return nil
-	}
-	return fmt.Errorf("creating a holder for %s: %w", c.key.Source(), err)
-}
-
-// owner returns the reference to Config.Owner. Without a controller, kubectl drain would need --force.
-func (c *reconciliation) owner(ctx context.Context) (metav1.OwnerReference, error) {
-	owner := metav1.OwnerReference{APIVersion: "rbac.authorization.k8s.io/v1", Name: c.Owner, Controller: new(true)}
-	if len(c.Namespaces) == 0 {
-		role, err := c.API.RbacV1().ClusterRoles().Get(ctx, c.Owner, metav1.GetOptions{})
-		owner.Kind, owner.UID = "ClusterRole", role.UID
-		return owner, err
-	}
-	role, err := c.API.RbacV1().Roles(c.key.Namespace).Get(ctx, c.Owner, metav1.GetOptions{})
-	owner.Kind, owner.UID = "Role", role.UID
-	return owner, err
-}
-
-// reject records why no holder was created, and schedules the next attempt.
-func (c *reconciliation) reject(why obstacle) {
-	c.created, c.rejection = "", why
-	c.backOff(c.now, pollInterval)
-	c.requeueAt(c.retryAt)
 }
 
 func (c *reconciliation) node(ctx context.Context, name string) (*corev1.Node, error) {
@@ -356,21 +312,25 @@ func (c *reconciliation) deleteCurrent(ctx context.Context) error {
 func (c *reconciliation) delete(ctx context.Context, h *corev1.Pod) error {
 	options := metav1.DeleteOptions{Preconditions: metav1.NewUIDPreconditions(string(h.UID)), GracePeriodSeconds: new(int64(ownDeletionSeconds))}
 	err := c.API.CoreV1().Pods(h.Namespace).Delete(ctx, h.Name, options)
-	switch {
-	case err == nil:
-		ctrl.LoggerFrom(ctx).Info("deleted a holder", "holder", h.Name, "source", podinfo.ReadHolder(h).Source)
-	case !apierrors.IsNotFound(err) && !apierrors.IsConflict(err):
+	if isGone := apierrors.IsNotFound(err) || apierrors.IsConflict(err); isGone {
+		return nil
+	}
+	if err != nil {
 		return fmt.Errorf("deleting the holder %s: %w", h.Name, err)
 	}
+	ctrl.LoggerFrom(ctx).Info("deleted a holder", "holder", h.Name, "source", podinfo.ReadHolder(h).Source)
 	return nil
 }
 
-// publish stores each tenant's problem, and has the annotations that differ rewritten.
+// publish stores each tenant's problem, and triggers problemReconciler for the tenants whose annotation differs. A
+// transient problem is withheld until it has lasted for Config.WaitTimeout.
 func (c *reconciliation) publish(ctx context.Context) {
-	problems, waiting := map[types.UID]holder.Problem{}, map[types.UID]time.Time{}
+	problems := map[types.UID]holder.Problem{}
+	waiting := map[types.UID]time.Time{}
 	var outdated []*corev1.Pod
 	for _, tenant := range c.tenants {
-		why, reported := cmp.Or(c.excluded[tenant.UID], c.blocked), c.reportedProblems(tenant)[c.key.Source()]
+		why := cmp.Or(c.excluded[tenant.UID], c.blocked)
+		reported := c.reportedProblems(tenant)[c.key.Source()]
 		if why.transient {
 			waiting[tenant.UID] = cmp.Or(c.waitingSince[tenant.UID], c.now)
 			// If it is reported already, the timeout passed before a restart.
@@ -394,6 +354,7 @@ func (c *reconciliation) publish(ctx context.Context) {
 	}
 }
 
+// requeueAt makes the key be reconciled again at t, unless that is already due earlier.
 func (c *reconciliation) requeueAt(t time.Time) {
 	if after := max(t.Sub(c.now), time.Millisecond); c.result.RequeueAfter == 0 || after < c.result.RequeueAfter {
 		c.result.RequeueAfter = after
@@ -412,7 +373,7 @@ func (r *holderReconciler) count(c *reconciliation) {
 			state = "idle"
 		case isRunning(h):
 			state = "used"
-		case c.blocked.Code != "" && !c.blocked.transient:
+		case c.blocked.exists() && !c.blocked.transient:
 			state = "failing"
 		}
 		if kind := kindOf(h); kind != "" {

@@ -19,8 +19,8 @@ type state struct {
 	// accepted identifies the bound claim whose volume passed checkVolume for the current holder.
 	accepted types.UID
 
-	idleSince    time.Time
-	waitingSince map[types.UID]time.Time // by tenant
+	idleSince    time.Time               // since when the key has had a holder but no tenants
+	waitingSince map[types.UID]time.Time // since when each tenant has had a transient obstacle
 
 	// failures counts the holders that failed or were refused in a row. None is created before retryAt.
 	failures int
@@ -38,7 +38,8 @@ type state struct {
 // backOff delays the next holder. The first retry is immediate.
 func (st *state) backOff(now time.Time, limit time.Duration) {
 	if st.failures > 0 {
-		st.retryAt = now.Add(min(time.Second<<min(st.failures-1, 10), limit))
+		doublings := min(st.failures-1, 10) // More could overflow.
+		st.retryAt = now.Add(min(time.Second<<doublings, limit))
 	}
 	st.failures++
 }
@@ -55,7 +56,8 @@ func (s *states) get(id string) *state {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.byID == nil {
-		s.byID, s.problems = map[string]*state{}, map[string]map[types.UID]holder.Problem{}
+		s.byID = map[string]*state{}
+		s.problems = map[string]map[types.UID]holder.Problem{}
 	}
 	if s.byID[id] == nil {
 		s.byID[id] = &state{}

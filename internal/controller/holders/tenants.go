@@ -3,6 +3,7 @@ package holders
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -49,7 +50,9 @@ func (s *shared) keysOf(p *corev1.Pod) (keys []holder.Key) {
 // needsOf returns the entries of a Pod's grant that need a holder. A grant that is unreadable or too large
 // needs none: the agent mounts nothing new from it, and the mounts that it keeps have their holders pinned.
 func (s *shared) needsOf(p *corev1.Pod) (needs []need) {
-	if p.Spec.NodeName == "" || podinfo.IsFinished(p) || p.Labels[s.Names.Label] != "true" || podinfo.IsHolder(p) {
+	isOnNode := p.Spec.NodeName != "" && !podinfo.IsFinished(p)
+	receivesMounts := p.Labels[s.Names.Label] == "true" && !podinfo.IsHolder(p)
+	if !isOnNode || !receivesMounts {
 		return nil
 	}
 	mounts := grant.Decode(p.Annotations[s.Names.Mounts]).Mounts
@@ -79,11 +82,14 @@ func (s *shared) indexTenant(o client.Object) (values []string) {
 func (s *shared) tenantsOf(ctx context.Context, namespace, idOrSource string) (tenants []*corev1.Pod, err error) {
 	var list corev1.PodList
 	err = s.pods.List(ctx, &list, client.InNamespace(namespace), client.MatchingFields{tenantIndex: idOrSource}, client.UnsafeDisableDeepCopy)
+	if err != nil {
+		return nil, fmt.Errorf("listing the tenants: %w", err)
+	}
 	for i := range list.Items {
 		tenants = append(tenants, &list.Items[i])
 	}
 	slices.SortFunc(tenants, byAge)
-	return tenants, err
+	return tenants, nil
 }
 
 // tenantChanged filters out the updates that cannot affect a holder, such as the agent's status.

@@ -29,32 +29,41 @@ func (c *reconciliation) checkVolume(ctx context.Context, volume *corev1.Persist
 		func() (obstacle, error) { return c.checkAttach(ctx, volume) },
 		func() (obstacle, error) { return c.checkAffinity(ctx, volume) },
 	)
-	found, errs := make([]obstacle, len(checks)), make([]error, len(checks))
+	found := make([]obstacle, len(checks))
+	errs := make([]error, len(checks))
 	var wg sync.WaitGroup
 	for i, check := range checks {
 		wg.Go(func() { found[i], errs[i] = check() })
 	}
 	wg.Wait()
-	if why := cmp.Or(found...); why.Code != "" {
+	if why := cmp.Or(found...); why.exists() {
 		return why, nil
 	}
 	return obstacle{}, errors.Join(errs...)
 }
 
-func (c *reconciliation) checkNotShared(ctx context.Context, volume *corev1.PersistentVolume, claimName string) (obstacle, error) {
-	claim, err := c.API.CoreV1().PersistentVolumeClaims(c.ReleaseNamespace).Get(ctx, claimName, metav1.GetOptions{})
-	if err != nil || claim.Spec.VolumeName == "" {
+// checkNotShared refuses a volume that is, or contains, the shared volume that a claim of the release's namespace is
+// bound to. Such a volume would expose the files of all users.
+func (c *reconciliation) checkNotShared(ctx context.Context, volume *corev1.PersistentVolume, sharedVolumeClaim string) (obstacle, error) {
+	claim, err := c.API.CoreV1().PersistentVolumeClaims(c.ReleaseNamespace).Get(ctx, sharedVolumeClaim, metav1.GetOptions{})
+	if err != nil {
 		return obstacle{}, client.IgnoreNotFound(err)
 	}
-	ours, err := c.API.CoreV1().PersistentVolumes().Get(ctx, claim.Spec.VolumeName, metav1.GetOptions{})
-	if err != nil || ours.Name != volume.Name && !encloses(volume, ours) {
+	if claim.Spec.VolumeName == "" {
+		return obstacle{}, nil
+	}
+	sharedVolume, err := c.API.CoreV1().PersistentVolumes().Get(ctx, claim.Spec.VolumeName, metav1.GetOptions{})
+	if err != nil {
 		return obstacle{}, client.IgnoreNotFound(err)
 	}
-	return refusedAsShared(c.key.Name), nil
+	if sharedVolume.Name == volume.Name || encloses(volume, sharedVolume) {
+		return refusedAsShared(c.key.Name), nil
+	}
+	return obstacle{}, nil
 }
 
 func refusedAsShared(claim string) obstacle {
-	return refused("the claim %s holds a shared filesystem of Node Mounts, with the files of all users: use the kind files or shared-folder", claim)
+	return refused("the claim %s holds a shared volume of Node Mounts, with the files of all users: use the kind home or sharedFolder", claim)
 }
 
 // location is a directory of some storage system.
@@ -62,7 +71,8 @@ type location struct{ system, path string }
 
 // locationsOf returns the names under which a volume's directory is known.
 func locationsOf(volume *corev1.PersistentVolume) []location {
-	switch v := volume.Spec; {
+	v := volume.Spec
+	switch {
 	case v.NFS != nil:
 		return []location{{"nfs " + strings.ToLower(v.NFS.Server), v.NFS.Path}}
 	case v.HostPath != nil:
@@ -93,10 +103,13 @@ func encloses(outer, inner *corev1.PersistentVolume) bool {
 	return false
 }
 
+// checkAttach refuses a volume that must be attached to the node.
 func (c *reconciliation) checkAttach(ctx context.Context, volume *corev1.PersistentVolume) (obstacle, error) {
-	switch v := volume.Spec; {
+	v := volume.Spec
+	switch {
 	case v.CSI != nil:
-		return c.checkDriver(ctx, v.CSI.Driver, true) // Kubernetes attaches the volumes of a driver without a CSIDriver
+		const attachesByDefault = true // Kubernetes attaches the volumes of a driver without a CSIDriver.
+		return c.checkDriver(ctx, v.CSI.Driver, attachesByDefault)
 	case v.AWSElasticBlockStore != nil, v.GCEPersistentDisk != nil, v.AzureDisk != nil, v.Cinder != nil, v.VsphereVolume != nil,
 		v.PhotonPersistentDisk != nil, v.PortworxVolume != nil, v.RBD != nil, v.ISCSI != nil, v.FC != nil:
 		return refused("the claim %s is a disk that must be attached to the node, which is not supported: mount it in the Pod's spec", c.key.Name), nil
@@ -104,21 +117,24 @@ func (c *reconciliation) checkAttach(ctx context.Context, volume *corev1.Persist
 	return obstacle{}, nil
 }
 
-// checkDriver refuses a driver or provisioner whose volumes must be attached. attach is what to assume if it has
-// no CSIDriver.
-func (c *reconciliation) checkDriver(ctx context.Context, name string, attach bool) (obstacle, error) {
+// checkDriver refuses a driver or provisioner whose volumes must be attached. attachesByDefault is what to assume
+// if it has no CSIDriver.
+func (c *reconciliation) checkDriver(ctx context.Context, name string, attachesByDefault bool) (obstacle, error) {
 	if slices.Contains(c.AllowAttach, name) {
 		return obstacle{}, nil
 	}
-	if !strings.Contains(name, "/") { // as in rancher.io/local-path, which cannot be the name of an object
-		switch driver, err := c.API.StorageV1().CSIDrivers().Get(ctx, name, metav1.GetOptions{}); {
+	attaches := attachesByDefault
+	mayHaveCSIDriver := !strings.Contains(name, "/") // A name such as rancher.io/local-path cannot be that of an object.
+	if mayHaveCSIDriver {
+		driver, err := c.API.StorageV1().CSIDrivers().Get(ctx, name, metav1.GetOptions{})
+		switch {
 		case err == nil:
-			attach = ptr.Deref(driver.Spec.AttachRequired, true)
+			attaches = ptr.Deref(driver.Spec.AttachRequired, true)
 		case !apierrors.IsNotFound(err):
 			return obstacle{}, fmt.Errorf("reading the claim's CSIDriver: %w", err)
 		}
 	}
-	if !attach {
+	if !attaches {
 		return obstacle{}, nil
 	}
 	return refused("the claim %s is a disk that must be attached to the node (%s), which is not supported: "+
@@ -131,6 +147,7 @@ func isDiskProvisioner(name string) bool {
 	return inTree && slices.Contains([]string{"aws-ebs", "gce-pd", "azure-disk", "cinder", "vsphere-volume", "portworx-volume", "rbd"}, plugin)
 }
 
+// checkAffinity refuses a volume whose node affinity excludes the key's node.
 func (c *reconciliation) checkAffinity(ctx context.Context, volume *corev1.PersistentVolume) (obstacle, error) {
 	required := ptr.Deref(volume.Spec.NodeAffinity, corev1.VolumeNodeAffinity{}).Required
 	if required == nil {

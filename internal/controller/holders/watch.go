@@ -2,7 +2,7 @@ package holders
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -22,21 +22,30 @@ const claimKind = "PersistentVolumeClaim"
 
 // addInformers watches holders, Warning events and claims. Holders are indexed like tenants, and events by the
 // UID of their object.
-func (s *shared) addInformers() error {
+func (s *shared) addInformers() (err error) {
 	core := corev1.SchemeGroupVersion
-	var holdersErr, warningsErr, claimsErr error
-	s.holders, holdersErr = s.Cache.Add(informers.Resource{
+	s.holders, err = s.Cache.Add(informers.Resource{
 		Name: core.WithResource("pods"), Example: &corev1.Pod{}, LabelSelector: holder.Label, Transform: stripHolder, Index: indexHolder,
 	})
-	s.warnings, warningsErr = s.Cache.Add(informers.Resource{
+	if err != nil {
+		return fmt.Errorf("watching holders: %w", err)
+	}
+	s.warnings, err = s.Cache.Add(informers.Resource{
 		Name: core.WithResource("events"), Example: &corev1.Event{}, FieldSelector: "type=" + corev1.EventTypeWarning, Transform: stripWarning, Index: indexWarning,
 	})
-	if slices.Contains(s.EnabledKinds, grant.KindVolume) {
-		s.claims, claimsErr = s.Cache.Add(informers.Resource{
-			Name: core.WithResource("persistentvolumeclaims"), Example: &corev1.PersistentVolumeClaim{}, Transform: stripClaim,
-		})
+	if err != nil {
+		return fmt.Errorf("watching Events: %w", err)
 	}
-	return errors.Join(holdersErr, warningsErr, claimsErr)
+	if !slices.Contains(s.EnabledKinds, grant.KindVolume) {
+		return nil
+	}
+	s.claims, err = s.Cache.Add(informers.Resource{
+		Name: core.WithResource("persistentvolumeclaims"), Example: &corev1.PersistentVolumeClaim{}, Transform: stripClaim,
+	})
+	if err != nil {
+		return fmt.Errorf("watching PersistentVolumeClaims: %w", err)
+	}
+	return nil
 }
 
 func identity(m metav1.ObjectMeta) metav1.ObjectMeta {
@@ -69,14 +78,17 @@ func indexHolder(o client.Object) []string {
 	return nil
 }
 
-// stripWarning keeps only the name of an event about something else: no field selector matches a prefix.
+// stripWarning keeps the content only of events about a claim or a holder. The watch has to deliver all others too,
+// because no field selector matches the prefix of a name.
 func stripWarning(o any) (any, error) {
 	e, ok := o.(*corev1.Event)
 	if !ok {
 		return o, nil
 	}
 	stripped := &corev1.Event{ObjectMeta: identity(e.ObjectMeta)}
-	if about := e.InvolvedObject; about.Kind == claimKind || about.Kind == "Pod" && strings.HasPrefix(about.Name, holder.NamePrefix) {
+	about := e.InvolvedObject
+	isAboutHolder := about.Kind == "Pod" && strings.HasPrefix(about.Name, holder.NamePrefix)
+	if about.Kind == claimKind || isAboutHolder {
 		stripped.InvolvedObject, stripped.Reason, stripped.Message = about, e.Reason, e.Message
 	}
 	return stripped, nil
@@ -91,8 +103,10 @@ func indexWarning(o client.Object) []string {
 
 func stripClaim(o any) (any, error) {
 	if c, ok := o.(*corev1.PersistentVolumeClaim); ok {
-		node, class := c.Annotations[selectedNodeAnnotation], storageClassOf(c)
-		c.ObjectMeta, c.Status = identity(c.ObjectMeta), corev1.PersistentVolumeClaimStatus{Phase: c.Status.Phase}
+		node := c.Annotations[selectedNodeAnnotation]
+		class := storageClassOf(c)
+		c.ObjectMeta = identity(c.ObjectMeta)
+		c.Status = corev1.PersistentVolumeClaimStatus{Phase: c.Status.Phase}
 		c.Spec = corev1.PersistentVolumeClaimSpec{AccessModes: c.Spec.AccessModes, VolumeName: c.Spec.VolumeName, VolumeMode: c.Spec.VolumeMode, StorageClassName: &class}
 		if node != "" {
 			c.Annotations = map[string]string{selectedNodeAnnotation: node}
