@@ -39,7 +39,10 @@ func sessionPolicy(r Role, m grant.Mount) string {
 	all := []statement{list, objects}
 	if isAWS && r.STSEndpointURL == "" {
 		// On AWS, S3 calls KMS with the caller's permissions. Other servers reject these actions.
-		all = append(all, statement{"Allow", []string{"kms:Decrypt", "kms:GenerateDataKey"}, "*", map[string]map[string]string{"StringLike": {"kms:ViaService": "s3.*"}}})
+		all = append(all, statement{
+			Effect: "Allow", Action: []string{"kms:Decrypt", "kms:GenerateDataKey"}, Resource: "*",
+			Condition: map[string]map[string]string{"StringLike": {"kms:ViaService": "s3.*"}},
+		})
 	}
 	text, _ := json.Marshal(map[string]any{"Version": "2012-10-17", "Statement": all}) // cannot fail for strings
 	return escapeNonASCII(string(text))

@@ -15,6 +15,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/sts"
+	"github.com/aws/aws-sdk-go-v2/service/sts/types"
 	"github.com/aws/smithy-go"
 
 	"github.com/datalayer/node-mounts/client"
@@ -76,48 +77,75 @@ type Issuer struct {
 // EKS or those in the environment.
 func New(ctx context.Context, roles map[string]Role) (*Issuer, error) {
 	c, err := config.LoadDefaultConfig(ctx)
-	return &Issuer{roles, sts.NewFromConfig(c)}, err
+	if err != nil {
+		return nil, fmt.Errorf("loading the configuration of the AWS SDK: %w", err)
+	}
+	return &Issuer{roles, sts.NewFromConfig(c)}, nil
 }
 
 // Session returns credentials for one mount of a Pod as Secret data, and their expiry. The error
 // wraps a [*grant.Refusal] that is safe to show to tenants; the rest of it is for the log.
-func (i *Issuer) Session(ctx context.Context, pod client.PodRef, role string, m grant.Mount) (data map[string][]byte, expires time.Time, err error) {
-	r := i.roles[role]
-	if _, isAWS := r.partition(); !isAWS {
-		r.STSEndpointURL = cmp.Or(r.STSEndpointURL, r.EndpointURL)
+func (i *Issuer) Session(ctx context.Context, pod client.PodRef, roleName string, m grant.Mount) (data map[string][]byte, expires time.Time, err error) {
+	role := i.roles[roleName]
+	if _, isAWS := role.partition(); !isAWS {
+		role.STSEndpointURL = cmp.Or(role.STSEndpointURL, role.EndpointURL)
 	}
-	name := pod.Name + "@" + pod.Namespace // appears in CloudTrail
-	out, err := i.client.AssumeRole(ctx, &sts.AssumeRoleInput{
-		RoleArn: &r.ARN, RoleSessionName: aws.String(name[:min(len(name), 64)]), DurationSeconds: aws.Int32(sessionSeconds), Policy: aws.String(sessionPolicy(r, m)),
-	}, func(o *sts.Options) {
-		o.Region = cmp.Or(r.Region, o.Region, "us-east-1") // a session is valid in every region of its partition
-		if r.STSEndpointURL != "" {
-			o.BaseEndpoint = &r.STSEndpointURL
-		}
-	})
-	if err == nil && (out.Credentials == nil || out.Credentials.Expiration == nil) {
-		err = errors.New("the response has no credentials with an expiration")
-	}
+	session, err := i.assumeRole(ctx, pod, role, m)
 	if err != nil {
 		reason := "the request to STS failed"
 		if api, ok := errors.AsType[smithy.APIError](err); ok {
 			reason = "STS returned " + api.ErrorCode()
 		}
-		refusal := &grant.Refusal{Key: m.Target, Code: grant.CodeSecretRefused, Message: fmt.Sprintf("cannot assume the role %s: %s; see the controller's log", role, reason)}
+		refusal := &grant.Refusal{Key: m.Target, Code: grant.CodeSecretRefused, Message: fmt.Sprintf("cannot assume the role %s: %s; see the controller's log", roleName, reason)}
 		return nil, time.Time{}, fmt.Errorf("%w: %w", refusal, err)
 	}
-	data = map[string][]byte{}
-	for key, value := range map[string]string{
-		awscreds.KeyAccessKeyID: aws.ToString(out.Credentials.AccessKeyId), awscreds.KeySecretAccessKey: aws.ToString(out.Credentials.SecretAccessKey),
-		awscreds.KeySessionToken: aws.ToString(out.Credentials.SessionToken), awscreds.KeyExpiration: out.Credentials.Expiration.UTC().Format(time.RFC3339),
-		awscreds.KeyRegion: r.Region, awscreds.KeyEndpointURL: r.EndpointURL, awscreds.KeySSEKMSKeyID: r.SSEKMSKeyID,
-	} {
+	return secretData(role, session), *session.Expiration, nil
+}
+
+// assumeRole returns a session that is limited to one mount. Its Expiration is not nil.
+func (i *Issuer) assumeRole(ctx context.Context, pod client.PodRef, role Role, m grant.Mount) (*types.Credentials, error) {
+	const maxSessionName = 64
+	name := pod.Name + "@" + pod.Namespace // appears in CloudTrail
+	input := &sts.AssumeRoleInput{
+		RoleArn:         &role.ARN,
+		RoleSessionName: aws.String(name[:min(len(name), maxSessionName)]),
+		DurationSeconds: aws.Int32(sessionSeconds),
+		Policy:          aws.String(sessionPolicy(role, m)),
+	}
+	out, err := i.client.AssumeRole(ctx, input, func(o *sts.Options) {
+		o.Region = cmp.Or(role.Region, o.Region, "us-east-1") // a session is valid in every region of its partition
+		if role.STSEndpointURL != "" {
+			o.BaseEndpoint = &role.STSEndpointURL
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	if out.Credentials == nil || out.Credentials.Expiration == nil {
+		return nil, errors.New("the response has no credentials with an expiration")
+	}
+	return out.Credentials, nil
+}
+
+// secretData returns a session and its role's settings in the format of package awscreds.
+func secretData(role Role, session *types.Credentials) map[string][]byte {
+	values := map[string]string{
+		awscreds.KeyAccessKeyID:     aws.ToString(session.AccessKeyId),
+		awscreds.KeySecretAccessKey: aws.ToString(session.SecretAccessKey),
+		awscreds.KeySessionToken:    aws.ToString(session.SessionToken),
+		awscreds.KeyExpiration:      session.Expiration.UTC().Format(time.RFC3339),
+		awscreds.KeyRegion:          role.Region,
+		awscreds.KeyEndpointURL:     role.EndpointURL,
+		awscreds.KeySSEKMSKeyID:     role.SSEKMSKeyID,
+	}
+	if role.RequesterPays {
+		values[awscreds.KeyRequesterPays] = "true"
+	}
+	data := map[string][]byte{}
+	for key, value := range values {
 		if value != "" {
 			data[key] = []byte(value)
 		}
 	}
-	if r.RequesterPays {
-		data[awscreds.KeyRequesterPays] = []byte("true")
-	}
-	return data, *out.Credentials.Expiration, nil
+	return data
 }

@@ -91,7 +91,8 @@ func (s *Server) Requests() []url.Values {
 func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	form, unreadable := url.ParseQuery(string(body))
-	if err != nil || unreadable != nil || r.Method != http.MethodPost || form.Get("Version") != "2011-06-15" {
+	isReadable := err == nil && unreadable == nil
+	if !isReadable || r.Method != http.MethodPost || form.Get("Version") != "2011-06-15" {
 		s.t.Errorf("invalid STS request %s %q: %v, %v", r.Method, body, err, unreadable)
 	}
 	if form.Get("Action") == "AssumeRoleWithWebIdentity" {
