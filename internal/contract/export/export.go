@@ -2,7 +2,7 @@
 //
 // A client creates a MountExport, and waits for status.service. Through the API server's proxy for that Service, it
 // sends GET /FORMAT with the [Header]. The response is an error of the API, or frames: a big-endian int32, and as many
-// bytes of content. A frame may be empty. The size -1 is followed by the [Result] as JSON.
+// bytes of content. A frame may be empty. The size [EndOfContent] is followed by the [Result] as JSON.
 package export
 
 import (
@@ -15,6 +15,9 @@ import (
 
 // Header is the HTTP header with "NAMESPACE/UID/TOKEN" of the MountExport.
 const Header = "X-Mount-Export"
+
+// EndOfContent takes the place of a frame's size after the last frame.
+const EndOfContent = -1
 
 // The formats.
 const (
@@ -33,18 +36,28 @@ type Result struct {
 // Name returns the name of the MountExport for a token.
 func Name(token string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(token))) }
 
-// Copy writes the content of a response to w.
+// Copy writes the content of a response to w, and returns the result that ends it.
 func Copy(w io.Writer, response io.Reader) (result Result, err error) {
-	for size := int32(0); size >= 0 && err == nil; {
-		if _, err = io.CopyN(w, response, int64(size)); err == nil {
-			err = binary.Read(response, binary.BigEndian, &size)
-		}
+	if err := copyFrames(w, response); err != nil {
+		return result, fmt.Errorf("the transfer is incomplete: %w", err)
 	}
-	if err == nil {
-		err = json.NewDecoder(response).Decode(&result)
-	}
-	if err != nil {
+	if err := json.NewDecoder(response).Decode(&result); err != nil {
 		return result, fmt.Errorf("the transfer is incomplete: %w", err)
 	}
 	return result, nil
+}
+
+func copyFrames(w io.Writer, response io.Reader) error {
+	for {
+		var size int32
+		if err := binary.Read(response, binary.BigEndian, &size); err != nil {
+			return err
+		}
+		if size <= EndOfContent {
+			return nil
+		}
+		if _, err := io.CopyN(w, response, int64(size)); err != nil {
+			return err
+		}
+	}
 }

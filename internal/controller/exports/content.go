@@ -2,10 +2,10 @@ package exports
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"net/http"
 	"os"
@@ -29,84 +29,139 @@ import (
 
 // write sends what a MountExport names, if its user may fork or mount that. It returns the warnings for that user.
 func (s *Server) write(r *http.Request, o *v1alpha1.MountExport, frames *frameWriter) (warnings []string, _ error) {
-	line := audit.Record{Action: audit.Export, Namespace: o.Namespace, Policy: o.Spec.PolicyName(), User: o.Spec.UserName(), Content: strings.TrimSuffix(r.URL.RequestURI()[1:], "?path=")}
-	line.Mount = grant.Mount{User: o.Spec.UserID(), Snapshot: o.Spec.SnapshotName, Workspace: o.Spec.WorkspaceName}
+	record := audit.Record{
+		Action: audit.Export, Namespace: o.Namespace, Policy: o.Spec.PolicyName(), User: o.Spec.UserName(),
+		Mount:   grant.Mount{User: o.Spec.UserID(), Snapshot: o.Spec.SnapshotName, Workspace: o.Spec.WorkspaceName},
+		Content: strings.TrimSuffix(r.URL.RequestURI()[1:], "?path="),
+	}
 	stored, err := s.authorize(r.Context(), o)
 	if problem, ok := errors.AsType[*access.Problem](err); ok && problem.Reason == v1alpha1.ReasonPolicyDenied {
-		line.Action, line.Code = audit.Refuse, grant.CodePolicyDenied
-		audit.Log(s.AuditLog, line)
+		record.Action = audit.Refuse
+		record.Code = grant.CodePolicyDenied
+		audit.Log(s.AuditLog, record)
 	}
 	if err != nil {
 		return nil, err
 	}
 	store := generations.Store{Files: s.files(stored, frames)}
-	var head generations.Record
-	if snapshot, ok := stored.(*v1alpha1.MountSnapshot); ok {
-		head.Chain = []generations.Archive{{Name: snapshotdir.File(snapshot.Status.Digest), Digest: snapshot.Status.Digest}}
-	} else if head, err = store.Head(); err != nil || len(head.Chain) == 0 {
-		return nil, cmp.Or(err, errors.New("the workspace has never been saved: mount it, and run `node-mounts save`"))
-	} else if head.IsOpen() {
-		warnings = append(warnings, fmt.Sprintf("this is the save of %s, and the Pod %s may have later changes", head.LastSave().SavedAt.Format(time.RFC3339), head.Writer.Pod))
+	head, warnings, err := headOf(stored, store)
+	if err != nil {
+		return nil, err
 	}
 	chain, closeChain, err := store.OpenChain(head.Chain)
 	defer closeChain()
 	if err != nil {
 		return nil, err
 	}
-	line.Digest = head.LastSave().Digest
-	audit.Log(s.AuditLog, line)
-	omissions, err := encode(r, bufio.NewWriterSize(frames, frameSize), chain)
+	record.Digest = head.LastSave().Digest
+	audit.Log(s.AuditLog, record)
+
+	buffered := bufio.NewWriterSize(frames, frameSize)
+	omissions, err := encode(r, buffered, chain)
+	flushErr := buffered.Flush() // The client also gets what was read before an error.
 	if omissions > 0 {
 		warnings = append(warnings, fmt.Sprintf("the tar has omissions (%d), which its member %s lists", omissions, layer.ChangesFile))
 	}
-	return warnings, err
+	if err != nil {
+		return warnings, err
+	}
+	return warnings, flushErr
 }
 
-// authorize returns the MountSnapshot or the Workspace. A refusal is an *access.Problem.
-func (s *Server) authorize(ctx context.Context, o *v1alpha1.MountExport) (stored client.Object, _ error) {
-	key := client.ObjectKey{Namespace: o.Namespace}
-	p, err := access.Authorize(ctx, s.reader, s.writer, o.Spec.Access, key)
+// headOf returns the record that lists the archives of a snapshot, or of a workspace's last checkpoint. It warns if a
+// Pod has the workspace open.
+func headOf(stored client.Object, store generations.Store) (head generations.Record, warnings []string, _ error) {
+	if snapshot, ok := stored.(*v1alpha1.MountSnapshot); ok {
+		head.Chain = []generations.Archive{{Name: snapshotdir.File(snapshot.Status.Digest), Digest: snapshot.Status.Digest}}
+		return head, nil, nil
+	}
+	head, err := store.Head()
+	if err != nil {
+		return head, nil, err
+	}
+	if len(head.Chain) == 0 {
+		return head, nil, errors.New("the workspace has never been saved: mount it, and run `node-mounts save`")
+	}
+	if head.IsOpen() {
+		savedAt := head.LastSave().SavedAt.Format(time.RFC3339)
+		warnings = append(warnings, fmt.Sprintf("this is the save of %s, and the Pod %s may have later changes", savedAt, head.Writer.Pod))
+	}
+	return head, warnings, nil
+}
+
+// authorize returns the MountSnapshot or the Workspace that an export names, if its user may read that. A refusal is
+// an *access.Problem.
+func (s *Server) authorize(ctx context.Context, o *v1alpha1.MountExport) (client.Object, error) {
+	noPod := client.ObjectKey{Namespace: o.Namespace}
+	p, err := access.Authorize(ctx, s.reader, s.writer, o.Spec.Access, noPod)
 	if err != nil {
 		return nil, err
 	}
-	key.Name = cmp.Or(o.Spec.SnapshotName, o.Spec.WorkspaceName)
-	if snapshot, w := new(v1alpha1.MountSnapshot), new(v1alpha1.Workspace); o.Spec.SnapshotName != "" {
-		stored, err = snapshot, cmp.Or(client.IgnoreNotFound(s.reader.Get(ctx, key, snapshot)), access.CheckSnapshot(key.Name, snapshot))
-	} else {
-		stored, err = w, cmp.Or(client.IgnoreNotFound(s.reader.Get(ctx, key, w)), access.CheckWorkspace(key.Name, w))
-	}
+	stored, err := s.getStored(ctx, o)
 	if err != nil {
 		return nil, err
 	}
-	return stored, access.Refused(policy.CheckUse(p, o.Spec.Access, stored))
+	if denial := policy.CheckUse(p, o.Spec.Access, stored); denial != nil {
+		return nil, access.Refused(denial)
+	}
+	return stored, nil
 }
 
-// files returns an object's directory. Its calls time out, and keep the response alive.
+// getStored returns the MountSnapshot or the Workspace that an export names. The error is an *access.Problem if that is
+// missing or not ready.
+func (s *Server) getStored(ctx context.Context, o *v1alpha1.MountExport) (client.Object, error) {
+	if name := o.Spec.SnapshotName; name != "" {
+		snapshot := &v1alpha1.MountSnapshot{}
+		if err := s.reader.Get(ctx, client.ObjectKey{Namespace: o.Namespace, Name: name}, snapshot); client.IgnoreNotFound(err) != nil {
+			return nil, err
+		}
+		return snapshot, access.CheckSnapshot(name, snapshot)
+	}
+	name := o.Spec.WorkspaceName
+	workspace := &v1alpha1.Workspace{}
+	if err := s.reader.Get(ctx, client.ObjectKey{Namespace: o.Namespace, Name: name}, workspace); client.IgnoreNotFound(err) != nil {
+		return nil, err
+	}
+	return workspace, access.CheckWorkspace(name, workspace)
+}
+
+// files returns an object's directory in the store. Each call on it has a timeout, because the shared volume can hang,
+// and sends an empty frame first if the response has been silent for keepAliveInterval.
 func (s *Server) files(o client.Object, frames *frameWriter) generations.Dir {
 	dir := path.Join(s.Root, snapshotdir.Dir(o.GetNamespace(), string(o.GetUID())))
-	return generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }, Do: func(call func() error) error {
+	// These limit the calls that may hang at the same time.
+	perDirectory := deadline.Key{Name: dir, Limit: 1}
+	inTotal := deadline.Key{Name: "store", Limit: 2 * maxStreams}
+	do := func(call func() error) error {
 		if time.Since(frames.sentAt) > keepAliveInterval {
 			_, _ = frames.Write(nil) // an error cancels the request
 		}
-		_, err := deadline.Do(context.Background(), &s.budget, claimTimeout, func() (any, error) { return nil, call() }, nil,
-			deadline.Key{Name: dir, Limit: 1}, deadline.Key{Name: "claim", Limit: 2 * maxStreams})
+		_, err := deadline.Do(context.Background(), &s.budget, storeTimeout, func() (any, error) { return nil, call() }, nil, perDirectory, inTotal)
 		return err
-	}}
+	}
+	return generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }, Do: do}
 }
 
-// encode writes a chain in the format of a request.
-func encode(r *http.Request, w *bufio.Writer, chain []layer.File) (omissions int, err error) {
-	switch ctx, format := r.Context(), strings.TrimPrefix(r.URL.Path, "/"); format {
+// encode writes a chain of archives in the format that a request names. omissions is the number of changes that a tar
+// cannot represent.
+func encode(r *http.Request, w io.Writer, chain []layer.File) (omissions int, err error) {
+	ctx := r.Context()
+	format := strings.TrimPrefix(r.URL.Path, "/")
+	switch format {
 	case export.Diff:
-		err = layer.Diff(ctx, chain, func(c layer.Change) error { _, err := w.Write(c.Line()); return err })
+		return 0, layer.Diff(ctx, chain, func(c layer.Change) error {
+			_, err := w.Write(c.Line())
+			return err
+		})
 	case export.Tar, export.TarWithGit:
-		omissions, err = layer.Export(ctx, w, chain, format == export.TarWithGit)
+		withGit := format == export.TarWithGit
+		return layer.Export(ctx, w, chain, withGit)
 	case export.File:
-		if err = layer.ExportFile(ctx, w, chain, path.Clean(r.URL.Query().Get("path"))); errors.Is(err, fs.ErrNotExist) {
-			err = access.Problemf(v1alpha1.ReasonFileNotFound, "%v", err)
+		err := layer.ExportFile(ctx, w, chain, path.Clean(r.URL.Query().Get("path")))
+		if errors.Is(err, fs.ErrNotExist) {
+			return 0, access.Problemf(v1alpha1.ReasonFileNotFound, "%v", err)
 		}
-	default:
-		err = fmt.Errorf("the format %q is unknown", format)
+		return 0, err
 	}
-	return omissions, cmp.Or(err, w.Flush())
+	return 0, fmt.Errorf("the format %q is unknown", format)
 }

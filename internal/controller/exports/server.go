@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
@@ -35,20 +36,24 @@ import (
 )
 
 const (
-	lifetime, claimTimeout = 5 * time.Minute, 20 * time.Second
+	// lifetime is how long the token of a MountExport can be redeemed.
+	lifetime = 5 * time.Minute
+	// storeTimeout limits one filesystem call on the store.
+	storeTimeout = 20 * time.Second
 	// maxPending is how many connections may be open besides those of the streams.
 	maxPending = 256
 	// A token that the cache does not know costs a request to the API server, and anyone can send one. These limit such
 	// requests, which would otherwise delay those of the reconcilers.
 	lookupsPerSecond, lookupBurst = 5, 20
 
-	// A client must read a frame within stallTimeout.
-	frameSize, stallTimeout = 256 << 10, time.Minute
+	// A client must read each frame, of about frameSize bytes, within stallTimeout.
+	frameSize    = 256 << 10
+	stallTimeout = time.Minute
 	// keepAliveInterval keeps load balancers from closing a response while archives are verified.
 	keepAliveInterval = 5 * time.Second
 )
 
-// Server is configured through its exported fields.
+// Server reconciles MountExports and serves their content. Set its exported fields, and call SetupWithManager.
 type Server struct {
 	Service  string // "NAMESPACE/NAME" of the Service that leads to Listen
 	Listen   string
@@ -69,11 +74,17 @@ func (s *Server) SetupWithManager(mgr ctrl.Manager, cache *informers.Cache) erro
 	if err := s.setUpReconciler(mgr, cache); err != nil {
 		return err
 	}
-	certificate, key, certErr := cert.GenerateSelfSignedCertKey("exports", nil, nil) // the proxy verifies none
-	pair, pairErr := tls.X509KeyPair(certificate, key)
+	certificate, key, err := cert.GenerateSelfSignedCertKey("exports", nil, nil) // the API server's proxy verifies none
+	if err != nil {
+		return fmt.Errorf("generating the certificate for exports: %w", err)
+	}
+	pair, err := tls.X509KeyPair(certificate, key)
+	if err != nil {
+		return fmt.Errorf("loading the certificate for exports: %w", err)
+	}
 	listener, err := net.Listen("tcp", s.Listen)
-	if err := cmp.Or(certErr, pairErr, err); err != nil {
-		return err
+	if err != nil {
+		return fmt.Errorf("listening for exports: %w", err)
 	}
 	server := &http.Server{Handler: s, ReadTimeout: 10 * time.Second, WriteTimeout: stallTimeout, MaxHeaderBytes: 32 << 10}
 	server.ErrorLog = slog.NewLogLogger(s.AuditLog.Handler(), slog.LevelDebug) // anyone can cause a failed handshake
@@ -95,7 +106,8 @@ func (s *Server) setUpReconciler(mgr ctrl.Manager, cache *informers.Cache) error
 	}
 	s.writer = mgr.GetClient()
 	cached := informers.NewClient(s.writer, objects)
-	s.cache, s.lookups = cached, flowcontrol.NewTokenBucketPassiveRateLimiter(lookupsPerSecond, lookupBurst)
+	s.cache = cached
+	s.lookups = flowcontrol.NewTokenBucketPassiveRateLimiter(lookupsPerSecond, lookupBurst)
 	b := ctrl.NewControllerManagedBy(mgr).Named("exports").WithOptions(access.TakeTurns(controller.Options{}, cached, &v1alpha1.MountExport{}))
 	objects.Watch(b, &handler.EnqueueRequestForObject{})
 	return b.Complete(informers.OnceSynced(reconcile.AsReconciler(cached, s), objects))
@@ -103,7 +115,8 @@ func (s *Server) setUpReconciler(mgr ctrl.Manager, cache *informers.Cache) error
 
 // Reconcile names the Service in a new object, and deletes one that has expired.
 func (s *Server) Reconcile(ctx context.Context, o *v1alpha1.MountExport) (result ctrl.Result, err error) {
-	switch left := lifetime - time.Since(o.CreationTimestamp.Time); {
+	left := lifetime - time.Since(o.CreationTimestamp.Time)
+	switch {
 	case left <= 0:
 		err = s.writer.Delete(ctx, o, client.Preconditions{UID: &o.UID})
 	case o.Status.Service == "" && decode.Problem(o) == "": // one that cannot be decoded only expires
@@ -122,13 +135,15 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		refuse(w, err)
 		return
 	}
+	// All services without a user have the same ID, so they are distinguished by their policy.
 	transfer := stream{namespace: o.Namespace, user: cmp.Or(o.Spec.UserName(), o.Spec.PolicyName()) + " " + o.Spec.UserID()}
 	if !s.streams.acquire(transfer) {
 		refuse(w, errBusy)
 		return
 	}
 	defer s.streams.release(transfer)
-	defer connlimit.Protect(r)()
+	unprotect := connlimit.Protect(r)
+	defer unprotect()
 	// The object may be from the cache, so only its deletion proves that the token is still valid.
 	if err := s.writer.Delete(r.Context(), o, client.Preconditions{UID: &o.UID, ResourceVersion: &o.ResourceVersion}); err != nil {
 		refuse(w, err)
@@ -143,8 +158,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	} else if err != nil {
 		result = export.Result{Reason: v1alpha1.ReasonExportFailed, Message: err.Error()}
 	}
-	end, _ := json.Marshal(result) // cannot fail
-	_ = frames.send(-1, end)       // the client notices
+	end, _ := json.Marshal(result)            // cannot fail
+	_ = frames.send(export.EndOfContent, end) // the client notices
 }
 
 var (
@@ -152,7 +167,7 @@ var (
 	errInvalidToken = errors.New("the MountExport has expired or was used: repeat the export")
 )
 
-// find returns the MountExport that the value of an export.Header is the token of.
+// find returns the MountExport for the value of an export.Header, if its token is still valid.
 func (s *Server) find(ctx context.Context, header string) (*v1alpha1.MountExport, error) {
 	namespace, rest, _ := strings.Cut(header, "/")
 	uid, token, _ := strings.Cut(rest, "/")
@@ -168,7 +183,8 @@ func (s *Server) find(ctx context.Context, header string) (*v1alpha1.MountExport
 			return nil, err
 		}
 	}
-	if !matches() || o.DeletionTimestamp != nil || time.Since(o.CreationTimestamp.Time) > lifetime {
+	hasExpired := time.Since(o.CreationTimestamp.Time) > lifetime
+	if !matches() || o.DeletionTimestamp != nil || hasExpired {
 		return nil, errInvalidToken
 	}
 	return o, nil
@@ -205,7 +221,14 @@ func (f *frameWriter) Write(p []byte) (int, error) { return len(p), f.send(len(p
 func (f *frameWriter) send(size int, p []byte) error {
 	f.sentAt = time.Now()
 	response := http.NewResponseController(f.to)
-	err := cmp.Or(response.SetWriteDeadline(f.sentAt.Add(stallTimeout)), binary.Write(f.to, binary.BigEndian, int32(size)))
-	_, writeErr := f.to.Write(p)
-	return cmp.Or(err, writeErr, response.Flush())
+	if err := response.SetWriteDeadline(f.sentAt.Add(stallTimeout)); err != nil {
+		return err
+	}
+	if err := binary.Write(f.to, binary.BigEndian, int32(size)); err != nil {
+		return err
+	}
+	if _, err := f.to.Write(p); err != nil {
+		return err
+	}
+	return response.Flush()
 }

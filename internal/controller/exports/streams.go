@@ -26,7 +26,8 @@ type streams struct {
 func (s *streams) acquire(next stream) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	free, ofUser, ofNamespace := maxStreams-len(s.running), 0, 0
+	free := maxStreams - len(s.running)
+	var ofUser, ofNamespace int
 	for _, other := range s.running {
 		if other.user == next.user {
 			ofUser++

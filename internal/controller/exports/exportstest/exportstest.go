@@ -35,17 +35,20 @@ const ProxyName = "https:snapshots:exports"
 func Start(t *testing.T, api *apiserver.Server, auditLog io.Writer) *exports.Server {
 	t.Helper()
 	ctrl.SetLogger(logr.Discard())
-	scheme, port, admin := runtime.NewScheme(), ports.Reserve(t), rest.CopyConfig(api.Admin)
+	scheme := runtime.NewScheme()
+	port := ports.Reserve(t)
+	admin := rest.CopyConfig(api.Admin)
 	admin.QPS = -1
 	if err := errors.Join(clientgoscheme.AddToScheme(scheme), v1alpha1.AddToScheme(scheme)); err != nil {
 		t.Fatal(err)
 	}
 	m, err := ctrl.NewManager(admin, ctrl.Options{Scheme: scheme, Metrics: server.Options{BindAddress: "0"}, Controller: config.Controller{SkipNameValidation: new(true)}})
-	s := &exports.Server{Service: "default/snapshots", Listen: "127.0.0.1:" + port, Root: t.TempDir(), AuditLog: slog.New(slog.NewTextHandler(auditLog, nil))}
-	if err == nil {
-		err = s.SetupWithManager(m, informers.NewCache(m, nil, informers.DefaultWatchTimeout))
-	}
 	if err != nil {
+		t.Fatal(err)
+	}
+	s := &exports.Server{Service: "default/snapshots", Listen: "127.0.0.1:" + port, Root: t.TempDir(), AuditLog: slog.New(slog.NewTextHandler(auditLog, nil))}
+	cache := informers.NewCache(m, nil, informers.DefaultWatchTimeout)
+	if err := s.SetupWithManager(m, cache); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -60,16 +63,24 @@ func Start(t *testing.T, api *apiserver.Server, auditLog io.Writer) *exports.Ser
 func Archive(dir string, files map[string]string) (content []byte, result layer.Result, err error) {
 	for name, text := range files {
 		path := filepath.Join(dir, name)
-		err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o600))
+		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
+			return nil, result, err
+		}
+		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+			return nil, result, err
+		}
 	}
-	upper, openErr := beneath.OpenRoot(dir)
-	if err = errors.Join(err, openErr); err != nil {
+	upper, err := beneath.OpenRoot(dir)
+	if err != nil {
 		return nil, result, err
 	}
 	defer upper.Close()
 	empty, err := os.MkdirTemp(filepath.Dir(dir), "base")
-	base, openErr := beneath.OpenRoot(empty)
-	if err = errors.Join(err, openErr); err != nil {
+	if err != nil {
+		return nil, result, err
+	}
+	base, err := beneath.OpenRoot(empty)
+	if err != nil {
 		return nil, result, err
 	}
 	defer base.Close()
