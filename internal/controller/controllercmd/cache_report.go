@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// staleAfterIntervals is for how many intervals of cacheReporter a watch may fail before it is reported. Watches
+	// staleAfterIntervals is how long a watch may fail before it is reported, in intervals of cacheReporter. Watches
 	// fail briefly at every start, and whenever an API server restarts.
 	staleAfterIntervals = 3
 	// maxErrorLength limits an error in the report, in characters.
@@ -89,7 +89,8 @@ func cacheMetrics(cache *informers.Cache) prometheus.CollectorFunc {
 	describe := func(info telemetry.Info) *prometheus.Desc {
 		return prometheus.NewDesc(info.Name, info.Help, info.Labels, nil)
 	}
-	staleDesc, undecodableDesc := describe(telemetry.CacheStaleMetric()), describe(telemetry.UndecodableMetric())
+	staleDesc := describe(telemetry.CacheStaleMetric())
+	undecodableDesc := describe(telemetry.UndecodableMetric())
 	return func(out chan<- prometheus.Metric) {
 		report := cache.Report(0)
 		staleSeconds, undecodable := map[string]float64{}, map[string]float64{}

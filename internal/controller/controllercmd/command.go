@@ -52,6 +52,7 @@ const defaultGracePeriod = 40 * time.Second
 
 const defaultRecheckInterval = 2 * time.Minute
 
+// settings holds the flags of both controllers. Each uses the ones that its command defines.
 type settings struct {
 	namespace, prefix, metrics, health, logLevel string
 	labels, kinds                                []string
@@ -92,7 +93,8 @@ func Main(version string, args []string, stdout, stderr io.Writer) int {
 
 func execute(cmd *cobra.Command, args []string, stdout, stderr io.Writer) int {
 	debug.SetGCPercent(50) // the heap is mostly long-lived cached Pods
-	return cmdline.ExitCode(cmdline.Run(cmd, args, stdout, stderr))
+	err := cmdline.Run(cmd, args, stdout, stderr)
+	return cmdline.ExitCode(err)
 }
 
 func command(version string, t timing) *cobra.Command {
@@ -105,7 +107,7 @@ func command(version string, t timing) *cobra.Command {
 		Short: "Grant the mounts of MountBinding objects to running Pods",
 		Long: `node-mounts-controller watches MountBindings, and writes their mounts into the grant
 annotations of the Pods that they select. The agents mount them. It also runs the
-holder Pods that grants of the kinds volume and image need.`,
+holder Pods that grants of the kinds persistentVolumeClaim and image need.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
 			s.roles, err = sts.ParseRoles(roles)
@@ -142,7 +144,7 @@ holder Pods that grants of the kinds volume and image need.`,
 	f.BoolVar(&s.snapshots, "snapshots", false, "let mounts name MountSnapshots and Workspaces")
 	f.IntVar(&s.namespaceObjects, "namespace-objects", 1000, "how many objects and Secrets of bridges all authors of a namespace may have together")
 	f.StringVar(&roles, "roles", "{}", "roles that bucket mounts may use, as `JSON` in the format of the chart's controller.roles")
-	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long a Pod keeps revoked mounts after it or its claim was deleted, to save its files")
+	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long a Pod keeps revoked mounts after it or its SandboxClaim was deleted, to save its files")
 	f.DurationVar(&s.recheckInterval, "recheck-interval", defaultRecheckInterval, "how often to check that the author of a MountBinding may still use its MountPolicy and exec into its Pod")
 	return cmd
 }
@@ -201,7 +203,13 @@ func (s settings) enabledKinds() (all []grant.Kind) {
 
 func scheme() (*runtime.Scheme, error) {
 	s := runtime.NewScheme()
-	return s, errors.Join(clientgoscheme.AddToScheme(s), v1alpha1.AddToScheme(s))
+	if err := clientgoscheme.AddToScheme(s); err != nil {
+		return nil, fmt.Errorf("registering the types of Kubernetes: %w", err)
+	}
+	if err := v1alpha1.AddToScheme(s); err != nil {
+		return nil, fmt.Errorf("registering our types: %w", err)
+	}
+	return s, nil
 }
 
 // newManager returns the manager of either controller, and its cache of the served namespaces.
@@ -221,22 +229,34 @@ func (s settings) newManager(restConfig *rest.Config, log *slog.Logger, lease st
 		return nil, nil, fmt.Errorf("creating the manager: %w", err)
 	}
 	objects := informers.NewCache(m, s.namespaces(), s.watchTimeout)
-	// A stale cache does not make a replica unready. One namespace could then block upgrades, and every export.
-	errs := []error{m.AddHealthzCheck("ping", healthz.Ping), m.AddReadyzCheck("ping", healthz.Ping), metrics.Registry.Register(cacheMetrics(objects))}
+	if err := m.AddHealthzCheck("ping", healthz.Ping); err != nil {
+		return nil, nil, fmt.Errorf("adding the health check: %w", err)
+	}
+	// Readiness does not depend on the cache. Otherwise one stale namespace could block upgrades, and every export.
+	if err := m.AddReadyzCheck("ping", healthz.Ping); err != nil {
+		return nil, nil, fmt.Errorf("adding the readiness check: %w", err)
+	}
+	if err := metrics.Registry.Register(cacheMetrics(objects)); err != nil {
+		return nil, nil, fmt.Errorf("registering the metrics of the cache: %w", err)
+	}
 	if s.leaderElect {
-		errs = append(errs, m.Add(&cacheReporter{
+		reporter := &cacheReporter{
 			cache: objects, lease: client.ObjectKey{Namespace: s.releaseNamespace, Name: lease}, interval: s.reportInterval,
 			reader: m.GetAPIReader(), writer: m.GetClient(), log: log,
-		}))
+		}
+		if err := m.Add(reporter); err != nil {
+			return nil, nil, fmt.Errorf("adding the reporter of the cache: %w", err)
+		}
 	}
-	return m, objects, errors.Join(errs...)
+	return m, objects, nil
 }
 
 // leaseName returns the name of the leader election Lease. It depends on the served namespaces, so
 // that the controllers of different releases do not block each other.
 func (s settings) leaseName() string {
 	const name = "node-mounts-controller"
-	switch all := s.namespaces(); len(all) {
+	all := s.namespaces()
+	switch len(all) {
 	case 0:
 		return name
 	case 1:
@@ -258,7 +278,7 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 	names := grant.NamesFor(s.prefix)
 	api, err := kubernetes.NewForConfig(restConfig)
 	if err != nil {
-		return err
+		return fmt.Errorf("creating the Kubernetes client: %w", err)
 	}
 	m, objects, err := s.newManager(restConfig, log, s.leaseName())
 	if err != nil {
@@ -287,16 +307,14 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 		Issuer: issuer, Secrets: api.CoreV1(), AuditLog: log, Metrics: metrics.Registry, Clock: clock.RealClock{},
 	}
 	cfg.Events = s.newRecorder(ctx, api, m.GetScheme())
-	if h := s.holders; h.Enabled() {
-		h.Names, h.Namespaces, h.API, h.Metrics, h.Clock = names, cfg.Namespaces, api, metrics.Registry, cfg.Clock
-		h.Cache, h.Pods, h.Bindings = objects, pods, mountBindings
-		cfg.Holders, err = holders.SetupWithManager(m, h)
+	if s.holders.Enabled() {
+		cfg.Holders, err = holders.SetupWithManager(m, s.holderConfig(cfg, api))
 		if err != nil {
-			return err
+			return fmt.Errorf("setting up the controller of holders: %w", err)
 		}
 	}
 	if err := bindings.SetupWithManager(m, cfg); err != nil {
-		return err
+		return fmt.Errorf("setting up the controller of MountBindings: %w", err)
 	}
 	log.Info("starting", "namespace", s.namespace, "annotation", names.Mounts)
 	return m.Start(ctx)
@@ -316,25 +334,35 @@ func (s settings) newRecorder(ctx context.Context, api kubernetes.Interface, kno
 // takes forty times its size in memory. A longer one is treated as unreadable and overwritten.
 const maxAttachments = 32 << 10
 
-// transform strips a Pod down to the fields that the controller reads. There may be tens of
-// thousands of Pods, and tenants could fill the cache with metadata.
+// transform returns the cache transform for Pods.
 func transform(names grant.Names) func(any) (any, error) {
-	kept := []string{names.Mounts, names.Ready, names.Discards, names.Forks, names.Charges, names.HolderProblems}
 	return func(o any) (any, error) {
 		if p, ok := o.(*corev1.Pod); ok {
-			maps.DeleteFunc(p.Annotations, func(key, value string) bool {
-				return !slices.Contains(kept, key) && (key != datalayer.AttachmentsAnnotation || len(value) > maxAttachments)
-			})
-			p.Annotations, p.Finalizers = maps.Collect(maps.All(p.Annotations)), nil // copied, because a map keeps the memory of deleted keys
-			owner := metav1.GetControllerOf(p)
-			p.OwnerReferences = nil
-			if owner != nil && len(owner.Name) <= validation.DNS1123SubdomainMaxLength {
-				p.OwnerReferences = []metav1.OwnerReference{*owner}
-			}
-			p.ManagedFields = nil
-			p.Spec = holders.TenantSpec(p, names)
-			p.Status = podinfo.StripStatus(p.Status)
+			stripPod(p, names)
 		}
 		return o, nil
 	}
+}
+
+// stripPod strips a Pod down to the fields that the controller reads. There may be tens of
+// thousands of Pods, and tenants could fill the cache with metadata.
+func stripPod(p *corev1.Pod, names grant.Names) {
+	ours := []string{names.Mounts, names.Ready, names.Discards, names.Forks, names.Charges, names.HolderProblems}
+	annotations := map[string]string{} // It is a new map, because a map keeps the memory of deleted keys.
+	for key, value := range p.Annotations {
+		isAttachments := key == datalayer.AttachmentsAnnotation && len(value) <= maxAttachments
+		if isAttachments || slices.Contains(ours, key) {
+			annotations[key] = value
+		}
+	}
+	p.Annotations = annotations
+	owner := metav1.GetControllerOf(p)
+	p.OwnerReferences = nil
+	if owner != nil && len(owner.Name) <= validation.DNS1123SubdomainMaxLength {
+		p.OwnerReferences = []metav1.OwnerReference{*owner}
+	}
+	p.Finalizers = nil
+	p.ManagedFields = nil
+	p.Spec = holders.TenantSpec(p, names)
+	p.Status = podinfo.StripStatus(p.Status)
 }

@@ -2,9 +2,11 @@ package controllercmd
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"time"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/rest"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -22,17 +24,18 @@ func createDefaultPolicy(ctx context.Context, restConfig *rest.Config, log *slog
 	}
 	c, err := client.New(restConfig, client.Options{Scheme: known})
 	if err != nil {
-		return err
+		return fmt.Errorf("creating the client for the default MountPolicy: %w", err)
 	}
 	return wait.PollUntilContextCancel(ctx, time.Second, true, func(ctx context.Context) (bool, error) {
 		err := c.Create(ctx, policy.Default())
-		if client.IgnoreAlreadyExists(err) != nil {
+		if apierrors.IsAlreadyExists(err) {
+			return true, nil
+		}
+		if err != nil {
 			log.Warn("failed to create the default MountPolicy, retrying", "error", err)
 			return false, nil
 		}
-		if err == nil {
-			log.Info("created the default MountPolicy")
-		}
+		log.Info("created the default MountPolicy")
 		return true, nil
 	})
 }

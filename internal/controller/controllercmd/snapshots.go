@@ -2,6 +2,7 @@ package controllercmd
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 
 	"github.com/spf13/cobra"
@@ -42,7 +43,7 @@ files. Several instances need --leader-elect.`,
 	cmd.Flags().StringVar(&lease, "lease", "node-mounts-snapshots", "`name` of the Lease for --leader-elect")
 	cmd.Flags().Var(&stored, "namespace-stored", "total `size` of the snapshots and workspaces of all authors of a namespace")
 	cmd.Flags().StringVar(&server.Listen, "exports-listen", ":10250", "`address` that serves diffs and exports")
-	cmd.Flags().StringVar(&server.Service, "exports-service", "", "`NAMESPACE/NAME` of the Service whose port exports leads there; empty: serve none")
+	cmd.Flags().StringVar(&server.Service, "exports-service", "", "`NAMESPACE/NAME` of the Service whose port \"exports\" leads to --exports-listen; empty: serve none")
 	return cmd
 }
 
@@ -53,19 +54,19 @@ func (s settings) runSnapshots(ctx context.Context, restConfig *rest.Config, roo
 	}
 	api, err := kubernetes.NewForConfig(restConfig)
 	if err != nil {
-		return err
+		return fmt.Errorf("creating the Kubernetes client: %w", err)
 	}
 	cfg := snapshots.Config{
 		Names: grant.NamesFor(s.prefix), Cache: objects, Root: root, NamespaceStored: stored,
 		AuditLog: log, Events: s.newRecorder(ctx, api, m.GetScheme()), Metrics: metrics.Registry, Clock: clock.RealClock{},
 	}
 	if err := snapshots.SetupWithManager(m, cfg); err != nil {
-		return err
+		return fmt.Errorf("setting up the snapshot controller: %w", err)
 	}
 	if server.Service != "" {
 		server.Root, server.AuditLog = root, log
 		if err := server.SetupWithManager(m, objects); err != nil {
-			return err
+			return fmt.Errorf("setting up the server of exports: %w", err)
 		}
 	}
 	log.Info("starting", "namespace", s.namespace, "annotation", cfg.Names.SnapshotRequests)

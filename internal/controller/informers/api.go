@@ -91,8 +91,10 @@ func (c *Cache) customClient(r Resource) (namespacedClient, error) {
 // jsonClient returns a client for an API group whose responses are JSON.
 func (c *Cache) jsonClient(version schema.GroupVersion) (rest.Interface, error) {
 	config := dynamic.ConfigFor(c.mgr.GetConfig())
-	config.GroupVersion, config.APIPath = &version, "/apis"
-	config.ContentType, config.AcceptContentTypes = runtime.ContentTypeJSON, runtime.ContentTypeJSON
+	config.GroupVersion = &version
+	config.APIPath = "/apis"
+	config.ContentType = runtime.ContentTypeJSON
+	config.AcceptContentTypes = runtime.ContentTypeJSON
 	return rest.RESTClientForConfigAndClient(config, c.mgr.GetHTTPClient())
 }
 
@@ -114,7 +116,8 @@ func (c customObjects) open(ctx context.Context, o metav1.ListOptions) (io.ReadC
 
 func (c customObjects) decode(data []byte) (client.Object, error) {
 	o := c.resource.Example.DeepCopyObject().(client.Object)
-	return o, decode.ObjectOrPlaceholder(data, o)
+	err := decode.ObjectOrPlaceholder(data, o)
+	return o, err
 }
 
 // ListWithContext implements toolscache.ListerWithContext.
@@ -189,7 +192,8 @@ func (d *eventDecoder) Decode() (watch.EventType, runtime.Object, error) {
 	}
 	if eventType == watch.Error {
 		status := &metav1.Status{}
-		return eventType, status, json.Unmarshal(data, status)
+		err := json.Unmarshal(data, status)
+		return eventType, status, err
 	}
 	o, err := d.objects.decode(data)
 	return eventType, o, err

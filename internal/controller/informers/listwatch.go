@@ -119,7 +119,8 @@ func (lw *listWatch) appendPage(ctx context.Context, list *metainternalversion.L
 	if err != nil {
 		return err
 	}
-	list.ResourceVersion, list.Continue = pageMeta.GetResourceVersion(), pageMeta.GetContinue()
+	list.ResourceVersion = pageMeta.GetResourceVersion()
+	list.Continue = pageMeta.GetContinue()
 	return meta.EachListItemWithAlloc(page, func(item runtime.Object) error {
 		stored, err := lw.resource.Transform(item)
 		if err != nil {
@@ -140,7 +141,8 @@ func (lw *listWatch) WatchWithContext(ctx context.Context, o metav1.ListOptions)
 	seconds := int64(math.Ceil(wait.Jitter(lw.timeout, watchJitter).Seconds()))
 	o.TimeoutSeconds = &seconds
 	o.LabelSelector, o.FieldSelector = lw.resource.LabelSelector, lw.resource.FieldSelector
-	ctx, cancel := context.WithTimeoutCause(ctx, time.Duration(seconds)*time.Second+lw.timeout/2, errWatchHung)
+	hungAfter := time.Duration(seconds)*time.Second + lw.timeout/2
+	ctx, cancel := context.WithTimeoutCause(ctx, hungAfter, errWatchHung)
 	source, err := lw.api.WatchWithContext(ctx, o)
 	if lw.lacksCRD(err) {
 		cancel()

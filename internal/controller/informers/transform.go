@@ -52,7 +52,10 @@ func StripMetadata(o any) (any, error) {
 	object.SetLabels(nil)
 	object.SetManagedFields(nil)
 	object.SetFinalizers(nil)
-	if b, ok := o.(*v1alpha1.MountBinding); !ok || b.Spec.Pods.SandboxClaim == "" { // only a claim's ownership matters
+	// Owners matter only for a binding that selects a SandboxClaim, which may be one of them.
+	binding, isBinding := o.(*v1alpha1.MountBinding)
+	selectsClaim := isBinding && binding.Spec.Pods.SandboxClaim != ""
+	if !selectsClaim {
 		object.SetOwnerReferences(nil)
 	}
 	return o, nil
