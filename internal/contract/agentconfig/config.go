@@ -51,7 +51,7 @@ type Switch struct {
 	Enabled bool `json:"enabled"`
 }
 
-// SharedVolume names the claims that the agent has mounted.
+// SharedVolume names the PersistentVolumeClaims of the shared volumes, and where the agent has them mounted.
 type SharedVolume struct {
 	ClaimName string            `json:"claimName"`
 	Extra     map[string]string `json:"extra"`

@@ -23,7 +23,8 @@ func Parse(data []byte) (Config, error) {
 	if err := yaml.UnmarshalStrict(data, &c); err != nil {
 		return c, err
 	}
-	return c, c.Validate()
+	err := c.Validate()
+	return c, err
 }
 
 // ParseAnyVersion is like Parse, but ignores unknown keys and validates nothing, so that the CLI
@@ -37,14 +38,15 @@ func ParseAnyVersion(data []byte) (Config, error) {
 // Validate returns an error that names the first invalid key. It never contains a proxy's URL.
 func (c Config) Validate() error {
 	git, s3, agent := c.Kinds.Git, c.Kinds.Bucket, c.Agent
-	bridges := c.Kinds.Bridge.Enabled || !c.Driver.GatewayOnly
 	_, ownerErr := grant.ParseOwner(c.Pods.Owner)
-	gitUser, _ := grant.ParseOwner(git.User)
-	return cmp.Or(
+	logLevelErr := new(slog.Level).UnmarshalText([]byte(agent.LogLevel))
+	gitUser, _ := grant.ParseOwner(git.User) // An invalid one is 0:0.
+	gitUserIsUnprivileged := gitUser.UID > 0 && gitUser.GID > 0
+	return firstError(
 		c.validateNames(),
 		c.validatePaths(),
 		require(ownerErr == nil, "pods.owner must be uid:gid in numbers, such as 1000:100"),
-		require(new(slog.Level).UnmarshalText([]byte(agent.LogLevel)) == nil, "agent.logLevel must be debug, info, warn or error"),
+		require(logLevelErr == nil, "agent.logLevel must be debug, info, warn or error"),
 		between("agent.maxMountsPerPod", agent.MaxMountsPerPod, 1, grant.MaxEntries),
 		// The kernel allows 100,000 mounts per namespace (fs.mount-max), and each grant appears several times.
 		between("agent.maxMountsPerNode", agent.MaxMountsPerNode, 1, 20_000),
@@ -61,52 +63,92 @@ func (c Config) Validate() error {
 		atLeast("kinds.bucket.cacheSize", s3.CacheSize.Value(), 64),
 		atLeast("kinds.bucket.memory", s3.Memory.Value(), 128),
 		atLeast("kinds.bridge.sandboxOnlySize", c.Kinds.Bridge.SandboxOnlySize.Value(), 0),
-		require(git.User == "" || gitUser.UID > 0 && gitUser.GID > 0, "kinds.git.user must be uid:gid in numbers, and not root"),
+		require(git.User == "" || gitUserIsUnprivileged, "kinds.git.user must be uid:gid in numbers, and not root"),
 		proxyURL("kinds.git.proxy", git.Proxy),
 		proxyURL("kinds.bucket.proxy", s3.Proxy),
 		require(!strings.ContainsAny(c.Relay.Host, "/@ "), "relay.host must be HOST or HOST:PORT"),
-		require(c.Credentials || !s3.Enabled && !c.Kinds.Bridge.Enabled && !c.Kinds.Secret.Enabled, "kinds.bucket, kinds.bridge and kinds.secret need credentials"),
-		require(c.Supervisor != "" || !s3.Enabled && !bridges, "kinds.bucket, kinds.bridge and the CSI driver need a supervisor"),
-		require(c.Relay.Host != "" || !bridges, "kinds.bridge and the CSI driver need relay.host"),
-		require(c.Gateway.Enabled || !c.Driver.GatewayOnly, "there is nothing to serve: set nodeMountGateway.enabled, or driver.gatewayOnly to false"),
+		c.validateDependencies(),
 	)
 }
 
+// validateDependencies checks that each enabled feature has the settings that it depends on.
+func (c Config) validateDependencies() error {
+	hasDriver := !c.Driver.GatewayOnly
+	mountsBridges := c.Kinds.Bridge.Enabled || hasDriver
+	runsFUSE := c.Kinds.Bucket.Enabled || mountsBridges
+	readsSecrets := c.Kinds.Bucket.Enabled || c.Kinds.Bridge.Enabled || c.Kinds.Secret.Enabled
+	switch {
+	case readsSecrets && !c.Credentials:
+		return errors.New("kinds.bucket, kinds.bridge and kinds.secret need credentials")
+	case runsFUSE && c.Supervisor == "":
+		return errors.New("kinds.bucket, kinds.bridge and the CSI driver need a supervisor")
+	case mountsBridges && c.Relay.Host == "":
+		return errors.New("kinds.bridge and the CSI driver need relay.host")
+	case !c.Gateway.Enabled && !hasDriver:
+		return errors.New("there is nothing to serve: set nodeMountGateway.enabled, or driver.gatewayOnly to false")
+	}
+	return nil
+}
+
 func (c Config) validateNames() error {
-	namespace, selector, _ := strings.Cut(c.Supervisor, "/")
 	errs := []error{
 		require(len(c.Namespaces) == 1 || len(c.ServedNamespaces()) > 0, `namespaces must list names, or only "*" for all`),
 		require(len(validation.IsDNS1123Subdomain(c.Pods.AnnotationPrefix)) == 0, "pods.annotationPrefix must be a domain name"),
 		dnsLabel("pods.volumeName", c.Pods.VolumeName),
-		require(c.Supervisor == "" || selector != "" && (namespace == "" || dnsLabel("", namespace) == nil), "supervisor must be NAMESPACE/LABEL=VALUE or an absolute path"),
+		require(c.Supervisor == "" || isSupervisorAddress(c.Supervisor), "supervisor must be NAMESPACE/LABEL=VALUE or an absolute path"),
 	}
 	for _, name := range c.ServedNamespaces() {
 		errs = append(errs, dnsLabel("namespaces", name))
 	}
 	for name := range c.SharedVolume.Extra {
 		errs = append(errs, dnsLabel("sharedVolume.extra", name),
-			require(name != nodeview.DefaultClaim, "sharedVolume.extra: the name default means the first claim"),
+			require(name != nodeview.DefaultClaim, "sharedVolume.extra: the name default means the first shared volume"),
 			require(c.SharedVolume.ClaimName != "", "sharedVolume.extra needs sharedVolume.claimName"))
 	}
-	return cmp.Or(errs...)
+	return firstError(errs...)
 }
 
-// validatePaths also rejects nested directories, which would mix the agent's mounts and deletions
-// with the files of users or kubelet. The claim may be inside kubelet's directory, where kubelet
+// isSupervisorAddress accepts NAMESPACE/LABEL-SELECTOR or an absolute path.
+func isSupervisorAddress(text string) bool {
+	namespace, rest, _ := strings.Cut(text, "/")
+	if rest == "" {
+		return false
+	}
+	isPath := namespace == ""
+	return isPath || len(validation.IsDNS1123Label(namespace)) == 0
+}
+
+// validatePaths checks the form of each path. It also rejects nested directories, which would mix the agent's mounts
+// and deletions with the files of users or kubelet. The shared volume may be inside kubelet's directory, where kubelet
 // mounts it.
 func (c Config) validatePaths() error {
 	type dir struct{ key, path string }
-	root, kubelet := dir{"agent.root", c.Agent.Root}, dir{"agent.kubeletDir", c.Agent.KubeletDir}
-	claim := dir{"sharedVolume.mountPath", c.SharedVolume.MountPath}
-	extra := dir{"the directory of sharedVolume.extra", nodeview.ExtraClaimsDir(claim.path)}
-	for _, d := range []dir{root, kubelet, claim, {"pods.mountPath", c.Pods.MountPath}, {"kinds.bucket.program", c.Kinds.Bucket.Program}} {
+	root := dir{"agent.root", c.Agent.Root}
+	kubelet := dir{"agent.kubeletDir", c.Agent.KubeletDir}
+	shared := dir{"sharedVolume.mountPath", c.SharedVolume.MountPath}
+	extra := dir{"the directory of sharedVolume.extra", nodeview.ExtraClaimsDir(shared.path)}
+	for _, d := range []dir{root, kubelet, shared, {"pods.mountPath", c.Pods.MountPath}, {"kinds.bucket.program", c.Kinds.Bucket.Program}} {
 		if !path.IsAbs(d.path) || d.path == "/" || d.path != path.Clean(d.path) {
 			return fmt.Errorf("%s (%.80q) must be an absolute, clean path other than /", d.key, d.path)
 		}
 	}
-	for _, pair := range [][2]dir{{root, claim}, {root, extra}, {root, kubelet}, {claim, root}, {kubelet, root}, {kubelet, claim}, {kubelet, extra}} {
-		if inner, outer := pair[0], pair[1]; strings.HasPrefix(inner.path+"/", outer.path+"/") {
+	forbidden := []struct{ inner, outer dir }{
+		{root, shared}, {root, extra}, {root, kubelet}, {shared, root}, {kubelet, root}, {kubelet, shared}, {kubelet, extra},
+	}
+	for _, pair := range forbidden {
+		if inner, outer := pair.inner, pair.outer; strings.HasPrefix(inner.path+"/", outer.path+"/") {
 			return fmt.Errorf("%s (%s) is inside %s (%s): use a separate directory for each", inner.key, inner.path, outer.key, outer.path)
+		}
+	}
+	return nil
+}
+
+// firstError returns the first of the results of several checks that is not nil. All checks have run by then, which is
+// harmless because they have no effects.
+func firstError(results ...error) error {
+	for _, err := range results {
+		if err != nil {
+			return err
 		}
 	}
 	return nil
@@ -131,7 +173,15 @@ func dnsLabel(key, name string) error {
 	return require(len(validation.IsDNS1123Label(name)) == 0, fmt.Sprintf("%s: %.80q must be at most 63 lower-case letters, digits and dashes", key, name))
 }
 
+// proxyURL accepts "" or an HTTP URL. Its error does not quote the URL, which may contain a password.
 func proxyURL(key, text string) error {
+	return require(text == "" || isHTTPURL(text), key+" must be a URL such as http://proxy.example.org:3128")
+}
+
+func isHTTPURL(text string) bool {
 	u, err := url.Parse(text)
-	return require(text == "" || err == nil && u.Host != "" && (u.Scheme == "http" || u.Scheme == "https"), key+" must be a URL such as http://proxy.example.org:3128")
+	if err != nil || u.Host == "" {
+		return false
+	}
+	return u.Scheme == "http" || u.Scheme == "https"
 }

@@ -153,9 +153,13 @@ func isName(name string, limit int, others string) bool {
 	if len(name) > limit || strings.HasPrefix(name, "-") {
 		return false
 	}
-	return !strings.ContainsFunc(name, func(r rune) bool {
-		return r > unicode.MaxASCII || !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune(others, r)
-	})
+	for _, r := range name {
+		isAllowed := unicode.IsLetter(r) || unicode.IsDigit(r) || strings.ContainsRune(others, r)
+		if r > unicode.MaxASCII || !isAllowed {
+			return false
+		}
+	}
+	return true
 }
 
 // Response implements [credentials.Credential]. It returns the JSON document that the SDKs expect,

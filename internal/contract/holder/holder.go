@@ -1,7 +1,7 @@
 // Package holder defines the contract between the controller, which creates holders, and the agent, which
 // mounts from them.
 //
-// A holder is a small Pod on the node and in the namespace of its tenants. kubelet mounts one
+// A holder is a small Pod on the node and in the namespace of the Pods that it serves, its tenants. kubelet mounts one
 // PersistentVolumeClaim or image volume in it, and the agent clones that mount. Kubernetes keeps the volume
 // only while the holder runs, so a deleted holder does not exit while the agent has it pinned: see [Script].
 // docs/adr/0038 gives the reasons for this design.
@@ -86,8 +86,8 @@ func (k Key) ID() string {
 	return hex.EncodeToString(digest[:16])
 }
 
-// Source returns "volume/CLAIM" or "image/REFERENCE". Only Name has the default port, because kubelet needs it to find
-// the credentials.
+// Source returns "volume/CLAIM" or "image/REFERENCE". It omits a registry's default port, so that both spellings share
+// a holder. Name keeps the port, because kubelet needs it to find the credentials.
 func (k Key) Source() string { return string(k.Kind) + "/" + strings.Replace(k.Name, ":443/", "/", 1) }
 
 // Pod holds the fields of a holder that the agent uses.
@@ -116,5 +116,7 @@ type Ref struct {
 
 // Serves reports whether the holder may be used, now or once it runs, for new mounts of a Pod with this key.
 func (p Pod) Serves(key Key, tenantUID string) bool {
-	return !p.Ending && p.KeyID == key.ID() && p.Source == key.Source() && (p.Tenant == "" || p.Tenant == tenantUID)
+	matchesKey := p.KeyID == key.ID() && p.Source == key.Source()
+	allowsTenant := p.Tenant == "" || p.Tenant == tenantUID
+	return !p.Ending && matchesKey && allowsTenant
 }

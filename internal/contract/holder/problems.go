@@ -21,8 +21,11 @@ type Problems map[string]Problem
 
 // DecodeProblems parses the annotation, which may be nil. It returns no problems if that is malformed.
 func DecodeProblems(annotation *string) Problems {
+	if annotation == nil {
+		return nil
+	}
 	var all Problems
-	if annotation == nil || json.Unmarshal([]byte(*annotation), &all) != nil {
+	if err := json.Unmarshal([]byte(*annotation), &all); err != nil {
 		return nil
 	}
 	return all

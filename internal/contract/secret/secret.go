@@ -39,9 +39,9 @@ type Ref struct {
 	Name              string
 }
 
-// owner returns the owner reference that the Secret must have. It need not be the controller. Its kind matters
-// because other API servers may assign the UIDs of other kinds, and its name because admission authorizes the
-// Secret's creator by that name.
+// owner returns the owner reference that the Secret must have. It need not be marked as the controller.
+// Its kind must match too, because an aggregated API server may assign any UID to its own objects. So must its name,
+// because admission checks the rights of the Secret's creator on the Pod of that name.
 func (r Ref) owner() OwnerReference {
 	return OwnerReference{APIVersion: "v1", Kind: "Pod", Name: r.PodName, UID: r.PodUID}
 }
@@ -78,7 +78,7 @@ func refuse(cause error, format string, args ...any) error {
 	return &RefusedError{Reason: fmt.Sprintf(format, args...), cause: cause}
 }
 
-// Getter is a Reader as its users see it.
+// Getter is the interface of [Reader], for the packages that need Secrets.
 type Getter interface {
 	Read(ctx context.Context, ref Ref) (Data, error)
 }

@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// Reserved is the directory of a claim that no grant may name.
+	// Reserved is the directory of a shared volume that no grant may name.
 	Reserved = ".node-mounts"
-	// Root is the directory of all snapshots, relative to the claim.
+	// Root is the directory of all snapshots, relative to the shared volume.
 	Root = Reserved + "/snapshots"
 )
 
@@ -26,11 +26,12 @@ func Dir(namespace, uid string) string { return path.Join(namespace, uid) }
 func File(digest string) string { return strings.Replace(digest, ":", "-", 1) + ".layer" }
 
 // Tombstone returns the file, relative to Root, that proves the deletion of a workspace to a node that may still have
-// changes to it. A missing directory does not: the claim may be unmounted, another one, or restored from a backup.
+// changes to it. A missing directory proves nothing: the shared volume may be unmounted, replaced, or restored from a
+// backup.
 func Tombstone(namespace, uid string) string { return Dir(namespace, uid) + ".deleted" }
 
-// IsReserved reports whether a cleaned path, relative to a claim, is in the directory Reserved. It also
-// matches the spellings that an SMB server resolves to it: another case, trailing dots and spaces, and
+// IsReserved reports whether a cleaned path, relative to a shared volume, is in the directory Reserved. It
+// also matches the spellings that an SMB server resolves to it: another case, trailing dots and spaces, and
 // the 8.3 short name.
 func IsReserved(rel string) bool {
 	first, _, _ := strings.Cut(rel, "/")

@@ -58,8 +58,9 @@ func Read(dir string) (Status, error) {
 			return s, ErrCovered
 		}
 	}
-	if err == nil {
-		err = json.Unmarshal(text, &s)
+	if err != nil {
+		return s, err
 	}
+	err = json.Unmarshal(text, &s)
 	return s, err
 }
