@@ -89,14 +89,14 @@ func (s ErrorList) Unwrap() []error { return s }
 // level; a wrapped list stays with its wrapper.
 func Except(err, target error) ErrorList {
 	joined, ok := err.(interface{ Unwrap() []error })
-	switch {
-	case ok:
+	if ok {
 		var rest ErrorList
 		for _, e := range joined.Unwrap() {
 			rest = append(rest, Except(e, target)...)
 		}
 		return rest
-	case errors.Is(err, target):
+	}
+	if errors.Is(err, target) {
 		return nil
 	}
 	return ErrorList{err}

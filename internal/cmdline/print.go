@@ -23,10 +23,11 @@ func Print(w io.Writer, err error, hint func(error) string) {
 	if s, ok := errors.AsType[ErrorList](err); ok {
 		errs = s
 	}
-	printed := map[string]bool{"": true}
+	printed := map[string]bool{"": true} // An empty hint is never printed.
 	var hints []string
 	for _, e := range errs {
-		line, hintText := "error: "+Sanitize(oneLine(e.Error())), hint(e)
+		line := "error: " + Sanitize(oneLine(e.Error()))
+		hintText := hint(e)
 		if !printed[line] {
 			fmt.Fprintln(w, line)
 		}
@@ -45,7 +46,8 @@ func Print(w io.Writer, err error, hint func(error) string) {
 func oneLine(text string) string {
 	var one string
 	for line := range strings.Lines(text) {
-		switch line = strings.TrimSpace(line); {
+		line = strings.TrimSpace(line)
+		switch {
 		case line == "":
 		case one == "":
 			one = line

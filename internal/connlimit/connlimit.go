@@ -74,7 +74,8 @@ func (l *listener) nextToEvict() *trackedConn {
 		return nil
 	}
 	var oldest *trackedConn
-	counts, most := map[string]int{}, 0
+	var most int
+	counts := map[string]int{} // by host
 	for _, c := range slices.Backward(l.pending) {
 		counts[c.host]++
 		if counts[c.host] >= most {
@@ -113,7 +114,7 @@ func (c *trackedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// remove requires mu.
+// remove takes a connection off the pending list. The caller holds l.mu.
 func (l *listener) remove(c *trackedConn) {
 	l.pending = slices.DeleteFunc(l.pending, func(other *trackedConn) bool { return other == c })
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // Deps are the data sources of the endpoints. The functions are called concurrently, once per
-// request. Alive and Ready must not block or access user storage. Gateway may probe the claim, with
-// a timeout.
+// request. Alive and Ready must not block or access user storage. Gateway may probe the shared
+// volume, with a timeout.
 type Deps struct {
 	// Alive returns an error if one of the agent's loops has stalled.
 	Alive func() error
@@ -82,7 +82,7 @@ func serveJSON(value func() any) http.Handler {
 		enc := json.NewEncoder(&body)
 		enc.SetIndent("", "  ")
 		if err := enc.Encode(value()); err != nil {
-			http.Error(w, fmt.Sprintf("encode the response: %v", err), http.StatusInternalServerError)
+			http.Error(w, fmt.Sprintf("encoding the response: %v", err), http.StatusInternalServerError)
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")

@@ -128,12 +128,12 @@ func Metrics() []Info {
 		{grantDuration, histogram, "Time to mount one grant, by kind.", []string{"kind"}},
 		{readySeconds, histogram, "Time from when the agent first sees a new grant annotation until it reports all its mounts ready. Each annotation counts once; remounts after a failure do not count.", nil},
 		{panicsTotal, counter, "Total number of panics in the FUSE processes of buckets and bridges since the supervisor started. Each is a bug that failed a request with EIO or crashed a process; the supervisor's log has the stack. Absent while the supervisor is unreachable.", nil},
-		{claimSize, gauge, "Size of a claim's filesystem. The first claim is called default. Updated every 30 seconds, and absent while the claim does not respond.", []string{"claim"}},
-		{claimFreeBytes, gauge, "Bytes that users can still write to a claim.", []string{"claim"}},
-		{claimInodes, gauge, "Number of inodes of a claim's filesystem. Absent if the filesystem reports none.", []string{"claim"}},
-		{claimFreeInodes, gauge, "Number of free inodes of a claim's filesystem. Absent if the filesystem reports none.", []string{"claim"}},
-		{cowBudget, gauge, "Disk space that the node's copy-on-write mounts may reserve: what they have, and what the disk can still give. Absent if that mode is not enabled.", nil},
-		{cowUsed, gauge, "Part of that budget that is reserved: the mounts' sizes, and the unpacked snapshots that they use.", nil},
+		{claimSize, gauge, "Size of a shared volume. The first one is called default. Updated every 30 seconds, and absent while the volume does not respond.", []string{"claim"}},
+		{claimFreeBytes, gauge, "Bytes that users can still write to a shared volume.", []string{"claim"}},
+		{claimInodes, gauge, "Number of inodes of a shared volume. Absent if the filesystem reports none.", []string{"claim"}},
+		{claimFreeInodes, gauge, "Number of free inodes of a shared volume. Absent if the filesystem reports none.", []string{"claim"}},
+		{cowBudget, gauge, "Disk space that the node's writable copies may reserve: what they have, and what the disk can still give. Absent if copies are not enabled.", nil},
+		{cowUsed, gauge, "Part of that budget that is reserved: the copies' sizes, and the unpacked snapshots that they use.", nil},
 		{workspaceOperations, counter, "Total number of saves, restores and resumes of workspaces, by success or failure. A resume needs no restore, because the node has kept its copy.", []string{"operation", "result"}},
 		{workspaceUnsaved, gauge, "Time since a save found the oldest change to a workspace that is still not stored, or 0.", nil},
 		{workspaceFinalSaves, gauge, "Number of unmounted workspaces that the node has not saved and released yet. Removing the node would lose their changes.", nil},
@@ -182,18 +182,27 @@ func NewRecorder(version, kernel string) *Recorder {
 	}
 	count := func(name string) prometheus.Counter { return r.counter(name).WithLabelValues() }
 	measure := func(name string) prometheus.Gauge { return r.gauge(name).WithLabelValues() }
-	r.leakedTotal, r.granted, r.revoked, r.released = count(leakedTotal), count(grantedTotal), count(revokedTotal), count(releasedTotal)
-	r.leaked, r.held, r.mounts, r.pods = measure(leaked), measure(held), measure(mounts), measure(pods)
+	r.leakedTotal = count(leakedTotal)
+	r.granted = count(grantedTotal)
+	r.revoked = count(revokedTotal)
+	r.released = count(releasedTotal)
+	r.leaked = measure(leaked)
+	r.held = measure(held)
+	r.mounts = measure(mounts)
+	r.pods = measure(pods)
 	r.ready = r.histogram(readySeconds, readyBuckets()).WithLabelValues()
 	r.gauge(buildInfo).WithLabelValues(version, runtime.Version(), kernel).Set(1)
 
-	failed, durations, byKind := r.counter(failedTotal), r.histogram(grantDuration, grantBuckets()), r.gauge(mountsByKind)
+	failed := r.counter(failedTotal)
+	durations := r.histogram(grantDuration, grantBuckets())
+	byKind := r.gauge(mountsByKind)
 	for _, c := range grant.Codes() {
 		r.failed[c.Code] = failed.WithLabelValues(string(c.Code))
 	}
 	for _, k := range grant.Kinds() {
 		label := cmp.Or(string(k.Kind), plainKind)
-		r.mountsByKind[k.Kind], r.durations[k.Kind] = byKind.WithLabelValues(label), durations.WithLabelValues(label)
+		r.mountsByKind[k.Kind] = byKind.WithLabelValues(label)
+		r.durations[k.Kind] = durations.WithLabelValues(label)
 	}
 	r.sources.panics = func() (uint64, error) { return 0, nil }
 	r.sources.copyOnWrite = func() *nodeview.CopyOnWrite { return nil }
@@ -294,14 +303,16 @@ func (r *Recorder) locked(do func()) {
 	do()
 }
 
-// collect emits no sample for an unknown value: 0 would mean that a claim is full, or that a counter was reset.
+// collect emits no sample for an unknown value: 0 would mean that a shared volume is full, or that a counter was
+// reset.
 func (r *Recorder) collect(emit emitFunc) {
 	var s sources
 	r.locked(func() { s = r.sources })
 	var mounted, unreachable int
 	for _, count := range s.bridges {
 		m, u := count()
-		mounted, unreachable = mounted+m, unreachable+u
+		mounted += m
+		unreachable += u
 	}
 	emit(bridges, float64(mounted))
 	emit(disconnected, float64(unreachable))

@@ -46,7 +46,13 @@ type Relay struct {
 // NewRelay returns a Relay with its own registry. bridges is called at each scrape.
 func NewRelay(bridges func() int) *Relay {
 	m := newRegistry(RelayMetrics())
-	r := &Relay{m, m.counter(relayBytesTotal).WithLabelValues(), m.gauge(relayConnections), m.counter(relayRefused)}
+	r := &Relay{
+		registry:    m,
+		bytes:       m.counter(relayBytesTotal).WithLabelValues(),
+		connections: m.gauge(relayConnections),
+		refused:     m.counter(relayRefused),
+	}
+	// The series start at 0, so that rate() sees the first increment.
 	for _, role := range []string{"client", "mount"} {
 		r.connections.WithLabelValues(role)
 	}

@@ -70,7 +70,7 @@ func Log(log *slog.Logger, r Record) {
 	if r.Mount.Kind == grant.KindGit { // other kinds accept any text there
 		line.Add("revision", r.Mount.Revision)
 	}
-	for _, optional := range [][2]string{
+	optional := []struct{ key, value string }{
 		{"snapshot", r.Mount.Snapshot},
 		{"workspace", r.Mount.Workspace},
 		{"user_id", r.Mount.User},
@@ -79,9 +79,10 @@ func Log(log *slog.Logger, r Record) {
 		{"holder", r.Holder},
 		{"digest", r.Digest},
 		{"code", string(r.Code)},
-	} {
-		if optional[1] != "" {
-			line.Add(optional[0], optional[1])
+	}
+	for _, field := range optional {
+		if field.value != "" {
+			line.Add(field.key, field.value)
 		}
 	}
 	if r.Policy != "" {
@@ -98,7 +99,8 @@ func Log(log *slog.Logger, r Record) {
 // query of a presigned URL is redacted too.
 func RedactSource(kind grant.Kind, source string) string {
 	first, _, _ := strings.Cut(source, "/")
-	if kind != grant.KindGit && kind != grant.KindNFS && kind != grant.KindImage && strings.Contains(first, ":") {
+	mayStartWithHost := kind == grant.KindGit || kind == grant.KindNFS || kind == grant.KindImage
+	if !mayStartWithHost && strings.Contains(first, ":") {
 		return "(redacted)"
 	}
 	if path, _, presigned := strings.Cut(source, "?"); presigned {

@@ -37,7 +37,11 @@ func Catch(call func() error) (err error) {
 // key-value pairs.
 func CatchAndLog(log *slog.Logger, call func() error, attrs ...any) error {
 	err := Catch(call)
-	if caught, ok := errors.AsType[*Error](err); ok && !caught.logged.Swap(true) {
+	caught, panicked := errors.AsType[*Error](err)
+	if !panicked {
+		return err
+	}
+	if wasLogged := caught.logged.Swap(true); !wasLogged {
 		log.Error("recovered from a panic", append(attrs, "panic", fmt.Sprint(caught.value), "stack", caught.stack)...)
 	}
 	return err
