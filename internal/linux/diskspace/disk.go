@@ -3,7 +3,6 @@ package diskspace
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"time"
 )
@@ -39,6 +38,7 @@ func (d *Disk) AddCache(c Cache) {
 	d.caches = append(d.caches, c)
 }
 
+// allCaches returns the caches, and the bytes that evicting all their idle content would free.
 func (d *Disk) allCaches() (caches []Cache, idleBytes int64) {
 	d.mu.Lock()
 	caches = d.caches
@@ -59,18 +59,43 @@ func (d *Disk) Available() int64 {
 
 // Run evicts from the caches whenever others have filled the disk, until ctx is canceled.
 func (d *Disk) Run(ctx context.Context) {
-	for ticks := time.Tick(TrimInterval); ; {
+	ticks := time.Tick(TrimInterval)
+	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-ticks:
+			d.trim(ctx)
 		}
-		caches, _ := d.allCaches()
-		d.evictMu.Lock()
-		for ctx.Err() == nil && d.NewAllocation("").trySet(Admission, 0, Amount{}) != nil && slices.ContainsFunc(caches, Cache.EvictOldest) {
-		}
-		d.evictMu.Unlock()
 	}
+}
+
+// trim evicts until the whole margin is free again, or nothing is left to evict.
+func (d *Disk) trim(ctx context.Context) {
+	caches, _ := d.allCaches()
+	d.evictMu.Lock()
+	defer d.evictMu.Unlock()
+	for ctx.Err() == nil && !d.isMarginFree() {
+		if !evictOne(caches) {
+			return
+		}
+	}
+}
+
+// isMarginFree reports whether the disk would admit a new mount that needs no space.
+func (d *Disk) isMarginFree() bool {
+	err := d.NewAllocation("").trySet(Admission, 0, Amount{})
+	return err == nil
+}
+
+// evictOne evicts one entry from the first cache that has an idle one. It returns false if none has.
+func evictOne(caches []Cache) bool {
+	for _, cache := range caches {
+		if cache.EvictOldest() {
+			return true
+		}
+	}
+	return false
 }
 
 // Allocation is space that a writer is about to use. Other writers count it as used, because statfs
@@ -89,42 +114,57 @@ func (d *Disk) NewAllocation(podUID string) *Allocation {
 	return &Allocation{disk: d, from: d.reservations[podUID]}
 }
 
-// Set replaces the allocation by what the caller has yet to write after the bytes that it has written, and evicts
-// from the caches if that makes it fit. Otherwise the error is a *FullError, and the allocation is unchanged.
+// Set makes need the size of the allocation. need is what the caller has yet to write, and written is how many
+// bytes it has written under this allocation so far. Set evicts from the caches if that makes need fit. Otherwise
+// the error is a *FullError, and the allocation is unchanged.
 func (a *Allocation) Set(class Class, written int64, need Amount) error {
-	if a.trySet(class, written, need) == nil {
+	if err := a.trySet(class, written, need); err == nil {
 		return nil
 	}
 	a.disk.evictMu.Lock()
 	defer a.disk.evictMu.Unlock()
 	for {
 		err := a.trySet(class, written, need)
-		full, ok := errors.AsType[*FullError](err)
+		full, isFull := errors.AsType[*FullError](err)
+		if !isFull {
+			return err
+		}
 		// A request that cannot fit must not empty the caches at each of its retries.
-		if caches, idle := a.disk.allCaches(); !ok || full.state.Room().Bytes+idle < need.Bytes || !slices.ContainsFunc(caches, Cache.EvictOldest) {
+		caches, idle := a.disk.allCaches()
+		fitsAfterEviction := full.state.Room().Bytes+idle >= need.Bytes
+		if !fitsAfterEviction {
+			return err
+		}
+		if !evictOne(caches) {
 			return err
 		}
 	}
 }
 
+// trySet is Set without evictions. It draws from the Pod's reservation first, and takes only the rest from the
+// free space.
 func (a *Allocation) trySet(class Class, written int64, need Amount) error {
 	d := a.disk
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	var draw, credit int64
+	var draw int64   // the bytes to take from the reservation
+	var credit int64 // the bytes to count as free because of that
 	if a.from != nil {
 		lacking := max(0, written+need.Bytes-a.drawn)
 		draw = min(lacking, a.from.balance)
 		credit = draw
 		if draw == lacking {
-			class, credit = Writes, unlimited // only inodes, which are not reserved, can be short
+			// The reservation covers all bytes. Only inodes, which are not reserved, can be short.
+			class = Writes
+			credit = unlimited
 		}
 	}
 	state, err := d.Threshold.Stat(d.Dir, class)
 	if err != nil {
 		return err
 	}
-	state.Free = state.Free.minus(d.pending.minus(a.amount)).plus(Amount{Bytes: credit})
+	pendingOfOthers := d.pending.minus(a.amount)
+	state.Free = state.Free.minus(pendingOfOthers).plus(Amount{Bytes: credit})
 	if err := state.Check(need); err != nil {
 		return err
 	}
@@ -132,21 +172,35 @@ func (a *Allocation) trySet(class Class, written int64, need Amount) error {
 	if draw == 0 {
 		return nil
 	}
-	a.drawn, a.from.lent = a.drawn+draw, a.from.lent+draw
+	a.drawn += draw
+	a.from.lent += draw
 	return a.from.resize(a.from.balance - draw)
 }
 
 func (a *Allocation) setLocked(amount Amount) {
-	a.disk.pending, a.amount = a.disk.pending.minus(a.amount).plus(amount), amount
+	a.disk.pending = a.disk.pending.minus(a.amount).plus(amount)
+	a.amount = amount
 }
 
-// endLocked empties the allocation, and returns freed bytes to the Pod's reservation as far as it lacks them.
+// endLocked empties the allocation. The freed bytes refill the Pod's reservation, up to its size.
 func (a *Allocation) endLocked(freed int64) {
 	a.setLocked(Amount{})
-	if r := a.from; r != nil {
-		r.lent, a.drawn = r.lent-a.drawn, 0
-		_ = r.resize(r.balance + min(max(0, freed), r.missing())) // after an error, the next Reserve admits it again
+	r := a.from
+	if r == nil {
+		return
 	}
+	r.lent -= a.drawn
+	a.drawn = 0
+	refill := min(max(0, freed), r.missing())
+	_ = r.resize(r.balance + refill) // after an error, the next Reserve admits it again
+}
+
+// usedByCopies returns the bytes of the Pod's copies, or 0 if the Pod has no reservation.
+func (a *Allocation) usedByCopies() int64 {
+	if a.from == nil {
+		return 0
+	}
+	return a.from.used()
 }
 
 // Commit calls allocate, which may be nil, and empties the allocation in one step, so that no other writer counts
@@ -154,23 +208,21 @@ func (a *Allocation) endLocked(freed int64) {
 func (a *Allocation) Commit(allocate func() error) (err error) {
 	a.disk.mu.Lock()
 	defer a.disk.mu.Unlock()
-	used := func() int64 { return 0 }
-	if a.from != nil {
-		used = a.from.used
-	}
-	freed := used() // a reset can make a copy smaller
+	usedBefore := a.usedByCopies()
 	if allocate != nil {
 		err = allocate()
 	}
+	freed := usedBefore - a.usedByCopies() // a reset can make a copy smaller
 	if err != nil {
 		freed += a.drawn
 	}
-	a.endLocked(freed - used())
+	a.endLocked(freed)
 	return err
 }
 
-// Free calls remove, which deletes what the caller has written and further bytes of the Pod, and empties the
-// allocation. What returns to the Pod's reservation is never free for other writers.
+// Free calls remove and empties the allocation. remove must delete what the caller has written, and may delete
+// other files of the Pod, whose size is further. The space that returns to the Pod's reservation stays allocated
+// meanwhile, so that no other writer can take it.
 func (a *Allocation) Free(further int64, remove func() error) error {
 	a.disk.mu.Lock()
 	freed := a.drawn + further

@@ -70,15 +70,19 @@ func (t Threshold) Stat(dir string, class Class) (State, error) {
 	return s, nil
 }
 
+// floor returns what a writer of this class must leave free: kubelet's threshold plus the margin.
 func (t Threshold) floor(size Amount, class Class) Amount {
 	if t == 0 {
 		return Amount{}
 	}
-	margin := Amount{min(max(size.Bytes/100*marginPercent, min(minMargin, size.Bytes/4)), maxMargin), size.Inodes / 100 * marginPercent}
+	margin := Amount{Bytes: size.Bytes / 100 * marginPercent, Inodes: size.Inodes / 100 * marginPercent}
+	smallest := min(minMargin, size.Bytes/4)
+	margin.Bytes = min(max(margin.Bytes, smallest), maxMargin)
 	if class == Writes {
 		margin = Amount{margin.Bytes / 2, margin.Inodes / 2}
 	}
-	return margin.plus(Amount{size.Bytes / 100 * int64(t), size.Inodes / 100 * inodeThreshold})
+	eviction := Amount{Bytes: size.Bytes / 100 * int64(t), Inodes: size.Inodes / 100 * inodeThreshold}
+	return eviction.plus(margin)
 }
 
 // Room returns what may still be used. It is negative if the disk is below the floor.

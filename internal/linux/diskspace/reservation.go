@@ -22,23 +22,32 @@ type reservation struct {
 	balance, lent int64
 }
 
+// missing returns the part of size that is neither used by copies, nor in the file, nor lent.
 func (r *reservation) missing() int64 { return max(0, r.size-r.used()-r.balance-r.lent) }
 
-// resize sets the balance, unless that fails.
+// resize sets the balance and adjusts the file to it. If the file cannot grow, the balance is unchanged.
 func (r *reservation) resize(balance int64) error {
 	if r.path == "" {
 		return nil
 	}
-	var err error
+	defer r.truncate()
 	if balance > r.balance {
-		err = errors.Join(os.MkdirAll(filepath.Dir(r.path), 0o700), Allocate(r.path, balance))
+		if err := os.MkdirAll(filepath.Dir(r.path), 0o700); err != nil {
+			return err
+		}
+		if err := Allocate(r.path, balance); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		r.balance = balance
-	}
-	// The reservation's state is right even if the file's is not, and the next call repeats this.
-	_, _ = os.Truncate(r.path, r.balance), os.Truncate(r.path, r.balance+r.lent)
-	return err
+	r.balance = balance
+	return nil
+}
+
+// truncate frees the file's blocks beyond the balance, and appends the hole for what is lent. Errors are ignored:
+// the reservation's state is right even if the file's is not, and the next resize repeats this.
+func (r *reservation) truncate() {
+	_ = os.Truncate(r.path, r.balance)
+	_ = os.Truncate(r.path, r.balance+r.lent)
 }
 
 // Allocate gives the file at least size bytes, all of which have blocks on the disk.
@@ -59,32 +68,46 @@ func Allocate(path string, size int64) error {
 // has no space at all. Calls for one Pod must not overlap.
 func (d *Disk) Reserve(podUID, path string, size int64, used func() int64) error {
 	d.mu.Lock()
-	r := d.reservations[podUID]
-	if r == nil {
-		r = &reservation{path: path}
-		if info, err := os.Stat(path); err == nil {
-			_ = r.resize(info.Size()) // after an error, it is missing
-		}
-		if d.reservations == nil {
-			d.reservations = map[string]*reservation{}
-		}
-		d.reservations[podUID] = r
-	}
+	r := d.reservationLocked(podUID, path)
 	r.size, r.used = size, used
 	missing := r.missing()
 	d.mu.Unlock()
 	if missing == 0 {
 		return nil
 	}
-	space := d.NewAllocation("")
-	err := space.Set(Admission, 0, Amount{Bytes: missing})
-	if err == nil {
-		err = space.Commit(func() error { return r.resize(r.balance + min(missing, r.missing())) })
-	}
+	err := d.refill(r, missing)
 	if missing < size {
 		return nil // the Pod has started, and the rest follows when there is room
 	}
 	return err
+}
+
+// reservationLocked returns the Pod's reservation. A new one adopts the file that an earlier agent has left at path.
+func (d *Disk) reservationLocked(podUID, path string) *reservation {
+	if r := d.reservations[podUID]; r != nil {
+		return r
+	}
+	r := &reservation{path: path}
+	if info, err := os.Stat(path); err == nil {
+		_ = r.resize(info.Size()) // after an error, these bytes count as missing
+	}
+	if d.reservations == nil {
+		d.reservations = map[string]*reservation{}
+	}
+	d.reservations[podUID] = r
+	return r
+}
+
+// refill takes up to missing bytes of the disk's free space, and adds them to the balance of r.
+func (d *Disk) refill(r *reservation, missing int64) error {
+	space := d.NewAllocation("")
+	if err := space.Set(Admission, 0, Amount{Bytes: missing}); err != nil {
+		return err
+	}
+	return space.Commit(func() error {
+		stillMissing := min(missing, r.missing())
+		return r.resize(r.balance + stillMissing)
+	})
 }
 
 // Unreserve ends the Pod's reservation, if it has one.
