@@ -12,12 +12,12 @@ import (
 // Children implements Table. Since Linux 6.8 it costs one system call per mount at or below dir,
 // regardless of how many other mounts the node has.
 func (k *Kernel) Children(dir *beneath.Dir) ([]Mount, error) {
-	p, err := statDir(dir.Fd())
+	info, err := statDir(dir.Fd())
 	if err != nil {
 		return nil, wrap("statx", dir, err)
 	}
-	if p.ID != 0 {
-		if mounts, err := childrenOf(p.ID); err == nil {
+	if info.ID != 0 {
+		if mounts, err := childrenOf(info.ID); err == nil {
 			return mounts, nil
 		}
 		// The kernel or a seccomp filter rejects listmount or statmount, or the result has an
@@ -37,7 +37,8 @@ func (k *Kernel) childrenFromMountinfo(dir *beneath.Dir) ([]Mount, error) {
 	}
 	var children []Mount
 	for _, m := range mounts {
-		if uint64(m.Parent) == stx.Mnt_id && m.ID != m.Parent {
+		isNamespaceRoot := m.ID == m.Parent
+		if uint64(m.Parent) == stx.Mnt_id && !isNamespaceRoot {
 			m.FSType, m.Source = "", ""
 			children = append(children, m)
 		}
@@ -77,9 +78,9 @@ func listmount(beneath uint64) ([]uint64, error) {
 	}{size: mntIDReqSize, id: beneath}
 	for {
 		var ids [batch]uint64
-		n, _, e := unix.Syscall6(unix.SYS_LISTMOUNT, uintptr(unsafe.Pointer(&req)), uintptr(unsafe.Pointer(&ids[0])), batch, 0, 0, 0)
-		if e != 0 {
-			return nil, e
+		n, _, errno := unix.Syscall6(unix.SYS_LISTMOUNT, uintptr(unsafe.Pointer(&req)), uintptr(unsafe.Pointer(&ids[0])), batch, 0, 0, 0)
+		if errno != 0 {
+			return nil, errno
 		}
 		all = append(all, ids[:n]...)
 		if n < batch {

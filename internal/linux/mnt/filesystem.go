@@ -106,21 +106,30 @@ func (k *Kernel) Mount(fs Filesystem, flags Flags) (Detached, error) {
 	}
 	d := newDetached(mfd, flags)
 	d.isFUSE = fs.Type == "fuse"
-	err = checkRootIsDir(mfd)
-	if err == nil && fs.Populate != nil {
-		err = d.populate(fs.Populate)
-	}
-	if err == nil && fs.ReadOnly {
-		// Passing "ro" at creation is not enough: if the path to an NFS export crosses filesystems on the
-		// server, the client creates another superblock, which does not inherit "ro" (fixed in Linux 6.18
-		// and in stable backports).
-		err = reconfigure(mfd, "ro")
-	}
-	if err != nil {
+	if err := d.prepare(fs); err != nil {
 		d.Close()
 		return nil, fmt.Errorf("mount %s: %w", fs.Type, err)
 	}
 	return d, nil
+}
+
+// prepare checks a new mount of fs, writes its first files, and makes its superblock read-only if fs asks for that.
+func (d *detached) prepare(fs Filesystem) error {
+	if err := checkRootIsDir(d.fd); err != nil {
+		return err
+	}
+	if fs.Populate != nil {
+		if err := d.populate(fs.Populate); err != nil {
+			return err
+		}
+	}
+	if !fs.ReadOnly {
+		return nil
+	}
+	// Passing "ro" at creation is not enough: if the path to an NFS export crosses filesystems on the
+	// server, the client creates another superblock, which does not inherit "ro" (fixed in Linux 6.18
+	// and in stable backports).
+	return reconfigure(d.fd, "ro")
 }
 
 // populate calls write with the mount's root, and then sets the mount's flags.
@@ -134,19 +143,21 @@ func (d *detached) populate(write func(root *beneath.Dir) error) error {
 		return err
 	}
 	// A child that another goroutine has forked shares the written files until it calls exec.
-	return RetryWhileBusy(context.Background(), func() error { return markBusy(setattr(d.fd, 0, d.flags, 0)) })
+	return RetryWhileBusy(context.Background(), func() error {
+		err := setattr(d.fd, 0, d.flags, 0)
+		return markBusy(err)
+	})
 }
 
 // checkRootIsDir returns ENOTDIR if the root of the mount is not a directory. An NFS server may
 // export a regular file, and attaching that would fail with an uninformative EINVAL.
 func checkRootIsDir(mfd int) error {
 	var stx unix.Statx_t
-	err := unix.Statx(mfd, "", statxFlags, unix.STATX_TYPE, &stx)
-	if err == nil && stx.Mode&unix.S_IFMT != unix.S_IFDIR {
-		err = unix.ENOTDIR
-	}
-	if err != nil {
+	if err := unix.Statx(mfd, "", statxFlags, unix.STATX_TYPE, &stx); err != nil {
 		return &KernelError{Step: "root", Err: err}
+	}
+	if stx.Mode&unix.S_IFMT != unix.S_IFDIR {
+		return &KernelError{Step: "root", Err: unix.ENOTDIR}
 	}
 	return nil
 }

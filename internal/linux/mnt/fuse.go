@@ -49,11 +49,15 @@ const readAheadKiB = "1024"
 // setReadAhead sets the readahead size of a FUSE mount. The server must already be running, because
 // the kernel overwrites the value at FUSE_INIT. It affects only performance, so errors are ignored.
 func (d *detached) setReadAhead() {
-	var stx unix.Statx_t
-	if d.isFUSE && unix.Statx(d.fd, "", statxFlags, 0, &stx) == nil {
-		dev := Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}
-		_ = os.WriteFile("/sys/class/bdi/"+dev.String()+"/read_ahead_kb", []byte(readAheadKiB), 0)
+	if !d.isFUSE {
+		return
 	}
+	var stx unix.Statx_t
+	if err := unix.Statx(d.fd, "", statxFlags, 0, &stx); err != nil {
+		return
+	}
+	dev := Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}
+	_ = os.WriteFile("/sys/class/bdi/"+dev.String()+"/read_ahead_kb", []byte(readAheadKiB), 0)
 }
 
 // maxOptionLen is the length in bytes of the longest string that fsconfig(2) accepts.
@@ -142,12 +146,13 @@ func (k *Kernel) openMount(dir *beneath.Dir, name string) (*beneath.Dir, error) 
 		return nil, err
 	}
 	info, err := k.Stat(root)
-	if err == nil && !info.MountRoot {
-		err = wrap("swap", dir, ErrNotMounted)
-	}
 	if err != nil {
 		root.Close()
 		return nil, err
+	}
+	if !info.MountRoot {
+		root.Close()
+		return nil, wrap("swap", dir, ErrNotMounted)
 	}
 	return root, nil
 }
@@ -181,9 +186,11 @@ func (k *Kernel) isStacked(dir *beneath.Dir, name string) (bool, error) {
 		return false, err
 	}
 	i := slices.IndexFunc(mounts, func(m Mount) bool { return uint64(m.ID) == stx.Mnt_id })
-	return i >= 0 && slices.ContainsFunc(mounts, func(on Mount) bool {
-		return on.ID == mounts[i].Parent && on.Point == mounts[i].Point
-	}), nil
+	if i < 0 {
+		return false, nil
+	}
+	isCovered := func(m Mount) bool { return m.ID == mounts[i].Parent && m.Point == mounts[i].Point }
+	return slices.ContainsFunc(mounts, isCovered), nil
 }
 
 // swapNonAtomic implements Swap for kernels without MOVE_MOUNT_BENEATH. If the new mount cannot be

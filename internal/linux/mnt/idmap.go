@@ -14,8 +14,8 @@ import (
 // mount is idmapped already.
 var ErrNotIDMappable = errors.New("the filesystem cannot be idmapped")
 
-// IDMap is the mapping of a user namespace: its IDs from 0 to Size-1 are the node's from UID and from GID on. The
-// zero value stands for the node's own namespace. See docs/adr/0045.
+// IDMap is the mapping of a user namespace. Its user IDs 0 to Size-1 are the node's UID to UID+Size-1, and likewise
+// for groups. The zero value stands for the node's own namespace. See docs/adr/0045.
 type IDMap struct{ UID, GID, Size int }
 
 // IsZero reports whether m is the zero value.
@@ -29,7 +29,8 @@ func (m IDMap) Contains(uid, gid int) bool { return m.IsZero() || max(uid, gid) 
 func (m IDMap) Apply(mount Detached) error { return m.apply(mount) }
 
 // ApplyToLayer is Apply for a layer of an overlay. Overlayfs creates its work directory and its whiteouts as the
-// node's root, and falls back to read-only if that user is not mapped. So it gets the first ID that the namespace lacks.
+// node's root, and falls back to read-only if that user is not mapped. So root is mapped to m.Size, the first ID
+// that the namespace lacks.
 func (m IDMap) ApplyToLayer(mount Detached) error {
 	return m.apply(mount, syscall.SysProcIDMap{ContainerID: m.Size, HostID: 0, Size: 1})
 }

@@ -16,22 +16,18 @@ const fsImmutable = 0x10
 // SetImmutable implements Table.
 func (k *Kernel) SetImmutable(tree *beneath.Dir, rel string, immutable bool) error {
 	// If the tree has been unmounted, the flag would make a directory on the node's disk impossible to remove.
-	if info, err := k.Stat(tree); err != nil || !info.MountRoot {
+	info, err := k.Stat(tree)
+	if err != nil {
 		return err
+	}
+	if !info.MountRoot {
+		return nil
 	}
 	flags := 0
 	if immutable {
 		flags = fsImmutable
 	}
-	// The tree is nodev, and O_NONBLOCK keeps a FIFO or a lease from blocking the call.
-	fd, err := unix.Openat2(tree.Fd(), rel, &unix.OpenHow{
-		Flags:   unix.O_RDONLY | unix.O_NONBLOCK | unix.O_CLOEXEC,
-		Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV,
-	})
-	if err == nil {
-		err = unix.IoctlSetPointerInt(fd, unix.FS_IOC_SETFLAGS, flags)
-		unix.Close(fd)
-	}
+	err = setInodeFlags(tree, rel, flags)
 	ignored := []error{
 		unix.ENOTTY, unix.EPERM, // before Linux 6.0, or in a user namespace
 		unix.ENOENT, unix.EXDEV, unix.ENOTDIR, unix.ELOOP, unix.ENXIO, unix.EACCES, // no file or directory of the tree
@@ -40,4 +36,17 @@ func (k *Kernel) SetImmutable(tree *beneath.Dir, rel string, immutable bool) err
 		return nil
 	}
 	return wrap(fmt.Sprintf("set the flags of %q in", rel), tree, err)
+}
+
+func setInodeFlags(tree *beneath.Dir, rel string, flags int) error {
+	// The tree is nodev, and O_NONBLOCK keeps a FIFO or a lease from blocking the call.
+	fd, err := unix.Openat2(tree.Fd(), rel, &unix.OpenHow{
+		Flags:   unix.O_RDONLY | unix.O_NONBLOCK | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV,
+	})
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	return unix.IoctlSetPointerInt(fd, unix.FS_IOC_SETFLAGS, flags)
 }

@@ -78,7 +78,7 @@ func (k *Kernel) Publish(tree, volume *beneath.Dir) (Record, error) {
 	return k.record(fd, PublicationFlags), nil
 }
 
-// Clone implements Table. Mount attributes do not propagate: each propagated copy gets the flags
+// Clone implements Table. Mount attributes do not propagate: each propagated mount gets the flags
 // that the mount has when it is attached, so they must be set first. The clone is made private,
 // because otherwise a later mount below the source would propagate into the sandbox and be writable
 // through a read-only grant.
@@ -164,11 +164,11 @@ func (k *Kernel) Unmount(dir *beneath.Dir, rel string, lazy bool) error {
 
 // Stat implements Table.
 func (k *Kernel) Stat(dir *beneath.Dir) (DirInfo, error) {
-	p, err := statDir(dir.Fd())
+	info, err := statDir(dir.Fd())
 	if err != nil {
 		return DirInfo{}, wrap("statx", dir, err)
 	}
-	return p, nil
+	return info, nil
 }
 
 // IsTmpfs implements Table.

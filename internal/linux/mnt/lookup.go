@@ -1,6 +1,9 @@
 package mnt
 
-import "path"
+import (
+	"path"
+	"strings"
+)
 
 // IsShared reports whether the mount that contains p is in a peer group, so that mounts below it
 // propagate to the node and its Pods.
@@ -18,8 +21,9 @@ func FindMount(mounts []Mount, p string) (Mount, bool) {
 	for _, m := range mounts {
 		listed[m.ID] = true
 	}
-	cur, found := firstCrossed(mounts, p, func(m Mount) bool { return m.Parent == m.ID || !listed[m.Parent] })
-	for range mounts {
+	isRoot := func(m Mount) bool { return m.Parent == m.ID || !listed[m.Parent] }
+	cur, found := firstCrossed(mounts, p, isRoot)
+	for range mounts { // ends the walk even if the table has a cycle
 		next, ok := firstCrossed(mounts, p, func(m Mount) bool { return m.Parent == cur.ID && m.ID != cur.ID })
 		if !ok {
 			break
@@ -54,7 +58,10 @@ func Subtree(mounts []Mount, p string) []Mount {
 // hasParent: the one with the shortest mount point.
 func firstCrossed(mounts []Mount, p string, hasParent func(Mount) bool) (first Mount, found bool) {
 	for _, m := range mounts {
-		if hasParent(m) && Within(m.Point, p) && (!found || len(m.Point) < len(first.Point)) {
+		if !hasParent(m) || !Within(m.Point, p) {
+			continue
+		}
+		if !found || len(m.Point) < len(first.Point) {
 			first, found = m, true
 		}
 	}
@@ -63,6 +70,11 @@ func firstCrossed(mounts []Mount, p string, hasParent func(Mount) bool) (first M
 
 // Within reports whether the absolute path p is dir or is below it. The check is lexical.
 func Within(dir, p string) bool {
-	dir, p = path.Clean(dir), path.Clean(p)
-	return p == dir || dir == "/" || len(p) > len(dir) && p[:len(dir)] == dir && p[len(dir)] == '/'
+	dir = path.Clean(dir)
+	p = path.Clean(p)
+	if p == dir || dir == "/" {
+		return true
+	}
+	rest, hasPrefix := strings.CutPrefix(p, dir)
+	return hasPrefix && strings.HasPrefix(rest, "/")
 }

@@ -53,8 +53,8 @@ func ReadMountinfo(path string) ([]Mount, error) {
 	return ParseMountinfo(f)
 }
 
-// readLine reads one line, and keeps all its fields even beyond maxLine. It never returns a line together
-// with io.EOF.
+// readLine reads one line. Beyond maxLine it drops the parts that lie within one field, so the line keeps its
+// number of fields. It never returns a line together with io.EOF.
 func readLine(r *bufio.Reader) (string, error) {
 	var line []byte
 	for {
@@ -62,13 +62,14 @@ func readLine(r *bufio.Reader) (string, error) {
 		if len(line) < maxLine || bytes.ContainsAny(part, " \n") {
 			line = append(line, part...)
 		}
-		switch {
-		case errors.Is(err, bufio.ErrBufferFull):
+		if errors.Is(err, bufio.ErrBufferFull) {
 			continue
-		case err == nil, errors.Is(err, io.EOF) && len(line) > 0:
-			return strings.TrimSuffix(string(line), "\n"), nil
 		}
-		return "", err
+		isUnterminated := errors.Is(err, io.EOF) && len(line) > 0
+		if err != nil && !isUnterminated {
+			return "", err
+		}
+		return strings.TrimSuffix(string(line), "\n"), nil
 	}
 }
 
@@ -78,26 +79,32 @@ func readLine(r *bufio.Reader) (string, error) {
 //
 // Any number of optional fields may precede the dash. The source may be empty or itself a dash.
 func parseMount(line string) (Mount, error) {
-	f := strings.Split(line, " ")
-	if len(f) < 10 {
+	fields := strings.Split(line, " ")
+	if len(fields) < 10 {
 		return Mount{}, errFormat
 	}
-	dash := 6
-	for dash < len(f) && f[dash] != "-" {
+	const firstOptional = 6
+	dash := firstOptional
+	for dash < len(fields) && fields[dash] != "-" {
 		dash++
 	}
-	major, minor, ok := strings.Cut(f[2], ":")
-	if !ok || dash+2 >= len(f) {
+	major, minor, ok := strings.Cut(fields[2], ":")
+	if !ok || dash+2 >= len(fields) {
 		return Mount{}, errFormat
 	}
+	optional := fields[firstOptional:dash]
 	m := Mount{
-		Root: unescape(f[3]), Point: unescape(f[4]), Flags: ParseFlags(f[5]),
-		Peer: optionalField(f[6:dash], "shared:"), Master: optionalField(f[6:dash], "master:"),
-		FSType: unescape(f[dash+1]), Source: unescape(f[dash+2]),
+		Root:   unescape(fields[3]),
+		Point:  unescape(fields[4]),
+		Flags:  ParseFlags(fields[5]),
+		Peer:   optionalField(optional, "shared:"),
+		Master: optionalField(optional, "master:"),
+		FSType: unescape(fields[dash+1]),
+		Source: unescape(fields[dash+2]),
 	}
 	var errs [4]error
-	m.ID, errs[0] = strconv.Atoi(f[0])
-	m.Parent, errs[1] = strconv.Atoi(f[1])
+	m.ID, errs[0] = strconv.Atoi(fields[0])
+	m.Parent, errs[1] = strconv.Atoi(fields[1])
 	m.Dev.Major, errs[2] = parseUint32(major)
 	m.Dev.Minor, errs[3] = parseUint32(minor)
 	if err := errors.Join(errs[:]...); err != nil {

@@ -12,10 +12,11 @@ import (
 // Probe implements Table.
 func (k *Kernel) Probe(dir *beneath.Dir) error {
 	fd, err := clone(dir)
-	if err == nil {
-		defer unix.Close(fd)
-		err = setattr(fd, unix.AT_RECURSIVE, ReadOnly|NoSUID|NoDev, unix.MS_PRIVATE)
+	if err != nil {
+		return probeError(dir, err)
 	}
+	defer unix.Close(fd)
+	err = setattr(fd, unix.AT_RECURSIVE, ReadOnly|NoSUID|NoDev, unix.MS_PRIVATE)
 	return probeError(dir, err)
 }
 

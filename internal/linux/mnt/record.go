@@ -16,11 +16,11 @@ import (
 // Such a record matches no mount, so a restarted agent remounts instead of trusting the existing
 // mount.
 func (k *Kernel) record(fd int, flags Flags) Record {
-	p, err := statDir(fd)
+	info, err := statDir(fd)
 	if err != nil {
 		return Record{Flags: flags}
 	}
-	rec := Record{Dev: p.Dev, Root: p.Root, Inode: p.Inode, Flags: flags, ID: p.ID}
+	rec := Record{Dev: info.Dev, Root: info.Root, Inode: info.Inode, Flags: flags, ID: info.ID}
 	if rec.Root == "" {
 		rec = k.recordFromMountinfo(fd, rec)
 	}
@@ -33,16 +33,20 @@ func statDir(fd int) (DirInfo, error) {
 	if err := unix.Statx(fd, "", statxFlags, unix.STATX_INO|unix.STATX_MNT_ID_UNIQUE, &stx); err != nil {
 		return DirInfo{}, err
 	}
-	p := DirInfo{Dev: Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}, Inode: stx.Ino, MountRoot: stx.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0}
+	info := DirInfo{
+		Dev:       Dev{Major: stx.Dev_major, Minor: stx.Dev_minor},
+		Inode:     stx.Ino,
+		MountRoot: stx.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0,
+	}
 	if stx.Mask&unix.STATX_MNT_ID_UNIQUE != 0 { // Linux 6.8
-		p.ID = stx.Mnt_id
+		info.ID = stx.Mnt_id
 		// Prefer the superblock's device number, which is the one in mountinfo. On btrfs, statx
 		// reports a different number for each subvolume.
-		if st, err := statmount(p.ID); err == nil {
-			p.Dev, p.Root = st.Dev, st.Root
+		if st, err := statmount(info.ID); err == nil {
+			info.Dev, info.Root = st.Dev, st.Root
 		}
 	}
-	return p, nil
+	return info, nil
 }
 
 func (k *Kernel) recordFromMountinfo(fd int, rec Record) Record {
@@ -105,12 +109,12 @@ func statmount(id uint64) (statmountResult, error) {
 	}{size: mntIDReqSize, id: id, param: statmountAll}
 	for size := 4096; ; size *= 4 {
 		buf := make([]byte, size)
-		_, _, e := unix.Syscall6(unix.SYS_STATMOUNT, uintptr(unsafe.Pointer(&req)), uintptr(unsafe.Pointer(&buf[0])), uintptr(len(buf)), 0, 0, 0)
+		_, _, errno := unix.Syscall6(unix.SYS_STATMOUNT, uintptr(unsafe.Pointer(&req)), uintptr(unsafe.Pointer(&buf[0])), uintptr(len(buf)), 0, 0, 0)
 		switch {
-		case e == unix.EOVERFLOW && size < 1<<20:
+		case errno == unix.EOVERFLOW && size < 1<<20:
 			continue
-		case e != 0:
-			return statmountResult{}, e
+		case errno != 0:
+			return statmountResult{}, errno
 		}
 		return parseStatmount(buf)
 	}
@@ -118,13 +122,18 @@ func statmount(id uint64) (statmountResult, error) {
 
 func parseStatmount(buf []byte) (statmountResult, error) {
 	ne := binary.NativeEndian
-	if mask := ne.Uint64(buf[statmountOffMask:]); mask&(statmountAll&^statmountMntPoint) != statmountAll&^statmountMntPoint {
+	const required = statmountAll &^ statmountMntPoint
+	filled := ne.Uint64(buf[statmountOffMask:])
+	if filled&required != required {
 		return statmountResult{}, errStatmountFormat
 	}
 	m := statmountResult{parent: ne.Uint64(buf[statmountOffParent:])}
-	m.ID, m.Parent = int(ne.Uint32(buf[statmountOffID:])), int(ne.Uint32(buf[statmountOffParentID:]))
-	m.Dev = Dev{Major: ne.Uint32(buf[statmountOffDevMajor:]), Minor: ne.Uint32(buf[statmountOffDevMajor+4:])}
-	m.Peer, m.Master = int(ne.Uint64(buf[statmountOffPeer:])), int(ne.Uint64(buf[statmountOffMaster:]))
+	m.ID = int(ne.Uint32(buf[statmountOffID:]))
+	m.Parent = int(ne.Uint32(buf[statmountOffParentID:]))
+	m.Dev.Major = ne.Uint32(buf[statmountOffDevMajor:])
+	m.Dev.Minor = ne.Uint32(buf[statmountOffDevMajor+4:])
+	m.Peer = int(ne.Uint64(buf[statmountOffPeer:]))
+	m.Master = int(ne.Uint64(buf[statmountOffMaster:]))
 	attr := ne.Uint64(buf[statmountOffAttr:])
 	for _, f := range flagTable {
 		if attr&f.attr != 0 {
@@ -136,7 +145,7 @@ func parseStatmount(buf []byte) (statmountResult, error) {
 	if err != nil {
 		return statmountResult{}, err
 	}
-	if ne.Uint64(buf[statmountOffMask:])&statmountMntPoint != 0 {
+	if filled&statmountMntPoint != 0 {
 		m.Point, err = statmountString(buf, statmountOffMntPoint)
 	}
 	return m, err

@@ -7,7 +7,7 @@
 // check and a mount call.
 //
 // Each Pod has a tree: a small tmpfs in which its grants are mounted. A publication is a read-only
-// slave copy of the tree on the Pod's volume, through which the grants propagate into the
+// slave clone of the tree on the Pod's volume, through which the grants propagate into the
 // containers.
 package mnt
 
@@ -115,23 +115,24 @@ type Record struct {
 	Inode uint64 `json:"inode,omitempty"`
 	Flags Flags  `json:"flags"`
 	// ID is the unique mount ID (Linux 6.8), or 0 on older kernels. It is never reused, but the
-	// copy of a mount in another mount namespace has a different ID.
+	// counterpart of a mount in another mount namespace has a different ID.
 	ID uint64 `json:"id,omitempty"`
 	// Note is an optional message about the mount for the user who requested it.
 	Note string `json:"note,omitempty"`
 }
 
-// IsMountedAt reports whether p is the root of a mount of the recorded directory, even if that
+// IsMountedAt reports whether dir is the root of a mount of the recorded directory, even if that
 // directory has been renamed.
-func (r Record) IsMountedAt(p DirInfo) bool {
-	return p.MountRoot && p.Dev == r.Dev && p.Inode == r.Inode && r.Inode != 0
+func (r Record) IsMountedAt(dir DirInfo) bool {
+	sameInode := r.Inode != 0 && dir.Inode == r.Inode
+	return dir.MountRoot && dir.Dev == r.Dev && sameInode
 }
 
-// WithCurrentRoot returns r with Root updated from p if r is mounted at p. The directory may have
+// WithCurrentRoot returns r with Root updated from dir if r is mounted at dir. The directory may have
 // been renamed since it was mounted.
-func (r Record) WithCurrentRoot(p DirInfo) Record {
-	if p.Root != "" && r.IsMountedAt(p) {
-		r.Root = p.Root
+func (r Record) WithCurrentRoot(dir DirInfo) Record {
+	if dir.Root != "" && r.IsMountedAt(dir) {
+		r.Root = dir.Root
 	}
 	return r
 }
@@ -200,7 +201,7 @@ type Table interface {
 	// attached inside it.
 	NewTree(on *beneath.Dir) (Record, error)
 
-	// Publish attaches a read-only slave copy of tree, including its current grants, on the Pod's
+	// Publish attaches a read-only slave clone of tree, including its current grants, on the Pod's
 	// volume. Later mounts in the tree propagate to the volume, but never the other way.
 	Publish(tree, volume *beneath.Dir) (Record, error)
 
@@ -210,7 +211,7 @@ type Table interface {
 	SetImmutable(tree *beneath.Dir, rel string, immutable bool) error
 
 	// Clone returns a detached, private, recursive bind mount of source. It sets flags, and always
-	// NoSUID and NoDev, on every mount in the copy.
+	// NoSUID and NoDev, on every mount in the clone.
 	Clone(source *beneath.Dir, flags Flags) (Detached, error)
 	// Mount returns a detached mount of fs that is created with flags, and always with NoSUID and
 	// NoDev. It contacts the filesystem's server, if there is one, and may block forever, so
