@@ -64,9 +64,13 @@ func pathMemberships(path, own string) []membership {
 	var found []membership
 	enclosed := false // below a container that the calling process is not in
 	for i, part := range parts {
+		containsCaller := i < shared
 		uid, rest, ok := podUID(part)
 		if !ok {
-			enclosed = enclosed || (i >= shared && len(found) > 0 && containerID(part) != "")
+			isPodContainer := len(found) > 0 && containerID(part) != ""
+			if isPodContainer && !containsCaller {
+				enclosed = true
+			}
 			continue
 		}
 		if enclosed {
@@ -74,7 +78,7 @@ func pathMemberships(path, own string) []membership {
 		}
 		m := membership{pod: strings.ReplaceAll(uid, "_", "-")}
 		m.parseComponent(rest)
-		enclosed = i >= shared && m.container != ""
+		enclosed = m.container != "" && !containsCaller
 		for _, below := range parts[i+1:] {
 			m.parseComponent(below)
 		}
@@ -111,7 +115,7 @@ func podUID(part string) (uid, rest string, ok bool) {
 			uid, ok = strings.CutPrefix(stem[i+1:], "pod")
 		}
 	}
-	if !ok || uid == "" || strings.ContainsFunc(uid, func(r rune) bool { return !uidRune(r) }) {
+	if !ok || !isUID(uid) {
 		return "", "", false
 	}
 	return uid, rest, true
@@ -127,7 +131,8 @@ func containerID(part string) string {
 		return ""
 	}
 	prefix, id := name[:len(name)-digits], name[len(name)-digits:]
-	if prefix != "" && !strings.HasSuffix(prefix, "-") && !strings.HasSuffix(prefix, ":") && !strings.HasSuffix(prefix, "_") {
+	startsAWord := prefix == "" || strings.ContainsAny(prefix[len(prefix)-1:], "-:_")
+	if !startsAWord {
 		return ""
 	}
 	if strings.Trim(id, "0123456789abcdef") != "" {
@@ -136,6 +141,7 @@ func containerID(part string) string {
 	return id
 }
 
+// commonPrefix returns how many leading elements a and b share.
 func commonPrefix(a, b []string) int {
 	n := 0
 	for n < len(a) && n < len(b) && a[n] == b[n] {

@@ -53,11 +53,37 @@ func (d procDir) visibleMounts(mounts []mnt.Mount) ([]mnt.Mount, error) {
 	if slices.ContainsFunc(d.args(), isolatesVolumes) {
 		return slices.DeleteFunc(mounts, func(m mnt.Mount) bool { return m.Point != "/" }), nil
 	}
+	opened, err := d.openMountIDs()
+	if err != nil {
+		return nil, err
+	}
+	table := map[int]mnt.Mount{}
+	for _, m := range mounts {
+		table[m.ID] = m
+	}
+	// A mount is hidden if it or one of its ancestors is stacked on a mount that the gofer has opened.
+	isHidden := func(m mnt.Mount) bool {
+		for {
+			parent, ok := table[m.Parent]
+			if !ok || parent.ID == m.ID {
+				return false
+			}
+			if opened[parent.ID] && parent.Point == m.Point {
+				return true
+			}
+			m = parent
+		}
+	}
+	return slices.DeleteFunc(mounts, isHidden), nil
+}
+
+// openMountIDs returns the IDs of the mounts on which the process has a descriptor.
+func (d procDir) openMountIDs() (map[int]bool, error) {
 	fds, err := os.ReadDir(d.path("fdinfo"))
 	if err != nil {
 		return nil, err
 	}
-	opened := map[int]bool{} // IDs of the mounts on which the gofer has a descriptor
+	opened := map[int]bool{}
 	for _, fd := range fds {
 		info, _ := os.ReadFile(d.path("fdinfo/" + fd.Name())) // the descriptor may have been closed
 		_, after, _ := strings.Cut(string(info), "mnt_id:")
@@ -65,20 +91,5 @@ func (d procDir) visibleMounts(mounts []mnt.Mount) ([]mnt.Mount, error) {
 		id, _ := strconv.Atoi(strings.TrimSpace(line))
 		opened[id] = true
 	}
-	table := map[int]mnt.Mount{}
-	for _, m := range mounts {
-		table[m.ID] = m
-	}
-	return slices.DeleteFunc(mounts, func(m mnt.Mount) bool {
-		for {
-			on, ok := table[m.Parent]
-			if !ok || on.ID == m.ID {
-				return false
-			}
-			if opened[on.ID] && on.Point == m.Point {
-				return true
-			}
-			m = on
-		}
-	}), nil
+	return opened, nil
 }

@@ -58,12 +58,16 @@ func (f *Finder) mounts(p Process) ([]mnt.Mount, error) {
 		return nil, err
 	}
 	mounts, err := mnt.ParseMountinfo(bytes.NewReader(table))
-	if err == nil && p.Gofer {
+	if err != nil {
+		return nil, err
+	}
+	if p.Gofer {
 		return d.visibleMounts(mounts)
 	}
-	return mounts, err
+	return mounts, nil
 }
 
+// readTable reads a mountinfo file, and stops with ErrTooLarge as soon as it exceeds a limit.
 func readTable(file io.Reader) ([]byte, error) {
 	var table []byte
 	part := make([]byte, 64<<10)

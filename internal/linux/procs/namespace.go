@@ -34,8 +34,7 @@ func (f *Finder) InMountNamespace(p Process, call func(root *beneath.Dir) error)
 		return err
 	}
 	return thread.RunDisposable(func() error {
-		// setns(2) refuses a thread that shares its root directory with others.
-		if err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Setns(int(ns.Fd()), unix.CLONE_NEWNS)); err != nil {
+		if err := enterMountNamespace(ns); err != nil {
 			return fmt.Errorf("enter the mount namespace of process %d: %w", p.PID, err)
 		}
 		root, err := beneath.OpenRoot("/")
@@ -47,6 +46,15 @@ func (f *Finder) InMountNamespace(p Process, call func(root *beneath.Dir) error)
 	})
 }
 
+// enterMountNamespace moves the calling thread, which must be disposable, into ns.
+func enterMountNamespace(ns *os.File) error {
+	// setns(2) refuses a thread that shares its root directory with others.
+	if err := unix.Unshare(unix.CLONE_FS); err != nil {
+		return os.NewSyscallError("unshare", err)
+	}
+	return unix.Setns(int(ns.Fd()), unix.CLONE_NEWNS)
+}
+
 // checkOwner returns ErrForeignNamespace unless this process's user namespace owns ns; see ioctl_nsfs(2).
 func checkOwner(ns *os.File) error {
 	fd, err := unix.IoctlRetInt(int(ns.Fd()), unix.NS_GET_USERNS)
@@ -55,8 +63,11 @@ func checkOwner(ns *os.File) error {
 	}
 	defer unix.Close(fd)
 	var owner, own unix.Stat_t
-	if err := errors.Join(unix.Fstat(fd, &owner), unix.Stat("/proc/self/ns/user", &own)); err != nil {
-		return err
+	if err := unix.Fstat(fd, &owner); err != nil {
+		return fmt.Errorf("identify the owner of the mount namespace: %w", err)
+	}
+	if err := unix.Stat("/proc/self/ns/user", &own); err != nil {
+		return fmt.Errorf("identify this process's user namespace: %w", err)
 	}
 	if owner.Dev != own.Dev || owner.Ino != own.Ino {
 		return ErrForeignNamespace

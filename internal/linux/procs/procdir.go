@@ -45,11 +45,14 @@ func (f *Finder) open(pid int) (procDir, error) {
 // reopen opens the /proc directory of p. It returns ErrExited if the pid has been reused.
 func (f *Finder) reopen(p Process) (procDir, error) {
 	d, err := f.open(p.PID)
-	if err == nil && d.start != p.Start {
+	if err != nil {
+		return procDir{}, err
+	}
+	if d.start != p.Start {
 		d.Close()
 		return procDir{}, ErrExited
 	}
-	return d, err
+	return d, nil
 }
 
 // openDir opens the /proc directory of a process or thread and reports whether it has exited.
@@ -58,15 +61,20 @@ func openDir(path string) (d procDir, exited bool, err error) {
 	if err != nil {
 		return procDir{}, false, mapExited(err)
 	}
-	stat, err := os.ReadFile(d.path("stat"))
-	if err == nil {
-		exited, d.start, err = parseStat(string(stat))
-	}
+	exited, d.start, err = d.readStat()
 	if err != nil {
 		d.Close()
 		return procDir{}, false, mapExited(err)
 	}
 	return d, exited, nil
+}
+
+func (d procDir) readStat() (exited bool, start uint64, err error) {
+	stat, err := os.ReadFile(d.path("stat"))
+	if err != nil {
+		return false, 0, err
+	}
+	return parseStat(string(stat))
 }
 
 // path returns a path to the named file of the process that is valid while d is open.

@@ -70,12 +70,13 @@ type Finder struct {
 // node's procfs (hostPID), or most processes are missing.
 func New(procDir string) *Finder { return &Finder{dir: procDir, timeout: 5 * time.Second} }
 
-// inspect abandons a read of a process's files that blocks. The process can make it: stat waits while execve
-// closes a file on FUSE, and cmdline while a page of the arguments is read from there. group is the process's Pod
-// or container, and limits the blocked threads.
+// inspect calls read, which reads a process's files in /proc, and abandons it if it blocks. A process can
+// cause that: stat waits while execve closes a file on FUSE, and cmdline while a page of the arguments is read
+// from there. group names the process's Pod or container, each of which can block only a few threads.
 func inspect[T any](f *Finder, group string, pid int, read func() (T, error)) (T, error) {
-	return deadline.Do(context.Background(), &f.blocked, f.timeout, read, nil,
-		deadline.Key{Name: fmt.Sprint("process:", pid), Limit: 1}, deadline.Key{Name: group, Limit: 3})
+	perProcess := deadline.Key{Name: fmt.Sprint("process:", pid), Limit: 1}
+	perGroup := deadline.Key{Name: group, Limit: 3}
+	return deadline.Do(context.Background(), &f.blocked, f.timeout, read, nil, perProcess, perGroup)
 }
 
 // List returns the processes of the Pod, sorted by Start and then PID. It omits zombies and CRI-O's
@@ -115,10 +116,13 @@ func (f *Finder) List(podUID string) ([]Process, error) {
 // still belong to the Pod. Every returned process is current, but the result may be incomplete.
 func (f *Finder) ListCached(podUID string) (found []Process) {
 	pod, err := podKey(podUID)
+	if err != nil {
+		return nil
+	}
 	f.mu.Lock()
 	last := f.last
 	f.mu.Unlock()
-	if err != nil || last == nil {
+	if last == nil {
 		return nil
 	}
 	for _, pid := range last.pods[pod] {
@@ -197,14 +201,16 @@ func (f *Finder) readProcess(pid int, pod string, s *scan) (Process, error) {
 // podKey validates a Pod UID and normalizes it for comparison with cgroup names, in which systemd
 // writes "-" as "_".
 func podKey(podUID string) (string, error) {
-	if podUID == "" || strings.ContainsFunc(podUID, func(r rune) bool { return !uidRune(r) }) {
+	if !isUID(podUID) {
 		return "", fmt.Errorf("invalid pod UID %q", podUID)
 	}
 	return strings.ReplaceAll(podUID, "_", "-"), nil
 }
 
-func uidRune(r rune) bool {
-	return '0' <= r && r <= '9' || 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || r == '-' || r == '_' || r == '.'
+// isUID reports whether s is not empty, and has only characters that a Pod's UID may have.
+func isUID(s string) bool {
+	const allowed = "0123456789abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-_."
+	return s != "" && strings.Trim(s, allowed) == ""
 }
 
 // readErrors keeps the first error of an operation that continues after errors.

@@ -30,10 +30,11 @@ func (f *Finder) SELinux() (on, relabels bool, err error) {
 		return false, false, nil
 	}
 	labels, err := filepath.Glob(filepath.Join(f.dir, "[0-9]*/attr/current"))
-	return true, slices.ContainsFunc(labels, func(file string) bool {
-		b, _ := os.ReadFile(file) // empty if the process has exited
-		return isContainerLabel(string(b))
-	}), err
+	relabels = slices.ContainsFunc(labels, func(file string) bool {
+		label, _ := os.ReadFile(file) // empty if the process has exited
+		return isContainerLabel(string(label))
+	})
+	return true, relabels, err
 }
 
 // HasContainerLabel reports whether the container runtime gave the process its own SELinux label.

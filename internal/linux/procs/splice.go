@@ -18,15 +18,20 @@ import (
 func (f *Finder) RestartSplices(podUID string, dev mnt.Dev) {
 	ps, _ := f.List(podUID) // a partial result is of use too
 	for _, p := range ps {
-		_, _ = inspect(f, p.Container, p.PID, func() (none struct{}, _ error) {
-			tasks, _ := filepath.Glob(filepath.Join(f.dir, strconv.Itoa(p.PID), "task/*"))
-			for _, task := range tasks {
-				if tid, _ := strconv.Atoi(filepath.Base(task)); splicesTo(task, dev) {
-					interrupt(tid)
-				}
-			}
-			return none, nil
+		_, _ = inspect(f, p.Container, p.PID, func() (struct{}, error) {
+			f.restartSplicesOf(p.PID, dev)
+			return struct{}{}, nil
 		})
+	}
+}
+
+func (f *Finder) restartSplicesOf(pid int, dev mnt.Dev) {
+	tasks, _ := filepath.Glob(filepath.Join(f.dir, strconv.Itoa(pid), "task/*"))
+	for _, task := range tasks {
+		if splicesTo(task, dev) {
+			tid, _ := strconv.Atoi(filepath.Base(task))
+			interrupt(tid)
+		}
 	}
 }
 
@@ -34,11 +39,12 @@ func (f *Finder) RestartSplices(podUID string, dev mnt.Dev) {
 func splicesTo(task string, dev mnt.Dev) bool {
 	var number, in, offset, out uint64 // see proc_pid_syscall(5)
 	call, _ := os.ReadFile(task + "/syscall")
-	if _, err := fmt.Sscan(string(call), &number, &in, &offset, &out); err != nil || number != unix.SYS_SPLICE {
+	_, err := fmt.Sscan(string(call), &number, &in, &offset, &out)
+	if err != nil || number != unix.SYS_SPLICE {
 		return false
 	}
 	var stx unix.Statx_t
-	err := unix.Statx(unix.AT_FDCWD, fmt.Sprint(task, "/fd/", out), unix.AT_STATX_DONT_SYNC, 0, &stx)
+	err = unix.Statx(unix.AT_FDCWD, fmt.Sprint(task, "/fd/", out), unix.AT_STATX_DONT_SYNC, 0, &stx)
 	return err == nil && dev == mnt.Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}
 }
 

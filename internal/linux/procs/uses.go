@@ -73,31 +73,47 @@ func (f *Finder) firstUses(ctx context.Context, p Process, isDetached func(dev m
 		return nil, err
 	}
 	defer d.Close()
-	links := []struct{ path, what string }{{"cwd", "working directory"}, {"root", "root directory"}, {"exe", "running program"}}
-	for dir, what := range map[string]string{"fd": "open file", "map_files": "mapped file"} {
-		entries, err := os.ReadDir(d.path(dir))
-		readErrs.add(p.PID, err)
-		for _, e := range entries {
-			links = append(links, struct{ path, what string }{dir + "/" + e.Name(), what})
-		}
-	}
-	for _, link := range links {
+	for _, link := range d.references(p.PID, readErrs) {
 		if err := ctx.Err(); err != nil {
 			return uses, err
 		}
 		var stx unix.Statx_t
 		err := unix.Statx(int(d.Fd()), link.path, unix.AT_STATX_DONT_SYNC|unix.AT_NO_AUTOMOUNT, unix.STATX_MNT_ID, &stx)
-		readErrs.add(p.PID, err)
+		if err != nil {
+			readErrs.add(p.PID, err)
+			continue
+		}
 		dev := mnt.Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}
-		switch {
-		case err != nil || !isDetached(dev, int(stx.Mnt_id)) || slices.ContainsFunc(uses, func(u Use) bool { return u.Dev == dev }):
-		case d.goferContainer() != "":
+		alreadyFound := slices.ContainsFunc(uses, func(u Use) bool { return u.Dev == dev })
+		if alreadyFound || !isDetached(dev, int(stx.Mnt_id)) {
+			continue
+		}
+		if d.goferContainer() != "" {
 			uses = append(uses, Use{Description: "for one of its processes, or in its cache until the path is accessed again", Dev: dev})
-		default:
-			uses = append(uses, Use{PID: d.namespacePID(p.PID), Description: link.what, Dev: dev})
+		} else {
+			uses = append(uses, Use{PID: d.namespacePID(p.PID), Description: link.description, Dev: dev})
 		}
 	}
 	return uses, nil
+}
+
+// reference is a link in /proc/PID to a file or directory that the process uses.
+type reference struct {
+	path        string // relative to /proc/PID
+	description string // see Use.Description
+}
+
+// references lists the references of the process. It adds a failure to list some of them to readErrs.
+func (d procDir) references(pid int, readErrs *readErrors) []reference {
+	links := []reference{{"cwd", "working directory"}, {"root", "root directory"}, {"exe", "running program"}}
+	for dir, description := range map[string]string{"fd": "open file", "map_files": "mapped file"} {
+		entries, err := os.ReadDir(d.path(dir))
+		readErrs.add(pid, err)
+		for _, e := range entries {
+			links = append(links, reference{dir + "/" + e.Name(), description})
+		}
+	}
+	return links
 }
 
 // namespacePID returns the pid of the process in its innermost PID namespace, falling back to pid.

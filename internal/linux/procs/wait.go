@@ -86,11 +86,12 @@ func (f *Finder) WaitProcessExit(ctx context.Context, p Process) error {
 // be in another PID namespace. pidfd is switched to non-blocking mode.
 func WaitExit(ctx context.Context, pidfd *os.File) error {
 	own, err := unix.FcntlInt(pidfd.Fd(), unix.F_DUPFD_CLOEXEC, 0)
-	if err == nil {
-		err = unix.SetNonblock(own, true)
-	}
 	if err != nil {
 		return os.NewSyscallError("dup pidfd", err)
+	}
+	if err := unix.SetNonblock(own, true); err != nil {
+		unix.Close(own)
+		return fmt.Errorf("make the pidfd non-blocking: %w", err)
 	}
 	f := os.NewFile(uintptr(own), "pidfd") // non-blocking, so the runtime poller handles it
 	defer f.Close()
@@ -98,6 +99,7 @@ func WaitExit(ctx context.Context, pidfd *os.File) error {
 	if err != nil {
 		return err
 	}
+	// A deadline in the past ends the read.
 	stop := context.AfterFunc(ctx, func() { _ = f.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
 	var pollErr error
