@@ -22,17 +22,15 @@ func moveToInitCgroups(pid int) error {
 		// With the mount option nsdelegate, a process cannot be moved out of the writer's cgroup
 		// namespace. Most nodes do not need this step, so only a failure of the move is reported.
 		_ = thread.Enter("/proc/1/ns/cgroup", unix.CLONE_NEWCGROUP)
-		desired, err := os.ReadFile("/proc/1/cgroup")
+		desired, err := cgroupLines(1)
 		if err != nil {
 			return err
 		}
-		current, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
+		current, err := cgroupLines(pid)
 		if err != nil {
 			return err
 		}
-		lines := slices.DeleteFunc(slices.Collect(strings.Lines(string(desired))), func(line string) bool {
-			return slices.Contains(slices.Collect(strings.Lines(string(current))), line)
-		})
+		lines := slices.DeleteFunc(desired, func(line string) bool { return slices.Contains(current, line) })
 		if len(lines) == 0 {
 			return nil
 		}
@@ -40,17 +38,29 @@ func moveToInitCgroups(pid int) error {
 	})
 }
 
-func move(pid int, cgroupLines []string) error {
+// cgroupLines returns the lines of /proc/PID/cgroup, one for each hierarchy.
+func cgroupLines(pid int) ([]string, error) {
+	file, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
+	if err != nil {
+		return nil, err
+	}
+	return slices.Collect(strings.Lines(string(file))), nil
+}
+
+// move moves a process to the cgroups that these lines of /proc/1/cgroup name. It tries all of them.
+func move(pid int, lines []string) error {
 	mounts, err := mnt.ReadMountinfo("/proc/1/mountinfo")
 	if err != nil {
 		return err
 	}
 	var errs []error
-	for _, line := range cgroupLines {
+	for _, line := range lines {
 		dir, err := cgroupDir(mounts, strings.TrimSuffix(line, "\n"))
-		if err == nil {
-			err = os.WriteFile(path.Join("/proc/1/root", dir, "cgroup.procs"), []byte(strconv.Itoa(pid)), 0)
+		if err != nil {
+			errs = append(errs, err)
+			continue
 		}
+		err = os.WriteFile(path.Join("/proc/1/root", dir, "cgroup.procs"), []byte(strconv.Itoa(pid)), 0)
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
@@ -60,17 +70,24 @@ func move(pid int, cgroupLines []string) error {
 func cgroupDir(mounts []mnt.Mount, line string) (string, error) {
 	_, rest, _ := strings.Cut(line, ":")
 	controllers, cgroup, _ := strings.Cut(rest, ":")
-	controller, _, _ := strings.Cut(strings.TrimPrefix(controllers, "name="), ",")
 	for _, m := range mounts {
-		// By convention, the mount point of a v1 hierarchy is named after its controllers.
-		matches := m.FSType == "cgroup" && slices.Contains(strings.Split(path.Base(m.Point), ","), controller)
-		if controllers == "" {
-			matches = m.FSType == "cgroup2"
+		if !isHierarchy(m, controllers) {
+			continue
 		}
 		// The mount's root is not "/" if the node is a container.
-		if below, ok := strings.CutPrefix(cgroup+"/", strings.TrimSuffix(m.Root, "/")+"/"); matches && ok {
+		if below, ok := strings.CutPrefix(cgroup+"/", strings.TrimSuffix(m.Root, "/")+"/"); ok {
 			return path.Join(m.Point, below), nil
 		}
 	}
 	return "", fmt.Errorf("PID 1 has no mount for its cgroup %q", line)
+}
+
+// isHierarchy reports whether m mounts the hierarchy of these controllers, which are "" for cgroup v2.
+func isHierarchy(m mnt.Mount, controllers string) bool {
+	if controllers == "" {
+		return m.FSType == "cgroup2"
+	}
+	// By convention, the mount point of a v1 hierarchy is named after its controllers.
+	first, _, _ := strings.Cut(strings.TrimPrefix(controllers, "name="), ",")
+	return m.FSType == "cgroup" && slices.Contains(strings.Split(path.Base(m.Point), ","), first)
 }

@@ -134,7 +134,7 @@ func (f *Freezer) While(ctx context.Context, limit time.Duration, during func(ct
 		thawed <- err
 	}()
 	err = during(ctx)
-	f.send(request{})
+	f.send(request{}) // thaw
 	if thawErr := <-thawed; thawErr != nil {
 		err = thawErr
 	}
@@ -147,10 +147,13 @@ func (f *Freezer) send(r request) { _ = json.NewEncoder(f.requests).Encode(r) }
 // receive waits for the result of the watchdog's next ioctl.
 func (f *Freezer) receive(ioctl string) (paused time.Duration, err error) {
 	var r response
-	switch err := f.responses.Decode(&r); {
-	case err != nil:
-		// The descriptor shares the watchdog's lock, if that had it.
-		return 0, errors.Join(errors.New("the watchdog for the freeze was killed"), lockAndThaw(f.dir))
+	if err := f.responses.Decode(&r); err != nil {
+		// The watchdog may have left the filesystem frozen. Its lock is no obstacle to thawing that,
+		// because f.dir is the same open file description.
+		thawErr := lockAndThaw(f.dir)
+		return 0, errors.Join(errors.New("the watchdog for the freeze was killed"), thawErr)
+	}
+	switch {
 	case r.TimedOut:
 		return r.Paused, ErrTimeout
 	case r.Errno == unix.EINVAL && ioctl == "FITHAW":
@@ -179,24 +182,30 @@ func WhileThawed(ctx context.Context, dir *beneath.Dir, timeout time.Duration, w
 		return err
 	}
 	defer file.Close()
-	for start := time.Now(); ; time.Sleep(interval) {
-		switch err := lockAndThaw(file); {
-		case err == nil:
+	start := time.Now()
+	for {
+		err := lockAndThaw(file)
+		if err == nil {
 			return write()
-		case !errors.Is(err, unix.EWOULDBLOCK):
+		}
+		if !errors.Is(err, unix.EWOULDBLOCK) {
 			return err
-		case ctx.Err() != nil || time.Since(start) >= timeout:
+		}
+		if ctx.Err() != nil || time.Since(start) >= timeout {
 			return ErrBlocked
 		}
+		time.Sleep(interval)
 	}
 }
 
-// lockAndThaw returns EWOULDBLOCK during the turn of another Freezer.
+// lockAndThaw takes the lock on dir, and thaws the filesystem if it is frozen. It returns EWOULDBLOCK
+// while the watchdog of another Freezer holds the lock.
 func lockAndThaw(dir *os.File) error {
 	if err := lock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return err
 	}
-	if errno := ioctl(int(dir.Fd()), fiThaw); errno != 0 && errno != unix.EINVAL {
+	errno := ioctl(int(dir.Fd()), fiThaw)
+	if errno != 0 && errno != unix.EINVAL { // EINVAL means that it was not frozen
 		return os.NewSyscallError("FITHAW", errno)
 	}
 	return nil

@@ -47,9 +47,10 @@ func Main(args []string) (code int, ours bool) {
 	requests := make(chan request)
 	go func() {
 		defer close(requests)
-		for lines := json.NewDecoder(os.Stdin); ; {
+		lines := json.NewDecoder(os.Stdin)
+		for {
 			var r request
-			if lines.Decode(&r) != nil {
+			if err := lines.Decode(&r); err != nil {
 				return
 			}
 			requests <- r
@@ -61,6 +62,7 @@ func Main(args []string) (code int, ours bool) {
 	return 0, true
 }
 
+// freezeOnce freezes the filesystem, and thaws it at the next request or after limit.
 func freezeOnce(limit time.Duration, requests <-chan request) {
 	const dir = 3 // the first of exec.Cmd.ExtraFiles
 	respond := func(r response) { _ = json.NewEncoder(os.Stdout).Encode(r) }
@@ -92,12 +94,13 @@ func freezeOnce(limit time.Duration, requests <-chan request) {
 	_ = lock(dir, unix.LOCK_UN)
 	respond(result)
 	if result.TimedOut {
-		<-requests
+		<-requests // the parent still sends its request to thaw
 	}
 }
 
 func lock(fd, how int) error {
-	return os.NewSyscallError("flock", beneath.IgnoringEINTR(func() error { return unix.Flock(fd, how) }))
+	err := beneath.IgnoringEINTR(func() error { return unix.Flock(fd, how) })
+	return os.NewSyscallError("flock", err)
 }
 
 func ioctl(fd int, op uintptr) unix.Errno {

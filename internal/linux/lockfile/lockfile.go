@@ -37,16 +37,19 @@ func Acquire(path string) (*os.File, error) {
 	if err := flock(dir, unix.LOCK_EX); err != nil {
 		return nil, err
 	}
-	for deadline := time.Now().Add(exitTimeout); ; time.Sleep(retryInterval) {
+	deadline := time.Now().Add(exitTimeout)
+	for {
 		f, err := tryLock(path)
-		switch {
-		case !errors.Is(err, ErrLocked):
+		if !errors.Is(err, ErrLocked) {
 			return f, err
-		case isKilled(holderPID(path)):
+		}
+		if isKilled(holderPID(path)) {
 			return replace(path)
-		case time.Now().After(deadline):
+		}
+		if time.Now().After(deadline) {
 			return nil, err
 		}
+		time.Sleep(retryInterval)
 	}
 }
 
@@ -79,6 +82,7 @@ func tryLock(path string) (*os.File, error) {
 	return f, nil
 }
 
+// replace puts a new, locked file with the same content in the place of one that a killed process has locked.
 func replace(path string) (*os.File, error) {
 	content, err := os.ReadFile(path)
 	if err != nil {
@@ -100,6 +104,7 @@ func flock(f *os.File, how int) error {
 		err := unix.Flock(int(f.Fd()), how)
 		switch {
 		case errors.Is(err, unix.EINTR):
+			continue
 		case errors.Is(err, unix.EWOULDBLOCK):
 			return fmt.Errorf("%s: %w", f.Name(), ErrLocked)
 		case err != nil:
@@ -113,16 +118,20 @@ func flock(f *os.File, how int) error {
 // holderPID returns the pid that holds the lock on path. It returns 0 if the holder is in another
 // PID namespace, or if the filesystem reports different device numbers in stat(2) and /proc/locks.
 func holderPID(path string) (pid int) {
-	var st unix.Stat_t
 	locks, err := os.ReadFile("/proc/locks")
-	if err != nil || unix.Stat(path, &st) != nil {
+	if err != nil {
+		return 0
+	}
+	var st unix.Stat_t
+	if err := unix.Stat(path, &st); err != nil {
 		return 0
 	}
 	file := fmt.Sprintf("%02x:%02x:%d", unix.Major(st.Dev), unix.Minor(st.Dev), st.Ino)
 	for line := range strings.Lines(string(locks)) {
 		// 1: FLOCK  ADVISORY  WRITE 4711 fe:00:1234 0 EOF
-		if w := strings.Fields(line); len(w) > 5 && w[1] == "FLOCK" && w[5] == file {
-			pid, _ = strconv.Atoi(w[4])
+		fields := strings.Fields(line)
+		if len(fields) > 5 && fields[1] == "FLOCK" && fields[5] == file {
+			pid, _ = strconv.Atoi(fields[4])
 			return pid
 		}
 	}
@@ -149,7 +158,9 @@ func isExiting(status string) bool {
 				return true
 			}
 		case "SigPnd", "ShdPnd":
-			if pending, err := strconv.ParseUint(value, 16, 64); err == nil && pending&(1<<(unix.SIGKILL-1)) != 0 {
+			const sigkill = 1 << (unix.SIGKILL - 1)
+			pending, err := strconv.ParseUint(value, 16, 64)
+			if err == nil && pending&sigkill != 0 {
 				return true
 			}
 		}

@@ -30,10 +30,11 @@ var (
 // Probe returns ErrUnsupported if Attach cannot work.
 func Probe() error {
 	control, err := openControl()
-	if err == nil {
-		control.Close()
+	if err != nil {
+		return err
 	}
-	return err
+	control.Close()
+	return nil
 }
 
 // Attach attaches the file at path to a free loop device, and returns that device. The kernel detaches
@@ -49,9 +50,11 @@ func Attach(path string) (device *os.File, err error) {
 		return nil, err
 	}
 	defer backing.Close()
-	if err := unix.Flock(int(backing.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
+	err = unix.Flock(int(backing.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+	if errors.Is(err, unix.EWOULDBLOCK) {
 		return nil, ErrAttached
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, &fs.PathError{Op: "flock", Path: path, Err: err}
 	}
 	control, err := openControl()
@@ -69,6 +72,7 @@ func Attach(path string) (device *os.File, err error) {
 	return device, err
 }
 
+// configureFree attaches backing to the first free device. Another process may take or remove that device first.
 func configureFree(control, backing *os.File) (*os.File, error) {
 	n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
 	if err != nil {
@@ -79,8 +83,12 @@ func configureFree(control, backing *os.File) (*os.File, error) {
 		return nil, err
 	}
 	// Direct I/O keeps the data out of a second page cache. Where the backing filesystem does not support
-	// it, the kernel ignores the flag. With 4 KiB blocks it does on every disk.
-	config := unix.LoopConfig{Fd: uint32(backing.Fd()), Size: 4096, Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR | unix.LO_FLAGS_DIRECT_IO}}
+	// it, the kernel ignores the flag. A block size of 4 KiB meets the alignment that any disk requires.
+	config := unix.LoopConfig{
+		Fd:   uint32(backing.Fd()),
+		Size: 4096,
+		Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR | unix.LO_FLAGS_DIRECT_IO},
+	}
 	if err := unix.IoctlLoopConfigure(int(device.Fd()), &config); err != nil {
 		device.Close()
 		return nil, fmt.Errorf("configure %s: %w", device.Name(), err)
@@ -99,7 +107,10 @@ func SetCapacity(minor uint32) error {
 		return err
 	}
 	defer device.Close()
-	return unix.IoctlSetInt(int(device.Fd()), unix.LOOP_SET_CAPACITY, 0)
+	if err := unix.IoctlSetInt(int(device.Fd()), unix.LOOP_SET_CAPACITY, 0); err != nil {
+		return fmt.Errorf("set the capacity of %s: %w", device.Name(), err)
+	}
+	return nil
 }
 
 // deviceNumber returns the device number of loopN. Its minor is not N if the driver has max_part set.
@@ -109,8 +120,10 @@ func deviceNumber(n int) (uint64, error) {
 		return 0, err
 	}
 	var major, minor uint32
-	_, err = fmt.Sscanf(string(text), "%d:%d", &major, &minor)
-	return unix.Mkdev(major, minor), err
+	if _, err := fmt.Sscanf(string(text), "%d:%d", &major, &minor); err != nil {
+		return 0, fmt.Errorf("parse the device number of loop%d: %w", n, err)
+	}
+	return unix.Mkdev(major, minor), nil
 }
 
 // openControl opens /dev/loop-control, which also loads the driver.
