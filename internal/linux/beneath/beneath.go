@@ -81,7 +81,11 @@ func (d *Dir) open(rel string, resolve uint64) (*Dir, error) {
 	if err == nil {
 		return &Dir{fd: fd, path: full}, nil
 	}
-	if errors.Is(err, unix.ELOOP) || (errors.Is(err, unix.EXDEV) && resolve&unix.RESOLVE_NO_XDEV == 0) {
+	// EXDEV means that the path left the root, unless the caller has forbidden mount points too.
+	mayCrossMounts := resolve&unix.RESOLVE_NO_XDEV == 0
+	leftRoot := mayCrossMounts && errors.Is(err, unix.EXDEV)
+	metSymlink := errors.Is(err, unix.ELOOP)
+	if leftRoot || metSymlink {
 		err = fmt.Errorf("%w (%w)", ErrEscapes, err)
 	}
 	return nil, &fs.PathError{Op: "openat2", Path: full, Err: err}
@@ -183,7 +187,8 @@ func (d *Dir) openParent(rel string) (parent *Dir, name string, err error) {
 // chmod sets the mode of d. fchmod(2) rejects O_PATH descriptors, so it uses the /proc/self/fd
 // link, which refers to the same inode without a second path lookup.
 func (d *Dir) chmod(mode uint32) error {
-	err := IgnoringEINTR(func() error { return unix.Fchmodat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", d.fd), mode, 0) })
+	link := fmt.Sprintf("/proc/self/fd/%d", d.fd)
+	err := IgnoringEINTR(func() error { return unix.Fchmodat(unix.AT_FDCWD, link, mode, 0) })
 	return d.pathError("fchmod", "", err)
 }
 

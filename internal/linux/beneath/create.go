@@ -73,20 +73,26 @@ func (d *Dir) Create(rel string, owner Owner) (*Dir, error) {
 	return cur, nil
 }
 
+// openOrMkdir opens the subdirectory name. If that is missing, it creates it with pendingMode.
+// created is false if another node has created it first.
+func (d *Dir) openOrMkdir(name string) (sub *Dir, created bool, err error) {
+	sub, err = d.Open(name)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return sub, false, err
+	}
+	err = IgnoringEINTR(func() error { return unix.Mkdirat(d.fd, name, pendingMode) })
+	if err != nil && !errors.Is(err, unix.EEXIST) {
+		return nil, false, d.pathError("mkdirat", name, err)
+	}
+	created = err == nil
+	sub, err = d.Open(name)
+	return sub, created, err
+}
+
+// openOrCreate is Create for a single component.
 func (d *Dir) openOrCreate(name string, owner Owner) (*Dir, error) {
-	sub, err := d.Open(name)
-	created := false
-	if errors.Is(err, fs.ErrNotExist) {
-		err := IgnoringEINTR(func() error { return unix.Mkdirat(d.fd, name, pendingMode) })
-		if err != nil && !errors.Is(err, unix.EEXIST) {
-			return nil, &fs.PathError{Op: "mkdirat", Path: path.Join(d.path, name), Err: err}
-		}
-		created = err == nil
-		sub, err = d.Open(name)
-		if err != nil {
-			return nil, err
-		}
-	} else if err != nil {
+	sub, created, err := d.openOrMkdir(name)
+	if err != nil {
 		return nil, err
 	}
 	if err := sub.initOwnership(owner, created); err != nil {
@@ -114,13 +120,15 @@ func (d *Dir) initOwnership(owner Owner, created bool) error {
 	if err := IgnoringEINTR(func() error { return unix.Fstatat(d.fd, "", &st, unix.AT_EMPTY_PATH) }); err != nil {
 		return &fs.PathError{Op: "fstat", Path: d.path, Err: err}
 	}
-	// A new directory inherits the set-group-ID bit from its parent.
-	if st.Mode&0o7777&^unix.S_ISGID != pendingMode {
+	mode := st.Mode & 0o7777
+	isPending := mode&^unix.S_ISGID == pendingMode // a new directory inherits the set-group-ID bit
+	if !isPending {
 		if !created {
 			return nil
 		}
 		if err := d.CheckWritable(owner); err != nil {
-			return &fs.PathError{Op: "mkdirat", Path: d.path, Err: fmt.Errorf("%w: access: %w", &UnexpectedModeError{Mode: st.Mode & 0o7777}, err)}
+			unexpected := &UnexpectedModeError{Mode: mode}
+			return &fs.PathError{Op: "mkdirat", Path: d.path, Err: fmt.Errorf("%w: access: %w", unexpected, err)}
 		}
 		return nil
 	}

@@ -14,7 +14,7 @@ import (
 // existing entry, so it is safe in a directory that a tenant can write to.
 func (d *Dir) ReplaceFile(name string, content []byte) error {
 	temp := name + ".new" // fixed, so that the next call removes what a killed one has left
-	if d.Unlink(temp) != nil {
+	if err := d.Unlink(temp); err != nil {
 		temp += rand.Text() // a tenant has made a directory there
 	}
 	fd, err := unix.Openat(d.fd, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o644)
@@ -22,14 +22,21 @@ func (d *Dir) ReplaceFile(name string, content []byte) error {
 		return &fs.PathError{Op: "openat", Path: path.Join(d.path, temp), Err: err}
 	}
 	file := os.NewFile(uintptr(fd), path.Join(d.path, temp))
-	_, err = file.Write(content)
-	if err = errors.Join(err, file.Chmod(0o644), file.Close()); err == nil { // Chmod overrides the umask
-		err = d.pathError("renameat", name, unix.Renameat(d.fd, temp, d.fd, name))
-	}
-	if err != nil {
+	if err := writeAndClose(file, content); err != nil {
 		return errors.Join(err, d.Unlink(temp))
 	}
+	if err := unix.Renameat(d.fd, temp, d.fd, name); err != nil {
+		return errors.Join(d.pathError("renameat", name, err), d.Unlink(temp))
+	}
 	return nil
+}
+
+// writeAndClose fills a new file and lets everyone read it. It closes the file even after an error.
+func writeAndClose(file *os.File, content []byte) error {
+	_, writeErr := file.Write(content)
+	chmodErr := file.Chmod(0o644) // overrides the umask
+	closeErr := file.Close()
+	return errors.Join(writeErr, chmodErr, closeErr)
 }
 
 // Touch creates the empty file name in d, unless an entry of that name exists. It opens nothing, so

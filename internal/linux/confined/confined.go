@@ -22,6 +22,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"runtime"
+	"slices"
 	"strconv"
 	"syscall"
 
@@ -65,9 +66,11 @@ func Start(ctx context.Context, cmd *exec.Cmd, s Spec) (wait func() error, err e
 	defer sock.Close()
 	req := execRequest{Spec: s, Path: cmd.Path, Dir: cmd.Dir, Args: cmd.Args, Env: cmd.Env}
 	// /proc/self/exe is the running binary even if its file has since been replaced.
-	cmd.Path, cmd.Dir, cmd.Env = "/proc/self/exe", "/", []string{}
+	cmd.Path = "/proc/self/exe"
+	cmd.Dir = "/"
+	cmd.Env = []string{}
 	cmd.Args = []string{Argv0, strconv.Itoa(firstExtraFD + len(cmd.ExtraFiles))}
-	cmd.ExtraFiles = append(cmd.ExtraFiles[:len(cmd.ExtraFiles):len(cmd.ExtraFiles)], childSock)
+	cmd.ExtraFiles = append(slices.Clip(cmd.ExtraFiles), childSock)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 	if s.Isolation != nil {
 		cmd.SysProcAttr.Unshareflags = unix.CLONE_NEWNS // Go then also makes every mount private
@@ -112,7 +115,9 @@ func socketPair() (ours, childSock *os.File, err error) {
 // fork starts cmd from a thread that stays alive until wait is called. The kernel sends the
 // parent-death signal when the creating thread exits, not the process (see prctl(2)).
 func fork(cmd *exec.Cmd) (wait func() error, err error) {
-	started, reap, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
+	started := make(chan struct{})
+	reap := make(chan struct{}) // closed by wait
+	done := make(chan error, 1)
 	go func() {
 		done <- thread.RunDisposable(func() error {
 			if err := cmd.Start(); err != nil {
@@ -138,8 +143,11 @@ func fork(cmd *exec.Cmd) (wait func() error, err error) {
 // keep inherited descriptors open, and with them a mount.
 func waitForSession(cmd *exec.Cmd) error {
 	pid := cmd.Process.Pid
-	for errors.Is(unix.Waitid(unix.P_PID, pid, nil, unix.WEXITED|unix.WNOWAIT, nil), unix.EINTR) {
-		continue
+	for {
+		err := unix.Waitid(unix.P_PID, pid, nil, unix.WEXITED|unix.WNOWAIT, nil)
+		if !errors.Is(err, unix.EINTR) {
+			break
+		}
 	}
 	// The process is an unreaped zombie, so its pid cannot have been reused.
 	_ = unix.Kill(-pid, unix.SIGKILL)
@@ -168,37 +176,37 @@ func Main(args []string) (code int, ours bool) {
 // confineAndExec reads the request from sock, whose descriptor number is fd, applies the
 // restrictions and executes the program. It returns only on failure.
 func confineAndExec(sock *os.File, fd int) error {
-	var m execRequest
-	if err := gob.NewDecoder(sock).Decode(&m); err != nil {
+	var req execRequest
+	if err := gob.NewDecoder(sock).Decode(&req); err != nil {
 		return fmt.Errorf("read the exec request: %w", err)
 	}
-	if m.Spec.ExecLastFile {
-		fd--
-		m.Path = fmt.Sprintf("/proc/self/fd/%d", fd)
+	if req.Spec.ExecLastFile {
+		fd-- // the program's descriptor precedes the socket's, and must be closed on exec too
+		req.Path = fmt.Sprintf("/proc/self/fd/%d", fd)
 	}
-	if m.Spec.Isolation != nil {
-		if err := m.Spec.Isolation.applyMounts(); err != nil {
+	if req.Spec.Isolation != nil {
+		if err := req.Spec.Isolation.applyMounts(); err != nil {
 			return err
 		}
 	}
-	if err := setLimits(m.Spec.Limits); err != nil {
+	if err := setLimits(req.Spec.Limits); err != nil {
 		return err
 	}
-	if m.Spec.Isolation != nil {
-		if err := m.Spec.Isolation.applyLandlock(m.Path); err != nil {
+	if req.Spec.Isolation != nil {
+		if err := req.Spec.Isolation.applyLandlock(req.Path); err != nil {
 			return fmt.Errorf("landlock: %w", err)
 		}
 	}
-	if err := dropPrivileges(m.Spec.UID, m.Spec.GID); err != nil {
+	if err := dropPrivileges(req.Spec.UID, req.Spec.GID); err != nil {
 		return err
 	}
-	if m.Spec.Isolation == nil { // otherwise all descendants end with the PID namespace
+	if req.Spec.Isolation == nil { // otherwise all descendants end with the PID namespace
 		if err := forbidLeavingProcessGroup(); err != nil {
 			return err
 		}
 	}
-	if err := os.Chdir(m.Dir); err != nil {
-		return err
+	if err := os.Chdir(req.Dir); err != nil {
+		return fmt.Errorf("enter the working directory: %w", err)
 	}
 	if err := setParentDeathSignal(sock); err != nil {
 		return err
@@ -207,9 +215,11 @@ func confineAndExec(sock *os.File, fd int) error {
 	if err := unix.CloseRange(uint(fd), math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
 		return fmt.Errorf("set close-on-exec on inherited file descriptors: %w", err)
 	}
-	return fmt.Errorf("execute the program: %w", explainExecError(syscall.Exec(m.Path, m.Args, m.Env)))
+	err := syscall.Exec(req.Path, req.Args, req.Env)
+	return fmt.Errorf("execute the program: %w", explainExecError(err))
 }
 
+// setLimits sets the umask, the resource limits and the OOM score that the program inherits.
 func setLimits(limits map[int]uint64) error {
 	unix.Umask(0o022)
 	// A process killed by SIGXFSZ prints nothing, whereas one whose write fails with EFBIG reports

@@ -18,8 +18,8 @@ type Isolation struct {
 	Write []string // paths that Landlock allows full access to
 }
 
-func (f *Isolation) applyMounts() error {
-	for _, dir := range f.Hide {
+func (iso *Isolation) applyMounts() error {
+	for _, dir := range iso.Hide {
 		if err := hideDir(dir); err != nil {
 			return fmt.Errorf("hide %s: %w", dir, err)
 		}

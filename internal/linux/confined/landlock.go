@@ -29,30 +29,30 @@ func HasLandlock() bool {
 // list in Hide. It runs while the thread is still root and can open every allowed path. Without
 // Landlock it does nothing, and the process can access whatever is world-readable or world-writable
 // in this container.
-func (f *Isolation) applyLandlock(program string) error {
+func (iso *Isolation) applyLandlock(program string) error {
 	if !HasLandlock() {
 		return nil
 	}
 	attr := unix.LandlockRulesetAttr{Handled_access_fs: landlockAll}
 	set, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, uintptr(unsafe.Pointer(&attr)), unsafe.Sizeof(attr.Handled_access_fs), 0)
 	if errno != 0 {
-		return fmt.Errorf("create: %w", errno)
+		return fmt.Errorf("create a ruleset: %w", errno)
 	}
 	fd := int(set)
 	defer unix.Close(fd)
 	read := []string{"/usr", "/bin", "/lib", "/lib64", "/etc", "/etc/resolv.conf", "/proc", "/dev", "/proc/self/exe", program}
-	for _, p := range append(read, f.Read...) {
+	for _, p := range append(read, iso.Read...) {
 		if err := addLandlockRule(fd, p, landlockRead); err != nil {
 			return err
 		}
 	}
-	for _, p := range append([]string{"/dev/null"}, f.Write...) {
+	for _, p := range append([]string{"/dev/null"}, iso.Write...) {
 		if err := addLandlockRule(fd, p, landlockAll); err != nil {
 			return err
 		}
 	}
 	if _, _, errno := unix.Syscall(unix.SYS_LANDLOCK_RESTRICT_SELF, uintptr(fd), 0, 0); errno != 0 {
-		return fmt.Errorf("restrict: %w", errno)
+		return fmt.Errorf("enforce the ruleset: %w", errno)
 	}
 	return nil
 }

@@ -12,7 +12,8 @@ import (
 // that killing the process group ends every one of them. A survivor could read the environment, and with it the
 // token, of a later process that has the same UID. It requires no_new_privs.
 func forbidLeavingProcessGroup() error {
-	native, known := map[string]uint32{"amd64": unix.AUDIT_ARCH_X86_64, "arm64": unix.AUDIT_ARCH_AARCH64}[runtime.GOARCH]
+	auditArchs := map[string]uint32{"amd64": unix.AUDIT_ARCH_X86_64, "arm64": unix.AUDIT_ARCH_AARCH64}
+	native, known := auditArchs[runtime.GOARCH]
 	if !known {
 		return fmt.Errorf("there is no seccomp filter for %s", runtime.GOARCH)
 	}

@@ -98,7 +98,10 @@ func (b *Budget) tryAcquire(keys []Key) (changed <-chan struct{}, err error) {
 		if c.abandoned >= k.Limit {
 			return nil, fmt.Errorf("%w: %d earlier calls have not returned", ErrHung, c.abandoned)
 		}
-		wait = wait || k.Shared && c.running+c.abandoned >= k.Limit
+		atLimit := c.running+c.abandoned >= k.Limit
+		if k.Shared && atLimit {
+			wait = true
+		}
 	}
 	if wait {
 		if b.changed == nil {
@@ -106,24 +109,24 @@ func (b *Budget) tryAcquire(keys []Key) (changed <-chan struct{}, err error) {
 		}
 		return b.changed, nil
 	}
-	b.addLocked(keys, 1, 0)
+	b.addLocked(keys, callCounts{running: 1})
 	return nil, nil
 }
 
-// update adds the deltas to the counts of keys and wakes all waiters.
-func (b *Budget) update(keys []Key, running, abandoned int) {
+// update adds delta to the counts of keys and wakes all waiters.
+func (b *Budget) update(keys []Key, delta callCounts) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.addLocked(keys, running, abandoned)
-	b.abandoned += abandoned
+	b.addLocked(keys, delta)
+	b.abandoned += delta.abandoned
 	if b.changed != nil {
 		close(b.changed)
 		b.changed = nil
 	}
 }
 
-// addLocked adds the deltas to the counts of keys. The caller must hold b.mu.
-func (b *Budget) addLocked(keys []Key, running, abandoned int) {
+// addLocked adds delta to the counts of keys. The caller must hold b.mu.
+func (b *Budget) addLocked(keys []Key, delta callCounts) {
 	if b.calls == nil {
 		b.calls = make(map[string]*callCounts)
 	}
@@ -133,8 +136,8 @@ func (b *Budget) addLocked(keys []Key, running, abandoned int) {
 			c = &callCounts{}
 			b.calls[k.Name] = c
 		}
-		c.running += running
-		c.abandoned += abandoned
+		c.running += delta.running
+		c.abandoned += delta.abandoned
 		if *c == (callCounts{}) {
 			delete(b.calls, k.Name)
 		}
@@ -169,7 +172,7 @@ func DoWithDup[D Duplicable[D]](ctx context.Context, b *Budget, timeout time.Dur
 	}
 	dup, err := resource.Dup()
 	if err != nil {
-		b.update(keys, -1, 0)
+		b.update(keys, callCounts{running: -1})
 		return err
 	}
 	_, err = run(ctx, b, timeout, func() (struct{}, error) {
@@ -179,6 +182,7 @@ func DoWithDup[D Duplicable[D]](ctx context.Context, b *Budget, timeout time.Dur
 	return err
 }
 
+// run is Do for a call that the budget has already admitted.
 func run[T any](ctx context.Context, b *Budget, timeout time.Duration, call func() (T, error), discard func(T), keys []Key) (T, error) {
 	var zero T
 	type result struct {
@@ -201,17 +205,17 @@ func run[T any](ctx context.Context, b *Budget, timeout time.Duration, call func
 	var waitErr error
 	select {
 	case r := <-done:
-		b.update(keys, -1, 0)
+		b.update(keys, callCounts{running: -1})
 		return r.value, r.err
 	case <-timer.C:
 		waitErr = fmt.Errorf("%w within %s", ErrHung, timeout)
 	case <-ctx.Done():
 		waitErr = ctx.Err()
 	}
-	b.update(keys, -1, 1)
+	b.update(keys, callCounts{running: -1, abandoned: 1})
 	go func() {
 		r := <-done
-		b.update(keys, 0, -1)
+		b.update(keys, callCounts{abandoned: -1})
 		if r.err == nil && discard != nil {
 			discard(r.value)
 		}

@@ -72,7 +72,8 @@ func classOf(a netip.Addr) Class {
 	best, kind := -1, Ordinary
 	for prefix, k := range specialRanges() {
 		if prefix.Contains(a) && prefix.Bits() > best {
-			best, kind = prefix.Bits(), k
+			best = prefix.Bits()
+			kind = k
 		}
 	}
 	return kind
@@ -164,10 +165,13 @@ func interfaceAddrsIn(proc string) (all []netip.Prefix, err error) {
 			return nil, err
 		}
 		for _, f := range found {
-			if n, ok := f.(*net.IPNet); ok {
-				if a, ok := netip.AddrFromSlice(n.IP); ok {
-					all = append(all, netip.PrefixFrom(a.Unmap(), a.Unmap().BitLen()))
-				}
+			network, ok := f.(*net.IPNet)
+			if !ok {
+				continue
+			}
+			if addr, ok := netip.AddrFromSlice(network.IP); ok {
+				addr = addr.Unmap()
+				all = append(all, netip.PrefixFrom(addr, addr.BitLen()))
 			}
 		}
 	}

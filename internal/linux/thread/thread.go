@@ -3,7 +3,6 @@
 package thread
 
 import (
-	"errors"
 	"os"
 	"runtime"
 
@@ -39,8 +38,14 @@ func RunDisposable(call func() error) error {
 func RunAsUser(uid, gid int, call func() error, groups ...int) error {
 	return RunDisposable(func() error {
 		// These affect only the calling thread; syscall.Setgroups would affect all threads.
-		if err := errors.Join(unix.Setgroups(groups), unix.Setfsgid(gid), unix.Setfsuid(uid)); err != nil {
-			return err
+		if err := unix.Setgroups(groups); err != nil {
+			return os.NewSyscallError("setgroups", err)
+		}
+		if err := unix.Setfsgid(gid); err != nil {
+			return os.NewSyscallError("setfsgid", err)
+		}
+		if err := unix.Setfsuid(uid); err != nil {
+			return os.NewSyscallError("setfsuid", err)
 		}
 		return call()
 	})
@@ -71,5 +76,6 @@ func Enter(path string, kind int) error {
 		return err
 	}
 	defer ns.Close()
-	return os.NewSyscallError("setns "+path, unix.Setns(int(ns.Fd()), kind))
+	err = unix.Setns(int(ns.Fd()), kind)
+	return os.NewSyscallError("setns "+path, err)
 }
