@@ -55,11 +55,14 @@ type Message struct {
 // between the frames of another.
 func Frames(m Message) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
-		for body, typ := m.Body, byte(m.Type); ; typ |= flagContinued {
+		body := m.Body
+		for typ := byte(m.Type); ; typ |= flagContinued {
 			frame := make([]byte, 0, min(MaxFrameSize, len(body)+1+binary.MaxVarintLen64))
-			frame = binary.AppendUvarint(append(frame, typ), m.ID)
+			frame = append(frame, typ)
+			frame = binary.AppendUvarint(frame, m.ID)
 			n := min(len(body), MaxFrameSize-len(frame))
-			frame, body = append(frame, body[:n]...), body[n:]
+			frame = append(frame, body[:n]...)
+			body = body[n:]
 			if len(body) > 0 {
 				frame[0] |= flagMore
 			}
@@ -92,12 +95,14 @@ func (r *Reassembler) Add(frame []byte) (m Message, complete bool, err error) {
 	if n <= 0 {
 		return m, false, ErrInvalidFrame
 	}
-	m = Message{MessageType(frame[0] &^ (flagMore | flagContinued)), id, frame[1+n:]}
-	more, continued := frame[0]&flagMore != 0, frame[0]&flagContinued != 0
+	m = Message{Type: MessageType(frame[0] &^ (flagMore | flagContinued)), ID: id, Body: frame[1+n:]}
+	more := frame[0]&flagMore != 0
+	continued := frame[0]&flagContinued != 0
+	expectsContinuation := len(r.partial) > 0
 	switch {
 	case !more && !continued:
 		return m, true, nil
-	case continued != (len(r.partial) > 0):
+	case continued != expectsContinuation:
 		return Message{}, false, ErrInvalidFrame
 	case len(r.partial)+len(m.Body) > r.Limit:
 		return Message{}, false, ErrTooLarge

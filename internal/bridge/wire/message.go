@@ -278,19 +278,19 @@ func (r *Reply) Decode(b []byte) error { return decode(b, r) }
 
 func encode(b []byte, m message) []byte {
 	for i, f := range m.fields() {
-		number := uint64(i+1) << 1
+		number := uint64(i + 1)
 		switch f := f.(type) {
 		case *uint64:
 			b = encodeNumber(b, number, *f)
 		case *int64:
-			b = encodeNumber(b, number, uint64(*f)<<1^uint64(*f>>63))
+			b = encodeNumber(b, number, zigzag(*f))
 		case *string:
 			b = encodeBytes(b, number, *f)
 		case *[]byte:
 			b = encodeBytes(b, number, *f)
 		case *[]string:
 			for _, text := range *f {
-				b = append(binary.AppendUvarint(binary.AppendUvarint(b, number|1), uint64(len(text))), text...)
+				b = appendBytesField(b, number, text)
 			}
 		case *[]Entry:
 			b = encodeList(b, number, *f)
@@ -312,8 +312,7 @@ func encodeList[T any, M interface {
 }](b []byte, number uint64, list []T) []byte {
 	for i := range list {
 		inner := encode(nil, M(&list[i]))
-		b = binary.AppendUvarint(binary.AppendUvarint(b, number|1), uint64(len(inner)))
-		b = append(b, inner...)
+		b = appendBytesField(b, number, inner)
 	}
 	return b
 }
@@ -322,23 +321,38 @@ func encodeNumber(b []byte, number, value uint64) []byte {
 	if value == 0 {
 		return b
 	}
-	return binary.AppendUvarint(binary.AppendUvarint(b, number), value)
+	b = binary.AppendUvarint(b, number<<1)
+	return binary.AppendUvarint(b, value)
 }
 
 func encodeBytes[T string | []byte](b []byte, number uint64, value T) []byte {
 	if len(value) == 0 {
 		return b
 	}
-	b = binary.AppendUvarint(binary.AppendUvarint(b, number|1), uint64(len(value)))
+	return appendBytesField(b, number, value)
+}
+
+// tagBytes is the bit of a tag that marks a field of bytes.
+const tagBytes = 1
+
+// appendBytesField is like encodeBytes, but does not omit an empty value.
+func appendBytesField[T string | []byte](b []byte, number uint64, value T) []byte {
+	b = binary.AppendUvarint(b, number<<1|tagBytes)
+	b = binary.AppendUvarint(b, uint64(len(value)))
 	return append(b, value...)
 }
+
+// zigzag maps 0, -1, 1, -2, … to 0, 1, 2, 3, …, so that a small negative number has a short uvarint.
+func zigzag(n int64) uint64 { return uint64(n)<<1 ^ uint64(n>>63) }
+
+func unzigzag(n uint64) int64 { return int64(n>>1) ^ -int64(n&1) }
 
 var errTruncated = errors.New("message is truncated")
 
 func decode(b []byte, m message) error {
 	fields := m.fields()
 	for len(b) > 0 {
-		key, n := binary.Uvarint(b)
+		tag, n := binary.Uvarint(b)
 		if n <= 0 {
 			return errTruncated
 		}
@@ -348,17 +362,18 @@ func decode(b []byte, m message) error {
 		}
 		b = b[n+k:]
 		var bytes []byte
-		if key&1 != 0 {
+		isBytes := tag&tagBytes != 0
+		if isBytes {
 			if value > uint64(len(b)) {
 				return errTruncated
 			}
 			bytes, b = b[:value:value], b[value:]
 		}
-		number := key >> 1
+		number := tag >> 1
 		if number == 0 || number > uint64(len(fields)) {
 			continue // added by a later release
 		}
-		if err := decodeField(fields[number-1], key&1 != 0, value, bytes); err != nil {
+		if err := decodeField(fields[number-1], isBytes, value, bytes); err != nil {
 			return err
 		}
 	}
@@ -370,7 +385,7 @@ func decodeField(field any, isBytes bool, value uint64, bytes []byte) error {
 	case *uint64:
 		*f = value
 	case *int64:
-		*f = int64(value>>1) ^ -int64(value&1)
+		*f = unzigzag(value)
 	default:
 		if !isBytes {
 			return fmt.Errorf("got a number for a field of type %T", field)
