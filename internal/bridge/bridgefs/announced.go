@@ -7,6 +7,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
+// The kernel raises inotify events only for changes that are made through the mount, so replayFS repeats
+// the client's changes. To know which are missing, the node table remembers each directory's entries as
+// the events so far describe them. These are the announced entries, and a directory that has them is tracked.
+
 // maxAnnounced is the number of entries, of about 150 bytes, beyond which no more directories are tracked.
 const maxAnnounced = 100_000
 
@@ -25,12 +29,12 @@ func versionOf(attr *wire.Attributes) version {
 	return version{attr.ID, attr.Type, attr.Mode, attr.Size, attr.Mtime}
 }
 
-// track starts announcing the changes of a directory, from its cached entries. If there are none, it has
-// the directory listed: adding an inotify watch takes no more than a lookup.
+// track starts tracking a directory, with its cached entries as the announced ones. If they are not cached, it
+// queues the directory for a listing: a process can add an inotify watch after a mere lookup.
 func (t *nodeTable) track(dir *node, cache *metadataCache) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.dirty == nil || dir.announced != nil || dir.isIgnored || t.announcedCount > maxAnnounced || dir.nodeID != 1 && dir.lookups == 0 {
+	if !t.shouldTrackLocked(dir) {
 		return
 	}
 	entries, cached := cache.entries(dir.fileID)
@@ -45,7 +49,19 @@ func (t *nodeTable) track(dir *node, cache *metadataCache) {
 	t.announcedCount += len(dir.announced)
 }
 
-// announce records that the kernel raises an event for an entry.
+// shouldTrackLocked reports whether to start tracking a directory. t.mu must be held.
+func (t *nodeTable) shouldTrackLocked(dir *node) bool {
+	hasReplayer := t.dirty != nil
+	if !hasReplayer || t.announcedCount > maxAnnounced {
+		return false
+	}
+	if dir.announced != nil || dir.isIgnored {
+		return false
+	}
+	return dir.isRoot() || dir.lookups > 0 // only an inode that the kernel knows can be watched
+}
+
+// announce records that the kernel raises an event for an entry. The zero version records its removal.
 func (t *nodeTable) announce(dir *node, name string, v version) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -94,33 +110,43 @@ func (t *nodeTable) announcedEntries(dir *node) map[string]version {
 	return maps.Clone(dir.announced)
 }
 
-// markDirty queues the tracked directories that a notification is about.
+// markDirty queues the tracked directories that a notification is about, for the next round of replays.
 func (t *nodeTable) markDirty(n *wire.Notification) {
+	if n.Overflow != 0 {
+		t.markAllDirty()
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	mark := func(dir *node) {
-		if dir != nil && dir.announced != nil {
-			t.dirty[dir] = true
-		}
-	}
 	for i := range n.Events {
-		mark(t.byFileID[n.Events[i].Dir])
+		t.markDirtyLocked(t.byFileID[n.Events[i].Dir])
 	}
 	for i := range n.Listings {
-		mark(t.byFileID[n.Listings[i].Dir.ID])
-	}
-	if n.Overflow != 0 {
-		for _, dir := range t.byNodeID {
-			mark(dir)
-		}
+		t.markDirtyLocked(t.byFileID[n.Listings[i].Dir.ID])
 	}
 }
 
+// markAllDirty queues all tracked directories. It is called when notifications have been lost.
+func (t *nodeTable) markAllDirty() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, dir := range t.byNodeID {
+		t.markDirtyLocked(dir)
+	}
+}
+
+func (t *nodeTable) markDirtyLocked(dir *node) {
+	if dir != nil && dir.announced != nil {
+		t.dirty[dir] = true
+	}
+}
+
+// takeDirty returns the queued directories, and empties the queue.
 func (t *nodeTable) takeDirty() []*node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	defer clear(t.dirty)
-	return slices.Collect(maps.Keys(t.dirty))
+	dirs := slices.Collect(maps.Keys(t.dirty))
+	clear(t.dirty)
+	return dirs
 }
 
 // retain counts a lookup of a regular file without giving it a name. It returns nil if there is no such node.
@@ -143,20 +169,32 @@ func (c *metadataCache) lastWrite(id wire.FileID) (v version, isLatest bool) {
 	if f == nil || f.written == nil {
 		return v, false
 	}
-	return *f.written, f.writtenAt >= f.when.Start || !f.uncertain && *f.written == versionOf(&f.attr)
+	isLastObserved := f.writtenAt >= f.when.Start
+	isUnchanged := !f.uncertain && *f.written == versionOf(&f.attr)
+	return *f.written, isLastObserved || isUnchanged
 }
 
-// recordWrite notes the result of a request that has changed the file. metadataCache.mu must be held.
+// recordWrite notes the result of a request, if that has changed the file. metadataCache.mu must be held.
 func (f *cachedFile) recordWrite(req *wire.Request, r *wire.Reply) {
-	if op := req.Operation; op == wire.OpCreate || op == wire.OpWrite || op == wire.OpSetAttr || op == wire.OpAllocate || req.Flags&wire.FlagTruncate != 0 {
-		f.written, f.writtenAt = new(versionOf(&r.Attributes)), r.Interval.End
+	if modifiesFile(req) {
+		f.written = new(versionOf(&r.Attributes))
+		f.writtenAt = r.Interval.End
 	}
+}
+
+// modifiesFile reports whether a request changes the content or the attributes of its file.
+func modifiesFile(req *wire.Request) bool {
+	switch req.Operation {
+	case wire.OpCreate, wire.OpWrite, wire.OpSetAttr, wire.OpAllocate:
+		return true
+	}
+	return req.Flags&wire.FlagTruncate != 0
 }
 
 // isRefused reports whether the client has recently declined to watch a directory.
 func (c *metadataCache) isRefused(id wire.FileID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.dirLocked(id)
-	return f.watch == wire.NotWatched && !f.needsListing()
+	dir := c.dirLocked(id)
+	return dir.watch == wire.NotWatched && !dir.needsListing()
 }

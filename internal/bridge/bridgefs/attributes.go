@@ -29,8 +29,10 @@ func (f *filesystem) stat(from caller, n *node) (wire.Attributes, error) {
 	if err != nil {
 		return wire.Attributes{}, err
 	}
+	// The kernel asks for the attributes between tar's utimensat and its fchmod. If the queue ends by setting the
+	// mtime, the result is known without waiting for it.
 	if queued := n.writes.queued(); queued.Mask&wire.AttrMtime != 0 {
-		if attr, cached := f.cachedAttr(sess, n); cached { // the kernel asks between tar's utimensat and fchmod
+		if attr, cached := f.cachedAttr(sess, n); cached {
 			return queued.applyTo(attr), nil
 		}
 	}
@@ -72,10 +74,11 @@ func (f *filesystem) cachedAttr(sess *session, n *node) (attr wire.Attributes, c
 // permits only for root, succeeds without effect. tar, cp -a and rsync -a would fail otherwise.
 func (f *filesystem) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
 	attr, err := f.setAttr(f.caller(cancel, &in.InHeader), f.nodes.get(in.NodeId), changeOf(in))
-	if err == nil {
-		f.fillAttr(&attr, &out.Attr)
+	if err != nil {
+		return status(err)
 	}
-	return status(err)
+	f.fillAttr(&attr, &out.Attr)
+	return fuse.OK
 }
 
 func (f *filesystem) setAttr(from caller, n *node, change attrChange) (wire.Attributes, error) {
@@ -104,8 +107,8 @@ func (f *filesystem) setAttr(from caller, n *node, change attrChange) (wire.Attr
 // they share a round trip. As with a write, close reports its failure. It returns the resulting
 // attributes, or false if the change has to be sent by itself.
 func (f *filesystem) queueSetAttr(from caller, n *node, change attrChange) (wire.Attributes, bool) {
-	if change.Mask&wire.AttrSize != 0 || change.Mode > 0o777 || change.Mtime == wire.TimeNow || change.Atime == wire.TimeNow {
-		return wire.Attributes{}, false // only the client knows the result
+	if !change.isPredictable() {
+		return wire.Attributes{}, false
 	}
 	handles := f.nodes.handles(n)
 	if len(handles) != 1 || !handles[0].isCreating.Load() {
@@ -115,9 +118,13 @@ func (f *filesystem) queueSetAttr(from caller, n *node, change attrChange) (wire
 	if err != nil {
 		return wire.Attributes{}, false
 	}
-	queued := n.writes.queued() // before the cache, which has whatever completes in between
+	// Read the queue before the cache, so that a chunk that completes in between is in at least one of them.
+	queued := n.writes.queued()
 	attr, cached := f.cachedAttr(sess, n)
-	if !cached || f.enqueue(from, handles[0], 0, nil, change) != nil {
+	if !cached {
+		return wire.Attributes{}, false
+	}
+	if err := f.enqueue(from, handles[0], 0, nil, change); err != nil {
 		return wire.Attributes{}, false
 	}
 	return queued.then(change).applyTo(attr), true
@@ -132,16 +139,20 @@ type attrChange struct {
 
 func changeOf(in *fuse.SetAttrIn) (c attrChange) {
 	if size, ok := in.GetSize(); ok {
-		c.Mask, c.Size = wire.AttrSize, size
+		c.Mask |= wire.AttrSize
+		c.Size = size
 	}
 	if mode, ok := in.GetMode(); ok {
-		c.Mask, c.Mode = c.Mask|wire.AttrMode, uint64(mode)&0o7777
+		c.Mask |= wire.AttrMode
+		c.Mode = uint64(mode) & 0o7777
 	}
 	if mtime, ok := in.GetMTime(); ok {
-		c.Mask, c.Mtime = c.Mask|wire.AttrMtime, mtime.UnixNano()
+		c.Mask |= wire.AttrMtime
+		c.Mtime = mtime.UnixNano()
 	}
 	if atime, ok := in.GetATime(); ok {
-		c.Mask, c.Atime = c.Mask|wire.AttrAtime, atime.UnixNano()
+		c.Mask |= wire.AttrAtime
+		c.Atime = atime.UnixNano()
 	}
 	if in.Valid&fuse.FATTR_MTIME_NOW != 0 {
 		c.Mtime = wire.TimeNow
@@ -150,6 +161,14 @@ func changeOf(in *fuse.SetAttrIn) (c attrChange) {
 		c.Atime = wire.TimeNow
 	}
 	return c
+}
+
+// isPredictable reports whether the mount can tell the resulting attributes without asking the client.
+func (c attrChange) isPredictable() bool {
+	resizes := c.Mask&wire.AttrSize != 0
+	setsSpecialBits := c.Mode > 0o777
+	usesClientClock := c.Mtime == wire.TimeNow || c.Atime == wire.TimeNow
+	return !resizes && !setsSpecialBits && !usesClientClock
 }
 
 func (c attrChange) request(op wire.Operation) *wire.Request {
@@ -173,7 +192,9 @@ func (c attrChange) then(next attrChange) attrChange {
 
 // applyTo returns the attributes after the change. The file grows to Size.
 func (c attrChange) applyTo(attr wire.Attributes) wire.Attributes {
-	c = attrChange{Size: c.Size, Mode: attr.Mode, Mtime: attr.Mtime, Atime: attr.Atime}.then(c)
-	attr.Mode, attr.Mtime, attr.Atime, attr.Size = c.Mode, c.Mtime, c.Atime, max(attr.Size, c.Size)
+	before := attrChange{Mode: attr.Mode, Mtime: attr.Mtime, Atime: attr.Atime}
+	after := before.then(c)
+	attr.Mode, attr.Mtime, attr.Atime = after.Mode, after.Mtime, after.Atime
+	attr.Size = max(attr.Size, c.Size)
 	return attr
 }

@@ -23,7 +23,7 @@ type metadataCache struct {
 }
 
 const (
-	// maxPollLag is how old the attributes and entries of a polled directory may be. It is documented.
+	// maxPollLag is how old the attributes and entries of a polled directory may be. Users are promised this limit.
 	maxPollLag = 3 * time.Second
 	// relistInterval is how long a directory that the client did not watch is not listed again for
 	// the cache.
@@ -35,7 +35,7 @@ type cachedDir struct {
 	listing  lock // held during a listing request, to avoid duplicates
 	names    map[string]*cachedName
 	watch    wire.Watch    // unless it is NotWatched, names is complete, and the client reports changes
-	listed   wire.Interval // of the latest listing, which shows that other names did not exist then
+	listed   wire.Interval // when the latest listing was made; a name that it lacks did not exist then
 	dropped  uint64        // when the client last stopped watching it
 	received time.Time     // when the latest listing arrived
 	// spellings maps the folded form of each name in a polled directory to that name. Such a
@@ -61,7 +61,7 @@ type cachedFile struct {
 	observation
 	attr      wire.Attributes
 	written   *version // the result of this mount's last change, if any
-	writtenAt uint64
+	writtenAt uint64   // when that change had completed
 }
 
 // observation records when a cached value was observed on the client.
@@ -73,16 +73,27 @@ type observation struct {
 // merge records a new observation, and reports whether it is strictly newer and so replaces the
 // cached value. If the two overlap and the values are not the same, the cached value becomes
 // uncertain.
-func (s *observation) merge(when wire.Interval, same bool) bool {
-	if when.Start > s.when.End {
-		s.when, s.uncertain = when, false
+func (o *observation) merge(when wire.Interval, same bool) bool {
+	if when.Start > o.when.End {
+		*o = observation{when: when}
 		return true
 	}
-	if when.End >= s.when.Start {
-		s.uncertain = s.uncertain || !same
-		s.when = wire.Interval{Start: max(s.when.Start, when.Start), End: max(s.when.End, when.End)}
+	if when.End >= o.when.Start {
+		o.uncertain = o.uncertain || !same
+		o.when = latestOf(o.when, when)
 	}
 	return false
+}
+
+// markUncertainUntil records that the value may have changed at any time up to end, unless it was observed later.
+func (o *observation) markUncertainUntil(end uint64) {
+	const same = false
+	o.merge(wire.Interval{Start: o.when.Start, End: end}, same)
+}
+
+// latestOf returns the interval in which the later of two events has happened.
+func latestOf(a, b wire.Interval) wire.Interval {
+	return wire.Interval{Start: max(a.Start, b.Start), End: max(a.End, b.End)}
 }
 
 func newMetadataCache() *metadataCache {
@@ -91,37 +102,44 @@ func newMetadataCache() *metadataCache {
 
 // dirLocked returns the state of a directory, creating it if needed. c.mu must be held.
 func (c *metadataCache) dirLocked(id wire.FileID) *cachedDir {
-	f := c.dirs[id]
-	if f == nil {
-		f = &cachedDir{listing: newLock(), names: map[string]*cachedName{}}
-		c.dirs[id] = f
+	dir := c.dirs[id]
+	if dir == nil {
+		dir = &cachedDir{listing: newLock(), names: map[string]*cachedName{}}
+		c.dirs[id] = dir
 	}
-	return f
+	return dir
 }
 
 // validDirLocked returns the state of a directory if its entries may be used, and nil otherwise. c.mu
 // must be held.
 func (c *metadataCache) validDirLocked(id wire.FileID) *cachedDir {
-	f := c.dirs[id]
-	if f == nil || f.watch == wire.NotWatched || f.watch == wire.Polled && min(time.Since(f.received), time.Since(c.scanned)) > maxPollLag {
+	dir := c.dirs[id]
+	if dir == nil || dir.watch == wire.NotWatched {
 		return nil
 	}
-	return f
+	if dir.watch == wire.Polled {
+		lag := min(time.Since(dir.received), time.Since(c.scanned))
+		if lag > maxPollLag {
+			return nil
+		}
+	}
+	return dir
 }
 
 // updateFileLocked merges observed attributes, and reports whether they replaced different ones.
 // c.mu must be held.
 func (c *metadataCache) updateFileLocked(attr *wire.Attributes, when wire.Interval) bool {
-	f := c.files[attr.ID]
-	if f == nil {
+	file := c.files[attr.ID]
+	if file == nil {
 		c.files[attr.ID] = &cachedFile{observation: observation{when: when}, attr: *attr}
 		return false
 	}
-	same := sameVersion(&f.attr, attr)
-	if !f.merge(when, same) {
+	same := sameVersion(&file.attr, attr)
+	isNewer := file.merge(when, same)
+	if !isNewer {
 		return false
 	}
-	f.attr = *attr
+	file.attr = *attr
 	return !same
 }
 
@@ -133,18 +151,25 @@ func sameVersion(a, b *wire.Attributes) bool {
 }
 
 // updateNameLocked merges an observed directory entry. c.mu must be held.
-func (c *metadataCache) updateNameLocked(f *cachedDir, name string, target wire.FileID, when wire.Interval) {
-	entry := f.names[name]
-	if entry == nil {
-		entry = &cachedName{observation: observation{when: f.listed}}
-		f.names[name] = entry
-	}
-	if entry.merge(when, entry.target == target) {
+func (c *metadataCache) updateNameLocked(dir *cachedDir, name string, target wire.FileID, when wire.Interval) {
+	entry := dir.entry(name)
+	isNewer := entry.merge(when, entry.target == target)
+	if isNewer {
 		entry.target = target
 	}
-	if f.spellings != nil && target != (wire.FileID{}) {
-		f.spellings[foldName(name)] = name
+	if dir.spellings != nil && target != (wire.FileID{}) {
+		dir.spellings[foldName(name)] = name
 	}
+}
+
+// entry returns the entry of a name. For an unknown name it adds a negative entry as of the latest listing.
+func (d *cachedDir) entry(name string) *cachedName {
+	entry := d.names[name]
+	if entry == nil {
+		entry = &cachedName{observation: observation{when: d.listed}}
+		d.names[name] = entry
+	}
+	return entry
 }
 
 // applyReply updates the cache from the reply to a request.
@@ -155,13 +180,8 @@ func (c *metadataCache) applyReply(req *wire.Request, r *wire.Reply) {
 		return
 	}
 	c.latest = max(c.latest, r.Interval.End)
-	switch errno := r.Error.Errno(); {
-	case errno == syscall.ENOENT && req.Operation == wire.OpStat && req.Name != "":
-		c.updateNameLocked(c.dirLocked(req.At.ID), req.Name, wire.FileID{}, r.Interval)
-	case errno == syscall.EFBIG && req.Operation == wire.OpList:
-		c.applyListingLocked(&wire.Listing{Dir: wire.Attributes{ID: req.At.ID}}, r.Interval)
-	}
 	if r.Error != 0 {
+		c.applyErrorLocked(req, r)
 		return
 	}
 	if r.Attributes.Type != 0 {
@@ -169,21 +189,22 @@ func (c *metadataCache) applyReply(req *wire.Request, r *wire.Reply) {
 		c.files[r.Attributes.ID].recordWrite(req, r)
 	}
 	switch req.Operation {
-	case wire.OpList, wire.OpMkdir:
-		for i := range r.Listings {
-			c.applyListingLocked(&r.Listings[i], r.Interval)
-		}
+	case wire.OpList:
+		c.applyListingsLocked(r)
 	case wire.OpReadFiles:
 		for i := range r.Listings[0].Entries {
 			c.updateFileLocked(&r.Listings[0].Entries[i].Attributes, r.Interval)
 		}
 	case wire.OpStat:
-		if dir := c.dirLocked(req.At.ID); req.Name != "" && (!dir.hasOtherSpelling(req.Name) || dir.spellings[foldName(req.Name)] == req.Name) {
+		// The client may have found the file under another spelling of its name, which is not an entry.
+		dir := c.dirLocked(req.At.ID)
+		if req.Name != "" && !dir.isSpelledDifferently(req.Name) {
 			c.updateNameLocked(dir, req.Name, r.Attributes.ID, r.Interval)
 		}
-	}
-	switch req.Operation {
-	case wire.OpCreate, wire.OpMkdir, wire.OpSymlink:
+	case wire.OpMkdir:
+		c.applyListingsLocked(r)
+		c.applyDirChangeLocked(req.At.ID, req.Name, r.Attributes.ID, r)
+	case wire.OpCreate, wire.OpSymlink:
 		c.applyDirChangeLocked(req.At.ID, req.Name, r.Attributes.ID, r)
 	case wire.OpUnlink, wire.OpRmdir:
 		c.applyDirChangeLocked(req.At.ID, req.Name, wire.FileID{}, r)
@@ -195,49 +216,75 @@ func (c *metadataCache) applyReply(req *wire.Request, r *wire.Reply) {
 	}
 }
 
+// applyErrorLocked caches what a failed request shows. c.mu must be held.
+func (c *metadataCache) applyErrorLocked(req *wire.Request, r *wire.Reply) {
+	errno := r.Error.Errno()
+	isLookup := req.Operation == wire.OpStat && req.Name != ""
+	switch {
+	case isLookup && errno == syscall.ENOENT:
+		c.updateNameLocked(c.dirLocked(req.At.ID), req.Name, wire.FileID{}, r.Interval)
+	case req.Operation == wire.OpList && errno == syscall.EFBIG:
+		// The directory is too large to list. Treat it as not watched, so that lookups do not keep trying.
+		c.applyListingLocked(&wire.Listing{Dir: wire.Attributes{ID: req.At.ID}, Watch: wire.NotWatched}, r.Interval)
+	}
+}
+
+// applyListingsLocked caches the listings of a reply. c.mu must be held.
+func (c *metadataCache) applyListingsLocked(r *wire.Reply) {
+	for i := range r.Listings {
+		c.applyListingLocked(&r.Listings[i], r.Interval)
+	}
+}
+
 // applyDirChangeLocked records that a request changed a directory entry, and with it the
 // directory's timestamps. c.mu must be held.
-func (c *metadataCache) applyDirChangeLocked(dir wire.FileID, name string, target wire.FileID, r *wire.Reply) {
-	c.dirLocked(dir).invalidateOtherSpelling(name, r.Interval)
-	c.updateNameLocked(c.dirLocked(dir), name, target, r.Interval)
-	if f := c.files[dir]; r.Parent.ID == dir {
+func (c *metadataCache) applyDirChangeLocked(dirID wire.FileID, name string, target wire.FileID, r *wire.Reply) {
+	dir := c.dirLocked(dirID)
+	dir.invalidateOtherSpelling(name, r.Interval)
+	c.updateNameLocked(dir, name, target, r.Interval)
+	if r.Parent.ID == dirID {
 		c.updateFileLocked(&r.Parent, r.Interval)
-	} else if f != nil {
-		f.merge(wire.Interval{Start: f.when.Start, End: r.Interval.End}, false)
+	} else if file := c.files[dirID]; file != nil {
+		file.markUncertainUntil(r.Interval.End)
 	}
 }
 
 // applyListingLocked caches a listing, and returns the files whose attributes it has changed. c.mu must
 // be held.
-func (c *metadataCache) applyListingLocked(l *wire.Listing, when wire.Interval) (changed []wire.FileID) {
-	for i := range l.Entries {
-		if attr := &l.Entries[i].Attributes; c.updateFileLocked(attr, when) {
+func (c *metadataCache) applyListingLocked(listing *wire.Listing, when wire.Interval) (changed []wire.FileID) {
+	for i := range listing.Entries {
+		attr := &listing.Entries[i].Attributes
+		isChanged := c.updateFileLocked(attr, when)
+		if isChanged {
 			changed = append(changed, attr.ID)
 		}
 	}
-	f := c.dirLocked(l.Dir.ID)
-	if l.Watch != wire.NotWatched && when.Start <= max(c.validAfter, f.dropped) {
+	dir := c.dirLocked(listing.Dir.ID)
+	if listing.Watch != wire.NotWatched && when.Start <= max(c.validAfter, dir.dropped) {
 		return changed // changes since then may not have been reported
 	}
-	f.watch, f.received, f.spellings = l.Watch, time.Now(), nil
-	if f.watch == wire.NotWatched {
+	dir.watch = listing.Watch
+	dir.received = time.Now()
+	dir.spellings = nil
+	if dir.watch == wire.NotWatched {
 		return changed
 	}
-	if f.watch == wire.Polled {
-		f.spellings = make(map[string]string, len(l.Entries))
+	if dir.watch == wire.Polled {
+		dir.spellings = make(map[string]string, len(listing.Entries))
 	}
-	c.updateFileLocked(&l.Dir, when)
-	listed := make(map[string]bool, len(l.Entries))
-	for i := range l.Entries {
-		listed[l.Entries[i].Name] = true
-		c.updateNameLocked(f, l.Entries[i].Name, l.Entries[i].Attributes.ID, when)
+	c.updateFileLocked(&listing.Dir, when)
+	listed := make(map[string]bool, len(listing.Entries))
+	for i := range listing.Entries {
+		entry := &listing.Entries[i]
+		listed[entry.Name] = true
+		c.updateNameLocked(dir, entry.Name, entry.Attributes.ID, when)
 	}
-	for name := range f.names {
+	for name := range dir.names {
 		if !listed[name] {
-			c.updateNameLocked(f, name, wire.FileID{}, when)
+			c.updateNameLocked(dir, name, wire.FileID{}, when)
 		}
 	}
-	f.listed = wire.Interval{Start: max(f.listed.Start, when.Start), End: max(f.listed.End, when.End)}
+	dir.listed = latestOf(dir.listed, when)
 	return changed
 }
 
@@ -253,10 +300,13 @@ func (c *metadataCache) reset(before uint64) []wire.FileID {
 // clearLocked empties the cache, and returns the files that were in it. c.mu must be held.
 func (c *metadataCache) clearLocked() []wire.FileID {
 	all := slices.Collect(maps.Keys(c.files))
-	maps.DeleteFunc(c.dirs, func(_ wire.FileID, f *cachedDir) bool {
-		clear(f.names)
-		return f.watch != wire.NotWatched || f.needsListing() // keep the others, or they would be listed again
-	})
+	for id, dir := range c.dirs {
+		clear(dir.names)
+		// A directory that the client has recently declined to watch is kept, or it would be listed again.
+		if dir.watch != wire.NotWatched || dir.needsListing() {
+			delete(c.dirs, id)
+		}
+	}
 	clear(c.files)
 	return all
 }
@@ -291,8 +341,11 @@ func (c *metadataCache) applyNotification(n *wire.Notification) []wire.FileID {
 	for i := range n.Events {
 		event := &n.Events[i]
 		attr := &event.Attributes
-		if attr.Type != 0 && c.updateFileLocked(attr, n.Interval) {
-			changed = append(changed, attr.ID)
+		if attr.Type != 0 {
+			isChanged := c.updateFileLocked(attr, n.Interval)
+			if isChanged {
+				changed = append(changed, attr.ID)
+			}
 		}
 		switch {
 		case event.Name != "":
@@ -315,100 +368,54 @@ func (c *metadataCache) markUncertain(names []dentry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, d := range names {
-		f := c.dirLocked(d.dir.fileID)
-		if f.names[d.name] == nil {
-			f.names[d.name] = &cachedName{observation: observation{when: f.listed}}
-		}
-		f.names[d.name].uncertain = true
+		dir := c.dirLocked(d.dir.fileID)
+		dir.entry(d.name).uncertain = true
 	}
 }
 
-// needsListing returns the state of a directory, and whether it should be listed.
-func (c *metadataCache) needsListing(id wire.FileID) (*cachedDir, bool) {
+// needsListing reports whether a directory should be listed for the cache.
+func (c *metadataCache) needsListing(id wire.FileID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.dirLocked(id)
-	return f, f.needsListing()
+	return c.dirLocked(id).needsListing()
 }
 
-func (f *cachedDir) needsListing() bool {
-	return f.watch == wire.NotWatched && time.Since(f.received) > relistInterval
+// listingLock returns the lock to hold while a directory is listed for the cache.
+func (c *metadataCache) listingLock(id wire.FileID) lock {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.dirLocked(id).listing
+}
+
+func (d *cachedDir) needsListing() bool {
+	return d.watch == wire.NotWatched && time.Since(d.received) > relistInterval
 }
 
 // isNotified reports whether the client reports each change in a directory as it happens.
-func (c *metadataCache) isNotified(dir wire.FileID) bool {
+func (c *metadataCache) isNotified(id wire.FileID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.dirs[dir]
-	return f != nil && f.watch == wire.Notified
-}
-
-// shouldPrefetchSubtree counts the listing of a subdirectory of id. It returns true once, for the
-// second one, which suggests a recursive walk.
-func (c *metadataCache) shouldPrefetchSubtree(id wire.FileID) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	f := c.dirLocked(id)
-	f.subdirsListed++
-	if f.subdirsListed < 2 || f.subtreeFetched {
-		return false
-	}
-	f.subtreeFetched = true
-	return true
-}
-
-// maxPrefetchFileSize is the size in bytes of the largest file whose content is prefetched.
-const maxPrefetchFileSize = 64 << 10
-
-// prefetchCandidates records the open of a small file. If the directory's files are being opened in
-// name order, it returns the next small files. The batch grows with the length of the sequence.
-func (c *metadataCache) prefetchCandidates(dir wire.FileID, name string) (names []string, files []wire.Attributes) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	f := c.dirLocked(dir)
-	if name <= f.lastOpened || f.sequentialOpens == 0 {
-		f.sequentialOpens, f.lastPrefetched = 0, name
-	}
-	f.sequentialOpens++
-	f.lastOpened = name
-	if f.sequentialOpens < 3 || f.lastPrefetched > name && f.sequentialOpens%8 != 0 {
-		return nil, nil
-	}
-	count := min(2*f.sequentialOpens, wire.MaxNames)
-	for _, other := range slices.Sorted(maps.Keys(f.names)) {
-		if other <= max(name, f.lastPrefetched) {
-			continue
-		}
-		if attr := c.files[f.names[other].target]; attr != nil && attr.attr.Type == wire.TypeRegular && attr.attr.Size > 0 && attr.attr.Size <= maxPrefetchFileSize {
-			names, files = append(names, other), append(files, attr.attr)
-		}
-		if len(names) == count {
-			break
-		}
-	}
-	if len(names) > 0 {
-		f.lastPrefetched = names[len(names)-1]
-	}
-	return names, files
+	dir := c.dirs[id]
+	return dir != nil && dir.watch == wire.Notified
 }
 
 // lookup returns the cached attributes of a name in a directory. A zero Type with cached set means
 // that the name does not exist.
-func (c *metadataCache) lookup(dir wire.FileID, name string) (attr wire.Attributes, cached bool) {
+func (c *metadataCache) lookup(dirID wire.FileID, name string) (attr wire.Attributes, cached bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.validDirLocked(dir)
-	if f == nil {
+	dir := c.validDirLocked(dirID)
+	if dir == nil {
 		return attr, false
 	}
-	entry := f.names[name]
+	entry := dir.names[name]
 	switch {
 	case entry != nil && entry.uncertain:
 		return attr, false
 	case entry == nil || entry.target == wire.FileID{}:
-		return attr, !f.hasOtherSpelling(name)
+		return attr, !dir.hasOtherSpelling(name)
 	}
-	if file := c.files[entry.target]; file != nil && f.watch == wire.Polled {
+	if file := c.files[entry.target]; file != nil && dir.watch == wire.Polled {
 		return file.attr, !file.uncertain // a scan sees every change
 	}
 	return c.attrLocked(entry.target)
@@ -418,30 +425,30 @@ func (c *metadataCache) lookup(dir wire.FileID, name string) (attr wire.Attribut
 func (c *metadataCache) isCurrent(attr *wire.Attributes) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.files[attr.ID]
-	return f != nil && !f.uncertain && sameVersion(&f.attr, attr)
+	file := c.files[attr.ID]
+	return file != nil && !file.uncertain && sameVersion(&file.attr, attr)
 }
 
 // hasSameContent is like isCurrent, but ignores the changes that a rename or an unlink makes.
 func (c *metadataCache) hasSameContent(attr *wire.Attributes) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.files[attr.ID]
-	return f != nil && f.attr.Size == attr.Size && f.attr.Mtime == attr.Mtime
+	file := c.files[attr.ID]
+	return file != nil && file.attr.Size == attr.Size && file.attr.Mtime == attr.Mtime
 }
 
 // attrLocked returns a file's cached attributes, and whether notifications keep them valid. They do
 // not for a file with several hard links, which can change through an unwatched name, nor for a
 // directory that is not itself watched. c.mu must be held.
 func (c *metadataCache) attrLocked(id wire.FileID) (wire.Attributes, bool) {
-	f := c.files[id]
-	if f == nil || f.uncertain {
+	file := c.files[id]
+	if file == nil || file.uncertain {
 		return wire.Attributes{}, false
 	}
-	if f.attr.Type == wire.TypeDir {
-		return f.attr, c.validDirLocked(id) != nil
+	if file.attr.Type == wire.TypeDir {
+		return file.attr, c.validDirLocked(id) != nil
 	}
-	return f.attr, f.attr.Links == 1
+	return file.attr, file.attr.Links == 1
 }
 
 // dirAttr returns the cached attributes of a directory. Unlike lookup, it also works for the root,
@@ -453,15 +460,15 @@ func (c *metadataCache) dirAttr(id wire.FileID) (wire.Attributes, bool) {
 }
 
 // entries returns all entries of a directory, or false if they are not all cached.
-func (c *metadataCache) entries(dir wire.FileID) ([]wire.Entry, bool) {
+func (c *metadataCache) entries(dirID wire.FileID) ([]wire.Entry, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.validDirLocked(dir)
-	if f == nil {
+	dir := c.validDirLocked(dirID)
+	if dir == nil {
 		return nil, false
 	}
 	var all []wire.Entry
-	for name, entry := range f.names {
+	for name, entry := range dir.names {
 		if entry.uncertain {
 			return nil, false
 		}

@@ -15,8 +15,8 @@ const (
 	// pollInterval is how often a blocked call checks a condition for which there is no event.
 	pollInterval = 20 * time.Millisecond
 
-	// interruptAfter is how long the client must have been silent for an unknown signal to interrupt a
-	// call.
+	// interruptAfter is how long the client must have been silent before a signal interrupts a call, if
+	// the mount cannot find out which signal it is.
 	interruptAfter = 5 * time.Second
 )
 

@@ -1,7 +1,6 @@
 package bridgefs
 
 import (
-	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -13,12 +12,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// maxPrefetchEntries is how many entries are prefetched when a recursive walk is detected.
-const maxPrefetchEntries = 10_000
-
 // fillEntry fills in a lookup response, and counts the kernel's new reference to the node.
 func (f *filesystem) fillEntry(dir *node, name string, attr *wire.Attributes, out *fuse.EntryOut) {
-	out.NodeId = f.nodes.addLookup(dir, name, attr).nodeID
+	n := f.nodes.addLookup(dir, name, attr)
+	out.NodeId = n.nodeID
 	out.SetEntryTimeout(kernelCacheTTL)
 	out.SetAttrTimeout(kernelCacheTTL)
 	f.fillAttr(attr, &out.Attr)
@@ -41,7 +38,8 @@ func (f *filesystem) createEntry(from caller, dirID uint64, name string, req *wi
 
 // Lookup implements [fuse.RawFileSystem].
 func (f *filesystem) Lookup(cancel <-chan struct{}, in *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	from, dir := f.caller(cancel, in), f.nodes.get(in.NodeId)
+	from := f.caller(cancel, in)
+	dir := f.nodes.get(in.NodeId)
 	if dir == nil {
 		return fuse.Status(syscall.ESTALE)
 	}
@@ -58,9 +56,12 @@ func (f *filesystem) Lookup(cancel <-chan struct{}, in *fuse.InHeader, name stri
 		f.nodes.unlink(dir, name)
 		return fuse.ENOENT
 	}
-	if attr.Type != wire.TypeRegular || !f.lookupForRetry(from, sess, in, name, out) {
-		f.fillEntry(dir, name, &attr, out)
+	if attr.Type == wire.TypeRegular {
+		if isFilled := f.lookupForRetry(from, sess, in, name, out); isFilled {
+			return fuse.OK
+		}
 	}
+	f.fillEntry(dir, name, &attr, out)
 	if attr.Type == wire.TypeDir {
 		f.nodes.track(f.nodes.get(out.NodeId), sess.cache)
 	}
@@ -98,23 +99,26 @@ func (f *filesystem) lookup(from caller, sess *session, dir *node, name string) 
 // ensureListed lists a directory into the cache, unless it is already cached or cannot be watched.
 func (f *filesystem) ensureListed(from caller, sess *session, n *node) {
 	defer f.nodes.track(n, sess.cache)
-	if _, needed := sess.cache.needsListing(n.fileID); !needed {
+	if !sess.cache.needsListing(n.fileID) {
 		return
 	}
-	if names := f.nodes.dentriesOf(n); len(names) > 0 && sess.cache.shouldPrefetchSubtree(names[0].dir.fileID) {
-		_, _ = f.call(from, names[0].dir, &wire.Request{Operation: wire.OpList, Size: maxPrefetchEntries}) // best effort, as below
+	if names := f.nodes.dentriesOf(n); len(names) > 0 {
+		parent := names[0].dir
+		if sess.cache.shouldPrefetchSubtree(parent.fileID) {
+			_, _ = f.call(from, parent, &wire.Request{Operation: wire.OpList, Size: maxPrefetchEntries}) // only an optimization
+		}
 	}
 	f.listOnce(from, sess, n)
 }
 
 // listOnce is ensureListed without prefetching.
 func (f *filesystem) listOnce(from caller, sess *session, n *node) {
-	dir, _ := sess.cache.needsListing(n.fileID)
-	if dir.listing.acquire(from) != nil {
+	listing := sess.cache.listingLock(n.fileID)
+	if err := listing.acquire(from); err != nil {
 		return
 	}
-	defer dir.listing.release()
-	if _, needed := sess.cache.needsListing(n.fileID); needed {
+	defer listing.release()
+	if sess.cache.needsListing(n.fileID) {
 		// Ignore the error: the caller falls back to its own request, which reports it.
 		_, _ = f.call(from, n, &wire.Request{Operation: wire.OpList})
 	}
@@ -137,16 +141,19 @@ func (f *filesystem) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string
 	}
 	var created fuse.CreateOut
 	s := f.Create(cancel, &fuse.CreateIn{InHeader: in.InHeader, Flags: syscall.O_EXCL, Mode: in.Mode}, name, &created)
-	if s == fuse.OK {
-		*out = created.EntryOut
-		f.Release(nil, &fuse.ReleaseIn{Fh: created.Fh})
+	if !s.Ok() {
+		return s
 	}
-	return s
+	*out = created.EntryOut
+	f.releaseHandle(created.Fh)
+	return fuse.OK
 }
 
 // Link implements [fuse.RawFileSystem].
 func (f *filesystem) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
-	from, n, to := f.caller(cancel, &in.InHeader), f.nodes.get(in.Oldnodeid), f.nodes.get(in.NodeId)
+	from := f.caller(cancel, &in.InHeader)
+	n := f.nodes.get(in.Oldnodeid)
+	to := f.nodes.get(in.NodeId)
 	if n == nil {
 		return fuse.Status(syscall.ESTALE)
 	}
@@ -164,7 +171,7 @@ func (f *filesystem) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, 
 // callWithTarget is like call, for requests that also have a target directory.
 func (f *filesystem) callWithTarget(from caller, at, to *node, req *wire.Request) (*wire.Reply, error) {
 	var err error
-	req.To, err = f.nodes.fileRef(to, nil)
+	req.To, err = f.nodes.pathRef(to)
 	if err != nil {
 		return nil, err
 	}
@@ -202,7 +209,8 @@ func (f *filesystem) remove(from caller, dirID uint64, name string, op wire.Oper
 	return status(err)
 }
 
-// prepareUnlink does what needs a node's name on the client, before that is removed.
+// prepareUnlink opens a file's lazy handles and sends its queued writes. The client can do neither once the
+// file has lost its name.
 func (f *filesystem) prepareUnlink(from caller, n *node) error {
 	f.openLazyHandles(from, n)
 	return n.sync(from)
@@ -213,13 +221,20 @@ func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, new
 	if in.Flags != 0 {
 		return fuse.EINVAL // not every client platform supports the flags; callers fall back
 	}
-	from, oldDir, newDir := f.caller(cancel, &in.InHeader), f.nodes.get(in.NodeId), f.nodes.get(in.Newdir)
+	from := f.caller(cancel, &in.InHeader)
+	oldDir := f.nodes.get(in.NodeId)
+	newDir := f.nodes.get(in.Newdir)
 	// Send the writes first, so that the new name never has partial content.
-	err := cmp.Or(f.nodes.child(oldDir, name).sync(from), f.prepareUnlink(from, f.nodes.child(newDir, newName)))
-	if err == nil {
-		_, err = f.callWithTarget(from, oldDir, newDir, &wire.Request{Operation: wire.OpRename, Name: name, NewName: newName})
+	moved := f.nodes.child(oldDir, name)
+	if err := moved.sync(from); err != nil {
+		return status(err)
 	}
-	if err != nil {
+	replaced := f.nodes.child(newDir, newName)
+	if err := f.prepareUnlink(from, replaced); err != nil {
+		return status(err)
+	}
+	req := &wire.Request{Operation: wire.OpRename, Name: name, NewName: newName}
+	if _, err := f.callWithTarget(from, oldDir, newDir, req); err != nil {
 		return status(err)
 	}
 	f.nodes.rename(oldDir, name, newDir, newName)
@@ -235,15 +250,15 @@ func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.
 		return fuse.Status(syscall.ESTALE)
 	}
 	h := &handle{node: n}
-	if s := f.snapshotDir(f.caller(cancel, &in.InHeader), h); !s.Ok() {
+	if s := f.loadEntries(f.caller(cancel, &in.InHeader), h); !s.Ok() {
 		return s
 	}
 	out.Fh = f.addHandle(h)
 	return fuse.OK
 }
 
-// snapshotDir stores the directory's current entries in the handle.
-func (f *filesystem) snapshotDir(from caller, h *handle) fuse.Status {
+// loadEntries stores the directory's current entries in the handle.
+func (f *filesystem) loadEntries(from caller, h *handle) fuse.Status {
 	sess, err := f.remote.ready(from)
 	if err != nil {
 		return status(err)
@@ -262,13 +277,15 @@ func (f *filesystem) snapshotDir(from caller, h *handle) fuse.Status {
 		entries = r.Listings[0].Entries
 	}
 	dir := wire.Attributes{ID: h.node.fileID, Type: wire.TypeDir}
-	slices.SortFunc(entries, func(a, b wire.Entry) int { return strings.Compare(a.Name, b.Name) }) // the order that prefetchCandidates assumes
-	h.entries = append([]wire.Entry{{Name: ".", Attributes: dir}, {Name: "..", Attributes: dir}}, f.withoutShadowed(h.node, entries)...)
+	// Programs tend to open files in this order, which prefetchCandidates relies on.
+	slices.SortFunc(entries, func(a, b wire.Entry) int { return strings.Compare(a.Name, b.Name) })
+	entries = f.withoutShadowed(h.node, entries)
+	h.entries = append([]wire.Entry{{Name: ".", Attributes: dir}, {Name: "..", Attributes: dir}}, entries...)
 	h.listEnd = time.Now()
 	return fuse.OK
 }
 
-// isOutdated reports whether the snapshot taken by OpenDir must be refreshed. The kernel blocks
+// isOutdated reports whether the entries that OpenDir has listed must be listed again. The kernel blocks
 // renames during readdir, but not between opendir and the first readdir.
 func (f *filesystem) isOutdated(h *handle) bool {
 	f.mu.Lock()
@@ -287,7 +304,10 @@ func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Sta
 
 // ReadDir implements [fuse.RawFileSystem].
 func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	return f.readDir(f.caller(cancel, &in.InHeader), in, func(e fuse.DirEntry, _ *node, _ *wire.Attributes) bool { return out.AddDirEntry(e) })
+	from := f.caller(cancel, &in.InHeader)
+	return f.readDir(from, in, func(e fuse.DirEntry, _ *node, _ *wire.Attributes) bool {
+		return out.AddDirEntry(e)
+	})
 }
 
 // ReadDirPlus implements [fuse.RawFileSystem].
@@ -298,20 +318,26 @@ func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *f
 	isConnected := err == nil
 	return f.readDir(from, in, func(e fuse.DirEntry, dir *node, attr *wire.Attributes) bool {
 		to := out.AddDirLookupEntry(e)
-		n := f.nodes.getByFileID(attr.ID)
-		if isConnected && to != nil && e.Off > 2 && (n == nil || n.writes.idle()) && sess.cache.isCurrent(attr) {
+		if to == nil {
+			return false
+		}
+		isDotOrDotDot := e.Off <= 2
+		if !isConnected || isDotOrDotDot {
+			return true
+		}
+		if !f.hasQueuedWrites(attr.ID) && sess.cache.isCurrent(attr) {
 			f.fillEntry(dir, e.Name, attr, to)
 		}
-		return to != nil
+		return true
 	})
 }
 
-// readDir calls add for each entry until the buffer is full. Reading from offset 0 refreshes the
-// snapshot.
+// readDir calls add for each entry until the buffer is full. Reading from offset 0 again lists the
+// directory again.
 func (f *filesystem) readDir(from caller, in *fuse.ReadIn, add func(fuse.DirEntry, *node, *wire.Attributes) bool) fuse.Status {
 	h := f.handle(in.Fh)
-	if in.Offset == 0 && (h.readStarted || f.isOutdated(h)) {
-		if s := f.snapshotDir(from, h); !s.Ok() && h.readStarted { // the first read can fall back to OpenDir's snapshot
+	if in.Offset == 0 {
+		if s := f.rewindDir(from, h); !s.Ok() {
 			return s
 		}
 	}
@@ -322,6 +348,17 @@ func (f *filesystem) readDir(from caller, in *fuse.ReadIn, add func(fuse.DirEntr
 		if !add(entry, h.node, &e.Attributes) {
 			break
 		}
+	}
+	return fuse.OK
+}
+
+// rewindDir brings a handle's entries up to date for a read from offset 0.
+func (f *filesystem) rewindDir(from caller, h *handle) fuse.Status {
+	if h.readStarted {
+		return f.loadEntries(from, h)
+	}
+	if f.isOutdated(h) {
+		_ = f.loadEntries(from, h) // the first read can fall back to the entries from OpenDir
 	}
 	return fuse.OK
 }

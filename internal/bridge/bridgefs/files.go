@@ -62,10 +62,17 @@ func (f *filesystem) removeHandle(fh uint64) *handle {
 	return h
 }
 
-// newHandle registers a handle for a file that was just opened, and returns its number. writeErr is
+// newHandle registers a handle for a file that the client has just opened, and returns its number. writeErr is
 // the file's last write error from before the open.
 func (f *filesystem) newHandle(n *node, flags wire.Flags, writeErr *writeError, sess *session, r *wire.Reply) uint64 {
-	h := &handle{node: n, flags: flags & (wire.FlagRead | wire.FlagWrite), errAtOpen: writeErr, session: sess, remoteFh: r.Handle, opening: newLock()}
+	h := &handle{
+		node:      n,
+		flags:     flags & (wire.FlagRead | wire.FlagWrite),
+		errAtOpen: writeErr,
+		session:   sess,
+		remoteFh:  r.Handle,
+		opening:   newLock(),
+	}
 	h.isCreating.Store(r.CanSetAttr != 0 && flags&wire.FlagWrite != 0)
 	if flags&wire.FlagTruncate != 0 {
 		n.writes.clearError(writeErr)
@@ -74,8 +81,24 @@ func (f *filesystem) newHandle(n *node, flags wire.Flags, writeErr *writeError, 
 	return f.addHandle(h)
 }
 
+// newLazyHandle is like newHandle for a read-only handle that is not yet open on the client.
+func (f *filesystem) newLazyHandle(n *node, writeErr *writeError) uint64 {
+	h := &handle{node: n, flags: wire.FlagRead, errAtOpen: writeErr, opening: newLock()}
+	f.nodes.addHandle(h)
+	return f.addHandle(h)
+}
+
+// wireFlags converts the flags of open(2).
 func wireFlags(flags uint32) wire.Flags {
-	f := []wire.Flags{wire.FlagRead, wire.FlagWrite, wire.FlagRead | wire.FlagWrite, 0}[flags&syscall.O_ACCMODE]
+	var f wire.Flags
+	switch flags & syscall.O_ACCMODE {
+	case syscall.O_RDONLY:
+		f = wire.FlagRead
+	case syscall.O_WRONLY:
+		f = wire.FlagWrite
+	case syscall.O_RDWR:
+		f = wire.FlagRead | wire.FlagWrite
+	}
 	if flags&syscall.O_TRUNC != 0 {
 		f |= wire.FlagTruncate | wire.FlagWrite
 	}
@@ -87,8 +110,11 @@ func wireFlags(flags uint32) wire.Flags {
 
 // Create implements [fuse.RawFileSystem].
 func (f *filesystem) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	dir, sess, flags := f.nodes.get(in.NodeId), f.remote.current(), wireFlags(in.Flags)
-	r, err := f.callIn(f.caller(cancel, &in.InHeader), sess, dir, &wire.Request{Operation: wire.OpCreate, Name: name, Flags: flags, Mode: uint64(in.Mode)})
+	from := f.caller(cancel, &in.InHeader)
+	dir := f.nodes.get(in.NodeId)
+	sess := f.remote.current()
+	flags := wireFlags(in.Flags)
+	r, err := f.callIn(from, sess, dir, &wire.Request{Operation: wire.OpCreate, Name: name, Flags: flags, Mode: uint64(in.Mode)})
 	if err != nil {
 		return status(err)
 	}
@@ -99,31 +125,36 @@ func (f *filesystem) Create(cancel <-chan struct{}, in *fuse.CreateIn, name stri
 
 // Open implements [fuse.RawFileSystem].
 func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	from, n, flags := f.caller(cancel, &in.InHeader), f.nodes.get(in.NodeId), wireFlags(in.Flags)
+	from := f.caller(cancel, &in.InHeader)
+	n := f.nodes.get(in.NodeId)
 	if n == nil {
 		return fuse.Status(syscall.ESTALE)
 	}
 	sess, err := f.remote.ready(from)
-	if err == nil {
-		err = n.sync(from)
-	}
 	if err != nil {
 		return status(err)
 	}
-	if out.Fh = f.finishRetry(in); out.Fh != 0 {
+	if err := n.sync(from); err != nil {
+		return status(err)
+	}
+	out.Fh = f.finishRetry(in)
+	if out.Fh != 0 {
 		return fuse.OK
 	}
+	flags := wireFlags(in.Flags)
 	writeErr := n.writes.lastError()
-	if flags == wire.FlagRead && f.nodes.hasNoWriters(n) && f.pinCachedContent(from, sess, n) {
-		out.Fh = f.newHandle(n, flags, writeErr, nil, &wire.Reply{})
-		go f.openLazyHandles(caller{}, n) // open it on the client in the background, so that the handle survives an unlink there
-		return fuse.OK
-	}
 	if flags != wire.FlagRead {
 		f.openLazyHandles(from, n)
+	} else if f.nodes.hasNoWriters(n) {
+		if isPinned := f.pinCachedContent(from, sess, n); isPinned {
+			out.Fh = f.newLazyHandle(n, writeErr)
+			// Open it on the client in the background, so that the handle survives an unlink there.
+			go f.openLazyHandles(caller{}, n)
+			return fuse.OK
+		}
 	}
 	req := &wire.Request{Operation: wire.OpOpen, Flags: flags, Size: blockSize}
-	if b := f.blocks.get(blockKey{n.fileID, 0}, nil); b.isReady() && sess.cache.isCurrent(&b.attr) {
+	if b := f.blocks.get(blockKey{n.fileID, 0}); b.isReady() && sess.cache.isCurrent(&b.attr) {
 		req.Size = 0 // the attributes in the reply validate the cached content
 	}
 	r, err := f.callIn(from, sess, n, req)
@@ -157,7 +188,7 @@ func (f *filesystem) pinCachedContent(from caller, sess *session, n *node) bool 
 			return f.callIn(caller{}, sess, d.dir, &wire.Request{Operation: wire.OpReadFiles, Names: names, Size: maxPrefetchFileSize})
 		})
 	}
-	b := f.blocks.get(blockKey{n.fileID, 0}, nil)
+	b := f.blocks.get(blockKey{n.fileID, 0})
 	if b == nil {
 		return false
 	}
@@ -200,20 +231,28 @@ func (f *filesystem) openLazyHandles(from caller, n *node) {
 }
 
 // Release implements [fuse.RawFileSystem].
-func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
-	h := f.removeHandle(in.Fh)
+func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) { f.releaseHandle(in.Fh) }
+
+// releaseHandle removes a file's handle, and closes it on the client in the background: close(2) does not wait
+// for Release.
+func (f *filesystem) releaseHandle(fh uint64) {
+	h := f.removeHandle(fh)
 	f.nodes.removeHandle(h)
 	f.blocks.release(&h.pattern)
-	go func() { // close(2) does not wait for Release
-		_ = h.node.sync(caller{}) // including the writeback of mmapped pages
-		_ = h.opening.acquire(caller{})
-		defer h.opening.release()
-		h.released = true
-		r, err := h.session.call(caller{}, &wire.Request{Operation: wire.OpClose, At: wire.FileRef{Handle: h.remoteFh}})
-		if unflushed := h.node.writes.takeUnflushed(h); unflushed != nil {
-			h.node.writes.recordResult(h, unflushed, r, err)
-		}
-	}()
+	go h.closeRemote()
+}
+
+// closeRemote waits for the file's writes, and then closes the client's handle, if there is one.
+func (h *handle) closeRemote() {
+	// These waits cannot fail, because nothing interrupts them.
+	_ = h.node.sync(caller{}) // including the writeback of mmapped pages
+	_ = h.opening.acquire(caller{})
+	defer h.opening.release()
+	h.released = true
+	r, err := h.session.call(caller{}, &wire.Request{Operation: wire.OpClose, At: wire.FileRef{Handle: h.remoteFh}})
+	if unflushed := h.node.writes.takeUnflushed(h); unflushed != nil {
+		h.node.writes.recordResult(h, unflushed, r, err)
+	}
 }
 
 // callHandleAfterWrites waits for the file's pending writes, and then sends a request on its

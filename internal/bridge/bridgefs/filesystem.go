@@ -86,10 +86,17 @@ type filesystem struct {
 
 func newFilesystem(o *Options) *filesystem {
 	f := &filesystem{
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), remote: remote{dial: o.Dial, mountID: rand.Text()}, nodes: newNodeTable(),
+		RawFileSystem:      fuse.NewDefaultRawFileSystem(),
 		sharesPIDNamespace: o.MountPoint != "",
-		uid:                uint32(o.UID), gid: uint32(o.GID), writeBudget: semaphore.NewWeighted(maxInFlightBytes), handles: map[uint64]*handle{},
-		blocks: blockCache{blocks: map[blockKey]*block{}, readers: map[*readPattern]bool{}}, stale: map[wire.FileID]bool{}, staleSignal: make(chan struct{}, 1),
+		remote:             remote{dial: o.Dial, mountID: rand.Text()},
+		nodes:              newNodeTable(),
+		blocks:             blockCache{blocks: map[blockKey]*block{}, readers: map[*readPattern]bool{}},
+		uid:                uint32(o.UID),
+		gid:                uint32(o.GID),
+		writeBudget:        semaphore.NewWeighted(maxInFlightBytes),
+		handles:            map[uint64]*handle{},
+		stale:              map[wire.FileID]bool{},
+		staleSignal:        make(chan struct{}, 1),
 	}
 	f.sandboxOnly = sandboxonly.New(f, o.SandboxOnly, fuse.Owner{Uid: f.uid, Gid: f.gid}, o.Log)
 	f.remote.notify = func(n *wire.Notification, changed []wire.FileID) {
@@ -120,7 +127,10 @@ func Serve(ctx context.Context, o Options) error {
 		if err := f.mount(outermost, &o); err != nil {
 			return err
 		}
-		go func() { f.server.Serve(); cancel(errUnmounted) }()
+		go func() {
+			f.server.Serve()
+			cancel(errUnmounted)
+		}()
 		go f.invalidateLoop(ctx)
 		go f.evictLoop(ctx, cmp.Or(o.MaxCachedFiles, defaultMaxCachedFiles))
 		if o.Connected != nil {
@@ -129,14 +139,23 @@ func Serve(ctx context.Context, o Options) error {
 		return nil
 	})
 	err := f.remote.run(ctx, hooks{
-		hello:     func(hello *wire.Reply) { f.nodes.setRoot(hello.Attributes.ID); f.sandboxOnly.Configure(hello) },
-		connected: func() error { f.nodes.markDirty(&wire.Notification{Overflow: 1}); return mount() },
-		closing:   f.waitForWrites, stalled: f.dropMappedPages, ended: f.dropCaches,
+		hello: func(hello *wire.Reply) {
+			f.nodes.setRoot(hello.Attributes.ID)
+			f.sandboxOnly.Configure(hello)
+		},
+		connected: func() error {
+			f.nodes.markAllDirty()
+			return mount()
+		},
+		closing: f.waitForWrites,
+		stalled: f.dropMappedPages,
+		ended:   f.dropCaches,
 	})
-	switch {
-	case errors.Is(err, errUnmounted):
+	if errors.Is(err, errUnmounted) {
 		return nil
-	case f.server != nil && o.MountPoint != "" && parent.Err() != nil:
+	}
+	ownsMount := f.server != nil && o.MountPoint != ""
+	if ownsMount && parent.Err() != nil {
 		return unmount(o.MountPoint, f.mountID)
 	}
 	// Leave the dead mount in place, so that every access fails. Otherwise processes would write
@@ -147,7 +166,7 @@ func Serve(ctx context.Context, o Options) error {
 // waitForWrites blocks until the client has acknowledged all writes, or the caller is interrupted.
 func (f *filesystem) waitForWrites(from caller) {
 	for _, nodeID := range f.nodes.nodeIDs() {
-		if f.nodes.get(nodeID).sync(from) != nil {
+		if err := f.nodes.get(nodeID).sync(from); err != nil {
 			return
 		}
 	}
@@ -172,11 +191,7 @@ func (f *filesystem) invalidateLoop(ctx context.Context) {
 	for {
 		select {
 		case <-f.staleSignal:
-			f.mu.Lock()
-			stale := f.stale
-			f.stale = map[wire.FileID]bool{}
-			f.mu.Unlock()
-			for id := range stale {
+			for id := range f.takeStale() {
 				if n := f.nodes.getByFileID(id); n != nil {
 					f.openLazyHandles(caller{}, n)
 					_ = f.server.InodeNotify(n.nodeID, 0, 0) // see dropCaches
@@ -188,12 +203,21 @@ func (f *filesystem) invalidateLoop(ctx context.Context) {
 	}
 }
 
+func (f *filesystem) takeStale() map[wire.FileID]bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	stale := f.stale
+	f.stale = map[wire.FileID]bool{}
+	return stale
+}
+
 // evictLoop checks every second whether more than limit files are cached. If so, it resets the
 // metadata cache and makes the kernel forget the files that are not open.
 func (f *filesystem) evictLoop(ctx context.Context, limit int) {
 	for ctx.Err() == nil {
 		if sess := f.remote.current(); sess != nil {
-			f.invalidate(sess.cache.trim(limit))
+			evicted := sess.cache.trim(limit)
+			f.invalidate(evicted)
 		}
 		for _, d := range f.nodes.evictable(limit) {
 			_ = f.server.EntryNotify(d.dir.nodeID, d.name) // fails if the kernel has already forgotten it
@@ -276,7 +300,10 @@ func status(err error) fuse.Status {
 }
 
 func (f *filesystem) fillAttr(attr *wire.Attributes, out *fuse.Attr) {
-	out.Ino, out.Nlink, out.Uid, out.Gid, out.Blksize = f.nodes.inodeNumber(attr.ID), uint32(attr.Links), f.uid, f.gid, 4096
+	out.Ino = f.nodes.inodeNumber(attr.ID)
+	out.Nlink = uint32(attr.Links)
+	out.Uid, out.Gid = f.uid, f.gid
+	out.Blksize = 4096
 	out.Size, out.Blocks = attr.Size, attr.Blocks
 	out.Mode = uint32(attr.Mode) | modeOf(attr.Type)
 	out.Atime, out.Atimensec = splitTime(attr.Atime)
@@ -320,7 +347,8 @@ func (f *filesystem) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.Statf
 	if err != nil {
 		return status(err)
 	}
-	out.Bsize, out.Frsize, out.NameLen = wire.BlockSize, wire.BlockSize, uint32(r.NameMax)
+	out.Bsize, out.Frsize = wire.BlockSize, wire.BlockSize
+	out.NameLen = uint32(r.NameMax)
 	out.Blocks, out.Bfree, out.Bavail = r.Blocks, r.BlocksFree, r.BlocksFree
 	out.Files, out.Ffree = r.Files, r.FilesFree
 	return fuse.OK

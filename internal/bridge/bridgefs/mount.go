@@ -21,12 +21,21 @@ func (f *filesystem) mount(outermost fuse.RawFileSystem, o *Options) error {
 	}
 	log := fuselog.New(o.Log)
 	f.server, err = fuse.NewServer(outermost, target, &fuse.MountOptions{
-		FsName: "bridge", Name: "node-mounts", Options: o.mountOptions(),
-		IDMappedMount: true, // the runtime idmaps an inline volume for a Pod with a user namespace
-		MaxWrite:      maxWriteSize, MaxReadAhead: maxWriteSize, MaxBackground: 48,
-		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC, DisableXAttrs: true,
-		DisableSplice: true, // a large read does not fit into a pipe, and go-fuse would log each one
-		Logger:        log.Logger, PanicHandler: func(value any) fuse.Status { log.Recovered(value); return fuse.EIO },
+		FsName:            "bridge",
+		Name:              "node-mounts",
+		Options:           o.mountOptions(),
+		IDMappedMount:     true, // the runtime idmaps an inline volume for a Pod with a user namespace
+		MaxWrite:          maxWriteSize,
+		MaxReadAhead:      maxWriteSize,
+		MaxBackground:     48,
+		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC,
+		DisableXAttrs:     true,
+		DisableSplice:     true, // a large read does not fit into a pipe, and go-fuse would log each one
+		Logger:            log.Logger,
+		PanicHandler: func(value any) fuse.Status {
+			log.Recovered(value)
+			return fuse.EIO
+		},
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoFUSE, err)
@@ -74,15 +83,19 @@ func (o *Options) mountTarget() (string, error) {
 
 // readMountPoint lists the mount point, with a timeout: an old mount whose process was killed may
 // never respond.
-func (o *Options) readMountPoint() (entries []os.DirEntry, err error) {
-	done := make(chan struct{})
+func (o *Options) readMountPoint() ([]os.DirEntry, error) {
+	type result struct {
+		entries []os.DirEntry
+		err     error
+	}
+	done := make(chan result, 1)
 	go func() {
-		entries, err = os.ReadDir(o.MountPoint)
-		close(done)
+		entries, err := os.ReadDir(o.MountPoint)
+		done <- result{entries, err}
 	}()
 	select {
-	case <-done:
-		return entries, err
+	case r := <-done:
+		return r.entries, r.err
 	case <-time.After(5 * time.Second):
 		return nil, fmt.Errorf("%s is not responding: run `umount -f %[1]s` and try again", o.MountPoint)
 	}
@@ -91,32 +104,43 @@ func (o *Options) readMountPoint() (entries []os.DirEntry, err error) {
 // mountOver mounts on top of any dead mount instead of unmounting it first, so that a concurrent
 // write can never land in the directory underneath.
 func (o *Options) mountOver() (fd int, err error) {
-	if fd, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
-		return 0, err
+	fd, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return 0, fmt.Errorf("open /dev/fuse: %w", err)
 	}
 	flags := uintptr(unix.MS_NOSUID | unix.MS_NODEV)
 	if o.ReadOnly {
 		flags |= unix.MS_RDONLY
 	}
 	options := fmt.Sprintf("fd=%d,rootmode=40000,user_id=%d,group_id=%d,allow_other,default_permissions", fd, os.Geteuid(), os.Getegid())
-	if err = unix.Mount("bridge", o.MountPoint, "fuse.node-mounts", flags, options); err != nil {
+	if err := unix.Mount("bridge", o.MountPoint, "fuse.node-mounts", flags, options); err != nil {
 		_ = unix.Close(fd)
+		return 0, fmt.Errorf("mount on %s: %w", o.MountPoint, err)
 	}
-	return fd, err
+	return fd, nil
 }
 
 // unmount lazily unmounts the mount with the given ID, and the dead mounts stacked under it. It
 // does nothing if another mount is now on top.
 func unmount(mountPoint string, id uint64) error {
 	for mountID(mountPoint) == id {
-		if exec.Command("umount", "-l", mountPoint).Run() != nil { // works only for root
-			if output, err := exec.Command("fusermount3", "-u", "-z", mountPoint).CombinedOutput(); err != nil {
-				return fmt.Errorf("unmount %s: %w: %s", mountPoint, err, output)
-			}
+		if err := unmountTopmost(mountPoint); err != nil {
+			return err
 		}
 		if _, err := os.ReadDir(mountPoint); errors.Is(err, syscall.ENOTCONN) {
 			id = mountID(mountPoint)
 		}
+	}
+	return nil
+}
+
+func unmountTopmost(mountPoint string) error {
+	if err := exec.Command("umount", "-l", mountPoint).Run(); err == nil { // works only for root
+		return nil
+	}
+	output, err := exec.Command("fusermount3", "-u", "-z", mountPoint).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("unmount %s: %w: %s", mountPoint, err, output)
 	}
 	return nil
 }

@@ -10,13 +10,17 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// maxDepth limits walks up the tree. No path within PATH_MAX is deeper.
-const maxDepth = 2048
+const (
+	// rootNodeID is the FUSE node ID of the mount's root.
+	rootNodeID = 1
+	// maxDepth limits walks up the tree. No path within PATH_MAX is deeper.
+	maxDepth = 2048
+)
 
 // node is an inode that the kernel has looked up. nodeTable.mu guards lookups, dentries, children,
 // open, pinned and announced.
 type node struct {
-	nodeID   uint64 // the FUSE node ID; 1 is the root
+	nodeID   uint64 // the FUSE node ID
 	fileID   wire.FileID
 	typ      wire.FileType
 	lookups  uint64
@@ -27,7 +31,7 @@ type node struct {
 	pinned   *block // the content, if the file was opened lazily from the cache
 
 	announced map[string]version // a directory's entries as file watchers know them; nil unless it is tracked
-	isIgnored bool               // it is never tracked
+	isIgnored bool               // it is never tracked, see isTooLargeToTrack
 }
 
 func newNode(nodeID uint64, id wire.FileID, typ wire.FileType) *node {
@@ -36,6 +40,14 @@ func newNode(nodeID uint64, id wire.FileID, typ wire.FileType) *node {
 		n.children = map[string]*node{}
 	}
 	return n
+}
+
+func (n *node) isRoot() bool { return n.nodeID == rootNodeID }
+
+// isTooLargeToTrack reports whether a directory of this name usually holds too many files to be scanned
+// for changes for as long as the mount exists.
+func isTooLargeToTrack(name string) bool {
+	return name == ".git" || name == ".venv" || name == "node_modules"
 }
 
 // dentry is a name in a directory.
@@ -55,12 +67,12 @@ type nodeTable struct {
 	byFileID   map[wire.FileID]*node
 
 	dirty          map[*node]bool // directories that may differ from node.announced; nil without a replayer
-	announcedCount int
+	announcedCount int            // the entries in all node.announced
 }
 
 func newNodeTable() *nodeTable {
-	root := newNode(1, wire.FileID{}, wire.TypeDir)
-	return &nodeTable{lastNodeID: 1, byNodeID: map[uint64]*node{1: root}, byFileID: map[wire.FileID]*node{}}
+	root := newNode(rootNodeID, wire.FileID{}, wire.TypeDir)
+	return &nodeTable{lastNodeID: rootNodeID, byNodeID: map[uint64]*node{rootNodeID: root}, byFileID: map[wire.FileID]*node{}}
 }
 
 func (t *nodeTable) get(nodeID uint64) *node {
@@ -78,7 +90,7 @@ func (t *nodeTable) addLookup(dir *node, name string, attr *wire.Attributes) *no
 	if n == nil || n.typ != attr.Type {
 		t.lastNodeID++
 		n = newNode(t.lastNodeID, attr.ID, attr.Type)
-		n.isIgnored = dir.isIgnored || name == ".git" || name == ".venv" || name == "node_modules" // too large to scan forever
+		n.isIgnored = dir.isIgnored || isTooLargeToTrack(name)
 		t.byNodeID[n.nodeID], t.byFileID[n.fileID] = n, n
 	}
 	n.lookups++
@@ -131,10 +143,19 @@ func (t *nodeTable) forget(nodeID, nlookup uint64) {
 	}
 }
 
-// dropIfUnusedLocked removes a node unless the kernel references it, it has children, or it holds a
-// write error that the next fsync must report. t.mu must be held.
+// isInUse reports whether the kernel references the node, it has children, or it holds a write error that
+// the next fsync must report. nodeTable.mu must be held.
+func (n *node) isInUse() bool {
+	if n.isRoot() || n.lookups > 0 || len(n.children) > 0 {
+		return true
+	}
+	canBeReopened := len(n.dentries) > 0
+	return canBeReopened && n.writes.hasUnsyncedError()
+}
+
+// dropIfUnusedLocked removes a node unless it is in use. t.mu must be held.
 func (t *nodeTable) dropIfUnusedLocked(n *node) {
-	if n.nodeID == 1 || n.lookups > 0 || len(n.children) > 0 || len(n.dentries) > 0 && n.writes.hasUnsyncedError() {
+	if n.isInUse() {
 		return
 	}
 	delete(t.byNodeID, n.nodeID)
@@ -157,25 +178,32 @@ func (t *nodeTable) fileRef(n *node, sess *session) (wire.FileRef, error) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p := wire.FileRef{ID: n.fileID}
-	at, ok := n.path()
-	p.Path = at
+	at, hasPath := n.path()
+	ref := wire.FileRef{ID: n.fileID, Path: at}
+	hasHandle := false
 	for _, h := range n.open {
-		if sess != nil && h.session == sess && (p.Handle == 0 || h.flags&wire.FlagWrite != 0) {
-			p.Handle, ok = h.remoteFh, true
+		if sess == nil || h.session != sess {
+			continue
+		}
+		if ref.Handle == 0 || h.flags&wire.FlagWrite != 0 { // a writable handle suits more requests
+			ref.Handle = h.remoteFh
+			hasHandle = true
 		}
 	}
-	if !ok {
-		return p, syscall.ESTALE
+	if !hasPath && !hasHandle {
+		return ref, syscall.ESTALE
 	}
-	return p, nil
+	return ref, nil
 }
+
+// pathRef is like fileRef, but never uses a handle.
+func (t *nodeTable) pathRef(n *node) (wire.FileRef, error) { return t.fileRef(n, nil) }
 
 // path returns the node's last known path, or false if it is unlinked. Renames on the client can
 // leave a cycle until the next lookup, hence the depth limit. nodeTable.mu must be held.
 func (n *node) path() (string, bool) {
 	var parts []string
-	for ; n.nodeID != 1; n = n.dentries[0].dir {
+	for ; !n.isRoot(); n = n.dentries[0].dir {
 		if len(n.dentries) == 0 || len(parts) == maxDepth {
 			return "", false
 		}
@@ -200,7 +228,7 @@ func (t *nodeTable) ancestry(n *node) []dentry {
 func (t *nodeTable) setRoot(root wire.FileID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	n := t.byNodeID[1]
+	n := t.byNodeID[rootNodeID]
 	if n.fileID != root { // unchanged after a reconnect; skip the write, because handlers read it without the lock
 		delete(t.byFileID, n.fileID)
 		n.fileID = root
@@ -213,7 +241,8 @@ func (t *nodeTable) setRoot(root wire.FileID) {
 func (t *nodeTable) inodeNumber(id wire.FileID) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return id.Inode ^ (id.Device^t.byNodeID[1].fileID.Device)<<32
+	rootDevice := t.byNodeID[rootNodeID].fileID.Device
+	return id.Inode ^ (id.Device^rootDevice)<<32
 }
 
 // applyNotification updates the names of nodes that were renamed on the client.
@@ -222,7 +251,11 @@ func (t *nodeTable) applyNotification(notification *wire.Notification) {
 	defer t.mu.Unlock()
 	update := func(in wire.FileID, name string, file wire.FileID) {
 		dir, n := t.byFileID[in], t.byFileID[file]
-		if name != "" && dir != nil && dir.typ == wire.TypeDir && n != nil && n.nodeID != 1 && dir.children[name] != n {
+		if name == "" || dir == nil || n == nil {
+			return
+		}
+		isPlausible := dir.typ == wire.TypeDir && !n.isRoot() // the client is not trusted
+		if isPlausible && dir.children[name] != n {
 			t.linkLocked(n, dir, name)
 		}
 	}

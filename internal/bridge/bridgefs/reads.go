@@ -59,10 +59,16 @@ type readPattern struct {
 	lastRead   time.Time
 }
 
-// beginRead records a read, and returns whether to fetch whole blocks for it, and how many to read ahead:
-// as much as has been read in sequence, up to the reader's share. It tolerates some reordering, because
-// the kernel issues reads concurrently. The caller must call endRead.
-func (c *blockCache) beginRead(r *readPattern, offset, size uint64) (fetchBlocks bool, ahead uint64) {
+// readPlan is how one read uses the block cache.
+type readPlan struct {
+	fetchMissing bool   // fetch whole blocks for it, unless they are cached
+	ahead        uint64 // how many further blocks to fetch, if fetchMissing is set
+}
+
+// beginRead records a read and plans it. It reads ahead as much as has been read in sequence, up to the
+// reader's share. It tolerates some reordering, because the kernel issues reads concurrently. The caller
+// must call endRead.
+func (c *blockCache) beginRead(r *readPattern, offset, size uint64) readPlan {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	const near = 1 << 20
@@ -70,22 +76,26 @@ func (c *blockCache) beginRead(r *readPattern, offset, size uint64) (fetchBlocks
 	if !sequential {
 		r.sequential = 0
 	}
-	r.end, r.sequential, r.inProgress = offset+size, r.sequential+size, r.inProgress+1
+	r.end = offset + size
+	r.sequential += size
+	r.inProgress++
 	if r.sequential < blockSize {
-		return sequential, 0
+		return readPlan{fetchMissing: sequential}
 	}
 	maps.DeleteFunc(c.readers, func(other *readPattern, _ bool) bool {
 		return other.inProgress == 0 && time.Since(other.lastRead) > readerTimeout
 	})
 	c.readers[r] = true
+	// With more readers than blocks, the share is 0. The kernel's own read-ahead then fills the link.
 	share := uint64(readAheadBlocks / len(c.readers))
-	return sequential && share > 0, min(r.sequential/blockSize, share) // with more readers, the kernel's read-ahead fills the link
+	return readPlan{fetchMissing: sequential && share > 0, ahead: min(r.sequential/blockSize, share)}
 }
 
 func (c *blockCache) endRead(r *readPattern) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r.inProgress, r.lastRead = r.inProgress-1, time.Now()
+	r.inProgress--
+	r.lastRead = time.Now()
 }
 
 // release returns a closed handle's share of the read-ahead.
@@ -95,16 +105,27 @@ func (c *blockCache) release(r *readPattern) {
 	delete(c.readers, r)
 }
 
-// get returns a block, which may not be ready yet. On a miss it starts fetch in the background, or
-// returns nil if fetch is nil.
-func (c *blockCache) get(key blockKey, fetch func() (*wire.Reply, error)) *block {
+// get returns a block, which may not be ready yet, or nil if it is not cached.
+func (c *blockCache) get(key blockKey) *block {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.getLocked(key)
+}
+
+// getOrFetch is like get, but starts fetching a missing block in the background.
+func (c *blockCache) getOrFetch(key blockKey, fetch func() (*wire.Reply, error)) *block {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if b := c.getLocked(key); b != nil {
+		return b
+	}
+	return c.fetchLocked(key, fetch)
+}
+
+func (c *blockCache) getLocked(key blockKey) *block {
 	b := c.blocks[key]
 	if b != nil {
 		c.markReadLocked(b)
-	} else if fetch != nil {
-		b = c.fetchLocked(key, fetch)
 	}
 	return b
 }
@@ -114,7 +135,8 @@ func (c *blockCache) readAhead(key blockKey, fetch func() (*wire.Reply, error)) 
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.blocks[key] == nil && c.unread < maxUnreadBlocks {
-		c.fetchLocked(key, fetch).isUnread = true
+		b := c.fetchLocked(key, fetch)
+		b.isUnread = true
 		c.unread++
 	}
 }
@@ -135,7 +157,8 @@ func (c *blockCache) fetchLocked(key blockKey, fetch func() (*wire.Reply, error)
 // markReadLocked stops counting a block as unread. c.mu must be held.
 func (c *blockCache) markReadLocked(b *block) {
 	if b.isUnread {
-		b.isUnread, c.unread = false, c.unread-1
+		b.isUnread = false
+		c.unread--
 	}
 }
 
@@ -176,7 +199,9 @@ func (c *blockCache) prefetch(names []string, files []wire.Attributes, fetch fun
 // putLocked inserts a block and evicts the oldest ones if the cache is full. c.mu must be held.
 func (c *blockCache) putLocked(key blockKey, b *block) {
 	c.removeLocked(key)
-	c.blocks[key], c.order, c.size = b, append(c.order, key), c.size+b.size
+	c.blocks[key] = b
+	c.order = append(c.order, key)
+	c.size += b.size
 	for c.size > maxCacheBytes {
 		c.removeLocked(c.order[0])
 		c.order = c.order[1:]
@@ -211,17 +236,18 @@ func (c *blockCache) drop(key blockKey, b *block) {
 
 // Read implements [fuse.RawFileSystem].
 func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buffer []byte) (fuse.ReadResult, fuse.Status) {
-	from, h := f.caller(cancel, &in.InHeader), f.handle(in.Fh)
+	from := f.caller(cancel, &in.InHeader)
+	h := f.handle(in.Fh)
 	sess, err := f.remote.ready(from)
-	if err == nil {
-		err = h.node.sync(from)
-	}
 	if err != nil {
 		return nil, status(err)
 	}
-	fetchBlocks, ahead := f.blocks.beginRead(&h.pattern, in.Offset, uint64(in.Size))
+	if err := h.node.sync(from); err != nil {
+		return nil, status(err)
+	}
+	plan := f.blocks.beginRead(&h.pattern, in.Offset, uint64(in.Size))
 	defer f.blocks.endRead(&h.pattern)
-	if data, ok := f.readCached(from, sess, h, in.Offset, buffer[:in.Size], fetchBlocks, ahead); ok {
+	if data, ok := f.readCached(from, sess, h, in.Offset, buffer[:in.Size], plan); ok {
 		return fuse.ReadResultData(data), fuse.OK
 	}
 	r, err := f.callHandleAfterWrites(from, h, &wire.Request{Operation: wire.OpRead, Offset: in.Offset, Size: uint64(in.Size)})
@@ -238,11 +264,12 @@ func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buffer []byte
 	return fuse.ReadResultData(r.Data), fuse.OK
 }
 
-// readCached serves a read from the block cache, fetching missing blocks if fetchMissing is set. It
-// returns false unless all blocks match the file's cached attributes.
-func (f *filesystem) readCached(from caller, sess *session, h *handle, offset uint64, buffer []byte, fetchMissing bool, ahead uint64) ([]byte, bool) {
+// readCached serves a read from the block cache. It returns false unless all blocks match the file's cached
+// attributes.
+func (f *filesystem) readCached(from caller, sess *session, h *handle, offset uint64, buffer []byte, plan readPlan) ([]byte, bool) {
 	attr, cached := f.cachedAttr(sess, h.node)
-	if !cached && fetchMissing && ahead > 0 { // a reconnect or an eviction has emptied the cache
+	isStreaming := plan.fetchMissing && plan.ahead > 0
+	if !cached && isStreaming { // a reconnect or an eviction has emptied the cache
 		for _, d := range f.nodes.dentriesOf(h.node) {
 			f.ensureListed(from, sess, d.dir)
 		}
@@ -251,24 +278,11 @@ func (f *filesystem) readCached(from caller, sess *session, h *handle, offset ui
 	if !cached || offset >= attr.Size {
 		return nil, false
 	}
-	want := buffer[:min(uint64(len(buffer)), attr.Size-offset)]
-	fetch := func(index uint64) func() (*wire.Reply, error) {
-		if !fetchMissing {
-			return nil
-		}
-		return func() (*wire.Reply, error) {
-			return f.callHandle(caller{}, h, sess, &wire.Request{Operation: wire.OpRead, Offset: index * blockSize, Size: blockSize})
-		}
-	}
-	first, last := offset/blockSize, (offset+uint64(len(want))-1)/blockSize
-	var blocks []*block
-	for index := first; index <= last; index++ {
-		blocks = append(blocks, f.blocks.get(blockKey{h.node.fileID, index}, fetch(index)))
-	}
-	for index := last + 1; fetchMissing && index <= last+ahead && index*blockSize < attr.Size; index++ {
-		f.blocks.readAhead(blockKey{h.node.fileID, index}, fetch(index))
-	}
-	got := want[:0]
+	length := min(uint64(len(buffer)), attr.Size-offset)
+	first := offset / blockSize
+	last := (offset + length - 1) / blockSize
+	blocks := f.requestBlocks(sess, h, first, last, attr.Size, plan)
+	data := buffer[:0]
 	for i, b := range blocks {
 		if b == nil {
 			return nil, false
@@ -277,13 +291,41 @@ func (f *filesystem) readCached(from caller, sess *session, h *handle, offset ui
 			return nil, false
 		}
 		index := first + uint64(i)
+		copied := uint64(len(data))
+		start := offset + copied - index*blockSize // within the block
 		current, cached := f.cachedAttr(sess, h.node)
-		start := offset + uint64(len(got)) - index*blockSize
-		if !cached || !sameVersion(&current, &attr) || !sameVersion(&current, &b.attr) || start >= uint64(len(b.data)) {
+		isValid := cached && sameVersion(&current, &attr) && sameVersion(&current, &b.attr)
+		if !isValid || start >= uint64(len(b.data)) {
 			f.blocks.drop(blockKey{h.node.fileID, index}, b)
 			return nil, false
 		}
-		got = append(got, b.data[start:min(uint64(len(b.data)), start+uint64(len(want)-len(got)))]...)
+		end := min(uint64(len(b.data)), start+length-copied)
+		data = append(data, b.data[start:end]...)
 	}
-	return got, len(got) == len(want)
+	return data, uint64(len(data)) == length
+}
+
+// requestBlocks returns a file's blocks from first to last, and starts the fetches of the plan. A block is nil
+// if it is neither cached nor fetched.
+func (f *filesystem) requestBlocks(sess *session, h *handle, first, last, fileSize uint64, plan readPlan) (blocks []*block) {
+	key := func(index uint64) blockKey { return blockKey{h.node.fileID, index} }
+	if !plan.fetchMissing {
+		for index := first; index <= last; index++ {
+			blocks = append(blocks, f.blocks.get(key(index)))
+		}
+		return blocks
+	}
+	fetcher := func(index uint64) func() (*wire.Reply, error) {
+		return func() (*wire.Reply, error) {
+			return f.callHandle(caller{}, h, sess, &wire.Request{Operation: wire.OpRead, Offset: index * blockSize, Size: blockSize})
+		}
+	}
+	for index := first; index <= last; index++ {
+		b := f.blocks.getOrFetch(key(index), fetcher(index))
+		blocks = append(blocks, b)
+	}
+	for index := last + 1; index <= last+plan.ahead && index*blockSize < fileSize; index++ {
+		f.blocks.readAhead(key(index), fetcher(index))
+	}
+	return blocks
 }

@@ -106,8 +106,11 @@ func (r *remote) startSession(ctx context.Context, c *conn.Conn, on hooks) *sess
 func exchangeHello(ctx context.Context, c *conn.Conn, req *wire.Request) (*wire.Reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	defer context.AfterFunc(ctx, c.Close)()
-	defer context.AfterFunc(c.Context(), c.Close)() // unblocks Receive
+	// Closing the connection unblocks Receive.
+	stopOnTimeout := context.AfterFunc(ctx, c.Close)
+	defer stopOnTimeout()
+	stopOnFailure := context.AfterFunc(c.Context(), c.Close)
+	defer stopOnFailure()
 	if err := c.Send(wire.Message{Type: wire.MsgRequest, Body: req.Encode(nil)}); err != nil {
 		return nil, err
 	}
@@ -140,12 +143,14 @@ func (r *remote) supervise(ctx context.Context, sess *session, c *conn.Conn, on 
 	if ctx.Err() != nil {
 		on.closing(until(c.Done()))
 	}
-	switch err := c.Err(); {
-	case err == nil: // stopping, or the client's disk does not respond
+	err := c.Err()
+	isEndedByPeer := errors.Is(err, conn.ErrRevoked) || errors.Is(err, conn.ErrShutdown)
+	switch {
+	case err == nil: // the mount is stopping, or the client's disk does not respond
 		sess.end()
 		on.ended()
 		c.Shutdown()
-	case ctx.Err() != nil, errors.Is(err, conn.ErrRevoked), errors.Is(err, conn.ErrShutdown), sess.stallTimeout <= c.Silence():
+	case ctx.Err() != nil, isEndedByPeer, c.Silence() >= sess.stallTimeout:
 		sess.end()
 		on.ended()
 	default:
@@ -176,7 +181,7 @@ func (r *remote) ready(from caller) (*session, error) {
 		if from.isInterrupted() {
 			return nil, syscall.EINTR
 		}
-		<-time.After(pollInterval)
+		time.Sleep(pollInterval)
 	}
 }
 

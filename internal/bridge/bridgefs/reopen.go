@@ -20,23 +20,35 @@ type pathRetry struct {
 	fh   atomic.Uint64 // of the file that the last lookup found; 0 if none
 }
 
+// isFor reports whether the retry is about the file with this name. The first call decides which file that is.
+func (r *pathRetry) isFor(name string) bool {
+	r.name.CompareAndSwap(nil, name)
+	return r.name.Load() == name
+}
+
 // retryTimeout is how long a [pathRetry] lasts if no open follows, as after stat.
 const retryTimeout = 5 * time.Second
 
 // expectRetry starts a [pathRetry] if a request about a regular file has failed with ESTALE.
 func (f *filesystem) expectRetry(in *fuse.InHeader, err error) {
-	if n := f.nodes.get(in.NodeId); errors.Is(err, syscall.ESTALE) && n != nil && n.typ == wire.TypeRegular {
-		thread, retry := in.Pid, &pathRetry{}
-		f.retries.Store(thread, retry)
-		time.AfterFunc(retryTimeout, func() { f.retries.CompareAndDelete(thread, retry) })
+	if !errors.Is(err, syscall.ESTALE) {
+		return
 	}
+	n := f.nodes.get(in.NodeId)
+	if n == nil || n.typ != wire.TypeRegular {
+		return
+	}
+	thread := in.Pid
+	retry := &pathRetry{}
+	f.retries.Store(thread, retry)
+	time.AfterFunc(retryTimeout, func() { f.retries.CompareAndDelete(thread, retry) })
 }
 
 // lookupForRetry looks up a regular file by opening it. It returns false unless the thread is retrying.
 func (f *filesystem) lookupForRetry(from caller, sess *session, in *fuse.InHeader, name string, out *fuse.EntryOut) bool {
 	value, _ := f.retries.Load(in.Pid)
 	retry, ok := value.(*pathRetry)
-	if !ok || !retry.name.CompareAndSwap(nil, name) && retry.name.Load() != name {
+	if !ok || !retry.isFor(name) {
 		f.retries.Delete(in.Pid)
 		return false
 	}
@@ -54,14 +66,16 @@ func (f *filesystem) lookupForRetry(from caller, sess *session, in *fuse.InHeade
 	}
 	f.fillEntry(f.nodes.get(in.NodeId), name, &r.Attributes, out)
 	n := f.nodes.get(out.NodeId)
-	f.holdForRetry(retry, f.newHandle(n, wire.FlagRead, n.writes.lastError(), sess, r))
+	fh := f.newHandle(n, wire.FlagRead, n.writes.lastError(), sess, r)
+	f.holdForRetry(retry, fh)
 	time.AfterFunc(retryTimeout, func() { f.holdForRetry(retry, 0) })
 	return true
 }
 
+// holdForRetry makes fh, which may be 0, the retry's handle, and releases the previous one.
 func (f *filesystem) holdForRetry(retry *pathRetry, fh uint64) {
 	if old := retry.fh.Swap(fh); old != 0 {
-		f.Release(nil, &fuse.ReleaseIn{Fh: old})
+		f.releaseHandle(old)
 	}
 }
 
@@ -73,8 +87,12 @@ func (f *filesystem) finishRetry(in *fuse.OpenIn) uint64 {
 		return 0
 	}
 	fh := retry.fh.Swap(0)
-	if fh != 0 && (f.handle(fh).node.nodeID != in.NodeId || wireFlags(in.Flags) != wire.FlagRead) {
-		f.Release(nil, &fuse.ReleaseIn{Fh: fh})
+	if fh == 0 {
+		return 0
+	}
+	isSameFile := f.handle(fh).node.nodeID == in.NodeId
+	if !isSameFile || wireFlags(in.Flags) != wire.FlagRead {
+		f.releaseHandle(fh)
 		return 0
 	}
 	return fh

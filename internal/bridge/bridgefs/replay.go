@@ -35,15 +35,15 @@ const (
 type replayFS struct {
 	fuse.RawFileSystem
 	fs           *filesystem
-	token        string
-	thread       atomic.Uint32 // of the replayer; 0 if unknown
-	current      atomic.Pointer[replay]
-	placeholders atomic.Uint64
+	token        string                 // a random name, which the replayer looks up to identify its thread
+	thread       atomic.Uint32          // of the replayer; 0 if unknown
+	current      atomic.Pointer[replay] // the latest replay; never nil
+	placeholders atomic.Uint64          // how many placeholder node IDs have been used
 
 	mu     sync.Mutex // held during a replay, so no FUSE handler may take it; guards the fields below
 	socket *os.File
 	calls  *gob.Encoder
-	err    error // the replayer has exited
+	err    error // not nil once the replayer has exited
 }
 
 // replay is one system call of the replayer.
@@ -72,12 +72,16 @@ func (r *replayFS) run(ctx context.Context, log io.Writer) {
 		var round errgroup.Group
 		round.SetLimit(16) // after a reconnect, each directory takes a round trip
 		for _, dir := range r.fs.nodes.takeDirty() {
-			round.Go(func() error { r.replayDir(dir); return nil })
+			round.Go(func() error {
+				r.replayDir(dir)
+				return nil
+			})
 		}
 		_ = round.Wait()
-		<-time.After(replayInterval)
+		time.Sleep(replayInterval)
 	}
-	// The thread's ID will be reused. Its last request can outlive it only on an aborted connection, which cancels ctx.
+	// Forget the replayer's thread, because its ID will be reused. Wait first: a request of that thread can
+	// still arrive if the FUSE connection was aborted, but that cancels ctx.
 	select {
 	case <-ctx.Done():
 	case <-time.After(5 * time.Second):
@@ -88,7 +92,8 @@ func (r *replayFS) run(ctx context.Context, log io.Writer) {
 
 // replayDir replays the differences between a directory and what has been announced of it.
 func (r *replayFS) replayDir(dir *node) {
-	f, sess := r.fs, r.fs.remote.current()
+	f := r.fs
+	sess := f.remote.current()
 	if sess == nil || sess.cache.isRefused(dir.fileID) {
 		return
 	}
@@ -124,13 +129,18 @@ func (r *replayFS) replayDir(dir *node) {
 	}
 }
 
-// isModified reports whether the client may have modified a regular file since it was announced.
+// isModified reports whether the client may have modified a regular file since it was announced. isCertain
+// tells whether attr is known to be the latest version. If the modification was this mount's own, isModified
+// records it as announced.
 func (r *replayFS) isModified(sess *session, d dentry, attr *wire.Attributes, isCertain bool) bool {
 	old := r.fs.nodes.announcedEntry(d.dir, d.name)
-	if old.id != attr.ID || old.typ != wire.TypeRegular || isCertain && old == versionOf(attr) {
+	if old.id != attr.ID || old.typ != wire.TypeRegular {
 		return false
 	}
-	if n := r.fs.nodes.getByFileID(attr.ID); n != nil && !n.writes.idle() {
+	if isCertain && old == versionOf(attr) {
+		return false
+	}
+	if r.fs.hasQueuedWrites(attr.ID) {
 		return false // the write causes another notification
 	}
 	written, isLatest := sess.cache.lastWrite(attr.ID)
@@ -140,6 +150,7 @@ func (r *replayFS) isModified(sess *session, d dentry, attr *wire.Attributes, is
 	return !isLatest
 }
 
+// call has the replayer make one system call on an entry, and waits for its end.
 func (r *replayFS) call(op replayer.Op, dir *node, name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -149,9 +160,10 @@ func (r *replayFS) call(op replayer.Op, dir *node, name string) {
 	}
 	r.current.Store(&replay{dentry: dentry{dir, name}, op: op})
 	r.err = r.calls.Encode(replayer.Call{Token: r.token, Op: op, Path: path.Join(at, name)})
-	if r.err == nil {
-		_, r.err = r.socket.Read(make([]byte, 1))
+	if r.err != nil {
+		return
 	}
+	_, r.err = r.socket.Read(make([]byte, 1))
 }
 
 func (r *replayFS) isReplayer(in *fuse.InHeader) bool {
@@ -165,14 +177,21 @@ func (r *replayFS) Lookup(cancel <-chan struct{}, in *fuse.InHeader, name string
 		r.thread.Store(in.Pid)
 		return fuse.Status(replayer.Recognized)
 	}
-	s, c := r.RawFileSystem.Lookup(cancel, in, name, out), r.current.Load()
-	if !r.isReplayer(in) || c.op == replayer.Touch || c.dentry != (dentry{r.fs.nodes.get(in.NodeId), name}) || !s.Ok() && s != fuse.ENOENT {
+	s := r.RawFileSystem.Lookup(cancel, in, name, out)
+	failed := !s.Ok() && s != fuse.ENOENT
+	if failed || !r.isReplayer(in) {
 		return s
 	}
-	old, now := r.fs.nodes.announcedEntry(c.dir, name), r.fs.nodes.get(out.NodeId)
-	isCreated := old.typ == 0 && now != nil && c.op == createOps[now.typ]
-	isRemoved := old.id != fileIDOf(now) && c.op == removeOps[old.typ]
-	c.isStaged.Store(isCreated || isRemoved)
+	current := r.current.Load()
+	isReplayedEntry := current.dentry == dentry{r.fs.nodes.get(in.NodeId), name}
+	if current.op == replayer.Touch || !isReplayedEntry {
+		return s
+	}
+	old := r.fs.nodes.announcedEntry(current.dir, name)
+	now := r.fs.nodes.get(out.NodeId)
+	isCreated := old.typ == 0 && now != nil && current.op == createOps[now.typ]
+	isRemoved := old.id != fileIDOf(now) && current.op == removeOps[old.typ]
+	current.isStaged.Store(isCreated || isRemoved)
 	if !isCreated && !isRemoved {
 		return s
 	}
@@ -203,25 +222,29 @@ func (r *replayFS) fillRemoved(old version, out *fuse.EntryOut) {
 
 // created responds to the replayer with the file that already exists.
 func (r *replayFS) created(in *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	c := r.current.Load()
-	if !c.isStaged.Swap(false) || !r.fs.Lookup(nil, in, name, out).Ok() {
+	current := r.current.Load()
+	if wasStaged := current.isStaged.Swap(false); !wasStaged {
+		return errObsolete
+	}
+	if s := r.fs.Lookup(nil, in, name, out); !s.Ok() {
 		return errObsolete
 	}
 	n := r.fs.nodes.get(out.NodeId)
-	if c.op != createOps[n.typ] {
+	if current.op != createOps[n.typ] {
 		r.Forget(n.nodeID, 1)
 		return errObsolete
 	}
-	r.fs.nodes.announce(c.dir, c.name, version{id: n.fileID, typ: n.typ}) // IN_MODIFY follows
+	r.fs.nodes.announce(current.dir, current.name, version{id: n.fileID, typ: n.typ}) // IN_MODIFY follows
 	return fuse.OK
 }
 
+// removed responds to the replayer's unlink or rmdir with success, although the entry was already gone.
 func (r *replayFS) removed() fuse.Status {
-	c := r.current.Load()
-	if !c.isStaged.Swap(false) {
+	current := r.current.Load()
+	if wasStaged := current.isStaged.Swap(false); !wasStaged {
 		return errObsolete
 	}
-	r.fs.nodes.announce(c.dir, c.name, version{})
+	r.fs.nodes.announce(current.dir, current.name, version{})
 	return fuse.OK
 }
 
@@ -230,12 +253,17 @@ func (r *replayFS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse
 	if !r.isReplayer(&in.InHeader) {
 		return r.RawFileSystem.SetAttr(cancel, in, out)
 	}
-	c, sess := r.current.Load(), r.fs.remote.current()
+	current := r.current.Load()
+	sess := r.fs.remote.current()
 	attr, err := r.fs.stat(caller{}, r.fs.nodes.get(in.NodeId))
-	if err != nil || sess == nil || !r.isModified(sess, c.dentry, &attr, true) {
+	if err != nil || sess == nil {
 		return errObsolete
 	}
-	r.fs.nodes.announceVersion(c.dentry, versionOf(&attr))
+	const isCertain = true // stat returns only current attributes
+	if !r.isModified(sess, current.dentry, &attr, isCertain) {
+		return errObsolete
+	}
+	r.fs.nodes.announceVersion(current.dentry, versionOf(&attr))
 	r.fs.fillAttr(&attr, &out.Attr)
 	return fuse.OK
 }

@@ -26,7 +26,7 @@ func fileIDOf(n *node) wire.FileID {
 
 // Path implements sandboxonly.Bridge.
 func (f *filesystem) Path(nodeID uint64) (string, bool) {
-	ref, err := f.nodes.fileRef(f.nodes.get(nodeID), nil)
+	ref, err := f.nodes.pathRef(f.nodes.get(nodeID))
 	return ref.Path, err == nil
 }
 
@@ -36,30 +36,44 @@ func (f *filesystem) withoutShadowed(dir *node, entries []wire.Entry) []wire.Ent
 }
 
 // MoveOut implements sandboxonly.Bridge.
-func (f *filesystem) MoveOut(cancel <-chan struct{}, in *fuse.InHeader, name, file string, store func([]byte) fuse.Status) fuse.Status {
-	from, dir := f.caller(cancel, in), f.nodes.child(f.nodes.get(in.NodeId), name)
-	n := f.nodes.child(dir, file)
-	if n == nil || n.typ != wire.TypeRegular || n.sync(from) != nil {
+func (f *filesystem) MoveOut(cancel <-chan struct{}, in *fuse.InHeader, name, file string, write func([]byte) fuse.Status) fuse.Status {
+	from := f.caller(cancel, in)
+	dir := f.nodes.child(f.nodes.get(in.NodeId), name)
+	content, ok := f.readSoleEntry(from, dir, file)
+	if !ok {
 		return fuse.EXDEV
-	}
-	if r, err := f.call(from, dir, &wire.Request{Operation: wire.OpList}); err != nil || len(r.Listings[0].Entries) != 1 {
-		return fuse.EXDEV
-	}
-	fh := f.newHandle(n, wire.FlagRead, nil, nil, &wire.Reply{})
-	r, err := f.callHandleAfterWrites(from, f.handle(fh), &wire.Request{Operation: wire.OpRead, Size: blockSize})
-	f.Release(nil, &fuse.ReleaseIn{Fh: fh})
-	if err != nil || len(r.Data) == blockSize {
-		return fuse.EXDEV
-	}
-	s := store(r.Data)
-	if s.Ok() {
-		s = f.remove(from, dir.nodeID, file, wire.OpUnlink)
-	}
-	if s.Ok() {
-		s = f.remove(from, in.NodeId, name, wire.OpRmdir)
 	}
 	// The kernel moves the old dentry to the new name. It cannot be invalidated while the rename holds
 	// the parent's lock, so let it expire.
-	<-time.After(3 * kernelCacheTTL)
-	return s
+	defer time.Sleep(3 * kernelCacheTTL)
+	if s := write(content); !s.Ok() {
+		return s
+	}
+	if s := f.remove(from, dir.nodeID, file, wire.OpUnlink); !s.Ok() {
+		return s
+	}
+	return f.remove(from, in.NodeId, name, wire.OpRmdir)
+}
+
+// readSoleEntry returns the content of a file, or false unless it is the sole entry of dir, a regular file, and
+// smaller than a block.
+func (f *filesystem) readSoleEntry(from caller, dir *node, name string) (content []byte, ok bool) {
+	n := f.nodes.child(dir, name)
+	if n == nil || n.typ != wire.TypeRegular {
+		return nil, false
+	}
+	if err := n.sync(from); err != nil {
+		return nil, false
+	}
+	listed, err := f.call(from, dir, &wire.Request{Operation: wire.OpList})
+	if err != nil || len(listed.Listings[0].Entries) != 1 {
+		return nil, false
+	}
+	fh := f.newLazyHandle(n, nil)
+	defer f.releaseHandle(fh)
+	read, err := f.callHandleAfterWrites(from, f.handle(fh), &wire.Request{Operation: wire.OpRead, Size: blockSize})
+	if err != nil || len(read.Data) == blockSize {
+		return nil, false
+	}
+	return read.Data, true
 }

@@ -50,9 +50,14 @@ type call struct {
 }
 
 func newSession(hello *wire.Reply, notify func(*wire.Notification, []wire.FileID)) *session {
+	stallMillis := min(hello.StallMillis, uint64(wire.MaxStallTimeout.Milliseconds()))
 	sess := &session{
-		id: hello.Handle, stallTimeout: time.Duration(min(hello.StallMillis, uint64(wire.MaxStallTimeout.Milliseconds()))) * time.Millisecond,
-		cache: newMetadataCache(), notify: notify, slots: make(chan uint64, wire.Slots), pending: map[uint64]*call{},
+		id:           hello.Handle,
+		stallTimeout: time.Duration(stallMillis) * time.Millisecond,
+		cache:        newMetadataCache(),
+		notify:       notify,
+		slots:        make(chan uint64, wire.Slots),
+		pending:      map[uint64]*call{},
 	}
 	for id := range uint64(wire.Slots) {
 		sess.slots <- id
@@ -65,8 +70,13 @@ func newSession(hello *wire.Reply, notify func(*wire.Notification, []wire.FileID
 func (sess *session) attach(c *conn.Conn, hello *wire.Reply) bool {
 	sess.mu.Lock()
 	defer sess.mu.Unlock()
-	if sess.pending == nil || sess.expiry != nil && !sess.expiry.Stop() {
+	if sess.pending == nil {
 		return false
+	}
+	if sess.expiry != nil {
+		if stopped := sess.expiry.Stop(); !stopped {
+			return false // the timer has fired, and is about to end the session
+		}
 	}
 	sess.cache.reset(hello.Interval.End) // notifications were lost, so replies from before then prove nothing
 	sess.conn, sess.expiry = c, nil
@@ -147,22 +157,30 @@ func (sess *session) receiveLoop(c *conn.Conn) {
 		if err != nil {
 			return
 		}
-		if m.Type == wire.MsgNotification {
-			var n wire.Notification
-			if err = n.Decode(m.Body); err == nil {
-				sess.notify(&n, sess.cache.applyNotification(&n))
-			}
-		} else {
-			r := &wire.Reply{}
-			if err = r.Decode(m.Body); err == nil {
-				sess.deliver(m.ID, r)
-			}
-		}
-		if err != nil {
+		if err := sess.dispatch(m); err != nil {
 			c.Close()
 			return
 		}
 	}
+}
+
+// dispatch handles a notification or a reply. It fails if the message is malformed.
+func (sess *session) dispatch(m wire.Message) error {
+	if m.Type == wire.MsgNotification {
+		var n wire.Notification
+		if err := n.Decode(m.Body); err != nil {
+			return err
+		}
+		changed := sess.cache.applyNotification(&n)
+		sess.notify(&n, changed)
+		return nil
+	}
+	r := &wire.Reply{}
+	if err := r.Decode(m.Body); err != nil {
+		return err
+	}
+	sess.deliver(m.ID, r)
+	return nil
 }
 
 // deliver validates a reply, applies it to the cache, and passes it to the caller.
@@ -173,7 +191,8 @@ func (sess *session) deliver(id uint64, r *wire.Reply) {
 	if pending == nil {
 		return
 	}
-	if op := pending.req.Operation; r.Error == 0 && len(r.Listings) == 0 && (op == wire.OpList || op == wire.OpReadFiles) {
+	needsListing := pending.req.Operation == wire.OpList || pending.req.Operation == wire.OpReadFiles
+	if needsListing && r.Error == 0 && len(r.Listings) == 0 {
 		r.Error = wire.ErrorOf(syscall.EIO) // the client is not trusted to follow the protocol
 	}
 	sess.cache.applyReply(pending.req, r)
@@ -182,7 +201,7 @@ func (sess *session) deliver(id uint64, r *wire.Reply) {
 		return
 	}
 	sess.finishLocked(id, r, nil)
-	if pending.canceled && r.Handle != 0 {
+	if pending.canceled && r.Handle != 0 { // no caller will close the file that the request has opened
 		go func() {
 			_, _ = sess.start(caller{}, &wire.Request{Operation: wire.OpClose, At: wire.FileRef{Handle: r.Handle}})
 		}()
@@ -237,6 +256,7 @@ func send(c *conn.Conn, id uint64, req *wire.Request) {
 	_ = c.Send(wire.Message{Type: wire.MsgRequest, ID: id, Body: req.Encode(nil)})
 }
 
+// wait returns the result of a call, or the error of cancel if the caller is interrupted.
 func (sess *session) wait(from caller, pending *call) (*wire.Reply, error) {
 	for {
 		if _, err := receive(from, pending.done); err == nil {

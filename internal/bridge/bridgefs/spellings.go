@@ -12,18 +12,23 @@ import (
 func foldName(name string) string { return strings.ToLower(norm.NFD.String(name)) }
 
 // hasOtherSpelling reports whether a name that the directory does not list may still refer to a file.
-func (f *cachedDir) hasOtherSpelling(name string) bool {
-	if f.spellings == nil {
+func (d *cachedDir) hasOtherSpelling(name string) bool {
+	if d.spellings == nil {
 		return false
 	}
-	other := f.names[f.spellings[foldName(name)]]
+	other := d.names[d.spellings[foldName(name)]]
 	return other != nil && other.target != wire.FileID{}
 }
 
+// isSpelledDifferently reports whether the directory lists a file under another spelling of name.
+func (d *cachedDir) isSpelledDifferently(name string) bool {
+	return d.hasOtherSpelling(name) && d.spellings[foldName(name)] != name
+}
+
 // invalidateOtherSpelling records that a change of a name may have removed or replaced another entry.
-func (f *cachedDir) invalidateOtherSpelling(name string, when wire.Interval) {
-	if f.hasOtherSpelling(name) && f.spellings[foldName(name)] != name {
-		other := f.names[f.spellings[foldName(name)]]
-		other.merge(wire.Interval{Start: other.when.Start, End: when.End}, false)
+func (d *cachedDir) invalidateOtherSpelling(name string, when wire.Interval) {
+	if d.isSpelledDifferently(name) {
+		other := d.names[d.spellings[foldName(name)]]
+		other.markUncertainUntil(when.End)
 	}
 }

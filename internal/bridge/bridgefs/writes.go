@@ -55,7 +55,22 @@ func (c *chunk) end() uint64 { return c.offset + uint64(len(c.data)) }
 
 // conflicts reports whether the order of two chunks matters. The client executes requests concurrently.
 func (c *chunk) conflicts(other *chunk) bool {
-	return c.change.Mask|other.change.Mask != 0 || c.offset < other.end() && other.offset < c.end()
+	changesAttributes := c.change.Mask != 0 || other.change.Mask != 0
+	overlaps := c.offset < other.end() && other.offset < c.end()
+	return changesAttributes || overlaps
+}
+
+// canAppend reports whether data of this size can be added to the chunk. A size of 0 stands for a change
+// of attributes. writeQueue.mu must be held.
+func (c *chunk) canAppend(h *handle, offset uint64, size int) bool {
+	if !c.isOpen || c.handle != h {
+		return false
+	}
+	if size == 0 {
+		return true
+	}
+	isAdjacent := c.change.Mask == 0 && c.end() == offset
+	return isAdjacent && len(c.data)+size <= maxWriteSize
 }
 
 // add queues data or a change of attributes. If that needs a new chunk it returns the chunk, which the
@@ -65,9 +80,9 @@ func (w *writeQueue) add(h *handle, offset uint64, data []byte, change attrChang
 	defer w.mu.Unlock()
 	if n := len(w.chunks); n > 0 {
 		last := w.chunks[n-1]
-		isAdjacent := last.change.Mask == 0 && last.end() == offset && len(last.data)+len(data) <= maxWriteSize
-		if last.isOpen && last.handle == h && (isAdjacent || len(data) == 0) {
-			last.data, last.change = append(last.data, data...), last.change.then(change)
+		if last.canAppend(h, offset, len(data)) {
+			last.data = append(last.data, data...)
+			last.change = last.change.then(change)
 			return nil
 		}
 		last.sealLocked()
@@ -100,7 +115,8 @@ func (w *writeQueue) awaitTurn(c *chunk) {
 	earlier := slices.Clone(w.chunks[:slices.Index(w.chunks, c)])
 	w.mu.Unlock()
 	for _, other := range earlier {
-		if <-other.sent; c.conflicts(other) {
+		<-other.sent
+		if c.conflicts(other) {
 			<-other.done
 		}
 	}
@@ -121,7 +137,8 @@ func (w *writeQueue) queued() (all attrChange) {
 	defer w.mu.Unlock()
 	for _, c := range w.chunks {
 		if len(c.data) > 0 {
-			all.Mask, all.Size = all.Mask&^wire.AttrMtime, max(all.Size, c.end())
+			all.Mask &^= wire.AttrMtime // the write sets it to the client's time
+			all.Size = max(all.Size, c.end())
 		}
 		all = all.then(c.change)
 	}
@@ -185,16 +202,35 @@ func (w *writeQueue) idle() bool {
 	return len(w.chunks) == 0
 }
 
-// checkError returns the last write error since h was opened. If isWrite is set, it returns each
-// error only once.
-func (w *writeQueue) checkError(h *handle, isWrite bool) error {
+// hasQueuedWrites reports whether the client has yet to acknowledge writes to a file.
+func (f *filesystem) hasQueuedWrites(id wire.FileID) bool {
+	n := f.nodes.getByFileID(id)
+	return n != nil && !n.writes.idle()
+}
+
+// checkError returns the last write error since h was opened.
+func (w *writeQueue) checkError(h *handle) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.lastErr == nil || w.lastErr == h.errAtOpen || isWrite && w.lastErr == h.errReported {
+	return w.checkErrorLocked(h)
+}
+
+func (w *writeQueue) checkErrorLocked(h *handle) error {
+	if w.lastErr == nil || w.lastErr == h.errAtOpen {
 		return nil
 	}
 	h.errReported = w.lastErr
 	return w.lastErr.err
+}
+
+// checkErrorForWrite is checkError for write. It returns no error that h has already reported.
+func (w *writeQueue) checkErrorForWrite(h *handle) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.lastErr == h.errReported {
+		return nil
+	}
+	return w.checkErrorLocked(h)
 }
 
 // checkErrorForSync is checkError for fsync. It also returns an error from before h was opened, if
@@ -202,10 +238,11 @@ func (w *writeQueue) checkError(h *handle, isWrite bool) error {
 func (w *writeQueue) checkErrorForSync(h *handle) error {
 	w.mu.Lock()
 	if w.lastErr != nil && !w.lastErr.synced {
-		w.lastErr.synced, h.errAtOpen = true, nil
+		w.lastErr.synced = true
+		h.errAtOpen = nil
 	}
 	w.mu.Unlock()
-	return w.checkError(h, false)
+	return w.checkError(h)
 }
 
 func (w *writeQueue) hasUnsyncedError() bool {
@@ -242,7 +279,7 @@ func (f *filesystem) write(from caller, h *handle, in *fuse.WriteIn, data []byte
 	w := &h.node.writes
 	isPage := in.WriteFlags&fuse.WRITE_CACHE != 0 // writeback of an mmapped page: no process sees the result
 	if !isPage {
-		if err := w.checkError(h, true); err != nil {
+		if err := w.checkErrorForWrite(h); err != nil {
 			return err
 		}
 	}
@@ -268,10 +305,11 @@ func (f *filesystem) append(from caller, h *handle, sess *session, data []byte) 
 	defer f.writeBudget.Release(int64(len(data)))
 	// Copy the data: go-fuse reuses the buffer, and a canceled request can outlive this call.
 	r, err := f.callHandle(from, h, sess, &wire.Request{Operation: wire.OpWrite, Flags: wire.FlagAppend, Data: bytes.Clone(data)})
-	if err == nil {
-		h.node.writes.recordResult(h, sess, r, nil)
+	if err != nil {
+		return err
 	}
-	return err
+	h.node.writes.recordResult(h, sess, r, nil)
+	return nil
 }
 
 // reserve takes size bytes from the write budget. It fails only with EINTR.
@@ -284,8 +322,11 @@ func (f *filesystem) reserve(from caller, size int) error {
 	go func() { acquired <- f.writeBudget.Acquire(ctx, int64(size)) }()
 	_, err := receive(from, acquired)
 	cancel()
-	if err != nil && <-acquired == nil {
+	if err == nil {
 		return nil
+	}
+	if lateErr := <-acquired; lateErr == nil {
+		return nil // the bytes became available just before the cancellation
 	}
 	return err
 }
@@ -332,28 +373,32 @@ func (f *filesystem) startWrite(c *chunk, sess *session) (*call, error) {
 	if c.change.Mask != 0 {
 		req.At, _ = f.nodes.fileRef(c.handle.node, sess) // setting times needs the path; the client reports if there is none
 	}
-	req.At.Handle, req.Offset, req.Data = remoteFh, c.offset, c.data
+	req.At.Handle = remoteFh
+	req.Offset, req.Data = c.offset, c.data
 	return sess.start(caller{}, req)
 }
 
 // Flush implements [fuse.RawFileSystem]. It does not return EINTR, which most programs take for success.
 func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Status {
-	from, h := f.caller(cancel, &in.InHeader), f.handle(in.Fh)
+	from := f.caller(cancel, &in.InHeader)
+	h := f.handle(in.Fh)
 	w := &h.node.writes
 	h.isCreating.Store(false)
-	if h.node.sync(from) != nil {
+	if err := h.node.sync(from); err != nil {
 		return status(errDisconnected)
 	}
 	if sess := w.takeUnflushed(h); sess != nil {
 		r, err := f.callHandle(from, h, sess, &wire.Request{Operation: wire.OpFlush})
 		w.recordResult(h, sess, r, err)
 	}
-	return status(w.checkError(h, false))
+	err := w.checkError(h)
+	return status(err)
 }
 
 // Fsync implements [fuse.RawFileSystem].
 func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	from, h := f.caller(cancel, &in.InHeader), f.handle(in.Fh)
+	from := f.caller(cancel, &in.InHeader)
+	h := f.handle(in.Fh)
 	w := &h.node.writes
 	if err := h.node.sync(from); err != nil {
 		return status(err)
@@ -366,7 +411,8 @@ func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status
 	r, err := f.callHandle(from, h, sess, &wire.Request{Operation: wire.OpSync})
 	// A disconnect is not a write error if everything was flushed: the client has the data, and a
 	// later fsync can succeed.
-	if hasUnflushed || !errors.Is(err, errDisconnected) && !errors.Is(err, syscall.EINTR) {
+	gotNoReply := errors.Is(err, errDisconnected) || errors.Is(err, syscall.EINTR)
+	if hasUnflushed || !gotNoReply {
 		w.recordResult(h, sess, r, err)
 	}
 	if writeErr := w.checkErrorForSync(h); writeErr != nil {
