@@ -17,14 +17,14 @@ const (
 	// promptTimeout is short because the sandbox's kernel locks the directory of a waiting request, and
 	// a mount ends its session after 30 s without a reply.
 	promptTimeout = 20 * time.Second
-	maxDenials    = 3   // then the user is no longer asked
+	maxDenials    = 3   // after so many denials, the user is no longer asked
 	maxAskedPath  = 200 // bytes; a longer path could push the question off the screen
 )
 
 // protectedError is a refusal that dispatchAsking turns into a question or EACCES.
 type protectedError struct {
-	local    string
-	canAllow bool
+	local    string // the protected path
+	canAllow bool   // the user can lift the protection of this path alone
 }
 
 func (e protectedError) Error() string {
@@ -44,13 +44,15 @@ type approvals struct {
 	question        <-chan struct{} // nil if none is open; closed by the decision or promptTimeout
 }
 
+// paths returns the paths that the user has allowed.
 func (a *approvals) paths() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.allowed
 }
 
-// isWithin does not fold names, so that the user allows only the spelling that they saw.
+// isWithin reports whether local is dir or is below it. It does not fold names, so that the user allows only
+// the spelling that they saw.
 func isWithin(local, dir string) bool {
 	return strings.HasPrefix(filepath.ToSlash(local)+"/", filepath.ToSlash(dir)+"/")
 }
@@ -58,7 +60,9 @@ func isWithin(local, dir string) bool {
 // AllowPath lets mounts change a protected path and everything below it, except in Git directories.
 // Call it before serving the folder.
 func (f *Folder) AllowPath(local string) error {
-	if local = filepath.Clean(local); local == "." || !filepath.IsLocal(local) || slices.Contains(foldPath(local), ".git") {
+	local = filepath.Clean(local)
+	isInFolder := local != "." && filepath.IsLocal(local)
+	if !isInFolder || slices.Contains(foldPath(local), ".git") {
 		return fmt.Errorf("--%s: %q must be a relative path in the folder, outside .git", AllowPathFlag, local)
 	}
 	f.approvals.allowed = append(f.approvals.allowed, local)
@@ -68,10 +72,14 @@ func (f *Folder) AllowPath(local string) error {
 // ask returns the open question, after starting one if there is none. It returns nil if the user is
 // not to be asked.
 func (f *Folder) ask(local string) <-chan struct{} {
+	if f.Ask == nil || len(local) > maxAskedPath {
+		return nil
+	}
 	a := &f.approvals
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if f.Ask == nil || len(local) > maxAskedPath || len(a.denied) >= maxDenials || slices.Contains(slices.Concat(a.allowed, a.denied), local) {
+	isDecided := slices.Contains(a.allowed, local) || slices.Contains(a.denied, local)
+	if isDecided || len(a.denied) >= maxDenials {
 		return nil
 	}
 	if a.question == nil {
@@ -79,22 +87,30 @@ func (f *Folder) ask(local string) <-chan struct{} {
 		a.question = ctx.Done()
 		go func() {
 			defer cancel()
-			list := &a.denied
-			if f.Ask(local) {
-				list = &a.allowed
-			}
-			a.mu.Lock()
-			defer a.mu.Unlock()
-			*list, a.question = append(*list, local), nil
+			isAllowed := f.Ask(local)
+			a.decide(local, isAllowed)
 		}()
 	}
 	return a.question
 }
 
+// decide records the user's decision on the open question.
+func (a *approvals) decide(local string, isAllowed bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if isAllowed {
+		a.allowed = append(a.allowed, local)
+	} else {
+		a.denied = append(a.denied, local)
+	}
+	a.question = nil
+}
+
 // dispatchAsking is dispatch, repeated after each decision of the user. It waits without any lock.
 func (s *session) dispatchAsking(req *wire.Request, reply *wire.Reply) error {
 	var question, previous <-chan struct{}
-	for start := time.Now(); ; {
+	start := time.Now()
+	for {
 		err := s.dispatch(req, reply)
 		refusal, ok := errors.AsType[protectedError](err)
 		if !ok {
@@ -103,7 +119,7 @@ func (s *session) dispatchAsking(req *wire.Request, reply *wire.Reply) error {
 		if refusal.canAllow && req.Operation != wire.OpWrite { // a write may have appended its data already
 			question = s.folder.ask(refusal.local)
 		}
-		if question == nil || question == previous {
+		if question == nil || question == previous { // the user is not asked, or has not decided in time
 			return s.folder.refuse("%v", refusal)
 		}
 		select {

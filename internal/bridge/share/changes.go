@@ -16,7 +16,7 @@ func (s *session) newEntry(op wire.Operation, in wire.FileRef, name string, typ 
 	if err := s.folder.checkProtected(op, local, typ); err != nil {
 		return "", err
 	}
-	return local, s.folder.checkReserve(nil, 1)
+	return local, s.folder.checkSpaceForEntry()
 }
 
 // checkModify returns an error if the file at a path must not be changed in place. The caller holds
@@ -38,11 +38,13 @@ func (s *session) setAttrTarget(req *wire.Request, file *os.File) (string, wire.
 		if statErr != nil {
 			return "", current, statErr
 		}
-		if err != nil || attr.ID != current.ID {
+		leadsToFile := err == nil && attr.ID == current.ID
+		if !leadsToFile { // the user may have moved the file
 			local, _ = s.folder.locate(file, wire.TypeRegular)
 			attr, err = lstat(s.folder.root, local)
+			leadsToFile = err == nil && attr.ID == current.ID
 		}
-		if err != nil || attr.ID != current.ID {
+		if !leadsToFile {
 			if req.Mask&wire.AttrMode != 0 && current.Links > 0 {
 				return "", current, syscall.ESTALE // fchmod works on a read-only descriptor, and the file may be protected
 			}

@@ -15,10 +15,15 @@ import (
 )
 
 // resolve returns the local path and the attributes of a file. If the path no longer leads to the
-// file with p.ID it returns ESTALE, which makes the sandbox's kernel repeat the lookup.
-func (s *session) resolve(p wire.FileRef) (string, wire.Attributes, error) {
-	local, attr, err := s.lookup(p.Path)
-	if p.ID != (wire.FileID{}) && (errors.Is(err, fs.ErrNotExist) || err == nil && p.ID != attr.ID) {
+// file with ref.ID it returns ESTALE, which makes the sandbox's kernel repeat the lookup.
+func (s *session) resolve(ref wire.FileRef) (string, wire.Attributes, error) {
+	local, attr, err := s.lookup(ref.Path)
+	if ref.ID == (wire.FileID{}) {
+		return local, attr, err
+	}
+	isGone := errors.Is(err, fs.ErrNotExist)
+	isReplaced := err == nil && attr.ID != ref.ID
+	if isGone || isReplaced {
 		return "", attr, syscall.ESTALE
 	}
 	return local, attr, err
@@ -35,13 +40,17 @@ func (s *session) lookup(at string) (string, wire.Attributes, error) {
 		return "", wire.Attributes{}, syscall.ENOENT // without a stat, as in readEntries
 	}
 	attr, err := lstat(s.folder.root, local)
-	if s.folder.isExcluded(local, attr.Type == wire.TypeDir) || s.folder.excluded != nil && !s.folder.isCanonical(local) {
-		return "", wire.Attributes{}, syscall.ENOENT // before checking err, which could reveal that the file exists
+	// Exclusions are checked before err, which could reveal that the file exists.
+	if s.folder.isExcluded(local, attr.Type == wire.TypeDir) {
+		return "", wire.Attributes{}, syscall.ENOENT
+	}
+	if s.folder.excluded != nil && !s.folder.isCanonical(local) { // it could be an alias of an excluded path
+		return "", wire.Attributes{}, syscall.ENOENT
 	}
 	if err != nil {
 		return "", wire.Attributes{}, err
 	}
-	if attr.Type == 0 {
+	if attr.Type == 0 { // a device, FIFO or socket
 		return "", attr, syscall.EACCES
 	}
 	return local, attr, nil
@@ -54,7 +63,7 @@ func localize(slashPath string) (string, error) {
 		return ".", nil
 	}
 	for part := range strings.SplitSeq(slashPath, "/") {
-		if part == "" || part == "." || part == ".." || strings.Contains(part, "\x00") {
+		if !isEntryName(part) || strings.Contains(part, "\x00") {
 			return "", syscall.EINVAL
 		}
 	}
@@ -68,19 +77,40 @@ func localize(slashPath string) (string, error) {
 	return local, nil
 }
 
+// isEntryName reports whether a name, joined to a directory's path, refers to an entry of that directory.
+func isEntryName(name string) bool {
+	switch name {
+	case "", ".", "..":
+		return false
+	}
+	return !strings.Contains(name, "/")
+}
+
 // invalidOnWindows matches what [filepath.Localize] accepts, but Windows rejects or strips from a name.
 var invalidOnWindows = regexp.MustCompile(`[<>"|?*\x01-\x1f]|[. ](/|$)`)
 
 // child returns a reference to a name in a directory, after verifying the directory's identity.
 func (s *session) child(in wire.FileRef, name string) (wire.FileRef, error) {
-	if name == "" || name == "." || name == ".." || strings.Contains(name, "/") {
+	if !isEntryName(name) {
 		return wire.FileRef{}, syscall.EINVAL
 	}
 	_, attr, err := s.resolve(in)
-	if err == nil && attr.Type != wire.TypeDir {
-		err = syscall.ENOTDIR
+	if err != nil {
+		return wire.FileRef{}, err
 	}
-	return wire.FileRef{Path: path.Join(in.Path, name)}, err
+	if attr.Type != wire.TypeDir {
+		return wire.FileRef{}, syscall.ENOTDIR
+	}
+	return wire.FileRef{Path: path.Join(in.Path, name)}, nil
+}
+
+// resolveChild is [session.resolve] for a name in a directory.
+func (s *session) resolveChild(in wire.FileRef, name string) (string, wire.Attributes, error) {
+	at, err := s.child(in, name)
+	if err != nil {
+		return "", wire.Attributes{}, err
+	}
+	return s.resolve(at)
 }
 
 // newPath returns the local path for a new directory entry. It returns EACCES if the new entry
@@ -98,9 +128,10 @@ func (s *session) newPath(in wire.FileRef, name string, typ wire.FileType) (stri
 	if s.folder.isExcluded(local, typ == wire.TypeDir) {
 		return "", syscall.EACCES
 	}
-	_, err = lstat(s.folder.root, local)
-	_, _, found := s.resolve(at)
-	if err == nil && errors.Is(found, fs.ErrNotExist) {
+	_, statErr := lstat(s.folder.root, local)
+	_, _, resolveErr := s.resolve(at)
+	existsButIsHidden := statErr == nil && errors.Is(resolveErr, fs.ErrNotExist)
+	if existsButIsHidden {
 		return "", syscall.EACCES
 	}
 	return local, nil
@@ -111,24 +142,24 @@ func (s *session) stat(req *wire.Request, reply *wire.Reply) error {
 	defer s.folder.renameMu.RUnlock()
 	if req.At.Handle != 0 {
 		f, err := s.file(req.At.Handle)
-		if err == nil {
-			reply.Attributes, err = fstat(f)
+		if err != nil {
+			return err
 		}
+		reply.Attributes, err = fstat(f)
 		return err
 	}
-	at := req.At
+	var err error
 	if req.Name == "" {
-		_, attr, err := s.resolve(at)
-		reply.Attributes = attr
+		_, reply.Attributes, err = s.resolve(req.At)
 		return err
 	}
-	at, err := s.child(req.At, req.Name)
-	if err == nil {
-		_, reply.Attributes, err = s.resolve(at)
+	_, reply.Attributes, err = s.resolveChild(req.At, req.Name)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
 	// If the directory was moved concurrently, ENOENT does not prove that the name is absent from
 	// it.
-	if _, _, dirErr := s.resolve(req.At); errors.Is(err, fs.ErrNotExist) && dirErr != nil {
+	if _, _, dirErr := s.resolve(req.At); dirErr != nil {
 		return syscall.ESTALE
 	}
 	return err
@@ -160,11 +191,7 @@ func (s *session) mkdir(req *wire.Request, reply *wire.Reply) error {
 func (s *session) remove(req *wire.Request) error {
 	s.folder.renameMu.Lock()
 	defer s.folder.renameMu.Unlock()
-	at, err := s.child(req.At, req.Name)
-	if err != nil {
-		return err
-	}
-	local, attr, err := s.resolve(at)
+	local, attr, err := s.resolveChild(req.At, req.Name)
 	switch {
 	case err != nil:
 		return err
@@ -182,11 +209,7 @@ func (s *session) remove(req *wire.Request) error {
 func (s *session) rename(req *wire.Request, reply *wire.Reply) error {
 	s.folder.renameMu.Lock()
 	defer s.folder.renameMu.Unlock()
-	at, err := s.child(req.At, req.Name)
-	if err != nil {
-		return err
-	}
-	from, attr, err := s.resolve(at)
+	from, attr, err := s.resolveChild(req.At, req.Name)
 	if err != nil {
 		return err
 	}
@@ -208,7 +231,8 @@ func (s *session) rename(req *wire.Request, reply *wire.Reply) error {
 	if err := s.folder.dropLink(to, func() error { return rename(s.folder.root, from, to) }); err != nil {
 		return err
 	}
-	if s.folder.moveLinks(from, to, attr); attr.Type == wire.TypeDir {
+	s.folder.moveLinks(from, to, attr)
+	if attr.Type == wire.TypeDir {
 		s.folder.referents.clear()
 	}
 	_, reply.Attributes, err = s.resolve(wire.FileRef{Path: path.Join(req.To.Path, req.NewName)})

@@ -23,8 +23,10 @@ type excludes struct {
 // Exclude hides from mounts every path that a .gitignore file with these lines would ignore, in any
 // case. It returns an error for an invalid pattern. Call it before serving the folder.
 func (f *Folder) Exclude(lines string) error {
-	f.excludeLines, lines = lines, f.withSandboxOnly(lines)
-	f.excluded = &excludes{exact: newMatcher(lines), folded: newMatcher(patternToken.ReplaceAllStringFunc(lines, foldToken))}
+	f.excludeLines = lines
+	exact := f.withSandboxOnly(lines)
+	folded := patternToken.ReplaceAllStringFunc(exact, foldToken)
+	f.excluded = &excludes{exact: newMatcher(exact), folded: newMatcher(folded)}
 	if errs := f.excluded.exact.Errors(); len(errs) > 0 {
 		return errs[0]
 	}
@@ -46,13 +48,20 @@ func foldToken(token string) string {
 	if token[0] != '[' {
 		return foldCase(token)
 	}
-	class, folded := newMatcher("x"+token), []byte{'['}
+	// The matcher tells which bytes the class has. The "x" makes each of them a part of an ordinary name.
+	class := newMatcher("x" + token)
+	isMember := func(c byte) bool { return class.MatchPath(string([]byte{'x', c}), false) }
+	folded := []byte{'['}
 	for i := 1; i <= 0xff; i++ {
-		c, upper := byte(i), byte(i)
+		c := byte(i)
+		if c == '\n' { // it would end the pattern
+			continue
+		}
+		upper := c
 		if 'a' <= c && c <= 'z' {
 			upper -= 'a' - 'A'
 		}
-		if c != '\n' && (class.MatchPath(string([]byte{'x', c}), false) || class.MatchPath(string([]byte{'x', upper}), false)) {
+		if isMember(c) || isMember(upper) {
 			folded = append(folded, '\\', c)
 		}
 	}
@@ -77,11 +86,13 @@ func (f *Folder) checkDirRename(from, to string) error {
 	if f.excluded == nil {
 		return nil
 	}
-	from, to = filepath.ToSlash(from), filepath.ToSlash(to)
-	return f.walk(from, true, func(at string, isDir bool) error {
+	from = filepath.ToSlash(from)
+	to = filepath.ToSlash(to)
+	return f.walk(from, func(at string, isDir bool) error {
 		excluded := f.isExcluded(at, isDir)
+		excludedAfterRename := f.isExcluded(to+strings.TrimPrefix(at, from), isDir)
 		switch {
-		case excluded != f.isExcluded(to+strings.TrimPrefix(at, from), isDir):
+		case excluded != excludedAfterRename:
 			return syscall.EACCES
 		case excluded && isDir:
 			return fs.SkipDir

@@ -15,7 +15,8 @@ import (
 
 // open opens an existing file. It truncates only after verifying that it opened the intended file.
 func (s *session) open(req *wire.Request, reply *wire.Reply) error {
-	if s.folder.readOnly && req.Flags&(wire.FlagWrite|wire.FlagTruncate) != 0 {
+	mayModify := req.Flags&(wire.FlagWrite|wire.FlagTruncate) != 0
+	if s.folder.readOnly && mayModify {
 		return syscall.EROFS
 	}
 	s.folder.renameMu.RLock()
@@ -27,13 +28,13 @@ func (s *session) open(req *wire.Request, reply *wire.Reply) error {
 	if attr.Type != wire.TypeRegular {
 		return syscall.EISDIR
 	}
-	if req.Flags&(wire.FlagWrite|wire.FlagTruncate) != 0 {
+	if mayModify {
 		if err := s.folder.checkModify(req.Operation, local, attr); err != nil {
 			return err
 		}
 	}
 	f, err := s.folder.root.OpenFile(local, openFlags(req.Flags)|openNonblock|openNoAtime, 0)
-	if errors.Is(err, syscall.EPERM) {
+	if errors.Is(err, syscall.EPERM) { // only the owner may use openNoAtime
 		f, err = s.folder.root.OpenFile(local, openFlags(req.Flags)|openNonblock, 0)
 	}
 	if err != nil {
@@ -70,37 +71,44 @@ func (s *session) create(req *wire.Request, reply *wire.Reply) error {
 		return err
 	}
 	return s.finishOpen(f, reply, func(wire.Attributes) error {
-		if f.Chmod(fs.FileMode(req.Mode&0o777)) == nil && isOnLocalFS(f) { // bypass the umask, as in mkdir
+		err := f.Chmod(fs.FileMode(req.Mode & 0o777)) // bypass the umask, as in mkdir
+		if err == nil && isOnLocalFS(f) {
 			reply.CanSetAttr = 1
 		}
 		return nil
 	})
 }
 
-// finishOpen runs check on a newly opened file and assigns it a handle. On error it closes the
-// file.
-func (s *session) finishOpen(f *os.File, reply *wire.Reply, check func(wire.Attributes) error) error {
-	current, err := fstat(f)
-	if err == nil && current.Type != wire.TypeRegular {
-		err = syscall.EACCES
-	}
-	if err == nil {
-		err = check(current)
-	}
-	dataAttr := reply.Attributes
-	if err == nil {
-		reply.Attributes, err = fstat(f)
-	}
+// finishOpen calls prepare for a newly opened file, and assigns it a handle. On error it closes the file.
+func (s *session) finishOpen(f *os.File, reply *wire.Reply, prepare func(wire.Attributes) error) error {
+	attr, err := prepareOpened(f, prepare)
 	if err != nil {
 		_ = f.Close()
 		return err
 	}
-	dataAttr.Atime = reply.Attributes.Atime
-	if dataAttr != reply.Attributes {
+	whenRead := reply.Attributes // set if prepare has read the content
+	whenRead.Atime = attr.Atime
+	if whenRead != attr {
 		reply.Data = nil // the file changed after the data was read
 	}
+	reply.Attributes = attr
 	reply.Handle = s.addFile(f)
 	return nil
+}
+
+// prepareOpened calls prepare if f is a regular file, and returns the attributes that f has afterwards.
+func prepareOpened(f *os.File, prepare func(wire.Attributes) error) (wire.Attributes, error) {
+	current, err := fstat(f)
+	if err != nil {
+		return wire.Attributes{}, err
+	}
+	if current.Type != wire.TypeRegular {
+		return wire.Attributes{}, syscall.EACCES
+	}
+	if err := prepare(current); err != nil {
+		return wire.Attributes{}, err
+	}
+	return fstat(f)
 }
 
 func openFlags(f wire.Flags) int {
@@ -127,16 +135,22 @@ func (s *session) readFiles(req *wire.Request, reply *wire.Reply) error {
 		return err
 	}
 	reply.Listings = make([]wire.Listing, 1)
-	for budget := uint64(wire.MaxDataSize); len(req.Names) > 0 && budget > 0; req.Names = req.Names[1:] {
-		var one wire.Reply
-		at := wire.FileRef{Path: path.Join(req.At.Path, req.Names[0])}
-		if s.newHandle(s.open, &wire.Request{At: at, Flags: wire.FlagRead, Size: min(req.Size, budget)}, &one) != nil {
+	listing := &reply.Listings[0]
+	budget := uint64(wire.MaxDataSize)
+	for _, name := range req.Names {
+		if budget == 0 {
+			break
+		}
+		at := wire.FileRef{Path: path.Join(req.At.Path, name)}
+		open := &wire.Request{At: at, Flags: wire.FlagRead, Size: min(req.Size, budget)}
+		var opened wire.Reply
+		if err := s.newHandle(s.open, open, &opened); err != nil {
 			continue // a real open of this file will report the error
 		}
-		_ = s.closeFile(one.Handle) // read-only, so no data can be lost
-		budget -= uint64(len(one.Data))
-		if len(one.Data) > 0 {
-			reply.Listings[0].Entries = append(reply.Listings[0].Entries, wire.Entry{Name: req.Names[0], Attributes: one.Attributes, Data: one.Data})
+		_ = s.closeFile(opened.Handle) // read-only, so no data can be lost
+		budget -= uint64(len(opened.Data))
+		if len(opened.Data) > 0 {
+			listing.Entries = append(listing.Entries, wire.Entry{Name: name, Attributes: opened.Attributes, Data: opened.Data})
 		}
 	}
 	return nil
@@ -156,11 +170,14 @@ func readAt(f *os.File, offset, size uint64, reply *wire.Reply) error {
 	}
 	reply.Data = data[:n]
 	after, err := fstat(f)
+	if err != nil {
+		return err
+	}
 	before.Atime = after.Atime
-	if err == nil && before == after && !isRacyTimestamp(after.Ctime) {
+	if before == after && !isRacyTimestamp(after.Ctime) {
 		reply.Attributes = after
 	}
-	return err
+	return nil
 }
 
 // isRacyTimestamp reports whether a ctime is so recent that another change could get the same one.
@@ -175,38 +192,42 @@ func isRacyTimestamp(changed int64) bool {
 
 func (s *session) write(req *wire.Request, reply *wire.Reply) error {
 	f, err := s.writableFile(req.At.Handle)
-	if err == nil {
-		err = s.folder.checkSpace(f, uint64(len(req.Data)))
-	}
 	if err != nil {
 		return err
 	}
-	err = writeData(f, req)
-	if err == nil {
-		reply.Attributes, err = fstat(f)
+	if err := s.folder.checkSpace(f, uint64(len(req.Data))); err != nil {
+		return err
+	}
+	if err := writeData(f, req); err != nil {
+		return err
+	}
+	reply.Attributes, err = fstat(f)
+	if err != nil {
+		return err
 	}
 	if !isOnLocalFS(f) {
 		reply.DeferredErrors = 1
 	}
-	if err == nil && req.Mask != 0 {
+	if req.Mask != 0 {
 		return s.setAttr(req, reply)
 	}
-	return err
+	return nil
 }
 
 func (s *session) allocate(req *wire.Request, reply *wire.Reply) error {
 	s.folder.limits.allocating.Lock()
 	defer s.folder.limits.allocating.Unlock()
 	f, err := s.writableFile(req.At.Handle)
-	if err == nil {
-		err = s.folder.checkSpace(f, req.Size)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = allocate(f, int64(req.Offset), int64(req.Size))
+	if err := s.folder.checkSpace(f, req.Size); err != nil {
+		return err
 	}
-	if err == nil {
-		reply.Attributes, err = fstat(f)
+	if err := allocate(f, int64(req.Offset), int64(req.Size)); err != nil {
+		return err
 	}
+	reply.Attributes, err = fstat(f)
 	return err
 }
 
@@ -242,7 +263,7 @@ func (s *session) flush(req *wire.Request) error {
 // setAttr changes attributes. It uses the descriptor if the file is open, because the file may have
 // been unlinked.
 func (s *session) setAttr(req *wire.Request, reply *wire.Reply) error {
-	f, _ := s.file(req.At.Handle)
+	f, _ := s.file(req.At.Handle) // nil if the request has no usable handle
 	lock := s.folder.renameMu.RLocker()
 	if f == nil && req.Mask&wire.AttrMode != 0 {
 		lock = &s.folder.renameMu // a directory must not become unreadable during another request's checks
@@ -253,22 +274,7 @@ func (s *session) setAttr(req *wire.Request, reply *wire.Reply) error {
 	if err != nil {
 		return err
 	}
-	if attr.Type == wire.TypeSymlink && req.Mask&(wire.AttrSize|wire.AttrMode) != 0 {
-		return syscall.ENOTSUP
-	}
-	if req.Mask&wire.AttrSize != 0 {
-		err = s.truncate(f, local, attr, int64(req.Size))
-	}
-	if req.Mask&wire.AttrMode != 0 && err == nil {
-		err = s.chmod(f, local, attr, req.Mode)
-	}
-	if req.Mask&(wire.AttrMtime|wire.AttrAtime) != 0 && err == nil {
-		if local == "" {
-			return syscall.ESTALE // unlinked but still open; setting times needs a path
-		}
-		err = setTimes(s.folder.root, local, req)
-	}
-	if err != nil {
+	if err := s.applyAttrs(req, f, local, attr); err != nil {
 		return err
 	}
 	if f != nil {
@@ -279,11 +285,37 @@ func (s *session) setAttr(req *wire.Request, reply *wire.Reply) error {
 	return err
 }
 
+// applyAttrs makes the changes that req.Mask selects. It needs the open file f, its path local, or both.
+func (s *session) applyAttrs(req *wire.Request, f *os.File, local string, attr wire.Attributes) error {
+	if attr.Type == wire.TypeSymlink && req.Mask&(wire.AttrSize|wire.AttrMode) != 0 {
+		return syscall.ENOTSUP
+	}
+	if req.Mask&wire.AttrSize != 0 {
+		if err := s.truncate(f, local, attr, int64(req.Size)); err != nil {
+			return err
+		}
+	}
+	if req.Mask&wire.AttrMode != 0 {
+		if err := s.chmod(f, local, attr, req.Mode); err != nil {
+			return err
+		}
+	}
+	if req.Mask&(wire.AttrMtime|wire.AttrAtime) == 0 {
+		return nil
+	}
+	if local == "" {
+		return syscall.ESTALE // unlinked but still open; setting times needs a path
+	}
+	return setTimes(s.folder.root, local, req)
+}
+
 func (s *session) truncate(f *os.File, local string, attr wire.Attributes, size int64) error {
 	if f != nil {
-		if err := f.Truncate(size); err == nil || local == "" {
+		err := f.Truncate(size)
+		if err == nil || local == "" {
 			return err
-		} // the descriptor may be read-only, for which each system has its own error
+		}
+		// The descriptor may be read-only, for which each system has its own error. Try the path.
 	}
 	if attr.Type != wire.TypeRegular {
 		return syscall.EISDIR
@@ -292,14 +324,20 @@ func (s *session) truncate(f *os.File, local string, attr wire.Attributes, size 
 	if err != nil {
 		return err
 	}
-	current, err := fstat(f)
-	if err == nil && current.ID != attr.ID {
-		err = syscall.ESTALE
-	}
-	if err == nil {
-		err = f.Truncate(size)
-	}
+	err = truncateIfSame(f, attr.ID, size)
 	return errors.Join(err, f.Close())
+}
+
+// truncateIfSame truncates a newly opened file. It returns ESTALE if that is not the file with this ID.
+func truncateIfSame(f *os.File, id wire.FileID, size int64) error {
+	current, err := fstat(f)
+	if err != nil {
+		return err
+	}
+	if current.ID != id {
+		return syscall.ESTALE
+	}
+	return f.Truncate(size)
 }
 
 // chmod sets the permissions. A mount must not create setuid or setgid programs on this computer,
@@ -315,7 +353,8 @@ func (s *session) chmod(f *os.File, local string, attr wire.Attributes, mode uin
 			to |= flag
 		}
 	}
-	if f != nil && (runtime.GOOS != "windows" || local == "") { // there, the handle would need write access
+	prefersPath := runtime.GOOS == "windows" && local != "" // there, the handle would need write access
+	if f != nil && !prefersPath {
 		return f.Chmod(to)
 	}
 	return s.folder.root.Chmod(local, to)

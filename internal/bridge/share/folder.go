@@ -91,10 +91,13 @@ func (f *Folder) recordActivity(req *wire.Request, reply *wire.Reply) {
 	f.activity.Requests++
 	f.activity.Read += uint64(len(reply.Data))
 	f.activity.Written += uint64(len(req.Data))
-	if reply.Error == 0 && req.Operation == wire.OpAllocate {
-		f.activity.Written += req.Size
+	if reply.Error != 0 {
+		return
 	}
-	if reply.Error == 0 && (req.Operation == wire.OpOpen || req.Operation == wire.OpCreate) {
+	switch req.Operation {
+	case wire.OpAllocate:
+		f.activity.Written += req.Size
+	case wire.OpOpen, wire.OpCreate:
 		f.activity.LastOpened = path.Join(req.At.Path, req.Name)
 	}
 }
@@ -108,7 +111,14 @@ func New(dir string, readOnly bool) (*Folder, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Folder{StallTimeout: DefaultStallTimeout, root: root, readOnly: readOnly, limits: newLimits(), links: newLinkTable(), sessions: map[string]*session{}}, nil
+	return &Folder{
+		StallTimeout: DefaultStallTimeout,
+		root:         root,
+		readOnly:     readOnly,
+		limits:       newLimits(),
+		links:        newLinkTable(),
+		sessions:     map[string]*session{},
+	}, nil
 }
 
 // Close ends all sessions, waits for their requests to finish, and closes the directory. Calls in
@@ -138,8 +148,9 @@ func (s *session) dispatch(req *wire.Request, reply *wire.Reply) error {
 		if s.folder.readOnly {
 			reply.ReadOnly = 1
 		}
-		reply.Handle, reply.StallMillis = s.id, uint64(s.folder.StallTimeout.Milliseconds())
-		return s.stat(&wire.Request{}, reply) // the root; req.At has the session
+		reply.Handle = s.id
+		reply.StallMillis = uint64(s.folder.StallTimeout.Milliseconds())
+		return s.stat(&wire.Request{}, reply) // an empty request is for the root; req.At names a session
 	case wire.OpNoop:
 		return nil
 	case wire.OpRead:

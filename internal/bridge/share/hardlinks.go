@@ -33,7 +33,8 @@ type linkTable struct {
 	// escaped has the files that lost a name while they had foreign links. Their last link may be
 	// outside the folder, while a mount still has them open.
 	escaped map[wire.FileID]bool
-	// staging has the files of Folder.isOwn by folded path, until they lose it: IDs can be reused.
+	// staging has the staging files that mounts have created, by folded path; see Folder.isOwn. An entry is
+	// removed when its file loses that path, because IDs can be reused.
 	staging map[string]wire.FileID
 }
 
@@ -43,12 +44,32 @@ func newLinkTable() *linkTable {
 
 // set replaces the paths of a file. The caller holds mu.
 func (t *linkTable) set(id wire.FileID, paths []string) {
-	size := func(paths []string) int { return len(strings.Join(paths, "")) + len(paths)*linkOverhead }
-	t.bytes -= size(t.own[id])
+	t.bytes -= pathsSize(t.own[id])
 	delete(t.own, id)
-	if len(paths) > 0 && len(paths) <= maxLinksPerFile && t.bytes+size(paths) <= maxLinkTableBytes {
-		t.own[id], t.bytes = paths, t.bytes+size(paths)
+	size := pathsSize(paths)
+	fits := len(paths) <= maxLinksPerFile && t.bytes+size <= maxLinkTableBytes
+	if len(paths) > 0 && fits {
+		t.own[id] = paths
+		t.bytes += size
 	}
+}
+
+// pathsSize returns the bytes that paths count toward maxLinkTableBytes.
+func pathsSize(paths []string) (size int) {
+	for _, local := range paths {
+		size += len(local) + linkOverhead
+	}
+	return size
+}
+
+// addStaging records that a mount has created a staging file.
+func (t *linkTable) addStaging(local string, id wire.FileID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.staging) >= maxStagingFiles {
+		clear(t.staging)
+	}
+	t.staging[foldCase(local)] = id
 }
 
 // knownLinks returns the distinct paths that lead to a file now, among its recorded ones and one more.
@@ -56,8 +77,14 @@ func (t *linkTable) set(id wire.FileID, paths []string) {
 func (f *Folder) knownLinks(id wire.FileID, another string) (paths []string) {
 	seen := map[string]bool{}
 	for _, local := range append([]string{another}, f.links.own[id]...) {
-		if attr, err := lstat(f.root, local); err == nil && attr.ID == id && !seen[foldCase(local)] && f.isCanonical(local) {
-			paths, seen[foldCase(local)] = append(paths, local), true
+		attr, err := lstat(f.root, local)
+		if err != nil || attr.ID != id {
+			continue
+		}
+		folded := foldCase(local)
+		if !seen[folded] && f.isCanonical(local) {
+			seen[folded] = true
+			paths = append(paths, local)
 		}
 	}
 	return paths
@@ -66,7 +93,13 @@ func (f *Folder) knownLinks(id wire.FileID, another string) (paths []string) {
 // isPrivate reports whether all links of the file at a path are known to be in the folder. The caller
 // holds links.mu.
 func (f *Folder) isPrivate(local string, attr wire.Attributes) bool {
-	return attr.Type == wire.TypeDir || attr.Links <= 1 || uint64(len(f.knownLinks(attr.ID, local))) == attr.Links
+	return attr.Type == wire.TypeDir || attr.Links <= 1 || f.knowsAllLinks(local, attr)
+}
+
+// knowsAllLinks reports whether local and the recorded paths account for every link of a file. The caller
+// holds links.mu.
+func (f *Folder) knowsAllLinks(local string, attr wire.Attributes) bool {
+	return uint64(len(f.knownLinks(attr.ID, local))) == attr.Links
 }
 
 func (f *Folder) refuseLinked(local string) error {
@@ -93,29 +126,42 @@ func (f *Folder) checkOpenFile(file *os.File) error {
 	if err != nil {
 		local, attr, err = f.checkOpenLinks(file) // the user may have renamed it during the check
 	}
-	switch {
-	case errors.Is(err, errForeignLinks):
+	if errors.Is(err, errForeignLinks) {
 		return f.refuseLinked(file.Name())
-	case err != nil, attr.Links == 0, local == ".", filepath.Join(f.root.Name(), local) == filepath.Clean(file.Name()):
+	}
+	if err != nil {
 		return err
+	}
+	hasNoKnownPath := attr.Links == 0 || local == "."
+	wasCheckedAtOpen := filepath.Join(f.root.Name(), local) == filepath.Clean(file.Name())
+	if hasNoKnownPath || wasCheckedAtOpen {
+		return nil
 	}
 	return f.checkProtected(wire.OpWrite, local, attr.Type)
 }
 
 var errForeignLinks = errors.New("the file may have links outside the folder")
 
-// checkOpenLinks returns the last path of an open file, or "." if that is unknown.
+// checkOpenLinks returns errForeignLinks if an open file may have a link outside the folder. It also returns
+// the file's last path, or "." if that is unknown.
 func (f *Folder) checkOpenLinks(file *os.File) (string, wire.Attributes, error) {
 	f.links.mu.Lock()
 	defer f.links.mu.Unlock()
 	local, _ := pathOf(f.root, file)
 	attr, err := fstat(file)
-	switch {
-	case err != nil, attr.Links == 0:
-	case f.links.escaped[attr.ID], (attr.Links > 1 || local != ".") && uint64(len(f.knownLinks(attr.ID, local))) != attr.Links:
-		err = errForeignLinks
+	if err != nil || attr.Links == 0 {
+		return local, attr, err
 	}
-	return local, attr, err
+	if f.links.escaped[attr.ID] {
+		return local, attr, errForeignLinks
+	}
+	if attr.Links == 1 && local == "." {
+		return local, attr, nil // this system cannot tell where the only link is
+	}
+	if !f.knowsAllLinks(local, attr) {
+		return local, attr, errForeignLinks
+	}
+	return local, attr, nil
 }
 
 // writableFile returns an open file whose content may be changed.
@@ -132,7 +178,8 @@ func (s *session) writableFile(handle uint64) (*os.File, error) {
 // isFreshening reports whether a request only marks a Git object as recently used. Git does so
 // instead of writing an object that exists, and a local clone links its objects.
 func isFreshening(local string, req *wire.Request) bool {
-	return req.Mask&^wire.AttrAtime == wire.AttrMtime && req.Mtime == wire.TimeNow && strings.Contains("/"+filepath.ToSlash(local), "/.git/objects/")
+	setsOnlyMtimeToNow := req.Mask&^wire.AttrAtime == wire.AttrMtime && req.Mtime == wire.TimeNow
+	return setsOnlyMtimeToNow && strings.Contains("/"+filepath.ToSlash(local), "/.git/objects/")
 }
 
 // addLink creates a hard link to the file with these attributes.
@@ -140,11 +187,13 @@ func (f *Folder) addLink(from, to string, attr wire.Attributes) error {
 	f.links.mu.Lock()
 	defer f.links.mu.Unlock()
 	known := f.knownLinks(attr.ID, from)
-	err := f.root.Link(from, to)
-	if err == nil && uint64(len(known)) == attr.Links {
+	if err := f.root.Link(from, to); err != nil {
+		return err
+	}
+	if uint64(len(known)) == attr.Links { // a file with foreign links is not recorded
 		f.links.set(attr.ID, append(known, to))
 	}
-	return err
+	return nil
 }
 
 // moveLinks updates the recorded paths after a rename of the file with these attributes.
@@ -178,8 +227,11 @@ func (f *Folder) dropLink(local string, drop func() error) error {
 	defer f.links.mu.Unlock()
 	attr, statErr := lstat(f.root, local)
 	wasPrivate := statErr != nil || f.isPrivate(local, attr)
-	if err := drop(); err != nil || statErr != nil || attr.Type == wire.TypeDir {
+	if err := drop(); err != nil {
 		return err
+	}
+	if statErr != nil || attr.Type == wire.TypeDir {
+		return nil // no file has lost a link
 	}
 	delete(f.links.staging, foldCase(local))
 	if attr.Links > 1 {
@@ -188,7 +240,9 @@ func (f *Folder) dropLink(local string, drop func() error) error {
 		}
 	}
 	f.links.set(attr.ID, f.knownLinks(attr.ID, "."))
-	if delete(f.links.escaped, attr.ID); !wasPrivate {
+	if wasPrivate {
+		delete(f.links.escaped, attr.ID)
+	} else {
 		f.links.escaped[attr.ID] = true
 	}
 	return nil

@@ -63,7 +63,9 @@ type limits struct {
 
 func newLimits() *limits {
 	return &limits{
-		requests: semaphore.NewWeighted(maxRequestBytes), replies: semaphore.NewWeighted(maxReplyBytes), listing: semaphore.NewWeighted(1),
+		requests:      semaphore.NewWeighted(maxRequestBytes),
+		replies:       semaphore.NewWeighted(maxReplyBytes),
+		listing:       semaphore.NewWeighted(1),
 		openFiles:     semaphore.NewWeighted(min(maxOpenFiles, descriptorLimit()/4)),
 		watches:       semaphore.NewWeighted(min(maxWatches, descriptorLimit()/4)),
 		polledEntries: semaphore.NewWeighted(maxPolledEntries),
@@ -73,7 +75,8 @@ func newLimits() *limits {
 // reserveReply blocks until there is memory for the reply to a request. An open does not wait, but is
 // changed to return no content.
 func (l *limits) reserveReply(ctx context.Context, req *wire.Request) (release func(), err error) {
-	pool, size := l.replies, int64(min(req.Size, wire.MaxDataSize))
+	pool := l.replies
+	size := int64(min(req.Size, wire.MaxDataSize))
 	switch req.Operation {
 	case wire.OpRead:
 		err = pool.Acquire(ctx, size)
@@ -108,28 +111,50 @@ func (f *Folder) checkSpace(file *os.File, size uint64) error {
 	if err != nil {
 		return err
 	}
-	if attr.Links == 0 && size > maxUnlinkedBytes-min(attr.Blocks*512, maxUnlinkedBytes) {
+	unlinkedRoom := maxUnlinkedBytes - min(attr.Blocks*512, maxUnlinkedBytes)
+	if attr.Links == 0 && size > unlinkedRoom {
 		f.report("refused to grow a deleted file beyond %d MiB", maxUnlinkedBytes>>20)
 		return syscall.ENOSPC
 	}
-	return f.checkReserve(file, size)
-}
-
-// checkReserve returns ENOSPC if size more bytes in a file would use reserved space. A nil file is a
-// new directory entry, which also needs an inode.
-func (f *Folder) checkReserve(file *os.File, size uint64) error {
-	var disk wire.Reply // some filesystems report no totals
-	if f.statFS(file, &disk) == nil && (disk.Blocks > 0 && size > disk.BlocksFree*wire.BlockSize || file == nil && disk.Files > 0 && disk.FilesFree == 0) {
-		f.report("refused a write that would leave the disk nearly full; free some space")
-		return syscall.ENOSPC
+	var disk wire.Reply
+	if err := f.statFS(file, &disk); err != nil {
+		return nil // without the numbers, only the filesystem can refuse
+	}
+	if lacksBytes(&disk, size) {
+		return f.refuseNearlyFull()
 	}
 	return nil
+}
+
+// checkSpaceForEntry returns ENOSPC if a new directory entry would use reserved space or a reserved inode.
+func (f *Folder) checkSpaceForEntry() error {
+	var disk wire.Reply
+	if err := f.statFS(nil, &disk); err != nil {
+		return nil // as in checkSpace
+	}
+	lacksInodes := disk.Files > 0 && disk.FilesFree == 0
+	if lacksBytes(&disk, 1) || lacksInodes {
+		return f.refuseNearlyFull()
+	}
+	return nil
+}
+
+// lacksBytes reports whether less than size bytes are free. Some filesystems report no totals, and lack nothing.
+func lacksBytes(disk *wire.Reply, size uint64) bool {
+	return disk.Blocks > 0 && size > disk.BlocksFree*wire.BlockSize
+}
+
+func (f *Folder) refuseNearlyFull() error {
+	f.report("refused a write that would leave the disk nearly full; free some space")
+	return syscall.ENOSPC
 }
 
 // limitUnlinkedLoop closes deleted files that exceed maxUnlinkedBytes, every second until ctx is
 // canceled. Checking at unlink would miss the files that the user deletes to make room.
 func (f *Folder) limitUnlinkedLoop(ctx context.Context) {
-	for tick := time.NewTicker(time.Second); ; {
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for {
 		select {
 		case <-tick.C:
 			f.limitUnlinked()
@@ -143,20 +168,25 @@ func (f *Folder) limitUnlinked() {
 	f.mu.Lock()
 	sessions := maps.Clone(f.sessions)
 	f.mu.Unlock()
-	kept, left := map[wire.FileID]bool{}, uint64(maxUnlinkedBytes)
+	kept := map[wire.FileID]bool{} // a file counts once, however often it is open
+	left := uint64(maxUnlinkedBytes)
 	for _, s := range sessions {
 		for handle, file := range s.openFiles() {
 			if file == nil {
 				continue
 			}
-			switch attr, err := fstat(file); {
-			case err != nil || attr.Links > 0 || kept[attr.ID]:
-			case attr.Blocks*512 <= left:
-				kept[attr.ID], left = true, left-attr.Blocks*512
-			default:
-				s.revokeFile(handle)
-				f.report("closed the deleted file %.200q, with which the sandbox occupied %d MiB", file.Name(), attr.Blocks*512>>20)
+			attr, err := fstat(file)
+			if err != nil || attr.Links > 0 || kept[attr.ID] {
+				continue
 			}
+			size := attr.Blocks * 512
+			if size <= left {
+				kept[attr.ID] = true
+				left -= size
+				continue
+			}
+			s.revokeFile(handle)
+			f.report("closed the deleted file %.200q, with which the sandbox occupied %d MiB", file.Name(), size>>20)
 		}
 	}
 }

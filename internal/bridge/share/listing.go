@@ -62,7 +62,8 @@ func (s *session) listTree(at wire.FileRef, limit, budget int) ([]wire.Listing, 
 		return nil, err
 	}
 	all := []wire.Listing{first}
-	for paths, i := []string{local}, 0; i < len(paths) && budget > 0; i++ {
+	paths := []string{local} // of the directories in all
+	for i := 0; i < len(paths) && budget > 0; i++ {
 		for _, e := range all[i].Entries {
 			if e.Attributes.Type != wire.TypeDir || skipPrefetch(paths[i], e.Name) || budget <= 0 {
 				continue
@@ -73,7 +74,8 @@ func (s *session) listTree(at wire.FileRef, limit, budget int) ([]wire.Listing, 
 				continue // the mount lists it separately if needed
 			}
 			budget -= len(sub.Entries) + 1
-			all, paths = append(all, sub), append(paths, at)
+			all = append(all, sub)
+			paths = append(paths, at)
 		}
 	}
 	return all, nil
@@ -82,7 +84,8 @@ func (s *session) listTree(at wire.FileRef, limit, budget int) ([]wire.Listing, 
 // skipPrefetch reports whether a directory typically holds many files that a walk of its parent
 // does not read.
 func skipPrefetch(in, name string) bool {
-	return name == "node_modules" || name == "objects" && path.Base(filepath.ToSlash(in)) == ".git"
+	isGitObjects := name == "objects" && path.Base(filepath.ToSlash(in)) == ".git"
+	return name == "node_modules" || isGitObjects
 }
 
 // listAndWatch lists one directory of up to limit entries, and watches it in the best available way.
@@ -93,43 +96,54 @@ func (s *session) listAndWatch(local string, limit int) (wire.Listing, error) {
 		return wire.Listing{}, err
 	}
 	defer dir.Close()
-	w := &watchedDir{id: attr.ID, root: root}
-	isWatched, isKept := false, false
+	watched := &watchedDir{id: attr.ID, root: root}
+	var isWatched bool // by this call or an earlier one
+	var isKept bool    // by this call, so the watcher now owns watched
 	if s.watcher != nil {
-		isKept, err = s.watcher.add(dir, w)
+		isKept, err = s.watcher.add(dir, watched)
 		isWatched = err == nil
 	}
 	if !isKept {
-		defer w.close()
+		defer watched.close()
 	}
-	l := wire.Listing{Dir: attr}
-	l.Entries, err = s.readEntries(local, root, dir, limit)
+	listing := wire.Listing{Dir: attr}
+	listing.Entries, err = s.readEntries(local, root, dir, limit)
 	if err == nil && isWatched {
-		l.Dir, err = fstat(dir) // it may have changed before the watch was added
+		listing.Dir, err = fstat(dir) // it may have changed before the watch was added
 	}
-	switch {
-	case err != nil || len(l.Entries) > maxWatchedEntries:
+	if err != nil || len(listing.Entries) > maxWatchedEntries {
 		if isKept {
-			s.watcher.remove(w)
+			s.watcher.remove(watched)
 		}
-	case isWatched:
-		l.Watch = wire.Notified
-	case s.poller.add(filepath.ToSlash(local), &l, s.folder.limits.polledEntries):
-		l.Watch = wire.Polled
+		return listing, err
 	}
-	return l, err
+	if isWatched {
+		listing.Watch = wire.Notified
+		return listing, nil
+	}
+	isPolled := s.poller.add(filepath.ToSlash(local), &listing, s.folder.limits.polledEntries)
+	if isPolled {
+		listing.Watch = wire.Polled
+	}
+	return listing, nil
 }
 
 // openDir opens a directory twice: as a root for its entries, and for reading. The caller closes both.
 func (s *session) openDir(local string) (root *os.Root, dir *os.File, attr wire.Attributes, err error) {
-	if root, err = s.folder.root.OpenRoot(local); err != nil {
+	root, err = s.folder.root.OpenRoot(local)
+	if err != nil {
 		return nil, nil, attr, err
 	}
-	if dir, err = root.Open("."); err != nil {
-		return nil, nil, attr, errors.Join(err, root.Close())
+	dir, err = root.Open(".")
+	if err != nil {
+		root.Close()
+		return nil, nil, attr, err
 	}
-	if attr, err = fstat(dir); err != nil {
-		return nil, nil, attr, errors.Join(err, dir.Close(), root.Close())
+	attr, err = fstat(dir)
+	if err != nil {
+		dir.Close()
+		root.Close()
+		return nil, nil, attr, err
 	}
 	return root, dir, attr, nil
 }
@@ -141,7 +155,9 @@ func readNames(dir *os.File, limit int) (all []string, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if all, size = append(all, name), size+len(name); len(all) > limit || size > maxDirNameBytes {
+		all = append(all, name)
+		size += len(name)
+		if len(all) > limit || size > maxDirNameBytes {
 			return nil, errTooManyEntries
 		}
 	}
@@ -155,12 +171,16 @@ func (s *session) readEntries(local string, root *os.Root, dir *os.File, limit i
 	}
 	all := make([]wire.Entry, 0, len(names))
 	for _, name := range names {
-		if s.folder.isExcluded(filepath.Join(local, name), false) {
+		at := filepath.Join(local, name)
+		if s.folder.isExcluded(at, false) {
 			continue // skip without a stat: it may be an unresponsive mount point
 		}
 		attr, err := lstatAt(root, dir, name)
-		if err != nil || attr.Type == 0 || s.folder.isExcluded(filepath.Join(local, name), attr.Type == wire.TypeDir) {
-			continue // an error means that it was just deleted
+		if err != nil {
+			continue // it was just deleted
+		}
+		if attr.Type == 0 || s.folder.isExcluded(at, attr.Type == wire.TypeDir) {
+			continue
 		}
 		all = append(all, wire.Entry{Name: name, Attributes: attr})
 	}
@@ -179,35 +199,41 @@ func (s *session) notifyLoop() {
 		if err != nil {
 			notification.Overflow = 1
 		}
-		for f, names := range changes {
-			at, isShared := s.locate(f)
-			if !isShared && !f.removed {
-				s.watcher.remove(f)
-				continue
-			}
-			delete(names, "")
-			names["."] = true // the directory's own timestamps may have changed too
-			for name := range names {
-				name, wasDir := strings.CutSuffix(name, "/")
-				if name != "." && s.folder.isExcluded(path.Join(at, name), wasDir) {
-					continue
-				}
-				event, err := f.event(name)
-				if err != nil {
-					notification.Overflow = 1
-				}
-				if s.folder.isExcluded(path.Join(at, name), event.Attributes.Type == wire.TypeDir) {
-					event.Attributes = wire.Attributes{} // replaced by an excluded file: report it as removed
-				}
-				notification.Events = append(notification.Events, event)
-			}
-			if f.removed {
-				f.close()
-			}
+		for dir, names := range changes {
+			s.addEvents(&notification, dir, names)
 		}
 		notification.Interval.End = s.folder.tick()
 		s.notify(&notification)
-		<-time.After(notifyInterval)
+		time.Sleep(notifyInterval)
+	}
+}
+
+// addEvents adds the current state of a directory and of its changed names to a notification. It stops watching
+// a directory that is no longer shared. Names of subdirectories end in "/".
+func (s *session) addEvents(notification *wire.Notification, dir *watchedDir, names map[string]bool) {
+	at, isShared := s.locate(dir)
+	if !isShared && !dir.removed {
+		s.watcher.remove(dir)
+		return
+	}
+	delete(names, "") // inotify's name for the directory itself
+	names["."] = true // its timestamps may have changed even without such an event
+	for name := range names {
+		name, wasDir := strings.CutSuffix(name, "/")
+		if name != "." && s.folder.isExcluded(path.Join(at, name), wasDir) {
+			continue
+		}
+		event, err := dir.event(name)
+		if err != nil {
+			notification.Overflow = 1
+		}
+		if s.folder.isExcluded(path.Join(at, name), event.Attributes.Type == wire.TypeDir) {
+			event.Attributes = wire.Attributes{} // replaced by an excluded file: report it as removed
+		}
+		notification.Events = append(notification.Events, event)
+	}
+	if dir.removed {
+		dir.close()
 	}
 }
 
@@ -228,19 +254,20 @@ func (s *session) locate(w *watchedDir) (at string, isShared bool) {
 
 // event returns the current state of an entry, or of the directory itself for ".".
 func (w *watchedDir) event(name string) (wire.Event, error) {
-	n := wire.Event{Dir: w.id, Name: name}
+	event := wire.Event{Dir: w.id}
 	if w.removed {
-		return wire.Event{Dir: w.id}, nil
+		return event, nil
+	}
+	if name != "." {
+		event.Name = name
 	}
 	attr, err := lstat(w.root, name)
-	if err == nil {
-		n.Attributes = attr
-	}
-	if name == "." {
-		n.Name = ""
-	}
 	if errors.Is(err, fs.ErrNotExist) {
-		err = nil
+		return event, nil
 	}
-	return n, err
+	if err != nil {
+		return event, err
+	}
+	event.Attributes = attr
+	return event, nil
 }

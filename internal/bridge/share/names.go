@@ -30,13 +30,19 @@ func foldCase(name string) string {
 		}
 		return r
 	}, name)
-	return norm.NFC.String(strings.ToLower(strings.ToUpper(cases.Fold().String(norm.NFD.String(name)))))
+	name = norm.NFD.String(name)
+	name = cases.Fold().String(name)
+	name = strings.ToLower(strings.ToUpper(name)) // for filesystems that compare names in upper case
+	return norm.NFC.String(name)
 }
 
 // mayBeAlias reports whether FAT, NTFS or SMB may resolve a name to an entry that [foldCase] does
 // not map it to: as an 8.3 name, without trailing dots and spaces, or as a stream.
 func mayBeAlias(name string) bool {
-	return strings.Contains(strings.TrimRight(name, "~"), "~") || strings.TrimRight(name, ". ") != name || strings.Contains(name, ":$")
+	mayBeShortName := strings.Contains(strings.TrimRight(name, "~"), "~")
+	hasIgnoredSuffix := strings.TrimRight(name, ". ") != name
+	mayBeStream := strings.Contains(name, ":$")
+	return mayBeShortName || hasIgnoredSuffix || mayBeStream
 }
 
 // isCanonical reports whether a path traverses only directories, and no alias of a name. Any other
@@ -44,11 +50,12 @@ func mayBeAlias(name string) bool {
 // a name that may be an alias costs a read of its directory.
 func (f *Folder) isCanonical(local string) bool {
 	for local != "." {
-		parent, name := filepath.Dir(local), filepath.Base(local)
+		parent := filepath.Dir(local)
+		name := filepath.Base(local)
 		if attr, err := lstat(f.root, parent); err != nil || attr.Type != wire.TypeDir {
 			return false
 		}
-		if mayBeAlias(name) && f.mayExist(local) && !f.hasEntry(parent, func(other string) bool { return other == name }) {
+		if mayBeAlias(name) && f.mayExist(local) && !f.isListed(parent, name) {
 			return false
 		}
 		local = parent
@@ -62,19 +69,38 @@ func (f *Folder) mayExist(local string) bool {
 	return !os.IsNotExist(err)
 }
 
-// hasEntry reports whether a directory lists a name that matches. It returns false after an error.
-func (f *Folder) hasEntry(local string, matches func(name string) bool) bool {
-	dir, err := f.root.Open(local)
-	if err != nil {
-		return false
-	}
-	defer dir.Close()
-	for name, err := range dirNames(dir) {
-		if err == nil && matches(name) {
+// isListed reports whether a directory lists exactly this name. It returns false after an error.
+func (f *Folder) isListed(dir, name string) bool {
+	for other := range f.namesIn(dir) {
+		if other == name {
 			return true
 		}
 	}
 	return false
+}
+
+// hasEntries reports whether a directory is known not to be empty.
+func (f *Folder) hasEntries(dir string) bool {
+	for range f.namesIn(dir) {
+		return true
+	}
+	return false
+}
+
+// namesIn iterates over the names in a directory of the folder. An error ends the iteration.
+func (f *Folder) namesIn(local string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		dir, err := f.root.Open(local)
+		if err != nil {
+			return
+		}
+		defer dir.Close()
+		for name, err := range dirNames(dir) {
+			if err != nil || !yield(name) {
+				return
+			}
+		}
+	}
 }
 
 // dirNames iterates over the names in a directory, in constant memory: a mount can make it huge.
@@ -87,8 +113,11 @@ func dirNames(dir *os.File) iter.Seq2[string, error] {
 					return
 				}
 			}
+			if errors.Is(err, io.EOF) {
+				return
+			}
 			if err != nil {
-				_ = errors.Is(err, io.EOF) || yield("", err)
+				yield("", err)
 				return
 			}
 		}
@@ -96,12 +125,13 @@ func dirNames(dir *os.File) iter.Seq2[string, error] {
 }
 
 // walk calls visit for a directory and everything below it, in constant memory for each level. Paths
-// are slash-separated. visit may return [fs.SkipDir].
-func (f *Folder) walk(at string, isDir bool, visit func(at string, isDir bool) error) error {
-	if err := visit(at, isDir); err != nil || !isDir {
-		if errors.Is(err, fs.SkipDir) {
-			return nil
-		}
+// are slash-separated. For a directory, visit may return [fs.SkipDir].
+func (f *Folder) walk(at string, visit func(at string, isDir bool) error) error {
+	err := visit(at, true)
+	if errors.Is(err, fs.SkipDir) {
+		return nil
+	}
+	if err != nil {
 		return err
 	}
 	if strings.Count(at, "/") > maxDepth {
@@ -121,7 +151,13 @@ func (f *Folder) walk(at string, isDir bool, visit func(at string, isDir bool) e
 			return err
 		}
 		for _, e := range entries {
-			if err := f.walk(at+"/"+e.Name(), e.IsDir(), visit); err != nil {
+			below := at + "/" + e.Name()
+			if e.IsDir() {
+				err = f.walk(below, visit)
+			} else {
+				err = visit(below, false)
+			}
+			if err != nil {
 				return err
 			}
 		}

@@ -34,17 +34,17 @@ type polledDir struct {
 	path    string // slash-separated; "" for the folder itself
 	expires time.Time
 	charged int64 // of limits.polledEntries
-	last    snapshot
+	last    fingerprint
 }
 
-// snapshot has the hashes of a listing that the mount has been sent. A hash of 0 never matches: that
+// fingerprint has the hashes of a listing that the mount has been sent. A hash of 0 never matches: that
 // file could still change without getting a new timestamp.
-type snapshot struct {
+type fingerprint struct {
 	dir     uint64   // of the directory's attributes and the names in it
 	entries []uint64 // of each entry's attributes
 }
 
-func (p *poller) snapshot(l *wire.Listing) snapshot {
+func (p *poller) fingerprint(listing *wire.Listing) fingerprint {
 	hash := func(attr wire.Attributes) uint64 {
 		if isRacyTimestamp(attr.Ctime) {
 			return 0
@@ -52,11 +52,11 @@ func (p *poller) snapshot(l *wire.Listing) snapshot {
 		attr.Atime = 0
 		return maphash.Comparable(p.seed, attr)
 	}
-	s := snapshot{dir: hash(l.Dir), entries: make([]uint64, len(l.Entries))}
-	for i := range l.Entries {
-		s.entries[i] = hash(l.Entries[i].Attributes)
+	s := fingerprint{dir: hash(listing.Dir), entries: make([]uint64, len(listing.Entries))}
+	for i := range listing.Entries {
+		s.entries[i] = hash(listing.Entries[i].Attributes)
 		if s.dir != 0 {
-			s.dir = s.dir*31 + maphash.String(p.seed, l.Entries[i].Name)
+			s.dir = s.dir*31 + maphash.String(p.seed, listing.Entries[i].Name)
 		}
 	}
 	return s
@@ -64,29 +64,31 @@ func (p *poller) snapshot(l *wire.Listing) snapshot {
 
 // add starts scanning a directory that was just listed, or renews its lease. It returns false if the
 // quota does not allow that.
-func (p *poller) add(at string, l *wire.Listing, quota *semaphore.Weighted) bool {
+func (p *poller) add(at string, listing *wire.Listing, quota *semaphore.Weighted) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.dirs == nil {
-		p.dirs, p.seed = map[wire.FileID]*polledDir{}, maphash.MakeSeed()
+		p.dirs = map[wire.FileID]*polledDir{}
+		p.seed = maphash.MakeSeed()
 	}
-	d := p.dirs[l.Dir.ID]
-	if d == nil {
-		d = &polledDir{charged: scanCost(l), last: p.snapshot(l)}
-		if !quota.TryAcquire(d.charged) {
+	polled := p.dirs[listing.Dir.ID]
+	if polled == nil {
+		polled = &polledDir{charged: scanCost(listing), last: p.fingerprint(listing)}
+		if !quota.TryAcquire(polled.charged) {
 			return false
 		}
-		p.dirs[l.Dir.ID] = d
+		p.dirs[listing.Dir.ID] = polled
 	}
 	if at == "." {
 		at = ""
 	}
-	d.path, d.expires = at, time.Now().Add(pollLease)
+	polled.path = at
+	polled.expires = time.Now().Add(pollLease)
 	return true
 }
 
 // scanCost is the number of entries, and a few more for opening the directory.
-func scanCost(l *wire.Listing) int64 { return int64(len(l.Entries)) + 3 }
+func scanCost(listing *wire.Listing) int64 { return int64(len(listing.Entries)) + 3 }
 
 func (p *poller) all() []wire.FileID {
 	p.mu.Lock()
@@ -95,11 +97,11 @@ func (p *poller) all() []wire.FileID {
 }
 
 // get returns a directory and its path, and whether its lease is valid.
-func (p *poller) get(id wire.FileID) (d *polledDir, at string, isLeased bool) {
+func (p *poller) get(id wire.FileID) (polled *polledDir, at string, isLeased bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	d = p.dirs[id]
-	return d, d.path, time.Now().Before(d.expires)
+	polled = p.dirs[id]
+	return polled, polled.path, time.Now().Before(polled.expires)
 }
 
 // remove stops scanning a directory. It must not run concurrently with scan.
@@ -118,20 +120,22 @@ func (s *session) pollLoop() {
 		case <-s.conn.Done():
 			return
 		}
-		started, dirs := time.Now(), s.poller.all()
+		started := time.Now()
+		dirs := s.poller.all()
 		for _, id := range dirs {
 			n := wire.Notification{Interval: wire.Interval{Start: s.folder.tick()}}
-			if !s.scan(id, &n) {
+			if keepPolling := s.scan(id, &n); !keepPolling {
 				s.poller.remove(id, s.folder.limits.polledEntries)
-				n.Events = []wire.Event{{Dir: id}}
+				n.Events = []wire.Event{{Dir: id}} // the directory is no longer watched
 			}
 			n.Interval.End = s.folder.tick()
-			if len(n.Events)+len(n.Listings) > 0 {
+			if len(n.Events) > 0 || len(n.Listings) > 0 {
 				s.notify(&n)
 			}
 		}
 		if len(dirs) > 0 {
-			s.notify(&wire.Notification{ScanMillis: uint64(time.Since(started).Milliseconds()) + 1})
+			millis := uint64(time.Since(started).Milliseconds()) + 1 // rounded up, and never 0
+			s.notify(&wire.Notification{ScanMillis: millis})
 		}
 	}
 }
@@ -139,29 +143,29 @@ func (s *session) pollLoop() {
 // scan adds a directory's changes to a notification. It returns false if the directory is no longer to
 // be polled: it has been moved, has grown beyond the quota, or is not in use.
 func (s *session) scan(id wire.FileID, n *wire.Notification) bool {
-	d, at, isLeased := s.poller.get(id)
+	polled, at, isLeased := s.poller.get(id)
 	if !isLeased {
 		return false
 	}
-	l, err := s.listAgain(wire.FileRef{Path: at, ID: id})
-	if err != nil || l.Dir.ID != id {
+	listing, err := s.listAgain(wire.FileRef{Path: at, ID: id})
+	if err != nil || listing.Dir.ID != id {
 		return false
 	}
-	if growth := scanCost(&l) - d.charged; growth > 0 {
+	if growth := scanCost(&listing) - polled.charged; growth > 0 {
 		if !s.folder.limits.polledEntries.TryAcquire(growth) {
 			return false
 		}
-		d.charged += growth
+		polled.charged += growth
 	}
-	last := d.last
-	d.last = s.poller.snapshot(&l)
-	if last.dir == 0 || last.dir != d.last.dir || len(last.entries) != len(l.Entries) {
+	last := polled.last
+	polled.last = s.poller.fingerprint(&listing)
+	if last.dir == 0 || last.dir != polled.last.dir || len(last.entries) != len(listing.Entries) {
 		// Send all names: the mount may know one that was created and removed between two scans.
-		n.Listings = []wire.Listing{l}
+		n.Listings = []wire.Listing{listing}
 		return true
 	}
-	for i, e := range l.Entries {
-		if last.entries[i] == 0 || last.entries[i] != d.last.entries[i] {
+	for i, e := range listing.Entries {
+		if last.entries[i] == 0 || last.entries[i] != polled.last.entries[i] {
 			n.Events = append(n.Events, wire.Event{Dir: id, Name: e.Name, Attributes: e.Attributes})
 		}
 	}

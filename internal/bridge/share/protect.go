@@ -38,6 +38,8 @@ const (
 		"packed-refs* shallow* gc.pid gc.log info/refs* info/exclude info/sparse-checkout"
 	// gitDataExceptions name other repositories or programs.
 	gitDataExceptions = "objects/info/*alternates rebase-merge/strategy sequencer/opts"
+	// gitTodoDirs hold the state of a rebase, cherry-pick or revert, including gitTodoLists.
+	gitTodoDirs = "rebase-merge sequencer"
 	// gitTodoLists can contain commands. They are changed only by a rename, see contentCheck.
 	gitTodoLists = "rebase-merge/git-rebase-todo sequencer/todo"
 	// gitIndexes can name any file, and are likewise changed only by a rename.
@@ -70,12 +72,22 @@ func foldPath(local string) []string {
 	}
 	names := strings.FieldsFunc(local, func(r rune) bool { return r == '/' || r == '\\' })
 	for i, name := range names {
-		if name = foldCase(name); strings.Contains(name, ":") && !matchesAny(protectedNames, name) { // elsewhere, a colon is part of the name
+		name = foldCase(name)
+		// On other systems a colon is part of the name, so a name that is protected as a whole is kept.
+		if strings.Contains(name, ":") && !matchesAny(protectedNames, name) {
 			name, _, _ = strings.Cut(name, ":")
 		}
 		names[i] = strings.TrimRight(name, ". ")
 	}
 	return names
+}
+
+// lastName returns the last name of a folded path, or "" for the folder itself.
+func lastName(names []string) string {
+	if len(names) == 0 {
+		return ""
+	}
+	return names[len(names)-1]
 }
 
 func hasPrefix(names, prefix []string) bool {
@@ -98,8 +110,11 @@ func (f *Folder) protectionOf(local string) (protection, error) {
 	}
 	for dir := local; dir != "."; {
 		dir = filepath.Dir(dir)
-		if names := foldPath(dir); p.gitDirDepth < 0 && (len(names) > 0 && names[len(names)-1] == ".git" || f.isGitDir(dir, "")) {
-			p.gitDirDepth = len(names)
+		if !p.isInGitDir() {
+			names := foldPath(dir)
+			if lastName(names) == ".git" || f.isGitDir(dir) {
+				p.gitDirDepth = len(names)
+			}
 		}
 		referents, err := f.referentsOf(dir)
 		if err != nil {
@@ -110,9 +125,11 @@ func (f *Folder) protectionOf(local string) (protection, error) {
 	return p, nil
 }
 
-// inGitDir returns a path relative to its Git directory, or nil.
-func (p protection) inGitDir(names []string) []string {
-	if p.gitDirDepth < 0 {
+func (p protection) isInGitDir() bool { return p.gitDirDepth >= 0 }
+
+// relativeToGitDir returns a path relative to its Git directory, or nil.
+func (p protection) relativeToGitDir(names []string) []string {
+	if !p.isInGitDir() {
 		return nil
 	}
 	return names[p.gitDirDepth:]
@@ -129,14 +146,40 @@ func (p protection) covers(names []string) bool {
 		}
 	}
 	return slices.ContainsFunc(p.referents, func(referent []string) bool {
-		return hasPrefix(names, referent) || p.gitDirDepth < 0 && slices.Equal(withoutLock(names), referent)
+		if hasPrefix(names, referent) {
+			return true
+		}
+		// Git renames the lock file to the referent. Within a Git directory, see isStaging instead.
+		return !p.isInGitDir() && slices.Equal(withoutLock(names), referent)
 	})
 }
 
 // canAllow reports whether the user can lift the protection of a path and what is below it.
 func (p protection) canAllow(local string) bool {
 	names := foldPath(local)
-	return p.gitDirDepth < 0 && !slices.Contains(names, ".git") && p.covers(names)
+	return !p.isInGitDir() && !slices.Contains(names, ".git") && p.covers(names)
+}
+
+// isAllowed reports whether the user has allowed an operation on a protected path.
+func (p protection) isAllowed(op wire.Operation, local string) bool {
+	isDirOperation := op == wire.OpMkdir || op == wire.OpRmdir
+	for _, allowed := range p.allowed {
+		// Git creates and removes the parent directories along with a file.
+		isForParent := isDirOperation && isWithin(allowed, local)
+		applies := isWithin(local, allowed) || isForParent
+		if applies && p.canAllow(allowed) {
+			return true
+		}
+	}
+	return false
+}
+
+// leadsToReferent reports whether a path is a referent, or one of its parents inside the folder.
+func (p protection) leadsToReferent(names []string) bool {
+	if len(names) == 0 {
+		return false
+	}
+	return slices.ContainsFunc(p.referents, func(referent []string) bool { return hasPrefix(referent, names) })
 }
 
 // forbids reports whether an operation on a file of this path and type is refused.
@@ -145,22 +188,20 @@ func (p protection) forbids(op wire.Operation, local string, typ wire.FileType) 
 	if slices.Contains(names[max(p.gitDirDepth, 0):], ".git") {
 		return true
 	}
-	for _, allowed := range p.allowed {
-		// Git creates and removes the parent directories along with a file.
-		if (isWithin(local, allowed) || (op == wire.OpMkdir || op == wire.OpRmdir) && isWithin(allowed, local)) && p.canAllow(allowed) {
-			return false
-		}
+	if p.isAllowed(op, local) {
+		return false
 	}
-	if p.covers(names) || typ == wire.TypeSymlink && len(names) > 0 && matchesAny(settingsDirs, names[len(names)-1]) {
+	if p.covers(names) {
 		return true
 	}
-	for _, referent := range p.referents {
-		// Replacing a parent directory would replace the referent, and chmod could hide it.
-		if op != wire.OpMkdir && len(names) > 0 && hasPrefix(referent, names) {
-			return true
-		}
+	if typ == wire.TypeSymlink && matchesAny(settingsDirs, lastName(names)) {
+		return true
 	}
-	inside := p.inGitDir(names)
+	// Replacing a parent directory would replace the referent, and chmod could hide it.
+	if op != wire.OpMkdir && p.leadsToReferent(names) {
+		return true
+	}
+	inside := p.relativeToGitDir(names)
 	return len(inside) > 0 && p.forbidsInGitDir(op, inside, typ)
 }
 
@@ -171,10 +212,14 @@ func (f *Folder) checkProtected(op wire.Operation, local string, typ wire.FileTy
 		return nil
 	}
 	p, err := f.protectionOf(local)
-	switch {
-	case err != nil || !p.forbids(op, local, typ) && !f.completesGitDir(local):
+	if err != nil {
 		return err
-	case op == wire.OpRmdir && f.hasEntry(local, func(string) bool { return true }):
+	}
+	isForbidden := p.forbids(op, local, typ) || f.completesGitDir(local)
+	if !isForbidden {
+		return nil
+	}
+	if op == wire.OpRmdir && f.hasEntries(local) {
 		return syscall.ENOTEMPTY // not worth a message: Git tries to remove the parents of a file that it removed
 	}
 	return protectedError{local, p.canAllow(local)}
@@ -195,7 +240,8 @@ func (f *Folder) prepareRename(from, to string, typ wire.FileType) error {
 		return err
 	}
 	target.isOwn = false // only a created file is known to have no other name
-	switch isHarmless := f.contentCheck(to, target.inGitDir(foldPath(to))); {
+	isHarmless := f.contentCheck(to, target.relativeToGitDir(foldPath(to)))
+	switch {
 	case source.forbids(wire.OpUnlink, from, typ) || source.forbids(wire.OpRename, from, typ):
 		return protectedError{from, source.canAllow(from)}
 	case typ == wire.TypeRegular && isHarmless != nil:
@@ -204,15 +250,24 @@ func (f *Folder) prepareRename(from, to string, typ wire.FileType) error {
 		return protectedError{to, target.canAllow(to)}
 	case typ != wire.TypeDir:
 		return nil
-	case target.gitDirDepth >= 0:
+	case target.isInGitDir():
 		return protectedError{local: to} // it may contain symlinks, or files that are still open
-	case source.gitDirDepth >= 0:
+	case source.isInGitDir():
 		return protectedError{local: from} // Git may be about to create a lock file in it
 	}
-	from = filepath.ToSlash(from)
-	return f.walk(from, true, func(at string, isDir bool) error {
-		if source.forbids(wire.OpRename, at, 0) || target.forbids(wire.OpRename, to+strings.TrimPrefix(at, from), 0) ||
-			foldCase(path.Base(at)) == "head" && f.isGitDir(filepath.FromSlash(path.Dir(at)), "") {
+	return f.checkMovedTree(filepath.ToSlash(from), to, source, target)
+}
+
+// checkMovedTree is prepareRename for everything in a directory. from is slash-separated.
+func (f *Folder) checkMovedTree(from, to string, source, target protection) error {
+	const anyType = 0
+	return f.walk(from, func(at string, isDir bool) error {
+		destination := to + strings.TrimPrefix(at, from)
+		if source.forbids(wire.OpRename, at, anyType) || target.forbids(wire.OpRename, destination, anyType) {
+			return protectedError{local: at}
+		}
+		isHeadOfGitDir := foldCase(path.Base(at)) == "head" && f.isGitDir(filepath.FromSlash(path.Dir(at)))
+		if isHeadOfGitDir {
 			return protectedError{local: at}
 		}
 		if isDir && f.isExcluded(at, isDir) {

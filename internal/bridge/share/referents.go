@@ -16,6 +16,8 @@ const (
 	referentTTL = time.Second
 	// maxSymlinks is the length of the longest chain of symlinks that any platform follows.
 	maxSymlinks = 63
+	// symlinkDepth is how many levels below a protected name are searched for symlinks.
+	symlinkDepth = 2
 )
 
 // referentCache holds the referents of recently used directories. A referent is a file in the
@@ -41,16 +43,18 @@ func (f *Folder) referentsOf(dir string) ([][]string, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if time.Now().After(c.expires) {
-		c.expires, c.byDir = time.Now().Add(referentTTL), map[string][][]string{}
+		c.expires = time.Now().Add(referentTTL)
+		c.byDir = map[string][][]string{}
 	}
 	if referents, ok := c.byDir[dir]; ok {
 		return referents, nil
 	}
 	referents, err := f.scanReferents(dir)
-	if err == nil {
-		c.byDir[dir] = referents
+	if err != nil {
+		return nil, err
 	}
-	return referents, err
+	c.byDir[dir] = referents
+	return referents, nil
 }
 
 func (f *Folder) scanReferents(dir string) ([][]string, error) {
@@ -67,26 +71,29 @@ func (f *Folder) scanReferents(dir string) ([][]string, error) {
 		return nil, err
 	}
 	defer file.Close()
-	scan, at := referentScan{top: foldPath(top), configs: map[string]bool{}}, filepath.Join(top, dir)
-	if f.isGitDir(dir, "") && filepath.Base(at) != ".git" {
+	scan := referentScan{top: foldPath(top), configs: map[string]bool{}}
+	at := filepath.Join(top, dir)
+	if f.isGitDir(dir) && filepath.Base(at) != ".git" {
 		scan.gitDir(at, at)
 	}
 	isPackage := slices.ContainsFunc(foldPath(dir), func(name string) bool { return matchesAny(packageDirs, name) })
 	for name, err := range dirNames(file) {
-		switch folded := foldCase(name); {
-		case err != nil:
+		if err != nil {
 			return nil, err
+		}
+		folded := foldCase(name)
+		switch {
 		case folded == ".git":
 			scan.gitDir(filepath.Join(at, name), at)
 		case !isPackage && matchesAny(protectedNames, folded):
-			scan.protect(at, name, 2)
+			scan.protect(at, name, symlinkDepth)
 		case !isPackage && matchesAny(settingsDirs, folded):
-			f.hasEntry(filepath.Join(dir, name), func(entry string) bool {
-				if entry := filepath.Join(name, entry); (protection{}).covers(foldPath(entry)) {
-					scan.protect(at, entry, 2)
+			for entry := range f.namesIn(filepath.Join(dir, name)) {
+				setting := filepath.Join(name, entry)
+				if (protection{}).covers(foldPath(setting)) {
+					scan.protect(at, setting, symlinkDepth)
 				}
-				return false
-			})
+			}
 		}
 	}
 	return scan.found, nil
@@ -113,11 +120,12 @@ func (f *Folder) absolutePath() (string, error) {
 // referentScan collects referents. It uses absolute paths, because a reference may leave the folder
 // and enter it again. Nothing that it reads is sent to a mount.
 type referentScan struct {
-	top     []string // the folded path of the folder
-	configs map[string]bool
-	found   [][]string
+	top     []string        // the folded path of the folder
+	configs map[string]bool // the configuration files that have been read, which may include each other
+	found   [][]string      // folded paths, relative to the folder
 }
 
+// add records a referent, unless it is outside the folder.
 func (s *referentScan) add(at string) {
 	if names := foldPath(at); hasPrefix(names, s.top) {
 		s.found = append(s.found, names[len(s.top):])
@@ -127,22 +135,26 @@ func (s *referentScan) add(at string) {
 // follow resolves a path relative to dir, and adds each symlink on the way. The result need not
 // exist.
 func (s *referentScan) follow(dir, to string) string {
-	rest := []string{filepath.FromSlash(to)}
+	const separator = string(filepath.Separator)
+	rest := []string{filepath.FromSlash(to)} // a stack of the paths that are still to be resolved
 	for links := 0; len(rest) > 0 && links <= maxSymlinks; {
 		next := rest[len(rest)-1]
 		rest = rest[:len(rest)-1]
 		if filepath.IsAbs(next) {
 			volume := filepath.VolumeName(next)
-			dir, next = volume+string(filepath.Separator), next[len(volume):]
+			dir = volume + separator
+			next = next[len(volume):]
 		}
-		name, more, _ := strings.Cut(strings.TrimLeft(next, string(filepath.Separator)), string(filepath.Separator))
-		if more = strings.TrimLeft(more, string(filepath.Separator)); more != "" {
+		name, more, _ := strings.Cut(strings.TrimLeft(next, separator), separator)
+		more = strings.TrimLeft(more, separator)
+		if more != "" {
 			rest = append(rest, more)
 		}
 		at := filepath.Join(dir, name)
 		if target, err := os.Readlink(at); err == nil {
 			s.add(at)
-			rest, links = append(rest, target), links+1
+			rest = append(rest, target)
+			links++
 		} else {
 			dir = at
 		}
@@ -166,7 +178,9 @@ func (s *referentScan) protectEntries(dir string, depth int) {
 	entries, _ := os.ReadDir(dir) // most are not directories
 	for _, entry := range entries {
 		name := entry.Name()
-		if at := filepath.Join(dir, name); s.follow(dir, name) == at {
+		at := filepath.Join(dir, name)
+		resolved := s.follow(dir, name)
+		if resolved == at { // it is not a symlink
 			s.protectEntries(at, depth-1)
 		} else {
 			s.protect(dir, name, depth-1)
@@ -177,7 +191,7 @@ func (s *referentScan) protectEntries(dir string, depth int) {
 // gitDir adds the referents of a Git directory, or of the one that a .git file names.
 func (s *referentScan) gitDir(at, workTree string) {
 	at = s.follow(filepath.Dir(at), filepath.Base(at))
-	if to, ok := strings.CutPrefix(readText(at), "gitdir: "); ok {
+	if to, isGitFile := strings.CutPrefix(readText(at), "gitdir: "); isGitFile {
 		s.add(at)
 		at = s.follow(workTree, to)
 	}
@@ -204,9 +218,10 @@ func (s *referentScan) config(dir, file, workTree string) {
 			value = home + value[1:]
 		}
 		switch {
-		case value == "" || value == "true" || value == "false":
+		case value == "" || value == "true" || value == "false": // not a path
 		case strings.EqualFold(setting[1], "path"):
-			s.config(s.follow(dir, filepath.Dir(file)), value, workTree)
+			includingDir := s.follow(dir, filepath.Dir(file))
+			s.config(includingDir, value, workTree)
 		default:
 			s.protect(workTree, value, 1)
 		}
@@ -215,9 +230,10 @@ func (s *referentScan) config(dir, file, workTree string) {
 
 // readText returns the trimmed content of a small regular file, or "" if it cannot be read.
 func readText(at string) string {
-	if info, err := os.Stat(at); err != nil || !info.Mode().IsRegular() || info.Size() > maxGitFileSize {
+	info, err := os.Stat(at)
+	if err != nil || !info.Mode().IsRegular() || info.Size() > maxGitFileSize {
 		return ""
 	}
-	text, _ := os.ReadFile(at) // then Git cannot read it either
+	text, _ := os.ReadFile(at) // if this fails, Git cannot read it either
 	return strings.TrimSpace(strings.TrimPrefix(string(text), "\ufeff"))
 }

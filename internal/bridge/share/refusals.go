@@ -26,7 +26,8 @@ func (l *refusalLimiter) allow(message string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if time.Since(l.start) > refusalInterval {
-		l.start, l.reported = time.Now(), nil
+		l.start = time.Now()
+		l.reported = nil
 	}
 	if len(l.reported) == maxRefusals || slices.Contains(l.reported, message) {
 		return false
@@ -38,7 +39,11 @@ func (l *refusalLimiter) allow(message string) bool {
 // report tells the user why a request fails, because the mount receives only an errno. Format names
 // from the mount with %.200q, which escapes control characters.
 func (f *Folder) report(format string, args ...any) {
-	if message := fmt.Sprintf(format, args...); f.OnRefusal != nil && f.refusals.allow(message) {
+	if f.OnRefusal == nil {
+		return
+	}
+	message := fmt.Sprintf(format, args...)
+	if f.refusals.allow(message) {
 		f.OnRefusal(message)
 	}
 }

@@ -24,7 +24,10 @@ func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*conn.Conn
 	go f.limitUnlinkedLoop(ctx)
 	timedOut := make(chan struct{})
 	connections := semaphore.NewWeighted(maxMounts + 1) // one more, for a mount that reconnects
-	for connections.Acquire(ctx, 1) == nil {
+	for {
+		if err := connections.Acquire(ctx, 1); err != nil {
+			return err // that of ctx
+		}
 		dialCtx, cancel := context.WithCancel(ctx)
 		go func() {
 			select {
@@ -64,5 +67,4 @@ func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*conn.Conn
 			}
 		}()
 	}
-	return ctx.Err()
 }

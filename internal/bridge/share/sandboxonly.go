@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// SandboxOnly makes mounts keep their own copy of these directories, and excludes the ones in this
+// SandboxOnly makes mounts store these directories themselves, and excludes the ones in this
 // folder. Each is a name, which matches at any depth, or a path relative to the folder. Call it
 // before serving the folder.
 func (f *Folder) SandboxOnly(dirs []string) error {
@@ -16,10 +16,11 @@ func (f *Folder) SandboxOnly(dirs []string) error {
 	}
 	for _, dir := range dirs {
 		pattern := strings.TrimRight(filepath.ToSlash(dir), "/")
+		cleaned := path.Clean(pattern)
 		switch {
-		case !filepath.IsLocal(dir) || path.Clean(pattern) == ".":
+		case !filepath.IsLocal(dir) || cleaned == ".":
 			return fmt.Errorf("%q is not a relative path inside the folder", dir)
-		case strings.ContainsAny(pattern, "*?[\\\r\n") || strings.TrimSpace(path.Clean(pattern)) != path.Clean(pattern):
+		case strings.ContainsAny(pattern, "*?[\\\r\n") || strings.TrimSpace(cleaned) != cleaned:
 			return fmt.Errorf("%q must not contain wildcards, backslashes or surrounding spaces", dir)
 		case strings.Contains(pattern, "/"):
 			pattern = path.Join("/", pattern)

@@ -56,7 +56,8 @@ func (f *Folder) Serve(c *conn.Conn) error {
 	if hello.Operation != wire.OpHello || hello.Offset != wire.Version {
 		return fmt.Errorf("the mount uses protocol version %d, but this client uses version %d", hello.Offset, wire.Version)
 	}
-	s := &session{folder: f, id: rand.Uint64() | 1, conn: c, done: make(chan struct{}), files: map[uint64]*os.File{}}
+	id := rand.Uint64() | 1 // never 0, which means no session
+	s := &session{folder: f, id: id, conn: c, done: make(chan struct{}), files: map[uint64]*os.File{}}
 	mount := hello.Text
 	if err := f.startSession(mount, s, hello.At.Handle); err != nil {
 		return err
@@ -76,7 +77,8 @@ func (f *Folder) Serve(c *conn.Conn) error {
 func (f *Folder) startSession(mount string, s *session, resume uint64) error {
 	f.mu.Lock()
 	previous := f.sessions[mount]
-	isClosed, isFull := f.closed, previous == nil && len(f.sessions) >= maxMounts
+	isClosed := f.closed
+	isFull := previous == nil && len(f.sessions) >= maxMounts
 	if !isClosed && !isFull {
 		f.sessions[mount] = s
 	}
@@ -89,8 +91,8 @@ func (f *Folder) startSession(mount string, s *session, resume uint64) error {
 	case previous == nil:
 		return nil
 	}
-	// Otherwise a request could be executed twice, or take effect after the mount has reported its
-	// failure and sent a later one.
+	// Wait for the previous connection's requests. Otherwise one could be executed twice, or take effect
+	// after the mount has reported its failure and sent a later one.
 	previous.conn.Close()
 	<-previous.done
 	if previous.id != resume {
@@ -100,7 +102,10 @@ func (f *Folder) startSession(mount string, s *session, resume uint64) error {
 	files := previous.openFiles()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.id, s.files, s.lastHandle, s.replies = previous.id, files, previous.lastHandle, previous.replies
+	s.id = previous.id
+	s.files = files
+	s.lastHandle = previous.lastHandle
+	s.replies = previous.replies
 	return nil
 }
 
@@ -136,19 +141,24 @@ func (s *session) serve(helloID uint64, hello *wire.Request) error {
 		context.AfterFunc(s.conn.Context(), s.watcher.close)
 	}
 	workers.Go(s.pollLoop)
-	s.sendReply(helloID, s.execute(hello))
-	for slots := make(chan struct{}, wire.Slots); ; {
+	helloReply := s.execute(hello)
+	s.sendReply(helloID, helloReply)
+	slots := make(chan struct{}, wire.Slots)
+	for {
 		m, err := s.conn.Receive()
 		if err != nil {
 			return err
 		}
 		req := &wire.Request{}
-		if err := req.Decode(m.Body); err != nil || len(req.Names) > wire.MaxNames {
+		if err := req.Decode(m.Body); err != nil {
 			return errors.Join(wire.ErrInvalidFrame, err)
+		}
+		if len(req.Names) > wire.MaxNames {
+			return wire.ErrInvalidFrame
 		}
 		slots <- struct{}{} // blocks only a mount that exceeds its slots
 		size := requestOverhead + int64(len(m.Body))
-		if s.folder.limits.requests.Acquire(s.conn.Context(), size) != nil {
+		if err := s.folder.limits.requests.Acquire(s.conn.Context(), size); err != nil {
 			return s.conn.Err()
 		}
 		workers.Go(func() {
@@ -177,9 +187,10 @@ func (s *session) handle(id uint64, req *wire.Request) {
 	if reply == nil {
 		return // the mount sends it again
 	}
-	if !req.IsReadOnly() || req.Operation == wire.OpOpen {
+	mustNotRepeat := !req.IsReadOnly() || req.Operation == wire.OpOpen // a second open would leak a handle
+	if mustNotRepeat {
 		cached := *reply
-		cached.Data, cached.Listings = nil, nil // only prefetched
+		cached.Data, cached.Listings = nil, nil // these are only prefetched, so a repeated reply can omit them
 		s.mu.Lock()
 		s.replies[id%wire.Slots] = cachedReply{id, &cached}
 		s.mu.Unlock()
@@ -187,32 +198,50 @@ func (s *session) handle(id uint64, req *wire.Request) {
 	s.sendReply(id, reply)
 }
 
+// execute performs a request and returns its reply. It returns nil if the connection has failed while the user
+// was being asked.
 func (s *session) execute(req *wire.Request) *wire.Reply {
-	reply, start := &wire.Reply{}, s.folder.tick()
-	if err := s.dispatchAsking(req, reply); errors.Is(err, context.Canceled) {
-		return nil // disconnected while the user was being asked
-	} else if err != nil {
-		if errno, _ := errors.AsType[syscall.Errno](err); systemErrors[errno] != 0 {
-			err = systemErrors[errno]
-		}
-		reply = &wire.Reply{Error: wire.ErrorOf(err)}
+	start := s.folder.tick()
+	reply := &wire.Reply{}
+	err := s.dispatchAsking(req, reply)
+	if errors.Is(err, context.Canceled) {
+		return nil
+	}
+	if err != nil {
+		reply = &wire.Reply{Error: wireError(err)}
 	} else {
-		reply.Parent = s.parentAttributes(req)
-		if req.Operation == wire.OpMkdir { // saves the listing before its first entry is created
-			reply.Listings, _ = s.listTree(wire.FileRef{Path: path.Join(req.At.Path, req.Name), ID: reply.Attributes.ID}, 0, 0)
-		}
+		s.addPrefetched(req, reply)
 	}
 	s.folder.recordActivity(req, reply)
 	reply.Interval = wire.Interval{Start: start, End: s.folder.tick()}
 	return reply
 }
 
+// wireError is [wire.ErrorOf] with the systemErrors.
+func wireError(err error) wire.Error {
+	errno, _ := errors.AsType[syscall.Errno](err)
+	if translated, ok := systemErrors[errno]; ok {
+		return wire.ErrorOf(translated)
+	}
+	return wire.ErrorOf(err)
+}
+
+// addPrefetched adds to a successful reply what the mount would usually request next.
+func (s *session) addPrefetched(req *wire.Request, reply *wire.Reply) {
+	reply.Parent = s.parentAttributes(req)
+	if req.Operation == wire.OpMkdir { // the mount lists a directory before it creates the first entry
+		created := wire.FileRef{Path: path.Join(req.At.Path, req.Name), ID: reply.Attributes.ID}
+		reply.Listings, _ = s.listTree(created, 0, 0)
+	}
+}
+
 // parentAttributes returns the attributes of the directory whose entries a request changed, or zero
 // for other requests.
 func (s *session) parentAttributes(req *wire.Request) (attr wire.Attributes) {
-	at := req.At
+	var at wire.FileRef
 	switch req.Operation {
 	case wire.OpCreate, wire.OpMkdir, wire.OpSymlink, wire.OpUnlink, wire.OpRmdir:
+		at = req.At
 	case wire.OpRename, wire.OpLink:
 		at = req.To
 	default:
@@ -227,12 +256,14 @@ func (s *session) parentAttributes(req *wire.Request) (attr wire.Attributes) {
 func (s *session) sendReply(id uint64, reply *wire.Reply) {
 	body := reply.Encode(nil)
 	if len(body) > wire.MaxMessageSize {
-		body = (&wire.Reply{Error: wire.ErrorOf(errTooManyEntries), Interval: reply.Interval}).Encode(nil)
+		tooLarge := wire.Reply{Error: wire.ErrorOf(errTooManyEntries), Interval: reply.Interval}
+		body = tooLarge.Encode(nil)
 	}
 	// Send fails only if the connection has failed, which serve detects.
 	_ = s.conn.Send(wire.Message{Type: wire.MsgReply, ID: id, Body: body})
 }
 
+// file returns the open file of a handle, if it is still shared.
 func (s *session) file(handle uint64) (*os.File, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -37,7 +37,10 @@ func lstatAt(_ *os.Root, dir *os.File, name string) (wire.Attributes, error) {
 func fstat(f *os.File) (wire.Attributes, error) { return statx(f, "", unix.AT_EMPTY_PATH) }
 
 func statx(at *os.File, name string, flags int) (attr wire.Attributes, err error) {
-	err = withDescriptor(at, func(fd int) error { attr, err = statxAt(fd, name, flags); return err })
+	err = withDescriptor(at, func(fd int) error {
+		attr, err = statxAt(fd, name, flags)
+		return err
+	})
 	return attr, err
 }
 
@@ -93,7 +96,12 @@ func allocate(f *os.File, offset, size int64) error {
 	return withDescriptor(f, func(fd int) error { return unix.Fallocate(fd, 0, offset, size) })
 }
 
-func fsync(f *os.File) error { return errors.Join(f.Sync(), flush(f)) }
+// fsync returns the errors of both fsync(2) and close(2), because each is reported only once.
+func fsync(f *os.File) error {
+	syncErr := f.Sync()
+	flushErr := flush(f)
+	return errors.Join(syncErr, flushErr)
+}
 
 // flush returns the errors that close(2) would report, by closing a duplicate of the descriptor.
 func flush(f *os.File) error {
@@ -116,9 +124,18 @@ func pathOf(root *os.Root, f *os.File) (at string, isInside bool) {
 		return "", false
 	}
 	defer dir.Close()
-	top, err1 := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", dir.Fd()))
-	var file string
-	err2 := withDescriptor(f, func(fd int) (err error) { file, err = os.Readlink(fmt.Sprintf("/proc/self/fd/%d", fd)); return err })
-	at, isInside = strings.CutPrefix(strings.TrimSuffix(file, " (deleted)")+"/", strings.TrimSuffix(top, "/")+"/")
-	return filepath.Clean(at), isInside && err1 == nil && err2 == nil
+	top, topErr := currentPath(dir)
+	file, fileErr := currentPath(f)
+	file = strings.TrimSuffix(file, " (deleted)")
+	at, isInside = strings.CutPrefix(file+"/", strings.TrimSuffix(top, "/")+"/")
+	return filepath.Clean(at), isInside && topErr == nil && fileErr == nil
+}
+
+// currentPath returns the absolute path that the kernel reports for an open file.
+func currentPath(f *os.File) (at string, err error) {
+	err = withDescriptor(f, func(fd int) error {
+		at, err = os.Readlink(fmt.Sprintf("/proc/self/fd/%d", fd))
+		return err
+	})
+	return at, err
 }

@@ -44,14 +44,23 @@ func appendTo(fd uintptr, data []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = unix.FcntlInt(fd, unix.F_SETFL, flags|unix.O_APPEND)
-	for err == nil && len(data) > 0 {
-		var n int
-		n, err = unix.Write(int(fd), data)
-		data = data[max(n, 0):]
+	if _, err := unix.FcntlInt(fd, unix.F_SETFL, flags|unix.O_APPEND); err != nil {
+		return err
 	}
+	writeErr := writeAll(int(fd), data)
 	_, restoreErr := unix.FcntlInt(fd, unix.F_SETFL, flags)
-	return errors.Join(err, restoreErr)
+	return errors.Join(writeErr, restoreErr)
+}
+
+func writeAll(fd int, data []byte) error {
+	for len(data) > 0 {
+		n, err := unix.Write(fd, data)
+		if err != nil {
+			return err
+		}
+		data = data[n:]
+	}
+	return nil
 }
 
 func rename(root *os.Root, from, to string) error { return root.Rename(from, to) }
@@ -69,7 +78,8 @@ func descriptorLimit() int64 {
 // statFS describes the filesystem of f, or of root if f is nil.
 func statFS(root *os.Root, f *os.File, reply *wire.Reply) (err error) {
 	if f == nil {
-		if f, err = root.Open("."); err != nil {
+		f, err = root.Open(".")
+		if err != nil {
 			return err
 		}
 		defer f.Close()
@@ -79,7 +89,9 @@ func statFS(root *os.Root, f *os.File, reply *wire.Reply) (err error) {
 		return err
 	}
 	size := uint64(s.Bsize)
-	reply.Blocks, reply.BlocksFree = s.Blocks*size/wire.BlockSize, s.Bavail*size/wire.BlockSize
-	reply.Files, reply.FilesFree, reply.NameMax = s.Files, s.Ffree, nameMax(&s)
+	reply.Blocks = s.Blocks * size / wire.BlockSize
+	reply.BlocksFree = s.Bavail * size / wire.BlockSize
+	reply.Files, reply.FilesFree = s.Files, s.Ffree
+	reply.NameMax = nameMax(&s)
 	return nil
 }

@@ -35,35 +35,38 @@ func fstat(f *os.File) (wire.Attributes, error) {
 	if err != nil {
 		return wire.Attributes{}, err
 	}
-	var d windows.ByHandleFileInformation
+	var details windows.ByHandleFileInformation
 	var basic struct { // FILE_BASIC_INFO
 		_             [3]int64
 		changeTime, _ windows.Filetime
 	}
 	err = withDescriptor(f, func(fd int) error {
-		return errors.Join(windows.GetFileInformationByHandle(windows.Handle(fd), &d),
-			windows.GetFileInformationByHandleEx(windows.Handle(fd), windows.FileBasicInfo, (*byte)(unsafe.Pointer(&basic)), uint32(unsafe.Sizeof(basic))))
+		h := windows.Handle(fd)
+		if err := windows.GetFileInformationByHandle(h, &details); err != nil {
+			return err
+		}
+		return windows.GetFileInformationByHandleEx(h, windows.FileBasicInfo, (*byte)(unsafe.Pointer(&basic)), uint32(unsafe.Sizeof(basic)))
 	})
 	if err != nil {
 		return wire.Attributes{}, err
 	}
 	if basic.changeTime == (windows.Filetime{}) { // FAT has none
-		basic.changeTime = d.LastWriteTime
+		basic.changeTime = details.LastWriteTime
 	}
 	// Windows has no execute bit, so every file gets one, as in WSL. It ignores that a directory is read-only.
 	mode := uint64(0o555)
-	if info.IsDir() || d.FileAttributes&windows.FILE_ATTRIBUTE_READONLY == 0 {
+	if info.IsDir() || details.FileAttributes&windows.FILE_ATTRIBUTE_READONLY == 0 {
 		mode = 0o755
 	}
 	typ := fileType(info)
-	if info.Mode().Type() == os.ModeIrregular && d.FileAttributes&windows.FILE_ATTRIBUTE_DIRECTORY == 0 {
+	if info.Mode().Type() == os.ModeIrregular && details.FileAttributes&windows.FILE_ATTRIBUTE_DIRECTORY == 0 {
 		typ = wire.TypeRegular // a reparse point that is no junction, such as a placeholder of OneDrive
 	}
 	mtime := info.ModTime().UnixNano()
 	return wire.Attributes{
 		// No Btime: a renamed file inherits that of the name's last file. An NTFS index has a sequence number.
-		ID:   wire.FileID{Device: uint64(d.VolumeSerialNumber) + 1, Inode: uint64(d.FileIndexHigh)<<32 | uint64(d.FileIndexLow)},
-		Type: typ, Mode: mode, Links: uint64(d.NumberOfLinks), Size: uint64(info.Size()), Blocks: uint64(info.Size()+511) / 512,
+		ID:   wire.FileID{Device: uint64(details.VolumeSerialNumber) + 1, Inode: uint64(details.FileIndexHigh)<<32 | uint64(details.FileIndexLow)},
+		Type: typ, Mode: mode, Links: uint64(details.NumberOfLinks), Size: uint64(info.Size()), Blocks: uint64(info.Size()+511) / 512,
 		Mtime: mtime, Ctime: basic.changeTime.Nanoseconds(), Atime: mtime,
 	}, nil
 }
@@ -90,11 +93,14 @@ func fsync(f *os.File) error {
 		same := windows.OBJECT_ATTRIBUTES{RootDirectory: windows.Handle(fd), ObjectName: &windows.NTUnicodeString{}}
 		same.Length = uint32(unsafe.Sizeof(same))
 		const shareAll = windows.FILE_SHARE_READ | windows.FILE_SHARE_WRITE | windows.FILE_SHARE_DELETE
-		if windows.NtCreateFile(&h, windows.FILE_GENERIC_WRITE, &same, &windows.IO_STATUS_BLOCK{}, nil, 0, shareAll,
-			windows.FILE_OPEN, windows.FILE_SYNCHRONOUS_IO_NONALERT, 0, 0) != nil {
+		err := windows.NtCreateFile(&h, windows.FILE_GENERIC_WRITE, &same, &windows.IO_STATUS_BLOCK{}, nil, 0, shareAll,
+			windows.FILE_OPEN, windows.FILE_SYNCHRONOUS_IO_NONALERT, 0, 0)
+		if err != nil {
 			return nil // Windows offers no way to flush a file that is read-only or locked
 		}
-		err := errors.Join(windows.FlushFileBuffers(h), windows.CloseHandle(h))
+		flushErr := windows.FlushFileBuffers(h)
+		closeErr := windows.CloseHandle(h)
+		err = errors.Join(flushErr, closeErr)
 		if errors.Is(err, windows.ERROR_INVALID_FUNCTION) {
 			return nil // a directory on a network drive
 		}
@@ -107,10 +113,11 @@ func fsync(f *os.File) error {
 func rename(root *os.Root, from, to string) error {
 	for backoff := time.Millisecond; ; backoff *= 2 {
 		err := root.Rename(from, to)
-		if backoff > time.Second/2 || !errors.Is(err, windows.ERROR_ACCESS_DENIED) && !errors.Is(err, windows.ERROR_SHARING_VIOLATION) {
+		isInUse := errors.Is(err, windows.ERROR_ACCESS_DENIED) || errors.Is(err, windows.ERROR_SHARING_VIOLATION)
+		if !isInUse || backoff > time.Second/2 {
 			return err
 		}
-		<-time.After(backoff)
+		time.Sleep(backoff)
 	}
 }
 
@@ -141,8 +148,12 @@ func isOnLocalFS(f *os.File) bool {
 }
 
 func setTimes(root *os.Root, local string, req *wire.Request) error {
-	if attr, err := lstat(root, local); err != nil || attr.Type == wire.TypeSymlink {
-		return err // Chtimes would change the link's target
+	attr, err := lstat(root, local)
+	if err != nil {
+		return err
+	}
+	if attr.Type == wire.TypeSymlink {
+		return nil // Chtimes would change the link's target
 	}
 	var atime, mtime time.Time // zero means unchanged
 	if req.Mask&wire.AttrAtime != 0 {
@@ -167,6 +178,8 @@ func statFS(root *os.Root, _ *os.File, reply *wire.Reply) error {
 	if err := windows.GetDiskFreeSpaceEx(path, &free, &all, &allFree); err != nil {
 		return err
 	}
-	reply.Blocks, reply.BlocksFree, reply.NameMax = all/wire.BlockSize, free/wire.BlockSize, 255
+	reply.Blocks = all / wire.BlockSize
+	reply.BlocksFree = free / wire.BlockSize
+	reply.NameMax = 255
 	return nil
 }

@@ -37,9 +37,9 @@ var localFilesystems = []int64{
 	0xca451a4e, // bcachefs
 }
 
-func isOnLocalFS(f *os.File) bool {
+func isOnLocalFS(file *os.File) bool {
 	var stat unix.Statfs_t
-	err := withDescriptor(f, func(fd int) error { return unix.Fstatfs(fd, &stat) })
+	err := withDescriptor(file, func(fd int) error { return unix.Fstatfs(fd, &stat) })
 	return err == nil && slices.Contains(localFilesystems, int64(stat.Type)) //nolint:unconvert // Type is 32 bits on 386
 }
 
@@ -51,9 +51,9 @@ func newWatcher(quota *semaphore.Weighted) (*watcher, error) {
 	return &watcher{inotify: os.NewFile(uintptr(fd), "inotify"), quota: quota, dirs: map[int32]*watchedDir{}}, nil
 }
 
-// add watches the open directory dir. kept reports whether the watcher took ownership of f; it does
+// add watches the open directory dir. kept reports whether the watcher took ownership of watched; it does
 // not if the directory is already watched.
-func (w *watcher) add(dir *os.File, f *watchedDir) (kept bool, err error) {
+func (w *watcher) add(dir *os.File, watched *watchedDir) (kept bool, err error) {
 	if !isOnLocalFS(dir) {
 		return false, errors.ErrUnsupported
 	}
@@ -64,22 +64,22 @@ func (w *watcher) add(dir *os.File, f *watchedDir) (kept bool, err error) {
 		wd, err = unix.InotifyAddWatch(fd, fmt.Sprintf("/proc/self/fd/%d", dir.Fd()), changeEvents)
 		return err
 	})
-	f.wd = int32(wd)
-	if err != nil || w.dirs[f.wd] != nil {
+	watched.wd = int32(wd)
+	if err != nil || w.dirs[watched.wd] != nil {
 		return false, err
 	}
 	if !w.quota.TryAcquire(1) {
-		w.remove(f)
+		w.remove(watched)
 		return false, errors.ErrUnsupported
 	}
-	w.dirs[f.wd] = f
+	w.dirs[watched.wd] = watched
 	return true, nil
 }
 
 // remove removes a watch. A later call of next returns the directory with removed set.
-func (w *watcher) remove(f *watchedDir) {
+func (w *watcher) remove(watched *watchedDir) {
 	_ = withDescriptor(w.inotify, func(fd int) error { // fails only if the watch is already removed
-		_, err := unix.InotifyRmWatch(fd, uint32(f.wd))
+		_, err := unix.InotifyRmWatch(fd, uint32(watched.wd))
 		return err
 	})
 }
@@ -99,25 +99,28 @@ func (w *watcher) next() (map[*watchedDir]map[string]bool, error) {
 	defer w.mu.Unlock()
 	changes := map[*watchedDir]map[string]bool{}
 	for b := buffer[:n]; len(b) >= unix.SizeofInotifyEvent; {
-		wd, mask := int32(binary.NativeEndian.Uint32(b)), binary.NativeEndian.Uint32(b[4:])
+		// The fields of struct inotify_event are wd, mask, cookie, len and name.
+		wd := int32(binary.NativeEndian.Uint32(b))
+		mask := binary.NativeEndian.Uint32(b[4:])
 		end := unix.SizeofInotifyEvent + int(binary.NativeEndian.Uint32(b[12:]))
 		name := strings.TrimRight(string(b[unix.SizeofInotifyEvent:end]), "\x00")
 		b = b[end:]
+		if mask&unix.IN_Q_OVERFLOW != 0 {
+			return nil, errOverflow
+		}
+		watched := w.dirs[wd]
+		if watched == nil {
+			continue
+		}
 		if name != "" && mask&unix.IN_ISDIR != 0 {
 			name += "/"
 		}
-		f := w.dirs[wd]
-		switch {
-		case mask&unix.IN_Q_OVERFLOW != 0:
-			return nil, errOverflow
-		case f == nil:
-		case changes[f] == nil:
-			changes[f] = map[string]bool{name: true}
-		default:
-			changes[f][name] = true
+		if changes[watched] == nil {
+			changes[watched] = map[string]bool{}
 		}
-		if f != nil && mask&unix.IN_IGNORED != 0 {
-			f.removed = true
+		changes[watched][name] = true
+		if mask&unix.IN_IGNORED != 0 { // the watch has been removed
+			watched.removed = true
 			delete(w.dirs, wd)
 			w.quota.Release(1)
 		}
@@ -129,8 +132,8 @@ func (w *watcher) close() {
 	_ = w.inotify.Close()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, f := range w.dirs {
-		f.close()
+	for _, watched := range w.dirs {
+		watched.close()
 	}
 	w.quota.Release(int64(len(w.dirs)))
 	clear(w.dirs)
