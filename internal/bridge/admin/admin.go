@@ -104,7 +104,10 @@ type Abandonment struct {
 func FirstAbandoned(bridges []State) (uid string, found bool) {
 	var first *Abandonment
 	for _, b := range bridges {
-		if b.Abandoned != nil && (first == nil || b.Abandoned.precedes(first)) {
+		if b.Abandoned == nil {
+			continue
+		}
+		if first == nil || b.Abandoned.precedes(first) {
 			uid, first = b.UID, b.Abandoned
 		}
 	}
@@ -157,7 +160,8 @@ func (c Client) Create(ctx context.Context, request CreateRequest) (CreateRespon
 		return CreateResponse{}, fmt.Errorf("create a bridge: %w", err)
 	}
 	// These become the target and the mode of a mount, which the relay must not choose.
-	created.Folder, created.Mode = request.Folder, cmp.Or(request.Mode, "rw")
+	created.Folder = request.Folder
+	created.Mode = cmp.Or(request.Mode, "rw")
 	key := make([]byte, 32)
 	_, _ = rand.Read(key) // it never fails
 	text := "#" + base64.RawURLEncoding.EncodeToString(key)
@@ -239,18 +243,20 @@ func (c Client) do(ctx context.Context, method, path string, in, out any) error 
 		return err
 	}
 	req.Header.Set("Authorization", "Bearer "+c.Token)
-	resp, err := cmp.Or(c.HTTP, http.DefaultClient).Do(req)
+	client := cmp.Or(c.HTTP, http.DefaultClient)
+	resp, err := client.Do(req)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
 	text, err = io.ReadAll(io.LimitReader(resp.Body, maxResponseSize))
 	if err != nil {
-		return err
+		return fmt.Errorf("read the relay's response: %w", err)
 	}
 	if resp.StatusCode >= http.StatusMultipleChoices {
 		var failure struct{ Error string }
-		if json.Unmarshal(text, &failure) != nil || failure.Error == "" {
+		err := json.Unmarshal(text, &failure)
+		if err != nil || failure.Error == "" {
 			return fmt.Errorf("the server is not a relay: %s", resp.Status)
 		}
 		return errors.New(failure.Error)

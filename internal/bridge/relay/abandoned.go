@@ -24,17 +24,19 @@ type clientHistory struct {
 
 // abandonment returns nil while the client of a bridge without connections may still be expected.
 func (h clientHistory) abandonment(now time.Time) *admin.Abandonment {
-	switch {
-	case h.leftAt.IsZero() && now.Sub(h.knownSince) >= firstConnectionTimeout:
+	if neverConnected := h.leftAt.IsZero(); neverConnected {
+		if now.Sub(h.knownSince) < firstConnectionTimeout {
+			return nil
+		}
 		return &admin.Abandonment{Since: h.knownSince}
-	case h.leftAt.IsZero():
-		return nil
-	case h.leftAt.Sub(h.hungUpAt) < time.Second: // the connections of a process end together, and we may close some first
-		return &admin.Abandonment{Since: h.leftAt, HungUp: true}
-	case now.Sub(h.leftAt) >= wire.MaxStallTimeout: // no session is left to resume
-		return &admin.Abandonment{Since: h.leftAt}
 	}
-	return nil
+	// The connections of a process end together, but the relay may close the last one before it sees that.
+	hungUp := h.leftAt.Sub(h.hungUpAt) < time.Second
+	canResumeSession := now.Sub(h.leftAt) < wire.MaxStallTimeout
+	if !hungUp && canResumeSession {
+		return nil
+	}
+	return &admin.Abandonment{Since: h.leftAt, HungUp: hungUp}
 }
 
 // expectClient starts the history of a new bridge, and drops those of bridges that have ended.

@@ -42,47 +42,69 @@ func (r *Relay) registerAPI() {
 		"POST " + tokens:     adminOnly(r.handleIssueToken),
 		"DELETE " + tokens:   adminOnly(r.handleRevokeTokens),
 	} {
-		r.mux.HandleFunc(pattern, func(w http.ResponseWriter, req *http.Request) {
-			c, err := r.identify(req)
-			if err != nil {
-				r.metrics.Refused(telemetry.RefusedToken)
-				writeJSON(w, http.StatusUnauthorized, err)
-				return
-			}
-			if !c.admin && req.Method != http.MethodGet { // each change rewrites the state file, while other users wait
-				turn, _ := r.turns.LoadOrStore(c.User, &sync.Mutex{})
-				turn.(*sync.Mutex).Lock()
-				defer turn.(*sync.Mutex).Unlock()
-			}
-			handle(w, req, c)
-		})
+		r.mux.HandleFunc(pattern, r.authenticated(handle))
+	}
+}
+
+// authenticated returns a handler that identifies the caller, and then calls handle.
+func (r *Relay) authenticated(handle apiHandler) http.HandlerFunc {
+	return func(w http.ResponseWriter, req *http.Request) {
+		c, err := r.identify(req)
+		if err != nil {
+			r.metrics.Refused(telemetry.RefusedToken)
+			writeJSON(w, http.StatusUnauthorized, err)
+			return
+		}
+		// Each change rewrites the state file while all others wait. So that one user cannot fill that queue,
+		// each makes one change at a time.
+		if !c.admin && req.Method != http.MethodGet {
+			value, _ := r.turns.LoadOrStore(c.User, &sync.Mutex{})
+			turn := value.(*sync.Mutex)
+			turn.Lock()
+			defer turn.Unlock()
+		}
+		handle(w, req, c)
 	}
 }
 
 // lifetime converts a request's expires_in, and reports whether it is valid.
 func lifetime(seconds int64, byDefault, longest time.Duration) (time.Duration, bool) {
-	return cmp.Or(time.Duration(seconds)*time.Second, byDefault), seconds >= 0 && seconds <= int64(longest/time.Second)
+	isValid := seconds >= 0 && seconds <= int64(longest/time.Second)
+	if seconds == 0 {
+		return byDefault, isValid
+	}
+	return time.Duration(seconds) * time.Second, isValid
 }
 
 func (r *Relay) handleCreate(w http.ResponseWriter, req *http.Request, c caller) {
-	var want admin.CreateRequest
-	if err := readJSON(w, req, &want); err != nil {
+	var request admin.CreateRequest
+	if err := readJSON(w, req, &request); err != nil {
 		writeJSON(w, http.StatusBadRequest, errors.New("the request must be a JSON object of at most 4 KiB with folder, owner, sandbox_uid, mode and expires_in"))
 		return
 	}
-	ttl, ok := lifetime(want.TTLSeconds, defaultTTL, maxTTL)
-	want.Mode = cmp.Or(want.Mode, "rw")
-	if want.Mode != "ro" && want.Mode != "rw" || !ok {
+	ttl, isValidTTL := lifetime(request.TTLSeconds, defaultTTL, maxTTL)
+	request.Mode = cmp.Or(request.Mode, "rw")
+	isValidMode := request.Mode == "ro" || request.Mode == "rw"
+	if !isValidMode || !isValidTTL {
 		writeJSON(w, http.StatusBadRequest, errors.New("mode must be ro or rw, and expires_in between 1 and 2592000 seconds"))
 		return
 	}
 	now := time.Now()
 	if !c.admin {
-		want.Owner, ttl = c.User, min(ttl, time.Unix(c.Expires, 0).Sub(now))
+		request.Owner = c.User
+		ttl = min(ttl, time.Unix(c.Expires, 0).Sub(now)) // a bridge does not outlive its creator's token
 	}
-	b := admin.Bridge{UID: strings.ToLower(rand.Text()), Folder: want.Folder, Owner: want.Owner, Sandbox: want.Sandbox, Mode: want.Mode, Expires: now.Add(ttl).UTC()}
+	b := admin.Bridge{
+		UID:     strings.ToLower(rand.Text()),
+		Folder:  request.Folder,
+		Owner:   request.Owner,
+		Sandbox: request.Sandbox,
+		Mode:    request.Mode,
+		Expires: now.Add(ttl).UTC(),
+	}
 	err := r.addBridge(b, c)
-	switch refused, overLimit := errors.AsType[*conn.RefusedError](err); {
+	refused, overLimit := errors.AsType[*conn.RefusedError](err)
+	switch {
 	case overLimit:
 		r.countRefusal(refused)
 		writeJSON(w, http.StatusTooManyRequests, errors.New(refused.Reason))
@@ -91,7 +113,7 @@ func (r *Relay) handleCreate(w http.ResponseWriter, req *http.Request, c caller)
 		writeJSON(w, http.StatusUnauthorized, err)
 		return
 	case err != nil:
-		r.writeSaveError(w, "bridge", err)
+		r.writeStateFileError(w, "bridge", err)
 		return
 	}
 	token := func(role conn.Role) string {
@@ -100,11 +122,11 @@ func (r *Relay) handleCreate(w http.ResponseWriter, req *http.Request, c caller)
 	r.settings.Log.Info("created bridge", "bridge", b.UID, "owner", b.Owner, "mode", b.Mode, "expires", b.Expires)
 	writeJSON(w, http.StatusCreated, admin.CreateResponse{
 		Bridge: b, TTLSeconds: int64(ttl / time.Second), ClientToken: token(conn.RoleClient), MountToken: token(conn.RoleMount),
-		RelayURL: r.baseURL(req, want.BaseURL) + "/bridges/" + b.UID,
+		RelayURL: r.baseURL(req, request.BaseURL) + "/bridges/" + b.UID,
 	})
 }
 
-// addBridge is store.add, but at a limit the bridge takes the place of an abandoned one of its owner.
+// addBridge is registry.add, but at a limit the bridge takes the place of an abandoned one of its owner.
 func (r *Relay) addBridge(b admin.Bridge, creator caller) error {
 	for {
 		err := r.bridges.add(b, creator, r.settings.Limits)
@@ -186,18 +208,19 @@ func (r *Relay) handleRevoke(w http.ResponseWriter, req *http.Request, c caller)
 		writeJSON(w, http.StatusNotFound, errNoBridge)
 		return
 	}
-	defer connlimit.Protect(req)()
+	unprotect := connlimit.Protect(req)
+	defer unprotect()
 	if err := r.Revoke(b.UID); err != nil {
-		r.writeSaveError(w, "revocation", err)
+		r.writeStateFileError(w, "revocation", err)
 		return
 	}
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// writeSaveError logs a failure to write the state file, and responds without its details.
-func (r *Relay) writeSaveError(w http.ResponseWriter, what string, err error) {
-	r.settings.Log.Error("failed to save state", "change", what, "error", err)
-	writeJSON(w, http.StatusInternalServerError, errors.New("the relay failed to save the "+what+": see its log"))
+// writeStateFileError logs a failure to write the state file, and responds without its details.
+func (r *Relay) writeStateFileError(w http.ResponseWriter, what string, err error) {
+	r.settings.Log.Error("failed to write the state file", "change", what, "error", err)
+	writeJSON(w, http.StatusInternalServerError, errors.New("the relay failed to record the "+what+": see its log"))
 }
 
 // readJSON decodes a request's body.

@@ -56,18 +56,25 @@ func (e *endpoint) forward(ctx context.Context) {
 	}
 	defer peer.closePeerLeft()
 	for err == nil && !e.revoked.Load() {
-		// A healthy peer sends frequent heartbeats and always reads.
-		timeoutCtx, done := context.WithTimeout(ctx, idleTimeout)
-		e.countBytes(len(message))
-		// A revocation closes the client first, which must not disconnect the mount.
-		if err = peer.socket.Write(timeoutCtx, websocket.MessageBinary, message); err == nil || e.revoked.Load() {
-			message, err = e.read(timeoutCtx)
-		}
-		done()
+		message, err = e.writeAndRead(ctx, peer, message)
 	}
 	for err == nil { // revoked: wait for the mount to drop its caches and disconnect
 		_, err = e.read(ctx)
 	}
+}
+
+// writeAndRead writes a message to the peer, and returns this endpoint's next one.
+func (e *endpoint) writeAndRead(ctx context.Context, peer *endpoint, message []byte) ([]byte, error) {
+	// A healthy endpoint sends frequent heartbeats and always reads.
+	ctx, cancel := context.WithTimeout(ctx, idleTimeout)
+	defer cancel()
+	e.countBytes(len(message))
+	err := peer.socket.Write(ctx, websocket.MessageBinary, message)
+	// A revocation closes the client first, which must not disconnect the mount.
+	if err != nil && !e.revoked.Load() {
+		return nil, err
+	}
+	return e.read(ctx)
 }
 
 // read returns the next message, which is valid until the next call. It fails if the message
@@ -89,7 +96,9 @@ func (e *endpoint) read(ctx context.Context) (_ []byte, err error) {
 
 // isHangUp reports whether a read failed because the other side closed the connection, rather than the relay.
 func isHangUp(err error) bool {
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET) || websocket.CloseStatus(err) != -1
+	isEOF := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	isCloseFrame := websocket.CloseStatus(err) != -1
+	return isEOF || isCloseFrame || errors.Is(err, syscall.ECONNRESET)
 }
 
 // waitForPeer returns the paired endpoint, or nil if ctx is canceled first.
@@ -99,19 +108,27 @@ func (e *endpoint) waitForPeer(ctx context.Context) *endpoint {
 	for {
 		select {
 		case peer := <-e.peer:
-			// Not with ctx: canceling a write closes its socket, and the peer would miss why it was closed.
+			// This does not use ctx: canceling a write closes its socket, and the peer would miss why it was closed.
 			peer.trySend(conn.Event{Event: conn.EventPaired}, time.Now().Add(idleTimeout))
 			return peer
 		case <-alive.C:
-			timeoutCtx, done := context.WithTimeout(ctx, idleTimeout)
-			if sendEvent(timeoutCtx, e.socket, conn.Event{Event: conn.EventKeepAlive}) != nil || e.socket.Ping(timeoutCtx) != nil {
+			if err := e.keepAlive(ctx); err != nil {
 				_ = e.socket.CloseNow() // for example, a suspended laptop
 			}
-			done()
 		case <-ctx.Done():
 			return nil
 		}
 	}
+}
+
+// keepAlive sends a keepalive event, and checks that the endpoint responds to a ping.
+func (e *endpoint) keepAlive(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, idleTimeout)
+	defer cancel()
+	if err := sendEvent(ctx, e.socket, conn.Event{Event: conn.EventKeepAlive}); err != nil {
+		return err
+	}
+	return e.socket.Ping(ctx)
 }
 
 // closePeerLeft notifies an endpoint that its peer has disconnected, and closes it.

@@ -1,7 +1,6 @@
 package relay
 
 import (
-	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -15,16 +14,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 )
 
-// store holds the bridges and users that have not been revoked, and persists them so that they
+// registry holds the bridges and users that have not been revoked, and persists them so that they
 // survive a restart.
-type store struct {
+type registry struct {
 	path string // the state file; "" keeps the state in memory only
 
-	// updateMu serializes updates, and guards the state file and saveFailed. It is acquired before mu.
-	updateMu   sync.Mutex
-	saveFailed bool // the last save
+	// updateMu serializes updates, and guards the state file and writeFailed. It is acquired before mu.
+	updateMu    sync.Mutex
+	writeFailed bool // the last write of the state file has failed
 
-	// mu guards the state, and is not held during a save. It may be acquired while Relay.mu is held.
+	// mu guards the state, and is not held while the file is written. It may be acquired while Relay.mu is held.
 	mu sync.Mutex
 	state
 }
@@ -44,23 +43,34 @@ type user struct {
 	Expires time.Time `json:"expires"` // of the token that expires last
 }
 
-func openStore(path string) (*store, error) {
-	s := &store{path: path, state: state{map[string]admin.Bridge{}, map[string]user{}}}
+func openRegistry(path string) (*registry, error) {
+	s := &registry{path: path, state: state{map[string]admin.Bridge{}, map[string]user{}}}
 	if path == "" {
 		return s, nil
 	}
-	text, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(text, &s.state)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := s.load(); err != nil {
 		return nil, fmt.Errorf("read the state file: %w", err)
 	}
-	return s, s.save(s.state) // fail at startup if the file is not writable
+	if err := s.persist(s.state); err != nil { // fail at startup if the file is not writable
+		return nil, err
+	}
+	return s, nil
+}
+
+// load reads the state file, if it exists.
+func (s *registry) load() error {
+	text, err := os.ReadFile(s.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, &s.state)
 }
 
 // get returns a bridge, and whether it exists and has not expired.
-func (s *store) get(uid string) (admin.Bridge, bool) {
+func (s *registry) get(uid string) (admin.Bridge, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	found, ok := s.Bridges[uid]
@@ -68,7 +78,7 @@ func (s *store) get(uid string) (admin.Bridge, bool) {
 }
 
 // list returns the bridges that have not expired.
-func (s *store) list() (bridges []admin.Bridge) {
+func (s *registry) list() (bridges []admin.Bridge) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, bridge := range s.Bridges {
@@ -80,46 +90,55 @@ func (s *store) list() (bridges []admin.Bridge) {
 }
 
 // count returns the number of bridges that have not expired.
-func (s *store) count() int { return len(s.list()) }
+func (s *registry) count() int { return len(s.list()) }
 
 // add adds a bridge. It returns a *conn.RefusedError if that would exceed a limit, and
 // errTokenRevoked if the creator's token was revoked during the request.
-func (s *store) add(bridge admin.Bridge, creator caller, l Limits) error {
-	return s.update(func(s state) error {
-		if !s.accepts(creator) {
+func (s *registry) add(bridge admin.Bridge, creator caller, l Limits) error {
+	return s.update(func(next state) error {
+		if !next.accepts(creator) {
 			return errTokenRevoked
 		}
-		if refused := l.checkBridge(s.Bridges, bridge.Owner); refused != nil {
+		if refused := l.checkBridge(next.Bridges, bridge.Owner); refused != nil {
 			return refused
 		}
-		s.Bridges[bridge.UID] = bridge
+		next.Bridges[bridge.UID] = bridge
 		return nil
 	})
 }
 
-func (s *store) remove(uid string) error {
-	return s.update(func(s state) error { delete(s.Bridges, uid); return nil })
+func (s *registry) remove(uid string) error {
+	return s.update(func(next state) error {
+		delete(next.Bridges, uid)
+		return nil
+	})
 }
 
 // accepts reports whether the caller's token has not been revoked.
-func (s *store) accepts(c caller) bool {
+func (s *registry) accepts(c caller) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.state.accepts(c)
 }
 
 func (s state) accepts(c caller) bool {
+	if c.admin {
+		return true
+	}
 	u, ok := s.Users[c.User]
-	return c.admin || ok && u.ID == c.ID
+	return ok && u.ID == c.ID
 }
 
 // addUser records that a user has a token until expires, and returns the ID for that token.
-func (s *store) addUser(name string, expires time.Time) (id string, err error) {
-	err = s.update(func(s state) error {
-		u := s.Users[name]
-		id = cmp.Or(u.ID, rand.Text())
+func (s *registry) addUser(name string, expires time.Time) (id string, err error) {
+	err = s.update(func(next state) error {
+		u := next.Users[name]
+		id = u.ID
+		if id == "" {
+			id = rand.Text()
+		}
 		if expires.After(u.Expires) {
-			s.Users[name] = user{ID: id, Expires: expires}
+			next.Users[name] = user{ID: id, Expires: expires}
 		}
 		return nil
 	})
@@ -128,36 +147,37 @@ func (s *store) addUser(name string, expires time.Time) (id string, err error) {
 
 // removeUser removes a user and their bridges, and returns the UIDs of those. It returns errNoUser
 // if there is nothing to remove.
-func (s *store) removeUser(name string) (bridges []string, err error) {
-	err = s.update(func(s state) error {
-		for uid, bridge := range s.Bridges {
+func (s *registry) removeUser(name string) (bridges []string, err error) {
+	err = s.update(func(next state) error {
+		for uid, bridge := range next.Bridges {
 			if bridge.Owner == name {
 				bridges = append(bridges, uid)
-				delete(s.Bridges, uid)
+				delete(next.Bridges, uid)
 			}
 		}
-		if _, ok := s.Users[name]; !ok && len(bridges) == 0 {
+		if _, ok := next.Users[name]; !ok && len(bridges) == 0 {
 			return errNoUser
 		}
-		delete(s.Users, name)
+		delete(next.Users, name)
 		return nil
 	})
 	return bridges, err
 }
 
-// update applies a change to a copy of the state without what has expired. The copy takes effect once
-// it is saved.
-func (s *store) update(change func(state) error) error {
+// update clones the state, drops what has expired, and applies a change. The result takes effect once it is in
+// the state file.
+func (s *registry) update(change func(state) error) error {
 	s.updateMu.Lock()
 	defer s.updateMu.Unlock()
-	next, now := state{maps.Clone(s.Bridges), maps.Clone(s.Users)}, time.Now()
+	next := state{maps.Clone(s.Bridges), maps.Clone(s.Users)}
+	now := time.Now()
 	maps.DeleteFunc(next.Bridges, func(_ string, bridge admin.Bridge) bool { return now.After(bridge.Expires) })
 	maps.DeleteFunc(next.Users, func(_ string, u user) bool { return now.After(u.Expires) })
 	if err := change(next); err != nil {
 		return err
 	}
-	err := s.save(next)
-	s.saveFailed = err != nil
+	err := s.persist(next)
+	s.writeFailed = err != nil
 	if err != nil {
 		return err
 	}
@@ -167,32 +187,45 @@ func (s *store) update(change func(state) error) error {
 	return nil
 }
 
-// checkWritable retries the last save if it failed, and returns the error.
-func (s *store) checkWritable() (err error) {
+// checkWritable retries the last write of the state file if it failed, and returns the error.
+func (s *registry) checkWritable() error {
 	s.updateMu.Lock()
 	defer s.updateMu.Unlock()
-	if s.saveFailed {
-		err = s.save(s.state)
-		s.saveFailed = err != nil
+	if !s.writeFailed {
+		return nil
 	}
+	err := s.persist(s.state)
+	s.writeFailed = err != nil
 	return err
 }
 
-func (s *store) save(content state) error {
+// persist replaces the state file. A power failure leaves the old file or the new one.
+func (s *registry) persist(content state) error {
 	if s.path == "" {
 		return nil
 	}
 	text, err := json.Marshal(content)
 	if err != nil {
+		return fmt.Errorf("encode the state: %w", err)
+	}
+	temp := s.path + ".new"
+	if err := writeSynced(temp, text); err != nil {
+		return fmt.Errorf("write the state file: %w", err)
+	}
+	if err := os.Rename(temp, s.path); err != nil {
+		return fmt.Errorf("replace the state file: %w", err)
+	}
+	return nil
+}
+
+func writeSynced(path string, text []byte) error {
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	if err != nil {
 		return err
 	}
-	file, err := os.OpenFile(s.path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return fmt.Errorf("write the state file: %w", err)
+	if _, err := file.Write(text); err != nil {
+		return errors.Join(err, file.Close())
 	}
-	_, err = file.Write(text)
-	if err = errors.Join(err, file.Sync(), file.Close()); err != nil { // sync first, so that a power failure leaves the old file or the new one
-		return fmt.Errorf("write the state file: %w", err)
-	}
-	return os.Rename(s.path+".new", s.path)
+	err = file.Sync()
+	return errors.Join(err, file.Close())
 }

@@ -42,12 +42,12 @@ type Settings struct {
 // Relay is an [http.Handler] that serves /bridges/UID and the admin API.
 type Relay struct {
 	settings Settings
-	bridges  *store
+	bridges  *registry
 	metrics  *telemetry.Relay
 	mux      *http.ServeMux
 	turns    sync.Map // a *sync.Mutex by user, who makes one change at a time
 
-	// mu guards the fields below. Lock order: mu, then store.mu.
+	// mu guards the fields below. Lock order: mu, then registry.mu.
 	mu        sync.Mutex
 	endpoints map[string]map[*endpoint]bool // by bridge UID
 	waiting   map[waitKey][]*endpoint       // unpaired endpoints, oldest first
@@ -62,13 +62,20 @@ type waitKey struct {
 
 // New returns a relay. It fails if the state file cannot be read or created.
 func New(s Settings) (*Relay, error) {
-	b, err := openStore(s.StateFile)
+	bridges, err := openRegistry(s.StateFile)
 	if err != nil {
 		return nil, err
 	}
-	r := &Relay{settings: s, bridges: b, metrics: telemetry.NewRelay(b.count), mux: http.NewServeMux(), endpoints: map[string]map[*endpoint]bool{}, waiting: map[waitKey][]*endpoint{}}
-	r.clients = map[string]clientHistory{}
-	for _, bridge := range b.list() {
+	r := &Relay{
+		settings:  s,
+		bridges:   bridges,
+		metrics:   telemetry.NewRelay(bridges.count),
+		mux:       http.NewServeMux(),
+		endpoints: map[string]map[*endpoint]bool{},
+		waiting:   map[waitKey][]*endpoint{},
+		clients:   map[string]clientHistory{},
+	}
+	for _, bridge := range bridges.list() {
 		r.clients[bridge.UID] = clientHistory{knownSince: time.Now()}
 	}
 	r.mux.HandleFunc("GET /bridges/{bridge}", r.handleConnect)
@@ -90,7 +97,8 @@ func (r *Relay) Ready() error {
 	for _, endpoints := range r.endpoints {
 		total += len(endpoints)
 	}
-	switch limits := r.settings.Limits; {
+	limits := r.settings.Limits
+	switch {
 	case reached(total, limits.Connections):
 		return fmt.Errorf("the limit of %d connections is reached", limits.Connections)
 	case reached(r.bridges.count(), limits.Bridges):
@@ -121,8 +129,10 @@ func (r *Relay) handleConnect(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	defer r.unregister(claims.Bridge, e)
-	defer connlimit.Protect(req)()
-	if sendEvent(req.Context(), socket, conn.Event{Event: conn.EventAccepted, Role: claims.Role, Bridge: claims.Bridge}) != nil {
+	unprotect := connlimit.Protect(req)
+	defer unprotect()
+	accepted := conn.Event{Event: conn.EventAccepted, Role: claims.Role, Bridge: claims.Bridge}
+	if err := sendEvent(req.Context(), socket, accepted); err != nil {
 		e.hungUp = true // a first write fails only if the other side has closed the connection
 		return
 	}
@@ -163,14 +173,18 @@ func (r *Relay) authenticate(ctx context.Context, socket *websocket.Conn, bridge
 		return Claims{}, errors.New("the first message must be a JSON object with role and token")
 	}
 	claims, err := verify(r.settings.Key, first.Token, time.Now())
-	if err == nil && (claims.Bridge != bridge || claims.Role != first.Role) {
-		err = errors.New("the token is for another bridge or role")
+	if err != nil {
+		return Claims{}, err
 	}
-	// Nodes enforce the binding that they read in a mount token.
-	if b, ok := r.bridges.get(bridge); err == nil && ok && claims.Role == conn.RoleMount && claims.Sandbox != b.Sandbox {
-		err = errors.New("the token is not for the sandbox that the bridge is bound to")
+	if claims.Bridge != bridge || claims.Role != first.Role {
+		return Claims{}, errors.New("the token is for another bridge or role")
 	}
-	return claims, err
+	// Nodes enforce the sandbox that they read in a mount token, so it must be the bridge's.
+	b, exists := r.bridges.get(bridge) // register refuses a missing one
+	if exists && claims.Role == conn.RoleMount && claims.Sandbox != b.Sandbox {
+		return Claims{}, errors.New("the token is not for the sandbox that the bridge is bound to")
+	}
+	return claims, nil
 }
 
 // register adds an endpoint to its bridge. It returns a refusal if the bridge does not exist or a
@@ -200,7 +214,8 @@ func (r *Relay) register(bridge string, e *endpoint) *conn.RefusedError {
 func (r *Relay) pair(bridge string, e *endpoint) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	key, other := waitKey{bridge, e.role}, waitKey{bridge, conn.RoleClient}
+	key := waitKey{bridge, e.role}
+	other := waitKey{bridge, conn.RoleClient}
 	if e.role == conn.RoleClient {
 		other.role = conn.RoleMount
 	}

@@ -53,10 +53,17 @@ func sign(key []byte, claims any) string {
 
 // decode reports whether key signed the token, and if so stores its content in claims.
 func decode(key []byte, token string, claims any) bool {
-	first, second, _ := strings.Cut(token, ".")
-	text, err1 := encoding.DecodeString(first)
-	signature, err2 := encoding.DecodeString(second)
-	return err1 == nil && err2 == nil && hmac.Equal(signature, mac(key, text)) && json.Unmarshal(text, claims) == nil
+	encodedText, encodedSignature, _ := strings.Cut(token, ".")
+	text, err := encoding.DecodeString(encodedText)
+	if err != nil {
+		return false
+	}
+	signature, err := encoding.DecodeString(encodedSignature)
+	if err != nil || !hmac.Equal(signature, mac(key, text)) {
+		return false
+	}
+	err = json.Unmarshal(text, claims)
+	return err == nil
 }
 
 func verify(key []byte, token string, now time.Time) (Claims, error) {

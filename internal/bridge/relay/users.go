@@ -47,9 +47,10 @@ func (r *Relay) identify(req *http.Request) (caller, error) {
 		return caller{admin: true}, nil
 	}
 	var c caller
-	switch {
-	case !decode(userKey(r.settings.Key), token, &c.userClaims):
+	if isSigned := decode(userKey(r.settings.Key), token, &c.userClaims); !isSigned {
 		return caller{}, errUnauthorized
+	}
+	switch {
 	case time.Now().Unix() >= c.Expires:
 		return caller{}, errExpiredToken
 	case !r.bridges.accepts(c):
@@ -75,9 +76,9 @@ func (r *Relay) handleIssueToken(w http.ResponseWriter, req *http.Request, _ cal
 		writeJSON(w, http.StatusBadRequest, errors.New("a user's name has at most 63 lower-case letters, digits and inner dashes"))
 		return
 	}
-	var want admin.TokenRequest
-	err := readJSON(w, req, &want)
-	ttl, ok := lifetime(want.TTLSeconds, defaultTokenTTL, maxTokenTTL)
+	var request admin.TokenRequest
+	err := readJSON(w, req, &request)
+	ttl, ok := lifetime(request.TTLSeconds, defaultTokenTTL, maxTokenTTL)
 	if err != nil || !ok {
 		writeJSON(w, http.StatusBadRequest, errors.New("the request must be a JSON object, with expires_in between 1 second and 365 days"))
 		return
@@ -85,7 +86,7 @@ func (r *Relay) handleIssueToken(w http.ResponseWriter, req *http.Request, _ cal
 	expires := time.Now().Add(ttl).Truncate(time.Second).UTC()
 	id, err := r.bridges.addUser(name, expires)
 	if err != nil {
-		r.writeSaveError(w, "user", err)
+		r.writeStateFileError(w, "user", err)
 		return
 	}
 	r.settings.Log.Info("issued user token", "user", name, "expires", expires)
@@ -100,9 +101,10 @@ func (r *Relay) handleRevokeTokens(w http.ResponseWriter, req *http.Request, _ c
 	case errors.Is(err, errNoUser):
 		writeJSON(w, http.StatusNotFound, err)
 	case err != nil:
-		r.writeSaveError(w, "revocation", err)
+		r.writeStateFileError(w, "revocation", err)
 	default:
-		defer connlimit.Protect(req)()
+		unprotect := connlimit.Protect(req)
+		defer unprotect()
 		r.settings.Log.Info("revoked user tokens", "user", name)
 		r.disconnect(bridges...)
 		w.WriteHeader(http.StatusNoContent)

@@ -43,7 +43,8 @@ func Command() *cobra.Command { return command("", nil) }
 
 // Main runs the command and returns its exit status.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
-	return cmdline.ExitCode(cmdline.Run(command(version, os.LookupEnv), args, stdout, stderr))
+	err := cmdline.Run(command(version, os.LookupEnv), args, stdout, stderr)
+	return cmdline.ExitCode(err)
 }
 
 func command(version string, env func(string) (string, bool)) *cobra.Command {
@@ -122,24 +123,25 @@ func (s *settings) serve(ctx context.Context, log *slog.Logger) error {
 		}
 		config = &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12}
 	}
-	l, err := net.Listen("tcp", s.listen)
+	listener, err := net.Listen("tcp", s.listen)
 	if err != nil {
 		return cmdline.WithHint(err, "choose another address with --listen")
 	}
 	server := telemetry.NewServer(s.listen, r)
-	l = connlimit.LimitPending(server, l, maxPending)
-	server.TLSConfig, server.ErrorLog = config, slog.NewLogLogger(log.Handler(), slog.LevelDebug)
+	listener = connlimit.LimitPending(server, listener, maxPending)
+	server.TLSConfig = config
+	server.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelDebug)
 	serveErr := make(chan error, 2)
 	metrics, err := s.serveMetrics(ctx, r, serveErr)
 	if err != nil {
 		return err
 	}
-	log.Info("listening", "address", l.Addr().String(), "metrics", metrics)
+	log.Info("listening", "address", listener.Addr().String(), "metrics", metrics)
 	go func() {
 		if config != nil {
-			serveErr <- server.ServeTLS(l, "", "")
+			serveErr <- server.ServeTLS(listener, "", "")
 		} else {
-			serveErr <- server.Serve(l)
+			serveErr <- server.Serve(listener)
 		}
 	}()
 	select {
@@ -159,7 +161,7 @@ func (s *settings) serveMetrics(ctx context.Context, r *relay.Relay, serveErr ch
 	if s.metricsListen == "" {
 		return "", nil
 	}
-	l, err := net.Listen("tcp", s.metricsListen)
+	listener, err := net.Listen("tcp", s.metricsListen)
 	if err != nil {
 		return "", cmdline.WithHint(fmt.Errorf("serve metrics: %w", err), "choose another address with --metrics-listen, or set it to empty to disable metrics")
 	}
@@ -173,7 +175,7 @@ func (s *settings) serveMetrics(ctx context.Context, r *relay.Relay, serveErr ch
 		},
 		Registry: r.Metrics(),
 	}))
-	l = connlimit.LimitPending(server, l, maxPending) // both servers share the process's file descriptors
-	go func() { serveErr <- server.Serve(l) }()
-	return l.Addr().String(), nil
+	listener = connlimit.LimitPending(server, listener, maxPending) // both servers share the process's file descriptors
+	go func() { serveErr <- server.Serve(listener) }()
+	return listener.Addr().String(), nil
 }
