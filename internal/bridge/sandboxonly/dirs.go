@@ -40,64 +40,77 @@ func (d *directory) index(offset uint64) int {
 	return i
 }
 
-func (s *store) entryLocked(dir dirKey, name string) *entry {
+func (s *localFiles) entryLocked(dir dirKey, name string) *entry {
 	if d := s.dirs[dir]; d != nil {
 		return d.byName[name]
 	}
 	return nil
 }
 
-func (s *store) has(dir dirKey, name string) bool {
+func (s *localFiles) has(dir dirKey, name string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.entryLocked(dir, name) != nil
 }
 
-func (s *store) isEmpty(dir dirKey) bool {
+func (s *localFiles) isEmpty(dir dirKey) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.dirs[dir] == nil
 }
 
-// setEntryLocked points a name at an inode, or removes an existing name if n is nil. It does not
-// change link counts.
-func (s *store) setEntryLocked(dir dirKey, name string, n *inode) {
+// setEntryLocked points a name at an inode. It does not change link counts.
+func (s *localFiles) setEntryLocked(dir dirKey, name string, n *inode) {
 	d := s.dirs[dir]
 	if d == nil {
 		d = &directory{byName: map[string]*entry{}}
 		s.dirs[dir] = d
 	}
-	switch e := d.byName[name]; {
-	case e == nil:
-		e = &entry{name: name, offset: s.nextOffset, inode: n}
+	e := d.byName[name]
+	if e == nil {
+		e = &entry{name: name, offset: s.nextOffset}
 		s.nextOffset++
-		d.byName[name], d.byOffset = e, append(d.byOffset, e)
-	case n != nil:
-		e.inode = n
-	case len(d.byName) == 1:
-		delete(s.dirs, dir)
-	default:
-		i := d.index(e.offset)
-		d.byOffset = slices.Delete(d.byOffset, i, i+1)
-		delete(d.byName, name)
+		d.byName[name] = e
+		d.byOffset = append(d.byOffset, e)
 	}
-	if parent := s.inodes[dir.local]; parent != nil {
-		parent.touch()
+	e.inode = n
+	s.touchDirLocked(dir)
+}
+
+// removeEntryLocked removes a name, which must exist. It does not change link counts.
+func (s *localFiles) removeEntryLocked(dir dirKey, name string) {
+	d := s.dirs[dir]
+	i := d.index(d.byName[name].offset)
+	d.byOffset = slices.Delete(d.byOffset, i, i+1)
+	delete(d.byName, name)
+	if len(d.byName) == 0 {
+		delete(s.dirs, dir)
+	}
+	s.touchDirLocked(dir)
+}
+
+// touchDirLocked updates the times of a directory, unless it is one of the shared folder.
+func (s *localFiles) touchDirLocked(dir dirKey) {
+	if n := s.inodes[dir.local]; n != nil {
+		n.touch()
 	}
 }
 
+// hasEntriesLocked reports whether an inode is a directory that is not empty.
+func (s *localFiles) hasEntriesLocked(n *inode) bool { return s.dirs[dirKey{local: n.id}] != nil }
+
 // dropLinkLocked accounts for a removed name.
-func (s *store) dropLinkLocked(n *inode) {
+func (s *localFiles) dropLinkLocked(n *inode) {
 	n.ctime = now()
 	n.links--
-	if n.links > 0 {
+	if n.links > 0 { // the last link is released together with the inode
 		s.usedInodes--
 	}
 	s.freeIfUnusedLocked(n)
 }
 
 // checkNewLocked reports whether a name can be added to a directory.
-func (s *store) checkNewLocked(dir dirKey, name string) fuse.Status {
+func (s *localFiles) checkNewLocked(dir dirKey, name string) fuse.Status {
 	switch {
 	case s.entryLocked(dir, name) != nil:
 		return fuse.Status(syscall.EEXIST)
@@ -108,7 +121,7 @@ func (s *store) checkNewLocked(dir dirKey, name string) fuse.Status {
 }
 
 // lookup also enforces NAME_MAX: the kernel looks up every name before it creates it.
-func (s *store) lookup(dir dirKey, name string, out *fuse.EntryOut) fuse.Status {
+func (s *localFiles) lookup(dir dirKey, name string, out *fuse.EntryOut) fuse.Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.entryLocked(dir, name)
@@ -122,7 +135,7 @@ func (s *store) lookup(dir dirKey, name string, out *fuse.EntryOut) fuse.Status 
 	return fuse.OK
 }
 
-func (s *store) create(dir dirKey, name string, mode uint32, content string, out *fuse.EntryOut) fuse.Status {
+func (s *localFiles) create(dir dirKey, name string, mode uint32, content string, out *fuse.EntryOut) fuse.Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if status := s.checkNewLocked(dir, name); !status.Ok() {
@@ -141,13 +154,14 @@ func (s *store) create(dir dirKey, name string, mode uint32, content string, out
 			return status
 		}
 	}
-	n.links, s.inodes[n.id] = 1, n
+	n.links = 1
+	s.inodes[n.id] = n
 	s.setEntryLocked(dir, name, n)
 	s.fillEntryLocked(n, out)
 	return fuse.OK
 }
 
-func (s *store) link(id uint64, dir dirKey, name string, out *fuse.EntryOut) fuse.Status {
+func (s *localFiles) link(id uint64, dir dirKey, name string, out *fuse.EntryOut) fuse.Status {
 	return s.withInode(id, func(n *inode) fuse.Status {
 		if n.links == 0 {
 			return fuse.ENOENT
@@ -165,23 +179,23 @@ func (s *store) link(id uint64, dir dirKey, name string, out *fuse.EntryOut) fus
 }
 
 // remove implements both unlink and rmdir.
-func (s *store) remove(dir dirKey, name string) fuse.Status {
+func (s *localFiles) remove(dir dirKey, name string) fuse.Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	e := s.entryLocked(dir, name)
 	switch {
 	case e == nil:
 		return fuse.ENOENT
-	case s.dirs[dirKey{local: e.inode.id}] != nil:
+	case s.hasEntriesLocked(e.inode):
 		return errNotEmpty
 	}
-	s.setEntryLocked(dir, name, nil)
+	s.removeEntryLocked(dir, name)
 	s.dropLinkLocked(e.inode)
 	return fuse.OK
 }
 
 // rename relies on the kernel to enforce RENAME_NOREPLACE, and to skip renaming a file to itself.
-func (s *store) rename(from dirKey, name string, to dirKey, newName string, flags uint32) fuse.Status {
+func (s *localFiles) rename(from dirKey, name string, to dirKey, newName string, flags uint32) fuse.Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	source := s.entryLocked(from, name)
@@ -193,9 +207,9 @@ func (s *store) rename(from dirKey, name string, to dirKey, newName string, flag
 	switch {
 	case flags&^unix.RENAME_NOREPLACE != 0 && !exchange:
 		return fuse.EINVAL
-	case source == nil:
+	case source == nil, exchange && replaced == nil:
 		return fuse.ENOENT
-	case replaced != nil && !exchange && s.dirs[dirKey{local: replaced.id}] != nil:
+	case replaced != nil && !exchange && s.hasEntriesLocked(replaced):
 		return errNotEmpty
 	}
 	source.inode.ctime = now()
@@ -204,30 +218,27 @@ func (s *store) rename(from dirKey, name string, to dirKey, newName string, flag
 		s.setEntryLocked(from, name, replaced)
 		return fuse.OK
 	}
-	s.setEntryLocked(from, name, nil)
+	s.removeEntryLocked(from, name)
 	if replaced != nil {
 		s.dropLinkLocked(replaced)
 	}
 	return fuse.OK
 }
 
-// list adds the entries that follow an offset, until out is full. It lists the newest first, so a
+// addEntryFunc adds an entry to the response to a readdir request, or returns false if that is full. n is nil
+// for "." and "..". It is called with the lock held.
+type addEntryFunc func(e fuse.DirEntry, n *inode) bool
+
+// list calls add for the entries that follow an offset, until it returns false. It lists the newest first, so a
 // process that renames each entry it reads reaches the end.
-func (s *store) list(dir dirKey, offset uint64, plus bool, out *fuse.DirEntryList) {
+func (s *localFiles) list(dir dirKey, offset uint64, add addEntryFunc) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	add := func(e fuse.DirEntry, n *inode) bool {
-		if !plus {
-			return out.AddDirEntry(e)
+	if dir.local != 0 { // otherwise the bridge has listed these two
+		dots := [...]string{".", ".."}
+		for i := offset; i < uint64(len(dots)); i++ { // both fit in any buffer
+			add(fuse.DirEntry{Name: dots[i], Mode: syscall.S_IFDIR, Ino: dir.local, Off: i + 1}, nil)
 		}
-		to := out.AddDirLookupEntry(e)
-		if to != nil && n != nil {
-			s.fillEntryLocked(n, to)
-		}
-		return to != nil
-	}
-	for ; dir.local != 0 && offset < 2; offset++ { // both fit in any buffer
-		add(fuse.DirEntry{Name: ".."[:offset+1], Mode: syscall.S_IFDIR, Ino: dir.local, Off: offset + 1}, nil)
 	}
 	d := s.dirs[dir]
 	if d == nil {

@@ -32,9 +32,9 @@ type Bridge interface {
 	ChildID(dirID uint64, name string) wire.FileID
 	// Path returns the path of a node relative to the shared folder, or false if it is unlinked.
 	Path(nodeID uint64) (string, bool)
-	// MoveOut passes the content of a directory's only file to store, and then removes both. It returns
+	// MoveOut passes the content of a directory's only file to write, and then removes both. It returns
 	// EXDEV unless the directory holds exactly that file, which must be small.
-	MoveOut(cancel <-chan struct{}, in *fuse.InHeader, dir, file string, store func([]byte) fuse.Status) fuse.Status
+	MoveOut(cancel <-chan struct{}, in *fuse.InHeader, dir, file string, write func([]byte) fuse.Status) fuse.Status
 }
 
 // Storage configures where the content of sandbox-only files is kept.
@@ -48,7 +48,7 @@ type Storage struct {
 // override goes to the bridge for every node, so it must override all that the bridge implements.
 type FS struct {
 	Bridge
-	store  *store
+	local  *localFiles
 	config atomic.Pointer[config]
 }
 
@@ -61,7 +61,7 @@ type config struct {
 // New wraps a bridge. Nothing is sandbox-only until [FS.Configure] is called. Failures to create or
 // delete the backing directory are written to log.
 func New(bridge Bridge, storage Storage, owner fuse.Owner, log io.Writer) *FS {
-	f := &FS{Bridge: bridge, store: newStore(storage, owner, log)}
+	f := &FS{Bridge: bridge, local: newLocalFiles(storage, owner, log)}
 	f.config.Store(&config{})
 	return f
 }
@@ -72,16 +72,16 @@ func (f *FS) Configure(hello *wire.Reply) {
 }
 
 // Close deletes the content of all files.
-func (f *FS) Close() { f.store.close() }
+func (f *FS) Close() { f.local.close() }
 
 // Shadows reports whether a directory of the shared folder has a sandbox-only entry with this name.
 // The client can have one too, if the directory was renamed so that the name no longer matches. The
 // bridge must not list it.
 func (f *FS) Shadows(dir wire.FileID, name string) bool {
-	return f.store.has(dirKey{shared: dir}, name)
+	return f.local.has(dirKey{shared: dir}, name)
 }
 
-// isLocal reports whether a node ID belongs to the store.
+// isLocal reports whether a node ID is that of a sandbox-only file.
 func isLocal(nodeID uint64) bool { return nodeID >= firstInode }
 
 func (f *FS) key(dirID uint64) dirKey {
@@ -93,26 +93,35 @@ func (f *FS) key(dirID uint64) dirKey {
 
 // owns reports whether a name in a directory is sandbox-only, whether or not it exists.
 func (f *FS) owns(dirID uint64, name string) bool {
-	return isLocal(dirID) || f.store.has(f.key(dirID), name) || slices.ContainsFunc(f.config.Load().patterns, func(pattern string) bool {
-		if !path.IsAbs(pattern) || path.Base(pattern) != name {
-			return pattern == name
-		}
-		dir, ok := f.Path(dirID)
-		return ok && path.Join("/", dir, name) == pattern
-	})
+	if isLocal(dirID) || f.local.has(f.key(dirID), name) {
+		return true
+	}
+	return slices.ContainsFunc(f.config.Load().patterns, func(pattern string) bool { return f.matches(pattern, dirID, name) })
+}
+
+// matches reports whether a name in a directory of the shared folder matches a pattern of wire.Reply.SandboxOnly.
+func (f *FS) matches(pattern string, dirID uint64, name string) bool {
+	if !path.IsAbs(pattern) {
+		return pattern == name
+	}
+	if path.Base(pattern) != name {
+		return false // without the cost of building the directory's path
+	}
+	dir, ok := f.Path(dirID)
+	return ok && path.Join("/", dir, name) == pattern
 }
 
 // hasEntries reports whether a name in the shared folder is a directory with sandbox-only entries.
 // The client would consider it empty.
 func (f *FS) hasEntries(dirID uint64, name string) bool {
-	return !f.store.isEmpty(dirKey{shared: f.ChildID(dirID, name)})
+	return !f.local.isEmpty(dirKey{shared: f.ChildID(dirID, name)})
 }
 
 func (f *FS) create(dirID uint64, name string, mode uint32, content string, out *fuse.EntryOut) fuse.Status {
 	if f.config.Load().readOnly {
 		return fuse.EROFS
 	}
-	return f.store.create(f.key(dirID), name, mode, content, out)
+	return f.local.create(f.key(dirID), name, mode, content, out)
 }
 
 // Lookup implements [fuse.RawFileSystem].
@@ -120,7 +129,7 @@ func (f *FS) Lookup(cancel <-chan struct{}, in *fuse.InHeader, name string, out 
 	if !f.owns(in.NodeId, name) {
 		return f.Bridge.Lookup(cancel, in, name, out)
 	}
-	return f.store.lookup(f.key(in.NodeId), name, out)
+	return f.local.lookup(f.key(in.NodeId), name, out)
 }
 
 // Mkdir implements [fuse.RawFileSystem].
@@ -162,11 +171,13 @@ func (f *FS) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out 
 
 // Link implements [fuse.RawFileSystem].
 func (f *FS) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
-	switch local := isLocal(in.Oldnodeid); {
-	case local != f.owns(in.NodeId, name):
+	fromLocal := isLocal(in.Oldnodeid)
+	toLocal := f.owns(in.NodeId, name)
+	switch {
+	case fromLocal != toLocal:
 		return fuse.EXDEV
-	case local:
-		return f.store.link(in.Oldnodeid, f.key(in.NodeId), name, out)
+	case fromLocal:
+		return f.local.link(in.Oldnodeid, f.key(in.NodeId), name, out)
 	}
 	return f.Bridge.Link(cancel, in, name, out)
 }
@@ -176,14 +187,14 @@ func (f *FS) Unlink(cancel <-chan struct{}, in *fuse.InHeader, name string) fuse
 	if !f.owns(in.NodeId, name) {
 		return f.Bridge.Unlink(cancel, in, name)
 	}
-	return f.store.remove(f.key(in.NodeId), name)
+	return f.local.remove(f.key(in.NodeId), name)
 }
 
 // Rmdir implements [fuse.RawFileSystem].
 func (f *FS) Rmdir(cancel <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
 	switch {
 	case f.owns(in.NodeId, name):
-		return f.store.remove(f.key(in.NodeId), name)
+		return f.local.remove(f.key(in.NodeId), name)
 	case f.hasEntries(in.NodeId, name):
 		return errNotEmpty
 	}
@@ -192,13 +203,15 @@ func (f *FS) Rmdir(cancel <-chan struct{}, in *fuse.InHeader, name string) fuse.
 
 // Rename implements [fuse.RawFileSystem].
 func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
-	switch local := f.owns(in.NodeId, name); {
-	case !local && f.owns(in.Newdir, newName) && !f.hasEntries(in.NodeId, name) && !f.store.has(f.key(in.Newdir), newName):
+	fromLocal := f.owns(in.NodeId, name)
+	toLocal := f.owns(in.Newdir, newName)
+	switch {
+	case !fromLocal && toLocal:
 		return f.adoptCacheDir(cancel, in, name, newName)
-	case local != f.owns(in.Newdir, newName):
+	case fromLocal && !toLocal:
 		return fuse.EXDEV
-	case local:
-		return f.store.rename(f.key(in.NodeId), name, f.key(in.Newdir), newName, in.Flags)
+	case fromLocal:
+		return f.local.rename(f.key(in.NodeId), name, f.key(in.Newdir), newName, in.Flags)
 	case f.hasEntries(in.Newdir, newName):
 		return errNotEmpty
 	}
@@ -206,9 +219,12 @@ func (f *FS) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName str
 }
 
 // adoptCacheDir renames a shared directory that holds only a CACHEDIR.TAG to a sandbox-only name. Cargo
-// creates "target" that way, and does not copy after EXDEV.
+// creates "target" that way, and does not copy after EXDEV, which is the result for any other file.
 func (f *FS) adoptCacheDir(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
 	const tag = "CACHEDIR.TAG"
+	if f.hasEntries(in.NodeId, name) || f.local.has(f.key(in.Newdir), newName) {
+		return fuse.EXDEV
+	}
 	var dir, file fuse.EntryOut
 	s := f.MoveOut(cancel, &in.InHeader, name, tag, func(content []byte) fuse.Status {
 		if s := f.create(in.Newdir, newName, syscall.S_IFDIR|0o755, "", &dir); !s.Ok() {
@@ -217,8 +233,8 @@ func (f *FS) adoptCacheDir(cancel <-chan struct{}, in *fuse.RenameIn, name, newN
 		return f.create(dir.NodeId, tag, syscall.S_IFREG|0o644, string(content), &file)
 	})
 	if !s.Ok() && dir.NodeId != 0 {
-		f.store.remove(f.key(dir.NodeId), tag)
-		f.store.remove(f.key(in.Newdir), newName)
+		f.local.remove(f.key(dir.NodeId), tag)
+		f.local.remove(f.key(in.Newdir), newName)
 	}
 	f.Forget(file.NodeId, 1) // the kernel has received neither
 	f.Forget(dir.NodeId, 1)
@@ -227,21 +243,29 @@ func (f *FS) adoptCacheDir(cancel <-chan struct{}, in *fuse.RenameIn, name, newN
 
 // ReadDir implements [fuse.RawFileSystem].
 func (f *FS) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	return f.readDir(in, out, false, func() fuse.Status { return f.Bridge.ReadDir(cancel, in, out) })
+	add := func(e fuse.DirEntry, _ *inode) bool { return out.AddDirEntry(e) }
+	return f.readDir(in, out, add, func() fuse.Status { return f.Bridge.ReadDir(cancel, in, out) })
 }
 
 // ReadDirPlus implements [fuse.RawFileSystem].
 func (f *FS) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	return f.readDir(in, out, true, func() fuse.Status { return f.Bridge.ReadDirPlus(cancel, in, out) })
+	add := func(e fuse.DirEntry, n *inode) bool {
+		to := out.AddDirLookupEntry(e)
+		if to != nil && n != nil {
+			f.local.fillEntryLocked(n, to)
+		}
+		return to != nil
+	}
+	return f.readDir(in, out, add, func() fuse.Status { return f.Bridge.ReadDirPlus(cancel, in, out) })
 }
 
-// readDir lists the bridge's entries of a directory, and once there are no more, the store's.
-func (f *FS) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool, readBridge func() fuse.Status) fuse.Status {
+// readDir lists the bridge's entries of a directory, and once there are no more, the sandbox-only ones.
+func (f *FS) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, add addEntryFunc, readBridge func() fuse.Status) fuse.Status {
 	if !isLocal(in.NodeId) && in.Offset < firstOffset {
 		if s := readBridge(); !s.Ok() || len(out.Bytes()) > 0 {
 			return s
 		}
 	}
-	f.store.list(f.key(in.NodeId), in.Offset, plus, out)
+	f.local.list(f.key(in.NodeId), in.Offset, add)
 	return fuse.OK
 }

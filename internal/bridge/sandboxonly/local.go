@@ -1,7 +1,6 @@
 package sandboxonly
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -55,8 +54,8 @@ func (n *inode) touch() {
 
 func now() int64 { return time.Now().UnixNano() }
 
-// store holds the sandbox-only files of one mount.
-type store struct {
+// localFiles holds the sandbox-only files of one mount.
+type localFiles struct {
 	parent    string // of root
 	threshold diskspace.Threshold
 	owner     fuse.Owner
@@ -73,36 +72,54 @@ type store struct {
 	maxInodes, usedInodes uint64 // each additional hard link counts as an inode, as in tmpfs
 }
 
-func newStore(storage Storage, owner fuse.Owner, log io.Writer) *store {
+func newLocalFiles(storage Storage, owner fuse.Owner, log io.Writer) *localFiles {
 	blocks := storage.Size / blockSize
-	return &store{
-		parent: storage.Dir, threshold: storage.Threshold, owner: owner, log: log, inodes: map[uint64]*inode{}, dirs: map[dirKey]*directory{},
-		nextInode: firstInode, nextOffset: firstOffset, maxBlocks: blocks, maxInodes: min(blocks, maxInodes),
+	return &localFiles{
+		parent:     storage.Dir,
+		threshold:  storage.Threshold,
+		owner:      owner,
+		log:        log,
+		inodes:     map[uint64]*inode{},
+		dirs:       map[dirKey]*directory{},
+		nextInode:  firstInode,
+		nextOffset: firstOffset,
+		maxBlocks:  blocks,
+		maxInodes:  min(blocks, maxInodes),
 	}
 }
 
-func (s *store) openRootLocked() fuse.Status {
+// openRootLocked creates the directory of the backing files, unless it exists.
+func (s *localFiles) openRootLocked() fuse.Status {
 	if s.root != nil {
 		return fuse.OK
 	}
-	dir, err := os.MkdirTemp(s.parent, "node-mounts-sandbox-only-")
-	if err == nil {
-		s.root, err = os.OpenRoot(dir)
-	}
+	root, err := openTempRoot(s.parent)
 	if err != nil {
 		fmt.Fprintln(s.log, "create a directory for sandbox-only files:", err)
+		return diskStatus(err)
 	}
-	return diskStatus(err)
+	s.root = root
+	return fuse.OK
 }
 
-func (s *store) close() {
+func openTempRoot(parent string) (*os.Root, error) {
+	dir, err := os.MkdirTemp(parent, "node-mounts-sandbox-only-")
+	if err != nil {
+		return nil, err
+	}
+	return os.OpenRoot(dir)
+}
+
+func (s *localFiles) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.root == nil {
 		s.maxInodes = 0 // so that no later request creates it
 		return
 	}
-	if err := errors.Join(s.root.Close(), os.RemoveAll(s.root.Name())); err != nil {
+	closeErr := s.root.Close()
+	removeErr := os.RemoveAll(s.root.Name())
+	if err := errors.Join(closeErr, removeErr); err != nil {
 		fmt.Fprintln(s.log, "delete the sandbox-only files:", err)
 	}
 }
@@ -119,7 +136,7 @@ func diskStatus(err error) fuse.Status {
 }
 
 // withInode calls do with s.mu held.
-func (s *store) withInode(id uint64, do func(*inode) fuse.Status) fuse.Status {
+func (s *localFiles) withInode(id uint64, do func(*inode) fuse.Status) fuse.Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := s.inodes[id]
@@ -129,35 +146,41 @@ func (s *store) withInode(id uint64, do func(*inode) fuse.Status) fuse.Status {
 	return do(n)
 }
 
-func (s *store) attrLocked(n *inode) fuse.Attr {
+func (s *localFiles) attrLocked(n *inode) fuse.Attr {
 	attr := fuse.Attr{Ino: n.id, Mode: n.mode, Nlink: n.links, Owner: s.owner, Size: n.size, Blocks: n.blocks * (blockSize / 512), Blksize: blockSize}
-	atime, mtime, ctime := time.Unix(0, n.atime), time.Unix(0, n.mtime), time.Unix(0, n.ctime)
+	atime := time.Unix(0, n.atime)
+	mtime := time.Unix(0, n.mtime)
+	ctime := time.Unix(0, n.ctime)
 	attr.SetTimes(&atime, &mtime, &ctime)
 	return attr
 }
 
 // fillEntryLocked fills in a lookup response, and counts the kernel's new reference.
-func (s *store) fillEntryLocked(n *inode, out *fuse.EntryOut) {
+func (s *localFiles) fillEntryLocked(n *inode, out *fuse.EntryOut) {
 	n.lookups++
-	out.NodeId, out.Attr = n.id, s.attrLocked(n)
+	out.NodeId = n.id
+	out.Attr = s.attrLocked(n)
 	out.SetEntryTimeout(kernelCacheTTL)
 	out.SetAttrTimeout(kernelCacheTTL)
 }
 
 // freeIfUnusedLocked deletes an inode that has no name and is not open.
-func (s *store) freeIfUnusedLocked(n *inode) {
+func (s *localFiles) freeIfUnusedLocked(n *inode) {
 	if n.links > 0 || n.lookups > 0 {
 		return
 	}
 	delete(s.inodes, n.id)
-	if !n.onDisk || s.root.Remove(n.backingFile()) == nil { // otherwise it still uses the disk
-		s.usedBlocks -= n.blocks
-		s.usedInodes--
+	if n.onDisk {
+		if err := s.root.Remove(n.backingFile()); err != nil {
+			return // it still uses the disk, so it still counts
+		}
 	}
+	s.usedBlocks -= n.blocks
+	s.usedInodes--
 }
 
 // reserveLocked charges an inode for at least size bytes.
-func (s *store) reserveLocked(n *inode, size uint64) fuse.Status {
+func (s *localFiles) reserveLocked(n *inode, size uint64) fuse.Status {
 	more := max(blocksFor(size), n.blocks) - n.blocks
 	if more > s.maxBlocks-s.usedBlocks {
 		return errNoSpace
@@ -171,7 +194,7 @@ func blocksFor(size uint64) uint64 { return (size + blockSize - 1) / blockSize }
 
 // modifyLocked opens an inode's backing file for one change. Keeping it open would let the sandbox
 // use up the process's file descriptors.
-func (s *store) modifyLocked(n *inode, change func(*os.File) error) fuse.Status {
+func (s *localFiles) modifyLocked(n *inode, change func(*os.File) error) fuse.Status {
 	flags := os.O_WRONLY
 	if !n.onDisk {
 		flags |= os.O_CREATE | os.O_EXCL
@@ -181,10 +204,12 @@ func (s *store) modifyLocked(n *inode, change func(*os.File) error) fuse.Status 
 		return diskStatus(err)
 	}
 	n.onDisk = true
-	return diskStatus(errors.Join(change(file), file.Close()))
+	err = change(file)
+	err = errors.Join(err, file.Close())
+	return diskStatus(err)
 }
 
-func (s *store) truncateLocked(n *inode, size uint64) fuse.Status {
+func (s *localFiles) truncateLocked(n *inode, size uint64) fuse.Status {
 	if status := s.reserveLocked(n, size); !status.Ok() {
 		return status
 	}
@@ -202,9 +227,12 @@ func (s *store) truncateLocked(n *inode, size uint64) fuse.Status {
 	return fuse.OK
 }
 
-func (s *store) writeLocked(n *inode, offset uint64, data []byte) fuse.Status {
+func (s *localFiles) writeLocked(n *inode, offset uint64, data []byte) fuse.Status {
 	disk, err := s.threshold.Stat(s.root.Name(), diskspace.Writes)
-	if err := cmp.Or(err, disk.Check(diskspace.Amount{Bytes: int64(len(data))})); err != nil {
+	if err != nil {
+		return diskStatus(err)
+	}
+	if err := disk.Check(diskspace.Amount{Bytes: int64(len(data))}); err != nil {
 		return diskStatus(err)
 	}
 	end := offset + uint64(len(data))
@@ -222,10 +250,11 @@ func (s *store) writeLocked(n *inode, offset uint64, data []byte) fuse.Status {
 }
 
 // read returns the part of buffer that it filled. It does not hold s.mu while it waits for the disk.
-func (s *store) read(id, offset uint64, buffer []byte) ([]byte, fuse.Status) {
+func (s *localFiles) read(id, offset uint64, buffer []byte) ([]byte, fuse.Status) {
 	var file *os.File
 	status := s.withInode(id, func(n *inode) fuse.Status {
-		buffer = buffer[:min(uint64(len(buffer)), n.size-min(offset, n.size))]
+		remaining := n.size - min(offset, n.size)
+		buffer = buffer[:min(uint64(len(buffer)), remaining)]
 		var err error
 		if n.onDisk {
 			file, err = s.root.Open(n.backingFile())
@@ -235,7 +264,7 @@ func (s *store) read(id, offset uint64, buffer []byte) ([]byte, fuse.Status) {
 	if !status.Ok() {
 		return nil, status
 	}
-	clear(buffer)
+	clear(buffer) // the backing file may be shorter, or missing
 	if file != nil {
 		defer file.Close()
 		if _, err := file.ReadAt(buffer, int64(offset)); err != nil && !errors.Is(err, io.EOF) {
@@ -246,7 +275,7 @@ func (s *store) read(id, offset uint64, buffer []byte) ([]byte, fuse.Status) {
 }
 
 // statFS reports the limits. Less is available if the disk has less.
-func (s *store) statFS(out *fuse.StatfsOut) fuse.Status {
+func (s *localFiles) statFS(out *fuse.StatfsOut) fuse.Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	disk, err := s.threshold.Stat(s.root.Name(), diskspace.Writes)

@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openFlags keep the page cache across opens, because every change goes through this kernel. The
-// store has no file handles.
+// openFlags keep the page cache across opens, because every change goes through this kernel.
+// Sandbox-only files have no file handles.
 const openFlags = fuse.FOPEN_KEEP_CACHE | fuse.FOPEN_NOFLUSH
 
 // Forget implements [fuse.RawFileSystem].
@@ -17,9 +17,9 @@ func (f *FS) Forget(nodeID, nlookup uint64) {
 		f.Bridge.Forget(nodeID, nlookup)
 		return
 	}
-	f.store.withInode(nodeID, func(n *inode) fuse.Status {
+	f.local.withInode(nodeID, func(n *inode) fuse.Status {
 		n.lookups -= min(nlookup, n.lookups)
-		f.store.freeIfUnusedLocked(n)
+		f.local.freeIfUnusedLocked(n)
 		return fuse.OK
 	})
 }
@@ -29,9 +29,9 @@ func (f *FS) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrO
 	if !isLocal(in.NodeId) {
 		return f.Bridge.GetAttr(cancel, in, out)
 	}
-	return f.store.withInode(in.NodeId, func(n *inode) fuse.Status {
+	return f.local.withInode(in.NodeId, func(n *inode) fuse.Status {
 		out.SetTimeout(kernelCacheTTL)
-		out.Attr = f.store.attrLocked(n)
+		out.Attr = f.local.attrLocked(n)
 		return fuse.OK
 	})
 }
@@ -42,9 +42,9 @@ func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrO
 	if !isLocal(in.NodeId) {
 		return f.Bridge.SetAttr(cancel, in, out)
 	}
-	return f.store.withInode(in.NodeId, func(n *inode) fuse.Status {
+	return f.local.withInode(in.NodeId, func(n *inode) fuse.Status {
 		if size, ok := in.GetSize(); ok {
-			if s := f.store.truncateLocked(n, size); !s.Ok() {
+			if s := f.local.truncateLocked(n, size); !s.Ok() {
 				return s
 			}
 		}
@@ -59,7 +59,7 @@ func (f *FS) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrO
 		}
 		n.ctime = now()
 		out.SetTimeout(kernelCacheTTL)
-		out.Attr = f.store.attrLocked(n)
+		out.Attr = f.local.attrLocked(n)
 		return fuse.OK
 	})
 }
@@ -69,7 +69,7 @@ func (f *FS) Readlink(cancel <-chan struct{}, in *fuse.InHeader) ([]byte, fuse.S
 	if !isLocal(in.NodeId) {
 		return f.Bridge.Readlink(cancel, in)
 	}
-	return f.store.read(in.NodeId, 0, make([]byte, unix.PathMax))
+	return f.local.read(in.NodeId, 0, make([]byte, unix.PathMax))
 }
 
 // Open implements [fuse.RawFileSystem].
@@ -81,7 +81,7 @@ func (f *FS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fu
 	if in.Flags&syscall.O_TRUNC == 0 {
 		return fuse.OK
 	}
-	return f.store.withInode(in.NodeId, func(n *inode) fuse.Status { return f.store.truncateLocked(n, 0) })
+	return f.local.withInode(in.NodeId, func(n *inode) fuse.Status { return f.local.truncateLocked(n, 0) })
 }
 
 // Read implements [fuse.RawFileSystem].
@@ -89,7 +89,7 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buffer []byte) (fuse.
 	if !isLocal(in.NodeId) {
 		return f.Bridge.Read(cancel, in, buffer)
 	}
-	data, s := f.store.read(in.NodeId, in.Offset, buffer[:in.Size])
+	data, s := f.local.read(in.NodeId, in.Offset, buffer[:in.Size])
 	if !s.Ok() {
 		return nil, s // with a result, go-fuse would report success
 	}
@@ -101,7 +101,8 @@ func (f *FS) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint3
 	if !isLocal(in.NodeId) {
 		return f.Bridge.Write(cancel, in, data)
 	}
-	return uint32(len(data)), f.store.withInode(in.NodeId, func(n *inode) fuse.Status { return f.store.writeLocked(n, in.Offset, data) })
+	s := f.local.withInode(in.NodeId, func(n *inode) fuse.Status { return f.local.writeLocked(n, in.Offset, data) })
+	return uint32(len(data)), s
 }
 
 // Fallocate implements [fuse.RawFileSystem]. It reserves space within the limit, not on the disk.
@@ -112,12 +113,12 @@ func (f *FS) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status
 	case in.Mode&^unix.FALLOC_FL_KEEP_SIZE != 0:
 		return fuse.ENOTSUP
 	}
-	return f.store.withInode(in.NodeId, func(n *inode) fuse.Status {
+	return f.local.withInode(in.NodeId, func(n *inode) fuse.Status {
 		end := in.Offset + in.Length
 		if in.Mode == 0 && end > n.size {
-			return f.store.truncateLocked(n, end)
+			return f.local.truncateLocked(n, end)
 		}
-		return f.store.reserveLocked(n, end)
+		return f.local.reserveLocked(n, end)
 	})
 }
 
@@ -173,5 +174,5 @@ func (f *FS) StatFs(cancel <-chan struct{}, in *fuse.InHeader, out *fuse.StatfsO
 	if !isLocal(in.NodeId) {
 		return f.Bridge.StatFs(cancel, in, out)
 	}
-	return f.store.statFS(out)
+	return f.local.statFS(out)
 }
