@@ -36,20 +36,22 @@ func Command() *cobra.Command { return newCommand("", new(settings), nil) }
 
 // Main runs the command and returns its exit status.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
-	if replayer.Main(args) {
+	if wasReplayer := replayer.Main(args); wasReplayer {
 		return 0
 	}
 	s := &settings{token: os.Getenv(admin.TokenVariable), mount: bridgefs.Options{Log: stderr}}
 	cmd := newCommand(version, s, func(cmd *cobra.Command) error { return s.run(cmd.Context(), stdout) })
-	return exitStatus(cmdline.Run(cmd, args, stdout, stderr))
+	err := cmdline.Run(cmd, args, stdout, stderr)
+	return exitStatus(err)
 }
 
 func exitStatus(err error) int {
-	var refused *conn.RefusedError
+	refused, isRefused := errors.AsType[*conn.RefusedError](err)
+	wasAlreadyRevoked := isRefused && refused.Status == conn.StatusRevoked
 	switch {
-	case errors.Is(err, conn.ErrRevoked), errors.As(err, &refused) && refused.Status == conn.StatusRevoked:
+	case errors.Is(err, conn.ErrRevoked), wasAlreadyRevoked:
 		return admin.ExitRevoked
-	case errors.As(err, &refused):
+	case isRefused:
 		return admin.ExitRefused
 	case errors.Is(err, bridgefs.ErrNoFUSE):
 		return admin.ExitNoFUSE
@@ -139,12 +141,9 @@ func (s *settings) run(ctx context.Context, stdout io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if s.replayerFD != 0 {
-		s.mount.Replayer = os.NewFile(uintptr(s.replayerFD), "replayer")
-	} else if s.mount.MountPoint != "" && !s.mount.ReadOnly {
-		if s.mount.Replayer, err = replayer.Start(s.mount.MountPoint); err != nil {
-			return fmt.Errorf("start the process that raises inotify events: %w", err)
-		}
+	s.mount.Replayer, err = s.openReplayer()
+	if err != nil {
+		return fmt.Errorf("start the process that raises inotify events: %w", err)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -178,6 +177,18 @@ func (s *settings) run(ctx context.Context, stdout io.Writer) error {
 	return err
 }
 
+// openReplayer returns the socket to the replayer, which it starts unless the parent process has passed one.
+// The result is nil for a mount that has no replayer.
+func (s *settings) openReplayer() (*os.File, error) {
+	if s.replayerFD != 0 {
+		return os.NewFile(uintptr(s.replayerFD), "replayer"), nil
+	}
+	if s.mount.MountPoint == "" || s.mount.ReadOnly {
+		return nil, nil
+	}
+	return replayer.Start(s.mount.MountPoint)
+}
+
 // Limits for fetching the token from --token-url. maxTokenSize is in bytes.
 const (
 	tokenTimeout = 10 * time.Second
@@ -203,7 +214,8 @@ func (s *settings) currentToken(ctx context.Context) (string, error) {
 	}
 	defer resp.Body.Close()
 	var body admin.TokenResponse
-	if err := json.NewDecoder(io.LimitReader(resp.Body, maxTokenSize)).Decode(&body); err != nil || resp.StatusCode != http.StatusOK {
+	err = json.NewDecoder(io.LimitReader(resp.Body, maxTokenSize)).Decode(&body)
+	if err != nil || resp.StatusCode != http.StatusOK {
 		return "", fmt.Errorf("fetch the token: %s", resp.Status)
 	}
 	return body.Token, nil

@@ -25,6 +25,9 @@ const (
 	heartbeatInterval = 500 * time.Millisecond
 	heartbeatTimeout  = 3 * time.Second
 
+	// maxEncryptedFrameSize is in bytes. Encryption adds an authentication tag.
+	maxEncryptedFrameSize = wire.MaxFrameSize + 16
+
 	// sendQueueLen is how many frames can be queued before Send blocks.
 	sendQueueLen = 4
 
@@ -56,7 +59,7 @@ type Conn struct {
 	smallFrames, largeFrames chan []byte
 	largeMu                  sync.Mutex // held while the frames of a large message are queued
 	reassembler              wire.Reassembler
-	readBuf                  []byte
+	readBuf, writeBuf        []byte // each holds one encrypted frame
 	peerTimer                *time.Timer
 	ctx                      context.Context //nolint:containedctx // signals failure to waiters, with the cause
 	cancel                   context.CancelCauseFunc
@@ -64,19 +67,25 @@ type Conn struct {
 
 	lastAwake atomic.Int64 // when heartbeatLoop last ran, in Unix nanoseconds: unlike the monotonic clock, these advance during suspend
 
-	// On the clock of now.
+	// These are times as Conn.now returns them.
 	lastReceived atomic.Int64 // when a frame last arrived
 	lastActivity atomic.Int64 // when a frame of a request or a reply was last sent or received
 
 	start       time.Time    // each peer counts microseconds from its own start
 	clockOffset atomic.Int64 // the peer's clock minus ours, as of its last heartbeat; 0 before the first
-	rtt         atomic.Int64
+	rtt         atomic.Int64 // in microseconds
 }
 
 func newConn(socket *websocket.Conn, sendCipher, recvCipher *noise.CipherState) *Conn {
 	c := &Conn{
-		socket: socket, sendCipher: sendCipher, recvCipher: recvCipher, smallFrames: make(chan []byte, sendQueueLen), largeFrames: make(chan []byte, sendQueueLen),
-		readBuf: make([]byte, wire.MaxFrameSize+17), start: time.Now(), reassembler: wire.Reassembler{Limit: wire.MaxMessageSize},
+		socket:      socket,
+		sendCipher:  sendCipher,
+		recvCipher:  recvCipher,
+		smallFrames: make(chan []byte, sendQueueLen),
+		largeFrames: make(chan []byte, sendQueueLen),
+		reassembler: wire.Reassembler{Limit: wire.MaxMessageSize},
+		readBuf:     make([]byte, maxEncryptedFrameSize+1),
+		start:       time.Now(),
 	}
 	c.lastAwake.Store(time.Now().UnixNano())
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
@@ -141,33 +150,48 @@ func (c *Conn) Send(m wire.Message) error {
 	return nil
 }
 
-// writeLoop encrypts and sends the queued frames, those of small messages first.
+// writeLoop encrypts and sends the queued frames, until the connection fails.
 func (c *Conn) writeLoop() {
-	var ciphertext []byte
 	for {
-		var frame []byte
-		select {
-		case frame = <-c.smallFrames:
-		default:
-			select {
-			case frame = <-c.smallFrames:
-			case frame = <-c.largeFrames:
-			case <-c.Done():
-				return
-			}
+		frame, ok := c.nextFrame()
+		if !ok {
+			return
 		}
-		err := c.checkAlive()
-		if err == nil {
-			ciphertext, err = c.sendCipher.Encrypt(ciphertext[:0], nil, frame)
-		}
-		if err == nil {
-			err = c.socket.Write(context.Background(), websocket.MessageBinary, ciphertext)
-		}
-		if err != nil {
+		if err := c.writeFrame(frame); err != nil {
 			c.fail(err)
 			return
 		}
 	}
+}
+
+// nextFrame waits for a queued frame, and prefers those of small messages. It returns false if the connection
+// has failed.
+func (c *Conn) nextFrame() (frame []byte, ok bool) {
+	select {
+	case frame = <-c.smallFrames:
+		return frame, true
+	default:
+	}
+	select {
+	case frame = <-c.smallFrames:
+		return frame, true
+	case frame = <-c.largeFrames:
+		return frame, true
+	case <-c.Done():
+		return nil, false
+	}
+}
+
+// writeFrame encrypts and sends one frame. Only writeLoop may call it.
+func (c *Conn) writeFrame(frame []byte) (err error) {
+	if err := c.checkAlive(); err != nil {
+		return err
+	}
+	c.writeBuf, err = c.sendCipher.Encrypt(c.writeBuf[:0], nil, frame)
+	if err != nil {
+		return err
+	}
+	return c.socket.Write(context.Background(), websocket.MessageBinary, c.writeBuf)
 }
 
 // heartbeatLoop sends heartbeats, and updates lastAwake even while a slow network blocks sending.
@@ -191,7 +215,8 @@ func (c *Conn) heartbeatLoop() {
 // longer than heartbeatTimeout. In both cases the peer may have reported its pending requests as
 // failed, so they must not be executed.
 func (c *Conn) checkAlive() error {
-	if time.Now().UnixNano()-c.lastAwake.Load() > int64(heartbeatTimeout) {
+	sinceAwake := time.Duration(time.Now().UnixNano() - c.lastAwake.Load())
+	if sinceAwake > heartbeatTimeout {
 		c.fail(ErrPeerTimeout)
 	}
 	return c.Err()
@@ -239,29 +264,46 @@ func (c *Conn) IdleTime() time.Duration {
 // Receive returns the next message. Only one goroutine may call it. After [ErrPeerTimeout], a
 // blocked Receive returns only when Close is called.
 func (c *Conn) Receive() (wire.Message, error) {
+	m, err := c.receive()
+	if err != nil {
+		c.fail(err)
+		return wire.Message{}, c.Err()
+	}
+	return m, nil
+}
+
+// receive returns the next message that is not a heartbeat.
+func (c *Conn) receive() (wire.Message, error) {
+	for {
+		m, err := c.readMessage()
+		if err != nil {
+			return m, err
+		}
+		switch m.Type {
+		case wire.MsgHeartbeat:
+			c.updateRTT(m)
+		case wire.MsgShutdown:
+			return m, ErrShutdown
+		default:
+			return m, c.checkAlive()
+		}
+	}
+}
+
+// readMessage reads frames until one of them completes a message.
+func (c *Conn) readMessage() (wire.Message, error) {
 	for {
 		frame, err := c.readFrame()
-		if err == nil {
-			var m wire.Message
-			var complete bool
-			m, complete, err = c.reassembler.Add(frame)
-			if !complete || m.Type == wire.MsgRequest || m.Type == wire.MsgReply {
-				c.lastActivity.Store(c.now())
-			}
-			switch {
-			case complete && m.Type == wire.MsgHeartbeat:
-				c.updateRTT(m)
-			case complete && m.Type == wire.MsgShutdown:
-				err = ErrShutdown
-			case complete:
-				if err = c.checkAlive(); err == nil {
-					return m, nil
-				}
-			}
-		}
 		if err != nil {
-			c.fail(err)
-			return wire.Message{}, c.Err()
+			return wire.Message{}, err
+		}
+		m, complete, err := c.reassembler.Add(frame)
+		// The type of an incomplete message is not known yet, so each of its frames counts as activity.
+		if !complete || m.Type == wire.MsgRequest || m.Type == wire.MsgReply {
+			c.lastActivity.Store(c.now())
+		}
+		if err != nil || complete {
+			return m, err
 		}
 	}
 }

@@ -36,6 +36,10 @@ const (
 	StatusRevoked      websocket.StatusCode = 4410 // the bridge was revoked or has expired
 )
 
+func isPermanent(code websocket.StatusCode) bool {
+	return code == StatusInvalidToken || code == StatusRefused || code == StatusRevoked
+}
+
 // RefusedError means that the relay rejected a connection or a request.
 type RefusedError struct {
 	Status websocket.StatusCode
@@ -105,11 +109,11 @@ func Dial(ctx context.Context, client *http.Client, url, token string, role Role
 		}
 		return nil, fmt.Errorf("%w: %w", ErrRelayUnreachable, err)
 	}
-	socket.SetReadLimit(wire.MaxFrameSize + 16)
+	socket.SetReadLimit(maxEncryptedFrameSize)
 	c, err := pair(ctx, socket, AuthMessage{role, signed}, path.Base(url), key)
 	if err != nil {
 		_ = socket.CloseNow()
-		if closed, ok := errors.AsType[websocket.CloseError](err); ok && (closed.Code == StatusInvalidToken || closed.Code == StatusRefused || closed.Code == StatusRevoked) {
+		if closed, ok := errors.AsType[websocket.CloseError](err); ok && isPermanent(closed.Code) {
 			return nil, &RefusedError{closed.Code, closed.Reason}
 		}
 		return nil, err
@@ -122,7 +126,8 @@ func Dial(ctx context.Context, client *http.Client, url, token string, role Role
 func SplitToken(token string) (signed string, key []byte, err error) {
 	signed, text, ok := strings.Cut(token, "#")
 	key, err = base64.RawURLEncoding.DecodeString(text)
-	if !ok || signed == "" || err != nil || len(key) != keySize {
+	isValidKey := err == nil && len(key) == keySize
+	if !ok || signed == "" || !isValidKey {
 		return "", nil, errors.New("the token is incomplete: expected two parts separated by #")
 	}
 	return signed, key, nil
@@ -149,72 +154,98 @@ func pair(ctx context.Context, socket *websocket.Conn, auth AuthMessage, bridge 
 	if err := socket.Write(ctx, websocket.MessageText, hello); err != nil {
 		return nil, err
 	}
-	for paired := false; !paired; {
-		var e Event
-		if err := readMessage(ctx, socket, relayTimeout, websocket.MessageText, func(text []byte) error { return json.Unmarshal(text, &e) }); err != nil {
-			return nil, fmt.Errorf("wait for the peer: %w", err)
-		}
-		paired = e.Event == EventPaired
+	if err := waitForPeer(ctx, socket); err != nil {
+		return nil, fmt.Errorf("wait for the peer: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	sendCipher, recvCipher, err := handshake(ctx, socket, auth.Role == RoleMount, bridge, key)
+	sendCipher, recvCipher, err := handshake(ctx, socket, auth.Role, bridge, key)
 	if err != nil {
 		return nil, fmt.Errorf("handshake with the peer: %w", err)
 	}
 	return newConn(socket, sendCipher, recvCipher), nil
 }
 
-// readMessage reads one WebSocket message, which must be of type typ, and passes it to do. It
-// returns a revocation as the error that a new connection would get.
-func readMessage(ctx context.Context, socket *websocket.Conn, timeout time.Duration, typ websocket.MessageType, do func([]byte) error) error {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	info, text, err := socket.Read(ctx)
-	if err != nil {
-		return err
+// waitForPeer reads the relay's events until it has paired this connection with the peer's.
+func waitForPeer(ctx context.Context, socket *websocket.Conn) error {
+	for {
+		text, err := readMessage(ctx, socket, relayTimeout, websocket.MessageText)
+		if err != nil {
+			return err
+		}
+		var e Event
+		if err := json.Unmarshal(text, &e); err != nil {
+			return err
+		}
+		if e.Event == EventPaired {
+			return nil
+		}
 	}
-	if e := (Event{}); info == websocket.MessageText && json.Unmarshal(text, &e) == nil && e.Event == EventRevoked {
-		return websocket.CloseError{Code: StatusRevoked, Reason: "the bridge was revoked"}
-	}
-	if info != typ {
-		return fmt.Errorf("got a %v, expected a %v", info, typ)
-	}
-	return do(text)
 }
 
-// handshake runs the Noise handshake NNpsk0. Knowing the pre-shared key authenticates the peer.
-func handshake(ctx context.Context, socket *websocket.Conn, initiator bool, bridge string, key []byte) (sendCipher, recvCipher *noise.CipherState, err error) {
+// readMessage reads one WebSocket message, which must be of the expected type. It returns a revocation as the
+// error that a new connection would get.
+func readMessage(ctx context.Context, socket *websocket.Conn, timeout time.Duration, expected websocket.MessageType) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	typ, text, err := socket.Read(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if typ == websocket.MessageText && isRevocation(text) {
+		return nil, websocket.CloseError{Code: StatusRevoked, Reason: "the bridge was revoked"}
+	}
+	if typ != expected {
+		return nil, fmt.Errorf("got a %v, expected a %v", typ, expected)
+	}
+	return text, nil
+}
+
+func isRevocation(text []byte) bool {
+	var e Event
+	err := json.Unmarshal(text, &e)
+	return err == nil && e.Event == EventRevoked
+}
+
+// handshake runs the Noise handshake NNpsk0, which the mount initiates. Knowing the pre-shared key
+// authenticates the peer.
+func handshake(ctx context.Context, socket *websocket.Conn, role Role, bridge string, key []byte) (sendCipher, recvCipher *noise.CipherState, err error) {
 	state, err := noise.NewHandshakeState(noise.Config{
-		CipherSuite: noise.NewCipherSuite(noise.DH25519, noise.CipherAESGCM, noise.HashSHA256),
-		Pattern:     noise.HandshakeNN, Initiator: initiator, PresharedKey: key,
-		Prologue: fmt.Appendf(nil, "node-mounts bridge %d %s", wire.Version, bridge),
+		CipherSuite:  noise.NewCipherSuite(noise.DH25519, noise.CipherAESGCM, noise.HashSHA256),
+		Pattern:      noise.HandshakeNN,
+		Initiator:    role == RoleMount,
+		PresharedKey: key,
+		Prologue:     fmt.Appendf(nil, "node-mounts bridge %d %s", wire.Version, bridge),
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	send := func() (a, b *noise.CipherState, err error) {
-		text, a, b, err := state.WriteMessage(nil, nil)
-		if err == nil {
-			err = socket.Write(ctx, websocket.MessageBinary, text)
+	// Each peer sends one message. The second message of the two yields the ciphers.
+	send := func() (fromMount, fromClient *noise.CipherState, err error) {
+		text, fromMount, fromClient, err := state.WriteMessage(nil, nil)
+		if err != nil {
+			return nil, nil, err
 		}
-		return a, b, err
+		err = socket.Write(ctx, websocket.MessageBinary, text)
+		return fromMount, fromClient, err
 	}
-	receive := func() (a, b *noise.CipherState, err error) {
-		err = readMessage(ctx, socket, handshakeTimeout, websocket.MessageBinary, func(text []byte) error {
-			_, a, b, err = state.ReadMessage(nil, text)
-			return err
-		})
-		return a, b, err
-	}
-	if initiator {
-		if _, _, err = send(); err == nil {
-			sendCipher, recvCipher, err = receive()
+	receive := func() (fromMount, fromClient *noise.CipherState, err error) {
+		text, err := readMessage(ctx, socket, handshakeTimeout, websocket.MessageBinary)
+		if err != nil {
+			return nil, nil, err
 		}
-		return sendCipher, recvCipher, err
+		_, fromMount, fromClient, err = state.ReadMessage(nil, text)
+		return fromMount, fromClient, err
 	}
-	if _, _, err = receive(); err == nil {
-		recvCipher, sendCipher, err = send()
+	if role == RoleMount {
+		if _, _, err := send(); err != nil {
+			return nil, nil, err
+		}
+		return receive()
 	}
-	return sendCipher, recvCipher, err
+	if _, _, err := receive(); err != nil {
+		return nil, nil, err
+	}
+	fromMount, fromClient, err := send()
+	return fromClient, fromMount, err
 }

@@ -21,9 +21,15 @@ func limitUnsent(info httptrace.GotConnInfo) {
 	if tlsConn, ok := conn.(*tls.Conn); ok {
 		conn = tlsConn.NetConn()
 	}
-	if raw, ok := conn.(syscall.Conn); ok {
-		if c, err := raw.SyscallConn(); err == nil {
-			_ = c.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent) })
-		}
+	socket, ok := conn.(syscall.Conn)
+	if !ok {
+		return
 	}
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return
+	}
+	_ = raw.Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, maxUnsent)
+	})
 }

@@ -72,13 +72,15 @@ func Main(args []string) bool {
 	}
 	runtime.LockOSThread() // FUSE requests carry a thread ID
 	daemon := os.NewFile(3, "daemon")
-	for calls := gob.NewDecoder(daemon); ; {
+	mountPoint := strings.TrimPrefix(args[0], Flag)
+	calls := gob.NewDecoder(daemon)
+	for {
 		var c Call
-		if calls.Decode(&c) != nil {
+		if err := calls.Decode(&c); err != nil {
 			return true
 		}
-		_ = c.run(strings.TrimPrefix(args[0], Flag)) // the daemon fails the calls that have become obsolete
-		_, _ = daemon.Write([]byte{0})               // if this fails, so does Decode
+		_ = c.run(mountPoint)          // the daemon fails the calls that have become obsolete
+		_, _ = daemon.Write([]byte{0}) // if this fails, so does Decode
 	}
 }
 
@@ -93,6 +95,7 @@ func (c *Call) run(mountPoint string) error {
 	if err := unix.Fstatat(root, path.Base(c.Token), &unix.Stat_t{}, unix.AT_SYMLINK_NOFOLLOW); !errors.Is(err, Recognized) {
 		return unix.EXDEV
 	}
+	// Touch needs a descriptor of the file itself, and the other calls need one of its directory.
 	at, name := path.Split("./" + c.Path)
 	if c.Op == Touch {
 		at = c.Path
