@@ -85,8 +85,10 @@ func (o *options) checkVolume() error {
 
 // writeTerminationLog writes err to the file that kubelet provides, if this is a container of a Pod.
 func (o *options) writeTerminationLog(err error) {
-	if file, openErr := os.OpenFile(o.terminationLog, os.O_WRONLY|os.O_TRUNC, 0); openErr == nil {
-		defer file.Close()
-		cmdline.Print(file, err, cmdline.Hint)
+	file, openErr := os.OpenFile(o.terminationLog, os.O_WRONLY|os.O_TRUNC, 0)
+	if openErr != nil {
+		return
 	}
+	defer file.Close()
+	cmdline.Print(file, err, cmdline.Hint)
 }

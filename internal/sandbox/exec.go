@@ -74,7 +74,7 @@ func loadEnv(dir string) error {
 			return cmdline.WithHint(fmt.Errorf("the value of %s is binary", key), "put keys that are meant as files into another Secret")
 		}
 		if err := os.Setenv(key, value); err != nil {
-			return err
+			return fmt.Errorf("set the variable %s: %w", key, err)
 		}
 	}
 	return nil
@@ -99,12 +99,18 @@ func readSecret(dir string) (map[string]string, error) {
 // readFiles returns the contents of a directory's files by name.
 func readFiles(dir string) (map[string]string, error) {
 	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
 	files := map[string]string{}
 	for _, entry := range entries {
-		content, readErr := os.ReadFile(filepath.Join(dir, entry.Name()))
-		files[entry.Name()], err = string(content), errors.Join(err, readErr)
+		content, err := os.ReadFile(filepath.Join(dir, entry.Name()))
+		if err != nil {
+			return nil, err
+		}
+		files[entry.Name()] = string(content)
 	}
-	return files, err
+	return files, nil
 }
 
 // execIn replaces this process with argv, in dir unless that is "".

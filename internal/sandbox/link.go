@@ -1,7 +1,6 @@
 package sandbox
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,11 +39,15 @@ its parent directories are created if needed. An existing file, directory or oth
 of that name is left alone.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			l := linker{volume: o.volume, home: cmp.Or(home, os.Getenv("HOME")), createdDirs: map[string]bool{}}
+			if home == "" {
+				home = os.Getenv("HOME")
+			}
+			l := linker{volume: o.volume, home: home, createdDirs: map[string]bool{}}
 			if l.home == "" {
 				return cmdline.Usage(errors.New("$HOME is not set"), "set it, or pass --home")
 			}
-			// As a postStart hook, a failure would keep a user out of the container in which to fix the mode.
+			// A mounted home that is not writable is no error. This may be a postStart hook, whose failure would
+			// keep the user out of the container in which they could fix the mode.
 			if err := unix.Access(l.home+"/", unix.W_OK|unix.X_OK); err != nil && !l.isMounted() {
 				return cmdline.WithHint(fmt.Errorf("cannot create links in %s: %w", l.home, err), "set $HOME or --home to a directory that this user can write to")
 			}
@@ -83,35 +86,47 @@ func (l linker) daemonize() error {
 func (l linker) run(ctx context.Context, stderr io.Writer) {
 	var previous []string
 	if !l.isMounted() { // the links in a mounted home may belong to another Pod
-		previous = l.findLinks(".") // such as those restored from a checkpoint
+		previous = l.findLinks(".") // such as those in a restored container
 	}
-	first := true
+	hasUpdated := false
 	for status, err := range watchStatus(ctx, l.volume, linkInterval) {
-		if err != nil || !first && slices.Equal(status.Mounted, previous) {
+		isUnchanged := hasUpdated && slices.Equal(status.Mounted, previous)
+		if err != nil || isUnchanged {
 			continue
 		}
-		var errs []error
-		for _, target := range previous {
-			if !slices.Contains(status.Mounted, target) {
-				errs = append(errs, l.remove(target))
-			}
-		}
-		for _, target := range status.Mounted {
-			errs = append(errs, l.create(target))
-		}
-		cmdline.Print(stderr, errors.Join(errs...), cmdline.Hint)
-		previous, first = status.Mounted, false
+		err := l.update(previous, status.Mounted)
+		cmdline.Print(stderr, err, cmdline.Hint)
+		previous = status.Mounted
+		hasUpdated = true
 	}
+}
+
+// update removes the links of the previous targets that are no longer mounted, and creates those of the mounted
+// ones. It tries all of them, and returns all errors.
+func (l linker) update(previous, mounted []string) error {
+	var errs []error
+	for _, target := range previous {
+		if !slices.Contains(mounted, target) {
+			errs = append(errs, l.remove(target))
+		}
+	}
+	for _, target := range mounted {
+		errs = append(errs, l.create(target))
+	}
+	return errors.Join(errs...)
 }
 
 // findLinks returns the targets that have a link below dir, which is relative to the home directory.
 func (l linker) findLinks(dir string) (targets []string) {
 	entries, _ := os.ReadDir(filepath.Join(l.home, dir)) // no link was created in an unreadable directory
 	for _, entry := range entries {
-		switch name := filepath.Join(dir, entry.Name()); {
+		name := filepath.Join(dir, entry.Name())
+		depth := strings.Count(name, "/") + 1
+		isHidden := strings.HasPrefix(entry.Name(), ".")
+		switch {
 		case entry.Type() == fs.ModeSymlink && l.isLinked(name):
 			targets = append(targets, name)
-		case entry.IsDir() && !strings.HasPrefix(entry.Name(), ".") && strings.Count(name, "/")+1 < maxTargetDepth:
+		case entry.IsDir() && !isHidden && depth < maxTargetDepth:
 			targets = append(targets, l.findLinks(name)...)
 		}
 	}
@@ -125,19 +140,29 @@ func (l linker) isLinked(target string) bool {
 
 // create creates the link for a target, unless its name is taken or its mount is the home directory.
 func (l linker) create(target string) error {
-	link, dest := filepath.Join(l.home, target), filepath.Join(l.volume, target)
+	link := filepath.Join(l.home, target)
+	dest := filepath.Join(l.volume, target)
 	if strings.HasPrefix(l.home+"/", dest+"/") {
 		return nil
 	}
-	for i, c := range target {
-		if dir := filepath.Join(l.home, target[:i]); c == '/' && os.Mkdir(dir, 0o777) == nil {
-			l.createdDirs[dir] = true
-		}
-	}
+	l.createParents(target)
 	if err := os.Symlink(dest, link); !errors.Is(err, fs.ErrExist) {
 		return err
 	}
 	return nil
+}
+
+// createParents creates the missing parent directories of a target's link. Creating the link reports a failure.
+func (l linker) createParents(target string) {
+	for i, c := range target {
+		if c != '/' {
+			continue
+		}
+		dir := filepath.Join(l.home, target[:i])
+		if err := os.Mkdir(dir, 0o777); err == nil {
+			l.createdDirs[dir] = true
+		}
+	}
 }
 
 // remove removes the link for a target, and those of its parents that create made and that are empty.
@@ -149,7 +174,10 @@ func (l linker) remove(target string) error {
 	if err := unix.Unlink(link); err != nil { // os.Remove would also remove an empty directory
 		return fmt.Errorf("remove the link %s: %w", link, err)
 	}
-	for dir := filepath.Dir(link); l.createdDirs[dir] && unix.Rmdir(dir) == nil; dir = filepath.Dir(dir) {
+	for dir := filepath.Dir(link); l.createdDirs[dir]; dir = filepath.Dir(dir) {
+		if err := unix.Rmdir(dir); err != nil {
+			break // it is not empty
+		}
 		delete(l.createdDirs, dir)
 	}
 	return nil

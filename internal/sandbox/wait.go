@@ -22,7 +22,7 @@ import (
 
 const (
 	// waitInterval is the longest time between two reads of the status file. Under gVisor it adds half
-	// of this to a claim, and every warm Pod pays for each read.
+	// of this to the time until a mount is seen, and every warm Pod pays for each read.
 	waitInterval = 50 * time.Millisecond
 	// coveredTimeout is how long after statusfile.CoveredName the tree may take to appear.
 	coveredTimeout = 2 * time.Second
@@ -70,7 +70,10 @@ func copySelf(dir string) error {
 		return err
 	}
 	temp := filepath.Join(dir, "."+binaryName)
-	if err := errors.Join(os.WriteFile(temp, binary, 0o755), os.Chmod(temp, 0o755)); err != nil { // regardless of the umask
+	if err := os.WriteFile(temp, binary, 0o755); err != nil {
+		return err
+	}
+	if err := os.Chmod(temp, 0o755); err != nil { // regardless of the umask
 		return err
 	}
 	return os.Rename(temp, filepath.Join(dir, binaryName))
@@ -89,26 +92,24 @@ func (w waiter) wait(ctx context.Context) error {
 	if err := w.validate(); err != nil {
 		return err
 	}
-	started, logged := time.Now(), ""
-	uncovered := started // when the volume was last seen without the marker
-	for status, err := range watchStatus(ctx, w.volume, waitInterval) {
-		missing, hint := "the agent has not prepared "+w.volume, noTreeHint
-		switch covered := errors.Is(err, statusfile.ErrCovered); {
-		case covered && time.Since(uncovered) > coveredTimeout:
+	started := time.Now()
+	uncovered := started // when the volume was last seen without statusfile.CoveredName
+	logged := ""
+	for status, readErr := range watchStatus(ctx, w.volume, waitInterval) {
+		isCovered := errors.Is(readErr, statusfile.ErrCovered)
+		if isCovered && time.Since(uncovered) > coveredTimeout {
 			return cmdline.WithHint(fmt.Errorf("%s: this container started before the agent, and does not see its mounts", grant.CodeStartedEarly),
 				"kubelet restarts the container, unless the Pod's restartPolicy is Never")
-		case covered:
-		case errors.Is(err, fs.ErrNotExist):
+		}
+		if !isCovered && errors.Is(readErr, fs.ErrNotExist) {
 			uncovered = time.Now()
-		case err != nil:
-			return fmt.Errorf("read the agent's status: %w", err)
-		case status.Unreserved != "":
-			missing, hint = status.Unreserved, "the agent keeps retrying; delete the Pod to have it scheduled again"
-		default:
-			if missing, err = w.findMissing(status); missing == "" {
-				return err
-			}
-			hint = notGrantedHint
+		}
+		missing, hint, err := w.assess(status, readErr)
+		if err != nil {
+			return err
+		}
+		if missing == "" {
+			return nil
 		}
 		if w.timeout > 0 && time.Since(started) >= w.timeout {
 			return cmdline.Timeout(fmt.Errorf("timed out after %s: %s", w.timeout, missing), hint)
@@ -119,6 +120,21 @@ func (w waiter) wait(ctx context.Context) error {
 		}
 	}
 	return errors.New("interrupted while waiting for mounts")
+}
+
+// assess interprets one read of the status file. It describes what is still missing, or returns "" if nothing is.
+// hint is the advice in case the wait times out. An error means that waiting is futile.
+func (w waiter) assess(status statusfile.Status, readErr error) (missing, hint string, err error) {
+	switch {
+	case errors.Is(readErr, statusfile.ErrCovered), errors.Is(readErr, fs.ErrNotExist):
+		return "the agent has not prepared " + w.volume, noTreeHint, nil
+	case readErr != nil:
+		return "", "", fmt.Errorf("read the agent's status: %w", readErr)
+	case status.Unreserved != "":
+		return status.Unreserved, "the agent keeps retrying; delete the Pod to have it scheduled again", nil
+	}
+	missing, err = w.findMissing(status)
+	return missing, notGrantedHint, err
 }
 
 const (
@@ -145,7 +161,8 @@ func (w waiter) validate() error {
 func (w waiter) findMissing(status statusfile.Status) (string, error) {
 	var missing []string
 	for _, target := range w.targets {
-		code, mounted := status.Failed[target], slices.Contains(status.Mounted, target)
+		code := status.Failed[target]
+		mounted := slices.Contains(status.Mounted, target)
 		if code == "" && !mounted {
 			code = status.Failed[grant.WholeSet]
 		}

@@ -25,9 +25,16 @@ func watchStatus(ctx context.Context, volume string, maxInterval time.Duration) 
 		if err == nil {
 			defer unix.Close(fd)
 		}
-		for interval := time.Millisecond; ctx.Err() == nil && yield(statusfile.Read(volume)); {
-			events, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLPRI}}, int(interval.Milliseconds())) // EINTR only shortens the wait
-			if interval = min(2*interval, maxInterval); events > 0 {
+		interval := time.Millisecond
+		for ctx.Err() == nil {
+			status, err := statusfile.Read(volume)
+			if !yield(status, err) {
+				return
+			}
+			mountTable := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLPRI}}
+			events, _ := unix.Poll(mountTable, int(interval.Milliseconds())) // EINTR only shortens the wait
+			interval = min(2*interval, maxInterval)
+			if events > 0 {
 				interval = time.Millisecond
 			}
 		}
