@@ -49,7 +49,7 @@ const (
 	Modified ChangeType = "M"
 	// Deleted is one change for a whole directory. One that was created again is deleted and then added.
 	Deleted ChangeType = "D"
-	// Renamed is for a directory, with what it had. A renamed file is deleted and added.
+	// Renamed is for a directory, which keeps its entries. A renamed file is deleted and added.
 	Renamed ChangeType = "R"
 	// Omission stands for changes that are not shown.
 	Omission ChangeType = "!"
@@ -60,12 +60,12 @@ const (
 //
 // Errors: ErrDamaged, ErrTooLarge, and those of the files and of report.
 func Diff(ctx context.Context, chain []File, report func(Change) error) error {
-	v := newView(ctx, chain)
-	if err := v.survey(func(*entry, place) error { return nil }); err != nil {
+	w := newWalker(ctx, chain)
+	if err := w.survey(func(*entry, place) error { return nil }); err != nil {
 		return err
 	}
-	return v.walk(func(e *entry, p place) error {
-		for _, c := range v.changes(e, p) {
+	return w.walk(func(e *entry, p place) error {
+		for _, c := range w.changes(e, p) {
 			if err := report(c); err != nil {
 				return err
 			}
@@ -74,40 +74,46 @@ func Diff(ctx context.Context, chain []File, report func(Change) error) error {
 	})
 }
 
-// view is a layer as its owner sees it.
-type view struct {
+// walker visits the entries of a chain, and tracks where each is in the mount and whether the chain's owner can
+// read it. Diff and Export walk twice: survey collects what changes needs to know about later entries.
+type walker struct {
 	entries func(sink) error // can be called repeatedly
 	owner   grant.Owner
-	// The keys of directories in the lower layers that have a new name which the owner sees, and that it cannot read.
-	renamed, closed map[string]bool
-	used            memory
+
+	// These hold keys of directories in the lower layers.
+	renamed map[string]bool // they have a new name, which the owner can read
+	closed  map[string]bool // the owner cannot read them in the mount
+
+	used memory // of the tables
 }
 
-func newView(ctx context.Context, chain []File) *view {
-	v := &view{used: maxTables * 3 / 4} // a quarter, because several run at once
-	v.entries = func(next sink) error {
+func newWalker(ctx context.Context, chain []File) *walker {
+	w := &walker{used: maxTables * 3 / 4} // it may use only a quarter, because several run at once
+	w.entries = func(next sink) error {
 		entries, h, _ := openChain(ctx, chain)
-		v.owner = h.Owner
+		w.owner = h.Owner
 		return entries.each(next)
 	}
-	return v
+	return w
 }
 
 // place is where an entry is in the mount.
 type place struct {
-	// covered is the key of the entry's name in the lower layers, and merged that of the directory that it continues.
-	covered, merged string
-	// hidden is set if the owner cannot read the entry, and inHidden if it cannot even read its directory.
-	hidden, inHidden bool
+	// covered is the key that the entry's name has in the lower layers, or nowhere.
+	covered string
+	// merged is the key of the lower layers' directory that overlayfs merges the entry with, or nowhere.
+	merged   string
+	hidden   bool // the owner cannot read the entry
+	inHidden bool // the owner cannot even read its directory
 }
 
 func (p place) isRenamed() bool { return p.merged != nowhere && p.merged != p.covered }
 
-func (v *view) walk(visit func(*entry, place) error) error {
+func (w *walker) walk(visit func(*entry, place) error) error {
 	var dirs parents[place]
-	return v.entries(func(e *entry) error {
-		parent, _ := dirs.of(e.key, nil)
-		p := place{merged: nowhere, hidden: parent.hidden || !readable(e, v.owner), inHidden: parent.hidden}
+	return w.entries(func(e *entry) error {
+		parent := dirs.of(e.key)
+		p := place{merged: nowhere, hidden: parent.hidden || !readable(e, w.owner), inHidden: parent.hidden}
 		if e.key != "" {
 			p.covered = join(parent.merged, e.name())
 		}
@@ -119,27 +125,40 @@ func (v *view) walk(visit func(*entry, place) error) error {
 	})
 }
 
-// survey is the first walk, which verifies the digests and prepares changes.
-func (v *view) survey(visit func(*entry, place) error) error {
-	v.renamed, v.closed = map[string]bool{}, map[string]bool{}
-	return v.walk(func(e *entry, p place) (err error) {
-		switch {
-		case p.hidden && p.merged != nowhere && (!p.inHidden || p.isRenamed()):
-			v.closed[p.merged], err = true, v.used.add(len(p.merged))
-		case p.isRenamed():
-			v.renamed[p.merged], err = true, v.used.add(len(p.merged))
-		}
-		if err != nil {
+// survey is the first walk. It verifies the digests, and fills the tables that changes needs.
+func (w *walker) survey(visit func(*entry, place) error) error {
+	w.renamed, w.closed = map[string]bool{}, map[string]bool{}
+	return w.walk(func(e *entry, p place) error {
+		if err := w.recordDir(p); err != nil {
 			return err
 		}
 		return visit(e, p)
 	})
 }
 
+// recordDir adds the lower directory that an entry is merged with to w.closed or w.renamed, if it belongs there.
+func (w *walker) recordDir(p place) error {
+	if p.merged == nowhere {
+		return nil
+	}
+	// The closed parent of a directory stands for it too, unless the directory was moved there.
+	isOutermostHidden := p.hidden && !p.inHidden
+	switch {
+	case isOutermostHidden, p.hidden && p.isRenamed():
+		w.closed[p.merged] = true
+	case p.isRenamed():
+		w.renamed[p.merged] = true
+	default:
+		return nil
+	}
+	return w.used.add(len(p.merged))
+}
+
 // isSecret reports whether a key of the lower layers is beneath a directory that the owner cannot read.
-func (v *view) isSecret(key string) bool {
-	for len(v.closed) > 0 && key != "" {
-		if key, _ = split(key); v.closed[key] {
+func (w *walker) isSecret(key string) bool {
+	for len(w.closed) > 0 && key != "" {
+		key, _ = split(key)
+		if w.closed[key] {
 			return true
 		}
 	}
@@ -156,19 +175,25 @@ func displayPath(key string, isDir bool) string {
 	return pathOf(key)
 }
 
-func (v *view) changes(e *entry, p place) (changes []Change) {
-	path := displayPath(e.key, e.isDir())
-	switch parent, _ := split(e.key); {
-	case p.inHidden || e.is(typeRemoved) || (e.key == "" && !p.hidden) || (e.same && !e.isDir()):
+// changes returns the changes that an entry stands for.
+func (w *walker) changes(e *entry, p place) (changes []Change) {
+	isUnchangedFile := e.same && !e.isDir()
+	if p.inHidden || e.is(typeRemoved) || isUnchangedFile {
 		return nil
-	case p.hidden:
+	}
+	if p.hidden {
+		parent, _ := split(e.key)
 		return []Change{{Type: Omission, Path: displayPath(parent, true), Reason: Unreadable}}
 	}
-	movedAway := v.renamed[p.covered] && !v.isSecret(p.covered)
+	if e.key == "" {
+		return nil
+	}
+	path := displayPath(e.key, e.isDir())
+	movedAway := w.renamed[p.covered] && !w.isSecret(p.covered)
 	continues := p.merged == p.covered && e.covers != coversFile // a directory that is merged with the one it covers
 	replacesFile := !e.isDir() && !e.is(typeWhiteout) && e.covers != coversDir
 	switch {
-	case e.covers == coversNothing || movedAway:
+	case e.covers == coversNothing || movedAway: // there is nothing to modify or delete
 	case continues && e.same:
 		return nil
 	case continues || replacesFile:
@@ -181,7 +206,7 @@ func (v *view) changes(e *entry, p place) (changes []Change) {
 		return changes
 	case !p.isRenamed():
 		return append(changes, Change{Type: Added, Path: path})
-	case v.isSecret(p.merged):
+	case w.isSecret(p.merged):
 		return append(changes, Change{Type: Added, Path: path}, Change{Type: Omission, Path: path, Reason: HiddenSource})
 	}
 	return append(changes, Change{Type: Renamed, Path: path, From: displayPath(p.merged, true)})
@@ -190,30 +215,42 @@ func (v *view) changes(e *entry, p place) (changes []Change) {
 // readable reports whether o, without supplementary groups, may read a file, or list and enter a directory. See
 // acl_permission_check in the kernel.
 func readable(e *entry, o grant.Owner) bool {
-	uid, gid, need := uint32(o.UID), uint32(o.GID), uint32(unix.R_OK)
+	uid := uint32(o.UID)
+	gid := uint32(o.GID)
+	if uid == 0 || e.is(typeWhiteout) || e.is(unix.S_IFLNK) {
+		return true
+	}
+	need := uint32(unix.R_OK)
 	if e.isDir() {
 		need |= unix.X_OK
 	}
 	allows := func(permissions uint32) bool { return permissions&need == need }
-	acl, mask := e.xattr(xattrACL), e.mode>>3&7
-	switch {
-	case uid == 0 || e.is(typeWhiteout) || e.is(unix.S_IFLNK):
-		return true
-	case e.uid == uid:
+	if e.uid == uid {
 		return allows(e.mode >> 6)
-	case (acl == "" || mask == 0) && e.gid == gid:
-		return allows(mask)
-	case acl == "" || mask == 0:
+	}
+	groupBits := e.mode >> 3 & 7 // with an ACL, these are its mask
+	acl := e.xattr(xattrACL)
+	if acl == "" || groupBits == 0 {
+		if e.gid == gid {
+			return allows(groupBits)
+		}
 		return allows(e.mode)
 	}
-	inGroup, granted := false, false
+	inGroup, groupAllows := false, false
 	for item := range aclItems([]byte(acl)) {
-		switch tag := item.tag(); {
-		case tag == aclUser && item.id() == uid:
-			return allows(item.permissions() & mask)
-		case (tag == aclOwningGroup && e.gid == gid) || (tag == aclGroup && item.id() == gid):
-			inGroup, granted = true, granted || allows(item.permissions()&mask)
+		isAllowed := allows(item.permissions() & groupBits)
+		if item.tag() == aclUser && item.id() == uid {
+			return isAllowed
+		}
+		isOwningGroup := item.tag() == aclOwningGroup && e.gid == gid
+		isNamedGroup := item.tag() == aclGroup && item.id() == gid
+		if isOwningGroup || isNamedGroup {
+			inGroup = true
+			groupAllows = groupAllows || isAllowed
 		}
 	}
-	return granted || (!inGroup && allows(e.mode))
+	if inGroup {
+		return groupAllows
+	}
+	return allows(e.mode)
 }

@@ -21,7 +21,7 @@ type directory struct {
 	// lazy leaves it to the caller to load entries other than directories.
 	lazy    bool
 	omitted Omitted
-	// slots is Stack.ListingSlots. The caller releases the one that it has taken.
+	// slots is Stack.ListingSlots. If hasSlot is set, the caller must release one of them.
 	slots   *semaphore.Weighted
 	hasSlot bool
 	// levels are the open directories of all streams, which must be closed in reverse order.
@@ -36,7 +36,7 @@ type level struct {
 	last     string   // the name that was read last
 	names    []string // those that follow it, sorted
 	memory   int      // of names
-	complete bool     // no others follow
+	complete bool     // names has all the remaining ones
 }
 
 // inode locates an entry on the disk, and identifies its state.
@@ -70,66 +70,119 @@ func (d *directory) closeLevels(floor int) {
 	d.levels = slices.Delete(d.levels, floor, len(d.levels))
 }
 
-func (d *directory) next(ctx context.Context, floor int) (e *entry, err error) {
-	for len(d.levels) > floor && e == nil && err == nil {
-		switch l := d.levels[len(d.levels)-1]; {
-		case len(l.names) > 0:
-			l.last, l.names = l.names[0], l.names[1:]
-			e, err = d.stat(l)
-		case l.complete:
-			d.closeLevels(len(d.levels) - 1)
-		default:
-			err = pathError("list", l.key, d.list(l))
+// next returns the next entry of the stream whose levels start at the index floor, or nil after the last.
+func (d *directory) next(ctx context.Context, floor int) (*entry, error) {
+	for len(d.levels) > floor {
+		e, err := d.advance()
+		if err != nil && !vanished(err) {
+			return nil, err
 		}
-		if vanished(err) {
-			e, err = nil, nil
+		if err := context.Cause(ctx); err != nil {
+			return nil, err
 		}
-		err = cmp.Or(err, context.Cause(ctx))
+		if err == nil && e != nil {
+			return e, nil
+		}
 	}
-	return e, err
+	return nil, nil
 }
+
+// advance takes one step in the innermost level: it reads an entry, closes the level, or lists more of its names.
+// Only the first of these can return an entry.
+func (d *directory) advance() (*entry, error) {
+	innermost := len(d.levels) - 1
+	l := d.levels[innermost]
+	switch {
+	case len(l.names) > 0:
+		l.last, l.names = l.names[0], l.names[1:]
+		return d.stat(l)
+	case l.complete:
+		d.closeLevels(innermost)
+		return nil, nil
+	}
+	err := d.list(l)
+	return nil, pathError("list", l.key, err)
+}
+
+// nameMemory is the memory that a name takes in addition to its bytes.
+const nameMemory = 32
 
 // list reads the next names of l. It reads a huge directory several times, for a part of its names each.
 func (d *directory) list(l *level) error {
-	const nameMemory = 32
 	l.names, l.memory, l.complete = nil, 0, true
-	var end string // of this part
-	_, err := unix.Seek(l.fd, 0, io.SeekStart)
-	for n := 1; n > 0 && err == nil; {
-		err = beneath.IgnoringEINTR(func() (err error) {
+	err := d.readNames(l)
+	// The names are used even after an error, if that means that the directory has vanished.
+	slices.Sort(l.names)
+	l.names = slices.Compact(l.names) // a name that is created again meanwhile can be listed twice
+	d.limitListings()
+	return err
+}
+
+// readNames collects the lowest names after l.last that fit into the memory of one directory.
+func (d *directory) readNames(l *level) error {
+	if _, err := unix.Seek(l.fd, 0, io.SeekStart); err != nil {
+		return err
+	}
+	var end string // the lowest name that has been dropped, unless l.complete is set
+	for {
+		var n int
+		err := beneath.IgnoringEINTR(func() (err error) {
 			n, err = unix.Getdents(l.fd, d.buf)
 			return err
 		})
-		_, _, names := unix.ParseDirent(d.buf[:max(n, 0)], -1, nil)
+		if err != nil || n == 0 {
+			return err
+		}
+		_, _, names := unix.ParseDirent(d.buf[:n], -1, nil)
 		for _, name := range names {
-			if name > l.last && (l.complete || name < end) {
-				l.names, l.memory = append(l.names, name), l.memory+nameMemory+len(name)
+			isInPart := l.complete || name < end
+			if name > l.last && isInPart {
+				l.names = append(l.names, name)
+				l.memory += nameMemory + len(name)
 			}
 		}
 		if maxMemory := d.maxListing(l.memory); l.memory > maxMemory {
-			slices.Sort(l.names)
-			for last := len(l.names) - 1; l.memory > maxMemory*3/4; last-- {
-				end, l.complete = l.names[last], false
-				l.names, l.memory = l.names[:last], l.memory-nameMemory-len(end)
-			}
+			end = l.dropHighestNames(maxMemory * 3 / 4)
 		}
 	}
+}
+
+// dropHighestNames drops names until the others need at most maxMemory. It returns the lowest dropped one.
+func (l *level) dropHighestNames(maxMemory int) (lowest string) {
 	slices.Sort(l.names)
-	l.names = slices.Compact(l.names) // a name that is created again meanwhile can be listed twice
+	for l.memory > maxMemory {
+		last := len(l.names) - 1
+		lowest = l.names[last]
+		l.names = l.names[:last]
+		l.memory -= nameMemory + len(lowest)
+	}
+	l.complete = false
+	return lowest
+}
+
+// limitListings drops the names of the outer levels, once all levels together have twice the memory of one
+// directory. They are listed again when they are needed.
+func (d *directory) limitListings() {
 	held := 0
-	for _, outer := range slices.Backward(d.levels) {
-		if held += outer.memory; held > 2*d.maxListing(held/2) && outer.memory > 0 {
-			outer.names, outer.memory, outer.complete = nil, 0, false
+	for _, l := range slices.Backward(d.levels) {
+		held += l.memory
+		limit := 2 * d.maxListing(held/2)
+		if held > limit && l.memory > 0 {
+			l.names, l.memory, l.complete = nil, 0, false
 		}
 	}
-	return err
 }
 
 // maxListing returns how much memory the names of one directory may have. It takes a slot if they need that.
 func (d *directory) maxListing(needed int) int {
 	const small, large = 1 << 20, 16 << 20
-	d.hasSlot = d.hasSlot || d.slots != nil && needed > small && d.slots.TryAcquire(1)
-	if d.hasSlot || d.slots == nil {
+	if d.slots == nil {
+		return large
+	}
+	if !d.hasSlot && needed > small {
+		d.hasSlot = d.slots.TryAcquire(1)
+	}
+	if d.hasSlot {
 		return large
 	}
 	return small
@@ -150,14 +203,17 @@ func (d *directory) stat(l *level) (*entry, error) {
 	if err != nil {
 		return nil, pathError("stat", e.key, err)
 	}
-	switch fileType := st.Mode & unix.S_IFMT; {
+	fileType := st.Mode & unix.S_IFMT
+	switch {
 	case fileType == unix.S_IFCHR && st.Rdev == 0:
 		return &entry{key: e.key, mode: typeWhiteout}, nil
 	case fileType == unix.S_IFCHR || fileType == unix.S_IFBLK:
 		d.omitted.report(e.key, Device)
 		return &entry{key: e.key, mode: typeAbsent}, nil
 	}
-	e.mode, e.uid, e.gid, e.seconds, e.nanos = st.Mode, st.Uid, st.Gid, st.Mtim.Sec, st.Mtim.Nsec
+	e.mode = st.Mode
+	e.uid, e.gid = st.Uid, st.Gid
+	e.seconds, e.nanos = st.Mtim.Sec, st.Mtim.Nsec
 	if e.isDir() {
 		fd, err := openat(l.fd, l.last, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOATIME)
 		if err != nil {
@@ -171,7 +227,8 @@ func (d *directory) stat(l *level) (*entry, error) {
 		e.link = st.Ino
 	}
 	if e.is(unix.S_IFREG) {
-		e.size, e.content = st.Size, func(visit visitData) error { return d.readFile(e, visit) }
+		e.size = st.Size
+		e.content = func(visit visitData) error { return d.readFile(e, visit) }
 	}
 	if d.lazy {
 		return e, nil
@@ -181,7 +238,7 @@ func (d *directory) stat(l *level) (*entry, error) {
 
 // load reads the target and the extended attributes of the latest entry, unless it is a directory or a whiteout.
 func (d *directory) load(e *entry) error {
-	if e.inode.number == 0 {
+	if e.inode.number == 0 { // stat sets it only for the entries that need loading
 		return nil
 	}
 	if !e.is(unix.S_IFLNK) {
@@ -206,8 +263,9 @@ func (d *directory) loadXattrs(e *entry, path string) error {
 		if name != xattrOrigin {
 			n, err := unix.Lgetxattr(path, name, buf)
 			if errors.Is(err, unix.ENODATA) {
-				continue
-			} else if err != nil {
+				continue // it was removed meanwhile
+			}
+			if err != nil {
 				return pathError("getxattr", e.key, err)
 			}
 			x.value = string(buf[:n])
@@ -230,29 +288,41 @@ func (d *directory) readFile(e *entry, visit visitData) error {
 	}
 	defer unix.Close(fd)
 	var st unix.Stat_t
-	if err := unix.Fstat(fd, &st); err != nil || st.Ino != e.inode.number || st.Mode&unix.S_IFMT != unix.S_IFREG {
-		return pathError("stat", e.key, cmp.Or[error](err, unix.ENOENT))
+	if err := unix.Fstat(fd, &st); err != nil {
+		return pathError("stat", e.key, err)
+	}
+	if st.Ino != e.inode.number || st.Mode&unix.S_IFMT != unix.S_IFREG {
+		return pathError("stat", e.key, unix.ENOENT)
 	}
 	return readData(fd, e.key, e.size, d.buf, visit)
 }
 
 // readData visits the first size bytes of a file, except for its holes. ext4 counts preallocated ranges as holes.
 func readData(fd int, key string, size int64, buf []byte, visit visitData) error {
-	for end := int64(0); end < size; {
-		start, err := unix.Seek(fd, end, unix.SEEK_DATA)
-		if err == nil {
-			end, err = unix.Seek(fd, start, unix.SEEK_HOLE)
-		}
+	for offset := int64(0); offset < size; {
+		start, end, err := nextData(fd, offset)
 		if errors.Is(err, unix.ENXIO) {
-			return nil
-		} else if err != nil {
+			return nil // only a hole follows
+		}
+		if err != nil {
 			return pathError("seek in", key, err)
 		}
 		if err := readRange(fd, key, start, min(end, size), buf, visit); err != nil {
 			return err
 		}
+		offset = end
 	}
 	return nil
+}
+
+// nextData returns the first range at or after offset that is not a hole.
+func nextData(fd int, offset int64) (start, end int64, err error) {
+	start, err = unix.Seek(fd, offset, unix.SEEK_DATA)
+	if err != nil {
+		return 0, 0, err
+	}
+	end, err = unix.Seek(fd, start, unix.SEEK_HOLE)
+	return start, end, err
 }
 
 func readRange(fd int, key string, offset, end int64, buf []byte, visit visitData) error {
@@ -261,8 +331,11 @@ func readRange(fd int, key string, offset, end int64, buf []byte, visit visitDat
 			n, err = unix.Pread(fd, buf[:min(end-offset, int64(len(buf)))], offset)
 			return err
 		})
-		if n <= 0 {
-			return pathError("read", key, cmp.Or[error](err, unix.ENOENT))
+		if err != nil {
+			return pathError("read", key, err)
+		}
+		if n == 0 { // the file was truncated, which counts as vanished
+			return pathError("read", key, unix.ENOENT)
 		}
 		if err := visit(offset, buf[:n]); err != nil {
 			return err

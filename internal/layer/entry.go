@@ -11,7 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// The types of entries that are no files.
+// The types of entries that are not files.
 const (
 	// typeRemoved takes an entry and all beneath it out of the earlier archives of a chain.
 	typeRemoved  = 0
@@ -53,7 +53,8 @@ type entry struct {
 	target         string
 	// xattrs are in the order of listxattr(2). Set in that order, they fit into an inode of ext4 as they did before.
 	xattrs []xattr
-	// link is the same for all names of a file, and 0 if it has only one. All but the first are repeated.
+	// link identifies a file with several hard links, and is 0 for any other. repeated is set for each of its
+	// names but the first, which alone has the content.
 	link     uint64
 	repeated bool
 	covers   coverage
@@ -63,14 +64,14 @@ type entry struct {
 	note uint64
 
 	// content visits the data of a regular file in ascending order, without its holes. It is valid until its
-	// stream is read again. That of an archive can be called only once.
+	// stream is read again. For an entry of an archive, it can be called only once.
 	content func(visit visitData) error
 	inode   inode // the zero value unless the entry was read from a directory
 }
 
 type xattr struct{ name, value string }
 
-// visitData must neither change nor keep data.
+// visitData receives a part of a file's content. It must neither change nor keep data.
 type visitData func(offset int64, data []byte) error
 
 func (e *entry) is(fileType uint32) bool { return e.mode&unix.S_IFMT == fileType }
@@ -93,30 +94,48 @@ func (e *entry) xattrsWithout(names ...string) []xattr {
 	return slices.DeleteFunc(slices.Clone(e.xattrs), func(x xattr) bool { return slices.Contains(names, x.name) })
 }
 
-// mayHave reports whether an archive may give e an attribute. The others confer privileges or direct overlayfs.
+// mayHave reports whether an archive may give e an extended attribute. Any other could confer privileges, or
+// direct overlayfs.
 func (e *entry) mayHave(x xattr) bool {
-	switch subdir := e.isDir() && e.key != ""; x.name {
+	isSubdir := e.isDir() && e.key != ""
+	switch x.name {
 	case xattrImpure:
 		return e.isDir() && x.value == "y"
 	case xattrOrigin:
-		return subdir && x.value == ""
+		return isSubdir && x.value == ""
 	case xattrOpaque:
-		return subdir && x.value == "y"
+		return isSubdir && x.value == "y"
 	case xattrRedirect:
-		path, absolute := strings.CutPrefix(x.value, "/")
-		names := strings.Split(path, "/")
-		return subdir && len(path) < maxKey && (absolute || len(names) == 1) && !slices.ContainsFunc(names, invalidName)
+		return isSubdir && isValidRedirect(x.value)
+	case xattrACL, xattrDefaultACL:
+		return true
 	}
-	return strings.HasPrefix(x.name, "user.") || x.name == xattrACL || x.name == xattrDefaultACL
+	return strings.HasPrefix(x.name, "user.")
+}
+
+// isValidRedirect reports whether a redirect is an absolute path, or a single name.
+func isValidRedirect(redirect string) bool {
+	path, isAbsolute := strings.CutPrefix(redirect, "/")
+	names := strings.Split(path, "/")
+	if !isAbsolute && len(names) > 1 {
+		return false
+	}
+	return len(path) < maxKey && !slices.ContainsFunc(names, invalidName)
 }
 
 func invalidName(name string) bool {
-	return name == "" || name == "." || name == ".." || len(name) > maxName || strings.ContainsAny(name, "/\x00")
+	switch name {
+	case "", ".", "..":
+		return true
+	}
+	return len(name) > maxName || strings.ContainsAny(name, "/\x00")
 }
 
-// mergesWith returns the directory of the next layer that overlayfs merges the directory e with, given that of its parent.
+// mergesWith returns the key of the directory in the next layer that overlayfs merges the directory e with, or
+// nowhere. parent is that result for e's parent.
 func (e *entry) mergesWith(parent string) string {
-	switch redirect := e.xattr(xattrRedirect); {
+	redirect := e.xattr(xattrRedirect)
+	switch {
 	case e.key == "":
 		return ""
 	case e.xattr(xattrOpaque) != "":
@@ -130,44 +149,45 @@ func (e *entry) mergesWith(parent string) string {
 	}
 }
 
-// mapID translates a user or group ID. nil keeps all.
-type mapID func(id uint32, isGroup bool) uint32
+// ownerMap replaces one user and one group, and keeps all others. The zero value keeps all.
+type ownerMap struct{ from, to grant.Owner }
 
-// replaceOwner replaces one user and one group, and keeps all others.
-func replaceOwner(from, to grant.Owner) mapID {
-	if from == to {
-		return nil
+func (m ownerMap) uid(id uint32) uint32 {
+	if id == uint32(m.from.UID) {
+		return uint32(m.to.UID)
 	}
-	return func(id uint32, isGroup bool) uint32 {
-		switch {
-		case isGroup && id == uint32(from.GID):
-			return uint32(to.GID)
-		case !isGroup && id == uint32(from.UID):
-			return uint32(to.UID)
-		}
-		return id
-	}
+	return id
 }
 
-// apply translates the owners of e, and the IDs in its ACLs. It returns e, which may be nil.
-func (m mapID) apply(e *entry) *entry {
-	if m == nil || e == nil {
-		return e
+func (m ownerMap) gid(id uint32) uint32 {
+	if id == uint32(m.from.GID) {
+		return uint32(m.to.GID)
 	}
-	e.uid, e.gid = m(e.uid, false), m(e.gid, true)
+	return id
+}
+
+// apply translates the owners of e, and the IDs in its ACLs. It does nothing if e is nil.
+func (m ownerMap) apply(e *entry) {
+	if m.from == m.to || e == nil {
+		return
+	}
+	e.uid = m.uid(e.uid)
+	e.gid = m.gid(e.gid)
 	for i, x := range e.xattrs {
 		if x.name != xattrACL && x.name != xattrDefaultACL {
 			continue
 		}
 		acl := []byte(x.value)
 		for item := range aclItems(acl) {
-			if tag := item.tag(); tag == aclUser || tag == aclGroup {
-				binary.LittleEndian.PutUint32(item[4:], m(item.id(), tag == aclGroup))
+			switch item.tag() {
+			case aclUser:
+				item.setID(m.uid(item.id()))
+			case aclGroup:
+				item.setID(m.gid(item.id()))
 			}
 		}
 		e.xattrs[i].value = string(acl)
 	}
-	return e
 }
 
 // aclItem is a posix_acl_xattr_entry of the kernel.
@@ -178,12 +198,15 @@ const aclUser, aclOwningGroup, aclGroup = 0x02, 0x04, 0x08
 func (a aclItem) tag() uint16         { return binary.LittleEndian.Uint16(a) }
 func (a aclItem) permissions() uint32 { return uint32(a[2]) }
 func (a aclItem) id() uint32          { return binary.LittleEndian.Uint32(a[4:]) }
+func (a aclItem) setID(id uint32)     { binary.LittleEndian.PutUint32(a[4:], id) }
 
 func aclItems(acl []byte) iter.Seq[aclItem] {
 	const headerSize, itemSize = 4, 8
 	return func(yield func(aclItem) bool) {
-		for at := headerSize; at+itemSize <= len(acl) && yield(acl[at:at+itemSize]); {
-			at += itemSize
+		for at := headerSize; at+itemSize <= len(acl); at += itemSize {
+			if !yield(acl[at : at+itemSize]) {
+				return
+			}
 		}
 	}
 }
@@ -192,7 +215,7 @@ func aclItems(acl []byte) iter.Seq[aclItem] {
 type stream struct {
 	read    func() (*entry, error) // returns nil at the end
 	release func()                 // may be nil
-	head    *entry
+	head    *entry                 // the next entry, if loaded is set
 	loaded  bool
 	err     error
 }
@@ -212,10 +235,19 @@ func (s *stream) peek() *entry {
 	return s.head
 }
 
+// pop is like peek, and consumes the entry.
 func (s *stream) pop() *entry {
 	e := s.peek()
-	s.loaded = e == nil
+	if e != nil {
+		s.loaded = false
+	}
 	return e
+}
+
+// nextIs reports whether the next entry has this key.
+func (s *stream) nextIs(key string) bool {
+	e := s.peek()
+	return e != nil && e.key == key
 }
 
 // skip drops the next entries that are beneath dir.

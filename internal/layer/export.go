@@ -3,7 +3,6 @@ package layer
 import (
 	"archive/tar"
 	"bufio"
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -11,10 +10,8 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"golang.org/x/sys/unix"
-	"golang.org/x/text/unicode/norm"
 )
 
 const (
@@ -28,16 +25,21 @@ const (
 )
 
 // Export writes the added and modified files of a chain as a plain tar, and returns the number of omissions. It omits
-// what [Diff] does, and all that could harm who unpacks it into an empty directory with a naive tool, on any system.
-// Unless withGit is set, that includes every .git, and the files that make Git run commands in a directory of another
-// name. It verifies the digests first. After an error, the tar has no end marker.
+// what [Diff] does, and all that could harm a user who unpacks it into an empty directory with a naive tool, on any
+// system. Unless withGit is set, that includes every .git, and the files that make Git run commands in a directory of
+// another name. It verifies the digests first. After an error, the tar has no end marker.
 //
 // Errors: ErrDamaged, ErrTooLarge, and those of the files and of w.
 func Export(ctx context.Context, w io.Writer, chain []File, withGit bool) (omissions int, err error) {
 	out := bufio.NewWriterSize(w, bufferSize)
 	x := exporter{
-		view: newView(ctx, chain), tar: tar.NewWriter(out), withGit: withGit,
-		links: map[uint64]string{}, sparse: map[string]bool{}, gitFiles: map[string]bool{}, folded: map[string]int{},
+		walker:   newWalker(ctx, chain),
+		tar:      tar.NewWriter(out),
+		withGit:  withGit,
+		links:    map[uint64]string{},
+		sparse:   map[string]bool{},
+		gitFiles: map[string]bool{},
+		folded:   map[string]int{},
 	}
 	if err := x.survey(x.plan); err != nil {
 		return 0, err
@@ -45,39 +47,70 @@ func Export(ctx context.Context, w io.Writer, chain []File, withGit bool) (omiss
 	if err := x.walk(x.add); err != nil {
 		return 0, err
 	}
-	// Symlinks come last, so nothing is written through one. Nor is another symlink, since none has the name of a directory.
-	for _, e := range x.symlinks {
-		if x.folded[fold(e.key)] > 1 {
-			err = cmp.Or(err, x.omit(e, UnsafeName))
-		} else {
-			err = cmp.Or(err, x.writeHeader(e, tar.Header{Typeflag: tar.TypeSymlink, Name: pathOf(e.key), Linkname: e.target}))
-		}
-	}
-	if err == nil && len(x.notes) > 0 {
-		err = x.writeHeader(&entry{mode: 0o644}, tar.Header{Typeflag: tar.TypeReg, Name: ChangesFile, Size: int64(len(x.notes))})
-		_, _ = x.tar.Write(x.notes) // Close fails too
-	}
-	if err != nil {
+	if err := x.writeSymlinks(); err != nil {
 		return 0, err
 	}
-	return x.omissions, cmp.Or(x.tar.Close(), out.Flush())
+	if err := x.writeChangesFile(); err != nil {
+		return 0, err
+	}
+	if err := x.tar.Close(); err != nil {
+		return 0, err
+	}
+	if err := out.Flush(); err != nil {
+		return 0, err
+	}
+	return x.omissions, nil
 }
 
+// exporter writes a tar in two walks: plan fills the tables, and add writes the members.
 type exporter struct {
-	*view
+	*walker
 	tar     *tar.Writer
 	withGit bool
-	// links has the first exported name of each file with several. The name that has its content may be hidden.
+
+	// links has the first exported name of each file with several hard links. The content is written under that
+	// name, because the name that has it in the chain may be omitted.
 	links  map[uint64]string
-	holes  int64
-	sparse map[string]bool // the files whose holes exceed MaxHoles
-	// gitFiles has the members that are omitted because of isGitFile. The first walk fills it.
+	holes  int64           // the bytes of holes that are written as zeros
+	sparse map[string]bool // the keys of the files whose holes would exceed MaxHoles
+	// gitFiles has the keys of the members that are omitted because of isGitFile.
 	gitFiles map[string]bool
-	// folded counts the members that have the name of a symlink on some filesystem.
-	folded    map[string]int
-	symlinks  []*entry
-	notes     []byte
+	// folded has the folded key of each symlink, and counts the members with that key, including the symlink.
+	folded map[string]int
+
+	symlinks  []*entry // to be written last
+	notes     []byte   // the content of ChangesFile
 	omissions int
+}
+
+// writeSymlinks is called after all other members, so that none of them is unpacked through a symlink. Nor is another
+// symlink, because one is omitted if any filesystem could take its name for that of another member.
+func (x *exporter) writeSymlinks() error {
+	for _, e := range x.symlinks {
+		if err := x.writeSymlink(e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (x *exporter) writeSymlink(e *entry) error {
+	if x.folded[fold(e.key)] > 1 {
+		return x.omit(e, UnsafeName)
+	}
+	return x.writeHeader(e, tar.Header{Typeflag: tar.TypeSymlink, Name: pathOf(e.key), Linkname: e.target})
+}
+
+func (x *exporter) writeChangesFile() error {
+	if len(x.notes) == 0 {
+		return nil
+	}
+	header := tar.Header{Typeflag: tar.TypeReg, Name: ChangesFile, Size: int64(len(x.notes))}
+	if err := x.writeHeader(&entry{mode: 0o644}, header); err != nil {
+		return err
+	}
+	_, err := x.tar.Write(x.notes)
+	return err
 }
 
 // pathRefusal returns why neither the tar nor ChangesFile can name a key or anything beneath it, or "".
@@ -112,78 +145,61 @@ func (x *exporter) refusal(e *entry) Reason {
 	return ""
 }
 
-// unsafeName reports whether a name can mean another directory. Windows drops trailing dots and spaces.
-func unsafeName(name string) bool { return strings.Contains(name, `\`) || fold(name) == "" }
-
-func hasDrive(path string) bool { return len(path) > 1 && path[1] == ':' }
-
-// staysInside accepts ".." only at the start of a target. After a name, which may be a symlink, it could lead anywhere.
-func staysInside(e *entry) bool {
-	up := strings.Count(e.key, "\x00") - 1
-	for name := range strings.SplitSeq(e.target, "/") {
-		switch {
-		case name == "" || name == ".":
-		case name == ".." && up > 0:
-			up--
-		case unsafeName(name) || strings.Contains(name, "\x00"):
-			return false
-		default:
-			up = 0
-		}
-	}
-	return e.target[0] != '/' && !hasDrive(e.target)
-}
-
-// fold returns the same for keys that a filesystem may take for one: if it ignores case, Unicode normalization,
-// invisible characters, or trailing dots and spaces.
-func fold(key string) string {
-	names := strings.Split(strings.Map(func(r rune) rune {
-		if unicode.In(r, unicode.Cf, unicode.Variation_Selector, unicode.Other_Default_Ignorable_Code_Point) {
-			return -1
-		}
-		return unicode.ToLower(unicode.ToUpper(r))
-	}, norm.NFKD.String(key)), "\x00")
-	for i, name := range names {
-		names[i] = strings.ReplaceAll(strings.TrimRight(name, ". "), "ß", "ss")
-	}
-	return strings.Join(names, "\x00")
-}
-
+// isMember reports whether an entry belongs in the tar, unless refusal has a reason against it.
 func isMember(e *entry, p place) bool {
-	return e.key != "" && !p.hidden && !e.is(typeWhiteout) && (e.isDir() || !e.same)
+	if e.key == "" || p.hidden || e.is(typeWhiteout) {
+		return false
+	}
+	return e.isDir() || !e.same
 }
 
+// isLinkedFile reports whether an entry is one of several names of a file that is not empty.
+func isLinkedFile(e *entry) bool { return e.link != 0 && e.size > 0 }
+
+// plan is the first walk's visit of an entry.
 func (x *exporter) plan(e *entry, p place) (err error) {
 	exported := isMember(e, p) && x.refusal(e) == ""
 	var start []byte
 	var holes int64
-	if e.hasContent() && (exported || e.link != 0) {
-		if start, holes, err = inspect(e); err != nil {
+	mayBeWritten := exported || e.link != 0 // under another of its names
+	if e.hasContent() && mayBeWritten {
+		start, holes, err = inspect(e)
+		if err != nil {
 			return err
 		}
 	}
 	if exported && !x.withGit && isGitFile(e, start) {
-		exported, x.gitFiles[e.key] = false, true
+		exported = false
+		x.gitFiles[e.key] = true
 		if err := x.used.add(len(e.key)); err != nil {
 			return err
 		}
 	}
-	if holes <= MaxHoles-x.holes {
-		x.holes += holes
-	} else if err := x.used.add(len(e.key)); err != nil {
+	if err := x.planHoles(e, holes); err != nil {
 		return err
-	} else {
-		x.sparse[e.key] = true
 	}
 	switch {
-	case exported && e.is(unix.S_IFLNK):
+	case !exported:
+		return nil
+	case e.is(unix.S_IFLNK):
+		const entrySize = 200 // for its place in x.symlinks
 		x.folded[fold(e.key)] = 0
-		return x.used.add(2*len(e.key) + len(e.target) + 200) // also for its place in symlinks
-	case exported && e.link != 0 && e.size > 0 && x.links[e.link] == "":
+		return x.used.add(2*len(e.key) + len(e.target) + entrySize)
+	case isLinkedFile(e) && x.links[e.link] == "":
 		x.links[e.link] = e.key
 		return x.used.add(len(e.key))
 	}
 	return nil
+}
+
+// planHoles counts the holes of a file toward MaxHoles, or marks the file as too sparse.
+func (x *exporter) planHoles(e *entry, holes int64) error {
+	if holes <= MaxHoles-x.holes {
+		x.holes += holes
+		return nil
+	}
+	x.sparse[e.key] = true
+	return x.used.add(len(e.key))
 }
 
 // inspect reads a file's content, which is possible only once in a walk. It returns what isGitFile needs of it, and
@@ -242,16 +258,13 @@ func (x *exporter) inOmittedDirectory(e *entry) bool {
 	return x.pathRefusal(parent) != ""
 }
 
+// add is the second walk's visit of an entry.
 func (x *exporter) add(e *entry, p place) error {
 	if err := x.noteChanges(e, p); err != nil {
 		return err
 	}
-	if first := x.links[e.link]; first != "" && e.hasContent() {
-		if x.sparse[e.key] {
-			delete(x.links, e.link)
-		} else if err := x.writeFile(e, first); err != nil {
-			return err
-		}
+	if err := x.writeLinkedContent(e); err != nil {
+		return err
 	}
 	if !isMember(e, p) {
 		return nil
@@ -262,24 +275,48 @@ func (x *exporter) add(e *entry, p place) error {
 		}
 		return x.omit(e, why)
 	}
-	if len(x.folded) > 0 {
-		if n, isSymlink := x.folded[fold(e.key)]; isSymlink {
-			x.folded[fold(e.key)] = n + 1
+	if len(x.folded) > 0 { // folding is slow
+		folded := fold(e.key)
+		if _, isSymlink := x.folded[folded]; isSymlink {
+			x.folded[folded]++
 		}
 	}
-	switch first, linked := x.links[e.link], e.link != 0 && e.size > 0; {
+	return x.writeMember(e)
+}
+
+// writeLinkedContent writes the content of a file with several names under the first exported one, if e has it.
+func (x *exporter) writeLinkedContent(e *entry) error {
+	first := x.links[e.link]
+	if first == "" || !e.hasContent() {
+		return nil
+	}
+	if x.sparse[e.key] {
+		delete(x.links, e.link) // so that writeMember omits all its names
+		return nil
+	}
+	return x.writeFile(e, first)
+}
+
+func (x *exporter) writeMember(e *entry) error {
+	switch {
 	case e.isDir():
 		return x.writeHeader(e, tar.Header{Typeflag: tar.TypeDir, Name: pathOf(e.key) + "/", Mode: 0o700})
 	case e.is(unix.S_IFLNK):
 		x.symlinks = append(x.symlinks, e)
-	case x.sparse[e.key] || (linked && first == ""):
+		return nil
+	case x.sparse[e.key]:
 		return x.omit(e, TooSparse)
-	case !linked:
+	case !isLinkedFile(e):
 		return x.writeFile(e, e.key)
-	case first != e.key:
-		return x.writeHeader(e, tar.Header{Typeflag: tar.TypeLink, Name: pathOf(e.key), Linkname: pathOf(first)})
 	}
-	return nil
+	first := x.links[e.link]
+	if first == "" {
+		return x.omit(e, TooSparse)
+	}
+	if first == e.key {
+		return nil // writeLinkedContent has written it
+	}
+	return x.writeHeader(e, tar.Header{Typeflag: tar.TypeLink, Name: pathOf(e.key), Linkname: pathOf(first)})
 }
 
 func (x *exporter) omit(e *entry, why Reason) error {
@@ -296,37 +333,57 @@ func (x *exporter) note(c Change) error {
 	return x.used.add(len(line))
 }
 
-// writeHeader keeps only harmless permissions, and no owners. The format of GNU has no trouble with names that are not UTF-8.
+// writeHeader starts a member, with the harmless permissions of e and without its owners.
 func (x *exporter) writeHeader(e *entry, h tar.Header) error {
-	h.Format, h.Mode, h.ModTime = tar.FormatGNU, h.Mode|0o600|int64(e.mode&0o755), time.Unix(min(max(e.seconds, 0), 1<<33-1), 0)
+	const maxSeconds = 1<<33 - 1 // the header's field has 11 octal digits
+	h.Format = tar.FormatGNU     // it allows names that are not UTF-8
+	h.Mode |= 0o600 | int64(e.mode&0o755)
+	h.ModTime = time.Unix(min(max(e.seconds, 0), maxSeconds), 0)
 	return x.tar.WriteHeader(&h)
 }
 
 func (x *exporter) writeFile(e *entry, key string) error {
-	if err := x.writeHeader(e, tar.Header{Typeflag: tar.TypeReg, Name: pathOf(key), Size: e.size}); err != nil || e.size == 0 {
+	if err := x.writeHeader(e, tar.Header{Typeflag: tar.TypeReg, Name: pathOf(key), Size: e.size}); err != nil {
 		return err
+	}
+	if e.size == 0 {
+		return nil
 	}
 	return writeWithHoles(x.tar, e)
 }
 
+// writeWithHoles writes the content of a file, with zeros for its holes.
 func writeWithHoles(w io.Writer, e *entry) error {
 	var written, holes int64
-	write := func(offset int64, data []byte) (err error) {
-		if holes += offset - written; holes > MaxHoles {
+	fillHole := func(end int64) error {
+		holes += end - written
+		if holes > MaxHoles {
 			return fmt.Errorf("%w: %s has more than %d bytes of holes", ErrTooLarge, quote(e.key), MaxHoles)
 		}
-		for zeros := make([]byte, min(offset-written, bufferSize)); written < offset && err == nil; written += bufferSize {
-			_, err = w.Write(zeros[:min(offset-written, bufferSize)])
+		return writeZeros(w, end-written)
+	}
+	err := e.content(func(offset int64, data []byte) error {
+		if err := fillHole(offset); err != nil {
+			return err
 		}
-		if written = offset + int64(len(data)); err == nil && len(data) > 0 {
-			_, err = w.Write(data)
-		}
+		written = offset + int64(len(data))
+		_, err := w.Write(data)
+		return err
+	})
+	if err != nil {
 		return err
 	}
-	if err := e.content(write); err != nil {
-		return err
+	return fillHole(e.size)
+}
+
+func writeZeros(w io.Writer, size int64) error {
+	zeros := make([]byte, min(size, bufferSize))
+	for ; size > 0; size -= bufferSize {
+		if _, err := w.Write(zeros[:min(size, bufferSize)]); err != nil {
+			return err
+		}
 	}
-	return write(e.size, nil)
+	return nil
 }
 
 // ExportFile writes the content of one regular file of a chain. It verifies the digests first, and follows no symlinks.
@@ -334,25 +391,33 @@ func writeWithHoles(w io.Writer, e *entry) error {
 // Errors: fs.ErrNotExist if the chain has no such file that its owner could read, as for one that only the lower
 // layers have; ErrTooLarge if its holes exceed MaxHoles; ErrDamaged; and those of the files and of w.
 func ExportFile(ctx context.Context, w io.Writer, chain []File, path string) error {
-	v, key := newView(ctx, chain), keyOf(path)
+	walker := newWalker(ctx, chain)
+	key := keyOf(path)
 	var file *entry
-	err := v.walk(func(e *entry, p place) error {
+	err := walker.walk(func(e *entry, p place) error {
 		if e.key == key && !p.hidden && e.is(unix.S_IFREG) {
 			file = e
 		}
 		return nil
 	})
-	if err != nil || file == nil {
-		return cmp.Or(err, fmt.Errorf("the changes have no readable file %s: %w", quote(key), fs.ErrNotExist))
+	if err != nil {
+		return err
 	}
-	err = v.entries(func(e *entry) error {
-		if !e.hasContent() || e.size != file.size || (e.key != key && (!file.repeated || e.link != file.link)) {
+	if file == nil {
+		return fmt.Errorf("the changes have no readable file %s: %w", quote(key), fs.ErrNotExist)
+	}
+	isComplete := file.size == 0
+	err = walker.entries(func(e *entry) error {
+		isFirstName := file.repeated && e.link == file.link // which has the content
+		isSameFile := e.key == key || isFirstName
+		hasItsContent := isSameFile && e.hasContent() && e.size == file.size
+		if isComplete || !hasItsContent {
 			return nil
 		}
-		file.size = 0 // it is complete
+		isComplete = true
 		return writeWithHoles(w, e)
 	})
-	if err != nil || file.size == 0 {
+	if err != nil || isComplete {
 		return err
 	}
 	return damaged("%s is a hard link to nothing", quote(key))

@@ -117,7 +117,8 @@ func (w *writer) finish() error {
 
 // writeArchive writes what produce passes to its sink. It calls wrote after each write to w.
 func writeArchive(ctx context.Context, w io.Writer, h Header, wrote func(total int64) error, produce func(sink) error) (Result, error) {
-	digest, result := sha256.New(), Result{Header: h}
+	digest := sha256.New()
+	result := Result{Header: h}
 	out := newWriter(ctx, 1<<20, func(p []byte) error {
 		var hashing sync.WaitGroup // it takes about as long as the write
 		hashing.Go(func() { digest.Write(p) })
@@ -131,11 +132,14 @@ func writeArchive(ctx context.Context, w io.Writer, h Header, wrote func(total i
 	encoded, _ := json.Marshal(h)                               // cannot fail for this type
 	_ = out.write(appendString([]byte(magic), string(encoded))) // it is only buffered
 	err := produce(func(e *entry) error {
-		if e.is(typeRemoved) && h.Parent == "" {
+		if e.is(typeRemoved) && h.Parent == "" { // a full archive has nothing to remove from
 			return nil
 		}
-		if err := out.record(e); err != nil || !e.hasContent() {
+		if err := out.record(e); err != nil {
 			return err
+		}
+		if !e.hasContent() {
+			return nil
 		}
 		return out.content(e.content)
 	})

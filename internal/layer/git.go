@@ -81,7 +81,7 @@ func isGitFile(e *entry, start []byte) bool {
 	switch {
 	case e.isDir():
 		return false
-	case isSymlink && (mayHoldGitFiles(name) || leadsToGitFile(e.target)):
+	case isSymlink && mayHoldGitFiles(name), isSymlink && leadsToGitFile(e.target):
 		return true
 	case mayMean(name, "commondir", "config.worktree"):
 		return true
@@ -103,16 +103,19 @@ func leadsToGitFile(target string) bool {
 	return isInGitDirectory || mayMean(names[len(names)-1], "head", "config", "commondir", "config.worktree")
 }
 
-// isHook ignores the mode: Windows has none, and cp keeps that of the file that it overwrites.
+// isHook reports whether a name is that of a Git hook. The mode does not matter: Windows has none, and cp keeps that
+// of the file that it overwrites.
 func isHook(name string) bool {
 	program, _, _ := strings.Cut(fold(name), ":")
 	program = strings.TrimSuffix(fold(program), ".exe")
 	return mayMean(program, strings.Fields(gitHooks)...)
 }
 
-// mayBeGitSettings judges a file of this size by its start.
+// mayBeGitSettings reports whether a file of this size and with this start may have settings of Git.
 func mayBeGitSettings(start []byte, size int64) bool {
-	isProgram := bytes.HasPrefix(start, []byte("\x7fELF")) // Git fails at its first byte
+	if bytes.HasPrefix(start, []byte("\x7fELF")) {
+		return false // it is a program, and Git fails at its first byte
+	}
 	isComplete := int64(len(start)) == size
-	return !isProgram && (!isComplete || gitSection.Match(start))
+	return !isComplete || gitSection.Match(start)
 }

@@ -1,7 +1,6 @@
 package layer
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -31,14 +30,26 @@ type comparison struct {
 	changedSize, fullSize int64
 }
 
+// comparedDir is a parent of the entry that is being compared.
 type comparedDir struct {
-	unsent *entry // nil once it has been passed on
-	lower  string
+	unsent *entry // nil once it has been passed to comparison.changed
+	lower  string // the key of the directory that it is merged with
+}
+
+// newComparison compares the upper directory of s with an index. With the zero File, every entry differs.
+func newComparison(ctx context.Context, s Stack, index File) *comparison {
+	c := &comparison{upper: newDirectory(s.Upper), previous: noEntries(nil)}
+	c.upper.slots = s.ListingSlots
+	if index.Digest != "" {
+		c.previous = &stream{read: newReader(ctx, index).record}
+	}
+	return c
 }
 
 // run passes the differences to c.changed, with all their parents. It does not load them.
 func (c *comparison) run(ctx context.Context) error {
-	c.upper.lazy, c.links = true, inodeTable[uint64]{}
+	c.upper.lazy = true
+	c.links = inodeTable[uint64]{}
 	defer func() {
 		if c.upper.hasSlot {
 			c.upper.slots.Release(1)
@@ -47,7 +58,12 @@ func (c *comparison) run(ctx context.Context) error {
 	if err := c.upper.open(ctx, "").each(c.compare); err != nil {
 		return err
 	}
-	return c.sendRemovals(nowhere) // which follows every key
+	return c.sendRemovals(nowhere) // nowhere sorts after every key
+}
+
+// isIndexDamaged reports whether run has failed because the index cannot be read.
+func (c *comparison) isIndexDamaged(ctx context.Context) bool {
+	return c.previous.err != nil && ctx.Err() == nil
 }
 
 func (c *comparison) compare(e *entry) error {
@@ -55,7 +71,7 @@ func (c *comparison) compare(e *entry) error {
 		return err
 	}
 	lower := ""
-	if parent, _ := c.parents.of(e.key, nil); parent != nil {
+	if parent := c.parents.of(e.key); parent != nil {
 		lower = parent.lower
 	}
 	if e.link != 0 {
@@ -74,15 +90,17 @@ func (c *comparison) compare(e *entry) error {
 	}
 	c.fullSize += estimate(e)
 	unchanged := false
-	if was := c.previous.peek(); was != nil && was.key == e.key {
-		unchanged = c.previous.pop().note == stamp
+	if c.previous.nextIs(e.key) {
+		was := c.previous.pop()
+		unchanged = was.note == stamp
 	}
 	if e.isDir() {
 		c.parents.push(e.key, &comparedDir{unsent: e, lower: e.mergesWith(lower)})
 	} else {
 		c.previous.skip(e.key)
 	}
-	if unchanged && (e.key != "" || c.changed == nil) { // an archive needs its root, even if a change was undone
+	isRootOfArchive := e.key == "" && c.changed != nil // an archive needs its root, even if a change was undone
+	if unchanged && !isRootOfArchive {
 		return nil
 	}
 	return c.send(e)
@@ -93,7 +111,9 @@ func (c *comparison) compare(e *entry) error {
 func (c *comparison) stamp(e *entry, lower string) uint64 {
 	state := *e
 	state.xattrs = e.xattrsWithout(xattrImpure, xattrOrigin)
-	c.scratch = appendString(appendNumbers(appendRecord(c.scratch[:0], &state), e.inode.number, uint64(e.inode.ctime)), lower)
+	c.scratch = appendRecord(c.scratch[:0], &state)
+	c.scratch = appendNumbers(c.scratch, e.inode.number, uint64(e.inode.ctime))
+	c.scratch = appendString(c.scratch, lower)
 	h := fnv.New64a()
 	h.Write(c.scratch)
 	return h.Sum64()
@@ -102,9 +122,10 @@ func (c *comparison) stamp(e *entry, lower string) uint64 {
 // sendRemovals reports the entries of the index before key, which the upper directory has lost.
 func (c *comparison) sendRemovals(key string) error {
 	for c.previous.peek() != nil && c.previous.head.key < key {
-		removed := &entry{key: c.previous.pop().key, mode: typeRemoved}
+		was := c.previous.pop()
+		removed := &entry{key: was.key, mode: typeRemoved}
 		c.previous.skip(removed.key)
-		_, _ = c.parents.of(removed.key, nil)
+		c.parents.of(removed.key) // so that send passes on only its own parents
 		if err := c.send(removed); err != nil {
 			return err
 		}
@@ -112,20 +133,23 @@ func (c *comparison) sendRemovals(key string) error {
 	return c.previous.err
 }
 
-// send passes on e, after those of its parents that have not been. A directory is the last of these itself.
-func (c *comparison) send(e *entry) (err error) {
+// send passes e to c.changed, after those of its parents that have not been passed yet.
+func (c *comparison) send(e *entry) error {
 	c.changedSize += estimate(e)
 	if c.changed == nil {
 		return nil
 	}
 	for _, dir := range c.parents.values {
-		if dir.unsent != nil && err == nil {
-			err = c.changed(dir.unsent)
-			dir.unsent = nil
+		if dir.unsent == nil {
+			continue
 		}
+		if err := c.changed(dir.unsent); err != nil {
+			return err
+		}
+		dir.unsent = nil
 	}
-	if err != nil || e.isDir() {
-		return err
+	if e.isDir() {
+		return nil // it was the last of c.parents
 	}
 	return c.changed(e)
 }
@@ -140,7 +164,7 @@ func estimate(e *entry) int64 {
 }
 
 // openIndex returns the index with that name in dir, or the zero value. It removes all others.
-func openIndex(dir, digest string) (index File, _ func()) {
+func openIndex(dir, digest string) (index File, closeIndex func()) {
 	files, _ := os.ReadDir(dir) // without an index, the save is full
 	for _, f := range files {
 		if f.Name() != digest {
@@ -173,11 +197,15 @@ func writeIndex(ctx context.Context, dir string, space *reservation, write func(
 	if digest == "" {
 		return nil
 	}
-	if err := cmp.Or(w.finish(), f.Sync()); err != nil {
+	if err := w.finish(); err != nil {
+		return fileError("write the index", err)
+	}
+	if err := f.Sync(); err != nil {
 		return fileError("write the index", err)
 	}
 	// The directory needs no sync, because a missing index only makes the next save full.
-	return fileError("rename the index", unix.Rename(staged, filepath.Join(dir, digest)))
+	err = unix.Rename(staged, filepath.Join(dir, digest))
+	return fileError("rename the index", err)
 }
 
 // Changes estimates the sizes of an incremental and a full save, without a freeze. The first is 0 only if dir has the
@@ -185,8 +213,9 @@ func writeIndex(ctx context.Context, dir string, space *reservation, write func(
 func Changes(ctx context.Context, s Stack, dir, digest string) (changed, full int64, err error) {
 	index, closeIndex := openIndex(dir, digest)
 	defer closeIndex()
-	c := (&saver{stack: s, index: index}).newComparison(ctx, nil)
-	if err = c.run(ctx); c.previous.err != nil && ctx.Err() == nil { // the index is damaged
+	c := newComparison(ctx, s, index)
+	err = c.run(ctx)
+	if c.isIndexDamaged(ctx) {
 		return Changes(ctx, s, dir, "")
 	}
 	return c.changedSize, c.fullSize, err
@@ -198,9 +227,10 @@ func WriteIndex(ctx context.Context, s Stack, dir, digest string) (err error) {
 	start := time.Now()
 	defer awaitTick(start)
 	indexErr := writeIndex(ctx, dir, &reservation{}, func(w *writer) string {
-		c := (&saver{stack: s}).newComparison(ctx, nil)
+		c := newComparison(ctx, s, File{})
 		c.next = w
-		if err = c.run(ctx); err != nil {
+		err = c.run(ctx)
+		if err != nil {
 			return ""
 		}
 		return digest
@@ -210,8 +240,12 @@ func WriteIndex(ctx context.Context, s Stack, dir, digest string) (err error) {
 
 // awaitTick returns once every new ctime is later than t. The kernel takes them from a clock that lags by some milliseconds.
 func awaitTick(t time.Time) {
-	var coarse unix.Timespec
-	for unix.ClockGettime(unix.CLOCK_REALTIME_COARSE, &coarse) == nil && coarse.Nano() <= t.UnixNano() {
+	for {
+		var coarse unix.Timespec
+		err := unix.ClockGettime(unix.CLOCK_REALTIME_COARSE, &coarse)
+		if err != nil || coarse.Nano() > t.UnixNano() {
+			return
+		}
 		if time.Now().UnixNano() < t.UnixNano() { // the clock was set back
 			return
 		}

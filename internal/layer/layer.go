@@ -112,26 +112,39 @@ type parents[T any] struct {
 }
 
 func (p *parents[T]) push(key string, value T) {
-	p.keys, p.values = append(p.keys, key), append(p.values, value)
+	p.keys = append(p.keys, key)
+	p.values = append(p.values, value)
 }
 
-// of leaves the directories that key is not in, and returns the value of its parent, or the zero value if it has
-// none. leave may be nil.
-func (p *parents[T]) of(key string, leave func(T) error) (parent T, err error) {
-	for last := len(p.keys) - 1; last >= 0 && err == nil; last-- {
+// of drops the directories that key is not in, and returns the value of its parent, or the zero value if it has none.
+func (p *parents[T]) of(key string) T {
+	parent, _ := p.leaveUntil(key, func(T) error { return nil })
+	return parent
+}
+
+// leaveUntil is like of, and calls leave for each dropped directory, the innermost first. It stops at an error.
+func (p *parents[T]) leaveUntil(key string, leave func(T) error) (parent T, err error) {
+	for last := len(p.keys) - 1; last >= 0; last-- {
 		value := p.values[last]
 		if inside(key, p.keys[last]) {
 			return value, nil
 		}
 		p.keys, p.values = p.keys[:last], p.values[:last]
-		if leave != nil {
-			err = leave(value)
+		if err := leave(value); err != nil {
+			return parent, err
 		}
 	}
-	return parent, err
+	return parent, nil
 }
 
-// inodeTable has a value for each inode number. Those of ext4 are dense, so its size is bounded by the filesystem's.
+// leaveAll is leaveUntil for all directories, including the root.
+func (p *parents[T]) leaveAll(leave func(T) error) error {
+	_, err := p.leaveUntil("", leave)
+	return err
+}
+
+// inodeTable has a value for each inode number. The numbers of ext4 are dense, so the table's size is limited by
+// the number of inodes in the filesystem.
 type inodeTable[T any] map[uint64]*[64]T
 
 func (t inodeTable[T]) at(inode uint64) *T {
@@ -141,7 +154,7 @@ func (t inodeTable[T]) at(inode uint64) *T {
 	return &t[inode/64][inode%64]
 }
 
-// memory limits the tables of merges, diffs and exports, which have no other bound.
+// memory counts the bytes in the tables of one merge, diff or export, which would otherwise grow without limit.
 type memory int
 
 const maxTables = 64 << 20
@@ -149,7 +162,8 @@ const maxTables = 64 << 20
 // add counts an item that has this many bytes of strings.
 func (m *memory) add(bytes int) error {
 	const item = 56
-	if *m += memory(item + bytes); *m > maxTables {
+	*m += memory(item + bytes)
+	if *m > maxTables {
 		return fmt.Errorf("%w: they have too many links, renamed directories or deletions", ErrTooLarge)
 	}
 	return nil

@@ -19,7 +19,8 @@ func (open opener) lookup(ctx context.Context, key string) (*entry, error) {
 	}
 	s := open(ctx, key)
 	defer s.close()
-	return s.peek(), s.err
+	e := s.peek()
+	return e, s.err
 }
 
 // position is the directories of the lower layers that one of the upper layer is merged with, by the rules of
@@ -60,48 +61,60 @@ func (p position) enter(ctx context.Context, snapshot opener, dir, covered *entr
 	return p, nil
 }
 
-// annotate records in each entry what it covers in the lower layers of s, which a reader of the archive does not have.
+// annotate returns a sink that records in each entry what it covers in the lower layers of s, and passes it to next.
+// A reader of the archive does not have those layers.
 func annotate(ctx context.Context, s Stack, next sink) sink {
-	snapshot, base := newDirectory(s.Snapshot), newDirectory(s.Base)
+	snapshot := newDirectory(s.Snapshot)
+	base := newDirectory(s.Base)
 	var openSnapshot opener
 	if s.Snapshot != nil {
 		openSnapshot = snapshot.open
 	}
 	var dirs parents[position]
 	return func(e *entry) error {
-		at, _ := dirs.of(e.key, nil)
+		parent := dirs.of(e.key)
 		if e.key == "" {
-			dirs.push(e.key, at)
-		}
-		if e.key == "" || e.is(typeRemoved) {
+			dirs.push(e.key, position{})
 			return next(e)
 		}
-		covered, err := openSnapshot.lookup(ctx, join(at.snapshot, e.name()))
+		if e.is(typeRemoved) {
+			return next(e)
+		}
+		covered, err := openSnapshot.lookup(ctx, join(parent.snapshot, e.name()))
 		if err != nil {
 			return err
 		}
-		switch key := join(at.base, e.name()); {
-		case covered != nil:
+		if covered != nil {
 			e.covers, e.same = snapshot.compare(e, covered)
-		case key == nowhere:
-		case s.Base == nil || len(key) > maxKey:
-			e.covers = coversUnknown
-		default:
-			inBase, err := opener(base.open).lookup(ctx, key)
-			e.covers, e.same = base.compare(e, inBase)
-			if err != nil { // a base that has failed must not cost the tenant's work
-				e.covers = coversUnknown
-			}
+		} else {
+			base.annotateFromBase(ctx, e, join(parent.base, e.name()))
 		}
 		if e.isDir() {
-			at, err = at.enter(ctx, openSnapshot, e, covered)
+			at, err := parent.enter(ctx, openSnapshot, e, covered)
+			if err != nil {
+				return err
+			}
 			dirs.push(e.key, at)
-		}
-		if err != nil {
-			return err
 		}
 		return next(resolveAbsent(e))
 	}
+}
+
+// annotateFromBase records in e how it differs from the entry with this key in d, which is the base.
+func (d *directory) annotateFromBase(ctx context.Context, e *entry, key string) {
+	if key == nowhere {
+		return
+	}
+	if d.root == nil || len(key) > maxKey {
+		e.covers = coversUnknown
+		return
+	}
+	covered, err := opener(d.open).lookup(ctx, key)
+	if err != nil { // a base that has failed must not cost the tenant's work
+		e.covers, e.same = coversUnknown, false
+		return
+	}
+	e.covers, e.same = d.compare(e, covered)
 }
 
 // resolveAbsent leaves out a whiteout that hides nothing, which overlayfs would list in a directory that is not merged.
@@ -123,12 +136,18 @@ func (d *directory) compare(e, lower *entry) (_ coverage, same bool) {
 	case lower.isDir():
 		return coversDir, e.mode == lower.mode
 	}
-	same = e.mode == lower.mode && e.size == lower.size && e.target == lower.target
-	return coversFile, same && (e.size == 0 || (e.hasContent() && d.sameContent(e, lower.key)))
+	if e.mode != lower.mode || e.size != lower.size || e.target != lower.target {
+		return coversFile, false
+	}
+	if e.size == 0 {
+		return coversFile, true
+	}
+	return coversFile, e.hasContent() && d.sameContent(e, lower.key)
 }
 
-// sameContent reads no holes, which may be terabytes. The files are equal if the lower one has all the data of e, and
-// no more bytes that are not zero. After an error they count as different.
+// sameContent reports whether e has the content of the file with this key in d. It reads no holes, which may be
+// terabytes. The files are equal if the lower one has all the data of e, and no more bytes that are not zero. After an
+// error they count as different.
 func (d *directory) sameContent(e *entry, key string) bool {
 	fd, err := openat(d.root.Fd(), pathOf(key), readFlags)
 	if err != nil {
@@ -145,8 +164,12 @@ func (d *directory) sameContent(e *entry, key string) bool {
 			return nil
 		})
 	})
-	return err == nil && readData(fd, key, e.size, d.buf, func(_ int64, data []byte) error {
+	if err != nil {
+		return false
+	}
+	err = readData(fd, key, e.size, d.buf, func(_ int64, data []byte) error {
 		nonzero -= len(data) - bytes.Count(data, []byte{0})
 		return nil
-	}) == nil && nonzero == 0
+	})
+	return err == nil && nonzero == 0
 }

@@ -1,7 +1,6 @@
 package layer
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -21,7 +20,10 @@ func Merge(ctx context.Context, w io.Writer, snapshot *File, chain []File, omitt
 		return writeArchive(ctx, w, h, func(int64) error { return nil }, entries.each)
 	}
 	lower := storedLayer{file: *snapshot, dirs: map[string]int64{"": 0}, contents: map[uint64]int64{}}
-	if err := cmp.Or(lower.findRedirects(entries), lower.findOffsets(ctx, h)); err != nil {
+	if err := lower.findRedirects(entries); err != nil {
+		return Result{}, err
+	}
+	if err := lower.findOffsets(ctx, h); err != nil {
 		return Result{}, err
 	}
 	limitSize := func(written int64) error {
@@ -39,7 +41,7 @@ func Merge(ctx context.Context, w io.Writer, snapshot *File, chain []File, omitt
 // storedLayer gives random access to the places of a full archive that flatten needs.
 type storedLayer struct {
 	file     File
-	ids      mapID
+	ids      ownerMap
 	dirs     map[string]int64 // the offsets of records by key; 0 if there is none
 	contents map[uint64]int64 // the offsets of content by link
 	used     memory
@@ -48,47 +50,63 @@ type storedLayer struct {
 // findRedirects notes the keys that the redirects of upper lead to and through.
 func (l *storedLayer) findRedirects(upper *stream) error {
 	var dirs parents[string]
-	return upper.each(func(e *entry) (err error) {
+	return upper.each(func(e *entry) error {
 		if !e.isDir() {
 			return nil
 		}
-		parent, _ := dirs.of(e.key, nil)
+		parent := dirs.of(e.key)
 		key := e.mergesWith(parent)
 		dirs.push(e.key, key)
 		if e.xattr(xattrRedirect) == "" || key == nowhere {
 			return nil
 		}
-		for _, known := l.dirs[key]; !known && err == nil; _, known = l.dirs[key] {
-			l.dirs[key], err = 0, l.used.add(len(key))
-			key, _ = split(key)
-		}
-		return err
+		return l.addWithParents(key)
 	})
 }
 
-// findOffsets also verifies the digest. upper is the header of the layer above.
+// addWithParents adds a key and its parents to l.dirs, which always has the root.
+func (l *storedLayer) addWithParents(key string) error {
+	for {
+		if _, known := l.dirs[key]; known {
+			return nil
+		}
+		l.dirs[key] = 0
+		if err := l.used.add(len(key)); err != nil {
+			return err
+		}
+		key, _ = split(key)
+	}
+}
+
+// findOffsets fills in the offsets of l.dirs and l.contents, and verifies the digest. upper is the header of the layer
+// above.
 func (l *storedLayer) findOffsets(ctx context.Context, upper Header) error {
 	r := newVerifier(ctx, l.file, l.file.Size)
 	h, err := r.header()
-	if err == nil && (h.Parent != "" || !h.Base.SameContent(upper.Base)) {
+	if err != nil {
+		return err
+	}
+	if h.Parent != "" || !h.Base.SameContent(upper.Base) {
 		return damaged("the snapshot is not full, or has another base than %s", upper.Base)
 	}
-	l.ids = replaceOwner(h.Owner, upper.Owner)
-	for err == nil {
+	l.ids = ownerMap{from: h.Owner, to: upper.Owner}
+	for {
 		r.skipContent()
 		offset := r.offset()
-		var e *entry
-		if e, err = r.entry(); e == nil {
-			break
+		e, err := r.entry()
+		if err != nil || e == nil {
+			return err
 		}
 		if _, needed := l.dirs[e.key]; needed {
 			l.dirs[e.key] = offset
 		}
 		if e.link != 0 && e.hasContent() {
-			l.contents[e.link], err = r.offset(), l.used.add(0)
+			l.contents[e.link] = r.offset()
+			if err := l.used.add(0); err != nil {
+				return err
+			}
 		}
 	}
-	return err
 }
 
 func (l *storedLayer) open(ctx context.Context, key string) *stream {
@@ -97,7 +115,8 @@ func (l *storedLayer) open(ctx context.Context, key string) *stream {
 	}
 	r := newReader(ctx, l.file).seek(l.dirs[key])
 	r.last, _ = split(key)
-	r.lastIsDir, r.started = true, key != ""
+	r.lastIsDir = true
+	r.started = key != ""
 	return &stream{read: func() (*entry, error) {
 		e, err := r.entry()
 		if e != nil && e.repeated { // the upper layer may have hidden or moved the name that has the content
@@ -109,7 +128,8 @@ func (l *storedLayer) open(ctx context.Context, key string) *stream {
 				return newReader(ctx, l.file).seek(offset).content(e.size, visit)
 			}
 		}
-		return l.ids.apply(e), err
+		l.ids.apply(e)
+		return e, err
 	}}
 }
 
@@ -118,13 +138,15 @@ func (l *storedLayer) open(ctx context.Context, key string) *stream {
 func flatten(ctx context.Context, upper func(sink) error, snapshot opener, omitted Omitted, next sink) error {
 	f := flattener{snapshot: snapshot, omitted: omitted, next: next, links: map[linkID]uint64{}}
 	defer func() {
-		_, _ = f.dirs.of("", func(d flatDir) error { d.close(); return nil })
+		_ = f.dirs.leaveAll(func(d flatDir) error { // those that an error has left open
+			d.close()
+			return nil
+		})
 	}()
 	if err := upper(func(e *entry) error { return f.add(ctx, e) }); err != nil {
 		return err
 	}
-	_, err := f.dirs.of("", f.leave)
-	return err
+	return f.dirs.leaveAll(f.leave)
 }
 
 type flattener struct {
@@ -136,10 +158,19 @@ type flattener struct {
 	used     memory
 }
 
+// linkID identifies a file with several hard links. Each layer numbers its own.
 type linkID struct {
-	link       uint64
-	inSnapshot bool
+	link uint64
+	from origin
 }
+
+// origin is the layer that an entry comes from.
+type origin int
+
+const (
+	fromUpper origin = iota
+	fromSnapshot
+)
 
 // flatDir is a directory of the upper layer.
 type flatDir struct {
@@ -172,38 +203,57 @@ func (f *flattener) copyBefore(d flatDir, end string) error {
 			continue
 		}
 		e.key = key
-		if err := f.emit(e, true); err != nil {
+		if err := f.emit(e, fromSnapshot); err != nil {
 			return err
 		}
 	}
 	return d.lower.err
 }
 
+// takeCovered passes on the snapshot's entries that precede e, and returns the one that e covers, or nil.
+func (f *flattener) takeCovered(parent flatDir, e *entry) (*entry, error) {
+	if e.key == "" {
+		return nil, nil
+	}
+	key := join(parent.at.snapshot, e.name())
+	if err := f.copyBefore(parent, key); err != nil {
+		return nil, err
+	}
+	if !parent.lower.nextIs(key) {
+		return nil, nil
+	}
+	return parent.lower.pop(), nil
+}
+
+// add passes on an entry of the upper layer, after the snapshot's entries that precede it.
 func (f *flattener) add(ctx context.Context, e *entry) error {
-	parent, err := f.dirs.of(e.key, f.leave)
-	var covered *entry
-	if err == nil && e.key != "" {
-		key := join(parent.at.snapshot, e.name())
-		if err = f.copyBefore(parent, key); parent.lower.peek() != nil && parent.lower.head.key == key {
-			covered = parent.lower.pop()
-			e.covers, e.same = covered.covers, e.same && covered.same
-		}
-	}
-	d := flatDir{key: e.key, at: position{nowhere, nowhere}, lower: parent.lower}
-	if err == nil && e.isDir() {
-		d.at, err = parent.at.enter(ctx, f.snapshot, e, covered)
-	}
+	parent, err := f.dirs.leaveUntil(e.key, f.leave)
 	if err != nil {
 		return err
 	}
-	if covered == nil || d.at.snapshot != covered.key {
-		if covered != nil {
-			parent.lower.skip(covered.key)
+	covered, err := f.takeCovered(parent, e)
+	if err != nil {
+		return err
+	}
+	if covered != nil {
+		e.covers = covered.covers
+		e.same = e.same && covered.same
+	}
+	d := flatDir{key: e.key, at: position{nowhere, nowhere}, lower: parent.lower}
+	if e.isDir() {
+		d.at, err = parent.at.enter(ctx, f.snapshot, e, covered)
+		if err != nil {
+			return err
 		}
-		if d.at.snapshot != nowhere {
-			d.lower, d.opened = f.snapshot(ctx, d.at.snapshot), true
-			d.lower.pop()
-		}
+	}
+	continuesCovered := covered != nil && d.at.snapshot == covered.key
+	if covered != nil && !continuesCovered {
+		parent.lower.skip(covered.key)
+	}
+	if d.at.snapshot != nowhere && !continuesCovered { // the root, or a renamed directory
+		d.lower = f.snapshot(ctx, d.at.snapshot)
+		d.opened = true
+		d.lower.pop() // the directory itself
 	}
 	switch {
 	case e.isDir():
@@ -214,15 +264,16 @@ func (f *flattener) add(ctx context.Context, e *entry) error {
 	case e.is(typeWhiteout):
 		e.mode = typeAbsent // it may have hidden only an entry of the snapshot
 	}
-	return f.emit(e, false)
+	return f.emit(e, fromUpper)
 }
 
 // redirect makes overlayfs merge dir with the base's directory key, if it merges dir's parent with parent.
 func redirect(dir *entry, parent, key string) error {
 	const maxRedirect = 2048 // an inode of ext4 has room for 4 KiB of attributes
 	dir.xattrs = dir.xattrsWithout(xattrOpaque, xattrRedirect)
-	switch keyParent, name := split(key); {
-	case key == dir.mergesWith(parent):
+	keyParent, name := split(key)
+	switch {
+	case key == dir.mergesWith(parent): // it needs neither attribute
 	case key == nowhere:
 		dir.xattrs = append(dir.xattrs, xattr{xattrOpaque, "y"})
 	case keyParent == parent:
@@ -236,8 +287,9 @@ func redirect(dir *entry, parent, key string) error {
 }
 
 // emit numbers the hard links again, because the first name of a file may be another one by now.
-func (f *flattener) emit(e *entry, inSnapshot bool) error {
-	if id := (linkID{e.link, inSnapshot}); id.link != 0 {
+func (f *flattener) emit(e *entry, from origin) error {
+	if e.link != 0 {
+		id := linkID{e.link, from}
 		e.repeated = f.links[id] != 0
 		if !e.repeated {
 			if err := f.used.add(0); err != nil {

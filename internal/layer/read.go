@@ -1,7 +1,6 @@
 package layer
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -13,8 +12,6 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
-
-	"github.com/datalayer/node-mounts/grant"
 )
 
 // File is a stored archive. Its Size and Digest are those of its [Result].
@@ -81,13 +78,16 @@ func (r *reader) fill() {
 		r.chunk, r.spare = r.spare, r.chunk
 	}
 	chunk := r.chunk[:min(int64(cap(r.chunk)), max(r.file.Size-r.end, 0))]
-	switch n, err := r.file.ReadAt(chunk, r.end); {
+	n, err := r.file.ReadAt(chunk, r.end)
+	switch {
 	case n < len(chunk) && !errors.Is(err, io.EOF):
 		r.err = fileError("read the archive", err)
 	case n < len(chunk) || n == 0:
 		r.fail("it is truncated")
 	default:
-		r.chunk, r.unread, r.end, r.err = chunk, chunk, r.end+int64(n), context.Cause(r.ctx)
+		r.chunk, r.unread = chunk, chunk
+		r.end += int64(n)
+		r.err = context.Cause(r.ctx)
 	}
 	if r.digest != nil && r.err == nil {
 		r.hashing.Wait()
@@ -113,11 +113,14 @@ func (r *reader) number(limit uint64) (n uint64) {
 		if b == nil {
 			return 0
 		}
-		if n |= uint64(b[0]&0x7f) << shift; b[0] < 0x80 && n <= limit {
-			return n
-		} else if b[0] < 0x80 {
-			break
+		n |= uint64(b[0]&0x7f) << shift
+		if b[0] >= 0x80 {
+			continue // more bytes follow
 		}
+		if n <= limit {
+			return n
+		}
+		break
 	}
 	r.fail("a number before the offset %d is too large", r.offset())
 	return 0
@@ -130,12 +133,22 @@ func (r *reader) bytes(n uint64) (b []byte) {
 	return b
 }
 
-func (r *reader) string(limit int) string { return string(r.bytes(r.number(uint64(limit)))) }
+func (r *reader) string(limit int) string {
+	length := r.number(uint64(limit))
+	return string(r.bytes(length))
+}
 
 func (r *reader) header() (h Header, _ error) {
 	const maxHeader = 32 << 10
-	if string(r.bytes(uint64(len(magic)))) != magic || json.Unmarshal([]byte(r.string(maxHeader)), &h) != nil {
-		r.fail("it does not start with the header of this version's archives")
+	const complaint = "it does not start with the header of this version's archives"
+	start := r.bytes(uint64(len(magic)))
+	if string(start) != magic {
+		r.fail(complaint)
+		return h, r.err
+	}
+	encoded := r.string(maxHeader)
+	if err := json.Unmarshal([]byte(encoded), &h); err != nil {
+		r.fail(complaint)
 	}
 	return h, r.err
 }
@@ -150,29 +163,58 @@ func (r *reader) record() (*entry, error) {
 		r.checkEnd()
 		return nil, r.err
 	}
-	name, flags := r.string(maxName), r.number(flagsEnd-1)
-	e := &entry{
-		covers: coverage(flags % flagSame), same: flags&flagSame != 0, repeated: flags&flagRepeated != 0,
-		mode: uint32(r.number(math.MaxUint16)), uid: uint32(r.number(math.MaxUint32 - 1)), gid: uint32(r.number(math.MaxUint32 - 1)),
-		seconds: int64(r.number(math.MaxUint64)), nanos: int64(r.number(1e9 - 1)), size: int64(r.number(math.MaxInt64)),
-		link: r.number(math.MaxUint64), note: r.number(math.MaxUint64), target: r.string(maxKey - 1),
-	}
-	const minXattr = 16
-	for n, room := r.number(maxXattrs/minXattr), maxXattrs; n > 0; n-- {
-		x := xattr{r.string(maxName), r.string(max(room, 0))}
-		e.xattrs, room = append(e.xattrs, x), room-len(x.name)-len(x.value)
-	}
-	valid := name == "" && e.isDir()
+	name := r.string(maxName)
+	e := r.attributes()
+	var isValid bool
 	if r.started {
-		e.key = join(r.last[:parent], name)
-		inDir := inside(r.last, r.last[:parent]) || (parent == len(r.last) && r.lastIsDir)
-		valid = inDir && !invalidName(name) && e.key > r.last && len(e.key) <= maxKey
+		parentKey := r.last[:parent]
+		e.key = join(parentKey, name)
+		isInOrder := r.isOpenDir(parentKey) && e.key > r.last
+		isValid = isInOrder && !invalidName(name) && len(e.key) <= maxKey
+	} else {
+		isValid = name == "" && e.isDir() // the root
 	}
-	if !valid {
+	if !isValid {
 		r.fail("the name %s is not valid, or out of order", quote(e.key))
 	}
-	r.last, r.lastIsDir, r.started = e.key, e.isDir(), true
+	r.last = e.key
+	r.lastIsDir = e.isDir()
+	r.started = true
 	return e, r.err
+}
+
+// isOpenDir reports whether a key is that of a directory which may get more entries: the previous record or one of its
+// parents.
+func (r *reader) isOpenDir(key string) bool {
+	if key == r.last {
+		return r.lastIsDir
+	}
+	return inside(r.last, key)
+}
+
+// attributes reads the part of a record that follows its name.
+func (r *reader) attributes() *entry {
+	flags := r.number(flagsEnd - 1)
+	e := &entry{covers: coverage(flags % flagSame), same: flags&flagSame != 0, repeated: flags&flagRepeated != 0}
+	e.mode = uint32(r.number(math.MaxUint16))
+	e.uid = uint32(r.number(math.MaxUint32 - 1))
+	e.gid = uint32(r.number(math.MaxUint32 - 1))
+	e.seconds = int64(r.number(math.MaxUint64))
+	e.nanos = int64(r.number(1e9 - 1))
+	e.size = int64(r.number(math.MaxInt64))
+	e.link = r.number(math.MaxUint64)
+	e.note = r.number(math.MaxUint64)
+	e.target = r.string(maxKey - 1)
+	const minXattr = 16
+	count := r.number(maxXattrs / minXattr)
+	room := maxXattrs
+	for range count {
+		name := r.string(maxName)
+		value := r.string(max(room, 0))
+		e.xattrs = append(e.xattrs, xattr{name, value})
+		room -= len(name) + len(value)
+	}
+	return e
 }
 
 func (r *reader) checkEnd() {
@@ -235,13 +277,20 @@ func (r *reader) skipContent() {
 	}
 }
 
+// valid reports whether an archive may contain an entry with this type and these attributes.
 func valid(e *entry) bool {
 	for _, x := range e.xattrs {
 		if !e.mayHave(x) {
 			return false
 		}
 	}
-	if (e.size > 0 && !e.is(unix.S_IFREG)) || (e.target != "") != e.is(unix.S_IFLNK) || (e.repeated && e.link == 0) || e.note != 0 {
+	sizeFitsType := e.size == 0 || e.is(unix.S_IFREG)
+	targetFitsType := (e.target != "") == e.is(unix.S_IFLNK)
+	if !sizeFitsType || !targetFitsType {
+		return false
+	}
+	repeatsNothing := e.repeated && e.link == 0
+	if repeatsNothing || e.note != 0 {
 		return false
 	}
 	switch e.mode & unix.S_IFMT {
@@ -260,16 +309,20 @@ func openChain(ctx context.Context, chain []File) (entries *stream, h Header, co
 		return noEntries(damaged("the chain is empty")), h, nil
 	}
 	var readers []*reader
-	entries, parent := noEntries(nil), ""
+	entries = noEntries(nil)
+	parent := ""
 	for _, f := range chain {
-		r, previous := newVerifier(ctx, f, totalSize(chain)), h.Owner
-		if h, _ = r.header(); h.Parent != parent {
+		previousOwner := h.Owner
+		r := newVerifier(ctx, f, totalSize(chain))
+		h, _ = r.header() // r.err has the error
+		if h.Parent != parent {
 			r.fail("it does not continue the previous archive of its chain")
 		}
 		if r.err != nil {
 			return noEntries(r.err), h, nil
 		}
-		entries, parent = applyDelta(entries, &stream{read: r.entry}, previous, h.Owner), f.Digest
+		entries = applyDelta(entries, &stream{read: r.entry}, ownerMap{from: previousOwner, to: h.Owner})
+		parent = f.Digest
 		readers = append(readers, r)
 	}
 	return entries, h, func() (bytes int64) {
@@ -280,22 +333,29 @@ func openChain(ctx context.Context, chain []File) (entries *stream, h Header, co
 	}
 }
 
-// applyDelta returns older as newer has changed it. Between the two, a restore has replaced the owner from with to.
-func applyDelta(older, newer *stream, from, to grant.Owner) *stream {
-	ids := replaceOwner(from, to)
+// applyDelta returns older as newer has changed it. ids is what a restore between the two has done to the owners.
+func applyDelta(older, newer *stream, ids ownerMap) *stream {
 	return &stream{read: func() (*entry, error) {
 		for {
-			was, is := older.peek(), newer.peek()
-			if err := cmp.Or(older.err, newer.err); err != nil {
-				return nil, err
+			was := older.peek()
+			is := newer.peek()
+			if older.err != nil {
+				return nil, older.err
 			}
-			if is == nil || (was != nil && was.key < is.key) {
-				return ids.apply(older.pop()), nil
+			if newer.err != nil {
+				return nil, newer.err
 			}
-			if was != nil && was.key == is.key {
+			isOlderFirst := was != nil && is != nil && was.key < is.key
+			if is == nil || isOlderFirst {
+				older.pop()
+				ids.apply(was)
+				return was, nil // nil at the end of both
+			}
+			if older.nextIs(is.key) {
 				older.pop()
 			}
-			if newer.pop(); !is.isDir() {
+			newer.pop()
+			if !is.isDir() {
 				older.skip(is.key)
 			}
 			if !is.is(typeRemoved) {

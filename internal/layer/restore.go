@@ -1,7 +1,6 @@
 package layer
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -44,7 +43,7 @@ func Restore(ctx context.Context, chain []File, dir *beneath.Dir, o RestoreOptio
 	if root == nil {
 		return 0, entries.err
 	}
-	r := restorer{RestoreOptions: o, owner: replaceOwner(h.Owner, o.Owner)}
+	r := restorer{RestoreOptions: o, owner: ownerMap{from: h.Owner, to: o.Owner}}
 	r.space.reserve = func(bytes int64) error {
 		if o.Progress != nil {
 			o.Progress(consumed(), totalSize(chain))
@@ -61,28 +60,26 @@ func Restore(ctx context.Context, chain []File, dir *beneath.Dir, o RestoreOptio
 	}
 	defer unix.Close(r.staging)
 	r.dirs.push("", restoredDir{fd: dir.Fd()})
-	err = entries.each(r.add)
-	_, _ = r.dirs.of(join("", ""), func(d restoredDir) error { // all but the root
-		err = cmp.Or(err, d.finish())
-		return nil
-	})
-	if err == nil {
-		err = fileError("remove the directory for hard links", os.RemoveAll(procPath(dir.Fd(), staging)))
+	if err := r.addAll(entries); err != nil {
+		return r.space.used, err
 	}
-	if err == nil {
-		err = pathError("restore", "", setAttributes(dir.Fd(), ".", r.localize(root)))
+	if err := os.RemoveAll(procPath(dir.Fd(), staging)); err != nil {
+		return r.space.used, fileError("remove the directory for hard links", err)
 	}
-	return r.space.used, err
+	r.localize(root)
+	err = setAttributes(dir.Fd(), ".", root)
+	return r.space.used, pathError("restore", "", err)
 }
 
 // restorer creates each entry by its name, exclusively, in a directory that it has created and holds open. No path of
 // an archive can therefore lead outside.
 type restorer struct {
 	RestoreOptions
-	owner mapID
+	owner ownerMap
 	space reservation
 	dirs  parents[restoredDir]
-	// staging is a directory with one more name for each file that has several, so that no memory has to.
+	// staging is a directory with one more name for each file that has several, named after its link number.
+	// The further names are linked from there, so that no table of paths grows in memory.
 	staging int
 }
 
@@ -94,7 +91,8 @@ type restoredDir struct {
 // finish sets the attributes last, because the entries would change the time and inherit a default ACL.
 func (d restoredDir) finish() error {
 	defer unix.Close(d.fd)
-	return pathError("restore", d.entry.key, setAttributes(d.fd, ".", d.entry))
+	err := setAttributes(d.fd, ".", d.entry)
+	return pathError("restore", d.entry.key, err)
 }
 
 func makeDir(parent int, name string) (int, error) {
@@ -105,7 +103,7 @@ func makeDir(parent int, name string) (int, error) {
 }
 
 // localize gives e the IDs and the mode that it will have on the disk. Set-group-ID is harmless on a directory.
-func (r *restorer) localize(e *entry) *entry {
+func (r *restorer) localize(e *entry) {
 	switch {
 	case r.SetID:
 	case e.isDir():
@@ -113,45 +111,97 @@ func (r *restorer) localize(e *entry) *entry {
 	default:
 		e.mode &^= unix.S_ISUID | unix.S_ISGID
 	}
-	return r.owner.apply(e)
+	r.owner.apply(e)
+}
+
+// addAll creates the entries beneath the root, and returns the first error. Even then it closes all the directories
+// that it has opened.
+func (r *restorer) addAll(entries *stream) error {
+	firstErr := entries.each(r.add)
+	inRoot := join("", "") // a key that is in no other directory
+	_, _ = r.dirs.leaveUntil(inRoot, func(d restoredDir) error {
+		err := d.finish()
+		if firstErr == nil {
+			firstErr = err
+		}
+		return nil
+	})
+	return firstErr
 }
 
 func (r *restorer) add(e *entry) error {
-	parent, err := r.dirs.of(e.key, restoredDir.finish)
-	if err = cmp.Or(err, r.space.add(diskUsage(e))); err != nil {
+	parent, err := r.dirs.leaveUntil(e.key, restoredDir.finish)
+	if err != nil {
+		return err
+	}
+	if err := r.space.add(diskUsage(e)); err != nil {
 		return err
 	}
 	r.localize(e)
 	switch {
 	case e.isDir():
-		var fd int
-		if fd, err = makeDir(parent.fd, e.name()); err == nil {
-			r.dirs.push(e.key, restoredDir{fd, e})
-		}
+		err = r.addDir(parent.fd, e)
 	case e.is(typeWhiteout):
-		// Those of overlayfs share an inode too, so a tenant can have more of them than there are inodes.
-		const staged = "whiteout"
-		if err = r.link(staged, parent.fd, e.name()); errors.Is(err, unix.ENOENT) {
-			err = cmp.Or(unix.Mknodat(r.staging, staged, unix.S_IFCHR, 0), r.link(staged, parent.fd, e.name()))
-		}
+		err = r.addWhiteout(parent.fd, e)
 	case e.repeated:
-		if err = r.link(strconv.FormatUint(e.link, 36), parent.fd, e.name()); errors.Is(err, unix.ENOENT) {
-			err = damaged("it is a hard link to nothing")
-		}
+		err = r.addLink(parent.fd, e)
 	default:
-		if err = r.create(parent.fd, e); err == nil && e.link != 0 {
-			err = unix.Linkat(parent.fd, e.name(), r.staging, strconv.FormatUint(e.link, 36), 0)
-		}
+		err = r.addFile(parent.fd, e)
 	}
-	// A size, a symlink's target or an attribute that no file can have, or a file that is there twice.
-	switch errno, _ := errors.AsType[unix.Errno](err); errno {
-	case unix.EFBIG, unix.EINVAL, unix.EEXIST:
+	// These mean a size, a symlink's target or an attribute that no file can have, or a file that is there twice.
+	errno, _ := errors.AsType[unix.Errno](err)
+	if errno == unix.EFBIG || errno == unix.EINVAL || errno == unix.EEXIST {
 		err = damaged("%v", err)
 	}
 	return pathError("restore", e.key, err)
 }
 
-// link gives a staged file another name. If it has as many as a file can have, it gives up the staged one.
+func (r *restorer) addDir(dir int, e *entry) error {
+	fd, err := makeDir(dir, e.name())
+	if err != nil {
+		return err
+	}
+	r.dirs.push(e.key, restoredDir{fd, e})
+	return nil
+}
+
+// addWhiteout links all whiteouts to one inode. Overlayfs does so too, so a tenant can have more of them than there
+// are inodes.
+func (r *restorer) addWhiteout(dir int, e *entry) error {
+	const staged = "whiteout"
+	err := r.link(staged, dir, e.name())
+	if !errors.Is(err, unix.ENOENT) {
+		return err
+	}
+	if err := unix.Mknodat(r.staging, staged, unix.S_IFCHR, 0); err != nil {
+		return err
+	}
+	return r.link(staged, dir, e.name())
+}
+
+// addLink creates a further name of a file that addFile has created.
+func (r *restorer) addLink(dir int, e *entry) error {
+	err := r.link(stagedName(e), dir, e.name())
+	if errors.Is(err, unix.ENOENT) {
+		return damaged("it is a hard link to nothing")
+	}
+	return err
+}
+
+// addFile creates a file of any type but a directory, and stages it if more of its names follow.
+func (r *restorer) addFile(dir int, e *entry) error {
+	if err := r.create(dir, e); err != nil {
+		return err
+	}
+	if e.link == 0 {
+		return nil
+	}
+	return unix.Linkat(dir, e.name(), r.staging, stagedName(e), 0)
+}
+
+func stagedName(e *entry) string { return strconv.FormatUint(e.link, 36) }
+
+// link gives a staged file another name. If it has as many as a file can have, it moves the staged one there.
 func (r *restorer) link(staged string, dir int, name string) error {
 	err := unix.Linkat(r.staging, staged, dir, name, 0) // does not follow a symlink
 	if errors.Is(err, unix.EMLINK) {
@@ -175,43 +225,61 @@ func (r *restorer) create(dir int, e *entry) (err error) {
 	return setAttributes(dir, e.name(), e)
 }
 
-func (r *restorer) createFile(dir int, e *entry) (err error) {
+func (r *restorer) createFile(dir int, e *entry) error {
 	fd, err := unix.Openat(dir, e.name(), unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return err
 	}
-	defer func() { err = cmp.Or(err, unix.Close(fd)) }()
+	if err := r.writeContent(fd, e); err != nil {
+		unix.Close(fd)
+		return err
+	}
+	return unix.Close(fd)
+}
+
+// writeContent gives an empty file the data and the size of e.
+func (r *restorer) writeContent(fd int, e *entry) error {
 	if !e.hasContent() {
 		return nil
 	}
-	var size, reserved int64 // of the file so far, and the end of its last block
-	err = e.content(func(offset int64, data []byte) error {
+	hasData := false
+	var reserved int64 // the end of the last block that has been counted
+	err := e.content(func(offset int64, data []byte) error {
 		const extentItem = 32
 		end := offset + int64(len(data))
-		if size == 0 && end < e.size { // XFS would preallocate when a write extends the file
+		if !hasData && end < e.size { // XFS would preallocate when a write extends the file
 			if err := unix.Ftruncate(fd, e.size); err != nil {
 				return err
 			}
 		}
+		hasData = true
 		// Every block that is touched counts, however few bytes the archive has for it.
 		from := max(reserved, offset-offset%diskBlock)
-		size, reserved = e.size, roundUp(end, diskBlock)
+		reserved = roundUp(end, diskBlock)
 		if err := r.space.add(extentItem + reserved - from); err != nil {
 			return err
 		}
-		for len(data) > 0 {
-			n, err := unix.Pwrite(fd, data, offset)
-			if err != nil && !errors.Is(err, unix.EINTR) {
-				return err
-			}
-			data, offset = data[max(n, 0):], offset+int64(max(n, 0))
-		}
-		return nil
+		return writeAt(fd, data, offset)
 	})
-	if err == nil && size == 0 {
-		err = unix.Ftruncate(fd, e.size)
+	if err != nil || hasData {
+		return err
 	}
-	return err
+	return unix.Ftruncate(fd, e.size) // the whole file is a hole
+}
+
+func writeAt(fd int, data []byte, offset int64) error {
+	for len(data) > 0 {
+		n, err := unix.Pwrite(fd, data, offset)
+		if errors.Is(err, unix.EINTR) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		data = data[n:]
+		offset += int64(n)
+	}
+	return nil
 }
 
 // diskUsage estimates an entry's inode, directory entry and blocks on ext4 or XFS, without a file's data.
@@ -222,7 +290,9 @@ func diskUsage(e *entry) int64 {
 		xattrs += int64(len(x.name) + len(x.value))
 	}
 	usage := metadata + roundUp(xattrs, diskBlock)
-	if e.isDir() || len(e.target) > inline || (e.hasContent() && e.size > 4*diskBlock) { // an inode holds four extents
+	hasLongTarget := len(e.target) > inline
+	mayNeedExtentBlock := e.hasContent() && e.size > 4*diskBlock // an inode holds four extents
+	if e.isDir() || hasLongTarget || mayNeedExtentBlock {
 		usage += diskBlock
 	}
 	return usage
@@ -236,8 +306,9 @@ func setAttributes(dir int, name string, e *entry) error {
 	for _, x := range e.xattrs {
 		err := unix.Lsetxattr(procPath(dir, name), x.name, []byte(x.value), 0)
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EIO) {
-			return err
-		} else if err != nil {
+			return err // the disk is at fault, not the archive
+		}
+		if err != nil {
 			return damaged("its extended attribute %q cannot be set: %v", x.name, err)
 		}
 	}

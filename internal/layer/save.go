@@ -2,7 +2,6 @@ package layer
 
 import (
 	"context"
-	"errors"
 	"io"
 	"os"
 	"time"
@@ -63,16 +62,18 @@ func Save(ctx context.Context, w io.Writer, s Stack, o SaveOptions) (result Resu
 	if !o.Full && index.Digest != "" {
 		// The last save has write-protected all mapped pages, so finding that nothing has changed needs no freeze.
 		sv.index = index
-		c := sv.newComparison(ctx, nil)
-		if err := c.run(ctx); c.previous.err != nil && ctx.Err() == nil {
-			sv.index = File{} // it is damaged
+		c := newComparison(ctx, s, index)
+		err := c.run(ctx)
+		if c.isIndexDamaged(ctx) {
+			sv.index = File{} // the save will be full
 		} else if err != nil || c.changedSize == 0 {
 			return Result{}, err
 		}
 	}
 	indexErr := writeIndex(ctx, o.IndexDir, &sv.space, func(next *writer) string {
 		sv.nextIndex = next
-		if result, err = sv.save(ctx, w); err != nil {
+		result, err = sv.save(ctx, w)
+		if err != nil {
 			return ""
 		}
 		return result.Digest
@@ -92,27 +93,19 @@ type saver struct {
 	size int64
 }
 
-func (s *saver) newComparison(ctx context.Context, changed sink) *comparison {
-	c := &comparison{upper: newDirectory(s.stack.Upper), previous: noEntries(nil), changed: changed}
-	c.upper.slots = s.stack.ListingSlots
-	if s.index.Digest != "" {
-		c.previous = &stream{read: newReader(ctx, s.index).record}
-	}
-	return c
-}
-
 // capture passes on the changes of an upper directory that nothing writes to, and writes its index.
 func (s *saver) capture(ctx context.Context, changed sink) error {
 	// Otherwise a file could change again without getting another ctime.
 	defer awaitTick(time.Now())
-	c := s.newComparison(ctx, nil)
+	c := newComparison(ctx, s.stack, s.index)
 	c.changed = func(e *entry) error {
 		if err := c.upper.load(e); err != nil {
 			return err
 		}
 		return changed(e)
 	}
-	c.next, c.upper.omitted = s.nextIndex, s.Omitted
+	c.next = s.nextIndex
+	c.upper.omitted = s.Omitted
 	err := c.run(ctx)
 	s.size = c.changedSize
 	return err
@@ -122,7 +115,10 @@ func (s *saver) save(ctx context.Context, w io.Writer) (Result, error) {
 	changes := func(next sink) error { return s.capture(ctx, next) }
 	if s.Freeze == nil {
 		// The index must not describe what a power cut can still undo.
-		if err := errors.Join(syncfs(s.stack.Upper), s.measure(ctx, s.newComparison(ctx, nil))); err != nil {
+		if err := syncfs(s.stack.Upper); err != nil {
+			return Result{}, err
+		}
+		if err := s.measure(ctx, newComparison(ctx, s.stack, s.index)); err != nil {
 			return Result{}, err
 		}
 	} else {
@@ -142,13 +138,18 @@ func (s *saver) save(ctx context.Context, w io.Writer) (Result, error) {
 		if err := s.measure(ctx, &comparison{upper: newDirectory(lower.Snapshot), previous: noEntries(nil)}); err != nil {
 			return Result{}, err
 		}
-		upper, snapshot := changes, newDirectory(lower.Snapshot)
+		upper := changes
+		snapshot := newDirectory(lower.Snapshot)
 		changes = func(next sink) error { return flatten(ctx, upper, snapshot.open, s.Omitted, next) }
 		lower.Snapshot = nil
 	}
 	s.Header.Parent = s.index.Digest
 	total := s.size
-	result, err := writeArchive(ctx, w, s.Header, func(written int64) error { s.report(written, total); return nil }, func(out sink) error {
+	wrote := func(written int64) error {
+		s.report(written, total)
+		return nil
+	}
+	result, err := writeArchive(ctx, w, s.Header, wrote, func(out sink) error {
 		return changes(annotate(ctx, lower, out))
 	})
 	if err == nil {
@@ -181,5 +182,6 @@ func syncfs(dir *beneath.Dir) error {
 		return fileError("open the upper directory", err)
 	}
 	defer unix.Close(fd)
-	return os.NewSyscallError("syncfs", unix.Syncfs(fd))
+	err = unix.Syncfs(fd)
+	return os.NewSyscallError("syncfs", err)
 }

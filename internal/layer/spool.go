@@ -1,7 +1,6 @@
 package layer
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,62 +41,96 @@ func (s *saver) freezeAndSpool(ctx context.Context, sp *spool) error {
 	if err := freezer.CgroupError(); err != nil && s.Freeze.Log != nil {
 		s.Freeze.Log.Warn("the mount stays frozen until the agent restarts if its container is killed during this save", "error", err)
 	}
-	var start time.Time
-	whileFrozen := func(during func(context.Context) error) error {
-		if err := syncfs(s.stack.Upper); err != nil {
-			return err
-		}
-		start = time.Now()
-		awaitTick(start)
-		paused, err := freezer.While(ctx, s.Freeze.MaxPause, during)
-		s.paused += paused
-		if errors.Is(err, fsfreeze.ErrTimeout) {
-			return fmt.Errorf("%w (%v); try again when less is being written", fsfreeze.ErrTimeout, s.Freeze.MaxPause)
-		}
-		return err
-	}
-	nothing := func(context.Context) error { return nil }
-	if err = whileFrozen(nothing); err == nil && s.Freeze.Admit != nil {
-		queued := time.Now()
-		// What has changed during a long wait would otherwise be copied while writers are blocked.
-		if err = s.Freeze.Admit(ctx); err == nil && time.Since(queued) > time.Second {
-			err = whileFrozen(nothing)
-		}
-	}
-	if err == nil {
-		err = s.newComparison(ctx, func(e *entry) error { return sp.addEarly(e, start) }).run(ctx)
-	}
-	if err == nil {
-		err = whileFrozen(func(ctx context.Context) error {
-			return s.capture(ctx, func(e *entry) error { return sp.addFinal(ctx, e) })
-		})
-	}
+	start, err := s.awaitWrites(ctx, freezer)
 	if err != nil {
 		return err
 	}
-	return cmp.Or(sp.data.out.Flush(), sp.records.finish())
+	early := newComparison(ctx, s.stack, s.index)
+	early.changed = func(e *entry) error { return sp.addEarly(e, start) }
+	if err := early.run(ctx); err != nil {
+		return err
+	}
+	_, err = s.whileFrozen(ctx, freezer, func(ctx context.Context) error {
+		return s.capture(ctx, func(e *entry) error { return sp.addFinal(ctx, e) })
+	})
+	if err != nil {
+		return err
+	}
+	if err := sp.data.out.Flush(); err != nil {
+		return err
+	}
+	return sp.records.finish()
 }
 
-// spool is a temporary copy of the changes.
+// awaitWrites is the first step of freezeAndSpool, and then waits for Freeze.Admit. It returns the noted time.
+func (s *saver) awaitWrites(ctx context.Context, freezer *fsfreeze.Freezer) (time.Time, error) {
+	nothing := func(context.Context) error { return nil }
+	start, err := s.whileFrozen(ctx, freezer, nothing)
+	if err != nil || s.Freeze.Admit == nil {
+		return start, err
+	}
+	queued := time.Now()
+	if err := s.Freeze.Admit(ctx); err != nil {
+		return start, err
+	}
+	if time.Since(queued) <= time.Second {
+		return start, nil
+	}
+	// What has changed during a long wait would otherwise be copied while writers are blocked.
+	return s.whileFrozen(ctx, freezer, nothing)
+}
+
+// whileFrozen calls during while the upper filesystem is frozen. It returns a time before the freeze, which is
+// earlier than the ctime of any change after it.
+func (s *saver) whileFrozen(ctx context.Context, freezer *fsfreeze.Freezer, during func(context.Context) error) (time.Time, error) {
+	if err := syncfs(s.stack.Upper); err != nil {
+		return time.Time{}, err
+	}
+	start := time.Now()
+	awaitTick(start)
+	paused, err := freezer.While(ctx, s.Freeze.MaxPause, during)
+	s.paused += paused
+	if errors.Is(err, fsfreeze.ErrTimeout) {
+		return start, fmt.Errorf("%w (%v); try again when less is being written", fsfreeze.ErrTimeout, s.Freeze.MaxPause)
+	}
+	return start, err
+}
+
+// spool holds the changes in temporary files on the node, from the freeze until they are in the archive.
 type spool struct {
 	data, records *writer
-	files         [2]*os.File // of these
+	files         [2]*os.File // those of data and records
 	early         inodeTable[earlyCopy]
 }
 
+// earlyCopy locates the content that addEarly has spooled, and has the ctime that its file had before.
 type earlyCopy struct{ offset, ctime int64 }
 
 func (s *saver) newSpool(ctx context.Context) (_ *spool, err error) {
 	sp := &spool{early: inodeTable[earlyCopy]{}}
 	for i := range sp.files {
-		sp.files[i], err = os.OpenFile(s.Freeze.Spool, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
-		if err := cmp.Or(err, os.Remove(s.Freeze.Spool)); err != nil {
+		sp.files[i], err = createUnlinked(s.Freeze.Spool)
+		if err != nil {
 			sp.close()
 			return nil, fileError("create a temporary file on the node", err)
 		}
 	}
-	sp.data, sp.records = newFileWriter(ctx, sp.files[0], &s.space), newFileWriter(ctx, sp.files[1], &s.space)
+	sp.data = newFileWriter(ctx, sp.files[0], &s.space)
+	sp.records = newFileWriter(ctx, sp.files[1], &s.space)
 	return sp, nil
+}
+
+// createUnlinked returns an empty file that no longer has the name path.
+func createUnlinked(path string) (*os.File, error) {
+	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Remove(path); err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
 }
 
 func newFileWriter(ctx context.Context, f *os.File, space *reservation) *writer {
@@ -118,23 +151,30 @@ func (sp *spool) close() {
 
 // addEarly copies a file that has not changed since start. It may change during the copy.
 func (sp *spool) addEarly(e *entry, start time.Time) error {
-	if !e.hasContent() || e.inode.ctime > start.UnixNano() || sp.early.at(e.inode.number).ctime != 0 {
+	if !e.hasContent() || e.inode.ctime > start.UnixNano() {
 		return nil
 	}
-	offset, left := sp.data.size, e.inode.allocated
+	early := sp.early.at(e.inode.number)
+	if early.ctime != 0 {
+		return nil // it was copied under another name
+	}
+	offset := sp.data.size
+	left := e.inode.allocated
 	err := sp.data.content(func(visit visitData) error {
 		return e.content(func(offset int64, data []byte) error {
 			// A writer could fill the holes just ahead of the copy, and punch them again behind it.
-			if left -= int64(len(data)); left < 0 {
-				return unix.ENOENT
+			left -= int64(len(data))
+			if left < 0 {
+				return unix.ENOENT // treat it as vanished: addFinal copies it
 			}
 			return visit(offset, data)
 		})
 	})
-	if err == nil {
-		*sp.early.at(e.inode.number) = earlyCopy{offset, e.inode.ctime}
+	if err != nil {
+		return ignoreVanished(err)
 	}
-	return ignoreVanished(err)
+	*early = earlyCopy{offset, e.inode.ctime}
+	return nil
 }
 
 // addFinal adds an entry of the frozen filesystem. ctx ends with the freeze.
@@ -147,9 +187,17 @@ func (sp *spool) addFinal(ctx context.Context, e *entry) error {
 		return sp.records.record(e)
 	}
 	e.note = uint64(sp.data.size)
-	return cmp.Or(sp.records.record(e), sp.data.content(func(visit visitData) error {
-		return e.content(func(offset int64, data []byte) error { return cmp.Or(context.Cause(ctx), visit(offset, data)) })
-	}))
+	if err := sp.records.record(e); err != nil {
+		return err
+	}
+	return sp.data.content(func(visit visitData) error {
+		return e.content(func(offset int64, data []byte) error {
+			if err := context.Cause(ctx); err != nil {
+				return err
+			}
+			return visit(offset, data)
+		})
+	})
 }
 
 func (sp *spool) entries(ctx context.Context) *stream {
@@ -159,7 +207,8 @@ func (sp *spool) entries(ctx context.Context) *stream {
 		e, err := records.record()
 		if e != nil {
 			offset := int64(e.note)
-			e.note, e.content = 0, func(visit visitData) error { return data.seek(offset).content(e.size, visit) }
+			e.note = 0
+			e.content = func(visit visitData) error { return data.seek(offset).content(e.size, visit) }
 		}
 		return e, err
 	}}
