@@ -141,7 +141,7 @@ func (w *walker) recordDir(p place) error {
 	if p.merged == nowhere {
 		return nil
 	}
-	// The closed parent of a directory stands for it too, unless the directory was moved there.
+	// The closed parent of a directory covers it too, unless the directory was moved there.
 	isOutermostHidden := p.hidden && !p.inHidden
 	switch {
 	case isOutermostHidden, p.hidden && p.isRenamed():
@@ -175,7 +175,7 @@ func displayPath(key string, isDir bool) string {
 	return pathOf(key)
 }
 
-// changes returns the changes that an entry stands for.
+// changes returns the changes that an entry represents.
 func (w *walker) changes(e *entry, p place) (changes []Change) {
 	isUnchangedFile := e.same && !e.isDir()
 	if p.inHidden || e.is(typeRemoved) || isUnchangedFile {

@@ -229,7 +229,8 @@ func (r *reader) checkEnd() {
 
 // content reads the content of a file of that size.
 func (r *reader) content(size int64, visit visitData) error {
-	for end := uint64(0); ; {
+	var end uint64 // of the previous part
+	for {
 		length := r.number(uint64(size) - end)
 		if length == 0 {
 			return r.err

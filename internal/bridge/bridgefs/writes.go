@@ -60,7 +60,7 @@ func (c *chunk) conflicts(other *chunk) bool {
 	return changesAttributes || overlaps
 }
 
-// canAppend reports whether data of this size can be added to the chunk. A size of 0 stands for a change
+// canAppend reports whether data of this size can be added to the chunk. The size is 0 for a change
 // of attributes. writeQueue.mu must be held.
 func (c *chunk) canAppend(h *handle, offset uint64, size int) bool {
 	if !c.isOpen || c.handle != h {
