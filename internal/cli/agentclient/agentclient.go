@@ -70,7 +70,7 @@ var ErrTimeout = errors.New("the agent did not respond")
 // Limits for querying agents.
 const (
 	// DefaultTimeout is the timeout for one agent. An agent responds within 5 seconds even if its
-	// claim hangs.
+	// shared volume hangs.
 	DefaultTimeout = 10 * time.Second
 	// maxConcurrent limits parallel queries, each of which is a connection through the API server.
 	maxConcurrent = 32
@@ -117,7 +117,8 @@ func describeWithTimeout(ctx context.Context, agents Interface, a Agent, timeout
 	}
 	// Report any error after the deadline as a timeout. The connection's own deadline may expire
 	// just before the context's.
-	if out.Err != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(out.Err, os.ErrDeadlineExceeded)) {
+	hasExpired := errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(out.Err, os.ErrDeadlineExceeded)
+	if out.Err != nil && hasExpired {
 		out.Err = fmt.Errorf("%w within %s", ErrTimeout, timeout)
 	}
 	return out

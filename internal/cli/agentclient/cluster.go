@@ -114,7 +114,10 @@ func (c *Cluster) List(ctx context.Context) ([]Agent, error) {
 		})
 		err := pods.EachListItem(ctx, metav1.ListOptions{LabelSelector: Selector}, func(object runtime.Object) error {
 			p := *object.(*corev1.Pod)
-			if old, taken := byNode[p.Spec.NodeName]; p.Spec.NodeName != "" && (!taken || preferPod(p, old)) {
+			if p.Spec.NodeName == "" {
+				return nil
+			}
+			if old, taken := byNode[p.Spec.NodeName]; !taken || preferPod(p, old) {
 				byNode[p.Spec.NodeName] = p
 			}
 			return nil
@@ -171,9 +174,12 @@ func WaitingReason(p *corev1.Pod) string {
 		return "it is being deleted"
 	}
 	for _, s := range p.Status.ContainerStatuses {
-		exit, waiting := cmp.Or(s.State.Terminated, s.LastTerminationState.Terminated), s.State.Waiting
+		exit := cmp.Or(s.State.Terminated, s.LastTerminationState.Terminated)
+		waiting := s.State.Waiting
+		// In a crash loop, the last exit says more than the reason for waiting.
+		isCrashLoop := waiting != nil && waiting.Reason == "CrashLoopBackOff" && exit != nil
 		switch {
-		case waiting != nil && (waiting.Reason != "CrashLoopBackOff" || exit == nil):
+		case waiting != nil && !isCrashLoop:
 			return strings.TrimSuffix(waiting.Reason+": "+waiting.Message, ": ")
 		case s.State.Running == nil && exit != nil:
 			return fmt.Sprintf("container %s exited with code %d: %s", s.Name, exit.ExitCode, cmp.Or(lastError(exit.Message), exit.Reason))

@@ -52,13 +52,17 @@ func (f Facts) agentPodPermissions(i int) []Permission {
 // secretPermissions returns the permissions on Secrets that those agents need, and a sample of those that
 // they must not have.
 func (f Facts) secretPermissions(i int) (needed, forbidden []Permission) {
-	a, config := f.agentAccount(i), f.Configs.Value[i]
+	a := f.agentAccount(i)
+	config := f.Configs.Value[i]
 	served := agentclient.ServedNamespaces(config)
 	if config.Credentials {
 		needed = permissionsOf(a, "secrets", served, "get")
 	}
-	sample := slices.Compact(slices.Sorted(slices.Values(append(served, "", a.Namespace, "kube-system", "default"))))
-	forbidden = slices.DeleteFunc(permissionsOf(a, "secrets", sample, "get", "list", "watch"), func(q Permission) bool { return slices.Contains(needed, q) })
+	sample := slices.Concat(served, []string{"", a.Namespace, "kube-system", "default"})
+	slices.Sort(sample)
+	sample = slices.Compact(sample)
+	forbidden = permissionsOf(a, "secrets", sample, "get", "list", "watch")
+	forbidden = slices.DeleteFunc(forbidden, func(q Permission) bool { return slices.Contains(needed, q) })
 	return needed, forbidden
 }
 
@@ -107,18 +111,23 @@ func (q Permission) String() string {
 const accessReviews = "the accounts' permissions (needs create on subjectaccessreviews)"
 
 // mismatches describes the needed permissions that are denied, and the forbidden ones that are allowed.
-func (f Facts) mismatches(needed, forbidden []Permission) (found []string, err error) {
-	all := slices.Concat(needed, forbidden)
-	allowed, err := f.filterAllowed(all)
-	for i, q := range all {
-		switch isNeeded, isAllowed := i < len(needed), slices.Contains(allowed, q); {
-		case isNeeded && !isAllowed:
+func (f Facts) mismatches(needed, forbidden []Permission) ([]string, error) {
+	allowed, err := f.filterAllowed(slices.Concat(needed, forbidden))
+	if err != nil {
+		return nil, err
+	}
+	var found []string
+	for _, q := range needed {
+		if !slices.Contains(allowed, q) {
 			found = append(found, fmt.Sprintf("%s may not %s", q.Account, q))
-		case !isNeeded && isAllowed:
+		}
+	}
+	for _, q := range forbidden {
+		if slices.Contains(allowed, q) {
 			found = append(found, fmt.Sprintf("%s may %s", q.Account, q))
 		}
 	}
-	return found, err
+	return found, nil
 }
 
 // perAgentAccount evaluates the permissions of each DaemonSet of agents.
@@ -315,15 +324,19 @@ func mountedTokenVolume(p corev1.Pod, mounts []corev1.VolumeMount) string {
 	return ""
 }
 
+// hasToken reports whether a volume has a token of a service account for the API server.
 func hasToken(v corev1.Volume, account string) bool {
+	tokenSecretPrefix := cmp.Or(account, "default") + "-token-"
 	switch {
 	case v.Secret != nil:
-		return strings.HasPrefix(v.Secret.SecretName, cmp.Or(account, "default")+"-token-")
+		return strings.HasPrefix(v.Secret.SecretName, tokenSecretPrefix)
 	case v.Projected == nil:
 		return false
 	}
 	return slices.ContainsFunc(v.Projected.Sources, func(s corev1.VolumeProjection) bool {
-		return s.ServiceAccountToken != nil && isAPIAudience(s.ServiceAccountToken.Audience) || s.Secret != nil && strings.HasPrefix(s.Secret.Name, cmp.Or(account, "default")+"-token-")
+		isBoundToken := s.ServiceAccountToken != nil && isAPIAudience(s.ServiceAccountToken.Audience)
+		isTokenSecret := s.Secret != nil && strings.HasPrefix(s.Secret.Name, tokenSecretPrefix)
+		return isBoundToken || isTokenSecret
 	})
 }
 

@@ -1,7 +1,6 @@
 package verify
 
 import (
-	"cmp"
 	"slices"
 
 	appsv1 "k8s.io/api/apps/v1"
@@ -14,7 +13,7 @@ import (
 // checkUncheckedObjects finds objects that admission may never have seen, because it checks only
 // requests. It compares creation times, which a tenant cannot forge, unlike those in managedFields.
 func checkUncheckedObjects(f Facts) []Result {
-	if err := cmp.Or(f.AdmissionPolicies.Err, f.Pods.Err, f.MountBindings.Err, f.Bindings.Err, f.Deployments.Err); err != nil {
+	if err := firstError(f.AdmissionPolicies.Err, f.Pods.Err, f.MountBindings.Err, f.Bindings.Err, f.Deployments.Err); err != nil {
 		return readFailure("the Pods, the MountBindings and the policies", err)
 	}
 	var found []string
@@ -47,9 +46,16 @@ func mayPredate(object, guard metav1.ObjectMeta) bool {
 func (f Facts) uncheckedField(p corev1.Pod) string {
 	predates := func(component, key string) bool {
 		guard := f.guardingPolicy(component, key, p.Namespace)
-		return guard != nil && (mayPredate(p.ObjectMeta, guard.ObjectMeta) || component == LabelsPolicy && f.predatesServing(p))
+		if guard == nil {
+			return false
+		}
+		// The policy for grants covers all namespaces, but that for labels only the served ones.
+		wasUnserved := component == LabelsPolicy && f.predatesServing(p)
+		return wasUnserved || mayPredate(p.ObjectMeta, guard.ObjectMeta)
 	}
-	if key := f.Settings.Names.Mounts; len(grant.Decode(p.Annotations[key]).Mounts) > 0 && predates(GrantsPolicy, key) {
+	grantKey := f.Settings.Names.Mounts
+	hasGrant := len(grant.Decode(p.Annotations[grantKey]).Mounts) > 0
+	if hasGrant && predates(GrantsPolicy, grantKey) {
 		return "grant"
 	}
 	for _, key := range f.userLabels() {
@@ -65,6 +71,6 @@ func (f Facts) uncheckedField(p corev1.Pod) string {
 func (f Facts) predatesServing(p corev1.Pod) bool {
 	return slices.ContainsFunc(f.Bindings.Value, func(b Binding) bool {
 		isAgents := slices.ContainsFunc(f.DaemonSets.Value, func(ds appsv1.DaemonSet) bool { return ds.Name == b.Name })
-		return isAgents && (b.Namespace == "" || b.Namespace == p.Namespace) && mayPredate(p.ObjectMeta, b.ObjectMeta)
+		return isAgents && b.appliesIn(p.Namespace) && mayPredate(p.ObjectMeta, b.ObjectMeta)
 	})
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 )
 
-// A claim is low below lowPercent, like in the alert. It is full below fullPercent and an absolute
+// A shared volume is low below lowPercent, like in the alert. It is full below fullPercent and an absolute
 // amount, because 1% of a large volume is still terabytes.
 const (
 	lowPercent  = 10
@@ -22,7 +22,8 @@ const (
 	fullInodes  = 1000
 )
 
-// perClaim turns a check of one claim into a check of all. The details of an extra claim begin with its name.
+// perClaim turns a check of one shared volume into a check of all. The first has the name "", and the others
+// have their keys in sharedVolume.extra, with which their details begin.
 func perClaim(evaluate func(f Facts, name string) []Result) func(Facts) []Result {
 	return func(f Facts) []Result {
 		var all []Result
@@ -38,7 +39,7 @@ func perClaim(evaluate func(f Facts, name string) []Result) func(Facts) []Result
 	}
 }
 
-// claimOn returns a claim as an agent reports it. Its Path is "" if the agent does not have it.
+// claimOn returns a shared volume as an agent reports it. Its Path is "" if the agent does not have it.
 func claimOn(n nodeview.Node, name string) nodeview.Claim {
 	for _, c := range n.Facts.Claims() {
 		if c.Name == name {
@@ -72,10 +73,10 @@ func checkClaimOnNode(n nodeview.Node, name, object string) Result {
 	switch {
 	case c.Path == "" && name != "":
 		return Result{
-			Status: Fail, Detail: "the agent does not have this claim, and would create its directories on the first one",
-			Hint: "Wait until the agents' DaemonSet has rolled out before you grant from this claim.",
+			Status: Fail, Detail: "the agent does not have this shared volume, and would create its directories on the first one",
+			Hint: "Wait until the agents' DaemonSet has rolled out before you grant from this shared volume.",
 		}
-	case c.Path == "": // no claim is configured
+	case c.Path == "": // no shared volume is configured
 	case !c.Mounted:
 		return Result{Status: Fail, Detail: fmt.Sprintf("no filesystem is mounted at %s: directories would be on the node's disk (%s)", c.Path, object)}
 	case !c.Responsive:
@@ -84,24 +85,26 @@ func checkClaimOnNode(n nodeview.Node, name, object string) Result {
 	return Result{Status: OK}
 }
 
-// claimObjectName returns the name of a claim's PersistentVolumeClaim, or "".
+// claimObjectName returns the name of a shared volume's PersistentVolumeClaim, or "".
 func (f Facts) claimObjectName(name string) string {
 	return cmp.Or(f.config().SharedVolume.Extra[name], f.config().SharedVolume.ClaimName)
 }
 
 // checkClaimObject checks the PersistentVolumeClaim object.
 func checkClaimObject(f Facts, name string) Result {
-	ds, object := f.DaemonSets.Value[0], f.claimObjectName(name)
+	ds := f.DaemonSets.Value[0]
+	object := f.claimObjectName(name)
 	i := slices.IndexFunc(f.Claims.Value, func(c corev1.PersistentVolumeClaim) bool { return c.Name == object })
 	switch {
 	case object == "":
-		return Result{Status: OK, Detail: "none: the kinds that need a claim are disabled"}
+		return Result{Status: OK, Detail: "none: the kinds that need a shared volume are disabled"}
 	case f.Claims.Err != nil:
 		return readFailure("the claim", f.Claims.Err)[0]
 	case i < 0:
 		return Result{Status: Fail, Detail: fmt.Sprintf("%s does not exist in namespace %s", object, ds.Namespace)}
 	}
-	switch pvc := f.Claims.Value[i]; {
+	pvc := f.Claims.Value[i]
+	switch {
 	case pvc.Status.Phase != corev1.ClaimBound:
 		// If the provisioner never responds, the only Event is a Normal one.
 		event := cmp.Or(f.lastEvent(pvc.UID, corev1.EventTypeWarning), f.lastEvent(pvc.UID, corev1.EventTypeNormal))
@@ -134,7 +137,7 @@ func checkClaimOutlivesAgent(f Facts, name string) []Result {
 		var backing string
 		switch {
 		case !c.Mounted:
-			return Result{Status: Skip, Detail: "no claim is mounted: see \"Shared filesystem claim\""}
+			return Result{Status: Skip, Detail: "no shared volume is mounted: see \"Shared filesystem claim\""}
 		case c.Backing == nodeview.BackedByKernel:
 			return Result{Status: OK, Detail: cmp.Or(c.Filesystem, "the filesystem") + ", served by the kernel"}
 		case c.Backing == nodeview.BackedByProcess:
@@ -149,7 +152,7 @@ func checkClaimOutlivesAgent(f Facts, name string) []Result {
 	})
 }
 
-// checkClaimIDMap warns only if a Pod has a user namespace, because the usual claim is NFS and serves all others.
+// checkClaimIDMap warns only if a Pod has a user namespace, because the usual shared volume is NFS and serves all others.
 func checkClaimIDMap(f Facts, name string) []Result {
 	needed := slices.ContainsFunc(f.Pods.Value, func(p corev1.Pod) bool { return !ptr.Deref(p.Spec.HostUsers, true) })
 	return perNode(f, func(n nodeview.Node) Result {
@@ -157,7 +160,7 @@ func checkClaimIDMap(f Facts, name string) []Result {
 		filesystem := cmp.Or(c.Filesystem, "the filesystem")
 		switch {
 		case !c.Responsive:
-			return Result{Status: Skip, Detail: "no claim responds: see \"Shared filesystem claim\""}
+			return Result{Status: Skip, Detail: "no shared volume responds: see \"Shared filesystem claim\""}
 		case c.IDMappable:
 			return Result{Status: OK, Detail: filesystem + " can be idmapped"}
 		case needed:
@@ -167,12 +170,13 @@ func checkClaimIDMap(f Facts, name string) []Result {
 	})
 }
 
-// checkCapacity has one result for each claim, from the node that sees the least free space.
+// checkCapacity has one result for each shared volume, from the node that sees the least free space.
 func checkCapacity(f Facts, name string) []Result {
 	var bytes, inodes []nodeview.Capacity
 	for _, n := range f.views() {
 		c := claimOn(n, name)
-		bytes, inodes = append(bytes, c.Bytes), append(inodes, c.Inodes)
+		bytes = append(bytes, c.Bytes)
+		inodes = append(inodes, c.Inodes)
 	}
 	var parts []Result
 	var details []string
@@ -198,7 +202,7 @@ func checkCapacity(f Facts, name string) []Result {
 		details = append(details, fmt.Sprintf("%s free (%d%%)", resource.format(c.Free), int(c.PercentFree())))
 	}
 	if len(details) == 0 {
-		return single(Skip, "no agent reports the size of a claim")
+		return single(Skip, "no agent reports the size of a shared volume")
 	}
 	return single(Worst(parts), joinFirst(details, ", "))
 }

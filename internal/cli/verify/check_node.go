@@ -124,7 +124,8 @@ func checkNodeReports(f Facts) []Result {
 		problems := nodeProblems(n)
 		var details, hints []string
 		for _, p := range problems {
-			details, hints = append(details, p.Detail), append(hints, p.Hint)
+			details = append(details, p.Detail)
+			hints = append(hints, p.Hint)
 		}
 		return Result{Status: Worst(problems), Detail: cmp.Or(strings.Join(details, "; "), "none"), Hint: strings.Join(hints, " ")}
 	})
@@ -164,7 +165,7 @@ func isOlder(a, b string) bool {
 
 func checkCopyOnWrite(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
-		cow := n.CopyOnWrite
+		cow := n.CopyOnWrite // nil if the mode is disabled
 		switch {
 		case cow == nil:
 			return Result{Status: Skip, Detail: grant.CopyOnWriteValue + " is off"}

@@ -29,9 +29,17 @@ func (s subject) String() string {
 
 // includes reports whether other is s or a member of it. Only the members of Kubernetes' own groups are known.
 func (s subject) includes(other subject) bool {
+	switch {
+	case s == other:
+		return true
+	case !s.isGroup:
+		return false
+	case s.name == "system:authenticated":
+		return true
+	}
 	rest, isAccount := strings.CutPrefix(other.name, accountPrefix)
 	namespace, _, _ := strings.Cut(rest, ":")
-	return s == other || s.isGroup && (s.name == "system:authenticated" || isAccount && slices.Contains(Account{Namespace: namespace}.groups(), s.name))
+	return isAccount && slices.Contains(Account{Namespace: namespace}.groups(), s.name)
 }
 
 // subjectsAllowed returns the subjects that may do something in a namespace. An empty name means all objects.
@@ -41,16 +49,22 @@ func (f Facts) subjectsAllowed(namespace, verb, group, resource, name string) (a
 	}
 	_, subresource, _ := strings.Cut(resource, "/")
 	allows := func(r rbacv1.PolicyRule) bool {
-		return has(r.Verbs, verb) && has(r.APIGroups, group) && (has(r.Resources, resource) || has(r.Resources, "*/"+subresource)) &&
-			(len(r.ResourceNames) == 0 || slices.Contains(r.ResourceNames, name))
+		coversAction := has(r.Verbs, verb) && has(r.APIGroups, group)
+		coversResource := has(r.Resources, resource) || has(r.Resources, "*/"+subresource)
+		coversName := len(r.ResourceNames) == 0 || slices.Contains(r.ResourceNames, name)
+		return coversAction && coversResource && coversName
 	}
 	for _, b := range f.Bindings.Value {
-		if b.Namespace != "" && b.Namespace != namespace || !slices.ContainsFunc(b.Rules, allows) {
-			continue
+		if b.appliesIn(namespace) && slices.ContainsFunc(b.Rules, allows) {
+			all = append(all, b.subjects()...)
 		}
-		all = append(all, b.subjects()...)
 	}
 	return all
+}
+
+// appliesIn reports whether a binding gives rights in a namespace. A ClusterRoleBinding does so in all.
+func (b Binding) appliesIn(namespace string) bool {
+	return b.Namespace == "" || b.Namespace == namespace
 }
 
 func (b Binding) subjects() (all []subject) {
@@ -102,8 +116,11 @@ func (f Facts) trustedSubjects() []subject {
 // policySubjects returns the users and groups that an admission policy with these annotations trusts.
 func policySubjects(annotations map[string]string) (all []subject) {
 	users, groups := policyWriters(annotations)
-	for i, name := range slices.Concat(users, groups) {
-		all = append(all, subject{name, i >= len(users)})
+	for _, name := range users {
+		all = append(all, subject{name: name})
+	}
+	for _, name := range groups {
+		all = append(all, subject{name: name, isGroup: true})
 	}
 	return all
 }
@@ -117,7 +134,7 @@ func (f Facts) checkUses(describe func(policyUse) string) []Result {
 	if len(f.controllers()) == 0 && f.Deployments.Err == nil {
 		return single(Skip, "there is no controller")
 	}
-	if err := cmp.Or(f.Deployments.Err, f.MountPolicies.Err, f.Bindings.Err, f.Namespaces.Err, f.AdmissionPolicies.Err); err != nil {
+	if err := firstError(f.Deployments.Err, f.MountPolicies.Err, f.Bindings.Err, f.Namespaces.Err, f.AdmissionPolicies.Err); err != nil {
 		return readFailure("who may use the MountPolicies", err)
 	}
 	var findings []string
@@ -140,8 +157,8 @@ func checkHomesApart(f Facts) []Result {
 	return f.checkUses(func(use policyUse) string {
 		for _, allowed := range use.policy.Spec.Allow {
 			rule := allowed.Flat()
-			onClaim := rule.Kind == grant.KindHome || rule.Kind == grant.KindSharedFolder
-			if onClaim && slices.ContainsFunc(parents, func(parent string) bool { return reachesChildren(rule.Source, parent) }) {
+			onSharedVolume := rule.Kind == grant.KindHome || rule.Kind == grant.KindSharedFolder
+			if onSharedVolume && slices.ContainsFunc(parents, func(parent string) bool { return reachesChildren(rule.Source, parent) }) {
 				return fmt.Sprintf("%s may use the policy %s in %s, which allows %s", use.subject, use.policy.Name, use.namespace, rule.Source)
 			}
 		}
@@ -166,14 +183,21 @@ func reachesChildren(pattern v1alpha1.Pattern, directory string) bool {
 
 func checkExecIsPerPod(f Facts) []Result {
 	trusted := f.trustedSubjects()
+	rights := []struct{ verb, resource, phrase string }{
+		{"create", "pods/exec", "exec into"},
+		{"get", "pods", "read"},
+		{"list", "pods", "read"},
+		{"watch", "pods", "read"},
+	}
 	return f.checkUses(func(use policyUse) string {
-		for _, right := range [][3]string{{"create", "pods/exec", "exec into"}, {"get", "pods", "read"}, {"list", "pods", "read"}, {"watch", "pods", "read"}} {
-			for _, s := range f.subjectsAllowed(use.namespace, right[0], "", right[1], "") {
+		for _, right := range rights {
+			for _, s := range f.subjectsAllowed(use.namespace, right.verb, "", right.resource, "") {
+				// Of a group and its member, only the member certainly has both rights.
 				if s.includes(use.subject) {
 					s = use.subject
 				}
 				if use.subject.includes(s) && !anyIncludes(trusted, s) {
-					return fmt.Sprintf("%s may use a policy and %s every Pod in %s", s, right[2], use.namespace)
+					return fmt.Sprintf("%s may use a policy and %s every Pod in %s", s, right.phrase, use.namespace)
 				}
 			}
 		}

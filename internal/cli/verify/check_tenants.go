@@ -33,7 +33,7 @@ const EnforceLabel = "pod-security.kubernetes.io/enforce"
 
 // The risk of installing the release in a served namespace, and the fix.
 const (
-	sharedNamespaceRisk = "pods/exec there is root on the node, and create pods is enough to mount the whole claim, " +
+	sharedNamespaceRisk = "pods/exec there is root on the node, and create pods is enough to mount the whole shared volume, " +
 		"run as the controller's account, join the relay's Service, or pose as the supervisor"
 	sharedNamespaceHint = "Install into a dedicated namespace: docs/tasks/install.md#move-an-existing-claim. " +
 		"Until then, give only cluster administrators the right to create Pods, or to exec into them, in this one."
@@ -87,7 +87,8 @@ func (f Facts) guardingPolicy(component, key, namespace string) *admissionv1.Val
 		for _, v := range p.Spec.Validations {
 			expressions = append(expressions, v.Expression)
 		}
-		if p.Labels[agentclient.ComponentLabel] == component && policyApplies(p, namespace) && strings.Contains(strings.Join(expressions, " "), strconv.Quote(key)) {
+		mentionsKey := strings.Contains(strings.Join(expressions, " "), strconv.Quote(key))
+		if p.Labels[agentclient.ComponentLabel] == component && policyApplies(p, namespace) && mentionsKey {
 			return &f.AdmissionPolicies.Value[i]
 		}
 	}
@@ -98,8 +99,11 @@ func (f Facts) guardingPolicy(component, key, namespace string) *admissionv1.Val
 // covers all namespaces; the checked release's own is preferred.
 func (f Facts) authorsPolicy() (found *admissionv1.ValidatingAdmissionPolicy) {
 	for i, p := range f.AdmissionPolicies.Value {
+		if p.Labels[agentclient.ComponentLabel] != AuthorsPolicy {
+			continue
+		}
 		isOwn := slices.Contains(f.agentNamespaces(), p.Labels[agentclient.ReleaseNamespaceLabel])
-		if p.Labels[agentclient.ComponentLabel] == AuthorsPolicy && (found == nil || isOwn) {
+		if found == nil || isOwn {
 			found = &f.AdmissionPolicies.Value[i]
 		}
 	}
@@ -144,11 +148,13 @@ func checkNamedWriters(f Facts) []Result {
 		guardsHolders := slices.ContainsFunc(f.AdmissionPolicies.Value, func(p admissionv1.ValidatingAdmissionPolicy) bool {
 			return p.Labels[agentclient.ComponentLabel] == HoldersPolicy && policyApplies(p, ns)
 		})
-		if c := f.config(); !guardsHolders && (c.Enabled(grant.KindVolume) || c.Enabled(grant.KindImage)) {
+		usesHolders := f.config().Enabled(grant.KindVolume) || f.config().Enabled(grant.KindImage)
+		if usesHolders && !guardsHolders {
 			missing("no admission policy refuses forged holders" + inNamespace(ns))
 		}
 		open := "no admission policy denies grants" + inNamespace(ns) + ": anyone who may patch Pods, or create Pods, Jobs or Deployments, can grant"
-		switch p := f.guardingPolicy(GrantsPolicy, f.Settings.Names.Mounts, ns); {
+		p := f.guardingPolicy(GrantsPolicy, f.Settings.Names.Mounts, ns)
+		switch {
 		case p != nil:
 			add(Result{Status: OK, Detail: describeWriters(p.Annotations)})
 		case f.Settings.OpenGrants:
@@ -209,7 +215,9 @@ func (f Facts) trustedAccountsIn(in func(namespace string) bool) ([]string, erro
 		}
 		for _, group := range groups {
 			ns, ofOne := strings.CutPrefix(group, accountsGroup+":")
-			if slices.Contains(Account{}.groups(), group) || ofOne && in(ns) {
+			hasAllAccounts := slices.Contains(Account{}.groups(), group)
+			hasAccountsThere := ofOne && in(ns)
+			if hasAllAccounts || hasAccountsThere {
 				all = append(all, "every account in the group "+group+may)
 			}
 		}
@@ -255,7 +263,9 @@ func checkPodSecurity(f Facts) []Result {
 	}
 	var open []string
 	for _, n := range f.Namespaces.Value {
-		if level := n.Labels[EnforceLabel]; f.tenantsMayCreatePods(n.Name) && level != "baseline" && level != "restricted" {
+		level := n.Labels[EnforceLabel]
+		refusesPrivileges := level == "baseline" || level == "restricted"
+		if f.tenantsMayCreatePods(n.Name) && !refusesPrivileges {
 			open = append(open, n.Name)
 		}
 	}

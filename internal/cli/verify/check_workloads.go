@@ -72,7 +72,7 @@ func checkDaemonSet(f Facts) []Result {
 }
 
 func checkComponents(f Facts) []Result {
-	if err := cmp.Or(f.OtherDaemonSets.Err, f.Deployments.Err); err != nil {
+	if err := firstError(f.OtherDaemonSets.Err, f.Deployments.Err); err != nil {
 		return readFailure("the release's workloads", err)
 	}
 	var workloads []workload
@@ -107,7 +107,8 @@ func (f Facts) checkWorkload(w workload) Result {
 		return r
 	}
 	if reason := f.whyNotReady(w); reason != "" {
-		r.Detail, r.Hint = r.Detail+": "+reason, startHint(reason)
+		r.Detail += ": " + reason
+		r.Hint = startHint(reason)
 	}
 	return r
 }
@@ -118,7 +119,8 @@ func (f Facts) whyNotReady(w workload) string {
 	for _, p := range f.ReleasePods {
 		isOwn := p.Namespace == w.Namespace && p.Labels[agentclient.ComponentLabel] == w.Labels[agentclient.ComponentLabel]
 		if isOwn && p.DeletionTimestamp == nil && !agentclient.PodReady(p) {
-			return withEvent(fmt.Sprintf("Pod %s on %s: %s", p.Name, cmp.Or(p.Spec.NodeName, "no node"), agentclient.WaitingReason(&p)), f.lastEvent(p.UID, corev1.EventTypeWarning))
+			detail := fmt.Sprintf("Pod %s on %s: %s", p.Name, cmp.Or(p.Spec.NodeName, "no node"), agentclient.WaitingReason(&p))
+			return withEvent(detail, f.lastEvent(p.UID, corev1.EventTypeWarning))
 		}
 	}
 	return cmp.Or(w.failure, f.lastEvent(w.UID, corev1.EventTypeWarning))
@@ -131,8 +133,10 @@ func (f Facts) lastEvent(object types.UID, eventType string) (text string) {
 	for _, e := range f.Events {
 		at := cmp.Or(e.LastTimestamp.Time, e.EventTime.Time)
 		isBackOff := e.Reason == "BackOff" || strings.HasPrefix(e.Message, "Error: ErrImagePull") || strings.HasPrefix(e.Message, "Error: ImagePullBackOff")
-		if e.InvolvedObject.UID == object && e.Type == eventType && !isBackOff && !at.Before(newest) {
-			newest, text = at, e.Reason+": "+strings.Join(strings.Fields(e.Message), " ")
+		matches := e.InvolvedObject.UID == object && e.Type == eventType && !isBackOff
+		if matches && !at.Before(newest) {
+			newest = at
+			text = e.Reason + ": " + strings.Join(strings.Fields(e.Message), " ")
 		}
 	}
 	return text

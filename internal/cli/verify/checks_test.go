@@ -74,8 +74,8 @@ const (
 	checkEveryNodeQueried      = "Every node queried"
 	nodeReports                = "Nodes report no problem"
 	podReports                 = "Pods report no problem"
-	checkClaimOutlivesAgent    = "Claim outlives the agent"
-	claimIDMap                 = "Claim serves user namespaces"
+	checkClaimOutlivesAgent    = "Shared volume outlives the agent"
+	claimIDMap                 = "Shared volume serves user namespaces"
 	copyOnWrite                = "Copy-on-write mounts"
 	imageVolumes               = "Image volumes supported"
 	writers                    = "Only named writers may grant"
@@ -215,7 +215,7 @@ func nodeCases() map[string]testCase {
 		"a claim kept by a process":         {checkClaimOutlivesAgent, fuse, verify.Warn, "fuse.juicefs is served by a process and may be unmounted with the agent's Pod (sharedVolume.keepMounted"},
 		"a claim kept by something unknown": {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Backing = nodeview.BackingUnknown }), verify.Warn, "may be served by a process"},
 		"a claim that is kept mounted":      {checkClaimOutlivesAgent, all(fuse, keepMounted), verify.OK, "held by the DaemonSet"},
-		"nothing mounted to outlive":        {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Mounted = false }), verify.Skip, "no claim is mounted"},
+		"nothing mounted to outlive":        {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Mounted = false }), verify.Skip, "no shared volume is mounted"},
 	}
 }
 
@@ -247,7 +247,7 @@ func claimCases() map[string]testCase {
 	pending := func(f *verify.Facts) { firstClaim(f).Status.Phase = corev1.ClaimPending }
 	return map[string]testCase{
 		"the claim does not exist": {checkClaim, func(f *verify.Facts) { f.Claims.Value = nil }, verify.Fail, "datalayer-shared-fs does not exist"},
-		"there is no claim":        {checkClaim, claimless, verify.OK, "none: the kinds that need a claim are disabled"},
+		"there is no claim":        {checkClaim, claimless, verify.OK, "none: the kinds that need a shared volume are disabled"},
 		"the claim is pending":     {checkClaim, pending, verify.Fail, "is Pending"},
 		"the claim is for one node": {checkClaim, func(f *verify.Facts) {
 			firstClaim(f).Spec.AccessModes = []corev1.PersistentVolumeAccessMode{corev1.ReadWriteOnce}

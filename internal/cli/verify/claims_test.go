@@ -36,7 +36,7 @@ func extraClaimCases() map[string]testCase {
 			checkClaim, withExtraClaim(func(c *nodeview.Claim) { c.Responsive = false }), verify.Fail, "shard-2: nfs4 at /mnt/shared-fs.d/shard-2 does not respond",
 		},
 		"an agent lacks an extra claim": {
-			checkClaim, all(added, gatewayOn(func(n *nodeview.Node) { n.Facts.ExtraClaims = nil })), verify.Fail, "shard-2: the agent does not have this claim",
+			checkClaim, all(added, gatewayOn(func(n *nodeview.Node) { n.Facts.ExtraClaims = nil })), verify.Fail, "shard-2: the agent does not have this shared volume",
 		},
 		"only the first claim is kept mounted": {
 			checkClaimOutlivesAgent, all(byProcess, keepMounted), verify.Warn, "shard-2: nfs4 is served by a process and may be unmounted",
@@ -53,7 +53,7 @@ func capacityCases() map[string]testCase {
 			a.View.Facts.Claim.Inodes = nodeview.Capacity{}
 		}
 	}
-	const check = "Claims have free space"
+	const check = "Shared volumes have free space"
 	return map[string]testCase{
 		"a tenth is free":                 {check, bytes(1<<30, 10<<30), verify.OK, "1 GiB free (10%), 900000 inodes free (90%)"},
 		"little is free":                  {check, bytes(900<<20, 10<<30), verify.Warn, "900 MiB free (8%)"},

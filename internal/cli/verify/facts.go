@@ -45,6 +45,16 @@ type Fetched[T any] struct {
 	Err   error
 }
 
+// firstError returns the first of the errors of several Fetched values, or nil.
+func firstError(errs ...error) error {
+	for _, err := range errs {
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // Account is a service account.
 type Account struct {
 	Namespace, Name string

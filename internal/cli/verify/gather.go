@@ -58,7 +58,8 @@ func Gather(ctx context.Context, c Cluster) Facts {
 	f.Responses = fetched(agentclient.DescribeAll(ctx, c.Agents, agents, agentclient.DefaultTimeout), err)
 	s := &f.Settings
 	s.Names = cmp.Or(s.Names, grant.NamesFor(f.config().Pods.AnnotationPrefix))
-	s.Operator, s.RuntimeAccount = cmp.Or(s.Operator, DefaultOperator), cmp.Or(s.RuntimeAccount, DefaultRuntimeAccount)
+	s.Operator = cmp.Or(s.Operator, DefaultOperator)
+	s.RuntimeAccount = cmp.Or(s.RuntimeAccount, DefaultRuntimeAccount)
 	if s.Companions == nil {
 		s.Companions = []string{client.DefaultCompanion}
 	}
@@ -165,13 +166,17 @@ func (c Cluster) acceptsImageVolumes(ctx context.Context, namespace string) (boo
 	if apierrors.IsInvalid(err) && strings.Contains(err.Error(), "must specify a volume type") {
 		return false, nil
 	}
-	return err == nil && slices.ContainsFunc(created.Template.Spec.Volumes, func(v corev1.Volume) bool { return v.Image != nil }), err
+	if err != nil {
+		return false, err
+	}
+	return slices.ContainsFunc(created.Template.Spec.Volumes, func(v corev1.Volume) bool { return v.Image != nil }), nil
 }
 
 func (f Facts) isGatewayPod(p corev1.Pod) bool {
 	volume := f.config().Pods.VolumeName
 	hasVolume := slices.ContainsFunc(p.Spec.Volumes, func(v corev1.Volume) bool { return v.Name == volume })
-	return !podinfo.IsFinished(&p) && !podinfo.IsHolder(&p) && (hasGatewayLabel(p, f.Settings.Names.Label) || hasVolume)
+	canGetMounts := hasVolume || hasGatewayLabel(p, f.Settings.Names.Label)
+	return canGetMounts && !podinfo.IsFinished(&p) && !podinfo.IsHolder(&p)
 }
 
 // admissionPolicies returns the chart's policies that have a binding with the Deny action. A
@@ -189,16 +194,24 @@ func (c Cluster) admissionPolicies(ctx context.Context) ([]admissionv1.Validatin
 	if err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(policies.Items, func(p admissionv1.ValidatingAdmissionPolicy) bool {
-		return !slices.ContainsFunc(bindings.Items, func(b admissionv1.ValidatingAdmissionPolicyBinding) bool {
-			return b.Spec.PolicyName == p.Name && slices.Contains(b.Spec.ValidationActions, admissionv1.Deny) && !exemptsRequests(b.Spec.MatchResources)
-		})
-	}), nil
+	enforced := map[string]bool{} // by the policy's name
+	for _, b := range bindings.Items {
+		if slices.Contains(b.Spec.ValidationActions, admissionv1.Deny) && !exemptsRequests(b.Spec.MatchResources) {
+			enforced[b.Spec.PolicyName] = true
+		}
+	}
+	return slices.DeleteFunc(policies.Items, func(p admissionv1.ValidatingAdmissionPolicy) bool { return !enforced[p.Name] }), nil
 }
 
 // exemptsRequests reports whether a binding exempts requests from its policy. The chart's do not.
 func exemptsRequests(m *admissionv1.MatchResources) bool {
-	return m != nil && m.NamespaceSelector.Size()+m.ObjectSelector.Size()+len(m.ResourceRules)+len(m.ExcludeResourceRules) > 0
+	if m == nil {
+		return false
+	}
+	// Size is the length of the selector's encoding, which is 0 for one that is nil or selects everything.
+	hasSelector := m.NamespaceSelector.Size() > 0 || m.ObjectSelector.Size() > 0
+	hasRules := len(m.ResourceRules) > 0 || len(m.ExcludeResourceRules) > 0
+	return hasSelector || hasRules
 }
 
 func (c Cluster) namespaces(ctx context.Context, served []string) ([]corev1.Namespace, error) {
@@ -224,11 +237,13 @@ func (c Cluster) accounts(ctx context.Context, f Facts) Fetched[[]Account] {
 // bindings returns the bindings that apply in some namespaces. An access review cannot list the subjects that have
 // a permission.
 func (c Cluster) bindings(ctx context.Context, namespaces []string) ([]Binding, error) {
-	api, every := c.API.RbacV1(), metav1.ListOptions{}
+	api := c.API.RbacV1()
+	every := metav1.ListOptions{}
 	clusterRoles, rolesErr := api.ClusterRoles().List(ctx, every)
 	clusterBindings, bindingsErr := api.ClusterRoleBindings().List(ctx, every)
-	roles, bindings := list[rbacv1.Role](ctx, api.Roles, namespaces, every), list[rbacv1.RoleBinding](ctx, api.RoleBindings, namespaces, every)
-	if err := cmp.Or(rolesErr, bindingsErr, roles.Err, bindings.Err); err != nil {
+	roles := list[rbacv1.Role](ctx, api.Roles, namespaces, every)
+	bindings := list[rbacv1.RoleBinding](ctx, api.RoleBindings, namespaces, every)
+	if err := firstError(rolesErr, bindingsErr, roles.Err, bindings.Err); err != nil {
 		return nil, err
 	}
 	rules := map[string][]rbacv1.PolicyRule{} // by "NAMESPACE/NAME", or by the name of a ClusterRole

@@ -81,8 +81,8 @@ func steps() []step {
 	return []step{
 		{"a Pod runs", "Check `kubectl describe pod` and the node's events; verify --probe-image selects another image.", runPod},
 		{"a directory is granted", "Check `node-mounts explain CODE` and the agent's log on that node. If the admission policy denies the grant, run verify as a cluster administrator, or as one of admission.grants.writers.", grantDirectory},
-		{"a file is written and read", "The claim is not writable for the sandbox's user: check its export options and the directory's owner.", writeFile},
-		{"nosuid, nodev, owner, hard links", "For the flags, compare the agent's version with the CLI's; otherwise check the claim's storage.", checkFlags},
+		{"a file is written and read", "The shared volume is not writable for the sandbox's user: check its export options and the directory's owner.", writeFile},
+		{"nosuid, nodev, owner, hard links", "For the flags, compare the agent's version with the CLI's; otherwise check the shared volume's storage.", checkFlags},
 		{"a read-only grant refuses a write", "Compare the agent's version with the CLI's.", checkReadOnly},
 		{"the mount survives a container restart", "The container runtime does not propagate the node's mounts into new containers: check mountPropagation and the runtime's configuration.", checkRestart},
 		{"a revoked mount is unmounted", "A process may hold it: `node-mounts status` shows the Pod and the reason.", checkRevoke},
@@ -185,7 +185,9 @@ func (np *nodeProbe) runStep(ctx context.Context, s step) Result {
 	case errors.Is(err, errWarning):
 		r.Status, r.Hint = Warn, s.hint
 	case err != nil:
-		r.Status, r.Detail, r.Hint = Fail, oneLine(err)+" (after "+elapsed+")", cmp.Or(cmdline.Hint(err), s.hint) // the error's hint is more specific
+		r.Status = Fail
+		r.Detail = oneLine(err) + " (after " + elapsed + ")"
+		r.Hint = cmp.Or(cmdline.Hint(err), s.hint) // the error's hint is more specific
 	}
 	return r
 }

@@ -24,8 +24,8 @@ import (
 )
 
 const (
-	// probeDir on the claim has a directory for each node. These stay behind, empty: the probe
-	// reaches the claim only through its Pod, which cannot remove its own mount point.
+	// probeDir on the shared volume has a directory for each node. These stay behind, empty: the probe
+	// reaches the shared volume only through its Pod, which cannot remove its own mount point.
 	probeDir = ".node-mounts-probe"
 	// Both targets mount the same directory.
 	writableTarget, readOnlyTarget = "probe", "probe-ro"
@@ -110,12 +110,15 @@ func runPod(ctx context.Context, np *nodeProbe) (string, error) {
 func (np *nodeProbe) poll(ctx context.Context, check func(*corev1.Pod) (done bool, err error)) error {
 	last := errors.New("the Pod has not been read yet")
 	_ = wait.PollUntilContextCancel(ctx, probeInterval, true, func(ctx context.Context) (done bool, _ error) { // fails only when ctx is done
-		switch p, err := notfound.GetPod(ctx, np.API.CoreV1(), np.pod.Namespace, np.pod.Name); {
-		case notfound.IsPodConfirmed(err, np.pod.Name), err == nil && p.UID != np.pod.UID:
+		p, err := notfound.GetPod(ctx, np.API.CoreV1(), np.pod.Namespace, np.pod.Name)
+		wasReplaced := err == nil && p.UID != np.pod.UID
+		ranOutOfTime := ctx.Err() != nil || notfound.IsThrottled(err)
+		switch {
+		case wasReplaced, notfound.IsPodConfirmed(err, np.pod.Name):
 			done, last = check(nil)
 		case err == nil:
 			done, last = check(p)
-		case ctx.Err() == nil && !notfound.IsThrottled(err): // or else only time ran out
+		case !ranOutOfTime:
 			last = fmt.Errorf("the Pod %s/%s cannot be read: %w", np.pod.Namespace, np.pod.Name, err)
 		}
 		return done, nil
@@ -195,7 +198,7 @@ func checkFlags(ctx context.Context, np *nodeProbe) (string, error) {
 	}
 	_, err = np.shell(ctx, linkScript, np.canaryFile(writableTarget))
 	if _, failed := errors.AsType[*agentclient.ExitError](err); failed {
-		return "the claim has no hard links, so workspaces are refused: " + oneLine(err), errWarning
+		return "the shared volume has no hard links, so workspaces are refused: " + oneLine(err), errWarning
 	} else if err != nil {
 		return "", err
 	}

@@ -105,7 +105,7 @@ func accessChecks() []Check {
 		},
 		{
 			Name:   "A runtime may NOT grant itself a mount",
-			Impact: "A sandbox can reach a token that may rewrite its own grant: it could mount any directory of the claim.",
+			Impact: "A sandbox can reach a token that may rewrite its own grant: it could mount any directory of the shared volume.",
 			Remedy: "Set automountServiceAccountToken: false on the service account and the Pod, and mount the one projected token only into the companion. " +
 				"The permission by itself is a warning: RBAC cannot express \"your own Pod only\".",
 			Security: true,
@@ -161,21 +161,21 @@ func healthChecks() []Check {
 			evaluate: checkPodReports,
 		},
 		{
-			Name:     "Claims have free space",
-			Impact:   "A claim has less than 10% of its bytes or inodes free (warn), or is full (fail): writes then fail for all its users.",
-			Remedy:   "Find the largest home folders, then delete files, expand the volume or add a claim: docs/tasks/manage-capacity.md.",
+			Name:     "Shared volumes have free space",
+			Impact:   "A shared volume has less than 10% of its bytes or inodes free (warn), or is full (fail): writes then fail for all its users.",
+			Remedy:   "Find the largest home folders, then delete files, expand the volume or add another: docs/tasks/manage-capacity.md.",
 			evaluate: perClaim(checkCapacity),
 		},
 		{
-			Name:     "Claim outlives the agent",
-			Impact:   "A process serves the claim's filesystem and may exit when the agent's Pod is replaced, which breaks every home folder on the node.",
-			Remedy:   "Set the Helm value sharedVolume.keepMounted: a DaemonSet then mounts the claim, and upgrades do not restart it.",
+			Name:     "Shared volume outlives the agent",
+			Impact:   "A process serves the shared volume's filesystem and may exit when the agent's Pod is replaced, which breaks every home folder on the node.",
+			Remedy:   "Set the Helm value sharedVolume.keepMounted: a DaemonSet then mounts the shared volume, and upgrades do not restart it.",
 			evaluate: perClaim(checkClaimOutlivesAgent),
 		},
 		{
-			Name:     "Claim serves user namespaces",
-			Impact:   "The claim cannot be idmapped, as with NFS: Pods with hostUsers: false are refused its directories. Other kinds and snapshots work.",
-			Remedy:   "Use a claim on CephFS or another filesystem with idmapped mounts, or remove hostUsers and isolate the Pods with gVisor: docs/tasks/user-namespaces.md.",
+			Name:     "Shared volume serves user namespaces",
+			Impact:   "The shared volume cannot be idmapped, as with NFS: Pods with hostUsers: false are refused its directories. Other kinds and snapshots work.",
+			Remedy:   "Use a shared volume on CephFS or another filesystem with idmapped mounts, or remove hostUsers and isolate the Pods with gVisor: docs/tasks/user-namespaces.md.",
 			evaluate: perClaim(checkClaimIDMap),
 		},
 		{
@@ -206,7 +206,7 @@ func tenantChecks() []Check {
 		},
 		{
 			Name:     "Release has its own namespace",
-			Impact:   "The privileged Pods and the claim are in a served namespace: " + sharedNamespaceRisk + ".",
+			Impact:   "The privileged Pods and the shared volume are in a served namespace: " + sharedNamespaceRisk + ".",
 			Remedy:   sharedNamespaceHint,
 			Security: true,
 			evaluate: checkOwnNamespace,
@@ -269,7 +269,8 @@ func Evaluate(f Facts) []Result {
 	for _, c := range Checks() {
 		for _, r := range c.evaluate(f) {
 			r.Check, r.Security = c.Name, c.Security
-			if r.Hint == "" && (r.Status == Fail || r.Status == Warn) {
+			needsFix := r.Status == Fail || r.Status == Warn
+			if needsFix && r.Hint == "" {
 				r.Hint = c.Remedy
 			}
 			all = append(all, r)
