@@ -59,7 +59,7 @@ func (e entry) cleanCopyOnWrite(m *Mount) (problem string) {
 		return ""
 	case !info.CopyOnWrite:
 		return fmt.Sprintf(`the mode "cow" needs a source that does not change while it is mounted, and one of the kind %q can: `+
-			"use the kind git, image, shared-folder or empty", m.Kind)
+			"use the kind git, image, sharedFolder or empty", m.Kind.Name())
 	}
 	bytes, sizeErr := ParseSize(cmp.Or(size, FormatSize(DefaultSize)))
 	_, refErr := ParseObjectRef(snapshot)

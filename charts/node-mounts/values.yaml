@@ -3,7 +3,7 @@
 #
 # The agent's configuration file has the same keys: see internal/contract/agentconfig.
 
-# Enables what a guide uses; every other value overrides it. `sandboxes`: the kinds `git`, `image`, `volume` and `secret`, `copyOnWrite` and `credentials`. `jupyterhub`: the kind `cloud-storage` and `credentials`. `datalayer`: no controller, because the Operator writes the grants.
+# Enables what a guide uses; every other value overrides it. `sandboxes`: the kinds `git`, `image`, `persistentVolumeClaim` and `secret`, `copyOnWrite` and `credentials`. `jupyterhub`: the kind `bucket` and `credentials`. `datalayer`: no controller, because the Operator writes the grants.
 # @schema {enum: ["", sandboxes, jupyterhub, datalayer]}
 profile: ""
 
@@ -22,7 +22,7 @@ events: true
 # @schema {as: label, maxLength: 40}
 fullnameOverride: ""
 
-# Allow installing into a served namespace. In that namespace, `pods/exec` then amounts to root on the nodes, and `create pods` gives access to the whole claim, the controller's service account and the credentials of mounts.
+# Allow installing into a served namespace. In that namespace, `pods/exec` then amounts to root on the nodes, and `create pods` gives access to the whole shared volume, the controller's service account and the credentials of mounts.
 allowSharedNamespace: false
 
 image:
@@ -43,18 +43,18 @@ image:
 # @schema [reference]
 imagePullSecrets: []
 
-# The PersistentVolumeClaim that every agent mounts. It holds home folders, datasets and snapshots.
+# The PersistentVolumeClaim that every agent mounts. It holds home folders, datasets, snapshots and workspaces.
 sharedVolume:
-  # ReadWriteMany claim in the release's namespace that holds the directories to grant. Without one, the kinds `files`, `shared-folder` and `""` are disabled, and another kind must be enabled.
+  # ReadWriteMany PersistentVolumeClaim in the release's namespace that holds the directories to grant. Without one, the kinds `home` and `sharedFolder` are disabled, and another kind must be enabled.
   # @schema name
   claimName: ""
-  # Further ReadWriteMany claims, by name: with `{shard-2: homes-2}`, the source `shard-2/users/ada` is `users/ada` on the claim `homes-2`. A name has up to 32 lower-case letters, digits and dashes, and is not `default`. `null` removes one. Requires `claimName`.
+  # Further shared volumes, by name: with `{shard-2: homes-2}`, the source `shard-2/users/ada` is `users/ada` on the claim `homes-2`. A name has up to 32 lower-case letters, digits and dashes, and is not `default`. `null` removes one. Requires `claimName`.
   # @schema extraClaims
   extra: {}
-  # Path at which the agent mounts the claim. The extra claims are at this path plus `.d/NAME`.
+  # Path at which the agent mounts the shared volume. The extra ones are at this path plus `.d/NAME`.
   # @schema path
   mountPath: /mnt/shared-fs
-  # Keep the claims mounted while an agent is replaced, with a DaemonSet for each. Use it with CSI drivers that serve a mount from a process that exits with the last Pod using the claim.
+  # Keep the shared volumes mounted while an agent is replaced, with a DaemonSet for each. Use it with CSI drivers that serve a mount from a process that exits with the last Pod using the claim.
   keepMounted: false
 
 # The kinds that do not need the shared volume. Each is off, unless the profile enables it. Turning one off ends its mounts and deletes no data.
@@ -97,7 +97,7 @@ kinds:
     # @schema ports
     ports: [443, 22]
   bucket:
-    # Enable the kind `cloud-storage`: S3 buckets, each served by a process in the supervisor. Requires `credentials`.
+    # Enable the kind `bucket`: S3 buckets, each served by a process in the supervisor. Requires `credentials`.
     # @schema boolean
     enabled: null
     # Path in the image of the filesystem binary for buckets. A binary named `mount-s3` is run as Mountpoint for Amazon S3.
@@ -138,7 +138,7 @@ kinds:
     # @schema [peer]
     egressTo: []
   bridge:
-    # Enable the kind `local-bridge`: users' local folders, each served by a process in the supervisor. Requires `credentials` and `relay.host`.
+    # Enable the kind `bridge`: users' local folders, each served by a process in the supervisor. Requires `credentials` and `relay.host`.
     # @schema boolean
     enabled: null
     # Maximum disk usage of one bridge's sandbox-only directories (`share --sandbox-only`) in the supervisor's cache, also for inline volumes. `0` allows none.
@@ -159,7 +159,7 @@ kinds:
     # @schema boolean
     enabled: null
   persistentVolumeClaim:
-    # Enable the kind `volume`: a PersistentVolumeClaim of the Pod's namespace. Requires the controller, and lets it create holder Pods in the served namespaces: see `holders`.
+    # Enable the kind `persistentVolumeClaim`: a PersistentVolumeClaim of the Pod's namespace. Requires the controller, and lets it create holder Pods in the served namespaces: see `holders`.
     # @schema boolean
     enabled: null
   image:
@@ -168,7 +168,7 @@ kinds:
     enabled: null
 
 copyOnWrite:
-  # Enable the mode `cow`, a private writable copy of a repository, an image or a shared folder, and the kind `empty`. The nodes need overlayfs and loop devices. With `sharedVolume` and the controller, this also enables MountSnapshots, which are stored on that claim. Off, unless the profile enables it.
+  # Enable the mode `cow`, a private writable copy of a repository, an image or a shared folder, and the kind `empty`. The nodes need overlayfs and loop devices. With `sharedVolume` and the controller, this also enables MountSnapshots, which are stored on the shared volume. Off, unless the profile enables it.
   # @schema boolean
   enabled: null
 
@@ -272,7 +272,7 @@ controller:
     # MountBindings, MountSnapshots, Workspaces, MountExports and Secrets of bridges. The controllers keep them in memory: see `resources`.
     # @schema {minimum: 1, maximum: 1000000}
     objects: 1000
-    # Snapshots and workspaces on the shared volume. Keep it well below the claim's size.
+    # Snapshots and workspaces on the shared volume. Keep it well below its size.
     # @schema size
     stored: 512Gi
   # Pod labels that sources and Secret names may refer to, each with the accounts that may set it: `{node-mounts/home: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this regardless of `admission`, and makes each label immutable once set.
@@ -308,7 +308,7 @@ controller:
     limits:
       memory: 256Mi
 
-# The kinds `volume` and `image` are mounted from holders: small Pods that the controller creates in the tenant's namespace and on its node, for which kubelet mounts the claim or the image.
+# The kinds `persistentVolumeClaim` and `image` are mounted from holders: small Pods that the controller creates in the tenant's namespace and on its node, for which kubelet mounts the claim or the image.
 holders:
   # How long an unused holder stays, so that the next grant of its volume or image need not wait for a Pod to start. The holder of a claim that only one node or Pod can use ends at once, unless the volume is local.
   # @schema duration
@@ -457,7 +457,7 @@ monitoring:
 admission:
   # Restricts who may write grants and their status, in all namespaces.
   grants:
-    # Install the policy. Without it, every account that can create or patch a Pod, even through a Job, can mount any directory. This also installs the policies that protect holders, as the kinds `volume` and `image` do.
+    # Install the policy. Without it, every account that can create or patch a Pod, even through a Job, can mount any directory. This also installs the policies that protect holders, as the kinds `persistentVolumeClaim` and `image` do.
     enabled: true
     # Validation actions: `Deny`, or `Warn` and `Audit`.
     # @schema actions

@@ -70,24 +70,37 @@ func queryAgents(ctx context.Context, agents agentclient.Interface, nodes []stri
 		}
 		selected = append(selected, agent)
 	}
-	failures := map[string][]agentclient.Response{}
-	for _, a := range agentclient.DescribeAll(ctx, agents, selected, agentclient.DefaultTimeout) {
-		out.nodes[a.Node] = a
-		if a.Err != nil {
-			// Mask the Pod name, so that nodes with the same failure share one warning.
-			key := strings.ReplaceAll(a.Err.Error(), cmp.Or(a.Pod, "POD"), "POD")
-			failures[key] = append(failures[key], a)
-		}
+	responses := agentclient.DescribeAll(ctx, agents, selected, agentclient.DefaultTimeout)
+	for _, response := range responses {
+		out.nodes[response.Node] = response
 	}
-	for _, w := range slices.Sorted(maps.Keys(failures)) {
-		var names []string
-		for _, a := range failures[w] {
-			names = append(names, a.Node)
-		}
-		// Show the first node's error for the whole group.
-		out.warnings = append(out.warnings, fmt.Sprintf("cannot query the agent on %s: %v", strings.Join(names, ", "), failures[w][0].Err))
-	}
+	out.warnings = failureWarnings(responses)
 	return out
+}
+
+// failureWarnings returns one warning for each group of agents that failed in the same way.
+func failureWarnings(responses []agentclient.Response) []string {
+	groups := map[string][]agentclient.Response{}
+	for _, response := range responses {
+		if response.Err == nil {
+			continue
+		}
+		failure := response.Err.Error()
+		if response.Pod != "" { // each agent's error has the name of its own Pod
+			failure = strings.ReplaceAll(failure, response.Pod, "POD")
+		}
+		groups[failure] = append(groups[failure], response)
+	}
+	var warnings []string
+	for _, failure := range slices.Sorted(maps.Keys(groups)) {
+		group := groups[failure]
+		var nodes []string
+		for _, response := range group {
+			nodes = append(nodes, response.Node)
+		}
+		warnings = append(warnings, fmt.Sprintf("cannot query the agent on %s: %v", strings.Join(nodes, ", "), group[0].Err))
+	}
+	return warnings
 }
 
 // mergeInto adds the agent's view of the Pod to sum. It does nothing if that agent was not queried
@@ -123,7 +136,9 @@ func (s agentViews) mergeInto(sum *podSummary) {
 
 // setFetchProgress shows the progress of a running fetch. The status only reports NOT_READY.
 func (t *targetSummary) setFetchProgress(m nodeview.Mount) {
-	if m.State != nodeview.StateFetching || m.Progress == nil || t.State != targetPending && t.Code != string(grant.CodeNotReady) {
+	isFetching := m.State == nodeview.StateFetching && m.Progress != nil
+	isWaiting := t.State == targetPending || t.Code == string(grant.CodeNotReady)
+	if !isFetching || !isWaiting {
 		return
 	}
 	t.State = targetFetching

@@ -112,10 +112,10 @@ func TestNodesAreListedWithTheirMounts(t *testing.T) {
 		"node-b   not ready   -         0      0        0        run `mount --make-rshared /`\n" +
 		"node-c   ready       v1        -      -        -        the connection broke\n" +
 		"\nNode Mount Gateway\n" +
-		"NAMESPACE   POD   TARGET   KIND    SOURCE     MODE   STATE\n" +
-		"sandboxes   one   ada      files   home/ada   rw     mounted\n" +
-		"sandboxes   one   any      \"\"      x          ro     mounted\n" +
-		"sandboxes   one   old      -       -          -      held\n"
+		"NAMESPACE   POD   TARGET   KIND           SOURCE     MODE   STATE\n" +
+		"sandboxes   one   ada      home           home/ada   rw     mounted\n" +
+		"sandboxes   one   any      sharedFolder   x          ro     mounted\n" +
+		"sandboxes   one   old      -              -          -      held\n"
 	if out.String() != want || errOut.Len() > 0 {
 		t.Errorf("got\n%s\nwant\n%s\nstderr %q", out.String(), want, errOut.String())
 	}

@@ -23,8 +23,9 @@ import (
 // canIOptions holds the flags of the can-i command.
 type canIOptions struct {
 	clusterFlags
-	format             outputFormat
-	kind, source, mode string
+	format       outputFormat
+	kind         grant.Kind
+	source, mode string
 }
 
 // permissions is the output of can-i without a question.
@@ -71,12 +72,12 @@ that contains a label of the Pod is listed, but never gives a yes.`,
 		RunE: c.run,
 	}
 	f := cmd.Flags()
-	f.StringVar(&c.kind, "kind", string(grant.KindHome), "kind: "+kindNames())
+	addKindFlag(cmd, &c.kind)
 	f.StringVar(&c.source, "source", "", "what to mount, as for grant")
 	f.StringVar(&c.mode, "mode", "", "rw, ro or cow (default: as for grant)")
 	c.addFlags(cmd)
 	c.format.addFlag(cmd, formatTable, formatJSON, formatYAML)
-	checkKindAndMode(cmd)
+	checkMode(cmd)
 	return cmd
 }
 
@@ -85,7 +86,7 @@ func (c *canIOptions) question(cmd *cobra.Command) (*grant.Mount, error) {
 	if !slices.ContainsFunc([]string{"kind", "source", "mode"}, cmd.Flags().Changed) {
 		return nil, nil
 	}
-	m := grant.Mount{Kind: grant.Kind(c.kind), Source: c.source, Target: "mount", AllowExec: true}
+	m := grant.Mount{Kind: c.kind, Source: c.source, Target: "mount", AllowExec: true}
 	info, _ := m.Kind.Info()
 	switch {
 	case c.source == "" && m.Kind != grant.KindEmpty:
@@ -112,39 +113,55 @@ func (c *canIOptions) run(cmd *cobra.Command, _ []string) error {
 		return err
 	}
 	who, err := s.identify(cmd.Context(), "")
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case who.hidden:
+	}
+	if who.hidden {
 		return cmdline.WithHint(errors.New("you may not list the MountPolicies"), "they need the Helm value controller.enabled=true, and one of your groups in controller.policyReaders")
-	case question == nil:
-		p := permissions{Namespace: s.namespace, User: who.author.Name, Rules: describeRules(who.policies, s.namespace)}
-		if err := p.addUsage(cmd.Context(), s, who); err != nil {
-			return err
-		}
-		return p.write(cmd.OutOrStdout(), c.format)
 	}
-	var access v1alpha1.Access
-	policies, err := who.candidates("")
-	if err == nil {
-		access, err = who.choose(policies, nil, *question, nil)
+	if question == nil {
+		return c.listPermissions(cmd, s, who)
 	}
+	allowedBy, refusal := who.policyThatAllows(*question)
+	return c.printVerdict(cmd.OutOrStdout(), "the MountPolicy "+allowedBy+" allows it", refusal)
+}
+
+// listPermissions prints everything that the caller may mount, and how much of their limits they use.
+func (c *canIOptions) listPermissions(cmd *cobra.Command, s *session, who caller) error {
+	p := permissions{Namespace: s.namespace, User: who.author.Name, Rules: describeRules(who.policies, s.namespace)}
+	if err := p.addUsage(cmd.Context(), s, who); err != nil {
+		return err
+	}
+	return p.write(cmd.OutOrStdout(), c.format)
+}
+
+// policyThatAllows returns the name of a policy under which the caller may mount m, or the reason why there is none.
+func (c caller) policyThatAllows(m grant.Mount) (string, error) {
+	policies, err := c.candidates("")
+	if err != nil {
+		return "", err
+	}
+	access, err := c.choose(policies, nil, m, nil)
 	if refusal, ok := errors.AsType[*client.MountError](err); ok {
-		refusal.Target = "" // only a placeholder
+		refusal.Target = "" // the question has no real target
 	}
-	return c.printVerdict(cmd.OutOrStdout(), "the MountPolicy "+access.Policy+" allows it", err)
+	return access.Policy, err
 }
 
 // printVerdict prints yes with the reason, or no if there is a refusal, which it returns.
 func (c *canIOptions) printVerdict(out io.Writer, reason string, refusal error) error {
 	line := "yes: " + reason
 	if refusal != nil {
-		line, reason = "no", refusal.Error()
+		line = "no"
+		reason = refusal.Error()
 	}
-	if c.format.structured() {
-		return cmp.Or(writeDocument(out, c.format, map[string]any{"allowed": refusal == nil, "reason": reason}), refusal)
+	if !c.format.structured() {
+		fmt.Fprintln(out, line)
+		return refusal
 	}
-	fmt.Fprintln(out, line)
+	if err := writeDocument(out, c.format, map[string]any{"allowed": refusal == nil, "reason": reason}); err != nil {
+		return err
+	}
 	return refusal
 }
 
@@ -162,16 +179,30 @@ func (p permissions) write(out io.Writer, format outputFormat) error {
 	for _, r := range p.Rules {
 		rows = append(rows, []string{r.Policy, r.Verb, r.Kind, r.Source, strings.Join(r.Modes, ","), strings.Join(r.limits(), " ")})
 	}
-	if err := cmdline.WriteTable(out, []string{"POLICY", "VERB", "KIND", "SOURCE", "MODES", "LIMITS"}, rows); err != nil || len(p.Limits) == 0 {
+	if err := cmdline.WriteTable(out, []string{"POLICY", "VERB", "KIND", "SOURCE", "MODES", "LIMITS"}, rows); err != nil {
 		return err
 	}
-	sizes := func(used, limit int64) string { return grant.FormatSize(used) + "/" + grant.FormatSize(limit) }
-	rows = nil
-	for _, name := range slices.Sorted(maps.Keys(p.Limits)) {
-		u, l := p.Used, p.Limits[name]
-		rows = append(rows, []string{name, fmt.Sprint(u.Objects, "/", l.Objects), sizes(u.NodeDisk, l.NodeDisk), fmt.Sprint(u.Holders, "/", l.Holders), sizes(u.Stored, l.Stored)})
+	if len(p.Limits) == 0 {
+		return nil
 	}
 	fmt.Fprintln(out)
+	return p.writeUsage(out)
+}
+
+// writeUsage writes one row for each policy, whose cells are "USED/LIMIT".
+func (p permissions) writeUsage(out io.Writer) error {
+	sizes := func(used, limit int64) string { return grant.FormatSize(used) + "/" + grant.FormatSize(limit) }
+	var rows [][]string
+	for _, name := range slices.Sorted(maps.Keys(p.Limits)) {
+		limit := p.Limits[name]
+		rows = append(rows, []string{
+			name,
+			fmt.Sprint(p.Used.Objects, "/", limit.Objects),
+			sizes(p.Used.NodeDisk, limit.NodeDisk),
+			fmt.Sprint(p.Used.Holders, "/", limit.Holders),
+			sizes(p.Used.Stored, limit.Stored),
+		})
+	}
 	return cmdline.WriteTable(out, []string{"POLICY", "OBJECTS", "NODE-DISK", "HOLDERS", "STORED"}, rows)
 }
 
@@ -197,7 +228,8 @@ func (p *permissions) addUsage(ctx context.Context, s *session, who caller) erro
 	return nil
 }
 
-// describeRules returns the policies' rules, with the variables that have a value. A delegate chooses $(user).
+// describeRules returns the policies' rules, with their variables expanded where the value is known. $(user) stays
+// for a delegate, which may act for any user.
 func describeRules(policies []usablePolicy, namespace string) []ruleSummary {
 	rules := []ruleSummary{}
 	for _, p := range policies {
@@ -213,7 +245,7 @@ func describeRules(policies []usablePolicy, namespace string) []ruleSummary {
 			rule := allowed.Flat()
 			source, _ := vars.ExpandSource(rule.Kind, rule.Source)
 			r := ruleSummary{
-				Policy: p.Name, Verb: p.verb, Kind: string(rule.Kind), Source: source, Modes: allowedModes(rule),
+				Policy: p.Name, Verb: p.verb, Kind: rule.Kind.Name(), Source: source, Modes: allowedModes(rule),
 				AllowExec: rule.AllowExec, Owners: rule.Owners, Roles: rule.Roles, Secrets: names(rule.Secrets), Snapshots: names(rule.Snapshots),
 				Workspaces: names(rule.Workspaces),
 			}
@@ -229,7 +261,8 @@ func describeRules(policies []usablePolicy, namespace string) []ruleSummary {
 // allowedModes returns the modes that both the rule and its kind allow.
 func allowedModes(rule v1alpha1.FlatRule) []string {
 	modes := []string{}
-	if info, _ := rule.Kind.Info(); rule.Kind != grant.KindEmpty {
+	if rule.Kind != grant.KindEmpty {
+		info, _ := rule.Kind.Info()
 		modes = append(modes, string(grant.ReadOnly))
 		if !rule.ReadOnly && !info.ReadOnly {
 			modes = append(modes, string(grant.ReadWrite))

@@ -2,7 +2,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -161,7 +160,7 @@ func asUsage(check cobra.PositionalArgs) cobra.PositionalArgs {
 	}
 }
 
-// argsBetween requires between least and most arguments; a negative most means no limit. what
+// argsBetween requires between minArgs and maxArgs arguments; a negative maxArgs means no limit. what
 // describes them in errors, such as "a POD".
 func argsBetween(minArgs, maxArgs int, what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
@@ -183,8 +182,14 @@ type checkedValue struct {
 	check func(string) error
 }
 
-func (v checkedValue) Set(text string) error { return cmp.Or(v.Value.Set(text), v.check(text)) }
+func (v checkedValue) Set(text string) error {
+	if err := v.Value.Set(text); err != nil {
+		return err
+	}
+	return v.check(text)
+}
 
+// checkFlag makes parsing fail if check returns an error for the flag's value.
 func checkFlag(cmd *cobra.Command, name string, check func(string) error) {
 	flag := cmd.Flags().Lookup(name)
 	flag.Value = checkedValue{flag.Value, check}
@@ -201,14 +206,17 @@ func checkOneOf(cmd *cobra.Command, flag string, values ...string) {
 	})
 }
 
-// forever is the limit of a duration that has none.
+// forever is the maximum to pass to checkDuration for a flag without an upper limit.
 const forever = time.Duration(math.MaxInt64)
 
+// checkDuration restricts a duration flag to a range.
 func checkDuration(cmd *cobra.Command, flag string, least, most time.Duration) {
 	checkFlag(cmd, flag, func(text string) error {
-		if d, _ := time.ParseDuration(text); d < least {
+		d, _ := time.ParseDuration(text) // the flag has already parsed it
+		switch {
+		case d < least:
 			return fmt.Errorf("must be at least %s", least)
-		} else if d > most {
+		case d > most:
 			return fmt.Errorf("must be at most %s", most)
 		}
 		return nil
@@ -220,9 +228,12 @@ func checkNamespace(cmd *cobra.Command, flag string) {
 	checkFlag(cmd, flag, func(text string) error { return invalidName("namespace name", text, validation.IsDNS1123Label) })
 }
 
-// invalidName returns the first problem with a name. An empty one stands for the default, and has none.
+// invalidName returns the first problem with a name. An empty name is valid, because it selects the default.
 func invalidName(what, name string, validate func(string) []string) error {
-	if problems := validate(name); name != "" && len(problems) > 0 {
+	if name == "" {
+		return nil
+	}
+	if problems := validate(name); len(problems) > 0 {
 		return fmt.Errorf("not a valid %s: %s", what, problems[0])
 	}
 	return nil

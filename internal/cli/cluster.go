@@ -97,12 +97,13 @@ func flagArg(flag, value string) string {
 
 // shellQuote quotes value for a POSIX shell if necessary.
 func shellQuote(value string) string {
-	if strings.ContainsFunc(value, func(r rune) bool {
+	isSpecial := func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("/._:@-", r)
-	}) {
-		return "'" + strings.ReplaceAll(value, "'", `'\''`) + "'"
 	}
-	return value
+	if !strings.ContainsFunc(value, isSpecial) {
+		return value
+	}
+	return "'" + strings.ReplaceAll(value, "'", `'\''`) + "'"
 }
 
 // connect creates the API clients. It sends no requests.
@@ -130,7 +131,8 @@ func (c *clusterFlags) connect() (*session, error) {
 	if c.prefix != grant.DefaultPrefix {
 		s.prefixArg = flagArg("annotation-prefix", c.prefix)
 	}
-	s.grants, s.bindings = client.New(s.core, s.names), client.NewMountBindings(s.core.RESTClient())
+	s.grants = client.New(s.core, s.names)
+	s.bindings = client.NewMountBindings(s.core.RESTClient())
 	s.agents = &agentclient.Cluster{Client: clientset, Config: cfg, Namespace: c.agentNamespace}
 	return s, nil
 }
@@ -169,10 +171,16 @@ func (c *clusterFlags) validateURLs(raw clientcmdapi.Config) error {
 			return fmt.Errorf("the server of its cluster %.80q is not a valid URL", selected.Cluster)
 		}
 	}
-	if u, err := url.Parse(cluster.ProxyURL); cluster.ProxyURL != "" && (err != nil || !slices.Contains([]string{"http", "https", "socks5"}, u.Scheme)) {
+	if cluster.ProxyURL != "" && !isProxyURL(cluster.ProxyURL) {
 		return fmt.Errorf("the proxy-url of its cluster %.80q is not a valid proxy URL (http, https or socks5)", selected.Cluster)
 	}
 	return nil
+}
+
+// isProxyURL reports whether client-go accepts text as a proxy-url.
+func isProxyURL(text string) bool {
+	u, err := url.Parse(text)
+	return err == nil && slices.Contains([]string{"http", "https", "socks5"}, u.Scheme)
 }
 
 func (c *clusterFlags) loader() clientcmd.ClientConfig {
@@ -187,15 +195,17 @@ func (c *clusterFlags) loader() clientcmd.ClientConfig {
 // takes precedence over ~/.kube/config even if none of its files exist.
 func (c *clusterFlags) kubeconfigError(err error) error {
 	const hint = "fix KUBECONFIG or set --kubeconfig; if neither is set, ~/.kube/config is used"
-	empty, files := clientcmd.IsEmptyConfig(err), os.Getenv(clientcmd.RecommendedConfigPathEnvVar)
+	empty := clientcmd.IsEmptyConfig(err)
+	files := os.Getenv(clientcmd.RecommendedConfigPathEnvVar)
+	fromEnvironment := c.kubeconfig == "" && files != ""
 	exists := func(file string) bool {
 		_, err := os.Stat(file)
 		return !errors.Is(err, fs.ErrNotExist)
 	}
-	switch named := c.kubeconfig == "" && files != ""; {
-	case named && !slices.ContainsFunc(filepath.SplitList(files), exists):
+	switch {
+	case fromEnvironment && !slices.ContainsFunc(filepath.SplitList(files), exists):
 		return cmdline.WithHint(fmt.Errorf("KUBECONFIG names %s, which does not exist", files), hint)
-	case named && empty:
+	case fromEnvironment && empty:
 		return cmdline.WithHint(fmt.Errorf("there is no cluster in %s, which KUBECONFIG names", files), hint)
 	case empty:
 		return cmdline.WithHint(errors.New("no kubeconfig found, and not running in a Pod"), "set --kubeconfig or KUBECONFIG")

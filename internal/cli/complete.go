@@ -22,14 +22,16 @@ func (c *clusterFlags) objectNames(group schema.GroupVersion, resource string) f
 		if err != nil {
 			return nil
 		}
-		if resource == "namespaces" { // the only one of them that is cluster-scoped
+		if resource == "namespaces" { // the only cluster-scoped resource whose names are completed
 			s.namespace = metav1.NamespaceNone
 		}
 		api := metadata.NewForConfigOrDie(s.config) // connect has accepted the configuration
-		if list, err := api.Resource(group.WithResource(resource)).Namespace(s.namespace).List(ctx, metav1.ListOptions{}); err == nil {
-			for _, o := range list.Items {
-				names = append(names, o.Name)
-			}
+		list, err := api.Resource(group.WithResource(resource)).Namespace(s.namespace).List(ctx, metav1.ListOptions{})
+		if err != nil {
+			return nil
+		}
+		for _, o := range list.Items {
+			names = append(names, o.Name)
 		}
 		return names
 	}
@@ -72,20 +74,39 @@ func (c *clusterFlags) completePod(include func(podSummary) bool, more func(podS
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
 		var found []string
-		if len(args) == 0 {
-			pods, _ := s.summaries(ctx)
-			for _, p := range pods {
-				if include(p) {
-					found = append(found, p.Name)
-				}
-			}
-		} else if name, err := podName(args[0]); err == nil && more != nil {
-			if p, err := s.core.Pods(s.namespace).Get(ctx, name, metav1.GetOptions{}); err == nil {
-				found = slices.DeleteFunc(more(summarize(p, s.names)), func(t string) bool { return slices.Contains(args[1:], t) })
-			}
+		switch {
+		case len(args) == 0:
+			found = s.podNames(ctx, include)
+		case more != nil:
+			found = s.laterArguments(ctx, args, more)
 		}
 		return filterPrefix(found, prefix), cobra.ShellCompDirectiveNoFileComp
 	}
+}
+
+// podNames returns the names of the Pods that match include, as far as they can be listed.
+func (s *session) podNames(ctx context.Context, include func(podSummary) bool) (names []string) {
+	pods, _ := s.summaries(ctx)
+	for _, p := range pods {
+		if include(p) {
+			names = append(names, p.Name)
+		}
+	}
+	return names
+}
+
+// laterArguments returns what candidates offers for the Pod in args[0], without the values that args already has.
+func (s *session) laterArguments(ctx context.Context, args []string, candidates func(podSummary) []string) []string {
+	name, err := podName(args[0])
+	if err != nil {
+		return nil
+	}
+	p, err := s.core.Pods(s.namespace).Get(ctx, name, metav1.GetOptions{})
+	if err != nil {
+		return nil
+	}
+	all := candidates(summarize(p, s.names))
+	return slices.DeleteFunc(all, func(value string) bool { return slices.Contains(args[1:], value) })
 }
 
 // completeCopyOnWriteTarget completes the arguments POD TARGET with copy-on-write mounts.

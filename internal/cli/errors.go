@@ -9,7 +9,6 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -61,7 +60,7 @@ func hintOf(err error, command string) string {
 			"Both need the Helm value controller.enabled=true. The verb delegate and the policy default need a ClusterRoleBinding. If you may not list the policies, pass --policy"
 	case errors.Is(err, client.ErrPodNotFound):
 		return "`kubectl get pods` lists the Pods; select the namespace with -n"
-	case apierrors.IsNotFound(err) && strings.Contains(err.Error(), "workspaces."+v1alpha1.GroupVersion.Group):
+	case apierrors.IsNotFound(err) && resourceOf(err) == "workspaces":
 		return "`kubectl get workspaces` lists the workspaces; select the namespace with -n"
 	case errors.Is(err, client.ErrNoGrant):
 		return "use `node-mounts grant` to request a mount"
@@ -96,15 +95,23 @@ func forbiddenHint(err error) string {
 		return "only listed writers may edit grants: ask an administrator to add your user name (`kubectl auth whoami`) to the chart's admission.grants.writers, " +
 			"or your group to admission.grants.writerGroups in the Helm values"
 	}
-	var status apierrors.APIStatus
-	if errors.As(err, &status) && status.Status().Details != nil {
-		if what := status.Status().Details.Kind; slices.Contains([]string{"mountbindings", "mountsnapshots", "workspaces", "mountexports"}, what) {
-			return "this needs the Helm value controller.enabled=true, and the ClusterRole node-mounts-user: " + canI
-		} else if what != "" && what != "pods" {
-			return "your account lacks a permission on " + what + ": " + canI
-		}
+	switch resource := resourceOf(err); resource {
+	case "mountbindings", "mountsnapshots", "workspaces", "mountexports":
+		return "this needs the Helm value controller.enabled=true, and the ClusterRole node-mounts-user: " + canI
+	case "pods", "":
+		return "this needs get, list and watch on pods, and for revoke --force also patch. A user's Role lists, in resourceNames, the Pod that they may exec into: " + canI
+	default:
+		return "your account lacks a permission on " + resource + ": " + canI
 	}
-	return "this needs get, list and watch on pods, and for revoke --force also patch. A user's Role lists, in resourceNames, the Pod that they may exec into: " + canI
+}
+
+// resourceOf returns the resource that an error of the API server is about, such as "pods", or "".
+func resourceOf(err error) string {
+	var status apierrors.APIStatus
+	if !errors.As(err, &status) || status.Status().Details == nil {
+		return ""
+	}
+	return status.Status().Details.Kind
 }
 
 // tlsHint returns advice for a TLS error, or "" for other errors. Such a server is reachable, so

@@ -52,7 +52,7 @@ func (w expectation) mismatches(st grant.Status) []mismatch {
 		if len(targets) > 0 && t.Target != grant.WholeSet && !slices.Contains(targets, t.Target) {
 			continue
 		}
-		desired, mounted := t.Kind != nil && !slices.Contains(w.revoked, t.Target), t.State == targetMounted
+		desired, mounted := t.Kind != "" && !slices.Contains(w.revoked, t.Target), t.State == targetMounted
 		switch {
 		case desired && mounted && (t.Code == "" || slices.Contains(w.mounted, t.Target)): // a held code refers to the previous mount
 		case t.Code != "":

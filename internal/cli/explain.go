@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -29,30 +28,46 @@ optional. Without arguments it lists all of them.`,
   node-mounts explain TargetTaken`,
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: completeCode,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			all := explanations()
-			var names []string
-			var rows [][]string
-			for _, e := range all {
-				names, rows = append(names, shortCode(e.Reason)), append(rows, []string{shortCode(e.Reason), e.Meaning})
-			}
-			if len(args) == 0 {
-				return cmdline.WriteTable(cmd.OutOrStdout(), []string{"CODE OR REASON", "WHAT HAPPENED"}, rows)
-			}
-			var texts []string
-			for _, arg := range args {
-				name := shortCode(strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(arg), "-", "_")))
-				i := slices.IndexFunc(names, func(known string) bool { return strings.EqualFold(known, name) })
-				if i < 0 {
-					hint := cmdline.Suggest(name, names, len(name)/3, cmdline.Suggest(arg, names, len(arg)/3, "`node-mounts explain` lists them"))
-					return cmdline.Usage(fmt.Errorf("unknown code or reason %.80q", arg), hint)
-				}
-				texts = append(texts, fmt.Sprintf("%s\n  What happened: %s\n  What to do:    %s\n", all[i].Reason, all[i].Meaning, cmp.Or(all[i].Remedy, "Nothing.")))
-			}
-			fmt.Fprint(cmd.OutOrStdout(), strings.Join(texts, "\n"))
-			return nil
-		},
+		RunE:              runExplain,
 	}
+}
+
+func runExplain(cmd *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		var rows [][]string
+		for _, e := range explanations() {
+			rows = append(rows, []string{shortCode(e.Reason), e.Meaning})
+		}
+		return cmdline.WriteTable(cmd.OutOrStdout(), []string{"CODE OR REASON", "WHAT HAPPENED"}, rows)
+	}
+	var texts []string
+	for _, arg := range args {
+		e, err := findExplanation(arg)
+		if err != nil {
+			return err
+		}
+		texts = append(texts, fmt.Sprintf("%s\n  What happened: %s\n  What to do:    %s\n", e.Reason, e.Meaning, cmp.Or(e.Remedy, "Nothing.")))
+	}
+	fmt.Fprint(cmd.OutOrStdout(), strings.Join(texts, "\n"))
+	return nil
+}
+
+// findExplanation looks up a code or a reason as a user has typed it.
+func findExplanation(arg string) (v1alpha1.ReasonInfo, error) {
+	asCode := strings.ReplaceAll(strings.TrimSpace(arg), "-", "_")
+	asCode = shortCode(strings.ToUpper(asCode))
+	var names []string
+	for _, e := range explanations() {
+		name := shortCode(e.Reason)
+		if strings.EqualFold(name, asCode) {
+			return e, nil
+		}
+		names = append(names, name)
+	}
+	// Codes are in upper case and reasons are not, so both spellings are compared. A similar code comes first.
+	hint := cmdline.Suggest(arg, names, len(arg)/3, "`node-mounts explain` lists them")
+	hint = cmdline.Suggest(asCode, names, len(asCode)/3, hint)
+	return v1alpha1.ReasonInfo{}, cmdline.Usage(fmt.Errorf("unknown code or reason %.80q", arg), hint)
 }
 
 // explanations returns the codes, in the form of reasons, and then the reasons.

@@ -39,7 +39,7 @@ type diffReport struct {
 
 func newDiff() *cobra.Command {
 	var o exportOptions
-	cmd := o.complete(o.diff, &cobra.Command{
+	cmd := o.addSource(o.diff, &cobra.Command{
 		Use:   "diff",
 		Short: "List the changed paths in a snapshot, a workspace or a writable copy",
 		Long: `diff lists the paths that were added (A), modified (M), deleted (D) or renamed (R), and the
@@ -55,7 +55,7 @@ slash, and the content of a deleted one is not listed. Names with special charac
 
 func newExport() *cobra.Command {
 	var o exportOptions
-	cmd := o.complete(o.export, &cobra.Command{
+	cmd := o.addSource(o.export, &cobra.Command{
 		Use:   "export",
 		Short: "Download the changes in a snapshot, a workspace or a writable copy",
 		Long: `export writes the added and modified files as a tar that is safe to unpack into an empty
@@ -71,10 +71,11 @@ omissions. Nothing is written unless the transfer is complete.`,
 	return cmd
 }
 
+// exportAction is the part in which diff and export differ: what they do with the changes.
 type exportAction func(context.Context, *cobra.Command, client.Export) error
 
-// complete adds what both commands have.
-func (o *exportOptions) complete(action exportAction, cmd *cobra.Command) *cobra.Command {
+// addSource adds the arguments and flags that select what to read, and makes cmd run action on that.
+func (o *exportOptions) addSource(action exportAction, cmd *cobra.Command) *cobra.Command {
 	cmd.Use += " (POD TARGET | --snapshot NAME | --workspace NAME)"
 	cmd.Long += `
 
@@ -83,9 +84,13 @@ save of a workspace that you may mount. A snapshot is compared with its commit, 
 directory, and a workspace with its base.`
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return o.run(cmd, args, action) }
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
-		if o.spec.SnapshotName == "" && o.spec.WorkspaceName == "" {
+		hasSnapshot := o.spec.SnapshotName != ""
+		hasWorkspace := o.spec.WorkspaceName != ""
+		if !hasSnapshot && !hasWorkspace {
 			return argsBetween(2, 2, "a POD and a TARGET, or --snapshot or --workspace")(cmd, args)
-		} else if len(args) > 0 || o.spec.SnapshotName != "" && o.spec.WorkspaceName != "" {
+		}
+		hasBoth := hasSnapshot && hasWorkspace
+		if hasBoth || len(args) > 0 {
 			return errors.New("pass only one of POD TARGET, --snapshot and --workspace")
 		}
 		return nil
@@ -101,28 +106,57 @@ directory, and a workspace with its base.`
 }
 
 func (o *exportOptions) run(cmd *cobra.Command, args []string, action exportAction) error {
-	return o.operate(cmd.Context(), cmd, append(args, noPod)[0], func(ctx context.Context, op *operation) (err error) {
-		if len(args) == 0 {
-			o.spec.Access, err = op.readAccess(ctx, o.spec.SnapshotName, o.spec.WorkspaceName, o.policy)
-		} else {
-			var snapshot *v1alpha1.MountSnapshot
-			temporary := snapshotOptions{operationFlags: operationFlags{wait: true}, policy: o.policy, ttl: o.timeout}
-			if snapshot, err = temporary.take(ctx, op, args[1], ""); snapshot != nil {
-				o.spec.Access, o.spec.SnapshotName = snapshot.Spec.Access, snapshot.Name
-				defer op.core.RESTClient().Delete().AbsPath("/apis", v1alpha1.GroupVersion.String()).Namespace(op.namespace).
-					Resource("mountsnapshots").Name(snapshot.Name).Do(context.WithoutCancel(ctx)) // or it expires
-			}
-		}
-		config := *op.config
-		config.Timeout = 0 // it would end the transfer
-		core, configErr := corev1client.NewForConfig(&config)
-		if err := cmp.Or(err, configErr); err != nil {
-			return err
-		}
-		return action(ctx, cmd, client.Export{API: core.RESTClient(), Namespace: op.namespace, Spec: o.spec, Warn: func(message string) {
-			fmt.Fprintln(op.errOut, "warning:", cmdline.Sanitize(message))
-		}})
+	if len(args) == 0 {
+		return o.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, op *operation) error {
+			return o.readStored(ctx, cmd, op, action)
+		})
+	}
+	return o.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, op *operation) error {
+		return o.readCopy(ctx, cmd, op, args[1], action)
 	})
+}
+
+// readStored runs action on the snapshot or the workspace in the flags.
+func (o *exportOptions) readStored(ctx context.Context, cmd *cobra.Command, op *operation, action exportAction) error {
+	access, err := op.readAccess(ctx, o.spec.SnapshotName, o.spec.WorkspaceName, o.policy)
+	if err != nil {
+		return err
+	}
+	o.spec.Access = access
+	return o.transfer(ctx, cmd, op, action)
+}
+
+// readCopy runs action on a temporary snapshot of the caller's copy at target.
+func (o *exportOptions) readCopy(ctx context.Context, cmd *cobra.Command, op *operation, target string, action exportAction) error {
+	temporary := snapshotOptions{operationFlags: operationFlags{wait: true}, policy: o.policy, ttl: o.timeout}
+	snapshot, err := temporary.take(ctx, op, target, "")
+	if snapshot != nil { // a snapshot that has failed exists too
+		defer op.deleteTemporarySnapshot(context.WithoutCancel(ctx), snapshot.Name)
+	}
+	if err != nil {
+		return err
+	}
+	o.spec.Access = snapshot.Spec.Access
+	o.spec.SnapshotName = snapshot.Name
+	return o.transfer(ctx, cmd, op, action)
+}
+
+// deleteTemporarySnapshot ignores errors, because the snapshot has a time to live.
+func (s *session) deleteTemporarySnapshot(ctx context.Context, name string) {
+	s.core.RESTClient().Delete().AbsPath("/apis", v1alpha1.GroupVersion.String()).
+		Namespace(s.namespace).Resource("mountsnapshots").Name(name).Do(ctx)
+}
+
+// transfer runs action on what o.spec names. It uses its own client, because --request-timeout would end a long download.
+func (o *exportOptions) transfer(ctx context.Context, cmd *cobra.Command, op *operation, action exportAction) error {
+	config := *op.config
+	config.Timeout = 0
+	core, err := corev1client.NewForConfig(&config)
+	if err != nil {
+		return fmt.Errorf("create the client for the download: %w", err)
+	}
+	printWarning := func(message string) { fmt.Fprintln(op.errOut, "warning:", cmdline.Sanitize(message)) }
+	return action(ctx, cmd, client.Export{API: core.RESTClient(), Namespace: op.namespace, Spec: o.spec, Warn: printWarning})
 }
 
 func (o *exportOptions) diff(ctx context.Context, cmd *cobra.Command, e client.Export) error {
@@ -150,20 +184,16 @@ func (o *exportOptions) diff(ctx context.Context, cmd *cobra.Command, e client.E
 	return nil
 }
 
-// export also spools standard output, because tar can take a truncated archive for a complete one.
+// export downloads into a temporary file, and outputs that only when it is complete. It does so for standard output
+// too, because tar can take a truncated archive for a complete one.
 func (o *exportOptions) export(ctx context.Context, cmd *cobra.Command, e client.Export) error {
-	dir := filepath.Dir(o.file)
-	switch info, err := os.Lstat(o.file); {
-	case o.file == "-" && term.IsTerminal(int(os.Stdout.Fd())):
-		return cmdline.Usage(errors.New("the sandbox's files could control your terminal"), "pass -o FILE, or use a pipe")
-	case o.file == "-":
-		dir = os.TempDir()
-	case err == nil && !info.Mode().IsRegular():
-		return cmdline.Usage(fmt.Errorf("--output %s is not a regular file", o.file), "redirect standard output instead")
+	dir, err := o.spoolDir()
+	if err != nil {
+		return err
 	}
 	spool, err := os.CreateTemp(dir, ".node-mounts-export-*")
 	if err != nil {
-		return err
+		return fmt.Errorf("create a temporary file: %w", err)
 	}
 	defer func() { _ = os.Remove(spool.Name()) }()
 	defer spool.Close()
@@ -172,13 +202,43 @@ func (o *exportOptions) export(ctx context.Context, cmd *cobra.Command, e client
 	} else {
 		err = e.Tar(ctx, spool, o.all)
 	}
-	if err == nil && o.file == "-" {
-		_ = os.Remove(spool.Name()) // SIGPIPE would skip the deferred call
-		_, err = io.Copy(cmd.OutOrStdout(), io.NewSectionReader(spool, 0, math.MaxInt64))
-	} else if err = cmp.Or(err, spool.Sync(), spool.Close()); err == nil {
-		err = os.Rename(spool.Name(), o.file)
+	if err != nil {
+		return err
 	}
-	return err
+	if o.file != "-" {
+		return publish(spool, o.file)
+	}
+	_ = os.Remove(spool.Name()) // SIGPIPE would skip the deferred call
+	if _, err := io.Copy(cmd.OutOrStdout(), io.NewSectionReader(spool, 0, math.MaxInt64)); err != nil {
+		return fmt.Errorf("write the result: %w", err)
+	}
+	return nil
+}
+
+// spoolDir checks the output, and returns the directory for its temporary file.
+func (o *exportOptions) spoolDir() (string, error) {
+	if o.file == "-" {
+		if term.IsTerminal(int(os.Stdout.Fd())) {
+			return "", cmdline.Usage(errors.New("the sandbox's files could control your terminal"), "pass -o FILE, or use a pipe")
+		}
+		return os.TempDir(), nil
+	}
+	info, err := os.Lstat(o.file)
+	if err == nil && !info.Mode().IsRegular() {
+		return "", cmdline.Usage(fmt.Errorf("--output %s is not a regular file", o.file), "redirect standard output instead")
+	}
+	return filepath.Dir(o.file), nil
+}
+
+// publish makes a temporary file durable, closes it, and gives it its final name.
+func publish(spool *os.File, name string) error {
+	if err := spool.Sync(); err != nil {
+		return fmt.Errorf("write %s: %w", name, err)
+	}
+	if err := spool.Close(); err != nil {
+		return fmt.Errorf("write %s: %w", name, err)
+	}
+	return os.Rename(spool.Name(), name)
 }
 
 // quotePath quotes a path that has a quote, a backslash or anything unprintable. The tenant chooses

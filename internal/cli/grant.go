@@ -27,10 +27,11 @@ const anyCommit = "0000000000000000000000000000000000000000"
 // grantOptions holds the flags of the grant command.
 type grantOptions struct {
 	operationFlags
-	entry                      grant.Mount // the flags that need no parsing
-	kind, mode, size, fileMode string
-	policy, takeover           string
-	noExec, replace, reset     bool
+	entry                  grant.Mount // the flags that need no parsing
+	kind                   grant.Kind
+	mode, size, fileMode   string
+	policy, takeover       string
+	noExec, replace, reset bool
 }
 
 func newGrant() *cobra.Command {
@@ -45,12 +46,12 @@ request, apply a MountBinding with kubectl.
 
 With --wait it waits until the mount is ready, or reports why it failed.
 
---kind volume mounts a PersistentVolumeClaim of the Pod's namespace (CLAIM or CLAIM/PATH).
+--kind persistentVolumeClaim (or pvc) mounts a claim of the Pod's namespace: CLAIM or CLAIM/PATH.
 --kind image mounts the files of an OCI image, pulled with the Pod's imagePullSecrets. Both
 wait for a holder Pod to start on the node; for an image, --timeout defaults to 10m.
 
 With --mode cow the Pod gets a private, writable copy of a repository, an image or a
-shared-folder, or with --kind empty a scratch directory. --snapshot starts from a snapshot.
+shared folder, or with --kind empty a scratch directory. --snapshot starts from a snapshot.
 The changes last until you discard them or the Pod ends. Granting the same base again brings
 them back, and another base is another copy.
 
@@ -61,9 +62,9 @@ a larger --size. While another Pod has it, the mount waits. --timeout defaults t
 Your own git and credentials resolve a branch or tag in --revision. A copy starts on that
 branch, and keeps its commit until you pass --reset.`,
 		Example: `  node-mounts grant sandbox --source home/users/ada --target ada --wait
-  node-mounts grant sandbox --kind shared-folder --source datasets/penguins --target penguins
+  node-mounts grant sandbox --kind sharedFolder --source datasets/penguins --target penguins
   node-mounts grant sandbox --kind secret --source sandbox-keys --file-mode 0440 --target keys
-  node-mounts grant sandbox --kind volume --source ada-data/projects --target projects --wait
+  node-mounts grant sandbox --kind pvc --source ada-data/projects --target projects --wait
   node-mounts grant sandbox --kind image --source ghcr.io/acme/tools:v1 --target tools --wait
   node-mounts grant sandbox --kind git --source https://github.com/acme/app --revision main --mode cow --target app
   node-mounts grant sandbox --snapshot deps-installed --target app
@@ -87,8 +88,8 @@ func (g *grantOptions) addMountFlags(cmd *cobra.Command) {
 	f, m := cmd.Flags(), &g.entry
 	f.StringVar(&m.Source, "source", "", "what to mount: a directory on the shared volume, or the address or name that the kind requires")
 	f.StringVar(&m.Target, "target", "", "name of the directory in the Pod")
-	f.StringVar(&g.kind, "kind", string(grant.KindHome), `kind: `+kindNames())
-	f.StringVar(&g.mode, "mode", "", "rw, ro or cow (default: cow for empty and with --snapshot, ro for shared-folder, git, image and secret, otherwise rw)")
+	addKindFlag(cmd, &g.kind)
+	f.StringVar(&g.mode, "mode", "", "rw, ro or cow (default: cow for empty and with --snapshot, ro for sharedFolder, git, image and secret, otherwise rw)")
 	f.BoolVar(&g.noExec, "no-exec", false, "mount with noexec")
 	f.StringVar(&m.Revision, "revision", "", "commit ID, branch, tag or HEAD, for kind git")
 	f.StringVar(&m.Branch, "branch", "", "branch that a copy of a repository starts on (default: the one in --revision)")
@@ -100,7 +101,7 @@ func (g *grantOptions) addMountFlags(cmd *cobra.Command) {
 	f.StringVar(&m.Secret, "secret", "", "name of a Secret with credentials; omit it for a public bucket with --mode ro")
 	f.StringVar(&m.Owner, "owner", "", "UID:GID of a new home folder, or of the files of a bucket, bridge, Secret or copy (default: the Pod's user and group)")
 	f.StringVar(&g.fileMode, "file-mode", "", "octal mode of the files of the kind secret, such as 0440 (default: one with which ssh accepts a key)")
-	checkKindAndMode(cmd)
+	checkMode(cmd)
 	for _, flag := range []string{"snapshot", "workspace"} {
 		checkFlag(cmd, flag, func(text string) error { return invalidName("name", text, validation.IsDNS1123Subdomain) })
 	}
@@ -110,26 +111,14 @@ func (g *grantOptions) addMountFlags(cmd *cobra.Command) {
 
 // sourceNames completes --source, for the one kind whose sources can be listed.
 func (g *grantOptions) sourceNames(ctx context.Context) []string {
-	if g.kind != string(grant.KindVolume) {
+	if g.kind != grant.KindVolume {
 		return nil
 	}
 	return g.objectNames(corev1.SchemeGroupVersion, "persistentvolumeclaims")(ctx)
 }
 
-func checkKindAndMode(cmd *cobra.Command) {
-	checkOneOf(cmd, "kind", strings.Split(kindNames(), ", ")...)
+func checkMode(cmd *cobra.Command) {
 	checkOneOf(cmd, "mode", string(grant.ReadWrite), string(grant.ReadOnly), string(grant.CopyOnWrite))
-}
-
-// kindNames returns the comma-separated kinds that --kind offers.
-func kindNames() string {
-	var names []string
-	for _, k := range grant.Kinds() {
-		if k.Kind != grant.KindPlain {
-			names = append(names, string(k.Kind))
-		}
-	}
-	return strings.Join(names, ", ")
 }
 
 func (g *grantOptions) run(cmd *cobra.Command, args []string) error {
@@ -280,7 +269,7 @@ func (g *grantOptions) mount(cmd *cobra.Command) (v1alpha1.Mount, error) {
 // parseFlags returns the flags as an entry. A fork has the kind empty, because its base is unknown.
 func (g *grantOptions) parseFlags(cmd *cobra.Command) (grant.Mount, error) {
 	m := g.entry
-	m.Kind, m.AllowExec = grant.Kind(g.kind), !g.noExec
+	m.Kind, m.AllowExec = g.kind, !g.noExec
 	if m.Snapshot != "" {
 		if cmd.Flags().Changed("kind") || m.Source+m.Revision+m.Branch != "" || m.Depth != 0 {
 			return m, errors.New("--snapshot cannot be combined with --kind, --source, --revision, --branch or --depth: a fork has its snapshot's")
@@ -322,9 +311,9 @@ func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 	case m.Target == "":
 		return "--target is missing: the name of the directory in the Pod"
 	case guessed && strings.Contains(m.Source, ":/"):
-		return "--source is a URL, not a directory on the shared volume: pass --kind git, cloud-storage or nfs"
+		return "--source is a URL, not a directory on the shared volume: pass --kind git, bucket or nfs"
 	case guessed && looksLikeImage(m.Source):
-		return "--source looks like an image: pass --kind image, or --kind files for a directory on the shared volume"
+		return "--source looks like an image: pass --kind image, or --kind home for a directory on the shared volume"
 	case m.Workspace == "" && g.takeover != "":
 		return "--takeover requires --workspace"
 	case m.Workspace != "" && (!kind.Snapshots || !isCopyOnWrite(m) || g.reset):
@@ -332,9 +321,9 @@ func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 	case !isCopyOnWrite(m) && (g.size != "" || g.reset || m.Snapshot != ""):
 		return "--size, --reset and --snapshot require --mode cow"
 	case kind.ReadOnly && kind.CopyOnWrite && m.Mode == grant.ReadWrite:
-		return fmt.Sprintf("--mode rw: %s is never written to; --mode cow gives the Pod a writable copy", m.Kind)
+		return fmt.Sprintf("--mode rw: %s is never written to; --mode cow gives the Pod a writable copy", kind.Name)
 	case kind.ReadOnly && m.Mode == grant.ReadWrite:
-		return fmt.Sprintf("--mode rw: %s is always mounted read-only", m.Kind)
+		return fmt.Sprintf("--mode rw: %s is always mounted read-only", kind.Name)
 	case m.Kind != grant.KindGit && m.Revision != "":
 		return "--revision requires --kind git"
 	case m.Kind == grant.KindGit && m.Revision == "":
@@ -342,11 +331,11 @@ func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 	case m.Kind != grant.KindSecret && g.fileMode != "":
 		return "--file-mode requires --kind secret"
 	case m.Owner != "" && !kind.CreatesSource && !kind.NeedsCredentials && !isCopyOnWrite(m):
-		return "--owner requires --kind files, cloud-storage, local-bridge or secret, or --mode cow"
+		return "--owner requires --kind home, bucket, bridge or secret, or --mode cow"
 	case m.Kind == grant.KindImage && m.Secret != "":
 		return "--kind image pulls with the Pod's imagePullSecrets: omit --secret"
 	case m.Secret != "" && v1alpha1.MountOf(m).Grant().Secret == "" && m.Snapshot == "":
-		return fmt.Sprintf("--kind %s takes no credentials: omit --secret", m.Kind)
+		return fmt.Sprintf("--kind %s takes no credentials: omit --secret", kind.Name)
 	case m.Kind == grant.KindBucket && m.Secret == "" && m.Mode != grant.ReadOnly:
 		return "--secret is missing: a writable bucket needs the name of a Secret; `node-mounts secret` creates one. For a public bucket, pass --mode ro"
 	}

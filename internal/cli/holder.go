@@ -50,19 +50,23 @@ func (s *session) listHolders(ctx context.Context, p *corev1.Pod, m grant.Mount)
 	return slices.DeleteFunc(pods.Items, func(h corev1.Pod) bool { return !podinfo.IsHolder(&h) }), nil
 }
 
-// waitingTargets describes, by target, what the workspaces of p, and its mounts that have no running holder, are
-// waiting for. It omits those about which it cannot find out.
+// waitingTargets describes, by target, what p's mounts are waiting for: a workspace that is not open yet, or a holder
+// that is not running. A target is left out if its holders cannot be listed.
 func (s *session) waitingTargets(ctx context.Context, p *corev1.Pod) map[string]string {
 	found := workspaceProgress(p, s.names)
 	if p.Spec.NodeName == "" || terminalState(p) != "" {
 		return found
 	}
 	for _, m := range grant.Decode(p.Annotations[s.names.Mounts]).Mounts {
-		holders, err := s.listHolders(ctx, p, m)
-		if err != nil || !hasHolder(m) {
+		if !hasHolder(m) {
 			continue
 		}
-		switch i := slices.IndexFunc(holders, func(h corev1.Pod) bool { return terminalState(&h) == "" }); {
+		holders, err := s.listHolders(ctx, p, m)
+		if err != nil {
+			continue
+		}
+		i := slices.IndexFunc(holders, func(h corev1.Pod) bool { return terminalState(&h) == "" })
+		switch {
 		case i < 0:
 			found[m.Target] = "waiting for the controller to create its holder Pod"
 		case holders[i].Status.Phase != corev1.PodRunning:
@@ -92,12 +96,14 @@ func (s *session) events(ctx context.Context, p *corev1.Pod, selector fields.Set
 
 // lastEvent returns the last message of those events that contains text, or "" if there is none or they cannot be listed.
 func (s *session) lastEvent(ctx context.Context, p *corev1.Pod, selector fields.Set, text string) string {
+	events, err := s.events(ctx, p, selector)
+	if err != nil {
+		return ""
+	}
 	var last corev1.Event
-	if events, err := s.events(ctx, p, selector); err == nil {
-		for _, e := range events.Items {
-			if strings.Contains(e.Message, text) && !e.LastTimestamp.Before(&last.LastTimestamp) {
-				last = e
-			}
+	for _, e := range events.Items {
+		if strings.Contains(e.Message, text) && !e.LastTimestamp.Before(&last.LastTimestamp) {
+			last = e
 		}
 	}
 	return cmdline.Sanitize(last.Message)

@@ -19,7 +19,7 @@ type nodeRow struct {
 	Pods   *int   `json:"pods,omitempty"`
 	Mounts *int   `json:"mounts,omitempty"`
 	Leaked *int   `json:"leaked,omitempty"`
-	Reason string `json:"reason,omitempty"` // why the agent is not ready or did not respond, or a claim's problem
+	Reason string `json:"reason,omitempty"` // why the agent is not ready or did not respond, or a shared volume's problem
 	// View is the agent's full response.
 	View *nodeview.Node `json:"view,omitempty"`
 }
@@ -64,10 +64,13 @@ func nodeRowOf(a agentclient.Response) nodeRow {
 		}
 		mounts += len(p.Mounts)
 	}
-	row.Version, row.Pods, row.Mounts, row.Leaked = a.View.Version, &pods, &mounts, &a.View.Leaked
+	row.Version = a.View.Version
+	row.Pods = &pods
+	row.Mounts = &mounts
+	row.Leaked = &a.View.Leaked
 	for _, c := range a.View.Facts.Claims() {
 		if row.Reason == "" && c.Problem() != "" {
-			row.Reason = "the claim " + c.DisplayName() + " " + c.Problem()
+			row.Reason = "the shared volume " + c.DisplayName() + " " + c.Problem()
 		}
 	}
 	if !a.View.Ready {
@@ -96,12 +99,12 @@ func writeGateway(w io.Writer, responses []agentclient.Response, wide bool) erro
 		}
 		for _, p := range a.View.Pods {
 			for _, m := range p.Mounts {
-				rows = append(rows, []string{p.Namespace, p.Name, m.Target, kindCell(new(string(m.Kind))), m.Source, string(m.Mode), m.State, m.Flags, a.Node, p.UID, m.Holder})
+				rows = append(rows, []string{p.Namespace, p.Name, m.Target, m.Kind.Name(), m.Source, string(m.Mode), m.State, m.Flags, a.Node, p.UID, m.Holder})
 			}
 			for _, h := range p.Held {
 				rows = append(rows, []string{p.Namespace, p.Name, h.Target, "", "", "", targetHeld, "", a.Node, p.UID, ""})
 			}
 		}
 	}
-	return writeColumns(w, head, rows, map[string]bool{"FLAGS NODE UID HOLDER": !wide})
+	return writeColumns(w, head, rows, shownIf(wide, "FLAGS", "NODE", "UID", "HOLDER"))
 }

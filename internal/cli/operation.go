@@ -40,7 +40,7 @@ func (f *operationFlags) addTimeoutFlag(cmd *cobra.Command, timeout time.Duratio
 	checkDuration(cmd, "timeout", time.Millisecond, forever)
 }
 
-// operation is one such command.
+// operation is one run of a command that has operationFlags. operate creates it.
 type operation struct {
 	*session
 	*operationFlags
@@ -60,27 +60,37 @@ func (f *operationFlags) operate(parent context.Context, cmd *cobra.Command, arg
 	}
 	ctx, cancel := context.WithTimeout(parent, f.timeout)
 	defer cancel()
-	p := &corev1.Pod{}
+	o := &operation{session: s, operationFlags: f, out: cmd.OutOrStdout(), errOut: cmd.ErrOrStderr(), pod: &corev1.Pod{}, ref: ref}
 	if arg != noPod {
-		p, err = s.getPod(ctx, ref)
+		o.pod, err = s.getPod(ctx, ref)
+		if err != nil {
+			return o.explainTimeout(ctx, err)
+		}
+		o.ref.UID = o.pod.UID
 	}
-	if err == nil {
-		ref.UID = p.UID
-		err = do(ctx, &operation{s, f, cmd.OutOrStdout(), cmd.ErrOrStderr(), p, ref})
-	}
-	if !timedOut(ctx, err) || cmdline.ExitCode(err) == cmdline.ExitTimeout {
-		return err
-	}
-	err = fmt.Errorf("timed out after %s: %w", f.timeout, err)
-	if _, pending := errors.AsType[*client.MountError](err); pending || arg == noPod || apierrors.IsConflict(err) {
-		return cmdline.Timeout(err, "")
-	}
-	return cmdline.Timeout(err, "raise --timeout; `node-mounts status "+s.podArgs(ref)+"` shows what has changed")
+	return o.explainTimeout(ctx, do(ctx, o))
 }
 
-// timedOut reports whether err was caused by ctx's deadline.
+// explainTimeout gives an error that --timeout has caused its exit status and its hint. It returns others as they are.
+func (o *operation) explainTimeout(ctx context.Context, err error) error {
+	isExplained := cmdline.ExitCode(err) == cmdline.ExitTimeout
+	if isExplained || !timedOut(ctx, err) {
+		return err
+	}
+	err = fmt.Errorf("timed out after %s: %w", o.timeout, err)
+	_, isPending := errors.AsType[*client.MountError](err)
+	hasOwnHint := isPending || apierrors.IsConflict(err) // see hintOf
+	if hasOwnHint || o.ref.Name == "" {
+		return cmdline.Timeout(err, "")
+	}
+	return cmdline.Timeout(err, "raise --timeout; "+o.statusCommand()+" shows what has changed")
+}
+
+// timedOut reports whether err was caused by ctx's deadline. client-go's rate limiter fails early if its wait would
+// last beyond the deadline, which counts too.
 func timedOut(ctx context.Context, err error) bool {
-	return errors.Is(err, context.DeadlineExceeded) && errors.Is(ctx.Err(), context.DeadlineExceeded) || notfound.IsThrottled(err)
+	hasExpired := errors.Is(err, context.DeadlineExceeded) && errors.Is(ctx.Err(), context.DeadlineExceeded)
+	return hasExpired || notfound.IsThrottled(err)
 }
 
 // statusCommand returns the command that shows the Pod, for a hint.

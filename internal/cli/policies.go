@@ -51,29 +51,39 @@ type caller struct {
 }
 
 // identify returns the caller. only restricts the policies to choose from, unless it is "".
-func (s *session) identify(ctx context.Context, only string) (c caller, err error) {
-	// The CRDs outlive the controller, but its admission policy does not. Users may not list that, but lose their role.
-	selector := metav1.ListOptions{LabelSelector: agentclient.ComponentLabel + "=" + verify.AuthorsPolicy}
-	if found, err := s.client.AdmissionregistrationV1().ValidatingAdmissionPolicies().List(ctx, selector); err == nil && len(found.Items) == 0 {
-		return c, client.ErrNoController
+func (s *session) identify(ctx context.Context, only string) (caller, error) {
+	if s.controllerIsUninstalled(ctx) {
+		return caller{}, client.ErrNoController
 	}
-	c.namespace, c.only = s.namespace, only
+	c := caller{namespace: s.namespace, only: only}
 	all, err := listCustom[v1alpha1.MountPolicy](ctx, s, "", "mountpolicies")
 	switch {
 	case apierrors.IsNotFound(err):
 		return c, client.ErrNoController
 	case apierrors.IsForbidden(err): // leave the decision to the controller
-		all, c.hidden = []v1alpha1.MountPolicy{*policy.Default()}, true
-		all[0].Name = cmp.Or(only, v1alpha1.DefaultPolicy)
+		standIn := policy.Default()
+		standIn.Name = cmp.Or(only, v1alpha1.DefaultPolicy)
+		all = []v1alpha1.MountPolicy{*standIn}
+		c.hidden = true
 	case err != nil:
 		return c, fmt.Errorf("list the MountPolicies: %w", err)
 	}
 	c.absent = len(all) == 0
 	c.author, err = client.WhoAmI(ctx, s.client.AuthenticationV1())
-	if err == nil {
-		c.policies, err = s.usablePolicies(ctx, all, c.author)
+	if err != nil {
+		return c, err
 	}
+	c.policies, err = s.usablePolicies(ctx, all, c.author)
 	return c, err
+}
+
+// controllerIsUninstalled reports whether the cluster certainly has no controller. The CRDs remain when it is
+// uninstalled, so this looks for its admission policy. Ordinary users may not list those; they notice the
+// uninstallation because their ClusterRole is deleted with it.
+func (s *session) controllerIsUninstalled(ctx context.Context) bool {
+	selector := metav1.ListOptions{LabelSelector: agentclient.ComponentLabel + "=" + verify.AuthorsPolicy}
+	found, err := s.client.AdmissionregistrationV1().ValidatingAdmissionPolicies().List(ctx, selector)
+	return err == nil && len(found.Items) == 0
 }
 
 // ownerOf returns the access with which the caller acts as the user of a copy, or false if they cannot.
@@ -126,11 +136,15 @@ func (s *session) readCustom(ctx context.Context, namespace, resource string, na
 func (s *session) usablePolicies(ctx context.Context, all []v1alpha1.MountPolicy, author *v1alpha1.Author) ([]usablePolicy, error) {
 	namespace, namespaceErr := s.core.Namespaces().Get(ctx, s.namespace, metav1.GetOptions{})
 	if namespaceErr != nil && !apierrors.IsForbidden(namespaceErr) {
-		return nil, namespaceErr
+		return nil, fmt.Errorf("read the namespace %s: %w", s.namespace, namespaceErr)
 	}
 	create := authorizationv1.ResourceAttributes{Verb: "create", Group: v1alpha1.GroupVersion.Group, Resource: "mountbindings", Namespace: s.namespace}
-	if allowed, err := s.isAllowed(ctx, create); !allowed {
+	mayCreate, err := s.isAllowed(ctx, create)
+	if err != nil {
 		return nil, err
+	}
+	if !mayCreate {
+		return nil, nil
 	}
 	var usable []usablePolicy
 	for i := range all {
@@ -188,7 +202,10 @@ func (s *session) isAllowed(ctx context.Context, request authorizationv1.Resourc
 
 // candidates returns the policies to choose from, with preferred first. There is at least one.
 func (c caller) candidates(preferred string) ([]usablePolicy, error) {
-	policies := slices.DeleteFunc(slices.Clone(withFirst(c.policies, preferred)), func(p usablePolicy) bool { return c.only != "" && p.Name != c.only })
+	policies := slices.Clone(withFirst(c.policies, preferred))
+	if c.only != "" {
+		policies = slices.DeleteFunc(policies, func(p usablePolicy) bool { return p.Name != c.only })
+	}
 	switch {
 	case len(policies) > 0:
 		return policies, nil
@@ -207,7 +224,8 @@ func (c caller) choose(policies []usablePolicy, labels map[string]string, m gran
 	var reason string
 	var messages, allowed []string
 	for _, p := range policies {
-		vars := policy.Variables{User: p.access.UserName(), Namespace: c.namespace, Labels: labels, IsAuthor: p.access.Author != nil && !c.hidden}
+		isAuthor := p.access.Author != nil && !c.hidden
+		vars := policy.Variables{User: p.access.UserName(), Namespace: c.namespace, Labels: labels, IsAuthor: isAuthor}
 		request, refusal := vars.Request(m)
 		request.StartFrom(p.access, stored)
 		if refusal == nil {
@@ -216,10 +234,11 @@ func (c caller) choose(policies []usablePolicy, labels map[string]string, m gran
 		if refusal == nil {
 			return p.access, nil
 		}
-		reason, messages = v1alpha1.ReasonOf(refusal.Code), append(messages, strings.TrimSuffix(refusal.Message, policy.Hint))
+		reason = v1alpha1.ReasonOf(refusal.Code)
+		messages = append(messages, strings.TrimSuffix(refusal.Message, policy.Hint))
 	}
 	for _, rule := range describeRules(policies, c.namespace) {
-		if rule.Kind == string(m.Kind) {
+		if rule.Kind == m.Kind.Name() {
 			allowed = append(allowed, fmt.Sprintf("%s (%s)", cmp.Or(rule.Source, rule.Kind), strings.Join(append(rule.Modes, rule.limits()...), ", ")))
 		}
 	}

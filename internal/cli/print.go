@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"io"
 	"os"
 	"slices"
@@ -35,15 +36,27 @@ func (o *outputFormat) addFlag(cmd *cobra.Command, formats ...string) {
 // structured reports whether the format is JSON or YAML.
 func (o outputFormat) structured() bool { return o == formatJSON || o == formatYAML }
 
-// writeColumns is cmdline.WriteTable without the columns that hidden has as true. A key lists their names.
-func writeColumns(w io.Writer, head []string, rows [][]string, hidden map[string]bool) error {
-	for names, hide := range hidden {
-		for name := range strings.FieldsSeq(names) {
-			if i := slices.Index(head, name); hide {
-				head = slices.Delete(head, i, i+1)
-				for j := range rows {
-					rows[j] = slices.Delete(rows[j], i, i+1)
-				}
+// optionalColumns are columns of a table that are shown or hidden together.
+type optionalColumns struct {
+	names []string
+	shown bool
+}
+
+func shownIf(shown bool, names ...string) optionalColumns {
+	return optionalColumns{names: names, shown: shown}
+}
+
+// writeColumns is cmdline.WriteTable without the optional columns that are hidden.
+func writeColumns(w io.Writer, head []string, rows [][]string, optional ...optionalColumns) error {
+	for _, columns := range optional {
+		if columns.shown {
+			continue
+		}
+		for _, name := range columns.names {
+			column := slices.Index(head, name)
+			head = slices.Delete(head, column, column+1)
+			for i := range rows {
+				rows[i] = slices.Delete(rows[i], column, column+1)
 			}
 		}
 	}
@@ -63,10 +76,11 @@ func terminalWidth(w io.Writer) int {
 // writeDocument writes v as JSON or YAML. Both use the JSON field names.
 func writeDocument(w io.Writer, format outputFormat, v any) error {
 	if format == formatYAML {
-		b, err := yaml.Marshal(v)
-		if err == nil {
-			_, err = w.Write(b)
+		text, err := yaml.Marshal(v)
+		if err != nil {
+			return fmt.Errorf("encode the result: %w", err)
 		}
+		_, err = w.Write(text)
 		return err
 	}
 	enc := json.NewEncoder(w)

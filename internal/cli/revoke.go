@@ -65,7 +65,7 @@ the final save of a workspace.`,
 func grantedTargets(s podSummary) []string {
 	var names []string
 	for _, t := range s.Targets {
-		if t.Kind != nil {
+		if t.Kind != "" {
 			names = append(names, t.Target)
 		}
 	}

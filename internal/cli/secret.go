@@ -82,7 +82,9 @@ func (k *secretOptions) purpose() (m grant.Mount, read func(*cobra.Command, stri
 	m = grant.Mount{Kind: grant.KindBucket, Source: strings.TrimPrefix(k.source, "s3://"), Target: "x", Mode: grant.ReadOnly}
 	read = k.readBucket
 	if strings.Contains(m.Source, ":") { // bucket names have no colon
-		m.Kind, m.Revision, read = grant.KindGit, anyCommit, k.readRepository
+		m.Kind = grant.KindGit
+		m.Revision = anyCommit
+		read = k.readRepository
 	}
 	m, err = grant.Clean(m)
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok { // the target is only a placeholder
@@ -137,8 +139,9 @@ func (k *secretOptions) keptBucketKeys(cmd *cobra.Command) []string {
 // retain their existing values.
 func writeSecret(ctx context.Context, s *session, pod client.PodRef, name string, data map[string][]byte, keep []string) (renewed bool, err error) {
 	before, getErr := s.core.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
+	renewed = getErr == nil // EnsureSecret reports any error that matters
 	for _, key := range keep {
-		if getErr == nil && before.Data[key] != nil {
+		if renewed && before.Data[key] != nil {
 			data[key] = before.Data[key]
 		}
 	}
@@ -146,7 +149,7 @@ func writeSecret(ctx context.Context, s *session, pod client.PodRef, name string
 	if errors.Is(err, client.ErrNotOwned) {
 		err = cmdline.WithHint(err, "the Secret was not changed: choose another name with --name")
 	}
-	return getErr == nil, err
+	return renewed, err
 }
 
 // printSecret prints the Secret's name and keys, never its values, and the command to run next.
@@ -168,7 +171,7 @@ func printSecret(w io.Writer, pod string, m grant.Mount, name string, renewed bo
 	}
 	target := strings.TrimSuffix(path.Base(m.Source), ".git")
 	_, err := fmt.Fprintf(w, "secret/%s created (%s)\nNow mount it:\n  %s grant %s --kind %s --source %s%s --secret %s --target %s --mode ro --wait\n",
-		name, keys, programName, pod, m.Kind, shellQuote(m.Source), revision, name, shellQuote(target))
+		name, keys, programName, pod, m.Kind.Name(), shellQuote(m.Source), revision, name, shellQuote(target))
 	return err
 }
 
@@ -178,5 +181,10 @@ func slugify(source string) string {
 		source = rest
 	}
 	source = strings.TrimSuffix(strings.ToLower(source), ".git")
-	return strings.Join(strings.FieldsFunc(source, func(r rune) bool { return (r < 'a' || r > 'z') && (r < '0' || r > '9') }), "-")
+	isSeparator := func(r rune) bool {
+		isLetter := 'a' <= r && r <= 'z'
+		isDigit := '0' <= r && r <= '9'
+		return !isLetter && !isDigit
+	}
+	return strings.Join(strings.FieldsFunc(source, isSeparator), "-")
 }

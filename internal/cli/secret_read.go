@@ -35,6 +35,16 @@ type credentialFlags struct {
 	sseKMSKeyID              string
 }
 
+func (c *credentialFlags) hasSSHFlags() bool { return c.sshKey != "" || c.knownHosts != "" }
+
+// hasSigningFlags reports whether a flag is set that makes sense only for signed S3 requests.
+func (c *credentialFlags) hasSigningFlags() bool { return c.sseKMSKeyID != "" || c.requesterPays }
+
+func (c *credentialFlags) hasBucketFlags() bool {
+	hasLocation := c.region != "" || c.endpoint != ""
+	return hasLocation || c.anonymous || c.hasSigningFlags()
+}
+
 // readCredential reads a file, or stdin if file is "-".
 func readCredential(stdin io.Reader, file string) ([]byte, error) {
 	in := stdin
@@ -56,10 +66,11 @@ func readCredential(stdin io.Reader, file string) ([]byte, error) {
 // readBucket returns the Secret data for a bucket, from -f or from the sources that the AWS CLI
 // uses.
 func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][]byte, error) {
-	if c.sshKey+c.knownHosts != "" {
+	if c.hasSSHFlags() {
 		return nil, cmdline.Usage(errors.New("--ssh-key and --known-hosts do not apply to a bucket"), "")
 	}
-	if c.anonymous && (c.file != "" || c.sseKMSKeyID != "" || c.requesterPays) {
+	wantsSigning := c.file != "" || c.hasSigningFlags()
+	if c.anonymous && wantsSigning {
 		return nil, cmdline.Usage(errors.New("--anonymous cannot be combined with -f, --sse-kms-key-id or --requester-pays, which are for signed requests"), "")
 	}
 	found := map[string]string{awscreds.KeyAnonymous: "true"} // the profile's region says nothing about a public bucket
@@ -81,7 +92,8 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 	if c.requesterPays {
 		found[awscreds.KeyRequesterPays] = "true"
 	}
-	if !c.anonymous && (found[awscreds.KeyAccessKeyID] == "" || found[awscreds.KeySecretAccessKey] == "") {
+	hasKeys := found[awscreds.KeyAccessKeyID] != "" && found[awscreds.KeySecretAccessKey] != ""
+	if !c.anonymous && !hasKeys {
 		return nil, cmdline.WithHint(errors.New("no credentials found in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in ~/.aws/credentials"), exportCredentialsHint)
 	}
 	data := map[string][]byte{}
@@ -91,10 +103,13 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 		}
 	}
 	session, err := awscreds.Parse(secret.NewData(data), "credential")
-	if err == nil && !session.Expiration.IsZero() && time.Now().After(session.Expiration) {
-		err = cmdline.WithHint(fmt.Errorf("the session expired at %s", session.Expiration.UTC().Format(time.RFC3339)), "log in again")
+	if err != nil {
+		return nil, err
 	}
-	return data, err
+	if !session.Expiration.IsZero() && time.Now().After(session.Expiration) {
+		return nil, cmdline.WithHint(fmt.Errorf("the session expired at %s", session.Expiration.UTC().Format(time.RFC3339)), "log in again")
+	}
+	return data, nil
 }
 
 // awsProfile returns the credentials and region from the environment, or else from the AWS CLI's
@@ -102,8 +117,10 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 func awsProfile() map[string]string {
 	home, _ := os.UserHomeDir()
 	profile := cmp.Or(os.Getenv("AWS_PROFILE"), "default")
-	in := readINI(cmp.Or(os.Getenv("AWS_CONFIG_FILE"), filepath.Join(home, ".aws", "config")), profile, "profile "+profile)
-	maps.Copy(in, readINI(cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), filepath.Join(home, ".aws", "credentials")), profile))
+	configFile := cmp.Or(os.Getenv("AWS_CONFIG_FILE"), filepath.Join(home, ".aws", "config"))
+	credentialsFile := cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), filepath.Join(home, ".aws", "credentials"))
+	in := readINI(configFile, profile, "profile "+profile)
+	maps.Copy(in, readINI(credentialsFile, profile))
 	found := map[string]string{
 		awscreds.KeyAccessKeyID: in["aws_access_key_id"], awscreds.KeySecretAccessKey: in["aws_secret_access_key"], awscreds.KeySessionToken: in["aws_session_token"],
 	}
@@ -159,13 +176,13 @@ func parseAWSCredentials(text []byte, found map[string]string) error {
 
 // readRepository returns the Secret data for a git repository.
 func (c *credentialFlags) readRepository(cmd *cobra.Command, source string) (map[string][]byte, error) {
-	if c.region+c.endpoint+c.sseKMSKeyID != "" || c.anonymous || c.requesterPays {
+	if c.hasBucketFlags() {
 		return nil, cmdline.Usage(errors.New("--region, --endpoint-url, --anonymous, --sse-kms-key-id and --requester-pays do not apply to a repository"), "")
 	}
 	if !strings.HasPrefix(source, "https://") {
 		return c.readSSH(cmd)
 	}
-	if c.sshKey+c.knownHosts != "" {
+	if c.hasSSHFlags() {
 		return nil, cmdline.Usage(errors.New("an HTTPS URL needs a token: omit --ssh-key and --known-hosts, or use the SSH URL"), "")
 	}
 	text, err := c.readToken(cmd)
@@ -179,19 +196,20 @@ func (c *credentialFlags) readRepository(cmd *cobra.Command, source string) (map
 			data[k] = value
 		}
 	}
-	if token := bytes.TrimSpace(text); len(data["password"]) == 0 {
-		if len(token) == 0 || bytes.ContainsAny(token, " \n") {
-			return nil, cmdline.WithHint(errors.New("the input is not a token"), "pass only the token, or the output of `git credential fill`")
-		}
-		data = map[string][]byte{"token": token}
+	if len(data["password"]) > 0 {
+		return data, nil
 	}
-	return data, nil
+	token := bytes.TrimSpace(text)
+	if len(token) == 0 || bytes.ContainsAny(token, " \n") {
+		return nil, cmdline.WithHint(errors.New("the input is not a token"), "pass only the token, or the output of `git credential fill`")
+	}
+	return map[string][]byte{"token": token}, nil
 }
 
 // readToken prompts for a token on a terminal, and otherwise reads it from -f or standard input.
 func (c *credentialFlags) readToken(cmd *cobra.Command) ([]byte, error) {
-	in, ok := cmd.InOrStdin().(*os.File)
-	if c.file != "" || !ok || !term.IsTerminal(int(in.Fd())) {
+	in, isTerminal := terminalInput(cmd)
+	if c.file != "" || !isTerminal {
 		return readCredential(cmd.InOrStdin(), cmp.Or(c.file, "-"))
 	}
 	fmt.Fprint(cmd.ErrOrStderr(), "Token (input is hidden): ")
@@ -199,6 +217,13 @@ func (c *credentialFlags) readToken(cmd *cobra.Command) ([]byte, error) {
 	return term.ReadPassword(int(in.Fd()))
 }
 
+// terminalInput returns the command's standard input, and whether that is a terminal.
+func terminalInput(cmd *cobra.Command) (*os.File, bool) {
+	in, isFile := cmd.InOrStdin().(*os.File)
+	return in, isFile && term.IsTerminal(int(in.Fd()))
+}
+
+// readSSH returns the Secret data for a repository with an SSH URL.
 func (c *credentialFlags) readSSH(cmd *cobra.Command) (map[string][]byte, error) {
 	if c.sshKey == "" || c.file != "" {
 		return nil, cmdline.Usage(errors.New("an SSH URL needs a key: pass --ssh-key and omit -f"), "")
@@ -209,5 +234,8 @@ func (c *credentialFlags) readSSH(cmd *cobra.Command) (map[string][]byte, error)
 		return nil, err
 	}
 	hosts, err := readCredential(cmd.InOrStdin(), cmp.Or(c.knownHosts, filepath.Join(home, ".ssh", "known_hosts")))
-	return map[string][]byte{"ssh-privatekey": key, "known_hosts": hosts}, err
+	if err != nil {
+		return nil, err
+	}
+	return map[string][]byte{"ssh-privatekey": key, "known_hosts": hosts}, nil
 }

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -21,7 +20,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
@@ -124,13 +122,8 @@ func shareOwner() string {
 }
 
 func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
-	switch {
-	case s.pod.name == "" && s.pod.target != "":
-		return cmdline.Usage(errors.New("--target requires --pod"), "")
-	case s.pod.name == "" && s.pod.policy != "":
-		return cmdline.Usage(errors.New("--policy requires --pod"), "")
-	case s.pod.name != "" && s.sandbox != "":
-		return cmdline.Usage(errors.New("--pod cannot be combined with --sandbox: it already restricts the folder to that Pod"), "")
+	if err := s.checkFlags(); err != nil {
+		return cmdline.Usage(err, "")
 	}
 	debug.SetMemoryLimit(share.MemoryLimit)
 	relay, err := newRelayClient(s.relay, s.caFile)
@@ -142,48 +135,99 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 		return err
 	}
 	defer func() { _ = folder.Close() }()
-	folder.AllowProtected, folder.StallTimeout, folder.Poll = s.unsafe, s.stallTimeout, s.poll
-	folder.OnRefusal = func(message string) { printAboveActivity(cmd.ErrOrStderr(), message) }
-	if err := cmp.Or(s.exclude(folder), s.allow(cmd, folder)); err != nil {
+	if err := s.configure(cmd, folder); err != nil {
 		return err
 	}
-	want := admin.CreateRequest{Folder: folderName(dir), Owner: shareOwner(), Mode: "rw", TTLSeconds: int64((s.duration + shutdownTimeout) / time.Second)}
-	if s.readOnly {
-		want.Mode = "ro"
-	}
-	if want.Sandbox = s.sandbox; s.pod.name != "" {
-		if want.Sandbox, err = s.pod.uid(cmd); err != nil {
-			return err
-		}
-	}
-	b, err := relay.Create(cmd.Context(), want)
-	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return cmdline.WithHint(err, "if the relay uses a private CA, pass its certificate with --relay-ca-file")
-	}
+	bridge, err := s.createBridge(cmd, relay, dir)
 	if err != nil {
-		return cmdline.WithHint(err, "check "+relayVariable+" and "+relayTokenVariable)
-	}
-	if b.TTLSeconds < want.TTLSeconds {
-		s.duration = max(0, time.Duration(b.TTLSeconds)*time.Second-shutdownTimeout)
-		fmt.Fprintf(cmd.ErrOrStderr(), "your token expires soon: sharing stops after %s\n", s.duration)
+		return err
 	}
 	if !s.readOnly {
 		fmt.Fprintln(cmd.ErrOrStderr(), writableWarning)
 	}
-	err = s.serve(cmd, relay, folder, b)
+	err = s.serve(cmd, relay, folder, bridge)
 	if refused, ok := errors.AsType[*conn.RefusedError](err); ok {
 		return fmt.Errorf("%s is no longer shared: %s", dir, refused.Reason)
 	}
 	// Revoke the bridge last, after the sandbox has flushed its writes.
 	cleanupCtx, cancel := context.WithTimeout(context.WithoutCancel(cmd.Context()), shutdownTimeout)
 	defer cancel()
-	if revokeErr := relay.Revoke(cleanupCtx, b.UID); revokeErr != nil {
+	if revokeErr := relay.Revoke(cleanupCtx, bridge.UID); revokeErr != nil {
 		return errors.Join(err, cmdline.WithHint(revokeErr, "the sandbox can no longer reach the folder, because this command has exited"))
 	}
-	if err == nil {
-		fmt.Fprintf(cmd.ErrOrStderr(), "%s is no longer shared\n", dir)
+	if err != nil {
+		return err
 	}
-	return err
+	fmt.Fprintf(cmd.ErrOrStderr(), "%s is no longer shared\n", dir)
+	return nil
+}
+
+// checkFlags returns an error for flags that cannot be combined.
+func (s *shareOptions) checkFlags() error {
+	hasPod := s.pod.name != ""
+	switch {
+	case !hasPod && s.pod.target != "":
+		return errors.New("--target requires --pod")
+	case !hasPod && s.pod.policy != "":
+		return errors.New("--policy requires --pod")
+	case hasPod && s.sandbox != "":
+		return errors.New("--pod cannot be combined with --sandbox: it already restricts the folder to that Pod")
+	}
+	return nil
+}
+
+// configure applies the flags to a folder that is not served yet.
+func (s *shareOptions) configure(cmd *cobra.Command, folder *share.Folder) error {
+	folder.AllowProtected = s.unsafe
+	folder.StallTimeout = s.stallTimeout
+	folder.Poll = s.poll
+	folder.OnRefusal = func(message string) { printAboveActivity(cmd.ErrOrStderr(), message) }
+	if err := s.exclude(folder); err != nil {
+		return err
+	}
+	return s.allow(cmd, folder)
+}
+
+// createBridge registers the share with the relay. It shortens s.duration if the relay grants less time.
+func (s *shareOptions) createBridge(cmd *cobra.Command, relay admin.Client, dir string) (admin.CreateResponse, error) {
+	lifetime := s.duration + shutdownTimeout
+	request := admin.CreateRequest{Folder: folderName(dir), Owner: shareOwner(), Mode: "rw", Sandbox: s.sandbox, TTLSeconds: int64(lifetime / time.Second)}
+	if s.readOnly {
+		request.Mode = "ro"
+	}
+	if s.pod.name != "" {
+		uid, err := s.pod.uid(cmd)
+		if err != nil {
+			return admin.CreateResponse{}, err
+		}
+		request.Sandbox = uid
+	}
+	bridge, err := relay.Create(cmd.Context(), request)
+	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
+		return bridge, cmdline.WithHint(err, "if the relay uses a private CA, pass its certificate with --relay-ca-file")
+	}
+	if err != nil {
+		return bridge, cmdline.WithHint(err, "check "+relayVariable+" and "+relayTokenVariable)
+	}
+	if bridge.TTLSeconds < request.TTLSeconds {
+		s.duration = max(0, time.Duration(bridge.TTLSeconds)*time.Second-shutdownTimeout)
+		fmt.Fprintf(cmd.ErrOrStderr(), "your token expires soon: sharing stops after %s\n", s.duration)
+	}
+	return bridge, nil
+}
+
+// relayDialer returns the function that connects a folder to its bridge. It prints one warning for each outage.
+func relayDialer(errOut io.Writer, relay admin.Client, bridge admin.CreateResponse) func(context.Context) (*conn.Conn, error) {
+	wasUnreachable := false
+	return func(ctx context.Context) (*conn.Conn, error) {
+		connection, err := conn.Dial(ctx, relay.HTTP, bridge.RelayURL, bridge.ClientToken, conn.RoleClient)
+		isUnreachable := errors.Is(err, conn.ErrRelayUnreachable) && ctx.Err() == nil
+		if isUnreachable && !wasUnreachable {
+			fmt.Fprintln(errOut, "cannot reach the relay: retrying")
+		}
+		wasUnreachable = isUnreachable
+		return connection, err
+	}
 }
 
 // serve shares the folder until Ctrl-C or --for expires. On Ctrl-C it unmounts the folder from the
@@ -192,18 +236,7 @@ func (s *shareOptions) serve(cmd *cobra.Command, relay admin.Client, folder *sha
 	ctx, stop := context.WithTimeout(context.WithoutCancel(cmd.Context()), s.duration)
 	defer stop()
 	done := make(chan error, 1)
-	go func() {
-		warned := false
-		done <- folder.Run(ctx, func(ctx context.Context) (*conn.Conn, error) {
-			l, err := conn.Dial(ctx, relay.HTTP, b.RelayURL, b.ClientToken, conn.RoleClient)
-			if unreachable := errors.Is(err, conn.ErrRelayUnreachable) && ctx.Err() == nil; unreachable != warned {
-				if warned = unreachable; unreachable {
-					fmt.Fprintln(cmd.ErrOrStderr(), "cannot reach the relay: retrying")
-				}
-			}
-			return l, err
-		})
-	}()
+	go func() { done <- folder.Run(ctx, relayDialer(cmd.ErrOrStderr(), relay, b)) }()
 	until := time.Now().Add(s.duration).Format("15:04 on Monday")
 	unmount := func() error { return nil }
 	if s.pod.name == "" {
@@ -240,8 +273,8 @@ func (s *shareOptions) allow(cmd *cobra.Command, folder *share.Folder) error {
 			return cmdline.Usage(err, "")
 		}
 	}
-	in, ok := cmd.InOrStdin().(*os.File)
-	if !ok || !term.IsTerminal(int(in.Fd())) || terminalWidth(cmd.ErrOrStderr()) == 0 {
+	in, isTerminal := terminalInput(cmd)
+	if !isTerminal || terminalWidth(cmd.ErrOrStderr()) == 0 {
 		return nil
 	}
 	const sigttin = syscall.Signal(21) // has no name on Windows
@@ -251,16 +284,24 @@ func (s *shareOptions) allow(cmd *cobra.Command, folder *share.Folder) error {
 		defer s.promptMu.Unlock()
 		code := strconv.Itoa(100 + rand.IntN(900)) // unlike "y", it cannot have been typed ahead
 		printAboveActivity(cmd.ErrOrStderr(), fmt.Sprintf("The sandbox wants to change %+q, which could let it run commands on this computer.", path))
-		for lines := bufio.NewScanner(in); ; {
+		lines := bufio.NewScanner(in)
+		for {
 			fmt.Fprintf(cmd.ErrOrStderr(), "Type %s to allow changes to %+q and anything below it until sharing stops, or n to refuse:\a\n", code, path)
-			if !lines.Scan() || lines.Text() == "n" || lines.Text() == code {
-				return lines.Text() == code
+			if !lines.Scan() {
+				return false
+			}
+			switch lines.Text() {
+			case code:
+				return true
+			case "n":
+				return false
 			}
 		}
 	}
 	return nil
 }
 
+// exclude hides the paths that --sandbox-only, --exclude-from and --exclude select.
 func (s *shareOptions) exclude(folder *share.Folder) error {
 	if err := folder.SandboxOnly(s.sandboxOnly); err != nil {
 		return cmdline.Usage(fmt.Errorf("--sandbox-only: %w", err), "use a name such as node_modules, or a path such as web/dist")
@@ -272,7 +313,7 @@ func (s *shareOptions) exclude(folder *share.Folder) error {
 	for _, file := range s.files {
 		text, err := os.ReadFile(file)
 		if err != nil {
-			return err
+			return fmt.Errorf("--exclude-from: %w", err)
 		}
 		lines = append(lines, strings.TrimPrefix(string(text), "\ufeff")) // Windows editors add a byte order mark
 	}
@@ -299,7 +340,8 @@ func (s *shareOptions) printActivity(ctx context.Context, to io.Writer, folder *
 		}
 		s.promptMu.Lock()
 		now := folder.Activity()
-		switch width := terminalWidth(to); {
+		width := terminalWidth(to)
+		switch {
 		case width > 0:
 			fmt.Fprintf(to, "\r%-[1]*.[1]*[2]s", width, cmdline.Sanitize(activityLine(before, now)))
 		case now.Mounts != before.Mounts:

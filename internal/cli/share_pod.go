@@ -77,7 +77,8 @@ func (p *podShare) mount(cmd *cobra.Command, relay admin.Client, bridge admin.Cr
 			Data:       map[string][]byte{admin.KeyMountToken: []byte(bridge.MountToken), admin.KeyRelayURL: []byte(bridge.RelayURL)},
 		}
 		if author := binding.Spec.Author; author != nil {
-			secret.Labels, secret.Annotations = map[string]string{v1alpha1.BridgeLabel: "true"}, map[string]string{v1alpha1.AuthorAnnotation: author.Name}
+			secret.Labels = map[string]string{v1alpha1.BridgeLabel: "true"}
+			secret.Annotations = map[string]string{v1alpha1.AuthorAnnotation: author.Name}
 		}
 		if _, err := b.core.Secrets(b.ref.Namespace).Create(ctx, secret, metav1.CreateOptions{}); err != nil {
 			return fmt.Errorf("create the Secret %s: %w", m.Secret, err)
@@ -104,7 +105,9 @@ func (b *binder) freeTarget(ctx context.Context, relay admin.Client, target, own
 	}
 	if old != nil && isShareOf(*old, owner) {
 		m := old.Spec.Mounts[0].Grant()
-		if state, err := relay.State(ctx, m.Source); err != nil || state.Clients == 0 {
+		state, err := relay.State(ctx, m.Source)
+		isAbandoned := err != nil || state.Clients == 0
+		if isAbandoned {
 			_ = relay.Revoke(ctx, m.Source) // it may have expired
 			return b.deleteSecret(ctx, m.Secret)
 		}
@@ -116,26 +119,42 @@ func (b *binder) freeTarget(ctx context.Context, relay admin.Client, target, own
 // binding or the Secret was already deleted.
 func (p *podShare) unmount(cmd *cobra.Command, m grant.Mount) error {
 	err := p.operate(context.WithoutCancel(cmd.Context()), cmd, p.name, func(ctx context.Context, o *operation) error {
-		all, err := o.podBindings(ctx, o.ref)
-		own := slices.DeleteFunc(all, func(other v1alpha1.MountBinding) bool { return other.Spec.Mounts[0].Grant().Secret != m.Secret })
-		if len(own) > 0 {
-			err = o.remove(ctx, own)
+		revokeErr := o.revokeShare(ctx, m)
+		// The Secret holds a token, so it is deleted even if the mount could not be revoked.
+		if err := o.deleteSecret(ctx, m.Secret); err != nil {
+			return err
 		}
-		if len(own) > 0 && err == nil {
-			_, _, err = o.waitForStatus(ctx, client.Request{}, []string{m.Target})
-		}
-		return cmp.Or(o.deleteSecret(ctx, m.Secret), err)
+		return revokeErr
 	})
-	if errors.Is(err, client.ErrPodNotFound) || errors.Is(err, client.ErrPodTerminating) || errors.Is(err, client.ErrNoGrant) {
+	podIsGone := errors.Is(err, client.ErrPodNotFound) || errors.Is(err, client.ErrPodTerminating)
+	if podIsGone || errors.Is(err, client.ErrNoGrant) {
 		return nil
 	}
 	return err
 }
 
-// deleteSecret deletes a bridge's Secret. Users may not, so the controller deletes theirs.
-func (o *operation) deleteSecret(ctx context.Context, name string) error {
-	if err := o.core.Secrets(o.ref.Namespace).Delete(ctx, name, metav1.DeleteOptions{}); !apierrors.IsNotFound(err) && !apierrors.IsForbidden(err) {
+// revokeShare deletes the binding of the share m, if it still exists, and waits until m is unmounted.
+func (o *operation) revokeShare(ctx context.Context, m grant.Mount) error {
+	all, err := o.podBindings(ctx, o.ref)
+	if err != nil {
 		return err
 	}
-	return nil
+	own := slices.DeleteFunc(all, func(other v1alpha1.MountBinding) bool { return other.Spec.Mounts[0].Grant().Secret != m.Secret })
+	if len(own) == 0 {
+		return nil
+	}
+	if err := o.remove(ctx, own); err != nil {
+		return err
+	}
+	_, _, err = o.waitForStatus(ctx, client.Request{}, []string{m.Target})
+	return err
+}
+
+// deleteSecret deletes a bridge's Secret. Users have no right to do so, and the controller deletes it for them.
+func (o *operation) deleteSecret(ctx context.Context, name string) error {
+	err := o.core.Secrets(o.ref.Namespace).Delete(ctx, name, metav1.DeleteOptions{})
+	if err == nil || apierrors.IsNotFound(err) || apierrors.IsForbidden(err) {
+		return nil
+	}
+	return fmt.Errorf("delete the Secret %s: %w", name, err)
 }

@@ -129,7 +129,7 @@ func (o *operation) snapshotAccess(ctx context.Context, target, policyName strin
 		return access, err
 	}
 	if info, _ := m.Kind.Info(); !info.Snapshots {
-		return access, cmdline.WithHint(fmt.Errorf("%s is a %s, which has no snapshots, because nothing identifies its content", target, m.Kind),
+		return access, cmdline.WithHint(fmt.Errorf("%s is a %s, which has no snapshots, because nothing identifies its content", target, m.Kind.Name()),
 			"snapshots need the kind git, image or empty")
 	}
 	if service := o.serviceAccess(ctx, target); service != nil {

@@ -68,7 +68,7 @@ each Pod on it.`,
 
 func (s *statusOptions) run(cmd *cobra.Command, args []string) error {
 	switch {
-	case s.wantNone && (s.nodes || len(args) > 0):
+	case s.wantNone && s.nodes, s.wantNone && len(args) > 0:
 		return cmdline.Usage(fmt.Errorf("--expect-none cannot be combined with POD or --nodes"), "")
 	case s.nodes && len(args) > 0:
 		return cmdline.Usage(fmt.Errorf("--nodes cannot be combined with POD"), "")
@@ -81,7 +81,9 @@ func (s *statusOptions) run(cmd *cobra.Command, args []string) error {
 	case s.watchChanges:
 		return s.watch(cmd, args)
 	}
-	ctx, out, errOut := cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr()
+	ctx := cmd.Context()
+	out := cmd.OutOrStdout()
+	errOut := cmd.ErrOrStderr()
 	if s.nodes {
 		c, err := s.connect()
 		if err != nil {
@@ -173,18 +175,29 @@ func (s *statusOptions) showPod(ctx context.Context, out, errOut io.Writer, arg 
 	if s.format.structured() {
 		return writeDocument(out, s.format, sums[0])
 	}
-	err = writePods(out, sums, s.format == formatWide, false)
-	if err == nil && len(sums[0].Targets) > 0 {
-		fmt.Fprintln(out)
-		err = writeTargets(out, sums[0].Targets, s.format == formatWide, true)
-	}
-	if err != nil || len(sums[0].Copies) == 0 {
+	return s.writePodTables(out, sums[0], starting)
+}
+
+// writePodTables writes the tables of one Pod: the Pod itself, its targets, and its unmounted copies. waiting has
+// the results of waitingTargets.
+func (s *statusOptions) writePodTables(out io.Writer, pod podSummary, waiting map[string]string) error {
+	wide := s.format == formatWide
+	if err := writePods(out, []podSummary{pod}, wide, false); err != nil {
 		return err
 	}
+	if len(pod.Targets) > 0 {
+		fmt.Fprintln(out)
+		if err := writeTargets(out, pod.Targets, wide, true); err != nil {
+			return err
+		}
+	}
+	if len(pod.Copies) == 0 {
+		return nil
+	}
 	var rows [][]string
-	for _, kept := range sums[0].Copies {
+	for _, kept := range pod.Copies {
 		if kept.Workspace != "" {
-			kept.Base = starting[kept.Target]
+			kept.Base = waiting[kept.Target]
 		}
 		rows = append(rows, []string{kept.ID, kept.Target, kept.Base, grant.FormatSize(kept.Size)})
 	}
@@ -213,7 +226,7 @@ func writePods(w io.Writer, pods []podSummary, wide, namespaces bool) error {
 			yesNo(p.Published), optional(p.Leaked), p.Status, duration.HumanDuration(time.Since(p.Created)), p.UID, p.Hash, p.Node, p.Phase,
 		})
 	}
-	return writeColumns(w, head, rows, map[string]bool{"NAMESPACE": !namespaces, "UID HASH NODE PHASE": !wide})
+	return writeColumns(w, head, rows, shownIf(namespaces, "NAMESPACE"), shownIf(wide, "UID", "HASH", "NODE", "PHASE"))
 }
 
 // writeTargets writes one row per target. detailed adds the columns that only the status command
@@ -223,16 +236,22 @@ func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) err
 	var rows [][]string
 	var copies, workspaces, holders bool
 	for _, t := range targets {
-		copies, workspaces, holders = copies || t.Size != "", workspaces || t.Workspace != "", holders || t.Holder != ""
+		copies = copies || t.Size != ""
+		workspaces = workspaces || t.Workspace != ""
+		holders = holders || t.Holder != ""
 		rows = append(rows, []string{
-			t.Target, kindCell(t.Kind), t.Source, t.Mode, t.Size, refName(t.Snapshot), refName(t.Workspace), optional(t.AllowExec), t.Revision,
+			t.Target, t.Kind, t.Source, t.Mode, t.Size, refName(t.Snapshot), refName(t.Workspace), optional(t.AllowExec), t.Revision,
 			t.Secret, t.Owner, t.MountBinding, t.Holder, t.State, t.Flags, shortCode(t.Code), t.Reason,
 		})
 	}
-	return writeColumns(w, head, rows, map[string]bool{
-		"SIZE SNAPSHOT": !copies, "WORKSPACE": !workspaces, "HOLDER": !holders,
-		"EXEC REVISION SECRET OWNER": !wide, "BINDING": !wide || !detailed, "FLAGS": !detailed,
-	})
+	return writeColumns(w, head, rows,
+		shownIf(copies, "SIZE", "SNAPSHOT"),
+		shownIf(workspaces, "WORKSPACE"),
+		shownIf(holders, "HOLDER"),
+		shownIf(wide, "EXEC", "REVISION", "SECRET", "OWNER"),
+		shownIf(wide && detailed, "BINDING"),
+		shownIf(detailed, "FLAGS"),
+	)
 }
 
 // optional formats *value, or returns "" if value is nil.
@@ -243,12 +262,13 @@ func optional[T any](value *T) string {
 	return fmt.Sprint(*value)
 }
 
-func yesNo(b *bool) string { return map[string]string{"true": "yes", "false": "no"}[optional(b)] }
-
-// kindCell quotes the empty kind, to distinguish it from a missing one.
-func kindCell(kind *string) string {
-	if kind != nil && *kind == "" {
-		return `""`
+// yesNo formats *value, or returns "" if value is nil.
+func yesNo(value *bool) string {
+	switch {
+	case value == nil:
+		return ""
+	case *value:
+		return "yes"
 	}
-	return optional(kind)
+	return "no"
 }

@@ -85,5 +85,10 @@ func needsAgent(p *corev1.Pod, names grant.Names) bool {
 		return len(set.Mounts) > 0
 	}
 	status, err := grant.DecodeStatus(text)
-	return err != nil || len(status.Mounted)+len(status.Copies) > 0 || len(set.Mounts) > 0 && set.Hash != status.Hash
+	if err != nil {
+		return true // it may have anything
+	}
+	hasMountsOrCopies := len(status.Mounted) > 0 || len(status.Copies) > 0
+	hasPendingGrant := len(set.Mounts) > 0 && set.Hash != status.Hash
+	return hasMountsOrCopies || hasPendingGrant
 }

@@ -34,7 +34,8 @@ func (s *statusOptions) watch(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	ctx, selector := cmd.Context(), fields.Everything()
+	ctx := cmd.Context()
+	selector := fields.Everything()
 	if len(args) > 0 {
 		name, err := podName(args[0])
 		if err != nil {
@@ -97,25 +98,29 @@ type watchPrinter struct {
 // keeps it until the agent confirms the unmount.
 func (w *watchPrinter) podChanged(p *corev1.Pod) {
 	pod := p.Namespace + "/" + p.Name
-	sum, before, current := summarize(p, w.names), w.shown[pod], map[string]targetSummary{}
+	sum := summarize(p, w.names)
+	before := w.shown[pod]
+	current := map[string]targetSummary{}
 	for _, t := range sum.Targets {
 		old, known := before[t.Target]
-		same := old.Source == t.Source && old.Mode == t.Mode
-		if known && same && t.State == targetPending {
+		isSameMount := known && old.Source == t.Source && old.Mode == t.Mode
+		if isSameMount && t.State == targetPending {
 			t = old
 		}
 		current[t.Target] = t
-		if !known || !same || old.State != t.State || old.Reason != t.Reason {
+		isSameState := old.State == t.State && old.Reason == t.Reason
+		if !isSameMount || !isSameState {
 			w.printLine(p, t)
 		}
 	}
-	done := sum.Status == statusCurrent || sum.Hash == "" && sum.Status == statusNone
+	hasNoAnnotations := sum.Hash == "" && sum.Status == statusNone
+	unmountsConfirmed := sum.Status == statusCurrent || hasNoAnnotations
 	for _, name := range slices.Sorted(maps.Keys(before)) {
 		t := before[name]
 		if _, exists := current[name]; exists {
 			continue
 		}
-		if !done {
+		if !unmountsConfirmed {
 			current[name] = t
 			continue
 		}

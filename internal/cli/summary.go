@@ -80,27 +80,27 @@ type podSummary struct {
 // targetSummary is the state of one target. Kind through MountBinding come from the grant, and are empty
 // if the grant has no valid entry for the target.
 type targetSummary struct {
-	Target       string  `json:"target"`
-	Kind         *string `json:"kind,omitempty"`
-	Source       string  `json:"source,omitempty"`
-	Mode         string  `json:"mode,omitempty"`
-	AllowExec    *bool   `json:"allow_exec,omitempty"`
-	Revision     string  `json:"revision,omitempty"`
-	Branch       string  `json:"branch,omitempty"`
-	Depth        int     `json:"depth,omitempty"`
-	Secret       string  `json:"secret,omitempty"`
-	Owner        string  `json:"owner,omitempty"`
-	Size         string  `json:"size,omitempty"`
-	Snapshot     string  `json:"snapshot,omitempty"`
-	Workspace    string  `json:"workspace,omitempty"`
-	FileMode     string  `json:"file_mode,omitempty"`
-	MountBinding string  `json:"binding,omitempty"`
-	State        string  `json:"state"`
-	Flags        string  `json:"flags,omitempty"`  // mount flags, from the agent
-	Holder       string  `json:"holder,omitempty"` // of a volume or an image, from the agent
-	Digest       string  `json:"digest,omitempty"` // of an image, from the agent
-	Code         string  `json:"code,omitempty"`
-	Reason       string  `json:"reason,omitempty"`
+	Target       string `json:"target"`
+	Kind         string `json:"kind,omitempty"` // its name in the API
+	Source       string `json:"source,omitempty"`
+	Mode         string `json:"mode,omitempty"`
+	AllowExec    *bool  `json:"allow_exec,omitempty"`
+	Revision     string `json:"revision,omitempty"`
+	Branch       string `json:"branch,omitempty"`
+	Depth        int    `json:"depth,omitempty"`
+	Secret       string `json:"secret,omitempty"`
+	Owner        string `json:"owner,omitempty"`
+	Size         string `json:"size,omitempty"`
+	Snapshot     string `json:"snapshot,omitempty"`
+	Workspace    string `json:"workspace,omitempty"`
+	FileMode     string `json:"file_mode,omitempty"`
+	MountBinding string `json:"binding,omitempty"`
+	State        string `json:"state"`
+	Flags        string `json:"flags,omitempty"`  // mount flags, from the agent
+	Holder       string `json:"holder,omitempty"` // of a volume or an image, from the agent
+	Digest       string `json:"digest,omitempty"` // of an image, from the agent
+	Code         string `json:"code,omitempty"`
+	Reason       string `json:"reason,omitempty"`
 }
 
 // summarize combines a Pod's grant and status. It ignores a stale status.
@@ -113,7 +113,9 @@ func summarize(p *corev1.Pod, names grant.Names) podSummary {
 	text, hasGrant := p.Annotations[names.Mounts]
 	if hasGrant {
 		set = grant.Decode(text)
-		s.State, s.Hash, s.Desired = statePending, set.Hash, len(set.Mounts)+len(set.Refused)
+		s.State = statePending
+		s.Hash = set.Hash
+		s.Desired = len(set.Mounts) + len(set.Refused)
 	}
 	var status *grant.Status
 	if ready, ok := p.Annotations[names.Ready]; ok {
@@ -205,7 +207,7 @@ func targetSummaries(set grant.Set, status *grant.Status) []targetSummary {
 
 func summarizeEntry(m grant.Mount) targetSummary {
 	t := targetSummary{
-		Target: m.Target, Kind: new(string(m.Kind)), Source: m.Source, Mode: string(m.EffectiveMode()), AllowExec: &m.AllowExec,
+		Target: m.Target, Kind: m.Kind.Name(), Source: m.Source, Mode: string(m.EffectiveMode()), AllowExec: &m.AllowExec,
 		Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Snapshot: m.Snapshot, Workspace: m.Workspace, Branch: m.Branch, Depth: m.Depth,
 		MountBinding: v1alpha1.OriginName(m.UID),
 	}
@@ -224,13 +226,19 @@ func withBindings(rows []targetSummary, bindings []v1alpha1.MountBinding) []targ
 		if slices.ContainsFunc(rows, func(t targetSummary) bool { return t.MountBinding == o.Name }) {
 			continue
 		}
-		t, ready := summarizeEntry(o.Spec.Mounts[0].Grant()), o.ReadyCondition()
-		if fork := o.Spec.Mounts[0].Snapshot; fork != nil {
-			t.Kind, t.Snapshot = nil, fork.Name
-		} else if w := o.Spec.Mounts[0].Workspace; w != nil {
-			t.Kind, t.Workspace = nil, w.Name
+		m := o.Spec.Mounts[0]
+		t := summarizeEntry(m.Grant())
+		switch { // the binding of a fork or a workspace does not show the kind of its base
+		case m.Snapshot != nil:
+			t.Kind, t.Snapshot = "", m.Snapshot.Name
+		case m.Workspace != nil:
+			t.Kind, t.Workspace = "", m.Workspace.Name
 		}
-		t.MountBinding, t.State, t.Code, t.Reason = o.Name, targetPending, ready.Reason, ready.Message
+		ready := o.ReadyCondition()
+		t.MountBinding = o.Name
+		t.State = targetPending
+		t.Code = ready.Reason
+		t.Reason = ready.Message
 		if v1alpha1.Explain(ready.Reason).State == v1alpha1.MountFailed {
 			t.State = targetFailed
 		}
@@ -251,7 +259,7 @@ func applyStatus(t targetSummary, status *grant.Status) targetSummary {
 		t.Code = string(code)
 	}
 	mounted := slices.Contains(status.Mounted, t.Target)
-	_, whole := status.Failed[grant.WholeSet]
+	_, wholeSetFailed := status.Failed[grant.WholeSet]
 	switch {
 	case failed && code == grant.CodeHeld && mounted:
 		t.State = targetMounted // granted again; the previous mount is the held one
@@ -265,7 +273,7 @@ func applyStatus(t targetSummary, status *grant.Status) targetSummary {
 		t.State = targetFailed
 	case mounted:
 		t.State = targetMounted
-	case whole:
+	case wholeSetFailed:
 		t.State = targetFailed
 	default:
 		t.State = targetUnknown
@@ -318,11 +326,14 @@ func (s *session) ownPods(ctx context.Context, forbidden error) (*corev1.PodList
 	}
 	var own corev1.PodList
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
-		if p, err := s.core.Pods(s.namespace).Get(ctx, name, metav1.GetOptions{}); err == nil {
-			own.Items = append(own.Items, *p)
-		} else if !apierrors.IsNotFound(err) {
+		p, err := s.core.Pods(s.namespace).Get(ctx, name, metav1.GetOptions{})
+		if apierrors.IsNotFound(err) {
+			continue
+		}
+		if err != nil {
 			return nil, err
 		}
+		own.Items = append(own.Items, *p)
 	}
 	return &own, nil
 }

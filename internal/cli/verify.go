@@ -73,7 +73,8 @@ func (v *verifyOptions) run(cmd *cobra.Command) error {
 		}
 		v.format = formatJSON
 	}
-	if !v.probe.enabled && (len(v.probe.nodes) > 0 || v.probe.image != "") {
+	hasProbeFlags := len(v.probe.nodes) > 0 || v.probe.image != ""
+	if hasProbeFlags && !v.probe.enabled {
 		return cmdline.Usage(errors.New("--node and --probe-image require --probe"), "")
 	}
 	if cmd.Flags().Changed("annotation-prefix") {

@@ -54,7 +54,8 @@ func (f *verifyReport) write(out, errOut io.Writer, form outputFormat) error {
 			return err
 		}
 	}
-	ok, warn, fail, skip := f.Summary[verify.OK], f.Summary[verify.Warn], f.Summary[verify.Fail], f.Summary[verify.Skip]
+	ok, warn := f.Summary[verify.OK], f.Summary[verify.Warn]
+	fail, skip := f.Summary[verify.Fail], f.Summary[verify.Skip]
 	fmt.Fprintf(out, "\n%s: %d ok, %d warn, %d fail, %d skip\n", cmdline.Plural(ok+warn+fail+skip, "check", "checks"), ok, warn, fail, skip)
 	if verdict := f.verdict(); verdict != "" {
 		fmt.Fprintln(out, cmdline.Sanitize(verdict))
@@ -69,7 +70,9 @@ func (f *verifyReport) write(out, errOut io.Writer, form outputFormat) error {
 
 // verdict returns the closing sentence, or "" if the run was interrupted.
 func (f *verifyReport) verdict() string {
-	nodes, failedNodes, reason := map[string]bool{}, map[string]bool{}, ""
+	nodes := map[string]bool{}
+	failedNodes := map[string]bool{}
+	reason := "" // the first failure
 	var risks []string
 	for _, r := range slices.Concat(f.Results, f.Probe) {
 		nodes[r.Node] = true

@@ -295,7 +295,7 @@ func (o *operation) diagnose(p *corev1.Pod) (diagnosis, hint string) {
 }
 
 func isDownloaded(t targetSummary) bool {
-	return t.Kind != nil && (*t.Kind == string(grant.KindGit) || *t.Kind == string(grant.KindImage))
+	return t.Kind == grant.KindGit.Name() || t.Kind == grant.KindImage.Name()
 }
 
 // checkNamespaceServed returns an error if no agent serves a namespace, so that no status

@@ -21,7 +21,7 @@ func (r *report) copies(c copiesResult) {
 	r.printf(`
 ## Writable copies
 
-In milliseconds: median (maximum). The agent's root and the claim are on one local disk. This section can be
+In milliseconds: median (maximum). The agent's root and the shared volume are on one local disk. This section can be
 measured alone (%[1]smake bench BENCH=Copies%[1]s), and took %[2]s on %[3]s.
 `, "`", c.took.Round(time.Second), machine())
 	r.copyTargets(c)
@@ -72,7 +72,7 @@ func (r *report) snapshots(all []snapshotResult) {
 	r.printf(`
 Snapshots:
 
-- *tar*: %[1]star -cf%[1]s of the same files to the claim, which leaves the archive in memory.
+- *tar*: %[1]star -cf%[1]s of the same files to the shared volume, which leaves the archive in memory.
 - *and sync*: adds writing it to the disk.
 - *snapshot*: from the request until a watcher has the result. The file is then consistent, hashed and on the disk.
 - *longest write*: of a process that writes every millisecond, during a snapshot of changes that were just written.

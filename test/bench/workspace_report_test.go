@@ -12,7 +12,7 @@ func workspacePart(w workspaceResult) results.Part {
 	r.printf(`
 ## Workspaces
 
-In milliseconds: median (maximum). Two agents have their roots and the claim on one local disk. This section and the
+In milliseconds: median (maximum). Two agents have their roots and the shared volume on one local disk. This section and the
 next can be measured alone (%[1]smake bench BENCH=Workspace%[1]s). It took %[2]s on %[3]s.
 `, "`", w.took.Round(time.Second), machine())
 	r.workspaceTargets(w)
@@ -47,7 +47,7 @@ func (r *report) workspaceTargets(w workspaceResult) {
 	}
 	r.row(fmt.Sprintf("a save of one changed line among %d files stores under 1 MB", w.files), yes(w.lineSave.stored < 1e6), fmt.Sprintf("%d kB", w.lineSave.stored/1000))
 	r.row("an idle workspace writes nothing", yes(w.idleClaim+w.idleNode == 0),
-		fmt.Sprintf("in %d save intervals and a request, %d bytes on the claim, and %d by the agent to any disk", idleIntervals, w.idleClaim, w.idleNode))
+		fmt.Sprintf("in %d save intervals and a request, %d bytes on the shared volume, and %d by the agent to any disk", idleIntervals, w.idleClaim, w.idleNode))
 }
 
 func (r *report) moves(all []moveResult) {

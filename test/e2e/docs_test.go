@@ -96,7 +96,7 @@ func movesAClaim(t *testing.T, n *node.Node, r reader) {
 	if got := do("kubectl get pv homes -o jsonpath='"+volume+"'", ""); got != "Retain Bound "+system {
 		t.Errorf("the volume is %q", got)
 	}
-	do("node-mounts grant sandbox -n "+runtimes+" --kind shared-folder --source old --target old --replace --wait", "")
+	do("node-mounts grant sandbox -n "+runtimes+" --kind sharedFolder --source old --target old --replace --wait", "")
 	if got := do("kubectl exec sandbox -n "+runtimes+" -- cat /mnt/datalayer/old/thesis", ""); got != "chapter one\n" {
 		t.Errorf("the Pod reads %q", got)
 	}

@@ -100,7 +100,9 @@ func (r row) admitsPrivileged() bool {
 }
 
 // isLowOnSpace is a warning about the disk of the machine that runs the test.
-func (r row) isLowOnSpace() bool { return r.Status == "warn" && r.Check == "Claims have free space" }
+func (r row) isLowOnSpace() bool {
+	return r.Status == "warn" && r.Check == "Shared volumes have free space"
+}
 
 // verify runs verify, which has to end with this status, and returns its rows.
 func (w *world) verify(t *testing.T, status int, more ...string) []row {

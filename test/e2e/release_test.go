@@ -144,7 +144,7 @@ func (u releaseUser) mountsAFolder(t *testing.T, w *world, name string) {
 	p := w.run(t, pooled(t, name, func(r *client.Runtime) { r.SkipWait, r.NodeMountsImage = false, image }))
 	must(t, os.MkdirAll(w.claim("datasets", name), 0o755))
 	must(t, os.WriteFile(w.claim("datasets", name, "file"), []byte(name), 0o644))
-	u.run(t, "./node-mounts grant "+name+" -n "+runtimes+" --kind shared-folder --source datasets/"+name+" --target data --wait")
+	u.run(t, "./node-mounts grant "+name+" -n "+runtimes+" --kind sharedFolder --source datasets/"+name+" --target data --wait")
 	if got := w.in(t, p, "cat", inPod+"/data/file"); got != name {
 		t.Errorf("the Pod reads %q, want %q", got, name)
 	}

@@ -70,7 +70,7 @@ func TestMountsSurviveAnAgentRollout(t *testing.T) {
 func (w *world) outlives(t *testing.T) row {
 	t.Helper()
 	rows := w.verify(t, 0)
-	at := slices.IndexFunc(rows, func(r row) bool { return r.Check == "Claim outlives the agent" })
+	at := slices.IndexFunc(rows, func(r row) bool { return r.Check == "Shared volume outlives the agent" })
 	if at < 0 {
 		t.Fatalf("verify has no such row: %+v", rows)
 	}

@@ -44,7 +44,7 @@ func followTeamsGuide(t *testing.T, l *laptop) {
 	follow("2. Write the policies")
 	follow("3. Say who may use them")
 	follow("4. Give each user a Pod")
-	follow("5. Mount as a user", `^researchers +use +files +home/users/ada +ro,rw`, `PolicyDenied.*"teams/blue".*\nhint: .*teams/red/\*\*.*\nrefused\nerror: .*\nhint: .*\nrefused$`)
+	follow("5. Mount as a user", `^researchers +use +home +home/users/ada +ro,rw`, `PolicyDenied.*"teams/blue".*\nhint: .*teams/red/\*\*.*\nrefused\nerror: .*\nhint: .*\nrefused$`)
 	ada := l.waitReady(t, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "ada"}})
 	l.insideOnce(t, ada, "scratch", "team")
 	if note, err := os.ReadFile(l.claim("teams/red/note")); string(note) != "hello\n" {

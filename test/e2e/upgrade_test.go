@@ -140,7 +140,7 @@ func (c *upgradeWorld) changeVersion(t *testing.T, pods []*busyPod, image string
 		err := c.rolledOut(t, image) // first, so that the last round has only this version
 		rounds++
 		for _, p := range pods {
-			c.cli(t, "grant %s --kind shared-folder --source datasets/mnist --target probe --wait --timeout=3m", p.pod.Name)
+			c.cli(t, "grant %s --kind sharedFolder --source datasets/mnist --target probe --wait --timeout=3m", p.pod.Name)
 			// Not by exec, which gVisor fails while a call on the bridge waits for the relay.
 			probe := p.on.mountPath(p.pod, "probe") + "data"
 			host(t, p.on.Node, "grep", "digits", probe)

@@ -32,7 +32,7 @@ func canI(t *testing.T, c *cluster) {
 	c.run(t, user{}, 0, "can-i --source teams/blue", "yes: the MountPolicy default")
 	c.run(t, ada(), 0, "can-i --source teams/red/a", "yes: the MountPolicy researchers")
 	c.run(t, ada(), 0, "can-i --kind empty", "yes")
-	c.run(t, ada(), 1, "can-i --kind shared-folder --source datasets/a --mode rw", "no error: PolicyDenied", "unless it is read-only")
+	c.run(t, ada(), 1, "can-i --kind sharedFolder --source datasets/a --mode rw", "no error: PolicyDenied", "unless it is read-only")
 	c.run(t, bob(), 1, "can-i --source teams/blue -o json", `"allowed": false`)
 	c.run(t, ada(), 2, "can-i --mode rw", "--source is missing")
 }
@@ -81,7 +81,7 @@ func grantAndRevoke(t *testing.T, c *cluster) {
 }
 
 func copies(t *testing.T, c *cluster) {
-	const command = "grant ada --kind shared-folder --mode cow --target copy --source "
+	const command = "grant ada --kind sharedFolder --mode cow --target copy --source "
 	c.run(t, ada(), 0, command+"datasets/a --size 1Gi")
 	c.run(t, ada(), 0, command+"datasets/a --no-exec")
 	c.run(t, ada(), 0, command+"datasets/b", "its changes are kept")

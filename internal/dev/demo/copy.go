@@ -90,7 +90,7 @@ func (n *node) forkCopy(ctx context.Context, s *Step, work grant.Mount, origin g
 		s.add("a snapshot of work", fmt.Sprintf("%s: %s", snapshot.Code, snapshot.Message), false)
 		return nil
 	}
-	s.add("a snapshot of work", fmt.Sprintf("%d bytes on the claim, writes paused for %d ms", snapshot.Total, snapshot.PausedMillis), true)
+	s.add("a snapshot of work", fmt.Sprintf("%d bytes on the shared volume, writes paused for %d ms", snapshot.Total, snapshot.PausedMillis), true)
 	changes, err := n.diffSnapshot(ctx, snapshot.Digest)
 	s.add("its diff", changes, err == nil && changes == "A plan.txt")
 

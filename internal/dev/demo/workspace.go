@@ -41,7 +41,7 @@ func (n *node) stepWorkspace(ctx context.Context, s *Step) error {
 	for !head.Released && sleep(ctx, 5*time.Millisecond) == nil {
 		head, err = store.Head()
 	}
-	s.add("the Pod is deleted, and has saved", fmt.Sprintf("%d bytes on the claim", head.LastSave().Size), err == nil && head.Released && len(head.Chain) > 0)
+	s.add("the Pod is deleted, and has saved", fmt.Sprintf("%d bytes on the shared volume", head.LastSave().Size), err == nil && head.Released && len(head.Chain) > 0)
 	return n.withWorkspace(ctx, s, "tuesday", "92d8f0a4-3c67-4b15-a0e9-5f7c1d4b8e63", func(box *sandbox) {
 		got, err := box.ReadFile(notes)
 		s.add("it reads work/notes.txt", string(got), err == nil && string(got) == text)

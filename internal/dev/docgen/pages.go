@@ -45,8 +45,9 @@ func kindsPage(kinds []grant.KindInfo) string {
 	var b strings.Builder
 	b.WriteString("# Kinds\n\n")
 	fmt.Fprintf(&b, generated, "grant/kind.go")
-	b.WriteString("A grant's `kind` determines what is mounted, the format of its `source`, and how the agent mounts it.\n\n")
-	table(&b, "Kind", "In a MountBinding", "Description", "Source", "Delivery", "Missing directory", "Mode", "Enabled by chart value")
+	b.WriteString("A mount's kind determines what is mounted, the format of its source, and how the agent mounts it. MountBindings, the\n" +
+		"CLI and the chart use the name in the first column. The Pod's annotations, the metrics and the audit log use the second.\n\n")
+	table(&b, "Kind", "In a grant", "Description", "Source", "Delivery", "Missing directory", "Mode", "Enabled by chart value")
 	for _, k := range kinds {
 		missing, mode, value := "—", "as granted", code(k.ChartValue)
 		switch {
@@ -63,7 +64,7 @@ func kindsPage(kinds []grant.KindInfo) string {
 		case k.Kind == grant.KindEmpty:
 			mode = "always `cow`"
 		}
-		row(&b, code(quoteEmpty(string(k.Kind))), code(v1alpha1.MemberName(k.Kind)), k.Summary, k.SourceForm, code(string(k.Delivery)), missing, mode, value)
+		row(&b, code(k.Name), code(quoteEmpty(string(k.Kind))), k.Summary, k.SourceForm, code(string(k.Delivery)), missing, mode, value)
 	}
 	b.WriteString("\nIn paths and `nfs` exports, repeated slashes are collapsed and a trailing slash is dropped: `h:/a//b/` is\n" +
 		"`h:/a/b`. An export that starts with two slashes is refused.\n")

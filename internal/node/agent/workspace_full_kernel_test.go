@@ -89,7 +89,7 @@ func TestAFullWorkspaceIsSavedAndRestoredAndNeverExceedsItsSize(t *testing.T) {
 				mustResumeElsewhere(p, next, m)
 				p, next = next, p
 				if stored := allocatedIn(t, snapshotDir(n, workspaceRef)); stored > 3*m.Size {
-					t.Fatalf("generation %d takes %d bytes on the claim", generation, stored)
+					t.Fatalf("generation %d takes %d bytes on the shared volume", generation, stored)
 				}
 				used := headOf(n).Used
 				if generation == 0 {
