@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -199,7 +200,8 @@ func (s *registry) checkWritable() error {
 	return err
 }
 
-// persist replaces the state file. A power failure leaves the old file or the new one.
+// persist replaces the state file. A power failure leaves the old file or the new one, and the new one once
+// persist has succeeded: a revocation that was acknowledged must not be undone.
 func (s *registry) persist(content state) error {
 	if s.path == "" {
 		return nil
@@ -215,7 +217,20 @@ func (s *registry) persist(content state) error {
 	if err := os.Rename(temp, s.path); err != nil {
 		return fmt.Errorf("replace the state file: %w", err)
 	}
+	if err := syncDir(filepath.Dir(s.path)); err != nil {
+		return fmt.Errorf("sync the directory of the state file: %w", err)
+	}
 	return nil
+}
+
+// syncDir makes a rename in the directory durable (fsync(2)).
+func syncDir(path string) error {
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return dir.Sync()
 }
 
 func writeSynced(path string, text []byte) error {
