@@ -326,7 +326,7 @@ func (w *world) leftNothing(t *testing.T, p *corev1.Pod) {
 		for _, pattern := range []string{
 			path.Join(w.KubeletDir(), "pods", string(p.UID)),
 			path.Join(agentRoot, "*", string(p.UID)+"*"),
-			path.Join(viewsDir, string(p.UID)+"*"),
+			path.Join(copiesDir, string(p.UID)+"*"),
 		} {
 			found, err := filepath.Glob(w.Path(pattern))
 			if err != nil {

@@ -46,7 +46,7 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 			shadow := home(fmt.Sprint("shadow-", rand.Uint32()))
 			shadowDir := inPod + "/" + shadow.Target
 			w.mustGrant(t, p, w.app(), shadow)
-			base := filepath.Join(w.viewDir(t, p), "base")
+			base := filepath.Join(w.copyDir(t, p), "base")
 			before := snapshot(t, base)
 			w.in(t, p, "cp", "-a", appDir+"/.", shadowDir)
 			for range scaled(2, 5) {

@@ -24,7 +24,7 @@ import (
 // From linux/fs.h.
 const fiFreeze, fiThaw = 0xc0045877, 0xc0045878
 
-// pausedSnapshot is a snapshot whose watchdog (package fsfreeze) is about to freeze the view. It waits for
+// pausedSnapshot is a snapshot whose watchdog (package fsfreeze) is about to freeze the copy. It waits for
 // the lock on the upper directory, which the test holds.
 type pausedSnapshot struct {
 	*v1alpha1.MountSnapshot
@@ -35,7 +35,7 @@ type pausedSnapshot struct {
 func (w *cowWorld) pauseSnapshot(t *testing.T, p *corev1.Pod, target string) (s pausedSnapshot) {
 	t.Helper()
 	var err error
-	s.upper, err = os.Open(filepath.Join(w.viewDir(t, p), "disk/upper"))
+	s.upper, err = os.Open(filepath.Join(w.copyDir(t, p), "disk/upper"))
 	must(t, err)
 	t.Cleanup(func() {
 		_ = unix.IoctlSetInt(int(s.upper.Fd()), fiThaw, 0) // a node with a frozen writer cannot be stopped
@@ -78,7 +78,7 @@ func (s pausedSnapshot) resumeUntilFrozen(t *testing.T) {
 		return nil
 	}))
 	if err := unix.IoctlSetInt(int(s.upper.Fd()), fiFreeze, 0); !errors.Is(err, unix.EBUSY) {
-		t.Fatalf("the view is not frozen: FIFREEZE returns %v", err)
+		t.Fatalf("the copy is not frozen: FIFREEZE returns %v", err)
 	}
 }
 
@@ -110,7 +110,7 @@ func (w *cowWorld) wantComplete(t *testing.T, p *corev1.Pod, s pausedSnapshot) {
 }
 
 // agentKilledWhileFrozen kills every process in the cgroup of the agent's container, so only a watchdog
-// that has left it can thaw the view.
+// that has left it can thaw the copy.
 func agentKilledWhileFrozen(t *testing.T, w *cowWorld, pods tenants) {
 	for _, p := range pods[:scaled(1, 2)] { // kubelet delays the second restart
 		w.mustGrant(t, p, scratch("scratch"))
@@ -119,13 +119,13 @@ func agentKilledWhileFrozen(t *testing.T, w *cowWorld, pods tenants) {
 		s := w.pauseSnapshot(t, p, "scratch")
 		ctx := within(t, 5*time.Minute)
 		agent := w.agentPod(ctx, t)
-		must(t, w.KillComponent(ctx, node.Kubelet)) // it would restart the agent, which thaws views too
+		must(t, w.KillComponent(ctx, node.Kubelet)) // it would restart the agent, which thaws copies too
 		func() {
 			defer func() { must(t, w.StartComponent(ctx, node.Kubelet)) }()
 			w.signalContainer(t, agent, "--signal=STOP")
 			s.resumeUntilFrozen(t)
 			w.signalContainer(t, agent, "--signal=KILL", "--all")
-			awaitAppends(t, filepath.Join(w.viewDir(t, p), "disk/upper/log"))
+			awaitAppends(t, filepath.Join(w.copyDir(t, p), "disk/upper/log"))
 		}()
 
 		_, err := w.WaitPod(ctx, agent.Namespace, agent.Name, node.Restarted(agent))
@@ -192,9 +192,9 @@ func changesSurviveAReboot(t *testing.T, w *cowWorld, pods tenants) {
 	changesSurvive(t, w, pods, func() { w.reboot(t, pods) })
 }
 
-// moreViewsThanLoopDevices needs loop devices that the kernel creates on demand. The /dev of the agent's
+// moreCopiesThanLoopDevices needs loop devices that the kernel creates on demand. The /dev of the agent's
 // container has only those that existed when it started, usually eight.
-func moreViewsThanLoopDevices(t *testing.T, w *cowWorld, _ tenants) {
+func moreCopiesThanLoopDevices(t *testing.T, w *cowWorld, _ tenants) {
 	agent := w.agentPod(within(t, time.Minute), t)
 	inAgent, onHost := strings.Fields(w.in(t, agent, "ls", "/dev")), listNames(t, "/sys/block")
 	var used []string
@@ -211,7 +211,7 @@ func moreViewsThanLoopDevices(t *testing.T, w *cowWorld, _ tenants) {
 		w.mustGrant(t, p, mounts...)
 		devices := loopDevices(p)
 		if pods, used = append(pods, p), append(used, devices...); len(devices) != len(mounts) {
-			t.Fatalf("%d views have the loop devices %q", len(mounts), devices)
+			t.Fatalf("%d copies have the loop devices %q", len(mounts), devices)
 		}
 		w.wantOutput(t, p, "cd "+inPod+"; for dir in *; do echo $dir >$dir/name; done; cat */name | uniq | wc -l", fmt.Sprintln(len(mounts)))
 	}

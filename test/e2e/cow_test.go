@@ -25,9 +25,9 @@ import (
 )
 
 const (
-	viewsDir = agentRoot + "/cow/views"
-	appDir   = inPod + "/app"
-	viewSize = 64 << 20
+	copiesDir = agentRoot + "/cow/copies"
+	appDir    = inPod + "/app"
+	copySize  = 64 << 20
 	// The tenants' IDs are not the default ones.
 	tenantUID, tenantGID = 4321, 765
 	// noDentryCache is the setting of docs/tasks/gvisor.md.
@@ -79,7 +79,7 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	run("fscheck passes", fscheckPasses)
 	run("a copy and its forks equal a shadow copy", copiesEqualTheirShadows)
 	run("writers continue when the agent is killed during a freeze", agentKilledWhileFrozen)
-	run("the agent creates the nodes of new loop devices", moreViewsThanLoopDevices)
+	run("the agent creates the nodes of new loop devices", moreCopiesThanLoopDevices)
 	if soak.Enabled() {
 		t.Run("reserved space survives a full disk", func(t *testing.T) { reservedSpaceSurvivesAFullDisk(t, w) })
 		run("a node that is full of copies evicts nothing", aNodeFullOfCopiesEvictsNothing)
@@ -212,7 +212,7 @@ func (w *cowWorld) removeAll(t *testing.T, pods ...*corev1.Pod) {
 // app is a copy of the repository.
 func (w *cowWorld) app() grant.Mount {
 	return grant.Mount{
-		Kind: grant.KindGit, Source: w.server.URL(w.repo.Name), Revision: w.commit, Target: "app", Mode: grant.CopyOnWrite, Size: viewSize, AllowExec: true,
+		Kind: grant.KindGit, Source: w.server.URL(w.repo.Name), Revision: w.commit, Target: "app", Mode: grant.CopyOnWrite, Size: copySize, AllowExec: true,
 	}
 }
 
@@ -231,17 +231,17 @@ func (w *cowWorld) requestSnapshot(t *testing.T, p *corev1.Pod, target string) *
 // fork waits until the snapshot is stored, and returns a mount that starts from it.
 func (w *cowWorld) fork(t *testing.T, s *v1alpha1.MountSnapshot, target string) grant.Mount {
 	t.Helper()
-	m, err := w.snapshots.Fork(within(t, 3*time.Minute), s.Namespace, s.Name, grant.Mount{Target: target, Size: viewSize}, nil)
+	m, err := w.snapshots.Fork(within(t, 3*time.Minute), s.Namespace, s.Name, grant.Mount{Target: target, Size: copySize}, nil)
 	must(t, err)
 	return m
 }
 
-// viewDir returns the node's directory of a Pod's only view.
-func (w *cowWorld) viewDir(t *testing.T, p *corev1.Pod) string {
+// copyDir returns the node's directory of a Pod's only copy.
+func (w *cowWorld) copyDir(t *testing.T, p *corev1.Pod) string {
 	t.Helper()
-	found, err := filepath.Glob(w.Path(viewsDir, string(p.UID)+".*"))
+	found, err := filepath.Glob(w.Path(copiesDir, string(p.UID)+".*"))
 	if err != nil || len(found) != 1 {
-		t.Fatalf("%s has the views %q, %v", p.Name, found, err)
+		t.Fatalf("%s has the copies %q, %v", p.Name, found, err)
 	}
 	return found[0]
 }
@@ -254,7 +254,7 @@ func (w *cowWorld) wantOutput(t *testing.T, p *corev1.Pod, script, want string) 
 	}
 }
 
-// loopDevices returns the names of the loop devices that are attached to a Pod's views.
+// loopDevices returns the names of the loop devices that are attached to a Pod's copies.
 func loopDevices(p *corev1.Pod) (names []string) {
 	files, _ := filepath.Glob("/sys/block/loop*/loop/backing_file") // the pattern is valid
 	for _, file := range files {

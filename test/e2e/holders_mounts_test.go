@@ -207,7 +207,7 @@ func allowedDriverAttaches(t *testing.T, w *holderWorld) {
 	w.noHolderLeft(t)
 }
 
-// movedTagKeepsTheChanges reboots, because only then is a view mounted again from a new holder's image.
+// movedTagKeepsTheChanges reboots, because only then is a copy mounted again from a new holder's image.
 func movedTagKeepsTheChanges(t *testing.T, w *holderWorld) {
 	old := pushTools(t, "moving", "1.0")
 	pods := w.runTenants(t, "moving", withPullSecret)

@@ -118,7 +118,7 @@ func claimMount(name string) grant.Mount { return volumeMount(name, name, grant.
 func imageMount(reference, target string, mode grant.Mode) grant.Mount {
 	m := grant.Mount{Kind: grant.KindImage, Source: reference, Target: target, Mode: mode, AllowExec: true}
 	if mode == grant.CopyOnWrite {
-		m.Size = viewSize
+		m.Size = copySize
 	}
 	return m
 }

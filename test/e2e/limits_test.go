@@ -37,7 +37,7 @@ import (
 //   - a node's mounts, memory for Secrets and daemons, which take many Pods: TestLimitsRefuseTheNewSetAndNeverTheRevocation,
 //     TestSecretsCannotExhaustTheAgentsMemory and TestRunningAndExitedChildrenAreLimited
 //   - threads on NFS servers and for snapshots: TestOnePodCannotBlockThreadsOnEverNewServers and
-//     TestCanceledCallsOnASlowClaimFailNoOtherPod
+//     TestCanceledCallsOnASlowVolumeFailNoOtherPod
 //   - the memory of git and of a snapshot: TestGitsResourceLimitsAreEnforced and TestChangesThatDoNotFitInMemoryAreRefused
 //   - the disk space of a bridge: TestEachPodHasItsOwnSandboxOnlyDirectoryWithinTheNodesLimit
 //   - the agent's workers: TestBlockedReconcilesDoNotKeepOtherPodsWaiting. The rate of Events is client-go's

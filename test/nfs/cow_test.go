@@ -193,8 +193,8 @@ func copiedWhileGone(t *testing.T) {
 	mustMount(other, scratch("s"))
 	discardAll(other)
 	discardAll(p)
-	if left, err := os.ReadDir(filepath.Join(n.Overlay.Root, "views")); len(left) > 0 || err != nil {
-		t.Errorf("after the discard, the node has the views %v, %v", left, err)
+	if left, err := os.ReadDir(filepath.Join(n.Overlay.Root, "copies")); len(left) > 0 || err != nil {
+		t.Errorf("after the discard, the node has the copies %v, %v", left, err)
 	}
 	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = nil })
 	p.Reconcile()
@@ -223,18 +223,18 @@ func grown(t *testing.T) {
 	p, m := n.RunningPod("grown"), scratch("s")
 	mustMount(p, m)
 	must(t, p.Ctr.WriteFile(in+"s/file", []byte("kept"), 0o644))
-	views, err := filepath.Glob(filepath.Join(n.Overlay.Root, "views/*"))
+	copies, err := filepath.Glob(filepath.Join(n.Overlay.Root, "copies/*"))
 	must(t, err)
-	image, record := filepath.Join(views[0], "disk.img"), filepath.Join(views[0], "view.json")
+	image, record := filepath.Join(copies[0], "disk.img"), filepath.Join(copies[0], "copy.json")
 	mustGrow := func(size int64) {
 		t.Helper()
 		m.Size = size
 		mustMount(p, m)
 		reads(t, p.Ctr, "s/file", "kept")
-		var view unix.Statfs_t
+		var usage unix.Statfs_t
 		var st unix.Stat_t
-		must(t, errors.Join(unix.Statfs(filepath.Join(p.VolumePath(), "s"), &view), unix.Stat(image, &st)))
-		if free := int64(view.Bavail) * view.Bsize; free < size*3/4 || free > size || st.Size != size || st.Blocks*512 < size {
+		must(t, errors.Join(unix.Statfs(filepath.Join(p.VolumePath(), "s"), &usage), unix.Stat(image, &st)))
+		if free := int64(usage.Bavail) * usage.Bsize; free < size*3/4 || free > size || st.Size != size || st.Blocks*512 < size {
 			t.Fatalf("at the size %d, %d bytes are free, and the image has %d of %d allocated", size, free, st.Blocks*512, st.Size)
 		}
 	}
@@ -250,7 +250,7 @@ func grown(t *testing.T) {
 
 	// An agent was killed before it saved the record, and the grown filesystem has to be mounted again.
 	n.StopAgent()
-	must(t, errors.Join(os.WriteFile(record, before, 0o600), unix.Unmount(filepath.Join(views[0], "merged"), 0)))
+	must(t, errors.Join(os.WriteFile(record, before, 0o600), unix.Unmount(filepath.Join(copies[0], "merged"), 0)))
 	n.Restart()
 	m.AllowExec = true
 	mustGrow(9 << 30)

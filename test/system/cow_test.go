@@ -34,7 +34,7 @@ const (
 	fiFreeze, fiThaw = 0xc0045877, 0xc0045878
 )
 
-// cowPod is the only Pod of a node that has the mode cow. It always has the view "kept", with one file.
+// cowPod is the only Pod of a node that has the mode cow. It always has the copy "kept", with one file.
 type cowPod struct {
 	*pod
 	t    *testing.T
@@ -160,12 +160,12 @@ func (p *cowPod) mustHaveNoHalfSnapshot() {
 	}
 }
 
-// ioctl acts on the filesystem of the view "kept".
+// ioctl acts on the filesystem of the copy "kept".
 func (p *cowPod) ioctl(request uint) error {
 	p.t.Helper()
-	uppers, _ := filepath.Glob(filepath.Join(p.n.Root, "cow/views/*/disk/upper", tracedDir))
+	uppers, _ := filepath.Glob(filepath.Join(p.n.Root, "cow/copies/*/disk/upper", tracedDir))
 	if len(uppers) != 1 {
-		p.t.Fatalf("the view is at %v", uppers)
+		p.t.Fatalf("the copy is at %v", uppers)
 	}
 	dir, err := os.Open(uppers[0])
 	must(p.t, err)
@@ -173,7 +173,7 @@ func (p *cowPod) ioctl(request uint) error {
 	return unix.IoctlSetInt(int(dir.Fd()), request, 0)
 }
 
-// isFrozen briefly freezes the view, so no snapshot may be about to do that.
+// isFrozen briefly freezes the copy, so no snapshot may be about to do that.
 func (p *cowPod) isFrozen() bool {
 	p.t.Helper()
 	err := p.ioctl(fiFreeze)
@@ -199,13 +199,13 @@ func (p *cowPod) hasMetric(name string, value int64) bool {
 	return strings.Contains(p.fetch("/metrics"), fmt.Sprintf("\ndatalayer_mount_gateway_%s %g\n", name, float64(value)))
 }
 
-// awaitViews waits until the node has the directories, loop devices and budget of count views, none of
+// awaitCopies waits until the node has the directories, loop devices and budget of count copies, none of
 // them a fork, and nothing of any other.
-func (p *cowPod) awaitViews(count int) {
+func (p *cowPod) awaitCopies(count int) {
 	p.t.Helper()
 	root := filepath.Join(p.n.Root, "cow")
-	eventually(p.t, fmt.Sprint(count, " views"), func() string {
-		dirs, _ := filepath.Glob(root + "/views/*")
+	eventually(p.t, fmt.Sprint(count, " copies"), func() string {
+		dirs, _ := filepath.Glob(root + "/copies/*")
 		temporary, _ := filepath.Glob(root + "/snapshots/jobs/*")
 		devices, _ := filepath.Glob("/sys/block/loop*/loop/backing_file")
 		devices = slices.DeleteFunc(devices, func(path string) bool {
@@ -230,10 +230,10 @@ func unless(ok bool, problem string) string {
 	return problem
 }
 
-func viewsAreReported(t *testing.T, c *cluster) {
+func copiesAreReported(t *testing.T, c *cluster) {
 	p := newCowPod(t, c, "")
 	must(t, p.n.ResizeDisk(1<<30, 1<<20))
-	p.awaitViews(1)
+	p.awaitCopies(1)
 	if !strings.Contains(p.fetch("/metrics"), "\ndatalayer_mount_gateway_cow_budget_bytes ") {
 		t.Errorf("the metrics lack the budget:\n%s", p.fetch("/metrics"))
 	}
@@ -243,26 +243,26 @@ func viewsAreReported(t *testing.T, c *cluster) {
 		t.Errorf("/gateway has %+v", got)
 	}
 	p.delete()
-	p.awaitViews(0)
+	p.awaitCopies(0)
 }
 
 func killedWhileFrozen(t *testing.T, c *cluster) {
-	// A snapshot reads the view twice, and the second time it is frozen.
+	// A snapshot reads the copy twice, and the second time it is frozen.
 	p := newCowPod(t, c, "hang:"+opensTracedDir+":2")
 	p.start()
 	p.requestSnapshot()
 	eventually(t, "the agent to hang", func() string { return unless(p.n.agent.calls()[armedCall+opensTracedDir] == 2, "it does not") })
 	if !p.isFrozen() {
-		t.Fatal("the view is not frozen")
+		t.Fatal("the copy is not frozen")
 	}
 	p.n.agent.Kill()
-	eventually(t, "the view to be thawed without an agent", func() string { return unless(!p.isFrozen(), "it is frozen") })
+	eventually(t, "the copy to be thawed without an agent", func() string { return unless(!p.isFrozen(), "it is frozen") })
 	p.write("kept/after")
 
-	// If the watchdog is killed too, the next agent thaws the view.
+	// If the watchdog is killed too, the next agent thaws the copy.
 	must(t, p.ioctl(fiFreeze))
 	p.startAgent(agentOptions{})
 	p.awaitSnapshot()
 	p.delete()
-	p.awaitViews(0)
+	p.awaitCopies(0)
 }

@@ -49,9 +49,9 @@ func isSampled(points []string, point, next string) bool {
 	return slices.Contains(sample[next], point) || soak.Enabled()
 }
 
-// killedWhileChangingViews makes each change once to count the agent's calls, and then again for each
+// killedWhileChangingCopies makes each change once to count the agent's calls, and then again for each
 // call, before which the agent is killed. Then the next agent finishes the change, or finds it withdrawn.
-func killedWhileChangingViews(t *testing.T, c *cluster) {
+func killedWhileChangingCopies(t *testing.T, c *cluster) {
 	for name, change := range cowChanges() {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -90,7 +90,7 @@ func killedWhileChangingViews(t *testing.T, c *cluster) {
 }
 
 func cowPoints(calls map[string]int) (points []string) {
-	ops := slices.Concat(slices.Collect(maps.Values(watchedCalls())), slices.Collect(maps.Values(viewCalls())), []string{opensTracedDir, "WriteStatus", "SnapshotStatus"})
+	ops := slices.Concat(slices.Collect(maps.Values(watchedCalls())), slices.Collect(maps.Values(copyCalls())), []string{opensTracedDir, "WriteStatus", "SnapshotStatus"})
 	for _, op := range slices.Sorted(slices.Values(ops)) {
 		for nth := range calls[armedCall+op] {
 			points = append(points, fmt.Sprintf("before:%s:%d", op, nth+1))
@@ -148,7 +148,7 @@ func (ch cowChange) finish(p *cowPod) {
 	}
 	p.mustFind("work/early", wasMounted)
 	if now := p.ids()["kept"]; now != kept {
-		p.t.Errorf("the unchanged view is mount %d, and was %d", now, kept)
+		p.t.Errorf("the unchanged copy is mount %d, and was %d", now, kept)
 	}
 	p.grant(scratch("kept"))
 	p.end(ch)
@@ -185,9 +185,9 @@ func (p *cowPod) end(ch cowChange) {
 	}
 	done := p.discard(p.copyAt("work"))
 	eventually(p.t, "the discard", func() string { return unless(done(), "the copy is listed") })
-	p.awaitViews(1)
-	eventually(p.t, "the view to be thawed", func() string { return unless(!p.isFrozen(), "it is frozen") })
+	p.awaitCopies(1)
+	eventually(p.t, "the copy to be thawed", func() string { return unless(!p.isFrozen(), "it is frozen") })
 	p.mustFind("kept/"+tracedDir+"/file", true)
 	p.delete()
-	p.awaitViews(0)
+	p.awaitCopies(0)
 }

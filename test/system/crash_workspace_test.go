@@ -127,5 +127,5 @@ func (p *cowPod) mustHaveStored(m grant.Mount) {
 	p.mustFind("w/new", true)
 	p.mustFind("w/"+tracedDir+"/old", true)
 	p.delete()
-	p.awaitViews(0)
+	p.awaitCopies(0)
 }

@@ -97,10 +97,10 @@ func TestSystem(t *testing.T) {
 		"a rebooted node":                            rebootedNode,
 		"state from before a reboot is not trusted":  rebootedAroundATree,
 		"without a claim it serves the other kinds":  withoutClaim,
-		"a kill loses no view and no snapshot":       killedWhileChangingViews,
+		"a kill loses no copy and no snapshot":       killedWhileChangingCopies,
 		"a kill loses nothing of a workspace":        killedWhileMovingAWorkspace,
-		"a frozen view is thawed without an agent":   killedWhileFrozen,
-		"views are in metrics and gateway":           viewsAreReported,
+		"a frozen copy is thawed without an agent":   killedWhileFrozen,
+		"copies are in metrics and gateway":          copiesAreReported,
 		"random edits lose and leak no changes":      randomEdits,
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -51,7 +51,7 @@ func (v written) publication(tree *beneath.Dir) {
 	v.must("publication", filepath.Base(tree.Path()), func(p journal.Pod) bool { return p.Publication != nil })
 }
 
-// grant is called for every attach, and ignores those of a view's layers, which have a record of their own.
+// grant is called for every attach, and ignores those of a copy's layers, which have a record of their own.
 func (v written) grant(target *beneath.Dir) {
 	if mnt.Within(filepath.Join(v.root, "cow"), target.Path()) {
 		return

@@ -26,9 +26,9 @@ func watchedCalls() map[uintptr]string {
 	}
 }
 
-// viewCalls are the further system calls that change a view or a snapshot. ioctl(2) is not among them:
+// copyCalls are the further system calls that change a copy or a snapshot. ioctl(2) is not among them:
 // the watchdog of a freeze inherits the filter, and its watched calls fail once the agent is dead.
-func viewCalls() map[uintptr]string {
+func copyCalls() map[uintptr]string {
 	return map[uintptr]string{unix.SYS_FALLOCATE: "fallocate", unix.SYS_TRUNCATE: "truncate", unix.SYS_FSYNC: "fsync", unix.SYS_SYNCFS: "syncfs", unix.SYS_LINKAT: "linkat"}
 }
 
@@ -47,7 +47,7 @@ func watchCalls(w *tracer) error {
 	if err != nil {
 		return err
 	}
-	listener, err := notifyOf(slices.Concat(numbers(watchedCalls()), numbers(viewCalls()), []uintptr{unix.SYS_OPENAT, unix.SYS_OPENAT2}))
+	listener, err := notifyOf(slices.Concat(numbers(watchedCalls()), numbers(copyCalls()), []uintptr{unix.SYS_OPENAT, unix.SYS_OPENAT2}))
 	if err != nil {
 		return fmt.Errorf("watching system calls: %w", err)
 	}
@@ -144,7 +144,7 @@ func nextCall(listener int, memory *os.File, w *tracer) error {
 }
 
 func reportCall(n notification, memory *os.File, w *tracer) error {
-	if name := cmp.Or(watchedCalls()[uintptr(n.Nr)], viewCalls()[uintptr(n.Nr)]); name != "" {
+	if name := cmp.Or(watchedCalls()[uintptr(n.Nr)], copyCalls()[uintptr(n.Nr)]); name != "" {
 		return w.around(name, func() error { return nil })
 	}
 	if unix.Tgkill(os.Getpid(), int(n.PID), 0) != nil { // a child process, whose memory is another

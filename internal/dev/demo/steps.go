@@ -138,7 +138,7 @@ func (n *node) stepRevoke(ctx context.Context, s *Step) error {
 		return err
 	}
 	_, err = n.writer.Wait(ctx, req)
-	copies, _ := filepath.Glob(filepath.Join(n.overlayRoot(), "views", podUID+".*")) // the pattern is valid
+	copies, _ := filepath.Glob(filepath.Join(n.overlayRoot(), "copies", podUID+".*")) // the pattern is valid
 	s.add("after discarding them", fmt.Sprint(len(copies)), err == nil && len(copies) == 0)
 	return nil
 }

@@ -129,7 +129,7 @@ func TestABlockedSnapshotDelaysNeitherOtherSnapshotsNorRevocationsNorARestart(t 
 	n.API.Delete(p.UID)
 	p.Reconcile()
 	mustKeepOnly(other)
-	mustHaveNoViews(t, n)
+	mustHaveNoCopies(t, n)
 }
 
 func TestABlockedSnapshotFailsAndLeavesTheMountWritable(t *testing.T) {
@@ -157,7 +157,7 @@ func TestAResyncThawsAMountThatHasNoWatchdog(t *testing.T) {
 	n := newCopyNode(t)
 	p := n.RunningPod("pod")
 	mustMount(p, scratch("s"))
-	disks, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "views/*/disk"))
+	disks, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "copies/*/disk"))
 	freeze := func() error { return exec.Command("fsfreeze", "--freeze", disks[0]).Run() }
 	must(t, freeze())
 	defer func() { must(t, exec.Command("fsfreeze", "--unfreeze", disks[0]).Run()) }()

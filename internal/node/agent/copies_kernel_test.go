@@ -75,7 +75,7 @@ func TestACopyOutlivesItsGrantItsLabelTheAgentAndAReboot(t *testing.T) {
 
 	p.Annotate(nil)
 	discard(p, first)
-	mustHaveNoViews(t, n)
+	mustHaveNoCopies(t, n)
 	if !strings.Contains(events.String(), first.ID+" was discarded") {
 		t.Errorf("the events are %s", events)
 	}
@@ -114,7 +114,7 @@ func TestAnUnmountedCopyEndsWithItsPodAndNotBefore(t *testing.T) {
 			end(p)
 			p.Reconcile()
 			clean(t, n, p)
-			mustHaveNoViews(t, n)
+			mustHaveNoCopies(t, n)
 			if !regexp.MustCompile(`action=discard .* target=s .*copy=` + id).MatchString(trail.String()) {
 				t.Errorf("the audit trail is %s", &trail)
 			}
@@ -226,7 +226,7 @@ func TestACopyWithADamagedRecordIsKeptUntilItIsDiscarded(t *testing.T) {
 	p := n.RunningPod("pod")
 	mustMount(p, forUser("ada", scratch("s")))
 	mustMount(p)
-	records, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "views/*/view.json"))
+	records, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "copies/*/copy.json"))
 	must(t, os.WriteFile(records[0], []byte("{"), 0o600))
 	n.Restart()
 	mustRefuse(p, forUser("ada", scratch("s")), grant.CodeMountFailed, "damaged")

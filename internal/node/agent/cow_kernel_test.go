@@ -139,11 +139,11 @@ func changes(p *agenttest.Pod, target string) (lines []string) {
 	return lines
 }
 
-// mustHaveNoViews checks that no directory, mount or loop device of a view is left.
-func mustHaveNoViews(t *testing.T, n *agenttest.Node) {
+// mustHaveNoCopies checks that no directory, mount or loop device of a copy is left.
+func mustHaveNoCopies(t *testing.T, n *agenttest.Node) {
 	t.Helper()
-	if left, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "views", "*")); len(left) > 0 {
-		t.Errorf("views are left: %v", left)
+	if left, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "copies", "*")); len(left) > 0 {
+		t.Errorf("copies are left: %v", left)
 	}
 	awaitNoLoopDevices(t, n)
 }
@@ -235,10 +235,10 @@ func TestEachPodGetsItsOwnWritableCopyOfARepositoryWhateverItsUser(t *testing.T)
 	for _, p := range []*agenttest.Pod{first, second} {
 		mustKeepOnly(p)
 	}
-	mustHaveNoViews(t, n.Node)
+	mustHaveNoCopies(t, n.Node)
 }
 
-func TestAFullViewFailsOnlyItsOwnWrites(t *testing.T) {
+func TestAFullCopyFailsOnlyItsOwnWrites(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	p := n.RunningPod("pod")
@@ -312,13 +312,13 @@ func TestNoEditOfTheSetDiscardsChanges(t *testing.T) {
 	mustRead(p, "d/work", "")
 	write(p, "d/work", "third")
 	mustKeepOnly(p)
-	mustHaveNoViews(t, n)
+	mustHaveNoCopies(t, n)
 	mustMount(p, copyOf(dataset("data/b", "d")))
 	mustRead(p, "d/work", "")
 	absent(t, filepath.Join(n.Claim, "data/a/work"))
 }
 
-func TestAProcessInADiscardedViewGetsErrorsAndKeepsNoSpace(t *testing.T) {
+func TestAProcessInADiscardedCopyGetsErrorsAndKeepsNoSpace(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	must(t, n.ResizeDisk(grant.MinSize+mebibyte, 1000))
@@ -337,15 +337,15 @@ func TestAProcessInADiscardedViewGetsErrorsAndKeepsNoSpace(t *testing.T) {
 	if st := reset(p, "s"); st.Failed["s"] != grant.CodeHeld || !slices.Contains(st.Mounted, "s") {
 		t.Errorf("the status is %+v", st)
 	}
-	wants(t, "writing to the discarded view", p.Ctr.HeldWrite(h, []byte("lost")), unix.EIO)
+	wants(t, "writing to the discarded copy", p.Ctr.HeldWrite(h, []byte("lost")), unix.EIO)
 	mustRead(p, "s/open", "")
 	must(t, p.Ctr.Drop(h))
 	mustKeepOnly(p)
-	mustHaveNoViews(t, n)
+	mustHaveNoCopies(t, n)
 }
 
-// Each view has a device of its own, and under gVisor one process has the files of all of them open.
-func TestTwoViewsThatOneProcessHoldsAreBothReleasedWithItsFiles(t *testing.T) {
+// Each copy has a device of its own, and under gVisor one process has the files of all of them open.
+func TestTwoCopiesThatOneProcessHoldsAreBothReleasedWithItsFiles(t *testing.T) {
 	t.Parallel()
 	p := newCopyNode(t).RunningPod("pod")
 	mustMount(p, scratch("a"), scratch("b"))
@@ -384,7 +384,7 @@ func TestChangesSurviveARestartAndARebootWithoutTheGitServerButNotThePod(t *test
 	n.API.Delete(deleted.UID)
 	reboot(t, n.Node, p, deleted)
 	if !n.API.TakeQueued(deleted.UID) {
-		t.Error("a Pod that is known only by its view is not reconciled")
+		t.Error("a Pod that is known only by its copy is not reconciled")
 	}
 	deleted.Reconcile()
 	must(t, n.Agent.Resync(t.Context()))
@@ -396,10 +396,10 @@ func TestChangesSurviveARestartAndARebootWithoutTheGitServerButNotThePod(t *test
 	n.API.Delete(p.UID)
 	p.Reconcile()
 	clean(t, n.Node, p)
-	mustHaveNoViews(t, n.Node)
+	mustHaveNoCopies(t, n.Node)
 }
 
-func TestAViewThatDoesNotFitIsRefusedAndAFullDiskDoesNotAffectTheOthers(t *testing.T) {
+func TestACopyThatDoesNotFitIsRefusedAndAFullDiskDoesNotAffectTheOthers(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	must(t, os.Mkdir(n.Overlay.Root, 0o700))
@@ -423,7 +423,7 @@ func TestAViewThatDoesNotFitIsRefusedAndAFullDiskDoesNotAffectTheOthers(t *testi
 	empty()
 	mustMount(other, large)
 	mustKeepOnly(other)
-	mustHaveNoViews(t, n)
+	mustHaveNoCopies(t, n)
 }
 
 func TestABaseThatAnOverlayCannotShowIsRefused(t *testing.T) {
@@ -438,7 +438,7 @@ func TestABaseThatAnOverlayCannotShowIsRefused(t *testing.T) {
 		mustRefuse(p, m, grant.CodeInvalidSource, "reserved")
 	}
 	mustKeepOnly(p)
-	mustHaveNoViews(t, n)
+	mustHaveNoCopies(t, n)
 }
 
 func TestACopyDoesNotOpenAFolderThatThePodsUserMayNotEnter(t *testing.T) {
@@ -453,7 +453,7 @@ func TestACopyDoesNotOpenAFolderThatThePodsUserMayNotEnter(t *testing.T) {
 	must(t, err)
 }
 
-func TestAViewWhoseBaseWasDeletedIsReportedDead(t *testing.T) {
+func TestACopyWhoseBaseWasDeletedIsReportedDead(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	base := n.MakeClaimDir("data/a", 0o755, "file")

@@ -78,7 +78,7 @@ func TestTurningOffWhatACopyNeedsIsReportedAndKeepsItsChangesWhileThePodLives(t 
 			must(t, p.Ctr.Stop())
 			n.API.Delete(p.UID)
 			p.Reconcile()
-			mustHaveNoViews(t, n.Node)
+			mustHaveNoCopies(t, n.Node)
 			mustHaveNoAnchors(t, n.Node)
 		})
 	}

@@ -147,7 +147,7 @@ func TestGitLeavesTheHistoryAndUnchangedFilesInTheBase(t *testing.T) {
 	n.copyIn(p).run("git diff-index --quiet HEAD; git reset --hard; cp README.md copy; git add copy; git commit -m copy; git gc")
 	pack := ".git/objects/pack/" + strings.TrimSpace(n.copyIn(p).run("basename .git/objects/pack/*.keep .keep")) + ".pack"
 	for name, want := range map[string]int{"copy": 1, "README.md": 0, pack: 0} {
-		if found, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "views/*/disk/upper", name)); len(found) != want {
+		if found, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "copies/*/disk/upper", name)); len(found) != want {
 			t.Errorf("the upper directory has %s %d times, want %d", name, len(found), want)
 		}
 	}

@@ -391,7 +391,7 @@ func TestACopyOfAnImageMovesToItsNextHolderOnceNothingCanWriteThroughTheOldMount
 	mustRead(p, "tools/log", "3")
 	mustRead(p, "tools/bin/tool", "layer/bin/tool")
 	mustKeepOnly(p)
-	mustHaveNoViews(t, n)
+	mustHaveNoCopies(t, n)
 }
 
 func TestACopyOfAnImageStaysWritableUntilItIsReportedDead(t *testing.T) {
@@ -430,8 +430,8 @@ func TestACopyOfAMovedTagIsReplacedOnlyByDiscardingIt(t *testing.T) {
 		t.Errorf("the status is %+v", st)
 	}
 	mustRead(p, "tools/log", "")
-	if views, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "views", "*")); len(views) != 1 {
-		t.Errorf("the views are %v", views)
+	if copies, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "copies", "*")); len(copies) != 1 {
+		t.Errorf("the copies are %v", copies)
 	}
 }
 

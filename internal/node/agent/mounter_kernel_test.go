@@ -36,5 +36,5 @@ func TestTheSmallestSourceCanBeMountedAndCopied(t *testing.T) {
 		mustRead(p, path, "written")
 	}
 	mustKeepOnly(p)
-	mustHaveNoViews(t, n)
+	mustHaveNoCopies(t, n)
 }

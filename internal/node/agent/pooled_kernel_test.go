@@ -54,7 +54,7 @@ func TestADirectoryThatGVisorStillCachesIsNotMountedWithOtherPermissions(t *test
 	}
 }
 
-func TestAViewThatGVisorStillCachesDoesNotBlockAnotherOfItsBase(t *testing.T) {
+func TestACopyThatGVisorStillCachesDoesNotBlockAnotherOfItsBase(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.MakeClaimDir("data", 0o755, "file")

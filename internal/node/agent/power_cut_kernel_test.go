@@ -72,7 +72,7 @@ func (d ext4Disk) cutPower() {
 	must(d.t, errors.Join(unix.IoctlSetPointerInt(int(dir.Fd()), shutdown, noLogFlush), dir.Close()))
 }
 
-// rebootDisks follows cutPower. It checks the images of all views before the agent starts.
+// rebootDisks follows cutPower. It checks the images of all copies before the agent starts.
 func rebootDisks(t *testing.T, p *agenttest.Pod, disks ...ext4Disk) {
 	t.Helper()
 	n := p.N
@@ -81,7 +81,7 @@ func rebootDisks(t *testing.T, p *agenttest.Pod, disks ...ext4Disk) {
 		must(t, unix.Unmount(d.point, unix.MNT_DETACH))
 		d.mount()
 	}
-	records, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "views/*/view.json"))
+	records, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "copies/*/copy.json"))
 	for _, record := range records {
 		image := filepath.Join(t.TempDir(), "copy")
 		runProgram(t, "cp", "--sparse=always", filepath.Join(filepath.Dir(record), "disk.img"), image)
@@ -198,7 +198,7 @@ func TestAPowerCutLosesNoSyncedWriteAndLeavesNoHalfSnapshot(t *testing.T) {
 		mustKeepOnly(p, app, fork)
 	}
 	mustKeepOnly(p)
-	mustHaveNoViews(t, n.Node)
+	mustHaveNoCopies(t, n.Node)
 }
 
 func TestAPowerCutUndoesNeitherADiscardNorAReportedSnapshot(t *testing.T) {
@@ -288,7 +288,7 @@ func TestATenantSeesNoErrorWhileSomethingElseKeepsTheNodesDiskFull(t *testing.T)
 		t.Errorf("the file has another content, or %v", err)
 	}
 
-	// Every block must still be writable: the view fills up, and only then is there an error.
+	// Every block must still be writable: the copy fills up, and only then is there an error.
 	must(t, errors.Join(f.Truncate(0), f.Sync()))
 	_, err = f.Write(make([]byte, grant.MinSize))
 	wants(t, "writing more than the size", err, unix.ENOSPC)

@@ -126,7 +126,7 @@ func TestStorageThatCannotBeIDMappedIsRefusedWithAlternatives(t *testing.T) {
 	p := enableCopyOnWrite(n).RunningPodInUserNamespace("pod", lowRange)
 	mustRefuse(p, dataset("data", "a"), grant.CodePodUnsupported, "in a bucket")
 	mustRefuse(p, copyOf(dataset("data", "b")), grant.CodePodUnsupported, "in a bucket")
-	mustHaveNoViews(t, n)
+	mustHaveNoCopies(t, n)
 	if facts, _ := n.Agent.Describe(t.Context()); facts.Claim.IDMappable {
 		t.Errorf("the claim is %+v", facts.Claim)
 	}
@@ -206,7 +206,7 @@ func TestASnapshotIsForkedBetweenPodsWithAndWithoutAUserNamespace(t *testing.T) 
 	for _, p := range []*agenttest.Pod{origin, plain, last} {
 		mustKeepOnly(p)
 	}
-	mustHaveNoViews(t, n.Node)
+	mustHaveNoCopies(t, n.Node)
 }
 
 func TestARevokedCopyIsHeldInAUserNamespaceAndReturnsWithItsChanges(t *testing.T) {

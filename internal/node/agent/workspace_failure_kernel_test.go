@@ -98,7 +98,7 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 			if got, head := recoveredFile(n, saved.Writer.ID, "file"), headOf(n); got != want || head.LastSave() != newer.LastSave() || !head.Released {
 				t.Errorf("recovered %q, want %q; the head is %+v", got, want, head)
 			}
-			mustHaveNoViews(t, lost)
+			mustHaveNoCopies(t, lost)
 		})
 	}
 }
@@ -260,7 +260,7 @@ func TestUnsavedChangesAreDroppedOnlyWithProofOfTheDeletion(t *testing.T) {
 	mustRead(p, "w/file", "work")
 	must(t, os.WriteFile(filepath.Join(n.Claim, snapshotdir.Root, snapshotdir.Tombstone("sandboxes", "w1")), nil, 0o600))
 	suspend(p)
-	mustHaveNoViews(t, n)
+	mustHaveNoCopies(t, n)
 }
 
 func TestAHungClaimDelaysOnlyTheSave(t *testing.T) {

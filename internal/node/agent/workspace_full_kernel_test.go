@@ -95,7 +95,7 @@ func TestAFullWorkspaceIsSavedAndRestoredAndNeverExceedsItsSize(t *testing.T) {
 				if generation == 0 {
 					first = used
 				}
-				if images, _ := filepath.Glob(p.N.Overlay.Root + "/views/*/disk.img"); used > first+mebibyte/4 || fileSize(t, images[0]) != m.Size {
+				if images, _ := filepath.Glob(p.N.Overlay.Root + "/copies/*/disk.img"); used > first+mebibyte/4 || fileSize(t, images[0]) != m.Size {
 					t.Fatalf("generation %d uses %d bytes, and the first %d", generation, used, first)
 				}
 			}

@@ -61,14 +61,14 @@ func suspend(p *agenttest.Pod) {
 	p.N.T.Helper()
 	p.Grant()
 	p.AwaitStatus(func(st *grant.Status) bool { return len(st.Copies) == 0 })
-	awaitNoViewsOf(p)
+	awaitNoCopiesOf(p)
 }
 
-// awaitNoViewsOf waits for the savers' cleanup, which continues after the agent has stopped listing the workspaces.
-func awaitNoViewsOf(p *agenttest.Pod) {
+// awaitNoCopiesOf waits for the savers' cleanup, which continues after the agent has stopped listing the workspaces.
+func awaitNoCopiesOf(p *agenttest.Pod) {
 	p.N.T.Helper()
-	await.Until(p.N.T, "the Pod's views are removed", func() bool {
-		left, _ := filepath.Glob(filepath.Join(p.N.Overlay.Root, "views", p.UID+".*"))
+	await.Until(p.N.T, "the Pod's copies are removed", func() bool {
+		left, _ := filepath.Glob(filepath.Join(p.N.Overlay.Root, "copies", p.UID+".*"))
 		return len(left) == 0
 	})
 }
@@ -80,7 +80,7 @@ func awaitForgotten(p *agenttest.Pod) {
 		p.Reconcile()
 		return !slices.ContainsFunc(p.N.Agent.Views(), func(v nodeview.Pod) bool { return v.UID == p.UID })
 	})
-	awaitNoViewsOf(p)
+	awaitNoCopiesOf(p)
 }
 
 func saveNow(p *agenttest.Pod, target string) grant.SnapshotStatus {
@@ -231,7 +231,7 @@ func TestAResumeOnTheSameNodeNeedsNoRestoreUnlessTheOwnerOrSizeDiffers(t *testin
 	}
 	must(t, errors.Join(os.RemoveAll(snapshotDir(n, workspaceRef)), n.Agent.Resync(t.Context())))
 	await.Until(n.T, "the image is evicted", func() bool { return len(images()) == 0 })
-	mustHaveNoViews(t, n)
+	mustHaveNoCopies(t, n)
 }
 
 // The reader is outside the Pod, like a backup or a virus scanner, so the release does not wait for it.
@@ -242,7 +242,7 @@ func TestAReaderOfAnEvictedImageGetsErrorsAndKeepsNoSpace(t *testing.T) {
 	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
 	mustMount(p, m)
 	write(p, "w/file", "content")
-	paths, err := filepath.Glob(n.Overlay.Root + "/views/*/disk/upper/file")
+	paths, err := filepath.Glob(n.Overlay.Root + "/copies/*/disk/upper/file")
 	must(t, err)
 	reader, err := os.Open(paths[0])
 	must(t, err)
@@ -334,7 +334,7 @@ func TestAnEndedPodKeepsItsVolumeUntilItsWorkspaceIsSaved(t *testing.T) {
 					n.API.Update(p.UID, func(api *plan.Pod) { api.Terminating, api.Finished = false, true })
 				}
 				must(t, p.Ctr.Stop())
-				if st := mustReportOnWorkspace(p, grant.CodeSaveFailed, "does not exist on this node's claim"); st.UnsavedSince.IsZero() {
+				if st := mustReportOnWorkspace(p, grant.CodeSaveFailed, "does not exist on this node's shared volume"); st.UnsavedSince.IsZero() {
 					t.Errorf("the status is %+v", st)
 				}
 				for range 2 {
@@ -351,7 +351,7 @@ func TestAnEndedPodKeepsItsVolumeUntilItsWorkspaceIsSaved(t *testing.T) {
 			if head := headOf(n); !head.Released || len(n.RemainingMounts()) > 0 {
 				t.Errorf("the head is %+v, and the node has %v", head, n.RemainingMounts())
 			}
-			mustHaveNoViews(t, n)
+			mustHaveNoCopies(t, n)
 			next := copyNodeBeside(t, n).RunningPod("next")
 			mustMount(next, m)
 			mustRead(next, "w/file", "last words")
@@ -395,7 +395,7 @@ func TestARevokedWorkspaceIsNotReleasedWhileItCanBeWritten(t *testing.T) {
 	m.SaveInterval = time.Second
 	mustMount(p, m)
 	// No search finds the test's own file.
-	merged, _ := filepath.Glob(n.Overlay.Root + "/views/*/merged")
+	merged, _ := filepath.Glob(n.Overlay.Root + "/copies/*/merged")
 	outside, err := os.Create(merged[0] + "/outside")
 	must(t, err)
 	defer outside.Close()

@@ -63,10 +63,10 @@ func TestTheAgentRefusesALayoutThatWouldStrandAMount(t *testing.T) {
 
 func TestTheAgentRefusesALayoutThatWouldStrandAnUnmountedCopy(t *testing.T) {
 	root, file := t.TempDir(), filepath.Join(t.TempDir(), "layout.json")
-	view := filepath.Join(root, cowDir, "views", "uid.a2ead070d35dc7681cc78188")
+	dir := filepath.Join(root, cowDir, "copies", "uid.a2ead070d35dc7681cc78188")
 	record := `{"id":"1","pod":{"UID":"uid","Namespace":"a","Name":"sandbox"},"key":{"target":"work","base":{"kind":"empty"}}}`
 	layout := layoutOf(parse(t, "{namespaces: [a, b], agent: {root: "+root+"}}").Config)
-	if err := errors.Join(os.MkdirAll(view, 0o700), os.WriteFile(filepath.Join(view, "view.json"), []byte(record), 0o600), adoptLayout(layout, file, "/", "boot")); err != nil {
+	if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, "copy.json"), []byte(record), 0o600), adoptLayout(layout, file, "/", "boot")); err != nil {
 		t.Fatal(err)
 	}
 	layout.Namespaces = []string{"b"}

@@ -69,7 +69,7 @@ func (b *Bind) openVolume(path string) (*beneath.Dir, error) {
 	return volume, nil
 }
 
-// openFirstVolume implements overlay.Config.OpenClaim.
+// openFirstVolume implements store.Volume.Open.
 func (b *Bind) openFirstVolume() (*beneath.Dir, error) {
 	volume, err := b.openVolume(b.SharedVolume)
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/node/source/workspace"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -147,9 +148,10 @@ type Host struct {
 	Clone func(ctx context.Context, podUID, target string, flags mnt.Flags) (mnt.Detached, error)
 	// Enqueue requests a reconcile of a Pod, after the Status of one of its mounts has changed.
 	Enqueue func(podUID string)
-	// Node, AuditLog and RestartSplices are those of overlay.Host.
-	Node           string
-	AuditLog       *slog.Logger
+	// Node is the node's name.
+	Node     string
+	AuditLog *slog.Logger
+	// RestartSplices interrupts the Pod's splice(2) calls on a filesystem, which would block its freeze.
 	RestartSplices func(podUID string, dev mnt.Dev)
 	// ReportDataLoss reports that writes to a released mount were lost.
 	ReportDataLoss func(a Attachment, reason string)
@@ -177,8 +179,12 @@ type Retainer interface {
 // Retention says what becomes of a Pod's copies.
 type Retention = overlay.Retention
 
-// Copy describes a writable copy.
-type Copy = overlay.Copy
+// Copy describes a writable copy. Its Holder is that of a workspace's base, which the saves read.
+type Copy struct {
+	overlay.Info
+	// Status is the zero value unless the copy is a workspace.
+	workspace.Status
+}
 
 // Used is what a Pod uses.
 type Used struct {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
@@ -16,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/anchor"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/node/source/store"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -89,15 +89,13 @@ func NewMounters(c Config) Mounters {
 			Table: c.Table, Threads: c.Budget, Timeout: c.StorageTimeout, Log: c.Log,
 		}},
 	}
-	cow := &Overlay{Sources: sources, FetchTimeout: c.CloneTimeout, Config: overlay.Config{
-		Settings: c.Overlay, Table: c.Table, Threads: c.Budget, Log: c.Log, OpenClaim: bind.openFirstVolume, ReleaseBase: git.release,
-		Lease: func(ref holder.Ref) context.Context {
-			return sources[grant.DeliveryHolder].Status(Attachment{Holder: ref}).Lease
-		},
-	}}
-	sources[grant.DeliveryOverlay] = cow
-	git.Copies = cow.baseKeys
-	return Mounters{ByDelivery: sources, overlay: cow, process: process}
+	copies := &Overlay{
+		Settings: c.Overlay, Table: c.Table, Budget: c.Budget, Log: c.Log, Sources: sources, ReleaseBase: git.release, FetchTimeout: c.CloneTimeout,
+		Store: store.Volume{Open: bind.openFirstVolume, Threads: c.Budget},
+	}
+	sources[grant.DeliveryOverlay] = copies
+	git.Copies = copies.baseKeys
+	return Mounters{ByDelivery: sources, overlay: copies, process: process}
 }
 
 // For returns the mounter of a grant. An unknown kind, from a newer agent's journal or a damaged

@@ -4,30 +4,49 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/node/source/snapshot"
+	"github.com/datalayer/node-mounts/internal/node/source/store"
+	"github.com/datalayer/node-mounts/internal/node/source/workspace"
+	"github.com/datalayer/node-mounts/internal/node/source/workspace/chain"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 // unpackTimeout is how long a fork may be pending while its snapshot is unpacked.
 const unpackTimeout = 10 * time.Minute
 
-// Overlay is the mounter for the mode cow, and wraps the other mounters. Its mounts are bind mounts of views (package
-// overlay), whose bases are read-only mounts of their sources.
+// Overlay is the mounter for the mode cow, and wraps the other mounters. Its mounts are bind mounts of copies, whose bases
+// are read-only mounts of their sources. It connects three packages: overlay has the copies, snapshot stores and forks
+// them, and workspace saves and resumes them.
 type Overlay struct {
 	Defaults
-	// Config has an empty Root if this process does not manage the node's views.
-	Config  overlay.Config
-	Sources ByDelivery
+	// Settings have an empty Root if this process does not manage the node's copies.
+	Settings overlay.Settings
+	Table    mnt.Table
+	Budget   *deadline.Budget
+	Log      *slog.Logger
+	Store    store.Store
+	Sources  ByDelivery
+	// ReleaseBase tells the sources that the copy with this overlay.BaseRequest.Consumer no longer needs its base.
+	ReleaseBase func(consumer string)
 	// FetchTimeout is how long a source may take to fetch a base.
 	FetchTimeout time.Duration
 
-	store *overlay.Store // set by Load
+	// Load sets these, unless Settings.Root is empty.
+	copies     *overlay.Copies
+	forks      *snapshot.Forks
+	snapshots  *snapshot.Taker
+	workspaces *workspace.Manager
 }
 
 var (
@@ -38,7 +57,7 @@ var (
 	_ Snapshotter = (*Overlay)(nil)
 )
 
-var errNoViews = errors.New("copy-on-write mounts are not enabled on this agent")
+var errNoCopies = errors.New("copy-on-write mounts are not enabled on this agent")
 
 // Traits implements Mounter.
 func (d *Overlay) Traits() Traits {
@@ -49,51 +68,91 @@ func (d *Overlay) Traits() Traits {
 }
 
 // Load implements Retainer.
-func (d *Overlay) Load() (pods []plan.Ref, err error) {
-	if d.Config.Root == "" {
+func (d *Overlay) Load() ([]plan.Ref, error) {
+	if d.Settings.Root == "" {
 		return nil, nil
 	}
-	if d.store, err = overlay.Open(d.Config); err != nil {
-		return nil, fmt.Errorf("read the copy-on-write mounts: %w", err)
+	forks := &snapshot.Forks{Settings: d.Settings, Store: d.Store, Log: d.Log}
+	copies, err := overlay.Open(overlay.Config{
+		Settings: d.Settings, Table: d.Table, Threads: d.Budget, Log: d.Log, OpenSnapshot: forks.Open, Lease: d.lease,
+		ReleaseLayers: func(name string) {
+			d.ReleaseBase(name)
+			forks.Release(name)
+		},
+	})
+	if err != nil {
+		return nil, fmt.Errorf("reading the copy-on-write mounts: %w", err)
 	}
-	return d.store.Pods(), nil
+	forks.Records = copies.Records
+	forks.Adopt()
+	d.copies = copies
+	d.forks = forks
+	d.snapshots = &snapshot.Taker{Copies: copies, Store: d.Store}
+	d.workspaces = workspace.NewManager(workspace.Config{Disk: workspace.NodeDisk(copies), Store: chain.New(d.Store), Log: d.Log, MaxPause: copies.MaxPause()})
+	return copies.Pods(), nil
+}
+
+func (d *Overlay) isLoaded() bool { return d.copies != nil }
+
+// lease returns a context that is canceled before the holder's image loses its content.
+func (d *Overlay) lease(ref holder.Ref) context.Context {
+	return d.Sources[grant.DeliveryHolder].Status(Attachment{Holder: ref}).Lease
 }
 
 // Start implements Maintainer.
 func (d *Overlay) Start(_ context.Context, h Host) {
-	if d.store != nil {
-		d.store.Start(h.Lifetime, overlay.Host{Node: h.Node, Clock: h.Clock, AuditLog: h.AuditLog, Enqueue: h.Enqueue, RestartSplices: h.RestartSplices})
+	if !d.isLoaded() {
+		return
 	}
+	d.copies.Start(h.RestartSplices)
+	d.workspaces.Start(h.Lifetime, workspace.Host{Node: h.Node, Clock: h.Clock, AuditLog: h.AuditLog, Enqueue: h.Enqueue})
 }
 
 // baseKeys implements Materialize.Copies.
 func (d *Overlay) baseKeys() map[string]string {
-	if d.store == nil {
-		return map[string]string{}
+	keys := map[string]string{}
+	if !d.isLoaded() {
+		return keys
 	}
-	return d.store.BaseKeys()
+	for _, rec := range d.copies.Records() {
+		if rec.BaseKey != "" {
+			keys[rec.Name()] = rec.BaseKey
+		}
+	}
+	return keys
 }
 
+// describe implements Mounters.Copies.
 func (d *Overlay) describe(podUID string) []Copy {
-	if d.store == nil {
+	if !d.isLoaded() {
 		return nil
 	}
-	return d.store.Copies(podUID)
+	var copies []Copy
+	for _, info := range d.copies.Describe(podUID) {
+		if info.Holder.ID != "" && d.lease(info.Holder).Err() != nil {
+			info.Holder = holder.Ref{} // its image is gone, so the saves have no use for it
+		}
+		copies = append(copies, Copy{Info: info, Status: d.workspaces.Status(podUID, info.ID)})
+	}
+	return copies
 }
 
+// reserve implements Mounters.Reserve.
 func (d *Overlay) reserve(podUID string, size int64) error {
-	if d.store == nil {
+	if !d.isLoaded() {
 		return nil
 	}
-	return d.store.Reserve(podUID, size)
+	return d.copies.Reserve(podUID, size)
 }
 
-func (d *Overlay) usage() (usage nodeview.CopyOnWrite) {
-	if d.store != nil {
-		usage.Budget, usage.Used = d.store.Usage()
-		usage.Workspaces = d.store.Workspaces()
+// usage implements Mounters.CopyOnWrite. What is used cannot be freed without discarding a copy or ending a Pod. The
+// budget is that plus what the disk can still give.
+func (d *Overlay) usage() nodeview.CopyOnWrite {
+	if !d.isLoaded() {
+		return nodeview.CopyOnWrite{}
 	}
-	return usage
+	used := d.copies.Used() + d.forks.Used()
+	return nodeview.CopyOnWrite{Used: used, Budget: used + d.Settings.Disk.Available(), Workspaces: d.workspaces.Metrics()}
 }
 
 // source returns the mounter of a kind's bases, or nil if they are empty.
@@ -106,32 +165,29 @@ func (d *Overlay) source(kind grant.Kind) Mounter {
 
 // Mount implements Mounter.
 func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
-	if d.store == nil {
-		return Mount{}, errNoViews
+	if !d.isLoaded() {
+		return Mount{}, errNoCopies
 	}
 	if problem := overlay.Problem(); problem != "" {
 		return Mount{}, &Error{Code: grant.CodePodUnsupported, Reason: problem}
 	}
-	id := g.Identity()
-	r := overlay.Request{
-		Pod: g.Pod, Key: g.CopyKey(), Base: g.CopyKey().Base, Branch: id.Branch, Size: id.Size, Owner: g.Owner(), OwnerIsExplicit: id.Owner != "",
-	}
-	r.Base.Depth, r.Secret, r.IDs = id.Depth, id.Secret, g.IDs
-	r.SaveInterval, r.Takeover = g.WorkspaceSettings()
-	r.MinRecord = g.MinRecord()
-	source, baseGrant := d.source(id.Kind), Grant{Mount: g.AsReadOnly(), Pod: g.Pod, Credential: g.Credential}
-	var base Mount
+	r := newCopyRequest(g)
+	source := d.source(g.Identity().Kind)
+	baseGrant := Grant{Mount: g.AsReadOnly(), Pod: g.Pod, Credential: g.Credential}
+	var base Mount // the zero value until the source has mounted it
 	var err error
 	switch {
 	case source == nil:
 	case source.Traits().Movable:
-		if base, err = source.Mount(ctx, baseGrant); err != nil {
+		// Which copy the grant means depends on the content, so the base comes first.
+		base, err = source.Mount(ctx, baseGrant)
+		if err != nil {
 			return Mount{}, err
 		}
 		defer base.Close()
-		err = pin(&r, base)
-		if id.Workspace != "" {
-			r.Holder = base.Holder
+		if err := pin(&r, base); err != nil {
+			endLease(base)
+			return Mount{}, err
 		}
 	default:
 		r.OpenBase = func(ctx context.Context, request overlay.BaseRequest) (_ overlay.Base, err error) {
@@ -140,20 +196,53 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 			return overlay.Base{Detached: base.Detached, ContentID: base.ContentID, Hooks: base.CopyHooks}, err
 		}
 	}
-	var view overlay.Mount
-	if err == nil {
-		view, err = d.store.Mount(ctx, r, g.Flags())
+	mounted, err := d.mountCopy(ctx, g, r)
+	if err != nil {
+		endLease(base)
+		return Mount{}, withBackoff(overlay.ExplainDiskFull(err))
 	}
-	if err != nil && base.Done != nil {
+	return Mount{Detached: mounted.Detached, Copy: mounted.Copy, Warning: mounted.Warning, Note: base.Note, Holder: base.Holder, Done: base.Done}, nil
+}
+
+// newCopyRequest returns the request for a grant's copy, with an empty base.
+func newCopyRequest(g Grant) overlay.Request {
+	id := g.Identity()
+	base := g.CopyKey().Base
+	base.Depth = id.Depth
+	saveInterval, _ := g.WorkspaceSettings()
+	return overlay.Request{
+		Pod: g.Pod, Key: g.CopyKey(), Base: base, Branch: id.Branch, Secret: id.Secret, Size: id.Size, Flags: g.Flags(),
+		Owner: g.Owner(), OwnerIsExplicit: id.Owner != "", IDs: g.IDs, SaveInterval: saveInterval,
+	}
+}
+
+func (d *Overlay) mountCopy(ctx context.Context, g Grant, r overlay.Request) (overlay.Mount, error) {
+	if r.Key.Workspace == "" {
+		return d.copies.Mount(ctx, r)
+	}
+	_, takeover := g.WorkspaceSettings()
+	return d.workspaces.Mount(ctx, workspace.Request{Request: r, OpenOptions: workspace.OpenOptions{Takeover: takeover, MinRecord: g.MinRecord()}})
+}
+
+// endLease tells the source of a base that the mount has failed.
+func endLease(base Mount) {
+	if base.Done != nil {
 		base.Done(false)
 	}
-	switch refusal, ok := errors.AsType[*grant.Refusal](err); {
-	case errors.Is(err, overlay.ErrDamaged): // each attempt reads all of it
-		err = &Error{Code: refusal.Code, Reason: refusal.Message, MinBackoff: time.Minute, MaxBackoff: time.Hour}
-	case ok && refusal.Code == grant.CodeWorkspaceInUse: // no event announces the release
-		err = &Error{Code: refusal.Code, Reason: refusal.Message, MinBackoff: 50 * time.Millisecond, MaxBackoff: 2 * time.Second}
+}
+
+// withBackoff gives a refusal its own delays between attempts, where the default ones do not suit it.
+func withBackoff(err error) error {
+	refusal, ok := errors.AsType[*grant.Refusal](err)
+	switch {
+	case !ok:
+		return err
+	case errors.Is(err, store.ErrDamaged): // each attempt reads all of the content
+		return &Error{Code: refusal.Code, Reason: refusal.Message, MinBackoff: time.Minute, MaxBackoff: time.Hour}
+	case refusal.Code == grant.CodeWorkspaceInUse: // no event announces the release
+		return &Error{Code: refusal.Code, Reason: refusal.Message, MinBackoff: 50 * time.Millisecond, MaxBackoff: 2 * time.Second}
 	}
-	return Mount{Detached: view.Detached, Copy: view.Copy, Warning: view.Warning, Note: base.Note, Holder: base.Holder, Done: base.Done}, err
+	return err
 }
 
 // pin makes r name its base by the content ID, because changes must never be applied to the other content that the
@@ -169,10 +258,13 @@ func pin(r *overlay.Request, base Mount) error {
 		return overlay.Base{Detached: base.Detached, Hooks: base.CopyHooks}, nil
 	}
 	r.Base.Source = base.ContentID
+	if r.Key.Workspace != "" { // its final save reads the base after the Pod's mount is gone
+		r.Holder = base.Holder
+	}
 	return nil
 }
 
-// Status implements Mounter. A view dies with the lease of its base, and only then is it replaced.
+// Status implements Mounter. A copy dies with the lease of its base, and only then is it replaced.
 func (d *Overlay) Status(a Attachment) (status Status) {
 	if source := d.source(a.Identity.Kind); source != nil {
 		status = source.Status(a)
@@ -185,11 +277,21 @@ func (d *Overlay) Status(a Attachment) (status Status) {
 
 // Probe implements Mounter.
 func (d *Overlay) Probe(_ context.Context, a Attachment, inRoot RootFunc) error {
-	if d.store == nil {
-		return errNoViews
+	if !d.isLoaded() {
+		return errNoCopies
 	}
-	err := inRoot(func(*beneath.Dir) error { return d.store.Probe(a.Pod.UID, a.Copy) })
-	if errors.Is(err, mountcheck.ErrDeleted) { // not wrapped: a view is not moved to a restored directory
+	err := inRoot(func(*beneath.Dir) error {
+		c, err := d.copies.Find(a.Pod.UID, a.Copy)
+		if err != nil {
+			return err
+		}
+		if err := d.workspaces.Check(a.Pod.UID, a.Copy); err != nil {
+			return err
+		}
+		return c.Probe()
+	})
+	// This error is not wrapped, or the agent would mount the copy again on a directory that is restored.
+	if errors.Is(err, mountcheck.ErrDeleted) {
 		return &Error{Code: grant.CodeMountDead, Reason: "its base directory was deleted: copy your changes out, and reset it"}
 	}
 	return err
@@ -197,10 +299,11 @@ func (d *Overlay) Probe(_ context.Context, a Attachment, inRoot RootFunc) error 
 
 // Retain implements Retainer.
 func (d *Overlay) Retain(ctx context.Context, podUID string, used Used) error {
-	if d.store == nil {
+	if !d.isLoaded() {
 		return nil
 	}
-	return d.store.Retain(ctx, podUID, used.Retention)
+	d.workspaces.Retain(podUID, used.Retention)
+	return d.copies.Retain(ctx, podUID, used.Retention)
 }
 
 // Snapshot implements Snapshotter.
@@ -210,10 +313,12 @@ func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRe
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if lease := d.Status(a).Lease; lease != nil { // a renamed directory is read from the base, which would seem empty without it
-		defer context.AfterFunc(lease, cancel)()
+	// A renamed directory is read from the base, which would seem empty once it has lost its lease.
+	if lease := d.Status(a).Lease; lease != nil {
+		stopWatching := context.AfterFunc(lease, cancel)
+		defer stopWatching()
 	}
-	status, err := d.store.Snapshot(ctx, a.Pod.UID, a.Copy, ref, maxBytes, progress)
+	status, err := d.snapshots.Take(ctx, snapshot.Request{PodUID: a.Pod.UID, CopyID: a.Copy, Ref: ref, MaxBytes: maxBytes, Progress: progress})
 	if err != nil && d.Status(a).Err != nil {
 		err = &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: "the holder Pod of the image was killed: take another snapshot once the mount is ready again"}
 	}
@@ -222,19 +327,24 @@ func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRe
 
 // Save implements Snapshotter.
 func (d *Overlay) Save(ctx context.Context, a Attachment) (grant.Checkpoint, error) {
-	return d.store.Save(ctx, a.Pod.UID, a.Copy)
+	return d.workspaces.Save(ctx, a.Pod.UID, a.Copy)
 }
 
 // Resync implements Maintainer.
 func (d *Overlay) Resync(ctx context.Context) {
-	if d.store != nil {
-		d.store.Resync(ctx)
+	if !d.isLoaded() {
+		return
 	}
+	d.copies.Resync(ctx)
+	d.forks.Resync(ctx)
+	d.workspaces.Resync(ctx)
 }
 
 // Close implements Closer.
 func (d *Overlay) Close() {
-	if d.store != nil {
-		d.store.Close()
+	if !d.isLoaded() {
+		return
 	}
+	d.workspaces.Close()
+	d.forks.Close()
 }

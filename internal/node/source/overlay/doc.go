@@ -1,24 +1,27 @@
-// Package overlay keeps the views of a node: the private, writable overlay filesystems behind mounts with
-// the mode cow. docs/adr/0036 gives the reasons for this design.
+// Package overlay prepares, mounts, freezes, grows and removes the copies of a node. A copy is the private, writable
+// filesystem behind a mount with the mode cow: the kernel's overlay of an ext4 image over a read-only base.
+// docs/adr/0036 gives the reasons for this design.
 //
-// A view holds one writable copy (grant.Copy), and outlives the mounts in the Pod's tree, which are bind mounts
-// of it. It also outlives its grant, the agent and a reboot, until it is discarded. Its directory contains:
+// The package knows only the node's disk. Packages snapshot and workspace move the content of a copy to and from the
+// store, through [Layers] and [Draft].
 //
-//	view.json   the record, written last and removed first: without it, the directory is garbage
+// The mounts in a Pod's tree are bind mounts of a copy. The copy outlives them, its grant, the agent and a reboot, until
+// it is removed. Its directory contains:
+//
+//	copy.json   the record, written last and removed first: without it, the directory is garbage
 //	granted     exists while the entry has been granted without a break since access to the base was checked
-//	unsaved     exists while a workspace may have changes that are not on the claim (docs/adr/0046)
-//	index/      describes the upper directory of a workspace at its last save
-//	disk.img    an ext4 image of the view's size, allocated in full
+//	unsaved     exists while the copy of a workspace may have changes that are stored nowhere else
+//	index/      lets the next save of a workspace find what has changed
+//	disk.img    an ext4 image of the copy's size, allocated in full
 //	disk/       that image, mounted through a loop device; it holds upper/ and work/
 //	base/       a read-only bind mount of the base, or an empty directory
 //	merged/     the overlay of disk/upper, an optional snapshot, and base/
 //	idmapped-*/ for a Pod with a user namespace, the mounts of those layers that the overlay uses. All others, and the
 //	            files, have the Pod's own IDs
 //
-// The layout of a store on disk is:
+// Settings.Root contains:
 //
-//	Root/views/POD-UID.HASH   one view; HASH is a digest of its target, user, base and snapshot
-//	Root/reserved/POD-UID     what is left of the disk space that a Pod has reserved
-//	Root/saved/COPY-ID        the image of a released workspace, until it is evicted or opened again
-//	Root/snapshots            the cache of unpacked snapshots, which views share as a lower layer
+//	copies/POD-UID.HASH   one copy; HASH is a digest of its target, user, base, snapshot and workspace
+//	reserved/POD-UID      what is left of the disk space that a Pod has reserved
+//	saved/COPY-ID         the image of a released workspace, until it is evicted or used again
 package overlay

@@ -45,24 +45,35 @@ type block struct {
 }
 
 // format creates a filesystem in a file that contains size zeros. It does not sync the file.
-func (f *formatter) format(ctx context.Context, image string, size int64) (err error) {
-	t := f.last.Load()
-	if t == nil || t.size != size {
-		if t, err = newTemplate(ctx, size); err != nil {
-			return err
-		}
-		f.last.Store(t)
-	}
-	file, err := os.OpenFile(image, os.O_WRONLY, 0)
+func (f *formatter) format(ctx context.Context, image string, size int64) error {
+	empty, err := f.template(ctx, size)
 	if err != nil {
 		return err
 	}
-	for _, b := range t.blocks {
-		if _, err = file.WriteAt(b.data[:], b.offset); err != nil {
-			break
+	file, err := os.OpenFile(image, os.O_WRONLY, 0)
+	if err != nil {
+		return fmt.Errorf("opening the image to format it: %w", err)
+	}
+	for _, b := range empty.blocks {
+		if _, err := file.WriteAt(b.data[:], b.offset); err != nil {
+			file.Close()
+			return fmt.Errorf("formatting the image: %w", err)
 		}
 	}
-	return errors.Join(err, file.Close())
+	return file.Close()
+}
+
+// template returns an empty filesystem of that size.
+func (f *formatter) template(ctx context.Context, size int64) (*template, error) {
+	if last := f.last.Load(); last != nil && last.size == size {
+		return last, nil
+	}
+	created, err := newTemplate(ctx, size)
+	if err != nil {
+		return nil, fmt.Errorf("creating an empty filesystem: %w", err)
+	}
+	f.last.Store(created)
+	return created, nil
 }
 
 func newTemplate(ctx context.Context, size int64) (*template, error) {
@@ -76,12 +87,16 @@ func newTemplate(ctx context.Context, size int64) (*template, error) {
 		return nil, err
 	}
 	cmd := exec.CommandContext(ctx, mkfsPath, mkfsArguments("/proc/self/fd/3")...)
-	cmd.Env, cmd.ExtraFiles = []string{}, []*os.File{file}
+	cmd.Env = []string{}
+	cmd.ExtraFiles = []*os.File{file}
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("mkfs.ext4: %w: %s", err, bytes.TrimSpace(out))
 	}
 	blocks, err := readBlocks(file)
-	return &template{size: size, blocks: blocks}, err
+	if err != nil {
+		return nil, err
+	}
+	return &template{size: size, blocks: blocks}, nil
 }
 
 // readBlocks returns the blocks of a sparse file that are not all zeros. SEEK_DATA alone would return whole
@@ -89,9 +104,11 @@ func newTemplate(ctx context.Context, size int64) (*template, error) {
 func readBlocks(file *os.File) (blocks []block, _ error) {
 	for offset := int64(0); ; offset += blockSize {
 		var err error
-		if offset, err = file.Seek(offset, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
+		offset, err = file.Seek(offset, unix.SEEK_DATA)
+		if errors.Is(err, unix.ENXIO) { // only a hole follows
 			return blocks, nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return nil, err
 		}
 		b := block{offset: offset}

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
-	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
@@ -26,23 +25,13 @@ const (
 	ext4ShutdownNoLogFlush = 2
 )
 
-// reserveInSteps returns the Reserve function of a layer's options, for at least expected bytes in all. At
-// each call, the previous total has been written.
-func reserveInSteps(space *diskspace.Allocation, class diskspace.Class, expected int64) func(total int64) error {
-	var written int64
-	return func(total int64) error {
-		err := space.Set(class, written, diskspace.Amount{Bytes: max(total, expected) - written})
-		written = total
-		return err
-	}
-}
-
 // mountImage returns a detached mount of the image.
 func mountImage(ctx context.Context, table mnt.Table, image string) (mnt.Detached, error) {
 	var device *os.File
 	// A loop device is detached a moment after its unmount.
 	err := mnt.RetryWhileBusy(ctx, func() (err error) {
-		if device, err = loop.Attach(image); errors.Is(err, loop.ErrAttached) {
+		device, err = loop.Attach(image)
+		if errors.Is(err, loop.ErrAttached) {
 			return fmt.Errorf("%w: %w", err, mnt.ErrBusy)
 		}
 		return err
@@ -51,12 +40,16 @@ func mountImage(ctx context.Context, table mnt.Table, image string) (mnt.Detache
 		return nil, errors.New("its filesystem is still in use by a mount from before: the agent keeps retrying")
 	}
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("attaching a loop device: %w", err)
 	}
 	defer device.Close()
 	// Initializing the inode tables would punch holes into the image.
 	options := []mnt.Option{{Key: "noinit_itable"}, {Key: "errors", Value: "remount-ro"}}
-	return table.Mount(mnt.Filesystem{Type: "ext4", Source: device.Name(), Options: options}, 0)
+	mount, err := table.Mount(mnt.Filesystem{Type: "ext4", Source: device.Name(), Options: options}, 0)
+	if err != nil {
+		return nil, fmt.Errorf("mounting the copy's image: %w", err)
+	}
+	return mount, nil
 }
 
 // shutDown makes all further I/O on the ext4 filesystem of dir fail, and drops what it has not written.
@@ -90,12 +83,12 @@ func withFile(dir *beneath.Dir, call func(*os.File) error) error {
 
 func fdPath(dir *beneath.Dir) string { return fmt.Sprintf("/proc/self/fd/%d", dir.Fd()) }
 
-// Problem returns why this node cannot create views, with a remedy, or "".
+// Problem returns why this node cannot create copies, with a remedy, or "".
 func Problem() string {
 	if _, err := os.Stat(mkfsPath); err != nil {
 		return "the agent's image has no " + mkfsPath + ": install e2fsprogs in it"
 	}
-	if loop.Probe() != nil {
+	if err := loop.Probe(); err != nil {
 		return "the node's kernel has no loop devices: load the module loop on the node"
 	}
 	for _, name := range []string{"ext4", "overlay"} {

@@ -11,29 +11,29 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
-	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 )
 
-// Names in a view's directory, and on its disk.
+// The names in a copy's directory.
 const (
-	imageFile     = "disk.img"
-	spoolFile     = "spool"
-	saveSpoolFile = "save-spool"
-	indexDir      = "index"
-	diskDir       = "disk"
-	baseDir       = "base"
-	mergedDir     = "merged"
+	imageFile         = "disk.img"
+	snapshotSpoolFile = "spool"
+	saveSpoolFile     = "save-spool"
+	indexDir          = "index"
+	diskDir           = "disk"
+	baseDir           = "base"
+	mergedDir         = "merged"
 
 	idmappedDisk     = "idmapped-disk"
 	idmappedSnapshot = "idmapped-snapshot"
 	idmappedBase     = "idmapped-base"
+)
 
+// The names in the root of a copy's image.
+const (
 	upperDir  = "upper"
 	workDir   = "work"
 	slackFile = "slack"
@@ -42,54 +42,78 @@ const (
 // mountTimeout limits the calls that access a base, which may be on a server.
 const mountTimeout = 30 * time.Second
 
-// directory is the directory of a view.
+// directory has the operations on the files and mounts in a copy's directory.
 type directory struct {
-	table mnt.Table
-	path  string
+	table   mnt.Table
+	threads *deadline.Budget
+	path    string
 }
 
-func (d directory) join(name string) string { return filepath.Join(d.path, name) }
+func (d directory) join(names ...string) string {
+	return filepath.Join(d.path, filepath.Join(names...))
+}
 
-// openMount opens the root of the mount at name. It returns ErrNoView if nothing is mounted there.
+// imageSize returns the bytes that the copy has on the node's disk.
+func (d directory) imageSize() int64 { return sizeOf(d.join(imageFile)) }
+
+// sizeOf returns 0 after an error.
+func sizeOf(path string) int64 {
+	info, err := os.Stat(path)
+	if err != nil {
+		return 0
+	}
+	return info.Size()
+}
+
+// openMount opens the root of the mount at name. It returns ErrNoCopy if nothing is mounted there.
 func (d directory) openMount(name string) (*beneath.Dir, error) {
 	dir, err := beneath.OpenRoot(d.join(name))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, ErrNoView
+		return nil, ErrNoCopy
 	}
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("opening the copy's %s: %w", name, err)
 	}
 	info, err := d.table.Stat(dir)
-	if err == nil && (!info.MountRoot || name == diskDir && info.Dev.Major != loop.Major) {
-		err = ErrNoView
-	}
 	if err != nil {
 		dir.Close()
-		return nil, err
+		return nil, fmt.Errorf("inspecting the copy's %s: %w", name, err)
+	}
+	isForeignDisk := name == diskDir && info.Dev.Major != loop.Major
+	if !info.MountRoot || isForeignDisk {
+		dir.Close()
+		return nil, ErrNoCopy
 	}
 	return dir, nil
 }
 
-// openDisk is the only way to the view's filesystem. Through the bare mount point, freezing it or shutting
-// it down would hit the node's own.
+// openDisk is the only way to the copy's filesystem. Through the bare mount point, freezing it or shutting it down would
+// hit the node's own.
 func (d directory) openDisk() (*beneath.Dir, error) { return d.openMount(diskDir) }
 
-// openUpper opens the upper directory, whose flock(2) orders the freezes of the view's filesystem.
+// openUpper opens the upper directory, whose flock(2) orders the freezes of the copy's filesystem.
 func (d directory) openUpper() (*beneath.Dir, error) {
 	disk, err := d.openDisk()
 	if err != nil {
 		return nil, err
 	}
 	defer disk.Close()
-	return disk.Open(upperDir)
+	upper, err := disk.Open(upperDir)
+	if err != nil {
+		return nil, fmt.Errorf("opening the copy's upper directory: %w", err)
+	}
+	return upper, nil
 }
 
-// isMounted reports whether something may be mounted at name.
+// isMounted reports whether something is mounted at name. It also returns true if it cannot tell.
 func (d directory) isMounted(name string) bool {
 	dir, err := d.openMount(name)
 	dir.Close()
-	return !errors.Is(err, ErrNoView)
+	return !errors.Is(err, ErrNoCopy)
 }
+
+// IsMounted reports whether the copy's overlay is mounted on the node. After a reboot, it is not.
+func (c *Copy) IsMounted() bool { return c.isMounted(mergedDir) }
 
 // statfs returns the zero value after an error.
 func (d directory) statfs(name string) (st unix.Statfs_t) {
@@ -97,19 +121,25 @@ func (d directory) statfs(name string) (st unix.Statfs_t) {
 	return st
 }
 
-// isWritable reports whether the overlay is mounted, and has not been retired.
+// isWritable reports whether the overlay is mounted, and has not been made read-only.
 func (d directory) isWritable() bool {
 	return d.isMounted(mergedDir) && d.statfs(mergedDir).Flags&unix.ST_RDONLY == 0
 }
 
-// hasBase reports whether the view's base is the root directory of mount, which is nil for an empty base.
+// hasBase reports whether the copy's base is the root directory of mount, which is nil for an empty base.
 func (d directory) hasBase(mount mnt.Detached) bool {
 	if mount == nil {
 		return true
 	}
-	want, wantErr := mnt.StatRoot(d.table, mount)
+	want, err := mnt.StatRoot(d.table, mount)
+	if err != nil {
+		return false
+	}
 	got, err := d.statMount(baseDir)
-	return errors.Join(wantErr, err) == nil && got.Dev == want.Dev && got.Inode == want.Inode
+	if err != nil {
+		return false
+	}
+	return got.Dev == want.Dev && got.Inode == want.Inode
 }
 
 func (d directory) statMount(name string) (mnt.DirInfo, error) {
@@ -121,273 +151,140 @@ func (d directory) statMount(name string) (mnt.DirInfo, error) {
 	return d.table.Stat(dir)
 }
 
-// attach attaches a mount at name, and creates that directory. With a nil mount it does only the latter.
-func (d directory) attach(mount mnt.Detached, name string) error {
+// makeMountPoint creates the directory name, unless it exists.
+func (d directory) makeMountPoint(name string) error {
 	dir, err := beneath.OpenRoot(d.path)
 	if err != nil {
-		return err
+		return fmt.Errorf("opening the copy's directory: %w", err)
 	}
 	defer dir.Close()
-	if err := dir.Mkdir(name, 0o755); err != nil || mount == nil {
+	if err := dir.Mkdir(name, 0o755); err != nil {
+		return fmt.Errorf("creating the copy's %s: %w", name, err)
+	}
+	return nil
+}
+
+// attach attaches a mount at name, and creates that directory if necessary.
+func (d directory) attach(mount mnt.Detached, name string) error {
+	if err := d.makeMountPoint(name); err != nil {
 		return err
 	}
+	dir, err := beneath.OpenRoot(d.path)
+	if err != nil {
+		return fmt.Errorf("opening the copy's directory: %w", err)
+	}
+	defer dir.Close()
 	point, err := dir.OpenTarget(name)
 	if err != nil {
-		return err
+		return fmt.Errorf("opening the mount point of the copy's %s: %w", name, err)
 	}
 	defer point.Close()
-	_, err = d.table.Attach(mount, point)
+	if _, err := d.table.Attach(mount, point); err != nil {
+		return fmt.Errorf("attaching the copy's %s: %w", name, err)
+	}
+	return nil
+}
+
+// budgetKey lets a copy have one hung call on its mounts. Until that returns, further ones fail.
+func (d directory) budgetKey() deadline.Key { return deadline.Key{Name: "copy:" + d.path, Limit: 1} }
+
+// changeMounts runs a call that may hang, and waits for it even if ctx is canceled. A call that went on after its caller
+// had unlocked the copy could change mounts that the Pod has been given again.
+func (d directory) changeMounts(ctx context.Context, call func() error) error {
+	_, err := deadline.Do(context.WithoutCancel(ctx), d.threads, mountTimeout, func() (struct{}, error) { return struct{}{}, call() }, nil, d.budgetKey())
 	return err
 }
 
-// unmount detaches the view's mounts at names. The kernel frees the loop device after the last of them, unless a
+// unmount detaches the copy's mounts at names. The kernel frees the loop device after the last of them, unless a
 // process still has a file open.
-func (d directory) unmount(ctx context.Context, threads *deadline.Budget, names ...string) error {
-	// As in retireOverlay, the caller's lock must outlast the call.
-	_, err := deadline.Do(context.WithoutCancel(ctx), threads, mountTimeout, func() (none struct{}, err error) {
+func (d directory) unmount(ctx context.Context, names ...string) error {
+	return d.changeMounts(ctx, func() error {
 		dir, err := beneath.OpenRoot(d.path)
 		if err != nil {
-			return none, ignoreMissing(err)
+			return ignoreMissing(fmt.Errorf("opening the copy's directory: %w", err))
 		}
 		defer dir.Close()
 		for _, name := range names {
-			if err := d.table.Unmount(dir, name, true); err != nil && !errors.Is(err, mnt.ErrNotMounted) {
-				return none, err
+			err := d.table.Unmount(dir, name, true)
+			if err != nil && !errors.Is(err, mnt.ErrNotMounted) {
+				return fmt.Errorf("unmounting the copy's %s: %w", name, err)
 			}
 		}
-		return none, nil
-	}, nil, deadline.Key{Name: "view:" + d.path, Limit: 1})
-	return err
+		return nil
+	})
 }
 
-func (v *view) unmountAll(ctx context.Context) error {
-	return v.unmount(ctx, v.store.cfg.Threads, mergedDir, idmappedDisk, idmappedSnapshot, idmappedBase, baseDir, diskDir)
+func (d directory) unmountAll(ctx context.Context) error {
+	return d.unmount(ctx, mergedDir, idmappedDisk, idmappedSnapshot, idmappedBase, baseDir, diskDir)
 }
 
-var errOverlayBusy = refuse(grant.CodeMountFailed, "a process has a file in it open for writing, or a deleted one open: close those, and the mount returns with its changes")
-
-// retireOverlay makes the view's overlay read-only, if it is mounted. Processes can keep using it after it has been
-// replaced, and the next overlay would not see what they change in the upper directory.
-func (v *view) retireOverlay(ctx context.Context) error {
-	// A program that opens a file for each write leaves only short gaps.
-	const attempts, interval = 200, 7 * time.Millisecond
-	// A canceled call would go on, and could make the overlay read-only after it has been given to the Pod again.
-	_, err := deadline.Do(context.WithoutCancel(ctx), v.store.cfg.Threads, mountTimeout, func() (none struct{}, err error) {
-		merged, err := v.openMount(mergedDir)
-		if err != nil {
-			return none, err
-		}
-		defer merged.Close()
-		for range attempts {
-			if err = v.table.Reconfigure(merged, true); !errors.Is(err, mnt.ErrBusy) {
-				break
-			}
-			time.Sleep(interval)
-		}
-		return none, err
-	}, nil, deadline.Key{Name: "view:" + v.path, Limit: 1})
+// MakeReadOnly makes the copy's overlay read-only in every mount of it, if it is mounted. Afterwards the kernel
+// acknowledges no write, until Remount. Errors: ErrBusy.
+func (c *Copy) MakeReadOnly(ctx context.Context) error {
+	err := c.changeMounts(ctx, c.reconfigureReadOnly)
 	switch {
-	case errors.Is(err, ErrNoView):
+	case err == nil, errors.Is(err, ErrNoCopy):
 		return nil
 	case errors.Is(err, mnt.ErrBusy):
-		return errOverlayBusy
+		return ErrBusy
+	}
+	return fmt.Errorf("making the copy read-only: %w", err)
+}
+
+func (d directory) reconfigureReadOnly() error {
+	// A program that opens a file for each write leaves only short gaps.
+	const attempts, interval = 200, 7 * time.Millisecond
+	merged, err := d.openMount(mergedDir)
+	if err != nil {
+		return err
+	}
+	defer merged.Close()
+	for range attempts {
+		err = d.table.Reconfigure(merged, true)
+		if !errors.Is(err, mnt.ErrBusy) {
+			break
+		}
+		time.Sleep(interval)
 	}
 	return err
 }
 
 // mountDisk mounts the image, unless it is mounted.
-func (v *view) mountDisk(ctx context.Context) error {
-	if v.isMounted(diskDir) {
+func (d directory) mountDisk(ctx context.Context) error {
+	if d.isMounted(diskDir) {
 		return nil
 	}
-	disk, err := mountImage(ctx, v.table, v.join(imageFile))
+	disk, err := mountImage(ctx, d.table, d.join(imageFile))
 	if err != nil {
 		return err
 	}
 	defer disk.Close()
-	return v.attach(disk, diskDir)
+	return d.attach(disk, diskDir)
+}
+
+// mountBase attaches the base. An empty base is a bare directory.
+func (d directory) mountBase(base Base) error {
+	if base.Detached == nil {
+		return d.makeMountPoint(baseDir)
+	}
+	return d.attach(base.Detached, baseDir)
 }
 
 // mountAll mounts the image, then the base, then the overlay.
-func (v *view) mountAll(ctx context.Context, lower lowerLayers) error {
-	if err := v.mountDisk(ctx); err != nil {
+func (d directory) mountAll(ctx context.Context, lower lowerLayers) error {
+	if err := d.mountDisk(ctx); err != nil {
 		return err
 	}
-	if err := v.attach(lower.base.Detached, baseDir); err != nil {
+	if err := d.mountBase(lower.base); err != nil {
 		return err
 	}
 	if lower.base.BeforeMount != nil {
-		lower.base.BeforeMount(v.join(baseDir), lower.SnapshotDir)
+		lower.base.BeforeMount(d.join(baseDir), lower.SnapshotDir)
 	}
-	merged, err := deadline.Do(ctx, v.store.cfg.Threads, mountTimeout, func() (mnt.Detached, error) { return v.newOverlay(lower) },
-		mnt.Detached.Close, deadline.Key{Name: "view:" + v.path, Limit: 1})
+	merged, err := deadline.Do(ctx, d.threads, mountTimeout, func() (mnt.Detached, error) { return d.newOverlay(lower) }, mnt.Detached.Close, d.budgetKey())
 	if err != nil {
-		return err
+		return fmt.Errorf("mounting the copy's overlay: %w", err)
 	}
 	defer merged.Close()
-	return v.attach(merged, mergedDir)
-}
-
-// newOverlay returns a detached overlay of the view's layers.
-func (d directory) newOverlay(lower lowerLayers) (mnt.Detached, error) {
-	rec := lower.record
-	disk, err := d.openDisk()
-	if err != nil {
-		return nil, err
-	}
-	defer disk.Close()
-	if err := disk.Mkdir(upperDir, 0o755); err != nil {
-		return nil, err
-	}
-	stack, err := d.openStack(rec)
-	if err != nil {
-		return nil, err
-	}
-	defer closeStack(stack)
-	// Other bases are the agent's own directories, or images. Before Linux 6.8 the check reads the whole mount table.
-	kind, _ := rec.Base.Kind.Info()
-	if kind.OnSharedVolume() {
-		if err := d.checkBase(stack.Base); err != nil {
-			return nil, err
-		}
-	}
-	// The tenant may change the root later. Only the permissions on the claim keep applying.
-	if _, err := os.Lstat(fdPath(disk) + "/" + workDir); errors.Is(err, fs.ErrNotExist) || kind.OnSharedVolume() {
-		if err := setRootAttributes(stack, rec.Owner); err != nil {
-			return nil, err
-		}
-	}
-	if err := disk.Mkdir(workDir, 0o700); err != nil {
-		return nil, err
-	}
-	// Overlayfs creates files in its work directory when it is mounted, which must succeed although the tenant has
-	// used every block and inode. Spare directories keep some of both.
-	const spares = 8
-	for i := range spares {
-		if err := disk.Rmdir(fmt.Sprint("spare", i)); err != nil {
-			return nil, err
-		}
-		defer func() { _ = disk.Mkdir(fmt.Sprint("spare", i), 0o700) }() // as many as fit
-	}
-	layers := map[string]*beneath.Dir{idmappedDisk: disk, idmappedSnapshot: stack.Snapshot, idmappedBase: stack.Base}
-	for name, dir := range layers {
-		if lower.ids.IsZero() || dir == nil || name == idmappedBase && lower.base.Detached == nil {
-			continue
-		}
-		if layers[name], err = d.attachIDMapped(dir, lower.ids, name); err != nil {
-			return nil, err
-		}
-		defer layers[name].Close()
-	}
-	return d.mountOverlay(layers[idmappedDisk], layers[idmappedSnapshot], layers[idmappedBase])
-}
-
-// attachIDMapped attaches an idmapped mount of a layer at name, and opens it. Before Linux 6.15, overlayfs accepts
-// no detached mount.
-func (d directory) attachIDMapped(dir *beneath.Dir, ids mnt.IDMap, name string) (*beneath.Dir, error) {
-	clone, err := d.table.Clone(dir, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer clone.Close()
-	if err := ids.ApplyToLayer(clone); err != nil {
-		return nil, err
-	}
-	if err := d.attach(clone, name); err != nil {
-		return nil, err
-	}
-	return clone.Root()
-}
-
-// mountOverlay returns a detached overlay. snapshot may be nil.
-func (d directory) mountOverlay(disk, snapshot, base *beneath.Dir) (mnt.Detached, error) {
-	// Descriptors need no escaping, and keep the node's paths out of the tenant's mountinfo.
-	lowerdir := fdPath(base)
-	if snapshot != nil {
-		lowerdir = fdPath(snapshot) + ":" + lowerdir
-	}
-	return d.table.Mount(mnt.Filesystem{Type: "overlay", Source: "cow", Options: []mnt.Option{
-		{Key: "lowerdir", Value: lowerdir},
-		{Key: "upperdir", Value: fdPath(disk) + "/" + upperDir},
-		{Key: "workdir", Value: fdPath(disk) + "/" + workDir},
-		// Otherwise renaming a directory of the base fails with EXDEV.
-		{Key: "redirect_dir", Value: "on"},
-		// All files get one st_dev and stable inode numbers, by which gVisor and the search for uses identify them.
-		{Key: "xino", Value: "on"},
-		// Package layer reads the upper directory, which must therefore hold whole files under all their names.
-		{Key: "index", Value: "off"},
-		{Key: "metacopy", Value: "off"},
-	}}, 0)
-}
-
-// setRootAttributes sets the attributes of the overlay's root, which are those of its upper directory. A fork
-// has those of its origin. Any other root belongs to owner, unless the base's root restricts who may enter:
-// then it restricts access in the same way.
-func setRootAttributes(stack layer.Stack, owner grant.Owner) error {
-	if stack.Snapshot != nil {
-		return stack.CopyRoot()
-	}
-	const publicRead = unix.S_IROTH | unix.S_IXOTH
-	var base unix.Stat_t
-	if err := unix.Fstat(stack.Base.Fd(), &base); err != nil {
-		return os.NewSyscallError("fstat", err)
-	}
-	upper := fdPath(stack.Upper)
-	if base.Mode&publicRead == publicRead {
-		return os.Chown(upper, owner.UID, owner.GID)
-	}
-	return errors.Join(os.Chown(upper, int(base.Uid), int(base.Gid)), os.Chmod(upper, fs.FileMode(base.Mode).Perm()))
-}
-
-// checkBase refuses a base that an overlay cannot show. Overlayfs reads its layers with the agent's credentials
-// instead of the tenant's, and shows the mount points in them as empty.
-func (d directory) checkBase(base *beneath.Dir) error {
-	if errors.Is(unix.Access(fdPath(base), unix.R_OK|unix.X_OK), unix.EACCES) {
-		return refuse(grant.CodeInvalidSource, "the storage does not let the agent read the source, which a copy-on-write mount needs: "+
-			"make it readable by all users, or export it without root_squash")
-	}
-	children, err := d.table.Children(base)
-	if err == nil && len(children) > 0 {
-		return refuse(grant.CodeInvalidSource, "the source contains other mounts, which a copy-on-write mount cannot show: grant it ro, or name a directory without them")
-	}
-	return err
-}
-
-// openStack opens the layers of the mounted view.
-func (d directory) openStack(rec record) (s layer.Stack, err error) {
-	s.Upper, err = d.openUpper()
-	if err == nil {
-		s.Base, err = beneath.OpenRoot(d.join(baseDir))
-	}
-	if err == nil && rec.SnapshotDir != "" {
-		s.Snapshot, err = beneath.OpenRoot(rec.SnapshotDir)
-	}
-	if err != nil {
-		closeStack(s)
-	}
-	return s, err
-}
-
-func closeStack(s layer.Stack) {
-	s.Upper.Close()
-	s.Snapshot.Close()
-	s.Base.Close()
-}
-
-// Probe reads the root directory of each layer of a view. It avoids the overlay, whose locks a writer can
-// hold while a snapshot has it blocked. It may block indefinitely.
-func (s *Store) Probe(podUID, id string) error {
-	v := s.find(podUID, id)
-	if v == nil {
-		return ErrNoView
-	}
-	if w := v.saver.Load(); w != nil && w.update(nil).superseded != nil {
-		return w.update(nil).superseded
-	}
-	stack, err := v.openStack(v.current())
-	if err != nil {
-		return err
-	}
-	defer closeStack(stack)
-	return errors.Join(mountcheck.ReadDir(stack.Upper), mountcheck.ReadDir(stack.Base))
+	return d.attach(merged, mergedDir)
 }

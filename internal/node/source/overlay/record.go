@@ -5,9 +5,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -16,94 +16,116 @@ import (
 )
 
 const (
-	recordFile       = "view.json"
+	recordFile       = "copy.json"
 	stagedRecordFile = recordFile + ".new"
-	// grantedFile is not part of the record, so that a revocation needs no disk space.
-	grantedFile = "granted"
-	// unsavedFile is not either, so that a final save needs none.
-	unsavedFile = "unsaved"
 )
 
-// record describes a view, without reference to the Pod's annotations or the agent's journal. Unlike that it is
-// synced, because it must survive a power cut.
-type record struct {
-	ID  string       `json:"id"` // "" if the view does not exist
-	Pod plan.Ref     `json:"pod"`
-	Key plan.CopyKey `json:"key"` // of the entry that mounted it last
-	// Secret is the name of that entry's Secret.
-	Secret string `json:"secret,omitempty"`
+// Record describes a copy, without reference to the Pod's annotations or the agent's journal. Unlike the journal it is
+// synced, because it must survive a power cut. The zero value stands for a copy that does not exist.
+type Record struct {
+	ID  string   `json:"id"`
+	Pod plan.Ref `json:"pod"`
+	// Key and Secret are those of the entry that mounted the copy last. Secret is only a name.
+	Key    plan.CopyKey `json:"key"`
+	Secret string       `json:"secret,omitempty"`
 	// Base is Key.Base with its depth, and with the digest of an image.
 	Base     grant.Base      `json:"base"`
 	Snapshot grant.ObjectRef `json:"snapshot,omitzero"`
 	Branch   string          `json:"branch,omitempty"`
 	Owner    grant.Owner     `json:"owner"`
 	Size     int64           `json:"size"`
-	// BaseKey is Base.ContentID, and SnapshotDir is the unpacked snapshot.
+	// BaseKey is Base.ContentID, and SnapshotDir is Snapshot.Dir. They find the same layers again after a reboot.
 	BaseKey     string `json:"base_key,omitempty"`
 	SnapshotDir string `json:"snapshot_dir,omitempty"`
 
-	// Only a workspace has these. Extra is by how much the image exceeds Size, and Holder is that of its base.
+	// Only the copy of a workspace has the fields below.
+
+	// SaveInterval lets the next agent continue the periodic saves before it has reached the API server.
 	SaveInterval time.Duration `json:"save_interval,omitempty"`
-	Extra        int64         `json:"extra,omitempty"`
-	Holder       holder.Ref    `json:"holder,omitzero"`
+	// Extra is by how many bytes the image exceeds Size, because the restored content did not fit otherwise.
+	Extra int64 `json:"extra,omitempty"`
+	// Holder keeps the base on the node, if that is a container image.
+	Holder holder.Ref `json:"holder,omitzero"`
 	// Loss is what the workspace lacked when this copy opened it.
 	Loss grant.Loss `json:"loss,omitzero"`
 }
 
-// workspace returns the zero value for a copy that is none.
-func (rec record) workspace() grant.ObjectRef {
+// Exists reports whether the record describes a copy.
+func (rec Record) Exists() bool { return rec.ID != "" }
+
+// IsFork reports whether the copy has a snapshot as a layer.
+func (rec Record) IsFork() bool { return rec.Snapshot.UID != "" }
+
+// IsWorkspace reports whether the copy belongs to a workspace. Only package workspace removes such a copy.
+func (rec Record) IsWorkspace() bool { return rec.Key.Workspace != "" }
+
+// Workspace returns the copy's workspace, or the zero value if it has none.
+func (rec Record) Workspace() grant.ObjectRef {
 	ref, _ := grant.ParseObjectRef(rec.Key.Workspace)
 	return ref
 }
 
-// viewID returns the name of the view's directory, which also names it to the caches of its layers.
-func (rec record) viewID() string {
+// Name returns the name of the copy's directory, which also identifies it to the caches of its layers. Unlike the ID,
+// it stays the same when the entry gets a new copy.
+func (rec Record) Name() string {
 	key := rec.Key.Resolved(rec.Base)
-	digest := sha256.Sum256(fmt.Appendf(nil, "%q", []string{key.Target, key.User, string(key.Base.Kind), key.Base.Source, key.Base.Revision, key.Snapshot + key.Workspace}))
+	fields := []string{key.Target, key.User, string(key.Base.Kind), key.Base.Source, key.Base.Revision, key.Snapshot}
+	if rec.IsWorkspace() {
+		fields = append(fields, key.Workspace)
+	}
+	digest := sha256.Sum256(fmt.Appendf(nil, "%q", fields))
 	return fmt.Sprintf("%s.%x", rec.Pod.UID, digest[:12])
 }
 
-// Copy describes the writable copy of a view. Mounted is not set.
-type Copy struct {
+// podOf returns the UID of the Pod that has the copy with this name.
+func podOf(name string) string {
+	uid, _, _ := strings.Cut(name, ".")
+	return uid
+}
+
+// Info describes a copy to the agent. Mounted is not set.
+type Info struct {
 	grant.Copy
 	Pod plan.Ref
 	Key plan.CopyKey
-	// Unreadable is true if the node's record of the copy is damaged. ID is then not the one that the copy had.
+	// Unreadable is true if the copy's record is damaged. ID is then not the one that the copy had.
 	Unreadable bool
-	// Only a workspace has these. Holder is the one of its base, which its saves read.
-	WorkspaceState
+	// Holder is Record.Holder.
 	Holder holder.Ref
 }
 
-func (rec record) copy() Copy {
+func (rec Record) info() Info {
 	base := rec.Base.String()
 	if rec.Snapshot.Name != "" {
 		base = "snapshot " + rec.Snapshot.Name + " of " + base
 	}
-	described := grant.Copy{ID: rec.ID, Target: rec.Key.Target, User: rec.Key.User, Base: base, Size: rec.Size, SnapshotUID: rec.Snapshot.UID, Workspace: rec.Key.Workspace}
-	described.Loss = rec.Loss
-	described.Key = rec.Key.Grant().CopyKey()
-	return Copy{Copy: described, Pod: rec.Pod, Key: rec.Key}
+	described := grant.Copy{
+		ID: rec.ID, Target: rec.Key.Target, User: rec.Key.User, Base: base, Size: rec.Size,
+		SnapshotUID: rec.Snapshot.UID, Workspace: rec.Key.Workspace, Key: rec.Key.Grant().CopyKey(), Loss: rec.Loss,
+	}
+	return Info{Copy: described, Pod: rec.Pod, Key: rec.Key, Holder: rec.Holder}
 }
 
-// List returns the copies of all Pods whose records are readable. It needs no Store. root is Settings.Root.
-func List(root string) (copies []Copy) {
-	found, _ := os.ReadDir(filepath.Join(root, viewsDir)) // it may not exist
+// List returns the copies of all Pods whose records are readable. It changes nothing, so it can precede Open. root is
+// Settings.Root.
+func List(root string) []Info {
+	var copies []Info
+	found, _ := os.ReadDir(filepath.Join(root, copiesDir)) // it may not exist
 	for _, entry := range found {
-		if rec, err := readRecord(filepath.Join(root, viewsDir, entry.Name())); err == nil {
-			copies = append(copies, rec.copy())
+		if rec, err := readRecord(filepath.Join(root, copiesDir, entry.Name())); err == nil {
+			copies = append(copies, rec.info())
 		}
 	}
 	return copies
 }
 
-// hasDepth reports whether the view has the requested history. A fork's comes from its snapshot.
-func (rec record) hasDepth(r Request) bool {
-	return rec.Snapshot.UID != "" || rec.Base.Depth == r.Base.Depth
+// hasDepth reports whether the copy has the requested history. A fork always has that of its snapshot.
+func (rec Record) hasDepth(r Request) bool {
+	return rec.IsFork() || rec.Base.Depth == r.Base.Depth
 }
 
-// warnOfDifference returns a warning if r has a setting that only a new view can get, and "" otherwise.
-func (rec record) warnOfDifference(r Request) string {
+// warnOfDifference returns a warning if r has a setting that only a new copy can get, and "" otherwise.
+func (rec Record) warnOfDifference(r Request) string {
 	const applies = " applies at the next reset, which discards the changes"
 	switch {
 	case r.Branch != "" && r.Branch != rec.Branch:
@@ -116,67 +138,72 @@ func (rec record) warnOfDifference(r Request) string {
 	return ""
 }
 
-func readRecord(dir string) (record, error) {
-	var rec record
+func readRecord(dir string) (Record, error) {
 	content, err := os.ReadFile(filepath.Join(dir, recordFile))
-	if err == nil {
-		err = json.Unmarshal(content, &rec)
-	}
-	if err == nil && (rec.ID == "" || rec.viewID() != filepath.Base(dir)) {
-		err = fmt.Errorf("%s describes another view", recordFile)
-	}
 	if err != nil {
-		return record{}, err
+		return Record{}, err
+	}
+	var rec Record
+	if err := json.Unmarshal(content, &rec); err != nil {
+		return Record{}, fmt.Errorf("decoding %s: %w", recordFile, err)
+	}
+	if !rec.Exists() || rec.Name() != filepath.Base(dir) {
+		return Record{}, fmt.Errorf("%s describes another copy", recordFile)
 	}
 	return rec, nil
 }
 
-// stageRecord writes a record that is not yet in effect, and syncs everything that it depends on.
-func stageRecord(dir string, rec record) error {
-	content, err := json.MarshalIndent(rec, "", "  ")
-	if err != nil {
+// writeRecord durably replaces the copy's record.
+func (c *Copy) writeRecord(rec Record) error {
+	if err := c.stageRecord(rec); err != nil {
 		return err
 	}
-	temp := filepath.Join(dir, stagedRecordFile)
-	if err := os.WriteFile(temp, content, 0o600); err != nil {
-		return err
-	}
-	return syncPaths(filepath.Join(dir, imageFile), temp, filepath.Dir(dir))
+	return c.commitRecord(rec)
 }
 
-// commitRecord atomically replaces the record with the staged one.
-func commitRecord(dir string) error {
-	if err := os.Rename(filepath.Join(dir, stagedRecordFile), filepath.Join(dir, recordFile)); err != nil {
+// stageRecord writes a record that is not yet in effect, and syncs everything that it depends on.
+func (c *Copy) stageRecord(rec Record) error {
+	content, err := json.MarshalIndent(rec, "", "  ")
+	if err != nil {
+		return fmt.Errorf("encoding the copy's record: %w", err)
+	}
+	if err := os.WriteFile(c.join(stagedRecordFile), content, 0o600); err != nil {
+		return fmt.Errorf("writing the copy's record: %w", err)
+	}
+	return syncPaths(c.join(imageFile), c.join(stagedRecordFile), filepath.Dir(c.path))
+}
+
+// commitRecord atomically replaces the record with the staged one, which must be rec.
+func (c *Copy) commitRecord(rec Record) error {
+	if err := os.Rename(c.join(stagedRecordFile), c.join(recordFile)); err != nil {
+		return fmt.Errorf("replacing the copy's record: %w", err)
+	}
+	if err := syncPaths(c.path); err != nil {
 		return err
 	}
-	return syncPaths(dir)
+	c.publish(rec)
+	return nil
 }
 
 // removeRecord syncs the removal, so that discarded changes cannot return after a power cut.
-func removeRecord(dir string) error {
-	err := os.Remove(filepath.Join(dir, recordFile))
-	if err == nil {
-		return syncPaths(dir)
+func (c *Copy) removeRecord() error {
+	if err := os.Remove(c.join(recordFile)); err != nil {
+		return ignoreMissing(fmt.Errorf("removing the copy's record: %w", err))
 	}
-	return ignoreMissing(err)
+	return syncPaths(c.path)
 }
 
 func syncPaths(paths ...string) error {
 	for _, path := range paths {
 		f, err := os.Open(path)
 		if err != nil {
-			return err
+			return fmt.Errorf("opening a file to sync it: %w", err)
 		}
-		if err := errors.Join(f.Sync(), f.Close()); err != nil {
+		syncErr := f.Sync()
+		closeErr := f.Close()
+		if err := errors.Join(syncErr, closeErr); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-func ignoreMissing(err error) error {
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
 }

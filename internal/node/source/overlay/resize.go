@@ -8,83 +8,105 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 )
 
-// resize grows the mounted view to size. If it cannot, it returns a warning.
-func (v *view) resize(ctx context.Context, size int64) (warning string) {
-	rec := v.current()
-	reason := "it cannot shrink"
+// resize grows the mounted copy to size. If the copy keeps another size, it returns a warning.
+func (c *Copy) resize(ctx context.Context, size int64) (warning string) {
+	rec := c.Record()
 	if size == rec.Size {
 		return ""
 	}
-	if size > rec.Size {
-		err := v.grow(ctx, rec, size+rec.Extra)
-		if err == nil {
-			return ""
-		}
-		v.store.cfg.Log.Warn("growing a copy-on-write mount", "view", v.id, "error", err)
-		reason = "the node cannot grow a mounted filesystem"
-		if refusal, ok := errors.AsType[*grant.Refusal](explainDiskFull(err)); ok {
-			reason = refusal.Message
-		} else if errors.Is(err, fsfreeze.ErrBlocked) {
-			reason = "a snapshot has paused its writes"
-		}
+	if size < rec.Size {
+		return rec.warnOfSize("it cannot shrink")
 	}
+	err := c.grow(ctx, rec, size)
+	if err == nil {
+		return ""
+	}
+	c.copies.cfg.Log.Warn("growing a copy", "copy", c.name, "error", err)
+	if refusal, ok := errors.AsType[*grant.Refusal](ExplainDiskFull(err)); ok {
+		return rec.warnOfSize(refusal.Message)
+	}
+	if errors.Is(err, fsfreeze.ErrBlocked) {
+		return rec.warnOfSize("a snapshot has paused its writes")
+	}
+	return rec.warnOfSize("the node cannot grow a mounted filesystem")
+}
+
+func (rec Record) warnOfSize(reason string) string {
 	remedy := "a reset applies the new one, so take a snapshot and fork it to keep the changes"
-	if rec.Key.Workspace != "" {
+	if rec.IsWorkspace() {
 		remedy = "the new one applies when the workspace is opened again"
 	}
 	return fmt.Sprintf("the size stays %s, because %s; %s", grant.FormatSize(rec.Size), reason, remedy)
 }
 
 // grow can be repeated after an interruption at any step, because it changes the record last.
-func (v *view) grow(ctx context.Context, rec record, size int64) error {
-	upper, err := v.openUpper()
+func (c *Copy) grow(ctx context.Context, rec Record, size int64) error {
+	upper, err := c.openUpper()
 	if err != nil {
 		return err
 	}
 	defer upper.Close()
-	info, err := v.table.Stat(upper)
+	info, err := c.table.Stat(upper)
 	if err != nil {
-		return err
+		return fmt.Errorf("finding the copy's loop device: %w", err)
 	}
-	resize := func(size int64) error {
-		return fsfreeze.WhileThawed(ctx, upper, v.store.cfg.MaxPause, func() error {
-			err := resizeFilesystem(upper, size)
-			if err == nil && rec.Key.Workspace != "" {
-				v.keepFromTenant(layer.Slack(size))
-			}
-			return err
-		})
-	}
-	image, allocated := v.join(imageFile), v.imageSize()
-	if allocated == rec.Size { // allocate nothing if the node lacks the permission
-		if err := resize(rec.Size); err != nil {
+	if c.imageSize() == rec.Size {
+		// A resize to the present size fails if the node lacks the permission, before any space is allocated.
+		if err := c.growFilesystem(ctx, upper, rec.Size); err != nil {
 			return err
 		}
 	}
-	space, err := v.admit(size)
-	if err != nil {
-		return err
-	}
-	err = space.Commit(func() error {
-		if err := diskspace.Allocate(image, size); err != nil {
-			return errors.Join(err, os.Truncate(image, allocated))
-		}
-		return nil
-	})
-	if err != nil {
+	imageSize := size + rec.Extra
+	if err := c.growImage(imageSize); err != nil {
 		return err
 	}
 	if err := loop.SetCapacity(info.Dev.Minor); err != nil {
+		return fmt.Errorf("growing the loop device: %w", err)
+	}
+	if err := c.growFilesystem(ctx, upper, imageSize); err != nil {
 		return err
 	}
-	if err := resize(size); err != nil {
+	// The resize has zeroed ranges, for which the loop driver punches holes. The filesystem has its new size even if
+	// they cannot be filled now, so the record is written in any case.
+	fillErr := diskspace.Allocate(c.join(imageFile), imageSize)
+	rec.Size = size
+	recordErr := c.writeRecord(rec)
+	return errors.Join(fillErr, recordErr)
+}
+
+// growImage extends the image's file, or leaves it as it is.
+func (c *Copy) growImage(size int64) error {
+	image := c.join(imageFile)
+	oldSize := c.imageSize()
+	space, err := c.admit(size)
+	if err != nil {
 		return err
 	}
-	rec.Size = size - rec.Extra
-	return errors.Join(diskspace.Allocate(image, size), v.save(rec))
+	return space.Commit(func() error {
+		err := diskspace.Allocate(image, size)
+		if err == nil {
+			return nil
+		}
+		undoErr := os.Truncate(image, oldSize)
+		return fmt.Errorf("growing the copy's image: %w", errors.Join(err, undoErr))
+	})
+}
+
+// growFilesystem excludes freezes meanwhile, because it would block behind one.
+func (c *Copy) growFilesystem(ctx context.Context, upper *beneath.Dir, size int64) error {
+	return fsfreeze.WhileThawed(ctx, upper, c.copies.cfg.MaxPause, func() error {
+		if err := resizeFilesystem(upper, size); err != nil {
+			return fmt.Errorf("growing the copy's filesystem: %w", err)
+		}
+		if c.Record().IsWorkspace() {
+			c.keepFromTenant(layer.Slack(size))
+		}
+		return nil
+	})
 }

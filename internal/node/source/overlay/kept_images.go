@@ -1,0 +1,145 @@
+package overlay
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+)
+
+// maxKeptImages limits the kept images, because each costs a request to the store in every resync.
+const maxKeptImages = 64
+
+// KeptImage is the image of a released workspace. It spares the workspace's next Pod on this node the restore.
+type KeptImage struct {
+	// Record is that of the copy that had the image.
+	Record
+	// Version names the image's content. This package only compares it.
+	Version string
+}
+
+// keptImages is the cache of kept images. A new agent starts with an empty one.
+type keptImages struct {
+	dir     string
+	mu      sync.Mutex  // guards entries and their files
+	entries []KeptImage // the oldest first
+}
+
+// KeepImage moves the copy's image to the node's cache, if it can. Nothing may be able to write to the copy, and only
+// Remove may follow. It requires the copy's lock.
+func (c *Copy) KeepImage(ctx context.Context, version string) {
+	if err := c.sealDisk(); err != nil {
+		return
+	}
+	rec := c.Record()
+	if c.imageSize() != rec.Size { // it was enlarged for a restore, or its growth was interrupted
+		return
+	}
+	if err := c.unmountAll(ctx); err != nil {
+		return
+	}
+	c.copies.images.add(c.directory, KeptImage{Record: rec, Version: version})
+}
+
+// sealDisk makes the copy's filesystem read-only. That writes everything back, and the image stays unchanged even if
+// another mount of it remains.
+func (d directory) sealDisk() error {
+	disk, err := d.openDisk()
+	if err != nil {
+		return err
+	}
+	defer disk.Close()
+	return d.table.Reconfigure(disk, true)
+}
+
+// KeptImages returns the node's kept images.
+func (s *Copies) KeptImages() []KeptImage { return s.images.list() }
+
+// EvictImage deletes the kept image of the copy with this ID, if there still is one.
+func (s *Copies) EvictImage(id string) {
+	s.images.evict(func(image KeptImage) bool { return image.ID == id })
+}
+
+// moveImage renames the image and its index from one directory to another.
+func moveImage(from, to string) error {
+	if err := os.MkdirAll(to, 0o700); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(filepath.Join(to, indexDir)); err != nil {
+		return err
+	}
+	_ = os.Rename(filepath.Join(from, indexDir), filepath.Join(to, indexDir)) // without it, the next save is full
+	return os.Rename(filepath.Join(from, imageFile), filepath.Join(to, imageFile))
+}
+
+func (k *keptImages) add(from directory, image KeptImage) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.entries = append(k.entries, image)
+	if err := moveImage(from.path, filepath.Join(k.dir, image.ID)); err != nil {
+		k.removeLocked(len(k.entries) - 1)
+		return
+	}
+	if len(k.entries) > maxKeptImages {
+		k.removeLocked(0)
+	}
+}
+
+// take moves the kept image of rec's workspace to a new copy, and reports whether it did. An image that has another
+// version, owner or size is deleted instead.
+func (k *keptImages) take(to directory, rec Record, version string) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	i := slices.IndexFunc(k.entries, func(image KeptImage) bool {
+		return image.Pod.Namespace == rec.Pod.Namespace && image.Key.Workspace == rec.Key.Workspace
+	})
+	if i < 0 {
+		return false
+	}
+	defer k.removeLocked(i)
+	image := k.entries[i]
+	suitable := image.Version == version && image.Owner == rec.Owner && image.Size == rec.Size
+	if !suitable {
+		return false
+	}
+	err := moveImage(filepath.Join(k.dir, image.ID), to.path)
+	return err == nil
+}
+
+// removeLocked ignores errors, because the next agent empties the directory.
+func (k *keptImages) removeLocked(i int) {
+	dir := directory{path: filepath.Join(k.dir, k.entries[i].ID)}
+	_ = dir.removeImage()
+	_ = os.RemoveAll(dir.path)
+	k.entries = slices.Delete(k.entries, i, i+1)
+}
+
+func (k *keptImages) list() []KeptImage {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return slices.Clone(k.entries)
+}
+
+// evict deletes the oldest image that matches, and reports whether there was one.
+func (k *keptImages) evict(match func(KeptImage) bool) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	i := slices.IndexFunc(k.entries, match)
+	if i < 0 {
+		return false
+	}
+	k.removeLocked(i)
+	return true
+}
+
+// Usage implements diskspace.Cache.
+func (k *keptImages) Usage() (inUse, idle int64) {
+	for _, image := range k.list() {
+		idle += image.Size
+	}
+	return 0, idle
+}
+
+// EvictOldest implements diskspace.Cache.
+func (k *keptImages) EvictOldest() bool { return k.evict(func(KeptImage) bool { return true }) }

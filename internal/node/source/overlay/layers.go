@@ -1,0 +1,202 @@
+package overlay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/diskspace"
+	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+)
+
+// spliceInterval is how long a splice(2) of the Pod can block a freeze, and with it the Pod's writers.
+const spliceInterval = 500 * time.Millisecond
+
+// Layers are the open directories of a copy, from which a snapshot or a save reads its changes. They can be used without
+// the copy's lock.
+type Layers struct {
+	copy  *Copy
+	stack layer.Stack
+	// spool is the name of the temporary file of a freeze. A snapshot and a save can run at the same time.
+	spool string
+	// lease is canceled before the base loses its content.
+	lease context.Context //nolint:containedctx // it is a signal, and limits no call
+}
+
+// Lifetime returns a context that is canceled before the copy's changes are discarded. It requires the copy's lock.
+func (c *Copy) Lifetime() context.Context { return c.lifetime }
+
+// OpenForSnapshot opens all layers of a mounted copy. It requires the copy's lock.
+func (c *Copy) OpenForSnapshot() (*Layers, error) {
+	stack, err := c.openStack(c.Record())
+	if err != nil {
+		return nil, err
+	}
+	return &Layers{copy: c, stack: stack, spool: snapshotSpoolFile, lease: context.Background()}, nil
+}
+
+// OpenForSave needs only the copy's image, which it mounts if necessary. It requires the copy's lock.
+//
+// The result has the lower layers only if they are certain to be intact. A save would take a file that is missing
+// there for absent, and drop the whiteout that records its deletion.
+func (c *Copy) OpenForSave(ctx context.Context) (*Layers, error) {
+	if err := c.mountDisk(ctx); err != nil {
+		return nil, err
+	}
+	rec := c.Record()
+	lease := c.baseLease(rec)
+	if lease.Err() == nil {
+		if stack, ok := c.openIntactStack(rec); ok {
+			return &Layers{copy: c, stack: stack, spool: saveSpoolFile, lease: lease}, nil
+		}
+	}
+	upper, err := c.openUpper()
+	if err != nil {
+		return nil, err
+	}
+	return &Layers{copy: c, stack: layer.Stack{Upper: upper}, spool: saveSpoolFile, lease: context.Background()}, nil
+}
+
+// baseLease returns a context that is canceled before the base loses its content.
+func (c *Copy) baseLease(rec Record) context.Context {
+	if kind, _ := rec.Base.Kind.Info(); kind.Delivery == grant.DeliveryHolder {
+		return c.copies.cfg.Lease(rec.Holder)
+	}
+	return context.Background()
+}
+
+// openIntactStack opens all layers, or returns false if one is missing or the base cannot be read.
+func (c *Copy) openIntactStack(rec Record) (layer.Stack, bool) {
+	needsMount := rec.Base.Source != "" // without a source, the base is an empty directory
+	if needsMount && !c.isMounted(baseDir) {
+		return layer.Stack{}, false
+	}
+	stack, err := c.openStack(rec)
+	if err != nil {
+		return layer.Stack{}, false
+	}
+	if err := mountcheck.ReadDir(stack.Base); err != nil {
+		closeStack(stack)
+		return layer.Stack{}, false
+	}
+	return stack, true
+}
+
+// Close closes the directories.
+func (l *Layers) Close() { closeStack(l.stack) }
+
+// Stack returns the directories, which stay open until Close.
+func (l *Layers) Stack() layer.Stack { return l.stack }
+
+// IndexDir returns a directory in which saves can keep what they know of the upper directory. It stays with the image,
+// and is emptied after a reboot. It does not exist if the node's disk was too full to create it.
+func (l *Layers) IndexDir() string { return l.copy.makeIndexDir() }
+
+func (d directory) makeIndexDir() string {
+	_ = os.MkdirAll(d.join(indexDir), 0o700) // without an index, a save reads all files
+	return d.join(indexDir)
+}
+
+// Used returns the bytes that the tenant's changes take in the image.
+func (l *Layers) Used() int64 {
+	usage := l.copy.statfs(diskDir)
+	allocated := int64(usage.Blocks-usage.Bfree) * blockSize
+	slack := sizeOf(l.copy.join(diskDir, slackFile))
+	return max(0, allocated-slack)
+}
+
+// CheckBase returns an error if the base may have lost its content since OpenForSave. What was read is then invalid.
+func (l *Layers) CheckBase() error {
+	if l.lease.Err() != nil {
+		return errors.New("the holder Pod of the image was killed")
+	}
+	return nil
+}
+
+// WithFreeze calls capture with the settings for freezing the copy. capture calls reserve with the total size of the
+// spool before that grows on the node's disk. Meanwhile, the Pod's splice(2) calls are restarted, so that they cannot
+// block the freeze.
+func (l *Layers) WithFreeze(ctx context.Context, capture func(freeze *layer.Freeze, reserve func(total int64) error) error) error {
+	c := l.copy
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go c.keepRestartingSplices(ctx)
+	space := c.newAllocation()
+	defer space.Release()
+	freeze := &layer.Freeze{Spool: c.join(l.spool), MaxPause: c.copies.cfg.MaxPause, Log: c.copies.cfg.Log}
+	return capture(freeze, ReserveInSteps(space, diskspace.Writes, 0))
+}
+
+func (c *Copy) keepRestartingSplices(ctx context.Context) {
+	merged, err := c.statMount(mergedDir)
+	if err != nil {
+		return // without an overlay, the Pod has no file of the copy
+	}
+	ticks := time.Tick(spliceInterval)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-ticks:
+			c.copies.restartSplices(podOf(c.name), merged.Dev)
+		}
+	}
+}
+
+// ReserveInSteps returns a Reserve function for the options of package layer, which keeps room for at least expected
+// bytes in all. At each call, the total of the previous call has been written.
+func ReserveInSteps(space *diskspace.Allocation, class diskspace.Class, expected int64) func(total int64) error {
+	var written int64
+	return func(total int64) error {
+		err := space.Set(class, written, diskspace.Amount{Bytes: max(total, expected) - written})
+		written = total
+		return err
+	}
+}
+
+// openStack opens the layers of a mounted copy.
+func (d directory) openStack(rec Record) (layer.Stack, error) {
+	upper, err := d.openUpper()
+	if err != nil {
+		return layer.Stack{}, err
+	}
+	stack := layer.Stack{Upper: upper}
+	stack.Base, err = beneath.OpenRoot(d.join(baseDir))
+	if err != nil {
+		closeStack(stack)
+		return layer.Stack{}, fmt.Errorf("opening the copy's base: %w", err)
+	}
+	if rec.SnapshotDir == "" {
+		return stack, nil
+	}
+	stack.Snapshot, err = beneath.OpenRoot(rec.SnapshotDir)
+	if err != nil {
+		closeStack(stack)
+		return layer.Stack{}, fmt.Errorf("opening the fork's snapshot: %w", err)
+	}
+	return stack, nil
+}
+
+func closeStack(s layer.Stack) {
+	s.Upper.Close()
+	s.Snapshot.Close()
+	s.Base.Close()
+}
+
+// Probe reads the root directories of the copy's upper layer and base. It avoids the overlay, whose locks a writer can
+// hold while a freeze has it blocked. It may block indefinitely.
+func (c *Copy) Probe() error {
+	stack, err := c.openStack(c.Record())
+	if err != nil {
+		return err
+	}
+	defer closeStack(stack)
+	upperErr := mountcheck.ReadDir(stack.Upper)
+	baseErr := mountcheck.ReadDir(stack.Base)
+	return errors.Join(upperErr, baseErr)
+}

@@ -1,0 +1,53 @@
+package overlay
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+)
+
+// The markers are empty files beside the record. They are not fields of the record, because removing a file needs no
+// disk space: a revocation and the final save of a workspace must work on a full disk.
+const (
+	grantedFile = "granted"
+	unsavedFile = "unsaved"
+)
+
+// hasMarker also returns true if it cannot tell.
+func (c *Copy) hasMarker(name string) bool {
+	_, err := os.Lstat(c.join(name))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// IsGranted reports whether the copy's entry has not been revoked since the last Bind.
+func (c *Copy) IsGranted() bool { return c.hasMarker(grantedFile) }
+
+// ClearGranted records that the copy's entry was revoked. It does not need the copy's lock, and does not sync.
+func (c *Copy) ClearGranted() error {
+	if err := os.Remove(c.join(grantedFile)); err != nil {
+		return ignoreMissing(fmt.Errorf("recording the revocation: %w", err))
+	}
+	return nil
+}
+
+// IsUnsaved reports whether MarkUnsaved is in effect. Retain never removes such a copy, even if its record is damaged.
+func (c *Copy) IsUnsaved() bool { return c.hasMarker(unsavedFile) }
+
+// MarkUnsaved durably records that the copy may get changes that are stored nowhere else. It requires the copy's lock.
+func (c *Copy) MarkUnsaved() error {
+	if err := os.WriteFile(c.join(unsavedFile), nil, 0o600); err != nil {
+		return fmt.Errorf("marking the copy as unsaved: %w", err)
+	}
+	return syncPaths(c.path)
+}
+
+// ClearUnsaved durably reverts MarkUnsaved. It requires the copy's lock. It syncs even if the marker is gone, because
+// an earlier call may have ended before its sync.
+func (c *Copy) ClearUnsaved() error {
+	err := ignoreMissing(os.Remove(c.join(unsavedFile)))
+	if err != nil {
+		return fmt.Errorf("marking the copy as saved: %w", err)
+	}
+	return syncPaths(c.path)
+}

@@ -1,0 +1,192 @@
+package overlay
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+)
+
+// newOverlay returns a detached overlay of the copy's layers. The image and the base must be mounted.
+func (d directory) newOverlay(lower lowerLayers) (mnt.Detached, error) {
+	disk, err := d.openDisk()
+	if err != nil {
+		return nil, err
+	}
+	defer disk.Close()
+	if err := disk.Mkdir(upperDir, 0o755); err != nil {
+		return nil, fmt.Errorf("creating the upper directory: %w", err)
+	}
+	stack, err := d.openStack(lower.Record)
+	if err != nil {
+		return nil, err
+	}
+	defer closeStack(stack)
+	if err := d.prepareRoot(disk, stack, lower.Record); err != nil {
+		return nil, err
+	}
+	if err := disk.Mkdir(workDir, 0o700); err != nil {
+		return nil, fmt.Errorf("creating the work directory: %w", err)
+	}
+	defer createSpares(disk)
+	if err := removeSpares(disk); err != nil {
+		return nil, err
+	}
+	if lower.ids.IsZero() {
+		return d.mountOverlay(disk, stack.Snapshot, stack.Base)
+	}
+	return d.mountIDMappedOverlay(disk, stack, lower)
+}
+
+// prepareRoot checks the base, and sets the attributes of the overlay's root. It does the latter only before the first
+// mount, because the tenant may change them. Only the permissions of a directory on the shared volume keep applying.
+func (d directory) prepareRoot(disk *beneath.Dir, stack layer.Stack, rec Record) error {
+	kind, _ := rec.Base.Kind.Info()
+	onSharedVolume := kind.OnSharedVolume()
+	// Other bases are the agent's own directories, or images. Before Linux 6.8 the check reads the whole mount table.
+	if onSharedVolume {
+		if err := d.checkBase(stack.Base); err != nil {
+			return err
+		}
+	}
+	_, err := os.Lstat(fdPath(disk) + "/" + workDir)
+	isFirstMount := errors.Is(err, fs.ErrNotExist)
+	if !isFirstMount && !onSharedVolume {
+		return nil
+	}
+	if err := setRootAttributes(stack, rec.Owner); err != nil {
+		return fmt.Errorf("setting the attributes of the copy's root: %w", err)
+	}
+	return nil
+}
+
+// spareDirs is the number of empty directories in the image that exist except while the overlay is being mounted.
+// Overlayfs then creates files in its work directory, which must succeed although the tenant has used every other block
+// and inode.
+const spareDirs = 8
+
+func removeSpares(disk *beneath.Dir) error {
+	for i := range spareDirs {
+		if err := disk.Rmdir(fmt.Sprint("spare", i)); err != nil {
+			return fmt.Errorf("making room for the work directory: %w", err)
+		}
+	}
+	return nil
+}
+
+// createSpares creates as many as fit.
+func createSpares(disk *beneath.Dir) {
+	for i := range spareDirs {
+		_ = disk.Mkdir(fmt.Sprint("spare", i), 0o700)
+	}
+}
+
+// mountIDMappedOverlay is mountOverlay for a Pod with a user namespace. An empty base is used as it is.
+func (d directory) mountIDMappedOverlay(disk *beneath.Dir, stack layer.Stack, lower lowerLayers) (mnt.Detached, error) {
+	mappedDisk, err := d.attachIDMapped(disk, lower.ids, idmappedDisk)
+	if err != nil {
+		return nil, err
+	}
+	defer mappedDisk.Close()
+	snapshot := stack.Snapshot
+	if snapshot != nil {
+		snapshot, err = d.attachIDMapped(snapshot, lower.ids, idmappedSnapshot)
+		if err != nil {
+			return nil, err
+		}
+		defer snapshot.Close()
+	}
+	base := stack.Base
+	if lower.base.Detached != nil {
+		base, err = d.attachIDMapped(base, lower.ids, idmappedBase)
+		if err != nil {
+			return nil, err
+		}
+		defer base.Close()
+	}
+	return d.mountOverlay(mappedDisk, snapshot, base)
+}
+
+// attachIDMapped attaches an idmapped mount of a layer at name, and opens it. Before Linux 6.15, overlayfs accepts
+// no detached mount.
+func (d directory) attachIDMapped(dir *beneath.Dir, ids mnt.IDMap, name string) (*beneath.Dir, error) {
+	clone, err := d.table.Clone(dir, 0)
+	if err != nil {
+		return nil, fmt.Errorf("cloning a layer for %s: %w", name, err)
+	}
+	defer clone.Close()
+	if err := ids.ApplyToLayer(clone); err != nil {
+		return nil, fmt.Errorf("mapping the IDs of %s: %w", name, err)
+	}
+	if err := d.attach(clone, name); err != nil {
+		return nil, err
+	}
+	return clone.Root()
+}
+
+// mountOverlay returns a detached overlay. snapshot may be nil.
+func (d directory) mountOverlay(disk, snapshot, base *beneath.Dir) (mnt.Detached, error) {
+	// Descriptors need no escaping, and keep the node's paths out of the tenant's mountinfo.
+	lowerdir := fdPath(base)
+	if snapshot != nil {
+		lowerdir = fdPath(snapshot) + ":" + lowerdir
+	}
+	return d.table.Mount(mnt.Filesystem{Type: "overlay", Source: "cow", Options: []mnt.Option{
+		{Key: "lowerdir", Value: lowerdir},
+		{Key: "upperdir", Value: fdPath(disk) + "/" + upperDir},
+		{Key: "workdir", Value: fdPath(disk) + "/" + workDir},
+		// Otherwise renaming a directory of the base fails with EXDEV.
+		{Key: "redirect_dir", Value: "on"},
+		// All files get one st_dev and stable inode numbers, by which gVisor and the search for uses identify them.
+		{Key: "xino", Value: "on"},
+		// Package layer reads the upper directory, which must therefore hold whole files under all their names.
+		{Key: "index", Value: "off"},
+		{Key: "metacopy", Value: "off"},
+	}}, 0)
+}
+
+// setRootAttributes sets the attributes of the overlay's root, which are those of its upper directory. A fork
+// has those of its origin. Any other root belongs to owner, unless the base's root restricts who may enter:
+// then it restricts access in the same way.
+func setRootAttributes(stack layer.Stack, owner grant.Owner) error {
+	if stack.Snapshot != nil {
+		return stack.CopyRoot()
+	}
+	const publicRead = unix.S_IROTH | unix.S_IXOTH
+	var base unix.Stat_t
+	if err := unix.Fstat(stack.Base.Fd(), &base); err != nil {
+		return os.NewSyscallError("fstat", err)
+	}
+	upper := fdPath(stack.Upper)
+	if base.Mode&publicRead == publicRead {
+		return os.Chown(upper, owner.UID, owner.GID)
+	}
+	if err := os.Chown(upper, int(base.Uid), int(base.Gid)); err != nil {
+		return err
+	}
+	return os.Chmod(upper, fs.FileMode(base.Mode).Perm())
+}
+
+// checkBase refuses a base that an overlay cannot show. Overlayfs reads its layers with the agent's credentials
+// instead of the tenant's, and shows the mount points in them as empty.
+func (d directory) checkBase(base *beneath.Dir) error {
+	if err := unix.Access(fdPath(base), unix.R_OK|unix.X_OK); errors.Is(err, unix.EACCES) {
+		return refuse(grant.CodeInvalidSource, "the storage does not let the agent read the source, which a copy-on-write mount needs: "+
+			"make it readable by all users, or export it without root_squash")
+	}
+	children, err := d.table.Children(base)
+	if err != nil {
+		return fmt.Errorf("looking for mounts in the base: %w", err)
+	}
+	if len(children) > 0 {
+		return refuse(grant.CodeInvalidSource, "the source contains other mounts, which a copy-on-write mount cannot show: grant it ro, or name a directory without them")
+	}
+	return nil
+}

@@ -1,0 +1,98 @@
+package overlay
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/holder"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// Request describes the copy that an entry of a Pod's grant annotation asks for. Most fields are those of grant.Mount.
+type Request struct {
+	Pod    plan.Ref
+	Key    plan.CopyKey
+	Base   grant.Base // Key.Base with the depth, and with the digest of an image
+	Branch string
+	Secret string
+	Size   int64
+	// Flags are those of the Pod's bind mount.
+	Flags mnt.Flags
+	// Owner owns the files of a new copy. If it is only a default, an existing copy with another owner gets no warning.
+	Owner           grant.Owner
+	OwnerIsExplicit bool
+	// IDs is the mapping of the Pod's user namespace. Owner is one of the Pod's own IDs.
+	IDs mnt.IDMap
+	// SaveInterval and Holder are set only for a workspace, and are kept in its Record.
+	SaveInterval time.Duration
+	Holder       holder.Ref
+	// OpenBase is nil for an empty base. It must keep the base on the node, through reboots, until Config.ReleaseLayers.
+	OpenBase func(ctx context.Context, r BaseRequest) (Base, error)
+}
+
+// BaseRequest holds the arguments of Request.OpenBase, which come from the copy's record.
+type BaseRequest struct {
+	Consumer  string      // the argument of Config.ReleaseLayers
+	ContentID string      // that of the last Base, or "" the first time
+	Owner     grant.Owner // should own the files, where that is possible
+	Depth     int         // that of grant.Base
+	// Regranted is true if the copy's entry was revoked or names another Secret. It then needs the access of a first grant.
+	Regranted bool
+}
+
+// Base is a detached, read-only mount of a copy's base.
+type Base struct {
+	mnt.Detached
+	ContentID string
+	Hooks
+}
+
+// Hooks adapt a copy to the content of its base. Either may be nil.
+type Hooks struct {
+	// BeforeMount is called with the directories of the lower layers before each mount of the overlay.
+	BeforeMount func(layers ...string)
+	// Init is called with the root of a new copy that has no snapshot, and with its owner as the node sees it there.
+	Init func(dir string, owner grant.Owner) error
+}
+
+// Snapshot is an unpacked snapshot, which a fork has as a layer above its base.
+type Snapshot struct {
+	Dir string
+	// Depth is the grant.Base.Depth of the snapshot's origin. The fork needs the same, because the Git objects in the
+	// snapshot rely on that history.
+	Depth int
+}
+
+// Mount is a detached bind mount of a copy.
+type Mount struct {
+	mnt.Detached
+	Copy    string // the copy's ID
+	Warning string // "" unless the copy differs from the request
+}
+
+// idBytes is the length of a copy's ID, before it is encoded in hex.
+const idBytes = 8
+
+// Name returns the Record.Name of the requested copy.
+func (r Request) Name() string { return r.record().Name() }
+
+// NewRecord returns the record of a new copy, with an ID that no other copy has or will have.
+func (r Request) NewRecord() Record {
+	id := make([]byte, idBytes)
+	_, _ = rand.Read(id) // it never fails
+	rec := r.record()
+	rec.ID = hex.EncodeToString(id)
+	return rec
+}
+
+func (r Request) record() Record {
+	snapshot, _ := grant.ParseObjectRef(r.Key.Snapshot) // the zero value for none
+	return Record{
+		Pod: r.Pod, Key: r.Key, Secret: r.Secret, Base: r.Base, Snapshot: snapshot, Branch: r.Branch, Owner: r.Owner, Size: r.Size,
+		SaveInterval: r.SaveInterval, Holder: r.Holder,
+	}
+}

@@ -1,0 +1,181 @@
+package snapshot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/node/source/store"
+	"github.com/datalayer/node-mounts/internal/node/source/turn"
+)
+
+// partialFile is the name of a snapshot's file until it is complete.
+const partialFile = "partial"
+
+// Taker takes the snapshots of a node's copies. It is safe for concurrent use.
+type Taker struct {
+	Copies *overlay.Copies
+	Store  store.Store
+
+	// turns has a queue for each copy, one for each Pod, and one for the node. A snapshot waits in them in that order.
+	turns turn.Queues
+}
+
+// Request asks for one snapshot.
+type Request struct {
+	PodUID string
+	CopyID string
+	Ref    grant.ObjectRef
+	// MaxBytes limits the snapshot's size in the store, unless it is 0.
+	MaxBytes int64
+	// Progress is called often, but not concurrently.
+	Progress func(written, total int64)
+}
+
+// Take stores the changes of a copy, and returns a status with their digest. If the snapshot is stored already, it only
+// returns that. Discarding the copy cancels it. An error with a code of its own is a *grant.Refusal.
+func (t *Taker) Take(ctx context.Context, r Request) (grant.SnapshotStatus, error) {
+	from, err := t.openOrigin(ctx, r)
+	if err != nil {
+		return grant.SnapshotStatus{}, t.explain(err)
+	}
+	defer from.layers.Close()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stopWatching := context.AfterFunc(from.lifetime, cancel)
+	defer stopWatching()
+	status, err := t.ensureStored(ctx, from, r)
+	if err == nil {
+		return status, nil
+	}
+	if from.lifetime.Err() != nil {
+		err = overlay.ErrDiscarded
+	}
+	return grant.SnapshotStatus{}, t.explain(err)
+}
+
+// origin is the copy that a snapshot is taken of.
+type origin struct {
+	overlay.Record
+	layers *overlay.Layers
+	// lifetime is canceled before the copy's changes are discarded.
+	lifetime context.Context //nolint:containedctx // it is a signal, and limits no call
+}
+
+// openOrigin holds the copy's lock only while it opens the layers, so that a snapshot delays no mount or discard.
+func (t *Taker) openOrigin(ctx context.Context, r Request) (origin, error) {
+	c, err := t.Copies.Find(r.PodUID, r.CopyID)
+	if err != nil {
+		return origin{}, err
+	}
+	if err := c.Lock(ctx); err != nil {
+		return origin{}, err
+	}
+	defer c.Unlock()
+	rec := c.Record()
+	if rec.ID != r.CopyID {
+		return origin{}, overlay.ErrDiscarded
+	}
+	layers, err := c.OpenForSnapshot()
+	if err != nil {
+		return origin{}, err
+	}
+	return origin{Record: rec, layers: layers, lifetime: c.Lifetime()}, nil
+}
+
+func (t *Taker) ensureStored(ctx context.Context, from origin, r Request) (grant.SnapshotStatus, error) {
+	dir := t.Store.Dir(ctx, from.Pod, r.Ref.UID)
+	dir.Replace = true
+	dir.MaxBytes = r.MaxBytes
+	file, err := findStored(dir, "")
+	if !errors.Is(err, errNotStored) {
+		return grant.SnapshotStatus{Written: file.size, Total: file.size, Digest: file.digest, Base: file.base}, err
+	}
+	// Each snapshot starts a watchdog process before it waits for the node's turn. This limits them to one for each copy.
+	endTurn, err := t.turns.Wait(ctx, "copy/"+from.ID)
+	if err != nil {
+		return grant.SnapshotStatus{}, err
+	}
+	defer endTurn()
+	var result layer.Result
+	err = dir.Create(partialFile, func(to io.Writer) (name string, err error) {
+		result, err = t.write(ctx, to, from, r.Progress)
+		if err != nil {
+			return "", err
+		}
+		// The filesystem of a discarded copy is shut down, and may have seemed empty.
+		return snapshotdir.File(result.Digest), from.lifetime.Err()
+	})
+	return grant.SnapshotStatus{Written: result.Size, Total: result.Size, Digest: result.Digest, Base: from.Base, PausedMillis: result.Paused.Milliseconds()}, err
+}
+
+// write writes the copy's changes since its base, through a temporary file on the node's disk.
+func (t *Taker) write(ctx context.Context, to io.Writer, from origin, progress func(written, total int64)) (layer.Result, error) {
+	// The node's turn is taken after the first freeze, so a copy that cannot be frozen does not occupy it.
+	endTurn := func() {}
+	defer func() { endTurn() }()
+	admit := func(ctx context.Context) error {
+		end, err := t.waitForNode(ctx, from.Pod.UID)
+		if err != nil {
+			return err
+		}
+		endTurn = end
+		return nil
+	}
+	// A path that is too long fails the snapshot: its status cannot list omissions, and the user can still move the path.
+	var tooDeep error
+	omitted := func(path string, why layer.Reason) {
+		if why == layer.PathTooLong {
+			tooDeep = fmt.Errorf("%w: a path that starts with %.100q has more than 4095 bytes; move or delete it", layer.ErrTooLarge, path)
+		}
+	}
+	var result layer.Result
+	err := from.layers.WithFreeze(ctx, func(freeze *layer.Freeze, reserve func(int64) error) (err error) {
+		freeze.Admit = admit
+		result, err = layer.Save(ctx, to, from.layers.Stack(), layer.SaveOptions{
+			Header: layer.Header{Base: from.Base, Owner: from.Owner}, Flatten: true,
+			Freeze: freeze, Reserve: reserve, Omitted: omitted, Progress: progress,
+		})
+		return err
+	})
+	return result, errors.Join(err, tooDeep)
+}
+
+// waitForNode admits one snapshot of the node at a time, because its list of files can take 100 MB of the agent's memory.
+// Only one snapshot of each Pod is in the node's queue, so a Pod with many delays another by at most one.
+func (t *Taker) waitForNode(ctx context.Context, podUID string) (endTurn func(), err error) {
+	endPodTurn, err := t.turns.Wait(ctx, "pod/"+podUID)
+	if err != nil {
+		return nil, err
+	}
+	endNodeTurn, err := t.turns.Wait(ctx, "node")
+	if err != nil {
+		endPodTurn()
+		return nil, err
+	}
+	return func() {
+		endNodeTurn()
+		endPodTurn()
+	}, nil
+}
+
+func (t *Taker) explain(err error) error {
+	switch {
+	case errors.Is(err, overlay.ErrDiscarded), errors.Is(err, layer.ErrTooLarge):
+		return refuse(grant.CodeSnapshotFailed, "%v", err)
+	case errors.Is(err, fsfreeze.ErrTimeout):
+		return refuse(grant.CodeSnapshotFailed, "the files that keep changing could not be copied within %s, for which writers may be paused: stop them and take another snapshot", t.Copies.MaxPause())
+	case errors.Is(err, fsfreeze.ErrBlocked):
+		return refuse(grant.CodeSnapshotFailed, "a write to the mount has not returned within %s, and other writes wait for it: end the process that makes it, and take another snapshot", t.Copies.MaxPause())
+	case errors.Is(err, fs.ErrNotExist):
+		return refuse(grant.CodeSnapshotFailed, "the snapshot's directory does not exist on this node's shared volume: every node must see the same files there")
+	}
+	return overlay.ExplainDiskFull(err)
+}

@@ -1,0 +1,49 @@
+// Package workspace opens, saves and releases the workspaces of a node. docs/adr/0046 has the state diagram, and the
+// reasons for this design.
+//
+// A workspace lives in the store, as a series of numbered records. The newest says which checkpoint is its content, and
+// which writer has its lock. A writer is one copy (package overlay) on one node. Committing the next record is the only
+// way to lock, save or release a workspace, and of two writers that try, one fails.
+//
+// # The life of a copy
+//
+// Each [State] has its steps, in this order. state.go has the table of all transitions.
+//
+//	Opening      read the store; fetch the base; write the copy's record; commit the lock        open.go
+//	Restoring    restore the checkpoint, or reuse a kept image; create the marker "unsaved"      open.go
+//	Open         the Pod writes; commit a checkpoint at each interval, and on request            save.go
+//	Finalizing   make the copy read-only; commit the last checkpoint                             release.go
+//	Releasing    remove the marker "unsaved"; commit the release; delete the copy                release.go
+//
+// If another writer has taken the workspace over, Superseded and Recovering replace Open and Finalizing. Their saves go
+// beside the workspace, as recovered changes, and never into it.
+//
+// [Manager.Mount] runs the first two states in the goroutine of its caller. From then on the workspace has its own
+// goroutine (saver.go), which retries each step until it succeeds. It needs neither the Pod nor the API server.
+//
+// # If the agent dies
+//
+// The state is not written down. The next agent derives it from three files in the copy's directory (see facts), and
+// repeats that state's steps, which is always safe:
+//
+//	record   unsaved   granted   state
+//	no                           none: nothing was locked, or it has been released. Package overlay deletes the remains
+//	yes      no                  Releasing: no Pod has had the copy, or all of its changes are stored
+//	yes      yes       no        Finalizing
+//	yes      yes       yes       Open
+//
+// So if the agent dies between the commit of the final save and the release, nothing is lost, and the workspace stays
+// locked: its next Pod waits, and no timeout ends that. The next agent on the same node starts in Finalizing, finds that
+// nothing has changed since the store's newest checkpoint, and goes on to Releasing. If the marker was already removed, it
+// starts there. Only if the node never returns does the next Pod need a takeover, which continues from that checkpoint.
+//
+// The node remembers no record number. Each save reads the newest record first, so a commit whose result was lost needs
+// no recovery, and a takeover is noticed before anything is written.
+//
+// # Who deletes the local copy
+//
+// Only this package, in workspace.release, after the release is committed. Neither a discard nor the end of the Pod does,
+// nor does a controller. The copy's image may move to a cache of the node first, for the next Pod; it is deleted when the
+// disk needs the space, the workspace is saved elsewhere or deleted, or the agent restarts. Changes that are not stored are
+// given up in one case: the store has proof that the workspace was deleted.
+package workspace

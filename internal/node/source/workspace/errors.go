@@ -1,0 +1,64 @@
+package workspace
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+)
+
+const supersededMessage = "the workspace was taken over: this Pod's later changes are stored as recovered, and are not part of it"
+
+var (
+	// errSuperseded is the status of a superseded copy.
+	errSuperseded = refuse(grant.CodeSuperseded, supersededMessage)
+	// errStillRecovering refuses to mount a superseded copy. Its code makes the agent retry soon, and it gets a new copy
+	// once this one is released.
+	errStillRecovering = refuse(grant.CodeWorkspaceInUse, supersededMessage)
+	errStillWritable   = refuse(grant.CodeSaveFailed, "a process still has a file of the revoked workspace open for writing: close it")
+)
+
+// refuse returns an error whose code and message go into the Pod's status unchanged.
+func refuse(code grant.Code, format string, args ...any) error {
+	return &grant.Refusal{Code: code, Message: fmt.Sprintf(format, args...)}
+}
+
+// explainOpen puts an error of the store into words, for a mount of the workspace with this name.
+func explainOpen(name string, err error) error {
+	if other, ok := errors.AsType[*LockedError](err); ok {
+		return refuse(grant.CodeWorkspaceInUse, "the workspace %s is open in the Pod %s on the node %s, or waits for its final save: unmount it there, or wait. "+
+			"Only if that node is lost, delete the Node, or set the takeover %s to lose the changes since the last save", name, other.Pod, other.Node, other.WriterID)
+	}
+	if errors.Is(err, generations.ErrConflict) {
+		return refuse(grant.CodeWorkspaceInUse, "another Pod is using the workspace")
+	}
+	return explainRecords(grant.CodeWorkspaceRefused, err)
+}
+
+// explainSave puts the error of a save or a release into words.
+func (m *Manager) explainSave(err error) error {
+	switch {
+	case errors.Is(err, fsfreeze.ErrTimeout), errors.Is(err, fsfreeze.ErrBlocked):
+		return refuse(grant.CodeSaveFailed, "the writes to the workspace could not be paused and copied within %s: stop the process that keeps writing", m.cfg.MaxPause)
+	case overlay.IsFull(err):
+		return refuse(grant.CodeNoSpace, "neither the node's disk nor the shared volume has room for the save: free space on the shared volume")
+	}
+	return explainRecords(grant.CodeSaveFailed, err)
+}
+
+// explainRecords gives the code to the errors of reading a workspace's records.
+func explainRecords(code grant.Code, err error) error {
+	switch {
+	case errors.Is(err, generations.ErrNewer):
+		return refuse(code, "%v", generations.ErrNewer)
+	case errors.Is(err, generations.ErrDamaged):
+		return refuse(code, "%v: restore that file from a backup, or see \"A damaged workspace\" in the documentation", err)
+	case errors.Is(err, fs.ErrNotExist):
+		return errors.Join(refuse(code, "the workspace's directory does not exist on this node's shared volume: it has been deleted, or this node has another volume"), err)
+	}
+	return err
+}

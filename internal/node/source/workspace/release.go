@@ -1,0 +1,113 @@
+package workspace
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
+)
+
+// finish takes a workspace that the Pod has let go to Released, as far as it gets. It requires the workspace's turn.
+func (w *workspace) finish(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	w.setInterrupt(cancel)
+	err := w.finalizeAndRelease(ctx)
+	return w.report(ctx, err)
+}
+
+func (w *workspace) setInterrupt(cancel context.CancelFunc) {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	w.interruptFinalSave = cancel
+}
+
+// finalizeAndRelease holds the copy's lock throughout, so that no Mount makes the copy writable after its final save. A
+// Pod that takes it back interrupts the final save instead.
+func (w *workspace) finalizeAndRelease(ctx context.Context) error {
+	if err := w.copy.Lock(ctx); err != nil {
+		return err
+	}
+	defer w.copy.Unlock()
+	if w.currentState().needsFinalSave() {
+		if err := w.finalize(ctx); err != nil {
+			return err
+		}
+	}
+	if w.currentState() != Releasing {
+		return nil // the Pod has taken the copy back, or a Mount has released it
+	}
+	return w.release(ctx)
+}
+
+// finalize makes the final save, and leads to Releasing unless the Pod takes the copy back first. It requires the copy's
+// lock.
+func (w *workspace) finalize(ctx context.Context) error {
+	// The agent's search for processes can miss a writer, but the kernel cannot. If there is one, the copy is still
+	// saved, with a freeze, but not released.
+	kind := finalSave
+	readOnlyErr := w.copy.MakeReadOnly(ctx)
+	if readOnlyErr != nil {
+		kind = requestedSave
+	}
+	layers, err := w.copy.OpenForSave(ctx)
+	if err != nil {
+		return err
+	}
+	defer layers.Close()
+	checkpoint, err := w.save(ctx, layers, kind)
+	if errors.Is(err, fs.ErrNotExist) {
+		return w.giveUpIfDeleted(ctx, err)
+	}
+	switch {
+	case err != nil:
+		return err
+	case errors.Is(readOnlyErr, overlay.ErrBusy):
+		return errStillWritable
+	case readOnlyErr != nil:
+		return readOnlyErr
+	}
+	if stillLetGo := w.try(saved); stillLetGo && w.checkTakeover() == nil {
+		w.imageVersion = checkpoint.Version
+	}
+	return nil
+}
+
+// giveUpIfDeleted leads to Releasing without a final save, if the workspace was deleted. Otherwise it returns saveErr.
+func (w *workspace) giveUpIfDeleted(ctx context.Context, saveErr error) error {
+	if !w.manager.cfg.Store.IsDeleted(ctx, w.writer()) {
+		return saveErr
+	}
+	if stillLetGo := w.try(deleted); stillLetGo {
+		w.audit(audit.Discard, "", "")
+	}
+	return nil
+}
+
+// release takes a workspace from Releasing to Released. Each step can be repeated. It requires the copy's lock.
+func (w *workspace) release(ctx context.Context) error {
+	// With the marker, the next agent would take the copy for one that still has the lock.
+	if err := w.copy.ClearUnsaved(); err != nil {
+		return err
+	}
+	// The image is in the cache before the release, so that the next Pod on this node finds it.
+	if w.imageVersion != "" {
+		w.copy.KeepImage(ctx, w.imageVersion)
+		w.imageVersion = ""
+	}
+	err := w.manager.cfg.Store.Release(ctx, w.writer())
+	switch {
+	case err == nil:
+		w.audit(audit.ReleaseWorkspace, w.currentParent(), "")
+	case !errors.Is(err, fs.ErrNotExist): // a missing directory has no lock
+		return err
+	}
+	// The record goes last, because it is what makes the next agent repeat the release.
+	err = w.copy.Remove(context.WithoutCancel(ctx))
+	if !w.copy.Record().Exists() { // package overlay deletes any remains
+		w.move(removed)
+	}
+	return err
+}

@@ -1,0 +1,163 @@
+package workspace
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
+)
+
+// saveKind says why a copy is saved, and whether it can change meanwhile.
+type saveKind int
+
+const (
+	// periodicSave ignores a store that fails, unless there is something to store.
+	periodicSave saveKind = iota
+	// requestedSave succeeds only if the store confirms that it has the copy's content.
+	requestedSave
+	// finalSave is a requestedSave of a read-only copy, which needs no freeze.
+	finalSave
+)
+
+// Save saves the workspace whose copy has this ID, and returns its newest checkpoint. The changes of a superseded copy
+// are stored as recovered, but Save then returns an error.
+func (m *Manager) Save(ctx context.Context, podUID, copyID string) (grant.Checkpoint, error) {
+	w := m.find(podUID, copyID)
+	if w == nil {
+		return grant.Checkpoint{}, refuse(grant.CodeSaveFailed, "the mount is not a workspace")
+	}
+	endTurn, err := w.waitForOtherSaves(ctx)
+	if err != nil {
+		return grant.Checkpoint{}, err
+	}
+	defer endTurn()
+	// Only the saver leads from these states to Releasing, and it needs the turn for that.
+	state := w.currentState()
+	if hasContent := state.servesPod() || state.needsFinalSave(); !hasContent {
+		return grant.Checkpoint{}, overlay.ErrDiscarded
+	}
+	checkpoint, err := w.saveWhileWritable(ctx, requestedSave)
+	if err := w.report(ctx, err); err != nil {
+		return grant.Checkpoint{}, err
+	}
+	if err := w.checkTakeover(); err != nil {
+		return grant.Checkpoint{}, err
+	}
+	return checkpoint.Checkpoint, nil
+}
+
+// saveWhileWritable saves a copy that the Pod may be using. It holds the copy's lock only while it opens the layers, so
+// that a store that hangs delays no remount. It requires the workspace's turn.
+func (w *workspace) saveWhileWritable(ctx context.Context, kind saveKind) (Checkpoint, error) {
+	layers, err := w.openLayers(ctx)
+	if err != nil {
+		return Checkpoint{}, err
+	}
+	defer layers.Close()
+	return w.save(ctx, layers, kind)
+}
+
+func (w *workspace) openLayers(ctx context.Context) (Layers, error) {
+	if err := w.copy.Lock(ctx); err != nil {
+		return nil, err
+	}
+	defer w.copy.Unlock()
+	return w.copy.OpenForSave(ctx)
+}
+
+// save commits what has changed since the store's newest checkpoint, and returns the newest checkpoint afterwards. It
+// requires the workspace's turn.
+func (w *workspace) save(ctx context.Context, layers Layers, kind saveKind) (Checkpoint, error) {
+	endTurn, err := w.waitForPod(ctx)
+	if err != nil {
+		return Checkpoint{}, err
+	}
+	defer endTurn()
+	compare := w.newComparison(layers)
+	// The store may hang, so new changes are reported before it is read. That needs a parent which is certain, because a
+	// comparison deletes the indexes of all others. If it is not, the copy already counts as unsaved.
+	if parentIsCertain := w.currentStatus().UnsavedSince.IsZero(); parentIsCertain {
+		_, _ = compare(ctx) // the second call returns the result
+	}
+	head, headErr := w.readHead(ctx)
+	changes, compareErr := compare(ctx)
+	unchanged := compareErr == nil && changes.Bytes == 0
+	switch {
+	case unchanged && headErr == nil:
+		w.markSaved()
+		return head.Checkpoint(), nil
+	case unchanged && kind == periodicSave:
+		w.markSaved()
+		return Checkpoint{}, nil
+	}
+	w.markUnsaved()
+	if headErr != nil {
+		return Checkpoint{}, headErr
+	}
+	if compareErr != nil {
+		return Checkpoint{}, fmt.Errorf("looking for changes: %w", compareErr)
+	}
+	return w.commit(ctx, head, layers, SaveOptions{Changes: changes, ReadOnly: kind == finalSave, Progress: w.reportProgress(grant.Progress{})})
+}
+
+// newComparison returns a function that compares the copy with its parent, and reports any changes in the status. It
+// reads the copy again only if the parent has changed since its last call.
+func (w *workspace) newComparison(layers Layers) func(context.Context) (Changes, error) {
+	var (
+		compared bool
+		parent   string
+		changes  Changes
+		err      error
+	)
+	return func(ctx context.Context) (Changes, error) {
+		current := w.currentParent()
+		if compared && current == parent {
+			return changes, err
+		}
+		compared = true
+		parent = current
+		changes, err = w.manager.cfg.Store.Compare(ctx, layers, parent)
+		if changes.Bytes > 0 {
+			w.markUnsaved()
+		}
+		return changes, err
+	}
+}
+
+// commit stores the changes on top of head.
+func (w *workspace) commit(ctx context.Context, head Head, layers Layers, o SaveOptions) (Checkpoint, error) {
+	head, err := head.Save(ctx, layers, o)
+	if err != nil {
+		return Checkpoint{}, err
+	}
+	checkpoint := head.Checkpoint()
+	var code grant.Code
+	if head.IsSuperseded() {
+		code = grant.CodeSuperseded
+	}
+	w.audit(audit.SaveWorkspace, checkpoint.Digest, code)
+	w.noteRecord(head.Number(), checkpoint.Digest)
+	w.markSaved()
+	w.manager.count(&w.manager.counts.Saves, nil)
+	return checkpoint, nil
+}
+
+// readHead returns the record on top of which the copy's next save goes. This is where a takeover is noticed.
+func (w *workspace) readHead(ctx context.Context) (Head, error) {
+	head, err := w.manager.cfg.Store.Head(ctx, w.writer())
+	if err != nil {
+		return nil, err
+	}
+	if head.IsSuperseded() {
+		w.try(takenOver)
+		_ = w.copy.MakeReadOnly(ctx) // it fails while a file is open for writing, and the next call tries again
+		head, err = head.Recovered(ctx)
+		if err != nil {
+			return nil, err
+		}
+	}
+	w.noteRecord(head.Number(), head.Parent())
+	return head, nil
+}

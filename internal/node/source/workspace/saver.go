@@ -1,0 +1,127 @@
+package workspace
+
+import (
+	"context"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/telemetry/panics"
+)
+
+const (
+	// checkInterval is how often the saver looks for a takeover, if no save is due sooner.
+	checkInterval = 30 * time.Second
+	// The delay before the retry of a failed step doubles from minBackoff to maxBackoff.
+	minBackoff, maxBackoff = time.Second, 30 * time.Second
+)
+
+// startSaver starts the goroutine that takes the workspace from Open to Released. It ends there, or when the agent stops.
+// The first periodic save is due one interval after lastSave.
+func (w *workspace) startSaver(lastSave time.Time) {
+	m := w.manager
+	m.savers.Go(func() { w.runSaver(m.lifetime, lastSave) })
+}
+
+func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
+	clock := w.manager.host.Clock
+	untilSave := func() time.Duration { return lastSave.Add(w.currentInterval()).Sub(clock.Now()) }
+	var backoff time.Duration // 0 unless the last step has failed
+	for {
+		retrying := backoff > 0
+		if retrying {
+			w.sleep(ctx, backoff)
+		} else {
+			w.sleep(ctx, min(checkInterval, untilSave()))
+		}
+		if ctx.Err() != nil || w.currentState() == Released {
+			return
+		}
+		due := untilSave() <= 0
+		task := lookForTakeover
+		if due || retrying {
+			task = savePeriodically
+		}
+		err := panics.CatchAndLog(w.manager.cfg.Log, func() error { return w.step(ctx, task) })
+		if err != nil {
+			backoff = min(max(minBackoff, 2*backoff), maxBackoff)
+			continue
+		}
+		backoff = 0
+		if due {
+			lastSave = clock.Now()
+		}
+	}
+}
+
+func (w *workspace) currentInterval() time.Duration {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	return w.interval
+}
+
+// sleep returns after d, or earlier if the saver is woken or ctx is canceled.
+func (w *workspace) sleep(ctx context.Context, d time.Duration) {
+	if d <= 0 {
+		return
+	}
+	select {
+	case <-ctx.Done():
+	case <-w.wake:
+	case <-w.manager.host.Clock.After(d):
+	}
+}
+
+func (w *workspace) wakeSaver() {
+	select {
+	case w.wake <- struct{}{}:
+	default: // it has been woken already
+	}
+}
+
+// task is what the saver's next step does if the Pod still has the copy.
+type task int
+
+const (
+	lookForTakeover task = iota
+	savePeriodically
+)
+
+// step does what the state calls for.
+func (w *workspace) step(ctx context.Context, whileOpen task) error {
+	endTurn, err := w.waitForOtherSaves(ctx)
+	if err != nil {
+		return err
+	}
+	defer endTurn()
+	if !w.currentState().servesPod() {
+		return w.finish(ctx)
+	}
+	if whileOpen == lookForTakeover {
+		before := w.currentState()
+		_, _ = w.readHead(ctx) // the next save reports an error
+		justSuperseded := before == Open && w.currentState() == Superseded
+		if !justSuperseded {
+			return nil
+		}
+	}
+	_, err = w.saveWhileWritable(ctx, periodicSave)
+	return w.report(ctx, err)
+}
+
+// report puts the result of a save or a release into the status, and returns the error in words. A canceled one has not
+// failed.
+func (w *workspace) report(ctx context.Context, err error) error {
+	m := w.manager
+	var failure error
+	if err != nil && ctx.Err() == nil {
+		m.cfg.Log.Warn("saving a workspace", "pod", w.pod, "workspace", w.currentKey().Workspace, "error", err)
+		err = m.explainSave(err)
+		failure = err
+		m.count(&m.counts.Saves, failure)
+	}
+	w.changeStatus(func(s *Status) {
+		s.Progress = grant.Progress{}
+		s.Err = failure
+	})
+	return err
+}

@@ -1,0 +1,183 @@
+package workspace
+
+import "fmt"
+
+// State is the state of one copy of a workspace, on its node.
+type State string
+
+const (
+	// absent is the state before the first transition.
+	absent State = ""
+	// Opening means that the copy is being created. It has the lock only if the result of that commit is unknown.
+	Opening State = "Opening"
+	// Restoring means that the copy has the lock, and is getting its content. No Pod can see it yet.
+	Restoring State = "Restoring"
+	// Open means that a Pod can write to the copy: it is granted, or a process still holds its revoked mount.
+	Open State = "Open"
+	// Finalizing means that the Pod has let go of the copy, whose last changes are being saved.
+	Finalizing State = "Finalizing"
+	// Superseded is like Open, but another writer has taken the lock. The copy is made read-only, is never mounted again,
+	// and its changes are saved as recovered ones.
+	Superseded State = "Superseded"
+	// Recovering is like Finalizing for a superseded copy.
+	Recovering State = "Recovering"
+	// Releasing means that the copy has nothing to save, and may still have the lock.
+	Releasing State = "Releasing"
+	// Released means that neither the lock nor the copy is left. The next mount starts again, with a new writer ID.
+	Released State = "Released"
+)
+
+// event is what causes a transition. Its value is the label in the state diagram.
+type event string
+
+const (
+	// The agent asks for a workspace that has no copy here.
+	requested event = "mount"
+	// A new agent finds a copy; see facts.
+	foundGranted event = "restart, unsaved and granted"
+	foundRevoked event = "restart, unsaved and revoked"
+	foundSaved   event = "restart, nothing unsaved"
+
+	locked   event = "lock committed"
+	restored event = "content restored"
+	// refused is a failure before the copy has a record, and failed is a later one.
+	refused event = "refused"
+	failed  event = "failed"
+
+	// letGo means that the mount is revoked or its Pod has ended, and that no process holds it. takenBack reverts that.
+	letGo     event = "Pod lets go"
+	takenBack event = "Pod takes it back"
+	// takenOver means that the store's newest record names another writer.
+	takenOver event = "taken over"
+
+	// saved means that the copy is read-only, and that the store has all of its changes.
+	saved event = "final save committed"
+	// deleted means that the store has proof that the workspace was deleted.
+	deleted event = "workspace deleted"
+	removed event = "release committed, copy deleted"
+)
+
+type transition struct {
+	from State
+	on   event
+	to   State
+}
+
+// transitions returns all that a workspace can do. A failed save or release is none of them: it is retried in the same
+// state, for ever, and Status.Err says why.
+func transitions() []transition {
+	return []transition{
+		{absent, requested, Opening},
+		{absent, foundGranted, Open},
+		{absent, foundRevoked, Finalizing},
+		{absent, foundSaved, Releasing},
+
+		{Opening, locked, Restoring},
+		{Opening, refused, Released},
+		{Opening, failed, Releasing},
+
+		{Restoring, restored, Open},
+		{Restoring, failed, Releasing},
+
+		{Open, letGo, Finalizing},
+		{Open, takenOver, Superseded},
+
+		{Finalizing, takenBack, Open},
+		{Finalizing, takenOver, Recovering},
+		{Finalizing, saved, Releasing},
+		{Finalizing, deleted, Releasing},
+
+		{Superseded, letGo, Recovering},
+
+		{Recovering, takenBack, Superseded},
+		{Recovering, saved, Releasing},
+		{Recovering, deleted, Releasing},
+
+		{Releasing, removed, Released},
+	}
+}
+
+// next returns the state that follows an event, or false if the event has no effect in s.
+func (s State) next(e event) (State, bool) {
+	for _, t := range transitions() {
+		if t.from == s && t.on == e {
+			return t.to, true
+		}
+	}
+	return s, false
+}
+
+// servesPod reports whether a Pod may be using the copy, so that it is saved periodically.
+func (s State) servesPod() bool { return s == Open || s == Superseded }
+
+// needsFinalSave reports whether the Pod has let go of a copy that may have unsaved changes.
+func (s State) needsFinalSave() bool { return s == Finalizing || s == Recovering }
+
+// facts are all that survives the agent, besides the copy's record and what the store has.
+//
+// The record is synced before the lock is committed, and removed after the release is. So the node knows of every lock
+// that it may have, and a copy without a record has no state.
+type facts struct {
+	// unsaved is synced before the Pod's first mount. Its removal follows the commit of the final save, and is synced
+	// before the release. So it exists whenever the copy can have a change that the store lacks.
+	unsaved bool
+	// granted is written at each mount, and removed when the Pod no longer wants the copy. It lets the next agent make the
+	// final save without an API server. It is not synced, because neither error loses data: if it has wrongly survived,
+	// the release waits for the next reconcile, and if it is wrongly missing, the Pod takes the copy back or opens a new one.
+	granted bool
+}
+
+func readFacts(c Copy) facts { return facts{unsaved: c.IsUnsaved(), granted: c.IsGranted()} }
+
+// event returns the event with which a new agent adopts the copy. A takeover leaves no trace on the node: the copy's
+// first save, which starts at once, finds it in the store.
+func (f facts) event() event {
+	switch {
+	case !f.unsaved:
+		return foundSaved
+	case !f.granted:
+		return foundRevoked
+	}
+	return foundGranted
+}
+
+// tryLocked makes the transition for an event, and reports whether the table has one. It is for events that can
+// arrive in any state. No other code assigns the state. It requires Manager.mu.
+func (w *workspace) tryLocked(e event) bool {
+	from := w.state
+	to, ok := from.next(e)
+	if !ok {
+		return false
+	}
+	w.state = to
+	w.manager.cfg.Log.Debug("a workspace changed its state", "workspace", w.key.Workspace, "copy", w.id, "from", string(from), "event", string(e), "to", string(to))
+	switch e {
+	case letGo:
+		w.wakeSaver()
+	case takenBack:
+		w.interruptFinalSave()
+	case takenOver:
+		w.wasTakenOver = true
+		w.notifyLocked()
+	case refused, removed:
+		delete(w.manager.byName, w.name)
+		w.wakeSaver()
+		w.notifyLocked()
+	}
+	return true
+}
+
+// try is tryLocked for a caller that does not hold Manager.mu.
+func (w *workspace) try(e event) bool {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	return w.tryLocked(e)
+}
+
+// move is try for the event that ends a step. If the table lacks it, that is a bug: move panics, which fails only the
+// present mount or save.
+func (w *workspace) move(e event) {
+	if !w.try(e) {
+		panic(fmt.Sprintf("workspace copy %s: %q is not allowed in the state %q", w.id, e, w.currentState()))
+	}
+}

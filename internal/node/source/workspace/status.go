@@ -1,0 +1,127 @@
+package workspace
+
+import (
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// progressInterval is the minimum time before and between the reports of a restore or a save.
+const progressInterval = 2 * time.Second
+
+// Status is what only the node knows about a workspace. The agent reports it on the Pod. It does not change while the
+// workspace is idle.
+type Status struct {
+	// Record is the number of the last record that the copy has committed or read, or 0 if that is not known yet. Those
+	// of a superseded copy have their own numbers.
+	Record int64
+	// UnsavedSince is when the node found the changes that are not stored yet, or zero if there are none. After a
+	// restart, the agent assumes that there are some until it has looked.
+	UnsavedSince time.Time
+	Progress     grant.Progress
+	// Err is why the last save or release failed, or else that the copy is superseded.
+	Err error
+}
+
+// Status returns the status of the workspace whose copy has this ID, or the zero value if there is none.
+func (m *Manager) Status(podUID, copyID string) Status {
+	w := m.find(podUID, copyID)
+	if w == nil {
+		return Status{}
+	}
+	status := w.currentStatus()
+	if status.Err == nil {
+		status.Err = w.checkTakeover()
+	}
+	return status
+}
+
+// Check returns a *grant.Refusal if the copy with this ID is a workspace that has been taken over.
+func (m *Manager) Check(podUID, copyID string) error {
+	if w := m.find(podUID, copyID); w != nil {
+		return w.checkTakeover()
+	}
+	return nil
+}
+
+// checkTakeover returns errSuperseded if a takeover has been noticed. It does not read the store.
+func (w *workspace) checkTakeover() error {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	if w.wasTakenOver {
+		return errSuperseded
+	}
+	return nil
+}
+
+func (w *workspace) currentStatus() Status {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	return w.status
+}
+
+// changeStatus calls change with Manager.mu held, and notifies the agent if that has had an effect.
+func (w *workspace) changeStatus(change func(*Status)) {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	old := w.status
+	change(&w.status)
+	if !w.status.equal(old) {
+		w.notifyLocked()
+	}
+}
+
+// equal treats any two failures as different. Their retries are at least a second apart.
+func (s Status) equal(other Status) bool {
+	if s.Err != nil || other.Err != nil {
+		return false
+	}
+	return s.Record == other.Record && s.UnsavedSince.Equal(other.UnsavedSince) && s.Progress == other.Progress
+}
+
+func (w *workspace) notifyLocked() { w.manager.host.Enqueue(w.pod.UID) }
+
+// markUnsaved records that the copy has changes which are not stored.
+func (w *workspace) markUnsaved() {
+	now := w.manager.host.Clock.Now().UTC()
+	w.changeStatus(func(s *Status) {
+		if s.UnsavedSince.IsZero() {
+			s.UnsavedSince = now
+		}
+	})
+}
+
+func (w *workspace) markSaved() {
+	w.changeStatus(func(s *Status) { s.UnsavedSince = time.Time{} })
+}
+
+// noteRecord remembers a record that the copy has committed or read, and the checkpoint that it need not store again.
+func (w *workspace) noteRecord(number int64, parent string) {
+	w.changeStatus(func(s *Status) {
+		s.Record = number
+		w.parent = parent
+	})
+}
+
+func (w *workspace) currentParent() string {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	return w.parent
+}
+
+// reportProgress returns a function that puts the progress of a long restore or save into the status. kind has the
+// fields that stay the same.
+func (w *workspace) reportProgress(kind grant.Progress) func(done, total int64) {
+	clock := w.manager.host.Clock
+	reportedAt := clock.Now()
+	return func(done, total int64) {
+		now := clock.Now()
+		if now.Sub(reportedAt) < progressInterval {
+			return
+		}
+		reportedAt = now
+		progress := kind
+		progress.Written, progress.Total = done, total
+		w.changeStatus(func(s *Status) { s.Progress = progress })
+	}
+}

@@ -1,0 +1,123 @@
+package workspace
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
+)
+
+// workspace is one copy of a workspace, from Opening until Released. Its ID is the writer's ID in the store, and is
+// never used for a second opening.
+type workspace struct {
+	manager *Manager
+	copy    Copy
+	id      string
+	name    string // overlay.Record.Name
+	pod     plan.Ref
+	// wake makes the saver look at the state before its next step is due.
+	wake chan struct{}
+
+	// Manager.mu guards the fields below.
+
+	state  State
+	status Status
+
+	// These are what the agent has last said of the Pod. granted is true while the Pod's grant has the entry with this
+	// key, and inUse while one of its processes may be able to write to the copy.
+	key      plan.CopyKey
+	granted  bool
+	inUse    bool
+	interval time.Duration
+
+	// parent is the digest of the last checkpoint that is known to be committed, or "".
+	parent string
+	// wasTakenOver is true from Superseded or Recovering on, and so also in the Releasing that follows.
+	wasTakenOver bool
+	// interruptFinalSave cancels the final save, if one is running.
+	interruptFinalSave context.CancelFunc
+
+	// The copy's lock guards the field below.
+
+	// imageVersion is the Checkpoint.Version of the final save, until the image has been offered to the node's cache.
+	imageVersion string
+}
+
+func (m *Manager) newWorkspace(c Copy, rec overlay.Record) *workspace {
+	return &workspace{
+		manager: m, copy: c, id: rec.ID, name: rec.Name(), pod: rec.Pod, wake: make(chan struct{}, 1),
+		key: rec.Key, interval: rec.SaveInterval, interruptFinalSave: func() {},
+	}
+}
+
+func (w *workspace) currentState() State {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	return w.state
+}
+
+// writer identifies the copy to the store. The copy must have its record.
+func (w *workspace) writer() Writer { return w.manager.writerOf(w.copy.Record()) }
+
+func (m *Manager) writerOf(rec overlay.Record) Writer {
+	return Writer{ID: rec.ID, Node: m.host.Node, Pod: rec.Pod, Workspace: rec.Workspace(), Base: rec.Base, Owner: rec.Owner}
+}
+
+// retain applies what the agent knows of the Pod. A revocation lasts until the next Mount.
+func (w *workspace) retain(r overlay.Retention) {
+	key := w.currentKey()
+	revoked := r.PodEnded || r.Revokes(key)
+	if revoked {
+		_ = w.copy.ClearGranted() // or the next agent needs the API server to learn of it
+	}
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	if revoked {
+		w.granted = false
+	}
+	w.inUse = slices.Contains(r.InUse, key.Workspace)
+	if r.Desired != nil {
+		w.interval = cmp.Or(r.Desired.SaveInterval(key.Workspace), w.interval)
+	}
+	w.followPodLocked()
+}
+
+func (w *workspace) currentKey() plan.CopyKey {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	return w.key
+}
+
+// followPodLocked starts or stops the final save, if the state allows that. A revoked copy is not finalized while a
+// process can still write to it. It requires Manager.mu.
+func (w *workspace) followPodLocked() {
+	if w.granted || w.inUse {
+		w.tryLocked(takenBack)
+	} else {
+		w.tryLocked(letGo)
+	}
+}
+
+// waitForOtherSaves admits one save of the workspace at a time.
+func (w *workspace) waitForOtherSaves(ctx context.Context) (endTurn func(), err error) {
+	return w.manager.turns.Wait(ctx, "copy/"+w.id)
+}
+
+// waitForPod admits one save or restore of the Pod's workspaces at a time, which limits their memory. There is no
+// queue for the node, so that no Pod can delay the final save of another.
+func (w *workspace) waitForPod(ctx context.Context) (endTurn func(), err error) {
+	return w.manager.turns.Wait(ctx, "pod/"+w.pod.UID)
+}
+
+func (w *workspace) audit(action audit.Action, digest string, code grant.Code) {
+	host := w.manager.host
+	audit.Log(host.AuditLog, audit.Record{
+		Action: action, Node: host.Node, Namespace: w.pod.Namespace, Pod: w.pod.Name, PodUID: w.pod.UID,
+		Mount: w.currentKey().Grant(), Copy: w.id, Digest: digest, Code: code,
+	})
+}
