@@ -1,0 +1,405 @@
+package workspace_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	clocktesting "k8s.io/utils/clock/testing"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/node/source/workspace"
+	"github.com/datalayer/node-mounts/internal/node/source/workspace/chain"
+	"github.com/datalayer/node-mounts/internal/node/source/workspace/workspacetest"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/telemetry/panics"
+)
+
+const (
+	workspaceRef = "ada@w1"
+	saveInterval = 10 * time.Minute
+	// retryDelay covers the longest backoff, and the interval of the checks for a takeover.
+	retryDelay = 30 * time.Second
+)
+
+// world is the real store in a directory, a clock, and nodes with fake disks. It runs in a synctest bubble, and each of
+// its methods returns when all savers are idle or hang.
+type world struct {
+	*testing.T
+	dir   string
+	clock *clocktesting.FakeClock
+	log   *slog.Logger
+}
+
+// inWorld runs a test. It adds the transitions that occur to edges.
+func inWorld(t *testing.T, edges *sync.Map, test func(*world)) {
+	// Saves sync the filesystem, which takes long on a disk that other tests use.
+	dir, err := os.MkdirTemp("/dev/shm", "workspace")
+	if err != nil {
+		dir = t.TempDir()
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{T: t, dir: dir, clock: clocktesting.NewFakeClock(time.Now())}
+		w.log = slog.New(logChecker{Handler: slog.DiscardHandler, t: t, edges: edges})
+		w.must(os.MkdirAll(w.storeDir("w1"), 0o700))
+		test(w)
+	})
+}
+
+// logChecker collects the transitions, and fails the test if a saver panics.
+type logChecker struct {
+	slog.Handler
+	t     *testing.T
+	edges *sync.Map
+}
+
+func (logChecker) Enabled(context.Context, slog.Level) bool { return true }
+
+func (c logChecker) Handle(_ context.Context, r slog.Record) error {
+	attrs := map[string]string{}
+	for a := range r.Attrs {
+		attrs[a.Key] = a.Value.String()
+	}
+	if attrs["event"] != "" {
+		c.edges.Store(workspace.Edge(attrs["from"], attrs["event"], attrs["to"]), true)
+	}
+	if r.Level >= slog.LevelError {
+		c.t.Error(r.Message, attrs)
+	}
+	return nil
+}
+
+func (w *world) must(err error) {
+	w.Helper()
+	if err != nil {
+		w.Fatal(err)
+	}
+}
+
+func (w *world) wantCode(err error, code grant.Code, text string) {
+	w.Helper()
+	if refusal, ok := errors.AsType[*grant.Refusal](err); !ok || refusal.Code != code || !strings.Contains(refusal.Message, text) {
+		w.Fatalf("the error is %v, want %s with %q", err, code, text)
+	}
+}
+
+func (w *world) advance(d time.Duration) {
+	w.clock.Step(d)
+	synctest.Wait()
+}
+
+func (w *world) storeDir(uid string) string {
+	return filepath.Join(w.dir, "store", snapshotdir.Dir("sandboxes", uid))
+}
+
+func (w *world) records() generations.Store {
+	return generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(w.storeDir("w1")) }}}
+}
+
+func (w *world) head() generations.Record {
+	w.Helper()
+	head, err := w.records().Head()
+	w.must(err)
+	return head
+}
+
+// hasStored reports whether the newest checkpoint has a file. With a writer's ID, it looks at its recovered changes.
+func (w *world) hasStored(recovered, name string) bool {
+	w.Helper()
+	records := w.records()
+	records.Recovered = recovered
+	head, err := records.Head()
+	w.must(err)
+	archives, closeArchives, err := records.OpenChain(head.Chain)
+	defer closeArchives()
+	w.must(err)
+	var content bytes.Buffer
+	return len(archives) > 0 && layer.ExportFile(w.Context(), &content, archives, name) == nil && content.String() == name
+}
+
+// deleteWorkspace acts as the controller.
+func (w *world) deleteWorkspace() {
+	w.must(os.WriteFile(filepath.Join(w.dir, "store", snapshotdir.Tombstone("sandboxes", "w1")), nil, 0o600))
+	w.must(os.RemoveAll(w.storeDir("w1")))
+}
+
+// mustResume checks that a Pod on a new node gets exactly these files.
+func (w *world) mustResume(files ...string) {
+	w.Helper()
+	p := w.newNode().newPod("resumed")
+	p.mustMount()
+	p.wantFiles(files...)
+}
+
+// node is one node. Its disk outlives its agents.
+type node struct {
+	*world
+	disk  *workspacetest.Disk
+	agent *agent
+}
+
+// agent is one process of the agent.
+type agent struct {
+	*workspace.Manager
+	world    *world
+	disk     workspace.Disk
+	lifetime context.Context //nolint:containedctx // it stands for the process
+	kill     context.CancelFunc
+	// fault, unless it is nil, runs each step on the disk or the store.
+	fault    atomic.Pointer[fault]
+	enqueued atomic.Int64
+}
+
+// fault runs a step, or does something else. ctx is that of the step's caller.
+type fault func(ctx context.Context, step string, run func() error) error
+
+// storeStep is the name of each call on the store.
+const storeStep = "store"
+
+var errDead = errors.New("the agent is dead")
+
+func (a *agent) isDead() bool { return a.lifetime.Err() != nil }
+
+// step lets nothing happen after the agent's death, not even a cleanup.
+func (a *agent) step(ctx context.Context, name string, run func() error) error {
+	if a.isDead() {
+		return errDead
+	}
+	if f := a.fault.Load(); f != nil {
+		return (*f)(ctx, name, run)
+	}
+	return run()
+}
+
+// Dir implements store.Store.
+func (a *agent) Dir(ctx context.Context, _ plan.Ref, uid string) generations.Dir {
+	return generations.Dir{
+		OpenRoot: func() (*os.Root, error) { return os.OpenRoot(a.world.storeDir(uid)) },
+		Do: func(call func() error) error {
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			return a.step(ctx, storeStep, call)
+		},
+	}
+}
+
+func (w *world) newNode() *node {
+	dir, err := os.MkdirTemp(w.dir, "node")
+	w.must(err)
+	n := &node{world: w, disk: workspacetest.NewDisk(dir)}
+	n.start(nil)
+	w.Cleanup(n.stop)
+	return n
+}
+
+// start starts an agent. held is a Pod that its journal shows to have the mount, or nil.
+func (n *node) start(held *pod) {
+	a := &agent{world: n.world}
+	a.lifetime, a.kill = context.WithCancel(context.Background())
+	a.disk = n.disk.NewAgent(func(name string, run func() error) error { return a.step(a.lifetime, name, run) })
+	a.Manager = workspace.NewManager(workspace.Config{Disk: a.disk, Store: chain.New(a), Log: n.log})
+	n.agent = a
+	if held != nil {
+		a.Retain(held.request.Pod.UID, overlay.Retention{InUse: []string{workspaceRef}})
+	}
+	a.Start(a.lifetime, workspace.Host{Node: "node", Clock: n.clock, AuditLog: slog.New(slog.DiscardHandler), Enqueue: func(string) { a.enqueued.Add(1) }})
+	synctest.Wait()
+}
+
+func (n *node) stop() {
+	n.agent.kill()
+	n.agent.Close()
+}
+
+func (n *node) inject(f fault) (undo func()) {
+	n.agent.fault.Store(&f)
+	return func() { n.agent.fault.Store(nil) }
+}
+
+// before calls action before the next step with this name.
+func (n *node) before(step string, action func()) {
+	n.inject(func(_ context.Context, name string, run func() error) error {
+		if name != step {
+			return run()
+		}
+		n.agent.fault.Store(nil)
+		action()
+		return n.agent.step(context.Background(), name, run)
+	})
+}
+
+// hangStore lets new calls on the store hang until they are canceled. It counts them.
+func (n *node) hangStore() (calls *atomic.Int64, undo func()) {
+	calls = &atomic.Int64{}
+	return calls, n.inject(func(ctx context.Context, step string, run func() error) error {
+		if step != storeStep {
+			return run()
+		}
+		calls.Add(1)
+		<-ctx.Done()
+		return ctx.Err()
+	})
+}
+
+func (n *node) failStore() (undo func()) {
+	return n.inject(func(_ context.Context, step string, run func() error) error {
+		if step == storeStep {
+			return errors.New("the store is down")
+		}
+		return run()
+	})
+}
+
+func (n *node) wantNoCopies() {
+	n.Helper()
+	if copies := n.disk.Copies(); len(copies) > 0 {
+		n.Fatalf("the node has the copies %+v", copies)
+	}
+}
+
+// pod is one entry of a Pod.
+type pod struct {
+	*node
+	request workspace.Request
+	copyID  string // of its last mount
+}
+
+func (n *node) newPod(name string) *pod {
+	p := &pod{node: n, request: workspace.Request{Request: workspacetest.Request(name, workspaceRef)}}
+	p.request.SaveInterval = saveInterval
+	return p
+}
+
+// openWith returns a Pod on a new node that has mounted the workspace, and has written these files.
+func (w *world) openWith(files ...string) *pod {
+	w.Helper()
+	p := w.newNode().newPod("first")
+	p.mustMount()
+	p.mustWrite(files...)
+	return p
+}
+
+// takeOver mounts the workspace on a new node, although old has it.
+func (w *world) takeOver(old *pod) *pod {
+	w.Helper()
+	p := w.newNode().newPod("successor")
+	p.request.Takeover = old.copyID
+	p.mustMount()
+	return p
+}
+
+func (p *pod) mount() error {
+	defer synctest.Wait()
+	return panics.Catch(func() error {
+		mount, err := p.agent.Mount(p.agent.lifetime, p.request)
+		if err == nil {
+			p.copyID = mount.Copy
+		}
+		return err
+	})
+}
+
+func (p *pod) mustMount() {
+	p.Helper()
+	p.must(p.mount())
+}
+
+func (p *pod) retain(r overlay.Retention) {
+	p.agent.Retain(p.request.Pod.UID, r)
+	synctest.Wait()
+}
+
+func (p *pod) revoke() { p.retain(overlay.Retention{Desired: &plan.Plan{}}) }
+
+// revokeWhileHeld revokes a mount that a process still uses.
+func (p *pod) revokeWhileHeld() {
+	p.retain(overlay.Retention{Desired: &plan.Plan{}, InUse: []string{workspaceRef}})
+}
+
+func (p *pod) write(name string) error {
+	closeFile, err := p.disk.Create(p.copyID, name)
+	if err == nil {
+		closeFile()
+	}
+	return err
+}
+
+func (p *pod) mustWrite(names ...string) {
+	p.Helper()
+	for _, name := range names {
+		p.must(p.write(name))
+	}
+}
+
+func (p *pod) save() error {
+	defer synctest.Wait()
+	_, err := p.agent.Save(p.agent.lifetime, p.request.Pod.UID, p.copyID)
+	return err
+}
+
+func (p *pod) status() workspace.Status { return p.agent.Status(p.request.Pod.UID, p.copyID) }
+
+func (p *pod) state() workspace.State { return p.agent.StateOf(p.request.Pod.UID, p.copyID) }
+
+func (p *pod) wantState(want workspace.State) {
+	p.Helper()
+	if got := p.state(); got != want {
+		p.Fatalf("the state is %s, want %s; the status is %+v", got, want, p.status())
+	}
+	if want == workspace.Released {
+		p.wantNoCopies()
+	}
+}
+
+func (p *pod) wantFiles(want ...string) {
+	p.Helper()
+	got, err := p.disk.List(p.copyID)
+	if err != nil || !slices.Equal(got, slices.Sorted(slices.Values(want))) {
+		p.Fatalf("the workspace has %v, %v; want %v", got, err, want)
+	}
+}
+
+// countSteps returns how many steps with this name an action makes.
+func (n *node) countSteps(step string, action func()) int {
+	var count atomic.Int64
+	undo := n.inject(func(_ context.Context, name string, run func() error) error {
+		if name == step {
+			count.Add(1)
+		}
+		return run()
+	})
+	defer undo()
+	action()
+	return int(count.Load())
+}
+
+// afterSteps calls action after that many steps with this name.
+func (n *node) afterSteps(step string, count int, action func()) {
+	n.inject(func(_ context.Context, name string, run func() error) error {
+		err := run()
+		if name == step {
+			count--
+		}
+		if count == 0 {
+			n.agent.fault.Store(nil)
+			action()
+		}
+		return err
+	})
+}
