@@ -82,6 +82,12 @@ func rules() []rule {
 			withoutKinds,
 		},
 		{
+			"a copy knows no store, and a workspace knows no format",
+			"the store and its format can then be replaced without touching mounts or the order of a workspace's steps (docs/adr/0053): " +
+				"use overlay.Layers and overlay.Draft, or extend workspace.Store",
+			withoutStore,
+		},
+		{
 			"the controllers do not start the manager's cache",
 			"one object or namespace can stop that cache, and with it all revocations (docs/adr/0050); use internal/controller/informers",
 			withoutManagerCache,
@@ -254,7 +260,8 @@ func agentWithoutMounters(s source) []string {
 var kindNames = regexp.MustCompile(`\A(Kind[A-Z].*|CopyOnWrite)\z`)
 
 func withoutKinds(s source) (found []string) {
-	covered := s.in("internal/node/tree", "internal/node/held", "internal/node/source/overlay") ||
+	covered := s.in("internal/node/tree", "internal/node/held", "internal/node/source/overlay", "internal/node/source/snapshot", "internal/node/source/workspace/chain") ||
+		path.Dir(s.path) == "internal/node/source/workspace" ||
 		path.Dir(s.path) == "internal/node/agent" || s.path == "internal/node/source/delivery/overlay.go"
 	if s.test() || !covered {
 		return nil
@@ -262,6 +269,34 @@ func withoutKinds(s source) (found []string) {
 	s.selects(func(importPath, name string, pos token.Pos) {
 		if importPath == modulePath+"/grant" && kindNames.MatchString(name) && name != "KindInfo" {
 			found = append(found, fmt.Sprintf("%s: grant.%s", s.at(pos), name))
+		}
+	})
+	return found
+}
+
+// storelessNames matches what packages overlay and workspace may use of the packages layer and generations: the
+// directories of a copy, its freeze, and errors.
+var storelessNames = regexp.MustCompile(`\A(Stack|Freeze|Slack|Err[A-Z].*)\z`)
+
+func withoutStore(s source) []string {
+	const (
+		sources     = modulePath + "/internal/node/source"
+		generations = modulePath + "/internal/contract/generations"
+	)
+	forbidden := []string{modulePath + "/internal/contract/snapshotdir", sources + "/store", sources + "/snapshot", sources + "/workspace/chain"}
+	switch {
+	case s.test():
+		return nil
+	case s.in("internal/node/source/overlay"):
+		forbidden = append(forbidden, generations, sources+"/workspace")
+	case path.Dir(s.path) != "internal/node/source/workspace":
+		return nil
+	}
+	found := importsOf(s, func(p string) bool { return under(p, forbidden...) })
+	s.selects(func(importPath, name string, pos token.Pos) {
+		hasFormat := importPath == generations || importPath == modulePath+"/internal/layer"
+		if hasFormat && !storelessNames.MatchString(name) {
+			found = append(found, fmt.Sprintf("%s: %s.%s", s.at(pos), path.Base(importPath), name))
 		}
 	})
 	return found
