@@ -1,7 +1,6 @@
 package generations
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -31,31 +30,42 @@ type Dir struct {
 	// Do, unless it is nil, runs each call that can hang, and may abandon it. An abandoned call keeps using its
 	// buffer, so that must not be reused after an error.
 	Do func(call func() error) error
-	// Replace makes Create replace an existing file, for which the storage needs no hard links.
+	// Replace makes Create replace an existing file, instead of failing. The storage then needs no hard links.
 	Replace bool
 	// MaxBytes limits each file that Create writes, unless it is 0.
 	MaxBytes int64
 }
 
-func do[T any](d Dir, call func() (T, error)) (none T, err error) {
-	result, run := make(chan T, 1), d.Do
-	if run == nil {
-		run = func(call func() error) error { return call() }
-	}
-	err = run(func() error {
+// do runs a call that can hang through d.Do. The result travels by a channel, because an abandoned call still returns.
+func do[T any](d Dir, call func() (T, error)) (none T, _ error) {
+	result := make(chan T, 1)
+	err := d.run(func() error {
 		value, err := call()
 		result <- value
 		return err
 	})
-	switch {
-	case errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EDQUOT): // not wrapped, or it would pass for the node's disk
-		return none, &grant.Refusal{Code: grant.CodeNoSpace, Message: "the shared volume is full: delete other snapshots or files, or expand the claim"}
-	case err != nil:
+	if err != nil {
 		return none, err
 	}
 	return <-result, nil
 }
 
+// run is do for a call without a result.
+func (d Dir) run(call func() error) error {
+	var err error
+	if d.Do == nil {
+		err = call()
+	} else {
+		err = d.Do(call)
+	}
+	// The cause is not wrapped, or callers would take it for a full disk of the node.
+	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
+		return &grant.Refusal{Code: grant.CodeNoSpace, Message: "the shared volume is full: delete other snapshots or files, or expand the claim"}
+	}
+	return err
+}
+
+// inRoot is do for a call on the directory.
 func inRoot[T any](d Dir, call func(*os.Root) (T, error)) (T, error) {
 	return do(d, func() (none T, _ error) {
 		root, err := d.OpenRoot()
@@ -95,7 +105,11 @@ func (d Dir) Open(name string) (layer.File, func(), error) {
 			return nil, err
 		}
 		size, err := f.Seek(0, io.SeekEnd)
-		return &file{dir: d, file: f, size: size}, err
+		if err != nil {
+			f.Close()
+			return nil, err
+		}
+		return &file{dir: d, file: f, size: size}, nil
 	})
 	if err != nil {
 		return layer.File{}, nil, err
@@ -107,34 +121,27 @@ func (d Dir) Open(name string) (layer.File, func(), error) {
 func (d Dir) Create(temp string, write func(io.Writer) (string, error)) error {
 	f := &file{dir: d, name: temp}
 	name, err := write(f)
-	if f.file == nil {
+	if wroteNothing := f.file == nil; wroteNothing {
 		return err
 	}
-	if err == nil {
-		// NFS would keep a deleted file that is still open under another name.
-		_, err = do(d, func() (any, error) { return nil, cmp.Or(f.file.Sync(), f.file.Close()) })
-	}
-	if err == nil {
-		_, err = inRoot(d, func(root *os.Root) (any, error) { return nil, d.publish(root, temp, name) })
-	}
 	if err != nil {
-		f.close()
-		_ = d.Delete(temp) // or the next writer does
+		f.abandon()
+		return err
 	}
-	return err
+	if err := f.complete(name); err != nil {
+		f.abandon()
+		return err
+	}
+	return nil
 }
 
-// publish uses link(2), because NFS has no RENAME_NOREPLACE.
-func (d Dir) publish(root *os.Root, temp, name string) (err error) {
+// publish durably gives the file temp its final name.
+func (d Dir) publish(root *os.Root, temp, name string) error {
+	rename := renameExclusively
 	if d.Replace {
-		err = root.Rename(temp, name)
-	} else if err = root.Link(temp, name); errors.Is(err, unix.EPERM) || errors.Is(err, errors.ErrUnsupported) {
-		return &grant.Refusal{Code: grant.CodeWorkspaceRefused, Message: "the shared volume has no hard links, which keep two nodes from writing one workspace: use NFS, CephFS or the like"}
-	} else if err == nil || isSameFile(root, temp, name) { // NFS repeats a request whose response was lost
-		err = nil
-		_ = root.Remove(temp) // or the next writer does
+		rename = (*os.Root).Rename
 	}
-	if err != nil {
+	if err := rename(root, temp, name); err != nil {
 		return err
 	}
 	dir, err := root.Open(".")
@@ -148,41 +155,78 @@ func (d Dir) publish(root *os.Root, temp, name string) (err error) {
 	return nil
 }
 
+// renameExclusively fails if name exists. It uses link(2), because NFS has no RENAME_NOREPLACE.
+func renameExclusively(root *os.Root, temp, name string) error {
+	err := root.Link(temp, name)
+	if errors.Is(err, unix.EPERM) || errors.Is(err, errors.ErrUnsupported) {
+		return &grant.Refusal{Code: grant.CodeWorkspaceRefused, Message: "the shared volume has no hard links, which keep two nodes from writing one workspace: use NFS, CephFS or the like"}
+	}
+	// NFS repeats a request whose response was lost, and the repetition fails although the link is ours.
+	if err != nil && !isSameFile(root, temp, name) {
+		return err
+	}
+	_ = root.Remove(temp) // or the next writer does
+	return nil
+}
+
 func isSameFile(root *os.Root, a, b string) bool {
 	first, errA := root.Lstat(a)
 	second, errB := root.Lstat(b)
 	return errA == nil && errB == nil && os.SameFile(first, second)
 }
 
-// file is a file of a Dir. Its first write creates it.
+// file is a file of a Dir, open for reading or being created. In the latter case, its first write creates it.
 type file struct {
-	dir          Dir
-	name         string
-	file         *os.File
+	dir  Dir
+	name string
+	file *os.File
+	// size is how many bytes the file has, and synced how many of them are durable.
 	size, synced int64
 }
 
 // close does not wait, because close(2) can block too.
 func (f *file) close() { go f.file.Close() }
 
+// complete syncs a new file, and gives it its final name.
+func (f *file) complete(name string) error {
+	err := f.dir.run(func() error {
+		syncErr := f.file.Sync()
+		// It is closed first, because NFS would keep a deleted file that is still open under another name.
+		closeErr := f.file.Close()
+		return errors.Join(syncErr, closeErr)
+	})
+	if err != nil {
+		return err
+	}
+	_, err = inRoot(f.dir, func(root *os.Root) (any, error) { return nil, f.dir.publish(root, f.name, name) })
+	return err
+}
+
+// abandon deletes a new file that could not be completed.
+func (f *file) abandon() {
+	f.close()
+	_ = f.dir.Delete(f.name) // or the next writer does
+}
+
 func (f *file) ReadAt(p []byte, offset int64) (int, error) {
 	return do(f.dir, func() (int, error) { return f.file.ReadAt(p, offset) })
 }
 
-// Write overlaps writing and writeback, which take similar times.
-func (f *file) Write(p []byte) (n int, err error) {
+// Write starts the writeback of p at once, because writing and writeback take similar times and can overlap.
+func (f *file) Write(p []byte) (int, error) {
 	const syncInterval = 256 << 20 // so that each sync fits into the timeout of one call
 	if limit := f.dir.MaxBytes; limit > 0 && f.size+int64(len(p)) > limit {
 		return 0, &grant.Refusal{Code: grant.CodeLimitExceeded, Message: fmt.Sprintf("the snapshot has more than %d bytes", limit)}
 	}
 	if f.file == nil {
-		f.file, err = inRoot(f.dir, func(root *os.Root) (*os.File, error) {
+		created, err := inRoot(f.dir, func(root *os.Root) (*os.File, error) {
 			_ = root.Remove(f.name) // an earlier attempt may still write to it
 			return root.OpenFile(f.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		})
 		if err != nil {
 			return 0, err
 		}
+		f.file = created
 	}
 	f.size += int64(len(p))
 	mustSync := f.size-f.synced >= syncInterval
@@ -191,10 +235,13 @@ func (f *file) Write(p []byte) (n int, err error) {
 	}
 	return do(f.dir, func() (int, error) {
 		n, err := f.file.Write(p)
-		if err == nil && mustSync {
+		if err != nil {
+			return n, err
+		}
+		if mustSync {
 			return n, f.file.Sync()
 		}
 		_ = unix.SyncFileRange(int(f.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE) // the next sync reports any error
-		return n, err
+		return n, nil
 	})
 }

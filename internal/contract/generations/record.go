@@ -7,7 +7,8 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Record is one generation of a workspace. That of a workspace that was never opened is the zero value.
+// Record is one generation of a workspace: who has its lock, and which archives are its content. A workspace that was
+// never opened has the zero value.
 type Record struct {
 	// Format is 0 so far. Raise it with any change that older releases must not ignore: their commits drop the fields
 	// that they do not know, and delete the files that only those name.
@@ -38,7 +39,7 @@ type Writer struct {
 	PodUID string `json:"pod_uid"`
 }
 
-// Archive is one save.
+// Archive is the file that one save has written.
 type Archive struct {
 	Name    string    `json:"name"`
 	Digest  string    `json:"digest"`
@@ -62,7 +63,7 @@ type Takeover struct {
 // IsOpen reports whether the writer may have changes that are not stored.
 func (r Record) IsOpen() bool { return r.Number > 0 && !r.Released }
 
-// LastSave returns the zero value if the workspace was never saved.
+// LastSave returns the newest archive, or the zero value if the workspace was never saved.
 func (r Record) LastSave() Archive {
 	if len(r.Chain) == 0 {
 		return Archive{}
@@ -70,30 +71,42 @@ func (r Record) LastSave() Archive {
 	return r.Chain[len(r.Chain)-1]
 }
 
+// ChainSize returns the bytes of the record's chain.
+func (r Record) ChainSize() (bytes int64) {
+	for _, a := range r.Chain {
+		bytes += a.Size
+	}
+	return bytes
+}
+
 // Before returns the record with the content from before the archive i of its chain.
 func (r Record) Before(i int) Record {
 	chain := r.Chain[:i:i]
+	// Before the first archive there was the previous chain, unless that has the same first archive.
 	if i == 0 && !slices.Contains(r.Previous, r.Chain[0]) {
 		chain = r.Previous
 	}
-	r.Chain, r.Previous = chain, r.Chain
+	r.Previous = r.Chain
+	r.Chain = chain
 	return r
 }
 
 // OpenFor returns the record that w must commit to get the workspace, or false if another writer has it. takeover
-// is grant.Mount.Takeover.
+// is grant.Mount.Takeover: the ID of a writer to take the workspace from, or the name of a damaged archive to skip.
 func (r Record) OpenFor(w Writer, takeover string) (_ Record, ok bool) {
 	if r.IsOpen() && takeover != r.Writer.ID {
 		return r, false
 	}
 	damaged := ""
 	if i := slices.IndexFunc(r.Chain, func(a Archive) bool { return a.Name == takeover }); i >= 0 {
-		r, damaged = r.Before(i), takeover
+		r = r.Before(i)
+		damaged = takeover
 	}
-	if r.IsOpen() || damaged != "" {
+	if losesChanges := r.IsOpen() || damaged != ""; losesChanges {
 		r.Takeovers = append(slices.Clip(r.Takeovers), Takeover{Number: r.Number + 1, Time: time.Now().UTC(), From: r.Writer, Save: r.LastSave(), Damaged: damaged})
 	}
-	r.Writer, r.Released = w, false
+	r.Writer = w
+	r.Released = false
 	return r, true
 }
 

@@ -1,38 +1,31 @@
 package generations
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 )
 
-// RecoveredWriters returns the values of Recovered that have files, sorted.
-func (s Store) RecoveredWriters() (writers []string, err error) {
-	names, err := s.Files.List()
+// recoveredPrefix and a writer's ID start the names of the files that a superseded writer has saved.
+const recoveredPrefix = "recovered-"
+
+// RecoveredWriters returns the values of Store.Recovered that have files, sorted.
+func (s Store) RecoveredWriters() ([]string, error) {
+	names, err := s.listNames()
+	if err != nil {
+		return nil, err
+	}
+	var writers []string
 	for _, name := range names {
-		if rest, ok := strings.CutPrefix(name, "recovered-"); ok {
-			writers = append(writers, strings.Split(rest, ".")[0])
+		if rest, ok := strings.CutPrefix(name, recoveredPrefix); ok {
+			writer, _, _ := strings.Cut(rest, ".")
+			writers = append(writers, writer)
 		}
 	}
 	slices.Sort(writers)
-	return slices.Compact(writers), err
+	return slices.Compact(writers), nil
 }
 
-// Discard deletes all generations.
+// Discard deletes all generations, or as many of their files as it can.
 func (s Store) Discard() error {
-	files, _, err := s.list()
-	for name := range files {
-		if failed := s.Files.Delete(name); !isGone(failed) {
-			err = cmp.Or(err, failed)
-		}
-	}
-	return err
-}
-
-// ChainSize returns the bytes of the record's chain.
-func (r Record) ChainSize() (bytes int64) {
-	for _, a := range r.Chain {
-		bytes += a.Size
-	}
-	return bytes
+	return s.deleteMatching(func(string) bool { return true })
 }

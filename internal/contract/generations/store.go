@@ -12,7 +12,6 @@ package generations
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/json"
@@ -46,93 +45,155 @@ type Store struct {
 	Recovered string
 }
 
+// prefix starts the name of each of the store's files.
 func (s Store) prefix() string {
 	if s.Recovered == "" {
 		return ""
 	}
-	return "recovered-" + s.Recovered + "."
+	return recoveredPrefix + s.Recovered + "."
 }
 
 func (s Store) name(number int64, suffix string) string {
 	return fmt.Sprintf("%s%d.%s", s.prefix(), number, suffix)
 }
 
-// list returns the store's files with their generations, and the highest that has a record.
-func (s Store) list() (files map[string]int64, head int64, err error) {
+func (s Store) recordName(number int64) string { return s.name(number, "json") }
+
+func (s Store) listNames() ([]string, error) {
 	names, err := s.Files.List()
-	files = map[string]int64{}
+	if err != nil {
+		return nil, fmt.Errorf("listing the workspace's files: %w", err)
+	}
+	return names, nil
+}
+
+// listing is the files of a Store at one time.
+type listing struct {
+	// generation has the number that each file's name starts with.
+	generation map[string]int64
+	// head is the highest generation that has a record, or 0.
+	head int64
+}
+
+func (s Store) list() (listing, error) {
+	names, err := s.listNames()
+	if err != nil {
+		return listing{}, err
+	}
+	files := listing{generation: map[string]int64{}}
 	for _, name := range names {
 		rest, ok := strings.CutPrefix(name, s.prefix())
+		if !ok {
+			continue
+		}
 		first, _, _ := strings.Cut(rest, ".")
-		if number, err := strconv.ParseInt(first, 10, 64); ok && err == nil {
-			files[name] = number
-			if name == s.name(number, "json") {
-				head = max(head, number)
-			}
+		number, err := strconv.ParseInt(first, 10, 64)
+		if err != nil {
+			continue
+		}
+		files.generation[name] = number
+		if name == s.recordName(number) {
+			files.head = max(files.head, number)
 		}
 	}
-	return files, head, err
+	return files, nil
 }
 
 // Head returns the latest record. It may be outdated, which Commit detects. Errors: ErrDamaged, ErrNewer,
 // ErrConflict.
-func (s Store) Head() (head Record, err error) {
-	const maxRecord = 16 << 20
-	files, number, err := s.list()
-	for name, n := range files {
-		if n > number+1 && strings.HasSuffix(name, ".layer") {
-			return head, fmt.Errorf("%w: %s is missing", ErrDamaged, s.name(n-1, "json"))
+func (s Store) Head() (Record, error) {
+	files, err := s.list()
+	if err != nil {
+		return Record{}, err
+	}
+	// An archive is written for the generation after the head. A later one proves that a record has been lost.
+	for name, number := range files.generation {
+		if number > files.head+1 && strings.HasSuffix(name, ".layer") {
+			return Record{}, fmt.Errorf("%w: %s is missing", ErrDamaged, s.recordName(number-1))
 		}
 	}
-	if err != nil || number == 0 {
-		return head, err
+	if files.head == 0 {
+		return Record{}, nil
 	}
-	f, closeFile, err := s.Files.Open(s.name(number, "json"))
-	var content []byte
-	if err == nil {
-		defer closeFile()
-		content, err = io.ReadAll(io.NewSectionReader(f, 0, min(f.Size, maxRecord)))
+	head, err := s.read(files.head)
+	if err != nil {
+		return Record{}, err
 	}
-	if isGone(err) {
-		return head, ErrConflict
-	} else if err != nil {
-		return head, err
-	}
-	body, _, _ := bytes.Cut(content, []byte("\n"))
-	valid := bytes.Equal(content, withChecksum(body)) && json.Unmarshal(body, &head) == nil
-	if head.Format != 0 { // Unmarshal sets it even if another field has a new type
-		return Record{}, ErrNewer
-	}
-	if !valid || head.Number != number {
-		return Record{}, fmt.Errorf("%w: %s does not match its checksum", ErrDamaged, s.name(number, "json"))
-	}
-	head.Incomplete = slices.ContainsFunc(head.Chain, func(a Archive) bool { return files[a.Name] == 0 })
+	head.Incomplete = slices.ContainsFunc(head.Chain, func(a Archive) bool { return files.generation[a.Name] == 0 })
 	return head, nil
 }
 
+// read reads the record of a generation that a listing has shown.
+func (s Store) read(number int64) (Record, error) {
+	name := s.recordName(number)
+	content, err := s.readFile(name)
+	if isGone(err) { // a later commit has pruned it
+		return Record{}, ErrConflict
+	}
+	if err != nil {
+		return Record{}, fmt.Errorf("reading the workspace's record: %w", err)
+	}
+	mismatch := fmt.Errorf("%w: %s does not match its checksum", ErrDamaged, name)
+	body, _, _ := bytes.Cut(content, []byte("\n"))
+	if !bytes.Equal(content, withChecksum(body)) {
+		return Record{}, mismatch
+	}
+	var r Record
+	err = json.Unmarshal(body, &r)
+	if r.Format != 0 { // Unmarshal sets it even if another field has a new type
+		return Record{}, ErrNewer
+	}
+	if err != nil || r.Number != number {
+		return Record{}, mismatch
+	}
+	return r, nil
+}
+
+func (s Store) readFile(name string) ([]byte, error) {
+	const maxRecord = 16 << 20
+	file, closeFile, err := s.Files.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer closeFile()
+	return io.ReadAll(io.NewSectionReader(file, 0, min(file.Size, maxRecord)))
+}
+
+// isGone reports whether a file has been deleted. NFS returns ESTALE if another client has done that.
 func isGone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESTALE) }
 
+// withChecksum returns the content of a record's file: a line of JSON, and a line with its digest.
 func withChecksum(body []byte) []byte {
 	return fmt.Appendf(nil, "%s\n\"sha256:%x\"\n", body, sha256.Sum256(body))
 }
 
+// partialSuffix ends the name of each record that a writer is committing.
+func partialSuffix(writer string) string { return writer + ".partial" }
+
 // Commit makes r, a changed copy of the head, the next generation. After an error, it may have become that all the same.
 func (s Store) Commit(r Record) (Record, error) {
-	r.Number, r.Time = r.Number+1, time.Now().UTC()
+	r.Number++
+	r.Time = time.Now().UTC()
 	body, _ := json.Marshal(r) // cannot fail
-	err := s.Files.Create(s.name(r.Number, rand.Text()+"."+r.Writer.ID+".partial"), func(w io.Writer) (string, error) {
+	temp := s.name(r.Number, rand.Text()+"."+partialSuffix(r.Writer.ID))
+	err := s.Files.Create(temp, func(w io.Writer) (string, error) {
 		_, err := w.Write(withChecksum(body))
-		return s.name(r.Number, "json"), err
+		return s.recordName(r.Number), err
 	})
+	// Another commit has taken the name, or has pruned the temporary file.
 	if errors.Is(err, fs.ErrExist) || isGone(err) {
 		return r, ErrConflict
-	} else if err != nil {
-		return r, err
+	}
+	if err != nil {
+		return r, fmt.Errorf("writing the workspace's record: %w", err)
 	}
 	// The name is also free if it has been pruned since the caller read the head. The real head is higher then.
-	files, head, err := s.list()
-	if err != nil || head != r.Number {
-		return r, cmp.Or(err, ErrConflict)
+	files, err := s.list()
+	if err != nil {
+		return r, err
+	}
+	if files.head != r.Number {
+		return r, ErrConflict
 	}
 	s.prune(files, r)
 	return r, nil
@@ -140,16 +201,18 @@ func (s Store) Commit(r Record) (Record, error) {
 
 // prune deletes what neither head nor a later generation can need, so it is safe however late it runs. The first
 // record after a takeover stays: it has the name that the superseded writer would commit next.
-func (s Store) prune(files map[string]int64, head Record) {
-	keep := map[string]bool{s.name(head.Number, "json"): true, s.name(head.Number-1, "json"): true}
+func (s Store) prune(files listing, head Record) {
+	keep := map[string]bool{s.recordName(head.Number): true, s.recordName(head.Number - 1): true}
 	for _, a := range slices.Concat(head.Chain, head.Previous) {
 		keep[a.Name] = true
 	}
 	for _, t := range head.Takeovers {
-		keep[s.name(t.Number, "json")] = true
+		keep[s.recordName(t.Number)] = true
 	}
-	for name, number := range files {
-		if !keep[name] && (number <= head.Number || number == head.Number+1 && strings.HasSuffix(name, ".layer.partial")) {
+	for name, number := range files.generation {
+		obsolete := number <= head.Number && !keep[name]
+		interruptedSave := number == head.Number+1 && strings.HasSuffix(name, ".layer.partial")
+		if obsolete || interruptedSave {
 			_ = s.Files.Delete(name) // or the next commit does
 		}
 	}
@@ -158,63 +221,93 @@ func (s Store) prune(files map[string]int64, head Record) {
 // Save commits the archive that write writes, on top of head. write may describe it in the new record. If it writes
 // nothing, Save returns head.
 func (s Store) Save(head Record, write func(io.Writer, *Record) (layer.Result, error)) (Record, error) {
-	files, _, err := s.list()
+	files, err := s.list()
 	if err != nil {
 		return head, err
 	}
-	s.prune(files, head) // an interrupted save may have filled the claim
-	next, name, started := head, s.name(head.Number+1, strings.ToLower(rand.Text()[:12])+".layer"), time.Now().UTC()
+	s.prune(files, head) // an interrupted save may have filled the volume
+	next := head
+	name := s.name(head.Number+1, strings.ToLower(rand.Text()[:12])+".layer")
+	started := time.Now().UTC()
 	var result layer.Result
 	err = s.Files.Create(name+".partial", func(w io.Writer) (_ string, err error) {
 		result, err = write(w, &next)
 		return name, err
 	})
-	if err != nil || result.Digest == "" {
-		return head, err
+	if err != nil {
+		return head, fmt.Errorf("writing the workspace's changes: %w", err)
 	}
-	next.Previous = nil
-	if result.Header.Parent == "" {
-		next.Chain, next.Previous = nil, head.Chain
+	if result.Digest == "" {
+		return head, nil
 	}
-	next.Chain = append(slices.Clip(next.Chain), Archive{Name: name, Digest: result.Digest, Size: result.Size, SavedAt: started})
+	archive := Archive{Name: name, Digest: result.Digest, Size: result.Size, SavedAt: started}
+	if isFull := result.Header.Parent == ""; isFull {
+		next.Chain = []Archive{archive}
+		next.Previous = head.Chain
+	} else {
+		next.Chain = append(slices.Clip(head.Chain), archive)
+		next.Previous = nil
+	}
 	return s.Commit(next)
 }
 
 // Release lets others open the workspace, if the writer with this ID has it. That writer can commit nothing afterwards.
 func (s Store) Release(writer string) error {
-	files, _, err := s.list()
-	for name := range files {
-		if strings.HasSuffix(name, "."+writer+".partial") { // of a commit that was abandoned, and could still complete
-			if failed := s.Files.Delete(name); !isGone(failed) {
-				err = cmp.Or(err, failed)
-			}
-		}
-	}
+	// A commit that was abandoned after a timeout could still complete, as long as its temporary file exists.
+	err := s.deleteMatching(func(name string) bool { return strings.HasSuffix(name, "."+partialSuffix(writer)) })
 	if err != nil {
 		return err
 	}
 	head, err := s.Head()
-	if err == nil && head.IsOpen() && head.Writer.ID == writer {
-		head.Released = true
-		_, err = s.Commit(head)
+	if err != nil {
+		return err
 	}
+	if hasLock := head.IsOpen() && head.Writer.ID == writer; !hasLock {
+		return nil
+	}
+	head.Released = true
+	_, err = s.Commit(head)
 	return err
 }
 
-// OpenChain opens archives. closeAll is never nil. A missing one is layer.ErrDamaged, unless the head has changed.
+// deleteMatching deletes as many of the store's files whose names match as it can.
+func (s Store) deleteMatching(match func(name string) bool) error {
+	files, err := s.list()
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for name := range files.generation {
+		if !match(name) {
+			continue
+		}
+		if err := s.Files.Delete(name); err != nil && !isGone(err) {
+			errs = append(errs, fmt.Errorf("deleting a file of the workspace: %w", err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// OpenChain opens archives. The caller calls closeAll also after an error. A missing archive is layer.ErrDamaged, although
+// it may only mean that the head has changed.
 func (s Store) OpenChain(archives []Archive) (chain []layer.File, closeAll func(), err error) {
-	closeAll = func() {}
+	var closers []func()
+	closeAll = func() {
+		for _, closeFile := range closers {
+			closeFile()
+		}
+	}
 	for _, a := range archives {
-		f, closeFile, err := s.Files.Open(a.Name)
+		file, closeFile, err := s.Files.Open(a.Name)
 		if isGone(err) {
-			err = fmt.Errorf("%w: %s is missing", layer.ErrDamaged, a.Name)
+			return nil, closeAll, fmt.Errorf("%w: %s is missing", layer.ErrDamaged, a.Name)
 		}
 		if err != nil {
-			return nil, closeAll, err
+			return nil, closeAll, fmt.Errorf("opening an archive: %w", err)
 		}
-		closeOthers := closeAll
-		f.Digest, closeAll = a.Digest, func() { closeFile(); closeOthers() }
-		chain = append(chain, f)
+		closers = append(closers, closeFile)
+		file.Digest = a.Digest
+		chain = append(chain, file)
 	}
 	return chain, closeAll, nil
 }
