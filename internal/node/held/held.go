@@ -44,66 +44,74 @@ type Search struct {
 
 // Run returns the candidates with Reason set, or with Reason "" if they are not held. If the search
 // is incomplete, all of them count as held.
-func (q *Search) Run(ctx context.Context) []journal.Held {
-	own := *q // a blocked search outlives this call
-	own.Candidates, own.AlreadyHeld = slices.Clone(q.Candidates), slices.Clone(q.AlreadyHeld)
+func (s *Search) Run(ctx context.Context) []journal.Held {
+	// A blocked search outlives this call, so it gets its own slices.
+	own := *s
+	own.Candidates = slices.Clone(s.Candidates)
+	own.AlreadyHeld = slices.Clone(s.AlreadyHeld)
 	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
-	found, err := deadline.Do(ctx, q.Budget, blockedTimeout, func() ([]journal.Held, error) { return own.run(searchCtx), nil }, nil,
-		deadline.Key{Name: "uses:" + q.PodUID, Limit: 2})
+	search := func() ([]journal.Held, error) { return own.run(searchCtx), nil }
+	found, err := deadline.Do(ctx, s.Budget, blockedTimeout, search, nil, deadline.Key{Name: "uses:" + s.PodUID, Limit: 2})
 	if err != nil {
-		found = slices.Clone(q.Candidates)
+		found = slices.Clone(s.Candidates)
 		for i := range found {
-			found[i].Reason = q.inconclusive(err)
+			found[i].Reason = s.inconclusive(err)
 		}
 	}
 	return found
 }
 
-func (q *Search) run(ctx context.Context) []journal.Held {
-	ps, err := q.Processes.List(q.PodUID)
-	for i := range q.Candidates {
-		q.Candidates[i].Reason = ""
+// run implements Run. It may block indefinitely, and modifies s.Candidates.
+func (s *Search) run(ctx context.Context) []journal.Held {
+	ps, err := s.Processes.List(s.PodUID)
+	for i := range s.Candidates {
+		s.Candidates[i].Reason = ""
 	}
 	if len(ps) == 0 && err == nil {
-		return q.Candidates
+		return s.Candidates
 	}
-	visible, copiesErr := q.findCopies(ctx, ps)
+	visible, copiesErr := s.findCopies(ctx, ps)
 	devices := map[mnt.Dev]bool{}
-	for _, h := range q.Candidates {
+	for _, h := range s.Candidates {
 		devices[h.Record.Dev] = true
 		for _, nested := range h.Nested {
 			devices[nested.Dev] = true
 		}
 	}
-	uses, usesErr := q.Processes.FindUses(ctx, ps, devices, visible)
+	uses, usesErr := s.Processes.FindUses(ctx, ps, devices, visible)
 	err = errors.Join(err, copiesErr, usesErr)
-	for i := range q.Candidates {
-		h := &q.Candidates[i]
-		use := slices.IndexFunc(uses, func(u procs.Use) bool { return q.attributes(u, *h) })
+	for i := range s.Candidates {
+		h := &s.Candidates[i]
+		use := slices.IndexFunc(uses, func(u procs.Use) bool { return s.attributes(u, *h) })
 		switch {
-		case h.Reason != "":
+		case h.Reason != "": // findCopies has found it
 		case use >= 0:
-			h.BusyExplained, h.Reason = true, uses[use].String()
+			h.BusyExplained = true
+			h.Reason = uses[use].String()
 		case err != nil:
-			h.Reason = q.inconclusive(err)
+			h.Reason = s.inconclusive(err)
 		case h.Busy && !h.BusyExplained:
 			h.Reason = "the kernel reported it busy, although no process of the Pod was found using it"
 		}
 	}
-	return q.Candidates
+	return s.Candidates
 }
 
 // attributes reports whether u is a use of h. A use identifies only the filesystem, so it is
 // attributed to the busy mounts of that filesystem, or to all of them if none was busy.
-func (q *Search) attributes(u procs.Use, h journal.Held) bool {
+func (s *Search) attributes(u procs.Use, h journal.Held) bool {
+	if !h.OnDevice(u.Dev) {
+		return false
+	}
 	busyOnDevice := func(other journal.Held) bool { return other.Busy && other.OnDevice(u.Dev) }
-	return h.OnDevice(u.Dev) && (h.Busy || !slices.ContainsFunc(slices.Concat(q.Candidates, q.AlreadyHeld), busyOnDevice))
+	anyWasBusy := slices.ContainsFunc(slices.Concat(s.Candidates, s.AlreadyHeld), busyOnDevice)
+	return h.Busy || !anyWasBusy
 }
 
 // findCopies sets the Reason of each candidate that has a copy in a mount namespace of the
 // processes. It returns the IDs of all mounts in those namespaces.
-func (q *Search) findCopies(ctx context.Context, ps []procs.Process) (visible map[int]bool, err error) {
+func (s *Search) findCopies(ctx context.Context, ps []procs.Process) (visible map[int]bool, err error) {
 	visible = map[int]bool{}
 	seenNamespaces, seenContainers := map[uint64]bool{}, map[string]bool{}
 	for _, p := range ps { // sorted by start time
@@ -115,7 +123,7 @@ func (q *Search) findCopies(ctx context.Context, ps []procs.Process) (visible ma
 		if seenNamespaces[p.MountNS] {
 			continue
 		}
-		mounts, readErr := q.Processes.Mounts(p)
+		mounts, readErr := s.Processes.Mounts(p)
 		if errors.Is(readErr, procs.ErrExited) {
 			continue
 		}
@@ -125,13 +133,14 @@ func (q *Search) findCopies(ctx context.Context, ps []procs.Process) (visible ma
 			visible[m.ID] = true
 			// Trust a volume's path only in the container's own namespace. In another one, the tenant may
 			// have mounted anything over it.
-			isOtherVolume := isContainerInit && slices.Contains(q.OtherVolumes, m.Point)
-			if isOtherVolume || slices.ContainsFunc(q.Granted, func(rec mnt.Record) bool { return rec.Matches(m) }) {
+			isOtherVolume := isContainerInit && slices.Contains(s.OtherVolumes, m.Point)
+			isGranted := slices.ContainsFunc(s.Granted, func(rec mnt.Record) bool { return rec.Matches(m) })
+			if isOtherVolume || isGranted {
 				continue
 			}
-			for i := range q.Candidates {
-				if q.Candidates[i].HasCopy(m) {
-					q.Candidates[i].Reason = fmt.Sprintf("process %d has a copy of the mount at %q", p.PID, m.Point)
+			for i := range s.Candidates {
+				if s.Candidates[i].HasCopy(m) {
+					s.Candidates[i].Reason = fmt.Sprintf("process %d has a copy of the mount at %q", p.PID, m.Point)
 				}
 			}
 		}
@@ -140,8 +149,8 @@ func (q *Search) findCopies(ctx context.Context, ps []procs.Process) (visible ma
 }
 
 // inconclusive returns the Reason for a search that failed with err.
-func (q *Search) inconclusive(err error) string {
-	cause := strings.NewReplacer(q.Root, "", "\n", "; ").Replace(err.Error())
+func (s *Search) inconclusive(err error) string {
+	cause := strings.NewReplacer(s.Root, "", "\n", "; ").Replace(err.Error())
 	switch {
 	case errors.Is(err, procs.ErrTooLarge):
 		cause = procs.ErrTooLarge.Error()

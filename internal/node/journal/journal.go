@@ -119,8 +119,11 @@ func (h Held) HasCopy(m mnt.Mount) bool {
 // IsRegranted reports whether e mounts the same directory at the same target again, with at least
 // the same access.
 func (h Held) IsRegranted(e Entry) bool {
-	return e.Target == h.Target && e.State == Mounted && e.Record != nil &&
-		e.Record.Matches(mnt.Mount{Dev: h.Record.Dev, Root: h.Record.Root, Flags: h.Record.Flags})
+	isMounted := e.State == Mounted && e.Record != nil
+	if !isMounted || e.Target != h.Target {
+		return false
+	}
+	return e.Record.Matches(mnt.Mount{Dev: h.Record.Dev, Root: h.Record.Root, Flags: h.Record.Flags})
 }
 
 // OnDevice reports whether the held mount or one of its submounts is on the filesystem dev.
@@ -173,11 +176,11 @@ type Store struct {
 // process has the lock.
 func Open(dir string) (*Store, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("journal: %w", err)
+		return nil, fmt.Errorf("creating the journal: %w", err)
 	}
 	locked, err := lockfile.Acquire(filepath.Join(dir, lockName))
 	if err != nil {
-		return nil, fmt.Errorf("journal: %w", err)
+		return nil, fmt.Errorf("locking the journal: %w", err)
 	}
 	return &Store{dir: dir, lockFile: locked}, nil
 }
@@ -200,24 +203,26 @@ func (s *Store) Read() ([]Pod, error) {
 // readAll reads every record. It calls onTemp for the temporary file of an interrupted write, which
 // left the previous record intact, and onUnreadable for a record that cannot be read.
 func (s *Store) readAll(onTemp, onUnreadable func(path string) error) ([]Pod, error) {
-	names, err := os.ReadDir(s.dir)
+	files, err := os.ReadDir(s.dir)
 	if err != nil {
-		return nil, fmt.Errorf("journal: %w", err)
+		return nil, fmt.Errorf("listing the journal: %w", err)
 	}
 	var pods []Pod
 	var errs []error
-	for _, n := range names {
-		if strings.HasPrefix(n.Name(), tempPrefix) {
-			errs = append(errs, onTemp(filepath.Join(s.dir, n.Name())))
+	for _, file := range files {
+		if strings.HasPrefix(file.Name(), tempPrefix) {
+			err := onTemp(filepath.Join(s.dir, file.Name()))
+			errs = append(errs, err)
 			continue
 		}
-		uid, ok := strings.CutSuffix(n.Name(), suffix)
+		uid, ok := strings.CutSuffix(file.Name(), suffix)
 		if !ok {
 			continue
 		}
 		p, err := s.read(uid)
 		if err != nil {
-			errs = append(errs, err, onUnreadable(s.path(uid)))
+			cleanupErr := onUnreadable(s.path(uid))
+			errs = append(errs, fmt.Errorf("reading the journal of Pod %s: %w", uid, err), cleanupErr)
 			continue
 		}
 		pods = append(pods, p)
@@ -225,23 +230,24 @@ func (s *Store) readAll(onTemp, onUnreadable func(path string) error) ([]Pod, er
 	return pods, errors.Join(errs...)
 }
 
+// read reads and validates the record of one Pod.
 func (s *Store) read(uid string) (Pod, error) {
-	var p Pod
-	b, err := os.ReadFile(s.path(uid))
-	if err == nil {
-		err = json.Unmarshal(b, &p)
-	}
-	switch {
-	case err != nil:
-	case p.Version != Version:
-		err = fmt.Errorf("format version %d, this agent reads %d", p.Version, Version)
-	case p.UID != uid || !ValidUID(uid):
-		err = fmt.Errorf("names the Pod %q", p.UID)
-	default:
-		err = p.validate()
-	}
+	content, err := os.ReadFile(s.path(uid))
 	if err != nil {
-		return Pod{}, fmt.Errorf("journal of Pod %s: %w", uid, err)
+		return Pod{}, err
+	}
+	var p Pod
+	if err := json.Unmarshal(content, &p); err != nil {
+		return Pod{}, err
+	}
+	if p.Version != Version {
+		return Pod{}, fmt.Errorf("format version %d, this agent reads %d", p.Version, Version)
+	}
+	if p.UID != uid || !ValidUID(uid) {
+		return Pod{}, fmt.Errorf("the record names the Pod %q", p.UID)
+	}
+	if err := p.validate(); err != nil {
+		return Pod{}, err
 	}
 	return p, nil
 }
@@ -275,14 +281,14 @@ func (s *Store) Save(p *Pod) error {
 	p.Version = Version
 	b, err := json.Marshal(p)
 	if err != nil {
-		return fmt.Errorf("journal of Pod %s: %w", p.UID, err)
+		return fmt.Errorf("encoding the journal of Pod %s: %w", p.UID, err)
 	}
 	temp := filepath.Join(s.dir, tempPrefix+p.UID)
 	if err := write(temp, b); err != nil {
-		return fmt.Errorf("journal of Pod %s: %w", p.UID, err)
+		return fmt.Errorf("writing the journal of Pod %s: %w", p.UID, err)
 	}
 	if err := os.Rename(temp, s.path(p.UID)); err != nil {
-		return fmt.Errorf("journal of Pod %s: %w", p.UID, err)
+		return fmt.Errorf("writing the journal of Pod %s: %w", p.UID, err)
 	}
 	return nil
 }
@@ -294,12 +300,11 @@ const probeSize = 64 << 10
 // temporary file.
 func (s *Store) CheckWritable() error {
 	temp := filepath.Join(s.dir, tempPrefix+".room")
-	err := write(temp, make([]byte, probeSize))
-	if err == nil {
-		err = os.Remove(temp)
+	if err := write(temp, make([]byte, probeSize)); err != nil {
+		return fmt.Errorf("writing a test file in the journal: %w", err)
 	}
-	if err != nil {
-		return fmt.Errorf("journal: %w", err)
+	if err := os.Remove(temp); err != nil {
+		return fmt.Errorf("removing a test file from the journal: %w", err)
 	}
 	return nil
 }
@@ -320,7 +325,7 @@ func (s *Store) Remove(uid string) error {
 		return fmt.Errorf("journal: %q cannot name a record", uid)
 	}
 	if err := os.Remove(s.path(uid)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("journal of Pod %s: %w", uid, err)
+		return fmt.Errorf("removing the journal of Pod %s: %w", uid, err)
 	}
 	return nil
 }

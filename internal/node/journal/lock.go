@@ -25,14 +25,14 @@ func (s *Store) SetPIDNamespace(namespace string) error {
 	// Reopen by name: the lock's file descriptor may be read-only.
 	f, err := os.OpenFile(s.lockFile.Name(), os.O_WRONLY, 0)
 	if err != nil {
-		return fmt.Errorf("journal: %w", err)
+		return fmt.Errorf("opening the journal's lock file: %w", err)
 	}
 	defer f.Close()
-	if _, err = f.WriteAt([]byte(namespace), 0); err == nil {
-		err = f.Truncate(int64(len(namespace)))
+	if _, err := f.WriteAt([]byte(namespace), 0); err != nil {
+		return fmt.Errorf("writing the agent's PID namespace: %w", err)
 	}
-	if err != nil {
-		return fmt.Errorf("journal: %w", err)
+	if err := f.Truncate(int64(len(namespace))); err != nil {
+		return fmt.Errorf("truncating the journal's lock file: %w", err)
 	}
 	return nil
 }
@@ -44,7 +44,7 @@ const maxNamespaceLen = 256
 func (s *Store) PIDNamespace() (string, error) {
 	b, err := io.ReadAll(io.NewSectionReader(s.lockFile, 0, maxNamespaceLen))
 	if err != nil {
-		return "", fmt.Errorf("journal: %w", err)
+		return "", fmt.Errorf("reading the agent's PID namespace: %w", err)
 	}
 	return string(b), nil
 }

@@ -29,9 +29,15 @@ func (e *NotWritableError) Error() string {
 func Writable(root *beneath.Dir, user plan.User, ids mnt.IDMap) error {
 	var st unix.Stat_t
 	err := beneath.IgnoringEINTR(func() error { return unix.Fstatat(root.Fd(), "", &st, unix.AT_EMPTY_PATH) })
-	// The check would lack the capabilities that root has in its namespace, and no server squashes it there.
-	if err != nil || int(st.Uid) == ids.UID+user.UID || user.UID == 0 && !ids.IsZero() {
+	if err != nil {
 		return err
+	}
+	isOwner := int(st.Uid) == ids.UID+user.UID
+	// Root in a user namespace has capabilities there that the check below would lack, and no server
+	// squashes it.
+	isNamespaceRoot := user.UID == 0 && !ids.IsZero()
+	if isOwner || isNamespaceRoot {
+		return nil
 	}
 	var groups []int
 	for _, gid := range user.Groups {
@@ -44,7 +50,8 @@ func Writable(root *beneath.Dir, user plan.User, ids mnt.IDMap) error {
 	return err
 }
 
-// inPod converts an ID of the node for a namespace that starts at first. An unmapped one is nobody's in both.
+// inPod converts an ID of the node to that in a user namespace whose range starts at first. A lower ID is
+// returned unchanged: an idmapped mount shows unmapped owners as the overflow ID, on the node and in the Pod.
 func inPod(id uint32, first int) int {
 	if int(id) < first {
 		return int(id)

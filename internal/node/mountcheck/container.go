@@ -22,20 +22,20 @@ type MountReader interface {
 
 // View is the mount table of one running container.
 type View struct {
-	Use    plan.VolumeMount
+	Use    plan.VolumeMount // the container, and where it mounts the Pod's volume
 	Mounts []mnt.Mount
 	Gofer  bool // the container runs in gVisor
 }
 
 // ReadViews returns the view of each running container in uses that has a process in ps. It skips
 // containers that have just exited, and returns ErrUnknown if none is left.
-func ReadViews(views MountReader, uses []plan.VolumeMount, ps []procs.Process) ([]View, error) {
+func ReadViews(reader MountReader, uses []plan.VolumeMount, ps []procs.Process) ([]View, error) {
 	var out []View
 	for _, u := range uses {
 		if u.ContainerID == "" {
 			continue
 		}
-		v, err := containerView(views, u, ps)
+		v, err := containerView(reader, u, ps)
 		switch {
 		case errors.Is(err, procs.ErrExited):
 			continue
@@ -52,12 +52,12 @@ func ReadViews(views MountReader, uses []plan.VolumeMount, ps []procs.Process) (
 
 // containerView reads the mount table of the container's oldest live process. That is normally its
 // init; processes that the tenant started later may have their own mount namespace.
-func containerView(views MountReader, u plan.VolumeMount, ps []procs.Process) (View, error) {
+func containerView(reader MountReader, u plan.VolumeMount, ps []procs.Process) (View, error) {
 	for _, p := range ps {
 		if p.Container != u.ContainerID {
 			continue
 		}
-		mounts, err := views.Mounts(p)
+		mounts, err := reader.Mounts(p)
 		if errors.Is(err, procs.ErrExited) {
 			continue
 		}
@@ -79,13 +79,15 @@ func (v View) IsCovered(target string, rec mnt.Record) bool {
 	return covered
 }
 
+// find looks for the mount at target. covered is true if it is found only beneath other mounts.
 func (v View) find(target string, rec mnt.Record) (found, covered bool) {
 	point := path.Join(v.Use.Path, target)
 	for _, m := range v.Mounts {
 		if m.Point != point || !rec.Matches(m) {
 			continue
 		}
-		if !slices.ContainsFunc(v.Mounts, func(top mnt.Mount) bool { return top.Parent == m.ID && top.ID != m.ID && top.Point == point }) {
+		isOnTop := func(other mnt.Mount) bool { return other.Parent == m.ID && other.ID != m.ID && other.Point == point }
+		if !slices.ContainsFunc(v.Mounts, isOnTop) {
 			return true, false
 		}
 		found = true

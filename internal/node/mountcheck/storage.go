@@ -27,8 +27,8 @@ var ErrDeleted = errors.New("the directory was deleted while it was mounted")
 // threadsPerFilesystem limits the calls in progress or hung on one filesystem, and threadsPerPod a Pod's share of them.
 const threadsPerFilesystem, threadsPerPod = 128, 8
 
-// PodKey returns the thread budget key for all storage of a Pod, whose user may choose ever new servers and targets.
-// Revocations must not use it.
+// PodKey returns the thread budget key for all storage of a Pod. Limits per server or per target are not enough,
+// because a tenant can keep choosing new ones. Revocations must not use this key, or a tenant could block them.
 func PodKey(podUID string) deadline.Key { return deadline.Key{Name: "pod:" + podUID, Limit: 64} }
 
 // FilesystemKey returns the thread budget key of a filesystem. All callers share it, so a dead
@@ -70,9 +70,10 @@ func ReadDir(dir *beneath.Dir) error {
 // indefinitely. It returns ErrDeleted or the storage's error.
 func Stat(dir *beneath.Dir) error {
 	var stx unix.Statx_t
-	return wrapDeleted(beneath.IgnoringEINTR(func() error {
+	err := beneath.IgnoringEINTR(func() error {
 		return unix.Statx(dir.Fd(), "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_BASIC_STATS, &stx)
-	}))
+	})
+	return wrapDeleted(err)
 }
 
 // Statfs calls fstatfs(2), which the kernel never caches and which the FUSE processes forward to

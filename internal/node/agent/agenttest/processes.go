@@ -14,7 +14,7 @@ type enrolled struct {
 	node *simnode.Node
 }
 
-// List is Finder.Of.
+// List implements agent.Processes.
 func (e enrolled) List(podUID string) ([]procs.Process, error) {
 	if err := e.node.Enroll(); err != nil {
 		return nil, err
@@ -22,7 +22,7 @@ func (e enrolled) List(podUID string) ([]procs.Process, error) {
 	return e.Finder.List(podUID)
 }
 
-// HasProcesses is Finder.Has.
+// HasProcesses implements agent.Processes.
 func (e enrolled) HasProcesses(podUID string) (bool, error) {
 	if err := e.node.Enroll(); err != nil {
 		return false, err
@@ -30,7 +30,7 @@ func (e enrolled) HasProcesses(podUID string) (bool, error) {
 	return e.Finder.HasProcesses(podUID)
 }
 
-// WaitPodExit is Finder.WaitEnded.
+// WaitPodExit implements agent.Processes.
 func (e enrolled) WaitPodExit(ctx context.Context, podUID string) error {
 	if err := e.node.Enroll(); err != nil {
 		return err
