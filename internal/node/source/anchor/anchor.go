@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"maps"
@@ -24,12 +25,13 @@ import (
 )
 
 const (
+	// pinFile is the file in holder.PinDir that keeps the holder running while its volume is in use.
 	pinFile = "agent"
 	// rescanInterval is the delay after a failed search for a holder's process.
 	rescanInterval = time.Second
 )
 
-// Anchor is the volume of one holder.
+// Anchor is the agent's own mount of one holder's volume, from which the mounts of Pods are cloned.
 type Anchor struct {
 	store *Store
 	id    string
@@ -69,15 +71,19 @@ func (a *Anchor) Open() (*beneath.Dir, error) {
 	return dir, nil
 }
 
-// Done ends the lease of Acquire. user is the UID of the Pod that has received a mount from the anchor, or "".
-func (a *Anchor) Done(user string) {
+// Done ends the lease of Acquire. The anchor is released unless a Pod uses it or another lease remains.
+func (a *Anchor) Done() {
 	a.store.mu.Lock()
 	a.leases--
-	if user != "" {
-		a.users[user] = true
-	}
 	a.store.mu.Unlock()
 	a.releaseIfUnused(a.store.lifetime)
+}
+
+// AddUser records that a Pod has received a mount from the anchor. The caller must hold a lease.
+func (a *Anchor) AddUser(podUID string) {
+	a.store.mu.Lock()
+	defer a.store.mu.Unlock()
+	a.users[podUID] = true
 }
 
 func (a *Anchor) path() string { return filepath.Join(a.store.cfg.Root, a.id) }
@@ -85,10 +91,13 @@ func (a *Anchor) path() string { return filepath.Join(a.store.cfg.Root, a.id) }
 // checkMounted returns errNoVolume for a bare mount point, which would be mounted as an empty volume.
 func (a *Anchor) checkMounted(dir *beneath.Dir) error {
 	info, err := a.store.cfg.Table.Stat(dir)
-	if err == nil && !info.MountRoot {
+	if err != nil {
+		return err
+	}
+	if !info.MountRoot {
 		return errNoVolume
 	}
-	return err
+	return nil
 }
 
 // withTimeout runs a call that may block on the volume. No other call starts until it has returned.
@@ -108,24 +117,39 @@ func (a *Anchor) ensure(ctx context.Context, h holder.Pod) error {
 		return nil
 	}
 	reference, isImage := strings.CutPrefix(h.Source, string(grant.KindImage)+"/")
-	// A canceled call would go on, and get in the way of the release that follows.
-	volume, err := withTimeout(context.WithoutCancel(ctx), a, func() (mnt.DirInfo, error) { return a.mount(isImage) })
+	check := func(*beneath.Dir) error { return nil }
+	if isImage {
+		check = checkImageHasFiles
+	}
+	// ctx does not cancel the wait, because the call would continue and block the release that follows.
+	volume, err := withTimeout(context.WithoutCancel(ctx), a, func() (mnt.DirInfo, error) { return a.mount(check) })
 	if err != nil {
 		return err
 	}
-	a.mounted, a.ref = true, holder.Ref{ID: a.id, Name: h.Name}
+	a.mounted = true
+	a.ref = holder.Ref{ID: a.id, Name: h.Name}
 	if isImage {
-		a.ref.Digest = cmp.Or(grant.ImageDigest(reference), a.digestFromRuntime(volume), h.Digest)
+		fromRuntime := a.digestFromRuntime(volume)
+		a.ref.Digest = cmp.Or(grant.ImageDigest(reference), fromRuntime, h.Digest)
 	}
 	a.watch()
 	return nil
 }
 
-// mount returns the root of the volume.
-func (a *Anchor) mount(isImage bool) (volume mnt.DirInfo, err error) {
+// checkImageHasFiles returns errEmptyImage if the root of an image volume is empty.
+func checkImageHasFiles(root *beneath.Dir) error {
+	if _, err := root.ReadDirNames(1); errors.Is(err, io.EOF) {
+		return errEmptyImage
+	}
+	return nil
+}
+
+// mount pins the holder, calls check with the root of its volume, and attaches a clone of that volume
+// at a.path(). It returns the identity of the volume's root, and may block indefinitely.
+func (a *Anchor) mount(check func(root *beneath.Dir) error) (volume mnt.DirInfo, err error) {
 	table := a.store.cfg.Table
 	if err := os.MkdirAll(a.path(), 0o700); err != nil {
-		return volume, err
+		return volume, fmt.Errorf("creating the anchor's mount point: %w", err)
 	}
 	var clone mnt.Detached
 	err = a.inHolder(func(root, pins *beneath.Dir) error {
@@ -140,10 +164,8 @@ func (a *Anchor) mount(isImage bool) (volume mnt.DirInfo, err error) {
 		if err := a.checkMounted(source); err != nil {
 			return err
 		}
-		if isImage {
-			if _, err := source.ReadDirNames(1); errors.Is(err, io.EOF) {
-				return errEmptyImage
-			}
+		if err := check(source); err != nil {
+			return err
 		}
 		clone, err = table.Clone(source, 0)
 		return err
@@ -194,8 +216,10 @@ func (a *Anchor) digestFromRuntime(volume mnt.DirInfo) string {
 		a.store.cfg.Log.Warn("reading the node's mount table", "error", err)
 	}
 	for _, m := range table {
-		sameDirectory := m.Dev == volume.Dev && (m.Root == volume.Root || m.FSType == "overlay") // volume.Root is "" before Linux 6.8
-		if sameDirectory && path.Base(path.Dir(path.Dir(m.Point))) == "image-volumes" {
+		// volume.Root is "" before Linux 6.8. An overlay has its own device, which is then enough.
+		sameRoot := m.Root == volume.Root || m.FSType == "overlay"
+		isImageVolume := path.Base(path.Dir(path.Dir(m.Point))) == "image-volumes"
+		if m.Dev == volume.Dev && sameRoot && isImageVolume {
 			return grant.ImageDigest("image@sha256:" + path.Base(m.Point))
 		}
 	}
@@ -209,7 +233,10 @@ func (a *Anchor) process() (procs.Process, error) {
 	if i := slices.IndexFunc(found, func(p procs.Process) bool { return p.Container == containerID }); i >= 0 {
 		return found[i], nil
 	}
-	return procs.Process{}, cmp.Or(err, ErrNotRunning)
+	if err != nil { // the list is incomplete, so the process may exist
+		return procs.Process{}, err
+	}
+	return procs.Process{}, ErrNotRunning
 }
 
 // inHolder runs call in the holder's mount namespace, with its root directory and holder.PinDir.
@@ -317,11 +344,13 @@ func (a *Anchor) remove() error {
 		return err
 	}
 	defer root.Close()
-	if err := a.store.cfg.Table.Unmount(root, a.id, true); err != nil && !errors.Is(err, mnt.ErrNotMounted) {
-		return err
+	err = a.store.cfg.Table.Unmount(root, a.id, true)
+	if err != nil && !errors.Is(err, mnt.ErrNotMounted) {
+		return fmt.Errorf("unmounting the anchor: %w", err)
 	}
-	if err := a.inHolder(func(_, pins *beneath.Dir) error { return pins.Unlink(pinFile) }); err != nil && !errors.Is(err, ErrNotRunning) {
-		return err
+	err = a.inHolder(func(_, pins *beneath.Dir) error { return pins.Unlink(pinFile) })
+	if err != nil && !errors.Is(err, ErrNotRunning) {
+		return fmt.Errorf("unpinning the holder: %w", err)
 	}
 	return root.Rmdir(a.id)
 }

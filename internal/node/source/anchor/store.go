@@ -1,9 +1,9 @@
 // Package anchor keeps the volumes of holders (package holder) available on the node.
 //
 // An anchor is a bind mount of a holder's volume at Root/POD-UID.CONTAINER-ID, from which every grant is cloned.
-// It exists while a Pod uses the volume, and so does the holder's pin. The pin keeps a deleted holder running.
-// The anchor covers a holder that is killed nevertheless: kubelet does not unstage a volume while its mount table
-// shows another mount of it.
+// It exists while a Pod uses the volume, and so does the holder's pin: a file that keeps a deleted holder running.
+// If a holder is killed nevertheless, the anchor still protects its volume, because kubelet does not unstage a
+// volume while its mount table shows another mount of it.
 //
 // The directory is created before the pin and removed after it, so an agent that is killed leaves no pin that the
 // next one cannot find. Which Pods use an anchor is recorded only in the agent's journal.
@@ -118,7 +118,7 @@ func (s *Store) Acquire(ctx context.Context, h holder.Pod) (*Anchor, error) {
 	a.leases++
 	s.mu.Unlock()
 	if err := a.ensure(ctx, h); err != nil {
-		a.Done("")
+		a.Done()
 		return nil, err
 	}
 	return a, nil

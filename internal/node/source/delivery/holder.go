@@ -80,7 +80,7 @@ func (d *Holder) Mount(ctx context.Context, g Grant) (Mount, error) {
 	}
 	mount, err := d.clone(ctx, a, g)
 	if err != nil {
-		a.Done("")
+		a.Done()
 		return Mount{}, err
 	}
 	mount.Holder = a.Ref()
@@ -90,10 +90,9 @@ func (d *Holder) Mount(ctx context.Context, g Grant) (Mount, error) {
 	}
 	mount.Done = func(attached bool) {
 		if attached {
-			a.Done(g.Pod.UID)
-		} else {
-			a.Done("")
+			a.AddUser(g.Pod.UID)
 		}
+		a.Done()
 	}
 	return mount, nil
 }
