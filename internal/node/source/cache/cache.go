@@ -71,6 +71,7 @@ type Cache struct {
 	recovered bool
 }
 
+// entry is one directory in the cache.
 type entry struct {
 	key       string
 	bytes     int64
@@ -96,8 +97,13 @@ func Open(config Config) (*Cache, error) {
 		flights: map[string]*Flight{}, running: map[string]int{},
 	}
 	// Other users may traverse jobs/, so that a fetch can run without privileges.
-	if err := errors.Join(makeDir(c.path(), 0o711), makeDir(c.path(jobsDir), 0o711), makeDir(c.path(readyDir), 0o700)); err != nil {
-		return nil, fmt.Errorf("create the cache directory: %w", err)
+	for _, dir := range []struct {
+		name string
+		mode fs.FileMode
+	}{{".", 0o711}, {jobsDir, 0o711}, {readyDir, 0o700}} {
+		if err := makeDir(c.path(dir.name), dir.mode); err != nil {
+			return nil, fmt.Errorf("create the cache directory: %w", err)
+		}
 	}
 	lock, err := lockfile.Acquire(c.path(lockFile))
 	if err != nil {
@@ -124,7 +130,10 @@ func makeDir(path string, mode fs.FileMode) error {
 	if err := os.MkdirAll(path, mode); err != nil {
 		return err
 	}
-	return errors.Join(os.Lchown(path, 0, 0), os.Chmod(path, mode))
+	if err := os.Lchown(path, 0, 0); err != nil {
+		return err
+	}
+	return os.Chmod(path, mode)
 }
 
 // Close cancels the running fetches and unlocks the directory. It does not wait for them, because
@@ -147,6 +156,7 @@ func (c *Cache) Has(key string) bool {
 	return c.lookupLocked(key) != nil
 }
 
+// lookupLocked returns the entry with this key, or nil. It forgets an entry that is no longer on the disk.
 func (c *Cache) lookupLocked(key string) *entry {
 	e := c.entries[key]
 	if e == nil {
@@ -183,7 +193,8 @@ func (c *Cache) Recover(uses map[string]string) (missing []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, consumer := range slices.Sorted(maps.Keys(uses)) {
-		if key := uses[consumer]; c.lookupLocked(key) != nil {
+		key := uses[consumer]
+		if c.lookupLocked(key) != nil {
 			c.registerLocked(consumer, key)
 		} else {
 			missing = append(missing, consumer)

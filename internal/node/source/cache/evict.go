@@ -26,8 +26,13 @@ func (c *Cache) UsedBy(prefix string) (bytes int64) {
 	defer c.mu.Unlock()
 	counted := map[string]bool{}
 	for user, key := range c.users {
-		if name, ok := user.(string); ok && strings.HasPrefix(name, prefix) && c.entries[key] != nil && !counted[key] {
-			counted[key], bytes = true, bytes+c.entries[key].bytes
+		name, isConsumer := user.(string)
+		if !isConsumer || !strings.HasPrefix(name, prefix) {
+			continue
+		}
+		if e := c.entries[key]; e != nil && !counted[key] {
+			counted[key] = true
+			bytes += e.bytes
 		}
 	}
 	return bytes

@@ -27,9 +27,11 @@ func (c *Cache) Get(ctx context.Context, key, consumer string, fetch func(ctx co
 		if err != nil {
 			return "", err
 		}
-		if _, dir, err := f.Wait(ctx, consumer); dir != "" || err != nil {
+		_, dir, err := f.Wait(ctx, consumer)
+		if dir != "" || err != nil {
 			return dir, err
 		}
+		// The entry was removed before this caller could acquire it, so start over.
 	}
 }
 
@@ -119,7 +121,8 @@ func (f *Flight) run(ctx context.Context, id string, work Work) {
 	f.cancel(nil)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f.finished, f.key, f.err = true, key, err
+	f.finished = true
+	f.key, f.err = key, err
 	if err == nil && f.waiters > 0 {
 		c.registerLocked(f, key)
 	} else {
@@ -128,7 +131,8 @@ func (f *Flight) run(ctx context.Context, id string, work Work) {
 	if c.flights[id] == f {
 		delete(c.flights, id)
 	}
-	if c.running[id]--; c.running[id] == 0 {
+	c.running[id]--
+	if c.running[id] == 0 {
 		delete(c.running, id)
 	}
 	close(f.done)
@@ -146,7 +150,8 @@ func (f *Flight) Wait(ctx context.Context, consumer string) (key, dir string, er
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if f.waiters--; f.waiters == 0 {
+	f.waiters--
+	if f.waiters == 0 {
 		f.cancel(errNoWaiters)
 		c.unregisterLocked(f)
 	}
@@ -155,8 +160,10 @@ func (f *Flight) Wait(ctx context.Context, consumer string) (key, dir string, er
 		return "", "", ErrClosed
 	case !f.finished:
 		return "", "", context.Cause(ctx)
-	case f.err != nil || c.lookupLocked(f.key) == nil:
+	case f.err != nil:
 		return "", "", f.err
+	case c.lookupLocked(f.key) == nil:
+		return "", "", nil
 	}
 	c.registerLocked(consumer, f.key)
 	return f.key, c.path(readyDir, f.key, treeDir), nil

@@ -18,11 +18,11 @@ func (c *Cache) Persist(key string) error {
 	user := new(int) // unique to this call
 	defer c.unregister(user)
 	e, dir, err := c.openEntry(key, user)
-	if err == nil {
-		defer dir.Close()
-		err = e.persist(dir)
-	}
 	if err != nil {
+		return fmt.Errorf("open the cache entry %s: %w", key, err)
+	}
+	defer dir.Close()
+	if err := e.persist(dir); err != nil {
 		return fmt.Errorf("persist the cache entry %s: %w", key, err)
 	}
 	return nil
@@ -44,6 +44,7 @@ func (c *Cache) openEntry(key string, user any) (*entry, *os.Root, error) {
 	return e, dir, err
 }
 
+// persist syncs the entry's content, and then creates and syncs the marker that records that.
 func (e *entry) persist(dir *os.Root) error {
 	e.persisting.Lock()
 	defer e.persisting.Unlock()
@@ -66,9 +67,16 @@ func (e *entry) persist(dir *os.Root) error {
 	if err != nil {
 		return err
 	}
-	err = errors.Join(marker.Sync(), marker.Close(), self.Sync())
-	e.persisted = err == nil
-	return err
+	syncErr := marker.Sync()
+	closeErr := marker.Close()
+	if err := errors.Join(syncErr, closeErr); err != nil {
+		return err
+	}
+	if err := self.Sync(); err != nil {
+		return err
+	}
+	e.persisted = true
+	return nil
 }
 
 // hasMarker reports whether dir is a persisted entry.

@@ -20,7 +20,8 @@ type record struct {
 }
 
 func validateKey(key string) error {
-	if key == "" || key == "." || key == ".." || len(key) > unix.NAME_MAX || strings.ContainsAny(key, "/\x00") {
+	isSpecial := key == "" || key == "." || key == ".."
+	if isSpecial || len(key) > unix.NAME_MAX || strings.ContainsAny(key, "/\x00") {
 		return fmt.Errorf("the cache key %q is not a file name", key)
 	}
 	return nil
@@ -47,7 +48,10 @@ func (f *Flight) Publish(key, tree string, bytes int64) error {
 		return err
 	}
 	defer c.Discard(staged)
-	if err := errors.Join(os.WriteFile(filepath.Join(staged, recordFile), content, 0o600), os.Rename(tree, filepath.Join(staged, treeDir))); err != nil {
+	if err := os.WriteFile(filepath.Join(staged, recordFile), content, 0o600); err != nil {
+		return err
+	}
+	if err := os.Rename(tree, filepath.Join(staged, treeDir)); err != nil {
 		return err
 	}
 	garbage, err := f.insert(&entry{key: key, bytes: bytes, idleSince: c.config.Now()}, staged)
@@ -65,7 +69,8 @@ func (f *Flight) insert(e *entry, staged string) (garbage string, err error) {
 	}
 	if c.lookupLocked(e.key) == nil {
 		// Anything at this path is left over from an entry that was partly deleted by hand.
-		if garbage, err = c.withdraw(e.key); err != nil {
+		garbage, err = c.withdraw(e.key)
+		if err != nil {
 			return "", err
 		}
 		if err := os.Rename(staged, c.path(readyDir, e.key)); err != nil {
@@ -81,10 +86,11 @@ func (f *Flight) insert(e *entry, staged string) (garbage string, err error) {
 // does not exist. If the caller does not discard it, the next Open does.
 func (c *Cache) withdraw(key string) (garbage string, err error) {
 	garbage = c.path(jobsDir, "garbage-"+rand.Text())
-	switch err := os.Rename(c.path(readyDir, key), garbage); {
-	case errors.Is(err, fs.ErrNotExist):
+	err = os.Rename(c.path(readyDir, key), garbage)
+	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
-	case err != nil:
+	}
+	if err != nil {
 		return "", err
 	}
 	return garbage, nil

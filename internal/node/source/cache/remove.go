@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 
@@ -37,8 +38,10 @@ func (c *Cache) discard(ctx context.Context, dir string) {
 		// The rename out of ready/ must reach the disk before any deletion does. Otherwise a power
 		// cut could bring back a persisted entry without some of its files.
 		if hasMarker(dir) {
-			if err := errors.Join(syncDir(c.path(readyDir)), syncDir(c.path(jobsDir))); err != nil {
-				return err
+			for _, parent := range []string{readyDir, jobsDir} {
+				if err := syncDir(c.path(parent)); err != nil {
+					return fmt.Errorf("syncing the removal of the entry: %w", err)
+				}
 			}
 		}
 		return removeTree(ctx, dir)
@@ -76,7 +79,7 @@ func (r *remover) remove(ctx context.Context, parent int, name string, depth int
 	}
 	err := beneath.IgnoringEINTR(func() error { return unix.Unlinkat(parent, name, 0) })
 	switch {
-	case !errors.Is(err, unix.EISDIR):
+	case !errors.Is(err, unix.EISDIR): // it was a file, or cannot be removed
 	case depth == maxDepth:
 		moved := rand.Text()
 		r.moved = append(r.moved, moved)
@@ -123,7 +126,8 @@ func (r *remover) removeChildren(ctx context.Context, parent int, name string, d
 		}
 		names = names[1:]
 		if depth == 0 {
-			names, r.moved = append(names, r.moved...), nil
+			names = append(names, r.moved...)
+			r.moved = nil
 		}
 	}
 	return nil
