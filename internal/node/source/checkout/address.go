@@ -41,20 +41,9 @@ func (p AddressPolicy) denies(a netip.Addr, port uint16, own []netip.Prefix) boo
 // resolve resolves the host once and returns the allowed addresses. The caller must pin them,
 // because a second lookup could return others (DNS rebinding).
 func (p AddressPolicy) resolve(ctx context.Context, r remote) ([]netip.Addr, error) {
-	found := []netip.Addr{}
-	if a, ok := r.literal(); ok {
-		found = append(found, a)
-	} else {
-		lookup := p.Resolve
-		if lookup == nil {
-			lookup = func(ctx context.Context, host string) ([]netip.Addr, error) {
-				return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
-			}
-		}
-		var err error
-		if found, err = lookup(ctx, r.host); err != nil || len(found) == 0 {
-			return nil, &Error{Class: Unreachable, Message: "the server's host name cannot be resolved", Err: err}
-		}
+	found, err := p.lookUp(ctx, r)
+	if err != nil || len(found) == 0 {
+		return nil, &Error{Class: Unreachable, Message: "the server's host name cannot be resolved", Err: err}
 	}
 	var own []netip.Prefix
 	for _, proc := range append([]string{"/proc/thread-self"}, p.LocalProcDirs...) {
@@ -74,4 +63,15 @@ func (p AddressPolicy) resolve(ctx context.Context, r remote) ([]netip.Addr, err
 		return nil, newError(AddressRefused, "the server's address is not allowed on this node")
 	}
 	return usable, nil
+}
+
+// lookUp returns all addresses of the host, allowed or not.
+func (p AddressPolicy) lookUp(ctx context.Context, r remote) ([]netip.Addr, error) {
+	if a, ok := r.literal(); ok {
+		return []netip.Addr{a}, nil
+	}
+	if p.Resolve != nil {
+		return p.Resolve(ctx, r.host)
+	}
+	return net.DefaultResolver.LookupNetIP(ctx, "ip", r.host)
 }

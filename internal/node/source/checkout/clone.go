@@ -1,7 +1,6 @@
 package checkout
 
 import (
-	"cmp"
 	"context"
 	"os"
 	"strings"
@@ -39,7 +38,7 @@ func (j *job) clone(ctx context.Context) error {
 		return err
 	}
 	j.setPhase(PhaseWriting)
-	if err := j.git(ctx, nil, "-C", "tree", "checkout", "--quiet", "--detach", "--force", "--no-recurse-submodules", j.revision, "--"); err != nil {
+	if err := j.git(ctx, "-C", "tree", "checkout", "--quiet", "--detach", "--force", "--no-recurse-submodules", j.revision, "--"); err != nil {
 		return err
 	}
 	return j.recordStat(ctx)
@@ -56,8 +55,11 @@ func (j *job) verifyCredential(ctx context.Context) error {
 	if _, err := j.fetch(ctx, 1, "--filter=tree:0"); err != nil {
 		return err
 	}
-	if err := j.hasCommit(ctx); err != nil {
-		return cmp.Or(context.Cause(ctx), error(newError(NotFound, "the server does not serve the commit to this credential")))
+	if err := j.checkCommit(ctx); err != nil {
+		if cause := context.Cause(ctx); cause != nil {
+			return cause
+		}
+		return newError(NotFound, "the server does not serve the commit to this credential")
 	}
 	return nil
 }
@@ -68,7 +70,9 @@ func (j *job) verifyCredential(ctx context.Context) error {
 func (j *job) firstRequest(ctx context.Context, arguments func(url string) []string) error {
 	j.url = j.remote.url
 	err := j.tryAddresses(ctx, arguments)
-	if ClassOf(err) != AddressRefused || strings.HasSuffix(strings.TrimSuffix(j.url, "/"), ".git") {
+	redirected := ClassOf(err) == AddressRefused
+	hasSuffix := strings.HasSuffix(strings.TrimSuffix(j.url, "/"), ".git")
+	if !redirected || hasSuffix {
 		return err
 	}
 	// Later commands use this URL too. The checkout's key is still derived from the requested URL.
@@ -85,7 +89,8 @@ func (j *job) tryAddresses(ctx context.Context, arguments func(url string) []str
 	}
 	for _, next := range j.addresses[1:] {
 		// If the key was used for signing, the server was reachable.
-		if ClassOf(err) != Unreachable || j.credentialUsed.Load() || ctx.Err() != nil {
+		wasReached := ClassOf(err) != Unreachable || j.credentialUsed.Load()
+		if wasReached || ctx.Err() != nil {
 			return err
 		}
 		if err := os.WriteFile(j.dir("ssh_config"), []byte(j.sshConfig(next)), 0o644); err != nil {
@@ -109,8 +114,11 @@ func (j *job) measureTree(ctx context.Context) error {
 	// SIGPIPE, and git continues after a failed write.
 	ctx, meter.stop = context.WithCancel(ctx)
 	defer meter.stop()
-	err = j.git(ctx, &meter, "-C", "tree", "ls-tree", "-r", "-t", "-z", "--full-tree", "--format=%(objectsize)/%(path)", j.revision)
-	if err := cmp.Or(meter.err, err); err != nil {
+	err = j.gitTo(ctx, &meter, "-C", "tree", "ls-tree", "-r", "-t", "-z", "--full-tree", "--format=%(objectsize)/%(path)", j.revision)
+	if meter.err != nil { // that is why git was killed
+		return meter.err
+	}
+	if err != nil {
 		return err
 	}
 	// git writes faster than monitorUsage measures. On average, a file leaves half a block unused.
@@ -136,7 +144,9 @@ type treeMeter struct {
 func (t *treeMeter) Write(p []byte) (int, error) {
 	for _, b := range p {
 		if err := t.read(b); err != nil {
-			t.err = cmp.Or(t.err, err)
+			if t.err == nil {
+				t.err = err
+			}
 			t.stop()
 			return 0, err
 		}
@@ -198,7 +208,9 @@ func (j *job) monitorUsage(ctx context.Context) (watched context.Context, stop f
 				cancel(err)
 			}
 			// Spend a tenth of the time measuring, within limits: the check may have waited for evictions.
-			timer.Reset(min(max(200*time.Millisecond, 10*time.Since(start)), 3*time.Second))
+			const minInterval, maxInterval = 200 * time.Millisecond, 3 * time.Second
+			interval := min(max(minInterval, 10*time.Since(start)), maxInterval)
+			timer.Reset(interval)
 		}
 	}()
 	return ctx, func() {

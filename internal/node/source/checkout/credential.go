@@ -54,12 +54,11 @@ func (c *Credential) validate(t transport) error {
 		return newError(AuthRefused, "an ssh address needs a Secret with ssh-privatekey and known_hosts")
 	case c == nil:
 		return nil
-	case t == overSSH && (len(c.SSHKey) == 0 || len(c.KnownHosts) == 0):
+	case t == overSSH && !c.hasSSHKeys():
 		return newError(AuthRefused, "the Secret has no ssh-privatekey or no known_hosts, which an ssh address needs")
 	case t == overHTTPS && c.password() == "":
 		return newError(AuthRefused, "the Secret has no token and no password, which an https address needs")
-	case len(c.Username) > maxUsername || len(c.Token) > maxPassword || len(c.Password) > maxPassword ||
-		len(c.SSHKey) > maxKey || len(c.KnownHosts) > maxKey:
+	case c.isTooLong():
 		return newError(AuthRefused, fmt.Sprintf("a value of the Secret is too long: no server accepts a username of more than %d bytes, a token or password of more than %d, an ssh-privatekey or known_hosts of more than %d",
 			maxUsername, maxPassword, maxKey))
 	case t == overHTTPS && strings.Contains(c.username(), ":"):
@@ -68,6 +67,15 @@ func (c *Credential) validate(t transport) error {
 		return newError(AuthRefused, "the Secret's username, token or password has a line break or a NUL: remove it")
 	}
 	return nil
+}
+
+func (c *Credential) hasSSHKeys() bool { return len(c.SSHKey) > 0 && len(c.KnownHosts) > 0 }
+
+// isTooLong reports whether any value exceeds its size limit.
+func (c *Credential) isTooLong() bool {
+	longestPassword := max(len(c.Token), len(c.Password))
+	longestKey := max(len(c.SSHKey), len(c.KnownHosts))
+	return len(c.Username) > maxUsername || longestPassword > maxPassword || longestKey > maxKey
 }
 
 // credentialHelper is a git credential helper that prints the content of file descriptor 3. The

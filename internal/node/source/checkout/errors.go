@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"unicode"
 
 	"golang.org/x/sys/unix"
 )
@@ -164,19 +165,30 @@ const refusedWant = "remote error: want "
 
 const messageNoCommit = "the revision does not name a commit"
 
-// classify converts git's stderr into an *Error, with secrets redacted. local is true if the
-// command contacted no server. Text that looks like a network error can then only come from a file
-// name, and is ignored.
-func classify(output string, local bool, secrets []string, err error) *Error {
+// commandKind says whether a git command contacts the server.
+type commandKind int
+
+const (
+	localCommand commandKind = iota
+	remoteCommand
+)
+
+// classify converts git's stderr into an *Error, with secrets redacted. In the output of a local
+// command, text that looks like a network error can only come from a file name, and is ignored.
+func classify(output string, kind commandKind, secrets []string, err error) *Error {
 	own, relayed := splitOutput(output)
 	e := &Error{Class: Failed, Message: "git failed", Err: err}
 	pattern := ""
-	for _, s := range errorPatterns() {
-		if local && s.class != TooLarge && s.class != Invalid {
+	for _, p := range errorPatterns() {
+		needsServer := p.class != TooLarge && p.class != Invalid
+		if needsServer && kind == localCommand {
 			continue
 		}
-		if strings.Contains(own, s.text) || s.class == NotFound && strings.Contains(relayed, s.text) {
-			e.Class, e.Message, pattern = s.class, s.message, s.text
+		// The server's own words count only as evidence that it lacks something.
+		serverReports := p.class == NotFound && strings.Contains(relayed, p.text)
+		if serverReports || strings.Contains(own, p.text) {
+			e.Class, e.Message = p.class, p.message
+			pattern = p.text
 			break
 		}
 	}
@@ -235,7 +247,7 @@ func detailLine(output, pattern string) string {
 }
 
 func printable(r rune) rune {
-	if r < ' ' || r == 0x7f || (r >= 0x80 && r < 0xa0) {
+	if unicode.IsControl(r) {
 		return -1
 	}
 	return r

@@ -38,7 +38,7 @@ func RunJobForTest(t *testing.T, s *Store, args ...string) string {
 		t.Fatal(err)
 	}
 	var out tailBuffer
-	if err := j.git(t.Context(), &out, args...); err != nil {
+	if err := j.gitTo(t.Context(), &out, args...); err != nil {
 		t.Errorf("%v: %s", err, out.buf)
 	}
 	return string(out.buf)

@@ -24,10 +24,14 @@ func (j *job) fetchHistory(ctx context.Context) error {
 		return err
 	}
 	git, url := j.gitRemote, j.url
-	if fetchedAll { // that repository takes the place of the server
-		git, url = j.gitFile, j.dir("work/all")
-		defer func() { _ = j.asGitUser(func() error { return os.RemoveAll(url) }) }() // or else with the job
-		if err := j.asGitUser(func() error { return errors.Join(os.Rename(j.dir("work/tree"), url), j.initRepository()) }); err != nil {
+	if fetchedAll {
+		// The repository has too many commits now. Move it aside, and fetch from it as if it were the server.
+		git = j.gitFile
+		url = j.dir("work/all")
+		defer func() {
+			_ = j.asGitUser(func() error { return os.RemoveAll(url) }) // otherwise it is removed with the job
+		}()
+		if err := j.asGitUser(func() error { return j.replaceRepository(url) }); err != nil {
 			return storageError("prepare the checkout", err)
 		}
 		if err := git(ctx, j.commitArguments(j.depth, nil, url)...); err != nil {
@@ -45,29 +49,51 @@ func (j *job) fetchHistory(ctx context.Context) error {
 	if err := git(ctx, fetchArguments(nil, url, "refs/fetched/none/*:refs/fetched/none/*")...); err != nil {
 		return err
 	}
-	return j.git(ctx, nil, "-C", "tree", "pack-refs") // only tags; sanitizeGitDir removes the other refs
+	return j.git(ctx, "-C", "tree", "pack-refs") // only tags; sanitizeGitDir removes the other refs
+}
+
+// replaceRepository moves the job's repository to the path aside, and creates an empty one in its place.
+func (j *job) replaceRepository(aside string) error {
+	if err := os.Rename(j.dir("work/tree"), aside); err != nil {
+		return err
+	}
+	return j.initRepository()
 }
 
 // keepPacks marks the packs of the history, so that `git gc` in a copy does not write it again.
 func (j *job) keepPacks() error {
 	packs, err := filepath.Glob(j.dir("work/tree/.git/objects/pack/*.pack"))
-	for _, pack := range packs {
-		err = errors.Join(err, os.WriteFile(strings.TrimSuffix(pack, "pack")+"keep", nil, 0o644))
+	if err != nil {
+		return err
 	}
-	return err
+	for _, pack := range packs {
+		if err := os.WriteFile(strings.TrimSuffix(pack, "pack")+"keep", nil, 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // setTagsAside moves the tags, and the pack with their objects, to .git/tags, where git does not look. They depend
-// on when the node fetched them, so no copy may rely on finding them in its base. Package overlay moves them back.
+// on when the node fetched them, so no copy may rely on finding them in its base. InitCopy moves them back.
 func setTagsAside(git string) error {
 	names, err := filepath.Glob(git + "/objects/pack/*")
-	err = errors.Join(err, os.Mkdir(git+"/tags", 0o755))
+	if err != nil {
+		return err
+	}
+	if err := os.Mkdir(git+"/tags", 0o755); err != nil {
+		return err
+	}
 	for _, name := range append(names, git+"/packed-refs") {
-		if _, notKept := os.Lstat(strings.TrimSuffix(name, filepath.Ext(name)) + ".keep"); notKept != nil {
-			err = errors.Join(err, os.Rename(name, git+"/tags/"+filepath.Base(name)))
+		keepFile := strings.TrimSuffix(name, filepath.Ext(name)) + ".keep"
+		if _, err := os.Lstat(keepFile); err == nil {
+			continue // keepPacks has marked it as part of the history
+		}
+		if err := os.Rename(name, git+"/tags/"+filepath.Base(name)); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
 // fetch fetches the commit by its ID. Some servers allow that only for the tips of refs. For those, it fetches
@@ -87,7 +113,7 @@ func (j *job) fetch(ctx context.Context, depth int, options ...string) (fetchedA
 		if err := j.gitRemote(ctx, fetchArguments(flags, j.url, "+refs/heads/*:refs/fetched/heads/*", "+refs/tags/*:refs/tags/*")...); err != nil {
 			return true, err
 		}
-		if j.hasCommit(ctx) == nil {
+		if err := j.checkCommit(ctx); err == nil {
 			return true, nil
 		}
 		if err := context.Cause(ctx); err != nil {
@@ -109,13 +135,13 @@ func (j *job) fetch(ctx context.Context, depth int, options ...string) (fetchedA
 // missing commit (over https it also accepts reachable commits). JGit servers such as Gerrit
 // respond with refusedWant in every protocol version.
 func (j *job) servesTipsOnly(refused *Error) bool {
-	return strings.Contains(refused.Detail, "unadvertised object") ||
-		strings.Contains(refused.Detail, refusedWant) ||
-		j.remote.transport == overSSH && strings.Contains(refused.Detail, "not our ref")
+	mayBeHidden := j.remote.transport == overSSH && strings.Contains(refused.Detail, "not our ref")
+	return mayBeHidden || strings.Contains(refused.Detail, "unadvertised object") || strings.Contains(refused.Detail, refusedWant)
 }
 
-func (j *job) hasCommit(ctx context.Context) error {
-	return j.git(ctx, nil, "-C", "tree", "cat-file", "-e", j.revision+"^{commit}")
+// checkCommit returns an error unless the job's repository has the commit.
+func (j *job) checkCommit(ctx context.Context) error {
+	return j.git(ctx, "-C", "tree", "cat-file", "-e", j.revision+"^{commit}")
 }
 
 // commitArguments fetches the commit into a ref, so that a later fetch does not ask for its objects again.

@@ -30,8 +30,8 @@ func (s *Store) Get(ctx context.Context, r Request) (*Checkout, error) {
 		}
 		key, dir, err := flight.Wait(ctx, r.Consumer)
 		leave()
-		switch e, _ := errors.AsType[*Error](err); {
-		case e != nil && e.pod != "" && e.pod != r.Pod: // another Pod's limit has ended the shared clone
+		switch {
+		case isLimitOfOtherPod(err, r.Pod): // that has ended the shared clone, so start over
 		case errors.Is(err, cache.ErrClosed):
 			return nil, &Error{Class: Failed, Message: err.Error(), Err: err}
 		case err != nil:
@@ -42,6 +42,13 @@ func (s *Store) Get(ctx context.Context, r Request) (*Checkout, error) {
 	}
 }
 
+// isLimitOfOtherPod reports whether err means that a Pod other than pod has reached its limit.
+func isLimitOfOtherPod(err error, pod string) bool {
+	e, ok := errors.AsType[*Error](err)
+	return ok && e.pod != "" && e.pod != pod
+}
+
+// parseRequest validates a request, and returns the content that it asks for.
 func (s *Store) parseRequest(r Request) (content, error) {
 	repo, err := parseRemote(r.URL)
 	switch {
@@ -57,17 +64,23 @@ func (s *Store) parseRequest(r Request) (content, error) {
 	if r.Writable {
 		depth = cmp.Or(r.Depth, fullDepth)
 	}
-	return content{repo, r.Revision, owner, r.Writable, depth}, cmp.Or(validateOwner(owner, s.config.User), r.Credential.validate(repo.transport))
+	if err := validateOwner(owner, s.config.User); err != nil {
+		return content{}, err
+	}
+	if err := r.Credential.validate(repo.transport); err != nil {
+		return content{}, err
+	}
+	return content{remote: repo, revision: r.Revision, owner: owner, writable: r.Writable, depth: depth}, nil
 }
 
 // find acquires a cached checkout if the request may use it without contacting the server: the
 // checkout is public, or the credential was verified within verificationTTL. Otherwise it returns
 // nil.
 func (s *Store) find(want content, r Request) *Checkout {
-	if found := s.Acquire(want.key(false), r.Consumer); found != nil {
+	if found := s.Acquire(want.keyIfPublic(), r.Consumer); found != nil {
 		return found
 	}
-	if private := want.key(true); r.Credential != nil && s.isVerified(private, r.Credential) {
+	if private := want.keyIfPrivate(); r.Credential != nil && s.isVerified(private, r.Credential) {
 		return s.Acquire(private, r.Consumer)
 	}
 	return nil
@@ -92,7 +105,7 @@ func (s *Store) markVerified(key string, c *Credential) {
 // scheduler that the Pod waits for that job until leave is called.
 func (s *Store) join(want content, r Request) (flight *cache.Flight, leave func(), err error) {
 	// Only requests with the same credential may share a result.
-	id := want.key(false) + r.Credential.digest(s.salt)
+	id := want.keyIfPublic() + r.Credential.digest(s.salt)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	started := false
@@ -120,7 +133,7 @@ func (s *Store) newJobLocked(id string, want content, r Request) cache.Work {
 		store: s, content: want, credential: r.Credential, pod: r.Pod, space: s.config.Disk.NewAllocation(r.Pod),
 		// Only the clone reveals whether the repository is private, so requests with and without a
 		// credential are serialized together.
-		ticket: s.slots.enqueue(want.remote.host, want.key(false), r.Pod),
+		ticket: s.slots.enqueue(want.remote.host, want.keyIfPublic(), r.Pod),
 	}
 	j.setPhase(PhaseWaiting)
 	s.jobs[id] = j
@@ -136,7 +149,11 @@ func (s *Store) newJobLocked(id string, want content, r Request) cache.Work {
 // suggestDepth adds advice to an error that the commit's history may have caused.
 func (j *job) suggestDepth(err error) error {
 	e, ok := errors.AsType[*Error](err)
-	if !ok || j.depth == 1 || e.Class != TooLarge && e.Class != Timeout && !strings.Contains(e.Detail, "fsck error") {
+	if !ok || j.depth == 1 {
+		return err
+	}
+	mayBeDueToHistory := e.Class == TooLarge || e.Class == Timeout || strings.Contains(e.Detail, "fsck error")
+	if !mayBeDueToHistory {
 		return err
 	}
 	advised := *e
@@ -176,13 +193,18 @@ func (s *Store) runJob(ctx context.Context, j *job, flight *cache.Flight) (key s
 			break
 		}
 	}
-	if ClassOf(err) == DiskFull && s.cache.Evict(ctx, 0) > 0 {
-		return s.attempt(ctx, j, flight)
+	if ClassOf(err) != DiskFull {
+		return key, err
 	}
-	return key, err
+	freed := s.cache.Evict(ctx, 0)
+	if freed == 0 {
+		return key, err
+	}
+	return s.attempt(ctx, j, flight)
 }
 
 // timedOut reports whether git gave up on a server that did not respond, which a retry would only wait for again.
+// git exits with the same status for all failures, so only its output shows that.
 func timedOut(err error) bool {
 	text := strings.ToLower(err.Error())
 	return slices.ContainsFunc([]string{"timed out", "timeout", "too slow"}, func(phrase string) bool { return strings.Contains(text, phrase) })
@@ -191,20 +213,18 @@ func timedOut(err error) bool {
 // attempt clones the job's commit, or verifies the job's credential if a private checkout already
 // exists. It returns the checkout's key.
 func (s *Store) attempt(ctx context.Context, j *job, flight *cache.Flight) (key string, err error) {
-	if public := j.key(false); s.cache.Has(public) {
+	if public := j.keyIfPublic(); s.cache.Has(public) {
 		return public, nil
 	}
 	defer j.discard()
 	if err := j.prepare(ctx); err != nil {
 		return "", err
 	}
-	key = j.key(true)
+	key = j.keyIfPrivate()
 	if j.credential != nil && s.cache.Has(key) {
 		err = j.verifyCredential(ctx)
-	} else if err = j.clone(ctx); err == nil {
-		// If the server never requested the credential, the commit is public.
-		key = j.key(j.credentialUsed.Load())
-		err = j.publish(flight, key)
+	} else {
+		key, err = j.cloneAndPublish(ctx, flight)
 	}
 	if err != nil {
 		return "", err
@@ -215,13 +235,28 @@ func (s *Store) attempt(ctx context.Context, j *job, flight *cache.Flight) (key 
 	return key, nil
 }
 
+// cloneAndPublish clones the commit into the cache, and returns its key there.
+func (j *job) cloneAndPublish(ctx context.Context, flight *cache.Flight) (key string, err error) {
+	if err := j.clone(ctx); err != nil {
+		return "", err
+	}
+	// If the server never requested the credential, the commit is public.
+	key = j.keyIfPublic()
+	if j.credentialUsed.Load() {
+		key = j.keyIfPrivate()
+	}
+	return key, j.publish(flight, key)
+}
+
 // Progress returns the phase of a clone of this commit, and its bytes on disk so far. It prefers one that is running.
 func (s *Store) Progress(revision string) (phase string, bytes int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, j := range s.jobs {
-		if j.revision == revision && (phase == "" || phase == PhaseWaiting) {
-			phase, bytes = *j.phase.Load(), j.bytes.Load()
+		foundRunning := phase != "" && phase != PhaseWaiting
+		if j.revision == revision && !foundRunning {
+			phase = *j.phase.Load()
+			bytes = j.bytes.Load()
 		}
 	}
 	return phase, bytes

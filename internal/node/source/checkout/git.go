@@ -55,17 +55,21 @@ func (c *Config) run(ctx context.Context, cmd *exec.Cmd, isolation confined.Isol
 	return string(stderrTail.buf), err
 }
 
-// git runs a git command without network protocols in the job's work directory. Its stdout goes to
-// out, which may be nil.
-func (j *job) git(ctx context.Context, out io.Writer, args ...string) error {
+// git runs a git command without network protocols in the job's work directory, and discards its stdout.
+func (j *job) git(ctx context.Context, args ...string) error {
+	return j.run(ctx, j.command(ctx, noProtocols, args...), localCommand, nil)
+}
+
+// gitTo is like git, but writes the command's stdout to out.
+func (j *job) gitTo(ctx context.Context, out io.Writer, args ...string) error {
 	cmd := j.command(ctx, noProtocols, args...)
 	cmd.Stdout = out
-	return j.run(ctx, cmd, false, nil)
+	return j.run(ctx, cmd, localCommand, nil)
 }
 
 // gitFile runs a git command that fetches from another repository in the job's work directory.
 func (j *job) gitFile(ctx context.Context, args ...string) error {
-	return j.run(ctx, j.command(ctx, "file", args...), false, nil)
+	return j.run(ctx, j.command(ctx, "file", args...), localCommand, nil)
 }
 
 // gitRemote runs a git command that contacts the server, with access to the credential.
@@ -73,14 +77,14 @@ func (j *job) gitRemote(ctx context.Context, args ...string) error {
 	cmd := j.command(ctx, remoteProtocols, args...)
 	switch {
 	case j.credential == nil:
-		return j.run(ctx, cmd, true, nil)
+		return j.run(ctx, cmd, remoteCommand, nil)
 	case j.remote.transport == overSSH:
 		signer, err := serveKey(j.path, j.store.config.User, j.store.config.Group, j.credential, &j.credentialUsed)
 		if err != nil {
 			return storageError("prepare the credential", err)
 		}
 		defer signer.close()
-		return j.run(ctx, cmd, true, signer.start)
+		return j.run(ctx, cmd, remoteCommand, signer.start)
 	}
 	credPipe, err := j.credential.helperPipe()
 	if err != nil {
@@ -88,7 +92,7 @@ func (j *job) gitRemote(ctx context.Context, args ...string) error {
 	}
 	defer credPipe.Close()
 	cmd.ExtraFiles = []*os.File{credPipe}
-	err = j.run(ctx, cmd, true, nil)
+	err = j.run(ctx, cmd, remoteCommand, nil)
 	// git drains the pipe only if the server requested authentication.
 	if _, readErr := credPipe.Read(make([]byte, 1)); readErr != nil {
 		j.credentialUsed.Store(true)
@@ -103,7 +107,7 @@ func (j *job) command(ctx context.Context, protocols string, args ...string) *ex
 	return cmd
 }
 
-func (j *job) run(ctx context.Context, cmd *exec.Cmd, remote bool, started func(pid int)) error {
+func (j *job) run(ctx context.Context, cmd *exec.Cmd, kind commandKind, started func(pid int)) error {
 	stderr, err := j.store.config.run(ctx, cmd, confined.Isolation{Read: []string{j.path}, Write: []string{j.dir("work")}}, started)
 	if err == nil {
 		return nil
@@ -111,10 +115,10 @@ func (j *job) run(ctx context.Context, cmd *exec.Cmd, remote bool, started func(
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}
-	return j.classifyFailure(remote, stderr, err)
+	return j.classifyFailure(kind, stderr, err)
 }
 
-func (j *job) classifyFailure(remote bool, stderr string, err error) error {
+func (j *job) classifyFailure(kind commandKind, stderr string, err error) error {
 	if known, ok := errors.AsType[*Error](err); ok {
 		return known
 	}
@@ -122,14 +126,17 @@ func (j *job) classifyFailure(remote bool, stderr string, err error) error {
 	stderr = strings.ReplaceAll(stderr, j.path+"/", "")
 	// The disk may have space again by now, because git deletes its partial files and other
 	// checkouts are evicted. sawDiskFull covers that case.
-	if mentionsDiskFull(stderr) && (j.sawDiskFull.Load() || j.store.diskFull()) {
-		return &Error{Class: DiskFull, Message: messageDiskFull, Err: err}
+	if mentionsDiskFull(stderr) {
+		confirmed := j.sawDiskFull.Load() || j.store.diskFull()
+		if confirmed {
+			return &Error{Class: DiskFull, Message: messageDiskFull, Err: err}
+		}
 	}
-	e := classify(stderr, !remote, j.credential.secrets(), err)
+	e := classify(stderr, kind, j.credential.secrets(), err)
 	switch {
 	case e.Class == AuthRefused && j.credential == nil && j.remote.transport == overHTTPS:
 		e.Message = "the server requires a credential, or has no such repository: name a Secret if it is private"
-	case e.Class == TooLarge && e.Message == "":
+	case e.Class == TooLarge && e.Message == "": // errorPatterns does not know the limit
 		e.Message = j.store.config.Limits.tooManyBytes()
 	}
 	return e

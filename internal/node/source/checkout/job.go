@@ -2,7 +2,6 @@ package checkout
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -28,7 +27,7 @@ type job struct {
 
 	store          *Store
 	path           string
-	pod            string // the first to request it, whose limit and reservation apply
+	pod            string // the first Pod that requested it; its limit and its reservation apply
 	ticket         *ticket
 	credential     *Credential
 	url            string // remote.url, with ".git" appended if the server needs it
@@ -52,7 +51,8 @@ func (j *job) prepare(ctx context.Context) error {
 	var err error
 	// With a proxy, name resolution and address filtering are left to the proxy.
 	_, literal := j.remote.literal()
-	if j.remote.transport == overSSH || c.Proxy == "" || literal {
+	usesProxy := j.remote.transport == overHTTPS && c.Proxy != ""
+	if !usesProxy || literal {
 		j.addresses, err = c.Network.resolve(ctx, j.remote)
 		if err != nil {
 			if cause := context.Cause(ctx); cause != nil {
@@ -72,7 +72,10 @@ func (j *job) prepare(ctx context.Context) error {
 func (j *job) discard() {
 	j.bytes.Store(0)
 	j.expected.Store(nil)
-	_ = j.space.Free(0, func() error { j.store.cache.Discard(j.path); return nil })
+	_ = j.space.Free(0, func() error {
+		j.store.cache.Discard(j.path)
+		return nil
+	})
 }
 
 func (j *job) writeFiles() error {
@@ -97,7 +100,10 @@ func (j *job) writeFiles() error {
 			return err
 		}
 	}
-	if err := errors.Join(os.Mkdir(j.dir("work"), 0o755), os.Lchown(j.dir("work"), c.User, c.Group)); err != nil {
+	if err := os.Mkdir(j.dir("work"), 0o755); err != nil {
+		return err
+	}
+	if err := os.Lchown(j.dir("work"), c.User, c.Group); err != nil {
 		return err
 	}
 	return j.asGitUser(j.initRepository)
@@ -110,9 +116,16 @@ func (j *job) asGitUser(call func() error) error {
 // initRepository creates the empty repository directly, which saves running `git init`.
 func (j *job) initRepository() error {
 	git := j.dir("work/tree/.git/")
-	return errors.Join(os.MkdirAll(git+"/objects", 0o755), os.Mkdir(git+"/refs", 0o755),
-		os.WriteFile(git+"/HEAD", []byte("ref: refs/heads/checkout\n"), 0o644),
-		os.WriteFile(git+"/config", []byte(repositoryConfig), 0o644))
+	if err := os.MkdirAll(git+"/objects", 0o755); err != nil {
+		return err
+	}
+	if err := os.Mkdir(git+"/refs", 0o755); err != nil {
+		return err
+	}
+	if err := os.WriteFile(git+"/HEAD", []byte("ref: refs/heads/checkout\n"), 0o644); err != nil {
+		return err
+	}
+	return os.WriteFile(git+"/config", []byte(repositoryConfig), 0o644)
 }
 
 // systemCertificates is the system CA bundle on Debian, Alpine and others.

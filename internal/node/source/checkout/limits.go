@@ -36,14 +36,17 @@ func (u usage) cost() int64 { return max(u.Bytes, u.Inodes*4096) }
 // admit announces what the job is still expected to write, given what it has written, and evicts unused
 // content if that is needed. It returns a DiskFull or TooLarge error if the job must stop.
 func (j *job) admit(written usage) error {
-	class, need := diskspace.Admission, diskspace.Amount{Bytes: 1, Inodes: 1}
-	if *j.phase.Load() == PhaseVerifying { // it keeps nothing, and its checkout is on the disk already
+	class := diskspace.Admission
+	need := diskspace.Amount{Bytes: 1, Inodes: 1}
+	onlyVerifies := *j.phase.Load() == PhaseVerifying
+	if onlyVerifies { // such a job keeps nothing, and its checkout is on the disk already
 		class = diskspace.Writes
 	}
 	if total := j.expected.Load(); total != nil {
 		need = diskspace.Amount{Bytes: max(1, total.Bytes-written.Bytes), Inodes: max(1, total.Inodes-written.Inodes)}
 	}
-	if limit := checkoutsPerPod * j.store.config.Limits.Bytes; class == diskspace.Admission && j.store.cache.UsedBy(j.pod)+written.cost() > limit {
+	limit := checkoutsPerPod * j.store.config.Limits.Bytes
+	if !onlyVerifies && j.store.cache.UsedBy(j.pod)+written.cost() > limit {
 		return &Error{Class: TooLarge, pod: j.pod, Message: fmt.Sprintf("the Pod's repositories would take more than %s of the node's disk (%d times kinds.git.checkoutSize): revoke others, and discard their copies",
 			grant.FormatSize(limit), checkoutsPerPod)}
 	}
@@ -57,8 +60,13 @@ func (j *job) admit(written usage) error {
 	return storageError("measure its disk", err)
 }
 
-// diskFull reports whether git may have met ENOSPC. It has deleted a few small files since.
+// diskFull reports whether the disk is so full that git may have failed with ENOSPC. It allows for some free
+// space, because git deletes its partial files after such a failure.
 func (s *Store) diskFull() bool {
 	state, err := s.config.Disk.Threshold.Stat(s.config.Root, diskspace.Admission)
-	return err == nil && state.Check(diskspace.Amount{Bytes: 1 << 20, Inodes: 16}) != nil
+	if err != nil {
+		return false
+	}
+	margin := diskspace.Amount{Bytes: 1 << 20, Inodes: 16}
+	return state.Check(margin) != nil
 }

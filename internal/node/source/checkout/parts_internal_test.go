@@ -46,11 +46,11 @@ func TestAURLIsParsedAsGitParsesIt(t *testing.T) {
 
 func TestGitsOutputIsClassifiedAndRedacted(t *testing.T) {
 	c := &Credential{Token: "tok/en+1"}
-	e := classify("remote: x\x1b[31m\nfatal: Authentication failed for 'https://x-access-token:tok%2Fen+1@h/r/'\n", false, c.secrets(), nil)
+	e := classify("remote: x\x1b[31m\nfatal: Authentication failed for 'https://x-access-token:tok%2Fen+1@h/r/'\n", remoteCommand, c.secrets(), nil)
 	if e.Class != AuthRefused || strings.Contains(e.Error(), "tok") {
 		t.Errorf("%v", e)
 	}
-	e = classify("fatal: boom tok/en+1 tok%2Fen%2B1 eC1hY2Nlc3MtdG9rZW46dG9rL2VuKzE= \x1b]0;x\x07"+strings.Repeat("y", 1000), false, c.secrets(), nil)
+	e = classify("fatal: boom tok/en+1 tok%2Fen%2B1 eC1hY2Nlc3MtdG9rZW46dG9rL2VuKzE= \x1b]0;x\x07"+strings.Repeat("y", 1000), remoteCommand, c.secrets(), nil)
 	if e.Class != Failed || strings.Contains(e.Error(), "tok/") || strings.Contains(e.Error(), "eC1h") || strings.ContainsAny(e.Error(), "\x1b\x07") || len(e.Error()) > 300 {
 		t.Errorf("%d bytes: %q", len(e.Error()), e.Error())
 	}
@@ -63,7 +63,7 @@ func TestARefusalToServeACommitByIDIsDistinguishedFromAMissingCommit(t *testing.
 		"error: Server does not allow request for unadvertised object d88f6220a1daa9c1edf88f57459a8bb\n": true,
 		"fatal: remote error: upload-pack: not our ref d88f6220a1daa9c1edf88f57459a8bbf59367bb1\n":       false,
 	} {
-		e := classify(stderr, false, nil, nil)
+		e := classify(stderr, remoteCommand, nil, nil)
 		if j := (&job{}); e.Class != NotFound || j.servesTipsOnly(e) != tips {
 			t.Errorf("%s%+v", stderr, e)
 		}
@@ -73,21 +73,21 @@ func TestARefusalToServeACommitByIDIsDistinguishedFromAMissingCommit(t *testing.
 func TestAnErrorClassIsDerivedOnlyFromAPlausibleSource(t *testing.T) {
 	for _, try := range []struct {
 		output string
-		local  bool
+		kind   commandKind
 		want   Class
 	}{
-		{"remote: file too large\nremote: authentication failed\nerror: RPC failed\n", false, Unreachable},
-		{"remote: Repository not found.\nfatal: repository 'https://h/r/' not found\n", false, NotFound},
-		{"fatal: remote error: upload-pack: not our ref abab\n", false, NotFound},
-		{"fatal: remote error: authentication failed\n", false, Failed},
-		{"fatal: Authentication failed for 'https://h/r/'\n", false, AuthRefused},
-		{"error: unable to create file authentication failed\n", true, Failed},
-		{"error: unable to create file not found: Permission denied\n", true, Failed},
-		{"error: unable to create file x: File name too long\n", true, Invalid},
-		{"error: x: no space left on device\n", true, Failed},
-		{"error: x: no space left on device\n", false, Failed},
+		{"remote: file too large\nremote: authentication failed\nerror: RPC failed\n", remoteCommand, Unreachable},
+		{"remote: Repository not found.\nfatal: repository 'https://h/r/' not found\n", remoteCommand, NotFound},
+		{"fatal: remote error: upload-pack: not our ref abab\n", remoteCommand, NotFound},
+		{"fatal: remote error: authentication failed\n", remoteCommand, Failed},
+		{"fatal: Authentication failed for 'https://h/r/'\n", remoteCommand, AuthRefused},
+		{"error: unable to create file authentication failed\n", localCommand, Failed},
+		{"error: unable to create file not found: Permission denied\n", localCommand, Failed},
+		{"error: unable to create file x: File name too long\n", localCommand, Invalid},
+		{"error: x: no space left on device\n", localCommand, Failed},
+		{"error: x: no space left on device\n", remoteCommand, Failed},
 	} {
-		if e := classify(try.output, try.local, nil, nil); e.Class != try.want {
+		if e := classify(try.output, try.kind, nil, nil); e.Class != try.want {
 			t.Errorf("%q is %s, expected %s", try.output, e.Class, try.want)
 		}
 	}

@@ -1,7 +1,6 @@
 package checkout
 
 import (
-	"errors"
 	"io"
 	"io/fs"
 	"os"
@@ -19,7 +18,10 @@ import (
 func (j *job) publish(flight *cache.Flight, key string) error {
 	j.setPhase(PhasePublishing)
 	// Move the tree into a directory owned by root, where git's user cannot replace it.
-	if err := errors.Join(os.Mkdir(j.dir("out"), 0o755), os.Rename(j.dir("work/tree"), j.dir("out/tree"))); err != nil {
+	if err := os.Mkdir(j.dir("out"), 0o755); err != nil {
+		return storageError("open the checkout", err)
+	}
+	if err := os.Rename(j.dir("work/tree"), j.dir("out/tree")); err != nil {
 		return storageError("open the checkout", err)
 	}
 	tree, err := openTree(j.dir("out"))
@@ -34,10 +36,10 @@ func (j *job) publish(flight *cache.Flight, key string) error {
 		return storageError("clean up the checkout's .git directory", err)
 	}
 	used, err := j.chownTree(tree)
-	if err == nil {
-		err = protectHistory(tree)
-	}
 	if err != nil {
+		return storageError("change the owner of the checkout", err)
+	}
+	if err := protectHistory(tree); err != nil {
 		return storageError("change the owner of the checkout", err)
 	}
 	j.bytes.Store(used.Bytes)
@@ -102,12 +104,18 @@ func (j *job) sanitizeGitDir() error {
 			}
 		}
 		if j.writable {
-			err = setTagsAside(git)
+			if err := setTagsAside(git); err != nil {
+				return err
+			}
 		}
-		return errors.Join(err,
-			os.RemoveAll(git+"/objects/info"), // alternates, which point to other object directories
-			os.Mkdir(git+"/refs", 0o755),
-			os.WriteFile(git+"/config", []byte(j.publishedConfig()), 0o644))
+		// This directory can list alternates, which point to other object directories.
+		if err := os.RemoveAll(git + "/objects/info"); err != nil {
+			return err
+		}
+		if err := os.Mkdir(git+"/refs", 0o755); err != nil {
+			return err
+		}
+		return os.WriteFile(git+"/config", []byte(j.publishedConfig()), 0o644)
 	})
 }
 
@@ -115,7 +123,10 @@ func (j *job) sanitizeGitDir() error {
 // repository's ownership. That grants no write access to the checkout, which is mounted read-only or
 // as the lower layer of an overlay. It returns the disk usage.
 func (j *job) chownTree(tree *os.Root) (u usage, err error) {
-	if err := errors.Join(tree.Chmod(".", 0o755), tree.Chown(".", j.owner.UID, j.owner.GID)); err != nil {
+	if err := tree.Chmod(".", 0o755); err != nil {
+		return u, err
+	}
+	if err := tree.Chown(".", j.owner.UID, j.owner.GID); err != nil {
 		return u, err
 	}
 	err = walk(tree, func(dir *os.Root, name string, stat *syscall.Stat_t) error {
@@ -132,30 +143,42 @@ func (j *job) chownTree(tree *os.Root) (u usage, err error) {
 // mtime if it may, and an overlay would copy the whole pack for that.
 func protectHistory(tree *os.Root) error {
 	marks, err := fs.Glob(tree.FS(), ".git/objects/pack/*.keep")
-	for _, mark := range marks {
-		err = errors.Join(err, tree.Lchown(strings.TrimSuffix(mark, "keep")+"pack", 0, 0))
+	if err != nil {
+		return err
 	}
-	return err
+	for _, mark := range marks {
+		if err := tree.Lchown(strings.TrimSuffix(mark, "keep")+"pack", 0, 0); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // chownEntry sets the owner of an entry and normalizes its mode. It rejects what a git checkout cannot contain.
 func (j *job) chownEntry(dir *os.Root, name string, stat *syscall.Stat_t) error {
-	kind, mode := stat.Mode&unix.S_IFMT, fs.FileMode(0o644)
-	if kind == unix.S_IFDIR || stat.Mode&0o100 != 0 {
+	kind := stat.Mode & unix.S_IFMT
+	isExecutable := stat.Mode&0o100 != 0
+	mode := fs.FileMode(0o644)
+	if kind == unix.S_IFDIR || isExecutable {
 		mode = 0o755
 	}
+	hasFinalMode := kind == unix.S_IFLNK || stat.Mode == unix.S_IFREG|uint32(mode)
 	switch {
 	case kind != unix.S_IFDIR && kind != unix.S_IFLNK && kind != unix.S_IFREG:
 		return newError(Invalid, "the checkout contains an entry that is not a regular file, directory or symbolic link")
 	case kind != unix.S_IFDIR && stat.Nlink != 1:
 		// The other link could be anywhere on the disk, and the chown would affect it too.
 		return newError(Invalid, "the checkout contains a hard-linked file")
-	case stat.Uid == uint32(j.owner.UID) && (kind == unix.S_IFLNK || stat.Mode == unix.S_IFREG|uint32(mode)):
-		return nil // by finishFiles; the index has its ctime
+	case stat.Uid == uint32(j.owner.UID) && hasFinalMode:
+		// finishFiles has handled it. Another chown would change the ctime that the index has recorded.
+		return nil
 	case stat.Uid != uint32(j.store.config.User):
 		return newError(Invalid, "the checkout contains a file that git's user does not own")
 	case kind == unix.S_IFLNK:
 		return dir.Lchown(name, j.owner.UID, j.owner.GID)
 	}
-	return errors.Join(dir.Lchown(name, j.owner.UID, j.owner.GID), dir.Chmod(name, mode))
+	if err := dir.Lchown(name, j.owner.UID, j.owner.GID); err != nil {
+		return err
+	}
+	return dir.Chmod(name, mode)
 }

@@ -14,6 +14,13 @@ const (
 	overSSH
 )
 
+func (t transport) defaultPort() uint16 {
+	if t == overSSH {
+		return 22
+	}
+	return 443
+}
+
 // remote is a parsed repository URL.
 type remote struct {
 	transport transport
@@ -28,22 +35,22 @@ var fullSHA = regexp.MustCompile(`\A[0-9a-f]{40}\z`)
 // pinning depends on: if git parsed a different host from the URL, it would connect to an unchecked
 // address.
 func parseRemote(text string) (remote, error) {
-	r := remote{transport: overSSH, port: 22}
-	var prefix, rest string
+	var r remote
+	var prefix string
 	switch {
 	case strings.ContainsAny(text, "?#\\ \t\r\n\x00"):
 		return remote{}, newError(Invalid, "the address contains a character that is not allowed in a repository URL")
 	case strings.HasPrefix(text, "https://"):
-		prefix, rest = "https://", text[len("https://"):]
-		r.transport, r.port = overHTTPS, 443
+		prefix, r.transport = "https://", overHTTPS
 	case strings.HasPrefix(text, "ssh://git@"):
-		prefix, rest = "ssh://git@", text[len("ssh://git@"):]
+		prefix, r.transport = "ssh://git@", overSSH
 	case strings.HasPrefix(text, "git@") && !strings.Contains(text, "://"):
-		return scpRemote(r, text[len("git@"):])
+		return parseSCPRemote(text)
 	default:
 		return remote{}, newError(Invalid, "the address is not https://, ssh://git@ or git@host:path")
 	}
-	authority, path, found := strings.Cut(rest, "/")
+	r.port = r.transport.defaultPort()
+	authority, path, found := strings.Cut(strings.TrimPrefix(text, prefix), "/")
 	if !found || path == "" || strings.Contains(authority, "@") {
 		return remote{}, newError(Invalid, "the address has no repository path, or contains a credential")
 	}
@@ -59,23 +66,26 @@ func parseRemote(text string) (remote, error) {
 		return remote{}, err
 	}
 	r.url = prefix + r.bracketed()
-	if r.port != map[transport]uint16{overHTTPS: 443, overSSH: 22}[r.transport] {
+	if r.port != r.transport.defaultPort() {
 		r.url += ":" + strconv.Itoa(int(r.port))
 	}
 	r.url += "/" + path
 	return r, nil
 }
 
-func scpRemote(r remote, rest string) (remote, error) {
-	from := strings.IndexByte(rest, ']') + 1
-	i := strings.IndexByte(rest[from:], ':')
-	if i < 0 || rest[from+i+1:] == "" {
+// parseSCPRemote parses the form git@host:path.
+func parseSCPRemote(text string) (remote, error) {
+	rest := strings.TrimPrefix(text, "git@")
+	afterBracket := strings.IndexByte(rest, ']') + 1 // the colons of an IPv6 address do not end the host
+	hostEnd, path, _ := strings.Cut(rest[afterBracket:], ":")
+	if path == "" {
 		return remote{}, newError(Invalid, "the address is not of the form git@host:path")
 	}
-	if err := r.setHost(rest[:from+i]); err != nil {
+	r := remote{transport: overSSH, port: overSSH.defaultPort()}
+	if err := r.setHost(rest[:afterBracket] + hostEnd); err != nil {
 		return remote{}, err
 	}
-	r.url = "git@" + r.bracketed() + ":" + rest[from+i+1:]
+	r.url = "git@" + r.bracketed() + ":" + path
 	return r, nil
 }
 
@@ -95,14 +105,17 @@ func (r *remote) setHost(host string) error {
 		r.host = a.String()
 		return nil
 	}
-	label := bare[strings.LastIndexByte(bare, '.')+1:]
-	number := label == "" || label[0] >= '0' && label[0] <= '9'
-	if bracketed || number || strings.HasPrefix(bare, "-") || strings.ContainsAny(bare, ":,/@%[]*!'\"") {
+	lastLabel := bare[strings.LastIndexByte(bare, '.')+1:]
+	mayBeAddress := bracketed || lastLabel == "" || isDigit(lastLabel[0])
+	looksLikeOption := strings.HasPrefix(bare, "-")
+	if mayBeAddress || looksLikeOption || strings.ContainsAny(bare, ":,/@%[]*!'\"") {
 		return newError(Invalid, "the address has a host that is neither a DNS name nor an IP address in standard notation")
 	}
 	r.host = bare
 	return nil
 }
+
+func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
 // literal returns the host as an IP address, if it is one.
 func (r remote) literal() (netip.Addr, bool) {

@@ -59,7 +59,8 @@ func (s *slots) addWaiter(t *ticket, pod string) {
 }
 
 func (s *slots) removeWaiter(t *ticket, pod string) {
-	if t.pods[pod]--; t.pods[pod] == 0 {
+	t.pods[pod]--
+	if t.pods[pod] == 0 {
 		delete(t.pods, pod)
 	}
 }
@@ -93,7 +94,11 @@ func (s *slots) dispatch() {
 	for {
 		best, chosen := -1, candidate{}
 		for i, t := range s.waiting {
-			if c, ok := s.bestCandidate(t); ok && (best < 0 || c.before(chosen)) {
+			c, runnable := s.bestCandidate(t)
+			if !runnable {
+				continue
+			}
+			if best < 0 || c.before(chosen) {
 				best, chosen = i, c
 			}
 		}
@@ -135,10 +140,15 @@ func (s *slots) bestCandidate(t *ticket) (best candidate, ok bool) {
 			byPodOnHost[r.chargedPod]++
 		}
 	}
-	free, freeOnHost := s.total-len(s.running), s.perHost-runningOnHost
+	free := s.total - len(s.running)
+	freeOnHost := s.perHost - runningOnHost
 	for p := range t.pods {
 		c := candidate{p, byPod[p], s.lastStart[p]}
-		if c.running < free && byPodOnHost[p] < freeOnHost && (!ok || c.before(best)) {
+		withinShare := c.running < free && byPodOnHost[p] < freeOnHost
+		if !withinShare {
+			continue
+		}
+		if !ok || c.before(best) {
 			best, ok = c, true
 		}
 	}

@@ -79,9 +79,13 @@ func serveKey(dir string, uid, gid int, c *Credential, used *atomic.Bool) (*sign
 	if err != nil {
 		return nil, fmt.Errorf("create the ssh-agent socket: %w", err)
 	}
-	if err := errors.Join(os.Chmod(s.path, 0o600), os.Lchown(s.path, uid, gid)); err != nil {
+	if err := os.Chmod(s.path, 0o600); err != nil {
 		_ = s.listener.Close()
-		return nil, fmt.Errorf("set the mode and owner of the ssh-agent socket: %w", err)
+		return nil, fmt.Errorf("set the mode of the ssh-agent socket: %w", err)
+	}
+	if err := os.Lchown(s.path, uid, gid); err != nil {
+		_ = s.listener.Close()
+		return nil, fmt.Errorf("set the owner of the ssh-agent socket: %w", err)
 	}
 	return s, nil
 }
@@ -116,9 +120,10 @@ func (s *signer) isJobPeer(conn *net.UnixConn) bool {
 	}
 	var cred *unix.Ucred
 	var credErr error
-	if err := raw.Control(func(fd uintptr) {
+	err = raw.Control(func(fd uintptr) {
 		cred, credErr = unix.GetsockoptUcred(int(fd), syscall.SOL_SOCKET, unix.SO_PEERCRED)
-	}); err != nil || credErr != nil {
+	})
+	if err != nil || credErr != nil {
 		return false
 	}
 	peerNamespace, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", cred.Pid))

@@ -16,14 +16,14 @@ import (
 func (j *job) recordStat(ctx context.Context) error {
 	var out tailBuffer
 	// Without output, fileTime uses the current time.
-	_ = j.git(ctx, &out, "-C", "tree", "rev-list", "--max-count=1", "--timestamp", j.revision, "--")
+	_ = j.gitTo(ctx, &out, "-C", "tree", "rev-list", "--max-count=1", "--timestamp", j.revision, "--")
 	// This is not Config.Now, because git compares the result with the kernel's timestamps.
 	if err := j.finishFiles(fileTime(string(out.buf), time.Now())); err != nil {
 		return storageError("set the times and the owner of the checkout's files", err)
 	}
 	// git compresses a file above bigFileThreshold even if it only needs the hash. It maps smaller
 	// ones read-only, which does not count against Limits.Memory.
-	err := j.git(ctx, nil, "-C", "tree", "-c", "core.bigFileThreshold=1024g", "update-index", "-q", "--refresh")
+	err := j.git(ctx, "-C", "tree", "-c", "core.bigFileThreshold=1024g", "update-index", "-q", "--refresh")
 	if err != nil && ctx.Err() == nil {
 		// The checkout is correct without it.
 		j.store.config.Log.Warn("failed to refresh the index of a checkout: git status will be slow", "revision", j.revision, "error", err)
@@ -38,7 +38,8 @@ func (j *job) recordStat(ctx context.Context) error {
 // git compares whole seconds, so the result is always in an earlier second than the kernel's coarse
 // clock. Otherwise git would have to read all files to detect an immediate edit ("racy git").
 func fileTime(text string, now time.Time) time.Time {
-	earliest, latest := time.Date(1981, 1, 1, 0, 0, 0, 0, time.UTC).Unix(), now.Unix()-2
+	earliest := time.Date(1981, 1, 1, 0, 0, 0, 0, time.UTC).Unix()
+	latest := now.Unix() - 2
 	var seconds int64
 	if _, err := fmt.Sscanf(text, "%d", &seconds); err != nil || seconds < earliest || seconds > latest {
 		seconds = latest
@@ -57,7 +58,7 @@ func (j *job) finishFiles(t time.Time) error {
 		return err
 	}
 	defer tree.Close()
-	seen := map[int64]time.Duration{} // number of files by size
+	seen := map[int64]int{} // number of files by size
 	err = walk(tree, func(dir *os.Root, name string, stat *syscall.Stat_t) error {
 		switch {
 		case dir == tree && name == ".git":
@@ -68,8 +69,9 @@ func (j *job) finishFiles(t time.Time) error {
 		if err := j.chownEntry(dir, name, stat); err != nil {
 			return err
 		}
+		age := time.Duration(seen[stat.Size]) * time.Second
 		seen[stat.Size]++
-		return setTimes(dir, name, t.Add(-(seen[stat.Size]-1)*time.Second))
+		return setTimes(dir, name, t.Add(-age))
 	})
 	if err != nil {
 		return err

@@ -14,6 +14,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"sync"
 	"time"
 
@@ -147,6 +148,7 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 
 var plainPath = regexp.MustCompile(`\A[A-Za-z0-9./_-]+\z`)
 
+// complete fills in the defaults and validates the configuration.
 func (c *Config) complete() error {
 	c.Git = cmp.Or(c.Git, "/usr/bin/git")
 	if c.Hide == nil {
@@ -183,7 +185,9 @@ func (s *Store) checkGit(ctx context.Context) error {
 		return &Error{Class: Failed, Message: "git does not run on this node", Detail: cmp.Or(detailLine(stderr, ""), err.Error()), Err: err, Internal: true}
 	}
 	var major, minor int
-	if _, err := fmt.Sscanf(string(out.buf), "git version %d.%d", &major, &minor); err != nil || major < 2 || major == 2 && minor < 37 {
+	_, err := fmt.Sscanf(string(out.buf), "git version %d.%d", &major, &minor)
+	tooOld := slices.Compare([]int{major, minor}, []int{2, 37}) < 0
+	if err != nil || tooOld {
 		return newError(Failed, "git is older than 2.37 on this node: "+detailLine(string(out.buf), ""))
 	}
 	return nil
@@ -205,8 +209,13 @@ type content struct {
 	depth    int // at least 1
 }
 
-// key returns the content's key in the cache. A checkout that needed a credential has a different
-// key than a public checkout of the same commit.
+// keyIfPublic returns the content's key in the cache if the server serves it without a credential.
+func (c content) keyIfPublic() string { return c.key(false) }
+
+// keyIfPrivate returns the key of a checkout that needed a credential. It is a separate entry, so that a request
+// without a verified credential never finds it.
+func (c content) keyIfPrivate() string { return c.key(true) }
+
 func (c content) key(private bool) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%t\x00%d:%d\x00%t\x00%d",
 		c.remote.url, c.revision, private, c.owner.UID, c.owner.GID, c.writable, c.depth))

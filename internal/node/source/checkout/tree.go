@@ -16,7 +16,9 @@ func walk(dir *os.Root, visit func(dir *os.Root, name string, stat *syscall.Stat
 		return err
 	}
 	for _, entry := range found {
-		if err := visitEntry(dir, entry, visit); err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.SkipDir) {
+		err := visitEntry(dir, entry, visit)
+		skipped := errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.SkipDir)
+		if err != nil && !skipped {
 			return err
 		}
 	}
@@ -64,6 +66,7 @@ func openTree(dir string) (*os.Root, error) {
 	return parent.OpenRoot("tree")
 }
 
+// measure returns the disk usage of all that is below dir.
 func measure(dir string) (u usage, err error) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
