@@ -61,15 +61,15 @@ type mountOptions struct {
 // *secret.RefusedError for an invalid Secret, *grant.Refusal for an invalid source, and others for a
 // problem with the node.
 func (s Settings) Command(m plan.Mount, session awscreds.Session, proc ProcessConfig) (Command, error) {
-	a, err := s.mountOptions(m, session)
+	opts, err := s.mountOptions(m, session)
 	if err != nil {
 		return Command{}, err
 	}
-	c := Command{Args: []string{filepath.Base(s.Program)}, Env: s.environment(a, proc)}
+	c := Command{Args: []string{filepath.Base(s.Program)}, Env: s.environment(opts, proc)}
 	if s.MountS3 {
-		c.Args = append(c.Args, s.mountS3Args(a, proc)...)
+		c.Args = append(c.Args, s.mountS3Args(opts, proc)...)
 	} else {
-		c.Args = append(c.Args, s.builtInArgs(a, proc)...)
+		c.Args = append(c.Args, s.builtInArgs(opts, proc)...)
 	}
 	c.Args = slices.DeleteFunc(c.Args, func(arg string) bool { return arg == "" })
 	if len(s.CA) > 0 {
@@ -83,30 +83,31 @@ func (s Settings) Command(m plan.Mount, session awscreds.Session, proc ProcessCo
 }
 
 func (s Settings) mountOptions(m plan.Mount, session awscreds.Session) (mountOptions, error) {
-	a := mountOptions{
+	opts := mountOptions{
 		readOnly: m.ReadOnly(), owner: m.Owner(),
 		anonymous: session.Anonymous, requesterPays: session.RequesterPays, sseKMSKeyID: session.SSEKMSKeyID,
 	}
-	a.bucket, a.prefix, _ = strings.Cut(m.Source(), "/")
-	if a.prefix != "" {
-		a.prefix += "/"
+	opts.bucket, opts.prefix, _ = strings.Cut(m.Source(), "/")
+	if opts.prefix != "" {
+		opts.prefix += "/"
 	}
 	// Leave at least one byte for a file name.
-	if len(a.prefix) >= maxKey {
+	if len(opts.prefix) >= maxKey {
 		return mountOptions{}, &grant.Refusal{Code: grant.CodeInvalidSource, Message: fmt.Sprintf("the source's prefix exceeds the maximum length of an S3 key, %d bytes: use a shorter one", maxKey)}
 	}
 	e, err := s.endpoint(m, session)
 	if err != nil {
 		return mountOptions{}, err
 	}
-	a.region = cmp.Or(session.Region, s.Region)
+	opts.region = cmp.Or(session.Region, s.Region)
 	if e.host != "" {
-		a.endpoint = e.String()
+		opts.endpoint = e.String()
 		_, err := netip.ParseAddr(e.host)
-		// Virtual-hosted style cannot prepend a bucket name to an IP address.
-		a.pathStyle = err == nil || s.PathStyle && !e.isAWS()
+		isAddress := err == nil // virtual-hosted style cannot prepend a bucket name to an IP address
+		isConfigured := s.PathStyle && !e.isAWS()
+		opts.pathStyle = isAddress || isConfigured
 	}
-	return a, nil
+	return opts, nil
 }
 
 // endpoint returns the Secret's endpoint, checked against the EndpointPolicy, or else the node's,
@@ -138,7 +139,7 @@ func refuse(format string, args ...any) error {
 
 // environment returns the complete environment of the process. It also disables the SDKs' fallbacks
 // to configuration files and to the node's instance metadata service.
-func (s Settings) environment(a mountOptions, proc ProcessConfig) []string {
+func (s Settings) environment(opts mountOptions, proc ProcessConfig) []string {
 	env := []string{
 		"AWS_CONTAINER_CREDENTIALS_FULL_URI=" + proc.CredentialsURL,
 		"AWS_CONTAINER_AUTHORIZATION_TOKEN=" + proc.Token,
@@ -146,8 +147,8 @@ func (s Settings) environment(a mountOptions, proc ProcessConfig) []string {
 		"AWS_CONFIG_FILE=/dev/null",
 		"AWS_SHARED_CREDENTIALS_FILE=/dev/null",
 	}
-	if a.region != "" {
-		env = append(env, "AWS_REGION="+a.region)
+	if opts.region != "" {
+		env = append(env, "AWS_REGION="+opts.region)
 	}
 	if s.MountS3 && len(s.CA) > 0 {
 		// Use the variable and not the flag, which mount-s3 before 1.23 rejects before it attempts
@@ -181,13 +182,13 @@ func flag[T comparable](name string, value T) string {
 	return fmt.Sprintf("--%s=%v", name, value)
 }
 
-func (s Settings) builtInArgs(a mountOptions, proc ProcessConfig) []string {
+func (s Settings) builtInArgs(opts mountOptions, proc ProcessConfig) []string {
 	args := []string{
-		"--fuse-fd=3", flag("bucket", a.bucket), flag("prefix", a.prefix),
-		flag("region", a.region), flag("endpoint-url", a.endpoint), flag("path-style", a.pathStyle),
-		flag("read-only", a.readOnly), // the kernel enforces it; the flag lets the program cache metadata
-		flag("anonymous", a.anonymous), flag("sse-kms-key-id", a.sseKMSKeyID), flag("requester-pays", a.requesterPays),
-		"--uid=" + strconv.Itoa(a.owner.UID), "--gid=" + strconv.Itoa(a.owner.GID),
+		"--fuse-fd=3", flag("bucket", opts.bucket), flag("prefix", opts.prefix),
+		flag("region", opts.region), flag("endpoint-url", opts.endpoint), flag("path-style", opts.pathStyle),
+		flag("read-only", opts.readOnly), // the kernel enforces it; the flag lets the program cache metadata
+		flag("anonymous", opts.anonymous), flag("sse-kms-key-id", opts.sseKMSKeyID), flag("requester-pays", opts.requesterPays),
+		"--uid=" + strconv.Itoa(opts.owner.UID), "--gid=" + strconv.Itoa(opts.owner.GID),
 	}
 	if proc.Cache != "" {
 		args = append(args, flag("cache-dir", proc.Cache), flag("cache-size", s.CacheSize), flag("eviction-threshold", s.EvictionThreshold))
@@ -198,17 +199,17 @@ func (s Settings) builtInArgs(a mountOptions, proc ProcessConfig) []string {
 	return args
 }
 
-func (s Settings) mountS3Args(a mountOptions, proc ProcessConfig) []string {
+func (s Settings) mountS3Args(opts mountOptions, proc ProcessConfig) []string {
 	args := []string{
-		a.bucket, "/dev/fd/3", "--foreground", "--allow-other", flag("region", a.region), flag("prefix", a.prefix),
-		flag("endpoint-url", a.endpoint), flag("force-path-style", a.pathStyle), flag("no-sign-request", a.anonymous),
+		opts.bucket, "/dev/fd/3", "--foreground", "--allow-other", flag("region", opts.region), flag("prefix", opts.prefix),
+		flag("endpoint-url", opts.endpoint), flag("force-path-style", opts.pathStyle), flag("no-sign-request", opts.anonymous),
 	}
-	if a.sseKMSKeyID != "" {
-		args = append(args, "--sse=aws:kms", flag("sse-kms-key-id", a.sseKMSKeyID))
+	if opts.sseKMSKeyID != "" {
+		args = append(args, "--sse=aws:kms", flag("sse-kms-key-id", opts.sseKMSKeyID))
 	}
-	args = append(args, flag("requester-pays", a.requesterPays), flag("allow-delete", !a.readOnly), flag("allow-overwrite", !a.readOnly))
+	args = append(args, flag("requester-pays", opts.requesterPays), flag("allow-delete", !opts.readOnly), flag("allow-overwrite", !opts.readOnly))
 	// mount-s3 rejects the ID 0. Without the flag it uses its own, whose permissions root overrides.
-	args = append(args, flag("uid", a.owner.UID), flag("gid", a.owner.GID))
+	args = append(args, flag("uid", opts.owner.UID), flag("gid", opts.owner.GID))
 	if proc.Cache != "" {
 		args = append(args, flag("cache", proc.Cache), flag("max-cache-size", s.CacheSize/mebibyte))
 	}

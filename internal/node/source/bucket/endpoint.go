@@ -65,7 +65,7 @@ func parseEndpoint(text string) (e endpoint, problem string) {
 		return e, "is not an https:// URL: write it as https://s3.example.org"
 	case u.User != nil:
 		return e, "contains credentials: remove them and use the Secret's keys instead"
-	case u.RawQuery != "" || u.ForceQuery || u.Fragment != "" || strings.Contains(text, "#"):
+	case u.RawQuery != "", u.ForceQuery, strings.Contains(text, "#"):
 		return e, "has a query or a fragment: write the URL without it"
 	}
 	e = endpoint{scheme: u.Scheme, host: strings.TrimSuffix(strings.ToLower(u.Hostname()), "."), port: u.Port()}
@@ -80,11 +80,13 @@ func parseEndpoint(text string) (e endpoint, problem string) {
 	if !isCanonicalHost(e.host) {
 		return e, "does not name a host: use a DNS name, an IPv4 address, or an IPv6 address in brackets"
 	}
-	for segment := range strings.SplitSeq(strings.Trim(u.EscapedPath(), "/"), "/") {
-		if segment == "" && strings.Trim(u.Path, "/") == "" {
-			break
-		}
-		if segment == "" || segment == "." || segment == ".." || !isAlnumOr(segment, "-._~") {
+	escapedPath := strings.Trim(u.EscapedPath(), "/")
+	if escapedPath == "" {
+		return e, ""
+	}
+	for segment := range strings.SplitSeq(escapedPath, "/") {
+		isSpecial := segment == "" || segment == "." || segment == ".."
+		if isSpecial || !isAlnumOr(segment, "-._~") {
 			return e, "has an invalid path: use letters, digits, '.', '_', '~' and '-'"
 		}
 		e.path += "/" + segment
@@ -92,10 +94,22 @@ func parseEndpoint(text string) (e endpoint, problem string) {
 	return e, ""
 }
 
+// isAlnumOr reports whether text consists only of ASCII letters, digits and the characters in others.
 func isAlnumOr(text, others string) bool {
-	return !strings.ContainsFunc(text, func(r rune) bool {
-		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune(others, r)
-	})
+	const alnum = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
+	allowed := alnum + others
+	return !strings.ContainsFunc(text, func(r rune) bool { return !strings.ContainsRune(allowed, r) })
+}
+
+// isDNSLabel reports whether label can be a part of a host name. It allows underscores, as resolvers do.
+func isDNSLabel(label string) bool {
+	if label == "" || len(label) > 63 {
+		return false
+	}
+	if strings.HasPrefix(label, "-") || strings.HasSuffix(label, "-") {
+		return false
+	}
+	return isAlnumOr(label, "-_")
 }
 
 // isCanonicalHost reports whether host is a DNS name or an IP address in standard notation. It
@@ -110,12 +124,13 @@ func isCanonicalHost(host string) bool {
 	}
 	labels := strings.Split(host, ".")
 	for _, label := range labels {
-		if label == "" || len(label) > 63 || !isAlnumOr(label, "-_") || label[0] == '-' || label[len(label)-1] == '-' {
+		if !isDNSLabel(label) {
 			return false
 		}
 	}
 	last := labels[len(labels)-1]
-	return strings.Trim(last, "0123456789") != "" && !strings.HasPrefix(last, "0x")
+	isNumber := strings.Trim(last, "0123456789") == "" || strings.HasPrefix(last, "0x")
+	return !isNumber
 }
 
 // check returns why the policy denies e, or "" if it is allowed.

@@ -54,16 +54,21 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	return spec, nil
 }
 
-// ShareKey implements delivery.Sharer. Without the Pod's UID, the name of a Secret that the controller writes
-// identifies its original, or its role and session policy. A tenant can choose such a name, so only Uses authorizes.
+// ShareKey implements delivery.Sharer. The key includes the Secret's name without the Pod's UID. For a Secret that the
+// controller writes, that identifies the original Secret, or the role and session policy. A tenant can give its own
+// Secret such a name, so the key only finds candidates, and Uses decides whether one may be shared.
 func (r *Runner) ShareKey(m plan.Mount, c delivery.Credential) string {
-	session, sessionErr := sessionOf(m, c)
+	session, err := sessionOf(m, c)
+	if err != nil {
+		return ""
+	}
 	options, err := r.Settings.mountOptions(m, session)
-	if sessionErr != nil || err != nil {
+	if err != nil {
 		return ""
 	}
 	origin := strings.Replace(c.Ref.Name, c.Ref.PodUID, "", 1)
-	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%#v", []any{origin, options, r.Settings.Program, r.Settings.CacheSize, r.Settings.Memory})))
+	identity := fmt.Appendf(nil, "%#v", []any{origin, options, r.Settings.Program, r.Settings.CacheSize, r.Settings.Memory})
+	return fmt.Sprintf("%x", sha256.Sum256(identity))
 }
 
 // Uses implements delivery.Sharer.
@@ -99,21 +104,24 @@ func (r *Runner) open(resumeData []byte, ref secret.Ref, report func(error)) (re
 // parse parses the Secret of a running process that signs its requests.
 func parse(data secret.Data, name string) (credentials.Credential, error) {
 	session, err := awscreds.Parse(data, name)
-	if err == nil && session.Anonymous {
-		err = refuse("the Secret %q has become anonymous: restore its keys, or revoke the grant and grant it again", name)
+	if err != nil {
+		return nil, err
 	}
-	return session, err
+	if session.Anonymous {
+		return nil, refuse("the Secret %q has become anonymous: restore its keys, or revoke the grant and grant it again", name)
+	}
+	return session, nil
 }
 
-// Resume implements delivery.Runner. note is the ResumeData from Prepare.
-func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, proc delivery.RunEnvironment, report func(error)) (release func(), err error) {
-	if len(note) == 0 {
+// Resume implements delivery.Runner.
+func (r *Runner) Resume(ctx context.Context, resumeData []byte, ref secret.Ref, proc delivery.RunEnvironment, report func(error)) (release func(), err error) {
+	if len(resumeData) == 0 {
 		return nil, errors.New("the process has no token: it was started by another program")
 	}
 	if _, err := r.Credentials.URL(ctx, proc.Instance); err != nil {
 		return nil, err
 	}
-	return r.open(note, ref, report), nil
+	return r.open(resumeData, ref, report), nil
 }
 
 // Exit statuses of the built-in program, in addition to 0 and 1.

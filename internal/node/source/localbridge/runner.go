@@ -49,7 +49,7 @@ const (
 )
 
 // Prepare implements delivery.Runner.
-func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credential, at delivery.RunEnvironment, report func(error)) (*delivery.ProcessSpec, error) {
+func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credential, env delivery.RunEnvironment, report func(error)) (*delivery.ProcessSpec, error) {
 	if c.Ref.Name == "" {
 		return nil, &delivery.Error{
 			Code:   grant.CodeSecretRefused,
@@ -70,7 +70,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	if m.ReadOnly() {
 		mode = grant.ReadOnly
 	}
-	run := &delivery.ProcessSpec{
+	spec := &delivery.ProcessSpec{
 		Name: "bridge", Executable: r.Program, MemoryLimit: r.Memory,
 		Args: []string{
 			filepath.Base(r.Program), "--fuse-fd=3", "--relay-url=" + relay, "--bridge-uid=" + m.Source(), "--mode=" + string(mode),
@@ -78,74 +78,75 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 		},
 		Cleanup: func() {},
 	}
-	run.Args = append(run.Args, r.sandboxOnlyArgs(at)...)
+	spec.Args = append(spec.Args, r.sandboxOnlyArgs(env)...)
 	if r.Memory > 0 {
-		run.Env = []string{"GOMEMLIMIT=" + strconv.FormatInt(r.Memory/4*3, 10)} // the process is killed if it exceeds Memory
+		spec.Env = []string{"GOMEMLIMIT=" + strconv.FormatInt(r.Memory/4*3, 10)} // the process is killed if it exceeds Memory
 	}
 	if r.Credentials != nil {
-		tokens, err := r.Credentials.URL(ctx, at.Instance)
+		tokens, err := r.Credentials.URL(ctx, env.Instance)
 		if err != nil {
 			return nil, err
 		}
-		run.Args = append(run.Args, "--token-url="+tokens)
+		spec.Args = append(spec.Args, "--token-url="+tokens)
 	}
 	if len(r.CA) > 0 {
 		f, err := delivery.SealedFile("relay-ca", r.CA)
 		if err != nil {
 			return nil, fmt.Errorf("pass the relay's CA certificates to the process: %w", err)
 		}
-		run.Files = append(run.Files, f)
-		run.Args = append(run.Args, "--relay-ca-file=/proc/self/fd/4") // the first of Files
+		spec.Files = append(spec.Files, f)
+		spec.Args = append(spec.Args, "--relay-ca-file=/proc/self/fd/4") // the first of Files
 	}
 	if !m.ReadOnly() {
-		if err := addReplayer(run, m.Owner().UID); err != nil {
+		if err := addReplayer(spec, m.Owner().UID); err != nil {
 			return nil, err
 		}
 	}
 	if r.Credentials == nil {
 		token, _ := c.Data.Value(admin.KeyMountToken)
-		run.Env = append(run.Env, admin.TokenVariable+"="+strings.TrimSpace(string(token)))
-		return run, nil
+		spec.Env = append(spec.Env, admin.TokenVariable+"="+strings.TrimSpace(string(token)))
+		return spec, nil
 	}
 	authToken := credentials.NewToken()
-	run.Env, run.ResumeData = append(run.Env, admin.TokenVariable+"="+authToken), []byte(authToken)
-	run.Cleanup = r.Credentials.Open(authToken, c.Ref, parseBoundTo(sandboxOf(c.Data)), report)
-	return run, nil
+	spec.Env = append(spec.Env, admin.TokenVariable+"="+authToken)
+	spec.ResumeData = []byte(authToken)
+	spec.Cleanup = r.Credentials.Open(authToken, c.Ref, parseBoundTo(sandboxOf(c.Data)), report)
+	return spec, nil
 }
 
 // addReplayer adds the process that raises inotify events.
-func addReplayer(run *delivery.ProcessSpec, owner int) error {
+func addReplayer(spec *delivery.ProcessSpec, owner int) error {
 	daemon, helper, err := replayer.SocketPair()
 	if err != nil {
 		return err
 	}
-	run.Files = append(run.Files, daemon)
-	run.Args = append(run.Args, "--replayer-fd="+strconv.Itoa(3+len(run.Files)))
-	run.Helper = &delivery.Helper{Args: []string{run.Args[0], replayer.Flag + "/proc/self/fd/4"}, UID: owner, Socket: helper}
+	spec.Files = append(spec.Files, daemon)
+	spec.Args = append(spec.Args, "--replayer-fd="+strconv.Itoa(3+len(spec.Files)))
+	spec.Helper = &delivery.Helper{Args: []string{spec.Args[0], replayer.Flag + "/proc/self/fd/4"}, UID: owner, Socket: helper}
 	return nil
 }
 
 // sandboxOnlyArgs confines sandbox-only files to the cache directory. Without one, none can be
 // created.
-func (r *Runner) sandboxOnlyArgs(at delivery.RunEnvironment) []string {
-	if at.CacheDir == "" {
+func (r *Runner) sandboxOnlyArgs(env delivery.RunEnvironment) []string {
+	if env.CacheDir == "" {
 		return []string{"--sandbox-only-size=0"}
 	}
 	return []string{
-		"--sandbox-only-dir=" + at.CacheDir, "--sandbox-only-size=" + strconv.FormatInt(r.SandboxOnlySize, 10),
+		"--sandbox-only-dir=" + env.CacheDir, "--sandbox-only-size=" + strconv.FormatInt(r.SandboxOnlySize, 10),
 		"--eviction-threshold=" + strconv.Itoa(int(r.EvictionThreshold)),
 	}
 }
 
-// Resume implements delivery.Runner. note is the process's authorization for the token endpoint.
-func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, at delivery.RunEnvironment, report func(error)) (end func(), err error) {
+// Resume implements delivery.Runner. resumeData is the process's authorization for the token endpoint.
+func (r *Runner) Resume(ctx context.Context, resumeData []byte, ref secret.Ref, env delivery.RunEnvironment, report func(error)) (end func(), err error) {
 	if r.Credentials == nil {
 		return func() {}, nil
 	}
-	if _, err := r.Credentials.URL(ctx, at.Instance); err != nil {
+	if _, err := r.Credentials.URL(ctx, env.Instance); err != nil {
 		return nil, err
 	}
-	return r.Credentials.Open(string(note), ref, parse, report), nil
+	return r.Credentials.Open(string(resumeData), ref, parse, report), nil
 }
 
 // relayURLFromSecret returns the validated URL of the bridge from its Secret.
@@ -163,16 +164,19 @@ func (r *Runner) relayURLFromSecret(c delivery.Credential, bridge string) (strin
 // as "is not a URL".
 func (r *Runner) ParseRelayURL(text, bridge string) (relay, problem string) {
 	u, err := url.Parse(strings.TrimSpace(text))
-	switch {
-	case err != nil || u.Host == "":
+	if err != nil || u.Host == "" {
 		return "", "is not a URL: write it as wss://" + r.RelayHost + "/bridges/" + bridge
-	case u.Scheme != "wss" && (u.Scheme != "ws" || !r.Insecure):
+	}
+	plainIsAllowed := u.Scheme == "ws" && r.Insecure
+	pathIsLiteral := u.EscapedPath() == u.Path && !strings.Contains(u.Path, "..")
+	switch {
+	case u.Scheme != "wss" && !plainIsAllowed:
 		return "", "must begin with wss:// on this node"
 	case u.User != nil || u.RawQuery != "" || u.Fragment != "":
 		return "", "must have only a host and a path: remove the user, query and fragment"
 	case u.Host != r.RelayHost && u.Hostname() != r.RelayHost:
 		return "", "names a relay other than this node's, " + r.RelayHost
-	case u.EscapedPath() != u.Path || !strings.HasSuffix(u.Path, "/bridges/"+bridge) || strings.Contains(u.Path, ".."):
+	case !pathIsLiteral || !strings.HasSuffix(u.Path, "/bridges/"+bridge):
 		return "", "does not match this bridge: it must end in /bridges/" + bridge
 	}
 	return u.String(), ""
@@ -206,7 +210,8 @@ func (*Runner) ExplainExit(status int, message string) delivery.ExitResult {
 	cause := &delivery.Error{Code: grant.CodeMountFailed, Reason: message, MinBackoff: retryBackoff}
 	switch {
 	case message == "":
-		cause.Reason, cause.MinBackoff = fmt.Sprintf("the filesystem process exited with status %d", status), 0
+		cause.Reason = fmt.Sprintf("the filesystem process exited with status %d", status)
+		cause.MinBackoff = 0
 	case status == admin.ExitRefused:
 		cause.Code = grant.CodeSecretRefused
 	}

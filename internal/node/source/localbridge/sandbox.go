@@ -21,7 +21,11 @@ type Owners func(ctx context.Context, namespace, name, uid string) ([]string, er
 // It trusts the token without verifying its signature: the relay refuses a token that was altered.
 func (r *Runner) CheckSandbox(ctx context.Context, data secret.Data, ref secret.Ref) error {
 	sandbox := sandboxOf(data)
-	if sandbox == "" || sandbox == ref.PodUID || ref.PodName != "" && sandbox == ref.Namespace+"/"+ref.PodName {
+	if sandbox == "" {
+		return nil
+	}
+	boundByName := ref.PodName != "" && sandbox == ref.Namespace+"/"+ref.PodName
+	if boundByName || sandbox == ref.PodUID {
 		return nil
 	}
 	if r.Owners != nil && ref.PodName != "" {
@@ -40,6 +44,7 @@ func (r *Runner) CheckSandbox(ctx context.Context, data secret.Data, ref secret.
 		ref.Namespace, ref.PodName)}
 }
 
+// sandboxOf returns the sandbox that the mount token in data is bound to, or "" if it is not bound.
 func sandboxOf(data secret.Data) string {
 	token, _ := data.Value(admin.KeyMountToken)
 	return conn.Sandbox(string(token))
@@ -51,9 +56,12 @@ func sandboxOf(data secret.Data) string {
 func parseBoundTo(sandbox string) credentials.Parse {
 	return func(data secret.Data, name string) (credentials.Credential, error) {
 		c, err := parse(data, name)
-		if err == nil && sandboxOf(data) != sandbox {
+		if err != nil {
+			return nil, err
+		}
+		if sandboxOf(data) != sandbox {
 			return nil, &secret.RefusedError{Reason: fmt.Sprintf("the %q of the Secret %q is now bound to another sandbox: restore this bridge's token", admin.KeyMountToken, name)}
 		}
-		return c, err
+		return c, nil
 	}
 }
