@@ -48,13 +48,15 @@ func (e *Endpoint) URL(ctx context.Context, instance string) (string, error) {
 	e.instance, e.stop = instance, stop
 	e.url = "http://" + listener.Addr().String() + Path
 	go func() {
-		if err := e.Serve(serveCtx, listener); serveCtx.Err() == nil {
-			e.Log.Error("serving credentials", "error", err)
-			e.mu.Lock()
-			defer e.mu.Unlock()
-			if e.instance == instance {
-				e.url = "" // the next call to URL restarts the server
-			}
+		err := e.Serve(serveCtx, listener)
+		if serveCtx.Err() != nil {
+			return // it was stopped on purpose
+		}
+		e.Log.Error("serving credentials", "error", err)
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		if e.instance == instance {
+			e.url = "" // the next call to URL restarts the server
 		}
 	}()
 	return e.url, nil

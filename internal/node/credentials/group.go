@@ -1,7 +1,6 @@
 package credentials
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -29,11 +28,11 @@ type group struct {
 
 // Serves reports whether a request with the token now gets the credentials in data.
 func (s *Server) Serves(ctx context.Context, token string, data secret.Data) bool {
-	o := s.find(token)
-	if o == nil {
+	reg := s.find(token)
+	if reg == nil {
 		return false
 	}
-	served, err := o.group.current(ctx, o.clock.Now())
+	served, err := reg.group.current(ctx, reg.clock.Now())
 	return err == nil && served.data.Equal(data)
 }
 
@@ -43,10 +42,11 @@ func (g *group) current(ctx context.Context, now time.Time) (*readResult, error)
 	g.mu.Lock()
 	members := slices.Clone(g.members)
 	g.mu.Unlock()
-	results, errs := make([]*readResult, len(members)), make([]error, len(members))
+	results := make([]*readResult, len(members))
+	errs := make([]error, len(members))
 	var reads sync.WaitGroup
-	for i, o := range members {
-		reads.Go(func() { results[i], errs[i] = o.current(ctx) })
+	for i, reg := range members {
+		reads.Go(func() { results[i], errs[i] = reg.current(ctx) })
 	}
 	reads.Wait()
 	g.mu.Lock()
@@ -57,19 +57,29 @@ func (g *group) current(ctx context.Context, now time.Time) (*readResult, error)
 	want := g.majority(results)
 	if want == nil {
 		g.differSince = time.Time{} // after an outage, the Secrets are renewed one by one
-		return nil, cmp.Or(cmp.Or(errs...), errClosed)
+		for _, err := range errs {
+			if err != nil {
+				return nil, err
+			}
+		}
+		return nil, errClosed // no member is left
 	}
-	g.differSince = cmp.Or(g.differSince, now)
+	if g.differSince.IsZero() {
+		g.differSince = now
+	}
+	withinTimeout := now.Sub(g.differSince) < RotationTimeout
 	unanimous := true
-	for i, o := range members {
-		_, isExpired := errors.AsType[*ExpiredError](errs[i])
-		mayCatchUp := errs[i] == nil || isExpired && !want.equal(g.agreed) || errors.Is(errs[i], secret.ErrUnavailable)
-		switch {
-		case want.equal(results[i]):
-		case mayCatchUp && now.Sub(g.differSince) < RotationTimeout:
+	for i, reg := range members {
+		if want.equal(results[i]) {
+			continue
+		}
+		if withinTimeout && g.mayCatchUp(errs[i], want) {
 			unanimous = false
-		case g.remove(o):
-			o.notify(ErrExcluded)
+			continue
+		}
+		wasMember := g.remove(reg)
+		if wasMember {
+			reg.notify(ErrExcluded)
 		}
 	}
 	if unanimous {
@@ -81,6 +91,17 @@ func (g *group) current(ctx context.Context, now time.Time) (*readResult, error)
 	return g.agreed, nil
 }
 
+// mayCatchUp reports whether a member that lacks want, the majority's credential, may merely be late in a
+// rotation. readErr is the result of reading its Secret. The caller holds g.mu.
+func (g *group) mayCatchUp(readErr error, want *readResult) bool {
+	if readErr == nil || errors.Is(readErr, secret.ErrUnavailable) {
+		return true
+	}
+	_, isExpired := errors.AsType[*ExpiredError](readErr)
+	isRotating := !want.equal(g.agreed)
+	return isExpired && isRotating
+}
+
 // majority returns the content that most members have, or nil if none is usable. In a tie, members that have
 // not changed prevail. The caller holds g.mu.
 func (g *group) majority(results []*readResult) (best *readResult) {
@@ -90,20 +111,22 @@ func (g *group) majority(results []*readResult) (best *readResult) {
 		if others == 0 {
 			return r
 		}
-		if others < fewestOthers || others == fewestOthers && r.equal(g.agreed) {
+		winsTie := others == fewestOthers && r.equal(g.agreed)
+		if others < fewestOthers || winsTie {
 			best, fewestOthers = r, others
 		}
 	}
 	return best
 }
 
-// remove reports whether o was a member. The caller holds g.mu.
-func (g *group) remove(o *registration) bool {
+// remove removes reg from the group, and reports whether it was a member. The caller holds g.mu.
+func (g *group) remove(reg *registration) bool {
 	before := len(g.members)
-	g.members = slices.DeleteFunc(g.members, func(other *registration) bool { return other == o })
+	g.members = slices.DeleteFunc(g.members, func(other *registration) bool { return other == reg })
 	return len(g.members) < before
 }
 
+// equal reports whether both results exist and have the same content.
 func (r *readResult) equal(other *readResult) bool {
 	return r != nil && other != nil && r.data.Equal(other.data)
 }

@@ -23,16 +23,17 @@ type conn struct {
 	listener *evictingListener
 }
 
-func (b *evictingListener) Accept() (net.Conn, error) {
-	c, err := b.Listener.Accept()
+func (l *evictingListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	tracked := &conn{Conn: c, listener: b}
-	b.mu.Lock()
-	b.open = append(b.open, tracked)
-	oldest, full := b.open[0], len(b.open) > b.max
-	b.mu.Unlock()
+	tracked := &conn{Conn: c, listener: l}
+	l.mu.Lock()
+	l.open = append(l.open, tracked)
+	oldest := l.open[0]
+	full := len(l.open) > l.max
+	l.mu.Unlock()
 	if full {
 		_ = oldest.Close() // evicted; the error is irrelevant
 	}

@@ -59,28 +59,32 @@ type registration struct {
 	stopped      bool
 }
 
-// refreshDue reports whether a request should trigger a new read. The caller holds o.mu.
-func (o *registration) refreshDue(now time.Time) bool {
+// refreshDue reports whether a request should trigger a new read. The caller holds reg.mu.
+func (reg *registration) refreshDue(now time.Time) bool {
 	ttl := cacheTTL
-	if !o.usable(now) || !o.readFailed && !o.usable(now.Add(expiryWindow)) {
+	// While reads fail, a session that is about to expire causes no more of them than any other.
+	expiresSoon := !reg.readFailed && !reg.usable(now.Add(expiryWindow))
+	if expiresSoon || !reg.usable(now) {
 		ttl = minReadInterval
 	}
-	age := now.Sub(o.readFinished) // negative if the clock was set back
+	age := now.Sub(reg.readFinished) // negative if the clock was set back
 	return age < 0 || age >= ttl
 }
 
-func (o *registration) usable(now time.Time) bool {
-	return o.cached != nil && o.cachedError(now) == nil
+// usable reports whether the cached credential can be served at the time now. The caller holds reg.mu.
+func (reg *registration) usable(now time.Time) bool {
+	return reg.cached != nil && reg.cachedError(now) == nil
 }
 
-// cachedError returns why the cached result is unusable, or nil. The caller holds o.mu, and
-// o.cached is not nil.
-func (o *registration) cachedError(now time.Time) error {
-	switch {
-	case o.cached.refused != nil:
-		return o.cached.refused
-	case !o.cached.credential.Expiry().IsZero() && !now.Before(o.cached.credential.Expiry()):
-		return &ExpiredError{Secret: o.ref.Name, At: o.cached.credential.Expiry()}
+// cachedError returns why the cached result is unusable, or nil. The caller holds reg.mu, and
+// reg.cached is not nil.
+func (reg *registration) cachedError(now time.Time) error {
+	if reg.cached.refused != nil {
+		return reg.cached.refused
+	}
+	expiry := reg.cached.credential.Expiry()
+	if !expiry.IsZero() && !now.Before(expiry) {
+		return &ExpiredError{Secret: reg.ref.Name, At: expiry}
 	}
 	return nil
 }
@@ -90,82 +94,105 @@ var errClosed = errors.New("closed")
 
 // current returns the credential, after rereading the Secret if the cache is stale. It returns the
 // errors of cachedError, secret.ErrUnavailable, errClosed or the context's error.
-func (o *registration) current(ctx context.Context) (*readResult, error) {
-	o.mu.Lock()
-	now := o.clock.Now()
-	if o.refreshDue(now) && !o.stopped {
-		// If the read in progress is already slow, serve a usable cached credential without
-		// waiting.
-		if slow := !o.readStarted.IsZero() && now.Sub(o.readStarted) >= readWaitTimeout; !slow || !o.usable(now) {
-			read := o.readDone
-			select {
-			case o.refresh <- struct{}{}:
-			default:
-			}
-			o.mu.Unlock()
-			timer := o.clock.NewTimer(readWaitTimeout)
-			defer timer.Stop()
-			select {
-			case <-read:
-			case <-timer.C():
-			case <-o.done:
-			case <-ctx.Done():
-				return nil, ctx.Err()
-			}
-			o.mu.Lock()
+func (reg *registration) current(ctx context.Context) (*readResult, error) {
+	if readDone, wait := reg.requestRead(); wait {
+		timer := reg.clock.NewTimer(readWaitTimeout)
+		defer timer.Stop()
+		select {
+		case <-readDone:
+		case <-timer.C():
+		case <-reg.done:
+		case <-ctx.Done():
+			return nil, ctx.Err()
 		}
 	}
-	defer o.mu.Unlock()
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
 	switch {
-	case o.stopped:
+	case reg.stopped:
 		return nil, errClosed
-	case o.cached == nil:
+	case reg.cached == nil:
 		return nil, secret.ErrUnavailable
 	}
-	if err := o.cachedError(o.clock.Now()); err != nil {
+	if err := reg.cachedError(reg.clock.Now()); err != nil {
 		return nil, err
 	}
-	return o.cached, nil
+	return reg.cached, nil
+}
+
+// requestRead asks watch to reread the Secret if the cache is stale. If wait is true, the caller should
+// wait for readDone before it uses the cache.
+func (reg *registration) requestRead() (readDone <-chan struct{}, wait bool) {
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	now := reg.clock.Now()
+	if reg.stopped || !reg.refreshDue(now) {
+		return nil, false
+	}
+	// If the read in progress is already slow, serve a usable cached credential without waiting.
+	readIsSlow := !reg.readStarted.IsZero() && now.Sub(reg.readStarted) >= readWaitTimeout
+	if readIsSlow && reg.usable(now) {
+		return nil, false
+	}
+	select {
+	case reg.refresh <- struct{}{}:
+	default: // another request has asked already
+	}
+	return reg.readDone, true
 }
 
 // watch reads the Secret until ctx is canceled: immediately, on demand, and periodically. It calls
 // notify whenever the result changes.
-func (o *registration) watch(ctx context.Context) {
+func (reg *registration) watch(ctx context.Context) {
 	var notified bool
-	var last string
+	var lastText string // of the last notification; users see it, so any change is reported
 	for {
-		o.readSecret(ctx)
-		o.mu.Lock()
-		now := o.clock.Now()
-		next, has := cacheTTL, o.cached != nil // retry soon until the first result
-		var cachedErr error
-		if has {
-			cachedErr = o.cachedError(now)
-			next = secret.PollInterval
-			if cachedErr == nil {
-				if left := o.cached.credential.Expiry().Sub(now); left > 0 && left < next {
-					next = left
-				}
-			}
-		}
-		stopped := o.stopped
-		o.mu.Unlock()
-		if stopped {
+		reg.readSecret(ctx)
+		state := reg.inspect()
+		if state.stopped {
 			return
 		}
-		if has && (!notified || errorText(cachedErr) != last) {
-			notified, last = true, errorText(cachedErr)
-			o.notify(cachedErr)
+		text := errorText(state.err)
+		changed := !notified || text != lastText
+		if state.hasResult && changed {
+			notified, lastText = true, text
+			reg.notify(state.err)
 		}
-		if !o.wait(ctx, next) {
+		if !reg.wait(ctx, state.nextRead) {
 			return
 		}
 	}
 }
 
+// cacheState is what watch needs to know about a registration after a read.
+type cacheState struct {
+	stopped   bool
+	hasResult bool
+	err       error // why the result is unusable, or nil
+	nextRead  time.Duration
+}
+
+// inspect returns the registration's current state.
+func (reg *registration) inspect() cacheState {
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	if reg.cached == nil {
+		return cacheState{stopped: reg.stopped, nextRead: cacheTTL} // retry soon until the first result
+	}
+	now := reg.clock.Now()
+	state := cacheState{stopped: reg.stopped, hasResult: true, err: reg.cachedError(now), nextRead: secret.PollInterval}
+	if state.err != nil {
+		return state
+	}
+	if untilExpiry := reg.cached.credential.Expiry().Sub(now); untilExpiry > 0 {
+		state.nextRead = min(state.nextRead, untilExpiry)
+	}
+	return state
+}
+
 // wait blocks until the next read is due. It returns false if ctx is canceled.
-func (o *registration) wait(ctx context.Context, next time.Duration) bool {
-	timer := o.clock.NewTimer(next)
+func (reg *registration) wait(ctx context.Context, next time.Duration) bool {
+	timer := reg.clock.NewTimer(next)
 	defer timer.Stop()
 	for {
 		select {
@@ -173,10 +200,10 @@ func (o *registration) wait(ctx context.Context, next time.Duration) bool {
 			return false
 		case <-timer.C():
 			return true
-		case <-o.refresh:
-			o.mu.Lock()
-			due := o.refreshDue(o.clock.Now())
-			o.mu.Unlock()
+		case <-reg.refresh:
+			reg.mu.Lock()
+			due := reg.refreshDue(reg.clock.Now())
+			reg.mu.Unlock()
 			if due {
 				return true
 			}
@@ -185,34 +212,36 @@ func (o *registration) wait(ctx context.Context, next time.Duration) bool {
 }
 
 // readSecret reads the Secret once and updates the cache.
-func (o *registration) readSecret(ctx context.Context) {
-	o.mu.Lock()
-	o.readStarted = o.clock.Now()
-	o.mu.Unlock()
+func (reg *registration) readSecret(ctx context.Context) {
+	reg.mu.Lock()
+	reg.readStarted = reg.clock.Now()
+	reg.mu.Unlock()
 	timed, cancel := context.WithTimeout(ctx, readTimeout)
 	found := &readResult{}
-	err := panics.CatchAndLog(o.log, func() error {
-		data, err := o.secrets.Read(timed, o.ref)
-		if err == nil {
-			found.data = data
-			found.credential, err = o.parse(data, o.ref.Name)
+	err := panics.CatchAndLog(reg.log, func() error {
+		data, err := reg.secrets.Read(timed, reg.ref)
+		if err != nil {
+			return err
 		}
+		found.data = data
+		found.credential, err = reg.parse(data, reg.ref.Name)
 		return err
-	}, "secret", o.ref.Name)
+	}, "secret", reg.ref.Name)
 	cancel()
-	refused := (*secret.RefusedError)(nil)
-	if errors.As(err, &refused) {
-		found.refused, err = refused, nil
+	if refused, ok := errors.AsType[*secret.RefusedError](err); ok { // that is a result, and not a failed read
+		found.refused = refused
+		err = nil
 	}
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.readFailed = err != nil
-	if !o.readFailed {
-		o.cached = found
+	reg.mu.Lock()
+	defer reg.mu.Unlock()
+	reg.readFailed = err != nil
+	if !reg.readFailed {
+		reg.cached = found
 	}
-	o.readStarted, o.readFinished = time.Time{}, o.clock.Now()
-	close(o.readDone)
-	o.readDone = make(chan struct{})
+	reg.readStarted = time.Time{}
+	reg.readFinished = reg.clock.Now()
+	close(reg.readDone)
+	reg.readDone = make(chan struct{})
 }
 
 func errorText(err error) string {

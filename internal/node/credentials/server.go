@@ -99,17 +99,18 @@ func NewToken() string {
 // close is idempotent. It does not wait for a notify call in progress.
 func (s *Server) Open(token string, ref secret.Ref, parse Parse, notify func(error)) (close func()) {
 	ctx, cancel := context.WithCancel(context.Background())
-	o := &registration{
-		tokenHash: sha256.Sum256([]byte(token)), ref: ref, parse: parse, secrets: s.Secrets, clock: cmp.Or[clock.WithTicker](s.Clock, clock.RealClock{}), notify: notify, log: s.log(),
+	reg := &registration{
+		tokenHash: sha256.Sum256([]byte(token)), ref: ref, parse: parse, notify: notify,
+		secrets: s.Secrets, clock: cmp.Or[clock.WithTicker](s.Clock, clock.RealClock{}), log: s.log(),
 		refresh: make(chan struct{}, 1), done: ctx.Done(), readDone: make(chan struct{}),
 	}
-	unregister := s.register(o)
-	go o.watch(ctx)
+	unregister := s.register(reg)
+	go reg.watch(ctx)
 	return func() {
 		unregister()
-		o.mu.Lock()
-		o.stopped, o.cached = true, nil
-		o.mu.Unlock()
+		reg.mu.Lock()
+		reg.stopped, reg.cached = true, nil
+		reg.mu.Unlock()
 		cancel()
 	}
 }
@@ -119,23 +120,25 @@ func (s *Server) OpenWithoutSecret(token string) (close func()) {
 	return s.register(&registration{tokenHash: sha256.Sum256([]byte(token))})
 }
 
-func (s *Server) register(o *registration) (unregister func()) {
+// register makes the server accept reg's token, and adds reg to the group of the token's other registrations.
+func (s *Server) register(reg *registration) (unregister func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	o.group = &group{}
-	if i := slices.IndexFunc(s.registrations, func(other *registration) bool { return other.tokenHash == o.tokenHash }); i >= 0 {
-		o.group = s.registrations[i].group
+	reg.group = &group{}
+	if i := slices.IndexFunc(s.registrations, func(other *registration) bool { return other.tokenHash == reg.tokenHash }); i >= 0 {
+		reg.group = s.registrations[i].group
 	}
-	o.group.mu.Lock()
-	defer o.group.mu.Unlock()
-	s.registrations, o.group.members = append(s.registrations, o), append(o.group.members, o)
+	reg.group.mu.Lock()
+	defer reg.group.mu.Unlock()
+	s.registrations = append(s.registrations, reg)
+	reg.group.members = append(reg.group.members, reg)
 	return func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.registrations = slices.DeleteFunc(s.registrations, func(other *registration) bool { return other == o })
-		o.group.mu.Lock()
-		defer o.group.mu.Unlock()
-		o.group.remove(o)
+		s.registrations = slices.DeleteFunc(s.registrations, func(other *registration) bool { return other == reg })
+		reg.group.mu.Lock()
+		defer reg.group.mu.Unlock()
+		reg.group.remove(reg)
 	}
 }
 
@@ -146,8 +149,9 @@ func (s *Server) find(token string) *registration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at := -1
-	for i, o := range s.registrations {
-		at = subtle.ConstantTimeSelect(subtle.ConstantTimeCompare(presented[:], o.tokenHash[:]), i, at)
+	for i, reg := range s.registrations {
+		matches := subtle.ConstantTimeCompare(presented[:], reg.tokenHash[:])
+		at = subtle.ConstantTimeSelect(matches, i, at)
 	}
 	if at < 0 || token == "" {
 		return nil
@@ -187,7 +191,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
-	if server.Shutdown(last) != nil {
+	if err := server.Shutdown(last); err != nil {
 		_ = server.Close() // the shutdown timeout has passed
 	}
 	if err := <-serveErr; !errors.Is(err, http.ErrServerClosed) {
@@ -205,11 +209,16 @@ func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	given := r.Header.Values("Authorization")
-	var o *registration
+	var reg *registration
 	if len(given) == 1 {
-		o = s.find(given[0])
+		reg = s.find(given[0])
 	}
-	if o == nil || o.parse == nil && !isProcess {
+	if reg == nil {
+		w.WriteHeader(http.StatusForbidden)
+		return
+	}
+	hasSecret := reg.parse != nil
+	if !hasSecret && !isProcess {
 		w.WriteHeader(http.StatusForbidden)
 		return
 	}
@@ -223,7 +232,7 @@ func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
 		writeThreadGroup(w, tid)
 		return
 	}
-	status, body := s.reply(r.Context(), o)
+	status, body := s.reply(r.Context(), reg)
 	if body != nil {
 		w.Header().Set("Content-Type", "application/json") // no charset: the Go SDK compares the exact value
 	}
@@ -231,20 +240,23 @@ func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(body) // the client may have disconnected
 }
 
+// writeThreadGroup responds with the ID of the process that a thread belongs to.
 func writeThreadGroup(w http.ResponseWriter, thread string) {
-	id, err := strconv.Atoi(thread)
-	if err == nil {
-		id, err = procs.ThreadGroup(id)
-	}
+	tid, err := strconv.Atoi(thread)
 	if err != nil {
 		w.WriteHeader(http.StatusNotFound)
 		return
 	}
-	_, _ = fmt.Fprint(w, id) // the client may have disconnected
+	pid, err := procs.ThreadGroup(tid)
+	if err != nil {
+		w.WriteHeader(http.StatusNotFound)
+		return
+	}
+	_, _ = fmt.Fprint(w, pid) // the client may have disconnected
 }
 
-func (s *Server) reply(ctx context.Context, o *registration) (status int, body []byte) {
-	session, err := o.group.current(ctx, o.clock.Now())
+func (s *Server) reply(ctx context.Context, reg *registration) (status int, body []byte) {
+	session, err := reg.group.current(ctx, reg.clock.Now())
 	var expired *ExpiredError
 	var refused *secret.RefusedError
 	switch {
@@ -257,7 +269,8 @@ func (s *Server) reply(ctx context.Context, o *registration) (status int, body [
 	case err != nil:
 		return errorResponse(http.StatusServiceUnavailable, "SecretUnavailable", "the Secret could not be read yet: try again")
 	}
-	body, err = session.credential.Response(o.clock.Now().Add(cmp.Or(s.Lifetime, DefaultLifetime)))
+	lifetime := cmp.Or(s.Lifetime, DefaultLifetime)
+	body, err = session.credential.Response(reg.clock.Now().Add(lifetime))
 	if err != nil {
 		return http.StatusInternalServerError, nil
 	}
