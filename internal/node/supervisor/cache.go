@@ -19,9 +19,13 @@ type cache struct {
 	idle    bool // only exited children refer to it
 }
 
-// canPassTo reports whether the child o may take over the cache.
-func (c *cache) canPassTo(o *startRequest) bool {
-	return c.idle && o.KeepCache && o.Use == c.creator.Use && o.UID == c.creator.UID && o.GID == c.creator.GID
+// canPassTo reports whether the child req may take over the cache.
+func (c *cache) canPassTo(req *startRequest) bool {
+	if !c.idle || !req.KeepCache {
+		return false
+	}
+	sameUser := req.UID == c.creator.UID && req.GID == c.creator.GID
+	return sameUser && req.Use == c.creator.Use
 }
 
 // openCaches prepares the cache root and removes the caches of an earlier instance in the
@@ -42,11 +46,11 @@ func (s *service) openCaches() error {
 	}
 	left, err := os.ReadDir(s.CacheRoot)
 	if err != nil {
-		return err
+		return fmt.Errorf("list the caches of an earlier supervisor: %w", err)
 	}
 	s.root, err = os.OpenRoot(s.CacheRoot)
 	if err != nil {
-		return err
+		return fmt.Errorf("open the cache root: %w", err)
 	}
 	for _, e := range left {
 		info, err := e.Info()
@@ -83,20 +87,21 @@ func (s *service) createCache(name string, uid, gid int) error {
 	return nil
 }
 
-// removeTempDir frees the space in a kept cache that no successor needs, since none may start for a long time.
-func (s *service) removeTempDir(o *startRequest) {
-	if err := thread.RunAsUser(o.UID, o.GID, func() error { return removeAll(s.root, o.CacheName+"/"+diskspace.TempDir) }); err != nil {
-		s.Log.Warn("temporary files could not be removed", "cache", o.CacheName, "error", err)
+// removeTempDir removes the temporary files in a kept cache. The next child does not need them, and may not
+// start for a long time.
+func (s *service) removeTempDir(req *startRequest) {
+	if err := thread.RunAsUser(req.UID, req.GID, func() error { return removeAll(s.root, req.CacheName+"/"+diskspace.TempDir) }); err != nil {
+		s.Log.Warn("temporary files could not be removed", "cache", req.CacheName, "error", err)
 	}
 }
 
 // releaseCache drops a child's reference to its cache, and removes the cache with the last one.
-func (s *service) releaseCache(o *startRequest) {
-	if o.CacheName == "" {
+func (s *service) releaseCache(req *startRequest) {
+	if req.CacheName == "" {
 		return
 	}
 	s.mu.Lock()
-	c := s.caches[o.CacheName]
+	c := s.caches[req.CacheName]
 	c.refs--
 	unused := c.refs == 0
 	if unused {
@@ -104,7 +109,7 @@ func (s *service) releaseCache(o *startRequest) {
 	}
 	s.mu.Unlock()
 	if unused {
-		s.removeCache(o.CacheName, o.UID, o.GID)
+		s.removeCache(req.CacheName, req.UID, req.GID)
 	}
 }
 

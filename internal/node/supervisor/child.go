@@ -31,17 +31,17 @@ type child struct {
 	exit       *Exit         // guarded by service.mu
 }
 
-func (k *child) signal(s syscall.Signal) { _ = k.cmd.Process.Signal(s) } // fails only if it has exited
+func (proc *child) signal(s syscall.Signal) { _ = proc.cmd.Process.Signal(s) } // fails only if it has exited
 
 // stop sends SIGTERM now and SIGKILL after grace.
-func (k *child) stop(grace time.Duration) {
-	k.signal(unix.SIGTERM)
-	time.AfterFunc(grace, func() { k.signal(unix.SIGKILL) })
+func (proc *child) stop(grace time.Duration) {
+	proc.signal(unix.SIGTERM)
+	time.AfterFunc(grace, func() { proc.signal(unix.SIGKILL) })
 }
 
 // exited reports whether the process has exited. Its exit may not be recorded yet.
-func (k *child) exited() bool {
-	raw, err := k.pidfd.SyscallConn()
+func (proc *child) exited() bool {
+	raw, err := proc.pidfd.SyscallConn()
 	if err != nil {
 		return true
 	}
@@ -55,46 +55,44 @@ func (k *child) exited() bool {
 
 // awaitExitRecord waits until finish has recorded the exit, if the process has exited. That takes
 // only as long as draining its output pipe.
-func (k *child) awaitExitRecord() {
-	if !k.exited() {
+func (proc *child) awaitExitRecord() {
+	if !proc.exited() {
 		return
 	}
 	select {
-	case <-k.done:
+	case <-proc.done:
 	case <-time.After(killTimeout):
 	}
 }
 
 // start starts a child. On success, the caller must call finish.
-func (s *service) start(o *startRequest, files receivedFiles) (*child, error) {
+func (s *service) start(req *startRequest, files receivedFiles) (*child, error) {
 	if err := checkProgram(files[0]); err != nil {
 		return nil, err
 	}
-	inherited, err := s.reserve(o)
+	inherited, err := s.reserve(req)
 	if err != nil {
 		return nil, err
 	}
-	k, err := s.launch(o, files, inherited)
-	if err != nil {
-		s.Log.Warn("starting a child failed", "use", o.Use, "error", err)
-		s.mu.Lock()
-		s.running--
-		if inherited {
-			s.caches[o.CacheName].idle = true
+	if req.CacheName != "" && !inherited {
+		if err := s.createCache(req.CacheName, req.UID, req.GID); err != nil {
+			s.abandonStart(req, inherited, err)
+			return nil, err
 		}
-		s.mu.Unlock()
-		s.releaseCache(o)
-		s.work.Done()
+	}
+	proc, err := s.launch(req, files)
+	if err != nil {
+		s.abandonStart(req, inherited, err)
 		return nil, err
 	}
-	s.Log.Info("started a child", "use", o.Use, "id", k.id, "uid", o.UID, "pid", k.cmd.Process.Pid, "program", string(o.Args[0]))
+	s.Log.Info("started a child", "use", req.Use, "id", proc.id, "uid", req.UID, "pid", proc.cmd.Process.Pid, "program", string(req.Args[0]))
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.children = append(s.children, k)
+	s.children = append(s.children, proc)
 	if s.shuttingDown {
-		k.signal(unix.SIGTERM) // shutdown signaled the others before this one was registered
+		proc.signal(unix.SIGTERM) // shutdown signaled the others before this one was registered
 	}
-	return k, nil
+	return proc, nil
 }
 
 // checkProgram rejects files that execve would reject with a less helpful error.
@@ -109,91 +107,100 @@ func checkProgram(f *os.File) error {
 	return nil
 }
 
-// reserve claims a child slot and the cache name, and adds one to s.work. inherited is true if an
+// reserve takes a child slot and the cache name, and adds one to s.work. inherited is true if an
 // exited child has kept the cache.
-func (s *service) reserve(o *startRequest) (inherited bool, err error) {
+func (s *service) reserve(req *startRequest) (inherited bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c, inherited := s.caches[o.CacheName]
+	c, inherited := s.caches[req.CacheName]
 	switch {
 	case s.shuttingDown:
 		return false, &failure{codeShuttingDown, "shutting down"}
 	case s.running >= s.MaxChildren:
 		return false, refuse("the limit of %d running children is reached", s.running)
-	case o.CacheName != "" && s.CacheRoot == "":
+	case req.CacheName != "" && s.CacheRoot == "":
 		return false, refuse("this supervisor has no cache root: start it with --cache-root")
-	case inherited && !c.canPassTo(o):
-		return false, refuse("the cache %s is in use, or is being removed: choose another name", o.CacheName)
+	case inherited && !c.canPassTo(req):
+		return false, refuse("the cache %s is in use, or is being removed: choose another name", req.CacheName)
 	case inherited:
-		c.refs, c.idle = c.refs+1, false
-	case o.CacheName != "":
-		s.caches[o.CacheName] = &cache{creator: o, refs: 1}
+		c.refs++
+		c.idle = false
+	case req.CacheName != "":
+		s.caches[req.CacheName] = &cache{creator: req, refs: 1}
 	}
 	s.running++
 	s.work.Add(1)
 	return inherited, nil
 }
 
-// launch starts the process of a child.
-func (s *service) launch(o *startRequest, files receivedFiles, cacheExists bool) (*child, error) {
-	if o.CacheName != "" && !cacheExists {
-		if err := s.createCache(o.CacheName, o.UID, o.GID); err != nil {
-			return nil, err
-		}
+// abandonStart undoes reserve for a child that failed to start with err. inherited is the result of reserve.
+func (s *service) abandonStart(req *startRequest, inherited bool, err error) {
+	s.Log.Warn("starting a child failed", "use", req.Use, "error", err)
+	s.mu.Lock()
+	s.running--
+	if inherited {
+		s.caches[req.CacheName].idle = true
 	}
-	k := &child{id: rand.Text(), spec: o, started: time.Now(), done: make(chan struct{})}
-	output, writeEnd, err := newOutputPipe(&childOutput{prefix: o.Use + " " + k.id + ": ", to: s.Output, panics: &s.panics})
+	s.mu.Unlock()
+	s.releaseCache(req)
+	s.work.Done()
+}
+
+// launch starts the process of a child. files[0] is its program, and the others are its descriptors from 3 on.
+func (s *service) launch(req *startRequest, files receivedFiles) (*child, error) {
+	proc := &child{id: rand.Text(), spec: req, started: time.Now(), done: make(chan struct{})}
+	output, writeEnd, err := newOutputPipe(&childOutput{prefix: req.Use + " " + proc.id + ": ", to: s.Output, panics: &s.panics})
 	if err != nil {
 		return nil, err
 	}
 	defer writeEnd.Close()
-	k.output = output
-	k.cmd = &exec.Cmd{
-		Args: asStrings(o.Args), Env: asStrings(o.Env), Dir: "/", Stdout: writeEnd, Stderr: writeEnd,
+	proc.output = output
+	proc.cmd = &exec.Cmd{
+		Args: asStrings(req.Args), Env: asStrings(req.Env), Dir: "/", Stdout: writeEnd, Stderr: writeEnd,
 		ExtraFiles: append(slices.Clone(files[1:]), files[0]),
 	}
 	ctx, stop := context.WithTimeoutCause(context.Background(), startTimeout, errors.New("the start timed out"))
 	defer stop()
-	k.wait, err = confined.Start(ctx, k.cmd, confined.Spec{UID: o.UID, GID: o.GID, ExecLastFile: true})
+	proc.wait, err = confined.Start(ctx, proc.cmd, confined.Spec{UID: req.UID, GID: req.GID, ExecLastFile: true})
 	if err != nil {
 		return nil, err
 	}
 	// Non-blocking, so that the client can wait for it in Go's poller.
-	fd, err := unix.PidfdOpen(k.cmd.Process.Pid, unix.PIDFD_NONBLOCK)
+	fd, err := unix.PidfdOpen(proc.cmd.Process.Pid, unix.PIDFD_NONBLOCK)
 	if err != nil {
-		k.signal(unix.SIGKILL)
-		_ = k.wait()
+		proc.signal(unix.SIGKILL)
+		_ = proc.wait()
 		return nil, os.NewSyscallError("pidfd_open", err)
 	}
-	k.pidfd = os.NewFile(uintptr(fd), "pidfd")
-	return k, nil
+	proc.pidfd = os.NewFile(uintptr(fd), "pidfd")
+	return proc, nil
 }
 
 // finish waits for a child to exit, records the exit and releases its cache, unless that is kept.
-func (s *service) finish(k *child) {
+func (s *service) finish(proc *child) {
 	defer s.work.Done()
-	_ = k.wait() // ProcessState has the result
-	exit := Exit{Code: k.cmd.ProcessState.ExitCode(), Output: k.output.finish(), At: time.Now()}
-	if status, ok := k.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && status.Signaled() {
+	_ = proc.wait() // ProcessState has the result
+	exit := Exit{Code: proc.cmd.ProcessState.ExitCode(), Output: proc.output.finish(), At: time.Now()}
+	if status, ok := proc.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		exit.Signal = status.Signal()
 	}
-	exit.OutOfMemory = k.overMemory.Load() && exit.Signal == unix.SIGKILL
-	if k.spec.KeepCache {
-		s.removeTempDir(k.spec)
+	exit.OutOfMemory = proc.overMemory.Load() && exit.Signal == unix.SIGKILL
+	if proc.spec.KeepCache {
+		s.removeTempDir(proc.spec)
 	}
 	s.mu.Lock()
-	k.exit = &exit
+	proc.exit = &exit
 	s.running--
-	if k.spec.KeepCache {
-		s.caches[k.spec.CacheName].idle = true
+	if proc.spec.KeepCache {
+		s.caches[proc.spec.CacheName].idle = true
 	}
 	dropped := s.dropOldest()
 	s.mu.Unlock()
-	close(k.done)
-	k.pidfd.Close()
-	s.Log.Info("a child exited", "use", k.spec.Use, "id", k.id, "exit", exit.String())
-	if !k.spec.KeepCache {
-		s.releaseCache(k.spec)
+	close(proc.done)
+	proc.pidfd.Close()
+	s.Log.Info("a child exited", "use", proc.spec.Use, "id", proc.id, "exit", exit.String())
+	if !proc.spec.KeepCache {
+		s.releaseCache(proc.spec)
 	}
 	if dropped != nil && dropped.spec.KeepCache {
 		s.releaseCache(dropped.spec)
@@ -206,7 +213,7 @@ func (s *service) dropOldest() *child {
 	if len(s.children)-s.running <= s.MaxChildren {
 		return nil
 	}
-	return s.dropFirst(func(k *child) bool { return k.exit != nil })
+	return s.dropFirst(func(proc *child) bool { return proc.exit != nil })
 }
 
 // dropFirst removes and returns the first child that matches, or nil. The caller holds s.mu.
@@ -215,63 +222,63 @@ func (s *service) dropFirst(match func(*child) bool) *child {
 	if i < 0 {
 		return nil
 	}
-	k := s.children[i]
+	proc := s.children[i]
 	s.children = slices.Delete(s.children, i, i+1)
-	return k
+	return proc
 }
 
-// snapshot returns a copy of s.children.
-func (s *service) snapshot() []*child {
+// allChildren returns a copy of s.children.
+func (s *service) allChildren() []*child {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.children)
 }
 
 func (s *service) find(id string) *child {
-	for _, k := range s.snapshot() {
-		if k.id == id {
-			return k
+	for _, proc := range s.allChildren() {
+		if proc.id == id {
+			return proc
 		}
 	}
 	return nil
 }
 
-// view returns the client's representation of a child.
-func (s *service) view(k *child) Child {
-	c := Child{ID: k.id, Use: k.spec.Use, Note: k.spec.Note, UID: k.spec.UID, Started: k.started, Warning: k.output.warning()}
-	if k.spec.KeepCache {
-		c.KeptCache = k.spec.CacheName
+// describe returns the client's representation of a child.
+func (s *service) describe(proc *child) Child {
+	c := Child{ID: proc.id, Use: proc.spec.Use, Note: proc.spec.Note, UID: proc.spec.UID, Started: proc.started, Warning: proc.output.warning()}
+	if proc.spec.KeepCache {
+		c.KeptCache = proc.spec.CacheName
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c.Exit = k.exit
+	c.Exit = proc.exit
 	return c
 }
 
 func (s *service) list() (all []Child) {
-	for _, k := range s.snapshot() {
-		k.awaitExitRecord()
-		all = append(all, s.view(k))
+	for _, proc := range s.allChildren() {
+		proc.awaitExitRecord()
+		all = append(all, s.describe(proc))
 	}
 	return all
 }
 
 // forget removes an exited child from the list, and releases its kept cache.
 func (s *service) forget(id string) *failure {
-	k := s.find(id)
-	if k == nil {
+	proc := s.find(id)
+	if proc == nil {
 		return nil
 	}
-	k.awaitExitRecord()
+	proc.awaitExitRecord()
 	s.mu.Lock()
-	if k.exit == nil {
+	if proc.exit == nil {
 		s.mu.Unlock()
 		return refuse("the child %s is running: stop it first", id)
 	}
-	dropped := s.dropFirst(func(other *child) bool { return other == k })
+	dropped := s.dropFirst(func(other *child) bool { return other == proc })
 	s.mu.Unlock()
-	if dropped != nil && k.spec.KeepCache {
-		s.releaseCache(k.spec)
+	if dropped != nil && proc.spec.KeepCache {
+		s.releaseCache(proc.spec)
 	}
 	return nil
 }
@@ -283,8 +290,8 @@ func (s *service) shutdown() {
 	running := s.running
 	s.mu.Unlock()
 	s.Log.Info("shutting down", "running", running, "grace", s.Grace.String())
-	for _, k := range s.snapshot() {
-		k.signal(unix.SIGTERM)
+	for _, proc := range s.allChildren() {
+		proc.signal(unix.SIGTERM)
 	}
 	done := make(chan struct{})
 	go func() {
@@ -296,10 +303,10 @@ func (s *service) shutdown() {
 		return
 	case <-time.After(s.Grace):
 	}
-	for _, k := range s.snapshot() {
-		if !k.exited() {
-			s.Log.Warn("killing a child after the grace period", "use", k.spec.Use, "id", k.id)
-			k.signal(unix.SIGKILL)
+	for _, proc := range s.allChildren() {
+		if !proc.exited() {
+			s.Log.Warn("killing a child after the grace period", "use", proc.spec.Use, "id", proc.id)
+			proc.signal(unix.SIGKILL)
 		}
 	}
 	select {

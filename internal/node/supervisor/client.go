@@ -28,14 +28,14 @@ type Client struct {
 
 // Info returns the supervisor's version and instance.
 func (c *Client) Info(ctx context.Context) (Info, error) {
-	a, _, err := c.call(ctx, request{Op: opInfo})
-	return a.Info, err
+	resp, _, err := c.call(ctx, request{Op: opInfo})
+	return resp.Info, err
 }
 
 // List returns all children, oldest first, including exited ones that have not been forgotten.
 func (c *Client) List(ctx context.Context) (Info, []Child, error) {
-	a, _, err := c.call(ctx, request{Op: opList})
-	return a.Info, a.Children, err
+	resp, _, err := c.call(ctx, request{Op: opList})
+	return resp.Info, resp.Children, err
 }
 
 // Start starts a child and returns once its program has been executed. The returned file is a
@@ -45,11 +45,11 @@ func (c *Client) Start(ctx context.Context, s Start) (Info, Child, *os.File, err
 	if s.Program == nil {
 		return Info{}, Child{}, nil, errors.New("start a child: no program")
 	}
-	o := startRequest{
+	req := startRequest{
 		Use: s.Use, Note: s.Note, Args: asBytes(s.Args), Env: asBytes(s.Env), UID: s.UID, GID: s.GID,
 		Memory: s.Memory, CacheName: s.CacheName, KeepCache: s.KeepCache, Files: len(s.Files),
 	}
-	if err := o.check(); err != nil {
+	if err := req.check(); err != nil {
 		return Info{}, Child{}, nil, fmt.Errorf("start a child: %w", err)
 	}
 	var own []int
@@ -65,15 +65,15 @@ func (c *Client) Start(ctx context.Context, s Start) (Info, Child, *os.File, err
 		}
 		own = append(own, fd)
 	}
-	a, got, err := c.call(ctx, request{Op: opStart, Start: &o}, own...)
+	resp, pidfd, err := c.call(ctx, request{Op: opStart, Start: &req}, own...)
 	if err != nil {
-		return a.Info, Child{}, nil, err
+		return resp.Info, Child{}, nil, err
 	}
-	if len(a.Children) != 1 || got == nil {
-		got.Close()
-		return a.Info, Child{}, nil, errMalformedResponse
+	if len(resp.Children) != 1 || pidfd == nil {
+		pidfd.Close()
+		return resp.Info, Child{}, nil, errMalformedResponse
 	}
-	return a.Info, a.Children[0], got, nil
+	return resp.Info, resp.Children[0], pidfd, nil
 }
 
 // Pidfd returns a pidfd like that of Start, for a child that an earlier agent started. It returns
@@ -84,14 +84,14 @@ func (c *Client) Pidfd(ctx context.Context, id string) (*os.File, error) {
 
 // Child returns the state of one child. Exit is set as soon as the child's pidfd is readable.
 func (c *Client) Child(ctx context.Context, id string) (Child, error) {
-	a, _, err := c.call(ctx, request{Op: opChild, ID: id})
+	resp, _, err := c.call(ctx, request{Op: opChild, ID: id})
 	if err != nil {
 		return Child{}, err
 	}
-	if len(a.Children) != 1 {
+	if len(resp.Children) != 1 {
 		return Child{}, errMalformedResponse
 	}
-	return a.Children[0], nil
+	return resp.Children[0], nil
 }
 
 // Stop sends the child SIGTERM, and SIGKILL after grace, which is capped at ten minutes. It does
@@ -126,12 +126,16 @@ func (c *Client) Listener(ctx context.Context) (net.Listener, error) {
 
 var errMalformedResponse = &RemoteError{"malformed response"}
 
+// descriptor sends a request whose response is a file descriptor.
 func (c *Client) descriptor(ctx context.Context, r request) (*os.File, error) {
 	_, f, err := c.call(ctx, r)
-	if err == nil && f == nil {
-		err = errMalformedResponse
+	if err != nil {
+		return nil, err
 	}
-	return f, err
+	if f == nil {
+		return nil, errMalformedResponse
+	}
+	return f, nil
 }
 
 // call sends one request. It returns the reassembled response and the file descriptor sent with it,
@@ -152,7 +156,9 @@ func (c *Client) call(ctx context.Context, r request, descriptors ...int) (respo
 	if !ok {
 		return response{}, nil, fmt.Errorf("%w: a connection of type %T", ErrUnavailable, conn)
 	}
-	if r.Op == opStart { // only the response names the child, so a canceled call would leave one that nobody stops
+	if r.Op == opStart {
+		// Only the response identifies the new child. A call that was canceled now would leave a child
+		// that the agent cannot stop.
 		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), timeout)
 		defer cancel()
 	}
@@ -162,27 +168,45 @@ func (c *Client) call(ctx context.Context, r request, descriptors ...int) (respo
 	if err := send(u, r, descriptors...); err != nil {
 		return response{}, nil, unavailable(ctx, err)
 	}
+	return receiveResponse(ctx, u)
+}
+
+// receiveResponse reads the packets of one response, and returns it with the file descriptor that it carries, if any.
+func receiveResponse(ctx context.Context, conn *net.UnixConn) (response, *os.File, error) {
 	var all response
-	for more := true; more; {
-		b, got, err := receive(u)
-		var a response
-		if err == nil {
-			err = json.Unmarshal(b, &a)
-		}
-		switch {
-		case err != nil:
-			got.close()
+	for {
+		packet, files, err := receivePacket(conn)
+		if err != nil {
 			return response{}, nil, unavailable(ctx, err)
-		case a.Failure != nil:
-			got.close()
-			return response{Info: a.Info}, nil, a.Failure.asError()
-		case len(got) == 1:
-			return a, got[0], nil
 		}
-		got.close()
-		all.Info, all.Children, more = a.Info, append(all.Children, a.Children...), a.More
+		if packet.Failure == nil && len(files) == 1 {
+			return packet, files[0], nil
+		}
+		files.close()
+		if packet.Failure != nil {
+			return response{Info: packet.Info}, nil, packet.Failure.asError()
+		}
+		all.Info = packet.Info
+		all.Children = append(all.Children, packet.Children...)
+		if !packet.More {
+			return all, nil, nil
+		}
 	}
-	return all, nil, nil
+}
+
+// receivePacket reads and decodes one packet of a response. The caller must close the files.
+func receivePacket(conn *net.UnixConn) (response, receivedFiles, error) {
+	content, files, err := receive(conn)
+	if err != nil {
+		files.close()
+		return response{}, nil, err
+	}
+	var packet response
+	if err := json.Unmarshal(content, &packet); err != nil {
+		files.close()
+		return response{}, nil, err
+	}
+	return packet, files, nil
 }
 
 // unavailable wraps a connection error in ErrUnavailable. If ctx is done, its cause replaces err.
@@ -204,8 +228,11 @@ func duplicate(f *os.File) (int, error) {
 	controlErr := raw.Control(func(n uintptr) {
 		fd, err = unix.FcntlInt(n, unix.F_DUPFD_CLOEXEC, 0)
 	})
-	if err := errors.Join(controlErr, os.NewSyscallError("dup", err)); err != nil {
-		return -1, err
+	if controlErr != nil {
+		return -1, controlErr
+	}
+	if err != nil {
+		return -1, os.NewSyscallError("dup", err)
 	}
 	return fd, nil
 }

@@ -28,35 +28,38 @@ func (s *service) watchMemory(ctx context.Context) {
 	}
 }
 
-// checkMemory also kills the largest child of a Pod whose children use too much together.
+// checkMemory kills each child that exceeds its own limit, and the largest child of each Pod whose
+// children use too much together.
 func (s *service) checkMemory() {
-	used, total, largest := map[*child]int64{}, map[string]int64{}, map[string]*child{}
-	for _, k := range s.snapshot() {
-		if k.spec.Memory == 0 || k.exited() || k.overMemory.Load() {
+	used := map[*child]int64{}
+	total := map[string]int64{}    // by Pod
+	largest := map[string]*child{} // by Pod
+	for _, proc := range s.allChildren() {
+		if proc.spec.Memory == 0 || proc.exited() || proc.overMemory.Load() {
 			continue
 		}
-		used[k], _ = residentBytes(k.cmd.Process.Pid) // it has just exited
-		if used[k] > k.spec.Memory {
-			s.killForMemory(k, used[k], k.spec.Memory)
+		used[proc], _ = residentBytes(proc.cmd.Process.Pid) // fails only if it has just exited
+		if used[proc] > proc.spec.Memory {
+			s.killForMemory(proc, used[proc], proc.spec.Memory)
 			continue
 		}
-		pod, _, _ := strings.Cut(k.spec.Use, "/")
-		total[pod] += used[k]
-		if used[k] > used[largest[pod]] {
-			largest[pod] = k
+		pod, _, _ := strings.Cut(proc.spec.Use, "/")
+		total[pod] += used[proc]
+		if used[proc] > used[largest[pod]] {
+			largest[pod] = proc
 		}
 	}
-	for pod, k := range largest {
-		if limit := memoryPerPod * k.spec.Memory; total[pod] > limit {
-			s.killForMemory(k, total[pod], limit)
+	for pod, proc := range largest {
+		if limit := memoryPerPod * proc.spec.Memory; total[pod] > limit {
+			s.killForMemory(proc, total[pod], limit)
 		}
 	}
 }
 
-func (s *service) killForMemory(k *child, used, limit int64) {
-	k.overMemory.Store(true)
-	s.Log.Warn("killing a child that exceeds its memory limit", "use", k.spec.Use, "id", k.id, "bytes", used, "limit", limit)
-	k.signal(unix.SIGKILL)
+func (s *service) killForMemory(proc *child, used, limit int64) {
+	proc.overMemory.Store(true)
+	s.Log.Warn("killing a child that exceeds its memory limit", "use", proc.spec.Use, "id", proc.id, "bytes", used, "limit", limit)
+	proc.signal(unix.SIGKILL)
 }
 
 // residentBytes returns the RSS of a process; see proc_pid_statm(5).

@@ -129,7 +129,8 @@ func (w *childOutput) flush() {
 }
 
 func printable(r rune) rune {
-	if r == utf8.RuneError || r != '\t' && !unicode.IsPrint(r) {
+	isAllowed := r == '\t' || unicode.IsPrint(r)
+	if r == utf8.RuneError || !isAllowed {
 		return '.'
 	}
 	return r
@@ -139,9 +140,10 @@ func printable(r rune) rune {
 func (w *childOutput) finish() string {
 	w.flush()
 	tail := w.tail
-	// The tail may begin in the middle of a UTF-8 sequence.
-	for i := 0; i < utf8.UTFMax-1 && len(w.tail) == MaxOutput && len(tail) > 0 && !utf8.RuneStart(tail[0]); i++ {
-		tail = tail[1:]
+	if len(tail) == MaxOutput { // it may have been cut in the middle of a UTF-8 sequence
+		for i := 0; i < utf8.UTFMax-1 && !utf8.RuneStart(tail[0]); i++ {
+			tail = tail[1:]
+		}
 	}
 	// The tail is shown to users, so replace all control characters except newlines and tabs.
 	return string(bytes.Map(func(r rune) rune {

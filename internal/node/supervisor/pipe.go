@@ -20,7 +20,7 @@ type outputPipe struct {
 	raw  syscall.RawConn
 	done chan struct{} // closed when the copying ends
 
-	mu     sync.Mutex // guards the fields below; held from a read until its data is in to
+	mu     sync.Mutex // guards the fields below; held from each read until its data has been passed on
 	to     *childOutput
 	buffer []byte
 }

@@ -69,41 +69,41 @@ type service struct {
 // responding but starts no children. It returns an error if setup or the listener fails.
 func (s *Server) Serve(ctx context.Context, l *net.UnixListener) error {
 	defer func() { _ = l.Close() }()
-	v := &service{Server: *s, caches: map[string]*cache{}}
-	v.Log = cmp.Or(v.Log, slog.New(slog.DiscardHandler))
-	if v.Grace <= 0 {
-		v.Grace = DefaultGrace
+	svc := &service{Server: *s, caches: map[string]*cache{}}
+	svc.Log = cmp.Or(svc.Log, slog.New(slog.DiscardHandler))
+	if svc.Grace <= 0 {
+		svc.Grace = DefaultGrace
 	}
-	if v.MaxChildren <= 0 {
-		v.MaxChildren = defaultChildren
+	if svc.MaxChildren <= 0 {
+		svc.MaxChildren = defaultChildren
 	}
-	v.info = Info{Protocol: Protocol, Instance: rand.Text(), Version: s.Version, CacheRoot: s.CacheRoot}
+	svc.info = Info{Protocol: Protocol, Instance: rand.Text(), Version: s.Version, CacheRoot: s.CacheRoot}
 	var err error
-	v.listener, err = listenLoopback(ctx)
+	svc.listener, err = listenLoopback(ctx)
 	if err != nil {
 		return fmt.Errorf("listen for the agent: %w", err)
 	}
-	defer func() { _ = v.listener.Close() }()
-	if err := v.openCaches(); err != nil {
+	defer func() { _ = svc.listener.Close() }()
+	if err := svc.openCaches(); err != nil {
 		return err
 	}
-	v.Log.Info("the supervisor is listening", "socket", l.Addr().String(), "instance", v.info.Instance, "version", s.Version,
-		"port", v.listener.Addr().(*net.TCPAddr).Port, "cacheRoot", s.CacheRoot)
+	svc.Log.Info("the supervisor is listening", "socket", l.Addr().String(), "instance", svc.info.Instance, "version", s.Version,
+		"port", svc.listener.Addr().(*net.TCPAddr).Port, "cacheRoot", s.CacheRoot)
 
 	background, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
 	if os.Getpid() == 1 {
 		go reapOrphans(background)
 	}
-	go v.watchMemory(background)
+	go svc.watchMemory(background)
 	failed := make(chan error, 1)
-	go func() { failed <- v.accept(background, l) }()
+	go func() { failed <- svc.accept(background, l) }()
 	select {
 	case <-ctx.Done():
-		v.awaitIdle()
+		svc.awaitIdle()
 	case err = <-failed:
 	}
-	v.shutdown()
+	svc.shutdown()
 	return err
 }
 
@@ -111,10 +111,10 @@ func (s *Server) Serve(ctx context.Context, l *net.UnixListener) error {
 // the supervisor may get SIGTERM together with the Pods that still have to save to their mounts.
 func (s *service) awaitIdle() {
 	s.Log.Info("terminating", "delay", s.ShutdownDelay.String())
-	for end := time.Now().Add(s.ShutdownDelay); time.Now().Before(end); time.Sleep(idlePollInterval) {
-		if !slices.ContainsFunc(s.snapshot(), func(k *child) bool { return s.view(k).Exit == nil }) {
-			return
-		}
+	isRunning := func(proc *child) bool { return s.describe(proc).Exit == nil }
+	end := time.Now().Add(s.ShutdownDelay)
+	for time.Now().Before(end) && slices.ContainsFunc(s.allChildren(), isRunning) {
+		time.Sleep(idlePollInterval)
 	}
 }
 
@@ -173,16 +173,21 @@ func (s *service) serve(c *net.UnixConn) {
 	}
 	b, files, err := receive(c)
 	defer files.close()
-	if err != nil && !errors.Is(err, errTruncated) {
+	if errors.Is(err, errTruncated) {
+		s.respondWithError(c, err)
+		return
+	}
+	if err != nil {
 		s.Log.Debug("reading a request failed", "error", err)
 		return
 	}
-	if err == nil {
-		err = s.handle(c, b, files)
+	if err := s.handle(c, b, files); err != nil {
+		s.respondWithError(c, err)
 	}
-	if err == nil {
-		return
-	}
+}
+
+// respondWithError sends err as the response, and logs it unless it is routine.
+func (s *service) respondWithError(c *net.UnixConn, err error) {
 	refused, ok := errors.AsType[*failure](err)
 	if !ok {
 		refused = &failure{codeFailed, err.Error()}
@@ -194,17 +199,18 @@ func (s *service) serve(c *net.UnixConn) {
 }
 
 // respond sends one response packet and reports whether that succeeded.
-func (s *service) respond(c *net.UnixConn, a response, descriptors ...int) bool {
-	a.Info = s.info
-	a.Panics = s.panics.Load()
-	err := c.SetWriteDeadline(time.Now().Add(requestTimeout))
-	if err == nil {
-		err = send(c, a, descriptors...)
+func (s *service) respond(c *net.UnixConn, resp response, descriptors ...int) bool {
+	resp.Info = s.info
+	resp.Panics = s.panics.Load()
+	if err := c.SetWriteDeadline(time.Now().Add(requestTimeout)); err != nil {
+		s.Log.Debug("setting the deadline of a response failed", "error", err)
+		return false
 	}
-	if err != nil {
+	if err := send(c, resp, descriptors...); err != nil {
 		s.Log.Debug("sending a response failed", "error", err)
+		return false
 	}
-	return err == nil
+	return true
 }
 
 // handle executes a request and sends the response. If it returns an error, the caller sends that
@@ -218,64 +224,86 @@ func (s *service) handle(c *net.UnixConn, b []byte, files receivedFiles) error {
 	case opStart:
 		return s.handleStart(c, r.Start, files)
 	case opList:
-		parts := chunks(s.list())
-		for i, part := range parts {
-			if !s.respond(c, response{Children: part, More: i+1 < len(parts)}) {
-				break
-			}
-		}
+		s.handleList(c)
 		return nil
 	case opListener:
 		return s.respondWithFD(c, response{}, s.listener)
 	case opStop:
-		if k := s.find(r.ID); k != nil {
-			k.stop(time.Duration(min(max(0, r.Grace), maxGrace.Milliseconds())) * time.Millisecond)
+		if proc := s.find(r.ID); proc != nil {
+			milliseconds := min(max(0, r.Grace), maxGrace.Milliseconds())
+			proc.stop(time.Duration(milliseconds) * time.Millisecond)
 		}
 	case opForget:
 		if err := s.forget(r.ID); err != nil {
 			return err
 		}
-	case opChild, opPidfd:
-		k := s.find(r.ID)
-		if k == nil {
-			return &failure{codeUnknownChild, ErrUnknownChild.Error()}
-		}
-		if r.Op == opPidfd {
-			if s.respondWithFD(c, response{Children: []Child{s.view(k)}}, k.pidfd) != nil {
-				return &failure{codeExited, ErrExited.Error()}
-			}
-			return nil
-		}
-		k.awaitExitRecord()
-		k.output.catchUp()
-		s.respond(c, response{Children: []Child{s.view(k)}})
-		return nil
+	case opChild:
+		return s.handleChild(c, r.ID)
+	case opPidfd:
+		return s.handlePidfd(c, r.ID)
 	}
 	s.respond(c, response{})
 	return nil
 }
 
+// handleList sends all children, in as many packets as they need.
+func (s *service) handleList(c *net.UnixConn) {
+	parts := chunks(s.list())
+	for i, part := range parts {
+		sent := s.respond(c, response{Children: part, More: i+1 < len(parts)})
+		if !sent {
+			return
+		}
+	}
+}
+
+// handleChild sends the state of one child, including all that it has printed so far.
+func (s *service) handleChild(c *net.UnixConn, id string) error {
+	proc := s.find(id)
+	if proc == nil {
+		return &failure{codeUnknownChild, ErrUnknownChild.Error()}
+	}
+	proc.awaitExitRecord()
+	proc.output.catchUp()
+	s.respond(c, response{Children: []Child{s.describe(proc)}})
+	return nil
+}
+
+// handlePidfd sends the pidfd of a running child.
+func (s *service) handlePidfd(c *net.UnixConn, id string) error {
+	proc := s.find(id)
+	if proc == nil {
+		return &failure{codeUnknownChild, ErrUnknownChild.Error()}
+	}
+	err := s.respondWithFD(c, response{Children: []Child{s.describe(proc)}}, proc.pidfd)
+	if err != nil { // the pidfd is closed when the child exits
+		return &failure{codeExited, ErrExited.Error()}
+	}
+	return nil
+}
+
 // respondWithFD sends a response with a file descriptor. It returns an error if the descriptor is
 // closed.
-func (s *service) respondWithFD(c *net.UnixConn, a response, descriptor syscall.Conn) error {
+func (s *service) respondWithFD(c *net.UnixConn, resp response, descriptor syscall.Conn) error {
 	raw, err := descriptor.SyscallConn()
 	if err != nil {
 		return err
 	}
-	return raw.Control(func(fd uintptr) { s.respond(c, a, int(fd)) })
+	return raw.Control(func(fd uintptr) { s.respond(c, resp, int(fd)) })
 }
 
 // handleStart starts a child. If the response cannot be sent, it kills the child, because the
 // client will start another.
-func (s *service) handleStart(c *net.UnixConn, o *startRequest, files receivedFiles) error {
-	k, err := s.start(o, files)
+func (s *service) handleStart(c *net.UnixConn, req *startRequest, files receivedFiles) error {
+	proc, err := s.start(req, files)
 	if err != nil {
 		return err
 	}
-	if !s.respond(c, response{Children: []Child{s.view(k)}}, int(k.pidfd.Fd())) {
-		s.Log.Warn("killing a child whose client disconnected", "use", o.Use, "id", k.id)
-		k.signal(unix.SIGKILL)
+	sent := s.respond(c, response{Children: []Child{s.describe(proc)}}, int(proc.pidfd.Fd()))
+	if !sent {
+		s.Log.Warn("killing a child whose client disconnected", "use", req.Use, "id", proc.id)
+		proc.signal(unix.SIGKILL)
 	}
-	go s.finish(k)
+	go s.finish(proc)
 	return nil
 }

@@ -30,20 +30,8 @@ func Listen(path string) (*net.UnixListener, error) {
 		return nil, err
 	}
 	address := &net.UnixAddr{Name: path, Net: network}
-	switch info, err := os.Lstat(path); {
-	case errors.Is(err, fs.ErrNotExist):
-	case err != nil:
+	if err := removeStaleSocket(address); err != nil {
 		return nil, err
-	case info.Mode().Type() != fs.ModeSocket:
-		return nil, fmt.Errorf("%s exists and is not a socket: remove it", path)
-	default:
-		if c, err := net.DialUnix(network, nil, address); err == nil {
-			_ = c.Close()
-			return nil, fmt.Errorf("another supervisor listens at %s", path)
-		}
-		if err := os.Remove(path); err != nil {
-			return nil, err
-		}
 	}
 	l, err := net.ListenUnix(network, address)
 	if err != nil {
@@ -54,6 +42,26 @@ func Listen(path string) (*net.UnixListener, error) {
 		return nil, err
 	}
 	return l, nil
+}
+
+// removeStaleSocket removes the socket of a supervisor that has exited. It fails if anything else is at the address.
+func removeStaleSocket(address *net.UnixAddr) error {
+	path := address.Name
+	info, err := os.Lstat(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if info.Mode().Type() != fs.ModeSocket {
+		return fmt.Errorf("%s exists and is not a socket: remove it", path)
+	}
+	if c, err := net.DialUnix(network, nil, address); err == nil {
+		_ = c.Close()
+		return fmt.Errorf("another supervisor listens at %s", path)
+	}
+	return os.Remove(path)
 }
 
 // DialSocket returns a dialer for the supervisor's socket at the absolute path. Other users may be

@@ -143,9 +143,9 @@ func decode(b []byte, descriptors int) (*request, *failure) {
 var cacheName = regexp.MustCompile(`\A[A-Za-z0-9_][A-Za-z0-9._-]{0,126}\z`)
 
 // check validates the request. Its messages never include the environment or the note.
-func (o *startRequest) check() *failure {
+func (req *startRequest) check() *failure {
 	size := 0
-	for _, list := range [][][]byte{o.Args, o.Env} {
+	for _, list := range [][][]byte{req.Args, req.Env} {
 		for _, s := range list {
 			size += len(s) + 8 // the kernel also counts a pointer per string
 			if strings.IndexByte(string(s), 0) >= 0 {
@@ -153,26 +153,28 @@ func (o *startRequest) check() *failure {
 			}
 		}
 	}
-	// -1 and its unsigned spelling mean "unchanged" to setresuid. Pods' user namespaces use all other IDs.
+	// -1 and its unsigned spelling mean "unchanged" to setresuid. All other IDs are allowed, because the user
+	// namespaces of Pods may use any of them.
 	const maxID = min(1<<32-2, math.MaxInt)
+	isUnprivileged := func(id int) bool { return id > 0 && id <= maxID }
 	switch {
-	case len(o.Args) == 0:
+	case len(req.Args) == 0:
 		return refuse("Args[0], the name, is missing")
 	case size > maxStrings:
 		return refuse("arguments and environment have %d bytes, %d are allowed", size, maxStrings)
-	case len(o.Note) > MaxNote:
-		return refuse("the note has %d bytes, %d are allowed", len(o.Note), MaxNote)
-	case len(o.Use) > MaxUse || !oneLine(o.Use):
+	case len(req.Note) > MaxNote:
+		return refuse("the note has %d bytes, %d are allowed", len(req.Note), MaxNote)
+	case len(req.Use) > MaxUse || !oneLine(req.Use):
 		return refuse("the use is not one line of at most %d bytes", MaxUse)
-	case o.UID <= 0 || o.GID <= 0 || o.UID > maxID || o.GID > maxID:
-		return refuse("a child must not be root: user %d and group %d must be from 1 to %d", o.UID, o.GID, maxID)
-	case o.Memory < 0:
+	case !isUnprivileged(req.UID) || !isUnprivileged(req.GID):
+		return refuse("a child must not be root: user %d and group %d must be from 1 to %d", req.UID, req.GID, maxID)
+	case req.Memory < 0:
 		return refuse("the memory limit is negative")
-	case o.Files < 0 || o.Files > MaxFiles:
-		return refuse("%d files, at most %d are allowed", o.Files, MaxFiles)
-	case o.CacheName != "" && !cacheName.MatchString(o.CacheName):
+	case req.Files < 0 || req.Files > MaxFiles:
+		return refuse("%d files, at most %d are allowed", req.Files, MaxFiles)
+	case req.CacheName != "" && !cacheName.MatchString(req.CacheName):
 		return refuse("the cache name must consist of letters, digits, dots, dashes and underscores")
-	case o.KeepCache && o.CacheName == "":
+	case req.KeepCache && req.CacheName == "":
 		return refuse("a cache to keep needs a name")
 	}
 	return nil
@@ -248,7 +250,8 @@ func chunks(children []Child) (parts [][]Child) {
 			continue // marshaling a Child cannot fail
 		}
 		if len(parts) == 0 || size+len(b) > maxMessage-maxResponseOverhead {
-			parts, size = append(parts, nil), 0
+			parts = append(parts, nil)
+			size = 0
 		}
 		size += len(b) + 1
 		parts[len(parts)-1] = append(parts[len(parts)-1], c)

@@ -34,7 +34,8 @@ func Command() *cobra.Command { return command("", io.Discard) }
 
 // Main runs the command and returns its exit status.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
-	return cmdline.ExitCode(cmdline.Run(command(version, stderr), args, stdout, stderr))
+	err := cmdline.Run(command(version, stderr), args, stdout, stderr)
+	return cmdline.ExitCode(err)
 }
 
 func command(version string, stderr io.Writer) *cobra.Command {
@@ -74,7 +75,8 @@ children, and kills those that remain after --grace.`,
 
 // printInfo implements --check.
 func (s *settings) printInfo(ctx context.Context, stdout io.Writer) error {
-	info, err := (&supervisor.Client{Dial: supervisor.DialSocket(s.socket), Timeout: checkTimeout}).Info(ctx)
+	client := &supervisor.Client{Dial: supervisor.DialSocket(s.socket), Timeout: checkTimeout}
+	info, err := client.Info(ctx)
 	if err != nil {
 		return fmt.Errorf("query the supervisor at %s: %w", s.socket, err)
 	}
@@ -83,10 +85,11 @@ func (s *settings) printInfo(ctx context.Context, stdout io.Writer) error {
 }
 
 func (s *settings) validate() error {
+	cacheRootIsValid := filepath.IsAbs(s.cacheRoot) && filepath.Clean(s.cacheRoot) != "/"
 	switch {
 	case !filepath.IsAbs(s.socket):
 		return fmt.Errorf("--socket %q: want an absolute path", s.socket)
-	case s.cacheRoot != "" && (!filepath.IsAbs(s.cacheRoot) || filepath.Clean(s.cacheRoot) == "/"):
+	case s.cacheRoot != "" && !cacheRootIsValid:
 		return fmt.Errorf("--cache-root %q: want the absolute path of a directory", s.cacheRoot)
 	case s.grace <= 0:
 		return fmt.Errorf("--grace %v: want a positive duration", s.grace)
