@@ -35,22 +35,30 @@ func (d *Driver) auditUnmounted(v volume) {
 
 // auditRefusal logs a failed publish once, however often kubelet retries it.
 func (d *Driver) auditRefusal(req *csi.NodePublishVolumeRequest, err error) {
-	code := grant.CodeInvalidGrant
-	if c := status.Code(err); c == codes.PermissionDenied {
-		code = grant.CodeSecretRefused
-	} else if c != codes.InvalidArgument && c != codes.FailedPrecondition && c != codes.AlreadyExists {
-		code = grant.CodeMountFailed
-	}
+	code := refusalCode(err)
 	if last, _ := d.refusals.Get(req.GetVolumeId()); last == code {
 		return
 	}
 	d.refusals.Add(req.GetVolumeId(), code)
 	v := volume{ID: req.GetVolumeId(), Target: req.GetTargetPath(), Pod: podOf(req)}
 	attributes := req.GetVolumeContext()
-	if m, err := grant.Clean(grant.Mount{
+	m, cleanErr := grant.Clean(grant.Mount{
 		Kind: grant.KindBridge, Source: attributes[attributeBridge], Target: "volume", Mode: grant.Mode(attributes[attributeMode]),
-	}); err == nil {
+	})
+	if cleanErr == nil { // attributes that are invalid stay out of the audit trail
 		v.Bridge, v.Mode = m.Source, m.Mode
 	}
 	d.audit(audit.Refuse, v, code)
+}
+
+// refusalCode returns the code that the audit trail has for a gRPC error of NodePublishVolume.
+func refusalCode(err error) grant.Code {
+	switch status.Code(err) {
+	case codes.PermissionDenied:
+		return grant.CodeSecretRefused
+	case codes.InvalidArgument, codes.FailedPrecondition, codes.AlreadyExists:
+		return grant.CodeInvalidGrant
+	default:
+		return grant.CodeMountFailed
+	}
 }

@@ -33,11 +33,18 @@ const volumeCondition csi.NodeServiceCapability_RPC_Type = 4
 
 // setCondition encodes the removed VolumeCondition message for older kubelets. It is field 2 of the
 // response, and has the fields abnormal (1) and message (2).
-func setCondition(a *csi.NodeGetVolumeStatsResponse, abnormal bool, message string) {
+// problem is why the volume is unhealthy, or nil.
+func setCondition(resp *csi.NodeGetVolumeStatsResponse, problem error) {
 	var condition []byte
-	if abnormal {
-		condition = protowire.AppendVarint(protowire.AppendTag(condition, 1, protowire.VarintType), 1)
+	message := "the volume is healthy"
+	if problem != nil {
+		message = problem.Error()
+		condition = protowire.AppendTag(condition, 1, protowire.VarintType)
+		condition = protowire.AppendVarint(condition, 1)
 	}
-	condition = protowire.AppendString(protowire.AppendTag(condition, 2, protowire.BytesType), message)
-	a.ProtoReflect().SetUnknown(protowire.AppendBytes(protowire.AppendTag(nil, 2, protowire.BytesType), condition))
+	condition = protowire.AppendTag(condition, 2, protowire.BytesType)
+	condition = protowire.AppendString(condition, message)
+	field := protowire.AppendTag(nil, 2, protowire.BytesType)
+	field = protowire.AppendBytes(field, condition)
+	resp.ProtoReflect().SetUnknown(field)
 }

@@ -76,8 +76,8 @@ func New(o Options) (*Driver, error) {
 // mounted.
 func (d *Driver) Serve(ctx context.Context, endpoint string) error {
 	path := strings.TrimPrefix(endpoint, "unix://")
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // a stale socket
-		return err
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("remove the socket of an earlier driver: %w", err)
 	}
 	listener, err := net.Listen("unix", path)
 	if err != nil {
@@ -103,15 +103,18 @@ func (d *Driver) Serve(ctx context.Context, endpoint string) error {
 
 // intercept recovers panics and logs failed calls. It never logs requests, because they contain
 // tokens.
-func (d *Driver) intercept(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (a any, err error) {
-	caught := panics.CatchAndLog(d.Log, func() error { a, err = handle(ctx, req); return nil })
+func (d *Driver) intercept(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (resp any, err error) {
+	caught := panics.CatchAndLog(d.Log, func() error {
+		resp, err = handle(ctx, req)
+		return nil
+	})
 	if caught != nil {
 		err = status.Error(codes.Internal, caught.Error())
 	}
 	if err != nil && status.Code(err) != codes.Unimplemented {
 		d.Log.Warn("a CSI call failed", "call", info.FullMethod, "error", err)
 	}
-	return a, err
+	return resp, err
 }
 
 // GetPluginInfo implements [csi.IdentityServer].
@@ -136,13 +139,13 @@ func (d *Driver) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.Nod
 
 // NodeGetCapabilities implements [csi.NodeServer].
 func (*Driver) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
-	a := &csi.NodeGetCapabilitiesResponse{}
+	resp := &csi.NodeGetCapabilitiesResponse{}
 	for _, capability := range []csi.NodeServiceCapability_RPC_Type{
 		csi.NodeServiceCapability_RPC_GET_VOLUME_STATS, csi.NodeServiceCapability_RPC_GET_VOLUME_HEALTH, volumeCondition,
 	} {
-		a.Capabilities = append(a.Capabilities, &csi.NodeServiceCapability{
+		resp.Capabilities = append(resp.Capabilities, &csi.NodeServiceCapability{
 			Type: &csi.NodeServiceCapability_Rpc{Rpc: &csi.NodeServiceCapability_RPC{Type: capability}},
 		})
 	}
-	return a, nil
+	return resp, nil
 }

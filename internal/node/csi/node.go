@@ -39,7 +39,8 @@ func (d *Driver) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolu
 	if err != nil {
 		return nil, err
 	}
-	defer d.lockBridge(v.Bridge)()
+	unlock := d.lockBridge(v.Bridge)
+	defer unlock()
 	existing, known := d.volumes.get(v.ID)
 	switch {
 	case ctx.Err() != nil: // kubelet may have unpublished the volume while this call waited for the lock
@@ -48,7 +49,7 @@ func (d *Driver) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolu
 		return nil, status.Error(codes.AlreadyExists, "this volume is already published with another bridge, target or mode")
 	case known && d.isServed(existing):
 		return &csi.NodePublishVolumeResponse{}, nil
-	case known:
+	case known: // its mount or its process is gone, so it is published again
 		d.auditUnmounted(existing)
 		d.release(existing)
 		existing.ExitReason = cmp.Or(existing.ExitReason, "it was unmounted")
@@ -62,13 +63,17 @@ func (d *Driver) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolu
 	return &csi.NodePublishVolumeResponse{}, nil
 }
 
-// lockBridge serializes changes to the mounts of one bridge, before volumeStore.mu. Bridges share no lock, because
-// one is held while the bridge's client has not responded.
+// lockBridge serializes changes to the mounts of one bridge. It is taken before volumeStore.mu. Each bridge has its
+// own lock, because a publish holds it until the user's computer responds.
 func (d *Driver) lockBridge(bridge string) (unlock func()) {
-	for unlocked := make(chan struct{}); ; {
+	unlocked := make(chan struct{})
+	for {
 		other, locked := d.bridgeLocks.LoadOrStore(bridge, unlocked)
 		if !locked {
-			return func() { d.bridgeLocks.Delete(bridge); close(unlocked) }
+			return func() {
+				d.bridgeLocks.Delete(bridge)
+				close(unlocked)
+			}
 		}
 		<-other.(chan struct{})
 	}
@@ -89,18 +94,13 @@ func (d *Driver) publish(ctx context.Context, v volume, g delivery.Grant) error 
 		return err
 	}
 	defer mount.Close()
-	if err = ctx.Err(); err == nil {
-		v.Record, err = d.attach(mount.Detached, parent, name)
-	}
-	if err == nil {
-		v.MountedAt = time.Now()
-		err = d.volumes.put(v)
-	}
+	v, err = d.attachAndRecord(ctx, v, mount.Detached, parent, name)
 	if mount.Done != nil {
 		mount.Done(err == nil)
 	}
 	if err != nil {
-		return status.Errorf(codes.Internal, "attach the volume: %v", errors.Join(err, d.unmountAndRemove(parent, name)))
+		undoErr := d.unmountAndRemove(parent, name)
+		return status.Errorf(codes.Internal, "attach the volume: %v", errors.Join(err, undoErr))
 	}
 	d.refusals.Remove(v.ID)
 	d.audit(audit.Mount, v, "")
@@ -121,21 +121,10 @@ func (d *Driver) createMount(ctx context.Context, v volume, g delivery.Grant) (d
 		if other.ID == v.ID || !d.isServed(other) {
 			continue
 		}
-		if other.Key != v.Key {
-			return delivery.Mount{}, invalid("the mount-token does not belong to the bridge %s", v.Bridge)
+		if err := v.checkCanShare(other); err != nil {
+			return delivery.Mount{}, err
 		}
-		if other.Sandbox != v.Sandbox { // the relay has verified only the first volume's token
-			return delivery.Mount{}, status.Error(codes.PermissionDenied, "the bridge is bound to another sandbox than the mount-token: use the token that the relay issued")
-		}
-		if other.Mode != v.Mode {
-			return delivery.Mount{}, invalid("the bridge %s is mounted %s on this node: all its volumes must use the same mode", v.Bridge, other.Mode)
-		}
-		root, err := d.openRoot(other)
-		if err != nil {
-			return delivery.Mount{}, status.Error(codes.Internal, err.Error())
-		}
-		defer root.Close()
-		clone, err := d.Table.Clone(root, g.Flags())
+		clone, err := d.clone(other, g.Flags())
 		if err != nil {
 			return delivery.Mount{}, status.Error(codes.Internal, err.Error())
 		}
@@ -149,6 +138,46 @@ func (d *Driver) createMount(ctx context.Context, v volume, g delivery.Grant) (d
 	return mount, nil
 }
 
+// checkCanShare returns a gRPC error unless v may use the mount of other, a volume of the same bridge.
+func (v volume) checkCanShare(other volume) error {
+	if other.Key != v.Key {
+		return invalid("the mount-token does not belong to the bridge %s", v.Bridge)
+	}
+	if other.Sandbox != v.Sandbox { // the relay has verified only the first volume's token
+		return status.Error(codes.PermissionDenied, "the bridge is bound to another sandbox than the mount-token: use the token that the relay issued")
+	}
+	if other.Mode != v.Mode {
+		return invalid("the bridge %s is mounted %s on this node: all its volumes must use the same mode", v.Bridge, other.Mode)
+	}
+	return nil
+}
+
+// clone returns a detached bind mount of a published volume.
+func (d *Driver) clone(v volume, flags mnt.Flags) (mnt.Detached, error) {
+	root, err := d.openRoot(v)
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	return d.Table.Clone(root, flags)
+}
+
+// attachAndRecord attaches mount at name in parent, and returns the volume as it has recorded it. After
+// an error, the mount may be attached.
+func (d *Driver) attachAndRecord(ctx context.Context, v volume, mount mnt.Detached, parent *beneath.Dir, name string) (volume, error) {
+	if err := ctx.Err(); err != nil {
+		return v, err
+	}
+	record, err := d.attach(mount, parent, name)
+	if err != nil {
+		return v, err
+	}
+	v.Record = record
+	v.MountedAt = time.Now()
+	return v, d.volumes.put(v)
+}
+
+// attach creates the mount point name in parent, and attaches mount there.
 func (d *Driver) attach(mount mnt.Detached, parent *beneath.Dir, name string) (mnt.Record, error) {
 	if err := parent.Mkdir(name, targetMode); err != nil {
 		return mnt.Record{}, err
@@ -164,19 +193,22 @@ func (d *Driver) attach(mount mnt.Detached, parent *beneath.Dir, name string) (m
 // openParent opens the parent directory of target, which kubelet has created, and returns target's
 // base name.
 func (d *Driver) openParent(target string) (parent *beneath.Dir, name string, err error) {
-	at, err := filepath.Rel(d.Kubelet, target)
-	if err != nil || !filepath.IsLocal(at) || !filepath.IsAbs(target) || !strings.Contains(at, "/") {
+	rel, err := filepath.Rel(d.Kubelet, target)
+	isInside := err == nil && filepath.IsAbs(target) && filepath.IsLocal(rel)
+	hasParent := strings.Contains(rel, "/")
+	if !isInside || !hasParent {
 		return nil, "", invalid("the target path is not inside kubelet's directory %s", d.Kubelet)
 	}
 	root, err := beneath.OpenRoot(d.Kubelet)
-	if err == nil {
-		defer root.Close()
-		parent, err = root.Open(filepath.Dir(at))
+	if err != nil {
+		return nil, "", status.Errorf(codes.Internal, "open kubelet's directory: %v", err)
 	}
+	defer root.Close()
+	parent, err = root.Open(filepath.Dir(rel))
 	if err != nil {
 		return nil, "", status.Errorf(codes.Internal, "open the parent directory of the target: %v", err)
 	}
-	return parent, filepath.Base(at), nil
+	return parent, filepath.Base(rel), nil
 }
 
 // unmountAndRemove unmounts everything at the target and removes the mount point.
@@ -194,6 +226,16 @@ func (d *Driver) unmountAndRemove(parent *beneath.Dir, name string) error {
 		return err
 	}
 	return nil
+}
+
+// unmountVolume is unmountAndRemove for the target of a volume.
+func (d *Driver) unmountVolume(v volume) error {
+	parent, name, err := d.openParent(v.Target)
+	if err != nil {
+		return err
+	}
+	defer parent.Close()
+	return d.unmountAndRemove(parent, name)
 }
 
 // openRoot opens the target path of a volume.
@@ -228,13 +270,15 @@ func (d *Driver) NodeUnpublishVolume(_ context.Context, req *csi.NodeUnpublishVo
 	}
 	v, known := d.volumes.get(req.GetVolumeId())
 	if known {
-		defer d.lockBridge(v.Bridge)()
+		unlock := d.lockBridge(v.Bridge)
+		defer unlock()
 	}
 	parent, name, err := d.openParent(req.GetTargetPath())
-	if err != nil && status.Code(err) != codes.Internal { // Internal: kubelet has already removed the parent
+	switch {
+	case status.Code(err) == codes.Internal: // kubelet has already removed the parent
+	case err != nil:
 		return nil, err
-	}
-	if err == nil {
+	default:
 		defer parent.Close()
 		if err := d.unmountAndRemove(parent, name); err != nil {
 			return nil, status.Errorf(codes.Internal, "unmount the volume: %v", err)
@@ -265,7 +309,8 @@ func (d *Driver) release(removed volume) {
 // handleProcessExit checks whether a bridge's process has exited. If so, it unmounts the bridge's
 // volumes, so that no stale data is read, and keeps their records until kubelet unpublishes them.
 func (d *Driver) handleProcessExit(bridge string) {
-	defer d.lockBridge(bridge)()
+	unlock := d.lockBridge(bridge)
+	defer unlock()
 	for _, v := range d.volumes.ofBridge(bridge) {
 		if v.ExitReason != "" || !d.process.HasExited(v.Record.Dev) {
 			continue
@@ -275,12 +320,9 @@ func (d *Driver) handleProcessExit(bridge string) {
 		if err := d.process.Health(v.Record.Dev); err != nil {
 			v.ExitReason = err.Error()
 		}
-		parent, name, err := d.openParent(v.Target)
-		if err == nil {
-			err = d.unmountAndRemove(parent, name)
-			parent.Close()
-		}
-		if err = errors.Join(err, d.volumes.put(v)); err != nil {
+		unmountErr := d.unmountVolume(v)
+		recordErr := d.volumes.put(v)
+		if err := errors.Join(unmountErr, recordErr); err != nil {
 			d.Log.Error("unmounting a volume after its process exited failed", "volume", v.ID, "error", err)
 		}
 	}
@@ -300,14 +342,10 @@ func (d *Driver) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVolumeS
 	if !known || v.Target != req.GetVolumePath() {
 		return nil, status.Error(codes.NotFound, "no such volume is published there")
 	}
-	usage, err := d.usage(ctx, v)
-	a := &csi.NodeGetVolumeStatsResponse{Usage: usage}
-	if err != nil {
-		setCondition(a, true, err.Error())
-	} else {
-		setCondition(a, false, "the volume is healthy")
-	}
-	return a, nil
+	usage, problem := d.usage(ctx, v)
+	resp := &csi.NodeGetVolumeStatsResponse{Usage: usage}
+	setCondition(resp, problem)
+	return resp, nil
 }
 
 // usage returns the capacity and usage of the shared folder's filesystem. An error describes why

@@ -47,8 +47,9 @@ func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delive
 	case attributes[kubeletPrefix+"ephemeral"] != "true":
 		return refuse(status.Error(codes.FailedPrecondition, "the driver serves only inline volumes: declare it as `csi` under the Pod's `volumes`"))
 	}
+	known := []string{attributeBridge, attributeSandbox, attributeMode, attributeRelay}
 	for _, name := range slices.Sorted(maps.Keys(attributes)) {
-		if !strings.HasPrefix(name, kubeletPrefix) && !slices.Contains([]string{attributeBridge, attributeSandbox, attributeMode, attributeRelay}, name) {
+		if !strings.HasPrefix(name, kubeletPrefix) && !slices.Contains(known, name) {
 			return refuse(invalid("unknown attribute %.64q: the attributes are %s, %s, %s and %s", name, attributeBridge, attributeSandbox, attributeMode, attributeRelay))
 		}
 	}
@@ -82,7 +83,10 @@ func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delive
 		return refuse(status.Errorf(codes.PermissionDenied, "the bridge is bound to another sandbox than %s: use that sandbox's bridge, or correct the attribute", attributeSandbox))
 	}
 	policy := plan.Policy{Owner: d.Owner, EnabledKinds: map[grant.Kind]bool{grant.KindBridge: true}}
-	v := volume{ID: req.GetVolumeId(), Target: req.GetTargetPath(), Pod: podOf(req), Bridge: desired.Source, Mode: mode, Sandbox: sandbox, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
+	v := volume{
+		ID: req.GetVolumeId(), Target: req.GetTargetPath(), Pod: podOf(req),
+		Bridge: desired.Source, Mode: mode, Sandbox: sandbox, Key: fmt.Sprintf("%x", sha256.Sum256(key)),
+	}
 	return v, delivery.Grant{
 		Mount: plan.Build(grant.Set{Mounts: []grant.Mount{desired}}, policy).Mounts[0],
 		Pod:   plan.Ref{UID: desired.Source}, // the process belongs to the bridge, not to a Pod

@@ -98,27 +98,27 @@ func (s *volumeStore) put(v volume) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.byID[v.ID] = v
-	return s.save()
+	return s.write()
 }
 
 func (s *volumeStore) remove(id string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.byID, id)
-	return s.save()
+	return s.write()
 }
 
-// save writes the state file. The caller holds s.mu.
-func (s *volumeStore) save() error {
+// write replaces the state file. The caller holds s.mu.
+func (s *volumeStore) write() error {
 	text, err := json.Marshal(s.byID)
-	if err == nil {
-		err = os.WriteFile(s.file+".new", text, 0o600)
-	}
-	if err == nil {
-		err = os.Rename(s.file+".new", s.file)
-	}
 	if err != nil {
-		return fmt.Errorf("save the published volumes: %w", err)
+		return fmt.Errorf("encode the published volumes: %w", err)
+	}
+	if err := os.WriteFile(s.file+".new", text, 0o600); err != nil {
+		return fmt.Errorf("write the published volumes: %w", err)
+	}
+	if err := os.Rename(s.file+".new", s.file); err != nil {
+		return fmt.Errorf("replace the file of published volumes: %w", err)
 	}
 	return nil
 }
@@ -136,16 +136,15 @@ func (s *volumeStore) ofBridge(bridge string) []volume {
 
 // Count returns the number of bridges that have volumes, and how many of them are unreachable.
 func (d *Driver) Count() (bridges, unreachable int) {
-	all := map[string]bool{} // bridge → unreachable
+	all := map[string]bool{}
+	failing := map[string]bool{}
 	for _, v := range d.volumes.all() {
-		all[v.Bridge] = all[v.Bridge] || v.ExitReason != "" || d.process.Health(v.Record.Dev) != nil
-	}
-	for _, isUnreachable := range all {
-		if bridges++; isUnreachable {
-			unreachable++
+		all[v.Bridge] = true
+		if v.ExitReason != "" || d.process.Health(v.Record.Dev) != nil {
+			failing[v.Bridge] = true
 		}
 	}
-	return bridges, unreachable
+	return len(all), len(failing)
 }
 
 // View is a published volume as served at /mounts.

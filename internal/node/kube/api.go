@@ -132,22 +132,23 @@ func (c *Controller) WriteSnapshotStatus(ctx context.Context, pod plan.Pod, valu
 }
 
 func (c *Controller) annotate(ctx context.Context, pod plan.Pod, key string, value *string) error {
-	var a statusPatch
-	a.Metadata.UID = pod.UID
-	a.Metadata.ResourceVersion = pod.ResourceVersion
-	a.Metadata.Annotations = map[string]*string{key: value}
-	body, err := json.Marshal(a)
+	var patch statusPatch
+	patch.Metadata.UID = pod.UID
+	patch.Metadata.ResourceVersion = pod.ResourceVersion
+	patch.Metadata.Annotations = map[string]*string{key: value}
+	body, err := json.Marshal(patch)
 	if err != nil {
 		return fmt.Errorf("kube: write the status of pod %s: %w", pod.UID, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	now, err := c.cfg.Client.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, body, metav1.PatchOptions{FieldManager: fieldManager})
+	current, err := c.cfg.Client.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, body, metav1.PatchOptions{FieldManager: fieldManager})
 	c.denials.record(pod.Namespace, pod.UID, err)
 	if err != nil {
-		return fmt.Errorf("kube: write the status of pod %s: %w", pod.UID, c.classifyPatchError(ctx, pod, err))
+		err = c.classifyPatchError(ctx, pod, err)
+		return fmt.Errorf("kube: write the status of pod %s: %w", pod.UID, err)
 	}
-	if !notfound.IsExpectedObject(now, pod.Namespace, pod.Name) {
+	if !notfound.IsExpectedObject(current, pod.Namespace, pod.Name) {
 		return fmt.Errorf("kube: write the status of pod %s: %w", pod.UID, notfound.ErrUnexpectedObject)
 	}
 	return nil
@@ -164,8 +165,8 @@ func (c *Controller) classifyPatchError(ctx context.Context, pod plan.Pod, err e
 	case apierrors.IsNotFound(err):
 		return fmt.Errorf("%w: %w", notfound.ErrUnconfirmed, err)
 	case apierrors.IsConflict(err):
-		now, getErr := c.get(ctx, pod.Ref())
-		if getErr == nil && now == nil {
+		current, getErr := c.get(ctx, pod.Ref())
+		if getErr == nil && current == nil {
 			return fmt.Errorf("%w: %w", agent.ErrPodNotFound, err)
 		}
 		return fmt.Errorf("%w: %w", agent.ErrConflict, err)
@@ -177,8 +178,13 @@ func (c *Controller) classifyPatchError(ctx context.Context, pod plan.Pod, err e
 // validation error such as an oversized annotation.
 func immutableUID(err error) bool {
 	var status apierrors.APIStatus
-	if !apierrors.IsInvalid(err) || !errors.As(err, &status) || status.Status().Details == nil {
+	hasStatus := errors.As(err, &status)
+	if !hasStatus || !apierrors.IsInvalid(err) {
 		return false
 	}
-	return slices.ContainsFunc(status.Status().Details.Causes, func(c metav1.StatusCause) bool { return c.Field == "metadata.uid" })
+	details := status.Status().Details
+	if details == nil {
+		return false
+	}
+	return slices.ContainsFunc(details.Causes, func(c metav1.StatusCause) bool { return c.Field == "metadata.uid" })
 }

@@ -24,12 +24,14 @@ type denial struct {
 // record notes the result of a patch. Any API server response other than an authorization failure
 // shows that the agent may patch in the namespace.
 func (r *denialTracker) record(namespace, uid string, err error) {
-	if !unauthorized(err) && err != nil && apierrors.ReasonForError(err) == "" {
-		return // no response, so nothing was learned
+	denied := unauthorized(err)
+	noResponse := err != nil && apierrors.ReasonForError(err) == ""
+	if noResponse && !denied {
+		return // nothing was learned
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !unauthorized(err) {
+	if !denied {
 		delete(r.byNamespace, namespace)
 		return
 	}
@@ -42,7 +44,9 @@ func (r *denialTracker) record(namespace, uid string, err error) {
 // unauthorized reports whether err is an authentication or RBAC failure. A denial by an admission
 // policy is also Forbidden, but concerns only one Pod.
 func unauthorized(err error) bool {
-	return apierrors.IsUnauthorized(err) || apierrors.IsForbidden(err) && strings.Contains(err.Error(), " cannot patch resource ")
+	// The API server gives both denials the same code and reason, so only its message distinguishes them.
+	deniedByRBAC := apierrors.IsForbidden(err) && strings.Contains(err.Error(), " cannot patch resource ")
+	return deniedByRBAC || apierrors.IsUnauthorized(err)
 }
 
 // StatusWriteError returns an error if the agent is known to lack permission to write statuses in

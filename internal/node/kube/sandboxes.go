@@ -47,12 +47,12 @@ func (s Sandboxes) get(ctx context.Context, resource agentsandbox.Resource, name
 	if apierrors.IsNotFound(err) {
 		return nil, nil
 	}
-	var o unstructured.Unstructured
-	if err == nil {
-		err = json.Unmarshal(body, &o.Object)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("kube: get %s: %w", resource.Plural, err)
 	}
-	return &o, nil
+	var object unstructured.Unstructured
+	if err := json.Unmarshal(body, &object.Object); err != nil {
+		return nil, fmt.Errorf("kube: decode %s: %w", resource.Plural, err)
+	}
+	return &object, nil
 }

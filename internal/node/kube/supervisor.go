@@ -47,40 +47,41 @@ func NewSupervisor(client Client, where, node, kubelet string) *Supervisor {
 }
 
 // Dial connects to the supervisor, for supervisor.Client.
-func (k *Supervisor) Dial(ctx context.Context) (net.Conn, error) {
-	k.mu.Lock()
-	uid := k.uid
-	k.mu.Unlock()
+func (s *Supervisor) Dial(ctx context.Context) (net.Conn, error) {
+	s.mu.Lock()
+	uid := s.uid
+	s.mu.Unlock()
 	if uid != "" {
-		if conn, err := k.dial(ctx, uid); err == nil {
+		if conn, err := s.dial(ctx, uid); err == nil {
 			return conn, nil
 		}
 	}
-	uid, err := k.find(ctx)
+	uid, err := s.find(ctx)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := k.dial(ctx, uid)
+	conn, err := s.dial(ctx, uid)
 	if err != nil {
 		return nil, err
 	}
-	k.mu.Lock()
-	k.uid = uid
-	k.mu.Unlock()
+	s.mu.Lock()
+	s.uid = uid
+	s.mu.Unlock()
 	return conn, nil
 }
 
-func (k *Supervisor) dial(ctx context.Context, uid string) (net.Conn, error) {
-	return supervisor.DialSocket(filepath.Join(k.Kubelet, "pods", uid, "volumes", "kubernetes.io~empty-dir", SupervisorVolume, SupervisorSocket))(ctx)
+func (s *Supervisor) dial(ctx context.Context, uid string) (net.Conn, error) {
+	socket := filepath.Join(s.Kubelet, "pods", uid, "volumes", "kubernetes.io~empty-dir", SupervisorVolume, SupervisorSocket)
+	return supervisor.DialSocket(socket)(ctx)
 }
 
 // find returns the uid of the node's only live supervisor Pod. The supervisor receives /dev/fuse and the
 // credentials of every Pod, and its DaemonSet never runs two on a node, so a second one is an error.
-func (k *Supervisor) find(ctx context.Context) (uid string, err error) {
+func (s *Supervisor) find(ctx context.Context) (uid string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	pods, err := k.Client.CoreV1().Pods(k.Namespace).List(ctx, metav1.ListOptions{
-		LabelSelector: k.Selector, FieldSelector: fields.OneTermEqualSelector("spec.nodeName", k.Node).String(),
+	pods, err := s.Client.CoreV1().Pods(s.Namespace).List(ctx, metav1.ListOptions{
+		LabelSelector: s.Selector, FieldSelector: fields.OneTermEqualSelector("spec.nodeName", s.Node).String(),
 	})
 	if err != nil {
 		return "", fmt.Errorf("kube: list supervisors: %w", err)
@@ -88,7 +89,9 @@ func (k *Supervisor) find(ctx context.Context) (uid string, err error) {
 	// A terminating supervisor serves its mounts until its successor is created.
 	hasSuccessor := slices.ContainsFunc(pods.Items, func(p corev1.Pod) bool { return p.DeletionTimestamp == nil })
 	items := slices.DeleteFunc(pods.Items, func(p corev1.Pod) bool {
-		return p.DeletionTimestamp != nil && hasSuccessor || p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
+		replaced := p.DeletionTimestamp != nil && hasSuccessor
+		finished := p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
+		return replaced || finished
 	})
 	if len(items) == 0 {
 		return "", ErrNoSupervisorPod

@@ -2,7 +2,6 @@ package kube
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"sync"
 	"time"
@@ -38,7 +37,8 @@ func (c *Controller) newInformer(namespace string) (cache.SharedIndexInformer, e
 			w, err := pods.Watch(ctx, o)
 			// A server without watch-list support returns Invalid, and the reflector falls back to
 			// a list.
-			if !apierrors.IsInvalid(err) || o.SendInitialEvents == nil {
+			lacksWatchList := apierrors.IsInvalid(err) && o.SendInitialEvents != nil
+			if !lacksWatchList {
 				state.record(ctx, err)
 			}
 			return w, err
@@ -47,16 +47,21 @@ func (c *Controller) newInformer(namespace string) (cache.SharedIndexInformer, e
 	informer := cache.NewSharedIndexInformerWithOptions(
 		cache.ToListWatcherWithWatchListSemantics(lw, c.cfg.Client), &corev1.Pod{},
 		cache.SharedIndexInformerOptions{Indexers: cache.Indexers{uidIndex: indexByUID}})
-	err := errors.Join(
-		informer.SetTransform(func(obj any) (any, error) {
-			if p, ok := obj.(*corev1.Pod); ok {
-				return podinfo.Strip(p, c.cfg.Names, c.cfg.Volume), nil
-			}
-			return obj, nil
-		}),
-		// watchHealth already logs failures. The default handler would log every retry.
-		informer.SetWatchErrorHandlerWithContext(func(context.Context, *cache.Reflector, error) {}))
-	return informer, err
+	err := informer.SetTransform(func(obj any) (any, error) {
+		if p, ok := obj.(*corev1.Pod); ok {
+			return podinfo.Strip(p, c.cfg.Names, c.cfg.Volume), nil
+		}
+		return obj, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	// watchHealth already logs failures. The default handler would log every retry.
+	err = informer.SetWatchErrorHandlerWithContext(func(context.Context, *cache.Reflector, error) {})
+	if err != nil {
+		return nil, err
+	}
+	return informer, nil
 }
 
 func (c *Controller) nodeSelector() string {
