@@ -82,7 +82,8 @@ func Main(version string, args []string, stdout, stderr io.Writer, hooks ...Conf
 	cmd.SetArgs(args)
 	cmd.SetOut(stdout)
 	cmd.SetErr(stderr)
-	return printError(stderr, cmd.ExecuteContext(ctx))
+	err := cmd.ExecuteContext(ctx)
+	return printError(stderr, err)
 }
 
 // printError prints err with its hint and returns the exit status for it.

@@ -60,6 +60,9 @@ func TestAFailedStartHasOneErrorAndOneHint(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer first.Close()
+	driverAlone := with("nodeMountGateway: {enabled: false}\ndriver: {gatewayOnly: false}\nsupervisor: /nonexistent.sock\nrelay: {host: relay.test}\n"+
+		"agent: {logLevel: error, root: "+t.TempDir()+", healthPort: "+listener(t)+"}",
+		"--kubeconfig", unreachable, "--endpoint", "unix://"+filepath.Join(lockedRoot, "csi.sock"))
 	for _, c := range []struct {
 		name        string
 		uid         int
@@ -78,6 +81,7 @@ func TestAFailedStartHasOneErrorAndOneHint(t *testing.T) {
 		{"no cluster", 0, with(""), 1, "no kubeconfig", "--kubeconfig"},
 		{"an invalid kubeconfig", 0, with("", "--kubeconfig", invalid), 1, invalid, "--kubeconfig"},
 		{"a port in use", 0, with("agent: {logLevel: error, root: "+t.TempDir()+", healthPort: "+listener(t)+"}", "--kubeconfig", unreachable), 1, "in use", "agent.healthPort"},
+		{"a port in use without the gateway", 0, driverAlone, 1, "in use", "agent.healthPort"},
 		{"a second agent", 0, with("agent: {logLevel: error, root: "+lockedRoot+"}", "--kubeconfig", unreachable), 1, "another agent", "agent.root"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -13,16 +13,18 @@ import (
 
 // serveVolumes starts the CSI driver if it is enabled.
 func (n *node) serveVolumes(ctx context.Context, group *errgroup.Group, r *telemetry.Recorder) error {
-	s, cfg := n.settings, n.config
+	s := n.settings
+	cfg := n.config
 	if s.Driver.GatewayOnly {
 		return nil
 	}
-	bridges, err := s.bridgeRunner(nil, n.owners)
+	bridges, err := s.bridgeRunner(n.owners) // without Credentials, because kubelet passes the token
 	if err != nil {
 		return err
 	}
+	socketDir := filepath.Dir(strings.TrimPrefix(s.endpoint, "unix://"))
 	driver, err := csi.New(csi.Options{
-		Version: n.version, Node: s.node, Kubelet: s.Agent.KubeletDir, File: filepath.Join(filepath.Dir(strings.TrimPrefix(s.endpoint, "unix://")), "volumes.json"),
+		Version: n.version, Node: s.node, Kubelet: s.Agent.KubeletDir, File: filepath.Join(socketDir, "volumes.json"),
 		Table: cfg.Table, Supervisor: n.supervisor, Bridges: bridges, Owner: cfg.Policy.Owner, Log: cfg.Log,
 	})
 	if err != nil {

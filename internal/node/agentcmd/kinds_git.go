@@ -72,10 +72,12 @@ func clusterAddresses(ctx context.Context, lookup func(context.Context, string) 
 		if bare, ok := strings.CutPrefix(host, "["); ok {
 			host = strings.TrimSuffix(bare, "]")
 		}
-		found := []netip.Addr{}
-		if a, err := netip.ParseAddr(host); err == nil {
-			found = append(found, a)
-		} else if found, err = lookup(ctx, host); err != nil {
+		literal, err := netip.ParseAddr(host)
+		found := []netip.Addr{literal}
+		if err != nil {
+			found, err = lookup(ctx, host)
+		}
+		if err != nil {
 			return nil, fmt.Errorf("determine the addresses that tenants may not connect to: %s (%q) is not an IP address and cannot be resolved: %w", name, host, err)
 		}
 		for _, a := range found {
@@ -102,7 +104,8 @@ func (s settings) checkoutOpener(boot string, disk *diskspace.Disk, log *slog.Lo
 }
 
 func (s settings) checkoutConfig(ctx context.Context, boot string, log *slog.Logger) (checkout.Config, error) {
-	git, root := s.Kinds.Git, s.Agent.Root
+	git := s.Kinds.Git
+	root := s.Agent.Root
 	c := checkout.Config{
 		Root: filepath.Join(root, "checkouts"), BootID: boot, Log: log, Owner: s.owner(), Proxy: git.Proxy,
 		Limits: checkout.Limits{

@@ -32,7 +32,7 @@ kinds: {git: {checkoutsKept: 0, deny: [10.9.0.0/16], timeoutSeconds: 60, user: "
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, dir := range []string{"/var/run/secrets", "/etc/node-mounts/agent", s.Agent.KubeletDir, s.claimPath(), s.claimPath() + ".d", s.Agent.Root + "/pods", s.Agent.Root + "/journal"} {
+	for _, dir := range []string{"/var/run/secrets", "/etc/node-mounts/agent", s.Agent.KubeletDir, s.sharedVolumePath(), s.sharedVolumePath() + ".d", s.Agent.Root + "/pods", s.Agent.Root + "/journal"} {
 		if !slices.Contains(c.Hide, dir) {
 			t.Errorf("git sees %s", dir)
 		}

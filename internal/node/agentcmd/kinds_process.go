@@ -26,41 +26,50 @@ const supervisorTimeout = 5 * time.Second
 // configureProcessMounts sets up the supervisor client and the runners, if an enabled kind needs
 // them. find is the dialer to use unless the configuration names a socket.
 func (s settings) configureProcessMounts(ctx context.Context, cfg *delivery.Config, secrets secret.Getter, owners localbridge.Owners, find supervisorDial) error {
-	if !s.Kinds.Bucket.Enabled && !s.Kinds.Bridge.Enabled && s.Driver.GatewayOnly {
+	servesCSIVolumes := !s.Driver.GatewayOnly
+	needsSupervisor := s.Kinds.Bucket.Enabled || s.Kinds.Bridge.Enabled || servesCSIVolumes
+	if !needsSupervisor {
 		return nil
 	}
 	if filepath.IsAbs(s.Supervisor) {
 		find = supervisor.DialSocket(s.Supervisor)
 	}
-	k := &supervisor.Client{Dial: find, Timeout: supervisorTimeout}
-	cfg.Supervisor = k
+	client := &supervisor.Client{Dial: find, Timeout: supervisorTimeout}
+	cfg.Supervisor = client
 	endpoint := &credentials.Endpoint{
 		Server:   &credentials.Server{Secrets: secrets, Clock: clock.RealClock{}, Log: cfg.Log, Lifetime: s.bucketSettings().CredentialLifetime()},
-		Listener: k.Listener, Log: cfg.Log, Context: ctx,
+		Listener: client.Listener, Log: cfg.Log, Context: ctx,
 	}
 	cfg.Runners = map[grant.Kind]delivery.Runner{}
 	if s.Kinds.Bridge.Enabled {
-		runner, err := s.bridgeRunner(endpoint, owners)
+		runner, err := s.bridgeRunner(owners)
 		if err != nil {
 			return err
 		}
+		runner.Credentials = endpoint
 		cfg.Runners[grant.KindBridge] = runner
 	}
 	if !s.Kinds.Bucket.Enabled {
 		return nil
 	}
 	runner, err := s.bucketRunner(ctx, endpoint)
+	if err != nil {
+		return err
+	}
 	cfg.Runners[grant.KindBucket] = runner
-	return err
+	return nil
 }
 
-func (s settings) bridgeRunner(endpoint *credentials.Endpoint, owners localbridge.Owners) (*localbridge.Runner, error) {
+func (s settings) bridgeRunner(owners localbridge.Owners) (*localbridge.Runner, error) {
 	ca, err := readCA("relay", s.Relay.CAFile)
+	if err != nil {
+		return nil, err
+	}
 	return &localbridge.Runner{
-		Program: "/usr/local/bin/node-mounts-bridge", Memory: 512 << 20, Credentials: endpoint, Owners: owners,
+		Program: "/usr/local/bin/node-mounts-bridge", Memory: 512 << 20, Owners: owners,
 		RelayHost: strings.ToLower(s.Relay.Host), Insecure: s.Relay.AllowInsecure, CA: ca,
 		SandboxOnlySize: s.Kinds.Bridge.SandboxOnlySize.Value(), EvictionThreshold: s.evictionThreshold(),
-	}, err
+	}, nil
 }
 
 func (s settings) bucketSettings() bucket.Settings {
@@ -79,7 +88,8 @@ func (s settings) bucketRunner(ctx context.Context, endpoint *credentials.Endpoi
 	}
 	set := s.bucketSettings()
 	set.Endpoints.Deny = slices.Concat(set.Endpoints.Deny, denied)
-	if set.CA, err = readCA("kinds.bucket", s.Kinds.Bucket.CAFile); err != nil {
+	set.CA, err = readCA("kinds.bucket", s.Kinds.Bucket.CAFile)
+	if err != nil {
 		return nil, err
 	}
 	if err := set.Validate(); err != nil {
@@ -94,15 +104,15 @@ type supervisorDial = func(context.Context) (net.Conn, error)
 // scrapeTimeout limits the call to the supervisor during a metrics scrape.
 const scrapeTimeout = time.Second
 
-// exportPanics adds the supervisor's count of panics to the agent's metrics. k is nil without a supervisor.
-func exportPanics(ctx context.Context, r *telemetry.Recorder, k delivery.Supervisor) {
-	if k == nil {
+// exportPanics adds the supervisor's count of panics to the agent's metrics. client is nil without a supervisor.
+func exportPanics(ctx context.Context, r *telemetry.Recorder, client delivery.Supervisor) {
+	if client == nil {
 		return
 	}
 	r.CountPanics(func() (uint64, error) {
 		ctx, cancel := context.WithTimeout(ctx, scrapeTimeout)
 		defer cancel()
-		info, _, err := k.List(ctx)
+		info, _, err := client.List(ctx)
 		return info.Panics, err
 	})
 }

@@ -37,6 +37,7 @@ func layoutOf(c agentconfig.Config) layout {
 	}
 }
 
+// claimOf returns the name of the PersistentVolumeClaim of the shared volume that a source is on.
 func (l layout) claimOf(source string) string {
 	name, _, _ := strings.Cut(source, "/")
 	return cmp.Or(l.ExtraClaims[name], l.Claim)
@@ -46,6 +47,7 @@ func (l layout) claimOf(source string) string {
 // returns "" if there is none.
 func (l layout) strands(old layout, namespace string, mount plan.Identity) string {
 	info, _ := mount.Kind.Info()
+	isUnserved := l.Namespaces != nil && !slices.Contains(l.Namespaces, namespace)
 	switch {
 	case l.Root != old.Root:
 		return "agent.root was " + old.Root
@@ -57,7 +59,7 @@ func (l layout) strands(old layout, namespace string, mount plan.Identity) strin
 		return "pods.volumeName was " + old.VolumeName
 	case !l.Gateway && old.Gateway:
 		return "nodeMountGateway.enabled was true"
-	case l.Namespaces != nil && !slices.Contains(l.Namespaces, namespace) && !slices.Equal(l.Namespaces, old.Namespaces):
+	case isUnserved && !slices.Equal(l.Namespaces, old.Namespaces):
 		return "namespaces included " + namespace
 	case info.OnSharedVolume() && old.Claim != "" && l.claimOf(mount.Source) != old.claimOf(mount.Source):
 		return fmt.Sprintf("sharedVolume had %s on the claim %s", mount.Source, old.claimOf(mount.Source))
@@ -71,27 +73,50 @@ func adoptLayout(l layout, file, hostRoot, bootID string) error {
 	if file == "" {
 		return nil
 	}
-	var old layout
-	if data, err := os.ReadFile(file); err == nil && json.Unmarshal(data, &old) == nil {
+	if old, found := readLayout(file); found {
 		root := old.Root
 		if old.Root != l.Root {
 			root = filepath.Join(hostRoot, root)
 		}
-		if err := cmp.Or(l.checkJournal(old, filepath.Join(root, "journal"), bootID), l.checkCopies(old, filepath.Join(root, cowDir))); err != nil {
+		if err := l.checkJournal(old, filepath.Join(root, "journal"), bootID); err != nil {
+			return err
+		}
+		if err := l.checkCopies(old, filepath.Join(root, cowDir)); err != nil {
 			return err
 		}
 	}
-	data, err := json.Marshal(l)
-	if err == nil {
-		err = os.WriteFile(file+".new", data, 0o600)
+	if err := l.write(file); err != nil {
+		return fmt.Errorf("record the layout for the next agent: %w", err)
 	}
-	if err == nil {
-		err = os.Rename(file+".new", file)
-	}
-	return err
+	return nil
 }
 
-// checkCopies also covers the copies that are not mounted, as after a revocation or a reboot.
+// readLayout returns the layout of the previous agent. A missing or damaged file counts as none.
+func readLayout(file string) (l layout, found bool) {
+	data, err := os.ReadFile(file)
+	if err != nil {
+		return layout{}, false
+	}
+	if err := json.Unmarshal(data, &l); err != nil {
+		return layout{}, false
+	}
+	return l, true
+}
+
+// write replaces file atomically.
+func (l layout) write(file string) error {
+	data, err := json.Marshal(l)
+	if err != nil {
+		return err
+	}
+	if err := os.WriteFile(file+".new", data, 0o600); err != nil {
+		return err
+	}
+	return os.Rename(file+".new", file)
+}
+
+// checkCopies returns an error if l would strand a copy in dir. Unlike the journal, that directory also has the
+// copies that are not mounted, as after a revocation or a reboot.
 func (l layout) checkCopies(old layout, dir string) error {
 	for _, c := range overlay.List(dir) {
 		if change := l.strands(old, c.Pod.Namespace, plan.Identity{Kind: c.Key.Base.Kind, Source: c.Key.Base.Source}); change != "" {
@@ -102,6 +127,7 @@ func (l layout) checkCopies(old layout, dir string) error {
 	return nil
 }
 
+// checkJournal returns an error if l would strand a mount that the journal in dir lists for the current boot.
 func (l layout) checkJournal(old layout, dir, bootID string) error {
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -113,8 +139,11 @@ func (l layout) checkJournal(old layout, dir, bootID string) error {
 	defer store.Close()
 	pods, _ := store.Read() // an unreadable record must not keep the agent from starting
 	for _, pod := range pods {
+		if pod.BootID != bootID {
+			continue
+		}
 		for _, m := range pod.Mounts {
-			if change := l.strands(old, pod.Namespace, m.Identity); change != "" && pod.BootID == bootID {
+			if change := l.strands(old, pod.Namespace, m.Identity); change != "" {
 				return withHint(fmt.Errorf("%s when %s was mounted in the Pod %s/%s, and the new value would strand that mount", change, m.Target, pod.Namespace, pod.Name),
 					"nothing was unmounted: restore the value, revoke the mounts or delete their Pods, and then change it")
 			}

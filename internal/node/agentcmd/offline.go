@@ -23,7 +23,8 @@ import (
 
 // openOffline opens the state that a stopped agent left on this node. Its errors carry hints.
 func (s settings) openOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*agent.Offline, error) {
-	s.Agent.Root, s.Agent.KubeletDir = filepath.Clean(s.Agent.Root), filepath.Clean(s.Agent.KubeletDir)
+	s.Agent.Root = filepath.Clean(s.Agent.Root)
+	s.Agent.KubeletDir = filepath.Clean(s.Agent.KubeletDir)
 	if err := s.Validate(); err != nil {
 		return nil, usageError(err, "check --root, --kubelet-dir and --volume-name")
 	}

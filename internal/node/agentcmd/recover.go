@@ -75,16 +75,21 @@ func recoverPod(cmd *cobra.Command, o *agent.Offline, arg string, force bool) er
 	case errors.Is(err, agent.ErrProcessesUnknown):
 		return withHint(fmt.Errorf("%s: %w", podLabel(ref), err), "run it in the host's PID namespace (hostPID: true in a container), or add --force if you are sure that the Pod has stopped")
 	}
-	if werr := printRecovery(cmd.OutOrStdout(), rec, err); werr != nil {
-		return werr
+	if err := printRecovery(cmd.OutOrStdout(), rec); err != nil {
+		return err
 	}
-	return recoveryError(rec, err)
+	if err := recoveryError(rec, err); err != nil {
+		return err
+	}
+	_, err = fmt.Fprintf(cmd.OutOrStdout(), "Pod %s has no mounts left on this node. kubelet removes the volume on its next retry.\n", podLabel(rec.Pod))
+	return err
 }
 
 // recoveryError returns an error if the recovery failed or left mounts behind.
 func recoveryError(rec agent.Recovery, err error) error {
+	leftMounts := err == nil && len(rec.Remaining) > 0
 	switch {
-	case errors.Is(err, mnt.ErrBusy), err == nil && len(rec.Remaining) > 0:
+	case errors.Is(err, mnt.ErrBusy), leftMounts:
 		return withHint(errors.Join(fmt.Errorf("%s: something is still mounted", podLabel(rec.Pod)), err),
 			"stop the process that keeps it busy, then retry; `kubectl get pods -A -o wide` shows what else runs on the node")
 	case err != nil:
@@ -104,7 +109,9 @@ var podUIDPattern = regexp.MustCompile(`\A[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0
 func findPod(pods []plan.Ref, arg string) (plan.Ref, error) {
 	var found []plan.Ref
 	for _, r := range pods {
-		if r.UID == arg || r.Name == arg && arg != "" || r.Namespace+"/"+r.Name == arg && r.Name != "" {
+		matchesName := r.Name == arg || r.Namespace+"/"+r.Name == arg
+		isNamed := r.Name != "" && matchesName // a Pod without a record has no name
+		if isNamed || r.UID == arg {
 			found = append(found, r)
 		}
 	}
@@ -138,7 +145,8 @@ func podLabel(r plan.Ref) string {
 	return fmt.Sprintf("%s/%s (%s)", r.Namespace, r.Name, r.UID)
 }
 
-func printRecovery(out io.Writer, rec agent.Recovery, err error) error {
+// printRecovery prints what has become of each mount, if there were any.
+func printRecovery(out io.Writer, rec agent.Recovery) error {
 	var rows [][]string
 	for _, m := range rec.Unmounted {
 		rows = append(rows, []string{m.Target, "unmounted", m.Source})
@@ -149,14 +157,8 @@ func printRecovery(out io.Writer, rec agent.Recovery, err error) error {
 	for _, mountPoint := range rec.Remaining {
 		rows = append(rows, []string{mountPoint, "still mounted", ""})
 	}
-	if len(rows) > 0 {
-		if err := cmdline.WriteTable(out, []string{"MOUNT", "RESULT", "DETAIL"}, rows); err != nil {
-			return err
-		}
-	}
-	if err != nil || len(rec.Held)+len(rec.Remaining) > 0 {
+	if len(rows) == 0 {
 		return nil
 	}
-	_, err = fmt.Fprintf(out, "Pod %s has no mounts left on this node. kubelet removes the volume on its next retry.\n", podLabel(rec.Pod))
-	return err
+	return cmdline.WriteTable(out, []string{"MOUNT", "RESULT", "DETAIL"}, rows)
 }

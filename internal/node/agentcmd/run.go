@@ -50,6 +50,7 @@ type node struct {
 	supervisor delivery.Supervisor // nil if no enabled kind needs one
 	owners     localbridge.Owners
 	controller *kube.Controller
+	disk       *diskspace.Disk
 	processes  *procs.Finder
 	gateway    *agent.Agent // nil if the gateway is disabled
 	volumes    *csi.Driver  // nil if the CSI driver is disabled
@@ -62,51 +63,76 @@ type node struct {
 // mounts in place for the next agent to adopt.
 func run(ctx context.Context, version string, s settings, log *slog.Logger, hooks ...ConfigHook) error {
 	kube.RouteLogs(log)
-	client, err := s.connect(version)
+	recorder := telemetry.NewRecorder(version, telemetry.KernelRelease())
+	group, ctx := errgroup.WithContext(ctx)
+	n, err := assemble(ctx, version, s, recorder, log, hooks)
 	if err != nil {
 		return err
 	}
-	names := grant.NamesFor(s.Pods.AnnotationPrefix)
+	if err := n.serveVolumes(ctx, group, recorder); err != nil {
+		return err
+	}
+	if s.Gateway.Enabled {
+		return n.runGateway(ctx, group, recorder)
+	}
+	log.Info("starting the CSI driver alone", "version", version, "node", s.node, "endpoint", s.endpoint)
+	if err := n.listen(ctx, group, recorder); err != nil {
+		return err
+	}
+	return group.Wait()
+}
+
+// assemble inspects the node and creates the agent's dependencies. It mounts and watches nothing yet.
+func assemble(ctx context.Context, version string, s settings, recorder *telemetry.Recorder, log *slog.Logger, hooks []ConfigHook) (*node, error) {
+	client, err := s.connect(version)
+	if err != nil {
+		return nil, err
+	}
 	controller, err := kube.New(kube.Config{
-		Client: client, Node: s.node, Namespaces: s.ServedNamespaces(), Names: names, Volume: s.Pods.VolumeName, Log: log,
+		Client: client, Node: s.node, Namespaces: s.ServedNamespaces(),
+		Names: grant.NamesFor(s.Pods.AnnotationPrefix), Volume: s.Pods.VolumeName, Log: log,
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	boot, pol, err := s.inspectNode()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	recorder := telemetry.NewRecorder(version, telemetry.KernelRelease())
-	group, ctx := errgroup.WithContext(ctx)
 	cfg := agent.Config{
-		Policy: pol, Root: s.Agent.Root, Kubelet: s.Agent.KubeletDir, SharedVolume: s.sharedVolumePath(), ExtraVolumes: slices.Sorted(maps.Keys(s.SharedVolume.Extra)), BootID: boot,
+		Policy: pol, Root: s.Agent.Root, Kubelet: s.Agent.KubeletDir, BootID: boot,
+		SharedVolume: s.sharedVolumePath(), ExtraVolumes: slices.Sorted(maps.Keys(s.SharedVolume.Extra)),
 		Table: &mnt.Kernel{}, Processes: procs.New(procDir), API: controller, Budget: &deadline.Budget{},
 		Metrics: recorder, Clock: clock.RealClock{}, Log: log, HostMounts: hostMounts(procDir),
 		Secrets: &secret.Reader{Source: kube.Secrets{Client: client}},
 	}
 	disk := &diskspace.Disk{Dir: s.Agent.Root, Threshold: s.evictionThreshold()}
-	sources, err := s.mounterConfig(cfg, controller, disk)
 	owners := kube.Sandboxes{Client: client}.Owners
 	dial := kube.NewSupervisor(client, s.Supervisor, s.node, s.Agent.KubeletDir).Dial
-	if err := errors.Join(err, s.configureProcessMounts(ctx, &sources, cfg.Secrets, owners, dial), s.configureEvents(ctx, &cfg, version)); err != nil {
-		return err
+	// Run all three steps, so that the administrator learns of all invalid settings at once.
+	sources, mountersErr := s.mounterConfig(cfg, controller, disk)
+	processErr := s.configureProcessMounts(ctx, &sources, cfg.Secrets, owners, dial)
+	eventsErr := s.configureEvents(ctx, &cfg, version)
+	if err := errors.Join(mountersErr, processErr, eventsErr); err != nil {
+		return nil, err
 	}
 	for _, hook := range hooks {
 		if err := hook(&cfg); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	sources.Table, sources.Budget, sources.Secrets = cfg.Table, cfg.Budget, cfg.Secrets // after the hooks, which may wrap them
 	cfg.Mounters = delivery.NewMounters(sources)
-	n := &node{settings: s, version: version, config: cfg, supervisor: sources.Supervisor, owners: owners, controller: controller, processes: procs.New(procDir), startTime: time.Now()}
-	if err := n.serveVolumes(ctx, group, recorder); err != nil {
-		return err
-	}
-	if !s.Gateway.Enabled {
-		log.Info("starting the CSI driver alone", "version", version, "node", s.node, "endpoint", s.endpoint)
-		return errors.Join(n.listen(ctx, group, recorder), group.Wait())
-	}
+	return &node{
+		settings: s, version: version, config: cfg, supervisor: sources.Supervisor, owners: owners,
+		controller: controller, disk: disk, processes: procs.New(procDir), startTime: time.Now(),
+	}, nil
+}
+
+// runGateway serves the grants of the node's Pods, and waits for group.
+func (n *node) runGateway(ctx context.Context, group *errgroup.Group, recorder *telemetry.Recorder) error {
+	s := n.settings
+	cfg := n.config
 	gateway, err := agent.New(ctx, cfg)
 	if err != nil {
 		return explainJournalError(err)
@@ -118,12 +144,16 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	if err := n.listen(ctx, group, recorder); err != nil {
 		return err
 	}
-	log.Info("starting", "version", version, "node", s.node, "namespaces", s.ServedNamespaces(), "kernel", telemetry.KernelRelease(),
-		"annotation", names.Mounts, "shared_root", s.sharedVolumePath(), "extra_claims", cfg.ExtraVolumes, "root", s.Agent.Root, "kubelet_dir", s.Agent.KubeletDir)
-	group.Go(func() error { disk.Run(ctx); return nil })
+	cfg.Log.Info("starting", "version", n.version, "node", s.node, "namespaces", s.ServedNamespaces(), "kernel", telemetry.KernelRelease(),
+		"annotation", grant.NamesFor(s.Pods.AnnotationPrefix).Mounts, "shared_root", cfg.SharedVolume, "extra_volumes", cfg.ExtraVolumes,
+		"root", s.Agent.Root, "kubelet_dir", s.Agent.KubeletDir)
+	group.Go(func() error {
+		n.disk.Run(ctx)
+		return nil
+	})
 	group.Go(func() error { return n.serve(ctx, group, recorder) })
 	err = group.Wait()
-	log.Info("stopped: all mounts are left in place")
+	cfg.Log.Info("stopped: all mounts are left in place")
 	return err
 }
 
@@ -192,7 +222,10 @@ func (n *node) serve(ctx context.Context, group *errgroup.Group, r *telemetry.Re
 	for _, uid := range uids {
 		n.controller.Enqueue(uid) // reconciled after the first list, like all Pods
 	}
-	group.Go(func() error { n.exportCapacity(ctx, r); return nil })
+	group.Go(func() error {
+		n.exportCapacity(ctx, r)
+		return nil
+	})
 	group.Go(func() error { return ignoreCanceled(ctx, n.gateway.Run(ctx)) })
 	return ignoreCanceled(ctx, n.controller.Run(ctx, n.gateway))
 }
@@ -201,7 +234,8 @@ func (n *node) serve(ctx context.Context, group *errgroup.Group, r *telemetry.Re
 // result, so it never waits for storage.
 func (n *node) exportCapacity(ctx context.Context, r *telemetry.Recorder) {
 	for {
-		r.SetClaims(n.gateway.SharedVolumes(ctx))
+		volumes := n.gateway.SharedVolumes(ctx)
+		r.SetClaims(volumes)
 		select {
 		case <-ctx.Done():
 			return

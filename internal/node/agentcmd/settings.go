@@ -30,13 +30,18 @@ func (s *settings) addConfigFlag(cmd *cobra.Command) {
 // load reads the configuration file.
 func (s *settings) load() error {
 	data, err := os.ReadFile(s.file)
-	if err == nil {
-		s.Config, err = agentconfig.Parse(data)
-	}
 	if err != nil {
-		return usageError(fmt.Errorf("read the configuration: %w", err), "correct the Helm value of that name, or the file that --config names")
+		return configError(err)
+	}
+	s.Config, err = agentconfig.Parse(data)
+	if err != nil {
+		return configError(err)
 	}
 	return nil
+}
+
+func configError(err error) error {
+	return usageError(fmt.Errorf("read the configuration: %w", err), "correct the Helm value of that name, or the file that --config names")
 }
 
 // sharedVolumePath returns the mount point of the first shared volume, or "" if there is none.
@@ -73,13 +78,13 @@ func (s settings) policy() (pol plan.Policy, err error) {
 func (s settings) nfsConfig() (delivery.NFS, error) {
 	servers, err := delivery.ParseServers(s.Kinds.NFS.Servers)
 	if err != nil {
-		err = usageError(fmt.Errorf("kinds.nfs.servers: %w", err), "list host names, addresses and CIDRs")
+		return delivery.NFS{}, usageError(fmt.Errorf("kinds.nfs.servers: %w", err), "list host names, addresses and CIDRs")
 	}
-	return delivery.NFS{Servers: servers, SoftTimeout: s.Kinds.NFS.Timeout.Duration, HostProc: delivery.HostProc, Resolve: lookupHost}, err
+	return delivery.NFS{Servers: servers, SoftTimeout: s.Kinds.NFS.Timeout.Duration, HostProc: delivery.HostProc, Resolve: lookupHost}, nil
 }
 
-// holderSettings does not depend on whether the kinds are enabled: the holders of an earlier configuration must
-// still be released.
+// holderSettings returns the settings for holders, whether or not their kinds are enabled: the holders of an
+// earlier configuration must still be released.
 func (s settings) holderSettings() delivery.HolderSettings {
 	return delivery.HolderSettings{Root: filepath.Join(s.Agent.Root, "holders"), Processes: procs.New(procDir), HostMounts: hostMounts(procDir)}
 }

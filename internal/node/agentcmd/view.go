@@ -26,7 +26,8 @@ func (n *node) view(ctx context.Context) nodeview.Node {
 	_, v.Facts.Relabels, _ = n.processes.SELinux() // already read successfully at startup
 	v.Facts.GVisorCaches = n.processes.GVisorDentryCacheEnabled()
 	v.Supervisor = n.supervisorView(ctx)
-	if v.CopyOnWrite = n.cowUsage(); v.CopyOnWrite != nil {
+	v.CopyOnWrite = n.cowUsage()
+	if v.CopyOnWrite != nil {
 		v.CopyOnWrite.Problem = overlay.Problem()
 	}
 	v.LostThreads = n.config.Budget.Abandoned()
@@ -34,7 +35,8 @@ func (n *node) view(ctx context.Context) nodeview.Node {
 		v.Leaked += p.Leaked
 	}
 	if err := n.ready(); err != nil {
-		v.Ready, v.Reason = false, err.Error()
+		v.Ready = false
+		v.Reason = err.Error()
 	}
 	return v
 }
@@ -48,13 +50,13 @@ func (n *node) supervisorView(ctx context.Context) *nodeview.Supervisor {
 	if err != nil {
 		return &nodeview.Supervisor{Reason: err.Error()}
 	}
-	k := &nodeview.Supervisor{Reachable: true, Version: info.Version, Instance: info.Instance}
+	view := &nodeview.Supervisor{Reachable: true, Version: info.Version, Instance: info.Instance}
 	for _, c := range children {
 		if c.Exit == nil {
-			k.Children++
+			view.Children++
 		}
 	}
-	return k
+	return view
 }
 
 // servedKinds returns the kinds that pol enables, in the order of grant.Kinds.
