@@ -37,7 +37,7 @@ type Overlay struct {
 	Log      *slog.Logger
 	Store    store.Store
 	Sources  ByDelivery
-	// ReleaseBase tells the sources that the copy with this overlay.BaseRequest.Consumer no longer needs its base.
+	// ReleaseBase reports to the sources that the copy with this overlay.BaseRequest.Consumer no longer needs its base.
 	ReleaseBase func(consumer string)
 	// FetchTimeout is how long a source may take to fetch a base.
 	FetchTimeout time.Duration
@@ -224,7 +224,7 @@ func (d *Overlay) mountCopy(ctx context.Context, g Grant, r overlay.Request) (ov
 	return d.workspaces.Mount(ctx, workspace.Request{Request: r, OpenOptions: workspace.OpenOptions{Takeover: takeover, MinRecord: g.MinRecord()}})
 }
 
-// endLease tells the source of a base that the mount has failed.
+// endLease reports to the source of a base that the mount has failed.
 func endLease(base Mount) {
 	if base.Done != nil {
 		base.Done(false)

@@ -19,7 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// Copy is the directory of one copy. It also stands for a copy that is still being created, or for the remains of one:
+// Copy is the directory of one copy. That may also hold a copy that is still being created, or the remains of one:
 // the copy exists only while it has a record.
 type Copy struct {
 	directory

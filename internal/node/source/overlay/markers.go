@@ -14,7 +14,7 @@ const (
 	unsavedFile = "unsaved"
 )
 
-// hasMarker also returns true if it cannot tell.
+// hasMarker also returns true after an error, so that a doubt never deletes a copy.
 func (c *Copy) hasMarker(name string) bool {
 	_, err := os.Lstat(c.join(name))
 	return !errors.Is(err, fs.ErrNotExist)

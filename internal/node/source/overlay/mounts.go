@@ -105,7 +105,7 @@ func (d directory) openUpper() (*beneath.Dir, error) {
 	return upper, nil
 }
 
-// isMounted reports whether something is mounted at name. It also returns true if it cannot tell.
+// isMounted reports whether something is mounted at name. It also returns true after an error.
 func (d directory) isMounted(name string) bool {
 	dir, err := d.openMount(name)
 	dir.Close()

@@ -21,7 +21,7 @@ const (
 )
 
 // Record describes a copy, without reference to the Pod's annotations or the agent's journal. Unlike the journal it is
-// synced, because it must survive a power cut. The zero value stands for a copy that does not exist.
+// synced, because it must survive a power cut. A copy that does not exist has the zero value.
 type Record struct {
 	ID  string   `json:"id"`
 	Pod plan.Ref `json:"pod"`

@@ -45,5 +45,5 @@
 // Only this package, in workspace.release, after the release is committed. Neither a discard nor the end of the Pod does,
 // nor does a controller. The copy's image may move to a cache of the node first, for the next Pod; it is deleted when the
 // disk needs the space, the workspace is saved elsewhere or deleted, or the agent restarts. Changes that are not stored are
-// given up in one case: the store has proof that the workspace was deleted.
+// discarded in one case: the store has proof that the workspace was deleted.
 package workspace

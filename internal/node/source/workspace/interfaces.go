@@ -115,7 +115,7 @@ type LockedError struct {
 
 func (e *LockedError) Error() string { return "the writer " + e.WriterID + " has the workspace" }
 
-// Checkpoint identifies one saved state of a workspace. The zero value stands for the bare base.
+// Checkpoint identifies one saved state of a workspace. The zero value means the bare base.
 type Checkpoint struct {
 	grant.Checkpoint
 	// Version differs for any two checkpoints of a workspace, even if they have the same digest.

@@ -99,7 +99,7 @@ func (m *Manager) find(podUID, copyID string) *workspace {
 	return nil
 }
 
-// Retain tells a Pod's workspaces whether it still wants and uses them. It waits for no save, and ignores r.Discards.
+// Retain records whether a Pod still wants and uses its workspaces. It waits for no save, and ignores r.Discards.
 func (m *Manager) Retain(podUID string, r overlay.Retention) {
 	for _, w := range m.all() {
 		if w.pod.UID == podUID {

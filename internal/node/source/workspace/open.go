@@ -94,7 +94,7 @@ func (w *workspace) makeWay(ctx context.Context) error {
 
 // remount makes a copy with unsaved changes writable again. It requires the copy's lock.
 func (w *workspace) remount(ctx context.Context, r Request) error {
-	// An edit of the entry must not depend on the store. But after a reboot, the node may have been given up.
+	// An edit of the entry must not depend on the store. But after a reboot, the workspace may have been taken over.
 	if !w.copy.IsMounted() {
 		_, headErr := w.readHead(ctx)
 		if _, err := w.manager.takeBack(ctx, r); err != nil {

@@ -59,7 +59,7 @@ func (w *workspace) finalize(ctx context.Context) error {
 	defer layers.Close()
 	checkpoint, err := w.save(ctx, layers, kind)
 	if errors.Is(err, fs.ErrNotExist) {
-		return w.giveUpIfDeleted(ctx, err)
+		return w.discardIfDeleted(ctx, err)
 	}
 	switch {
 	case err != nil:
@@ -75,8 +75,8 @@ func (w *workspace) finalize(ctx context.Context) error {
 	return nil
 }
 
-// giveUpIfDeleted leads to Releasing without a final save, if the workspace was deleted. Otherwise it returns saveErr.
-func (w *workspace) giveUpIfDeleted(ctx context.Context, saveErr error) error {
+// discardIfDeleted leads to Releasing without a final save, if the workspace was deleted. Otherwise it returns saveErr.
+func (w *workspace) discardIfDeleted(ctx context.Context, saveErr error) error {
 	if !w.manager.cfg.Store.IsDeleted(ctx, w.writer()) {
 		return saveErr
 	}
@@ -101,7 +101,10 @@ func (w *workspace) release(ctx context.Context) error {
 	switch {
 	case err == nil:
 		w.audit(audit.ReleaseWorkspace, w.currentParent(), "")
-	case !errors.Is(err, fs.ErrNotExist): // a missing directory has no lock
+	case errors.Is(err, fs.ErrNotExist):
+		// The workspace was deleted, or this node has another volume. The copy has nothing to save, so at worst the next
+		// Pod needs a takeover, which loses nothing.
+	default:
 		return err
 	}
 	// The record goes last, because it is what makes the next agent repeat the release.

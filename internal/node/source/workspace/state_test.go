@@ -38,7 +38,7 @@ func stories() map[string]func(*world) {
 		"a takeover is noticed by the final save":                     takeoverDuringTheFinalSave,
 		"a takeover is noticed before a remount after a reboot":       takeoverDuringAReboot,
 		"a save that a takeover overtakes is fenced":                  overtakenSaveIsFenced,
-		"changes are given up only with proof of the deletion":        deletionNeedsProof,
+		"changes are discarded only with proof of the deletion":       deletionNeedsProof,
 		"a superseded copy of a deleted workspace is removed":         deletionOfASupersededCopy,
 		"a new agent keeps a granted copy open":                       restartWhileOpen,
 		"a new agent keeps a revoked copy that is still held":         restartWhileHeld,

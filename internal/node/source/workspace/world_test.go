@@ -334,10 +334,14 @@ func (p *pod) revokeWhileHeld() {
 
 func (p *pod) write(name string) error {
 	closeFile, err := p.disk.Create(p.copyID, name)
-	if err == nil {
-		closeFile()
+	if err != nil {
+		return err
 	}
-	return err
+	closeFile()
+	if !slices.Contains(p.disk.Copies(), workspacetest.CopyState{ID: p.copyID, Unsaved: true}) {
+		p.Errorf("the Pod has written %s to a copy that is not marked as unsaved", name)
+	}
+	return nil
 }
 
 func (p *pod) mustWrite(names ...string) {

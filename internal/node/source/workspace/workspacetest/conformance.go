@@ -50,7 +50,7 @@ func RunConformance(t *testing.T, newNode func(*testing.T) Node) {
 		"a read-only copy accepts no write until it is remounted":        (*conformance).readOnlyUntilRemounted,
 		"after a reboot a copy can be saved, and remounted":              (*conformance).survivesAReboot,
 		"a kept image returns only for its version, and only once":       (*conformance).keptImageReturns,
-		"the lock excludes a second user, who can give up":               (*conformance).lockExcludes,
+		"the lock excludes a second user, who can cancel":                (*conformance).lockExcludes,
 		"a removed copy has no record, no markers, and no later content": (*conformance).removalLeavesNothing,
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -18,8 +18,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
 )
 
-// Disk is a node's disk, which outlives its agents. A plain directory stands for the image of each copy, and flags
-// stand for its record, markers and mounts.
+// Disk is a node's disk, which outlives its agents. A plain directory replaces the image of each copy, and flags
+// replace its record, markers and mounts.
 type Disk struct {
 	dir string
 
