@@ -26,7 +26,7 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 		}
 	})
 	for name, options := range map[string]string{"small": "size=1m,nr_inodes=100", "unlimited": "size=2m,nr_inodes=0"} {
-		path := nodeview.ClaimPath(node.Claim, name)
+		path := nodeview.SharedVolumePath(node.Claim, name)
 		if err := os.MkdirAll(path, 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -34,7 +34,7 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	put(t, nodeview.ClaimPath(node.Claim, "small")+"/f", strings.Repeat("x", 512<<10))
+	put(t, nodeview.SharedVolumePath(node.Claim, "small")+"/f", strings.Repeat("x", 512<<10))
 	_, config := cluster(t)
 	a := start(t, node, config, func(c *agentconfig.Config) {
 		c.SharedVolume.Extra = map[string]string{"missing": "a", "small": "b", "unlimited": "c"}
@@ -62,7 +62,7 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 	if err := json.Unmarshal([]byte(body), &view); err != nil {
 		t.Fatal(err)
 	}
-	if extra := view.Facts.ExtraClaims; len(extra) != 3 || extra[0].Mounted || extra[1].Bytes.Free != 512<<10 || !strings.HasPrefix(view.Reason, "shared volume missing: ") {
+	if extra := view.Facts.ExtraVolumes; len(extra) != 3 || extra[0].Mounted || extra[1].Bytes.Free != 512<<10 || !strings.HasPrefix(view.Reason, "shared volume missing: ") {
 		t.Errorf("/gateway: %s", body)
 	}
 }

@@ -68,7 +68,7 @@ func nodeRowOf(a agentclient.Response) nodeRow {
 	row.Pods = &pods
 	row.Mounts = &mounts
 	row.Leaked = &a.View.Leaked
-	for _, c := range a.View.Facts.Claims() {
+	for _, c := range a.View.Facts.SharedVolumes() {
 		if row.Reason == "" && c.Problem() != "" {
 			row.Reason = "the shared volume " + c.DisplayName() + " " + c.Problem()
 		}

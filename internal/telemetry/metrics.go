@@ -36,10 +36,10 @@ const (
 	panicsTotal   = prefix + "filesystem_panics_total"
 	buildInfo     = prefix + "build_info"
 
-	claimSize       = prefix + "shared_volume_size_bytes"
-	claimFreeBytes  = prefix + "shared_volume_free_bytes"
-	claimInodes     = prefix + "shared_volume_inodes"
-	claimFreeInodes = prefix + "shared_volume_free_inodes"
+	volumeSize       = prefix + "shared_volume_size_bytes"
+	volumeFreeBytes  = prefix + "shared_volume_free_bytes"
+	volumeInodes     = prefix + "shared_volume_inodes"
+	volumeFreeInodes = prefix + "shared_volume_free_inodes"
 
 	cowBudget = prefix + "cow_budget_bytes"
 	cowUsed   = prefix + "cow_used_bytes"
@@ -128,10 +128,10 @@ func Metrics() []Info {
 		{grantDuration, histogram, "Time to mount one grant, by kind.", []string{"kind"}},
 		{readySeconds, histogram, "Time from when the agent first sees a new grant annotation until it reports all its mounts ready. Each annotation counts once; remounts after a failure do not count.", nil},
 		{panicsTotal, counter, "Total number of panics in the FUSE processes of buckets and bridges since the supervisor started. Each is a bug that failed a request with EIO or crashed a process; the supervisor's log has the stack. Absent while the supervisor is unreachable.", nil},
-		{claimSize, gauge, "Size of a shared volume. The first one is called default. Updated every 30 seconds, and absent while the volume does not respond.", []string{"claim"}},
-		{claimFreeBytes, gauge, "Bytes that users can still write to a shared volume.", []string{"claim"}},
-		{claimInodes, gauge, "Number of inodes of a shared volume. Absent if the filesystem reports none.", []string{"claim"}},
-		{claimFreeInodes, gauge, "Number of free inodes of a shared volume. Absent if the filesystem reports none.", []string{"claim"}},
+		{volumeSize, gauge, "Size of a shared volume. The first one is called default. Updated every 30 seconds, and absent while the volume does not respond.", []string{"claim"}},
+		{volumeFreeBytes, gauge, "Bytes that users can still write to a shared volume.", []string{"claim"}},
+		{volumeInodes, gauge, "Number of inodes of a shared volume. Absent if the filesystem reports none.", []string{"claim"}},
+		{volumeFreeInodes, gauge, "Number of free inodes of a shared volume. Absent if the filesystem reports none.", []string{"claim"}},
 		{cowBudget, gauge, "Disk space that the node's writable copies may reserve: what they have, and what the disk can still give. Absent if copies are not enabled.", nil},
 		{cowUsed, gauge, "Part of that budget that is reserved: the copies' sizes, and the unpacked snapshots that they use.", nil},
 		{workspaceOperations, counter, "Total number of saves, restores and resumes of workspaces, by success or failure. A resume needs no restore, because the node has kept its copy.", []string{"operation", "result"}},
@@ -273,14 +273,16 @@ func KernelRelease() string {
 
 // sources provide the metrics that are read at each scrape.
 type sources struct {
-	claims      []nodeview.Claim
+	volumes     []nodeview.SharedVolume
 	bridges     []func() (mounted, unreachable int)
 	panics      func() (uint64, error)
 	copyOnWrite func() *nodeview.CopyOnWrite
 }
 
-// SetClaims replaces the capacity metrics.
-func (r *Recorder) SetClaims(claims []nodeview.Claim) { r.locked(func() { r.sources.claims = claims }) }
+// SetSharedVolumes replaces the capacity metrics.
+func (r *Recorder) SetSharedVolumes(volumes []nodeview.SharedVolume) {
+	r.locked(func() { r.sources.volumes = volumes })
+}
 
 // CountBridges adds a source of the bridge gauges. The results of all sources are summed.
 func (r *Recorder) CountBridges(count func() (mounted, unreachable int)) {
@@ -319,14 +321,14 @@ func (r *Recorder) collect(emit emitFunc) {
 	if n, err := s.panics(); err == nil {
 		emit(panicsTotal, float64(n))
 	}
-	for _, c := range s.claims {
+	for _, c := range s.volumes {
 		if c.Bytes.Total > 0 {
-			emit(claimSize, float64(c.Bytes.Total), c.DisplayName())
-			emit(claimFreeBytes, float64(c.Bytes.Free), c.DisplayName())
+			emit(volumeSize, float64(c.Bytes.Total), c.DisplayName())
+			emit(volumeFreeBytes, float64(c.Bytes.Free), c.DisplayName())
 		}
 		if c.Inodes.Total > 0 {
-			emit(claimInodes, float64(c.Inodes.Total), c.DisplayName())
-			emit(claimFreeInodes, float64(c.Inodes.Free), c.DisplayName())
+			emit(volumeInodes, float64(c.Inodes.Total), c.DisplayName())
+			emit(volumeFreeInodes, float64(c.Inodes.Free), c.DisplayName())
 		}
 	}
 	if u := s.copyOnWrite(); u != nil {

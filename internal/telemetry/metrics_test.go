@@ -61,7 +61,7 @@ func TestTheTableOfMetricsIsWhatIsServed(t *testing.T) {
 
 func newRecorderWithClaim() *Recorder {
 	r := NewRecorder("v1", "6.1.0")
-	r.SetClaims([]nodeview.Claim{{Bytes: nodeview.Capacity{Total: 2, Free: 1}, Inodes: nodeview.Capacity{Total: 2, Free: 1}}})
+	r.SetSharedVolumes([]nodeview.SharedVolume{{Bytes: nodeview.Capacity{Total: 2, Free: 1}, Inodes: nodeview.Capacity{Total: 2, Free: 1}}})
 	r.ExportCopyOnWrite(func() *nodeview.CopyOnWrite { return &nodeview.CopyOnWrite{Budget: 2, Used: 1} })
 	return r
 }

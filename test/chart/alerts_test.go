@@ -72,7 +72,7 @@ func TestPrometheusAcceptsTheAgentsMetrics(t *testing.T) {
 func exposition(t *testing.T) string {
 	t.Helper()
 	r := telemetry.NewRecorder("v1.2.3", "6.1")
-	r.SetClaims([]nodeview.Claim{{Bytes: nodeview.Capacity{Total: 2, Free: 1}, Inodes: nodeview.Capacity{Total: 2, Free: 1}}})
+	r.SetSharedVolumes([]nodeview.SharedVolume{{Bytes: nodeview.Capacity{Total: 2, Free: 1}, Inodes: nodeview.Capacity{Total: 2, Free: 1}}})
 	r.ExportCopyOnWrite(func() *nodeview.CopyOnWrite { return &nodeview.CopyOnWrite{} })
 	handler := telemetry.Handler(telemetry.Deps{Registry: r.Gatherer()})
 	response := httptest.NewRecorder()

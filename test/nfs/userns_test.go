@@ -56,8 +56,8 @@ func inUserNamespace(t *testing.T) {
 			t.Fatalf("the status is %+v", st)
 		}
 	}
-	if facts, _ := n.Agent.Describe(t.Context()); facts.Claim.IDMappable {
-		t.Errorf("the claim is %+v", facts.Claim)
+	if facts, _ := n.Agent.Describe(t.Context()); facts.SharedVolume.IDMappable {
+		t.Errorf("the claim is %+v", facts.SharedVolume)
 	}
 	reads(t, p.Ctr.AsUser(1000, 100), "keys/key", "value")
 	must(t, p.Ctr.AsUser(1000, 100).WriteFile(in+"s/file", []byte("origin"), 0o600))

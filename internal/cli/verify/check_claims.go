@@ -40,13 +40,13 @@ func perClaim(evaluate func(f Facts, name string) []Result) func(Facts) []Result
 }
 
 // claimOn returns a shared volume as an agent reports it. Its Path is "" if the agent does not have it.
-func claimOn(n nodeview.Node, name string) nodeview.Claim {
-	for _, c := range n.Facts.Claims() {
+func claimOn(n nodeview.Node, name string) nodeview.SharedVolume {
+	for _, c := range n.Facts.SharedVolumes() {
 		if c.Name == name {
 			return c
 		}
 	}
-	return nodeview.Claim{}
+	return nodeview.SharedVolume{}
 }
 
 func checkClaim(f Facts, name string) []Result {

@@ -213,14 +213,14 @@ func nodeCases() map[string]testCase {
 		"a leak of a Pod that is forgotten": {checkLeakedMounts, gatewayOn(func(n *nodeview.Node) { n.Leaked = 1 }), verify.Fail, "1 mount would not unmount"},
 		"no agent at all":                   {checkKernel, func(f *verify.Facts) { f.Responses.Value = nil }, verify.Skip, "no agent was queried"},
 		"a claim kept by a process":         {checkClaimOutlivesAgent, fuse, verify.Warn, "fuse.juicefs is served by a process and may be unmounted with the agent's Pod (sharedVolume.keepMounted"},
-		"a claim kept by something unknown": {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Backing = nodeview.BackingUnknown }), verify.Warn, "may be served by a process"},
+		"a claim kept by something unknown": {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.SharedVolume.Backing = nodeview.BackingUnknown }), verify.Warn, "may be served by a process"},
 		"a claim that is kept mounted":      {checkClaimOutlivesAgent, all(fuse, keepMounted), verify.OK, "held by the DaemonSet"},
-		"nothing mounted to outlive":        {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Mounted = false }), verify.Skip, "no shared volume is mounted"},
+		"nothing mounted to outlive":        {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.SharedVolume.Mounted = false }), verify.Skip, "no shared volume is mounted"},
 	}
 }
 
 func fuse(f *verify.Facts) {
-	c := &f.Responses.Value[1].View.Facts.Claim
+	c := &f.Responses.Value[1].View.Facts.SharedVolume
 	c.Filesystem, c.Backing = "fuse.juicefs", nodeview.BackedByProcess
 }
 
@@ -238,7 +238,7 @@ func keepMounted(f *verify.Facts) {
 
 func claimless(f *verify.Facts) {
 	for i := range f.Responses.Value {
-		f.Responses.Value[i].View.Facts.Claim = nodeview.Claim{}
+		f.Responses.Value[i].View.Facts.SharedVolume = nodeview.SharedVolume{}
 	}
 	config(f).SharedVolume.ClaimName = ""
 }
@@ -258,11 +258,11 @@ func claimCases() map[string]testCase {
 		"provisioning fails": {
 			checkClaim, all(pending, event("claim", "Warning", "ProvisioningFailed", "no such class"), event("claim", "Normal", "Provisioning", "again")), verify.Fail, "no such class",
 		},
-		"the claim is not on a node":       {checkClaim, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Mounted = false }), verify.Fail, "no filesystem is mounted at /mnt/shared-fs"},
-		"a claim that can be idmapped":     {claimIDMap, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.IDMappable = true }), verify.OK, "idmapped"},
+		"the claim is not on a node":       {checkClaim, gatewayOn(func(n *nodeview.Node) { n.Facts.SharedVolume.Mounted = false }), verify.Fail, "no filesystem is mounted at /mnt/shared-fs"},
+		"a claim that can be idmapped":     {claimIDMap, gatewayOn(func(n *nodeview.Node) { n.Facts.SharedVolume.IDMappable = true }), verify.OK, "idmapped"},
 		"NFS without user namespaces":      {claimIDMap, func(*verify.Facts) {}, verify.OK, "nfs4 cannot be idmapped, but no Pod"},
 		"NFS with a user namespace":        {claimIDMap, func(f *verify.Facts) { f.Pods.Value[0].Spec.HostUsers = new(false) }, verify.Warn, "get no directory"},
-		"the claim does not respond there": {checkClaim, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Responsive = false }), verify.Fail, "does not respond"},
+		"the claim does not respond there": {checkClaim, gatewayOn(func(n *nodeview.Node) { n.Facts.SharedVolume.Responsive = false }), verify.Fail, "does not respond"},
 		"no agent that mounts a claim":     {checkClaim, noAgents, verify.Skip, "no agent"},
 	}
 }

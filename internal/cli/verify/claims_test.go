@@ -8,7 +8,7 @@ import (
 )
 
 // withExtraClaim adds a healthy claim shard-2, and then changes how the second node reports it.
-func withExtraClaim(change func(*nodeview.Claim)) func(*verify.Facts) {
+func withExtraClaim(change func(*nodeview.SharedVolume)) func(*verify.Facts) {
 	return func(f *verify.Facts) {
 		const path = "/mnt/shared-fs.d/shard-2"
 		config(f).SharedVolume.Extra = map[string]string{"shard-2": "homes-2"}
@@ -16,27 +16,27 @@ func withExtraClaim(change func(*nodeview.Claim)) func(*verify.Facts) {
 		pvc.Name = "homes-2"
 		f.Claims.Value = append(f.Claims.Value, *pvc)
 		for _, a := range f.Responses.Value {
-			claim := a.View.Facts.Claim
+			claim := a.View.Facts.SharedVolume
 			claim.Name, claim.Path = "shard-2", path
-			a.View.Facts.ExtraClaims = []nodeview.Claim{claim}
+			a.View.Facts.ExtraVolumes = []nodeview.SharedVolume{claim}
 		}
-		change(&f.Responses.Value[1].View.Facts.ExtraClaims[0])
+		change(&f.Responses.Value[1].View.Facts.ExtraVolumes[0])
 	}
 }
 
 func firstClaim(f *verify.Facts) *corev1.PersistentVolumeClaim { return &f.Claims.Value[0] }
 
 func extraClaimCases() map[string]testCase {
-	added := withExtraClaim(func(*nodeview.Claim) {})
-	byProcess := withExtraClaim(func(c *nodeview.Claim) { c.Backing = nodeview.BackedByProcess })
+	added := withExtraClaim(func(*nodeview.SharedVolume) {})
+	byProcess := withExtraClaim(func(c *nodeview.SharedVolume) { c.Backing = nodeview.BackedByProcess })
 	return map[string]testCase{
 		"an extra claim":                {checkClaim, added, verify.OK, "shard-2: homes-2"},
 		"an extra claim does not exist": {checkClaim, all(added, func(f *verify.Facts) { f.Claims.Value = f.Claims.Value[:1] }), verify.Fail, "shard-2: homes-2 does not exist"},
 		"an extra claim hangs": {
-			checkClaim, withExtraClaim(func(c *nodeview.Claim) { c.Responsive = false }), verify.Fail, "shard-2: nfs4 at /mnt/shared-fs.d/shard-2 does not respond",
+			checkClaim, withExtraClaim(func(c *nodeview.SharedVolume) { c.Responsive = false }), verify.Fail, "shard-2: nfs4 at /mnt/shared-fs.d/shard-2 does not respond",
 		},
 		"an agent lacks an extra claim": {
-			checkClaim, all(added, gatewayOn(func(n *nodeview.Node) { n.Facts.ExtraClaims = nil })), verify.Fail, "shard-2: the agent does not have this shared volume",
+			checkClaim, all(added, gatewayOn(func(n *nodeview.Node) { n.Facts.ExtraVolumes = nil })), verify.Fail, "shard-2: the agent does not have this shared volume",
 		},
 		"only the first claim is kept mounted": {
 			checkClaimOutlivesAgent, all(byProcess, keepMounted), verify.Warn, "shard-2: nfs4 is served by a process and may be unmounted",
@@ -46,11 +46,11 @@ func extraClaimCases() map[string]testCase {
 
 func capacityCases() map[string]testCase {
 	bytes := func(free, total uint64) func(*verify.Facts) {
-		return gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Bytes = nodeview.Capacity{Total: total, Free: free} })
+		return gatewayOn(func(n *nodeview.Node) { n.Facts.SharedVolume.Bytes = nodeview.Capacity{Total: total, Free: free} })
 	}
 	noInodes := func(f *verify.Facts) {
 		for _, a := range f.Responses.Value {
-			a.View.Facts.Claim.Inodes = nodeview.Capacity{}
+			a.View.Facts.SharedVolume.Inodes = nodeview.Capacity{}
 		}
 	}
 	const check = "Shared volumes have free space"
@@ -62,6 +62,6 @@ func capacityCases() map[string]testCase {
 		"a large claim is low":            {check, bytes(100<<30, 100<<40), verify.Warn, "100 GiB free (0%)"},
 		"inodes are not reported":         {check, noInodes, verify.OK, "512 GiB free (50%)"},
 		"no claim has a capacity":         {check, claimless, verify.Skip, "no agent reports"},
-		"an extra claim is out of inodes": {check, withExtraClaim(func(c *nodeview.Claim) { c.Inodes.Free = 0 }), verify.Fail, "shard-2: 512 GiB free (50%), 0 inodes free (0%)"},
+		"an extra claim is out of inodes": {check, withExtraClaim(func(c *nodeview.SharedVolume) { c.Inodes.Free = 0 }), verify.Fail, "shard-2: 512 GiB free (50%), 0 inodes free (0%)"},
 	}
 }

@@ -102,7 +102,7 @@ func (c Config) validateNames() error {
 	}
 	for name := range c.SharedVolume.Extra {
 		errs = append(errs, dnsLabel("sharedVolume.extra", name),
-			require(name != nodeview.DefaultClaim, "sharedVolume.extra: the name default means the first shared volume"),
+			require(name != nodeview.DefaultVolume, "sharedVolume.extra: the name default means the first shared volume"),
 			require(c.SharedVolume.ClaimName != "", "sharedVolume.extra needs sharedVolume.claimName"))
 	}
 	return firstError(errs...)
@@ -126,7 +126,7 @@ func (c Config) validatePaths() error {
 	root := dir{"agent.root", c.Agent.Root}
 	kubelet := dir{"agent.kubeletDir", c.Agent.KubeletDir}
 	shared := dir{"sharedVolume.mountPath", c.SharedVolume.MountPath}
-	extra := dir{"the directory of sharedVolume.extra", nodeview.ExtraClaimsDir(shared.path)}
+	extra := dir{"the directory of sharedVolume.extra", nodeview.ExtraVolumesDir(shared.path)}
 	for _, d := range []dir{root, kubelet, shared, {"pods.mountPath", c.Pods.MountPath}, {"kinds.bucket.program", c.Kinds.Bucket.Program}} {
 		if !path.IsAbs(d.path) || d.path == "/" || d.path != path.Clean(d.path) {
 			return fmt.Errorf("%s (%.80q) must be an absolute, clean path other than /", d.key, d.path)

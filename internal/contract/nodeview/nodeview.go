@@ -70,9 +70,9 @@ type Facts struct {
 	Relabels bool `json:"selinux_relabels,omitempty"`
 	// GVisorCaches reports whether a gVisor container keeps unused directories open.
 	GVisorCaches bool `json:"gvisor_caches,omitempty"`
-	// Claim is the first claim. Its Path is "" if there is none.
-	Claim       Claim   `json:"claim"`
-	ExtraClaims []Claim `json:"extra_claims,omitempty"`
+	// SharedVolume is the first shared volume. Its Path is "" if there is none.
+	SharedVolume SharedVolume   `json:"shared_volume"`
+	ExtraVolumes []SharedVolume `json:"extra_volumes,omitempty"`
 }
 
 // Backing identifies what serves a filesystem.
@@ -114,7 +114,7 @@ type Mount struct {
 	AllowExec bool       `json:"allow_exec"`
 	Revision  string     `json:"revision,omitempty"`
 	Secret    string     `json:"secret,omitempty"`
-	Size      int64      `json:"size,omitempty"` // of a copy-on-write mount, in bytes
+	Size      int64      `json:"size,omitempty"` // of a copy, in bytes
 	Snapshot  string     `json:"snapshot,omitempty"`
 	Holder    string     `json:"holder,omitempty"` // the name of the holder Pod of a volume or an image
 	Digest    string     `json:"digest,omitempty"` // "sha256:HEX" of an image, if the node reveals it

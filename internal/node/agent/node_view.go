@@ -74,7 +74,7 @@ func (a *Agent) Describe(ctx context.Context) (nodeview.Facts, []nodeview.Pod) {
 
 // SharedVolumes probes the shared volumes with a timeout, and returns their state and capacity. It must be called
 // after Start.
-func (a *Agent) SharedVolumes(ctx context.Context) []nodeview.Claim {
+func (a *Agent) SharedVolumes(ctx context.Context) []nodeview.SharedVolume {
 	cfg := a.cfg
 	return hostinfo.SharedVolumes(ctx, hostinfo.Node{
 		Table: cfg.Table, Mounts: a.node.cachedTable(), SharedVolume: cfg.SharedVolume, ExtraVolumes: cfg.ExtraVolumes, Timeout: cfg.StorageTimeout, Budget: cfg.Budget,

@@ -58,8 +58,8 @@ func TestPodsWithDifferentUserNamespacesShareAHomeFolder(t *testing.T) {
 	if got := ownerOf(t, filepath.Join(n.Claim, "home/ada/user")); got != "1000:100" {
 		t.Errorf("on the claim the file belongs to %s", got)
 	}
-	if facts, _ := n.Agent.Describe(t.Context()); !facts.Claim.IDMappable {
-		t.Errorf("the claim is %+v", facts.Claim)
+	if facts, _ := n.Agent.Describe(t.Context()); !facts.SharedVolume.IDMappable {
+		t.Errorf("the claim is %+v", facts.SharedVolume)
 	}
 }
 
@@ -127,8 +127,8 @@ func TestStorageThatCannotBeIDMappedIsRefusedWithAlternatives(t *testing.T) {
 	mustRefuse(p, dataset("data", "a"), grant.CodePodUnsupported, "in a bucket")
 	mustRefuse(p, copyOf(dataset("data", "b")), grant.CodePodUnsupported, "in a bucket")
 	mustHaveNoCopies(t, n)
-	if facts, _ := n.Agent.Describe(t.Context()); facts.Claim.IDMappable {
-		t.Errorf("the claim is %+v", facts.Claim)
+	if facts, _ := n.Agent.Describe(t.Context()); facts.SharedVolume.IDMappable {
+		t.Errorf("the claim is %+v", facts.SharedVolume)
 	}
 }
 

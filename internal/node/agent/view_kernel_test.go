@@ -26,10 +26,10 @@ func TestDescribeReportsTheNodeAndItsMounts(t *testing.T) {
 	facts, pods := n.Agent.Describe(t.Context())
 	want := nodeview.Facts{
 		MountSetattr: true, KubeletPropagation: nodeview.Shared, RootPropagation: nodeview.Shared, KubeletFound: true,
-		Claim: nodeview.Claim{Path: n.Claim, Mounted: true, Filesystem: "tmpfs", Backing: nodeview.BackedByKernel, Responsive: true, IDMappable: true},
+		SharedVolume: nodeview.SharedVolume{Path: n.Claim, Mounted: true, Filesystem: "tmpfs", Backing: nodeview.BackedByKernel, Responsive: true, IDMappable: true},
 	}
-	want.Claim.Bytes, want.Claim.Inodes = facts.Claim.Bytes, facts.Claim.Inodes // these depend on the machine's memory
-	if !reflect.DeepEqual(facts, want) || facts.Claim.Bytes.Free == 0 {
+	want.SharedVolume.Bytes, want.SharedVolume.Inodes = facts.SharedVolume.Bytes, facts.SharedVolume.Inodes // these depend on the machine's memory
+	if !reflect.DeepEqual(facts, want) || facts.SharedVolume.Bytes.Free == 0 {
 		t.Errorf("facts %+v\nwant  %+v", facts, want)
 	}
 	if len(pods) != 1 {
@@ -127,17 +127,17 @@ func TestAHungClaimDelaysDescribeByItsTimeoutAndCostsOneThread(t *testing.T) {
 	s := serve(t, n.Claim, rules{})
 	n.Restart()
 	facts, _ := n.Agent.Describe(t.Context())
-	want := nodeview.Claim{Path: n.Claim, Mounted: true, Filesystem: "fuse.test", Backing: nodeview.BackedByProcess, Responsive: true}
-	if facts.Claim != want {
-		t.Errorf("while it responds: %+v", facts.Claim)
+	want := nodeview.SharedVolume{Path: n.Claim, Mounted: true, Filesystem: "fuse.test", Backing: nodeview.BackedByProcess, Responsive: true}
+	if facts.SharedVolume != want {
+		t.Errorf("while it responds: %+v", facts.SharedVolume)
 	}
 	s.hang()
 	for range 3 {
 		began := time.Now()
 		facts, _ := n.Agent.Describe(t.Context())
 		want.Responsive = false
-		if facts.Claim != want {
-			t.Errorf("while it hangs: %+v", facts.Claim)
+		if facts.SharedVolume != want {
+			t.Errorf("while it hangs: %+v", facts.SharedVolume)
 		}
 		if took := time.Since(began); took > 3*shortTimeout {
 			t.Errorf("a look took %s", took)
@@ -149,8 +149,8 @@ func TestAHungClaimDelaysDescribeByItsTimeoutAndCostsOneThread(t *testing.T) {
 	s.resume()
 	await.Until(t, "the thread is back", func() bool { return n.Budget.Abandoned() == 0 })
 	want.Responsive = true
-	if facts, _ := n.Agent.Describe(t.Context()); facts.Claim != want {
-		t.Errorf("when it responds again: %+v", facts.Claim)
+	if facts, _ := n.Agent.Describe(t.Context()); facts.SharedVolume != want {
+		t.Errorf("when it responds again: %+v", facts.SharedVolume)
 	}
 }
 

@@ -119,7 +119,7 @@ func (s settings) checkoutConfig(ctx context.Context, boot string, log *slog.Log
 		c.Hide = append(c.Hide, s.sharedVolumePath())
 	}
 	if len(s.SharedVolume.Extra) > 0 {
-		c.Hide = append(c.Hide, nodeview.ExtraClaimsDir(s.sharedVolumePath()))
+		c.Hide = append(c.Hide, nodeview.ExtraVolumesDir(s.sharedVolumePath()))
 	}
 	user, err := s.gitUser(log)
 	if err != nil {

@@ -235,7 +235,7 @@ func (n *node) serve(ctx context.Context, group *errgroup.Group, r *telemetry.Re
 func (n *node) exportCapacity(ctx context.Context, r *telemetry.Recorder) {
 	for {
 		volumes := n.gateway.SharedVolumes(ctx)
-		r.SetClaims(volumes)
+		r.SetSharedVolumes(volumes)
 		select {
 		case <-ctx.Done():
 			return

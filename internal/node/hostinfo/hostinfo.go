@@ -59,9 +59,9 @@ func Gather(ctx context.Context, n Node) nodeview.Facts {
 	}
 	for _, c := range SharedVolumes(ctx, n) {
 		if c.Name == "" {
-			f.Claim = c
+			f.SharedVolume = c
 		} else {
-			f.ExtraClaims = append(f.ExtraClaims, c)
+			f.ExtraVolumes = append(f.ExtraVolumes, c)
 		}
 	}
 	return f
@@ -148,11 +148,11 @@ func NoPodsDirMessage(kubelet string) string {
 }
 
 // SharedVolumes probes all shared volumes in parallel, and returns them within n.Timeout, beginning with the first.
-func SharedVolumes(ctx context.Context, n Node) []nodeview.Claim {
+func SharedVolumes(ctx context.Context, n Node) []nodeview.SharedVolume {
 	if n.SharedVolume == "" {
 		return nil
 	}
-	volumes := make([]nodeview.Claim, 1+len(n.ExtraVolumes))
+	volumes := make([]nodeview.SharedVolume, 1+len(n.ExtraVolumes))
 	var probes sync.WaitGroup
 	for i, name := range append([]string{""}, n.ExtraVolumes...) {
 		probes.Go(func() { volumes[i] = n.describeVolume(ctx, name) })
@@ -163,8 +163,8 @@ func SharedVolumes(ctx context.Context, n Node) []nodeview.Claim {
 
 // describeVolume describes the filesystem at a shared volume's path and probes it. The description comes from the
 // mount table, so it is available even if the storage hangs.
-func (n Node) describeVolume(ctx context.Context, name string) nodeview.Claim {
-	c := nodeview.Claim{Name: name, Path: nodeview.ClaimPath(n.SharedVolume, name), Backing: nodeview.BackingUnknown}
+func (n Node) describeVolume(ctx context.Context, name string) nodeview.SharedVolume {
+	c := nodeview.SharedVolume{Name: name, Path: nodeview.SharedVolumePath(n.SharedVolume, name), Backing: nodeview.BackingUnknown}
 	m, ok := mnt.FindMount(n.Mounts, c.Path)
 	if ok && m.Point == filepath.Clean(c.Path) {
 		c.Mounted = true
@@ -176,7 +176,7 @@ func (n Node) describeVolume(ctx context.Context, name string) nodeview.Claim {
 	}
 	// The first key keeps repeated probes from blocking more threads.
 	keys := []deadline.Key{{Name: "probe:" + c.Path, Limit: 1}, mountcheck.FilesystemKey(m.Dev)}
-	probed, err := deadline.Do(ctx, n.Budget, n.Timeout, func() (nodeview.Claim, error) { return n.probeVolume(c) }, nil, keys...)
+	probed, err := deadline.Do(ctx, n.Budget, n.Timeout, func() (nodeview.SharedVolume, error) { return n.probeVolume(c) }, nil, keys...)
 	if err != nil {
 		return c
 	}
@@ -184,7 +184,7 @@ func (n Node) describeVolume(ctx context.Context, name string) nodeview.Claim {
 }
 
 // probeVolume completes c with what only the storage knows. It may block indefinitely.
-func (n Node) probeVolume(c nodeview.Claim) (nodeview.Claim, error) {
+func (n Node) probeVolume(c nodeview.SharedVolume) (nodeview.SharedVolume, error) {
 	dir, err := beneath.OpenRoot(c.Path)
 	if err != nil {
 		return c, err

@@ -125,8 +125,8 @@ func TestAHungClaimCostsOneThreadHoweverOftenItIsProbed(t *testing.T) {
 	n.Table = stuck{n.Table, hanging}
 	for range 5 {
 		f := Gather(t.Context(), n)
-		if f.Claim.Responsive || !f.Claim.Mounted || f.Claim.Filesystem != "fuse.test" || f.Claim.Backing != nodeview.BackedByProcess {
-			t.Errorf("%+v", f.Claim)
+		if f.SharedVolume.Responsive || !f.SharedVolume.Mounted || f.SharedVolume.Filesystem != "fuse.test" || f.SharedVolume.Backing != nodeview.BackedByProcess {
+			t.Errorf("%+v", f.SharedVolume)
 		}
 	}
 	if got := budget.Abandoned(); got != 1 {

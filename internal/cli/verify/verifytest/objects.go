@@ -41,7 +41,7 @@ func View(node string) *nodeview.Node {
 		Root: nodeview.DefaultRoot, VolumeName: grant.DefaultVolumeName,
 		Facts: nodeview.Facts{
 			Kernel: "6.8.0-1057-aws", MountSetattr: true, KubeletPropagation: nodeview.Shared, RootPropagation: nodeview.Shared, KubeletFound: true,
-			Claim: nodeview.Claim{
+			SharedVolume: nodeview.SharedVolume{
 				Path: nodeview.DefaultSharedRoot, Mounted: true, Filesystem: "nfs4", Backing: nodeview.BackedByKernel, Responsive: true,
 				Bytes: nodeview.Capacity{Total: 1 << 40, Free: 1 << 39}, Inodes: nodeview.Capacity{Total: 1_000_000, Free: 900_000},
 			},

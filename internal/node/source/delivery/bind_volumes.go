@@ -42,7 +42,7 @@ func (b *Bind) locate(source string) (volumePath, rel string, err error) {
 	case snapshotdir.IsReserved(rel): // on any shared volume, because two can be the same volume
 		return "", "", &Error{Code: grant.CodeInvalidSource, Reason: "the directory " + snapshotdir.Reserved + " is reserved: name another one"}
 	}
-	return nodeview.ClaimPath(b.SharedVolume, name), rel, nil
+	return nodeview.SharedVolumePath(b.SharedVolume, name), rel, nil
 }
 
 func (b *Bind) isAmbiguous(name string) bool {
@@ -87,7 +87,7 @@ func (b *Bind) CheckNode(ctx context.Context, table []mnt.Mount) error {
 	names := append([]string{""}, b.ExtraVolumes...)
 	var mounts []mnt.Mount
 	for _, name := range names {
-		mounts = append(mounts, mnt.Subtree(table, nodeview.ClaimPath(b.SharedVolume, name))...)
+		mounts = append(mounts, mnt.Subtree(table, nodeview.SharedVolumePath(b.SharedVolume, name))...)
 	}
 	b.volumeMounts.Store(&mounts)
 	errs := make([]error, len(names))
@@ -119,7 +119,7 @@ func (b *Bind) CheckNode(ctx context.Context, table []mnt.Mount) error {
 // checkVolume checks that a shared volume is mounted. On the first shared volume it also looks for directories with
 // the names of the others. It may block indefinitely.
 func (b *Bind) checkVolume(name string) error {
-	volume, err := b.openVolume(nodeview.ClaimPath(b.SharedVolume, name))
+	volume, err := b.openVolume(nodeview.SharedVolumePath(b.SharedVolume, name))
 	if err != nil {
 		return err
 	}

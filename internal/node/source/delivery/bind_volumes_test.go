@@ -22,7 +22,7 @@ import (
 // addClaim mounts an extra claim and returns its mount point.
 func (b *bench) addClaim(t *testing.T, name string) string {
 	t.Helper()
-	path := nodeview.ClaimPath(b.claim, name)
+	path := nodeview.SharedVolumePath(b.claim, name)
 	must(t, os.MkdirAll(path, 0o755))
 	must(t, unix.Mount(name, path, "tmpfs", 0, "mode=0755"))
 	b.bind.ExtraVolumes = append(b.bind.ExtraVolumes, name)
@@ -132,7 +132,7 @@ func TestAHungClaimDoesNotBlockTheOthers(t *testing.T) {
 		b := newBench(t)
 		b.addClaim(t, "shard-2")
 		must(t, b.checkNode(t))
-		table := hungClaim{b.table, nodeview.ClaimPath(b.claim, c.hung), make(chan struct{})}
+		table := hungClaim{b.table, nodeview.SharedVolumePath(b.claim, c.hung), make(chan struct{})}
 		t.Cleanup(func() { close(table.release) })
 		b.bind.Table, b.bind.Timeout = table, time.Millisecond
 		for i := range 40 { // more than the thread budget of a filesystem

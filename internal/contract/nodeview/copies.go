@@ -1,11 +1,11 @@
 package nodeview
 
-// CopyOnWrite is the state of a node's copy-on-write mounts.
+// CopyOnWrite is the state of a node's writable copies.
 type CopyOnWrite struct {
-	// Problem is why the node cannot create them, with a remedy, or "". For example, its kernel may lack
+	// Problem is why the node cannot create copies, with a remedy, or "". For example, its kernel may lack
 	// overlayfs or loop devices.
 	Problem string `json:"problem,omitempty"`
-	// Budget is the disk space that they may use, and Used is what they have reserved, in bytes. Used
+	// Budget is the disk space that copies may use, and Used is what they have reserved, in bytes. Used
 	// includes unpacked snapshots that are in use. Budget changes with the free space of the disk.
 	Budget     int64      `json:"budget"`
 	Used       int64      `json:"used"`
