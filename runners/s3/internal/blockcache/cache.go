@@ -40,23 +40,25 @@ type Object struct {
 
 // Cache is safe for concurrent use.
 type Cache struct {
-	file      *os.File // sparse, with one slot of BlockSize for each block on disk
-	diskLimit atomic.Int64
-	diskShare func(used int64) int64
-	writing   sync.Mutex // held without mu; concurrent writes would spin on the lock of the file's inode
+	file      *os.File               // sparse, with one slot of BlockSize for each block on disk
+	diskLimit atomic.Int64           // in bytes, see SetDiskLimit
+	diskShare func(used int64) int64 // see New
+	// writing is held, without mu, during a write to file. Concurrent writes would spin on the lock of its inode.
+	writing sync.Mutex
 
 	// mu guards the fields below, and those of blocks and Readers. It is released while data is copied.
 	mu       sync.Mutex
-	unpinned sync.Cond // signaled when a buffer may have become available
-	blocks   map[blockID]*block
-	readers  map[*Reader]bool // those that share the read-ahead windows
+	unpinned sync.Cond          // signaled when a buffer may have become available
+	blocks   map[blockID]*block // the index of all blocks that are being fetched, in memory or on disk
+	readers  map[*Reader]bool   // the Readers that share the room for reading ahead
 
 	// The lists hold blocks, least recently used first. Those in memory are spare if they are on disk or
 	// have been read to their end, and needed otherwise.
 	spare, needed, onDisk list.List
-	freeBuffers           [][]byte
-	freeSlots             []int64
-	slots, diskUsed       int64
+	freeBuffers           [][]byte // the memory that no block has
+	freeSlots             []int64  // the slots of file that were used, and are holes again
+	slots                 int64    // how many slots of file were ever used
+	diskUsed              int64    // in bytes
 }
 
 type blockID struct {
@@ -64,20 +66,20 @@ type blockID struct {
 	index int64
 }
 
-// block is in the index while it is being fetched, in memory or on disk.
+// block is up to BlockSize bytes of an object. It is in Cache.blocks while it is being fetched, in memory or on disk.
 type block struct {
 	id     blockID
 	size   int64
 	loaded chan struct{} // closed when the fetch has ended
-	err    error
-	owner  *call // that started the fetch
-	pins   int   // it is not evicted while it is copied or awaited
+	err    error         // of the fetch; valid once loaded is closed
+	owner  *call         // the call that started the fetch; nil once that has succeeded
+	pins   int           // how many goroutines copy or await it; it is not evicted meanwhile
 
-	data       []byte // nil unless it is in memory
-	memoryList *list.List
-	inMemory   *list.Element
-	onDisk     *list.Element // nil unless it is in slot
-	slot       int64
+	data       []byte        // nil unless it is in memory
+	memoryList *list.List    // Cache.spare or Cache.needed, if it is in memory
+	inMemory   *list.Element // its element of memoryList
+	onDisk     *list.Element // its element of Cache.onDisk; nil unless it is on the disk
+	slot       int64         // its position in Cache.file, in units of BlockSize
 }
 
 func (b *block) diskSize() int64 { return (b.size + diskUnit - 1) / diskUnit * diskUnit }
@@ -95,12 +97,16 @@ func New(file *os.File, diskShare func(used int64) int64) (*Cache, error) {
 	for off := 0; off < memorySize; off += BlockSize {
 		c.freeBuffers = append(c.freeBuffers, memory[off:off+BlockSize:off+BlockSize])
 	}
-	return c, PunchHole(file, 0, BlockSize)
+	if err := PunchHole(file, 0, BlockSize); err != nil {
+		return nil, err
+	}
+	return c, nil
 }
 
 // PunchHole frees the disk space of a range of a file.
 func PunchHole(file *os.File, off, size int64) error {
-	return os.NewSyscallError("fallocate", unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, size))
+	err := unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, size)
+	return os.NewSyscallError("fallocate", err)
 }
 
 // SetDiskLimit sets how many bytes of disk the cache may use. It does not block; [Cache.TrimDisk] enforces
@@ -157,8 +163,9 @@ func (c *Cache) TrimMemory() {
 // DropPages keeps the cache's file out of the page cache, which has the same data for the mount, until ctx is
 // canceled. Each round starts writing the dirty pages, which can block, and drops those that are clean.
 func (c *Cache) DropPages(ctx context.Context) {
-	for ; ctx.Err() == nil; time.Sleep(dropInterval) {
+	for ctx.Err() == nil {
 		_ = unix.Fadvise(int(c.file.Fd()), 0, 0, unix.FADV_DONTNEED)
+		time.Sleep(dropInterval)
 	}
 }
 
@@ -176,27 +183,40 @@ func (c *Cache) startFetch(by *call, first, count int64) {
 	for i := range blocks {
 		index := first + int64(i)
 		b := &block{id: blockID{by.Key, index}, size: min(BlockSize, by.Size-index*BlockSize), loaded: make(chan struct{}), owner: by}
-		blocks[i], c.blocks[b.id] = b, b
+		blocks[i] = b
+		c.blocks[b.id] = b
 	}
-	go func() {
-		body := by.Open(first*BlockSize, min(count*BlockSize, by.Size-first*BlockSize))
-		defer body.Close()
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		var err error
-		for _, b := range blocks {
-			if err == nil {
-				err = c.load(b, body)
-			}
-			b.err = err
-			if err != nil { // errors are not cached
-				delete(c.blocks, b.id)
-			}
-			if close(b.loaded); err == nil && by.useDisk {
-				c.copyToDisk(b)
-			}
+	go c.fetch(by, blocks)
+}
+
+// fetch loads consecutive blocks with one request. It locks c.mu.
+func (c *Cache) fetch(by *call, blocks []*block) {
+	off := blocks[0].id.index * BlockSize
+	size := min(int64(len(blocks))*BlockSize, by.Size-off)
+	body := by.Open(off, size)
+	defer body.Close()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i, b := range blocks {
+		if err := c.load(b, body); err != nil {
+			c.fail(blocks[i:], err)
+			return
 		}
-	}()
+		close(b.loaded)
+		if by.useDisk {
+			c.copyToDisk(b)
+		}
+	}
+}
+
+// fail passes an error to those who await the blocks. It removes them from the index, so that the error is not
+// cached. c.mu must be held.
+func (c *Cache) fail(blocks []*block, err error) {
+	for _, b := range blocks {
+		b.err = err
+		delete(c.blocks, b.id)
+		close(b.loaded)
+	}
 }
 
 // load reads a block into memory. c.mu must be held.
@@ -208,7 +228,8 @@ func (c *Cache) load(b *block, from io.Reader) (err error) {
 		c.freeBuffers = append(c.freeBuffers, buffer)
 		return err
 	}
-	b.data, b.owner = buffer[:b.size], nil
+	b.data = buffer[:b.size]
+	b.owner = nil
 	b.moveTo(&c.needed)
 	return nil
 }
@@ -233,7 +254,8 @@ func (c *Cache) takeBuffer() []byte {
 	return buffer
 }
 
-// copyToDisk does nothing if there is no room, or the disk fails. c.mu must be held.
+// copyToDisk copies a block from memory to the disk. It does nothing if there is no room, or the disk fails.
+// c.mu must be held.
 func (c *Cache) copyToDisk(b *block) {
 	if !c.takeSlot(b) {
 		return
@@ -256,21 +278,26 @@ func (c *Cache) copyToDisk(b *block) {
 
 // takeSlot assigns a slot to a block, and reports whether there is room for it. c.mu must be held.
 func (c *Cache) takeSlot(b *block) bool {
-	for limit := c.limit(); c.diskUsed+b.diskSize() > limit; {
+	limit := c.limit()
+	for c.diskUsed+b.diskSize() > limit {
 		victim := oldestUnpinned(&c.onDisk)
 		if victim == nil {
 			return false
 		}
-		if c.evictFromDisk(victim); victim.diskSize() == b.diskSize() && c.diskUsed <= limit {
+		c.evictFromDisk(victim)
+		fitsInItsPlace := victim.diskSize() == b.diskSize() && c.diskUsed <= limit
+		if fitsInItsPlace {
 			b.slot = victim.slot // overwriting is cheaper than punching a hole
 			return true
 		}
 		c.freeSlot(victim)
 	}
 	if last := len(c.freeSlots) - 1; last >= 0 {
-		b.slot, c.freeSlots = c.freeSlots[last], c.freeSlots[:last]
+		b.slot = c.freeSlots[last]
+		c.freeSlots = c.freeSlots[:last]
 	} else {
-		b.slot, c.slots = c.slots, c.slots+1
+		b.slot = c.slots
+		c.slots++
 	}
 	c.diskUsed += b.diskSize()
 	return true
@@ -278,10 +305,11 @@ func (c *Cache) takeSlot(b *block) bool {
 
 func (c *Cache) freeSlot(b *block) {
 	_ = PunchHole(c.file, b.slot*BlockSize, BlockSize) // New has checked that it is supported
-	c.freeSlots, c.diskUsed = append(c.freeSlots, b.slot), c.diskUsed-b.diskSize()
+	c.freeSlots = append(c.freeSlots, b.slot)
+	c.diskUsed -= b.diskSize()
 }
 
-// evictFromDisk leaves the block's slot to the caller.
+// evictFromDisk forgets the block's copy on the disk. The caller must free or reuse its slot.
 func (c *Cache) evictFromDisk(b *block) {
 	c.onDisk.Remove(b.onDisk)
 	b.onDisk = nil
@@ -304,7 +332,8 @@ func (b *block) moveTo(to *list.List) {
 	if b.memoryList != nil {
 		b.memoryList.Remove(b.inMemory)
 	}
-	b.memoryList, b.inMemory = to, to.PushBack(b)
+	b.memoryList = to
+	b.inMemory = to.PushBack(b)
 }
 
 func (c *Cache) unpin(b *block) {
@@ -312,6 +341,7 @@ func (c *Cache) unpin(b *block) {
 	c.unpinned.Broadcast()
 }
 
+// oldestUnpinned returns the least recently used block that may be evicted, from the first list that has one, or nil.
 func oldestUnpinned(lists ...*list.List) *block {
 	for _, l := range lists {
 		for e := l.Front(); e != nil; e = e.Next() {
