@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"crypto/rand"
 	"errors"
 	"maps"
@@ -23,17 +22,23 @@ func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, o
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	defer f.invalidateStale() // after leave: it may wait for a read, and that for a rename
-	dir, ttl := f.inodes[in.NodeId], listingTTL
+	// This must run after leave, because it may wait for a read, which may itself wait for a rename.
+	defer f.invalidateStale()
+	dir := f.inodes[in.NodeId]
 	f.enter(dir)
 	defer f.leave(dir)
 	// The kernel repeats the lookup of a cached name when a process tries to create it. The name
 	// may be a lock that another Pod has just released, so use the short TTL.
-	if n := dir.dirState.children[name]; n != nil && n.lookups > 0 && !f.readOnly {
+	cached := dir.dirState.children[name]
+	isKnownToKernel := cached != nil && cached.lookups > 0
+	ttl := listingTTL
+	if isKnownToKernel && !f.readOnly {
 		ttl = negativeTTL
 	}
 	n, err := f.lookup(dir, name, ttl)
-	if err != nil && (n == nil || n.dirState == nil) { // keep a known directory despite the error, or processes would lose it as their working directory
+	// A known directory is kept despite an error, or processes would lose it as their working directory.
+	isKnownDir := n != nil && n.isDir()
+	if err != nil && !isKnownDir {
 		return f.status("lookup", err)
 	}
 	f.fillEntry(n, out)
@@ -87,7 +92,7 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 		return f.status("mkdir", err)
 	}
 	f.lastMkdir = time.Now()
-	n := f.newInode(true)
+	n := f.newDir()
 	n.attach(dir, name)
 	f.fillEntry(n, out)
 	return fuse.OK
@@ -97,13 +102,19 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 // if the marker or a file of that name exists: processes on several nodes use mkdir(2) as a lock.
 func createMarker(store *objectstore.Store, relPath string) error {
 	writer := rand.Text()
-	return store.RetryConditional(relPath+"/", objectstore.Version{}, func(version objectstore.Version) error {
-		if file, _, err := store.Head(relPath); err != nil || file.ETag != "" { // the directory would hide this file
-			return cmp.Or(err, error(syscall.EEXIST))
+	marker := relPath + "/"
+	put := func(version objectstore.Version) error {
+		file, _, err := store.Head(relPath)
+		if err != nil {
+			return err
 		}
-		_, err := store.Put(relPath+"/", strings.NewReader(""), 0, version, writer)
+		if file.ETag != "" { // the directory would hide this file
+			return syscall.EEXIST
+		}
+		_, err = store.Put(marker, strings.NewReader(""), 0, version, writer)
 		return err
-	}, func(c objectstore.Conflict) error {
+	}
+	onConflict := func(c objectstore.Conflict) error {
 		switch {
 		case c.Writer == writer:
 			return objectstore.ErrAlreadyApplied
@@ -111,7 +122,8 @@ func createMarker(store *objectstore.Store, relPath string) error {
 			return syscall.EEXIST
 		}
 		return nil
-	})
+	}
+	return store.RetryConditional(marker, objectstore.Version{}, put, onConflict)
 }
 
 // Rmdir implements [fuse.RawFileSystem].
@@ -121,23 +133,30 @@ func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fu
 	dir := f.inodes[in.NodeId]
 	f.enter(dir)
 	defer f.leave(dir)
-	n, err := f.lookup(dir, name, listingTTL)
-	switch {
-	case errors.Is(err, syscall.ENOENT):
-		return fuse.OK // an implicit directory, which disappeared with its last file
-	case err == nil && n.dirState == nil:
-		err = syscall.ENOTDIR
-	case err == nil:
-		err = f.refresh(n, "") // another client may have added files
-	}
-	if err == nil && len(n.dirState.children) > 0 {
-		err = syscall.ENOTEMPTY
-	}
-	if err == nil {
-		err = f.remove(n, dir)
-		dir.dirState.invalidate() // it may have hidden a file of the same name
-	}
+	err := f.removeDir(dir, name)
 	return f.status("rmdir", err)
+}
+
+func (f *filesystem) removeDir(parent *inode, name string) error {
+	n, err := f.lookup(parent, name, listingTTL)
+	if errors.Is(err, syscall.ENOENT) {
+		return nil // it had no marker, and disappeared with its last file
+	}
+	if err != nil {
+		return err
+	}
+	if !n.isDir() {
+		return syscall.ENOTDIR
+	}
+	if err := f.relist(n); err != nil { // another client may have added files
+		return err
+	}
+	if len(n.dirState.children) > 0 {
+		return syscall.ENOTEMPTY
+	}
+	err = f.remove(n, parent)
+	parent.dirState.invalidate() // it may have hidden a file of the same name
+	return err
 }
 
 // Unlink implements [fuse.RawFileSystem].
@@ -148,15 +167,17 @@ func (f *filesystem) Unlink(_ <-chan struct{}, in *fuse.InHeader, name string) f
 	f.enter(dir)
 	defer f.leave(dir)
 	n, err := f.lookup(dir, name, listingTTL)
-	if err == nil && n.dirState != nil {
-		err = syscall.EISDIR
+	if err != nil {
+		return f.status("unlink", err)
 	}
-	if err == nil {
-		err = f.remove(n, dir)
+	if n.isDir() {
+		return fuse.Status(syscall.EISDIR)
 	}
+	err = f.remove(n, dir)
 	return f.status("unlink", err)
 }
 
+// remove deletes the object of a file or the marker of an empty directory, and unlinks the inode from dir.
 func (f *filesystem) remove(n, dir *inode) (err error) {
 	if f.readOnly {
 		return syscall.EROFS
@@ -166,19 +187,23 @@ func (f *filesystem) remove(n, dir *inode) (err error) {
 	f.ensureDirMarker(dir)
 	relPath, _ := f.path(n)
 	version := n.version
-	if n.dirState != nil {
+	if n.isDir() {
 		relPath += "/"
 	}
-	if n.dirState != nil || n.buffer != nil && n.buffer.writerID != "" { // only the server has the current version
+	// A listing does not show the version of a marker, and a failed upload may have changed that of a file.
+	hasFailedUpload := n.buffer != nil && n.buffer.writerID != ""
+	if n.isDir() || hasFailedUpload {
 		version, err = f.head(relPath)
+		if err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		f.withoutLock(func() { err = f.store.DeleteAnyVersion(relPath, version) })
+	f.withoutLock(func() { err = f.store.DeleteAnyVersion(relPath, version) })
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		n.detach()
-	}
-	return err
+	n.detach()
+	return nil
 }
 
 // ensureDirMarker creates a directory's marker object before a file in it is removed. Without one,
@@ -186,14 +211,20 @@ func (f *filesystem) remove(n, dir *inode) (err error) {
 // other. Other Pods may remove the remaining files, so it also runs for the first removal.
 func (f *filesystem) ensureDirMarker(dir *inode) {
 	relPath, ok := f.path(dir)
-	if !ok || relPath == "" || dir.dirState.hasMarker && len(dir.dirState.children) > 1 {
+	if !ok || dir == f.root {
 		return
 	}
+	isLastChild := len(dir.dirState.children) <= 1
+	if dir.dirState.hasMarker && !isLastChild {
+		return
+	}
+	marker := relPath + "/"
 	var first string
 	f.withoutLock(func() {
 		// Ignore errors: deleting must still work in a full bucket.
-		if first, _ = f.store.FirstPath(relPath + "/"); first != "" && first != relPath+"/" {
-			_, _ = f.store.Put(relPath+"/", strings.NewReader(""), 0, objectstore.Version{}, "")
+		first, _ = f.store.FirstPath(marker)
+		if first != "" && first != marker {
+			_, _ = f.store.Put(marker, strings.NewReader(""), 0, objectstore.Version{}, "")
 		}
 	})
 	if first == "" { // another client may have removed the whole directory
@@ -215,38 +246,39 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 	n := f.inodes[in.NodeId]
 	f.enter(n)
 	defer f.leave(n)
-	if _, ok := f.path(n); !ok {
+	if !f.isReachable(n) {
 		return fuse.Status(syscall.ESTALE)
 	}
-	lists := in.Flags&syscall.O_DIRECTORY != 0
-	if lists {
-		if err := f.refreshAll(n); err != nil {
+	h := &handle{inode: n}
+	if isOpendir := in.Flags&syscall.O_DIRECTORY != 0; isOpendir {
+		if err := f.refreshForReaddir(n); err != nil {
 			return f.status("opendir", err)
 		}
+		h.names = slices.Collect(maps.Keys(n.dirState.children))
+		h.listed = time.Now()
 	}
-	out.Fh = f.newHandle(n, false)
-	if h := f.handles[out.Fh]; lists {
-		h.names, h.listed = slices.Collect(maps.Keys(n.dirState.children)), time.Now()
-	}
+	out.Fh = f.addHandle(h)
 	return fuse.OK
 }
 
-// refreshAll lists a directory for readdir. Only a read-only mount uses a cached listing: elsewhere, mv
+// refreshForReaddir lists a directory. Only a read-only mount uses a cached listing: elsewhere, mv
 // would delete files that it has not copied.
-func (f *filesystem) refreshAll(dir *inode) error {
+func (f *filesystem) refreshForReaddir(dir *inode) error {
 	if f.readOnly && time.Since(dir.dirState.listed) < listingTTL {
 		return nil
 	}
-	return f.refresh(dir, "")
+	return f.relist(dir)
 }
 
 // rewind stores the directory's current names in the handle. A process that copies and then deletes
-// a directory must not miss a file. OpenDir's snapshot is not enough: the kernel blocks renames
+// a directory must not miss a file. The names from OpenDir are not enough: the kernel blocks renames
 // during readdir, but not between opendir and the first readdir.
 func (f *filesystem) rewind(h *handle) error {
-	dir, wasListed := h.inode.dirState, !h.listed.IsZero()
+	dir := h.inode.dirState
+	wasListed := !h.listed.IsZero()
 	if time.Since(h.listed) > negativeTTL {
-		if err := f.refreshAll(h.inode); err != nil && !wasListed { // see OpenDir
+		err := f.refreshForReaddir(h.inode)
+		if err != nil && !wasListed { // after a successful opendir(3), reading must not fail; see OpenDir
 			return err
 		}
 	}
@@ -256,7 +288,8 @@ func (f *filesystem) rewind(h *handle) error {
 	}
 	slices.Sort(names)
 	dir.order = slices.Compact(names)
-	h.names, h.listed = append([]string{".", ".."}, dir.order...), time.Time{}
+	h.names = append([]string{".", ".."}, dir.order...)
+	h.listed = time.Time{}
 	return nil
 }
 
@@ -293,19 +326,19 @@ func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *inode) bo
 		}
 	}
 	for i := in.Offset; i < uint64(len(h.names)); i++ {
-		e, n := fuse.DirEntry{Name: h.names[i], Off: i + 1}, dir.children[h.names[i]]
+		entry := fuse.DirEntry{Name: h.names[i], Off: i + 1}
+		n := dir.children[entry.Name]
 		switch {
-		case i < 2 || n != nil && n.dirState != nil:
-			e.Mode = syscall.S_IFDIR
+		case entry.Name == "." || entry.Name == "..":
+			entry.Mode = syscall.S_IFDIR
+		case n != nil && n.isDir():
+			entry.Mode, entry.Ino = syscall.S_IFDIR, n.id
 		case n != nil:
-			e.Mode = syscall.S_IFREG
+			entry.Mode, entry.Ino = syscall.S_IFREG, n.id
 		case !dir.listed.IsZero():
-			continue // removed since the snapshot
+			continue // it was removed after rewind
 		}
-		if n != nil {
-			e.Ino = n.id
-		}
-		if !add(e, n) {
+		if fits := add(entry, n); !fits {
 			break
 		}
 	}

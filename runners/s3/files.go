@@ -7,7 +7,6 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/blockcache"
-	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // handle is an open file or directory.
@@ -20,7 +19,7 @@ type handle struct {
 	// storedAtClose is the sum of the file's sizes at the closes that uploaded it. Each duplicate of a
 	// descriptor has its own close.
 	storedAtClose int64
-	isReported    bool // see countUpload
+	isReported    bool // countUpload has counted it for a warning
 }
 
 // Create implements [fuse.RawFileSystem]. The object is uploaded at close, even if it is empty.
@@ -32,28 +31,37 @@ func (f *filesystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 	f.enter(dir)
 	defer f.leave(dir)
 	relPath, err := f.newPath(dir, name)
-	truncates := in.Flags&syscall.O_TRUNC != 0
-	if err == nil && (!truncates || f.store.HasInDoubtWrite(relPath)) {
-		// Check that the key is free. Without O_TRUNC, the caller expects the content of a file
-		// that another client may have created since our listing. And if a write of ours is in doubt
-		// (it was sent, but its outcome is unknown), it may have left an object.
-		var version objectstore.Version
-		if version, err = f.head(relPath); version.ETag != "" {
-			dir.dirState.invalidate()
-			err = syscall.ESTALE // the kernel repeats the lookup
-		}
-	}
-	n := f.newInode(false)
-	if err == nil {
-		err = f.modify(n, change{}, func(wb *writeBuffer) error { wb.overwrite = truncates; return nil })
-	}
 	if err != nil {
 		return f.status("create", err)
 	}
-	n.partialWriter, n.randomAccess = !truncates, in.Flags&syscall.O_ACCMODE == syscall.O_RDWR
+	// Without O_TRUNC, the caller expects the content of a file that another client may have created since our
+	// listing. And if a write of ours is in doubt (it was sent, but its outcome is unknown), it may have left an
+	// object. In both cases the key must be free.
+	truncates := in.Flags&syscall.O_TRUNC != 0
+	if !truncates || f.store.HasInDoubtWrite(relPath) {
+		version, err := f.head(relPath)
+		if err != nil {
+			return f.status("create", err)
+		}
+		if version.ETag != "" {
+			dir.dirState.invalidate()
+			return fuse.Status(syscall.ESTALE) // the kernel repeats the lookup
+		}
+	}
+	n := f.newFile()
+	err = f.modify(n, change{}, func(wb *writeBuffer) error {
+		wb.overwrite = truncates
+		return nil
+	})
+	if err != nil {
+		return f.status("create", err)
+	}
+	n.partialWriter = !truncates
+	n.randomAccess = in.Flags&syscall.O_ACCMODE == syscall.O_RDWR
 	n.attach(dir, name)
 	f.fillEntry(n, &out.EntryOut)
-	out.Fh, out.OpenFlags = f.newHandle(n, true), fuse.FOPEN_KEEP_CACHE
+	out.Fh = f.addHandle(&handle{inode: n, writable: true})
+	out.OpenFlags = fuse.FOPEN_KEEP_CACHE
 	n.addWriter(process)
 	return fuse.OK
 }
@@ -71,14 +79,14 @@ func (*filesystem) Link(<-chan struct{}, *fuse.LinkIn, string, *fuse.EntryOut) f
 	return fuse.EPERM
 }
 
-// newHandle registers a handle for an inode, and returns its number.
-func (f *filesystem) newHandle(n *inode, writable bool) uint64 {
-	n.handles++
-	if writable {
-		n.writeHandles++
+// addHandle registers a handle, and returns its number.
+func (f *filesystem) addHandle(h *handle) uint64 {
+	h.inode.handles++
+	if h.writable {
+		h.inode.writeHandles++
 	}
 	f.lastID++
-	f.handles[f.lastID] = &handle{inode: n, writable: writable}
+	f.handles[f.lastID] = h
 	return f.lastID
 }
 
@@ -99,7 +107,7 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	n := f.inodes[in.NodeId]
 	f.enter(n)
 	defer f.leave(n)
-	if _, ok := f.path(n); !ok {
+	if !f.isReachable(n) {
 		// n was unlinked or replaced. Its replacement may be outdated too, so make the next lookup
 		// refresh it.
 		if current := n.parent.dirState.children[n.name]; current != nil {
@@ -113,14 +121,17 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 			n.buffer.overwrite = false
 		}
 	}
-	n.randomAccess = n.randomAccess || in.Flags&syscall.O_ACCMODE == syscall.O_RDWR
-	out.Fh = f.newHandle(n, writable)
+	if in.Flags&syscall.O_ACCMODE == syscall.O_RDWR {
+		n.randomAccess = true
+	}
+	h := &handle{inode: n, writable: writable}
+	out.Fh = f.addHandle(h)
 	var err error
 	if truncates {
 		n.addWriter(process)
 		err = f.truncate(n, 0)
 	} else {
-		err = f.revalidate(f.handles[out.Fh])
+		err = f.revalidate(h)
 	}
 	if err != nil {
 		f.release(out.Fh)
@@ -135,7 +146,7 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 
 // Writev implements [fuse.RawFileSystem]. The kernel supplies the offset, also for O_APPEND.
 func (f *filesystem) Writev(_ <-chan struct{}, in *fuse.WriteIn, data [][]byte) (uint32, fuse.Status) {
-	process := anyProcess // the kernel writes back mapped pages for whoever changed them
+	process := anyProcess // the kernel writes back mapped pages without naming the process that changed them
 	if in.WriteFlags&fuse.WRITE_CACHE == 0 {
 		process = f.processes.resolve(in.Pid)
 	}
@@ -168,17 +179,14 @@ func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	process := f.processes.resolve(in.Pid)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	isBystander := func() bool {
-		return n.staleErr == 0 && (n.buffer == nil || n.buffer.state != writeback) && !n.mayBeWriter(process)
-	}
-	if isBystander() {
+	if n.isBystander(process) {
 		return fuse.OK
 	}
 	f.enter(n)
 	defer f.leave(n)
 	unlock := f.lockInode(n)
 	defer unlock()
-	if isBystander() { // a write has ended the writeback meanwhile
+	if n.isBystander(process) { // a write has ended the writeback meanwhile
 		return fuse.OK
 	}
 	hasChanges := n.isDirty() && n.isLinked()
@@ -187,6 +195,13 @@ func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 		f.countUpload(h)
 	}
 	return f.status("upload", err)
+}
+
+// isBystander reports whether the close(2) of a process can return at once: the process has not changed the file, and
+// there is no failed or lost upload to report.
+func (n *inode) isBystander(process processID) bool {
+	hasFailed := n.staleErr != 0 || n.awaitsWriteback()
+	return !hasFailed && !n.mayBeWriter(process)
 }
 
 // A handle is reported once its closes have stored repeatedUploadFactor times the file, and at least
@@ -217,12 +232,16 @@ func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	h := f.handles[in.Fh]
 	f.enter(h.inode)
 	defer f.leave(h.inode)
-	err := f.upload(h.inode)
-	if relPath, _ := f.path(h.inode); err == nil && !h.writable && f.lostWrites[relPath] != 0 {
-		err = f.lostWrites[relPath]
-		delete(f.lostWrites, relPath)
+	if err := f.upload(h.inode); err != nil {
+		return f.status("upload", err)
 	}
-	return f.status("upload", err)
+	if h.writable {
+		return fuse.OK
+	}
+	relPath, _ := f.path(h.inode)
+	lost := f.lostWrites[relPath] // 0 if nothing was lost
+	delete(f.lostWrites, relPath)
+	return fuse.Status(lost)
 }
 
 // Release implements [fuse.RawFileSystem].
@@ -232,6 +251,8 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	f.release(in.Fh)
 }
 
+// release removes a handle. If the file has a buffer, writeback then uploads it if that is due, and frees it if it is
+// no longer needed.
 func (f *filesystem) release(id uint64) {
 	h := f.handles[id]
 	delete(f.handles, id)
@@ -241,7 +262,9 @@ func (f *filesystem) release(id uint64) {
 		n.writeHandles--
 	}
 	if n.writeHandles == 0 {
-		n.partialWriter, n.randomAccess, n.writers = false, false, nil
+		n.partialWriter = false
+		n.randomAccess = false
+		n.writers = nil
 	}
 	if wb := n.buffer; wb != nil {
 		if wb.state == dirty && n.writeHandles == 0 { // writes through mmap can arrive after the last flush

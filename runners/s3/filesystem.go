@@ -20,8 +20,8 @@ const (
 	healthTTL = 10 * time.Second
 	// minKernelTTL is the minimum time for which the kernel caches entries and attributes.
 	minKernelTTL = time.Second
-	// trimInterval is how often the block cache restores the room that it leaves: several times while another
-	// mount waits for releaseTimeout, and faster than writers can fill that room.
+	// trimInterval is how often the block cache shrinks, so that other mounts keep their room on the disk. That
+	// happens several times while another mount waits for releaseTimeout, and faster than writers can fill the room.
 	trimInterval = 200 * time.Millisecond
 	// shutdownTimeout limits the final uploads at shutdown.
 	shutdownTimeout = 20 * time.Second
@@ -35,8 +35,9 @@ const (
 // on files in files.go. inode.go has the inode tree that they use.
 //
 // One mutex, mu, guards the filesystem, its inodes, handles and write buffers. A handler holds it
-// throughout, except in withoutLock and while it waits for changed, so state may change across any call
-// that reaches those. Unexported methods expect it to be held, unless they lock it themselves. Always
+// throughout, except in withoutLock and while it waits for the condition changed. So any state may change
+// during a call that does one of these.
+// Unexported methods expect it to be held, unless they lock it themselves. Always
 // unlock it with defer: go-fuse recovers a handler's panic, and the filesystem keeps running.
 //
 // Lock order: enter, the inode lock (see lockInode), mu, the locks of the block cache and the store.
@@ -48,7 +49,7 @@ type filesystem struct {
 	store  *objectstore.Store // call it in withoutLock
 	blocks *blockcache.Cache
 	trees  *treeScanner  // only for a read-only mount
-	parts  chan struct{} // has an element for each part of a stream that is being uploaded
+	parts  chan struct{} // limits the concurrent uploads of parts: it has an element for each
 
 	mu          sync.Mutex
 	changed     sync.Cond // signaled when an inode is unlocked or left, and when a part has been uploaded
@@ -59,7 +60,7 @@ type filesystem struct {
 	// exceedsAllowance is allowance() < 0, for callers that do not hold mu.
 	exceedsAllowance atomic.Bool
 
-	lastID     uint64
+	lastID     uint64 // the last number that was given to an inode or a handle
 	root       *inode
 	inodes     map[uint64]*inode         // those that the kernel references, by node ID
 	handles    map[uint64]*handle        // by handle number
@@ -89,7 +90,12 @@ func (f *filesystem) withoutLock(do func()) {
 	do()
 }
 
-// head is [objectstore.Store.Head] without f.mu.
+// sleep releases f.mu, which must be held, for a time.
+func (f *filesystem) sleep(d time.Duration) {
+	f.withoutLock(func() { time.Sleep(d) })
+}
+
+// head returns the current version of an object. It releases f.mu during the request.
 func (f *filesystem) head(relPath string) (version objectstore.Version, err error) {
 	f.withoutLock(func() { version, _, err = f.store.Head(relPath) })
 	return version, err
@@ -97,13 +103,20 @@ func (f *filesystem) head(relPath string) (version objectstore.Version, err erro
 
 func newFilesystem(o options, store *objectstore.Store) (*filesystem, error) {
 	f := &filesystem{
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), options: o, store: store, trees: newTreeScanner(store),
-		parts: make(chan struct{}, objectstore.UploadConcurrency), inodes: map[uint64]*inode{}, handles: map[uint64]*handle{},
-		buffers: map[*writeBuffer]struct{}{}, entered: map[*inode]int{}, lostWrites: map[string]syscall.Errno{},
+		RawFileSystem:  fuse.NewDefaultRawFileSystem(),
+		options:        o,
+		store:          store,
+		trees:          newTreeScanner(store),
+		parts:          make(chan struct{}, objectstore.UploadConcurrency),
+		inodes:         map[uint64]*inode{},
+		handles:        map[uint64]*handle{},
+		buffers:        map[*writeBuffer]struct{}{},
+		entered:        map[*inode]int{},
+		lostWrites:     map[string]syscall.Errno{},
 		failedCleanups: map[*renameCleanup]error{},
 	}
 	f.changed.L = &f.mu
-	f.root = f.newInode(true)
+	f.root = f.newDir()
 	f.inodes[f.root.id] = f.root // FUSE requires the root to have ID 1
 	file, err := f.createCacheFile("blocks-")
 	if err != nil {
@@ -125,57 +138,92 @@ func serve(ctx context.Context, o options, store *objectstore.Store, log *fuselo
 		return err
 	}
 	f.server, err = fuse.NewServer(f, fmt.Sprintf("/dev/fd/%d", o.fuseFD), &fuse.MountOptions{
-		MaxWrite: 1 << 20, MaxReadAhead: 1 << 20, MaxBackground: 64,
+		MaxWrite:      1 << 20,
+		MaxReadAhead:  1 << 20,
+		MaxBackground: 64,
 		// A changed object gets a new inode, so the kernel need not invalidate pages by itself.
-		ExplicitDataCacheControl: true, ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC,
-		DisableXAttrs: true, DisableSplice: true, // a read does not fit into a pipe, and go-fuse would log each one
-		Logger: log.Logger, PanicHandler: func(v any) fuse.Status { log.Recovered(v); return fuse.EIO },
+		ExplicitDataCacheControl: true,
+		ExtraCapabilities:        fuse.CAP_ATOMIC_O_TRUNC,
+		DisableXAttrs:            true,
+		DisableSplice:            true, // a read does not fit into a pipe, and go-fuse would log each one
+		Logger:                   log.Logger,
+		PanicHandler: func(v any) fuse.Status {
+			log.Recovered(v)
+			return fuse.EIO
+		},
 	})
 	if err != nil {
 		return fmt.Errorf("start the FUSE server on file descriptor %d: %w", o.fuseFD, err)
 	}
 	unmounted := make(chan struct{})
-	go func() { f.server.Serve(); close(unmounted) }()
+	go func() {
+		f.server.Serve()
+		close(unmounted)
+	}()
 	go store.RemoveAbandoned()
 	go f.blocks.DropPages(ctx)
 	stopCleanups := f.startCleanupRetries()
-	writebackTicker, pruneTicker := time.NewTicker(writebackInterval), time.NewTicker(listingTTL)
+	f.maintain(ctx, unmounted)
+	cleanedUp := stopCleanups()
+	return f.shutdown(cleanedUp)
+}
+
+// maintain does the periodic work until the filesystem is unmounted or ctx is canceled. It locks f.mu.
+func (f *filesystem) maintain(ctx context.Context, unmounted <-chan struct{}) {
+	writebackTicker := time.NewTicker(writebackInterval)
+	pruneTicker := time.NewTicker(listingTTL)
 	trimTicker := time.NewTicker(trimInterval)
 	for {
 		select {
 		case <-trimTicker.C:
 			f.blocks.TrimDisk()
 		case <-writebackTicker.C:
-			f.startWriteback(false)
+			f.startWriteback()
 			f.warn()
 		case <-pruneTicker.C:
 			f.withLock(func() { f.root.prune() })
 			f.trees.prune()
 			f.blocks.TrimMemory()
-			go store.RemoveAbandoned()
+			go f.store.RemoveAbandoned()
 		case <-unmounted:
-			return f.shutdown(stopCleanups())
+			return
 		case <-ctx.Done():
-			return f.shutdown(stopCleanups())
+			return
 		}
 	}
 }
 
-// startWriteback starts background uploads of the dirty files that are scheduled for writeback, or
-// of all dirty files. It returns their number. It locks f.mu.
-func (f *filesystem) startWriteback(all bool) (count int) {
+// startWriteback starts background uploads of the files that are scheduled for writeback. It locks f.mu.
+func (f *filesystem) startWriteback() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for wb := range f.buffers {
-		if n := wb.inode; n.buffer == wb && n.isDirty() && n.isLinked() && (all || wb.state == writeback) {
+		if wb.isCurrent() && wb.state == writeback {
+			f.startUpload(wb)
+		}
+	}
+}
+
+// startFinalUploads starts background uploads of all dirty files, and returns their number. It locks f.mu.
+func (f *filesystem) startFinalUploads() (count int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for wb := range f.buffers {
+		if wb.isCurrent() && wb.state != clean {
 			count++
-			if !n.busy { // do not queue up behind a write or upload in progress
-				wb.state = writeback
-				go f.writeback(n)
-			}
+			f.startUpload(wb)
 		}
 	}
 	return count
+}
+
+// startUpload uploads a buffer in the background. It does nothing during a write or another upload, so that attempts
+// do not queue up behind it.
+func (f *filesystem) startUpload(wb *writeBuffer) {
+	if !wb.inode.busy {
+		wb.state = writeback
+		go f.writeback(wb.inode)
+	}
 }
 
 // writeback uploads a file if it is scheduled for writeback, and logs any error. It locks f.mu.
@@ -186,7 +234,7 @@ func (f *filesystem) writeback(n *inode) {
 	defer f.leave(n)
 	unlock := f.lockInode(n)
 	defer unlock()
-	if n.buffer != nil && n.buffer.state == writeback && n.isLinked() {
+	if n.awaitsWriteback() && n.isLinked() {
 		if err := f.uploadLocked(n); err != nil {
 			f.logError("upload", err)
 		}
@@ -194,12 +242,13 @@ func (f *filesystem) writeback(n *inode) {
 }
 
 // shutdown uploads all dirty files, retrying until shutdownTimeout. This is the last chance to save
-// them. Within the same time, it waits until the last attempts to finish renames have closed cleanedUp.
+// them. Within the same time it waits for cleanedUp, which is closed after the last attempts to finish renames.
 func (f *filesystem) shutdown(cleanedUp <-chan struct{}) error {
-	defer f.abortStreams(time.Now().Add(shutdownTimeout + abortTimeout))
+	start := time.Now()
+	defer f.abortStreams(start.Add(shutdownTimeout + abortTimeout))
 	defer f.warn()
-	for start := time.Now(); ; {
-		left := f.startWriteback(true)
+	for {
+		left := f.startFinalUploads()
 		time.Sleep(shutdownRetryInterval) // also lets a pending close(2) receive its response
 		if left == 0 {
 			select {
@@ -215,15 +264,19 @@ func (f *filesystem) shutdown(cleanedUp <-chan struct{}) error {
 }
 
 func (f *filesystem) fillAttr(n *inode, out *fuse.Attr) {
-	out.Ino, out.Nlink, out.Uid, out.Gid, out.Blksize = n.id, 1, uint32(f.uid), uint32(f.gid), 1<<20
-	if n.dirState != nil {
+	out.Ino = n.id
+	out.Nlink = 1
+	out.Uid, out.Gid = uint32(f.uid), uint32(f.gid)
+	out.Blksize = 1 << 20
+	if n.isDir() {
 		out.Mode = syscall.S_IFDIR | 0o775
 	} else {
 		out.Mode = syscall.S_IFREG | 0o664
 		out.Size = uint64(n.length)
 		out.Blocks = (out.Size + 511) / 512
 	}
-	seconds, nanoseconds := uint64(max(n.mtime.Unix(), 0)), uint32(n.mtime.Nanosecond())
+	seconds := uint64(max(n.mtime.Unix(), 0))
+	nanoseconds := uint32(n.mtime.Nanosecond())
 	out.Atime, out.Mtime, out.Ctime = seconds, seconds, seconds
 	out.Atimensec, out.Mtimensec, out.Ctimensec = nanoseconds, nanoseconds, nanoseconds
 }
@@ -256,7 +309,8 @@ func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.At
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.inodes[in.NodeId]
-	if _, ok := f.path(n); !ok && n.dirState == nil && n.handles == 0 {
+	isClosedFile := !n.isDir() && n.handles == 0
+	if isClosedFile && !f.isReachable(n) {
 		return fuse.Status(syscall.ESTALE)
 	}
 	out.SetTimeout(minKernelTTL)
@@ -275,7 +329,9 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 	defer f.leave(n)
 	uid, hasUID := in.GetUID()
 	gid, hasGID := in.GetGID()
-	if hasUID && uint(uid) != f.uid || hasGID && uint(gid) != f.gid {
+	changesUser := hasUID && uint(uid) != f.uid
+	changesGroup := hasGID && uint(gid) != f.gid
+	if changesUser || changesGroup {
 		return fuse.EPERM
 	}
 	if size, ok := in.GetSize(); ok {

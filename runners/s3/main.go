@@ -68,7 +68,7 @@ func run(args []string) error {
 		return err
 	}
 	removeTempDir := func() { _ = os.RemoveAll(o.tempDir()) } // serve reports an unusable directory
-	removeTempDir()                                           // of a process that was killed
+	removeTempDir()                                           // a process that was killed may have left it
 	defer removeTempDir()
 	debug.SetGCPercent(400) // the live heap is small, and each request produces much garbage
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
@@ -89,7 +89,8 @@ func run(args []string) error {
 // probeWait is how long the probe may delay the mount. The agent gives a daemon 15 s to start.
 const probeWait = 3 * time.Second
 
-// probeConditions lets a slow probe finish in the background. Until then, writes compare versions first.
+// probeConditions finds out whether the server enforces conditional writes, and warns if it does not. A slow probe
+// finishes in the background. Until then, writes compare versions first.
 func probeConditions(store *objectstore.Store) {
 	done := make(chan struct{})
 	go func() {

@@ -19,6 +19,7 @@ var (
 	inDoubtWindow   = time.Minute
 )
 
+// options holds the flags and the environment of the daemon. parseFlags describes each field.
 type options struct {
 	store               objectstore.Config
 	fuseFD              int
@@ -67,9 +68,11 @@ func parseFlags(args []string) (options, error) {
 	if o.store.Prefix == "" {
 		return o, nil
 	}
-	err = objectstore.CheckPrefix(o.store.Prefix)
+	if err := objectstore.CheckPrefix(o.store.Prefix); err != nil {
+		return o, err
+	}
 	o.store.Prefix += "/"
-	return o, err
+	return o, nil
 }
 
 // readEnvironment adds the options that may contain secrets, and so cannot be flags.
@@ -88,9 +91,14 @@ func parseProxy(text string) (*url.URL, error) {
 	if text == "" {
 		return nil, nil
 	}
-	u, err := url.Parse(text)
-	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+	proxy, err := url.Parse(text)
+	if err != nil || !isHTTP(proxy) {
 		return nil, exitErrorf(exitUsage, "NODE_MOUNTS_S3_PROXY is not an http or https URL")
 	}
-	return u, nil
+	return proxy, nil
+}
+
+func isHTTP(address *url.URL) bool {
+	hasScheme := address.Scheme == "http" || address.Scheme == "https"
+	return hasScheme && address.Host != ""
 }

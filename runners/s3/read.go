@@ -35,26 +35,41 @@ func (f *filesystem) cachedObject(n *inode) blockcache.Object {
 // fetches the first range, which is needed anyway unless it is cached. A small file is always in the
 // block cache afterwards, so that it stays readable if it is replaced later.
 func (f *filesystem) revalidate(h *handle) error {
-	n, start := h.inode, time.Now()
+	n := h.inode
+	start := time.Now()
 	f.prefetchSiblings(n)
-	if n.isDirty() || f.usePrefetch(n) {
+	if n.isDirty() {
 		return nil
 	}
-	isCached := f.blocks.HasStart(f.cachedObject(n).Key)
-	if f.readOnly && (isCached || n.pagesCached) && time.Since(n.validated) < listingTTL {
+	if isCurrent := f.usePrefetch(n); isCurrent {
 		return nil
 	}
-	if !h.writable && n.buffer == nil && n.version.Size > 0 && !isCached && (!n.pagesCached || n.version.Size <= blockcache.BlockSize) {
+	object := f.cachedObject(n)
+	inBlockCache := f.blocks.HasStart(object.Key)
+	inAnyCache := inBlockCache || n.pagesCached
+	if f.readOnly && inAnyCache && time.Since(n.validated) < listingTTL {
+		return nil
+	}
+	readsObject := !h.writable && n.buffer == nil && n.version.Size > 0
+	isSmall := n.version.Size <= blockcache.BlockSize
+	isWorthFetching := !n.pagesCached || isSmall
+	if readsObject && !inBlockCache && isWorthFetching {
 		_, err := f.read(h, make([]byte, 1), 0)
 		return err
 	}
 	version := n.version
 	relPath, _ := f.path(n)
 	current, err := f.head(relPath)
-	if err == nil && current.ETag != version.ETag && f.discardIfReplaced(n, start) {
-		err = objectstore.ErrReplaced
+	if err != nil {
+		return err
 	}
-	return err
+	if current.ETag == version.ETag {
+		return nil
+	}
+	if discarded := f.discardIfReplaced(n, start); discarded {
+		return objectstore.ErrReplaced
+	}
+	return nil
 }
 
 // discardIfReplaced is called when a request that started at the given time found the object
@@ -63,7 +78,8 @@ func (f *filesystem) revalidate(h *handle) error {
 func (f *filesystem) discardIfReplaced(n *inode, start time.Time) bool {
 	unlock := f.lockInode(n) // wait for a rename or upload in progress
 	unlock()
-	if n.isLinked() && (n.validated.After(start) || n.isDirty()) {
+	changedLocally := n.validated.After(start) || n.isDirty()
+	if n.isLinked() && changedLocally {
 		return false
 	}
 	_ = f.discard(n, syscall.ESTALE)
@@ -95,13 +111,15 @@ func (f *filesystem) prefetchSiblings(n *inode) {
 	if !inOrder {
 		return
 	}
-	for _, name := range dir.order[i+1 : min(i+1+prefetchFiles, len(dir.order))] {
+	following := dir.order[i+1:]
+	for _, name := range following[:min(prefetchFiles, len(following))] {
 		next := dir.children[name]
-		if next == nil || next.version.Size == 0 || next.version.Size > blockcache.InitialReadSize || next.pagesCached || next.isDirty() {
+		if next == nil || !next.isWorthPrefetching() {
 			continue
 		}
 		object := f.cachedObject(next)
-		if f.blocks.HasStart(object.Key) || next.prefetched != nil && time.Since(next.prefetched.started) < prefetchTTL {
+		hasRecentPrefetch := next.prefetched != nil && time.Since(next.prefetched.started) < prefetchTTL
+		if f.blocks.HasStart(object.Key) || hasRecentPrefetch {
 			continue
 		}
 		p := &prefetch{key: object.Key, started: time.Now(), done: make(chan struct{})}
@@ -113,12 +131,21 @@ func (f *filesystem) prefetchSiblings(n *inode) {
 	}
 }
 
+// isWorthPrefetching reports whether a file is small, and reading it would need its object.
+func (n *inode) isWorthPrefetching() bool {
+	isSmall := n.version.Size > 0 && n.version.Size <= blockcache.InitialReadSize
+	return isSmall && !n.pagesCached && !n.isDirty()
+}
+
 // usePrefetch waits for a file's prefetch, and reports whether that proves its object current. Programs
 // use mkdir as a lock, so a prefetch from before the last mkdir proves nothing.
 func (f *filesystem) usePrefetch(n *inode) bool {
 	p := n.prefetched
 	n.prefetched = nil
-	if p == nil || p.key != n.cacheKey || time.Since(p.started) > prefetchTTL || p.started.Before(f.lastMkdir) {
+	if p == nil || p.key != n.cacheKey {
+		return false
+	}
+	if time.Since(p.started) > prefetchTTL || p.started.Before(f.lastMkdir) {
 		return false
 	}
 	f.withoutLock(func() { <-p.done })
@@ -146,13 +173,17 @@ func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 
 // read reads from the file's write buffer if it has one, and otherwise from its object.
 func (f *filesystem) read(h *handle, buf []byte, off int64) (count int, err error) {
-	for n := h.inode; ; {
-		start, wb := time.Now(), n.buffer
-		switch {
-		case n.staleErr != 0 && (wb != nil || h.writable):
+	n := h.inode
+	for {
+		start := time.Now()
+		wb := n.buffer
+		expectsOwnWrites := wb != nil || h.writable
+		if n.staleErr != 0 && expectsOwnWrites {
 			return 0, n.staleErr
-		case wb != nil:
-			if count, err = f.readBuffer(wb, &h.reader, buf, off); n.buffer == wb {
+		}
+		if wb != nil {
+			count, err = f.readBuffer(wb, &h.reader, buf, off)
+			if n.buffer == wb {
 				return count, err
 			}
 			continue
@@ -160,22 +191,29 @@ func (f *filesystem) read(h *handle, buf []byte, off int64) (count int, err erro
 		object := f.cachedObject(n)
 		f.withoutLock(func() { count, err = f.blocks.ReadAt(&h.reader, object, buf, off) })
 		// Retry if this mount wrote, renamed or uploaded the file during the read.
-		if n.buffer == nil && n.cacheKey == object.Key && (!errors.Is(err, objectstore.ErrReplaced) || f.discardIfReplaced(n, start)) {
+		if n.buffer != nil || n.cacheKey != object.Key {
+			continue
+		}
+		if !errors.Is(err, objectstore.ErrReplaced) {
+			return count, err
+		}
+		if discarded := f.discardIfReplaced(n, start); discarded {
 			return count, err
 		}
 	}
 }
 
-// readBuffer returns a result that is valid only if wb is still the file's buffer.
+// readBuffer reads from a write buffer. The result is valid only if wb is still the file's buffer afterwards.
 func (f *filesystem) readBuffer(wb *writeBuffer, reader *blockcache.Reader, buf []byte, off int64) (count int, err error) {
 	n := wb.inode
 	if wb.stream != nil {
-		unlock := f.lockInode(n)
+		unlock := f.lockInode(n) // the stream may end during this wait
 		defer unlock()
 	}
 	buf = buf[:max(0, min(int64(len(buf)), n.length-off))]
 	if wb.stream != nil {
-		return len(buf), f.readStream(wb, reader, buf, off)
+		err = f.readStream(wb, reader, buf, off)
+		return len(buf), err
 	}
 	f.withoutLock(func() { count, err = wb.file.ReadAt(buf, off) })
 	switch {

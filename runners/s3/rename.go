@@ -18,83 +18,128 @@ import (
 func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	from, dir, allowReplace := f.inodes[in.NodeId], f.inodes[in.Newdir], in.Flags&unix.RENAME_NOREPLACE == 0
-	f.enter(from, dir)
-	defer f.leave(from, dir)
-	to, err := f.newPath(dir, newName)
-	var n, target *inode
-	if err == nil {
-		n, err = f.lookup(from, name, listingTTL)
-	}
-	if err == nil {
-		if target, err = f.lookup(dir, newName, listingTTL); errors.Is(err, syscall.ENOENT) {
-			err = nil
-		}
-	}
-	switch {
-	case err != nil, n == target: // renaming a file to itself does nothing
-	case in.Flags&^unix.RENAME_NOREPLACE != 0:
-		err = syscall.EINVAL
-	case target != nil && !allowReplace:
-		err = syscall.EEXIST
-	case target != nil && target.dirState != nil && n.dirState == nil:
-		err = syscall.EISDIR
-	case target != nil && target.dirState == nil && n.dirState != nil:
-		err = syscall.ENOTDIR
-	default:
-		if from != dir {
-			f.ensureDirMarker(from)
-		}
-		rename := f.renameFile
-		if n.dirState != nil {
-			rename = f.renameDir
-		}
-		err = rename(n, target, dir, newName, to, allowReplace)
-	}
+	oldDir := f.inodes[in.NodeId]
+	newDir := f.inodes[in.Newdir]
+	f.enter(oldDir, newDir)
+	defer f.leave(oldDir, newDir)
+	err := f.rename(oldDir, name, newDir, newName, in.Flags)
 	return f.status("rename", err)
 }
 
-// renameFile moves n to a name in dir. target is the inode that has that name, or nil.
-func (f *filesystem) renameFile(n, target, dir *inode, name, to string, allowReplace bool) error {
+// destination is the new name of a rename.
+type destination struct {
+	dir      *inode
+	name     string
+	path     string // of name in dir
+	existing *inode // what has that name now, or nil
+	ifExists existsPolicy
+}
+
+// existsPolicy says what a rename does if its new name exists.
+type existsPolicy int
+
+const (
+	replaceIfExists existsPolicy = iota
+	failIfExists                 // with EEXIST, as for RENAME_NOREPLACE
+)
+
+func (f *filesystem) rename(oldDir *inode, oldName string, newDir *inode, newName string, flags uint32) error {
+	newPath, err := f.newPath(newDir, newName)
+	if err != nil {
+		return err
+	}
+	n, err := f.lookup(oldDir, oldName, listingTTL)
+	if err != nil {
+		return err
+	}
+	existing, err := f.lookup(newDir, newName, listingTTL)
+	if err != nil && !errors.Is(err, syscall.ENOENT) {
+		return err
+	}
+	if n == existing {
+		return nil // renaming a file to itself does nothing
+	}
+	to := destination{dir: newDir, name: newName, path: newPath, existing: existing}
+	switch flags {
+	case 0:
+		to.ifExists = replaceIfExists
+	case unix.RENAME_NOREPLACE:
+		to.ifExists = failIfExists
+	default:
+		return syscall.EINVAL
+	}
+	if err := to.checkAccepts(n); err != nil {
+		return err
+	}
+	if oldDir != newDir {
+		f.ensureDirMarker(oldDir)
+	}
+	if n.isDir() {
+		return f.renameDir(n, to)
+	}
+	return f.renameFile(n, to)
+}
+
+// checkAccepts returns the errno of rename(2) if an inode may not replace what has the new name.
+func (to destination) checkAccepts(n *inode) error {
+	switch {
+	case to.existing == nil:
+		return nil
+	case to.ifExists == failIfExists:
+		return syscall.EEXIST
+	case to.existing.isDir() && !n.isDir():
+		return syscall.EISDIR
+	case !to.existing.isDir() && n.isDir():
+		return syscall.ENOTDIR
+	}
+	return nil
+}
+
+// renameFile uploads a file if it is dirty, copies its object to the new name, and deletes the old one.
+func (f *filesystem) renameFile(n *inode, to destination) error {
 	unlock := f.lockInode(n)
 	defer unlock()
 	var replaced objectstore.Version
-	if target != nil {
-		unlockTarget := f.lockInode(target) // cannot deadlock: the kernel serializes renames in these directories
-		defer unlockTarget()
-		replaced = target.version
+	if to.existing != nil {
+		unlockExisting := f.lockInode(to.existing) // cannot deadlock: the kernel serializes renames in these directories
+		defer unlockExisting()
+		replaced = to.existing.version
 	}
 	if err := f.uploadLocked(n); err != nil {
 		return err
 	}
 	from, _ := f.path(n)
-	version, copied := n.version, objectstore.Version{}
+	version := n.version
+	var copied objectstore.Version
 	var err error
-	f.withoutLock(func() { copied, err = copyObject(f.store, from, version, to, replaced, allowReplace) })
+	f.withoutLock(func() { copied, err = copyObject(f.store, from, version, to.path, replaced, to.ifExists) })
 	if errors.Is(err, errSourceReplaced) {
 		err = f.discard(n, syscall.ESTALE) // the kernel repeats the lookup
 	}
-	if err == nil {
-		err = f.deleteRenamedFile(from, version)
-		if err == nil {
-			f.move(n, dir, name)
-			n.version, n.stored = copied, time.Now() // the content is the same, and so is its cacheKey
-			return nil
-		}
-		f.store.RecordInDoubt(to, replaced, copied.ETag) // the copy exists, but the kernel sees a failed rename
+	if err != nil {
+		to.dir.dirState.invalidate()
+		return err
 	}
-	dir.dirState.invalidate()
-	return err
+	if err := f.deleteRenamedFile(from, version); err != nil {
+		f.store.RecordInDoubt(to.path, replaced, copied.ETag) // the copy exists, but the kernel sees a failed rename
+		to.dir.dirState.invalidate()
+		return err
+	}
+	f.move(n, to)
+	n.version = copied // the content is the same, and so is its cacheKey
+	n.stored = time.Now()
+	return nil
 }
 
 // deleteRenamedFile deletes the old name of a file, now or in the background. It returns an error only if
 // that name is certain to stay.
 func (f *filesystem) deleteRenamedFile(relPath string, version objectstore.Version) (err error) {
-	cleanup, isRefused := &renameCleanup{}, false
+	cleanup := &renameCleanup{}
+	isRefused := false
 	f.withoutLock(func() {
 		source := f.store.NewSource(objectstore.Object{Path: relPath, Entry: objectstore.Entry{Version: version}})
 		cleanup.batches = [][]*objectstore.Source{{source}}
-		err = cleanup.run(false)
+		err = cleanup.run((*objectstore.Source).Delete)
 		isRefused = err != nil && !source.IsInDoubt()
 		if isRefused {
 			source.Keep()
@@ -109,50 +154,58 @@ func (f *filesystem) deleteRenamedFile(relPath string, version objectstore.Versi
 
 const errSourceReplaced = objectstore.SafeError("another client has replaced or removed the source of a rename")
 
-// copyObject copies a version of an object, expecting to replace another. If that is not the current
-// one and allowReplace is false, it returns EEXIST.
-func copyObject(store *objectstore.Store, from string, version objectstore.Version, to string, replaced objectstore.Version, allowReplace bool) (copied objectstore.Version, err error) {
-	inDoubt := false
-	err = store.RetryConditional(to, replaced, func(target objectstore.Version) (err error) {
+// copyObject copies a version of an object to a path, where it expects to find the version replaced. If it finds
+// another object there, ifExists decides.
+func copyObject(store *objectstore.Store, from string, version objectstore.Version, to string, replaced objectstore.Version, ifExists existsPolicy) (copied objectstore.Version, err error) {
+	attempt := func(target objectstore.Version) (err error) {
 		copied, err = store.Copy(from, version, to, target)
-		if errors.Is(err, objectstore.ErrReplaced) { // either the source or the target
-			if current, _, headErr := store.Head(from); headErr != nil {
-				return headErr
-			} else if current.ETag != version.ETag {
-				return errSourceReplaced
-			}
+		if !errors.Is(err, objectstore.ErrReplaced) {
+			return err
+		}
+		// The error does not say whether the source or the target was replaced.
+		source, _, headErr := store.Head(from)
+		if headErr != nil {
+			return headErr
+		}
+		if source.ETag != version.ETag {
+			return errSourceReplaced
 		}
 		return err
-	}, func(c objectstore.Conflict) error {
-		inDoubt = inDoubt || c.InDoubt
-		if inDoubt && (c.Current != c.Expected || c.Current == version) {
+	}
+	wasInDoubt := false
+	onConflict := func(c objectstore.Conflict) error {
+		wasInDoubt = wasInDoubt || c.InDoubt
+		mayBeOurCopy := c.Current != c.Expected || c.Current == version
+		if wasInDoubt && mayBeOurCopy {
 			if isCopy, _ := store.IsCopy(from, version, to, c.Current); isCopy {
 				copied = c.Current
 				return objectstore.ErrAlreadyApplied
 			}
 		}
 		switch {
-		case !allowReplace && c.Current.ETag != "":
+		case ifExists == failIfExists && c.Current.ETag != "":
 			return syscall.EEXIST
 		case c.InDoubt && c.Current.ETag != c.Expected.ETag: // the copy may have succeeded and been overwritten since
 			return syscall.EIO
 		}
 		return nil
-	})
+	}
+	err = store.RetryConditional(to, replaced, attempt, onConflict)
 	return copied, err
 }
 
 // move updates the inode tree after a rename. It replaces the inode that has the new name.
-func (f *filesystem) move(n, dir *inode, name string) {
-	from, _ := f.path(n)
+func (f *filesystem) move(n *inode, to destination) {
+	oldPath, _ := f.path(n)
 	n.detach()
-	n.attach(dir, name)
+	n.attach(to.dir, to.name)
 	n.validated = time.Now()
-	to, _ := f.path(n)
-	delete(f.lostWrites, to)
-	for _, relPath := range slices.Collect(maps.Keys(f.lostWrites)) { // Fsync will look for them under the new name
-		if below, ok := strings.CutPrefix(relPath, from); ok && (below == "" || below[0] == '/') {
-			f.lostWrites[to+below] = f.lostWrites[relPath]
+	newPath, _ := f.path(n)
+	delete(f.lostWrites, newPath)
+	// Fsync will look for lost writes under the new name.
+	for _, relPath := range slices.Collect(maps.Keys(f.lostWrites)) {
+		if relPath == oldPath || isBelow(relPath, oldPath) {
+			f.lostWrites[newPath+strings.TrimPrefix(relPath, oldPath)] = f.lostWrites[relPath]
 			delete(f.lostWrites, relPath)
 		}
 	}

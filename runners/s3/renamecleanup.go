@@ -15,15 +15,13 @@ import (
 // Meanwhile this mount hides the objects, as the rename's result promises.
 type renameCleanup struct {
 	batches [][]*objectstore.Source // deleted one after the other
-	intent  *objectstore.Temporary  // of a directory's rename, and removed last; nil for a file
+	intent  *objectstore.Temporary  // see dirRename.intent; it is removed last, and is nil for a file
 }
 
-// run stops at the first batch that fails. isJustListed is as for [objectstore.Source.Delete]. It does not
-// need f.mu.
-func (c *renameCleanup) run(isJustListed bool) error {
+// run calls deleteSource for all objects, and stops at the first batch that fails. It does not need f.mu.
+func (c *renameCleanup) run(deleteSource func(*objectstore.Source) error) error {
 	for _, batch := range c.batches {
-		err := objectstore.ForEach(batch, func(source *objectstore.Source) error { return source.Delete(isJustListed) })
-		if err != nil {
+		if err := objectstore.ForEach(batch, deleteSource); err != nil {
 			return err
 		}
 	}
@@ -50,7 +48,8 @@ func (f *filesystem) recordCleanup(c *renameCleanup, err error) {
 // startCleanupRetries runs retryCleanups in the background. stop returns a channel that is closed after the
 // last attempts.
 func (f *filesystem) startCleanupRetries() (stop func() <-chan struct{}) {
-	stopped, done := make(chan struct{}), make(chan struct{})
+	stopped := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		f.retryCleanups(stopped)
@@ -73,7 +72,7 @@ func (f *filesystem) retryCleanups(stop <-chan struct{}) {
 		var failed []*renameCleanup
 		f.withLock(func() { failed = slices.Collect(maps.Keys(f.failedCleanups)) })
 		for _, c := range failed {
-			err := c.run(false)
+			err := c.run((*objectstore.Source).Delete)
 			f.withLock(func() { f.recordCleanup(c, err) })
 		}
 	}

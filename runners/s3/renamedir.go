@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -29,6 +28,7 @@ func (f *filesystem) enter(inodes ...*inode) {
 	}
 }
 
+// leave ends a request that enter has started.
 func (f *filesystem) leave(inodes ...*inode) {
 	for _, n := range inodes {
 		f.entered[n]--
@@ -41,19 +41,24 @@ func (f *filesystem) leave(inodes ...*inode) {
 	}
 }
 
+// isBeingMoved reports whether an inode is a directory that is being renamed, or is below one.
 func (n *inode) isBeingMoved() bool {
 	for ; n != nil; n = n.parent {
-		if n.dirState != nil && n.dirState.renaming {
+		if n.isDir() && n.dirState.renaming {
 			return true
 		}
 	}
 	return false
 }
 
+// contains reports whether another inode is this one, or is below it.
 func (n *inode) contains(other *inode) bool {
-	for ; other != nil && other != n; other = other.parent {
+	for ; other != nil; other = other.parent {
+		if other == n {
+			return true
+		}
 	}
-	return other == n
+	return false
 }
 
 // lockTree waits until no request works in a directory, and keeps new ones out until unlock is called.
@@ -63,15 +68,20 @@ func (f *filesystem) lockTree(dir *inode) (unlock func()) {
 		f.changed.Wait()
 	}
 	unlockInode := f.lockInode(dir) // so that a listing of its parent does not remove it
-	return func() { dir.dirState.renaming = false; unlockInode() }
+	return func() {
+		dir.dirState.renaming = false
+		unlockInode()
+	}
 }
 
 // descendants returns the cached inodes below a directory.
 func (n *inode) descendants() (all []*inode) {
-	if n.dirState != nil {
-		for _, child := range n.dirState.children {
-			all = append(append(all, child), child.descendants()...)
-		}
+	if !n.isDir() {
+		return nil
+	}
+	for _, child := range n.dirState.children {
+		all = append(all, child)
+		all = append(all, child.descendants()...)
 	}
 	return all
 }
@@ -79,55 +89,71 @@ func (n *inode) descendants() (all []*inode) {
 // renameDir is renameFile for a directory. It is not atomic. It copies all objects before it deletes any,
 // and deletes only the versions that it has copied, so an interruption loses nothing, and repeating the
 // rename completes it.
-func (f *filesystem) renameDir(n, target, dir *inode, name, to string, allowReplace bool) error {
+func (f *filesystem) renameDir(n *inode, to destination) error {
 	unlock := f.lockTree(n)
 	defer unlock()
-	if target != nil {
-		unlockTarget := f.lockTree(target) // the kernel has checked that neither contains the other
-		defer unlockTarget()
-		if err := f.refresh(target, ""); err != nil {
+	if to.existing != nil {
+		unlockExisting := f.lockTree(to.existing) // the kernel has checked that neither contains the other
+		defer unlockExisting()
+		if err := f.relist(to.existing); err != nil {
 			return err
 		}
-		if target.isDirty() || len(target.dirState.children) > 0 && n.isDirty() { // before an unfinished file is uploaded for nothing
+		// Objects under the new name may be the copies of an interrupted rename, which dirRename.resume checks. That
+		// check would fail after an upload, so do not upload an unfinished file for nothing.
+		cannotResume := len(to.existing.dirState.children) > 0 && n.isDirty()
+		if to.existing.isDirty() || cannotResume {
 			return syscall.ENOTEMPTY
 		}
 	}
-	files, stored := n.descendants(), map[string]time.Time{}
-	slices.SortFunc(files, func(a, b *inode) int { return a.mtime.Compare(b.mtime) })
-	for _, file := range files {
-		if file.dirState == nil && file.isDirty() {
-			if err := f.upload(file); err != nil {
-				return err
-			}
-		}
-		relPath, _ := f.path(file)
-		stored[relPath] = file.stored
+	stored, err := f.uploadTree(n)
+	if err != nil {
+		return err
 	}
 	from, ok := f.path(n)
 	if !ok {
 		return syscall.ESTALE
 	}
-	r := &dirRename{store: f.store, from: from, to: to}
+	rename := &dirRename{store: f.store, from: from, to: to.path, ifExists: to.ifExists}
 	var cleanup *renameCleanup
-	var err, deleteErr error
+	var deleteErr error
 	f.withoutLock(func() {
-		if err = r.copyAll(stored, allowReplace); err == nil {
-			cleanup = r.cleanup()
-			deleteErr = cleanup.run(true)
+		err = rename.copyAll(stored)
+		if err != nil {
+			return
 		}
+		cleanup = rename.cleanup()
+		deleteErr = cleanup.run((*objectstore.Source).DeleteJustListed)
 	})
-	dir.dirState.invalidate()
+	to.dir.dirState.invalidate()
 	if err != nil {
-		if target != nil {
-			target.dirState.invalidate() // it may have some of the copies
+		if to.existing != nil {
+			to.existing.dirState.invalidate() // it may have some of the copies
 		}
 		return err
 	}
 	f.recordCleanup(cleanup, deleteErr)
 	n.parent.dirState.invalidate() // objects may be left under the old name
-	f.adoptCopies(n, r)
-	f.move(n, dir, name)
+	f.adoptCopies(n, rename)
+	f.move(n, to)
 	return nil
+}
+
+// uploadTree uploads the dirty files below a directory, in the order in which they were changed. It returns
+// inode.stored of all cached descendants, by path.
+func (f *filesystem) uploadTree(dir *inode) (stored map[string]time.Time, err error) {
+	inodes := dir.descendants()
+	slices.SortFunc(inodes, func(a, b *inode) int { return a.mtime.Compare(b.mtime) })
+	stored = map[string]time.Time{}
+	for _, n := range inodes {
+		if !n.isDir() && n.isDirty() {
+			if err := f.upload(n); err != nil {
+				return nil, err
+			}
+		}
+		relPath, _ := f.path(n)
+		stored[relPath] = n.stored
+	}
+	return stored, nil
 }
 
 // adoptCopies gives the cached files below a directory the versions of their copies.
@@ -135,11 +161,13 @@ func (f *filesystem) adoptCopies(dir *inode, r *dirRename) {
 	dir.dirState.invalidate()
 	for _, n := range dir.descendants() {
 		relPath, _ := f.path(n)
-		switch o := r.objects[strings.TrimPrefix(relPath, r.from)]; {
-		case n.dirState != nil:
+		object := r.objects[strings.TrimPrefix(relPath, r.from)]
+		switch {
+		case n.isDir():
 			n.dirState.invalidate()
-		case o != nil && o.ETag == n.version.ETag:
-			n.version, n.validated = o.copied, time.Now()
+		case object != nil && object.ETag == n.version.ETag:
+			n.version = object.copied
+			n.validated = time.Now()
 		default:
 			f.markStale(n, syscall.ESTALE)
 		}
@@ -149,16 +177,19 @@ func (f *filesystem) adoptCopies(dir *inode, r *dirRename) {
 // dirRename is the part of a directory's rename that happens in the store.
 type dirRename struct {
 	store    *objectstore.Store
-	from, to string
-	objects  objectTree
+	from, to string // the paths of the two directories
+	ifExists existsPolicy
+	objects  objectTree         // those to be moved
 	batches  [][]*renamedObject // see copyOrder
-	// intent exists while the rename is incomplete. Only then may the new directory have objects.
+	// intent is a hidden object that exists while the rename is incomplete. A rename into a directory that has objects
+	// succeeds only if it finds its own intent, and so resumes an interrupted attempt.
 	intent *objectstore.Temporary
 }
 
 // objectTree holds the objects of a directory, by the rest of their path. That starts with a slash.
 type objectTree map[string]*renamedObject
 
+// renamedObject is an object under the old name, and the version of its copy.
 type renamedObject struct {
 	objectstore.Object
 	copied objectstore.Version // zero until it is copied
@@ -166,32 +197,47 @@ type renamedObject struct {
 
 func (o *renamedObject) isMarker() bool { return strings.HasSuffix(o.Path, "/") }
 
+// isHidden reports whether the mount does not show the object, or not its content.
+func (o *renamedObject) isHidden() bool {
+	if o.isMarker() && o.Size > 0 {
+		return true
+	}
+	names := strings.Split(strings.TrimSuffix(o.Path, "/"), "/")
+	return slices.ContainsFunc(names, func(name string) bool { return !objectstore.IsValidName(name) })
+}
+
 func (r *dirRename) newPath(o *renamedObject) string {
 	return r.to + strings.TrimPrefix(o.Path, r.from)
 }
 
-// list returns EXDEV for a directory that mv had better copy.
+// list returns the objects of a directory. If they are too many or some are hidden, it returns EXDEV, after which mv
+// copies the files itself.
 func (r *dirRename) list(dir string) (objectTree, error) {
 	tree := objectTree{}
-	for token := (*string)(nil); ; {
+	var token *string
+	for {
 		page, next, err := r.store.ListTree(dir, token)
 		if err != nil {
 			return nil, err
 		}
 		for _, listed := range page {
-			o, rest := &renamedObject{Object: listed}, strings.TrimPrefix(listed.Path, dir)
-			isHidden := o.isMarker() && o.Size > 0 || slices.ContainsFunc(strings.Split(strings.TrimSuffix(o.Path, "/"), "/"), func(name string) bool { return !objectstore.IsValidName(name) })
-			tree[rest] = o
-			if isHidden || tree.entries() > maxRenamedObjects {
+			object := &renamedObject{Object: listed}
+			if object.isHidden() {
 				return nil, syscall.EXDEV // a proxy might resolve ".." in a hidden key
+			}
+			rest := strings.TrimPrefix(listed.Path, dir)
+			tree[rest] = object
+			if tree.entries() > maxRenamedObjects {
+				return nil, syscall.EXDEV
 			}
 			if len(r.store.Prefix)+len(r.to)+len(rest) > objectstore.MaxKeyLen {
 				return nil, syscall.ENAMETOOLONG
 			}
 		}
-		if token = next; next == nil {
+		if next == nil {
 			return tree, nil
 		}
+		token = next
 	}
 }
 
@@ -206,8 +252,9 @@ func (t objectTree) entries() int {
 // intentName identifies a rename by its two directories, and the files that are in either. That stays the
 // same while files are copied and deleted, but not if another program changes a directory.
 func (r *dirRename) intentName(existing objectTree) string {
-	all, sum := maps.Clone(existing), sha256.New()
+	all := maps.Clone(existing)
 	maps.Copy(all, r.objects)
+	sum := sha256.New()
 	fmt.Fprintf(sum, "%q%q", r.from, r.to)
 	for _, rest := range slices.Sorted(maps.Keys(all)) {
 		if !all[rest].isMarker() {
@@ -218,19 +265,23 @@ func (r *dirRename) intentName(existing objectTree) string {
 }
 
 // begin lists the objects and creates the new directory, or resumes an interrupted rename.
-func (r *dirRename) begin(allowReplace bool) error {
+func (r *dirRename) begin() error {
 	existing, err := r.list(r.to)
-	if err == nil {
-		r.objects, err = r.list(r.from)
+	if errors.Is(err, syscall.EXDEV) {
+		return syscall.ENOTEMPTY
 	}
+	if err != nil {
+		return err
+	}
+	r.objects, err = r.list(r.from)
 	switch {
-	case errors.Is(err, syscall.EXDEV) && (existing == nil || existing.entries() > 0):
+	case errors.Is(err, syscall.EXDEV) && existing.entries() > 0:
 		return syscall.ENOTEMPTY
 	case err != nil:
 		return err
 	case len(r.objects) == 0:
 		return syscall.ENOENT // another Pod was faster
-	case len(existing) > 0 && !allowReplace:
+	case len(existing) > 0 && r.ifExists == failIfExists:
 		return syscall.EEXIST
 	}
 	r.intent = r.store.SharedTemporary(r.intentName(existing))
@@ -241,21 +292,23 @@ func (r *dirRename) begin(allowReplace bool) error {
 		_, err := r.intent.Put(io.NewSectionReader(strings.NewReader(""), 0, 0))
 		return err
 	})
-	if objectstore.IsAccessDenied(err) { // credentials for one directory can rename, but not resume
-		err = nil
+	// Credentials for one directory may not write the intent. They can still rename, but not resume.
+	if err != nil && !objectstore.IsAccessDenied(err) {
+		return err
 	}
-	if err == nil && len(existing) == 0 {
-		err = createMarker(r.store, r.to)
+	if hasMarker := len(existing) > 0; hasMarker {
+		return nil
 	}
-	return err
+	return createMarker(r.store, r.to)
 }
 
 // resume adopts the copies of an interrupted rename. It returns ENOTEMPTY if the new directory has anything else.
 func (r *dirRename) resume(existing objectTree) error {
-	switch found, err := r.store.FirstPath(r.intent.Path); {
-	case err != nil && !objectstore.IsAccessDenied(err):
+	intent, err := r.store.FirstPath(r.intent.Path)
+	if err != nil && !objectstore.IsAccessDenied(err) {
 		return err
-	case found == "":
+	}
+	if intent == "" {
 		return syscall.ENOTEMPTY
 	}
 	return objectstore.ForEach(slices.Collect(maps.Keys(existing)), func(rest string) error {
@@ -268,8 +321,12 @@ func (r *dirRename) resume(existing objectTree) error {
 
 // adopt takes the object that has a file's new name as its copy, or returns ENOTEMPTY if it is none.
 func (r *dirRename) adopt(o *renamedObject, existing objectstore.Version) error {
-	if isCopy, err := r.store.IsCopy(o.Path, o.Version, r.newPath(o), existing); !isCopy {
-		return cmp.Or(err, error(syscall.ENOTEMPTY))
+	isCopy, err := r.store.IsCopy(o.Path, o.Version, r.newPath(o), existing)
+	if err != nil {
+		return err
+	}
+	if !isCopy {
+		return syscall.ENOTEMPTY
 	}
 	o.copied = existing
 	return nil
@@ -277,36 +334,50 @@ func (r *dirRename) adopt(o *renamedObject, existing objectstore.Version) error 
 
 // copyAll fills the new directory. If it fails, the copies stay: another Pod may have resumed the rename,
 // and deleted their sources. stored is as for copyOrder.
-func (r *dirRename) copyAll(stored map[string]time.Time, allowReplace bool) error {
-	err := r.begin(allowReplace)
+func (r *dirRename) copyAll(stored map[string]time.Time) error {
+	if err := r.begin(); err != nil {
+		return err
+	}
+	objects := slices.Collect(maps.Values(r.objects))
+	r.batches = copyOrder(objects, stored)
+	for _, batch := range r.batches {
+		err := objectstore.ForEach(batch, r.copy)
+		isReplaced := errors.Is(err, errSourceReplaced) || errors.Is(err, objectstore.ErrReplaced)
+		if isReplaced || errors.Is(err, syscall.EXDEV) {
+			return syscall.EBUSY // after ESTALE or EXDEV, the kernel or mv would try again, into a partial copy
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copy creates one object under the new name, unless it is already there.
+func (r *dirRename) copy(o *renamedObject) (err error) {
+	to := r.newPath(o)
+	isOwnMarker := to == r.to+"/" // begin has created it
+	isAdopted := o.copied.ETag != ""
+	if isOwnMarker || isAdopted {
+		return nil
+	}
+	if o.isMarker() {
+		err = createMarker(r.store, strings.TrimSuffix(to, "/"))
+		if errors.Is(err, syscall.EEXIST) {
+			return nil
+		}
+		return err
+	}
+	o.copied, err = copyObject(r.store, o.Path, o.Version, to, objectstore.Version{}, failIfExists)
+	if !errors.Is(err, syscall.EEXIST) {
+		return err
+	}
+	// Another Pod, or a late request of an interrupted rename, may have copied it.
+	existing, _, err := r.store.Head(to)
 	if err != nil {
 		return err
 	}
-	r.batches = copyOrder(slices.Collect(maps.Values(r.objects)), stored)
-	for i := 0; i < len(r.batches) && err == nil; i++ {
-		err = objectstore.ForEach(r.batches[i], r.copy)
-	}
-	if errors.Is(err, errSourceReplaced) || errors.Is(err, objectstore.ErrReplaced) || errors.Is(err, syscall.EXDEV) {
-		return syscall.EBUSY // after ESTALE or EXDEV, the kernel or mv would try again, into a partial copy
-	}
-	return err
-}
-
-func (r *dirRename) copy(o *renamedObject) (err error) {
-	switch to := r.newPath(o); {
-	case to == r.to+"/", o.copied.ETag != "":
-	case o.isMarker():
-		if err = createMarker(r.store, strings.TrimSuffix(to, "/")); errors.Is(err, syscall.EEXIST) {
-			return nil
-		}
-	default:
-		o.copied, err = copyObject(r.store, o.Path, o.Version, to, objectstore.Version{}, false)
-		if errors.Is(err, syscall.EEXIST) { // another Pod, or a late request of an interrupted rename
-			existing, _, err := r.store.Head(to)
-			return cmp.Or(err, r.adopt(o, existing))
-		}
-	}
-	return err
+	return r.adopt(o, existing)
 }
 
 // cleanup returns the cleanup for the copied objects. It deletes in the reverse order, so the old directory

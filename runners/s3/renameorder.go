@@ -22,37 +22,62 @@ var commitFilePattern = regexp.MustCompile(`(?i)/[._]*(success|commit|complete|d
 //
 // stored has the exact times of this mount's uploads, by path.
 func copyOrder(objects []*renamedObject, stored map[string]time.Time) (batches [][]*renamedObject) {
-	const markers, bulk, ordered = 0, 1, 2
 	sortByAge(objects, stored)
-	byRank, files, filesIn := map[[2]int][]*renamedObject{}, 0, map[string]int{}
-	step := [2]int{ordered}
+	markersByDepth := map[int][]*renamedObject{}
+	var unordered, ordered []*renamedObject // newest first
+	orderedIn := map[string]int{}           // how many files of each directory are in ordered
 	for _, o := range slices.Backward(objects) {
-		rank := [2]int{bulk}
-		if dir := path.Dir(o.Path); o.isMarker() {
-			rank = [2]int{markers, strings.Count(o.Path, "/")} // parents first, for servers that store real directories
-		} else if filesIn[dir] < orderedFiles || commitFilePattern.MatchString(o.Path) {
-			if files <= orderedFiles || !arePeers(o.Path, byRank[step][0].Path) {
-				step[1]--
-			}
-			rank, files, filesIn[dir] = step, files+1, filesIn[dir]+1
+		dir := path.Dir(o.Path)
+		switch {
+		case o.isMarker():
+			depth := depthOf(o.Path)
+			markersByDepth[depth] = append(markersByDepth[depth], o)
+		case orderedIn[dir] < orderedFiles || commitFilePattern.MatchString(o.Path):
+			orderedIn[dir]++
+			ordered = append(ordered, o)
+		default:
+			unordered = append(unordered, o)
 		}
-		byRank[rank] = append(byRank[rank], o)
 	}
-	for _, rank := range slices.SortedFunc(maps.Keys(byRank), func(a, b [2]int) int { return slices.Compare(a[:], b[:]) }) {
-		batches = append(batches, byRank[rank])
+	// Parents come first, for servers that store real directories.
+	for _, depth := range slices.Sorted(maps.Keys(markersByDepth)) {
+		batches = append(batches, markersByDepth[depth])
+	}
+	if len(unordered) > 0 {
+		batches = append(batches, unordered)
+	}
+	steps := groupPeers(ordered)
+	slices.Reverse(steps)
+	return append(batches, steps...)
+}
+
+// groupPeers divides files, which are sorted newest first, into batches in the same order. Each of the newest files
+// has a batch of its own. An older file shares a batch with the peers that are next to it.
+func groupPeers(files []*renamedObject) (batches [][]*renamedObject) {
+	for i, file := range files {
+		last := len(batches) - 1
+		if i > orderedFiles && arePeers(file.Path, batches[last][0].Path) {
+			batches[last] = append(batches[last], file)
+		} else {
+			batches = append(batches, []*renamedObject{file})
+		}
 	}
 	return batches
 }
 
-// arePeers reports whether two files have one name and depth, as in partitions. Neither commits the other.
+func depthOf(relPath string) int { return strings.Count(relPath, "/") }
+
+// arePeers reports whether two files have the same name and depth, as those of a table's partitions have. Their order
+// does not matter, because neither declares the other complete.
 func arePeers(a, b string) bool {
-	return path.Base(a) == path.Base(b) && strings.Count(a, "/") == strings.Count(b, "/")
+	return path.Base(a) == path.Base(b) && depthOf(a) == depthOf(b)
 }
 
 // sortByAge sorts the oldest object first. S3's times are whole seconds. Unless this mount has uploaded all
 // files of one second, it takes for the newest what looks most like a commit file.
 func sortByAge(objects []*renamedObject, stored map[string]time.Time) {
-	isInexact, commitScore := map[int64]bool{}, map[*renamedObject]int{}
+	isInexact := map[int64]bool{}           // the times at which another client has uploaded a file
+	commitScore := map[*renamedObject]int{} // 1 for a commit file
 	for _, o := range objects {
 		if stored[o.Path].IsZero() && !o.isMarker() {
 			isInexact[o.Modified.UnixNano()] = true
@@ -66,6 +91,12 @@ func sortByAge(objects []*renamedObject, stored map[string]time.Time) {
 		if order == 0 && !isInexact[a.Modified.UnixNano()] {
 			return stored[a.Path].Compare(stored[b.Path])
 		}
-		return cmp.Or(order, commitScore[a]-commitScore[b], strings.Count(b.Path, "/")-strings.Count(a.Path, "/"), cmp.Compare(b.Size, a.Size), cmp.Compare(a.Path, b.Path))
+		return cmp.Or(
+			order,
+			cmp.Compare(commitScore[a], commitScore[b]),   // commit files last
+			cmp.Compare(depthOf(b.Path), depthOf(a.Path)), // then those near the top
+			cmp.Compare(b.Size, a.Size),                   // then small ones
+			cmp.Compare(a.Path, b.Path),
+		)
 	})
 }

@@ -1,11 +1,11 @@
 package main
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -23,10 +23,11 @@ const (
 	// cacheBlockSize is the unit of cache accounting. Sizes are rounded up to it, and each file is
 	// charged one extra block.
 	cacheBlockSize = 4 << 10
-	// diskSlack is by how many bytes reserved writes may overrun the disk's floor, so that two mounts that
-	// stream at the floor do not fail each other.
+	// diskSlack is by how many bytes reserved writes may go below the disk's floor, the free space that the eviction
+	// threshold requires. Otherwise two mounts that stream at the floor would make each other fail.
 	diskSlack = 16 << 20
-	// allowanceSlack is in bytes: the write that a stream makes room for, and the rounding to blocks.
+	// allowanceSlack is added to the allowance, in bytes. It covers the write that a stream makes room for, and the
+	// rounding to blocks.
 	allowanceSlack = 2 << 20
 )
 
@@ -44,7 +45,8 @@ func (f *filesystem) createCacheFile(prefix string) (*os.File, error) {
 
 func (f *filesystem) newWriteBuffer(n *inode) (wb *writeBuffer, err error) {
 	wb = &writeBuffer{inode: n}
-	if f.withoutLock(func() { wb.file, err = f.createCacheFile("buffer-") }); err != nil {
+	f.withoutLock(func() { wb.file, err = f.createCacheFile("buffer-") })
+	if err != nil {
 		return nil, err
 	}
 	f.buffers[wb] = struct{}{}
@@ -57,7 +59,10 @@ func (f *filesystem) freeBuffer(wb *writeBuffer) {
 		wb.inode.buffer = nil
 	}
 	f.stopStream(wb)
-	f.withoutLock(func() { _, _ = os.Remove(wb.file.Name()), wb.file.Close() })
+	f.withoutLock(func() {
+		_ = os.Remove(wb.file.Name()) // at the latest, run removes the whole directory
+		_ = wb.file.Close()
+	})
 	delete(f.buffers, wb)
 	f.addFreeSpace(wb.reserved)
 }
@@ -65,10 +70,15 @@ func (f *filesystem) freeBuffer(wb *writeBuffer) {
 // emptyBuffer frees the space of a buffer whose inode is stale, and so can no longer be read. The inode
 // must be locked.
 func (f *filesystem) emptyBuffer(wb *writeBuffer) {
-	if f.stopStream(wb); wb.extent > 0 && f.truncateBuffer(wb, 0) == nil {
-		wb.extent = 0
-		f.adjustReservation(wb, change{})
+	f.stopStream(wb)
+	if wb.extent == 0 {
+		return
 	}
+	if err := f.truncateBuffer(wb, 0); err != nil {
+		return // the space stays reserved until freeBuffer
+	}
+	wb.extent = 0
+	f.adjustReservation(wb, change{})
 }
 
 // diskState returns the state of the cache's disk, which has no room if it is unknown. It does not need f.mu.
@@ -77,11 +87,13 @@ func (f *filesystem) diskState(class diskspace.Class) diskspace.State {
 	return state
 }
 
-// blockCacheShare returns how many bytes of the disk the block cache may have, given what it has. No other
-// process can evict it, so it leaves room for all write buffers of another mount, and as much as it takes for
-// new mounts. It does not need f.mu.
+// blockCacheShare returns how many bytes of the disk the block cache may have, including those that it uses. No other
+// process can evict its blocks. So it leaves room for all write buffers of another mount, and it takes at most half of
+// the room that is left before the node refuses new mounts. It does not need f.mu.
 func (f *filesystem) blockCacheShare(used int64) int64 {
-	return min(used+f.diskState(diskspace.Writes).Room().Bytes-f.cacheSize, (used+f.diskState(diskspace.Admission).Room().Bytes)/2)
+	roomForWrites := used + f.diskState(diskspace.Writes).Room().Bytes
+	roomForMounts := used + f.diskState(diskspace.Admission).Room().Bytes
+	return min(roomForWrites-f.cacheSize, roomForMounts/2)
 }
 
 // checkDisk returns ENOSPC if write buffers may not take that many more bytes of the disk. It does not
@@ -97,13 +109,16 @@ func (f *filesystem) checkDisk(bytes, slack int64) error {
 
 // room returns how many more bytes a buffer may reserve. A tight disk acts like a smaller cache.
 func (f *filesystem) room() int64 {
-	return min(f.cacheFree, max(f.allowance(), f.diskState(diskspace.Writes).Room().Bytes+f.blocks.DiskUsed()))
+	// The block cache gives its space to writes.
+	onDisk := f.diskState(diskspace.Writes).Room().Bytes + f.blocks.DiskUsed()
+	return min(f.cacheFree, max(f.allowance(), onDisk))
 }
 
 // allowance returns how many more bytes buffers may reserve regardless of the disk's floor. Others can fill the
 // disk beyond that, and a mount must then still be able to stream its files.
 func (f *filesystem) allowance() int64 {
-	return minStreamCache() + allowanceSlack - (f.cacheSize - f.cacheFree)
+	reserved := f.cacheSize - f.cacheFree
+	return minStreamCache() + allowanceSlack - reserved
 }
 
 // writeToDisk calls write, and repeats it after emptying the block cache if the disk is full. A reservation
@@ -141,11 +156,13 @@ func (f *filesystem) shortfall(wb *writeBuffer, c change) int64 {
 			}
 		}
 	} else if f.cacheSize < minStreamCache() {
-		size = max(size, c.length)
+		size = max(size, c.length) // it can never be streamed, so the hole must fit too
 	}
-	return (size+cacheBlockSize-1)/cacheBlockSize*cacheBlockSize + cacheBlockSize - wb.reserved
+	blocks := (size+cacheBlockSize-1)/cacheBlockSize + 1
+	return blocks*cacheBlockSize - wb.reserved
 }
 
+// adjustReservation makes the reservation of a buffer what it needs for a change, without checking for room.
 func (f *filesystem) adjustReservation(wb *writeBuffer, c change) {
 	extra := f.shortfall(wb, c)
 	wb.reserved += extra
@@ -154,25 +171,35 @@ func (f *filesystem) adjustReservation(wb *writeBuffer, c change) {
 
 // reserve reserves the space for a change. If the cache is full, it evicts parts of streams, and waits for
 // uploads. It returns ENOSPC if the cache stays full. The inode must be locked.
-func (f *filesystem) reserve(wb *writeBuffer, c change) (err error) {
+func (f *filesystem) reserve(wb *writeBuffer, c change) error {
 	start := time.Now()
-	for lastProgress := start; f.shortfall(wb, c) > 0 && err == nil; {
-		var isFreeing bool
-		switch isFreeing, err = f.makeRoom(wb, c, start); {
-		case err != nil:
-		case f.shortfall(wb, c) <= f.room():
+	lastProgress := start
+	for f.shortfall(wb, c) > 0 {
+		isFreeing, err := f.makeRoom(wb, c, start)
+		if err != nil {
+			return err
+		}
+		if f.shortfall(wb, c) <= f.room() {
 			f.adjustReservation(wb, c)
 			f.withoutLock(f.blocks.TrimDisk)
-		case !isFreeing && time.Since(lastProgress) > releaseTimeout:
-			err = cmp.Or(f.checkDisk(f.shortfall(wb, c), 0), errCacheFull)
-		default:
-			if isFreeing {
-				lastProgress = time.Now()
-			}
-			f.withoutLock(func() { time.Sleep(pollInterval) })
+			continue
 		}
+		if isFreeing {
+			lastProgress = time.Now()
+		} else if time.Since(lastProgress) > releaseTimeout {
+			return f.explainNoRoom(f.shortfall(wb, c))
+		}
+		f.sleep(pollInterval)
 	}
-	return err
+	return nil
+}
+
+// explainNoRoom returns an ENOSPC that says whether the disk or the cache lacks the room for some bytes.
+func (f *filesystem) explainNoRoom(bytes int64) error {
+	if err := f.checkDisk(bytes, 0); err != nil {
+		return err
+	}
+	return errCacheFull
 }
 
 // makeRoom starts uploading parts if the cache is too full for a buffer to grow, and reports whether any
@@ -185,13 +212,9 @@ func (f *filesystem) makeRoom(wb *writeBuffer, c change, waitingSince time.Time)
 	if missing+headroom <= 0 {
 		return false, nil
 	}
-	var streams []*writeBuffer
-	for other := range f.buffers {
-		if other.stream != nil && other.stream.stalled() == nil {
-			streams, missing = append(streams, other), missing-other.stream.evicting
-		}
-		// Later uploads do not count: a log that is synced again and again never frees its space.
-		isFreeing = isFreeing || other.state == uploading && other.uploadStarted.Sub(waitingSince) < releaseTimeout
+	streams := f.workingStreams()
+	for _, other := range streams {
+		missing -= other.stream.evicting
 	}
 	for _, other := range streams {
 		if other != wb && !other.inode.busy && other.inode.isLinked() {
@@ -205,13 +228,35 @@ func (f *filesystem) makeRoom(wb *writeBuffer, c change, waitingSince time.Time)
 		return true, nil // its holes need no space any more
 	}
 	if wb.stream != nil {
-		if err := wb.stream.stalled(); err != nil && (wb.stream.isLost() || f.shortfall(wb, c) > f.room()) {
-			return false, err
+		if err := wb.stream.stalled(); err != nil {
+			// A stalled stream may recover, so the write goes on for as long as it fits.
+			if wb.stream.isLost() || f.shortfall(wb, c) > f.room() {
+				return false, err
+			}
 		}
 		f.evictParts(wb, c, missing+headroom)
 	}
-	for _, other := range streams {
-		isFreeing = isFreeing || other.stream != nil && other.stream.evicting > 0
+	isEvicting := slices.ContainsFunc(streams, func(other *writeBuffer) bool { return other.stream.evicting > 0 })
+	return isEvicting || f.hasUploadBefore(waitingSince.Add(releaseTimeout)), nil
+}
+
+// workingStreams returns the buffers that are streams, and have not stalled.
+func (f *filesystem) workingStreams() (streams []*writeBuffer) {
+	for wb := range f.buffers {
+		if wb.stream != nil && wb.stream.stalled() == nil {
+			streams = append(streams, wb)
+		}
 	}
-	return isFreeing, nil
+	return streams
+}
+
+// hasUploadBefore reports whether an upload that started before a time is in progress. A writer that waits for space
+// ignores later uploads, because a log that is synced again and again never frees its space.
+func (f *filesystem) hasUploadBefore(limit time.Time) bool {
+	for wb := range f.buffers {
+		if wb.state == uploading && wb.uploadStarted.Before(limit) {
+			return true
+		}
+	}
+	return false
 }

@@ -19,14 +19,15 @@ var (
 	streamPartSize int64 = objectstore.PartSize
 	// streamWindow is how much before the end of a sequential stream stays in the cache.
 	streamWindow int64 = 16 << 20
-	// minKeptSize is from which size the server copies the unchanged start of a file that is no stream.
+	// minKeptSize is how long the unchanged start of a file must be for the server to copy it, instead of
+	// receiving it again. It does not apply to streams.
 	minKeptSize int64 = objectstore.MinPartSize
 )
 
 const (
 	// partsPerSize is after how many parts their size doubles, so that S3's 10,000 parts suffice.
 	partsPerSize = 1000
-	// maxHeadroom is in bytes; see makeRoom.
+	// maxHeadroom limits how many bytes of the cache makeRoom frees in advance.
 	maxHeadroom = 128 << 20
 	// partRetryInterval is the delay before a part is sent again.
 	partRetryInterval = time.Second
@@ -48,14 +49,14 @@ func minStreamCache() int64 { return 3*streamPartSize + streamWindow }
 // With inode.randomAccess they are spilled to temporary objects, which the server copies at the end.
 type stream struct {
 	upload   *objectstore.Upload
-	writerID string
+	writerID string          // in the metadata of the upload; see writeBuffer.writerID
 	ctx      context.Context //nolint:containedctx // it lasts as long as the stream, and cancels its parts
 	cancel   context.CancelFunc
 
 	parts       []*part                         // in order; those that follow are holes
 	temporaries map[*objectstore.Temporary]bool // to remove when the stream ends
 	spillDenied bool                            // the credentials do not cover objectstore.TempDir
-	sealed      bool                            // all parts of the upload are started
+	sealed      bool                            // the last parts are being uploaded or the stream has stopped, so no more are evicted
 
 	pending  int   // requests for parts that have not succeeded
 	cached   int64 // bytes of the parts in the cache
@@ -72,7 +73,11 @@ func (s *stream) isLost() bool {
 
 // stalled returns the error if there is no point in waiting for the pending parts.
 func (s *stream) stalled() error {
-	if s.err != nil && (s.isLost() || objectstore.IsAccessDenied(s.err) || time.Since(s.failingSince) > throttleTimeout) {
+	if s.err == nil {
+		return nil
+	}
+	isPermanent := s.isLost() || objectstore.IsAccessDenied(s.err)
+	if isPermanent || time.Since(s.failingSince) > throttleTimeout {
 		return s.err
 	}
 	return nil
@@ -80,7 +85,9 @@ func (s *stream) stalled() error {
 
 // canStream reports whether a buffer may become a stream, and has a part to evict before an offset.
 func (f *filesystem) canStream(wb *writeBuffer, off int64) bool {
-	return off >= 2*streamPartSize+streamWindow && f.cacheSize >= minStreamCache() && wb.inode.isLinked() && !wb.awaitsRetry()
+	hasPartToEvict := off >= 2*streamPartSize+streamWindow
+	mayUpload := wb.inode.isLinked() && !wb.awaitsRetry()
+	return hasPartToEvict && mayUpload && f.cacheSize >= minStreamCache()
 }
 
 // startStream makes a buffer a stream, whose parts up to its extent are cached.
@@ -105,12 +112,14 @@ func (f *filesystem) startStream(wb *writeBuffer) (err error) {
 
 // retryDuringOutage repeats a request that a write depends on, because a failed write discards the file.
 func (f *filesystem) retryDuringOutage(do func() error) error {
-	for start := time.Now(); ; f.withoutLock(func() { time.Sleep(partRetryInterval) }) {
+	start := time.Now()
+	for {
 		err := do()
 		isFinal := errors.Is(err, objectstore.ErrReplaced) || errors.Is(err, syscall.ENOSPC) || objectstore.IsAccessDenied(err)
 		if err == nil || isFinal || time.Since(start) > throttleTimeout+idleTimeout {
 			return err
 		}
+		f.sleep(partRetryInterval)
 	}
 }
 
@@ -120,7 +129,8 @@ func (f *filesystem) streamFromObject(wb *writeBuffer, size int64) error {
 		return err
 	}
 	for _, p := range wb.stream.partsIn(0, size) {
-		p.state, p.source = partStored, partSource{path: wb.stream.upload.Path, version: wb.inode.version}
+		p.state = partStored
+		p.source = partSource{path: wb.stream.upload.Path, version: wb.inode.version}
 	}
 	return f.truncateBuffer(wb, size)
 }
@@ -130,8 +140,14 @@ func (f *filesystem) streamFromObject(wb *writeBuffer, size int64) error {
 func (f *filesystem) startPart(s *stream, send func(context.Context) error, done func()) {
 	s.pending++
 	go func() {
-		defer f.withLock(func() { s.pending--; f.changed.Broadcast() })
-		for s.ctx.Err() == nil && !f.attemptPart(s, send, done) {
+		defer f.withLock(func() {
+			s.pending--
+			f.changed.Broadcast()
+		})
+		for s.ctx.Err() == nil {
+			if isOver := f.attemptPart(s, send, done); isOver {
+				return
+			}
 			select {
 			case <-time.After(partRetryInterval):
 			case <-s.ctx.Done():
@@ -140,7 +156,7 @@ func (f *filesystem) startPart(s *stream, send func(context.Context) error, done
 	}()
 }
 
-// attemptPart returns false if the part must be sent again. It locks f.mu.
+// attemptPart sends a part once, and returns false if it must be sent again. It locks f.mu.
 func (f *filesystem) attemptPart(s *stream, send func(context.Context) error, done func()) bool {
 	select {
 	case f.parts <- struct{}{}:
@@ -150,7 +166,7 @@ func (f *filesystem) attemptPart(s *stream, send func(context.Context) error, do
 	start := time.Now()
 	err := send(s.ctx)
 	<-f.parts
-	if objectstore.IsStalled(err) { // one request is no outage, however long it took
+	if objectstore.IsStalled(err) { // a single stalled request is not an outage, so its time does not count
 		start = time.Now()
 	}
 	f.mu.Lock()
@@ -167,10 +183,10 @@ func (f *filesystem) attemptPart(s *stream, send func(context.Context) error, do
 	return err == nil || s.isLost()
 }
 
-// await waits until isDone returns true, unless the stream stalls.
-func (f *filesystem) await(s *stream, isDone func() bool) error {
+// awaitStream waits until isDone returns true. It returns the stream's error if the stream stalls first, or is lost.
+func (f *filesystem) awaitStream(s *stream, isDone func() bool) error {
 	for !isDone() && s.stalled() == nil {
-		f.withoutLock(func() { time.Sleep(pollInterval) })
+		f.sleep(pollInterval)
 	}
 	if isDone() && !s.isLost() {
 		return nil
@@ -183,23 +199,28 @@ func (f *filesystem) await(s *stream, isDone func() bool) error {
 func (f *filesystem) uploadRemainingParts(wb *writeBuffer, size int64) error {
 	s := wb.stream
 	isIdle := func() bool { return s.pending == 0 }
-	if err := f.await(s, isIdle); err != nil || s.sealed {
+	if err := f.awaitStream(s, isIdle); err != nil {
 		return err
+	}
+	if s.sealed { // an earlier call has started all parts
+		return nil
 	}
 	s.sealed = true
 	for _, p := range s.partsIn(0, size) {
-		state, from, length := p.state, p.source, min(p.end, size)-p.off
+		state := p.state
+		source := p.source
+		length := min(p.end, size) - p.off
 		if state == partUploaded {
 			continue
 		}
 		f.startPart(s, func(ctx context.Context) error {
 			if state == partStored {
-				return s.upload.CopyPart(ctx, p.number, from.path, from.version, p.off-from.base, length)
+				return s.upload.CopyPart(ctx, p.number, source.path, source.version, p.off-source.base, length)
 			}
 			return s.upload.PutPart(ctx, p.number, io.NewSectionReader(wb.file, p.off, length))
 		}, func() {})
 	}
-	return f.await(s, isIdle)
+	return f.awaitStream(s, isIdle)
 }
 
 // stopStream ends a buffer's stream, if it has one, and removes its temporaries. The inode must be locked.
@@ -239,6 +260,6 @@ func (f *filesystem) abortStreams(deadline time.Time) {
 		}
 	}
 	for f.removals > 0 && time.Now().Before(deadline) {
-		f.withoutLock(func() { time.Sleep(pollInterval) })
+		f.sleep(pollInterval)
 	}
 }

@@ -16,92 +16,89 @@ import (
 type treeScanner struct {
 	store *objectstore.Store
 
-	mu       sync.Mutex // guards the maps, and last and ended of the scans; acquired after scan.fetching
-	scans    map[string]*scan
-	listings map[string]listing // complete, and not yet used
-}
-
-// listing is the content of a directory. The zero value means that there is none.
-type listing struct {
-	entries map[string]objectstore.Entry
-	started time.Time // when its first request did
+	mu       sync.Mutex         // guards the maps, and the fields last and ended of each scan. Lock it after scan.fetching.
+	scans    map[string]*scan   // by their root
+	listings map[string]listing // by directory: those that are complete, and not yet used
 }
 
 // scan is a recursive listing of one directory.
 type scan struct {
-	root    string
+	root    string // the directory
 	started time.Time
 	last    string // the last path so far
-	ended   bool
+	ended   bool   // it fetches no more pages
 
-	fetching sync.Mutex // guards the fields below; held during a request
-	token    *string
+	fetching sync.Mutex         // guards the fields below; held during a request
+	token    *string            // for the next page; nil before the first
 	partial  map[string]listing // the directories that the next page may continue
-	unsorted bool
+	unsorted bool               // the server has returned keys out of order
 }
 
 func newTreeScanner(store *objectstore.Store) *treeScanner {
 	return &treeScanner{store: store, scans: map[string]*scan{}, listings: map[string]listing{}}
 }
 
+// parentOf returns the directory of a path. The root is "", and is its own parent.
 func parentOf(relPath string) string { return path.Dir("/" + relPath)[1:] }
 
 func isBelow(relPath, dir string) bool { return dir == "" || strings.HasPrefix(relPath, dir+"/") }
 
-// list returns a directory's listing if it has it, or gets it with one request. isWalk means that its
-// parent was just read, so that its siblings are likely to follow. Errors only end the scan.
-func (t *treeScanner) list(dir string, isWalk bool) listing {
-	l := t.take(dir)
-	if l.entries != nil {
-		return l
+// list returns a directory's listing if the scanner has it, or gets it with one request. Otherwise it returns the zero
+// listing, also after an error. root is where a new scan would start: the directory itself, or its parent.
+func (t *treeScanner) list(dir, root string) listing {
+	if result := t.take(dir); result.complete {
+		return result
 	}
-	s := t.scanFor(dir, isWalk)
+	s := t.scanFor(root)
 	if s == nil {
-		return l
+		return listing{}
 	}
 	s.fetching.Lock()
 	defer s.fetching.Unlock()
-	if l = t.take(dir); l.entries == nil { // another caller may have fetched it meanwhile
-		t.fetch(s)
-		l = t.take(dir)
+	if result := t.take(dir); result.complete { // another caller has fetched it meanwhile
+		return result
 	}
-	return l
+	t.fetch(s)
+	return t.take(dir)
 }
 
+// take removes a directory's listing from the scanner, and returns it unless it has expired.
 func (t *treeScanner) take(dir string) listing {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	l := t.listings[dir]
-	if delete(t.listings, dir); time.Since(l.started) > listingTTL {
+	result := t.listings[dir]
+	delete(t.listings, dir)
+	if time.Since(result.started) > listingTTL {
 		return listing{}
 	}
-	return l
+	return result
 }
 
-// scanFor returns the scan that has reached a directory's siblings, or starts one. It returns nil if that
-// was tried recently.
-func (t *treeScanner) scanFor(dir string, isWalk bool) *scan {
+// scanFor returns the running scan of a directory, or that of an ancestor if it has reached the directory. Otherwise
+// it starts one, unless that was tried recently: then it returns nil.
+func (t *treeScanner) scanFor(root string) *scan {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	root := dir
-	if isWalk {
-		root = parentOf(dir)
+	own := t.scans[root]
+	if own.isRunning() {
+		return own
 	}
-	for at := root; ; at = parentOf(at) {
-		s := t.scans[at]
-		if s != nil && !s.ended && time.Since(s.started) < listingTTL && (at == root || isBelow(s.last, root)) {
+	for ancestor := root; ancestor != ""; {
+		ancestor = parentOf(ancestor)
+		if s := t.scans[ancestor]; s.isRunning() && isBelow(s.last, root) {
 			return s
 		}
-		if at == "" {
-			break
-		}
 	}
-	if s := t.scans[root]; s != nil && time.Since(s.started) < listingTTL {
+	if own.isRecent() {
 		return nil
 	}
 	t.scans[root] = &scan{root: root, started: time.Now(), partial: map[string]listing{}}
 	return t.scans[root]
 }
+
+// isRecent and isRunning are false for a nil scan.
+func (s *scan) isRecent() bool  { return s != nil && time.Since(s.started) < listingTTL }
+func (s *scan) isRunning() bool { return s.isRecent() && !s.ended }
 
 // fetch gets the next page of a scan. s.fetching must be held.
 func (t *treeScanner) fetch(s *scan) {
@@ -112,49 +109,68 @@ func (t *treeScanner) fetch(s *scan) {
 	objects, next, err := t.store.ListTree(s.root, s.token)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	isFirst := s.token == nil
-	s.token, s.ended = next, true
 	if err != nil {
+		s.ended = true
 		return
 	}
+	isLastPage := next == nil
+	isOnlyPage := isLastPage && s.token == nil
+	s.token = next
 	s.add(s.root+"/", objectstore.Entry{}, started) // it may be empty
 	for _, o := range objects {
-		s.unsorted, s.last = s.unsorted || o.Path < s.last, o.Path
+		if o.Path < s.last {
+			s.unsorted = true
+		}
+		s.last = o.Path
 		s.add(o.Path, o.Entry, started)
 	}
 	completed := 0
-	for dir, l := range s.partial {
-		// Only in a sorted listing does a later key prove that a directory is complete.
-		if next == nil && isFirst || !s.unsorted && (next == nil || dir != s.root && !isBelow(s.last, dir)) {
-			t.listings[dir], completed = l, completed+1
+	for dir, result := range s.partial {
+		// With several pages, only a sorted listing proves that a directory is complete.
+		isPassed := isLastPage || s.hasLeft(dir)
+		isProven := isPassed && !s.unsorted
+		if isOnlyPage || isProven {
+			result.complete = true
+			t.listings[dir] = result
 			delete(s.partial, dir)
+			completed++
 		}
 	}
-	s.ended = next == nil || completed < 2
-	if s.ended { // large directories are cheaper one by one
+	// A page that completes less than two directories saves no request: large directories are cheaper one by one.
+	if isLastPage || completed < 2 {
+		s.ended = true
 		s.partial = nil
 	}
 }
 
+// hasLeft reports whether the scan's last path is outside a directory below its root.
+func (s *scan) hasLeft(dir string) bool { return dir != s.root && !isBelow(s.last, dir) }
+
 // add adds an object to the listings of its ancestors, as objectstore.Store.ListDir would show it.
-func (s *scan) add(relPath string, e objectstore.Entry, started time.Time) {
+func (s *scan) add(relPath string, entry objectstore.Entry, started time.Time) {
 	dir := s.root
-	for rest := strings.TrimPrefix(relPath, strings.TrimPrefix(dir+"/", "/")); ; {
+	rest := relPath
+	if dir != "" {
+		rest = strings.TrimPrefix(relPath, dir+"/")
+	}
+	for {
 		if s.partial[dir].entries == nil {
-			s.partial[dir] = listing{map[string]objectstore.Entry{}, started}
+			s.partial[dir] = listing{entries: map[string]objectstore.Entry{}, started: started}
 		}
-		name, below, isDir := strings.Cut(rest, "/")
 		entries := s.partial[dir].entries
-		switch {
-		case !objectstore.IsValidName(name):
+		name, below, isDir := strings.Cut(rest, "/")
+		if !objectstore.IsValidName(name) {
 			return
-		case !isDir:
-			if !entries[name].IsDir {
-				entries[name] = e
+		}
+		if !isDir {
+			if !entries[name].IsDir { // a directory hides a file of the same name
+				entries[name] = entry
 			}
 			return
 		}
-		entries[name], dir, rest = objectstore.Entry{IsDir: true}, path.Join(dir, name), below
+		entries[name] = objectstore.Entry{IsDir: true}
+		dir = path.Join(dir, name)
+		rest = below
 	}
 }
 

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -34,7 +33,7 @@ func (n *inode) addWriter(process processID) {
 	n.writers[process] = true
 }
 
-// mayBeWriter reports false only if a process is known not to have changed the file.
+// mayBeWriter reports whether a process may have changed the file. In doubt, it returns true.
 func (n *inode) mayBeWriter(process processID) bool {
 	return process == anyProcess || n.writers[anyProcess] || n.writers[process]
 }
@@ -54,10 +53,10 @@ type processResolver struct {
 	url, token string // of the agent; without them, /proc is read
 	client     http.Client
 
-	mu      sync.Mutex // guards the fields below
-	cached  map[uint32]processID
-	expires time.Time
-	retryAt time.Time
+	mu      sync.Mutex           // guards the fields below
+	cached  map[uint32]processID // by thread ID
+	expires time.Time            // when cached is emptied
+	retryAt time.Time            // until when the agent is not asked, after a failure
 }
 
 func newProcessResolver(url, token string) *processResolver {
@@ -69,13 +68,17 @@ func newProcessResolver(url, token string) *processResolver {
 func (r *processResolver) resolve(thread uint32) processID {
 	r.mu.Lock()
 	if time.Now().After(r.expires) {
-		r.cached, r.expires = map[uint32]processID{}, time.Now().Add(processTTL)
+		r.cached = map[uint32]processID{}
+		r.expires = time.Now().Add(processTTL)
 	}
-	process, ok := r.cached[thread]
+	process, isCached := r.cached[thread]
 	isDown := time.Now().Before(r.retryAt)
 	r.mu.Unlock()
-	if ok || isDown || thread == 0 {
+	if isCached {
 		return process
+	}
+	if isDown || thread == 0 { // the kernel sends 0 for a thread that it cannot name
+		return anyProcess
 	}
 	text, err := r.lookUp(thread)
 	if _, scanErr := fmt.Sscan(text, &process); scanErr != nil {
@@ -106,9 +109,13 @@ func (r *processResolver) lookUp(thread uint32) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	defer response.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(response.Body, 1024))
-	if err = errors.Join(err, response.Body.Close()); err != nil || response.StatusCode != http.StatusOK {
+	if err != nil {
 		return "", err
+	}
+	if response.StatusCode != http.StatusOK {
+		return "", nil
 	}
 	return string(text), nil
 }

@@ -30,7 +30,7 @@ const (
 var operations = []operation{opPut, opComplete, opCopy, opDelete, opPutMarker, opReplaceDeleted}
 
 // conditionalWrite runs a put, copy or delete on condition that the given version is current, and
-// returns ErrReplaced if it is not. result identifies the object that the write would leave, and is
+// returns ErrReplaced if it is not. result is the ETag or writer ID of the object that the write would leave, and is
 // recorded if the outcome is in doubt. A hidden object counts as none, see [Source.Hide].
 func (s *Store) conditionalWrite(op operation, relPath string, version Version, result string, do func(condition) error) error {
 	write := func(version Version) error { return s.compareAndSend(op, relPath, version, result, do) }
@@ -58,9 +58,11 @@ func (s *Store) compareAndSend(op operation, relPath string, version Version, re
 	mayRestoreDeleted := replacesObject && !s.enforced[opReplaceDeleted]
 	s.mu.Unlock()
 	if !enforced || mayRestoreDeleted {
-		if current, _, err := s.stat(relPath); err != nil {
+		current, _, err := s.stat(relPath)
+		if err != nil {
 			return err
-		} else if current.ETag != version.ETag {
+		}
+		if current.ETag != version.ETag {
 			return ErrReplaced
 		}
 	}
@@ -70,11 +72,12 @@ func (s *Store) compareAndSend(op operation, relPath string, version Version, re
 // sendConditional is compareAndSend for a caller that has compared the version itself.
 func (s *Store) sendConditional(op operation, relPath string, version Version, result string, do func(condition) error) error {
 	s.mu.Lock()
-	enforced, rejected := s.enforced[op], s.rejected[op]
+	enforced := s.enforced[op]
+	rejected := s.rejected[op]
 	s.mu.Unlock()
 	var cond condition
 	switch {
-	case rejected:
+	case rejected: // the request is sent without a condition
 	case version.ETag == "":
 		cond.noneMatch = aws.String("*")
 	default:
@@ -83,11 +86,13 @@ func (s *Store) sendConditional(op operation, relPath string, version Version, r
 	err := mapConflict(do(cond))
 	if IsInDoubt(err) {
 		// A late marker can replace only another marker, which is just as empty.
-		s.record(inDoubtWrite{relPath, version.ETag, result, !enforced && op != opPutMarker})
+		hitsAnyVersion := !enforced && op != opPutMarker
+		s.record(inDoubtWrite{path: relPath, from: version.ETag, to: result, hitsAnyVersion: hitsAnyVersion})
 	}
 	if codeOf(err) == "NotImplemented" && !rejected {
 		s.mu.Lock()
-		s.enforced[op], s.rejected[op] = false, true
+		s.enforced[op] = false
+		s.rejected[op] = true
 		s.mu.Unlock()
 		return s.compareAndSend(op, relPath, version, result, do)
 	}
@@ -127,17 +132,19 @@ func (s *Store) RetryConditional(relPath string, expected Version, write func(Ve
 		if IsStalled(writeErr) {
 			stalls++
 		}
-		c := Conflict{Expected: expected, InDoubt: IsInDoubt(writeErr)}
-		if !c.InDoubt && !errors.Is(writeErr, ErrReplaced) {
+		conflict := Conflict{Expected: expected, InDoubt: IsInDoubt(writeErr)}
+		if !conflict.InDoubt && !errors.Is(writeErr, ErrReplaced) {
 			return writeErr
 		}
 		var err error
-		c.Current, c.Writer, err = s.Head(relPath)
+		conflict.Current, conflict.Writer, err = s.Head(relPath)
 		if err != nil {
 			return writeErr
 		}
-		if c.InDoubt || c.Current.ETag != expected.ETag { // otherwise concurrent requests collided, and S3 expects a plain retry
-			err = onConflict(c)
+		// S3 also refuses concurrent requests that collide, and then expects a plain retry.
+		hasOnlyCollided := !conflict.InDoubt && conflict.Current.ETag == expected.ETag
+		if !hasOnlyCollided {
+			err = onConflict(conflict)
 		}
 		switch {
 		case errors.Is(err, ErrAlreadyApplied):
@@ -147,7 +154,7 @@ func (s *Store) RetryConditional(relPath string, expected Version, write func(Ve
 		case errors.Is(writeErr, errTimeout), stalls == maxAttempts: // the caller has already waited for a full timeout
 			return writeErr
 		}
-		expected = c.Current
+		expected = conflict.Current
 	}
 	return ErrReplaced
 }
@@ -155,12 +162,13 @@ func (s *Store) RetryConditional(relPath string, expected Version, write func(Ve
 // DeleteAnyVersion deletes whichever version is current. It does not retry an in-doubt delete,
 // which could remove an object that was created since.
 func (s *Store) DeleteAnyVersion(relPath string, version Version) error {
-	return s.RetryConditional(relPath, version, func(version Version) error {
+	deleteVersion := func(version Version) error {
 		if version.ETag == "" {
 			return nil
 		}
 		return s.Delete(relPath, version)
-	}, func(c Conflict) error {
+	}
+	onConflict := func(c Conflict) error {
 		switch {
 		case !c.InDoubt:
 			return nil
@@ -168,7 +176,8 @@ func (s *Store) DeleteAnyVersion(relPath string, version Version) error {
 			return syscall.EIO
 		}
 		return ErrAlreadyApplied
-	})
+	}
+	return s.RetryConditional(relPath, version, deleteVersion, onConflict)
 }
 
 // inDoubtWrite is a write that got no definite response. The server may have executed it, or may
@@ -201,14 +210,15 @@ func (s *Store) record(w inDoubtWrite) {
 }
 
 // beginWrite protects a new object from this Store's earlier requests for its path. If the server ignores their
-// conditions, only waiting does that. In-doubt writes with a harmless result are those of the same content,
-// so a retry does not wait for its own earlier attempts. Call endWrite when the write has returned.
+// conditions, it waits until they can no longer be executed. harmless lists the results of writes with the same
+// content, so that a retry does not wait for its own earlier attempts. Call endWrite when the write has returned.
 func (s *Store) beginWrite(relPath string, harmless ...string) (endWrite func()) {
 	endWrite = func() {}
 	if source := s.sourceAt(relPath); source != nil {
 		endWrite = source.postponeDelete()
 	}
-	time.Sleep(time.Until(s.lateWritesEnd(relPath, harmless)))
+	safeFrom := s.lateWritesEnd(relPath, harmless)
+	time.Sleep(time.Until(safeFrom))
 	return endWrite
 }
 
@@ -216,9 +226,10 @@ func (s *Store) beginWrite(relPath string, harmless ...string) (endWrite func())
 func (s *Store) lateWritesEnd(relPath string, harmless []string) (end time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for w, since := range s.inDoubt {
-		isHarmful := w.path == relPath && w.hitsAnyVersion && !slices.Contains(harmless, w.to)
-		if expires := since.Add(s.InDoubtWindow); isHarmful && expires.After(end) {
+	for write, since := range s.inDoubt {
+		isHarmful := write.path == relPath && write.hitsAnyVersion && !slices.Contains(harmless, write.to)
+		expires := since.Add(s.InDoubtWindow)
+		if isHarmful && expires.After(end) {
 			end = expires
 		}
 	}
@@ -233,24 +244,31 @@ func (s *Store) HasInDoubtWrite(relPath string) bool { return len(s.inDoubtETags
 func (s *Store) inDoubtETags(relPath string, harmless ...string) (etags []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for c, since := range s.inDoubt {
-		if time.Since(since) > inDoubtRetention {
-			delete(s.inDoubt, c)
-		} else if c.path == relPath && time.Since(since) < s.InDoubtWindow && !slices.Contains(harmless, c.to) {
-			etags = append(etags, c.from)
+	for write, since := range s.inDoubt {
+		age := time.Since(since)
+		if age > inDoubtRetention {
+			delete(s.inDoubt, write)
+			continue
+		}
+		mayBeExecuted := age < s.InDoubtWindow
+		if write.path == relPath && mayBeExecuted && !slices.Contains(harmless, write.to) {
+			etags = append(etags, write.from)
 		}
 	}
 	return etags
 }
 
-// IsInDoubtResult reports whether one of our in-doubt writes may have caused a conflict. known is since when
-// the caller has had the file. An older delete of another version was for an earlier file of that name.
+// IsInDoubtResult reports whether one of this Store's in-doubt writes may have caused a conflict. known is the time
+// since which the caller has had the file. An older delete of another version does not count, because it was meant
+// for an earlier file of that name.
 func (s *Store) IsInDoubtResult(relPath string, conflict Conflict, known time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for c, since := range s.inDoubt {
-		deletedEarlierFile := c.to == "" && c.from != conflict.Expected.ETag && since.Before(known)
-		if c.path == relPath && c.to == conflict.Current.ETag && !deletedEarlierFile {
+	for write, since := range s.inDoubt {
+		explainsConflict := write.path == relPath && write.to == conflict.Current.ETag
+		isDelete := write.to == ""
+		deletedEarlierFile := isDelete && write.from != conflict.Expected.ETag && since.Before(known)
+		if explainsConflict && !deletedEarlierFile {
 			return true
 		}
 	}

@@ -2,7 +2,6 @@ package objectstore
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"fmt"
@@ -31,14 +30,20 @@ func (s *Store) Copy(from string, version Version, to string, target Version) (c
 	endWrite := s.beginWrite(to, harmless...)
 	defer endWrite()
 	inParts := version.Size > copyPartSize
-	matchesCopy := func(etag string) bool { // the ETag of a copy is known only without parts
-		return etag == version.ETag || etag != "" && (inParts || strings.Contains(version.ETag, "-"))
+	// A copy has the ETag of its source only if neither of them is made of parts.
+	isETagUnknown := inParts || strings.Contains(version.ETag, "-")
+	matchesCopy := func(etag string) bool {
+		if etag == version.ETag {
+			return true
+		}
+		return etag != "" && isETagUnknown
 	}
 	if slices.ContainsFunc(s.inDoubtETags(to, harmless...), matchesCopy) {
 		return Version{}, syscall.EXDEV // mv falls back to reading and writing, which goes through Put
 	}
 	if inParts {
-		if copied, err = s.copyInParts(from, version, to, target); !isRefused(err) { // some servers cannot copy parts
+		copied, err = s.copyInParts(from, version, to, target)
+		if !isRefused(err) { // some servers cannot copy parts
 			return copied, err
 		}
 	}
@@ -49,24 +54,38 @@ func (s *Store) Copy(from string, version Version, to string, target Version) (c
 	return copied, err
 }
 
-// sendCopy sends a request that copies size bytes of one version, once the server may be asked for them.
-// SeaweedFS rejects the true ETag of an object with large parts, so the version is then compared before and after.
+// sendCopy sends a request that copies size bytes of one version. It first waits until they fit into maxCopying.
+//
+// SeaweedFS rejects the true ETag of an object with large parts. So if the condition fails although the version is
+// current, sendCopy copies without the condition, and compares the version again afterwards.
 func sendCopy[T any](s *Store, from string, version Version, size int64, send func(source, ifMatch *string) (T, error)) (T, error) {
-	_ = s.copying.Acquire(context.Background(), min(size, maxCopying)) // fails only if the context ends
-	defer s.copying.Release(min(size, maxCopying))
-	source := strings.NewReplacer("+", "%20", "%2F", "/").Replace(url.QueryEscape(s.Bucket + "/" + s.Prefix + from))
+	weight := min(size, maxCopying)
+	_ = s.copying.Acquire(context.Background(), weight) // fails only if the context ends
+	defer s.copying.Release(weight)
+	source := s.copySource(from)
 	out, err := send(&source, &version.ETag)
 	if codeOf(err) != "PreconditionFailed" {
 		return out, err
 	}
-	if current, _, headErr := s.Head(from); current != version {
-		return out, cmp.Or(headErr, err)
+	before, _, headErr := s.Head(from)
+	if headErr != nil {
+		return out, headErr
+	}
+	if before != version {
+		return out, err
 	}
 	out, err = send(&source, nil)
-	if current, _, _ := s.Head(from); err == nil && current != version {
-		err = inDoubtError{SafeError("the source of a copy could not be verified")}
+	after, _, _ := s.Head(from) // after an error, it is the zero Version
+	if err == nil && after != version {
+		return out, inDoubtError{SafeError("the source of a copy could not be verified")}
 	}
 	return out, err
+}
+
+// copySource returns the value of the header X-Amz-Copy-Source for a path. It escapes all but the slashes.
+func (s *Store) copySource(relPath string) string {
+	escaped := url.QueryEscape(s.Bucket + "/" + s.Prefix + relPath)
+	return strings.NewReplacer("+", "%20", "%2F", "/").Replace(escaped)
 }
 
 func (s *Store) copyObject(ctx context.Context, from string, version Version, to string, cond condition) (Version, error) {
@@ -84,7 +103,8 @@ func (s *Store) copyObject(ctx context.Context, from string, version Version, to
 	return newVersion(out.CopyObjectResult.ETag, version.Size)
 }
 
-// copyInParts keeps the headers, the user metadata and the tags, as CopyObject does.
+// copyInParts copies an object with a multipart upload. It keeps the headers, the user metadata and the tags, as
+// CopyObject does.
 func (s *Store) copyInParts(from string, version Version, to string, target Version) (Version, error) {
 	ctx := context.Background()
 	source, err := s.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: &s.Bucket, Key: s.key(from)})
@@ -108,13 +128,14 @@ func (s *Store) copyInParts(from string, version Version, to string, target Vers
 		}
 		in.Tagging = aws.String(tags.Encode())
 	}
-	u, err := s.createUpload(ctx, to, in)
+	upload, err := s.createUpload(ctx, to, in)
 	if err != nil {
 		return Version{}, err
 	}
-	ends := partEnds(0, version.Size, max(copyPartSize, (version.Size+MaxParts-1)/MaxParts))
-	return u.uploadAll(ends, target, func(ctx context.Context, number int32, off, length int64) error {
-		return u.CopyPart(ctx, number, from, version, off, length)
+	partSize := max(copyPartSize, smallestPartSize(version.Size))
+	ends := partEnds(0, version.Size, partSize)
+	return upload.uploadAll(ends, target, func(ctx context.Context, number int32, off, length int64) error {
+		return upload.CopyPart(ctx, number, from, version, off, length)
 	})
 }
 
@@ -126,19 +147,37 @@ func (s *Store) copyWriterID(from string, version Version) string {
 // IsCopy reports whether two objects have the same content. The ETag of a copy can differ from that of its
 // source, with multipart uploads or SSE-KMS. As a last resort, both are downloaded.
 func (s *Store) IsCopy(from string, version Version, to string, copied Version) (bool, error) {
-	if copied.ETag == "" || copied.Size != version.Size || copied.ETag == version.ETag {
-		return copied == version, nil
+	if copied == version {
+		return true, nil
 	}
-	if current, writer, err := s.Head(to); err != nil || writer == s.copyWriterID(from, version) {
-		return current == copied, err
+	if copied.ETag == "" || copied.Size != version.Size {
+		return false, nil
 	}
-	a, b := sha256.New(), sha256.New()
-	download := func(to io.Writer, relPath string, version Version) error {
-		body := s.OpenRange(relPath, version, 0, version.Size)
-		defer body.Close()
-		_, err := io.Copy(to, body)
-		return err
+	current, writer, err := s.Head(to)
+	if err != nil {
+		return false, err
 	}
-	err := cmp.Or(download(a, from, version), download(b, to, copied))
-	return err == nil && bytes.Equal(a.Sum(nil), b.Sum(nil)), err
+	if writer == s.copyWriterID(from, version) {
+		return current == copied, nil
+	}
+	sourceSum, err := s.checksum(from, version)
+	if err != nil {
+		return false, err
+	}
+	copySum, err := s.checksum(to, copied)
+	if err != nil {
+		return false, err
+	}
+	return bytes.Equal(sourceSum, copySum), nil
+}
+
+// checksum downloads one version of an object, and returns its SHA-256 sum.
+func (s *Store) checksum(relPath string, version Version) ([]byte, error) {
+	body := s.OpenRange(relPath, version, 0, version.Size)
+	defer body.Close()
+	sum := sha256.New()
+	if _, err := io.Copy(sum, body); err != nil {
+		return nil, err
+	}
+	return sum.Sum(nil), nil
 }

@@ -37,9 +37,12 @@ type credentialCache struct {
 
 // EndpointCredentials returns the credentials that the agent serves at a URL, to callers with the token.
 func EndpointCredentials(endpoint, token string) aws.CredentialsProvider {
-	return &credentialCache{endpoint: endpointcreds.New(endpoint, func(o *endpointcreds.Options) {
-		o.AuthorizationToken, o.Retryer, o.HTTPClient = token, aws.NopRetryer{}, &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
-	})}
+	provider := endpointcreds.New(endpoint, func(o *endpointcreds.Options) {
+		o.AuthorizationToken = token
+		o.Retryer = aws.NopRetryer{}
+		o.HTTPClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	})
+	return &credentialCache{endpoint: provider}
 }
 
 // Retrieve implements [aws.CredentialsProvider].
@@ -47,27 +50,33 @@ func (c *credentialCache) Retrieve(context.Context) (aws.Credentials, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	valid := c.cached.HasKeys() && !c.cached.Expired()
-	if time.Now().Before(c.nextRefresh) && (valid || c.err != nil) {
+	hasResult := valid || c.err != nil
+	if hasResult && time.Now().Before(c.nextRefresh) {
 		return c.cached, c.err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), CredentialTimeout)
 	defer cancel()
 	creds, err := c.endpoint.Retrieve(ctx)
 	c.nextRefresh = time.Now().Add(credentialTTL)
-	var refused smithy.APIError
 	var response interface{ HTTPStatusCode() int }
+	isTokenUnknown := errors.As(err, &response) && response.HTTPStatusCode() == http.StatusForbidden
+	var refusal smithy.APIError
+	isRefused := errors.As(err, &refusal) && refusal.ErrorFault() == smithy.FaultClient
 	switch {
 	case creds.HasKeys():
-		c.cached, c.err = creds, nil
-	case valid && errors.As(err, &response) && response.HTTPStatusCode() == http.StatusForbidden:
-		// The token is unknown to a new agent that has not adopted this process yet.
-	case errors.As(err, &refused) && refused.ErrorFault() == smithy.FaultClient:
-		c.cached, c.nextRefresh = aws.Credentials{}, time.Time{} // do not cache the refusal: new credentials may appear at any time
-		c.err = configErrorf(ErrCredentialRefused, "the credential endpoint refused the request: %s", refused.ErrorMessage())
+		c.cached = creds
+		c.err = nil
+	case valid && isTokenUnknown:
+		// A new agent has not adopted this process yet, so the cached credentials stay.
+	case isRefused:
+		c.cached = aws.Credentials{}
+		c.err = configErrorf(ErrCredentialRefused, "the credential endpoint refused the request: %s", refusal.ErrorMessage())
+		c.nextRefresh = time.Time{} // do not cache the refusal: new credentials may appear at any time
 	case valid:
 		c.nextRefresh = time.Now().Add(CredentialBackoff)
 	default:
-		c.cached, c.err = aws.Credentials{}, SafeError("the credential endpoint is not responding")
+		c.cached = aws.Credentials{}
+		c.err = SafeError("the credential endpoint is not responding")
 	}
 	return c.cached, c.err
 }

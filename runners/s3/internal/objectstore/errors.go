@@ -47,7 +47,8 @@ func (s SafeError) CanceledError() bool { return s == errTimeout || s == errUnco
 // IsStalled reports whether a request timed out while the server responded to others.
 func IsStalled(err error) bool { return errors.Is(err, errStalled) }
 
-// configError is a message with a remedy. It matches its category, which may be nil.
+// configError is a message that names a remedy. For errors.Is it also equals its category, which decides the
+// daemon's exit status and may be nil.
 type configError struct {
 	SafeError
 	category error
@@ -111,12 +112,13 @@ func Redact(err error) string {
 // Sanitize reduces untrusted text to one printable line, truncated after limit bytes. The output is
 // shown on terminals and parsed by line.
 func Sanitize(text string, limit int) string {
+	oneLine := strings.Join(strings.Fields(text), " ")
 	text = strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {
 			return r
 		}
 		return unicode.ReplacementChar
-	}, strings.Join(strings.Fields(text), " "))
+	}, oneLine)
 	if len(text) > limit {
 		text = strings.ToValidUTF8(text[:limit], "") + "…"
 	}
@@ -160,12 +162,14 @@ func (c Config) startupError(err error) error {
 		detail = fmt.Sprintf("status %d", status)
 	}
 	code := codeOf(err)
-	if api, _ := errors.AsType[smithy.APIError](err); code != "" {
+	if code != "" {
+		api, _ := errors.AsType[smithy.APIError](err) // codeOf has found one
 		detail = code + ", " + Sanitize(api.ErrorMessage(), 200)
 	}
-	switch other := regionOf(err); {
-	case other != "" && other != c.Region:
-		return configErrorf(ErrBadBucket, "the bucket %s is in region %s, not in %s: set region to %s", c.Bucket, other, c.Region, other)
+	region := regionOf(err)
+	switch {
+	case region != "" && region != c.Region:
+		return configErrorf(ErrBadBucket, "the bucket %s is in region %s, not in %s: set region to %s", c.Bucket, region, c.Region, region)
 	case code == "NoSuchBucket", code == "InvalidBucketName":
 		return configErrorf(ErrBadBucket, "%s has no bucket %s: correct the source of the grant, or region and endpoint-url of its Secret", endpoint, c.Bucket)
 	case status/100 == 3:

@@ -21,12 +21,15 @@ func (src *Source) Hide() {
 	src.isHidden = true
 }
 
-// hiddenSource returns the Source that hides the object of a path, or nil. Call it before the request whose
-// response it is to judge: the object may be deleted, and its Source gone, by the time that response arrives.
+// hidesObject reports whether the Source is hidden and its object may still exist. Store.mu must be held.
+func (src *Source) hidesObject() bool { return src.isHidden && !src.ended }
+
+// hiddenSource returns the Source that hides the object of a path, or nil. Call it before sending the request whose
+// response will be filtered: the object may be deleted, and its Source gone, by the time that response arrives.
 func (s *Store) hiddenSource(relPath string) *Source {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if source := s.sources[relPath]; source != nil && source.isHidden && !source.ended {
+	if source := s.sources[relPath]; source != nil && source.hidesObject() {
 		return source
 	}
 	return nil
@@ -38,7 +41,7 @@ func (s *Store) hiddenSources(keyPrefix string) map[string]*Source {
 	defer s.mu.Unlock()
 	hidden := map[string]*Source{}
 	for relPath, source := range s.sources {
-		if source.isHidden && !source.ended && strings.HasPrefix(relPath, keyPrefix) {
+		if source.hidesObject() && strings.HasPrefix(relPath, keyPrefix) {
 			hidden[s.Prefix+relPath] = source
 		}
 	}
@@ -49,7 +52,7 @@ func (s *Store) hiddenSources(keyPrefix string) map[string]*Source {
 func (s *Store) omitHidden(ctx context.Context, page *s3.ListObjectsV2Output, hidden map[string]*Source) error {
 	page.Contents = slices.DeleteFunc(page.Contents, func(o types.Object) bool {
 		source := hidden[aws.ToString(o.Key)]
-		return source != nil && source.recognize(entryOf(o), nil)
+		return source != nil && source.recognizeListed(entryOf(o))
 	})
 	affectedDirs := ancestorsOf(hidden)
 	var visibleDirs []types.CommonPrefix
@@ -82,8 +85,9 @@ func ancestorsOf(sources map[string]*Source) map[string]bool {
 	return dirs
 }
 
-// overwrite runs a write to the path of a hidden Source. The caller expects a version as Head reports it, and
-// write gets the one that the server has. If the write fails, the object stays hidden, and is deleted later.
+// overwrite runs a write to the path of a hidden Source. expected is the version that [Store.Head] reports, which
+// omits the hidden object. write is called with the version that the server really has.
+// If the write fails, the object stays hidden, and is deleted later.
 func (src *Source) overwrite(expected Version, write func(Version) error) error {
 	isCurrent, err := src.isCurrent()
 	switch {

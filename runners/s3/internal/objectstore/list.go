@@ -2,6 +2,7 @@ package objectstore
 
 import (
 	"context"
+	"math"
 	"net/url"
 	"strings"
 	"time"
@@ -48,7 +49,13 @@ func (s *Store) listPage(ctx context.Context, keyPrefix, delimiter string, limit
 // requestPage returns one page of the keys with a prefix, URL-decoded. It returns errNotS3 if the
 // response lacks the mandatory fields, as a proxy's or web server's page does.
 func (s *Store) requestPage(ctx context.Context, keyPrefix, delimiter string, limit int32, token *string) (*s3.ListObjectsV2Output, error) {
-	in := &s3.ListObjectsV2Input{Bucket: &s.Bucket, Prefix: aws.String(s.Prefix + keyPrefix), MaxKeys: &limit, ContinuationToken: token, EncodingType: types.EncodingTypeUrl}
+	in := &s3.ListObjectsV2Input{
+		Bucket:            &s.Bucket,
+		Prefix:            s.key(keyPrefix),
+		MaxKeys:           &limit,
+		ContinuationToken: token,
+		EncodingType:      types.EncodingTypeUrl,
+	}
 	if delimiter != "" {
 		in.Delimiter = &delimiter
 	}
@@ -56,24 +63,12 @@ func (s *Store) requestPage(ctx context.Context, keyPrefix, delimiter string, li
 	if err != nil {
 		return nil, err
 	}
-	if out.IsTruncated == nil || *out.IsTruncated && (out.NextContinuationToken == nil || token != nil && *out.NextContinuationToken == *token) {
+	if !hasValidPagination(out, token) {
 		return nil, errNotS3
 	}
-	var texts []*string
-	if aws.ToString(out.Prefix) != *in.Prefix { // SeaweedFS encodes the keys, but not the prefix
-		texts = append(texts, out.Prefix)
-	}
-	for i := range out.Contents {
-		texts = append(texts, out.Contents[i].Key)
-	}
-	for i := range out.CommonPrefixes {
-		texts = append(texts, out.CommonPrefixes[i].Prefix)
-	}
-	for _, text := range texts {
-		if out.EncodingType == types.EncodingTypeUrl && text != nil {
-			if *text, err = url.QueryUnescape(*text); err != nil {
-				return nil, errNotS3
-			}
+	if out.EncodingType == types.EncodingTypeUrl {
+		if err := unescapeKeys(out, *in.Prefix); err != nil {
+			return nil, errNotS3
 		}
 	}
 	if out.Prefix != nil && *out.Prefix != *in.Prefix {
@@ -82,25 +77,73 @@ func (s *Store) requestPage(ctx context.Context, keyPrefix, delimiter string, li
 	return out, nil
 }
 
+// hasValidPagination reports whether a page says that it is the last one, or has a token that leads to another one.
+func hasValidPagination(page *s3.ListObjectsV2Output, token *string) bool {
+	switch {
+	case page.IsTruncated == nil:
+		return false
+	case !*page.IsTruncated:
+		return true
+	case page.NextContinuationToken == nil:
+		return false
+	}
+	return token == nil || *page.NextContinuationToken != *token
+}
+
+// unescapeKeys URL-decodes the keys and prefixes of a page in place.
+func unescapeKeys(page *s3.ListObjectsV2Output, requestedPrefix string) error {
+	var texts []*string
+	if aws.ToString(page.Prefix) != requestedPrefix { // SeaweedFS encodes the keys, but not the prefix
+		texts = append(texts, page.Prefix)
+	}
+	for _, object := range page.Contents {
+		texts = append(texts, object.Key)
+	}
+	for _, dir := range page.CommonPrefixes {
+		texts = append(texts, dir.Prefix)
+	}
+	for _, text := range texts {
+		if text == nil {
+			continue
+		}
+		decoded, err := url.QueryUnescape(*text)
+		if err != nil {
+			return err
+		}
+		*text = decoded
+	}
+	return nil
+}
+
 // listFirst returns a page that starts with the first key that has a prefix, if there is one. It skips empty
 // pages, which a versioned bucket with many delete markers can return.
 func (s *Store) listFirst(ctx context.Context, keyPrefix, delimiter string) (*s3.ListObjectsV2Output, error) {
 	// One page should reach past the hidden objects.
 	limit := int32(min(1+len(s.hiddenSources(keyPrefix)), PageSize))
-	page, err := s.listPage(ctx, keyPrefix, delimiter, limit, nil)
-	for err == nil && *page.IsTruncated && len(page.Contents)+len(page.CommonPrefixes) == 0 {
-		page, err = s.listPage(ctx, keyPrefix, delimiter, limit, page.NextContinuationToken)
+	var token *string
+	for {
+		page, err := s.listPage(ctx, keyPrefix, delimiter, limit, token)
+		if err != nil {
+			return nil, err
+		}
+		isEmpty := len(page.Contents) == 0 && len(page.CommonPrefixes) == 0
+		if !isEmpty || !*page.IsTruncated {
+			return page, nil
+		}
+		token = page.NextContinuationToken
 	}
-	return page, err
 }
 
-// ListDir returns the entries of a directory, and whether they are complete. If name is set and the
-// directory exceeds maxPages, which may be 0, it returns only the entry for name.
-// Otherwise it returns all entries, which saves later lookups.
-func (s *Store) ListDir(dir, name string, maxPages int) (entries map[string]Entry, complete bool, err error) {
-	keyPrefix, entries := strings.TrimPrefix(dir+"/", "/"), map[string]Entry{}
+// AllPages is the limit of [Store.ListDir] with which it always lists the whole directory.
+const AllPages = math.MaxInt
+
+// ListDir returns all entries of a directory. If the directory has more than maxPages pages, it returns no entries,
+// and complete is false.
+func (s *Store) ListDir(dir string, maxPages int) (entries map[string]Entry, complete bool, err error) {
+	keyPrefix := keyPrefixOf(dir)
+	entries = map[string]Entry{}
 	var token *string
-	for pages := 0; name == "" || pages < maxPages; pages++ {
+	for range maxPages {
 		page, err := s.listPage(context.Background(), keyPrefix, "/", PageSize, token)
 		if err != nil {
 			return nil, false, err
@@ -111,20 +154,35 @@ func (s *Store) ListDir(dir, name string, maxPages int) (entries map[string]Entr
 		}
 		token = page.NextContinuationToken
 	}
+	return nil, false, nil
+}
+
+// LookUp returns the entry of one name in a directory, as [Store.ListDir] would show it, or the zero Entry.
+func (s *Store) LookUp(dir, name string) (Entry, error) {
+	keyPrefix := keyPrefixOf(dir)
 	var asFile, asDir *s3.ListObjectsV2Output
 	group, ctx := errgroup.WithContext(context.Background())
-	group.Go(func() (err error) { asFile, err = s.listFirst(ctx, keyPrefix+name, "/"); return err })
-	group.Go(func() (err error) { asDir, err = s.listFirst(ctx, keyPrefix+name+"/", ""); return err })
+	group.Go(func() (err error) {
+		asFile, err = s.listFirst(ctx, keyPrefix+name, "/")
+		return err
+	})
+	group.Go(func() (err error) {
+		asDir, err = s.listFirst(ctx, keyPrefix+name+"/", "")
+		return err
+	})
 	if err := group.Wait(); err != nil {
-		return nil, false, err
+		return Entry{}, err
 	}
-	clear(entries)
-	s.addEntries(entries, keyPrefix, asFile)
 	if len(asDir.Contents) > 0 {
-		entries[name] = Entry{IsDir: true}
+		return Entry{IsDir: true}, nil
 	}
-	return map[string]Entry{name: entries[name]}, false, nil
+	entries := map[string]Entry{}
+	s.addEntries(entries, keyPrefix, asFile)
+	return entries[name], nil
 }
+
+// keyPrefixOf returns the start of all paths in a directory. It is empty for the root.
+func keyPrefixOf(dir string) string { return strings.TrimPrefix(dir+"/", "/") }
 
 // addEntries adds the entries in a page to a map. If a name is both an object and a prefix, the
 // directory wins.
@@ -147,7 +205,7 @@ func (s *Store) addEntries(entries map[string]Entry, keyPrefix string, page *s3.
 // ListTree returns one page of all objects below a directory, including those with invalid names. token
 // is nil for the first page, and next is nil after the last.
 func (s *Store) ListTree(dir string, token *string) (objects []Object, next *string, err error) {
-	keyPrefix := strings.TrimPrefix(dir+"/", "/")
+	keyPrefix := keyPrefixOf(dir)
 	page, err := s.listPage(context.Background(), keyPrefix, "", PageSize, token)
 	if err != nil {
 		return nil, nil, err
@@ -156,7 +214,7 @@ func (s *Store) ListTree(dir string, token *string) (objects []Object, next *str
 		if !strings.HasPrefix(aws.ToString(o.Key), s.Prefix+keyPrefix) {
 			return nil, nil, errNotS3
 		}
-		objects = append(objects, Object{strings.TrimPrefix(*o.Key, s.Prefix), entryOf(o)})
+		objects = append(objects, Object{Path: strings.TrimPrefix(*o.Key, s.Prefix), Entry: entryOf(o)})
 	}
 	if *page.IsTruncated {
 		next = page.NextContinuationToken

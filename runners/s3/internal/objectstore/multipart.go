@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -19,7 +18,7 @@ import (
 // Upload is a multipart upload. It must be completed or removed.
 type Upload struct {
 	*Temporary
-	writer string
+	writer string // the writer ID in the metadata of the future object
 
 	mu    sync.Mutex       // guards parts
 	parts map[int32]string // ETags by part number
@@ -39,7 +38,8 @@ func (s *Store) createUpload(ctx context.Context, relPath string, in *s3.CreateM
 	if aws.ToString(out.UploadId) == "" {
 		return nil, errNotS3
 	}
-	return &Upload{Temporary: s.newTemporary(relPath, *out.UploadId), writer: in.Metadata[writerKey], parts: map[int32]string{}}, nil
+	temporary := s.newTemporary(relPath, *out.UploadId)
+	return &Upload{Temporary: temporary, writer: in.Metadata[writerKey], parts: map[int32]string{}}, nil
 }
 
 // PutPart uploads a part, and may be repeated after any error. Numbers start at 1. It returns
@@ -81,45 +81,59 @@ func mapUploadError(err error) error {
 
 func (u *Upload) addPart(number int32, etag *string) error {
 	part, err := newVersion(etag, 0)
-	if err == nil {
-		u.mu.Lock()
-		defer u.mu.Unlock()
-		u.parts[number] = part.ETag
+	if err != nil {
+		return err
 	}
-	return err
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.parts[number] = part.ETag
+	return nil
 }
 
 // Complete makes the parts an object of size bytes, which replaces the given version. It may be repeated
-// after any error but [ErrUploadLost]: with another version after [ErrReplaced], and it succeeds if an
+// after any error but [ErrUploadLost], and after [ErrReplaced] also with another version. It succeeds if an
 // earlier attempt turns out to have been executed.
 func (u *Upload) Complete(size int64, replaced Version) (Version, error) {
 	endWrite := u.store.beginWrite(u.Path, u.writer)
 	defer endWrite()
 	// Compare first, because a server may discard the parts when a condition fails.
-	switch current, writer, err := u.store.Head(u.Path); {
+	current, writer, err := u.store.Head(u.Path)
+	switch {
 	case err != nil:
 		return Version{}, err
 	case writer == u.writer:
-		_ = os.Remove(u.recordFile)
+		u.removeRecord()
 		return current, nil
 	case current.ETag != replaced.ETag:
 		return Version{}, ErrReplaced
 	}
-	var sums []byte
-	for _, part := range u.completedParts() {
-		sum, _ := hex.DecodeString(strings.Trim(*part.ETag, `"`)) // other ETags cannot be predicted, but are unique
-		sums = append(sums, sum...)
-	}
-	if slices.Contains(u.store.inDoubtETags(u.Path), multipartETag(sums)) {
+	if slices.Contains(u.store.inDoubtETags(u.Path), u.predictETag()) {
 		return Version{}, errWriteInDoubt
 	}
 	uploaded, err := u.complete(size, replaced)
-	if errors.Is(err, ErrUploadLost) { // an earlier attempt may have finished just now
-		if current, writer, headErr := u.store.Head(u.Path); headErr != nil || writer == u.writer {
-			return current, headErr
-		}
+	if !errors.Is(err, ErrUploadLost) {
+		return uploaded, err
 	}
-	return uploaded, err
+	// An earlier attempt may have finished just now.
+	current, writer, headErr := u.store.Head(u.Path)
+	switch {
+	case headErr != nil:
+		return Version{}, headErr
+	case writer == u.writer:
+		return current, nil
+	}
+	return Version{}, err
+}
+
+// predictETag returns the ETag that the object will have if the ETags of its parts are MD5 sums. Other ETags cannot
+// be predicted, but they are unique.
+func (u *Upload) predictETag() string {
+	var sums []byte
+	for _, part := range u.completedParts() {
+		sum, _ := hex.DecodeString(strings.Trim(*part.ETag, `"`))
+		sums = append(sums, sum...)
+	}
+	return multipartETag(sums)
 }
 
 func (u *Upload) completedParts() (parts []types.CompletedPart) {
@@ -148,8 +162,9 @@ func (u *Upload) sendComplete(ctx context.Context, size int64, cond condition) (
 		return Version{}, mapUploadError(err)
 	}
 	uploaded, err := newVersion(out.ETag, size)
-	if err == nil {
-		_ = os.Remove(u.recordFile)
+	if err != nil {
+		return Version{}, err
 	}
-	return uploaded, err
+	u.removeRecord()
+	return uploaded, nil
 }

@@ -27,10 +27,21 @@ func CheckName(name string) error {
 // not escaped, so this excludes the characters that XML listings cannot represent. It also hides
 // TempDir and the objects of [Store.ProbeConditions].
 func IsValidName(segment string) bool {
-	return segment != "" && segment != "." && segment != ".." && len(segment) <= MaxNameLen && utf8.ValidString(segment) &&
-		segment != TempDir && !strings.HasPrefix(segment, ProbePrefix) && !strings.ContainsFunc(segment, func(r rune) bool {
-		return r == '/' || r < ' ' && r != '\t' && r != '\n' && r != '\r' || r >= utf8.RuneError && r <= '\uffff'
-	})
+	isSpecial := segment == "" || segment == "." || segment == ".."
+	isReserved := segment == TempDir || strings.HasPrefix(segment, ProbePrefix)
+	if isSpecial || isReserved || len(segment) > MaxNameLen {
+		return false
+	}
+	return utf8.ValidString(segment) && !strings.ContainsFunc(segment, isForbiddenInName)
+}
+
+// isForbiddenInName reports whether a character is the separator, or one that a listing cannot return. XML has no
+// other control characters than white space, and neither U+FFFE nor U+FFFF. U+FFFD is what servers put in their place.
+func isForbiddenInName(r rune) bool {
+	isWhiteSpace := r == '\t' || r == '\n' || r == '\r'
+	isControl := r < ' ' && !isWhiteSpace
+	isReplacedInXML := r >= utf8.RuneError && r <= '\uffff'
+	return r == '/' || isControl || isReplacedInXML
 }
 
 // CheckPrefix validates a prefix that has no leading or trailing slash. Its errors match

@@ -27,33 +27,28 @@ const (
 )
 
 // ProbeConditions finds out for which writes the server enforces conditions, by sending some that must
-// fail. Many servers accept the headers and ignore them. Writes without that proof compare the version
-// first, which leaves a short window. The result describes this for the user, or is "" if there is
+// fail. Many servers accept the headers and ignore them. Other writes compare the version first,
+// which leaves a short time for a race. The result describes this for the user, or is "" if there is
 // nothing to report.
 //
-// AWS documents all conditions, so it is spared the temporary objects.
+// AWS documents that it enforces all conditions, so it is not probed.
 func (s *Store) ProbeConditions() (warning string) {
-	results, name := make([]error, len(operations)), ProbePrefix+rand.Text()+"-"
-	var probes sync.WaitGroup
-	for i, op := range operations {
-		if !s.isAWS() {
-			probes.Go(func() {
-				for attempt := range probeAttempts {
-					results[i] = s.probeOperation(op, fmt.Sprint(name, strings.Fields(string(op))[0], attempt))
-					if !IsInDoubt(results[i]) || errors.Is(results[i], errTimeout) {
-						return
-					}
-				}
-			})
+	results := make([]error, len(operations))
+	if !s.isAWS() {
+		prefix := ProbePrefix + rand.Text() + "-"
+		var probes sync.WaitGroup
+		for i, op := range operations {
+			probes.Go(func() { results[i] = s.probeWithRetries(op, prefix) })
 		}
+		probes.Wait()
 	}
-	probes.Wait()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var ignored []string
 	var failure error
 	for i, op := range operations {
-		switch err := results[i]; {
+		err := results[i]
+		switch {
 		case err == nil:
 			s.enforced[op] = true
 		case errors.Is(err, errNotEnforced):
@@ -73,71 +68,135 @@ func (s *Store) ProbeConditions() (warning string) {
 }
 
 func (s *Store) isAWS() bool {
+	if s.EndpointURL == "" {
+		return true
+	}
 	endpoint, err := url.Parse(s.EndpointURL)
-	return s.EndpointURL == "" || err == nil && strings.HasSuffix(endpoint.Hostname(), ".amazonaws.com")
+	return err == nil && strings.HasSuffix(endpoint.Hostname(), ".amazonaws.com")
 }
 
 const errNotEnforced = SafeError("the server does not enforce the condition")
 
-// probeOperation creates an object, except for opReplaceDeleted, and returns nil if the server refuses to
-// change it with false conditions.
-func (s *Store) probeOperation(op operation, relPath string) (err error) {
+// probeWithRetries probes an operation, each time under a new name that starts with the prefix.
+func (s *Store) probeWithRetries(op operation, prefix string) (err error) {
+	firstWord, _, _ := strings.Cut(string(op), " ")
+	for attempt := range probeAttempts {
+		err = s.probeOperation(op, fmt.Sprintf("%s%s%d", prefix, firstWord, attempt))
+		if !isWorthRepeating(err) {
+			break
+		}
+	}
+	return err
+}
+
+// probeOperation returns nil if the server refuses an operation whose conditions are false, and errNotEnforced if it
+// executes it.
+func (s *Store) probeOperation(op operation, relPath string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 	defer cancel()
-	var created []*Temporary
-	defer func() { Remove(created...) }()
-	content := func(size int64) *io.SectionReader { return io.NewSectionReader(strings.NewReader("x"), 0, size) }
-	put := func(relPath string) (Version, error) {
-		created = append(created, &Temporary{Path: relPath, store: s})
-		return s.putObject(ctx, relPath, content(0), nil, condition{})
-	}
-	conditions := []condition{{match: aws.String(`"` + strings.Repeat("0", 32) + `"`)}, {noneMatch: aws.String("*")}}
-	send := func(c condition) error { _, err := s.putObject(ctx, relPath, content(0), nil, c); return err }
-	if op == opPutMarker {
-		relPath, conditions = relPath+"/", conditions[1:]
-	}
-	if op == opReplaceDeleted {
-		created = append(created, &Temporary{Path: relPath, store: s}) // in case the server ignores the condition
-		conditions = conditions[:1]
-	} else {
-		_, err = put(relPath)
-	}
-	switch {
-	case err != nil:
-	case op == opDelete:
-		conditions, send = conditions[:1], func(c condition) error { return s.deleteObject(ctx, relPath, c) }
-	case op == opCopy:
-		var source Version
-		source, err = put(relPath + "-source")
-		send = func(c condition) error {
-			_, err := s.copyObject(ctx, relPath+"-source", source, relPath, c)
-			return err
-		}
-	case op == opComplete:
-		var u *Upload
-		if u, err = s.createUpload(ctx, relPath, &s3.CreateMultipartUploadInput{}); err == nil {
-			created, err = append(created, u.Temporary), u.PutPart(ctx, 1, content(1))
-		}
-		send = func(c condition) error { _, err := u.sendComplete(ctx, 1, c); return err }
-	}
-	for _, c := range conditions {
-		if err == nil {
-			err = expectRefusal(send(c))
-		}
-	}
+	probe := &conditionProbe{store: s}
+	defer func() { Remove(probe.created...) }()
+	err := probe.run(ctx, op, relPath)
 	if err != nil && ctx.Err() != nil {
 		return errTimeout
 	}
 	return err
 }
 
-// expectRefusal converts the result of a request whose condition is false.
-func expectRefusal(err error) error {
-	switch {
-	case errors.Is(mapConflict(err), ErrReplaced), errors.Is(err, ErrUploadLost): // the first refusal discarded the upload
-		return nil
-	case err == nil, codeOf(err) == "NotImplemented":
-		return errNotEnforced
+// conditionProbe sends the requests that test one operation, and remembers what they may have left in the bucket.
+type conditionProbe struct {
+	store   *Store
+	created []*Temporary
+}
+
+// wrongETag is a condition that is false for every object, and absent one that is false for every existing object.
+func wrongETag() condition { return condition{match: aws.String(`"` + strings.Repeat("0", 32) + `"`)} }
+func absent() condition    { return condition{noneMatch: aws.String("*")} }
+
+func (p *conditionProbe) run(ctx context.Context, op operation, relPath string) error {
+	if op == opPutMarker {
+		relPath += "/"
 	}
-	return err
+	put := func(c condition) error {
+		_, err := p.store.putObject(ctx, relPath, emptyContent(), nil, c)
+		return err
+	}
+	if op == opReplaceDeleted {
+		p.removeLater(relPath) // in case the server ignores the condition
+		return expectRefusals(put, wrongETag())
+	}
+	if _, err := p.create(ctx, relPath); err != nil {
+		return err
+	}
+	switch op {
+	case opPutMarker:
+		return expectRefusals(put, absent())
+	case opDelete:
+		return expectRefusals(func(c condition) error { return p.store.deleteObject(ctx, relPath, c) }, wrongETag())
+	case opCopy:
+		return p.copyOver(ctx, relPath)
+	case opComplete:
+		return p.completeOver(ctx, relPath)
+	}
+	return expectRefusals(put, wrongETag(), absent())
+}
+
+// copyOver tries to replace an object with a copy of another one.
+func (p *conditionProbe) copyOver(ctx context.Context, relPath string) error {
+	sourcePath := relPath + "-source"
+	source, err := p.create(ctx, sourcePath)
+	if err != nil {
+		return err
+	}
+	send := func(c condition) error {
+		_, err := p.store.copyObject(ctx, sourcePath, source, relPath, c)
+		return err
+	}
+	return expectRefusals(send, wrongETag(), absent())
+}
+
+// completeOver tries to replace an object with a multipart upload.
+func (p *conditionProbe) completeOver(ctx context.Context, relPath string) error {
+	upload, err := p.store.createUpload(ctx, relPath, &s3.CreateMultipartUploadInput{})
+	if err != nil {
+		return err
+	}
+	p.created = append(p.created, upload.Temporary)
+	content := io.NewSectionReader(strings.NewReader("x"), 0, 1)
+	if err := upload.PutPart(ctx, 1, content); err != nil {
+		return err
+	}
+	send := func(c condition) error {
+		_, err := upload.sendComplete(ctx, content.Size(), c)
+		return err
+	}
+	return expectRefusals(send, wrongETag(), absent())
+}
+
+// create uploads an empty object without a condition.
+func (p *conditionProbe) create(ctx context.Context, relPath string) (Version, error) {
+	p.removeLater(relPath)
+	return p.store.putObject(ctx, relPath, emptyContent(), nil, condition{})
+}
+
+func (p *conditionProbe) removeLater(relPath string) {
+	p.created = append(p.created, &Temporary{Path: relPath, store: p.store})
+}
+
+func emptyContent() *io.SectionReader { return io.NewSectionReader(strings.NewReader(""), 0, 0) }
+
+// expectRefusals sends a request with each of the false conditions, and returns nil if the server refuses them all.
+func expectRefusals(send func(condition) error, conditions ...condition) error {
+	for _, c := range conditions {
+		err := send(c)
+		switch {
+		case errors.Is(mapConflict(err), ErrReplaced):
+		case errors.Is(err, ErrUploadLost): // the first refusal has discarded the upload
+		case err == nil, codeOf(err) == "NotImplemented":
+			return errNotEnforced
+		default:
+			return err
+		}
+	}
+	return nil
 }

@@ -16,10 +16,13 @@ import (
 func (s *Store) Head(relPath string) (version Version, writer string, err error) {
 	source := s.hiddenSource(relPath)
 	entry, writer, err := s.stat(relPath)
-	if err == nil && source != nil && source.recognize(entry, new(writer)) {
+	if err != nil {
+		return Version{}, "", err
+	}
+	if source != nil && source.recognize(entry, writer) {
 		return Version{}, "", nil
 	}
-	return entry.Version, writer, err
+	return entry.Version, writer, nil
 }
 
 // stat is Head with the object's time, in whole seconds. It also returns a hidden object.
@@ -28,14 +31,18 @@ func (s *Store) stat(relPath string) (entry Entry, writer string, err error) {
 	if errors.Is(err, errUnconfirmedAbsence) {
 		out, err = s.headByGet(relPath)
 	}
-	if errors.Is(mapConflict(err), ErrReplaced) {
+	isAbsent := errors.Is(mapConflict(err), ErrReplaced)
+	if isAbsent {
 		return Entry{}, "", nil
 	}
 	if err != nil {
 		return Entry{}, "", err
 	}
 	version, err := newVersion(out.ETag, aws.ToInt64(out.ContentLength))
-	return Entry{Version: version, Modified: aws.ToTime(out.LastModified)}, out.Metadata[writerKey], err
+	if err != nil {
+		return Entry{}, "", err
+	}
+	return Entry{Version: version, Modified: aws.ToTime(out.LastModified)}, out.Metadata[writerKey], nil
 }
 
 // headByGet gets an object's headers with GetObject, whose 404 has a body that shows that it comes from S3.
@@ -59,6 +66,7 @@ func (s *Store) OpenRange(relPath string, version Version, off, size int64) io.R
 // maxFetchAttempts limits consecutive responses that break off before delivering any data.
 const maxFetchAttempts = 4
 
+// rangeReader reads the bytes from off to end of one version of an object.
 type rangeReader struct {
 	store      *Store
 	path, etag string
@@ -82,7 +90,8 @@ func (r *rangeReader) Read(p []byte) (n int, err error) {
 		if err == nil {
 			return n, nil
 		}
-		if _ = r.Close(); errors.Is(err, errTimeout) {
+		_ = r.Close() // the next attempt sends a new request
+		if errors.Is(err, errTimeout) {
 			return n, err
 		}
 		if n > 0 {
@@ -99,12 +108,23 @@ func (r *rangeReader) request() (io.ReadCloser, error) {
 	if err != nil {
 		return nil, mapConflict(err)
 	}
-	startsAtOffset := r.off == 0 && out.ContentRange == nil || strings.HasPrefix(aws.ToString(out.ContentRange), fmt.Sprintf("bytes %d-", r.off))
-	if quoteETag(out.ETag) != r.etag || aws.ToInt64(out.ContentLength) != r.end-r.off || !startsAtOffset {
+	if !r.isRequestedRange(out) {
 		_ = out.Body.Close()
 		return nil, errNotS3
 	}
 	return out.Body, nil
+}
+
+// isRequestedRange reports whether a response has the right version, length and offset. A proxy may ignore the
+// headers that ask for them.
+func (r *rangeReader) isRequestedRange(out *s3.GetObjectOutput) bool {
+	if quoteETag(out.ETag) != r.etag || aws.ToInt64(out.ContentLength) != r.end-r.off {
+		return false
+	}
+	if out.ContentRange == nil {
+		return r.off == 0
+	}
+	return strings.HasPrefix(*out.ContentRange, fmt.Sprintf("bytes %d-", r.off))
 }
 
 func (r *rangeReader) Close() error {

@@ -10,8 +10,8 @@ import (
 
 // Source is an object that a rename has copied, and still has to delete. A failed delete may be repeated much
 // later, when its name belongs to a new object. Equal contents have equal ETags, so a condition does not
-// protect that object. A Source also compares the time and the writer ID, and a write of this Store that
-// replaces the object ends it.
+// protect that object. A Source therefore also compares the time and the writer ID. It ends, and deletes nothing any
+// more, once its object is gone or a write of this Store has replaced it.
 type Source struct {
 	store   *Store
 	path    string
@@ -91,9 +91,17 @@ func (src *Source) addWrites(count int) {
 	src.writes += count
 }
 
-// Delete deletes the object, unless it is gone or another one has its name. If isJustListed is set, the first
-// request relies on the ETag alone, which saves a request for each object of a directory.
-func (src *Source) Delete(isJustListed bool) (err error) {
+// Delete deletes the object, unless it is gone or another one has its name.
+func (src *Source) Delete() error { return src.delete(src.deleteIfCurrent) }
+
+// DeleteJustListed is [Source.Delete] for an object that a listing has just shown. Its first request relies on the
+// ETag alone, which saves a request for each object of a directory.
+func (src *Source) DeleteJustListed() error {
+	return src.delete(func() error { return src.store.Delete(src.path, src.version) })
+}
+
+// delete calls firstAttempt, and then deleteIfCurrent while the outcome is unclear.
+func (src *Source) delete(firstAttempt func() error) (err error) {
 	src.deleting.Lock()
 	defer src.deleting.Unlock()
 	src.store.mu.Lock()
@@ -107,12 +115,9 @@ func (src *Source) Delete(isJustListed bool) (err error) {
 	if isBusy {
 		return errSourceBusy
 	}
-	for attempt := range maxAttempts {
-		if isJustListed && attempt == 0 {
-			err = src.store.Delete(src.path, src.version)
-		} else {
-			err = src.deleteIfCurrent()
-		}
+	attempt := firstAttempt
+	for range maxAttempts {
+		err = attempt()
 		if err == nil {
 			src.release()
 			return nil
@@ -123,6 +128,7 @@ func (src *Source) Delete(isJustListed bool) (err error) {
 		if !isUnclear || errors.Is(err, errTimeout) {
 			break
 		}
+		attempt = src.deleteIfCurrent
 	}
 	return err
 }
@@ -132,7 +138,8 @@ func (src *Source) deleteIfCurrent() error {
 	if err != nil || !isCurrent {
 		return err
 	}
-	return src.store.sendConditional(opDelete, src.path, src.version, "", src.store.deleteRequest(src.path, src.version))
+	request := src.store.deleteRequest(src.path, src.version)
+	return src.store.sendConditional(opDelete, src.path, src.version, "", request)
 }
 
 // isCurrent asks the server whether the path still has this object.
@@ -141,25 +148,40 @@ func (src *Source) isCurrent() (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("look up the source of a rename: %w", err)
 	}
-	return src.recognize(current, &writer), nil
+	return src.recognize(current, writer), nil
 }
 
-// recognize reports whether the server has described this object. If not, the Source ends, so an object that
-// has been visible is never deleted. Otherwise it remembers the time and writer ID for the next comparison.
-// writer is nil for the entry of a listing. The request must have started after NewSource.
-func (src *Source) recognize(current Entry, writer *string) bool {
+// recognize reports whether the response to a HEAD request describes this object. If not, the Source ends, so an
+// object that has been visible is never deleted. Otherwise it remembers the time and writer ID for the next
+// comparison. The request must have started after NewSource.
+func (src *Source) recognize(current Entry, writer string) bool {
 	src.store.mu.Lock()
 	defer src.store.mu.Unlock()
-	// On a server that stores real directories, deleting a file changes the time of its directory's marker.
-	hasReliableTime := !src.modified.IsZero() && !strings.HasSuffix(src.path, "/")
-	isNewer := hasReliableTime && current.Modified.Unix() > src.modified.Unix() // only listings have fractions
-	hasOtherWriter := src.writer != nil && writer != nil && *src.writer != *writer
-	if current.ETag != src.version.ETag || isNewer || hasOtherWriter {
+	hasOtherWriter := src.writer != nil && *src.writer != writer
+	if hasOtherWriter || !src.matches(current) {
 		src.ended = true
 		return false
 	}
-	if writer != nil {
-		src.modified, src.writer = current.Modified, writer
+	src.modified = current.Modified
+	src.writer = &writer
+	return true
+}
+
+// recognizeListed is recognize for the entry of a listing, which has no writer ID. It remembers nothing.
+func (src *Source) recognizeListed(current Entry) bool {
+	src.store.mu.Lock()
+	defer src.store.mu.Unlock()
+	if !src.matches(current) {
+		src.ended = true
+		return false
 	}
 	return true
+}
+
+// matches reports whether an entry has this object's ETag, and is not newer. Store.mu must be held.
+func (src *Source) matches(current Entry) bool {
+	// On a server that stores real directories, deleting a file changes the time of its directory's marker.
+	hasReliableTime := !src.modified.IsZero() && !strings.HasSuffix(src.path, "/")
+	isNewer := hasReliableTime && current.Modified.Unix() > src.modified.Unix() // only listings have fractions
+	return current.ETag == src.version.ETag && !isNewer
 }

@@ -6,11 +6,17 @@
 // timeout cannot overwrite a newer object. If the server ignores conditions, the newer write waits
 // instead. All methods are safe for concurrent use, and block until the server has responded or a timeout
 // of [Config] has passed.
+//
+// A write is "in doubt" if it was sent but got no definite response: the server may have executed it, or may still
+// do so. See [IsInDoubt].
+//
+// Errors from the SDK can contain object keys, so callers log only what [Redact] returns for them. Errors of the type
+// [syscall.Errno] are meant for the kernel, and are returned without wrapping.
 package objectstore
 
 import (
 	"context"
-	"errors"
+	"fmt"
 	"net/url"
 	"strings"
 	"sync"
@@ -54,14 +60,14 @@ type Store struct {
 	client    *s3.Client
 	transport *transport
 	throttle  throttle
-	copying   *semaphore.Weighted // the bytes that the server is copying, up to maxCopying
+	copying   *semaphore.Weighted // counts the bytes that the server is copying, up to maxCopying
 
-	mu        sync.Mutex         // guards the fields below
-	enforced  map[operation]bool // the server is known to enforce its conditions
-	rejected  map[operation]bool // the server responds to its conditions with NotImplemented
-	inDoubt   map[inDoubtWrite]time.Time
-	sources   map[string]*Source // by path, until their Delete succeeds or Keep is called
-	abandoned []*Temporary
+	mu        sync.Mutex                 // guards the fields below
+	enforced  map[operation]bool         // the operations whose conditions the server is known to enforce
+	rejected  map[operation]bool         // the operations whose conditions the server refuses with NotImplemented
+	inDoubt   map[inDoubtWrite]time.Time // when each write that is in doubt failed
+	sources   map[string]*Source         // the old names of renames by path, until their Delete succeeds or Keep is called
+	abandoned []*Temporary               // the temporaries that RemoveAbandoned has yet to remove
 }
 
 // Version identifies one version of an object. The zero value means that there is no object.
@@ -83,14 +89,17 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 		return nil, err
 	}
 	page, err := s.listPage(ctx, "", "", 1, nil)
-	if named := regionOf(err); detectRegion && named != "" && named != c.Region {
-		c.Region = named
+	region := regionOf(err)
+	isInOtherRegion := region != "" && region != c.Region
+	if detectRegion && isInOtherRegion {
+		c.Region = region
 		return Open(ctx, c)
 	}
 	if err != nil {
 		return nil, c.startupError(err)
 	}
-	if c.Prefix != "" && len(page.Contents) == 0 && !*page.IsTruncated {
+	isEmpty := len(page.Contents) == 0 && !*page.IsTruncated
+	if c.Prefix != "" && isEmpty {
 		file := strings.TrimSuffix(c.Prefix, "/")
 		// Ignore errors: credentials that are limited to the prefix may not read this key.
 		if _, err := s.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: &c.Bucket, Key: &file}); err == nil {
@@ -106,12 +115,21 @@ func newStore(c Config) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{
-		Config: c, transport: httpClient, throttle: throttle{timeout: c.ThrottleTimeout}, copying: semaphore.NewWeighted(maxCopying),
-		enforced: map[operation]bool{}, rejected: map[operation]bool{}, inDoubt: map[inDoubtWrite]time.Time{},
-		sources: map[string]*Source{},
+		Config:    c,
+		transport: httpClient,
+		throttle:  throttle{timeout: c.ThrottleTimeout},
+		copying:   semaphore.NewWeighted(maxCopying),
+		enforced:  map[operation]bool{},
+		rejected:  map[operation]bool{},
+		inDoubt:   map[inDoubtWrite]time.Time{},
+		sources:   map[string]*Source{},
 	}
 	settings := s3.Options{
-		Region: c.Region, UsePathStyle: c.PathStyle, Credentials: c.Credentials, Retryer: newRetryer(), HTTPClient: httpClient,
+		Region:                     c.Region,
+		UsePathStyle:               c.PathStyle,
+		Credentials:                c.Credentials,
+		Retryer:                    newRetryer(),
+		HTTPClient:                 httpClient,
 		APIOptions:                 []func(*middleware.Stack) error{s.addMiddleware},
 		RequestChecksumCalculation: aws.RequestChecksumCalculationWhenRequired,
 		ResponseChecksumValidation: aws.ResponseChecksumValidationWhenRequired,
@@ -132,13 +150,18 @@ func newStore(c Config) (*Store, error) {
 }
 
 func (s *Store) addMiddleware(stack *middleware.Stack) error {
-	return errors.Join(
-		stack.Build.Add(middleware.BuildMiddlewareFunc("BucketHeaders", s.addHeaders), middleware.After),
-		stack.Finalize.Insert(middleware.FinalizeMiddlewareFunc("Throttle", s.throttle.retry), "Retry", middleware.Before),
-	)
+	headers := middleware.BuildMiddlewareFunc("BucketHeaders", s.addHeaders)
+	if err := stack.Build.Add(headers, middleware.After); err != nil {
+		return fmt.Errorf("add the middleware for headers: %w", err)
+	}
+	retries := middleware.FinalizeMiddlewareFunc("Throttle", s.throttle.retry)
+	if err := stack.Finalize.Insert(retries, "Retry", middleware.Before); err != nil {
+		return fmt.Errorf("add the middleware for throttling: %w", err)
+	}
+	return nil
 }
 
-// addHeaders adds the headers that Config asks for. As middleware, no request can miss them.
+// addHeaders adds the headers that Config asks for. It is middleware, so that no request can lack them.
 func (s *Store) addHeaders(ctx context.Context, in middleware.BuildInput, next middleware.BuildHandler) (middleware.BuildOutput, middleware.Metadata, error) {
 	header := in.Request.(*smithyhttp.Request).Header
 	if s.RequesterPays {
@@ -159,10 +182,11 @@ func (s *Store) key(relPath string) *string { return aws.String(s.Prefix + relPa
 // CheckHealth returns an error unless the bucket can be listed within [HealthTimeout]. A server that
 // throttles counts as healthy for as long as requests wait for it.
 func (s *Store) CheckHealth() error {
-	if err := s.transport.probe(HealthTimeout); !isThrottled(err) || s.throttle.isLasting() {
-		return err
+	err := s.transport.probe(HealthTimeout)
+	if isThrottled(err) && !s.throttle.isLasting() {
+		return nil
 	}
-	return nil
+	return err
 }
 
 func newVersion(etag *string, size int64) (Version, error) {

@@ -25,8 +25,10 @@ type Temporary struct {
 	Path     string `json:"path"`
 	UploadID string `json:"id,omitempty"` // "" for an object
 
-	store      *Store
-	recordFile string // "" if the next process must not remove it
+	store *Store
+	// recordFile is the file in Config.StateDir from which the next process learns to remove the Temporary. It is ""
+	// if the next process must not do that.
+	recordFile string
 }
 
 func (s *Store) newTemporary(relPath, uploadID string) *Temporary {
@@ -53,11 +55,15 @@ func (t *Temporary) Put(content *io.SectionReader) (Version, error) {
 
 // Remove aborts uploads and deletes objects. Those for which that fails are left to [Store.RemoveAbandoned].
 func Remove(all ...*Temporary) {
-	_ = ForEach(all, func(t *Temporary) error { t.remove(); return nil })
+	_ = ForEach(all, func(t *Temporary) error {
+		t.remove()
+		return nil
+	})
 }
 
 func (t *Temporary) remove() {
-	s, ctx := t.store, context.Background()
+	s := t.store
+	ctx := context.Background()
 	err := RetryIdempotent(func() error {
 		if t.UploadID == "" {
 			return s.deleteObject(ctx, t.Path, condition{})
@@ -65,8 +71,9 @@ func (t *Temporary) remove() {
 		_, err := s.client.AbortMultipartUpload(ctx, &s3.AbortMultipartUploadInput{Bucket: &s.Bucket, Key: s.key(t.Path), UploadId: &t.UploadID})
 		return err
 	})
-	if err == nil || codeOf(err) == "NoSuchUpload" || codeOf(err) == "NoSuchKey" || IsAccessDenied(err) {
-		_ = os.Remove(t.recordFile)
+	isGone := err == nil || codeOf(err) == "NoSuchUpload" || codeOf(err) == "NoSuchKey"
+	if isGone || IsAccessDenied(err) { // a retry would be denied too
+		t.removeRecord()
 		return
 	}
 	s.mu.Lock()
@@ -74,16 +81,25 @@ func (t *Temporary) remove() {
 	s.abandoned = append(s.abandoned, t)
 }
 
+// removeRecord ignores errors: a record that stays costs the next process only a needless request.
+func (t *Temporary) removeRecord() { _ = os.Remove(t.recordFile) }
+
 // loadAbandoned adopts what an earlier process has recorded in StateDir.
 func (s *Store) loadAbandoned() {
 	entries, _ := os.ReadDir(s.StateDir) // the caller reports an unusable directory
 	for _, entry := range entries {
-		if strings.HasPrefix(entry.Name(), recordPrefix) {
-			t := &Temporary{store: s, recordFile: filepath.Join(s.StateDir, entry.Name())}
-			if record, err := os.ReadFile(t.recordFile); err == nil && json.Unmarshal(record, t) == nil {
-				s.abandoned = append(s.abandoned, t)
-			}
+		if !strings.HasPrefix(entry.Name(), recordPrefix) {
+			continue
 		}
+		t := &Temporary{store: s, recordFile: filepath.Join(s.StateDir, entry.Name())}
+		record, err := os.ReadFile(t.recordFile)
+		if err != nil {
+			continue
+		}
+		if err := json.Unmarshal(record, t); err != nil {
+			continue // a full disk or a crash has left it incomplete
+		}
+		s.abandoned = append(s.abandoned, t)
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net/http"
-	"slices"
 	"sync"
 	"time"
 
@@ -28,32 +27,41 @@ const (
 	maxRefusalGap = time.Minute
 )
 
-// newRetryer returns the SDK's retryer for everything but throttling: it counts attempts, not time.
+// newRetryer returns the SDK's retryer. It handles everything but throttling, because it limits the number of attempts
+// and not their time.
 func newRetryer() aws.Retryer {
 	return retry.NewStandard(func(o *retry.StandardOptions) {
 		o.RateLimiter = ratelimit.None // its quota fails requests without a retry
-		o.Retryables = slices.Concat([]retry.IsErrorRetryable{retry.IsErrorRetryableFunc(func(err error) aws.Ternary {
-			switch {
-			case isThrottled(err):
-				return aws.FalseTernary
-			case IsStalled(err) && !IsInDoubt(err):
-				return aws.TrueTernary
-			}
-			return aws.UnknownTernary
-		})}, o.Retryables, []retry.IsErrorRetryable{
-			// The next attempt uses new credentials, or no longer collides with another conditional request.
-			retry.RetryableErrorCode{Codes: map[string]struct{}{"ExpiredToken": {}, "ConditionalRequestConflict": {}}},
-		})
+		// The next attempt uses new credentials, or no longer collides with another conditional request.
+		transientCodes := retry.RetryableErrorCode{Codes: map[string]struct{}{"ExpiredToken": {}, "ConditionalRequestConflict": {}}}
+		// The first rule that has an opinion decides.
+		rules := []retry.IsErrorRetryable{retry.IsErrorRetryableFunc(overrideRetry)}
+		rules = append(rules, o.Retryables...)
+		o.Retryables = append(rules, transientCodes)
 	})
+}
+
+// overrideRetry decides about the errors for which the SDK's own rules are wrong.
+func overrideRetry(err error) aws.Ternary {
+	switch {
+	case isThrottled(err):
+		return aws.FalseTernary
+	case IsStalled(err) && !IsInDoubt(err):
+		return aws.TrueTernary
+	}
+	return aws.UnknownTernary
 }
 
 // isThrottled reports whether the server refused a request for now, without executing it.
 func isThrottled(err error) bool {
-	if response, ok := errors.AsType[*smithyhttp.ResponseError](err); ok && response.Response != nil && !IsInDoubt(err) {
-		_, isThrottleCode := retry.DefaultThrottleErrorCodes[codeOf(err)]
-		return isThrottleCode || response.HTTPStatusCode() == http.StatusServiceUnavailable || response.HTTPStatusCode() == http.StatusTooManyRequests
+	response, ok := errors.AsType[*smithyhttp.ResponseError](err)
+	hasResponse := ok && response.Response != nil
+	if !hasResponse || IsInDoubt(err) {
+		return false
 	}
-	return false
+	_, isThrottleCode := retry.DefaultThrottleErrorCodes[codeOf(err)]
+	status := response.HTTPStatusCode()
+	return isThrottleCode || status == http.StatusServiceUnavailable || status == http.StatusTooManyRequests
 }
 
 // throttle retries throttled requests, and tracks for how long the server has refused all of them.
@@ -61,42 +69,57 @@ type throttle struct {
 	timeout time.Duration
 
 	mu          sync.Mutex // guards the times
-	first, last time.Time  // of the refusals since the last other response
+	first, last time.Time  // of the current series of refusals; zero after any other response
 }
 
 // retry is middleware around the SDK's retries, so each attempt is signed with current credentials.
 func (t *throttle) retry(ctx context.Context, in middleware.FinalizeInput, next middleware.FinalizeHandler) (middleware.FinalizeOutput, middleware.Metadata, error) {
-	request, start := in.Request.(*smithyhttp.Request), time.Now()
-	_, isProbe := ctx.Deadline()
+	request := in.Request.(*smithyhttp.Request)
+	start := time.Now()
+	_, isProbe := ctx.Deadline() // only probes have a deadline
 	for backoff := initialBackoff; ; backoff = min(2*backoff, maxBackoff) {
 		out, metadata, err := next.HandleFinalize(ctx, middleware.FinalizeInput{Request: request.Clone()})
-		t.record(isThrottled(err))
+		if !isThrottled(err) {
+			t.reset()
+			return out, metadata, err
+		}
+		t.recordRefusal()
 		timeout := t.timeout
 		if isProbe || t.isLasting() {
 			timeout = briefRetryTime
 		}
-		if !isThrottled(err) || time.Since(start) > timeout || request.RewindStream() != nil {
+		remaining := timeout - time.Since(start)
+		if remaining < 0 {
 			return out, metadata, err
 		}
+		if rewindErr := request.RewindStream(); rewindErr != nil {
+			return out, metadata, err // the body cannot be sent again
+		}
+		delay := backoff/4 + rand.N(backoff*3/4)
 		select {
-		case <-time.After(min(backoff/4+rand.N(backoff*3/4), timeout-time.Since(start))):
+		case <-time.After(min(delay, remaining)):
 		case <-ctx.Done():
 			return out, metadata, err
 		}
 	}
 }
 
-func (t *throttle) record(throttled bool) {
+// reset ends the series of refusals.
+func (t *throttle) reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	switch now := time.Now(); {
-	case !throttled:
-		t.first, t.last = time.Time{}, time.Time{}
-	case now.Sub(t.last) > maxRefusalGap:
-		t.first, t.last = now, now
-	default:
-		t.last = now
+	t.first, t.last = time.Time{}, time.Time{}
+}
+
+// recordRefusal extends the series of refusals, or starts a new one after a long gap.
+func (t *throttle) recordRefusal() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	if now.Sub(t.last) > maxRefusalGap {
+		t.first = now
 	}
+	t.last = now
 }
 
 // isLasting reports whether the server has refused every request for longer than the timeout.

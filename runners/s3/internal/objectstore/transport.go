@@ -52,52 +52,75 @@ func newTransport(c Config) (*transport, error) {
 		},
 	}
 	if c.CAFile != "" {
-		pem, err := os.ReadFile(c.CAFile)
+		roots, err := loadRoots(c.CAFile)
 		if err != nil {
-			return nil, fmt.Errorf("read --ca-file: %w", err)
-		}
-		roots, err := x509.SystemCertPool()
-		if err != nil {
-			return nil, fmt.Errorf("read the system's certificates: %w", err)
-		}
-		if !roots.AppendCertsFromPEM(pem) {
-			return nil, errors.New("--ca-file contains no certificate")
+			return nil, err
 		}
 		base.TLSClientConfig = &tls.Config{RootCAs: roots}
 	}
 	return &transport{base: base, idleTimeout: c.IdleTimeout}, nil
 }
 
+// loadRoots returns the system's certificates and those in a file.
+func loadRoots(caFile string) (*x509.CertPool, error) {
+	pem, err := os.ReadFile(caFile)
+	if err != nil {
+		return nil, fmt.Errorf("read --ca-file: %w", err)
+	}
+	roots, err := x509.SystemCertPool()
+	if err != nil {
+		return nil, fmt.Errorf("read the system's certificates: %w", err)
+	}
+	if !roots.AppendCertsFromPEM(pem) {
+		return nil, errors.New("--ca-file contains no certificate")
+	}
+	return roots, nil
+}
+
 // Do implements [s3.HTTPClient]. It never follows redirects, which would send the session token to
 // an unchecked host. S3's redirect to another region is reported to the user.
 func (t *transport) Do(request *http.Request) (*http.Response, error) {
 	// Only probes have a deadline, and they must not trigger another probe.
-	if _, hasDeadline := request.Context().Deadline(); !hasDeadline && t.unresponsive.Load() && errors.Is(t.probe(ReprobeTimeout), errTimeout) {
-		return nil, errTimeout
+	_, isProbe := request.Context().Deadline()
+	if !isProbe && t.unresponsive.Load() {
+		if err := t.probe(ReprobeTimeout); errors.Is(err, errTimeout) {
+			return nil, errTimeout
+		}
 	}
-	isWrite := request.Method != http.MethodGet && request.Method != http.MethodHead
-	ctx, progress, done := t.withIdleTimeout(request.Context(), isWrite)
+	ctx, progress, done := t.withIdleTimeout(request)
 	sent := request.WithContext(ctx)
 	if request.Body != nil && request.Body != http.NoBody {
-		sent.Body = progressBody{request.Body, progress, func() {}}
+		sent.Body = progressBody{ReadCloser: request.Body, progress: progress, done: func() {}}
 	}
 	response, err := t.base.RoundTrip(sent)
 	if err != nil {
 		done()
-		if network, ok := errors.AsType[net.Error](err); ok && network.Timeout() {
-			err = t.classifyTimeout(request.Context())
-		}
-		if connecting, ok := errors.AsType[*net.OpError](err); isWrite && (!ok || connecting.Op != "dial") { // the request may have reached the server
-			err = inDoubtError{err}
-		}
-		return nil, err
+		return nil, t.classifyFailure(request, err)
 	}
-	response.Body = progressBody{response.Body, progress, done}
-	if err = checkResponse(request, isWrite, response); err != nil {
+	response.Body = progressBody{ReadCloser: response.Body, progress: progress, done: done}
+	if err := checkResponse(request, response); err != nil {
 		_ = response.Body.Close()
 		return nil, err
 	}
 	return response, nil
+}
+
+func isWrite(request *http.Request) bool {
+	return request.Method != http.MethodGet && request.Method != http.MethodHead
+}
+
+// classifyFailure converts the error of a request that got no response. A write is in doubt, unless it cannot have
+// reached the server.
+func (t *transport) classifyFailure(request *http.Request, err error) error {
+	if network, ok := errors.AsType[net.Error](err); ok && network.Timeout() {
+		err = t.classifyTimeout(request.Context())
+	}
+	network, ok := errors.AsType[*net.OpError](err)
+	failedToConnect := ok && network.Op == "dial"
+	if isWrite(request) && !failedToConnect {
+		return inDoubtError{err}
+	}
+	return err
 }
 
 // maxErrorBody is in bytes, and larger than any S3 error document.
@@ -106,38 +129,61 @@ const maxErrorBody = 64 << 10
 // checkResponse returns errNotS3 for a response that seems to come from a proxy or gateway: its 200
 // does not mean that a write happened, nor its 404 that a key is absent. It returns an inDoubtError
 // if a write may have been executed despite a 5xx status or a truncated response.
-func checkResponse(request *http.Request, isWrite bool, response *http.Response) error {
-	failed, isDelete := response.StatusCode >= http.StatusBadRequest, request.Method == http.MethodDelete
-	isUpload := request.Method == http.MethodPut && request.Header.Get("X-Amz-Copy-Source") == ""
-	if !failed && !isWrite {
+func checkResponse(request *http.Request, response *http.Response) error {
+	status := response.StatusCode
+	succeeded := status < http.StatusBadRequest
+	if succeeded && !isWrite(request) {
 		return nil
 	}
 	body, err := io.ReadAll(io.LimitReader(response.Body, maxErrorBody))
 	_ = response.Body.Close()
 	response.Body = io.NopCloser(bytes.NewReader(body))
-	wasNotExecuted := slices.ContainsFunc([]string{"SlowDown", "ServiceUnavailable", "NotImplemented"}, func(code string) bool {
-		return bytes.Contains(body, []byte("<Code>"+code+"<"))
-	})
 	isFromS3 := response.Header.Get("X-Amz-Request-Id") != "" || bytes.Contains(body, []byte("<Code>"))
+	isForeignNotFound := status == http.StatusNotFound && !isFromS3
 	switch {
-	case err != nil && isWrite:
+	case err != nil && isWrite(request):
 		return inDoubtError{err}
 	case err != nil:
 		return err
-	case request.Method == http.MethodHead && response.StatusCode == http.StatusNotFound && !isFromS3:
+	case isForeignNotFound && request.Method == http.MethodHead:
 		return errUnconfirmedAbsence
-	case !failed && (isUpload && len(body) > 0 || isDelete && response.StatusCode != http.StatusNoContent), response.StatusCode == http.StatusNotFound && !isFromS3:
+	case isForeignNotFound:
 		return errNotS3
-	case isWrite && response.StatusCode >= http.StatusInternalServerError && !wasNotExecuted:
-		return inDoubtError{SafeError(fmt.Sprintf("the server responded with status %d", response.StatusCode))}
+	case succeeded && !isSuccessOfS3(request, status, body):
+		return errNotS3
+	case isWrite(request) && status >= http.StatusInternalServerError && !deniesExecution(body):
+		return inDoubtError{SafeError(fmt.Sprintf("the server responded with status %d", status))}
 	}
 	return nil
 }
 
+// isSuccessOfS3 reports whether the successful response to a write has the form that S3 gives it: an upload gets no
+// body, and a delete gets the status 204.
+func isSuccessOfS3(request *http.Request, status int, body []byte) bool {
+	isUpload := request.Method == http.MethodPut && request.Header.Get("X-Amz-Copy-Source") == ""
+	switch {
+	case isUpload:
+		return len(body) == 0
+	case request.Method == http.MethodDelete:
+		return status == http.StatusNoContent
+	}
+	return true
+}
+
+// deniesExecution reports whether an error document has a code with which S3 says that it has not executed the request.
+func deniesExecution(body []byte) bool {
+	return slices.ContainsFunc([]string{"SlowDown", "ServiceUnavailable", "NotImplemented"}, func(code string) bool {
+		return bytes.Contains(body, []byte("<Code>"+code+"<"))
+	})
+}
+
 // classifyTimeout returns errStalled if the server responds to a probe, and otherwise errTimeout.
 func (t *transport) classifyTimeout(request context.Context) error {
-	if request.Value(healthProbeKey{}) == nil && !errors.Is(t.probe(HealthTimeout), errTimeout) {
-		return errStalled
+	isHealthProbe := request.Value(healthProbeKey{}) != nil
+	if !isHealthProbe {
+		if err := t.probe(HealthTimeout); !errors.Is(err, errTimeout) {
+			return errStalled
+		}
 	}
 	t.unresponsive.Store(true)
 	return errTimeout
@@ -148,22 +194,28 @@ type healthProbeKey struct{}
 
 // withIdleTimeout returns a context that is canceled with the result of classifyTimeout unless progress is
 // called at least every idleTimeout. The caller must call done when the request has finished.
-func (t *transport) withIdleTimeout(request context.Context, isWrite bool) (ctx context.Context, progress, done func()) {
-	ctx, cancel := context.WithCancelCause(request)
-	var waits atomic.Int32
+func (t *transport) withIdleTimeout(request *http.Request) (ctx context.Context, progress, done func()) {
+	ctx, cancel := context.WithCancelCause(request.Context())
+	mayWaitLonger := isWrite(request) // see maxWriteTimeouts
+	var timeouts atomic.Int32         // since the last progress
 	var timer *time.Timer
 	timer = time.AfterFunc(t.idleTimeout, func() {
 		if ctx.Err() != nil { // the request has finished
 			return
 		}
-		if err := t.classifyTimeout(request); IsStalled(err) && isWrite && waits.Add(1) < maxWriteTimeouts {
-			timer.Reset(t.idleTimeout)
-		} else {
+		err := t.classifyTimeout(request.Context())
+		if !IsStalled(err) || !mayWaitLonger {
 			cancel(err)
+			return
 		}
+		if count := timeouts.Add(1); count >= maxWriteTimeouts {
+			cancel(err)
+			return
+		}
+		timer.Reset(t.idleTimeout)
 	})
 	progress = func() {
-		waits.Store(0)
+		timeouts.Store(0)
 		timer.Reset(t.idleTimeout)
 	}
 	done = func() {
@@ -207,12 +259,16 @@ func IsInDoubt(err error) bool {
 // harmless if the server executes the write twice.
 func RetryIdempotent(write func() error) (err error) {
 	for range maxAttempts {
-		if err = write(); !IsInDoubt(err) || errors.Is(err, errTimeout) {
+		err = write()
+		if !isWorthRepeating(err) {
 			break
 		}
 	}
 	return err
 }
+
+// isWorthRepeating reports whether a write is in doubt although the server responds.
+func isWorthRepeating(err error) bool { return IsInDoubt(err) && !errors.Is(err, errTimeout) }
 
 const (
 	// HealthTimeout limits a probe, and so statfs(2), which the agent uses as a health check.

@@ -36,55 +36,81 @@ const (
 func (s *Store) Put(relPath string, content io.ReaderAt, size int64, version Version, writer string) (uploaded Version, err error) {
 	endWrite := s.beginWrite(relPath, writer)
 	defer endWrite()
-	step, part := max(PartSize, (size+MaxParts-1)/MaxParts), int64(0) // 0 means a single PutObject
-	if size > PartSize {
-		part = step
+	partSize, err := s.choosePartSize(relPath, content, size)
+	if err != nil {
+		return Version{}, err
 	}
-	if inDoubt := s.inDoubtETags(relPath); len(inDoubt) > 0 && slices.Contains(inDoubt, computeETag(content, size, part)) {
-		if part += step; slices.Contains(inDoubt, computeETag(content, size, part)) {
-			return Version{}, errWriteInDoubt
-		}
-	}
-	if part > 0 {
-		return s.putParts(relPath, content, 0, partEnds(0, size, part), version, writer)
+	if partSize != noParts {
+		return s.putParts(relPath, content, 0, partEnds(0, size, partSize), version, writer)
 	}
 	op := opPut
 	if strings.HasSuffix(relPath, "/") {
 		op = opPutMarker
 	}
 	err = s.conditionalWrite(op, relPath, version, writer, func(cond condition) error {
-		uploaded, err = s.putObject(context.Background(), relPath, io.NewSectionReader(content, 0, size), map[string]string{writerKey: writer}, cond)
+		body := io.NewSectionReader(content, 0, size)
+		uploaded, err = s.putObject(context.Background(), relPath, body, map[string]string{writerKey: writer}, cond)
 		return err
 	})
 	return uploaded, err
 }
 
-// Append is Put for content that starts with the first kept bytes of the replaced version, at least
-// MinPartSize. The server copies those, unless it cannot copy parts or needs parts of one size.
+// noParts is the part size of content that is uploaded with a single PutObject.
+const noParts = 0
+
+// smallestPartSize returns the part size with which an object has at most MaxParts parts.
+func smallestPartSize(size int64) int64 { return (size + MaxParts - 1) / MaxParts }
+
+// choosePartSize returns a part size with which content gets an ETag that no in-doubt write to the path can match.
+// It tries the usual size and one larger one.
+func (s *Store) choosePartSize(relPath string, content io.ReaderAt, size int64) (int64, error) {
+	step := max(PartSize, smallestPartSize(size))
+	usual := step
+	if size <= PartSize {
+		usual = noParts
+	}
+	inDoubt := s.inDoubtETags(relPath)
+	if len(inDoubt) == 0 {
+		return usual, nil
+	}
+	for _, partSize := range []int64{usual, usual + step} {
+		if !slices.Contains(inDoubt, computeETag(content, size, partSize)) {
+			return partSize, nil
+		}
+	}
+	return 0, errWriteInDoubt
+}
+
+// Append is [Store.Put] for content whose first kept bytes equal those of the replaced version. kept must be at least
+// MinPartSize. The server copies those bytes, unless it cannot copy parts or needs parts of one size.
 func (s *Store) Append(relPath string, content io.ReaderAt, kept, size int64, version Version, writer string) (Version, error) {
 	endWrite := s.beginWrite(relPath, writer)
 	defer endWrite()
 	ends := partEnds(0, kept-MinPartSize, copyPartSize)
 	ends[len(ends)-1] = kept // so the last copied part is large enough too
-	ends = slices.Compact(append(ends, partEnds(kept, size, PartSize)...))
+	ends = append(ends, partEnds(kept, size, PartSize)...)
+	ends = slices.Compact(ends)                               // there is no new part if size equals kept
 	if len(ends) <= MaxParts && !s.HasInDoubtWrite(relPath) { // only Put can choose the ETag
-		if uploaded, err := s.putParts(relPath, content, kept, ends, version, writer); !isRefused(err) {
+		uploaded, err := s.putParts(relPath, content, kept, ends, version, writer)
+		if !isRefused(err) {
 			return uploaded, err
 		}
 	}
 	return s.Put(relPath, content, size, version, writer)
 }
 
+// putParts stores content with a multipart upload, whose parts end at the given offsets. The server copies the parts
+// before the offset kept from the replaced version.
 func (s *Store) putParts(relPath string, content io.ReaderAt, kept int64, ends []int64, version Version, writer string) (Version, error) {
-	u, err := s.CreateUpload(relPath, writer)
+	upload, err := s.CreateUpload(relPath, writer)
 	if err != nil {
 		return Version{}, err
 	}
-	return u.uploadAll(ends, version, func(ctx context.Context, number int32, off, length int64) error {
+	return upload.uploadAll(ends, version, func(ctx context.Context, number int32, off, length int64) error {
 		if off < kept {
-			return u.CopyPart(ctx, number, relPath, version, off, length)
+			return upload.CopyPart(ctx, number, relPath, version, off, length)
 		}
-		return u.PutPart(ctx, number, io.NewSectionReader(content, off, length))
+		return upload.PutPart(ctx, number, io.NewSectionReader(content, off, length))
 	})
 }
 
@@ -118,7 +144,8 @@ func (u *Upload) uploadAll(ends []int64, replaced Version, send func(ctx context
 			return RetryIdempotent(func() error { return send(ctx, int32(i+1), off, end-off) })
 		})
 	}
-	if err = group.Wait(); err == nil {
+	err = group.Wait()
+	if err == nil {
 		uploaded, err = u.complete(size, replaced)
 	}
 	if err != nil {
@@ -130,21 +157,22 @@ func (u *Upload) uploadAll(ends []int64, replaced Version, send func(ctx context
 	return uploaded, err
 }
 
-// computeETag predicts the ETag of content uploaded with the given part size, or with PutObject if
-// part is 0. Servers that compute ETags differently generate a unique one for each upload.
-func computeETag(content io.ReaderAt, size, part int64) string {
-	step := part
-	if part == 0 {
-		step = max(size, 1)
+// computeETag predicts the ETag of content that is uploaded with a part size, which may be noParts. Servers that
+// compute ETags differently generate a unique one for each upload.
+func computeETag(content io.ReaderAt, size, partSize int64) string {
+	md5Of := func(off, end int64) []byte {
+		sum := md5.New()                                                //nolint:gosec // S3 ETags are MD5 sums
+		_, _ = io.Copy(sum, io.NewSectionReader(content, off, end-off)) // the upload reports a read error
+		return sum.Sum(nil)
+	}
+	if partSize == noParts {
+		return fmt.Sprintf("\"%x\"", md5Of(0, size))
 	}
 	var sums []byte
-	for off := int64(0); off == 0 || off < size; off += step {
-		h := md5.New() //nolint:gosec // S3 ETags are MD5 sums
-		_, _ = io.Copy(h, io.NewSectionReader(content, off, min(step, size-off)))
-		sums = h.Sum(sums)
-	}
-	if part == 0 {
-		return fmt.Sprintf("\"%x\"", sums)
+	var off int64
+	for _, end := range partEnds(0, size, partSize) {
+		sums = append(sums, md5Of(off, end)...)
+		off = end
 	}
 	return multipartETag(sums)
 }
