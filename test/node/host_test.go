@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestLeftoversOnTheHostAreFound(t *testing.T) {
@@ -63,7 +65,7 @@ func TestLeftoversOnTheHostAreFound(t *testing.T) {
 		},
 	} {
 		must(t, c.make())
-		waitFor(t, "what was made", func() error {
+		await.NoError(t, "what was made", func() error {
 			if got := left(); !strings.Contains(got, c.want) {
 				return fmt.Errorf("%q is not in %q", c.want, got)
 			}

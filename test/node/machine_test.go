@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func TestAMachineHasARootOfItsOwn(t *testing.T) {
@@ -94,13 +96,13 @@ func TestAMachineSeesItsOwnCgroupAsTheRoot(t *testing.T) {
 func TestComponentIsKilledIfItIgnoresSIGTERM(t *testing.T) {
 	m, logs := testMachine(t, nil)
 	m.start(t, "polite", "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done")
-	waitFor(t, "its first line", contains(filepath.Join(logs, "polite.log"), "up"))
+	await.NoError(t, "its first line", contains(filepath.Join(logs, "polite.log"), "up"))
 	_, err := m.call(t.Context(), request{Do: "end", Name: "polite", Signal: syscall.SIGTERM, GracePeriod: 10 * time.Second})
 	must(t, err)
 	must(t, contains(filepath.Join(logs, "polite.log"), "bye")())
 
 	pid := m.start(t, "deaf", "trap '' TERM; echo up; while :; do sleep 0.05; done")
-	waitFor(t, "its first line", contains(filepath.Join(logs, "deaf.log"), "up"))
+	await.NoError(t, "its first line", contains(filepath.Join(logs, "deaf.log"), "up"))
 	if _, err := m.call(t.Context(), request{Do: "start", Name: "deaf", Args: []string{"/bin/true"}, Log: logDir + "/deaf.log"}); err == nil {
 		t.Error("it was started twice")
 	}
@@ -118,11 +120,11 @@ func TestOrphansAreReaped(t *testing.T) {
 	m, logs := testMachine(t, nil)
 	m.start(t, "parent", "sh -c 'sleep 0.2; exit 7' & echo orphan $!; exit 0")
 	log := filepath.Join(logs, "parent.log")
-	waitFor(t, "the orphan's pid", contains(log, "orphan"))
+	await.NoError(t, "the orphan's pid", contains(log, "orphan"))
 	b, err := os.ReadFile(log)
 	must(t, err)
 	orphan := strings.TrimSpace(strings.TrimPrefix(string(b), "orphan "))
-	waitFor(t, "the orphan to be gone", func() error {
+	await.NoError(t, "the orphan to be gone", func() error {
 		if _, err := os.Stat(fmt.Sprintf("/proc/%d/root/proc/%s", m.pid(), orphan)); err == nil {
 			return fmt.Errorf("process %s is there", orphan)
 		}
@@ -193,7 +195,7 @@ func TestKilledRunLeavesNoProcessAndTheNextRunRemovesItsCgroups(t *testing.T) {
 	cmd := helper(t, "TestHelperMachine")
 	cmd.Env = append(cmd.Env, "NODE_MOUNTS_NODE_TEST_READY="+ready)
 	must(t, cmd.Start())
-	waitFor(t, "the machine", contains(ready, runPrefix))
+	await.NoError(t, "the machine", contains(ready, runPrefix))
 	run := fmt.Sprintf("%s%d", runPrefix, cmd.Process.Pid)
 	must(t, contains(ready, run)())
 	if now, err := processesOf(run, ""); err != nil || len(now) != 2 {
@@ -201,7 +203,7 @@ func TestKilledRunLeavesNoProcessAndTheNextRunRemovesItsCgroups(t *testing.T) {
 	}
 	must(t, unix.Kill(cmd.Process.Pid, unix.SIGKILL))
 	_ = cmd.Wait()
-	waitFor(t, "its processes to end", func() error {
+	await.NoError(t, "its processes to end", func() error {
 		now, err := processesOf(run, "")
 		if err == nil && len(now) > 0 {
 			err = fmt.Errorf("they are %q", now)

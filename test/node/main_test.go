@@ -1,7 +1,6 @@
 package node
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -9,7 +8,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -59,13 +57,6 @@ func (m *machine) start(t *testing.T, name, script string) int {
 	r, err := m.call(t.Context(), request{Do: "start", Name: name, Args: []string{"/bin/sh", "-c", script}, Log: logDir + "/" + name + ".log"})
 	must(t, err)
 	return r.PID
-}
-
-func waitFor(t *testing.T, what string, done func() error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	must(t, Until(ctx, what, func(context.Context) error { return done() }))
 }
 
 func contains(file, text string) func() error {
