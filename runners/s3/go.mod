@@ -11,7 +11,7 @@ require (
 	github.com/datalayer/node-mounts v0.0.0
 	github.com/hanwen/go-fuse/v2 v2.12.1
 	golang.org/x/sync v0.25.0
-	golang.org/x/sys v0.51.0
+	golang.org/x/sys v0.50.0
 )
 
 require (
