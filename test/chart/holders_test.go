@@ -44,7 +44,7 @@ func TestEachKindAddsOnlyTheRightsThatItNeeds(t *testing.T) {
 	both = append(both, "get roles,clusterroles.rbac.authorization.k8s.io["+fullname+"-controller-holders] in "+runtimes)
 	for value, want := range map[string][]string{
 		"image": both,
-		"volume": append([]string{
+		"persistentVolumeClaim": append([]string{
 			"get persistentvolumeclaims[shared-fs] in " + namespace, "get persistentvolumes in all namespaces",
 			"get storageclasses,csidrivers.storage.k8s.io in all namespaces", "get,list,watch persistentvolumeclaims in " + runtimes,
 		}, both...),
