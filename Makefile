@@ -131,7 +131,7 @@ check-python: $(PYTHON_DEPS)/installed $(HELM)/installed kubernetes ## lint, typ
 $(PYTHON_DEPS)/installed:
 	@echo "installing the Python packages of the tests (once; cached in $(PYTHON_DEPS))"
 	@python3 -m venv --clear $(PYTHON_DEPS)
-	@$(PYTHON_DEPS)/bin/pip install -q --disable-pip-version-check --no-deps -r python/requirements-test.txt
+	@$(PYTHON_DEPS)/bin/pip install -q --disable-pip-version-check --no-deps --no-compile -r python/requirements-test.txt
 	@touch $@
 
 .PHONY: test-images
@@ -146,13 +146,17 @@ demo: ## mount folders into a running sandbox, on this machine and without a clu
 	@bin/demo
 
 # Compiling Kubernetes' client takes minutes, and its API server needs micromamba, so the tests that need either have their own target.
-.PHONY: test test-integration test-debs
+.PHONY: test test-integration test-integration-build test-debs
 test: $(TOOLS)/gotestsum test-debs ## run the tests that need no Kubernetes, including those on the kernel (root)
 	@$(TEST) tools/gotest standalone
 
 test-integration: $(TOOLS)/gotestsum kubernetes test-debs ## run the tests that need Kubernetes' client or a real API server (root, micromamba)
 	@tools/debs $(PROMETHEUS) prometheus
 	@$(TEST) tools/gotest integration
+
+# For .ci/run, which compiles these tests while others run.
+test-integration-build:
+	@tools/gotest integration -build
 
 TEST_ENV = KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) PROMTOOL=$(PROMETHEUS)/usr/bin/promtool SQLITE=$(SQLITE) PYTHON=$(PYTHON)
 TEST     = $(TEST_ENV) tools/test $(TOOLS)/gotestsum
@@ -161,12 +165,15 @@ test-debs:
 	@tools/debs -r $(SQLITE) sqlite3
 	@tools/debs -r $(PYTHON) python3-minimal
 
-.PHONY: race race-quick need-cc
+.PHONY: race race-quick race-workspace need-cc
 race: need-cc $(TOOLS)/gotestsum kubernetes test-debs ## test the concurrent packages with the race detector (root, gcc, micromamba)
 	@$(TEST) tools/race all
 
-race-quick: need-cc $(TOOLS)/gotestsum test-debs ## the part of `make race` for every change: agent, supervisor, bridge
+race-quick: need-cc $(TOOLS)/gotestsum test-debs ## the part of `make race` for pull requests: agent, workspaces, supervisor, bridge
 	@$(TEST) tools/race quick
+
+race-workspace: need-cc $(TOOLS)/gotestsum ## the part of `make race` that .ci/run includes: the states of a workspace
+	@$(TEST) tools/race workspace
 
 need-cc:
 	@echo '#include <stdlib.h>' | $$($(GO) env CC) -E - >/dev/null 2>&1 || { \
@@ -217,6 +224,7 @@ $(CODING_AGENT):
 
 .PHONY: e2e e2e-build
 e2e-build: $(RUNTIMES) image test-images e2e-venv
+	@$(BUILD) -C test/s3server -ldflags '-s -w' -o $(CURDIR)/bin/e2e/s3server .
 	@tools/e2e-parallel -build
 
 e2e: $(TOOLS)/gotestsum kubernetes e2e-downloads e2e-build ## run the tests on real nodes (root, micromamba; E2E="-run GVisor" selects some, E2E_JOBS=1 runs one at a time)
@@ -224,6 +232,7 @@ e2e: $(TOOLS)/gotestsum kubernetes e2e-downloads e2e-build ## run the tests on r
 		NODE_MOUNTS_AGENT_ARCHIVE=$(CURDIR)/bin/image-$(ARCH).tar NODE_MOUNTS_AGENT_IMAGE=$(IMAGE):$(TAG) \
 		NODE_MOUNTS_COMMANDS=$(CURDIR)/bin/linux-$(ARCH) NODE_MOUNTS_KERNELS=$(KERNELS) NODE_MOUNTS_NFS=$(NFS_DEBS) NODE_MOUNTS_PROMETHEUS=$(PROMETHEUS) \
 		NODE_MOUNTS_HELM=$(HELM)/bin NODE_MOUNTS_VENV=$(CURDIR)/bin/venv NODE_MOUNTS_JUPYTER=$(JUPYTER) NODE_MOUNTS_REGISTRY=$(REGISTRY)/usr/bin/docker-registry \
+		NODE_MOUNTS_S3SERVER=$(CURDIR)/bin/e2e/s3server NODE_MOUNTS_S3=$(CURDIR)/bin/linux-$(ARCH)/node-mounts-s3 \
 		NODE_MOUNTS_WATCHERS=$(WATCHERS) NODE_MOUNTS_CODING_AGENT=$(CODING_AGENT) tools/e2e $(TOOLS)/gotestsum $(E2E)
 
 # A new virtual environment with the wheel. It finds the dependencies in the cache, which saves installing them again.
