@@ -43,14 +43,14 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 	var metrics string
 	await.NoError(t, "the capacity is reported", func() error {
 		_, metrics = a.get("/metrics")
-		if !strings.Contains(metrics, `claim_size_bytes{claim="default"}`) {
+		if !strings.Contains(metrics, `shared_volume_size_bytes{claim="default"}`) {
 			return fmt.Errorf("the metrics are:\n%s", metrics)
 		}
 		return nil
 	})
 	for sample, want := range map[string]bool{
-		`claim_size_bytes{claim="small"} 1.048576e+06`: true, `claim_free_bytes{claim="small"} 524288`: true,
-		`claim_inodes{claim="small"} 100`: true, `claim_free_inodes{claim="small"} 98`: true,
+		`shared_volume_size_bytes{claim="small"} 1.048576e+06`: true, `shared_volume_free_bytes{claim="small"} 524288`: true,
+		`shared_volume_inodes{claim="small"} 100`: true, `shared_volume_free_inodes{claim="small"} 98`: true,
 		`bytes{claim="unlimited"}`: true, `inodes{claim="unlimited"}`: false, `{claim="missing"}`: false,
 	} {
 		if strings.Contains(metrics, sample) != want {
