@@ -165,7 +165,7 @@ const refusedWant = "remote error: want "
 
 const messageNoCommit = "the revision does not name a commit"
 
-// commandKind says whether a git command contacts the server.
+// commandKind distinguishes the git commands that contact the server from the others.
 type commandKind int
 
 const (
