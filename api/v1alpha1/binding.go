@@ -53,6 +53,10 @@ type MountBindingList struct {
 	Items []MountBinding `json:"items"`
 }
 
+// OwnerLabel has the UID of the Pod or the SandboxClaim for which the CLI or a client library has created a
+// MountBinding. Each of them finds the others' objects by it. Anyone can set it, so it does not tell whose they are.
+const OwnerLabel = "mounts.datalayer.io/owner-uid"
+
 // OriginPrefix starts the "uid" of every grant entry that comes from a MountBinding.
 const OriginPrefix = "mountbindings/"
 
@@ -250,7 +254,8 @@ const (
 // +kubebuilder:validation:MinProperties=1
 type MountBindingStatus struct {
 	// conditions has the Ready condition. It is true if all selected Pods have all mounts, no Pod still has a removed
-	// one, and the copies in spec.discard are gone. Otherwise it has the reason of the first Pod in pods, or NoPods.
+	// one, the final saves of removed workspaces are stored, and the copies in spec.discard are gone. Otherwise it has
+	// the reason of the first Pod in pods, or NoPods. The condition Saved appears while the saves of a workspace fail.
 	//
 	// +listType=map
 	// +listMapKey=type
@@ -264,6 +269,12 @@ type MountBindingStatus struct {
 	// +listType=atomic
 	// +optional
 	Mounts []MountStatus `json:"mounts,omitempty"`
+	// workspaces has the workspaces in mounts, including removed ones until their final save is stored.
+	//
+	// +kubebuilder:validation:MaxItems=128
+	// +listType=atomic
+	// +optional
+	Workspaces []WorkspaceMountStatus `json:"workspaces,omitempty"`
 	// unmountedCopies are the writable copies of this object's user that the Pod keeps but does not mount. They take
 	// space until they are discarded. They are listed only if one Pod is selected.
 	//

@@ -330,13 +330,18 @@ type ImageSource struct {
 // EmptySource is an empty directory.
 type EmptySource struct{}
 
-// WorkspaceSource names a Workspace.
+// WorkspaceSource names a Workspace, and may describe it.
 type WorkspaceSource struct {
 	// name is the name of a Workspace in this namespace. The policy must allow a writable copy of its base and size,
 	// and must list it in workspaceNames if it is another user's. The mount waits while another Pod has it.
 	//
 	// +required
 	Name ObjectName `json:"name,omitempty"`
+	// template creates the Workspace if it is missing, grows it, and corrects it until its first mount. It needs the
+	// rights to create, patch and delete Workspaces. Without it, the Workspace must exist.
+	//
+	// +optional
+	Template *WorkspaceTemplate `json:"template,omitempty"`
 }
 
 // SnapshotSource names the MountSnapshot that a fork starts from.

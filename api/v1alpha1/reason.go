@@ -60,6 +60,7 @@ const (
 	ReasonWorkspaceInUse    = "WorkspaceInUse"
 	ReasonClaimUnavailable  = "ClaimUnavailable"
 	ReasonWorkspaceNotFound = "WorkspaceNotFound"
+	ReasonWorkspaceConflict = "WorkspaceConflict"
 	ReasonTerminating       = "Terminating"
 	ReasonWorkspaceRefused  = "WorkspaceRefused"
 	ReasonSaveFailed        = "SaveFailed"
@@ -93,7 +94,7 @@ func progressReasons() []ReasonInfo {
 		{ReasonNoPods, MountPending, nil, "No running Pod that can receive mounts is selected.", "Check the name, and that the Pod runs and was created from a template that is prepared for mounts."},
 		{ReasonInProgress, MountPending, nil, "The controller or the agent is working on the mount, the discard, the snapshot or the save.", "Wait longer; if nothing changes, run `node-mounts verify`."},
 		{ReasonSnapshotNotReady, MountPending, nil, "The snapshot that the fork starts from is not stored yet.", "Wait; `kubectl get mountsnapshots` shows its progress."},
-		{ReasonWorkspaceNotReady, MountPending, nil, "The Workspace has no directory on the shared volume yet.", "Wait; `kubectl describe workspace` shows what for."},
+		{ReasonWorkspaceNotReady, MountPending, nil, "The Workspace is being created, replaced or grown.", "Wait; `kubectl describe workspace` shows what for."},
 		{ReasonClaimUnavailable, MountPending, nil, "The snapshot controller cannot read or write the shared volume, so the workspace's status may be outdated.", "Check the shared volume's storage with `node-mounts verify`."},
 		coded(ReasonWorkspaceInUse, grant.CodeWorkspaceInUse),
 		coded(ReasonPodNotReady, grant.CodeNotReady),
@@ -121,7 +122,8 @@ func failureReasons() []ReasonInfo {
 		{ReasonCopyNotFound, MountFailed, nil, "At the snapshot's target, the Pod mounts no writable copy of git, image or empty that belongs to the snapshot's user.", "Check the target, mount it with copyOnWrite first, and take the snapshot as the same author or user."},
 		{ReasonExportFailed, MountFailed, nil, "A diff or an export could not read all changes from the shared volume.", "Repeat it if the workspace was saved meanwhile; otherwise remove the cause that the message names."},
 		{ReasonFileNotFound, MountFailed, nil, "The changes have no regular file with this path that their owner could read.", "Choose a file that the diff lists as added or modified."},
-		{ReasonWorkspaceNotFound, MountFailed, nil, "The namespace has no Workspace with this name.", "Create it, or correct the name; `kubectl get workspaces` lists them."},
+		{ReasonWorkspaceNotFound, MountFailed, nil, "The namespace has no Workspace with this name.", "Correct the name, or give a base or a size to create it; `kubectl get workspaces` lists them."},
+		{ReasonWorkspaceConflict, MountFailed, nil, "The Workspace is not as the mount's template describes it, and cannot be corrected, because it may have files.", "Omit the base to continue it, choose another name, or delete the Workspace."},
 		{ReasonTerminating, MountFailed, nil, "The Workspace is being deleted, which waits until its Pod's final save is stored. No other Pod gets it.", "Unmount it; if its node is lost, delete the Node or set the Workspace's takeover."},
 		coded(ReasonWorkspaceRefused, grant.CodeWorkspaceRefused),
 		coded(ReasonSaveFailed, grant.CodeSaveFailed),

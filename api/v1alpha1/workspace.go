@@ -6,6 +6,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/datalayer/node-mounts/grant"
 )
@@ -61,6 +62,15 @@ func (w *Workspace) ReadyCondition() metav1.Condition {
 // Prepared reports whether the workspace has its directory and its size, and so can be mounted. That never changes back.
 func (w *Workspace) Prepared() bool { return w.Status.Size != nil }
 
+// Opened reports whether the status shows that a node has had the workspace. A false result may be outdated.
+func (w *Workspace) Opened() bool { return w.Status.Record > 0 || w.Status.LostRecord != "" }
+
+// AbandonRequested reports whether spec.abandon is set, and the snapshot controller has not decided on it yet.
+func (w *Workspace) AbandonRequested() bool {
+	isDecided := w.Status.Abandoned || w.Opened()
+	return w.Spec.Abandon != "" && w.Spec.Abandon == w.UID && !isDecided
+}
+
 // StoredBytes returns what counts against limits.stored: the size, the base snapshot and the recovered changes.
 func (w *Workspace) StoredBytes() int64 {
 	bytes := cmp.Or(w.Status.Size, &resource.Quantity{}).Value() + w.Status.Snapshot.Bytes
@@ -74,14 +84,21 @@ func (w *Workspace) StoredBytes() int64 {
 // spec names it, without status.imageDigest.
 func (m Mount) Resume(w *Workspace) grant.Mount {
 	g := w.Spec.Entry(m, &MountSnapshot{Status: MountSnapshotStatus{Base: w.Status.Base}})
-	g.Size, g.Snapshot, g.Workspace = cmp.Or(w.Status.Size, &resource.Quantity{}).Value(), w.Status.Snapshot.Ref, w.Ref()
-	g.SaveInterval, g.Takeover = time.Duration(w.Spec.SaveIntervalSeconds)*time.Second, w.Status.Takeover
+	g.Size = cmp.Or(w.Status.Size, &resource.Quantity{}).Value()
+	g.Snapshot = w.Status.Snapshot.Ref
+	g.Workspace = w.Ref()
+	g.SaveInterval = time.Duration(w.Spec.SaveIntervalSeconds) * time.Second
+	g.Takeover = w.Status.Takeover
 	return g
 }
 
 // Entry returns m as a plain copy with the spec's base and size. base is the snapshot, if the spec names one.
 func (s WorkspaceSpec) Entry(m Mount, base *MountSnapshot) grant.Mount {
-	m.Git, m.Image, m.Snapshot, m.Empty, m.CopyOnWrite = s.Git, s.Image, s.Snapshot, &EmptySource{}, &CopyOnWrite{Size: s.Size}
+	m.Git = s.Git
+	m.Image = s.Image
+	m.Snapshot = s.Snapshot
+	m.Empty = &EmptySource{}
+	m.CopyOnWrite = &CopyOnWrite{Size: s.Size}
 	if s.Snapshot != nil {
 		return m.Fork(base)
 	}
@@ -119,6 +136,7 @@ type Text = string
 // +kubebuilder:validation:XValidation:rule=`has(self.git) == has(oldSelf.git) && has(self.image) == has(oldSelf.image) && has(self.snapshot) == has(oldSelf.snapshot)`,message="the base cannot change: create another Workspace"
 // +kubebuilder:validation:XValidation:rule=`has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user)`,message="the user cannot change: fork a snapshot of the workspace",fieldPath=".user"
 // +kubebuilder:validation:XValidation:rule=`(!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image) || !self.image.reference.contains('$('))`,message="git.url and image.reference must not have variables, because the base is the same in every Pod"
+// +kubebuilder:validation:XValidation:rule=`!has(oldSelf.abandon) || has(self.abandon) && self.abandon == oldSelf.abandon`,message="cannot be withdrawn",fieldPath=".abandon"
 type WorkspaceSpec struct {
 	Access `json:",inline"`
 
@@ -127,6 +145,11 @@ type WorkspaceSpec struct {
 	// +kubebuilder:validation:XValidation:rule=`self.commit == oldSelf.commit && (has(self.depth) ? self.depth : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0) && (has(self.branch) ? has(oldSelf.branch) && self.branch == oldSelf.branch : !has(oldSelf.branch))`,message="the base cannot change: create another Workspace"
 	// +optional
 	Git *GitSource `json:"git,omitempty"`
+	// revision is the branch, tag or commit by which a MountBinding's template has named git.commit. A later template
+	// with the same revision continues the workspace.
+	//
+	// +optional
+	Revision Revision `json:"revision,omitempty"`
 	// image is an OCI image. The first mount pins its digest.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.reference == oldSelf.reference`,message="the base cannot change: create another Workspace"
@@ -172,6 +195,14 @@ type WorkspaceSpec struct {
 	// +listType=set
 	// +optional
 	Discard []WriterID `json:"discard,omitempty"`
+	// abandon, with this object's UID, locks the workspace for ever, unless a node has opened it. The controller sets
+	// it before it replaces a workspace whose base a MountBinding corrects.
+	//
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=64
+	// +optional
+	Abandon types.UID `json:"abandon,omitempty"`
 }
 
 // WorkspaceStatus says who has a workspace, and what is stored.
@@ -224,6 +255,10 @@ type WorkspaceStatus struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	Record int64 `json:"record,omitempty"`
+	// abandoned is true once spec.abandon has taken effect: no node has opened the workspace, and none can.
+	//
+	// +optional
+	Abandoned bool `json:"abandoned,omitzero"`
 	// lostRecord is "record-NUMBER" if the claim has gone back from that record, as after the restore of a backup.
 	//
 	// +optional

@@ -23,7 +23,7 @@ func TestNoTokenHasARightThatAdmissionDoesNotConfine(t *testing.T) {
 	}
 	byAccount := map[string]map[string]string{
 		fullname:                 {"pods": "create delete deletecollection", "secrets": write + " list watch", "leases": write, "workspaces": write},
-		fullname + "-controller": {"workspaces": write, "mountsnapshots": write},
+		fullname + "-controller": {"workspaces": "update deletecollection", "mountsnapshots": write},
 		fullname + "-snapshots": {
 			"pods": "create delete deletecollection", "secrets": write + " get list watch", "mountpolicies": "create",
 			"workspaces": "create delete deletecollection", "leases": "patch delete deletecollection",

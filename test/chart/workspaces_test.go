@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
@@ -43,6 +44,57 @@ func workspaceAuthors(t *testing.T, o collection) {
 	if o.tryPatch(t, controller, "adas", takeover) == nil || o.tryDelete(t, controller, "adas") == nil {
 		t.Error("the snapshot controller may change the spec of a Workspace, or delete it")
 	}
+	templateAuthors(t, collection{o.judge, "mountbindings", runtimes})
+	controllersWorkspaces(t, o)
+}
+
+// templateAuthors checks that a MountBinding's template gives no right that its writer lacks on Workspaces.
+func templateAuthors(t *testing.T, o collection) {
+	mounts := func(workspace fields) fields {
+		return fields{"mounts": []fields{{"target": "x", "workspace": workspace}}}
+	}
+	plain := mounts(fields{"name": "work"})
+	templated := mounts(fields{"name": "work", "template": fields{"size": "1Gi"}})
+	narrow, admin := user{name: "narrow"}, user{name: "template-admin"}
+	o.bind(t, "", rbacv1.Subject{Kind: rbacv1.UserKind, Name: narrow.name}, onPolicy("red", "delegate"),
+		rule(mountsGroup, "mountbindings", "create"), rule(mountsGroup, "workspaces", "create", "patch"))
+	o.bind(t, "", rbacv1.Subject{Kind: rbacv1.UserKind, Name: admin.name}, onPolicy("red", "delegate"), onPolicy("hub", "delegate"),
+		rule(mountsGroup, "mountbindings", "*"), rule(mountsGroup, "workspaces", "*"))
+	verdict(t, o.tryCreate(t, narrow, o.spec("ada", "", plain)), "")
+	verdict(t, o.tryCreate(t, narrow, o.spec("ada", "", templated)), "create, patch and delete on workspaces")
+
+	o.add(t, member("ada"), "templated", o.spec("ada", "ada", templated))
+	other := mounts(fields{"name": "other", "template": fields{"size": "1Gi"}})
+	verdict(t, o.tryPatch(t, member("ada"), "templated", fields{"spec": other}), "")
+	verdict(t, o.tryPatch(t, admin, "templated", fields{"spec": other}), "only the author may add it")
+	verdict(t, o.tryPatch(t, admin, "templated", fields{"spec": fields{"policy": "hub"}}), "only the author may add it")
+	verdict(t, o.tryPatch(t, admin, "templated", fields{"spec": fields{"discard": []string{"0123456789abcdef"}}}), "")
+	verdict(t, o.tryPatch(t, admin, "templated", fields{"spec": plain}), "")
+}
+
+// controllersWorkspaces checks that the controller may write Workspaces for others, but cannot lose their files.
+func controllersWorkspaces(t *testing.T, o collection) {
+	const confined = "may delete only an abandoned Workspace"
+	controller := serviceAccount(namespace, fullname+"-controller", "")
+	verdict(t, o.tryCreate(t, controller, o.spec("", "ada", nil)), "")
+	verdict(t, o.tryPatch(t, controller, "adas", fields{"spec": fields{"size": "2Gi", "abandon": "uid"}}), "")
+	verdict(t, o.tryCreate(t, controller, o.spec("", "ada", fields{"takeover": "a"})), confined)
+	for _, change := range []fields{
+		{"spec": fields{"takeover": "a"}},
+		{"spec": fields{"discard": []string{"a"}}},
+		{"metadata": fields{"ownerReferences": []fields{{"apiVersion": "v1", "kind": "Pod", "name": "gone", "uid": "gone"}}}},
+	} {
+		verdict(t, o.tryPatch(t, controller, "adas", change), confined)
+	}
+	verdict(t, o.tryDelete(t, controller, "adas"), confined)
+	abandon := o.admin.CoreV1().RESTClient().Patch(types.MergePatchType).AbsPath(mountsAPI, "namespaces", runtimes, "workspaces/adas/status")
+	ok(t, abandon.Body([]byte(`{"status": {"abandoned": true}}`)).Do(t.Context()).Error())
+	verdict(t, o.tryDelete(t, controller, "adas"), "")
+
+	// All verbs in one namespace do not include the controller's.
+	tenant := serviceAccount(runtimes, "tenant", "")
+	o.bind(t, runtimes, rbacv1.Subject{Kind: rbacv1.UserKind, Name: tenant.name}, everything())
+	verdict(t, o.tryCreate(t, tenant, o.spec("", "ada", nil)), falseAuthor)
 }
 
 func strandedWorkspaces(t *testing.T, j *judge) {

@@ -3,6 +3,7 @@ package teams_test
 import (
 	"os"
 	"path/filepath"
+	"reflect"
 	"testing"
 
 	appsv1 "k8s.io/api/apps/v1"
@@ -23,16 +24,21 @@ func workspaces(t *testing.T, c *cluster) {
 	must(t, c.admin.List(t.Context(), &deployments, client.MatchingLabels{"app.kubernetes.io/component": "snapshots"}))
 	root, p := t.TempDir(), c.pod(t, "red", "ada")
 	defer c.start(t, deployments.Items[0].Spec.Template.Spec, "--root="+root)()
-	mount := v1alpha1.Mount{Target: "work", Workspace: &v1alpha1.WorkspaceSource{Name: "work"}}
+	mount := v1alpha1.Mount{Target: "work", Workspace: &v1alpha1.WorkspaceSource{
+		Name: "work", Template: &v1alpha1.WorkspaceTemplate{Empty: &v1alpha1.EmptySource{}},
+	}}
 	binding := request(ada(), "researchers", p, mount)
-	w := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "work"}, Spec: v1alpha1.WorkspaceSpec{Access: binding.Spec.Access}}
+	w := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "work"}}
 	awaitObject := func(what string, o client.Object, done func() bool) {
 		t.Helper()
 		await.Until(t, what, func() bool { return c.admin.Get(t.Context(), client.ObjectKeyFromObject(o), o) == nil && done() })
 	}
 	must(t, c.as(t, ada()).Create(t.Context(), binding))
-	must(t, c.as(t, ada()).Create(t.Context(), w))
 	c.awaitGrant(t, p, "work=")
+	must(t, c.admin.Get(t.Context(), client.ObjectKeyFromObject(w), w))
+	if !reflect.DeepEqual(w.Spec.Access, binding.Spec.Access) {
+		t.Errorf("the Workspace was created for %+v", w.Spec.Access)
+	}
 	usage := &v1alpha1.MountUsage{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: w.Spec.UserID()}}
 	awaitObject("the charge", usage, func() bool { return usage.Used.Objects == 2 && usage.Used.Stored.Value() == c.granted(t, p)[0].Size })
 

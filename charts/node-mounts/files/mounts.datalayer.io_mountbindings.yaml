@@ -680,6 +680,195 @@ spec:
                           - message: 'must be the name of an object: lower-case letters,
                               digits, ''-'' and ''.'''
                             rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                        template:
+                          description: |-
+                            template creates the Workspace if it is missing, grows it, and corrects it until its first mount. It needs the
+                            rights to create, patch and delete Workspaces. Without it, the Workspace must exist.
+                          properties:
+                            attempt:
+                              description: attempt has no meaning of its own. Raise
+                                it to apply the same template again, as after the
+                                Workspace was deleted.
+                              format: int32
+                              maximum: 2147483647
+                              minimum: 1
+                              type: integer
+                            empty:
+                              description: empty requires a workspace that started
+                                without files.
+                              type: object
+                            git:
+                              description: git is a commit of a Git repository. If
+                                branch or depth is omitted, an existing workspace
+                                may have any.
+                              properties:
+                                branch:
+                                  description: |-
+                                    branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
+                                    origin/BRANCH. Without it, HEAD is detached.
+                                  maxLength: 250
+                                  minLength: 1
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: must be the name of a branch, such as
+                                      main or fix/typo
+                                    rule: size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')
+                                commit:
+                                  description: 'commit is the full ID of the commit:
+                                    40 lower-case hexadecimal digits.'
+                                  maxLength: 250
+                                  minLength: 1
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: 'must be a commit ID of 40 lower-case
+                                      hexadecimal digits: git ls-remote prints that
+                                      of a branch or a tag'
+                                    rule: self.matches('^[0-9a-f]{40}$')
+                                depth:
+                                  description: depth limits the history of a writable
+                                    copy to this many commits, as in git clone. Defaults
+                                    to all.
+                                  format: int32
+                                  maximum: 2147483647
+                                  minimum: 1
+                                  type: integer
+                                secretName:
+                                  description: |-
+                                    secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                                    owned by the Pod.
+                                  maxLength: 253
+                                  minLength: 1
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: must be the name of an object, with lower-case
+                                      letters, digits, '-', '.', $(user), $(namespace)
+                                      and $(metadata.labels['KEY'])
+                                    rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                                      && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                                url:
+                                  description: url is https://HOST/PATH, ssh://git@HOST/PATH
+                                    or git@HOST:PATH.
+                                  maxLength: 2048
+                                  minLength: 1
+                                  type: string
+                              required:
+                              - commit
+                              - url
+                              type: object
+                              x-kubernetes-validations:
+                              - fieldPath: .url
+                                message: 'must not have credentials: put them into
+                                  a Secret, and set secretName'
+                                rule: '!self.url.matches(''^https://[^/]*@'')'
+                              - fieldPath: .url
+                                message: must be https://HOST/PATH, ssh://git@HOST/PATH
+                                  or git@HOST:PATH
+                                rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                              - fieldPath: .url
+                                message: 'must name a host, without credentials: a
+                                  DNS name, an IPv4 address, or an IPv6 address in
+                                  brackets'
+                                rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                                  && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                              - fieldPath: .url
+                                message: must be ASCII without white space, a query,
+                                  a fragment, a backslash, an invalid escape, or a
+                                  segment that is . or .. or starts with -
+                                rule: '!self.url.matches(r''[^!-~]|[?#\\]'') && !self.url.matches(r''(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])'')'
+                              - fieldPath: .url
+                                message: 'looks like a template, but only $(user),
+                                  $(namespace) and $(metadata.labels[''KEY'']) are
+                                  expanded: use one of those'
+                                rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                                  && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                                  -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                            image:
+                              description: image is an OCI image.
+                              properties:
+                                reference:
+                                  description: reference is [registry/]repository[:tag][@sha256:digest].
+                                    The image is pulled with the Pod's imagePullSecrets.
+                                  maxLength: 512
+                                  minLength: 1
+                                  type: string
+                              required:
+                              - reference
+                              type: object
+                              x-kubernetes-validations:
+                              - fieldPath: .reference
+                                message: must be [registry/]repository[:tag][@sha256:digest],
+                                  with a lower-case repository and without a scheme
+                                  or credentials
+                                rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
+                                  : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+                            revision:
+                              description: |-
+                                revision is the branch or tag that git.commit was resolved from. A workspace that started from that name is
+                                continued although the name has moved, and HEAD continues any workspace of the repository. In both cases,
+                                git.commit may be 40 zeros.
+                              maxLength: 256
+                              minLength: 1
+                              type: string
+                            saveIntervalSeconds:
+                              description: saveIntervalSeconds is as in a Workspace.
+                              format: int32
+                              maximum: 2147483647
+                              minimum: 5
+                              type: integer
+                            size:
+                              description: size is the smallest size that the workspace
+                                must have, from 16Mi to 4Ti.
+                              maxLength: 32
+                              type: string
+                              x-kubernetes-validations:
+                              - message: must be from 16Mi to 4Ti, such as 500Mi or
+                                  1.5Gi
+                                rule: self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$')
+                                  && !quantity(self).isLessThan(quantity('16Mi'))
+                                  && !quantity(self).isGreaterThan(quantity('4Ti'))
+                            snapshot:
+                              description: snapshot is a MountSnapshot.
+                              properties:
+                                name:
+                                  description: |-
+                                    name is the name of a MountSnapshot in this namespace. The fork is mounted once that is ready. The policy must
+                                    allow a writable copy of the snapshot's base.
+                                  maxLength: 253
+                                  minLength: 1
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: 'must be the name of an object: lower-case
+                                      letters, digits, ''-'' and ''.'''
+                                    rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                                secretName:
+                                  description: |-
+                                    secretName names a Secret with credentials for a base that is a Git repository. Defaults to the Secret in the
+                                    snapshot's status.base.
+                                  maxLength: 253
+                                  minLength: 1
+                                  type: string
+                                  x-kubernetes-validations:
+                                  - message: must be the name of an object, with lower-case
+                                      letters, digits, '-', '.', $(user), $(namespace)
+                                      and $(metadata.labels['KEY'])
+                                    rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                                      && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                              required:
+                              - name
+                              type: object
+                          type: object
+                          x-kubernetes-validations:
+                          - message: git.url and image.reference must not have variables,
+                              because the base is the same in every Pod
+                            rule: (!has(self.git) || !self.git.url.contains('$('))
+                              && (!has(self.image) || !self.image.reference.contains('$('))
+                          - fieldPath: .revision
+                            message: requires git
+                            rule: '!has(self.revision) || has(self.git)'
+                          - message: at most one of the fields in [git image snapshot
+                              empty] may be set
+                            rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.snapshot)?1:0)+(has(self.empty)?1:0)
+                              <= 1
                       required:
                       - name
                       type: object
@@ -874,7 +1063,8 @@ spec:
               conditions:
                 description: |-
                   conditions has the Ready condition. It is true if all selected Pods have all mounts, no Pod still has a removed
-                  one, and the copies in spec.discard are gone. Otherwise it has the reason of the first Pod in pods, or NoPods.
+                  one, the final saves of removed workspaces are stored, and the copies in spec.discard are gone. Otherwise it has
+                  the reason of the first Pod in pods, or NoPods. The condition Saved appears while the saves of a workspace fail.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -1085,6 +1275,61 @@ spec:
                   - target
                   type: object
                 maxItems: 64
+                type: array
+                x-kubernetes-list-type: atomic
+              workspaces:
+                description: workspaces has the workspaces in mounts, including removed
+                  ones until their final save is stored.
+                items:
+                  description: WorkspaceMountStatus describes the workspace at one
+                    target of a MountBinding.
+                  properties:
+                    appliedTemplate:
+                      description: appliedTemplate is a digest of the mount's template,
+                        once the controller has applied it.
+                      maxLength: 64
+                      minLength: 1
+                      type: string
+                    created:
+                      description: created is true if that template has created the
+                        Workspace.
+                      type: boolean
+                    name:
+                      description: name is the name of the Workspace.
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                    target:
+                      description: target is the mount's target.
+                      maxLength: 383
+                      minLength: 1
+                      type: string
+                    totalBytes:
+                      description: totalBytes estimates the size of a long save or
+                        restore that the mount or the unmount waits for.
+                      format: int64
+                      maximum: 9007199254740991
+                      minimum: 1
+                      type: integer
+                    writer:
+                      description: writer is the ID of the copy in this object's Pod,
+                        from the mount until its final save is stored.
+                      maxLength: 64
+                      minLength: 1
+                      pattern: ^\w[\w.-]*$
+                      type: string
+                    writtenBytes:
+                      description: writtenBytes is how many of those bytes have been
+                        written.
+                      format: int64
+                      maximum: 9007199254740991
+                      minimum: 1
+                      type: integer
+                  required:
+                  - name
+                  - target
+                  type: object
+                maxItems: 128
                 type: array
                 x-kubernetes-list-type: atomic
             type: object

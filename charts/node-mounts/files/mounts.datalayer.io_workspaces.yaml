@@ -80,6 +80,13 @@ spec:
           spec:
             description: spec has the base and the size.
             properties:
+              abandon:
+                description: |-
+                  abandon, with this object's UID, locks the workspace for ever, unless a node has opened it. The controller sets
+                  it before it replaces a workspace whose base a MountBinding corrects.
+                maxLength: 64
+                minLength: 1
+                type: string
               author:
                 description: |-
                   author is the requester, as `kubectl auth whoami` shows it. It is required unless the requester has the verb
@@ -225,6 +232,13 @@ spec:
                 maxLength: 253
                 minLength: 1
                 type: string
+              revision:
+                description: |-
+                  revision is the branch, tag or commit by which a MountBinding's template has named git.commit. A later template
+                  with the same revision continues the workspace.
+                maxLength: 256
+                minLength: 1
+                type: string
               saveIntervalSeconds:
                 description: saveIntervalSeconds is the time between saves while the
                   workspace is mounted and has changes. Defaults to 300.
@@ -310,6 +324,10 @@ spec:
                 the base is the same in every Pod
               rule: (!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image)
                 || !self.image.reference.contains('$('))
+            - fieldPath: .abandon
+              message: cannot be withdrawn
+              rule: '!has(oldSelf.abandon) || has(self.abandon) && self.abandon ==
+                oldSelf.abandon'
             - message: at most one of the fields in [git image snapshot] may be set
               rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.snapshot)?1:0)
                 <= 1
@@ -332,6 +350,10 @@ spec:
             description: status says who has the workspace, and what is stored.
             minProperties: 1
             properties:
+              abandoned:
+                description: 'abandoned is true once spec.abandon has taken effect:
+                  no node has opened the workspace, and none can.'
+                type: boolean
               base:
                 description: base is what the changes apply to.
                 properties:

@@ -27,6 +27,13 @@ spec:
         apiVersions: ["*"]
         operations: [CREATE, UPDATE, DELETE]
         resources: [mountbindings, mountsnapshots, workspaces, mountexports]
+  matchConditions:
+    # The controller writes Workspaces for the templates in MountBindings, which this policy has checked. Like delegate,
+    # its verb counts only from a ClusterRoleBinding.
+    - name: is-not-from-a-template
+      expression: >-
+        request.resource.resource != "workspaces" || !request.userInfo.username.startsWith("system:serviceaccount:") ||
+        !authorizer.group("mounts.datalayer.io").resource("mountpolicies").check("provision").allowed()
   variables:
     - name: requester
       expression: request.userInfo.username
@@ -69,6 +76,13 @@ spec:
     - name: mayManage
       expression: >-
         authorizer.group("mounts.datalayer.io").resource(request.resource.resource).namespace(request.namespace).name(oldObject.metadata.name).check("manage").allowed()
+    - name: templatedMounts
+      expression: variables.spec.?mounts.orValue([]).filter(m, m.?workspace.?template.hasValue())
+    {{- range $verb := list "create" "patch" "delete" }}
+    - name: may{{ title $verb }}Workspaces
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource("workspaces").namespace(request.namespace).check("{{ $verb }}").allowed()
+    {{- end }}
     # The garbage collector and the namespace controller, with or without --use-service-account-credentials.
     - name: isKubernetes
       expression: >-
@@ -114,6 +128,17 @@ spec:
       reason: Forbidden
       messageExpression: >-
         variables.requester + " may only name one Pod, with its UID, that they may exec into: name your own Pod, or ask an administrator for create on its pods/exec"
+    # A template must allow nothing that the requester could not do to the Workspace itself.
+    - expression: >-
+        !variables.writesSpec || size(variables.templatedMounts) == 0 ||
+        (variables.mayCreateWorkspaces && variables.mayPatchWorkspaces && variables.mayDeleteWorkspaces)
+      reason: Forbidden
+      message: "a workspace's template needs the verbs create, patch and delete on workspaces in this namespace: ask an administrator for them, or name an existing workspace without a base or size"
+    - expression: >-
+        !variables.writesSpec || variables.creates || !has(variables.spec.author) || variables.spec.author.name == variables.requester ||
+        variables.templatedMounts.all(m, variables.policy == variables.oldPolicy && m in variables.oldSpec.?mounts.orValue([]))
+      reason: Forbidden
+      message: "a workspace's template creates a Workspace in the author's name, so only the author may add it, or change its mount or the policy: remove the template"
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "authors" "actions" (list "Deny")) }}
 ---
 # RBAC cannot limit which Secrets the ClusterRole node-mounts-user creates, wherever it is bound.

@@ -2,7 +2,7 @@
 {{- /* What RBAC cannot limit. admission-grants.yaml and admission-holders.yaml do the same for Pods. */ -}}
 {{- if and .Values.controller.enabled .Values.admission.agents.enabled }}
 {{- $actions := .Values.admission.agents.actions }}
-# Confines the controller's rights to write Secrets and to create MountPolicies.
+# Confines the controller's rights to write Secrets and Workspaces, and to create MountPolicies.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -18,6 +18,12 @@ spec:
         apiVersions: ["*"]
         operations: [CREATE]
         resources: [mountpolicies]
+      {{- if include "node-mounts.hasSnapshots" . }}
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [workspaces]
+      {{- end }}
       {{- if .Values.credentials }}
       - apiGroups: [""]
         apiVersions: [v1]
@@ -34,9 +40,18 @@ spec:
       expression: 'request.operation == "CREATE" ? dyn({}) : dyn(oldObject).metadata'
   validations:
     # No content allows more than the built-in one.
-    - expression: request.kind.kind == "Secret" || request.name == "default"
+    - expression: request.kind.kind != "MountPolicy" || request.name == "default"
       reason: Forbidden
       message: "the controller of node-mounts may create only the MountPolicy default: this request needs another account"
+    {{- if include "node-mounts.hasSnapshots" . }}
+    # None of its writes can lose a file. With an owner reference, the garbage collector would delete the Workspace.
+    - expression: >-
+        request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
+        ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
+        ["takeover", "discard", "saveRequest"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
+      reason: Forbidden
+      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, takeover, discard nor saveRequest of one: this request needs another account"
+    {{- end }}
     # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
     # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
     - expression: >-

@@ -102,6 +102,12 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
     verbs: [get, list, watch{{ if .Values.controller.defaultPolicy }}, create{{ end }}]
+  {{- if include "node-mounts.hasSnapshots" . }}
+  # Admission requires this to write a Workspace in the name of a MountBinding's author or service.
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountpolicies]
+    verbs: [provision]
+  {{- end }}
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies/status]
     verbs: [update, patch]

@@ -211,5 +211,9 @@ subjects:
 - apiGroups: [mounts.datalayer.io]
   resources: [mountsnapshots, workspaces, mountexports]
   verbs: [list, watch]
+# For the templates in MountBindings. Admission lets it delete only a workspace that no node has opened.
+- apiGroups: [mounts.datalayer.io]
+  resources: [workspaces]
+  verbs: [create, patch, delete]
 `) }}
 {{- end }}

@@ -49,7 +49,7 @@ func CheckSnapshot(name string, s *v1alpha1.MountSnapshot) error {
 // it does not exist.
 func CheckWorkspace(name string, w *v1alpha1.Workspace) error {
 	switch {
-	case w == nil || w.UID == "":
+	case w == nil || w.UID == "" || w.Status.Abandoned:
 		return Problemf(v1alpha1.ReasonWorkspaceNotFound, "the Workspace %s does not exist in this namespace", name)
 	case decode.Problem(w) != "":
 		return Problemf(v1alpha1.ReasonUndecodable, "%s", decode.Problem(w))

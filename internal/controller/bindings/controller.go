@@ -8,10 +8,11 @@
 //   - restrictionReconciler writes MountRestrictions, by which admission limits the number of objects.
 //   - credentialReconciler keeps STS sessions and bridge tokens in Secrets that the Pod owns.
 //   - secretCopyReconciler keeps Pod-owned copies of the mountable Secrets that mounts name.
+//   - templateReconciler creates, grows and corrects the Workspaces that mounts describe.
 //   - claimReconciler looks up the SandboxClaim of a Pod.
 //   - authorReconciler rechecks the rights of an object's author.
 //
-// The last four are separate so that their slow or failing calls never delay a revocation: the desired
+// The last five are separate so that their slow or failing calls never delay a revocation: the desired
 // state is computed from the informer cache and from memory only (docs/adr/0024).
 //
 // Each grant entry carries the name of its object, so the entries of a deleted object can still be found
@@ -22,6 +23,7 @@ package bindings
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"reflect"
 	"slices"
@@ -109,10 +111,11 @@ type shared struct {
 	client    client.Client // reads from the informer cache
 	apiReader client.Reader // reads from the API server
 
-	claims       objectMap[claimRef]                   // written by claimReconciler
-	credentials  credentialStore                       // written by credentialReconciler
-	secretCopies objectMap[map[string]secretCopyState] // by the original's name; written by secretCopyReconciler
-	authors      objectMap[authorReview]               // written by authorReconciler
+	claims       objectMap[claimRef]                    // written by claimReconciler
+	credentials  credentialStore                        // written by credentialReconciler
+	secretCopies objectMap[map[string]secretCopyState]  // by the original's name; written by secretCopyReconciler
+	authors      objectMap[authorReview]                // written by authorReconciler
+	templates    objectMap[map[string]templateProgress] // by the template's digest; written by templateReconciler
 
 	reservations reservations // written by grantReconciler
 
@@ -123,15 +126,17 @@ type shared struct {
 
 	decodedGrants *lru.Cache // from a Pod's UID to its decodedGrant
 
-	// A change of these causes no watch event, so the writer triggers the others.
-	grantTrigger, statusTrigger, credentialTrigger, secretCopyTrigger trigger
+	// A change of the in-memory state causes no watch event, so its writer sends the affected Pods to these triggers.
+	grantTrigger, statusTrigger, credentialTrigger, secretCopyTrigger, templateTrigger trigger
+	// objectStatusTrigger takes MountBindings, for a change that concerns even one without Pods.
+	objectStatusTrigger trigger
 }
 
 // SetupWithManager registers the reconcilers and their indexes.
 func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	apiReader, err := cfg.Cache.APIReader()
 	if err != nil {
-		return err
+		return fmt.Errorf("creating the uncached client: %w", err)
 	}
 	s := &shared{
 		Config: cfg, client: informers.NewClient(mgr.GetClient(), cfg.Pods, cfg.Bindings), apiReader: apiReader,
@@ -143,11 +148,11 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 			set = s.Pods
 		}
 		if err := set.AddIndex(index.name, index.keys); err != nil {
-			return err
+			return fmt.Errorf("adding the index %s: %w", index.name, err)
 		}
 	}
 	if err := errors.Join(s.addSnapshotInformers(mgr), s.addPolicyInformers(mgr), s.addClaimInformers(), s.addBridgeSecretInformer()); err != nil {
-		return err
+		return fmt.Errorf("adding the informers: %w", err)
 	}
 	return errors.Join(
 		(&claimReconciler{shared: s}).SetupWithManager(mgr),
@@ -158,6 +163,7 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 		(&grantReconciler{shared: s}).SetupWithManager(mgr),
 		(&statusReconciler{shared: s}).SetupWithManager(mgr),
 		(&credentialReconciler{shared: s}).SetupWithManager(mgr),
+		(&templateReconciler{shared: s}).SetupWithManager(mgr),
 		(&secretCopyReconciler{shared: s}).SetupWithManager(mgr),
 	)
 }
@@ -176,7 +182,10 @@ func (s *shared) reconcilePods(mgr ctrl.Manager, name string, t *trigger) *build
 		WatchesRawSource(t.source(&handler.EnqueueRequestForObject{}))
 	s.Pods.Watch(b, &handler.EnqueueRequestForObject{})
 	s.Bindings.Watch(b, enqueue(s.mapObjectToPods), ignoreStatusUpdates())
-	return s.watchSnapshots(s.watchPolicies(s.watchCharges(b, s.mapObjectToPods), s.mapObjectToPods), s.mapObjectToPods)
+	s.watchCharges(b, s.mapObjectToPods)
+	s.watchPolicies(b, s.mapObjectToPods)
+	s.watchSnapshots(b, s.mapObjectToPods)
+	return b
 }
 
 // onceSynced postpones the requests of a namespace until its Pods and MountBindings have been listed. Before that,
@@ -185,7 +194,7 @@ func (s *shared) onceSynced(r reconcile.Reconciler) reconcile.Reconciler {
 	return informers.OnceSynced(r, s.Pods, s.Bindings)
 }
 
-// trigger sends Pod events to a reconciler. It is nil if that reconciler is not running.
+// trigger sends events to a reconciler. It is nil if that reconciler is not running.
 type trigger chan event.GenericEvent
 
 // source creates the channel and returns it as a watch source.
@@ -194,23 +203,28 @@ func (t *trigger) source(h handler.EventHandler) source.Source {
 	return source.Channel(*t, h)
 }
 
+// send does nothing if the reconciler is not running.
+func (t trigger) send(ctx context.Context, o client.Object) {
+	if t == nil {
+		return
+	}
+	select {
+	case t <- event.GenericEvent{Object: o}:
+	case <-ctx.Done():
+	}
+}
+
 // notify sends an event for pod to each of the triggers.
 func notify(ctx context.Context, pod *corev1.Pod, triggers ...trigger) {
 	for _, t := range triggers {
-		if t == nil {
-			continue
-		}
-		select {
-		case t <- event.GenericEvent{Object: pod}:
-		case <-ctx.Done():
-		}
+		t.send(ctx, pod)
 	}
 }
 
 // notifyAll reconciles everything that depends on the desired state of the Pods.
 func (s *shared) notifyAll(ctx context.Context, pods []corev1.Pod) {
 	for i := range pods {
-		notify(ctx, &pods[i], s.grantTrigger, s.statusTrigger, s.credentialTrigger, s.secretCopyTrigger)
+		notify(ctx, &pods[i], s.grantTrigger, s.statusTrigger, s.credentialTrigger, s.secretCopyTrigger, s.templateTrigger)
 	}
 }
 
@@ -225,7 +239,9 @@ func ignoreStatusUpdates() predicate.Predicate {
 // specChanged reports whether two cached versions of an object have different specs. An object that was recreated while
 // the watch was down arrives as an update with a new UID, and a write to the status can turn one into a placeholder.
 func specChanged(before, after client.Object) bool {
-	return before.GetUID() != after.GetUID() || before.GetGeneration() != after.GetGeneration() || decode.Problem(before) != decode.Problem(after)
+	isRecreated := before.GetUID() != after.GetUID()
+	isEdited := before.GetGeneration() != after.GetGeneration()
+	return isRecreated || isEdited || decode.Problem(before) != decode.Problem(after)
 }
 
 type queue = workqueue.TypedRateLimitingInterface[ctrl.Request]

@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client/datalayer"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 )
@@ -38,6 +39,8 @@ type admission struct {
 	decision  policy.Decision
 	refusal   *grant.Refusal // has no code if it is only a wait
 	reason    string         // of refusal, if its code does not imply it
+	// unmetTemplate is an *access.Problem if the Pod keeps its workspace, although that is not as its template asks.
+	unmetTemplate error
 }
 
 func (spec mountSpec) role() string {
@@ -67,16 +70,20 @@ type problem struct {
 }
 
 func (spec mountSpec) problem(code grant.Code, message string) problem {
-	m, o := spec.cleaned, spec.object
+	o := spec.object
+	m := spec.cleaned
 	if m.Target == "" {
 		invalid := spec.Grant()
 		m = grant.Mount{UID: o.Origin(), Kind: invalid.Kind, Target: spec.Target, Mode: invalid.Mode}
 	}
-	reason := cmp.Or(spec.reason, v1alpha1.ReasonOf(code))
-	return problem{o.UID, o.Name, spec.Target, reason, message, code, spec.optional, m, o.Spec.PolicyName(), o.Spec.UserName()}
+	return problem{
+		objectUID: o.UID, objectName: o.Name, target: spec.Target, optional: spec.optional,
+		reason: cmp.Or(spec.reason, v1alpha1.ReasonOf(code)), message: message, code: code,
+		mount: m, policy: o.Spec.PolicyName(), user: o.Spec.UserName(),
+	}
 }
 
-// postponed returns a problem that is no refusal.
+// postponed returns a problem that is reported in the status, but not audited as a refusal.
 func (spec mountSpec) postponed(reason, message string) problem {
 	return problem{objectUID: spec.object.UID, target: spec.Target, reason: reason, message: message}
 }
@@ -98,11 +105,13 @@ type desiredState struct {
 	attachments []datalayer.Attachment
 	discards    grant.Discards
 	required    map[string][]string // the targets of each request, including those that are not in mounts
-	problems    []problem           // for the specs that are not in mounts, and for copies that may not grow
+	problems    []problem           // for the specs that are not in mounts, or are there only as the Pod already has them
 	ignored     []types.UID         // the objects that exceed maxAuthorMounts
 
-	charges charges          // nil unless a user has a desired copy
-	room    map[string]int64 // by limited user whose charges grow: the bytes that their other Pods may have
+	charges charges // nil unless a user has a desired copy
+	// room has an entry for each user with a limit on node disk whose charges grow: the bytes that their other Pods
+	// may have in total.
+	room map[string]int64
 }
 
 // desiredState computes a Pod's mounts from the objects that select it, without calling the API server.
@@ -113,7 +122,7 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desiredStat
 	desired := desiredState{required: map[string][]string{}}
 	objects, err := s.objectsFor(ctx, pod)
 	if err != nil {
-		return desired, err
+		return desired, fmt.Errorf("listing the MountBindings of the Pod: %w", err)
 	}
 	specs := s.collect(pod, objects, &desired)
 	targetOwners := map[string]string{} // described for error messages
@@ -137,27 +146,44 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desiredStat
 			spec.permission.pending = cmp.Or(spec.permission.pending, homesPending)
 		}
 		desired.required[spec.request] = append(desired.required[spec.request], spec.Target)
-		frozen := podinfo.IsTerminating(pod) || spec.permission.pending != ""
-		switch m, refusal := s.resolve(pod, spec, targetOwners); {
-		case refusal != nil:
-			desired.problems = append(desired.problems, spec.problem(refusal.Code, refusal.Message))
-		case !s.chargeCopy(ctx, pod, &desired, &m):
-		case keepsMount(granted, m.Mount) || !frozen:
-			if frozen {
-				m.Mount = asGranted(granted, m.Mount)
-			}
-			targetOwners[m.Target] = spec.describeOwner(m.Target)
-			desired.mounts = append(desired.mounts, m)
-		case !podinfo.IsTerminating(pod):
-			desired.problems = append(desired.problems, spec.postponed(v1alpha1.ReasonInProgress, "waiting for "+spec.permission.pending))
+		if s.addMount(ctx, pod, spec, targetOwners, &desired) {
+			targetOwners[spec.cleaned.Target] = spec.describeOwner(spec.cleaned.Target)
 		}
 	}
 	return desired, nil
 }
 
+// addMount adds an admitted spec to the desired mounts, or else a problem that says why not, and reports which.
+func (s *shared) addMount(ctx context.Context, pod *corev1.Pod, spec mountSpec, targetOwners map[string]string, desired *desiredState) bool {
+	m, refusal := s.resolve(pod, spec, targetOwners)
+	if refusal != nil {
+		desired.problems = append(desired.problems, spec.problem(refusal.Code, refusal.Message))
+		return false
+	}
+	if fits := s.chargeCopy(ctx, pod, desired, &m); !fits {
+		return false
+	}
+	if keepsOnlyGranted := podinfo.IsTerminating(pod) || spec.permission.pending != ""; keepsOnlyGranted {
+		granted := s.grantOf(pod).Mounts
+		if !keepsMount(granted, m.Mount) {
+			if !podinfo.IsTerminating(pod) {
+				desired.problems = append(desired.problems, spec.postponed(v1alpha1.ReasonInProgress, "waiting for "+spec.permission.pending))
+			}
+			return false
+		}
+		m.Mount = asGranted(granted, m.Mount)
+	}
+	if unmet, isProblem := errors.AsType[*access.Problem](spec.unmetTemplate); isProblem {
+		desired.problems = append(desired.problems, spec.postponed(unmet.Reason, unmet.Message))
+	}
+	desired.mounts = append(desired.mounts, m)
+	return true
+}
+
 // collect returns the specs of a Pod's objects, and adds the rest of what they ask for to desired.
 func (s *shared) collect(pod *corev1.Pod, objects []v1alpha1.MountBinding, desired *desiredState) (specs []mountSpec) {
-	asked, targets := map[string]int{}, map[string][]string{}
+	asked := map[string]int{}        // the number of mounts, by user
+	targets := map[string][]string{} // by the origin of their entries
 	for _, m := range s.grantOf(pod).Mounts {
 		asked[m.User]++
 		targets[m.UID] = append(targets[m.UID], m.Target)
@@ -222,12 +248,14 @@ func homesOf(specs []mountSpec, granted []grant.Mount) (homes []string, pending 
 	var certain bool
 	for _, m := range granted {
 		if !isManaged(m.UID) && m.Kind == grant.KindHome {
-			homes, certain = append(homes, m.Source), true
+			homes = append(homes, m.Source)
+			certain = true
 		}
 	}
 	for _, spec := range specs {
 		if spec.refusal == nil && spec.cleaned.Kind == grant.KindHome && !spec.needsOtherHome() {
-			homes, pending = append(homes, spec.cleaned.Source), spec.permission.pending
+			homes = append(homes, spec.cleaned.Source)
+			pending = spec.permission.pending
 			certain = certain || pending == ""
 		}
 	}
@@ -264,7 +292,8 @@ func (s *shared) mountSpecs(pod *corev1.Pod, o *v1alpha1.MountBinding, permissio
 		default:
 			specs = append(specs, spec)
 		}
-		if permission.denial == nil && (permission.pending == "" || hasAttachment(pod, attachment)) {
+		mayBeListed := permission.pending == "" || hasAttachment(pod, attachment)
+		if permission.denial == nil && mayBeListed {
 			attachments = append(attachments, attachment)
 		}
 	}
@@ -284,7 +313,8 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 		return desiredMount{}, spec.refusal
 	}
 	m := spec.cleaned
-	m.Size, m.Source = spec.decision.Size, m.Source+spec.pin
+	m.Size = spec.decision.Size
+	m.Source += spec.pin
 	if spec.role() != "" && !slices.Contains(s.Roles, spec.role()) {
 		return desiredMount{}, &grant.Refusal{Code: grant.CodeSecretRefused, Message: fmt.Sprintf("the role %s is not defined in the chart's controller.roles", spec.role())}
 	}
@@ -296,10 +326,12 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 	desired := desiredMount{Mount: m, spec: spec}
 	switch {
 	case spec.role() != "" || needsBridgeToken:
-		desired.managedSecret, desired.Secret = true, secretName(pod, spec.role(), m)
+		desired.managedSecret = true
+		desired.Secret = secretName(pod, spec.role(), m)
 	case s.mayNeedSecretCopy(pod, m) && !spec.decision.OwnedSecretOnly:
 		state, _ := s.secretCopyStateOf(pod, secretOf(m))
-		desired.original, desired.use = secretOf(m), state.secretUse
+		desired.original = secretOf(m)
+		desired.use = state.secretUse
 		if !state.direct {
 			desired.Secret = secretCopyName(pod, desired.original)
 		}
@@ -311,7 +343,8 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 // granted counts as having its Secret, because after a restart the Secrets have not been listed yet. While a Secret
 // is being copied, which is quick, its whole request waits, so that it takes one write.
 func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) (mounts []grant.Mount) {
-	credentials, current := s.credentials.forPod(pod), s.managedMounts(pod)
+	credentials := s.credentials.forPod(pod)
+	current := s.managedMounts(pod)
 	copying := map[string]bool{} // by request
 	for _, m := range desired {
 		if m.original != "" && m.use == (secretUse{}) && !containsMount(current, m.Mount) {
@@ -319,8 +352,13 @@ func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) (mounts []gr
 		}
 	}
 	for _, m := range desired {
-		waiting := copying[m.Request] || m.managedSecret && !credentials[m.Secret].exists || m.original != "" && !m.use.synced
-		if !m.use.revoked && (!waiting || keepsMount(current, m.Mount)) {
+		if m.use.revoked {
+			continue
+		}
+		lacksCredentials := m.managedSecret && !credentials[m.Secret].exists
+		lacksSecret := m.original != "" && !m.use.synced
+		waiting := copying[m.Request] || lacksCredentials || lacksSecret
+		if !waiting || keepsMount(current, m.Mount) {
 			mounts = append(mounts, m.Mount)
 		}
 	}
@@ -350,7 +388,8 @@ func (s *shared) credentialProblems(pod *corev1.Pod, desired []desiredMount) (pr
 // mergeProblems returns a problem for each new mount if the Pod's grant annotation cannot be extended,
 // because it is unreadable or would become too large.
 func (s *shared) mergeProblems(pod *corev1.Pod, desired []desiredMount) (problems []problem) {
-	current, mounts := s.managedMounts(pod), s.grantable(pod, desired)
+	current := s.managedMounts(pod)
+	mounts := s.grantable(pod, desired)
 	if !slices.ContainsFunc(mounts, func(m grant.Mount) bool { return !containsMount(current, m) }) {
 		return nil
 	}

@@ -12,9 +12,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/controller/access"
 )
 
-// forkRecord is an element of the annotation Names.Forks. A fork names only its snapshot, and its copy outlives both
-// that and the MountBinding, so the Pod keeps what is needed to grant it again. It records no decision: the policy is
-// applied to it as to the MountSnapshot itself.
+// forkRecord is an element of the annotation Names.Forks. It keeps the fields of a MountSnapshot that are needed to
+// grant a fork again, because the fork's copy outlives both the snapshot and the MountBinding. A record allows nothing:
+// the policy is applied to it as to the MountSnapshot itself.
 type forkRecord struct {
 	Target   string                  `json:"target"`
 	User     string                  `json:"user"` // grant.Mount.User
@@ -40,19 +40,27 @@ func (f forkRecord) describes(m grant.Mount) bool {
 
 // forksOf returns the records of the forks that a Pod is granted, or of which it may have a copy.
 func (s *shared) forksOf(pod *corev1.Pod) (records []forkRecord) {
-	if json.Unmarshal([]byte(pod.Annotations[s.Names.Forks]), &records) != nil {
+	if err := json.Unmarshal([]byte(pod.Annotations[s.Names.Forks]), &records); err != nil {
 		return nil
 	}
 	return slices.DeleteFunc(records, func(f forkRecord) bool {
-		return f.Snapshot == nil || !slices.ContainsFunc(s.grantOf(pod).Mounts, f.describes) && !s.mayHaveCopy(pod, f, nil)
+		if f.Snapshot == nil {
+			return true
+		}
+		isGranted := slices.ContainsFunc(s.grantOf(pod).Mounts, f.describes)
+		return !isGranted && !s.mayHaveCopy(pod, f, grant.Discards{})
 	})
 }
 
 // mayHaveCopy reports whether a Pod has a copy of a fork that is not among discards, or its copies are unknown.
 func (s *shared) mayHaveCopy(pod *corev1.Pod, f forkRecord, discards grant.Discards) bool {
 	status, upToDate := s.agentStatus(pod)
-	return !upToDate || status.State == "" || slices.ContainsFunc(status.Copies, func(c grant.Copy) bool {
-		return c.Target == f.Target && c.User == f.User && c.SnapshotUID == string(f.Snapshot.UID) && !slices.Contains(discards, c.Discard())
+	if !upToDate || status.State == "" {
+		return true
+	}
+	return slices.ContainsFunc(status.Copies, func(c grant.Copy) bool {
+		isOfFork := c.Target == f.Target && c.User == f.User && c.SnapshotUID == string(f.Snapshot.UID)
+		return isOfFork && !slices.Contains(discards, c.Discard())
 	})
 }
 
@@ -62,7 +70,8 @@ func (s *shared) forksAfter(pod *corev1.Pod, desired []desiredMount, entries []g
 	for _, m := range desired {
 		recorded := slices.ContainsFunc(records, func(f forkRecord) bool { return f.describes(m.Mount) })
 		if m.spec.snapshot != nil && !recorded && containsMount(entries, m.Mount) {
-			records = append(slices.DeleteFunc(records, m.spec.matches), newForkRecord(m))
+			records = slices.DeleteFunc(records, m.spec.matches)
+			records = append(records, newForkRecord(m))
 		}
 	}
 	return records
@@ -79,7 +88,10 @@ func (s *shared) findSnapshot(pod *corev1.Pod, spec mountSpec, discards grant.Di
 	named := s.snapshotNamed(pod, spec.Snapshot.Name)
 	discards = slices.Concat(discards, grant.DecodeDiscards(pod.Annotations[s.Names.Discards]))
 	for _, f := range s.forksOf(pod) {
-		if spec.matches(f) && (named.refusal != nil || s.mayHaveCopy(pod, f, discards)) {
+		if !spec.matches(f) {
+			continue
+		}
+		if named.refusal != nil || s.mayHaveCopy(pod, f, discards) {
 			return admission{snapshot: f.Snapshot}
 		}
 	}
@@ -88,14 +100,21 @@ func (s *shared) findSnapshot(pod *corev1.Pod, spec mountSpec, discards grant.Di
 
 // snapshotNamed returns a ready snapshot in a Pod's namespace, or a refusal.
 func (s *shared) snapshotNamed(pod *corev1.Pod, name string) admission {
-	snapshot, exists := s.snapshots.Get(pod.Namespace, name).(*v1alpha1.MountSnapshot)
-	switch err := access.CheckSnapshot(name, snapshot); {
-	case !s.Snapshots:
+	if !s.Snapshots {
 		return refusalOf(errSnapshotsDisabled())
-	case !exists && !s.snapshots.Synced(pod.Namespace):
+	}
+	snapshot := s.cachedSnapshot(pod.Namespace, name)
+	if snapshot == nil && !s.snapshots.Synced(pod.Namespace) {
 		return refusalOf(access.Problemf(v1alpha1.ReasonInProgress, "waiting for the controller to list the MountSnapshots"))
-	case err != nil:
+	}
+	if err := access.CheckSnapshot(name, snapshot); err != nil {
 		return refusalOf(err)
 	}
 	return admission{snapshot: snapshot}
+}
+
+// cachedSnapshot returns a MountSnapshot from the cache, or nil. It must not be modified.
+func (s *shared) cachedSnapshot(namespace, name string) *v1alpha1.MountSnapshot {
+	snapshot, _ := s.snapshots.Get(namespace, name).(*v1alpha1.MountSnapshot)
+	return snapshot
 }

@@ -93,6 +93,9 @@ func (s *shared) indexes() []index {
 					names = append(names, m.Snapshot.Name)
 				} else if m.Workspace != nil {
 					names = append(names, m.Workspace.Name)
+					if t := m.Workspace.Template; t != nil && t.Snapshot != nil {
+						names = append(names, t.Snapshot.Name)
+					}
 				}
 			}
 			return names

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
@@ -44,6 +45,8 @@ type statusReconciler struct {
 	mu           sync.Mutex                         // guards tracked and waitingSince; no other lock is taken under it
 	waitingSince map[types.NamespacedName]time.Time // of the objects whose wait is not in their status yet
 	tracked      map[types.NamespacedName]trackedTargets
+
+	resumedAt objectMap[time.Time] // see holdBackResumes
 }
 
 // SetupWithManager registers the reconciler.
@@ -54,16 +57,21 @@ func (r *statusReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	b := ctrl.NewControllerManagedBy(mgr).Named("mountbindings").
 		WithOptions(access.TakeTurns(controllerOptions(statusWorkers), r.client, &v1alpha1.MountBinding{})).
 		WatchesRawSource(source.Func(r.waitForPolicies)).
-		WatchesRawSource(r.statusTrigger.source(onPodEvent))
+		WatchesRawSource(r.statusTrigger.source(onPodEvent)).
+		WatchesRawSource(r.objectStatusTrigger.source(onObjectEvent))
 	r.Bindings.Watch(b, &handler.EnqueueRequestForObject{}, ignoreStatusUpdates())
 	r.Bindings.Watch(b, onObjectEvent)
 	r.Pods.Watch(b, onPodEvent)
-	return r.watchSnapshots(r.watchPolicies(r.watchCharges(b, mapToSelf), mapToSelf), mapToSelf).Complete(r.onceSynced(r))
+	r.watchCharges(b, mapToSelf)
+	r.watchPolicies(b, mapToSelf)
+	r.watchSnapshots(b, mapToSelf)
+	return b.Complete(r.onceSynced(r))
 }
 
 // delay returns how long to batch events before an object's status is recomputed.
 func (r *statusReconciler) delay(req ctrl.Request) time.Duration {
-	return min(time.Duration(max(r.trackedOf(req.NamespacedName).pods-1, 0))*statusDelayPerPod, r.StatusDelay)
+	furtherPods := max(r.trackedOf(req.NamespacedName).pods-1, 0)
+	return min(time.Duration(furtherPods)*statusDelayPerPod, r.StatusDelay)
 }
 
 // Reconcile computes an object's status from its Pods, and writes it if it has changed.
@@ -71,6 +79,7 @@ func (r *statusReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctr
 	var o v1alpha1.MountBinding
 	if err := r.client.Get(ctx, req.NamespacedName, &o); err != nil {
 		r.untrack(req.NamespacedName)
+		r.resumedAt.delete(req.NamespacedName)
 		return ctrl.Result{}, client.IgnoreNotFound(err)
 	}
 	if decode.Problem(&o) != "" {
@@ -81,19 +90,26 @@ func (r *statusReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctr
 		return ctrl.Result{}, err
 	}
 	r.track(&o, targets, len(results))
-	status := computeStatus(&o, results, metav1.NewTime(r.Clock.Now()))
-	if !r.claimsSynced(o.Namespace) && o.Spec.Pods.SandboxClaim != "" && len(results) == 0 {
-		meta.FindStatusCondition(status.Conditions, v1alpha1.ConditionReady).Message = "the controller cannot list Sandboxes and SandboxClaims: see its log"
+	recheckAfter := r.holdBackResumes(&o, results)
+	status := r.computeStatus(&o, results)
+	if equality.Semantic.DeepEqual(status, o.Status) {
+		r.endWait(req.NamespacedName)
+		return ctrl.Result{RequeueAfter: recheckAfter}, nil
 	}
-	changed, wasWaiting := !equality.Semantic.DeepEqual(status, o.Status), isWaiting(&o)
+	wasWaiting := isWaiting(&o)
 	o.Status = status
-	if delay := r.remainingWait(req.NamespacedName, changed && wasWaiting && isWaiting(&o)); delay > 0 || !changed {
-		return ctrl.Result{RequeueAfter: delay}, nil
+	if wasWaiting && isWaiting(&o) {
+		if delay := r.remainingWait(req.NamespacedName); delay > 0 {
+			return ctrl.Result{RequeueAfter: delay}, nil
+		}
 	}
-	if err := r.client.Status().Update(ctx, &o); !apierrors.IsConflict(err) { // the newer version triggers another reconcile
-		return ctrl.Result{}, client.IgnoreNotFound(err)
+	r.endWait(req.NamespacedName)
+	err = r.client.Status().Update(ctx, &o)
+	isOutdated := apierrors.IsConflict(err) || apierrors.IsNotFound(err) // an event follows
+	if err != nil && !isOutdated {
+		return ctrl.Result{}, fmt.Errorf("writing the status: %w", err)
 	}
-	return ctrl.Result{}, nil
+	return ctrl.Result{RequeueAfter: recheckAfter}, nil
 }
 
 // isWaiting reports whether an object's status has no result for its generation: neither success nor a failure.
@@ -104,20 +120,26 @@ func isWaiting(o *v1alpha1.MountBinding) bool {
 
 // remainingWait returns how long a status that replaces one wait with another is still withheld. Most waits end
 // within moments, and each status costs a write to etcd.
-func (r *statusReconciler) remainingWait(object types.NamespacedName, withhold bool) time.Duration {
+func (r *statusReconciler) remainingWait(object types.NamespacedName) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	since := cmp.Or(r.waitingSince[object], r.Clock.Now())
-	delete(r.waitingSince, object)
-	remaining := r.WaitReportDelay + time.Duration(len(r.waitingSince))*waitDelayPerObject - r.Clock.Since(since)
-	if !withhold || remaining <= 0 {
-		return 0
-	}
 	if r.waitingSince == nil {
 		r.waitingSince = map[types.NamespacedName]time.Time{}
 	}
-	r.waitingSince[object] = since
+	if _, known := r.waitingSince[object]; !known {
+		r.waitingSince[object] = r.Clock.Now()
+	}
+	others := len(r.waitingSince) - 1
+	delay := r.WaitReportDelay + time.Duration(others)*waitDelayPerObject
+	remaining := delay - r.Clock.Since(r.waitingSince[object])
 	return min(remaining, r.WaitReportDelay) // the burst may end sooner
+}
+
+// endWait records that no status of an object is withheld.
+func (r *statusReconciler) endWait(object types.NamespacedName) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.waitingSince, object)
 }
 
 // evaluatePods returns a result for each Pod of an object, most relevant first, and the targets to track
@@ -126,7 +148,7 @@ func (r *statusReconciler) evaluatePods(ctx context.Context, o *v1alpha1.MountBi
 	previous := r.previousTargets(o)
 	pods, err := r.podsToEvaluate(ctx, o, previous)
 	if err != nil {
-		return nil, nil, err
+		return nil, nil, fmt.Errorf("listing the Pods: %w", err)
 	}
 	tracked = map[string][]string{}
 	for i := range pods {
@@ -140,28 +162,33 @@ func (r *statusReconciler) evaluatePods(ctx context.Context, o *v1alpha1.MountBi
 		if len(targets) > 0 {
 			tracked[pod.Name] = targets
 		}
-		if slices.Contains(desired.ignored, o.UID) {
-			message := fmt.Sprintf("the author's objects ask for more than %d mounts in this Pod: delete some", maxAuthorMounts)
-			desired.problems = append(desired.problems, problem{objectUID: o.UID, reason: v1alpha1.ReasonLimitExceeded, message: message})
+		if result, isRelevant := r.resultOf(o, pod, desired, unmounting); isRelevant {
+			result.Targets = targets
+			results = append(results, result)
 		}
-		var result podResult
-		switch {
-		case r.selects(o, pod) && !podinfo.IsTerminating(pod):
-			result = r.evaluatePod(o, pod, desired.mounts, slices.Concat(r.allProblems(pod, desired), unmounting))
-		case len(unmounting) > 0:
-			result = r.evaluatePod(o, pod, nil, unmounting)
-		default:
-			continue
-		}
-		result.Targets = targets
-		results = append(results, result)
 	}
 	slices.SortFunc(results, func(a, b podResult) int { return cmp.Or(a.rank()-b.rank(), strings.Compare(a.Name, b.Name)) })
 	return results, tracked, nil
 }
 
-// computeStatus returns an object's new status. The Ready condition describes the first result.
-func computeStatus(o *v1alpha1.MountBinding, results []podResult, now metav1.Time) v1alpha1.MountBindingStatus {
+// resultOf returns the state of an object in a Pod, or false if the Pod neither gets nor still has any of its mounts.
+func (r *statusReconciler) resultOf(o *v1alpha1.MountBinding, pod *corev1.Pod, desired desiredState, unmounting []problem) (podResult, bool) {
+	if !r.selects(o, pod) || podinfo.IsTerminating(pod) {
+		if len(unmounting) == 0 {
+			return podResult{}, false
+		}
+		return r.evaluatePod(o, pod, nil, unmounting), true
+	}
+	if slices.Contains(desired.ignored, o.UID) {
+		message := fmt.Sprintf("the author's objects ask for more than %d mounts in this Pod: delete some", maxAuthorMounts)
+		desired.problems = append(desired.problems, problem{objectUID: o.UID, reason: v1alpha1.ReasonLimitExceeded, message: message})
+	}
+	problems := slices.Concat(r.allProblems(pod, desired), unmounting)
+	return r.evaluatePod(o, pod, desired.mounts, problems), true
+}
+
+// computeStatus returns an object's new status.
+func (r *statusReconciler) computeStatus(o *v1alpha1.MountBinding, results []podResult) v1alpha1.MountBindingStatus {
 	status := v1alpha1.MountBindingStatus{Conditions: slices.Clone(o.Status.Conditions), TotalPods: int32(len(results)), Mounts: worstMounts(results)}
 	for i, result := range results {
 		if result.Ready {
@@ -175,20 +202,41 @@ func computeStatus(o *v1alpha1.MountBinding, results []podResult, now metav1.Tim
 	if len(results) == 1 {
 		status.UnmountedCopies = results[0].unmountedCopies
 	}
+	status.Workspaces = r.workspaceStatuses(o, status.Mounts)
+	unsaved := r.addFinalSaves(o, &status)
 
-	c := metav1.Condition{Type: v1alpha1.ConditionReady, Status: metav1.ConditionFalse, ObservedGeneration: o.Generation, LastTransitionTime: now}
-	switch {
-	case len(results) == 0:
-		c.Reason, c.Message = v1alpha1.ReasonNoPods, "no running Pod with the gateway's label matches spec.pods"
-	case !results[0].Ready:
-		c.Reason, c.Message = results[0].Reason, fmt.Sprintf("%s: %s", results[0].Name, results[0].Message)
-	case results[0].Reason != "": // an attachment is missing
-		c.Status, c.Reason, c.Message = metav1.ConditionTrue, results[0].Reason, fmt.Sprintf("%s starts without %s", results[0].Name, results[0].Message)
-	default:
-		c.Status, c.Reason, c.Message = metav1.ConditionTrue, v1alpha1.ReasonMounted, fmt.Sprintf("%d of %d Pods have all mounts", status.ReadyPods, status.TotalPods)
-	}
-	meta.SetStatusCondition(&status.Conditions, c)
+	ready := r.readyCondition(o, results, unsaved)
+	ready.Type = v1alpha1.ConditionReady
+	ready.ObservedGeneration = o.Generation
+	ready.LastTransitionTime = metav1.NewTime(r.Clock.Now())
+	meta.SetStatusCondition(&status.Conditions, ready)
+	r.mirrorCondition(o, &status, v1alpha1.ConditionSaved, metav1.ConditionFalse)
+	r.mirrorCondition(o, &status, v1alpha1.ConditionChangesLost, metav1.ConditionTrue)
 	return status
+}
+
+// readyCondition describes the first result. unsaved is a target whose final save is awaited, or "".
+func (r *statusReconciler) readyCondition(o *v1alpha1.MountBinding, results []podResult, unsaved string) metav1.Condition {
+	ready := func(reason, message string) metav1.Condition {
+		return metav1.Condition{Status: metav1.ConditionTrue, Reason: reason, Message: message}
+	}
+	notReady := func(reason, message string) metav1.Condition {
+		return metav1.Condition{Status: metav1.ConditionFalse, Reason: reason, Message: message}
+	}
+	cannotResolveClaim := o.Spec.Pods.SandboxClaim != "" && !r.claimsSynced(o.Namespace)
+	switch {
+	case len(results) > 0 && !results[0].Ready:
+		return notReady(results[0].Reason, results[0].Name+": "+results[0].Message)
+	case unsaved != "":
+		return notReady(v1alpha1.ReasonUnmounting, unsaved+": "+waitingForFinalSave)
+	case len(results) == 0 && cannotResolveClaim:
+		return notReady(v1alpha1.ReasonNoPods, "the controller cannot list Sandboxes and SandboxClaims: see its log")
+	case len(results) == 0:
+		return notReady(v1alpha1.ReasonNoPods, "no running Pod with the gateway's label matches spec.pods")
+	case results[0].Reason != "": // an attachment is missing
+		return ready(results[0].Reason, results[0].Name+" starts without "+results[0].Message)
+	}
+	return ready(v1alpha1.ReasonMounted, fmt.Sprintf("%d of %[1]d Pods have all mounts", len(results)))
 }
 
 // worstMounts returns each target's state in the Pod that is furthest from ready.
@@ -197,7 +245,8 @@ func worstMounts(results []podResult) []v1alpha1.MountStatus {
 	for _, result := range results {
 		for _, m := range result.mounts {
 			if len(results) > 1 {
-				m.CopyID, m.Size = "", nil
+				m.CopyID = ""
+				m.Size = nil
 			}
 			if other, seen := worst[m.Target]; !seen || progress(m.State) < progress(other.State) {
 				worst[m.Target] = m

@@ -41,94 +41,176 @@ func progress(state v1alpha1.MountState) int {
 
 func truncate(message string) string { return fmt.Sprintf("%.*s", v1alpha1.MaxStatusMessage, message) }
 
-// add records the state of a mount, or of the Pod if m has no target. The failure of an optional mount leaves the
-// Pod ready.
-func (p *podResult) add(m v1alpha1.MountStatus, optional bool) {
-	m.State, m.Message = v1alpha1.Explain(m.Reason).State, truncate(m.Message)
-	message := m.Message
-	if m.Target != "" {
-		p.mounts, message = append(p.mounts, m), m.Target+": "+message
+// severity is what the state of one mount means for its Pod.
+type severity int
+
+const (
+	harmless  severity = iota // the mount is in place, or skipped
+	tolerated                 // an optional mount has failed, and the Pod is ready without it
+	blocking                  // the Pod is not ready
+)
+
+// add records the state of a mount that the Pod needs, or of the Pod itself if m has no target.
+func (p *podResult) add(m v1alpha1.MountStatus) {
+	m = p.list(m)
+	p.summarize(m, severityOf(m))
+}
+
+// addOptional records the state of an attachment's mount, whose failure leaves the Pod ready.
+func (p *podResult) addOptional(m v1alpha1.MountStatus) {
+	m = p.list(m)
+	if m.State == v1alpha1.MountFailed && m.Reason != v1alpha1.ReasonHeld {
+		p.summarize(m, tolerated)
+		return
 	}
+	p.summarize(m, severityOf(m))
+}
+
+func severityOf(m v1alpha1.MountStatus) severity {
 	if m.State == v1alpha1.MountMounted || m.State == v1alpha1.MountSkipped {
+		return harmless
+	}
+	return blocking
+}
+
+// list completes m from its reason, and adds it to the Pod's mounts if it has a target.
+func (p *podResult) list(m v1alpha1.MountStatus) v1alpha1.MountStatus {
+	m.State = v1alpha1.Explain(m.Reason).State
+	m.Message = truncate(m.Message)
+	if m.Target != "" {
+		p.mounts = append(p.mounts, m)
+	}
+	return m
+}
+
+// summarize adds m to the Pod's readiness, reason and message. The reason is that of the first blocking failure, or
+// else of the first wait, or else of the first tolerated failure.
+func (p *podResult) summarize(m v1alpha1.MountStatus, s severity) {
+	if s == harmless {
 		return
 	}
 	failed := m.State == v1alpha1.MountFailed
-	tolerated := optional && failed && m.Reason != v1alpha1.ReasonHeld
-	if p.Ready && (!tolerated || p.Reason == "") || failed && !tolerated && !p.failed {
-		p.Reason, p.failed = m.Reason, failed
+	isFirst := p.Reason == ""
+	isFirstBlocking := s == blocking && p.Ready
+	isFirstBlockingFailure := s == blocking && failed && !p.failed
+	if isFirst || isFirstBlocking || isFirstBlockingFailure {
+		p.Reason = m.Reason
+		p.failed = failed
+	}
+	if s == blocking {
+		p.Ready = false
+	}
+	message := m.Message
+	if m.Target != "" {
+		message = m.Target + ": " + message
 	}
 	if p.Message != "" {
 		message = p.Message + "; " + message
 	}
-	p.Ready, p.Message = p.Ready && tolerated, truncate(message)
+	p.Message = truncate(message)
 }
 
 // evaluatePod compares an object's desired mounts with the status that the Pod's agent reports. It ignores
 // the mounts and problems of other objects.
 func (r *statusReconciler) evaluatePod(o *v1alpha1.MountBinding, pod *corev1.Pod, desired []desiredMount, problems []problem) podResult {
+	status, upToDate := r.agentStatus(pod)
+	discards := r.discardsOf(o, pod)
+	granted := r.managedMounts(pod)
+	desired = slices.DeleteFunc(slices.Clone(desired), func(m desiredMount) bool { return m.spec.object.UID != o.UID })
+	states := map[string]v1alpha1.MountStatus{} // by target
+	for _, m := range desired {
+		switch {
+		case !containsMount(granted, m.Mount): // the target may still hold a different mount
+			states[m.Target] = inProgress(m.Target, "not mounted yet")
+		case !upToDate:
+			states[m.Target] = inProgress(m.Target, waitingForAgent)
+		default:
+			states[m.Target] = reportedState(m.Target, status, discards)
+		}
+	}
+
 	result := podResult{PodStatus: v1alpha1.PodStatus{Name: pod.Name, Ready: true}}
 	hasProblem := map[string]bool{} // by target
 	for _, p := range problems {
-		if p.objectUID == o.UID {
-			hasProblem[p.target] = true
-			result.add(v1alpha1.MountStatus{Target: p.target, Reason: p.reason, Message: p.message}, p.optional)
-		}
-	}
-	granted := r.managedMounts(pod)
-	status, upToDate := r.agentStatus(pod)
-	discards := r.discardsOf(o, pod)
-	for _, m := range desired {
-		if m.spec.object.UID != o.UID || hasProblem[m.Target] {
+		if p.objectUID != o.UID {
 			continue
 		}
-		state := v1alpha1.MountStatus{Target: m.Target, Reason: v1alpha1.ReasonInProgress}
-		switch {
-		case !containsMount(granted, m.Mount): // the target may still hold a different mount
-			state.Message = "not mounted yet"
-		case !upToDate:
-			state.Message = waitingForAgent
-		default:
-			state = reportedState(m.Target, status, discards)
+		hasProblem[p.target] = true
+		state := states[p.target] // a copy that may not change stays mounted, and keeps its ID in the status
+		state.Target = p.target
+		state.Reason = p.reason
+		state.Message = p.message
+		if p.optional {
+			result.addOptional(state)
+		} else {
+			result.add(state)
 		}
-		result.add(state, m.spec.optional)
+	}
+	for _, m := range desired {
+		switch {
+		case hasProblem[m.Target]:
+		case m.spec.optional:
+			result.addOptional(states[m.Target])
+		default:
+			result.add(states[m.Target])
+		}
 	}
 	if len(discards) > 0 {
-		state := v1alpha1.MountStatus{Reason: v1alpha1.ReasonInProgress, Message: "waiting for the discard of the copy " + discards[0].ID}
-		if denial := r.permissionOf(o).denial; denial != nil {
-			state.Reason, state.Message = v1alpha1.ReasonOf(denial.Code), denial.Message
-		}
-		result.add(state, false)
+		result.add(r.discardState(o, discards[0]))
 	}
 	if !upToDate && result.Ready {
-		result.add(v1alpha1.MountStatus{Reason: v1alpha1.ReasonInProgress, Message: waitingForAgent}, false)
+		result.add(inProgress("", waitingForAgent))
 	}
+	result.unmountedCopies = unmountedCopies(o, status)
+	return result
+}
+
+func inProgress(target, message string) v1alpha1.MountStatus {
+	return v1alpha1.MountStatus{Target: target, Reason: v1alpha1.ReasonInProgress, Message: message}
+}
+
+// discardState says why the Pod still has a copy that the object discards.
+func (r *statusReconciler) discardState(o *v1alpha1.MountBinding, pending grant.Discard) v1alpha1.MountStatus {
+	if denial := r.permissionOf(o).denial; denial != nil {
+		return v1alpha1.MountStatus{Reason: v1alpha1.ReasonOf(denial.Code), Message: denial.Message}
+	}
+	return inProgress("", "waiting for the discard of the copy "+pending.ID)
+}
+
+// unmountedCopies returns the copies of an object's user that an agent keeps but does not mount, without workspaces.
+func unmountedCopies(o *v1alpha1.MountBinding, status grant.Status) (copies []v1alpha1.CopyStatus) {
 	for _, c := range status.Copies[:min(len(status.Copies), grant.MaxCopies)] {
 		if !c.Mounted && c.Workspace == "" && o.Spec.Owns(c) {
-			unmounted := v1alpha1.CopyStatus{ID: c.ID, Target: c.Target, Base: c.Base, Size: resource.NewQuantity(c.Size, resource.BinarySI)}
-			result.unmountedCopies = append(result.unmountedCopies, unmounted)
+			copies = append(copies, v1alpha1.CopyStatus{ID: c.ID, Target: c.Target, Base: c.Base, Size: resource.NewQuantity(c.Size, resource.BinarySI)})
 		}
 	}
-	return result
+	return copies
 }
 
 // reportedState returns the state of a granted target in a status that is up to date.
 func reportedState(target string, status grant.Status, discards grant.Discards) v1alpha1.MountStatus {
-	key, mounted := target, slices.Contains(status.Mounted, target)
-	if status.Failed[key] == "" && !mounted {
+	mounted := slices.Contains(status.Mounted, target)
+	key := target
+	if status.Failed[target] == "" && !mounted { // the cause, if any, concerns the whole grant
 		key = grant.WholeSet
 	}
 	state := v1alpha1.MountStatus{Target: target, Reason: v1alpha1.ReasonMounted, Message: status.Messages[key]}
 	c, isCopy := status.MountedCopy(target)
 	if isCopy {
-		state.CopyID, state.Size = c.ID, resource.NewQuantity(c.Size, resource.BinarySI)
+		state.CopyID = c.ID
+		state.Size = resource.NewQuantity(c.Size, resource.BinarySI)
 	}
-	switch code := status.Failed[key]; {
+	code := status.Failed[key]
+	switch {
 	case code != "": // CodeHeld on a mounted target means that a process still holds the mount it replaced
-		state.Reason, state.Message = v1alpha1.ReasonOf(code), cmp.Or(state.Message, string(code))
+		state.Reason = v1alpha1.ReasonOf(code)
+		state.Message = cmp.Or(state.Message, string(code))
 	case !mounted:
-		state.Reason, state.Message = v1alpha1.ReasonInProgress, "not mounted yet"
+		state.Reason = v1alpha1.ReasonInProgress
+		state.Message = "not mounted yet"
 	case isCopy && slices.Contains(discards, c.Discard()):
-		state.Reason, state.Message = v1alpha1.ReasonInProgress, "not reset yet"
+		state.Reason = v1alpha1.ReasonInProgress
+		state.Message = "not reset yet"
 	}
 	return state
 }

@@ -67,8 +67,11 @@ func (r *statusReconciler) podsToEvaluate(ctx context.Context, o *v1alpha1.Mount
 		listed[pods[i].Name] = true
 	}
 	for name := range tracked {
+		if listed[name] {
+			continue
+		}
 		var pod corev1.Pod
-		if !listed[name] && r.client.Get(ctx, client.ObjectKey{Namespace: o.Namespace, Name: name}, &pod) == nil {
+		if err := r.client.Get(ctx, client.ObjectKey{Namespace: o.Namespace, Name: name}, &pod); err == nil {
 			pods = append(pods, pod)
 		}
 	}
@@ -85,29 +88,35 @@ func (r *statusReconciler) pendingUnmounts(o *v1alpha1.MountBinding, pod *corev1
 			targets = append(targets, m.Target)
 		}
 	}
-	candidates, toRevoke := slices.Clone(previous), map[string]bool{}
+	candidates := slices.Clone(previous)
+	stillGranted := map[string]bool{}
 	for _, m := range r.managedMounts(pod) {
 		if m.UID == o.Origin() && !containsMount(mounts, m) {
-			candidates, toRevoke[m.Target] = append(candidates, m.Target), true
+			candidates = append(candidates, m.Target)
+			stillGranted[m.Target] = true
 		}
 	}
 	slices.Sort(candidates)
 	status, upToDate := r.agentStatus(pod)
 	for _, target := range slices.Compact(candidates) {
 		p := problem{objectUID: o.UID, target: target, reason: v1alpha1.ReasonUnmounting, message: "waiting for the unmount"}
+		isDesired := slices.Contains(targets, target)
+		isBeingSaved := slices.ContainsFunc(status.Copies, func(c grant.Copy) bool { return c.Target == target && c.Workspace != "" && !c.Mounted })
 		switch {
-		case slices.Contains(targets, target) && !podinfo.IsTerminating(pod): // still desired; evaluatePod reports it
+		case isDesired && !podinfo.IsTerminating(pod): // evaluatePod reports it
 			continue
 		case status.Failed[target] == grant.CodeHeld:
-			p.reason, p.message = v1alpha1.ReasonHeld, cmp.Or(status.Messages[target], string(grant.CodeHeld))
-		case slices.Contains(targets, target), podinfo.IsFinished(pod): // the agent releases a finished Pod and removes its status
+			p.reason = v1alpha1.ReasonHeld
+			p.message = cmp.Or(status.Messages[target], string(grant.CodeHeld))
+		case isDesired, podinfo.IsFinished(pod): // the agent releases a finished Pod and removes its status
 			continue
-		case slices.ContainsFunc(status.Copies, func(c grant.Copy) bool { return c.Target == target && c.Workspace != "" && !c.Mounted }):
-			p.message = "the workspace's final save is not stored yet"
-		case upToDate && !toRevoke[target]: // the unmount is confirmed
+		case isBeingSaved:
+			p.message = waitingForFinalSave
+		case upToDate && !stillGranted[target]: // the unmount is confirmed
 			continue
 		}
-		targets, unmounting = append(targets, target), append(unmounting, p)
+		targets = append(targets, target)
+		unmounting = append(unmounting, p)
 	}
 	slices.Sort(targets)
 	return slices.Compact(targets), unmounting

@@ -69,6 +69,9 @@ func (r *workspaceReconciler) advance(ctx context.Context, w *v1alpha1.Workspace
 	if w.Spec.Snapshot == nil {
 		w.Status.Base = v1alpha1.BaseOf(w.Spec.Entry(v1alpha1.Mount{}, nil).Base(), "")
 	}
+	if err := r.abandonIfRequested(ctx, w); err != nil {
+		return err
+	}
 	if w.Prepared() { // before it may grow, which would create a directory that is missing
 		if err := r.observe(ctx, w); err != nil {
 			return err

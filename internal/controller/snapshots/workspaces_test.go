@@ -50,6 +50,7 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 		"failing and overdue saves are reported":            savesFail,
 		"a lost node is taken over, and recovers":           nodeIsLost,
 		"a deletion ends when the node is given up":         deletionWithoutNode,
+		"only one that no node has opened is abandoned":     abandonRacesWithANode,
 		"a save is requested":                               saveIsRequested,
 		"a missing directory is never created again":        directoryIsMissing,
 		"an older or emptied directory is reported":         directoryIsOlder,

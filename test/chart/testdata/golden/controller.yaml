@@ -448,6 +448,10 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
     verbs: [get, list, watch, create]
+  # Admission requires this to write a Workspace in the name of a MountBinding's author or service.
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountpolicies]
+    verbs: [provision]
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies/status]
     verbs: [update, patch]
@@ -880,6 +884,10 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountsnapshots, workspaces, mountexports]
     verbs: [list, watch]
+  # For the templates in MountBindings. Admission lets it delete only a workspace that no node has opened.
+  - apiGroups: [mounts.datalayer.io]
+    resources: [workspaces]
+    verbs: [create, patch, delete]
 --- # Role datalayer-node-mounts-controller-snapshots: as in controller.yaml, except:
 #      helm.sh/chart: node-mounts-0.1.0
 #      mounts.datalayer.io/release-namespace: datalayer-system
@@ -1603,6 +1611,13 @@ spec:
         apiVersions: ["*"]
         operations: [CREATE, UPDATE, DELETE]
         resources: [mountbindings, mountsnapshots, workspaces, mountexports]
+  matchConditions:
+    # The controller writes Workspaces for the templates in MountBindings, which this policy has checked. Like delegate,
+    # its verb counts only from a ClusterRoleBinding.
+    - name: is-not-from-a-template
+      expression: >-
+        request.resource.resource != "workspaces" || !request.userInfo.username.startsWith("system:serviceaccount:") ||
+        !authorizer.group("mounts.datalayer.io").resource("mountpolicies").check("provision").allowed()
   variables:
     - name: requester
       expression: request.userInfo.username
@@ -1645,6 +1660,17 @@ spec:
     - name: mayManage
       expression: >-
         authorizer.group("mounts.datalayer.io").resource(request.resource.resource).namespace(request.namespace).name(oldObject.metadata.name).check("manage").allowed()
+    - name: templatedMounts
+      expression: variables.spec.?mounts.orValue([]).filter(m, m.?workspace.?template.hasValue())
+    - name: mayCreateWorkspaces
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource("workspaces").namespace(request.namespace).check("create").allowed()
+    - name: mayPatchWorkspaces
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource("workspaces").namespace(request.namespace).check("patch").allowed()
+    - name: mayDeleteWorkspaces
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource("workspaces").namespace(request.namespace).check("delete").allowed()
     # The garbage collector and the namespace controller, with or without --use-service-account-credentials.
     - name: isKubernetes
       expression: >-
@@ -1690,6 +1716,17 @@ spec:
       reason: Forbidden
       messageExpression: >-
         variables.requester + " may only name one Pod, with its UID, that they may exec into: name your own Pod, or ask an administrator for create on its pods/exec"
+    # A template must allow nothing that the requester could not do to the Workspace itself.
+    - expression: >-
+        !variables.writesSpec || size(variables.templatedMounts) == 0 ||
+        (variables.mayCreateWorkspaces && variables.mayPatchWorkspaces && variables.mayDeleteWorkspaces)
+      reason: Forbidden
+      message: "a workspace's template needs the verbs create, patch and delete on workspaces in this namespace: ask an administrator for them, or name an existing workspace without a base or size"
+    - expression: >-
+        !variables.writesSpec || variables.creates || !has(variables.spec.author) || variables.spec.author.name == variables.requester ||
+        variables.templatedMounts.all(m, variables.policy == variables.oldPolicy && m in variables.oldSpec.?mounts.orValue([]))
+      reason: Forbidden
+      message: "a workspace's template creates a Workspace in the author's name, so only the author may add it, or change its mount or the policy: remove the template"
 ---
 # Source: node-mounts/templates/admission-authors.yaml
 # RBAC cannot limit which Secrets the ClusterRole node-mounts-user creates, wherever it is bound.
@@ -1744,7 +1781,7 @@ spec:
       message: "the Secret of a bridge must be owned by one Pod that you may exec into: use `node-mounts share --pod` with your own Pod"
 ---
 # Source: node-mounts/templates/admission-controllers.yaml
-# Confines the controller's rights to write Secrets and to create MountPolicies.
+# Confines the controller's rights to write Secrets and Workspaces, and to create MountPolicies.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -1770,6 +1807,10 @@ spec:
         apiVersions: ["*"]
         operations: [CREATE]
         resources: [mountpolicies]
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [workspaces]
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [CREATE, UPDATE, DELETE]
@@ -1784,9 +1825,16 @@ spec:
       expression: 'request.operation == "CREATE" ? dyn({}) : dyn(oldObject).metadata'
   validations:
     # No content allows more than the built-in one.
-    - expression: request.kind.kind == "Secret" || request.name == "default"
+    - expression: request.kind.kind != "MountPolicy" || request.name == "default"
       reason: Forbidden
       message: "the controller of node-mounts may create only the MountPolicy default: this request needs another account"
+    # None of its writes can lose a file. With an owner reference, the garbage collector would delete the Workspace.
+    - expression: >-
+        request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
+        ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
+        ["takeover", "discard", "saveRequest"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
+      reason: Forbidden
+      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, takeover, discard nor saveRequest of one: this request needs another account"
     # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
     # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
     - expression: >-

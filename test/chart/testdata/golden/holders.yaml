@@ -87,7 +87,17 @@ rules:
 --- # ClusterRole node-mounts-service: as in controller.yaml
 --- # ClusterRole datalayer-node-mounts-default-policy: as in controller.yaml
 --- # ClusterRole datalayer-node-mounts-policy-readers: as in controller.yaml
---- # ClusterRole datalayer-node-mounts-controller-policies: as in controller.yaml
+--- # ClusterRole datalayer-node-mounts-controller-policies: as in controller.yaml, except:
+#    - apiGroups: [mounts.datalayer.io]
+#      resources: [mountpolicies]
+#      verbs: [get, list, watch, create]
+# -  # Admission requires this to write a Workspace in the name of a MountBinding's author or service.
+# -  - apiGroups: [mounts.datalayer.io]
+# -    resources: [mountpolicies]
+# -    verbs: [provision]
+#    - apiGroups: [mounts.datalayer.io]
+#      resources: [mountpolicies/status]
+#      verbs: [update, patch]
 ---
 # Source: node-mounts/templates/holders.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -314,6 +324,10 @@ subjects:
 #          apiVersions: ["*"]
 #          operations: [CREATE]
 #          resources: [mountpolicies]
+# -      - apiGroups: [mounts.datalayer.io]
+# -        apiVersions: ["*"]
+# -        operations: [CREATE, UPDATE, DELETE]
+# -        resources: [workspaces]
 # -      - apiGroups: [""]
 # -        apiVersions: [v1]
 # -        operations: [CREATE, UPDATE, DELETE]
@@ -321,6 +335,20 @@ subjects:
 #    matchConditions:
 #      - name: comes-from-the-controller
 #        expression: "request.userInfo.username == \"system:serviceaccount:datalayer-system:datalayer-node-mounts-controller\""
+# ...
+#      - expression: request.kind.kind != "MountPolicy" || request.name == "default"
+#        reason: Forbidden
+#        message: "the controller of node-mounts may create only the MountPolicy default: this request needs another account"
+# -    # None of its writes can lose a file. With an owner reference, the garbage collector would delete the Workspace.
+# -    - expression: >-
+# -        request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
+# -        ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
+# -        ["takeover", "discard", "saveRequest"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
+# -      reason: Forbidden
+# -      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, takeover, discard nor saveRequest of one: this request needs another account"
+#      # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
+#      # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
+#      - expression: >-
 --- # ValidatingAdmissionPolicy datalayer-node-mounts-grants: as in least.yaml, except:
 #      app.kubernetes.io/component: grants-policy
 #    # For `node-mounts verify`.

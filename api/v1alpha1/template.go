@@ -1,0 +1,166 @@
+package v1alpha1
+
+import (
+	"cmp"
+	"slices"
+
+	"k8s.io/apimachinery/pkg/api/resource"
+)
+
+// UnresolvedCommit is the git.commit of a [WorkspaceTemplate] whose revision has not been looked up. Such a template
+// continues a workspace without a request to the Git server, but cannot create one.
+const UnresolvedCommit = "0000000000000000000000000000000000000000"
+
+// WorkspaceTemplate describes the Workspace that a mount needs. The controller applies each version of it once:
+//
+// A missing Workspace is created if the template has a base (git, image, snapshot or empty) or a size. It gets the
+// policy, the user and the author of the MountBinding, and outlives it.
+//
+// An existing one is continued if it has the template's base, or the template has none. It gets a larger size, the
+// saveIntervalSeconds and the base's secretName.
+//
+// One with another base is replaced if no node has ever opened it. Otherwise the reason is WorkspaceConflict.
+//
+// +kubebuilder:validation:AtMostOneOf=git;image;snapshot;empty
+// +kubebuilder:validation:XValidation:rule=`(!has(self.git) || !self.git.url.contains('$(')) && (!has(self.image) || !self.image.reference.contains('$('))`,message="git.url and image.reference must not have variables, because the base is the same in every Pod"
+// +kubebuilder:validation:XValidation:rule=`!has(self.revision) || has(self.git)`,message="requires git",fieldPath=".revision"
+type WorkspaceTemplate struct {
+	// git is a commit of a Git repository. If branch or depth is omitted, an existing workspace may have any.
+	//
+	// +optional
+	Git *GitSource `json:"git,omitempty"`
+	// revision is the branch or tag that git.commit was resolved from. A workspace that started from that name is
+	// continued although the name has moved, and HEAD continues any workspace of the repository. In both cases,
+	// git.commit may be 40 zeros.
+	//
+	// +optional
+	Revision Revision `json:"revision,omitempty"`
+	// image is an OCI image.
+	//
+	// +optional
+	Image *ImageSource `json:"image,omitempty"`
+	// snapshot is a MountSnapshot.
+	//
+	// +optional
+	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
+	// empty requires a workspace that started without files.
+	//
+	// +optional
+	Empty *EmptySource `json:"empty,omitempty"`
+
+	// size is the smallest size that the workspace must have, from 16Mi to 4Ti.
+	//
+	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
+	// +kubebuilder:validation:Schemaless
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MaxLength=32
+	// +optional
+	Size *resource.Quantity `json:"size,omitempty"`
+	// saveIntervalSeconds is as in a Workspace.
+	//
+	// +kubebuilder:validation:Minimum=5
+	// +kubebuilder:validation:Maximum=2147483647
+	// +optional
+	SaveIntervalSeconds int32 `json:"saveIntervalSeconds,omitempty"`
+	// attempt has no meaning of its own. Raise it to apply the same template again, as after the Workspace was deleted.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=2147483647
+	// +optional
+	Attempt int32 `json:"attempt,omitempty"`
+}
+
+// Revision is a branch, a tag, HEAD or a commit ID.
+//
+// +kubebuilder:validation:MinLength=1
+// +kubebuilder:validation:MaxLength=256
+type Revision = string
+
+// HasBase reports whether the template says what the workspace starts from.
+func (t *WorkspaceTemplate) HasBase() bool {
+	hasFiles := t.Git != nil || t.Image != nil || t.Snapshot != nil
+	return hasFiles || t.Empty != nil
+}
+
+// CanCreate reports whether the template asks for a missing workspace to be created. A name alone does not, because it
+// may be mistyped.
+func (t *WorkspaceTemplate) CanCreate() bool { return t.HasBase() || t.Size != nil }
+
+// Continues reports whether a workspace with this spec has the template's base, or the template has none.
+func (t *WorkspaceTemplate) Continues(s WorkspaceSpec) bool {
+	switch {
+	case t.Git != nil:
+		return s.Git != nil && t.continuesRepository(s)
+	case t.Image != nil:
+		return s.Image != nil && s.Image.Reference == t.Image.Reference
+	case t.Snapshot != nil:
+		return s.Snapshot != nil && s.Snapshot.Name == t.Snapshot.Name
+	case t.Empty != nil:
+		return s.Git == nil && s.Image == nil && s.Snapshot == nil
+	}
+	return true
+}
+
+func (t *WorkspaceTemplate) continuesRepository(s WorkspaceSpec) bool {
+	if t.Git.URL != s.Git.URL {
+		return false
+	}
+	sameBranch := t.Git.Branch == "" || t.Git.Branch == s.Git.Branch
+	sameDepth := t.Git.Depth == 0 || t.Git.Depth == s.Git.Depth
+	if !sameBranch || !sameDepth {
+		return false
+	}
+	revision := cmp.Or(t.Revision, t.Git.Commit)
+	return t.Git.Commit == s.Git.Commit || slices.Contains([]string{"HEAD", s.Revision, s.Git.Branch}, revision)
+}
+
+// Spec returns the spec of the Workspace that the template creates for a MountBinding with this access.
+func (t *WorkspaceTemplate) Spec(access Access) WorkspaceSpec {
+	spec := WorkspaceSpec{Access: access, Git: t.Git, Image: t.Image, Snapshot: t.Snapshot, Size: t.Size, SaveIntervalSeconds: t.SaveIntervalSeconds}
+	if t.Git != nil {
+		spec.Revision = cmp.Or(t.Revision, t.Git.Commit)
+	}
+	return *spec.DeepCopy()
+}
+
+// WorkspaceMountStatus describes the workspace at one target of a MountBinding.
+type WorkspaceMountStatus struct {
+	// target is the mount's target.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=383
+	// +required
+	Target string `json:"target,omitempty"`
+	// name is the name of the Workspace.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=253
+	// +required
+	Name string `json:"name,omitempty"`
+	// appliedTemplate is a digest of the mount's template, once the controller has applied it.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=64
+	// +optional
+	AppliedTemplate string `json:"appliedTemplate,omitempty"`
+	// created is true if that template has created the Workspace.
+	//
+	// +optional
+	Created bool `json:"created,omitzero"`
+	// writer is the ID of the copy in this object's Pod, from the mount until its final save is stored.
+	//
+	// +optional
+	Writer WriterID `json:"writer,omitempty"`
+	// totalBytes estimates the size of a long save or restore that the mount or the unmount waits for.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	TotalBytes int64 `json:"totalBytes,omitempty"`
+	// writtenBytes is how many of those bytes have been written.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	WrittenBytes int64 `json:"writtenBytes,omitempty"`
+}

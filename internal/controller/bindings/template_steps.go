@@ -1,0 +1,264 @@
+package bindings
+
+import (
+	"cmp"
+
+	"k8s.io/apimachinery/pkg/api/equality"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/k8s/decode"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
+)
+
+// This file decides whether a mount creates, continues or replaces its workspace. It reads only the caches, and all
+// its errors are of the type *access.Problem.
+
+// templateStep is a write that brings a Workspace closer to a template. A replacement takes three: stepAbandon, then
+// stepDelete once the snapshot controller has made sure that no node has opened the workspace, then stepCreate.
+type templateStep int
+
+const (
+	stepNone templateStep = iota // the template is applied
+	stepCreate
+	stepUpdate
+	stepAbandon
+	stepDelete
+)
+
+// nextStep returns the next step for a template that is not applied yet, or why none can be taken now. w is nil if the
+// Workspace does not exist.
+func (s *shared) nextStep(t template, w *v1alpha1.Workspace) (templateStep, error) {
+	if _, err := s.usablePolicy(t.object); err != nil {
+		return stepNone, err
+	}
+	switch {
+	case w == nil:
+		return stepCreate, s.checkCreation(t)
+	case decode.Problem(w) != "":
+		return stepNone, access.CheckWorkspace(t.name, w)
+	case w.Status.Abandoned && w.DeletionTimestamp == nil:
+		return stepDelete, s.checkReplacement(t, w)
+	case w.Status.Abandoned:
+		return stepNone, waitingProblem("waiting for the Workspace %s to be replaced", t.name)
+	case w.DeletionTimestamp != nil:
+		return stepNone, terminatingProblem(t.name)
+	case w.AbandonRequested():
+		return stepNone, refusalOrWait(w, "to be replaced")
+	case !t.Continues(w.Spec):
+		return stepAbandon, s.checkReplacement(t, w)
+	case t.hasNewerCommit(w) && s.checkReplacement(t, w) == nil:
+		return stepAbandon, nil
+	case !equality.Semantic.DeepEqual(t.updatedSpec(w), w.Spec):
+		return stepUpdate, s.checkUpdate(t, w)
+	}
+	return stepNone, nil
+}
+
+// templateProblem returns why a mount cannot have w, which may be nil, as its template asks.
+func (s *shared) templateProblem(t template, w *v1alpha1.Workspace) error {
+	progress := s.progressOf(t.object)[t.digest()]
+	if !progress.applied {
+		step, err := s.nextStep(t, w)
+		switch {
+		case err != nil:
+			return err
+		case step == stepNone: // a resume does not wait for templateReconciler to find the same
+		case progress.failure != nil:
+			return progress.failure
+		default:
+			return waitingProblem("waiting for the controller to write the Workspace %s", t.name)
+		}
+	}
+	switch {
+	case w == nil:
+		return access.Problemf(v1alpha1.ReasonWorkspaceNotFound, "the Workspace %s has been deleted: to create it again, repeat the call, or raise the template's attempt", t.name)
+	case decode.Problem(w) != "":
+		return access.CheckWorkspace(t.name, w)
+	case !t.Continues(w.Spec):
+		return otherBaseProblem(w)
+	case !w.Prepared() || !isLarger(t.Size, w.Status.Size):
+		return nil
+	case isLarger(t.Size, w.Spec.Size):
+		return access.Problemf(v1alpha1.ReasonWorkspaceConflict, "the size of the Workspace %s has been lowered since the template asked for %s", t.name, t.Size)
+	}
+	return refusalOrWait(w, "to grow")
+}
+
+// hasNewerCommit reports whether the template's revision, which w was also created from, is now another commit. The
+// earlier one may be gone from the server, as after a forced push.
+func (t template) hasNewerCommit(w *v1alpha1.Workspace) bool {
+	if t.Git == nil || t.Git.Commit == v1alpha1.UnresolvedCommit {
+		return false
+	}
+	isFromTemplate := w.Spec.Revision != ""
+	return isFromTemplate && t.Git.Commit != w.Spec.Git.Commit
+}
+
+// updatedSpec returns the spec of w, which the template continues, with the template's settings.
+func (t template) updatedSpec(w *v1alpha1.Workspace) v1alpha1.WorkspaceSpec {
+	spec := *w.Spec.DeepCopy()
+	spec.SaveIntervalSeconds = cmp.Or(t.SaveIntervalSeconds, spec.SaveIntervalSeconds)
+	if t.Git != nil {
+		spec.Git.SecretName = cmp.Or(t.Git.SecretName, spec.Git.SecretName)
+	}
+	if t.Snapshot != nil {
+		spec.Snapshot.SecretName = cmp.Or(t.Snapshot.SecretName, spec.Snapshot.SecretName)
+	}
+	if isRefused(w) && !w.Prepared() { // another policy may have higher limits
+		spec.Policy = t.object.Spec.Policy
+	}
+	switch {
+	case t.Size == nil:
+	case isLarger(t.Size, cmp.Or(spec.Size, w.Status.Size)):
+		spec.Size = t.Size
+	case isRefused(w) && isLarger(t.Size, w.Status.Size): // a smaller size replaces the refused one
+		spec.Size = t.Size
+	case isRefused(w) && isLarger(spec.Size, w.Status.Size): // the refused growth is withdrawn
+		spec.Size = w.Status.Size
+	}
+	return spec
+}
+
+// checkCreation returns a problem unless the template describes a workspace that its policy allows. The snapshot
+// controller checks the policy again, but its refusal would leave an object behind.
+func (s *shared) checkCreation(t template) error {
+	if !t.CanCreate() {
+		return access.CheckWorkspace(t.name, nil)
+	}
+	if t.Git != nil && t.Git.Commit == v1alpha1.UnresolvedCommit {
+		return access.Problemf(v1alpha1.ReasonWorkspaceNotFound, "the Workspace %s cannot be created without a commit: repeat the call, or set git.commit", t.name)
+	}
+	if t.Snapshot == nil {
+		planned := &v1alpha1.Workspace{
+			ObjectMeta: metav1.ObjectMeta{Namespace: t.object.Namespace, Name: t.name, UID: t.object.UID}, // any UID makes a valid entry
+			Spec:       t.Spec(t.object.Spec.Access),
+		}
+		return s.checkPolicy(t, planned)
+	}
+	base := s.cachedSnapshot(t.object.Namespace, t.Snapshot.Name)
+	if err := access.CheckSnapshot(t.Snapshot.Name, base); err != nil {
+		return err
+	}
+	return s.checkPolicy(t, base)
+}
+
+// checkReplacement returns a problem unless w may be deleted, and then created from the template.
+func (s *shared) checkReplacement(t template, w *v1alpha1.Workspace) error {
+	if err := t.checkOwner(w); err != nil {
+		return err
+	}
+	if !w.Status.Abandoned && s.mayHaveData(w) {
+		return otherBaseProblem(w)
+	}
+	return s.checkCreation(t)
+}
+
+// mayHaveData reports whether deleting w could lose files: a node has opened it, or it has the only copy of its base.
+func (s *shared) mayHaveData(w *v1alpha1.Workspace) bool {
+	if w.Opened() {
+		return true
+	}
+	if w.Spec.Snapshot == nil || !w.Prepared() {
+		return false
+	}
+	base := s.cachedSnapshot(w.Namespace, w.Spec.Snapshot.Name)
+	return access.CheckSnapshot(w.Spec.Snapshot.Name, base) != nil || base.ForkRef() != w.Status.Snapshot.Ref
+}
+
+// checkUpdate returns a problem unless w may get the template's settings.
+func (s *shared) checkUpdate(t template, w *v1alpha1.Workspace) error {
+	if err := t.checkOwner(w); err != nil {
+		return err
+	}
+	if !w.Prepared() { // its base is not known yet, so only the snapshot controller can check it
+		return nil
+	}
+	return s.checkPolicy(t, w)
+}
+
+// checkOwner returns a problem unless admission would let the writer of the MountBinding change and delete w. A rule's
+// workspaceNames shares a workspace only for mounting.
+func (t template) checkOwner(w *v1alpha1.Workspace) error {
+	writer := t.object.Spec.Access
+	if writer.UserID() != w.Spec.UserID() {
+		return access.Problemf(v1alpha1.ReasonPolicyDenied, "the Workspace %s belongs to another user: choose another name", t.name)
+	}
+	// All that is known of a service is that it may delegate the MountBinding's policy.
+	if writer.Author == nil && writer.PolicyName() != w.Spec.PolicyName() {
+		return access.Problemf(v1alpha1.ReasonPolicyDenied, "the Workspace %s can be changed only under its own MountPolicy, %s", t.name, w.Spec.PolicyName())
+	}
+	return nil
+}
+
+// checkPolicy returns a problem unless the policy allows a copy of base, a MountSnapshot or a Workspace, with the
+// template's size.
+func (s *shared) checkPolicy(t template, base any) error {
+	p, err := s.usablePolicy(t.object)
+	if err != nil {
+		return err
+	}
+	var size int64
+	if t.Size != nil {
+		size = t.Size.Value()
+	}
+	_, refusal := policy.CheckCopy(p, t.object.Spec.Access, base, size)
+	return access.Refused(refusal)
+}
+
+// usablePolicy returns an object's policy, once it is certain that the object may use it.
+func (s *shared) usablePolicy(o *v1alpha1.MountBinding) (*v1alpha1.MountPolicy, error) {
+	permission := s.permissionOf(o)
+	if permission.denial != nil {
+		return nil, access.Refused(permission.denial)
+	}
+	if permission.pending != "" {
+		return nil, waitingProblem("waiting for %s", permission.pending)
+	}
+	return permission.policy, nil
+}
+
+// isLarger reports whether a is set and exceeds b, for which nil counts as 0.
+func isLarger(a, b *resource.Quantity) bool {
+	if a == nil {
+		return false
+	}
+	return b == nil || a.Value() > b.Value()
+}
+
+// isRefused reports whether the snapshot controller has refused the current spec of w.
+func isRefused(w *v1alpha1.Workspace) bool {
+	return v1alpha1.Explain(w.ReadyCondition().Reason).State == v1alpha1.MountFailed
+}
+
+// refusalOrWait describes what the snapshot controller has made of a change to w so far.
+func refusalOrWait(w *v1alpha1.Workspace, change string) error {
+	if ready := w.ReadyCondition(); isRefused(w) {
+		return access.Problemf(ready.Reason, "the Workspace %s is not ready: %s", w.Name, ready.Message)
+	}
+	return waitingProblem("waiting for the Workspace %s %s: `kubectl describe workspace %[1]s` says why", w.Name, change)
+}
+
+func waitingProblem(format string, args ...any) error {
+	return access.Problemf(v1alpha1.ReasonWorkspaceNotReady, format, args...)
+}
+
+func terminatingProblem(name string) error {
+	return access.Problemf(v1alpha1.ReasonTerminating, "the Workspace %s is being deleted", name)
+}
+
+func otherBaseProblem(w *v1alpha1.Workspace) error {
+	base := string(grant.KindEmpty)
+	switch {
+	case w.Spec.Git != nil:
+		base = w.Spec.Git.URL + "@" + w.Spec.Git.Commit
+	case w.Spec.Image != nil:
+		base = w.Spec.Image.Reference
+	case w.Spec.Snapshot != nil:
+		base = "the snapshot " + w.Spec.Snapshot.Name
+	}
+	return access.Problemf(v1alpha1.ReasonWorkspaceConflict, "the Workspace %s exists with another base: %s", w.Name, base)
+}

@@ -1,0 +1,35 @@
+package snapshots
+
+import (
+	"errors"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/contract/generations"
+)
+
+func abandonRacesWithANode(f *workspaces) {
+	abandon := func(w *v1alpha1.Workspace) {
+		f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Abandon = w.UID })
+		f.sync(w)
+	}
+	unprepared := f.createWorkspace("16Mi")
+	if abandon(unprepared); !unprepared.Status.Abandoned || unprepared.Prepared() {
+		f.Errorf("a workspace without a directory has the status %+v", unprepared.Status)
+	}
+
+	// The node has read the empty head, and commits after the controller.
+	late := f.createWorkspace("16Mi")
+	f.sync(late)
+	opening, _ := generations.Record{}.OpenFor(generations.Writer{ID: "a"}, "")
+	abandon(late)
+	if _, err := f.generations(late, "").Commit(opening); !errors.Is(err, generations.ErrConflict) || !late.Status.Abandoned {
+		f.Errorf("the late node got %v, and the status is %+v", err, late.Status)
+	}
+
+	// The node commits first, and the status does not show that yet.
+	early := f.createWorkspace("16Mi")
+	f.open(early, "a")
+	if abandon(early); early.Status.Abandoned || !early.Opened() || early.Status.Writer != "a" {
+		f.Errorf("a workspace that a node has opened has the status %+v", early.Status)
+	}
+}
