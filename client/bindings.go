@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,21 +9,17 @@ import (
 
 	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
-	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/client-go/rest"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 )
 
-const (
-	bindingsResource = "mountbindings"
-	// podUIDLabel finds the objects that NewBinding made for a Pod. Anyone can set it, so it does not tell whose they are.
-	podUIDLabel = "mounts.datalayer.io/pod-uid"
-)
+const bindingsResource = "mountbindings"
 
 // NewBinding returns a binding that is pinned to one Pod, and deleted with it. pod.UID must be set. Unless the caller
 // sets a name, one is generated, so that no other user can take it first.
@@ -33,7 +28,7 @@ func NewBinding(pod PodRef, access v1alpha1.Access, mounts ...v1alpha1.Mount) *v
 		ObjectMeta: metav1.ObjectMeta{
 			// The API server truncates the prefix, which must not leave a dot before a dash.
 			Namespace: pod.Namespace, GenerateName: strings.ReplaceAll(fmt.Sprintf("%.57s-", pod.Name), ".", "-"),
-			Labels: map[string]string{podUIDLabel: string(pod.UID)}, OwnerReferences: ownedBy(pod),
+			Labels: map[string]string{v1alpha1.OwnerLabel: string(pod.UID)}, OwnerReferences: ownedBy(pod),
 		},
 		Spec: v1alpha1.MountBindingSpec{Access: access, Pods: v1alpha1.PodSelector{Name: pod.Name, UID: pod.UID}, Mounts: mounts},
 	}
@@ -55,24 +50,39 @@ func (c *MountBindings) Get(ctx context.Context, namespace, name string) (*v1alp
 	return send[v1alpha1.MountBinding](ctx, c.api.Get().Name(name), bindingsResource, namespace, nil)
 }
 
-// List returns all users' bindings that [NewBinding] made for a Pod. It omits those that cannot be decoded, which
-// grant nothing.
-func (c *MountBindings) List(ctx context.Context, pod PodRef) ([]v1alpha1.MountBinding, error) {
-	response, err := sendRaw(ctx, c.api.Get().Param("labelSelector", podUIDLabel+"="+string(pod.UID)), bindingsResource, pod.Namespace, nil)
+// List returns all users' bindings that [NewBinding], the CLI or the Python client made for a Pod or for its
+// SandboxClaim. It omits those that cannot be decoded, which grant nothing.
+func (c *MountBindings) List(ctx context.Context, pod metav1.Object) ([]v1alpha1.MountBinding, error) {
+	owners := string(pod.GetUID())
+	if claim := pod.GetLabels()[agentsandbox.ClaimUIDLabel]; claim != "" && len(validation.IsValidLabelValue(claim)) == 0 {
+		owners += "," + claim
+	}
+	request := c.api.Get().Param("labelSelector", v1alpha1.OwnerLabel+" in ("+owners+")")
+	response, err := sendRaw(ctx, request, bindingsResource, pod.GetNamespace(), nil)
 	if err != nil {
-		return nil, fmt.Errorf("list the MountBindings of Pod %s/%s: %w", pod.Namespace, pod.Name, err)
+		return nil, fmt.Errorf("list the MountBindings of Pod %s/%s: %w", pod.GetNamespace(), pod.GetName(), err)
 	}
 	labelled, err := decode.List[v1alpha1.MountBinding](response)
 	if err != nil {
-		return nil, fmt.Errorf("read the MountBindings of Pod %s/%s: %w", pod.Namespace, pod.Name, err)
+		return nil, fmt.Errorf("read the MountBindings of Pod %s/%s: %w", pod.GetNamespace(), pod.GetName(), err)
 	}
-	// Any user can set the label. The placeholder of a binding that cannot be decoded names no Pod.
-	return slices.DeleteFunc(labelled, func(o v1alpha1.MountBinding) bool { return o.Spec.Pods.UID != pod.UID }), nil
+	return slices.DeleteFunc(labelled, func(o v1alpha1.MountBinding) bool { return !appliesTo(&o, pod) }), nil
+}
+
+// appliesTo reports whether a binding is for a Pod. The labels of both are no proof, because tenants can set them. The
+// placeholder of a binding that cannot be decoded names no Pod.
+func appliesTo(o *v1alpha1.MountBinding, pod metav1.Object) bool {
+	if o.Spec.Pods.SandboxClaim == "" {
+		return o.Spec.Pods.UID == pod.GetUID()
+	}
+	return slices.ContainsFunc(o.Status.Pods, func(p v1alpha1.PodStatus) bool { return p.Name == pod.GetName() })
 }
 
 // Apply creates a binding, or replaces the spec and the owners of the one with its name. If they are equal, it writes
-// nothing. The commit of a Git source may be a branch or a tag; see [ResolveRevision]. Pass the result to
-// [MountBindings.Wait].
+// nothing. Pass the result to [MountBindings.Wait].
+//
+// The commit of a Git source, also in a workspace's template, may be a branch or a tag; see [ResolveRevision]. With a
+// [v1alpha1.WorkspaceTemplate], the controller creates or continues the workspace.
 func (c *MountBindings) Apply(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
 	written, err := retryRaces(ctx, func() (*v1alpha1.MountBinding, error) { return c.tryApply(ctx, o.DeepCopy()) })
 	if err != nil {
@@ -81,18 +91,17 @@ func (c *MountBindings) Apply(ctx context.Context, o *v1alpha1.MountBinding) (*v
 	return written, nil
 }
 
-func (c *MountBindings) tryApply(ctx context.Context, o *v1alpha1.MountBinding) (_ *v1alpha1.MountBinding, err error) {
-	r, current := c.api.Post(), &v1alpha1.MountBinding{ObjectMeta: o.ObjectMeta}
-	current.UID, current.ResourceVersion = "", "" // o may be an earlier result, and deleted since
-	if o.Name != "" {
-		if found, err := c.Get(ctx, o.Namespace, o.Name); err == nil {
-			r, current = c.api.Put().Name(o.Name), found
-		} else if !apierrors.IsNotFound(err) {
-			return nil, err
-		}
+func (c *MountBindings) tryApply(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
+	current, request, err := c.findOrStart(ctx, o)
+	if err != nil {
+		return nil, err
 	}
 	for i, m := range o.Spec.Mounts {
-		o.Spec.Mounts[i], err = ResolveRevision(ctx, m, current.Spec.Mounts...)
+		if m.Workspace != nil && m.Workspace.Template != nil {
+			err = c.completeTemplate(ctx, m, current)
+		} else {
+			o.Spec.Mounts[i], err = ResolveRevision(ctx, m, current.Spec.Mounts...)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -102,21 +111,83 @@ func (c *MountBindings) tryApply(ctx context.Context, o *v1alpha1.MountBinding) 
 		return current, nil
 	}
 	current.SetGroupVersionKind(v1alpha1.GroupVersion.WithKind("MountBinding"))
-	current.Spec, current.Labels, current.OwnerReferences = o.Spec, labels.Merge(current.Labels, o.Labels), o.OwnerReferences
-	return send[v1alpha1.MountBinding](ctx, withJSON(r), bindingsResource, o.Namespace, current)
+	current.Spec = o.Spec
+	current.Labels = labels.Merge(current.Labels, o.Labels)
+	current.OwnerReferences = o.OwnerReferences
+	return send[v1alpha1.MountBinding](ctx, withJSON(request), bindingsResource, o.Namespace, current)
+}
+
+// findOrStart returns the stored binding with the name of o, or else a new one without a spec, and the request that
+// writes it.
+func (c *MountBindings) findOrStart(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1.MountBinding, *rest.Request, error) {
+	if o.Name != "" {
+		stored, err := c.Get(ctx, o.Namespace, o.Name)
+		if !apierrors.IsNotFound(err) {
+			return stored, c.api.Put().Name(o.Name), err
+		}
+	}
+	started := &v1alpha1.MountBinding{ObjectMeta: o.ObjectMeta}
+	started.UID, started.ResourceVersion = "", "" // o may be an earlier result, and deleted since
+	return started, c.api.Post(), nil
+}
+
+// completeTemplate fills in the attempt and the commit of a mount's template. current is the stored binding.
+func (c *MountBindings) completeTemplate(ctx context.Context, m v1alpha1.Mount, current *v1alpha1.MountBinding) error {
+	t := m.Workspace.Template
+	if old, _ := mountAt(current, m.Target); old.Workspace != nil && old.Workspace.Template != nil {
+		t.Attempt = max(t.Attempt, old.Workspace.Template.Attempt)
+		if statusAt(current, m.Target).State == v1alpha1.MountFailed { // the controller applies each version only once
+			t.Attempt++
+		}
+	}
+	if t.Git == nil || commitID.MatchString(t.Git.Commit) {
+		return nil
+	}
+	t.Revision = t.Git.Commit
+	// The base of a workspace that has been opened is final, so a resume needs no Git server.
+	if w, err := NewWorkspaces(c.api).Get(ctx, current.Namespace, m.Workspace.Name); err == nil && w.Opened() {
+		t.Git.Commit = v1alpha1.UnresolvedCommit
+		return nil
+	}
+	resolved, err := ResolveRevision(ctx, v1alpha1.Mount{Target: m.Target, Git: t.Git, CopyOnWrite: &v1alpha1.CopyOnWrite{}})
+	t.Git = resolved.Git
+	return err
+}
+
+// mountAt returns the mount that a binding's spec has at target, or false.
+func mountAt(o *v1alpha1.MountBinding, target string) (v1alpha1.Mount, bool) {
+	i := slices.IndexFunc(o.Spec.Mounts, func(m v1alpha1.Mount) bool { return m.Target == target })
+	if i < 0 {
+		return v1alpha1.Mount{}, false
+	}
+	return o.Spec.Mounts[i], true
+}
+
+// statusAt returns what a binding's status has for target, or the zero value.
+func statusAt(o *v1alpha1.MountBinding, target string) v1alpha1.MountStatus {
+	i := slices.IndexFunc(o.Status.Mounts, func(m v1alpha1.MountStatus) bool { return m.Target == target })
+	if i < 0 {
+		return v1alpha1.MountStatus{}
+	}
+	return o.Status.Mounts[i]
 }
 
 // Wait blocks until the binding is ready, or one of its mounts has failed. The error then joins a [*MountError] for
 // each failed mount; the others stay mounted. If ctx is done first, it joins one for each pending mount. Wait always
-// returns the last version of the binding, and survives API server outages.
+// returns the last version of the binding, and survives API server outages. If it has workspaces, pass it to
+// [BindingProblem].
 func (c *MountBindings) Wait(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
-	return poll(ctx, c.api, bindingsResource, o, outcome)
+	return waitFor(ctx, c.api, bindingsResource, o, outcome)
 }
 
-// WaitAccepted is [MountBindings.Wait], but also returns once the controller reports that the mounts are pending.
+// WaitAccepted is [MountBindings.Wait], but also returns once the binding's workspaces are ready and the controller
+// reports that the mounts are pending.
 func (c *MountBindings) WaitAccepted(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
-	return poll(ctx, c.api, bindingsResource, o, func(o *v1alpha1.MountBinding) (bool, error) {
-		if done, err := outcome(o); done || o.ReadyCondition().Reason == v1alpha1.ReasonWaitingForController {
+	return waitFor(ctx, c.api, bindingsResource, o, func(o *v1alpha1.MountBinding) (bool, error) {
+		done, err := outcome(o)
+		reason := o.ReadyCondition().Reason
+		isUndecided := reason == v1alpha1.ReasonWaitingForController || reason == v1alpha1.ReasonWorkspaceNotReady
+		if done || isUndecided {
 			return done, err
 		}
 		return true, nil
@@ -124,108 +195,30 @@ func (c *MountBindings) WaitAccepted(ctx context.Context, o *v1alpha1.MountBindi
 }
 
 // outcome reports whether a binding is ready or has failed, with the errors of the mounts that keep it from being ready.
-func outcome(o *v1alpha1.MountBinding) (done bool, err error) {
+func outcome(o *v1alpha1.MountBinding) (done bool, _ error) {
 	ready := o.ReadyCondition()
 	if ready.Status == metav1.ConditionTrue {
 		return true, nil
 	}
 	state := v1alpha1.Explain(ready.Reason).State
+	isCurrent := ready.Reason != v1alpha1.ReasonWaitingForController // or else the mounts are those of an earlier spec
+	var errs []error
 	for _, m := range o.Status.Mounts {
-		if m.State == state && ready.Reason != v1alpha1.ReasonWaitingForController { // else it is about an earlier spec
-			err = errors.Join(err, &MountError{m.Target, m.Reason, m.Message})
+		if isCurrent && m.State == state {
+			errs = append(errs, &MountError{m.Target, m.Reason, m.Message})
 		}
 	}
-	return state == v1alpha1.MountFailed, cmp.Or(err, error(&MountError{Reason: ready.Reason, Message: ready.Message}))
+	if len(errs) == 0 {
+		return state == v1alpha1.MountFailed, &MountError{Reason: ready.Reason, Message: ready.Message}
+	}
+	return state == v1alpha1.MountFailed, errors.Join(errs...)
 }
 
-// Unmount removes all mounts of a binding, waits until they are unmounted, and deletes it. Writable copies keep their
-// changes. If a process still uses a mount, the error is a [*MountError] with [v1alpha1.ReasonHeld], and the binding
-// stays. Unmount succeeds if the binding was already deleted. It waits for the final save of each workspace in o.
-func (c *MountBindings) Unmount(ctx context.Context, o *v1alpha1.MountBinding) error {
-	emptied, err := c.Clear(ctx, o)
-	if err == nil {
-		err = c.waitAndDelete(ctx, emptied)
-	}
-	if apierrors.IsNotFound(err) {
-		err = nil
-	}
-	for _, m := range o.Spec.Mounts {
-		if m.Workspace == nil || err != nil {
-			continue
-		}
-		// The binding has waited already, unless its Pod is gone.
-		_, err = NewWorkspaces(c.api).Wait(ctx, o.Namespace, m.Workspace.Name, func(w *v1alpha1.Workspace) bool {
-			return w.Status.Writer == "" || !hasWriter(o, w) && (o.Status.TotalPods > 0 || meta.IsStatusConditionTrue(w.Status.Conditions, v1alpha1.ConditionSaved))
-		})
-		if apierrors.IsNotFound(err) {
-			err = nil
-		}
-	}
-	return err
-}
-
-// Clear removes all mounts of a binding, and does not wait. The controller revokes them at once, whereas it keeps those of
-// a deleted binding for a moment, in case that is being replaced.
-func (c *MountBindings) Clear(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
-	patch := map[string]any{"metadata": map[string]any{"uid": o.UID}, "spec": map[string]any{"mounts": []any{}, "attachments": nil}}
-	return send[v1alpha1.MountBinding](ctx, c.api.Patch(types.MergePatchType).Name(o.Name), bindingsResource, o.Namespace, patch)
-}
-
-func (c *MountBindings) waitAndDelete(ctx context.Context, o *v1alpha1.MountBinding) error {
-	_, err := poll(ctx, c.api, bindingsResource, o, func(o *v1alpha1.MountBinding) (bool, error) {
-		if o.ReadyCondition().Reason == v1alpha1.ReasonNoPods { // the mounts and copies have ended with their Pod
-			return true, nil
-		}
-		return outcome(o)
-	})
-	if err != nil {
-		return err
-	}
-	return c.Delete(ctx, o)
-}
-
-// Delete deletes a binding, and does not wait for the unmounts. It succeeds if the binding was already deleted.
-func (c *MountBindings) Delete(ctx context.Context, o *v1alpha1.MountBinding) error {
-	return remove(ctx, c.api, bindingsResource, o, metav1.NewPreconditionDeleteOptions(string(o.UID)))
-}
-
-// Discard deletes the changes in writable copies, by the IDs in a binding's status, and waits until they are gone. o
-// only provides the Pods and the user, and need not exist. A copy that is mounted starts afresh. One that is already
-// gone is ignored, so the call can be repeated. After a timeout, the request stays in a binding of its own.
-func (c *MountBindings) Discard(ctx context.Context, o *v1alpha1.MountBinding, ids ...string) error {
-	request, err := c.Apply(ctx, &v1alpha1.MountBinding{
-		ObjectMeta: metav1.ObjectMeta{Namespace: o.Namespace, GenerateName: "discard-", OwnerReferences: o.OwnerReferences},
-		Spec:       v1alpha1.MountBindingSpec{Access: o.Spec.Access, Pods: o.Spec.Pods, Discard: ids},
-	})
-	if err != nil {
-		return err
-	}
-	return c.waitAndDelete(ctx, request)
-}
-
-// Reset discards the copy that the status of o has at target, and waits for the new one like [MountBindings.Wait]. The
-// error wraps [ErrNoCopy] if there is none, or if o selects several Pods. It is [ErrWorkspace] for a workspace.
-func (c *MountBindings) Reset(ctx context.Context, o *v1alpha1.MountBinding, target string) (*v1alpha1.MountBinding, error) {
-	copyID := func(o *v1alpha1.MountBinding) string {
-		if i := slices.IndexFunc(o.Status.Mounts, func(m v1alpha1.MountStatus) bool { return m.Target == target }); i >= 0 {
-			return o.Status.Mounts[i].CopyID
-		}
-		return ""
-	}
-	if slices.ContainsFunc(o.Spec.Mounts, func(m v1alpha1.Mount) bool { return m.Target == target && m.Workspace != nil }) {
-		return o, fmt.Errorf("%s %w", target, ErrWorkspace)
-	}
-	id := copyID(o)
-	if id == "" {
-		return o, fmt.Errorf("%s: %w", target, ErrNoCopy)
-	}
-	if err := c.Discard(ctx, o, id); err != nil {
-		return o, err
-	}
-	return poll(ctx, c.api, bindingsResource, o, func(o *v1alpha1.MountBinding) (bool, error) {
-		if copyID(o) == id {
-			return false, nil
-		}
-		return outcome(o)
-	})
+// BindingProblem returns a [*MountError] if the saves of one of a binding's workspaces fail or are overdue, joined with
+// one of [v1alpha1.ReasonChangesLost] if one has lost changes. Neither keeps a binding from being ready.
+func BindingProblem(o *v1alpha1.MountBinding) error {
+	return errors.Join(
+		conditionError(o.Status.Conditions, v1alpha1.ConditionSaved, metav1.ConditionFalse),
+		conditionError(o.Status.Conditions, v1alpha1.ConditionChangesLost, metav1.ConditionTrue),
+	)
 }

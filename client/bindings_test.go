@@ -2,10 +2,13 @@ package client_test
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -52,6 +55,30 @@ func TestWaitingForABindingReportsEachMountOfItsCurrentSpec(t *testing.T) {
 		wantsReason(t, err, slow.Reason)
 		wantsReason(t, wait(reported(1, taken.Reason, taken)), v1alpha1.ReasonWaitingForController)
 	})
+}
+
+func TestWaitingForABindingWatchesItInsteadOfPolling(t *testing.T) {
+	pending, ready := reported(2, v1alpha1.ReasonInProgress), reported(2, v1alpha1.ReasonMounted)
+	pending.ResourceVersion, ready.Status.Conditions[0].Status = "7", metav1.ConditionTrue
+	var reads atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		if r.URL.RawQuery != "fieldSelector=metadata.name%3Dada&resourceVersion=7&watch=true" {
+			if reads.Add(1) > 1 {
+				w.WriteHeader(http.StatusBadRequest)
+			}
+			_ = json.NewEncoder(w).Encode(pending)
+			return
+		}
+		for _, o := range []*v1alpha1.MountBinding{pending, ready} {
+			_ = json.NewEncoder(w).Encode(map[string]any{"type": "MODIFIED", "object": o})
+		}
+	}))
+	defer server.Close()
+	core, err := corev1client.NewForConfig(&rest.Config{Host: server.URL})
+	must(t, err)
+	_, err = client.NewMountBindings(core.RESTClient()).Wait(t.Context(), pending)
+	must(t, err)
 }
 
 func TestResolvingARevisionRetriesOneDroppedConnection(t *testing.T) {

@@ -123,7 +123,7 @@ type Request struct {
 
 // onlyRevokes reports whether the write added no mount. The agent reports a status for such a write
 // even if the Pod is terminating.
-func (a Request) onlyRevokes() bool { return a.Previous != "" && addsNothing(a.Previous, a.Annotation) }
+func (r Request) onlyRevokes() bool { return r.Previous != "" && addsNothing(r.Previous, r.Annotation) }
 
 // addsNothing reports whether every mount of the annotation after is also in before.
 func addsNothing(before, after string) bool {
@@ -141,11 +141,11 @@ func (c *Client) Grant(ctx context.Context, pod PodRef, mounts ...grant.Mount) (
 	if err != nil {
 		return Request{}, err
 	}
-	e := mutation{op: opGrant, apply: func(*string) (*string, error) { return &text, nil }}
+	change := mutation{op: opGrant, apply: func(*string) (*string, error) { return &text, nil }}
 	if len(mounts) == 0 {
-		e.op, e.allowTerminating = opRevoke, true
+		change.op = opRevoke
 	}
-	return c.update(ctx, pod, e)
+	return c.update(ctx, pod, change)
 }
 
 // Add adds mounts to the Pod's grant, replacing entries with the same target. It returns the errors
@@ -162,7 +162,7 @@ func (c *Client) Add(ctx context.Context, pod PodRef, mounts ...grant.Mount) (Re
 // Remove revokes the given targets. If one of them is not granted, it writes nothing and returns a
 // [*NotGrantedError]. Otherwise it returns the errors of [Client.Add], except [ErrPodTerminating].
 func (c *Client) Remove(ctx context.Context, pod PodRef, targets ...string) (Request, error) {
-	return c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(current *string) (*string, error) {
+	return c.update(ctx, pod, mutation{op: opRevoke, apply: func(current *string) (*string, error) {
 		if missing := notGranted(current, targets); len(missing) > 0 {
 			return nil, &NotGrantedError{Targets: missing}
 		}
@@ -173,7 +173,7 @@ func (c *Client) Remove(ctx context.Context, pod PodRef, targets ...string) (Req
 // Clear removes the grant and ready annotations, which makes the agent unmount everything and
 // keep only the Pod's copies. No status need follow; to wait for the unmounts, use [Client.Grant] with no mounts.
 func (c *Client) Clear(ctx context.Context, pod PodRef) error {
-	_, err := c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(*string) (*string, error) { return nil, nil }})
+	_, err := c.update(ctx, pod, mutation{op: opRevoke, apply: func(*string) (*string, error) { return nil, nil }})
 	return err
 }
 
@@ -184,20 +184,22 @@ func (c *Client) CurrentRequest(ctx context.Context, pod PodRef) (Request, error
 	if err != nil {
 		return Request{}, podError("read the grant of", pod, err)
 	}
-	a, ok := c.requestOf(p)
-	if !ok {
-		return a, podError("read the grant of", pod, ErrNoGrant)
+	req, hasGrant := c.requestOf(p)
+	if !hasGrant {
+		return req, podError("read the grant of", pod, ErrNoGrant)
 	}
-	return a, nil
+	return req, nil
 }
 
+// requestOf returns the Pod's current grant, and whether it has one.
 func (c *Client) requestOf(p *corev1.Pod) (Request, bool) {
-	a := Request{PodRef: PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID}}
-	text, ok := p.Annotations[c.names.Mounts]
-	if ok {
-		a.Hash, a.Annotation = grant.Decode(text).Hash, text
+	req := Request{PodRef: PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID}}
+	text, hasGrant := p.Annotations[c.names.Mounts]
+	if hasGrant {
+		req.Hash = grant.Decode(text).Hash
+		req.Annotation = text
 	}
-	return a, ok
+	return req, hasGrant
 }
 
 // getPod reads a Pod. It returns ErrPodNotFound if the Pod does not exist or has another UID.
@@ -214,7 +216,7 @@ func (c *Client) getPod(ctx context.Context, pod PodRef) (*corev1.Pod, error) {
 	return p, nil
 }
 
-// Operation names for error messages.
+// The operations of a mutation, as error messages name them. Only opRevoke always applies to a terminating Pod.
 const (
 	opGrant   = "grant on"
 	opRevoke  = "revoke on"
@@ -228,8 +230,8 @@ type mutation struct {
 	apply func(current *string) (*string, error)
 	// discard lists the copies of opDiscard, which has no apply.
 	discard []grant.Copy
-	// allowTerminating is set for revocations, which also apply to a terminating Pod.
-	allowTerminating bool
+	// conflicted is set once an attempt has lost against another writer of the Pod.
+	conflicted bool
 }
 
 // conflictTimeout is how long conflicts are retried if the context has no deadline.
@@ -237,67 +239,84 @@ const conflictTimeout = time.Minute
 
 // update applies a mutation, and retries on conflict until ctx is done. One writer wins each round,
 // so all of them eventually succeed, unless another client writes unconditionally in a loop.
-func (c *Client) update(ctx context.Context, pod PodRef, e mutation) (Request, error) {
+func (c *Client) update(ctx context.Context, pod PodRef, change mutation) (Request, error) {
 	var conflictErr error
 	start := time.Now()
 	for backoff := newBackoff(); ; {
-		a, err := c.tryUpdate(ctx, &pod, e, conflictErr != nil)
+		req, err := c.tryUpdate(ctx, &pod, change)
 		switch {
 		case err == nil:
-			return a, nil
+			return req, nil
 		case apierrors.IsConflict(err):
 			conflictErr = err
+			change.conflicted = true
 		case conflictErr != nil && notfound.IsThrottled(err): // never sent, so keep reporting the conflict
 		case conflictErr != nil && ctx.Err() != nil: // the conflicts caused the timeout
-			return Request{}, podError(e.op, pod, fmt.Errorf("%w: %w", err, conflictErr))
+			return Request{}, podError(change.op, pod, fmt.Errorf("%w: %w", err, conflictErr))
 		default:
-			return Request{}, podError(e.op, pod, err)
+			return Request{}, podError(change.op, pod, err)
 		}
 		if _, hasDeadline := ctx.Deadline(); !hasDeadline && time.Since(start) >= conflictTimeout {
-			return Request{}, podError(e.op, pod, fmt.Errorf("every attempt for %s conflicted with another writer: %w", conflictTimeout, conflictErr))
+			return Request{}, podError(change.op, pod, fmt.Errorf("every attempt for %s conflicted with another writer: %w", conflictTimeout, conflictErr))
 		}
 		if ctxErr := sleep(ctx, backoff.Step()); ctxErr != nil {
-			return Request{}, podError(e.op, pod, fmt.Errorf("%w: %w", ctxErr, conflictErr))
+			return Request{}, podError(change.op, pod, fmt.Errorf("%w: %w", ctxErr, conflictErr))
 		}
 	}
 }
 
 // tryUpdate makes one attempt. It sets pod.UID, so that a retry cannot apply to a recreated Pod.
-func (c *Client) tryUpdate(ctx context.Context, pod *PodRef, e mutation, conflicted bool) (Request, error) {
+func (c *Client) tryUpdate(ctx context.Context, pod *PodRef, change mutation) (Request, error) {
 	p, err := c.getPod(ctx, *pod)
 	if err != nil {
 		return Request{}, err
 	}
 	pod.UID = p.UID
-	if e.op == opDiscard {
-		return c.tryDiscard(ctx, p, e.discard)
+	if change.op == opDiscard {
+		return c.tryDiscard(ctx, p, change.discard)
 	}
 	before := p.Annotations[c.names.Mounts]
-	text, err := e.apply(podinfo.Annotation(p, c.names.Mounts))
-	revokes := err == nil && before != "" && (text == nil || *text != before && addsNothing(before, *text))
-	var written *corev1.Pod
-	switch {
-	case podinfo.IsTerminating(p) && !e.allowTerminating && !revokes:
-		return Request{}, ErrPodTerminating
-	case err != nil:
-		return Request{}, err
-	case revokes && conflicted:
-		written, err = c.revoke(ctx, p, text)
-	default:
-		written, err = c.patch(ctx, p, map[string]*string{c.names.Mounts: text, c.names.Ready: nil})
-		if revokes && revocation.MayBeUnpatchable(err) {
-			written, err = c.revoke(ctx, p, text)
-		}
-	}
+	written, err := c.writeGrant(ctx, p, change)
 	if notfound.IsPodConfirmed(err, pod.Name) {
 		return Request{}, fmt.Errorf("%w: %w", ErrPodNotFound, err)
 	}
 	if err != nil {
 		return Request{}, err
 	}
-	a, _ := c.requestOf(written)
-	a.Previous = before
-	return a, nil
+	req, _ := c.requestOf(written)
+	req.Previous = before
+	return req, nil
+}
+
+// writeGrant applies a mutation of the grant annotation to the version p of a Pod.
+func (c *Client) writeGrant(ctx context.Context, p *corev1.Pod, change mutation) (*corev1.Pod, error) {
+	text, err := change.apply(podinfo.Annotation(p, c.names.Mounts))
+	revokes := err == nil && isRevocation(p.Annotations[c.names.Mounts], text)
+	if podinfo.IsTerminating(p) && change.op != opRevoke && !revokes {
+		return nil, ErrPodTerminating
+	}
+	if err != nil {
+		return nil, err
+	}
+	if revokes && change.conflicted {
+		return c.revoke(ctx, p, text)
+	}
+	written, err := c.patch(ctx, p, map[string]*string{c.names.Mounts: text, c.names.Ready: nil})
+	if revokes && revocation.MayBeUnpatchable(err) {
+		return c.revoke(ctx, p, text)
+	}
+	return written, err
+}
+
+// isRevocation reports whether a change of the grant annotation only removes from it. after is nil for no annotation.
+func isRevocation(before string, after *string) bool {
+	if before == "" {
+		return false
+	}
+	if after == nil {
+		return true
+	}
+	return *after != before && addsNothing(before, *after)
 }
 
 // revoke writes a grant that adds nothing. Only a change to the grant annotation is a conflict.
@@ -316,7 +335,7 @@ func (c *Client) patch(ctx context.Context, p *corev1.Pod, annotations map[strin
 		"annotations": annotations,
 	}})
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("encode the patch: %w", err)
 	}
 	return c.pods.Pods(p.Namespace).Patch(ctx, p.Name, types.MergePatchType, body, metav1.PatchOptions{})
 }

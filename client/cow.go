@@ -45,7 +45,8 @@ func (c *Client) tryDiscard(ctx context.Context, p *corev1.Pod, copies []grant.C
 		own = append(own, discarded.Discard())
 	}
 	all = slices.DeleteFunc(all, func(d grant.Discard) bool { return slices.Contains(own, d) })
-	p, err := c.patch(ctx, p, map[string]*string{c.names.Discards: append(all, own...).Encode()})
+	all = append(all, own...)
+	p, err := c.patch(ctx, p, map[string]*string{c.names.Discards: all.Encode()})
 	if err != nil {
 		return Request{}, err
 	}

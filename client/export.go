@@ -47,12 +47,17 @@ type Change struct {
 // Diff returns the changes, depth-first and sorted by name.
 func (e Export) Diff(ctx context.Context) (changes []Change, _ error) {
 	var lines bytes.Buffer
-	err := e.download(ctx, &lines, export.Diff, "")
-	for decoder := json.NewDecoder(&lines); err == nil && decoder.More(); {
-		changes = append(changes, Change{})
-		err = decoder.Decode(&changes[len(changes)-1])
+	if err := e.download(ctx, &lines, export.Diff, ""); err != nil {
+		return nil, err
 	}
-	return changes, err
+	for decoder := json.NewDecoder(&lines); decoder.More(); {
+		var change Change
+		if err := decoder.Decode(&change); err != nil {
+			return nil, fmt.Errorf("decode the list of changes: %w", err)
+		}
+		changes = append(changes, change)
+	}
+	return changes, nil
 }
 
 // Tar writes the added and modified files as a tar that is safe to unpack into an empty directory. Its member
@@ -71,26 +76,14 @@ func (e Export) File(ctx context.Context, w io.Writer, path string) error {
 }
 
 func (e Export) download(ctx context.Context, w io.Writer, format, path string) error {
-	token, start := rand.Text(), time.Now()
+	token := rand.Text()
 	o := &v1alpha1.MountExport{ObjectMeta: metav1.ObjectMeta{Name: export.Name(token)}, Spec: e.Spec}
 	o.SetGroupVersionKind(v1alpha1.GroupVersion.WithKind("MountExport"))
 	o, err := send[v1alpha1.MountExport](ctx, withJSON(e.API.Post()), exportsResource, e.Namespace, o)
 	if err != nil {
 		return fmt.Errorf("request an export: %w", err)
 	}
-	o, err = poll(ctx, e.API, exportsResource, o, func(o *v1alpha1.MountExport) (bool, error) {
-		if o.Status.Service != "" {
-			return true, nil
-		}
-		return time.Since(start) >= snapshotStartTimeout, &MountError{Reason: v1alpha1.ReasonWaitingForController}
-	})
-	var response io.ReadCloser
-	if namespace, service, _ := strings.Cut(o.Status.Service, "/"); err == nil {
-		const retries = 120 // one each second, while the server is busy
-		response, err = e.API.Get().AbsPath("/api/v1").Namespace(namespace).Resource("services").Name("https:"+service+":exports").
-			SubResource("proxy").Suffix(format).Param("path", path).MaxRetries(retries).
-			SetHeader(export.Header, e.Namespace+"/"+string(o.UID)+"/"+token).Stream(ctx)
-	}
+	response, err := e.connect(ctx, o, token, format, path)
 	if err != nil {
 		_ = remove(ctx, e.API, exportsResource, o, &metav1.DeleteOptions{}) // or it expires
 		return fmt.Errorf("connect to the snapshot controller: %w", err)
@@ -104,4 +97,23 @@ func (e Export) download(ctx context.Context, w io.Writer, format, path string) 
 		e.Warn(result.Message)
 	}
 	return err
+}
+
+// connect waits until the snapshot controller has accepted an export, and requests its content.
+func (e Export) connect(ctx context.Context, o *v1alpha1.MountExport, token, format, path string) (io.ReadCloser, error) {
+	start := time.Now()
+	o, err := waitFor(ctx, e.API, exportsResource, o, func(o *v1alpha1.MountExport) (bool, error) {
+		if o.Status.Service != "" {
+			return true, nil
+		}
+		return time.Since(start) >= snapshotStartTimeout, &MountError{Reason: v1alpha1.ReasonWaitingForController}
+	})
+	if err != nil {
+		return nil, err
+	}
+	const retries = 120 // one each second, while the server is busy
+	namespace, service, _ := strings.Cut(o.Status.Service, "/")
+	return e.API.Get().AbsPath("/api/v1").Namespace(namespace).Resource("services").Name("https:"+service+":exports").
+		SubResource("proxy").Suffix(format).Param("path", path).MaxRetries(retries).
+		SetHeader(export.Header, e.Namespace+"/"+string(o.UID)+"/"+token).Stream(ctx)
 }

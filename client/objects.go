@@ -6,19 +6,17 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"time"
 
 	authenticationv1 "k8s.io/api/authentication/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/apimachinery/pkg/util/wait"
 	authenticationv1client "k8s.io/client-go/kubernetes/typed/authentication/v1"
 	"k8s.io/client-go/rest"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
-	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
 
 // ErrNoController means that the cluster lacks the custom resources, or the controller that serves them.
@@ -49,11 +47,14 @@ func WhoAmI(ctx context.Context, api authenticationv1client.SelfSubjectReviewsGe
 	return &v1alpha1.Author{Name: review.Status.UserInfo.Username, Groups: review.Status.UserInfo.Groups}, nil
 }
 
-// send is sendRaw for a response with one object.
-func send[T any, P interface {
+// object is a pointer to one of our custom resources.
+type object[T any] interface {
 	*T
 	metav1.Object
-}](ctx context.Context, r *rest.Request, resource, namespace string, body any) (*T, error) {
+}
+
+// send is sendRaw for a response with one object.
+func send[T any, P object[T]](ctx context.Context, r *rest.Request, resource, namespace string, body any) (*T, error) {
 	response, err := sendRaw(ctx, r, resource, namespace, body)
 	if err != nil {
 		return nil, err
@@ -71,24 +72,31 @@ func sendRaw(ctx context.Context, r *rest.Request, resource, namespace string, b
 	if body != nil {
 		encoded, err := json.Marshal(body)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("encode the request: %w", err)
 		}
 		r.Body(encoded)
 	}
-	result := r.AbsPath("/apis", v1alpha1.GroupVersion.String()).Namespace(namespace).Resource(resource).
-		SetHeader("Accept", runtime.ContentTypeJSON).Do(ctx)
+	result := ofResource(r, resource, namespace).Do(ctx)
+	err := result.Error() // more detailed than the error of Raw
 	// For an unknown resource, the API server responds with plain text instead of a Status.
-	if err := result.Error(); apierrors.IsNotFound(err) && apierrors.IsUnexpectedServerError(err) {
+	if apierrors.IsNotFound(err) && apierrors.IsUnexpectedServerError(err) {
 		return nil, ErrNoController
-	} else if err != nil { // more detailed than the error of Raw
+	}
+	if err != nil {
 		return nil, err
 	}
 	return result.Raw()
 }
 
+// ofResource directs a request to one of our custom resources.
+func ofResource(r *rest.Request, resource, namespace string) *rest.Request {
+	return r.AbsPath("/apis", v1alpha1.GroupVersion.String()).Namespace(namespace).Resource(resource).SetHeader("Accept", runtime.ContentTypeJSON)
+}
+
 // remove deletes an object, unless it is gone already.
 func remove(ctx context.Context, api rest.Interface, resource string, o metav1.Object, options *metav1.DeleteOptions) error {
-	if _, err := sendRaw(ctx, withJSON(api.Delete().Name(o.GetName())), resource, o.GetNamespace(), options); err != nil && !apierrors.IsNotFound(err) {
+	_, err := sendRaw(ctx, withJSON(api.Delete().Name(o.GetName())), resource, o.GetNamespace(), options)
+	if err != nil && !apierrors.IsNotFound(err) {
 		return fmt.Errorf("delete %s/%s in %s: %w", resource, o.GetName(), o.GetNamespace(), err)
 	}
 	return nil
@@ -112,33 +120,16 @@ func withJSON(r *rest.Request) *rest.Request {
 	return r.SetHeader("Content-Type", runtime.ContentTypeJSON)
 }
 
-// poll reads an object until check is done, and returns its last version with the error of check. It survives
-// API server outages until ctx is done. An object that was recreated is not found.
-func poll[T any, P interface {
-	*T
-	metav1.Object
-}](ctx context.Context, api rest.Interface, resource string, o P, check func(P) (done bool, err error)) (P, error) {
-	// A bind takes milliseconds. The cap matches client-go's default limit of five requests per second.
-	backoff := wait.Backoff{Duration: 5 * time.Millisecond, Factor: 1.4, Steps: 20, Cap: 200 * time.Millisecond}
-	var apiErr error // of the last request
-	for {
-		done, state := check(o)
-		if done {
-			return o, state
-		}
-		if err := sleep(ctx, backoff.Step()); err != nil {
-			return o, errors.Join(err, state, apiErr)
-		}
-		switch current, err := send[T, P](ctx, api.Get().Name(o.GetName()), resource, o.GetNamespace(), nil); {
-		case err == nil && P(current).GetUID() != o.GetUID():
-			return o, apierrors.NewNotFound(v1alpha1.GroupVersion.WithResource(resource).GroupResource(), o.GetName())
-		case err == nil:
-			o, apiErr = current, nil
-		case ctx.Err() != nil, notfound.IsThrottled(err): // reveals nothing about the server
-		case isRetriable(err):
-			apiErr = err
-		default:
-			return o, err
-		}
+// notFoundError is the API server's error for a missing object of one of our resources.
+func notFoundError(resource, name string) error {
+	return apierrors.NewNotFound(v1alpha1.GroupVersion.WithResource(resource).GroupResource(), name)
+}
+
+// conditionError returns a condition as a [*MountError] if it has the status that is a problem, and otherwise nil.
+func conditionError(conditions []metav1.Condition, kind string, problem metav1.ConditionStatus) error {
+	c := meta.FindStatusCondition(conditions, kind)
+	if c == nil || c.Status != problem {
+		return nil
 	}
+	return &MountError{Reason: c.Reason, Message: c.Message}
 }

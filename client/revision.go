@@ -35,7 +35,7 @@ func ResolveRevision(ctx context.Context, m v1alpha1.Mount, current ...v1alpha1.
 		return m, nil
 	}
 	// git would also accept a local path, or a transport that runs a command.
-	if _, err := grant.Clean(grant.Mount{Kind: grant.KindGit, Source: m.Git.URL, Target: m.Target, Revision: strings.Repeat("0", 40)}); err != nil {
+	if _, err := grant.Clean(grant.Mount{Kind: grant.KindGit, Source: m.Git.URL, Target: m.Target, Revision: v1alpha1.UnresolvedCommit}); err != nil {
 		return m, err
 	}
 	commit, branch, err := lookUpRevision(ctx, m.Git.URL, m.Git.Commit)
@@ -49,7 +49,11 @@ func ResolveRevision(ctx context.Context, m v1alpha1.Mount, current ...v1alpha1.
 	}
 	m.Git.Branch = cmp.Or(m.Git.Branch, branch)
 	for _, old := range current {
-		if old.Target == m.Target && old.Git != nil && old.Git.URL == m.Git.URL && old.Git.Branch == branch && m.Git.Branch == branch {
+		if old.Target != m.Target || old.Git == nil {
+			continue
+		}
+		staysOnBranch := old.Git.Branch == branch && m.Git.Branch == branch
+		if old.Git.URL == m.Git.URL && staysOnBranch {
 			m.Git.Commit = old.Git.Commit
 		}
 	}
@@ -74,11 +78,15 @@ func lookUpRevision(ctx context.Context, url, name string) (commit, branch strin
 	}
 	for _, ref := range refs {
 		id := cmp.Or(listed[ref+peeledSuffix], listed[ref])
-		if id != "" && commit != "" && id != commit {
+		if id == "" {
+			continue
+		}
+		if commit != "" && id != commit {
 			return "", "", fmt.Errorf("%s has a branch and a tag of that name: write %s", url, strings.Join(refs, " or "))
 		}
-		commit = cmp.Or(commit, id)
-		if short, isBranch := strings.CutPrefix(cmp.Or(listed[ref+symbolicSuffix], ref), "refs/heads/"); isBranch && id != "" {
+		commit = id
+		fullName := cmp.Or(listed[ref+symbolicSuffix], ref)
+		if short, isBranch := strings.CutPrefix(fullName, "refs/heads/"); isBranch {
 			branch = short
 		}
 	}
@@ -122,9 +130,10 @@ func listRemote(ctx context.Context, url string, refs []string) (map[string]stri
 	for line := range strings.Lines(string(out)) {
 		id, ref, _ := strings.Cut(strings.TrimSpace(line), "\t")
 		if target, isSymbolic := strings.CutPrefix(id, "ref: "); isSymbolic {
-			id, ref = target, ref+symbolicSuffix
+			listed[ref+symbolicSuffix] = target
+		} else {
+			listed[ref] = id
 		}
-		listed[ref] = id
 	}
 	return listed, nil
 }

@@ -31,10 +31,12 @@ var errNoOwner = errors.New("the owning Pod's namespace, name and uid are requir
 // returned. Other errors wrap the context's error or an API error. Errors never contain the data,
 // but client-go logs request bodies at verbosity 8 and above.
 func EnsureSecret(ctx context.Context, secrets corev1client.SecretsGetter, pod PodRef, name string, data map[string][]byte) error {
-	err := errNoOwner
-	if pod.Namespace != "" && pod.Name != "" && pod.UID != "" {
-		_, err = retryRaces(ctx, func() (*corev1.Secret, error) { return trySecret(ctx, secrets.Secrets(pod.Namespace), pod, name, data) })
-	}
+	_, err := retryRaces(ctx, func() (*corev1.Secret, error) {
+		if pod.Namespace == "" || pod.Name == "" || pod.UID == "" {
+			return nil, errNoOwner
+		}
+		return trySecret(ctx, secrets.Secrets(pod.Namespace), pod, name, data)
+	})
 	if err != nil {
 		return fmt.Errorf("write Secret %q for Pod %s/%s: %w", name, pod.Namespace, pod.Name, err)
 	}
@@ -86,6 +88,7 @@ func ownedBy(pod PodRef) []metav1.OwnerReference {
 // first one's credentials.
 func isSoleOwner(owners []metav1.OwnerReference, pod PodRef) bool {
 	return len(owners) > 0 && !slices.ContainsFunc(owners, func(o metav1.OwnerReference) bool {
-		return o.APIVersion != "v1" || o.Kind != "Pod" || o.Name != pod.Name || o.UID != pod.UID
+		isPod := o.APIVersion == "v1" && o.Kind == "Pod"
+		return !isPod || o.Name != pod.Name || o.UID != pod.UID
 	})
 }

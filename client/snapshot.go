@@ -53,7 +53,7 @@ func (s *Snapshots) Create(ctx context.Context, object metav1.ObjectMeta, spec v
 // reason is [v1alpha1.ReasonWaitingForController]; a controller that starts later still takes the snapshot.
 func (s *Snapshots) Wait(ctx context.Context, snapshot *v1alpha1.MountSnapshot, progress func(written, total int64)) (*v1alpha1.MountSnapshot, error) {
 	start := time.Now()
-	snapshot, err := poll(ctx, s.api, snapshotsResource, snapshot, func(o *v1alpha1.MountSnapshot) (bool, error) {
+	snapshot, err := waitFor(ctx, s.api, snapshotsResource, snapshot, func(o *v1alpha1.MountSnapshot) (bool, error) {
 		ready := o.ReadyCondition()
 		if ready.Status == metav1.ConditionTrue {
 			return true, nil
@@ -61,8 +61,8 @@ func (s *Snapshots) Wait(ctx context.Context, snapshot *v1alpha1.MountSnapshot, 
 		if ready.Reason == v1alpha1.ReasonInProgress && progress != nil {
 			progress(o.Status.WrittenBytes, o.Status.TotalBytes)
 		}
-		abandoned := ready.Reason == v1alpha1.ReasonWaitingForController && time.Since(start) >= snapshotStartTimeout
-		return o.Done() || abandoned, &MountError{Reason: ready.Reason, Message: ready.Message}
+		hasNoController := ready.Reason == v1alpha1.ReasonWaitingForController && time.Since(start) >= snapshotStartTimeout
+		return o.Done() || hasNoController, &MountError{Reason: ready.Reason, Message: ready.Message}
 	})
 	if err != nil {
 		return nil, fmt.Errorf("wait for snapshot %s/%s: %w", snapshot.Namespace, snapshot.Name, err)
@@ -73,17 +73,28 @@ func (s *Snapshots) Wait(ctx context.Context, snapshot *v1alpha1.MountSnapshot, 
 // Stored returns the named snapshot once it is stored, like [Snapshots.Wait]. If it does not exist or has failed, the
 // error is a [*MountError] with [v1alpha1.ReasonSnapshotNotFound] or [v1alpha1.ReasonSnapshotRefused].
 func (s *Snapshots) Stored(ctx context.Context, namespace, name string, progress func(written, total int64)) (*v1alpha1.MountSnapshot, error) {
-	snapshot, err := send[v1alpha1.MountSnapshot](ctx, s.api.Get().Name(name), snapshotsResource, namespace, nil)
-	if err == nil {
-		snapshot, err = s.Wait(ctx, snapshot, progress)
-	}
-	switch failure, ok := errors.AsType[*MountError](err); {
-	case apierrors.IsNotFound(err), err == nil && snapshot.DeletionTimestamp != nil:
-		return nil, &MountError{Reason: v1alpha1.ReasonSnapshotNotFound, Message: fmt.Sprintf("there is no snapshot %s in the namespace %s", name, namespace)}
-	case ok && v1alpha1.Explain(failure.Reason).State == v1alpha1.MountFailed:
+	notFound := &MountError{Reason: v1alpha1.ReasonSnapshotNotFound, Message: fmt.Sprintf("there is no snapshot %s in the namespace %s", name, namespace)}
+	snapshot, err := s.getAndWait(ctx, namespace, name, progress)
+	failure, isState := errors.AsType[*MountError](err)
+	switch {
+	case apierrors.IsNotFound(err):
+		return nil, notFound
+	case isState && v1alpha1.Explain(failure.Reason).State == v1alpha1.MountFailed:
 		return nil, &MountError{Reason: v1alpha1.ReasonSnapshotRefused, Message: fmt.Sprintf("the snapshot %s has failed: %v", name, failure)}
+	case err != nil:
+		return nil, err
+	case snapshot.DeletionTimestamp != nil:
+		return nil, notFound
 	}
-	return snapshot, err
+	return snapshot, nil
+}
+
+func (s *Snapshots) getAndWait(ctx context.Context, namespace, name string, progress func(written, total int64)) (*v1alpha1.MountSnapshot, error) {
+	snapshot, err := send[v1alpha1.MountSnapshot](ctx, s.api.Get().Name(name), snapshotsResource, namespace, nil)
+	if err != nil {
+		return nil, err
+	}
+	return s.Wait(ctx, snapshot, progress)
 }
 
 // Fork returns m as an entry for [Client] that starts from the named snapshot, in any Pod of the namespace. m needs only
@@ -99,6 +110,10 @@ func (s *Snapshots) Fork(ctx context.Context, namespace, name string, m grant.Mo
 	}
 	m.Snapshot = name
 	fork := v1alpha1.MountOf(m).Fork(snapshot)
-	fork.UID, fork.User, fork.Request, fork.Missing, fork.Secret = m.UID, m.User, m.Request, m.Missing, m.Secret
+	fork.UID = m.UID
+	fork.User = m.User
+	fork.Request = m.Request
+	fork.Missing = m.Missing
+	fork.Secret = m.Secret
 	return grant.Clean(fork)
 }

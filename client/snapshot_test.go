@@ -26,8 +26,12 @@ import (
 // MountSnapshot, an API error, or the code of a response in plain text.
 type responses []any
 
-func (r *responses) RoundTrip(*http.Request) (*http.Response, error) {
+func (r *responses) RoundTrip(request *http.Request) (*http.Response, error) {
 	next, w := (*r)[0], httptest.NewRecorder()
+	if request.URL.Query().Has("watch") { // so that the client polls
+		w.WriteHeader(http.StatusForbidden)
+		return w.Result(), nil
+	}
 	if len(*r) > 1 {
 		*r = (*r)[1:]
 	}

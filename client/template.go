@@ -125,10 +125,10 @@ type Companion struct {
 // It does not check what r adds, such as Volumes or RuntimeClass. The chart's admission policy does
 // that when a Pod is created, also in a server-side dry run.
 func PodTemplate(r Runtime) (*corev1.PodTemplateSpec, error) {
-	if err := cmp.Or(r.validate(), r.withDefaults().validateStart()); err != nil {
+	r = r.withDefaults()
+	if err := r.validate(); err != nil {
 		return nil, fmt.Errorf("build Pod template: %w", err)
 	}
-	r = r.withDefaults()
 	template := &corev1.PodTemplateSpec{
 		ObjectMeta: metav1.ObjectMeta{Labels: map[string]string{r.Names.Label: "true"}},
 		Spec:       r.spec(),
@@ -152,21 +152,21 @@ func PodTemplate(r Runtime) (*corev1.PodTemplateSpec, error) {
 	return template, nil
 }
 
-// validate checks the fields for which the API server would not give a clear error.
+// validate checks the fields for which the API server would not give a clear error. r must have its defaults.
 func (r Runtime) validate() error {
 	switch {
 	case r.Image == "":
 		return fmt.Errorf("the runtime has no image")
 	case r.User < 0 || r.Group < 0 || r.FSGroup < 0:
 		return fmt.Errorf("user and group IDs must not be negative")
-	case r.MountPath != "" && !strings.HasPrefix(r.MountPath, "/"):
+	case !strings.HasPrefix(r.MountPath, "/"):
 		return fmt.Errorf("the mount path %q does not begin with a slash", r.MountPath)
 	case r.TerminationGracePeriod < 0:
 		return fmt.Errorf("the termination grace period %v is negative", r.TerminationGracePeriod)
 	case r.Companion != nil && r.Companion.Image == "":
 		return fmt.Errorf("the companion has no image")
 	}
-	return nil
+	return r.validateStart()
 }
 
 func (r Runtime) withDefaults() Runtime {
@@ -261,15 +261,15 @@ func (r Runtime) blocker() corev1.Container {
 
 func (r Runtime) companion() corev1.Container {
 	c := r.Companion
-	k := corev1.Container{
+	container := corev1.Container{
 		Name: DefaultCompanion, Image: c.Image, Command: c.Command, Args: c.Args, Env: c.Env,
 		SecurityContext: unprivileged(r.User, r.Group),
 		VolumeMounts:    []corev1.VolumeMount{{Name: tokenVolume, MountPath: tokenPath, ReadOnly: true}},
 	}
 	if c.MountGateway {
-		k.VolumeMounts = append(k.VolumeMounts, r.mount())
+		container.VolumeMounts = append(container.VolumeMounts, r.mount())
 	}
-	return k
+	return container
 }
 
 // tokenVolume returns the equivalent of kubelet's automounted volume (token, CA certificate and

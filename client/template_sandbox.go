@@ -37,10 +37,12 @@ func (r Runtime) waitsInContainer() bool {
 
 // validateStart checks the fields for node-mounts-sandbox. r must have its defaults.
 func (r Runtime) validateStart() error {
+	isValidHome := path.IsAbs(r.Home) && path.Clean(r.Home) == r.Home && r.Home != r.MountPath
+	needsInitContainer := r.Reserve != "" || r.Links || r.waitsInContainer()
 	switch {
-	case r.Home != "" && (!path.IsAbs(r.Home) || path.Clean(r.Home) != r.Home || r.Home == r.MountPath):
+	case r.Home != "" && !isValidHome:
 		return errors.New("the home directory must be a clean absolute path other than the mount path")
-	case r.SkipWait && (r.Reserve != "" || r.Links || r.waitsInContainer()):
+	case r.SkipWait && needsInitContainer:
 		return errors.New("SkipWait omits the init container that Reserve, Links, StartAfter, EnvFromTargets and a mounted Home need")
 	case r.waitsInContainer() && len(r.Command) == 0:
 		return errors.New("StartAfter, EnvFromTargets and a mounted Home replace the image's entrypoint: set Command")
@@ -82,7 +84,8 @@ func (r Runtime) addSandboxCommands(spec *corev1.PodSpec) {
 		SecurityContext: unprivileged(r.User, r.Group), VolumeMounts: []corev1.VolumeMount{r.mount()},
 		TerminationMessagePolicy: corev1.TerminationMessageFallbackToLogsOnError, // gVisor's overlay hides the termination log
 	}
-	runtime, copied := &spec.Containers[0], sandboxDir+"/"+sandboxBinary
+	const copied = sandboxDir + "/" + sandboxBinary
+	runtime := &spec.Containers[0]
 	if r.Links || r.waitsInContainer() {
 		spec.Volumes = append(spec.Volumes, corev1.Volume{Name: sandboxBinary, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}})
 		wait.Command = append(wait.Command, "--copy-to="+sandboxDir)

@@ -44,7 +44,8 @@ func (c *Client) Wait(ctx context.Context, req Request, targets ...string) (gran
 // node is down. Treat a stale status as absent. After a plain container restart the agent writes it
 // again.
 func IsStale(p *corev1.Pod, st grant.Status) bool {
-	return st.IsStale(podinfo.RunningContainers(p.Status)) || len(st.Mounted) > 0 && podinfo.NodeLost(p.Status)
+	isOnLostNode := len(st.Mounted) > 0 && podinfo.NodeLost(p.Status)
+	return isOnLostNode || st.IsStale(podinfo.RunningContainers(p.Status))
 }
 
 // pendingKeys returns the keys of st.Failed that have a transient code, or nil if the status is
@@ -53,7 +54,8 @@ func IsStale(p *corev1.Pod, st grant.Status) bool {
 func pendingKeys(st grant.Status, targets []string) []string {
 	var out []string
 	for _, key := range slices.Sorted(maps.Keys(st.Failed)) {
-		code, requested := st.Failed[key], slices.Contains(targets, key)
+		code := st.Failed[key]
+		requested := slices.Contains(targets, key)
 		switch {
 		case len(targets) > 0 && !requested && key != grant.WholeSet:
 		case requested && code == grant.CodeHeld && slices.Contains(st.Mounted, key): // the held mount is the one that was replaced
@@ -80,7 +82,8 @@ func (w *waiter) wait(ctx context.Context) (grant.Status, error) {
 		case ctx.Err() != nil:
 		case notfound.IsThrottled(err): // never sent, so the previous error still applies
 			err = lastErr
-		case err != nil && (!w.connected || !isRetriable(err)):
+		case err == nil: // the watch has closed
+		case !w.connected, !isRetriable(err):
 			return w.last, podError("wait for", w.req.PodRef, err)
 		}
 		lastErr = err
@@ -167,8 +170,10 @@ func (w *waiter) observe(p *corev1.Pod) (done bool, err error) {
 	if p.UID != w.req.UID {
 		return true, ErrPodNotFound
 	}
-	current, discards := podinfo.Annotation(p, w.c.names.Mounts), grant.DecodeDiscards(w.req.Discards)
-	if current == nil && len(discards) == 0 || p.Annotations[w.c.names.Mounts] != w.req.Annotation {
+	hasGrant := podinfo.Annotation(p, w.c.names.Mounts) != nil
+	discards := grant.DecodeDiscards(w.req.Discards)
+	hasNothingToReport := !hasGrant && len(discards) == 0
+	if hasNothingToReport || p.Annotations[w.c.names.Mounts] != w.req.Annotation {
 		return true, ErrSuperseded
 	}
 	w.last = grant.Status{}
@@ -176,14 +181,15 @@ func (w *waiter) observe(p *corev1.Pod) (done bool, err error) {
 		// An unparsable status was not written by the agent.
 		if st, err := grant.DecodeStatus(*text); err == nil && st.Hash == w.req.Hash && !IsStale(p, st) {
 			w.last = st
-			if len(pendingKeys(st, w.targets))+len(discards.Pending(st.Copies)) == 0 {
+			if len(pendingKeys(st, w.targets)) == 0 && len(discards.Pending(st.Copies)) == 0 {
 				return true, nil
 			}
 		}
-	} else if current == nil && podinfo.Annotation(p, w.c.names.Discards) == nil {
+	} else if !hasGrant && podinfo.Annotation(p, w.c.names.Discards) == nil {
 		return true, nil // another writer has removed the completed discards, and with them the status
 	}
-	if podinfo.IsFinished(p) || podinfo.IsTerminating(p) && !w.req.onlyRevokes() {
+	endsBeforeMounting := podinfo.IsTerminating(p) && !w.req.onlyRevokes()
+	if podinfo.IsFinished(p) || endsBeforeMounting {
 		return true, ErrPodTerminating
 	}
 	return false, nil

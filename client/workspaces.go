@@ -4,37 +4,26 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
-	"slices"
-	"time"
 
-	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
-	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/rest"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 )
 
-const (
-	workspacesResource = "workspaces"
-	// revisionAnnotation has the name that a Workspace's commit was resolved from, so that a reuse needs no Git server.
-	revisionAnnotation = "mounts.datalayer.io/revision"
-)
+const workspacesResource = "workspaces"
 
-var (
-	// ErrOtherBase means that a Workspace of that name exists, and started from something else.
-	ErrOtherBase = errors.New("exists with another base")
-	// ErrWorkspace means that a reset or a discard was refused.
-	ErrWorkspace = errors.New("is a workspace, whose changes last until the Workspace is deleted")
-)
+// ErrWorkspace means that a reset or a discard was refused.
+var ErrWorkspace = errors.New("is a workspace, whose changes last until the Workspace is deleted")
 
 // Workspaces manages writable copies that outlive their Pods. Its permissions and errors are those of [MountBindings].
-// To take a snapshot of one, set [v1alpha1.MountSnapshotSpec.Workspace].
+//
+// To create or continue one, give its mount a [v1alpha1.WorkspaceTemplate], and call [MountBindings.Apply]. To take a
+// snapshot of one, set [v1alpha1.MountSnapshotSpec.Workspace].
 type Workspaces struct {
-	// Progress, unless nil, is called repeatedly during a wait. A long save or restore has Status.TotalBytes.
+	// Progress, unless nil, is called with each version during a wait. A long save or restore has Status.TotalBytes.
 	Progress func(*v1alpha1.Workspace)
 	api      rest.Interface
 }
@@ -47,158 +36,81 @@ func (c *Workspaces) Get(ctx context.Context, namespace, name string) (*v1alpha1
 	return send[v1alpha1.Workspace](ctx, c.api.Get().Name(name), workspacesResource, namespace, nil)
 }
 
-// Mount calls [Workspaces.Ensure], applies a binding that mounts the workspace, and waits like [MountBindings.Wait].
-// Once the mounts are in place, its error is that of [WorkspaceProblem].
-func (c *Workspaces) Mount(ctx context.Context, want *v1alpha1.Workspace, o *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
-	bindings := NewMountBindings(c.api)
-	_, err := c.Ensure(ctx, want)
-	if err == nil {
-		o, err = bindings.Apply(ctx, o)
-	}
-	if err != nil {
-		return nil, err
-	}
-	var done bool
-	var state error
-	w, err := c.Wait(ctx, want.Namespace, want.Name, func(w *v1alpha1.Workspace) bool {
-		if current, err := bindings.Get(ctx, o.Namespace, o.Name); err == nil {
-			o = current
-		}
-		done, state = outcome(o)
-		// A status without this writer would not report yet what the resume has lost.
-		return done && (state != nil || hasWriter(o, w))
-	})
-	if state != nil || err != nil {
-		return o, errors.Join(state, err)
-	}
-	return o, WorkspaceProblem(w)
-}
-
-// hasWriter reports whether the status of o has the copy that has w.
-func hasWriter(o *v1alpha1.MountBinding, w *v1alpha1.Workspace) bool {
-	return w.Status.Writer != "" && slices.ContainsFunc(o.Status.Mounts, func(m v1alpha1.MountStatus) bool { return m.CopyID == w.Status.Writer })
-}
-
-// Ensure creates a workspace or reuses the one with its name, and waits until that can be mounted. Only a creation
-// resolves a branch or a tag; see [ResolveRevision]. A reuse needs the same base, or the error is [ErrOtherBase]. It
-// applies a larger size, and any secretName, saveIntervalSeconds and takeover. A refusal is a [*MountError], and so
-// are 30 seconds without a controller.
-func (c *Workspaces) Ensure(ctx context.Context, want *v1alpha1.Workspace) (*v1alpha1.Workspace, error) {
-	w, err := retryRaces(ctx, func() (*v1alpha1.Workspace, error) { return c.tryEnsure(ctx, want.DeepCopy()) })
-	if err != nil {
-		return nil, err
-	}
-	start := time.Now()
-	return poll(ctx, c.api, workspacesResource, w, func(w *v1alpha1.Workspace) (bool, error) {
-		if w.Prepared() && (want.Spec.Size == nil || want.Spec.Size.Cmp(*w.Status.Size) <= 0) {
-			return true, nil
-		}
-		abandoned := w.ReadyCondition().Reason == v1alpha1.ReasonWaitingForController && time.Since(start) >= snapshotStartTimeout
-		return isRefused(w) || abandoned, readyError(w)
-	})
-}
-
-func (c *Workspaces) tryEnsure(ctx context.Context, want *v1alpha1.Workspace) (*v1alpha1.Workspace, error) {
-	w, err := c.Get(ctx, want.Namespace, want.Name)
-	if apierrors.IsNotFound(err) {
-		return c.create(ctx, want)
-	} else if err != nil {
-		return nil, err
-	}
-	before, isOwn := w.Spec.DeepCopy(), w.Spec.UserID() == want.Spec.UserID()
-	sameBase := reuse(w, want.Spec)
-	switch changed := !sameBase || !equality.Semantic.DeepEqual(before, &w.Spec); {
-	case w.DeletionTimestamp != nil:
-		return nil, &MountError{Reason: v1alpha1.ReasonTerminating}
-	case !isOwn && changed:
-		return nil, &MountError{Reason: v1alpha1.ReasonPolicyDenied, Message: "the workspace " + w.Name + " belongs to another user: choose another name"}
-	case isOwn && !w.Prepared() && isRefused(w) && (!sameBase || w.Spec.PolicyName() != want.Spec.PolicyName()): // it never had content
-		if err := remove(ctx, c.api, workspacesResource, w, metav1.NewRVDeletionPrecondition(w.ResourceVersion)); err != nil {
+// update changes the spec of a workspace, and repeats that while other writers come first.
+func (c *Workspaces) update(ctx context.Context, namespace, name string, caller *v1alpha1.Author, change func(*v1alpha1.Workspace)) (*v1alpha1.Workspace, error) {
+	return retryRaces(ctx, func() (*v1alpha1.Workspace, error) {
+		w, err := c.Get(ctx, namespace, name)
+		if err != nil {
 			return nil, err
 		}
-		return c.create(ctx, want)
-	case !sameBase:
-		return nil, fmt.Errorf("the workspace %s %w", w.Name, ErrOtherBase)
-	case changed:
-		return c.update(ctx, w, want.Spec.Author)
-	}
-	return w, nil
-}
-
-func (c *Workspaces) create(ctx context.Context, w *v1alpha1.Workspace) (*v1alpha1.Workspace, error) {
-	if w.Spec.Git != nil {
-		metav1.SetMetaDataAnnotation(&w.ObjectMeta, revisionAnnotation, w.Spec.Git.Commit)
-	}
-	m, err := ResolveRevision(ctx, v1alpha1.Mount{Target: "workspace", Git: w.Spec.Git, CopyOnWrite: &v1alpha1.CopyOnWrite{}})
-	if err != nil {
-		return nil, err
-	}
-	w.Spec.Git = m.Git
-	w.SetGroupVersionKind(v1alpha1.GroupVersion.WithKind("Workspace"))
-	return send[v1alpha1.Workspace](ctx, withJSON(c.api.Post()), workspacesResource, w.Namespace, w)
-}
-
-func (c *Workspaces) update(ctx context.Context, w *v1alpha1.Workspace, caller *v1alpha1.Author) (*v1alpha1.Workspace, error) {
-	if caller != nil && w.Spec.Author != nil && caller.Name == w.Spec.Author.Name {
-		w.Spec.Author = caller // admission refuses a group that they have left
-	}
-	return send[v1alpha1.Workspace](ctx, withJSON(c.api.Put().Name(w.Name)), workspacesResource, w.Namespace, w)
-}
-
-// reuse copies what may change from want to w, and reports whether they have the same base.
-func reuse(w *v1alpha1.Workspace, want v1alpha1.WorkspaceSpec) (sameBase bool) {
-	s, allowed := &w.Spec, cmp.Or(w.Status.Size, &resource.Quantity{})
-	if want.Size != nil && (isRefused(w) || want.Size.Cmp(*cmp.Or(s.Size, allowed)) > 0) { // which also withdraws a refused growth
-		s.Size = resource.NewQuantity(max(want.Size.Value(), allowed.Value()), resource.BinarySI)
-	}
-	s.SaveIntervalSeconds, s.Takeover = cmp.Or(want.SaveIntervalSeconds, s.SaveIntervalSeconds), cmp.Or(want.Takeover, s.Takeover)
-	switch old, git := s.Git, want.Git; {
-	case old != nil && git != nil:
-		old.SecretName = cmp.Or(git.SecretName, old.SecretName)
-		return git.URL == old.URL && slices.Contains([]string{old.Commit, old.Branch, w.Annotations[revisionAnnotation]}, git.Commit) &&
-			cmp.Or(git.Branch, old.Branch) == old.Branch && cmp.Or(git.Depth, old.Depth) == old.Depth
-	case s.Snapshot != nil && want.Snapshot != nil:
-		s.Snapshot.SecretName = cmp.Or(want.Snapshot.SecretName, s.Snapshot.SecretName)
-	}
-	return equality.Semantic.DeepEqual([]any{s.Git, s.Image, s.Snapshot}, []any{want.Git, want.Image, want.Snapshot})
+		change(w)
+		if caller != nil && w.Spec.Author != nil && caller.Name == w.Spec.Author.Name {
+			w.Spec.Author = caller // admission refuses a group that they have left
+		}
+		return send[v1alpha1.Workspace](ctx, withJSON(c.api.Put().Name(name)), workspacesResource, namespace, w)
+	})
 }
 
 // Save stores the changes of a mounted workspace, or waits for its final save. caller is from [WhoAmI], or nil for
 // a service. A failure is a [*MountError].
 func (c *Workspaces) Save(ctx context.Context, namespace, name string, caller *v1alpha1.Author) (*v1alpha1.Workspace, error) {
-	requested, err := retryRaces(ctx, func() (*v1alpha1.Workspace, error) {
-		w, err := c.Get(ctx, namespace, name)
-		if err != nil {
-			return nil, err
-		}
+	requested, err := c.update(ctx, namespace, name, caller, func(w *v1alpha1.Workspace) {
 		w.Spec.SaveRequest = max(w.Spec.SaveRequest, w.Status.SaveRequest) + 1
-		return c.update(ctx, w, caller)
 	})
 	if err != nil {
 		return nil, err
 	}
 	w, err := c.Wait(ctx, namespace, name, func(w *v1alpha1.Workspace) bool { return w.Status.SaveRequest >= requested.Spec.SaveRequest })
-	if err == nil && w.Status.SaveRequestError != "" {
-		err = &MountError{Reason: v1alpha1.ReasonSaveFailed, Message: w.Status.SaveRequestError}
+	if err != nil {
+		return w, err
 	}
-	return w, err
+	if w.Status.SaveRequestError != "" {
+		return w, &MountError{Reason: v1alpha1.ReasonSaveFailed, Message: w.Status.SaveRequestError}
+	}
+	return w, nil
 }
 
-// Wait reads a workspace until done is true. If ctx ends first, the error has a [*MountError] that says why.
+// TakeOver lets the next Pod continue from the last save, without the later changes of a writer whose node is lost.
+// See [v1alpha1.WorkspaceSpec.Takeover]. caller is as for [Workspaces.Save]. It does not wait.
+func (c *Workspaces) TakeOver(ctx context.Context, namespace, name, writer string, caller *v1alpha1.Author) error {
+	_, err := c.update(ctx, namespace, name, caller, func(w *v1alpha1.Workspace) { w.Spec.Takeover = writer })
+	return err
+}
+
+// Wait watches a workspace until done is true. If ctx ends first, the error has a [*MountError] that says why.
 func (c *Workspaces) Wait(ctx context.Context, namespace, name string, done func(*v1alpha1.Workspace) bool) (*v1alpha1.Workspace, error) {
 	w, err := c.Get(ctx, namespace, name)
 	if err != nil {
 		return nil, err
 	}
-	return poll(ctx, c.api, workspacesResource, w, func(w *v1alpha1.Workspace) (bool, error) {
+	return waitFor(ctx, c.api, workspacesResource, w, func(w *v1alpha1.Workspace) (bool, error) {
 		if done(w) {
 			return true, nil
 		}
 		if c.Progress != nil {
 			c.Progress(w)
 		}
-		return false, cmp.Or(problem(w, v1alpha1.ConditionSaved, metav1.ConditionFalse), readyError(w))
+		if err := problem(w, v1alpha1.ConditionSaved, metav1.ConditionFalse); err != nil {
+			return false, err
+		}
+		return false, readyError(w)
 	})
+}
+
+// WaitReleased waits until a writer no longer has a workspace, which follows its final save. It is for a mount without
+// a MountBinding, whose status would report that. If the writer's ID is not known, pass "" to wait until no save is
+// pending.
+func (c *Workspaces) WaitReleased(ctx context.Context, namespace, name, writer string) error {
+	_, err := c.Wait(ctx, namespace, name, func(w *v1alpha1.Workspace) bool {
+		if writer == "" {
+			return w.Status.Writer == "" || meta.IsStatusConditionTrue(w.Status.Conditions, v1alpha1.ConditionSaved)
+		}
+		return w.Status.Writer != writer
+	})
+	if apierrors.IsNotFound(err) { // a deletion waits for the final save
+		return nil
+	}
+	return err
 }
 
 // Delete deletes a workspace and its files, as soon as no Pod has it. It does not wait.
@@ -226,8 +138,4 @@ func readyError(w *v1alpha1.Workspace) error {
 		ready.Reason = v1alpha1.ReasonInProgress
 	}
 	return &MountError{Reason: ready.Reason, Message: "workspace " + w.Name + ": " + cmp.Or(ready.Message, "waiting for the controller")}
-}
-
-func isRefused(w *v1alpha1.Workspace) bool {
-	return v1alpha1.Explain(w.ReadyCondition().Reason).State == v1alpha1.MountFailed
 }

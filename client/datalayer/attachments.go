@@ -77,10 +77,11 @@ func BridgeSecretName(bridge string) string { return "bridge-" + strings.ToLower
 func (w *resolver) addAttachment(field string, a Attachment) {
 	m, isMounted := a.Mount()
 	info, _ := m.Kind.Info()
+	lacksCredentials := info.NeedsCredentials && !w.launch.Credentials
 	switch {
 	case !isMounted:
 		a.Target = ""
-	case w.checkSupported(m) != nil || info.NeedsCredentials && !w.launch.Credentials:
+	case w.checkSupported(m) != nil || lacksCredentials:
 		a.Code = grant.CodeGatewayKindOff
 	case m.Kind == grant.KindBridge && a.Bridge == "":
 		a.Code = grant.CodeBridgeNotPrepared
@@ -107,21 +108,21 @@ func SetAttachments(ctx context.Context, pods corev1client.PodsGetter, pod clien
 	if len(attachments) > 0 {
 		text, err := json.Marshal(attachments)
 		if err != nil {
-			return err
+			return fmt.Errorf("encode the attachments: %w", err)
 		}
-		s := string(text)
-		value = &s
+		value = new(string(text))
 	}
 	body, err := json.Marshal(map[string]any{"metadata": map[string]any{"uid": pod.UID, "annotations": map[string]*string{AttachmentsAnnotation: value}}})
 	if err != nil {
-		return err
+		return fmt.Errorf("encode the patch: %w", err)
 	}
 	_, err = pods.Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, body, metav1.PatchOptions{})
 	if err == nil {
 		return nil
 	}
 	current, getErr := notfound.GetPod(ctx, pods, pod.Namespace, pod.Name)
-	if notfound.IsPodConfirmed(getErr, pod.Name) || getErr == nil && current.UID != pod.UID {
+	isRecreated := getErr == nil && current.UID != pod.UID
+	if isRecreated || notfound.IsPodConfirmed(getErr, pod.Name) {
 		err = fmt.Errorf("%w: %w", client.ErrPodNotFound, err)
 	}
 	return fmt.Errorf("set the attachments of Pod %s/%s: %w", pod.Namespace, pod.Name, err)

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"unicode"
-	"unicode/utf8"
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
@@ -46,7 +45,7 @@ type Content struct {
 	Prefix string // s3: the key prefix; empty means the whole bucket
 
 	// Mode is the most permissive mode that the environment allows; empty means read-only. With
-	// grant.CopyOnWrite, each sandbox gets a private copy of a repository or a directory of the claim.
+	// grant.CopyOnWrite, each sandbox gets a private copy of a repository or a directory of the shared volume.
 	Mode grant.Mode
 	// Size, Branch and Depth are the fields of [grant.Mount] for such a copy.
 	Size   int64
@@ -107,28 +106,34 @@ func (w *resolver) addContent(i int, c Content) {
 // mount returns the content as a mount. It refuses only what grant.Clean cannot see in that.
 func (c Content) mount(launch Launch) (grant.Mount, *grant.Refusal) {
 	m, refusal := c.source()
-	target, problem := strings.TrimSpace(c.Target), ""
+	if refusal != nil {
+		return m, refusal
+	}
+	target := strings.TrimSpace(c.Target)
 	if target == "" {
-		target, problem = targetFromName(c.Name)
+		var problem string
+		if target, problem = targetFromName(c.Name); problem != "" {
+			return m, &grant.Refusal{Code: grant.CodeInvalidTarget, Message: problem}
+		}
 	}
 	switch {
-	case refusal != nil:
-		return m, refusal
-	case problem != "":
-		return m, &grant.Refusal{Code: grant.CodeInvalidTarget, Message: problem}
 	case !slices.Contains([]grant.Mode{"", grant.ReadOnly, grant.ReadWrite, grant.CopyOnWrite}, normalizeMode(c.Mode)):
 		return m, &grant.Refusal{Code: grant.CodeInvalidGrant, Message: `mode is not "ro", "rw" or "cow"`}
 	case c.Private && c.Type == ContentNFS:
 		return m, &grant.Refusal{Code: grant.CodeSecretRefused, Message: "NFS uses no credentials, so it cannot be private: the server authorizes the node's address"}
 	}
-	for of, fields := range map[ContentType]string{ContentGit: c.URL + c.Revision, ContentNFS: c.Server + c.Path + c.SubPath, ContentS3: c.Bucket + c.Prefix} {
+	fieldsByType := map[ContentType]string{ContentGit: c.URL + c.Revision, ContentNFS: c.Server + c.Path + c.SubPath, ContentS3: c.Bucket + c.Prefix}
+	for of, fields := range fieldsByType {
 		if of != c.Type && fields != "" {
 			return m, &grant.Refusal{Code: grant.CodeInvalidGrant, Message: fmt.Sprintf("it has fields of the type %q: remove them, or correct the type", of)}
 		}
 	}
 	info, _ := m.Kind.Info()
-	m.UID, m.Target, m.Mode = c.Name, target, effectiveMode(info, c.Mode, launch.Mode)
-	if m.Mode == grant.CopyOnWrite || normalizeMode(c.Mode) != grant.CopyOnWrite { // Clean refuses these without that mode
+	m.UID = c.Name
+	m.Target = target
+	m.Mode = effectiveMode(info, c.Mode, launch.Mode)
+	// grant.Clean refuses these fields without the mode cow, which is no mistake if the launch has restricted the mode.
+	if isRestrictedCopy := normalizeMode(c.Mode) == grant.CopyOnWrite && m.Mode != grant.CopyOnWrite; !isRestrictedCopy {
 		m.Size, m.Branch, m.Depth = c.Size, c.Branch, c.Depth
 	}
 	// Only a repository is executable, because its commit pins the code.
@@ -144,11 +149,14 @@ func (c Content) source() (grant.Mount, *grant.Refusal) {
 	invalid := func(message string) (grant.Mount, *grant.Refusal) {
 		return grant.Mount{}, &grant.Refusal{Code: grant.CodeInvalidSource, Message: message}
 	}
-	server, path, bucket := strings.TrimSpace(c.Server), strings.TrimSpace(c.Path), strings.TrimSpace(c.Bucket)
+	server := strings.TrimSpace(c.Server)
+	path := strings.TrimSpace(c.Path)
+	bucket := strings.TrimSpace(c.Bucket)
+	isValidBucket := bucket != "" && !strings.Contains(bucket, "/")
 	switch {
 	case c.Type == ContentGit:
 		return grant.Mount{Kind: grant.KindGit, Source: c.URL, Revision: c.Revision}, nil
-	case c.Type == ContentS3 && (bucket == "" || strings.Contains(bucket, "/")):
+	case c.Type == ContentS3 && !isValidBucket:
 		return invalid("the bucket is empty or has a slash: name it, and move the rest to prefix")
 	case c.Type == ContentS3: // the trailing slash protects white space at the end of the prefix, which is significant
 		return grant.Mount{Kind: grant.KindBucket, Source: bucket + "/" + strings.TrimSpace(c.Prefix) + "/"}, nil
@@ -175,10 +183,11 @@ func targetFromName(name string) (target, problem string) {
 	}
 	var b strings.Builder
 	for _, r := range name {
+		isPrintableASCII := r <= unicode.MaxASCII && !unicode.IsControl(r)
 		switch {
-		case r == '/' || r == '\\' || r == utf8.RuneError || r > unicode.MaxASCII || unicode.IsControl(r):
+		case !isPrintableASCII, r == '/', r == '\\':
 			return "", "cannot derive a target from a name with a slash, a control character or a non-ASCII character: set a target"
-		case r == '.' || r == '_' || r == '-' || r >= '0' && r <= '9' || r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z':
+		case unicode.IsLetter(r), unicode.IsDigit(r), strings.ContainsRune("._-", r):
 			b.WriteRune(r)
 		default:
 			b.WriteByte('-')
@@ -194,7 +203,8 @@ func targetFromName(name string) (target, problem string) {
 // effectiveMode returns the most restrictive of the kind's, the content's and the launch's modes.
 func effectiveMode(info grant.KindInfo, content, launch grant.Mode) grant.Mode {
 	content = normalizeMode(content)
-	if content == "" || content == grant.ReadWrite && info.ReadOnly || normalizeMode(launch) == grant.ReadOnly {
+	cannotBeWritten := content == grant.ReadWrite && info.ReadOnly
+	if content == "" || cannotBeWritten || normalizeMode(launch) == grant.ReadOnly {
 		return grant.ReadOnly
 	}
 	return content
@@ -207,7 +217,8 @@ func normalizeMode(m grant.Mode) grant.Mode {
 // checkSupported returns the refusal that the agents would report if the deployment cannot mount m,
 // and nil if it can.
 func (w *resolver) checkSupported(m grant.Mount) *grant.Refusal {
-	switch info, _ := m.Kind.Info(); {
+	info, _ := m.Kind.Info()
+	switch {
 	case !slices.Contains(w.launch.EnabledKinds, m.Kind):
 		return &grant.Refusal{
 			Key: m.Target, Code: info.UnsupportedCode(),

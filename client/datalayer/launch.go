@@ -32,7 +32,7 @@ type Launch struct {
 	Mode grant.Mode
 	// Mounts are the explicitly requested mounts, such as a team's home folder.
 	Mounts []grant.Mount
-	// Home is the user's own home folder, of kind files. It is granted only if the launch mounts
+	// Home is the user's own home folder, of grant.KindHome. It is granted only if the launch mounts
 	// another home folder.
 	Home grant.Mount
 	// Attachments are the sources that the user attached in the Contents service.
@@ -153,7 +153,8 @@ func (w *resolver) addMount(field string, m grant.Mount) {
 
 // addHome adds the user's own home folder if another home folder is mounted.
 func (w *resolver) addHome() {
-	home, hasHome := strings.Trim(w.launch.Home.Source, "/"), false
+	home := strings.Trim(w.launch.Home.Source, "/")
+	var hasHome bool
 	for _, m := range w.result.Mounts {
 		if m.Kind == grant.KindHome {
 			hasHome = true

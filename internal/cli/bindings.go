@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/util/wait"
 
@@ -17,7 +18,7 @@ import (
 )
 
 // Each mount of the CLI is a MountBinding of its own, and so a request of its own: its failure keeps no application
-// from starting on the Pod's other mounts.
+// from starting on the Pod's other mounts. The bindings of the client libraries can have several mounts.
 
 // revocationPollInterval is about the time that the controller takes to write a grant.
 const revocationPollInterval = 25 * time.Millisecond
@@ -35,66 +36,105 @@ func (o *operation) newBinder(ctx context.Context, policyName string) (*binder, 
 	if err != nil {
 		return nil, err
 	}
-	existing, err := o.podBindings(ctx, o.ref)
+	existing, err := o.podBindings(ctx, o.pod)
 	return &binder{o, who, existing}, err
 }
 
-// podBindings returns the bindings that the CLI has created for a Pod.
-func (s *session) podBindings(ctx context.Context, pod client.PodRef) ([]v1alpha1.MountBinding, error) {
+// podBindings returns the bindings with mounts that the CLI or a client library has created for a Pod.
+func (s *session) podBindings(ctx context.Context, pod *corev1.Pod) ([]v1alpha1.MountBinding, error) {
 	all, err := s.bindings.List(ctx, pod)
-	return slices.DeleteFunc(all, func(o v1alpha1.MountBinding) bool { return len(o.Spec.Mounts) != 1 }), err
+	return slices.DeleteFunc(all, func(o v1alpha1.MountBinding) bool { return len(o.Spec.Mounts) == 0 }), err
 }
 
+// targetOf returns the target of a binding that the CLI has created.
 func targetOf(o v1alpha1.MountBinding) string { return o.Spec.Mounts[0].Target }
 
-// own returns the caller's bindings whose targets match.
-func (b *binder) own(match func(target string) bool) []v1alpha1.MountBinding {
-	return slices.DeleteFunc(slices.Clone(b.existing), func(o v1alpha1.MountBinding) bool {
-		_, isOwn := b.ownerOf(grant.Copy{User: o.Spec.UserID()})
-		return !isOwn || !match(targetOf(o))
+// boundMount is one mount of a binding.
+type boundMount struct {
+	v1alpha1.Mount
+	binding *v1alpha1.MountBinding
+}
+
+// mountsOf returns all mounts of the bindings.
+func mountsOf(bindings ...v1alpha1.MountBinding) (mounts []boundMount) {
+	for i := range bindings {
+		for _, m := range bindings[i].Spec.Mounts {
+			mounts = append(mounts, boundMount{m, &bindings[i]})
+		}
+	}
+	return mounts
+}
+
+func targetsOf(mounts []boundMount) (targets []string) {
+	for _, m := range mounts {
+		targets = append(targets, m.Target)
+	}
+	return targets
+}
+
+// own returns the caller's mounts whose targets match.
+func (b *binder) own(match func(target string) bool) []boundMount {
+	return slices.DeleteFunc(mountsOf(b.existing...), func(m boundMount) bool {
+		_, isOwn := b.ownerOf(grant.Copy{User: m.binding.Spec.UserID()})
+		return !isOwn || !match(m.Target)
 	})
 }
 
-// ownAt returns the caller's binding for a target, or nil. Of several, it prefers the one that is granted.
+// ownAt returns the caller's binding that a grant of target replaces, or nil: one that has only that mount, and names
+// only this Pod. Of several, it prefers the one that is granted.
 func (b *binder) ownAt(target string) (found *v1alpha1.MountBinding) {
-	for _, o := range b.own(func(t string) bool { return t == target }) {
+	for _, m := range b.own(func(t string) bool { return t == target }) {
+		o := m.binding
+		if len(o.Spec.Mounts) > 1 || o.Spec.Pods.UID != b.ref.UID {
+			continue
+		}
 		if found == nil || b.entryAt(target).UID == o.Origin() {
-			found = &o
+			found = o
 		}
 	}
 	return found
 }
 
 // prepare returns a binding for m under a policy that allows it, and changes nothing. stored is the snapshot or the
-// workspace that m names, or nil if the Pod has a fork already, whose base only the controller knows.
+// workspace that m names. If it is nil although m names one, only the controller knows the base and checks the policy.
 func (b *binder) prepare(ctx context.Context, m v1alpha1.Mount, stored any) (*v1alpha1.MountBinding, error) {
-	switch {
-	case terminalState(b.pod) != "":
-		return nil, client.ErrPodTerminating
-	case b.pod.Labels[b.names.Label] == "":
-		return nil, cmdline.WithHint(fmt.Errorf("the Pod %s cannot receive mounts: it lacks the label %s", b.ref.Name, b.names.Label), "use a Pod that is prepared as in docs/first-mount.yaml")
-	}
-	if err := b.checkNamespaceServed(ctx, b.ref.Namespace); err != nil {
+	if err := b.checkPod(ctx); err != nil {
 		return nil, err
 	}
-	entry, preferred := m.Grant(), ""
+	var preferred string
 	if old := b.ownAt(m.Target); old != nil {
 		preferred = old.Spec.Policy
 	}
 	policies, err := b.candidates(preferred)
-	fork, _ := stored.(*v1alpha1.MountSnapshot)
-	switch w, _ := stored.(*v1alpha1.Workspace); {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case w != nil:
-		entry, policies = m.Resume(w), withFirst(policies, w.Spec.Policy)
+	}
+	fork, _ := stored.(*v1alpha1.MountSnapshot)
+	workspace, _ := stored.(*v1alpha1.Workspace)
+	entry := m.Grant()
+	switch {
+	case workspace != nil:
+		entry = m.Resume(workspace)
+		policies = withFirst(policies, workspace.Spec.Policy)
 	case fork != nil:
 		entry = m.Fork(fork)
-	case m.Snapshot != nil:
+	case m.Snapshot != nil, m.Workspace != nil:
 		return client.NewBinding(b.ref, policies[0].access, m), nil
 	}
 	access, err := b.choose(policies, b.pod.Labels, entry, stored)
 	return client.NewBinding(b.ref, access, m), err
+}
+
+// checkPod returns an error if the Pod cannot get a new mount.
+func (b *binder) checkPod(ctx context.Context) error {
+	if terminalState(b.pod) != "" {
+		return client.ErrPodTerminating
+	}
+	if b.pod.Labels[b.names.Label] == "" {
+		err := fmt.Errorf("the Pod %s cannot receive mounts: it lacks the label %s", b.ref.Name, b.names.Label)
+		return cmdline.WithHint(err, "use a Pod that is prepared as in docs/first-mount.yaml")
+	}
+	return b.checkNamespaceServed(ctx, b.ref.Namespace)
 }
 
 // apply writes the binding from prepare. It updates the target's current binding, if possible.
@@ -106,7 +146,7 @@ func (b *binder) apply(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1
 		})
 		if !failed && old.Spec.UserID() == o.Spec.UserID() {
 			o.Name = old.Name
-		} else if err := b.remove(ctx, []v1alpha1.MountBinding{*old}); err != nil {
+		} else if err := b.remove(ctx, mountsOf(*old)); err != nil {
 			return nil, err
 		}
 	}
@@ -116,7 +156,8 @@ func (b *binder) apply(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1
 // reportBinding is report for the result of apply. If the controller refuses the mount, it undoes the write: the target
 // gets its previous mount back, and the refused one cannot appear much later.
 func (b *binder) reportBinding(ctx context.Context, o *v1alpha1.MountBinding, w expectation) error {
-	w.bindings, w.mounted = []v1alpha1.MountBinding{*o}, []string{targetOf(*o)}
+	w.bindings = []v1alpha1.MountBinding{*o}
+	w.mounted = []string{targetOf(*o)}
 	err := b.report(ctx, w, "granted "+targetOf(*o))
 	if refusal, ok := errors.AsType[*client.MountError](err); !ok || v1alpha1.Explain(refusal.Reason).State != v1alpha1.MountFailed {
 		return err
@@ -128,29 +169,69 @@ func (b *binder) reportBinding(ctx context.Context, o *v1alpha1.MountBinding, w 
 	return errors.Join(err, b.bindings.Delete(ctx, o))
 }
 
-// remove waits until the entries of bindings have left the Pod's grant, and deletes the bindings.
-func (o *operation) remove(ctx context.Context, bindings []v1alpha1.MountBinding) error {
-	var origins []string
-	for _, binding := range bindings {
-		// Clearing takes effect sooner than deleting, but needs the right to use the policy.
-		if _, err := o.bindings.Clear(ctx, &binding); err != nil {
-			if err := o.bindings.Delete(ctx, &binding); err != nil {
+// removal is the mounts that a command removes from one binding.
+type removal struct {
+	binding *v1alpha1.MountBinding
+	mounts  []boundMount
+	cleared *v1alpha1.MountBinding // the version without them, or nil if the binding was deleted instead
+}
+
+// remove takes mounts out of their bindings, waits until their entries have left the Pod's grant, and deletes the
+// bindings that are empty then. With --wait, it also waits for the final saves of workspaces.
+func (o *operation) remove(ctx context.Context, mounts []boundMount) error {
+	removals := groupByBinding(mounts)
+	for i := range removals {
+		if err := o.clear(ctx, &removals[i]); err != nil {
+			return err
+		}
+	}
+	if len(mounts) > 0 && terminalState(o.pod) != stateFinished {
+		if err := o.waitUntilRevoked(ctx, mounts); err != nil {
+			return err
+		}
+	}
+	for _, r := range removals {
+		if o.wait {
+			if err := o.waitForRemovedWorkspaces(ctx, r); err != nil {
 				return err
 			}
 		}
-		origins = append(origins, binding.Origin())
+		if err := o.bindings.DeleteIfEmpty(ctx, r.binding); err != nil {
+			return err
+		}
 	}
-	var err error
-	if len(origins) > 0 && terminalState(o.pod) != stateFinished {
-		err = o.waitUntilRevoked(ctx, origins)
-	}
-	for i := 0; i < len(bindings) && err == nil; i++ {
-		err = o.bindings.Delete(ctx, &bindings[i])
-	}
-	return err
+	return nil
 }
 
-func (o *operation) waitUntilRevoked(ctx context.Context, origins []string) error {
+func groupByBinding(mounts []boundMount) (removals []removal) {
+	for _, m := range mounts {
+		i := slices.IndexFunc(removals, func(r removal) bool { return r.binding.UID == m.binding.UID })
+		if i < 0 {
+			i = len(removals)
+			removals = append(removals, removal{binding: m.binding})
+		}
+		removals[i].mounts = append(removals[i].mounts, m)
+	}
+	return removals
+}
+
+// clear edits the binding of a removal. That takes effect sooner than deleting it, but needs the right to use the policy.
+func (o *operation) clear(ctx context.Context, r *removal) error {
+	cleared, err := o.bindings.Clear(ctx, r.binding, targetsOf(r.mounts)...)
+	if err == nil {
+		r.cleared = cleared
+		return nil
+	}
+	if hasOthers := len(r.mounts) < len(r.binding.Spec.Mounts); hasOthers && !apierrors.IsNotFound(err) {
+		return fmt.Errorf("remove %s from the MountBinding %s: %w", r.mounts[0].Target, r.binding.Name, err)
+	}
+	return o.bindings.Delete(ctx, r.binding)
+}
+
+func (o *operation) waitUntilRevoked(ctx context.Context, mounts []boundMount) error {
+	isRemoved := func(entry grant.Mount) bool {
+		return slices.ContainsFunc(mounts, func(m boundMount) bool { return m.Target == entry.Target && m.binding.Origin() == entry.UID })
+	}
 	err := wait.PollUntilContextCancel(ctx, revocationPollInterval, true, func(ctx context.Context) (bool, error) {
 		req, err := o.grants.CurrentRequest(ctx, o.ref)
 		switch {
@@ -158,8 +239,10 @@ func (o *operation) waitUntilRevoked(ctx context.Context, origins []string) erro
 			return true, nil
 		case apierrors.IsForbidden(err):
 			return false, err
+		case err != nil: // try again
+			return false, nil
 		}
-		return err == nil && !slices.ContainsFunc(grant.Decode(req.Annotation).Mounts, func(m grant.Mount) bool { return slices.Contains(origins, m.UID) }), nil
+		return !slices.ContainsFunc(grant.Decode(req.Annotation).Mounts, isRemoved), nil
 	})
 	if timedOut(ctx, err) {
 		hint := "`node-mounts verify` checks the controller"

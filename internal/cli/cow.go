@@ -31,7 +31,7 @@ and the status reports HELD until then.`,
 		Args:    argsBetween(2, 2, "a POD and a TARGET"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return f.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, o *operation) error {
-				if err := o.discardAt(ctx, args[1], true); err != nil {
+				if err := o.discardAt(ctx, args[1], o.mountedCopy); err != nil {
 					return err
 				}
 				return o.report(ctx, expectation{mounted: args[1:], reset: args[1:]}, "")
@@ -55,11 +55,11 @@ status POD" lists them. A copy that is mounted stays as it is.`,
 		Args:    argsBetween(2, 2, "a POD and a TARGET"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return f.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, o *operation) error {
-				err := o.discardAt(ctx, args[1], false)
-				if err == nil {
-					fmt.Fprintf(o.out, "pod/%s discarded %s\n", o.ref.Name, args[1])
+				if err := o.discardAt(ctx, args[1], o.unmountedCopies); err != nil {
+					return err
 				}
-				return err
+				fmt.Fprintf(o.out, "pod/%s discarded %s\n", o.ref.Name, args[1])
+				return nil
 			})
 		},
 	}
@@ -74,28 +74,51 @@ status POD" lists them. A copy that is mounted stays as it is.`,
 	return cmd
 }
 
-// discardAt discards either the mounted copy of a target, or its unmounted ones.
-func (o *operation) discardAt(ctx context.Context, target string, mounted bool) error {
+// discardAt discards the copies of a target that find returns, which are at least one.
+func (o *operation) discardAt(ctx context.Context, target string, find func(ctx context.Context, target string) ([]grant.Copy, error)) error {
 	b, err := o.newBinder(ctx, "")
 	if err != nil {
 		return err
 	}
-	copies, err := o.copies(ctx, func(c grant.Copy) bool { return c.Target == target && c.Mounted == mounted })
-	switch {
-	case err != nil:
+	copies, err := find(ctx, target)
+	if err != nil {
 		return err
-	case len(copies) == 0 && o.entryAt(target).Workspace != "":
-		return fmt.Errorf("%s %w", target, client.ErrWorkspace)
-	case len(copies) == 0 && mounted:
-		return cmdline.WithHint(fmt.Errorf("%s: %w", target, client.ErrNoCopy), o.statusCommand()+" shows which mounts have the mode cow")
-	case len(copies) == 0:
-		return cmdline.WithHint(fmt.Errorf("%s has no unmounted copy", target), o.statusCommand()+" lists the copies; `node-mounts reset` discards one that is mounted")
 	}
 	b.others = o.serviceAccess(ctx, target)
 	discarded, err := b.discard(ctx, copies)
-	if err == nil && len(discarded) == 0 {
+	if err != nil {
+		return err
+	}
+	if len(discarded) == 0 {
 		return cmdline.WithHint(fmt.Errorf("the copy of %s %w", target, errOtherUser),
 			"a writer of grants can unmount and discard it: `node-mounts revoke "+o.podArgs(o.ref)+" "+target+" --force --discard`")
+	}
+	return nil
+}
+
+// mountedCopy returns the copy that reset discards, or an error if there is none.
+func (o *operation) mountedCopy(ctx context.Context, target string) ([]grant.Copy, error) {
+	copies, err := o.copies(ctx, func(c grant.Copy) bool { return c.Target == target && c.Mounted })
+	if err != nil || len(copies) > 0 {
+		return copies, err
+	}
+	return nil, o.noCopyError(target, cmdline.WithHint(fmt.Errorf("%s: %w", target, client.ErrNoCopy), o.statusCommand()+" shows which mounts have the mode cow"))
+}
+
+// unmountedCopies returns the copies that discard deletes, or an error if there are none.
+func (o *operation) unmountedCopies(ctx context.Context, target string) ([]grant.Copy, error) {
+	copies, err := o.copies(ctx, func(c grant.Copy) bool { return c.Target == target && !c.Mounted })
+	if err != nil || len(copies) > 0 {
+		return copies, err
+	}
+	hint := o.statusCommand() + " lists the copies; `node-mounts reset` discards one that is mounted"
+	return nil, o.noCopyError(target, cmdline.WithHint(fmt.Errorf("%s has no unmounted copy", target), hint))
+}
+
+// noCopyError returns err, unless the target has a workspace, which explains more.
+func (o *operation) noCopyError(target string, err error) error {
+	if o.entryAt(target).Workspace != "" {
+		return fmt.Errorf("%s %w", target, client.ErrWorkspace)
 	}
 	return err
 }
@@ -105,12 +128,15 @@ var errOtherUser = errors.New("belongs to another user")
 // serviceAccess returns the access of the binding at target, if a service has written that for a user. Every delegate of
 // its policy may act for the same user.
 func (o *operation) serviceAccess(ctx context.Context, target string) []v1alpha1.Access {
-	if name := v1alpha1.OriginName(o.entryAt(target).UID); name != "" {
-		if binding, err := o.bindings.Get(ctx, o.ref.Namespace, name); err == nil && binding.Spec.Author == nil && binding.Spec.User != "" {
-			return []v1alpha1.Access{binding.Spec.Access}
-		}
+	name := v1alpha1.OriginName(o.entryAt(target).UID)
+	if name == "" {
+		return nil
 	}
-	return nil
+	binding, err := o.bindings.Get(ctx, o.ref.Namespace, name)
+	if err != nil || binding.Spec.Author != nil || binding.Spec.User == "" {
+		return nil
+	}
+	return []v1alpha1.Access{binding.Spec.Access}
 }
 
 // copies returns the Pod's copies that match, to discard them, and so refuses a workspace. After a change of the grant,
@@ -134,7 +160,8 @@ func (b *binder) discard(ctx context.Context, copies []grant.Copy) (discarded []
 	ids := map[string][]string{} // by user
 	for _, c := range copies {
 		if _, isOwn := b.ownerOf(c); isOwn {
-			ids[c.User], discarded = append(ids[c.User], c.ID), append(discarded, c)
+			ids[c.User] = append(ids[c.User], c.ID)
+			discarded = append(discarded, c)
 		}
 	}
 	for _, user := range slices.Sorted(maps.Keys(ids)) {

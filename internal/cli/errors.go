@@ -45,8 +45,6 @@ func hintOf(err error, command string) string {
 		return v1alpha1.Explain(failure.Reason).Remedy
 	case errors.Is(err, client.ErrNoController):
 		return "without it, `node-mounts status` and `node-mounts revoke --force` still work"
-	case errors.Is(err, client.ErrOtherBase):
-		return "`kubectl get workspaces` shows its base. Omit --kind and --source to continue it, choose another name, or delete it"
 	case errors.Is(err, client.ErrWorkspace):
 		return "`node-mounts revoke` without --discard unmounts it, and `kubectl delete workspace` then deletes its files"
 	case errors.As(err, &refusal) && refusal.Code == grant.CodeSecretRefused:

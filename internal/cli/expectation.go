@@ -31,8 +31,20 @@ func (w expectation) targets() []string { return slices.Concat(w.mounted, w.revo
 
 // revokesOnly reports whether the command adds no mounts.
 func (w expectation) revokesOnly() bool {
+	if len(w.revoked) > 0 {
+		return true
+	}
 	set := grant.Decode(w.request.Annotation)
-	return len(w.revoked) > 0 || len(w.mounted) == 0 && set.Invalid == nil && len(set.Mounts)+len(set.Refused) == 0
+	isEmpty := set.Invalid == nil && len(set.Mounts)+len(set.Refused) == 0
+	return len(w.mounted) == 0 && isEmpty
+}
+
+// grantSet returns the entries of the request, or the zero value if there is no request yet.
+func (w expectation) grantSet() grant.Set {
+	if w.request.Annotation == "" {
+		return grant.Set{}
+	}
+	return grant.Decode(w.request.Annotation)
 }
 
 // mismatch is one difference between the status and the expectation. code is empty if the status
@@ -52,9 +64,12 @@ func (w expectation) mismatches(st grant.Status) []mismatch {
 		if len(targets) > 0 && t.Target != grant.WholeSet && !slices.Contains(targets, t.Target) {
 			continue
 		}
-		desired, mounted := t.Kind != "" && !slices.Contains(w.revoked, t.Target), t.State == targetMounted
+		desired := t.Kind != "" && !slices.Contains(w.revoked, t.Target)
+		mounted := t.State == targetMounted
+		// If this command has mounted the target, a code such as HELD refers to the previous mount.
+		isHealthy := t.Code == "" || slices.Contains(w.mounted, t.Target)
 		switch {
-		case desired && mounted && (t.Code == "" || slices.Contains(w.mounted, t.Target)): // a held code refers to the previous mount
+		case desired && mounted && isHealthy:
 		case t.Code != "":
 			found = append(found, mismatch{t.Target, grant.Code(t.Code), t.Code})
 		case desired && !truncated(st):

@@ -22,7 +22,7 @@ import (
 )
 
 // anyCommit stands in for a commit that does not matter, or is not resolved yet.
-const anyCommit = "0000000000000000000000000000000000000000"
+const anyCommit = v1alpha1.UnresolvedCommit
 
 // grantOptions holds the flags of the grant command.
 type grantOptions struct {
@@ -55,9 +55,10 @@ shared folder, or with --kind empty a scratch directory. --snapshot starts from 
 The changes last until you discard them or the Pod ends. Granting the same base again brings
 them back, and another base is another copy.
 
-With --workspace the changes outlive the Pod. The first grant creates the workspace, from a
-repository, an image, a snapshot or nothing. Later ones need only its name, and grow it with
-a larger --size. While another Pod has it, the mount waits. --timeout defaults to 10m.
+With --workspace the changes outlive the Pod. A grant with a repository, an image, a snapshot,
+--kind empty or --size creates the workspace. Later ones need only its name, and grow it with
+a larger --size. Until its first mount, a grant with another base corrects it. While another
+Pod has it, the mount waits. --timeout defaults to 10m.
 
 Your own git and credentials resolve a branch or tag in --revision. A copy starts on that
 branch, and keeps its commit until you pass --reset.`,
@@ -85,7 +86,8 @@ branch, and keeps its commit until you pass --reset.`,
 }
 
 func (g *grantOptions) addMountFlags(cmd *cobra.Command) {
-	f, m := cmd.Flags(), &g.entry
+	f := cmd.Flags()
+	m := &g.entry
 	f.StringVar(&m.Source, "source", "", "what to mount: a directory on the shared volume, or the address or name that the kind requires")
 	f.StringVar(&m.Target, "target", "", "name of the directory in the Pod")
 	addKindFlag(cmd, &g.kind)
@@ -129,10 +131,12 @@ func (g *grantOptions) run(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return cmdline.Usage(err, "")
 	}
-	if (m.Home != nil || m.SharedFolder != nil) && strings.HasPrefix(g.entry.Source, "/") {
+	isOnSharedVolume := m.Home != nil || m.SharedFolder != nil
+	if isOnSharedVolume && strings.HasPrefix(g.entry.Source, "/") {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%s: the source is the directory %q on the shared volume\n", m.Target, m.Grant().Source)
 	}
-	if (m.Image != nil || g.entry.Workspace != "") && !cmd.Flags().Changed("timeout") {
+	mayBeSlow := m.Image != nil || g.entry.Workspace != ""
+	if mayBeSlow && !cmd.Flags().Changed("timeout") {
 		g.timeout = defaultPullWait
 	}
 	return g.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, o *operation) error {
@@ -140,12 +144,10 @@ func (g *grantOptions) run(cmd *cobra.Command, args []string) error {
 		if err != nil {
 			return err
 		}
-		var binding *v1alpha1.MountBinding
-		if g.entry.Workspace == "" {
-			binding, err = g.binding(ctx, b, m)
-		} else {
-			binding, err = g.workspaceBinding(ctx, b, m, m.Empty != nil && !cmd.Flags().Changed("kind"))
+		if g.entry.Workspace != "" {
+			return g.grantWorkspace(ctx, b, m, workspaceTemplate(cmd, m))
 		}
+		binding, err := g.binding(ctx, b, m)
 		if err != nil {
 			return err
 		}
@@ -154,72 +156,86 @@ func (g *grantOptions) run(cmd *cobra.Command, args []string) error {
 }
 
 // binding completes m from the target's current mount, and returns its binding. It changes nothing.
-func (g *grantOptions) binding(ctx context.Context, b *binder, m v1alpha1.Mount) (_ *v1alpha1.MountBinding, err error) {
+func (g *grantOptions) binding(ctx context.Context, b *binder, m v1alpha1.Mount) (*v1alpha1.MountBinding, error) {
 	var old v1alpha1.Mount
 	if current := b.ownAt(m.Target); current != nil {
 		old = current.Spec.Mounts[0]
 	}
-	if g.size == "" && old.CopyOnWrite != nil && isCopyOnWrite(m.Grant()) && (m.Snapshot == nil || old.Snapshot != nil) {
+	becomesFork := m.Snapshot != nil && old.Snapshot == nil // which has the size of its snapshot
+	keepsSize := g.size == "" && !becomesFork
+	if keepsSize && old.CopyOnWrite != nil && isCopyOnWrite(m.Grant()) {
 		m.CopyOnWrite = old.CopyOnWrite
 	}
 	if g.reset {
 		old.Git = nil // so that a branch gives its current commit
 	}
-	m, err = client.ResolveRevision(ctx, m, old)
+	m, err := client.ResolveRevision(ctx, m, old)
 	if err != nil {
 		return nil, err
 	}
 	if m.Git != nil && m.Git.Commit != g.entry.Revision && g.entry.Workspace == "" {
 		fmt.Fprintf(b.errOut, "%s: using the commit %s of %s\n", m.Target, m.Git.Commit, g.entry.Revision)
 	}
-	var fork *v1alpha1.MountSnapshot
-	if m.Snapshot != nil && (old.Snapshot == nil || old.Snapshot.Name != m.Snapshot.Name) { // a fork outlives its snapshot
-		progress := newProgressBar(b.errOut, "snapshot", m.Snapshot.Name)
-		fork, err = b.snapshots().Stored(ctx, b.ref.Namespace, m.Snapshot.Name, progress.showBytes)
-		progress.clear()
-		failure, failed := errors.AsType[*client.MountError](err)
-		kept := slices.ContainsFunc(summarize(b.pod, b.names).Copies, func(c grant.Copy) bool { return c.Target == m.Target && c.SnapshotUID != "" })
-		if err != nil && (!kept || !failed || failure.Reason != v1alpha1.ReasonSnapshotNotFound) {
-			return nil, b.explainSnapshotError(m.Snapshot.Name, err)
-		}
+	fork, err := b.snapshotOf(ctx, m, old)
+	if err != nil {
+		return nil, err
 	}
 	return b.prepare(ctx, m, fork)
+}
+
+// snapshotOf waits for the snapshot that m starts from. It returns nil if m is no fork, or if the Pod has that fork
+// already, which outlives its snapshot. old is the target's current mount.
+func (b *binder) snapshotOf(ctx context.Context, m, old v1alpha1.Mount) (*v1alpha1.MountSnapshot, error) {
+	if m.Snapshot == nil {
+		return nil, nil
+	}
+	name := m.Snapshot.Name
+	if old.Snapshot != nil && old.Snapshot.Name == name {
+		return nil, nil
+	}
+	progress := newProgressBar(b.errOut, "snapshot", name)
+	snapshot, err := b.snapshots().Stored(ctx, b.ref.Namespace, name, progress.showBytes)
+	progress.clear()
+	failure, failed := errors.AsType[*client.MountError](err)
+	isDeleted := failed && failure.Reason == v1alpha1.ReasonSnapshotNotFound
+	hasUnmountedFork := slices.ContainsFunc(summarize(b.pod, b.names).Copies, func(c grant.Copy) bool { return c.Target == m.Target && c.SnapshotUID != "" })
+	if isDeleted && hasUnmountedFork {
+		return nil, nil
+	}
+	return snapshot, b.explainSnapshotError(name, err)
 }
 
 // write applies the binding. With --replace, it revokes the caller's other mounts only once that has succeeded, except
 // those that are in its way.
 func (g *grantOptions) write(ctx context.Context, b *binder, binding *v1alpha1.MountBinding) error {
-	m, w := binding.Spec.Mounts[0], expectation{}
+	m := binding.Spec.Mounts[0]
+	var w expectation
 	if g.reset {
 		copies, err := b.copies(ctx, func(c grant.Copy) bool { return c.Target == m.Target && binding.Spec.Owns(c) })
 		if err != nil {
 			return err
 		}
 		for _, c := range copies {
-			binding.Spec.Discard, w.reset = append(binding.Spec.Discard, c.ID), []string{m.Target}
+			binding.Spec.Discard = append(binding.Spec.Discard, c.ID)
+			w.reset = []string{m.Target}
 		}
 	}
-	removeOthers := func(overlapping bool) error {
-		others := b.own(func(target string) bool {
-			return g.replace && target != m.Target && grant.Overlap(target, m.Target) == overlapping
-		})
-		for _, o := range others {
-			b.noteKept(b.entryAt(targetOf(o)))
-			w.revoked = append(w.revoked, targetOf(o))
-		}
-		return b.remove(ctx, others)
+	var inTheWay, others []boundMount
+	if g.replace {
+		inTheWay = b.own(func(target string) bool { return target != m.Target && grant.Overlap(target, m.Target) })
+		others = b.own(func(target string) bool { return !grant.Overlap(target, m.Target) })
 	}
-	if err := removeOthers(true); err != nil {
+	if err := b.replace(ctx, inTheWay, &w); err != nil {
 		return err
 	}
 	written, err := b.apply(ctx, binding)
 	if err != nil {
 		return err
 	}
-	if g.replace {
+	if len(others) > 0 {
 		// Whatever keeps the mount from being ready, report describes it.
-		if b.waitForBinding(ctx, written) == nil {
-			if err := removeOthers(false); err != nil {
+		if _, notReady := b.waitForBinding(ctx, written); notReady == nil {
+			if err := b.replace(ctx, others, &w); err != nil {
 				return err
 			}
 		}
@@ -227,10 +243,24 @@ func (g *grantOptions) write(ctx context.Context, b *binder, binding *v1alpha1.M
 	if err := b.reportBinding(ctx, written, w); err != nil {
 		return err
 	}
-	if old := b.entryAt(m.Target); !g.reset && !isSameCopy(old, m) {
-		b.noteKept(old)
+	old := b.entryAt(m.Target)
+	if g.reset || isSameCopy(old, m) {
+		return nil
+	}
+	b.noteKept(old)
+	if g.wait && old.Workspace != "" {
+		return b.waitForUnboundSaves(ctx, []string{m.Target})
 	}
 	return nil
+}
+
+// replace revokes mounts for --replace, and adds them to what the command expects.
+func (b *binder) replace(ctx context.Context, mounts []boundMount, w *expectation) error {
+	for _, m := range mounts {
+		b.noteKept(b.entryAt(m.Target))
+		w.revoked = append(w.revoked, m.Target)
+	}
+	return b.remove(ctx, mounts)
 }
 
 // isSameCopy reports whether m shows the changes of old.
@@ -241,7 +271,8 @@ func isSameCopy(old grant.Mount, m v1alpha1.Mount) bool {
 	case m.Snapshot != nil:
 		return old.Workspace == "" && refName(old.Snapshot) == m.Snapshot.Name
 	}
-	return isCopyOnWrite(m.Grant()) && old.Snapshot+old.Workspace == "" && old.Base().SameContent(m.Grant().Base())
+	isPlainCopy := old.Snapshot == "" && old.Workspace == ""
+	return isCopyOnWrite(m.Grant()) && isPlainCopy && old.Base().SameContent(m.Grant().Base())
 }
 
 // mount returns the mount in the flags. Its commit may be a branch or a tag. The API server validates it too, but
@@ -259,7 +290,8 @@ func (g *grantOptions) mount(cmd *cobra.Command) (v1alpha1.Mount, error) {
 		m.Revision = anyCommit
 	}
 	m, err = grant.Clean(m)
-	m.Revision, m.Snapshot = g.entry.Revision, g.entry.Snapshot
+	m.Revision = g.entry.Revision
+	m.Snapshot = g.entry.Snapshot
 	if g.size == "" {
 		m.Size = 0 // the policy or the snapshot decides
 	}
@@ -269,9 +301,11 @@ func (g *grantOptions) mount(cmd *cobra.Command) (v1alpha1.Mount, error) {
 // parseFlags returns the flags as an entry. A fork has the kind empty, because its base is unknown.
 func (g *grantOptions) parseFlags(cmd *cobra.Command) (grant.Mount, error) {
 	m := g.entry
-	m.Kind, m.AllowExec = g.kind, !g.noExec
+	m.Kind = g.kind
+	m.AllowExec = !g.noExec
 	if m.Snapshot != "" {
-		if cmd.Flags().Changed("kind") || m.Source+m.Revision+m.Branch != "" || m.Depth != 0 {
+		namesBase := m.Source+m.Revision+m.Branch != "" || m.Depth != 0
+		if cmd.Flags().Changed("kind") || namesBase {
 			return m, errors.New("--snapshot cannot be combined with --kind, --source, --revision, --branch or --depth: a fork has its snapshot's")
 		}
 		m.Kind = grant.KindEmpty
@@ -287,22 +321,31 @@ func (g *grantOptions) parseFlags(cmd *cobra.Command) (grant.Mount, error) {
 	if _, err := grant.ParseOwner(m.Owner); m.Owner != "" && err != nil {
 		return m, fmt.Errorf("--owner %.80q: %w", m.Owner, err)
 	}
-	size, err := resource.ParseQuantity(cmp.Or(g.size, "0"))
-	if g.size != "" && (err != nil || size.CmpInt64(grant.MinSize) < 0 || size.CmpInt64(grant.MaxSize) > 0) {
-		return m, fmt.Errorf("--size %.80q: must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi", g.size)
+	if g.size != "" {
+		size, err := resource.ParseQuantity(g.size)
+		if err != nil || size.CmpInt64(grant.MinSize) < 0 || size.CmpInt64(grant.MaxSize) > 0 {
+			return m, fmt.Errorf("--size %.80q: must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi", g.size)
+		}
+		m.Size = size.Value()
 	}
-	fileMode, err := strconv.ParseUint(g.fileMode, 8, 9)
-	if g.fileMode != "" && (err != nil || fileMode == 0) {
-		return m, fmt.Errorf("--file-mode %.80q: must be octal, from 0001 to 0777, such as 0440", g.fileMode)
+	if g.fileMode != "" {
+		fileMode, err := strconv.ParseUint(g.fileMode, 8, 9)
+		if err != nil || fileMode == 0 {
+			return m, fmt.Errorf("--file-mode %.80q: must be octal, from 0001 to 0777, such as 0440", g.fileMode)
+		}
+		m.FileMode = fs.FileMode(fileMode)
 	}
-	m.Size, m.FileMode = size.Value(), fs.FileMode(fileMode)
 	return m, nil
 }
 
 // flagConflict describes a flag that is missing or invalid for the kind, or returns "".
 func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 	kind, _ := m.Kind.Info()
-	lacksSource, guessed := m.Source == "" && m.Kind != grant.KindEmpty, !cmd.Flags().Changed("kind")
+	lacksSource := m.Source == "" && m.Kind != grant.KindEmpty
+	guessed := !cmd.Flags().Changed("kind")
+	canBeWorkspace := kind.Snapshots && isCopyOnWrite(m) && !g.reset
+	needsCopy := g.size != "" || g.reset || m.Snapshot != ""
+	canHaveOwner := kind.CreatesSource || kind.NeedsCredentials || isCopyOnWrite(m)
 	switch {
 	case lacksSource && m.Target == "":
 		return "nothing to mount: pass --source and --target"
@@ -316,9 +359,9 @@ func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 		return "--source looks like an image: pass --kind image, or --kind home for a directory on the shared volume"
 	case m.Workspace == "" && g.takeover != "":
 		return "--takeover requires --workspace"
-	case m.Workspace != "" && (!kind.Snapshots || !isCopyOnWrite(m) || g.reset):
+	case m.Workspace != "" && !canBeWorkspace:
 		return "--workspace needs the mode cow and the kind git, image or empty, and cannot be reset: `kubectl delete workspace` deletes its files"
-	case !isCopyOnWrite(m) && (g.size != "" || g.reset || m.Snapshot != ""):
+	case needsCopy && !isCopyOnWrite(m):
 		return "--size, --reset and --snapshot require --mode cow"
 	case kind.ReadOnly && kind.CopyOnWrite && m.Mode == grant.ReadWrite:
 		return fmt.Sprintf("--mode rw: %s is never written to; --mode cow gives the Pod a writable copy", kind.Name)
@@ -330,7 +373,7 @@ func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 		return "--revision is missing: a commit ID, a branch, a tag or HEAD"
 	case m.Kind != grant.KindSecret && g.fileMode != "":
 		return "--file-mode requires --kind secret"
-	case m.Owner != "" && !kind.CreatesSource && !kind.NeedsCredentials && !isCopyOnWrite(m):
+	case m.Owner != "" && !canHaveOwner:
 		return "--owner requires --kind home, bucket, bridge or secret, or --mode cow"
 	case m.Kind == grant.KindImage && m.Secret != "":
 		return "--kind image pulls with the Pod's imagePullSecrets: omit --secret"

@@ -28,9 +28,9 @@ func newRevoke() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "revoke POD (TARGET... | --all)",
 		Short: "Unmount directories from a running Pod",
-		Long: `revoke unmounts what grant or share has mounted, by deleting its MountBinding. It deletes no
-files: a mount with the mode cow keeps its changes, unless you pass --discard. If one of the
-targets is not granted, nothing is changed.
+		Long: `revoke unmounts what grant, share, or the Go or Python client has mounted, by removing it from
+its MountBinding. It deletes no files: a mount with the mode cow keeps its changes, unless you
+pass --discard. If one of the targets is not granted, nothing is changed.
 
 --force is for emergencies: it removes the entries from the Pod's grant annotation, whoever
 wrote them. It needs no controller, but the right to write grants. An Operator may grant them
@@ -43,7 +43,8 @@ the final save of a workspace.`,
   node-mounts revoke sandbox --all --force --wait`,
 		Args: argsBetween(1, -1, "a POD and what to revoke"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			r.targets, r.wait = args[1:], r.wait || r.discard
+			r.targets = args[1:]
+			r.wait = r.wait || r.discard
 			if r.all == (len(r.targets) > 0) {
 				return cmdline.Usage(errors.New("specify either TARGET... or --all"), "")
 			}
@@ -76,116 +77,187 @@ func (r *revokeOptions) selects(target string) bool {
 	return r.all || slices.Contains(r.targets, target)
 }
 
-func (r *revokeOptions) run(ctx context.Context, o *operation) (err error) {
-	var b *binder
-	var copies []grant.Copy
-	if !r.force {
-		b, err = o.newBinder(ctx, "")
-	}
-	if err == nil && r.discard && terminalState(o.pod) == "" { // or else they end with the Pod
-		copies, err = o.copies(ctx, func(c grant.Copy) bool { return r.selects(c.Target) && (c.Workspace == "" || !r.all) })
-	}
-	if err != nil {
-		return err
-	}
-	var revoked []string
-	var w expectation
+// revocation is what the command has changed.
+type revocation struct {
+	targets   []string
+	discarded []grant.Copy
+	request   client.Request // only with --force
+}
+
+func (r *revokeOptions) run(ctx context.Context, o *operation) error {
+	revoke := r.editBindings
 	if r.force {
-		revoked, w.request, err = r.editGrant(ctx, o, copies)
-	} else {
-		revoked, copies, err = r.deleteBindings(ctx, b, copies)
+		revoke = r.editGrant
 	}
+	done, err := revoke(ctx, o)
 	if err != nil {
 		return err
 	}
-	for _, c := range copies {
+	for _, c := range done.discarded {
 		fmt.Fprintf(o.errOut, "%s: its changes are discarded\n", cmdline.Sanitize(c.Target))
 	}
-	for _, target := range revoked {
-		if !r.discard {
+	if !r.discard {
+		for _, target := range done.targets {
 			o.noteKept(o.entryAt(target))
 		}
 	}
-	if !r.all || !r.force { // or else the whole grant must be empty
-		w.revoked = slices.Concat(revoked, r.targets, []string{grant.WholeSet}) // not empty, so other mounts do not count
+	w := expectation{request: done.request}
+	if expectsEmptyGrant := r.all && r.force; !expectsEmptyGrant {
+		w.revoked = slices.Concat(done.targets, r.targets, []string{grant.WholeSet}) // not empty, so other mounts do not count
 	}
-	if len(revoked) == 0 {
-		return o.report(ctx, w, "unchanged")
+	summary := "unchanged"
+	if len(done.targets) > 0 {
+		summary = "revoked " + cmdline.Sanitize(strings.Join(done.targets, ", "))
 	}
-	return o.report(ctx, w, "revoked "+cmdline.Sanitize(strings.Join(revoked, ", ")))
+	if err := o.report(ctx, w, summary); err != nil {
+		return err
+	}
+	// The final save has no binding to report it after --force, or if an earlier command has revoked the target.
+	isUnbound := r.force || r.ignoreMissing
+	if r.wait && isUnbound {
+		return o.waitForUnboundSaves(ctx, w.targets())
+	}
+	return nil
+}
+
+// copiesToDiscard returns the copies that --discard asks for. Those of a Pod that is ending are left to end with it.
+func (r *revokeOptions) copiesToDiscard(ctx context.Context, o *operation) ([]grant.Copy, error) {
+	if !r.discard || terminalState(o.pod) != "" {
+		return nil, nil
+	}
+	return o.copies(ctx, func(c grant.Copy) bool {
+		if r.all { // a workspace is refused only if it is named
+			return c.Workspace == ""
+		}
+		return slices.Contains(r.targets, c.Target)
+	})
 }
 
 // checkGranted returns an error if a target is not in granted and has no copy to discard.
 func (r *revokeOptions) checkGranted(o *operation, granted []string, copies []grant.Copy) error {
+	if r.ignoreMissing {
+		return nil
+	}
 	for _, target := range r.targets {
-		if !r.ignoreMissing && !slices.Contains(granted, target) && !slices.ContainsFunc(copies, func(c grant.Copy) bool { return c.Target == target }) {
+		hasCopy := slices.ContainsFunc(copies, func(c grant.Copy) bool { return c.Target == target })
+		if !slices.Contains(granted, target) && !hasCopy {
 			return cmdline.WithHint(&client.NotGrantedError{Targets: []string{target}}, o.statusCommand()+" shows what is granted; nothing was changed")
 		}
 	}
 	return nil
 }
 
-// deleteBindings revokes the caller's mounts, and returns their targets and the copies that it has discarded.
-func (r *revokeOptions) deleteBindings(ctx context.Context, b *binder, copies []grant.Copy) (revoked []string, discarded []grant.Copy, err error) {
-	bindings := b.own(r.selects)
-	for _, o := range b.existing { // admission decides whether the caller may delete another user's
-		if slices.Contains(r.targets, targetOf(o)) && b.ownAt(targetOf(o)) == nil {
-			bindings = append(bindings, o)
+// editBindings revokes mounts and discards copies through MountBindings.
+func (r *revokeOptions) editBindings(ctx context.Context, o *operation) (done revocation, _ error) {
+	b, err := o.newBinder(ctx, "")
+	if err != nil {
+		return done, err
+	}
+	copies, err := r.copiesToDiscard(ctx, o)
+	if err != nil {
+		return done, err
+	}
+	mounts := r.selectMounts(b)
+	done.targets = slices.Compact(slices.Sorted(slices.Values(targetsOf(mounts))))
+	if err := r.checkOtherWriters(b, done.targets); err != nil {
+		return done, err
+	}
+	if err := r.checkGranted(o, done.targets, copies); err != nil {
+		return done, err
+	}
+	if err := b.remove(ctx, mounts); err != nil {
+		return done, err
+	}
+	// Discarding a copy that stays mounted would reset it.
+	unmounted := slices.DeleteFunc(slices.Clone(copies), func(c grant.Copy) bool { return c.Mounted && !slices.Contains(done.targets, c.Target) })
+	done.discarded, err = b.discard(ctx, unmounted)
+	if err != nil {
+		return done, err
+	}
+	if len(done.discarded) < len(copies) {
+		fmt.Fprintf(b.errOut, "warning: the copies of other users, and of mounts that stay, are kept: %s lists them, and --force discards them\n", b.statusCommand())
+	}
+	return done, nil
+}
+
+// selectMounts returns the caller's selected mounts, and those of other users at the named targets where the caller has
+// none. Admission decides whether the caller may remove those.
+func (r *revokeOptions) selectMounts(b *binder) []boundMount {
+	mounts := b.own(r.selects)
+	ownTargets := targetsOf(mounts)
+	for _, m := range mountsOf(b.existing...) {
+		if slices.Contains(r.targets, m.Target) && !slices.Contains(ownTargets, m.Target) {
+			mounts = append(mounts, m)
 		}
 	}
-	for _, o := range bindings {
-		revoked = append(revoked, targetOf(o))
-	}
-	slices.Sort(revoked)
-	revoked = slices.Compact(revoked)
+	return mounts
+}
+
+// checkOtherWriters returns an error if the Pod has a selected target that is not among those that the command can
+// revoke. With --all, it only warns.
+func (r *revokeOptions) checkOtherWriters(b *binder, revocable []string) error {
 	for _, target := range grant.Decode(b.pod.Annotations[b.names.Mounts]).Targets() {
-		if !r.selects(target) || slices.Contains(revoked, target) {
+		if !r.selects(target) || slices.Contains(revocable, target) {
 			continue
 		}
-		origin, hint := "an Operator, or by hand", "a writer of grants can add --force"
+		origin := "an Operator, or by hand"
+		hint := "a writer of grants can add --force"
 		if name := v1alpha1.OriginName(b.entryAt(target).UID); name != "" {
-			origin, hint = "the MountBinding "+name, "change or delete it: `kubectl edit mountbinding "+b.kubectlArgs(client.PodRef{Namespace: b.ref.Namespace, Name: name})+"`"
+			origin = "the MountBinding " + name
+			hint = "change or delete it: `kubectl edit mountbinding " + b.kubectlArgs(client.PodRef{Namespace: b.ref.Namespace, Name: name}) + "`"
 		}
 		if !r.all {
-			return nil, nil, cmdline.WithHint(fmt.Errorf("%s was granted by %s; nothing was changed", target, origin), cmdline.Sanitize(hint))
+			return cmdline.WithHint(fmt.Errorf("%s was granted by %s; nothing was changed", target, origin), cmdline.Sanitize(hint))
 		}
 		fmt.Fprintln(b.errOut, cmdline.Sanitize(fmt.Sprintf("warning: %s stays: it was granted by %s; %s", target, origin, hint)))
 	}
-	if err := r.checkGranted(b.operation, revoked, copies); err != nil {
-		return nil, nil, err
-	}
-	if err := b.remove(ctx, bindings); err != nil {
-		return nil, nil, err
-	}
-	// Discarding a copy that stays mounted would reset it.
-	discarded, err = b.discard(ctx, slices.DeleteFunc(slices.Clone(copies), func(c grant.Copy) bool { return c.Mounted && !slices.Contains(revoked, c.Target) }))
-	if err == nil && len(discarded) < len(copies) {
-		fmt.Fprintf(b.errOut, "warning: the copies of other users, and of mounts that stay, are kept: %s lists them, and --force discards them\n", b.statusCommand())
-	}
-	return revoked, discarded, err
+	return nil
 }
 
-// editGrant revokes entries and discards copies in the Pod's annotations, and returns the entries' targets.
-func (r *revokeOptions) editGrant(ctx context.Context, o *operation, copies []grant.Copy) (revoked []string, req client.Request, err error) {
-	text, hasGrant := o.pod.Annotations[o.names.Mounts]
-	revoked = slices.DeleteFunc(grant.Decode(text).Targets(), func(target string) bool { return !r.selects(target) })
-	switch err = r.checkGranted(o, revoked, copies); {
-	case r.all && hasGrant:
-		req, err = o.grants.Grant(ctx, o.ref)
-	case len(r.targets) > 0 && hasGrant && grant.Decode(text).Invalid != nil, slices.ContainsFunc(r.targets, isIndex):
-		err = cmdline.WithHint(errors.New("an invalid grant annotation, or an entry without a valid target, cannot be revoked by name; nothing was changed"), o.clearHint())
-	case err == nil && len(revoked) > 0:
-		req, err = o.grants.Remove(ctx, o.ref, revoked...)
+// editGrant revokes entries and discards copies in the Pod's annotations.
+func (r *revokeOptions) editGrant(ctx context.Context, o *operation) (done revocation, err error) {
+	done.discarded, err = r.copiesToDiscard(ctx, o)
+	if err != nil {
+		return done, err
 	}
-	if err == nil && len(copies) > 0 {
-		req, err = o.grants.Discard(ctx, o.ref, copies...)
+	granted := grant.Decode(o.pod.Annotations[o.names.Mounts]).Targets()
+	done.targets = slices.DeleteFunc(granted, func(target string) bool { return !r.selects(target) })
+	done.request, err = r.removeEntries(ctx, o, done)
+	if err != nil {
+		return done, err
 	}
-	for _, target := range revoked {
-		if name := v1alpha1.OriginName(o.entryAt(target).UID); name != "" && err == nil {
+	if len(done.discarded) > 0 {
+		done.request, err = o.grants.Discard(ctx, o.ref, done.discarded...)
+		if err != nil {
+			return done, err
+		}
+	}
+	for _, target := range done.targets {
+		if name := v1alpha1.OriginName(o.entryAt(target).UID); name != "" {
 			fmt.Fprintf(o.errOut, "warning: %s: the MountBinding %s mounts it again, unless you change or delete that\n", target, cmdline.Sanitize(name))
 		}
 	}
-	return revoked, req, err
+	return done, nil
+}
+
+// removeEntries writes the grant without the planned targets. The request is the zero value if there is nothing to write.
+func (r *revokeOptions) removeEntries(ctx context.Context, o *operation, planned revocation) (client.Request, error) {
+	text, hasGrant := o.pod.Annotations[o.names.Mounts]
+	if r.all && hasGrant {
+		return o.grants.Grant(ctx, o.ref)
+	}
+	isUnreadable := hasGrant && grant.Decode(text).Invalid != nil
+	if isUnreadable || slices.ContainsFunc(r.targets, isIndex) {
+		err := errors.New("an invalid grant annotation, or an entry without a valid target, cannot be revoked by name; nothing was changed")
+		return client.Request{}, cmdline.WithHint(err, o.clearHint())
+	}
+	if err := r.checkGranted(o, planned.targets, planned.discarded); err != nil {
+		return client.Request{}, err
+	}
+	if len(planned.targets) == 0 {
+		return client.Request{}, nil
+	}
+	return o.grants.Remove(ctx, o.ref, planned.targets...)
 }
 
 // isIndex reports whether key is that of an entry without a valid target.

@@ -47,7 +47,7 @@ func (b *binder) makeRoom(ctx context.Context, relay admin.Client, owner string)
 	fmt.Fprintln(b.errOut, cmdline.Sanitize(fmt.Sprintf("removing your abandoned share %s from the Pod %s, to make room", targetOf(old), old.Spec.Pods.Name)))
 	_ = relay.Revoke(ctx, uid) // it may have ended
 	if old.Spec.Pods.UID == b.ref.UID {
-		err = b.remove(ctx, []v1alpha1.MountBinding{old})
+		err = b.remove(ctx, mountsOf(old))
 	} else {
 		err = b.bindings.Delete(ctx, &old)
 	}

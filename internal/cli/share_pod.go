@@ -135,11 +135,11 @@ func (p *podShare) unmount(cmd *cobra.Command, m grant.Mount) error {
 
 // revokeShare deletes the binding of the share m, if it still exists, and waits until m is unmounted.
 func (o *operation) revokeShare(ctx context.Context, m grant.Mount) error {
-	all, err := o.podBindings(ctx, o.ref)
+	all, err := o.podBindings(ctx, o.pod)
 	if err != nil {
 		return err
 	}
-	own := slices.DeleteFunc(all, func(other v1alpha1.MountBinding) bool { return other.Spec.Mounts[0].Grant().Secret != m.Secret })
+	own := slices.DeleteFunc(mountsOf(all...), func(other boundMount) bool { return other.Grant().Secret != m.Secret })
 	if len(own) == 0 {
 		return nil
 	}

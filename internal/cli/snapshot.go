@@ -96,10 +96,12 @@ func (o *snapshotOptions) run(cmd *cobra.Command, args []string) error {
 func (o *snapshotOptions) take(ctx context.Context, op *operation, target, name string) (_ *v1alpha1.MountSnapshot, err error) {
 	spec := v1alpha1.MountSnapshotSpec{TTLSeconds: int32(min(math.Ceil(o.ttl.Seconds()), math.MaxInt32))}
 	if o.of.Name != "" {
-		spec.Workspace, op.ref.Name = &o.of, o.of.Name
+		spec.Workspace = &o.of
+		op.ref.Name = o.of.Name // for the generated name and the hints
 		spec.Access, err = op.readAccess(ctx, "", o.of.Name, o.policy)
 	} else {
-		spec.Pod, spec.Target = v1alpha1.PodRef{Name: op.ref.Name, UID: op.ref.UID}, target
+		spec.Pod = v1alpha1.PodRef{Name: op.ref.Name, UID: op.ref.UID}
+		spec.Target = target
 		spec.Access, err = op.snapshotAccess(ctx, target, o.policy)
 	}
 	if err != nil {
@@ -154,26 +156,42 @@ func (s *session) readAccess(ctx context.Context, snapshot, workspace, policyNam
 	if err != nil {
 		return access, err
 	}
-	var stored any // nil until it has a base
-	if snapshot != "" {
-		o, err := s.snapshots().Stored(ctx, s.namespace, snapshot, nil)
-		if err != nil {
-			return access, err
-		}
-		stored, access = o, o.Spec.Access
-	} else if w, err := s.workspaces().Get(ctx, s.namespace, workspace); err != nil {
+	stored, access, err := s.findStored(ctx, snapshot, workspace)
+	if err != nil {
 		return access, err
-	} else if access = w.Spec.Access; w.Prepared() {
-		stored = w
 	}
 	policies, err := who.candidates(access.Policy)
-	if err != nil || policies[0].Name == access.Policy && policies[0].access.Author == nil && access.Author == nil {
+	if err != nil {
 		return access, err
+	}
+	isDelegate := policies[0].Name == access.Policy && policies[0].access.Author == nil
+	if isDelegate && access.Author == nil {
+		return access, nil
 	}
 	i := slices.IndexFunc(policies, func(p usablePolicy) bool {
 		return stored != nil && policy.CheckUse(p.MountPolicy, p.access, stored) == nil
 	})
 	return policies[max(i, 0)].access, nil // the controller explains a refusal
+}
+
+// findStored returns the snapshot or else the workspace, and for whom it was created. stored is nil for a workspace
+// that has no base yet.
+func (s *session) findStored(ctx context.Context, snapshot, workspace string) (stored any, owner v1alpha1.Access, _ error) {
+	if snapshot != "" {
+		o, err := s.snapshots().Stored(ctx, s.namespace, snapshot, nil)
+		if err != nil {
+			return nil, owner, err
+		}
+		return o, o.Spec.Access, nil
+	}
+	w, err := s.workspaces().Get(ctx, s.namespace, workspace)
+	if err != nil {
+		return nil, owner, err
+	}
+	if !w.Prepared() {
+		return nil, w.Spec.Access, nil
+	}
+	return w, w.Spec.Access, nil
 }
 
 // printSnapshot prints the result, and the command that forks the snapshot.
@@ -197,7 +215,8 @@ func (s *session) snapshots() *client.Snapshots { return client.NewSnapshots(s.c
 // explainSnapshotError adds the hint to an error of client.Snapshots.
 func (o *operation) explainSnapshotError(name string, err error) error {
 	object := "mountsnapshot " + o.kubectlArgs(client.PodRef{Namespace: o.ref.Namespace, Name: name})
-	switch state, ok := errors.AsType[*client.MountError](err); {
+	state, ok := errors.AsType[*client.MountError](err)
+	switch {
 	case ok && state.Reason == v1alpha1.ReasonWaitingForController:
 		return cmdline.WithHint(err, "snapshots need a shared volume and the Helm value "+grant.CopyOnWriteValue+"=true; `node-mounts verify` checks the Deployment with the label "+
 			agentclient.SnapshotControllerLabel+". The snapshot is taken when that starts, unless you run `kubectl delete "+object+"`")

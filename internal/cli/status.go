@@ -164,8 +164,7 @@ func (s *statusOptions) showPod(ctx context.Context, out, errOut io.Writer, arg 
 			sums[0].Targets[i].Reason = cmp.Or(starting[t.Target], t.Reason)
 		}
 	}
-	pod.UID = p.UID
-	bindings, _ := c.podBindings(ctx, pod) // they need the controller, and a permission
+	bindings, _ := c.podBindings(ctx, p) // they need the controller, and a permission
 	sums[0].Targets = withBindings(sums[0].Targets, bindings)
 	for _, kept := range workspaceCopies(p, c.names) {
 		if w, err := c.workspaces().Get(ctx, p.Namespace, refName(kept.Workspace)); err == nil { // it needs a permission

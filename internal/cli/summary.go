@@ -222,29 +222,34 @@ func summarizeEntry(m grant.Mount) targetSummary {
 
 // withBindings adds a row for each binding from podBindings that the controller has refused, or not granted yet.
 func withBindings(rows []targetSummary, bindings []v1alpha1.MountBinding) []targetSummary {
-	for _, o := range bindings {
-		if slices.ContainsFunc(rows, func(t targetSummary) bool { return t.MountBinding == o.Name }) {
-			continue
+	for _, m := range mountsOf(bindings...) {
+		isListed := slices.ContainsFunc(rows, func(t targetSummary) bool { return t.MountBinding == m.binding.Name && t.Target == m.Target })
+		if !isListed {
+			rows = append(rows, summarizeUngranted(m))
 		}
-		m := o.Spec.Mounts[0]
-		t := summarizeEntry(m.Grant())
-		switch { // the binding of a fork or a workspace does not show the kind of its base
-		case m.Snapshot != nil:
-			t.Kind, t.Snapshot = "", m.Snapshot.Name
-		case m.Workspace != nil:
-			t.Kind, t.Workspace = "", m.Workspace.Name
-		}
-		ready := o.ReadyCondition()
-		t.MountBinding = o.Name
-		t.State = targetPending
-		t.Code = ready.Reason
-		t.Reason = ready.Message
-		if v1alpha1.Explain(ready.Reason).State == v1alpha1.MountFailed {
-			t.State = targetFailed
-		}
-		rows = append(rows, t)
 	}
 	return rows
+}
+
+// summarizeUngranted describes a mount for which the Pod's grant has no entry.
+func summarizeUngranted(m boundMount) targetSummary {
+	t := summarizeEntry(m.Grant())
+	// The binding of a fork or a workspace does not show the kind of its base.
+	if m.Snapshot != nil {
+		t.Kind, t.Snapshot = "", m.Snapshot.Name
+	}
+	if m.Workspace != nil {
+		t.Kind, t.Workspace = "", m.Workspace.Name
+	}
+	ready := m.binding.ReadyCondition()
+	t.MountBinding = m.binding.Name
+	t.State = targetPending
+	t.Code = ready.Reason
+	t.Reason = ready.Message
+	if v1alpha1.Explain(ready.Reason).State == v1alpha1.MountFailed {
+		t.State = targetFailed
+	}
+	return t
 }
 
 // applyStatus sets t's state, code and reason from status, which may be nil.

@@ -43,7 +43,7 @@ it keeps waiting.`,
 			return f.operate(cmd.Context(), cmd, args[0], func(ctx context.Context, o *operation) error {
 				var w expectation
 				if terminalState(o.pod) == "" {
-					w.bindings, _ = o.podBindings(ctx, o.ref) // they need the controller, and a permission
+					w.bindings, _ = o.podBindings(ctx, o.pod) // they need the controller, and a permission
 				}
 				if _, granted := o.pod.Annotations[o.names.Mounts]; !granted && len(w.bindings) == 0 {
 					return fmt.Errorf("wait for Pod %s/%s: %w", o.ref.Namespace, o.ref.Name, client.ErrNoGrant)
@@ -51,7 +51,10 @@ it keeps waiting.`,
 				if err := o.checkNamespaceServed(ctx, o.ref.Namespace); err != nil {
 					return err
 				}
-				return o.report(ctx, w, "")
+				if err := o.report(ctx, w, ""); err != nil {
+					return err
+				}
+				return o.waitForUnboundSaves(ctx, w.targets())
 			})
 		},
 	}
@@ -70,19 +73,22 @@ type result struct {
 	Targets   []targetSummary `json:"targets"`
 }
 
-// newResult returns the result for a request. st is nil if there is no status yet.
-func (o *operation) newResult(w expectation, st *grant.Status) result {
-	set := grant.Decode(w.request.Annotation)
-	if w.request.Annotation == "" {
-		set = grant.Set{}
-	}
-	r := result{o.ref.Namespace, o.ref.Name, string(o.ref.UID), w.request.Hash, statePending, targetSummaries(set, st)}
-	if st != nil {
-		r.State = string(st.State)
-	} else {
-		r.Targets = withBindings(r.Targets, w.bindings)
-	}
+// pendingResult returns the result for a request that has no status yet.
+func (o *operation) pendingResult(w expectation) result {
+	r := o.newResult(w, statePending)
+	r.Targets = withBindings(targetSummaries(w.grantSet(), nil), w.bindings)
 	return r
+}
+
+// finalResult returns the result for a request with the status st.
+func (o *operation) finalResult(w expectation, st grant.Status) result {
+	r := o.newResult(w, string(st.State))
+	r.Targets = targetSummaries(w.grantSet(), &st)
+	return r
+}
+
+func (o *operation) newResult(w expectation, state string) result {
+	return result{Namespace: o.ref.Namespace, Name: o.ref.Name, UID: string(o.ref.UID), Hash: w.request.Hash, State: state}
 }
 
 // report waits for the controller, and prints what, a summary of the change. With --wait it waits for the final status
@@ -90,52 +96,71 @@ func (o *operation) newResult(w expectation, st *grant.Status) result {
 func (o *operation) report(ctx context.Context, w expectation, what string) error {
 	observed := make(chan observedPod, 1)
 	defer o.observeBeforeDeadline(ctx, observed).Stop()
-	stopProgress := o.printProgress(ctx)
-	var st grant.Status
-	var err error
-	for i := 0; i < len(w.bindings) && err == nil; i++ {
-		err = o.waitForBinding(ctx, &w.bindings[i])
-		if o.isInStatus(ctx, &w.bindings[i], err) {
-			err = nil
-		}
-	}
-	if err == nil && o.wait {
-		w.request, st, err = o.waitForStatus(ctx, w.request, w.targets())
-	}
-	stopProgress()
-	doc, expired := o.newResult(w, nil), timedOut(ctx, err)
+	st, err := o.await(ctx, &w)
+	doc := o.pendingResult(w)
+	expired := timedOut(ctx, err)
 	switch {
 	case err == nil && !o.wait:
 		return o.printSummary(doc, what)
+	case err == nil:
+		return o.printStatus(w, st)
 	case errors.Is(err, client.ErrNoGrant) && len(w.mounted) == 0:
 		doc.State = stateNone
-		return cmp.Or(o.printSummary(doc, "has no grant"), o.waitForWorkspaces(ctx, w.targets(), nil))
+		return o.printSummary(doc, "has no grant")
 	case expired && st.State == "":
-		return cmp.Or(o.printSummary(doc, ""), o.timeoutError(err, <-observed, w.bindings))
+		return o.printAndFail(doc, o.timeoutError(err, <-observed, w.bindings))
 	case errors.Is(err, client.ErrPodTerminating) && w.revokesOnly():
 		doc.State = stateTerminating
-		return cmp.Or(o.printSummary(doc, ""), cmdline.WithHint(
+		return o.printAndFail(doc, cmdline.WithHint(
 			fmt.Errorf("no status will follow: Pod %s/%s is terminating, so its agent unmounts everything (%w)", o.ref.Namespace, o.ref.Name, err),
 			o.statusCommand()+" shows no under PUBLISHED once everything is unmounted",
 		))
-	case err != nil && !expired:
+	case !expired:
 		return err
 	}
-	if err := o.newResult(w, &st).write(o.out, o.format); err != nil {
+	if verdict := o.printStatus(w, st); verdict != nil {
+		err = verdict
+	}
+	return cmdline.Timeout(
+		fmt.Errorf("after %s %w", o.timeout, err),
+		"the agent continues: `node-mounts wait "+o.podArgs(o.ref)+"` keeps waiting; if this persists, `kubectl describe pod "+o.kubectlArgs(o.ref)+"` shows the Pod's events",
+	)
+}
+
+// await waits for the bindings of w and, with --wait, for the agent's status. It sets w.request to the grant that this
+// status is for.
+func (o *operation) await(ctx context.Context, w *expectation) (st grant.Status, err error) {
+	defer o.printProgress(ctx)()
+	for i := range w.bindings {
+		binding, err := o.waitForBinding(ctx, &w.bindings[i])
+		if err != nil && !o.isInStatus(ctx, binding, err) {
+			return st, err
+		}
+		if o.wait {
+			warn(o.errOut, client.BindingProblem(binding))
+		}
+	}
+	if o.wait {
+		w.request, st, err = o.waitForStatus(ctx, w.request, w.targets())
+	}
+	return st, err
+}
+
+// printStatus prints the result for a status, and returns an error unless that meets w.
+func (o *operation) printStatus(w expectation, st grant.Status) error {
+	if err := o.finalResult(w, st).write(o.out, o.format); err != nil {
 		return err
 	}
 	noteHeldResets(o.errOut, w.reset, st)
-	verdict := o.checkStatus(w, st)
-	if expired {
-		return cmdline.Timeout(
-			fmt.Errorf("after %s %w", o.timeout, cmp.Or(verdict, err)),
-			"the agent continues: `node-mounts wait "+o.podArgs(o.ref)+"` keeps waiting; if this persists, `kubectl describe pod "+o.kubectlArgs(o.ref)+"` shows the Pod's events",
-		)
+	return o.checkStatus(w, st)
+}
+
+// printAndFail prints the document, if the format has one, and returns failure.
+func (o *operation) printAndFail(doc result, failure error) error {
+	if err := o.printSummary(doc, ""); err != nil {
+		return err
 	}
-	if verdict != nil {
-		return verdict
-	}
-	return o.waitForWorkspaces(ctx, w.targets(), st.Copies)
+	return failure
 }
 
 // printSummary prints an outcome without a status: what, unless that is "", or with -o json or yaml always a document.
@@ -149,14 +174,13 @@ func (o *operation) printSummary(doc result, what string) error {
 	return nil
 }
 
-// waitForBinding waits until the controller accepts a binding or, with --wait, until it is ready.
-func (o *operation) waitForBinding(ctx context.Context, binding *v1alpha1.MountBinding) error {
-	wait := o.bindings.WaitAccepted
+// waitForBinding waits until the controller accepts a binding or, with --wait, until it is ready. It always returns the
+// binding's last version.
+func (o *operation) waitForBinding(ctx context.Context, binding *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
 	if o.wait {
-		wait = o.bindings.Wait
+		return o.bindings.Wait(ctx, binding)
 	}
-	_, err := wait(ctx, binding)
-	return err
+	return o.bindings.WaitAccepted(ctx, binding)
 }
 
 // isInStatus reports whether err is the failure of a mount that the agent has reported, and so no refusal of the controller.
@@ -183,7 +207,8 @@ func (o *operation) waitForStatus(ctx context.Context, req client.Request, targe
 		if err != nil {
 			return req, st, err
 		}
-		if len(targets) > 0 && !slices.ContainsFunc(grant.Decode(req.Annotation).Targets(), func(t string) bool { return slices.Contains(targets, t) }) {
+		isGranted := slices.ContainsFunc(grant.Decode(req.Annotation).Targets(), func(t string) bool { return slices.Contains(targets, t) })
+		if len(targets) > 0 && !isGranted {
 			req.Previous = req.Annotation // a revocation, which the agent also confirms in a terminating Pod
 		}
 	}
@@ -196,7 +221,8 @@ func (o *operation) waitForStatus(ctx context.Context, req client.Request, targe
 		if getErr != nil || !sameMountsAt(req.Annotation, current.Annotation, targets) {
 			return req, st, err
 		}
-		req.Hash, req.Annotation = current.Hash, current.Annotation
+		req.Hash = current.Hash
+		req.Annotation = current.Annotation
 	}
 }
 
@@ -242,32 +268,48 @@ func (o *operation) observeBeforeDeadline(ctx context.Context, observed chan<- o
 	left := time.Until(deadline)
 	return time.AfterFunc(left-min(left/2, observationLead), func() {
 		p, err := o.getPod(ctx, o.ref)
-		progress := ""
-		if err == nil {
-			hash := grant.Decode(p.Annotations[o.names.Mounts]).Hash
-			progress = cmp.Or(strings.Join(o.progressLines(ctx, p), "; "), o.lastEvent(ctx, p, fields.Set{"reason": nodeview.ReasonPending}, hash))
+		if err != nil {
+			observed <- observedPod{err: err}
+			return
 		}
-		observed <- observedPod{p, progress, err}
+		observed <- observedPod{pod: p, progress: o.describeProgress(ctx, p)}
 	})
+}
+
+// describeProgress returns the value of observedPod.progress.
+func (o *operation) describeProgress(ctx context.Context, p *corev1.Pod) string {
+	if lines := o.progressLines(ctx, p); len(lines) > 0 {
+		return strings.Join(lines, "; ")
+	}
+	hash := grant.Decode(p.Annotations[o.names.Mounts]).Hash
+	return o.lastEvent(ctx, p, fields.Set{"reason": nodeview.ReasonPending}, hash)
 }
 
 // timeoutError explains why no status arrived.
 func (o *operation) timeoutError(cause error, observed observedPod, bindings []v1alpha1.MountBinding) error {
 	err := fmt.Errorf("no status within %s for Pod %s/%s", o.timeout, o.ref.Namespace, o.ref.Name)
-	// The controller reports a wait only once that has lasted a while.
-	notGranted := func(b v1alpha1.MountBinding) bool {
-		return entryAt(observed.pod, o.names, targetOf(b)).UID != b.Origin()
-	}
-	switch pending, ok := errors.AsType[*client.MountError](cause); {
-	case observed.err != nil:
+	if observed.err != nil {
 		return cmdline.Timeout(fmt.Errorf("%w: %w", err, cause), "the API server does not respond: retry later")
-	case observed.progress != "" && (!ok || pending.Reason != v1alpha1.ReasonWorkspaceInUse):
+	}
+	pending, hasReason := errors.AsType[*client.MountError](cause)
+	isInUse := hasReason && pending.Reason == v1alpha1.ReasonWorkspaceInUse
+	if observed.progress != "" && !isInUse {
 		return cmdline.Timeout(fmt.Errorf("%w: %s", err, observed.progress), "the agent continues: `node-mounts wait "+o.podArgs(o.ref)+" --timeout 5m` waits longer")
-	case ok && pending.Reason != v1alpha1.ReasonInProgress && (pending.Reason != v1alpha1.ReasonWaitingForController || slices.ContainsFunc(bindings, notGranted)):
+	}
+	if hasReason && o.explainsWait(pending.Reason, observed.pod, bindings) {
 		return cmdline.Timeout(fmt.Errorf("%w: %w", err, pending), "")
 	}
 	diagnosis, hint := o.diagnose(observed.pod)
 	return cmdline.Timeout(fmt.Errorf("%w: %s", err, diagnosis), hint)
+}
+
+// explainsWait reports whether the reason in the status of bindings says more than the state of their Pod would.
+func (o *operation) explainsWait(reason string, p *corev1.Pod, bindings []v1alpha1.MountBinding) bool {
+	if reason != v1alpha1.ReasonWaitingForController {
+		return reason != v1alpha1.ReasonInProgress
+	}
+	// The controller reports a wait only once that has lasted a while, so it may have written the grant all the same.
+	return slices.ContainsFunc(mountsOf(bindings...), func(m boundMount) bool { return entryAt(p, o.names, m.Target).UID != m.binding.Origin() })
 }
 
 // diagnose describes the state of a Pod without a current status, and suggests what to check.
@@ -311,8 +353,11 @@ func (s *session) checkNamespaceServed(ctx context.Context, namespace string) er
 		return nil
 	}
 	configs, err := agentclient.Configs(sets)
+	if err != nil {
+		return nil
+	}
 	served := agentclient.ServedNamespaces(configs...)
-	if err != nil || slices.Contains(served, metav1.NamespaceAll) || slices.Contains(served, namespace) {
+	if slices.Contains(served, metav1.NamespaceAll) || slices.Contains(served, namespace) {
 		return nil
 	}
 	widened := strings.Join(append(agentclient.ServedNamespaces(configs[0]), namespace), ",")

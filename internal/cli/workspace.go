@@ -8,21 +8,17 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
-
-// resumeReportTimeout is long enough for the snapshot controller to restart. The mount does not depend on it.
-const resumeReportTimeout = 30 * time.Second
 
 func newSave() *cobra.Command {
 	var f operationFlags
@@ -39,7 +35,8 @@ Pod has ended, it waits for the final save. List and delete workspaces with kube
 				if err != nil {
 					return err
 				}
-				workspaces, progress := o.workspaces(), newProgressBar(o.errOut, "workspace", args[0])
+				workspaces := o.workspaces()
+				progress := newProgressBar(o.errOut, "workspace", args[0])
 				workspaces.Progress = func(w *v1alpha1.Workspace) {
 					if w.Status.TotalBytes > 0 {
 						progress.showBytes(w.Status.WrittenBytes, w.Status.TotalBytes)
@@ -47,11 +44,12 @@ Pod has ended, it waits for the final save. List and delete workspaces with kube
 				}
 				w, err := workspaces.Save(ctx, o.namespace, args[0], caller)
 				progress.clear()
-				if err == nil {
-					fmt.Fprintf(o.out, "workspace/%s saved\n", w.Name)
-					warn(o.errOut, client.WorkspaceProblem(w))
+				if err != nil {
+					return err
 				}
-				return err
+				fmt.Fprintf(o.out, "workspace/%s saved\n", w.Name)
+				warn(o.errOut, client.WorkspaceProblem(w))
+				return nil
 			})
 		},
 	}
@@ -64,88 +62,165 @@ func (s *session) workspaces() *client.Workspaces { return client.NewWorkspaces(
 
 // warn prints err, unless it is nil, with its remedy.
 func warn(errOut io.Writer, err error) {
-	if err != nil {
-		fmt.Fprintf(errOut, "warning: %s\nhint: %s\n", cmdline.Sanitize(strings.ReplaceAll(err.Error(), "\n", "; ")), cmp.Or(hintOf(err, ""), "`kubectl get workspaces` shows its state"))
+	if err == nil {
+		return
 	}
+	message := cmdline.Sanitize(strings.ReplaceAll(err.Error(), "\n", "; "))
+	hint := cmp.Or(hintOf(err, ""), "`kubectl get workspaces` shows its state")
+	fmt.Fprintf(errOut, "warning: %s\nhint: %s\n", message, hint)
 }
 
-// workspaceBinding creates or reuses the workspace, and returns the binding that mounts it. base is a writable copy of
-// what the flags name.
-func (g *grantOptions) workspaceBinding(ctx context.Context, b *binder, base v1alpha1.Mount, anyBase bool) (*v1alpha1.MountBinding, error) {
-	name := g.entry.Workspace
-	m := v1alpha1.Mount{Target: base.Target, Owner: base.Owner, AllowExec: base.AllowExec, Workspace: &v1alpha1.WorkspaceSource{Name: name}}
-	spec := v1alpha1.WorkspaceSpec{Git: base.Git, Image: base.Image, Snapshot: base.Snapshot, Size: cmp.Or(base.CopyOnWrite, &v1alpha1.CopyOnWrite{}).Size, Takeover: g.takeover}
-	var binding *v1alpha1.MountBinding
-	old, err := b.workspaces().Get(ctx, b.ref.Namespace, name)
-	exists := err == nil
-	if exists && anyBase {
-		spec.Git, spec.Image, spec.Snapshot = old.Spec.Git, old.Spec.Image, old.Spec.Snapshot
+// workspaceTemplate returns the template for --workspace, or nil if the flags have only its name. base is a writable
+// copy of what the flags name, which is empty by default.
+func workspaceTemplate(cmd *cobra.Command, base v1alpha1.Mount) *v1alpha1.WorkspaceTemplate {
+	t := &v1alpha1.WorkspaceTemplate{Git: base.Git, Image: base.Image, Snapshot: base.Snapshot}
+	if cmd.Flags().Changed("kind") {
+		t.Empty = base.Empty
 	}
-	switch {
-	case exists && old.Prepared():
-		binding, err = b.prepare(ctx, m, old)
-	case exists || apierrors.IsNotFound(err):
-		if base.Git != nil {
-			base.Git = &v1alpha1.GitSource{URL: base.Git.URL, Commit: anyCommit, SecretName: base.Git.SecretName}
+	if base.CopyOnWrite != nil {
+		t.Size = base.CopyOnWrite.Size
+	}
+	if !t.CanCreate() {
+		return nil
+	}
+	return t
+}
+
+// grantWorkspace mounts the workspace in --workspace. The controller creates or continues it.
+func (g *grantOptions) grantWorkspace(ctx context.Context, b *binder, base v1alpha1.Mount, t *v1alpha1.WorkspaceTemplate) error {
+	before, err := b.workspaces().Get(ctx, b.ref.Namespace, g.entry.Workspace)
+	if err != nil && !apierrors.IsNotFound(err) {
+		return err
+	}
+	m := v1alpha1.Mount{Target: base.Target, Owner: base.Owner, AllowExec: base.AllowExec, Workspace: &v1alpha1.WorkspaceSource{Name: g.entry.Workspace, Template: t}}
+	binding, err := g.workspaceBinding(ctx, b, m, base, before)
+	if err != nil {
+		return err
+	}
+	if before != nil && g.takeover != "" {
+		if err := g.takeOver(ctx, b, binding, before); err != nil {
+			return err
 		}
-		binding, err = g.binding(ctx, b, base) // for its policy
 	}
+	if before != nil && !g.wait { // the binding reports it only once the workspace is mounted
+		warn(b.errOut, client.WorkspaceProblem(before))
+	}
+	if err := g.write(ctx, b, binding); err != nil {
+		return err
+	}
+	b.noteCreated(ctx, g.entry.Workspace, before)
+	return nil
+}
+
+// workspaceBinding returns the binding for m under a policy that allows the workspace's base. existing is nil if there
+// is no such workspace.
+func (g *grantOptions) workspaceBinding(ctx context.Context, b *binder, m, base v1alpha1.Mount, existing *v1alpha1.Workspace) (*v1alpha1.MountBinding, error) {
+	t := m.Workspace.Template
+	if existing != nil {
+		b.policies = withFirst(b.policies, existing.Spec.Policy)
+		keepsBase := t == nil || existing.Opened() || t.Continues(existing.Spec)
+		if existing.Prepared() && keepsBase {
+			return b.prepare(ctx, m, existing)
+		}
+	}
+	if t == nil {
+		return b.prepare(ctx, m, nil)
+	}
+	if base.Git != nil { // the policy does not depend on the commit, so a name need not be resolved for it
+		base.Git = &v1alpha1.GitSource{URL: base.Git.URL, Commit: anyCommit, SecretName: base.Git.SecretName}
+	}
+	binding, err := g.binding(ctx, b, base)
 	if err != nil {
 		return nil, err
 	}
-	spec.Access, binding.Spec.Mounts[0] = binding.Spec.Access, m
-	w, err := b.workspaces().Ensure(ctx, &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: b.ref.Namespace, Name: name}, Spec: spec})
-	if err != nil {
-		return nil, err
-	}
-	if !exists || !old.Prepared() {
-		fmt.Fprintf(b.errOut, "workspace/%s created: base %s, size %s\n", name, cmdline.Sanitize(cmp.Or(w.Status.Base, &v1alpha1.SnapshotBase{}).Summary), w.Status.Size)
-	} else if !g.wait {
-		warn(b.errOut, client.WorkspaceProblem(w))
-	}
+	binding.Spec.Mounts[0] = m
 	return binding, nil
 }
 
-// waitForWorkspaces waits for the final saves at the targets, or at all if there are none. It reports what a resume has
-// lost, and failing saves. current lists the Pod's copies after the command's change.
-func (o *operation) waitForWorkspaces(ctx context.Context, targets []string, current []grant.Copy) error {
-	defer o.printProgress(ctx)()
-	for _, c := range workspaceCopies(o.pod, o.names) {
-		c.Mounted = false
-		if !slices.ContainsFunc(current, func(other grant.Copy) bool { return other.ID == c.ID }) {
-			current = append(current, c)
-		}
+// takeOver applies --takeover. That loses changes, so it is skipped if the controller is going to refuse the binding.
+func (g *grantOptions) takeOver(ctx context.Context, b *binder, binding *v1alpha1.MountBinding, w *v1alpha1.Workspace) error {
+	if w.Spec.UserID() != binding.Spec.UserID() {
+		return &client.MountError{Reason: v1alpha1.ReasonPolicyDenied, Message: "the workspace " + w.Name + " belongs to another user"}
 	}
-	for _, c := range current {
-		if c.Workspace == "" || len(targets) > 0 && !slices.Contains(targets, c.Target) {
+	if t := binding.Spec.Mounts[0].Workspace.Template; t != nil && !t.Continues(w.Spec) {
+		return nil
+	}
+	return b.workspaces().TakeOver(ctx, w.Namespace, w.Name, g.takeover, b.author)
+}
+
+// noteCreated tells the user if the workspace is new. before is the one that had its name earlier, or nil.
+func (o *operation) noteCreated(ctx context.Context, name string, before *v1alpha1.Workspace) {
+	w, err := o.workspaces().Get(ctx, o.ref.Namespace, name)
+	if err != nil || w.Status.Base == nil {
+		return
+	}
+	if before == nil || before.UID != w.UID || !before.Prepared() {
+		fmt.Fprintf(o.errOut, "workspace/%s created: base %s, size %s\n", name, cmdline.Sanitize(w.Status.Base.Summary), w.Status.Size)
+	}
+}
+
+// waitForRemovedWorkspaces waits until a binding confirms the final saves of the workspaces that were removed from it.
+func (o *operation) waitForRemovedWorkspaces(ctx context.Context, r removal) error {
+	if r.cleared == nil {
+		return o.waitForUnboundSaves(ctx, targetsOf(r.mounts))
+	}
+	defer o.printProgress(ctx)()
+	for _, m := range r.mounts {
+		if m.Workspace == nil {
 			continue
 		}
-		w, err := o.waitForWorkspace(ctx, c)
-		switch {
-		case err == nil:
-			warn(o.errOut, client.WorkspaceProblem(w))
-		case c.Mounted:
-			warn(o.errOut, fmt.Errorf("%s is mounted, but it is unknown whether changes were lost: %w", c.Target, err))
-		case !apierrors.IsNotFound(err): // a deletion waits for the final save
-			return cmdline.WithHint(fmt.Errorf("%s is unmounted, but its final save is not confirmed: %w", c.Target, err),
-				"the node keeps the changes and retries: keep it until `node-mounts save "+o.podArgs(client.PodRef{Namespace: o.ref.Namespace, Name: refName(c.Workspace)})+"` succeeds")
+		_, err := o.bindings.WaitUnmounted(ctx, r.cleared, m.Target)
+		if state, ok := errors.AsType[*client.MountError](err); ok && state.Reason == v1alpha1.ReasonHeld {
+			continue // report describes it
+		}
+		if err != nil {
+			return o.unsavedError(m.Target, m.Workspace.Name, err)
 		}
 	}
 	return nil
 }
 
-// waitForWorkspace waits until the Workspace's status has the copy c if that is mounted, and otherwise its final save.
-func (o *operation) waitForWorkspace(ctx context.Context, c grant.Copy) (*v1alpha1.Workspace, error) {
-	if c.Mounted {
-		ctx, cancel := context.WithTimeout(ctx, resumeReportTimeout)
-		defer cancel()
-		return o.workspaces().Wait(ctx, o.ref.Namespace, refName(c.Workspace), func(w *v1alpha1.Workspace) bool { return w.Status.Writer == c.ID })
+// waitForUnboundSaves waits for the final saves that no MountBinding reports, as after revoke --force. It covers the
+// workspaces that the Pod no longer mounts at the targets, or anywhere if there are none.
+func (o *operation) waitForUnboundSaves(ctx context.Context, targets []string) error {
+	copies := workspaceCopies(o.pod, o.names)
+	if current, err := o.getPod(ctx, o.ref); err == nil { // the Pod may have had no status when the command started
+		copies = append(copies, workspaceCopies(current, o.names)...)
 	}
-	return o.workspaces().Wait(ctx, o.ref.Namespace, refName(c.Workspace), func(w *v1alpha1.Workspace) bool {
-		p, err := o.getPod(ctx, o.ref) // the Workspace's status may not have had this writer yet
-		return w.Status.Writer != c.ID && (errors.Is(err, client.ErrPodNotFound) ||
-			err == nil && !slices.ContainsFunc(workspaceCopies(p, o.names), func(other grant.Copy) bool { return other.ID == c.ID }))
+	for _, c := range copies {
+		if len(targets) > 0 && !slices.Contains(targets, c.Target) {
+			continue
+		}
+		if err := o.waitForFinalSave(ctx, c); err != nil {
+			return o.unsavedError(c.Target, refName(c.Workspace), err)
+		}
+	}
+	return nil
+}
+
+// waitForFinalSave returns at once if the Pod is still granted the workspace of c.
+func (o *operation) waitForFinalSave(ctx context.Context, c grant.Copy) error {
+	if p, err := o.getPod(ctx, o.ref); err == nil && entryAt(p, o.names, c.Target).Workspace == c.Workspace {
+		return nil
+	}
+	defer o.printProgress(ctx)()
+	if err := o.workspaces().WaitReleased(ctx, o.ref.Namespace, refName(c.Workspace), c.ID); err != nil {
+		return err
+	}
+	// The Workspace's status may not have had this writer yet, so the agent must have dropped the copy too.
+	return wait.PollUntilContextCancel(ctx, progressInterval, true, func(ctx context.Context) (bool, error) {
+		p, err := o.getPod(ctx, o.ref)
+		if err != nil {
+			return errors.Is(err, client.ErrPodNotFound), nil
+		}
+		return !slices.ContainsFunc(workspaceCopies(p, o.names), func(other grant.Copy) bool { return other.ID == c.ID }), nil
 	})
+}
+
+func (o *operation) unsavedError(target, workspace string, cause error) error {
+	save := "`node-mounts save " + o.podArgs(client.PodRef{Namespace: o.ref.Namespace, Name: workspace}) + "`"
+	return cmdline.WithHint(fmt.Errorf("%s is unmounted, but its final save is not confirmed: %w", target, cause),
+		"the node keeps the changes and retries: keep it until "+save+" succeeds")
 }
 
 // workspaceCopies returns the workspaces that p has, until their final saves are stored.

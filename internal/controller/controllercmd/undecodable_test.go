@@ -234,7 +234,7 @@ func undecodableBinding(c cluster, _ *bothControllers) {
 		{"target": "git", "git": {"url": "https://example.org/a", "commit": "a", "depth": 2147483648}}]}}`))
 	c.waitForGrants(p, map[string]string{"ada": "ada"})
 	c.waitForReason("MountBinding", bad.Name, "Undecodable", "2147483648")
-	if listed, err := nodemounts.NewMountBindings(c.rest).List(c.Context(), ref); err != nil || len(listed) != 1 || listed[0].Name != good.Name {
+	if listed, err := nodemounts.NewMountBindings(c.rest).List(c.Context(), p); err != nil || len(listed) != 1 || listed[0].Name != good.Name {
 		c.Errorf("the client lists %v: %v", listed, err)
 	}
 

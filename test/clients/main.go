@@ -1,0 +1,82 @@
+// Command clients makes one call of the Go client, for the table of cases in python/tests/clients.yaml. It prints the
+// reason of a failure.
+//
+//	clients mount POD SPEC      SPEC is a MountBinding's spec in JSON, without pods
+//	clients unmount POD TARGET
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
+	"k8s.io/client-go/tools/clientcmd"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
+)
+
+func main() {
+	if err := run(os.Args[1], os.Args[2], os.Args[3]); err != nil {
+		fmt.Fprintln(os.Stderr, "error:", err)
+		os.Exit(1)
+	}
+}
+
+func run(command, podName, argument string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+	defer cancel()
+	kubeconfig := clientcmd.NewNonInteractiveDeferredLoadingClientConfig(clientcmd.NewDefaultClientConfigLoadingRules(), nil)
+	config, configErr := kubeconfig.ClientConfig()
+	namespace, _, namespaceErr := kubeconfig.Namespace()
+	if err := errors.Join(configErr, namespaceErr); err != nil {
+		return err
+	}
+	core := corev1client.NewForConfigOrDie(config)
+	pod, err := core.Pods(namespace).Get(ctx, podName, metav1.GetOptions{})
+	if err != nil {
+		return err
+	}
+	bindings := client.NewMountBindings(core.RESTClient())
+	existing, err := bindings.List(ctx, pod)
+	if err != nil {
+		return err
+	}
+	if command == "unmount" {
+		o := withTarget(existing, argument)
+		if o == nil {
+			return errors.New("no binding has the target")
+		}
+		return bindings.Unmount(ctx, o, argument)
+	}
+
+	var spec v1alpha1.MountBindingSpec
+	if err := json.Unmarshal([]byte(argument), &spec); err != nil {
+		return err
+	}
+	o := client.NewBinding(client.PodRef{Namespace: namespace, Name: pod.Name, UID: pod.UID}, spec.Access, spec.Mounts...)
+	if earlier := withTarget(existing, spec.Mounts[0].Target); earlier != nil {
+		o.Name = earlier.Name
+	}
+	o, err = bindings.Apply(ctx, o)
+	if err != nil {
+		return err
+	}
+	_, err = bindings.Wait(ctx, o)
+	return err
+}
+
+func withTarget(bindings []v1alpha1.MountBinding, target string) *v1alpha1.MountBinding {
+	for i, o := range bindings {
+		if slices.ContainsFunc(o.Spec.Mounts, func(m v1alpha1.Mount) bool { return m.Target == target }) {
+			return &bindings[i]
+		}
+	}
+	return nil
+}
