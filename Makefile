@@ -124,8 +124,9 @@ PYTHON_DEPS := $(CACHE)/python-deps-$(shell sha256sum python/requirements-test.t
 check-python: $(PYTHON_DEPS)/installed $(HELM)/installed kubernetes ## lint, type-check and test the Python client (python3-venv, micromamba)
 	cd python && $(PYTHON_DEPS)/bin/ruff check && $(PYTHON_DEPS)/bin/ruff format --diff
 	cd python && $(PYTHON_DEPS)/bin/mypy
-	$(BUILD) -ldflags '-s -w' -o bin/ ./cmd/node-mounts-controller
+	$(BUILD) -ldflags '-s -w' -o bin/ ./cmd/node-mounts-controller ./cmd/node-mounts ./test/clients
 	cd python && KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_CONTROLLER=$(CURDIR)/bin/node-mounts-controller \
+		NODE_MOUNTS_CLI=$(CURDIR)/bin/node-mounts NODE_MOUNTS_GO_CLIENT=$(CURDIR)/bin/clients \
 		NODE_MOUNTS_HELM=$(HELM)/bin $(PYTHON_DEPS)/bin/pytest -q
 
 $(PYTHON_DEPS)/installed:

@@ -1,9 +1,11 @@
 import json
+import os
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
 import urllib3
 
 Json = dict[str, Any]
@@ -12,6 +14,10 @@ REPOSITORY = Path(__file__).parents[2]
 GUIDE = (REPOSITORY / "docs/tasks/python.md").read_text()
 NAMESPACE = "datalayer-runtimes"  # the only one that the controllers serve
 GATEWAY = "runtime-pools.datalayer.io/node-mount-gateway"
+
+
+def required(variable: str) -> str:
+    return os.environ.get(variable) or pytest.fail(f"{variable} is not set: use `make check-python`")
 
 
 def until(condition: Callable[[], object]) -> None:

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 import secrets
 import socket
 import subprocess
@@ -17,7 +16,7 @@ import pytest
 import urllib3
 import yaml
 from agent import NODE, Agent
-from cluster import GUIDE, NAMESPACE, REPOSITORY, Cluster, Json, until
+from cluster import GUIDE, NAMESPACE, REPOSITORY, Cluster, Json, required, until
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from kubernetes import config
@@ -32,10 +31,6 @@ CRDS = [
     *REPOSITORY.glob("charts/node-mounts/files/*.yaml"),
     REPOSITORY / "internal/controller/controllercmd/testdata/sandboxes.yaml",
 ]
-
-
-def required(variable: str) -> str:
-    return os.environ.get(variable) or pytest.fail(f"{variable} is not set: use `make check-python`")
 
 
 def free_ports(count: int) -> list[int]:

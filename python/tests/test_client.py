@@ -252,9 +252,9 @@ def test_every_call_survives_lost_responses(served: Cluster, pod: str) -> None:
     _run(call().mount(pod, [WORK], None))
     _run(call().mount(pod, [WORK, APP], None))
     assert served.requests() == [["work", "app"]]
-    snapshot = _run(call().snapshot(pod, "work", None, None, None))
+    snapshot = _run(call().snapshots.of_copy(pod, "work", None, None, None))
     assert len(served.objects("mountsnapshots")) == 1
-    _run(call().delete_snapshot(snapshot))
+    _run(call().snapshots.delete(snapshot))
     _run(call().reset(pod, "work", None))
     assert _run(call().unmount(pod, ["app"], None)) == ["app"]
     assert len(_run(call().discard(pod, ["work", "app"], None))) == 2
@@ -301,6 +301,19 @@ def test_only_reset_and_discard_delete_changes(served: Cluster, either: Client, 
     assert either.discard(pod, new, user="ada") == [new]
     assert either.copies(pod, user="ada") == []
     assert served.objects() == []
+
+
+def test_listing_copies_writes_nothing(served: Cluster, mounts: Client, pod: str) -> None:
+    class ReadOnly(LosesResponse):
+        async def request(self, api: str, method: str, *args: Any, **options: Any) -> Json:
+            assert method.startswith(("get", "list", "read"))
+            return await super().request(api, method, *args, **options)
+
+    with mounts.mount(pod, WORK, user="ada"):
+        pass
+    call = Operations(ReadOnly(served, "none"), "assistants", NAMESPACE, print, 60)
+    assert [(copy.target, copy.mounted) for copy in _run(call.copies(pod, "ada"))] == [("work", False)]
+    assert _run(call.copies(pod, "bob")) == []
 
 
 def test_a_held_mount_hides_no_error_of_the_block_and_its_unmount_can_be_repeated(mounts: Client, agent: Agent) -> None:

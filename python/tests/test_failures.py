@@ -34,8 +34,10 @@ from node_mounts import (
     Snapshot,
     Workspace,
     _operations,
+    _scope,
 )
 from node_mounts._api import BINDINGS
+from node_mounts._bindings import Binding
 from node_mounts._errors import mount_error
 from node_mounts._reasons import STATES
 
@@ -52,6 +54,7 @@ class World:
     name: str = field(default_factory=lambda: "ws-" + secrets.token_hex(4))  # of a workspace
 
     def workspace(self, **options: Any) -> Workspace:
+        options.setdefault("size", "64Mi")
         return Workspace("work", self.name, **options)
 
     def mount(self, *mounts: Any, user: str = "ada") -> Client:
@@ -147,7 +150,8 @@ def deletion_waits(w: World) -> None:
 def workspace_is_being_deleted(w: World) -> None:
     with pytest.raises(node_mounts.WaitTimeoutError):
         deletion_waits(w)
-    w.mount(w.workspace())
+    with Agent(w.cluster, w.cluster.add_pod()) as other:
+        w.client.mount(other.pod, w.workspace(), user="ada")
 
 
 def save_fails(w: World) -> None:
@@ -158,7 +162,7 @@ def save_fails(w: World) -> None:
 def final_save_fails(w: World) -> None:
     w.mount(w.workspace())
     w.agent.save_report = {"code": "NODE_MOUNT_GATEWAY_NO_SPACE", "message": "the claim is full"}
-    until(lambda: w.client.workspace(w.name).save_error)
+    until(lambda: any(Binding(o).failing_saves for o in w.cluster.objects()))
     w.expire_at("Unmounting")
     w.client.unmount(w.pod, "work")
 
@@ -195,7 +199,7 @@ def no_kubeconfig(w: World) -> None:
 
 
 def not_installed(w: World) -> None:
-    w.monkeypatch.setattr(_operations, "BINDINGS", replace(BINDINGS, group="absent.example.org"))
+    w.monkeypatch.setattr(_scope, "BINDINGS", replace(BINDINGS, group="absent.example.org"))
     w.client_of(w.cluster.kubeconfig).mount(w.pod, WORK)
 
 
@@ -226,7 +230,7 @@ FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
     (workspace_is_in_use, "WaitTimeoutError WorkspaceInUse", "work: timed out: the node's details", r"take_over\(\)"),
     (deletion_waits, "WaitTimeoutError Terminating", "timed out: the Pod pod-.* still has ws-", r"unmount\(\)"),
     (final_save_fails, "WaitTimeoutError SaveFailed", "timed out: the final save .* not stored: .*is full", "keeps"),
-    (workspace_has_another_base, "ApiError NameTaken", "the workspace .* another base", "Omit the base"),
+    (workspace_has_another_base, "MountError WorkspaceConflict", "work: .* another base", "Omit the base"),
     (lambda w: w.mount(w.workspace(size="2Gi")), "PolicyDeniedError PolicyDenied", "work: .*1Gi", "policy="),
     (
         lambda w: w.mount(w.workspace()).delete_workspace(w.name, user="bob"),

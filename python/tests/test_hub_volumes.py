@@ -10,8 +10,7 @@ from typing import Any
 
 import pytest
 import yaml
-from cluster import GATEWAY, REPOSITORY, Cluster, Json, until
-from conftest import required
+from cluster import GATEWAY, REPOSITORY, Cluster, Json, required, until
 from kubernetes_asyncio import client, config
 from kubespawner import KubeSpawner
 from test_guides import hub_values

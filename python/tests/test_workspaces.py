@@ -9,15 +9,14 @@ from kubernetes import config
 from repository import URL, Repository
 
 from node_mounts import (
-    ApiError,
     Client,
     InvalidArgumentError,
+    MountError,
     PolicyDeniedError,
     Progress,
     SnapshotNotFoundError,
     Workspace,
     WorkspaceWarning,
-    _operations,
 )
 
 pytestmark = pytest.mark.filterwarnings("error::node_mounts.WorkspaceWarning")
@@ -43,8 +42,9 @@ def test_a_reuse_needs_no_git_server_and_only_grows(
     for size in ("128Mi", "64Mi", None):
         either.mount(agent.pod, replace(work, size=size), user="ada")
     either.mount(agent.pod, Workspace("work", work.name), user="ada")
-    with pytest.raises(ApiError, match="another base"):
+    with pytest.raises(MountError, match="another base"):
         either.mount(agent.pod, replace(work, ref="main"), user="ada")
+    either.mount(agent.pod, work, user="ada")
     with pytest.raises(PolicyDeniedError, match="another user"):
         either.mount(agent.pod, replace(work, size="1Gi"), user="bob")
     status = either.save_workspace(work.name, user="ada")
@@ -82,9 +82,8 @@ def test_a_refused_creation_or_growth_can_be_corrected(mounts: Client, pod: str,
 
 
 def test_an_unmount_and_the_next_pod_wait_for_the_final_save_and_say_so(
-    served: Cluster, agent: Agent, pool: ThreadPoolExecutor, work: Workspace, monkeypatch: pytest.MonkeyPatch
+    served: Cluster, agent: Agent, pool: ThreadPoolExecutor, work: Workspace
 ) -> None:
-    monkeypatch.setattr(_operations, "PROGRESS_INTERVAL", 0.1)
     seen: list[Progress] = []
     api_client = config.new_client_from_config(served.kubeconfig_of("service"))
     mounts = Client(policy="assistants", namespace=NAMESPACE, api_client=api_client, progress=seen.append)
@@ -113,4 +112,5 @@ def test_a_resume_that_has_lost_changes_warns_until_they_are_discarded(
             either.mount(other.pod, work, user="ada")
         either.discard_lost(work.name, writer)
         until(lambda: not either.workspace(work.name).changes_lost)
+        until(lambda: all(len(o["status"]["conditions"]) == 1 for o in served.objects()))
         either.mount(other.pod, work, user="ada")

@@ -81,13 +81,15 @@ def response_error(status: int | None, body: str | bytes | None) -> ApiError:
     text = body.decode(errors="replace") if isinstance(body, bytes) else body or f"HTTP status {status}"
     try:
         response = json.loads(text)
-        reason, message = response["reason"], response["message"]
+        reason = response["reason"]
+        message = response["message"]
         details = response.get("details") or {}
     except (ValueError, KeyError, TypeError):  # from a proxy, or for an API group that is not installed
         reason, message, details = "BadRequest", text.strip(), {}
     if status == 404 and "name" not in details:
         return api_error("NotInstalled", "the cluster lacks a CustomResourceDefinition that this call needs")
-    error = api_error("Unavailable" if not status or status == 429 or status >= 500 else reason, message)
+    is_transient = not status or status == 429 or status >= 500
+    error = api_error("Unavailable" if is_transient else reason, message)
     error.causes = details.get("causes", ())
     return error
 
@@ -109,6 +111,12 @@ def ready_condition(o: Json) -> Json:
         if condition["type"] == "Ready" and condition.get("observedGeneration", generation) == generation:
             return dict(condition)
     return {"status": "Unknown", "reason": "WaitingForController", "message": "waiting for the controller"}
+
+
+def find_condition(o: Json, kind: str, status: str) -> Json:
+    """Returns the condition of this kind if it has this status, or else an empty object."""
+    conditions = o.get("status", {}).get("conditions", [])
+    return next((c for c in conditions if (c["type"], c["status"]) == (kind, status)), {})
 
 
 def owner_reference(api_version: str, kind: str, metadata: Json) -> Json:
@@ -192,11 +200,9 @@ class Api:
             try:
                 listed = await self._custom("list", resource, namespace, field_selector=selector)
                 items = listed["items"]
+                is_done = observe({"type": "ADDED", "object": items[0]} if items else {"type": "DELETED"})
                 remaining = math.ceil(min(WATCH_TIMEOUT, deadline - time.monotonic()))
-                if (
-                    not observe({"type": "ADDED", "object": items[0]} if items else {"type": "DELETED"})
-                    and remaining > 0
-                ):
+                if not is_done and remaining > 0:
                     options = {"field_selector": selector, "resource_version": listed["metadata"]["resourceVersion"]}
                     await self.transport.watch(observe, remaining, *resource.path(namespace), **options)
             except ApiError as error:

@@ -5,10 +5,11 @@ call continues the request that has one of its targets, so a repeated or correct
 began, in any process. Any other call is a new request, whose failure delays no other application.
 """
 
+import copy
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
-from ._api import ready_condition
+from ._api import find_condition, ready_condition
 from ._errors import mount_error
 from ._types import Json
 
@@ -19,6 +20,30 @@ COMMITS_ANNOTATION = "mounts.datalayer.io/commits"
 FAILED_IN_PLACE = ("MountDead", "NotWritable")
 
 Entries = Mapping[str, Json]  # of spec.mounts, by target
+
+
+def template_of(entry: Json) -> Json:
+    """Returns the template of an entry's workspace, or an empty object."""
+    template: Json = entry.get("workspace", {}).get("template", {})
+    return template
+
+
+def intent_of(entry: Json) -> Json:
+    """Returns an entry without the fields of its template in which equal calls can differ."""
+    entry = copy.deepcopy(entry)
+    template = template_of(entry)
+    template.pop("attempt", None)
+    if "revision" in template:
+        template["git"].pop("commit")
+        template["git"].pop("branch", None)
+    return entry
+
+
+def _without_template(entry: Json) -> Json:
+    """Returns the part of an entry whose change causes a remount."""
+    if "workspace" not in entry:
+        return entry
+    return entry | {"workspace": {"name": entry["workspace"]["name"]}}
 
 
 class Binding:
@@ -32,11 +57,18 @@ class Binding:
         self.is_current = self.condition["reason"] != "WaitingForController"  # whether the status is about this spec
         self.statuses = {status["target"]: status for status in o.get("status", {}).get("mounts", [])}
         self.unmounted_copies: list[Json] = o.get("status", {}).get("unmountedCopies", [])
+        self.workspace_statuses: list[Json] = o.get("status", {}).get("workspaces", [])
+        self.failing_saves = find_condition(o, "Saved", "False")
 
     def status(self, target: str) -> Json:
         """Returns the state of a target under the current spec."""
         pending = {"state": "Pending", "reason": self.condition["reason"], "message": self.condition["message"]}
-        return {"target": target} | (self.statuses.get(target, pending) if self.is_current else pending)
+        reported = self.statuses.get(target) if self.is_current else None
+        return {"target": target} | (reported or pending)
+
+    def targets(self) -> set[str]:
+        """Returns the targets in the spec, and those that are still being unmounted."""
+        return self.entries.keys() | self.statuses.keys()
 
     def with_state(self, *states: str) -> list[Json]:
         return [status for target in self.entries if (status := self.status(target))["state"] in states]
@@ -45,18 +77,29 @@ class Binding:
         """Returns the names of the workspaces at these targets."""
         return {t: e["workspace"]["name"] for t, e in self.entries.items() if t in targets and "workspace" in e}
 
+    def workspace_status(self, target: str, name: str) -> Json:
+        """Returns the entry of status.workspaces, or an empty object."""
+        return next((w for w in self.workspace_statuses if (w["target"], w["name"]) == (target, name)), {})
+
+    def next_attempt(self, target: str) -> int:
+        """Returns the attempt for the target's template. The controller applies a failed one again only if it rises."""
+        attempt: int = template_of(self.entries[target]).get("attempt", 0)
+        return attempt + 1 if self.status(target)["state"] == "Failed" else attempt
+
     def _is_in_place(self, target: str) -> bool:
         status = self.statuses.get(target, {})  # even of an earlier spec: no call replaces such a mount
-        return status.get("state") == "Mounted" or status.get("reason") in FAILED_IN_PLACE
+        is_mounted = status.get("state") == "Mounted" or "copyID" in status  # a copy that may not change has failed
+        return is_mounted or status.get("reason") in FAILED_IN_PLACE
 
     def _has_failed(self, target: str) -> bool:
         return self.status(target)["state"] == "Failed" and not self._is_in_place(target)
 
     def _is_moved(self, target: str, call: Entries) -> bool:
         """Reports whether the target was taken, and the call has the same mount at a new one."""
-        return self.status(target)["reason"] == "TargetTaken" and any(
-            entry | {"target": target} == self.entries[target] for t, entry in call.items() if t not in self.entries
-        )
+        if self.status(target)["reason"] != "TargetTaken":
+            return False
+        new_entries = (entry for new_target, entry in call.items() if new_target not in self.entries)
+        return any(intent_of(entry | {"target": target}) == intent_of(self.entries[target]) for entry in new_entries)
 
     def is_continued_by(self, call: Entries) -> bool:
         return any(target in call or self._is_moved(target, call) for target in self.entries)
@@ -69,20 +112,50 @@ class Binding:
         """
         changes_policy = policy != self.object["spec"]["policy"] and not self.with_state("Failed")
         for target, entry in self.entries.items():
-            if target in call and self._is_in_place(target) and (call[target] != entry or changes_policy):
+            if target not in call or not self._is_in_place(target):
+                continue
+            if changes_policy or _without_template(call[target]) != _without_template(entry):
                 message = "an earlier call has mounted this target with another source, other options or another policy"
                 raise mount_error("TargetTaken", message, target)
         rest = {target for target in self.entries if not self._has_failed(target)}
         repeats_rest = bool(rest) and rest <= call.keys()
-        return {
-            target: call.get(target, entry)
-            for target, entry in self.entries.items()
-            if target in call or target in rest or not (repeats_rest or self._is_moved(target, call))
-        }
+
+        def is_withdrawn(target: str) -> bool:
+            if target in call or target in rest:
+                return False
+            return repeats_rest or self._is_moved(target, call)
+
+        return {target: call.get(target, entry) for target, entry in self.entries.items() if not is_withdrawn(target)}
 
     def commits(self) -> Json:
         """Returns the resolved names that must not move: those of mounts in use, and of copies that can return."""
         stored = json.loads(self.object["metadata"].get("annotations", {}).get(COMMITS_ANNOTATION, "{}"))
-        used = {target for target in self.entries | self.statuses if not self._has_failed(target)}
-        used |= {copy["target"] for copy in self.unmounted_copies}
+        used = {target for target in self.targets() if not self._has_failed(target)}
+        used |= {unmounted["target"] for unmounted in self.unmounted_copies}
         return {target: names for target, names in stored.items() if target in used or not self.is_current}
+
+
+def plan_writes(
+    bindings: Sequence[Binding], call: Entries, policy: str
+) -> list[tuple[Binding | None, dict[str, Json]]]:
+    """Returns the MountBindings that a call writes, each with its new entries. None stands for a new one."""
+    continued = [binding for binding in bindings if binding.is_continued_by(call)]
+    if not continued:
+        return [(_find_idle(bindings, call), dict(call))]
+    continued.sort(key=lambda binding: not binding.with_state("Failed"))
+    writes: list[tuple[Binding | None, dict[str, Json]]] = [(b, b.revise(call, policy)) for b in continued]
+    # New targets join the first request, which is one with a failure if there is any: they may be its correction.
+    known = {target for binding in continued for target in binding.entries}
+    _, first_entries = writes[0]
+    first_entries.update({target: entry for target, entry in call.items() if target not in known})
+    return writes
+
+
+def _find_idle(bindings: Sequence[Binding], call: Entries) -> Binding | None:
+    """Returns a MountBinding without mounts that the call can use, unless it keeps the commits of other targets."""
+    for binding in bindings:
+        pinned = binding.commits().keys()
+        is_for_others = bool(pinned) and pinned.isdisjoint(call)
+        if not binding.entries and not is_for_others:
+            return binding
+    return None

@@ -43,7 +43,8 @@ class Export:
         return [Change(c["type"], _path(c, "path"), _path(c, "from") or None, c.get("reason")) for c in changes]
 
     async def write(self, to: Output, path: str | None, git: bool) -> str | None:
-        content = "file" if path is not None else "tar-with-git" if git else "tar"
+        archive = "tar-with-git" if git else "tar"
+        content = archive if path is None else "file"
         if not isinstance(to, str | os.PathLike):
             return await self._download(to.write, content, path)
         blocking = self.api.transport.blocking
@@ -125,9 +126,16 @@ class Export:
             del buffer[:size]
             return data
 
-        while (size := int.from_bytes(await take(4), signed=True)) >= 0:
-            if size and inspect.isawaitable(r := await self.api.transport.blocking(partial(write, await take(size)))):
-                await r
+        while True:
+            size = int.from_bytes(await take(4), signed=True)
+            if size < 0:  # the result follows
+                break
+            if size == 0:  # the server is still working
+                continue
+            data = await take(size)
+            written = await self.api.transport.blocking(partial(write, data))
+            if inspect.isawaitable(written):
+                await written
         async for chunk in chunks:
             buffer.extend(chunk)
         try:

@@ -32,7 +32,8 @@ def resolve(mount: Git, deadline: float) -> Json:
         raise invalid_argument("ref", "the ref must be a branch, a tag or a commit ID", mount.target)
 
     names = [name] if name == "HEAD" or name.startswith("refs/") else [f"refs/heads/{name}", f"refs/tags/{name}"]
-    commits, links = {}, {}
+    commits = {}  # by ref
+    links = {}  # the ref that each symbolic one points to
     for line in _ls_remote(mount, [*names, *(f"{n}^{{}}" for n in names)], deadline).splitlines():
         value, _, ref = line.partition("\t")
         if value.startswith("ref: "):

@@ -13,6 +13,16 @@ from ._types import Json
 
 COMMIT = re.compile("[0-9a-fA-F]{40}")
 
+# The arguments of Workspace whose names differ from the fields of its template.
+_TEMPLATE_ARGUMENTS = {
+    "git.url": "git",
+    "git.commit": "ref",
+    "revision": "ref",
+    "image.reference": "image",
+    "snapshot.name": "snapshot",
+    "saveIntervalSeconds": "save_interval",
+}
+
 
 @dataclass(frozen=True)
 class Mount:
@@ -42,7 +52,8 @@ class Mount:
         """Returns the entry of a MountBinding's spec.mounts."""
         source = {_camel_case(name): value for name, value in vars(self).items() if value is not None}
         entry: Json = {key: source.pop(key) for key in ("target", "readOnly", "allowExec", "owner") if key in source}
-        copy_on_write, size = source.pop("copyOnWrite", False), source.pop("size", None)
+        copy_on_write = source.pop("copyOnWrite", False)
+        size = source.pop("size", None)
         if size is not None:
             entry["copyOnWrite"] = {"size": str(size)}
         elif copy_on_write:
@@ -184,9 +195,10 @@ class Fork(_Sized):
 
 @dataclass(frozen=True)
 class Workspace(_Sized):
-    """A writable copy that outlives its Pod. The first call creates it, from at most one of git, image and snapshot.
+    """A writable copy that outlives its Pod. A call with a size or a base (git, image, snapshot or empty) creates it.
 
-    A later call continues it. That needs the same base or none, and applies a larger size.
+    A later call continues it. That needs the same base or none, and applies a larger size. Until the first mount has
+    succeeded, another base corrects it.
     """
 
     _member = "workspace"
@@ -200,6 +212,8 @@ class Workspace(_Sized):
     depth: int | None = None
     image: str | None = None
     snapshot: str | None = None
+    empty: bool = False
+    """Starts without files, also without a `size`."""
     secret_name: str | None = None
     save_interval: timedelta | None = None
     """The time between saves while it is mounted. Defaults to five minutes."""
@@ -208,9 +222,10 @@ class Workspace(_Sized):
         super().__post_init__()
         if not isinstance(self.name, str) or not re.fullmatch("[a-z0-9][-.a-z0-9]*", self.name):
             raise invalid_argument("name", "the name needs lower-case letters, digits, '-' and '.'", self.target)
-        if [self.git, self.image, self.snapshot].count(None) < 2:
-            raise invalid_argument(None, "a workspace has at most one of git, image and snapshot", self.target)
-        if self.git is None and (self.ref or self.branch or self.depth or (self.secret_name and not self.snapshot)):
+        if sum([self.git is not None, self.image is not None, self.snapshot is not None, self.empty]) > 1:
+            raise invalid_argument(None, "a workspace has at most one of git, image, snapshot and empty", self.target)
+        has_git_secret = self.secret_name and not self.snapshot
+        if self.git is None and any([self.ref, self.branch, self.depth, has_git_secret]):
             raise invalid_argument("git", "ref, branch, depth and secret_name require git", self.target)
         if not isinstance(self.save_interval, timedelta | None):
             raise invalid_argument("save_interval", "the save_interval must be a timedelta", self.target)
@@ -221,21 +236,34 @@ class Workspace(_Sized):
 
     def to_dict(self) -> Json:
         options = {"target": self.target, "readOnly": self.read_only, "allowExec": self.allow_exec, "owner": self.owner}
-        return _present(options) | {"workspace": {"name": self.name}}
+        return _present(options) | {"workspace": _present({"name": self.name, "template": self._template() or None})}
 
-    def spec(self) -> Json:
-        """Returns the Workspace's spec, without a commit."""
-        git = {"url": self.git, "branch": self.branch, "depth": self.depth, "secretName": self.secret_name}
+    def repository(self) -> Git | None:
+        """Returns the base, if that is a repository."""
+        if self.git is None:
+            return None
+        return Git(
+            self.target,
+            self.git,
+            self.ref or "HEAD",
+            branch=self.branch,
+            depth=self.depth,
+            secret_name=self.secret_name,
+        )
+
+    def _template(self) -> Json:
+        repository = self.repository()
         snapshot = {"name": self.snapshot, "secretName": self.secret_name}
         interval = self.save_interval
-        spec = {
-            "git": None if self.git is None else _present(git),
+        template = {
+            "git": None if repository is None else repository.to_dict()["git"],
+            "empty": {} if self.empty else None,
             "image": None if self.image is None else {"reference": self.image},
             "snapshot": None if self.snapshot is None else _present(snapshot),
             "size": None if self.size is None else str(self.size),
             "saveIntervalSeconds": None if interval is None else math.ceil(interval.total_seconds()),
         }
-        return _present(spec)
+        return _present(template)
 
 
 def _present(fields: Json) -> Json:
@@ -244,6 +272,9 @@ def _present(fields: Json) -> Json:
 
 def argument_of(mount: Mount, field: str) -> str | None:
     """Returns the argument that became a field of the mount's entry, such as "git.secretName"."""
+    template_field = field.removeprefix("workspace.template.")
+    if isinstance(mount, Workspace) and template_field in _TEMPLATE_ARGUMENTS:
+        return _TEMPLATE_ARGUMENTS[template_field]
     name = re.sub("[A-Z]", lambda letter: "_" + letter[0].lower(), field.rpartition(".")[2])
     return name if name in vars(mount) else None
 

@@ -4,55 +4,44 @@ import hashlib
 import itertools
 import json
 import math
-import re
 import secrets
 import time
-import warnings
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-from datetime import timedelta
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
 from kubernetes.utils import parse_quantity
 
 from . import _git
-from ._api import BINDINGS, SNAPSHOTS, Api, Transport, ready_condition, unless_not_found
-from ._bindings import COMMITS_ANNOTATION, Binding, Entries
-from ._errors import (
-    ApiError,
-    NodeMountsError,
-    WaitTimeoutError,
-    api_error,
-    invalid_argument,
-    mount_error,
-    timeout_error,
-)
+from ._api import BINDINGS, Api, Transport, unless_not_found
+from ._bindings import COMMITS_ANNOTATION, Binding, Entries, intent_of, plan_writes, template_of
+from ._copies import unmounted_copies
+from ._errors import ApiError, NodeMountsError, invalid_argument, mount_error, timeout_error
 from ._export import Export
-from ._mounts import COMMIT, Fork, Git, Mount, Workspace, argument_of
-from ._reasons import STATES
-from ._scope import OWNER_LABEL, Scope, find_access, find_pod, find_scope, is_same_user, reference, split_name
+from ._mounts import COMMIT, Fork, Git, Mount, Workspace
+from ._scope import (
+    OWNER_LABEL,
+    Scope,
+    find_scope,
+    is_same_author,
+    is_same_user,
+    list_bindings,
+    list_related_bindings,
+    reference,
+)
+from ._snapshots import Snapshots, snapshot_name
 from ._types import Copy, Destination, Json, Progress, Snapshot
-from ._workspaces import Workspaces
+from ._workspaces import Workspaces, warn_of_problems
+from ._writes import Races, is_pending, naming_arguments, object_name, raise_unless_ready
 
 # How long a failure that a retry may clear must last to be raised. A node retries a fetch after 2 and 6 seconds.
 FAILURE_GRACE_PERIOD = 10
-# How many of a call's writes may lose against other writers, such as the controller with a status.
-MAX_RACES = 50
-# How often a wait for a MountBinding reports on its workspaces.
-PROGRESS_INTERVAL = 2
-
-# The argument for each field outside spec.mounts.
-ARGUMENTS = {
-    "metadata.name": "name",
-    "spec.mounts": "mounts",
-    "spec.policy": "policy",
-    "spec.target": "target",
-    "spec.ttlSeconds": "ttl",
-    "spec.user": "user",
-    "spec.workspace.recovered": "recovered",
-}
+# The commit of a workspace's template whose revision was not looked up.
+UNRESOLVED_COMMIT = "0" * 40
 
 Result = tuple[tuple[str, ...], Mapping[str, str], Scope]  # the targets, and the commits by target
+# Compares a MountBinding's spec with the access of a call.
+UserFilter = Callable[[Json, Json], bool]
 
 
 class Operations:
@@ -63,11 +52,12 @@ class Operations:
     ) -> None:
         self._api = Api(transport, time.monotonic() + timeout)
         self.workspaces = Workspaces(self._api, namespace, progress)
+        self.snapshots = Snapshots(self._api, policy, namespace)
         self._awaited: dict[str, str] = {}  # the workspaces whose mount or unmount the call waits for, by target
         self._policy = policy
         self._namespace = namespace
         self._resolved: dict[str, Json] = {}  # by "URL REF", so that git runs once even if a write is retried
-        self._races = itertools.count()
+        self._races = Races()
         self._taken: set[str] = set()  # names of MountBindings
 
     async def mount(self, into: Destination, mounts: Sequence[Mount], user: str | None) -> Result:
@@ -77,63 +67,92 @@ class Operations:
             if targets.count(target) > 1:
                 raise invalid_argument("target", "two mounts have this target", target)
         scope = await self._scope(into, user, "into")
-        for mount in mounts:
-            if isinstance(mount, Workspace):
-                await self.workspaces.ensure(scope, mount)
-                self._awaited[mount.target] = mount.name
+        self._awaited = {mount.target: mount.name for mount in mounts if isinstance(mount, Workspace)}
         while True:
-            with self._again_after_a_race():
+            with self._races.suppressed():
                 before = await self._bindings(scope)
-                call, commits = await self._entries(mounts, before)
+                call, commits = await self._entries(scope, mounts, before)
                 written = await self._write(scope, mounts, before, call, commits)
                 break
+        # The status may still have a failure whose cause the caller has just removed.
+        failed = [intent_of(b.entries[status["target"]]) for b in before for status in b.with_state("Failed")]
         for binding in written:
-            # The status may still have a failure whose cause the caller has just removed.
-            failed = [b.entries[status["target"]] for b in before for status in b.with_state("Failed")]
-            stale = {target for target, entry in binding.entries.items() if entry in failed}
+            stale = {target for target, entry in binding.entries.items() if intent_of(entry) in failed}
             binding = await self._until_mounted(binding, call, stale)
-            for target, name in binding.workspaces(targets).items():
-                await self.workspaces.confirm_resume(name, scope.namespace, binding.status(target).get("copyID"))
+            if binding.workspaces(targets):
+                self._report_creations(binding, before)
+                warn_of_problems(binding.object)
         return targets, {target: entry["git"]["commit"] for target, entry in call.items() if "git" in entry}, scope
 
-    async def _entries(self, mounts: Sequence[Mount], bindings: Sequence[Binding]) -> tuple[Entries, Json]:
+    def _report_creations(self, binding: Binding, before: Sequence[Binding]) -> None:
+        applied_earlier = {status.get("appliedTemplate") for b in before for status in b.workspace_statuses}
+        for status in binding.workspace_statuses:
+            if status.get("created") and status["appliedTemplate"] not in applied_earlier:
+                self.workspaces.report(status["name"], {"reason": "Created", "message": "created"}, {})
+
+    async def _entries(
+        self, scope: Scope, mounts: Sequence[Mount], bindings: Sequence[Binding]
+    ) -> tuple[Entries, Json]:
         """Returns the entries of a call, and the content of COMMITS_ANNOTATION for them."""
         call = {mount.target: mount.to_dict() for mount in mounts}
         commits: Json = {}
         for mount in mounts:
-            if not isinstance(mount, Git) or COMMIT.fullmatch(mount.ref):
-                continue
-            key = f"{mount.url} {mount.ref}"
-            known: Json = {}
-            for binding in sorted(bindings, key=lambda b: mount.target in b.entries):  # the last one wins
-                known |= binding.commits().get(mount.target, {})
-            if key not in known:
-                if key not in self._resolved:
-                    resolve = partial(_git.resolve, mount, self._api.deadline)
-                    self._resolved[key] = await self._api.transport.blocking(resolve)
-                known[key] = self._resolved[key]
-            commits[mount.target], entry = known, call[mount.target]
-            entry["git"]["commit"] = known[key]["commit"]
-            if "copyOnWrite" in entry and "branch" in known[key]:
-                entry["git"].setdefault("branch", known[key]["branch"])
+            entry = call[mount.target]
+            if isinstance(mount, Git) and not COMMIT.fullmatch(mount.ref):
+                commits[mount.target] = await self._pin_commit(mount, entry, bindings)
+            elif isinstance(mount, Workspace) and (template := template_of(entry)):
+                await self._complete_template(scope, mount, template, bindings)
         return call, commits
+
+    async def _pin_commit(self, mount: Git, entry: Json, bindings: Sequence[Binding]) -> Json:
+        """Gives an entry the commit that its ref had in an earlier call, or has now. Returns the target's refs."""
+        known: Json = {}
+        for binding in sorted(bindings, key=lambda b: mount.target in b.entries):  # the last one wins
+            known |= binding.commits().get(mount.target, {})
+        key = _ref_key(mount)
+        if key not in known:
+            known[key] = await self._resolve(mount)
+        entry["git"]["commit"] = known[key]["commit"]
+        if "copyOnWrite" in entry and "branch" in known[key]:
+            entry["git"].setdefault("branch", known[key]["branch"])
+        return known
+
+    async def _complete_template(
+        self, scope: Scope, mount: Workspace, template: Json, bindings: Sequence[Binding]
+    ) -> None:
+        """Fills in the attempt and the commit."""
+        attempt = max((b.next_attempt(mount.target) for b in bindings if mount.target in b.entries), default=0)
+        if attempt:
+            template["attempt"] = attempt
+        repository = mount.repository()
+        if repository is None or COMMIT.fullmatch(repository.ref):
+            return
+        template["revision"] = repository.ref
+        if await self.workspaces.is_opened(mount.name, scope.namespace):  # so a resume needs no Git server
+            template["git"]["commit"] = UNRESOLVED_COMMIT
+            return
+        resolved = await self._resolve(repository)
+        template["git"]["commit"] = resolved["commit"]
+        if "branch" in resolved:
+            template["git"].setdefault("branch", resolved["branch"])
+
+    async def _resolve(self, mount: Git) -> Json:
+        key = _ref_key(mount)
+        if key not in self._resolved:
+            self._resolved[key] = await self._api.transport.blocking(partial(_git.resolve, mount, self._api.deadline))
+        return self._resolved[key]
 
     async def _write(
         self, scope: Scope, mounts: Sequence[Mount], bindings: Sequence[Binding], call: Entries, commits: Json
     ) -> list[Binding]:
         """Adds a call to the requests that it continues, or to a new one, and returns those."""
-        continued = sorted((b for b in bindings if b.is_continued_by(call)), key=lambda b: not b.with_state("Failed"))
-        changes: list[tuple[Binding | None, dict[str, Json]]] = [(b, b.revise(call, self._policy)) for b in continued]
-        if not changes:
-            idle = (b for b in bindings if not b.entries and (not b.commits() or b.commits().keys() & call.keys()))
-            changes = [(next(idle, None), {})]
-        changes[0][1].update({t: entry for t, entry in call.items() if not any(t in b.entries for b in continued)})
         written = []
-        for binding, entries in changes:
-            kept = (binding.commits() if binding else {}) | {t: commits[t] for t in commits if t in entries}
+        for binding, entries in plan_writes(bindings, call, self._policy):
+            kept = binding.commits() if binding else {}
+            kept |= {target: names for target, names in commits.items() if target in entries}
             metadata = {"annotations": {COMMITS_ANNOTATION: json.dumps(kept)}}
             spec = scope.access | {"pods": scope.pods, "mounts": list(entries.values())}
-            with _naming_arguments(mounts, list(entries)):
+            with naming_arguments(mounts, list(entries)):
                 if binding is None:
                     o = await self._create(scope, metadata, spec)
                 elif (binding.object["spec"], binding.commits()) != (spec, kept):
@@ -147,19 +166,22 @@ class Operations:
         """Creates a request. Equal calls choose the same name, so that only one of them creates it."""
         user = spec.get("author", {}).get("name", spec.get("user"))
         identity = [scope.owner["uid"], user, sorted(entry["target"] for entry in spec["mounts"])]
-        digests = (hashlib.sha256(json.dumps([identity, n]).encode()).hexdigest()[:16] for n in itertools.count())
-        name = next(name for d in digests if (name := _name(scope.owner["name"], d)) not in self._taken)
+        for number in itertools.count():
+            digest = hashlib.sha256(json.dumps([identity, number]).encode()).hexdigest()[:16]
+            name = object_name(scope.owner["name"], digest)
+            if name not in self._taken:
+                break
         self._taken.add(name)  # if it exists and the call does not continue it, the next attempt takes another
         metadata = metadata | _metadata(scope, name) | {"labels": {OWNER_LABEL: scope.owner["uid"]}}
         return await self._api.create(BINDINGS, metadata, spec)
 
     async def _until_mounted(self, binding: Binding, call: Entries, stale: Collection[str] = ()) -> Binding:
         """Waits for a whole request, including the mounts of earlier calls."""
-        own = {target: call[target] for target in binding.entries if target in call}
+        own = {target: intent_of(call[target]) for target in binding.entries if target in call}
 
         def failures(b: Binding) -> list[Json]:
             for target, entry in own.items():
-                if b.entries.get(target) != entry:
+                if intent_of(b.entries.get(target, {})) != entry:
                     raise mount_error("Superseded", "another call has changed or unmounted it during the wait", target)
             return sorted(b.with_state("Failed"), key=may_clear)
 
@@ -167,7 +189,8 @@ class Operations:
             return status["reason"] == "MountFailed" or status["target"] in stale
 
         def is_retrying(b: Binding) -> bool:
-            return bool(failed := failures(b)) and may_clear(failed[0])
+            failed = failures(b)
+            return bool(failed) and may_clear(failed[0])
 
         while True:
             binding = await self._watch(binding, lambda b: bool(failures(b)) or not b.with_state("Pending"))
@@ -194,14 +217,14 @@ class Operations:
         user: str | None,
     ) -> Result:
         into = reference(into, self._namespace, "into")
-        name, namespace = _snapshot_name(snapshot, into.namespace)
+        name, namespace = snapshot_name(snapshot, into.namespace)
         if namespace != into.namespace:
             message = f"the snapshot {name} is in the namespace {namespace}, and the Pod in {into.namespace}"
             raise invalid_argument("snapshot", message, remedy="Fork it into a Pod of its own namespace.")
         if isinstance(snapshot, Snapshot):
             target = target or snapshot.target
         elif not target:
-            if not (o := await self._find_snapshot(name, namespace)):
+            if not (o := await self.snapshots.find(name, namespace)):
                 raise mount_error("SnapshotNotFound", f"the namespace {namespace} has no snapshot {name!r}")
             target = o["spec"].get("target")
         if not target:
@@ -210,46 +233,67 @@ class Operations:
 
     async def unmount(self, of: Destination, targets: Sequence[str], user: str | None) -> list[str]:
         _check_types("targets", targets, str, 'Pass each target as a string, such as "work" or mount.target.')
-        return await self.unmount_in(await self._scope(of, user, "of"), targets, any_user=user is None)
+        scope = await self._scope(of, user, "of")
+        return await self.unmount_in(scope, targets, is_same_author if user is None else is_same_user)
 
-    async def unmount_in(self, scope: Scope, targets: Sequence[str], any_user: bool = False) -> list[str]:
+    async def unmount_in(self, scope: Scope, targets: Sequence[str], is_own: UserFilter = is_same_user) -> list[str]:
         found: dict[str, set[str]] = {}  # by MountBinding; after a lost response, it may no longer list them
-        writers: dict[str, str] = {}
+        writers: dict[str, str | None] = {}  # of the awaited workspaces, by target
         while True:
-            with self._again_after_a_race():
+            with self._races.suppressed():
                 affected = []
-                for binding in await self._bindings(scope, any_user):
+                for binding in await self._bindings_with(scope, targets, is_own):
                     present = found.setdefault(binding.name, set())
-                    present |= (binding.entries | binding.statuses).keys() & targets
+                    present |= binding.targets() & set(targets)
                     if not present:
                         continue
-                    self._awaited |= binding.workspaces(targets)
-                    writers = {t: status.get("copyID", "") for t, status in binding.statuses.items()} | writers
+                    being_saved = {w["target"]: w["name"] for w in binding.workspace_statuses if w["target"] in targets}
+                    for target, name in (being_saved | binding.workspaces(targets)).items():
+                        self._awaited[target] = name
+                        writers[target] = binding.workspace_status(target, name).get("writer")
                     kept = {"mounts": [entry for target, entry in binding.entries.items() if target not in targets]}
                     affected.append(Binding(await self._api.update(BINDINGS, binding.object, {}, kept)))
                 break
-        try:
-            for binding in affected:
-                with unless_not_found():  # it is deleted with its Pod
-                    await self._until_unmounted(binding, targets)
-        except WaitTimeoutError as error:
-            if name := self._awaited.get(error.target or ""):  # its error says why the save is late
-                await self.workspaces.confirm_final_save(name, scope.namespace, writers.get(error.target or ""))
-            raise
-        for target, name in self._awaited.items():
-            await self.workspaces.confirm_final_save(name, scope.namespace, writers.get(target))
+        unconfirmed = set(self._awaited)
+        for binding in affected:
+            with unless_not_found():  # it is deleted with its Pod or its claim
+                await self._until_unmounted(binding, targets)
+                unconfirmed -= found[binding.name]
+        for target in unconfirmed:
+            await self.workspaces.until_released(self._awaited[target], scope.namespace, writers[target])
         return [target for target in targets if any(target in present for present in found.values())]
 
+    async def _bindings_with(self, scope: Scope, targets: Sequence[str], is_own: UserFilter) -> list[Binding]:
+        """Returns the MountBindings that may have the targets, whichever client has written them."""
+        bindings = await self._bindings(scope, is_own)
+        if set(targets) <= {target for binding in bindings for target in binding.targets()}:
+            return bindings
+        related = await list_related_bindings(self._api, scope)
+        return bindings + [Binding(o) for o in related if is_own(o["spec"], scope.access)]
+
     async def _until_unmounted(self, binding: Binding, targets: Sequence[str]) -> None:
+        """Waits until the targets are unmounted and saved, and deletes the MountBinding if nothing else needs it."""
+
         def remaining(b: Binding) -> list[Json]:
             removed = (target for target in targets if target not in b.entries)
             statuses = [b.status(target) for target in removed if target in b.statuses or not b.is_current]
             return sorted(statuses, key=lambda status: status["reason"] != "Held")
 
-        binding = await self._watch(binding, lambda b: not (rest := remaining(b)) or rest[0]["reason"] == "Held")
+        def is_over(b: Binding) -> bool:
+            rest = remaining(b)
+            return not rest or rest[0]["reason"] == "Held"
+
+        binding = await self._watch(binding, is_over)
         if rest := remaining(binding):
-            raise (mount_error if rest[0]["reason"] == "Held" else timeout_error)(*_details(rest[0]))
-        while not (binding.entries or binding.statuses or binding.commits()):
+            reason, message, target = _details(rest[0])
+            if reason == "Held":
+                raise mount_error(reason, message, target)
+            if target in self._awaited and (failure := binding.failing_saves):
+                raise timeout_error(
+                    failure["reason"], f"the final save at {target} is not stored: {failure['message']}"
+                )
+            raise timeout_error(reason, message, target)
+        while not (binding.targets() or binding.commits()):
             if await self._api.delete(BINDINGS, binding.object, same="resourceVersion"):
                 return
             binding = Binding(await self._api.get(BINDINGS, binding.object["metadata"]["namespace"], binding.name))
@@ -258,14 +302,13 @@ class Operations:
         return await self._copies(await self._scope(of, user, "of"))
 
     async def _copies(self, scope: Scope) -> list[Copy]:
-        unmounted = (await self._run_once(scope, {"mounts": []})).unmounted_copies
         copies = {
             status["copyID"]: Copy(status["copyID"], target, True, _bytes(status), None)
             for binding in await self._settled_bindings(scope)
             for target, status in binding.statuses.items()
             if "copyID" in status and not binding.workspaces([target])
         }
-        copies |= {c["id"]: Copy(c["id"], c["target"], False, _bytes(c), c.get("base")) for c in unmounted}
+        copies |= {copy.id: copy for copy in await unmounted_copies(self._api, scope)}
         return sorted(copies.values(), key=lambda copy: (copy.target, copy.id))
 
     async def discard(self, of: Destination, which: Sequence[Copy | str], user: str | None) -> list[Copy]:
@@ -276,7 +319,7 @@ class Operations:
         copies = [copy for copy in await self._copies(scope) if copy.id in ids or copy.target in which]
         if copies:
             await self.unmount_in(scope, [copy.target for copy in copies if copy.mounted])
-            await self._run_once(scope, {"discard": [copy.id for copy in copies]})
+            await self._discard(scope, [copy.id for copy in copies])
             # A call that follows must not find a discarded copy in a status, and keep its commit.
             gone = {copy.id for copy in copies}
             for binding in await self._bindings(scope):
@@ -293,7 +336,7 @@ class Operations:
         if not owners:
             raise mount_error("CopyNotFound", "no call for this user has mounted a writable copy there", target)
         old = owners[0].statuses[target]["copyID"]
-        await self._run_once(scope, {"discard": [old]})
+        await self._discard(scope, [old])
         binding = await self._watch(owners[0], lambda b: b.statuses.get(target, {}).get("copyID") != old)
         await self._until_mounted(binding, {target: owners[0].entries[target]})
 
@@ -303,95 +346,32 @@ class Operations:
                 remedy = "To delete its changes, call unmount() and delete_workspace()."
                 raise invalid_argument(argument, f"the workspace {name!r} is mounted there", target, remedy)
 
-    async def _run_once(self, scope: Scope, spec: Json) -> Binding:
-        """Creates a MountBinding without mounts, waits until it is ready, and deletes it."""
-        name = _name(scope.owner["name"], secrets.token_hex(8))
+    async def _discard(self, scope: Scope, ids: Sequence[str]) -> None:
+        """Creates a MountBinding that discards copies, waits until they are gone, and deletes it."""
+        name = object_name(scope.owner["name"], secrets.token_hex(8))
+        spec = scope.access | {"pods": scope.pods, "discard": list(ids)}
         try:
-            with _naming_arguments():
-                o = await self._api.create(BINDINGS, _metadata(scope, name), scope.access | {"pods": scope.pods} | spec)
+            with naming_arguments():
+                o = await self._api.create(BINDINGS, _metadata(scope, name), spec)
         except ApiError as error:
             if error.reason != "AlreadyExists":  # after a lost response
                 raise
             o = await self._api.get(BINDINGS, scope.namespace, name)
         try:
-            binding = await self._watch(Binding(o), lambda b: not _is_pending(b.condition))
+            binding = await self._watch(Binding(o), lambda b: not is_pending(b.condition))
         finally:
             with suppress(ApiError):  # it mounts nothing, and is deleted with its Pod
                 await Api(self._api.transport).delete(BINDINGS, o)
-        _raise_unless_ready(binding.condition)
-        return binding
-
-    async def snapshot(
-        self, of: Destination, target: str, name: str | None, ttl: timedelta | None, user: str | None
-    ) -> Snapshot:
-        of = reference(of, self._namespace, "of")
-        pod = await find_pod(self._api, of)
-        spec = {"pod": {"name": pod["name"], "uid": pod["uid"]}, "target": target}
-        return await self._snapshot(of.name, of.namespace, spec, name, ttl, user)
-
-    async def snapshot_workspace(
-        self, workspace: str, recovered: str | None, name: str | None, ttl: timedelta | None, user: str | None
-    ) -> Snapshot:
-        workspace, namespace = split_name(workspace, self._namespace, "workspace")
-        spec = {"workspace": {"name": workspace} | ({} if recovered is None else {"recovered": recovered})}
-        return await self._snapshot(workspace, namespace, spec, name, ttl, user)
-
-    async def _snapshot(
-        self, of: str, namespace: str, spec: Json, name: str | None, ttl: timedelta | None, user: str | None
-    ) -> Snapshot:
-        if ttl is not None and not isinstance(ttl, timedelta):
-            raise invalid_argument("ttl", f"the ttl must be a timedelta, not {type(ttl).__name__}")
-        spec, target = spec | await find_access(self._api, self._policy, user), spec.get("target")
-        if ttl is not None:
-            spec["ttlSeconds"] = math.ceil(ttl.total_seconds())
-        metadata = {"namespace": namespace, "name": name or _name(of, secrets.token_hex(5))}
-        while True:
-            with self._again_after_a_race(), _naming_arguments():
-                o = await self._start_snapshot(metadata, spec, warn=name is not None)
-                break
-        o = await self._api.watch(SNAPSHOTS, o, lambda o: not _is_pending(ready_condition(o)))
-        if _has_failed(o):
-            await self._api.delete(SNAPSHOTS, o)  # it has no content
-        try:
-            _raise_unless_ready(ready_condition(o), target)
-        except WaitTimeoutError as error:
-            error.remedy += f" The snapshot continues, with name={metadata['name']!r}."
-            raise
-        return Snapshot(metadata["name"], namespace, target, o["status"].get("totalBytes", 0))
-
-    async def _start_snapshot(self, metadata: Json, spec: Json, warn: bool) -> Json:
-        """Creates a snapshot, or returns that of an equal call."""
-        name = metadata["name"]
-        if o := await self._find_snapshot(name, metadata["namespace"]):
-            same_copy = all(o["spec"].get(key) == spec.get(key) for key in ("pod", "target", "workspace"))
-            if not same_copy or not is_same_user(o["spec"], spec):
-                raise api_error("NameTaken", f"the snapshot {name!r} exists, and is of another Pod, target or user")
-            if not _has_failed(o):
-                if warn:
-                    message = f"the snapshot {name!r} exists, and may lack later changes: pass another name= for those"
-                    warnings.warn(message, stacklevel=1)
-                return o
-            await self._api.delete(SNAPSHOTS, o)
-        return await self._api.create(SNAPSHOTS, metadata, spec)
-
-    async def delete_snapshot(self, snapshot: Snapshot | str) -> None:
-        if o := await self._find_snapshot(*_snapshot_name(snapshot, self._namespace)):
-            await self._api.delete(SNAPSHOTS, o)
+        raise_unless_ready(binding.condition)
 
     def export(self, snapshot: Snapshot | str | None, workspace: str | None, user: str | None) -> Export:
         return Export(self._api, self._policy, self._namespace, snapshot, workspace, user)
 
-    async def _find_snapshot(self, name: str, namespace: str) -> Json | None:
-        with unless_not_found():
-            return await self._api.get(SNAPSHOTS, namespace, name)
-        return None
-
     async def _scope(self, of: Destination, user: str | None, argument: str) -> Scope:
         return await find_scope(self._api, reference(of, self._namespace, argument), self._policy, user)
 
-    async def _bindings(self, scope: Scope, any_user: bool = False) -> list[Binding]:
-        listed = await self._api.list(BINDINGS, scope.namespace, f"{OWNER_LABEL}={scope.owner['uid']}")
-        return [Binding(o) for o in listed if scope.includes(o["spec"], any_user)]
+    async def _bindings(self, scope: Scope, is_own: UserFilter = is_same_user) -> list[Binding]:
+        return [Binding(o) for o in await list_bindings(self._api, scope) if is_own(o["spec"], scope.access)]
 
     async def _settled_bindings(self, scope: Scope) -> list[Binding]:
         """Waits until the statuses show the mounted copies, which they omit while any mount of the Pod changes."""
@@ -406,24 +386,24 @@ class Operations:
         return bindings
 
     async def _watch(self, binding: Binding, done: Callable[[Binding], bool], seconds: float = math.inf) -> Binding:
-        end = min(self._api.deadline, time.monotonic() + seconds)
-        while True:
-            seconds = min(end - time.monotonic(), PROGRESS_INTERVAL if self._awaited else math.inf)
-            binding = Binding(await self._api.watch(BINDINGS, binding.object, lambda o: done(Binding(o)), seconds))
-            if not self._awaited or done(binding) or time.monotonic() >= end:
-                return binding
-            for target in self._awaited.keys() & binding.statuses.keys():
-                namespace = binding.object["metadata"]["namespace"]
-                await self.workspaces.report(self._awaited[target], namespace, binding.status(target))
+        """Returns the first version that `done` accepts, or the last one if the time is up."""
 
-    @contextmanager
-    def _again_after_a_race(self) -> Iterator[None]:
-        """Suppresses the error of a write that followed another one, which may be its own with a lost response."""
-        try:
-            yield
-        except ApiError as error:
-            if error.reason not in ("Conflict", "AlreadyExists", "NotFound") or next(self._races) >= MAX_RACES:
-                raise
+        def observe(o: Json) -> bool:
+            version = Binding(o)
+            if done(version):
+                return True
+            self._report_progress(version)
+            return False
+
+        return Binding(await self._api.watch(BINDINGS, binding.object, observe, seconds))
+
+    def _report_progress(self, binding: Binding) -> None:
+        if not binding.is_current:
+            return
+        for target, name in self._awaited.items():
+            if target in binding.statuses and binding.status(target)["state"] != "Mounted":
+                state = binding.failing_saves or binding.status(target)
+                self.workspaces.report(name, state, binding.workspace_status(target, name))
 
 
 def note_failed_unmount(original: BaseException | None, error: NodeMountsError) -> None:
@@ -431,22 +411,6 @@ def note_failed_unmount(original: BaseException | None, error: NodeMountsError) 
     if original is None:
         raise error
     original.add_note(f"The unmount failed too: {error}")
-
-
-@contextmanager
-def _naming_arguments(mounts: Sequence[Mount] = (), targets: Sequence[str] = ()) -> Iterator[None]:
-    """Turns the first field that the API server refuses into an argument. `targets` has the order of spec.mounts."""
-    try:
-        yield
-    except ApiError as error:
-        if error.reason != "Invalid" or not error.causes:
-            raise
-        field, message = error.causes[0].get("field", ""), error.causes[0]["message"]
-        argument, target = ARGUMENTS.get(field), None
-        if match := re.fullmatch(r"spec\.mounts\[(\d+)\]\.?(.*)", field):
-            target, field = targets[int(match[1])], match[2]
-            argument = next((argument_of(mount, field) for mount in mounts if mount.target == target), None)
-        raise invalid_argument(argument, f"{argument or field}: {message}", target) from None
 
 
 def _check_types(argument: str, values: Sequence[object], types: type | tuple[type, ...], remedy: str) -> None:
@@ -457,38 +421,16 @@ def _check_types(argument: str, values: Sequence[object], types: type | tuple[ty
             raise invalid_argument(argument, f"one of the {argument} is a {type(value).__name__}", remedy=remedy)
 
 
-def _is_pending(condition: Json) -> bool:
-    return STATES.get(condition["reason"]) == "Pending"
-
-
-def _raise_unless_ready(condition: Json, target: str | None = None) -> None:
-    if condition["status"] != "True":
-        error = timeout_error if _is_pending(condition) else mount_error
-        raise error(condition["reason"], condition["message"], target)
-
-
-def _has_failed(snapshot: Json) -> bool:
-    condition = ready_condition(snapshot)
-    return condition["status"] != "True" and not _is_pending(condition)
+def _ref_key(mount: Git) -> str:
+    return f"{mount.url} {mount.ref}"
 
 
 def _details(status: Json) -> tuple[str, str, str]:
     return status["reason"], status.get("message", status["state"].lower()), status["target"]
 
 
-def _snapshot_name(snapshot: Snapshot | str, namespace: str) -> tuple[str, str]:
-    if isinstance(snapshot, Snapshot):
-        return snapshot.name, snapshot.namespace
-    return split_name(snapshot, namespace, "snapshot")
-
-
 def _metadata(scope: Scope, name: str) -> Json:
     return {"namespace": scope.namespace, "name": name, "ownerReferences": [scope.owner]}
-
-
-def _name(prefix: str, suffix: str) -> str:
-    # Not generateName: a request that is repeated after a lost response must not create a second object.
-    return f"{prefix[:40].replace('.', '-')}-{suffix}"
 
 
 def _bytes(status: Json) -> int:

@@ -7,11 +7,12 @@ from pathlib import Path
 from kubernetes import config
 
 from ._api import BINDINGS, CLAIMS, SANDBOXES, Api, owner_reference
-from ._errors import api_error, invalid_argument
+from ._errors import ApiError, api_error, invalid_argument
 from ._types import Claim, Destination, Json, Pod
 
-# The UID of the Pod or the claim, on the MountBindings that this package made for it.
-OWNER_LABEL = "mounts.datalayer.io/python-owner"
+# The UID of the Pod or the claim, on the MountBindings that this package, the CLI or the Go client made for it.
+OWNER_LABEL = "mounts.datalayer.io/owner-uid"
+CLAIM_UID_LABEL = "agents.x-k8s.io/claim-uid"
 SERVICE_ACCOUNT_NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 
 
@@ -19,19 +20,24 @@ SERVICE_ACCOUNT_NAMESPACE = Path("/var/run/secrets/kubernetes.io/serviceaccount/
 class Scope:
     """One user in one Pod or claim, and not in a later one of the same name."""
 
-    namespace: str
+    destination: Pod | Claim
     owner: Json  # an entry of metadata.ownerReferences
     pods: Json  # spec.pods
     access: Json  # spec.policy, and spec.user or spec.author
+    claim_uid: str | None = None  # from the labels of a Pod
 
-    def includes(self, spec: Json, any_user: bool = False) -> bool:
-        """Reports whether a MountBinding with the owner's label is this user's. Anyone can set that label."""
-        return spec["pods"] == self.pods and is_same_user(spec, self.access, any_user)
+    @property
+    def namespace(self) -> str:
+        return self.destination.namespace
 
 
-def is_same_user(spec: Json, access: Json, any_user: bool = False) -> bool:
-    same_author = spec.get("author", {}).get("name") == access.get("author", {}).get("name")
-    return bool(same_author and (any_user or spec.get("user") == access.get("user")))
+def is_same_user(spec: Json, access: Json) -> bool:
+    return is_same_author(spec, access) and spec.get("user") == access.get("user")
+
+
+def is_same_author(spec: Json, access: Json) -> bool:
+    """Is also true for two services, whichever users they act for."""
+    return bool(spec.get("author", {}).get("name") == access.get("author", {}).get("name"))
 
 
 def default_namespace() -> str:
@@ -70,9 +76,38 @@ async def find_scope(api: Api, of: Pod | Claim, policy: str, user: str | None) -
     if isinstance(of, Claim) and "author" not in access:  # an author may name only one Pod
         claim = await api.get(CLAIMS, of.namespace, of.name)
         owner = owner_reference(CLAIMS.api_version, CLAIMS.kind, claim["metadata"])
-        return Scope(of.namespace, owner, {"sandboxClaim": of.name}, access)
-    pod = await find_pod(api, of)
-    return Scope(of.namespace, owner_reference("v1", "Pod", pod), {"name": pod["name"], "uid": pod["uid"]}, access)
+        return Scope(of, owner, {"sandboxClaim": of.name}, access)
+    return _pod_scope(await find_pod(api, of), access)
+
+
+def _pod_scope(pod: Json, access: Json) -> Scope:
+    destination = Pod(pod["name"], pod["namespace"], pod["uid"])
+    claim_uid = (pod.get("labels") or {}).get(CLAIM_UID_LABEL)
+    return Scope(
+        destination, owner_reference("v1", "Pod", pod), {"name": pod["name"], "uid": pod["uid"]}, access, claim_uid
+    )
+
+
+async def list_bindings(api: Api, scope: Scope) -> list[Json]:
+    """Returns all users' MountBindings for the Pod or the claim. The label is no proof, because anyone can set it."""
+    labelled = await api.list(BINDINGS, scope.namespace, f"{OWNER_LABEL}={scope.owner['uid']}")
+    return [o for o in labelled if o["spec"]["pods"] == scope.pods]
+
+
+async def list_related_bindings(api: Api, scope: Scope) -> list[Json]:
+    """Returns those that select the same Pod in the other way: those of a Pod's claim, or of a claim's Pod."""
+    if scope.claim_uid:
+        labelled = await api.list(BINDINGS, scope.namespace, f"{OWNER_LABEL}={scope.claim_uid}")
+        return [o for o in labelled if scope.destination.name in (pod["name"] for pod in o["status"].get("pods", []))]
+    if isinstance(scope.destination, Pod):
+        return []
+    try:
+        pod = await find_pod(api, scope.destination)
+    except ApiError as error:
+        if error.reason in ("NotFound", "Forbidden"):  # the sandbox is suspended, or the service may not read it
+            return []
+        raise
+    return await list_bindings(api, _pod_scope(pod, scope.access))
 
 
 async def find_access(api: Api, policy: str, user: str | None) -> Json:
@@ -81,7 +116,8 @@ async def find_access(api: Api, policy: str, user: str | None) -> Json:
         return {"policy": policy, "user": user}
     attributes = {"group": BINDINGS.group, "resource": "mountpolicies", "name": policy, "verb": "delegate"}
     question = {"spec": {"resourceAttributes": attributes}}  # without a namespace, as admission checks it
-    if (await api.request("AuthorizationV1Api", "create_self_subject_access_review", question))["status"]["allowed"]:
+    review = await api.request("AuthorizationV1Api", "create_self_subject_access_review", question)
+    if review["status"]["allowed"]:
         return {"policy": policy}
     return {"policy": policy, "author": await who_am_i(api)}
 

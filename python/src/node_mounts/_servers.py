@@ -11,7 +11,8 @@ from ._bindings import Binding
 from ._errors import ApiError
 from ._types import Json
 
-MANAGER_LABEL, MANAGER = "app.kubernetes.io/managed-by", "node-mounts-jupyterhub"
+MANAGER_LABEL = "app.kubernetes.io/managed-by"
+MANAGER = "node-mounts-jupyterhub"
 # Limits a reconcile, so that a large backlog does not delay the next revocation.
 MAX_CREATES = 50
 

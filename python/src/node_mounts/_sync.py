@@ -46,7 +46,7 @@ class Client:
         return Mounted(*_run(self._call(timeout).mount(into, mounts, user)), self)
 
     def unmount(self, of: Destination, *targets: str, user: str | None = None, timeout: float = 120) -> list[str]:
-        """Unmounts what `mount` or `fork` put at `targets`, and waits. Writable copies keep their changes.
+        """Unmounts what this client, the CLI or the Go client put at `targets`, and waits. Copies keep their changes.
 
         Returns the targets that it found. Without `user`, a service unmounts those of any user that it acts for.
         For a workspace, it waits until the final save is stored.
@@ -54,7 +54,7 @@ class Client:
         return _run(self._call(timeout).unmount(of, targets, user))
 
     def copies(self, of: Destination, *, user: str | None = None, timeout: float = 120) -> list[Copy]:
-        """Returns the user's writable copies: the unmounted ones, and those that `mount` or `fork` has mounted."""
+        """Returns the user's writable copies: the unmounted ones, and those that a client has mounted."""
         return _run(self._call(timeout).copies(of, user))
 
     def discard(
@@ -81,7 +81,7 @@ class Client:
 
         A snapshot is taken once: repeating a call with a `name` returns the first one, with a warning.
         """
-        return _run(self._call(timeout).snapshot(of, target, name, ttl, user))
+        return _run(self._call(timeout).snapshots.of_copy(of, target, name, ttl, user))
 
     def fork(
         self,
@@ -99,7 +99,7 @@ class Client:
 
     def delete_snapshot(self, snapshot: Snapshot | str, *, timeout: float = 120) -> None:
         """Deletes a snapshot, "NAME" or "NAMESPACE/NAME", if it exists. Its forks are not affected."""
-        _run(self._call(timeout).delete_snapshot(snapshot))
+        _run(self._call(timeout).snapshots.delete(snapshot))
 
     def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
         """Returns the status of a workspace, "NAME" or "NAMESPACE/NAME". With `user`, it must be that user's."""
@@ -120,7 +120,7 @@ class Client:
         timeout: float = 600,
     ) -> Snapshot:
         """Like `snapshot`, for a workspace, mounted or not, or for the lost changes of a `recovered` writer."""
-        return _run(self._call(timeout).snapshot_workspace(workspace, recovered, name, ttl, user))
+        return _run(self._call(timeout).snapshots.of_workspace(workspace, recovered, name, ttl, user))
 
     def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
         """Lets the next Pod continue from the last save, without the later changes of a writer whose node is lost."""

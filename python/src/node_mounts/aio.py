@@ -61,7 +61,7 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
-        return await self._call(timeout).snapshot(of, target, name, ttl, user)
+        return await self._call(timeout).snapshots.of_copy(of, target, name, ttl, user)
 
     def fork(
         self,
@@ -78,7 +78,7 @@ class AsyncClient:
         return Mounting(self._mounted(lambda: call(timeout).fork(snapshot, into, target, size, secret_name, user)))
 
     async def delete_snapshot(self, snapshot: Snapshot | str, *, timeout: float = 120) -> None:
-        await self._call(timeout).delete_snapshot(snapshot)
+        await self._call(timeout).snapshots.delete(snapshot)
 
     async def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
         return await self._call(timeout).workspaces.status(workspace, user)
@@ -96,7 +96,7 @@ class AsyncClient:
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
-        return await self._call(timeout).snapshot_workspace(workspace, recovered, name, ttl, user)
+        return await self._call(timeout).snapshots.of_workspace(workspace, recovered, name, ttl, user)
 
     async def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
         await self._call(timeout).workspaces.take_over(workspace, writer, user)

@@ -122,7 +122,8 @@ class GroupFolders:
         for group in sorted(groups):
             if self._includes(group):
                 name = folder_name(group)
-                source, target = f"{self.source}/{name}", f"{self.target}/{name}"
+                source = f"{self.source}/{name}"
+                target = f"{self.target}/{name}"
                 read_only = self.modes.get(group, self.mode) == "ro"
                 by_target.setdefault(target, Home(target, source, read_only=read_only))
             for mount in self.mounts.get(group, ()):

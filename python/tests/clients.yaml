@@ -1,0 +1,89 @@
+# The cases of test_clients.py. Each runs with the CLI, the Go client and the Python client, which must agree.
+#
+# A step has at most one action, and then what must be true:
+#
+#   mount      mounts the case's workspace at "work", with this template. A commit is "first" (in the repository) or
+#              "unknown" (no node can fetch it).
+#   with       further targets of the same call, which get a home folder
+#   unmount    a target
+#   do         something else: see ACTIONS
+#   pod, user  "one" and "ada" by default. "service" is a delegate.
+#   by         "other" runs the step with another client. Such a case runs for every pair.
+#   fails      the reason; by default the action succeeds
+#   workspace  some of the Workspace's state: see World.state. null if there must be none.
+#   granted    the Pod's targets
+#   bindings   the number of MountBindings
+
+- name: a name alone creates nothing
+  steps:
+    - {mount: {}, fails: WorkspaceNotFound, workspace: null, granted: []}
+    - {mount: {size: 32Mi}, workspace: {base: empty, size: 32Mi, pod: one, owner: ada}}
+
+- name: a workspace continues in the next Pod, only grows, and outlives its bindings
+  steps:
+    - {mount: {commit: first, size: 32Mi}, workspace: {base: first, size: 32Mi, pod: one}}
+    - {mount: {commit: first, size: 64Mi}, workspace: {size: 64Mi}}
+    - {mount: {size: 16Mi}, workspace: {base: first, size: 64Mi}}
+    - {unmount: work, workspace: {pod: null, saved: true}, bindings: 0}
+    - {mount: {}, pod: two, workspace: {base: first, size: 64Mi, pod: two}}
+
+- name: a wrong commit is corrected, also from another Pod
+  steps:
+    - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed, workspace: {base: unknown, pod: null}}
+    - {mount: {commit: first, size: 32Mi}, workspace: {base: first, pod: one}}
+    - {unmount: work}
+    - {do: delete the workspace}
+    - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed}
+    - {mount: {revision: main, size: 16Mi}, pod: two, workspace: {base: first, size: 16Mi, pod: two}}
+
+- name: an opened workspace keeps its base and its mount
+  steps:
+    - {mount: {commit: first, size: 32Mi}}
+    - {mount: {commit: unknown}, fails: WorkspaceConflict, workspace: {base: first, pod: one}, granted: [work]}
+    - {mount: {empty: true}, pod: two, fails: WorkspaceConflict, workspace: {base: first}, granted: []}
+    - {mount: {commit: first}, granted: [work]}
+
+- name: a branch is resolved once
+  steps:
+    - {mount: {revision: main, size: 32Mi}, workspace: {base: first}}
+    - {unmount: work}
+    - {do: remove git}
+    - {mount: {revision: main}, pod: two, workspace: {base: first, pod: two}}
+    - {mount: {revision: other}, pod: two, fails: WorkspaceConflict}
+
+- name: what the policy refuses is neither created nor grown
+  steps:
+    - {mount: {size: 2Gi}, fails: PolicyDenied, workspace: null}
+    - {mount: {snapshot: typo}, fails: SnapshotNotFound, workspace: null}
+    - {mount: {size: 32Mi}}
+    - {mount: {size: 2Gi}, fails: PolicyDenied, workspace: {size: 32Mi}, granted: [work]}
+    - {mount: {size: 64Mi}, workspace: {size: 64Mi}}
+
+- name: another user's workspace is neither mounted, grown nor corrected
+  steps:
+    - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed}
+    - {mount: {}, user: service, pod: two, fails: PolicyDenied, granted: []}
+    - {mount: {size: 64Mi}, user: service, pod: two, fails: PolicyDenied}
+    - mount: {commit: first}
+      user: service
+      pod: two
+      fails: PolicyDenied
+      workspace: {base: unknown, size: 32Mi, owner: ada}
+
+- name: a deleted workspace returns only with the next call
+  steps:
+    - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed}
+    - {do: delete the workspace, workspace: null}
+    - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed, workspace: {base: unknown}}
+
+- name: one client revokes what another has mounted
+  steps:
+    - {mount: {size: 32Mi}, with: [home], granted: [home, work]}
+    - {unmount: work, by: other, workspace: {pod: null, saved: true}, granted: [home]}
+    - {unmount: home, by: other, granted: [], bindings: 0}
+
+# The Python client names the claim, and the others its Pod.
+- name: one client revokes what another has mounted for a service in a claimed sandbox
+  steps:
+    - {mount: {size: 32Mi}, user: service, pod: claimed, workspace: {pod: claimed, owner: null}}
+    - {unmount: work, user: service, pod: claimed, by: other, workspace: {pod: null, saved: true}, bindings: 0}

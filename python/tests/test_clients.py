@@ -1,0 +1,193 @@
+"""Runs the table in clients.yaml with the CLI, the Go client and this package."""
+
+import json
+import os
+import re
+import secrets
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+import yaml
+from agent import UNKNOWN_COMMIT, Agent
+from cluster import NAMESPACE, Cluster, Json, required, until
+from kubernetes import config
+from repository import URL, Repository
+from test_client import add_claim
+
+from node_mounts import Claim, Client, Home, NodeMountsError, Workspace
+
+POLICY = "assistants"
+HOME = "home/users/$(user)"
+
+
+@dataclass
+class World:
+    """The Pods and the workspace of one case."""
+
+    cluster: Cluster
+    repository: Repository
+    monkeypatch: pytest.MonkeyPatch
+    stack: ExitStack
+    name: str = field(default_factory=lambda: "ws-" + secrets.token_hex(4))
+    agents: dict[str, Agent] = field(default_factory=dict)  # by the Pod's name in the table
+
+    def agent(self, step: Json) -> Agent:
+        pod = step.get("pod", "one")
+        if pod not in self.agents:
+            metadata: Json = {}
+            if pod == "claimed":
+                claim, owner = add_claim(self.cluster)
+                labels = {"agents.x-k8s.io/claim-uid": claim["uid"]}
+                metadata = {"name": claim["name"], "labels": labels, "ownerReferences": [owner]}
+            self.agents[pod] = self.stack.enter_context(Agent(self.cluster, self.cluster.add_pod(**metadata)))
+        return self.agents[pod]
+
+    def kubeconfig(self, step: Json) -> str:
+        return self.cluster.kubeconfig_of(step.get("user", "ada"))
+
+    @property
+    def commits(self) -> dict[str, str]:
+        return {"first": self.repository.first, "unknown": UNKNOWN_COMMIT}
+
+    def ref(self, template: Json) -> str | None:
+        return self.commits[template["commit"]] if "commit" in template else template.get("revision")
+
+    def state(self) -> Json | None:
+        response = self.cluster.http("GET", self.cluster.path("workspaces", self.name))
+        if response.status == 404:
+            return None
+        o = response.json()
+        assert "ownerReferences" not in o["metadata"]
+        bases = {commit: name for name, commit in self.commits.items()}
+        pods = {agent.pod: name for name, agent in self.agents.items()}
+        return {
+            "base": bases.get(o["spec"].get("git", {}).get("commit"), "empty"),
+            "owner": o["spec"].get("author", {}).get("name"),
+            "size": o["status"].get("size"),
+            "pod": pods.get(o["status"].get("podName")),
+            "saved": "savedAt" in o["status"],
+        }
+
+
+def delete_workspace(w: World) -> None:
+    w.cluster.call("DELETE", w.cluster.path("workspaces", w.name))
+    until(lambda: w.state() is None)
+    until(lambda: all(o["status"]["conditions"][0]["reason"] == "WorkspaceNotFound" for o in w.cluster.objects()))
+
+
+def remove_git(w: World) -> None:
+    w.monkeypatch.setenv("PATH", str(w.repository.directory))
+
+
+ACTIONS = {"delete the workspace": delete_workspace, "remove git": remove_git}
+
+# A client runs the mount or the unmount of a step, and returns the reason of its failure.
+Runner = Callable[[World, Json], str | None]
+
+
+def run_program(variable: str, w: World, step: Json, *args: str) -> str | None:
+    env = os.environ | {"KUBECONFIG": w.kubeconfig(step)}
+    result = subprocess.run([required(variable), *args], env=env, capture_output=True, text=True, timeout=180)
+    print(args, result.stdout, result.stderr)
+    if result.returncode == 0:
+        return None
+    if code := re.search(r"^error: .*NODE_MOUNT_GATEWAY_(\w+)", result.stderr, re.MULTILINE):  # the node's own report
+        return code[1].title().replace("_", "")
+    reason = re.search(r"^error: (\w+): ", result.stderr, re.MULTILINE)
+    return reason[1] if reason else result.stderr
+
+
+def cli(w: World, step: Json) -> str | None:
+    def run(command: str, *args: str) -> str | None:
+        return run_program("NODE_MOUNTS_CLI", w, step, command, w.agent(step).pod, *args, "--wait", "--timeout=2m")
+
+    if "unmount" in step:
+        return run("revoke", step["unmount"])
+    for target in step.get("with", []):
+        assert run("grant", f"--policy={POLICY}", f"--source={HOME}", f"--target={target}") is None
+    template = step["mount"]
+    flags = [f"--{key}={template[key]}" for key in ("size", "snapshot") if key in template]
+    if ref := w.ref(template):
+        flags += ["--kind=git", f"--source={URL}", f"--revision={ref}"]
+    if template.get("empty"):
+        flags.append("--kind=empty")
+    return run("grant", f"--policy={POLICY}", f"--workspace={w.name}", "--target=work", *flags)
+
+
+def go(w: World, step: Json) -> str | None:
+    pod = w.agent(step).pod
+    if "unmount" in step:
+        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "unmount", pod, step["unmount"])
+    given = step["mount"]
+    template: Json = {"size": given.get("size")}
+    if ref := w.ref(given):
+        template["git"] = {"url": URL, "commit": ref}
+    if "snapshot" in given:
+        template["snapshot"] = {"name": given["snapshot"]}
+    if given.get("empty"):
+        template["empty"] = {}
+    mounts: list[Json] = [{"target": "work", "workspace": {"name": w.name, "template": template}}]
+    mounts += [{"target": target, "home": {"path": HOME}} for target in step.get("with", [])]
+    author = None if step.get("user") == "service" else {"name": "ada"}
+    spec = {"policy": POLICY, "author": author, "mounts": mounts}
+    return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "mount", pod, json.dumps(spec))
+
+
+def python(w: World, step: Json) -> str | None:
+    client = Client(policy=POLICY, namespace=NAMESPACE, api_client=config.new_client_from_config(w.kubeconfig(step)))
+    pod = w.agent(step).pod
+    destination = Claim(pod, NAMESPACE) if step.get("pod") == "claimed" else pod
+    try:
+        if "unmount" in step:
+            assert client.unmount(destination, step["unmount"]) == [step["unmount"]]
+            return None
+        template = step["mount"]
+        options = {key: template[key] for key in ("size", "snapshot", "empty") if key in template}
+        if ref := w.ref(template):
+            options |= {"git": URL, "ref": ref}
+        homes = [Home(target, HOME) for target in step.get("with", [])]
+        client.mount(destination, Workspace("work", w.name, **options), *homes)
+    except NodeMountsError as error:
+        print(error)
+        return error.reason
+    return None
+
+
+def runs() -> Iterator[object]:
+    for case in yaml.safe_load(Path(__file__).with_name("clients.yaml").read_text()):
+        has_two_clients = any("by" in step for step in case["steps"])
+        for runners in permutations((cli, go, python), 2 if has_two_clients else 1):
+            names = "-".join(runner.__name__ for runner in runners)
+            yield pytest.param(case["steps"], runners, id=f"{case['name']}: {names}")
+
+
+def check(w: World, step: Json) -> None:
+    if step.get("workspace"):
+        state = w.state() or {}
+        assert {key: state.get(key) for key in step["workspace"]} == step["workspace"], step
+    elif "workspace" in step:
+        assert w.state() is None, step
+    if "granted" in step:
+        assert sorted(w.agent(step).granted()) == step["granted"], step
+    if "bindings" in step:
+        assert len(w.cluster.objects()) == step["bindings"], step
+
+
+@pytest.mark.parametrize(("steps", "runners"), list(runs()))
+def test_the_clients_agree(
+    served: Cluster, repository: Repository, monkeypatch: pytest.MonkeyPatch, steps: list[Json], runners: list[Runner]
+) -> None:
+    with ExitStack() as stack:
+        w = World(served, repository, monkeypatch, stack)
+        for step in steps:
+            if "do" in step:
+                ACTIONS[step["do"]](w)
+            else:
+                run = runners[1] if "by" in step else runners[0]
+                assert run(w, step) == step.get("fails"), step
+            check(w, step)
