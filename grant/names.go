@@ -52,6 +52,9 @@ type Names struct {
 	SnapshotRequests string // the annotation with SnapshotRequests, written by the controller
 	SnapshotStatus   string // the annotation with SnapshotStatuses, written by the agent
 
+	SaveRequests     string // the annotation with SaveRequests, written by the controller
+	WorkspaceReports string // the annotation with WorkspaceReports, written by the agent
+
 	HolderProblems string // the annotation with the reasons why volumes and images have no holder, written by the controller
 
 	Reserve string // the annotation of a Pod's template with the node disk space to reserve, in the format of ParseSize
@@ -68,6 +71,7 @@ func NamesFor(prefix string) Names {
 	return Names{
 		Mounts: base + "-mounts", Ready: base + "-ready", Label: base, Discards: base + "-discards", Forks: base + "-forks",
 		SnapshotRequests: base + "-snapshot-requests", SnapshotStatus: base + "-snapshot-status",
+		SaveRequests: base + "-save-requests", WorkspaceReports: base + "-workspace-reports",
 		HolderProblems: base + "-holder-problems", Reserve: base + "-reserve", Charges: base + "-charges",
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"time"
 )
 
 // ObjectRef identifies a MountSnapshot in the Pod's namespace. The UID pins it, as a commit ID pins
@@ -99,8 +98,6 @@ type SnapshotRequest struct {
 	// Copy is the ID of the [Copy] that was mounted at Target at the time of the request. If it is discarded or
 	// unmounted first, the snapshot fails instead of being empty or having another user's files.
 	Copy string `json:"copy"`
-	// Save asks for a save of that copy's workspace instead. The request's key is then any new one of the same form.
-	Save bool `json:"save,omitempty"`
 	// MaxBytes, unless it is 0, is the size of the file above which the snapshot fails with [CodeLimitExceeded].
 	MaxBytes int64 `json:"max_bytes,omitempty"`
 }
@@ -125,8 +122,7 @@ func DecodeSnapshotRequests(annotation string) SnapshotRequests {
 func (r SnapshotRequests) Encode() *string { return encodeUnlessEmpty(r) }
 
 // SnapshotStatuses is the content of the annotation Names.SnapshotStatus: the agent's report on each
-// entry of [SnapshotRequests], under the same key. Under Mount.Workspace, it also reports on a workspace while
-// that has a long restore or save, or a failing one.
+// entry of [SnapshotRequests], under the same key.
 type SnapshotStatuses map[string]SnapshotStatus
 
 // SnapshotStatus is the progress or the result of one snapshot.
@@ -144,10 +140,6 @@ type SnapshotStatus struct {
 	// would capture other content.
 	Code    Code   `json:"code,omitempty"`
 	Message string `json:"message,omitempty"`
-	// Restoring means that Written and Total count the bytes of a workspace's restore.
-	Restoring bool `json:"restoring,omitempty"`
-	// UnsavedSince is when the agent found the changes that a workspace's saves, which it retries, have not stored.
-	UnsavedSince time.Time `json:"unsaved_since,omitzero"`
 }
 
 // Done reports whether the snapshot is stored or has failed.
@@ -173,7 +165,7 @@ func (s SnapshotStatuses) Encode() *string {
 	return encodeUnlessEmpty(short)
 }
 
-func encodeUnlessEmpty[T ~map[string]SnapshotRequest | ~map[string]SnapshotStatus | Discards](m T) *string {
+func encodeUnlessEmpty[T ~map[string]SnapshotRequest | ~map[string]SnapshotStatus | SaveRequests | WorkspaceReports | Discards](m T) *string {
 	if len(m) == 0 {
 		return nil
 	}

@@ -116,6 +116,8 @@ func TestNamesFollowThePrefix(t *testing.T) {
 
 		SnapshotRequests: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests",
 		SnapshotStatus:   "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status",
+		SaveRequests:     "runtime-pools.datalayer.io/node-mount-gateway-save-requests",
+		WorkspaceReports: "runtime-pools.datalayer.io/node-mount-gateway-workspace-reports",
 
 		Discards:       "runtime-pools.datalayer.io/node-mount-gateway-discards",
 		Charges:        "runtime-pools.datalayer.io/node-mount-gateway-charges",

@@ -1,6 +1,98 @@
 package grant
 
-import "time"
+import (
+	"encoding/json"
+	"time"
+)
+
+// SaveRequests is the content of the annotation Names.SaveRequests, by the ID of a workspace's [Copy]. The snapshot
+// controller writes it. A request is never withdrawn: it is complete once the copy's report has a [SaveResult] with its
+// number, and the next one replaces it.
+type SaveRequests map[string]SaveRequest
+
+// SaveRequest asks the agent to save a workspace.
+type SaveRequest struct {
+	// Number is the Workspace's spec.saveRequest.
+	Number int64 `json:"number"`
+	// RequestedAt is on the controller's clock. The agent ignores it.
+	RequestedAt time.Time `json:"requested_at,omitzero"`
+}
+
+// DecodeSaveRequests parses the annotation. It returns no requests if that is malformed.
+func DecodeSaveRequests(annotation string) SaveRequests {
+	var all SaveRequests
+	if json.Unmarshal([]byte(annotation), &all) != nil || all == nil {
+		return SaveRequests{}
+	}
+	return all
+}
+
+// Encode returns the annotation, or nil if there are no requests and it is to be removed.
+func (r SaveRequests) Encode() *string { return encodeUnlessEmpty(r) }
+
+// WorkspaceReports is the content of the annotation Names.WorkspaceReports, by the ID of a workspace's [Copy]. The
+// agent writes it. An entry changes with each commit to the store, never while the workspace is idle, and is removed
+// after the release.
+type WorkspaceReports map[string]WorkspaceReport
+
+// WorkspaceReport has what only the node knows about a workspace. The store remains the authority on who has the
+// workspace and on what is saved.
+type WorkspaceReport struct {
+	// Workspace is Mount.Workspace.
+	Workspace string `json:"workspace"`
+	// Record is the number of the last record that the copy has committed or read.
+	Record int64 `json:"record,omitempty"`
+	// UnsavedSince is when the agent found the changes that a slow or failing save has not stored, or else zero.
+	UnsavedSince time.Time `json:"unsaved_since,omitzero"`
+	Progress     Progress  `json:"progress,omitzero"`
+	// Failure is why the last save of any kind has failed. The agent keeps the changes, and retries.
+	Failure Failure `json:"failure,omitzero"`
+	// Requested is the result of the last [SaveRequest] that has ended.
+	Requested SaveResult `json:"requested,omitzero"`
+}
+
+// SaveResult is the result of a [SaveRequest]. It has either a checkpoint or a failure.
+type SaveResult struct {
+	// Number is that of the request.
+	Number     int64      `json:"number"`
+	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
+	Failure    Failure    `json:"failure,omitzero"`
+}
+
+// Failure is why a save has failed. The zero value means that it has not.
+type Failure struct {
+	Code    Code   `json:"code"`
+	Message string `json:"message,omitempty"`
+}
+
+// String returns the message, or else the code.
+func (f Failure) String() string {
+	if f.Message == "" {
+		return string(f.Code)
+	}
+	return f.Message
+}
+
+// DecodeWorkspaceReports parses the annotation. It returns no reports if that is malformed.
+func DecodeWorkspaceReports(annotation string) WorkspaceReports {
+	var all WorkspaceReports
+	if json.Unmarshal([]byte(annotation), &all) != nil || all == nil {
+		return WorkspaceReports{}
+	}
+	return all
+}
+
+// Encode returns the annotation, or nil if there are no reports and it is to be removed. Each message is truncated to
+// 512 bytes.
+func (r WorkspaceReports) Encode() *string {
+	short := make(WorkspaceReports, len(r))
+	for id, report := range r {
+		report.Failure.Message = shortMessage(report.Failure.Message)
+		report.Requested.Failure.Message = shortMessage(report.Requested.Failure.Message)
+		short[id] = report
+	}
+	return encodeUnlessEmpty(short)
+}
 
 // Checkpoint is the saved state of a workspace that a save has created, or has found to be up to date.
 type Checkpoint struct {

@@ -184,7 +184,8 @@ type WorkspaceSpec struct {
 	SaveRequest int64 `json:"saveRequest,omitempty"`
 	// takeover accepts a loss of changes. With the value of status.writer, the next Pod continues from the last save
 	// although that writer has not released the workspace. With the name of a damaged save, it continues from the one
-	// before. It is not needed if the writer's Node is deleted or has the taint node.kubernetes.io/out-of-service.
+	// before. It is not needed if the writer's Node is deleted, has the taint node.kubernetes.io/out-of-service, or has
+	// lost its disk.
 	//
 	// +optional
 	Takeover WriterID `json:"takeover,omitempty"`
@@ -210,7 +211,8 @@ type WorkspaceSpec struct {
 // +kubebuilder:validation:MinProperties=1
 type WorkspaceStatus struct {
 	// conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
-	// saves fail or are overdue, and unknown while one is awaited; and, after a takeover, ChangesLost.
+	// saves fail or are overdue, and unknown while one is awaited or the node has no ready agent; and, after a
+	// takeover, ChangesLost.
 	//
 	// +listType=map
 	// +listMapKey=type
@@ -249,7 +251,7 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	SavedAt *metav1.Time `json:"savedAt,omitempty"`
-	// record is the number of the latest record on the shared volume.
+	// record is the number of the latest record on the shared volume. After lostRecord, it stays until the next mount.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -275,6 +277,11 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	NodeName Text `json:"nodeName,omitempty"`
+	// nodeUID is the UID of the Node that has the writer's copy. It is unset once that Node was deleted or its agent
+	// lacks the copy, so a replacement with the same name does not end a takeover.
+	//
+	// +optional
+	NodeUID Text `json:"nodeUID,omitempty"`
 	// writer is the ID of that node's copy, for spec.takeover.
 	//
 	// +optional

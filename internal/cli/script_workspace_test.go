@@ -54,13 +54,14 @@ func (a *fakeAgent) openWorkspace(p plan.Pod, m grant.Mount) bool {
 
 // saveWorkspaces serves the requests for saves, and releases the unmounted workspaces. pending means that one is left.
 func (a *fakeAgent) saveWorkspaces(ctx context.Context, p plan.Pod) (pending bool, err error) {
-	result, statuses := grant.SnapshotStatus{Digest: "sha256:" + strings.Repeat("0", 64)}, grant.SnapshotStatuses{}
+	var failure grant.Failure
 	if mode, _ := os.ReadFile(a.store + ".saves"); string(mode) == "fail" {
-		result = grant.SnapshotStatus{Code: grant.CodeNoSpace, Message: "the claim is full"}
+		failure = grant.Failure{Code: grant.CodeNoSpace, Message: "the claim is full"}
 	}
-	for ref, request := range grant.DecodeSnapshotRequests(ptr.Deref(p.SnapshotRequests, "")) {
-		if request.Save {
-			statuses[ref] = result
+	requests, reports := grant.DecodeSaveRequests(ptr.Deref(p.SaveRequests, "")), grant.WorkspaceReports{}
+	for _, c := range a.copies[p.UID] {
+		if c.Workspace != "" && c.Mounted {
+			reports[c.ID] = grant.WorkspaceReport{Workspace: c.Workspace, Requested: grant.SaveResult{Number: requests[c.ID].Number, Failure: failure}}
 		}
 	}
 	a.copies[p.UID] = slices.DeleteFunc(a.copies[p.UID], func(c grant.Copy) bool {
@@ -69,16 +70,16 @@ func (a *fakeAgent) saveWorkspaces(ctx context.Context, p plan.Pod) (pending boo
 		}
 		store := a.generations(p, c.Workspace)
 		head, err := store.Head()
-		if result.Code != "" {
-			statuses[c.Workspace], pending = result, true
+		if failure.Code != "" {
+			reports[c.ID], pending = grant.WorkspaceReport{Workspace: c.Workspace, Failure: failure}, true
 		} else if err == nil && head.Writer.ID == c.ID {
 			head.Released = true
 			_, err = store.Commit(head)
 		}
-		return result.Code == "" && err == nil
+		return failure.Code == "" && err == nil
 	})
-	if text := statuses.Encode(); !ptr.Equal(text, p.SnapshotStatus) {
-		err = a.api.WriteSnapshotStatus(ctx, p, text)
+	if text := reports.Encode(); !ptr.Equal(text, p.WorkspaceReports) {
+		err = a.api.WriteWorkspaceReports(ctx, p, text)
 	}
 	return pending, err
 }

@@ -231,24 +231,28 @@ func workspaceCopies(p *corev1.Pod, names grant.Names) []grant.Copy {
 
 // workspaceProgress describes, by target, what the workspaces of p wait for.
 func workspaceProgress(p *corev1.Pod, names grant.Names) map[string]string {
-	found, reports := map[string]string{}, grant.DecodeSnapshotStatuses(p.Annotations[names.SnapshotStatus])
-	describe := func(what string, r grant.SnapshotStatus) string {
-		if r.Total > 0 {
-			what += ": " + cmdline.FormatBytes(r.Written) + " of " + cmdline.FormatBytes(r.Total)
+	found := map[string]string{}
+	reports := grant.DecodeWorkspaceReports(p.Annotations[names.WorkspaceReports])
+	describe := func(what string, r grant.WorkspaceReport) string {
+		if r.Progress.Total > 0 {
+			what += ": " + cmdline.FormatBytes(r.Progress.Written) + " of " + cmdline.FormatBytes(r.Progress.Total)
 		}
-		return cmdline.Sanitize(strings.TrimSuffix(what+": "+r.Message, ": "))
+		return cmdline.Sanitize(strings.TrimSuffix(what+": "+r.Failure.Message, ": "))
 	}
 	st, _ := grant.DecodeStatus(p.Annotations[names.Ready])
 	for _, c := range st.Copies {
 		if c.Workspace != "" && !c.Mounted {
-			found[c.Target] = describe("waiting for the final save of the workspace "+refName(c.Workspace), reports[c.Workspace])
+			found[c.Target] = describe("waiting for the final save of the workspace "+refName(c.Workspace), reports[c.ID])
 		}
 	}
 	for _, m := range grant.Decode(p.Annotations[names.Mounts]).Mounts {
-		if r := reports[m.Workspace]; r.Restoring {
-			found[m.Target] = describe("restoring the workspace "+refName(m.Workspace), r)
-		} else if st.Failed[m.Target] == grant.CodeWorkspaceInUse {
+		if st.Failed[m.Target] == grant.CodeWorkspaceInUse {
 			found[m.Target] = cmdline.Sanitize(st.Messages[m.Target])
+		}
+		for _, r := range reports {
+			if r.Workspace == m.Workspace && r.Progress.Restoring {
+				found[m.Target] = describe("restoring the workspace "+refName(m.Workspace), r)
+			}
 		}
 	}
 	return found

@@ -25,6 +25,8 @@ type Pod struct {
 	Grant, Ready *string
 	// SnapshotRequests and SnapshotStatus are the values of those annotations, or nil if absent.
 	SnapshotRequests, SnapshotStatus *string
+	// SaveRequests and WorkspaceReports are the values of those annotations, or nil if absent.
+	SaveRequests, WorkspaceReports *string
 	// Discards and HolderProblems are the values of those annotations, or nil if absent.
 	Discards, HolderProblems *string
 	// Reserve is the value of the annotation that reserves node disk space for the Pod's copies, or nil if absent.

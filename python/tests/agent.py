@@ -98,11 +98,23 @@ class Agent:
             }
         requests = json.loads(annotations.get(f"{GATEWAY}-snapshot-requests", "{}"))
         statuses = {ref: self._snapshot(entries[r["target"]]) for ref, r in requests.items() if r["target"] in entries}
-        if statuses := statuses | {c["workspace"]: self.save_report for c in workspaces.values() if self.save_report}:
+        if statuses:
             reports["snapshot-status"] = statuses
-        own = (f"{GATEWAY}-ready", f"{GATEWAY}-snapshot-status")
+        saves = json.loads(annotations.get(f"{GATEWAY}-save-requests", "{}"))
+        open_copies = [copy for copy in self._copies.values() if "workspace" in copy]
+        if open_copies:
+            reports["workspace-reports"] = {c["id"]: self._describe(c, saves.get(c["id"])) for c in open_copies}
+        own = (f"{GATEWAY}-ready", f"{GATEWAY}-snapshot-status", f"{GATEWAY}-workspace-reports")
         others = {key: value for key, value in annotations.items() if key not in own}
         return others | {f"{GATEWAY}-{key}": json.dumps(value) for key, value in reports.items()}
+
+    def _describe(self, copy: Json, request: Json | None) -> Json:
+        report: Json = {"workspace": copy["workspace"]} | self.save_report
+        if request and copy["mounted"]:
+            report["requested"] = {"number": request["number"]}
+            if self.snapshot_failure:
+                report["requested"]["failure"] = self._snapshot({})
+        return report
 
     def _mount_copy(self, m: Json) -> bool:
         if (key := copy_key(m)) not in self._copies:

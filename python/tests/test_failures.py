@@ -161,7 +161,7 @@ def save_fails(w: World) -> None:
 
 def final_save_fails(w: World) -> None:
     w.mount(w.workspace())
-    w.agent.save_report = {"code": "NODE_MOUNT_GATEWAY_NO_SPACE", "message": "the claim is full"}
+    w.agent.save_report = {"failure": {"code": "NODE_MOUNT_GATEWAY_NO_SPACE", "message": "the claim is full"}}
     until(lambda: any(Binding(o).failing_saves for o in w.cluster.objects()))
     w.expire_at("Unmounting")
     w.client.unmount(w.pod, "work")

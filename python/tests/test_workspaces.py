@@ -88,7 +88,7 @@ def test_an_unmount_and_the_next_pod_wait_for_the_final_save_and_say_so(
     api_client = config.new_client_from_config(served.kubeconfig_of("service"))
     mounts = Client(policy="assistants", namespace=NAMESPACE, api_client=api_client, progress=seen.append)
     mounts.mount(agent.pod, work, user="ada")
-    agent.save_report = {"written": 1 << 20, "total": 3 << 20}
+    agent.save_report = {"progress": {"written": 1 << 20, "total": 3 << 20}}
     with Agent(served, served.add_pod()) as other:
         calls = pool.submit(mounts.unmount, agent.pod, "work"), pool.submit(mounts.mount, other.pod, work, user="ada")
         saving = f"workspace {work.name}: the workspace's final save is not stored yet (1 of 3 MiB)"

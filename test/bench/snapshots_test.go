@@ -134,7 +134,7 @@ func (w *copiesWorld) snapshot(p *remotePod, minBytes int) takenSnapshot {
 	s := takenSnapshot{ref: "bench@" + uid, dir: filepath.Join(w.node.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, uid))}
 	must(w.b, os.MkdirAll(s.dir, 0o700))
 	var status grant.SnapshotStatus
-	status, s.took = w.request(p, s.ref, false)
+	status, s.took = w.request(p, s.ref)
 	if status.Total < int64(minBytes) {
 		w.b.Fatalf("the status of a snapshot of %d bytes is %+v", minBytes, status)
 	}
@@ -142,11 +142,29 @@ func (w *copiesWorld) snapshot(p *remotePod, minBytes int) takenSnapshot {
 	return s
 }
 
-// request asks for a snapshot or a save, and withdraws the request once that is stored.
-func (w *copiesWorld) request(p *remotePod, ref string, save bool) (status grant.SnapshotStatus, took time.Duration) {
+// save asks for a save of the Pod's workspace, and returns how long it took until its result.
+func (w *copiesWorld) save(p *remotePod) time.Duration {
+	w.b.Helper()
+	id, began := p.copies[0].ID, time.Now()
+	number := began.UnixMicro()
+	must(w.b, p.annotate(map[string]any{w.names.SaveRequests: grant.SaveRequests{id: {Number: number}}.Encode()}))
+	for { // each report of progress restarts the timeout
+		e, err := p.until(func(e event) bool { return len(e.workspaces) > 0 })
+		must(w.b, err)
+		if result := e.workspaces[id].Requested; result.Number == number {
+			if result.Checkpoint.Digest == "" {
+				w.b.Fatalf("the result of the save is %+v", result)
+			}
+			return e.at.Sub(began)
+		}
+	}
+}
+
+// request asks for a snapshot, and withdraws the request once that is stored.
+func (w *copiesWorld) request(p *remotePod, ref string) (status grant.SnapshotStatus, took time.Duration) {
 	w.b.Helper()
 	began := time.Now()
-	must(w.b, p.annotate(map[string]any{w.names.SnapshotRequests: grant.SnapshotRequests{ref: {Target: target, Copy: p.copies[0].ID, Save: save}}.Encode()}))
+	must(w.b, p.annotate(map[string]any{w.names.SnapshotRequests: grant.SnapshotRequests{ref: {Target: target, Copy: p.copies[0].ID}}.Encode()}))
 	for !status.Done() { // each report of progress restarts the timeout
 		e, err := p.until(func(e event) bool { return e.snapshots != nil })
 		must(w.b, err)

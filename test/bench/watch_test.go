@@ -20,7 +20,8 @@ type event struct {
 	granted bool          // it has a grant annotation
 	status  *grant.Status // nil where it has none that can be read
 	// snapshots is nil where it has no status of snapshots.
-	snapshots grant.SnapshotStatuses
+	snapshots  grant.SnapshotStatuses
+	workspaces grant.WorkspaceReports
 }
 
 // follower watches all Pods and hands each Pod's events on.
@@ -81,6 +82,7 @@ func (f *follower) hand(p *corev1.Pod, at time.Time, names grant.Names) {
 	if text, ok := p.Annotations[names.SnapshotStatus]; ok {
 		e.snapshots = grant.DecodeSnapshotStatuses(text)
 	}
+	e.workspaces = grant.DecodeWorkspaceReports(p.Annotations[names.WorkspaceReports])
 	select {
 	case f.channel(p.Name) <- e:
 	default: // no measurement reads this Pod's events

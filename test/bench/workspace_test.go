@@ -188,7 +188,7 @@ func (w *copiesWorld) measureSaves(out *workspaceResult) {
 		var took, longest time.Duration
 		to.stored = max(to.stored, w.storedBy(stored, func() {
 			to.longestOnDisk = append(to.longestOnDisk, w.longestWrite(w.plain, func() {
-				longest = w.longestWrite(dir, func() { _, took = w.request(p, fmt.Sprintf("save@%x", rand.Uint64()), true) })
+				longest = w.longestWrite(dir, func() { took = w.save(p) })
 			}))
 		}))
 		to.took, to.longestWrite = append(to.took, took), append(to.longestWrite, longest)
@@ -203,13 +203,13 @@ func (w *copiesWorld) measureSaves(out *workspaceResult) {
 		save(&out.lineSave)
 	}
 
-	w.request(p, "save@last", true) // of the writer's last block
+	w.save(p) // of the writer's last block
 	m.SaveInterval = idleInterval
 	w.mount(p, m)
-	w.request(p, "save@idle", true)
+	w.save(p)
 	out.idleNode = -w.agent.written()
 	out.idleClaim = w.storedBy(stored, func() {
-		w.request(p, "save@again", true)
+		w.save(p)
 		await.Expiry(idleIntervals * idleInterval)
 	})
 	out.idleNode += w.agent.written()

@@ -99,6 +99,8 @@ func claimsGrantNothing(t *testing.T, j *judge) {
 		{"a claim with forks", "SandboxClaim", pod("annotations", names.Forks), copied},
 		{"a claim with discards", "SandboxClaim", pod("annotations", names.Discards), copied},
 		{"a claim with holder problems", "SandboxClaim", pod("annotations", names.HolderProblems), copied},
+		{"a claim with a save request", "SandboxClaim", pod("annotations", names.SaveRequests), copied},
+		{"a template with a report on a workspace", "SandboxTemplate", template("annotations", names.WorkspaceReports), copied},
 		{"a template with a snapshot status", "SandboxTemplate", template("annotations", names.SnapshotStatus), copied},
 		{"a claim with the label", "SandboxClaim", pod("labels", names.Label), copied},
 		{"a template with a grant", "SandboxTemplate", template("annotations", names.Mounts), copied},

@@ -47,13 +47,15 @@ func TestTheSnapshotControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 		account + "-snapshots: create,patch events in " + runtimes,
 		account + "-snapshots: get customresourcedefinitions.apiextensions.k8s.io[mountsnapshots.mounts.datalayer.io workspaces.mounts.datalayer.io] in all namespaces",
 		account + "-snapshots: get mountpolicies.mounts.datalayer.io in all namespaces",
-		account + "-snapshots: get namespaces,nodes in all namespaces",
+		account + "-snapshots: get namespaces in all namespaces",
 		account + "-snapshots: get sandboxclaims.extensions.agents.x-k8s.io in " + runtimes,
 		account + "-snapshots: get sandboxes.agents.x-k8s.io in " + runtimes,
+		account + "-snapshots: get,list,watch nodes in all namespaces",
 		account + "-snapshots: get,list,watch,delete,manage mountsnapshots,mountexports.mounts.datalayer.io in all namespaces",
 		account + "-snapshots: get,list,watch,patch pods in " + runtimes,
 		account + "-snapshots: get,list,watch,patch,manage workspaces.mounts.datalayer.io in all namespaces",
 		account + "-snapshots: get,update leases.coordination.k8s.io[" + fullname + "-snapshots] in " + namespace,
+		account + "-snapshots: list,watch pods in " + namespace,
 		account + "-snapshots: update mountsnapshots/status,workspaces/status,mountexports/status.mounts.datalayer.io in all namespaces",
 	}
 	if got := slices.DeleteFunc(rights(t, r.objects), func(right string) bool { return !strings.Contains(right, "snapshots") }); !slices.Equal(got, want) {
@@ -66,7 +68,18 @@ func snapshotRequests() []request {
 	snapshotter, writer := serviceAccount(namespace, fullname+"-snapshots", nodeTwo), serviceAccount("ops", "operator", "")
 	tenant, agent := serviceAccount(runtimes, "datalayer-runtimes-sa", nodeOne), agentOn(nodeOne)
 	ask, report := annotations(names.SnapshotRequests, "new"), annotations(names.SnapshotStatus, "new")
+	askForSave, reportWorkspace := annotations(names.SaveRequests, "new"), annotations(names.WorkspaceReports, "new")
+	const mayNotRequestSave, mayNotReportWorkspace = "only the snapshot controller requests saves", "only the agent of the Pod's node reports on workspaces"
 	return []request{
+		{"the snapshot controller requests a save", snapshotter, askForSave, ""},
+		{"a writer requests a save", writer, askForSave, mayNotRequestSave},
+		{"a companion requests a save through the status", tenant, askForSave.through("status"), mayNotRequestSave},
+		{"the agent requests a save", agent, askForSave, mayNotRequestSave},
+		{"the agent reports on a workspace", agent, reportWorkspace, ""},
+		{"another node's agent reports on a workspace", agentOn(nodeTwo), reportWorkspace, onlyOwnNode},
+		{"the snapshot controller reports on a workspace", snapshotter, reportWorkspace, mayNotReportWorkspace},
+		{"a writer reports on a workspace", writer, reportWorkspace, mayNotReportWorkspace},
+		{"a companion reports on a workspace", tenant, reportWorkspace, mayNotReportWorkspace},
 		{"the snapshot controller requests", snapshotter, ask, ""},
 		{"the snapshot controller removes its requests", snapshotter, annotations(names.SnapshotRequests, nil), ""},
 		{"the snapshot controller reports", snapshotter, report, mayNotReport},
@@ -99,7 +112,7 @@ func snapshotAnnotations(t *testing.T, j *judge) {
 			verdict(t, j.patch(t.Context(), j.as(t, r.who), p, r.patch), r.refusal)
 		})
 	}
-	for key, refusal := range map[string]string{names.SnapshotRequests: mayNotRequest, names.SnapshotStatus: mayNotReport} {
+	for key, refusal := range map[string]string{names.SnapshotRequests: mayNotRequest, names.SnapshotStatus: mayNotReport, names.SaveRequests: "requests saves", names.WorkspaceReports: "reports on workspaces"} {
 		p := gatewayPod()
 		p.Spec.NodeName = ""
 		p = j.put(t, runtimes, p, "")

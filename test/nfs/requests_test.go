@@ -14,7 +14,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/test/bench/results"
 )
 
@@ -67,9 +66,9 @@ func countedSteps() []countedStep {
 			}
 		}},
 		{"list and stat them", func(c counted) { c.walk(c.pod, func(path string) error { _, err := os.Lstat(path); return err }) }},
-		{"save", func(c counted) { c.save("all") }},
-		{"rewrite one file, and save", func(c counted) { c.write(0); c.save("one") }},
-		{"save without changes", func(c counted) { c.save("none") }},
+		{"save", func(c counted) { c.save() }},
+		{"rewrite one file, and save", func(c counted) { c.write(0); c.save() }},
+		{"save without changes", func(c counted) { c.save() }},
 		{"revoke", func(c counted) { suspend(c.pod) }},
 		{"mount on another node", func(c counted) { mustMount(c.next, c.mount) }},
 		{"read the files there", func(c counted) {
@@ -97,11 +96,9 @@ func (c counted) walk(p *agenttest.Pod, visit func(path string) error) {
 	}
 }
 
-func (c counted) save(id string) {
+func (c counted) save() {
 	if mounted, ok := c.pod.Status().MountedCopy(c.mount.Target); ok {
-		requests := grant.SnapshotRequests{"save@" + id: {Target: c.mount.Target, Copy: mounted.ID, Save: true}}
-		c.pod.N.API.Update(c.pod.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
-		if status := awaitSnapshot(c.pod, "save@"+id); status.Digest == "" {
+		if status := c.pod.Save(mounted.ID); status.Checkpoint.Digest == "" {
 			c.Fatalf("the status of the save is %+v", status)
 		}
 	}

@@ -20,6 +20,7 @@ type agentOptions struct {
 	kubeconfig string   // the node's where ""
 	binds      []string // "from:to", made in its mount namespace first
 	watch      bool     // watchEnv
+	podUID     string   // that of the agent's own Pod
 	config     []agenttest.Configure
 }
 
@@ -47,6 +48,7 @@ func (n *node) startAgent(o agentOptions) *agentProcess {
 	flags := agenttest.Flags(n.t, n.Node, n.name, n.namespace, o.kubeconfig, o.config...)
 	cmd := exec.Command("/proc/self/exe", flags...)
 	cmd.Env = append(os.Environ(), roleEnv+"=1", traceEnv+"="+f.Name(), dieEnv+"="+o.die, armEnv+"="+o.arm, bootEnv+"="+n.boot, bindsEnv+"="+strings.Join(o.binds, ","))
+	cmd.Env = append(cmd.Env, "POD_UID="+o.podUID)
 	if o.watch {
 		cmd.Env = append(cmd.Env, watchEnv+"=1")
 	}

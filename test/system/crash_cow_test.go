@@ -90,7 +90,7 @@ func killedWhileChangingCopies(t *testing.T, c *cluster) {
 }
 
 func cowPoints(calls map[string]int) (points []string) {
-	ops := slices.Concat(slices.Collect(maps.Values(watchedCalls())), slices.Collect(maps.Values(copyCalls())), []string{opensTracedDir, "WriteStatus", "SnapshotStatus"})
+	ops := slices.Concat(slices.Collect(maps.Values(watchedCalls())), slices.Collect(maps.Values(copyCalls())), []string{opensTracedDir, "WriteStatus", "WorkspaceReports", "SnapshotStatus"})
 	for _, op := range slices.Sorted(slices.Values(ops)) {
 		for nth := range calls[armedCall+op] {
 			points = append(points, fmt.Sprintf("before:%s:%d", op, nth+1))

@@ -24,10 +24,14 @@ func workspaceSteps() map[string]func(p *cowPod, m grant.Mount) (done func() boo
 	}
 	return map[string]func(*cowPod, grant.Mount) func() bool{
 		"save": func(p *cowPod, _ grant.Mount) func() bool {
-			request := grant.SnapshotRequests{snapshotRef: {Target: "w", Copy: p.copyAt("w").ID, Save: true}}
+			id := p.copyAt("w").ID
 			p.start()
-			p.annotate(map[string]*string{p.n.c.names.SnapshotRequests: request.Encode()})
-			return func() bool { return p.snapshotStatus().Done() }
+			p.annotate(map[string]*string{p.n.c.names.SaveRequests: grant.SaveRequests{id: {Number: 1}}.Encode()})
+			return func() bool {
+				now, err := p.get()
+				must(p.t, err)
+				return grant.DecodeWorkspaceReports(now.Annotations[p.n.c.names.WorkspaceReports])[id].Requested.Number == 1
+			}
 		},
 		"final save": func(p *cowPod, _ grant.Mount) func() bool {
 			p.start()

@@ -206,6 +206,10 @@ func (a tracedAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *string)
 	return a.w.around("WriteStatus", func() error { return a.API.WriteStatus(ctx, pod, ready) })
 }
 
+func (a tracedAPI) WriteWorkspaceReports(ctx context.Context, pod plan.Pod, reports *string) error {
+	return a.w.around("WorkspaceReports", func() error { return a.API.WriteWorkspaceReports(ctx, pod, reports) })
+}
+
 func (a tracedAPI) WriteSnapshotStatus(ctx context.Context, pod plan.Pod, status *string) error {
 	return a.w.around("SnapshotStatus", func() error { return a.API.WriteSnapshotStatus(ctx, pod, status) })
 }

@@ -300,7 +300,8 @@ spec:
                 description: |-
                   takeover accepts a loss of changes. With the value of status.writer, the next Pod continues from the last save
                   although that writer has not released the workspace. With the name of a damaged save, it continues from the one
-                  before. It is not needed if the writer's Node is deleted or has the taint node.kubernetes.io/out-of-service.
+                  before. It is not needed if the writer's Node is deleted, has the taint node.kubernetes.io/out-of-service, or has
+                  lost its disk.
                 maxLength: 64
                 minLength: 1
                 pattern: ^\w[\w.-]*$
@@ -471,7 +472,8 @@ spec:
               conditions:
                 description: |-
                   conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
-                  saves fail or are overdue, and unknown while one is awaited; and, after a takeover, ChangesLost.
+                  saves fail or are overdue, and unknown while one is awaited or the node has no ready agent; and, after a
+                  takeover, ChangesLost.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -549,6 +551,13 @@ spec:
                 maxLength: 1024
                 minLength: 1
                 type: string
+              nodeUID:
+                description: |-
+                  nodeUID is the UID of the Node that has the writer's copy. It is unset once that Node was deleted or its agent
+                  lacks the copy, so a replacement with the same name does not end a takeover.
+                maxLength: 1024
+                minLength: 1
+                type: string
               omitted:
                 description: omitted describes what the last save could not store,
                   such as devices.
@@ -563,7 +572,7 @@ spec:
                 type: string
               record:
                 description: record is the number of the latest record on the shared
-                  volume.
+                  volume. After lostRecord, it stays until the next mount.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1

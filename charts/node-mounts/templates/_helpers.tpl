@@ -189,6 +189,8 @@ mounts.datalayer.io/release-namespace: {{ .Release.Namespace | quote }}
 {{- define "node-mounts.charges" -}}{{ include "node-mounts.label" . }}-charges{{- end -}}
 {{- define "node-mounts.snapshotRequests" -}}{{ include "node-mounts.label" . }}-snapshot-requests{{- end -}}
 {{- define "node-mounts.snapshotStatus" -}}{{ include "node-mounts.label" . }}-snapshot-status{{- end -}}
+{{- define "node-mounts.saveRequests" -}}{{ include "node-mounts.label" . }}-save-requests{{- end -}}
+{{- define "node-mounts.workspaceReports" -}}{{ include "node-mounts.label" . }}-workspace-reports{{- end -}}
 {{- define "node-mounts.holderProblems" -}}{{ include "node-mounts.label" . }}-holder-problems{{- end -}}
 
 {{- define "node-mounts.controller" -}}{{ include "node-mounts.fullname" . }}-controller{{- end -}}

@@ -11,11 +11,13 @@
 {{- $label := include "node-mounts.label" . | toJson }}
 {{- $requests := include "node-mounts.snapshotRequests" . | toJson }}
 {{- $results := include "node-mounts.snapshotStatus" . | toJson }}
+{{- $saves := include "node-mounts.saveRequests" . | toJson }}
+{{- $reports := include "node-mounts.workspaceReports" . | toJson }}
 {{- $problems := include "node-mounts.holderProblems" . | toJson }}
 {{- $isController := include "node-mounts.isController" . }}
 {{- $snapshotter := printf "system:serviceaccount:%s:%s" .Release.Namespace (include "node-mounts.snapshots" .) | toJson }}
-# Restricts who may write the grant, the status, the annotations of discards, forks, charges, snapshots and holders,
-# and the label.
+# Restricts who may write the grant, the status, the annotations of discards, forks, charges, snapshots, saves and
+# holders, and the label.
 # RBAC cannot distinguish between patches of a Pod, so without this policy any account that may patch
 # Pods could mount any directory of the claim. That includes the agent of every node.
 apiVersion: admissionregistration.k8s.io/v1
@@ -50,6 +52,7 @@ spec:
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?{{ $grant }}].hasValue() || object.metadata.?annotations[?{{ $ready }}].hasValue() ||
         object.metadata.?annotations[?{{ $requests }}].hasValue() || object.metadata.?annotations[?{{ $results }}].hasValue() ||
+        object.metadata.?annotations[?{{ $saves }}].hasValue() || object.metadata.?annotations[?{{ $reports }}].hasValue() ||
         object.metadata.?annotations[?{{ $problems }}].hasValue() || object.metadata.?annotations[?{{ $discards }}].hasValue() ||
         object.metadata.?annotations[?{{ $forks }}].hasValue() ||
         object.metadata.?annotations[?{{ $charges }}].hasValue() ||
@@ -58,6 +61,8 @@ spec:
         object.metadata.?annotations[?{{ $ready }}] != oldObject.metadata.?annotations[?{{ $ready }}] ||
         object.metadata.?annotations[?{{ $requests }}] != oldObject.metadata.?annotations[?{{ $requests }}] ||
         object.metadata.?annotations[?{{ $results }}] != oldObject.metadata.?annotations[?{{ $results }}] ||
+        object.metadata.?annotations[?{{ $saves }}] != oldObject.metadata.?annotations[?{{ $saves }}] ||
+        object.metadata.?annotations[?{{ $reports }}] != oldObject.metadata.?annotations[?{{ $reports }}] ||
         object.metadata.?annotations[?{{ $problems }}] != oldObject.metadata.?annotations[?{{ $problems }}] ||
         object.metadata.?annotations[?{{ $discards }}] != oldObject.metadata.?annotations[?{{ $discards }}] ||
         object.metadata.?annotations[?{{ $forks }}] != oldObject.metadata.?annotations[?{{ $forks }}] ||
@@ -99,7 +104,8 @@ spec:
     # The annotations that the agent, the snapshot controller, or else the controller may change.
     - name: ownKeys
       expression: >-
-        variables.isAgent ? [{{ $ready }}, {{ $results }}] : variables.isSnapshotter ? [{{ $requests }}] :
+        variables.isAgent ? [{{ $ready }}, {{ $results }}, {{ $reports }}] :
+        variables.isSnapshotter ? [{{ $requests }}, {{ $saves }}] :
         [{{ $grant }}, {{ $ready }}, {{ $discards }}, {{ $forks }}, {{ $charges }}, {{ $problems }}, "contents.datalayer.io/attachments"]
     # Admission cannot tell what a mutating webhook has added to a request, and no webhook may block a revocation.
     - name: revokes
@@ -174,6 +180,16 @@ spec:
       messageExpression: >-
         request.userInfo.username + " may not write {{ include "node-mounts.snapshotStatus" . }}: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
     - expression: >-
+        variables.isSnapshotter || variables.newAnnotations[?{{ $saves }}] == variables.oldAnnotations[?{{ $saves }}]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write {{ include "node-mounts.saveRequests" . }}: only the snapshot controller requests saves. Leave the annotation unchanged, and raise the Workspace's spec.saveRequest."
+    - expression: >-
+        variables.isAgent || variables.newAnnotations[?{{ $reports }}] == variables.oldAnnotations[?{{ $reports }}]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write {{ include "node-mounts.workspaceReports" . }}: only the agent of the Pod's node reports on workspaces. Omit the annotation, or leave it unchanged."
+    - expression: >-
         {{ $isController }} ||
         variables.newAnnotations[?{{ $problems }}] == variables.oldAnnotations[?{{ $problems }}] ||
         (variables.isWriter && !variables.newAnnotations[?{{ $problems }}].hasValue())
@@ -183,7 +199,7 @@ spec:
     - expression: >-
         !variables.isSnapshotter || (variables.patchesPod && variables.changesOnlyOwnKeys)
       reason: Forbidden
-      message: "the snapshot controller of node-mounts may change {{ include "node-mounts.snapshotRequests" . }} of an existing Pod and nothing else: this request needs another account"
+      message: "the snapshot controller of node-mounts may change {{ include "node-mounts.snapshotRequests" . }} and {{ include "node-mounts.saveRequests" . }} of an existing Pod and nothing else: this request needs another account"
     # The policy holder-spec confines the Pods that it creates.
     - expression: >-
         !({{ $isController }}) || (variables.creates ? request.kind.kind == "Pod" : variables.patchesPod && variables.changesOnlyOwnKeys)
@@ -196,7 +212,7 @@ spec:
     - expression: >-
         !variables.isAgent || variables.creates || variables.changesOnlyOwnKeys
       reason: Forbidden
-      message: "an agent of node-mounts may change {{ include "node-mounts.ready" . }}, {{ include "node-mounts.snapshotStatus" . }} and nothing else: this request needs another account"
+      message: "an agent of node-mounts may change {{ include "node-mounts.ready" . }}, {{ include "node-mounts.snapshotStatus" . }}, {{ include "node-mounts.workspaceReports" . }} and nothing else: this request needs another account"
     - expression: >-
         !variables.isAgent || variables.creates ||
         (variables.node != "" && variables.node == dyn(oldObject).spec.?nodeName.orValue(""))

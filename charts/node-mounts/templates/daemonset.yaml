@@ -61,6 +61,11 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
+            # The snapshot controller addresses its inquiries about workspaces to this UID.
+            - name: POD_UID
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.uid
             # Repositories and buckets must not resolve to this address.
             - name: NODE_IP
               valueFrom:

@@ -51,6 +51,7 @@ spec:
             - --events={{ .Values.events }}
             - --exports-service={{ .Release.Namespace }}/{{ $name }}
             - --release-namespace={{ .Release.Namespace }}
+            - --agent-selector=app.kubernetes.io/name=node-mounts,app.kubernetes.io/instance={{ .Release.Name }},app.kubernetes.io/component=agent
             - --leader-elect
             - --lease={{ $name }}
           {{- include "node-mounts.controllerEnv" . | nindent 10 }}
@@ -138,6 +139,10 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
+  # A workspace is saved only while its node's agent is ready.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -183,10 +188,13 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
     verbs: [get]
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get]
   # A workspace may be taken over from a Node that is deleted or out of service.
   - apiGroups: [""]
-    resources: [namespaces, nodes]
-    verbs: [get]
+    resources: [nodes]
+    verbs: [get, list, watch]
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
     verbs: [create]

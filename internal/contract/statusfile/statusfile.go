@@ -34,13 +34,15 @@ type Status struct {
 	// Incomplete has each mounted target whose request (grant.Mount.Request) is incomplete. The value is one other
 	// part of that request: a key of Failed, or a target that is pending or not granted.
 	Incomplete map[string]string `json:"incomplete,omitempty"`
+	// ChangesLost has each mounted target that is a workspace which was resumed without some of its changes.
+	ChangesLost map[string]grant.Loss `json:"changes_lost,omitempty"`
 	// Unreserved says why the Pod lacks the disk space that it has asked to reserve, and so must not start.
 	Unreserved string `json:"unreserved,omitempty"`
 }
 
 // Encode returns the file's content, which is never empty.
 func (s Status) Encode() []byte {
-	text, _ := json.Marshal(s) // cannot fail: only strings
+	text, _ := json.Marshal(s) // cannot fail: its times come from JSON
 	return append(text, '\n')
 }
 

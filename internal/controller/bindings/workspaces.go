@@ -55,6 +55,10 @@ func (s *shared) findWorkspace(pod *corev1.Pod, spec mountSpec) (grant.Mount, ad
 	}
 
 	m := spec.Resume(w)
+	m.MinRecord = w.Status.Record
+	if isGranted { // a Pod keeps the record of its first grant, or each save would change its annotation
+		m.MinRecord = granted.MinRecord
+	}
 	a := admission{workspace: w, unmetTemplate: unmet}
 	// The Pod that has resolved the tag keeps it, because another source would be a remount, unless the tag has moved.
 	keepsTag := isGranted && granted.Source == m.Source && status.Failed[spec.Target] != grant.CodeMountFailed
@@ -86,6 +90,7 @@ func asGranted(mounts []grant.Mount, m grant.Mount) grant.Mount {
 		m.Size = mounts[i].Size
 		m.SaveInterval = mounts[i].SaveInterval
 		m.Takeover = mounts[i].Takeover
+		m.MinRecord = mounts[i].MinRecord
 	}
 	return m
 }

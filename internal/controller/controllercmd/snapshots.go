@@ -2,27 +2,35 @@ package controllercmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 
 	"github.com/spf13/cobra"
 	"k8s.io/apimachinery/pkg/api/resource"
+	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 	"k8s.io/utils/clock"
 	"sigs.k8s.io/controller-runtime/pkg/metrics"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/controller/exports"
 	"github.com/datalayer/node-mounts/internal/controller/snapshots"
 )
 
+// snapshotFlags are the flags that only the snapshot controller has.
+type snapshotFlags struct {
+	root, lease, agentSelector string
+	stored                     resource.QuantityValue
+	server                     exports.Server
+}
+
 func snapshotsCommand(t timing) *cobra.Command {
 	s := settings{timing: t}
-	var root, lease string
-	var server exports.Server
-	stored := resource.QuantityValue{Quantity: resource.MustParse("512Gi")}
+	f := &snapshotFlags{stored: resource.QuantityValue{Quantity: resource.MustParse("512Gi")}}
 	cmd := &cobra.Command{
 		Use:   "snapshots",
 		Short: "Keep the MountSnapshots and Workspaces on the shared volume",
@@ -31,24 +39,32 @@ from the shared volume. It also prepares Workspaces, reports on them, and delete
 files. Several instances need --leader-elect.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			agents, err := labels.Parse(f.agentSelector)
+			if err != nil {
+				return cmdline.FlagError(cmd, fmt.Errorf("--agent-selector: %w", err))
+			}
+			if !agents.Empty() && s.releaseNamespace == "" {
+				return cmdline.FlagError(cmd, errors.New("--agent-selector needs --release-namespace"))
+			}
 			restConfig, log, err := s.load(cmd)
 			if err != nil {
 				return err
 			}
-			return s.runSnapshots(cmd.Context(), restConfig, root, lease, stored.Value(), &server, log)
+			return s.runSnapshots(cmd.Context(), restConfig, f, agents, log)
 		},
 	}
 	s.addCommonFlags(cmd)
-	cmd.Flags().StringVar(&root, "root", "/snapshots", "`directory` at which "+snapshotdir.Root+" of the shared volume is mounted")
-	cmd.Flags().StringVar(&lease, "lease", "node-mounts-snapshots", "`name` of the Lease for --leader-elect")
-	cmd.Flags().Var(&stored, "namespace-stored", "total `size` of the snapshots and workspaces of all authors of a namespace")
-	cmd.Flags().StringVar(&server.Listen, "exports-listen", ":10250", "`address` that serves diffs and exports")
-	cmd.Flags().StringVar(&server.Service, "exports-service", "", "`NAMESPACE/NAME` of the Service whose port \"exports\" leads to --exports-listen; empty: serve none")
+	cmd.Flags().StringVar(&f.root, "root", "/snapshots", "`directory` at which "+snapshotdir.Root+" of the shared volume is mounted")
+	cmd.Flags().StringVar(&f.lease, "lease", "node-mounts-snapshots", "`name` of the Lease for --leader-elect")
+	cmd.Flags().Var(&f.stored, "namespace-stored", "total `size` of the snapshots and workspaces of all authors of a namespace")
+	cmd.Flags().StringVar(&f.server.Listen, "exports-listen", ":10250", "`address` that serves diffs and exports")
+	cmd.Flags().StringVar(&f.server.Service, "exports-service", "", "`NAMESPACE/NAME` of the Service whose port \"exports\" leads to --exports-listen; empty: serve none")
+	cmd.Flags().StringVar(&f.agentSelector, "agent-selector", "", "label `selector` of the agents' Pods in --release-namespace; empty: assume that every ready Node has a working agent")
 	return cmd
 }
 
-func (s settings) runSnapshots(ctx context.Context, restConfig *rest.Config, root, lease string, stored int64, server *exports.Server, log *slog.Logger) error {
-	m, objects, err := s.newManager(restConfig, log, lease)
+func (s settings) runSnapshots(ctx context.Context, restConfig *rest.Config, f *snapshotFlags, agents labels.Selector, log *slog.Logger) error {
+	m, objects, err := s.newManager(restConfig, log, f.lease)
 	if err != nil {
 		return err
 	}
@@ -57,15 +73,17 @@ func (s settings) runSnapshots(ctx context.Context, restConfig *rest.Config, roo
 		return fmt.Errorf("creating the Kubernetes client: %w", err)
 	}
 	cfg := snapshots.Config{
-		Names: grant.NamesFor(s.prefix), Cache: objects, Root: root, NamespaceStored: stored,
+		Names: grant.NamesFor(s.prefix), Cache: objects, Root: f.root, NamespaceStored: f.stored.Value(),
+		AgentNamespace: s.releaseNamespace, AgentSelector: agents,
 		AuditLog: log, Events: s.newRecorder(ctx, api, m.GetScheme()), Metrics: metrics.Registry, Clock: clock.RealClock{},
 	}
 	if err := snapshots.SetupWithManager(m, cfg); err != nil {
 		return fmt.Errorf("setting up the snapshot controller: %w", err)
 	}
-	if server.Service != "" {
-		server.Root, server.AuditLog = root, log
-		if err := server.SetupWithManager(m, objects); err != nil {
+	if f.server.Service != "" {
+		f.server.Root = f.root
+		f.server.AuditLog = log
+		if err := f.server.SetupWithManager(m, objects); err != nil {
 			return fmt.Errorf("setting up the server of exports: %w", err)
 		}
 	}

@@ -53,6 +53,8 @@ type Resource struct {
 	Example client.Object
 	// ClusterScoped is true if the objects have no namespace.
 	ClusterScoped bool
+	// Namespace, unless it is "", is watched instead of the served namespaces.
+	Namespace string
 	// Optional is true if the CRD may be installed later, or never. The resource has no objects until then.
 	Optional bool
 
@@ -73,6 +75,9 @@ func (c *Cache) Add(r Resource) (Set, error) {
 	namespaces := c.namespaces
 	if r.ClusterScoped {
 		namespaces = []string{metav1.NamespaceAll}
+	}
+	if r.Namespace != "" {
+		namespaces = []string{r.Namespace}
 	}
 	set := Set{resource: r}
 	for _, namespace := range namespaces {

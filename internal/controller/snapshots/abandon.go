@@ -44,7 +44,7 @@ func (r *workspaceReconciler) lockIfNeverOpened(ctx context.Context, w *v1alpha1
 	if head.Number == 0 {
 		_, err := store.Commit(generations.Record{Writer: generations.Writer{ID: abandonedWriter}})
 		if err != nil && !errors.Is(err, generations.ErrConflict) {
-			return false, claimProblem("locking the workspace", err)
+			return false, storeProblem("locking the workspace", err)
 		}
 		if head, err = readHead(store); err != nil {
 			return false, err

@@ -1,33 +1,17 @@
-// Package snapshots is the controller for MountSnapshots and Workspaces. A snapshot goes through these steps:
-//
-//  1. If its MountPolicy and its author allow it, the object gets status.podUID and status.copyID, which tie it
-//     to one Pod, and to one writable copy of its user.
-//  2. Its directory is created on the shared volume (package snapshotdir). Under a limit on stored bytes, that waits
-//     until the size of the user's other directories is final, and the request gets the rest as its maximum.
-//  3. A request is added to the Pod's annotation. The agent writes the file, and reports in another annotation.
-//  4. The progress, and then the result, are copied to the object's status.
-//  5. requestReconciler removes the request. After a failure, the directory is removed too.
-//  6. When the object is gone, collectGarbage removes the directory. There is no finalizer (docs/adr/0037).
-//
-// If no Pod has its workspace, the controller writes the file in place of steps 3 to 5. A workspace gets its directory
-// and loses it in the same way, and is charged in advance.
-//
-// Nothing is kept only in memory and every step can be repeated, so the controller may be killed at any point.
-//
-// The informers only trigger reconciles. Decisions are based on reads from the API server: from an outdated
-// object the controller would request a finished snapshot again, and from an outdated Pod it would report
-// a failure, which is final.
 package snapshots
 
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/client-go/tools/record"
 	"k8s.io/client-go/util/workqueue"
 	"k8s.io/utils/clock"
@@ -46,11 +30,18 @@ import (
 )
 
 const (
-	// workers exceeds maxClaimCalls, so that a slow claim leaves some for the snapshots in progress.
+	// workers exceeds maxStoreCalls, so that a slow store leaves some for the snapshots in progress.
 	workers = 16
+
+	// retryInterval is the longest time between two looks at a wait whose end causes no event.
+	retryInterval = 15 * time.Second
+	// conflictDelay is the wait before a write is retried that lost a race.
+	conflictDelay = 50 * time.Millisecond
 
 	// inProgressByPod indexes the snapshots that are in progress by the name of their Pod.
 	inProgressByPod = "status.podName"
+	// workspacesByNode indexes the open workspaces by the name of their node.
+	workspacesByNode = "status.nodeName"
 )
 
 // Config configures the controller.
@@ -63,6 +54,10 @@ type Config struct {
 	Root string
 	// NamespaceStored is how many bytes all authors of a namespace may store together.
 	NamespaceStored int64
+	// AgentNamespace and AgentSelector find the Pods of the node agents. If the selector is empty, as where agents run
+	// outside the cluster, every ready Node is assumed to have a working agent.
+	AgentNamespace string
+	AgentSelector  labels.Selector
 
 	AuditLog *slog.Logger
 	Events   record.EventRecorder // nil emits none
@@ -88,38 +83,16 @@ type shared struct {
 
 	namespaceStored int64 // see Config
 
-	charged sync.Map // the bytes of each workspace by its client.ObjectKey, which the cache may not show yet
+	// charged has the bytes that each workspace counts against the limits, by its client.ObjectKey. The cache may not
+	// show a new or larger size yet.
+	charged sync.Map
 	merges  mergeTurns
 }
 
 type queue = workqueue.TypedRateLimitingInterface[ctrl.Request]
 
 // watched holds the informers.
-type watched struct{ snapshots, workspaces, pods informers.Set }
-
-func addInformers(cfg Config) (watched, error) {
-	var w watched
-	var snapshotsErr, workspacesErr, podsErr error
-	w.snapshots, snapshotsErr = cfg.Cache.Add(informers.Custom("mountsnapshots", &v1alpha1.MountSnapshot{}))
-	w.workspaces, workspacesErr = cfg.Cache.Add(informers.Custom("workspaces", &v1alpha1.Workspace{}))
-	w.pods, podsErr = cfg.Cache.Add(informers.Metadata(corev1.SchemeGroupVersion.WithResource("pods"), cfg.Names.Label, cfg.Names.SnapshotRequests, cfg.Names.Mounts))
-	if err := errors.Join(snapshotsErr, workspacesErr, podsErr); err != nil {
-		return watched{}, err
-	}
-	err := w.snapshots.AddIndex(inProgressByPod, func(o client.Object) []string {
-		if s := o.(*v1alpha1.MountSnapshot); !s.Done() {
-			return []string{s.Status.PodName}
-		}
-		return nil
-	})
-	return w, err
-}
-
-// onceSynced postpones the requests of a namespace until what its users store can be counted. It does not wait for the
-// Pods: a namespace that is being deleted loses the Role for them.
-func (w watched) onceSynced(r reconcile.Reconciler) reconcile.Reconciler {
-	return informers.OnceSynced(r, w.snapshots, w.workspaces)
-}
+type watched struct{ snapshots, workspaces, pods, nodes, agents informers.Set }
 
 // SetupWithManager registers the reconcilers.
 func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
@@ -131,14 +104,69 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	if err != nil {
 		return err
 	}
+	cache := informers.NewClient(mgr.GetClient(), w.snapshots, w.workspaces)
 	r := &shared{
-		cluster: cluster{names: cfg.Names, reader: reader, cache: informers.NewClient(mgr.GetClient(), w.snapshots, w.workspaces), writer: mgr.GetClient()},
-		store:   &store{root: cfg.Root, timeout: claimTimeout}, auditLog: cfg.AuditLog, events: cfg.Events, clock: cfg.Clock, namespaceStored: cfg.NamespaceStored,
+		cluster:  cluster{names: cfg.Names, reader: reader, cache: cache, writer: mgr.GetClient()},
+		store:    &store{root: cfg.Root, timeout: storeTimeout},
+		auditLog: cfg.AuditLog, events: cfg.Events, clock: cfg.Clock, namespaceStored: cfg.NamespaceStored,
 	}
-	return errors.Join(
-		r.setUpSnapshots(mgr, w), r.setUpWorkspaces(mgr, w), r.setUpRequests(mgr, w), r.setUpGarbageCollection(mgr, w),
-		cfg.Metrics.Register(prometheus.CollectorFunc(r.collectMetrics)),
-	)
+	workspaces := &workspaceReconciler{
+		shared: r,
+		agents: agentPods{namespace: cfg.AgentNamespace, selector: cfg.AgentSelector, cached: w.agents, reader: reader},
+		poller: newStorePoller(r.store, cfg.Clock),
+	}
+	if err := r.setUpSnapshots(mgr, w); err != nil {
+		return fmt.Errorf("setting up the reconciler of snapshots: %w", err)
+	}
+	if err := r.setUpSnapshotRequests(mgr, w); err != nil {
+		return fmt.Errorf("setting up the reconciler of snapshot requests: %w", err)
+	}
+	if err := workspaces.setUp(mgr, w); err != nil {
+		return fmt.Errorf("setting up the reconciler of workspaces: %w", err)
+	}
+	if err := r.setUpGarbageCollection(mgr, w); err != nil {
+		return fmt.Errorf("setting up the garbage collection: %w", err)
+	}
+	return cfg.Metrics.Register(prometheus.CollectorFunc(r.collectMetrics))
+}
+
+func addInformers(cfg Config) (watched, error) {
+	var w watched
+	pods := corev1.SchemeGroupVersion.WithResource("pods")
+	resources := map[*informers.Set]informers.Resource{
+		&w.snapshots:  informers.Custom("mountsnapshots", &v1alpha1.MountSnapshot{}),
+		&w.workspaces: informers.Custom("workspaces", &v1alpha1.Workspace{}),
+		&w.pods:       informers.Metadata(pods, cfg.Names.Label, cfg.Names.Mounts, cfg.Names.SnapshotRequests, cfg.Names.WorkspaceReports),
+		&w.nodes:      nodeResource(),
+	}
+	if !cfg.AgentSelector.Empty() {
+		resources[&w.agents] = agentResource(cfg.AgentNamespace, cfg.AgentSelector)
+	}
+	for set, resource := range resources {
+		var err error
+		if *set, err = cfg.Cache.Add(resource); err != nil {
+			return watched{}, err
+		}
+	}
+	snapshotsErr := w.snapshots.AddIndex(inProgressByPod, func(o client.Object) []string {
+		if s := o.(*v1alpha1.MountSnapshot); !s.Done() {
+			return []string{s.Status.PodName}
+		}
+		return nil
+	})
+	workspacesErr := w.workspaces.AddIndex(workspacesByNode, func(o client.Object) []string {
+		if node := o.(*v1alpha1.Workspace).Status.NodeName; node != "" {
+			return []string{node}
+		}
+		return nil
+	})
+	return w, errors.Join(snapshotsErr, workspacesErr)
+}
+
+// onceSynced postpones the requests of a namespace until what its users store can be counted. It does not wait for the
+// Pods: a namespace that is being deleted loses the Role for them.
+func (w watched) onceSynced(r reconcile.Reconciler) reconcile.Reconciler {
+	return informers.OnceSynced(r, w.snapshots, w.workspaces)
 }
 
 func (r *shared) setUpSnapshots(mgr ctrl.Manager, w watched) error {
@@ -149,30 +177,15 @@ func (r *shared) setUpSnapshots(mgr ctrl.Manager, w watched) error {
 		// This fails only until the snapshots are listed, and each of them is reconciled then.
 		_ = r.cache.List(ctx, &list, client.InNamespace(pod.GetNamespace()), client.MatchingFields{inProgressByPod: pod.GetName()})
 		for i := range list.Items {
-			requests = append(requests, ctrl.Request{NamespacedName: client.ObjectKeyFromObject(&list.Items[i])})
+			requests = append(requests, requestFor(&list.Items[i]))
 		}
 		return requests
 	}))
 	return b.Complete(w.onceSynced(&snapshotReconciler{r}))
 }
 
-func (r *shared) setUpWorkspaces(mgr ctrl.Manager, w watched) error {
-	b := ctrl.NewControllerManagedBy(mgr).Named("workspaces").WithOptions(access.TakeTurns(options(), r.cache, &v1alpha1.Workspace{}))
-	w.workspaces.Watch(b, &handler.EnqueueRequestForObject{})
-	w.pods.Watch(b, handler.EnqueueRequestsFromMapFunc(func(_ context.Context, pod client.Object) (requests []ctrl.Request) {
-		for name := range r.workspacesOf(pod) {
-			requests = append(requests, ctrl.Request{NamespacedName: client.ObjectKey{Namespace: pod.GetNamespace(), Name: name}})
-		}
-		return requests
-	}))
-	return b.Complete(w.onceSynced(&workspaceReconciler{r}))
-}
-
-func (r *shared) setUpRequests(mgr ctrl.Manager, w watched) error {
+func (r *shared) setUpSnapshotRequests(mgr ctrl.Manager, w watched) error {
 	b := ctrl.NewControllerManagedBy(mgr).Named("requests").WithOptions(options())
-	w.workspaces.Watch(b, handler.EnqueueRequestsFromMapFunc(func(_ context.Context, o client.Object) []ctrl.Request {
-		return []ctrl.Request{{NamespacedName: client.ObjectKey{Namespace: o.GetNamespace(), Name: o.(*v1alpha1.Workspace).Status.PodName}}}
-	}))
 	w.snapshots.Watch(b, handler.EnqueueRequestsFromMapFunc(func(_ context.Context, o client.Object) []ctrl.Request {
 		return []ctrl.Request{{NamespacedName: podKey(o.(*v1alpha1.MountSnapshot))}}
 	}))
@@ -180,9 +193,56 @@ func (r *shared) setUpRequests(mgr ctrl.Manager, w watched) error {
 		if pod.GetAnnotations()[r.names.SnapshotRequests] == "" {
 			return nil
 		}
-		return []ctrl.Request{{NamespacedName: client.ObjectKeyFromObject(pod)}}
+		return []ctrl.Request{requestFor(pod)}
 	}))
 	return b.Complete(&requestReconciler{r.cluster})
+}
+
+func (r *workspaceReconciler) setUp(mgr ctrl.Manager, w watched) error {
+	b := ctrl.NewControllerManagedBy(mgr).Named("workspaces").WithOptions(access.TakeTurns(options(), r.cache, &v1alpha1.Workspace{}))
+	w.workspaces.Watch(b, &handler.EnqueueRequestForObject{})
+	w.pods.Watch(b, handler.EnqueueRequestsFromMapFunc(func(_ context.Context, pod client.Object) []ctrl.Request {
+		return r.workspacesOfPod(pod)
+	}))
+	w.nodes.Watch(b, handler.EnqueueRequestsFromMapFunc(func(ctx context.Context, node client.Object) []ctrl.Request {
+		return r.workspacesOnNode(ctx, node.GetName())
+	}), whenChanged(describeNode))
+	w.agents.Watch(b, handler.EnqueueRequestsFromMapFunc(func(ctx context.Context, pod client.Object) []ctrl.Request {
+		return r.workspacesOnNode(ctx, pod.(*corev1.Pod).Spec.NodeName)
+	}), whenChanged(describeAgent))
+	b.WatchesRawSource(source.Func(func(ctx context.Context, q queue) error {
+		go r.poller.run(ctx, func(key client.ObjectKey) { q.Add(ctrl.Request{NamespacedName: key}) })
+		return nil
+	}))
+	return b.Complete(w.onceSynced(r))
+}
+
+// workspacesOfPod returns the workspaces that a Pod is granted, or that its agent still reports on. They are all in the
+// Pod's namespace, whatever its annotations say.
+func (c cluster) workspacesOfPod(pod client.Object) (requests []ctrl.Request) {
+	add := func(workspace string) {
+		if ref, err := grant.ParseObjectRef(workspace); err == nil {
+			requests = append(requests, ctrl.Request{NamespacedName: client.ObjectKey{Namespace: pod.GetNamespace(), Name: ref.Name}})
+		}
+	}
+	for _, m := range grant.Decode(pod.GetAnnotations()[c.names.Mounts]).Mounts {
+		add(m.Workspace)
+	}
+	for _, report := range grant.DecodeWorkspaceReports(pod.GetAnnotations()[c.names.WorkspaceReports]) {
+		add(report.Workspace)
+	}
+	return requests
+}
+
+// workspacesOnNode returns the workspaces that a node has open.
+func (c cluster) workspacesOnNode(ctx context.Context, node string) (requests []ctrl.Request) {
+	var list v1alpha1.WorkspaceList
+	// This omits the namespaces that are not listed yet, whose workspaces are all reconciled then.
+	_ = c.cache.List(ctx, &list, client.MatchingFields{workspacesByNode: node}, client.UnsafeDisableDeepCopy)
+	for i := range list.Items {
+		requests = append(requests, requestFor(&list.Items[i]))
+	}
+	return requests
 }
 
 // setUpGarbageCollection collects after each deletion, and after the first list of each namespace, because an earlier
@@ -200,7 +260,7 @@ func (r *shared) setUpGarbageCollection(mgr ctrl.Manager, w watched) error {
 	return b.Complete(reconcile.Func(r.collectGarbage))
 }
 
-// options caps the retry backoff, so that work resumes soon after an outage of the claim.
+// options caps the retry backoff, so that work resumes soon after an outage of the store.
 func options() controller.Options {
 	return controller.Options{
 		MaxConcurrentReconciles: workers,
@@ -208,7 +268,22 @@ func options() controller.Options {
 	}
 }
 
-// podKey has no name until the Pod has been selected.
-func podKey(s *v1alpha1.MountSnapshot) client.ObjectKey {
-	return client.ObjectKey{Namespace: s.Namespace, Name: s.Status.PodName}
+func requestFor(o client.Object) ctrl.Request {
+	return ctrl.Request{NamespacedName: client.ObjectKeyFromObject(o)}
+}
+
+// backoff returns when to look again at a wait that has lasted so long.
+func backoff(waited time.Duration) time.Duration {
+	return min(max(waited/4, conflictDelay), retryInterval)
+}
+
+// resultOf turns a conflict, which is routine, into a retry that is not logged.
+func resultOf(result ctrl.Result, err error) (ctrl.Result, error) {
+	switch {
+	case apierrors.IsConflict(err):
+		return ctrl.Result{RequeueAfter: conflictDelay}, nil
+	case err != nil:
+		return ctrl.Result{}, err
+	}
+	return result, nil
 }

@@ -53,7 +53,7 @@ func startAPI(t *testing.T) client.WithWatch {
 	return api
 }
 
-// fixture is a Pod and a claim. Nothing happens until a test calls reconcile or settle.
+// fixture is a Pod and a store. Nothing happens until a test calls reconcile or settle.
 type fixture struct {
 	*testing.T
 	api    client.WithWatch
@@ -87,6 +87,7 @@ func (f *fixture) must(err error) {
 func (f *fixture) createPod(m metav1.ObjectMeta) {
 	f.Helper()
 	m.Namespace = namespace
+	metav1.SetMetaDataLabel(&m, names.Label, "true")
 	f.pod = &corev1.Pod{ObjectMeta: m, Spec: corev1.PodSpec{NodeName: "node-a", Containers: []corev1.Container{{Name: "main", Image: "image"}}}}
 	f.must(f.api.Create(f.Context(), f.pod))
 	f.mount(scratch(""), "1")

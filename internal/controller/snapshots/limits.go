@@ -1,51 +1,47 @@
 package snapshots
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
-	"path"
-	"strings"
 
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 )
 
-// busy is the message while the user has a directory whose size is not counted.
-const busy = "waiting for another snapshot of this user to be stored, or for a deletion"
-
-// create creates the entry in the index and the directory of a snapshot or a workspace, both durably, if its user may
-// store need bytes for it. room is how many they may store for it. Under a limit, one call runs in a namespace at a time.
+// create durably creates the directory of a snapshot or a workspace, if its user may store need bytes for it. room is
+// how many they may store for it. Under a limit, one call runs in a namespace at a time.
 func (r *shared) create(ctx context.Context, o client.Object, need int64) (room int64, err error) {
-	crds, crdErr := r.getCRDs(ctx)
-	limit, err := r.storedLimit(ctx, o)
-	if err := cmp.Or(crdErr, err); err != nil {
+	crds, err := r.getCRDs(ctx)
+	if err != nil {
 		return 0, err
 	}
-	_, isWorkspace := o.(*v1alpha1.Workspace)
-	crd, user, dir := crds.snapshots, access.Of(o).UserID(), dirOf(o)
-	if isWorkspace {
-		crd = crds.workspaces
+	limit, err := r.storedLimit(ctx, o)
+	if err != nil {
+		return 0, err
 	}
-	entry := fmt.Sprintf("%s/%s_%s_%s_%s", indexDir, crd, o.GetNamespace(), o.GetUID(), user)
+	entry := indexEntry{crd: crds.snapshots, namespace: o.GetNamespace(), uid: string(o.GetUID()), user: access.Of(o).UserID()}
+	_, isWorkspace := o.(*v1alpha1.Workspace)
+	if isWorkspace {
+		entry.crd = crds.workspaces
+	}
 	record, _ := json.Marshal(recordOf(o)) // cannot fail
 	var perNamespace []deadline.Key
 	if limit != policy.Unlimited {
 		perNamespace = append(perNamespace, deadline.Key{Name: "namespace " + o.GetNamespace(), Limit: 1, Shared: true})
 	}
-	available := int64(policy.Unlimited) // not the result, which a call that has timed out would race with
-	err = r.store.do(ctx, dir, func(root *os.Root) error {
+	// A call that has timed out may still write to this, so it is not the named result.
+	available := int64(policy.Unlimited)
+	err = r.store.do(ctx, entry.dir(), func(root *os.Root) error {
 		if limit != policy.Unlimited {
 			stored, err := r.measure(ctx, o)
 			if err != nil {
@@ -56,50 +52,50 @@ func (r *shared) create(ctx context.Context, o client.Object, need int64) (room 
 			if need > available {
 				return exceededProblem(o, allowed)
 			}
-			if _, missing := root.Stat(dir); isWorkspace || missing != nil { // with its directory, a snapshot has had its turn
-				if err := checkCounted(root, crds, o.GetNamespace(), user, stored.counted); err != nil {
-					return err
-				}
+			if err := checkTurn(root, crds, entry, stored); err != nil {
+				return err
 			}
 		}
 		if isWorkspace {
 			r.charged.Store(client.ObjectKeyFromObject(o), need)
 		}
-		return createDir(root, dir, entry, record)
+		return createDir(root, entry, record)
 	}, perNamespace...)
 	if err != nil {
-		return 0, claimProblem("creating its directory", err)
+		return 0, storeProblem("creating its directory", err)
 	}
 	return available, nil
 }
 
-func createDir(root *os.Root, dir, entry string, record []byte) error {
-	// kubelet creates a subPath with the mode of the volume. Some SMB mounts have no modes.
-	if err := root.Chmod(".", dirMode); err != nil && !errors.Is(err, errors.ErrUnsupported) {
-		return err
-	}
-	if err := cmp.Or(root.MkdirAll(indexDir, dirMode), root.WriteFile(entry, record, 0o600), syncDir(root, indexDir)); err != nil {
-		return err
-	}
-	return cmp.Or(root.MkdirAll(dir, dirMode), syncDir(root, path.Dir(dir)), syncDir(root, "."))
-}
-
-// checkCounted returns a problem while a user has a directory whose UID is not in counted.
-func checkCounted(root *os.Root, crds crdUIDs, namespace, user string, counted map[string]bool) error {
-	entries, err := fs.ReadDir(root.FS(), indexDir)
-	if errors.Is(err, fs.ErrNotExist) {
+// checkTurn returns a problem while the user of an entry has another directory whose size is not counted: that of a
+// snapshot in progress, or of a deleted object.
+func checkTurn(root *os.Root, crds crdUIDs, own indexEntry, stored storage) error {
+	_, err := root.Stat(own.dir())
+	snapshotHasHadItsTurn := own.crd == crds.snapshots && err == nil
+	if snapshotHasHadItsTurn {
 		return nil
 	}
+	entries, err := readIndex(root)
+	if err != nil {
+		return err
+	}
 	for _, entry := range entries {
-		if id := strings.Split(entry.Name(), "_"); len(id) == 4 && crds.has(id[0]) && id[1] == namespace && id[3] == user && !counted[id[2]] {
-			if _, err := root.Stat(snapshotdir.Dir(namespace, id[2])); !errors.Is(err, fs.ErrNotExist) {
-				return cmp.Or(err, access.Problemf(v1alpha1.ReasonInProgress, busy))
-			}
+		isOfSameUser := crds.has(entry.crd) && entry.namespace == own.namespace && entry.user == own.user
+		if !isOfSameUser || stored.counted[entry.uid] {
+			continue
+		}
+		_, err := root.Stat(entry.dir())
+		if err == nil {
+			return access.Problemf(v1alpha1.ReasonInProgress, "waiting for another snapshot of this user to be stored, or for a deletion")
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
+// storedLimit returns how many bytes the user of o may store, or policy.Unlimited.
 func (c cluster) storedLimit(ctx context.Context, o client.Object) (int64, error) {
 	var p v1alpha1.MountPolicy
 	if err := c.reader.Get(ctx, client.ObjectKey{Name: access.Of(o).PolicyName()}, &p); client.IgnoreNotFound(err) != nil {
@@ -123,7 +119,8 @@ func (r *shared) measure(ctx context.Context, o client.Object) (storage, error) 
 			return storage{}, fmt.Errorf("listing the snapshots and workspaces: %w", err)
 		}
 	}
-	user, stored := access.Of(o).UserID(), storage{counted: map[string]bool{string(o.GetUID()): true}}
+	user := access.Of(o).UserID()
+	stored := storage{counted: map[string]bool{string(o.GetUID()): true}}
 	add := func(other client.Object, bytes int64) {
 		stored.counted[string(other.GetUID())] = true
 		if access.Of(other).UserID() == user {
@@ -185,12 +182,14 @@ func (r *shared) exceeded(ctx context.Context, s *v1alpha1.MountSnapshot) error 
 	return exceededProblem(s, r.allowanceOf(s, stored, limit))
 }
 
+// exceededProblem tells the user which limit o does not fit into, and what to do.
 func exceededProblem(o client.Object, a allowance) error {
 	remedy := "this snapshot does not fit: delete other snapshots, or files in the copy, then delete this one and take it again"
 	if w, ok := o.(*v1alpha1.Workspace); ok {
 		remedy = "this workspace needs " + grant.FormatSize(policy.RoundUp(w.StoredBytes())) + " besides: lower spec.size, or delete other workspaces or snapshots"
 	}
-	used, limit := grant.FormatSize(policy.RoundUp(a.used)), grant.FormatSize(a.limit)
+	used := grant.FormatSize(policy.RoundUp(a.used))
+	limit := grant.FormatSize(a.limit)
 	if a.isNamespace {
 		return access.Problemf(v1alpha1.ReasonLimitExceeded,
 			"the users of this namespace store %s of the %s that the chart's controller.namespaceLimits.stored allows: %s", used, limit, remedy)

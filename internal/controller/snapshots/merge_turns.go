@@ -7,7 +7,7 @@ import (
 )
 
 // turnLifetime is how long a namespace keeps its place without asking again, as after its snapshot was deleted.
-const turnLifetime = 2 * pollInterval
+const turnLifetime = 2 * retryInterval
 
 // mergeTurns lets one layer.Merge run at a time, because its tables may take a quarter of the default memory limit.
 // Namespaces take turns: waiting snapshots poll, so one with many of them would otherwise win almost every time.

@@ -21,7 +21,9 @@ func (r *shared) collectMetrics(out chan<- prometheus.Metric) {
 	gauge := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: info.Name, Help: info.Help}, info.Labels)
 	for i := range all.Items {
 		for _, c := range all.Items[i].Status.Conditions {
-			if c.Type != v1alpha1.ConditionChangesLost || r.clock.Since(c.LastTransitionTime.Time) < time.Hour {
+			// That condition stays until its user acts, and the alert on it should not.
+			isOldLoss := c.Type == v1alpha1.ConditionChangesLost && r.clock.Since(c.LastTransitionTime.Time) >= time.Hour
+			if !isOldLoss {
 				gauge.WithLabelValues(c.Type, c.Reason).Inc()
 			}
 		}

@@ -19,18 +19,17 @@ import (
 )
 
 const (
-	// claimTimeout limits one call on the claim, such as the removal of a directory.
-	claimTimeout = 20 * time.Second
-	// maxClaimCalls is the number of threads that a hung claim can block.
-	maxClaimCalls = 8
+	// storeTimeout limits one call on the store, such as the removal of a directory.
+	storeTimeout = 20 * time.Second
+	// maxStoreCalls is the number of threads that a hung shared volume can block.
+	maxStoreCalls = 8
 
-	// dirMode keeps the snapshots from other Pods that mount the claim.
+	// dirMode keeps the snapshots from other Pods that mount the shared volume.
 	dirMode = 0o700
-	// indexDir has a file "CRD-UID_NAMESPACE_UID_USER-ID" for each directory, with its audit.Record.
-	indexDir = ".index"
 )
 
-// store creates and removes the directories of snapshots and workspaces on the shared volume.
+// store is the controller's access to the directories of snapshots and workspaces. Each call has a timeout, because the
+// shared volume may hang.
 type store struct {
 	root    string
 	timeout time.Duration
@@ -53,8 +52,9 @@ func (st *store) do(ctx context.Context, dir string, change func(*os.Root) error
 }
 
 func (st *store) call(ctx context.Context, dir string, call func() error, keys ...deadline.Key) error {
-	_, err := deadline.Do(ctx, &st.budget, st.timeout, func() (struct{}, error) { return struct{}{}, call() }, nil,
-		append(keys, deadline.Key{Name: dir, Limit: 1, Shared: true}, deadline.Key{Name: "claim", Limit: maxClaimCalls, Shared: true})...)
+	keys = append(keys, deadline.Key{Name: dir, Limit: 1, Shared: true}, deadline.Key{Name: "the store", Limit: maxStoreCalls, Shared: true})
+	run := func() (struct{}, error) { return struct{}{}, call() }
+	_, err := deadline.Do(ctx, &st.budget, st.timeout, run, nil, keys...)
 	return err
 }
 
@@ -64,6 +64,26 @@ func (st *store) files(ctx context.Context, dir string) generations.Dir {
 		OpenRoot: func() (*os.Root, error) { return os.OpenRoot(path.Join(st.root, dir)) },
 		Do:       func(call func() error) error { return st.call(ctx, dir, call) },
 	}
+}
+
+// readDir lists a directory, which need not exist.
+func readDir(root *os.Root, dir string) ([]fs.DirEntry, error) {
+	entries, err := fs.ReadDir(root.FS(), dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	return entries, err
+}
+
+// writeFile creates a file and its directory. The name of the file is durable afterwards.
+func writeFile(root *os.Root, name string, content []byte) error {
+	if err := root.MkdirAll(path.Dir(name), dirMode); err != nil {
+		return err
+	}
+	if err := root.WriteFile(name, content, 0o600); err != nil {
+		return err
+	}
+	return syncDir(root, path.Dir(name))
 }
 
 // removeDir removes a snapshot's directory durably, if it exists.
@@ -90,9 +110,19 @@ func syncDir(root *os.Root, name string) error {
 	return nil
 }
 
-// claimProblem returns an error of the shared volume as an *access.Problem, or nil.
-func claimProblem(doing string, err error) error {
-	if _, isProblem := errors.AsType[*access.Problem](err); isProblem || err == nil {
+func isProblem(err error) bool {
+	_, is := errors.AsType[*access.Problem](err)
+	return is
+}
+
+func hasReason(err error, reason string) bool {
+	problem, isProblem := errors.AsType[*access.Problem](err)
+	return isProblem && problem.Reason == reason
+}
+
+// storeProblem returns an error of the shared volume as an *access.Problem, or nil.
+func storeProblem(doing string, err error) error {
+	if err == nil || isProblem(err) {
 		return err
 	}
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {

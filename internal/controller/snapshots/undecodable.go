@@ -28,7 +28,7 @@ func (r *workspaceReconciler) reportUndecodableWorkspace(ctx context.Context, w 
 	problem := decode.Problem(w)
 	r.warn(w, v1alpha1.ReasonUndecodable, problem)
 	r.setCondition(w, v1alpha1.ConditionReady, metav1.ConditionFalse, v1alpha1.ReasonUndecodable, problem)
-	meta.RemoveStatusCondition(&w.Status.Conditions, v1alpha1.ConditionSaved) // nothing keeps it true
+	meta.RemoveStatusCondition(&w.Status.Conditions, v1alpha1.ConditionSaved) // it can no longer be kept up to date
 	return r.writeConditions(ctx, w, w.Status.Conditions)
 }
 

@@ -15,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/client/interceptor"
@@ -38,8 +39,11 @@ const (
 // workspaces is a fixture with a ready Node, whose agent the test plays. Its user is that Node's name.
 type workspaces struct {
 	*fixture
-	node *corev1.Node
-	user v1alpha1.Access
+	node   *corev1.Node
+	user   v1alpha1.Access
+	agent  *corev1.Pod
+	poller *storePoller
+	result ctrl.Result // of the last reconcile
 }
 
 func testWorkspaces(t *testing.T, api client.WithWatch) {
@@ -52,6 +56,10 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 		"a deletion ends when the node is given up":         deletionWithoutNode,
 		"only one that no node has opened is abandoned":     abandonRacesWithANode,
 		"a save is requested":                               saveIsRequested,
+		"a request ends although its agent is gone":         saveRequestIsUnanswered,
+		"only the writer's own report counts":               foreignReports,
+		"only a missing report makes it poll":               pollsOnlyWithoutReport,
+		"a node that was replaced is lost":                  nodeIsReplaced,
 		"a missing directory is never created again":        directoryIsMissing,
 		"an older or emptied directory is reported":         directoryIsOlder,
 		"an unmounted one has snapshots, which it can fork": snapshotIsMerged,
@@ -62,6 +70,9 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 			f.node.Status.Conditions = []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}
 			f.must(api.Create(t.Context(), f.node))
 			f.user.User = f.node.Name
+			f.poller = newStorePoller(f.store, f.clock)
+			defer f.poller.due.ShutDown()
+			f.startAgent()
 			test(f)
 		})
 	}
@@ -91,12 +102,28 @@ func (f *workspaces) resize(w *v1alpha1.Workspace, size string) {
 	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Size = new(resource.MustParse(size)) })
 }
 
+// startAgent creates a ready Pod for the node's agent.
+func (f *workspaces) startAgent() {
+	f.Helper()
+	f.agent = &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "agent-", Labels: labels.Set{"app": "agent"}}}
+	f.agent.Spec = corev1.PodSpec{NodeName: f.node.Name, Containers: f.pod.Spec.Containers}
+	f.must(f.api.Create(f.Context(), f.agent))
+	f.agent.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}}
+	f.must(f.api.Status().Update(f.Context(), f.agent))
+}
+
+func (f *workspaces) workspaceReconciler() *workspaceReconciler {
+	agents := agentPods{namespace: namespace, selector: labels.Set{"app": "agent"}.AsSelector(), reader: f.api}
+	return &workspaceReconciler{shared: f.reconciler().shared, agents: agents, poller: f.poller}
+}
+
 // sync reconciles until the workspace stops changing, and reports whether it exists.
 func (f *workspaces) sync(w *v1alpha1.Workspace) bool {
 	f.Helper()
 	for {
-		r, version := f.reconciler(), w.ResourceVersion
-		_, err := (&workspaceReconciler{r.shared}).Reconcile(f.Context(), ctrl.Request{NamespacedName: client.ObjectKeyFromObject(w)})
+		r, version := f.workspaceReconciler(), w.ResourceVersion
+		var err error
+		f.result, err = r.Reconcile(f.Context(), requestFor(w))
 		f.must(err)
 		f.must(r.pruneRequests(f.Context(), client.ObjectKeyFromObject(f.pod)))
 		_, _ = r.collectGarbage(f.Context(), ctrl.Request{}) // the directories are checked instead
@@ -149,6 +176,7 @@ func (f *workspaces) open(w *v1alpha1.Workspace, id string) {
 	next.Base = entry.Base()
 	_, err = f.generations(w, "").Commit(next)
 	f.must(err)
+	f.reportOn(w, id, grant.WorkspaceReport{})
 }
 
 // save stores a directory that has one file.
@@ -170,8 +198,11 @@ func (f *workspaces) save(store generations.Store, file string, size int) {
 
 func (f *workspaces) revoke() { f.annotate(names.Mounts, "") }
 
-func (f *workspaces) reportUnder(key string, status grant.SnapshotStatus) {
-	f.annotate(names.SnapshotStatus, *grant.SnapshotStatuses{key: status}.Encode())
+// reportOn acts as the agent of the writer id.
+func (f *workspaces) reportOn(w *v1alpha1.Workspace, id string, report grant.WorkspaceReport) {
+	f.Helper()
+	report.Workspace = w.Ref()
+	f.annotate(names.WorkspaceReports, *grant.WorkspaceReports{id: report}.Encode())
 }
 
 func (f *workspaces) limit(stored string) {
@@ -262,7 +293,7 @@ func growthRaces(f *workspaces) {
 	first, second := f.createWorkspace("16Mi"), f.createWorkspace("16Mi")
 	f.sync(first)
 	f.sync(second)
-	r, outdated := &workspaceReconciler{f.reconciler().shared}, []v1alpha1.Workspace{*first.DeepCopy(), *second.DeepCopy()}
+	r, outdated := f.workspaceReconciler(), []v1alpha1.Workspace{*first.DeepCopy(), *second.DeepCopy()}
 	r.cache = interceptor.NewClient(f.api, interceptor.Funcs{List: func(_ context.Context, _ client.WithWatch, list client.ObjectList, _ ...client.ListOption) error {
 		if all, ok := list.(*v1alpha1.WorkspaceList); ok {
 			all.Items = outdated
@@ -283,18 +314,18 @@ func growthRaces(f *workspaces) {
 func savesFail(f *workspaces) {
 	w := f.createWorkspace("")
 	f.open(w, "a")
-	f.reportUnder(w.Ref(), grant.SnapshotStatus{Written: 1, Total: 3, UnsavedSince: f.clock.Now()})
+	f.reportOn(w, "a", grant.WorkspaceReport{Progress: grant.Progress{Written: 1, Total: 3}, UnsavedSince: f.clock.Now()})
 	if f.expectCondition(w, saved, waiting, ""); w.Status.WrittenBytes != 1 || w.Status.TotalBytes != 3 {
 		f.Errorf("the status is %+v", w.Status)
 	}
 	root := f.store.root
 	f.store.root = filepath.Join(root, "file")
 	f.must(os.WriteFile(f.store.root, nil, 0o600))
-	f.reportUnder(w.Ref(), grant.SnapshotStatus{Code: grant.CodeNoSpace, Message: "the cause"})
+	f.reportOn(w, "a", grant.WorkspaceReport{Failure: grant.Failure{Code: grant.CodeNoSpace, Message: "the cause"}})
 	f.expectCondition(w, ready, v1alpha1.ReasonClaimUnavailable, "")
 	f.expectCondition(w, saved, v1alpha1.ReasonSaveFailed, "the cause")
 	f.store.root = root
-	f.annotate(names.SnapshotStatus, "")
+	f.reportOn(w, "a", grant.WorkspaceReport{})
 	f.clock.Step(24 * time.Hour)
 	f.expectCondition(w, saved, v1alpha1.ReasonStored, "")
 	f.revoke()
@@ -358,43 +389,6 @@ func deletionWithoutNode(f *workspaces) {
 	}
 }
 
-func saveIsRequested(f *workspaces) {
-	w := f.createWorkspace("")
-	request := func() string {
-		f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.SaveRequest++ })
-		ref := saveRef(w)
-		f.sync(w)
-		f.reload(f.pod)
-		return ref
-	}
-	expectResult := func(failure string) {
-		f.Helper()
-		f.sync(w)
-		if f.reload(f.pod); w.Status.SaveRequest != w.Spec.SaveRequest || w.Status.SaveRequestError != failure || f.pod.Annotations[names.SnapshotRequests] != "" {
-			f.Fatalf("the status is %+v, and the Pod has %v", w.Status, f.pod.Annotations)
-		}
-	}
-	request()
-	expectResult("")
-	f.open(w, "a")
-	for failure, result := range map[string]grant.SnapshotStatus{"": stored(), "the cause": {Code: grant.CodeSaveFailed, Message: "the cause"}} {
-		ref := request()
-		if got := f.reconciler().requestsOf(f.pod)[ref]; got != (grant.SnapshotRequest{Target: "work", Copy: "a", Save: true}) || saveRef(w) == "" {
-			f.Fatalf("the request is %+v, and the status %+v", got, w.Status)
-		}
-		f.reportUnder(ref, result)
-		expectResult(failure)
-	}
-	ref := request()
-	f.revoke()
-	f.reportUnder(ref, grant.SnapshotStatus{Code: grant.CodeSnapshotFailed})
-	if f.sync(w); saveRef(w) == "" {
-		f.Fatalf("the request does not wait for the final save: %+v", w.Status)
-	}
-	f.must(f.generations(w, "").Release("a"))
-	expectResult("")
-}
-
 func directoryIsMissing(f *workspaces) {
 	w := f.createWorkspace("16Mi")
 	f.open(w, "a")
@@ -424,6 +418,9 @@ func directoryIsOlder(f *workspaces) {
 	f.sync(w)
 	f.must(errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)))
 	f.expectCondition(w, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "add record-2 to spec.discard")
+	if w.Status.Record != 2 {
+		f.Errorf("the next Pod would not learn of the loss: %+v", w.Status)
+	}
 	f.save(f.generations(w, "a"), "late", 1)
 	f.open(w, "b")
 	f.save(f.generations(w, ""), "new", 1)

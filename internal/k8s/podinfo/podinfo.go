@@ -40,6 +40,8 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 
 		SnapshotRequests: Annotation(p, names.SnapshotRequests),
 		SnapshotStatus:   Annotation(p, names.SnapshotStatus),
+		SaveRequests:     Annotation(p, names.SaveRequests),
+		WorkspaceReports: Annotation(p, names.WorkspaceReports),
 		HolderProblems:   Annotation(p, names.HolderProblems),
 		Reserve:          Annotation(p, names.Reserve),
 	}
@@ -195,7 +197,8 @@ func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
 		Status: StripStatus(p.Status),
 	}
 	for _, name := range []string{
-		names.Mounts, names.Ready, names.Discards, names.SnapshotRequests, names.SnapshotStatus, names.HolderProblems, names.Reserve,
+		names.Mounts, names.Ready, names.Discards, names.SnapshotRequests, names.SnapshotStatus, names.SaveRequests, names.WorkspaceReports,
+		names.HolderProblems, names.Reserve,
 		corev1.MirrorPodAnnotationKey, gVisorMountHint(volume), grant.GVisorForceSharedAnnotation(volume),
 	} {
 		if v, ok := p.Annotations[name]; ok {

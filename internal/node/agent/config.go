@@ -43,6 +43,8 @@ type API interface {
 	// WriteSnapshotStatus sets the snapshot status annotation, or removes it if value is nil. It returns
 	// ErrPodNotFound if the Pod has been deleted.
 	WriteSnapshotStatus(ctx context.Context, pod plan.Pod, value *string) error
+	// WriteWorkspaceReports is like WriteSnapshotStatus for the annotation with the reports on workspaces.
+	WriteWorkspaceReports(ctx context.Context, pod plan.Pod, value *string) error
 	// Enqueue requests a reconcile of the Pod.
 	Enqueue(uid string)
 }
@@ -89,7 +91,7 @@ type Config struct {
 	// Root is the agent's directory for trees and the journal. Kubelet is kubelet's root directory.
 	Root, Kubelet string
 	// SharedVolume is the mount point of the first shared volume, or "" if there is none. ExtraVolumes are the names
-	// of the others. Only Describe and SharedVolumes use them.
+	// of the others. Only Describe, SharedVolumes and AnswerInquiries use them.
 	SharedVolume string
 	ExtraVolumes []string
 	// BootID identifies the current boot of the node. Mounts recorded under another one are gone.

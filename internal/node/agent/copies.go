@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"k8s.io/utils/ptr"
@@ -51,7 +50,8 @@ func (r *reconciler) beginDiscards() delivery.Retention {
 			continue
 		}
 		m := r.state.mounts.get(c.Target)
-		if m.job != nil && m.job.mount.Identity().User == c.User { // it may be mounting that copy
+		mayBeMountingIt := m.job != nil && m.job.mount.Identity().User == c.User
+		if mayBeMountingIt {
 			m.cancelJob()
 		}
 		if c.Mounted {
@@ -61,18 +61,15 @@ func (r *reconciler) beginDiscards() delivery.Retention {
 	return delivery.Retention{Desired: &r.desired, Discards: discards}
 }
 
-// reportDiscarded records that a copy is gone. Mounts that have failed become pending, because the copy may have been
-// in their way, and its writer takes the first status without it as final.
-func (r *reconciler) reportDiscarded(c delivery.Copy, podEnded bool) {
+// recordDiscard records that a copy is gone. Mounts that have failed become pending again, because the copy may have
+// been in their way. Otherwise the client that requested the discard would take their old failures for its result.
+func (r *reconciler) recordDiscard(c delivery.Copy) {
 	for _, m := range r.state.mounts.withFailure() {
 		m.clearFailure()
 	}
 	rec := r.auditRecord(audit.Discard, c.Key.Grant(), "")
 	rec.Copy = c.ID
 	audit.Log(r.cfg.AuditLog, rec)
-	if !podEnded {
-		r.cfg.Events.Event(r.pod, false, ReasonDiscarded, fmt.Sprintf("%s: the copy %s was discarded on request", c.Target, c.ID))
-	}
 }
 
 // heldCopyOfOtherUser returns a revoked copy that keeps want from being mounted, if there is one. Through /proc,
@@ -81,8 +78,11 @@ func (r *reconciler) reportDiscarded(c delivery.Copy, podEnded bool) {
 func (r *reconciler) heldCopyOfOtherUser(want plan.Mount) (_ journal.Held, found bool) {
 	i := slices.IndexFunc(r.state.held.mounts, func(h journal.Held) bool {
 		id := h.Entry.Identity
-		shared := slices.ContainsFunc(r.desired.Mounts, func(m plan.Mount) bool { return m.Identity().User == id.User })
-		return id.IsCopy() && id.User != want.Identity().User && (!shared || grant.Overlap(h.Target, want.Target()))
+		if !id.IsCopy() || id.User == want.Identity().User {
+			return false
+		}
+		podIsShared := slices.ContainsFunc(r.desired.Mounts, func(m plan.Mount) bool { return m.Identity().User == id.User })
+		return !podIsShared || grant.Overlap(h.Target, want.Target())
 	})
 	if i < 0 {
 		return journal.Held{}, false
@@ -92,7 +92,10 @@ func (r *reconciler) heldCopyOfOtherUser(want plan.Mount) (_ journal.Held, found
 
 // needsStatus reports whether a Pod without a grant keeps a status, which lists its copies or confirms their discard.
 func (r *reconciler) needsStatus() bool {
-	return !r.pod.Finished && (r.pod.Discards != nil || len(r.copies()) > 0)
+	if r.pod.Finished {
+		return false
+	}
+	return r.pod.Discards != nil || len(r.copies()) > 0
 }
 
 // reportUngranted updates the status of a Pod that has nothing mounted or granted.

@@ -214,5 +214,9 @@ func (emptyAPI) LivePod(context.Context, plan.Ref) (plan.Pod, bool, error) {
 
 func (emptyAPI) WriteStatus(context.Context, plan.Pod, *string) error { return ErrPodNotFound }
 
+func (emptyAPI) WriteWorkspaceReports(context.Context, plan.Pod, *string) error {
+	return ErrPodNotFound
+}
+
 func (emptyAPI) WriteSnapshotStatus(context.Context, plan.Pod, *string) error { return ErrPodNotFound }
 func (emptyAPI) Enqueue(string)                                               {}

@@ -35,6 +35,8 @@ type podState struct {
 	treeSeenBy []string
 	// snapshots holds the job of each requested snapshot, by "NAME@UID".
 	snapshots map[string]*snapshotJob
+	// saves holds the last requested save of each workspace, by the ID of its copy.
+	saves map[string]*saveJob
 	// entries are the entries of the last readable grant annotation. The status file is built from them.
 	entries []requestEntry
 	// holderProblems is the last seen value of the annotation in which the controller reports why the
@@ -83,6 +85,7 @@ func newPodState(uid, bootID string, trees *tree.Node) *podState {
 		tree:        trees.Tree(uid),
 		journal:     journalState{bootID: bootID},
 		snapshots:   map[string]*snapshotJob{},
+		saves:       map[string]*saveJob{},
 		jobFinished: make(chan struct{}, 1),
 	}
 }

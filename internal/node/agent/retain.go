@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
@@ -32,17 +33,39 @@ func (a *Agent) loadRetained(ctx context.Context) error {
 
 // retain frees what the mounters keep for the Pod and it no longer uses.
 //
-// A copy is deleted only if copies says so. Neither a revocation, nor an edit or a refusal of its entry, nor a reboot
-// can lose it.
+// A copy is deleted only if retention says so. Neither a revocation, nor an edit or a refusal of its entry, nor a
+// reboot can lose it.
+func (r *reconciler) retain(ctx context.Context, retention delivery.Retention) error {
+	before := r.copies()
+	used := r.inUse(retention, before)
+	var errs []error
+	for _, m := range r.cfg.Mounters.Retainers() {
+		errs = append(errs, m.Retain(ctx, r.state.ref.UID, used))
+	}
+	after := r.copies()
+	for _, c := range before {
+		isKept := slices.ContainsFunc(after, func(kept delivery.Copy) bool { return kept.ID == c.ID })
+		if isKept || c.Workspace != "" { // the copy of a workspace ends with its release, which is no discard
+			continue
+		}
+		r.recordDiscard(c)
+		if !retention.PodEnded {
+			r.cfg.Events.Event(r.pod, false, ReasonDiscarded, fmt.Sprintf("%s: the copy %s was discarded on request", c.Target, c.ID))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// inUse adds to retention the holders that the Pod needs, and the workspaces that its processes may write to.
 //
-// A holder must outlive the last mount of its volume. The journal names the holder of every mount from before it
-// is attached until it is no longer held, so it decides which holders are in use, besides those whose images
-// the saves of workspaces read.
-func (r *reconciler) retain(ctx context.Context, copies delivery.Retention) error {
-	used := delivery.Used{Retention: copies}
+// A holder must outlive the last mount of its volume. The journal names the holder of every mount from before it is
+// attached until it is no longer held. The copy of a workspace also needs the holder of its image, which saves read.
+func (r *reconciler) inUse(retention delivery.Retention, copies []delivery.Copy) delivery.Used {
+	used := delivery.Used{Retention: retention}
+	mayHaveProcesses := r.state.termination.exited.IsZero()
 	for _, m := range r.state.mounts.inJournal() {
 		used.Holders = append(used.Holders, m.entry.Holder, m.entry.NextHolder)
-		if r.state.termination.exited.IsZero() {
+		if mayHaveProcesses {
 			used.InUse = append(used.InUse, m.entry.Identity.Workspace)
 		}
 	}
@@ -50,19 +73,8 @@ func (r *reconciler) retain(ctx context.Context, copies delivery.Retention) erro
 		used.Holders = append(used.Holders, h.Entry.Holder)
 		used.InUse = append(used.InUse, h.Entry.Identity.Workspace)
 	}
-	before := r.copies()
-	for _, c := range before {
+	for _, c := range copies {
 		used.Holders = append(used.Holders, c.Holder)
 	}
-	var errs []error
-	for _, m := range r.cfg.Mounters.Retainers() {
-		errs = append(errs, m.Retain(ctx, r.state.ref.UID, used))
-	}
-	after := r.copies()
-	for _, c := range before {
-		if c.Workspace == "" && !slices.ContainsFunc(after, func(kept delivery.Copy) bool { return kept.ID == c.ID }) {
-			r.reportDiscarded(c, copies.PodEnded)
-		}
-	}
-	return errors.Join(errs...)
+	return used
 }

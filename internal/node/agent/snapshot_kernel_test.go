@@ -43,7 +43,7 @@ func snapshotOf(p *agenttest.Pod, request grant.SnapshotRequest, ref string) (st
 	})
 	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = nil })
 	p.Reconcile()
-	if api, _ := n.API.Pod(p.UID); api.SnapshotStatus != nil && (!request.Save || strings.Contains(*api.SnapshotStatus, ref)) {
+	if api, _ := n.API.Pod(p.UID); api.SnapshotStatus != nil {
 		n.T.Errorf("the status outlives its request: %s", *api.SnapshotStatus)
 	}
 	return status

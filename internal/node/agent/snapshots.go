@@ -3,7 +3,7 @@ package agent
 import (
 	"context"
 	"errors"
-	"maps"
+	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -29,21 +29,19 @@ type snapshotJob struct {
 // reconcileSnapshots starts and cancels jobs to match the Pod's snapshot requests, and reports on them. A
 // new agent starts the unfinished ones again.
 func (r *reconciler) reconcileSnapshots(ctx context.Context) error {
-	s, statuses := r.state, r.workspaceStatuses()
-	if r.pod.SnapshotRequests == nil && r.pod.SnapshotStatus == nil && len(s.snapshots)+len(statuses) == 0 {
-		return nil
-	}
 	requests := grant.DecodeSnapshotRequests(ptr.Deref(r.pod.SnapshotRequests, ""))
-	maps.DeleteFunc(s.snapshots, func(ref string, j *snapshotJob) bool {
-		_, requested := requests[ref]
-		if !requested {
-			j.cancel()
+	for ref, job := range r.state.snapshots {
+		if _, requested := requests[ref]; !requested {
+			job.cancel()
+			delete(r.state.snapshots, ref)
 		}
-		return !requested
-	})
+	}
 	reported := grant.DecodeSnapshotStatuses(ptr.Deref(r.pod.SnapshotStatus, ""))
+	statuses := grant.SnapshotStatuses{}
 	for ref, request := range requests {
-		if statuses[ref] = reported[ref]; !reported[ref].Done() {
+		if reported[ref].Done() {
+			statuses[ref] = reported[ref]
+		} else {
 			statuses[ref] = r.ensureSnapshot(ref, request)
 		}
 	}
@@ -51,70 +49,85 @@ func (r *reconciler) reconcileSnapshots(ctx context.Context) error {
 	if ptr.Equal(value, r.pod.SnapshotStatus) {
 		return nil
 	}
-	if err := r.cfg.API.WriteSnapshotStatus(ctx, r.pod, value); !errors.Is(err, ErrPodNotFound) {
-		return err
+	err := r.cfg.API.WriteSnapshotStatus(ctx, r.pod, value)
+	if err != nil && !errors.Is(err, ErrPodNotFound) {
+		return fmt.Errorf("reporting on the snapshots: %w", err)
 	}
 	return nil
 }
 
-// ensureSnapshot starts a snapshot once its mount is attached, and returns its status.
-func (r *reconciler) ensureSnapshot(ref string, request grant.SnapshotRequest) grant.SnapshotStatus {
-	s, target := r.state, request.Target
-	if j := s.snapshots[ref]; j != nil {
-		return *j.status.Load()
-	}
-	m := s.mounts.get(target)
-	if mounter, ok := r.mounter(m.entry.Identity).(delivery.Snapshotter); ok && m.isAttached() {
-		if m.entry.Copy != request.Copy {
-			return grant.SnapshotStatus{Code: grant.CodeSnapshotFailed, Message: "the copy was reset or replaced before the snapshot was taken"}
+// hasUnfinishedSnapshots reports whether the Pod has a snapshot request without a result.
+func (r *reconciler) hasUnfinishedSnapshots() bool {
+	reported := grant.DecodeSnapshotStatuses(ptr.Deref(r.pod.SnapshotStatus, ""))
+	for ref := range grant.DecodeSnapshotRequests(ptr.Deref(r.pod.SnapshotRequests, "")) {
+		if !reported[ref].Done() {
+			return true
 		}
-		r.startSnapshot(mounter, s.attachment(m.entry), ref, request)
-		return grant.SnapshotStatus{}
 	}
-	desired := slices.ContainsFunc(r.desired.Mounts, func(want plan.Mount) bool { return want.Target() == target })
-	if desired && !m.isAttached() && !r.problems.has(target) && !r.problems.has(grant.WholeSet) {
-		return grant.SnapshotStatus{} // the mount is pending
-	}
-	return grant.SnapshotStatus{Code: grant.CodeSnapshotFailed, Message: "the Pod has no copy-on-write mount at " + target + ": see `node-mounts status`"}
+	return false
 }
 
+// ensureSnapshot starts a snapshot once its mount is attached, and returns its status.
+func (r *reconciler) ensureSnapshot(ref string, request grant.SnapshotRequest) grant.SnapshotStatus {
+	if job := r.state.snapshots[ref]; job != nil {
+		return *job.status.Load()
+	}
+	m := r.state.mounts.get(request.Target)
+	isPending := !m.isAttached() && r.isDesired(request.Target) && !r.hasFailed(request.Target)
+	mounter, hasSnapshots := r.mounter(m.entry.Identity).(delivery.Snapshotter)
+	switch {
+	case isPending:
+		return grant.SnapshotStatus{}
+	case !m.isAttached() || !hasSnapshots:
+		return grant.SnapshotStatus{Code: grant.CodeSnapshotFailed, Message: "the Pod has no copy-on-write mount at " + request.Target + ": see `node-mounts status`"}
+	case m.entry.Copy != request.Copy:
+		return grant.SnapshotStatus{Code: grant.CodeSnapshotFailed, Message: "the copy was reset or replaced before the snapshot was taken"}
+	}
+	r.startSnapshot(mounter, r.state.attachment(m.entry), ref, request)
+	return grant.SnapshotStatus{}
+}
+
+// isDesired reports whether the Pod's grant has a valid entry for the target.
+func (r *reconciler) isDesired(target string) bool {
+	return slices.ContainsFunc(r.desired.Mounts, func(want plan.Mount) bool { return want.Target() == target })
+}
+
+// hasFailed reports whether this reconcile has found a problem with the target, or with the whole grant.
+func (r *reconciler) hasFailed(target string) bool {
+	return r.problems.has(target) || r.problems.has(grant.WholeSet)
+}
+
+// startSnapshot takes a snapshot in the background. key is the "NAME@UID" of its request.
 func (r *reconciler) startSnapshot(mounter delivery.Snapshotter, a delivery.Attachment, key string, request grant.SnapshotRequest) {
 	ctx, cancel := context.WithCancel(r.jobs.lifetime)
-	j := &snapshotJob{cancel: cancel}
-	j.status.Store(&grant.SnapshotStatus{})
-	r.state.snapshots[key] = j
-	ref, _ := grant.ParseObjectRef(key) // requests are validated
-	cfg, log := r.cfg, r.log.With("target", a.Target, "snapshot", key)
+	job := &snapshotJob{cancel: cancel}
+	job.status.Store(&grant.SnapshotStatus{})
+	r.state.snapshots[key] = job
+	ref, _ := grant.ParseObjectRef(key) // DecodeSnapshotRequests has validated it
+	log := r.log.With("target", a.Target, "snapshot", key)
 	report := func(status grant.SnapshotStatus) {
-		j.status.Store(&status)
-		cfg.API.Enqueue(a.Pod.UID)
+		job.status.Store(&status)
+		r.cfg.API.Enqueue(a.Pod.UID)
 	}
-	reportedAt := cfg.Clock.Now()
+	reportedAt := r.cfg.Clock.Now()
 	progress := func(written, total int64) {
-		if now := cfg.Clock.Now(); now.Sub(reportedAt) >= snapshotProgressInterval {
+		if now := r.cfg.Clock.Now(); now.Sub(reportedAt) >= snapshotProgressInterval {
 			reportedAt = now
 			report(grant.SnapshotStatus{Written: written, Total: total})
 		}
 	}
 	r.jobs.running.Go(func() {
 		defer cancel()
-		status, fallback := grant.SnapshotStatus{}, grant.CodeSnapshotFailed
+		var status grant.SnapshotStatus
 		err := panics.CatchAndLog(log, func() (err error) {
-			if request.Save {
-				fallback = grant.CodeSaveFailed
-				var saved grant.Checkpoint
-				saved, err = mounter.Save(ctx, a)
-				status = grant.SnapshotStatus{Written: saved.Bytes, Total: saved.Bytes, Digest: saved.Digest}
-			} else {
-				status, err = mounter.Snapshot(ctx, a, ref, request.MaxBytes, progress)
-			}
+			status, err = mounter.Snapshot(ctx, a, ref, request.MaxBytes, progress)
 			return err
 		})
 		switch {
 		case ctx.Err() != nil: // the request was removed, or the next agent takes over
 			return
 		case err != nil:
-			status.Code, status.Message = delivery.ExplainSnapshot(err, fallback)
+			status.Code, status.Message = delivery.ExplainSnapshot(err, grant.CodeSnapshotFailed)
 			log.Warn("snapshot failed", "code", status.Code, "error", err)
 		default:
 			log.Info("stored a snapshot", "bytes", status.Total, "digest", status.Digest, "paused_ms", status.PausedMillis)

@@ -16,10 +16,13 @@ import (
 // Unlike the ready annotation, the file does not wait for pending mounts, nor for kubelet to report a
 // container to verify: a process that can read it sees the tree.
 func (r *reconciler) updateStatusFile(ctx context.Context) {
-	if t := r.state.tree; t.Mount != nil && t.Mount.Record != nil {
-		if err := t.WriteStatusFile(ctx, r.fileStatus().Encode()); err != nil {
-			r.log.Warn("writing the status file", "error", err)
-		}
+	tree := r.state.tree
+	hasTree := tree.Mount != nil && tree.Mount.Record != nil
+	if !hasTree {
+		return
+	}
+	if err := tree.WriteStatusFile(ctx, r.fileStatus().Encode()); err != nil {
+		r.log.Warn("writing the status file", "error", err)
 	}
 }
 
@@ -31,14 +34,28 @@ func (r *reconciler) fileStatus() statusfile.Status {
 	pending, _ := r.pendingMounts()
 	maps.DeleteFunc(found, func(key string, _ problem) bool { return pending[key] != "" })
 	st := r.state.buildStatus("", found)
-	return statusfile.Status{Mounted: st.Mounted, Failed: st.Failed, Incomplete: incompleteRequests(r.state.entries, st), Unreserved: r.state.unreserved}
+	return statusfile.Status{
+		Mounted: st.Mounted, Failed: st.Failed, Incomplete: incompleteRequests(r.state.entries, st),
+		ChangesLost: r.losses(), Unreserved: r.state.unreserved,
+	}
+}
+
+// losses returns statusfile.Status.ChangesLost.
+func (r *reconciler) losses() map[string]grant.Loss {
+	losses := map[string]grant.Loss{}
+	for _, c := range r.workspaces() {
+		if c.Mounted && c.Loss.Cause != "" {
+			losses[c.Target] = c.Loss
+		}
+	}
+	return losses
 }
 
 // requestEntry is an entry of the grant annotation, valid or not. key is as in grant.Status.Failed.
 type requestEntry struct{ key, request, missing string }
 
-// recordRequests records which entries belong together. It must precede every change of the status file, or an
-// application could start on the first mount of a request.
+// recordRequests records which entries were requested together, as by one MountBinding. It must precede every
+// change of the status file, or an application could start on the first mount of a request.
 func (r *reconciler) recordRequests(set grant.Set) {
 	if set.Invalid != nil {
 		return // the mounts stay as they are, too
@@ -58,14 +75,16 @@ func (r *reconciler) recordRequests(set grant.Set) {
 
 // incompleteRequests returns statusfile.Status.Incomplete.
 func incompleteRequests(entries []requestEntry, st grant.Status) map[string]string {
-	awaited, incomplete := map[string]string{}, map[string]string{} // by request, and by target
+	awaited := map[string]string{} // for each request, the first part that it lacks
 	for _, e := range entries {
-		// CodeHeld is about an earlier mount at the target.
-		if code := st.Failed[e.key]; !slices.Contains(st.Mounted, e.key) || code != "" && code != grant.CodeHeld {
+		code := st.Failed[e.key]
+		hasFailed := code != "" && code != grant.CodeHeld // CodeHeld is about an earlier mount at the target
+		if hasFailed || !slices.Contains(st.Mounted, e.key) {
 			e.missing = e.key
 		}
 		awaited[e.request] = cmp.Or(awaited[e.request], e.missing)
 	}
+	incomplete := map[string]string{}
 	for _, e := range entries {
 		if awaited[e.request] != "" && slices.Contains(st.Mounted, e.key) {
 			incomplete[e.key] = awaited[e.request]

@@ -20,7 +20,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/soak"
@@ -80,7 +79,7 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 				mustReportOnWorkspace(old, grant.CodeSuperseded, "taken over")
 				await.Until(lost.T, "writes fail", func() bool { return errors.Is(old.Ctr.Chmod(in+"w/file", 0o644), unix.EROFS) })
 				must(t, lost.Agent.Resync(t.Context()))
-				if old.AwaitStatus(fails("w", grant.CodeMountDead)); saveNow(old, "w").Code != grant.CodeSuperseded {
+				if old.AwaitStatus(fails("w", grant.CodeMountDead)); saveNow(old, "w").Failure.Code != grant.CodeSuperseded {
 					t.Error("a save on request succeeds")
 				}
 				suspend(old)
@@ -140,7 +139,7 @@ func TestAFullClaimLosesNothingAndThePodCanTakeItsWorkspaceBack(t *testing.T) {
 	mustMount(p, m)
 	write(p, "w/large", strings.Repeat("x", 2*mebibyte))
 	write(p, "w/small", "kept")
-	if st := saveNow(p, "w"); st.Code != grant.CodeNoSpace {
+	if st := saveNow(p, "w"); st.Failure.Code != grant.CodeNoSpace {
 		t.Errorf("the status is %+v", st)
 	}
 	mustMount(p)
@@ -372,8 +371,7 @@ func TestAPowerCutDuringASaveLosesNoSyncedWriteOfAWorkspace(t *testing.T) {
 			suspend(p)
 			return
 		}
-		requests := grant.SnapshotRequests{"save@1": {Target: "w", Copy: mountedCopy(p, "w").ID, Save: true}}
-		n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
+		p.RequestSave(mountedCopy(p, "w").ID)
 		p.Reconcile()
 		synced = append(synced, cutWhileWriting(t, p, []string{"w"}, 1+rand.IntN(20), func() {
 			if round%2 == 0 {

@@ -83,29 +83,39 @@ func awaitForgotten(p *agenttest.Pod) {
 	awaitNoCopiesOf(p)
 }
 
-func saveNow(p *agenttest.Pod, target string) grant.SnapshotStatus {
+func saveNow(p *agenttest.Pod, target string) grant.SaveResult {
 	p.N.T.Helper()
-	return snapshotOf(p, grant.SnapshotRequest{Target: target, Copy: mountedCopy(p, target).ID, Save: true}, "save@1")
+	return p.Save(mountedCopy(p, target).ID)
 }
 
 func mustSave(p *agenttest.Pod, target string) generations.Record {
 	p.N.T.Helper()
-	st, head := saveNow(p, target), headOf(p.N)
-	if st.Digest == "" || st.Digest != head.LastSave().Digest {
-		p.N.T.Fatalf("the status is %+v, and the head %+v", st, head)
+	result, head := saveNow(p, target), headOf(p.N)
+	if digest := result.Checkpoint.Digest; digest == "" || digest != head.LastSave().Digest {
+		p.N.T.Fatalf("the result is %+v, and the head %+v", result, head)
 	}
 	return head
 }
 
-// mustReportOnWorkspace waits until the agent reports the code for the Pod's workspace; "" means nothing.
-func mustReportOnWorkspace(p *agenttest.Pod, code grant.Code, reason string) (st grant.SnapshotStatus) {
+// awaitReport waits until the report on the Pod's only workspace, or the zero value, is as expected.
+func awaitReport(p *agenttest.Pod, expected func(grant.WorkspaceReport) bool) (report grant.WorkspaceReport) {
 	p.N.T.Helper()
 	p.AwaitStatus(func(*grant.Status) bool {
-		api, _ := p.N.API.Pod(p.UID)
-		st = grant.DecodeSnapshotStatuses(ptr.Deref(api.SnapshotStatus, ""))[workspaceRef]
-		return st.Code == code && strings.Contains(st.Message, reason)
+		report = grant.WorkspaceReport{}
+		for _, only := range p.WorkspaceReports() {
+			report = only
+		}
+		return expected(report)
 	})
-	return st
+	return report
+}
+
+// mustReportOnWorkspace waits until the agent reports the code for the Pod's workspace; "" means no failure.
+func mustReportOnWorkspace(p *agenttest.Pod, code grant.Code, reason string) grant.WorkspaceReport {
+	p.N.T.Helper()
+	return awaitReport(p, func(r grant.WorkspaceReport) bool {
+		return r.Failure.Code == code && strings.Contains(r.Failure.Message, reason)
+	})
 }
 
 // operations returns the number of successful operations of the node's agent.
@@ -285,8 +295,9 @@ func TestAWorkspaceIsSavedPeriodicallyAndOnRequestOnlyIfItHasChanged(t *testing.
 	if idle := mustSave(p, "w"); head.LastSave().Size > 1000 || idle.Number != head.Number {
 		t.Errorf("after a small change the head is %+v, and then %+v", head, idle)
 	}
-	if st := saveNow(p, "plain"); st.Code != grant.CodeSaveFailed {
-		t.Errorf("the status of another copy's save is %+v", st)
+	p.RequestSave(mountedCopy(p, "plain").ID)
+	if mustSave(p, "w"); len(p.WorkspaceReports()) != 1 {
+		t.Errorf("another copy has a report: %+v", p.WorkspaceReports())
 	}
 
 	// Compaction bounds the storage.
@@ -372,11 +383,11 @@ func TestTheReportsOnAFinalSaveEndWithItAlsoIfTheAgentHasForgottenThePod(t *test
 	restoreClaim()
 	await.Until(n.T, "the final save", func() bool { return len(overlay.List(n.Overlay.Root)) == 0 })
 	n.Restart()
-	for _, left := range []plan.Pod{{Ready: failing.Ready}, {SnapshotStatus: failing.SnapshotStatus}} {
-		n.API.Update(p.UID, func(api *plan.Pod) { api.Ready, api.SnapshotStatus = left.Ready, left.SnapshotStatus })
+	for _, left := range []plan.Pod{{Ready: failing.Ready}, {WorkspaceReports: failing.WorkspaceReports}} {
+		n.API.Update(p.UID, func(api *plan.Pod) { api.Ready, api.WorkspaceReports = left.Ready, left.WorkspaceReports })
 		p.Reconcile()
-		if api, _ := n.API.Pod(p.UID); api.Ready != nil || api.SnapshotStatus != nil || len(n.Agent.Views()) > 0 {
-			t.Errorf("the Pod has %q and %q", ptr.Deref(api.Ready, ""), ptr.Deref(api.SnapshotStatus, ""))
+		if api, _ := n.API.Pod(p.UID); api.Ready != nil || api.WorkspaceReports != nil || len(n.Agent.Views()) > 0 {
+			t.Errorf("the Pod has %q and %q", ptr.Deref(api.Ready, ""), ptr.Deref(api.WorkspaceReports, ""))
 		}
 	}
 }

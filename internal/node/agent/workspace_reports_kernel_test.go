@@ -7,7 +7,9 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 )
 
 func mustHaveLost(p *agenttest.Pod, target string, want grant.Loss) {
@@ -15,6 +17,10 @@ func mustHaveLost(p *agenttest.Pod, target string, want grant.Loss) {
 	want.SavedAt = want.SavedAt.Truncate(time.Second)
 	if got := mountedCopy(p, target).Loss; got != want {
 		p.N.T.Errorf("the ready annotation has the loss %#v, want %#v", got, want)
+	}
+	file, err := statusfile.Read(p.VolumePath())
+	if err != nil || file.ChangesLost[target] != want {
+		p.N.T.Errorf("the status file is %+v, %v; want the loss %#v", file, err, want)
 	}
 }
 
@@ -72,4 +78,52 @@ func TestAPodIsToldThatTheStoreWasReplacedByABackup(t *testing.T) {
 	mustMount(p, m)
 	mustRead(p, "w/file", "early")
 	mustHaveLost(p, "w", grant.Loss{Cause: grant.LossRollback, SavedAt: early.LastSave().SavedAt})
+}
+
+func TestEachCommitIsReportedAndNeitherAnIdleWorkspaceNorARestartIs(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	m.SaveInterval = time.Second
+	mustMount(p, m)
+	write(p, "w/file", "work")
+	awaitReport(p, func(r grant.WorkspaceReport) bool { return r.Record > 1 && r.Record == headOf(n).Number })
+	m.SaveInterval = time.Hour
+	mustMount(p, m)
+	head := mustSave(p, "w")
+	before := awaitReport(p, func(r grant.WorkspaceReport) bool { return r.Record == head.Number && r.UnsavedSince.IsZero() })
+
+	// The answered request stays on the Pod, and the next agent does not answer it again.
+	n.Restart()
+	await.Until(t, "the new agent has looked for changes", func() bool { return n.Metric("workspace_unsaved_seconds") == 0 })
+	write(p, "w/later", "work")
+	if now := awaitReport(p, func(r grant.WorkspaceReport) bool { return r.UnsavedSince.IsZero() }); now != before {
+		t.Errorf("the report is %+v, and was %+v", now, before)
+	}
+	suspend(p)
+	awaitReport(p, func(r grant.WorkspaceReport) bool { return r == grant.WorkspaceReport{} })
+}
+
+func TestChangesAreReportedWhileTheirSaveHangsAlsoByTheNextAgent(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	write(p, "w/file", "work")
+	s := serve(t, snapshotDir(n, workspaceRef), rules{})
+	arrived := s.hang()
+	p.RequestSave(mountedCopy(p, "w").ID)
+	p.Reconcile()
+	<-arrived
+	hanging := awaitReport(p, func(r grant.WorkspaceReport) bool { return !r.UnsavedSince.IsZero() })
+
+	n.Restart()
+	if now := awaitReport(p, func(grant.WorkspaceReport) bool { return true }); now != hanging {
+		t.Errorf("the next agent reports %+v, want %+v", now, hanging)
+	}
+	s.die(t)
+	s.unmount(t)
+	mustSave(p, "w")
+	awaitReport(p, func(r grant.WorkspaceReport) bool { return r.UnsavedSince.IsZero() })
+	suspend(p)
 }

@@ -17,48 +17,28 @@ import (
 // keeps the node. Saves continue after it.
 const maxStorageWait = 10 * time.Minute
 
-func (r *reconciler) hasWorkspaces() bool {
-	return slices.ContainsFunc(r.copies(), func(c delivery.Copy) bool { return c.Workspace != "" })
+// workspaces returns the Pod's copies of workspaces. Each exists until its final save is stored.
+func (r *reconciler) workspaces() []delivery.Copy {
+	return slices.DeleteFunc(r.copies(), func(c delivery.Copy) bool { return c.Workspace == "" })
 }
 
-// reportsOnStorage reports whether the Pod has a status that may be outdated although the agent has nothing of the Pod: a
-// final save can end during a reconcile, or just before a restart.
+func (r *reconciler) hasWorkspaces() bool { return len(r.workspaces()) > 0 }
+
+// reportsOnStorage reports whether the Pod's annotations mention a copy or a snapshot. The agent must then reconcile the
+// Pod even if it has nothing of it, because the annotations are outdated: a final save can end during a reconcile or
+// just before a restart, and a node can lose its disk.
 func reportsOnStorage(pod plan.Pod) bool {
 	st, _ := grant.DecodeStatus(ptr.Deref(pod.Ready, "")) // an unreadable one lists nothing
-	return len(st.Copies) > 0 || pod.SnapshotStatus != nil
-}
-
-// workspaceStatuses returns the entries of the snapshot status that no request has asked for.
-func (r *reconciler) workspaceStatuses() grant.SnapshotStatuses {
-	statuses := grant.SnapshotStatuses{}
-	for _, c := range r.copies() {
-		if j := r.state.mounts.get(c.Target).job; j != nil && c.Progress.Restoring {
-			j.started = r.cfg.Clock.Now() // a restore may take any time, because each of its reads has a timeout
-		}
-		status := grant.SnapshotStatus{Restoring: c.Progress.Restoring, Written: c.Progress.Written, Total: c.Progress.Total}
-		if c.Err != nil || c.Progress.Total > 0 {
-			status.UnsavedSince = c.UnsavedSince
-		}
-		if c.Err != nil {
-			status.Code, status.Message = delivery.ExplainSnapshot(c.Err, grant.CodeSaveFailed)
-		}
-		if r.pod.UID != "" && status != (grant.SnapshotStatus{}) {
-			statuses[c.Workspace] = status
-		}
-	}
-	return statuses
+	return len(st.Copies) > 0 || pod.SnapshotStatus != nil || pod.WorkspaceReports != nil
 }
 
 // awaitStorage keeps kubelet from removing an ended Pod's volume, and so the Pod, until its snapshots and final saves
 // are stored. It returns for how long, or 0 if the Pod is to be released. A mount in the tree has that effect even
 // while no agent runs.
 func (r *reconciler) awaitStorage(ctx context.Context) (time.Duration, error) {
-	s, snapshots := r.state, false
-	reported := grant.DecodeSnapshotStatuses(ptr.Deref(r.pod.SnapshotStatus, ""))
-	for ref := range grant.DecodeSnapshotRequests(ptr.Deref(r.pod.SnapshotRequests, "")) {
-		snapshots = snapshots || !reported[ref].Done()
-	}
-	if !snapshots && !r.hasWorkspaces() {
+	s := r.state
+	takesSnapshots := r.hasUnfinishedSnapshots()
+	if !takesSnapshots && !r.hasWorkspaces() {
 		return 0, nil
 	}
 	if alive, err := r.cfg.Processes.HasProcesses(s.ref.UID); alive || err != nil {
@@ -73,9 +53,12 @@ func (r *reconciler) awaitStorage(ctx context.Context) (time.Duration, error) {
 	}
 	r.cancelUndesiredJobs(nil)
 	defer r.updateView(viewTerminating)
-	err := r.revoke(ctx, slices.DeleteFunc(s.mounts.targets(), func(target string) bool {
+	mustStay := func(target string) bool {
 		id := s.mounts.get(target).entry.Identity
-		return id.Workspace != "" || snapshots && id.IsCopy()
-	}))
-	return left, errors.Join(err, r.retain(ctx, delivery.Retention{PodEnded: !snapshots}))
+		mayBeInSnapshot := takesSnapshots && id.IsCopy()
+		return id.Workspace != "" || mayBeInSnapshot
+	}
+	revokeErr := r.revoke(ctx, slices.DeleteFunc(s.mounts.targets(), mustStay))
+	retainErr := r.retain(ctx, delivery.Retention{PodEnded: !takesSnapshots})
+	return left, errors.Join(revokeErr, retainErr)
 }

@@ -24,3 +24,8 @@ func (n *node) cowUsage() *nodeview.CopyOnWrite {
 	}
 	return new(n.config.Mounters.CopyOnWrite())
 }
+
+// hasWorkspaces reports whether the node can mount workspaces, which need copies and a store.
+func (s settings) hasWorkspaces() bool {
+	return s.CopyOnWrite.Enabled && s.SharedVolume.ClaimName != ""
+}

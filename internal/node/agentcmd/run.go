@@ -8,6 +8,7 @@ import (
 	"maps"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"strconv"
 	"sync"
@@ -226,6 +227,12 @@ func (n *node) serve(ctx context.Context, group *errgroup.Group, r *telemetry.Re
 		n.exportCapacity(ctx, r)
 		return nil
 	})
+	if uid := os.Getenv("POD_UID"); uid != "" && n.settings.hasWorkspaces() {
+		group.Go(func() error {
+			n.gateway.AnswerInquiries(ctx, uid)
+			return nil
+		})
+	}
 	group.Go(func() error { return ignoreCanceled(ctx, n.gateway.Run(ctx)) })
 	return ignoreCanceled(ctx, n.controller.Run(ctx, n.gateway))
 }

@@ -131,6 +131,12 @@ func (c *Controller) WriteSnapshotStatus(ctx context.Context, pod plan.Pod, valu
 	return c.annotate(ctx, pod, c.cfg.Names.SnapshotStatus, value)
 }
 
+// WriteWorkspaceReports is like WriteSnapshotStatus for the annotation with the reports on workspaces.
+func (c *Controller) WriteWorkspaceReports(ctx context.Context, pod plan.Pod, value *string) error {
+	pod.ResourceVersion = ""
+	return c.annotate(ctx, pod, c.cfg.Names.WorkspaceReports, value)
+}
+
 func (c *Controller) annotate(ctx context.Context, pod plan.Pod, key string, value *string) error {
 	var patch statusPatch
 	patch.Metadata.UID = pod.UID

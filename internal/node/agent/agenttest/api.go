@@ -174,6 +174,16 @@ func (a *API) WriteStatus(_ context.Context, pod plan.Pod, ready *string) error 
 
 // WriteSnapshotStatus implements agent.API.
 func (a *API) WriteSnapshotStatus(_ context.Context, pod plan.Pod, value *string) error {
+	return a.annotate(pod, func(p *plan.Pod) { p.SnapshotStatus = value })
+}
+
+// WriteWorkspaceReports implements agent.API.
+func (a *API) WriteWorkspaceReports(_ context.Context, pod plan.Pod, value *string) error {
+	return a.annotate(pod, func(p *plan.Pod) { p.WorkspaceReports = value })
+}
+
+// annotate changes a Pod regardless of its version.
+func (a *API) annotate(pod plan.Pod, change func(*plan.Pod)) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	p, ok := a.pods[pod.UID]
@@ -184,7 +194,8 @@ func (a *API) WriteSnapshotStatus(_ context.Context, pod plan.Pod, value *string
 		return agent.ErrPodNotFound
 	}
 	a.version++
-	p.ResourceVersion, p.SnapshotStatus = strconv.Itoa(a.version), value
+	p.ResourceVersion = strconv.Itoa(a.version)
+	change(&p)
 	a.pods[pod.UID] = p
 	return nil
 }

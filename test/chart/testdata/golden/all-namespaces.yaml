@@ -770,6 +770,7 @@ spec:
 #          (request.operation == "CREATE"
 # -        ? object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
+# -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"].hasValue() ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"].hasValue() ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"].hasValue() ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-charges"].hasValue() ||
@@ -778,6 +779,8 @@ spec:
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] ||
+# -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"] ||
+# -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"] ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-discards"] ||
 # -        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-forks"] ||
@@ -785,6 +788,7 @@ spec:
 # -        object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] != oldObject.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
 # +        ? object.metadata.?annotations[?"example.org/node-mount-gateway-mounts"].hasValue() || object.metadata.?annotations[?"example.org/node-mount-gateway-ready"].hasValue() ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"].hasValue() || object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"].hasValue() ||
+# +        object.metadata.?annotations[?"example.org/node-mount-gateway-save-requests"].hasValue() || object.metadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"].hasValue() ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-holder-problems"].hasValue() || object.metadata.?annotations[?"example.org/node-mount-gateway-discards"].hasValue() ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-forks"].hasValue() ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-charges"].hasValue() ||
@@ -793,6 +797,8 @@ spec:
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-ready"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-ready"] ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] ||
+# +        object.metadata.?annotations[?"example.org/node-mount-gateway-save-requests"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-save-requests"] ||
+# +        object.metadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"] ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-holder-problems"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-holder-problems"] ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-discards"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-discards"] ||
 # +        object.metadata.?annotations[?"example.org/node-mount-gateway-forks"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-forks"] ||
@@ -823,9 +829,11 @@ spec:
 #      # The annotations that the agent, the snapshot controller, or else the controller may change.
 #      - name: ownKeys
 #        expression: >-
-# -        variables.isAgent ? ["runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] : variables.isSnapshotter ? ["runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] :
+# -        variables.isAgent ? ["runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status", "runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"] :
+# -        variables.isSnapshotter ? ["runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests", "runtime-pools.datalayer.io/node-mount-gateway-save-requests"] :
 # -        ["runtime-pools.datalayer.io/node-mount-gateway-mounts", "runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-discards", "runtime-pools.datalayer.io/node-mount-gateway-forks", "runtime-pools.datalayer.io/node-mount-gateway-charges", "runtime-pools.datalayer.io/node-mount-gateway-holder-problems", "contents.datalayer.io/attachments"]
-# +        variables.isAgent ? ["example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-snapshot-status"] : variables.isSnapshotter ? ["example.org/node-mount-gateway-snapshot-requests"] :
+# +        variables.isAgent ? ["example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-snapshot-status", "example.org/node-mount-gateway-workspace-reports"] :
+# +        variables.isSnapshotter ? ["example.org/node-mount-gateway-snapshot-requests", "example.org/node-mount-gateway-save-requests"] :
 # +        ["example.org/node-mount-gateway-mounts", "example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-discards", "example.org/node-mount-gateway-forks", "example.org/node-mount-gateway-charges", "example.org/node-mount-gateway-holder-problems", "contents.datalayer.io/attachments"]
 #      # Admission cannot tell what a mutating webhook has added to a request, and no webhook may block a revocation.
 #      - name: revokes
@@ -907,6 +915,16 @@ spec:
 # -      messageExpression: >-
 # -        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-snapshot-status: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
 # -    - expression: >-
+# -        variables.isSnapshotter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"]
+# -      reason: Forbidden
+# -      messageExpression: >-
+# -        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-save-requests: only the snapshot controller requests saves. Leave the annotation unchanged, and raise the Workspace's spec.saveRequest."
+# -    - expression: >-
+# -        variables.isAgent || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"]
+# -      reason: Forbidden
+# -      messageExpression: >-
+# -        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-workspace-reports: only the agent of the Pod's node reports on workspaces. Omit the annotation, or leave it unchanged."
+# -    - expression: >-
 # -        false ||
 # -        variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] ||
 # -        (variables.isWriter && !variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue())
@@ -930,6 +948,16 @@ spec:
 # +      messageExpression: >-
 # +        request.userInfo.username + " may not write example.org/node-mount-gateway-snapshot-status: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
 # +    - expression: >-
+# +        variables.isSnapshotter || variables.newAnnotations[?"example.org/node-mount-gateway-save-requests"] == variables.oldAnnotations[?"example.org/node-mount-gateway-save-requests"]
+# +      reason: Forbidden
+# +      messageExpression: >-
+# +        request.userInfo.username + " may not write example.org/node-mount-gateway-save-requests: only the snapshot controller requests saves. Leave the annotation unchanged, and raise the Workspace's spec.saveRequest."
+# +    - expression: >-
+# +        variables.isAgent || variables.newAnnotations[?"example.org/node-mount-gateway-workspace-reports"] == variables.oldAnnotations[?"example.org/node-mount-gateway-workspace-reports"]
+# +      reason: Forbidden
+# +      messageExpression: >-
+# +        request.userInfo.username + " may not write example.org/node-mount-gateway-workspace-reports: only the agent of the Pod's node reports on workspaces. Omit the annotation, or leave it unchanged."
+# +    - expression: >-
 # +        false ||
 # +        variables.newAnnotations[?"example.org/node-mount-gateway-holder-problems"] == variables.oldAnnotations[?"example.org/node-mount-gateway-holder-problems"] ||
 # +        (variables.isWriter && !variables.newAnnotations[?"example.org/node-mount-gateway-holder-problems"].hasValue())
@@ -939,8 +967,8 @@ spec:
 #      - expression: >-
 #          !variables.isSnapshotter || (variables.patchesPod && variables.changesOnlyOwnKeys)
 #        reason: Forbidden
-# -      message: "the snapshot controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of an existing Pod and nothing else: this request needs another account"
-# +      message: "the snapshot controller of node-mounts may change example.org/node-mount-gateway-snapshot-requests of an existing Pod and nothing else: this request needs another account"
+# -      message: "the snapshot controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests and runtime-pools.datalayer.io/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
+# +      message: "the snapshot controller of node-mounts may change example.org/node-mount-gateway-snapshot-requests and example.org/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
 #      # The policy holder-spec confines the Pods that it creates.
 #      - expression: >-
 #          !(false) || (variables.creates ? request.kind.kind == "Pod" : variables.patchesPod && variables.changesOnlyOwnKeys)
@@ -948,8 +976,8 @@ spec:
 #      - expression: >-
 #          !variables.isAgent || variables.creates || variables.changesOnlyOwnKeys
 #        reason: Forbidden
-# -      message: "an agent of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-ready, runtime-pools.datalayer.io/node-mount-gateway-snapshot-status and nothing else: this request needs another account"
-# +      message: "an agent of node-mounts may change example.org/node-mount-gateway-ready, example.org/node-mount-gateway-snapshot-status and nothing else: this request needs another account"
+# -      message: "an agent of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-ready, runtime-pools.datalayer.io/node-mount-gateway-snapshot-status, runtime-pools.datalayer.io/node-mount-gateway-workspace-reports and nothing else: this request needs another account"
+# +      message: "an agent of node-mounts may change example.org/node-mount-gateway-ready, example.org/node-mount-gateway-snapshot-status, example.org/node-mount-gateway-workspace-reports and nothing else: this request needs another account"
 #      - expression: >-
 #          !variables.isAgent || variables.creates ||
 #          (variables.node != "" && variables.node == dyn(oldObject).spec.?nodeName.orValue(""))
@@ -1277,6 +1305,18 @@ spec:
 # -      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # -    # An unchanged value is allowed, so that finalizers can still be removed.
 # -    - expression: >-
+# -        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"].hasValue() ||
+# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"])
+# -      reason: Forbidden
+# -      message: "runtime-pools.datalayer.io/node-mount-gateway-save-requests of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# -    # An unchanged value is allowed, so that finalizers can still be removed.
+# -    - expression: >-
+# -        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"].hasValue() ||
+# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"])
+# -      reason: Forbidden
+# -      message: "runtime-pools.datalayer.io/node-mount-gateway-workspace-reports of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# -    # An unchanged value is allowed, so that finalizers can still be removed.
+# -    - expression: >-
 # -        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() ||
 # -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"])
 # -      reason: Forbidden
@@ -1331,6 +1371,18 @@ spec:
 # -      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # -    # An unchanged value is allowed, so that finalizers can still be removed.
 # -    - expression: >-
+# -        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"].hasValue() ||
+# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-save-requests"])
+# -      reason: Forbidden
+# -      message: "runtime-pools.datalayer.io/node-mount-gateway-save-requests of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# -    # An unchanged value is allowed, so that finalizers can still be removed.
+# -    - expression: >-
+# -        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"].hasValue() ||
+# -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-workspace-reports"])
+# -      reason: Forbidden
+# -      message: "runtime-pools.datalayer.io/node-mount-gateway-workspace-reports of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# -    # An unchanged value is allowed, so that finalizers can still be removed.
+# -    - expression: >-
 # -        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() ||
 # -        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"])
 # -      reason: Forbidden
@@ -1375,6 +1427,18 @@ spec:
 # +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"])
 # +      reason: Forbidden
 # +      message: "example.org/node-mount-gateway-snapshot-status of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# +    # An unchanged value is allowed, so that finalizers can still be removed.
+# +    - expression: >-
+# +        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-save-requests"].hasValue() ||
+# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-save-requests"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-save-requests"])
+# +      reason: Forbidden
+# +      message: "example.org/node-mount-gateway-save-requests of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# +    # An unchanged value is allowed, so that finalizers can still be removed.
+# +    - expression: >-
+# +        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"].hasValue() ||
+# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"])
+# +      reason: Forbidden
+# +      message: "example.org/node-mount-gateway-workspace-reports of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # +    # An unchanged value is allowed, so that finalizers can still be removed.
 # +    - expression: >-
 # +        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-holder-problems"].hasValue() ||
@@ -1429,6 +1493,18 @@ spec:
 # +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"])
 # +      reason: Forbidden
 # +      message: "example.org/node-mount-gateway-snapshot-status of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# +    # An unchanged value is allowed, so that finalizers can still be removed.
+# +    - expression: >-
+# +        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-save-requests"].hasValue() ||
+# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-save-requests"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-save-requests"])
+# +      reason: Forbidden
+# +      message: "example.org/node-mount-gateway-save-requests of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
+# +    # An unchanged value is allowed, so that finalizers can still be removed.
+# +    - expression: >-
+# +        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"].hasValue() ||
+# +        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-workspace-reports"])
+# +      reason: Forbidden
+# +      message: "example.org/node-mount-gateway-workspace-reports of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared volume: remove it, and use an account that may write grants to grant to the Pod"
 # +    # An unchanged value is allowed, so that finalizers can still be removed.
 # +    - expression: >-
 # +        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-holder-problems"].hasValue() ||

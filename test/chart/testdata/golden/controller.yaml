@@ -501,10 +501,13 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountpolicies]
     verbs: [get]
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get]
   # A workspace may be taken over from a Node that is deleted or out of service.
   - apiGroups: [""]
-    resources: [namespaces, nodes]
-    verbs: [get]
+    resources: [nodes]
+    verbs: [get, list, watch]
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
     verbs: [create]
@@ -865,6 +868,10 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
+  # A workspace is saved only while its node's agent is ready.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list, watch]
 ---
 # Source: node-mounts/templates/snapshots.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -1532,6 +1539,7 @@ spec:
             - --events=true
             - --exports-service=datalayer-system/datalayer-node-mounts-snapshots
             - --release-namespace=datalayer-system
+            - --agent-selector=app.kubernetes.io/name=node-mounts,app.kubernetes.io/instance=nm,app.kubernetes.io/component=agent
             - --leader-elect
             - --lease=datalayer-node-mounts-snapshots
           env:
@@ -1951,7 +1959,7 @@ spec:
 #        expression: >-
 # ...
 #        messageExpression: >-
-#          request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-snapshot-status: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
+#          request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-workspace-reports: only the agent of the Pod's node reports on workspaces. Omit the annotation, or leave it unchanged."
 #      - expression: >-
 # -        false ||
 # +        request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller" ||
@@ -1959,7 +1967,7 @@ spec:
 #          (variables.isWriter && !variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue())
 #        reason: Forbidden
 # ...
-#        message: "the snapshot controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of an existing Pod and nothing else: this request needs another account"
+#        message: "the snapshot controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests and runtime-pools.datalayer.io/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
 #      # The policy holder-spec confines the Pods that it creates.
 #      - expression: >-
 # -        !(false) || (variables.creates ? request.kind.kind == "Pod" : variables.patchesPod && variables.changesOnlyOwnKeys)

@@ -387,7 +387,7 @@ subjects:
 #        expression: >-
 # ...
 #        messageExpression: >-
-#          request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-snapshot-status: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
+#          request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-workspace-reports: only the agent of the Pod's node reports on workspaces. Omit the annotation, or leave it unchanged."
 #      - expression: >-
 # -        false ||
 # +        request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller" ||
@@ -395,7 +395,7 @@ subjects:
 #          (variables.isWriter && !variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue())
 #        reason: Forbidden
 # ...
-#        message: "the snapshot controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of an existing Pod and nothing else: this request needs another account"
+#        message: "the snapshot controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests and runtime-pools.datalayer.io/node-mount-gateway-save-requests of an existing Pod and nothing else: this request needs another account"
 #      # The policy holder-spec confines the Pods that it creates.
 #      - expression: >-
 # -        !(false) || (variables.creates ? request.kind.kind == "Pod" : variables.patchesPod && variables.changesOnlyOwnKeys)

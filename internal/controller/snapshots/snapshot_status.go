@@ -2,24 +2,14 @@ package snapshots
 
 import (
 	"cmp"
-	"fmt"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
-	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 )
-
-func truncate(message string) string { return fmt.Sprintf("%.*s", v1alpha1.MaxStatusMessage, message) }
-
-func (r *shared) condition(o metav1.Object, kind string, status metav1.ConditionStatus, reason, message string) metav1.Condition {
-	return metav1.Condition{
-		Type: kind, Status: status, Reason: reason, Message: truncate(message), ObservedGeneration: o.GetGeneration(), LastTransitionTime: metav1.NewTime(r.clock.Now()),
-	}
-}
 
 func (r *snapshotReconciler) setReady(s *v1alpha1.MountSnapshot, reason, message string) {
 	status := metav1.ConditionFalse
@@ -47,16 +37,17 @@ func (r *snapshotReconciler) setFailed(s *v1alpha1.MountSnapshot, reason, messag
 	r.setReady(s, reason, message)
 }
 
-// setResult records the agent's final report.
-func (r *snapshotReconciler) setResult(s *v1alpha1.MountSnapshot, report grant.SnapshotStatus) {
-	if report.Code != "" {
-		reason := v1alpha1.ReasonOf(report.Code)
-		if reason == v1alpha1.ReasonMountFailed { // the code is unknown
-			reason = v1alpha1.ReasonSnapshotFailed
-		}
-		r.setFailed(s, reason, cmp.Or(report.Message, string(report.Code)))
-		return
+// setAgentFailure records a report that has a code.
+func (r *snapshotReconciler) setAgentFailure(s *v1alpha1.MountSnapshot, report grant.SnapshotStatus) {
+	reason := v1alpha1.ReasonOf(report.Code)
+	if reason == v1alpha1.ReasonMountFailed { // the code is unknown
+		reason = v1alpha1.ReasonSnapshotFailed
 	}
+	r.setFailed(s, reason, cmp.Or(report.Message, string(report.Code)))
+}
+
+// setStored records a report that has a digest.
+func (r *snapshotReconciler) setStored(s *v1alpha1.MountSnapshot, report grant.SnapshotStatus) {
 	s.Status.Base = v1alpha1.BaseOf(report.Base, entryOf(s).Secret) // only the agent knows the digest of an image
 	s.Status.PausedMilliseconds = report.PausedMillis
 	setFile(s, report.Digest, report.Total)
@@ -64,7 +55,9 @@ func (r *snapshotReconciler) setResult(s *v1alpha1.MountSnapshot, report grant.S
 }
 
 func setFile(s *v1alpha1.MountSnapshot, digest string, bytes int64) {
-	s.Status.Digest, s.Status.WrittenBytes, s.Status.TotalBytes, s.Status.Size = digest, bytes, bytes, displaySize(bytes)
+	s.Status.Digest = digest
+	s.Status.WrittenBytes, s.Status.TotalBytes = bytes, bytes
+	s.Status.Size = displaySize(bytes)
 }
 
 // entryOf describes the snapshot's copy as a grant entry. It has no base until the copy has been selected.
@@ -72,13 +65,4 @@ func entryOf(s *v1alpha1.MountSnapshot) grant.Mount {
 	m := v1alpha1.Mount{Target: s.Spec.Target, Snapshot: &v1alpha1.SnapshotSource{}}.Fork(s)
 	m.Snapshot = s.Ref()
 	return m
-}
-
-// displaySize rounds bytes up to the largest binary unit of which they have at least ten, and at least to Ki.
-func displaySize(bytes int64) *resource.Quantity {
-	unit := int64(1 << 10)
-	for bytes/unit >= 10<<10 {
-		unit <<= 10
-	}
-	return resource.NewQuantity((bytes+unit-1)/unit*unit, resource.BinarySI)
 }

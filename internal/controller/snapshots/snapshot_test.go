@@ -48,9 +48,9 @@ func TestSnapshots(t *testing.T) {
 		"the agent's failure is final":                          agentFails,
 		"a user's stored bytes are limited":                     storedBytesAreLimited,
 		"requests beyond the limit wait":                        tooManyRequests,
-		"errors of the claim are reported and retried":          claimFails,
+		"errors of the store are reported and retried":          storeFails,
 		"only a deletion in this cluster frees a snapshot":      onlyProvenDeletionsCount,
-		"a full claim is a failure":                             claimIsFull,
+		"a full store is a failure":                             storeIsFull,
 		"a killed controller completes a snapshot":              func(f *fixture) { killedAtEachStep(f, stored()) },
 		"a killed controller cleans up after a failure":         func(f *fixture) { killedAtEachStep(f, grant.SnapshotStatus{Code: grant.CodeNoSpace}) },
 		"a killed controller deletes a snapshot before its end": func(f *fixture) { killedAtEachStep(f, grant.SnapshotStatus{Total: 1}) },
@@ -186,7 +186,7 @@ func tooManyRequests(f *fixture) {
 	f.expect(last, waiting, "agent")
 }
 
-func claimFails(f *fixture) {
+func storeFails(f *fixture) {
 	s, root := f.createSnapshot("scratch"), f.store.root
 	f.store.root = filepath.Join(root, "absent")
 	if f.expect(s, waiting, "creating its directory on the shared volume: open"); f.isRequested(s) {
@@ -241,9 +241,9 @@ func onlyProvenDeletionsCount(f *fixture) {
 	}
 }
 
-// The claim is a tmpfs with one inode, in the mount namespace of a thread that ends with its goroutine. Other
+// The store is a tmpfs with one inode, in the mount namespace of a thread that ends with its goroutine. Other
 // threads reach it through /proc.
-func claimIsFull(f *fixture) {
+func storeIsFull(f *fixture) {
 	mounted, done := make(chan error), make(chan struct{})
 	defer close(done)
 	go func() {
@@ -310,11 +310,11 @@ func killedAtEachStep(f *fixture, report grant.SnapshotStatus) {
 	f.expectNothingLeft(s)
 }
 
-func TestAHungClaimBlocksALimitedNumberOfThreads(t *testing.T) {
+func TestAHungStoreBlocksALimitedNumberOfThreads(t *testing.T) {
 	st, release := &store{root: t.TempDir(), timeout: time.Millisecond}, make(chan struct{})
 	defer close(release)
 	var calls atomic.Int32
-	for i := range 4 * maxClaimCalls {
+	for i := range 4 * maxStoreCalls {
 		err := st.do(t.Context(), strconv.Itoa(i), func(*os.Root) error {
 			calls.Add(1)
 			<-release
@@ -324,7 +324,7 @@ func TestAHungClaimBlocksALimitedNumberOfThreads(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if n := calls.Load(); n > maxClaimCalls {
+	if n := calls.Load(); n > maxStoreCalls {
 		t.Errorf("%d threads are blocked", n)
 	}
 }

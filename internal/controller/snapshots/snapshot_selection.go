@@ -18,48 +18,55 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
-	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
-// selectPod returns the Pod in a snapshot's status, or else the one that its spec selects, or why there is none.
-func (c cluster) selectPod(ctx context.Context, s *v1alpha1.MountSnapshot) (pod *corev1.Pod, problem string, err error) {
+// selectPod returns the Pod in a snapshot's status, or else the one that its spec selects. If there is none, it returns
+// nil and the reason for the user.
+func (c cluster) selectPod(ctx context.Context, s *v1alpha1.MountSnapshot) (_ *corev1.Pod, whyNone string, _ error) {
 	name := cmp.Or(s.Status.PodName, s.Spec.Pod.Name)
 	if name == "" {
-		if pod, err = c.podOfClaim(ctx, s); pod == nil {
-			problem = "the SandboxClaim " + s.Spec.Pod.SandboxClaim + " does not exist or has no Pod: create the snapshot while its Pod runs"
+		pod, err := c.podOfClaim(ctx, s)
+		if pod == nil {
+			return nil, "the SandboxClaim " + s.Spec.Pod.SandboxClaim + " does not exist or has no Pod: create the snapshot while its Pod runs", err
 		}
-		return pod, problem, err
+		return pod, "", nil
 	}
-	pod = &corev1.Pod{}
-	err = c.reader.Get(ctx, client.ObjectKey{Namespace: s.Namespace, Name: name}, pod)
+	pod := &corev1.Pod{}
+	err := c.reader.Get(ctx, client.ObjectKey{Namespace: s.Namespace, Name: name}, pod)
 	switch {
+	case client.IgnoreNotFound(err) != nil:
+		return nil, "", err
 	case s.Status.PodUID != "" && pod.UID != s.Status.PodUID:
-		problem = "the Pod " + name + " was deleted before the snapshot was stored: keep it until the snapshot is ready"
-	case err != nil:
-		problem = "the Pod " + name + " does not exist in this namespace: create the snapshot while it runs"
+		return nil, "the Pod " + name + " was deleted before the snapshot was stored: keep it until the snapshot is ready", nil
+	case apierrors.IsNotFound(err):
+		return nil, "the Pod " + name + " does not exist in this namespace: create the snapshot while it runs", nil
 	case s.Spec.Pod.UID != "" && pod.UID != s.Spec.Pod.UID:
-		problem = "the Pod " + name + " does not have the UID in spec.pod.uid: create the snapshot while that Pod runs"
+		return nil, "the Pod " + name + " does not have the UID in spec.pod.uid: create the snapshot while that Pod runs", nil
 	}
-	return pod, problem, client.IgnoreNotFound(err)
+	return pod, "", nil
 }
 
 // podOfClaim returns the Pod of a snapshot's SandboxClaim, or nil. The claim label only finds candidates, because any
 // account that may label a Pod can set it. A snapshot that a claim owns never selects a later claim of that name.
 func (c cluster) podOfClaim(ctx context.Context, s *v1alpha1.MountSnapshot) (*corev1.Pod, error) {
 	claim, err := c.getSandboxObject(ctx, agentsandbox.Claims(), s.Namespace, s.Spec.Pod.SandboxClaim)
-	if claim == nil || slices.ContainsFunc(s.OwnerReferences, func(o metav1.OwnerReference) bool {
-		return o.Kind == agentsandbox.ClaimKind && o.UID != claim.GetUID()
-	}) {
+	if claim == nil {
 		return nil, err
+	}
+	isOtherClaim := func(o metav1.OwnerReference) bool { return o.Kind == agentsandbox.ClaimKind && o.UID != claim.GetUID() }
+	if slices.ContainsFunc(s.OwnerReferences, isOtherClaim) {
+		return nil, nil
 	}
 	var pods corev1.PodList
 	if err := c.reader.List(ctx, &pods, client.InNamespace(s.Namespace), client.MatchingLabels{agentsandbox.ClaimUIDLabel: string(claim.GetUID())}); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("listing the Pods of the SandboxClaim: %w", err)
 	}
 	for _, pod := range pods.Items {
-		if _, owner, err := agentsandbox.Owners(ctx, c.getSandboxObject, &pod); err != nil {
+		_, owner, err := agentsandbox.Owners(ctx, c.getSandboxObject, &pod)
+		if err != nil {
 			return nil, err
-		} else if owner != nil && owner.GetUID() == claim.GetUID() {
+		}
+		if owner != nil && owner.GetUID() == claim.GetUID() {
 			return &pod, nil
 		}
 	}
@@ -69,11 +76,12 @@ func (c cluster) podOfClaim(ctx context.Context, s *v1alpha1.MountSnapshot) (*co
 // getSandboxObject is an agentsandbox.GetFunc.
 func (c cluster) getSandboxObject(ctx context.Context, r agentsandbox.Resource, namespace, name string) (*unstructured.Unstructured, error) {
 	o := &unstructured.Unstructured{Object: map[string]any{"apiVersion": r.APIVersion, "kind": r.Kind}}
-	switch err := c.reader.Get(ctx, client.ObjectKey{Namespace: namespace, Name: name}, o); {
+	err := c.reader.Get(ctx, client.ObjectKey{Namespace: namespace, Name: name}, o)
+	switch {
 	case apierrors.IsNotFound(err) || meta.IsNoMatchError(err):
 		return nil, nil
 	case err != nil:
-		return nil, err
+		return nil, fmt.Errorf("getting the %s: %w", r.Kind, err)
 	}
 	return o, nil
 }
@@ -81,7 +89,8 @@ func (c cluster) getSandboxObject(ctx context.Context, r agentsandbox.Resource, 
 // selectCopy records the copy that is mounted at a snapshot's target, if it belongs to the snapshot's user. A copy
 // never changes its user, and the agent stores only the copy with this ID, whatever is granted in the meantime.
 func (r *snapshotReconciler) selectCopy(s *v1alpha1.MountSnapshot, pod *corev1.Pod) {
-	target, set := s.Spec.Target, grant.Decode(pod.Annotations[r.names.Mounts])
+	target := s.Spec.Target
+	set := grant.Decode(pod.Annotations[r.names.Mounts])
 	i := slices.IndexFunc(set.Mounts, func(m grant.Mount) bool { return m.Target == target })
 	if i < 0 {
 		r.setFailed(s, v1alpha1.ReasonCopyNotFound, fmt.Sprintf("the Pod has no mount with the target %q: `node-mounts status %s -n %s` lists its mounts", target, pod.Name, pod.Namespace))
@@ -91,20 +100,24 @@ func (r *snapshotReconciler) selectCopy(s *v1alpha1.MountSnapshot, pod *corev1.P
 	info, _ := m.Kind.Info()
 	status, err := grant.DecodeStatus(pod.Annotations[r.names.Ready])
 	if err != nil || status.Hash != set.Hash {
-		status = grant.Status{}
+		status = grant.Status{} // the agent has not reported on this grant yet
 	}
-	c, mounted := status.MountedCopy(target)
-	switch code := cmp.Or(status.Failed[target], status.Failed[grant.WholeSet]); {
+	mountedCopy, mounted := status.MountedCopy(target)
+	code := cmp.Or(status.Failed[target], status.Failed[grant.WholeSet])
+	grantIsForeign := !s.Spec.Owns(grant.Copy{User: m.User})
+	copyIsForeign := mounted && !s.Spec.Owns(mountedCopy)
+	switch {
 	case m.Mode != grant.CopyOnWrite:
 		r.setFailed(s, v1alpha1.ReasonCopyNotFound, "the mount "+target+" is not a writable copy: only a mount with copyOnWrite has snapshots")
 	case !info.Snapshots:
 		r.setFailed(s, v1alpha1.ReasonCopyNotFound, fmt.Sprintf("a copy of %s has no snapshots, because nothing identifies its content: use git, image or empty", v1alpha1.MemberName(m.Kind)))
-	case !s.Spec.Owns(grant.Copy{User: m.User}) || mounted && !s.Spec.Owns(c):
-		r.audit(audit.Refuse, s, "", grant.CodePolicyDenied)
+	case grantIsForeign, copyIsForeign:
+		r.auditRefusal(s, grant.CodePolicyDenied)
 		r.setFailed(s, v1alpha1.ReasonCopyNotFound, "the copy at "+target+" belongs to another user: give the snapshot the author or the user of the MountBinding that mounts it")
 	case mounted:
 		secretName, _ := secret.OriginalName(string(pod.UID), m.Secret)
-		s.Status.CopyID, s.Status.CopySize = c.ID, resource.NewQuantity(c.Size, resource.BinarySI)
+		s.Status.CopyID = mountedCopy.ID
+		s.Status.CopySize = resource.NewQuantity(mountedCopy.Size, resource.BinarySI)
 		s.Status.Base = v1alpha1.BaseOf(m.Base(), secretName)
 		r.setReady(s, v1alpha1.ReasonInProgress, "creating the snapshot's directory on the shared volume")
 	case code != "" && code != grant.CodeNotReady:

@@ -1,0 +1,37 @@
+// Package snapshots is the controller for MountSnapshots and Workspaces. It is the only controller that mounts the
+// store, the directory of the shared volume in which both are kept.
+//
+// # Snapshots
+//
+// A snapshot goes through these steps (snapshot*.go):
+//
+//  1. If its MountPolicy and its author allow it, the object gets status.podUID and status.copyID, which tie it
+//     to one Pod, and to one writable copy of its user.
+//  2. Its directory is created in the store (package snapshotdir). Under a limit on stored bytes, that waits until the
+//     size of the user's other directories is final, and the request gets the rest as its maximum (limits.go).
+//  3. A request is added to the Pod's annotation. The agent writes the file, and reports in another annotation.
+//  4. The progress, and then the result, are copied to the object's status.
+//  5. requestReconciler removes the request. After a failure, the directory is removed too.
+//  6. When the object is gone, collectGarbage removes the directory. There is no finalizer (docs/adr/0037).
+//
+// For a workspace that no Pod has, the controller writes the file itself in place of steps 3 to 5 (merge.go).
+//
+// # Workspaces
+//
+// A workspace gets and loses its directory in the same way, and is charged its full size in advance (workspace.go).
+// After that the agents lock, save and release it without the controller, which only describes it (docs/adr/0054):
+//
+//   - The store says who has the workspace, and what is saved (workspace_status.go).
+//   - The agent's report on the writer's Pod says whether a save is slow or failing. It changes with each commit, which
+//     makes the controller read the store (workspace_saves.go). A requested save has its result there too.
+//   - The Node and the agent's Pod say whether that report is current, and whether the node is lost (nodes.go).
+//   - Where no report can announce a change, storePoller reads the store, without any API request (poller.go).
+//
+// # Rules
+//
+// Every step can be repeated and no result is kept only in memory, so the controller may be killed at any point.
+//
+// The informers mainly trigger reconciles. Decisions that are final are based on reads from the API server: from an
+// outdated object the controller would request a finished snapshot again, from an outdated Pod it would report a
+// failure, and from an outdated list of Nodes it would allow a takeover.
+package snapshots

@@ -1,0 +1,132 @@
+package snapshots
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"k8s.io/client-go/util/workqueue"
+	"k8s.io/utils/clock"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/internal/contract/inquiry"
+)
+
+const (
+	// resyncInterval is how often the directory of a workspace is listed although no change is expected. That finds one
+	// that was deleted, or replaced by a backup.
+	resyncInterval = 10 * time.Minute
+	// pollWorkers leaves most of maxStoreCalls to the reconcilers.
+	pollWorkers = 2
+)
+
+// poll is what the last reconcile of a workspace has seen in the store.
+type poll struct {
+	dir     string
+	files   []string        // sorted; each commit adds a name
+	inquiry inquiry.Inquiry // the zero value if there is none
+	answer  inquiry.State
+	// expectsChange is true if a node may commit without a report. The store is then read more often.
+	expectsChange bool
+
+	since time.Time // set by watch
+}
+
+// storePoller turns changes of the store into reconciles. It makes no API request, so a workspace can wait for a node
+// for any time without a cost to the API server.
+type storePoller struct {
+	store *store
+	clock clock.PassiveClock
+	due   workqueue.TypedDelayingInterface[client.ObjectKey]
+
+	mu    sync.Mutex // guards polls
+	polls map[client.ObjectKey]poll
+}
+
+func newStorePoller(st *store, c clock.PassiveClock) *storePoller {
+	return &storePoller{store: st, clock: c, due: workqueue.NewTypedDelayingQueue[client.ObjectKey](), polls: map[client.ObjectKey]poll{}}
+}
+
+// watch has a workspace reconciled once the store differs from seen. It replaces the earlier call for that workspace.
+func (p *storePoller) watch(workspace client.ObjectKey, seen poll) {
+	seen.since = p.clock.Now()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.polls[workspace] = seen
+	p.due.AddAfter(workspace, p.interval(seen))
+}
+
+// forget ends the polls of a workspace.
+func (p *storePoller) forget(workspace client.ObjectKey) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.polls, workspace)
+}
+
+func (p *storePoller) get(workspace client.ObjectKey) (poll, bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	seen, isWatched := p.polls[workspace]
+	return seen, isWatched
+}
+
+func (p *storePoller) interval(seen poll) time.Duration {
+	if seen.expectsChange {
+		return backoff(p.clock.Since(seen.since))
+	}
+	return resyncInterval
+}
+
+// run polls until ctx is canceled. It calls reconcile for each workspace that has changed.
+func (p *storePoller) run(ctx context.Context, reconcile func(client.ObjectKey)) {
+	var running sync.WaitGroup
+	for range pollWorkers {
+		running.Go(func() {
+			for p.pollNext(ctx, reconcile) {
+			}
+		})
+	}
+	<-ctx.Done()
+	p.due.ShutDown()
+	running.Wait()
+}
+
+// pollNext waits until a workspace is due, and polls it. It returns false when the worker should stop.
+func (p *storePoller) pollNext(ctx context.Context, reconcile func(client.ObjectKey)) bool {
+	workspace, isShutDown := p.due.Get()
+	if isShutDown {
+		return false
+	}
+	defer p.due.Done(workspace)
+	seen, isWatched := p.get(workspace)
+	switch {
+	case !isWatched:
+	case p.hasChanged(ctx, seen):
+		reconcile(workspace) // which calls watch again
+	default:
+		p.due.AddAfter(workspace, p.interval(seen))
+	}
+	return true
+}
+
+// hasChanged is also true if the directory cannot be read, which the reconcile then reports.
+func (p *storePoller) hasChanged(ctx context.Context, seen poll) bool {
+	files, err := p.store.list(ctx, seen.dir)
+	if err != nil || !slices.Equal(files, seen.files) {
+		return true
+	}
+	hasInquiry := seen.inquiry != inquiry.Inquiry{}
+	return hasInquiry && p.store.ask(ctx, seen.inquiry) != seen.answer
+}
+
+// list returns the sorted names in a directory of the store.
+func (st *store) list(ctx context.Context, dir string) ([]string, error) {
+	names, err := st.files(ctx, dir).List()
+	if err != nil {
+		return nil, fmt.Errorf("listing the directory: %w", err)
+	}
+	slices.Sort(names)
+	return names, nil
+}

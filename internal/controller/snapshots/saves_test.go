@@ -1,0 +1,214 @@
+package snapshots
+
+import (
+	"os"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/inquiry"
+)
+
+// requestSave raises spec.saveRequest, and returns it.
+func (f *workspaces) requestSave(w *v1alpha1.Workspace) int64 {
+	f.Helper()
+	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.SaveRequest++ })
+	f.sync(w)
+	return w.Spec.SaveRequest
+}
+
+// expectEnded checks the last save request that has ended, and a part of its error.
+func (f *workspaces) expectEnded(w *v1alpha1.Workspace, number int64, failure string) {
+	f.Helper()
+	f.sync(w)
+	if s := w.Status; s.SaveRequest != number || !strings.Contains(s.SaveRequestError, failure) || (failure == "") != (s.SaveRequestError == "") {
+		f.Fatalf("the status is %+v, want the request %d with %q", s, number, failure)
+	}
+}
+
+func (f *workspaces) expectRequested(id string, number int64) {
+	f.Helper()
+	f.reload(f.pod)
+	if got := f.reconciler().saveRequestsOf(f.pod); len(got) != 1 || got[id].Number != number {
+		f.Fatalf("the requests are %+v, want only %d for %s", got, number, id)
+	}
+}
+
+func saveIsRequested(f *workspaces) {
+	w := f.createWorkspace("")
+	f.expectEnded(w, f.requestSave(w), "")
+	f.open(w, "a")
+
+	failing := f.requestSave(w)
+	f.expectRequested("a", failing)
+	f.reportOn(w, "a", grant.WorkspaceReport{Requested: grant.SaveResult{Number: failing, Failure: grant.Failure{Code: grant.CodeSaveFailed, Message: "the cause"}}})
+	f.expectEnded(w, failing, "the cause")
+
+	// A result counts once the store has its record, also if the next request has been made meanwhile.
+	first, second := f.requestSave(w), f.requestSave(w)
+	f.expectRequested("a", second)
+	f.reportOn(w, "a", grant.WorkspaceReport{Record: 2, Requested: grant.SaveResult{Number: first}})
+	f.expectEnded(w, failing, "the cause")
+	f.expectCondition(w, saved, waiting, "")
+	f.save(f.generations(w, ""), "file", 1)
+	if f.expectEnded(w, first, ""); w.Status.SavedAt == nil {
+		f.Errorf("the status is %+v", w.Status)
+	}
+
+	// After a revocation, the final save is the result.
+	f.revoke()
+	f.reportOn(w, "a", grant.WorkspaceReport{Requested: grant.SaveResult{Number: second, Failure: grant.Failure{Code: grant.CodeSaveFailed}}})
+	f.expectEnded(w, first, "")
+	f.must(f.generations(w, "").Release("a"))
+	f.expectEnded(w, second, "")
+
+	f.open(w, "b")
+	f.expectRequested("b", f.requestSave(w))
+}
+
+func saveRequestIsUnanswered(f *workspaces) {
+	w := f.createWorkspace("")
+	f.open(w, "a")
+	f.must(f.api.Delete(f.Context(), f.agent))
+	f.expectCondition(w, saved, waiting, "agent is not ready")
+	if f.result.RequeueAfter == 0 {
+		f.Error("nothing will make the save overdue")
+	}
+	f.clock.Step(overdueAfter)
+	f.expectCondition(w, saved, v1alpha1.ReasonSaveOverdue, "agent is not ready")
+
+	// An agent that is not ready may still save.
+	answered := f.requestSave(w)
+	f.expectRequested("a", answered)
+	f.reportOn(w, "a", grant.WorkspaceReport{Requested: grant.SaveResult{Number: answered}})
+	f.expectEnded(w, answered, "")
+
+	unanswered := f.requestSave(w)
+	if f.expectEnded(w, answered, ""); f.result.RequeueAfter == 0 {
+		f.Error("nothing will end the request")
+	}
+	f.clock.Step(answerTimeout)
+	f.expectEnded(w, unanswered, "agent is not ready")
+
+	f.startAgent()
+	f.expectCondition(w, saved, v1alpha1.ReasonStored, "")
+}
+
+func foreignReports(f *workspaces) {
+	w := f.createWorkspace("")
+	f.open(w, "a")
+	number := f.requestSave(w)
+	forged := grant.WorkspaceReport{Failure: grant.Failure{Code: grant.CodeNoSpace}, Requested: grant.SaveResult{Number: number}}
+	expectIgnored := func() {
+		f.Helper()
+		f.expectEnded(w, 0, "")
+		f.expectCondition(w, saved, waiting, "")
+	}
+	f.reportOn(w, "another-copy", forged)
+	expectIgnored()
+
+	f.reportOn(w, "a", grant.WorkspaceReport{Record: 99, Progress: grant.Progress{Written: -1, Total: 1 << 62}, Requested: grant.SaveResult{Number: 99}})
+	expectIgnored()
+
+	f.deletePod(0)
+	f.createPod(metav1.ObjectMeta{Name: f.pod.Name})
+	f.reportOn(w, "a", forged)
+	expectIgnored()
+}
+
+// expectPoll checks how the controller waits for a workspace that has just been reconciled, and returns that poll.
+func (f *workspaces) expectPoll(w *v1alpha1.Workspace, expectsChange bool) poll {
+	f.Helper()
+	seen, isWatched := f.poller.get(client.ObjectKeyFromObject(w))
+	if !isWatched || seen.expectsChange != expectsChange || f.poller.hasChanged(f.Context(), seen) {
+		f.Fatalf("the poll is %+v, want one that expects a change: %t", seen, expectsChange)
+	}
+	return seen
+}
+
+func pollsOnlyWithoutReport(f *workspaces) {
+	w := f.createWorkspace("")
+	expectIdle := func() poll {
+		f.Helper()
+		if f.sync(w); !f.result.IsZero() {
+			f.Errorf("an idle workspace is reconciled again: %+v", f.result)
+		}
+		return f.expectPoll(w, false)
+	}
+	expectIdle()
+	f.open(w, "a")
+	expectIdle()
+
+	f.deletePod(0)
+	f.sync(w)
+	seen := f.expectPoll(w, true)
+	f.must(f.generations(w, "").Release("a"))
+	if !f.poller.hasChanged(f.Context(), seen) {
+		f.Error("the release goes unnoticed")
+	}
+
+	seen = expectIdle()
+	f.must(os.RemoveAll(f.store.root + "/" + dirOf(w)))
+	if !f.poller.hasChanged(f.Context(), seen) {
+		f.Error("the loss of the directory goes unnoticed")
+	}
+}
+
+func nodeIsReplaced(f *workspaces) {
+	w := f.createWorkspace("")
+	inquiries := f.store.files(f.Context(), inquiry.Dir)
+	answer := func(hasCopy bool) {
+		f.Helper()
+		seen := f.expectPoll(w, true)
+		f.must(inquiry.Answer(inquiries, string(f.agent.UID), func(inquiry.Inquiry) bool { return hasCopy }))
+		if !f.poller.hasChanged(f.Context(), seen) {
+			f.Error("the answer goes unnoticed")
+		}
+	}
+	expectTakeover := func(want string) {
+		f.Helper()
+		if f.sync(w); w.Status.Takeover != want {
+			f.Fatalf("the status is %+v, want the takeover %q", w.Status, want)
+		}
+	}
+	const writer = "replaced" // no other test's workspace has it
+	f.open(w, writer)
+	f.deletePod(0)
+	expectTakeover("")
+	answer(true)
+	expectTakeover("")
+
+	// The controller does not see the deletion, and the old answer is about another Node.
+	f.must(f.api.Delete(f.Context(), f.node))
+	f.node = &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: f.node.Name}, Status: f.node.Status}
+	f.must(f.api.Create(f.Context(), f.node))
+	expectTakeover(writer)
+	answer(true)
+	expectTakeover("")
+
+	// The Node stays, but its disk does not. That is not forgotten with the agent's Pod.
+	answer(false)
+	expectTakeover(writer)
+	f.must(f.api.Delete(f.Context(), f.agent, client.GracePeriodSeconds(0)))
+	expectTakeover(writer)
+
+	countInquiries := func() int {
+		f.clock.Step(2 * inquiryLifetime)
+		f.must(f.reconciler().collectInquiries(f.Context()))
+		files, err := inquiries.List()
+		f.must(err)
+		return len(files)
+	}
+	if countInquiries() == 0 {
+		f.Error("the inquiries about a writer are removed")
+	}
+	f.createPod(metav1.ObjectMeta{GenerateName: "pod-"})
+	f.open(w, "successor")
+	if f.sync(w); countInquiries() > 0 {
+		f.Error("the inquiries outlive their writer")
+	}
+}

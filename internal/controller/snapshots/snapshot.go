@@ -1,0 +1,201 @@
+package snapshots
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/equality"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
+)
+
+// snapshotReconciler takes and deletes snapshots.
+type snapshotReconciler struct{ *shared }
+
+// Reconcile takes the next step for a snapshot. A write to the object triggers the one after.
+func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
+	s := &v1alpha1.MountSnapshot{}
+	err := r.reader.Get(ctx, req.NamespacedName, s)
+	switch {
+	case isUndecodable(err):
+		return resultOf(ctrl.Result{}, r.reportUndecodableSnapshot(ctx, s))
+	case client.IgnoreNotFound(err) != nil:
+		return ctrl.Result{}, fmt.Errorf("getting the MountSnapshot: %w", err)
+	case apierrors.IsNotFound(err), s.DeletionTimestamp != nil:
+		return ctrl.Result{}, nil
+	}
+	var result ctrl.Result
+	if s.Spec.TTLSeconds != 0 {
+		expiry := s.CreationTimestamp.Add(time.Duration(s.Spec.TTLSeconds) * time.Second)
+		result.RequeueAfter = expiry.Sub(r.clock.Now())
+		if result.RequeueAfter <= 0 {
+			err := r.writer.Delete(ctx, s, client.Preconditions{UID: &s.UID, ResourceVersion: &s.ResourceVersion})
+			return resultOf(ctrl.Result{}, client.IgnoreNotFound(err))
+		}
+	}
+	switch {
+	case !s.Done():
+		var retryAfter time.Duration
+		retryAfter, err = r.updateStatus(ctx, s)
+		result.RequeueAfter = min(cmp.Or(result.RequeueAfter, retryAfter), retryAfter)
+	case s.Status.Digest == "": // it has failed, and may have left a partial file
+		err = r.store.do(ctx, dirOf(s), func(root *os.Root) error { return removeDir(root, dirOf(s)) })
+	}
+	return resultOf(result, err)
+}
+
+// updateStatus calls advance, and writes the changes that it made to the status. Its error becomes the message of the
+// Ready condition, and is retried unless it is a problem. retryAfter is when to reconcile again without an event.
+func (r *snapshotReconciler) updateStatus(ctx context.Context, s *v1alpha1.MountSnapshot) (retryAfter time.Duration, err error) {
+	before := s.Status.DeepCopy()
+	err = r.advance(ctx, s)
+	problem, isProblem := errors.AsType[*access.Problem](err)
+	isWaiting := isProblem && v1alpha1.Explain(problem.Reason).State == v1alpha1.MountPending
+	switch {
+	case isWaiting:
+		r.setReady(s, v1alpha1.ReasonInProgress, problem.Message)
+		err = nil
+	case isProblem:
+		r.auditRefusal(s, cmp.Or(codeOf(problem.Reason), grant.CodeSnapshotFailed))
+		r.setFailed(s, problem.Reason, problem.Message)
+		err = nil
+	case err != nil && !apierrors.IsConflict(err):
+		r.setReady(s, v1alpha1.ReasonInProgress, "retrying after an error: "+err.Error())
+	}
+	// The agent's reports cause events, unless the Pod has lost the gateway label. The end of other waits never does.
+	retryAfter = retryInterval
+	if isWaiting || s.Status.PodName == "" {
+		retryAfter = backoff(r.clock.Since(s.CreationTimestamp.Time))
+	}
+	writeErr := r.writeStatus(ctx, s, before)
+	return retryAfter, errors.Join(err, writeErr)
+}
+
+// writeStatus stores the status if it differs from before.
+func (r *snapshotReconciler) writeStatus(ctx context.Context, s *v1alpha1.MountSnapshot, before *v1alpha1.MountSnapshotStatus) error {
+	if equality.Semantic.DeepEqual(before, &s.Status) {
+		return nil
+	}
+	err := r.writer.Status().Update(ctx, s)
+	if apierrors.IsInvalid(err) { // a retry would be refused too, as for a Git URL that only a grant accepts
+		s.Status = *before
+		r.setFailed(s, v1alpha1.ReasonSnapshotFailed, "the API server refuses the snapshot's status: "+err.Error())
+		err = r.writer.Status().Update(ctx, s)
+	}
+	if client.IgnoreNotFound(err) != nil {
+		return fmt.Errorf("writing the status: %w", err)
+	}
+	return nil
+}
+
+// advance takes the next step for a snapshot in progress, and records it in s.Status.
+func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnapshot) error {
+	if s.Status.CopyID == "" { // first, so that a refusal reveals nothing about the Pod
+		mountPolicy, err := access.Authorize(ctx, r.reader, r.writer, s.Spec.Access, client.ObjectKey{Namespace: s.Namespace, Name: s.Spec.Pod.Name})
+		if err != nil {
+			return err
+		}
+		if s.Spec.Workspace != nil {
+			return r.selectWorkspace(ctx, s, mountPolicy)
+		}
+	}
+	pod, whyNone, err := r.selectPod(ctx, s)
+	if err != nil {
+		return fmt.Errorf("getting the Pod: %w", err)
+	}
+	if s.Spec.Workspace != nil && !r.canDeliver(pod, s) {
+		// The workspace's final save has everything, so the snapshot starts again from that.
+		s.Status = v1alpha1.MountSnapshotStatus{Conditions: s.Status.Conditions}
+		return access.Problemf(v1alpha1.ReasonInProgress, "the Pod no longer has the workspace")
+	}
+	if pod == nil {
+		return access.Problemf(v1alpha1.ReasonSnapshotFailed, "%s", whyNone)
+	}
+	s.Status.PodName, s.Status.PodUID = pod.Name, pod.UID
+	return r.advanceInPod(ctx, s, pod)
+}
+
+// canDeliver reports whether a Pod, which may be nil, has stored the snapshot of a workspace or still has that workspace.
+func (c cluster) canDeliver(pod *corev1.Pod, s *v1alpha1.MountSnapshot) bool {
+	if pod == nil {
+		return false
+	}
+	report := grant.DecodeSnapshotStatuses(pod.Annotations[c.names.SnapshotStatus])[s.Ref()]
+	return report.Digest != "" || c.targetOf(s, pod) != ""
+}
+
+// advanceInPod is advance for a snapshot whose Pod is known.
+func (r *snapshotReconciler) advanceInPod(ctx context.Context, s *v1alpha1.MountSnapshot, pod *corev1.Pod) error {
+	requests := r.snapshotRequestsOf(pod)
+	_, requested := requests[s.Ref()]
+	report, reported := grant.DecodeSnapshotStatuses(pod.Annotations[r.names.SnapshotStatus])[s.Ref()]
+	hasCopy := s.Status.CopyID != ""
+	finalSaveFollows := s.Spec.Workspace != nil && pod.DeletionTimestamp != nil
+	switch {
+	case hasCopy && report.Code == grant.CodeLimitExceeded:
+		return r.exceeded(ctx, s)
+	case finalSaveFollows && report.Code != "":
+		r.setReady(s, v1alpha1.ReasonInProgress, "waiting for the workspace's final save")
+	case hasCopy && report.Code != "":
+		r.setAgentFailure(s, report)
+	case hasCopy && report.Digest != "":
+		r.setStored(s, report)
+		record := recordOf(s)
+		record.Action = audit.StoreSnapshot
+		record.Node = pod.Spec.NodeName
+		audit.Log(r.auditLog, record)
+	case podinfo.IsFinished(pod) && !requested: // the agent keeps the copy for a request that it has
+		r.setFailed(s, v1alpha1.ReasonSnapshotFailed, "the Pod "+pod.Name+" has finished, which discards its changes: create the snapshot while it runs")
+	case !hasCopy: // the copy is stored before anything is requested, so that a later Pod or copy is never used
+		r.selectCopy(s, pod)
+	case requested && reported:
+		r.setProgress(s, report)
+	case requested:
+		r.setWaitingForAgent(s, pod)
+	case len(requests) >= grant.MaxSnapshotRequests:
+		r.setReady(s, v1alpha1.ReasonInProgress, fmt.Sprintf("waiting for one of %d other snapshots of the Pod to finish", len(requests)))
+	default:
+		return r.request(ctx, s, pod)
+	}
+	return nil
+}
+
+// targetOf returns the target of a snapshot's copy, or "" if that is a workspace which the Pod is not granted.
+func (c cluster) targetOf(s *v1alpha1.MountSnapshot, pod *corev1.Pod) string {
+	if s.Spec.Workspace == nil {
+		return s.Spec.Target
+	}
+	return c.workspaceTarget(pod, s.Spec.Workspace.Name)
+}
+
+// request creates a snapshot's directory, and then asks the Pod's agent to fill it.
+func (r *snapshotReconciler) request(ctx context.Context, s *v1alpha1.MountSnapshot, pod *corev1.Pod) error {
+	room, err := r.create(ctx, s, 1)
+	if err != nil {
+		return err
+	}
+	request := grant.SnapshotRequest{Target: r.targetOf(s, pod), Copy: s.Status.CopyID}
+	if room != policy.Unlimited {
+		request.MaxBytes = room
+	}
+	requests := r.snapshotRequestsOf(pod)
+	requests[s.Ref()] = request
+	if err := r.annotate(ctx, pod, r.names.SnapshotRequests, requests.Encode()); err != nil {
+		return err
+	}
+	r.setWaitingForAgent(s, pod)
+	return nil
+}

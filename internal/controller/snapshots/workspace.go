@@ -1,0 +1,241 @@
+package snapshots
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"time"
+
+	"k8s.io/apimachinery/pkg/api/equality"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/controller/controllerutil"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
+)
+
+// workspaceReconciler prepares Workspaces, reports on them, passes their save requests on, and delays their deletion.
+// The agents decide among themselves who has one (docs/adr/0046), so a resume does not wait for it.
+type workspaceReconciler struct {
+	*shared
+	agents agentPods
+	poller *storePoller
+}
+
+// Reconcile updates a workspace's status, and then its finalizer.
+func (r *workspaceReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
+	w := &v1alpha1.Workspace{}
+	err := r.reader.Get(ctx, req.NamespacedName, w)
+	switch {
+	case apierrors.IsNotFound(err):
+		r.charged.Delete(req.NamespacedName)
+		r.poller.forget(req.NamespacedName)
+		return ctrl.Result{}, nil
+	case isUndecodable(err):
+		return resultOf(ctrl.Result{}, r.reportUndecodableWorkspace(ctx, w))
+	case err != nil:
+		return ctrl.Result{}, fmt.Errorf("getting the Workspace: %w", err)
+	}
+	r.charged.Store(req.NamespacedName, w.StoredBytes())
+	before := w.Status.DeepCopy()
+	seen, err := r.advance(ctx, w)
+	if apierrors.IsConflict(err) {
+		return resultOf(ctrl.Result{}, err)
+	}
+	r.setReady(w, err)
+	if isProblem(err) { // the status has it, and requeueAfter decides on a retry
+		err = nil
+	}
+	writeErr := client.IgnoreNotFound(r.write(ctx, w, before))
+	return resultOf(ctrl.Result{RequeueAfter: r.requeueAfter(w, seen)}, errors.Join(writeErr, err))
+}
+
+// advance takes the next step for a workspace, and records it in w.Status. An *access.Problem is why it is not ready.
+func (r *workspaceReconciler) advance(ctx context.Context, w *v1alpha1.Workspace) (seen observation, err error) {
+	if w.Spec.Snapshot == nil {
+		w.Status.Base = v1alpha1.BaseOf(w.Spec.Entry(v1alpha1.Mount{}, nil).Base(), "")
+	}
+	if err := r.abandonIfRequested(ctx, w); err != nil {
+		return seen, err
+	}
+	// This precedes a growth, which would create a directory that is missing, and so let the workspace start empty.
+	if w.Prepared() {
+		if seen, err = r.observe(ctx, w); err != nil {
+			return seen, err
+		}
+	}
+	isDeleted := w.DeletionTimestamp != nil
+	switch {
+	case isDeleted && w.Status.Writer != "":
+		return seen, access.Problemf(v1alpha1.ReasonTerminating, "the deletion waits for %s to unmount and save the workspace: %s", describeWriter(w), takeoverHint(w))
+	case isDeleted:
+		return seen, access.Problemf(v1alpha1.ReasonTerminating, "the workspace is being deleted")
+	case !w.Prepared(), wantsToGrow(w):
+		return seen, r.prepare(ctx, w)
+	}
+	return seen, nil
+}
+
+// wantsToGrow requires a prepared workspace.
+func wantsToGrow(w *v1alpha1.Workspace) bool {
+	return w.Spec.Size != nil && w.Spec.Size.Cmp(*w.Status.Size) > 0
+}
+
+// setReady sets the Ready condition from the result of advance.
+func (r *workspaceReconciler) setReady(w *v1alpha1.Workspace, err error) {
+	problem, isProblem := errors.AsType[*access.Problem](err)
+	switch {
+	case isProblem:
+		isNew := problem.Reason != w.ReadyCondition().Reason
+		if code := codeOf(problem.Reason); code != "" && isNew {
+			r.auditRefusal(w, code)
+		}
+		r.setCondition(w, v1alpha1.ConditionReady, metav1.ConditionFalse, problem.Reason, problem.Message)
+	case err != nil:
+		r.setCondition(w, v1alpha1.ConditionReady, metav1.ConditionFalse, v1alpha1.ReasonInProgress, "retrying after an error: "+err.Error())
+	case w.Status.Writer != "":
+		r.setCondition(w, v1alpha1.ConditionReady, metav1.ConditionTrue, v1alpha1.ReasonMounted, describeWriter(w)+" has the workspace")
+	default:
+		r.setCondition(w, v1alpha1.ConditionReady, metav1.ConditionTrue, v1alpha1.ReasonAvailable, "no Pod has the workspace")
+	}
+}
+
+// requeueAfter returns when to reconcile a workspace without an event, or 0 for never. That is 0 for every idle one.
+func (r *workspaceReconciler) requeueAfter(w *v1alpha1.Workspace, seen observation) time.Duration {
+	ready := w.ReadyCondition()
+	saved := savedCondition(w)
+	waitsForWriter := ready.Reason == v1alpha1.ReasonTerminating && w.Status.Writer != ""
+	isBlocked := ready.Status != metav1.ConditionTrue && !waitsForWriter
+	switch {
+	case isBlocked && v1alpha1.Explain(ready.Reason).State == v1alpha1.MountPending:
+		return backoff(r.clock.Since(ready.LastTransitionTime.Time))
+	case isBlocked: // neither a changed policy, nor freed space, nor a repaired store causes an event
+		return retryInterval
+	case seen.pod.isUnwatched:
+		return retryInterval
+	case saved.Status == metav1.ConditionUnknown: // it becomes overdue
+		return max(overdueAfter-r.clock.Since(saved.LastTransitionTime.Time), time.Second)
+	case saved.Status == metav1.ConditionFalse && hasSaveRequest(w): // it may go unanswered
+		return retryInterval
+	}
+	return 0
+}
+
+// prepare authorizes a workspace or its growth, and charges it. It changes the status only if all of that succeeds.
+func (r *workspaceReconciler) prepare(ctx context.Context, w *v1alpha1.Workspace) error {
+	mountPolicy, err := access.Authorize(ctx, r.reader, r.writer, w.Spec.Access, client.ObjectKey{Namespace: w.Namespace})
+	if err != nil {
+		return err
+	}
+	next := w.DeepCopy()
+	base := &v1alpha1.MountSnapshot{}
+	needsBase := w.Spec.Snapshot != nil && !w.Prepared()
+	if needsBase {
+		if base, err = r.getBaseSnapshot(ctx, w); err != nil {
+			return err
+		}
+		setBaseSnapshot(next, base)
+	}
+	// A size of zero asks for the policy's default.
+	next.Status.Size = cmp.Or(w.Spec.Size, base.Status.CopySize, &resource.Quantity{})
+	decision, refusal := policy.CheckCopy(mountPolicy, w.Spec.Access, next, next.Status.Size.Value())
+	if refusal != nil {
+		return access.Refused(refusal)
+	}
+	next.Status.Size = cmp.Or(w.Spec.Size, resource.NewQuantity(decision.Size, resource.BinarySI))
+	if _, err := r.create(ctx, next, next.StoredBytes()); err != nil {
+		return err
+	}
+	if needsBase {
+		if err := r.linkSnapshot(ctx, base, w); err != nil {
+			return err
+		}
+	}
+	r.audit(audit.PrepareWorkspace, next)
+	w.Status = next.Status
+	return nil
+}
+
+// getBaseSnapshot returns the snapshot that a workspace starts from, or a problem unless that is stored.
+func (r *workspaceReconciler) getBaseSnapshot(ctx context.Context, w *v1alpha1.Workspace) (*v1alpha1.MountSnapshot, error) {
+	base := &v1alpha1.MountSnapshot{}
+	err := r.reader.Get(ctx, client.ObjectKey{Namespace: w.Namespace, Name: w.Spec.Snapshot.Name}, base)
+	if client.IgnoreNotFound(err) != nil {
+		return nil, fmt.Errorf("getting the MountSnapshot: %w", err)
+	}
+	return base, access.CheckSnapshot(w.Spec.Snapshot.Name, base)
+}
+
+func setBaseSnapshot(w *v1alpha1.Workspace, base *v1alpha1.MountSnapshot) {
+	var fork policy.Request
+	fork.StartFrom(w.Spec.Access, base)
+	isOfAnotherUser := fork.Snapshot != ""
+	w.Status.Base = base.Status.Base
+	w.Status.Snapshot = v1alpha1.BaseSnapshot{Ref: base.ForkRef(), Bytes: base.StoredBytes(), Shared: isOfAnotherUser}
+}
+
+// linkSnapshot gives a workspace its own name for a snapshot's file, so that the snapshot may be deleted.
+func (r *workspaceReconciler) linkSnapshot(ctx context.Context, s *v1alpha1.MountSnapshot, w *v1alpha1.Workspace) error {
+	name := snapshotdir.File(s.Status.Digest)
+	err := r.store.do(ctx, dirOf(w), func(root *os.Root) error {
+		if err := root.Link(path.Join(dirOf(s), name), path.Join(dirOf(w), name)); err != nil && !errors.Is(err, fs.ErrExist) {
+			return err
+		}
+		return syncDir(root, dirOf(w))
+	})
+	hasNoHardLinks := errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported)
+	if hasNoHardLinks || errors.Is(err, fs.ErrNotExist) {
+		return access.Problemf(v1alpha1.ReasonWorkspaceRefused, "the snapshot's file is missing, or the shared volume has no hard links: %v", err)
+	}
+	return storeProblem("linking the snapshot", err)
+}
+
+// write stores a changed status, and keeps the finalizer while a writer has the workspace that a deletion must wait for.
+func (r *workspaceReconciler) write(ctx context.Context, w *v1alpha1.Workspace, before *v1alpha1.WorkspaceStatus) error {
+	if !equality.Semantic.DeepEqual(before, &w.Status) {
+		if err := r.writer.Status().Update(ctx, w); err != nil {
+			return fmt.Errorf("writing the status: %w", err)
+		}
+	}
+	patch := client.MergeFromWithOptions(w.DeepCopy(), client.MergeFromWithOptimisticLock{})
+	isDeleted := w.DeletionTimestamp != nil
+	writerIsGivenUp := w.Status.Takeover == w.Status.Writer
+	var changed bool
+	switch {
+	case w.Status.Writer == "", isDeleted && writerIsGivenUp:
+		changed = controllerutil.RemoveFinalizer(w, v1alpha1.WorkspaceFinalizer)
+	case !isDeleted:
+		changed = controllerutil.AddFinalizer(w, v1alpha1.WorkspaceFinalizer)
+	}
+	if !changed {
+		return nil
+	}
+	if err := r.writer.Patch(ctx, w, patch); err != nil {
+		return fmt.Errorf("writing the finalizer: %w", err)
+	}
+	return nil
+}
+
+func (r *workspaceReconciler) setCondition(w *v1alpha1.Workspace, kind string, status metav1.ConditionStatus, reason, message string) {
+	meta.SetStatusCondition(&w.Status.Conditions, r.condition(w, kind, status, reason, message))
+}
+
+func describeWriter(w *v1alpha1.Workspace) string {
+	return fmt.Sprintf("the Pod %s on the node %s", w.Status.PodName, w.Status.NodeName)
+}
+
+func takeoverHint(w *v1alpha1.Workspace) string {
+	return "if that node is lost, delete the Node, or set spec.takeover to " + w.Status.Writer
+}

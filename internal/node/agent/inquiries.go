@@ -1,0 +1,60 @@
+package agent
+
+import (
+	"context"
+	"os"
+	"path"
+	"slices"
+	"time"
+
+	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/contract/inquiry"
+	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+)
+
+// inquiryInterval is how often the agent lists the inquiries, and how long each call on the store may take.
+const inquiryInterval = 10 * time.Second
+
+// AnswerInquiries tells the snapshot controller which copies of workspaces the node has, until ctx is canceled. podUID
+// is that of the agent's own Pod. It must follow Start, which loads the copies.
+func (a *Agent) AnswerInquiries(ctx context.Context, podUID string) {
+	files := a.inquiries(ctx)
+	for {
+		err := inquiry.Answer(files, podUID, a.hasCopy)
+		if err != nil && ctx.Err() == nil {
+			a.cfg.Log.Warn("answering the controller's inquiries", "error", err)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-a.cfg.Clock.After(inquiryInterval):
+		}
+	}
+}
+
+// inquiries returns inquiry.Dir. A hung shared volume blocks at most one thread there.
+func (a *Agent) inquiries(ctx context.Context) generations.Dir {
+	open := func() (*os.Root, error) {
+		volume, err := os.OpenRoot(a.cfg.SharedVolume)
+		if err != nil {
+			return nil, err
+		}
+		defer volume.Close()
+		return volume.OpenRoot(path.Join(snapshotdir.Root, inquiry.Dir))
+	}
+	withTimeout := func(call func() error) error {
+		run := func() (any, error) { return nil, call() }
+		_, err := deadline.Do(ctx, a.cfg.Budget, inquiryInterval, run, nil, deadline.Key{Name: inquiry.Dir, Limit: 1})
+		return err
+	}
+	return generations.Dir{OpenRoot: open, Do: withTimeout}
+}
+
+// hasCopy reports whether the node may have the copy. A node lists a copy from before it locks the workspace until
+// after the release, and never reuses an ID. So a writer that is not listed has either released the workspace, or lost
+// its disk.
+func (a *Agent) hasCopy(q inquiry.Inquiry) bool {
+	return slices.ContainsFunc(a.cfg.Mounters.Copies(q.Pod), func(c delivery.Copy) bool { return c.ID == q.Writer || c.Unreadable })
+}
