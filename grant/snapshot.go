@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// ObjectRef identifies a MountSnapshot in the Pod's namespace. The UID pins it, as a commit ID pins
-// a repository: a later snapshot of the same name is another one.
+// ObjectRef identifies a MountSnapshot or a Workspace in the Pod's namespace. The UID pins it, as a commit ID pins
+// a repository: a later object of the same name is another one.
 type ObjectRef struct {
 	Name, UID string
 	// Digest is the MountSnapshot's status.digest, which a fork's content must have. If it is "", a fork
@@ -38,7 +38,7 @@ func (r ObjectRef) String() string {
 	return r.Name + "@" + r.UID + "@" + r.Digest
 }
 
-// Base identifies the content beneath a copy-on-write mount, to which a snapshot's changes apply.
+// Base identifies the content beneath a writable copy, to which a snapshot's changes apply.
 type Base struct {
 	Kind     Kind   `json:"kind"`
 	Source   string `json:"source,omitempty"`
@@ -46,7 +46,7 @@ type Base struct {
 	Depth    int    `json:"depth,omitempty"`
 }
 
-// Base returns the base of a copy-on-write mount.
+// Base returns the base of a writable copy.
 func (m Mount) Base() Base {
 	base := Base{Kind: m.Kind, Source: m.Source}
 	if m.Kind == KindGit { // other kinds ignore the revision
@@ -127,7 +127,7 @@ type SnapshotStatuses map[string]SnapshotStatus
 
 // SnapshotStatus is the progress or the result of one snapshot.
 type SnapshotStatus struct {
-	// Written and Total are the bytes of the snapshot's file that are on the claim, and its size. Total
+	// Written and Total are the bytes of the snapshot's file that are in the store, and its size. Total
 	// is 0 until the changes have been captured, and an estimate until Digest is set.
 	Written int64 `json:"written,omitempty"`
 	Total   int64 `json:"total,omitempty"`

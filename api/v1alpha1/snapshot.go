@@ -135,7 +135,7 @@ type PodRef struct {
 	//
 	// +optional
 	Name ObjectName `json:"name,omitempty"`
-	// uid selects the Pod of that name only if it has this UID.
+	// uid restricts name to the Pod with this UID.
 	//
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MinLength=1
@@ -179,7 +179,7 @@ type MountSnapshotStatus struct {
 	// +kubebuilder:validation:MaxLength=64
 	// +optional
 	CopyID string `json:"copyID,omitempty"`
-	// copySize is the size of that copy, and the default size of a fork.
+	// copySize is the size of the copy that the snapshot is taken of, and the default size of a fork.
 	//
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
@@ -199,13 +199,13 @@ type MountSnapshotStatus struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
-	// totalBytes is the size of that file in bytes. While the snapshot is in progress, it is unset or an estimate.
+	// totalBytes is the size of the snapshot's file in bytes. While the snapshot is in progress, it is unset or an estimate.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	TotalBytes int64 `json:"totalBytes,omitempty"`
-	// writtenBytes is how many of those bytes have been written.
+	// writtenBytes is how many of the totalBytes have been written.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991

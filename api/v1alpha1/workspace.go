@@ -39,11 +39,11 @@ type Workspace struct {
 	// +optional
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	// spec has the base and the size.
+	// spec defines what the workspace starts from, how large it is, and how often it is saved.
 	//
 	// +required
 	Spec WorkspaceSpec `json:"spec"`
-	// status says who has the workspace, and what is stored.
+	// status shows which Pod has the workspace, and what is stored.
 	//
 	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "WaitingForController", message: "waiting for the snapshot controller, which runs if the chart has copyOnWrite.enabled, sharedVolume.claimName and controller.enabled, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
 	// +optional
@@ -115,14 +115,15 @@ type WorkspaceList struct {
 	Items []Workspace `json:"items"`
 }
 
-// WriterID is the ID of a node's copy of a workspace, or the name of a save.
+// WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept the name of a
+// checkpoint.
 //
 // +kubebuilder:validation:Pattern=`^\w[\w.-]*$`
 // +kubebuilder:validation:MinLength=1
 // +kubebuilder:validation:MaxLength=64
 type WriterID = string
 
-// Text is written by the controller.
+// Text is a short string that only a controller writes.
 //
 // +kubebuilder:validation:MinLength=1
 // +kubebuilder:validation:MaxLength=1024
@@ -161,8 +162,8 @@ type WorkspaceSpec struct {
 	// +optional
 	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
 
-	// size limits the changes, from 16Mi to 4Ti, and counts against limits.stored. It defaults as in copyOnWrite, and
-	// may grow, also while the workspace is mounted.
+	// size limits the changes, from 16Mi to 4Ti, and counts against the policy's limits.stored. It has the same default
+	// as a mount's copyOnWrite.size, and may grow, also while the workspace is mounted.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
@@ -206,7 +207,7 @@ type WorkspaceSpec struct {
 	Abandon types.UID `json:"abandon,omitempty"`
 }
 
-// WorkspaceStatus says who has a workspace, and what is stored.
+// WorkspaceStatus shows which Pod has a workspace, and what is stored.
 //
 // +kubebuilder:validation:MinProperties=1
 type WorkspaceStatus struct {
@@ -231,7 +232,7 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	Snapshot BaseSnapshot `json:"snapshot,omitzero"`
-	// size is the size that is allowed and charged.
+	// size is the size that the policy has allowed, and that counts against limits.stored.
 	//
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
@@ -239,7 +240,7 @@ type WorkspaceStatus struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
-	// used is how much of it the changes took at the last save.
+	// used is how much of size the changes took at the last save.
 	//
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
@@ -261,7 +262,8 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	Abandoned bool `json:"abandoned,omitzero"`
-	// lostRecord is "record-NUMBER" if the claim has gone back from that record, as after the restore of a backup.
+	// lostRecord is "record-NUMBER" if the store once had that record, but now has only older ones, as after the restore
+	// of a backup.
 	//
 	// +optional
 	LostRecord WriterID `json:"lostRecord,omitempty"`
@@ -273,7 +275,7 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	PodName Text `json:"podName,omitempty"`
-	// nodeName is that Pod's node.
+	// nodeName is the node of the Pod in podName.
 	//
 	// +optional
 	NodeName Text `json:"nodeName,omitempty"`
@@ -282,11 +284,11 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	NodeUID Text `json:"nodeUID,omitempty"`
-	// writer is the ID of that node's copy, for spec.takeover.
+	// writer is the ID of the workspace's copy on that node. Set spec.takeover to it if the node is lost.
 	//
 	// +optional
 	Writer WriterID `json:"writer,omitempty"`
-	// takeover is the writer or the damaged save that the next Pod may pass over.
+	// takeover is the writer whose unsaved changes the next Pod may lose, or the damaged checkpoint that it may skip.
 	//
 	// +optional
 	Takeover WriterID `json:"takeover,omitempty"`
@@ -296,7 +298,7 @@ type WorkspaceStatus struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	TotalBytes int64 `json:"totalBytes,omitempty"`
-	// writtenBytes is how many of those bytes have been written.
+	// writtenBytes is how many of the totalBytes have been written.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -308,11 +310,12 @@ type WorkspaceStatus struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	SaveRequest int64 `json:"saveRequest,omitempty"`
-	// saveRequestError is why that save has failed. It is unset if the save is stored.
+	// saveRequestError is why the save for saveRequest has failed. It is unset if the save is stored.
 	//
 	// +optional
 	SaveRequestError Text `json:"saveRequestError,omitempty"`
-	// recovered lists the changes that writers have stored after a takeover. A MountSnapshot can take each.
+	// recovered lists the changes that writers have stored after a takeover. To get at them, take a MountSnapshot
+	// with spec.workspace.recovered, and fork it.
 	//
 	// +kubebuilder:validation:MaxItems=64
 	// +listType=atomic
@@ -322,17 +325,17 @@ type WorkspaceStatus struct {
 
 // BaseSnapshot is the snapshot that a workspace started from.
 type BaseSnapshot struct {
-	// ref is "NAME@UID@DIGEST".
+	// ref identifies the MountSnapshot, as "NAME@UID@DIGEST".
 	//
 	// +required
 	Ref Text `json:"ref,omitempty"`
-	// bytes is the size of its file.
+	// bytes is the size of the snapshot's file.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	Bytes int64 `json:"bytes,omitempty"`
-	// shared is true if it is another user's, so that each mount needs it in the policy's snapshotNames.
+	// shared is true if the snapshot is another user's. The policy of each mount must then list it in snapshotNames.
 	//
 	// +optional
 	Shared bool `json:"shared,omitzero"`
@@ -340,7 +343,7 @@ type BaseSnapshot struct {
 
 // RecoveredChanges is the whole workspace as a writer had it when it noticed a takeover.
 type RecoveredChanges struct {
-	// writer is its ID, for a MountSnapshot's spec.workspace.recovered and for spec.discard.
+	// writer is the writer's ID, for a MountSnapshot's spec.workspace.recovered and for spec.discard.
 	//
 	// +required
 	Writer WriterID `json:"writer,omitempty"`
@@ -348,7 +351,7 @@ type RecoveredChanges struct {
 	//
 	// +optional
 	PodName Text `json:"podName,omitempty"`
-	// bytes is their size on the shared volume.
+	// bytes is the size of the changes on the shared volume.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991

@@ -114,8 +114,7 @@ spec:
                         digits, ''-'' and ''.'''
                       rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                   uid:
-                    description: uid selects the Pod of that name only if it has this
-                      UID.
+                    description: uid restricts name to the Pod with this UID.
                     maxLength: 64
                     minLength: 1
                     type: string
@@ -405,8 +404,8 @@ spec:
                 minLength: 1
                 type: string
               copySize:
-                description: copySize is the size of that copy, and the default size
-                  of a fork.
+                description: copySize is the size of the copy that the snapshot is
+                  taken of, and the default size of a fork.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string
@@ -440,14 +439,15 @@ spec:
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string
               totalBytes:
-                description: totalBytes is the size of that file in bytes. While the
-                  snapshot is in progress, it is unset or an estimate.
+                description: totalBytes is the size of the snapshot's file in bytes.
+                  While the snapshot is in progress, it is unset or an estimate.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
                 type: integer
               writtenBytes:
-                description: writtenBytes is how many of those bytes have been written.
+                description: writtenBytes is how many of the totalBytes have been
+                  written.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1

@@ -78,7 +78,8 @@ spec:
           metadata:
             type: object
           spec:
-            description: spec has the base and the size.
+            description: spec defines what the workspace starts from, how large it
+              is, and how often it is saved.
             properties:
               abandon:
                 description: |-
@@ -114,8 +115,9 @@ spec:
                   discard lists writers whose lost changes are not wanted. That deletes what was recovered of them, and ends the
                   condition ChangesLost. So does the value of status.lostRecord.
                 items:
-                  description: WriterID is the ID of a node's copy of a workspace,
-                    or the name of a save.
+                  description: |-
+                    WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept the name of a
+                    checkpoint.
                   maxLength: 64
                   minLength: 1
                   pattern: ^\w[\w.-]*$
@@ -255,8 +257,8 @@ spec:
                 type: integer
               size:
                 description: |-
-                  size limits the changes, from 16Mi to 4Ti, and counts against limits.stored. It defaults as in copyOnWrite, and
-                  may grow, also while the workspace is mounted.
+                  size limits the changes, from 16Mi to 4Ti, and counts against the policy's limits.stored. It has the same default
+                  as a mount's copyOnWrite.size, and may grow, also while the workspace is mounted.
                 maxLength: 32
                 type: string
                 x-kubernetes-validations:
@@ -348,7 +350,7 @@ spec:
                 reason: WaitingForController
                 status: Unknown
                 type: Ready
-            description: status says who has the workspace, and what is stored.
+            description: status shows which Pod has the workspace, and what is stored.
             minProperties: 1
             properties:
               abandoned:
@@ -540,14 +542,15 @@ spec:
                 minLength: 1
                 type: string
               lostRecord:
-                description: lostRecord is "record-NUMBER" if the claim has gone back
-                  from that record, as after the restore of a backup.
+                description: |-
+                  lostRecord is "record-NUMBER" if the store once had that record, but now has only older ones, as after the restore
+                  of a backup.
                 maxLength: 64
                 minLength: 1
                 pattern: ^\w[\w.-]*$
                 type: string
               nodeName:
-                description: nodeName is that Pod's node.
+                description: nodeName is the node of the Pod in podName.
                 maxLength: 1024
                 minLength: 1
                 type: string
@@ -578,14 +581,16 @@ spec:
                 minimum: 1
                 type: integer
               recovered:
-                description: recovered lists the changes that writers have stored
-                  after a takeover. A MountSnapshot can take each.
+                description: |-
+                  recovered lists the changes that writers have stored after a takeover. To get at them, take a MountSnapshot
+                  with spec.workspace.recovered, and fork it.
                 items:
                   description: RecoveredChanges is the whole workspace as a writer
                     had it when it noticed a takeover.
                   properties:
                     bytes:
-                      description: bytes is their size on the shared volume.
+                      description: bytes is the size of the changes on the shared
+                        volume.
                       format: int64
                       maximum: 9007199254740991
                       minimum: 1
@@ -596,8 +601,8 @@ spec:
                       minLength: 1
                       type: string
                     writer:
-                      description: writer is its ID, for a MountSnapshot's spec.workspace.recovered
-                        and for spec.discard.
+                      description: writer is the writer's ID, for a MountSnapshot's
+                        spec.workspace.recovered and for spec.discard.
                       maxLength: 64
                       minLength: 1
                       pattern: ^\w[\w.-]*$
@@ -615,8 +620,8 @@ spec:
                 minimum: 1
                 type: integer
               saveRequestError:
-                description: saveRequestError is why that save has failed. It is unset
-                  if the save is stored.
+                description: saveRequestError is why the save for saveRequest has
+                  failed. It is unset if the save is stored.
                 maxLength: 1024
                 minLength: 1
                 type: string
@@ -626,7 +631,8 @@ spec:
                 format: date-time
                 type: string
               size:
-                description: size is the size that is allowed and charged.
+                description: size is the size that the policy has allowed, and that
+                  counts against limits.stored.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string
@@ -634,26 +640,26 @@ spec:
                 description: snapshot is the base snapshot.
                 properties:
                   bytes:
-                    description: bytes is the size of its file.
+                    description: bytes is the size of the snapshot's file.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1
                     type: integer
                   ref:
-                    description: ref is "NAME@UID@DIGEST".
+                    description: ref identifies the MountSnapshot, as "NAME@UID@DIGEST".
                     maxLength: 1024
                     minLength: 1
                     type: string
                   shared:
-                    description: shared is true if it is another user's, so that each
-                      mount needs it in the policy's snapshotNames.
+                    description: shared is true if the snapshot is another user's.
+                      The policy of each mount must then list it in snapshotNames.
                     type: boolean
                 required:
                 - ref
                 type: object
               takeover:
-                description: takeover is the writer or the damaged save that the next
-                  Pod may pass over.
+                description: takeover is the writer whose unsaved changes the next
+                  Pod may lose, or the damaged checkpoint that it may skip.
                 maxLength: 64
                 minLength: 1
                 pattern: ^\w[\w.-]*$
@@ -666,18 +672,21 @@ spec:
                 minimum: 1
                 type: integer
               used:
-                description: used is how much of it the changes took at the last save.
+                description: used is how much of size the changes took at the last
+                  save.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string
               writer:
-                description: writer is the ID of that node's copy, for spec.takeover.
+                description: writer is the ID of the workspace's copy on that node.
+                  Set spec.takeover to it if the node is lost.
                 maxLength: 64
                 minLength: 1
                 pattern: ^\w[\w.-]*$
                 type: string
               writtenBytes:
-                description: writtenBytes is how many of those bytes have been written.
+                description: writtenBytes is how many of the totalBytes have been
+                  written.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1

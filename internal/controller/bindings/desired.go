@@ -189,7 +189,7 @@ func (s *shared) collect(pod *corev1.Pod, objects []v1alpha1.MountBinding, desir
 		targets[m.UID] = append(targets[m.UID], m.Target)
 	}
 	for i := range objects {
-		o := desired.withinBound(&objects[i], targets[objects[i].Origin()], asked)
+		o := desired.withinAuthorLimit(&objects[i], targets[objects[i].Origin()], asked)
 		if o == nil {
 			continue
 		}
@@ -347,7 +347,8 @@ func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) (mounts []gr
 	current := s.managedMounts(pod)
 	copying := map[string]bool{} // by request
 	for _, m := range desired {
-		if m.original != "" && m.use == (secretUse{}) && !containsMount(current, m.Mount) {
+		awaitsFirstSync := m.original != "" && m.use == secretUse{}
+		if awaitsFirstSync && !containsMount(current, m.Mount) {
 			copying[m.Request] = true
 		}
 	}
@@ -395,8 +396,11 @@ func (s *shared) mergeProblems(pod *corev1.Pod, desired []desiredMount) (problem
 	}
 	_, err := s.mergeGrant(pod, mounts)
 	refusal, refused := errors.AsType[*grant.Refusal](err)
+	if !refused {
+		return nil
+	}
 	for _, m := range desired {
-		if refused && !containsMount(current, m.Mount) {
+		if !containsMount(current, m.Mount) {
 			problems = append(problems, m.spec.problem(refusal.Code, refusal.Message))
 		}
 	}

@@ -31,10 +31,10 @@ const (
 	limitRetryInterval = 30 * time.Second
 )
 
-// withinBound applies maxAuthorMounts to a MountBinding. It returns the binding as it is while its author is below that
+// withinAuthorLimit applies maxAuthorMounts to a MountBinding. It returns the binding as it is while its author is below that
 // limit. Otherwise it returns only the part that the Pod already has, which are the mounts at targets, or nil if there
 // is none. counted has the number of mounts of each user so far, including all that the Pod has.
-func (d *desiredState) withinBound(o *v1alpha1.MountBinding, targets []string, counted map[string]int) *v1alpha1.MountBinding {
+func (d *desiredState) withinAuthorLimit(o *v1alpha1.MountBinding, targets []string, counted map[string]int) *v1alpha1.MountBinding {
 	if o.Spec.Author == nil {
 		return o
 	}
