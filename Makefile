@@ -1,4 +1,4 @@
-# Everything a contributor runs. `make help` lists the targets; CONTRIBUTING.md explains them.
+# Everything a contributor runs. `make help` lists the targets; test/README.md explains them.
 #
 # Use the same compiler flags everywhere: each different set, such as -trimpath, compiles
 # every dependency again. Without cgo the binaries are static and need only Go to build.
@@ -326,7 +326,7 @@ docs: ## generate docs/reference/ from the code
 
 .PHONY: bench
 BENCH ?= All
-bench: ## measure, and draw docs/performance.md with its charts (root; CONTRIBUTING.md lists the parts for BENCH=)
+bench: ## measure, and draw docs/performance.md with its charts (root; test/README.md lists the parts for BENCH=)
 ifeq ($(BENCH),All)
 	for part in Agent Copies Buckets Bridge SharedBucket Workspace Burst Node Holders; do $(MAKE) bench BENCH=$$part || exit; done
 else ifeq ($(BENCH),Draw)

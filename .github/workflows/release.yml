@@ -1,4 +1,4 @@
-# CONTRIBUTING.md describes the steps, and the settings that this needs on GitHub and PyPI.
+# RELEASING.md describes the steps, and the settings that this needs on GitHub and PyPI.
 # The jobs that compile and test cannot publish, and the jobs that publish compile nothing.
 name: Release
 

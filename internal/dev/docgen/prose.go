@@ -23,7 +23,7 @@ func prosePages() (pages []string, err error) {
 		}
 		return err
 	})
-	return append(pages, "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md"), err
+	return append(pages, "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "RELEASING.md", "SECURITY.md", "test/README.md"), err
 }
 
 // checkProse returns an error that names every line of these pages that is too wide.

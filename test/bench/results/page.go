@@ -28,7 +28,7 @@ The speedup is over the fastest other way. Below 1, Node Mounts is slower.
 const appendixHeader = `
 ## Appendix
 
-[CONTRIBUTING.md](../CONTRIBUTING.md#tests) has the commands that measure these sections.
+[test/README.md](../test/README.md#benchmarks) has the commands that measure these sections.
 `
 
 func drawPage(parts []Part) string {

@@ -65,18 +65,14 @@ func TestTheStoriesOfWorkspacesCoverEveryTransition(t *testing.T) {
 	}
 }
 
-// Any of the pages may have the diagram, and the first must.
 func TestTheStateDiagramsShowTheTableOfTransitions(t *testing.T) {
 	diagram := regexp.MustCompile("(?s)```mermaid\nstateDiagram-v2\n(.*?)\n```")
-	for i, page := range []string{"docs/adr/0046-the-store-is-a-workspaces-lock.md", "ARCHITECTURE.md"} {
+	for _, page := range []string{"docs/adr/0046-the-store-is-a-workspaces-lock.md", "ARCHITECTURE.md"} {
 		text, err := os.ReadFile(filepath.Join("../../../..", page))
 		if err != nil {
 			t.Fatal(err)
 		}
 		match := diagram.FindStringSubmatch(string(text))
-		if match == nil && i > 0 {
-			continue
-		}
 		want := "    " + strings.Join(append(workspace.Edges(), "Released --> [*]"), "\n    ")
 		if match == nil || match[1] != want {
 			t.Errorf("the state diagram of %s must have the lines:\n%s", page, want)
