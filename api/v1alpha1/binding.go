@@ -54,7 +54,7 @@ type MountBindingList struct {
 }
 
 // OwnerLabel has the UID of the Pod or the SandboxClaim for which the CLI or a client library has created a
-// MountBinding. Each of them finds the others' objects by it. Anyone can set it, so it does not tell whose they are.
+// MountBinding. Each of them finds the others' objects by it. Anyone can set it, so it does not prove whose they are.
 const OwnerLabel = "mounts.datalayer.io/owner-uid"
 
 // OriginPrefix starts the "uid" of every grant entry that comes from a MountBinding.

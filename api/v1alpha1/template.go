@@ -70,7 +70,7 @@ type WorkspaceTemplate struct {
 	Attempt int32 `json:"attempt,omitempty"`
 }
 
-// Revision is a branch, a tag, HEAD or a commit ID.
+// Revision is a branch, a tag or HEAD.
 //
 // +kubebuilder:validation:MinLength=1
 // +kubebuilder:validation:MaxLength=256
@@ -96,7 +96,7 @@ func (t *WorkspaceTemplate) Continues(s WorkspaceSpec) bool {
 	case t.Snapshot != nil:
 		return s.Snapshot != nil && s.Snapshot.Name == t.Snapshot.Name
 	case t.Empty != nil:
-		return s.Git == nil && s.Image == nil && s.Snapshot == nil
+		return s.StartsEmpty()
 	}
 	return true
 }
@@ -116,9 +116,10 @@ func (t *WorkspaceTemplate) continuesRepository(s WorkspaceSpec) bool {
 
 // Spec returns the spec of the Workspace that the template creates for a MountBinding with this access.
 func (t *WorkspaceTemplate) Spec(access Access) WorkspaceSpec {
-	spec := WorkspaceSpec{Access: access, Git: t.Git, Image: t.Image, Snapshot: t.Snapshot, Size: t.Size, SaveIntervalSeconds: t.SaveIntervalSeconds}
-	if t.Git != nil {
-		spec.Revision = cmp.Or(t.Revision, t.Git.Commit)
+	spec := WorkspaceSpec{
+		Access: access, FromTemplate: true,
+		Git: t.Git, Revision: t.Revision, Image: t.Image, Snapshot: t.Snapshot,
+		Size: t.Size, SaveIntervalSeconds: t.SaveIntervalSeconds,
 	}
 	return *spec.DeepCopy()
 }

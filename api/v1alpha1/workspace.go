@@ -92,6 +92,9 @@ func (m Mount) Resume(w *Workspace) grant.Mount {
 	return g
 }
 
+// StartsEmpty reports whether the spec has no base.
+func (s WorkspaceSpec) StartsEmpty() bool { return s.Git == nil && s.Image == nil && s.Snapshot == nil }
+
 // Entry returns m as a plain copy with the spec's base and size. base is the snapshot, if the spec names one.
 func (s WorkspaceSpec) Entry(m Mount, base *MountSnapshot) grant.Mount {
 	m.Git = s.Git
@@ -146,8 +149,8 @@ type WorkspaceSpec struct {
 	// +kubebuilder:validation:XValidation:rule=`self.commit == oldSelf.commit && (has(self.depth) ? self.depth : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0) && (has(self.branch) ? has(oldSelf.branch) && self.branch == oldSelf.branch : !has(oldSelf.branch))`,message="the base cannot change: create another Workspace"
 	// +optional
 	Git *GitSource `json:"git,omitempty"`
-	// revision is the branch, tag or commit by which a MountBinding's template has named git.commit. A later template
-	// with the same revision continues the workspace.
+	// revision is the branch or tag that git.commit was resolved from. A MountBinding's template with the same revision
+	// continues the workspace.
 	//
 	// +optional
 	Revision Revision `json:"revision,omitempty"`
@@ -197,8 +200,13 @@ type WorkspaceSpec struct {
 	// +listType=set
 	// +optional
 	Discard []WriterID `json:"discard,omitempty"`
+	// fromTemplate is true if the controller has created the object from a MountBinding's template. Until a node opens
+	// it, a later template then also corrects it to a smaller size, or to another commit of its revision.
+	//
+	// +optional
+	FromTemplate bool `json:"fromTemplate,omitzero"`
 	// abandon, with this object's UID, locks the workspace for ever, unless a node has opened it. The controller sets
-	// it before it replaces a workspace whose base a MountBinding corrects.
+	// it before it replaces a workspace that a MountBinding corrects.
 	//
 	// +kubebuilder:validation:Type=string
 	// +kubebuilder:validation:MinLength=1

@@ -148,7 +148,7 @@ func (g *grantOptions) takeOver(ctx context.Context, b *binder, binding *v1alpha
 	return b.workspaces().TakeOver(ctx, w.Namespace, w.Name, g.takeover, b.author)
 }
 
-// noteCreated tells the user if the workspace is new. before is the one that had its name earlier, or nil.
+// noteCreated prints a line if the workspace is new. before is the one that had its name earlier, or nil.
 func (o *operation) noteCreated(ctx context.Context, name string, before *v1alpha1.Workspace) {
 	w, err := o.workspaces().Get(ctx, o.ref.Namespace, name)
 	if err != nil || w.Status.Base == nil {

@@ -36,6 +36,12 @@
     - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed}
     - {mount: {revision: main, size: 16Mi}, pod: two, workspace: {base: first, size: 16Mi, pod: two}}
 
+- name: a size is corrected until the first mount
+  steps:
+    - {mount: {commit: unknown, size: 64Mi}, fails: MountFailed}
+    - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed, workspace: {base: unknown, size: 32Mi}}
+    - {mount: {size: 16Mi}, fails: MountFailed, workspace: {base: unknown, size: 32Mi}}
+
 - name: an opened workspace keeps its base and its mount
   steps:
     - {mount: {commit: first, size: 32Mi}}

@@ -84,7 +84,7 @@ spec:
               abandon:
                 description: |-
                   abandon, with this object's UID, locks the workspace for ever, unless a node has opened it. The controller sets
-                  it before it replaces a workspace whose base a MountBinding corrects.
+                  it before it replaces a workspace that a MountBinding corrects.
                 maxLength: 64
                 minLength: 1
                 type: string
@@ -125,6 +125,11 @@ spec:
                 maxItems: 64
                 type: array
                 x-kubernetes-list-type: set
+              fromTemplate:
+                description: |-
+                  fromTemplate is true if the controller has created the object from a MountBinding's template. Until a node opens
+                  it, a later template then also corrects it to a smaller size, or to another commit of its revision.
+                type: boolean
               git:
                 description: git is a commit of a Git repository. Its url and secretName
                   may change, as when the repository has moved.
@@ -236,8 +241,8 @@ spec:
                 type: string
               revision:
                 description: |-
-                  revision is the branch, tag or commit by which a MountBinding's template has named git.commit. A later template
-                  with the same revision continues the workspace.
+                  revision is the branch or tag that git.commit was resolved from. A MountBinding's template with the same revision
+                  continues the workspace.
                 maxLength: 256
                 minLength: 1
                 type: string

@@ -40,6 +40,8 @@ func (s *shared) nextStep(t template, w *v1alpha1.Workspace) (templateStep, erro
 		return stepCreate, s.checkCreation(t)
 	case decode.Problem(w) != "":
 		return stepNone, access.CheckWorkspace(t.name, w)
+	case w.Status.Abandoned && w.Spec.Abandon != w.UID: // a status alone must not cause a deletion
+		return stepNone, access.CheckWorkspace(t.name, w)
 	case w.Status.Abandoned && w.DeletionTimestamp == nil:
 		return stepDelete, s.checkReplacement(t, w)
 	case w.Status.Abandoned:
@@ -50,7 +52,7 @@ func (s *shared) nextStep(t template, w *v1alpha1.Workspace) (templateStep, erro
 		return stepNone, refusalOrWait(w, "to be replaced")
 	case !t.Continues(w.Spec):
 		return stepAbandon, s.checkReplacement(t, w)
-	case t.hasNewerCommit(w) && s.checkReplacement(t, w) == nil:
+	case t.correctsDetail(w) && s.checkReplacement(t, w) == nil:
 		return stepAbandon, nil
 	case !equality.Semantic.DeepEqual(t.updatedSpec(w), w.Spec):
 		return stepUpdate, s.checkUpdate(t, w)
@@ -88,14 +90,16 @@ func (s *shared) templateProblem(t template, w *v1alpha1.Workspace) error {
 	return refusalOrWait(w, "to grow")
 }
 
-// hasNewerCommit reports whether the template's revision, which w was also created from, is now another commit. The
-// earlier one may be gone from the server, as after a forced push.
-func (t template) hasNewerCommit(w *v1alpha1.Workspace) bool {
-	if t.Git == nil || t.Git.Commit == v1alpha1.UnresolvedCommit {
+// correctsDetail reports whether the template, which continues w, differs from the one that created w in a way that may
+// have kept a node from opening it: a size did not fit, or a commit is gone from the server after a forced push.
+func (t template) correctsDetail(w *v1alpha1.Workspace) bool {
+	describesBase := t.HasBase() || w.Spec.StartsEmpty()
+	if !w.Spec.FromTemplate || !describesBase {
 		return false
 	}
-	isFromTemplate := w.Spec.Revision != ""
-	return isFromTemplate && t.Git.Commit != w.Spec.Git.Commit
+	isSmaller := t.Size != nil && isLarger(w.Status.Size, t.Size)
+	hasOtherCommit := t.Git != nil && t.Git.Commit != w.Spec.Git.Commit
+	return isSmaller || hasOtherCommit
 }
 
 // updatedSpec returns the spec of w, which the template continues, with the template's settings.

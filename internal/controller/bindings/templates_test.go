@@ -127,6 +127,20 @@ func TestACorrectionWaitsForTheStoreAndGivesWayToANodeThatCameFirst(t *testing.T
 	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonWorkspaceConflict, "another base")
 }
 
+func TestNeitherASmallerSizeNorAStatusAloneReplacesAWorkspaceThatWasCreatedByHand(t *testing.T) {
+	f := newFixture(t)
+	f.must(f.api.Create(f.Context(), &v1alpha1.Workspace{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "work"}, Spec: v1alpha1.WorkspaceSpec{Access: v1alpha1.Access{User: "ada"}},
+	}))
+	for pod, status := range map[string]v1alpha1.WorkspaceStatus{"first": {}, "second": {Abandoned: true}} {
+		before := f.setWorkspaceStatus(status)
+		_, o := f.bindTemplate(pod, ofSize("16Mi"))
+		if w := f.applyTemplates(o)[0]; w.UID != before.UID || w.Spec.Abandon != "" {
+			t.Errorf("with the status %+v, the Workspace has become %+v", status, w)
+		}
+	}
+}
+
 func TestAWorkspaceThatHasTheOnlyCopyOfItsSnapshotIsNotCorrected(t *testing.T) {
 	f := newFixture(t)
 	w := f.reportWorkspace()

@@ -15,7 +15,7 @@ const abandonedWriter = "-abandoned"
 
 // abandonIfRequested carries out spec.abandon, and returns a problem if the workspace is abandoned.
 //
-// The status cannot tell whether a node has opened the workspace, because it lags behind the store. So the controller
+// The status cannot show whether a node has opened the workspace, because it lags behind the store. So the controller
 // competes with the nodes for the first record, which only one of them can commit (docs/adr/0055).
 func (r *workspaceReconciler) abandonIfRequested(ctx context.Context, w *v1alpha1.Workspace) error {
 	if w.AbandonRequested() {
