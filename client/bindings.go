@@ -215,7 +215,8 @@ func outcome(o *v1alpha1.MountBinding) (done bool, _ error) {
 }
 
 // BindingProblem returns a [*MountError] if the saves of one of a binding's workspaces fail or are overdue, joined with
-// one of [v1alpha1.ReasonChangesLost] if one has lost changes. Neither keeps a binding from being ready.
+// one of [v1alpha1.ReasonChangesLost] if this resume has lost changes. Neither keeps a binding from being ready. The
+// field ChangesLost of the binding's Status.Mounts says which checkpoint the workspace has gone back to.
 func BindingProblem(o *v1alpha1.MountBinding) error {
 	return errors.Join(
 		conditionError(o.Status.Conditions, v1alpha1.ConditionSaved, metav1.ConditionFalse),

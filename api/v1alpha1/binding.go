@@ -1,6 +1,7 @@
 package v1alpha1
 
 import (
+	"fmt"
 	"strings"
 
 	"k8s.io/apimachinery/pkg/api/meta"
@@ -8,6 +9,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/datalayer/node-mounts/grant"
 )
 
 // MountBinding mounts directories into running Pods. Removing a mount, or deleting the object, only unmounts: a
@@ -255,7 +258,8 @@ const (
 type MountBindingStatus struct {
 	// conditions has the Ready condition. It is true if all selected Pods have all mounts, no Pod still has a removed
 	// one, the final saves of removed workspaces are stored, and the copies in spec.discard are gone. Otherwise it has
-	// the reason of the first Pod in pods, or NoPods. The condition Saved appears while the saves of a workspace fail.
+	// the reason of the first Pod in pods, or NoPods. The condition Saved appears while the saves of a workspace fail,
+	// and ChangesLost while a mount has changesLost, until the Workspace's spec.discard accepts that.
 	//
 	// +listType=map
 	// +listMapKey=type
@@ -361,6 +365,47 @@ type MountStatus struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
+	// changesLost is set if the mount is a workspace that was resumed without some of its changes. It is there as soon as
+	// the state is Mounted, and concerns only this mount: the next resume does not have it.
+	//
+	// +optional
+	ChangesLost *Loss `json:"changesLost,omitempty"`
+}
+
+// Loss says to which checkpoint a workspace has gone back, and why.
+type Loss struct {
+	// cause is takeover (from a node that had not made its final save), damage (a damaged checkpoint was skipped), or
+	// rollback (the store was emptied, or restored from a backup).
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=32
+	// +required
+	Cause string `json:"cause,omitempty"`
+	// savedAt is the time of the checkpoint that the workspace has continued from. It is unset for the bare base.
+	//
+	// +optional
+	SavedAt *metav1.Time `json:"savedAt,omitempty"`
+}
+
+// LossOf converts what an agent reports. It returns nil if nothing was lost.
+func LossOf(reported grant.Loss) *Loss {
+	if reported.Cause == "" {
+		return nil
+	}
+	loss := &Loss{Cause: fmt.Sprintf("%.32s", reported.Cause)}
+	if !reported.SavedAt.IsZero() {
+		loss.SavedAt = new(metav1.NewTime(reported.SavedAt).Rfc3339Copy()) // as the API server stores it
+	}
+	return loss
+}
+
+// String describes a loss to people.
+func (l Loss) String() string {
+	reported := grant.Loss{Cause: grant.LossCause(l.Cause)}
+	if l.SavedAt != nil {
+		reported.SavedAt = l.SavedAt.Time
+	}
+	return reported.String()
 }
 
 // CopyStatus describes a writable copy that is not mounted.

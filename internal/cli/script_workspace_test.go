@@ -44,11 +44,13 @@ func (a *fakeAgent) openWorkspace(p plan.Pod, m grant.Mount) bool {
 	if err != nil || !ok {
 		return false
 	}
-	if _, err := store.Commit(next); err != nil {
+	loss := next.Loss(m.MinRecord)
+	if next, err = store.Commit(next); err != nil {
 		return false
 	}
+	_, _ = store.MarkResumed(next) // otherwise the next Pod is told too
 	a.lastID++
-	a.copies[p.UID] = append(a.copies[p.UID], grant.Copy{ID: id, Target: m.Target, User: m.User, Base: m.Base().String(), Workspace: m.Workspace})
+	a.copies[p.UID] = append(a.copies[p.UID], grant.Copy{ID: id, Target: m.Target, User: m.User, Base: m.Base().String(), Workspace: m.Workspace, Loss: loss})
 	return true
 }
 

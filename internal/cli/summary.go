@@ -101,6 +101,8 @@ type targetSummary struct {
 	Digest       string `json:"digest,omitempty"` // of an image, from the agent
 	Code         string `json:"code,omitempty"`
 	Reason       string `json:"reason,omitempty"`
+	// ChangesLost is set if the target is a workspace that was resumed without some of its changes.
+	ChangesLost grant.Loss `json:"changes_lost,omitzero"`
 }
 
 // summarize combines a Pod's grant and status. It ignores a stale status.
@@ -134,6 +136,9 @@ func summarize(p *corev1.Pod, names grant.Names) podSummary {
 		}
 	}
 	s.Targets = targetSummaries(set, status)
+	if status != nil {
+		addLosses(s.Targets, *status)
+	}
 	if state := terminalState(p); state != "" {
 		s.State = state
 		for i := range s.Targets {
@@ -144,6 +149,17 @@ func summarize(p *corev1.Pod, names grant.Names) podSummary {
 	}
 	s.count()
 	return s
+}
+
+// addLosses marks the workspaces that were resumed without some of their changes.
+func addLosses(targets []targetSummary, status grant.Status) {
+	for i := range targets {
+		mounted, _ := status.MountedCopy(targets[i].Target)
+		if mounted.Loss.Cause != "" {
+			targets[i].ChangesLost = mounted.Loss
+			targets[i].Reason = cmp.Or(targets[i].Reason, mounted.Loss.String())
+		}
+	}
 }
 
 // terminalState returns the state of a Pod that can no longer get mounts, or "".

@@ -135,6 +135,7 @@ class Agent:
             if m.get("takeover") != head["writer"]["id"]:
                 return False
             head["takeovers"] = [{"number": head["number"] + 1, "from": head["writer"]}]
+            copy["changes_lost"] = {"cause": "takeover", "saved_at": "2026-01-01T00:00:00Z"}
         writer = {"id": copy["id"], "node": NODE, "pod": self.pod, "pod_uid": self.uid}
         commit(directory, head | {"writer": writer, "released": False})
         copy["workspace"] = m["workspace"]

@@ -1,6 +1,7 @@
 import secrets
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from datetime import UTC, datetime
 
 import pytest
 from agent import Agent
@@ -11,6 +12,7 @@ from repository import URL, Repository
 from node_mounts import (
     Client,
     InvalidArgumentError,
+    Loss,
     MountError,
     PolicyDeniedError,
     Progress,
@@ -104,12 +106,13 @@ def test_an_unmount_and_the_next_pod_wait_for_the_final_save_and_say_so(
 def test_a_resume_that_has_lost_changes_warns_until_they_are_discarded(
     served: Cluster, either: Client, agent: Agent, work: Workspace
 ) -> None:
-    either.mount(agent.pod, work, user="ada")
+    assert not either.mount(agent.pod, work, user="ada").changes_lost
     writer = str(either.workspace(work.name).writer)
     either.take_over(work.name, writer)
     with Agent(served, served.add_pod()) as other:
         with pytest.warns(WorkspaceWarning, match=f"(?s)ChangesLost: .*{agent.pod}.*discard_lost"):
-            either.mount(other.pod, work, user="ada")
+            mounted = either.mount(other.pod, work, user="ada")
+        assert mounted.changes_lost == {work.target: Loss("takeover", datetime(2026, 1, 1, tzinfo=UTC))}
         either.discard_lost(work.name, writer)
         until(lambda: not either.workspace(work.name).changes_lost)
         until(lambda: all(len(o["status"]["conditions"]) == 1 for o in served.objects()))

@@ -315,6 +315,13 @@ func nodeLosesItsDisk(w *workspaceWorld) {
 	w.awaitStatus("the loss", func(s v1alpha1.WorkspaceStatus) bool {
 		return meta.IsStatusConditionTrue(s.Conditions, v1alpha1.ConditionChangesLost)
 	})
+	await.Until(w.t, "the binding to show the loss", func() bool {
+		must(w.t, w.api.Get(w.t.Context(), client.ObjectKeyFromObject(w.binding), w.binding))
+		return meta.IsStatusConditionTrue(w.binding.Status.Conditions, v1alpha1.ConditionChangesLost)
+	})
+	if loss := w.binding.Status.Mounts[0].ChangesLost; loss == nil || !loss.SavedAt.Time.Equal(lastSave) {
+		w.t.Errorf("the binding has %+v", w.binding.Status)
+	}
 	w.end()
 }
 

@@ -1064,7 +1064,8 @@ spec:
                 description: |-
                   conditions has the Ready condition. It is true if all selected Pods have all mounts, no Pod still has a removed
                   one, the final saves of removed workspaces are stored, and the copies in spec.discard are gone. Otherwise it has
-                  the reason of the first Pod in pods, or NoPods. The condition Saved appears while the saves of a workspace fail.
+                  the reason of the first Pod in pods, or NoPods. The condition Saved appears while the saves of a workspace fail,
+                  and ChangesLost while a mount has changesLost, until the Workspace's spec.discard accepts that.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -1131,6 +1132,27 @@ spec:
                 items:
                   description: MountStatus is the state of one mount.
                   properties:
+                    changesLost:
+                      description: |-
+                        changesLost is set if the mount is a workspace that was resumed without some of its changes. It is there as soon as
+                        the state is Mounted, and concerns only this mount: the next resume does not have it.
+                      properties:
+                        cause:
+                          description: |-
+                            cause is takeover (from a node that had not made its final save), damage (a damaged checkpoint was skipped), or
+                            rollback (the store was emptied, or restored from a backup).
+                          maxLength: 32
+                          minLength: 1
+                          type: string
+                        savedAt:
+                          description: savedAt is the time of the checkpoint that
+                            the workspace has continued from. It is unset for the
+                            bare base.
+                          format: date-time
+                          type: string
+                      required:
+                      - cause
+                      type: object
                     copyID:
                       description: copyID is the ID of the writable copy that is mounted,
                         for spec.discard. It is set only if one Pod is selected.

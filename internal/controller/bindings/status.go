@@ -210,8 +210,8 @@ func (r *statusReconciler) computeStatus(o *v1alpha1.MountBinding, results []pod
 	ready.ObservedGeneration = o.Generation
 	ready.LastTransitionTime = metav1.NewTime(r.Clock.Now())
 	meta.SetStatusCondition(&status.Conditions, ready)
-	r.mirrorCondition(o, &status, v1alpha1.ConditionSaved, metav1.ConditionFalse)
-	r.mirrorCondition(o, &status, v1alpha1.ConditionChangesLost, metav1.ConditionTrue)
+	r.setSaved(o, &status)
+	r.setChangesLost(o, &status)
 	return status
 }
 
@@ -248,9 +248,13 @@ func worstMounts(results []podResult) []v1alpha1.MountStatus {
 				m.CopyID = ""
 				m.Size = nil
 			}
-			if other, seen := worst[m.Target]; !seen || progress(m.State) < progress(other.State) {
-				worst[m.Target] = m
+			other, seen := worst[m.Target]
+			loss := cmp.Or(m.ChangesLost, other.ChangesLost) // the Pods that wait for a workspace must not hide it
+			if seen && progress(other.State) <= progress(m.State) {
+				m = other
 			}
+			m.ChangesLost = loss
+			worst[m.Target] = m
 		}
 	}
 	mounts := slices.SortedFunc(maps.Values(worst), func(a, b v1alpha1.MountStatus) int { return strings.Compare(a.Target, b.Target) })

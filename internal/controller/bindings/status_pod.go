@@ -199,6 +199,7 @@ func reportedState(target string, status grant.Status, discards grant.Discards) 
 	if isCopy {
 		state.CopyID = c.ID
 		state.Size = resource.NewQuantity(c.Size, resource.BinarySI)
+		state.ChangesLost = v1alpha1.LossOf(c.Loss)
 	}
 	code := status.Failed[key]
 	switch {

@@ -187,19 +187,45 @@ func (r *statusReconciler) awaitsFinalSave(o *v1alpha1.MountBinding, entry v1alp
 	return !upToDate || !isMounted
 }
 
-// mirrorCondition gives a status the condition of the first workspace in which it has the value that is a problem. It
-// considers only the workspaces that the object's Pod has.
-func (r *statusReconciler) mirrorCondition(o *v1alpha1.MountBinding, status *v1alpha1.MountBindingStatus, kind string, problem metav1.ConditionStatus) {
+// setSaved gives a status the condition Saved of the first workspace whose saves fail. It considers only the
+// workspaces that the object's Pod has.
+func (r *statusReconciler) setSaved(o *v1alpha1.MountBinding, status *v1alpha1.MountBindingStatus) {
 	for _, entry := range status.Workspaces {
 		w := r.writtenBy(o, entry)
-		if w == nil || !meta.IsStatusConditionPresentAndEqual(w.Status.Conditions, kind, problem) {
+		if w != nil && meta.IsStatusConditionFalse(w.Status.Conditions, v1alpha1.ConditionSaved) {
+			setWorkspaceCondition(o, status, w.Name, *meta.FindStatusCondition(w.Status.Conditions, v1alpha1.ConditionSaved))
+			return
+		}
+	}
+	meta.RemoveStatusCondition(&status.Conditions, v1alpha1.ConditionSaved)
+}
+
+// setChangesLost gives a status the condition ChangesLost for the first workspace that the object's Pod has resumed with
+// a loss. The Workspace's own condition cannot decide that, because it outlasts later resumes that lose nothing.
+func (r *statusReconciler) setChangesLost(o *v1alpha1.MountBinding, status *v1alpha1.MountBindingStatus) {
+	for _, entry := range status.Workspaces {
+		mount, _ := mountAt(status.Mounts, entry.Target)
+		if mount.ChangesLost == nil {
 			continue
 		}
-		c := *meta.FindStatusCondition(w.Status.Conditions, kind)
-		c.ObservedGeneration = o.Generation
-		c.Message = truncate(fmt.Sprintf("workspace %s: %s", w.Name, c.Message))
-		meta.SetStatusCondition(&status.Conditions, c)
-		return
+		lost := &metav1.Condition{
+			Type: v1alpha1.ConditionChangesLost, Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonChangesLost,
+			Message: mount.ChangesLost.String(), LastTransitionTime: metav1.NewTime(r.Clock.Now()),
+		}
+		// Once the Workspace shows this resume, its condition has more details, and is gone if the user has accepted the loss.
+		if w := r.writtenBy(o, entry); w != nil {
+			lost = meta.FindStatusCondition(w.Status.Conditions, v1alpha1.ConditionChangesLost)
+		}
+		if lost != nil {
+			setWorkspaceCondition(o, status, entry.Name, *lost)
+			return
+		}
 	}
-	meta.RemoveStatusCondition(&status.Conditions, kind)
+	meta.RemoveStatusCondition(&status.Conditions, v1alpha1.ConditionChangesLost)
+}
+
+func setWorkspaceCondition(o *v1alpha1.MountBinding, status *v1alpha1.MountBindingStatus, workspace string, c metav1.Condition) {
+	c.ObservedGeneration = o.Generation
+	c.Message = truncate(fmt.Sprintf("workspace %s: %s", workspace, c.Message))
+	meta.SetStatusCondition(&status.Conditions, c)
 }

@@ -1,6 +1,7 @@
 package bindings
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
@@ -9,6 +10,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
@@ -93,6 +95,53 @@ func TestEditingAWorkspaceNeverRevokesIt(t *testing.T) {
 	f.clock.Step(2 * gracePeriod)
 	w.Status.Size, w.Status.Takeover = new(resource.MustParse("3Gi")), ""
 	f.expectGrant(pod, "app")
+}
+
+func TestAPodKeepsTheRecordOfItsFirstGrant(t *testing.T) {
+	f := newFixture(t)
+	w := f.reportWorkspace()
+	pod, _ := f.bindWorkspace("pod", "ada")
+	for _, record := range []int64{7, 8} {
+		w.Status.Record = record
+		f.expectGrant(pod, "app")
+		if m := f.grantOf(pod).Mounts[0]; m.MinRecord != 7 {
+			t.Errorf("after the record %d, the entry is %+v", record, m)
+		}
+	}
+}
+
+func TestOnlyTheResumeThatHasLostChangesSaysSo(t *testing.T) {
+	f := newFixture(t)
+	w := f.reportWorkspace()
+	pod, o := f.bindWorkspace("pod", "ada")
+	f.expectGrant(pod, "app")
+	mount := func(id string, loss grant.Loss) {
+		f.report(pod, nil, grant.Copy{ID: id, Target: "app", User: o.Spec.UserID(), Workspace: w.Ref(), Mounted: true, Loss: loss})
+	}
+	expect := func(reason string, hasLoss bool, message string) {
+		t.Helper()
+		status := metav1.ConditionTrue
+		if reason != v1alpha1.ReasonMounted {
+			status = metav1.ConditionFalse
+		}
+		f.expectReady(o, status, reason, "")
+		lost := cmp.Or(meta.FindStatusCondition(o.Status.Conditions, v1alpha1.ConditionChangesLost), &metav1.Condition{})
+		if (o.Status.Mounts[0].ChangesLost != nil) != hasLoss || (lost.Message == "") != (message == "") || !strings.Contains(lost.Message, message) {
+			t.Fatalf("the status is %+v", o.Status)
+		}
+	}
+	mount("a", grant.Loss{Cause: grant.LossTakeover, SavedAt: time.Date(2026, 3, 1, 9, 30, 0, 0, time.UTC)})
+	expect(v1alpha1.ReasonInProgress, true, "the checkpoint of 2026-03-01T09:30:00Z")
+
+	details := []metav1.Condition{{Type: v1alpha1.ConditionChangesLost, Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonChangesLost, Message: "details", LastTransitionTime: metav1.Now()}}
+	w.Status.Writer, w.Status.Conditions = "a", details
+	expect(v1alpha1.ReasonMounted, true, "details")
+	w.Status.Conditions = nil
+	expect(v1alpha1.ReasonMounted, true, "")
+
+	w.Status.Writer, w.Status.Conditions = "b", details
+	mount("b", grant.Loss{})
+	expect(v1alpha1.ReasonMounted, false, "")
 }
 
 func TestATerminatingWorkspaceStaysOnlyWhereItIsMounted(t *testing.T) {

@@ -8,10 +8,11 @@ began, in any process. Any other call is a new request, whose failure delays no 
 import copy
 import json
 from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
 
 from ._api import find_condition, ready_condition
 from ._errors import mount_error
-from ._types import Json
+from ._types import Json, Loss
 
 # What the branches and tags were resolved to: {TARGET: {"URL REF": {"commit": ..., "branch": ...}}}.
 COMMITS_ANNOTATION = "mounts.datalayer.io/commits"
@@ -76,6 +77,15 @@ class Binding:
     def workspaces(self, targets: Collection[str]) -> dict[str, str]:
         """Returns the names of the workspaces at these targets."""
         return {t: e["workspace"]["name"] for t, e in self.entries.items() if t in targets and "workspace" in e}
+
+    def losses(self, targets: Collection[str]) -> dict[str, Loss]:
+        """Returns what the workspaces at these targets have lost in their resume."""
+        losses = {}
+        for target in targets:
+            if lost := self.status(target).get("changesLost"):
+                saved_at = datetime.fromisoformat(lost["savedAt"]) if "savedAt" in lost else None
+                losses[target] = Loss(lost["cause"], saved_at)
+        return losses
 
     def workspace_status(self, target: str, name: str) -> Json:
         """Returns the entry of status.workspaces, or an empty object."""

@@ -30,7 +30,7 @@ from ._scope import (
     reference,
 )
 from ._snapshots import Snapshots, snapshot_name
-from ._types import Copy, Destination, Json, Progress, Snapshot
+from ._types import Copy, Destination, Json, Loss, Progress, Snapshot
 from ._workspaces import Workspaces, warn_of_problems
 from ._writes import Races, is_pending, naming_arguments, object_name, raise_unless_ready
 
@@ -39,7 +39,7 @@ FAILURE_GRACE_PERIOD = 10
 # The commit of a workspace's template whose revision was not looked up.
 UNRESOLVED_COMMIT = "0" * 40
 
-Result = tuple[tuple[str, ...], Mapping[str, str], Scope]  # the targets, and the commits by target
+Result = tuple[tuple[str, ...], Mapping[str, str], Mapping[str, Loss], Scope]  # the fields of Mounted
 # Compares a MountBinding's spec with the access of a call.
 UserFilter = Callable[[Json, Json], bool]
 
@@ -76,13 +76,16 @@ class Operations:
                 break
         # The status may still have a failure whose cause the caller has just removed.
         failed = [intent_of(b.entries[status["target"]]) for b in before for status in b.with_state("Failed")]
+        losses: dict[str, Loss] = {}
         for binding in written:
             stale = {target for target, entry in binding.entries.items() if intent_of(entry) in failed}
             binding = await self._until_mounted(binding, call, stale)
             if binding.workspaces(targets):
                 self._report_creations(binding, before)
+                losses |= binding.losses(targets)
                 warn_of_problems(binding.object)
-        return targets, {target: entry["git"]["commit"] for target, entry in call.items() if "git" in entry}, scope
+        pinned = {target: entry["git"]["commit"] for target, entry in call.items() if "git" in entry}
+        return targets, pinned, losses, scope
 
     def _report_creations(self, binding: Binding, before: Sequence[Binding]) -> None:
         applied_earlier = {status.get("appliedTemplate") for b in before for status in b.workspace_statuses}

@@ -15,7 +15,7 @@ from ._errors import NodeMountsError, api_error
 from ._mounts import Mount
 from ._operations import Operations, note_failed_unmount
 from ._scope import Scope, default_namespace
-from ._types import Change, Copy, Destination, Json, Output, Progress, Snapshot, WorkspaceStatus
+from ._types import Change, Copy, Destination, Json, Loss, Output, Progress, Snapshot, WorkspaceStatus
 from ._workspaces import log_progress
 
 
@@ -182,6 +182,8 @@ class Mounted:
     targets: tuple[str, ...]
     commits: Mapping[str, str]
     """The commit of each Git mount, by target."""
+    changes_lost: Mapping[str, Loss]
+    """The workspaces that this resume has taken back in time, by target."""
     _scope: Scope = field(repr=False)
     _client: Client = field(repr=False, compare=False)
 

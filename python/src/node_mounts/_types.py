@@ -84,6 +84,16 @@ class Copy:
 
 
 @dataclass(frozen=True)
+class Loss:
+    """A workspace was resumed without the changes, if any, that were made after a checkpoint."""
+
+    cause: str
+    """takeover (from a lost node), damage (of a checkpoint), or rollback (the store was restored from a backup)."""
+    saved_at: datetime | None
+    """The time of that checkpoint, or None if the workspace has continued from its base."""
+
+
+@dataclass(frozen=True)
 class WorkspaceStatus:
     """Who has a workspace, and what is stored."""
 

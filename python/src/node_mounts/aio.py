@@ -13,7 +13,7 @@ from ._errors import NodeMountsError
 from ._mounts import Mount
 from ._operations import Operations, Result, note_failed_unmount
 from ._scope import Scope, default_namespace
-from ._types import Change, Copy, Destination, Output, Progress, Snapshot, WorkspaceStatus
+from ._types import Change, Copy, Destination, Loss, Output, Progress, Snapshot, WorkspaceStatus
 from ._workspaces import log_progress
 
 __all__ = ["AsyncClient", "AsyncMounted", "Mounting"]
@@ -150,6 +150,7 @@ class AsyncMounted:
 
     targets: tuple[str, ...]
     commits: Mapping[str, str]
+    changes_lost: Mapping[str, Loss]
     _scope: Scope = field(repr=False)
     _client: AsyncClient = field(repr=False, compare=False)
 
