@@ -118,6 +118,17 @@ func examples() []example {
 		{"components", "internal/cli/a.go", false, imports("internal/cli/verify")},
 		{"components", "internal/cli/a.go", false, imports("internal/contract/nodeview")},
 
+		{"a condition", "grant/a.go", true, "package p\nvar x = a || b && c // <-\n"},
+		{"a condition", "grant/a.go", true, "package p\nvar x = a && !(b || c) // <-\n"},
+		{"a condition", "grant/a.go", true, "package p\nvar x = a || b || c || d || e // <-\n"},
+		{"a condition", "grant/a.go", false, "package p\nvar x = a || b || c || f(d && e)\n"},
+		{"a condition", "grant/a_test.go", false, "package p\nvar x = a || b && c\n"},
+		{"an assignment", "grant/a.go", true, "package p\nfunc f() { a, b := g(), x.h() } // <-\n"},
+		{"an assignment", "grant/a.go", false, "package p\nfunc f() { a, b := g(), len(x) }\n"},
+		{"cmp.Or", "grant/a.go", true, "package p\nimport \"cmp\"\nvar e = cmp.Or(f(), file.Close()) // <-\n"},
+		{"cmp.Or", "grant/a.go", true, "package p\nimport c \"cmp\"\nvar e = c.Or(err, f()) // <-\n"},
+		{"cmp.Or", "grant/a.go", false, "package p\nimport \"cmp\"\nvar s = cmp.Or(name, \"default\")\n"},
+
 		{"shared", "internal/plan/a.go", true, imports("internal/node/journal")},
 		{"shared", "internal/contract/nodeview/a.go", true, imports("internal/node/agent")},
 		{"shared", "internal/linux/mnt/a.go", true, imports("internal/node/agent")},

@@ -108,6 +108,21 @@ func rules() []rule {
 			functionLength,
 		},
 		{
+			"a condition does not mix && and ||, and has at most four operands",
+			"a reader cannot see which rules it is made of; give each a named variable or a function",
+			unnamedConditions,
+		},
+		{
+			"an assignment makes at most one call",
+			"each step is easier to find, and to comment on, in a statement of its own",
+			severalSteps,
+		},
+		{
+			"cmp.Or gets no errors",
+			"it looks as if it stopped at the first error, but all of its arguments are evaluated; return early, or use errors.Join",
+			errorsInCmpOr,
+		},
+		{
 			"there is no init function",
 			"registration is explicit: importing a package must have no side effects",
 			noInit,
