@@ -187,7 +187,11 @@ func (s *Copies) Acquire(ctx context.Context, r Request) (*Copy, error) {
 	}
 	if c.isUnreadable() {
 		defer c.Unlock()
-		return nil, refuse(grant.CodeMountFailed, "the node's record of the copy %s is damaged, and its changes are kept: discard it to start again", c.info().ID)
+		remedy := "discard it to start again"
+		if r.Key.Workspace != "" { // a workspace cannot be discarded
+			remedy = "to continue from the last save, take the workspace over in another Pod"
+		}
+		return nil, refuse(grant.CodeMountFailed, "the node's record of the copy %s is damaged, and its changes are kept: %s", c.info().ID, remedy)
 	}
 	return c, nil
 }
