@@ -212,13 +212,6 @@ func (r Rule) source() FlatRule {
 	return FlatRule{}
 }
 
-// MemberName returns the field of a Mount or a Rule that has the sources of a kind, such as "home" for
-// [grant.KindHome].
-func MemberName(kind grant.Kind) string {
-	info, _ := kind.Info()
-	return cmp.Or(info.Name, string(kind))
-}
-
 func joinPath(name, path string) string {
 	if path == "" {
 		return name

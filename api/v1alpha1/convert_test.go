@@ -57,7 +57,7 @@ func TestEveryKindHasAMember(t *testing.T) {
 	for _, info := range grant.Kinds() {
 		m := v1alpha1.MountOf(grant.Mount{Kind: info.Kind, AllowExec: true})
 		text, _ := json.Marshal(m)
-		if !strings.HasPrefix(string(text), `{"`+v1alpha1.MemberName(info.Kind)+`":`) || info.Kind != grant.KindPlain && m.Grant().Kind != info.Kind {
+		if !strings.HasPrefix(string(text), `{"`+info.Kind.Name()+`":`) || info.Kind != grant.KindPlain && m.Grant().Kind != info.Kind {
 			t.Errorf("the kind %q becomes %s", info.Kind, text)
 		}
 	}

@@ -58,7 +58,7 @@ const (
 	ReasonAvailable         = "Available"
 	ReasonWorkspaceNotReady = "WorkspaceNotReady"
 	ReasonWorkspaceInUse    = "WorkspaceInUse"
-	ReasonClaimUnavailable  = "ClaimUnavailable"
+	ReasonStoreUnavailable  = "StoreUnavailable"
 	ReasonWorkspaceNotFound = "WorkspaceNotFound"
 	ReasonWorkspaceConflict = "WorkspaceConflict"
 	ReasonTerminating       = "Terminating"
@@ -95,7 +95,7 @@ func progressReasons() []ReasonInfo {
 		{ReasonInProgress, MountPending, nil, "The controller or the agent is working on the mount, the discard, the snapshot or the save.", "Wait longer; if nothing changes, run `node-mounts verify`."},
 		{ReasonSnapshotNotReady, MountPending, nil, "The snapshot that the fork starts from is not stored yet.", "Wait; `kubectl get mountsnapshots` shows its progress."},
 		{ReasonWorkspaceNotReady, MountPending, nil, "The Workspace is being created, replaced or grown.", "Wait; `kubectl describe workspace` shows what for."},
-		{ReasonClaimUnavailable, MountPending, nil, "The snapshot controller cannot read or write the shared volume, so the workspace's status may be outdated.", "Check the shared volume's storage with `node-mounts verify`."},
+		{ReasonStoreUnavailable, MountPending, nil, "The snapshot controller cannot read or write the shared volume, so the workspace's status may be outdated.", "Check the shared volume's storage with `node-mounts verify`."},
 		coded(ReasonWorkspaceInUse, grant.CodeWorkspaceInUse),
 		coded(ReasonPodNotReady, grant.CodeNotReady),
 	}

@@ -26,7 +26,7 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 		}
 	})
 	for name, options := range map[string]string{"small": "size=1m,nr_inodes=100", "unlimited": "size=2m,nr_inodes=0"} {
-		path := nodeview.SharedVolumePath(node.Claim, name)
+		path := nodeview.SharedVolumePath(node.SharedVolume, name)
 		if err := os.MkdirAll(path, 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -34,7 +34,7 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	put(t, nodeview.SharedVolumePath(node.Claim, "small")+"/f", strings.Repeat("x", 512<<10))
+	put(t, nodeview.SharedVolumePath(node.SharedVolume, "small")+"/f", strings.Repeat("x", 512<<10))
 	_, config := cluster(t)
 	a := start(t, node, config, func(c *agentconfig.Config) {
 		c.SharedVolume.Extra = map[string]string{"missing": "a", "small": "b", "unlimited": "c"}
@@ -43,15 +43,15 @@ func TestTheAgentReportsTheCapacityOfEveryClaim(t *testing.T) {
 	var metrics string
 	await.NoError(t, "the capacity is reported", func() error {
 		_, metrics = a.get("/metrics")
-		if !strings.Contains(metrics, `shared_volume_size_bytes{claim="default"}`) {
+		if !strings.Contains(metrics, `shared_volume_size_bytes{volume="default"}`) {
 			return fmt.Errorf("the metrics are:\n%s", metrics)
 		}
 		return nil
 	})
 	for sample, want := range map[string]bool{
-		`shared_volume_size_bytes{claim="small"} 1.048576e+06`: true, `shared_volume_free_bytes{claim="small"} 524288`: true,
-		`shared_volume_inodes{claim="small"} 100`: true, `shared_volume_free_inodes{claim="small"} 98`: true,
-		`bytes{claim="unlimited"}`: true, `inodes{claim="unlimited"}`: false, `{claim="missing"}`: false,
+		`shared_volume_size_bytes{volume="small"} 1.048576e+06`: true, `shared_volume_free_bytes{volume="small"} 524288`: true,
+		`shared_volume_inodes{volume="small"} 100`: true, `shared_volume_free_inodes{volume="small"} 98`: true,
+		`bytes{volume="unlimited"}`: true, `inodes{volume="unlimited"}`: false, `{volume="missing"}`: false,
 	} {
 		if strings.Contains(metrics, sample) != want {
 			t.Errorf("%s: want present=%v in\n%s", sample, want, metrics)

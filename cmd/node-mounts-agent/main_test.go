@@ -204,7 +204,7 @@ func TestTheAgentMountsAGrantAndLeavesItMountedWhenItStops(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	put(t, filepath.Join(node.Claim, "datasets/cats/one"), "meow")
+	put(t, filepath.Join(node.SharedVolume, "datasets/cats/one"), "meow")
 	pod := node.NewPod(podUID)
 	if err := pod.SetUpVolume(false); err != nil {
 		t.Fatal(err)

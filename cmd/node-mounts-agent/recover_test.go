@@ -63,8 +63,8 @@ func grantedTargets(t *testing.T, n *agenttest.Node, name string) *agenttest.Pod
 	p := &agenttest.Pod{Pod: n.Node.NewPod(uid), N: n}
 	must(t, p.SetUpVolume(false))
 	p.Start(simnode.ContainerOptions{})
-	n.MakeClaimDir("home/"+name, 0o777, "notes")
-	n.MakeClaimDir("datasets/"+name, 0o755, "notes")
+	n.MakeSharedDir("home/"+name, 0o777, "notes")
+	n.MakeSharedDir("datasets/"+name, 0o755, "notes")
 	p.Grant(
 		grant.Mount{Kind: grant.KindHome, Source: "home/" + name, Target: "home", AllowExec: true},
 		grant.Mount{Kind: grant.KindSharedFolder, Source: "datasets/" + name, Target: "data", Mode: grant.ReadOnly},
@@ -113,7 +113,7 @@ Pod sandboxes/ada (%s) has no mounts left on this node. kubelet removes the volu
 	if _, err := os.Lstat(p.VolumePath()); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the volume is there: %v", err)
 	}
-	if b, err := os.ReadFile(filepath.Join(n.Claim, "home/ada/notes")); err != nil || string(b) != "notes\n" {
+	if b, err := os.ReadFile(filepath.Join(n.SharedVolume, "home/ada/notes")); err != nil || string(b) != "notes\n" {
 		t.Errorf("the home folder has %q, %v", b, err)
 	}
 

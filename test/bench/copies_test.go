@@ -75,7 +75,7 @@ func newNodeOnDisk(b *testing.B, claim string) *simnode.Node {
 	root := diskFolder(b) // it exists before the node, so that it is removed after that has unmounted it
 	n := newNode(b)
 	must(b, unix.Mount(root, n.Root, "", unix.MS_BIND, ""))
-	must(b, unix.Mount(claim, n.Claim, "", unix.MS_BIND, ""))
+	must(b, unix.Mount(claim, n.SharedVolume, "", unix.MS_BIND, ""))
 	return n
 }
 

@@ -69,7 +69,7 @@ type place struct {
 
 func (l *local) place(p *localPod) place {
 	l.b.Helper()
-	claim, err := beneath.OpenRoot(l.Claim)
+	claim, err := beneath.OpenRoot(l.SharedVolume)
 	must(l.b, err)
 	trees, err := beneath.OpenRoot(l.Root + "/pods")
 	must(l.b, err)
@@ -92,7 +92,7 @@ func (l *local) binds(others int) bind {
 	out := bind{pods: len(l.pods), others: others, table: l.mounts()}
 	d := &delivery.Bind{
 		Table: l.table, Budget: l.budget,
-		SharedVolume: l.Claim, Timeout: agent.DefaultStorageTimeout,
+		SharedVolume: l.SharedVolume, Timeout: agent.DefaultStorageTimeout,
 	}
 	ways := []struct {
 		to    *samples

@@ -56,7 +56,7 @@ func newNode(b *testing.B) *simnode.Node {
 func home(b *testing.B, n *simnode.Node, i int) string {
 	b.Helper()
 	rel := fmt.Sprintf("home/users/u%04d", i)
-	dir := filepath.Join(n.Claim, rel)
+	dir := filepath.Join(n.SharedVolume, rel)
 	must(b, os.MkdirAll(dir, 0o755))
 	must(b, os.WriteFile(filepath.Join(dir, witness), []byte("x"), 0o644))
 	must(b, os.Chown(dir, sandboxID, groupID))
@@ -150,7 +150,7 @@ func newLocal(b *testing.B) *local {
 	l.agent, err = agent.New(b.Context(), agent.Config{
 		Mounters: delivery.NewMounters(delivery.Config{
 			Table: meteredTable{l.table, l.meter}, Budget: l.budget, StorageTimeout: agent.DefaultStorageTimeout,
-			SharedVolume: l.Claim,
+			SharedVolume: l.SharedVolume,
 		}),
 		Policy: pol, Root: l.Root, Kubelet: l.Kubelet, BootID: "bench",
 		Journal:   meteredJournal{store, l.meter},

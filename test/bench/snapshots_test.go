@@ -78,7 +78,7 @@ func (w *copiesWorld) measureChanges(files, bytes int, change func(dir string)) 
 		out.reportedPause = append(out.reportedPause, busy.paused)
 		w.removeAndSync(busy.dir)
 
-		archive := filepath.Join(w.node.Claim, "changes.tar")
+		archive := filepath.Join(w.node.SharedVolume, "changes.tar")
 		took := w.command("tar", "-cf", archive, "-C", dir, ".")
 		out.tar, out.tarAndSync = append(out.tar, took), append(out.tarAndSync, took+w.command("sync", archive))
 		w.removeAndSync(archive)
@@ -131,7 +131,7 @@ type takenSnapshot struct {
 func (w *copiesWorld) snapshot(p *remotePod, minBytes int) takenSnapshot {
 	w.b.Helper()
 	uid := fmt.Sprintf("%016x", rand.Uint64())
-	s := takenSnapshot{ref: "bench@" + uid, dir: filepath.Join(w.node.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, uid))}
+	s := takenSnapshot{ref: "bench@" + uid, dir: filepath.Join(w.node.SharedVolume, snapshotdir.Root, snapshotdir.Dir(namespace, uid))}
 	must(w.b, os.MkdirAll(s.dir, 0o700))
 	var status grant.SnapshotStatus
 	status, s.took = w.request(p, s.ref)

@@ -77,7 +77,7 @@ type saveResult struct {
 func (w *copiesWorld) newWorkspace(base grant.Mount) (m grant.Mount, dir string) {
 	w.b.Helper()
 	uid := fmt.Sprintf("%016x", rand.Uint64())
-	base.Workspace, dir = "bench@"+uid, filepath.Join(w.node.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, uid))
+	base.Workspace, dir = "bench@"+uid, filepath.Join(w.node.SharedVolume, snapshotdir.Root, snapshotdir.Dir(namespace, uid))
 	must(w.b, os.MkdirAll(dir, 0o700))
 	base.Size = workspaceSize
 	return base, dir
@@ -87,7 +87,7 @@ func (w *copiesWorld) newWorkspace(base grant.Mount) (m grant.Mount, dir string)
 func (w *copiesWorld) addOtherNode() *copiesWorld {
 	w.b.Helper()
 	const name = "node-b"
-	other := &copiesWorld{world: &world{cluster: w.cluster, node: newNodeOnDisk(w.b, w.node.Claim)}}
+	other := &copiesWorld{world: &world{cluster: w.cluster, node: newNodeOnDisk(w.b, w.node.SharedVolume)}}
 	args := agenttest.Flags(w.b, other.node, name, namespace, w.config, agenttest.CopyOnWrite)
 	other.agent = startProcess(w.b, exec.Command(w.path, args...), agentStarted)
 	other.pods = []*remotePod{w.newPod("elsewhere", name, 0)}
@@ -126,7 +126,7 @@ func (w *copiesWorld) measureResumes(out *workspaceResult) {
 func (w *copiesWorld) measureMoves(other *copiesWorld, files, bytes int, change func(dir string)) moveResult {
 	w.b.Helper()
 	out, from, to := moveResult{files: files, bytes: bytes}, w.pods[0], other.pods[0]
-	archive := filepath.Join(w.node.Claim, "changes.tar")
+	archive := filepath.Join(w.node.SharedVolume, "changes.tar")
 	for round := range w.scale.rounds {
 		m, _ := w.newWorkspace(emptyCopy())
 		w.mount(from, m)

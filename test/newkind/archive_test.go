@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 
 func TestAnArchiveIsMountedReadOnly(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("archive/2024", 0o777, "thesis")
+	n.MakeSharedDir("archive/2024", 0o777, "thesis")
 	p := n.RunningPod("pod")
 	p.Grant(grant.Mount{Kind: "archive", Source: "archive/2024", Target: "old", Mode: grant.ReadWrite})
 	p.MustReport(grant.StateReady, []string{"old"}, nil)

@@ -42,7 +42,7 @@ func nodeWithClaim(t *testing.T, export string) (n *agenttest.Node, onServer str
 	t.Helper()
 	n = cowNode(t)
 	must(t, onNode(func() error {
-		return unix.Mount(address+":"+export, n.Claim, "nfs4", 0, "vers=4.2,hard,nosharecache,addr="+address)
+		return unix.Mount(address+":"+export, n.SharedVolume, "nfs4", 0, "vers=4.2,hard,nosharecache,addr="+address)
 	}))
 	n.Restart()
 	return n, filepath.Join("/srv", export)
@@ -260,7 +260,7 @@ func grown(t *testing.T) {
 // withoutOverlay runs in the machine without modules.
 func withoutOverlay(t *testing.T) {
 	n := cowNode(t)
-	n.MakeClaimDir("data", 0o755, "file")
+	n.MakeSharedDir("data", 0o755, "file")
 	readOnly := grant.Mount{Kind: grant.KindSharedFolder, Source: "data", Target: "ro", Mode: grant.ReadOnly}
 	mustLack := func(module string) {
 		t.Helper()

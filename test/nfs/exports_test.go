@@ -307,7 +307,7 @@ func unresponsiveServer(t *testing.T) {
 	n := node(t)
 	fd, err := listenSilently(silent, nfsPort)
 	must(t, err)
-	n.MakeClaimDir("users/ada", 0o777, "note")
+	n.MakeSharedDir("users/ada", 0o777, "note")
 	stuck, other := n.RunningPod("stuck"), n.RunningPod("other")
 	stuck.Grant(export(silent, "/", "silent", grant.ReadWrite))
 	done := make(chan time.Duration, 1)
@@ -427,7 +427,7 @@ func outage(t *testing.T, n *agenttest.Node, p *agenttest.Pod, file string) {
 		t.Errorf("%+v", st)
 	}
 	other := n.RunningPod("neighbour" + file)
-	n.MakeClaimDir("users/"+file, 0o777)
+	n.MakeSharedDir("users/"+file, 0o777)
 	other.Grant(grant.Mount{Kind: grant.KindHome, Source: "users/" + file, Target: "home", Mode: grant.ReadWrite, AllowExec: true})
 	must(t, within(t, "another Pod's home", 10*time.Second, func() error { other.Reconcile(); return nil }))
 	other.MustHaveStatus(grant.StateReady, []string{"home"}, map[string]grant.Code{})
@@ -513,7 +513,7 @@ func withoutClient(t *testing.T) {
 	fd, err := listenSilently(silent, nfsPort)
 	must(t, err)
 	defer unix.Close(fd)
-	n.MakeClaimDir("users/ada", 0o777)
+	n.MakeSharedDir("users/ada", 0o777)
 	p := n.RunningPod("bare")
 	p.Grant(export(silent, "/", "data", grant.ReadWrite),
 		grant.Mount{Kind: grant.KindHome, Source: "users/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true})

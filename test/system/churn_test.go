@@ -143,7 +143,7 @@ func (p *pod) slowestRoundTrip() time.Duration {
 // seen there; its status is not for the new Pod.
 func podMadeAgain(t *testing.T, c *cluster) {
 	n := c.node(t)
-	slow := newSlowStorage(t, filepath.Join(n.Claim, "slow"))
+	slow := newSlowStorage(t, filepath.Join(n.SharedVolume, "slow"))
 	old := n.run("sandbox")
 	n.startAgent(agentOptions{})
 	arrived := slow.hang()

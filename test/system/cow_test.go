@@ -51,7 +51,7 @@ func scratch(target string) grant.Mount {
 func newCowPod(t *testing.T, c *cluster, point string) *cowPod {
 	t.Helper()
 	n := c.node(t)
-	n.made = filepath.Join(n.Claim, snapshotdir.Reserved)
+	n.made = filepath.Join(n.SharedVolume, snapshotdir.Reserved)
 	p := &cowPod{pod: n.run("sandbox"), t: t, arm: filepath.Join(t.TempDir(), "arm")}
 	p.startAgent(agentOptions{die: point, arm: p.arm, watch: true})
 	p.grant(scratch("kept"))
@@ -118,7 +118,7 @@ func (p *cowPod) mustFind(path string, want bool) {
 }
 
 func (p *cowPod) snapshotDir() string {
-	return filepath.Join(p.n.Claim, snapshotdir.Root, snapshotdir.Dir(p.n.namespace, "1"))
+	return filepath.Join(p.n.SharedVolume, snapshotdir.Root, snapshotdir.Dir(p.n.namespace, "1"))
 }
 
 // requestSnapshot acts as the controller.

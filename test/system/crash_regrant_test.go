@@ -72,7 +72,7 @@ func killedAndAskedForSomethingElse(t *testing.T, c *cluster) {
 func beginFrom(t *testing.T, c *cluster, point string, from []grant.Mount) *life {
 	t.Helper()
 	n := c.node(t)
-	n.made = filepath.Join(n.Claim, made)
+	n.made = filepath.Join(n.SharedVolume, made)
 	l := &life{t: t, n: n, p: n.run("sandbox")}
 	arm := filepath.Join(t.TempDir(), "arm")
 	n.startAgent(agentOptions{die: point, arm: arm, watch: true})

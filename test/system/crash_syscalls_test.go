@@ -87,7 +87,7 @@ func unneeded() []string { return []string{"fchmodat", "fchmodat2"} }
 func beginShort(t *testing.T, c *cluster, point string) *life {
 	t.Helper()
 	n := c.node(t)
-	n.made = filepath.Join(n.Claim, made)
+	n.made = filepath.Join(n.SharedVolume, made)
 	l := &life{t: t, n: n, p: n.run("sandbox"), point: point, sets: shortLife()}
 	l.a = n.startAgent(agentOptions{die: point, watch: true})
 	return l
@@ -99,7 +99,7 @@ func (l *life) folders() map[string]string {
 	out := make(map[string]string)
 	for _, rel := range []string{made, made + "/cyd"} {
 		var st unix.Stat_t
-		must(l.t, unix.Lstat(filepath.Join(l.n.Claim, rel), &st))
+		must(l.t, unix.Lstat(filepath.Join(l.n.SharedVolume, rel), &st))
 		out[rel] = fmt.Sprintf("%d:%d %o", st.Uid, st.Gid, st.Mode)
 	}
 	return out
@@ -123,7 +123,7 @@ func (l *life) mustMakeItWhole(want map[string]string) {
 func (l *life) removeMade() {
 	l.t.Helper()
 	for _, rel := range []string{made + "/cyd", made} {
-		if err := os.Remove(filepath.Join(l.n.Claim, rel)); err != nil && !os.IsNotExist(err) {
+		if err := os.Remove(filepath.Join(l.n.SharedVolume, rel)); err != nil && !os.IsNotExist(err) {
 			l.t.Error(err)
 		}
 	}

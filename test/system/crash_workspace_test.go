@@ -47,7 +47,7 @@ func workspaceSteps() map[string]func(p *cowPod, m grant.Mount) (done func() boo
 }
 
 func (p *cowPod) workspaceDir() string {
-	return filepath.Join(p.n.Claim, snapshotdir.Root, snapshotdir.Dir(p.n.namespace, "w1"))
+	return filepath.Join(p.n.SharedVolume, snapshotdir.Root, snapshotdir.Dir(p.n.namespace, "w1"))
 }
 
 func (p *cowPod) isSuspended() bool {

@@ -17,7 +17,7 @@ func replacedWhileStorageHangs(t *testing.T, c *cluster) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := c.node(t)
-			slow := newSlowStorage(t, filepath.Join(n.Claim, "slow"))
+			slow := newSlowStorage(t, filepath.Join(n.SharedVolume, "slow"))
 			hangs, other := n.run("sandbox"), n.run("other")
 			first := n.startAgent(agentOptions{})
 			ada, bob := home("home/users/ada", "ada"), home("home/users/bob", "bob")

@@ -78,7 +78,7 @@ func longPreStop(t *testing.T, c *cluster) {
 	}
 	p.remove()
 	p.forgotten()
-	path := filepath.Join(n.Claim, "home/users/ada/notebook")
+	path := filepath.Join(n.SharedVolume, "home/users/ada/notebook")
 	if got, err := os.ReadFile(path); err != nil || string(got) != "saved" {
 		t.Errorf("the notebook is %q, %v", got, err)
 	}

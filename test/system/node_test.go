@@ -76,7 +76,7 @@ func (c *cluster) nodeWith(t *testing.T, rules []rbacv1.PolicyRule) *node {
 // folder makes a folder of the claim with files in it.
 func (n *node) folder(rel string) {
 	n.t.Helper()
-	dir := filepath.Join(n.Claim, rel)
+	dir := filepath.Join(n.SharedVolume, rel)
 	must(n.t, os.MkdirAll(filepath.Join(dir, "deep/er"), 0o755))
 	for _, name := range []string{"file", "deep/two", "deep/er/three"} {
 		must(n.t, os.WriteFile(filepath.Join(dir, name), []byte(rel+" "+name), 0o644))
@@ -90,7 +90,7 @@ func (n *node) folder(rel string) {
 func (n *node) checksums() map[string]string {
 	n.t.Helper()
 	sums := make(map[string]string)
-	must(n.t, filepath.WalkDir(n.Claim, func(path string, d fs.DirEntry, err error) error {
+	must(n.t, filepath.WalkDir(n.SharedVolume, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}

@@ -108,7 +108,7 @@ func (l *requestLog) checkQuietFor(period time.Duration) error {
 
 func newWorkspaceWorld(t *testing.T, c *cluster, api client.Client) *workspaceWorld {
 	n := c.node(t)
-	n.made = filepath.Join(n.Claim, snapshotdir.Reserved)
+	n.made = filepath.Join(n.SharedVolume, snapshotdir.Reserved)
 	w := &workspaceWorld{cowPod: &cowPod{pod: n.run("sandbox"), t: t}, api: api}
 	pooled := fmt.Sprintf(`{"metadata": {"labels": {%q: "true"}}}`, c.names.Label)
 	w.patch(&corev1.Pod{ObjectMeta: w.meta(w.name)}, pooled)
@@ -117,7 +117,7 @@ func newWorkspaceWorld(t *testing.T, c *cluster, api client.Client) *workspaceWo
 	n.kubeconfig = w.requests.kubeconfig(t, n.kubeconfig)
 	w.startAgent(agentOptions{podUID: string(w.agentPod.UID)})
 
-	store := filepath.Join(n.Claim, snapshotdir.Root)
+	store := filepath.Join(n.SharedVolume, snapshotdir.Root)
 	must(t, os.MkdirAll(store, 0o700))
 	kubeconfig := w.requests.kubeconfig(t, c.server.Kubeconfig(t, "controller"))
 	w.startController(kubeconfig, "--snapshots")

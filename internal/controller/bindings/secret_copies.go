@@ -108,7 +108,7 @@ func (r *secretCopyReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	if err != nil {
 		return fmt.Errorf("watching mountable Secrets: %w", err)
 	}
-	b := r.reconcilePods(mgr, "copies", &r.secretCopyTrigger)
+	b := r.reconcilePods(mgr, "secrets", &r.secretCopyTrigger)
 	r.watch.Watch(b, enqueue(r.mapSecretToPods))
 	return b.Complete(r.onceSynced(r))
 }

@@ -110,7 +110,7 @@ func (r *snapshotReconciler) selectCopy(s *v1alpha1.MountSnapshot, pod *corev1.P
 	case m.Mode != grant.CopyOnWrite:
 		r.setFailed(s, v1alpha1.ReasonCopyNotFound, "the mount "+target+" is not a writable copy: only a mount with copyOnWrite has snapshots")
 	case !info.Snapshots:
-		r.setFailed(s, v1alpha1.ReasonCopyNotFound, fmt.Sprintf("a copy of %s has no snapshots, because nothing identifies its content: use git, image or empty", v1alpha1.MemberName(m.Kind)))
+		r.setFailed(s, v1alpha1.ReasonCopyNotFound, fmt.Sprintf("a copy of %s has no snapshots, because nothing identifies its content: use git, image or empty", m.Kind.Name()))
 	case grantIsForeign, copyIsForeign:
 		r.auditRefusal(s, grant.CodePolicyDenied)
 		r.setFailed(s, v1alpha1.ReasonCopyNotFound, "the copy at "+target+" belongs to another user: give the snapshot the author or the user of the MountBinding that mounts it")

@@ -128,5 +128,5 @@ func storeProblem(doing string, err error) error {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return access.Problemf(v1alpha1.ReasonNoSpace, "the shared volume is full (%v): delete snapshots or other files, or enlarge it", err)
 	}
-	return access.Problemf(v1alpha1.ReasonClaimUnavailable, "%s on the shared volume: %v", doing, err)
+	return access.Problemf(v1alpha1.ReasonStoreUnavailable, "%s on the shared volume: %v", doing, err)
 }

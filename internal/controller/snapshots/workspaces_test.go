@@ -322,7 +322,7 @@ func savesFail(f *workspaces) {
 	f.store.root = filepath.Join(root, "file")
 	f.must(os.WriteFile(f.store.root, nil, 0o600))
 	f.reportOn(w, "a", grant.WorkspaceReport{Failure: grant.Failure{Code: grant.CodeNoSpace, Message: "the cause"}})
-	f.expectCondition(w, ready, v1alpha1.ReasonClaimUnavailable, "")
+	f.expectCondition(w, ready, v1alpha1.ReasonStoreUnavailable, "")
 	f.expectCondition(w, saved, v1alpha1.ReasonSaveFailed, "the cause")
 	f.store.root = root
 	f.reportOn(w, "a", grant.WorkspaceReport{})

@@ -64,11 +64,11 @@ func (n *node) changeCopy(s *Step) {
 	s.try("writing mnist/labels", n.sandbox.WriteFile(sandboxPath("mnist/labels"), []byte("0 to 9\n"), 0o644), nil)
 
 	var names []string
-	entries, err := os.ReadDir(filepath.Join(n.sim.Claim, data.Source))
+	entries, err := os.ReadDir(filepath.Join(n.sim.SharedVolume, data.Source))
 	for _, e := range entries {
 		names = append(names, e.Name())
 	}
-	s.add("the dataset on the claim is unchanged", strings.Join(names, ", "), err == nil && slices.Equal(names, []string{"README", "tool"}))
+	s.add("the dataset on the shared volume is unchanged", strings.Join(names, ", "), err == nil && slices.Equal(names, []string{"README", "tool"}))
 }
 
 // forkCopy takes a snapshot of work, and mounts it in a second sandbox.
@@ -119,7 +119,7 @@ func (n *node) forkCopy(ctx context.Context, s *Step, work grant.Mount, origin g
 
 // takeSnapshot does what the controller does for a MountSnapshot, and returns the agent's result.
 func (n *node) takeSnapshot(ctx context.Context, c grant.Copy) (status grant.SnapshotStatus, err error) {
-	if err := os.MkdirAll(filepath.Join(n.sim.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, snapshotUID)), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(n.sim.SharedVolume, snapshotdir.Root, snapshotdir.Dir(namespace, snapshotUID)), 0o700); err != nil {
 		return status, err
 	}
 	if err := n.requestSnapshots(ctx, grant.SnapshotRequests{snapshotRef: {Target: c.Target, Copy: c.ID}}); err != nil {
@@ -140,7 +140,7 @@ func (n *node) takeSnapshot(ctx context.Context, c grant.Copy) (status grant.Sna
 
 // diffSnapshot does what the controller does for `node-mounts diff`.
 func (n *node) diffSnapshot(ctx context.Context, digest string) (string, error) {
-	archive, err := os.ReadFile(filepath.Join(n.sim.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, snapshotUID), strings.Replace(digest, ":", "-", 1)+".layer"))
+	archive, err := os.ReadFile(filepath.Join(n.sim.SharedVolume, snapshotdir.Root, snapshotdir.Dir(namespace, snapshotUID), strings.Replace(digest, ":", "-", 1)+".layer"))
 	if err != nil {
 		return "", err
 	}

@@ -127,9 +127,9 @@ func mountPoints() (map[string]bool, error) {
 	return points, err
 }
 
-// createDataset puts a small dataset with an executable on the claim, as an administrator would.
+// createDataset puts a small dataset with an executable on the shared volume, as an administrator would.
 func (n *node) createDataset() error {
-	dir := filepath.Join(n.sim.Claim, "datasets", "mnist")
+	dir := filepath.Join(n.sim.SharedVolume, "datasets", "mnist")
 	return errors.Join(
 		os.MkdirAll(dir, 0o755),
 		os.WriteFile(filepath.Join(dir, "README"), []byte("60,000 small pictures\n"), 0o644),

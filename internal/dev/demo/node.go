@@ -123,13 +123,13 @@ func (n *node) startAgent(ctx context.Context, log *slog.Logger) error {
 		return err
 	}
 	cfg := agent.Config{
-		Policy: simnode.DefaultPolicy(nodeName), Root: n.sim.Root, Kubelet: n.sim.Kubelet, SharedVolume: n.sim.Claim, BootID: "demo",
+		Policy: simnode.DefaultPolicy(nodeName), Root: n.sim.Root, Kubelet: n.sim.Kubelet, SharedVolume: n.sim.SharedVolume, BootID: "demo",
 		Table: n.table, Processes: procs.New("/proc"), API: controller, Budget: &deadline.Budget{},
 		Metrics: telemetry.NewRecorder("demo", telemetry.KernelRelease()), Clock: clock.RealClock{}, Log: log,
 	}
 	sources := delivery.Config{
 		Table: cfg.Table, Budget: cfg.Budget, Log: log, StorageTimeout: agent.DefaultStorageTimeout,
-		SharedVolume: n.sim.Claim, Overlay: overlay.Settings{Root: n.overlayRoot(), BootID: cfg.BootID, Disk: &diskspace.Disk{Dir: n.sim.Root}},
+		SharedVolume: n.sim.SharedVolume, Overlay: overlay.Settings{Root: n.overlayRoot(), BootID: cfg.BootID, Disk: &diskspace.Disk{Dir: n.sim.Root}},
 	}
 	cfg.Policy.EnabledKinds[grant.KindEmpty] = true // also enables the mode cow
 	if err := n.laptop.configureAgent(ctx, &cfg, &sources, n.sim.Dir); err != nil {

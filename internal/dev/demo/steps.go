@@ -69,7 +69,7 @@ func (n *node) stepGrant(ctx context.Context, s *Step) error {
 	}
 	text := []byte("hello from the sandbox\n")
 	s.try("writing ada/notes.txt", n.sandbox.WriteFile(sandboxPath("ada/notes.txt"), text, 0o644), nil)
-	b, err := os.ReadFile(filepath.Join(n.sim.Claim, home.Source, "notes.txt"))
+	b, err := os.ReadFile(filepath.Join(n.sim.SharedVolume, home.Source, "notes.txt"))
 	s.add("the same bytes on the shared volume", fmt.Sprintf("%q", b), err == nil && string(b) == string(text))
 	_, err = n.sandbox.ReadFile(sandboxPath("mnist/README"))
 	s.try("reading mnist/README", err, nil)
@@ -98,7 +98,7 @@ func (n *node) stepChange(ctx context.Context, s *Step) error {
 }
 
 func (n *node) stepRefuse(ctx context.Context, s *Step) error {
-	if err := os.Symlink("/etc", filepath.Join(n.sim.Claim, escape.Source)); err != nil {
+	if err := os.Symlink("/etc", filepath.Join(n.sim.SharedVolume, escape.Source)); err != nil {
 		return err
 	}
 	bucket := grant.Mount{Kind: grant.KindBucket, Source: "my-bucket", Target: "bucket", Mode: grant.ReadOnly, Secret: "s3-session"}
@@ -125,8 +125,8 @@ func (n *node) stepRevoke(ctx context.Context, s *Step) error {
 	}
 	names, err := n.sandbox.ReadDir(simnode.DefaultMountPath)
 	s.add("mounts in the sandbox", fmt.Sprint(len(names)), err == nil && len(names) == 0)
-	b, err := os.ReadFile(filepath.Join(n.sim.Claim, home.Source, "notes.txt"))
-	s.add("ada/notes.txt on the claim", strings.TrimSpace(string(b)), err == nil && len(b) > 0)
+	b, err := os.ReadFile(filepath.Join(n.sim.SharedVolume, home.Source, "notes.txt"))
+	s.add("ada/notes.txt on the shared volume", strings.TrimSpace(string(b)), err == nil && len(b) > 0)
 	if len(st.Copies) == 0 { // the node has no copy-on-write
 		return nil
 	}

@@ -24,7 +24,7 @@ func (n *node) stepWorkspace(ctx context.Context, s *Step) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	dir := filepath.Join(n.sim.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, workspaceUID))
+	dir := filepath.Join(n.sim.SharedVolume, snapshotdir.Root, snapshotdir.Dir(namespace, workspaceUID))
 	if err := os.MkdirAll(dir, 0o700); err != nil { // as the controller does for a Workspace
 		return err
 	}

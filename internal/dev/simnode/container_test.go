@@ -67,7 +67,7 @@ func TestWhatAContainerMountsStaysInIt(t *testing.T) {
 func TestAContainerSeesNothingOfTheHost(t *testing.T) {
 	n := newNode(t, simnode.Options{})
 	p := newPod(t, n)
-	file := filepath.Join(n.Claim, "extra")
+	file := filepath.Join(n.SharedVolume, "extra")
 	check(t, os.WriteFile(file, []byte("bound"), 0o644))
 	c := startContainer(t, p, simnode.ContainerOptions{ExtraBinds: map[string]string{file: "/etc/extra", n.Root: "/opt/root"}})
 	names, err := c.ReadDir("/")

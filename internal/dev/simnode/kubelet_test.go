@@ -83,7 +83,7 @@ func TestTheWalkForFSGroupChangesWhatIsMountedInTheVolume(t *testing.T) {
 	n := newNode(t, simnode.Options{})
 	p := newPod(t, n)
 	dir := folder(t, n, "a")
-	key, outside := filepath.Join(dir, "key"), filepath.Join(n.Claim, "outside")
+	key, outside := filepath.Join(dir, "key"), filepath.Join(n.SharedVolume, "outside")
 	check(t, os.WriteFile(key, nil, 0o600))
 	check(t, os.WriteFile(outside, nil, 0o600))
 	check(t, os.Symlink(outside, filepath.Join(dir, "link")))

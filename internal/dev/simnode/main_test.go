@@ -104,7 +104,7 @@ func startContainer(t *testing.T, p *simnode.Pod, o simnode.ContainerOptions) *s
 // folder makes a folder on the claim with one file in it.
 func folder(t *testing.T, n *simnode.Node, name string) string {
 	t.Helper()
-	dir := filepath.Join(n.Claim, name)
+	dir := filepath.Join(n.SharedVolume, name)
 	check(t, os.Mkdir(dir, 0o755))
 	check(t, os.WriteFile(filepath.Join(dir, "f"), []byte("content of "+name), 0o644))
 	return dir

@@ -38,10 +38,10 @@ type Options struct {
 
 // Node is a simulated node. Its paths are absolute and the same for the agent and the host.
 type Node struct {
-	Dir     string // a shared tmpfs that plays the host's "/"
-	Kubelet string // kubelet's directory
-	Root    string // the agent's state directory, initially empty
-	Claim   string // the shared filesystem claim, a separate tmpfs
+	Dir          string // a shared tmpfs that plays the host's "/"
+	Kubelet      string // kubelet's directory
+	Root         string // the agent's state directory, initially empty
+	SharedVolume string // the shared volume, a separate tmpfs
 
 	createdDir bool
 	lock       *os.File // marks a temporary Dir as in use
@@ -102,14 +102,14 @@ func (n *Node) mount(dir string, private bool) error {
 	}
 	// Setting Dir makes Close unmount it.
 	n.Dir = dir
-	n.Kubelet, n.Root, n.Claim = filepath.Join(dir, "kubelet"), filepath.Join(dir, "gateway"), filepath.Join(dir, "claim")
+	n.Kubelet, n.Root, n.SharedVolume = filepath.Join(dir, "kubelet"), filepath.Join(dir, "gateway"), filepath.Join(dir, "claim")
 	// kubelet creates its pods directory at startup.
-	for _, d := range []string{n.Kubelet, filepath.Join(n.Kubelet, "pods"), n.Root, n.Claim, filepath.Join(dir, "run"), n.scratch()} {
+	for _, d := range []string{n.Kubelet, filepath.Join(n.Kubelet, "pods"), n.Root, n.SharedVolume, filepath.Join(dir, "run"), n.scratch()} {
 		if err := mkdir(d, 0o755); err != nil {
 			return err
 		}
 	}
-	steps := []mountStep{{from: "claim", on: n.Claim, fstype: "tmpfs", data: "mode=0755"}}
+	steps := []mountStep{{from: "claim", on: n.SharedVolume, fstype: "tmpfs", data: "mode=0755"}}
 	if private {
 		steps = append(steps, mountStep{from: n.Kubelet, on: n.Kubelet, flags: unix.MS_BIND}, mountStep{on: n.Kubelet, flags: unix.MS_PRIVATE})
 	}

@@ -118,11 +118,11 @@ func TestCloseNamesAMountThatIsInUseAndDetachesIt(t *testing.T) {
 	n, err := simnode.New(simnode.Options{Dir: dir})
 	check(t, err)
 	folder(t, n, "a")
-	f, err := os.Open(filepath.Join(n.Claim, "a", "f"))
+	f, err := os.Open(filepath.Join(n.SharedVolume, "a", "f"))
 	check(t, err)
 	defer f.Close()
 	err = n.Close()
-	if err == nil || !strings.Contains(err.Error(), n.Claim+" (tmpfs") || !strings.Contains(err.Error(), "busy") {
+	if err == nil || !strings.Contains(err.Error(), n.SharedVolume+" (tmpfs") || !strings.Contains(err.Error(), "busy") {
 		t.Errorf("Close returned %v", err)
 	}
 	if after := ownMounts(t); after != before {

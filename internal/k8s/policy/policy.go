@@ -86,9 +86,9 @@ func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant
 	if allowsOwnedSecret {
 		return Decision{OwnedSecretOnly: true}, nil
 	}
-	subject := "the source " + v1alpha1.MemberName(r.Kind)
+	subject := "the source " + r.Kind.Name()
 	if r.Source != "" {
-		subject = fmt.Sprintf("the %s source %q", v1alpha1.MemberName(r.Kind), audit.RedactSource(r.Kind, r.Source))
+		subject = fmt.Sprintf("the %s source %q", r.Kind.Name(), audit.RedactSource(r.Kind, r.Source))
 	}
 	return Decision{}, &grant.Refusal{
 		Key: r.Target, Code: grant.CodePolicyDenied,

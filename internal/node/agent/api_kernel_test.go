@@ -231,7 +231,7 @@ func TestAnUnreadableAnnotationKeepsExistingMounts(t *testing.T) {
 func TestABareListOfMountsIsServed(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("h/u1", 0o777, "f")
+	n.MakeSharedDir("h/u1", 0o777, "f")
 	p := n.RunningPod("pod")
 	text := `[{"kind":"files","source":"h/u1","target":"u1","mode":"rw"},{"source":"h/u1","target":"plain","mode":"RO","allow_exec":false}]`
 	p.Annotate(&text)

@@ -102,7 +102,7 @@ func TestABlockedSnapshotDelaysNeitherOtherSnapshotsNorRevocationsNorARestart(t 
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.Overlay.MaxPause = time.Hour
-	enableCopyOnWrite(n).MakeClaimDir("data", 0o755, "file")
+	enableCopyOnWrite(n).MakeSharedDir("data", 0o755, "file")
 	p, other := n.RunningPod("pod"), n.RunningPod("other")
 	mustMount(p, scratch("s"), scratch("t"), dataset("data", "d"))
 	mustMount(other, scratch("s"))
@@ -168,7 +168,7 @@ func TestAResyncThawsAMountThatHasNoWatchdog(t *testing.T) {
 func TestAPodThatLocksItsTreeCannotKeepARevokedMount(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("data", 0o755, "file")
+	n.MakeSharedDir("data", 0o755, "file")
 	p := n.RunningPod("pod")
 	mustMount(p, dataset("data", "old"))
 	unlock := fsfreezetest.LockDirectory(t, p.VolumePath())
@@ -203,14 +203,14 @@ func TestPodsThatLockAllTheirDirectoriesDoNotMakeTheClaimSeemDead(t *testing.T) 
 	other := n.RunningPod("other")
 	var mounts []grant.Mount
 	for i := range n.Policy.MaxPerPod {
-		n.MakeClaimDir(fmt.Sprint("d", i), 0o755)
+		n.MakeSharedDir(fmt.Sprint("d", i), 0o755)
 		mounts = append(mounts, dataset(fmt.Sprint("d", i), fmt.Sprint("d", i)))
 	}
 	for i := range 4 {
 		mustMount(n.RunningPod(fmt.Sprint("pod", i)), mounts...)
 	}
 	for _, m := range mounts {
-		dir, tid := filepath.Join(n.Claim, m.Source), make(chan int)
+		dir, tid := filepath.Join(n.SharedVolume, m.Source), make(chan int)
 		fsfreezetest.LockDirectory(t, dir)
 		go func() { // a waiting writer blocks all further readers
 			runtime.LockOSThread()
@@ -221,6 +221,6 @@ func TestPodsThatLockAllTheirDirectoriesDoNotMakeTheClaimSeemDead(t *testing.T) 
 		fsfreezetest.AwaitSyscall(fmt.Sprint("/proc/self/task/", <-tid), unix.SYS_UNLINKAT)
 	}
 	must(t, n.Agent.Resync(t.Context()))
-	n.MakeClaimDir("data", 0o755)
+	n.MakeSharedDir("data", 0o755)
 	mustMount(other, dataset("data", "d"))
 }

@@ -30,10 +30,10 @@ func (h *hangingClaim) Stat(d *beneath.Dir) (mnt.DirInfo, error) {
 func TestAClaimThatHangsKeepsNoOtherKindFromBeingServed(t *testing.T) {
 	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
-	h := &hangingClaim{Table: n.Table, claim: n.Claim, end: make(chan struct{})}
+	h := &hangingClaim{Table: n.Table, claim: n.SharedVolume, end: make(chan struct{})}
 	n.AgentTable, n.StorageTimeout = h, time.Second
 	n.Restart()
-	n.MakeClaimDir("h/u1", 0o755)
+	n.MakeSharedDir("h/u1", 0o755)
 	h.hangs.Store(true)
 	must(t, n.Agent.Resync(t.Context()))
 	if n.Agent.Fault() == "" {

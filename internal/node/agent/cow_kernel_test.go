@@ -267,8 +267,8 @@ func TestAFullCopyFailsOnlyItsOwnWrites(t *testing.T) {
 func TestNoEditOfTheSetDiscardsChanges(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
-	n.MakeClaimDir("data/a", 0o777, "base")
-	n.MakeClaimDir("data/b", 0o777)
+	n.MakeSharedDir("data/a", 0o777, "base")
+	n.MakeSharedDir("data/b", 0o777)
 	p, original := n.RunningPod("pod"), copyOf(dataset("data/a", "d"))
 	mustMount(p, original)
 	write(p, "d/work", "kept")
@@ -315,7 +315,7 @@ func TestNoEditOfTheSetDiscardsChanges(t *testing.T) {
 	mustHaveNoCopies(t, n)
 	mustMount(p, copyOf(dataset("data/b", "d")))
 	mustRead(p, "d/work", "")
-	absent(t, filepath.Join(n.Claim, "data/a/work"))
+	absent(t, filepath.Join(n.SharedVolume, "data/a/work"))
 }
 
 func TestAProcessInADiscardedCopyGetsErrorsAndKeepsNoSpace(t *testing.T) {
@@ -429,8 +429,8 @@ func TestACopyThatDoesNotFitIsRefusedAndAFullDiskDoesNotAffectTheOthers(t *testi
 func TestABaseThatAnOverlayCannotShowIsRefused(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
-	mountFS(t, n.MakeClaimDir("data/with/submount", 0o755))
-	n.MakeClaimDir(".node-mounts/snapshots", 0o755)
+	mountFS(t, n.MakeSharedDir("data/with/submount", 0o755))
+	n.MakeSharedDir(".node-mounts/snapshots", 0o755)
 	p := n.RunningPod("pod")
 	mustRefuse(p, copyOf(dataset("data/with", "d")), grant.CodeInvalidSource, "contains other mounts")
 	mustRefuse(p, copyOf(dataset("data/missing", "d")), grant.CodeMountFailed, "does not exist")
@@ -444,7 +444,7 @@ func TestABaseThatAnOverlayCannotShowIsRefused(t *testing.T) {
 func TestACopyDoesNotOpenAFolderThatThePodsUserMayNotEnter(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
-	must(t, os.Chown(n.MakeClaimDir("data/private", 0o750, "file"), 4242, 4242))
+	must(t, os.Chown(n.MakeSharedDir("data/private", 0o750, "file"), 4242, 4242))
 	p := n.RunningPod("pod")
 	mustMount(p, copyOf(dataset("data/private", "d")))
 	_, err := p.Ctr.AsUser(userID, groupID).ReadFile(in + "d/file")
@@ -456,7 +456,7 @@ func TestACopyDoesNotOpenAFolderThatThePodsUserMayNotEnter(t *testing.T) {
 func TestACopyWhoseBaseWasDeletedIsReportedDead(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
-	base := n.MakeClaimDir("data/a", 0o755, "file")
+	base := n.MakeSharedDir("data/a", 0o755, "file")
 	p := n.RunningPod("pod")
 	mustMount(p, copyOf(dataset("data/a", "d")))
 	must(t, os.RemoveAll(base))

@@ -45,7 +45,7 @@ func TestTurningOffWhatACopyNeedsIsReportedAndKeepsItsChangesWhileThePodLives(t 
 			m.Secret = "git"
 			switch c.kind {
 			case grant.KindSharedFolder:
-				n.MakeClaimDir("data", 0o777)
+				n.MakeSharedDir("data", 0o777)
 				m = dataset("data", "tools")
 			case grant.KindImage:
 				m = image("tools:1")

@@ -50,7 +50,7 @@ func TestABusyMountWithoutAVisibleHolderIsHeldUntilThePodsProcessesExit(t *testi
 func TestARevokedGrantWithAFilesystemBeneathItsSourceIsNotHeld(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
-	mountFS(t, n.Claim+"/h/deep/fs")
+	mountFS(t, n.SharedVolume+"/h/deep/fs")
 	p.Grant(home("h/u2", "u2"), home("h/deep", "deep"))
 	p.MustReport(grant.StateReady, []string{"deep", "u2"}, nil)
 	p.Grant(home("h/u2", "u2"))

@@ -226,7 +226,7 @@ func TestASnapshotThatWasReplacedOnTheClaimIsRefusedAlthoughItMatchesItsFileName
 	pinned := "a@1@" + strings.Replace(strings.TrimSuffix(filepath.Base(genuine), ".layer"), "-", ":", 1)
 	write(origin, "s/file", "forged")
 	forged := mustSnapshot(origin, "s", "b@2")
-	planted, kept := filepath.Join(filepath.Dir(genuine), filepath.Base(forged)), filepath.Join(n.Claim, "kept")
+	planted, kept := filepath.Join(filepath.Dir(genuine), filepath.Base(forged)), filepath.Join(n.SharedVolume, "kept")
 	must(t, errors.Join(os.Rename(genuine, kept), os.Rename(forged, planted)))
 
 	mustMount(origin, scratch("s"), forkOf(scratch("cached"), "a@1")) // this must not get into a fork with the digest

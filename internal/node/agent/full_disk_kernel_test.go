@@ -20,8 +20,8 @@ import (
 func smallDisk(t *testing.T) (n *agenttest.Node, dir string) {
 	t.Helper()
 	n = agenttest.NewNode(t)
-	n.MakeClaimDir("h/u1", 0o777, "f")
-	n.MakeClaimDir("h/u2", 0o777, "f")
+	n.MakeSharedDir("h/u1", 0o777, "f")
+	n.MakeSharedDir("h/u2", 0o777, "f")
 	dir = filepath.Join(n.Root, "journal")
 	n.StopAgent()
 	for _, dir := range []string{dir, filepath.Join(n.Root, "pods")} {
@@ -151,7 +151,7 @@ func TestADeadMountThatCannotBeReplacedStaysMounted(t *testing.T) {
 	n, dir := smallDisk(t)
 	n.StorageTimeout = shortTimeout
 	n.Restart()
-	s := serve(t, filepath.Join(n.Claim, "remote"), rules{})
+	s := serve(t, filepath.Join(n.SharedVolume, "remote"), rules{})
 	must(t, os.Mkdir(filepath.Join(s.dir, "u1"), 0o777))
 	p := n.RunningPod("pod")
 	p.Grant(dataset("remote/u1", "u1"), home("h/u2", "u2"))
@@ -189,7 +189,7 @@ func TestRecoveringAStuckPodNeedsNoSpaceOnTheDisk(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n, dir := smallDisk(t)
-			n.MakeClaimDir("home/users/u1", 0o777, "f")
+			n.MakeSharedDir("home/users/u1", 0o777, "f")
 			p := stuck(t, n)
 			repair := spoil(t, n, dir)
 			o, done := offline(t, n)

@@ -56,7 +56,7 @@ func newGitNode(t testing.TB, server *gitserver.HTTPS) *gitNode {
 func (n *gitNode) neighbor() *gitNode {
 	other := *n
 	other.Node = agenttest.NewNode(n.T)
-	other.Claim = n.Claim
+	other.SharedVolume = n.SharedVolume
 	other.enableGit()
 	return &other
 }

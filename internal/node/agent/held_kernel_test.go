@@ -101,11 +101,11 @@ func TestAPodWithAVolumeThatTheNodeHasMountedIntoIsReleasedOnceThatHasGone(t *te
 func TestAHeldDirectoryGivesAccessToTheWholeMountAndItsLaterFiles(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
-	n.MakeClaimDir("h/u1/dir", 0o777)
+	n.MakeSharedDir("h/u1/dir", 0o777)
 	user := p.Ctr.AsUser(userID, groupID)
 	must(t, user.Chdir(in+"u1/dir"))
 	mustHold(t, n, p, func() {
-		n.MakeClaimDir("h/u1", 0o777, "later")
+		n.MakeSharedDir("h/u1", 0o777, "later")
 		if got, err := user.ReadFile("../later"); err != nil || string(got) != "later\n" {
 			t.Errorf("the process reads %q, %v", got, err)
 		}

@@ -17,9 +17,9 @@ const in = simnode.DefaultMountPath + "/"
 func TestTheStatusReportsACreatedDirectoryAndSuggestsASimilarName(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("datasets/penguins/2024", 0o755, "train")
-	n.MakeClaimDir("models/llama/7b", 0o755)
-	n.MakeClaimDir("home/adam", 0o755)
+	n.MakeSharedDir("datasets/penguins/2024", 0o755, "train")
+	n.MakeSharedDir("models/llama/7b", 0o755)
+	n.MakeSharedDir("home/adam", 0o755)
 	p := n.RunningPod("pod")
 	p.Grant(
 		home("datasets/penguins", "there"), home("datasets/penguns", "slip"), home("models/lamma/7b", "above"),
@@ -41,7 +41,7 @@ func TestTheStatusReportsACreatedDirectoryAndSuggestsASimilarName(t *testing.T) 
 
 func TestAHomeFolderIsMountedAndUnmountedInARunningPod(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("datasets/mnist", 0o755, "train")
+	n.MakeSharedDir("datasets/mnist", 0o755, "train")
 	p := n.RunningPod("pod-1")
 	p.Grant(
 		grant.Mount{Kind: grant.KindHome, Source: "home/users/u1", Target: "u1", AllowExec: true},

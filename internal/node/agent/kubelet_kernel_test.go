@@ -23,7 +23,7 @@ const fsGroup = 100
 // folders, an SSH key, an owner and a group of its own.
 func privateHome(t testing.TB, n *agenttest.Node, rel string) string {
 	t.Helper()
-	dir := n.MakeClaimDir(rel, 0o700, "notes")
+	dir := n.MakeSharedDir(rel, 0o700, "notes")
 	must(t, os.MkdirAll(filepath.Join(dir, ".ssh"), 0o700))
 	must(t, os.WriteFile(filepath.Join(dir, ".ssh/id_rsa"), []byte("key"), 0o600))
 	must(t, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {

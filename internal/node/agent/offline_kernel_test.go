@@ -229,7 +229,7 @@ func (unknownProcesses) HasProcesses(string) (bool, error) { return false, procs
 func TestRecoveryNamesTheMountsThatRemain(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("home/users/u1", 0o755)
+	n.MakeSharedDir("home/users/u1", 0o755)
 	p := stuck(t, n)
 	foreign := filepath.Join(p.VolumePath(), "u1", "foreign")
 	must(t, os.Mkdir(foreign, 0o755))

@@ -54,7 +54,7 @@ func TestACreatedHomeFolderBelongsToThePodsUser(t *testing.T) {
 			m.Owner = "9:9"
 			p.Grant(m)
 			p.MustReport(grant.StateReady, []string{"ada"}, nil)
-			if got := ownerOf(t, filepath.Join(n.Claim, m.Source)); got != c.want || seenBy(t, p.Ctr)["ada"][0] != before {
+			if got := ownerOf(t, filepath.Join(n.SharedVolume, m.Source)); got != c.want || seenBy(t, p.Ctr)["ada"][0] != before {
 				t.Errorf("it belongs to %s, want %s, and must not have been remounted", got, c.want)
 			}
 		})
@@ -64,7 +64,7 @@ func TestACreatedHomeFolderBelongsToThePodsUser(t *testing.T) {
 func TestAMountThatThePodsUserCannotWriteIsReportedUntilItIsFixed(t *testing.T) {
 	t.Parallel()
 	n, p := podRunningAs(t, plan.SecurityContext{RunAsUser: id(2000), RunAsGroup: id(2000), SupplementalGroups: []int64{300}})
-	other, team, locked := n.MakeClaimDir("other", 0o775), n.MakeClaimDir("team", 0o770), n.MakeClaimDir("locked", 0o555)
+	other, team, locked := n.MakeSharedDir("other", 0o775), n.MakeSharedDir("team", 0o770), n.MakeSharedDir("locked", 0o555)
 	must(t, os.Chown(other, 1000, 100))
 	must(t, os.Chown(team, 1000, 300))
 	must(t, os.Chown(locked, 2000, 2000)) // by its user, who must be able to start and undo it
@@ -95,14 +95,14 @@ func TestADeletedSourceIsMountedAgainOnceItIsRestored(t *testing.T) {
 			p.Grant(home("h", "u"))
 			p.MustReport(grant.StateReady, []string{"u"}, nil)
 			must(t, p.Ctr.Chdir(in+"u"))
-			must(t, os.RemoveAll(filepath.Join(n.Claim, "h")))
+			must(t, os.RemoveAll(filepath.Join(n.SharedVolume, "h")))
 			if !restoredAtOnce {
 				must(t, n.Agent.Resync(t.Context()))
 				p.Reconcile()
 				p.MustReport(grant.StateDegraded, []string{"u"}, codes("u", "MOUNT_DEAD"))
-				absent(t, filepath.Join(n.Claim, "h"))
+				absent(t, filepath.Join(n.SharedVolume, "h"))
 			}
-			n.MakeClaimDir("h", 0o755, "restored")
+			n.MakeSharedDir("h", 0o755, "restored")
 			must(t, n.Agent.Resync(t.Context()))
 			p.Reconcile()
 			p.MustReport(grant.StateDegraded, []string{"u"}, codes("u", "HELD")) // its working directory is still the deleted one

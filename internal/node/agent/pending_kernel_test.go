@@ -121,7 +121,7 @@ func TestALateContainerDoesNotMakeAPendingMountLookFailed(t *testing.T) {
 func TestAMountThatOutlastsItsTimeoutFailsAndLaterChangesAreReported(t *testing.T) {
 	t.Parallel()
 	n := newSlowNode(t)
-	dir := n.MakeClaimDir("data", 0o755)
+	dir := n.MakeSharedDir("data", 0o755)
 	p := n.RunningPod("pod")
 	p.Grant(n.repository("code"), dataset("data", "data"))
 	n.noStatusFor(p, 5*time.Minute)

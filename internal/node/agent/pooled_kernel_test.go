@@ -57,7 +57,7 @@ func TestADirectoryThatGVisorStillCachesIsNotMountedWithOtherPermissions(t *test
 func TestACopyThatGVisorStillCachesDoesNotBlockAnotherOfItsBase(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("data", 0o755, "file")
+	n.MakeSharedDir("data", 0o755, "file")
 	n.Processes = inGVisor{n.Processes}
 	p := enableCopyOnWrite(n).RunningPod("pod")
 	mustMount(p, copyOf(dataset("data", "old")))
@@ -75,7 +75,7 @@ func TestACopyThatGVisorStillCachesDoesNotBlockAnotherOfItsBase(t *testing.T) {
 func TestAProcessThatOpensAPooledPodsVolumeEarlySeesTheFirstGrant(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("h", 0o755, "file")
+	n.MakeSharedDir("h", 0o755, "file")
 	p := n.NewPod("pod")
 	n.API.Update(p.UID, func(api *plan.Pod) { api.Pooled = true })
 	must(t, p.SetUpVolume(false))

@@ -152,7 +152,7 @@ func TestAPowerCutLosesNoSyncedWriteAndLeavesNoHalfSnapshot(t *testing.T) {
 	}})
 	n.StopAgent()
 	// Two disks, because a sync of the claim must not commit the node's changes.
-	root, claim := mountExt4(t, n.Root, "512M"), mountExt4(t, n.Claim, "512M")
+	root, claim := mountExt4(t, n.Root, "512M"), mountExt4(t, n.SharedVolume, "512M")
 	cut := func() { root.cutPower(); claim.cutPower() }
 	p, app := enableCopyOnWrite(n.Node).RunningPod("pod"), copyOf(n.repository("app"))
 	app.Size = 64 * mebibyte
@@ -170,7 +170,7 @@ func TestAPowerCutLosesNoSyncedWriteAndLeavesNoHalfSnapshot(t *testing.T) {
 	for round := range rounds {
 		ref, earlier := fmt.Sprint("cut@", round), slices.Clone(synced)
 		must(t, os.MkdirAll(snapshotDir(n.Node, ref), 0o700))
-		runProgram(t, "sync", "--file-system", n.Claim)
+		runProgram(t, "sync", "--file-system", n.SharedVolume)
 		requests := grant.SnapshotRequests{ref: {Target: "app", Copy: mountedCopy(p, "app").ID}}
 		n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
 		p.Reconcile()
@@ -205,7 +205,7 @@ func TestAPowerCutUndoesNeitherADiscardNorAReportedSnapshot(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.StopAgent()
-	root, claim := mountExt4(t, n.Root, "128M"), mountExt4(t, n.Claim, "32M")
+	root, claim := mountExt4(t, n.Root, "128M"), mountExt4(t, n.SharedVolume, "32M")
 	p := enableCopyOnWrite(n).RunningPod("pod")
 	mustMount(p, scratch("s"))
 	must(t, writeSynced(filepath.Join(p.VolumePath(), "s/file"), "discarded"))

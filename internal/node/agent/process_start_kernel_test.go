@@ -88,7 +88,7 @@ func gatedNode(t *testing.T) (*processNode, *gated) {
 func TestPodsThatWaitForTheirProcessesBlockNoOtherPod(t *testing.T) {
 	n, g := gatedNode(t)
 	g.shut()
-	n.MakeClaimDir("h/q", 0o755)
+	n.MakeSharedDir("h/q", 0o755)
 	var pods []*agenttest.Pod
 	for i := range 12 { // more than there are workers
 		p := n.RunningPod(fmt.Sprintf("bucket-%d", i))
@@ -134,7 +134,7 @@ func TestTheStatusWaitsForAProcessThatStartsUntilItsTimeout(t *testing.T) {
 	n.Clock = clock
 	n.Restart()
 	g.shut()
-	n.MakeClaimDir("h/p", 0o755)
+	n.MakeSharedDir("h/p", 0o755)
 	p := n.RunningPod("pod")
 	p.Grant(bucketGrant("bucket", "data", grant.ReadWrite), home("h/p", "ada"))
 	p.Reconcile()
@@ -209,7 +209,7 @@ func TestACanceledProcessStartLeavesNothing(t *testing.T) {
 
 func TestARemountBlocksNoOtherMount(t *testing.T) {
 	n, g := gatedNode(t)
-	n.MakeClaimDir("h/p", 0o755)
+	n.MakeSharedDir("h/p", 0o755)
 	p := n.RunningPod("pod")
 	p.Grant(bucketGrant("bucket", "data", grant.ReadWrite))
 	p.AwaitStatus(isReady)

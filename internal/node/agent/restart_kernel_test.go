@@ -105,16 +105,16 @@ func TestARestartedAgentRepairsItsMounts(t *testing.T) {
 		"one is another folder now": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
 			at := filepath.Join(treeOf(n, p), "u1")
 			must(t, unix.Unmount(at, 0))
-			must(t, unix.Mount(n.MakeClaimDir("other", 0o755), at, "", unix.MS_BIND, ""))
+			must(t, unix.Mount(n.MakeSharedDir("other", 0o755), at, "", unix.MS_BIND, ""))
 		}, []string{"u2"}},
 		"a foreign mount is in the tree": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
 			at := filepath.Join(treeOf(n, p), "foreign")
 			makeTreeMutable(t, n, p)
 			must(t, os.Mkdir(at, 0o755))
-			must(t, unix.Mount(n.MakeClaimDir("other", 0o755), at, "", unix.MS_BIND, ""))
+			must(t, unix.Mount(n.MakeSharedDir("other", 0o755), at, "", unix.MS_BIND, ""))
 		}, []string{"u1", "u2"}},
 		"a foreign mount is on one": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
-			must(t, unix.Mount(n.MakeClaimDir("other", 0o755), filepath.Join(treeOf(n, p), "u1"), "", unix.MS_BIND, ""))
+			must(t, unix.Mount(n.MakeSharedDir("other", 0o755), filepath.Join(treeOf(n, p), "u1"), "", unix.MS_BIND, ""))
 		}, []string{"u2"}},
 		"the publication was unmounted": {func(t *testing.T, _ *agenttest.Node, p *agenttest.Pod) {
 			must(t, unix.Unmount(p.VolumePath(), unix.MNT_DETACH))
@@ -171,8 +171,8 @@ func TestARestartedAgentRepairsItsMounts(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := agenttest.NewNode(t)
-			n.MakeClaimDir("h/u1", 0o777, "f")
-			n.MakeClaimDir("h/u2", 0o777, "f")
+			n.MakeSharedDir("h/u1", 0o777, "f")
+			n.MakeSharedDir("h/u2", 0o777, "f")
 			p := n.RunningPod("pod")
 			p.Grant(home("h/u1", "u1"), dataset("h/u2", "u2"))
 			p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)

@@ -27,8 +27,8 @@ const revokeTimeout = 30 * time.Second
 func granted(t testing.TB) (*agenttest.Node, *agenttest.Pod) {
 	t.Helper()
 	n := agenttest.NewNode(t)
-	must(t, os.Chmod(n.MakeClaimDir("h/u1", 0o777, "f"), 0o777))
-	n.MakeClaimDir("h/u2", 0o777, "f")
+	must(t, os.Chmod(n.MakeSharedDir("h/u1", 0o777, "f"), 0o777))
+	n.MakeSharedDir("h/u2", 0o777, "f")
 	p := n.RunningPod("pod")
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
@@ -270,7 +270,7 @@ func TestAChangedGrantIsMountedBesideTheOldOneThatIsHeld(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n, p := granted(t)
-			must(t, os.Chmod(filepath.Join(n.Claim, "h/u1/f"), 0o666))
+			must(t, os.Chmod(filepath.Join(n.SharedVolume, "h/u1/f"), 0o666))
 			write, letGo := hold(p)
 			p.Grant(dataset("h/u1", "u1"), home("h/u2", "u2"))
 			mustBeQuick(t, p)
@@ -312,10 +312,10 @@ func TestAVolumeOfThePodOnTheSameClaimIsNotACopy(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := agenttest.NewNode(t)
-			fs := filepath.Join(n.Claim, "h")
+			fs := filepath.Join(n.SharedVolume, "h")
 			must(t, os.Mkdir(fs, 0o755))
 			must(t, unix.Mount("other", fs, "tmpfs", flags, "mode=0755"))
-			n.MakeClaimDir("h/u1/sub", 0o777, "f")
+			n.MakeSharedDir("h/u1/sub", 0o777, "f")
 			p := n.NewPod("pod")
 			must(t, p.SetUpVolume(false))
 			p.Start(simnode.ContainerOptions{ExtraBinds: map[string]string{
@@ -339,7 +339,7 @@ func TestAVolumeOfThePodOnTheSameClaimIsNotACopy(t *testing.T) {
 func TestAMountedGrantIsNotACopyOfAnotherWithTheSameSource(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("h/u1/sub", 0o777, "f")
+	n.MakeSharedDir("h/u1/sub", 0o777, "f")
 	p := n.RunningPod("pod")
 	p.Grant(home("h/u1", "a"), dataset("h/u1", "b"), dataset("h/u1/sub", "c"))
 	p.MustReport(grant.StateReady, []string{"a", "b", "c"}, nil)
@@ -356,8 +356,8 @@ func TestAMountedGrantIsNotACopyOfAnotherWithTheSameSource(t *testing.T) {
 func TestARecursiveGrantIsRevokedAlthoughUmountCallsItBusy(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	mountFS(t, filepath.Join(n.Claim, "h/u1/nested"))
-	must(t, os.WriteFile(filepath.Join(n.Claim, "h/u1/nested/f"), []byte("x"), 0o666))
+	mountFS(t, filepath.Join(n.SharedVolume, "h/u1/nested"))
+	must(t, os.WriteFile(filepath.Join(n.SharedVolume, "h/u1/nested/f"), []byte("x"), 0o666))
 	p := n.RunningPod("pod")
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
@@ -396,7 +396,7 @@ func TestADirectoryRenamedOrDeletedWhileMountedIsVerifiedAdoptedAndRevoked(t *te
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n, p := granted(t)
-			dir := filepath.Join(n.Claim, "h/u1")
+			dir := filepath.Join(n.SharedVolume, "h/u1")
 			if name == "parent" {
 				p.Grant(home("h/u1", "u1"))
 				p.MustReport(grant.StateReady, []string{"u1"}, nil)
@@ -447,7 +447,7 @@ func TestManyHeldGrantsAreRevokedWithinOneTimeout(t *testing.T) {
 	p := n.RunningPod("pod")
 	var mounts []grant.Mount
 	for i := range 16 {
-		n.MakeClaimDir(fmt.Sprintf("h/%d", i), 0o777, "f")
+		n.MakeSharedDir(fmt.Sprintf("h/%d", i), 0o777, "f")
 		mounts = append(mounts, home(fmt.Sprintf("h/%d", i), fmt.Sprintf("t%d", i)))
 	}
 	p.Grant(mounts...)

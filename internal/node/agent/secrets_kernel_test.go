@@ -85,7 +85,7 @@ func TestASecretIsCheckedBeforeMountingAndItsValueIsShownNowhere(t *testing.T) {
 	if !strings.Contains(st.Messages["theirs"], "does not belong") || !strings.Contains(st.Messages["none"], "does not exist") {
 		t.Errorf("got %v", st.Messages)
 	}
-	for _, never := range []string{filepath.Join(n.Claim, "h/theirs"), filepath.Join(n.Claim, "h/none"), filepath.Join(treeOf(n, p), "theirs")} {
+	for _, never := range []string{filepath.Join(n.SharedVolume, "h/theirs"), filepath.Join(n.SharedVolume, "h/none"), filepath.Join(treeOf(n, p), "theirs")} {
 		absent(t, never)
 	}
 	texts := map[string]string{"the status": st.Encode()}

@@ -39,7 +39,7 @@ func mountClaimWithNosuid(t *testing.T, n *agenttest.Node) string {
 	t.Helper()
 	dir := filepath.Join(n.Dir, "nosuid")
 	must(t, os.Mkdir(dir, 0o755))
-	clone, err := unix.OpenTree(unix.AT_FDCWD, n.Claim, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	clone, err := unix.OpenTree(unix.AT_FDCWD, n.SharedVolume, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	must(t, err)
 	defer unix.Close(clone)
 	attributes := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NOSUID, Propagation: unix.MS_PRIVATE}
@@ -59,7 +59,7 @@ func TestATenantsSetuidProgramWorksOnlyWhereOthersMountTheVolumeWithoutNosuid(t 
 			// The content is too large to send through the container. This write keeps the file's owner.
 			content, err := os.ReadFile("/proc/self/exe")
 			must(t, err)
-			must(t, os.WriteFile(filepath.Join(n.Claim, "home/ada/program"), content, 0))
+			must(t, os.WriteFile(filepath.Join(n.SharedVolume, "home/ada/program"), content, 0))
 			must(t, p.Ctr.Chmod(in+"ada/program", 0o755|fs.ModeSetuid))
 			must(t, p.Ctr.Chmod(in+"ada", 0o755))
 			wantEffectiveUser(t, p.Ctr, in+"ada/program", "1000")
@@ -70,7 +70,7 @@ func TestATenantsSetuidProgramWorksOnlyWhereOthersMountTheVolumeWithoutNosuid(t 
 
 			// This container stands for a user of the node, or of the file server.
 			outsider := other.StartNamed("outsider", simnode.ContainerOptions{
-				ExtraBinds: map[string]string{n.Claim: "/plain", mountClaimWithNosuid(t, n): "/nosuid"},
+				ExtraBinds: map[string]string{n.SharedVolume: "/plain", mountClaimWithNosuid(t, n): "/nosuid"},
 			})
 			wantEffectiveUser(t, outsider, "/plain/home/ada/program", "0")
 			wantEffectiveUser(t, outsider, "/nosuid/home/ada/program", "1000")
@@ -83,7 +83,7 @@ func TestEveryMountThatAGrantAddsToTheNodeIsNosuidAndNodev(t *testing.T) {
 	for name, startPod := range podsWithRoot() {
 		t.Run(name, func(t *testing.T) {
 			n := newCopyNode(t)
-			n.MakeClaimDir("data", 0o755)
+			n.MakeSharedDir("data", 0o755)
 			p := startPod(n)
 			before, err := n.Mounts()
 			must(t, err)

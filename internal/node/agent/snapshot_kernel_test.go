@@ -21,7 +21,7 @@ import (
 // snapshotDir returns the directory of the snapshot "NAME@UID" in the namespace of the tests' Pods.
 func snapshotDir(n *agenttest.Node, ref string) string {
 	_, uid, _ := strings.Cut(ref, "@")
-	return filepath.Join(n.Claim, snapshotdir.Root, snapshotdir.Dir("sandboxes", uid))
+	return filepath.Join(n.SharedVolume, snapshotdir.Root, snapshotdir.Dir("sandboxes", uid))
 }
 
 // requestSnapshot acts as the controller, until the agent has reported the result.
@@ -197,7 +197,7 @@ func TestAFailedSnapshotHasACodeAndLeavesTheMountWritable(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	must(t, n.ResizeDisk(2*grant.MinSize+4*mebibyte, 1000))
-	enableCopyOnWrite(n).MakeClaimDir("data", 0o755)
+	enableCopyOnWrite(n).MakeSharedDir("data", 0o755)
 	p := n.RunningPod("pod")
 	mustMount(p, scratch("s"), copyOf(dataset("data", "d")), dataset("data", "ro"))
 	mustFail := func(target, ref string, code grant.Code, reason string) {

@@ -23,10 +23,10 @@ import (
 func TestTheStepsAreTakenInOrderAndOneBadGrantNeverCostsAGoodOne(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("datasets/mnist", 0o755, "train")
-	n.MakeClaimDir("datasets", 0o755, "file")
-	must(t, os.Symlink("datasets/mnist", filepath.Join(n.Claim, "link")))
-	must(t, os.Symlink("/etc", filepath.Join(n.Claim, "out")))
+	n.MakeSharedDir("datasets/mnist", 0o755, "train")
+	n.MakeSharedDir("datasets", 0o755, "file")
+	must(t, os.Symlink("datasets/mnist", filepath.Join(n.SharedVolume, "link")))
+	must(t, os.Symlink("/etc", filepath.Join(n.SharedVolume, "out")))
 	p := n.RunningPod("pod")
 	p.Annotate(annotation("0123456789abcdef",
 		entry(`"kind":"files","source":"home/users/u1","target":"good","mode":"rw","allow_exec":true`),
@@ -81,7 +81,7 @@ func TestTheStepsAreTakenInOrderAndOneBadGrantNeverCostsAGoodOne(t *testing.T) {
 		t.Errorf("the sandbox lists %v, %v", names, err)
 	}
 	for _, never := range []string{"home/users/never", "home/users/u2", "home/users/u3", "datasets/absent"} {
-		absent(t, filepath.Join(n.Claim, never))
+		absent(t, filepath.Join(n.SharedVolume, never))
 	}
 	absent(t, "/etc/made")
 }
@@ -99,7 +99,7 @@ func TestADatasetThatAppearsIsMountedByItself(t *testing.T) {
 	if again <= 0 || n.API.StatusWrites() != 1 {
 		t.Fatalf("a pass again after %s, %d status writes", again, n.API.StatusWrites())
 	}
-	n.MakeClaimDir("datasets/late", 0o755, "f")
+	n.MakeSharedDir("datasets/late", 0o755, "f")
 	// Not yet due: an event, which every status causes, does not hurry it.
 	p.MustReport(grant.StateFailed, nil, codes("late", "MOUNT_FAILED"))
 	clock.Step(again)
@@ -109,7 +109,7 @@ func TestADatasetThatAppearsIsMountedByItself(t *testing.T) {
 func TestACreatedDirectoryBelongsToTheUserAndAnExistingOneIsUnchanged(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	dir := n.MakeClaimDir("home/users/old", 0o700, "f")
+	dir := n.MakeSharedDir("home/users/old", 0o700, "f")
 	must(t, os.Chown(dir, 4321, 8765))
 	p := n.RunningPod("pod")
 	p.Grant(home("home/users/old", "old"), home("home/teams/new/sub", "new"))
@@ -122,7 +122,7 @@ func TestACreatedDirectoryBelongsToTheUserAndAnExistingOneIsUnchanged(t *testing
 		"home/teams/new/sub": {Uid: userID, Gid: groupID, Mode: unix.S_IFDIR | 0o775},
 	} {
 		var st unix.Stat_t
-		must(t, unix.Stat(filepath.Join(n.Claim, rel), &st))
+		must(t, unix.Stat(filepath.Join(n.SharedVolume, rel), &st))
 		if st.Uid != want.Uid || st.Gid != want.Gid || st.Mode != want.Mode {
 			t.Errorf("%s is %d:%d %o, want %d:%d %o", rel, st.Uid, st.Gid, st.Mode, want.Uid, want.Gid, want.Mode)
 		}
@@ -141,7 +141,7 @@ func TestTooManyMountsRefuseTheNewSetAndKeepExistingMounts(t *testing.T) {
 	// What is no longer asked goes before the cap is looked at.
 	p.Grant(home("h/2", "t2"), home("h/3", "t3"), home("h/4", "t4"), home("h/5", "t5"))
 	p.MustReport(grant.StateFailed, []string{"t2", "t3"}, codes("*", "TOO_MANY_MOUNTS"))
-	absent(t, filepath.Join(n.Claim, "h/4"))
+	absent(t, filepath.Join(n.SharedVolume, "h/4"))
 	if seen := seenBy(t, p.Ctr); len(seen) != 2 {
 		t.Errorf("the sandbox sees %v", seen)
 	}
@@ -153,7 +153,7 @@ func TestTooManyMountsRefuseTheNewSetAndKeepExistingMounts(t *testing.T) {
 	r := n.RunningPod("third")
 	r.Grant(home("h/6", "t"))
 	r.MustReport(grant.StateFailed, nil, codes("*", "TOO_MANY_MOUNTS"))
-	absent(t, filepath.Join(n.Claim, "h/6"))
+	absent(t, filepath.Join(n.SharedVolume, "h/6"))
 
 	// Room is made, and the third gets what it asked for without being touched.
 	q.Annotate(nil)
@@ -213,7 +213,7 @@ func TestPodsThatCannotReceiveMountsAreRefusedImmediately(t *testing.T) {
 		p.Grant()
 		p.MustReport(grant.StateReady, nil, nil) // it has what it asks for: nothing
 	}
-	absent(t, filepath.Join(n.Claim, "h"))
+	absent(t, filepath.Join(n.SharedVolume, "h"))
 	if left := n.RemainingMounts(); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
@@ -249,7 +249,7 @@ func TestOnANodeWithSELinuxOnlyARuntimeThatRelabelsIsRefused(t *testing.T) {
 	if !strings.Contains(st.Messages["*"], "relabels volumes for SELinux") || !strings.Contains(st.Messages["*"], "enable_selinux = false") {
 		t.Errorf("the message: %s", st.Messages["*"])
 	}
-	absent(t, filepath.Join(n.Claim, "h/never"))
+	absent(t, filepath.Join(n.SharedVolume, "h/never"))
 }
 
 func TestAVolumeThatIsLateIsReportedAfterAMinuteAndNotBefore(t *testing.T) {
@@ -280,7 +280,7 @@ func TestAVolumeThatIsLateIsReportedAfterAMinuteAndNotBefore(t *testing.T) {
 	clock.Step(time.Second)
 	look(true)
 	p.MustHaveStatus(grant.StateFailed, nil, codes("*", "NOT_READY"))
-	absent(t, filepath.Join(n.Claim, "h"))
+	absent(t, filepath.Join(n.SharedVolume, "h"))
 	// It comes after all. A mount that no container has seen is not ready.
 	must(t, p.SetUpVolume(false))
 	p.MustReport(grant.StateFailed, []string{"t"}, codes("*", "NOT_READY"))
@@ -307,7 +307,7 @@ func TestAVolumeOnDiskIsNeverPublishedOn(t *testing.T) {
 	if ms := mountsAt(t, p.VolumePath()); len(ms) != 0 {
 		t.Errorf("on the volume: %+v", ms)
 	}
-	absent(t, filepath.Join(n.Claim, "h"))
+	absent(t, filepath.Join(n.SharedVolume, "h"))
 }
 
 func TestAGrantThatTheContainerDoesNotSeeIsNotReady(t *testing.T) {
@@ -336,7 +336,7 @@ func TestAPrivateKubeletDirectoryIsReportedAsAFault(t *testing.T) {
 	if st.Messages["*"] != n.Agent.Fault() {
 		t.Errorf("the message is %q", st.Messages["*"])
 	}
-	absent(t, filepath.Join(n.Claim, "h"))
+	absent(t, filepath.Join(n.SharedVolume, "h"))
 }
 
 func TestAMissingPodsDirectoryIsAFaultUntilItExists(t *testing.T) {
@@ -354,7 +354,7 @@ func TestAMissingPodsDirectoryIsAFaultUntilItExists(t *testing.T) {
 	if st.Messages["*"] != n.Agent.Fault() {
 		t.Errorf("the message is %q", st.Messages["*"])
 	}
-	absent(t, filepath.Join(n.Claim, "h"))
+	absent(t, filepath.Join(n.SharedVolume, "h"))
 	// A file of that name is no folder either.
 	must(t, os.WriteFile(pods, nil, 0o644))
 	must(t, n.Agent.Resync(t.Context()))
@@ -377,10 +377,10 @@ func TestNothingIsCreatedOnAnUnmountedClaimAndGrantsSucceedOnceItIsMounted(t *te
 	p.Grant(home("h/1", "t1"))
 	p.MustReport(grant.StateReady, []string{"t1"}, nil)
 	// The claim goes while the agent runs: the next grants meet the bare folder.
-	must(t, unix.Unmount(n.Claim, unix.MNT_DETACH))
+	must(t, unix.Unmount(n.SharedVolume, unix.MNT_DETACH))
 	p.Grant(home("h/1", "t1"), home("h/2", "t2"))
 	p.MustReport(grant.StateDegraded, []string{"t1"}, codes("t2", "MOUNT_FAILED"))
-	absent(t, filepath.Join(n.Claim, "h"))
+	absent(t, filepath.Join(n.SharedVolume, "h"))
 	// A new agent knows it before it tries, and other kinds would be served.
 	n.Restart()
 	p.Grant(home("h/1", "t1"), home("h/3", "t3"))
@@ -388,15 +388,15 @@ func TestNothingIsCreatedOnAnUnmountedClaimAndGrantsSucceedOnceItIsMounted(t *te
 	if fault := n.Agent.Fault(); !strings.Contains(fault, "the shared volume is not mounted") {
 		t.Errorf("the fault is %q", fault)
 	}
-	absent(t, filepath.Join(n.Claim, "h"))
-	if entries, err := os.ReadDir(n.Claim); err != nil || len(entries) != 0 {
+	absent(t, filepath.Join(n.SharedVolume, "h"))
+	if entries, err := os.ReadDir(n.SharedVolume); err != nil || len(entries) != 0 {
 		t.Errorf("on the bare folder: %v, %v", entries, err)
 	}
-	must(t, unix.Mount("claim", n.Claim, "tmpfs", 0, "mode=0755"))
+	must(t, unix.Mount("claim", n.SharedVolume, "tmpfs", 0, "mode=0755"))
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateReady, []string{"t1", "t3"}, nil)
 	must(t, p.Ctr.WriteFile(in+"t3/f", nil, 0o644))
-	if _, err := os.Stat(filepath.Join(n.Claim, "h/3/f")); err != nil {
+	if _, err := os.Stat(filepath.Join(n.SharedVolume, "h/3/f")); err != nil {
 		t.Error(err)
 	}
 }

@@ -31,11 +31,11 @@ func withStorage(t testing.TB) (*agenttest.Node, *storage, *clocktesting.FakeClo
 	clock := clocktesting.NewFakeClock(time.Now())
 	n.Clock, n.StorageTimeout = clock, shortTimeout
 	n.Restart()
-	s := serve(t, filepath.Join(n.Claim, "remote"), rules{})
+	s := serve(t, filepath.Join(n.SharedVolume, "remote"), rules{})
 	must(t, os.Mkdir(filepath.Join(s.dir, "u1"), 0o777))
 	must(t, os.Chmod(filepath.Join(s.dir, "u1"), 0o777))
 	must(t, os.WriteFile(filepath.Join(s.dir, "u1/f"), []byte("mine"), 0o644))
-	n.MakeClaimDir("h/u2", 0o777, "f")
+	n.MakeSharedDir("h/u2", 0o777, "f")
 	return n, s, clock
 }
 
@@ -264,7 +264,7 @@ func ids2(t testing.TB, p *agenttest.Pod) map[string]int {
 func TestStorageThatSetsTheOwnerItselfIsAcceptedIfTheUserCanWrite(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	s := serve(t, filepath.Join(n.Claim, "remote"), rules{Chown: syscall.EPERM, Owner: userID, Group: groupID})
+	s := serve(t, filepath.Join(n.SharedVolume, "remote"), rules{Chown: syscall.EPERM, Owner: userID, Group: groupID})
 	p := n.RunningPod("pod")
 	p.Grant(home("remote/users/u1", "u1"))
 	p.MustReport(grant.StateReady, []string{"u1"}, nil)
@@ -288,7 +288,7 @@ func TestStorageThatGivesNewDirectoriesAnotherOwnerIsRefusedAndLeftUnchanged(t *
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := agenttest.NewNode(t)
-			s := serve(t, filepath.Join(n.Claim, "remote"), c.rules)
+			s := serve(t, filepath.Join(n.SharedVolume, "remote"), c.rules)
 			p := n.RunningPod("pod")
 			p.Grant(home("remote/u1", "u1"), home("h/u2", "u2"))
 			st := p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "MOUNT_FAILED"))
@@ -308,7 +308,7 @@ func TestStorageThatGivesNewDirectoriesAnotherOwnerIsRefusedAndLeftUnchanged(t *
 func TestAPrivateHomeThatTheStorageHidesFromRootIsMounted(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	s := serve(t, filepath.Join(n.Claim, "remote"), rules{SquashesReads: true, Owner: userID, Group: groupID})
+	s := serve(t, filepath.Join(n.SharedVolume, "remote"), rules{SquashesReads: true, Owner: userID, Group: groupID})
 	must(t, os.Mkdir(filepath.Join(s.dir, "u1"), 0o700))
 	p := n.RunningPod("pod")
 	p.Grant(home("remote/u1", "u1"))

@@ -271,7 +271,7 @@ func processes(t *testing.T, n *agenttest.Node, p *agenttest.Pod) int {
 // folder of the claim.
 func installTenant(t *testing.T, n *agenttest.Node) string {
 	t.Helper()
-	dir := filepath.Join(n.Claim, "h/u2")
+	dir := filepath.Join(n.SharedVolume, "h/u2")
 	must(t, os.Chmod(dir, 0o777))
 	self, err := os.ReadFile("/proc/self/exe")
 	must(t, err)

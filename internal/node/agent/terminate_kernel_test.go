@@ -55,7 +55,7 @@ func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessExits(t *
 	}
 	p.Reconcile()
 	clean(t, n, p)
-	if b, err := os.ReadFile(filepath.Join(n.Claim, "h/u1/saved")); err != nil || string(b) != "late" {
+	if b, err := os.ReadFile(filepath.Join(n.SharedVolume, "h/u1/saved")); err != nil || string(b) != "late" {
 		t.Errorf("saved: %q, %v", b, err)
 	}
 	// Nothing more is ever done for it, and nothing was written to it.
@@ -109,7 +109,7 @@ func TestATerminatingPodGetsNoNewMountsButLosesRevokedOnes(t *testing.T) {
 	if names, err := p.Ctr.ReadDir(in); err != nil || len(names) != 1 || names[0] != "u2" {
 		t.Errorf("the sandbox lists %v, %v", names, err)
 	}
-	absent(t, filepath.Join(n.Claim, "h/u3"))
+	absent(t, filepath.Join(n.SharedVolume, "h/u3"))
 	if st := p.Status(); st == nil || len(st.Mounted) != 1 || len(st.Failed) != 1 || st.Failed["u3"] == "" {
 		t.Errorf("the status is %+v", st)
 	}
@@ -136,7 +136,7 @@ func TestATerminatingPodThatWasNeverServedIsLeftAlone(t *testing.T) {
 	p.Reconcile()
 	must(t, p.Ctr.Stop())
 	p.Reconcile()
-	absent(t, filepath.Join(n.Claim, "h"))
+	absent(t, filepath.Join(n.SharedVolume, "h"))
 	clean(t, n, p)
 	if n.API.StatusWrites() != 0 {
 		t.Error("it got a status")

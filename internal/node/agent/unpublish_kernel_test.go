@@ -33,7 +33,7 @@ func (k *fasterKubelet) Unmount(dir *beneath.Dir, name string, lazy bool) error 
 func TestARetriedUnmountNeverHitsKubeletsOwnVolume(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("h", 0o755)
+	n.MakeSharedDir("h", 0o755)
 	p := n.RunningPod("pod")
 	p.Grant(home("h", "u"))
 	p.MustReport(grant.StateReady, []string{"u"}, nil)

@@ -47,7 +47,7 @@ func TestPodsWithDifferentUserNamespacesShareAHomeFolder(t *testing.T) {
 	mustMount(first, home("home/ada", "ada"))
 	write(first, "ada/user", "user")
 	must(t, first.Ctr.WriteFile(in+"ada/root", nil, 0o600))
-	nested := filepath.Join(n.Claim, "home/ada/nested")
+	nested := filepath.Join(n.SharedVolume, "home/ada/nested")
 	mountFS(t, nested)
 	n.Restart()
 	for _, p := range []*agenttest.Pod{second, plain} {
@@ -55,7 +55,7 @@ func TestPodsWithDifferentUserNamespacesShareAHomeFolder(t *testing.T) {
 		write(p, "ada/user", p.UID)
 		wantOwners(p, "ada", "1000:100", "ada/user", "1000:100", "ada/root", "0:0", "ada/nested", "0:0")
 	}
-	if got := ownerOf(t, filepath.Join(n.Claim, "home/ada/user")); got != "1000:100" {
+	if got := ownerOf(t, filepath.Join(n.SharedVolume, "home/ada/user")); got != "1000:100" {
 		t.Errorf("on the claim the file belongs to %s", got)
 	}
 	if facts, _ := n.Agent.Describe(t.Context()); !facts.SharedVolume.IDMappable {
@@ -70,8 +70,8 @@ func TestWriteAccessIsCheckedWithThePodsOwnIDs(t *testing.T) {
 	n.API.Update(p.UID, func(api *plan.Pod) {
 		api.SecurityContext = plan.SecurityContext{RunAsUser: id(2000), RunAsGroup: id(2000), SupplementalGroups: []int64{300}}
 	})
-	must(t, os.Chown(n.MakeClaimDir("other", 0o775), 1000, 100))
-	must(t, os.Chown(n.MakeClaimDir("team", 0o770), 1000, 300))
+	must(t, os.Chown(n.MakeSharedDir("other", 0o775), 1000, 100))
+	must(t, os.Chown(n.MakeSharedDir("team", 0o770), 1000, 300))
 	p.Grant(home("other", "a"), home("team", "b"), home("new", "c"))
 	for range 2 {
 		st := p.MustReport(grant.StateDegraded, []string{"a", "b", "c"}, codes("a", "NOT_WRITABLE"))
@@ -91,7 +91,7 @@ func TestAnOwnerOutsideTheUserNamespaceIsRefused(t *testing.T) {
 		m.Owner = "1000:65536"
 		mustRefuse(p, m, grant.CodeInvalidGrant, "use IDs below 65536")
 	}
-	absent(t, filepath.Join(p.N.Claim, "new"))
+	absent(t, filepath.Join(p.N.SharedVolume, "new"))
 }
 
 func TestNothingIsMountedWithoutAValidMappingAndRevocationNeedsNone(t *testing.T) {
@@ -122,7 +122,7 @@ func TestNothingIsMountedWithoutAValidMappingAndRevocationNeedsNone(t *testing.T
 func TestStorageThatCannotBeIDMappedIsRefusedWithAlternatives(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	must(t, unix.Mount("other", n.MakeClaimDir("data", 0o755), "ramfs", 0, "mode=0755"))
+	must(t, unix.Mount("other", n.MakeSharedDir("data", 0o755), "ramfs", 0, "mode=0755"))
 	p := enableCopyOnWrite(n).RunningPodInUserNamespace("pod", lowRange)
 	mustRefuse(p, dataset("data", "a"), grant.CodePodUnsupported, "in a bucket")
 	mustRefuse(p, copyOf(dataset("data", "b")), grant.CodePodUnsupported, "in a bucket")

@@ -67,7 +67,7 @@ func TestFlagsHoldInsideContainersStartedBeforeAndAfterTheGrant(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	for _, name := range []string{"rw", "ro", "noexec"} {
-		dir := n.MakeClaimDir("home/"+name, 0o777)
+		dir := n.MakeSharedDir("home/"+name, 0o777)
 		mountFS(t, filepath.Join(dir, "nested"))
 		populate(t, dir)
 		populate(t, filepath.Join(dir, "nested"))
@@ -85,7 +85,7 @@ func TestFlagsHoldInsideContainersStartedBeforeAndAfterTheGrant(t *testing.T) {
 	flagsHold(t, early)
 
 	// A later mount beneath a source does not slip in, writable, through ro.
-	mountFS(t, filepath.Join(n.Claim, "home/ro/slips-in"))
+	mountFS(t, filepath.Join(n.SharedVolume, "home/ro/slips-in"))
 	for _, c := range []*simnode.Container{early, late} {
 		if seen := seenBy(t, c); len(seen) != 6 {
 			t.Errorf("the container sees %v", seen)
@@ -166,11 +166,11 @@ func TestEveryContainerOfThePodMustSeeAGrant(t *testing.T) {
 func TestAMountThatAContainerSeesWithWeakerFlagsIsNotReady(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("data", 0o777, "f")
+	n.MakeSharedDir("data", 0o777, "f")
 	p := n.NewPod("pod")
 	must(t, p.SetUpVolume(false))
 	// At the volume's path, the container has only a bind mount of its own.
-	p.Start(simnode.ContainerOptions{MountPath: "/elsewhere", ExtraBinds: map[string]string{filepath.Join(n.Claim, "data"): in + "t"}})
+	p.Start(simnode.ContainerOptions{MountPath: "/elsewhere", ExtraBinds: map[string]string{filepath.Join(n.SharedVolume, "data"): in + "t"}})
 	p.Grant(dataset("data", "t"))
 	p.MustReport(grant.StateFailed, nil, codes("t", "MOUNT_FAILED"))
 }

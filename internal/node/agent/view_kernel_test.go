@@ -19,14 +19,14 @@ import (
 
 func TestDescribeReportsTheNodeAndItsMounts(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("home/ada", 0o755, "f")
+	n.MakeSharedDir("home/ada", 0o755, "f")
 	p := n.RunningPod("pod")
 	p.Grant(home("home/ada", "ada"), dataset("none", "gone"))
 	p.Reconcile()
 	facts, pods := n.Agent.Describe(t.Context())
 	want := nodeview.Facts{
 		MountSetattr: true, KubeletPropagation: nodeview.Shared, RootPropagation: nodeview.Shared, KubeletFound: true,
-		SharedVolume: nodeview.SharedVolume{Path: n.Claim, Mounted: true, Filesystem: "tmpfs", Backing: nodeview.BackedByKernel, Responsive: true, IDMappable: true},
+		SharedVolume: nodeview.SharedVolume{Path: n.SharedVolume, Mounted: true, Filesystem: "tmpfs", Backing: nodeview.BackedByKernel, Responsive: true, IDMappable: true},
 	}
 	want.SharedVolume.Bytes, want.SharedVolume.Inodes = facts.SharedVolume.Bytes, facts.SharedVolume.Inodes // these depend on the machine's memory
 	if !reflect.DeepEqual(facts, want) || facts.SharedVolume.Bytes.Free == 0 {
@@ -99,7 +99,7 @@ func TestANodeThatLaterMadeItsMountsPrivateIsNotReadyAndDescribeAgrees(t *testin
 // A held mount is unmounted, so it does not keep the Pod in Terminating.
 func TestAHeldMountIsReportedAsHeldAndNotAsLeaked(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("home/ada", 0o755, "f")
+	n.MakeSharedDir("home/ada", 0o755, "f")
 	p := n.RunningPod("pod")
 	p.Grant(home("home/ada", "ada"))
 	p.MustReport(grant.StateReady, []string{"ada"}, nil)
@@ -124,10 +124,10 @@ func TestAHungClaimDelaysDescribeByItsTimeoutAndCostsOneThread(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.StorageTimeout = shortTimeout
-	s := serve(t, n.Claim, rules{})
+	s := serve(t, n.SharedVolume, rules{})
 	n.Restart()
 	facts, _ := n.Agent.Describe(t.Context())
-	want := nodeview.SharedVolume{Path: n.Claim, Mounted: true, Filesystem: "fuse.test", Backing: nodeview.BackedByProcess, Responsive: true}
+	want := nodeview.SharedVolume{Path: n.SharedVolume, Mounted: true, Filesystem: "fuse.test", Backing: nodeview.BackedByProcess, Responsive: true}
 	if facts.SharedVolume != want {
 		t.Errorf("while it responds: %+v", facts.SharedVolume)
 	}

@@ -257,7 +257,7 @@ func TestUnsavedChangesAreDroppedOnlyWithProofOfTheDeletion(t *testing.T) {
 	n.Restart()
 	mustMount(p, m)
 	mustRead(p, "w/file", "work")
-	must(t, os.WriteFile(filepath.Join(n.Claim, snapshotdir.Root, snapshotdir.Tombstone("sandboxes", "w1")), nil, 0o600))
+	must(t, os.WriteFile(filepath.Join(n.SharedVolume, snapshotdir.Root, snapshotdir.Tombstone("sandboxes", "w1")), nil, 0o600))
 	suspend(p)
 	mustHaveNoCopies(t, n)
 }
@@ -356,9 +356,9 @@ func TestAPowerCutDuringASaveLosesNoSyncedWriteOfAWorkspace(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.StopAgent()
-	root, claim := mountExt4(t, n.Root, "256M"), mountExt4(t, n.Claim, "128M")
+	root, claim := mountExt4(t, n.Root, "256M"), mountExt4(t, n.SharedVolume, "128M")
 	m := workspaceOf(enableCopyOnWrite(n), scratch("w"))
-	runProgram(t, "sync", "--file-system", n.Claim)
+	runProgram(t, "sync", "--file-system", n.SharedVolume)
 	rounds := soak.Size(2, 40)
 	var synced []string
 	for round := 0; ; round++ {

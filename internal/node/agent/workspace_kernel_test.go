@@ -52,7 +52,7 @@ func headOf(n *agenttest.Node) (head generations.Record) {
 func copyNodeBeside(t *testing.T, n *agenttest.Node) *agenttest.Node {
 	t.Helper()
 	other := agenttest.NewNode(t)
-	other.Claim = n.Claim
+	other.SharedVolume = n.SharedVolume
 	return enableCopyOnWrite(other)
 }
 

@@ -38,11 +38,11 @@ func TestOnlyTheFirstPodThatMountsAWorkspaceAfterATakeoverIsToldOfTheLoss(t *tes
 	// The Pod that takes the workspace over cannot restore it.
 	m.Takeover = saved.Writer.ID
 	checkpoint := snapshotDir(n, workspaceRef) + "/" + saved.LastSave().Name
-	must(t, os.Rename(checkpoint, n.Claim+"/away"))
+	must(t, os.Rename(checkpoint, n.SharedVolume+"/away"))
 	unlucky := n.RunningPod("unlucky")
 	mustRefuse(unlucky, m, grant.CodeWorkspaceRefused, "damaged or missing")
 	suspend(unlucky)
-	must(t, os.Rename(n.Claim+"/away", checkpoint))
+	must(t, os.Rename(n.SharedVolume+"/away", checkpoint))
 
 	want := grant.Loss{Cause: grant.LossTakeover, SavedAt: saved.LastSave().SavedAt}
 	mustMount(p, m)

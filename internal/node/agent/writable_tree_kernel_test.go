@@ -29,7 +29,7 @@ func (withoutImmutable) SetImmutable(*beneath.Dir, string, bool) error { return 
 // the container's read-write mount of the tree.
 func podWithReadWriteVolume(t *testing.T, n *agenttest.Node) (p *agenttest.Pod, tree string) {
 	t.Helper()
-	n.MakeClaimDir("physics", 0o777, "private")
+	n.MakeSharedDir("physics", 0o777, "private")
 	p = n.RunningPod("pod")
 	p.Grant(home("physics", "teams/physics"), home("h/ada", "ada"))
 	p.Reconcile()
@@ -191,7 +191,7 @@ func TestAMountThatWasMovedBeyondPathMaxIsHeldUntilItsPodEnds(t *testing.T) {
 	p.Grant(home("h/ada", "ada"))
 	p.MustReport(grant.StateDegraded, []string{"ada"}, codes("teams/physics", "HELD"))
 	deletePod(t, n, p)
-	if _, err := os.Stat(filepath.Join(n.Claim, "physics/private")); err != nil {
+	if _, err := os.Stat(filepath.Join(n.SharedVolume, "physics/private")); err != nil {
 		t.Error(err)
 	}
 }

@@ -206,34 +206,34 @@ tests:
               summary: "1 bridges on 10.0.0.1:9808 are disconnected"
               description: Reads of a user's local folder fail in the sandboxes that mount it.
               runbook_url: https://books.example.org/NodeMountBridgeDisconnected.md
-  - name: a claim that is low on bytes or inodes warns once for all agents
+  - name: a shared volume that is low on bytes or inodes warns once for all agents
     interval: 1m
     input_series:
-      - {series: 'datalayer_mount_gateway_shared_volume_size_bytes{instance="a", claim="default"}', values: 1000x60}
-      - {series: 'datalayer_mount_gateway_shared_volume_free_bytes{instance="a", claim="default"}', values: 100x10 50x20 500x30}
-      - {series: 'datalayer_mount_gateway_shared_volume_size_bytes{instance="b", claim="default"}', values: 1000x60}
-      - {series: 'datalayer_mount_gateway_shared_volume_free_bytes{instance="b", claim="default"}', values: 100x10 60x20 500x30}
-      - {series: 'datalayer_mount_gateway_shared_volume_size_bytes{instance="a", claim="shard-2"}', values: 1000x60}
-      - {series: 'datalayer_mount_gateway_shared_volume_free_bytes{instance="a", claim="shard-2"}', values: 900x60}
-      - {series: 'datalayer_mount_gateway_shared_volume_inodes{instance="a", claim="shard-2"}', values: 1000x60}
-      - {series: 'datalayer_mount_gateway_shared_volume_free_inodes{instance="a", claim="shard-2"}', values: 900x40 0x20}
+      - {series: 'datalayer_mount_gateway_shared_volume_size_bytes{instance="a", volume="default"}', values: 1000x60}
+      - {series: 'datalayer_mount_gateway_shared_volume_free_bytes{instance="a", volume="default"}', values: 100x10 50x20 500x30}
+      - {series: 'datalayer_mount_gateway_shared_volume_size_bytes{instance="b", volume="default"}', values: 1000x60}
+      - {series: 'datalayer_mount_gateway_shared_volume_free_bytes{instance="b", volume="default"}', values: 100x10 60x20 500x30}
+      - {series: 'datalayer_mount_gateway_shared_volume_size_bytes{instance="a", volume="shard-2"}', values: 1000x60}
+      - {series: 'datalayer_mount_gateway_shared_volume_free_bytes{instance="a", volume="shard-2"}', values: 900x60}
+      - {series: 'datalayer_mount_gateway_shared_volume_inodes{instance="a", volume="shard-2"}', values: 1000x60}
+      - {series: 'datalayer_mount_gateway_shared_volume_free_inodes{instance="a", volume="shard-2"}', values: 900x40 0x20}
     alert_rule_test:
       - {eval_time: 13m, alertname: NodeMountSharedVolumeFillingUp, exp_alerts: []}
       - eval_time: 20m
         alertname: NodeMountSharedVolumeFillingUp
         exp_alerts:
-          - exp_labels: {severity: warning, claim: default, resource: bytes}
+          - exp_labels: {severity: warning, volume: default, resource: bytes}
             exp_annotations:
-              summary: The claim default has 5% of its bytes free
+              summary: The shared volume default has 5% of its bytes free
               description: When it is full, writes fail for all its users, and no home folder can be created on it.
               runbook_url: https://books.example.org/NodeMountSharedVolumeFillingUp.md
       - {eval_time: 38m, alertname: NodeMountSharedVolumeFillingUp, exp_alerts: []}
       - eval_time: 50m
         alertname: NodeMountSharedVolumeFillingUp
         exp_alerts:
-          - exp_labels: {severity: warning, claim: shard-2, resource: inodes}
+          - exp_labels: {severity: warning, volume: shard-2, resource: inodes}
             exp_annotations:
-              summary: The claim shard-2 has 0% of its inodes free
+              summary: The shared volume shard-2 has 0% of its inodes free
               description: When it is full, writes fail for all its users, and no home folder can be created on it.
               runbook_url: https://books.example.org/NodeMountSharedVolumeFillingUp.md
   - name: unsaved workspaces and lost changes fire once for all replicas

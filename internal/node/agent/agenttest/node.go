@@ -123,12 +123,12 @@ func (n *Node) Restart() {
 	n.Overlay.BootID = n.BootID
 	mounters := delivery.NewMounters(delivery.Config{
 		Table: n.AgentTable, Budget: n.Budget, Log: log, StorageTimeout: n.StorageTimeout,
-		SharedVolume: n.Claim, NFS: n.NFS, Secrets: n.Secrets, Overlay: n.Overlay, Holders: n.HolderSettings(), Pods: n.API,
+		SharedVolume: n.SharedVolume, NFS: n.NFS, Secrets: n.Secrets, Overlay: n.Overlay, Holders: n.HolderSettings(), Pods: n.API,
 		Checkouts: n.Checkouts, CloneTimeout: 5 * time.Minute, Supervisor: n.Supervisor, Runners: n.Runners,
 	})
 	maps.Copy(mounters.ByDelivery, n.Mounters)
 	a, err := agent.New(ctx, agent.Config{
-		Policy: n.Policy, Root: n.Root, Kubelet: n.Kubelet, SharedVolume: n.Claim, BootID: n.BootID, StorageTimeout: n.StorageTimeout,
+		Policy: n.Policy, Root: n.Root, Kubelet: n.Kubelet, SharedVolume: n.SharedVolume, BootID: n.BootID, StorageTimeout: n.StorageTimeout,
 		Mounters: mounters, Table: n.AgentTable, HostMounts: n.HostMounts, Processes: n.Processes, Budget: n.Budget,
 		API: n.API, Secrets: n.Secrets, Events: n.Events, Metrics: n.Metrics, Clock: n.Clock, Log: log, AuditLog: n.AuditLog,
 	})
@@ -339,10 +339,10 @@ func (p *Pod) MustHaveStatus(state grant.State, mounted []string, failed map[str
 	return st
 }
 
-// MakeClaimDir creates a directory with files on the claim and returns its path.
-func (n *Node) MakeClaimDir(rel string, mode os.FileMode, files ...string) string {
+// MakeSharedDir creates a directory with files on the shared volume and returns its path.
+func (n *Node) MakeSharedDir(rel string, mode os.FileMode, files ...string) string {
 	n.T.Helper()
-	dir := filepath.Join(n.Claim, rel)
+	dir := filepath.Join(n.SharedVolume, rel)
 	err := os.MkdirAll(dir, 0o755)
 	for _, f := range files {
 		err = errors.Join(err, os.WriteFile(filepath.Join(dir, f), []byte(f+"\n"), 0o644))

@@ -43,7 +43,7 @@ func Flags(t testing.TB, n *simnode.Node, name, namespace, kubeconfig string, ch
 	t.Helper()
 	c := agentconfig.Default()
 	c.Namespaces = []string{namespace}
-	c.SharedVolume.ClaimName, c.SharedVolume.MountPath = "shared", n.Claim
+	c.SharedVolume.ClaimName, c.SharedVolume.MountPath = "shared", n.SharedVolume
 	c.Agent.Root, c.Agent.KubeletDir, c.Agent.HealthPort = n.Root, n.Kubelet, 0
 	c.Agent.EvictionThreshold = 0 // the machine's disk may be nearly full
 	for _, change := range changes {

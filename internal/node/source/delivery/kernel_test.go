@@ -66,7 +66,7 @@ func newBench(t *testing.T) *bench {
 			t.Error(err)
 		}
 	})
-	b := &bench{fs: node.Claim, claim: filepath.Join(node.Dir, "shared"), at: filepath.Join(node.Root, "pod"), table: &mnt.Kernel{}}
+	b := &bench{fs: node.SharedVolume, claim: filepath.Join(node.Dir, "shared"), at: filepath.Join(node.Root, "pod"), table: &mnt.Kernel{}}
 	for _, dir := range []string{filepath.Join(b.fs, "shared"), filepath.Join(b.fs, "outside"), b.claim, b.at} {
 		must(t, os.Mkdir(dir, 0o755))
 	}
