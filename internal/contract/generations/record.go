@@ -56,7 +56,7 @@ type Takeover struct {
 	Save Archive `json:"save,omitzero"`
 	// Damaged is the name of the archive that it skipped, or "" if From had not released the workspace.
 	Damaged string `json:"damaged,omitempty"`
-	// Resumed is true once a writer has mounted the workspace after the takeover, and so has told its Pod of the loss.
+	// Resumed is true once a writer has mounted the workspace after the takeover, and so has reported the loss to its Pod.
 	Resumed bool `json:"resumed,omitempty"`
 }
 
@@ -110,7 +110,7 @@ func (r Record) OpenFor(w Writer, takeover string) (_ Record, ok bool) {
 	return r, true
 }
 
-// Loss returns what the writer of r must tell its Pod. r is a result of OpenFor, and minRecord is
+// Loss returns what the writer of r must report to its Pod. r is a result of OpenFor, and minRecord is
 // grant.Mount.MinRecord. A takeover is reported until [Store.MarkResumed], because the writer that made it may have
 // failed to mount the workspace.
 func (r Record) Loss(minRecord int64) grant.Loss {

@@ -39,7 +39,7 @@ type Inquiry struct {
 // State is how far an inquiry is.
 type State string
 
-// The states of an inquiry. The agent changes its answer if its disk does, as when that was mounted late.
+// The states of an inquiry. The agent changes its reply if its disk does, as when that was mounted late.
 const (
 	Asked   State = "asked"
 	Present State = "present"
@@ -69,16 +69,16 @@ func Ask(files generations.Files, q Inquiry) (State, error) {
 	if !slices.Contains(names, q.file(Asked)) {
 		return Asked, create(files, q.file(Asked))
 	}
-	for _, answer := range []State{Present, Missing} {
-		if slices.Contains(names, q.file(answer)) {
-			return answer, nil
+	for _, reply := range []State{Present, Missing} {
+		if slices.Contains(names, q.file(reply)) {
+			return reply, nil
 		}
 	}
 	return Asked, nil
 }
 
-// Answer brings the answers of one agent up to date. files is Dir, which need not exist.
-func Answer(files generations.Files, agent string, hasCopy func(Inquiry) bool) error {
+// Reply brings the replies of one agent up to date. files is Dir, which need not exist.
+func Reply(files generations.Files, agent string, hasCopy func(Inquiry) bool) error {
 	names, err := files.List()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

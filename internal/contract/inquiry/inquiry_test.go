@@ -7,7 +7,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/generations"
 )
 
-func TestOnlyTheAgentThatWasAskedAnswersAndItCorrectsItself(t *testing.T) {
+func TestOnlyTheAgentThatWasAskedRepliesAndItCorrectsItself(t *testing.T) {
 	dir := t.TempDir()
 	files := generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }}
 	q := Inquiry{Agent: "agent", Node: "node", Pod: "pod", Writer: "writer"}
@@ -17,20 +17,20 @@ func TestOnlyTheAgentThatWasAskedAnswersAndItCorrectsItself(t *testing.T) {
 			t.Fatalf("the state is %q, %v; want %q", got, err, want)
 		}
 	}
-	answer := func(agent string, hasCopy bool) {
+	reply := func(agent string, hasCopy bool) {
 		t.Helper()
-		if err := Answer(files, agent, func(asked Inquiry) bool { return asked == q && hasCopy }); err != nil {
+		if err := Reply(files, agent, func(asked Inquiry) bool { return asked == q && hasCopy }); err != nil {
 			t.Fatal(err)
 		}
 	}
 	expect(q, Asked)
-	answer("agent-of-another-cluster", false)
+	reply("agent-of-another-cluster", false)
 	expect(q, Asked)
-	answer("agent", true)
+	reply("agent", true)
 	expect(q, Present)
 	expect(Inquiry{Agent: "agent", Node: "recreated", Pod: "pod", Writer: "writer"}, Asked)
-	answer("agent", false)
+	reply("agent", false)
 	expect(q, Missing)
-	answer("agent", true)
+	reply("agent", true)
 	expect(q, Present)
 }

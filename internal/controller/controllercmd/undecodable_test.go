@@ -140,16 +140,15 @@ func (b bystander) saveAndRevoke(controllers *bothControllers) {
 	_, err := store.Commit(generations.Record{Writer: generations.Writer{ID: copyID, Node: b.pod.Name, Pod: b.pod.Name, PodUID: string(b.pod.UID)}})
 	b.must(err)
 	b.patch(b.workspace, `{"spec": {"saveRequest": 1}}`)
-	results := grant.SnapshotStatuses{}
 	b.eventually("the request for a save", func() error {
 		b.must(b.Get(b.Context(), client.ObjectKeyFromObject(b.pod), b.pod))
-		for ref := range grant.DecodeSnapshotRequests(b.pod.Annotations[names.SnapshotRequests]) {
-			results[ref] = grant.SnapshotStatus{Total: 1, Digest: "sha256:00", Base: grant.Base{Kind: grant.KindEmpty}}
-			return nil
+		if grant.DecodeSaveRequests(b.pod.Annotations[names.SaveRequests])[copyID].Number != 1 {
+			return errors.New("there is none")
 		}
-		return errors.New("there is none")
+		return nil
 	})
-	b.annotate(b.pod, names.SnapshotStatus, results.Encode())
+	report := grant.WorkspaceReport{Workspace: b.workspace.Ref(), Record: 1, Requested: grant.SaveResult{Number: 1}}
+	b.annotate(b.pod, names.WorkspaceReports, grant.WorkspaceReports{copyID: report}.Encode())
 	b.eventually("the save", func() error {
 		b.must(b.Get(b.Context(), client.ObjectKeyFromObject(b.workspace), b.workspace))
 		if s := b.workspace.Status; s.SaveRequest != 1 || s.SaveRequestError != "" {

@@ -20,7 +20,7 @@ import (
 // may belong to another cluster, which would have to ask again.
 const inquiryLifetime = time.Hour
 
-// ask returns the state of an inquiry, which it creates if necessary. A failure counts as no answer, and the next poll
+// ask returns the state of an inquiry, which it creates if necessary. A failure counts as no reply, and the next poll
 // tries again: a full store must not keep the controller from reporting on a workspace.
 func (st *store) ask(ctx context.Context, q inquiry.Inquiry) inquiry.State {
 	files := st.files(ctx, inquiry.Dir)

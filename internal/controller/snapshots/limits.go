@@ -182,7 +182,7 @@ func (r *shared) exceeded(ctx context.Context, s *v1alpha1.MountSnapshot) error 
 	return exceededProblem(s, r.allowanceOf(s, stored, limit))
 }
 
-// exceededProblem tells the user which limit o does not fit into, and what to do.
+// exceededProblem names the limit that o does not fit into, and a remedy.
 func exceededProblem(o client.Object, a allowance) error {
 	remedy := "this snapshot does not fit: delete other snapshots, or files in the copy, then delete this one and take it again"
 	if w, ok := o.(*v1alpha1.Workspace); ok {

@@ -194,12 +194,12 @@ func (r *workspaceReconciler) locateCopy(ctx context.Context, w *v1alpha1.Worksp
 	isInDoubt := !isSameNode || !seen.pod.hasCopy
 	if isInDoubt && node.agent.uid != "" {
 		seen.inquiry = inquiry.Inquiry{Agent: string(node.agent.uid), Node: string(node.uid), Pod: seen.head.Writer.PodUID, Writer: status.Writer}
-		seen.answer = r.store.ask(ctx, seen.inquiry)
+		seen.reply = r.store.ask(ctx, seen.inquiry)
 	}
 	switch {
-	case seen.answer == inquiry.Present:
+	case seen.reply == inquiry.Present:
 		status.NodeUID = string(node.uid)
-	case seen.answer == inquiry.Missing, !isSameNode:
+	case seen.reply == inquiry.Missing, !isSameNode:
 		status.NodeUID = ""
 	}
 	return status.NodeUID == ""

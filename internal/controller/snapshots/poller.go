@@ -27,7 +27,7 @@ type poll struct {
 	dir     string
 	files   []string        // sorted; each commit adds a name
 	inquiry inquiry.Inquiry // the zero value if there is none
-	answer  inquiry.State
+	reply   inquiry.State
 	// expectsChange is true if a node may commit without a report. The store is then read more often.
 	expectsChange bool
 
@@ -118,7 +118,7 @@ func (p *storePoller) hasChanged(ctx context.Context, seen poll) bool {
 		return true
 	}
 	hasInquiry := seen.inquiry != inquiry.Inquiry{}
-	return hasInquiry && p.store.ask(ctx, seen.inquiry) != seen.answer
+	return hasInquiry && p.store.ask(ctx, seen.inquiry) != seen.reply
 }
 
 // list returns the sorted names in a directory of the store.

@@ -70,7 +70,7 @@ func saveIsRequested(f *workspaces) {
 	f.expectRequested("b", f.requestSave(w))
 }
 
-func saveRequestIsUnanswered(f *workspaces) {
+func saveRequestTimesOut(f *workspaces) {
 	w := f.createWorkspace("")
 	f.open(w, "a")
 	f.must(f.api.Delete(f.Context(), f.agent))
@@ -82,17 +82,17 @@ func saveRequestIsUnanswered(f *workspaces) {
 	f.expectCondition(w, saved, v1alpha1.ReasonSaveOverdue, "agent is not ready")
 
 	// An agent that is not ready may still save.
-	answered := f.requestSave(w)
-	f.expectRequested("a", answered)
-	f.reportOn(w, "a", grant.WorkspaceReport{Requested: grant.SaveResult{Number: answered}})
-	f.expectEnded(w, answered, "")
+	completed := f.requestSave(w)
+	f.expectRequested("a", completed)
+	f.reportOn(w, "a", grant.WorkspaceReport{Requested: grant.SaveResult{Number: completed}})
+	f.expectEnded(w, completed, "")
 
-	unanswered := f.requestSave(w)
-	if f.expectEnded(w, answered, ""); f.result.RequeueAfter == 0 {
+	ignored := f.requestSave(w)
+	if f.expectEnded(w, completed, ""); f.result.RequeueAfter == 0 {
 		f.Error("nothing will end the request")
 	}
-	f.clock.Step(answerTimeout)
-	f.expectEnded(w, unanswered, "agent is not ready")
+	f.clock.Step(resultTimeout)
+	f.expectEnded(w, ignored, "agent is not ready")
 
 	f.startAgent()
 	f.expectCondition(w, saved, v1alpha1.ReasonStored, "")
@@ -161,12 +161,12 @@ func pollsOnlyWithoutReport(f *workspaces) {
 func nodeIsReplaced(f *workspaces) {
 	w := f.createWorkspace("")
 	inquiries := f.store.files(f.Context(), inquiry.Dir)
-	answer := func(hasCopy bool) {
+	reply := func(hasCopy bool) {
 		f.Helper()
 		seen := f.expectPoll(w, true)
-		f.must(inquiry.Answer(inquiries, string(f.agent.UID), func(inquiry.Inquiry) bool { return hasCopy }))
+		f.must(inquiry.Reply(inquiries, string(f.agent.UID), func(inquiry.Inquiry) bool { return hasCopy }))
 		if !f.poller.hasChanged(f.Context(), seen) {
-			f.Error("the answer goes unnoticed")
+			f.Error("the reply goes unnoticed")
 		}
 	}
 	expectTakeover := func(want string) {
@@ -179,19 +179,19 @@ func nodeIsReplaced(f *workspaces) {
 	f.open(w, writer)
 	f.deletePod(0)
 	expectTakeover("")
-	answer(true)
+	reply(true)
 	expectTakeover("")
 
-	// The controller does not see the deletion, and the old answer is about another Node.
+	// The controller does not see the deletion, and the old reply is about another Node.
 	f.must(f.api.Delete(f.Context(), f.node))
 	f.node = &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: f.node.Name}, Status: f.node.Status}
 	f.must(f.api.Create(f.Context(), f.node))
 	expectTakeover(writer)
-	answer(true)
+	reply(true)
 	expectTakeover("")
 
 	// The Node stays, but its disk does not. That is not forgotten with the agent's Pod.
-	answer(false)
+	reply(false)
 	expectTakeover(writer)
 	f.must(f.api.Delete(f.Context(), f.agent, client.GracePeriodSeconds(0)))
 	expectTakeover(writer)

@@ -127,7 +127,7 @@ func (r *workspaceReconciler) requeueAfter(w *v1alpha1.Workspace, seen observati
 		return retryInterval
 	case saved.Status == metav1.ConditionUnknown: // it becomes overdue
 		return max(overdueAfter-r.clock.Since(saved.LastTransitionTime.Time), time.Second)
-	case saved.Status == metav1.ConditionFalse && hasSaveRequest(w): // it may go unanswered
+	case saved.Status == metav1.ConditionFalse && hasSaveRequest(w): // the request may time out
 		return retryInterval
 	}
 	return 0

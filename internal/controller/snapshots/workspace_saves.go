@@ -18,9 +18,9 @@ import (
 const (
 	// overdueAfter is how long a save may be awaited before the condition Saved is false.
 	overdueAfter = 10 * time.Minute
-	// answerTimeout is how long a save request waits for an agent that seems not to work. It may work all the same: an
+	// resultTimeout is how long a save request waits for an agent that seems not to work. It may work all the same: an
 	// agent is also unready while it cannot mount some other kind.
-	answerTimeout = 30 * time.Second
+	resultTimeout = 30 * time.Second
 	// maxStatusNumber is the CRD's limit on numbers.
 	maxStatusNumber = 1<<53 - 1
 )
@@ -144,7 +144,7 @@ func (r *workspaceReconciler) advanceSaveRequest(ctx context.Context, w *v1alpha
 	return nil
 }
 
-// takeSaveResult ends the request that the agent has answered. A later one may have been made meanwhile. A success
+// takeSaveResult ends the request that the agent has completed. A later one may have been made meanwhile. A success
 // counts only once the status shows its checkpoint.
 func takeSaveResult(w *v1alpha1.Workspace, pod writerPod) {
 	result := pod.report.Requested
@@ -170,8 +170,8 @@ func (r *workspaceReconciler) isHopeless(w *v1alpha1.Workspace, seen observation
 	}
 	agentSeemsStuck := saved.Reason == v1alpha1.ReasonSaveOverdue || seen.node.problem() != ""
 	request := r.saveRequestsOf(seen.pod.object)[w.Status.Writer]
-	isUnanswered := request.Number > w.Status.SaveRequest && r.clock.Since(request.RequestedAt) >= answerTimeout
-	return agentSeemsStuck && isUnanswered
+	hasTimedOut := request.Number > w.Status.SaveRequest && r.clock.Since(request.RequestedAt) >= resultTimeout
+	return agentSeemsStuck && hasTimedOut
 }
 
 func (c cluster) saveRequestsOf(pod *corev1.Pod) grant.SaveRequests {

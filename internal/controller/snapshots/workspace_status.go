@@ -36,7 +36,7 @@ type observation struct {
 	node  writerNode
 	// inquiry is the zero value unless the node's agent was asked for the copy.
 	inquiry inquiry.Inquiry
-	answer  inquiry.State
+	reply   inquiry.State
 }
 
 // observe brings the status of a prepared workspace up to date, and takes the next step for its save request.
@@ -115,11 +115,11 @@ func (r *workspaceReconciler) observeWithoutStore(ctx context.Context, w *v1alph
 // pollStore has the poller watch the workspace's directory, closely if it may change without a report.
 func (r *workspaceReconciler) pollStore(w *v1alpha1.Workspace, seen observation) {
 	writerIsSilent := w.Status.Writer != "" && !seen.pod.hasReport
-	awaitsAnswer := seen.inquiry != inquiry.Inquiry{}
+	awaitsReply := seen.inquiry != inquiry.Inquiry{}
 	mayRecover := meta.IsStatusConditionTrue(w.Status.Conditions, v1alpha1.ConditionChangesLost)
 	awaitsCommit := writerIsSilent || mayRecover || lagsBehindReport(w, seen.pod)
 	r.poller.watch(client.ObjectKeyFromObject(w), poll{
-		dir: dirOf(w), files: seen.files, inquiry: seen.inquiry, answer: seen.answer, expectsChange: awaitsCommit || awaitsAnswer,
+		dir: dirOf(w), files: seen.files, inquiry: seen.inquiry, reply: seen.reply, expectsChange: awaitsCommit || awaitsReply,
 	})
 }
 

@@ -56,7 +56,7 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 		"a deletion ends when the node is given up":         deletionWithoutNode,
 		"only one that no node has opened is abandoned":     abandonRacesWithANode,
 		"a save is requested":                               saveIsRequested,
-		"a request ends although its agent is gone":         saveRequestIsUnanswered,
+		"a request ends although its agent is gone":         saveRequestTimesOut,
 		"only the writer's own report counts":               foreignReports,
 		"only a missing report makes it poll":               pollsOnlyWithoutReport,
 		"a node that was replaced is lost":                  nodeIsReplaced,

@@ -91,7 +91,7 @@ type Config struct {
 	// Root is the agent's directory for trees and the journal. Kubelet is kubelet's root directory.
 	Root, Kubelet string
 	// SharedVolume is the mount point of the first shared volume, or "" if there is none. ExtraVolumes are the names
-	// of the others. Only Describe, SharedVolumes and AnswerInquiries use them.
+	// of the others. Only Describe, SharedVolumes and ReplyToInquiries use them.
 	SharedVolume string
 	ExtraVolumes []string
 	// BootID identifies the current boot of the node. Mounts recorded under another one are gone.

@@ -17,14 +17,14 @@ import (
 // inquiryInterval is how often the agent lists the inquiries, and how long each call on the store may take.
 const inquiryInterval = 10 * time.Second
 
-// AnswerInquiries tells the snapshot controller which copies of workspaces the node has, until ctx is canceled. podUID
-// is that of the agent's own Pod. It must follow Start, which loads the copies.
-func (a *Agent) AnswerInquiries(ctx context.Context, podUID string) {
+// ReplyToInquiries reports to the snapshot controller which copies of workspaces the node has, until ctx is canceled.
+// podUID is that of the agent's own Pod. It must follow Start, which loads the copies.
+func (a *Agent) ReplyToInquiries(ctx context.Context, podUID string) {
 	files := a.inquiries(ctx)
 	for {
-		err := inquiry.Answer(files, podUID, a.hasCopy)
+		err := inquiry.Reply(files, podUID, a.hasCopy)
 		if err != nil && ctx.Err() == nil {
-			a.cfg.Log.Warn("answering the controller's inquiries", "error", err)
+			a.cfg.Log.Warn("replying to the controller's inquiries", "error", err)
 		}
 		select {
 		case <-ctx.Done():

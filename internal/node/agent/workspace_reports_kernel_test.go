@@ -24,7 +24,7 @@ func mustHaveLost(p *agenttest.Pod, target string, want grant.Loss) {
 	}
 }
 
-func TestOnlyTheFirstPodThatMountsAWorkspaceAfterATakeoverIsToldOfTheLoss(t *testing.T) {
+func TestOnlyTheFirstPodThatMountsAWorkspaceAfterATakeoverLearnsOfTheLoss(t *testing.T) {
 	t.Parallel()
 	lost := newCopyNode(t)
 	n := copyNodeBeside(t, lost)
@@ -56,7 +56,7 @@ func TestOnlyTheFirstPodThatMountsAWorkspaceAfterATakeoverIsToldOfTheLoss(t *tes
 	mustHaveLost(p, "w", grant.Loss{})
 }
 
-func TestAPodIsToldThatTheStoreWasReplacedByABackup(t *testing.T) {
+func TestAPodLearnsThatTheStoreWasReplacedByABackup(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
@@ -93,7 +93,7 @@ func TestEachCommitIsReportedAndNeitherAnIdleWorkspaceNorARestartIs(t *testing.T
 	head := mustSave(p, "w")
 	before := awaitReport(p, func(r grant.WorkspaceReport) bool { return r.Record == head.Number && r.UnsavedSince.IsZero() })
 
-	// The answered request stays on the Pod, and the next agent does not answer it again.
+	// The completed request stays on the Pod, and the next agent does not repeat it.
 	n.Restart()
 	await.Until(t, "the new agent has looked for changes", func() bool { return n.Metric("workspace_unsaved_seconds") == 0 })
 	write(p, "w/later", "work")

@@ -229,7 +229,7 @@ func (n *node) serve(ctx context.Context, group *errgroup.Group, r *telemetry.Re
 	})
 	if uid := os.Getenv("POD_UID"); uid != "" && n.settings.hasWorkspaces() {
 		group.Go(func() error {
-			n.gateway.AnswerInquiries(ctx, uid)
+			n.gateway.ReplyToInquiries(ctx, uid)
 			return nil
 		})
 	}
