@@ -36,7 +36,7 @@ type arena struct {
 func newArena(t *testing.T) *arena {
 	t.Helper()
 	a := &arena{bench: newBench(t), swapped: make(chan struct{}, 1)}
-	a.fs = a.node.Claim
+	a.fs = a.node.SharedVolume
 	tree := filepath.Join(a.node.Root, "pod")
 	for _, d := range []string{a.fs + "/shared/a/home", a.fs + "/shared/b/home", a.fs + "/outside/home", a.fs + "/outside/target", tree} {
 		must(t, os.MkdirAll(d, 0o755))

@@ -58,7 +58,7 @@ func newNode(t *testing.T) *simnode.Node {
 func (b *bench) Table() mnt.Table { return b.table }
 func (b *bench) Root() string     { return b.node.Root }
 func (b *bench) Volume() string   { return b.pod.VolumePath() }
-func (b *bench) Claim() string    { return b.node.Claim }
+func (b *bench) Claim() string    { return b.node.SharedVolume }
 
 func (b *bench) Mount(t *testing.T, point string) {
 	t.Helper()

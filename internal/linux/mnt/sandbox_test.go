@@ -37,7 +37,7 @@ func furnish(t *testing.T, dir string) {
 func newSandbox(t *testing.T) (b *bench, c *simnode.Container, home string) {
 	t.Helper()
 	b = newBench(t)
-	home = filepath.Join(b.node.Claim, "home")
+	home = filepath.Join(b.node.SharedVolume, "home")
 	nested := filepath.Join(home, "nested")
 	must(t, os.MkdirAll(nested, 0o755))
 	b.Mount(t, nested)

@@ -28,7 +28,7 @@ type surface struct {
 // newSurface makes a tree with one rw grant of a home folder, published.
 func newSurface(t *testing.T, b *bench, s surface) (tree *beneath.Dir, home string) {
 	t.Helper()
-	home = filepath.Join(b.node.Claim, "home")
+	home = filepath.Join(b.node.SharedVolume, "home")
 	for i := range throwAway {
 		dir := filepath.Join(home, fmt.Sprintf("dir%d", i%4))
 		must(t, os.MkdirAll(dir, 0o755))
