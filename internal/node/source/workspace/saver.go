@@ -98,9 +98,11 @@ func (w *workspace) step(ctx context.Context, whileOpen task) error {
 	}
 	if whileOpen == lookForTakeover {
 		before := w.currentState()
+		parent := w.currentParent()
 		_, _ = w.readHead(ctx) // the next save reports an error
 		justSuperseded := before == Open && w.currentState() == Superseded
-		if !justSuperseded {
+		storeLostCheckpoint := w.currentParent() != parent // as after the restore of a backup
+		if !justSuperseded && !storeLostCheckpoint {
 			return nil
 		}
 	}

@@ -23,6 +23,7 @@ func stories() map[string]func(*world) {
 		"the next Pod waits for the release, and continues":           nextPodContinues,
 		"a kept image spares the restore until it is outdated":        keptImageSparesTheRestore,
 		"periodic saves store changes, and are silent without":        periodicSaves,
+		"a checkpoint that the store has lost is saved again at once": lostCheckpointIsSavedAgain,
 		"another base is refused before the lock":                     anotherBaseIsRefused,
 		"the loser of a race for the lock releases nothing":           loserReleasesNothing,
 		"a failed restore releases the lock":                          failedRestoreReleases,
@@ -131,6 +132,18 @@ func periodicSaves(w *world) {
 	}
 	if p.save() == nil {
 		w.Error("a requested save succeeds without the store")
+	}
+}
+
+func lostCheckpointIsSavedAgain(w *world) {
+	p := w.openWith("work")
+	dir, backup := w.storeDir("w1"), w.TempDir()
+	w.must(os.CopyFS(backup, os.DirFS(dir)))
+	w.must(p.save())
+	w.must(os.RemoveAll(dir))
+	w.must(os.CopyFS(dir, os.DirFS(backup)))
+	if w.advance(saveInterval / 2); !w.hasStored("", "work") {
+		w.Errorf("the store lacks the file, and the status is %+v", p.status())
 	}
 }
 
