@@ -3,6 +3,7 @@ package snapshots
 import (
 	"context"
 	"errors"
+	"io/fs"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
@@ -33,8 +34,11 @@ func (r *workspaceReconciler) abandonIfRequested(ctx context.Context, w *v1alpha
 
 // lockIfNeverOpened reports whether no node has opened the workspace, and none ever can.
 func (r *workspaceReconciler) lockIfNeverOpened(ctx context.Context, w *v1alpha1.Workspace) (bool, error) {
-	if !w.Prepared() { // it has never been granted to a Pod
-		return true, nil
+	// The status does not prove that the workspace has no directory: it may be from a backup.
+	if !w.Prepared() {
+		if _, err := r.store.list(ctx, dirOf(w)); errors.Is(err, fs.ErrNotExist) {
+			return true, nil
+		}
 	}
 	store := generations.Store{Files: r.store.files(ctx, dirOf(w))}
 	head, err := readHead(store)

@@ -33,3 +33,19 @@ func abandonRacesWithANode(f *workspaces) {
 		f.Errorf("a workspace that a node has opened has the status %+v", early.Status)
 	}
 }
+
+func abandonWithoutStatus(f *workspaces) {
+	w := f.createWorkspace("16Mi")
+	initial := *w.Status.DeepCopy()
+	f.open(w, "a")
+	f.save(f.generations(w, ""), "file", 1)
+	f.must(f.generations(w, "").Release("a"))
+	f.sync(w)
+
+	w.Status = initial // as in a backup of etcd from before the workspace was prepared
+	f.must(f.api.Status().Update(f.Context(), w))
+	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Abandon = w.UID })
+	if f.sync(w); w.Status.Abandoned || !w.Opened() {
+		f.Errorf("a workspace with a checkpoint has the status %+v", w.Status)
+	}
+}
