@@ -100,6 +100,9 @@ func (r *workspaceReconciler) setSaved(w *v1alpha1.Workspace, seen observation) 
 	case report.Failure.Code != "":
 		next.Reason = v1alpha1.ReasonSaveFailed
 		next.Message = fmt.Sprintf("%s keeps its changes, and retries: %s", describeWriter(w), report.Failure)
+	case seen.damage != nil: // the agent reports no failure while the copy has no new changes
+		next.Reason = v1alpha1.ReasonSaveFailed
+		next.Message = fmt.Sprintf("%s may have the only copy: %v", describeWriter(w), seen.damage)
 	case isSaved(w, seen):
 		next = metav1.Condition{Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonStored, Message: "no save is pending"}
 	case previous.Status == metav1.ConditionFalse: // a retry is no success yet

@@ -37,6 +37,8 @@ type observation struct {
 	// inquiry is the zero value unless the node's agent was asked for the copy.
 	inquiry inquiry.Inquiry
 	reply   inquiry.State
+	// damage is the problem if the directory is missing or its head is damaged, and otherwise nil.
+	damage error
 }
 
 // observe brings the status of a prepared workspace up to date, and takes the next step for its save request.
@@ -100,6 +102,9 @@ func (r *workspaceReconciler) observeWithoutStore(ctx context.Context, w *v1alph
 	}
 	if w.Status.Writer == "" {
 		return seen, problem
+	}
+	if noSaveCanFollow {
+		seen.damage = problem
 	}
 	seen.pod = r.describePod(pod, w)
 	if seen.node, err = r.getNode(ctx, w.Status.NodeName); err != nil {

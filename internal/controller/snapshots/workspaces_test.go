@@ -399,6 +399,7 @@ func directoryIsMissing(f *workspaces) {
 	if f.expectCondition(w, ready, v1alpha1.ReasonWorkspaceRefused, "backup"); f.exists(dirOf(w)) {
 		f.Error("the workspace would start empty")
 	}
+	f.expectCondition(w, saved, v1alpha1.ReasonSaveFailed, "backup")
 	if f.must(f.api.Delete(f.Context(), w)); f.sync(w) {
 		f.Errorf("it cannot be deleted: %+v", w)
 	}
