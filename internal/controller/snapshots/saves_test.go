@@ -2,6 +2,7 @@ package snapshots
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -96,6 +97,29 @@ func saveRequestTimesOut(f *workspaces) {
 
 	f.startAgent()
 	f.expectCondition(w, saved, v1alpha1.ReasonStored, "")
+}
+
+func saveRequestLosesItsWriter(f *workspaces) {
+	w := f.createWorkspace("")
+	f.open(w, "a")
+	number := f.requestSave(w)
+	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Takeover = "a" })
+	f.open(w, "b")
+	f.must(f.generations(w, "").Release("b"))
+	f.expectEnded(w, number, "(writer a)")
+
+	f.open(w, "c")
+	number = f.requestSave(w)
+	dir := filepath.Join(f.store.root, dirOf(w))
+	f.must(os.RemoveAll(dir))
+	f.must(os.Mkdir(dir, 0o700))
+	f.expectEnded(w, number, "(writer c)")
+
+	// An earlier loss does not fail the requests of the next writer.
+	f.open(w, "d")
+	number = f.requestSave(w)
+	f.must(f.generations(w, "").Release("d"))
+	f.expectEnded(w, number, "")
 }
 
 func foreignReports(f *workspaces) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/generations"
 )
 
 const (
@@ -145,6 +146,22 @@ func (r *workspaceReconciler) advanceSaveRequest(ctx context.Context, w *v1alpha
 		return r.requestSave(ctx, w, seen.pod.object)
 	}
 	return nil
+}
+
+// failRequestOfLostWriter fails a pending request if the writer in the status has lost the workspace without a release.
+// Neither the next writer's save nor the absence of a writer means that its changes are stored. The status must not
+// have head yet.
+func failRequestOfLostWriter(w *v1alpha1.Workspace, head generations.Record) {
+	writer := w.Status.Writer
+	if !hasSaveRequest(w) || writer == "" || head.Writer.ID == writer {
+		return
+	}
+	wasTakenOver := slices.ContainsFunc(head.Takeovers, func(t generations.Takeover) bool { return t.From.ID == writer })
+	storeHasGoneBack := head.Number < w.Status.Record
+	if wasTakenOver || storeHasGoneBack {
+		failure := fmt.Sprintf("%s (writer %s) has lost the workspace before the save: see the condition ChangesLost", describeWriter(w), writer)
+		endSaveRequest(w, w.Spec.SaveRequest, failure)
+	}
 }
 
 // takeSaveResult ends the request that the agent has completed. A later one may have been made meanwhile. A success

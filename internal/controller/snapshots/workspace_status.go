@@ -59,6 +59,7 @@ func (r *workspaceReconciler) observe(ctx context.Context, w *v1alpha1.Workspace
 			return seen, err
 		}
 	}
+	failRequestOfLostWriter(w, seen.head)
 	setStored(w, seen)
 	if seen.head.IsOpen() {
 		seen.pod = r.describePod(pod, w)

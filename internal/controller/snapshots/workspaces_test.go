@@ -56,6 +56,7 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 		"a deletion ends when the node is given up":         deletionWithoutNode,
 		"only one that no node has opened is abandoned":     abandonRacesWithANode,
 		"one that has lost its status is not abandoned":     abandonWithoutStatus,
+		"a request fails with the changes that it was for":  saveRequestLosesItsWriter,
 		"a save is requested":                               saveIsRequested,
 		"a request ends although its agent is gone":         saveRequestTimesOut,
 		"only the writer's own report counts":               foreignReports,
