@@ -176,8 +176,16 @@ func (o *operation) waitForRemovedWorkspaces(ctx context.Context, r removal) err
 		if err != nil {
 			return o.unsavedError(m.Target, m.Workspace.Name, err)
 		}
+		o.warnOfLoss(ctx, m.Workspace.Name)
 	}
 	return nil
+}
+
+// warnOfLoss follows the wait for a final save. A takeover ends that wait too, and only the Workspace reports it.
+func (o *operation) warnOfLoss(ctx context.Context, name string) {
+	if w, err := o.workspaces().Get(ctx, o.ref.Namespace, name); err == nil {
+		warn(o.errOut, client.WorkspaceProblem(w))
+	}
 }
 
 // waitForUnboundSaves waits for the final saves that no MountBinding reports, as after revoke --force. It covers the
@@ -207,6 +215,7 @@ func (o *operation) waitForFinalSave(ctx context.Context, c grant.Copy) error {
 	if err := o.workspaces().WaitReleased(ctx, o.ref.Namespace, refName(c.Workspace), c.ID); err != nil {
 		return err
 	}
+	o.warnOfLoss(ctx, refName(c.Workspace))
 	// The Workspace's status may not have had this writer yet, so the agent must have dropped the copy too.
 	return wait.PollUntilContextCancel(ctx, progressInterval, true, func(ctx context.Context) (bool, error) {
 		p, err := o.getPod(ctx, o.ref)

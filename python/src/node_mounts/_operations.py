@@ -264,6 +264,8 @@ class Operations:
                 unconfirmed -= found[binding.name]
         for target in unconfirmed:
             await self.workspaces.until_released(self._awaited[target], scope.namespace, writers[target])
+        for name in self._awaited.values():
+            await self.workspaces.warn_of_loss(name, scope.namespace)
         return [target for target in targets if any(target in present for present in found.values())]
 
     async def _bindings_with(self, scope: Scope, targets: Sequence[str], is_own: UserFilter) -> list[Binding]:

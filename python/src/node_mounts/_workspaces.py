@@ -4,6 +4,7 @@ import logging
 import time
 import warnings
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime
 
 from kubernetes.utils import parse_quantity
@@ -44,6 +45,12 @@ class Workspaces:
         if o := await self._find(name, namespace):
             with unless_not_found():  # a deletion waits for the final save
                 await self._wait(o, is_stored, "the final save")
+
+    async def warn_of_loss(self, name: str, namespace: str) -> None:
+        """Follows the wait for a final save. A takeover ends that wait too, and only the Workspace reports it."""
+        with suppress(ApiError):  # the unmount has succeeded, also for a caller who may not read Workspaces
+            if o := await self._find(name, namespace):
+                warn_of_problems(o, f"workspace {name}: ")
 
     def report(self, name: str, state: Json, counts: Json) -> None:
         """Passes a change of the progress to the caller. `state` has its reason and message, and `counts` its bytes."""
