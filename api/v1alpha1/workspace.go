@@ -205,7 +205,7 @@ type WorkspaceSpec struct {
 	//
 	// +optional
 	FromTemplate bool `json:"fromTemplate,omitzero"`
-	// abandon, with this object's UID, locks the workspace for ever, unless a node has opened it. The controller sets
+	// abandon locks the workspace for ever if it is this object's UID, unless a node has opened it. The controller sets
 	// it before it replaces a workspace that a MountBinding corrects.
 	//
 	// +kubebuilder:validation:Type=string

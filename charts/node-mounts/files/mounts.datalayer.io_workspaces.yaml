@@ -83,7 +83,7 @@ spec:
             properties:
               abandon:
                 description: |-
-                  abandon, with this object's UID, locks the workspace for ever, unless a node has opened it. The controller sets
+                  abandon locks the workspace for ever if it is this object's UID, unless a node has opened it. The controller sets
                   it before it replaces a workspace that a MountBinding corrects.
                 maxLength: 64
                 minLength: 1

@@ -5,6 +5,15 @@
 // which writer has its lock. A writer is one copy (package overlay) on one node. Committing the next record is the only
 // way to lock, save or release a workspace, and of two writers that try, one fails.
 //
+// # Words
+//
+//   - "The copy's record" is not one of those records. It is the file copy.json on the node, which describes the copy.
+//   - "The lock" is the workspace's, in the store. "The copy's lock" is a mutex in this process (Copy.Lock), and a "turn"
+//     is a place in a queue of this process (package turn).
+//   - An "entry" is one mount in a Pod's grant annotation. The "base" is the commit, image or snapshot beneath a copy.
+//   - A "kept image" is the disk image of a released copy. The node caches it, so that the next Pod there needs no restore.
+//   - An "index" lists the files of a checkpoint. It is kept with the copy, so that finding changes needs no store.
+//
 // # The life of a copy
 //
 // Each [State] has its steps, in this order. state.go has the table of all transitions.
@@ -42,8 +51,9 @@
 //
 // # Who deletes the local copy
 //
-// Only this package, in workspace.release, after the release is committed. Neither a discard nor the end of the Pod does,
-// nor does a controller. The copy's image may move to a cache of the node first, for the next Pod; it is deleted when the
-// disk needs the space, the workspace is saved elsewhere or deleted, or the agent restarts. Changes that are not stored are
-// discarded in one case: the store has proof that the workspace was deleted.
+// This package, in workspace.release, after the release is committed or the store has no directory to commit it in. (If an
+// open fails before the copy has a record, abortOpen deletes the empty remains.) Neither `node-mounts discard` nor the end
+// of the Pod does, nor does a controller. The copy's image may become a kept image first; that is deleted when the disk
+// needs the space, the workspace is saved elsewhere or deleted, or the agent restarts. Changes that are not stored are
+// deleted in one case: the store has proof that the workspace was deleted.
 package workspace

@@ -73,7 +73,7 @@ func (m *Manager) Start(lifetime context.Context, host Host) {
 	m.lifetime, m.host = lifetime, host
 	for _, w := range m.all() {
 		if w.currentState() != Releasing {
-			w.markUnsaved() // until its first save has looked
+			w.reportUnsaved() // until its first save has looked
 		}
 		// The first step is due at once: the Pod may have ended, which the agent does not learn without the API server.
 		w.startSaver(time.Time{})

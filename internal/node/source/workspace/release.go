@@ -45,8 +45,8 @@ func (w *workspace) finalizeAndRelease(ctx context.Context) error {
 // finalize makes the final save, and leads to Releasing unless the Pod takes the copy back first. It requires the copy's
 // lock.
 func (w *workspace) finalize(ctx context.Context) error {
-	// The agent's search for processes can miss a writer, but the kernel cannot. If there is one, the copy is still
-	// saved, with a freeze, but not released.
+	// The agent's search for processes can miss a file that is open for writing, but the kernel cannot. If there is one,
+	// the copy is still saved, with a freeze, but not released.
 	kind := finalSave
 	readOnlyErr := w.copy.MakeReadOnly(ctx)
 	if readOnlyErr != nil {

@@ -92,7 +92,7 @@ func (w *workspace) save(ctx context.Context, layers Layers, kind saveKind) (Che
 		w.markSaved()
 		return Checkpoint{}, nil
 	}
-	w.markUnsaved()
+	w.reportUnsaved()
 	if headErr != nil {
 		return Checkpoint{}, headErr
 	}
@@ -120,7 +120,7 @@ func (w *workspace) newComparison(layers Layers) func(context.Context) (Changes,
 		parent = current
 		changes, err = w.manager.cfg.Store.Compare(ctx, layers, parent)
 		if changes.Bytes > 0 {
-			w.markUnsaved()
+			w.reportUnsaved()
 		}
 		return changes, err
 	}

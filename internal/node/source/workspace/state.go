@@ -44,7 +44,8 @@ const (
 	refused event = "refused"
 	failed  event = "failed"
 
-	// letGo means that the mount is revoked or its Pod has ended, and that no process holds it. takenBack reverts that.
+	// letGo means that the mount is revoked or its Pod has ended, and that no process holds it. takenBack reverts that:
+	// the Pod uses the copy again. For a superseded copy, that can only be a process that still holds the old mount.
 	letGo     event = "Pod lets go"
 	takenBack event = "Pod takes it back"
 	// takenOver means that the store's newest record names another writer.

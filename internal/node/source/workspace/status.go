@@ -81,8 +81,8 @@ func (s Status) equal(other Status) bool {
 
 func (w *workspace) notifyLocked() { w.manager.host.Enqueue(w.pod.UID) }
 
-// markUnsaved records that the copy has changes which are not stored.
-func (w *workspace) markUnsaved() {
+// reportUnsaved records that the copy has changes which are not stored.
+func (w *workspace) reportUnsaved() {
 	now := w.manager.host.Clock.Now().UTC()
 	w.changeStatus(func(s *Status) {
 		if s.UnsavedSince.IsZero() {
