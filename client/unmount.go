@@ -126,7 +126,7 @@ func (c *MountBindings) waitWithoutBinding(ctx context.Context, last *v1alpha1.M
 		if !isSelected(targets, w.Target) {
 			continue
 		}
-		if err := NewWorkspaces(c.api).WaitReleased(ctx, last.Namespace, w.Name, w.Writer); err != nil {
+		if err := NewWorkspaces(c.api).WaitReleased(ctx, last.Namespace, w); err != nil {
 			return err
 		}
 	}

@@ -97,15 +97,14 @@ func (c *Workspaces) Wait(ctx context.Context, namespace, name string, done func
 	})
 }
 
-// WaitReleased waits until a writer no longer has a workspace, which follows its final save. It is for a mount without
-// a MountBinding, whose status would report that. If the writer's ID is not known, pass "" to wait until no save is
-// pending.
-func (c *Workspaces) WaitReleased(ctx context.Context, namespace, name, writer string) error {
-	_, err := c.Wait(ctx, namespace, name, func(w *v1alpha1.Workspace) bool {
-		if writer == "" {
+// WaitReleased waits until the writer of a mount no longer has its workspace, which follows its final save. It is for a
+// mount without a MountBinding, whose status would report that. If mount.Writer is "", it waits until no save is pending.
+func (c *Workspaces) WaitReleased(ctx context.Context, namespace string, mount v1alpha1.WorkspaceMountStatus) error {
+	_, err := c.Wait(ctx, namespace, mount.Name, func(w *v1alpha1.Workspace) bool {
+		if mount.Writer == "" {
 			return w.Status.Writer == "" || meta.IsStatusConditionTrue(w.Status.Conditions, v1alpha1.ConditionSaved)
 		}
-		return w.Status.Writer != writer
+		return mount.IsReleased(w)
 	})
 	if apierrors.IsNotFound(err) { // a deletion waits for the final save
 		return nil

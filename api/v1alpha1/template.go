@@ -152,6 +152,14 @@ type WorkspaceMountStatus struct {
 	//
 	// +optional
 	Writer WriterID `json:"writer,omitempty"`
+	// awaitedRecord is set while the Workspace's status is behind, and has not shown that writer yet. It is the last
+	// record that the writer has reported. The final save is not confirmed until the Workspace's status.record has
+	// reached it.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	AwaitedRecord int64 `json:"awaitedRecord,omitempty"`
 	// totalBytes estimates the size of a long save or restore that the mount or the unmount waits for.
 	//
 	// +kubebuilder:validation:Minimum=1
@@ -164,4 +172,9 @@ type WorkspaceMountStatus struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	WrittenBytes int64 `json:"writtenBytes,omitempty"`
+}
+
+// IsReleased reports whether the status of w confirms that the mount's writer no longer has the workspace.
+func (s WorkspaceMountStatus) IsReleased(w *Workspace) bool {
+	return w.Status.Writer != s.Writer && w.Status.Record >= s.AwaitedRecord
 }

@@ -212,7 +212,12 @@ func (o *operation) waitForFinalSave(ctx context.Context, c grant.Copy) error {
 		return nil
 	}
 	defer o.printProgress(ctx)()
-	if err := o.workspaces().WaitReleased(ctx, o.ref.Namespace, refName(c.Workspace), c.ID); err != nil {
+	mount := v1alpha1.WorkspaceMountStatus{Name: refName(c.Workspace), Writer: c.ID}
+	report := grant.DecodeWorkspaceReports(o.pod.Annotations[o.names.WorkspaceReports])[c.ID]
+	if report.Failure.Code != grant.CodeSuperseded { // a superseded copy reports the records of its recovered changes
+		mount.AwaitedRecord = report.Record
+	}
+	if err := o.workspaces().WaitReleased(ctx, o.ref.Namespace, mount); err != nil {
 		return err
 	}
 	o.warnOfLoss(ctx, refName(c.Workspace))

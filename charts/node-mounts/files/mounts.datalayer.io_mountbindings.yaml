@@ -1312,6 +1312,15 @@ spec:
                       maxLength: 64
                       minLength: 1
                       type: string
+                    awaitedRecord:
+                      description: |-
+                        awaitedRecord is set while the Workspace's status is behind, and has not shown that writer yet. It is the last
+                        record that the writer has reported. The final save is not confirmed until the Workspace's status.record has
+                        reached it.
+                      format: int64
+                      maximum: 9007199254740991
+                      minimum: 1
+                      type: integer
                     created:
                       description: created is true if that template has created the
                         Workspace.

@@ -22,6 +22,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/source"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
@@ -199,10 +200,12 @@ func (r *statusReconciler) computeStatus(o *v1alpha1.MountBinding, results []pod
 		}
 	}
 	status.Summary = fmt.Sprintf("%d/%d", status.ReadyPods, status.TotalPods)
+	var reports grant.WorkspaceReports
 	if len(results) == 1 {
 		status.UnmountedCopies = results[0].unmountedCopies
+		reports = results[0].workspaces
 	}
-	status.Workspaces = r.workspaceStatuses(o, status.Mounts)
+	status.Workspaces = r.workspaceStatuses(o, status.Mounts, reports)
 	unsaved := r.addFinalSaves(o, &status)
 
 	ready := r.readyCondition(o, results, unsaved)

@@ -20,6 +20,7 @@ type podResult struct {
 	failed          bool // Reason is that of a failure
 	mounts          []v1alpha1.MountStatus
 	unmountedCopies []v1alpha1.CopyStatus
+	workspaces      grant.WorkspaceReports
 }
 
 // rank sorts Pods that are not ready before ready ones, and within each group those with a failure first.
@@ -130,6 +131,7 @@ func (r *statusReconciler) evaluatePod(o *v1alpha1.MountBinding, pod *corev1.Pod
 	}
 
 	result := podResult{PodStatus: v1alpha1.PodStatus{Name: pod.Name, Ready: true}}
+	result.workspaces = grant.DecodeWorkspaceReports(pod.Annotations[r.Names.WorkspaceReports])
 	hasProblem := map[string]bool{} // by target
 	for _, p := range problems {
 		if p.objectUID != o.UID {

@@ -84,15 +84,17 @@ func mountAt(mounts []v1alpha1.MountStatus, target string) (v1alpha1.MountStatus
 }
 
 // workspaceStatuses returns an entry for each workspace in an object's spec, and for each earlier one that still has
-// the writer that the object had mounted. mounts is the new status of the object's mounts.
-func (r *statusReconciler) workspaceStatuses(o *v1alpha1.MountBinding, mounts []v1alpha1.MountStatus) []v1alpha1.WorkspaceMountStatus {
+// the writer that the object had mounted. mounts is the new status of the object's mounts, and reports are its Pod's.
+func (r *statusReconciler) workspaceStatuses(o *v1alpha1.MountBinding, mounts []v1alpha1.MountStatus, reports grant.WorkspaceReports) []v1alpha1.WorkspaceMountStatus {
 	if !r.workspaces.Synced(o.Namespace) {
 		return o.Status.Workspaces
 	}
 	var entries []v1alpha1.WorkspaceMountStatus
 	for _, previous := range o.Status.Workspaces {
-		if r.writtenBy(o, previous) != nil {
-			entries = append(entries, v1alpha1.WorkspaceMountStatus{Target: previous.Target, Name: previous.Name, Writer: previous.Writer})
+		if r.unreleased(o, previous) != nil {
+			entries = append(entries, v1alpha1.WorkspaceMountStatus{
+				Target: previous.Target, Name: previous.Name, Writer: previous.Writer, AwaitedRecord: previous.AwaitedRecord,
+			})
 		}
 	}
 	for _, m := range o.Spec.Mounts {
@@ -108,6 +110,7 @@ func (r *statusReconciler) workspaceStatuses(o *v1alpha1.MountBinding, mounts []
 	}
 	for i := range entries {
 		r.describeProgress(&entries[i], o, mounts)
+		r.describeLag(&entries[i], o, reports[entries[i].Writer])
 	}
 	slices.SortFunc(entries, func(a, b v1alpha1.WorkspaceMountStatus) int {
 		return strings.Compare(a.Target+" "+a.Name, b.Target+" "+b.Name)
@@ -141,7 +144,30 @@ func (r *statusReconciler) describeProgress(entry *v1alpha1.WorkspaceMountStatus
 	}
 }
 
-// writtenBy returns the Workspace of an entry if the entry's writer still has it, and otherwise nil.
+// describeLag sets the entry's awaitedRecord while the snapshot controller has not seen its writer, for example because
+// it is down. Without that, a Workspace that shows no writer would look as if the final save were stored.
+func (r *statusReconciler) describeLag(entry *v1alpha1.WorkspaceMountStatus, o *v1alpha1.MountBinding, report grant.WorkspaceReport) {
+	record := entry.AwaitedRecord
+	if report.Failure.Code != grant.CodeSuperseded { // a superseded copy reports the records of its recovered changes
+		record = max(record, report.Record)
+	}
+	entry.AwaitedRecord = 0
+	w := r.cachedWorkspace(o.Namespace, entry.Name)
+	if w != nil && w.Status.Writer != entry.Writer && w.Status.Record < record {
+		entry.AwaitedRecord = record
+	}
+}
+
+// unreleased returns the Workspace of an entry unless it confirms that the entry's writer has it no longer.
+func (r *statusReconciler) unreleased(o *v1alpha1.MountBinding, entry v1alpha1.WorkspaceMountStatus) *v1alpha1.Workspace {
+	w := r.cachedWorkspace(o.Namespace, entry.Name)
+	if w == nil || entry.Writer == "" || entry.IsReleased(w) {
+		return nil
+	}
+	return w
+}
+
+// writtenBy returns the Workspace of an entry if its status shows the entry's writer, and otherwise nil.
 func (r *statusReconciler) writtenBy(o *v1alpha1.MountBinding, entry v1alpha1.WorkspaceMountStatus) *v1alpha1.Workspace {
 	w := r.cachedWorkspace(o.Namespace, entry.Name)
 	if w == nil || entry.Writer == "" || w.Status.Writer != entry.Writer {
@@ -173,7 +199,7 @@ func (r *statusReconciler) awaitsFinalSave(o *v1alpha1.MountBinding, entry v1alp
 	if !r.workspaces.Synced(o.Namespace) { // a restart must not confirm the save
 		return entry.Writer != ""
 	}
-	w := r.writtenBy(o, entry)
+	w := r.unreleased(o, entry)
 	if w == nil {
 		return false
 	}

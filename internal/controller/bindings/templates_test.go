@@ -222,3 +222,44 @@ func TestTheStatusCoversTheResumeAndTheFinalSaveOfAPodThatIsGone(t *testing.T) {
 		t.Errorf("after the final save, the status is %+v", o.Status)
 	}
 }
+
+func TestAFinalSaveIsNotConfirmedByAWorkspaceThatHasNotShownItsWriterYet(t *testing.T) {
+	f := newFixture(t)
+	w := f.reportWorkspace()
+	pod, o := f.bindWorkspace("pod", "ada")
+	f.expectGrant(pod, "app")
+	f.report(pod, nil, grant.Copy{ID: "writer", Target: "app", Mounted: true, Workspace: w.Ref()})
+	f.update(pod, func() {
+		pod.Annotations[names.WorkspaceReports] = *grant.WorkspaceReports{"writer": {Workspace: w.Ref(), Record: 7}}.Encode()
+	})
+	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonInProgress, "the Workspace's status")
+	f.clock.Step(resumeReportTimeout) // the snapshot controller is down
+	f.expectReady(o, metav1.ConditionTrue, v1alpha1.ReasonMounted, "")
+
+	f.delete(pod)
+	f.update(o, func() { o.Spec.Mounts = nil })
+	f.restart(interceptor.Funcs{})
+	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonUnmounting, "final save")
+
+	w.Status.Record = 9 // it returns after the release
+	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonNoPods, "")
+}
+
+func TestAWaitingPodIsGrantedTheHighestRecordOfAStoreThatHasGoneBack(t *testing.T) {
+	f := newFixture(t)
+	w := f.reportWorkspace()
+	w.Status.Writer, w.Status.Record = "other", 3
+	pod, _ := f.bindWorkspace("pod", "ada")
+	expectMinRecord := func(want int64) {
+		t.Helper()
+		f.expectGrant(pod, "app")
+		if got := f.grantOf(pod).Mounts[0].MinRecord; got != want {
+			t.Errorf("the grant has the record %d, want %d", got, want)
+		}
+	}
+	expectMinRecord(3)
+	w.Status.Record = 8
+	expectMinRecord(3)
+	w.Status.Writer, w.Status.LostRecord = "", "record-8"
+	expectMinRecord(8)
+}

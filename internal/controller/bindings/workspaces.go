@@ -56,7 +56,10 @@ func (s *shared) findWorkspace(pod *corev1.Pod, spec mountSpec) (grant.Mount, ad
 
 	m := spec.Resume(w)
 	m.MinRecord = w.Status.Record
-	if isGranted { // a Pod keeps the record of its first grant, or each save would change its annotation
+	// A Pod keeps the record of its first grant, or each save would change its annotation. But if the store has gone back
+	// while the Pod was waiting for the workspace, it needs the highest record to learn of that loss.
+	hasUnseenLoss := w.Status.LostRecord != "" && w.Status.Writer == ""
+	if isGranted && !hasUnseenLoss {
 		m.MinRecord = granted.MinRecord
 	}
 	a := admission{workspace: w, unmetTemplate: unmet}

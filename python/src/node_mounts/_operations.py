@@ -241,7 +241,7 @@ class Operations:
 
     async def unmount_in(self, scope: Scope, targets: Sequence[str], is_own: UserFilter = is_same_user) -> list[str]:
         found: dict[str, set[str]] = {}  # by MountBinding; after a lost response, it may no longer list them
-        writers: dict[str, str | None] = {}  # of the awaited workspaces, by target
+        statuses: dict[str, Json] = {}  # of the awaited workspaces, by target
         while True:
             with self._races.suppressed():
                 affected = []
@@ -253,7 +253,7 @@ class Operations:
                     being_saved = {w["target"]: w["name"] for w in binding.workspace_statuses if w["target"] in targets}
                     for target, name in (being_saved | binding.workspaces(targets)).items():
                         self._awaited[target] = name
-                        writers[target] = binding.workspace_status(target, name).get("writer")
+                        statuses[target] = binding.workspace_status(target, name)
                     kept = {"mounts": [entry for target, entry in binding.entries.items() if target not in targets]}
                     affected.append(Binding(await self._api.update(BINDINGS, binding.object, {}, kept)))
                 break
@@ -263,7 +263,7 @@ class Operations:
                 await self._until_unmounted(binding, targets)
                 unconfirmed -= found[binding.name]
         for target in unconfirmed:
-            await self.workspaces.until_released(self._awaited[target], scope.namespace, writers[target])
+            await self.workspaces.until_released(self._awaited[target], scope.namespace, statuses[target])
         for name in self._awaited.values():
             await self.workspaces.warn_of_loss(name, scope.namespace)
         return [target for target in targets if any(target in present for present in found.values())]

@@ -34,13 +34,18 @@ class Workspaces:
         o = await self._find(name, namespace)
         return o is not None and ("record" in o["status"] or "lostRecord" in o["status"])
 
-    async def until_released(self, name: str, namespace: str, writer: str | None) -> None:
-        """Waits for the final save of a writer whose MountBinding is gone. If that is unknown, it waits for any."""
+    async def until_released(self, name: str, namespace: str, mount: Json) -> None:
+        """Waits for the final save of a mount whose MountBinding is gone.
+
+        `mount` is its last entry in that binding's `status.workspaces`. If it has no writer, this waits for any.
+        """
+        writer = mount.get("writer")
 
         def is_stored(o: Json) -> bool:
             if writer is None:
                 return "writer" not in o["status"] or bool(find_condition(o, "Saved", "True"))
-            return bool(o["status"].get("writer") != writer)
+            is_behind = o["status"].get("record", 0) < mount.get("awaitedRecord", 0)
+            return not is_behind and o["status"].get("writer") != writer
 
         if o := await self._find(name, namespace):
             with unless_not_found():  # a deletion waits for the final save
