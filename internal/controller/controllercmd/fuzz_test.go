@@ -24,8 +24,8 @@ import (
 // TestNoObjectStopsTheControllers writes whatever the API server accepts into each field of each of our kinds, and
 // checks that another user of the same namespace notices nothing. `make test-oldest` runs it on Kubernetes 1.30.
 //
-// There is no admission policy here, so Mallory can do more than in a real cluster. She writes every hostile number, time
-// and quantity, and a random sample of the other changes; in `make soak`, all of them.
+// There is no admission policy here, so Mallory can do more than in a real cluster. She writes at least one hostile value
+// into each number, time and quantity, and a random sample of the other changes. In `make soak` she writes all of them.
 //
 //soak:also controller
 func TestNoObjectStopsTheControllers(t *testing.T) {
@@ -61,8 +61,8 @@ func TestNoObjectStopsTheControllers(t *testing.T) {
 	})
 }
 
-// hostileValues returns JSON values for a field. always is true for the types that Go may refuse to decode.
-func hostileValues(schema map[string]any, seed any) (values []string, always bool) {
+// hostileValues returns JSON values for a field. mayNotDecode is true for the types that Go may refuse to decode.
+func hostileValues(schema map[string]any, seed any) (values []string, mayNotDecode bool) {
 	text, _ := seed.(string)
 	isQuantity := text == "1Gi" || text == "1Mi" || text == "1Ki" // as the seeds write them
 	switch {
@@ -165,9 +165,13 @@ func (c cluster) mutations() (all []mutation) {
 					continue
 				}
 				covered[f.name] = true
-				values, always := hostileValues(f.schema, f.value)
-				for _, value := range values {
-					if always || takeAll || random.IntN(sampleOneIn) == 0 {
+				values, mayNotDecode := hostileValues(f.schema, f.value)
+				certain := -1
+				if mayNotDecode {
+					certain = random.IntN(len(values))
+				}
+				for i, value := range values {
+					if takeAll || i == certain || random.IntN(sampleOneIn) == 0 {
 						all = append(all, mutation{object, f.path, value})
 					}
 				}
