@@ -77,7 +77,7 @@ func crossings(t *testing.T) map[grant.Kind][]crossing {
 			"scratch",
 			plan.Identity{Kind: grant.KindEmpty, Mode: "cow", Size: 4 << 30},
 		}, {
-			grant.Mount{Kind: grant.KindEmpty, Target: "work", Mode: grant.CopyOnWrite, Workspace: "ada@0a-2", SaveInterval: time.Minute, Takeover: "5f0c"},
+			grant.Mount{Kind: grant.KindEmpty, Target: "work", Mode: grant.CopyOnWrite, Workspace: "ada@0a-2", SaveInterval: time.Minute, Takeover: "5f0c", MinRecord: 7},
 			"work",
 			plan.Identity{Kind: grant.KindEmpty, Mode: "cow", Size: 4 << 30, Workspace: "ada@0a-2"},
 		}},
@@ -255,6 +255,9 @@ func arrives(t *testing.T, cases []crossing, annotation, hash string) {
 		if interval, takeover := m.WorkspaceSettings(); takeover != c.written.Takeover || c.written.SaveInterval != 0 && interval != c.written.SaveInterval {
 			t.Errorf("%s arrived with the save interval %s and the takeover %q", c.target, interval, takeover)
 		}
+		if m.MinRecord() != c.written.MinRecord {
+			t.Errorf("%s arrived with the minimum record %d", c.target, m.MinRecord())
+		}
 		if m.NoExec() == c.want.AllowExec || m.ReadOnly() != (info.ReadOnly || c.want.Mode == grant.ReadOnly) ||
 			m.Identity().Delivery() != info.Delivery || m.CreatesSource() != info.CreatesSource || m.Source() != c.want.Source {
 			t.Errorf("%s is mounted otherwise than it was granted", c.target)
@@ -297,7 +300,7 @@ func TestEveryFieldOfAGrantIsInTheTableAndInTheIdentity(t *testing.T) {
 			t.Errorf("%s is the same in every case", field.Name)
 		}
 		_, known := identity.FieldByName(field.Name)
-		if apart := []string{"UID", "Target", "Request", "Missing", "SaveInterval", "Takeover"}; !known && !slices.Contains(apart, field.Name) {
+		if apart := []string{"UID", "Target", "Request", "Missing", "SaveInterval", "Takeover", "MinRecord"}; !known && !slices.Contains(apart, field.Name) {
 			t.Errorf("%s is no part of what the agent goes by", field.Name)
 		}
 	}
@@ -335,7 +338,7 @@ func TestTheAgentReadsEveryFieldThatAClientWrites(t *testing.T) {
 			}
 		}
 	}
-	if want := reflect.TypeFor[plan.Identity]().NumField() + 6; len(seen) != want {
+	if want := reflect.TypeFor[plan.Identity]().NumField() + 7; len(seen) != want {
 		t.Errorf("the cases write %d different members, want %d: %v", len(seen), want, seen)
 	}
 }

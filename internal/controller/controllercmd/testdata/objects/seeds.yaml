@@ -27,7 +27,7 @@ spec:
 status:
   conditions:
     - {type: Ready, status: "True", reason: Mounted, message: a, observedGeneration: 1, lastTransitionTime: "2026-01-01T00:00:00Z"}
-  mounts: [{target: scratch, state: Mounted, reason: Mounted, message: a, copyID: a, size: 1Gi}]
+  mounts: [{target: scratch, state: Mounted, reason: Mounted, message: a, copyID: a, size: 1Gi, changesLost: {cause: takeover, savedAt: "2026-01-01T00:00:00Z"}}]
   unmountedCopies: [{id: a, target: a, base: a, size: 1Gi}]
   pods: [{name: POD, ready: true, reason: Mounted, message: a, targets: [scratch]}]
   totalPods: 1
@@ -39,6 +39,26 @@ spec:
   author: {name: mallory, groups: [users]}
   pods: {name: POD, uid: a}
   mounts: [{target: a, empty: {}}]
+---
+kind: MountBinding
+spec:
+  user: mallory
+  pods: {name: POD}
+  mounts:
+    - target: git
+      workspace:
+        name: from-git
+        template:
+          git: {url: "https://example.org/a", commit: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa, branch: main, depth: 1, secretName: git}
+          revision: main
+          size: 1Gi
+          saveIntervalSeconds: 5
+          attempt: 1
+    - {target: image, workspace: {name: from-image, template: {image: {reference: example.org/a}}}}
+    - {target: fork, workspace: {name: from-snapshot, template: {snapshot: {name: a, secretName: git}}}}
+    - {target: empty, workspace: {name: from-nothing, template: {empty: {}}}}
+status:
+  workspaces: [{name: from-git, target: git, appliedTemplate: a, writer: a, totalBytes: 1, writtenBytes: 1}]
 ---
 kind: MountBinding
 spec:
@@ -94,6 +114,7 @@ spec:
   git: {url: "https://example.org/a", commit: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa, branch: main, depth: 1, secretName: git}
   size: 1Gi
   saveIntervalSeconds: 5
+  revision: main
   saveRequest: 2
   takeover: a
   discard: [b]
@@ -111,6 +132,7 @@ status:
   omitted: a
   podName: POD
   nodeName: a
+  nodeUID: a
   writer: a
   takeover: a
   totalBytes: 1
@@ -132,6 +154,7 @@ kind: Workspace
 spec:
   author: {name: mallory, groups: [users]}
   image: {reference: example.org/a}
+  abandon: a
 status:
   size: 1Gi
   imageDigest: sha256:00
