@@ -55,7 +55,7 @@ func start(t *testing.T, home string) pod {
 	self, err := os.Executable()
 	must(t, err)
 	n := agenttest.NewNode(t)
-	n.MakeClaimDir("home/users/ada", 0o755)
+	n.MakeSharedDir("home/users/ada", 0o755)
 	p := n.NewPod("sandbox")
 	must(t, p.SetUpVolume(false))
 	p.Start(simnode.ContainerOptions{ExtraBinds: map[string]string{self: program, home: "/home/jovyan"}})
