@@ -41,6 +41,8 @@ type admission struct {
 	reason    string         // of refusal, if its code does not imply it
 	// unmetTemplate is an *access.Problem if the Pod keeps its workspace, although that is not as its template asks.
 	unmetTemplate error
+	// unmetReplacement is set if the Pod keeps its workspace, because the spec names another that it cannot have.
+	unmetReplacement *problem
 }
 
 func (spec mountSpec) role() string {
@@ -134,7 +136,7 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desiredStat
 	}
 	slices.SortStableFunc(specs, func(a, b mountSpec) int { return a.rank(granted) - b.rank(granted) })
 	for i, spec := range specs {
-		specs[i].admission = s.admit(pod, spec, desired.discards)
+		specs[i] = s.admitOrKeep(pod, spec, desired.discards)
 	}
 	homes, homesPending := homesOf(specs, granted)
 	for _, spec := range specs {
@@ -175,6 +177,9 @@ func (s *shared) addMount(ctx context.Context, pod *corev1.Pod, spec mountSpec, 
 	}
 	if unmet, isProblem := errors.AsType[*access.Problem](spec.unmetTemplate); isProblem {
 		desired.problems = append(desired.problems, spec.postponed(unmet.Reason, unmet.Message))
+	}
+	if spec.unmetReplacement != nil {
+		desired.problems = append(desired.problems, *spec.unmetReplacement)
 	}
 	desired.mounts = append(desired.mounts, m)
 	return true

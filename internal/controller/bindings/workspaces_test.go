@@ -97,6 +97,45 @@ func TestEditingAWorkspaceNeverRevokesIt(t *testing.T) {
 	f.expectGrant(pod, "app")
 }
 
+func TestAMountedWorkspaceStaysUntilItsReplacementCanBeGranted(t *testing.T) {
+	f := newFixture(t)
+	w := f.reportWorkspace()
+	pod, o := f.bindWorkspace("pod", "ada")
+	expectWorkspace := func(want *v1alpha1.Workspace) {
+		t.Helper()
+		f.expectGrant(pod, "app")
+		if m := f.grantOf(pod).Mounts[0]; m.Workspace != want.Ref() {
+			t.Fatalf("the entry is %+v, want %s", m, want.Ref())
+		}
+	}
+	rename := func(name string) { f.update(o, func() { o.Spec.Mounts[0].Workspace.Name = name }) }
+	reportMounted := func(w *v1alpha1.Workspace) {
+		copies := []grant.Copy{{ID: "a", Target: "app", Workspace: w.Ref(), Mounted: true}}
+		status := grant.Status{Hash: f.grantOf(pod).Hash, State: grant.StateReady, Mounted: []string{"app"}, Copies: copies}
+		f.update(pod, func() { pod.Annotations[names.Ready] = status.Encode() })
+	}
+	expectWorkspace(w)
+	reportMounted(w)
+
+	rename("next")
+	expectWorkspace(w)
+	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonWorkspaceNotFound, "next does not exist")
+	next := w.DeepCopy()
+	next.Name, next.UID, next.Spec.User = "next", uuid.NewUUID(), "bob"
+	f.must(f.workspaces.Add(next))
+	expectWorkspace(w)
+	f.expectReady(o, metav1.ConditionFalse, denied, "of another user")
+	next.Spec.User = "ada"
+	expectWorkspace(next)
+
+	// The policy still applies to the workspace that stays.
+	reportMounted(next)
+	rename("typo")
+	expectWorkspace(next)
+	f.allow(v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{MaxSize: new(resource.MustParse("16Mi"))}})
+	f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceNotFound, "typo does not exist")
+}
+
 func TestAPodKeepsTheRecordOfItsFirstGrant(t *testing.T) {
 	f := newFixture(t)
 	w := f.reportWorkspace()
