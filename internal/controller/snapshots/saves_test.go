@@ -39,6 +39,12 @@ func (f *workspaces) expectRequested(id string, number int64) {
 	}
 }
 
+func saveOfARefusedWorkspace(f *workspaces) {
+	f.limit("100Mi")
+	w := f.createWorkspace("81Mi")
+	f.expectEnded(w, f.requestSave(w), v1alpha1.ReasonPolicyDenied)
+}
+
 func saveIsRequested(f *workspaces) {
 	w := f.createWorkspace("")
 	f.expectEnded(w, f.requestSave(w), "")

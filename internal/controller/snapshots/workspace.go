@@ -55,6 +55,7 @@ func (r *workspaceReconciler) Reconcile(ctx context.Context, req ctrl.Request) (
 		return resultOf(ctrl.Result{}, err)
 	}
 	r.setReady(w, err)
+	refuseSaveIfUnprepared(w)
 	if isProblem(err) { // the status has it, and requeueAfter decides on a retry
 		err = nil
 	}
@@ -109,6 +110,16 @@ func (r *workspaceReconciler) setReady(w *v1alpha1.Workspace, err error) {
 		r.setCondition(w, v1alpha1.ConditionReady, metav1.ConditionTrue, v1alpha1.ReasonMounted, describeWriter(w)+" has the workspace")
 	default:
 		r.setCondition(w, v1alpha1.ConditionReady, metav1.ConditionTrue, v1alpha1.ReasonAvailable, "no Pod has the workspace")
+	}
+}
+
+// refuseSaveIfUnprepared ends the save request of a workspace that cannot be prepared, which would otherwise wait until
+// someone corrects it. The condition Ready must be up to date.
+func refuseSaveIfUnprepared(w *v1alpha1.Workspace) {
+	ready := w.ReadyCondition()
+	isRefused := !w.Prepared() && v1alpha1.Explain(ready.Reason).State == v1alpha1.MountFailed
+	if isRefused && hasSaveRequest(w) {
+		endSaveRequest(w, w.Spec.SaveRequest, fmt.Sprintf("the workspace has never been ready: %s: %s", ready.Reason, ready.Message))
 	}
 }
 

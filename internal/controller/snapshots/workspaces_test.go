@@ -58,6 +58,7 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 		"one that has lost its status is not abandoned":     abandonWithoutStatus,
 		"a request fails with the changes that it was for":  saveRequestLosesItsWriter,
 		"a save is requested":                               saveIsRequested,
+		"a save of a refused one fails":                     saveOfARefusedWorkspace,
 		"a request ends although its agent is gone":         saveRequestTimesOut,
 		"only the writer's own report counts":               foreignReports,
 		"only a missing report makes it poll":               pollsOnlyWithoutReport,
