@@ -82,9 +82,13 @@ func appliesTo(o *v1alpha1.MountBinding, pod metav1.Object) bool {
 // nothing. Pass the result to [MountBindings.Wait].
 //
 // The commit of a Git source, also in a workspace's template, may be a branch or a tag; see [ResolveRevision]. With a
-// [v1alpha1.WorkspaceTemplate], the controller creates or continues the workspace.
+// [v1alpha1.WorkspaceTemplate], the controller creates or continues the workspace. If a new mount names a workspace
+// that is missing and that it cannot create, Apply writes nothing, and returns the error of [Workspaces.Require].
 func (c *MountBindings) Apply(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
 	written, err := retryRaces(ctx, func() (*v1alpha1.MountBinding, error) { return c.tryApply(ctx, o.DeepCopy()) })
+	if refusal, isRefused := errors.AsType[*MountError](err); isRefused {
+		return nil, refusal
+	}
 	if err != nil {
 		return nil, fmt.Errorf("write a MountBinding in %s: %w", o.Namespace, err)
 	}
@@ -97,6 +101,9 @@ func (c *MountBindings) tryApply(ctx context.Context, o *v1alpha1.MountBinding) 
 		return nil, err
 	}
 	for i, m := range o.Spec.Mounts {
+		if err := c.checkWorkspaceExists(ctx, m, current); err != nil {
+			return nil, err
+		}
 		if m.Workspace != nil && m.Workspace.Template != nil {
 			err = c.completeTemplate(ctx, m, current)
 		} else {
@@ -129,6 +136,52 @@ func (c *MountBindings) findOrStart(ctx context.Context, o *v1alpha1.MountBindin
 	started := &v1alpha1.MountBinding{ObjectMeta: o.ObjectMeta}
 	started.UID, started.ResourceVersion = "", "" // o may be an earlier result, and deleted since
 	return started, c.api.Post(), nil
+}
+
+// checkWorkspaceExists refuses a new mount of a workspace that is missing and that the mount cannot create. Otherwise the
+// mount would stay in the binding, and take the workspace from whoever creates it later. current is the stored binding.
+func (c *MountBindings) checkWorkspaceExists(ctx context.Context, m v1alpha1.Mount, current *v1alpha1.MountBinding) error {
+	if m.Workspace == nil || hasWorkspace(current, m.Target, m.Workspace.Name) {
+		return nil
+	}
+	if t := m.Workspace.Template; t != nil && t.CanCreate() {
+		return nil
+	}
+	_, err := NewWorkspaces(c.api).Require(ctx, current.Namespace, m.Workspace.Name)
+	if apierrors.IsForbidden(err) { // the caller may mount it all the same, and the controller checks the name
+		return nil
+	}
+	return err
+}
+
+func hasWorkspace(o *v1alpha1.MountBinding, target, name string) bool {
+	m, _ := mountAt(o, target)
+	return m.Workspace != nil && m.Workspace.Name == name
+}
+
+// SetTemplate gives the workspace that o has at target another template, or none, for example to grow it. Unlike
+// [MountBindings.Apply] it leaves the rest of the binding as it is, so it suits one that another client has written.
+// Pass the result to [MountBindings.Wait].
+func (c *MountBindings) SetTemplate(ctx context.Context, o *v1alpha1.MountBinding, target string, t *v1alpha1.WorkspaceTemplate) (*v1alpha1.MountBinding, error) {
+	known, _ := mountAt(o, target)
+	return retryRaces(ctx, func() (*v1alpha1.MountBinding, error) {
+		current, err := c.reread(ctx, o)
+		if err != nil {
+			return nil, err
+		}
+		if known.Workspace == nil || !hasWorkspace(current, target, known.Workspace.Name) {
+			return nil, fmt.Errorf("the MountBinding %s does not have that workspace at %s", o.Name, target)
+		}
+		next := current.DeepCopy()
+		m, _ := mountAt(next, target)
+		m.Workspace.Template = t.DeepCopy()
+		if t != nil {
+			if err := c.completeTemplate(ctx, m, current); err != nil {
+				return nil, err
+			}
+		}
+		return send[v1alpha1.MountBinding](ctx, withJSON(c.api.Put().Name(o.Name)), bindingsResource, o.Namespace, next)
+	})
 }
 
 // completeTemplate fills in the attempt and the commit of a mount's template. current is the stored binding.

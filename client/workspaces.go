@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
@@ -36,10 +37,21 @@ func (c *Workspaces) Get(ctx context.Context, namespace, name string) (*v1alpha1
 	return send[v1alpha1.Workspace](ctx, c.api.Get().Name(name), workspacesResource, namespace, nil)
 }
 
+// Require is [Workspaces.Get], but its error for a missing workspace is a [*MountError] with
+// [v1alpha1.ReasonWorkspaceNotFound].
+func (c *Workspaces) Require(ctx context.Context, namespace, name string) (*v1alpha1.Workspace, error) {
+	w, err := c.Get(ctx, namespace, name)
+	isAbandoned := err == nil && w.Status.Abandoned
+	if apierrors.IsNotFound(err) || isAbandoned {
+		return nil, &MountError{Reason: v1alpha1.ReasonWorkspaceNotFound, Message: fmt.Sprintf("the namespace %s has no workspace %q", namespace, name)}
+	}
+	return w, err
+}
+
 // update changes the spec of a workspace, and repeats that while other writers come first.
 func (c *Workspaces) update(ctx context.Context, namespace, name string, caller *v1alpha1.Author, change func(*v1alpha1.Workspace)) (*v1alpha1.Workspace, error) {
 	return retryRaces(ctx, func() (*v1alpha1.Workspace, error) {
-		w, err := c.Get(ctx, namespace, name)
+		w, err := c.Require(ctx, namespace, name)
 		if err != nil {
 			return nil, err
 		}

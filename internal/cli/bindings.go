@@ -95,6 +95,23 @@ func (b *binder) ownAt(target string) (found *v1alpha1.MountBinding) {
 	return found
 }
 
+// sameWorkspace returns the mount of an existing binding that differs from the one in o only by its workspace's
+// template, or false. That binding may have further mounts, or name the Pod's SandboxClaim.
+func (b *binder) sameWorkspace(o *v1alpha1.MountBinding) (boundMount, bool) {
+	wanted := o.Spec.Mounts[0]
+	for _, m := range b.own(func(target string) bool { return target == wanted.Target }) {
+		if m.Workspace == nil || wanted.Workspace == nil {
+			continue
+		}
+		hasSameAccess := m.binding.Spec.UserID() == o.Spec.UserID() && m.binding.Spec.PolicyName() == o.Spec.PolicyName()
+		hasSameOptions := m.Owner == wanted.Owner && m.Grant().AllowExec == wanted.Grant().AllowExec
+		if m.Workspace.Name == wanted.Workspace.Name && hasSameAccess && hasSameOptions {
+			return m, true
+		}
+	}
+	return boundMount{}, false
+}
+
 // prepare returns a binding for m under a policy that allows it, and changes nothing. stored is the snapshot or the
 // workspace that m names. If it is nil although m names one, only the controller knows the base and checks the policy.
 func (b *binder) prepare(ctx context.Context, m v1alpha1.Mount, stored any) (*v1alpha1.MountBinding, error) {
@@ -149,24 +166,30 @@ func (b *binder) apply(ctx context.Context, o *v1alpha1.MountBinding) (*v1alpha1
 		} else if err := b.remove(ctx, mountsOf(*old)); err != nil {
 			return nil, err
 		}
+	} else if same, exists := b.sameWorkspace(o); exists {
+		return b.bindings.SetTemplate(ctx, same.binding, same.Target, o.Spec.Mounts[0].Workspace.Template)
 	}
 	return b.bindings.Apply(ctx, o)
 }
 
-// reportBinding is report for the result of apply. If the controller refuses the mount, it undoes the write: the target
-// gets its previous mount back, and the refused one cannot appear much later.
-func (b *binder) reportBinding(ctx context.Context, o *v1alpha1.MountBinding, w expectation) error {
-	w.bindings = []v1alpha1.MountBinding{*o}
+// reportBinding is report for written, the result of apply for o. If the controller refuses the mount, it undoes the
+// write: the target gets its previous mount back, and the refused one cannot appear much later.
+func (b *binder) reportBinding(ctx context.Context, o, written *v1alpha1.MountBinding, w expectation) error {
+	w.bindings = []v1alpha1.MountBinding{*written}
 	w.mounted = []string{targetOf(*o)}
 	err := b.report(ctx, w, "granted "+targetOf(*o))
 	if refusal, ok := errors.AsType[*client.MountError](err); !ok || v1alpha1.Explain(refusal.Reason).State != v1alpha1.MountFailed {
 		return err
 	}
-	if old := b.ownAt(targetOf(*o)); old != nil && old.UID == o.UID {
+	if old := b.ownAt(targetOf(*o)); old != nil && old.UID == written.UID {
 		_, undoErr := b.bindings.Apply(ctx, old)
 		return errors.Join(err, undoErr)
 	}
-	return errors.Join(err, b.bindings.Delete(ctx, o))
+	if old, exists := b.sameWorkspace(o); exists && old.binding.UID == written.UID {
+		_, undoErr := b.bindings.SetTemplate(ctx, written, old.Target, old.Workspace.Template)
+		return errors.Join(err, undoErr)
+	}
+	return errors.Join(err, b.bindings.Delete(ctx, written))
 }
 
 // removal is the mounts that a command removes from one binding.

@@ -240,7 +240,7 @@ func (g *grantOptions) write(ctx context.Context, b *binder, binding *v1alpha1.M
 			}
 		}
 	}
-	if err := b.reportBinding(ctx, written, w); err != nil {
+	if err := b.reportBinding(ctx, binding, written, w); err != nil {
 		return err
 	}
 	old := b.entryAt(m.Target)

@@ -88,7 +88,7 @@ func (p *podShare) mount(cmd *cobra.Command, relay admin.Client, bridge admin.Cr
 		if err != nil {
 			return err
 		}
-		return b.reportBinding(ctx, written, expectation{revokesOnFailure: true})
+		return b.reportBinding(ctx, binding, written, expectation{revokesOnFailure: true})
 	})
 	if err != nil {
 		return nil, errors.Join(err, unmount())

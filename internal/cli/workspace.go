@@ -88,8 +88,8 @@ func workspaceTemplate(cmd *cobra.Command, base v1alpha1.Mount) *v1alpha1.Worksp
 
 // grantWorkspace mounts the workspace in --workspace. The controller creates or continues it.
 func (g *grantOptions) grantWorkspace(ctx context.Context, b *binder, base v1alpha1.Mount, t *v1alpha1.WorkspaceTemplate) error {
-	before, err := b.workspaces().Get(ctx, b.ref.Namespace, g.entry.Workspace)
-	if err != nil && !apierrors.IsNotFound(err) {
+	before, err := b.existingWorkspace(ctx, g.entry.Workspace, t)
+	if err != nil {
 		return err
 	}
 	m := v1alpha1.Mount{Target: base.Target, Owner: base.Owner, AllowExec: base.AllowExec, Workspace: &v1alpha1.WorkspaceSource{Name: g.entry.Workspace, Template: t}}
@@ -110,6 +110,19 @@ func (g *grantOptions) grantWorkspace(ctx context.Context, b *binder, base v1alp
 	}
 	b.noteCreated(ctx, g.entry.Workspace, before)
 	return nil
+}
+
+// existingWorkspace returns a workspace, or nil if it is missing and the template t can create it. Apply refuses a
+// mistyped name too, but other mounts may have been revoked by then to make room.
+func (b *binder) existingWorkspace(ctx context.Context, name string, t *v1alpha1.WorkspaceTemplate) (*v1alpha1.Workspace, error) {
+	if t == nil {
+		return b.workspaces().Require(ctx, b.ref.Namespace, name)
+	}
+	w, err := b.workspaces().Get(ctx, b.ref.Namespace, name)
+	if apierrors.IsNotFound(err) {
+		return nil, nil
+	}
+	return w, err
 }
 
 // workspaceBinding returns the binding for m under a policy that allows the workspace's base. existing is nil if there

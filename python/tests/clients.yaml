@@ -4,6 +4,7 @@
 #
 #   mount      mounts the case's workspace at "work", with this template. A commit is "first" (in the repository) or
 #              "unknown" (no node can fetch it).
+#   typo       misspells the workspace's name in that call
 #   with       further targets of the same call, which get a home folder
 #   unmount    a target
 #   do         something else: see ACTIONS
@@ -16,8 +17,15 @@
 
 - name: a name alone creates nothing
   steps:
-    - {mount: {}, fails: WorkspaceNotFound, workspace: null, granted: []}
-    - {mount: {size: 32Mi}, workspace: {base: empty, size: 32Mi, pod: one, owner: ada}}
+    - {mount: {}, fails: WorkspaceNotFound, workspace: null, granted: [], bindings: 0}
+    - {mount: {size: 32Mi}, pod: two, workspace: {base: empty, size: 32Mi, pod: two, owner: ada}, bindings: 1}
+
+# An unmount would have saved the workspace.
+- name: a mistyped name leaves the target's workspace mounted
+  steps:
+    - {mount: {size: 32Mi}}
+    - {mount: {}, typo: true, fails: WorkspaceNotFound, granted: [work], bindings: 1}
+    - {mount: {}, workspace: {pod: one, saved: false}}
 
 - name: a workspace continues in the next Pod, only grows, and outlives its bindings
   steps:
@@ -88,8 +96,15 @@
     - {unmount: work, by: other, workspace: {pod: null, saved: true}, granted: [home]}
     - {unmount: home, by: other, granted: [], bindings: 0}
 
+- name: one client grows what another has mounted
+  steps:
+    - {mount: {size: 32Mi}, with: [home]}
+    - {mount: {size: 2Gi}, by: other, fails: PolicyDenied, granted: [home, work]}
+    - {mount: {size: 64Mi}, by: other, workspace: {size: 64Mi, pod: one, saved: false}, granted: [home, work]}
+
 # The Python client names the claim, and the others its Pod.
-- name: one client revokes what another has mounted for a service in a claimed sandbox
+- name: one client grows and revokes what another has mounted for a service in a claimed sandbox
   steps:
     - {mount: {size: 32Mi}, user: service, pod: claimed, workspace: {pod: claimed, owner: null}}
+    - {mount: {size: 64Mi}, user: service, pod: claimed, by: other, workspace: {size: 64Mi, saved: false}, bindings: 1}
     - {unmount: work, user: service, pod: claimed, by: other, workspace: {pod: null, saved: true}, bindings: 0}

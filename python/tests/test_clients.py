@@ -50,6 +50,9 @@ class World:
     def kubeconfig(self, step: Json) -> str:
         return self.cluster.kubeconfig_of(step.get("user", "ada"))
 
+    def name_in(self, step: Json) -> str:
+        return self.name + "-typo" if step.get("typo") else self.name
+
     @property
     def commits(self) -> dict[str, str]:
         return {"first": self.repository.first, "unknown": UNKNOWN_COMMIT}
@@ -116,7 +119,7 @@ def cli(w: World, step: Json) -> str | None:
         flags += ["--kind=git", f"--source={URL}", f"--revision={ref}"]
     if template.get("empty"):
         flags.append("--kind=empty")
-    return run("grant", f"--policy={POLICY}", f"--workspace={w.name}", "--target=work", *flags)
+    return run("grant", f"--policy={POLICY}", f"--workspace={w.name_in(step)}", "--target=work", *flags)
 
 
 def go(w: World, step: Json) -> str | None:
@@ -131,7 +134,7 @@ def go(w: World, step: Json) -> str | None:
         template["snapshot"] = {"name": given["snapshot"]}
     if given.get("empty"):
         template["empty"] = {}
-    mounts: list[Json] = [{"target": "work", "workspace": {"name": w.name, "template": template}}]
+    mounts: list[Json] = [{"target": "work", "workspace": {"name": w.name_in(step), "template": template}}]
     mounts += [{"target": target, "home": {"path": HOME}} for target in step.get("with", [])]
     author = None if step.get("user") == "service" else {"name": "ada"}
     spec = {"policy": POLICY, "author": author, "mounts": mounts}
@@ -151,7 +154,7 @@ def python(w: World, step: Json) -> str | None:
         if ref := w.ref(template):
             options |= {"git": URL, "ref": ref}
         homes = [Home(target, HOME) for target in step.get("with", [])]
-        client.mount(destination, Workspace("work", w.name, **options), *homes)
+        client.mount(destination, Workspace("work", w.name_in(step), **options), *homes)
     except NodeMountsError as error:
         print(error)
         return error.reason

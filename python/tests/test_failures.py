@@ -238,7 +238,7 @@ FAILURES: list[tuple[Callable[[World], object], str, str, str]] = [
         "the workspace .* belongs to another user",
         "user=",
     ),
-    (unmounted_meanwhile, "MountError Superseded", "work: another call", "Repeat the call"),
+    (unmounted_meanwhile, "MountError ConcurrentChange", "work: another call", "Repeat the call"),
     (lambda w: w.mount(Home("h", "home/users/bob")), "PolicyDeniedError PolicyDenied", "h: .*assistants", "policy="),
     (lambda w: w.mount(Empty("w", size="1.5Gi")), "PolicyDeniedError PolicyDenied", "w: .*1Gi", "policy="),
     (

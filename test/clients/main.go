@@ -61,15 +61,25 @@ func run(command, podName, argument string) error {
 		return err
 	}
 	o := client.NewBinding(client.PodRef{Namespace: namespace, Name: pod.Name, UID: pod.UID}, spec.Access, spec.Mounts...)
-	if earlier := withTarget(existing, spec.Mounts[0].Target); earlier != nil {
-		o.Name = earlier.Name
-	}
-	o, err = bindings.Apply(ctx, o)
+	o, err = write(ctx, bindings, o, withTarget(existing, spec.Mounts[0].Target))
 	if err != nil {
 		return err
 	}
 	_, err = bindings.Wait(ctx, o)
 	return err
+}
+
+// write applies o, whose first mount is a workspace. earlier is the binding that has its target, or nil.
+func write(ctx context.Context, bindings *client.MountBindings, o, earlier *v1alpha1.MountBinding) (*v1alpha1.MountBinding, error) {
+	if earlier == nil {
+		return bindings.Apply(ctx, o)
+	}
+	hasMore := len(earlier.Spec.Mounts) > len(o.Spec.Mounts) || earlier.Spec.Pods.SandboxClaim != ""
+	if m := o.Spec.Mounts[0]; hasMore {
+		return bindings.SetTemplate(ctx, earlier, m.Target, m.Workspace.Template)
+	}
+	o.Name = earlier.Name
+	return bindings.Apply(ctx, o)
 }
 
 func withTarget(bindings []v1alpha1.MountBinding, target string) *v1alpha1.MountBinding {

@@ -29,6 +29,11 @@ def template_of(entry: Json) -> Json:
     return template
 
 
+def needs_existing_workspace(entry: Json) -> bool:
+    """Reports whether an entry names a workspace, and has neither a base nor a size with which to create it."""
+    return "workspace" in entry and template_of(entry).keys().isdisjoint(("git", "image", "snapshot", "empty", "size"))
+
+
 def intent_of(entry: Json) -> Json:
     """Returns an entry without the fields of its template in which equal calls can differ."""
     entry = copy.deepcopy(entry)
@@ -77,6 +82,11 @@ class Binding:
     def workspaces(self, targets: Collection[str]) -> dict[str, str]:
         """Returns the names of the workspaces at these targets."""
         return {t: e["workspace"]["name"] for t, e in self.entries.items() if t in targets and "workspace" in e}
+
+    def same_workspaces(self, call: Entries) -> dict[str, Json]:
+        """Returns the workspaces of a call that this request has too, apart from their templates."""
+        shared = self.workspaces(call)
+        return {t: call[t] for t in shared if _without_template(call[t]) == _without_template(self.entries[t])}
 
     def losses(self, targets: Collection[str]) -> dict[str, Loss]:
         """Returns what the workspaces at these targets have lost in their resume."""

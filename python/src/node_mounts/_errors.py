@@ -120,7 +120,8 @@ _REMEDIES = _reasons.REMEDIES | {
     "SaveFailed": "Remove the cause, and call save_workspace(). The node keeps the changes, and retries.",
     "SaveOverdue": "Keep the node until save_workspace() succeeds. If the node is lost, call take_over().",
     "ChangesLost": "Pass what workspace().recovered lists to snapshot_workspace(), and then call discard_lost().",
-    "Superseded": "Do not change one target from two places at once. Repeat the call if you still need the mount.",
+    "Superseded": "Call unmount(), and pass what workspace().recovered lists to snapshot_workspace().",
+    "ConcurrentChange": "Do not change one target from two places at once. Repeat the call if you still need it.",
 }
 
 _API_REMEDIES = {

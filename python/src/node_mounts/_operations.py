@@ -14,7 +14,15 @@ from kubernetes.utils import parse_quantity
 
 from . import _git
 from ._api import BINDINGS, Api, Transport, unless_not_found
-from ._bindings import COMMITS_ANNOTATION, Binding, Entries, intent_of, plan_writes, template_of
+from ._bindings import (
+    COMMITS_ANNOTATION,
+    Binding,
+    Entries,
+    intent_of,
+    needs_existing_workspace,
+    plan_writes,
+    template_of,
+)
 from ._copies import unmounted_copies
 from ._errors import ApiError, NodeMountsError, invalid_argument, mount_error, timeout_error
 from ._export import Export
@@ -68,11 +76,20 @@ class Operations:
                 raise invalid_argument("target", "two mounts have this target", target)
         scope = await self._scope(into, user, "into")
         self._awaited = {mount.target: mount.name for mount in mounts if isinstance(mount, Workspace)}
+        for mount in mounts:
+            # Its entry would stay, and take the workspace from whoever creates it later.
+            if isinstance(mount, Workspace) and needs_existing_workspace(mount.to_dict()):
+                await self.workspaces.require(mount.name, scope.namespace, mount.target)
         while True:
             with self._races.suppressed():
-                before = await self._bindings(scope)
+                own = await self._bindings(scope)
+                related = await self._related_with_workspaces(scope, mounts, own)
+                before = own + related
                 call, commits = await self._entries(scope, mounts, before)
-                written = await self._write(scope, mounts, before, call, commits)
+                written = [await self._set_templates(binding, mounts, call) for binding in related]
+                continued = {target for binding in related for target in binding.same_workspaces(call)}
+                if rest := {target: entry for target, entry in call.items() if target not in continued}:
+                    written += await self._write(scope, mounts, own, rest, commits)
                 break
         # The status may still have a failure whose cause the caller has just removed.
         failed = [intent_of(b.entries[status["target"]]) for b in before for status in b.with_state("Failed")]
@@ -86,6 +103,24 @@ class Operations:
                 warn_of_problems(binding.object)
         pinned = {target: entry["git"]["commit"] for target, entry in call.items() if "git" in entry}
         return targets, pinned, losses, scope
+
+    async def _related_with_workspaces(
+        self, scope: Scope, mounts: Sequence[Mount], own: Sequence[Binding]
+    ) -> list[Binding]:
+        """Returns the requests that have a workspace of the call, but name the Pod in place of its claim, or back."""
+        known = {target for binding in own for target in binding.entries}
+        workspaces = {m.target: m.to_dict() for m in mounts if isinstance(m, Workspace) and m.target not in known}
+        if not workspaces:
+            return []
+        related = await list_related_bindings(self._api, scope)
+        users = [Binding(o) for o in related if is_same_user(o["spec"], scope.access)]
+        return [b for b in users if b.object["spec"]["policy"] == self._policy and b.same_workspaces(workspaces)]
+
+    async def _set_templates(self, binding: Binding, mounts: Sequence[Mount], call: Entries) -> Binding:
+        """Gives a request the templates of a call, and leaves the rest of it as it is."""
+        entries = binding.entries | binding.same_workspaces(call)
+        with naming_arguments(mounts, list(entries)):
+            return Binding(await self._api.update(BINDINGS, binding.object, {}, {"mounts": list(entries.values())}))
 
     def _report_creations(self, binding: Binding, before: Sequence[Binding]) -> None:
         applied_earlier = {status.get("appliedTemplate") for b in before for status in b.workspace_statuses}
@@ -185,7 +220,8 @@ class Operations:
         def failures(b: Binding) -> list[Json]:
             for target, entry in own.items():
                 if intent_of(b.entries.get(target, {})) != entry:
-                    raise mount_error("Superseded", "another call has changed or unmounted it during the wait", target)
+                    message = "another call has changed or unmounted it during the wait"
+                    raise mount_error("ConcurrentChange", message, target)
             return sorted(b.with_state("Failed"), key=may_clear)
 
         def may_clear(status: Json) -> bool:

@@ -34,6 +34,17 @@ class Workspaces:
         o = await self._find(name, namespace)
         return o is not None and ("record" in o["status"] or "lostRecord" in o["status"])
 
+    async def require(self, name: str, namespace: str, target: str) -> None:
+        """Raises WorkspaceNotFound unless the workspace exists."""
+        try:
+            o = await self._find(name, namespace)
+        except ApiError as error:
+            if error.reason == "Forbidden":  # the caller may mount it all the same, and the controller checks the name
+                return
+            raise
+        if o is None or o["status"].get("abandoned"):
+            raise mount_error("WorkspaceNotFound", f"the namespace {namespace} has no workspace {name!r}", target)
+
     async def until_released(self, name: str, namespace: str, mount: Json) -> None:
         """Waits for the final save of a mount whose MountBinding is gone.
 
