@@ -44,3 +44,8 @@ def add_service(cluster: Cluster, name: str, port_name: str, port: int) -> None:
         "ports": [{"name": port_name, "port": port}],
     }
     cluster.create({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata} | endpoints)
+    # The proxy of Kubernetes 1.34 reads Endpoints instead.
+    subset = {"addresses": [{"ip": POD_IP, "targetRef": target}], "ports": endpoints["ports"]}
+    cluster.call(
+        "POST", f"/api/v1/namespaces/{cluster.namespace}/endpoints", {"metadata": metadata, "subsets": [subset]}
+    )
