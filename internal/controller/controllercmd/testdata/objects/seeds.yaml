@@ -58,7 +58,7 @@ spec:
     - {target: fork, workspace: {name: from-snapshot, template: {snapshot: {name: a, secretName: git}}}}
     - {target: empty, workspace: {name: from-nothing, template: {empty: {}}}}
 status:
-  workspaces: [{name: from-git, target: git, appliedTemplate: a, writer: a, totalBytes: 1, writtenBytes: 1}]
+  workspaces: [{name: from-git, target: git, appliedTemplate: a, awaitedRecord: 1, writer: a, totalBytes: 1, writtenBytes: 1}]
 ---
 kind: MountBinding
 spec:
