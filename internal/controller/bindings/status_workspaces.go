@@ -148,12 +148,17 @@ func (r *statusReconciler) describeProgress(entry *v1alpha1.WorkspaceMountStatus
 // it is down. Without that, a Workspace that shows no writer would look as if the final save were stored.
 func (r *statusReconciler) describeLag(entry *v1alpha1.WorkspaceMountStatus, o *v1alpha1.MountBinding, report grant.WorkspaceReport) {
 	record := entry.AwaitedRecord
-	if report.Failure.Code != grant.CodeSuperseded { // a superseded copy reports the records of its recovered changes
-		record = max(record, report.Record)
-	}
 	entry.AwaitedRecord = 0
 	w := r.cachedWorkspace(o.Namespace, entry.Name)
-	if w != nil && w.Status.Writer != entry.Writer && w.Status.Record < record {
+	if w == nil || w.Status.Writer == entry.Writer {
+		return
+	}
+	// The target may still have the workspace that this one is to replace. A superseded copy reports the records of its
+	// recovered changes.
+	if report.Workspace == w.Ref() && report.Failure.Code != grant.CodeSuperseded {
+		record = max(record, report.Record)
+	}
+	if w.Status.Record < record {
 		entry.AwaitedRecord = record
 	}
 }
