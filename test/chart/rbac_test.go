@@ -136,7 +136,8 @@ func TestTheChartRenderedWithoutAClusterIsSafeToApply(t *testing.T) {
 				words := strings.Fields(rule) // verbs, resources, "in", namespace
 				// If all namespaces are served, only admission keeps the components from the agents' Pods.
 				reachesAgents := words[3] == namespace || words[3] == "all" && configIn(t, r).ServedNamespaces() != nil
-				if entersPods.MatchString(rule) || reachesAgents && slices.Contains(strings.Split(words[1], ","), "pods") && words[0] != "list" {
+				onlyLists := words[0] == "list" || words[0] == "list,watch" // a watch shows no more than a list
+				if entersPods.MatchString(rule) || reachesAgents && slices.Contains(strings.Split(words[1], ","), "pods") && !onlyLists {
 					t.Error(right)
 				}
 			}
