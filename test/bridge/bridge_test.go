@@ -230,7 +230,7 @@ func TestMountingNeedsAnEmptyDirectoryAndUnmountingWorksWhileBusy(t *testing.T) 
 
 	must(t, os.Remove("/mnt/my thesis/full"))
 	bridge = run(t, "setpriv --bounding-set -sys_admin "+command)
-	if output := bridge.until("error:"); !strings.Contains(output, "cannot mount a FUSE filesystem here: operation not permitted") {
+	if output := bridge.until("error:"); !strings.Contains(output, "cannot mount a FUSE filesystem here: mount on /mnt/my thesis: operation not permitted") {
 		t.Error(output)
 	}
 	if status := bridge.ends(); status != 3 {

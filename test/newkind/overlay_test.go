@@ -17,9 +17,9 @@ const (
 	constant = "\tKindArchive Kind = \"archive\"\n"
 	entry    = `
 		{
-			Kind: KindArchive, Delivery: DeliveryBind,
+			Kind: KindArchive, Name: "archive", Delivery: DeliveryBind,
 			Summary:    "a directory that no longer changes",
-			SourceForm: "path beneath the claim",
+			SourceForm: "path beneath the shared volume",
 			ReadOnly:   true,
 			ChartValue: sharedVolumeValue,
 			source:     relativeSource, keepsSpaces: true,

@@ -22,13 +22,13 @@ func (c *cluster) wantObjects(t *testing.T, count int) []v1alpha1.MountBinding {
 }
 
 func canI(t *testing.T, c *cluster) {
-	out := c.run(t, ada(), 0, "can-i", "researchers use files home/users/ada ro,rw", "teams/red/**", "datasets/** ro,cow maxSize=4Gi", "red-tools use git")
+	out := c.run(t, ada(), 0, "can-i", "researchers use home home/users/ada ro,rw", "teams/red/**", "datasets/** ro,cow maxSize=4Gi", "red-tools use git")
 	if strings.Contains(out, "default") || strings.Contains(out, "hub use") {
 		t.Errorf("it lists policies that Ada may not use: %s", out)
 	}
 	c.run(t, user{"oidc:Ada", "red"}, 0, "can-i -o json", `"source": "home/users/oidc%3A%41da"`)
 	c.run(t, cy(), 0, "can-i", "cy may mount nothing in the namespace red")
-	c.run(t, user{}, 0, "can-i", "default delegate files")
+	c.run(t, user{}, 0, "can-i", "default delegate home")
 	c.run(t, user{}, 0, "can-i --source teams/blue", "yes: the MountPolicy default")
 	c.run(t, ada(), 0, "can-i --source teams/red/a", "yes: the MountPolicy researchers")
 	c.run(t, ada(), 0, "can-i --kind empty", "yes")

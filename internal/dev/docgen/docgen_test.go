@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -70,7 +69,7 @@ func TestCheckFindsMissingAndOrphanedPages(t *testing.T) {
 func TestEveryKindAndCodeHasARow(t *testing.T) {
 	kinds, codes := kindsPage(grant.Kinds()), codesPage(grant.Codes())
 	for _, k := range grant.Kinds() {
-		if row := "\n| " + code(quoteEmpty(string(k.Kind))) + " | `MEMBER` | " + k.Summary; !regexp.MustCompile(strings.Replace(regexp.QuoteMeta(row), "MEMBER", `\w+`, 1)).MatchString(kinds) {
+		if row := "\n| " + code(k.Name) + " | " + code(quoteEmpty(string(k.Kind))) + " | " + k.Summary; !strings.Contains(kinds, row) {
 			t.Errorf("no row for the kind %q", k.Kind)
 		}
 		if k.ChartValue != "" && !strings.Contains(kinds, code(k.ChartValue)) {

@@ -620,10 +620,10 @@ spec:
             summary: Grants are failing on {{ $labels.instance }} ({{ $labels.code }})
             description: Sandboxes are running without requested mounts. The code label gives the reason.
             runbook_url: https://books.example.org/NodeMountGrantsFailing.md
-        # Every agent reports the same filesystem, so there is one alert per claim and resource.
+        # Every agent reports the same filesystem, so there is one alert per shared volume and resource.
         - alert: NodeMountSharedVolumeFillingUp
           expr: |-
-            min by (namespace, claim, resource) (
+            min by (namespace, volume, resource) (
               label_replace(datalayer_mount_gateway_shared_volume_free_bytes / datalayer_mount_gateway_shared_volume_size_bytes, "resource", "bytes", "", "")
               or label_replace(datalayer_mount_gateway_shared_volume_free_inodes / datalayer_mount_gateway_shared_volume_inodes, "resource", "inodes", "", "")
             ) < 0.1
@@ -631,7 +631,7 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: The claim {{ $labels.claim }} has {{ $value | humanizePercentage }} of its {{ $labels.resource }} free
+            summary: The shared volume {{ $labels.volume }} has {{ $value | humanizePercentage }} of its {{ $labels.resource }} free
             description: When it is full, writes fail for all its users, and no home folder can be created on it.
             runbook_url: https://books.example.org/NodeMountSharedVolumeFillingUp.md
         # The NotReady alerts need kube-state-metrics. Without it, only NodeMountAgentsAbsent

@@ -490,7 +490,7 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [workspaces]
     verbs: [get, list, watch, patch, manage]
-  # Their UIDs distinguish this cluster's directories from others on the claim.
+  # Their UIDs distinguish this cluster's directories from others on the shared volume.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
     resourceNames: [mountsnapshots.mounts.datalayer.io, workspaces.mounts.datalayer.io]
