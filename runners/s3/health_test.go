@@ -3,12 +3,14 @@ package main
 import (
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	smithyhttp "github.com/aws/smithy-go/transport/http"
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
@@ -107,6 +109,16 @@ func TestFileNamesAreNotLogged(t *testing.T) {
 		<-m.ended
 		if detail := m.stderr.String(); !strings.Contains(detail, "upload failed: ") || strings.Contains(detail, name) || strings.Contains(detail, "unclassified") {
 			t.Errorf("%s: stderr is %q", kind, detail)
+		}
+	}
+}
+
+// net/http has no type for these errors. It returns one if the server closes a connection just as it is reused.
+func TestEveryFailedConnectionIsDescribed(t *testing.T) {
+	for _, cause := range []error{errors.New("http: server closed idle connection"), net.ErrClosed} {
+		err := &smithyhttp.RequestSendError{Err: cause}
+		if detail := objectstore.Redact(err); detail != "the connection to the server failed" {
+			t.Errorf("%v: redacted to %q", cause, detail)
 		}
 	}
 }

@@ -85,6 +85,7 @@ func Redact(err error) string {
 		response *smithyhttp.ResponseError
 		errno    syscall.Errno
 		lookup   *net.DNSError
+		unsent   *smithyhttp.RequestSendError
 	)
 	server := "the server"
 	if isProxyError(err) {
@@ -105,6 +106,8 @@ func Redact(err error) string {
 		return errno.Error()
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return "the server closed the connection"
+	case errors.As(err, &unsent): // net/http has errors without a type, as for a connection that closes while it is reused
+		return "the connection to " + server + " failed"
 	}
 	return "unclassified error"
 }
