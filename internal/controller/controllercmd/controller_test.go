@@ -13,14 +13,13 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/util/wait"
-	"k8s.io/apimachinery/pkg/watch"
+	"k8s.io/apimachinery/pkg/runtime"
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/rest"
+	toolscache "k8s.io/client-go/tools/cache"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
 
@@ -111,26 +110,21 @@ func startCluster(t *testing.T) cluster {
 }
 
 // runFakeAgents reports a status for each grant. It watches, because polling all Pods would cost the API server more
-// than the tests themselves do.
+// than the tests themselves do. A failed report is retried at the next resync, and holds up no other Pod: some tests
+// make their Pods unpatchable for good.
 func (c cluster) runFakeAgents(ctx context.Context) {
 	pods := c.api().Pods(metav1.NamespaceAll)
-	wait.UntilWithContext(ctx, func(ctx context.Context) {
-		changes, err := pods.Watch(ctx, metav1.ListOptions{})
-		if err != nil {
-			return
-		}
-		defer changes.Stop()
-		for change := range changes.ResultChan() {
-			p, isPod := change.Object.(*corev1.Pod)
-			if !isPod || change.Type == watch.Deleted {
-				continue
-			}
-			// A conflict is followed by another change. After other errors, a new watch delivers all Pods again.
-			if err := c.reportStatus(ctx, p); client.IgnoreNotFound(err) != nil && !apierrors.IsConflict(err) {
-				return
-			}
-		}
-	}, 50*time.Millisecond)
+	report := func(p any) { _ = c.reportStatus(ctx, p.(*corev1.Pod).DeepCopy()) }
+	_, informer := toolscache.NewInformerWithOptions(toolscache.InformerOptions{
+		ListerWatcher: &toolscache.ListWatch{
+			ListWithContextFunc:  func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) { return pods.List(ctx, o) },
+			WatchFuncWithContext: pods.Watch,
+		},
+		ObjectType:   &corev1.Pod{},
+		ResyncPeriod: time.Second,
+		Handler:      toolscache.ResourceEventHandlerFuncs{AddFunc: report, UpdateFunc: func(_, p any) { report(p) }},
+	})
+	informer.RunWithContext(ctx)
 }
 
 // reportStatus writes the status of a Pod's grant, unless it is up to date or the Pod's node is away.
