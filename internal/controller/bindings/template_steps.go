@@ -81,6 +81,10 @@ func (s *shared) templateProblem(t template, w *v1alpha1.Workspace) error {
 	case decode.Problem(w) != "":
 		return access.CheckWorkspace(t.name, w)
 	case !t.Continues(w.Spec):
+		// Another user may have taken the name since the template was applied, and the message shows the base.
+		if err := t.checkOwner(w); err != nil {
+			return err
+		}
 		return otherBaseProblem(w)
 	case !w.Prepared() || !isLarger(t.Size, w.Status.Size):
 		return nil

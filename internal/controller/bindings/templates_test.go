@@ -177,6 +177,20 @@ func TestATemplateChangesNoWorkspaceOfAnotherUserOrService(t *testing.T) {
 	}
 }
 
+func TestAnAppliedTemplateDoesNotShowTheBaseOfAnotherUsersWorkspace(t *testing.T) {
+	f := newFixture(t)
+	f.allow(v1alpha1.Rule{Git: &v1alpha1.GitRule{URL: repository}})
+	pod, o := f.bindTemplate("pod", ofCommit("a"))
+	own := f.applyTemplates(o)[0]
+	f.must(f.api.Delete(f.Context(), &own))
+	f.must(f.api.Create(f.Context(), &v1alpha1.Workspace{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "work"},
+		Spec:       ofCommit("b").Spec(v1alpha1.Access{User: "bob"}),
+	}))
+	f.watchWorkspaces()
+	f.expectRefused(pod, o, denied, "belongs to another user")
+}
+
 func TestTheTemplatesOfOneBindingStopAtTheLimitOnObjects(t *testing.T) {
 	f := newFixture(t)
 	f.policies.List()[0].(*v1alpha1.MountPolicy).Spec.Limits = &v1alpha1.Totals{Objects: 2}
