@@ -23,8 +23,8 @@ type Copy struct {
 	Base    string `json:"base"` // describes the base to people
 	Size    int64  `json:"size"` // in bytes
 	Mounted bool   `json:"mounted"`
-	// SnapshotUID is the UID of the MountSnapshot that a fork started from, or "".
-	SnapshotUID string `json:"snapshot_uid,omitempty"`
+	// SnapshotID is the status.storeID of the MountSnapshot that a fork started from, or "".
+	SnapshotID string `json:"snapshot_id,omitempty"`
 	// Workspace is Mount.Workspace. Such a copy cannot be discarded, and exists until its final save is stored.
 	Workspace string `json:"workspace,omitempty"`
 	// Key is the [Mount.CopyKey] of the entry that mounted it last.
@@ -54,7 +54,7 @@ func (c Copy) members() object {
 	if c.Loss.Cause != "" {
 		members["changes_lost"] = c.Loss
 	}
-	return members.withOptional(object{"user": c.User, "snapshot_uid": c.SnapshotUID, "workspace": c.Workspace, "key": c.Key})
+	return members.withOptional(object{"user": c.User, "snapshot_id": c.SnapshotID, "workspace": c.Workspace, "key": c.Key})
 }
 
 // Discard asks the agent to delete a copy's changes. If the copy's entry is still granted, a new copy with

@@ -128,7 +128,7 @@ func (e entry) cleanWorkspace(m *Mount) (problem string) {
 	snapshotLacksDigest := strings.Count(m.Snapshot, "@") == 1
 	switch {
 	case err != nil || ref.Digest != "":
-		return describeField("workspace", m.Workspace) + " is not NAME@UID of a Workspace"
+		return describeField("workspace", m.Workspace) + " is not NAME@ID of a Workspace"
 	case m.Mode != CopyOnWrite || !info.Snapshots || snapshotLacksDigest:
 		return `a workspace requires the mode "cow", the kind git, image or empty, and the digest of its snapshot if it has one`
 	case interval != "" && m.SaveInterval < time.Second:

@@ -59,13 +59,13 @@ type Mount struct {
 	// Size is the size in bytes of the filesystem that holds the changes, from MinSize to MaxSize. Clean
 	// rounds it up to a multiple of 1 MiB, and treats 0 as DefaultSize. It is "10Gi" or the like in JSON.
 	Size int64
-	// Snapshot is "NAME@UID@DIGEST" of the MountSnapshot that the mount starts from, or "". See [ObjectRef].
+	// Snapshot is "NAME@ID@DIGEST" of the MountSnapshot that the mount starts from, or "". See [ObjectRef].
 	Snapshot string
 	// Branch is the branch that a copy of a repository starts on, with its upstream, or "" for a detached HEAD.
 	// Depth limits the copy's history as in git-clone(1); 0 means all. A fork takes both from its Snapshot.
 	Branch string
 	Depth  int
-	// Workspace is "NAME@UID" of the Workspace that keeps the changes beyond the Pod, or "". The other fields name its base.
+	// Workspace is "NAME@ID" of the Workspace that keeps the changes beyond the Pod, or "". The other fields name its base.
 	Workspace string
 	// SaveInterval is the time between the workspace's saves, at least a second, or 0 for [DefaultSaveInterval]. It is
 	// "5m0s" or the like in JSON.

@@ -7,35 +7,37 @@ import (
 	"strings"
 )
 
-// ObjectRef identifies a MountSnapshot or a Workspace in the Pod's namespace. The UID pins it, as a commit ID pins
-// a repository: a later object of the same name is another one.
+// ObjectRef identifies the content of a MountSnapshot or a Workspace in the Pod's namespace.
 type ObjectRef struct {
-	Name, UID string
+	Name string
+	// ID is the object's status.storeID, which names its directory in the store. It is not the object's UID: a
+	// later object that adopts the directory has the same ID.
+	ID string
 	// Digest is the MountSnapshot's status.digest, which a fork's content must have. If it is "", a fork
 	// trusts everyone who can write to the store.
 	Digest string `json:",omitempty"`
 }
 
-// ParseObjectRef parses "NAME@UID" or "NAME@UID@DIGEST".
+// ParseObjectRef parses "NAME@ID" or "NAME@ID@DIGEST".
 func ParseObjectRef(text string) (ObjectRef, error) {
-	name, uid, _ := strings.Cut(text, "@")
-	uid, digest, hasDigest := strings.Cut(uid, "@")
+	name, id, _ := strings.Cut(text, "@")
+	id, digest, hasDigest := strings.Cut(id, "@")
 	isValidDigest := digest != "" && ImageDigest("name@"+digest) == digest
 	if hasDigest && !isValidDigest {
-		return ObjectRef{}, errors.New("want sha256:HEX after NAME@UID@, as in the MountSnapshot's status.digest")
+		return ObjectRef{}, errors.New("want sha256:HEX after NAME@ID@, as in the MountSnapshot's status.digest")
 	}
-	if !validObjectName(name) || !consistsOf(uid, 64, func(c byte) bool { return isLower(c) || isDigit(c) || c == '-' }) {
-		return ObjectRef{}, errors.New("want NAME@UID of a MountSnapshot, which `node-mounts grant` and MountBindings look up by its name")
+	if !validObjectName(name) || !consistsOf(id, 64, func(c byte) bool { return isLower(c) || isDigit(c) || c == '-' }) {
+		return ObjectRef{}, errors.New("want NAME@ID of a MountSnapshot, which `node-mounts grant` and MountBindings look up by its name")
 	}
-	return ObjectRef{Name: name, UID: uid, Digest: digest}, nil
+	return ObjectRef{Name: name, ID: id, Digest: digest}, nil
 }
 
-// String returns "NAME@UID", or "NAME@UID@DIGEST".
+// String returns "NAME@ID", or "NAME@ID@DIGEST".
 func (r ObjectRef) String() string {
 	if r.Digest == "" {
-		return r.Name + "@" + r.UID
+		return r.Name + "@" + r.ID
 	}
-	return r.Name + "@" + r.UID + "@" + r.Digest
+	return r.Name + "@" + r.ID + "@" + r.Digest
 }
 
 // Base identifies the content beneath a writable copy, to which a snapshot's changes apply.
@@ -88,7 +90,7 @@ func (b Base) String() string {
 // MaxSnapshotRequests is the maximum number of entries in [SnapshotRequests].
 const MaxSnapshotRequests = 16
 
-// SnapshotRequests is the content of the annotation Names.SnapshotRequests, by "NAME@UID". The controller
+// SnapshotRequests is the content of the annotation Names.SnapshotRequests, by "NAME@ID". The controller
 // writes it, and removes an entry once it has the result.
 type SnapshotRequests map[string]SnapshotRequest
 

@@ -3,6 +3,7 @@
 //   - [MountBinding] mounts directories into running Pods.
 //   - [MountSnapshot] stores the changes in a writable copy, as they were at one moment.
 //   - [Workspace] is a writable copy that outlives its Pod.
+//   - [RetainedData] shows the files of a deleted workspace or snapshot.
 //   - [MountExport] authorizes one download of the changes in a snapshot or a workspace.
 //   - [MountPolicy] defines what the objects above may mount, and how much.
 //   - [MountUsage] shows how much of those limits a user has used.
@@ -29,7 +30,7 @@ var GroupVersion = schema.GroupVersion{Group: "mounts.datalayer.io", Version: "v
 func AddToScheme(s *runtime.Scheme) error {
 	s.AddKnownTypes(GroupVersion, &MountBinding{}, &MountBindingList{}, &MountSnapshot{}, &MountSnapshotList{}, &MountPolicy{}, &MountPolicyList{},
 		&MountUsage{}, &MountUsageList{}, &Workspace{}, &WorkspaceList{}, &MountExport{}, &MountExportList{},
-		&MountRestriction{}, &MountRestrictionList{})
+		&MountRestriction{}, &MountRestrictionList{}, &RetainedData{}, &RetainedDataList{})
 	metav1.AddToGroupVersion(s, GroupVersion)
 	return nil
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // MountSnapshot is a crash-consistent image of the changes in a writable copy or a Workspace, taken once. Any
-// Pod of the namespace can mount a fork of it. Deleting it frees its storage, and does not affect mounted forks.
+// Pod of the namespace can mount a fork of it. Deleting it does not affect mounted forks, and retains its content.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
@@ -40,28 +40,33 @@ type MountSnapshot struct {
 	Status MountSnapshotStatus `json:"status,omitzero"`
 }
 
-// Ref returns "NAME@UID", the snapshot's key in [grant.SnapshotRequests].
+// Ref returns "NAME@ID", the snapshot's key in [grant.SnapshotRequests].
 func (s *MountSnapshot) Ref() string {
-	return grant.ObjectRef{Name: s.Name, UID: string(s.UID)}.String()
+	return grant.ObjectRef{Name: s.Name, ID: s.Status.StoreID}.String()
 }
 
 // ForkRef returns the value of [grant.Mount.Snapshot] that starts a mount from this snapshot, once it is ready.
 func (s *MountSnapshot) ForkRef() string {
-	return grant.ObjectRef{Name: s.Name, UID: string(s.UID), Digest: s.Status.Digest}.String()
+	return grant.ObjectRef{Name: s.Name, ID: s.Status.StoreID, Digest: s.Status.Digest}.String()
 }
 
 // ReadyCondition returns the Ready condition. Its reason is ReasonWaitingForController if there is none yet.
 func (s *MountSnapshot) ReadyCondition() metav1.Condition {
-	if c := meta.FindStatusCondition(s.Status.Conditions, ConditionReady); c != nil {
+	if c := meta.FindStatusCondition(s.Status.Conditions, ConditionReady); c != nil && !s.HasRestoredStatus() {
 		return *c
 	}
 	return metav1.Condition{Type: ConditionReady, Status: metav1.ConditionUnknown, Reason: ReasonWaitingForController}
 }
 
+// HasRestoredStatus reports whether the status was written for another object. It then says nothing about this one.
+func (s *MountSnapshot) HasRestoredStatus() bool {
+	return s.Status.ObjectUID != "" && s.Status.ObjectUID != s.UID
+}
+
 // Done reports whether the snapshot is stored or has failed.
 func (s *MountSnapshot) Done() bool {
 	reason := s.ReadyCondition().Reason
-	return reason != ReasonWaitingForController && reason != ReasonInProgress
+	return reason != ReasonWaitingForController && reason != ReasonInProgress && reason != ReasonAdoptionNotAllowed
 }
 
 // StoredBytes returns the size of the snapshot's file once it is stored, and otherwise 0.
@@ -87,6 +92,7 @@ type MountSnapshotList struct {
 // +kubebuilder:validation:XValidation:rule=`has(self.workspace) ? !has(self.pod) && !has(self.target) : has(self.pod) && has(self.target)`,message="either pod and target, or workspace is required"
 // +kubebuilder:validation:XValidation:rule=`!has(self.author) || !has(self.pod) || has(self.pod.uid)`,message="an object with an author needs pod.name and pod.uid, which kubectl get pod NAME -o jsonpath={.metadata.uid} prints",fieldPath=".pod.uid"
 // +kubebuilder:validation:XValidation:rule=`self.policy == oldSelf.policy && has(self.workspace) == has(oldSelf.workspace) && (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user))`,message="a snapshot is taken once: create another one"
+// +kubebuilder:validation:XValidation:rule=`(has(self.temporary) && self.temporary) == (has(oldSelf.temporary) && oldSelf.temporary)`,message="a snapshot is taken once: create another one",fieldPath=".temporary"
 type MountSnapshotSpec struct {
 	Access `json:",inline"`
 
@@ -105,12 +111,17 @@ type MountSnapshotSpec struct {
 	// +kubebuilder:validation:XValidation:rule=`self == oldSelf`,message="a snapshot is taken once: create another one"
 	// +optional
 	Workspace *WorkspaceRef `json:"workspace,omitempty"`
-	// ttlSeconds is how long after its creation the snapshot is deleted. By default it is kept.
+	// ttlSeconds is how long after its creation the snapshot is deleted and purged. By default it is kept.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	TTLSeconds int32 `json:"ttlSeconds,omitempty"`
+	// temporary is for a snapshot that serves only a diff or an export. It stores no Git base, cannot be forked, and is
+	// purged when it is deleted.
+	//
+	// +optional
+	Temporary bool `json:"temporary,omitzero"`
 }
 
 // WorkspaceRef selects the content of a Workspace.
@@ -153,13 +164,29 @@ type PodRef struct {
 // +kubebuilder:validation:MinProperties=1
 type MountSnapshotStatus struct {
 	// conditions has the Ready condition, which is true once the snapshot is stored. Until then its reason is
-	// WaitingForController or InProgress. Any other reason is a failure, which is final.
+	// WaitingForController, InProgress or AdoptionNotAllowed. Any other reason is a failure, which is final.
 	//
 	// +listType=map
 	// +listMapKey=type
 	// +kubebuilder:validation:MaxItems=8
 	// +optional
 	Conditions []metav1.Condition `json:"conditions,omitempty"`
+	// storeID names the directory in the store. It stays the same when a later object adopts the data.
+	//
+	// +optional
+	StoreID StoreID `json:"storeID,omitempty"`
+	// objectUID is the UID of the object that the controller has given storeID to. A status with another object's UID,
+	// as from a backup, is ignored.
+	//
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=64
+	// +optional
+	ObjectUID types.UID `json:"objectUID,omitempty"`
+	// adopted is true if the data is that of an earlier object.
+	//
+	// +optional
+	Adopted bool `json:"adopted,omitzero"`
 	// podName is the name of the Pod that the snapshot is taken of.
 	//
 	// +kubebuilder:validation:MinLength=1

@@ -15,7 +15,8 @@ import (
 const WorkspaceFinalizer = "mounts.datalayer.io/in-use"
 
 // Workspace is a writable copy that outlives its Pod: it is saved to the shared volume, and continues in the next Pod
-// that mounts it, on any node. One Pod has it at a time. Deleting it frees its storage, but waits while it is mounted.
+// that mounts it, on any node. One Pod has it at a time. Deleting it waits while it is mounted. Its files are then
+// retained, and a new Workspace with the same name and owner adopts them.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
@@ -50,20 +51,33 @@ type Workspace struct {
 	Status WorkspaceStatus `json:"status,omitzero"`
 }
 
-// Ref returns "NAME@UID", the value of [grant.Mount.Workspace].
-func (w *Workspace) Ref() string { return grant.ObjectRef{Name: w.Name, UID: string(w.UID)}.String() }
+// Ref returns "NAME@ID", the value of [grant.Mount.Workspace].
+func (w *Workspace) Ref() string {
+	return grant.ObjectRef{Name: w.Name, ID: w.Status.StoreID}.String()
+}
 
 // ReadyCondition returns the Ready condition. Its reason is ReasonWaitingForController until the status applies to
 // the current spec.
 func (w *Workspace) ReadyCondition() metav1.Condition {
+	if w.HasRestoredStatus() {
+		return currentReady(nil, w.Generation)
+	}
 	return currentReady(w.Status.Conditions, w.Generation)
 }
 
-// Prepared reports whether the workspace has its directory and its size, and so can be mounted. That never changes back.
-func (w *Workspace) Prepared() bool { return w.Status.Size != nil }
+// HasRestoredStatus reports whether the status was written for another object. It then says nothing about this one.
+func (w *Workspace) HasRestoredStatus() bool {
+	return w.Status.ObjectUID != "" && w.Status.ObjectUID != w.UID
+}
 
-// Opened reports whether the status shows that a node has had the workspace. A false result may be outdated.
-func (w *Workspace) Opened() bool { return w.Status.Record > 0 || w.Status.LostRecord != "" }
+// Prepared reports whether the workspace has its directory and its size, and so can be mounted. That never changes back.
+func (w *Workspace) Prepared() bool { return w.Status.Size != nil && !w.HasRestoredStatus() }
+
+// Opened reports whether the status shows that a node has had the workspace, or that it has adopted data. A false
+// result may be outdated.
+func (w *Workspace) Opened() bool {
+	return w.Status.Record > 0 || w.Status.LostRecord != "" || w.Status.Adopted
+}
 
 // AbandonRequested reports whether spec.abandon is set, and the snapshot controller has not decided on it yet.
 func (w *Workspace) AbandonRequested() bool {
@@ -228,6 +242,22 @@ type WorkspaceStatus struct {
 	// +kubebuilder:validation:MaxItems=8
 	// +optional
 	Conditions []metav1.Condition `json:"conditions,omitempty"`
+	// storeID names the directory in the store. It stays the same when a later object adopts the data.
+	//
+	// +optional
+	StoreID StoreID `json:"storeID,omitempty"`
+	// objectUID is the UID of the object that the controller has given storeID to. A status with another object's UID,
+	// as from a backup, is ignored.
+	//
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=64
+	// +optional
+	ObjectUID types.UID `json:"objectUID,omitempty"`
+	// adopted is true if the data is that of an earlier object.
+	//
+	// +optional
+	Adopted bool `json:"adopted,omitzero"`
 	// base is what the changes apply to.
 	//
 	// +optional
@@ -333,7 +363,7 @@ type WorkspaceStatus struct {
 
 // BaseSnapshot is the snapshot that a workspace started from.
 type BaseSnapshot struct {
-	// ref identifies the MountSnapshot, as "NAME@UID@DIGEST".
+	// ref identifies the MountSnapshot, as "NAME@ID@DIGEST".
 	//
 	// +required
 	Ref Text `json:"ref,omitempty"`

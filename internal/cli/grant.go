@@ -198,7 +198,7 @@ func (b *binder) snapshotOf(ctx context.Context, m, old v1alpha1.Mount) (*v1alph
 	progress.clear()
 	failure, failed := errors.AsType[*client.MountError](err)
 	isDeleted := failed && failure.Reason == v1alpha1.ReasonSnapshotNotFound
-	hasUnmountedFork := slices.ContainsFunc(summarize(b.pod, b.names).Copies, func(c grant.Copy) bool { return c.Target == m.Target && c.SnapshotUID != "" })
+	hasUnmountedFork := slices.ContainsFunc(summarize(b.pod, b.names).Copies, func(c grant.Copy) bool { return c.Target == m.Target && c.SnapshotID != "" })
 	if isDeleted && hasUnmountedFork {
 		return nil, nil
 	}

@@ -175,11 +175,11 @@ func (a *fakeAgent) updateCopies(uid string, mounted []grant.Mount) {
 		}
 		snapshot, _ := grant.ParseObjectRef(m.Snapshot)
 		i := slices.IndexFunc(copies, func(c grant.Copy) bool {
-			return c.Target == m.Target && c.Workspace == m.Workspace && c.User == m.User && c.Base == m.Base().String() && c.SnapshotUID == snapshot.UID
+			return c.Target == m.Target && c.Workspace == m.Workspace && c.User == m.User && c.Base == m.Base().String() && c.SnapshotID == snapshot.ID
 		})
 		if i < 0 {
 			a.lastID++
-			i, copies = len(copies), append(copies, grant.Copy{ID: fmt.Sprintf("%016x", a.lastID), Target: m.Target, User: m.User, Base: m.Base().String(), SnapshotUID: snapshot.UID})
+			i, copies = len(copies), append(copies, grant.Copy{ID: fmt.Sprintf("%016x", a.lastID), Target: m.Target, User: m.User, Base: m.Base().String(), SnapshotID: snapshot.ID})
 		}
 		copies[i].Mounted, copies[i].Size, copies[i].Key = true, m.Size, m.CopyKey()
 	}

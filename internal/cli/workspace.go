@@ -285,7 +285,7 @@ func workspaceProgress(p *corev1.Pod, names grant.Names) map[string]string {
 	return found
 }
 
-// refName returns the name in "NAME@UID".
+// refName returns the name in "NAME@ID".
 func refName(ref string) string {
 	name, _, _ := strings.Cut(ref, "@")
 	return name

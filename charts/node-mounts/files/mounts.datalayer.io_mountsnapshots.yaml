@@ -45,7 +45,7 @@ spec:
       openAPIV3Schema:
         description: |-
           MountSnapshot is a crash-consistent image of the changes in a writable copy or a Workspace, taken once. Any
-          Pod of the namespace can mount a fork of it. Deleting it frees its storage, and does not affect mounted forks.
+          Pod of the namespace can mount a fork of it. Deleting it does not affect mounted forks, and retains its content.
         properties:
           apiVersion:
             description: |-
@@ -148,9 +148,14 @@ spec:
                     at most 127 letters, digits, '.', '_' and '-', and not starting
                     with '.' or '-'
                   rule: self.matches(r'^\w[\w.-]{0,126}(/\w[\w.-]{0,126}){0,2}$')
+              temporary:
+                description: |-
+                  temporary is for a snapshot that serves only a diff or an export. It stores no Git base, cannot be forked, and is
+                  purged when it is deleted.
+                type: boolean
               ttlSeconds:
                 description: ttlSeconds is how long after its creation the snapshot
-                  is deleted. By default it is kept.
+                  is deleted and purged. By default it is kept.
                 format: int32
                 maximum: 2147483647
                 minimum: 1
@@ -200,6 +205,10 @@ spec:
               rule: 'self.policy == oldSelf.policy && has(self.workspace) == has(oldSelf.workspace)
                 && (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user
                 : !has(oldSelf.user))'
+            - fieldPath: .temporary
+              message: 'a snapshot is taken once: create another one'
+              rule: (has(self.temporary) && self.temporary) == (has(oldSelf.temporary)
+                && oldSelf.temporary)
             - message: 'user must be the author''s name: remove it'
               rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
             - message: 'the author cannot be added, removed or replaced: create another
@@ -219,6 +228,9 @@ spec:
             description: status is the progress or the result.
             minProperties: 1
             properties:
+              adopted:
+                description: adopted is true if the data is that of an earlier object.
+                type: boolean
               base:
                 description: base is what the changes apply to, and so the base of
                   a fork.
@@ -337,7 +349,7 @@ spec:
               conditions:
                 description: |-
                   conditions has the Ready condition, which is true once the snapshot is stored. Until then its reason is
-                  WaitingForController or InProgress. Any other reason is a failure, which is final.
+                  WaitingForController, InProgress or AdoptionNotAllowed. Any other reason is a failure, which is final.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -414,6 +426,13 @@ spec:
                 maxLength: 128
                 minLength: 1
                 type: string
+              objectUID:
+                description: |-
+                  objectUID is the UID of the object that the controller has given storeID to. A status with another object's UID,
+                  as from a backup, is ignored.
+                maxLength: 64
+                minLength: 1
+                type: string
               pausedMilliseconds:
                 description: pausedMilliseconds is how long writes to the copy were
                   blocked.
@@ -437,6 +456,13 @@ spec:
                   volume, rounded up for display.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
+                type: string
+              storeID:
+                description: storeID names the directory in the store. It stays the
+                  same when a later object adopts the data.
+                maxLength: 64
+                minLength: 1
+                pattern: ^[a-z0-9-]+$
                 type: string
               totalBytes:
                 description: totalBytes is the size of the snapshot's file in bytes.

@@ -58,7 +58,8 @@ spec:
       openAPIV3Schema:
         description: |-
           Workspace is a writable copy that outlives its Pod: it is saved to the shared volume, and continues in the next Pod
-          that mounts it, on any node. One Pod has it at a time. Deleting it frees its storage, but waits while it is mounted.
+          that mounts it, on any node. One Pod has it at a time. Deleting it waits while it is mounted. Its files are then
+          retained, and a new Workspace with the same name and owner adopts them.
         properties:
           apiVersion:
             description: |-
@@ -362,6 +363,9 @@ spec:
                 description: 'abandoned is true once spec.abandon has taken effect:
                   no node has opened the workspace, and none can.'
                 type: boolean
+              adopted:
+                description: adopted is true if the data is that of an earlier object.
+                type: boolean
               base:
                 description: base is what the changes apply to.
                 properties:
@@ -566,6 +570,13 @@ spec:
                 maxLength: 1024
                 minLength: 1
                 type: string
+              objectUID:
+                description: |-
+                  objectUID is the UID of the object that the controller has given storeID to. A status with another object's UID,
+                  as from a backup, is ignored.
+                maxLength: 64
+                minLength: 1
+                type: string
               omitted:
                 description: omitted describes what the last save could not store,
                   such as devices.
@@ -651,7 +662,7 @@ spec:
                     minimum: 1
                     type: integer
                   ref:
-                    description: ref identifies the MountSnapshot, as "NAME@UID@DIGEST".
+                    description: ref identifies the MountSnapshot, as "NAME@ID@DIGEST".
                     maxLength: 1024
                     minLength: 1
                     type: string
@@ -662,6 +673,13 @@ spec:
                 required:
                 - ref
                 type: object
+              storeID:
+                description: storeID names the directory in the store. It stays the
+                  same when a later object adopts the data.
+                maxLength: 64
+                minLength: 1
+                pattern: ^[a-z0-9-]+$
+                type: string
               takeover:
                 description: takeover is the writer whose unsaved changes the next
                   Pod may lose, or the damaged checkpoint that it may skip.

@@ -241,7 +241,7 @@ spec:
         mounts.datalayer.io/frozen-pod: "true"
     parameterNotFoundAction: Allow
 {{- /* MountSnapshots and Workspaces too, even if they are not enabled: the default of their status then says what to enable. */}}
-{{- range $resource := list "mountbindings" "mountsnapshots" "workspaces" "mountexports" "mountpolicies" "mountusages" "mountrestrictions" }}
+{{- range $resource := list "mountbindings" "mountsnapshots" "workspaces" "mountexports" "mountpolicies" "mountusages" "mountrestrictions" "retaineddata" }}
 {{- $crd := $.Files.Get (printf "files/mounts.datalayer.io_%s.yaml" $resource) | fromYaml }}
 {{- if and $.Values.controller.crds (include "node-mounts.mayOwn" (list $ $crd.apiVersion $crd.kind $crd.metadata.name)) }}
 {{- $_ := merge $crd.metadata.annotations (include "node-mounts.keep" $ | fromYaml) }}

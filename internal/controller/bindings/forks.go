@@ -59,7 +59,7 @@ func (s *shared) mayHaveCopy(pod *corev1.Pod, f forkRecord, discards grant.Disca
 		return true
 	}
 	return slices.ContainsFunc(status.Copies, func(c grant.Copy) bool {
-		isOfFork := c.Target == f.Target && c.User == f.User && c.SnapshotUID == string(f.Snapshot.UID)
+		isOfFork := c.Target == f.Target && c.User == f.User && c.SnapshotID == f.Snapshot.Status.StoreID
 		return isOfFork && !slices.Contains(discards, c.Discard())
 	})
 }

@@ -85,7 +85,7 @@ func newForked(t *testing.T) *forked {
 	f.createFork()
 	f.expectGrant(f.pod, "app")
 	f.entry, f.kept = f.grantOf(f.pod).Mounts[0], copyOf(f.object, "1", false)
-	f.kept.SnapshotUID = string(s.UID)
+	f.kept.SnapshotID = string(s.UID)
 	f.must(f.snapshots.Delete(s))
 	f.restart(interceptor.Funcs{})
 	return f

@@ -113,7 +113,7 @@ func (s *shared) chargedUsers(pod client.Object) []string {
 func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant.Mount) charges {
 	snapshotBytes := map[string]int64{} // by UID
 	for _, f := range forks {
-		snapshotBytes[string(f.Snapshot.UID)] = f.Snapshot.Status.TotalBytes
+		snapshotBytes[f.Snapshot.Status.StoreID] = f.Snapshot.Status.TotalBytes
 	}
 	unpackedBytes := func(snapshotUID, workspace string) int64 {
 		return max(snapshotBytes[snapshotUID], s.baseBytes(pod, workspace))
@@ -128,7 +128,7 @@ func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant
 			if _, taken := result[c.User][key]; taken { // Two copies have one key if the tag of their image has moved.
 				key = c.ID
 			}
-			result.raise(c.User, key, c.Size+unpackedBytes(c.SnapshotUID, c.Workspace))
+			result.raise(c.User, key, c.Size+unpackedBytes(c.SnapshotID, c.Workspace))
 		}
 		// A mounted copy that is being reset is not listed, but keeps its space for its replacement.
 		for _, m := range s.managedMounts(pod) {
@@ -139,8 +139,8 @@ func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant
 	}
 	for _, m := range slices.Concat(s.managedMounts(pod), entries) {
 		if m.Mode == grant.CopyOnWrite {
-			fork, _ := grant.ParseObjectRef(m.Snapshot) // The UID is empty if m is no fork.
-			result.raise(m.User, m.CopyKey(), m.Size+unpackedBytes(fork.UID, m.Workspace))
+			fork, _ := grant.ParseObjectRef(m.Snapshot) // The ID is empty if m is no fork.
+			result.raise(m.User, m.CopyKey(), m.Size+unpackedBytes(fork.ID, m.Workspace))
 		}
 	}
 	return result

@@ -126,7 +126,7 @@ func TestAForkIsChargedForItsSnapshot(t *testing.T) {
 	o := f.createForAda(pod, v1alpha1.Mount{Target: "fork", Snapshot: &v1alpha1.SnapshotSource{Name: "deps"}}, sized("more", "16Mi"))
 	f.expectGrant(pod, "fork")
 	entry := f.grantOf(pod).Mounts[0]
-	f.report(pod, nil, grant.Copy{ID: "1", Target: "fork", User: entry.User, Size: entry.Size, Key: entry.CopyKey(), SnapshotUID: "1", Mounted: true})
+	f.report(pod, nil, grant.Copy{ID: "1", Target: "fork", User: entry.User, Size: entry.Size, Key: entry.CopyKey(), SnapshotID: "1", Mounted: true})
 	f.must(f.snapshots.Delete(snapshot))
 	f.expectGrant(pod, "fork")
 	f.expectLimit(o, "uses 2Gi of the 2Gi")

@@ -44,7 +44,7 @@ func (c cluster) pruneRequests(ctx context.Context, key client.ObjectKey) error 
 	return client.IgnoreNotFound(c.annotate(ctx, pod, c.names.SnapshotRequests, needed.Encode()))
 }
 
-// needsRequest reports whether the snapshot "NAME@UID" is in progress in this Pod.
+// needsRequest reports whether the snapshot "NAME@ID" is in progress in this Pod.
 func (c cluster) needsRequest(ctx context.Context, pod *corev1.Pod, ref string) (bool, error) {
 	parsed, _ := grant.ParseObjectRef(ref) // DecodeSnapshotRequests has validated it
 	s := &v1alpha1.MountSnapshot{}

@@ -33,7 +33,7 @@ type podState struct {
 	// treeSeenBy holds the IDs of the running containers that are known not to have started before the
 	// tree was published.
 	treeSeenBy []string
-	// snapshots holds the job of each requested snapshot, by "NAME@UID".
+	// snapshots holds the job of each requested snapshot, by "NAME@ID".
 	snapshots map[string]*snapshotJob
 	// saves holds the last requested save of each workspace, by the ID of its copy.
 	saves map[string]*saveJob

@@ -18,7 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
-// snapshotDir returns the directory of the snapshot "NAME@UID" in the namespace of the tests' Pods.
+// snapshotDir returns the directory of the snapshot "NAME@ID" in the namespace of the tests' Pods.
 func snapshotDir(n *agenttest.Node, ref string) string {
 	_, uid, _ := strings.Cut(ref, "@")
 	return filepath.Join(n.SharedVolume, snapshotdir.Root, snapshotdir.Dir("sandboxes", uid))

@@ -97,7 +97,7 @@ func (r *reconciler) hasFailed(target string) bool {
 	return r.problems.has(target) || r.problems.has(grant.WholeSet)
 }
 
-// startSnapshot takes a snapshot in the background. key is the "NAME@UID" of its request.
+// startSnapshot takes a snapshot in the background. key is the "NAME@ID" of its request.
 func (r *reconciler) startSnapshot(mounter delivery.Snapshotter, a delivery.Attachment, key string, request grant.SnapshotRequest) {
 	ctx, cancel := context.WithCancel(r.jobs.lifetime)
 	job := &snapshotJob{cancel: cancel}

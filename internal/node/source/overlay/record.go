@@ -54,7 +54,7 @@ type Record struct {
 func (rec Record) Exists() bool { return rec.ID != "" }
 
 // IsFork reports whether the copy has a snapshot as a layer.
-func (rec Record) IsFork() bool { return rec.Snapshot.UID != "" }
+func (rec Record) IsFork() bool { return rec.Snapshot.ID != "" }
 
 // IsWorkspace reports whether the copy belongs to a workspace. Only package workspace removes such a copy.
 func (rec Record) IsWorkspace() bool { return rec.Key.Workspace != "" }
@@ -101,7 +101,7 @@ func (rec Record) info() Info {
 	}
 	described := grant.Copy{
 		ID: rec.ID, Target: rec.Key.Target, User: rec.Key.User, Base: base, Size: rec.Size,
-		SnapshotUID: rec.Snapshot.UID, Workspace: rec.Key.Workspace, Key: rec.Key.Grant().CopyKey(), Loss: rec.Loss,
+		SnapshotID: rec.Snapshot.ID, Workspace: rec.Key.Workspace, Key: rec.Key.Grant().CopyKey(), Loss: rec.Loss,
 	}
 	return Info{Copy: described, Pod: rec.Pod, Key: rec.Key, Holder: rec.Holder}
 }

@@ -112,7 +112,7 @@ func (f *Forks) Close() { f.ifOpen((*cache.Cache).Close) }
 // cacheKey identifies a fork's snapshot in the cache. It has the digest that the content was verified against, if the
 // grant has one.
 func cacheKey(rec overlay.Record) string {
-	return fmt.Sprintf("%s.%s.%d.%d", rec.Snapshot.UID, strings.TrimPrefix(rec.Snapshot.Digest, "sha256:"), rec.Owner.UID, rec.Owner.GID)
+	return fmt.Sprintf("%s.%s.%d.%d", rec.Snapshot.ID, strings.TrimPrefix(rec.Snapshot.Digest, "sha256:"), rec.Owner.UID, rec.Owner.GID)
 }
 
 // Open implements overlay.Config.OpenSnapshot.
@@ -149,7 +149,7 @@ func (f *Forks) Open(ctx context.Context, rec overlay.Record) (overlay.Snapshot,
 // source returns the directory with the file of rec's snapshot. A workspace has its own link to that file, so that it
 // outlives the snapshot.
 func (f *Forks) source(ctx context.Context, rec overlay.Record) generations.Dir {
-	return f.Store.Dir(ctx, rec.Pod, cmp.Or(rec.Workspace().UID, rec.Snapshot.UID))
+	return f.Store.Dir(ctx, rec.Pod, cmp.Or(rec.Workspace().ID, rec.Snapshot.ID))
 }
 
 // find returns the file of rec's snapshot, if it has the digest and the base that rec expects.

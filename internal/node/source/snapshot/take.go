@@ -91,7 +91,7 @@ func (t *Taker) openOrigin(ctx context.Context, r Request) (origin, error) {
 }
 
 func (t *Taker) ensureStored(ctx context.Context, from origin, r Request) (grant.SnapshotStatus, error) {
-	dir := t.Store.Dir(ctx, from.Pod, r.Ref.UID)
+	dir := t.Store.Dir(ctx, from.Pod, r.Ref.ID)
 	dir.Replace = true
 	dir.MaxBytes = r.MaxBytes
 	file, err := findStored(dir, "")

@@ -32,7 +32,7 @@ func New(dirs store.Store) *Store {
 }
 
 func (s *Store) dir(ctx context.Context, w workspace.Writer) generations.Dir {
-	return s.dirs.Dir(ctx, w.Pod, w.Workspace.UID)
+	return s.dirs.Dir(ctx, w.Pod, w.Workspace.ID)
 }
 
 // records returns the workspace's own records.
@@ -79,7 +79,7 @@ func (s *Store) Release(ctx context.Context, w workspace.Writer) error {
 
 // IsDeleted implements workspace.Store. The proof is the tombstone that the controller leaves beside the directory.
 func (s *Store) IsDeleted(ctx context.Context, w workspace.Writer) bool {
-	tombstone := path.Base(snapshotdir.Tombstone(w.Pod.Namespace, w.Workspace.UID))
+	tombstone := path.Base(snapshotdir.Tombstone(w.Pod.Namespace, w.Workspace.ID))
 	_, closeFile, err := s.dirs.Dir(ctx, w.Pod, "").Open(tombstone)
 	if err != nil {
 		return false

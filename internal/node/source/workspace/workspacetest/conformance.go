@@ -34,7 +34,7 @@ type Node struct {
 	Reboot func()
 }
 
-// Request returns a request for the workspace "NAME@UID" with an empty base, at the target "work" of a Pod.
+// Request returns a request for the workspace "NAME@ID" with an empty base, at the target "work" of a Pod.
 func Request(pod, ref string) overlay.Request {
 	base := grant.Base{Kind: grant.KindEmpty}
 	return overlay.Request{

@@ -1,0 +1,260 @@
+package v1alpha1
+
+import (
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+)
+
+const (
+	// PurgeAnnotation asks for data to be purged, if its value is the UID of the object that has it. On a Workspace or a
+	// MountSnapshot it takes effect with the deletion, and on a RetainedData at once. An object that is restored from a
+	// backup has another UID, and so never repeats the request.
+	PurgeAnnotation = "mounts.datalayer.io/purge"
+	// StoreIDAnnotation has the status.storeID of a MountSnapshot, so that an object that is restored without its status
+	// adopts the same content. The snapshot controller sets it.
+	StoreIDAnnotation = "mounts.datalayer.io/store-id"
+	// AdoptIntoAnnotation is an administrator's permission to adopt data of an earlier namespace or of another cluster.
+	// It counts only on a RetainedData in the release's namespace. Its value is the UID of the namespace that has the
+	// name in data.namespace now.
+	AdoptIntoAnnotation = "mounts.datalayer.io/adopt-into"
+
+	// NamespaceLabel has the data.namespace of a RetainedData.
+	NamespaceLabel = "mounts.datalayer.io/namespace"
+	// NamespaceUIDLabel has the data.namespaceUID of a RetainedData.
+	NamespaceUIDLabel = "mounts.datalayer.io/namespace-uid"
+	// veleroExcludeLabel keeps an object out of Velero's backups.
+	veleroExcludeLabel = "velero.io/exclude-from-backup"
+
+	// EventAdopted is the reason of the Event on a Workspace or a MountSnapshot that has adopted retained data.
+	EventAdopted = "Adopted"
+)
+
+// PurgeRequested reports whether an object's PurgeAnnotation has its own UID.
+func PurgeRequested(o metav1.Object) bool {
+	return o.GetUID() != "" && o.GetAnnotations()[PurgeAnnotation] == string(o.GetUID())
+}
+
+// RetainedData shows the files of a Workspace or a MountSnapshot that no longer exists. The snapshot controller creates
+// it from the store, so deleting it purges nothing. To purge the files, set the annotation mounts.datalayer.io/purge to
+// its UID. Data of an earlier namespace or of another cluster appears only in the release's namespace.
+//
+// +kubebuilder:object:root=true
+// +kubebuilder:resource:path=retaineddata,singular=retaineddata,shortName=retained
+// +kubebuilder:printcolumn:name=Kind,type=string,JSONPath=`.data.kind`
+// +kubebuilder:printcolumn:name=Of-Namespace,type=string,JSONPath=`.data.namespace`
+// +kubebuilder:printcolumn:name=Object,type=string,JSONPath=`.data.name`
+// +kubebuilder:printcolumn:name=User,type=string,JSONPath=`.data.owner.user`
+// +kubebuilder:printcolumn:name=Reason,type=string,JSONPath=`.data.reason`
+// +kubebuilder:printcolumn:name=Purge-At,type=string,JSONPath=`.data.purgeAt`
+// +kubebuilder:printcolumn:name=Bytes,type=integer,JSONPath=`.data.bytes`
+// +kubebuilder:printcolumn:name=Base,type=string,priority=1,JSONPath=`.data.base`
+// +kubebuilder:printcolumn:name=Policy,type=string,priority=1,JSONPath=`.data.owner.policy`
+// +kubebuilder:printcolumn:name=Namespace-UID,type=string,priority=1,JSONPath=`.data.namespaceUID`
+type RetainedData struct {
+	metav1.TypeMeta `json:",inline"`
+	// metadata is the standard object metadata.
+	//
+	// +optional
+	metav1.ObjectMeta `json:"metadata,omitempty"`
+
+	// data describes what the store has.
+	//
+	// +required
+	Data RetainedDirectory `json:"data,omitzero"`
+}
+
+// NewRetainedData returns the object that shows a directory in a namespace: its own, or the release's.
+func NewRetainedData(namespace string, data RetainedDirectory) *RetainedData {
+	labels := map[string]string{
+		NamespaceLabel:    data.Namespace,
+		NamespaceUIDLabel: string(data.NamespaceUID),
+		// Only the controller may create the object, so its restore would fail.
+		veleroExcludeLabel: "true",
+	}
+	return &RetainedData{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: data.Namespace + "." + data.StoreID, Labels: labels},
+		Data:       data,
+	}
+}
+
+// AdoptInto returns the UID of the namespace that an administrator allows to adopt the data, or "".
+func (r *RetainedData) AdoptInto() types.UID { return types.UID(r.Annotations[AdoptIntoAnnotation]) }
+
+// RetainedDataList is a list of RetainedData.
+//
+// +kubebuilder:object:root=true
+type RetainedDataList struct {
+	metav1.TypeMeta `json:",inline"`
+	metav1.ListMeta `json:"metadata,omitempty"`
+
+	Items []RetainedData `json:"items"`
+}
+
+// RetainedKind is the kind of the object that retained data belonged to.
+//
+// +kubebuilder:validation:Enum=Workspace;MountSnapshot
+type RetainedKind string
+
+// The kinds of objects that have data in the store.
+const (
+	RetainedWorkspace RetainedKind = "Workspace"
+	RetainedSnapshot  RetainedKind = "MountSnapshot"
+)
+
+// RetainedReason is why data has no object.
+//
+// +kubebuilder:validation:Enum=Deleted;ObjectMissing;NamespaceGone;OtherNamespace;OtherCluster
+type RetainedReason string
+
+// The reasons for which data is retained. [RetainedDirectory.Reason] explains them.
+const (
+	RetainedDeleted        RetainedReason = "Deleted"
+	RetainedObjectMissing  RetainedReason = "ObjectMissing"
+	RetainedNamespaceGone  RetainedReason = "NamespaceGone"
+	RetainedOtherNamespace RetainedReason = "OtherNamespace"
+	RetainedOtherCluster   RetainedReason = "OtherCluster"
+)
+
+// RetainedDirectory describes a directory of the store that no object has.
+type RetainedDirectory struct {
+	// kind is the kind of the object that had the data.
+	//
+	// +required
+	Kind RetainedKind `json:"kind,omitempty"`
+	// namespace is the namespace of that object.
+	//
+	// +required
+	Namespace Text `json:"namespace,omitempty"`
+	// namespaceUID is the UID that the namespace had.
+	//
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=63
+	// +optional
+	NamespaceUID types.UID `json:"namespaceUID,omitempty"`
+	// name is the name of that object.
+	//
+	// +required
+	Name Text `json:"name,omitempty"`
+	// storeID is the status.storeID of that object.
+	//
+	// +required
+	StoreID StoreID `json:"storeID,omitempty"`
+	// owner is who may adopt and purge the data.
+	//
+	// +required
+	Owner RetainedOwner `json:"owner,omitzero"`
+	// base describes what the changes apply to.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=4096
+	// +optional
+	Base string `json:"base,omitempty"`
+	// workspace has the base and the size that a Workspace needs to adopt the data. It is unset for a snapshot.
+	//
+	// +optional
+	Workspace *RetainedWorkspaceSpec `json:"workspace,omitempty"`
+	// bytes is what counts against the owner's limits.stored.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	Bytes int64 `json:"bytes,omitempty"`
+	// reason is Deleted, or ObjectMissing if the controller has seen no deletion. In the release's namespace, it is
+	// NamespaceGone, OtherNamespace if a later namespace has the same name, or OtherCluster.
+	//
+	// +required
+	Reason RetainedReason `json:"reason,omitempty"`
+	// deletedAt is when the controller saw the deletion.
+	//
+	// +optional
+	DeletedAt *metav1.Time `json:"deletedAt,omitempty"`
+	// purgeAt is when the data will be purged. If it is unset, the data stays until it is purged on request.
+	//
+	// +optional
+	PurgeAt *metav1.Time `json:"purgeAt,omitempty"`
+}
+
+// StoreID names a directory of the store.
+//
+// +kubebuilder:validation:Pattern=`^[a-z0-9-]+$`
+// +kubebuilder:validation:MinLength=1
+// +kubebuilder:validation:MaxLength=64
+type StoreID = string
+
+// RetainedOwner is an author, a service's user, or else a service's policy.
+type RetainedOwner struct {
+	// user is the user's name. It is unset for a service that has named none.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=255
+	// +optional
+	User string `json:"user,omitempty"`
+	// author is true if the name is from spec.author, and false if it is from the spec.user that a service has set.
+	//
+	// +optional
+	Author bool `json:"author"`
+	// policy is the MountPolicy of the object that had the data.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=253
+	// +required
+	Policy string `json:"policy,omitempty"`
+}
+
+// OwnerOf returns the owner of the data of an object with this access.
+func OwnerOf(a Access) RetainedOwner {
+	return RetainedOwner{User: a.UserName(), Author: a.Author != nil, Policy: a.PolicyName()}
+}
+
+// Access returns the access of the owner's objects, without the author's groups.
+func (o RetainedOwner) Access() Access {
+	if o.Author {
+		return Access{Policy: o.Policy, Author: &Author{Name: o.User}}
+	}
+	return Access{Policy: o.Policy, User: o.User}
+}
+
+// Is reports whether an object with this access has the same owner. The policy counts only without a user.
+func (o RetainedOwner) Is(a Access) bool {
+	other := OwnerOf(a)
+	if o.User == "" {
+		return o == other
+	}
+	return o.User == other.User && o.Author == other.Author
+}
+
+// RetainedWorkspaceSpec has the fields of a deleted Workspace's spec that describe its content.
+type RetainedWorkspaceSpec struct {
+	// git is as in the Workspace.
+	//
+	// +optional
+	Git *GitSource `json:"git,omitempty"`
+	// revision is as in the Workspace.
+	//
+	// +optional
+	Revision Revision `json:"revision,omitempty"`
+	// image is as in the Workspace.
+	//
+	// +optional
+	Image *ImageSource `json:"image,omitempty"`
+	// snapshot is as in the Workspace. The MountSnapshot need not exist any more.
+	//
+	// +optional
+	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
+	// size is the Workspace's status.size.
+	//
+	// +kubebuilder:validation:Schemaless
+	// +kubebuilder:validation:Type=string
+	// +kubebuilder:validation:MaxLength=32
+	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
+	// +optional
+	Size *resource.Quantity `json:"size,omitempty"`
+}
+
+// Spec returns the spec of a Workspace with this access that has the same base and size.
+func (r *RetainedWorkspaceSpec) Spec(access Access) WorkspaceSpec {
+	spec := WorkspaceSpec{Access: access, Git: r.Git, Revision: r.Revision, Image: r.Image, Snapshot: r.Snapshot, Size: r.Size}
+	return *spec.DeepCopy()
+}

@@ -1,0 +1,313 @@
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    controller-gen.kubebuilder.io/version: v0.23.0
+  name: retaineddata.mounts.datalayer.io
+spec:
+  group: mounts.datalayer.io
+  names:
+    kind: RetainedData
+    listKind: RetainedDataList
+    plural: retaineddata
+    shortNames:
+    - retained
+    singular: retaineddata
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .data.kind
+      name: Kind
+      type: string
+    - jsonPath: .data.namespace
+      name: Of-Namespace
+      type: string
+    - jsonPath: .data.name
+      name: Object
+      type: string
+    - jsonPath: .data.owner.user
+      name: User
+      type: string
+    - jsonPath: .data.reason
+      name: Reason
+      type: string
+    - jsonPath: .data.purgeAt
+      name: Purge-At
+      type: string
+    - jsonPath: .data.bytes
+      name: Bytes
+      type: integer
+    - jsonPath: .data.base
+      name: Base
+      priority: 1
+      type: string
+    - jsonPath: .data.owner.policy
+      name: Policy
+      priority: 1
+      type: string
+    - jsonPath: .data.namespaceUID
+      name: Namespace-UID
+      priority: 1
+      type: string
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: |-
+          RetainedData shows the files of a Workspace or a MountSnapshot that no longer exists. The snapshot controller creates
+          it from the store, so deleting it purges nothing. To purge the files, set the annotation mounts.datalayer.io/purge to
+          its UID. Data of an earlier namespace or of another cluster appears only in the release's namespace.
+        properties:
+          apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
+            type: string
+          data:
+            description: data describes what the store has.
+            properties:
+              base:
+                description: base describes what the changes apply to.
+                maxLength: 4096
+                minLength: 1
+                type: string
+              bytes:
+                description: bytes is what counts against the owner's limits.stored.
+                format: int64
+                maximum: 9007199254740991
+                minimum: 1
+                type: integer
+              deletedAt:
+                description: deletedAt is when the controller saw the deletion.
+                format: date-time
+                type: string
+              kind:
+                description: kind is the kind of the object that had the data.
+                enum:
+                - Workspace
+                - MountSnapshot
+                type: string
+              name:
+                description: name is the name of that object.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              namespace:
+                description: namespace is the namespace of that object.
+                maxLength: 1024
+                minLength: 1
+                type: string
+              namespaceUID:
+                description: namespaceUID is the UID that the namespace had.
+                maxLength: 63
+                minLength: 1
+                type: string
+              owner:
+                description: owner is who may adopt and purge the data.
+                properties:
+                  author:
+                    description: author is true if the name is from spec.author, and
+                      false if it is from the spec.user that a service has set.
+                    type: boolean
+                  policy:
+                    description: policy is the MountPolicy of the object that had
+                      the data.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  user:
+                    description: user is the user's name. It is unset for a service
+                      that has named none.
+                    maxLength: 255
+                    minLength: 1
+                    type: string
+                required:
+                - policy
+                type: object
+              purgeAt:
+                description: purgeAt is when the data will be purged. If it is unset,
+                  the data stays until it is purged on request.
+                format: date-time
+                type: string
+              reason:
+                description: |-
+                  reason is Deleted, or ObjectMissing if the controller has seen no deletion. In the release's namespace, it is
+                  NamespaceGone, OtherNamespace if a later namespace has the same name, or OtherCluster.
+                enum:
+                - Deleted
+                - ObjectMissing
+                - NamespaceGone
+                - OtherNamespace
+                - OtherCluster
+                type: string
+              storeID:
+                description: storeID is the status.storeID of that object.
+                maxLength: 64
+                minLength: 1
+                pattern: ^[a-z0-9-]+$
+                type: string
+              workspace:
+                description: workspace has the base and the size that a Workspace
+                  needs to adopt the data. It is unset for a snapshot.
+                properties:
+                  git:
+                    description: git is as in the Workspace.
+                    properties:
+                      branch:
+                        description: |-
+                          branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
+                          origin/BRANCH. Without it, HEAD is detached.
+                        maxLength: 250
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be the name of a branch, such as main or fix/typo
+                          rule: size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')
+                      commit:
+                        description: 'commit is the full ID of the commit: 40 lower-case
+                          hexadecimal digits.'
+                        maxLength: 250
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'must be a commit ID of 40 lower-case hexadecimal
+                            digits: git ls-remote prints that of a branch or a tag'
+                          rule: self.matches('^[0-9a-f]{40}$')
+                      depth:
+                        description: depth limits the history of a writable copy to
+                          this many commits, as in git clone. Defaults to all.
+                        format: int32
+                        maximum: 2147483647
+                        minimum: 1
+                        type: integer
+                      secretName:
+                        description: |-
+                          secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                          owned by the Pod.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be the name of an object, with lower-case
+                            letters, digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])
+                          rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                            && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                      url:
+                        description: url is https://HOST/PATH, ssh://git@HOST/PATH
+                          or git@HOST:PATH.
+                        maxLength: 2048
+                        minLength: 1
+                        type: string
+                    required:
+                    - commit
+                    - url
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .url
+                      message: 'must not have credentials: put them into a Secret,
+                        and set secretName'
+                      rule: '!self.url.matches(''^https://[^/]*@'')'
+                    - fieldPath: .url
+                      message: must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH
+                      rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                    - fieldPath: .url
+                      message: 'must name a host, without credentials: a DNS name,
+                        an IPv4 address, or an IPv6 address in brackets'
+                      rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                        && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                    - fieldPath: .url
+                      message: must be ASCII without white space, a query, a fragment,
+                        a backslash, an invalid escape, or a segment that is . or
+                        .. or starts with -
+                      rule: '!self.url.matches(r''[^!-~]|[?#\\]'') && !self.url.matches(r''(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])'')'
+                    - fieldPath: .url
+                      message: 'looks like a template, but only $(user), $(namespace)
+                        and $(metadata.labels[''KEY'']) are expanded: use one of those'
+                      rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                        && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                        -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                  image:
+                    description: image is as in the Workspace.
+                    properties:
+                      reference:
+                        description: reference is [registry/]repository[:tag][@sha256:digest].
+                          The image is pulled with the Pod's imagePullSecrets.
+                        maxLength: 512
+                        minLength: 1
+                        type: string
+                    required:
+                    - reference
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .reference
+                      message: must be [registry/]repository[:tag][@sha256:digest],
+                        with a lower-case repository and without a scheme or credentials
+                      rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
+                        : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+                  revision:
+                    description: revision is as in the Workspace.
+                    maxLength: 256
+                    minLength: 1
+                    type: string
+                  size:
+                    description: size is the Workspace's status.size.
+                    maxLength: 32
+                    pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
+                    type: string
+                  snapshot:
+                    description: snapshot is as in the Workspace. The MountSnapshot
+                      need not exist any more.
+                    properties:
+                      name:
+                        description: |-
+                          name is the name of a MountSnapshot in this namespace. The fork is mounted once that is ready. The policy must
+                          allow a writable copy of the snapshot's base.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'must be the name of an object: lower-case letters,
+                            digits, ''-'' and ''.'''
+                          rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
+                      secretName:
+                        description: |-
+                          secretName names a Secret with credentials for a base that is a Git repository. Defaults to the Secret in the
+                          snapshot's status.base.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: must be the name of an object, with lower-case
+                            letters, digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])
+                          rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                            && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                    required:
+                    - name
+                    type: object
+                type: object
+            required:
+            - kind
+            - name
+            - namespace
+            - owner
+            - reason
+            - storeID
+            type: object
+          kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+            type: string
+          metadata:
+            type: object
+        required:
+        - data
+        type: object
+    served: true
+    storage: true
+    subresources: {}
