@@ -15,7 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/exports/exportstest"
 )
 
@@ -39,8 +39,8 @@ func (w *world) store(ts *testscript.TestScript, _ bool, args []string) {
 	if len(args) > 0 {
 		archive[len(archive)-2]++
 	}
-	dir := filepath.Join(w.exportsRoot, snapshotdir.Dir(s.Namespace, string(s.UID)))
-	ts.Check(errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, snapshotdir.File(result.Digest)), archive, 0o600)))
+	dir := filepath.Join(w.exportsRoot, storedir.Dir(s.Namespace, string(s.UID)))
+	ts.Check(errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, storedir.File(result.Digest)), archive, 0o600)))
 	ts.Check(w.api.Discovery().RESTClient().Patch(types.MergePatchType).AbsPath(path, s.Name, "status").
 		Body(fmt.Appendf(nil, `{"status": {"digest": %q}}`, result.Digest)).Do(context.Background()).Error())
 	w.report(ts, false, []string{s.Name, "True", v1alpha1.ReasonStored})

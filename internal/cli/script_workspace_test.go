@@ -14,7 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -29,7 +29,7 @@ func saves(ts *testscript.TestScript, _ bool, args []string) {
 func (a *fakeAgent) generations(p plan.Pod, workspace string) generations.Store {
 	_, uid, _ := strings.Cut(workspace, "@")
 	return generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) {
-		return os.OpenRoot(filepath.Join(a.store, snapshotdir.Dir(p.Namespace, uid)))
+		return os.OpenRoot(filepath.Join(a.store, storedir.Dir(p.Namespace, uid)))
 	}}}
 }
 

@@ -298,7 +298,7 @@ func withoutStore(s source) []string {
 		sources     = modulePath + "/internal/node/source"
 		generations = modulePath + "/internal/contract/generations"
 	)
-	forbidden := []string{modulePath + "/internal/contract/snapshotdir", sources + "/store", sources + "/snapshot", sources + "/workspace/chain"}
+	forbidden := []string{modulePath + "/internal/contract/storedir", sources + "/store", sources + "/snapshot", sources + "/workspace/chain"}
 	switch {
 	case s.test():
 		return nil

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -131,7 +131,7 @@ type takenSnapshot struct {
 func (w *copiesWorld) snapshot(p *remotePod, minBytes int) takenSnapshot {
 	w.b.Helper()
 	uid := fmt.Sprintf("%016x", rand.Uint64())
-	s := takenSnapshot{ref: "bench@" + uid, dir: filepath.Join(w.node.SharedVolume, snapshotdir.Root, snapshotdir.Dir(namespace, uid))}
+	s := takenSnapshot{ref: "bench@" + uid, dir: filepath.Join(w.node.SharedVolume, storedir.Root, storedir.Dir(namespace, uid))}
 	must(w.b, os.MkdirAll(s.dir, 0o700))
 	var status grant.SnapshotStatus
 	status, s.took = w.request(p, s.ref)

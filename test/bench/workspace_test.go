@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/await"
 )
@@ -77,7 +77,7 @@ type saveResult struct {
 func (w *copiesWorld) newWorkspace(base grant.Mount) (m grant.Mount, dir string) {
 	w.b.Helper()
 	uid := fmt.Sprintf("%016x", rand.Uint64())
-	base.Workspace, dir = "bench@"+uid, filepath.Join(w.node.SharedVolume, snapshotdir.Root, snapshotdir.Dir(namespace, uid))
+	base.Workspace, dir = "bench@"+uid, filepath.Join(w.node.SharedVolume, storedir.Root, storedir.Dir(namespace, uid))
 	must(w.b, os.MkdirAll(dir, 0o700))
 	base.Size = workspaceSize
 	return base, dir

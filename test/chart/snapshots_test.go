@@ -9,7 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 )
 
 const withSnapshots = "{copyOnWrite.enabled: true, controller: {enabled: true}}"
@@ -34,7 +34,7 @@ func TestTheSnapshotControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 	t.Parallel()
 	r := must(t, least, withSnapshots)
 	mounts := named[*appsv1.Deployment](t, r.objects, fullname+"-snapshots").Spec.Template.Spec.Containers[0].VolumeMounts
-	if len(mounts) != 1 || mounts[0].SubPath != snapshotdir.Root {
+	if len(mounts) != 1 || mounts[0].SubPath != storedir.Root {
 		t.Errorf("it mounts %+v", mounts)
 	}
 	const account = namespace + "/" + fullname

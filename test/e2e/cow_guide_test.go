@@ -16,7 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/node"
 	"github.com/datalayer/node-mounts/test/soak"
 )
@@ -114,7 +114,7 @@ func (w *world) mustKubectl(t *testing.T, args ...string) {
 func (w *cowWorld) wantStored(t *testing.T, count int) {
 	t.Helper()
 	must(t, node.Until(within(t, time.Minute), "the snapshots on the claim", func(context.Context) error {
-		found, err := filepath.Glob(w.claim(snapshotdir.Root, runtimes, "*"))
+		found, err := filepath.Glob(w.claim(storedir.Root, runtimes, "*"))
 		if err == nil && len(found) != count {
 			err = fmt.Errorf("they are %q; want %d", found, count)
 		}

@@ -17,7 +17,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -96,7 +96,7 @@ func (w *cowWorld) wantComplete(t *testing.T, p *corev1.Pod, s pausedSnapshot) {
 	t.Helper()
 	w.mustGrant(t, p, scratch("scratch"), w.fork(t, s.MountSnapshot, "fork"))
 	w.wantOutput(t, p, "cat "+inPod+"/fork/before", "kept\n")
-	files, err := os.ReadDir(w.claim(snapshotdir.Root, snapshotdir.Dir(s.Namespace, string(s.UID))))
+	files, err := os.ReadDir(w.claim(storedir.Root, storedir.Dir(s.Namespace, string(s.UID))))
 	if err != nil || len(files) != 1 {
 		t.Errorf("the snapshot's directory has %v, %v", files, err)
 	}

@@ -12,7 +12,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -132,7 +132,7 @@ func managedByHelm(t *testing.T, w *world) {
 	w.mustHelm(t, "uninstall", helmRelease, "--wait")
 	w.wantNothingOfTheRelease(t)
 	w.mustKubectl(t, "delete", "mountsnapshot/kept", "--timeout=30s")
-	if found, err := filepath.Glob(w.claim(snapshotdir.Root, runtimes, "*")); err != nil || len(found) != 1 {
+	if found, err := filepath.Glob(w.claim(storedir.Root, runtimes, "*")); err != nil || len(found) != 1 {
 		t.Errorf("the claim has the snapshots %q, %v", found, err)
 	}
 }

@@ -24,7 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze/fsfreezetest"
 	"github.com/datalayer/node-mounts/test/node"
 )
@@ -125,7 +125,7 @@ func forksReachTheStoredLimit(t *testing.T, w *teamsWorld) {
 	}
 	must(t, node.Until(within(t, time.Minute), "the claim to keep only two snapshots", func(context.Context) error {
 		var bytes int64
-		err := filepath.Walk(w.claim(snapshotdir.Root, "red"), func(_ string, info fs.FileInfo, err error) error {
+		err := filepath.Walk(w.claim(storedir.Root, "red"), func(_ string, info fs.FileInfo, err error) error {
 			if err == nil {
 				bytes += info.Size()
 			}

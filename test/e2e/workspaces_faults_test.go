@@ -20,7 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -279,7 +279,7 @@ func namespaceIsDeleted(t *testing.T, c twoNodes, heirs tenants) {
 		c.second.leftNothing(t, k.pod)
 	}
 	must(t, node.Until(within(t, 2*time.Minute), "the claim to have only tombstones", func(context.Context) error {
-		left, err := filepath.Glob(c.first.claim(snapshotdir.Root, runtimes, "*", "*"))
+		left, err := filepath.Glob(c.first.claim(storedir.Root, runtimes, "*", "*"))
 		if len(left) > 0 {
 			err = fmt.Errorf("it has %q", left)
 		}

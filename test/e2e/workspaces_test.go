@@ -18,7 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -137,7 +137,7 @@ func (w *world) awaitWorkspace(t *testing.T, name string, check func(*v1alpha1.W
 // workspaceDir returns a Workspace's directory on the claim.
 func (w *world) workspaceDir(t *testing.T, name string) string {
 	t.Helper()
-	return w.claim(snapshotdir.Root, snapshotdir.Dir(runtimes, string(w.awaitWorkspace(t, name, (*v1alpha1.Workspace).Prepared).UID)))
+	return w.claim(storedir.Root, storedir.Dir(runtimes, string(w.awaitWorkspace(t, name, (*v1alpha1.Workspace).Prepared).UID)))
 }
 
 // mountPath returns a Pod's mount as a path in the machine.

@@ -14,7 +14,7 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -133,7 +133,7 @@ func copiedFromNFS(t *testing.T) {
 // requestSnapshot acts as the controller, whose directory belongs to anonID on an export that squashes root.
 func requestSnapshot(t *testing.T, p *agenttest.Pod, onServer, target string) (ref string) {
 	t.Helper()
-	dir := filepath.Join(onServer, snapshotdir.Root, snapshotdir.Dir("sandboxes", p.UID))
+	dir := filepath.Join(onServer, storedir.Root, storedir.Dir("sandboxes", p.UID))
 	must(t, errors.Join(os.MkdirAll(dir, 0o755), os.Chown(dir, anonID, anonID)))
 	ref = "deps@" + p.UID
 	c, _ := p.Status().MountedCopy(target)

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/bench/results"
 )
@@ -119,7 +119,7 @@ func countRequests(t *testing.T) {
 	second, _ := nodeWithClaim(t, "/")
 	workspace := counted{t, scratch("w"), first.RunningPod("a"), second.RunningPod("b")}
 	workspace.mount.Workspace = "ada@w1"
-	must(t, os.MkdirAll(filepath.Join(onServer, snapshotdir.Root, snapshotdir.Dir("sandboxes", "w1")), 0o700))
+	must(t, os.MkdirAll(filepath.Join(onServer, storedir.Root, storedir.Dir("sandboxes", "w1")), 0o700))
 	home := counted{t, grant.Mount{Kind: grant.KindHome, Source: "home/users/ada", Target: "w", Mode: grant.ReadWrite}, first.RunningPod("c"), second.RunningPod("d")}
 	makeBase(t, filepath.Join(onServer, home.mount.Source), "0/0")
 	for _, step := range countedSteps() {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
@@ -73,7 +73,7 @@ func suspend(p *agenttest.Pod) {
 func movedThroughNFS(t *testing.T) {
 	first, onServer := nodeWithClaim(t, "/")
 	second, _ := nodeWithClaim(t, "/")
-	dir := filepath.Join(onServer, snapshotdir.Root, snapshotdir.Dir("sandboxes", "w1"))
+	dir := filepath.Join(onServer, storedir.Root, storedir.Dir("sandboxes", "w1"))
 	must(t, os.MkdirAll(dir, 0o700))
 	a, b, m := first.RunningPod("a"), second.RunningPod("b"), scratch("w")
 	m.Workspace = "ada@w1"

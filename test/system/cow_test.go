@@ -19,7 +19,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
@@ -51,7 +51,7 @@ func scratch(target string) grant.Mount {
 func newCowPod(t *testing.T, c *cluster, point string) *cowPod {
 	t.Helper()
 	n := c.node(t)
-	n.made = filepath.Join(n.SharedVolume, snapshotdir.Reserved)
+	n.made = filepath.Join(n.SharedVolume, storedir.Reserved)
 	p := &cowPod{pod: n.run("sandbox"), t: t, arm: filepath.Join(t.TempDir(), "arm")}
 	p.startAgent(agentOptions{die: point, arm: p.arm, watch: true})
 	p.grant(scratch("kept"))
@@ -118,7 +118,7 @@ func (p *cowPod) mustFind(path string, want bool) {
 }
 
 func (p *cowPod) snapshotDir() string {
-	return filepath.Join(p.n.SharedVolume, snapshotdir.Root, snapshotdir.Dir(p.n.namespace, "1"))
+	return filepath.Join(p.n.SharedVolume, storedir.Root, storedir.Dir(p.n.namespace, "1"))
 }
 
 // requestSnapshot acts as the controller.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
@@ -47,7 +47,7 @@ func workspaceSteps() map[string]func(p *cowPod, m grant.Mount) (done func() boo
 }
 
 func (p *cowPod) workspaceDir() string {
-	return filepath.Join(p.n.SharedVolume, snapshotdir.Root, snapshotdir.Dir(p.n.namespace, "w1"))
+	return filepath.Join(p.n.SharedVolume, storedir.Root, storedir.Dir(p.n.namespace, "w1"))
 }
 
 func (p *cowPod) isSuspended() bool {

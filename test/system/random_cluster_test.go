@@ -22,7 +22,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
@@ -223,7 +223,7 @@ func (e *edited) toggleSnapshot() {
 		Spec:       v1alpha1.MountSnapshotSpec{Pod: v1alpha1.PodRef{Name: e.origin.name}, Target: "kept"},
 	}
 	must(e.t, e.api.Create(e.t.Context(), s))
-	must(e.t, os.CopyFS(filepath.Join(e.n.SharedVolume, snapshotdir.Root, snapshotdir.Dir(s.Namespace, string(s.UID))), os.DirFS(e.origin.snapshotDir())))
+	must(e.t, os.CopyFS(filepath.Join(e.n.SharedVolume, storedir.Root, storedir.Dir(s.Namespace, string(s.UID))), os.DirFS(e.origin.snapshotDir())))
 	s.Status = v1alpha1.MountSnapshotStatus{
 		Conditions: []metav1.Condition{{Type: v1alpha1.ConditionReady, Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonStored, LastTransitionTime: metav1.Now()}},
 		Base:       v1alpha1.BaseOf(grant.Base{Kind: grant.KindEmpty}, ""), Digest: e.digest,

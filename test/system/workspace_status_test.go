@@ -25,8 +25,8 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
 	"github.com/datalayer/node-mounts/internal/contract/statusfile"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent"
@@ -108,7 +108,7 @@ func (l *requestLog) checkQuietFor(period time.Duration) error {
 
 func newWorkspaceWorld(t *testing.T, c *cluster, api client.Client) *workspaceWorld {
 	n := c.node(t)
-	n.made = filepath.Join(n.SharedVolume, snapshotdir.Reserved)
+	n.made = filepath.Join(n.SharedVolume, storedir.Reserved)
 	w := &workspaceWorld{cowPod: &cowPod{pod: n.run("sandbox"), t: t}, api: api}
 	pooled := fmt.Sprintf(`{"metadata": {"labels": {%q: "true"}}}`, c.names.Label)
 	w.patch(&corev1.Pod{ObjectMeta: w.meta(w.name)}, pooled)
@@ -117,7 +117,7 @@ func newWorkspaceWorld(t *testing.T, c *cluster, api client.Client) *workspaceWo
 	n.kubeconfig = w.requests.kubeconfig(t, n.kubeconfig)
 	w.startAgent(agentOptions{podUID: string(w.agentPod.UID)})
 
-	store := filepath.Join(n.SharedVolume, snapshotdir.Root)
+	store := filepath.Join(n.SharedVolume, storedir.Root)
 	must(t, os.MkdirAll(store, 0o700))
 	kubeconfig := w.requests.kubeconfig(t, c.server.Kubeconfig(t, "controller"))
 	w.startController(kubeconfig, "--snapshots")

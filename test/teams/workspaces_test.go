@@ -14,7 +14,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -51,7 +51,7 @@ func workspaces(t *testing.T, c *cluster) {
 	awaitObject("the refusal of Bob's snapshot", snapshot, func() bool { return snapshot.ReadyCondition().Reason == v1alpha1.ReasonPolicyDenied })
 	must(t, c.as(t, bob()).Delete(t.Context(), snapshot))
 
-	dir := filepath.Join(root, snapshotdir.Dir("red", string(w.UID)))
+	dir := filepath.Join(root, storedir.Dir("red", string(w.UID)))
 	store := generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }}}
 	must(t, c.admin.Create(t.Context(), &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "writer"}}))
 	_, err := store.Commit(generations.Record{

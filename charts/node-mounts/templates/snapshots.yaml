@@ -83,7 +83,7 @@ spec:
           volumeMounts:
             - name: shared
               mountPath: /snapshots
-              subPath: .node-mounts/snapshots
+              subPath: .node-mounts/store
       volumes:
         - name: shared
           persistentVolumeClaim:

@@ -1,4 +1,4 @@
-// Package generations stores a workspace in its directory (package snapshotdir), which is also its lock.
+// Package generations stores a workspace in its directory (package storedir), which is also its lock.
 // docs/adr/0046 gives the reasons for this design. The files are:
 //
 //	N.json               the record of generation N; the highest is the head

@@ -22,7 +22,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/generations"
 )
 
-// Dir is the directory of all inquiries, relative to snapshotdir.Root. No namespace can have this name.
+// Dir is the directory of all inquiries, relative to storedir.Root. No namespace can have this name.
 const Dir = ".inquiries"
 
 // Inquiry identifies a question.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/exports"
 	"github.com/datalayer/node-mounts/internal/controller/snapshots"
 )
@@ -54,7 +54,7 @@ files. Several instances need --leader-elect.`,
 		},
 	}
 	s.addCommonFlags(cmd)
-	cmd.Flags().StringVar(&f.root, "root", "/snapshots", "`directory` at which "+snapshotdir.Root+" of the shared volume is mounted")
+	cmd.Flags().StringVar(&f.root, "root", "/snapshots", "`directory` at which "+storedir.Root+" of the shared volume is mounted")
 	cmd.Flags().StringVar(&f.lease, "lease", "node-mounts-snapshots", "`name` of the Lease for --leader-elect")
 	cmd.Flags().Var(&f.stored, "namespace-stored", "total `size` of the snapshots and workspaces of all authors of a namespace")
 	cmd.Flags().StringVar(&f.server.Listen, "exports-listen", ":10250", "`address` that serves diffs and exports")

@@ -22,7 +22,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/cachereport"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
 	"github.com/datalayer/node-mounts/test/ports"
 )
@@ -110,7 +110,7 @@ func (b *bothControllers) expectZero(c cluster, metric string) {
 }
 
 func (b *bothControllers) dirOf(o client.Object) string {
-	return filepath.Join(b.root, snapshotdir.Dir(o.GetNamespace(), string(o.GetUID())))
+	return filepath.Join(b.root, storedir.Dir(o.GetNamespace(), string(o.GetUID())))
 }
 
 // bystander is Ada, who has a home folder and a workspace in her Pod.

@@ -19,7 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/export"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/layer"
@@ -72,7 +72,7 @@ func (s *Server) write(r *http.Request, o *v1alpha1.MountExport, frames *frameWr
 // Pod has the workspace open.
 func headOf(stored client.Object, store generations.Store) (head generations.Record, warnings []string, _ error) {
 	if snapshot, ok := stored.(*v1alpha1.MountSnapshot); ok {
-		head.Chain = []generations.Archive{{Name: snapshotdir.File(snapshot.Status.Digest), Digest: snapshot.Status.Digest}}
+		head.Chain = []generations.Archive{{Name: storedir.File(snapshot.Status.Digest), Digest: snapshot.Status.Digest}}
 		return head, nil, nil
 	}
 	head, err := store.Head()
@@ -128,7 +128,7 @@ func (s *Server) getStored(ctx context.Context, o *v1alpha1.MountExport) (client
 // files returns an object's directory in the store. Each call on it has a timeout, because the shared volume can hang,
 // and sends an empty frame first if the response has been silent for keepAliveInterval.
 func (s *Server) files(o client.Object, frames *frameWriter) generations.Dir {
-	dir := path.Join(s.Root, snapshotdir.Dir(o.GetNamespace(), string(o.GetUID())))
+	dir := path.Join(s.Root, storedir.Dir(o.GetNamespace(), string(o.GetUID())))
 	// These limit the calls that may hang at the same time.
 	perDirectory := deadline.Key{Name: dir, Limit: 1}
 	inTotal := deadline.Key{Name: "store", Limit: 2 * maxStreams}

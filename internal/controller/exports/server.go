@@ -57,7 +57,7 @@ const (
 type Server struct {
 	Service  string // "NAMESPACE/NAME" of the Service that leads to Listen
 	Listen   string
-	Root     string // where snapshotdir.Root of the shared volume is mounted
+	Root     string // where storedir.Root of the shared volume is mounted
 	AuditLog *slog.Logger
 
 	reader client.Reader // uncached

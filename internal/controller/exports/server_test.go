@@ -27,7 +27,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/internal/contract/export"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/exports"
 	"github.com/datalayer/node-mounts/internal/controller/exports/exportstest"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
@@ -86,7 +86,7 @@ func TestThroughTheServiceProxy(t *testing.T) {
 }
 
 func (f *fixture) dir(t *testing.T, o ctrlclient.Object) string {
-	dir := filepath.Join(f.server.Root, snapshotdir.Dir(o.GetNamespace(), string(o.GetUID())))
+	dir := filepath.Join(f.server.Root, storedir.Dir(o.GetNamespace(), string(o.GetUID())))
 	must(t, os.MkdirAll(dir, 0o700))
 	return dir
 }
@@ -109,7 +109,7 @@ func (f *fixture) snapshotIn(t *testing.T, namespace, user string, files map[str
 	must(t, errors.Join(err, f.admin.Create(t.Context(), s)))
 	s.Status.Base, s.Status.Digest = emptyBase(), result.Digest
 	s.Status.Conditions[0].Status, s.Status.Conditions[0].Reason = metav1.ConditionTrue, v1alpha1.ReasonStored
-	file := filepath.Join(f.dir(t, s), snapshotdir.File(result.Digest))
+	file := filepath.Join(f.dir(t, s), storedir.File(result.Digest))
 	must(t, errors.Join(os.WriteFile(file, archive, 0o600), f.admin.Status().Update(t.Context(), s)))
 	return client.Export{API: f.user, Namespace: namespace, Spec: v1alpha1.MountExportSpec{Access: s.Spec.Access, SnapshotName: s.Name}}, file
 }

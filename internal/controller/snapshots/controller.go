@@ -50,7 +50,7 @@ type Config struct {
 	Names grant.Names
 	// Cache creates the informers of the served namespaces.
 	Cache *informers.Cache
-	// Root is where snapshotdir.Root of the shared volume is mounted.
+	// Root is where storedir.Root of the shared volume is mounted.
 	Root string
 	// NamespaceStored is how many bytes all authors of a namespace may store together.
 	NamespaceStored int64

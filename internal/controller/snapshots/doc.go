@@ -7,7 +7,7 @@
 //
 //  1. If its MountPolicy and its author allow it, the object gets status.podUID and status.copyID, which tie it
 //     to one Pod, and to one writable copy of its user.
-//  2. Its directory is created in the store (package snapshotdir). Under a limit on stored bytes, that waits until the
+//  2. Its directory is created in the store (package storedir). Under a limit on stored bytes, that waits until the
 //     size of the user's other directories is final, and the request gets the rest as its maximum (limits.go).
 //  3. A request is added to the Pod's annotation. The agent writes the file, and reports in another annotation.
 //  4. The progress, and then the result, are copied to the object's status.

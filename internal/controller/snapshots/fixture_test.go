@@ -26,7 +26,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
@@ -204,7 +204,7 @@ func (f *fixture) expect(s *v1alpha1.MountSnapshot, reason, text string) {
 }
 
 func (f *fixture) dir(s *v1alpha1.MountSnapshot) string {
-	return filepath.Join(f.store.root, snapshotdir.Dir(s.Namespace, string(s.UID)))
+	return filepath.Join(f.store.root, storedir.Dir(s.Namespace, string(s.UID)))
 }
 
 func (f *fixture) hasDir(s *v1alpha1.MountSnapshot) bool {

@@ -15,7 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
@@ -140,7 +140,7 @@ func leaveTombstone(root *os.Root, entry indexEntry) error {
 	if !nodeMayHaveChanges {
 		return nil
 	}
-	return writeFile(root, snapshotdir.Tombstone(entry.namespace, entry.uid), nil)
+	return writeFile(root, storedir.Tombstone(entry.namespace, entry.uid), nil)
 }
 
 // crdUIDs identify this cluster's directories.

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/datalayer/node-mounts/internal/contract/inquiry"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 )
 
 // indexDir has one file for each directory of the store, which says whose it is, also after its object was deleted.
@@ -25,7 +25,7 @@ func (e indexEntry) path() string {
 	return path.Join(indexDir, strings.Join([]string{e.crd, e.namespace, e.uid, e.user}, "_"))
 }
 
-func (e indexEntry) dir() string { return snapshotdir.Dir(e.namespace, e.uid) }
+func (e indexEntry) dir() string { return storedir.Dir(e.namespace, e.uid) }
 
 func readIndex(root *os.Root) (entries []indexEntry, err error) {
 	files, err := readDir(root, indexDir)

@@ -13,7 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/layer"
@@ -112,7 +112,7 @@ func (r *snapshotReconciler) writeMerged(ctx context.Context, s *v1alpha1.MountS
 	}
 	err = to.Create("merged.partial", func(file io.Writer) (name string, err error) {
 		result, err = from.mergeTo(ctx, &progressWriter{file: file, report: report})
-		return snapshotdir.File(result.Digest), err
+		return storedir.File(result.Digest), err
 	})
 	return result, err
 }
@@ -141,7 +141,7 @@ func (w savedWorkspace) mergeTo(ctx context.Context, to io.Writer) (layer.Result
 	base, err := grant.ParseObjectRef(w.object.Status.Snapshot.Ref)
 	hasBase := err == nil
 	if hasBase {
-		archives = append([]generations.Archive{{Name: snapshotdir.File(base.Digest), Digest: base.Digest}}, archives...)
+		archives = append([]generations.Archive{{Name: storedir.File(base.Digest), Digest: base.Digest}}, archives...)
 	}
 	files, closeAll, err := w.stored.OpenChain(archives)
 	defer closeAll()

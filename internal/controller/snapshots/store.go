@@ -13,7 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 )
@@ -36,7 +36,7 @@ type store struct {
 	budget  deadline.Budget
 }
 
-func dirOf(o client.Object) string { return snapshotdir.Dir(o.GetNamespace(), string(o.GetUID())) }
+func dirOf(o client.Object) string { return storedir.Dir(o.GetNamespace(), string(o.GetUID())) }
 
 // do calls change with a timeout. While a call for dir runs or is blocked, no other starts: a late mkdir would
 // otherwise undo a removal.

@@ -20,7 +20,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/controller/controllerutil"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
@@ -199,7 +199,7 @@ func setBaseSnapshot(w *v1alpha1.Workspace, base *v1alpha1.MountSnapshot) {
 
 // linkSnapshot gives a workspace its own name for a snapshot's file, so that the snapshot may be deleted.
 func (r *workspaceReconciler) linkSnapshot(ctx context.Context, s *v1alpha1.MountSnapshot, w *v1alpha1.Workspace) error {
-	name := snapshotdir.File(s.Status.Digest)
+	name := storedir.File(s.Status.Digest)
 	err := r.store.do(ctx, dirOf(w), func(root *os.Root) error {
 		if err := root.Link(path.Join(dirOf(s), name), path.Join(dirOf(w), name)); err != nil && !errors.Is(err, fs.ErrExist) {
 			return err

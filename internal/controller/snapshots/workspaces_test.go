@@ -23,7 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
@@ -224,7 +224,7 @@ func (f *workspaces) snapshotOf(w *v1alpha1.Workspace, recovered string) *v1alph
 func (f *workspaces) expectFiles(s *v1alpha1.MountSnapshot, want ...string) {
 	f.Helper()
 	f.expect(s, v1alpha1.ReasonStored, "")
-	chain, closeAll, err := generations.Store{Files: f.store.files(f.Context(), dirOf(s))}.OpenChain([]generations.Archive{{Name: snapshotdir.File(s.Status.Digest), Digest: s.Status.Digest}})
+	chain, closeAll, err := generations.Store{Files: f.store.files(f.Context(), dirOf(s))}.OpenChain([]generations.Archive{{Name: storedir.File(s.Status.Digest), Digest: s.Status.Digest}})
 	defer closeAll()
 	f.must(err)
 	var got []string
@@ -250,7 +250,7 @@ func deletionWaits(f *workspaces) {
 	f.deletePod(0)
 	f.expectCondition(w, saved, waiting, "to store its changes")
 	f.must(f.generations(w, "").Release("a"))
-	if f.sync(w) || f.exists(dirOf(w)) || f.exists(snapshotdir.Tombstone(namespace, string(w.UID))) {
+	if f.sync(w) || f.exists(dirOf(w)) || f.exists(storedir.Tombstone(namespace, string(w.UID))) {
 		f.Errorf("something is left of %+v", w)
 	}
 	f.expectEvents()
@@ -386,7 +386,7 @@ func deletionWithoutNode(f *workspaces) {
 		f.sync(w)
 		f.must(f.api.Delete(f.Context(), w))
 		f.expectCondition(w, ready, v1alpha1.ReasonTerminating, "")
-		if giveUp(); f.sync(w) || f.exists(dirOf(w)) || !f.exists(snapshotdir.Tombstone(namespace, string(w.UID))) {
+		if giveUp(); f.sync(w) || f.exists(dirOf(w)) || !f.exists(storedir.Tombstone(namespace, string(w.UID))) {
 			f.Errorf("the deletion is incomplete: %+v", w)
 		}
 	}
@@ -490,7 +490,7 @@ func snapshotIsRequested(f *workspaces) {
 	f.expect(second, waiting, "agent")
 	f.report(second, grant.SnapshotStatus{Code: grant.CodeSnapshotFailed})
 	f.expect(second, waiting, "final save")
-	unreported := filepath.Join(dirOf(second), snapshotdir.File(stored().Digest))
+	unreported := filepath.Join(dirOf(second), storedir.File(stored().Digest))
 	f.must(os.WriteFile(filepath.Join(f.store.root, unreported), nil, 0o600))
 	f.deletePod(0)
 	f.save(f.generations(w, ""), "last", 1)

@@ -16,7 +16,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 )
@@ -119,7 +119,7 @@ func (n *node) forkCopy(ctx context.Context, s *Step, work grant.Mount, origin g
 
 // takeSnapshot does what the controller does for a MountSnapshot, and returns the agent's result.
 func (n *node) takeSnapshot(ctx context.Context, c grant.Copy) (status grant.SnapshotStatus, err error) {
-	if err := os.MkdirAll(filepath.Join(n.sim.SharedVolume, snapshotdir.Root, snapshotdir.Dir(namespace, snapshotUID)), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(n.sim.SharedVolume, storedir.Root, storedir.Dir(namespace, snapshotUID)), 0o700); err != nil {
 		return status, err
 	}
 	if err := n.requestSnapshots(ctx, grant.SnapshotRequests{snapshotRef: {Target: c.Target, Copy: c.ID}}); err != nil {
@@ -140,7 +140,7 @@ func (n *node) takeSnapshot(ctx context.Context, c grant.Copy) (status grant.Sna
 
 // diffSnapshot does what the controller does for `node-mounts diff`.
 func (n *node) diffSnapshot(ctx context.Context, digest string) (string, error) {
-	archive, err := os.ReadFile(filepath.Join(n.sim.SharedVolume, snapshotdir.Root, snapshotdir.Dir(namespace, snapshotUID), strings.Replace(digest, ":", "-", 1)+".layer"))
+	archive, err := os.ReadFile(filepath.Join(n.sim.SharedVolume, storedir.Root, storedir.Dir(namespace, snapshotUID), strings.Replace(digest, ":", "-", 1)+".layer"))
 	if err != nil {
 		return "", err
 	}

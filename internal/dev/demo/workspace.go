@@ -10,7 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 )
 
@@ -24,7 +24,7 @@ func (n *node) stepWorkspace(ctx context.Context, s *Step) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	dir := filepath.Join(n.sim.SharedVolume, snapshotdir.Root, snapshotdir.Dir(namespace, workspaceUID))
+	dir := filepath.Join(n.sim.SharedVolume, storedir.Root, storedir.Dir(namespace, workspaceUID))
 	if err := os.MkdirAll(dir, 0o700); err != nil { // as the controller does for a Workspace
 		return err
 	}

@@ -430,11 +430,11 @@ func TestABaseThatAnOverlayCannotShowIsRefused(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	mountFS(t, n.MakeSharedDir("data/with/submount", 0o755))
-	n.MakeSharedDir(".node-mounts/snapshots", 0o755)
+	n.MakeSharedDir(".node-mounts/store", 0o755)
 	p := n.RunningPod("pod")
 	mustRefuse(p, copyOf(dataset("data/with", "d")), grant.CodeInvalidSource, "contains other mounts")
 	mustRefuse(p, copyOf(dataset("data/missing", "d")), grant.CodeMountFailed, "does not exist")
-	for _, m := range []grant.Mount{copyOf(dataset(".node-mounts", "d")), dataset(".node-mounts/snapshots", "d"), home(".Node-Mounts./new", "d")} {
+	for _, m := range []grant.Mount{copyOf(dataset(".node-mounts", "d")), dataset(".node-mounts/store", "d"), home(".Node-Mounts./new", "d")} {
 		mustRefuse(p, m, grant.CodeInvalidSource, "reserved")
 	}
 	mustKeepOnly(p)

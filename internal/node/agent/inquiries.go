@@ -9,7 +9,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/contract/inquiry"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 )
@@ -42,7 +42,7 @@ func (a *Agent) inquiries(ctx context.Context) generations.Dir {
 			return nil, err
 		}
 		defer volume.Close()
-		return volume.OpenRoot(path.Join(snapshotdir.Root, inquiry.Dir))
+		return volume.OpenRoot(path.Join(storedir.Root, inquiry.Dir))
 	}
 	withTimeout := func(call func() error) error {
 		run := func() (any, error) { return nil, call() }

@@ -12,7 +12,7 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/test/gitserver"
@@ -21,7 +21,7 @@ import (
 // snapshotDir returns the directory of the snapshot "NAME@ID" in the namespace of the tests' Pods.
 func snapshotDir(n *agenttest.Node, ref string) string {
 	_, uid, _ := strings.Cut(ref, "@")
-	return filepath.Join(n.SharedVolume, snapshotdir.Root, snapshotdir.Dir("sandboxes", uid))
+	return filepath.Join(n.SharedVolume, storedir.Root, storedir.Dir("sandboxes", uid))
 }
 
 // requestSnapshot acts as the controller, until the agent has reported the result.

@@ -17,7 +17,7 @@ import (
 	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/await"
@@ -257,7 +257,7 @@ func TestUnsavedChangesAreDroppedOnlyWithProofOfTheDeletion(t *testing.T) {
 	n.Restart()
 	mustMount(p, m)
 	mustRead(p, "w/file", "work")
-	must(t, os.WriteFile(filepath.Join(n.SharedVolume, snapshotdir.Root, snapshotdir.Tombstone("sandboxes", "w1")), nil, 0o600))
+	must(t, os.WriteFile(filepath.Join(n.SharedVolume, storedir.Root, storedir.Tombstone("sandboxes", "w1")), nil, 0o600))
 	suspend(p)
 	mustHaveNoCopies(t, n)
 }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -39,8 +39,8 @@ func (b *Bind) locate(source string) (volumePath, rel string, err error) {
 		return "", "", extraVolumeError(name, ErrVolumeAmbiguous)
 	case rel == "":
 		return "", "", &Error{Code: grant.CodeInvalidSource, Reason: "the source is a whole shared volume: name a directory on it"}
-	case snapshotdir.IsReserved(rel): // on any shared volume, because two can be the same volume
-		return "", "", &Error{Code: grant.CodeInvalidSource, Reason: "the directory " + snapshotdir.Reserved + " is reserved: name another one"}
+	case storedir.IsReserved(rel): // on any shared volume, because two can be the same volume
+		return "", "", &Error{Code: grant.CodeInvalidSource, Reason: "the directory " + storedir.Reserved + " is reserved: name another one"}
 	}
 	return nodeview.SharedVolumePath(b.SharedVolume, name), rel, nil
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/layer"
 )
 
@@ -40,7 +40,7 @@ func findStored(dir generations.Dir, digest string) (storedFile, error) {
 		return storedFile{}, errNotStored
 	}
 	name := names[0]
-	if preferred := snapshotdir.File(digest); slices.Contains(names, preferred) {
+	if preferred := storedir.File(digest); slices.Contains(names, preferred) {
 		name = preferred
 	}
 	file, closeFile, err := dir.Open(name)

@@ -15,7 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
@@ -204,7 +204,7 @@ func explainFork(rec overlay.Record, err error) error {
 	switch {
 	case unusable && rec.IsWorkspace():
 		return errors.Join(store.ErrDamaged, refuse(grant.CodeWorkspaceRefused, "the workspace's base, the file %s on the shared volume, is damaged or missing: "+
-			"restore it from a backup", snapshotdir.File(rec.Snapshot.Digest)))
+			"restore it from a backup", storedir.File(rec.Snapshot.Digest)))
 	case damaged:
 		return errors.Join(store.ErrDamaged, refuse(grant.CodeSnapshotRefused, "the snapshot %s cannot be used: %v: take another one", name, err))
 	case incomplete:

@@ -8,7 +8,7 @@ import (
 	"io/fs"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
@@ -111,7 +111,7 @@ func (t *Taker) ensureStored(ctx context.Context, from origin, r Request) (grant
 			return "", err
 		}
 		// The filesystem of a discarded copy is shut down, and may have seemed empty.
-		return snapshotdir.File(result.Digest), from.lifetime.Err()
+		return storedir.File(result.Digest), from.lifetime.Err()
 	})
 	return grant.SnapshotStatus{Written: result.Size, Total: result.Size, Digest: result.Digest, Base: from.Base, PausedMillis: result.Paused.Milliseconds()}, err
 }

@@ -1,5 +1,5 @@
 // Package store is the agent's access to the store, where workspaces and snapshots are kept: a directory of the shared
-// volume, laid out as package snapshotdir says. The volume can hang, so every call has a timeout, and the threads that
+// volume, laid out as package storedir says. The volume can hang, so every call has a timeout, and the threads that
 // stay blocked are limited.
 package store
 
@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -52,7 +52,7 @@ func (v Volume) Dir(ctx context.Context, pod plan.Ref, uid string) generations.D
 		{Name: "store/" + pod.UID, Limit: maxCallsPerPod, Shared: true},
 	}
 	return generations.Dir{
-		OpenRoot: func() (*os.Root, error) { return v.openRoot(snapshotdir.Dir(pod.Namespace, uid)) },
+		OpenRoot: func() (*os.Root, error) { return v.openRoot(storedir.Dir(pod.Namespace, uid)) },
 		Do: func(call func() error) error {
 			_, err := deadline.Do(ctx, v.Threads, callTimeout, func() (struct{}, error) { return struct{}{}, call() }, nil, limits...)
 			return err
@@ -66,7 +66,7 @@ func (v Volume) openRoot(name string) (*os.Root, error) {
 		return nil, err
 	}
 	defer volume.Close()
-	dir, err := volume.Open(path.Join(snapshotdir.Root, name))
+	dir, err := volume.Open(path.Join(storedir.Root, name))
 	if err != nil {
 		return nil, fmt.Errorf("opening a directory of the store: %w", err)
 	}

@@ -19,7 +19,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
@@ -104,7 +104,7 @@ func (w *world) advance(d time.Duration) {
 }
 
 func (w *world) storeDir(uid string) string {
-	return filepath.Join(w.dir, "store", snapshotdir.Dir("sandboxes", uid))
+	return filepath.Join(w.dir, "store", storedir.Dir("sandboxes", uid))
 }
 
 func (w *world) records() generations.Store {
@@ -134,7 +134,7 @@ func (w *world) hasStored(recovered, name string) bool {
 
 // deleteWorkspace acts as the controller.
 func (w *world) deleteWorkspace() {
-	w.must(os.WriteFile(filepath.Join(w.dir, "store", snapshotdir.Tombstone("sandboxes", "w1")), nil, 0o600))
+	w.must(os.WriteFile(filepath.Join(w.dir, "store", storedir.Tombstone("sandboxes", "w1")), nil, 0o600))
 	w.must(os.RemoveAll(w.storeDir("w1")))
 }
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/node/source/store"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
@@ -79,7 +79,7 @@ func (s *Store) Release(ctx context.Context, w workspace.Writer) error {
 
 // IsDeleted implements workspace.Store. The proof is the tombstone that the controller leaves beside the directory.
 func (s *Store) IsDeleted(ctx context.Context, w workspace.Writer) bool {
-	tombstone := path.Base(snapshotdir.Tombstone(w.Pod.Namespace, w.Workspace.ID))
+	tombstone := path.Base(storedir.Tombstone(w.Pod.Namespace, w.Workspace.ID))
 	_, closeFile, err := s.dirs.Dir(ctx, w.Pod, "").Open(tombstone)
 	if err != nil {
 		return false

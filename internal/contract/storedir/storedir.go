@@ -1,11 +1,11 @@
-// Package snapshotdir defines where snapshots are stored on the first shared volume:
+// Package storedir defines where snapshots are stored on the first shared volume:
 //
-//	.node-mounts/snapshots/NAMESPACE/UID/sha256-HEX.layer
+//	.node-mounts/store/NAMESPACE/UID/sha256-HEX.layer
 //
 // The snapshot controller creates the directory of a MountSnapshot before it asks an agent to take it,
 // and removes it after the object is deleted. An agent only writes into a directory that exists, so a
 // snapshot that is deleted while it is being taken leaves nothing behind (docs/adr/0037).
-package snapshotdir
+package storedir
 
 import (
 	"path"
@@ -16,7 +16,7 @@ const (
 	// Reserved is the directory of a shared volume that no grant may name.
 	Reserved = ".node-mounts"
 	// Root is the directory of all snapshots, relative to the shared volume.
-	Root = Reserved + "/snapshots"
+	Root = Reserved + "/store"
 )
 
 // Dir returns the directory of one snapshot, relative to Root.
