@@ -1,0 +1,374 @@
+package layer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sync/semaphore"
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+)
+
+// directory reads a layer from the disk. It skips what vanishes meanwhile.
+type directory struct {
+	root *beneath.Dir
+	// lazy leaves it to the caller to load entries other than directories.
+	lazy    bool
+	omitted Omitted
+	// slots is Stack.ListingSlots. If hasSlot is set, the caller must release one of them.
+	slots   *semaphore.Weighted
+	hasSlot bool
+	// levels are the open directories of all streams, which must be closed in reverse order.
+	levels []*level
+	buf    []byte
+}
+
+// level is a directory that is being read.
+type level struct {
+	fd       int
+	key      string
+	last     string   // the name that was read last
+	names    []string // those that follow it, sorted
+	memory   int      // of names
+	complete bool     // names has all the remaining ones
+}
+
+// inode locates an entry on the disk, and identifies its state.
+type inode struct {
+	dir       int // the descriptor of its parent
+	number    uint64
+	ctime     int64 // in nanoseconds
+	allocated int64 // in bytes
+}
+
+func newDirectory(root *beneath.Dir) *directory {
+	return &directory{root: root, buf: make([]byte, bufferSize)}
+}
+
+// open returns the entry with that key, if it exists, and all beneath it. The caller closes the stream.
+func (d *directory) open(ctx context.Context, key string) *stream {
+	parent, name := split(key)
+	fd, err := openat(d.root.Fd(), pathOf(parent), unix.O_PATH|unix.O_DIRECTORY)
+	if err != nil {
+		return noEntries(pathError("open", parent, ignoreVanished(err)))
+	}
+	floor := len(d.levels)
+	d.levels = append(d.levels, &level{fd: fd, key: parent, names: []string{name}, complete: true})
+	return &stream{read: func() (*entry, error) { return d.next(ctx, floor) }, release: func() { d.closeLevels(floor) }}
+}
+
+func (d *directory) closeLevels(floor int) {
+	for _, l := range d.levels[floor:] {
+		_ = unix.Close(l.fd)
+	}
+	d.levels = slices.Delete(d.levels, floor, len(d.levels))
+}
+
+// next returns the next entry of the stream whose levels start at the index floor, or nil after the last.
+func (d *directory) next(ctx context.Context, floor int) (*entry, error) {
+	for len(d.levels) > floor {
+		e, err := d.advance()
+		if err != nil && !vanished(err) {
+			return nil, err
+		}
+		if err := context.Cause(ctx); err != nil {
+			return nil, err
+		}
+		if err == nil && e != nil {
+			return e, nil
+		}
+	}
+	return nil, nil
+}
+
+// advance takes one step in the innermost level: it reads an entry, closes the level, or lists more of its names.
+// Only the first of these can return an entry.
+func (d *directory) advance() (*entry, error) {
+	innermost := len(d.levels) - 1
+	l := d.levels[innermost]
+	switch {
+	case len(l.names) > 0:
+		l.last, l.names = l.names[0], l.names[1:]
+		return d.stat(l)
+	case l.complete:
+		d.closeLevels(innermost)
+		return nil, nil
+	}
+	err := d.list(l)
+	return nil, pathError("list", l.key, err)
+}
+
+// nameMemory is the memory that a name takes in addition to its bytes.
+const nameMemory = 32
+
+// list reads the next names of l. It reads a huge directory several times, for a part of its names each.
+func (d *directory) list(l *level) error {
+	l.names, l.memory, l.complete = nil, 0, true
+	err := d.readNames(l)
+	// The names are used even after an error, if that means that the directory has vanished.
+	slices.Sort(l.names)
+	l.names = slices.Compact(l.names) // a name that is created again meanwhile can be listed twice
+	d.limitListings()
+	return err
+}
+
+// readNames collects the lowest names after l.last that fit into the memory of one directory.
+func (d *directory) readNames(l *level) error {
+	if _, err := unix.Seek(l.fd, 0, io.SeekStart); err != nil {
+		return err
+	}
+	var end string // the lowest name that has been dropped, unless l.complete is set
+	for {
+		var n int
+		err := beneath.IgnoringEINTR(func() (err error) {
+			n, err = unix.Getdents(l.fd, d.buf)
+			return err
+		})
+		if err != nil || n == 0 {
+			return err
+		}
+		_, _, names := unix.ParseDirent(d.buf[:n], -1, nil)
+		for _, name := range names {
+			isInPart := l.complete || name < end
+			if name > l.last && isInPart {
+				l.names = append(l.names, name)
+				l.memory += nameMemory + len(name)
+			}
+		}
+		if maxMemory := d.maxListing(l.memory); l.memory > maxMemory {
+			end = l.dropHighestNames(maxMemory * 3 / 4)
+		}
+	}
+}
+
+// dropHighestNames drops names until the others need at most maxMemory. It returns the lowest dropped one.
+func (l *level) dropHighestNames(maxMemory int) (lowest string) {
+	slices.Sort(l.names)
+	for l.memory > maxMemory {
+		last := len(l.names) - 1
+		lowest = l.names[last]
+		l.names = l.names[:last]
+		l.memory -= nameMemory + len(lowest)
+	}
+	l.complete = false
+	return lowest
+}
+
+// limitListings drops the names of the outer levels, once all levels together have twice the memory of one
+// directory. They are listed again when they are needed.
+func (d *directory) limitListings() {
+	held := 0
+	for _, l := range slices.Backward(d.levels) {
+		held += l.memory
+		limit := 2 * d.maxListing(held/2)
+		if held > limit && l.memory > 0 {
+			l.names, l.memory, l.complete = nil, 0, false
+		}
+	}
+}
+
+// maxListing returns how much memory the names of one directory may have. It takes a slot if they need that.
+func (d *directory) maxListing(needed int) int {
+	const small, large = 1 << 20, 16 << 20
+	if d.slots == nil {
+		return large
+	}
+	if !d.hasSlot && needed > small {
+		d.hasSlot = d.slots.TryAcquire(1)
+	}
+	if d.hasSlot {
+		return large
+	}
+	return small
+}
+
+// stat returns the entry l.last, or nil if it is omitted. If that is a directory, it becomes the innermost level.
+func (d *directory) stat(l *level) (*entry, error) {
+	e := &entry{inode: inode{dir: l.fd}}
+	if l.last != "" {
+		e.key = join(l.key, l.last)
+	}
+	if len(e.key) > maxKey {
+		d.omitted.report(e.key, PathTooLong)
+		return nil, nil
+	}
+	var st unix.Stat_t
+	err := beneath.IgnoringEINTR(func() error { return unix.Fstatat(l.fd, l.last, &st, unix.AT_SYMLINK_NOFOLLOW|unix.AT_EMPTY_PATH) })
+	if err != nil {
+		return nil, pathError("stat", e.key, err)
+	}
+	fileType := st.Mode & unix.S_IFMT
+	switch {
+	case fileType == unix.S_IFCHR && st.Rdev == 0:
+		return &entry{key: e.key, mode: typeWhiteout}, nil
+	case fileType == unix.S_IFCHR || fileType == unix.S_IFBLK:
+		d.omitted.report(e.key, Device)
+		return &entry{key: e.key, mode: typeAbsent}, nil
+	}
+	e.mode = st.Mode
+	e.uid, e.gid = st.Uid, st.Gid
+	e.seconds, e.nanos = st.Mtim.Sec, st.Mtim.Nsec
+	if e.isDir() {
+		fd, err := openat(l.fd, l.last, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOATIME)
+		if err != nil {
+			return nil, pathError("open", e.key, err)
+		}
+		d.levels = append(d.levels, &level{fd: fd, key: e.key})
+		return e, d.loadXattrs(e, procPath(fd, "."))
+	}
+	e.inode = inode{dir: l.fd, number: st.Ino, ctime: st.Ctim.Nano(), allocated: st.Blocks * 512}
+	if st.Nlink > 1 {
+		e.link = st.Ino
+	}
+	if e.is(unix.S_IFREG) {
+		e.size = st.Size
+		e.content = func(visit visitData) error { return d.readFile(e, visit) }
+	}
+	if d.lazy {
+		return e, nil
+	}
+	return e, d.load(e)
+}
+
+// load reads the target and the extended attributes of the latest entry, unless it is a directory or a whiteout.
+func (d *directory) load(e *entry) error {
+	if e.inode.number == 0 { // stat sets it only for the entries that need loading
+		return nil
+	}
+	if !e.is(unix.S_IFLNK) {
+		return d.loadXattrs(e, procPath(e.inode.dir, e.name()))
+	}
+	n, err := unix.Readlinkat(e.inode.dir, e.name(), d.buf)
+	if errors.Is(err, unix.EINVAL) { // it is not a symlink any more
+		err = unix.ENOENT
+	}
+	e.target = string(d.buf[:max(n, 0)])
+	return pathError("readlink", e.key, err)
+}
+
+func (d *directory) loadXattrs(e *entry, path string) error {
+	buf := d.buf[:maxXattrs] // the kernel allocates as much
+	n, err := unix.Llistxattr(path, buf)
+	if n <= 0 || err != nil {
+		return pathError("listxattr", e.key, err)
+	}
+	for name := range strings.SplitSeq(string(buf[:n-1]), "\x00") {
+		x := xattr{name: name}
+		if name != xattrOrigin {
+			n, err := unix.Lgetxattr(path, name, buf)
+			if errors.Is(err, unix.ENODATA) {
+				continue // it was removed meanwhile
+			}
+			if err != nil {
+				return pathError("getxattr", e.key, err)
+			}
+			x.value = string(buf[:n])
+		}
+		if e.mayHave(x) {
+			e.xattrs = append(e.xattrs, x)
+		}
+	}
+	return nil
+}
+
+// readFile visits the data of e. A file that has been replaced or truncated has vanished.
+func (d *directory) readFile(e *entry, visit visitData) error {
+	fd, err := openat(e.inode.dir, e.name(), readFlags)
+	if errors.Is(err, unix.ENXIO) || errors.Is(err, unix.EACCES) { // it is a socket or a device by now
+		err = unix.ENOENT
+	}
+	if err != nil {
+		return pathError("open", e.key, err)
+	}
+	defer unix.Close(fd)
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return pathError("stat", e.key, err)
+	}
+	if st.Ino != e.inode.number || st.Mode&unix.S_IFMT != unix.S_IFREG {
+		return pathError("stat", e.key, unix.ENOENT)
+	}
+	return readData(fd, e.key, e.size, d.buf, visit)
+}
+
+// readData visits the first size bytes of a file, except for its holes. ext4 counts preallocated ranges as holes.
+func readData(fd int, key string, size int64, buf []byte, visit visitData) error {
+	for offset := int64(0); offset < size; {
+		start, end, err := nextData(fd, offset)
+		if errors.Is(err, unix.ENXIO) {
+			return nil // only a hole follows
+		}
+		if err != nil {
+			return pathError("seek in", key, err)
+		}
+		if err := readRange(fd, key, start, min(end, size), buf, visit); err != nil {
+			return err
+		}
+		offset = end
+	}
+	return nil
+}
+
+// nextData returns the first range at or after offset that is not a hole.
+func nextData(fd int, offset int64) (start, end int64, err error) {
+	start, err = unix.Seek(fd, offset, unix.SEEK_DATA)
+	if err != nil {
+		return 0, 0, err
+	}
+	end, err = unix.Seek(fd, start, unix.SEEK_HOLE)
+	return start, end, err
+}
+
+func readRange(fd int, key string, offset, end int64, buf []byte, visit visitData) error {
+	for n := 0; offset < end; offset += int64(n) {
+		err := beneath.IgnoringEINTR(func() (err error) {
+			n, err = unix.Pread(fd, buf[:min(end-offset, int64(len(buf)))], offset)
+			return err
+		})
+		if err != nil {
+			return pathError("read", key, err)
+		}
+		if n == 0 { // the file was truncated, which counts as vanished
+			return pathError("read", key, unix.ENOENT)
+		}
+		if err := visit(offset, buf[:n]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readFlags do not block if the tenant has swapped in a FIFO.
+const readFlags = unix.O_RDONLY | unix.O_NONBLOCK | unix.O_NOATIME
+
+// openat opens path inside dir, or dir itself for "", without following any symlink.
+func openat(dir int, path string, flags uint64) (fd int, err error) {
+	how := unix.OpenHow{Flags: flags | unix.O_NOFOLLOW | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS}
+	err = beneath.IgnoringEINTR(func() error {
+		fd, err = unix.Openat2(dir, cmp.Or(path, "."), &how)
+		return err
+	})
+	return fd, err
+}
+
+// procPath names an entry of dir for the calls that take no descriptor.
+func procPath(dir int, name string) string { return "/proc/self/fd/" + strconv.Itoa(dir) + "/" + name }
+
+// vanished reports whether err means that an entry was removed or replaced after it was listed.
+func vanished(err error) bool {
+	errno, _ := errors.AsType[unix.Errno](err)
+	return errno == unix.ENOENT || errno == unix.ENOTDIR || errno == unix.ELOOP
+}
+
+func ignoreVanished(err error) error {
+	if vanished(err) {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,278 @@
+package layer
+
+import (
+	"encoding/binary"
+	"iter"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// The types of entries that are not files.
+const (
+	// typeRemoved takes an entry and all beneath it out of the earlier archives of a chain.
+	typeRemoved  = 0
+	typeWhiteout = unix.S_IFCHR
+	// typeAbsent is a name that must not exist in the mount. It becomes one of the other two before it is stored.
+	typeAbsent = unix.S_IFBLK
+)
+
+// See "whiteouts and opaque directories" and "renaming directories" in the kernel's overlayfs.rst.
+const (
+	xattrOpaque   = "trusted.overlay.opaque"
+	xattrRedirect = "trusted.overlay.redirect"
+	// Overlayfs adds these two when it looks up a merged directory that lacks them, and the lookup fails if the
+	// filesystem is full. The origin is a file handle of one node, so it is stored empty, which means unknown.
+	xattrOrigin = "trusted.overlay.origin"
+	xattrImpure = "trusted.overlay.impure"
+
+	xattrACL        = "system.posix_acl_access"
+	xattrDefaultACL = "system.posix_acl_default"
+)
+
+// coverage is what the lower layers have in the place of an entry.
+type coverage uint8
+
+const (
+	coversNothing coverage = iota
+	coversFile
+	coversDir
+	coversUnknown
+)
+
+// entry is one name in a layer.
+type entry struct {
+	key            string
+	mode           uint32 // st_mode
+	uid, gid       uint32
+	seconds, nanos int64 // of the mtime
+	size           int64 // of a regular file
+	target         string
+	// xattrs are in the order of listxattr(2). Set in that order, they fit into an inode of ext4 as they did before.
+	xattrs []xattr
+	// link identifies a file with several hard links, and is 0 for any other. repeated is set for each of its
+	// names but the first, which alone has the content.
+	link     uint64
+	repeated bool
+	covers   coverage
+	// same is set if the entry differs from what it covers at most in its times, owners and extended attributes.
+	same bool
+	// note is the entry's stamp in an index, and the offset of its content in a spool.
+	note uint64
+
+	// content visits the data of a regular file in ascending order, without its holes. It is valid until its
+	// stream is read again. For an entry of an archive, it can be called only once.
+	content func(visit visitData) error
+	inode   inode // the zero value unless the entry was read from a directory
+}
+
+type xattr struct{ name, value string }
+
+// visitData receives a part of a file's content. It must neither change nor keep data.
+type visitData func(offset int64, data []byte) error
+
+func (e *entry) is(fileType uint32) bool { return e.mode&unix.S_IFMT == fileType }
+func (e *entry) isDir() bool             { return e.is(unix.S_IFDIR) }
+func (e *entry) hasContent() bool        { return e.size > 0 && !e.repeated }
+
+func (e *entry) name() string {
+	_, name := split(e.key)
+	return name
+}
+
+func (e *entry) xattr(name string) string {
+	if i := slices.IndexFunc(e.xattrs, func(x xattr) bool { return x.name == name }); i >= 0 {
+		return e.xattrs[i].value
+	}
+	return ""
+}
+
+func (e *entry) xattrsWithout(names ...string) []xattr {
+	return slices.DeleteFunc(slices.Clone(e.xattrs), func(x xattr) bool { return slices.Contains(names, x.name) })
+}
+
+// mayHave reports whether an archive may give e an extended attribute. Any other could confer privileges, or
+// direct overlayfs.
+func (e *entry) mayHave(x xattr) bool {
+	isSubdir := e.isDir() && e.key != ""
+	switch x.name {
+	case xattrImpure:
+		return e.isDir() && x.value == "y"
+	case xattrOrigin:
+		return isSubdir && x.value == ""
+	case xattrOpaque:
+		return isSubdir && x.value == "y"
+	case xattrRedirect:
+		return isSubdir && isValidRedirect(x.value)
+	case xattrACL, xattrDefaultACL:
+		return true
+	}
+	return strings.HasPrefix(x.name, "user.")
+}
+
+// isValidRedirect reports whether a redirect is an absolute path, or a single name.
+func isValidRedirect(redirect string) bool {
+	path, isAbsolute := strings.CutPrefix(redirect, "/")
+	names := strings.Split(path, "/")
+	if !isAbsolute && len(names) > 1 {
+		return false
+	}
+	return len(path) < maxKey && !slices.ContainsFunc(names, invalidName)
+}
+
+func invalidName(name string) bool {
+	switch name {
+	case "", ".", "..":
+		return true
+	}
+	return len(name) > maxName || strings.ContainsAny(name, "/\x00")
+}
+
+// mergesWith returns the key of the directory in the next layer that overlayfs merges the directory e with, or
+// nowhere. parent is that result for e's parent.
+func (e *entry) mergesWith(parent string) string {
+	redirect := e.xattr(xattrRedirect)
+	switch {
+	case e.key == "":
+		return ""
+	case e.xattr(xattrOpaque) != "":
+		return nowhere
+	case redirect == "":
+		return join(parent, e.name())
+	case redirect[0] == '/':
+		return keyOf(redirect[1:])
+	default:
+		return join(parent, redirect)
+	}
+}
+
+// ownerMap replaces one user and one group, and keeps all others. The zero value keeps all.
+type ownerMap struct{ from, to grant.Owner }
+
+func (m ownerMap) uid(id uint32) uint32 {
+	if id == uint32(m.from.UID) {
+		return uint32(m.to.UID)
+	}
+	return id
+}
+
+func (m ownerMap) gid(id uint32) uint32 {
+	if id == uint32(m.from.GID) {
+		return uint32(m.to.GID)
+	}
+	return id
+}
+
+// apply translates the owners of e, and the IDs in its ACLs. It does nothing if e is nil.
+func (m ownerMap) apply(e *entry) {
+	if m.from == m.to || e == nil {
+		return
+	}
+	e.uid = m.uid(e.uid)
+	e.gid = m.gid(e.gid)
+	for i, x := range e.xattrs {
+		if x.name != xattrACL && x.name != xattrDefaultACL {
+			continue
+		}
+		acl := []byte(x.value)
+		for item := range aclItems(acl) {
+			switch item.tag() {
+			case aclUser:
+				item.setID(m.uid(item.id()))
+			case aclGroup:
+				item.setID(m.gid(item.id()))
+			}
+		}
+		e.xattrs[i].value = string(acl)
+	}
+}
+
+// aclItem is a posix_acl_xattr_entry of the kernel.
+type aclItem []byte
+
+const aclUser, aclOwningGroup, aclGroup = 0x02, 0x04, 0x08
+
+func (a aclItem) tag() uint16         { return binary.LittleEndian.Uint16(a) }
+func (a aclItem) permissions() uint32 { return uint32(a[2]) }
+func (a aclItem) id() uint32          { return binary.LittleEndian.Uint32(a[4:]) }
+func (a aclItem) setID(id uint32)     { binary.LittleEndian.PutUint32(a[4:], id) }
+
+func aclItems(acl []byte) iter.Seq[aclItem] {
+	const headerSize, itemSize = 4, 8
+	return func(yield func(aclItem) bool) {
+		for at := headerSize; at+itemSize <= len(acl); at += itemSize {
+			if !yield(acl[at : at+itemSize]) {
+				return
+			}
+		}
+	}
+}
+
+// stream is a sequence of entries in the order of their keys. It ends at the first error.
+type stream struct {
+	read    func() (*entry, error) // returns nil at the end
+	release func()                 // may be nil
+	head    *entry                 // the next entry, if loaded is set
+	loaded  bool
+	err     error
+}
+
+// noEntries returns a stream that ends at once, with err.
+func noEntries(err error) *stream { return &stream{loaded: true, err: err} }
+
+// peek returns the next entry, or nil.
+func (s *stream) peek() *entry {
+	if !s.loaded {
+		s.head, s.err = s.read()
+		s.loaded = true
+	}
+	if s.err != nil {
+		return nil
+	}
+	return s.head
+}
+
+// pop is like peek, and consumes the entry.
+func (s *stream) pop() *entry {
+	e := s.peek()
+	if e != nil {
+		s.loaded = false
+	}
+	return e
+}
+
+// nextIs reports whether the next entry has this key.
+func (s *stream) nextIs(key string) bool {
+	e := s.peek()
+	return e != nil && e.key == key
+}
+
+// skip drops the next entries that are beneath dir.
+func (s *stream) skip(dir string) {
+	for s.peek() != nil && inside(s.head.key, dir) {
+		s.pop()
+	}
+}
+
+func (s *stream) close() {
+	if s.release != nil {
+		s.release()
+	}
+}
+
+// sink receives entries in the order of their keys, each after its parent. It may change them.
+type sink func(*entry) error
+
+// each passes all entries to next, and closes s.
+func (s *stream) each(next sink) error {
+	defer s.close()
+	for e := s.pop(); e != nil; e = s.pop() {
+		if err := next(e); err != nil {
+			return err
+		}
+	}
+	return s.err
+}

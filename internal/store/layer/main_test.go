@@ -1,0 +1,323 @@
+package layer_test
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/fsfreeze/fsfreezetest"
+)
+
+func TestMain(m *testing.M) {
+	fsfreezetest.Enter()
+	if os.Args[0] == writerArgv0 {
+		fmt.Println(runWriter(os.Args[1:]))
+		return
+	}
+	os.Exit(m.Run())
+}
+
+func testBase() grant.Base {
+	return grant.Base{Kind: grant.KindGit, Source: "https://example.com/app", Revision: strings.Repeat("3f", 20)}
+}
+
+// testOwner may read every file.
+func testOwner() grant.Owner { return grant.Owner{UID: 0, GID: 567} }
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func openRoot(t testing.TB, path string) *beneath.Dir {
+	t.Helper()
+	dir, err := beneath.OpenRoot(path)
+	check(t, err)
+	t.Cleanup(dir.Close)
+	return dir
+}
+
+// newDisk mounts a filesystem like that of a view.
+func newDisk(t testing.TB, size string) *beneath.Dir {
+	t.Helper()
+	return fsfreezetest.Mount(t, size, "-b", "4096", "-I", "256", "-i", "8192", "-m", "0", "-O",
+		"none,has_journal,extent,64bit,flex_bg,meta_bg,metadata_csum,sparse_super,filetype,dir_index,dir_nlink,large_dir,ext_attr,extra_isize,large_file,huge_file")
+}
+
+// view is a mounted overlay.
+type view struct {
+	t     testing.TB
+	path  string
+	disk  *beneath.Dir
+	stack layer.Stack
+	// chain has the committed saves.
+	chain    []layer.File
+	indexDir string
+	owner    grant.Owner
+}
+
+// mountView mounts an overlay whose upper directory is on disk, and restored from chain. snapshot may be "".
+func mountView(t testing.TB, disk *beneath.Dir, snapshot, base string, chain ...layer.File) *view {
+	t.Helper()
+	return mountViewAs(t, testOwner(), disk, snapshot, base, chain)
+}
+
+func mountViewAs(t testing.TB, owner grant.Owner, disk *beneath.Dir, snapshot, base string, chain []layer.File) *view {
+	t.Helper()
+	state, err := os.MkdirTemp(disk.Path(), "")
+	check(t, err)
+	check(t, os.Mkdir(state+"/upper", 0o755))
+	v := &view{t: t, path: t.TempDir(), disk: disk, chain: slices.Clone(chain), indexDir: t.TempDir(), owner: owner}
+	v.stack = layer.Stack{Upper: openRoot(t, state+"/upper"), Base: openRoot(t, base)}
+	lower := base
+	if snapshot != "" {
+		lower, v.stack.Snapshot = snapshot+":"+base, openRoot(t, snapshot)
+	}
+	if len(chain) > 0 {
+		_, err := layer.Restore(t.Context(), chain, v.stack.Upper, layer.RestoreOptions{Owner: owner, SetID: true})
+		check(t, err)
+		check(t, layer.WriteIndex(t.Context(), v.stack, v.indexDir, chain[len(chain)-1].Digest))
+	} else if snapshot != "" {
+		check(t, v.stack.CopyRoot())
+	}
+	check(t, os.Mkdir(state+"/work", 0o755))
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,redirect_dir=on,index=off,metacopy=off,xino=on", lower, state)
+	check(t, unix.Mount("overlay", v.path, "overlay", 0, options))
+	t.Cleanup(func() { check(t, unix.Unmount(v.path, unix.MNT_DETACH)) })
+	return v
+}
+
+// newView mounts an overlay on a base with these files (see create).
+func newView(t testing.TB, baseFiles ...string) *view {
+	t.Helper()
+	base := t.TempDir()
+	create(t, base, baseFiles...)
+	return mountView(t, newDisk(t, "64M"), "", base)
+}
+
+// create creates files that contain their own paths, or directories if those end with a slash.
+func create(t testing.TB, root string, paths ...string) {
+	t.Helper()
+	for _, path := range paths {
+		dir, name := filepath.Split(root + "/" + path)
+		check(t, os.MkdirAll(dir, 0o755))
+		if name != "" {
+			check(t, os.WriteFile(dir+name, []byte(path), 0o644))
+		}
+	}
+}
+
+// options are those of the next save of a mount with writers.
+func (v *view) options() layer.SaveOptions {
+	o := layer.SaveOptions{
+		Header: layer.Header{Base: testBase(), Owner: v.owner}, IndexDir: v.indexDir,
+		Freeze: &layer.Freeze{Spool: v.indexDir + "/../spool", MaxPause: time.Minute},
+	}
+	if len(v.chain) > 0 {
+		o.Header.Parent = v.chain[len(v.chain)-1].Digest
+	}
+	return o
+}
+
+func fileOf(archive []byte) layer.File {
+	return layer.File{ReaderAt: bytes.NewReader(archive), Size: int64(len(archive)), Digest: fmt.Sprintf("sha256:%x", sha256.Sum256(archive))}
+}
+
+// write saves without committing.
+func (v *view) write(o layer.SaveOptions) (layer.File, layer.Result) {
+	v.t.Helper()
+	var archive bytes.Buffer
+	result, err := layer.Save(v.t.Context(), &archive, v.stack, o)
+	check(v.t, err)
+	f := fileOf(archive.Bytes())
+	if f.Size != result.Size || (f.Size > 0 && f.Digest != result.Digest) {
+		v.t.Fatalf("the result is %+v for %d bytes with the digest %s", result, f.Size, f.Digest)
+	}
+	return f, result
+}
+
+// saveWith saves and commits.
+func (v *view) saveWith(o layer.SaveOptions) layer.Result {
+	v.t.Helper()
+	f, result := v.write(o)
+	switch {
+	case result.Digest == "":
+	case result.Header.Parent == "":
+		v.chain = []layer.File{f}
+	default:
+		v.chain = append(v.chain, f)
+	}
+	return result
+}
+
+func (v *view) save() layer.Result {
+	v.t.Helper()
+	result := v.saveWith(v.options())
+	check(v.t, result.IndexErr)
+	return result
+}
+
+func (v *view) snapshot() layer.File {
+	v.t.Helper()
+	o := v.options()
+	o.Flatten = true
+	f, _ := v.write(o)
+	return f
+}
+
+// resume restores the chain into another upper directory on disk.
+func (v *view) resume(disk *beneath.Dir) *view {
+	v.t.Helper()
+	snapshot := ""
+	if v.stack.Snapshot != nil {
+		snapshot = v.stack.Snapshot.Path()
+	}
+	return mountView(v.t, disk, snapshot, v.stack.Base.Path(), v.chain...)
+}
+
+// wantResumable checks that the chain has all that the mount has.
+func (v *view) wantResumable() {
+	v.t.Helper()
+	wantTree(v.t, readTree(v.t, v.path), readTree(v.t, v.resume(v.disk).path), 0)
+}
+
+func (v *view) fork(snapshot layer.File) *view {
+	v.t.Helper()
+	dir := v.t.TempDir()
+	_, err := layer.Restore(v.t.Context(), []layer.File{snapshot}, openRoot(v.t, dir), layer.RestoreOptions{Owner: testOwner()})
+	check(v.t, err)
+	return mountView(v.t, v.disk, dir, v.stack.Base.Path())
+}
+
+func diff(t testing.TB, chain ...layer.File) (changes []layer.Change) {
+	t.Helper()
+	check(t, layer.Diff(t.Context(), chain, func(c layer.Change) error {
+		changes = append(changes, c)
+		return nil
+	}))
+	return changes
+}
+
+func diffLines(t testing.TB, chain ...layer.File) (lines []string) {
+	t.Helper()
+	for _, c := range diff(t, chain...) {
+		lines = append(lines, strings.TrimSpace(fmt.Sprint(c.Type, " ", c.Path, " ", c.From)))
+	}
+	return lines
+}
+
+// tree is the state of each path. Those of directories end with a slash.
+type tree map[string]state
+
+type state struct {
+	mode, uid, gid uint32
+	content        string // a digest, or the target of a symlink
+	mtime          unix.Timespec
+	xattrs         string
+	// linkedTo is the first path of the same inode, if that is another.
+	linkedTo string
+}
+
+func readTree(t testing.TB, root string) tree {
+	t.Helper()
+	result, inodes := tree{}, map[[2]uint64]string{}
+	var walk func(dir string)
+	walk = func(dir string) {
+		entries, err := os.ReadDir(root + "/" + dir)
+		check(t, err)
+		for _, e := range entries {
+			path := dir + e.Name()
+			var st unix.Stat_t
+			check(t, unix.Lstat(root+"/"+path, &st)) // fails for a whiteout that is listed
+			s := state{mode: st.Mode, uid: st.Uid, gid: st.Gid, mtime: st.Mtim, xattrs: readXattrs(t, root+"/"+path)}
+			switch st.Mode & unix.S_IFMT {
+			case unix.S_IFDIR:
+				path += "/"
+				walk(path)
+			case unix.S_IFLNK:
+				s.content, err = os.Readlink(root + "/" + path)
+			case unix.S_IFREG:
+				var content []byte
+				content, err = os.ReadFile(root + "/" + path)
+				s.content = fmt.Sprintf("%.6x", sha256.Sum256(content))
+			}
+			check(t, err)
+			if id := [2]uint64{st.Dev, st.Ino}; inodes[id] == "" {
+				inodes[id] = path
+			} else {
+				s.linkedTo = inodes[id]
+			}
+			result[path] = s
+		}
+	}
+	walk("")
+	return result
+}
+
+func readXattrs(t testing.TB, path string) (all string) {
+	t.Helper()
+	var buf [4096]byte
+	n, err := unix.Llistxattr(path, buf[:])
+	check(t, err)
+	for _, name := range slices.Sorted(strings.FieldsFuncSeq(string(buf[:n]), func(r rune) bool { return r == 0 })) {
+		n, err := unix.Lgetxattr(path, name, buf[:])
+		check(t, err)
+		all += fmt.Sprintf("%s=%q ", name, buf[:n])
+	}
+	return all
+}
+
+const setID = unix.S_ISUID | unix.S_ISGID
+
+// stored returns what an archive keeps of a tree, without these bits of the modes.
+func stored(all tree, dropped uint32) tree {
+	kept := tree{}
+	for path, s := range all {
+		if s.mode&unix.S_IFMT != unix.S_IFCHR {
+			s.mode &^= dropped
+			kept[path] = s
+		}
+	}
+	return kept
+}
+
+func wantTree(t testing.TB, origin, restored tree, dropped uint32) {
+	t.Helper()
+	want := stored(origin, dropped)
+	for _, path := range allPaths(want, restored) {
+		if want[path] != restored[path] {
+			t.Fatalf("%q is %+v, want %+v", path, restored[path], want[path])
+		}
+	}
+}
+
+func allPaths(a, b tree) []string {
+	paths := slices.AppendSeq(slices.Collect(maps.Keys(a)), maps.Keys(b))
+	slices.Sort(paths)
+	return slices.Compact(paths)
+}
+
+func wantLines(t testing.TB, got []string, want ...string) {
+	t.Helper()
+	if !slices.Equal(got, want) {
+		t.Fatalf("got\n%q\nwant\n%q", got, want)
+	}
+}
+
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(p []byte) (int, error) { return f(p) }

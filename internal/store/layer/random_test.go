@@ -1,0 +1,131 @@
+package layer_test
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/test/mutator"
+	"github.com/datalayer/node-mounts/test/soak"
+)
+
+// applyChanges changes before as the list says. It takes the state of what is added or modified from after.
+func applyChanges(t *testing.T, before, after tree, changes []layer.Change) tree {
+	t.Helper()
+	result := maps.Clone(before)
+	takeOut := func(path string) tree {
+		taken := tree{}
+		for name, s := range result {
+			if rest, ok := strings.CutPrefix(name, path); ok && (rest == "" || strings.HasSuffix(path, "/")) {
+				taken[rest] = s
+				delete(result, name)
+			}
+		}
+		if len(taken) == 0 {
+			t.Fatalf("%q does not exist; the changes are %q", path, changes)
+		}
+		return taken
+	}
+	moved := map[string]tree{}
+	for _, c := range slices.SortedFunc(slices.Values(changes), func(a, b layer.Change) int { return len(b.From) - len(a.From) }) {
+		if c.Type == layer.Renamed {
+			moved[c.Path] = takeOut(c.From)
+		}
+	}
+	for _, c := range changes {
+		if c.Type == layer.Deleted {
+			takeOut(c.Path)
+			continue
+		}
+		if _, exists := result[c.Path]; exists != (c.Type == layer.Modified) {
+			t.Fatalf("%q is wrong; the changes are %q", c, changes)
+		}
+		for rest, s := range moved[c.Path] {
+			result[c.Path+rest] = s
+		}
+		result[c.Path] = after[c.Path]
+	}
+	return result
+}
+
+func wantChanges(t *testing.T, before, after tree, changes []layer.Change) {
+	t.Helper()
+	before, after = stored(before, setID), stored(after, setID)
+	got := applyChanges(t, before, after, changes)
+	for _, path := range allPaths(got, after) {
+		if got[path].mode != after[path].mode || got[path].content != after[path].content {
+			t.Fatalf("%q is %+v after the changes %q, want %+v", path, got[path], changes, after[path])
+		}
+	}
+}
+
+//soak:also saves
+func TestRandomChangesSurviveSavesResumesAndGenerationsOfForks(t *testing.T) {
+	seeds := soak.Size(uint64(2), 300)
+	for seed := range seeds {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			m := mutator.Mutator{Rand: rand.New(rand.NewPCG(seed, 0)), Root: t.TempDir()}
+			for range (seed + 3) % 6 * 40 {
+				m.Mutate()
+			}
+			v, base := mountView(t, newDisk(t, "128M"), "", m.Root), readTree(t, m.Root)
+			var snapshot *layer.File
+			for range 4 {
+				lower := readTree(t, v.path)
+				for range 1 + m.IntN(4) {
+					v = changeAndSave(t, m, v)
+					wantChanges(t, lower, readTree(t, v.path), diff(t, v.chain...))
+				}
+				var merged bytes.Buffer
+				_, err := layer.Merge(t.Context(), &merged, snapshot, v.chain, nil)
+				check(t, err)
+				want, both := readTree(t, v.path), []layer.File{fileOf(merged.Bytes()), v.snapshot()}
+				m.Shuffle(2, func(i, j int) { both[i], both[j] = both[j], both[i] })
+				for _, f := range both {
+					v, snapshot = v.fork(f), &f
+					wantTree(t, want, readTree(t, v.path), setID)
+					wantChanges(t, base, want, diff(t, f))
+				}
+			}
+		})
+	}
+}
+
+// changeAndSave returns v, or the view that has resumed it.
+func changeAndSave(t *testing.T, m mutator.Mutator, v *view) *view {
+	t.Helper()
+	m.Root, m.Scope = v.path, mutator.Privileged
+	for range m.IntN(80) {
+		if m.Mutate(); m.IntN(100) == 0 {
+			v.write(v.options()) // it is never committed
+		}
+	}
+	before := readTree(t, v.path)
+	for _, path := range slices.Sorted(maps.Keys(before)) {
+		switch n := m.IntN(40); {
+		case n == 0:
+			_ = unix.Lsetxattr(v.path+"/"+path, fmt.Sprint("user.", m.IntN(3)), []byte(path), 0) // not every type can have one
+		case n == 1 && before[path].mode&unix.S_IFMT == unix.S_IFREG:
+			check(t, writeAt(v.path+"/"+path, m.Int64N(100_000), 1))
+		}
+	}
+	o := v.options()
+	o.Full = m.IntN(10) == 0
+	if m.IntN(2) == 0 {
+		o.Freeze = nil
+	}
+	v.saveWith(o)
+	resumed := v.resume(v.disk)
+	wantTree(t, readTree(t, v.path), readTree(t, resumed.path), 0)
+	if result := resumed.save(); result.Digest != "" {
+		t.Fatalf("reading has changed the mount: %+v", result)
+	}
+	return []*view{v, resumed}[m.IntN(2)]
+}
