@@ -1,0 +1,104 @@
+// Package storage is the only way to the bytes of the store. Its interface has what both a shared volume and a bucket
+// offer: files that are created once, and never renamed or changed.
+package storage
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"path"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// PartialSuffix ends the name of a file that is being created, or whose creation was interrupted. Such a name starts
+// with the one that the file is to get. Deleting it makes the creation fail, unless that is already complete.
+const PartialSuffix = ".partial"
+
+// ErrFull means that the storage has no space left. It does not wrap ENOSPC, which callers take for a full disk of
+// the node.
+var ErrFull error = &grant.Refusal{Code: grant.CodeNoSpace, Message: "the shared volume is full: delete other snapshots or files, or expand its claim"}
+
+// Storage holds immutable files. A name is a relative path with slashes, and a directory exists while it has a file.
+// Implementations are safe for concurrent use.
+//
+// A call can be abandoned after a timeout, and then still take effect at any later time. It may also keep using its
+// buffer, which must therefore not be reused after an error.
+type Storage interface {
+	// Create starts a new file, which exists only once its Commit has succeeded. ctx also applies to the Writer.
+	Create(ctx context.Context, name string) (Writer, error)
+	// ReadAt reads a range of a file, as io.ReaderAt does. Errors: io.EOF, fs.ErrNotExist.
+	ReadAt(ctx context.Context, name string, p []byte, offset int64) (int, error)
+	// List returns the entries of a directory, sorted by name, or none if it does not exist. The root is ".". The result
+	// may be outdated, but is not older than the caller's last change to that directory.
+	List(ctx context.Context, dir string) ([]Entry, error)
+	// Copy durably creates a file with the content of another, which may share its space. Errors: fs.ErrExist,
+	// fs.ErrNotExist.
+	Copy(ctx context.Context, from, to string) error
+	// Delete deletes a file, or what is left of a directory without files. It does nothing if there is neither.
+	Delete(ctx context.Context, name string) error
+}
+
+// Writer writes a new file.
+type Writer interface {
+	io.Writer
+	// Commit makes the file durable and gives it its name, unless that is taken. Of several writers of one name, at most
+	// one succeeds. Errors: fs.ErrExist; fs.ErrNotExist if the partial file was deleted.
+	Commit() error
+	// Abort discards the file. It does nothing after Commit, so it can be deferred.
+	Abort()
+}
+
+// Entry is a file or a directory in a listing.
+type Entry struct {
+	Name  string // without its directory
+	IsDir bool
+	// Size and ModTime are set for files. The time is on the storage's clock.
+	Size    int64
+	ModTime time.Time
+}
+
+// WriteFile creates a file with this content. Errors: those of Writer.Commit.
+func WriteFile(ctx context.Context, s Storage, name string, content []byte) error {
+	w, err := s.Create(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer w.Abort()
+	if _, err := w.Write(content); err != nil {
+		return err
+	}
+	return w.Commit()
+}
+
+// ReadFile returns the content of a file, or its first maxSize bytes. It allocates maxSize bytes. Errors: fs.ErrNotExist.
+func ReadFile(ctx context.Context, s Storage, name string, maxSize int64) ([]byte, error) {
+	content := make([]byte, maxSize)
+	n, err := s.ReadAt(ctx, name, content, 0)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	return content[:n], nil
+}
+
+// DeleteAll deletes a directory with everything in it. It stops at the first error.
+func DeleteAll(ctx context.Context, s Storage, dir string) error {
+	entries, err := s.List(ctx, dir)
+	if err != nil {
+		return fmt.Errorf("listing a directory to delete it: %w", err)
+	}
+	for _, entry := range entries {
+		name := path.Join(dir, entry.Name)
+		if entry.IsDir {
+			err = DeleteAll(ctx, s, name)
+		} else {
+			err = s.Delete(ctx, name)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return s.Delete(ctx, dir)
+}
