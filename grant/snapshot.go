@@ -174,3 +174,7 @@ func encodeUnlessEmpty[T ~map[string]SnapshotRequest | ~map[string]SnapshotStatu
 	encoded, _ := json.Marshal(m) // cannot fail for these types
 	return new(string(encoded))
 }
+
+// StoreFactor is how many times its size a workspace can take in the store, besides its base: once for its newest
+// checkpoint, once for older ones, and once for the next save. A MountPolicy's limits.stored is charged that much.
+const StoreFactor = 3

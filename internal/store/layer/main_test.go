@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze/fsfreezetest"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 )
 
 func TestMain(m *testing.M) {

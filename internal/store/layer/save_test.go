@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 )
 
 func exchange(a, b string) error {

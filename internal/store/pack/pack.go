@@ -1,0 +1,52 @@
+// Package pack stores chunks, which are named by their digests, in immutable files.
+package pack
+
+import (
+	"context"
+	"errors"
+
+	"github.com/datalayer/node-mounts/internal/store/storage"
+)
+
+// MaxChunk limits the plain bytes of a chunk.
+const MaxChunk = 1 << 20
+
+// ErrDamaged means that a chunk is missing, or does not have its digest. An error of the storage is never ErrDamaged.
+var ErrDamaged = errors.New("the stored data is damaged")
+
+// Pack describes a file of chunks, as a record lists it.
+type Pack struct {
+	Name   string `json:"name"` // in its Dir
+	Size   int64  `json:"size"`
+	Chunks int64  `json:"chunks"`
+	// Damaged are the chunks that could not be read from it. A writer stores them again, and a reader still tries them.
+	Damaged []Digest `json:"damaged,omitempty"`
+}
+
+// Dir is a directory of packs.
+type Dir struct {
+	Storage storage.Storage
+	Path    string
+}
+
+// Source reads chunks. It is safe for concurrent use.
+type Source interface {
+	// Get returns a verified chunk. It uses buf if that has the capacity. Errors: ErrDamaged, and those of the storage.
+	Get(ctx context.Context, d Digest, buf []byte) ([]byte, error)
+}
+
+// Sink stores chunks.
+type Sink interface {
+	// Has reports whether the chunk is stored already.
+	Has(d Digest) bool
+	// Put stores a chunk, unless it is stored already. It does not keep data.
+	Put(ctx context.Context, data []byte) (Digest, error)
+}
+
+// TotalSize returns the bytes that the packs take in the store.
+func TotalSize(packs []Pack) (bytes int64) {
+	for _, p := range packs {
+		bytes += p.Size
+	}
+	return bytes
+}

@@ -1,0 +1,158 @@
+package records
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"path"
+	"regexp"
+	"strings"
+
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/storage"
+)
+
+var packName = regexp.MustCompile(`\A[1-9][0-9]{0,17}-[a-z0-9]{1,32}\.pack\z`)
+
+// Packs returns the directory of the series' packs.
+func (s Series) Packs() pack.Dir {
+	return pack.Dir{Storage: s.Storage, Path: path.Join(s.Dir, packsDir)}
+}
+
+// NewPackName returns a name that no pack has had, for one that is written on top of r. The number in it keeps an
+// earlier holder of the lock from deleting the pack.
+func (r Record) NewPackName() string {
+	return fmt.Sprintf("%d-%s.pack", r.Number+1, strings.ToLower(rand.Text()[:16]))
+}
+
+func (s Series) listPacks(ctx context.Context) ([]storage.Entry, error) {
+	files, err := s.Storage.List(ctx, s.Packs().Path)
+	if err != nil {
+		return nil, fmt.Errorf("listing the packs: %w", err)
+	}
+	return files, nil
+}
+
+func missingPacks(r Record, files []storage.Entry) (missing []string) {
+	sizes := map[string]int64{}
+	for _, file := range files {
+		sizes[file.Name] = file.Size
+	}
+	for _, p := range r.AllPacks() {
+		if size, exists := sizes[p.Name]; !exists || size != p.Size {
+			missing = append(missing, p.Name)
+		}
+	}
+	return missing
+}
+
+// lostRecord returns the number of a record after head that a pack was written on top of, or 0 if there is none.
+func lostRecord(head Record, files []storage.Entry) int64 {
+	for _, file := range files {
+		if parent := numberOf(file.Name) - 1; parent > head.Number && packName.MatchString(file.Name) {
+			return parent
+		}
+	}
+	return 0
+}
+
+// unusedPacks returns the names of the files among the packs that r does not list, up to those with this number.
+func (s Series) unusedPacks(ctx context.Context, r Record, maxNumber int64) ([]string, error) {
+	files, err := s.listPacks(ctx)
+	if err != nil {
+		return nil, err
+	}
+	listed := map[string]bool{}
+	for _, p := range r.AllPacks() {
+		listed[p.Name] = true
+	}
+	var unused []string
+	for _, file := range files {
+		number := numberOf(file.Name)
+		isInRange := number > 0 && number <= maxNumber
+		if isInRange && !listed[file.Name] {
+			unused = append(unused, file.Name)
+		}
+	}
+	return unused, nil
+}
+
+func (s Series) deletePacks(ctx context.Context, names []string) error {
+	for _, name := range names {
+		if err := s.Storage.Delete(ctx, path.Join(s.Packs().Path, name)); err != nil {
+			return fmt.Errorf("deleting a pack: %w", err)
+		}
+	}
+	return nil
+}
+
+// DeleteUnused deletes the packs that a record has dropped or never got. The caller must have committed that record
+// itself, with the lock, and must not be writing packs. That commit has ruled out the caller's earlier, abandoned ones,
+// and a later holder's packs have higher numbers, so this is safe however late it runs.
+func (s Series) DeleteUnused(ctx context.Context, committed Record) error {
+	unused, err := s.unusedPacks(ctx, committed, committed.Number)
+	if err != nil {
+		return err
+	}
+	return s.deletePacks(ctx, unused)
+}
+
+// DeleteLeftovers deletes the packs of an interrupted save or prune, and returns the head afterwards. The caller must
+// have the lock of head, and must not be writing packs. Errors: ErrConflict.
+//
+// An abandoned commit may still arrive and list those packs. So it first commits an unchanged record in its place.
+func (s Series) DeleteLeftovers(ctx context.Context, head Record) (Record, error) {
+	unused, err := s.unusedPacks(ctx, head, head.Number+1)
+	if err != nil || len(unused) == 0 {
+		return head, err
+	}
+	next, err := s.Commit(ctx, head)
+	if errors.Is(err, storage.ErrFull) { // the leftovers may be what fills the volume
+		next = head
+		err = s.cancelCommits(ctx, head)
+	}
+	if err != nil {
+		return head, err
+	}
+	return next, s.deletePacks(ctx, unused)
+}
+
+// cancelCommits makes all commits fail that are in progress on top of head. Only a volume can be full, and there a
+// commit needs its partial file.
+func (s Series) cancelCommits(ctx context.Context, head Record) error {
+	files, _, err := s.listRecords(ctx)
+	if err != nil {
+		return err
+	}
+	for _, file := range files {
+		if !strings.HasSuffix(file.Name, storage.PartialSuffix) {
+			continue
+		}
+		if err := s.Storage.Delete(ctx, s.recordPath(file.Name)); err != nil {
+			return fmt.Errorf("canceling a commit: %w", err)
+		}
+	}
+	return s.checkIsHead(ctx, head.Number)
+}
+
+// DeleteContent deletes all packs and all recovered changes of a directory whose head is a tombstone.
+func (s Series) DeleteContent(ctx context.Context) error {
+	for _, dir := range []string{packsDir, recoveredDir} {
+		if err := storage.DeleteAll(ctx, s.Storage, path.Join(s.Dir, dir)); err != nil {
+			return fmt.Errorf("deleting the content of %s: %w", s.Dir, err)
+		}
+	}
+	return nil
+}
+
+// Delete deletes the whole series, its records last. A commit that is in progress can create it again.
+func (s Series) Delete(ctx context.Context) error {
+	if err := s.DeleteContent(ctx); err != nil {
+		return err
+	}
+	if err := storage.DeleteAll(ctx, s.Storage, s.Dir); err != nil {
+		return fmt.Errorf("deleting the records of %s: %w", s.Dir, err)
+	}
+	return nil
+}

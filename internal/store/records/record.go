@@ -1,0 +1,214 @@
+package records
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+)
+
+// Record is one state of a directory of the store: whose it is, who has its lock, and what it contains.
+type Record struct {
+	// Format is 0 so far. Raise it with any change that older releases must not ignore: their commits drop the fields
+	// that they do not know, and delete the packs that only those name.
+	Format int       `json:"format,omitempty"`
+	Number int64     `json:"number"`
+	Time   time.Time `json:"time"` // on the committer's clock, like all times
+
+	// Only the snapshot controller changes these fields. Recovered changes have none of them.
+
+	Object Object `json:"object,omitzero"`
+	// DeletedAt is set while the directory is retained after the deletion of its object.
+	DeletedAt time.Time `json:"deleted_at,omitzero"`
+	// Purged makes the record a tombstone, which has no successor. Only that lets a node drop unsaved changes.
+	Purged bool `json:"purged,omitempty"`
+
+	// Writer has the lock, unless Released is set. It is the zero value until the directory is first opened.
+	Writer   Writer `json:"writer,omitzero"`
+	Released bool   `json:"released,omitempty"`
+	// Takeovers are all that the workspace has had, the oldest first.
+	Takeovers []Takeover `json:"takeovers,omitempty"`
+
+	// Base identifies what the checkpoints apply to. That of an image has its digest.
+	Base grant.Base `json:"base,omitzero"`
+	// Git is the checkout of a Git base, once that is stored. Snapshot is the base snapshot, which lies above the base.
+	Git      Layer `json:"git,omitzero"`
+	Snapshot Layer `json:"snapshot,omitzero"`
+	// Checkpoints are those that are kept, the oldest first. Packs have their chunks.
+	Checkpoints []Checkpoint `json:"checkpoints,omitempty"`
+	Packs       []pack.Pack  `json:"packs,omitempty"`
+	// Damage is what the last read or check could not read.
+	Damage Damage `json:"damage,omitzero"`
+
+	// Missing is set by [Series.Head], and has the names of the record's packs that are absent or have another size.
+	Missing []string `json:"-"`
+}
+
+// Kind is the kind of the object that a directory belongs to.
+type Kind string
+
+// The kinds.
+const (
+	KindWorkspace Kind = "Workspace"
+	KindSnapshot  Kind = "MountSnapshot"
+)
+
+// Object describes the Workspace or MountSnapshot that has a directory, or had it last. It outlives that object.
+type Object struct {
+	Kind      Kind   `json:"kind"`
+	Namespace string `json:"namespace"`
+	Name      string `json:"name"`
+	// Owner is the ID of the user whom the directory is charged to, and who alone may adopt it.
+	Owner string `json:"owner,omitempty"`
+	// UID, NamespaceUID and Cluster change when another object adopts the directory.
+	UID          string `json:"uid,omitempty"`
+	NamespaceUID string `json:"namespace_uid,omitempty"`
+	Cluster      string `json:"cluster,omitempty"`
+	// Size is that of a workspace, in bytes.
+	Size int64 `json:"size,omitempty"`
+}
+
+// Writer is a node's copy of a workspace.
+type Writer struct {
+	ID     string `json:"id"` // grant.Copy.ID
+	Node   string `json:"node,omitempty"`
+	Pod    string `json:"pod,omitempty"`
+	PodUID string `json:"pod_uid,omitempty"`
+}
+
+// Layer is a tree beneath the checkpoints, with packs of its own. It never changes. The zero value means none.
+type Layer struct {
+	Root  pack.Digest `json:"root"`
+	Packs []pack.Pack `json:"packs"`
+	// DiskBytes limits what it takes on a node.
+	DiskBytes int64 `json:"disk_bytes,omitempty"`
+}
+
+// Exists reports whether the layer is stored.
+func (l Layer) Exists() bool { return !l.Root.IsZero() }
+
+// Checkpoint is one complete state of a copy's changes. The zero value means the bare base.
+type Checkpoint struct {
+	// Number is that of the record that added it. Unlike Root, it differs for any two checkpoints of a series.
+	Number  int64       `json:"number"`
+	Root    pack.Digest `json:"root"`
+	SavedAt time.Time   `json:"saved_at"`
+	// Added is the bytes of the packs that its save wrote. DiskBytes limits what it takes on a node as a lower layer.
+	Added     int64 `json:"added,omitempty"`
+	DiskBytes int64 `json:"disk_bytes,omitempty"`
+	// Used is the bytes that the changes took in their copy, and UsedInodes how many of its Inodes.
+	Used       int64 `json:"used,omitempty"`
+	UsedInodes int64 `json:"used_inodes,omitempty"`
+	Inodes     int64 `json:"inodes,omitempty"`
+	// Omitted describes what the save could not store.
+	Omitted string `json:"omitted,omitempty"`
+}
+
+// Exists reports whether c is a checkpoint, and not the bare base.
+func (c Checkpoint) Exists() bool { return !c.Root.IsZero() }
+
+// Damage describes stored data that cannot be read. The zero value means none.
+type Damage struct {
+	FoundAt time.Time `json:"found_at"`
+	// Checkpoint is the number of the checkpoint that was the newest then.
+	Checkpoint int64 `json:"checkpoint,omitempty"`
+	// Files are the first few damaged paths of that checkpoint and its base layers, and Count is how many there are. That
+	// is 0 if only older checkpoints are affected. A tenant has chosen the paths, so they are quoted as Go strings.
+	Files []string `json:"files,omitempty"`
+	Count int64    `json:"count,omitempty"`
+	// Packs are the first few names of damaged packs.
+	Packs []string `json:"packs,omitempty"`
+}
+
+// Exists reports whether damage was found.
+func (d Damage) Exists() bool { return !d.FoundAt.IsZero() }
+
+// Name returns the takeover with which a user accepts the loss of the damaged files.
+func (d Damage) Name() string { return fmt.Sprint("damaged-", d.Checkpoint) }
+
+// Takeover records that a writer has continued without changes that another had made.
+type Takeover struct {
+	Number int64     `json:"number"` // of the new writer's first record
+	Time   time.Time `json:"time"`
+	From   Writer    `json:"from"`
+	// Checkpoint is what it continued from.
+	Checkpoint Checkpoint `json:"checkpoint,omitzero"`
+	// Damage is what it left out, if its user has accepted that. Otherwise From had not released the workspace.
+	Damage Damage `json:"damage,omitzero"`
+	// Resumed is true once a writer has mounted the workspace after the takeover, and so has reported the loss to its Pod.
+	Resumed bool `json:"resumed,omitempty"`
+}
+
+// WasOpened reports whether any writer has had the lock.
+func (r Record) WasOpened() bool { return r.Writer.ID != "" }
+
+// IsOpen reports whether the writer may have changes that are not stored.
+func (r Record) IsOpen() bool { return r.WasOpened() && !r.Released }
+
+// IsLockedBy reports whether the writer with this ID has the lock.
+func (r Record) IsLockedBy(writer string) bool { return r.IsOpen() && r.Writer.ID == writer }
+
+// IsDeleted reports whether the directory has no object: it is retained or purged.
+func (r Record) IsDeleted() bool { return r.Purged || !r.DeletedAt.IsZero() }
+
+// Newest returns the newest checkpoint, or the zero value if nothing was ever saved.
+func (r Record) Newest() Checkpoint {
+	if len(r.Checkpoints) == 0 {
+		return Checkpoint{}
+	}
+	return r.Checkpoints[len(r.Checkpoints)-1]
+}
+
+// AllPacks returns the packs of the checkpoints and of the base layers.
+func (r Record) AllPacks() []pack.Pack { return slices.Concat(r.Git.Packs, r.Snapshot.Packs, r.Packs) }
+
+// Open gives w the lock, and reports whether that is allowed. takeover is grant.Mount.Takeover: the ID of a writer to
+// take the workspace from, or the name of the damage to accept.
+func (r *Record) Open(w Writer, takeover string) bool {
+	if r.IsLockedBy(w.ID) {
+		return true
+	}
+	if r.IsOpen() && takeover != r.Writer.ID {
+		return false
+	}
+	next := Takeover{Number: r.Number + 1, Time: time.Now().UTC(), From: r.Writer, Checkpoint: r.Newest()}
+	if acceptsDamage := r.Damage.Count > 0 && takeover == r.Damage.Name(); acceptsDamage {
+		next.Damage = r.Damage
+	}
+	if losesChanges := r.IsOpen() || next.Damage.Exists(); losesChanges {
+		r.Takeovers = append(slices.Clip(r.Takeovers), next)
+	}
+	r.Writer = w
+	r.Released = false
+	return true
+}
+
+// Loss returns what the writer of r must report to its Pod, after Open. minRecord is grant.Mount.MinRecord. A takeover
+// is reported until MarkResumed, because the writer that made it may have failed to mount the workspace.
+func (r Record) Loss(minRecord int64) grant.Loss {
+	loss := grant.Loss{SavedAt: r.Newest().SavedAt.Truncate(time.Second)}
+	switch {
+	case r.Number < minRecord:
+		loss.Cause = grant.LossRollback
+	case !r.AwaitsResume():
+		return grant.Loss{}
+	case r.Takeovers[len(r.Takeovers)-1].Damage.Exists():
+		loss.Cause = grant.LossDamage
+	default:
+		loss.Cause = grant.LossTakeover
+	}
+	return loss
+}
+
+// AwaitsResume reports whether no writer has mounted the workspace since its last takeover.
+func (r Record) AwaitsResume() bool {
+	return len(r.Takeovers) > 0 && !r.Takeovers[len(r.Takeovers)-1].Resumed
+}
+
+// MarkResumed records that the writer has mounted the workspace. It requires AwaitsResume.
+func (r *Record) MarkResumed() {
+	r.Takeovers = slices.Clone(r.Takeovers)
+	r.Takeovers[len(r.Takeovers)-1].Resumed = true
+}

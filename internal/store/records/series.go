@@ -1,0 +1,290 @@
+// Package records keeps the numbered records of a workspace or a snapshot, which are also its lock. docs/adr/0046 gives
+// the reasons for this design. A directory of the store (package storedir) contains:
+//
+//	records/N.json        the record with the number N; the highest is the head
+//	packs/N-RANDOM.pack   a pack that was written on top of the record N-1
+//	recovered/WRITER/     the same two directories, for what a superseded writer has saved
+//
+// Every change is a commit: the creation of the next record, which only one of two committers can do. The snapshot
+// controller commits the first one, and a directory without a record does not exist. Only the holder of the lock adds or
+// deletes packs, until the directory is purged.
+package records
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/datalayer/node-mounts/internal/store/storage"
+)
+
+var (
+	// ErrConflict means that the head has changed. The caller starts again from the new one, which may include its change.
+	ErrConflict = errors.New("the workspace has changed meanwhile")
+	// ErrDamaged means that the head cannot be determined.
+	ErrDamaged = errors.New("a record in the store is damaged")
+	// ErrNewer means that the head has a format that this release does not know.
+	ErrNewer = errors.New("a newer release of Node Mounts has saved the data, which is intact: upgrade to that release")
+	// ErrPurged means that the head is a tombstone, on top of which nothing can be committed.
+	ErrPurged = errors.New("the data has been purged from the store")
+	// ErrUnchanged is returned by the function of [Series.Update] if the head needs no change.
+	ErrUnchanged = errors.New("the record needs no change")
+)
+
+const (
+	recordsDir   = "records"
+	packsDir     = "packs"
+	recoveredDir = "recovered"
+
+	// maxAttempts limits how often an operation starts again because of another's commit.
+	maxAttempts = 16
+)
+
+// Series is the records of one directory, or those of a writer's recovered changes.
+type Series struct {
+	Storage storage.Storage
+	Dir     string
+}
+
+func recordName(number int64) string { return fmt.Sprint(number, ".json") }
+
+func (s Series) recordPath(name string) string { return path.Join(s.Dir, recordsDir, name) }
+
+// numberOf returns the number that the name of a record or a pack starts with, or 0.
+func numberOf(name string) int64 {
+	end := strings.IndexAny(name, ".-")
+	number, err := strconv.ParseInt(name[:max(end, 0)], 10, 62)
+	if err != nil {
+		return 0
+	}
+	return number
+}
+
+func isRecord(file storage.Entry) bool {
+	number := numberOf(file.Name)
+	return number > 0 && file.Name == recordName(number)
+}
+
+// listRecords returns all files in the directory of records, and the highest record. That is the zero value if there is
+// none.
+func (s Series) listRecords(ctx context.Context) (files []storage.Entry, highest storage.Entry, _ error) {
+	files, err := s.Storage.List(ctx, path.Join(s.Dir, recordsDir))
+	if err != nil {
+		return nil, highest, fmt.Errorf("listing the records: %w", err)
+	}
+	for _, file := range files {
+		if isRecord(file) && numberOf(file.Name) > numberOf(highest.Name) {
+			highest = file
+		}
+	}
+	return files, highest, nil
+}
+
+// Number returns the number of the head without reading it, or 0 if there is no record.
+func (s Series) Number(ctx context.Context) (int64, error) {
+	_, highest, err := s.listRecords(ctx)
+	return numberOf(highest.Name), err
+}
+
+// Head returns the newest record, which may be a tombstone. It may be outdated, which Commit detects. Errors:
+// fs.ErrNotExist if there is none, ErrDamaged, ErrNewer.
+func (s Series) Head(ctx context.Context) (head Record, err error) {
+	for range maxAttempts {
+		head, err = s.tryHead(ctx)
+		if !errors.Is(err, ErrConflict) {
+			break
+		}
+	}
+	return head, err
+}
+
+// tryHead returns ErrConflict if a commit has come between its steps.
+func (s Series) tryHead(ctx context.Context) (Record, error) {
+	_, highest, err := s.listRecords(ctx)
+	if err != nil {
+		return Record{}, err
+	}
+	var head Record
+	if highest.Name != "" {
+		if head, err = s.read(ctx, highest); err != nil {
+			return Record{}, err
+		}
+	}
+	if head.Purged {
+		return head, nil
+	}
+	packs, err := s.listPacks(ctx)
+	if err != nil {
+		return Record{}, err
+	}
+	head.Missing = missingPacks(head, packs)
+	lost := lostRecord(head, packs)
+	if lost > 0 || len(head.Missing) > 0 {
+		if err := s.checkIsHead(ctx, head.Number); err != nil {
+			return Record{}, err
+		}
+	}
+	switch {
+	case lost > 0:
+		return Record{}, fmt.Errorf("%w: %s is missing", ErrDamaged, recordName(lost))
+	case head.Number == 0:
+		return Record{}, fmt.Errorf("the store has no record in %s: %w", s.Dir, fs.ErrNotExist)
+	}
+	return head, nil
+}
+
+func (s Series) checkIsHead(ctx context.Context, number int64) error {
+	current, err := s.Number(ctx)
+	if err == nil && current != number {
+		return ErrConflict
+	}
+	return err
+}
+
+// read reads a record that a listing has shown.
+func (s Series) read(ctx context.Context, file storage.Entry) (Record, error) {
+	content, err := storage.ReadFile(ctx, s.Storage, s.recordPath(file.Name), min(file.Size, maxFile))
+	if errors.Is(err, fs.ErrNotExist) { // a later commit has deleted it
+		return Record{}, ErrConflict
+	}
+	if err != nil {
+		return Record{}, fmt.Errorf("reading a record: %w", err)
+	}
+	return decode(content, numberOf(file.Name))
+}
+
+// NewestReadable returns the newest record that is intact, for getting data out of a directory whose Head is
+// ErrDamaged. Nothing may be committed on top of it, because it can lack later saves. Errors: ErrDamaged, ErrNewer.
+func (s Series) NewestReadable(ctx context.Context) (Record, error) {
+	files, _, err := s.listRecords(ctx)
+	if err != nil {
+		return Record{}, err
+	}
+	files = slices.DeleteFunc(files, func(file storage.Entry) bool { return !isRecord(file) })
+	slices.SortFunc(files, func(a, b storage.Entry) int { return int(numberOf(b.Name) - numberOf(a.Name)) })
+	for _, file := range files {
+		r, err := s.read(ctx, file)
+		if !errors.Is(err, ErrDamaged) {
+			return r, err
+		}
+	}
+	return Record{}, fmt.Errorf("%w: none is intact", ErrDamaged)
+}
+
+// Update commits a changed head, and returns the new one. It calls change again after another's commit, which may
+// already include this change. If change returns ErrUnchanged, Update returns the head. After any other error, the
+// record may have been committed all the same, or be so later. Errors: ErrPurged, those of Head and those of change.
+func (s Series) Update(ctx context.Context, change func(*Record) error) (Record, error) {
+	for range maxAttempts {
+		head, err := s.Head(ctx)
+		if err != nil {
+			return Record{}, err
+		}
+		if head.Purged {
+			return Record{}, ErrPurged
+		}
+		err = change(&head)
+		if errors.Is(err, ErrUnchanged) {
+			return head, nil
+		}
+		if err != nil {
+			return Record{}, err
+		}
+		committed, err := s.Commit(ctx, head)
+		if !errors.Is(err, ErrConflict) {
+			return committed, err
+		}
+	}
+	return Record{}, ErrConflict
+}
+
+// Commit makes one attempt to commit r, a changed copy of a head that is not a tombstone. With the number 0, it creates
+// the directory. After an error, also ErrConflict, the record may have been committed all the same.
+func (s Series) Commit(ctx context.Context, r Record) (Record, error) {
+	r.Number++
+	r.Time = time.Now().UTC()
+	content, err := encode(r)
+	if err != nil {
+		return Record{}, fmt.Errorf("encoding a record: %w", err)
+	}
+	err = storage.WriteFile(ctx, s.Storage, s.recordPath(recordName(r.Number)), content)
+	// Another commit has taken the name, or has deleted the partial file.
+	if errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist) {
+		return Record{}, ErrConflict
+	}
+	if err != nil {
+		return Record{}, fmt.Errorf("writing a record: %w", err)
+	}
+	// The name is also free if it has been deleted since the caller read the head. The real head is higher then.
+	files, highest, err := s.listRecords(ctx)
+	if err != nil {
+		return Record{}, err
+	}
+	if numberOf(highest.Name) != r.Number {
+		return Record{}, ErrConflict
+	}
+	s.deleteOldRecords(ctx, files, r)
+	return r, nil
+}
+
+// deleteOldRecords deletes only what is older than head, so it is safe however late it runs. The first record after a
+// takeover stays: it has the name that the superseded writer would commit next.
+func (s Series) deleteOldRecords(ctx context.Context, files []storage.Entry, head Record) {
+	keep := map[string]bool{recordName(head.Number): true, recordName(head.Number - 1): true}
+	for _, t := range head.Takeovers {
+		keep[recordName(t.Number)] = true
+	}
+	for _, file := range files {
+		number := numberOf(file.Name)
+		isOld := number > 0 && number <= head.Number
+		if isOld && !keep[file.Name] {
+			_ = s.Storage.Delete(ctx, s.recordPath(file.Name)) // or the next commit does
+		}
+	}
+}
+
+// Release lets others open the directory, if the writer with this ID has it. Afterwards no commit of that writer can
+// take effect, not even one that was abandoned after a timeout. It can be repeated. Errors: those of Head.
+func (s Series) Release(ctx context.Context, writer string) error {
+	_, err := s.Update(ctx, func(r *Record) error {
+		switch {
+		case r.IsLockedBy(writer):
+			r.Released = true
+		case r.Writer.ID == writer:
+			return ErrUnchanged
+		}
+		// Otherwise an unchanged record takes the name that an abandoned commit of the lock would get.
+		return nil
+	})
+	if errors.Is(err, ErrPurged) {
+		return nil
+	}
+	return err
+}
+
+// Recovered returns the series of what the writer with this ID has saved since it was superseded. That writer commits
+// the first record itself.
+func (s Series) Recovered(writer string) Series {
+	return Series{Storage: s.Storage, Dir: path.Join(s.Dir, recoveredDir, writer)}
+}
+
+// RecoveredWriters returns the IDs of the writers that may have recovered changes, sorted.
+func (s Series) RecoveredWriters(ctx context.Context) ([]string, error) {
+	entries, err := s.Storage.List(ctx, path.Join(s.Dir, recoveredDir))
+	if err != nil {
+		return nil, fmt.Errorf("listing the recovered changes: %w", err)
+	}
+	var writers []string
+	for _, entry := range entries {
+		if entry.IsDir {
+			writers = append(writers, entry.Name)
+		}
+	}
+	return writers, nil
+}
