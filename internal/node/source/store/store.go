@@ -16,6 +16,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 const (
@@ -32,9 +34,18 @@ var ErrDamaged = errors.New("the stored content is damaged")
 
 // Store gives a Pod's mounts the directories of its namespace, and no others.
 type Store interface {
+	// Series returns the records of the snapshot or workspace with this ID. Its Storage is the directory of the Pod's
+	// namespace, in which the ID is the name of a directory. Calls on that count against the Pod's limit.
+	Series(pod plan.Ref, kind records.Kind, id string) records.Series
 	// Dir returns the directory of the snapshot or workspace with this UID. With the UID "", it returns the directory
 	// of the namespace. Calls on the result end when ctx is canceled, and count against the Pod's limit.
 	Dir(ctx context.Context, pod plan.Ref, uid string) generations.Dir
+}
+
+// BelongsTo reports whether a record is one of the object that a Pod's grant names. A policy allows a name, so an ID
+// must not lead to the data of another object, nor to a directory that was copied from another namespace.
+func BelongsTo(r records.Record, pod plan.Ref, kind records.Kind, name string) bool {
+	return r.Object.Kind == kind && r.Object.Namespace == pod.Namespace && r.Object.Name == name
 }
 
 // Volume implements Store on the shared volume.
@@ -45,18 +56,30 @@ type Volume struct {
 	Threads *deadline.Budget
 }
 
+// Series implements Store.
+func (v Volume) Series(pod plan.Ref, kind records.Kind, id string) records.Series {
+	namespace := storage.Dir{
+		OpenRoot:     func() (*os.Root, error) { return v.openRoot(pod.Namespace) },
+		Do:           func(ctx context.Context, call func() error) error { return v.call(ctx, pod, call) },
+		RequireLinks: kind == records.KindWorkspace, // only a workspace has a lock
+	}
+	return records.Series{Storage: namespace, Dir: id}
+}
+
+// call runs one call of a Pod on the shared volume.
+func (v Volume) call(ctx context.Context, pod plan.Ref, call func() error) error {
+	ofNode := deadline.Key{Name: "store", Limit: maxHungCalls}
+	ofPod := deadline.Key{Name: "store/" + pod.UID, Limit: maxCallsPerPod, Shared: true}
+	run := func() (struct{}, error) { return struct{}{}, call() }
+	_, err := deadline.Do(ctx, v.Threads, callTimeout, run, nil, ofNode, ofPod)
+	return err
+}
+
 // Dir implements Store.
 func (v Volume) Dir(ctx context.Context, pod plan.Ref, uid string) generations.Dir {
-	limits := []deadline.Key{
-		{Name: "store", Limit: maxHungCalls},
-		{Name: "store/" + pod.UID, Limit: maxCallsPerPod, Shared: true},
-	}
 	return generations.Dir{
 		OpenRoot: func() (*os.Root, error) { return v.openRoot(storedir.Dir(pod.Namespace, uid)) },
-		Do: func(call func() error) error {
-			_, err := deadline.Do(ctx, v.Threads, callTimeout, func() (struct{}, error) { return struct{}{}, call() }, nil, limits...)
-			return err
-		},
+		Do:       func(call func() error) error { return v.call(ctx, pod, call) },
 	}
 }
 

@@ -14,9 +14,9 @@ func TestCanceledCallsOnASlowVolumeFailNoOtherPod(t *testing.T) {
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	for range 2 * maxHungCalls {
-		_ = volume.Dir(canceled, plan.Ref{UID: "a"}, "").Do(func() error { <-respond; return nil })
+		_ = volume.call(canceled, plan.Ref{UID: "a"}, func() error { <-respond; return nil })
 	}
-	if err := volume.Dir(t.Context(), plan.Ref{UID: "b"}, "").Do(func() error { return nil }); err != nil {
+	if err := volume.call(t.Context(), plan.Ref{UID: "b"}, func() error { return nil }); err != nil {
 		t.Error(err)
 	}
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/workspace/chain"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace/workspacetest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
@@ -185,6 +186,9 @@ func (a *agent) step(ctx context.Context, name string, run func() error) error {
 	}
 	return run()
 }
+
+// Series implements store.Store.
+func (a *agent) Series(plan.Ref, records.Kind, string) records.Series { return records.Series{} }
 
 // Dir implements store.Store.
 func (a *agent) Dir(ctx context.Context, _ plan.Ref, uid string) generations.Dir {
