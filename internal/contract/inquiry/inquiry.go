@@ -12,14 +12,15 @@
 package inquiry
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
+	"path"
 	"slices"
 	"strings"
 
-	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 // Dir is the directory of all inquiries, relative to storedir.Root. No namespace can have this name.
@@ -60,14 +61,14 @@ func Parse(file string) (Inquiry, State, bool) {
 	return Inquiry{Agent: parts[0], Node: parts[1], Pod: parts[2], Writer: parts[3]}, State(state), true
 }
 
-// Ask returns the state of an inquiry, which it creates if necessary. files is Dir.
-func Ask(files generations.Files, q Inquiry) (State, error) {
-	names, err := files.List()
+// Ask returns the state of an inquiry, which it creates if necessary. s is the whole store.
+func Ask(ctx context.Context, s storage.Storage, q Inquiry) (State, error) {
+	names, err := list(ctx, s)
 	if err != nil {
-		return Asked, fmt.Errorf("listing the inquiries: %w", err)
+		return Asked, err
 	}
 	if !slices.Contains(names, q.file(Asked)) {
-		return Asked, create(files, q.file(Asked))
+		return Asked, create(ctx, s, q.file(Asked))
 	}
 	for _, reply := range []State{Present, Missing} {
 		if slices.Contains(names, q.file(reply)) {
@@ -77,14 +78,11 @@ func Ask(files generations.Files, q Inquiry) (State, error) {
 	return Asked, nil
 }
 
-// Reply brings the replies of one agent up to date. files is Dir, which need not exist.
-func Reply(files generations.Files, agent string, hasCopy func(Inquiry) bool) error {
-	names, err := files.List()
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
+// Reply brings the replies of one agent up to date. s is the whole store.
+func Reply(ctx context.Context, s storage.Storage, agent string, hasCopy func(Inquiry) bool) error {
+	names, err := list(ctx, s)
 	if err != nil {
-		return fmt.Errorf("listing the inquiries: %w", err)
+		return err
 	}
 	var errs []error
 	for _, name := range names {
@@ -98,20 +96,28 @@ func Reply(files generations.Files, agent string, hasCopy func(Inquiry) bool) er
 			right, wrong = wrong, right
 		}
 		if slices.Contains(names, wrong) {
-			errs = append(errs, files.Delete(wrong))
+			errs = append(errs, s.Delete(ctx, path.Join(Dir, wrong)))
 		}
 		if !slices.Contains(names, right) {
-			errs = append(errs, create(files, right))
+			errs = append(errs, create(ctx, s, right))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-func create(files generations.Files, name string) error {
-	err := files.Create(name+".partial", func(w io.Writer) (string, error) {
-		_, err := io.WriteString(w, "\n") // without content, Create creates nothing
-		return name, err
-	})
+func list(ctx context.Context, s storage.Storage) (names []string, _ error) {
+	files, err := s.List(ctx, Dir)
+	if err != nil {
+		return nil, fmt.Errorf("listing the inquiries: %w", err)
+	}
+	for _, file := range files {
+		names = append(names, file.Name)
+	}
+	return names, nil
+}
+
+func create(ctx context.Context, s storage.Storage, name string) error {
+	err := storage.WriteFile(ctx, s, path.Join(Dir, name), nil)
 	if err != nil && !errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("creating %s: %w", name, err)
 	}

@@ -1,25 +1,23 @@
 package inquiry
 
 import (
-	"os"
 	"testing"
 
-	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 func TestOnlyTheAgentThatWasAskedRepliesAndItCorrectsItself(t *testing.T) {
-	dir := t.TempDir()
-	files := generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }}
+	files := storage.Local(t.TempDir())
 	q := Inquiry{Agent: "agent", Node: "node", Pod: "pod", Writer: "writer"}
 	expect := func(q Inquiry, want State) {
 		t.Helper()
-		if got, err := Ask(files, q); got != want || err != nil {
+		if got, err := Ask(t.Context(), files, q); got != want || err != nil {
 			t.Fatalf("the state is %q, %v; want %q", got, err, want)
 		}
 	}
 	reply := func(agent string, hasCopy bool) {
 		t.Helper()
-		if err := Reply(files, agent, func(asked Inquiry) bool { return asked == q && hasCopy }); err != nil {
+		if err := Reply(t.Context(), files, agent, func(asked Inquiry) bool { return asked == q && hasCopy }); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path"
 	"time"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/contract/inquiry"
+	storefiles "github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 // inquiryLifetime is how long the files of an inquiry stay although no workspace of this cluster has their writer. They
@@ -23,15 +23,18 @@ const inquiryLifetime = time.Hour
 // ask returns the state of an inquiry, which it creates if necessary. A failure counts as no reply, and the next poll
 // tries again: a full store must not keep the controller from reporting on a workspace.
 func (st *store) ask(ctx context.Context, q inquiry.Inquiry) inquiry.State {
-	files := st.files(ctx, inquiry.Dir)
-	state, err := inquiry.Ask(files, q)
-	if errors.Is(err, fs.ErrNotExist) { // the store was restored without that directory
-		err = st.do(ctx, inquiry.Dir, func(root *os.Root) error { return root.MkdirAll(inquiry.Dir, dirMode) })
-	}
+	state, err := inquiry.Ask(ctx, st.inquiries(), q)
 	if err != nil {
 		log.FromContext(ctx).Error(err, "asking an agent for a copy", "writer", q.Writer)
 	}
 	return state
+}
+
+// inquiries returns the whole store, for calls on inquiry.Dir.
+func (st *store) inquiries() storefiles.Storage {
+	files := storefiles.Local(st.root)
+	files.Do = func(ctx context.Context, call func() error) error { return st.call(ctx, inquiry.Dir, call) }
+	return files
 }
 
 // collectInquiries removes the old inquiries about writers that no longer have a workspace.

@@ -190,11 +190,11 @@ func pollsOnlyWithoutReport(f *workspaces) {
 
 func nodeIsReplaced(f *workspaces) {
 	w := f.createWorkspace("")
-	inquiries := f.store.files(f.Context(), inquiry.Dir)
+	inquiries := f.store.inquiries()
 	reply := func(hasCopy bool) {
 		f.Helper()
 		seen := f.expectPoll(w, true)
-		f.must(inquiry.Reply(inquiries, string(f.agent.UID), func(inquiry.Inquiry) bool { return hasCopy }))
+		f.must(inquiry.Reply(f.Context(), inquiries, string(f.agent.UID), func(inquiry.Inquiry) bool { return hasCopy }))
 		if !f.poller.hasChanged(f.Context(), seen) {
 			f.Error("the reply goes unnoticed")
 		}

@@ -3,15 +3,14 @@ package agent
 import (
 	"context"
 	"os"
-	"path"
 	"slices"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/contract/inquiry"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 // inquiryInterval is how often the agent lists the inquiries, and how long each call on the store may take.
@@ -20,9 +19,9 @@ const inquiryInterval = 10 * time.Second
 // ReplyToInquiries reports to the snapshot controller which copies of workspaces the node has, until ctx is canceled.
 // podUID is that of the agent's own Pod. It must follow Start, which loads the copies.
 func (a *Agent) ReplyToInquiries(ctx context.Context, podUID string) {
-	files := a.inquiries(ctx)
+	store := a.storeForInquiries()
 	for {
-		err := inquiry.Reply(files, podUID, a.hasCopy)
+		err := inquiry.Reply(ctx, store, podUID, a.hasCopy)
 		if err != nil && ctx.Err() == nil {
 			a.cfg.Log.Warn("replying to the controller's inquiries", "error", err)
 		}
@@ -34,22 +33,22 @@ func (a *Agent) ReplyToInquiries(ctx context.Context, podUID string) {
 	}
 }
 
-// inquiries returns inquiry.Dir. A hung shared volume blocks at most one thread there.
-func (a *Agent) inquiries(ctx context.Context) generations.Dir {
+// storeForInquiries returns the whole store. A hung shared volume blocks at most one thread there.
+func (a *Agent) storeForInquiries() storage.Storage {
 	open := func() (*os.Root, error) {
 		volume, err := os.OpenRoot(a.cfg.SharedVolume)
 		if err != nil {
 			return nil, err
 		}
 		defer volume.Close()
-		return volume.OpenRoot(path.Join(storedir.Root, inquiry.Dir))
+		return volume.OpenRoot(storedir.Root)
 	}
-	withTimeout := func(call func() error) error {
+	withTimeout := func(ctx context.Context, call func() error) error {
 		run := func() (any, error) { return nil, call() }
 		_, err := deadline.Do(ctx, a.cfg.Budget, inquiryInterval, run, nil, deadline.Key{Name: inquiry.Dir, Limit: 1})
 		return err
 	}
-	return generations.Dir{OpenRoot: open, Do: withTimeout}
+	return storage.Dir{OpenRoot: open, Do: withTimeout}
 }
 
 // hasCopy reports whether the node may have the copy. A node lists a copy from before it locks the workspace until
