@@ -1,0 +1,158 @@
+package storagetest
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"slices"
+	"sync"
+	"testing"
+
+	"github.com/datalayer/node-mounts/internal/store/storage"
+)
+
+// Conformance runs the tests that every storage must pass. open returns an empty one.
+func Conformance(t *testing.T, open func(*testing.T) storage.Storage) {
+	t.Helper()
+	for name, test := range map[string]func(subject){
+		"a file exists only after its commit": testCommit,
+		"of several writers one succeeds":     testExclusive,
+		"ranges are read":                     testRanges,
+		"a listing has files and directories": testList,
+		"a copy outlives its origin":          testCopy,
+		"deleting can be repeated":            testDelete,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(subject{T: t, storage: open(t)})
+		})
+	}
+}
+
+// subject is a storage under test.
+type subject struct {
+	*testing.T
+	storage storage.Storage
+}
+
+func (s subject) expect(doing string, err, want error) {
+	s.Helper()
+	if !errors.Is(err, want) {
+		s.Fatalf("%s: got the error %v, want %v", doing, err, want)
+	}
+}
+
+func (s subject) write(name, content string) {
+	s.Helper()
+	s.expect("writing "+name, storage.WriteFile(s.Context(), s.storage, name, []byte(content)), nil)
+}
+
+func (s subject) expectContent(name, want string) {
+	s.Helper()
+	content, err := storage.ReadFile(s.Context(), s.storage, name, 100)
+	if err != nil || string(content) != want {
+		s.Errorf("%s has %q, want %q: %v", name, content, want, err)
+	}
+}
+
+// expectListing takes "NAME/" for a directory, and "NAME SIZE" for a file.
+func (s subject) expectListing(dir string, want ...string) {
+	s.Helper()
+	entries, err := s.storage.List(s.Context(), dir)
+	s.expect("listing "+dir, err, nil)
+	var got []string
+	for _, e := range entries {
+		if e.IsDir {
+			got = append(got, e.Name+"/")
+		} else {
+			got = append(got, fmt.Sprint(e.Name, " ", e.Size))
+		}
+	}
+	if !slices.Equal(got, want) {
+		s.Errorf("%s has %q, want %q", dir, got, want)
+	}
+}
+
+func testCommit(s subject) {
+	start := func(name string) storage.Writer {
+		w, err := s.storage.Create(s.Context(), name)
+		s.expect("creating", err, nil)
+		_, err = io.WriteString(w, "content")
+		s.expect("writing", err, nil)
+		_, err = storage.ReadFile(s.Context(), s.storage, name, 1)
+		s.expect("reading before the commit", err, fs.ErrNotExist)
+		return w
+	}
+	start("d/aborted").Abort()
+	w := start("d/committed")
+	s.expect("committing", w.Commit(), nil)
+	w.Abort()
+	s.expectContent("d/committed", "content")
+	s.expectListing("d", "committed 7")
+}
+
+func testExclusive(s subject) {
+	errs := make([]error, 8)
+	var writers sync.WaitGroup
+	for i := range errs {
+		writers.Go(func() { errs[i] = storage.WriteFile(s.Context(), s.storage, "a/b/file", fmt.Append(nil, i)) })
+	}
+	writers.Wait()
+	winner := slices.Index(errs, nil)
+	for i, err := range errs {
+		if i != winner {
+			s.expect("a writer that has lost", err, fs.ErrExist)
+		}
+	}
+	s.expectContent("a/b/file", fmt.Sprint(winner))
+	s.expectListing("a/b", "file 1")
+}
+
+func testRanges(s subject) {
+	s.write("file", "0123456789")
+	for _, c := range []struct {
+		offset int64
+		want   string
+		err    error
+	}{{0, "0123", nil}, {6, "6789", nil}, {8, "89", io.EOF}, {10, "", io.EOF}, {99, "", io.EOF}} {
+		p := make([]byte, 4)
+		n, err := s.storage.ReadAt(s.Context(), "file", p, c.offset)
+		if string(p[:n]) != c.want || !errors.Is(err, c.err) {
+			s.Errorf("at %d: got %q, %v; want %q, %v", c.offset, p[:n], err, c.want, c.err)
+		}
+	}
+}
+
+func testList(s subject) {
+	s.expectListing(".")
+	s.expectListing("missing/too")
+	s.write("d/b", "")
+	s.write("d/a/deep/file", "x")
+	s.write("dd", "xx")
+	s.expectListing(".", "d/", "dd 2")
+	s.expectListing("d", "a/", "b 0")
+}
+
+func testCopy(s subject) {
+	s.write("a/file", "first")
+	s.write("taken", "other")
+	s.expect("copying", s.storage.Copy(s.Context(), "a/file", "b/c/file"), nil)
+	s.expect("copying onto a file", s.storage.Copy(s.Context(), "a/file", "taken"), fs.ErrExist)
+	s.expect("copying nothing", s.storage.Copy(s.Context(), "a/missing", "b/c/other"), fs.ErrNotExist)
+	s.expect("deleting", s.storage.Delete(s.Context(), "a/file"), nil)
+	s.expectContent("b/c/file", "first")
+	s.expectContent("taken", "other")
+}
+
+func testDelete(s subject) {
+	s.write("d/e/file", "x")
+	s.write("kept/file", "x")
+	s.expect("deleting a directory with a file", s.storage.Delete(s.Context(), "kept"), nil)
+	for range 2 {
+		s.expect("deleting", storage.DeleteAll(s.Context(), s.storage, "d"), nil)
+		s.expect("deleting nothing", s.storage.Delete(s.Context(), "d/e/file"), nil)
+	}
+	s.expectListing(".", "kept/")
+	s.expectContent("kept/file", "x")
+}
