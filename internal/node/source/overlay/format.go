@@ -15,15 +15,25 @@ import (
 // mkfsArguments list every feature, so that no release of e2fsprogs enables one that an old kernel lacks.
 // The journal keeps the filesystem consistent through a power cut. Nothing is zeroed, and meta_bg keeps
 // the backups of the group descriptors few, so that mkfs writes little. sparse_super2 would avoid all
-// backups, but the kernel refuses to grow such a filesystem. One inode per 8 KiB suits node_modules.
+// backups, but the kernel refuses to grow such a filesystem.
 // Without large_dir, a directory whose index is nearly full might not fit again when it is restored.
-func mkfsArguments(image string) []string {
+// With one inode per block, only empty files and symlinks can use up the inodes before the space.
+func mkfsArguments(image string, size int64) []string {
 	return []string{
-		"-q", "-F", "-b", fmt.Sprint(blockSize), "-I", "256", "-i", "8192", "-m", "0",
+		"-q", "-F", "-b", fmt.Sprint(blockSize), "-I", "256", "-i", fmt.Sprint(blockSize), "-g", fmt.Sprint(blocksPerGroup(size)), "-m", "0",
 		"-O", "none,has_journal,extent,64bit,flex_bg,meta_bg,metadata_csum,sparse_super,filetype,dir_index,dir_nlink,large_dir,ext_attr,extra_isize,large_file,huge_file",
 		"-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard",
 		image,
 	}
+}
+
+// blocksPerGroup divides a filesystem into block groups of equal size. All groups have the same number of inodes, and a
+// filesystem that grows first fills its last group. If that were short, it would gain space without gaining inodes.
+func blocksPerGroup(size int64) int64 {
+	const maxBlocks, multiple = 8 * blockSize, 8 // one block holds a group's bitmap
+	blocks := size / blockSize
+	groups := (blocks + maxBlocks - 1) / maxBlocks
+	return (blocks + groups*multiple - 1) / (groups * multiple) * multiple
 }
 
 // formatter creates empty filesystems. It is safe for concurrent use.
@@ -86,7 +96,7 @@ func newTemplate(ctx context.Context, size int64) (*template, error) {
 	if err := file.Truncate(size); err != nil {
 		return nil, err
 	}
-	cmd := exec.CommandContext(ctx, mkfsPath, mkfsArguments("/proc/self/fd/3")...)
+	cmd := exec.CommandContext(ctx, mkfsPath, mkfsArguments("/proc/self/fd/3", size)...)
 	cmd.Env = []string{}
 	cmd.ExtraFiles = []*os.File{file}
 	if out, err := cmd.CombinedOutput(); err != nil {
