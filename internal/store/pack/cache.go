@@ -1,0 +1,136 @@
+package pack
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path"
+	"slices"
+	"sync"
+)
+
+// A call of the storage costs a round trip, and most chunks are a few kilobytes. So a Reader reads windows of its packs,
+// and keeps the last few. A window is small, unless it continues another: then it is twice as large as that one.
+const (
+	minWindow = 32 << 10
+	maxWindow = 1 << 20
+
+	maxWindows     = 32
+	maxCachedBytes = 4 << 20
+)
+
+// window is a range of a pack. Its buffer is never reused, because an abandoned call may still write to it.
+type window struct {
+	pack       string
+	start, end int64
+
+	loaded chan struct{} // closed once the fields below are set
+	data   []byte        // shorter than the range if the file is truncated or missing
+	err    error
+}
+
+func (w *window) size() int64 { return w.end - w.start }
+
+// cache holds the windows of a Reader.
+type cache struct {
+	dir Dir
+
+	mu      sync.Mutex // guards windows, and is not held during a call of the storage
+	windows []*window  // the least recently used first
+}
+
+// read returns the stored bytes of a chunk, which must not be changed. They are incomplete if the file is.
+func (c *cache) read(ctx context.Context, p Pack, e entry) ([]byte, error) {
+	for {
+		w, isNew := c.windowFor(p, e)
+		if isNew {
+			c.load(ctx, w)
+		}
+		select {
+		case <-w.loaded:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+		if w.err == nil {
+			available := int64(len(w.data))
+			return w.data[min(e.offset-w.start, available):min(e.end()-w.start, available)], nil
+		}
+		if isNew {
+			return nil, w.err
+		}
+		// Another caller has failed to load the window, possibly because its own context has ended.
+	}
+}
+
+func (c *cache) load(ctx context.Context, w *window) {
+	defer close(w.loaded)
+	w.data, w.err = c.dir.readRange(ctx, w.pack, w.start, w.size())
+	if w.err != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.windows = slices.DeleteFunc(c.windows, func(other *window) bool { return other == w })
+	}
+}
+
+// windowFor returns a window that covers a chunk. The caller must load it if it is new.
+func (c *cache) windowFor(p Pack, e entry) (_ *window, isNew bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for i, w := range slices.Backward(c.windows) {
+		if w.pack == p.Name && w.start <= e.offset && e.end() <= w.end {
+			c.windows = append(slices.Delete(c.windows, i, i+1), w)
+			return w, false
+		}
+	}
+	w := c.planLocked(p, e)
+	c.windows = append(c.windows, w)
+	for len(c.windows) > maxWindows || c.bytesLocked() > maxCachedBytes {
+		c.windows = slices.Delete(c.windows, 0, 1)
+	}
+	return w, true
+}
+
+// planLocked chooses the range to read for a chunk. A window that continues another also covers the gap between them,
+// because a tree's chunk lies after the files that are read next.
+func (c *cache) planLocked(p Pack, e entry) *window {
+	start, size := e.offset, int64(minWindow)
+	for _, w := range c.windows {
+		next := min(2*w.size(), maxWindow)
+		continues := w.pack == p.Name && w.start <= e.offset && e.offset < w.end+next
+		if continues && next > size {
+			start, size = min(e.offset, w.end), next
+		}
+	}
+	end := min(max(start+size, e.end()), p.indexOffset())
+	return &window{pack: p.Name, start: start, end: end, loaded: make(chan struct{})}
+}
+
+func (c *cache) bytesLocked() (total int64) {
+	for _, w := range c.windows {
+		total += w.size()
+	}
+	return total
+}
+
+func (c *cache) clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.windows = nil
+}
+
+// readRange returns as much of a range as the pack has, which is nothing if it does not exist.
+func (d Dir) readRange(ctx context.Context, name string, offset, size int64) ([]byte, error) {
+	data := make([]byte, size)
+	n, err := d.Storage.ReadAt(ctx, path.Join(d.Path, name), data, offset)
+	switch {
+	case err == nil:
+		return data, nil
+	case errors.Is(err, io.EOF):
+		return slices.Clone(data[:n]), nil // which frees the rest
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, nil
+	}
+	return nil, fmt.Errorf("reading the pack %s: %w", name, err)
+}

@@ -1,0 +1,73 @@
+package pack
+
+import "encoding/binary"
+
+// A pack is the stored bytes of its chunks, followed by an index with one entry for each. An entry has the digest, the
+// offset (4 bytes), the encoding (1 byte) and the stored length (3 bytes). No entry depends on another, so a damaged
+// byte costs one chunk. docs/reference/store-format.md is the specification.
+
+const (
+	// Overhead is the most that a chunk takes in a pack beyond its plain bytes. It is the size of an entry.
+	Overhead = 40
+
+	// MaxChunks limits the chunks of the packs that are opened together. A Reader takes 48 bytes of memory for each:
+	// 75 MiB for 100 GiB in chunks of 64 KiB, and 768 MiB at this limit.
+	MaxChunks = 1 << 24
+
+	// maxPackChunks and maxPackSize limit one pack.
+	maxPackChunks = 1 << 16
+	maxPackSize   = 1 << 30
+)
+
+// encoding says how a chunk is stored.
+type encoding byte
+
+const (
+	encodingRaw encoding = iota
+	encodingZstd
+)
+
+// entry locates a chunk in its pack.
+type entry struct {
+	digest         Digest
+	offset, length int64
+	encoding       encoding
+}
+
+func (e entry) end() int64 { return e.offset + e.length }
+
+// index is the entries of a pack as they are stored, which is also their most compact form in memory.
+type index []byte
+
+func (x index) len() int { return len(x) / Overhead }
+
+func (x index) at(i int) entry {
+	digest, rest := x[i*Overhead:], x[i*Overhead+len(Digest{}):]
+	return entry{
+		digest:   Digest(digest),
+		offset:   int64(binary.BigEndian.Uint32(rest)),
+		encoding: encoding(rest[4]),
+		length:   int64(binary.BigEndian.Uint32(rest[4:]) & (1<<24 - 1)),
+	}
+}
+
+func (x index) append(e entry) index {
+	x = append(x, e.digest[:]...)
+	x = binary.BigEndian.AppendUint32(x, uint32(e.offset))
+	return binary.BigEndian.AppendUint32(x, uint32(e.encoding)<<24|uint32(e.length))
+}
+
+// indexOffset returns where the chunks end and the index starts.
+func (p Pack) indexOffset() int64 { return p.Size - p.Chunks*Overhead }
+
+// isPlausible reports whether a Writer could have written such a pack.
+func (p Pack) isPlausible() bool {
+	hasValidCount := p.Chunks > 0 && p.Chunks <= maxPackChunks
+	return hasValidCount && p.Size <= maxPackSize && p.Size >= p.Chunks*Overhead
+}
+
+// contains reports whether e is a valid entry of the pack.
+func (p Pack) contains(e entry) bool {
+	isInside := e.length <= MaxChunk && e.end() <= p.indexOffset()
+	return isInside && e.encoding <= encodingZstd && !e.digest.IsZero()
+}

@@ -1,0 +1,238 @@
+package pack
+
+import (
+	"context"
+	"fmt"
+	"hash/maphash"
+	"iter"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// Reader reads the chunks of a set of packs. It implements Source, holds no file open, and is safe for concurrent use.
+// Its memory is 48 bytes for each chunk (see MaxChunks), and a cache of 4 MiB.
+type Reader struct {
+	packs  []openPack
+	byName map[string]int
+	// table has the locations of all valid entries, sorted. The seed keeps a tenant from choosing their hashes.
+	table []location
+	seed  maphash.Seed
+	cache cache
+
+	mu sync.Mutex // guards the field damaged of all packs
+}
+
+var _ Source = (*Reader)(nil)
+
+type openPack struct {
+	Pack
+	index   index           // shorter than Chunks if the file is missing or truncated
+	damaged map[Digest]bool // from Pack.Damaged, or from Verify
+}
+
+// location is a hash of a digest, the number of a pack and that of its entry, from the highest bits to the lowest.
+type location uint64
+
+const (
+	entryBits = 16 // for maxPackChunks
+	packBits  = 20
+	maxPacks  = 1 << packBits
+	placeMask = 1<<(packBits+entryBits) - 1
+)
+
+func (l location) pack() int  { return int(l & placeMask >> entryBits) }
+func (l location) entry() int { return int(l & (1<<entryBits - 1)) }
+
+// Open reads the indexes of the packs. A pack that is missing or truncated is no error: the Reader lacks its chunks.
+// Errors: ErrDamaged if there are more than MaxChunks, and those of the storage.
+func Open(ctx context.Context, dir Dir, packs []Pack) (*Reader, error) {
+	if len(packs) > maxPacks || countChunks(packs) > MaxChunks {
+		return nil, fmt.Errorf("%w: the record lists more than %d packs or %d chunks", ErrDamaged, maxPacks, MaxChunks)
+	}
+	r := &Reader{byName: map[string]int{}, seed: maphash.MakeSeed(), cache: cache{dir: dir}}
+	for _, p := range packs {
+		if _, isRepeated := r.byName[p.Name]; !isRepeated {
+			r.byName[p.Name] = len(r.packs)
+			r.packs = append(r.packs, openPack{Pack: p, damaged: setOf(p.Damaged)})
+		}
+	}
+	if err := r.readIndexes(ctx); err != nil {
+		return nil, err
+	}
+	r.buildTable()
+	return r, nil
+}
+
+func countChunks(packs []Pack) (chunks int64) {
+	for _, p := range packs {
+		if p.isPlausible() {
+			chunks += p.Chunks
+		}
+	}
+	return chunks
+}
+
+func setOf(digests []Digest) map[Digest]bool {
+	set := map[Digest]bool{}
+	for _, d := range digests {
+		set[d] = true
+	}
+	return set
+}
+
+func (r *Reader) readIndexes(ctx context.Context) error {
+	const parallelReads = 4
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelReads)
+	for i := range r.packs {
+		p := &r.packs[i]
+		if !p.isPlausible() {
+			continue
+		}
+		group.Go(func() (err error) {
+			if ctx.Err() != nil {
+				return context.Cause(ctx)
+			}
+			p.index, err = r.cache.dir.readRange(ctx, p.Name, p.indexOffset(), p.Chunks*Overhead)
+			return err
+		})
+	}
+	return group.Wait()
+}
+
+func (r *Reader) buildTable() {
+	entries := 0
+	for _, p := range r.packs {
+		entries += p.index.len()
+	}
+	r.table = make([]location, 0, entries)
+	for number, p := range r.packs {
+		for i := range p.index.len() {
+			if e := p.index.at(i); p.contains(e) {
+				r.table = append(r.table, r.hash(e.digest)|location(number)<<entryBits|location(i))
+			}
+		}
+	}
+	slices.Sort(r.table)
+}
+
+func (r *Reader) hash(d Digest) location { return location(maphash.Bytes(r.seed, d[:])) &^ placeMask }
+
+// copies yields each place where a chunk is stored. There are several after damage has been healed.
+func (r *Reader) copies(d Digest) iter.Seq2[location, entry] {
+	return func(yield func(location, entry) bool) {
+		hash := r.hash(d)
+		first, _ := slices.BinarySearch(r.table, hash)
+		for _, l := range r.table[first:] {
+			if l&^placeMask != hash {
+				return
+			}
+			e := r.packs[l.pack()].index.at(l.entry())
+			if e.digest == d && !yield(l, e) {
+				return
+			}
+		}
+	}
+}
+
+func (r *Reader) isDamaged(l location, d Digest) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.packs[l.pack()].damaged[d]
+}
+
+// Has reports whether a pack has a copy of the chunk that is not known to be damaged, from Pack.Damaged or from Verify.
+// It reads nothing.
+func (r *Reader) Has(d Digest) bool {
+	for l := range r.copies(d) {
+		if !r.isDamaged(l, d) {
+			return true
+		}
+	}
+	return false
+}
+
+// Get implements Source. It tries every copy of the chunk. If a pack has been deleted since Open, its chunks are
+// ErrDamaged, so the caller must find out whether a newer record has dropped it.
+func (r *Reader) Get(ctx context.Context, d Digest, buf []byte) ([]byte, error) {
+	c, err := r.find(ctx, d, buf)
+	return c.plain, err
+}
+
+// chunk is a chunk that has been read and verified.
+type chunk struct {
+	encoding      encoding
+	stored, plain []byte
+}
+
+func (r *Reader) find(ctx context.Context, d Digest, buf []byte) (chunk, error) {
+	var storageErr error
+	problem := "is in no pack"
+	for l, e := range r.copies(d) {
+		if ctx.Err() != nil {
+			return chunk{}, context.Cause(ctx)
+		}
+		p := r.packs[l.pack()].Pack
+		stored, err := r.cache.read(ctx, p, e)
+		if err != nil {
+			storageErr = err
+			continue
+		}
+		if plain, isIntact := decode(e, stored, buf); isIntact {
+			return chunk{encoding: e.encoding, stored: stored, plain: plain}, nil
+		}
+		problem = "is not intact in the pack " + p.Name
+	}
+	if storageErr != nil { // that copy may be intact
+		return chunk{}, storageErr
+	}
+	return chunk{}, fmt.Errorf("%w: the chunk %s %s", ErrDamaged, d, problem)
+}
+
+// Verdict is the result of Verify.
+type Verdict struct {
+	// Damaged is the value for Pack.Damaged: the digests in the index whose chunks do not match them.
+	Damaged []Digest
+	// Lost counts the chunks whose entries are invalid or absent, as all are if the file is missing.
+	Lost int64
+}
+
+// IsIntact reports whether every chunk of the pack could be read.
+func (v Verdict) IsIntact() bool { return len(v.Damaged) == 0 && v.Lost == 0 }
+
+// Verify reads every chunk of the pack with this name. Afterwards, Has follows the verdict instead of Pack.Damaged.
+// Errors: those of the storage.
+func (r *Reader) Verify(ctx context.Context, name string) (Verdict, error) {
+	number, isOpen := r.byName[name]
+	if !isOpen {
+		return Verdict{}, fmt.Errorf("verifying the pack %s, which was not opened", name)
+	}
+	p := &r.packs[number]
+	verdict := Verdict{Lost: max(p.Chunks, 1) - int64(p.index.len())}
+	fresh := cache{dir: r.cache.dir}
+	var buf []byte
+	for i := range p.index.len() {
+		e := p.index.at(i)
+		if !p.contains(e) {
+			verdict.Lost++
+			continue
+		}
+		stored, err := fresh.read(ctx, p.Pack, e)
+		if err != nil {
+			return Verdict{}, err
+		}
+		var isIntact bool
+		if buf, isIntact = decode(e, stored, buf); !isIntact {
+			verdict.Damaged = append(verdict.Damaged, e.digest)
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	p.damaged = setOf(verdict.Damaged)
+	return verdict, nil
+}
+
+// Close frees the cache.
+func (r *Reader) Close() { r.cache.clear() }

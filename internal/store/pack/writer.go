@@ -1,0 +1,278 @@
+package pack
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"path"
+	"sync"
+
+	"github.com/datalayer/node-mounts/internal/store/storage"
+)
+
+const (
+	// DefaultPackSize is the default of WriterOptions.PackSize.
+	DefaultPackSize = 16 << 20
+	// NoLimit is a value for WriterOptions.MaxBytes.
+	NoLimit = math.MaxInt64
+
+	// flushSize is how many bytes a Writer collects for one call of the storage.
+	flushSize = 512 << 10
+)
+
+// ErrLimit means that a chunk would exceed WriterOptions.MaxBytes, or MaxChunks together with WriterOptions.Existing.
+var ErrLimit = errors.New("the data exceeds its limit in the store")
+
+var errEnded = errors.New("the packs are already finished or aborted")
+
+// WriterOptions configures a Writer.
+type WriterOptions struct {
+	// Existing, unless it is nil, has the chunks that need not be stored again. See Reader.Has.
+	Existing *Reader
+	// NewName returns a name that no pack has had.
+	NewName func() string
+	// PackSize limits the bytes of a pack that has more than one chunk. It is DefaultPackSize if it is 0.
+	PackSize int64
+	// MaxBytes limits the bytes of all new packs, including their indexes. With 0, nothing can be stored.
+	MaxBytes int64
+}
+
+// Writer streams chunks into new packs. It implements Sink, and is safe for concurrent use. It takes about 1 MiB of
+// memory, and up to 80 bytes for each chunk that it has stored. It creates no file before the first chunk.
+//
+// After an error of the storage, all later calls fail too. After ErrLimit or ErrDamaged, it can still be used.
+type Writer struct {
+	dir     Dir
+	options WriterOptions
+
+	mu        sync.Mutex // guards the fields below
+	stored    map[Digest]struct{}
+	maxChunks int64 // that it may store
+	bytes     int64 // of all packs, including the current one
+	finished  []Pack
+	current   *packFile // nil between packs
+	pending   []byte    // the end of the current pack, which is not written yet
+	scratch   []byte
+	err       error
+}
+
+var _ Sink = (*Writer)(nil)
+
+// NewWriter returns a Writer, which the caller must end with Finish or Abort.
+func NewWriter(dir Dir, options WriterOptions) *Writer {
+	options.PackSize = min(cmp.Or(options.PackSize, DefaultPackSize), maxPackSize)
+	w := &Writer{dir: dir, options: options, stored: map[Digest]struct{}{}, maxChunks: MaxChunks}
+	if options.Existing != nil {
+		for _, p := range options.Existing.packs {
+			w.maxChunks -= countChunks([]Pack{p.Pack})
+		}
+	}
+	return w
+}
+
+// Has implements Sink.
+func (w *Writer) Has(d Digest) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.hasLocked(d)
+}
+
+func (w *Writer) hasLocked(d Digest) bool {
+	if _, isStored := w.stored[d]; isStored {
+		return true
+	}
+	return w.options.Existing != nil && w.options.Existing.Has(d)
+}
+
+// Bytes returns the size that the new packs would have if Finish were called now.
+func (w *Writer) Bytes() int64 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.bytes
+}
+
+// Put implements Sink. Errors: ErrLimit, and those of the storage.
+func (w *Writer) Put(ctx context.Context, data []byte) (Digest, error) {
+	if len(data) > MaxChunk {
+		return Digest{}, fmt.Errorf("storing a chunk of %d bytes, which is more than %d", len(data), MaxChunk)
+	}
+	d := Sum(data)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err != nil || w.hasLocked(d) {
+		return d, w.err
+	}
+	w.scratch = sharedEncoder().EncodeAll(data, w.scratch[:0])
+	if len(w.scratch) < len(data) {
+		return d, w.addLocked(ctx, d, encodingZstd, w.scratch)
+	}
+	return d, w.addLocked(ctx, d, encodingRaw, data)
+}
+
+// Copy stores a chunk of a Reader, unless Has is true for it. It verifies the chunk, and does not compress it again.
+// Errors: ErrDamaged, ErrLimit, and those of the storage.
+func (w *Writer) Copy(ctx context.Context, from *Reader, d Digest) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err != nil || w.hasLocked(d) {
+		return w.err
+	}
+	c, err := from.find(ctx, d, w.scratch)
+	if err != nil {
+		return err
+	}
+	w.scratch = c.plain
+	return w.addLocked(ctx, d, c.encoding, c.stored)
+}
+
+func (w *Writer) addLocked(ctx context.Context, d Digest, how encoding, stored []byte) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	size := int64(len(stored)) + Overhead
+	if size > w.options.MaxBytes-w.bytes {
+		return fmt.Errorf("%w: it needs more than %d bytes", ErrLimit, w.options.MaxBytes)
+	}
+	if int64(len(w.stored)) >= w.maxChunks {
+		return fmt.Errorf("%w: it needs more than %d chunks", ErrLimit, MaxChunks)
+	}
+	if w.err = w.makeRoomLocked(ctx, size); w.err != nil {
+		return w.err
+	}
+	p := w.current
+	p.index = p.index.append(entry{digest: d, offset: p.indexOffset(), length: int64(len(stored)), encoding: how})
+	p.Size += size
+	p.Chunks++
+	w.pending = append(w.pending, stored...)
+	w.stored[d] = struct{}{}
+	w.bytes += size
+	return nil
+}
+
+// makeRoomLocked prepares the current pack and the buffer for a chunk that takes size bytes.
+func (w *Writer) makeRoomLocked(ctx context.Context, size int64) (err error) {
+	if p := w.current; p != nil {
+		isFull := p.Chunks == maxPackChunks || p.Size+size > w.options.PackSize
+		if isFull {
+			err = w.commitLocked(ctx)
+		} else if int64(len(w.pending))+size > flushSize {
+			err = w.flushLocked(ctx)
+		}
+	}
+	if err == nil && w.current == nil {
+		w.current, err = createPack(ctx, w.dir, w.options.NewName())
+	}
+	return err
+}
+
+// flushLocked writes the buffer. After an error, an abandoned call may still read it, and w.err keeps it unchanged.
+func (w *Writer) flushLocked(ctx context.Context) error {
+	if err := w.current.write(ctx, w.pending); err != nil {
+		return err
+	}
+	w.pending = w.pending[:0]
+	return nil
+}
+
+func (w *Writer) commitLocked(ctx context.Context) error {
+	if err := w.flushLocked(ctx); err != nil {
+		return err
+	}
+	if err := w.current.commit(ctx); err != nil {
+		return err
+	}
+	w.finished = append(w.finished, w.current.Pack)
+	w.current = nil
+	return nil
+}
+
+// Finish makes all new packs durable, and returns them. There are none if no chunk was new.
+func (w *Writer) Finish(ctx context.Context) ([]Pack, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err == nil && w.current != nil {
+		w.err = w.commitLocked(ctx)
+	}
+	if w.err != nil {
+		return nil, w.err
+	}
+	packs := w.finished
+	w.finished = nil
+	w.err = errEnded
+	return packs, nil
+}
+
+// Abort deletes the new packs, as far as ctx and the storage allow; the rest are leftovers. It does nothing after a
+// successful Finish, so it can be deferred.
+func (w *Writer) Abort(ctx context.Context) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.err = errEnded
+	if w.current != nil {
+		w.current.abort()
+		w.current = nil
+	}
+	for _, p := range w.finished {
+		if err := w.dir.Storage.Delete(ctx, path.Join(w.dir.Path, p.Name)); err != nil {
+			break
+		}
+	}
+	w.finished = nil
+}
+
+// packFile is a pack that is being written. It outlives the call that creates it, so it has a context of its own, which
+// is canceled if a call's context ends during that call.
+type packFile struct {
+	Pack
+	index  index
+	file   storage.Writer
+	cancel context.CancelCauseFunc
+}
+
+func createPack(ctx context.Context, dir Dir, name string) (*packFile, error) {
+	fileCtx, cancel := context.WithCancelCause(context.WithoutCancel(ctx))
+	p := &packFile{Pack: Pack{Name: name}, cancel: cancel}
+	err := p.call(ctx, func() (err error) {
+		p.file, err = dir.Storage.Create(fileCtx, path.Join(dir.Path, name))
+		return err
+	})
+	if err != nil {
+		cancel(err)
+		return nil, err
+	}
+	return p, nil
+}
+
+func (p *packFile) call(ctx context.Context, call func() error) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	stop := context.AfterFunc(ctx, func() { p.cancel(context.Cause(ctx)) })
+	defer stop()
+	if err := call(); err != nil {
+		return fmt.Errorf("writing the pack %s: %w", p.Name, err)
+	}
+	return nil
+}
+
+func (p *packFile) write(ctx context.Context, data []byte) error {
+	return p.call(ctx, func() error {
+		_, err := p.file.Write(data)
+		return err
+	})
+}
+
+func (p *packFile) commit(ctx context.Context) error {
+	if err := p.write(ctx, p.index); err != nil {
+		return err
+	}
+	defer p.cancel(errEnded)
+	return p.call(ctx, p.file.Commit)
+}
+
+func (p *packFile) abort() {
+	p.file.Abort()
+	p.cancel(errEnded)
+}
