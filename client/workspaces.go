@@ -130,9 +130,14 @@ func (c *Workspaces) Delete(ctx context.Context, w *v1alpha1.Workspace) error {
 }
 
 // WorkspaceProblem returns a [*MountError] if the saves of w fail or are overdue, joined with one of
-// [v1alpha1.ReasonChangesLost] from a takeover until that loss is accepted in its Spec.Discard.
+// [v1alpha1.ReasonChangesLost] from a takeover until that loss is accepted in its Spec.Discard, and one of
+// [v1alpha1.ReasonDamaged] while some of its stored data cannot be read.
 func WorkspaceProblem(w *v1alpha1.Workspace) error {
-	return errors.Join(problem(w, v1alpha1.ConditionSaved, metav1.ConditionFalse), problem(w, v1alpha1.ConditionChangesLost, metav1.ConditionTrue))
+	return errors.Join(
+		problem(w, v1alpha1.ConditionSaved, metav1.ConditionFalse),
+		problem(w, v1alpha1.ConditionChangesLost, metav1.ConditionTrue),
+		problem(w, v1alpha1.ConditionDamaged, metav1.ConditionTrue),
+	)
 }
 
 func problem(w *v1alpha1.Workspace, condition string, status metav1.ConditionStatus) error {

@@ -11,6 +11,7 @@ const (
 	ConditionReady       = "Ready"
 	ConditionSaved       = "Saved"
 	ConditionChangesLost = "ChangesLost"
+	ConditionDamaged = "Damaged"
 )
 
 // The reasons in the status of a MountBinding, a MountSnapshot or a Workspace. [Reasons] explains them. They are
@@ -67,6 +68,7 @@ const (
 	ReasonSaveOverdue       = "SaveOverdue"
 	ReasonSuperseded        = "Superseded"
 	ReasonChangesLost       = "ChangesLost"
+	ReasonDamaged = "Damaged"
 
 	ReasonAdoptionNotAllowed   = "AdoptionNotAllowed"
 	ReasonRetainedDataConflict = "RetainedDataConflict"
@@ -137,6 +139,7 @@ func failureReasons() []ReasonInfo {
 		{ReasonSaveOverdue, MountFailed, nil, "The workspace's node has not stored its changes for ten minutes.", "Check the node, its agent and the shared volume, and keep the node until the save is stored."},
 		coded(ReasonSuperseded, grant.CodeSuperseded),
 		{ReasonChangesLost, MountFailed, nil, "The workspace has continued from an earlier save, after a takeover or the restore of a backup.", "Take a snapshot of the changes once status.recovered lists them, then add their writer to spec.discard."},
+		{ReasonDamaged, MountFailed, nil, "Some stored data of the workspace or snapshot cannot be read. The message names the files.", "Restore the damaged packs from a backup of the store, or continue with the intact files as the message says."},
 		coded(ReasonMountFailed, grant.CodeMountFailed),
 		coded(ReasonMountDead, grant.CodeMountDead),
 		coded(ReasonTooManyMounts, grant.CodeTooManyMounts),

@@ -20,6 +20,7 @@ import (
 // +kubebuilder:printcolumn:name=Base,type=string,JSONPath=`.status.base.summary`
 // +kubebuilder:printcolumn:name=Size,type=string,JSONPath=`.status.size`
 // +kubebuilder:printcolumn:name=Pod,type=string,priority=1,JSONPath=`.status.podName`
+// +kubebuilder:printcolumn:name=Damaged,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Damaged")].status`
 // +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
 // +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
 type MountSnapshot struct {
@@ -164,7 +165,8 @@ type PodRef struct {
 // +kubebuilder:validation:MinProperties=1
 type MountSnapshotStatus struct {
 	// conditions has the Ready condition, which is true once the snapshot is stored. Until then its reason is
-	// WaitingForController, InProgress or AdoptionNotAllowed. Any other reason is a failure, which is final.
+	// WaitingForController, InProgress or AdoptionNotAllowed. Any other reason is a failure, which is final. It also has
+	// Damaged while some stored data cannot be read.
 	//
 	// +listType=map
 	// +listMapKey=type
@@ -187,6 +189,10 @@ type MountSnapshotStatus struct {
 	//
 	// +optional
 	Adopted bool `json:"adopted,omitzero"`
+	// check is the last check of the stored data.
+	//
+	// +optional
+	Check Check `json:"check,omitzero"`
 	// podName is the name of the Pod that the snapshot is taken of.
 	//
 	// +kubebuilder:validation:MinLength=1

@@ -25,11 +25,13 @@ const WorkspaceFinalizer = "mounts.datalayer.io/in-use"
 // +kubebuilder:printcolumn:name=Base,type=string,JSONPath=`.status.base.summary`
 // +kubebuilder:printcolumn:name=Size,type=string,JSONPath=`.status.size`
 // +kubebuilder:printcolumn:name=Used,type=string,JSONPath=`.status.used`
+// +kubebuilder:printcolumn:name=Inodes,type=string,JSONPath=`.status.inodes.summary`
 // +kubebuilder:printcolumn:name=Pod,type=string,JSONPath=`.status.podName`
 // +kubebuilder:printcolumn:name=Saved,type=string,JSONPath=`.status.conditions[?(@.type=="Saved")].status`
 // +kubebuilder:printcolumn:name=Last-Save,type=date,JSONPath=`.status.savedAt`
 // +kubebuilder:printcolumn:name=Node,type=string,priority=1,JSONPath=`.status.nodeName`
 // +kubebuilder:printcolumn:name=Changes-Lost,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="ChangesLost")].status`
+// +kubebuilder:printcolumn:name=Damaged,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Damaged")].status`
 // +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
 // +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
 // +kubebuilder:validation:XValidation:rule=`!has(self.spec.size) || !has(self.status) || !has(self.status.size) || !self.spec.size.matches(r'^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$') || !self.status.size.matches(r'^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$') || !quantity(self.spec.size).isLessThan(quantity(self.status.size))`,message="a workspace cannot shrink below status.size",fieldPath=".spec.size"
@@ -85,9 +87,10 @@ func (w *Workspace) AbandonRequested() bool {
 	return w.Spec.Abandon != "" && w.Spec.Abandon == w.UID && !isDecided
 }
 
-// StoredBytes returns what counts against limits.stored: the size, the base snapshot and the recovered changes.
+// StoredBytes returns what counts against limits.stored, which is the most that the workspace can take in the store:
+// [grant.StoreFactor] times its size, its base, and the recovered changes.
 func (w *Workspace) StoredBytes() int64 {
-	bytes := cmp.Or(w.Status.Size, &resource.Quantity{}).Value() + w.Status.Snapshot.Bytes
+	bytes := grant.StoreFactor*cmp.Or(w.Status.Size, &resource.Quantity{}).Value() + w.Status.Snapshot.Bytes
 	for _, r := range w.Status.Recovered {
 		bytes += r.Bytes
 	}
@@ -179,8 +182,8 @@ type WorkspaceSpec struct {
 	// +optional
 	Snapshot *SnapshotSource `json:"snapshot,omitempty"`
 
-	// size limits the changes, from 16Mi to 4Ti, and counts against the policy's limits.stored. It has the same default
-	// as a mount's copyOnWrite.size, and may grow, also while the workspace is mounted.
+	// size limits the changes, from 16Mi to 4Ti, and counts three times against the policy's limits.stored. It has the same
+	// default as a mount's copyOnWrite.size, and may grow, also while the workspace is mounted.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d+(\.\d+)?([mkMGT]|[KMGT]i)?$') && !quantity(self).isLessThan(quantity('16Mi')) && !quantity(self).isGreaterThan(quantity('4Ti'))`,message="must be from 16Mi to 4Ti, such as 500Mi or 1.5Gi"
 	// +kubebuilder:validation:Schemaless
@@ -234,8 +237,8 @@ type WorkspaceSpec struct {
 // +kubebuilder:validation:MinProperties=1
 type WorkspaceStatus struct {
 	// conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
-	// saves fail or are overdue, and unknown while one is awaited or the node has no ready agent; and, after a
-	// takeover, ChangesLost.
+	// saves fail or are overdue, and unknown while one is awaited or the node has no ready agent; after a
+	// takeover, ChangesLost; and Damaged while some stored data cannot be read.
 	//
 	// +listType=map
 	// +listMapKey=type
@@ -270,7 +273,7 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	Snapshot BaseSnapshot `json:"snapshot,omitzero"`
-	// size is the size that the policy has allowed, and that counts against limits.stored.
+	// size is the size that the policy has allowed.
 	//
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
@@ -286,6 +289,14 @@ type WorkspaceStatus struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	Used *resource.Quantity `json:"used,omitempty"`
+	// inodes is how many files, directories and symlinks the changes had at the last save, and how many they can have.
+	//
+	// +optional
+	Inodes Inodes `json:"inodes,omitzero"`
+	// check is the last check of the stored data.
+	//
+	// +optional
+	Check Check `json:"check,omitzero"`
 	// savedAt is the time of the last save. Nothing is saved while nothing changes.
 	//
 	// +optional
@@ -359,6 +370,27 @@ type WorkspaceStatus struct {
 	// +listType=atomic
 	// +optional
 	Recovered []RecoveredChanges `json:"recovered,omitempty"`
+}
+
+// Inodes is the use of a copy's inodes. It has one for each 4Ki of its size. Without a free one, creating a file fails
+// with ENOSPC.
+type Inodes struct {
+	// used includes a few that the filesystem needs itself.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +required
+	Used int64 `json:"used,omitempty"`
+	// total is the number of all inodes.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +required
+	Total int64 `json:"total,omitempty"`
+	// summary is used as a percentage of total, such as "42%".
+	//
+	// +required
+	Summary Text `json:"summary,omitempty"`
 }
 
 // BaseSnapshot is the snapshot that a workspace started from.

@@ -274,7 +274,7 @@ controller:
     objects: 1000
     # Snapshots and workspaces on the shared volume. Keep it well below its size.
     # @schema size
-    stored: 512Gi
+    stored: 1536Gi
   # Pod labels that sources and Secret names may refer to, each with the accounts that may set it: `{node-mounts/home: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this regardless of `admission`, and makes each label immutable once set.
   # @schema {additionalProperties: {type: array, items: {type: string}}}
   labels: {}

@@ -33,6 +33,10 @@ spec:
       name: Pod
       priority: 1
       type: string
+    - jsonPath: .status.conditions[?(@.type=="Damaged")].status
+      name: Damaged
+      priority: 1
+      type: string
     - jsonPath: .status.conditions[?(@.type=="Ready")].message
       name: Message
       priority: 1
@@ -346,10 +350,27 @@ spec:
                     set
                   rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.empty)?1:0)
                     == 1
+              check:
+                description: check is the last check of the stored data.
+                properties:
+                  request:
+                    description: request is the value that the annotation mounts.datalayer.io/check
+                      had when the check began.
+                    maxLength: 64
+                    minLength: 1
+                    type: string
+                  time:
+                    description: time is when the check ended.
+                    format: date-time
+                    type: string
+                required:
+                - time
+                type: object
               conditions:
                 description: |-
                   conditions has the Ready condition, which is true once the snapshot is stored. Until then its reason is
-                  WaitingForController, InProgress or AdoptionNotAllowed. Any other reason is a failure, which is final.
+                  WaitingForController, InProgress or AdoptionNotAllowed. Any other reason is a failure, which is final. It also has
+                  Damaged while some stored data cannot be read.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.

@@ -29,6 +29,9 @@ spec:
     - jsonPath: .status.used
       name: Used
       type: string
+    - jsonPath: .status.inodes.summary
+      name: Inodes
+      type: string
     - jsonPath: .status.podName
       name: Pod
       type: string
@@ -44,6 +47,10 @@ spec:
       type: string
     - jsonPath: .status.conditions[?(@.type=="ChangesLost")].status
       name: Changes-Lost
+      priority: 1
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Damaged")].status
+      name: Damaged
       priority: 1
       type: string
     - jsonPath: .status.conditions[?(@.type=="Ready")].message
@@ -263,8 +270,8 @@ spec:
                 type: integer
               size:
                 description: |-
-                  size limits the changes, from 16Mi to 4Ti, and counts against the policy's limits.stored. It has the same default
-                  as a mount's copyOnWrite.size, and may grow, also while the workspace is mounted.
+                  size limits the changes, from 16Mi to 4Ti, and counts three times against the policy's limits.stored. It has the same
+                  default as a mount's copyOnWrite.size, and may grow, also while the workspace is mounted.
                 maxLength: 32
                 type: string
                 x-kubernetes-validations:
@@ -480,11 +487,27 @@ spec:
                     set
                   rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.empty)?1:0)
                     == 1
+              check:
+                description: check is the last check of the stored data.
+                properties:
+                  request:
+                    description: request is the value that the annotation mounts.datalayer.io/check
+                      had when the check began.
+                    maxLength: 64
+                    minLength: 1
+                    type: string
+                  time:
+                    description: time is when the check ended.
+                    format: date-time
+                    type: string
+                required:
+                - time
+                type: object
               conditions:
                 description: |-
                   conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
-                  saves fail or are overdue, and unknown while one is awaited or the node has no ready agent; and, after a
-                  takeover, ChangesLost.
+                  saves fail or are overdue, and unknown while one is awaited or the node has no ready agent; after a
+                  takeover, ChangesLost; and Damaged while some stored data cannot be read.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -550,6 +573,33 @@ spec:
                 maxLength: 1024
                 minLength: 1
                 type: string
+              inodes:
+                description: inodes is how many files, directories and symlinks the
+                  changes had at the last save, and how many they can have.
+                properties:
+                  summary:
+                    description: summary is used as a percentage of total, such as
+                      "42%".
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                  total:
+                    description: total is the number of all inodes.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  used:
+                    description: used includes a few that the filesystem needs itself.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                required:
+                - summary
+                - total
+                - used
+                type: object
               lostRecord:
                 description: |-
                   lostRecord is "record-NUMBER" if the store once had that record, but now has only older ones, as after the restore
@@ -647,8 +697,7 @@ spec:
                 format: date-time
                 type: string
               size:
-                description: size is the size that the policy has allowed, and that
-                  counts against limits.stored.
+                description: size is the size that the policy has allowed.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string

@@ -136,6 +136,14 @@ spec:
             summary: "{{`{{ $value }}`}} workspaces have continued from an earlier save"
             description: Their later changes can be recovered if their old node returns with its disk.
             runbook_url: {{ $runbooks }}/NodeMountWorkspaceLostChanges.md
+        - alert: NodeMountWorkspaceDamaged
+          expr: max by (namespace) (node_mounts_workspaces{reason="Damaged"}) > 0
+          labels:
+            severity: critical
+          annotations:
+            summary: "{{`{{ $value }}`}} workspaces have stored data that cannot be read"
+            description: Keep the backups of the store, and the nodes that have those workspaces.
+            runbook_url: {{ $runbooks }}/NodeMountWorkspaceDamaged.md
         {{- end }}
         - alert: NodeMountAgentsAbsent
           expr: absent(datalayer_mount_gateway_build_info)

@@ -30,7 +30,7 @@ type snapshotFlags struct {
 
 func snapshotsCommand(t timing) *cobra.Command {
 	s := settings{timing: t}
-	f := &snapshotFlags{stored: resource.QuantityValue{Quantity: resource.MustParse("512Gi")}}
+	f := &snapshotFlags{stored: resource.QuantityValue{Quantity: resource.MustParse("1536Gi")}}
 	cmd := &cobra.Command{
 		Use:   "snapshots",
 		Short: "Keep the MountSnapshots and Workspaces on the shared volume",

@@ -120,6 +120,8 @@ _REMEDIES = _reasons.REMEDIES | {
     "SaveFailed": "Remove the cause, and call save_workspace(). The node keeps the changes, and retries.",
     "SaveOverdue": "Keep the node until save_workspace() succeeds. If the node is lost, call take_over().",
     "ChangesLost": "Pass what workspace().recovered lists to snapshot_workspace(), and then call discard_lost().",
+    "Damaged": "Ask an administrator to restore the packs from a backup, or pass the takeover in the message to"
+    " take_over().",
     "Superseded": "Call unmount(), and pass what workspace().recovered lists to snapshot_workspace().",
     "ConcurrentChange": "Do not change one target from two places at once. Repeat the call if you still need it.",
 }

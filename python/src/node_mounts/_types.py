@@ -113,6 +113,8 @@ class WorkspaceStatus:
     """Why saves fail or are overdue."""
     changes_lost: str | None
     """What a takeover has lost, until discard_lost accepts that."""
+    damage: str | None
+    """Which files cannot be read from the store, and what to do."""
     recovered: tuple[str, ...]
     """The writers whose lost changes snapshot_workspace can take."""
 

@@ -158,9 +158,9 @@ class Workspaces:
 
 
 def warn_of_problems(o: Json, prefix: str = "") -> None:
-    """Warns of failing saves and lost changes in the conditions of a Workspace or a MountBinding."""
-    for condition in (find_condition(o, "Saved", "False"), find_condition(o, "ChangesLost", "True")):
-        if condition:
+    """Warns of failing saves, lost changes and damage in the conditions of a Workspace or a MountBinding."""
+    for kind, status in (("Saved", "False"), ("ChangesLost", "True"), ("Damaged", "True")):
+        if condition := find_condition(o, kind, status):
             problem = mount_error(condition["reason"], prefix + condition["message"])
             warnings.warn(WorkspaceWarning(problem), stacklevel=1)
 
@@ -178,5 +178,6 @@ def _status(o: Json) -> WorkspaceStatus:
         writer=status.get("writer"),
         save_error=find_condition(o, "Saved", "False").get("message"),
         changes_lost=find_condition(o, "ChangesLost", "True").get("message"),
+        damage=find_condition(o, "Damaged", "True").get("message"),
         recovered=tuple(changes["writer"] for changes in status.get("recovered", [])),
     )

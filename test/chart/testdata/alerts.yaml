@@ -236,6 +236,21 @@ tests:
               summary: The shared volume shard-2 has 0% of its inodes free
               description: When it is full, writes fail for all its users, and no home folder can be created on it.
               runbook_url: https://books.example.org/NodeMountSharedVolumeFillingUp.md
+  - name: damage fires once it is certain
+    interval: 1m
+    input_series:
+      - {series: 'node_mounts_workspaces{instance="a", condition="Damaged", reason="InProgress"}', values: 1x4 stale}
+      - {series: 'node_mounts_workspaces{instance="a", condition="Damaged", reason="Damaged"}', values: _x5 1x5}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: NodeMountWorkspaceDamaged, exp_alerts: []}
+      - eval_time: 7m
+        alertname: NodeMountWorkspaceDamaged
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: 1 workspaces have stored data that cannot be read
+              description: Keep the backups of the store, and the nodes that have those workspaces.
+              runbook_url: https://books.example.org/NodeMountWorkspaceDamaged.md
   - name: unsaved workspaces and lost changes fire once for all replicas
     interval: 1m
     input_series:
