@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"path"
 	"slices"
+	"sort"
 	"sync"
 )
 
@@ -42,7 +43,7 @@ type cache struct {
 }
 
 // read returns the stored bytes of a chunk, which must not be changed. They are incomplete if the file is.
-func (c *cache) read(ctx context.Context, p Pack, e entry) ([]byte, error) {
+func (c *cache) read(ctx context.Context, p *openPack, e entry) ([]byte, error) {
 	for {
 		w, isNew := c.windowFor(p, e)
 		if isNew {
@@ -75,7 +76,7 @@ func (c *cache) load(ctx context.Context, w *window) {
 }
 
 // windowFor returns a window that covers a chunk. The caller must load it if it is new.
-func (c *cache) windowFor(p Pack, e entry) (_ *window, isNew bool) {
+func (c *cache) windowFor(p *openPack, e entry) (_ *window, isNew bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i, w := range slices.Backward(c.windows) {
@@ -94,17 +95,26 @@ func (c *cache) windowFor(p Pack, e entry) (_ *window, isNew bool) {
 
 // planLocked chooses the range to read for a chunk. A window that continues another also covers the gap between them,
 // because a tree's chunk lies after the files that are read next.
-func (c *cache) planLocked(p Pack, e entry) *window {
+func (c *cache) planLocked(p *openPack, e entry) *window {
 	start, size := e.offset, int64(minWindow)
 	for _, w := range c.windows {
-		next := min(2*w.size(), maxWindow)
+		next := min(2*max(w.size(), minWindow), maxWindow)
 		continues := w.pack == p.Name && w.start <= e.offset && e.offset < w.end+next
 		if continues && next > size {
 			start, size = min(e.offset, w.end), next
 		}
 	}
-	end := min(max(start+size, e.end()), p.indexOffset())
+	end := max(p.chunkEnd(start+size), e.end())
 	return &window{pack: p.Name, start: start, end: end, loaded: make(chan struct{})}
+}
+
+// chunkEnd returns the last end of a chunk up to an offset. A window ends there, so that no chunk lies in two windows.
+func (p *openPack) chunkEnd(limit int64) int64 {
+	next := sort.Search(p.index.len(), func(i int) bool { return p.index.at(i).end() > limit })
+	if next == 0 {
+		return 0
+	}
+	return min(p.index.at(next-1).end(), limit, p.indexOffset()) // the index may be damaged
 }
 
 func (c *cache) bytesLocked() (total int64) {

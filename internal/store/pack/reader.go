@@ -174,7 +174,7 @@ func (r *Reader) find(ctx context.Context, d Digest, buf []byte) (chunk, error) 
 		if ctx.Err() != nil {
 			return chunk{}, context.Cause(ctx)
 		}
-		p := r.packs[l.pack()].Pack
+		p := &r.packs[l.pack()]
 		stored, err := r.cache.read(ctx, p, e)
 		if err != nil {
 			storageErr = err
@@ -219,7 +219,7 @@ func (r *Reader) Verify(ctx context.Context, name string) (Verdict, error) {
 			verdict.Lost++
 			continue
 		}
-		stored, err := fresh.read(ctx, p.Pack, e)
+		stored, err := fresh.read(ctx, p, e)
 		if err != nil {
 			return Verdict{}, err
 		}
