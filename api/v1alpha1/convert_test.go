@@ -65,7 +65,7 @@ func TestEveryKindHasAMember(t *testing.T) {
 
 func TestAForkTakesItsBaseAndItsSizeFromTheSnapshot(t *testing.T) {
 	var s v1alpha1.MountSnapshot
-	s.Name, s.UID, s.Status.CopySize = "deps", "1", new(resource.MustParse("1Gi"))
+	s.Name, s.Status.StoreID, s.Status.CopySize = "deps", "1", new(resource.MustParse("1Gi"))
 	s.Status.Base = v1alpha1.BaseOf(grant.Base{Kind: grant.KindGit, Source: "git@a:b", Revision: commit, Depth: 1}, "keys")
 	want := grant.Mount{Kind: "git", Source: "git@a:b", Revision: commit, Target: "t", Mode: "cow", AllowExec: true, Secret: "keys", Size: 1 << 30, Snapshot: "deps@1"}
 	m := parse[v1alpha1.Mount](t, "{target: t, snapshot: {name: deps}}")

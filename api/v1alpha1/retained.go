@@ -11,6 +11,9 @@ const (
 	// MountSnapshot it takes effect with the deletion, and on a RetainedData at once. An object that is restored from a
 	// backup has another UID, and so never repeats the request.
 	PurgeAnnotation = "mounts.datalayer.io/purge"
+	// PurgeFinalizer keeps a Workspace or a MountSnapshot with PurgeAnnotation until its data is purged. Without it, a
+	// snapshot controller that is down during the deletion would miss the request, and retain the data.
+	PurgeFinalizer = "mounts.datalayer.io/purge"
 	// StoreIDAnnotation has the status.storeID of a MountSnapshot, so that an object that is restored without its status
 	// adopts the same content. The snapshot controller sets it.
 	StoreIDAnnotation = "mounts.datalayer.io/store-id"
@@ -80,6 +83,14 @@ func NewRetainedData(namespace string, data RetainedDirectory) *RetainedData {
 
 // AdoptInto returns the UID of the namespace that an administrator allows to adopt the data, or "".
 func (r *RetainedData) AdoptInto() types.UID { return types.UID(r.Annotations[AdoptIntoAnnotation]) }
+
+// IsInOwnNamespace reports whether the data belongs to the namespace that shows it, whose objects can adopt it.
+func (r *RetainedData) IsInOwnNamespace() bool {
+	return r.Data.Reason == RetainedDeleted || r.Data.Reason == RetainedObjectMissing
+}
+
+// StoredBytes returns what counts against limits.stored.
+func (r *RetainedData) StoredBytes() int64 { return r.Data.Bytes }
 
 // RetainedDataList is a list of RetainedData.
 //

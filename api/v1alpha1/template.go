@@ -14,7 +14,8 @@ const UnresolvedCommit = "0000000000000000000000000000000000000000"
 // WorkspaceTemplate describes the Workspace that a mount needs. The controller applies each version of it once:
 //
 // A missing Workspace is created if the template has a base (git, image, snapshot or empty) or a size. It gets the
-// policy, the user and the author of the MountBinding, and outlives it.
+// policy, the user and the author of the MountBinding, and outlives it. If the template continues retained data with
+// that name and owner, the Workspace gets the base of that data, and so adopts it.
 //
 // An existing one is continued if it has the template's base, or the template has none. It gets a larger size, the
 // saveIntervalSeconds and the base's secretName.

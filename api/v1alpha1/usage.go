@@ -38,6 +38,7 @@ type Totals struct {
 	// +optional
 	Holders *int32 `json:"holders,omitempty"`
 	// stored is the size of the snapshots, and of each workspace with its base snapshot and its recovered changes.
+	// Retained data counts until it is purged.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') && quantity(self).isLessThan(quantity('1Ei'))`,message="must be a size, such as 0, 500Mi or 1.5Ti"
 	// +kubebuilder:validation:Schemaless

@@ -451,8 +451,9 @@ spec:
                     minimum: 1
                     type: integer
                   stored:
-                    description: stored is the size of the snapshots, and of each
-                      workspace with its base snapshot and its recovered changes.
+                    description: |-
+                      stored is the size of the snapshots, and of each workspace with its base snapshot and its recovered changes.
+                      Retained data counts until it is purged.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:

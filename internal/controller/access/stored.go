@@ -37,10 +37,23 @@ func CheckSnapshot(name string, s *v1alpha1.MountSnapshot) error {
 		return Problemf(v1alpha1.ReasonSnapshotNotFound, "the MountSnapshot %s does not exist in this namespace", name)
 	case decode.Problem(s) != "":
 		return Problemf(v1alpha1.ReasonSnapshotRefused, "%s", decode.Problem(s))
+	case s.ReadyCondition().Reason == v1alpha1.ReasonAdoptionNotAllowed:
+		return Problemf(v1alpha1.ReasonAdoptionNotAllowed, "the MountSnapshot %s is not ready: %s", name, s.ReadyCondition().Message)
 	case !s.Done():
 		return Problemf(v1alpha1.ReasonSnapshotNotReady, "the MountSnapshot %s is not ready yet", name)
 	case s.ReadyCondition().Status != metav1.ConditionTrue || s.Status.Base == nil:
 		return Problemf(v1alpha1.ReasonSnapshotRefused, "the MountSnapshot %s has failed (%s): delete it and create it again", name, s.ReadyCondition().Reason)
+	}
+	return nil
+}
+
+// CheckBase is CheckSnapshot for a snapshot that a fork or a workspace is to start from.
+func CheckBase(name string, s *v1alpha1.MountSnapshot) error {
+	if err := CheckSnapshot(name, s); err != nil {
+		return err
+	}
+	if s.Spec.Temporary {
+		return Problemf(v1alpha1.ReasonSnapshotRefused, "the MountSnapshot %s is temporary, and serves only a diff or an export", name)
 	}
 	return nil
 }

@@ -26,6 +26,10 @@ func Of(o any) v1alpha1.Access {
 		return o.Spec.Access
 	case *v1alpha1.MountExport:
 		return o.Spec.Access
+	case *v1alpha1.RetainedData:
+		if o.IsInOwnNamespace() {
+			return o.Data.Owner.Access()
+		}
 	case *metav1.PartialObjectMetadata:
 		return v1alpha1.Access{Author: &v1alpha1.Author{Name: o.Annotations[v1alpha1.AuthorAnnotation]}}
 	}

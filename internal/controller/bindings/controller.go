@@ -120,6 +120,7 @@ type shared struct {
 	reservations reservations // written by grantReconciler
 
 	snapshots, workspaces    informers.Set // empty unless Config.Snapshots
+	retained                 informers.Set // likewise
 	policies, namespaces     informers.Set
 	secrets, exports         informers.Set // only for counting
 	sandboxes, sandboxClaims informers.Set

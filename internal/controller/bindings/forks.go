@@ -28,9 +28,11 @@ func newForkRecord(m desiredMount) forkRecord {
 		owner.Author = &v1alpha1.Author{Name: s.Spec.Author.Name}
 	}
 	return forkRecord{m.Target, m.User, &v1alpha1.MountSnapshot{
-		ObjectMeta: metav1.ObjectMeta{Name: s.Name, UID: s.UID},
+		ObjectMeta: metav1.ObjectMeta{Name: s.Name},
 		Spec:       v1alpha1.MountSnapshotSpec{Access: owner},
-		Status:     v1alpha1.MountSnapshotStatus{Base: s.Status.Base, Digest: s.Status.Digest, CopySize: s.Status.CopySize, TotalBytes: s.Status.TotalBytes},
+		Status: v1alpha1.MountSnapshotStatus{
+			StoreID: s.Status.StoreID, Base: s.Status.Base, Digest: s.Status.Digest, CopySize: s.Status.CopySize, TotalBytes: s.Status.TotalBytes,
+		},
 	}}
 }
 
@@ -107,7 +109,7 @@ func (s *shared) snapshotNamed(pod *corev1.Pod, name string) admission {
 	if snapshot == nil && !s.snapshots.Synced(pod.Namespace) {
 		return refusalOf(access.Problemf(v1alpha1.ReasonInProgress, "waiting for the controller to list the MountSnapshots"))
 	}
-	if err := access.CheckSnapshot(name, snapshot); err != nil {
+	if err := access.CheckBase(name, snapshot); err != nil {
 		return refusalOf(err)
 	}
 	return admission{snapshot: snapshot}

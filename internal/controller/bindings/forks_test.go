@@ -25,6 +25,7 @@ func fork() v1alpha1.Mount {
 func (f *fixture) reportSnapshot(reason string) *v1alpha1.MountSnapshot {
 	f.Helper()
 	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "warm", UID: uuid.NewUUID()}}
+	s.Status.StoreID = string(uuid.NewUUID())
 	s.Spec.User = "ada"
 	s.Status.Conditions = []metav1.Condition{{Type: v1alpha1.ConditionReady, Status: metav1.ConditionFalse, Reason: reason}}
 	s.Status.Base = &v1alpha1.SnapshotBase{Git: &v1alpha1.GitSource{URL: repository, Commit: strings.Repeat("c", 40)}}
@@ -63,7 +64,7 @@ func TestAForkIsGrantedOnTheBaseOfAStoredSnapshot(t *testing.T) {
 	refused(denied, "with the snapshot warm")
 	f.update(o, func() { o.Spec.User = "ada" })
 	f.expectGrant(pod, "app")
-	if m := f.grantOf(pod).Mounts[0]; m.Snapshot != "warm@"+string(s.UID)+"@"+s.Status.Digest || m.Source != repository || m.Size != 1<<30 || m.User != o.Spec.UserID() {
+	if m := f.grantOf(pod).Mounts[0]; m.Snapshot != "warm@"+s.Status.StoreID+"@"+s.Status.Digest || m.Source != repository || m.Size != 1<<30 || m.User != o.Spec.UserID() {
 		t.Errorf("the entry is %+v", m)
 	}
 }
@@ -85,7 +86,7 @@ func newForked(t *testing.T) *forked {
 	f.createFork()
 	f.expectGrant(f.pod, "app")
 	f.entry, f.kept = f.grantOf(f.pod).Mounts[0], copyOf(f.object, "1", false)
-	f.kept.SnapshotID = string(s.UID)
+	f.kept.SnapshotID = s.Status.StoreID
 	f.must(f.snapshots.Delete(s))
 	f.restart(interceptor.Funcs{})
 	return f

@@ -111,12 +111,12 @@ func (s *shared) chargedUsers(pod client.Object) []string {
 // chargesOf returns the charges for all copies that a Pod may have once these entries are added to its grant. A copy is
 // charged with its size, and with the size of the snapshot that the node unpacks beneath it.
 func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant.Mount) charges {
-	snapshotBytes := map[string]int64{} // by UID
+	snapshotBytes := map[string]int64{} // by store ID
 	for _, f := range forks {
 		snapshotBytes[f.Snapshot.Status.StoreID] = f.Snapshot.Status.TotalBytes
 	}
-	unpackedBytes := func(snapshotUID, workspace string) int64 {
-		return max(snapshotBytes[snapshotUID], s.baseBytes(pod, workspace))
+	unpackedBytes := func(snapshotID, workspace string) int64 {
+		return max(snapshotBytes[snapshotID], s.baseBytes(pod, workspace))
 	}
 	recorded := s.recordedCharges(pod)
 	result := recorded

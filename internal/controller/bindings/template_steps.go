@@ -109,18 +109,14 @@ func (t template) correctsDetail(w *v1alpha1.Workspace) bool {
 // updatedSpec returns the spec of w, which the template continues, with the template's settings.
 func (t template) updatedSpec(w *v1alpha1.Workspace) v1alpha1.WorkspaceSpec {
 	spec := *w.Spec.DeepCopy()
-	spec.SaveIntervalSeconds = cmp.Or(t.SaveIntervalSeconds, spec.SaveIntervalSeconds)
-	if t.Git != nil {
-		spec.Git.SecretName = cmp.Or(t.Git.SecretName, spec.Git.SecretName)
-	}
-	if t.Snapshot != nil {
-		spec.Snapshot.SecretName = cmp.Or(t.Snapshot.SecretName, spec.Snapshot.SecretName)
-	}
+	t.applySettings(&spec)
 	if isRefused(w) && !w.Prepared() { // another policy may have higher limits
 		spec.Policy = t.object.Spec.Policy
 	}
+	// Adopted data keeps its size, which may be larger than the one in the spec.
+	keepsAdoptedSize := isLarger(w.Status.Size, spec.Size) && !isLarger(t.Size, w.Status.Size)
 	switch {
-	case t.Size == nil:
+	case t.Size == nil, keepsAdoptedSize:
 	case isLarger(t.Size, cmp.Or(spec.Size, w.Status.Size)):
 		spec.Size = t.Size
 	case isRefused(w) && isLarger(t.Size, w.Status.Size): // a smaller size replaces the refused one
@@ -137,18 +133,22 @@ func (s *shared) checkCreation(t template) error {
 	if !t.CanCreate() {
 		return access.CheckWorkspace(t.name, nil)
 	}
+	// Retained data has its own commit and base snapshot. The snapshot controller checks the policy when it is adopted.
+	if s.continuedSpec(t) != nil {
+		return nil
+	}
 	if t.Git != nil && t.Git.Commit == v1alpha1.UnresolvedCommit {
 		return access.Problemf(v1alpha1.ReasonWorkspaceNotFound, "the Workspace %s cannot be created without a commit: repeat the call, or set git.commit", t.name)
 	}
 	if t.Snapshot == nil {
 		planned := &v1alpha1.Workspace{
-			ObjectMeta: metav1.ObjectMeta{Namespace: t.object.Namespace, Name: t.name, UID: t.object.UID}, // any UID makes a valid entry
+			ObjectMeta: metav1.ObjectMeta{Namespace: t.object.Namespace, Name: t.name},
 			Spec:       t.Spec(t.object.Spec.Access),
 		}
 		return s.checkPolicy(t, planned)
 	}
 	base := s.cachedSnapshot(t.object.Namespace, t.Snapshot.Name)
-	if err := access.CheckSnapshot(t.Snapshot.Name, base); err != nil {
+	if err := access.CheckBase(t.Snapshot.Name, base); err != nil {
 		return err
 	}
 	return s.checkPolicy(t, base)
@@ -165,7 +165,8 @@ func (s *shared) checkReplacement(t template, w *v1alpha1.Workspace) error {
 	return s.checkCreation(t)
 }
 
-// mayHaveData reports whether deleting w could lose files: a node has opened it, or it has the only copy of its base.
+// mayHaveData reports whether deleting w could lose files: a node has opened it, it has adopted them, or it has
+// the only copy of its base.
 func (s *shared) mayHaveData(w *v1alpha1.Workspace) bool {
 	if w.Opened() {
 		return true

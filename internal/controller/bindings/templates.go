@@ -83,7 +83,7 @@ func (r *templateReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	r.Bindings.Watch(b, &handler.EnqueueRequestForObject{}, ignoreStatusUpdates())
 	r.watchPolicies(b, mapToSelf)
 	r.watchSnapshots(b, mapToSelf)
-	return b.Complete(informers.OnceSynced(r, r.Pods, r.Bindings, r.workspaces, r.snapshots))
+	return b.Complete(informers.OnceSynced(r, r.Pods, r.Bindings, r.workspaces, r.snapshots, r.retained))
 }
 
 // Reconcile advances an object's templates. It stops after one write, whose event causes the next reconcile: the cache
@@ -202,7 +202,7 @@ func (r *templateReconciler) create(ctx context.Context, t template, progress *t
 	}
 	w := &v1alpha1.Workspace{
 		ObjectMeta: metav1.ObjectMeta{Namespace: t.object.Namespace, Name: t.name},
-		Spec:       t.Spec(t.object.Spec.Access),
+		Spec:       r.newSpec(t),
 	}
 	if err := r.client.Create(ctx, w); err != nil {
 		return err

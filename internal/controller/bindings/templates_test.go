@@ -67,6 +67,7 @@ func (f *fixture) applyTemplates(o *v1alpha1.MountBinding) []v1alpha1.Workspace 
 func (f *fixture) setWorkspaceStatus(status v1alpha1.WorkspaceStatus) *v1alpha1.Workspace {
 	f.Helper()
 	w := &f.watchWorkspaces()[0]
+	status.StoreID = "of-" + string(w.UID)
 	status.Size = new(resource.MustParse("1Gi"))
 	f.update(w, func() { w.Status = status })
 	f.watchWorkspaces()

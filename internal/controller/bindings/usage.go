@@ -75,7 +75,7 @@ func (r *usageReconciler) SetupWithManager(mgr ctrl.Manager) (err error) {
 	b := ctrl.NewControllerManagedBy(mgr).Named("usages").WithOptions(controllerOptions(statusWorkers))
 	r.Bindings.Watch(b, toUser, ignoreStatusUpdates())
 	r.Pods.Watch(b, enqueue(toUsers(r.chargedUsers)), r.ifChargesChange())
-	for _, set := range []informers.Set{r.snapshots, r.workspaces, r.exports, r.secrets, r.Holders.Set} {
+	for _, set := range []informers.Set{r.snapshots, r.workspaces, r.retained, r.exports, r.secrets, r.Holders.Set} {
 		set.Watch(b, toUser)
 	}
 	r.watchPolicies(b, toUsers(access.Users))
@@ -144,7 +144,8 @@ func (r *usageReconciler) deleteUsage(ctx context.Context, usage *v1alpha1.Mount
 // that counts.
 func (r *usageReconciler) measure(ctx context.Context, usage *v1alpha1.MountUsage, bindings []v1alpha1.MountBinding) (needed bool) {
 	namespace, userID := usage.Namespace, usage.Name
-	inStore := slices.Concat(r.snapshots.Find(namespace, userID), r.workspaces.Find(namespace, userID))
+	retained := r.retained.Find(namespace, userID)
+	inStore := slices.Concat(r.snapshots.Find(namespace, userID), r.workspaces.Find(namespace, userID), retained)
 	secrets := r.secrets.Find(namespace, userID)
 	all := slices.Concat(inStore, secrets, r.exports.Find(namespace, userID))
 	for i := range bindings {
@@ -172,7 +173,7 @@ func (r *usageReconciler) measure(ctx context.Context, usage *v1alpha1.MountUsag
 	}
 	usage.BridgeSecrets = int32(len(secrets))
 	usage.Used = v1alpha1.Totals{
-		Objects:  int32(len(all) - len(secrets)),
+		Objects:  int32(len(all) - len(secrets) - len(retained)),
 		Holders:  new(int32(holders)),
 		NodeDisk: resource.NewQuantity(policy.RoundUp(disk), resource.BinarySI),
 		Stored:   resource.NewQuantity(policy.RoundUp(stored), resource.BinarySI),

@@ -27,6 +27,7 @@ import (
 func (f *fixture) reportWorkspace() *v1alpha1.Workspace {
 	f.Helper()
 	w := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "work", UID: uuid.NewUUID()}}
+	w.Status.StoreID = string(uuid.NewUUID())
 	w.Spec.User, w.Status.Size = "ada", new(resource.MustParse("1Gi"))
 	f.must(f.workspaces.Add(w))
 	return w
@@ -122,6 +123,7 @@ func TestAMountedWorkspaceStaysUntilItsReplacementCanBeGranted(t *testing.T) {
 	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonWorkspaceNotFound, "next does not exist")
 	next := w.DeepCopy()
 	next.Name, next.UID, next.Spec.User = "next", uuid.NewUUID(), "bob"
+	next.Status.StoreID = "next"
 	f.must(f.workspaces.Add(next))
 	expectWorkspace(w)
 	f.expectReady(o, metav1.ConditionFalse, denied, "of another user")

@@ -62,6 +62,8 @@ func CheckCopy(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any, size int6
 		vars.Namespace = o.Namespace
 	case *v1alpha1.Workspace:
 		entry = m.Resume(o)
+		// A workspace is checked before it gets a directory, and the policy does not depend on that.
+		entry.Workspace = grant.ObjectRef{Name: o.Name, ID: "any"}.String()
 		vars.Namespace = o.Namespace
 	}
 	needsSecret := entry.Secret != ""

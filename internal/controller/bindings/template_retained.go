@@ -1,0 +1,62 @@
+package bindings
+
+import (
+	"cmp"
+
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/controller/access"
+)
+
+// A template continues the retained data of a deleted Workspace as it would have continued that Workspace. Only the
+// snapshot controller decides on the adoption, so a RetainedData that is missing or outdated loses no file.
+
+// retainedKeys indexes RetainedData by its user's ID, and by the workspaceKey of the Workspace that can adopt it.
+func retainedKeys(o client.Object) []string {
+	keys := access.Users(o)
+	if r := o.(*v1alpha1.RetainedData); r.IsInOwnNamespace() && r.Data.Workspace != nil {
+		keys = append(keys, workspaceKey(r.Data.Name))
+	}
+	return keys
+}
+
+func workspaceKey(name string) string { return "workspace/" + name }
+
+// continuedSpec returns the spec that adopts the retained data with the template's name and owner, or nil unless there
+// is such data and the template continues it.
+func (s *shared) continuedSpec(t template) *v1alpha1.WorkspaceSpec {
+	for _, o := range s.retained.Find(t.object.Namespace, workspaceKey(t.name)) {
+		data := o.(*v1alpha1.RetainedData).Data
+		spec := data.Workspace.Spec(t.object.Spec.Access)
+		if data.Owner.Is(t.object.Spec.Access) && t.Continues(spec) {
+			return &spec
+		}
+	}
+	return nil
+}
+
+// newSpec returns the spec of the Workspace that a template creates.
+func (s *shared) newSpec(t template) v1alpha1.WorkspaceSpec {
+	spec := s.continuedSpec(t)
+	if spec == nil {
+		return t.Spec(t.object.Spec.Access)
+	}
+	spec.FromTemplate = true
+	t.applySettings(spec)
+	if isLarger(t.Size, spec.Size) {
+		spec.Size = t.Size
+	}
+	return *spec
+}
+
+// applySettings gives a spec that the template continues the template's save interval and Secret.
+func (t template) applySettings(spec *v1alpha1.WorkspaceSpec) {
+	spec.SaveIntervalSeconds = cmp.Or(t.SaveIntervalSeconds, spec.SaveIntervalSeconds)
+	if t.Git != nil {
+		spec.Git.SecretName = cmp.Or(t.Git.SecretName, spec.Git.SecretName)
+	}
+	if t.Snapshot != nil {
+		spec.Snapshot.SecretName = cmp.Or(t.Snapshot.SecretName, spec.Snapshot.SecretName)
+	}
+}
