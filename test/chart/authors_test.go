@@ -142,6 +142,8 @@ func TestWhoMayUseAMountPolicy(t *testing.T) {
 		t.Run("relabelling and deleting "+resource, func(t *testing.T) { ownership(t, o) })
 	}
 	t.Run("exports", func(t *testing.T) { exportAuthors(t, collection{j, "mountexports", runtimes}) })
+	t.Run("purging snapshots", func(t *testing.T) { purgeRequests(t, collection{j, "mountsnapshots", runtimes}) })
+	t.Run("retained data", func(t *testing.T) { retainedData(t, collection{j, "retaineddata", runtimes}) })
 	t.Run("workspaces", func(t *testing.T) { workspaceAuthors(t, collection{j, "workspaces", runtimes}) })
 	t.Run("changing the spec", func(t *testing.T) { specChanges(t, collection{j, "mountbindings", runtimes}) })
 	t.Run("discarding", func(t *testing.T) { discards(t, collection{j, "mountbindings", runtimes}) })

@@ -40,22 +40,24 @@ func TestTheSnapshotControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
 	const account = namespace + "/" + fullname
 	want := []string{
 		"/system:authenticated: get services/proxy[https:" + fullname + "-snapshots:exports] in " + namespace,
-		account + "-controller: list,watch mountsnapshots,workspaces,mountexports.mounts.datalayer.io in " + runtimes,
+		account + "-controller: list,watch mountsnapshots,workspaces,mountexports,retaineddata.mounts.datalayer.io in " + runtimes,
 		account + "-snapshots: create events in " + namespace,
 		account + "-snapshots: create leases.coordination.k8s.io in " + namespace,
 		account + "-snapshots: create subjectaccessreviews.authorization.k8s.io in all namespaces",
 		account + "-snapshots: create,patch events in " + runtimes,
 		account + "-snapshots: get customresourcedefinitions.apiextensions.k8s.io[mountsnapshots.mounts.datalayer.io workspaces.mounts.datalayer.io] in all namespaces",
 		account + "-snapshots: get mountpolicies.mounts.datalayer.io in all namespaces",
-		account + "-snapshots: get namespaces in all namespaces",
 		account + "-snapshots: get sandboxclaims.extensions.agents.x-k8s.io in " + runtimes,
 		account + "-snapshots: get sandboxes.agents.x-k8s.io in " + runtimes,
+		account + "-snapshots: get,list,watch namespaces in all namespaces",
 		account + "-snapshots: get,list,watch nodes in all namespaces",
+		account + "-snapshots: get,list,watch,create,update,patch,delete retaineddata.mounts.datalayer.io in all namespaces",
 		account + "-snapshots: get,list,watch,delete,manage mountsnapshots,mountexports.mounts.datalayer.io in all namespaces",
 		account + "-snapshots: get,list,watch,patch pods in " + runtimes,
 		account + "-snapshots: get,list,watch,patch,manage workspaces.mounts.datalayer.io in all namespaces",
 		account + "-snapshots: get,update leases.coordination.k8s.io[" + fullname + "-snapshots] in " + namespace,
 		account + "-snapshots: list,watch pods in " + namespace,
+		account + "-snapshots: patch mountsnapshots.mounts.datalayer.io in all namespaces",
 		account + "-snapshots: update mountsnapshots/status,workspaces/status,mountexports/status.mounts.datalayer.io in all namespaces",
 	}
 	if got := slices.DeleteFunc(rights(t, r.objects), func(right string) bool { return !strings.Contains(right, "snapshots") }); !slices.Equal(got, want) {

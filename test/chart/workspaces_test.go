@@ -27,6 +27,8 @@ func workspaceAuthors(t *testing.T, o collection) {
 	o.add(t, ada, "adas", o.spec("", "ada", nil))
 	o.add(t, user{name: "hub"}, "hubs", o.spec("", "", fields{"policy": "hub", "user": "ada"}))
 	ownership(t, o)
+	purgeRequests(t, o)
+	restoredWorkspaces(t, o)
 	takeover := fields{"spec": fields{"takeover": "a"}}
 	verdict(t, o.tryPatch(t, ada, "adas", takeover), "")
 	verdict(t, o.tryPatch(t, member("bob"), "adas", takeover), anotherUsers)

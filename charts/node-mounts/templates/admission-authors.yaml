@@ -76,6 +76,32 @@ spec:
     - name: mayManage
       expression: >-
         authorizer.group("mounts.datalayer.io").resource(request.resource.resource).namespace(request.namespace).name(oldObject.metadata.name).check("manage").allowed()
+    - name: mayDelete
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource(request.resource.resource).namespace(request.namespace).name(object.metadata.name).check("delete").allowed()
+    # A backup tool restores objects in the names of their authors. With this right it could also act as them.
+    - name: mayImpersonate
+      expression: authorizer.group("").resource("users").check("impersonate").allowed()
+    - name: hasData
+      expression: request.resource.resource in ["workspaces", "mountsnapshots"]
+    - name: mayBeRestored
+      expression: >-
+        variables.creates && variables.hasData &&
+        (request.resource.resource == "workspaces" || object.metadata.?annotations[?"mounts.datalayer.io/store-id"].hasValue())
+    - name: finalizers
+      expression: object.metadata.?finalizers.orValue([])
+    - name: oldFinalizers
+      expression: "variables.creates ? [] : oldObject.metadata.?finalizers.orValue([])"
+    # The snapshot controller removes these. A manifest from `kubectl get` has them, and a purge adds its own.
+    - name: addsOnlyOurFinalizers
+      expression: >-
+        variables.hasData && variables.oldFinalizers.all(f, f in variables.finalizers) &&
+        variables.finalizers.all(f, f in variables.oldFinalizers || f == "mounts.datalayer.io/purge" ||
+        (f == "mounts.datalayer.io/in-use" && variables.creates && request.resource.resource == "workspaces"))
+    - name: requestsPurge
+      expression: >-
+        variables.hasData && request.operation == "UPDATE" && object.metadata.?annotations[?"mounts.datalayer.io/purge"].hasValue() &&
+        object.metadata.?annotations[?"mounts.datalayer.io/purge"] != oldObject.metadata.?annotations[?"mounts.datalayer.io/purge"]
     - name: templatedMounts
       expression: variables.spec.?mounts.orValue([]).filter(m, m.?workspace.?template.hasValue())
     {{- range $verb := list "create" "patch" "delete" }}
@@ -103,10 +129,14 @@ spec:
     # A finalizer would block a deletion.
     - expression: >-
         request.operation == "DELETE" || variables.isKubernetes ||
-        object.metadata.?finalizers.orValue([]) == (variables.creates ? [] : oldObject.metadata.?finalizers.orValue([])) ||
+        variables.finalizers == variables.oldFinalizers || variables.addsOnlyOurFinalizers ||
         (variables.creates ? variables.mayDelegate : variables.mayManage || variables.mayDelegateOld)
       reason: Forbidden
       message: "only a service or an administrator may change the finalizers of this object: leave them as they are"
+    - expression: "!variables.requestsPurge || variables.mayDelete"
+      reason: Forbidden
+      messageExpression: >-
+        "the annotation mounts.datalayer.io/purge needs the verb delete on " + request.resource.resource + ": ask an administrator for it"
     - expression: "!variables.writesSpec || variables.mayDelegate || variables.mayUse"
       reason: Forbidden
       messageExpression: >-
@@ -120,7 +150,8 @@ spec:
         !variables.writesSpec || !has(variables.spec.author) ||
         (variables.spec.author.name == variables.requester &&
         variables.spec.author.?groups.orValue([]).all(g, g in request.userInfo.?groups.orValue([]))) ||
-        (!variables.creates && variables.spec.?author == variables.oldSpec.?author && variables.mayManage && variables.mayDelegate)
+        (!variables.creates && variables.spec.?author == variables.oldSpec.?author && variables.mayManage && variables.mayDelegate) ||
+        (variables.mayBeRestored && variables.mayDelegate && variables.mayImpersonate)
       reason: Forbidden
       messageExpression: >-
         "spec.author must have the name " + variables.requester + " and only groups that `kubectl auth whoami` shows"

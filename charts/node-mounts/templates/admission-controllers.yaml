@@ -48,9 +48,10 @@ spec:
     - expression: >-
         request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
         ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
+        variables.new.?annotations[?"mounts.datalayer.io/purge"] == variables.old.?annotations[?"mounts.datalayer.io/purge"] &&
         ["takeover", "discard", "saveRequest"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
       reason: Forbidden
-      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, takeover, discard nor saveRequest of one: this request needs another account"
+      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard nor saveRequest of one: this request needs another account"
     {{- end }}
     # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
     # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
@@ -108,18 +109,26 @@ spec:
       - apiGroups: [mounts.datalayer.io]
         apiVersions: ["*"]
         operations: [UPDATE]
-        resources: [workspaces]
+        resources: [workspaces, mountsnapshots]
   matchConditions:
     - name: comes-from-the-snapshot-controller
       expression: request.userInfo.username == {{ printf "system:serviceaccount:%s:%s" .Release.Namespace $name | toJson }}
+  variables:
+    - name: new
+      expression: object.metadata.?annotations.orValue({})
+    - name: old
+      expression: oldObject.metadata.?annotations.orValue({})
+    - name: ownFinalizers
+      expression: '["mounts.datalayer.io/in-use", "mounts.datalayer.io/purge"]'
   validations:
     - expression: >-
         dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
-        object.metadata.?labels == oldObject.metadata.?labels && object.metadata.?annotations == oldObject.metadata.?annotations &&
-        object.metadata.?finalizers.orValue([]).filter(f, f != "mounts.datalayer.io/in-use") ==
-        oldObject.metadata.?finalizers.orValue([]).filter(f, f != "mounts.datalayer.io/in-use")
+        object.metadata.?labels == oldObject.metadata.?labels && variables.old.all(key, key in variables.new) &&
+        variables.new.all(key, key == "mounts.datalayer.io/store-id" || variables.old[?key] == variables.new[?key]) &&
+        object.metadata.?finalizers.orValue([]).filter(f, !(f in variables.ownFinalizers)) ==
+        oldObject.metadata.?finalizers.orValue([]).filter(f, !(f in variables.ownFinalizers))
       reason: Forbidden
-      message: "the snapshot controller of node-mounts may change only its own finalizer of a Workspace: this request needs another account"
+      message: "the snapshot controller of node-mounts may change only its own finalizers of this object, and the annotation mounts.datalayer.io/store-id: this request needs another account"
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "workspaces" "actions" $actions) }}
 {{- end }}
 {{- end }}

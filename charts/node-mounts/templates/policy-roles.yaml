@@ -23,6 +23,10 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountusages]
     verbs: [get]
+  # Admission allows only a patch that asks to purge one's own data.
+  - apiGroups: [mounts.datalayer.io]
+    resources: [retaineddata]
+    verbs: [get, list, watch, patch]
   {{- if eq $name "node-mounts-service" }}
   # Not for users: the spec of another user's Pod may have credentials.
   - apiGroups: [""]

@@ -48,6 +48,7 @@ spec:
             - --annotation-prefix={{ .Values.pods.annotationPrefix }}
             - --root=/snapshots
             - --namespace-stored={{ .Values.controller.namespaceLimits.stored }}
+            - --retention={{ .Values.copyOnWrite.retention }}
             - --events={{ .Values.events }}
             - --exports-service={{ .Release.Namespace }}/{{ $name }}
             - --release-namespace={{ .Release.Namespace }}
@@ -160,7 +161,7 @@ subjects:
     name: {{ $name | quote }}
     namespace: {{ .Release.Namespace | quote }}
 ---
-# Not a Role: the controller also frees the snapshots of a deleted namespace, which has no Roles. It watches only the
+# Not a Role: the controller also retains the data of a deleted namespace, which has no Roles. It watches only the
 # served namespaces.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -173,7 +174,14 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountsnapshots, mountexports]
     verbs: [get, list, watch, delete, manage]
-  # For its finalizer.
+  # For its annotation and its finalizer.
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountsnapshots]
+    verbs: [patch]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [retaineddata]
+    verbs: [get, list, watch, create, update, patch, delete]
+  # For its finalizers.
   - apiGroups: [mounts.datalayer.io]
     resources: [workspaces]
     verbs: [get, list, watch, patch, manage]
@@ -190,7 +198,7 @@ rules:
     verbs: [get]
   - apiGroups: [""]
     resources: [namespaces]
-    verbs: [get]
+    verbs: [get, list, watch]
   # A workspace may be taken over from a Node that is deleted or out of service.
   - apiGroups: [""]
     resources: [nodes]
@@ -217,7 +225,7 @@ subjects:
 {{- $controller := include "node-mounts.controller" . }}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $controller "-snapshots") "account" $controller "rules" `
 - apiGroups: [mounts.datalayer.io]
-  resources: [mountsnapshots, workspaces, mountexports]
+  resources: [mountsnapshots, workspaces, mountexports, retaineddata]
   verbs: [list, watch]
 # For the templates in MountBindings. Admission lets it delete only a workspace that no node has opened.
 - apiGroups: [mounts.datalayer.io]

@@ -158,6 +158,8 @@ subjects:
 # +            root: /data/mounts
 #            copyOnWrite:
 #              enabled: false
+#              retention: 168h
+# ...
 #            credentials: false
 #            driver:
 #              gatewayOnly: true

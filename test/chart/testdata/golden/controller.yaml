@@ -337,6 +337,27 @@ metadata:
   name: mountrestrictions.mounts.datalayer.io
 spec: {} # as in charts/node-mounts/files/mounts.datalayer.io_mountrestrictions.yaml
 ---
+# Source: node-mounts/templates/controller.yaml
+# Kept on uninstall, because deleting the CRD would delete all its objects.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
+    controller-gen.kubebuilder.io/version: v0.23.0
+    helm.sh/resource-policy: keep
+    kustomize.toolkit.fluxcd.io/prune: disabled
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: datalayer-system
+  name: retaineddata.mounts.datalayer.io
+spec: {} # as in charts/node-mounts/files/mounts.datalayer.io_retaineddata.yaml
+---
 # Source: node-mounts/templates/policy-roles.yaml
 # For RoleBindings. An administrator also grants `use` or `delegate` on a MountPolicy, and a user's rights on their Pod.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -358,6 +379,10 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountusages]
     verbs: [get]
+  # Admission allows only a patch that asks to purge one's own data.
+  - apiGroups: [mounts.datalayer.io]
+    resources: [retaineddata]
+    verbs: [get, list, watch, patch]
   # A RoleBinding limits this to its own namespace, whose labels policies select.
   - apiGroups: [""]
     resources: [namespaces]
@@ -388,6 +413,10 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountusages]
     verbs: [get]
+  # Admission allows only a patch that asks to purge one's own data.
+  - apiGroups: [mounts.datalayer.io]
+    resources: [retaineddata]
+    verbs: [get, list, watch, patch]
   # Not for users: the spec of another user's Pod may have credentials.
   - apiGroups: [""]
     resources: [pods]
@@ -467,7 +496,7 @@ rules:
     verbs: [create]
 ---
 # Source: node-mounts/templates/snapshots.yaml
-# Not a Role: the controller also frees the snapshots of a deleted namespace, which has no Roles. It watches only the
+# Not a Role: the controller also retains the data of a deleted namespace, which has no Roles. It watches only the
 # served namespaces.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -486,7 +515,14 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [mountsnapshots, mountexports]
     verbs: [get, list, watch, delete, manage]
-  # For its finalizer.
+  # For its annotation and its finalizer.
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountsnapshots]
+    verbs: [patch]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [retaineddata]
+    verbs: [get, list, watch, create, update, patch, delete]
+  # For its finalizers.
   - apiGroups: [mounts.datalayer.io]
     resources: [workspaces]
     verbs: [get, list, watch, patch, manage]
@@ -503,7 +539,7 @@ rules:
     verbs: [get]
   - apiGroups: [""]
     resources: [namespaces]
-    verbs: [get]
+    verbs: [get, list, watch]
   # A workspace may be taken over from a Node that is deleted or out of service.
   - apiGroups: [""]
     resources: [nodes]
@@ -889,7 +925,7 @@ metadata:
   namespace: datalayer-runtimes
 rules:
   - apiGroups: [mounts.datalayer.io]
-    resources: [mountsnapshots, workspaces, mountexports]
+    resources: [mountsnapshots, workspaces, mountexports, retaineddata]
     verbs: [list, watch]
   # For the templates in MountBindings. Admission lets it delete only a workspace that no node has opened.
   - apiGroups: [mounts.datalayer.io]
@@ -903,7 +939,7 @@ rules:
 # +  namespace: elsewhere
 #  rules:
 #    - apiGroups: [mounts.datalayer.io]
-#      resources: [mountsnapshots, workspaces, mountexports]
+#      resources: [mountsnapshots, workspaces, mountexports, retaineddata]
 --- # Role datalayer-node-mounts-supervisor: as in buckets.yaml
 ---
 # Source: node-mounts/templates/controller.yaml
@@ -1227,8 +1263,9 @@ spec:
 #              root: /var/lib/datalayer/node-mount-gateway
 #            copyOnWrite:
 # -            enabled: false
-# -          credentials: false
 # +            enabled: true
+#              retention: 168h
+# -          credentials: false
 # +          credentials: true
 #            driver:
 #              gatewayOnly: true
@@ -1535,7 +1572,8 @@ spec:
             - --namespace=datalayer-runtimes,elsewhere
             - --annotation-prefix=runtime-pools.datalayer.io
             - --root=/snapshots
-            - --namespace-stored=512Gi
+            - --namespace-stored=1536Gi
+            - --retention=168h
             - --events=true
             - --exports-service=datalayer-system/datalayer-node-mounts-snapshots
             - --release-namespace=datalayer-system
@@ -1668,6 +1706,32 @@ spec:
     - name: mayManage
       expression: >-
         authorizer.group("mounts.datalayer.io").resource(request.resource.resource).namespace(request.namespace).name(oldObject.metadata.name).check("manage").allowed()
+    - name: mayDelete
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource(request.resource.resource).namespace(request.namespace).name(object.metadata.name).check("delete").allowed()
+    # A backup tool restores objects in the names of their authors. With this right it could also act as them.
+    - name: mayImpersonate
+      expression: authorizer.group("").resource("users").check("impersonate").allowed()
+    - name: hasData
+      expression: request.resource.resource in ["workspaces", "mountsnapshots"]
+    - name: mayBeRestored
+      expression: >-
+        variables.creates && variables.hasData &&
+        (request.resource.resource == "workspaces" || object.metadata.?annotations[?"mounts.datalayer.io/store-id"].hasValue())
+    - name: finalizers
+      expression: object.metadata.?finalizers.orValue([])
+    - name: oldFinalizers
+      expression: "variables.creates ? [] : oldObject.metadata.?finalizers.orValue([])"
+    # The snapshot controller removes these. A manifest from `kubectl get` has them, and a purge adds its own.
+    - name: addsOnlyOurFinalizers
+      expression: >-
+        variables.hasData && variables.oldFinalizers.all(f, f in variables.finalizers) &&
+        variables.finalizers.all(f, f in variables.oldFinalizers || f == "mounts.datalayer.io/purge" ||
+        (f == "mounts.datalayer.io/in-use" && variables.creates && request.resource.resource == "workspaces"))
+    - name: requestsPurge
+      expression: >-
+        variables.hasData && request.operation == "UPDATE" && object.metadata.?annotations[?"mounts.datalayer.io/purge"].hasValue() &&
+        object.metadata.?annotations[?"mounts.datalayer.io/purge"] != oldObject.metadata.?annotations[?"mounts.datalayer.io/purge"]
     - name: templatedMounts
       expression: variables.spec.?mounts.orValue([]).filter(m, m.?workspace.?template.hasValue())
     - name: mayCreateWorkspaces
@@ -1699,10 +1763,14 @@ spec:
     # A finalizer would block a deletion.
     - expression: >-
         request.operation == "DELETE" || variables.isKubernetes ||
-        object.metadata.?finalizers.orValue([]) == (variables.creates ? [] : oldObject.metadata.?finalizers.orValue([])) ||
+        variables.finalizers == variables.oldFinalizers || variables.addsOnlyOurFinalizers ||
         (variables.creates ? variables.mayDelegate : variables.mayManage || variables.mayDelegateOld)
       reason: Forbidden
       message: "only a service or an administrator may change the finalizers of this object: leave them as they are"
+    - expression: "!variables.requestsPurge || variables.mayDelete"
+      reason: Forbidden
+      messageExpression: >-
+        "the annotation mounts.datalayer.io/purge needs the verb delete on " + request.resource.resource + ": ask an administrator for it"
     - expression: "!variables.writesSpec || variables.mayDelegate || variables.mayUse"
       reason: Forbidden
       messageExpression: >-
@@ -1716,7 +1784,8 @@ spec:
         !variables.writesSpec || !has(variables.spec.author) ||
         (variables.spec.author.name == variables.requester &&
         variables.spec.author.?groups.orValue([]).all(g, g in request.userInfo.?groups.orValue([]))) ||
-        (!variables.creates && variables.spec.?author == variables.oldSpec.?author && variables.mayManage && variables.mayDelegate)
+        (!variables.creates && variables.spec.?author == variables.oldSpec.?author && variables.mayManage && variables.mayDelegate) ||
+        (variables.mayBeRestored && variables.mayDelegate && variables.mayImpersonate)
       reason: Forbidden
       messageExpression: >-
         "spec.author must have the name " + variables.requester + " and only groups that `kubectl auth whoami` shows"
@@ -1840,9 +1909,10 @@ spec:
     - expression: >-
         request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
         ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
+        variables.new.?annotations[?"mounts.datalayer.io/purge"] == variables.old.?annotations[?"mounts.datalayer.io/purge"] &&
         ["takeover", "discard", "saveRequest"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
       reason: Forbidden
-      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, takeover, discard nor saveRequest of one: this request needs another account"
+      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard nor saveRequest of one: this request needs another account"
     # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
     # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
     - expression: >-
@@ -1909,18 +1979,26 @@ spec:
       - apiGroups: [mounts.datalayer.io]
         apiVersions: ["*"]
         operations: [UPDATE]
-        resources: [workspaces]
+        resources: [workspaces, mountsnapshots]
   matchConditions:
     - name: comes-from-the-snapshot-controller
       expression: request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-snapshots"
+  variables:
+    - name: new
+      expression: object.metadata.?annotations.orValue({})
+    - name: old
+      expression: oldObject.metadata.?annotations.orValue({})
+    - name: ownFinalizers
+      expression: '["mounts.datalayer.io/in-use", "mounts.datalayer.io/purge"]'
   validations:
     - expression: >-
         dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
-        object.metadata.?labels == oldObject.metadata.?labels && object.metadata.?annotations == oldObject.metadata.?annotations &&
-        object.metadata.?finalizers.orValue([]).filter(f, f != "mounts.datalayer.io/in-use") ==
-        oldObject.metadata.?finalizers.orValue([]).filter(f, f != "mounts.datalayer.io/in-use")
+        object.metadata.?labels == oldObject.metadata.?labels && variables.old.all(key, key in variables.new) &&
+        variables.new.all(key, key == "mounts.datalayer.io/store-id" || variables.old[?key] == variables.new[?key]) &&
+        object.metadata.?finalizers.orValue([]).filter(f, !(f in variables.ownFinalizers)) ==
+        oldObject.metadata.?finalizers.orValue([]).filter(f, !(f in variables.ownFinalizers))
       reason: Forbidden
-      message: "the snapshot controller of node-mounts may change only its own finalizer of a Workspace: this request needs another account"
+      message: "the snapshot controller of node-mounts may change only its own finalizers of this object, and the annotation mounts.datalayer.io/store-id: this request needs another account"
 --- # ValidatingAdmissionPolicy datalayer-node-mounts-grants: as in least.yaml, except:
 #      app.kubernetes.io/component: grants-policy
 #    # For `node-mounts verify`.
@@ -2400,6 +2478,84 @@ spec:
 #      resourceRules:
 #        - apiGroups: [""]
 #          apiVersions: [v1]
+---
+# Source: node-mounts/templates/admission-retained.yaml
+# Decides who may purge retained data, and who may let a namespace adopt the data of an earlier one.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-retained
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [retaineddata]
+  variables:
+    - name: updates
+      expression: request.operation == "UPDATE"
+    - name: data
+      expression: dyn(oldObject).data
+    - name: new
+      expression: 'request.operation == "DELETE" ? {} : object.metadata.?annotations.orValue({})'
+    - name: old
+      expression: 'request.operation == "CREATE" ? {} : oldObject.metadata.?annotations.orValue({})'
+    - name: changesPurge
+      expression: variables.updates && variables.new[?"mounts.datalayer.io/purge"] != variables.old[?"mounts.datalayer.io/purge"]
+    - name: changesAdoption
+      expression: variables.updates && variables.new[?"mounts.datalayer.io/adopt-into"] != variables.old[?"mounts.datalayer.io/adopt-into"]
+    # With any other reason, the owner's name may mean somebody else by now.
+    - name: isOfThisNamespace
+      expression: variables.data.reason in ["Deleted", "ObjectMissing"]
+    # The snapshot controllers of all releases have this cluster-wide right.
+    - name: isController
+      expression: authorizer.group("mounts.datalayer.io").resource("workspaces").subresource("status").check("update").allowed()
+    - name: mayManageAll
+      expression: authorizer.group("mounts.datalayer.io").resource("retaineddata").check("manage").allowed()
+    - name: mayManageHere
+      expression: authorizer.group("mounts.datalayer.io").resource("retaineddata").namespace(request.namespace).check("manage").allowed()
+    - name: isOwner
+      expression: >-
+        variables.data.owner.?author.orValue(false) ? variables.data.owner.user == request.userInfo.username :
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").name(variables.data.owner.policy).check("delegate").allowed()
+    - name: mayDelete
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource(variables.data.kind == "Workspace" ? "workspaces" : "mountsnapshots").namespace(request.namespace).name(variables.data.name).check("delete").allowed()
+    - name: isKubernetes
+      expression: >-
+        request.userInfo.username in ["system:serviceaccount:kube-system:namespace-controller", "system:kube-controller-manager"]
+  validations:
+    - expression: request.operation != "CREATE" || (size(variables.new) == 0 && variables.isController)
+      reason: Forbidden
+      message: "only the snapshot controller of node-mounts creates a RetainedData, from the store: leave it out of backups and manifests"
+    - expression: request.operation != "DELETE" || variables.isKubernetes || variables.isController
+      reason: Forbidden
+      message: "deleting a RetainedData would purge nothing: run `node-mounts retained purge`, or set its annotation mounts.datalayer.io/purge to its UID"
+    - expression: >-
+        !variables.updates || variables.isController || (dyn(object).data == variables.data &&
+        ["labels", "finalizers", "ownerReferences"].all(f, dyn(object).metadata[?f] == dyn(oldObject).metadata[?f]) &&
+        size(bytes("%s".format([dyn(object).metadata]))) <= 8192)
+      reason: Forbidden
+      message: "only the snapshot controller of node-mounts changes a RetainedData: set only its annotation mounts.datalayer.io/purge"
+    - expression: >-
+        !variables.changesPurge || variables.mayManageAll ||
+        (variables.isOfThisNamespace && (variables.mayManageHere || (variables.isOwner && variables.mayDelete)))
+      reason: Forbidden
+      messageExpression: >-
+        "the data of " + string(variables.data.name) + " may be purged only by " + (variables.isOfThisNamespace ? "its owner, or by " : "") + "an administrator with the verb manage on retaineddata: ask one"
+    - expression: "!variables.changesAdoption || variables.mayManageAll"
+      reason: Forbidden
+      message: "only a cluster administrator may allow adoption: that needs the verb manage on retaineddata from a ClusterRoleBinding"
 --- # ValidatingAdmissionPolicy datalayer-node-mounts-sandboxes: as in least.yaml, except:
 #        matchExpressions:
 #          - key: kubernetes.io/metadata.name
@@ -2672,6 +2828,23 @@ spec:
   validationActions: ["Deny"]
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-pods: as in least.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-pod-warnings: as in least.yaml
+---
+# Source: node-mounts/templates/admission-retained.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-retained
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    mounts.datalayer.io/release-namespace: "datalayer-system"
+spec:
+  policyName: datalayer-node-mounts-retained
+  validationActions: ["Deny"]
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-sandboxes: as in least.yaml
 ---
 # Source: node-mounts/templates/controller.yaml

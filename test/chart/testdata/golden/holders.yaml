@@ -50,6 +50,7 @@ description: Holder Pods of node-mounts, which keep volumes and images mounted f
 --- # CustomResourceDefinition mountpolicies.mounts.datalayer.io: as in controller.yaml
 --- # CustomResourceDefinition mountusages.mounts.datalayer.io: as in controller.yaml
 --- # CustomResourceDefinition mountrestrictions.mounts.datalayer.io: as in controller.yaml
+--- # CustomResourceDefinition retaineddata.mounts.datalayer.io: as in controller.yaml
 ---
 # Source: node-mounts/templates/holders.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -343,9 +344,10 @@ subjects:
 # -    - expression: >-
 # -        request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
 # -        ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
+# -        variables.new.?annotations[?"mounts.datalayer.io/purge"] == variables.old.?annotations[?"mounts.datalayer.io/purge"] &&
 # -        ["takeover", "discard", "saveRequest"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
 # -      reason: Forbidden
-# -      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, takeover, discard nor saveRequest of one: this request needs another account"
+# -      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard nor saveRequest of one: this request needs another account"
 #      # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
 #      # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
 #      - expression: >-
@@ -563,6 +565,7 @@ spec:
 #          authorizer.serviceAccount(request.namespace, variables.account).group("").resource("pods").namespace(request.namespace).check("patch").allowed() ||
 #          authorizer.serviceAccount(request.namespace, variables.account).group("mounts.datalayer.io").resource("mountbindings").namespace(request.namespace).check("create").allowed()
 --- # ValidatingAdmissionPolicy datalayer-node-mounts-pod-warnings: as in least.yaml
+--- # ValidatingAdmissionPolicy datalayer-node-mounts-retained: as in controller.yaml
 --- # ValidatingAdmissionPolicy datalayer-node-mounts-sandboxes: as in least.yaml
 --- # ValidatingAdmissionPolicy datalayer-node-mounts-freeze: as in controller.yaml, except:
 #        matchExpressions:
@@ -607,6 +610,7 @@ spec:
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-statuses: as in controller.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-pods: as in least.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-pod-warnings: as in least.yaml
+--- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-retained: as in controller.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-sandboxes: as in least.yaml
 --- # ValidatingAdmissionPolicyBinding datalayer-node-mounts-freeze: as in controller.yaml
 ---

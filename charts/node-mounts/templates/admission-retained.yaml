@@ -1,0 +1,75 @@
+{{- include "node-mounts.resolveValues" . -}}
+{{- /* Like the policy for authors, this one covers all namespaces and names no account of the release. */ -}}
+{{- if .Values.controller.enabled }}
+# Decides who may purge retained data, and who may let a namespace adopt the data of an earlier one.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ include "node-mounts.fullname" . }}-retained
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [retaineddata]
+  variables:
+    - name: updates
+      expression: request.operation == "UPDATE"
+    - name: data
+      expression: dyn(oldObject).data
+    - name: new
+      expression: 'request.operation == "DELETE" ? {} : object.metadata.?annotations.orValue({})'
+    - name: old
+      expression: 'request.operation == "CREATE" ? {} : oldObject.metadata.?annotations.orValue({})'
+    - name: changesPurge
+      expression: variables.updates && variables.new[?"mounts.datalayer.io/purge"] != variables.old[?"mounts.datalayer.io/purge"]
+    - name: changesAdoption
+      expression: variables.updates && variables.new[?"mounts.datalayer.io/adopt-into"] != variables.old[?"mounts.datalayer.io/adopt-into"]
+    # With any other reason, the owner's name may mean somebody else by now.
+    - name: isOfThisNamespace
+      expression: variables.data.reason in ["Deleted", "ObjectMissing"]
+    # The snapshot controllers of all releases have this cluster-wide right.
+    - name: isController
+      expression: authorizer.group("mounts.datalayer.io").resource("workspaces").subresource("status").check("update").allowed()
+    - name: mayManageAll
+      expression: authorizer.group("mounts.datalayer.io").resource("retaineddata").check("manage").allowed()
+    - name: mayManageHere
+      expression: authorizer.group("mounts.datalayer.io").resource("retaineddata").namespace(request.namespace).check("manage").allowed()
+    - name: isOwner
+      expression: >-
+        variables.data.owner.?author.orValue(false) ? variables.data.owner.user == request.userInfo.username :
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").name(variables.data.owner.policy).check("delegate").allowed()
+    - name: mayDelete
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource(variables.data.kind == "Workspace" ? "workspaces" : "mountsnapshots").namespace(request.namespace).name(variables.data.name).check("delete").allowed()
+    - name: isKubernetes
+      expression: >-
+        request.userInfo.username in ["system:serviceaccount:kube-system:namespace-controller", "system:kube-controller-manager"]
+  validations:
+    - expression: request.operation != "CREATE" || (size(variables.new) == 0 && variables.isController)
+      reason: Forbidden
+      message: "only the snapshot controller of node-mounts creates a RetainedData, from the store: leave it out of backups and manifests"
+    - expression: request.operation != "DELETE" || variables.isKubernetes || variables.isController
+      reason: Forbidden
+      message: "deleting a RetainedData would purge nothing: run `node-mounts retained purge`, or set its annotation mounts.datalayer.io/purge to its UID"
+    - expression: >-
+        !variables.updates || variables.isController || (dyn(object).data == variables.data &&
+        ["labels", "finalizers", "ownerReferences"].all(f, dyn(object).metadata[?f] == dyn(oldObject).metadata[?f]) &&
+        size(bytes("%s".format([dyn(object).metadata]))) <= 8192)
+      reason: Forbidden
+      message: "only the snapshot controller of node-mounts changes a RetainedData: set only its annotation mounts.datalayer.io/purge"
+    - expression: >-
+        !variables.changesPurge || variables.mayManageAll ||
+        (variables.isOfThisNamespace && (variables.mayManageHere || (variables.isOwner && variables.mayDelete)))
+      reason: Forbidden
+      messageExpression: >-
+        "the data of " + string(variables.data.name) + " may be purged only by " + (variables.isOfThisNamespace ? "its owner, or by " : "") + "an administrator with the verb manage on retaineddata: ask one"
+    - expression: "!variables.changesAdoption || variables.mayManageAll"
+      reason: Forbidden
+      message: "only a cluster administrator may allow adoption: that needs the verb manage on retaineddata from a ClusterRoleBinding"
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "retained" "actions" (list "Deny")) }}
+{{- end }}
