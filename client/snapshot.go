@@ -45,6 +45,30 @@ func (s *Snapshots) Create(ctx context.Context, object metav1.ObjectMeta, spec v
 	return created, nil
 }
 
+// Get reads a snapshot.
+func (s *Snapshots) Get(ctx context.Context, namespace, name string) (*v1alpha1.MountSnapshot, error) {
+	return send[v1alpha1.MountSnapshot](ctx, s.api.Get().Name(name), snapshotsResource, namespace, nil)
+}
+
+// Delete deletes a snapshot and purges its content, which cannot be undone. Mounted forks and workspaces that started
+// from it are not affected. It also needs the patch and delete permissions, and does not wait.
+func (s *Snapshots) Delete(ctx context.Context, snapshot *v1alpha1.MountSnapshot) error {
+	return storedObject{snapshot, s.api, snapshotsResource}.deleteAndPurge(ctx)
+}
+
+// DeleteAndRetain is [Snapshots.Delete], but the content is retained for some days, as after kubectl delete. See
+// [Retained].
+func (s *Snapshots) DeleteAndRetain(ctx context.Context, snapshot *v1alpha1.MountSnapshot) error {
+	return storedObject{snapshot, s.api, snapshotsResource}.deleteAndRetain(ctx)
+}
+
+// WaitDeleted waits until a deleted snapshot is gone, which follows its purge. Its name is free then.
+func (s *Snapshots) WaitDeleted(ctx context.Context, snapshot *v1alpha1.MountSnapshot) error {
+	pending := &MountError{Reason: v1alpha1.ReasonInProgress, Message: "waiting for the snapshot controller to purge " + snapshot.Name}
+	_, err := waitFor(ctx, s.api, snapshotsResource, snapshot, func(*v1alpha1.MountSnapshot) (bool, error) { return false, pending })
+	return ignoreNotFound(err)
+}
+
 // Wait blocks until the snapshot is stored, and returns the object with its final status. Until then it calls progress,
 // unless that is nil, with the bytes written and their estimated total, which is 0 at first. It survives API server
 // outages until ctx is done.
@@ -62,7 +86,8 @@ func (s *Snapshots) Wait(ctx context.Context, snapshot *v1alpha1.MountSnapshot, 
 			progress(o.Status.WrittenBytes, o.Status.TotalBytes)
 		}
 		hasNoController := ready.Reason == v1alpha1.ReasonWaitingForController && time.Since(start) >= snapshotStartTimeout
-		return o.Done() || hasNoController, &MountError{Reason: ready.Reason, Message: ready.Message}
+		needsAdministrator := ready.Reason == v1alpha1.ReasonAdoptionNotAllowed
+		return o.Done() || hasNoController || needsAdministrator, &MountError{Reason: ready.Reason, Message: ready.Message}
 	})
 	if err != nil {
 		return nil, fmt.Errorf("wait for snapshot %s/%s: %w", snapshot.Namespace, snapshot.Name, err)
@@ -79,6 +104,8 @@ func (s *Snapshots) Stored(ctx context.Context, namespace, name string, progress
 	switch {
 	case apierrors.IsNotFound(err):
 		return nil, notFound
+	case isState && failure.Reason == v1alpha1.ReasonAdoptionNotAllowed:
+		return nil, failure
 	case isState && v1alpha1.Explain(failure.Reason).State == v1alpha1.MountFailed:
 		return nil, &MountError{Reason: v1alpha1.ReasonSnapshotRefused, Message: fmt.Sprintf("the snapshot %s has failed: %v", name, failure)}
 	case err != nil:
@@ -90,7 +117,7 @@ func (s *Snapshots) Stored(ctx context.Context, namespace, name string, progress
 }
 
 func (s *Snapshots) getAndWait(ctx context.Context, namespace, name string, progress func(written, total int64)) (*v1alpha1.MountSnapshot, error) {
-	snapshot, err := send[v1alpha1.MountSnapshot](ctx, s.api.Get().Name(name), snapshotsResource, namespace, nil)
+	snapshot, err := s.Get(ctx, namespace, name)
 	if err != nil {
 		return nil, err
 	}
@@ -101,12 +128,15 @@ func (s *Snapshots) getAndWait(ctx context.Context, namespace, name string, prog
 // a Target: the base, and by default the size, are those of the snapshot. A private repository still needs the Pod's
 // own Secret. The errors are those of [Snapshots.Stored] and [grant.Clean].
 //
-// The result pins the snapshot's UID. Grant the same result again to keep a mount as it is, even after the snapshot has
+// The result pins the snapshot's content. Grant the same result again to keep a mount as it is, even after the snapshot has
 // been deleted or recreated.
 func (s *Snapshots) Fork(ctx context.Context, namespace, name string, m grant.Mount, progress func(written, total int64)) (grant.Mount, error) {
 	snapshot, err := s.Stored(ctx, namespace, name, progress)
 	if err != nil {
 		return grant.Mount{}, err
+	}
+	if snapshot.Spec.Temporary {
+		return grant.Mount{}, &MountError{Reason: v1alpha1.ReasonSnapshotRefused, Message: "the snapshot " + name + " is temporary, and serves only a diff or an export"}
 	}
 	m.Snapshot = name
 	fork := v1alpha1.MountOf(m).Fork(snapshot)

@@ -61,7 +61,7 @@ func snapshot(ready metav1.ConditionStatus, reason string, written int64) *v1alp
 		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "deps", UID: "uid-1"},
 		Status: v1alpha1.MountSnapshotStatus{
 			Conditions:   []metav1.Condition{{Type: "Ready", Status: ready, Reason: reason}},
-			WrittenBytes: written, TotalBytes: 100, Digest: "sha256:" + strings.Repeat("a", 64),
+			StoreID: "id-1", WrittenBytes: written, TotalBytes: 100, Digest: "sha256:" + strings.Repeat("a", 64),
 			Base: &v1alpha1.SnapshotBase{Git: &v1alpha1.GitSource{URL: "https://example.org/app", Commit: commit}},
 		},
 	}
@@ -127,7 +127,7 @@ func TestAForkWaitsForItsSnapshotAndTakesItsBase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		want := grant.Mount{
 			Kind: grant.KindGit, Source: "https://example.org/app", Revision: commit, Target: "app",
-			Mode: grant.CopyOnWrite, Size: grant.DefaultSize, Snapshot: "deps@uid-1@" + stored().Status.Digest,
+			Mode: grant.CopyOnWrite, Size: grant.DefaultSize, Snapshot: "deps@id-1@" + stored().Status.Digest,
 		}
 		s := snapshotsWith(t, inProgress(0), stored())
 		if got, err := s.Fork(t.Context(), namespace, "deps", grant.Mount{Target: "app"}, nil); err != nil || got != want {

@@ -124,9 +124,15 @@ func (c *Workspaces) WaitReleased(ctx context.Context, namespace string, mount v
 	return err
 }
 
-// Delete deletes a workspace and its files, as soon as no Pod has it. It does not wait.
+// Delete deletes a workspace and purges its files, as soon as no Pod has it. That cannot be undone. It does not wait.
 func (c *Workspaces) Delete(ctx context.Context, w *v1alpha1.Workspace) error {
-	return remove(ctx, c.api, workspacesResource, w, metav1.NewPreconditionDeleteOptions(string(w.UID)))
+	return storedObject{w, c.api, workspacesResource}.deleteAndPurge(ctx)
+}
+
+// DeleteAndRetain is [Workspaces.Delete], but the files are retained for some days, as after kubectl delete. See
+// [Retained].
+func (c *Workspaces) DeleteAndRetain(ctx context.Context, w *v1alpha1.Workspace) error {
+	return storedObject{w, c.api, workspacesResource}.deleteAndRetain(ctx)
 }
 
 // WorkspaceProblem returns a [*MountError] if the saves of w fail or are overdue, joined with one of

@@ -111,7 +111,7 @@ the Pod's node mounts what the grant requests and reports the status in a second
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cmdline.Usage(err, "") })
 	root.AddCommand(
 		newGrant(), newRevoke(), newWait(), newStatus(), newCanI(),
-		newDiff(), newExport(), newReset(), newDiscard(), newSnapshot(), newSave(),
+		newDiff(), newExport(), newReset(), newDiscard(), newSnapshot(), newSave(), newDelete(), newRetainedCommand(),
 		newExplain(), newVerify(),
 		newSecretCommand(), newShare(), newRelayCommand(),
 	)

@@ -46,7 +46,7 @@ func hintOf(err error, command string) string {
 	case errors.Is(err, client.ErrNoController):
 		return "without it, `node-mounts status` and `node-mounts revoke --force` still work"
 	case errors.Is(err, client.ErrWorkspace):
-		return "`node-mounts revoke` without --discard unmounts it, and `kubectl delete workspace` then deletes its files"
+		return "`node-mounts revoke` without --discard unmounts it, and `node-mounts delete workspace` then deletes its files"
 	case errors.As(err, &refusal) && refusal.Code == grant.CodeSecretRefused:
 		return "" // the remedy is about the Secret's contents, but the CLI only checks its name
 	case errors.As(err, &refusal):
@@ -94,7 +94,7 @@ func forbiddenHint(err error) string {
 			"or your group to admission.grants.writerGroups in the Helm values"
 	}
 	switch resource := resourceOf(err); resource {
-	case "mountbindings", "mountsnapshots", "workspaces", "mountexports":
+	case "mountbindings", "mountsnapshots", "workspaces", "mountexports", "retaineddata":
 		return "this needs the Helm value controller.enabled=true, and the ClusterRole node-mounts-user: " + canI
 	case "pods", "":
 		return "this needs get, list and watch on pods, and for revoke --force also patch. A user's Role lists, in resourceNames, the Pod that they may exec into: " + canI

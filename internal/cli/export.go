@@ -128,7 +128,7 @@ func (o *exportOptions) readStored(ctx context.Context, cmd *cobra.Command, op *
 
 // readCopy runs action on a temporary snapshot of the caller's copy at target.
 func (o *exportOptions) readCopy(ctx context.Context, cmd *cobra.Command, op *operation, target string, action exportAction) error {
-	temporary := snapshotOptions{operationFlags: operationFlags{wait: true}, policy: o.policy, ttl: o.timeout}
+	temporary := snapshotOptions{operationFlags: operationFlags{wait: true}, policy: o.policy, ttl: o.timeout, temporary: true}
 	snapshot, err := temporary.take(ctx, op, target, "")
 	if snapshot != nil { // a snapshot that has failed exists too
 		defer op.deleteTemporarySnapshot(context.WithoutCancel(ctx), snapshot.Name)

@@ -360,7 +360,7 @@ func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 	case m.Workspace == "" && g.takeover != "":
 		return "--takeover requires --workspace"
 	case m.Workspace != "" && !canBeWorkspace:
-		return "--workspace needs the mode cow and the kind git, image or empty, and cannot be reset: `kubectl delete workspace` deletes its files"
+		return "--workspace needs the mode cow and the kind git, image or empty, and cannot be reset: `node-mounts delete workspace` deletes its files"
 	case needsCopy && !isCopyOnWrite(m):
 		return "--size, --reset and --snapshot require --mode cow"
 	case kind.ReadOnly && kind.CopyOnWrite && m.Mode == grant.ReadWrite:

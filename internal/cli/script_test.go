@@ -54,7 +54,7 @@ func TestScripts(t *testing.T) {
 	s := apiserver.StartWithTunnel(t)
 	startController(t, s.Admin)
 	group := []string{v1alpha1.GroupVersion.Group}
-	objects := rbacv1.PolicyRule{APIGroups: group, Resources: []string{"mountbindings", "mountsnapshots", "workspaces", "mountexports"}, Verbs: []string{"*"}}
+	objects := rbacv1.PolicyRule{APIGroups: group, Resources: []string{"mountbindings", "mountsnapshots", "workspaces", "mountexports", "retaineddata"}, Verbs: []string{"*"}}
 	delegates := rbacv1.PolicyRule{APIGroups: group, Resources: []string{"mountpolicies"}, Verbs: []string{"list", v1alpha1.VerbDelegate}}
 	_, ada := s.User(t, "ada", objects,
 		rbacv1.PolicyRule{APIGroups: group, Resources: []string{"mountpolicies"}, Verbs: []string{"list", v1alpha1.VerbUse}},

@@ -31,6 +31,8 @@ type snapshotOptions struct {
 	policy string
 	of     v1alpha1.WorkspaceRef
 	ttl    time.Duration
+	// temporary is set by diff and export, and has no flag.
+	temporary bool
 }
 
 func newSnapshot() *cobra.Command {
@@ -45,7 +47,7 @@ not be mounted.
 
 Any Pod of the namespace can then start from it with grant --snapshot, and so read all of it.
 Under a MountPolicy, only its author may, unless a rule lists the snapshot. It outlives the Pod.
-List and delete snapshots with kubectl, as mountsnapshots.`,
+List snapshots with kubectl, as mountsnapshots.`,
 		Example: `  node-mounts snapshot sandbox app deps-installed
   node-mounts snapshot sandbox app --ttl 24h -o json
   node-mounts snapshot --workspace ada before-upgrade`,
@@ -57,7 +59,7 @@ List and delete snapshots with kubectl, as mountsnapshots.`,
 		},
 		RunE: o.run,
 	}
-	cmd.Flags().DurationVar(&o.ttl, "ttl", 0, "delete the snapshot this long after its creation, such as 24h (default: keep it)")
+	cmd.Flags().DurationVar(&o.ttl, "ttl", 0, "delete and purge the snapshot this long after its creation, such as 24h (default: keep it)")
 	checkDuration(cmd, "ttl", time.Second, math.MaxInt32*time.Second)
 	cmd.Flags().StringVar(&o.of.Name, "workspace", "", "name of a Workspace, in place of POD and TARGET")
 	cmd.Flags().StringVar(&o.of.Recovered, "recovered", "", "a writer in the workspace's status.recovered, to take the changes that a takeover has lost")
@@ -94,7 +96,7 @@ func (o *snapshotOptions) run(cmd *cobra.Command, args []string) error {
 
 // take returns the object once it exists, even with an error.
 func (o *snapshotOptions) take(ctx context.Context, op *operation, target, name string) (_ *v1alpha1.MountSnapshot, err error) {
-	spec := v1alpha1.MountSnapshotSpec{TTLSeconds: int32(min(math.Ceil(o.ttl.Seconds()), math.MaxInt32))}
+	spec := v1alpha1.MountSnapshotSpec{TTLSeconds: int32(min(math.Ceil(o.ttl.Seconds()), math.MaxInt32)), Temporary: o.temporary}
 	if o.of.Name != "" {
 		spec.Workspace = &o.of
 		op.ref.Name = o.of.Name // for the generated name and the hints

@@ -26,7 +26,7 @@ func newSave() *cobra.Command {
 		Use:   "save WORKSPACE",
 		Short: "Store a workspace's changes now, and wait",
 		Long: `save returns once everything that was written to a workspace is on the shared volume. If its
-Pod has ended, it waits for the final save. List and delete workspaces with kubectl.`,
+Pod has ended, it waits for the final save. List workspaces with kubectl.`,
 		Example: `  node-mounts save ada`,
 		Args:    argsBetween(1, 1, "a WORKSPACE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -168,7 +168,11 @@ func (o *operation) noteCreated(ctx context.Context, name string, before *v1alph
 		return
 	}
 	if before == nil || before.UID != w.UID || !before.Prepared() {
-		fmt.Fprintf(o.errOut, "workspace/%s created: base %s, size %s\n", name, cmdline.Sanitize(w.Status.Base.Summary), w.Status.Size)
+		result := "created"
+		if w.Status.Adopted {
+			result = "created with its retained files"
+		}
+		fmt.Fprintf(o.errOut, "workspace/%s %s: base %s, size %s\n", name, result, cmdline.Sanitize(w.Status.Base.Summary), w.Status.Size)
 	}
 }
 

@@ -20,7 +20,7 @@ from ._errors import (
 )
 from ._mounts import NFS, Bridge, Bucket, Empty, Fork, Git, Home, Image, Mount, Secret, SharedFolder, Volume, Workspace
 from ._sync import Client, Mounted
-from ._types import Change, Claim, Copy, Loss, Pod, Progress, Sandbox, Snapshot, WorkspaceStatus
+from ._types import Change, Claim, Copy, Loss, Pod, Progress, RetainedData, Sandbox, Snapshot, WorkspaceStatus
 
 __all__ = [
     "NFS",
@@ -49,6 +49,7 @@ __all__ = [
     "Pod",
     "PolicyDeniedError",
     "Progress",
+    "RetainedData",
     "Sandbox",
     "Secret",
     "SharedFolder",

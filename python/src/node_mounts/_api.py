@@ -46,6 +46,7 @@ class Resource:
 BINDINGS = Resource("mounts.datalayer.io", "v1alpha1", "mountbindings", "MountBinding")
 SNAPSHOTS = Resource("mounts.datalayer.io", "v1alpha1", "mountsnapshots", "MountSnapshot")
 WORKSPACES = Resource("mounts.datalayer.io", "v1alpha1", "workspaces", "Workspace")
+RETAINED = Resource("mounts.datalayer.io", "v1alpha1", "retaineddata", "RetainedData")
 EXPORTS = Resource("mounts.datalayer.io", "v1alpha1", "mountexports", "MountExport")
 CLAIMS = Resource("extensions.agents.x-k8s.io", "v1beta1", "sandboxclaims", "SandboxClaim")
 SANDBOXES = Resource("agents.x-k8s.io", "v1beta1", "sandboxes", "Sandbox")
@@ -166,6 +167,10 @@ class Api:
         old = o["metadata"]
         patch = {"metadata": metadata | {"resourceVersion": old["resourceVersion"]}, "spec": spec}
         return await self._custom("patch", resource, old["namespace"], old["name"], patch)
+
+    async def update_metadata(self, resource: Resource, o: Json, metadata: Json) -> None:
+        """Applies a JSON merge patch to the metadata. A uid or a resourceVersion in it is a precondition."""
+        await self._custom("patch", resource, o["metadata"]["namespace"], o["metadata"]["name"], {"metadata": metadata})
 
     async def delete(self, resource: Resource, o: Json, same: str = "uid") -> bool:
         """Deletes the object if it still exists. Returns False if it has another "uid" or "resourceVersion"."""

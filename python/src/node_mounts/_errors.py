@@ -102,8 +102,8 @@ _REMEDIES = _reasons.REMEDIES | {
     "FileNotFound": "Pass the path= of a file that diff() lists as added or modified.",
     "MountFailed": "Correct the source, and repeat the call. The node keeps retrying meanwhile.",
     "NoSpace": "Pass a smaller size=, or free space: discard() what copies() lists, or call delete_snapshot().",
-    "LimitExceeded": "Free what the message names with unmount(), discard(), delete_snapshot() or delete_workspace(),"
-    " and repeat the call.",
+    "LimitExceeded": "Free what the message names with unmount(), discard(), delete_snapshot(), delete_workspace()"
+    " or purge(), and repeat the call.",
     "TooManyMounts": "Mount less, or discard() unmounted copies. An administrator can raise agent.maxMountsPerPod.",
     "NotWritable": "Call unmount() and mount it with read_only=True, or change the directory's owner or mode.",
     "Held": "Stop the process that has an open file or its working directory there, and repeat the call.",
@@ -112,6 +112,8 @@ _REMEDIES = _reasons.REMEDIES | {
     "Unmounting": "Repeat the call to keep waiting, or pass a longer timeout=. workspace() shows if a save fails.",
     "WorkspaceNotFound": "Correct the name, or create it: pass Workspace(...) with a base or a size= to mount().",
     "WorkspaceConflict": "Omit the base to continue it, pass another name, or call delete_workspace() first.",
+    "RetainedDataConflict": "Pass the base that retained() shows to get the files back, pass another name, or call"
+    " purge() first.",
     "WorkspaceNotReady": "Repeat the call to keep waiting, or pass a longer timeout=.",
     "WorkspaceInUse": "Unmount it from that Pod, or repeat the call to keep waiting. If the Pod's node is lost, pass"
     " workspace().writer to take_over().",

@@ -27,6 +27,7 @@ from ._copies import unmounted_copies
 from ._errors import ApiError, NodeMountsError, invalid_argument, mount_error, timeout_error
 from ._export import Export
 from ._mounts import COMMIT, Fork, Git, Mount, Workspace
+from ._retained import Retained
 from ._scope import (
     OWNER_LABEL,
     Scope,
@@ -59,6 +60,7 @@ class Operations:
         self, transport: Transport, policy: str, namespace: str, progress: Callable[[Progress], object], timeout: float
     ) -> None:
         self._api = Api(transport, time.monotonic() + timeout)
+        self.retained = Retained(self._api, namespace)
         self.workspaces = Workspaces(self._api, namespace, progress)
         self.snapshots = Snapshots(self._api, policy, namespace)
         self._awaited: dict[str, str] = {}  # the workspaces whose mount or unmount the call waits for, by target

@@ -6,7 +6,8 @@ import warnings
 from datetime import timedelta
 
 from ._api import SNAPSHOTS, Api, ready_condition, unless_not_found
-from ._errors import WaitTimeoutError, api_error, invalid_argument
+from ._errors import WaitTimeoutError, api_error, invalid_argument, timeout_error
+from ._retained import Deletion, until_deleted
 from ._scope import find_access, find_pod, is_same_user, reference, split_name
 from ._types import Destination, Json, Snapshot
 from ._writes import Races, is_pending, naming_arguments, object_name, raise_unless_ready
@@ -64,6 +65,9 @@ class Snapshots:
         o = await self.find(name, metadata["namespace"])
         if o is None:
             return None
+        if "deletionTimestamp" in o["metadata"]:
+            await self._until_deleted(o)
+            return None
         same_copy = all(o["spec"].get(key) == spec.get(key) for key in ("pod", "target", "workspace"))
         if not same_copy or not is_same_user(o["spec"], spec):
             raise api_error("NameTaken", f"the snapshot {name!r} exists, and is of another Pod, target or user")
@@ -85,9 +89,15 @@ class Snapshots:
             raise
         return Snapshot(name, o["metadata"]["namespace"], target, o["status"].get("totalBytes", 0))
 
-    async def delete(self, snapshot: Snapshot | str) -> None:
+    async def delete(self, snapshot: Snapshot | str, *, retain: bool) -> None:
         if o := await self.find(*snapshot_name(snapshot, self._namespace)):
-            await self._api.delete(SNAPSHOTS, o)
+            deletion = Deletion(self._api, SNAPSHOTS, o)
+            await (deletion.retaining() if retain else deletion.purging())
+            await self._until_deleted(o)
+
+    async def _until_deleted(self, o: Json) -> None:
+        if await until_deleted(self._api, SNAPSHOTS, o):
+            raise timeout_error("InProgress", f"the snapshot {o['metadata']['name']} is not purged yet")
 
     async def find(self, name: str, namespace: str) -> Json | None:
         with unless_not_found():
@@ -104,4 +114,5 @@ def snapshot_name(snapshot: Snapshot | str, namespace: str) -> tuple[str, str]:
 
 def _has_failed(snapshot: Json) -> bool:
     condition = ready_condition(snapshot)
-    return condition["status"] != "True" and not is_pending(condition)
+    is_waiting = is_pending(condition) or condition["reason"] == "AdoptionNotAllowed"
+    return condition["status"] != "True" and not is_waiting

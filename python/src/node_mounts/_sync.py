@@ -15,7 +15,7 @@ from ._errors import NodeMountsError, api_error
 from ._mounts import Mount
 from ._operations import Operations, note_failed_unmount
 from ._scope import Scope, default_namespace
-from ._types import Change, Copy, Destination, Json, Loss, Output, Progress, Snapshot, WorkspaceStatus
+from ._types import Change, Copy, Destination, Json, Loss, Output, Progress, RetainedData, Snapshot, WorkspaceStatus
 from ._workspaces import log_progress
 
 
@@ -97,9 +97,12 @@ class Client:
         """Mounts a writable copy of a snapshot, by default with its original target and size, and waits."""
         return Mounted(*_run(self._call(timeout).fork(snapshot, into, target, size, secret_name, user)), self)
 
-    def delete_snapshot(self, snapshot: Snapshot | str, *, timeout: float = 120) -> None:
-        """Deletes a snapshot, "NAME" or "NAMESPACE/NAME", if it exists. Its forks are not affected."""
-        _run(self._call(timeout).snapshots.delete(snapshot))
+    def delete_snapshot(self, snapshot: Snapshot | str, *, retain: bool = False, timeout: float = 120) -> None:
+        """Deletes a snapshot, "NAME" or "NAMESPACE/NAME", if it exists. Its forks are not affected.
+
+        Its content is purged at once. With `retain`, it is retained for some days, as after kubectl delete.
+        """
+        _run(self._call(timeout).snapshots.delete(snapshot, retain=retain))
 
     def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
         """Returns the status of a workspace, "NAME" or "NAMESPACE/NAME". With `user`, it must be that user's."""
@@ -130,9 +133,24 @@ class Client:
         """Accepts the loss of these writers' changes, and deletes what was recovered of them."""
         _run(self._call(timeout).workspaces.discard_lost(workspace, writers, user))
 
-    def delete_workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> None:
-        """Deletes a workspace and its files, if it exists. That waits until no Pod has it."""
-        _run(self._call(timeout).workspaces.delete(workspace, user))
+    def delete_workspace(
+        self, workspace: str, *, retain: bool = False, user: str | None = None, timeout: float = 120
+    ) -> None:
+        """Deletes a workspace, if it exists. That waits until no Pod has it.
+
+        Its files are purged at once. With `retain`, they are retained for some days, as after kubectl delete.
+        """
+        _run(self._call(timeout).workspaces.delete(workspace, user, retain=retain))
+
+    def retained(
+        self, *, namespace: str | None = None, user: str | None = None, timeout: float = 120
+    ) -> list[RetainedData]:
+        """Lists the files of deleted workspaces and snapshots that are retained. With `user`, only that user's."""
+        return _run(self._call(timeout).retained.find(namespace, user))
+
+    def purge(self, data: RetainedData, *, timeout: float = 120) -> None:
+        """Deletes one of the results of `retained` for ever, and waits."""
+        _run(self._call(timeout).retained.purge(data))
 
     def diff(
         self,

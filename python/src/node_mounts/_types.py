@@ -120,6 +120,24 @@ class WorkspaceStatus:
 
 
 @dataclass(frozen=True)
+class RetainedData:
+    """The files of a deleted workspace or snapshot. A Workspace with the same name, user and base adopts them."""
+
+    kind: str
+    """Workspace or MountSnapshot."""
+    name: str
+    namespace: str
+    user: str | None
+    base: str | None
+    """Describes the base to people."""
+    size_bytes: int
+    """What counts against the user's limit."""
+    purge_at: datetime | None
+    """None if the files stay until they are purged on request."""
+    id: str
+
+
+@dataclass(frozen=True)
 class Progress:
     """What a call does with a workspace, or waits for. The bytes are 0 except during a long save or restore."""
 

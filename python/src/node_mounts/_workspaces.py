@@ -11,6 +11,7 @@ from kubernetes.utils import parse_quantity
 
 from ._api import WORKSPACES, Api, find_condition, ready_condition, unless_not_found
 from ._errors import ApiError, WorkspaceWarning, mount_error, timeout_error
+from ._retained import Deletion, until_deleted
 from ._scope import split_name, who_am_i
 from ._types import Json, Progress, WorkspaceStatus
 from ._writes import naming_arguments
@@ -32,7 +33,7 @@ class Workspaces:
     async def is_opened(self, name: str, namespace: str) -> bool:
         """Reports whether a node is known to have had the workspace, whose base is then final."""
         o = await self._find(name, namespace)
-        return o is not None and ("record" in o["status"] or "lostRecord" in o["status"])
+        return o is not None and any(key in o["status"] for key in ("record", "lostRecord", "adopted"))
 
     async def require(self, name: str, namespace: str, target: str) -> None:
         """Raises WorkspaceNotFound unless the workspace exists."""
@@ -133,14 +134,17 @@ class Workspaces:
                 changes = changes | {"author": me}  # admission refuses a group that they have left
         return await self._api.update(WORKSPACES, o, {}, changes)
 
-    async def delete(self, workspace: str, user: str | None) -> None:
+    async def delete(self, workspace: str, user: str | None, *, retain: bool) -> None:
         name, namespace = split_name(workspace, self._namespace, "workspace")
         if not (o := await self._find(name, namespace, user)):
             return
-        await self._api.delete(WORKSPACES, o)
-        with unless_not_found():
-            o = await self._api.watch(WORKSPACES, o, lambda _: False)
-            raise timeout_error("Terminating", f"the Pod {o['status'].get('podName')} still has {workspace}")
+        deletion = Deletion(self._api, WORKSPACES, o)
+        await (deletion.retaining() if retain else deletion.purging())
+        if not (o := await until_deleted(self._api, WORKSPACES, o)):
+            return
+        if "podName" in o["status"]:
+            raise timeout_error("Terminating", f"the Pod {o['status']['podName']} still has {workspace}")
+        raise timeout_error("InProgress", f"the files of {workspace} are not purged yet")
 
     async def _get(self, workspace: str, user: str | None = None) -> Json:
         name, namespace = split_name(workspace, self._namespace, "workspace")

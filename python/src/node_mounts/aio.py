@@ -13,7 +13,7 @@ from ._errors import NodeMountsError
 from ._mounts import Mount
 from ._operations import Operations, Result, note_failed_unmount
 from ._scope import Scope, default_namespace
-from ._types import Change, Copy, Destination, Loss, Output, Progress, Snapshot, WorkspaceStatus
+from ._types import Change, Copy, Destination, Loss, Output, Progress, RetainedData, Snapshot, WorkspaceStatus
 from ._workspaces import log_progress
 
 __all__ = ["AsyncClient", "AsyncMounted", "Mounting"]
@@ -77,8 +77,8 @@ class AsyncClient:
         call = self._call
         return Mounting(self._mounted(lambda: call(timeout).fork(snapshot, into, target, size, secret_name, user)))
 
-    async def delete_snapshot(self, snapshot: Snapshot | str, *, timeout: float = 120) -> None:
-        await self._call(timeout).snapshots.delete(snapshot)
+    async def delete_snapshot(self, snapshot: Snapshot | str, *, retain: bool = False, timeout: float = 120) -> None:
+        await self._call(timeout).snapshots.delete(snapshot, retain=retain)
 
     async def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
         return await self._call(timeout).workspaces.status(workspace, user)
@@ -104,8 +104,18 @@ class AsyncClient:
     async def discard_lost(self, workspace: str, *writers: str, user: str | None = None, timeout: float = 120) -> None:
         await self._call(timeout).workspaces.discard_lost(workspace, writers, user)
 
-    async def delete_workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> None:
-        await self._call(timeout).workspaces.delete(workspace, user)
+    async def delete_workspace(
+        self, workspace: str, *, retain: bool = False, user: str | None = None, timeout: float = 120
+    ) -> None:
+        await self._call(timeout).workspaces.delete(workspace, user, retain=retain)
+
+    async def retained(
+        self, *, namespace: str | None = None, user: str | None = None, timeout: float = 120
+    ) -> list[RetainedData]:
+        return await self._call(timeout).retained.find(namespace, user)
+
+    async def purge(self, data: RetainedData, *, timeout: float = 120) -> None:
+        await self._call(timeout).retained.purge(data)
 
     async def diff(
         self,

@@ -1,0 +1,169 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/rest"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/k8s/decode"
+)
+
+const (
+	retainedResource = "retaineddata"
+	// withdrawTimeout limits the request that withdraws a purge, which also runs after the caller's context has ended.
+	withdrawTimeout = 10 * time.Second
+)
+
+// Retained shows and purges the data of deleted workspaces and snapshots. Its permissions and errors are those of
+// [MountBindings]. To get the files of a workspace back, create it again with the same name, owner and base.
+type Retained struct {
+	api rest.Interface
+}
+
+// NewRetained returns a client. The REST client may be that of any API group.
+func NewRetained(api rest.Interface) *Retained { return &Retained{api: api} }
+
+// List returns the retained data of all users in a namespace, or with "" in all namespaces.
+func (c *Retained) List(ctx context.Context, namespace string) ([]v1alpha1.RetainedData, error) {
+	response, err := sendRaw(ctx, c.api.Get(), retainedResource, namespace, nil)
+	if err != nil {
+		return nil, fmt.Errorf("list the retained data: %w", err)
+	}
+	return decode.List[v1alpha1.RetainedData](response)
+}
+
+// Purge deletes the files for ever, and waits for that. It is for their owner or an administrator. It fails if an
+// object has adopted them since r was read, unless that happens during the wait: then the files stay.
+func (c *Retained) Purge(ctx context.Context, r *v1alpha1.RetainedData) error {
+	if err := c.annotate(ctx, r, v1alpha1.PurgeAnnotation, r.UID); err != nil {
+		return fmt.Errorf("purge the data of %s: %w", r.Data.Name, err)
+	}
+	return c.WaitGone(ctx, r)
+}
+
+// AllowAdoption gives the data of an earlier namespace or of another cluster to the namespace that has its name now, and
+// this UID. It is for a cluster administrator. It has taken effect once [Retained.WaitGone] returns.
+func (c *Retained) AllowAdoption(ctx context.Context, r *v1alpha1.RetainedData, namespace types.UID) error {
+	if err := c.annotate(ctx, r, v1alpha1.AdoptIntoAnnotation, namespace); err != nil {
+		return fmt.Errorf("allow the adoption of %s: %w", r.Data.Name, err)
+	}
+	return nil
+}
+
+// WaitGone waits until r is purged or adopted, or is no longer retained for the same reason.
+func (c *Retained) WaitGone(ctx context.Context, r *v1alpha1.RetainedData) error {
+	pending := &MountError{Reason: v1alpha1.ReasonInProgress, Message: "waiting for the snapshot controller to change the data of " + r.Data.Name}
+	_, err := waitFor(ctx, c.api, retainedResource, r, func(current *v1alpha1.RetainedData) (bool, error) {
+		if current.IsInOwnNamespace() != r.IsInOwnNamespace() {
+			return true, nil
+		}
+		return false, pending
+	})
+	return ignoreNotFound(err)
+}
+
+func (c *Retained) annotate(ctx context.Context, r *v1alpha1.RetainedData, key string, value types.UID) error {
+	// The API server refuses a patch with another UID.
+	metadata := map[string]any{"uid": r.UID, "annotations": map[string]any{key: value}}
+	return patchMetadata(ctx, c.api, retainedResource, r, metadata)
+}
+
+func patchMetadata(ctx context.Context, api rest.Interface, resource string, o metav1.Object, metadata map[string]any) error {
+	request := api.Patch(types.MergePatchType).Name(o.GetName())
+	_, err := sendRaw(ctx, request, resource, o.GetNamespace(), map[string]any{"metadata": metadata})
+	return err
+}
+
+// storedObject is a Workspace or a MountSnapshot that is to be deleted. A later one of the same name is left alone.
+type storedObject struct {
+	metav1.Object
+	api      rest.Interface
+	resource string
+}
+
+// storedState is what a deletion needs to know about both kinds.
+type storedState struct {
+	metav1.ObjectMeta `json:"metadata"`
+	Status            struct {
+		StoreID string `json:"storeID"`
+	} `json:"status"`
+}
+
+// deleteAndPurge asks for the purge, and then deletes the object.
+func (o storedObject) deleteAndPurge(ctx context.Context) error {
+	if err := o.update(ctx, purgeRequest); err != nil {
+		return fmt.Errorf("ask to purge %s/%s in %s: %w", o.resource, o.GetName(), o.GetNamespace(), err)
+	}
+	deleteErr := o.delete(ctx)
+	if deleteErr == nil {
+		return nil
+	}
+	// A request that stayed would turn a later deletion, as by kubectl replace --force, into a purge.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawTimeout)
+	defer cancel()
+	return errors.Join(deleteErr, o.update(ctx, purgeWithdrawal))
+}
+
+// deleteAndRetain withdraws an earlier request to purge, and then deletes the object.
+func (o storedObject) deleteAndRetain(ctx context.Context) error {
+	if err := o.update(ctx, purgeWithdrawal); err != nil {
+		return fmt.Errorf("withdraw the purge of %s/%s in %s: %w", o.resource, o.GetName(), o.GetNamespace(), err)
+	}
+	return o.delete(ctx)
+}
+
+func (o storedObject) delete(ctx context.Context) error {
+	return remove(ctx, o.api, o.resource, o, metav1.NewPreconditionDeleteOptions(string(o.GetUID())))
+}
+
+// update patches the object with the metadata that change returns, unless that is nil or the object is gone.
+func (o storedObject) update(ctx context.Context, change func(*storedState) map[string]any) error {
+	_, err := retryRaces(ctx, func() (*storedState, error) {
+		current, err := send[storedState](ctx, o.api.Get().Name(o.GetName()), o.resource, o.GetNamespace(), nil)
+		if err != nil || current.UID != o.GetUID() {
+			return nil, err
+		}
+		metadata := change(current)
+		if metadata == nil {
+			return current, nil
+		}
+		metadata["resourceVersion"] = current.ResourceVersion
+		return current, patchMetadata(ctx, o.api, o.resource, o, metadata)
+	})
+	return ignoreNotFound(err)
+}
+
+func purgeRequest(o *storedState) map[string]any {
+	// An object without a directory has nothing to purge, and may have no controller that would remove the finalizer.
+	if o.Status.StoreID == "" {
+		return nil
+	}
+	metadata := map[string]any{"annotations": map[string]any{v1alpha1.PurgeAnnotation: o.UID}}
+	// The API server refuses a new finalizer on an object that is being deleted.
+	if o.DeletionTimestamp == nil && !slices.Contains(o.Finalizers, v1alpha1.PurgeFinalizer) {
+		metadata["finalizers"] = append(o.Finalizers, v1alpha1.PurgeFinalizer)
+	}
+	return metadata
+}
+
+func purgeWithdrawal(o *storedState) map[string]any {
+	if !v1alpha1.PurgeRequested(o) {
+		return nil
+	}
+	return map[string]any{"annotations": map[string]any{v1alpha1.PurgeAnnotation: nil}}
+}
+
+func ignoreNotFound(err error) error {
+	if apierrors.IsNotFound(err) {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,119 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+)
+
+// defaultDeleteWait covers a final save and the removal of a large directory.
+const defaultDeleteWait = 10 * time.Minute
+
+// deleteOptions holds the flags of the delete command.
+type deleteOptions struct {
+	operationFlags
+	retain bool
+}
+
+func newDelete() *cobra.Command {
+	var o deleteOptions
+	cmd := &cobra.Command{
+		Use:   "delete (workspace | snapshot) NAME",
+		Short: "Delete a workspace or a snapshot, and purge its files at once",
+		Long: `delete deletes a Workspace or a MountSnapshot, and purges its files, which cannot be undone.
+With --retain, the files are retained for some days instead, as after kubectl delete.
+
+A workspace that a Pod has is deleted once it is unmounted. Forks of a snapshot stay mounted.`,
+		Example: `  node-mounts delete workspace ada
+  node-mounts delete snapshot deps-installed --retain`,
+		Args:      argsBetween(2, 2, "workspace or snapshot, and a NAME"),
+		ValidArgs: []string{"workspace", "snapshot"},
+		RunE:      o.run,
+	}
+	cmd.Flags().BoolVar(&o.retain, "retain", false, "retain the files, so that a recreated object adopts them")
+	cmd.Flags().BoolVar(&o.wait, "wait", true, "wait until the object is gone; --wait=false returns at once")
+	o.addTimeoutFlag(cmd, defaultDeleteWait)
+	o.clusterFlags.addFlags(cmd)
+	return cmd
+}
+
+func (o *deleteOptions) run(cmd *cobra.Command, args []string) error {
+	kind, name := args[0], args[1]
+	var remove func(context.Context, *operation, string) error
+	switch kind {
+	case "workspace":
+		remove = o.deleteWorkspace
+	case "snapshot":
+		remove = o.deleteSnapshot
+	default:
+		return cmdline.Usage(fmt.Errorf("%.80q is neither workspace nor snapshot", kind), "")
+	}
+	return o.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, op *operation) error { return remove(ctx, op, name) })
+}
+
+func (o *deleteOptions) deleteWorkspace(ctx context.Context, op *operation, name string) error {
+	workspaces := op.workspaces()
+	w, err := workspaces.Get(ctx, op.namespace, name)
+	if err != nil {
+		return err
+	}
+	remove := workspaces.Delete
+	if o.retain {
+		remove = workspaces.DeleteAndRetain
+	}
+	if err := remove(ctx, w); err != nil {
+		return err
+	}
+	if o.wait {
+		if w.Status.PodName != "" {
+			fmt.Fprintf(op.errOut, "waiting for the Pod %s to unmount the workspace\n", cmdline.Sanitize(w.Status.PodName))
+		}
+		_, err := workspaces.Wait(ctx, w.Namespace, name, func(current *v1alpha1.Workspace) bool { return current.UID != w.UID })
+		if err != nil && !apierrors.IsNotFound(err) {
+			return err
+		}
+	}
+	o.printDeleted(op, "workspace/"+name, w.Status.StoreID)
+	return nil
+}
+
+func (o *deleteOptions) deleteSnapshot(ctx context.Context, op *operation, name string) error {
+	snapshots := op.snapshots()
+	snapshot, err := snapshots.Get(ctx, op.namespace, name)
+	if err != nil {
+		return err
+	}
+	remove := snapshots.Delete
+	if o.retain {
+		remove = snapshots.DeleteAndRetain
+	}
+	if err := remove(ctx, snapshot); err != nil {
+		return err
+	}
+	if o.wait {
+		if err := snapshots.WaitDeleted(ctx, snapshot); err != nil {
+			return err
+		}
+	}
+	o.printDeleted(op, "mountsnapshot/"+name, snapshot.Status.StoreID)
+	return nil
+}
+
+func (o *deleteOptions) printDeleted(op *operation, object, storeID string) {
+	files := "its files are purged"
+	switch {
+	case storeID == "":
+		files = "it had no files, so nothing is purged"
+	case o.retain:
+		files = "its files are retained"
+	case !o.wait:
+		files = "its files will be purged"
+	}
+	fmt.Fprintf(op.out, "%s deleted: %s\n", object, files)
+}

@@ -1,0 +1,210 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+)
+
+func newRetainedCommand() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "retained",
+		Short: "List and purge the files of deleted workspaces and snapshots",
+		Long: `The files of a Workspace or a MountSnapshot that is deleted with kubectl, or with its
+namespace, are retained for some days. A new Workspace with the same name, owner and base adopts
+them. Until they are purged, they count against their owner's limits.stored.`,
+		Args: cobra.NoArgs,
+	}
+	cmd.AddCommand(newRetainedList(), newRetainedPurge(), newRetainedAllow())
+	return cmd
+}
+
+func (s *session) retained() *client.Retained { return client.NewRetained(s.core.RESTClient()) }
+
+func newRetainedList() *cobra.Command {
+	var f operationFlags
+	cmd := &cobra.Command{
+		Use:   "list",
+		Short: "List retained data",
+		Long: `list shows the retained data of a namespace. That of a deleted namespace or of another cluster
+is in the release's namespace, where only administrators see it.`,
+		Example: `  node-mounts retained list
+  node-mounts retained list -A -o wide`,
+		Args: argsBetween(0, 0, "no arguments"),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error {
+				all, err := o.retained().List(ctx, o.namespace)
+				if err != nil {
+					return err
+				}
+				return o.printRetained(all)
+			})
+		},
+	}
+	f.addFlags(cmd)
+	cmd.Flags().BoolVarP(&f.allNamespaces, "all-namespaces", "A", false, "list the data of all namespaces")
+	return cmd
+}
+
+func (o *operation) printRetained(all []v1alpha1.RetainedData) error {
+	directories := make([]v1alpha1.RetainedDirectory, len(all))
+	for i := range all {
+		directories[i] = all[i].Data
+	}
+	slices.SortStableFunc(directories, func(a, b v1alpha1.RetainedDirectory) int {
+		return strings.Compare(a.Namespace+" "+a.Name, b.Namespace+" "+b.Name)
+	})
+	if o.format.structured() {
+		return writeDocument(o.out, o.format, directories)
+	}
+	if len(directories) == 0 {
+		fmt.Fprintln(o.errOut, "no data is retained")
+		return nil
+	}
+	head := []string{"NAMESPACE", "KIND", "NAME", "OWNER", "SIZE", "REASON", "PURGE", "ID", "BASE", "NAMESPACE-UID"}
+	var rows [][]string
+	for _, d := range directories {
+		owner := cmp.Or(d.Owner.User, "policy "+d.Owner.Policy)
+		purge := "on request"
+		if d.PurgeAt != nil {
+			purge = d.PurgeAt.UTC().Format(time.RFC3339)
+		}
+		rows = append(rows, []string{
+			d.Namespace, string(d.Kind), d.Name, owner, cmdline.FormatBytes(d.Bytes), string(d.Reason), purge, d.StoreID, d.Base, string(d.NamespaceUID),
+		})
+	}
+	hasOthers := slices.ContainsFunc(directories, func(d v1alpha1.RetainedDirectory) bool { return d.Namespace != o.namespace })
+	return writeColumns(o.out, head, rows, shownIf(hasOthers, "NAMESPACE"), shownIf(o.format == formatWide, "BASE", "NAMESPACE-UID"))
+}
+
+func newRetainedPurge() *cobra.Command {
+	var f operationFlags
+	cmd := &cobra.Command{
+		Use:   "purge (NAME | ID)",
+		Short: "Delete retained data now",
+		Long: `purge deletes the files of a deleted workspace or snapshot, which cannot be undone. It is for
+their owner or an administrator. If several have the NAME, it needs the ID that list shows.`,
+		Example: `  node-mounts retained purge ada`,
+		Args:    argsBetween(1, 1, "a NAME or an ID"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error {
+				r, err := o.findRetained(ctx, args[0])
+				if err != nil {
+					return err
+				}
+				if err := o.retained().Purge(ctx, r); err != nil {
+					return err
+				}
+				fmt.Fprintf(o.out, "%s: its files are purged\n", describeRetained(r))
+				return nil
+			})
+		},
+	}
+	f.clusterFlags.addFlags(cmd)
+	f.addTimeoutFlag(cmd, defaultDeleteWait)
+	return cmd
+}
+
+func (s *session) findRetained(ctx context.Context, nameOrID string) (*v1alpha1.RetainedData, error) {
+	all, err := s.retained().List(ctx, s.namespace)
+	if err != nil {
+		return nil, err
+	}
+	found := slices.DeleteFunc(all, func(r v1alpha1.RetainedData) bool {
+		return !slices.Contains([]string{r.Name, r.Data.Name, r.Data.StoreID}, nameOrID)
+	})
+	list := "`node-mounts retained list -n " + s.namespace + s.clusterArgs + "`"
+	switch len(found) {
+	case 0:
+		return nil, cmdline.WithHint(fmt.Errorf("the namespace %s has no retained data %.80q", s.namespace, nameOrID), list+" shows what it has")
+	case 1:
+		return &found[0], nil
+	}
+	return nil, cmdline.WithHint(fmt.Errorf("%d retained directories have the name %.80q", len(found), nameOrID), "pass one of the IDs that "+list+" shows")
+}
+
+func describeRetained(r *v1alpha1.RetainedData) string {
+	return cmdline.Sanitize(strings.ToLower(string(r.Data.Kind)) + "/" + r.Data.Name)
+}
+
+func newRetainedAllow() *cobra.Command {
+	var f operationFlags
+	var from string
+	cmd := &cobra.Command{
+		Use:   "allow NAMESPACE",
+		Short: "Let a namespace adopt the data of an earlier one with its name, or of another cluster",
+		Long: `allow is for a cluster administrator, after a namespace was recreated or restored. Run it only
+if the same team has the namespace now, and if no other cluster uses that data any more. Each
+workspace and snapshot then goes to the object with its name and owner, whenever that is created.`,
+		Example: `  node-mounts retained allow team-red`,
+		Args:    argsBetween(1, 1, "a NAMESPACE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error { return o.allowAdoption(ctx, args[0], from) })
+		},
+	}
+	cmd.Flags().StringVar(&from, "from", "", "`UID` of the earlier namespace, if there were several")
+	f.addServerFlags(cmd)
+	f.addTimeoutFlag(cmd, defaultDeleteWait)
+	return cmd
+}
+
+func (o *operation) allowAdoption(ctx context.Context, name, from string) error {
+	namespace, err := o.core.Namespaces().Get(ctx, name, metav1.GetOptions{})
+	if err != nil {
+		return fmt.Errorf("read the namespace, which must exist first: %w", err)
+	}
+	earlier, err := o.findEarlierData(ctx, name, from)
+	if err != nil {
+		return err
+	}
+	for i := range earlier {
+		if err := o.retained().AllowAdoption(ctx, &earlier[i], namespace.UID); err != nil {
+			return err
+		}
+	}
+	for i := range earlier {
+		if err := o.retained().WaitGone(ctx, &earlier[i]); err != nil {
+			return err
+		}
+		fmt.Fprintf(o.out, "%s can be adopted in %s\n", describeRetained(&earlier[i]), name)
+	}
+	return nil
+}
+
+// findEarlierData returns the data of one earlier namespace with this name. from is its UID, or "" if there is only one.
+func (s *session) findEarlierData(ctx context.Context, name, from string) ([]v1alpha1.RetainedData, error) {
+	all, err := s.retained().List(ctx, metav1.NamespaceAll)
+	if err != nil {
+		return nil, err
+	}
+	reasons := []v1alpha1.RetainedReason{v1alpha1.RetainedNamespaceGone, v1alpha1.RetainedOtherNamespace, v1alpha1.RetainedOtherCluster}
+	var earlier []v1alpha1.RetainedData
+	uids := map[string]bool{}
+	for _, r := range all {
+		uid := string(r.Data.NamespaceUID)
+		isSelected := from == "" || from == uid
+		if isSelected && r.Data.Namespace == name && slices.Contains(reasons, r.Data.Reason) {
+			earlier = append(earlier, r)
+			uids[uid] = true
+		}
+	}
+	list := "`node-mounts retained list -A -o wide" + s.clusterArgs + "`"
+	switch len(uids) {
+	case 0:
+		return nil, cmdline.WithHint(fmt.Errorf("no data of an earlier namespace %s waits for adoption", name), list+" shows what is retained")
+	case 1:
+		return earlier, nil
+	}
+	return nil, cmdline.WithHint(fmt.Errorf("%d earlier namespaces had the name %s, perhaps for different teams", len(uids), name),
+		"pass --from with a NAMESPACE-UID that "+list+" shows")
+}

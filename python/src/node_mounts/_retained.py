@@ -1,0 +1,115 @@
+"""Deleting workspaces and snapshots, and the data that outlives them."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
+
+from ._api import RETAINED, Api, Resource, unless_not_found
+from ._errors import ApiError, api_error, invalid_argument, timeout_error
+from ._types import Json, RetainedData
+from ._writes import Races
+
+PURGE = "mounts.datalayer.io/purge"  # both the annotation and the finalizer
+
+
+class Deletion:
+    """Deletes one Workspace or MountSnapshot. A later one of the same name is left alone."""
+
+    def __init__(self, api: Api, resource: Resource, o: Json) -> None:
+        self._api = api
+        self._resource = resource
+        self._object = o
+
+    async def purging(self) -> None:
+        await self._update(_purge_request)
+        try:
+            await self._api.delete(self._resource, self._object)
+        except ApiError:
+            # A request that stayed would turn a later deletion, as by kubectl replace --force, into a purge.
+            with suppress(ApiError):
+                await self._update(_purge_withdrawal)
+            raise
+
+    async def retaining(self) -> None:
+        await self._update(_purge_withdrawal)
+        await self._api.delete(self._resource, self._object)
+
+    async def _update(self, change: Callable[[Json], Json]) -> None:
+        known = self._object["metadata"]
+        races = Races()
+        while True:
+            with races.suppressed():
+                with unless_not_found():
+                    o = await self._api.get(self._resource, known["namespace"], known["name"])
+                    metadata = change(o)
+                    if metadata and o["metadata"]["uid"] == known["uid"]:
+                        version = {"resourceVersion": o["metadata"]["resourceVersion"]}
+                        await self._api.update_metadata(self._resource, o, metadata | version)
+                return
+
+
+def _purge_request(o: Json) -> Json:
+    # An object without a directory has nothing to purge, and may have no controller that would remove the finalizer.
+    if "storeID" not in o["status"]:
+        return {}
+    metadata: Json = {"annotations": {PURGE: o["metadata"]["uid"]}}
+    finalizers = o["metadata"].get("finalizers", [])
+    if "deletionTimestamp" not in o["metadata"] and PURGE not in finalizers:
+        metadata["finalizers"] = [*finalizers, PURGE]
+    return metadata
+
+
+def _purge_withdrawal(o: Json) -> Json:
+    return {"annotations": {PURGE: None}} if PURGE in o["metadata"].get("annotations", {}) else {}
+
+
+async def until_deleted(api: Api, resource: Resource, o: Json) -> Json | None:
+    """Returns None once the object is gone, or its last version if the time is up."""
+    with unless_not_found():
+        return await api.watch(resource, o, lambda _: False)
+    return None
+
+
+class Retained:
+    """The part of one call that concerns retained data."""
+
+    def __init__(self, api: Api, namespace: str) -> None:
+        self._api = api
+        self._namespace = namespace
+
+    async def find(self, namespace: str | None, user: str | None) -> list[RetainedData]:
+        objects = await self._api.list(RETAINED, namespace or self._namespace, "")
+        return [_describe(o) for o in objects if user is None or _is_of(o["data"]["owner"], user)]
+
+    async def purge(self, data: RetainedData) -> None:
+        if not isinstance(data, RetainedData):
+            remedy = "Pass one of the results of retained()."
+            raise invalid_argument("data", f"{type(data).__name__} is no RetainedData", remedy=remedy)
+        for o in await self._api.list(RETAINED, data.namespace, ""):
+            if o["data"]["storeID"] == data.id:
+                uid = o["metadata"]["uid"]
+                await self._api.update_metadata(RETAINED, o, {"uid": uid, "annotations": {PURGE: uid}})
+                if await until_deleted(self._api, RETAINED, o):
+                    raise timeout_error("InProgress", f"the data of {data.name} is not purged yet")
+                return
+        remedy = "It has been adopted or purged. Call retained() again."
+        raise api_error("NotFound", f"the data of {data.name} is not retained any more", remedy)
+
+
+def _is_of(owner: Json, user: str) -> bool:
+    """A service's user and an author of the same name are different owners."""
+    return owner.get("user") == user and not owner.get("author")
+
+
+def _describe(o: Json) -> RetainedData:
+    data = o["data"]
+    return RetainedData(
+        kind=data["kind"],
+        name=data["name"],
+        namespace=o["metadata"]["namespace"],
+        user=data["owner"].get("user"),
+        base=data.get("base"),
+        size_bytes=data.get("bytes", 0),
+        purge_at=datetime.fromisoformat(data["purgeAt"]) if "purgeAt" in data else None,
+        id=data["storeID"],
+    )
