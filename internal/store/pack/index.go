@@ -14,9 +14,9 @@ const (
 	// 75 MiB for 100 GiB in chunks of 64 KiB, and 768 MiB at this limit.
 	MaxChunks = 1 << 24
 
-	// maxPackChunks and maxPackSize limit one pack.
-	maxPackChunks = 1 << 16
-	maxPackSize   = 1 << 30
+	// MaxPackChunks and MaxPackSize limit one pack.
+	MaxPackChunks = 1 << 16
+	MaxPackSize   = 1 << 30
 )
 
 // encoding says how a chunk is stored.
@@ -62,8 +62,8 @@ func (p Pack) indexOffset() int64 { return p.Size - p.Chunks*Overhead }
 
 // isPlausible reports whether a Writer could have written such a pack.
 func (p Pack) isPlausible() bool {
-	hasValidCount := p.Chunks > 0 && p.Chunks <= maxPackChunks
-	return hasValidCount && p.Size <= maxPackSize && p.Size >= p.Chunks*Overhead
+	hasValidCount := p.Chunks > 0 && p.Chunks <= MaxPackChunks
+	return hasValidCount && p.Size <= MaxPackSize && p.Size >= p.Chunks*Overhead
 }
 
 // contains reports whether e is a valid entry of the pack.

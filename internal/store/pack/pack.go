@@ -19,8 +19,9 @@ type Pack struct {
 	Name   string `json:"name"` // in its Dir
 	Size   int64  `json:"size"`
 	Chunks int64  `json:"chunks"`
-	// Damaged are the chunks that could not be read from it. A writer stores them again, and a reader still tries them.
-	Damaged []Digest `json:"damaged,omitempty"`
+	// Damaged marks a pack of which something could not be read. A writer relies on none of its chunks, and a reader
+	// still tries them.
+	Damaged bool `json:"damaged,omitempty"`
 }
 
 // Dir is a directory of packs.

@@ -28,15 +28,16 @@ var _ Source = (*Reader)(nil)
 
 type openPack struct {
 	Pack
-	index   index           // shorter than Chunks if the file is missing or truncated
-	damaged map[Digest]bool // from Pack.Damaged, or from Verify
+	index index // shorter than Chunks if the file is missing or truncated
+	// damaged has the chunks that Verify has found damaged. While it is nil, Pack.Damaged applies to all chunks.
+	damaged map[Digest]bool
 }
 
 // location is a hash of a digest, the number of a pack and that of its entry, from the highest bits to the lowest.
 type location uint64
 
 const (
-	entryBits = 16 // for maxPackChunks
+	entryBits = 16 // for MaxPackChunks
 	packBits  = 20
 	maxPacks  = 1 << packBits
 	placeMask = 1<<(packBits+entryBits) - 1
@@ -55,7 +56,7 @@ func Open(ctx context.Context, dir Dir, packs []Pack) (*Reader, error) {
 	for _, p := range packs {
 		if _, isRepeated := r.byName[p.Name]; !isRepeated {
 			r.byName[p.Name] = len(r.packs)
-			r.packs = append(r.packs, openPack{Pack: p, damaged: setOf(p.Damaged)})
+			r.packs = append(r.packs, openPack{Pack: p})
 		}
 	}
 	if err := r.readIndexes(ctx); err != nil {
@@ -140,11 +141,15 @@ func (r *Reader) copies(d Digest) iter.Seq2[location, entry] {
 func (r *Reader) isDamaged(l location, d Digest) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.packs[l.pack()].damaged[d]
+	p := &r.packs[l.pack()]
+	if p.damaged == nil {
+		return p.Damaged
+	}
+	return p.damaged[d]
 }
 
-// Has reports whether a pack has a copy of the chunk that is not known to be damaged, from Pack.Damaged or from Verify.
-// It reads nothing.
+// Has reports whether a pack has a copy of the chunk that neither Pack.Damaged nor Verify calls into doubt. It
+// reads nothing.
 func (r *Reader) Has(d Digest) bool {
 	for l := range r.copies(d) {
 		if !r.isDamaged(l, d) {
@@ -193,7 +198,7 @@ func (r *Reader) find(ctx context.Context, d Digest, buf []byte) (chunk, error) 
 
 // Verdict is the result of Verify.
 type Verdict struct {
-	// Damaged is the value for Pack.Damaged: the digests in the index whose chunks do not match them.
+	// Damaged are the digests in the index whose chunks do not match them.
 	Damaged []Digest
 	// Lost counts the chunks whose entries are invalid or absent, as all are if the file is missing.
 	Lost int64

@@ -62,7 +62,7 @@ var _ Sink = (*Writer)(nil)
 
 // NewWriter returns a Writer, which the caller must end with Finish or Abort.
 func NewWriter(dir Dir, options WriterOptions) *Writer {
-	options.PackSize = min(cmp.Or(options.PackSize, DefaultPackSize), maxPackSize)
+	options.PackSize = min(cmp.Or(options.PackSize, DefaultPackSize), MaxPackSize)
 	w := &Writer{dir: dir, options: options, stored: map[Digest]struct{}{}, maxChunks: MaxChunks}
 	if options.Existing != nil {
 		for _, p := range options.Existing.packs {
@@ -154,7 +154,7 @@ func (w *Writer) addLocked(ctx context.Context, d Digest, how encoding, stored [
 // makeRoomLocked prepares the current pack and the buffer for a chunk that takes size bytes.
 func (w *Writer) makeRoomLocked(ctx context.Context, size int64) (err error) {
 	if p := w.current; p != nil {
-		isFull := p.Chunks == maxPackChunks || p.Size+size > w.options.PackSize
+		isFull := p.Chunks == MaxPackChunks || p.Size+size > w.options.PackSize
 		if isFull {
 			err = w.commitLocked(ctx)
 		} else if int64(len(w.pending))+size > flushSize {
