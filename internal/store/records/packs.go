@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
@@ -101,11 +102,19 @@ func (s Series) DeleteUnused(ctx context.Context, committed Record) error {
 // DeleteLeftovers deletes the packs of an interrupted save or prune, and returns the head afterwards. The caller must
 // have the lock of head, and must not be writing packs. Errors: ErrConflict.
 //
-// An abandoned commit may still arrive and list those packs. So it first commits an unchanged record in its place.
+// An abandoned commit may still arrive and list those packs, or bring back an older tree that needs no new pack. So it
+// first commits an unchanged record in its place.
 func (s Series) DeleteLeftovers(ctx context.Context, head Record) (Record, error) {
 	unused, err := s.unusedPacks(ctx, head, head.Number+1)
-	if err != nil || len(unused) == 0 {
+	if err != nil {
 		return head, err
+	}
+	files, _, err := s.listRecords(ctx)
+	if err != nil {
+		return head, err
+	}
+	if len(unused) == 0 && !slices.ContainsFunc(files, isPartial) {
+		return head, nil
 	}
 	next, err := s.Commit(ctx, head)
 	if errors.Is(err, storage.ErrFull) { // the leftovers may be what fills the volume
@@ -118,6 +127,10 @@ func (s Series) DeleteLeftovers(ctx context.Context, head Record) (Record, error
 	return next, s.deletePacks(ctx, unused)
 }
 
+func isPartial(file storage.Entry) bool {
+	return numberOf(file.Name) > 0 && strings.HasSuffix(file.Name, storage.PartialSuffix)
+}
+
 // cancelCommits makes all commits fail that are in progress on top of head. Only a volume can be full, and there a
 // commit needs its partial file.
 func (s Series) cancelCommits(ctx context.Context, head Record) error {
@@ -126,7 +139,7 @@ func (s Series) cancelCommits(ctx context.Context, head Record) error {
 		return err
 	}
 	for _, file := range files {
-		if !strings.HasSuffix(file.Name, storage.PartialSuffix) {
+		if !isPartial(file) {
 			continue
 		}
 		if err := s.Storage.Delete(ctx, s.recordPath(file.Name)); err != nil {

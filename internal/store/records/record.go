@@ -41,9 +41,20 @@ type Record struct {
 	Packs       []pack.Pack  `json:"packs,omitempty"`
 	// Damage is what the last read or check could not read.
 	Damage Damage `json:"damage,omitzero"`
+	// NeedsFullSave is set from when a pack is marked as damaged until a save has stored the copy without that pack.
+	NeedsFullSave bool `json:"needs_full_save,omitempty"`
+	// Pruned is what Packs held after the last prune. Their growth since then makes the next one due.
+	Pruned Totals `json:"pruned,omitzero"`
 
 	// Missing is set by [Series.Head], and has the names of the record's packs that are absent or have another size.
 	Missing []string `json:"-"`
+}
+
+// Totals sums up a list of packs.
+type Totals struct {
+	Packs  int64 `json:"packs"`
+	Chunks int64 `json:"chunks"`
+	Bytes  int64 `json:"bytes"`
 }
 
 // Kind is the kind of the object that a directory belongs to.
