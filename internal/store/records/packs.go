@@ -164,6 +164,19 @@ func (s Series) Delete(ctx context.Context) error {
 	if err := s.DeleteContent(ctx); err != nil {
 		return err
 	}
+	// The head goes last, so that an interruption never makes an older record the head again.
+	files, head, err := s.listRecords(ctx)
+	if err != nil {
+		return err
+	}
+	for _, file := range files {
+		if file.Name == head.Name {
+			continue
+		}
+		if err := s.Storage.Delete(ctx, s.recordPath(file.Name)); err != nil {
+			return fmt.Errorf("deleting the records of %s: %w", s.Dir, err)
+		}
+	}
 	if err := storage.DeleteAll(ctx, s.Storage, s.Dir); err != nil {
 		return fmt.Errorf("deleting the records of %s: %w", s.Dir, err)
 	}

@@ -24,6 +24,8 @@ type Record struct {
 	DeletedAt time.Time `json:"deleted_at,omitzero"`
 	// Purged makes the record a tombstone, which has no successor. Only that lets a node drop unsaved changes.
 	Purged bool `json:"purged,omitempty"`
+	// KeepTombstone is set if a node may still have changes. The tombstone then stays for ever.
+	KeepTombstone bool `json:"keep_tombstone,omitempty"`
 
 	// Writer has the lock, unless Released is set. It is the zero value until the directory is first opened.
 	Writer   Writer `json:"writer,omitzero"`
@@ -71,14 +73,38 @@ type Object struct {
 	Kind      Kind   `json:"kind"`
 	Namespace string `json:"namespace"`
 	Name      string `json:"name"`
-	// Owner is the ID of the user whom the directory is charged to, and who alone may adopt it.
-	Owner string `json:"owner,omitempty"`
-	// UID, NamespaceUID and Cluster change when another object adopts the directory.
-	UID          string `json:"uid,omitempty"`
+	// Owner is the name of the author, or else of the user that a service acts for. Without either, the policy is the
+	// owner. The directory is charged to its owner, who alone may adopt it.
+	Owner         string `json:"owner,omitempty"`
+	OwnerIsAuthor bool   `json:"owner_is_author,omitempty"`
+	Policy        string `json:"policy,omitempty"`
+	// UID changes when another object adopts the directory, which sets Adopted.
+	UID     string `json:"uid,omitempty"`
+	Adopted bool   `json:"adopted,omitempty"`
+	// NamespaceUID and Cluster, the UID of its namespace kube-system, change only with an administrator's permission.
 	NamespaceUID string `json:"namespace_uid,omitempty"`
 	Cluster      string `json:"cluster,omitempty"`
-	// Size is that of a workspace, in bytes.
-	Size int64 `json:"size,omitempty"`
+	// Size is that of a workspace, or of the copy that a snapshot is taken of, in bytes.
+	Size   int64  `json:"size,omitempty"`
+	Origin Origin `json:"origin,omitzero"`
+	// BaseLimit is the bytes that a workspace's Git base may take in the store.
+	BaseLimit int64 `json:"base_limit,omitempty"`
+	// Temporary is true for a snapshot that is not retained. ExpiresAt, if set, ends the retention of any other.
+	Temporary bool      `json:"temporary,omitempty"`
+	ExpiresAt time.Time `json:"expires_at,omitzero"`
+}
+
+// Origin is the base as the object names it. With it, the object's status can be computed again.
+type Origin struct {
+	Base grant.Base `json:"base,omitzero"`
+	// Branch is the local branch of a Git base, Revision the name that its commit was resolved from, and Secret the name
+	// of the Secret with its credentials.
+	Branch   string `json:"branch,omitempty"`
+	Revision string `json:"revision,omitempty"`
+	Secret   string `json:"secret,omitempty"`
+	// Snapshot is "NAME@ID@DIGEST" of a workspace's base snapshot. SnapshotIsShared is true if that is another user's.
+	Snapshot         string `json:"snapshot,omitempty"`
+	SnapshotIsShared bool   `json:"snapshot_is_shared,omitempty"`
 }
 
 // Writer is a node's copy of a workspace.
@@ -163,6 +189,17 @@ func (r Record) IsLockedBy(writer string) bool { return r.IsOpen() && r.Writer.I
 
 // IsDeleted reports whether the directory has no object: it is retained or purged.
 func (r Record) IsDeleted() bool { return r.Purged || !r.DeletedAt.IsZero() }
+
+// NodeMayHaveChanges reports whether a writer of a workspace has not released it, or has lost it to another.
+func (r Record) NodeMayHaveChanges() bool {
+	hasUnreleasedWriter := r.IsOpen() || len(r.Takeovers) > 0
+	return hasUnreleasedWriter && r.Object.Kind != KindSnapshot
+}
+
+// Tombstone returns the record to commit on top of r to purge the directory.
+func (r Record) Tombstone() Record {
+	return Record{Number: r.Number, Object: r.Object, Purged: true, KeepTombstone: r.NodeMayHaveChanges()}
+}
 
 // Newest returns the newest checkpoint, or the zero value if nothing was ever saved.
 func (r Record) Newest() Checkpoint {
