@@ -11,7 +11,7 @@ const (
 	ConditionReady       = "Ready"
 	ConditionSaved       = "Saved"
 	ConditionChangesLost = "ChangesLost"
-	ConditionDamaged = "Damaged"
+	ConditionDamaged     = "Damaged"
 )
 
 // The reasons in the status of a MountBinding, a MountSnapshot or a Workspace. [Reasons] explains them. They are
@@ -68,7 +68,7 @@ const (
 	ReasonSaveOverdue       = "SaveOverdue"
 	ReasonSuperseded        = "Superseded"
 	ReasonChangesLost       = "ChangesLost"
-	ReasonDamaged = "Damaged"
+	ReasonDamaged           = "Damaged"
 
 	ReasonAdoptionNotAllowed   = "AdoptionNotAllowed"
 	ReasonRetainedDataConflict = "RetainedDataConflict"

@@ -115,7 +115,7 @@ const (
 
 // RetainedReason is why data has no object.
 //
-// +kubebuilder:validation:Enum=Deleted;ObjectMissing;NamespaceGone;OtherNamespace;OtherCluster
+// +kubebuilder:validation:Enum=Deleted;ObjectMissing;NamespaceGone;OtherNamespace;OtherCluster;Unreadable
 type RetainedReason string
 
 // The reasons for which data is retained. [RetainedDirectory.Reason] explains them.
@@ -125,6 +125,7 @@ const (
 	RetainedNamespaceGone  RetainedReason = "NamespaceGone"
 	RetainedOtherNamespace RetainedReason = "OtherNamespace"
 	RetainedOtherCluster   RetainedReason = "OtherCluster"
+	RetainedUnreadable     RetainedReason = "Unreadable"
 )
 
 // RetainedDirectory describes a directory of the store that no object has.
@@ -173,7 +174,8 @@ type RetainedDirectory struct {
 	// +optional
 	Bytes int64 `json:"bytes,omitempty"`
 	// reason is Deleted, or ObjectMissing if the controller has seen no deletion. In the release's namespace, it is
-	// NamespaceGone, OtherNamespace if a later namespace has the same name, or OtherCluster.
+	// NamespaceGone, OtherNamespace if a later namespace has the same name, OtherCluster, or Unreadable if its newest
+	// record is damaged. The other fields may then be outdated or "unknown".
 	//
 	// +required
 	Reason RetainedReason `json:"reason,omitempty"`

@@ -34,7 +34,7 @@ const WorkspaceFinalizer = "mounts.datalayer.io/in-use"
 // +kubebuilder:printcolumn:name=Damaged,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Damaged")].status`
 // +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
 // +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
-// +kubebuilder:validation:XValidation:rule=`!has(self.spec.size) || !has(self.status) || !has(self.status.size) || !self.spec.size.matches(r'^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$') || !self.status.size.matches(r'^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$') || !quantity(self.spec.size).isLessThan(quantity(self.status.size))`,message="a workspace cannot shrink below status.size",fieldPath=".spec.size"
+// +kubebuilder:validation:XValidation:rule=`!has(self.spec.size) || has(oldSelf.spec.size) && oldSelf.spec.size == self.spec.size || !has(self.status) || !has(self.status.size) || !self.spec.size.matches(r'^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$') || !self.status.size.matches(r'^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$') || !quantity(self.spec.size).isLessThan(quantity(self.status.size))`,message="a workspace cannot shrink below status.size",fieldPath=".spec.size"
 type Workspace struct {
 	metav1.TypeMeta `json:",inline"`
 	// metadata is the standard object metadata.
@@ -100,13 +100,22 @@ func (w *Workspace) StoredBytes() int64 {
 // Resume is [Mount.Grant] for a mount whose source is the workspace w, which must be prepared. An image is as the
 // spec names it, without status.imageDigest.
 func (m Mount) Resume(w *Workspace) grant.Mount {
-	g := w.Spec.Entry(m, &MountSnapshot{Status: MountSnapshotStatus{Base: w.Status.Base}})
+	g := w.EffectiveSpec().Entry(m, &MountSnapshot{Status: MountSnapshotStatus{Base: w.Status.Base}})
 	g.Size = cmp.Or(w.Status.Size, &resource.Quantity{}).Value()
 	g.Snapshot = w.Status.Snapshot.Ref
 	g.Workspace = w.Ref()
 	g.SaveInterval = time.Duration(w.Spec.SaveIntervalSeconds) * time.Second
 	g.Takeover = w.Status.Takeover
 	return g
+}
+
+// EffectiveSpec returns the spec with the checkout in status.git, if there is one.
+func (w *Workspace) EffectiveSpec() WorkspaceSpec {
+	spec := w.Spec
+	if adopted := w.Status.Git; adopted != nil && spec.Git != nil {
+		spec.Git = &GitSource{URL: spec.Git.URL, SecretName: spec.Git.SecretName, Commit: adopted.Commit, Branch: adopted.Branch, Depth: adopted.Depth}
+	}
+	return spec
 }
 
 // StartsEmpty reports whether the spec has no base.
@@ -265,6 +274,11 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	Base *SnapshotBase `json:"base,omitempty"`
+	// git has the commit, the branch and the depth of adopted data, if they are not those of spec.git, as when
+	// spec.revision has moved since. Mounts use these.
+	//
+	// +optional
+	Git *GitSource `json:"git,omitempty"`
 	// imageDigest is the digest that the base image had at the first mount.
 	//
 	// +optional
@@ -273,7 +287,7 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	Snapshot BaseSnapshot `json:"snapshot,omitzero"`
-	// size is the size that the policy has allowed.
+	// size is the size that the policy has allowed. Adopted data keeps its size although spec.size is smaller.
 	//
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
@@ -301,7 +315,8 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	SavedAt *metav1.Time `json:"savedAt,omitempty"`
-	// record is the number of the latest record on the shared volume. After lostRecord, it stays until the next mount.
+	// record is the number of the latest record on the shared volume, once a node has opened the workspace. After
+	// lostRecord, it stays until the next mount.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991

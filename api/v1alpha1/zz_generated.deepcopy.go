@@ -1754,6 +1754,11 @@ func (in *WorkspaceStatus) DeepCopyInto(out *WorkspaceStatus) {
 		*out = new(SnapshotBase)
 		(*in).DeepCopyInto(*out)
 	}
+	if in.Git != nil {
+		in, out := &in.Git, &out.Git
+		*out = new(GitSource)
+		(*in).DeepCopyInto(*out)
+	}
 	in.Snapshot.DeepCopyInto(&out.Snapshot)
 	if in.Size != nil {
 		in, out := &in.Size, &out.Size

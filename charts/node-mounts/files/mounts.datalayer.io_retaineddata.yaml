@@ -134,13 +134,15 @@ spec:
               reason:
                 description: |-
                   reason is Deleted, or ObjectMissing if the controller has seen no deletion. In the release's namespace, it is
-                  NamespaceGone, OtherNamespace if a later namespace has the same name, or OtherCluster.
+                  NamespaceGone, OtherNamespace if a later namespace has the same name, OtherCluster, or Unreadable if its newest
+                  record is damaged. The other fields may then be outdated or "unknown".
                 enum:
                 - Deleted
                 - ObjectMissing
                 - NamespaceGone
                 - OtherNamespace
                 - OtherCluster
+                - Unreadable
                 type: string
               storeID:
                 description: storeID is the status.storeID of that object.

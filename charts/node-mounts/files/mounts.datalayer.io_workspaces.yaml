@@ -567,6 +567,84 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              git:
+                description: |-
+                  git has the commit, the branch and the depth of adopted data, if they are not those of spec.git, as when
+                  spec.revision has moved since. Mounts use these.
+                properties:
+                  branch:
+                    description: |-
+                      branch is the branch that a writable copy starts on. It points to commit, and so does its upstream
+                      origin/BRANCH. Without it, HEAD is detached.
+                    maxLength: 250
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be the name of a branch, such as main or fix/typo
+                      rule: size(bytes(self)) <= 250 && !self.matches(r'[\p{Cc}\pZ~^:?*\[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$')
+                  commit:
+                    description: 'commit is the full ID of the commit: 40 lower-case
+                      hexadecimal digits.'
+                    maxLength: 250
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: 'must be a commit ID of 40 lower-case hexadecimal digits:
+                        git ls-remote prints that of a branch or a tag'
+                      rule: self.matches('^[0-9a-f]{40}$')
+                  depth:
+                    description: depth limits the history of a writable copy to this
+                      many commits, as in git clone. Defaults to all.
+                    format: int32
+                    maximum: 2147483647
+                    minimum: 1
+                    type: integer
+                  secretName:
+                    description: |-
+                      secretName names a Secret with credentials. It must have the label mounts.datalayer.io/mountable=true, or be
+                      owned by the Pod.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                    x-kubernetes-validations:
+                    - message: must be the name of an object, with lower-case letters,
+                        digits, '-', '.', $(user), $(namespace) and $(metadata.labels['KEY'])
+                      rule: self.matches(r"^([a-z0-9.-]|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))+$")
+                        && !self.matches(r'(^|\.)[-.]|[-.](\.|$)')
+                  url:
+                    description: url is https://HOST/PATH, ssh://git@HOST/PATH or
+                      git@HOST:PATH.
+                    maxLength: 2048
+                    minLength: 1
+                    type: string
+                required:
+                - commit
+                - url
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .url
+                  message: 'must not have credentials: put them into a Secret, and
+                    set secretName'
+                  rule: '!self.url.matches(''^https://[^/]*@'')'
+                - fieldPath: .url
+                  message: must be https://HOST/PATH, ssh://git@HOST/PATH or git@HOST:PATH
+                  rule: self.url.matches(r'^((https://|ssh://git@)(\[[^\]]+\]|[^:/\[]+)(:([1-9]\d{0,3}|[1-5]\d{4}|6[0-4]\d{3}|65[0-4]\d\d|655[0-2]\d|6553[0-5]))?/|git@(\[[^\]]+\]|[^:/\[]+):/?)([^/]+/?)+$')
+                - fieldPath: .url
+                  message: 'must name a host, without credentials: a DNS name, an
+                    IPv4 address, or an IPv6 address in brackets'
+                  rule: self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]|\$\([^)]+\)){1,253}|\[(([[:xdigit:]]{1,4}:){7}[[:xdigit:]]{1,4}|([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?::([[:xdigit:]]{1,4}(:[[:xdigit:]]{1,4})*)?)\])[:/]')
+                    && !self.url.matches(r'^(https://|ssh://git@|git@)(([\w.-]*\.)?([-.]|[\w-]*-[.:/]|[\w-]{64})|\[([^:\]]*:){8})')
+                - fieldPath: .url
+                  message: must be ASCII without white space, a query, a fragment,
+                    a backslash, an invalid escape, or a segment that is . or .. or
+                    starts with -
+                  rule: '!self.url.matches(r''[^!-~]|[?#\\]'') && !self.url.matches(r''(?i)[/:](-|%2d|(\.|%2e){1,2}(/|$))|%(.?$|[^2-9a-f]|.[^0-9a-f]|2f|5c|7f|c2%[89])'')'
+                - fieldPath: .url
+                  message: 'looks like a template, but only $(user), $(namespace)
+                    and $(metadata.labels[''KEY'']) are expanded: use one of those'
+                  rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
+                    && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
+                    -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
               imageDigest:
                 description: imageDigest is the digest that the base image had at
                   the first mount.
@@ -640,8 +718,9 @@ spec:
                 minLength: 1
                 type: string
               record:
-                description: record is the number of the latest record on the shared
-                  volume. After lostRecord, it stays until the next mount.
+                description: |-
+                  record is the number of the latest record on the shared volume, once a node has opened the workspace. After
+                  lostRecord, it stays until the next mount.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
@@ -697,7 +776,8 @@ spec:
                 format: date-time
                 type: string
               size:
-                description: size is the size that the policy has allowed.
+                description: size is the size that the policy has allowed. Adopted
+                  data keeps its size although spec.size is smaller.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string
@@ -770,8 +850,8 @@ spec:
         x-kubernetes-validations:
         - fieldPath: .spec.size
           message: a workspace cannot shrink below status.size
-          rule: '!has(self.spec.size) || !has(self.status) || !has(self.status.size)
-            || !self.spec.size.matches(r''^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$'')
+          rule: '!has(self.spec.size) || has(oldSelf.spec.size) && oldSelf.spec.size
+            == self.spec.size || !has(self.status) || !has(self.status.size) || !self.spec.size.matches(r''^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$'')
             || !self.status.size.matches(r''^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$'')
             || !quantity(self.spec.size).isLessThan(quantity(self.status.size))'
     served: true

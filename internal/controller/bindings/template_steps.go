@@ -50,7 +50,7 @@ func (s *shared) nextStep(t template, w *v1alpha1.Workspace) (templateStep, erro
 		return stepNone, terminatingProblem(t.name)
 	case w.AbandonRequested():
 		return stepNone, refusalOrWait(w, "to be replaced")
-	case !t.Continues(w.Spec):
+	case !t.Continues(w.EffectiveSpec()):
 		return stepAbandon, s.checkReplacement(t, w)
 	case t.correctsDetail(w) && s.checkReplacement(t, w) == nil:
 		return stepAbandon, nil
@@ -80,7 +80,7 @@ func (s *shared) templateProblem(t template, w *v1alpha1.Workspace) error {
 		return access.Problemf(v1alpha1.ReasonWorkspaceNotFound, "the Workspace %s has been deleted: to create it again, repeat the call, or raise the template's attempt", t.name)
 	case decode.Problem(w) != "":
 		return access.CheckWorkspace(t.name, w)
-	case !t.Continues(w.Spec):
+	case !t.Continues(w.EffectiveSpec()):
 		// Another user may have taken the name since the template was applied, and the message shows the base.
 		if err := t.checkOwner(w); err != nil {
 			return err
