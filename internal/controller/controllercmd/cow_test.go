@@ -3,7 +3,6 @@ package controllercmd
 import (
 	"errors"
 	"fmt"
-	"path/filepath"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -14,6 +13,9 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 func (c cluster) snapshot(name, pod, target string) *v1alpha1.MountSnapshot {
@@ -32,6 +34,7 @@ func forkWaitsForSnapshot(c cluster) {
 		c.Errorf("without a snapshot controller, the condition is %+v", ready)
 	}
 	c.waitForCondition(o, "SnapshotNotReady", "warm is not ready yet")
+	s.Status.StoreID = "stored"
 	s.Status.Base = &v1alpha1.SnapshotBase{Empty: &v1alpha1.EmptySource{}, Summary: "empty"}
 	s.Status.Conditions = []metav1.Condition{{Type: "Ready", Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonStored, LastTransitionTime: metav1.Now()}}
 	c.must(c.Status().Update(c.Context(), s))
@@ -66,11 +69,12 @@ func snapshotCommand(c cluster) {
 			return nil
 		})
 	}
-	waitForEmptyClaim := func() {
+	waitForPurge := func(s *v1alpha1.MountSnapshot) {
 		c.Helper()
-		c.eventually("the claim", func() error {
-			if left, err := filepath.Glob(filepath.Join(root, "*", "*")); len(left) > 0 || err != nil {
-				return errors.Join(fmt.Errorf("it has %v", left), err)
+		series := records.Series{Storage: storage.Local(root), Dir: storedir.Dir(namespace, s.Status.StoreID)}
+		c.eventually("the purge", func() error {
+			if head, err := series.Head(c.Context()); !head.Purged {
+				return errors.Join(fmt.Errorf("the head is %+v", head), err)
 			}
 			return nil
 		})
@@ -82,6 +86,7 @@ func snapshotCommand(c cluster) {
 
 	s := c.snapshot("taken", p.Name, "scratch")
 	waitForRequests(p, 1)
+	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(s), s))
 	c.annotate(p, names.SnapshotStatus, grant.SnapshotStatuses{s.Ref(): {Total: 1, Digest: "sha256:00", Base: grant.Base{Kind: grant.KindEmpty}}}.Encode())
 	waitForRequests(p, 0)
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(s), s))
@@ -90,19 +95,21 @@ func snapshotCommand(c cluster) {
 	}
 
 	c.must(c.Delete(c.Context(), s))
-	waitForEmptyClaim()
+	waitForPurge(s) // no agent has stored anything
 
 	// Objects are deleted while no controller runs. A namespace that is being deleted has also lost the Role for Pods.
 	unfinished := c.snapshot("unfinished", p.Name, "scratch")
 	waitForRequests(p, 1)
 	kill()
+	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(unfinished), unfinished))
 	c.must(c.Delete(c.Context(), unfinished))
 	if err := c.Get(c.Context(), client.ObjectKeyFromObject(unfinished), unfinished); !apierrors.IsNotFound(err) {
 		c.Errorf("the deletion waits for %v: %v", unfinished.Finalizers, err)
 	}
 	_, config := c.server.User(c, "snapshots",
-		rbacv1.PolicyRule{APIGroups: []string{v1alpha1.GroupVersion.Group}, Resources: []string{"mountsnapshots", "workspaces"}, Verbs: []string{"get", "list", "watch"}},
+		rbacv1.PolicyRule{APIGroups: []string{v1alpha1.GroupVersion.Group}, Resources: []string{"mountsnapshots", "workspaces", "retaineddata"}, Verbs: []string{"get", "list", "watch"}},
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"namespaces"}, Verbs: []string{"get"}},
 		rbacv1.PolicyRule{APIGroups: []string{"apiextensions.k8s.io"}, Resources: []string{"customresourcedefinitions"}, Verbs: []string{"get"}})
 	kill = c.runWith(c.handlerFor(config), "snapshots", "--root="+root)
-	waitForEmptyClaim()
+	waitForPurge(unfinished)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"time"
 
 	"github.com/spf13/cobra"
 	"k8s.io/apimachinery/pkg/api/resource"
@@ -25,6 +26,7 @@ import (
 type snapshotFlags struct {
 	root, lease, agentSelector string
 	stored                     resource.QuantityValue
+	retention                  time.Duration
 	server                     exports.Server
 }
 
@@ -34,9 +36,9 @@ func snapshotsCommand(t timing) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "snapshots",
 		Short: "Keep the MountSnapshots and Workspaces on the shared volume",
-		Long: `snapshots watches MountSnapshots, asks the agents to take them, and deletes their files
-from the shared volume. It also prepares Workspaces, reports on them, and deletes their
-files. Several instances need --leader-elect.`,
+		Long: `snapshots watches MountSnapshots, and asks the agents to take them. It also prepares
+Workspaces, and reports on them. The data of deleted objects is retained for --retention,
+and then purged. Several instances need --leader-elect.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			agents, err := labels.Parse(f.agentSelector)
@@ -45,6 +47,9 @@ files. Several instances need --leader-elect.`,
 			}
 			if !agents.Empty() && s.releaseNamespace == "" {
 				return cmdline.FlagError(cmd, errors.New("--agent-selector needs --release-namespace"))
+			}
+			if f.retention < 0 {
+				return cmdline.FlagError(cmd, errors.New("--retention must not be negative"))
 			}
 			restConfig, log, err := s.load(cmd)
 			if err != nil {
@@ -57,6 +62,7 @@ files. Several instances need --leader-elect.`,
 	cmd.Flags().StringVar(&f.root, "root", "/snapshots", "`directory` at which "+storedir.Root+" of the shared volume is mounted")
 	cmd.Flags().StringVar(&f.lease, "lease", "node-mounts-snapshots", "`name` of the Lease for --leader-elect")
 	cmd.Flags().Var(&f.stored, "namespace-stored", "total `size` of the snapshots and workspaces of all authors of a namespace")
+	cmd.Flags().DurationVar(&f.retention, "retention", 7*24*time.Hour, "how long the data of a deleted Workspace or MountSnapshot is kept")
 	cmd.Flags().StringVar(&f.server.Listen, "exports-listen", ":10250", "`address` that serves diffs and exports")
 	cmd.Flags().StringVar(&f.server.Service, "exports-service", "", "`NAMESPACE/NAME` of the Service whose port \"exports\" leads to --exports-listen; empty: serve none")
 	cmd.Flags().StringVar(&f.agentSelector, "agent-selector", "", "label `selector` of the agents' Pods in --release-namespace; empty: assume that every ready Node has a working agent")
@@ -74,6 +80,7 @@ func (s settings) runSnapshots(ctx context.Context, restConfig *rest.Config, f *
 	}
 	cfg := snapshots.Config{
 		Names: grant.NamesFor(s.prefix), Cache: objects, Root: f.root, NamespaceStored: f.stored.Value(),
+		Retention: f.retention, ReleaseNamespace: s.releaseNamespace,
 		AgentNamespace: s.releaseNamespace, AgentSelector: agents,
 		AuditLog: log, Events: s.newRecorder(ctx, api, m.GetScheme()), Metrics: metrics.Registry, Clock: clock.RealClock{},
 	}

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -21,9 +19,10 @@ import (
 	nodemounts "github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/cachereport"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
@@ -109,8 +108,9 @@ func (b *bothControllers) expectZero(c cluster, metric string) {
 	}
 }
 
-func (b *bothControllers) dirOf(o client.Object) string {
-	return filepath.Join(b.root, storedir.Dir(o.GetNamespace(), string(o.GetUID())))
+// series returns the records of a directory in the tests' namespace.
+func (b *bothControllers) series(id string) records.Series {
+	return records.Series{Storage: storage.Local(b.root), Dir: storedir.Dir(namespace, id)}
 }
 
 // bystander is Ada, who has a home folder and a workspace in her Pod.
@@ -129,6 +129,7 @@ func (c cluster) startBystander(name string) bystander {
 	c.must(c.Create(c.Context(), b.workspace))
 	b.binding = c.mountsWith(ada, name, v1alpha1.PodSelector{Name: name}, home("home"), v1alpha1.Mount{Target: "work", Workspace: &v1alpha1.WorkspaceSource{Name: name}})
 	c.waitForGrants(b.pod, map[string]string{"home": "home", "work": ""})
+	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(b.workspace), b.workspace))
 	return b
 }
 
@@ -136,8 +137,10 @@ func (c cluster) startBystander(name string) bystander {
 func (b bystander) saveAndRevoke(controllers *bothControllers) {
 	b.Helper()
 	b.must(b.Create(b.Context(), &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: b.pod.Name}}))
-	store := generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(controllers.dirOf(b.workspace)) }}}
-	_, err := store.Commit(generations.Record{Writer: generations.Writer{ID: copyID, Node: b.pod.Name, Pod: b.pod.Name, PodUID: string(b.pod.UID)}})
+	head, err := controllers.series(b.workspace.Status.StoreID).Update(b.Context(), func(r *records.Record) error {
+		r.Open(records.Writer{ID: copyID, Node: b.pod.Name, Pod: b.pod.Name, PodUID: string(b.pod.UID)}, "")
+		return nil
+	})
 	b.must(err)
 	b.patch(b.workspace, `{"spec": {"saveRequest": 1}}`)
 	b.eventually("the request for a save", func() error {
@@ -147,7 +150,7 @@ func (b bystander) saveAndRevoke(controllers *bothControllers) {
 		}
 		return nil
 	})
-	report := grant.WorkspaceReport{Workspace: b.workspace.Ref(), Record: 1, Requested: grant.SaveResult{Number: 1}}
+	report := grant.WorkspaceReport{Workspace: b.workspace.Ref(), Record: head.Number, Requested: grant.SaveResult{Number: 1}}
 	b.annotate(b.pod, names.WorkspaceReports, grant.WorkspaceReports{copyID: report}.Encode())
 	b.eventually("the save", func() error {
 		b.must(b.Get(b.Context(), client.ObjectKeyFromObject(b.workspace), b.workspace))
@@ -265,21 +268,23 @@ func undecodablePolicy(c cluster, _ *bothControllers) {
 	c.waitForPolicyStatus(policy, "Valid 1 1 0")
 }
 
-// expectKept restarts the controllers, waits until they have collected the garbage, and checks that a directory remains.
-func (c cluster) expectKept(controllers *bothControllers, o client.Object) {
+// expectKept restarts the controllers, waits until they have swept the namespace, and checks that a directory is neither
+// retained nor purged.
+func (c cluster) expectKept(controllers *bothControllers, id string) {
 	c.Helper()
-	garbage := c.startBystander("garbage-of-" + o.GetName()).workspace
+	empty := c.startBystander("beside-" + id).workspace
 	controllers.stop(c)
-	c.must(c.Delete(c.Context(), garbage))
+	c.must(c.Delete(c.Context(), empty))
 	controllers.start(c)
-	c.eventually("the collection", func() error {
-		if _, err := os.Stat(controllers.dirOf(garbage)); !os.IsNotExist(err) {
-			return errors.Join(errors.New("a deleted workspace still has its directory"), err)
+	c.eventually("the sweep", func() error {
+		if head, err := controllers.series(empty.Status.StoreID).Head(c.Context()); !head.Purged {
+			return errors.Join(errors.New("a deleted workspace without data is not purged"), err)
 		}
 		return nil
 	})
-	_, err := os.Stat(controllers.dirOf(o))
-	c.must(err)
+	if head, err := controllers.series(id).Head(c.Context()); err != nil || head.IsDeleted() {
+		c.Fatalf("the head is %+v: %v", head, err)
+	}
 }
 
 func undecodableWorkspace(c cluster, controllers *bothControllers) {
@@ -288,7 +293,7 @@ func undecodableWorkspace(c cluster, controllers *bothControllers) {
 	c.waitForGrants(ada.pod, map[string]string{"home": "home"})
 	c.waitForCondition(ada.binding, "Undecodable", "the Workspace workspace cannot be decoded")
 	c.waitForReason("Workspace", ada.workspace.Name, "Undecodable", "2026-01-01t")
-	c.expectKept(controllers, ada.workspace)
+	c.expectKept(controllers, ada.workspace.Status.StoreID)
 	stored, err := c.raw(http.MethodGet, "Workspace").Name(ada.workspace.Name).DoRaw(c.Context())
 	if err != nil || !strings.Contains(string(stored), `"imageDigest":"kept"`) {
 		c.Errorf("the workspace is %s: %v", stored, err)
@@ -312,11 +317,12 @@ func undecodableSnapshot(c cluster, controllers *bothControllers) {
 	c.waitForCondition(c.mounts(p.Name, v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "scratch", Empty: &v1alpha1.EmptySource{}}), "Mounted", "")
 	s := c.snapshot("snapshot", p.Name, "scratch")
 	c.waitForReason("MountSnapshot", s.Name, "InProgress", "waiting for the agent of the node")
+	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(s), s))
 	c.annotate(p, names.SnapshotStatus, grant.SnapshotStatuses{s.Ref(): {Total: 1, Digest: "sha256:" + strings.Repeat("0", 64), Base: grant.Base{Kind: grant.KindEmpty}}}.Encode())
 	c.waitForReason("MountSnapshot", s.Name, "Stored", "")
 
 	c.must(c.rawPatch("MountSnapshot", s.Name, "", `{"spec": {"ttlSeconds": 4294967297}}`)) // 1, if it were truncated
-	c.expectKept(controllers, s)
+	c.expectKept(controllers, s.Status.StoreID)
 	fork := c.mounts("fork", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Target: "fork", Snapshot: &v1alpha1.SnapshotSource{Name: s.Name}})
 	c.waitForCondition(fork, "SnapshotRefused", "the MountSnapshot snapshot cannot be decoded")
 	c.must(c.rawPatch("MountSnapshot", s.Name, "", `{"spec": {"ttlSeconds": null}}`))

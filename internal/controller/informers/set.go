@@ -58,6 +58,12 @@ func (s Set) shardOf(namespace string) (shard, bool) {
 	return shard{}, false
 }
 
+// Watches reports whether the set has the objects of a namespace, once they are listed.
+func (s Set) Watches(namespace string) bool {
+	_, watched := s.shardOf(namespace)
+	return watched
+}
+
 // Synced reports whether the objects of a namespace have been listed. That never changes back.
 func (s Set) Synced(namespace string) bool {
 	shard, watched := s.shardOf(namespace)

@@ -4,7 +4,7 @@ import (
 	"errors"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 func abandonRacesWithANode(f *workspaces) {
@@ -17,12 +17,14 @@ func abandonRacesWithANode(f *workspaces) {
 		f.Errorf("a workspace without a directory has the status %+v", unprepared.Status)
 	}
 
-	// The node has read the empty head, and commits after the controller.
+	// The node has read the head, and commits after the controller.
 	late := f.createWorkspace("16Mi")
 	f.sync(late)
-	opening, _ := generations.Record{}.OpenFor(generations.Writer{ID: "a"}, "")
+	opening, err := f.store.seriesOf(late).Head(f.Context())
+	f.must(err)
+	opening.Open(records.Writer{ID: "a"}, "")
 	abandon(late)
-	if _, err := f.generations(late, "").Commit(opening); !errors.Is(err, generations.ErrConflict) || !late.Status.Abandoned {
+	if _, err := f.store.seriesOf(late).Commit(f.Context(), opening); !errors.Is(err, records.ErrConflict) || !late.Status.Abandoned {
 		f.Errorf("the late node got %v, and the status is %+v", err, late.Status)
 	}
 
@@ -38,8 +40,8 @@ func abandonWithoutStatus(f *workspaces) {
 	w := f.createWorkspace("16Mi")
 	initial := *w.Status.DeepCopy()
 	f.open(w, "a")
-	f.save(f.generations(w, ""), "file", 1)
-	f.must(f.generations(w, "").Release("a"))
+	f.save(f.store.seriesOf(w), "file", 1)
+	f.release(w, "a")
 	f.sync(w)
 
 	w.Status = initial // as in a backup of etcd from before the workspace was prepared

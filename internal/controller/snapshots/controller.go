@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/client-go/tools/record"
 	"k8s.io/client-go/util/workqueue"
@@ -54,6 +56,10 @@ type Config struct {
 	Root string
 	// NamespaceStored is how many bytes all authors of a namespace may store together.
 	NamespaceStored int64
+	// Retention is how long the data of a deleted object is kept.
+	Retention time.Duration
+	// ReleaseNamespace has the RetainedData that only administrators may see and decide on. If it is "", there is none.
+	ReleaseNamespace string
 	// AgentNamespace and AgentSelector find the Pods of the node agents. If the selector is empty, as where agents run
 	// outside the cluster, every ready Node is assumed to have a working agent.
 	AgentNamespace string
@@ -69,7 +75,7 @@ type Config struct {
 type cluster struct {
 	names  grant.Names
 	reader client.Reader // uncached
-	cache  client.Reader // has the MountSnapshots and Workspaces
+	cache  client.Reader // has the MountSnapshots, Workspaces and RetainedData
 	writer client.Client
 }
 
@@ -81,18 +87,28 @@ type shared struct {
 	events   record.EventRecorder
 	clock    clock.PassiveClock
 
-	namespaceStored int64 // see Config
+	// See Config for these.
+	namespaceStored  int64
+	retention        time.Duration
+	releaseNamespace string
 
+	clusterID atomic.Pointer[string] // see place.cluster
 	// charged has the bytes that each workspace counts against the limits, by its client.ObjectKey. The cache may not
-	// show a new or larger size yet.
+	// show a larger size yet.
 	charged sync.Map
-	merges  mergeTurns
+	// charging has a *sync.Mutex for each namespace, which is held from measuring its usage until the commit that adds to it.
+	charging  sync.Map
+	merges    mergeTurns
+	inventory inventory
+	deletions deletions
+	// requestSweep has retentionReconciler look at a namespace soon.
+	requestSweep func(namespace string)
 }
 
 type queue = workqueue.TypedRateLimitingInterface[ctrl.Request]
 
 // watched holds the informers.
-type watched struct{ snapshots, workspaces, pods, nodes, agents informers.Set }
+type watched struct{ snapshots, workspaces, mirrors, pods, nodes, agents informers.Set }
 
 // SetupWithManager registers the reconcilers.
 func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
@@ -104,11 +120,13 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	cache := informers.NewClient(mgr.GetClient(), w.snapshots, w.workspaces)
+	cache := informers.NewClient(mgr.GetClient(), w.snapshots, w.workspaces, w.mirrors)
+	volume := &sharedVolume{root: cfg.Root, timeout: storeTimeout}
 	r := &shared{
 		cluster:  cluster{names: cfg.Names, reader: reader, cache: cache, writer: mgr.GetClient()},
-		store:    &store{root: cfg.Root, timeout: storeTimeout},
-		auditLog: cfg.AuditLog, events: cfg.Events, clock: cfg.Clock, namespaceStored: cfg.NamespaceStored,
+		store:    &store{storageFor: volume.storageFor},
+		auditLog: cfg.AuditLog, events: cfg.Events, clock: cfg.Clock,
+		namespaceStored: cfg.NamespaceStored, retention: cfg.Retention, releaseNamespace: cfg.ReleaseNamespace,
 	}
 	workspaces := &workspaceReconciler{
 		shared: r,
@@ -124,8 +142,8 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	if err := workspaces.setUp(mgr, w); err != nil {
 		return fmt.Errorf("setting up the reconciler of workspaces: %w", err)
 	}
-	if err := r.setUpGarbageCollection(mgr, w); err != nil {
-		return fmt.Errorf("setting up the garbage collection: %w", err)
+	if err := r.setUpRetention(mgr, w); err != nil {
+		return fmt.Errorf("setting up the reconciler of retained data: %w", err)
 	}
 	return cfg.Metrics.Register(prometheus.CollectorFunc(r.collectMetrics))
 }
@@ -133,9 +151,12 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 func addInformers(cfg Config) (watched, error) {
 	var w watched
 	pods := corev1.SchemeGroupVersion.WithResource("pods")
+	mirrors := withRequests(informers.Custom("retaineddata", &v1alpha1.RetainedData{}))
+	mirrors.ClusterScoped = true // the release's namespace need not be served
 	resources := map[*informers.Set]informers.Resource{
-		&w.snapshots:  informers.Custom("mountsnapshots", &v1alpha1.MountSnapshot{}),
-		&w.workspaces: informers.Custom("workspaces", &v1alpha1.Workspace{}),
+		&w.snapshots:  withRequests(informers.Custom("mountsnapshots", &v1alpha1.MountSnapshot{})),
+		&w.workspaces: withRequests(informers.Custom("workspaces", &v1alpha1.Workspace{})),
+		&w.mirrors:    mirrors,
 		&w.pods:       informers.Metadata(pods, cfg.Names.Label, cfg.Names.Mounts, cfg.Names.SnapshotRequests, cfg.Names.WorkspaceReports),
 		&w.nodes:      nodeResource(),
 	}
@@ -163,6 +184,33 @@ func addInformers(cfg Config) (watched, error) {
 	return w, errors.Join(snapshotsErr, workspacesErr)
 }
 
+// withRequests makes a resource keep the little metadata on which retention depends.
+func withRequests(resource informers.Resource) informers.Resource {
+	resource.Transform = func(stored any) (any, error) {
+		o, isObject := stored.(client.Object)
+		if !isObject {
+			return stored, nil
+		}
+		annotations, owners := o.GetAnnotations(), o.GetOwnerReferences()
+		if _, err := informers.StripMetadata(o); err != nil {
+			return nil, err
+		}
+		kept := metav1.ObjectMeta{Annotations: o.GetAnnotations()}
+		for _, key := range []string{v1alpha1.PurgeAnnotation, v1alpha1.AdoptIntoAnnotation} {
+			const maxUID = 64
+			if value := annotations[key]; value != "" && len(value) <= maxUID {
+				metav1.SetMetaDataAnnotation(&kept, key, value)
+			}
+		}
+		o.SetAnnotations(kept.Annotations)
+		if len(owners) > 0 {
+			o.SetOwnerReferences(make([]metav1.OwnerReference, 1)) // only their presence matters
+		}
+		return o, nil
+	}
+	return resource
+}
+
 // onceSynced postpones the requests of a namespace until what its users store can be counted. It does not wait for the
 // Pods: a namespace that is being deleted loses the Role for them.
 func (w watched) onceSynced(r reconcile.Reconciler) reconcile.Reconciler {
@@ -181,6 +229,7 @@ func (r *shared) setUpSnapshots(mgr ctrl.Manager, w watched) error {
 		}
 		return requests
 	}))
+	w.mirrors.Watch(b, enqueueSuccessor(w.snapshots))
 	return b.Complete(w.onceSynced(&snapshotReconciler{r}))
 }
 
@@ -210,6 +259,7 @@ func (r *workspaceReconciler) setUp(mgr ctrl.Manager, w watched) error {
 	w.agents.Watch(b, handler.EnqueueRequestsFromMapFunc(func(ctx context.Context, pod client.Object) []ctrl.Request {
 		return r.workspacesOnNode(ctx, pod.(*corev1.Pod).Spec.NodeName)
 	}), whenChanged(describeAgent))
+	w.mirrors.Watch(b, enqueueSuccessor(w.workspaces))
 	b.WatchesRawSource(source.Func(func(ctx context.Context, q queue) error {
 		go r.poller.run(ctx, func(key client.ObjectKey) { q.Add(ctrl.Request{NamespacedName: key}) })
 		return nil
@@ -245,19 +295,50 @@ func (c cluster) workspacesOnNode(ctx context.Context, node string) (requests []
 	return requests
 }
 
-// setUpGarbageCollection collects after each deletion, and after the first list of each namespace, because an earlier
-// deletion causes no event.
-func (r *shared) setUpGarbageCollection(mgr ctrl.Manager, w watched) error {
-	b := ctrl.NewControllerManagedBy(mgr).Named("garbage").WithOptions(options())
+// enqueueSuccessor maps a RetainedData to the object that waits for it: for its purge, or for the permission to adopt it.
+func enqueueSuccessor(objects informers.Set) handler.EventHandler {
+	return handler.EnqueueRequestsFromMapFunc(func(_ context.Context, o client.Object) []ctrl.Request {
+		data := o.(*v1alpha1.RetainedData).Data
+		if successor, exists := objects.Get(data.Namespace, data.Name).(client.Object); exists && waitsForDirectory(successor) {
+			return []ctrl.Request{requestFor(successor)}
+		}
+		return nil
+	})
+}
+
+// setUpRetention sweeps a namespace after each deletion and each change of a RetainedData, and all of them after each
+// first list, because an earlier deletion causes no event.
+func (r *shared) setUpRetention(mgr ctrl.Manager, w watched) error {
+	o := options()
+	sweeps := workqueue.NewTypedRateLimitingQueueWithConfig(o.RateLimiter, workqueue.TypedRateLimitingQueueConfig[ctrl.Request]{Name: "retention"})
+	o.NewQueue = func(string, workqueue.TypedRateLimiter[ctrl.Request]) queue { return sweeps }
+	r.requestSweep = func(namespace string) {
+		sweeps.Add(ctrl.Request{NamespacedName: client.ObjectKey{Namespace: namespace}})
+	}
+
+	b := ctrl.NewControllerManagedBy(mgr).Named("retention").WithOptions(o)
 	for _, set := range []informers.Set{w.snapshots, w.workspaces} {
-		set.Watch(b, handler.Funcs{DeleteFunc: func(_ context.Context, _ event.DeleteEvent, q queue) { q.Add(ctrl.Request{}) }})
-		b.WatchesRawSource(source.Func(func(ctx context.Context, q queue) error {
-			collect := set.OnSynced(func(context.Context, string) { q.Add(ctrl.Request{}) })
-			go func() { _ = collect.Start(ctx) }() // it returns no error
+		set.Watch(b, handler.Funcs{DeleteFunc: func(_ context.Context, e event.DeleteEvent, _ queue) {
+			// An object that a new list merely lacks may have been lost, as by the restore of an old backup of the API server.
+			if !e.DeleteStateUnknown {
+				r.deletions.add(e.Object)
+			}
+			r.requestSweep(e.Object.GetNamespace())
+		}})
+		b.WatchesRawSource(source.Func(func(ctx context.Context, _ queue) error {
+			sweepAll := set.OnSynced(func(context.Context, string) { r.requestSweep("") })
+			go func() { _ = sweepAll.Start(ctx) }() // it returns no error
 			return nil
 		}))
 	}
-	return b.Complete(reconcile.Func(r.collectGarbage))
+	w.mirrors.Watch(b, handler.EnqueueRequestsFromMapFunc(func(_ context.Context, mirror client.Object) []ctrl.Request {
+		return []ctrl.Request{{NamespacedName: client.ObjectKey{Namespace: r.subjectOf(mirror.(*v1alpha1.RetainedData))}}}
+	}))
+	isListed := func(namespace string) bool {
+		hasSynced := w.snapshots.Synced(namespace) && w.workspaces.Synced(namespace)
+		return hasSynced || !w.workspaces.Watches(namespace)
+	}
+	return b.Complete(&retentionReconciler{shared: r, isListed: isListed, isServed: w.workspaces.Watches})
 }
 
 // options caps the retry backoff, so that work resumes soon after an outage of the store.

@@ -2,9 +2,9 @@ package snapshots
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
-	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -28,10 +28,17 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
+	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
-const namespace = "default"
+const (
+	namespace = "default"
+	retention = 7 * 24 * time.Hour
+)
 
 var names = grant.NamesFor("")
 
@@ -58,6 +65,7 @@ type fixture struct {
 	*testing.T
 	api    client.WithWatch
 	pod    *corev1.Pod
+	volume *sharedVolume
 	store  *store
 	clock  *clocktesting.FakeClock
 	audit  bytes.Buffer
@@ -65,14 +73,18 @@ type fixture struct {
 
 	// reads intercepts the reconcilers' reads from the API server.
 	reads interceptor.Funcs
+	// hook runs each operation on the store.
+	hook storagetest.Hook
 	// write runs each write of the reconcilers to the API server.
 	write func(send func() error) error
 }
 
 func newFixture(t *testing.T, api client.WithWatch) *fixture {
-	f := &fixture{T: t, api: api, store: &store{root: t.TempDir(), timeout: time.Minute}, clock: clocktesting.NewFakeClock(time.Now())}
+	f := &fixture{T: t, api: api, volume: &sharedVolume{root: t.TempDir(), timeout: time.Minute}, clock: clocktesting.NewFakeClock(time.Now())}
 	f.events, f.write = record.NewFakeRecorder(100), func(send func() error) error { return send() }
-	f.must(os.Chmod(f.store.root, 0o777))
+	f.hook = func(_ storagetest.Op, _ string, perform func() error) error { return perform() }
+	f.store = &store{storageFor: func(dir string) storage.Storage { return storagetest.Intercept(f.volume.storageFor(dir), f.hook) }}
+	f.must(os.Chmod(f.volume.root, 0o777))
 	f.createPod(metav1.ObjectMeta{GenerateName: "pod-"})
 	return f
 }
@@ -169,7 +181,20 @@ func (f *fixture) reconciler() *snapshotReconciler {
 			return f.write(func() error { return c.Status().Update(ctx, o) })
 		},
 	})}
-	return &snapshotReconciler{&shared{cluster: c, store: f.store, auditLog: slog.New(slog.NewTextHandler(&f.audit, nil)), events: f.events, clock: f.clock, namespaceStored: policy.Unlimited}}
+	return &snapshotReconciler{&shared{
+		cluster: c, store: f.store, auditLog: slog.New(slog.NewTextHandler(&f.audit, nil)), events: f.events, clock: f.clock,
+		namespaceStored: policy.Unlimited, retention: retention, requestSweep: func(string) {},
+	}}
+}
+
+// sweep reconciles the directories that have no object, with a controller that has seen these deletions.
+func (f *fixture) sweep(deleted ...client.Object) error {
+	r := &retentionReconciler{shared: f.reconciler().shared, isListed: func(string) bool { return true }, isServed: func(string) bool { return true }}
+	for _, o := range deleted {
+		r.deletions.add(o)
+	}
+	_, err := r.Reconcile(f.Context(), ctrl.Request{NamespacedName: client.ObjectKey{Namespace: namespace}})
+	return err
 }
 
 // reconcile runs each reconciler once.
@@ -177,8 +202,8 @@ func (f *fixture) reconcile(s *v1alpha1.MountSnapshot) (ctrl.Result, error) {
 	r := f.reconciler()
 	result, err := r.Reconcile(f.Context(), ctrl.Request{NamespacedName: client.ObjectKeyFromObject(s)})
 	_, requestErr := (&requestReconciler{r.cluster}).Reconcile(f.Context(), ctrl.Request{NamespacedName: podKey(s)})
-	_, collectErr := r.collectGarbage(f.Context(), ctrl.Request{})
-	return result, errors.Join(err, requestErr, collectErr)
+	sweepErr := f.sweep()
+	return result, errors.Join(err, requestErr, sweepErr)
 }
 
 // settle reconciles until the object stops changing, and returns the last result.
@@ -203,13 +228,29 @@ func (f *fixture) expect(s *v1alpha1.MountSnapshot, reason, text string) {
 	}
 }
 
-func (f *fixture) dir(s *v1alpha1.MountSnapshot) string {
-	return filepath.Join(f.store.root, storedir.Dir(s.Namespace, string(s.UID)))
+// dir returns the path of an object's directory, or of the one that it would get.
+func (f *fixture) dir(o client.Object) string {
+	return filepath.Join(f.volume.root, storedir.Dir(namespace, cmp.Or(storeIDOf(o), newID(o))))
 }
 
-func (f *fixture) hasDir(s *v1alpha1.MountSnapshot) bool {
-	_, err := os.Stat(f.dir(s))
-	return !errors.Is(err, fs.ErrNotExist)
+// hasDir reports whether an object's directory has anything but a tombstone.
+func (f *fixture) hasDir(o client.Object) bool {
+	f.Helper()
+	head, err := f.store.series(namespace, filepath.Base(f.dir(o))).Head(f.Context())
+	entries, _ := os.ReadDir(f.dir(o))
+	isPurged := err == nil && head.Purged && len(entries) == 1
+	return len(entries) > 0 && !isPurged
+}
+
+// writeChunk acts as an agent that writes a pack on top of head.
+func (f *fixture) writeChunk(series records.Series, head records.Record, content string) (pack.Digest, []pack.Pack) {
+	f.Helper()
+	w := pack.NewWriter(series.Packs(), pack.WriterOptions{NewName: head.NewPackName, MaxBytes: pack.NoLimit})
+	digest, err := w.Put(f.Context(), []byte(content))
+	f.must(err)
+	packs, err := w.Finish(f.Context())
+	f.must(err)
+	return digest, packs
 }
 
 func (f *fixture) request(s *v1alpha1.MountSnapshot) grant.SnapshotRequest {
@@ -228,13 +269,25 @@ func (f *fixture) expectNothingLeft(s *v1alpha1.MountSnapshot) {
 	}
 }
 
-// report acts as the agent: it writes a file into the snapshot's directory, and then its status.
+// report acts as the agent: it writes a pack into the snapshot's directory, commits it if the status has a digest, and
+// then writes the status.
 func (f *fixture) report(s *v1alpha1.MountSnapshot, status grant.SnapshotStatus) {
 	f.Helper()
-	f.must(os.WriteFile(filepath.Join(f.dir(s), "file.tar"), nil, 0o600))
+	series := f.store.seriesOf(s)
+	head, err := series.Head(f.Context())
+	f.must(err)
+	root, packs := f.writeChunk(series, head, snapshotContent)
+	if status.Digest != "" {
+		head.Base, head.Packs = status.Base, packs
+		head.Checkpoints = []records.Checkpoint{{Number: head.Number + 1, Root: root}}
+		_, err := series.Commit(f.Context(), head)
+		f.must(err)
+	}
 	f.annotate(names.SnapshotStatus, *grant.SnapshotStatuses{s.Ref(): status}.Encode())
 }
 
+const snapshotContent = "content"
+
 func stored() grant.SnapshotStatus {
-	return grant.SnapshotStatus{Written: 50<<20 + 1, Total: 50<<20 + 1, Digest: "sha256:" + strings.Repeat("0", 64), Base: grant.Base{Kind: grant.KindEmpty}, PausedMillis: 12}
+	return grant.SnapshotStatus{Written: 50<<20 + 1, Total: 50<<20 + 1, Digest: pack.Sum([]byte(snapshotContent)).String(), Base: grant.Base{Kind: grant.KindEmpty}, PausedMillis: 12}
 }

@@ -2,11 +2,11 @@ package snapshots
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
+	"slices"
+	"sync"
 
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
@@ -15,154 +15,218 @@ import (
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
-	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// create durably creates the directory of a snapshot or a workspace, if its user may store need bytes for it. room is
-// how many they may store for it. Under a limit, one call runs in a namespace at a time.
-func (r *shared) create(ctx context.Context, o client.Object, need int64) (room int64, err error) {
-	crds, err := r.getCRDs(ctx)
+// charge calls commit if the user of o may store need bytes for it, and returns how many they may store for it. Under a
+// limit, one call runs in a namespace at a time.
+func (r *shared) charge(ctx context.Context, o client.Object, here place, need int64, commit func() error) (room int64, err error) {
+	limits, err := r.limitsOf(ctx, o)
 	if err != nil {
 		return 0, err
 	}
-	limit, err := r.storedLimit(ctx, o)
+	if limits.Stored == policy.Unlimited {
+		return policy.Unlimited, commit()
+	}
+	lock, _ := r.charging.LoadOrStore(o.GetNamespace(), &sync.Mutex{})
+	lock.(*sync.Mutex).Lock()
+	defer lock.(*sync.Mutex).Unlock()
+
+	used, err := r.measure(ctx, o, here)
 	if err != nil {
 		return 0, err
 	}
-	entry := indexEntry{crd: crds.snapshots, namespace: o.GetNamespace(), uid: string(o.GetUID()), user: access.Of(o).UserID()}
-	_, isWorkspace := o.(*v1alpha1.Workspace)
-	if isWorkspace {
-		entry.crd = crds.workspaces
+	allowed := r.allowanceOf(o, used, limits.Stored)
+	snapshotHasHadItsTurn := kindOf(o) == records.KindSnapshot && used.hasDirectory
+	switch {
+	case need > allowed.room():
+		return 0, exceededProblem(o, allowed)
+	case used.retainedCount >= limits.Objects && !used.hasDirectory:
+		return 0, access.Problemf(v1alpha1.ReasonLimitExceeded, "%s", policy.Exceeded(access.Of(o), "objects", used.retainedCount, limits.Objects,
+			"that is the retained data of deleted objects: purge some with `node-mounts retained purge`"))
+	case used.isIncomplete && !snapshotHasHadItsTurn:
+		return 0, access.Problemf(v1alpha1.ReasonInProgress, "waiting for another snapshot of this user to be stored, or for a purge")
 	}
-	record, _ := json.Marshal(recordOf(o)) // cannot fail
-	var perNamespace []deadline.Key
-	if limit != policy.Unlimited {
-		perNamespace = append(perNamespace, deadline.Key{Name: "namespace " + o.GetNamespace(), Limit: 1, Shared: true})
-	}
-	// A call that has timed out may still write to this, so it is not the named result.
-	available := int64(policy.Unlimited)
-	err = r.store.do(ctx, entry.dir(), func(root *os.Root) error {
-		if limit != policy.Unlimited {
-			stored, err := r.measure(ctx, o)
-			if err != nil {
-				return err
-			}
-			allowed := r.allowanceOf(o, stored, limit)
-			available = allowed.room()
-			if need > available {
-				return exceededProblem(o, allowed)
-			}
-			if err := checkTurn(root, crds, entry, stored); err != nil {
-				return err
-			}
-		}
-		if isWorkspace {
-			r.charged.Store(client.ObjectKeyFromObject(o), need)
-		}
-		return createDir(root, entry, record)
-	}, perNamespace...)
-	if err != nil {
-		return 0, storeProblem("creating its directory", err)
-	}
-	return available, nil
+	return allowed.room(), commit()
 }
 
-// checkTurn returns a problem while the user of an entry has another directory whose size is not counted: that of a
-// snapshot in progress, or of a deleted object.
-func checkTurn(root *os.Root, crds crdUIDs, own indexEntry, stored storage) error {
-	_, err := root.Stat(own.dir())
-	snapshotHasHadItsTurn := own.crd == crds.snapshots && err == nil
-	if snapshotHasHadItsTurn {
+// createSnapshotDirectory creates the directory of a snapshot, and returns how many bytes its user may store in it.
+func (r *shared) createSnapshotDirectory(ctx context.Context, s *v1alpha1.MountSnapshot) (room int64, err error) {
+	here, err := r.locate(ctx, s.Namespace)
+	if err != nil {
+		return 0, err
+	}
+	return r.charge(ctx, s, here, 1, func() error { return r.createDirectory(ctx, s, withIdentity(describeSnapshot(s), s, here)) })
+}
+
+// createDirectory commits the first record of the directory in the status of o. It can be repeated.
+func (r *shared) createDirectory(ctx context.Context, o client.Object, described records.Object) error {
+	id := storeIDOf(o)
+	_, err := r.update(ctx, o.GetNamespace(), id, func(head *records.Record) error {
+		switch {
+		case head.Object.UID != described.UID:
+			return access.Problemf(v1alpha1.ReasonRetainedDataConflict, "another object has adopted its directory %s: delete this one, and create it again", id)
+		case head.Object == described, head.WasOpened():
+			return records.ErrUnchanged
+		}
+		head.Object = described // the spec has changed since an attempt that did not reach the status
 		return nil
+	})
+	if errors.Is(err, fs.ErrNotExist) {
+		_, err = r.commit(ctx, o.GetNamespace(), id, records.Record{Object: described})
 	}
-	entries, err := readIndex(root)
-	if err != nil {
-		return err
+	if errors.Is(err, records.ErrPurged) {
+		return access.Problemf(v1alpha1.ReasonRetainedDataNotFound, "its directory %s has been purged: delete this object, and create it again", id)
 	}
-	for _, entry := range entries {
-		isOfSameUser := crds.has(entry.crd) && entry.namespace == own.namespace && entry.user == own.user
-		if !isOfSameUser || stored.counted[entry.uid] {
-			continue
-		}
-		_, err := root.Stat(entry.dir())
-		if err == nil {
-			return access.Problemf(v1alpha1.ReasonInProgress, "waiting for another snapshot of this user to be stored, or for a deletion")
-		}
-		if !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-	}
-	return nil
+	return storeProblem("creating its directory", err)
 }
 
-// storedLimit returns how many bytes the user of o may store, or policy.Unlimited.
-func (c cluster) storedLimit(ctx context.Context, o client.Object) (int64, error) {
+// limitsOf returns the limits of the user of o.
+func (c cluster) limitsOf(ctx context.Context, o client.Object) (policy.Amounts, error) {
 	var p v1alpha1.MountPolicy
 	if err := c.reader.Get(ctx, client.ObjectKey{Name: access.Of(o).PolicyName()}, &p); client.IgnoreNotFound(err) != nil {
-		return 0, fmt.Errorf("getting the MountPolicy: %w", err)
+		return policy.Amounts{}, fmt.Errorf("getting the MountPolicy: %w", err)
 	}
-	return policy.Limits(&p, access.Of(o)).Stored, nil
+	return policy.Limits(&p, access.Of(o)), nil
 }
 
-// storage is what is stored in a namespace besides one object.
-type storage struct {
-	ofUser, ofAuthors int64           // the bytes of that object's user, and of all authors
-	counted           map[string]bool // the UIDs of that object, and of those whose size is known
-}
-
-// measure returns what is stored in the namespace of o besides o.
-func (r *shared) measure(ctx context.Context, o client.Object) (storage, error) {
+// cachedObjects returns the snapshots and workspaces of a namespace. They must not be modified.
+func (c cluster) cachedObjects(ctx context.Context, namespace string) ([]client.Object, error) {
 	var snapshots v1alpha1.MountSnapshotList
 	var workspaces v1alpha1.WorkspaceList
 	for _, list := range []client.ObjectList{&snapshots, &workspaces} {
-		if err := r.cache.List(ctx, list, client.InNamespace(o.GetNamespace()), client.UnsafeDisableDeepCopy); err != nil {
-			return storage{}, fmt.Errorf("listing the snapshots and workspaces: %w", err)
+		if err := c.cache.List(ctx, list, client.InNamespace(namespace), client.UnsafeDisableDeepCopy); err != nil {
+			return nil, fmt.Errorf("listing the snapshots and workspaces: %w", err)
 		}
 	}
-	user := access.Of(o).UserID()
-	stored := storage{counted: map[string]bool{string(o.GetUID()): true}}
-	add := func(other client.Object, bytes int64) {
-		stored.counted[string(other.GetUID())] = true
-		if access.Of(other).UserID() == user {
-			stored.ofUser += bytes
-		}
-		if owner := access.Of(other); owner.Author != nil {
-			if decode.Problem(other) != "" { // its size is unknown, and refusing would let one object stop other users
-				bytes = max(bytes, policy.Limits(nil, owner).Stored)
-			}
-			stored.ofAuthors += bytes
-		}
-	}
-	if placeholder := firstPlaceholder(user, snapshots.Items, workspaces.Items); placeholder != nil {
-		return storage{}, access.Problemf(v1alpha1.ReasonInProgress, "what this user stores cannot be counted, because %s", decode.Problem(placeholder))
-	}
+	var objects []client.Object
 	for i := range snapshots.Items {
-		if s := &snapshots.Items[i]; s.StoredBytes() > 0 || decode.Problem(s) != "" {
-			add(s, s.StoredBytes())
-		}
+		objects = append(objects, &snapshots.Items[i])
 	}
 	for i := range workspaces.Items {
-		if w := &workspaces.Items[i]; w.UID != o.GetUID() {
-			value, _ := r.charged.Load(client.ObjectKeyFromObject(w))
-			charged, _ := value.(int64)
-			add(w, max(w.StoredBytes(), charged))
+		objects = append(objects, &workspaces.Items[i])
+	}
+	return objects, nil
+}
+
+// usage is what is stored in a namespace besides one object.
+type usage struct {
+	user              string // the ID of that object's user
+	ofUser, ofAuthors int64  // in bytes
+	// retainedBytes is the part of ofUser that has no object, in retainedCount directories.
+	retainedBytes, retainedCount int64
+	// isIncomplete is true while the user has a directory whose size is not known, or that is about to be purged.
+	isIncomplete bool
+	// hasDirectory is true if the object itself has its directory already.
+	hasDirectory bool
+}
+
+func (u *usage) add(owner v1alpha1.Access, bytes int64) {
+	if owner.UserID() == u.user {
+		u.ofUser += bytes
+	}
+	if owner.Author != nil {
+		u.ofAuthors += bytes
+	}
+}
+
+// measure returns what is stored in the namespace of o besides o. Each directory counts once: by the status of its
+// object if the cache has one with a size, and otherwise by its record.
+func (r *shared) measure(ctx context.Context, o client.Object, here place) (usage, error) {
+	objects, err := r.cachedObjects(ctx, o.GetNamespace())
+	if err != nil {
+		return usage{}, err
+	}
+	ids, err := r.store.subdirectories(ctx, o.GetNamespace())
+	if err != nil {
+		return usage{}, storeProblem("counting what is stored", err)
+	}
+	used := usage{user: access.Of(o).UserID(), hasDirectory: slices.Contains(ids, storeIDOf(o))}
+	isCounted := map[string]bool{storeIDOf(o): true}
+	exists := map[string]bool{}
+	for _, other := range objects {
+		exists[string(other.GetUID())] = true
+		owner := access.Of(other)
+		problem := decode.Problem(other)
+		if problem != "" && owner.UserID() == used.user {
+			return usage{}, access.Problemf(v1alpha1.ReasonInProgress, "what this user stores cannot be counted, because %s", problem)
+		}
+		if bytes := r.chargedBytes(other); bytes > 0 && !isCounted[storeIDOf(other)] {
+			isCounted[storeIDOf(other)] = true
+			used.add(owner, bytes)
 		}
 	}
-	return stored, nil
+	for _, id := range slices.DeleteFunc(ids, func(id string) bool { return isCounted[id] }) {
+		dir, err := r.cachedDirectory(ctx, o.GetNamespace(), id)
+		if err != nil {
+			return usage{}, storeProblem("counting what is stored", err)
+		}
+		isReadable := dir.state == dirEmpty || dir.state == dirFilled
+		switch {
+		case !isReadable, !here.has(dir.object):
+		case exists[dir.object.UID]:
+			used.addWithoutStatus(dir)
+		default:
+			r.addRetained(&used, dir)
+		}
+	}
+	return used, nil
+}
+
+// chargedBytes returns what an object in the cache counts against the limits, or 0 if its status does not say.
+func (r *shared) chargedBytes(o client.Object) int64 {
+	if s, isSnapshot := o.(*v1alpha1.MountSnapshot); isSnapshot {
+		return s.StoredBytes()
+	}
+	w := o.(*v1alpha1.Workspace)
+	if !w.Prepared() {
+		return 0
+	}
+	value, _ := r.charged.Load(client.ObjectKeyFromObject(w))
+	charged, _ := value.(int64)
+	return max(w.StoredBytes(), charged)
+}
+
+// addWithoutStatus counts the directory of an object whose status has no size.
+func (u *usage) addWithoutStatus(dir directory) {
+	owner := ownerOf(dir.object).Access()
+	u.add(owner, dir.bytes)
+	isBeingTaken := dir.object.Kind == records.KindSnapshot && !dir.object.Adopted
+	if isBeingTaken && owner.UserID() == u.user {
+		u.isIncomplete = true
+	}
+}
+
+// addRetained counts a directory that has no object.
+func (r *shared) addRetained(used *usage, dir directory) {
+	owner := ownerOf(dir.object).Access()
+	isOfUser := owner.UserID() == used.user
+	seen, _ := r.deletions.of(dir)
+	if r.isDisposable(dir) || seen.purge {
+		r.requestSweep(dir.namespace)
+		used.isIncomplete = used.isIncomplete || isOfUser
+		return
+	}
+	used.add(owner, dir.bytes)
+	if isOfUser {
+		used.retainedBytes += dir.bytes
+		used.retainedCount++
+	}
 }
 
 // allowance is a limit on stored bytes, and its use.
 type allowance struct {
 	used, limit int64
-	isNamespace bool // the limit is that of all authors together, and not the user's
+	retained    int64 // the user's own part of used that has no object
+	isNamespace bool  // the limit is that of all authors together, and not the user's
 }
 
 func (a allowance) room() int64 { return a.limit - a.used }
 
 // allowanceOf returns the limit that leaves o the least room.
-func (r *shared) allowanceOf(o client.Object, stored storage, userLimit int64) allowance {
-	ofUser := allowance{used: stored.ofUser, limit: userLimit}
-	ofNamespace := allowance{used: stored.ofAuthors, limit: r.namespaceStored, isNamespace: true}
+func (r *shared) allowanceOf(o client.Object, used usage, userLimit int64) allowance {
+	ofUser := allowance{used: used.ofUser, limit: userLimit, retained: used.retainedBytes}
+	ofNamespace := allowance{used: used.ofAuthors, limit: r.namespaceStored, retained: used.retainedBytes, isNamespace: true}
 	if access.Of(o).Author != nil && ofNamespace.room() < ofUser.room() {
 		return ofNamespace
 	}
@@ -171,15 +235,19 @@ func (r *shared) allowanceOf(o client.Object, stored storage, userLimit int64) a
 
 // exceeded returns the problem of a snapshot that has outgrown its room.
 func (r *shared) exceeded(ctx context.Context, s *v1alpha1.MountSnapshot) error {
-	limit, err := r.storedLimit(ctx, s)
+	limits, err := r.limitsOf(ctx, s)
 	if err != nil {
 		return err
 	}
-	stored, err := r.measure(ctx, s)
+	here, err := r.locate(ctx, s.Namespace)
 	if err != nil {
 		return err
 	}
-	return exceededProblem(s, r.allowanceOf(s, stored, limit))
+	used, err := r.measure(ctx, s, here)
+	if err != nil {
+		return err
+	}
+	return exceededProblem(s, r.allowanceOf(s, used, limits.Stored))
 }
 
 // exceededProblem names the limit that o does not fit into, and a remedy.
@@ -187,6 +255,9 @@ func exceededProblem(o client.Object, a allowance) error {
 	remedy := "this snapshot does not fit: delete other snapshots, or files in the copy, then delete this one and take it again"
 	if w, ok := o.(*v1alpha1.Workspace); ok {
 		remedy = "this workspace needs " + grant.FormatSize(policy.RoundUp(w.StoredBytes())) + " besides: lower spec.size, or delete other workspaces or snapshots"
+	}
+	if a.retained > 0 {
+		remedy += "; or purge the " + grant.FormatSize(policy.RoundUp(a.retained)) + " of retained data that `node-mounts retained list` shows"
 	}
 	used := grant.FormatSize(policy.RoundUp(a.used))
 	limit := grant.FormatSize(a.limit)

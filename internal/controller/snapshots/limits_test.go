@@ -1,8 +1,7 @@
 package snapshots
 
 import (
-	"os"
-	"path/filepath"
+	"time"
 
 	"k8s.io/apimachinery/pkg/api/resource"
 	ctrl "sigs.k8s.io/controller-runtime"
@@ -33,7 +32,8 @@ func storedBytesAreLimited(f *fixture) {
 		f.report(s, report)
 		f.expect(s, v1alpha1.ReasonStored, "")
 	}
-	first, second, third := f.createAs(ada), f.createAs(ada), f.createAs(ada)
+	first := f.create(v1alpha1.MountSnapshotSpec{Access: ada, Pod: v1alpha1.PodRef{Name: f.pod.Name}, Target: "scratch", TTLSeconds: 3600})
+	second, third := f.createAs(ada), f.createAs(ada)
 	expectRequest(first, 100<<20)
 	f.expect(second, v1alpha1.ReasonInProgress, "another snapshot of this user")
 	store(first, 60<<20)
@@ -44,7 +44,8 @@ func storedBytesAreLimited(f *fixture) {
 	store(third, 40<<20)
 	f.expect(f.createAs(ada), v1alpha1.ReasonLimitExceeded, "uses 100Mi of the 100Mi")
 
-	// The file of a deleted snapshot lingers while the garbage is not collected.
+	// A snapshot whose TTL is over lingers until the next sweep.
+	f.clock.Step(2 * time.Hour)
 	f.must(f.api.Delete(f.Context(), first))
 	last := f.createAs(ada)
 	r := f.reconciler()
@@ -52,10 +53,9 @@ func storedBytesAreLimited(f *fixture) {
 		_, err := r.Reconcile(f.Context(), ctrl.Request{NamespacedName: client.ObjectKeyFromObject(last)})
 		f.must(err)
 	}
-	if _, err := os.Stat(filepath.Join(f.dir(first), "file.tar")); err != nil || f.isRequested(last) {
-		f.Fatalf("the next snapshot does not wait for the file (%v)", err)
+	if !f.hasDir(first) || f.isRequested(last) {
+		f.Fatal("the next snapshot does not wait for the purge")
 	}
-	_, err := r.collectGarbage(f.Context(), ctrl.Request{})
-	f.must(err)
+	f.must(f.sweep())
 	expectRequest(last, 60<<20)
 }

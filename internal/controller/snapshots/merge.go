@@ -3,20 +3,19 @@ package snapshots
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io"
+	"path"
+	"slices"
 	"time"
 
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
-	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
@@ -33,8 +32,7 @@ func (r *snapshotReconciler) selectWorkspace(ctx context.Context, s *v1alpha1.Mo
 	if refusal := policy.CheckUse(p, s.Spec.Access, w); refusal != nil {
 		return access.Refused(refusal)
 	}
-	stored := generations.Store{Files: r.store.files(ctx, dirOf(w)), Recovered: s.Spec.Workspace.Recovered}
-	head, err := readHead(stored)
+	head, err := r.readSaved(ctx, w, s.Spec.Workspace.Recovered)
 	if err != nil {
 		return err
 	}
@@ -44,9 +42,9 @@ func (r *snapshotReconciler) selectWorkspace(ctx context.Context, s *v1alpha1.Mo
 	}
 	s.Status.Base = v1alpha1.BaseOf(entry.Base(), entry.Secret)
 	s.Status.CopySize = w.Status.Size
-	writerIsGivenUp := stored.Recovered != "" || w.Status.Takeover == head.Writer.ID
+	writerIsGivenUp := s.Spec.Workspace.Recovered != "" || w.Status.Takeover == head.Writer.ID
 	if !head.IsOpen() || writerIsGivenUp {
-		return r.merge(ctx, s, savedWorkspace{object: w, stored: stored, head: head})
+		return r.merge(ctx, s, savedWorkspace{object: w, head: head})
 	}
 	pod, err := r.getPod(ctx, s.Namespace, head.Writer.Pod)
 	if err != nil {
@@ -59,19 +57,32 @@ func (r *snapshotReconciler) selectWorkspace(ctx context.Context, s *v1alpha1.Mo
 	return access.Problemf(v1alpha1.ReasonInProgress, "waiting for the node %s, which has the workspace", head.Writer.Node)
 }
 
+// readSaved returns the head of a workspace, or of the recovered changes of a writer unless that is "". The head is the
+// zero value if that writer has saved nothing.
+func (r *snapshotReconciler) readSaved(ctx context.Context, w *v1alpha1.Workspace, recovered string) (records.Record, error) {
+	series := r.store.seriesOf(w)
+	if recovered == "" {
+		return readHead(ctx, series)
+	}
+	series = series.Recovered(recovered)
+	if number, err := series.Number(ctx); number == 0 {
+		return records.Record{}, storeProblem("reading the recovered changes", err)
+	}
+	return readHead(ctx, series)
+}
+
 // savedWorkspace is the last save of a workspace, or of a writer's recovered changes.
 type savedWorkspace struct {
 	object *v1alpha1.Workspace
-	stored generations.Store
-	head   generations.Record
+	head   records.Record
 }
 
 // merge stores a snapshot of a workspace's last save.
 func (r *snapshotReconciler) merge(ctx context.Context, s *v1alpha1.MountSnapshot, from savedWorkspace) error {
-	if len(from.head.Chain) == 0 {
+	if !from.head.Newest().Exists() {
 		return access.Problemf(v1alpha1.ReasonCopyNotFound, "the Workspace %s has no such save yet: its status has savedAt and recovered", from.object.Name)
 	}
-	room, err := r.create(ctx, s, 1)
+	room, err := r.createSnapshotDirectory(ctx, s)
 	if err != nil {
 		return err
 	}
@@ -79,12 +90,12 @@ func (r *snapshotReconciler) merge(ctx context.Context, s *v1alpha1.MountSnapsho
 		return access.Problemf(v1alpha1.ReasonInProgress, "waiting for the snapshot of another workspace")
 	}
 	defer r.merges.release()
-	result, err := r.writeMerged(ctx, s, from, room)
+	head, err := r.writeMerged(ctx, s, from, room)
 	if err != nil {
-		return r.explainMerge(ctx, s, from, err)
+		return err
 	}
-	setFile(s, result.Digest, result.Size)
-	message := "the snapshot has the workspace's save of " + from.head.LastSave().SavedAt.UTC().Format(time.RFC3339)
+	setSnapshotContent(s, head)
+	message := "the snapshot has the workspace's save of " + from.head.Newest().SavedAt.UTC().Format(time.RFC3339)
 	if from.head.IsOpen() {
 		message += ", without any later changes on the node " + from.head.Writer.Node
 	}
@@ -93,81 +104,25 @@ func (r *snapshotReconciler) merge(ctx context.Context, s *v1alpha1.MountSnapsho
 	return nil
 }
 
-// writeMerged writes the snapshot's file, which may have up to room bytes, and reports the progress in its status.
-func (r *snapshotReconciler) writeMerged(ctx context.Context, s *v1alpha1.MountSnapshot, from savedWorkspace, room int64) (result layer.Result, err error) {
-	estimate := from.head.ChainSize() + from.object.Status.Snapshot.Bytes
-	report := func(written int64) error {
-		s.Status.WrittenBytes = written
-		s.Status.TotalBytes = max(written, estimate)
-		r.setReady(s, v1alpha1.ReasonInProgress, "writing the snapshot to the shared volume")
-		return r.writer.Status().Update(ctx, s) // this fails, and so ends the merge, if the snapshot was deleted
-	}
-	to := r.store.files(ctx, dirOf(s))
-	to.Replace = true
-	to.MaxBytes = room
-	// An attempt whose result was not recorded may have left a file. If the store fails, Create reports that.
-	earlier, _ := to.List()
-	for _, name := range earlier {
-		_ = to.Delete(name)
-	}
-	err = to.Create("merged.partial", func(file io.Writer) (name string, err error) {
-		result, err = from.mergeTo(ctx, &progressWriter{file: file, report: report})
-		return storedir.File(result.Digest), err
+// writeMerged writes the snapshot's content, which may have up to room bytes.
+func (r *snapshotReconciler) writeMerged(context.Context, *v1alpha1.MountSnapshot, savedWorkspace, int64) (records.Record, error) {
+	return records.Record{}, access.Problemf(v1alpha1.ReasonSnapshotFailed, "a snapshot of an unmounted workspace needs package checkpoints")
+}
+
+// linkBases makes a snapshot and its Git base the base layers of a workspace.
+func linkBases(ctx context.Context, to, from records.Series, snapshot records.Record) (records.Record, error) {
+	return to.Update(ctx, func(head *records.Record) error {
+		head.Base, head.Git = snapshot.Base, snapshot.Git
+		head.Snapshot = records.Layer{Root: snapshot.Newest().Root, Packs: slices.Clone(snapshot.Packs), DiskBytes: snapshot.Newest().DiskBytes}
+		head.Git.Packs = slices.Clone(head.Git.Packs)
+		for _, packs := range [][]pack.Pack{head.Git.Packs, head.Snapshot.Packs} {
+			for i, p := range packs {
+				packs[i].Name = head.NewPackName()
+				if err := to.Storage.Copy(ctx, path.Join(from.Packs().Path, p.Name), path.Join(to.Packs().Path, packs[i].Name)); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
 	})
-	return result, err
-}
-
-// explainMerge returns the error of writeMerged as a problem, unless a retry may succeed.
-func (r *snapshotReconciler) explainMerge(ctx context.Context, s *v1alpha1.MountSnapshot, from savedWorkspace, err error) error {
-	refusal, isRefusal := errors.AsType[*grant.Refusal](err)
-	switch {
-	case isRefusal && refusal.Code == grant.CodeLimitExceeded:
-		return r.exceeded(ctx, s)
-	case isRefusal:
-		return access.Refused(refusal)
-	case errors.Is(err, layer.ErrDamaged), errors.Is(err, layer.ErrTooLarge):
-		// The files of a chain also vanish when a later save replaces it.
-		now, headErr := from.stored.Head()
-		if isSameChain := headErr == nil && now.Number == from.head.Number; isSameChain {
-			return access.Problemf(v1alpha1.ReasonSnapshotFailed, "reading the workspace's last save: %v", err)
-		}
-	}
-	return fmt.Errorf("writing the snapshot: %w", err)
-}
-
-// mergeTo writes one archive with the workspace's changes, on top of its base snapshot if it has one.
-func (w savedWorkspace) mergeTo(ctx context.Context, to io.Writer) (layer.Result, error) {
-	archives := w.head.Chain
-	base, err := grant.ParseObjectRef(w.object.Status.Snapshot.Ref)
-	hasBase := err == nil
-	if hasBase {
-		archives = append([]generations.Archive{{Name: storedir.File(base.Digest), Digest: base.Digest}}, archives...)
-	}
-	files, closeAll, err := w.stored.OpenChain(archives)
-	defer closeAll()
-	if err != nil {
-		return layer.Result{}, err
-	}
-	if hasBase {
-		return layer.Merge(ctx, to, &files[0], files[1:], nil)
-	}
-	return layer.Merge(ctx, to, nil, files, nil)
-}
-
-// progressWriter reports the progress of a snapshot's file.
-type progressWriter struct {
-	file    io.Writer
-	written int64
-	report  func(written int64) error
-}
-
-func (m *progressWriter) Write(p []byte) (int, error) {
-	const step = 64 << 20
-	m.written += int64(len(p))
-	if crossesStep := m.written%step < int64(len(p)); crossesStep {
-		if err := m.report(m.written); err != nil {
-			return 0, err
-		}
-	}
-	return m.file.Write(p)
 }

@@ -2,8 +2,6 @@ package snapshots
 
 import (
 	"context"
-	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -12,6 +10,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/internal/contract/inquiry"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 const (
@@ -24,8 +23,8 @@ const (
 
 // poll is what the last reconcile of a workspace has seen in the store.
 type poll struct {
-	dir     string
-	files   []string        // sorted; each commit adds a name
+	series  records.Series
+	number  int64           // of its head
 	inquiry inquiry.Inquiry // the zero value if there is none
 	reply   inquiry.State
 	// expectsChange is true if a node may commit without a report. The store is then read more often.
@@ -113,20 +112,10 @@ func (p *storePoller) pollNext(ctx context.Context, reconcile func(client.Object
 
 // hasChanged is also true if the directory cannot be read, which the reconcile then reports.
 func (p *storePoller) hasChanged(ctx context.Context, seen poll) bool {
-	files, err := p.store.list(ctx, seen.dir)
-	if err != nil || !slices.Equal(files, seen.files) {
+	number, err := seen.series.Number(ctx)
+	if err != nil || number != seen.number {
 		return true
 	}
 	hasInquiry := seen.inquiry != inquiry.Inquiry{}
 	return hasInquiry && p.store.ask(ctx, seen.inquiry) != seen.reply
-}
-
-// list returns the sorted names in a directory of the store.
-func (st *store) list(ctx context.Context, dir string) ([]string, error) {
-	names, err := st.files(ctx, dir).List()
-	if err != nil {
-		return nil, fmt.Errorf("listing the directory: %w", err)
-	}
-	slices.Sort(names)
-	return names, nil
 }

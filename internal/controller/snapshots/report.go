@@ -12,6 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
@@ -44,6 +45,20 @@ func (r *shared) auditRefusal(o client.Object, code grant.Code) {
 	record := recordOf(o)
 	record.Action = audit.Refuse
 	record.Code = code
+	audit.Log(r.auditLog, record)
+}
+
+// auditDirectory is audit for a directory, whose object may be gone.
+func (r *shared) auditDirectory(action audit.Action, dir directory) {
+	base := dir.object.Origin.Base
+	record := audit.Record{Action: action, Namespace: dir.namespace, Policy: dir.object.Policy, User: dir.object.Owner}
+	record.Mount = grant.Mount{Kind: base.Kind, Source: base.Source, Revision: base.Revision, Mode: grant.CopyOnWrite, UID: dir.object.UID}
+	ref := grant.ObjectRef{Name: dir.object.Name, ID: dir.id}.String()
+	if dir.object.Kind == records.KindSnapshot {
+		record.Mount.Snapshot = ref
+	} else {
+		record.Mount.Workspace = ref
+	}
 	audit.Log(r.auditLog, record)
 }
 

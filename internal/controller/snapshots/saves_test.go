@@ -2,7 +2,6 @@ package snapshots
 
 import (
 	"os"
-	"path/filepath"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
@@ -58,10 +57,10 @@ func saveIsRequested(f *workspaces) {
 	// A result counts once the store has its record, also if the next request has been made meanwhile.
 	first, second := f.requestSave(w), f.requestSave(w)
 	f.expectRequested("a", second)
-	f.reportOn(w, "a", grant.WorkspaceReport{Record: 2, Requested: grant.SaveResult{Number: first}})
+	f.reportOn(w, "a", grant.WorkspaceReport{Record: 3, Requested: grant.SaveResult{Number: first}})
 	f.expectEnded(w, failing, "the cause")
 	f.expectCondition(w, saved, waiting, "")
-	f.save(f.generations(w, ""), "file", 1)
+	f.save(f.store.seriesOf(w), "file", 1)
 	if f.expectEnded(w, first, ""); w.Status.SavedAt == nil {
 		f.Errorf("the status is %+v", w.Status)
 	}
@@ -70,7 +69,7 @@ func saveIsRequested(f *workspaces) {
 	f.revoke()
 	f.reportOn(w, "a", grant.WorkspaceReport{Requested: grant.SaveResult{Number: second, Failure: grant.Failure{Code: grant.CodeSaveFailed}}})
 	f.expectEnded(w, first, "")
-	f.must(f.generations(w, "").Release("a"))
+	f.release(w, "a")
 	f.expectEnded(w, second, "")
 
 	f.open(w, "b")
@@ -107,24 +106,23 @@ func saveRequestTimesOut(f *workspaces) {
 
 func saveRequestLosesItsWriter(f *workspaces) {
 	w := f.createWorkspace("")
+	restore := f.backUp(w)
 	f.open(w, "a")
 	number := f.requestSave(w)
 	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Takeover = "a" })
 	f.open(w, "b")
-	f.must(f.generations(w, "").Release("b"))
+	f.release(w, "b")
 	f.expectEnded(w, number, "(writer a)")
 
 	f.open(w, "c")
 	number = f.requestSave(w)
-	dir := filepath.Join(f.store.root, dirOf(w))
-	f.must(os.RemoveAll(dir))
-	f.must(os.Mkdir(dir, 0o700))
+	restore()
 	f.expectEnded(w, number, "(writer c)")
 
 	// An earlier loss does not fail the requests of the next writer.
 	f.open(w, "d")
 	number = f.requestSave(w)
-	f.must(f.generations(w, "").Release("d"))
+	f.release(w, "d")
 	f.expectEnded(w, number, "")
 }
 
@@ -176,13 +174,13 @@ func pollsOnlyWithoutReport(f *workspaces) {
 	f.deletePod(0)
 	f.sync(w)
 	seen := f.expectPoll(w, true)
-	f.must(f.generations(w, "").Release("a"))
+	f.release(w, "a")
 	if !f.poller.hasChanged(f.Context(), seen) {
 		f.Error("the release goes unnoticed")
 	}
 
 	seen = expectIdle()
-	f.must(os.RemoveAll(f.store.root + "/" + dirOf(w)))
+	f.must(os.RemoveAll(f.dir(w)))
 	if !f.poller.hasChanged(f.Context(), seen) {
 		f.Error("the loss of the directory goes unnoticed")
 	}
@@ -190,7 +188,7 @@ func pollsOnlyWithoutReport(f *workspaces) {
 
 func nodeIsReplaced(f *workspaces) {
 	w := f.createWorkspace("")
-	inquiries := f.store.inquiries()
+	inquiries := f.store.storageFor(inquiry.Dir)
 	reply := func(hasCopy bool) {
 		f.Helper()
 		seen := f.expectPoll(w, true)
@@ -228,8 +226,8 @@ func nodeIsReplaced(f *workspaces) {
 
 	countInquiries := func() int {
 		f.clock.Step(2 * inquiryLifetime)
-		f.must(f.reconciler().collectInquiries(f.Context()))
-		files, err := inquiries.List()
+		f.must(f.reconciler().deleteOldInquiries(f.Context()))
+		files, err := inquiries.List(f.Context(), inquiry.Dir)
 		f.must(err)
 		return len(files)
 	}

@@ -5,12 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
@@ -34,27 +35,60 @@ func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (c
 		return resultOf(ctrl.Result{}, r.reportUndecodableSnapshot(ctx, s))
 	case client.IgnoreNotFound(err) != nil:
 		return ctrl.Result{}, fmt.Errorf("getting the MountSnapshot: %w", err)
-	case apierrors.IsNotFound(err), s.DeletionTimestamp != nil:
+	case apierrors.IsNotFound(err):
 		return ctrl.Result{}, nil
+	case s.DeletionTimestamp != nil:
+		if err := r.purgeIfRequested(ctx, s); err != nil {
+			return ctrl.Result{}, err
+		}
+		return resultOf(ctrl.Result{}, r.writeMetadata(ctx, s))
 	}
 	var result ctrl.Result
-	if s.Spec.TTLSeconds != 0 {
-		expiry := s.CreationTimestamp.Add(time.Duration(s.Spec.TTLSeconds) * time.Second)
+	if expiry := expiryOf(s); !expiry.IsZero() {
 		result.RequeueAfter = expiry.Sub(r.clock.Now())
 		if result.RequeueAfter <= 0 {
 			err := r.writer.Delete(ctx, s, client.Preconditions{UID: &s.UID, ResourceVersion: &s.ResourceVersion})
 			return resultOf(ctrl.Result{}, client.IgnoreNotFound(err))
 		}
 	}
-	switch {
-	case !s.Done():
-		var retryAfter time.Duration
-		retryAfter, err = r.updateStatus(ctx, s)
+	if !s.Done() {
+		retryAfter, err := r.updateStatus(ctx, s)
 		result.RequeueAfter = min(cmp.Or(result.RequeueAfter, retryAfter), retryAfter)
-	case s.Status.Digest == "": // it has failed, and may have left a partial file
-		err = r.store.do(ctx, dirOf(s), func(root *os.Root) error { return removeDir(root, dirOf(s)) })
+		return resultOf(result, err)
 	}
-	return resultOf(result, err)
+	metadataErr := r.writeMetadata(ctx, s)
+	purgeErr := r.purgeIfFailed(ctx, s)
+	return resultOf(result, errors.Join(metadataErr, purgeErr))
+}
+
+// writeMetadata sets the finalizer for a purge, and the annotation by which a restored object finds its directory. That
+// precedes the first status, so no backup has a snapshot that was started and could take itself again.
+func (r *snapshotReconciler) writeMetadata(ctx context.Context, s *v1alpha1.MountSnapshot) error {
+	patch := client.MergeFromWithOptions(s.DeepCopy(), client.MergeFromWithOptimisticLock{})
+	named := s.Annotations[v1alpha1.StoreIDAnnotation]
+	id := cmp.Or(storeIDOf(s), named, s.Status.StoreID, newID(s))
+	metav1.SetMetaDataAnnotation(&s.ObjectMeta, v1alpha1.StoreIDAnnotation, id)
+	finalizerChanged := setPurgeFinalizer(s)
+	if id == named && !finalizerChanged {
+		return nil
+	}
+	if err := r.writer.Patch(ctx, s, patch); client.IgnoreNotFound(err) != nil {
+		return fmt.Errorf("writing the annotation and the finalizer: %w", err)
+	}
+	return nil
+}
+
+// purgeIfFailed deletes what a snapshot that has failed may have written.
+func (r *snapshotReconciler) purgeIfFailed(ctx context.Context, s *v1alpha1.MountSnapshot) error {
+	if s.Status.Digest != "" || s.Status.StoreID == "" {
+		return nil
+	}
+	dir, err := r.readDirectory(ctx, s.Namespace, s.Status.StoreID)
+	if err != nil || dir.object.UID != string(s.UID) {
+		return err
+	}
+	_, err = r.purgeIf(ctx, dir, func(current directory, _ records.Record) bool { return !current.object.Adopted })
+	return err
 }
 
 // updateStatus calls advance, and writes the changes that it made to the status. Its error becomes the message of the
@@ -65,6 +99,9 @@ func (r *snapshotReconciler) updateStatus(ctx context.Context, s *v1alpha1.Mount
 	problem, isProblem := errors.AsType[*access.Problem](err)
 	isWaiting := isProblem && v1alpha1.Explain(problem.Reason).State == v1alpha1.MountPending
 	switch {
+	case hasReason(err, v1alpha1.ReasonAdoptionNotAllowed):
+		r.setReady(s, problem.Reason, problem.Message)
+		err = nil
 	case isWaiting:
 		r.setReady(s, v1alpha1.ReasonInProgress, problem.Message)
 		err = nil
@@ -103,6 +140,19 @@ func (r *snapshotReconciler) writeStatus(ctx context.Context, s *v1alpha1.MountS
 
 // advance takes the next step for a snapshot in progress, and records it in s.Status.
 func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnapshot) error {
+	if err := r.writeMetadata(ctx, s); err != nil {
+		return err
+	}
+	if s.HasRestoredStatus() {
+		s.Status = v1alpha1.MountSnapshotStatus{}
+	}
+	if s.Status.StoreID == "" {
+		id := s.Annotations[v1alpha1.StoreIDAnnotation]
+		if id != newID(s) {
+			return r.adoptSnapshot(ctx, s, id)
+		}
+		s.Status.StoreID, s.Status.ObjectUID = id, s.UID
+	}
 	if s.Status.CopyID == "" { // first, so that a refusal reveals nothing about the Pod
 		mountPolicy, err := access.Authorize(ctx, r.reader, r.writer, s.Spec.Access, client.ObjectKey{Namespace: s.Namespace, Name: s.Spec.Pod.Name})
 		if err != nil {
@@ -118,7 +168,7 @@ func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnaps
 	}
 	if s.Spec.Workspace != nil && !r.canDeliver(pod, s) {
 		// The workspace's final save has everything, so the snapshot starts again from that.
-		s.Status = v1alpha1.MountSnapshotStatus{Conditions: s.Status.Conditions}
+		s.Status = v1alpha1.MountSnapshotStatus{Conditions: s.Status.Conditions, StoreID: s.Status.StoreID, ObjectUID: s.UID}
 		return access.Problemf(v1alpha1.ReasonInProgress, "the Pod no longer has the workspace")
 	}
 	if pod == nil {
@@ -183,7 +233,7 @@ func (c cluster) targetOf(s *v1alpha1.MountSnapshot, pod *corev1.Pod) string {
 
 // request creates a snapshot's directory, and then asks the Pod's agent to fill it.
 func (r *snapshotReconciler) request(ctx context.Context, s *v1alpha1.MountSnapshot, pod *corev1.Pod) error {
-	room, err := r.create(ctx, s, 1)
+	room, err := r.createSnapshotDirectory(ctx, s)
 	if err != nil {
 		return err
 	}

@@ -1,7 +1,6 @@
 package snapshots
 
 import (
-	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -15,13 +14,12 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"sigs.k8s.io/controller-runtime/pkg/client"
-	"sigs.k8s.io/controller-runtime/pkg/client/interceptor"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 const (
@@ -49,7 +47,6 @@ func TestSnapshots(t *testing.T) {
 		"a user's stored bytes are limited":                     storedBytesAreLimited,
 		"requests beyond the limit wait":                        tooManyRequests,
 		"errors of the store are reported and retried":          storeFails,
-		"only a deletion in this cluster frees a snapshot":      onlyProvenDeletionsCount,
 		"a full store is a failure":                             storeIsFull,
 		"a killed controller completes a snapshot":              func(f *fixture) { killedAtEachStep(f, stored()) },
 		"a killed controller cleans up after a failure":         func(f *fixture) { killedAtEachStep(f, grant.SnapshotStatus{Code: grant.CodeNoSpace}) },
@@ -90,7 +87,7 @@ func statusIsInvalid(f *fixture) {
 func storedAndExpired(f *fixture) {
 	s := f.createSnapshot("scratch")
 	f.expect(s, waiting, "waiting for the agent of the node node-a")
-	for _, dir := range []string{f.store.root, filepath.Dir(f.dir(s)), f.dir(s)} {
+	for _, dir := range []string{f.volume.root, filepath.Dir(f.dir(s)), f.dir(s)} {
 		if info, err := os.Stat(dir); err != nil || info.Mode().Perm() != 0o700 {
 			f.Errorf("%s: %v, %v", dir, info, err)
 		}
@@ -115,7 +112,7 @@ func storedAndExpired(f *fixture) {
 		f.Errorf("it has not expired: %v", err)
 	}
 	f.expectNothingLeft(s)
-	if log := f.audit.String(); strings.Count(log, "snapshot="+s.Ref()) != 2 || !strings.Contains(log, "store-snapshot") || !strings.Contains(log, "delete-snapshot") {
+	if log := f.audit.String(); strings.Count(log, "snapshot="+s.Ref()) != 2 || !strings.Contains(log, "store-snapshot") || !strings.Contains(log, "purge-data") {
 		f.Errorf("the audit log is %s", log)
 	}
 }
@@ -187,58 +184,23 @@ func tooManyRequests(f *fixture) {
 }
 
 func storeFails(f *fixture) {
-	s, root := f.createSnapshot("scratch"), f.store.root
-	f.store.root = filepath.Join(root, "absent")
-	if f.expect(s, waiting, "creating its directory on the shared volume: open"); f.isRequested(s) {
+	s, root := f.createSnapshot("scratch"), f.volume.root
+	f.volume.root = filepath.Join(root, "absent")
+	if f.expect(s, waiting, "creating its directory on the shared volume"); f.isRequested(s) {
 		f.Error("it is requested without a directory")
 	}
-	f.store.root = root
+	f.volume.root = root
 	f.expect(s, waiting, "agent")
 
 	f.must(f.api.Delete(f.Context(), s))
-	f.store.root = filepath.Join(root, "absent")
+	f.volume.root = filepath.Join(root, "absent")
 	if _, err := f.reconcile(s); err == nil {
 		f.Error("the removal is not retried")
 	}
-	f.store.root = root
+	f.volume.root = root
 	_, err := f.reconcile(s)
 	f.must(err)
 	f.expectNothingLeft(s)
-}
-
-func onlyProvenDeletionsCount(f *fixture) {
-	s := f.createSnapshot("scratch")
-	f.expect(s, waiting, "agent")
-	f.must(f.api.Delete(f.Context(), s))
-	changeCRD := func(change func(client.Object)) interceptor.Funcs {
-		return interceptor.Funcs{Get: func(ctx context.Context, c client.WithWatch, key client.ObjectKey, o client.Object, _ ...client.GetOption) error {
-			err := c.Get(ctx, key, o)
-			if strings.HasPrefix(key.Name, "mountsnapshots.") {
-				change(o)
-			}
-			return err
-		}}
-	}
-	for name, reads := range map[string]interceptor.Funcs{
-		"another cluster, or a restored CRD": changeCRD(func(crd client.Object) { crd.SetUID("other") }),
-		"a CRD that is being deleted":        changeCRD(func(crd client.Object) { crd.SetDeletionTimestamp(new(metav1.Now())) }),
-		"a list that fails": {List: func(context.Context, client.WithWatch, client.ObjectList, ...client.ListOption) error {
-			return errors.New("unavailable")
-		}},
-	} {
-		f.reads = reads
-		if _, err := f.reconcile(s); !f.hasDir(s) {
-			f.Fatalf("%s deletes the snapshot: %v", name, err)
-		}
-	}
-
-	f.reads = interceptor.Funcs{}
-	recreated := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: s.Name}, Spec: s.Spec}
-	f.must(f.api.Create(f.Context(), recreated))
-	f.expect(recreated, waiting, "agent")
-	if f.expectNothingLeft(s); !f.hasDir(recreated) {
-		f.Error("a later snapshot of the same name is deleted")
-	}
 }
 
 // The store is a tmpfs with one inode, in the mount namespace of a thread that ends with its goroutine. Other
@@ -253,9 +215,9 @@ func storeIsFull(f *fixture) {
 			err = syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, "")
 		}
 		if err == nil {
-			err = syscall.Mount("claim", f.store.root, "tmpfs", 0, "nr_inodes=1")
+			err = syscall.Mount("claim", f.volume.root, "tmpfs", 0, "nr_inodes=1")
 		}
-		f.store.root = filepath.Join("/proc", strconv.Itoa(syscall.Gettid()), "root", f.store.root)
+		f.volume.root = filepath.Join("/proc", strconv.Itoa(syscall.Gettid()), "root", f.volume.root)
 		mounted <- err
 		<-done
 	}()
@@ -286,7 +248,7 @@ func killedAtEachStep(f *fixture, report grant.SnapshotStatus) {
 		f.reload(s)
 		requested := f.isRequested(s)
 		switch {
-		case (requested || f.hasDir(s)) && (s.Status.PodUID == "" || s.Status.CopyID == ""):
+		case (requested || f.hasDir(s)) && (s.Status.StoreID == "" || s.Status.PodUID == "" || s.Status.CopyID == ""):
 			f.Fatalf("after %d kills, the request or the directory could leak: %+v", kills, s)
 		case requested && !wasRequested:
 			requests++
@@ -307,15 +269,17 @@ func killedAtEachStep(f *fixture, report grant.SnapshotStatus) {
 	f.write = func(send func() error) error { return send() }
 	_, err := f.reconcile(s)
 	f.must(err)
+	f.clock.Step(2 * time.Hour) // its TTL
+	f.must(f.sweep())
 	f.expectNothingLeft(s)
 }
 
 func TestAHungStoreBlocksALimitedNumberOfThreads(t *testing.T) {
-	st, release := &store{root: t.TempDir(), timeout: time.Millisecond}, make(chan struct{})
+	volume, release := &sharedVolume{root: t.TempDir(), timeout: time.Millisecond}, make(chan struct{})
 	defer close(release)
 	var calls atomic.Int32
 	for i := range 4 * maxStoreCalls {
-		err := st.do(t.Context(), strconv.Itoa(i), func(*os.Root) error {
+		err := volume.storageFor(strconv.Itoa(i)).(storage.Dir).Do(t.Context(), func() error {
 			calls.Add(1)
 			<-release
 			return nil

@@ -3,111 +3,94 @@ package snapshots
 import (
 	"context"
 	"errors"
-	"io/fs"
+	"fmt"
 	"os"
-	"path"
-	"syscall"
+	"sync/atomic"
 	"time"
 
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 const (
-	// storeTimeout limits one call on the store, such as the removal of a directory.
+	// storeTimeout limits one call on the shared volume.
 	storeTimeout = 20 * time.Second
 	// maxStoreCalls is the number of threads that a hung shared volume can block.
 	maxStoreCalls = 8
 
-	// dirMode keeps the snapshots from other Pods that mount the shared volume.
-	dirMode = 0o700
+	// rootMode keeps the store from other Pods that mount the shared volume.
+	rootMode = 0o700
 )
 
-// store is the controller's access to the directories of snapshots and workspaces. Each call has a timeout, because the
-// shared volume may hang.
-type store struct {
-	root    string
-	timeout time.Duration
-	budget  deadline.Budget
+// sharedVolume provides the store in a directory. Each call has a timeout, because the volume may hang.
+type sharedVolume struct {
+	root      string
+	timeout   time.Duration
+	budget    deadline.Budget
+	isPrivate atomic.Bool // the root has rootMode
 }
 
-func dirOf(o client.Object) string { return storedir.Dir(o.GetNamespace(), string(o.GetUID())) }
-
-// do calls change with a timeout. While a call for dir runs or is blocked, no other starts: a late mkdir would
-// otherwise undo a removal.
-func (st *store) do(ctx context.Context, dir string, change func(*os.Root) error, keys ...deadline.Key) error {
-	return st.call(ctx, dir, func() error {
-		root, err := os.OpenRoot(st.root)
-		if err != nil {
-			return err
-		}
-		defer root.Close()
-		return change(root)
-	}, keys...)
-}
-
-func (st *store) call(ctx context.Context, dir string, call func() error, keys ...deadline.Key) error {
-	keys = append(keys, deadline.Key{Name: dir, Limit: 1, Shared: true}, deadline.Key{Name: "the store", Limit: maxStoreCalls, Shared: true})
-	run := func() (struct{}, error) { return struct{}{}, call() }
-	_, err := deadline.Do(ctx, &st.budget, st.timeout, run, nil, keys...)
-	return err
-}
-
-// files returns the files of a snapshot or a workspace. Each call on them has the timeout.
-func (st *store) files(ctx context.Context, dir string) generations.Dir {
-	return generations.Dir{
-		OpenRoot: func() (*os.Root, error) { return os.OpenRoot(path.Join(st.root, dir)) },
-		Do:       func(call func() error) error { return st.call(ctx, dir, call) },
-	}
-}
-
-// readDir lists a directory, which need not exist.
-func readDir(root *os.Root, dir string) ([]fs.DirEntry, error) {
-	entries, err := fs.ReadDir(root.FS(), dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	return entries, err
-}
-
-// writeFile creates a file and its directory. The name of the file is durable afterwards.
-func writeFile(root *os.Root, name string, content []byte) error {
-	if err := root.MkdirAll(path.Dir(name), dirMode); err != nil {
+// storageFor implements store.storageFor. One directory that hangs blocks only one thread.
+func (v *sharedVolume) storageFor(dir string) storage.Storage {
+	keys := []deadline.Key{{Name: dir, Limit: 1, Shared: true}, {Name: "the store", Limit: maxStoreCalls, Shared: true}}
+	return storage.Dir{OpenRoot: v.openRoot, Do: func(ctx context.Context, call func() error) error {
+		run := func() (struct{}, error) { return struct{}{}, call() }
+		_, err := deadline.Do(ctx, &v.budget, v.timeout, run, nil, keys...)
 		return err
-	}
-	if err := root.WriteFile(name, content, 0o600); err != nil {
-		return err
-	}
-	return syncDir(root, path.Dir(name))
+	}}
 }
 
-// removeDir removes a snapshot's directory durably, if it exists.
-func removeDir(root *os.Root, dir string) error {
-	if err := root.RemoveAll(dir); err != nil {
-		return err
-	}
-	if err := syncDir(root, path.Dir(dir)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
-func syncDir(root *os.Root, name string) error {
-	dir, err := root.Open(name)
+// openRoot never returns fs.ErrNotExist. That would make the store look empty, and workspaces would start without
+// their retained data.
+func (v *sharedVolume) openRoot() (*os.Root, error) {
+	root, err := os.OpenRoot(v.root)
 	if err != nil {
-		return err
+		return nil, errors.New(err.Error())
 	}
-	defer dir.Close()
-	// fsync(2) returns EINVAL on filesystems that cannot sync a directory.
-	if err := dir.Sync(); !errors.Is(err, syscall.EINVAL) && !errors.Is(err, errors.ErrUnsupported) {
-		return err
+	// kubelet creates a subPath with the mode of the volume. Some SMB mounts have no modes.
+	if !v.isPrivate.Load() {
+		err := root.Chmod(".", rootMode)
+		v.isPrivate.Store(err == nil || errors.Is(err, errors.ErrUnsupported))
 	}
-	return nil
+	return root, nil
+}
+
+// store is the controller's access to the directories of snapshots and workspaces.
+type store struct {
+	// storageFor returns the whole storage, for calls that concern one of its directories.
+	storageFor func(dir string) storage.Storage
+}
+
+// series returns the records of a directory.
+func (st *store) series(namespace, id string) records.Series {
+	dir := storedir.Dir(namespace, id)
+	return records.Series{Storage: st.storageFor(dir), Dir: dir}
+}
+
+// seriesOf returns the records of a snapshot or a workspace, which must have its status.storeID.
+func (st *store) seriesOf(o client.Object) records.Series {
+	return st.series(o.GetNamespace(), storeIDOf(o))
+}
+
+// subdirectories lists the IDs in a namespace, or the namespaces in ".".
+func (st *store) subdirectories(ctx context.Context, dir string) ([]string, error) {
+	entries, err := st.storageFor(dir).List(ctx, dir)
+	if err != nil {
+		return nil, fmt.Errorf("listing the directories of the store: %w", err)
+	}
+	var names []string
+	for _, entry := range entries {
+		if entry.IsDir {
+			names = append(names, entry.Name)
+		}
+	}
+	return names, nil
 }
 
 func isProblem(err error) bool {
@@ -125,8 +108,8 @@ func storeProblem(doing string, err error) error {
 	if err == nil || isProblem(err) {
 		return err
 	}
-	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		return access.Problemf(v1alpha1.ReasonNoSpace, "the shared volume is full (%v): delete snapshots or other files, or enlarge it", err)
+	if errors.Is(err, storage.ErrFull) {
+		return access.Problemf(v1alpha1.ReasonNoSpace, "the shared volume is full: purge snapshots or retained data, delete other files, or enlarge it")
 	}
 	return access.Problemf(v1alpha1.ReasonStoreUnavailable, "%s on the shared volume: %v", doing, err)
 }

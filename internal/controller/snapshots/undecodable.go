@@ -3,7 +3,6 @@ package snapshots
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -51,15 +50,4 @@ func (r *shared) writeConditions(ctx context.Context, placeholder client.Object,
 		status["conditions"] = conditions
 	})
 	return client.IgnoreNotFound(err)
-}
-
-// firstPlaceholder returns an object of the user with this ID that cannot be decoded, or nil.
-func firstPlaceholder(user string, snapshots []v1alpha1.MountSnapshot, workspaces []v1alpha1.Workspace) client.Object {
-	if i := slices.IndexFunc(snapshots, func(s v1alpha1.MountSnapshot) bool { return decode.Problem(&s) != "" && s.Spec.UserID() == user }); i >= 0 {
-		return &snapshots[i]
-	}
-	if i := slices.IndexFunc(workspaces, func(w v1alpha1.Workspace) bool { return decode.Problem(&w) != "" && w.Spec.UserID() == user }); i >= 0 {
-		return &workspaces[i]
-	}
-	return nil
 }

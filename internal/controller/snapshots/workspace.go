@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
-	"path"
 	"time"
 
 	"k8s.io/apimachinery/pkg/api/equality"
@@ -20,9 +18,9 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/controller/controllerutil"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
@@ -48,8 +46,11 @@ func (r *workspaceReconciler) Reconcile(ctx context.Context, req ctrl.Request) (
 	case err != nil:
 		return ctrl.Result{}, fmt.Errorf("getting the Workspace: %w", err)
 	}
-	r.charged.Store(req.NamespacedName, w.StoredBytes())
 	before := w.Status.DeepCopy()
+	if w.HasRestoredStatus() {
+		w.Status = v1alpha1.WorkspaceStatus{}
+	}
+	r.charged.Store(req.NamespacedName, w.StoredBytes())
 	seen, err := r.advance(ctx, w)
 	if apierrors.IsConflict(err) {
 		return resultOf(ctrl.Result{}, err)
@@ -65,28 +66,37 @@ func (r *workspaceReconciler) Reconcile(ctx context.Context, req ctrl.Request) (
 
 // advance takes the next step for a workspace, and records it in w.Status. An *access.Problem is why it is not ready.
 func (r *workspaceReconciler) advance(ctx context.Context, w *v1alpha1.Workspace) (seen observation, err error) {
-	if w.Spec.Snapshot == nil {
-		w.Status.Base = v1alpha1.BaseOf(w.Spec.Entry(v1alpha1.Mount{}, nil).Base(), "")
-	}
+	setBase(w)
 	if err := r.abandonIfRequested(ctx, w); err != nil {
 		return seen, err
 	}
-	// This precedes a growth, which would create a directory that is missing, and so let the workspace start empty.
+	isDeleted := w.DeletionTimestamp != nil
+	if !w.Prepared() && !isDeleted {
+		if err := r.prepare(ctx, w); err != nil {
+			return seen, err
+		}
+	}
 	if w.Prepared() {
 		if seen, err = r.observe(ctx, w); err != nil {
 			return seen, err
 		}
 	}
-	isDeleted := w.DeletionTimestamp != nil
 	switch {
 	case isDeleted && w.Status.Writer != "":
 		return seen, access.Problemf(v1alpha1.ReasonTerminating, "the deletion waits for %s to unmount and save the workspace: %s", describeWriter(w), takeoverHint(w))
 	case isDeleted:
 		return seen, access.Problemf(v1alpha1.ReasonTerminating, "the workspace is being deleted")
-	case !w.Prepared(), wantsToGrow(w):
-		return seen, r.prepare(ctx, w)
+	case wantsToGrow(w):
+		return seen, r.grow(ctx, w)
 	}
 	return seen, nil
+}
+
+// setBase sets status.base, unless it comes from a snapshot.
+func setBase(w *v1alpha1.Workspace) {
+	if w.Spec.Snapshot == nil {
+		w.Status.Base = v1alpha1.BaseOf(v1alpha1.Mount{}.Resume(w).Base(), "")
+	}
 }
 
 // wantsToGrow requires a prepared workspace.
@@ -144,39 +154,86 @@ func (r *workspaceReconciler) requeueAfter(w *v1alpha1.Workspace, seen observati
 	return 0
 }
 
-// prepare authorizes a workspace or its growth, and charges it. It changes the status only if all of that succeeds.
+// prepare authorizes a workspace, and gives it retained data or else a new directory. It changes the status only if all
+// of that succeeds.
 func (r *workspaceReconciler) prepare(ctx context.Context, w *v1alpha1.Workspace) error {
-	mountPolicy, err := access.Authorize(ctx, r.reader, r.writer, w.Spec.Access, client.ObjectKey{Namespace: w.Namespace})
+	mountPolicy, here, err := r.authorize(ctx, w)
 	if err != nil {
 		return err
 	}
+	retained, isRetained, err := r.findData(ctx, w, here)
+	if err != nil {
+		return err
+	}
+	if isRetained {
+		return r.adoptWorkspace(ctx, w, mountPolicy, retained, here)
+	}
 	next := w.DeepCopy()
 	base := &v1alpha1.MountSnapshot{}
-	needsBase := w.Spec.Snapshot != nil && !w.Prepared()
-	if needsBase {
+	if w.Spec.Snapshot != nil {
 		if base, err = r.getBaseSnapshot(ctx, w); err != nil {
 			return err
 		}
 		setBaseSnapshot(next, base)
 	}
+	next.Status.StoreID, next.Status.ObjectUID = newID(w), w.UID
 	// A size of zero asks for the policy's default.
 	next.Status.Size = cmp.Or(w.Spec.Size, base.Status.CopySize, &resource.Quantity{})
-	decision, refusal := policy.CheckCopy(mountPolicy, w.Spec.Access, next, next.Status.Size.Value())
-	if refusal != nil {
-		return access.Refused(refusal)
-	}
-	next.Status.Size = cmp.Or(w.Spec.Size, resource.NewQuantity(decision.Size, resource.BinarySI))
-	if _, err := r.create(ctx, next, next.StoredBytes()); err != nil {
+	size, err := checkSize(mountPolicy, next)
+	if err != nil {
 		return err
 	}
-	if needsBase {
-		if err := r.linkSnapshot(ctx, base, w); err != nil {
+	next.Status.Size = cmp.Or(w.Spec.Size, size)
+	_, err = r.charge(ctx, next, here, next.StoredBytes(), func() error {
+		r.audit(audit.PrepareWorkspace, next)
+		if err := r.createDirectory(ctx, next, withIdentity(describeWorkspace(next), w, here)); err != nil {
 			return err
 		}
+		return r.linkSnapshot(ctx, base, next)
+	})
+	if err == nil {
+		w.Status = next.Status
 	}
-	r.audit(audit.PrepareWorkspace, next)
-	w.Status = next.Status
-	return nil
+	return err
+}
+
+// grow authorizes and charges a larger size. It changes the status only if all of that succeeds.
+func (r *workspaceReconciler) grow(ctx context.Context, w *v1alpha1.Workspace) error {
+	mountPolicy, here, err := r.authorize(ctx, w)
+	if err != nil {
+		return err
+	}
+	next := w.DeepCopy()
+	next.Status.Size = w.Spec.Size
+	if _, err := checkSize(mountPolicy, next); err != nil {
+		return err
+	}
+	_, err = r.charge(ctx, next, here, next.StoredBytes(), func() error {
+		r.audit(audit.PrepareWorkspace, next)
+		r.charged.Store(client.ObjectKeyFromObject(w), next.StoredBytes())
+		_, err := r.recordSettings(ctx, next)
+		return err
+	})
+	if err == nil {
+		w.Status = next.Status
+	}
+	return err
+}
+
+// authorize returns the policy of a workspace, and its namespace.
+func (r *workspaceReconciler) authorize(ctx context.Context, w *v1alpha1.Workspace) (*v1alpha1.MountPolicy, place, error) {
+	mountPolicy, err := access.Authorize(ctx, r.reader, r.writer, w.Spec.Access, client.ObjectKey{Namespace: w.Namespace})
+	if err != nil {
+		return nil, place{}, err
+	}
+	here, err := r.locate(ctx, w.Namespace)
+	return mountPolicy, here, err
+}
+
+// checkSize returns the size that the policy allows for the base and the size in a workspace's status.
+func checkSize(p *v1alpha1.MountPolicy, w *v1alpha1.Workspace) (*resource.Quantity, error) {
+	decision, refusal := policy.CheckCopy(p, w.Spec.Access, w, w.Status.Size.Value())
+	return resource.NewQuantity(decision.Size, resource.BinarySI), access.Refused(refusal)
 }
 
 // getBaseSnapshot returns the snapshot that a workspace starts from, or a problem unless that is stored.
@@ -186,7 +243,7 @@ func (r *workspaceReconciler) getBaseSnapshot(ctx context.Context, w *v1alpha1.W
 	if client.IgnoreNotFound(err) != nil {
 		return nil, fmt.Errorf("getting the MountSnapshot: %w", err)
 	}
-	return base, access.CheckSnapshot(w.Spec.Snapshot.Name, base)
+	return base, access.CheckBase(w.Spec.Snapshot.Name, base)
 }
 
 func setBaseSnapshot(w *v1alpha1.Workspace, base *v1alpha1.MountSnapshot) {
@@ -197,23 +254,28 @@ func setBaseSnapshot(w *v1alpha1.Workspace, base *v1alpha1.MountSnapshot) {
 	w.Status.Snapshot = v1alpha1.BaseSnapshot{Ref: base.ForkRef(), Bytes: base.StoredBytes(), Shared: isOfAnotherUser}
 }
 
-// linkSnapshot gives a workspace its own name for a snapshot's file, so that the snapshot may be deleted.
+// linkSnapshot gives a workspace its own names for the packs of its base snapshot, if it has one. The snapshot may then
+// be deleted.
 func (r *workspaceReconciler) linkSnapshot(ctx context.Context, s *v1alpha1.MountSnapshot, w *v1alpha1.Workspace) error {
-	name := storedir.File(s.Status.Digest)
-	err := r.store.do(ctx, dirOf(w), func(root *os.Root) error {
-		if err := root.Link(path.Join(dirOf(s), name), path.Join(dirOf(w), name)); err != nil && !errors.Is(err, fs.ErrExist) {
-			return err
-		}
-		return syncDir(root, dirOf(w))
-	})
-	hasNoHardLinks := errors.Is(err, fs.ErrPermission) || errors.Is(err, errors.ErrUnsupported)
-	if hasNoHardLinks || errors.Is(err, fs.ErrNotExist) {
-		return access.Problemf(v1alpha1.ReasonWorkspaceRefused, "the snapshot's file is missing, or the shared volume has no hard links: %v", err)
+	if w.Spec.Snapshot == nil {
+		return nil
+	}
+	defer r.inventory.forget(w.Namespace, w.Status.StoreID)
+	from := r.store.seriesOf(s)
+	head, err := from.Head(ctx)
+	if err == nil && head.Newest().Root.String() != s.Status.Digest {
+		err = fs.ErrNotExist
+	}
+	if err == nil {
+		_, err = linkBases(ctx, r.store.seriesOf(w), from, head)
+	}
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, pack.ErrDamaged) || isUnreadable(err) {
+		return access.Problemf(v1alpha1.ReasonWorkspaceRefused, "the content of the snapshot %s is missing or damaged: %v", s.Name, err)
 	}
 	return storeProblem("linking the snapshot", err)
 }
 
-// write stores a changed status, and keeps the finalizer while a writer has the workspace that a deletion must wait for.
+// write stores a changed status, and keeps the finalizers for as long as a deletion must wait for a writer or a purge.
 func (r *workspaceReconciler) write(ctx context.Context, w *v1alpha1.Workspace, before *v1alpha1.WorkspaceStatus) error {
 	if !equality.Semantic.DeepEqual(before, &w.Status) {
 		if err := r.writer.Status().Update(ctx, w); err != nil {
@@ -223,18 +285,26 @@ func (r *workspaceReconciler) write(ctx context.Context, w *v1alpha1.Workspace, 
 	patch := client.MergeFromWithOptions(w.DeepCopy(), client.MergeFromWithOptimisticLock{})
 	isDeleted := w.DeletionTimestamp != nil
 	writerIsGivenUp := w.Status.Takeover == w.Status.Writer
-	var changed bool
-	switch {
-	case w.Status.Writer == "", isDeleted && writerIsGivenUp:
-		changed = controllerutil.RemoveFinalizer(w, v1alpha1.WorkspaceFinalizer)
-	case !isDeleted:
-		changed = controllerutil.AddFinalizer(w, v1alpha1.WorkspaceFinalizer)
+	awaitsFinalSave := w.Status.Writer != "" && !writerIsGivenUp
+	if isDeleted && awaitsFinalSave {
+		return nil
 	}
-	if !changed {
+	if isDeleted {
+		if err := r.purgeIfRequested(ctx, w); err != nil {
+			return err
+		}
+	}
+	setInUse := controllerutil.AddFinalizer
+	if isDeleted || w.Status.Writer == "" {
+		setInUse = controllerutil.RemoveFinalizer
+	}
+	inUseChanged := setInUse(w, v1alpha1.WorkspaceFinalizer)
+	purgeChanged := setPurgeFinalizer(w)
+	if !inUseChanged && !purgeChanged {
 		return nil
 	}
 	if err := r.writer.Patch(ctx, w, patch); err != nil {
-		return fmt.Errorf("writing the finalizer: %w", err)
+		return fmt.Errorf("writing the finalizers: %w", err)
 	}
 	return nil
 }

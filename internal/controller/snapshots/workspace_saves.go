@@ -13,7 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 const (
@@ -151,12 +151,12 @@ func (r *workspaceReconciler) advanceSaveRequest(ctx context.Context, w *v1alpha
 // failRequestOfLostWriter fails a pending request if the writer in the status has lost the workspace without a release.
 // Neither the next writer's save nor the absence of a writer means that its changes are stored. The status must not
 // have head yet.
-func failRequestOfLostWriter(w *v1alpha1.Workspace, head generations.Record) {
+func failRequestOfLostWriter(w *v1alpha1.Workspace, head records.Record) {
 	writer := w.Status.Writer
 	if !hasSaveRequest(w) || writer == "" || head.Writer.ID == writer {
 		return
 	}
-	wasTakenOver := slices.ContainsFunc(head.Takeovers, func(t generations.Takeover) bool { return t.From.ID == writer })
+	wasTakenOver := slices.ContainsFunc(head.Takeovers, func(t records.Takeover) bool { return t.From.ID == writer })
 	storeHasGoneBack := head.Number < w.Status.Record
 	if wasTakenOver || storeHasGoneBack {
 		failure := fmt.Sprintf("%s (writer %s) has lost the workspace before the save: see the condition ChangesLost", describeWriter(w), writer)

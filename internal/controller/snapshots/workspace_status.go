@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strings"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -15,9 +16,10 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/contract/inquiry"
 	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
@@ -30,10 +32,9 @@ const (
 
 // observation is what one reconcile has learned about a workspace. pod and node are zero values unless it has a writer.
 type observation struct {
-	files []string // the names in its directory, from before head was read
-	head  generations.Record
-	pod   writerPod
-	node  writerNode
+	head records.Record
+	pod  writerPod
+	node writerNode
 	// inquiry is the zero value unless the node's agent was asked for the copy.
 	inquiry inquiry.Inquiry
 	reply   inquiry.State
@@ -48,11 +49,17 @@ func (r *workspaceReconciler) observe(ctx context.Context, w *v1alpha1.Workspace
 	if err != nil {
 		return seen, err
 	}
-	stored := generations.Store{Files: r.store.files(ctx, dirOf(w))}
-	seen.files, _ = r.store.list(ctx, dirOf(w)) // readHead reports an error
-	seen.head, err = readHead(stored)
+	series := r.store.seriesOf(w)
+	seen.head, err = readHead(ctx, series)
 	if err != nil {
 		return r.observeWithoutStore(ctx, w, pod, err)
+	}
+	head, recordErr := r.updateRecord(ctx, w, seen.head)
+	switch {
+	case recordErr == nil:
+		seen.head = head
+	case !w.Prepared():
+		return seen, recordErr
 	}
 	if seen.head.IsOpen() {
 		if pod, seen.node, err = r.findWriter(ctx, w.Namespace, seen.head.Writer, pod); err != nil {
@@ -67,17 +74,17 @@ func (r *workspaceReconciler) observe(ctx context.Context, w *v1alpha1.Workspace
 	}
 	r.setSaved(w, seen)
 	r.setChangesLost(w, describeLoss(w, seen.head))
-	recoveredErr := updateRecovered(w, stored, seen.head)
+	recoveredErr := updateRecovered(ctx, w, series, seen.head)
 	takeoverErr := setTakeover(w, seen.node)
 	r.pollStore(w, seen)
 	if err := r.advanceSaveRequest(ctx, w, seen); err != nil {
 		return seen, err // first, because a problem would keep it from being retried
 	}
-	return seen, errors.Join(takeoverErr, recoveredErr)
+	return seen, errors.Join(takeoverErr, recoveredErr, recordErr)
 }
 
 // findWriter returns the writer's Pod, which is empty if it is gone, and its node. known is a Pod that was read before.
-func (r *workspaceReconciler) findWriter(ctx context.Context, namespace string, writer generations.Writer, known *corev1.Pod) (*corev1.Pod, writerNode, error) {
+func (r *workspaceReconciler) findWriter(ctx context.Context, namespace string, writer records.Writer, known *corev1.Pod) (*corev1.Pod, writerNode, error) {
 	node, err := r.getNode(ctx, writer.Node)
 	if err != nil {
 		return nil, node, err
@@ -125,18 +132,18 @@ func (r *workspaceReconciler) pollStore(w *v1alpha1.Workspace, seen observation)
 	mayRecover := meta.IsStatusConditionTrue(w.Status.Conditions, v1alpha1.ConditionChangesLost)
 	awaitsCommit := writerIsSilent || mayRecover || lagsBehindReport(w, seen.pod)
 	r.poller.watch(client.ObjectKeyFromObject(w), poll{
-		dir: dirOf(w), files: seen.files, inquiry: seen.inquiry, reply: seen.reply, expectsChange: awaitsCommit || awaitsReply,
+		series: r.store.seriesOf(w), number: seen.head.Number, inquiry: seen.inquiry, reply: seen.reply, expectsChange: awaitsCommit || awaitsReply,
 	})
 }
 
 // readHead returns a workspace's latest record. Its errors are problems.
-func readHead(stored generations.Store) (generations.Record, error) {
-	head, err := stored.Head()
-	if errors.Is(err, generations.ErrConflict) { // a commit has pruned the record that was listed
-		head, err = stored.Head()
+func readHead(ctx context.Context, series records.Series) (records.Record, error) {
+	head, err := series.Head(ctx)
+	if err == nil && head.Purged {
+		err = records.ErrPurged
 	}
-	if errors.Is(err, generations.ErrDamaged) || errors.Is(err, fs.ErrNotExist) {
-		return head, access.Problemf(v1alpha1.ReasonWorkspaceRefused, "%v: restore the workspace's directory on the shared volume from a backup, or delete the Workspace", err)
+	if errors.Is(err, records.ErrDamaged) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, records.ErrPurged) {
+		return records.Record{}, access.Problemf(v1alpha1.ReasonWorkspaceRefused, "%v: restore the workspace's directory %s on the shared volume from a backup, or delete the Workspace with `node-mounts delete`", err, series.Dir)
 	}
 	return head, storeProblem("reading the workspace", err)
 }
@@ -144,25 +151,30 @@ func readHead(stored generations.Store) (generations.Record, error) {
 // setStored copies the head to the status.
 func setStored(w *v1alpha1.Workspace, seen observation) {
 	status, head := &w.Status, seen.head
-	var writer generations.Writer
+	var writer records.Writer
 	if head.IsOpen() {
 		writer = head.Writer
 	}
-	setRecord(status, head.Number, writer.ID)
+	var number int64 // the controller's own records do not count, so that Workspace.Opened can tell
+	if head.WasOpened() {
+		number = head.Number
+	}
+	setRecord(status, number, writer.ID)
+	status.Adopted = head.Object.Adopted
 	if writer.ID != status.Writer {
 		status.NodeUID = string(seen.node.uid)
 	}
 	status.Writer = writer.ID
 	status.PodName = writer.Pod
 	status.NodeName = writer.Node
-	status.Used = displaySize(head.Used)
-	status.Omitted = truncate(head.Omitted)
+	status.Used = displaySize(head.Newest().Used)
+	status.Omitted = truncate(head.Newest().Omitted)
 	if w.Spec.Image != nil {
 		status.ImageDigest = grant.ImageDigest(head.Base.Source)
 	}
 	var savedAt *metav1.Time
-	if len(head.Chain) > 0 {
-		savedAt = new(metav1.NewTime(head.LastSave().SavedAt).Rfc3339Copy()) // as the API server stores it
+	if head.Newest().Exists() {
+		savedAt = new(metav1.NewTime(head.Newest().SavedAt).Rfc3339Copy()) // as the API server stores it
 	}
 	hasNewCheckpoint := !savedAt.Equal(status.SavedAt)
 	if hasNewCheckpoint && !meta.IsStatusConditionTrue(status.Conditions, v1alpha1.ConditionSaved) {
@@ -203,7 +215,7 @@ func setTakeover(w *v1alpha1.Workspace, node writerNode) error {
 }
 
 // describeLoss describes the last loss of changes, or returns "" if there is none or its user has discarded it.
-func describeLoss(w *v1alpha1.Workspace, head generations.Record) string {
+func describeLoss(w *v1alpha1.Workspace, head records.Record) string {
 	if lost := w.Status.LostRecord; lost != "" && !slices.Contains(w.Spec.Discard, lost) {
 		return "the workspace's directory on the shared volume was emptied or replaced by an older one: status.recovered lists what a node still had; to accept the loss, add " + lost + " to spec.discard"
 	}
@@ -215,12 +227,12 @@ func describeLoss(w *v1alpha1.Workspace, head generations.Record) string {
 		return ""
 	}
 	from := "its base"
-	if last.Save.Name != "" {
-		from = "the save of " + last.Save.SavedAt.UTC().Format(time.RFC3339)
+	if last.Checkpoint.Exists() {
+		from = "the save of " + last.Checkpoint.SavedAt.UTC().Format(time.RFC3339)
 	}
 	cause := "did not store them; if its node returns, status.recovered lists them"
-	if last.Damaged != "" {
-		cause = "stored them in the damaged save " + last.Damaged
+	if last.Damage.Exists() {
+		return fmt.Sprintf("the workspace has continued from %s without %d damaged files, such as %s; to accept the loss, add %s to spec.discard", from, last.Damage.Count, strings.Join(last.Damage.Files, ", "), last.From.ID)
 	}
 	return fmt.Sprintf("the workspace has continued from %s, without any later changes: the Pod %s on the node %s (writer %s) %s", from, last.From.Pod, last.From.Node, last.From.ID, cause)
 }
@@ -242,33 +254,48 @@ func (r *workspaceReconciler) setChangesLost(w *v1alpha1.Workspace, message stri
 }
 
 // updateRecovered deletes the recovered changes that spec.discard names, and lists the others in the status.
-func updateRecovered(w *v1alpha1.Workspace, stored generations.Store, head generations.Record) error {
+func updateRecovered(ctx context.Context, w *v1alpha1.Workspace, series records.Series, head records.Record) error {
 	const doing = "reading the recovered changes"
-	if len(head.Takeovers) == 0 && w.Status.LostRecord == "" {
+	// An adopted workspace may have them from a loss that only the status of its predecessor showed.
+	mayHaveAny := len(head.Takeovers) > 0 || w.Status.LostRecord != "" || head.Object.Adopted
+	if !mayHaveAny {
 		return nil
 	}
-	writers, err := stored.RecoveredWriters()
+	writers, err := series.RecoveredWriters(ctx)
 	if err != nil {
 		return storeProblem(doing, err)
 	}
-	var all []v1alpha1.RecoveredChanges
 	for _, writer := range writers {
-		stored.Recovered = writer
-		if slices.Contains(w.Spec.Discard, writer) {
-			if err := stored.Discard(); err != nil {
-				return storeProblem("deleting the recovered changes", err)
-			}
+		if !slices.Contains(w.Spec.Discard, writer) {
 			continue
 		}
-		recovered, err := stored.Head()
-		isDamaged := errors.Is(err, generations.ErrDamaged) // it is listed, and a snapshot of it reports the damage
-		if err != nil && !isDamaged {
-			return storeProblem(doing, err)
+		if err := series.Recovered(writer).Delete(ctx); err != nil {
+			return storeProblem("deleting the recovered changes", err)
 		}
-		if len(recovered.Chain) > 0 || isDamaged {
-			all = append(all, v1alpha1.RecoveredChanges{Writer: writer, PodName: recovered.Writer.Pod, Bytes: recovered.ChainSize()})
-		}
+	}
+	all, err := listRecovered(ctx, series)
+	if err != nil {
+		return storeProblem(doing, err)
 	}
 	w.Status.Recovered = all[:min(len(all), maxListedRecovered)]
 	return nil
+}
+
+// listRecovered describes the recovered changes in a workspace's directory.
+func listRecovered(ctx context.Context, series records.Series) ([]v1alpha1.RecoveredChanges, error) {
+	writers, err := series.RecoveredWriters(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var all []v1alpha1.RecoveredChanges
+	for _, writer := range writers {
+		head, err := series.Recovered(writer).Head(ctx)
+		switch {
+		case isUnreadable(err), head.Newest().Exists(): // a snapshot of damaged ones reports the damage
+			all = append(all, v1alpha1.RecoveredChanges{Writer: writer, PodName: head.Writer.Pod, Bytes: pack.TotalSize(head.AllPacks())})
+		case err != nil && !errors.Is(err, fs.ErrNotExist):
+			return nil, err
+		}
+	}
+	return all, nil
 }

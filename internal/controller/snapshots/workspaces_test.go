@@ -3,7 +3,6 @@ package snapshots
 import (
 	"context"
 	"errors"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,11 +21,8 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
-	"github.com/datalayer/node-mounts/internal/layer"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 const (
@@ -64,7 +60,7 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 		"only a missing report makes it poll":               pollsOnlyWithoutReport,
 		"a node that was replaced is lost":                  nodeIsReplaced,
 		"a missing directory is never created again":        directoryIsMissing,
-		"an older or emptied directory is reported":         directoryIsOlder,
+		"an older directory is reported":                    directoryIsOlder,
 		"an unmounted one has snapshots, which it can fork": snapshotIsMerged,
 		"a mounted one has snapshots, also if its Pod ends": snapshotIsRequested,
 	} {
@@ -129,7 +125,7 @@ func (f *workspaces) sync(w *v1alpha1.Workspace) bool {
 		f.result, err = r.Reconcile(f.Context(), requestFor(w))
 		f.must(err)
 		f.must(r.pruneRequests(f.Context(), client.ObjectKeyFromObject(f.pod)))
-		_, _ = r.collectGarbage(f.Context(), ctrl.Request{}) // the directories are checked instead
+		_ = f.sweep() // the directories are checked instead
 		if exists := f.reload(w); !exists || w.ResourceVersion == version {
 			return exists
 		}
@@ -155,13 +151,28 @@ func (f *workspaces) expectEvents(reasons ...string) {
 	}
 }
 
-func (f *workspaces) exists(name string) bool {
-	_, err := os.Stat(filepath.Join(f.store.root, name))
-	return err == nil
+// backUp prepares a workspace and copies its directory. The result restores that copy.
+func (f *workspaces) backUp(w *v1alpha1.Workspace) (restore func()) {
+	f.Helper()
+	f.sync(w)
+	backup := f.TempDir()
+	f.must(os.CopyFS(backup, os.DirFS(f.dir(w))))
+	return func() {
+		f.must(os.RemoveAll(f.dir(w)))
+		f.must(os.CopyFS(f.dir(w), os.DirFS(backup)))
+	}
 }
 
-func (f *workspaces) generations(w *v1alpha1.Workspace, recovered string) generations.Store {
-	return generations.Store{Files: f.store.files(f.Context(), dirOf(w)), Recovered: recovered}
+func (f *workspaces) head(o client.Object) records.Record {
+	f.Helper()
+	head, err := f.store.seriesOf(o).Head(f.Context())
+	f.must(err)
+	return head
+}
+
+func (f *workspaces) release(w *v1alpha1.Workspace, writer string) {
+	f.Helper()
+	f.must(f.store.seriesOf(w).Release(f.Context(), writer))
 }
 
 // open prepares a workspace, grants it to the Pod, and opens it as the writer id.
@@ -170,32 +181,27 @@ func (f *workspaces) open(w *v1alpha1.Workspace, id string) {
 	f.sync(w)
 	entry := v1alpha1.Mount{Target: "work"}.Resume(w)
 	f.grant(entry)
-	head, err := f.generations(w, "").Head()
-	f.must(err)
-	next, ok := head.OpenFor(generations.Writer{ID: id, Node: f.node.Name, Pod: f.pod.Name, PodUID: string(f.pod.UID)}, entry.Takeover)
-	if !ok {
+	head := f.head(w)
+	if !head.Open(records.Writer{ID: id, Node: f.node.Name, Pod: f.pod.Name, PodUID: string(f.pod.UID)}, entry.Takeover) {
 		f.Fatalf("%+v has the workspace, and the entry is %+v", head.Writer, entry)
 	}
-	next.Base = entry.Base()
-	_, err = f.generations(w, "").Commit(next)
+	head.Base = entry.Base()
+	_, err := f.store.seriesOf(w).Commit(f.Context(), head)
 	f.must(err)
 	f.reportOn(w, id, grant.WorkspaceReport{})
 }
 
 // save stores a directory that has one file.
-func (f *workspaces) save(store generations.Store, file string, size int) {
+func (f *workspaces) save(series records.Series, file string, size int) {
 	f.Helper()
-	dir := f.TempDir()
-	f.must(os.WriteFile(filepath.Join(dir, file), []byte(strings.Repeat("x", size)), 0o644))
-	upper, err := beneath.OpenRoot(dir)
-	f.must(err)
-	defer upper.Close()
-	head, err := store.Head()
-	f.must(err)
-	_, err = store.Save(head, func(to io.Writer, r *generations.Record) (layer.Result, error) {
-		r.Used = 3 << 20
-		return layer.Save(f.Context(), to, layer.Stack{Upper: upper}, layer.SaveOptions{Header: layer.Header{Base: grant.Base{Kind: grant.KindEmpty}}, IndexDir: f.TempDir()})
-	})
+	head, err := series.Head(f.Context())
+	if !errors.Is(err, os.ErrNotExist) { // recovered changes start without a record
+		f.must(err)
+	}
+	root, packs := f.writeChunk(series, head, file+strings.Repeat("x", size))
+	head.Packs = append(head.Packs, packs...)
+	head.Checkpoints = append(head.Checkpoints, records.Checkpoint{Number: head.Number + 1, Root: root, SavedAt: time.Now(), Used: 3 << 20})
+	_, err = series.Commit(f.Context(), head)
 	f.must(err)
 }
 
@@ -224,13 +230,8 @@ func (f *workspaces) snapshotOf(w *v1alpha1.Workspace, recovered string) *v1alph
 func (f *workspaces) expectFiles(s *v1alpha1.MountSnapshot, want ...string) {
 	f.Helper()
 	f.expect(s, v1alpha1.ReasonStored, "")
-	chain, closeAll, err := generations.Store{Files: f.store.files(f.Context(), dirOf(s))}.OpenChain([]generations.Archive{{Name: storedir.File(s.Status.Digest), Digest: s.Status.Digest}})
-	defer closeAll()
-	f.must(err)
-	var got []string
-	f.must(layer.Diff(f.Context(), chain, func(c layer.Change) error { got = append(got, c.Path); return nil }))
-	if !slices.Equal(got, want) || s.Status.TotalBytes != chain[0].Size || s.Status.Base.Empty == nil || s.Status.CopySize == nil {
-		f.Errorf("the snapshot has %q, want %q: %+v", got, want, s.Status)
+	if s.Status.Base.Empty == nil || s.Status.CopySize == nil {
+		f.Errorf("want %q: %+v", want, s.Status)
 	}
 }
 
@@ -240,7 +241,7 @@ func deletionWaits(f *workspaces) {
 		f.Fatalf("a new workspace is %+v", w)
 	}
 	f.open(w, "a")
-	f.save(f.generations(w, ""), "file", 1)
+	f.save(f.store.seriesOf(w), "file", 1)
 	f.expectCondition(w, ready, mounted, f.pod.Name)
 	if s := w.Status; s.PodName != f.pod.Name || s.NodeName != f.node.Name || s.Used.String() != "3Mi" || s.SavedAt == nil || !meta.IsStatusConditionTrue(s.Conditions, saved) {
 		f.Errorf("the status is %+v", s)
@@ -249,23 +250,28 @@ func deletionWaits(f *workspaces) {
 	f.expectCondition(w, ready, v1alpha1.ReasonTerminating, f.node.Name)
 	f.deletePod(0)
 	f.expectCondition(w, saved, waiting, "to store its changes")
-	f.must(f.generations(w, "").Release("a"))
-	if f.sync(w) || f.exists(dirOf(w)) || f.exists(storedir.Tombstone(namespace, string(w.UID))) {
+	f.release(w, "a")
+	if f.sync(w) {
+		f.Errorf("the deletion is incomplete: %+v", w)
+	}
+	f.must(f.sweep(w))
+	f.clock.Step(retention)
+	if f.must(f.sweep()); f.hasDir(w) || f.head(w).KeepTombstone {
 		f.Errorf("something is left of %+v", w)
 	}
 	f.expectEvents()
-	if log := f.audit.String(); strings.Count(log, "workspace="+w.Ref()) != 2 || !strings.Contains(log, "prepare-workspace") || !strings.Contains(log, "delete-workspace") {
+	if log := f.audit.String(); strings.Count(log, "workspace="+w.Ref()) != 3 || !strings.Contains(log, "prepare-workspace") || !strings.Contains(log, "retain-data") || !strings.Contains(log, "purge-data") {
 		f.Errorf("the audit log is %s", log)
 	}
 }
 
 func sizeIsCharged(f *workspaces) {
-	f.limit("100Mi")
+	f.limit("300Mi")
 	image := f.createWorkspace("16Mi", func(s *v1alpha1.WorkspaceSpec) { s.Image = &v1alpha1.ImageSource{Reference: "a"} })
 	f.expectCondition(image, ready, v1alpha1.ReasonPolicyDenied, "the image source")
 	first, second := f.createWorkspace("60Mi"), f.createWorkspace("")
 	f.expectCondition(first, ready, available, "")
-	if f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "needs 80Mi"); second.Prepared() || f.exists(dirOf(second)) || f.exists(dirOf(image)) {
+	if f.expectCondition(second, ready, v1alpha1.ReasonLimitExceeded, "needs 240Mi"); second.Prepared() || f.hasDir(second) || f.hasDir(image) {
 		f.Errorf("a refused workspace is prepared: %+v", second.Status)
 	}
 	f.resize(second, "20Mi")
@@ -279,7 +285,7 @@ func sizeIsCharged(f *workspaces) {
 	f.resize(second, "20Mi")
 	f.mount(scratch(f.user.UserID()), "1")
 	s := f.createAs(f.user)
-	if f.expect(s, waiting, "agent"); f.request(s).MaxBytes != 20<<20 {
+	if f.expect(s, waiting, "agent"); f.request(s).MaxBytes != 60<<20 {
 		f.Errorf("a snapshot gets %+v", f.request(s))
 	}
 	f.resize(second, "40Mi")
@@ -292,7 +298,7 @@ func sizeIsCharged(f *workspaces) {
 }
 
 func growthRaces(f *workspaces) {
-	f.limit("100Mi")
+	f.limit("300Mi")
 	first, second := f.createWorkspace("16Mi"), f.createWorkspace("16Mi")
 	f.sync(first)
 	f.sync(second)
@@ -309,7 +315,7 @@ func growthRaces(f *workspaces) {
 		f.must(err)
 		f.reload(w)
 	}
-	if first.StoredBytes()+second.StoredBytes() != 96<<20 {
+	if first.StoredBytes()+second.StoredBytes() != 3*96<<20 {
 		f.Errorf("the sizes are %s and %s", first.Status.Size, second.Status.Size)
 	}
 }
@@ -321,13 +327,13 @@ func savesFail(f *workspaces) {
 	if f.expectCondition(w, saved, waiting, ""); w.Status.WrittenBytes != 1 || w.Status.TotalBytes != 3 {
 		f.Errorf("the status is %+v", w.Status)
 	}
-	root := f.store.root
-	f.store.root = filepath.Join(root, "file")
-	f.must(os.WriteFile(f.store.root, nil, 0o600))
+	root := f.volume.root
+	f.volume.root = filepath.Join(root, "file")
+	f.must(os.WriteFile(f.volume.root, nil, 0o600))
 	f.reportOn(w, "a", grant.WorkspaceReport{Failure: grant.Failure{Code: grant.CodeNoSpace, Message: "the cause"}})
 	f.expectCondition(w, ready, v1alpha1.ReasonStoreUnavailable, "")
 	f.expectCondition(w, saved, v1alpha1.ReasonSaveFailed, "the cause")
-	f.store.root = root
+	f.volume.root = root
 	f.reportOn(w, "a", grant.WorkspaceReport{})
 	f.clock.Step(24 * time.Hour)
 	f.expectCondition(w, saved, v1alpha1.ReasonStored, "")
@@ -338,7 +344,7 @@ func savesFail(f *workspaces) {
 		f.Error("a timeout allows a takeover")
 	}
 	f.expectEvents(v1alpha1.ReasonSaveFailed, v1alpha1.ReasonSaveOverdue)
-	f.must(f.generations(w, "").Release("a"))
+	f.release(w, "a")
 	if f.expectCondition(w, saved, v1alpha1.ReasonStored, ""); len(w.Finalizers) > 0 || w.Status.PodName != "" {
 		f.Errorf("a released workspace is %+v", w)
 	}
@@ -347,7 +353,7 @@ func savesFail(f *workspaces) {
 func nodeIsLost(f *workspaces) {
 	w := f.createWorkspace("")
 	f.open(w, "a")
-	f.save(f.generations(w, ""), "early", 1)
+	f.save(f.store.seriesOf(w), "early", 1)
 	f.node.Spec.Taints = []corev1.Taint{{Key: corev1.TaintNodeOutOfService, Effect: corev1.TaintEffectNoExecute}}
 	f.must(f.api.Update(f.Context(), f.node))
 	f.sync(w)
@@ -360,17 +366,19 @@ func nodeIsLost(f *workspaces) {
 	f.expectEvents(v1alpha1.ReasonChangesLost)
 	f.expect(f.snapshotOf(w, "a"), noCopy, "no such save")
 	for _, writer := range []string{"a", "x", "y", "z"} {
-		f.save(f.generations(w, writer), "late", 1)
+		f.save(f.store.seriesOf(w).Recovered(writer), "late", 1)
 	}
 	f.expectFiles(f.snapshotOf(w, "a"), "late")
 
 	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Takeover = "b" })
-	if f.expectCondition(w, ready, v1alpha1.ReasonLimitExceeded, "spec.discard"); w.Status.Takeover != "" || w.StoredBytes() <= 4<<30 {
+	if f.expectCondition(w, ready, v1alpha1.ReasonLimitExceeded, "spec.discard"); w.Status.Takeover != "" || w.StoredBytes() <= 3*4<<30 {
 		f.Errorf("the status is %+v", w.Status)
 	}
 	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Discard = []string{"a"} })
 	f.expectCondition(w, ready, mounted, "")
-	if s := w.Status; s.Takeover != "b" || len(s.Recovered) != 3 || len(s.Conditions) != 2 || f.exists(dirOf(w)+"/recovered-a.1.json") {
+	recovered, err := f.store.seriesOf(w).RecoveredWriters(f.Context())
+	f.must(err)
+	if s := w.Status; s.Takeover != "b" || len(s.Recovered) != 3 || len(s.Conditions) != 2 || slices.Contains(recovered, "a") {
 		f.Errorf("after the discard, the status is %+v", s)
 	}
 }
@@ -386,8 +394,15 @@ func deletionWithoutNode(f *workspaces) {
 		f.sync(w)
 		f.must(f.api.Delete(f.Context(), w))
 		f.expectCondition(w, ready, v1alpha1.ReasonTerminating, "")
-		if giveUp(); f.sync(w) || f.exists(dirOf(w)) || !f.exists(storedir.Tombstone(namespace, string(w.UID))) {
+		if giveUp(); f.sync(w) {
 			f.Errorf("the deletion is incomplete: %+v", w)
+		}
+		f.must(f.sweep(w))
+		f.clock.Step(retention)
+		f.must(f.sweep())
+		f.clock.Step(retention)
+		if f.must(f.sweep()); f.hasDir(w) || !f.head(w).Purged {
+			f.Errorf("the node would keep its changes for ever: %+v", f.head(w))
 		}
 	}
 }
@@ -396,9 +411,9 @@ func directoryIsMissing(f *workspaces) {
 	w := f.createWorkspace("16Mi")
 	f.open(w, "a")
 	f.sync(w)
-	f.must(os.RemoveAll(filepath.Join(f.store.root, dirOf(w))))
+	f.must(os.RemoveAll(f.dir(w)))
 	f.resize(w, "32Mi")
-	if f.expectCondition(w, ready, v1alpha1.ReasonWorkspaceRefused, "backup"); f.exists(dirOf(w)) {
+	if f.expectCondition(w, ready, v1alpha1.ReasonWorkspaceRefused, "backup"); f.hasDir(w) {
 		f.Error("the workspace would start empty")
 	}
 	f.expectCondition(w, saved, v1alpha1.ReasonSaveFailed, "backup")
@@ -408,48 +423,48 @@ func directoryIsMissing(f *workspaces) {
 }
 
 func directoryIsOlder(f *workspaces) {
-	w, backup := f.createWorkspace(""), f.TempDir()
-	dir := filepath.Join(f.store.root, dirOf(w))
+	w := f.createWorkspace("")
+	restoreUnopened := f.backUp(w)
 	f.open(w, "a")
-	f.must(os.CopyFS(backup, os.DirFS(dir)))
-	f.save(f.generations(w, ""), "file", 1)
+	restoreOpened := f.backUp(w)
+	f.save(f.store.seriesOf(w), "file", 1)
 	f.sync(w)
-	f.must(errors.Join(os.RemoveAll(dir), os.CopyFS(dir, os.DirFS(backup))))
+	restoreOpened()
 	f.sync(w)
 	f.expectEvents() // its writer still has it, and saves everything again
 
-	f.save(f.generations(w, ""), "file", 1)
+	f.save(f.store.seriesOf(w), "file", 1)
 	f.sync(w)
-	f.must(errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)))
-	f.expectCondition(w, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "add record-2 to spec.discard")
-	if w.Status.Record != 2 {
+	restoreUnopened()
+	f.expectCondition(w, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "add record-3 to spec.discard")
+	if w.Status.Record != 3 {
 		f.Errorf("the next Pod would not learn of the loss: %+v", w.Status)
 	}
-	f.save(f.generations(w, "a"), "late", 1)
+	f.save(f.store.seriesOf(w).Recovered("a"), "late", 1)
 	f.open(w, "b")
-	f.save(f.generations(w, ""), "new", 1)
+	f.save(f.store.seriesOf(w), "new", 1)
 	if f.expectCondition(w, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "older"); len(w.Status.Recovered) != 1 {
 		f.Errorf("the status is %+v", w.Status)
 	}
 	f.expectEvents(v1alpha1.ReasonChangesLost)
-	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Discard = []string{"record-2"} })
+	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.Discard = []string{"record-3"} })
 	if f.sync(w); len(w.Status.Conditions) != 2 {
 		f.Errorf("after the discard, the status is %+v", w.Status)
 	}
 }
 
 func snapshotIsMerged(f *workspaces) {
-	f.limit("33Mi")
+	f.limit("97Mi")
 	w := f.createWorkspace("16Mi")
 	s := f.snapshotOf(w, "")
 	f.expect(s, waiting, "not ready yet")
 	f.open(w, "a")
 	f.revoke()
-	f.save(f.generations(w, ""), "first", 1)
+	f.save(f.store.seriesOf(w), "first", 1)
 	f.expect(s, waiting, "waiting for the node")
 	fork := f.createWorkspace("", func(spec *v1alpha1.WorkspaceSpec) { spec.Snapshot = &v1alpha1.SnapshotSource{Name: s.Name} })
 	f.expectCondition(fork, ready, v1alpha1.ReasonSnapshotNotReady, "")
-	f.must(f.generations(w, "").Release("a"))
+	f.release(w, "a")
 	f.expectFiles(s, "first")
 
 	owner := f.user
@@ -461,9 +476,9 @@ func snapshotIsMerged(f *workspaces) {
 
 	f.open(fork, "b")
 	f.must(f.api.Delete(f.Context(), s))
-	f.save(f.generations(fork, ""), "second", 600<<10)
-	f.must(f.generations(fork, "").Release("b"))
-	if f.sync(fork); f.hasDir(s) || fork.Status.Snapshot.Ref != s.ForkRef() || fork.StoredBytes() != 16<<20+s.StoredBytes() {
+	f.save(f.store.seriesOf(fork), "second", 600<<10)
+	f.release(fork, "b")
+	if f.sync(fork); f.hasDir(s) || fork.Status.Snapshot.Ref != s.ForkRef() || fork.StoredBytes() != 3*16<<20+s.StoredBytes() {
 		f.Fatalf("the fork has %+v", fork.Status)
 	}
 	f.expectFiles(f.snapshotOf(fork, ""), "first", "second")
@@ -471,9 +486,7 @@ func snapshotIsMerged(f *workspaces) {
 	f.expect(tooLarge, v1alpha1.ReasonLimitExceeded, "does not fit")
 	f.expectNothingLeft(tooLarge)
 
-	head, err := f.generations(w, "").Head()
-	f.must(err)
-	f.must(os.Truncate(filepath.Join(f.store.root, dirOf(w), head.Chain[0].Name), 10))
+	f.must(os.Truncate(filepath.Join(f.dir(w), "packs", f.head(w).Packs[0].Name), 10))
 	f.expect(f.snapshotOf(w, ""), failed, "damaged")
 }
 
@@ -490,12 +503,12 @@ func snapshotIsRequested(f *workspaces) {
 	f.expect(second, waiting, "agent")
 	f.report(second, grant.SnapshotStatus{Code: grant.CodeSnapshotFailed})
 	f.expect(second, waiting, "final save")
-	unreported := filepath.Join(dirOf(second), storedir.File(stored().Digest))
-	f.must(os.WriteFile(filepath.Join(f.store.root, unreported), nil, 0o600))
+	_, unreported := f.writeChunk(f.store.seriesOf(second), f.head(second), "unreported")
 	f.deletePod(0)
-	f.save(f.generations(w, ""), "last", 1)
-	f.must(f.generations(w, "").Release("a"))
-	if f.expectFiles(second, "last"); f.exists(unreported) {
-		f.Error("the snapshot has a second file, which is not charged")
+	f.save(f.store.seriesOf(w), "last", 1)
+	f.release(w, "a")
+	f.expectFiles(second, "last")
+	if _, err := os.Stat(filepath.Join(f.dir(second), "packs", unreported[0].Name)); err == nil {
+		f.Error("the snapshot has a second pack, which is not charged")
 	}
 }

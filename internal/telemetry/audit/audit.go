@@ -28,13 +28,17 @@ const (
 	OpenWorkspace    Action = "open-workspace"
 	SaveWorkspace    Action = "save-workspace"
 	ReleaseWorkspace Action = "release-workspace"
-	// StoreSnapshot and DeleteSnapshot record a MountSnapshot, which Record.Mount.Snapshot names.
-	StoreSnapshot  Action = "store-snapshot"
-	DeleteSnapshot Action = "delete-snapshot"
-	// These record the creation or growth of a Workspace, a resume that lost changes, and its deletion.
+	// StoreSnapshot records a MountSnapshot, which Record.Mount.Snapshot names.
+	StoreSnapshot Action = "store-snapshot"
+	// These record the creation or growth of a Workspace, and a resume that lost changes.
 	PrepareWorkspace  Action = "prepare-workspace"
 	TakeOverWorkspace Action = "take-over-workspace"
-	DeleteWorkspace   Action = "delete-workspace"
+	// These record what happens to the data of a Workspace or a MountSnapshot once that is deleted. AllowAdoption gives it
+	// to a later namespace of the same name.
+	RetainData    Action = "retain-data"
+	AdoptData     Action = "adopt-data"
+	PurgeData     Action = "purge-data"
+	AllowAdoption Action = "allow-adoption"
 	// Export records the start of a diff or an export.
 	Export Action = "export"
 )
