@@ -5,8 +5,6 @@ import (
 	"encoding/json"
 	"unicode/utf8"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/datalayer/node-mounts/grant"
 )
 
@@ -55,16 +53,20 @@ const (
 	Omission ChangeType = "!"
 )
 
-// Diff reports how a chain differs from its lower layers, depth-first and sorted by name. It verifies the digests
-// first. What the chain's owner could not read in the mount is an Omission with the path of its directory.
+// Diff reports how the changes and their base snapshot differ from the base, depth-first and sorted by name. It reads
+// no file data, and verifies all else before it reports anything. What the owner of the changes could not read in the
+// mount is an Omission with the path of its directory.
 //
-// Errors: ErrDamaged, ErrTooLarge, and those of the files and of report.
-func Diff(ctx context.Context, chain []File, report func(Change) error) error {
-	w := newWalker(ctx, chain)
+// Errors: ErrDamaged, ErrTooLarge, and those of the chunks and of report.
+func Diff(ctx context.Context, c Content, report func(Change) error) error {
+	w, err := newWalker(ctx, c)
+	if err != nil {
+		return err
+	}
 	if err := w.survey(func(*entry, place) error { return nil }); err != nil {
 		return err
 	}
-	return w.walk(func(e *entry, p place) error {
+	err = w.walk(func(e *entry, p place) error {
 		for _, c := range w.changes(e, p) {
 			if err := report(c); err != nil {
 				return err
@@ -72,10 +74,18 @@ func Diff(ctx context.Context, chain []File, report func(Change) error) error {
 		}
 		return nil
 	})
+	if err != nil || !w.hasLongPaths {
+		return err
+	}
+	return report(longPathsOmission())
 }
 
-// walker visits the entries of a chain, and tracks where each is in the mount and whether the chain's owner can
-// read it. Diff and Export walk twice: survey collects what changes needs to know about later entries.
+// longPathsOmission stands for the files of a snapshot that a rename has moved beyond the limit on paths. It does not
+// name them, because the owner may not be able to read their directories.
+func longPathsOmission() Change { return Change{Type: Omission, Path: "./", Reason: PathTooLong} }
+
+// walker visits the entries of a layer, and tracks where each is in the mount and whether the owner can read it. Diff
+// and Export walk twice: survey collects what changes needs to know about later entries.
 type walker struct {
 	entries func(sink) error // can be called repeatedly
 	owner   grant.Owner
@@ -84,17 +94,21 @@ type walker struct {
 	renamed map[string]bool // they have a new name, which the owner can read
 	closed  map[string]bool // the owner cannot read them in the mount
 
-	used memory // of the tables
+	hasLongPaths bool // see longPathsOmission
+	tables       memory
 }
 
-func newWalker(ctx context.Context, chain []File) *walker {
-	w := &walker{used: maxTables * 3 / 4} // it may use only a quarter, because several run at once
-	w.entries = func(next sink) error {
-		entries, h, _ := openChain(ctx, chain)
-		w.owner = h.Owner
-		return entries.each(next)
+// newWalker returns a walker for the changes of c, merged with those of its snapshot.
+func newWalker(ctx context.Context, c Content) (*walker, error) {
+	w := &walker{tables: exportMemory}
+	l, err := openLayers(ctx, c.Changes, c.Snapshot, &w.tables)
+	if err != nil {
+		return nil, err
 	}
-	return w
+	w.owner = l.upper.header.Owner
+	omitted := func(string, Reason) { w.hasLongPaths = true }
+	w.entries = func(next sink) error { return l.flattened(ctx, omitted, next) }
+	return w, nil
 }
 
 // place is where an entry is in the mount.
@@ -125,7 +139,7 @@ func (w *walker) walk(visit func(*entry, place) error) error {
 	})
 }
 
-// survey is the first walk. It verifies the digests, and fills the tables that changes needs.
+// survey is the first walk. It fills the tables that changes needs.
 func (w *walker) survey(visit func(*entry, place) error) error {
 	w.renamed, w.closed = map[string]bool{}, map[string]bool{}
 	return w.walk(func(e *entry, p place) error {
@@ -151,7 +165,7 @@ func (w *walker) recordDir(p place) error {
 	default:
 		return nil
 	}
-	return w.used.add(len(p.merged))
+	return w.tables.add(len(p.merged))
 }
 
 // isSecret reports whether a key of the lower layers is beneath a directory that the owner cannot read.
@@ -178,7 +192,7 @@ func displayPath(key string, isDir bool) string {
 // changes returns the changes that an entry represents.
 func (w *walker) changes(e *entry, p place) (changes []Change) {
 	isUnchangedFile := e.same && !e.isDir()
-	if p.inHidden || e.is(typeRemoved) || isUnchangedFile {
+	if p.inHidden || isUnchangedFile {
 		return nil
 	}
 	if p.hidden {
@@ -217,12 +231,13 @@ func (w *walker) changes(e *entry, p place) (changes []Change) {
 func readable(e *entry, o grant.Owner) bool {
 	uid := uint32(o.UID)
 	gid := uint32(o.GID)
-	if uid == 0 || e.is(typeWhiteout) || e.is(unix.S_IFLNK) {
+	if uid == 0 || e.is(typeWhiteout) || e.is(typeSymlink) {
 		return true
 	}
-	need := uint32(unix.R_OK)
+	const read, search = 4, 1
+	need := uint32(read)
 	if e.isDir() {
-		need |= unix.X_OK
+		need |= search
 	}
 	allows := func(permissions uint32) bool { return permissions&need == need }
 	if e.uid == uid {

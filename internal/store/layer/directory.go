@@ -1,3 +1,5 @@
+//go:build linux
+
 package layer
 
 import (
@@ -37,14 +39,6 @@ type level struct {
 	names    []string // those that follow it, sorted
 	memory   int      // of names
 	complete bool     // names has all the remaining ones
-}
-
-// inode locates an entry on the disk, and identifies its state.
-type inode struct {
-	dir       int // the descriptor of its parent
-	number    uint64
-	ctime     int64 // in nanoseconds
-	allocated int64 // in bytes
 }
 
 func newDirectory(root *beneath.Dir) *directory {

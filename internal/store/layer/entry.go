@@ -6,18 +6,28 @@ import (
 	"slices"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// The types of entries that are not files.
+// The types of entries, as in st_mode on Linux.
 const (
-	// typeRemoved takes an entry and all beneath it out of the earlier archives of a chain.
-	typeRemoved  = 0
-	typeWhiteout = unix.S_IFCHR
-	// typeAbsent is a name that must not exist in the mount. It becomes one of the other two before it is stored.
-	typeAbsent = unix.S_IFBLK
+	typeMask     = 0o170000
+	typeFIFO     = 0o010000
+	typeWhiteout = 0o020000 // a character device
+	typeDir      = 0o040000
+	typeFile     = 0o100000
+	typeSymlink  = 0o120000
+	typeSocket   = 0o140000
+)
+
+// These types are never stored.
+const (
+	// typeAbsent is a name that must not exist in the mount. It becomes a whiteout or typeRemoved.
+	typeAbsent = 0o060000
+	// typeRemoved is a name that the layer does not need.
+	typeRemoved = 0
+	// typeLost stands for entries that cannot be read. See entry.loss.
+	typeLost = typeMask
 )
 
 // See "whiteouts and opaque directories" and "renaming directories" in the kernel's overlayfs.rst.
@@ -63,19 +73,57 @@ type entry struct {
 	// note is the entry's stamp in an index, and the offset of its content in a spool.
 	note uint64
 
-	// content visits the data of a regular file in ascending order, without its holes. It is valid until its
-	// stream is read again. For an entry of an archive, it can be called only once.
+	// stored locates the data of a file, or the entries of a directory, in a tree.
+	stored stored
+	// content visits the data of a regular file in ascending order, without its holes. For an entry that was read
+	// from a directory, it is valid until its stream is read again.
 	content func(visit visitData) error
 	inode   inode // the zero value unless the entry was read from a directory
+	loss    *loss // set for typeLost
 }
+
+// inode locates an entry on the disk, and identifies its state.
+type inode struct {
+	dir       int // the descriptor of its parent
+	number    uint64
+	ctime     int64 // in nanoseconds
+	allocated int64 // in bytes
+}
+
+// loss describes the entries of a directory that a tree has lost.
+type loss struct {
+	// end is the name before which the lost ones end, or "" if they reach the end of the directory. They start at the
+	// name of the entry, which may be "" or another that no file has.
+	end string
+	// isOneEntry is set if the name and the coverage of the only lost entry are known.
+	isOneEntry bool
+	err        error
+}
+
+// loses reports whether e, which has typeLost, stands for that name of its directory.
+func (e *entry) loses(name string) bool {
+	isBeforeEnd := e.loss.end == "" || name < e.loss.end
+	return name >= e.name() && isBeforeEnd
+}
+
+// reportedKey returns the key by which users know e. For a part of a listing, that is its directory.
+func (e *entry) reportedKey() (key string, isDir bool) {
+	if e.is(typeLost) && !e.loss.isOneEntry {
+		dir, _ := split(e.key)
+		return dir, true
+	}
+	return e.key, e.isDir()
+}
+
+func (e *entry) displayPath() string { return displayPath(e.reportedKey()) }
 
 type xattr struct{ name, value string }
 
 // visitData receives a part of a file's content. It must neither change nor keep data.
 type visitData func(offset int64, data []byte) error
 
-func (e *entry) is(fileType uint32) bool { return e.mode&unix.S_IFMT == fileType }
-func (e *entry) isDir() bool             { return e.is(unix.S_IFDIR) }
+func (e *entry) is(fileType uint32) bool { return e.mode&typeMask == fileType }
+func (e *entry) isDir() bool             { return e.is(typeDir) }
 func (e *entry) hasContent() bool        { return e.size > 0 && !e.repeated }
 
 func (e *entry) name() string {
@@ -94,7 +142,7 @@ func (e *entry) xattrsWithout(names ...string) []xattr {
 	return slices.DeleteFunc(slices.Clone(e.xattrs), func(x xattr) bool { return slices.Contains(names, x.name) })
 }
 
-// mayHave reports whether an archive may give e an extended attribute. Any other could confer privileges, or
+// mayHave reports whether a tree may give e an extended attribute. Any other could confer privileges, or
 // direct overlayfs.
 func (e *entry) mayHave(x xattr) bool {
 	isSubdir := e.isDir() && e.key != ""
@@ -215,9 +263,11 @@ func aclItems(acl []byte) iter.Seq[aclItem] {
 type stream struct {
 	read    func() (*entry, error) // returns nil at the end
 	release func()                 // may be nil
-	head    *entry                 // the next entry, if loaded is set
-	loaded  bool
-	err     error
+	// bypass, unless it is nil, makes read pass over what is beneath dir, if dir is the entry that it returned last.
+	bypass func(dir string)
+	head   *entry // the next entry, if loaded is set
+	loaded bool
+	err    error
 }
 
 // noEntries returns a stream that ends at once, with err.
@@ -252,9 +302,37 @@ func (s *stream) nextIs(key string) bool {
 
 // skip drops the next entries that are beneath dir.
 func (s *stream) skip(dir string) {
+	if s.bypass != nil && !s.loaded {
+		s.bypass(dir)
+	}
 	for s.peek() != nil && inside(s.head.key, dir) {
 		s.pop()
 	}
+}
+
+// mapped returns a stream that replaces s, and has the results of convert for its entries.
+func (s *stream) mapped(convert func(*entry) (*entry, error)) *stream {
+	return &stream{release: s.release, bypass: s.bypass, read: func() (*entry, error) {
+		e := s.pop()
+		if e == nil {
+			return nil, s.err
+		}
+		return convert(e)
+	}}
+}
+
+// intact returns a stream that replaces s, and ends with ErrDamaged at the first entry that is lost.
+func (s *stream) intact() *stream {
+	return s.mapped(func(e *entry) (*entry, error) { return e, e.damage() })
+}
+
+// damage returns an error that names the path if e has typeLost, and otherwise nil.
+func (e *entry) damage() error {
+	if !e.is(typeLost) {
+		return nil
+	}
+	key, _ := e.reportedKey()
+	return pathError("read", key, e.loss.err)
 }
 
 func (s *stream) close() {

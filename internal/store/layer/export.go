@@ -4,14 +4,11 @@ import (
 	"archive/tar"
 	"bufio"
 	"context"
-	"fmt"
+	"errors"
 	"io"
-	"io/fs"
 	"slices"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -24,23 +21,43 @@ const (
 	maxExportedKey = 2048
 )
 
-// Export writes the added and modified files of a chain as a plain tar, and returns the number of omissions. It omits
-// what [Diff] does, and all that could harm a user who unpacks it into an empty directory with a naive tool, on any
-// system. Unless withGit is set, that includes every .git, and the files that make Git run commands in a directory of
-// another name. It verifies the digests first. After an error, the tar has no end marker.
+// Export writes the added and modified files of the changes and their base snapshot as a plain tar, and returns the
+// number of omissions. It omits what [Diff] does, and all that could harm a user who unpacks it into an empty directory
+// with a naive tool, on any system. Unless withGit is set, that includes every .git, and the files that make Git run
+// commands in a directory of another name. It verifies all that it exports before it writes anything. After an error,
+// the tar has no end marker.
 //
-// Errors: ErrDamaged, ErrTooLarge, and those of the files and of w.
-func Export(ctx context.Context, w io.Writer, chain []File, withGit bool) (omissions int, err error) {
-	out := bufio.NewWriterSize(w, bufferSize)
-	x := exporter{
-		walker:   newWalker(ctx, chain),
-		tar:      tar.NewWriter(out),
-		withGit:  withGit,
-		links:    map[uint64]string{},
-		sparse:   map[string]bool{},
-		gitFiles: map[string]bool{},
-		folded:   map[string]int{},
+// Errors: ErrDamaged, ErrTooLarge, and those of the chunks and of w.
+func Export(ctx context.Context, w io.Writer, c Content, withGit bool) (omissions int, err error) {
+	walker, err := newWalker(ctx, c)
+	if err != nil {
+		return 0, err
 	}
+	x := exporter{walker: walker, withGit: withGit}
+	return x.run(w)
+}
+
+// ExportAll is like [Export], but writes all files of the mount: also those of c.Base, and those that the owner could
+// not read. It omits what is damaged, and never has the version of a lower layer in its place. For a damaged listing,
+// the omission has the path of the directory, although some of its entries may be in the tar. omitted, which may be
+// nil, is called with each omission of [ChangesFile].
+//
+// Errors: ErrDamaged if the root of c.Changes is, ErrTooLarge, and those of the chunks and of w.
+func ExportAll(ctx context.Context, w io.Writer, c Content, withGit bool, omitted Omitted) (omissions int, err error) {
+	walker, err := newMountWalker(ctx, c)
+	if err != nil {
+		return 0, err
+	}
+	x := exporter{walker: walker, withGit: withGit, omitsDamage: true, omitted: omitted}
+	return x.run(w)
+}
+
+func (x *exporter) run(w io.Writer) (omissions int, err error) {
+	out := bufio.NewWriterSize(w, bufferSize)
+	x.tar = tar.NewWriter(out)
+	x.links = map[uint64]string{}
+	x.refused = map[string]Reason{}
+	x.folded = map[string]int{}
 	if err := x.survey(x.plan); err != nil {
 		return 0, err
 	}
@@ -65,16 +82,16 @@ func Export(ctx context.Context, w io.Writer, chain []File, withGit bool) (omiss
 // exporter writes a tar in two walks: plan fills the tables, and add writes the members.
 type exporter struct {
 	*walker
-	tar     *tar.Writer
-	withGit bool
+	tar         *tar.Writer
+	withGit     bool
+	omitsDamage bool // otherwise it is an error
+	omitted     Omitted
 
-	// links has the first exported name of each file with several hard links. The content is written under that
-	// name, because the name that has it in the chain may be omitted.
-	links  map[uint64]string
-	holes  int64           // the bytes of holes that are written as zeros
-	sparse map[string]bool // the keys of the files whose holes would exceed MaxHoles
-	// gitFiles has the keys of the members that are omitted because of isGitFile.
-	gitFiles map[string]bool
+	// links has the first exported name of each file with several hard links, or nowhere if its data is damaged.
+	links map[uint64]string
+	holes int64 // the bytes of holes that are written as zeros
+	// refused has the keys of the members that are omitted because of their content.
+	refused map[string]Reason
 	// folded has the folded key of each symlink, and counts the members with that key, including the symlink.
 	folded map[string]int
 
@@ -102,6 +119,11 @@ func (x *exporter) writeSymlink(e *entry) error {
 }
 
 func (x *exporter) writeChangesFile() error {
+	if x.hasLongPaths {
+		if err := x.note(longPathsOmission()); err != nil {
+			return err
+		}
+	}
 	if len(x.notes) == 0 {
 		return nil
 	}
@@ -135,11 +157,11 @@ func (x *exporter) refusal(e *entry) Reason {
 		return why
 	}
 	switch {
-	case x.gitFiles[e.key]:
-		return GitFile
-	case e.is(unix.S_IFIFO) || e.is(unix.S_IFSOCK):
+	case x.refused[e.key] != "":
+		return x.refused[e.key]
+	case e.is(typeFIFO) || e.is(typeSocket):
 		return SpecialFile
-	case e.is(unix.S_IFLNK) && !staysInside(e):
+	case e.is(typeSymlink) && !staysInside(e):
 		return UnsafeLink
 	}
 	return ""
@@ -157,64 +179,69 @@ func isMember(e *entry, p place) bool {
 func isLinkedFile(e *entry) bool { return e.link != 0 && e.size > 0 }
 
 // plan is the first walk's visit of an entry.
-func (x *exporter) plan(e *entry, p place) (err error) {
-	exported := isMember(e, p) && x.refusal(e) == ""
-	var start []byte
-	var holes int64
-	mayBeWritten := exported || e.link != 0 // under another of its names
-	if e.hasContent() && mayBeWritten {
-		start, holes, err = inspect(e)
-		if err != nil {
-			return err
-		}
+func (x *exporter) plan(e *entry, p place) error {
+	if e.is(typeLost) || !isMember(e, p) || x.refusal(e) != "" {
+		return nil
 	}
-	if exported && !x.withGit && isGitFile(e, start) {
-		exported = false
-		x.gitFiles[e.key] = true
-		if err := x.used.add(len(e.key)); err != nil {
-			return err
-		}
-	}
-	if err := x.planHoles(e, holes); err != nil {
-		return err
-	}
+	why, err := x.contentRefusal(e)
 	switch {
-	case !exported:
-		return nil
-	case e.is(unix.S_IFLNK):
-		const entrySize = 200 // for its place in x.symlinks
+	case err != nil:
+		return err
+	case why != "":
+		x.refused[e.key] = why
+		return x.tables.add(len(e.key))
+	case e.is(typeSymlink):
+		const entrySize = 250 // for its place in x.symlinks
 		x.folded[fold(e.key)] = 0
-		return x.used.add(2*len(e.key) + len(e.target) + entrySize)
-	case isLinkedFile(e) && x.links[e.link] == "":
-		x.links[e.link] = e.key
-		return x.used.add(len(e.key))
-	}
-	return nil
-}
-
-// planHoles counts the holes of a file toward MaxHoles, or marks the file as too sparse.
-func (x *exporter) planHoles(e *entry, holes int64) error {
-	if holes <= MaxHoles-x.holes {
-		x.holes += holes
+		return x.tables.add(2*len(e.key) + len(e.target) + entrySize)
+	case x.links[e.link] != "":
 		return nil
 	}
-	x.sparse[e.key] = true
-	return x.used.add(len(e.key))
+	x.holes += e.size - e.stored.data
+	if !isLinkedFile(e) {
+		return nil
+	}
+	x.links[e.link] = e.key
+	return x.tables.add(len(e.key))
 }
 
-// inspect reads a file's content, which is possible only once in a walk. It returns what isGitFile needs of it, and
-// the size of its holes.
-func inspect(e *entry) (start []byte, holes int64, err error) {
+// contentRefusal returns why the content of e cannot be in the tar, or "". It reads a file to verify it, but only once
+// for all its names.
+func (x *exporter) contentRefusal(e *entry) (Reason, error) {
+	isJudgedByName := e.size == 0 || e.link != 0
+	switch {
+	case isJudgedByName && !x.withGit && isGitFile(e, nil):
+		return GitFile, nil
+	case x.links[e.link] == nowhere:
+		return Damaged, nil
+	case e.size == 0 || x.links[e.link] != "":
+		return "", nil
+	case e.size-e.stored.data > MaxHoles-x.holes:
+		return TooSparse, nil
+	}
+	start, err := inspect(e)
+	if x.omitsDamage && errors.Is(err, ErrDamaged) {
+		if e.link != 0 {
+			x.links[e.link] = nowhere
+		}
+		return Damaged, nil
+	}
+	if err == nil && !x.withGit && isGitFile(e, start) {
+		return GitFile, nil
+	}
+	return "", pathError("read", e.key, err)
+}
+
+// inspect reads all data of a file, and returns what isGitFile needs of it.
+func inspect(e *entry) (start []byte, err error) {
 	keepStart := needsInspection(e)
-	holes = e.size
 	err = e.content(func(offset int64, data []byte) error {
-		holes -= int64(len(data))
 		if keepStart && offset == int64(len(start)) {
 			start = append(start, data[:min(len(data), maxInspected-len(start))]...)
 		}
 		return nil
 	})
-	return start, holes, err
+	return start, err
 }
 
 // noteChanges notes what a tar cannot express about e. Users apply these lines to their own directory, so a deletion
@@ -260,10 +287,10 @@ func (x *exporter) inOmittedDirectory(e *entry) bool {
 
 // add is the second walk's visit of an entry.
 func (x *exporter) add(e *entry, p place) error {
-	if err := x.noteChanges(e, p); err != nil {
-		return err
+	if e.is(typeLost) {
+		return x.omit(e, Damaged)
 	}
-	if err := x.writeLinkedContent(e); err != nil {
+	if err := x.noteChanges(e, p); err != nil {
 		return err
 	}
 	if !isMember(e, p) {
@@ -284,43 +311,22 @@ func (x *exporter) add(e *entry, p place) error {
 	return x.writeMember(e)
 }
 
-// writeLinkedContent writes the content of a file with several names under the first exported one, if e has it.
-func (x *exporter) writeLinkedContent(e *entry) error {
-	first := x.links[e.link]
-	if first == "" || !e.hasContent() {
-		return nil
-	}
-	if x.sparse[e.key] {
-		delete(x.links, e.link) // so that writeMember omits all its names
-		return nil
-	}
-	return x.writeFile(e, first)
-}
-
 func (x *exporter) writeMember(e *entry) error {
 	switch {
 	case e.isDir():
 		return x.writeHeader(e, tar.Header{Typeflag: tar.TypeDir, Name: pathOf(e.key) + "/", Mode: 0o700})
-	case e.is(unix.S_IFLNK):
+	case e.is(typeSymlink):
+		e.xattrs = nil // they would take memory that plan has not counted
 		x.symlinks = append(x.symlinks, e)
 		return nil
-	case x.sparse[e.key]:
-		return x.omit(e, TooSparse)
-	case !isLinkedFile(e):
-		return x.writeFile(e, e.key)
+	case !isLinkedFile(e) || x.links[e.link] == e.key:
+		return x.writeFile(e)
 	}
-	first := x.links[e.link]
-	if first == "" {
-		return x.omit(e, TooSparse)
-	}
-	if first == e.key {
-		return nil // writeLinkedContent has written it
-	}
-	return x.writeHeader(e, tar.Header{Typeflag: tar.TypeLink, Name: pathOf(e.key), Linkname: pathOf(first)})
+	return x.writeHeader(e, tar.Header{Typeflag: tar.TypeLink, Name: pathOf(e.key), Linkname: pathOf(x.links[e.link])})
 }
 
 func (x *exporter) omit(e *entry, why Reason) error {
-	return x.note(Change{Type: Omission, Path: displayPath(e.key, e.isDir()), Reason: why})
+	return x.note(Change{Type: Omission, Path: e.displayPath(), Reason: why})
 }
 
 // note adds a change to ChangesFile.
@@ -328,9 +334,12 @@ func (x *exporter) note(c Change) error {
 	if c.Type == Omission {
 		x.omissions++
 	}
+	if c.Type == Omission && x.omitted != nil {
+		x.omitted(c.Path, c.Reason)
+	}
 	line := c.Line()
 	x.notes = append(x.notes, line...)
-	return x.used.add(len(line))
+	return x.tables.add(len(line))
 }
 
 // writeHeader starts a member, with the harmless permissions of e and without its owners.
@@ -342,28 +351,21 @@ func (x *exporter) writeHeader(e *entry, h tar.Header) error {
 	return x.tar.WriteHeader(&h)
 }
 
-func (x *exporter) writeFile(e *entry, key string) error {
-	if err := x.writeHeader(e, tar.Header{Typeflag: tar.TypeReg, Name: pathOf(key), Size: e.size}); err != nil {
+func (x *exporter) writeFile(e *entry) error {
+	if err := x.writeHeader(e, tar.Header{Typeflag: tar.TypeReg, Name: pathOf(e.key), Size: e.size}); err != nil {
 		return err
 	}
 	if e.size == 0 {
 		return nil
 	}
-	return writeWithHoles(x.tar, e)
+	return pathError("export", e.key, writeWithHoles(x.tar, e))
 }
 
 // writeWithHoles writes the content of a file, with zeros for its holes.
 func writeWithHoles(w io.Writer, e *entry) error {
-	var written, holes int64
-	fillHole := func(end int64) error {
-		holes += end - written
-		if holes > MaxHoles {
-			return fmt.Errorf("%w: %s has more than %d bytes of holes", ErrTooLarge, quote(e.key), MaxHoles)
-		}
-		return writeZeros(w, end-written)
-	}
+	var written int64
 	err := e.content(func(offset int64, data []byte) error {
-		if err := fillHole(offset); err != nil {
+		if err := writeZeros(w, offset-written); err != nil {
 			return err
 		}
 		written = offset + int64(len(data))
@@ -373,7 +375,7 @@ func writeWithHoles(w io.Writer, e *entry) error {
 	if err != nil {
 		return err
 	}
-	return fillHole(e.size)
+	return writeZeros(w, e.size-written)
 }
 
 func writeZeros(w io.Writer, size int64) error {
@@ -384,41 +386,4 @@ func writeZeros(w io.Writer, size int64) error {
 		}
 	}
 	return nil
-}
-
-// ExportFile writes the content of one regular file of a chain. It verifies the digests first, and follows no symlinks.
-//
-// Errors: fs.ErrNotExist if the chain has no such file that its owner could read, as for one that only the lower
-// layers have; ErrTooLarge if its holes exceed MaxHoles; ErrDamaged; and those of the files and of w.
-func ExportFile(ctx context.Context, w io.Writer, chain []File, path string) error {
-	walker := newWalker(ctx, chain)
-	key := keyOf(path)
-	var file *entry
-	err := walker.walk(func(e *entry, p place) error {
-		if e.key == key && !p.hidden && e.is(unix.S_IFREG) {
-			file = e
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	if file == nil {
-		return fmt.Errorf("the changes have no readable file %s: %w", quote(key), fs.ErrNotExist)
-	}
-	isComplete := file.size == 0
-	err = walker.entries(func(e *entry) error {
-		isFirstName := file.repeated && e.link == file.link // which has the content
-		isSameFile := e.key == key || isFirstName
-		hasItsContent := isSameFile && e.hasContent() && e.size == file.size
-		if isComplete || !hasItsContent {
-			return nil
-		}
-		isComplete = true
-		return writeWithHoles(w, e)
-	})
-	if err != nil || isComplete {
-		return err
-	}
-	return damaged("%s is a hard link to nothing", quote(key))
 }

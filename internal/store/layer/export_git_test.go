@@ -58,7 +58,7 @@ func changedCopy(t *testing.T, base, sandbox string) *view {
 func applyExport(t *testing.T, v *view, withGit bool) (unpacked, applied string, omissions int) {
 	t.Helper()
 	var archive bytes.Buffer
-	omissions, err := layer.Export(t.Context(), &archive, v.chain, withGit)
+	omissions, err := layer.Export(t.Context(), &archive, v.content(), withGit)
 	check(t, err)
 	unpacked, applied, aside := t.TempDir(), t.TempDir(), t.TempDir()
 	check(t, os.WriteFile(aside+"/tar", archive.Bytes(), 0o600))
@@ -177,7 +177,7 @@ func TestGitsFilesAreOmittedInEverySpellingThatAFilesystemAccepts(t *testing.T) 
 		check(t, os.WriteFile(v.path+"/"+path, []byte("ref: refs/heads/main\n[core]\n"), 0o644))
 	}
 	v.save()
-	members, notes := export(t, v.chain)
+	members, notes := export(t, v.content())
 	wantLines(t, members, "Hooks./", "hooks/", "hooks::$INDEX_ALLOCATION/", "sequencer/")
 	if len(notes) != len(paths) {
 		t.Errorf("the notes are %q", notes)
@@ -201,7 +201,7 @@ func TestAnOrdinaryProjectWithNamesOfGitIsExportedCompletely(t *testing.T) {
 func TestTheListOfChangesNeitherTouchesGitNorLeadsOutside(t *testing.T) {
 	v := changedCopy(t, `mkdir -p .git/refs a b sub/.git; touch 'x\y' a/f b/f .git/refs/f`,
 		`mv .git/refs refs; mv a '..\up'; mv b .GIT; rm -r sub/.git 'x\y'`)
-	_, notes := export(t, v.chain)
+	_, notes := export(t, v.content())
 	var got []string
 	for _, note := range notes {
 		var c layer.Change
@@ -216,7 +216,7 @@ func TestEverySectionThatGitDocumentsMarksAFileAsItsSettings(t *testing.T) {
 	v := changedCopy(t, "", `for section in $(git help --config | sed -n 's/^\([a-zA-Z0-9]*\)\..*/\1/p' | sort -u); do
 		mkdir -p in-$section; echo "[$section]" >in-$section/config
 	done`)
-	members, _ := export(t, v.chain)
+	members, _ := export(t, v.content())
 	files := slices.DeleteFunc(members, func(member string) bool { return strings.HasSuffix(member, "/") })
 	wantLines(t, files, "in-color/config [color]", "in-log/config [log]", "in-user/config [user]")
 }

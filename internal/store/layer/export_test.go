@@ -22,10 +22,10 @@ import (
 
 // export returns the members of the tar with their content or target, and the lines of its ChangesFile. GNU tar and
 // Python must accept it.
-func export(t *testing.T, chain []layer.File) (members, notes []string) {
+func export(t *testing.T, c layer.Content) (members, notes []string) {
 	t.Helper()
 	var archive bytes.Buffer
-	omissions, err := layer.Export(t.Context(), &archive, chain, false)
+	omissions, err := layer.Export(t.Context(), &archive, c, false)
 	check(t, err)
 	const python = `import sys, tarfile
 tarfile.open(fileobj=sys.stdin.buffer, mode="r|").extractall(**({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))`
@@ -65,13 +65,13 @@ func TestChangesAreListedAndExported(t *testing.T) {
 	create(t, ".", "emptied/", "new.txt")
 	v.save()
 
-	wantLines(t, diffLines(t, v.chain...), "R a/ b/", "R b/ a/", "M edited", "D emptied/", "A emptied/", "D gone/", "A link",
+	wantLines(t, diffLines(t, v.content()), "R a/ b/", "R b/ a/", "M edited", "D emptied/", "A emptied/", "D gone/", "A link",
 		"R new/ old/", "A new/s", "A new.txt", "M socket")
-	members, notes := export(t, v.chain)
+	members, notes := export(t, v.content())
 	wantLines(t, members, "a/", "b/", "edited EDITED", "emptied/", "link edited", "new/", "new.txt new.txt", "new/s ../kept")
 	wantLines(t, notes, `{"from":"b/","path":"a/","type":"R"}`, `{"from":"a/","path":"b/","type":"R"}`, `{"path":"emptied/","type":"D"}`,
 		`{"path":"gone/","type":"D"}`, `{"from":"old/","path":"new/","type":"R"}`, `{"path":"socket","reason":"it is a FIFO or a socket","type":"!"}`)
-	if h, err := layer.ReadHeader(v.chain[1]); h != (layer.Header{Base: testBase(), Owner: testOwner(), Parent: v.chain[0].Digest}) || err != nil {
+	if h, err := layer.ReadHeader(t.Context(), v.saved); h.Base != testBase() || h.Owner != testOwner() || h.Entries != 12 || h.Bytes != 20 || err != nil {
 		t.Errorf("the header is %+v, %v", h, err)
 	}
 }
@@ -88,12 +88,12 @@ func TestAnExportHasNothingThatCouldHarmWhoUnpacksIt(t *testing.T) {
 	}
 	check(t, errors.Join(unix.Mkfifo("fifo", 0o600), writeAt("bomb", 1<<40, 1), os.Link("bomb", "bomb2"), writeAt("hole", 0, 1), os.Truncate("hole", 5)))
 	v.save()
-	members, notes := export(t, v.chain)
+	members, notes := export(t, v.content())
 	wantLines(t, members, "d/", "d/f d/f", "hole x0000", "\u00e9/", "\u00e9/f \u00e9/f", "\xff \xff", "d/inside ./../d/f", "d/up ..")
 	if len(notes) != 15 {
 		t.Errorf("the notes are %q", notes)
 	}
-	if err := layer.ExportFile(t.Context(), io.Discard, v.chain, "bomb2"); !errors.Is(err, layer.ErrTooLarge) {
+	if err := layer.ExportFile(t.Context(), io.Discard, v.content(), "bomb2"); !errors.Is(err, layer.ErrTooLarge) {
 		t.Errorf("the export of a sparse file returned %v", err)
 	}
 }
@@ -121,15 +121,15 @@ func TestWhatTheOwnerCouldNotReadIsNeitherListedNorExported(t *testing.T) {
 		setACL("shared", acl(4, 0, [3]int{user, 4, 1234}, [3]int{owningGroup, 0})), setACL("group", acl(4, 0, [3]int{owningGroup, 0}, [3]int{group, 4, 567}))))
 	v.save()
 
-	wantLines(t, diffLines(t, v.chain...), "! ./", "A group", "A link", "A mine", "D moved-in/", "A moved-out/", "! moved-out/", "! ./", "! ./", "! ./", "! ./", "A shared")
-	members, notes := export(t, v.chain)
-	wantLines(t, members, "link closed/secret-link", "group group", "mine mine", "moved-out/", "shared shared")
+	wantLines(t, diffLines(t, v.content()), "! ./", "A group", "A link", "A mine", "D moved-in/", "A moved-out/", "! moved-out/", "! ./", "! ./", "! ./", "! ./", "A shared")
+	members, notes := export(t, v.content())
+	wantLines(t, members, "group group", "link closed/secret-link", "mine mine", "moved-out/", "shared shared")
 	if len(notes) != 7 || strings.Contains(strings.Join(notes, ""), "secret") {
 		t.Errorf("the notes are %q", notes)
 	}
 	for path, want := range map[string]string{"link": "closed/secret-link", "shared": "shared", "closed/secret-link": "", "secret-acl": "", "moved-out": "", "missing": ""} {
 		var content strings.Builder
-		if err := layer.ExportFile(t.Context(), &content, v.chain, path); content.String() != want || errors.Is(err, fs.ErrNotExist) != (want == "") {
+		if err := layer.ExportFile(t.Context(), &content, v.content(), path); content.String() != want || errors.Is(err, fs.ErrNotExist) != (want == "") {
 			t.Errorf("%s has %q, %v", path, &content, err)
 		}
 	}
@@ -141,8 +141,8 @@ func TestAnExportOmitsWhatGitWouldRun(t *testing.T) {
 	create(t, ".", ".git/config", ".github/f", "GIT~1/config", "a/.Git./hooks/f", "b/.git", "b/.git::$INDEX_ALLOCATION/f")
 	check(t, errors.Join(os.Remove(".git/deleted"), os.Link(".git/config", "link")))
 	v.save()
-	members, notes := export(t, v.chain)
-	wantLines(t, members, "link .git/config", ".github/", ".github/f .github/f", "a/", "b/")
+	members, notes := export(t, v.content())
+	wantLines(t, members, ".github/", ".github/f .github/f", "a/", "b/", "link .git/config")
 	if len(notes) != 5 || strings.Count(strings.Join(notes, ""), string(layer.GitDirectory)) != 5 {
 		t.Errorf("the notes are %q", notes)
 	}
@@ -158,5 +158,5 @@ func TestSparseFilesAreComparedWithoutReadingTheirHoles(t *testing.T) {
 	_, err = f.WriteAt([]byte{0}, 1<<39)
 	check(t, errors.Join(err, f.Close(), writeAt(v.path+"/changed", 1<<39, 1)))
 	v.save()
-	wantLines(t, diffLines(t, v.chain...), "M changed")
+	wantLines(t, diffLines(t, v.content()), "M changed")
 }

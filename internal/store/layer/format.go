@@ -1,41 +1,127 @@
 package layer
 
 import (
-	"bufio"
-	"context"
-	"crypto/sha256"
 	"encoding/binary"
-	"encoding/json"
-	"fmt"
-	"io"
-	"sync"
+	"math"
 
-	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
-// The format of an archive, in which a number is an unsigned varint, and a string is its length and its bytes:
+// The format of a tree. A number is an unsigned varint, as in Protocol Buffers, and a signed one is zigzag-encoded
+// first. A string is its length as a number, and its bytes. A digest is the 32 bytes of a chunk's SHA-256. Words in
+// capitals are single bytes.
 //
-//	archive = magic, the Header as a JSON string, the root's record, {record, [content]}, 0
-//	record  = the numbers and strings of appendRecord
-//	content = {length, offset, bytes}, 0
-const magic = "node-mounts layer 3\n"
+// A data chunk is a part of a file, and nothing else. All other chunks start with the magic, and no data chunk does:
+// its first byte is cut off as a chunk of its own. A digest therefore has one meaning, whatever the files contain.
+//
+//	magic  = F5 4E 4D
+//	root   = magic, 'R', VERSION (1), the Header as a string of JSON, the entry of the root directory (named "")
+//	shared = magic, 'X', xattrs
+//	node   = magic, KIND, LEVEL, item, {item}
+//
+// None of these exceeds 64 KiB. The nodes form sorted lists: a directory's entries by the bytes of their names (KIND
+// 'D'), and a file's extents by their offsets (KIND 'F'). A list is named by the digest of its top node. The items of
+// a node with LEVEL 0 are entries or extents. Those of a higher one are the nodes of the next lower level:
+//
+//	child  = the child's first key as a string, digest
+//	extent = gap, length, digest
+//
+// A key is a name, or an offset as 8 big-endian bytes. An extent is one data chunk, of that length. It starts gap bytes
+// after the end of the previous extent of its node, or after 0 for the first. What no extent covers is a hole.
+//
+//	entry  = name as a string, FLAGS, then by bits 3 and 4 of FLAGS:
+//	           0, a whiteout: nothing
+//	           1, a further name of a file: link
+//	           2, any other: [mode, uid, gid], seconds, nanoseconds, [link], [xattrs, ref], body
+//	xattrs = count, {name as a string, value as a string}
+//	body   = for a directory: ref. For a symlink: its target as a string. For a FIFO or a socket: nothing.
+//	         For a regular file: size, and unless that is 0: ref, and if FORM is 2: data, blocks
+//	ref    = FORM, and unless that is 0: digest. FORM is 0 for nothing, 1 for a single chunk, and 2 for a list
+//
+// Bits 0 and 1 of FLAGS are what the entry covers in the lower layers: nothing (0), a directory (2), another type (1),
+// or unknown (3). Bit 2 is set if it differs from that at most in its times, owners and extended attributes. Bits 5, 6
+// and 7 are set if the first, second and third part in brackets is present.
+//
+// mode is st_mode on Linux. If it is absent, mode, uid and gid are those of the previous entry of the node that is of
+// the third sort. seconds is signed, and is added to that entry's mtime, or to 0. link is 4 little-endian bytes, not all
+// zero. It joins the further names of a file to its first name, which precedes them in depth-first order. The ref after
+// xattrs names a shared chunk with more of them. The single chunk of a file is all its content. data is the sum of the
+// lengths of a file's extents, and blocks the sum of how many blocks of 4 KiB each touches. A list of a file that is
+// one hole, or of an empty directory, is absent.
+//
+// A tree is one layer of an overlay. Whiteouts, and the extended attributes trusted.overlay.opaque and
+// trusted.overlay.redirect, mean what the kernel's overlayfs.rst says. Header.DiskBytes is the sum of diskUsage.
+//
+// A reader does not depend on where files and lists are cut. See chunkEnd and listWriter for that.
+const (
+	magic   = "\xf5NM"
+	version = 1
 
-// Header describes an archive.
-type Header struct {
-	// Base is what the changes apply to.
-	Base grant.Base `json:"base"`
-	// Owner is the mount's user and group, which [Restore] replaces with another's.
-	Owner grant.Owner `json:"owner"`
-	// Parent is the digest of the previous archive of the chain, or "" if this one is full.
-	Parent string `json:"parent,omitempty"`
+	kindRoot    = 'R'
+	kindXattrs  = 'X'
+	kindEntries = 'D'
+	kindExtents = 'F'
+
+	maxTreeChunk = 64 << 10
+	maxLevel     = 15
+	// maxXattrs limits the bytes of one file's extended attributes. Those of ext4 always fit.
+	maxXattrs = 16 << 10
+	// maxTotal limits the totals of a header, and so what is added to them. Their sums cannot overflow.
+	maxTotal = 1 << 50
+)
+
+// The flags of an entry.
+const (
+	coverageMask = 3
+	flagSame     = 1 << 2
+
+	sortMask     = 3 << 3
+	sortWhiteout = 0 << 3
+	sortRepeated = 1 << 3
+	sortInode    = 2 << 3
+
+	flagOwner  = 1 << 5
+	flagLink   = 1 << 6
+	flagXattrs = 1 << 7
+)
+
+// form is how a digest refers to content.
+type form uint8
+
+const (
+	formNone form = iota
+	formChunk
+	formList
+)
+
+// stored locates the content of an entry. The zero value is that of an entry without data or entries.
+type stored struct {
+	form   form
+	digest pack.Digest
+	// For a file, data is the length of all extents, and blocks is the sum of how many blocks each touches.
+	data, blocks int64
 }
 
-// The flags of a record. The lowest two bits are its coverage.
-const (
-	flagSame = 4 << iota
-	flagRepeated
-	flagsEnd
-)
+// extent is a part of a file that is one chunk.
+type extent struct {
+	offset, length int64
+	digest         pack.Digest
+}
+
+func (x extent) end() int64    { return x.offset + x.length }
+func (x extent) blocks() int64 { return (x.end()-1)/diskBlock - x.offset/diskBlock + 1 }
+
+// item is an entry as a node has it: only some of its extended attributes may be in xattrs.
+type item struct {
+	entry
+	sharedXattrs stored
+}
+
+// neighbor is what an entry takes from the previous one of its node.
+type neighbor struct {
+	mode, uid, gid uint32
+	seconds        int64
+}
 
 func appendNumbers(b []byte, numbers ...uint64) []byte {
 	for _, n := range numbers {
@@ -46,106 +132,332 @@ func appendNumbers(b []byte, numbers ...uint64) []byte {
 
 func appendString(b []byte, s string) []byte { return append(appendNumbers(b, uint64(len(s))), s...) }
 
-// appendRecord names the entry's parent by the length of its key, which is a prefix of the previous record's.
-func appendRecord(b []byte, e *entry) []byte {
-	parent, name := split(e.key)
-	flags := uint64(e.covers)
-	if e.same {
-		flags |= flagSame
+func appendRef(b []byte, s stored) []byte {
+	b = append(b, byte(s.form))
+	if s.form == formNone {
+		return b
 	}
-	if e.repeated {
-		flags |= flagRepeated
-	}
-	b = appendString(appendNumbers(b, uint64(len(parent))+1), name)
-	b = appendNumbers(b, flags, uint64(e.mode), uint64(e.uid), uint64(e.gid), uint64(e.seconds), uint64(e.nanos), uint64(e.size), e.link, e.note)
-	b = appendNumbers(appendString(b, e.target), uint64(len(e.xattrs)))
-	for _, x := range e.xattrs {
+	return append(b, s.digest[:]...)
+}
+
+func appendXattrs(b []byte, xattrs []xattr) []byte {
+	b = appendNumbers(b, uint64(len(xattrs)))
+	for _, x := range xattrs {
 		b = appendString(appendString(b, x.name), x.value)
 	}
 	return b
 }
 
-type writerFunc func([]byte) (int, error)
-
-func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
-
-// writer writes records and content. After an error, all its calls fail.
-type writer struct {
-	out     *bufio.Writer
-	size    int64 // including what is buffered
-	scratch []byte
-}
-
-// newWriter returns a writer that calls write with blocks of at least that size.
-func newWriter(ctx context.Context, blockSize int, write func([]byte) error) *writer {
-	return &writer{out: bufio.NewWriterSize(writerFunc(func(p []byte) (int, error) {
-		if err := context.Cause(ctx); err != nil {
-			return 0, err
-		}
-		return len(p), write(p)
-	}), blockSize)}
-}
-
-func (w *writer) write(p []byte) error {
-	w.size += int64(len(p))
-	_, err := w.out.Write(p)
-	return err
-}
-
-func (w *writer) record(e *entry) error {
-	w.scratch = appendRecord(w.scratch[:0], e)
-	return w.write(w.scratch)
-}
-
-func (w *writer) content(content func(visitData) error) error {
-	err := content(func(offset int64, data []byte) error {
-		w.scratch = appendNumbers(w.scratch[:0], uint64(len(data)), uint64(offset))
-		_ = w.write(w.scratch) // the next call fails too
-		return w.write(data)
-	})
-	if err != nil {
-		return err
+func flagsOf(it *item, previous neighbor) byte {
+	flags := byte(it.covers)
+	if it.same {
+		flags |= flagSame
 	}
-	return w.write([]byte{0})
-}
-
-// finish ends a sequence of records.
-func (w *writer) finish() error {
-	_ = w.write([]byte{0}) // Flush fails too
-	return w.out.Flush()
-}
-
-// writeArchive writes what produce passes to its sink. It calls wrote after each write to w.
-func writeArchive(ctx context.Context, w io.Writer, h Header, wrote func(total int64) error, produce func(sink) error) (Result, error) {
-	digest := sha256.New()
-	result := Result{Header: h}
-	out := newWriter(ctx, 1<<20, func(p []byte) error {
-		var hashing sync.WaitGroup // it takes about as long as the write
-		hashing.Go(func() { digest.Write(p) })
-		defer hashing.Wait()
-		if _, err := w.Write(p); err != nil {
-			return fileError("write the archive", err)
-		}
-		result.Size += int64(len(p))
-		return wrote(result.Size)
-	})
-	encoded, _ := json.Marshal(h)                               // cannot fail for this type
-	_ = out.write(appendString([]byte(magic), string(encoded))) // it is only buffered
-	err := produce(func(e *entry) error {
-		if e.is(typeRemoved) && h.Parent == "" { // a full archive has nothing to remove from
-			return nil
-		}
-		if err := out.record(e); err != nil {
-			return err
-		}
-		if !e.hasContent() {
-			return nil
-		}
-		return out.content(e.content)
-	})
-	if err == nil {
-		err = out.finish()
+	if it.is(typeWhiteout) {
+		return flags | sortWhiteout
 	}
-	result.Digest = fmt.Sprintf("sha256:%x", digest.Sum(nil))
-	return result, err
+	if it.repeated {
+		return flags | sortRepeated
+	}
+	if it.mode != previous.mode || it.uid != previous.uid || it.gid != previous.gid {
+		flags |= flagOwner
+	}
+	if it.link != 0 {
+		flags |= flagLink
+	}
+	if len(it.xattrs) > 0 || it.sharedXattrs.form != formNone {
+		flags |= flagXattrs
+	}
+	return flags | sortInode
+}
+
+// appendItem appends an entry, and makes it the previous one.
+func appendItem(b []byte, it *item, previous *neighbor) []byte {
+	flags := flagsOf(it, *previous)
+	b = append(appendString(b, it.name()), flags)
+	switch flags & sortMask {
+	case sortWhiteout:
+		return b
+	case sortRepeated:
+		return binary.LittleEndian.AppendUint32(b, uint32(it.link))
+	}
+	if flags&flagOwner != 0 {
+		b = appendNumbers(b, uint64(it.mode), uint64(it.uid), uint64(it.gid))
+	}
+	b = binary.AppendVarint(b, it.seconds-previous.seconds)
+	b = appendNumbers(b, uint64(it.nanos))
+	*previous = neighbor{it.mode, it.uid, it.gid, it.seconds}
+	if flags&flagLink != 0 {
+		b = binary.LittleEndian.AppendUint32(b, uint32(it.link))
+	}
+	if flags&flagXattrs != 0 {
+		b = appendRef(appendXattrs(b, it.xattrs), it.sharedXattrs)
+	}
+	return appendBody(b, &it.entry)
+}
+
+func appendBody(b []byte, e *entry) []byte {
+	switch {
+	case e.isDir():
+		return appendRef(b, e.stored)
+	case e.is(typeSymlink):
+		return appendString(b, e.target)
+	case !e.is(typeFile):
+		return b
+	case e.size == 0:
+		return appendNumbers(b, 0)
+	}
+	b = appendRef(appendNumbers(b, uint64(e.size)), e.stored)
+	if e.stored.form == formList {
+		b = appendNumbers(b, uint64(e.stored.data), uint64(e.stored.blocks))
+	}
+	return b
+}
+
+// decoder reads a hostile chunk. After an error, its calls return zero values.
+type decoder struct {
+	rest []byte
+	err  error
+}
+
+func (d *decoder) fail(format string, args ...any) {
+	if d.err == nil {
+		d.err = damaged(format, args...)
+	}
+	d.rest = nil
+}
+
+// take returns the next n bytes, which are zeros after an error.
+func (d *decoder) take(n int) []byte {
+	if n > len(d.rest) {
+		d.fail("a chunk of the tree is too short")
+		return make([]byte, n)
+	}
+	taken := d.rest[:n]
+	d.rest = d.rest[n:]
+	return taken
+}
+
+func (d *decoder) byte() byte { return d.take(1)[0] }
+
+func (d *decoder) number(limit uint64) uint64 {
+	n, size := binary.Uvarint(d.rest)
+	if size <= 0 || n > limit {
+		d.fail("a number in the tree is missing or too large")
+		return 0
+	}
+	d.rest = d.rest[size:]
+	return n
+}
+
+func (d *decoder) signed() int64 {
+	zigzag := d.number(math.MaxUint64)
+	return int64(zigzag>>1) ^ -int64(zigzag&1)
+}
+
+func (d *decoder) string(limit int) string {
+	length := d.number(uint64(limit))
+	return string(d.take(int(length)))
+}
+
+func (d *decoder) digest() pack.Digest { return pack.Digest(d.take(len(pack.Digest{}))) }
+
+func (d *decoder) link() uint64 {
+	link := binary.LittleEndian.Uint32(d.take(4))
+	if link == 0 {
+		d.fail("a hard link has no number")
+	}
+	return uint64(link)
+}
+
+// ref reads a reference that has formNone or one of these forms.
+func (d *decoder) ref(allowed ...form) stored {
+	found := form(d.byte())
+	for _, f := range allowed {
+		if f == found {
+			return stored{form: f, digest: d.digest()}
+		}
+	}
+	if found != formNone {
+		d.fail("a reference has the form %d", found)
+	}
+	return stored{}
+}
+
+func (d *decoder) xattrs() (xattrs []xattr) {
+	count := d.number(maxXattrs / xattrOverhead)
+	for i := uint64(0); i < count && d.err == nil; i++ {
+		name := d.string(maxName)
+		value := d.string(maxXattrs)
+		xattrs = append(xattrs, xattr{name, value})
+	}
+	return xattrs
+}
+
+// item reads what follows the name of an entry, and makes it the previous one. A further name of a file gets typeFile,
+// whatever the type of its first name is.
+func (d *decoder) item(key string, previous *neighbor) *item {
+	flags := d.byte()
+	it := &item{entry: entry{key: key, covers: coverage(flags & coverageMask), same: flags&flagSame != 0}}
+	switch {
+	case flags&sortMask == sortInode:
+		d.inode(it, flags, previous)
+	case flags&^(coverageMask|flagSame) == sortWhiteout:
+		it.mode = typeWhiteout
+	case flags&^(coverageMask|flagSame) == sortRepeated:
+		it.mode = typeFile
+		it.repeated = true
+		it.link = d.link()
+	default:
+		d.fail("%s has the flags %#x", quote(key), flags)
+	}
+	if !valid(&it.entry) {
+		d.fail("%s has a type or an attribute that is not allowed", quote(key))
+	}
+	return it
+}
+
+func (d *decoder) inode(it *item, flags byte, previous *neighbor) {
+	if flags&flagOwner != 0 {
+		previous.mode = uint32(d.number(math.MaxUint16))
+		previous.uid = uint32(d.number(math.MaxUint32 - 1))
+		previous.gid = uint32(d.number(math.MaxUint32 - 1))
+	}
+	previous.seconds += d.signed()
+	it.mode, it.uid, it.gid, it.seconds = previous.mode, previous.uid, previous.gid, previous.seconds
+	it.nanos = int64(d.number(1e9 - 1))
+	if flags&flagLink != 0 {
+		it.link = d.link()
+	}
+	if flags&flagXattrs != 0 {
+		it.xattrs = d.xattrs()
+		it.sharedXattrs = d.ref(formChunk)
+	}
+	switch it.mode & typeMask {
+	case typeDir:
+		it.stored = d.ref(formList)
+	case typeSymlink:
+		it.target = d.string(maxKey - 1)
+	case typeFile:
+		it.size = int64(d.number(math.MaxInt64))
+		it.stored = d.content(it.size)
+	case typeWhiteout:
+		d.fail("%s is a device", quote(it.key))
+	}
+}
+
+// content reads where the data of a file of that size is.
+func (d *decoder) content(size int64) stored {
+	if size == 0 {
+		return stored{}
+	}
+	s := d.ref(formChunk, formList)
+	switch s.form {
+	case formChunk:
+		s.data = min(size, pack.MaxChunk)
+		s.blocks = extent{length: s.data}.blocks()
+		if size > pack.MaxChunk {
+			d.fail("a file is too large for one chunk")
+		}
+	case formList:
+		s.data = int64(d.number(uint64(min(size, maxTotal))))
+		s.blocks = int64(d.number(maxTotal / diskBlock))
+	}
+	return s
+}
+
+// extent reads an extent whose predecessor in the node ends at that offset.
+func (d *decoder) extent(previousEnd int64) (x extent) {
+	x.offset = previousEnd + int64(d.number(uint64(math.MaxInt64-previousEnd)))
+	x.length = int64(d.number(uint64(min(pack.MaxChunk, math.MaxInt64-x.offset))))
+	x.digest = d.digest()
+	if x.length == 0 {
+		d.fail("an extent is empty")
+	}
+	return x
+}
+
+// xattrOverhead is what an extended attribute takes on ext4 in addition to its name and value.
+const xattrOverhead = 16
+
+func xattrBytes(xattrs []xattr) (bytes int64) {
+	for _, x := range xattrs {
+		bytes += int64(xattrOverhead + len(x.name) + len(x.value))
+	}
+	return bytes
+}
+
+// valid reports whether a tree may contain an entry with this type and these attributes.
+func valid(e *entry) bool {
+	for _, x := range e.xattrs {
+		if !e.mayHave(x) {
+			return false
+		}
+	}
+	if xattrBytes(e.xattrs) > maxXattrs {
+		return false
+	}
+	switch e.mode & typeMask {
+	case typeFile, typeFIFO, typeSocket:
+		return true
+	case typeSymlink:
+		return e.target != "" || e.repeated
+	case typeDir, typeWhiteout:
+		return e.link == 0
+	}
+	return false
+}
+
+// diskUsage returns the most that a restore of an entry takes on ext4 or XFS, with blocks of 4 KiB. Readers compare
+// its sum with Header.DiskBytes, so it is a part of the format.
+func diskUsage(e *entry) int64 {
+	const (
+		inode = 1024 // it has 512 bytes at most, but XFS allocates many at once
+		// A directory that outgrows its first block takes three, and its blocks may be half empty from then on.
+		nameFactor, nameOverhead = 3, 24
+		stagedName               = nameFactor * (nameOverhead + 8)
+		inlineTarget             = 59
+		inlineExtents            = 4
+		extentItem               = 32 // each block may be an extent of 16 bytes, in a node that is half empty
+		// rootExtra is for the directory of hard links, the inode of whiteouts, and the first inodes of XFS.
+		rootExtra = 64 << 10
+	)
+	usage := int64(nameFactor * (nameOverhead + len(e.name())))
+	if e.repeated || e.is(typeWhiteout) {
+		return usage
+	}
+	usage += inode + e.stored.blocks*(diskBlock+extentItem)
+	if e.isDir() || len(e.target) > inlineTarget || e.stored.blocks > inlineExtents {
+		usage += diskBlock
+	}
+	if e.link != 0 {
+		usage += stagedName
+	}
+	if e.key == "" {
+		usage += rootExtra
+	}
+	xattrs := xattrBytes(e.xattrs)
+	if xattrs > diskBlock/2 { // XFS may need an index, and blocks for the values
+		return usage + 3*roundUp(xattrs, diskBlock)
+	}
+	return usage + roundUp(xattrs, diskBlock)
+}
+
+// count adds an entry to the totals of h.
+func (h *Header) count(e *entry) {
+	if e.key != "" {
+		h.Entries++
+	}
+	if e.is(typeLost) {
+		return
+	}
+	if !e.repeated {
+		h.Bytes += e.stored.data
+	}
+	h.DiskBytes += diskUsage(e)
+}
+
+// exceeds reports whether a total of h is larger than that of limit.
+func (h *Header) exceeds(limit *Header) bool {
+	return h.Entries > limit.Entries || h.Bytes > limit.Bytes || h.DiskBytes > limit.DiskBytes
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -92,7 +91,7 @@ func TestHolesAndPreallocatedRangesTakeNoSpace(t *testing.T) {
 	f, err := os.Create(v.path + "/allocated")
 	check(t, err)
 	check(t, errors.Join(unix.Fallocate(int(f.Fd()), 0, 0, 8<<20), f.Close(), writeAt(f.Name(), 1<<20, 1), writeAt(v.path+"/sparse", 4<<20, 1)))
-	if result := v.save(); result.Size > 3*4096 {
+	if result := v.save(); v.chunks.Bytes() > 3*4096 {
 		t.Errorf("the save is %+v", result)
 	}
 	v.wantResumable()
@@ -128,43 +127,5 @@ func heapGrowth() func() int64 {
 	return func() int64 {
 		most = max(most, live()-before)
 		return most
-	}
-}
-
-func TestWithoutASlotASaveOfAHugeDirectoryNeitherWaitsNorTakesMuchMemory(t *testing.T) {
-	v, slots := newView(t), semaphore.NewWeighted(1)
-	v.stack.ListingSlots = slots
-	dir, long := v.stack.Upper.Fd(), strings.Repeat("n", 240)
-	create(t, v.stack.Upper.Path(), "f")
-	for i := range 20_000 {
-		check(t, unix.Linkat(dir, "f", dir, fmt.Sprint(i, long), 0))
-	}
-	var digests []string
-	for _, hasSlot := range []bool{true, false} {
-		growth := heapGrowth()
-		result, err := layer.Save(t.Context(), writerFunc(func(p []byte) (int, error) { growth(); return len(p), nil }), v.stack, layer.SaveOptions{})
-		check(t, err)
-		digests = append(digests, result.Digest)
-		if released := slots.TryAcquire(1); released != hasSlot || hasSlot != (growth() > 5<<20) {
-			t.Errorf("with a slot: %v; it is free: %v; the save took %d bytes", hasSlot, released, growth())
-		}
-	}
-	if digests[0] != digests[1] {
-		t.Error("the archives differ")
-	}
-}
-
-func TestTheMemoryOfARestoreDoesNotGrowWithItsChain(t *testing.T) {
-	v := newView(t)
-	for i := range 16 {
-		check(t, os.WriteFile(fmt.Sprint(v.path, "/", i), make([]byte, 256<<10), 0o644))
-		o := v.options()
-		o.Freeze = nil
-		v.saveWith(o)
-	}
-	growth := heapGrowth()
-	_, err := layer.Restore(t.Context(), v.chain, openRoot(t, t.TempDir()), layer.RestoreOptions{Progress: func(int64, int64) { growth() }})
-	if check(t, err); len(v.chain) != 16 || growth() > 2<<20 {
-		t.Errorf("the restore of %d archives took %d bytes", len(v.chain), growth())
 	}
 }

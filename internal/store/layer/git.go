@@ -6,8 +6,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-
-	"golang.org/x/sys/unix"
 )
 
 // Git takes a directory of any name for a repository if it has a valid HEAD, and objects and refs either in itself or
@@ -76,7 +74,7 @@ func needsInspection(e *entry) bool { return mayMean(e.name(), "head", "config")
 func isGitFile(e *entry, start []byte) bool {
 	parent, name := split(e.key)
 	_, dir := split(parent)
-	isSymlink := e.is(unix.S_IFLNK)
+	isSymlink := e.is(typeSymlink)
 	isLink := isSymlink || e.link != 0 // its content may come from another name
 	switch {
 	case e.isDir():

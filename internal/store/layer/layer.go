@@ -1,11 +1,10 @@
-// Package layer saves the upper directory of an overlay as an archive, restores it, and reads the changes from
-// archives. A chain is a full archive followed by incremental ones, and a snapshot is a chain of one.
-// docs/adr/0037 gives the reasons for this design.
+// Package layer saves the upper directory of an overlay as a tree of chunks, restores it, and reads the changes from
+// trees. format.go describes their bytes, and docs/adr/0037 gives the reasons for this design.
 //
 // Everything here is a stream of entries in one order, so memory does not grow with their number. [Save] and
-// [Restore] run as root. [Merge], [Diff], [Export] and [ExportFile] need only the archives.
+// [Restore] run as root on Linux. The other functions need only the chunks, and work on every system.
 //
-// A tenant controls the trees and the archives. The package therefore opens everything relative to a descriptor, and
+// A tenant controls the files, and a store may be hostile. The package therefore opens everything relative to a descriptor, and
 // follows no symlinks. It never accesses the overlay mount itself: while the upper filesystem is frozen, blocked
 // writers hold the overlay's inode locks. The overlay must be mounted with metacopy=off, index=off and without
 // userxattr, and its upper filesystem with nodev.
@@ -14,34 +13,66 @@
 package layer
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"strings"
+	"time"
 
-	"golang.org/x/sync/semaphore"
-
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
-// Stack is the layers of an overlay, from top to bottom. Only Upper may change.
-type Stack struct {
-	Upper *beneath.Dir
-	// Snapshot was created by [Restore]. It is nil if the mount is not a fork.
-	Snapshot *beneath.Dir
-	// Base is an empty directory for the kind empty. It must be nil if it or the snapshot is not available. A
-	// save is complete all the same, but [Diff] then reports some of its additions as replacements.
-	Base *beneath.Dir
-	// ListingSlots, unless it is nil, limits how many saves use 50 MiB for huge directories of Upper. The others do
-	// not wait, but read those more often.
-	ListingSlots *semaphore.Weighted
+// Tree is one stored layer.
+type Tree struct {
+	Chunks pack.Source
+	Root   pack.Digest
+}
+
+// Content is the stored layers of a writable copy, from top to bottom.
+type Content struct {
+	Changes Tree
+	// Snapshot is the base snapshot, and Base the Git base. Each is nil if there is none.
+	Snapshot, Base *Tree
+}
+
+// Header describes a tree. It is in the root chunk.
+type Header struct {
+	// Base is what the changes apply to.
+	Base grant.Base `json:"base"`
+	// Owner is the mount's user and group, which [Restore] replaces with another's.
+	Owner grant.Owner `json:"owner"`
+	// Git is the root of the Git base that a snapshot holds, or zero. The digest of a snapshot thus covers its base.
+	Git pack.Digest `json:"git,omitzero"`
+
+	// The writer of a tree computes these totals, and a reader stops with ErrDamaged if the tree exceeds one. A few
+	// chunks can describe a huge tree, so a caller that has limits compares them with the totals.
+
+	// Entries counts the names beneath the root.
+	Entries int64 `json:"entries"`
+	// Bytes is the data of the files, without holes, and once for all names of a file.
+	Bytes int64 `json:"bytes"`
+	// DiskBytes is the most that [Restore] takes on ext4 or XFS.
+	DiskBytes int64 `json:"diskBytes"`
+}
+
+// Result describes a new tree.
+type Result struct {
+	Header Header
+	// Root is zero after an error, or if nothing has changed since the parent.
+	Root pack.Digest
+	// Paused is for how long writes to the mount were blocked.
+	Paused time.Duration
+	// IndexErr is why the tree has no index. It is valid all the same, but the next save will read every file.
+	IndexErr error
 }
 
 var (
 	// ErrTooLarge is returned if the changes exceed a limit. Saving and restoring an upper directory has none.
 	ErrTooLarge = errors.New("the changes are too large")
-	// ErrDamaged is returned for an archive that [Save] cannot have written, or that does not have its digest.
-	ErrDamaged = errors.New("the archive is damaged")
+	// ErrDamaged is returned for a chunk that is missing or wrong, and for a tree that [Save] cannot have written.
+	ErrDamaged = pack.ErrDamaged
 )
 
 // Reason is why something was left out. It completes the sentence "It was omitted because".
@@ -59,6 +90,7 @@ const (
 	GitDirectory Reason = "Git runs the hooks and settings in .git"
 	GitFile      Reason = "Git could take it for the HEAD, the settings or a hook of a repository"
 	TooSparse    Reason = "its holes are too large"
+	Damaged      Reason = "its stored data is damaged"
 )
 
 // Omitted is called for a path that is left out, with all beneath it. It may be nil.
@@ -154,16 +186,30 @@ func (t inodeTable[T]) at(inode uint64) *T {
 	return &t[inode/64][inode%64]
 }
 
-// memory counts the bytes in the tables of one merge, diff or export, which would otherwise grow without limit.
+// memory is how many more bytes the tables of one merge, diff or export may take. They would otherwise grow without
+// limit.
 type memory int
 
-const maxTables = 64 << 20
+const (
+	mergeMemory memory = 64 << 20
+	// exportMemory is also for a diff. Several of both run at once.
+	exportMemory memory = 24 << 20
+	// extractMemory is for ExportAll, which does not run in a cluster.
+	extractMemory memory = 512 << 20
+
+	// numberItem is what an item takes in a map of numbers.
+	numberItem = 24
+)
 
 // add counts an item that has this many bytes of strings.
 func (m *memory) add(bytes int) error {
 	const item = 56
-	*m += memory(item + bytes)
-	if *m > maxTables {
+	return m.take(item + bytes)
+}
+
+func (m *memory) take(bytes int) error {
+	*m -= memory(bytes)
+	if *m < 0 {
 		return fmt.Errorf("%w: they have too many links, renamed directories or deletions", ErrTooLarge)
 	}
 	return nil
@@ -196,7 +242,7 @@ func damaged(format string, args ...any) error {
 // quote makes a tenant's path safe and short enough for a status message.
 func quote(key string) string {
 	const limit = 100
-	path := pathOf(key)
+	path := cmp.Or(pathOf(key), ".")
 	if len(path) > limit {
 		path = path[:limit/2] + "..." + path[len(path)-limit/2:]
 	}

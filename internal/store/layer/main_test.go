@@ -1,7 +1,6 @@
 package layer_test
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"fmt"
 	"maps"
@@ -18,6 +17,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze/fsfreezetest"
 	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/pack/packtest"
 )
 
 func TestMain(m *testing.M) {
@@ -64,33 +65,37 @@ type view struct {
 	path  string
 	disk  *beneath.Dir
 	stack layer.Stack
-	// chain has the committed saves.
-	chain    []layer.File
+	// chunks has all that was saved, and saved is the last committed save. Its root is zero before the first.
+	chunks *packtest.Memory
+	saved  layer.Tree
+	// origin is what stack.Snapshot was restored from, or nil.
+	origin   *layer.Tree
 	indexDir string
 	owner    grant.Owner
 }
 
-// mountView mounts an overlay whose upper directory is on disk, and restored from chain. snapshot may be "".
-func mountView(t testing.TB, disk *beneath.Dir, snapshot, base string, chain ...layer.File) *view {
+// mountView mounts an overlay whose upper directory is on disk, and empty. snapshot may be "".
+func mountView(t testing.TB, disk *beneath.Dir, snapshot, base string) *view {
 	t.Helper()
-	return mountViewAs(t, testOwner(), disk, snapshot, base, chain)
+	return mountViewAs(t, testOwner(), disk, snapshot, base, layer.Tree{Chunks: &packtest.Memory{}})
 }
 
-func mountViewAs(t testing.TB, owner grant.Owner, disk *beneath.Dir, snapshot, base string, chain []layer.File) *view {
+// mountViewAs restores the upper directory from saved, unless its root is zero. Its chunks are a packtest.Memory.
+func mountViewAs(t testing.TB, owner grant.Owner, disk *beneath.Dir, snapshot, base string, saved layer.Tree) *view {
 	t.Helper()
 	state, err := os.MkdirTemp(disk.Path(), "")
 	check(t, err)
 	check(t, os.Mkdir(state+"/upper", 0o755))
-	v := &view{t: t, path: t.TempDir(), disk: disk, chain: slices.Clone(chain), indexDir: t.TempDir(), owner: owner}
+	v := &view{t: t, path: t.TempDir(), disk: disk, chunks: saved.Chunks.(*packtest.Memory), saved: saved, indexDir: t.TempDir(), owner: owner}
 	v.stack = layer.Stack{Upper: openRoot(t, state+"/upper"), Base: openRoot(t, base)}
 	lower := base
 	if snapshot != "" {
 		lower, v.stack.Snapshot = snapshot+":"+base, openRoot(t, snapshot)
 	}
-	if len(chain) > 0 {
-		_, err := layer.Restore(t.Context(), chain, v.stack.Upper, layer.RestoreOptions{Owner: owner, SetID: true})
+	if !saved.Root.IsZero() {
+		_, err := layer.Restore(t.Context(), saved, v.stack.Upper, layer.RestoreOptions{Owner: owner, SetID: true})
 		check(t, err)
-		check(t, layer.WriteIndex(t.Context(), v.stack, v.indexDir, chain[len(chain)-1].Digest))
+		check(t, layer.WriteIndex(t.Context(), v.stack, v.indexDir, saved))
 	} else if snapshot != "" {
 		check(t, v.stack.CopyRoot())
 	}
@@ -123,46 +128,34 @@ func create(t testing.TB, root string, paths ...string) {
 
 // options are those of the next save of a mount with writers.
 func (v *view) options() layer.SaveOptions {
-	o := layer.SaveOptions{
-		Header: layer.Header{Base: testBase(), Owner: v.owner}, IndexDir: v.indexDir,
+	return layer.SaveOptions{
+		Header: layer.Header{Base: testBase(), Owner: v.owner}, Parent: v.saved.Root, IndexDir: v.indexDir,
 		Freeze: &layer.Freeze{Spool: v.indexDir + "/../spool", MaxPause: time.Minute},
 	}
-	if len(v.chain) > 0 {
-		o.Header.Parent = v.chain[len(v.chain)-1].Digest
-	}
-	return o
-}
-
-func fileOf(archive []byte) layer.File {
-	return layer.File{ReaderAt: bytes.NewReader(archive), Size: int64(len(archive)), Digest: fmt.Sprintf("sha256:%x", sha256.Sum256(archive))}
 }
 
 // write saves without committing.
-func (v *view) write(o layer.SaveOptions) (layer.File, layer.Result) {
+func (v *view) write(o layer.SaveOptions) (layer.Tree, layer.Result) {
 	v.t.Helper()
-	var archive bytes.Buffer
-	result, err := layer.Save(v.t.Context(), &archive, v.stack, o)
+	result, err := layer.Save(v.t.Context(), v.chunks, v.stack, o)
 	check(v.t, err)
-	f := fileOf(archive.Bytes())
-	if f.Size != result.Size || (f.Size > 0 && f.Digest != result.Digest) {
-		v.t.Fatalf("the result is %+v for %d bytes with the digest %s", result, f.Size, f.Digest)
-	}
-	return f, result
+	return layer.Tree{Chunks: v.chunks, Root: result.Root}, result
 }
 
 // saveWith saves and commits.
 func (v *view) saveWith(o layer.SaveOptions) layer.Result {
 	v.t.Helper()
-	f, result := v.write(o)
-	switch {
-	case result.Digest == "":
-	case result.Header.Parent == "":
-		v.chain = []layer.File{f}
-	default:
-		v.chain = append(v.chain, f)
+	saved, result := v.write(o)
+	if !result.Root.IsZero() {
+		v.saved = saved
 	}
 	return result
 }
+
+// changes returns the last committed save without its base snapshot, and content returns it with that.
+func (v *view) changes() layer.Content { return layer.Content{Changes: v.saved} }
+
+func (v *view) content() layer.Content { return layer.Content{Changes: v.saved, Snapshot: v.origin} }
 
 func (v *view) save() layer.Result {
 	v.t.Helper()
@@ -171,50 +164,54 @@ func (v *view) save() layer.Result {
 	return result
 }
 
-func (v *view) snapshot() layer.File {
+func (v *view) snapshot() layer.Tree {
 	v.t.Helper()
 	o := v.options()
-	o.Flatten = true
-	f, _ := v.write(o)
-	return f
+	o.Flatten, o.Parent = true, pack.Digest{}
+	snapshot, _ := v.write(o)
+	return snapshot
 }
 
-// resume restores the chain into another upper directory on disk.
+// resume restores the last save into another upper directory on disk.
 func (v *view) resume(disk *beneath.Dir) *view {
 	v.t.Helper()
 	snapshot := ""
 	if v.stack.Snapshot != nil {
 		snapshot = v.stack.Snapshot.Path()
 	}
-	return mountView(v.t, disk, snapshot, v.stack.Base.Path(), v.chain...)
+	resumed := mountViewAs(v.t, testOwner(), disk, snapshot, v.stack.Base.Path(), v.saved)
+	resumed.origin = v.origin
+	return resumed
 }
 
-// wantResumable checks that the chain has all that the mount has.
+// wantResumable checks that the last save has all that the mount has.
 func (v *view) wantResumable() {
 	v.t.Helper()
 	wantTree(v.t, readTree(v.t, v.path), readTree(v.t, v.resume(v.disk).path), 0)
 }
 
-func (v *view) fork(snapshot layer.File) *view {
+func (v *view) fork(snapshot layer.Tree) *view {
 	v.t.Helper()
 	dir := v.t.TempDir()
-	_, err := layer.Restore(v.t.Context(), []layer.File{snapshot}, openRoot(v.t, dir), layer.RestoreOptions{Owner: testOwner()})
+	_, err := layer.Restore(v.t.Context(), snapshot, openRoot(v.t, dir), layer.RestoreOptions{Owner: testOwner()})
 	check(v.t, err)
-	return mountView(v.t, v.disk, dir, v.stack.Base.Path())
+	fork := mountViewAs(v.t, testOwner(), v.disk, dir, v.stack.Base.Path(), layer.Tree{Chunks: v.chunks})
+	fork.origin = &snapshot
+	return fork
 }
 
-func diff(t testing.TB, chain ...layer.File) (changes []layer.Change) {
+func diff(t testing.TB, content layer.Content) (changes []layer.Change) {
 	t.Helper()
-	check(t, layer.Diff(t.Context(), chain, func(c layer.Change) error {
+	check(t, layer.Diff(t.Context(), content, func(c layer.Change) error {
 		changes = append(changes, c)
 		return nil
 	}))
 	return changes
 }
 
-func diffLines(t testing.TB, chain ...layer.File) (lines []string) {
+func diffLines(t testing.TB, content layer.Content) (lines []string) {
 	t.Helper()
-	for _, c := range diff(t, chain...) {
+	for _, c := range diff(t, content) {
 		lines = append(lines, strings.TrimSpace(fmt.Sprint(c.Type, " ", c.Path, " ", c.From)))
 	}
 	return lines
@@ -283,7 +280,7 @@ func readXattrs(t testing.TB, path string) (all string) {
 
 const setID = unix.S_ISUID | unix.S_ISGID
 
-// stored returns what an archive keeps of a tree, without these bits of the modes.
+// stored returns what a save keeps of the files, without these bits of the modes.
 func stored(all tree, dropped uint32) tree {
 	kept := tree{}
 	for path, s := range all {

@@ -1,7 +1,6 @@
 package layer_test
 
 import (
-	"bytes"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -12,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/test/mutator"
 	"github.com/datalayer/node-mounts/test/soak"
 )
@@ -67,7 +67,7 @@ func wantChanges(t *testing.T, before, after tree, changes []layer.Change) {
 }
 
 //soak:also saves
-func TestRandomChangesSurviveSavesResumesAndGenerationsOfForks(t *testing.T) {
+func TestRandomChangesSurviveSavesResumesAndForksOfForks(t *testing.T) {
 	seeds := soak.Size(uint64(2), 300)
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -76,22 +76,22 @@ func TestRandomChangesSurviveSavesResumesAndGenerationsOfForks(t *testing.T) {
 				m.Mutate()
 			}
 			v, base := mountView(t, newDisk(t, "128M"), "", m.Root), readTree(t, m.Root)
-			var snapshot *layer.File
+			var snapshot layer.Tree
 			for range 4 {
 				lower := readTree(t, v.path)
 				for range 1 + m.IntN(4) {
 					v = changeAndSave(t, m, v)
-					wantChanges(t, lower, readTree(t, v.path), diff(t, v.chain...))
+					wantChanges(t, lower, readTree(t, v.path), diff(t, v.changes()))
+					wantChanges(t, base, readTree(t, v.path), diff(t, v.content()))
 				}
-				var merged bytes.Buffer
-				_, err := layer.Merge(t.Context(), &merged, snapshot, v.chain, nil)
+				merged, err := layer.Merge(t.Context(), v.chunks, snapshot, v.saved, nil)
 				check(t, err)
-				want, both := readTree(t, v.path), []layer.File{fileOf(merged.Bytes()), v.snapshot()}
+				want, both := readTree(t, v.path), []layer.Tree{{Chunks: v.chunks, Root: merged.Root}, v.snapshot()}
 				m.Shuffle(2, func(i, j int) { both[i], both[j] = both[j], both[i] })
 				for _, f := range both {
-					v, snapshot = v.fork(f), &f
+					v, snapshot = v.fork(f), f
 					wantTree(t, want, readTree(t, v.path), setID)
-					wantChanges(t, base, want, diff(t, f))
+					wantChanges(t, base, want, diff(t, layer.Content{Changes: f}))
 				}
 			}
 		})
@@ -117,14 +117,16 @@ func changeAndSave(t *testing.T, m mutator.Mutator, v *view) *view {
 		}
 	}
 	o := v.options()
-	o.Full = m.IntN(10) == 0
+	if m.IntN(10) == 0 {
+		o.Parent = pack.Digest{} // every file is read again
+	}
 	if m.IntN(2) == 0 {
 		o.Freeze = nil
 	}
 	v.saveWith(o)
 	resumed := v.resume(v.disk)
 	wantTree(t, readTree(t, v.path), readTree(t, resumed.path), 0)
-	if result := resumed.save(); result.Digest != "" {
+	if result := resumed.save(); !result.Root.IsZero() {
 		t.Fatalf("reading has changed the mount: %+v", result)
 	}
 	return []*view{v, resumed}[m.IntN(2)]

@@ -2,373 +2,293 @@ package layer
 
 import (
 	"context"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"hash"
-	"io"
-	"math"
-	"sync"
+	"slices"
+	"strings"
 
-	"golang.org/x/sys/unix"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
-// File is a stored archive. Its Size and Digest are those of its [Result].
-type File struct {
-	io.ReaderAt
-	Size   int64
-	Digest string
+const (
+	maxHeader = 32 << 10
+	// heldLevels is how many of the innermost directories keep their node in memory. The others read it again.
+	heldLevels = 32
+)
+
+// ReadHeader returns the header of a tree. It reads only the root chunk.
+//
+// Errors: ErrDamaged, and those of the chunks.
+func ReadHeader(ctx context.Context, t Tree) (Header, error) {
+	h, _, err := readRoot(ctx, &chunkReader{source: t.Chunks}, t.Root)
+	return h, err
 }
 
-// maxXattrs limits the bytes of one file's extended attributes. Those of ext4 always fit.
-const maxXattrs = 16 << 10
-
-// reader reads hostile records and content. After an error, its calls return zero values.
-type reader struct {
-	ctx         context.Context //nolint:containedctx // it lives for one call of the package
-	file        File
-	end         int64 // of chunk, in the file
-	chunk       []byte
-	unread      []byte // the rest of chunk
-	err         error
-	last        string // the key of the previous record
-	lastIsDir   bool
-	started     bool   // the root has been read
-	withContent *entry // the entry whose content is next, or nil
-
-	// A reader that verifies the digest hashes one chunk while it reads the next into spare.
-	digest  hash.Hash
-	hashing sync.WaitGroup
-	spare   []byte
-}
-
-// newReader returns a reader that can seek. It does not verify the digest.
-func newReader(ctx context.Context, f File) *reader {
-	const chunkSize = 32 << 10
-	return &reader{ctx: ctx, file: f, chunk: make([]byte, 0, chunkSize)}
-}
-
-// newVerifier returns a reader whose last entry is followed by an error if the file does not have its digest.
-// chainSize is that of all the files which are read together, and share the memory.
-func newVerifier(ctx context.Context, f File, chainSize int64) *reader {
-	size := max(diskBlock, min(f.Size, roundUp(bufferSize*f.Size/max(chainSize, 1), diskBlock)))
-	return &reader{ctx: ctx, file: f, chunk: make([]byte, 0, size), spare: make([]byte, 0, size), digest: sha256.New()}
-}
-
-func (r *reader) offset() int64 { return r.end - int64(len(r.unread)) }
-
-func (r *reader) seek(offset int64) *reader {
-	if start := r.end - int64(len(r.chunk)); offset >= start && offset <= r.end {
-		r.unread = r.chunk[offset-start:]
-	} else {
-		r.end, r.chunk, r.unread = offset, r.chunk[:0], nil
+// CheckRoot returns ErrDamaged if nothing of a tree can be restored, because its root chunk or the top of the root
+// directory's listing is damaged. Its other errors are those of the chunks.
+func CheckRoot(ctx context.Context, t Tree) error {
+	r, err := openTree(ctx, t)
+	if err != nil || r.root.stored.form == formNone {
+		return err
 	}
-	return r
+	err = r.chunks.load(ctx, &node{id: r.root.stored.digest}, kindEntries)
+	return pathError("read", "", err)
 }
 
-func (r *reader) fail(format string, args ...any) {
-	if r.err == nil {
-		r.err = damaged(format, args...)
+func readRoot(ctx context.Context, chunks *chunkReader, digest pack.Digest) (h Header, root *item, _ error) {
+	d, err := chunks.get(ctx, digest, kindRoot)
+	if err != nil {
+		return h, nil, fmt.Errorf("read the root of the tree: %w", err)
 	}
-}
-
-func (r *reader) fill() {
-	if r.digest != nil {
-		r.chunk, r.spare = r.spare, r.chunk
+	if found := d.byte(); found != version {
+		d.fail("the tree has the version %d, and this release reads only version %d", found, version)
 	}
-	chunk := r.chunk[:min(int64(cap(r.chunk)), max(r.file.Size-r.end, 0))]
-	n, err := r.file.ReadAt(chunk, r.end)
-	switch {
-	case n < len(chunk) && !errors.Is(err, io.EOF):
-		r.err = fileError("read the archive", err)
-	case n < len(chunk) || n == 0:
-		r.fail("it is truncated")
-	default:
-		r.chunk, r.unread = chunk, chunk
-		r.end += int64(n)
-		r.err = context.Cause(r.ctx)
-	}
-	if r.digest != nil && r.err == nil {
-		r.hashing.Wait()
-		r.hashing.Go(func() { r.digest.Write(chunk) })
-	}
-}
-
-// take returns from 1 to limit bytes, which are valid until the next call.
-func (r *reader) take(limit uint64) (data []byte) {
-	if len(r.unread) == 0 && r.err == nil {
-		r.fill()
-	}
-	if r.err == nil {
-		n := min(limit, uint64(len(r.unread)))
-		data, r.unread = r.unread[:n], r.unread[n:]
-	}
-	return data
-}
-
-func (r *reader) number(limit uint64) (n uint64) {
-	for shift := 0; shift < 64; shift += 7 {
-		b := r.take(1)
-		if b == nil {
-			return 0
-		}
-		n |= uint64(b[0]&0x7f) << shift
-		if b[0] >= 0x80 {
-			continue // more bytes follow
-		}
-		if n <= limit {
-			return n
-		}
-		break
-	}
-	r.fail("a number before the offset %d is too large", r.offset())
-	return 0
-}
-
-func (r *reader) bytes(n uint64) (b []byte) {
-	for uint64(len(b)) < n && r.err == nil {
-		b = append(b, r.take(n-uint64(len(b)))...)
-	}
-	return b
-}
-
-func (r *reader) string(limit int) string {
-	length := r.number(uint64(limit))
-	return string(r.bytes(length))
-}
-
-func (r *reader) header() (h Header, _ error) {
-	const maxHeader = 32 << 10
-	const complaint = "it does not start with the header of this version's archives"
-	start := r.bytes(uint64(len(magic)))
-	if string(start) != magic {
-		r.fail(complaint)
-		return h, r.err
-	}
-	encoded := r.string(maxHeader)
+	encoded := d.string(maxHeader)
 	if err := json.Unmarshal([]byte(encoded), &h); err != nil {
-		r.fail(complaint)
+		d.fail("the header of the tree is not valid")
 	}
-	return h, r.err
+	if min(h.Entries, h.Bytes, h.DiskBytes) < 0 || max(h.Entries, h.Bytes, h.DiskBytes) > maxTotal {
+		d.fail("the totals of the tree are not valid")
+	}
+	name := d.string(maxName)
+	root = d.item("", &neighbor{})
+	if name != "" || !root.isDir() || len(d.rest) > 0 {
+		d.fail("the root of the tree is not a directory")
+	}
+	if d.err != nil {
+		return Header{}, nil, d.err
+	}
+	return h, root, nil
 }
 
-// ReadHeader returns the header of an archive, without verifying its digest. Errors: ErrDamaged, and those of f.
-func ReadHeader(f File) (Header, error) { return newReader(context.Background(), f).header() }
-
-// record returns the next record, or nil after the last. It ensures that they form a tree, in the order of their keys.
-func (r *reader) record() (*entry, error) {
-	parent := int(r.number(uint64(len(r.last))+1)) - 1
-	if parent < 0 {
-		r.checkEnd()
-		return nil, r.err
-	}
-	name := r.string(maxName)
-	e := r.attributes()
-	var isValid bool
-	if r.started {
-		parentKey := r.last[:parent]
-		e.key = join(parentKey, name)
-		isInOrder := r.isOpenDir(parentKey) && e.key > r.last
-		isValid = isInOrder && !invalidName(name) && len(e.key) <= maxKey
-	} else {
-		isValid = name == "" && e.isDir() // the root
-	}
-	if !isValid {
-		r.fail("the name %s is not valid, or out of order", quote(e.key))
-	}
-	r.last = e.key
-	r.lastIsDir = e.isDir()
-	r.started = true
-	return e, r.err
+// treeReader reads a hostile tree. It and its streams are for one goroutine.
+type treeReader struct {
+	chunks chunkReader
+	header Header
+	root   *entry
+	// found has the directories that led to the last result of find. The next key often shares them.
+	found parents[listing]
+	links linkTable
+	data  []byte // the buffer for file data
 }
 
-// isOpenDir reports whether a key is that of a directory which may get more entries: the previous record or one of its
-// parents.
-func (r *reader) isOpenDir(key string) bool {
-	if key == r.last {
-		return r.lastIsDir
-	}
-	return inside(r.last, key)
-}
-
-// attributes reads the part of a record that follows its name.
-func (r *reader) attributes() *entry {
-	flags := r.number(flagsEnd - 1)
-	e := &entry{covers: coverage(flags % flagSame), same: flags&flagSame != 0, repeated: flags&flagRepeated != 0}
-	e.mode = uint32(r.number(math.MaxUint16))
-	e.uid = uint32(r.number(math.MaxUint32 - 1))
-	e.gid = uint32(r.number(math.MaxUint32 - 1))
-	e.seconds = int64(r.number(math.MaxUint64))
-	e.nanos = int64(r.number(1e9 - 1))
-	e.size = int64(r.number(math.MaxInt64))
-	e.link = r.number(math.MaxUint64)
-	e.note = r.number(math.MaxUint64)
-	e.target = r.string(maxKey - 1)
-	const minXattr = 16
-	count := r.number(maxXattrs / minXattr)
-	room := maxXattrs
-	for range count {
-		name := r.string(maxName)
-		value := r.string(max(room, 0))
-		e.xattrs = append(e.xattrs, xattr{name, value})
-		room -= len(name) + len(value)
-	}
-	return e
-}
-
-func (r *reader) checkEnd() {
-	r.hashing.Wait()
-	switch {
-	case !r.started || r.offset() != r.file.Size:
-		r.fail("it has no root, or continues after its end")
-	case r.digest != nil && fmt.Sprintf("sha256:%x", r.digest.Sum(nil)) != r.file.Digest:
-		r.fail("its content does not match its digest")
-	}
-}
-
-// content reads the content of a file of that size.
-func (r *reader) content(size int64, visit visitData) error {
-	var end uint64 // of the previous part
-	for {
-		length := r.number(uint64(size) - end)
-		if length == 0 {
-			return r.err
-		}
-		offset := r.number(uint64(size) - length)
-		if offset < end {
-			r.fail("the data of a file is out of order")
-		}
-		for end = offset + length; offset < end; {
-			data := r.take(end - offset)
-			if r.err != nil {
-				return r.err
-			}
-			if err := visit(int64(offset), data); err != nil {
-				return err
-			}
-			offset += uint64(len(data))
-		}
-	}
-}
-
-// entry returns the next entry of an archive, or nil after the last.
-func (r *reader) entry() (*entry, error) {
-	r.skipContent()
-	e, err := r.record()
-	if e == nil || err != nil {
+func openTree(ctx context.Context, t Tree) (*treeReader, error) {
+	r := &treeReader{chunks: chunkReader{source: t.Chunks}}
+	h, root, err := readRoot(ctx, &r.chunks, t.Root)
+	if err != nil {
 		return nil, err
 	}
-	if !valid(e) {
-		return nil, damaged("%s has a type or an attribute that is not allowed", quote(e.key))
+	r.header = h
+	if err := r.loadXattrs(ctx, root); err != nil {
+		return nil, pathError("read", "", err)
 	}
-	if e.hasContent() {
-		r.withContent = e
-		e.content = func(visit visitData) error {
-			r.withContent = nil
-			return r.content(e.size, visit)
+	r.root = &root.entry
+	return r, nil
+}
+
+// loadXattrs adds the shared extended attributes of it to the others.
+func (r *treeReader) loadXattrs(ctx context.Context, it *item) error {
+	if it.sharedXattrs.form == formNone {
+		return nil
+	}
+	d, err := r.chunks.get(ctx, it.sharedXattrs.digest, kindXattrs)
+	if err != nil {
+		return err
+	}
+	it.xattrs = slices.Concat(it.xattrs, d.xattrs())
+	if len(d.rest) > 0 || !valid(&it.entry) {
+		d.fail("it has an attribute that is not allowed")
+	}
+	return d.err
+}
+
+// leafReader reads the entries in one node of a directory.
+type leafReader struct {
+	*node
+	previous neighbor
+}
+
+// next returns the next entry, which is valid unless l.err is set.
+func (l *leafReader) next(dir string) *item {
+	name := l.string(maxName)
+	l.checkKey(name)
+	if invalidName(name) {
+		l.fail("a name in the tree is not valid")
+	}
+	return l.item(join(dir, name), &l.previous)
+}
+
+// listing is a position in the entries of one directory.
+type listing struct {
+	key    string
+	top    pack.Digest
+	from   string      // the lowest name that has not been passed
+	leaf   *leafReader // nil until it is needed; it may be dropped at any time
+	isDone bool
+}
+
+func listingOf(dir *entry) listing {
+	return listing{key: dir.key, top: dir.stored.digest, isDone: dir.stored.form == formNone}
+}
+
+func (l *listing) leaveLeaf() {
+	l.from = l.leaf.high
+	l.isDone = l.from == ""
+	l.leaf = nil
+}
+
+// nextIn returns the next entry of a directory, or nil after the last. It returns damage as an entry of typeLost.
+func (r *treeReader) nextIn(ctx context.Context, l *listing) (*entry, error) {
+	for !l.isDone {
+		if l.leaf == nil {
+			n, err := r.chunks.findLeaf(ctx, l.top, kindEntries, l.from)
+			l.leaf = &leafReader{node: n}
+			if err != nil {
+				return l.loseLeaf(err)
+			}
+		}
+		if len(l.leaf.rest) == 0 {
+			l.leaveLeaf()
+			continue
+		}
+		it := l.leaf.next(l.key)
+		if len(it.key) > maxKey {
+			l.leaf.fail("a path in the tree is too long")
+		}
+		if l.leaf.err != nil {
+			return l.loseLeaf(l.leaf.err)
+		}
+		if it.name() >= l.from {
+			l.from = nextName(it.name())
+			return r.complete(ctx, it)
+		}
+	}
+	return nil, nil
+}
+
+// loseLeaf returns an entry that stands for the rest of the current leaf, if err is damage.
+func (l *listing) loseLeaf(err error) (*entry, error) {
+	if !errors.Is(err, ErrDamaged) {
+		return nil, pathError("read", l.key, err)
+	}
+	lost := &entry{key: join(l.key, l.from), mode: typeLost, covers: coversUnknown, loss: &loss{end: l.leaf.high, err: err}}
+	l.leaveLeaf()
+	return lost, nil
+}
+
+// loseEntry returns an entry that stands for e, if err is damage.
+func loseEntry(e *entry, err error) (*entry, error) {
+	if !errors.Is(err, ErrDamaged) {
+		return nil, pathError("read", e.key, err)
+	}
+	return &entry{key: e.key, mode: typeLost, covers: e.covers, loss: &loss{end: nextName(e.name()), isOneEntry: true, err: err}}, nil
+}
+
+// complete returns an entry with all its extended attributes and its content.
+func (r *treeReader) complete(ctx context.Context, it *item) (*entry, error) {
+	e := &it.entry
+	if err := r.loadXattrs(ctx, it); err != nil {
+		return loseEntry(e, err)
+	}
+	if e.size == 0 {
+		return e, nil
+	}
+	e.content = func(visit visitData) error { return r.readContent(ctx, e, visit) }
+	return e, nil
+}
+
+// find returns the entry with that key, or nil. It has typeLost if the tree may have had it.
+func (r *treeReader) find(ctx context.Context, key string) (*entry, error) {
+	if key == "" {
+		root := *r.root
+		root.xattrs = slices.Clone(root.xattrs)
+		return &root, nil
+	}
+	if len(r.found.keys) == 0 {
+		r.found.push("", listingOf(r.root))
+	}
+	for {
+		dir := r.found.of(key)
+		dir.from, _, _ = strings.Cut(key[len(dir.key)+1:], "\x00")
+		step := join(dir.key, dir.from)
+		e, err := r.nextIn(ctx, &dir)
+		switch {
+		case e == nil || e.key != step:
+			return nil, err
+		case e.is(typeLost):
+			return loseEntry(&entry{key: key, covers: coversUnknown}, e.loss.err)
+		case step == key:
+			return e, nil
+		case !e.isDir():
+			return nil, nil
+		}
+		r.found.push(step, listingOf(e))
+	}
+}
+
+// scanner reads an entry and all beneath it.
+type scanner struct {
+	tree    *treeReader
+	dirs    []listing
+	started bool
+	totals  Header
+	leaf    pack.Digest // has the latest entry, unless that is the first or is lost
+}
+
+// scan returns the entry with that key, if it exists, and all beneath it. It returns damage as entries of typeLost, and
+// continues after them. The further names of a file have only their link: see linked.
+func (r *treeReader) scan(ctx context.Context, key string) *stream {
+	s := &scanner{tree: r}
+	return &stream{bypass: s.bypass, read: func() (*entry, error) { return s.next(ctx, key) }}
+}
+
+// entries is scan for a whole tree that must be intact.
+func (r *treeReader) entries(ctx context.Context) *stream { return r.scan(ctx, "").intact() }
+
+func (s *scanner) next(ctx context.Context, start string) (e *entry, err error) {
+	if s.started {
+		e, err = s.advance(ctx)
+	} else {
+		s.started = true
+		e, err = s.tree.find(ctx, start)
+	}
+	if e == nil {
+		return nil, err
+	}
+	s.totals.count(e)
+	if s.totals.exceeds(&s.tree.header) {
+		key, _ := e.reportedKey()
+		return nil, damaged("at %s, the tree is larger than its header says", quote(key))
+	}
+	if e.isDir() {
+		s.dirs = append(s.dirs, listingOf(e))
+		if outer := len(s.dirs) - 1 - heldLevels; outer >= 0 {
+			s.dirs[outer].leaf = nil
 		}
 	}
 	return e, nil
 }
 
-func (r *reader) skipContent() {
-	if r.withContent != nil {
-		_ = r.withContent.content(func(int64, []byte) error { return nil }) // r.err has it
+func (s *scanner) advance(ctx context.Context) (*entry, error) {
+	for len(s.dirs) > 0 {
+		dir := &s.dirs[len(s.dirs)-1]
+		e, err := s.tree.nextIn(ctx, dir)
+		if dir.leaf != nil {
+			s.leaf = dir.leaf.id
+		}
+		if e != nil || err != nil {
+			return e, err
+		}
+		s.leaveDir()
 	}
+	return nil, nil
 }
 
-// valid reports whether an archive may contain an entry with this type and these attributes.
-func valid(e *entry) bool {
-	for _, x := range e.xattrs {
-		if !e.mayHave(x) {
-			return false
-		}
-	}
-	sizeFitsType := e.size == 0 || e.is(unix.S_IFREG)
-	targetFitsType := (e.target != "") == e.is(unix.S_IFLNK)
-	if !sizeFitsType || !targetFitsType {
-		return false
-	}
-	repeatsNothing := e.repeated && e.link == 0
-	if repeatsNothing || e.note != 0 {
-		return false
-	}
-	switch e.mode & unix.S_IFMT {
-	case unix.S_IFREG, unix.S_IFLNK, unix.S_IFIFO, unix.S_IFSOCK:
-		return true
-	case unix.S_IFDIR, typeWhiteout, typeRemoved:
-		return e.link == 0
-	}
-	return false
-}
+func (s *scanner) leaveDir() { s.dirs = slices.Delete(s.dirs, len(s.dirs)-1, len(s.dirs)) }
 
-// openChain returns the entries that survive in a chain, and the header of its last archive. The digests are
-// verified only at the end of the stream. consumed returns how many bytes have been read.
-func openChain(ctx context.Context, chain []File) (entries *stream, h Header, consumed func() int64) {
-	if len(chain) == 0 {
-		return noEntries(damaged("the chain is empty")), h, nil
+func (s *scanner) bypass(dir string) {
+	if len(s.dirs) > 0 && s.dirs[len(s.dirs)-1].key == dir {
+		s.leaveDir()
 	}
-	var readers []*reader
-	entries = noEntries(nil)
-	parent := ""
-	for _, f := range chain {
-		previousOwner := h.Owner
-		r := newVerifier(ctx, f, totalSize(chain))
-		h, _ = r.header() // r.err has the error
-		if h.Parent != parent {
-			r.fail("it does not continue the previous archive of its chain")
-		}
-		if r.err != nil {
-			return noEntries(r.err), h, nil
-		}
-		entries = applyDelta(entries, &stream{read: r.entry}, ownerMap{from: previousOwner, to: h.Owner})
-		parent = f.Digest
-		readers = append(readers, r)
-	}
-	return entries, h, func() (bytes int64) {
-		for _, r := range readers {
-			bytes += r.end
-		}
-		return bytes
-	}
-}
-
-// applyDelta returns older as newer has changed it. ids is what a restore between the two has done to the owners.
-func applyDelta(older, newer *stream, ids ownerMap) *stream {
-	return &stream{read: func() (*entry, error) {
-		for {
-			was := older.peek()
-			is := newer.peek()
-			if older.err != nil {
-				return nil, older.err
-			}
-			if newer.err != nil {
-				return nil, newer.err
-			}
-			isOlderFirst := was != nil && is != nil && was.key < is.key
-			if is == nil || isOlderFirst {
-				older.pop()
-				ids.apply(was)
-				return was, nil // nil at the end of both
-			}
-			if older.nextIs(is.key) {
-				older.pop()
-			}
-			newer.pop()
-			if !is.isDir() {
-				older.skip(is.key)
-			}
-			if !is.is(typeRemoved) {
-				return is, nil
-			}
-		}
-	}}
-}
-
-func totalSize(files []File) (bytes int64) {
-	for _, f := range files {
-		bytes += f.Size
-	}
-	return bytes
 }

@@ -1,3 +1,5 @@
+//go:build linux
+
 package layer
 
 import (
@@ -15,43 +17,48 @@ import (
 
 // RestoreOptions configures [Restore]. Its functions may be nil.
 type RestoreOptions struct {
-	// Owner replaces the user and the group of the chain's last archive, also in ACLs. Other IDs are kept.
+	// Owner replaces the user and the group of the header, also in ACLs. Other IDs are kept.
 	Owner grant.Owner
 	// SetID keeps the set-user-ID and set-group-ID bits of files. It is for a filesystem that is mounted with nosuid.
 	SetID bool
 	// Reserve is called with the total disk usage, in steps of at least 1 MiB, before the space is used.
 	Reserve func(bytes int64) error
-	// Progress is called with the bytes of the chain that have been read, about once for each MiB restored.
-	Progress func(read, total int64)
+	// Progress is called with the bytes of data that have been restored, about once for each MiB.
+	Progress func(restored, total int64)
+	// OnDamage makes the restore continue without what is damaged, and is called with each such path. That of a
+	// directory ends with a slash, and means that some or all of its entries are lost, with all beneath them. The
+	// result hides what the lower layers have in those places.
+	OnDamage func(path string)
+	// Lower has the layers that the result will be mounted over. Only OnDamage needs them. Its Upper is ignored.
+	Lower Stack
 }
 
 // Slack returns how many bytes a filesystem of that size must keep from its tenant, for a restore to use: the
 // directories get another layout, and hard links a temporary one. A restore also needs two more inodes.
 func Slack(size int64) int64 { return roundUp(size/50, diskBlock) }
 
-// Restore creates the layer that a chain describes, to be the upper or a lower one of an overlay. It writes only the
-// entries that survive, and returns an estimate of their disk usage. It does not sync them.
+// Restore creates the layer that a tree describes, to be the upper or a lower one of an overlay. It returns an upper
+// bound of its disk usage, which is at most Header.DiskBytes. It does not sync the files.
 //
-// dir must be empty, and nothing else may use it: the digests have been verified only when Restore has succeeded,
-// and after an error the caller discards its content. It gets the attributes of the origin's root (see
-// [Stack.CopyRoot]), so its parent must keep other users out.
+// dir must be empty, and nothing else may use it until Restore has succeeded. After an error the caller discards its
+// content. It gets the attributes of the origin's root (see [Stack.CopyRoot]), so its parent must keep other users out.
 //
-// Errors: ErrDamaged, and those of Reserve, the files and the disk.
-func Restore(ctx context.Context, chain []File, dir *beneath.Dir, o RestoreOptions) (diskBytes int64, err error) {
-	entries, h, consumed := openChain(ctx, chain)
+// Errors: ErrDamaged, and those of Reserve, the chunks and the disk.
+func Restore(ctx context.Context, t Tree, dir *beneath.Dir, o RestoreOptions) (diskBytes int64, err error) {
+	tree, err := openTree(ctx, t)
+	if err != nil {
+		return 0, err
+	}
+	entries := prefetch(ctx, func(ctx context.Context) *stream { return tree.scan(ctx, "") })
+	defer entries.close()
 	root := entries.pop()
 	if root == nil {
 		return 0, entries.err
 	}
-	r := restorer{RestoreOptions: o, owner: ownerMap{from: h.Owner, to: o.Owner}}
-	r.space.reserve = func(bytes int64) error {
-		if o.Progress != nil {
-			o.Progress(consumed(), totalSize(chain))
-		}
-		if o.Reserve != nil {
-			return o.Reserve(bytes)
-		}
-		return nil
+	r := restorer{RestoreOptions: o, owner: ownerMap{from: tree.header.Owner, to: o.Owner}, total: tree.header.Bytes}
+	r.space.reserve = o.Reserve
+	if err := r.space.add(diskUsage(root)); err != nil {
+		return 0, err
 	}
 	staging := rand.Text()
 	r.staging, err = makeDir(dir.Fd(), staging)
@@ -60,7 +67,7 @@ func Restore(ctx context.Context, chain []File, dir *beneath.Dir, o RestoreOptio
 	}
 	defer unix.Close(r.staging)
 	r.dirs.push("", restoredDir{fd: dir.Fd()})
-	if err := r.addAll(entries); err != nil {
+	if err := r.addAll(ctx, entries); err != nil {
 		return r.space.used, err
 	}
 	if err := os.RemoveAll(procPath(dir.Fd(), staging)); err != nil {
@@ -72,12 +79,14 @@ func Restore(ctx context.Context, chain []File, dir *beneath.Dir, o RestoreOptio
 }
 
 // restorer creates each entry by its name, exclusively, in a directory that it has created and holds open. No path of
-// an archive can therefore lead outside.
+// a tree can therefore lead outside.
 type restorer struct {
 	RestoreOptions
 	owner ownerMap
 	space reservation
 	dirs  parents[restoredDir]
+	// These are bytes of data, for Progress.
+	restored, total int64
 	// staging is a directory with one more name for each file that has several, named after its link number.
 	// The further names are linked from there, so that no table of paths grows in memory.
 	staging int
@@ -116,8 +125,8 @@ func (r *restorer) localize(e *entry) {
 
 // addAll creates the entries beneath the root, and returns the first error. Even then it closes all the directories
 // that it has opened.
-func (r *restorer) addAll(entries *stream) error {
-	firstErr := entries.each(r.add)
+func (r *restorer) addAll(ctx context.Context, entries *stream) error {
+	firstErr := entries.each(func(e *entry) error { return r.add(ctx, e) })
 	inRoot := join("", "") // a key that is in no other directory
 	_, _ = r.dirs.leaveUntil(inRoot, func(d restoredDir) error {
 		err := d.finish()
@@ -129,10 +138,23 @@ func (r *restorer) addAll(entries *stream) error {
 	return firstErr
 }
 
-func (r *restorer) add(e *entry) error {
+func (r *restorer) add(ctx context.Context, e *entry) error {
 	parent, err := r.dirs.leaveUntil(e.key, restoredDir.finish)
 	if err != nil {
 		return err
+	}
+	err = r.addEntry(parent, e)
+	if r.OnDamage == nil || !errors.Is(err, ErrDamaged) {
+		return err
+	}
+	r.OnDamage(e.displayPath())
+	key, _ := e.reportedKey()
+	return pathError("leave out", key, r.leaveOut(ctx, parent, e))
+}
+
+func (r *restorer) addEntry(parent restoredDir, e *entry) (err error) {
+	if e.is(typeLost) {
+		return e.damage()
 	}
 	if err := r.space.add(diskUsage(e)); err != nil {
 		return err
@@ -142,7 +164,7 @@ func (r *restorer) add(e *entry) error {
 	case e.isDir():
 		err = r.addDir(parent.fd, e)
 	case e.is(typeWhiteout):
-		err = r.addWhiteout(parent.fd, e)
+		err = r.addWhiteout(parent.fd, e.name())
 	case e.repeated:
 		err = r.addLink(parent.fd, e)
 	default:
@@ -167,16 +189,16 @@ func (r *restorer) addDir(dir int, e *entry) error {
 
 // addWhiteout links all whiteouts to one inode. Overlayfs does so too, so a tenant can have more of them than there
 // are inodes.
-func (r *restorer) addWhiteout(dir int, e *entry) error {
+func (r *restorer) addWhiteout(dir int, name string) error {
 	const staged = "whiteout"
-	err := r.link(staged, dir, e.name())
+	err := r.link(staged, dir, name)
 	if !errors.Is(err, unix.ENOENT) {
 		return err
 	}
 	if err := unix.Mknodat(r.staging, staged, unix.S_IFCHR, 0); err != nil {
 		return err
 	}
-	return r.link(staged, dir, e.name())
+	return r.link(staged, dir, name)
 }
 
 // addLink creates a further name of a file that addFile has created.
@@ -211,13 +233,13 @@ func (r *restorer) link(staged string, dir int, name string) error {
 }
 
 func (r *restorer) create(dir int, e *entry) (err error) {
-	switch e.mode & unix.S_IFMT {
-	case unix.S_IFREG:
+	switch e.mode & typeMask {
+	case typeFile:
 		err = r.createFile(dir, e)
-	case unix.S_IFLNK:
+	case typeSymlink:
 		err = unix.Symlinkat(e.target, dir, e.name())
 	default:
-		err = unix.Mknodat(dir, e.name(), e.mode&unix.S_IFMT, 0)
+		err = unix.Mknodat(dir, e.name(), e.mode&typeMask, 0)
 	}
 	if err != nil {
 		return err
@@ -242,29 +264,27 @@ func (r *restorer) writeContent(fd int, e *entry) error {
 	if !e.hasContent() {
 		return nil
 	}
-	hasData := false
-	var reserved int64 // the end of the last block that has been counted
-	err := e.content(func(offset int64, data []byte) error {
-		const extentItem = 32
-		end := offset + int64(len(data))
-		if !hasData && end < e.size { // XFS would preallocate when a write extends the file
-			if err := unix.Ftruncate(fd, e.size); err != nil {
-				return err
-			}
-		}
-		hasData = true
-		// Every block that is touched counts, however few bytes the archive has for it.
-		from := max(reserved, offset-offset%diskBlock)
-		reserved = roundUp(end, diskBlock)
-		if err := r.space.add(extentItem + reserved - from); err != nil {
+	// The file may end with a hole. XFS would also preallocate when a further write extends it.
+	if e.stored.form != formChunk {
+		if err := unix.Ftruncate(fd, e.size); err != nil {
 			return err
 		}
+	}
+	return e.content(func(offset int64, data []byte) error {
+		r.addProgress(int64(len(data)))
 		return writeAt(fd, data, offset)
 	})
-	if err != nil || hasData {
-		return err
+}
+
+func (r *restorer) addProgress(bytes int64) {
+	const step = 1 << 20
+	isNewStep := (r.restored+bytes)/step > r.restored/step
+	r.restored += bytes
+	isComplete := r.restored == r.total
+	isDue := isNewStep || isComplete
+	if isDue && r.Progress != nil {
+		r.Progress(r.restored, r.total)
 	}
-	return unix.Ftruncate(fd, e.size) // the whole file is a hole
 }
 
 func writeAt(fd int, data []byte, offset int64) error {
@@ -282,22 +302,6 @@ func writeAt(fd int, data []byte, offset int64) error {
 	return nil
 }
 
-// diskUsage estimates an entry's inode, directory entry and blocks on ext4 or XFS, without a file's data.
-func diskUsage(e *entry) int64 {
-	const metadata, inline = 1024, 59
-	var xattrs int64
-	for _, x := range e.xattrs {
-		xattrs += int64(len(x.name) + len(x.value))
-	}
-	usage := metadata + roundUp(xattrs, diskBlock)
-	hasLongTarget := len(e.target) > inline
-	mayNeedExtentBlock := e.hasContent() && e.size > 4*diskBlock // an inode holds four extents
-	if e.isDir() || hasLongTarget || mayNeedExtentBlock {
-		usage += diskBlock
-	}
-	return usage
-}
-
 // setAttributes gives an entry of dir, which the caller has created from e, the attributes of e.
 func setAttributes(dir int, name string, e *entry) error {
 	if err := unix.Fchownat(dir, name, int(e.uid), int(e.gid), unix.AT_SYMLINK_NOFOLLOW); err != nil {
@@ -306,27 +310,17 @@ func setAttributes(dir int, name string, e *entry) error {
 	for _, x := range e.xattrs {
 		err := unix.Lsetxattr(procPath(dir, name), x.name, []byte(x.value), 0)
 		if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) || errors.Is(err, unix.EIO) {
-			return err // the disk is at fault, not the archive
+			return err // the disk is at fault, not the tree
 		}
 		if err != nil {
 			return damaged("its extended attribute %q cannot be set: %v", x.name, err)
 		}
 	}
-	if !e.is(unix.S_IFLNK) { // chmod would follow it
-		if err := unix.Fchmodat(dir, name, e.mode&^unix.S_IFMT, 0); err != nil {
+	if !e.is(typeSymlink) { // chmod would follow it
+		if err := unix.Fchmodat(dir, name, e.mode&^typeMask, 0); err != nil {
 			return err
 		}
 	}
 	t := unix.Timespec{Sec: e.seconds, Nsec: e.nanos}
 	return unix.UtimesNanoAt(dir, name, []unix.Timespec{t, t}, unix.AT_SYMLINK_NOFOLLOW)
-}
-
-// CopyRoot gives Upper the attributes of Snapshot, because the root of an overlay has those of its upper directory.
-func (s Stack) CopyRoot() error {
-	root, err := opener(newDirectory(s.Snapshot).open).lookup(context.Background(), "")
-	if root != nil {
-		root.xattrs = root.xattrsWithout(xattrImpure)
-		err = setAttributes(s.Upper.Fd(), ".", root)
-	}
-	return fileError("copy the attributes of the snapshot's root", err)
 }

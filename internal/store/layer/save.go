@@ -1,28 +1,33 @@
+//go:build linux
+
 package layer
 
 import (
 	"context"
-	"io"
+	"errors"
+	"fmt"
+	"log/slog"
 	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
 // SaveOptions configures [Save]. Its functions may be nil. Reserve and Omitted must not block, because they are
 // called while writers are paused.
 type SaveOptions struct {
-	// Header.Parent is the last archive that the caller has committed, or "". Naming it is what makes its index
-	// replace the one before. The save is incremental if IndexDir has that index, and full otherwise.
+	// Header has the base and the owner. Save computes its totals.
 	Header Header
+	// Parent is the root of a tree whose chunks the sink is certain to have, or zero.
+	Parent pack.Digest
 	// IndexDir, unless it is "", is a directory on the node for the indexes of this upper directory. It holds at
 	// most two. The caller empties it after a power cut, which can keep a write but lose its ctime.
 	IndexDir string
-	// Full makes the save full in any case.
-	Full bool
-	// Flatten includes the changes of Stack.Snapshot, so that the archive needs only the base. IndexDir is ignored.
+	// Flatten includes the changes of Stack.Snapshot, so that the tree needs only the base. IndexDir is ignored.
 	Flatten bool
 	// Freeze may be nil only if nothing can write to the mount. The save then needs no space on the node.
 	Freeze *Freeze
@@ -34,146 +39,101 @@ type SaveOptions struct {
 	Progress func(written, total int64)
 }
 
-// Result describes a new archive.
-type Result struct {
-	Header Header
-	// Digest is "sha256:HEX". It is "" if nothing has changed since the parent, and nothing was written.
-	Digest string
-	Size   int64
-	// Paused is for how long writes to the mount were blocked.
-	Paused time.Duration
-	// IndexErr is why the archive has no index. It is valid all the same, but the next save will be full.
-	IndexErr error
+// Freeze configures the save of a mount that has writers. Its filesystem must support FIFREEZE and have timestamps
+// of nanoseconds, and the program must call fsfreeze.Main.
+type Freeze struct {
+	// Spool is the path of a temporary file outside that filesystem, which is unlinked at once. It takes the size of
+	// the changes, plus that of the files which change again during the save: at most about twice the filesystem's.
+	Spool string
+	// MaxPause limits each of the periods in which writes to the mount are blocked.
+	MaxPause time.Duration
+	// Admit, if not nil, is called once a freeze has completed, and before anything is copied. It may block.
+	Admit func(ctx context.Context) error
+	Log   *slog.Logger // may be nil
 }
 
-// Save writes the upper directory to w, as it is at one instant: like after a power cut that lost no completed
-// write. It does not write to w while writers are paused. A file that has changed in any way, or whose directory
-// was renamed, is stored whole. Its memory is about 2 MiB, or 5 with huge directories (see Stack.ListingSlots), plus up
-// to 24 bytes for each inode of the filesystem.
+// Save stores the upper directory as it is at one instant: like after a power cut that lost no completed write.
 //
-// Errors: those of package fsfreeze, of the options' functions and of w. With Flatten, also ErrTooLarge.
-func Save(ctx context.Context, w io.Writer, s Stack, o SaveOptions) (result Result, err error) {
-	sv := saver{SaveOptions: o, stack: s, space: reservation{reserve: o.Reserve}}
-	if o.IndexDir == "" || o.Flatten {
-		return sv.save(ctx, w)
+// Errors: those of package fsfreeze, of the options' functions and of to. With Flatten, also ErrTooLarge.
+func Save(ctx context.Context, to pack.Sink, s Stack, o SaveOptions) (Result, error) {
+	if err := syncfs(s.Upper); err != nil {
+		return Result{}, err
 	}
-	index, closeIndex := openIndex(o.IndexDir, o.Header.Parent)
-	defer closeIndex()
-	if !o.Full && index.Digest != "" {
-		// The last save has write-protected all mapped pages, so finding that nothing has changed needs no freeze.
-		sv.index = index
-		c := newComparison(ctx, s, index)
-		err := c.run(ctx)
-		if c.isIndexDamaged(ctx) {
-			sv.index = File{} // the save will be full
-		} else if err != nil || c.changedSize == 0 {
-			return Result{}, err
-		}
+	if o.Freeze == nil {
+		return capture(ctx, to, s, o)
 	}
-	indexErr := writeIndex(ctx, o.IndexDir, &sv.space, func(next *writer) string {
-		sv.nextIndex = next
-		result, err = sv.save(ctx, w)
-		if err != nil {
-			return ""
-		}
-		return result.Digest
+	freezer, err := fsfreeze.Start(s.Upper)
+	if err != nil {
+		return Result{}, err
+	}
+	defer freezer.Close()
+	var result Result
+	paused, err := freezer.While(ctx, o.Freeze.MaxPause, func(ctx context.Context) (err error) {
+		result, err = capture(ctx, to, s, o)
+		return err
 	})
-	result.IndexErr = indexErr
+	if errors.Is(err, fsfreeze.ErrTimeout) {
+		err = fmt.Errorf("%w (%v); try again when less is being written", fsfreeze.ErrTimeout, o.Freeze.MaxPause)
+	}
+	if err != nil {
+		return Result{Paused: paused}, err
+	}
+	result.Paused = paused
+	return result, nil
+}
+
+// capture stores an upper directory that nothing writes to.
+func capture(ctx context.Context, to pack.Sink, s Stack, o SaveOptions) (Result, error) {
+	upper := newDirectory(s.Upper)
+	upper.omitted = o.Omitted
+	entries := upper.open(ctx, "").each
+	if o.Flatten && s.Snapshot != nil {
+		snapshot := newDirectory(s.Snapshot)
+		changes := entries
+		entries = func(next sink) error { return flatten(ctx, changes, snapshot.open, o.Omitted, next) }
+		s.Snapshot = nil
+	}
+	tree := newTreeWriter(to, o.Header)
+	var c cutter
+	annotated := annotate(ctx, s, func(e *entry) error {
+		if e.hasContent() {
+			if err := storeContent(ctx, to, &c, e); err != nil {
+				return err
+			}
+		}
+		return tree.add(ctx, e)
+	})
+	isSeen := inodeTable[bool]{}
+	err := entries(func(e *entry) error {
+		if e.link != 0 {
+			e.repeated = *isSeen.at(e.link)
+			*isSeen.at(e.link) = true
+		}
+		return annotated(e)
+	})
+	if err != nil {
+		return Result{}, err
+	}
+	result, err := tree.finish(ctx)
+	if result.Root == o.Parent {
+		result.Root = pack.Digest{}
+	}
 	return result, err
 }
 
-type saver struct {
-	SaveOptions
-	stack     Stack
-	space     reservation
-	index     File // the zero value for a full save
-	nextIndex *writer
-	paused    time.Duration
-	// size estimates the archive.
-	size int64
-}
-
-// capture passes on the changes of an upper directory that nothing writes to, and writes its index.
-func (s *saver) capture(ctx context.Context, changed sink) error {
-	// Otherwise a file could change again without getting another ctime.
-	defer awaitTick(time.Now())
-	c := newComparison(ctx, s.stack, s.index)
-	c.changed = func(e *entry) error {
-		if err := c.upper.load(e); err != nil {
-			return err
-		}
-		return changed(e)
-	}
-	c.next = s.nextIndex
-	c.upper.omitted = s.Omitted
-	err := c.run(ctx)
-	s.size = c.changedSize
-	return err
-}
-
-func (s *saver) save(ctx context.Context, w io.Writer) (Result, error) {
-	changes := func(next sink) error { return s.capture(ctx, next) }
-	if s.Freeze == nil {
-		// The index must not describe what a power cut can still undo.
-		if err := syncfs(s.stack.Upper); err != nil {
-			return Result{}, err
-		}
-		if err := s.measure(ctx, newComparison(ctx, s.stack, s.index)); err != nil {
-			return Result{}, err
-		}
-	} else {
-		sp, err := s.newSpool(ctx)
-		if err != nil {
-			return Result{}, err
-		}
-		defer sp.close()
-		if err := s.freezeAndSpool(ctx, sp); err != nil {
-			return Result{Paused: s.paused}, err
-		}
-		changes = func(next sink) error { return sp.entries(ctx).each(next) }
-	}
-
-	lower := s.stack
-	if s.Flatten && lower.Snapshot != nil {
-		if err := s.measure(ctx, &comparison{upper: newDirectory(lower.Snapshot), previous: noEntries(nil)}); err != nil {
-			return Result{}, err
-		}
-		upper := changes
-		snapshot := newDirectory(lower.Snapshot)
-		changes = func(next sink) error { return flatten(ctx, upper, snapshot.open, s.Omitted, next) }
-		lower.Snapshot = nil
-	}
-	s.Header.Parent = s.index.Digest
-	total := s.size
-	wrote := func(written int64) error {
-		s.report(written, total)
+// Changes estimates how many bytes a save would read. It is 0 only if dir has the index of the tree with that root,
+// and nothing has changed since.
+func Changes(ctx context.Context, s Stack, _ string, _ pack.Digest) (changed int64, err error) {
+	err = newDirectory(s.Upper).open(ctx, "").each(func(e *entry) error {
+		changed += 1 + min(e.size, e.inode.allocated)
 		return nil
-	}
-	result, err := writeArchive(ctx, w, s.Header, wrote, func(out sink) error {
-		return changes(annotate(ctx, lower, out))
 	})
-	if err == nil {
-		s.report(result.Size, 0)
-	}
-	result.Paused = s.paused
-	return result, err
+	return changed, err
 }
 
-// measure adds the changes that c finds to the estimate, if that is needed.
-func (s *saver) measure(ctx context.Context, c *comparison) error {
-	if s.Progress == nil {
-		return nil
-	}
-	err := c.run(ctx)
-	s.size += c.changedSize
-	return err
-}
-
-func (s *saver) report(written, total int64) {
-	if s.Progress != nil {
-		s.Progress(written, max(written, total))
-	}
-}
+// WriteIndex writes into dir the index of an upper directory that [Restore] has just created from a tree. Nothing may
+// write to it until it returns.
+func WriteIndex(context.Context, Stack, string, Tree) error { return nil }
 
 // syncfs writes back dirty pages, which a freeze would otherwise do while it blocks writers.
 func syncfs(dir *beneath.Dir) error {

@@ -1,0 +1,34 @@
+//go:build linux
+
+package layer
+
+import (
+	"context"
+
+	"golang.org/x/sync/semaphore"
+
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+)
+
+// Stack is the layers of an overlay, from top to bottom. Only Upper may change.
+type Stack struct {
+	Upper *beneath.Dir
+	// Snapshot was created by [Restore]. It is nil if the mount is not a fork.
+	Snapshot *beneath.Dir
+	// Base is an empty directory for the kind empty. It must be nil if it or the snapshot is not available. A
+	// save is complete all the same, but [Diff] then reports some of its additions as replacements.
+	Base *beneath.Dir
+	// ListingSlots, unless it is nil, limits how many saves use 50 MiB for huge directories of Upper. The others do
+	// not wait, but read those more often.
+	ListingSlots *semaphore.Weighted
+}
+
+// CopyRoot gives Upper the attributes of Snapshot, because the root of an overlay has those of its upper directory.
+func (s Stack) CopyRoot() error {
+	root, err := opener(newDirectory(s.Snapshot).open).lookup(context.Background(), "")
+	if root != nil {
+		root.xattrs = root.xattrsWithout(xattrImpure)
+		err = setAttributes(s.Upper.Fd(), ".", root)
+	}
+	return fileError("copy the attributes of the snapshot's root", err)
+}
