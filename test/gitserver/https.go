@@ -44,6 +44,7 @@ type HTTPS struct {
 	mu     sync.Mutex
 	counts map[string]int
 	sent   atomic.Int64
+	isDown atomic.Bool
 }
 
 // meter counts the bytes of response bodies.
@@ -105,6 +106,11 @@ func (h *HTTPS) listen(t testing.TB) {
 }
 
 func (h *HTTPS) serve(backend http.Handler, w http.ResponseWriter, r *http.Request) {
+	if h.isDown.Load() {
+		h.count("unavailable")
+		http.Error(w, "try again later", http.StatusServiceUnavailable)
+		return
+	}
 	if h.RedirectTo != "" {
 		h.count("redirected")
 		http.Redirect(w, r, h.RedirectTo+r.URL.RequestURI(), http.StatusFound)
@@ -154,7 +160,13 @@ func (h *HTTPS) count(what string) {
 	h.counts[what]++
 }
 
-// Count returns the number of requests of one type: "refs", "objects", "refused" or "redirected".
+// BeginOutage makes the server respond to every request with the status 503.
+func (h *HTTPS) BeginOutage() { h.isDown.Store(true) }
+
+// EndOutage reverts BeginOutage.
+func (h *HTTPS) EndOutage() { h.isDown.Store(false) }
+
+// Count returns the number of requests of one type: "refs", "objects", "refused", "redirected" or "unavailable".
 func (h *HTTPS) Count(what string) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()

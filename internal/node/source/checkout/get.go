@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -77,6 +78,9 @@ func (s *Store) parseRequest(r Request) (content, error) {
 // checkout is public, or the credential was verified within verificationTTL. Otherwise it returns
 // nil.
 func (s *Store) find(want content, r Request) *Checkout {
+	if r.AskHost {
+		return nil
+	}
 	if found := s.Acquire(want.keyIfPublic(), r.Consumer); found != nil {
 		return found
 	}
@@ -105,7 +109,7 @@ func (s *Store) markVerified(key string, c *Credential) {
 // scheduler that the Pod waits for that job until leave is called.
 func (s *Store) join(want content, r Request) (flight *cache.Flight, leave func(), err error) {
 	// Only requests with the same credential may share a result.
-	id := want.keyIfPublic() + r.Credential.digest(s.salt)
+	id := fmt.Sprint(want.keyIfPublic(), r.Credential.digest(s.salt), r.AskHost)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	started := false
@@ -130,7 +134,7 @@ func (s *Store) join(want content, r Request) (flight *cache.Flight, leave func(
 // newJobLocked queues a job and returns the function that runs it. The caller must hold s.mu.
 func (s *Store) newJobLocked(id string, want content, r Request) cache.Work {
 	j := &job{
-		store: s, content: want, credential: r.Credential, pod: r.Pod, space: s.config.Disk.NewAllocation(r.Pod),
+		store: s, content: want, credential: r.Credential, asksHost: r.AskHost, pod: r.Pod, space: s.config.Disk.NewAllocation(r.Pod),
 		// Only the clone reveals whether the repository is private, so requests with and without a
 		// credential are serialized together.
 		ticket: s.slots.enqueue(want.remote.host, want.keyIfPublic(), r.Pod),
@@ -210,20 +214,25 @@ func timedOut(err error) bool {
 	return slices.ContainsFunc([]string{"timed out", "timeout", "too slow"}, func(phrase string) bool { return strings.Contains(text, phrase) })
 }
 
-// attempt clones the job's commit, or verifies the job's credential if a private checkout already
-// exists. It returns the checkout's key.
+// attempt clones the job's commit, or verifies the job's credential if a checkout already exists.
+// It returns the checkout's key.
 func (s *Store) attempt(ctx context.Context, j *job, flight *cache.Flight) (key string, err error) {
-	if public := j.keyIfPublic(); s.cache.Has(public) {
-		return public, nil
+	isPublic := s.cache.Has(j.keyIfPublic())
+	if isPublic && !j.asksHost {
+		return j.keyIfPublic(), nil
 	}
 	defer j.discard()
 	if err := j.prepare(ctx); err != nil {
 		return "", err
 	}
-	key = j.keyIfPrivate()
-	if j.credential != nil && s.cache.Has(key) {
+	switch {
+	case isPublic:
+		key = j.keyIfPublic()
 		err = j.verifyCredential(ctx)
-	} else {
+	case j.credential != nil && s.cache.Has(j.keyIfPrivate()):
+		key = j.keyIfPrivate()
+		err = j.verifyCredential(ctx)
+	default:
 		key, err = j.cloneAndPublish(ctx, flight)
 	}
 	if err != nil {

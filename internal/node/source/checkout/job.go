@@ -30,6 +30,7 @@ type job struct {
 	pod            string // the first Pod that requested it; its limit and its reservation apply
 	ticket         *ticket
 	credential     *Credential
+	asksHost       bool   // Request.AskHost
 	url            string // remote.url, with ".git" appended if the server needs it
 	addresses      []netip.Addr
 	credentialUsed atomic.Bool // the server requested the credential

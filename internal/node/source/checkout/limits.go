@@ -45,7 +45,7 @@ func (j *job) admit(written usage) error {
 	if total := j.expected.Load(); total != nil {
 		need = diskspace.Amount{Bytes: max(1, total.Bytes-written.Bytes), Inodes: max(1, total.Inodes-written.Inodes)}
 	}
-	limit := checkoutsPerPod * j.store.config.Limits.Bytes
+	limit := j.store.BytesPerPod()
 	if !onlyVerifies && j.store.cache.UsedBy(j.pod)+written.cost() > limit {
 		return &Error{Class: TooLarge, pod: j.pod, Message: fmt.Sprintf("the Pod's repositories would take more than %s of the node's disk (%d times kinds.git.checkoutSize): revoke others, and discard their copies",
 			grant.FormatSize(limit), checkoutsPerPod)}

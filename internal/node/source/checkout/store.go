@@ -107,9 +107,11 @@ type Request struct {
 	Writable   bool
 	Depth      int
 	Credential *Credential
-	Owner      *grant.Owner // owns the files; nil means Config.Owner. Each owner has its own checkout.
-	Consumer   string       // identifies the mount, and starts with Pod; pass it to Release
-	Pod        string       // the requesting Pod, for fair scheduling and its limit
+	// AskHost makes the server confirm that it serves the commit to this request, even if the node has the checkout.
+	AskHost  bool
+	Owner    *grant.Owner // owns the files; nil means Config.Owner. Each owner has its own checkout.
+	Consumer string       // identifies the mount, and starts with Pod; pass it to Release
+	Pod      string       // the requesting Pod, for fair scheduling and its limit
 }
 
 // Checkout is a directory with the working tree of a commit and its .git directory.
@@ -253,3 +255,6 @@ func (s *Store) Recover(uses map[string]string) (missing []string) { return s.ca
 func (s *Store) CollectGarbage(ctx context.Context) int64 {
 	return s.cache.Evict(ctx, s.config.Limits.IdleBytes)
 }
+
+// BytesPerPod returns how much of the node's disk the checkouts of one Pod may take.
+func (s *Store) BytesPerPod() int64 { return checkoutsPerPod * s.config.Limits.Bytes }
