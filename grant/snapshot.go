@@ -100,8 +100,10 @@ type SnapshotRequest struct {
 	// Copy is the ID of the [Copy] that was mounted at Target at the time of the request. If it is discarded or
 	// unmounted first, the snapshot fails instead of being empty or having another user's files.
 	Copy string `json:"copy"`
-	// MaxBytes, unless it is 0, is the size of the file above which the snapshot fails with [CodeLimitExceeded].
+	// MaxBytes, unless it is 0, is the size in the store above which the snapshot fails with [CodeLimitExceeded].
 	MaxBytes int64 `json:"max_bytes,omitempty"`
+	// WithoutBase leaves out the Git base, which only a fork needs.
+	WithoutBase bool `json:"without_base,omitempty"`
 }
 
 // DecodeSnapshotRequests parses the annotation, and drops invalid entries. It returns no requests if the
@@ -129,13 +131,17 @@ type SnapshotStatuses map[string]SnapshotStatus
 
 // SnapshotStatus is the progress or the result of one snapshot.
 type SnapshotStatus struct {
-	// Written and Total are the bytes of the snapshot's file that are in the store, and its size. Total
+	// Written and Total are the bytes of the snapshot that are in the store, and its size there. Total
 	// is 0 until the changes have been captured, and an estimate until Digest is set.
 	Written int64 `json:"written,omitempty"`
 	Total   int64 `json:"total,omitempty"`
-	// Digest is "sha256:HEX" of the file. It is set, together with Base, once the snapshot is stored durably.
+	// Digest is "sha256:HEX" of its checkpoint. It is set, with the next three fields, once the snapshot is stored durably.
 	Digest string `json:"digest,omitempty"`
 	Base   Base   `json:"base,omitzero"`
+	// BaseIsStored is true if the snapshot holds its Git base, so that a fork needs no Git server.
+	BaseIsStored bool `json:"base_stored,omitempty"`
+	// DiskBytes is the most that the snapshot's changes take on the disk of a node that has a fork of it.
+	DiskBytes int64 `json:"disk_bytes,omitempty"`
 	// PausedMillis is how long writes to the mount were blocked.
 	PausedMillis int64 `json:"paused_ms,omitempty"`
 	// Code and Message are set if the snapshot has failed. It is not retried, because a later attempt

@@ -70,7 +70,7 @@ func (s *MountSnapshot) Done() bool {
 	return reason != ReasonWaitingForController && reason != ReasonInProgress && reason != ReasonAdoptionNotAllowed
 }
 
-// StoredBytes returns the size of the snapshot's file once it is stored, and otherwise 0.
+// StoredBytes returns the snapshot's size in the store once it is stored, and otherwise 0.
 func (s *MountSnapshot) StoredBytes() int64 {
 	if s.ReadyCondition().Status != metav1.ConditionTrue {
 		return 0
@@ -224,7 +224,7 @@ type MountSnapshotStatus struct {
 	//
 	// +optional
 	Base *SnapshotBase `json:"base,omitempty"`
-	// size is the size of the snapshot's file on the shared volume, rounded up for display.
+	// size is the snapshot's size on the shared volume, including a Git base, rounded up for display.
 	//
 	// +kubebuilder:validation:Schemaless
 	// +kubebuilder:validation:Type=string
@@ -232,7 +232,7 @@ type MountSnapshotStatus struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
-	// totalBytes is the size of the snapshot's file in bytes. While the snapshot is in progress, it is unset or an estimate.
+	// totalBytes is the same size in bytes. While the snapshot is in progress, it is unset or an estimate.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
@@ -244,7 +244,13 @@ type MountSnapshotStatus struct {
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	WrittenBytes int64 `json:"writtenBytes,omitempty"`
-	// digest is the file's digest, "sha256:HEX".
+	// diskBytes is the most that the snapshot's changes take on a node. Each fork counts that against limits.nodeDisk.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	DiskBytes int64 `json:"diskBytes,omitempty"`
+	// digest identifies the snapshot's content, as "sha256:HEX".
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=128
@@ -262,10 +268,15 @@ type MountSnapshotStatus struct {
 //
 // +kubebuilder:validation:ExactlyOneOf=git;image;empty
 type SnapshotBase struct {
-	// git is a commit. It has no branch, because the snapshot has the copy's branches.
+	// git is a commit. It has no branch, because the snapshot has the copy's branches. Once a node has mounted it, its url
+	// is the one that has served the commit.
 	//
 	// +optional
 	Git *GitSource `json:"git,omitempty"`
+	// stored is true if the shared volume has the files of git. A mount then needs neither the Git server nor a Secret.
+	//
+	// +optional
+	Stored bool `json:"stored,omitzero"`
 	// image is an image, with its digest.
 	//
 	// +optional
@@ -281,3 +292,6 @@ type SnapshotBase struct {
 	// +required
 	Summary string `json:"summary,omitempty"`
 }
+
+// IsStored reports whether a mount of b, which may be nil, needs no Git server although its base is a commit.
+func (b *SnapshotBase) IsStored() bool { return b != nil && b.Git != nil && b.Stored }

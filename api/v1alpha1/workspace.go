@@ -90,7 +90,7 @@ func (w *Workspace) AbandonRequested() bool {
 // StoredBytes returns what counts against limits.stored, which is the most that the workspace can take in the store:
 // [grant.StoreFactor] times its size, its base, and the recovered changes.
 func (w *Workspace) StoredBytes() int64 {
-	bytes := grant.StoreFactor*cmp.Or(w.Status.Size, &resource.Quantity{}).Value() + w.Status.Snapshot.Bytes
+	bytes := grant.StoreFactor*cmp.Or(w.Status.Size, &resource.Quantity{}).Value() + w.Status.BaseBytes + w.Status.Snapshot.Bytes
 	for _, r := range w.Status.Recovered {
 		bytes += r.Bytes
 	}
@@ -170,7 +170,9 @@ type Text = string
 type WorkspaceSpec struct {
 	Access `json:",inline"`
 
-	// git is a commit of a Git repository. Its url and secretName may change, as when the repository has moved.
+	// git is a commit of a Git repository. The workspace stores it after the first mount, and then needs neither the
+	// server nor the Secret. Its url and secretName may change, as when the repository has moved: the next mount then
+	// fetches the commit from the new url.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.commit == oldSelf.commit && (has(self.depth) ? self.depth : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0) && (has(self.branch) ? has(oldSelf.branch) && self.branch == oldSelf.branch : !has(oldSelf.branch))`,message="the base cannot change: create another Workspace"
 	// +optional
@@ -279,6 +281,13 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	Git *GitSource `json:"git,omitempty"`
+	// baseBytes is what a Git base counts against limits.stored: its size once it is stored, and until then the room that
+	// is reserved for it.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	BaseBytes int64 `json:"baseBytes,omitempty"`
 	// imageDigest is the digest that the base image had at the first mount.
 	//
 	// +optional
@@ -414,12 +423,18 @@ type BaseSnapshot struct {
 	//
 	// +required
 	Ref Text `json:"ref,omitempty"`
-	// bytes is the size of the snapshot's file.
+	// bytes is the size of the snapshot's changes on the shared volume.
 	//
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=9007199254740991
 	// +optional
 	Bytes int64 `json:"bytes,omitempty"`
+	// diskBytes is the most that they take on a node, and counts against limits.nodeDisk.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	DiskBytes int64 `json:"diskBytes,omitempty"`
 	// shared is true if the snapshot is another user's. The policy of each mount must then list it in snapshotNames.
 	//
 	// +optional

@@ -243,8 +243,9 @@ spec:
                     description: empty is the base of a scratch directory.
                     type: object
                   git:
-                    description: git is a commit. It has no branch, because the snapshot
-                      has the copy's branches.
+                    description: |-
+                      git is a commit. It has no branch, because the snapshot has the copy's branches. Once a node has mounted it, its url
+                      is the one that has served the commit.
                     properties:
                       branch:
                         description: |-
@@ -337,6 +338,10 @@ spec:
                         with a lower-case repository and without a scheme or credentials
                       rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
                         : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+                  stored:
+                    description: stored is true if the shared volume has the files
+                      of git. A mount then needs neither the Git server nor a Secret.
+                    type: boolean
                   summary:
                     description: summary describes the base for kubectl get.
                     maxLength: 4096
@@ -443,10 +448,17 @@ spec:
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string
               digest:
-                description: digest is the file's digest, "sha256:HEX".
+                description: digest identifies the snapshot's content, as "sha256:HEX".
                 maxLength: 128
                 minLength: 1
                 type: string
+              diskBytes:
+                description: diskBytes is the most that the snapshot's changes take
+                  on a node. Each fork counts that against limits.nodeDisk.
+                format: int64
+                maximum: 9007199254740991
+                minimum: 1
+                type: integer
               objectUID:
                 description: |-
                   objectUID is the UID of the object that the controller has given storeID to. A status with another object's UID,
@@ -473,8 +485,8 @@ spec:
                 minLength: 1
                 type: string
               size:
-                description: size is the size of the snapshot's file on the shared
-                  volume, rounded up for display.
+                description: size is the snapshot's size on the shared volume, including
+                  a Git base, rounded up for display.
                 maxLength: 32
                 pattern: ^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$
                 type: string
@@ -486,8 +498,8 @@ spec:
                 pattern: ^[a-z0-9-]+$
                 type: string
               totalBytes:
-                description: totalBytes is the size of the snapshot's file in bytes.
-                  While the snapshot is in progress, it is unset or an estimate.
+                description: totalBytes is the same size in bytes. While the snapshot
+                  is in progress, it is unset or an estimate.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1

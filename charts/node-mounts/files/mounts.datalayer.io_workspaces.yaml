@@ -139,8 +139,10 @@ spec:
                   it, a later template then also corrects it to a smaller size, or to another commit of its revision.
                 type: boolean
               git:
-                description: git is a commit of a Git repository. Its url and secretName
-                  may change, as when the repository has moved.
+                description: |-
+                  git is a commit of a Git repository. The workspace stores it after the first mount, and then needs neither the
+                  server nor the Secret. Its url and secretName may change, as when the repository has moved: the next mount then
+                  fetches the commit from the new url.
                 properties:
                   branch:
                     description: |-
@@ -380,8 +382,9 @@ spec:
                     description: empty is the base of a scratch directory.
                     type: object
                   git:
-                    description: git is a commit. It has no branch, because the snapshot
-                      has the copy's branches.
+                    description: |-
+                      git is a commit. It has no branch, because the snapshot has the copy's branches. Once a node has mounted it, its url
+                      is the one that has served the commit.
                     properties:
                       branch:
                         description: |-
@@ -474,6 +477,10 @@ spec:
                         with a lower-case repository and without a scheme or credentials
                       rule: 'self.reference.contains(''$('') ? self.reference.matches(r"^([\w.:/@-]|\$\((user|namespace|metadata\.labels\[''[\w./-]+''\])\))+$")
                         : !self.reference.matches(''^[^@]{256}'') && self.reference.matches(r''^(([a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(:\d{1,5})?/)?[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*(/[a-z0-9]+((\.|_|__|-+)[a-z0-9]+)*)*(:\w[\w.-]{0,127})?(@sha256:[a-f0-9]{64})?$'')'
+                  stored:
+                    description: stored is true if the shared volume has the files
+                      of git. A mount then needs neither the Git server nor a Secret.
+                    type: boolean
                   summary:
                     description: summary describes the base for kubectl get.
                     maxLength: 4096
@@ -487,6 +494,14 @@ spec:
                     set
                   rule: (has(self.git)?1:0)+(has(self.image)?1:0)+(has(self.empty)?1:0)
                     == 1
+              baseBytes:
+                description: |-
+                  baseBytes is what a Git base counts against limits.stored: its size once it is stored, and until then the room that
+                  is reserved for it.
+                format: int64
+                maximum: 9007199254740991
+                minimum: 1
+                type: integer
               check:
                 description: check is the last check of the stored data.
                 properties:
@@ -785,7 +800,15 @@ spec:
                 description: snapshot is the base snapshot.
                 properties:
                   bytes:
-                    description: bytes is the size of the snapshot's file.
+                    description: bytes is the size of the snapshot's changes on the
+                      shared volume.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  diskBytes:
+                    description: diskBytes is the most that they take on a node, and
+                      counts against limits.nodeDisk.
                     format: int64
                     maximum: 9007199254740991
                     minimum: 1

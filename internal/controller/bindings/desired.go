@@ -101,6 +101,22 @@ type desiredMount struct {
 	use      secretUse
 }
 
+// doesWithoutSecret reports whether the mount is granted and reported as usual although its Secret could not be copied.
+// A stored Git base needs none. The entry still names it, because the agent fetches a damaged base again.
+func (m desiredMount) doesWithoutSecret() bool {
+	if m.use.problem == "" || m.use.revoked {
+		return false
+	}
+	if snapshot := m.spec.snapshot; snapshot != nil {
+		return snapshot.Status.Base.IsStored()
+	}
+	w := m.spec.workspace
+	if w == nil || !w.Status.Base.IsStored() {
+		return false
+	}
+	return w.Status.Base.Git.URL == m.Source // a new URL has yet to serve the commit
+}
+
 // desiredState is the combined effect of all objects on one Pod.
 type desiredState struct {
 	mounts      []desiredMount
@@ -362,7 +378,7 @@ func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) (mounts []gr
 			continue
 		}
 		lacksCredentials := m.managedSecret && !credentials[m.Secret].exists
-		lacksSecret := m.original != "" && !m.use.synced
+		lacksSecret := m.original != "" && !m.use.synced && !m.doesWithoutSecret()
 		waiting := copying[m.Request] || lacksCredentials || lacksSecret
 		if !waiting || keepsMount(current, m.Mount) {
 			mounts = append(mounts, m.Mount)
@@ -384,7 +400,7 @@ func (s *shared) credentialProblems(pod *corev1.Pod, desired []desiredMount) (pr
 		if c := credentials[m.Secret]; m.managedSecret && c.refusal != nil && s.Clock.Now().After(c.expires) {
 			problems = append(problems, m.spec.problem(c.refusal.Code, c.refusal.Message))
 		}
-		if m.use.problem != "" {
+		if m.use.problem != "" && !m.doesWithoutSecret() {
 			problems = append(problems, m.spec.problem(grant.CodeSecretRefused, m.use.problem))
 		}
 	}

@@ -31,7 +31,7 @@ func newForkRecord(m desiredMount) forkRecord {
 		ObjectMeta: metav1.ObjectMeta{Name: s.Name},
 		Spec:       v1alpha1.MountSnapshotSpec{Access: owner},
 		Status: v1alpha1.MountSnapshotStatus{
-			StoreID: s.Status.StoreID, Base: s.Status.Base, Digest: s.Status.Digest, CopySize: s.Status.CopySize, TotalBytes: s.Status.TotalBytes,
+			StoreID: s.Status.StoreID, Base: s.Status.Base, Digest: s.Status.Digest, CopySize: s.Status.CopySize, DiskBytes: s.Status.DiskBytes,
 		},
 	}}
 }

@@ -113,10 +113,10 @@ func (s *shared) chargedUsers(pod client.Object) []string {
 func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant.Mount) charges {
 	snapshotBytes := map[string]int64{} // by store ID
 	for _, f := range forks {
-		snapshotBytes[f.Snapshot.Status.StoreID] = f.Snapshot.Status.TotalBytes
+		snapshotBytes[f.Snapshot.Status.StoreID] = f.Snapshot.Status.DiskBytes
 	}
 	unpackedBytes := func(snapshotID, workspace string) int64 {
-		return max(snapshotBytes[snapshotID], s.baseBytes(pod, workspace))
+		return max(snapshotBytes[snapshotID], s.snapshotDiskBytes(pod, workspace))
 	}
 	recorded := s.recordedCharges(pod)
 	result := recorded
@@ -156,9 +156,9 @@ func (s *shared) chargeCopy(ctx context.Context, pod *corev1.Pod, d *desiredStat
 		d.charges = s.chargesOf(pod, s.forksOf(pod))
 		d.room = map[string]int64{}
 	}
-	unpacked := s.baseBytes(pod, m.Workspace)
+	unpacked := s.snapshotDiskBytes(pod, m.Workspace)
 	if m.spec.snapshot != nil {
-		unpacked += m.spec.snapshot.Status.TotalBytes
+		unpacked += m.spec.snapshot.Status.DiskBytes
 	}
 	key := m.CopyKey()
 	charged, exists := d.charges[m.User][key]

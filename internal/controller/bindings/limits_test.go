@@ -119,7 +119,7 @@ func TestAForkIsChargedForItsSnapshot(t *testing.T) {
 	f.limitDisk("2Gi")
 	snapshot := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "deps", UID: "1"}, Status: v1alpha1.MountSnapshotStatus{
 		StoreID: "1",
-		Base:    &v1alpha1.SnapshotBase{Empty: &v1alpha1.EmptySource{}}, TotalBytes: 1 << 30, CopySize: new(resource.MustParse("1Gi")),
+		Base:    &v1alpha1.SnapshotBase{Empty: &v1alpha1.EmptySource{}}, TotalBytes: 1, DiskBytes: 1 << 30, CopySize: new(resource.MustParse("1Gi")),
 		Conditions: []metav1.Condition{{Type: v1alpha1.ConditionReady, Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonStored}},
 	}}
 	f.must(f.snapshots.Add(snapshot))

@@ -103,11 +103,11 @@ func keepsMount(mounts []grant.Mount, m grant.Mount) bool {
 	return containsMount(mounts, asGranted(mounts, m))
 }
 
-// baseBytes returns the size of the snapshot beneath the workspace "NAME@ID", which the node unpacks, or 0.
-func (s *shared) baseBytes(pod *corev1.Pod, ref string) int64 {
+// snapshotDiskBytes returns what the snapshot beneath the workspace "NAME@ID" takes on a node, or 0.
+func (s *shared) snapshotDiskBytes(pod *corev1.Pod, ref string) int64 {
 	name, _, _ := strings.Cut(ref, "@")
 	if w := s.cachedWorkspace(pod.Namespace, name); w != nil {
-		return w.Status.Snapshot.Bytes
+		return w.Status.Snapshot.DiskBytes
 	}
 	return 0
 }

@@ -255,9 +255,30 @@ func TestAWorkspaceAndItsSnapshotCountAsNodeDisk(t *testing.T) {
 	p := f.policies.List()[0].(*v1alpha1.MountPolicy)
 	p.Spec.Limits = &v1alpha1.Totals{NodeDisk: new(resource.MustParse("1Gi"))}
 	w := f.reportWorkspace()
-	w.Status.Snapshot.Bytes = 1
+	w.Status.Snapshot.DiskBytes = 1
 	pod, o := f.bindWorkspace("pod", "ada")
 	f.expectRefused(pod, o, v1alpha1.ReasonLimitExceeded, "limits.nodeDisk")
-	w.Status.Snapshot.Bytes = 0
+	w.Status.Snapshot.DiskBytes = 0
 	f.expectGrant(pod, "app")
+}
+
+func TestAWorkspaceNeedsItsSecretOnlyUntilTheBaseOfItsURLIsStored(t *testing.T) {
+	f := newFixture(t)
+	f.allow(v1alpha1.Rule{Git: &v1alpha1.GitRule{URL: "https://**", SecretNames: []string{"token"}}})
+	w := f.reportWorkspace()
+	w.Spec.Git = &v1alpha1.GitSource{URL: repository, Commit: strings.Repeat("c", 40), SecretName: "token"}
+	w.Status.Base = &v1alpha1.SnapshotBase{Git: w.Spec.Git.DeepCopy()}
+	pod, o := f.bindWorkspace("pod", "ada")
+	f.expectCopy(pod, "token", "")
+	f.expectGrant(pod, "app")
+	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonSecretRefused, "does not exist")
+
+	w.Status.Base.Stored = true
+	f.expectGrant(pod, "app")
+	f.report(pod, nil)
+	f.expectReady(o, metav1.ConditionTrue, v1alpha1.ReasonMounted, "")
+
+	w.Spec.Git.URL += "-moved"
+	f.expectGrant(pod, "app")
+	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonSecretRefused, "does not exist")
 }

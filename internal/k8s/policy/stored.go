@@ -64,6 +64,10 @@ func CheckCopy(p *v1alpha1.MountPolicy, a v1alpha1.Access, stored any, size int6
 		entry = m.Resume(o)
 		// A workspace is checked before it gets a directory, and the policy does not depend on that.
 		entry.Workspace = grant.ObjectRef{Name: o.Name, ID: "any"}.String()
+		// The files are those of the URL that has served them, whatever the spec names by now.
+		if base := o.Status.Base; base != nil && base.Git != nil {
+			entry.Source = base.Git.URL
+		}
 		vars.Namespace = o.Namespace
 	}
 	needsSecret := entry.Secret != ""
