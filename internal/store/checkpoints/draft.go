@@ -1,0 +1,315 @@
+package checkpoints
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+)
+
+// cleanupTimeout limits the deletion of a failed snapshot's packs, which also runs after its context has been canceled.
+const cleanupTimeout = 5 * time.Second
+
+// Draft is a snapshot that is being created. Its methods return pack.ErrLimit if it would exceed its limit.
+type Draft struct {
+	// Base is what the snapshot applies to.
+	Base grant.Base
+
+	writer   Writer
+	head     records.Record
+	maxBytes int64
+
+	git        records.Layer
+	checkpoint records.Checkpoint
+	packs      []pack.Pack // of the checkpoint
+}
+
+// CreateSnapshot commits what fill adds to a draft as the content of a snapshot's directory, and returns the new head. If
+// the directory has its content already, it returns that head without calling fill. The packs never have more than
+// maxBytes, and are deleted after an error.
+//
+// It holds the directory's lock meanwhile, and takes that from an earlier attempt, which then fails with ErrNotLocked.
+// Other errors: those of fill and of records.Series.Update.
+func CreateSnapshot(ctx context.Context, to records.Series, maxBytes int64, fill func(*Draft) error) (records.Record, error) {
+	w := Writer{Series: to, ID: rand.Text()}
+	head, err := to.Update(ctx, func(r *records.Record) error {
+		switch {
+		case r.Object.Kind == records.KindWorkspace:
+			return errors.New("a snapshot cannot be stored in the directory of a workspace")
+		case r.Newest().Exists():
+			return records.ErrUnchanged
+		}
+		r.Writer = records.Writer{ID: w.ID}
+		r.Released = false
+		return nil
+	})
+	if err != nil || head.Newest().Exists() {
+		return head, err
+	}
+	d := &Draft{Base: head.Base, writer: w, head: head, maxBytes: maxBytes}
+	created, err := d.create(ctx, fill)
+	if err != nil {
+		d.abort(ctx)
+		return records.Record{}, err
+	}
+	return created, nil
+}
+
+func (d *Draft) create(ctx context.Context, fill func(*Draft) error) (records.Record, error) {
+	if err := d.writer.Series.DeleteUnused(ctx, d.head); err != nil {
+		return records.Record{}, err
+	}
+	if err := fill(d); err != nil {
+		return records.Record{}, err
+	}
+	if !d.checkpoint.Exists() {
+		return records.Record{}, errNoTree
+	}
+	d.checkpoint.Added = pack.TotalSize(d.packs)
+	return d.writer.Series.Update(ctx, func(r *records.Record) error {
+		if slices.Equal(r.Packs, d.packs) { // through a commit whose result was lost
+			return records.ErrUnchanged
+		}
+		if err := d.writer.checkLock(*r); err != nil {
+			return err
+		}
+		d.checkpoint.Number = r.Number + 1
+		r.Writer = records.Writer{}
+		r.Base = d.Base
+		r.Git = d.git
+		r.Checkpoints = []records.Checkpoint{d.checkpoint}
+		r.Packs = d.packs
+		return nil
+	})
+}
+
+// abort deletes the draft's packs and gives up the lock. After an error, the next attempt or the purge does that.
+func (d *Draft) abort(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	defer cancel()
+	d.writer.discard(ctx, slices.Concat(d.git.Packs, d.packs), d.head)
+	_, _ = d.writer.Update(ctx, func(r *records.Record) error {
+		r.Writer = records.Writer{}
+		return nil
+	})
+}
+
+// room returns how many bytes the draft may still add.
+func (d *Draft) room() int64 {
+	return max(d.maxBytes-pack.TotalSize(d.git.Packs)-pack.TotalSize(d.packs), 0)
+}
+
+func (d *Draft) checkRoom(bytes int64) error {
+	if bytes > d.room() {
+		return fmt.Errorf("%w: it needs more than %d bytes", pack.ErrLimit, d.maxBytes)
+	}
+	return nil
+}
+
+// GitRoot returns the root of the Git base that the draft has, or zero.
+func (d *Draft) GitRoot() pack.Digest { return d.git.Root }
+
+// WriteGit adds the tree that write stores as the Git base.
+func (d *Draft) WriteGit(ctx context.Context, write LayerFunc) error {
+	git, err := writeLayer(ctx, d.writer.Series, d.head, d.room(), write)
+	if err != nil {
+		return fmt.Errorf("writing the Git base: %w", err)
+	}
+	d.git = git
+	return nil
+}
+
+// LinkGit adds the Git base of another series in the same storage, and reads it to rule out damage. After an error,
+// WriteGit may be tried instead. Errors: *DamageError.
+func (d *Draft) LinkGit(ctx context.Context, from records.Series, git records.Layer) error {
+	if err := d.checkRoom(pack.TotalSize(git.Packs)); err != nil {
+		return err
+	}
+	if err := checkGit(ctx, from, git); err != nil {
+		return err
+	}
+	linked, err := linkLayer(ctx, from, git, d.writer.Series, d.head)
+	if err != nil {
+		for _, p := range linked.Packs {
+			_ = d.writer.deletePack(ctx, p) // or the purge does
+		}
+		return err
+	}
+	d.git = linked
+	return nil
+}
+
+func checkGit(ctx context.Context, series records.Series, git records.Layer) error {
+	files, err := newChecker(Ref{Series: series}).checkLayer(ctx, &Report{}, GitTree, git)
+	if err != nil || files.Count == 0 {
+		return err
+	}
+	head, err := liveHead(ctx, series)
+	if err != nil {
+		return err
+	}
+	if hasDropped(git.Packs, head.Git.Packs) {
+		return records.ErrConflict
+	}
+	return &DamageError{Object: head.Object, Files: files}
+}
+
+// WriteCheckpoint adds the tree that write stores as the snapshot's checkpoint. It drops the chunks that the tree does
+// not use, such as those of a file that was deleted during the save.
+func (d *Draft) WriteCheckpoint(ctx context.Context, write LayerFunc) error {
+	started := time.Now().UTC()
+	written, err := writeLayer(ctx, d.writer.Series, d.head, d.room(), write)
+	if err != nil {
+		return fmt.Errorf("writing the snapshot: %w", err)
+	}
+	d.packs = written.Packs
+	d.checkpoint = records.Checkpoint{Root: written.Root, SavedAt: started, DiskBytes: written.DiskBytes}
+	return d.gather(ctx, nil, func(int64, int64) error { return nil })
+}
+
+// origin is a set of packs from which a draft takes chunks.
+type origin struct {
+	dir    pack.Dir
+	packs  []pack.Pack
+	isOwn  bool // they are the draft's
+	reader *pack.Reader
+	used   *pack.Set
+}
+
+// origins implements pack.Source. A chunk comes from the first that has it.
+type origins []*origin
+
+func (all origins) Get(ctx context.Context, d pack.Digest, buf []byte) ([]byte, error) {
+	if o := all.of(d); o != nil {
+		return o.reader.Get(ctx, d, buf)
+	}
+	return nil, fmt.Errorf("%w: the chunk %s is in no pack", pack.ErrDamaged, d)
+}
+
+func (all origins) of(d pack.Digest) *origin {
+	for _, o := range all {
+		if o.reader.Has(d) {
+			return o
+		}
+	}
+	return nil
+}
+
+// open reads the indexes. It ignores the marks of damaged packs, because every chunk that is taken from them is verified.
+func (all origins) open(ctx context.Context) (err error) {
+	for _, o := range all {
+		if o.reader, err = pack.Open(ctx, o.dir, unmarked(o.packs)); err != nil {
+			return fmt.Errorf("reading the packs' indexes: %w", err)
+		}
+		o.used = o.reader.NewSet()
+	}
+	return nil
+}
+
+// markUsed finds the chunks of a tree, and returns their bytes.
+func (all origins) markUsed(ctx context.Context, root pack.Digest) (bytes int64, _ error) {
+	lacksChunk := false
+	err := layer.Walk(ctx, layer.Tree{Chunks: all, Root: root}, func(d pack.Digest) (isNew bool) {
+		o := all.of(d)
+		if o == nil {
+			lacksChunk = true
+			return false
+		}
+		return o.used.Add(d)
+	})
+	if err != nil {
+		return 0, fmt.Errorf("reading the snapshot's tree: %w", err)
+	}
+	if lacksChunk {
+		return 0, fmt.Errorf("%w: a chunk of the snapshot is in no pack", pack.ErrDamaged)
+	}
+	for _, o := range all {
+		bytes += o.used.Bytes()
+	}
+	return bytes, nil
+}
+
+// gather makes the draft's packs hold exactly the chunks of its checkpoint. It prefers those of others, which are open,
+// so that more of their packs can be linked.
+func (d *Draft) gather(ctx context.Context, others origins, progress func(done, total int64) error) error {
+	own := origins{{dir: d.writer.Series.Packs(), packs: d.packs, isOwn: true}}
+	if err := own.open(ctx); err != nil {
+		return err
+	}
+	total, err := slices.Concat(others, own).markUsed(ctx, d.checkpoint.Root)
+	if err != nil {
+		return err
+	}
+	var done int64
+	for _, o := range slices.Concat(own, others) { // dropping unused chunks makes room for the rest
+		for _, p := range o.packs {
+			if err := d.take(ctx, o, p); err != nil {
+				return err
+			}
+			done += o.used.Usage(p.Name).Bytes
+			if err := progress(done, total); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// take gives the draft the used chunks of a pack, and no others.
+func (d *Draft) take(ctx context.Context, from *origin, p pack.Pack) error {
+	isWhole := from.used.Usage(p.Name) == pack.Usage{Chunks: p.Chunks, Bytes: p.Size}
+	switch {
+	case isWhole && from.isOwn:
+		return nil
+	case isWhole:
+		return d.link(ctx, from, p)
+	}
+	if err := d.rewrite(ctx, from, p); err != nil || !from.isOwn {
+		return err
+	}
+	if err := d.writer.deletePack(ctx, p); err != nil {
+		return err
+	}
+	d.packs = without(d.packs, []pack.Pack{p})
+	return nil
+}
+
+func (d *Draft) link(ctx context.Context, from *origin, p pack.Pack) error {
+	if err := d.checkRoom(p.Size); err != nil {
+		return err
+	}
+	verdict, err := from.reader.Verify(ctx, p.Name)
+	if err != nil {
+		return fmt.Errorf("reading the pack %s: %w", p.Name, err)
+	}
+	if !verdict.IsIntact() { // another pack may have intact copies of its damaged chunks
+		return d.rewrite(ctx, from, p)
+	}
+	linked, err := linkPack(ctx, from.dir, p, d.writer.Series.Packs(), d.head.NewPackName())
+	if err != nil {
+		return err
+	}
+	d.packs = append(slices.Clip(d.packs), linked)
+	return nil
+}
+
+func (d *Draft) rewrite(ctx context.Context, from *origin, p pack.Pack) error {
+	options := pack.WriterOptions{NewName: d.head.NewPackName, PackSize: pack.MaxPackSize, MaxBytes: d.room()}
+	added, err := writePacks(ctx, d.writer.Series.Packs(), options, func(to *pack.Writer) error {
+		for digest := range from.used.Chunks(p.Name) {
+			if err := to.Copy(ctx, from.reader, digest); err != nil {
+				return fmt.Errorf("rewriting the pack %s: %w", p.Name, err)
+			}
+		}
+		return nil
+	})
+	d.packs = slices.Concat(d.packs, added)
+	return err
+}

@@ -1,0 +1,231 @@
+package checkpoints
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+)
+
+// ErrNoCheckpoint means that nothing was saved yet, or that the checkpoint is no longer kept.
+var ErrNoCheckpoint = errors.New("the store has no such checkpoint")
+
+// Ref names a checkpoint.
+type Ref struct {
+	// Series is that of a workspace or a snapshot.
+	Series records.Series
+	// Recovered, unless it is "", selects the recovered changes of the writer with this ID.
+	Recovered string
+	// Number is that of the checkpoint, or 0 for the newest.
+	Number int64
+	// Head, unless it is nil, is used instead of reading the head of Series.
+	Head *records.Record
+}
+
+// ownSeries returns the series that has the checkpoint.
+func (r Ref) ownSeries() records.Series {
+	if r.Recovered != "" {
+		return r.Series.Recovered(r.Recovered)
+	}
+	return r.Series
+}
+
+func (r Ref) head(ctx context.Context) (records.Record, error) {
+	if r.Head != nil {
+		return *r.Head, nil
+	}
+	return liveHead(ctx, r.Series)
+}
+
+// ownHead returns the head of ownSeries.
+func (r Ref) ownHead(ctx context.Context) (records.Record, error) {
+	if r.Recovered != "" {
+		return liveHead(ctx, r.ownSeries())
+	}
+	return r.head(ctx)
+}
+
+// liveHead returns the head, unless that is a tombstone.
+func liveHead(ctx context.Context, series records.Series) (records.Record, error) {
+	head, err := series.Head(ctx)
+	if err == nil && head.Purged {
+		return records.Record{}, records.ErrPurged
+	}
+	return head, err
+}
+
+// Opened is a checkpoint with its base layers. It is safe for concurrent use, and stays readable while the writer saves
+// and prunes. A read returns ErrNoCheckpoint or records.ErrPurged if the chunk is gone for that reason.
+type Opened struct {
+	layer.Content
+	Checkpoint records.Checkpoint
+	// Record lists the checkpoint. Head lists the base layers, and differs from it only for recovered changes.
+	Record, Head records.Record
+
+	sources []*source
+}
+
+// Open returns a checkpoint, and reads no pack yet. Errors: ErrNoCheckpoint, records.ErrPurged, and those of
+// records.Series.Head.
+func Open(ctx context.Context, ref Ref) (*Opened, error) {
+	head, err := ref.head(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ref.Head = &head
+	record, err := ref.ownHead(ctx)
+	if err != nil {
+		return nil, err
+	}
+	checkpoint, err := find(record, ref.Number)
+	if err != nil {
+		return nil, err
+	}
+	changes := &source{series: ref.ownSeries(), packs: record.Packs, number: record.Number}
+	changes.packsOf = func(r records.Record) ([]pack.Pack, error) {
+		_, err := find(r, checkpoint.Number)
+		return r.Packs, err
+	}
+	o := &Opened{Checkpoint: checkpoint, Record: record, Head: head, sources: []*source{changes}}
+	o.Changes = layer.Tree{Chunks: changes, Root: checkpoint.Root}
+	o.Snapshot = o.addLayer(ref.Series, head.Snapshot)
+	o.Base = o.addLayer(ref.Series, head.Git)
+	return o, nil
+}
+
+func find(r records.Record, number int64) (records.Checkpoint, error) {
+	if number == 0 && r.Newest().Exists() {
+		return r.Newest(), nil
+	}
+	i := slices.IndexFunc(r.Checkpoints, func(c records.Checkpoint) bool { return c.Number == number })
+	if i < 0 {
+		return records.Checkpoint{}, ErrNoCheckpoint
+	}
+	return r.Checkpoints[i], nil
+}
+
+func (o *Opened) addLayer(series records.Series, l records.Layer) *layer.Tree {
+	if !l.Exists() {
+		return nil
+	}
+	chunks := layerSource(series, l)
+	o.sources = append(o.sources, chunks)
+	return &layer.Tree{Chunks: chunks, Root: l.Root}
+}
+
+// Close frees the memory of the packs' indexes.
+func (o *Opened) Close() {
+	for _, s := range o.sources {
+		s.close()
+	}
+}
+
+// OpenLayer returns a base layer of a series, and reads no pack yet.
+func OpenLayer(series records.Series, l records.Layer) (_ layer.Tree, closeLayer func()) {
+	chunks := layerSource(series, l)
+	return layer.Tree{Chunks: chunks, Root: l.Root}, chunks.close
+}
+
+func layerSource(series records.Series, l records.Layer) *source {
+	packsOf := func(r records.Record) ([]pack.Pack, error) {
+		if r.Git.Root == l.Root { // a damaged Git base may have been stored again
+			return r.Git.Packs, nil
+		}
+		return l.Packs, nil
+	}
+	return &source{series: series, packs: l.Packs, packsOf: packsOf}
+}
+
+// source implements pack.Source for a tree whose chunks can move to other packs.
+type source struct {
+	series records.Series
+	// packsOf returns the tree's packs according to a newer record.
+	packsOf func(records.Record) ([]pack.Pack, error)
+
+	mu     sync.Mutex // guards the fields below
+	packs  []pack.Pack
+	number int64        // of a record that lists packs, or 0
+	reader *pack.Reader // of packs, or nil before the next read
+}
+
+func (s *source) Get(ctx context.Context, d pack.Digest, buf []byte) ([]byte, error) {
+	for range maxAttempts {
+		reader, err := s.open(ctx)
+		if err != nil {
+			return nil, err
+		}
+		chunk, readErr := reader.Get(ctx, d, buf)
+		if !errors.Is(readErr, pack.ErrDamaged) {
+			return chunk, readErr
+		}
+		hasMoved, err := s.follow(ctx, reader)
+		if err != nil {
+			return nil, err
+		}
+		if !hasMoved {
+			return nil, readErr
+		}
+	}
+	return nil, fmt.Errorf("reading a chunk that keeps moving: %w", records.ErrConflict)
+}
+
+func (s *source) open(ctx context.Context) (*pack.Reader, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.reader == nil {
+		reader, err := pack.Open(ctx, s.series.Packs(), s.packs)
+		if err != nil {
+			return nil, fmt.Errorf("reading the packs' indexes: %w", err)
+		}
+		s.reader = reader
+	}
+	return s.reader, nil
+}
+
+// follow finds out whether a reader has failed because a record has dropped one of its packs.
+func (s *source) follow(ctx context.Context, failed *pack.Reader) (hasMoved bool, _ error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.reader != failed { // another call has followed already
+		return true, nil
+	}
+	number, err := s.series.Number(ctx)
+	if err != nil {
+		return false, err
+	}
+	if isUnchanged := number != 0 && number == s.number; isUnchanged {
+		return false, nil
+	}
+	head, err := liveHead(ctx, s.series)
+	if errors.Is(err, records.ErrDamaged) { // no writer can prune then
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	packs, err := s.packsOf(head)
+	if err != nil {
+		return false, err
+	}
+	s.number = head.Number
+	if !hasDropped(s.packs, packs) {
+		return false, nil
+	}
+	s.packs = packs
+	s.reader = nil
+	return true, nil
+}
+
+func (s *source) close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.reader != nil {
+		s.reader.Close()
+		s.reader = nil
+	}
+}

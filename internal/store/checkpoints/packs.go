@@ -1,0 +1,89 @@
+package checkpoints
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"slices"
+
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+)
+
+// This file has operations on lists of packs. None of them changes its arguments.
+
+func namesOf(packs []pack.Pack) map[string]bool {
+	names := map[string]bool{}
+	for _, p := range packs {
+		names[p.Name] = true
+	}
+	return names
+}
+
+// without returns the packs that are not among dropped.
+func without(packs, dropped []pack.Pack) []pack.Pack {
+	names := namesOf(dropped)
+	return slices.DeleteFunc(slices.Clone(packs), func(p pack.Pack) bool { return names[p.Name] })
+}
+
+// hasDropped reports whether after lacks a pack of before.
+func hasDropped(before, after []pack.Pack) bool { return len(without(before, after)) > 0 }
+
+// marked returns the packs, with the mark Damaged also on those with these names.
+func marked(packs []pack.Pack, names []string) []pack.Pack {
+	isNamed := map[string]bool{}
+	for _, name := range names {
+		isNamed[name] = true
+	}
+	packs = slices.Clone(packs)
+	for i, p := range packs {
+		packs[i].Damaged = p.Damaged || isNamed[p.Name]
+	}
+	return packs
+}
+
+// hasUnmarked reports whether a pack with one of these names lacks the mark Damaged.
+func hasUnmarked(packs []pack.Pack, names []string) bool {
+	return !slices.Equal(packs, marked(packs, names))
+}
+
+// unmarked returns the packs without the mark Damaged.
+func unmarked(packs []pack.Pack) []pack.Pack {
+	packs = slices.Clone(packs)
+	for i := range packs {
+		packs[i].Damaged = false
+	}
+	return packs
+}
+
+// onlyMarked returns the packs that have the mark Damaged.
+func onlyMarked(packs []pack.Pack) []pack.Pack {
+	return slices.DeleteFunc(slices.Clone(packs), func(p pack.Pack) bool { return !p.Damaged })
+}
+
+func totalsOf(packs []pack.Pack) records.Totals {
+	totals := records.Totals{Packs: int64(len(packs))}
+	for _, p := range packs {
+		totals.Bytes += p.Size
+		totals.Chunks += p.Chunks
+	}
+	return totals
+}
+
+// usageOf returns how much of the packs the chunks of a set take.
+func usageOf(set *pack.Set, packs []pack.Pack) (total pack.Usage) {
+	for _, p := range packs {
+		usage := set.Usage(p.Name)
+		total.Bytes += usage.Bytes
+		total.Chunks += usage.Chunks
+	}
+	return total
+}
+
+// linkPack gives a directory a pack of another one in the same storage, under a new name.
+func linkPack(ctx context.Context, from pack.Dir, p pack.Pack, to pack.Dir, name string) (pack.Pack, error) {
+	if err := to.Storage.Copy(ctx, path.Join(from.Path, p.Name), path.Join(to.Path, name)); err != nil {
+		return pack.Pack{}, fmt.Errorf("copying the pack %s: %w", p.Name, err)
+	}
+	return pack.Pack{Name: name, Size: p.Size, Chunks: p.Chunks}, nil
+}

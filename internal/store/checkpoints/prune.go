@@ -1,0 +1,178 @@
+package checkpoints
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+)
+
+// Prune drops the checkpoints that the series has no room for, and frees the space of unused chunks. Unless a prune is
+// due, it returns head without a call of the storage. It may be interrupted at any time, and the next call continues.
+//
+// While a checkpoint that would stay is damaged, it deletes nothing: the chunks beneath a damaged directory look unused,
+// but a backup of one pack can bring them back. Only a save that lacks room overrides that.
+func (w Writer) Prune(ctx context.Context, head records.Record) (records.Record, error) {
+	if !w.isPruneDue(head) {
+		return head, nil
+	}
+	pruned, err := w.prune(ctx, w.dueGoal(head))
+	if err != nil {
+		return records.Record{}, fmt.Errorf("pruning the workspace's checkpoints: %w", err)
+	}
+	return pruned, nil
+}
+
+// prune returns a head on top of which the writer may add packs.
+func (w Writer) prune(ctx context.Context, g goal) (records.Record, error) {
+	p := pruning{Writer: w, goal: g}
+	err := p.run(ctx)
+	if errors.Is(err, pack.ErrDamaged) {
+		// The plan may be wrong about which checkpoints are intact. Only reading all packs can tell.
+		if err := w.checkAndRecord(ctx); err != nil {
+			return records.Record{}, err
+		}
+		p = pruning{Writer: w, goal: g, isChecked: true}
+		err = p.run(ctx)
+	}
+	if err != nil {
+		return records.Record{}, err
+	}
+	if p.head.Damage.Exists() { // the damaged checkpoints may be gone
+		return w.reviewDamage(ctx, p.head), nil
+	}
+	return p.head, nil
+}
+
+func (w Writer) checkAndRecord(ctx context.Context) error {
+	report, err := Check(ctx, Ref{Series: w.Series})
+	if err != nil {
+		return err
+	}
+	_, err = RecordCheck(ctx, w.Series, report)
+	return err
+}
+
+// pruning is one attempt to reach a goal.
+type pruning struct {
+	Writer
+	goal goal
+	// isChecked is true if all damaged packs are marked. Otherwise any damage ends the attempt with pack.ErrDamaged.
+	isChecked bool
+	// head is the last record that the attempt has read or committed.
+	head records.Record
+}
+
+func (p *pruning) run(ctx context.Context) (err error) {
+	if p.head, err = p.begin(ctx); err != nil {
+		return err
+	}
+	inspector, err := newInspector(ctx, p.Series.Packs(), p.head.Packs)
+	if err != nil {
+		return err
+	}
+	defer inspector.close()
+	kept, err := p.choose(ctx, inspector)
+	if err != nil {
+		return err
+	}
+	if kept.hasDamage && !p.isChecked {
+		return pack.ErrDamaged
+	}
+	if mayDelete := p.goal.isForced || !kept.hasDamage; mayDelete {
+		if err := p.keepOnly(ctx, kept, inspector.reader); err != nil {
+			return err
+		}
+	}
+	next := contentOf(p.head)
+	next.pruned = totalsOf(next.packs)
+	return p.commit(ctx, next)
+}
+
+func (p *pruning) commit(ctx context.Context, next content) (err error) {
+	p.head, err = p.replace(ctx, p.head, next)
+	return err
+}
+
+// choice is the checkpoints that stay.
+type choice struct {
+	checkpoints []records.Checkpoint
+	chunks      *pack.Set
+	// hasDamage is true if one of them is damaged, and hasIntact if one is not.
+	hasDamage, hasIntact bool
+}
+
+// choose takes the checkpoints by their value, for as long as they fit the goal.
+func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
+	kept := choice{chunks: in.reader.NewSet()}
+	var maxChunks int64
+	hasRoom := true
+	for i, c := range p.worthKeeping(p.head.Checkpoints) {
+		if !hasRoom && kept.hasIntact {
+			break
+		}
+		chunks := kept.chunks.Clone()
+		isIntact, err := in.walk(ctx, c.Root, func(d pack.Digest) { chunks.Add(d) })
+		if err != nil {
+			return choice{}, err
+		}
+		usage := usageOf(chunks, p.head.Packs)
+		if i == 0 {
+			maxChunks = usage.Chunks + p.historyChunks()
+		}
+		fits := i < p.goal.checkpoints && usage.Bytes <= p.goal.usedBytes && usage.Chunks <= maxChunks
+		hasRoom = hasRoom && fits
+		isNewestIntact := isIntact && !kept.hasIntact
+		if i == 0 || isNewestIntact || hasRoom {
+			kept.checkpoints = append(kept.checkpoints, c)
+			kept.chunks = chunks
+			kept.hasDamage = kept.hasDamage || !isIntact
+			kept.hasIntact = kept.hasIntact || isIntact
+		}
+	}
+	return kept, nil
+}
+
+// keepOnly drops all other checkpoints, and then rewrites packs in steps, each of which needs room for one pack.
+func (p *pruning) keepOnly(ctx context.Context, kept choice, reader *pack.Reader) error {
+	next := contentOf(p.head)
+	next.checkpoints = only(next.checkpoints, kept.checkpoints)
+	next.packs = slices.DeleteFunc(slices.Clone(next.packs), func(candidate pack.Pack) bool {
+		return kept.chunks.Usage(candidate.Name).Chunks == 0
+	})
+	if err := p.commit(ctx, next); err != nil {
+		return err
+	}
+	for _, step := range planRepack(next.packs, kept.chunks, p.goal.packBytes, p.packSize()) {
+		if err := p.repack(ctx, step, kept.chunks, reader); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// repack replaces packs by one that has only their used chunks.
+func (p *pruning) repack(ctx context.Context, old []pack.Pack, used *pack.Set, reader *pack.Reader) error {
+	options := pack.WriterOptions{NewName: p.head.NewPackName, PackSize: pack.MaxPackSize, MaxBytes: pack.NoLimit}
+	added, err := writePacks(ctx, p.Series.Packs(), options, func(to *pack.Writer) error {
+		for _, source := range old {
+			for d := range used.Chunks(source.Name) {
+				err := to.Copy(ctx, reader, d)
+				isLost := errors.Is(err, pack.ErrDamaged) && source.Damaged && p.isChecked
+				if mayGiveUp := isLost && p.goal.isForced; err != nil && !mayGiveUp {
+					return fmt.Errorf("rewriting the pack %s: %w", source.Name, err)
+				}
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	next := contentOf(p.head)
+	next.packs = append(without(next.packs, old), added...)
+	return p.commit(ctx, next)
+}

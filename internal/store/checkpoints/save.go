@@ -1,0 +1,179 @@
+package checkpoints
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
+)
+
+var errNoTree = errors.New("a save without a parent has stored no tree")
+
+// SaveOptions configures [Writer.Save].
+type SaveOptions struct {
+	// Final marks the last save of a copy. If that lacks room even without the history, it exceeds the bound.
+	Final bool
+}
+
+// WriteFunc stores a tree, and describes it. It may assume that the sink has all chunks of the tree whose root is parent,
+// unless that is zero. It returns a zero Root if nothing has changed since parent. The caller sets Number, SavedAt and
+// Added.
+type WriteFunc func(to pack.Sink, parent pack.Digest) (records.Checkpoint, error)
+
+// Parent returns the root with which the writer of head may compare its copy. That is zero if there is no checkpoint, or
+// if the store may have lost a chunk of it. The next save must then offer every chunk again.
+func Parent(head records.Record) pack.Digest {
+	if head.NeedsFullSave || hasUnmarked(head.Packs, head.Missing) {
+		return pack.Digest{}
+	}
+	return head.Newest().Root
+}
+
+// Save commits the tree that write stores, and returns the new head. An unchanged tree adds no checkpoint, but the
+// chunks that replace damaged ones are committed. head is the newest record that the caller knows.
+//
+// If the save lacks room, older checkpoints give way, and write is called again. After an error, the save may have been
+// committed all the same. Errors: ErrNotLocked, pack.ErrLimit, storage.ErrFull, those of write and of [Writer.Update].
+func (w Writer) Save(ctx context.Context, head records.Record, o SaveOptions, write WriteFunc) (records.Record, error) {
+	if w.isPruneOverdue(head) {
+		// A prune that fails must not keep the changes from being saved. If they need its room, its error returns below.
+		_, _ = w.Prune(ctx, head)
+	}
+	saved, err := w.saveWithinBound(ctx, o, write)
+	if !errors.Is(err, storage.ErrFull) {
+		return saved, err
+	}
+	hasFreed, pruneErr := w.freeVolume(ctx)
+	if !hasFreed {
+		return records.Record{}, errors.Join(err, exceptFull(pruneErr))
+	}
+	return w.saveWithinBound(ctx, o, write)
+}
+
+// exceptFull keeps an error from repeating that the volume is full.
+func exceptFull(err error) error {
+	if errors.Is(err, storage.ErrFull) {
+		return nil
+	}
+	return err
+}
+
+// freeVolume gives some of the series' space back to a full volume. It can succeed in part.
+func (w Writer) freeVolume(ctx context.Context) (hasFreed bool, _ error) {
+	before, err := w.begin(ctx)
+	if err != nil {
+		return false, err
+	}
+	_, err = w.prune(ctx, goalForFullVolume(before))
+	if errors.Is(err, storage.ErrFull) { // even the record that drops packs may lack space
+		if err := w.Series.DeletePrevious(ctx); err != nil {
+			return false, err
+		}
+		_, err = w.prune(ctx, goalForFullVolume(before))
+	}
+	after, headErr := w.Series.Head(ctx)
+	if headErr != nil {
+		return false, headErr
+	}
+	return pack.TotalSize(after.Packs) < pack.TotalSize(before.Packs), err
+}
+
+// saveWithinBound tries a save with the room that there is, and then with more and more of that of the history.
+func (w Writer) saveWithinBound(ctx context.Context, o SaveOptions, write WriteFunc) (records.Record, error) {
+	head, err := w.begin(ctx)
+	if err != nil {
+		return records.Record{}, err
+	}
+	stored, err := w.Series.Usage(ctx)
+	if err != nil {
+		return records.Record{}, err
+	}
+	capacity := w.capacity(stored)
+	saved, err := w.save(ctx, head, capacity, write)
+	if !errors.Is(err, pack.ErrLimit) {
+		return saved, err
+	}
+	first, last := w.goalsForRoom(capacity)
+	if pack.TotalSize(head.Packs) > first.packBytes {
+		saved, err = w.pruneAndSave(ctx, first, capacity, write)
+		if !errors.Is(err, pack.ErrLimit) {
+			return saved, err
+		}
+	}
+	if o.Final {
+		capacity = pack.NoLimit
+	}
+	return w.pruneAndSave(ctx, last, capacity, write)
+}
+
+func (w Writer) pruneAndSave(ctx context.Context, g goal, capacity int64, write WriteFunc) (records.Record, error) {
+	head, err := w.prune(ctx, g)
+	if err != nil {
+		return records.Record{}, fmt.Errorf("making room for the save: %w", err)
+	}
+	return w.save(ctx, head, capacity, write)
+}
+
+// save saves on top of a result of begin. Afterwards the checkpoints' packs have at most capacity bytes.
+func (w Writer) save(ctx context.Context, head records.Record, capacity int64, write WriteFunc) (records.Record, error) {
+	saved, err := w.trySave(ctx, head, capacity, write)
+	if errors.Is(err, records.ErrConflict) { // a pack was found damaged meanwhile, and the copy can still replace it
+		if head, err = w.begin(ctx); err != nil {
+			return records.Record{}, err
+		}
+		saved, err = w.trySave(ctx, head, capacity, write)
+	}
+	if err != nil {
+		return records.Record{}, err
+	}
+	if head.NeedsFullSave {
+		return w.reviewDamage(ctx, saved), nil
+	}
+	return saved, nil
+}
+
+func (w Writer) trySave(ctx context.Context, head records.Record, capacity int64, write WriteFunc) (records.Record, error) {
+	existing, err := pack.Open(ctx, w.Series.Packs(), head.Packs)
+	if err != nil {
+		return records.Record{}, fmt.Errorf("reading the packs' indexes: %w", err)
+	}
+	defer existing.Close()
+	options := pack.WriterOptions{
+		Existing: existing, NewName: head.NewPackName, PackSize: w.packSize(), MaxBytes: max(capacity-pack.TotalSize(head.Packs), 0),
+	}
+	started := time.Now().UTC()
+	var checkpoint records.Checkpoint
+	added, err := writePacks(ctx, w.Series.Packs(), options, func(to *pack.Writer) (err error) {
+		checkpoint, err = write(to, Parent(head))
+		if lacksTree := head.NeedsFullSave && !checkpoint.Exists(); err == nil && lacksTree {
+			return errNoTree
+		}
+		return err
+	})
+	if err != nil {
+		return records.Record{}, fmt.Errorf("writing the workspace's changes: %w", err)
+	}
+	checkpoint.Number = 0
+	checkpoint.SavedAt = started
+	checkpoint.Added = pack.TotalSize(added)
+	return w.replace(ctx, head, w.contentAfterSave(head, checkpoint, added))
+}
+
+func (w Writer) contentAfterSave(head records.Record, checkpoint records.Checkpoint, added []pack.Pack) content {
+	next := contentOf(head)
+	next.packs = slices.Concat(head.Packs, added)
+	next.needsFullSave = false
+	if isNew := checkpoint.Exists() && checkpoint.Root != head.Newest().Root; isNew {
+		all := append(slices.Clone(head.Checkpoints), checkpoint)
+		next.checkpoints = only(all, w.worthKeeping(all))
+	}
+	if hasNothingToPrune := len(head.Packs) == 0 && checkpoint.Added <= w.Size; hasNothingToPrune {
+		next.pruned = totalsOf(added)
+	}
+	return next
+}

@@ -1,0 +1,191 @@
+// Package checkpoints saves, prunes, reads and checks the content of one directory of the store. It joins the records
+// (package records), the packs that they list (package pack), and the trees in those (package layer). docs/adr/0057
+// gives the reasons for this design, and the arithmetic of its bound.
+//
+// Every change has the same three steps: write new packs, commit a record that lists them, and delete the packs that
+// this record has dropped. A crash at any point leaves only packs that no record lists, and the next change deletes those
+// before it writes.
+package checkpoints
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+)
+
+// maxAttempts limits how often an operation starts again because of another's commit.
+const maxAttempts = 8
+
+// ErrNotLocked means that another writer has taken the lock, or that this one has released it.
+var ErrNotLocked = errors.New("the writer no longer has the workspace's lock")
+
+// Writer is the holder of a directory's lock. Only one of its methods may run at a time, because each deletes the packs
+// that are not committed yet.
+type Writer struct {
+	Series records.Series
+	// ID is the records.Writer.ID of the lock.
+	ID string
+	// Size is that of the workspace in bytes. The series takes at most grant.StoreFactor times that, and its base layers.
+	Size int64
+
+	isRecovered bool
+}
+
+// Recovered returns the Writer of the changes that w saves after a takeover, which keeps only its newest checkpoint. The
+// caller commits the first record of that series, with w.ID as its writer.
+func (w Writer) Recovered() Writer {
+	return Writer{Series: w.Series.Recovered(w.ID), ID: w.ID, Size: w.Size, isRecovered: true}
+}
+
+// Update is records.Series.Update for a change that needs the lock. Errors: ErrNotLocked, and those of that method.
+func (w Writer) Update(ctx context.Context, change func(*records.Record) error) (records.Record, error) {
+	return w.Series.Update(ctx, func(r *records.Record) error {
+		if err := w.checkLock(*r); err != nil {
+			return err
+		}
+		return change(r)
+	})
+}
+
+func (w Writer) checkLock(r records.Record) error {
+	if r.Purged {
+		return records.ErrPurged
+	}
+	if !r.IsLockedBy(w.ID) {
+		return ErrNotLocked
+	}
+	return nil
+}
+
+// begin returns the head on top of which the writer may add packs. Nothing is left of its earlier attempts then, and
+// the packs that are missing are marked as damaged.
+func (w Writer) begin(ctx context.Context) (head records.Record, err error) {
+	for range maxAttempts {
+		head, err = w.tryBegin(ctx)
+		if !errors.Is(err, records.ErrConflict) {
+			break
+		}
+	}
+	return head, err
+}
+
+func (w Writer) tryBegin(ctx context.Context) (records.Record, error) {
+	head, err := w.Series.Head(ctx)
+	if err != nil {
+		return records.Record{}, err
+	}
+	if err := w.checkLock(head); err != nil {
+		return records.Record{}, err
+	}
+	head, err = w.Series.DeleteLeftovers(ctx, head)
+	if err != nil || !hasUnmarked(head.Packs, head.Missing) {
+		return head, err
+	}
+	next := contentOf(head)
+	next.packs = marked(head.Packs, head.Missing)
+	next.needsFullSave = true
+	return w.replace(ctx, head, next)
+}
+
+// content is the part of a record that saves and prunes change.
+type content struct {
+	checkpoints   []records.Checkpoint
+	packs         []pack.Pack
+	needsFullSave bool
+	pruned        records.Totals
+}
+
+func contentOf(r records.Record) content {
+	return content{checkpoints: r.Checkpoints, packs: r.Packs, needsFullSave: r.NeedsFullSave, pruned: r.Pruned}
+}
+
+// equal ignores the numbers of the checkpoints, because a new one gets its number from its commit.
+func (c content) equal(other content) bool {
+	sameRoot := func(a, b records.Checkpoint) bool { return a.Root == b.Root }
+	sameCheckpoints := slices.EqualFunc(c.checkpoints, other.checkpoints, sameRoot)
+	sameMarks := c.needsFullSave == other.needsFullSave && c.pruned == other.pruned
+	return sameCheckpoints && sameMarks && slices.Equal(c.packs, other.packs)
+}
+
+// replace commits new content in place of that of head, and deletes the packs that it has dropped. Others may have
+// committed since head. The error is records.ErrConflict if they have marked a pack, or if one has gone missing, because
+// next may rely on it.
+func (w Writer) replace(ctx context.Context, head records.Record, next content) (records.Record, error) {
+	committed, err := w.Update(ctx, func(r *records.Record) error {
+		switch current := contentOf(*r); {
+		case hasUnmarked(next.packs, r.Missing):
+			return records.ErrConflict
+		case current.equal(next): // perhaps through a commit whose result was lost
+			return records.ErrUnchanged
+		case !current.equal(contentOf(head)):
+			return records.ErrConflict
+		}
+		r.Checkpoints = numbered(next.checkpoints, r.Number+1)
+		r.Packs = next.packs
+		r.NeedsFullSave = next.needsFullSave
+		r.Pruned = next.pruned
+		return nil
+	})
+	if err != nil {
+		w.discard(ctx, next.packs, head)
+		return records.Record{}, err
+	}
+	if hasDropped(head.Packs, committed.Packs) {
+		// Without the space of those packs, the next step could exceed the bound.
+		return committed, w.Series.DeleteUnused(ctx, committed)
+	}
+	return committed, nil
+}
+
+// numbered returns the checkpoints, with this number for a new one.
+func numbered(checkpoints []records.Checkpoint, number int64) []records.Checkpoint {
+	checkpoints = slices.Clone(checkpoints)
+	for i := range checkpoints {
+		if checkpoints[i].Number == 0 {
+			checkpoints[i].Number = number
+		}
+	}
+	return checkpoints
+}
+
+// discard deletes the packs that were written on top of parent, after their commit has failed. That commit may have
+// taken effect all the same, so the head decides. After an error, the packs remain as leftovers.
+func (w Writer) discard(ctx context.Context, packs []pack.Pack, parent records.Record) {
+	head, err := w.Series.Head(ctx)
+	if err != nil {
+		return
+	}
+	if w.checkLock(head) == nil {
+		_, _ = w.Series.DeleteLeftovers(ctx, head)
+		return
+	}
+	// A later record has ended the lock, so no commit of this writer can become the head any more.
+	listed := namesOf(slices.Concat(parent.AllPacks(), head.AllPacks()))
+	for _, p := range packs {
+		if !listed[p.Name] {
+			_ = w.deletePack(ctx, p)
+		}
+	}
+}
+
+func (w Writer) deletePack(ctx context.Context, p pack.Pack) error {
+	if err := w.Series.Storage.Delete(ctx, path.Join(w.Series.Packs().Path, p.Name)); err != nil {
+		return fmt.Errorf("deleting a pack: %w", err)
+	}
+	return nil
+}
+
+// writePacks returns the new packs with the chunks that write has stored. After an error, it deletes them.
+func writePacks(ctx context.Context, dir pack.Dir, o pack.WriterOptions, write func(*pack.Writer) error) ([]pack.Pack, error) {
+	writer := pack.NewWriter(dir, o)
+	defer writer.Abort(ctx)
+	if err := write(writer); err != nil {
+		return nil, err
+	}
+	return writer.Finish(ctx)
+}
