@@ -4,7 +4,6 @@ import (
 	"archive/tar"
 	"bufio"
 	"context"
-	"errors"
 	"io"
 	"slices"
 	"strings"
@@ -33,31 +32,15 @@ func Export(ctx context.Context, w io.Writer, c Content, withGit bool) (omission
 	if err != nil {
 		return 0, err
 	}
-	x := exporter{walker: walker, withGit: withGit}
-	return x.run(w)
-}
-
-// ExportAll is like [Export], but writes all files of the mount: also those of c.Base, and those that the owner could
-// not read. It omits what is damaged, and never has the version of a lower layer in its place. For a damaged listing,
-// the omission has the path of the directory, although some of its entries may be in the tar. omitted, which may be
-// nil, is called with each omission of [ChangesFile].
-//
-// Errors: ErrDamaged if the root of c.Changes is, ErrTooLarge, and those of the chunks and of w.
-func ExportAll(ctx context.Context, w io.Writer, c Content, withGit bool, omitted Omitted) (omissions int, err error) {
-	walker, err := newMountWalker(ctx, c)
-	if err != nil {
-		return 0, err
-	}
-	x := exporter{walker: walker, withGit: withGit, omitsDamage: true, omitted: omitted}
-	return x.run(w)
-}
-
-func (x *exporter) run(w io.Writer) (omissions int, err error) {
 	out := bufio.NewWriterSize(w, bufferSize)
-	x.tar = tar.NewWriter(out)
-	x.links = map[uint64]string{}
-	x.refused = map[string]Reason{}
-	x.folded = map[string]int{}
+	x := exporter{
+		walker:  walker,
+		tar:     tar.NewWriter(out),
+		withGit: withGit,
+		links:   map[uint64]string{},
+		refused: map[string]Reason{},
+		folded:  map[string]int{},
+	}
 	if err := x.survey(x.plan); err != nil {
 		return 0, err
 	}
@@ -82,12 +65,10 @@ func (x *exporter) run(w io.Writer) (omissions int, err error) {
 // exporter writes a tar in two walks: plan fills the tables, and add writes the members.
 type exporter struct {
 	*walker
-	tar         *tar.Writer
-	withGit     bool
-	omitsDamage bool // otherwise it is an error
-	omitted     Omitted
+	tar     *tar.Writer
+	withGit bool
 
-	// links has the first exported name of each file with several hard links, or nowhere if its data is damaged.
+	// links has the first exported name of each file with several hard links.
 	links map[uint64]string
 	holes int64 // the bytes of holes that are written as zeros
 	// refused has the keys of the members that are omitted because of their content.
@@ -180,7 +161,7 @@ func isLinkedFile(e *entry) bool { return e.link != 0 && e.size > 0 }
 
 // plan is the first walk's visit of an entry.
 func (x *exporter) plan(e *entry, p place) error {
-	if e.is(typeLost) || !isMember(e, p) || x.refusal(e) != "" {
+	if !isMember(e, p) || x.refusal(e) != "" {
 		return nil
 	}
 	why, err := x.contentRefusal(e)
@@ -212,20 +193,12 @@ func (x *exporter) contentRefusal(e *entry) (Reason, error) {
 	switch {
 	case isJudgedByName && !x.withGit && isGitFile(e, nil):
 		return GitFile, nil
-	case x.links[e.link] == nowhere:
-		return Damaged, nil
 	case e.size == 0 || x.links[e.link] != "":
 		return "", nil
 	case e.size-e.stored.data > MaxHoles-x.holes:
 		return TooSparse, nil
 	}
 	start, err := inspect(e)
-	if x.omitsDamage && errors.Is(err, ErrDamaged) {
-		if e.link != 0 {
-			x.links[e.link] = nowhere
-		}
-		return Damaged, nil
-	}
 	if err == nil && !x.withGit && isGitFile(e, start) {
 		return GitFile, nil
 	}
@@ -287,9 +260,6 @@ func (x *exporter) inOmittedDirectory(e *entry) bool {
 
 // add is the second walk's visit of an entry.
 func (x *exporter) add(e *entry, p place) error {
-	if e.is(typeLost) {
-		return x.omit(e, Damaged)
-	}
 	if err := x.noteChanges(e, p); err != nil {
 		return err
 	}
@@ -333,9 +303,6 @@ func (x *exporter) omit(e *entry, why Reason) error {
 func (x *exporter) note(c Change) error {
 	if c.Type == Omission {
 		x.omissions++
-	}
-	if c.Type == Omission && x.omitted != nil {
-		x.omitted(c.Path, c.Reason)
 	}
 	line := c.Line()
 	x.notes = append(x.notes, line...)

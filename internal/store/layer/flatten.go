@@ -158,8 +158,9 @@ func (f *flattener) add(ctx context.Context, e *entry) error {
 		e.same = e.same && covered.same
 	}
 	d := flatDir{key: e.key, at: position{nowhere, nowhere}, lower: parent.lower}
+	var lostLower *loss
 	if e.isDir() {
-		d.at, err = parent.at.enter(ctx, f.snapshot, e, covered)
+		d.at, lostLower, err = f.enter(ctx, parent, e, covered)
 		if err != nil {
 			return err
 		}
@@ -182,7 +183,28 @@ func (f *flattener) add(ctx context.Context, e *entry) error {
 	case e.is(typeWhiteout):
 		e.mode = typeAbsent // it may have hidden only an entry of the snapshot
 	}
-	return f.emit(e, fromUpper)
+	if err := f.emit(e, fromUpper); err != nil || lostLower == nil {
+		return err
+	}
+	return f.next(&entry{key: join(d.key, ""), mode: typeLost, loss: &loss{err: lostLower.err}})
+}
+
+// enter returns the position of a directory of the upper layer. If the snapshot has lost the directory that it is
+// merged with, that is nowhere, and enter also returns the loss.
+func (f *flattener) enter(ctx context.Context, parent flatDir, dir, covered *entry) (_ position, lost *loss, _ error) {
+	mergesWithCovered := dir.xattr(xattrOpaque) == "" && dir.xattr(xattrRedirect) == ""
+	if mergesWithCovered && covered != nil {
+		lost = covered.loss
+	}
+	snapshot := func(ctx context.Context, key string) *stream {
+		s := f.snapshot(ctx, key)
+		if e := s.peek(); e != nil && e.is(typeLost) {
+			lost = e.loss
+		}
+		return s
+	}
+	at, err := parent.at.enter(ctx, snapshot, dir, covered)
+	return at, lost, err
 }
 
 // redirect makes overlayfs merge dir with the base's directory key, if it merges dir's parent with parent.

@@ -194,7 +194,7 @@ const (
 	mergeMemory memory = 64 << 20
 	// exportMemory is also for a diff. Several of both run at once.
 	exportMemory memory = 24 << 20
-	// extractMemory is for ExportAll, which does not run in a cluster.
+	// extractMemory is for visitAll, which does not run in a cluster.
 	extractMemory memory = 512 << 20
 
 	// numberItem is what an item takes in a map of numbers.

@@ -2,7 +2,6 @@ package layer
 
 import (
 	"context"
-	"errors"
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
 )
@@ -112,57 +111,4 @@ func (f *flattener) runOnTrees(ctx context.Context, upper func(sink) error, next
 		return next(e)
 	}
 	return f.run(ctx, upper)
-}
-
-// newMountWalker returns a walker for all files of a mount, as if they had been added to an empty base by root. It
-// visits damage as entries of typeLost.
-func newMountWalker(ctx context.Context, c Content) (*walker, error) {
-	w := &walker{tables: extractMemory}
-	upper, err := openTree(ctx, c.Changes)
-	if err != nil {
-		return nil, err
-	}
-	trees := []*treeReader{upper}
-	entries := func(next sink) error { return upper.linked(ctx, "", &w.tables).each(next) }
-	for _, t := range []*Tree{c.Snapshot, c.Base} {
-		if t == nil {
-			continue
-		}
-		lower, err := openLowerTree(ctx, *t)
-		if err != nil {
-			return nil, err
-		}
-		trees = append(trees, lower)
-		entries = w.over(ctx, entries, trees)
-	}
-	w.entries = func(next sink) error {
-		return entries(func(e *entry) error {
-			if e.is(typeWhiteout) {
-				return nil
-			}
-			e.covers, e.same, e.xattrs = coversNothing, false, nil
-			return next(e)
-		})
-	}
-	return w, nil
-}
-
-// over returns the entries of upper, flattened with the last of the trees. upper was read from the others.
-func (w *walker) over(ctx context.Context, upper func(sink) error, trees []*treeReader) func(sink) error {
-	lower := trees[len(trees)-1]
-	open := func(ctx context.Context, key string) *stream { return lower.linked(ctx, key, &w.tables) }
-	return func(next sink) error {
-		f := flattener{snapshot: open, omitted: func(string, Reason) { w.hasLongPaths = true }, tables: &w.tables}
-		return f.runOnTrees(ctx, upper, next, trees...)
-	}
-}
-
-// openLowerTree is like openTree, but takes a tree whose root is damaged for one that has lost all its entries.
-func openLowerTree(ctx context.Context, t Tree) (*treeReader, error) {
-	r, err := openTree(ctx, t)
-	if !errors.Is(err, ErrDamaged) {
-		return r, err
-	}
-	root := &entry{mode: typeDir, stored: stored{form: formList}} // no chunk has the zero digest
-	return &treeReader{chunks: chunkReader{source: t.Chunks}, root: root, header: Header{Entries: maxTotal, DiskBytes: maxTotal}}, nil
 }
