@@ -100,6 +100,7 @@ def is_serving(directory: Path) -> bool:
             cluster.path("mountsnapshots"),
             cluster.path("workspaces"),
             cluster.path("mountexports"),
+            cluster.path("retaineddata"),
             "/apis/agents.x-k8s.io/v1beta1/sandboxes",
         ]
         return all(cluster.http("GET", path).status == 200 for path in paths)
@@ -122,7 +123,7 @@ def grant_rights(cluster: Cluster) -> None:
     roles: dict[str, list[Json]] = {
         "client": [
             {"apiGroups": [group], "resources": ["mountbindings", "mountsnapshots", "workspaces"], "verbs": ["*"]},
-            {"apiGroups": [group], "resources": ["mountexports"], "verbs": ["*"]},
+            {"apiGroups": [group], "resources": ["mountexports", "retaineddata"], "verbs": ["*"]},
             {"apiGroups": [""], "resources": ["pods", "services/proxy"], "verbs": ["get"]},
         ],
         "user": [

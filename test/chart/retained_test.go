@@ -50,6 +50,7 @@ func retainedData(t *testing.T, o collection) {
 		{user{name: "ci"}, ownerOrAdmin, ownerOrAdmin, onlyAdmin, onlyClusterAdmin},
 		{patcher, ownerOrAdmin, ownerOrAdmin, onlyAdmin, onlyClusterAdmin}, // who may not delete Workspaces
 		{user{name: "owner"}, "", "", onlyAdmin, onlyClusterAdmin},
+		{snapshotController(), ownerOrAdmin, ownerOrAdmin, onlyAdmin, onlyClusterAdmin},
 		{user{}, "", "", "", ""},
 	} {
 		t.Run(c.who.String(), func(t *testing.T) {

@@ -37,6 +37,7 @@ func TestTwoNodes(t *testing.T) {
 	run("a copy is forked on the other node", forkOnTheOtherNode)
 	run("a Pod saves while an autoscaler evicts", autoscalerEvicts)
 	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
+	run("a replaced Workspace keeps its files", replacedWorkspaceKeepsItsFiles)
 	if !soak.Enabled() {
 		return
 	}
@@ -102,7 +103,7 @@ func (c twoNodes) logIfFailed(t *testing.T) {
 	if !t.Failed() {
 		return
 	}
-	objects, _ := c.first.kubectl(t, "", "get", "nodes,pods,mountbindings,mountsnapshots,workspaces", "-A", "-o", "wide")
+	objects, _ := c.first.kubectl(t, "", "get", "nodes,pods,mountbindings,mountsnapshots,workspaces,retaineddata", "-A", "-o", "wide")
 	t.Log(objects)
 	for _, w := range []*cowWorld{c.first, c.second} {
 		for _, container := range []string{"driver", "supervisor", "controller"} {

@@ -137,7 +137,7 @@ func (w *world) awaitWorkspace(t *testing.T, name string, check func(*v1alpha1.W
 // workspaceDir returns a Workspace's directory on the claim.
 func (w *world) workspaceDir(t *testing.T, name string) string {
 	t.Helper()
-	return w.claim(storedir.Root, storedir.Dir(runtimes, string(w.awaitWorkspace(t, name, (*v1alpha1.Workspace).Prepared).UID)))
+	return w.claim(storedir.Root, storedir.Dir(runtimes, w.awaitWorkspace(t, name, (*v1alpha1.Workspace).Prepared).Status.StoreID))
 }
 
 // mountPath returns a Pod's mount as a path in the machine.
