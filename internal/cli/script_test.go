@@ -116,7 +116,7 @@ func TestScripts(t *testing.T) {
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"exits": exits, "shows": shows, "pod": w.pod, "agent": w.agent, "annotate": w.annotate, "finish": w.finish, "end": w.end, "delete": w.delete, "copies": w.copies,
 			"driver": drivers.driver, "pending": w.pending,
-			"relay": startRelay, "capture": capture, "report": w.report, "holder": w.holder, "saves": saves, "store": w.store,
+			"relay": startRelay, "capture": capture, "report": w.report, "holder": w.holder, "saves": saves, "retained": w.retained, "store": w.store,
 		},
 	})
 }

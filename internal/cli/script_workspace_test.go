@@ -2,20 +2,24 @@ package cli_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
+	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/utils/ptr"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 // retrying is how often the fake agent tries to open or save a workspace.
@@ -26,11 +30,17 @@ func saves(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(os.WriteFile(ts.MkAbs("store.saves"), []byte(args[0]), 0o600))
 }
 
-func (a *fakeAgent) generations(p plan.Pod, workspace string) generations.Store {
-	_, uid, _ := strings.Cut(workspace, "@")
-	return generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) {
-		return os.OpenRoot(filepath.Join(a.store, storedir.Dir(p.Namespace, uid)))
-	}}}
+// retained COUNT: waits until the namespace has so many RetainedData.
+func (w *world) retained(ts *testscript.TestScript, _ bool, args []string) {
+	ts.Check(wait.PollUntilContextTimeout(context.Background(), retrying, 2*time.Minute, true, func(ctx context.Context) (bool, error) {
+		all, err := client.NewRetained(w.api.CoreV1().RESTClient()).List(ctx, namespaceOf(ts))
+		return strconv.Itoa(len(all)) == args[0], err
+	}))
+}
+
+func (a *fakeAgent) series(p plan.Pod, workspace string) records.Series {
+	_, id, _ := strings.Cut(workspace, "@")
+	return records.Series{Storage: storage.Local(a.store), Dir: storedir.Dir(p.Namespace, id)}
 }
 
 // openWorkspace reports whether the Pod has the entry's workspace, or gets it.
@@ -38,17 +48,21 @@ func (a *fakeAgent) openWorkspace(p plan.Pod, m grant.Mount) bool {
 	if slices.ContainsFunc(a.copies[p.UID], func(c grant.Copy) bool { return c.Workspace == m.Workspace }) {
 		return true
 	}
-	store, id := a.generations(p, m.Workspace), fmt.Sprintf("%016x", a.lastID+1)
-	head, err := store.Head()
-	next, ok := head.OpenFor(generations.Writer{ID: id, Node: a.node, Pod: p.Name, PodUID: p.UID}, m.Takeover)
-	if err != nil || !ok {
+	id := fmt.Sprintf("%016x", a.lastID+1)
+	var loss grant.Loss
+	_, err := a.series(p, m.Workspace).Update(context.Background(), func(r *records.Record) error {
+		if !r.Open(records.Writer{ID: id, Node: a.node, Pod: p.Name, PodUID: p.UID}, m.Takeover) {
+			return errors.New("another Pod has the workspace")
+		}
+		loss = r.Loss(m.MinRecord)
+		if r.AwaitsResume() {
+			r.MarkResumed() // otherwise the next Pod is told too
+		}
+		return nil
+	})
+	if err != nil {
 		return false
 	}
-	loss := next.Loss(m.MinRecord)
-	if next, err = store.Commit(next); err != nil {
-		return false
-	}
-	_, _ = store.MarkResumed(next) // otherwise the next Pod is told too
 	a.lastID++
 	a.copies[p.UID] = append(a.copies[p.UID], grant.Copy{ID: id, Target: m.Target, User: m.User, Base: m.Base().String(), Workspace: m.Workspace, Loss: loss})
 	return true
@@ -70,15 +84,11 @@ func (a *fakeAgent) saveWorkspaces(ctx context.Context, p plan.Pod) (pending boo
 		if c.Workspace == "" || c.Mounted {
 			return false
 		}
-		store := a.generations(p, c.Workspace)
-		head, err := store.Head()
 		if failure.Code != "" {
 			reports[c.ID], pending = grant.WorkspaceReport{Workspace: c.Workspace, Failure: failure}, true
-		} else if err == nil && head.Writer.ID == c.ID {
-			head.Released = true
-			_, err = store.Commit(head)
+			return false
 		}
-		return failure.Code == "" && err == nil
+		return a.series(p, c.Workspace).Release(ctx, c.ID) == nil
 	})
 	if text := reports.Encode(); !ptr.Equal(text, p.WorkspaceReports) {
 		err = a.api.WriteWorkspaceReports(ctx, p, text)

@@ -9,6 +9,7 @@ from cluster import GATEWAY, Cluster, Json
 from kubernetes.utils import parse_quantity
 
 NODE = "node-a"
+ROOT = "sha256:" + "1" * 64  # of its checkpoints, which have no packs
 UNKNOWN_COMMIT = "bad0" * 10
 
 
@@ -20,15 +21,15 @@ def copy_key(m: Json) -> str:
 
 
 def read_head(directory: Path) -> Json:
-    files = sorted(directory.glob("*.json"), key=lambda file: int(file.stem))
-    return dict(json.loads(files[-1].read_text().splitlines()[0])) if files else {"number": 0, "released": True}
+    files = sorted(directory.glob("records/*.json"), key=lambda file: int(file.stem))
+    return dict(json.loads(files[-1].read_text().splitlines()[0]))
 
 
 def commit(directory: Path, head: Json) -> None:
-    """Writes a workspace's next record, as package generations does."""
+    """Writes a workspace's next record, as package records does."""
     body = json.dumps(head | {"number": head["number"] + 1})
-    (directory / "partial").write_text(f'{body}\n"sha256:{hashlib.sha256(body.encode()).hexdigest()}"\n')
-    (directory / "partial").rename(directory / f"{head['number'] + 1}.json")
+    (directory / "partial").write_text(2 * f'{body}\n"sha256:{hashlib.sha256(body.encode()).hexdigest()}"\n')
+    (directory / "partial").rename(directory / "records" / f"{head['number'] + 1}.json")
 
 
 class Agent:
@@ -131,7 +132,7 @@ class Agent:
 
     def _open(self, m: Json, copy: Json) -> bool:
         head = read_head(directory := self._directory(m["workspace"]))
-        if not head["released"]:
+        if "writer" in head and not head.get("released"):
             if m.get("takeover") != head["writer"]["id"]:
                 return False
             head["takeovers"] = [{"number": head["number"] + 1, "from": head["writer"]}]
@@ -144,9 +145,8 @@ class Agent:
     def _release(self, copy: Json) -> None:
         head = read_head(directory := self._directory(copy["workspace"]))
         if head.get("writer", {}).get("id") == copy["id"]:
-            commit(
-                directory, head | {"released": True, "chain": [{"name": "save", "saved_at": "2026-01-01T00:00:00Z"}]}
-            )
+            checkpoint = {"number": head["number"] + 1, "root": ROOT, "saved_at": "2026-01-01T00:00:00Z"}
+            commit(directory, head | {"released": True, "checkpoints": [checkpoint]})
 
     def _snapshot(self, entry: Json) -> Json:
         if self.snapshot_failure:

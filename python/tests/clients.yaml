@@ -7,11 +7,14 @@
 #   typo       misspells the workspace's name in that call
 #   with       further targets of the same call, which get a home folder
 #   unmount    a target
+#   delete     deletes the workspace, and does "purge" or "retain" its files
+#   purge      purges the retained data that the client lists for the workspace
 #   do         something else: see ACTIONS
 #   pod, user  "one" and "ada" by default. "service" is a delegate.
 #   by         "other" runs the step with another client. Such a case runs for every pair.
 #   fails      the reason; by default the action succeeds
 #   workspace  some of the Workspace's state: see World.state. null if there must be none.
+#   retained   the number of RetainedData with its name
 #   granted    the Pod's targets
 #   bindings   the number of MountBindings
 
@@ -89,6 +92,30 @@
     - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed}
     - {do: delete the workspace, workspace: null}
     - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed, workspace: {base: unknown}}
+
+- name: retained files are adopted by their owner, also after the branch has moved
+  steps:
+    - {mount: {revision: main, size: 64Mi}}
+    - {unmount: work}
+    - {delete: retain, workspace: null, retained: 1}
+    - {do: move the branch}
+    - {mount: {revision: main, size: 32Mi}, pod: two, workspace: {base: first, size: 64Mi, adopted: true}, retained: 0}
+    - {unmount: work, pod: two}
+    - {delete: retain, retained: 1}
+    - {mount: {size: 32Mi}, user: service, workspace: {base: empty, adopted: false}, retained: 1}
+
+- name: another base needs a purge, which a deletion includes
+  steps:
+    - {mount: {size: 32Mi}}
+    - {unmount: work}
+    - {delete: retain, retained: 1}
+    - {mount: {commit: first}, fails: RetainedDataConflict, granted: [], retained: 1}
+    - {delete: purge, workspace: null, retained: 1}
+    - {purge: true, retained: 0}
+    - {mount: {commit: first}, workspace: {base: first, adopted: false}}
+    - {unmount: work}
+    - {delete: purge, workspace: null, retained: 0}
+    - {mount: {size: 32Mi}, workspace: {base: empty, adopted: false}}
 
 - name: one client revokes what another has mounted
   steps:

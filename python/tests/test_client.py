@@ -254,7 +254,7 @@ def test_every_call_survives_lost_responses(served: Cluster, pod: str) -> None:
     assert served.requests() == [["work", "app"]]
     snapshot = _run(call().snapshots.of_copy(pod, "work", None, None, None))
     assert len(served.objects("mountsnapshots")) == 1
-    _run(call().snapshots.delete(snapshot))
+    _run(call().snapshots.delete(snapshot, retain=False))
     _run(call().reset(pod, "work", None))
     assert _run(call().unmount(pod, ["app"], None)) == ["app"]
     assert len(_run(call().discard(pod, ["work", "app"], None))) == 2

@@ -74,7 +74,11 @@ class World:
             "size": o["status"].get("size"),
             "pod": pods.get(o["status"].get("podName")),
             "saved": "savedAt" in o["status"],
+            "adopted": "adopted" in o["status"],
         }
+
+    def retained(self) -> list[Json]:
+        return [o for o in self.cluster.objects("retaineddata") if o["data"]["name"] == self.name]
 
 
 def delete_workspace(w: World) -> None:
@@ -87,9 +91,13 @@ def remove_git(w: World) -> None:
     w.monkeypatch.setenv("PATH", str(w.repository.directory))
 
 
-ACTIONS = {"delete the workspace": delete_workspace, "remove git": remove_git}
+def move_branch(w: World) -> None:
+    w.repository.commit()
 
-# A client runs the mount or the unmount of a step, and returns the reason of its failure.
+
+ACTIONS = {"delete the workspace": delete_workspace, "remove git": remove_git, "move the branch": move_branch}
+
+# A client runs the action of a step, and returns the reason of its failure.
 Runner = Callable[[World, Json], str | None]
 
 
@@ -109,6 +117,11 @@ def cli(w: World, step: Json) -> str | None:
     def run(command: str, *args: str) -> str | None:
         return run_program("NODE_MOUNTS_CLI", w, step, command, w.agent(step).pod, *args, "--wait", "--timeout=2m")
 
+    if "delete" in step:
+        retain = ["--retain"] if step["delete"] == "retain" else []
+        return run_program("NODE_MOUNTS_CLI", w, step, "delete", "workspace", w.name, *retain)
+    if "purge" in step:
+        return run_program("NODE_MOUNTS_CLI", w, step, "retained", "purge", w.name)
     if "unmount" in step:
         return run("revoke", step["unmount"])
     for target in step.get("with", []):
@@ -123,6 +136,10 @@ def cli(w: World, step: Json) -> str | None:
 
 
 def go(w: World, step: Json) -> str | None:
+    if "delete" in step:
+        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "delete", w.name, step["delete"])
+    if "purge" in step:
+        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "purge", w.name)
     pod = w.agent(step).pod
     if "unmount" in step:
         return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "unmount", pod, step["unmount"])
@@ -146,6 +163,12 @@ def python(w: World, step: Json) -> str | None:
     pod = w.agent(step).pod
     destination = Claim(pod, NAMESPACE) if step.get("pod") == "claimed" else pod
     try:
+        if "delete" in step:
+            client.delete_workspace(w.name, retain=step["delete"] == "retain")
+            return None
+        if "purge" in step:
+            client.purge(next(data for data in client.retained() if data.name == w.name))
+            return None
         if "unmount" in step:
             assert client.unmount(destination, step["unmount"]) == [step["unmount"]]
             return None
@@ -175,6 +198,8 @@ def check(w: World, step: Json) -> None:
         assert {key: state.get(key) for key in step["workspace"]} == step["workspace"], step
     elif "workspace" in step:
         assert w.state() is None, step
+    if "retained" in step:
+        until(lambda: len(w.retained()) == step["retained"])
     if "granted" in step:
         assert sorted(w.agent(step).granted()) == step["granted"], step
     if "bindings" in step:

@@ -3,6 +3,8 @@
 //
 //	clients mount POD SPEC      SPEC is a MountBinding's spec in JSON, without pods
 //	clients unmount POD TARGET
+//	clients delete WORKSPACE purge|retain
+//	clients purge WORKSPACE
 package main
 
 import (
@@ -14,6 +16,7 @@ import (
 	"slices"
 	"time"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/tools/clientcmd"
@@ -23,13 +26,13 @@ import (
 )
 
 func main() {
-	if err := run(os.Args[1], os.Args[2], os.Args[3]); err != nil {
+	if err := run(os.Args[1], os.Args[2:]); err != nil {
 		fmt.Fprintln(os.Stderr, "error:", err)
 		os.Exit(1)
 	}
 }
 
-func run(command, podName, argument string) error {
+func run(command string, args []string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	kubeconfig := clientcmd.NewNonInteractiveDeferredLoadingClientConfig(clientcmd.NewDefaultClientConfigLoadingRules(), nil)
@@ -39,6 +42,47 @@ func run(command, podName, argument string) error {
 		return err
 	}
 	core := corev1client.NewForConfigOrDie(config)
+	switch command {
+	case "delete":
+		return deleteWorkspace(ctx, client.NewWorkspaces(core.RESTClient()), namespace, args[0], args[1])
+	case "purge":
+		return purge(ctx, client.NewRetained(core.RESTClient()), namespace, args[0])
+	}
+	return changeMounts(ctx, core, namespace, command, args[0], args[1])
+}
+
+func deleteWorkspace(ctx context.Context, workspaces *client.Workspaces, namespace, name, files string) error {
+	w, err := workspaces.Get(ctx, namespace, name)
+	if err != nil {
+		return err
+	}
+	remove := workspaces.Delete
+	if files == "retain" {
+		remove = workspaces.DeleteAndRetain
+	}
+	if err := remove(ctx, w); err != nil {
+		return err
+	}
+	_, err = workspaces.Wait(ctx, namespace, name, func(*v1alpha1.Workspace) bool { return false })
+	if apierrors.IsNotFound(err) {
+		return nil
+	}
+	return err
+}
+
+func purge(ctx context.Context, retained *client.Retained, namespace, name string) error {
+	all, err := retained.List(ctx, namespace)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(all, func(r v1alpha1.RetainedData) bool { return r.Data.Name == name })
+	if i < 0 {
+		return errors.New("no retained data has the name")
+	}
+	return retained.Purge(ctx, &all[i])
+}
+
+func changeMounts(ctx context.Context, core *corev1client.CoreV1Client, namespace, command, podName, argument string) error {
 	pod, err := core.Pods(namespace).Get(ctx, podName, metav1.GetOptions{})
 	if err != nil {
 		return err

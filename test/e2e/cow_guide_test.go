@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -74,7 +75,7 @@ func followCopyGuide(t *testing.T, w *cowWorld, manifest []byte) {
 	w.wantStored(t, 1)
 
 	// The guide deletes the forks together with their snapshot, so check first that they outlive it.
-	w.mustKubectl(t, "delete", "mountsnapshot/deps")
+	w.ok(t, 0, "delete", "snapshot", "deps", "-n", runtimes)
 	w.wantStored(t, 0)
 	w.wantOutput(t, agents["agent-1"], files, "read me\nfixed\ninstalled\n")
 	w.ok(t, 0, "reset", "agent-1", "app", "-n", runtimes)
@@ -110,11 +111,15 @@ func (w *world) mustKubectl(t *testing.T, args ...string) {
 	}
 }
 
-// wantStored waits until count snapshots have a directory on the claim.
+// wantStored waits until count directories of the store have packs. A purge leaves only a tombstone.
 func (w *cowWorld) wantStored(t *testing.T, count int) {
 	t.Helper()
 	must(t, node.Until(within(t, time.Minute), "the snapshots on the claim", func(context.Context) error {
-		found, err := filepath.Glob(w.claim(storedir.Root, runtimes, "*"))
+		found, err := filepath.Glob(w.claim(storedir.Root, runtimes, "*", "packs", "*"))
+		for i := range found {
+			found[i] = filepath.Dir(found[i])
+		}
+		found = slices.Compact(found)
 		if err == nil && len(found) != count {
 			err = fmt.Errorf("they are %q; want %d", found, count)
 		}

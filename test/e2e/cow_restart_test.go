@@ -90,13 +90,13 @@ func (w *cowWorld) signalContainer(t *testing.T, p *corev1.Pod, flags ...string)
 	must(t, err)
 }
 
-// wantComplete checks that a snapshot of the target "scratch" is stored as one file, that it has the file
+// wantComplete checks that a snapshot of the target "scratch" is stored as one pack, that it has the file
 // "before", and that the Pod's annotations no longer mention it.
 func (w *cowWorld) wantComplete(t *testing.T, p *corev1.Pod, s pausedSnapshot) {
 	t.Helper()
 	w.mustGrant(t, p, scratch("scratch"), w.fork(t, s.MountSnapshot, "fork"))
 	w.wantOutput(t, p, "cat "+inPod+"/fork/before", "kept\n")
-	files, err := os.ReadDir(w.claim(storedir.Root, storedir.Dir(s.Namespace, string(s.UID))))
+	files, err := os.ReadDir(w.claim(storedir.Root, storedir.Dir(s.Namespace, s.Status.StoreID), "packs"))
 	if err != nil || len(files) != 1 {
 		t.Errorf("the snapshot's directory has %v, %v", files, err)
 	}

@@ -57,6 +57,14 @@ func (w *cowWorld) wantNotes(t *testing.T, p *corev1.Pod, notes string) {
 	w.wantOutput(t, p, "cd "+inPod+"/work; cat README.md; cat notes 2>/dev/null || true", "read me\n"+notes)
 }
 
+// purgeAll deletes all snapshots, and purges them and whatever is retained.
+func (w *cowWorld) purgeAll(t *testing.T) {
+	t.Helper()
+	reader{dir: t.TempDir(), kubeconfig: w.Kubeconfig()}.do(t, `names() { kubectl get $1 -n `+runtimes+` -o jsonpath='{.items[*].metadata.name}'; }
+for name in $(names mountsnapshots); do node-mounts delete snapshot $name -n `+runtimes+`; done
+for name in $(names retaineddata); do node-mounts retained purge $name -n `+runtimes+`; done`)
+}
+
 // replacedWorkspaceKeepsItsFiles recreates a Workspace under a running Pod, and then gives its name to another user.
 func replacedWorkspaceKeepsItsFiles(t *testing.T, c twoNodes) {
 	admin := c.admin(t)

@@ -153,7 +153,7 @@ func nodeIsDeleted(t *testing.T, c twoNodes, lost lostWork) {
 	p := w.run(t, pooled(t, "restored", nil))
 	w.mustGrant(t, p, w.fork(t, lost.stored, "work"))
 	w.wantOutput(t, p, "cat "+inPod+"/work/file", "stored\n")
-	w.mustKubectl(t, "delete", "mountsnapshots", "--all", "--timeout=60s")
+	w.purgeAll(t)
 	w.wantStored(t, 0)
 	w.verify(t, 0)
 }

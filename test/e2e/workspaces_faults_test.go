@@ -19,8 +19,8 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -50,7 +50,7 @@ func TestWorkspacesLoseNothing(t *testing.T) {
 		{"the node reboots before the save", rebootBeforeSave},
 		{"a partitioned node is superseded", partitionedNodeIsSuperseded},
 		{"a lost node returns", lostNodeReturns},
-		{"a deleted namespace leaves nothing", namespaceIsDeleted},
+		{"a deleted namespace leaves only retained data", namespaceIsDeleted},
 	} {
 		run(step.name, func(t *testing.T, c twoNodes) { step.run(t, c, heirs) })
 	}
@@ -209,7 +209,7 @@ func lostNodeReturns(t *testing.T, c twoNodes, heirs tenants) {
 	for _, k := range tasks {
 		w.wantCopy(t, k.heir, k.pod.Name, k.pod.Name, "")
 		k.wantLossReported(t)
-		k.compact(t)
+		k.outgrow(t)
 		w.copyMount(t, k.heir, k.pod.Name, k.pod.Name)
 	}
 
@@ -278,13 +278,10 @@ func namespaceIsDeleted(t *testing.T, c twoNodes, heirs tenants) {
 	for _, k := range tasks {
 		c.second.leftNothing(t, k.pod)
 	}
-	must(t, node.Until(within(t, 2*time.Minute), "the claim to have only tombstones", func(context.Context) error {
-		left, err := filepath.Glob(c.first.claim(storedir.Root, runtimes, "*", "*"))
-		if len(left) > 0 {
-			err = fmt.Errorf("it has %q", left)
-		}
-		return err
-	}))
+	admin := reader{dir: t.TempDir(), kubeconfig: c.first.Kubeconfig()}
+	for _, k := range tasks {
+		admin.until(t, "node-mounts retained list -n "+system, " "+k.pod.Name+" .* NamespaceGone  *20")
+	}
 }
 
 // follow runs the block of the guide that contains text, for the task's workspace and heir.
@@ -312,20 +309,22 @@ func (k task) wantLossReported(t *testing.T) {
 	}))
 }
 
-// compact rewrites a file in the heir until the claim no longer has the archive that the lost node saved.
-func (k task) compact(t *testing.T) {
+// outgrow rewrites a file in the heir until the store no longer has the checkpoint that the lost node saved.
+func (k task) outgrow(t *testing.T) {
 	t.Helper()
-	dir := k.first.workspaceDir(t, k.pod.Name)
-	head, err := generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }}}.Head()
+	series := records.Series{Storage: storage.Local(k.first.workspaceDir(t, k.pod.Name))}
+	before, err := series.Head(t.Context())
 	must(t, err)
-	for range 8 {
-		k.first.in(t, k.heir, "dd", "if=/dev/urandom", "of="+inPod+"/"+k.pod.Name+"/newer", "bs=1M", "count=4")
+	for range 16 {
+		k.first.in(t, k.heir, "dd", "if=/dev/urandom", "of="+inPod+"/"+k.pod.Name+"/newer", "bs=1M", "count=24")
 		k.first.ok(t, 0, "save", k.pod.Name, "-n", runtimes)
-		if _, err := os.Stat(filepath.Join(dir, head.Chain[0].Name)); os.IsNotExist(err) {
+		head, err := series.Head(t.Context())
+		must(t, err)
+		if head.Checkpoints[0].Number > before.Newest().Number {
 			return
 		}
 	}
-	t.Fatal("the workspace was not compacted")
+	t.Fatal("the checkpoint was not pruned")
 }
 
 // pythonPackages returns bind mounts for the client and for its dependencies.

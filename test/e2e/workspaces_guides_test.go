@@ -49,7 +49,7 @@ node-mounts snapshot --workspace ada best`)
 	wantMatch(t, local.follow(t, exportPage, ""), "(?s)^"+changes+".*^"+changes)
 	wantMatch(t, r.do(t, "mkdir changes; tar -xf changes.tar -C changes; cat test.txt changes/README.md changes/.node-mounts-changes.jsonl"),
 		`\Aok\nread me\nfixed\n`, `^{"path":"b/","type":"D"}$`)
-	local.do(t, "kubectl delete mountsnapshot best; node-mounts revoke sandbox app --wait")
+	local.do(t, "node-mounts delete snapshot best; node-mounts revoke sandbox app --wait")
 
 	r.follow(t, workspacesPage, "5. Delete it")
 	w.wantStored(t, 0)

@@ -163,7 +163,7 @@ func (w *world) wantCopy(t *testing.T, p *corev1.Pod, target, name, differences 
 	}
 }
 
-// hang blocks every open(2) of an archive in one workspace's directory, and so its saves and restores. Unlike a
+// hang blocks every open(2) of a pack in one workspace's directory, and so its saves and restores. Unlike a
 // frozen filesystem, it lets a blocked process be killed.
 type hang struct {
 	events  *os.File
@@ -172,7 +172,8 @@ type hang struct {
 
 func (k task) hangClaim(t *testing.T) *hang {
 	t.Helper()
-	dir := k.first.workspaceDir(t, k.pod.Name)
+	dir := k.first.workspaceDir(t, k.pod.Name) + "/packs"
+	must(t, os.MkdirAll(dir, 0o700))
 	fd, err := unix.FanotifyInit(unix.FAN_CLASS_CONTENT|unix.FAN_CLOEXEC|unix.FAN_NONBLOCK, unix.O_RDONLY|unix.O_CLOEXEC)
 	must(t, err)
 	h := &hang{events: os.NewFile(uintptr(fd), "fanotify")}
@@ -184,7 +185,7 @@ func (k task) hangClaim(t *testing.T) *hang {
 			if binary.Read(h.events, binary.NativeEndian, &event) != nil {
 				return
 			}
-			if name, _ := os.Readlink(fmt.Sprint("/proc/self/fd/", event.Fd)); strings.Contains(path.Base(name), ".layer") {
+			if name, _ := os.Readlink(fmt.Sprint("/proc/self/fd/", event.Fd)); strings.Contains(path.Base(name), ".pack") {
 				h.blocked.Add(1)
 				defer unix.Close(int(event.Fd)) // a response names its event by this number, so it must not be reused
 				continue
