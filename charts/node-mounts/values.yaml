@@ -171,9 +171,6 @@ copyOnWrite:
   # Enable the mode `cow`, a private writable copy of a repository, an image or a shared folder, and the kind `empty`. The nodes need overlayfs and loop devices. With `sharedVolume` and the controller, this also enables MountSnapshots, which are stored on the shared volume. Off, unless the profile enables it.
   # @schema boolean
   enabled: null
-  # How long the files of a deleted Workspace or MountSnapshot are retained before they are purged, in hours, minutes or seconds. A recreated object adopts them meanwhile, and they count against their owner's `limits.stored`.
-  # @schema {pattern: '^[1-9][0-9]{0,5}[hms]$'}
-  retention: 168h
 
 # The Pods that are served.
 pods:
@@ -259,6 +256,9 @@ controller:
   enabled: null
   # Install the CRDs of MountBindings, MountSnapshots, Workspaces, RetainedData, MountExports, MountPolicies, MountUsages and MountRestrictions, unless another release owns them. Uninstalling keeps the CRDs and their objects.
   crds: true
+  # How long the files of a deleted Workspace or MountSnapshot are retained before they are purged, in hours, minutes or seconds. A recreated object adopts them meanwhile, and they count against their owner's `limits.stored`.
+  # @schema {pattern: '^[1-9][0-9]{0,5}[hms]$'}
+  retention: 168h
   # Let the controller create the MountPolicy `default` at startup if there is none. It allows everything in the served namespaces, and only cluster admins and the writers in `admission.grants` may use it. An existing policy is never changed or deleted.
   defaultPolicy: true
   # Groups that may read all MountPolicies, which `node-mounts can-i` requires.

@@ -200,7 +200,7 @@ kubectl create -f backup.json`)
 func (r restoring) createNamespace(t *testing.T) {
 	t.Helper()
 	r.do(t, "kubectl create namespace "+runtimes+"; kubectl create serviceaccount datalayer-runtimes-sa")
-	r.first.upgrade(t, "copyOnWrite.retention=168h")
+	r.first.upgrade(t, "controller.retention=168h")
 	r.do(t, "kubectl wait --for=condition=Established crd --all")
 	r.until(t, "kubectl apply -f backup.json && echo restored", "^restored$")
 	r.awaitReason(t, "workspace/app", v1alpha1.ReasonAdoptionNotAllowed)

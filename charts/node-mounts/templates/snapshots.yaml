@@ -48,7 +48,7 @@ spec:
             - --annotation-prefix={{ .Values.pods.annotationPrefix }}
             - --root=/snapshots
             - --namespace-stored={{ .Values.controller.namespaceLimits.stored }}
-            - --retention={{ .Values.copyOnWrite.retention }}
+            - --retention={{ .Values.controller.retention }}
             - --events={{ .Values.events }}
             - --exports-service={{ .Release.Namespace }}/{{ $name }}
             - --release-namespace={{ .Release.Namespace }}

@@ -158,8 +158,6 @@ subjects:
 # +            root: /data/mounts
 #            copyOnWrite:
 #              enabled: false
-#              retention: 168h
-# ...
 #            credentials: false
 #            driver:
 #              gatewayOnly: true

@@ -1263,9 +1263,8 @@ spec:
 #              root: /var/lib/datalayer/node-mount-gateway
 #            copyOnWrite:
 # -            enabled: false
-# +            enabled: true
-#              retention: 168h
 # -          credentials: false
+# +            enabled: true
 # +          credentials: true
 #            driver:
 #              gatewayOnly: true

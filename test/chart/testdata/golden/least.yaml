@@ -235,7 +235,6 @@ spec:
             root: /var/lib/datalayer/node-mount-gateway
           copyOnWrite:
             enabled: false
-            retention: 168h
           credentials: false
           driver:
             gatewayOnly: true
