@@ -118,7 +118,7 @@ type LossCause string
 const (
 	// LossTakeover means that the workspace was taken from a node which had not made its final save.
 	LossTakeover LossCause = "takeover"
-	// LossDamage means that a damaged checkpoint and all later ones were skipped.
+	// LossDamage means that the files which are damaged in the store were left out, or a checkpoint that is unreadable.
 	LossDamage LossCause = "damage"
 	// LossRollback means that the store was emptied, or replaced by an older backup.
 	LossRollback LossCause = "rollback"
@@ -143,7 +143,7 @@ func (l Loss) String() string {
 	case LossTakeover:
 		return text + ": the node that had it did not save them"
 	case LossDamage:
-		return text + ": they were in a damaged checkpoint"
+		return text + ", and without its files that are damaged in the store"
 	case LossRollback:
 		return text + ": the store was emptied, or replaced by an older backup"
 	}

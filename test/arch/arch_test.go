@@ -201,13 +201,13 @@ func examples() []example {
 		{"kinds are named", "internal/node/source/overlay/a.go", true, "package overlay\nimport \"" + modulePath + "/grant\"\nconst k = grant.KindImage // <-\n"},
 		{"kinds are named", "internal/node/agent/a.go", false, "package agent\nimport \"" + modulePath + "/grant\"\nvar k grant.Kind\n"},
 
-		{"a copy knows", "internal/node/source/overlay/a.go", true, imports("internal/contract/generations")},
+		{"a copy knows", "internal/node/source/overlay/a.go", true, imports("internal/store/records")},
 		{"a copy knows", "internal/node/source/overlay/a.go", true, imports("internal/node/source/store")},
 		{"a copy knows", "internal/node/source/overlay/a.go", true, imports("internal/node/source/workspace")},
-		{"a copy knows", "internal/node/source/overlay/a.go", true, "package overlay\nimport \"" + modulePath + "/internal/layer\"\nvar o layer.SaveOptions // <-\n"},
-		{"a copy knows", "internal/node/source/overlay/a.go", false, "package overlay\nimport \"" + modulePath + "/internal/layer\"\nvar s layer.Stack\n"},
-		{"a copy knows", "internal/node/source/workspace/a.go", true, "package workspace\nimport \"" + modulePath + "/internal/contract/generations\"\nvar r generations.Record // <-\n"},
-		{"a copy knows", "internal/node/source/workspace/chain/a.go", false, imports("internal/node/source/store")},
+		{"a copy knows", "internal/node/source/overlay/a.go", true, "package overlay\nimport \"" + modulePath + "/internal/store/layer\"\nvar o layer.SaveOptions // <-\n"},
+		{"a copy knows", "internal/node/source/overlay/a.go", false, "package overlay\nimport \"" + modulePath + "/internal/store/layer\"\nvar s layer.Stack\n"},
+		{"a copy knows", "internal/node/source/workspace/a.go", true, "package workspace\nimport \"" + modulePath + "/internal/store/records\"\nvar r records.Record // <-\n"},
+		{"a copy knows", "internal/node/source/workspace/stored/a.go", false, imports("internal/node/source/store")},
 
 		{"package names", "internal/util/a.go", true, "package util\n"},
 		{"package names", "internal/common/a.go", true, "package mounts\n"},

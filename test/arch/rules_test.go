@@ -275,7 +275,7 @@ func agentWithoutMounters(s source) []string {
 var kindNames = regexp.MustCompile(`\A(Kind[A-Z].*|CopyOnWrite)\z`)
 
 func withoutKinds(s source) (found []string) {
-	covered := s.in("internal/node/tree", "internal/node/held", "internal/node/source/overlay", "internal/node/source/snapshot", "internal/node/source/workspace/chain") ||
+	covered := s.in("internal/node/tree", "internal/node/held", "internal/node/source/overlay", "internal/node/source/snapshot", "internal/node/source/workspace/stored") ||
 		path.Dir(s.path) == "internal/node/source/workspace" ||
 		path.Dir(s.path) == "internal/node/agent" || s.path == "internal/node/source/delivery/overlay.go"
 	if s.test() || !covered {
@@ -289,28 +289,27 @@ func withoutKinds(s source) (found []string) {
 	return found
 }
 
-// storelessNames matches what packages overlay and workspace may use of the packages layer and generations: the
+// storelessNames matches what packages overlay and workspace may use of the packages in internal/store: the
 // directories of a copy, its freeze, and errors.
 var storelessNames = regexp.MustCompile(`\A(Stack|Freeze|Slack|Err[A-Z].*)\z`)
 
 func withoutStore(s source) []string {
 	const (
-		sources     = modulePath + "/internal/node/source"
-		generations = modulePath + "/internal/contract/generations"
+		sources = modulePath + "/internal/node/source"
+		formats = modulePath + "/internal/store"
 	)
-	forbidden := []string{modulePath + "/internal/contract/storedir", sources + "/store", sources + "/snapshot", sources + "/workspace/chain"}
+	forbidden := []string{modulePath + "/internal/contract/storedir", sources + "/store", sources + "/snapshot", sources + "/workspace/stored"}
 	switch {
 	case s.test():
 		return nil
 	case s.in("internal/node/source/overlay"):
-		forbidden = append(forbidden, generations, sources+"/workspace")
+		forbidden = append(forbidden, formats+"/records", formats+"/checkpoints", formats+"/storage", sources+"/workspace")
 	case path.Dir(s.path) != "internal/node/source/workspace":
 		return nil
 	}
 	found := importsOf(s, func(p string) bool { return under(p, forbidden...) })
 	s.selects(func(importPath, name string, pos token.Pos) {
-		hasFormat := importPath == generations || importPath == modulePath+"/internal/layer"
-		if hasFormat && !storelessNames.MatchString(name) {
+		if under(importPath, formats) && !storelessNames.MatchString(name) {
 			found = append(found, fmt.Sprintf("%s: %s.%s", s.at(pos), path.Base(importPath), name))
 		}
 	})

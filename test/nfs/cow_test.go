@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -133,9 +134,11 @@ func copiedFromNFS(t *testing.T) {
 // requestSnapshot acts as the controller, whose directory belongs to anonID on an export that squashes root.
 func requestSnapshot(t *testing.T, p *agenttest.Pod, onServer, target string) (ref string) {
 	t.Helper()
-	dir := filepath.Join(onServer, storedir.Root, storedir.Dir("sandboxes", p.UID))
-	must(t, errors.Join(os.MkdirAll(dir, 0o755), os.Chown(dir, anonID, anonID)))
 	ref = "deps@" + p.UID
+	must(t, inStore(onServer, ref).Create(t.Context(), records.KindSnapshot))
+	must(t, filepath.WalkDir(filepath.Join(onServer, storedir.Reserved), func(path string, _ fs.DirEntry, err error) error {
+		return errors.Join(err, os.Chown(path, anonID, anonID))
+	}))
 	c, _ := p.Status().MountedCopy(target)
 	p.N.API.Update(p.UID, func(api *plan.Pod) {
 		api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: target, Copy: c.ID}}.Encode()

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/test/bench/results"
 )
@@ -118,8 +118,8 @@ func countRequests(t *testing.T) {
 	first, onServer := nodeWithClaim(t, "/")
 	second, _ := nodeWithClaim(t, "/")
 	workspace := counted{t, scratch("w"), first.RunningPod("a"), second.RunningPod("b")}
-	workspace.mount.Workspace = "ada@w1"
-	must(t, os.MkdirAll(filepath.Join(onServer, storedir.Root, storedir.Dir("sandboxes", "w1")), 0o700))
+	workspace.mount.Workspace = workspaceRef
+	must(t, inStore(onServer, workspaceRef).Create(t.Context(), records.KindWorkspace))
 	home := counted{t, grant.Mount{Kind: grant.KindHome, Source: "home/users/ada", Target: "w", Mode: grant.ReadWrite}, first.RunningPod("c"), second.RunningPod("d")}
 	makeBase(t, filepath.Join(onServer, home.mount.Source), "0/0")
 	for _, step := range countedSteps() {

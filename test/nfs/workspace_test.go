@@ -3,8 +3,8 @@ package nfs
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -12,54 +12,66 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
-func storeIn(dir string) generations.Store {
-	return generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }}}
+const workspaceRef = "ada@w1"
+
+func seriesIn(dir string) records.Series { return records.Series{Storage: storage.Local(dir), Dir: "w1"} }
+
+// inStore returns the directory of the snapshot or workspace "NAME@ID", as the server has it.
+func inStore(onServer, ref string) recordstest.Dir {
+	return recordstest.Dir{Volume: onServer, Namespace: "sandboxes", Ref: ref}
 }
 
 // racedThroughNFS uses two mounts with their own connections and caches, which they trust for as long as NFS allows.
 func racedThroughNFS(t *testing.T) {
 	must(t, os.Mkdir("/srv/raced", 0o755))
-	var clients []generations.Store
+	var clients []records.Series
 	for _, version := range []string{"4.2", "4.0"} {
 		dir := t.TempDir()
 		must(t, onNode(func() error {
 			return unix.Mount(address+":/raced", dir, "nfs4", 0, "vers="+version+",hard,nosharecache,nocto,actimeo=3600,addr="+address)
 		}))
 		t.Cleanup(func() { must(t, unix.Unmount(dir, unix.MNT_DETACH)) })
-		clients = append(clients, storeIn(dir))
+		clients = append(clients, seriesIn(dir))
 	}
-	first, _ := clients[0].Head()
+	for _, client := range clients { // they now cache that the directory is missing
+		if _, err := client.Head(t.Context()); !errors.Is(err, fs.ErrNotExist) {
+			t.Fatalf("reading a directory without a record: %v", err)
+		}
+	}
+	first, err := seriesIn("/srv/raced").Commit(t.Context(), records.Record{})
+	must(t, err)
 	for round := range int64(20) {
 		var racing sync.WaitGroup
 		errs := make([]error, len(clients))
-		var heads []generations.Record
+		var heads []records.Record
 		for i, client := range clients {
-			head, err := client.Head()
-			if err != nil || head.Number != round {
+			head, err := client.Head(t.Context())
+			if err != nil || head.Number != round+1 {
 				t.Fatalf("in round %d, client %d sees %+v, %v", round, i, head, err)
 			}
 			head.Writer.ID = fmt.Sprint("client", i)
 			heads = append(heads, head)
 		}
 		for i, client := range clients {
-			racing.Go(func() { _, errs[i] = client.Commit(heads[i]) })
+			racing.Go(func() { _, errs[i] = client.Commit(t.Context(), heads[i]) })
 		}
 		racing.Wait()
-		head, err := storeIn("/srv/raced").Head()
+		head, err := seriesIn("/srv/raced").Head(t.Context())
 		must(t, err)
 		for i, err := range errs {
-			if won := head.Writer.ID == heads[i].Writer.ID; won && err != nil || !won && !errors.Is(err, generations.ErrConflict) {
+			if won := head.Writer.ID == heads[i].Writer.ID; won && err != nil || !won && !errors.Is(err, records.ErrConflict) {
 				t.Fatalf("in round %d, %s has won, and the results are %v", round, head.Writer.ID, errs)
 			}
 		}
 	}
-	if _, err := clients[1].Commit(first); !errors.Is(err, generations.ErrConflict) {
-		t.Errorf("committing a name that was pruned: %v", err)
+	if _, err := clients[1].Commit(t.Context(), first); !errors.Is(err, records.ErrConflict) {
+		t.Errorf("committing a name that was deleted: %v", err)
 	}
 }
 
@@ -73,10 +85,10 @@ func suspend(p *agenttest.Pod) {
 func movedThroughNFS(t *testing.T) {
 	first, onServer := nodeWithClaim(t, "/")
 	second, _ := nodeWithClaim(t, "/")
-	dir := filepath.Join(onServer, storedir.Root, storedir.Dir("sandboxes", "w1"))
-	must(t, os.MkdirAll(dir, 0o700))
+	dir := inStore(onServer, workspaceRef)
+	must(t, dir.Create(t.Context(), records.KindWorkspace))
 	a, b, m := first.RunningPod("a"), second.RunningPod("b"), scratch("w")
-	m.Workspace = "ada@w1"
+	m.Workspace = workspaceRef
 	mustMount(a, m)
 	m.Size *= 2
 	mustMount(a, m)
@@ -96,11 +108,9 @@ func movedThroughNFS(t *testing.T) {
 	m.Takeover = lost.ID
 	mustMount(a, m)
 	suspend(b)
-	recovered := storeIn(dir)
-	recovered.Recovered = lost.ID
-	head, err := storeIn(dir).Head()
-	other, otherErr := recovered.Head()
-	if must(t, errors.Join(err, otherErr)); head.Writer.Pod != "a" || !head.IsOpen() || len(other.Chain) != 1 {
+	head, err := dir.Series().Head(t.Context())
+	other, otherErr := dir.Series().Recovered(lost.ID).Head(t.Context())
+	if must(t, errors.Join(err, otherErr)); head.Writer.Pod != "a" || !head.IsOpen() || len(other.Checkpoints) != 1 {
 		t.Errorf("the head is %+v, and the recovered one %+v", head, other)
 	}
 	suspend(a)

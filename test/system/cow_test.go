@@ -1,8 +1,6 @@
 package system_test
 
 import (
-	"bytes"
-	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -20,9 +18,12 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
@@ -117,13 +118,14 @@ func (p *cowPod) mustFind(path string, want bool) {
 	}
 }
 
-func (p *cowPod) snapshotDir() string {
-	return filepath.Join(p.n.SharedVolume, storedir.Root, storedir.Dir(p.n.namespace, "1"))
+// inStore returns the directory of the snapshot or workspace "NAME@ID".
+func (p *cowPod) inStore(ref string) recordstest.Dir {
+	return recordstest.Dir{Volume: p.n.SharedVolume, Namespace: p.n.namespace, Ref: ref}
 }
 
 // requestSnapshot acts as the controller.
 func (p *cowPod) requestSnapshot() {
-	must(p.t, os.MkdirAll(p.snapshotDir(), 0o700))
+	must(p.t, p.inStore(snapshotRef).Create(p.t.Context(), records.KindSnapshot))
 	p.annotate(map[string]*string{p.n.c.names.SnapshotRequests: grant.SnapshotRequests{snapshotRef: {Target: "kept", Copy: p.kept}}.Encode()})
 }
 
@@ -137,26 +139,36 @@ func (p *cowPod) awaitSnapshot() {
 	p.t.Helper()
 	eventually(p.t, "the snapshot", func() string { return unless(p.snapshotStatus().Done(), "it is pending") })
 	status := p.snapshotStatus()
-	files, err := os.ReadDir(p.snapshotDir())
-	if err != nil || len(files) != 1 || files[0].Name() != strings.Replace(status.Digest, ":", "-", 1)+".layer" {
-		p.t.Fatalf("the status is %+v, and the claim has %v, %v", status, files, err)
+	dir := p.inStore(snapshotRef)
+	head, err := dir.Series().Head(p.t.Context())
+	must(p.t, err)
+	files, err := os.ReadDir(dir.Path() + "/packs")
+	isStored := status.Digest != "" && status.Digest == head.Newest().Root.String()
+	if err != nil || !isStored || len(files) != len(head.Packs) {
+		p.t.Fatalf("the status is %+v, and the claim has %+v with %v, %v", status, head, files, err)
 	}
 	p.mustHaveNoHalfSnapshot()
 }
 
+// mustHaveNoHalfSnapshot checks that the snapshot is complete, if its record has a checkpoint.
 func (p *cowPod) mustHaveNoHalfSnapshot() {
 	p.t.Helper()
-	files, _ := filepath.Glob(filepath.Join(p.snapshotDir(), "*.layer"))
-	for _, file := range files {
-		content, err := os.ReadFile(file)
-		must(p.t, err)
-		if want := fmt.Sprintf("sha256-%x.layer", sha256.Sum256(content)); filepath.Base(file) != want {
-			p.t.Errorf("%s has the content of %s", file, want)
-		}
-		chain := []layer.File{{ReaderAt: bytes.NewReader(content), Size: int64(len(content)), Digest: fmt.Sprintf("sha256:%x", sha256.Sum256(content))}}
-		if err := layer.ExportFile(p.t.Context(), io.Discard, chain, tracedDir+"/file"); err != nil {
-			p.t.Errorf("%s: %v", file, err)
-		}
+	opened, err := checkpoints.Open(p.t.Context(), checkpoints.Ref{Series: p.inStore(snapshotRef).Series()})
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, checkpoints.ErrNoCheckpoint) {
+		return
+	}
+	must(p.t, err)
+	defer opened.Close()
+	must(p.t, layer.ExportFile(p.t.Context(), io.Discard, opened.Content, tracedDir+"/file"))
+	p.mustBeIntact(snapshotRef)
+}
+
+// mustBeIntact reads all that the store has of a snapshot or a workspace.
+func (p *cowPod) mustBeIntact(ref string) {
+	p.t.Helper()
+	report, err := checkpoints.Check(p.t.Context(), checkpoints.Ref{Series: p.inStore(ref).Series()})
+	if err != nil || !report.IsIntact() {
+		p.t.Errorf("the check of %s has found %+v, %v", ref, report, err)
 	}
 }
 

@@ -166,7 +166,7 @@ func (p *cowPod) listWork() []string {
 func (ch cowChange) withdraw(p *cowPod) {
 	p.t.Helper()
 	p.annotate(map[string]*string{p.n.c.names.SnapshotRequests: nil})
-	must(p.t, os.RemoveAll(p.snapshotDir()))
+	must(p.t, os.RemoveAll(p.inStore(snapshotRef).Path()))
 	asked := p.ask(scratch("kept"))
 	p.startAgent(agentOptions{})
 	p.mustBeReady(p.awaitStatus(asked), withKept(nil))

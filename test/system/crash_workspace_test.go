@@ -1,17 +1,16 @@
 package system_test
 
 import (
-	"os"
-	"path/filepath"
-	"strings"
+	"fmt"
 	"sync/atomic"
 	"testing"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/test/soak"
 )
+
+const workspaceRef = "ada@w1"
 
 // workspaceSteps returns what an agent is killed during. Each starts with a mounted workspace that has the unsaved
 // file w/new, calls start before the step, and returns a function that reports whether it is complete.
@@ -24,13 +23,24 @@ func workspaceSteps() map[string]func(p *cowPod, m grant.Mount) (done func() boo
 	}
 	return map[string]func(*cowPod, grant.Mount) func() bool{
 		"save": func(p *cowPod, _ grant.Mount) func() bool {
-			id := p.copyAt("w").ID
 			p.start()
-			p.annotate(map[string]*string{p.n.c.names.SaveRequests: grant.SaveRequests{id: {Number: 1}}.Encode()})
+			return p.requestSave(1)
+		},
+		"prune": func(p *cowPod, m grant.Mount) func() bool {
+			for number := range int64(3) {
+				p.write(fmt.Sprint("w/", number))
+				isSaved := p.requestSave(number + 1)
+				eventually(p.t, "the save", func() string { return unless(isSaved(), "it has no result") })
+			}
+			p.suspend()
+			dir := p.inStore(workspaceRef)
+			must(p.t, dir.MakePruneDue(p.t.Context()))
+			p.start()
+			p.ask(scratch("kept"), m)
 			return func() bool {
-				now, err := p.get()
+				head, err := dir.Series().Head(p.t.Context())
 				must(p.t, err)
-				return grant.DecodeWorkspaceReports(now.Annotations[p.n.c.names.WorkspaceReports])[id].Requested.Number == 1
+				return head.Pruned.Packs > 0
 			}
 		},
 		"final save": func(p *cowPod, _ grant.Mount) func() bool {
@@ -46,8 +56,15 @@ func workspaceSteps() map[string]func(p *cowPod, m grant.Mount) (done func() boo
 	}
 }
 
-func (p *cowPod) workspaceDir() string {
-	return filepath.Join(p.n.SharedVolume, storedir.Root, storedir.Dir(p.n.namespace, "w1"))
+// requestSave acts as the controller, and returns a function that reports whether the save of "w" has a result.
+func (p *cowPod) requestSave(number int64) (done func() bool) {
+	id := p.copyAt("w").ID
+	p.annotate(map[string]*string{p.n.c.names.SaveRequests: grant.SaveRequests{id: {Number: number}}.Encode()})
+	return func() bool {
+		now, err := p.get()
+		must(p.t, err)
+		return grant.DecodeWorkspaceReports(now.Annotations[p.n.c.names.WorkspaceReports])[id].Requested.Number == number
+	}
 }
 
 func (p *cowPod) isSuspended() bool {
@@ -64,8 +81,8 @@ func (p *cowPod) suspend() {
 func runWorkspaceStep(t *testing.T, c *cluster, name, point string) (*cowPod, grant.Mount) {
 	t.Helper()
 	p, m := newCowPod(t, c, point), scratch("w")
-	must(t, os.MkdirAll(p.workspaceDir(), 0o700))
-	m.Workspace = "ada@w1"
+	must(t, p.inStore(workspaceRef).Create(t.Context(), records.KindWorkspace))
+	m.Workspace = workspaceRef
 	p.grant(scratch("kept"), m)
 	p.write("w/" + tracedDir + "/old")
 	p.suspend()
@@ -83,6 +100,9 @@ func killedWhileMovingAWorkspace(t *testing.T, c *cluster) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			points := []string{"before:linkat:1"}
+			if name == "prune" { // the first link is that of the lock, the second of a merged pack, the third of its record
+				points = []string{"before:linkat:3", "before:linkat:4"}
+			}
 			if soak.Enabled() {
 				whole, _ := runWorkspaceStep(t, c, name, "")
 				points = cowPoints(whole.n.agent.calls())
@@ -120,12 +140,14 @@ func killedWhileMovingAWorkspace(t *testing.T, c *cluster) {
 func (p *cowPod) mustHaveStored(m grant.Mount) {
 	p.t.Helper()
 	p.suspend()
-	files := generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(p.workspaceDir()) }}
-	head, err := generations.Store{Files: files}.Head()
-	names, _ := files.List()
-	if all := strings.Join(names, " "); err != nil || !head.Released || len(head.Takeovers) > 0 || strings.Contains(all, "recovered") {
-		p.t.Errorf("the head is %+v, %v, and the claim has %s", head, err, all)
+	series := p.inStore(workspaceRef).Series()
+	head, err := series.Head(p.t.Context())
+	must(p.t, err)
+	recovered, err := series.RecoveredWriters(p.t.Context())
+	if err != nil || !head.Released || len(head.Takeovers) > 0 || len(recovered) > 0 {
+		p.t.Errorf("the head is %+v, and the recovered writers are %v, %v", head, recovered, err)
 	}
+	p.mustBeIntact(workspaceRef)
 	m.Size = 3 * grant.MinSize // which needs a restore
 	p.grant(scratch("kept"), m)
 	p.mustFind("w/new", true)

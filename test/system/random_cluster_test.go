@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"testing"
 
@@ -22,7 +21,6 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
@@ -223,11 +221,13 @@ func (e *edited) toggleSnapshot() {
 		Spec:       v1alpha1.MountSnapshotSpec{Pod: v1alpha1.PodRef{Name: e.origin.name}, Target: "kept"},
 	}
 	must(e.t, e.api.Create(e.t.Context(), s))
-	must(e.t, os.CopyFS(filepath.Join(e.n.SharedVolume, storedir.Root, storedir.Dir(s.Namespace, string(s.UID))), os.DirFS(e.origin.snapshotDir())))
+	id := "copy-" + string(s.UID)
+	must(e.t, os.CopyFS(e.origin.inStore(snapshotName+"@"+id).Path(), os.DirFS(e.origin.inStore(snapshotRef).Path())))
 	s.Status = v1alpha1.MountSnapshotStatus{
 		Conditions: []metav1.Condition{{Type: v1alpha1.ConditionReady, Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonStored, LastTransitionTime: metav1.Now()}},
 		Base:       v1alpha1.BaseOf(grant.Base{Kind: grant.KindEmpty}, ""), Digest: e.digest,
 	}
+	s.Status.StoreID, s.Status.ObjectUID = id, s.UID
 	must(e.t, e.api.Status().Update(e.t.Context(), s))
 	e.snapshot = s
 }

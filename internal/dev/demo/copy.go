@@ -1,7 +1,6 @@
 package demo
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -16,18 +15,24 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
 )
 
 const (
 	forkPodUID  = "b3a1d8c2-7e44-4f0b-8a5d-1c9e2f6b0d37"
-	snapshotUID = "0d6e9b57-41c3-4a8e-b2f1-83c7a5e4d916"
-	snapshotRef = "draft@" + snapshotUID
+	snapshotRef = "draft@0d6e9b57-41c3-4a8e-b2f1-83c7a5e4d916"
 )
 
 func (n *node) overlayRoot() string { return filepath.Join(n.sim.Root, "cow") }
+
+// inStore returns the directory of the snapshot or workspace "NAME@ID".
+func (n *node) inStore(ref string) recordstest.Dir {
+	return recordstest.Dir{Volume: n.sim.SharedVolume, Namespace: namespace, Ref: ref}
+}
 
 // stepCopy uses a dataset and an empty directory as bases, because a repository would need git. Only the
 // empty one can have snapshots.
@@ -91,7 +96,7 @@ func (n *node) forkCopy(ctx context.Context, s *Step, work grant.Mount, origin g
 		return nil
 	}
 	s.add("a snapshot of work", fmt.Sprintf("%d bytes on the shared volume, writes paused for %d ms", snapshot.Total, snapshot.PausedMillis), true)
-	changes, err := n.diffSnapshot(ctx, snapshot.Digest)
+	changes, err := n.diffSnapshot(ctx)
 	s.add("its diff", changes, err == nil && changes == "A plan.txt")
 
 	second, err := n.startPod(ctx, "second", forkPodUID)
@@ -119,7 +124,7 @@ func (n *node) forkCopy(ctx context.Context, s *Step, work grant.Mount, origin g
 
 // takeSnapshot does what the controller does for a MountSnapshot, and returns the agent's result.
 func (n *node) takeSnapshot(ctx context.Context, c grant.Copy) (status grant.SnapshotStatus, err error) {
-	if err := os.MkdirAll(filepath.Join(n.sim.SharedVolume, storedir.Root, storedir.Dir(namespace, snapshotUID)), 0o700); err != nil {
+	if err := n.inStore(snapshotRef).Create(ctx, records.KindSnapshot); err != nil {
 		return status, err
 	}
 	if err := n.requestSnapshots(ctx, grant.SnapshotRequests{snapshotRef: {Target: c.Target, Copy: c.ID}}); err != nil {
@@ -139,13 +144,14 @@ func (n *node) takeSnapshot(ctx context.Context, c grant.Copy) (status grant.Sna
 }
 
 // diffSnapshot does what the controller does for `node-mounts diff`.
-func (n *node) diffSnapshot(ctx context.Context, digest string) (string, error) {
-	archive, err := os.ReadFile(filepath.Join(n.sim.SharedVolume, storedir.Root, storedir.Dir(namespace, snapshotUID), strings.Replace(digest, ":", "-", 1)+".layer"))
+func (n *node) diffSnapshot(ctx context.Context) (string, error) {
+	opened, err := checkpoints.Open(ctx, checkpoints.Ref{Series: n.inStore(snapshotRef).Series()})
 	if err != nil {
 		return "", err
 	}
+	defer opened.Close()
 	var changes []string
-	err = layer.Diff(ctx, []layer.File{{ReaderAt: bytes.NewReader(archive), Size: int64(len(archive)), Digest: digest}}, func(c layer.Change) error {
+	err = layer.Diff(ctx, opened.Content, func(c layer.Change) error {
 		changes = append(changes, fmt.Sprintf("%s %s", c.Type, c.Path))
 		return nil
 	})

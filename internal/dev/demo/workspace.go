@@ -3,18 +3,15 @@ package demo
 import (
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
 	"time"
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-const workspaceUID = "7c2e5a90-6b1d-4e38-9f47-d05a3b8c61e2"
+const workspaceRef = "ada@7c2e5a90-6b1d-4e38-9f47-d05a3b8c61e2"
 
 // stepWorkspace writes in one Pod, deletes that, and reads in the next.
 func (n *node) stepWorkspace(ctx context.Context, s *Step) error {
@@ -24,8 +21,8 @@ func (n *node) stepWorkspace(ctx context.Context, s *Step) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	dir := filepath.Join(n.sim.SharedVolume, storedir.Root, storedir.Dir(namespace, workspaceUID))
-	if err := os.MkdirAll(dir, 0o700); err != nil { // as the controller does for a Workspace
+	dir := n.inStore(workspaceRef)
+	if err := dir.Create(ctx, records.KindWorkspace); err != nil {
 		return err
 	}
 	const text = "half done"
@@ -36,12 +33,12 @@ func (n *node) stepWorkspace(ctx context.Context, s *Step) error {
 	if err != nil {
 		return err
 	}
-	store := generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }}}
-	head, err := store.Head()
+	head, err := dir.Series().Head(ctx)
 	for !head.Released && sleep(ctx, 5*time.Millisecond) == nil {
-		head, err = store.Head()
+		head, err = dir.Series().Head(ctx)
 	}
-	s.add("the Pod is deleted, and has saved", fmt.Sprintf("%d bytes on the shared volume", head.LastSave().Size), err == nil && head.Released && len(head.Chain) > 0)
+	isSaved := err == nil && head.Released && head.Newest().Exists()
+	s.add("the Pod is deleted, and has saved", fmt.Sprintf("%d bytes on the shared volume", head.Newest().Added), isSaved)
 	return n.withWorkspace(ctx, s, "tuesday", "92d8f0a4-3c67-4b15-a0e9-5f7c1d4b8e63", func(box *sandbox) {
 		got, err := box.ReadFile(notes)
 		s.add("it reads work/notes.txt", string(got), err == nil && string(got) == text)
@@ -54,7 +51,7 @@ func (n *node) withWorkspace(ctx context.Context, s *Step, name, uid string, use
 	if err != nil {
 		return err
 	}
-	work := grant.Mount{Kind: grant.KindEmpty, Target: "work", Mode: grant.CopyOnWrite, Size: grant.MinSize, Workspace: "ada@" + workspaceUID}
+	work := grant.Mount{Kind: grant.KindEmpty, Target: "work", Mode: grant.CopyOnWrite, Size: grant.MinSize, Workspace: workspaceRef}
 	req, err := n.writer.Grant(ctx, client.PodRef{Namespace: namespace, Name: name}, work)
 	if err != nil {
 		return err

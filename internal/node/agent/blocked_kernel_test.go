@@ -77,7 +77,7 @@ func blockSnapshot(p *agenttest.Pod, ref string) (endWrite func()) {
 	n, t := p.N, p.N.T
 	t.Helper()
 	endWrite = fsfreezetest.BlockWrite(t, filepath.Join(p.VolumePath(), "s/log"))
-	must(t, os.MkdirAll(snapshotDir(n, ref), 0o700))
+	prepareSnapshot(n, ref)
 	requests := grant.SnapshotRequests{ref: {Target: "s", Copy: mountedCopy(p, "s").ID}}
 	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
 	p.Reconcile()

@@ -1,9 +1,7 @@
 package agent_test
 
 import (
-	"bytes"
 	"crypto/rand"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -21,7 +19,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
-	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -126,11 +124,10 @@ func mustRead(p *agenttest.Pod, path, want string) {
 // changes returns what `node-mounts diff` lists without --all.
 func changes(p *agenttest.Pod, target string) (lines []string) {
 	p.N.T.Helper()
-	file := mustSnapshot(p, target, "diff@"+strings.ToLower(rand.Text()))
-	archive, err := os.ReadFile(file)
-	must(p.N.T, errors.Join(err, os.RemoveAll(filepath.Dir(file))))
-	chain := []layer.File{{ReaderAt: bytes.NewReader(archive), Size: int64(len(archive)), Digest: fmt.Sprintf("sha256:%x", sha256.Sum256(archive))}}
-	must(p.N.T, layer.Diff(p.N.T.Context(), chain, func(c layer.Change) error {
+	ref := "diff@" + strings.ToLower(rand.Text())
+	mustSnapshot(p, target, ref)
+	defer func() { must(p.N.T, os.RemoveAll(storeDir(p.N, ref))) }()
+	must(p.N.T, layer.Diff(p.N.T.Context(), openStored(p.N, ref).Content, func(c layer.Change) error {
 		if !strings.HasPrefix(c.Path, ".git/") {
 			lines = append(lines, fmt.Sprintf("%s %s", c.Type, c.Path))
 		}

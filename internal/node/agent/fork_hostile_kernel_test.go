@@ -33,7 +33,7 @@ func TestASnapshotPutsNoSetUIDProgramOnTheNode(t *testing.T) {
 	}
 }
 
-// Tiny files take a block each on the disk, so the size of the archive does not predict the space that they need.
+// Tiny files take a block each on the disk, so the size in the store does not predict the space that they need.
 func TestASnapshotIsNotUnpackedIntoTheMarginAboveKubeletsThreshold(t *testing.T) {
 	t.Parallel()
 	n := newSmallNode(t)

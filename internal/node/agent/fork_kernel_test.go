@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
 // otherID is a user and a group that no Pod runs as.
@@ -158,15 +159,15 @@ func TestForksOfForksHaveTheAttributesOfTheirOriginWithTheirOwnUser(t *testing.T
 	mustMount(origin, scratch("s"))
 	createFilesOfEveryKind(t, pathIn(origin, "s/"))
 	want := describeFiles(t, pathIn(origin, "s/"), userID, groupID)
-	mustSnapshot(origin, "s", "generation@0")
+	mustSnapshot(origin, "s", "descendant@0")
 	for i, c := range []struct {
 		ref      string
 		uid, gid int
-	}{{"generation@0", 2000, 200}, {"generation@0", userID, groupID}, {"generation@1", 3000, 300}, {"generation@3", userID, groupID}} {
+	}{{"descendant@0", 2000, 200}, {"descendant@0", userID, groupID}, {"descendant@1", 3000, 300}, {"descendant@3", userID, groupID}} {
 		fork := podOfUser(n, fmt.Sprint("fork", i), int64(c.uid), int64(c.gid))
 		mustMount(fork, forkOf(scratch("s"), c.ref))
 		wantSameFiles(t, want, describeFiles(t, pathIn(fork, "s/"), c.uid, c.gid))
-		mustSnapshot(fork, "s", fmt.Sprint("generation@", i+1))
+		mustSnapshot(fork, "s", fmt.Sprint("descendant@", i+1))
 
 		user := fork.Ctr.AsUser(c.uid, c.gid)
 		for _, name := range []string{"root-only/key", "acl"} {
@@ -187,9 +188,9 @@ func TestSparseFilesStaySparseInSnapshotsAndForks(t *testing.T) {
 	createSparseFiles(t, pathIn(p, "s0/"))
 	want := describeFiles(t, pathIn(p, "s0/"), userID, groupID)
 	for i := range 2 {
-		ref, fork := fmt.Sprint("generation@", i), fmt.Sprint("s", i+1)
-		if info, err := os.Stat(mustSnapshot(p, fmt.Sprint("s", i), ref)); err != nil || info.Size() > 64<<10 {
-			t.Errorf("the snapshot is %+v, %v", info, err)
+		ref, fork := fmt.Sprint("descendant@", i), fmt.Sprint("s", i+1)
+		if head := mustSnapshot(p, fmt.Sprint("s", i), ref); pack.TotalSize(head.Packs) > 64<<10 {
+			t.Errorf("the snapshot is %+v", head)
 		}
 		mounts = append(mounts, forkOf(scratch(fork), ref))
 		mustMount(p, mounts...)
@@ -216,24 +217,28 @@ func TestTheRootOfACopyKeepsItsAttributesThroughAReboot(t *testing.T) {
 	}
 }
 
-func TestASnapshotThatWasReplacedOnTheClaimIsRefusedAlthoughItMatchesItsFileName(t *testing.T) {
+func TestASnapshotThatWasReplacedOnTheClaimIsRefusedAlthoughItMatchesItsRecord(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	origin, p := n.RunningPod("origin"), n.RunningPod("pod")
 	mustMount(origin, scratch("s"))
 	write(origin, "s/file", "genuine")
 	genuine := mustSnapshot(origin, "s", "a@1")
-	pinned := "a@1@" + strings.Replace(strings.TrimSuffix(filepath.Base(genuine), ".layer"), "-", ":", 1)
+	pinned := withDigest(n, "a@1")
 	write(origin, "s/file", "forged")
-	forged := mustSnapshot(origin, "s", "b@2")
-	planted, kept := filepath.Join(filepath.Dir(genuine), filepath.Base(forged)), filepath.Join(n.SharedVolume, "kept")
-	must(t, errors.Join(os.Rename(genuine, kept), os.Rename(forged, planted)))
+	forged := mustSnapshot(origin, "s", "a@2")
+	dir, kept := storeDir(n, "a@1"), filepath.Join(n.SharedVolume, "kept")
+	must(t, errors.Join(os.Rename(dir, kept), os.Rename(storeDir(n, "a@2"), dir)))
 
 	mustMount(origin, scratch("s"), forkOf(scratch("cached"), "a@1")) // this must not get into a fork with the digest
 	mustRefuse(p, forkOf(scratch("s"), pinned), grant.CodeSnapshotRefused, "digest")
-	must(t, os.Rename(planted, genuine))
-	mustRefuse(p, forkOf(scratch("t"), pinned), grant.CodeSnapshotRefused, "digest")
-	must(t, os.Rename(kept, genuine))
+
+	// The record is the genuine one, and its pack is forged.
+	planted, intact := packPath(n, "a@1", genuine.Packs[0]), filepath.Join(n.SharedVolume, "intact")
+	must(t, errors.Join(os.Rename(dir, storeDir(n, "a@2")), os.Rename(kept, dir)))
+	must(t, errors.Join(os.Rename(planted, intact), os.Rename(packPath(n, "a@2", forged.Packs[0]), planted)))
+	mustRefuse(p, forkOf(scratch("t"), pinned), grant.CodeSnapshotRefused, "damaged")
+	must(t, os.Rename(intact, planted))
 	mustMount(p, forkOf(scratch("u"), pinned))
 	mustRead(p, "u/file", "genuine")
 }

@@ -162,21 +162,21 @@ func TestAPowerCutLosesNoSyncedWriteAndLeavesNoHalfSnapshot(t *testing.T) {
 	fork := forkOf(app, "deps@deleted")
 	fork.Target = "fork"
 	mustMount(p, app, fork)
-	must(t, os.RemoveAll(snapshotDir(n.Node, "deps@deleted")))
+	must(t, os.RemoveAll(storeDir(n.Node, "deps@deleted")))
 	down.Store(true)
 
 	rounds := soak.Size(3, 40)
 	var synced []string
 	for round := range rounds {
 		ref, earlier := fmt.Sprint("cut@", round), slices.Clone(synced)
-		must(t, os.MkdirAll(snapshotDir(n.Node, ref), 0o700))
+		prepareSnapshot(n.Node, ref)
 		runProgram(t, "sync", "--file-system", n.SharedVolume)
 		requests := grant.SnapshotRequests{ref: {Target: "app", Copy: mountedCopy(p, "app").ID}}
 		n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
 		p.Reconcile()
 		synced = append(synced, cutWhileWriting(t, p, []string{"app", "fork"}, 2+rand.IntN(60), cut)...)
 		rebootDisks(t, p, root, claim)
-		left, _ := filepath.Glob(snapshotDir(n.Node, ref) + "/*")
+		left, _ := filepath.Glob(storeDir(n.Node, ref) + "/*/*")
 		t.Logf("after %d writes, the power cut has left %v", len(synced), left)
 		startAgain(p)
 		for _, path := range synced {

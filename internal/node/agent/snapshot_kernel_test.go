@@ -12,16 +12,52 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
-// snapshotDir returns the directory of the snapshot "NAME@ID" in the namespace of the tests' Pods.
-func snapshotDir(n *agenttest.Node, ref string) string {
-	_, uid, _ := strings.Cut(ref, "@")
-	return filepath.Join(n.SharedVolume, storedir.Root, storedir.Dir("sandboxes", uid))
+// inStore returns the directory of the snapshot or workspace "NAME@ID" in the namespace of the tests' Pods.
+func inStore(n *agenttest.Node, ref string) recordstest.Dir {
+	return recordstest.Dir{Volume: n.SharedVolume, Namespace: "sandboxes", Ref: ref}
+}
+
+// storeDir returns the path of that directory.
+func storeDir(n *agenttest.Node, ref string) string { return inStore(n, ref).Path() }
+
+// prepareSnapshot acts as the controller, before it requests a snapshot.
+func prepareSnapshot(n *agenttest.Node, ref string) {
+	n.T.Helper()
+	must(n.T, inStore(n, ref).Create(n.T.Context(), records.KindSnapshot))
+}
+
+func storedHead(n *agenttest.Node, ref string) records.Record {
+	n.T.Helper()
+	head, err := inStore(n, ref).Series().Head(n.T.Context())
+	must(n.T, err)
+	return head
+}
+
+// openStored opens the newest checkpoint of a snapshot or a workspace.
+func openStored(n *agenttest.Node, ref string) *checkpoints.Opened {
+	n.T.Helper()
+	opened, err := checkpoints.Open(n.T.Context(), checkpoints.Ref{Series: inStore(n, ref).Series()})
+	must(n.T, err)
+	n.T.Cleanup(opened.Close)
+	return opened
+}
+
+func packPath(n *agenttest.Node, ref string, p pack.Pack) string {
+	return filepath.Join(storeDir(n, ref), "packs", p.Name)
+}
+
+// withDigest returns the reference that pins the content of a stored snapshot.
+func withDigest(n *agenttest.Node, ref string) string {
+	return ref + "@" + storedHead(n, ref).Newest().Root.String()
 }
 
 // requestSnapshot acts as the controller, until the agent has reported the result.
@@ -34,7 +70,7 @@ func requestSnapshot(p *agenttest.Pod, target, ref string) grant.SnapshotStatus 
 func snapshotOf(p *agenttest.Pod, request grant.SnapshotRequest, ref string) (status grant.SnapshotStatus) {
 	n := p.N
 	n.T.Helper()
-	must(n.T, os.MkdirAll(snapshotDir(n, ref), 0o700))
+	prepareSnapshot(n, ref)
 	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: request}.Encode() })
 	p.AwaitStatus(func(*grant.Status) bool {
 		api, _ := n.API.Pod(p.UID)
@@ -49,15 +85,15 @@ func snapshotOf(p *agenttest.Pod, request grant.SnapshotRequest, ref string) (st
 	return status
 }
 
-// mustSnapshot returns the path of the snapshot's file.
-func mustSnapshot(p *agenttest.Pod, target, ref string) string {
+// mustSnapshot returns the snapshot's newest record.
+func mustSnapshot(p *agenttest.Pod, target, ref string) records.Record {
 	p.N.T.Helper()
 	status := requestSnapshot(p, target, ref)
-	file := filepath.Join(snapshotDir(p.N, ref), strings.Replace(status.Digest, ":", "-", 1)+".layer")
-	if info, err := os.Stat(file); err != nil || info.Size() != status.Total {
-		p.N.T.Fatalf("the status is %+v: %v", status, err)
+	head := storedHead(p.N, ref)
+	if status.Digest == "" || status.Digest != head.Newest().Root.String() || status.Total != pack.TotalSize(head.AllPacks()) {
+		p.N.T.Fatalf("the status is %+v, and the head %+v", status, head)
 	}
-	return file
+	return head
 }
 
 func forkOf(m grant.Mount, ref string) grant.Mount {
@@ -98,7 +134,7 @@ func TestForksStartFromASnapshotAndAreIndependentOfItAndOfEachOther(t *testing.T
 	}
 
 	mustSnapshot(first, "app", "more@2")
-	must(t, os.RemoveAll(snapshotDir(n.Node, "deps@1")))
+	must(t, os.RemoveAll(storeDir(n.Node, "deps@1")))
 	mustMount(origin, forkOf(app, "more@2"))
 	if got, want := mountedCopy(origin, "app").Key, forkOf(app, "more@2").CopyKey(); got != want {
 		t.Errorf("the copy has the key %q, want %q", got, want)
@@ -175,14 +211,14 @@ func TestASnapshotThatDoesNotFitTheMountIsRefused(t *testing.T) {
 
 	mustRefuse(stranger, forkOf(scratch("s"), "good@1"), grant.CodeSnapshotRefused, "another namespace")
 	mustRefuse(p, forkOf(copyOf(n.repository("s")), "good@1"), grant.CodeSnapshotRefused, "has the base empty")
-	must(t, os.MkdirAll(snapshotDir(n.Node, "pending@2"), 0o700))
+	prepareSnapshot(n.Node, "pending@2")
 	mustRefuse(p, forkOf(scratch("s"), "pending@2"), grant.CodeSnapshotRefused, "is not ready")
 	for ref, damage := range map[string]func(string) string{
-		"flipped@3":   func(s string) string { return strings.Replace(s, "precious", "previous", 1) },
+		"flipped@3":   func(s string) string { return string([]byte{s[0] ^ 1}) + s[1:] },
 		"truncated@4": func(s string) string { return s[:len(s)-1] },
 		"emptied@5":   func(string) string { return "" },
 	} {
-		file := mustSnapshot(origin, "s", ref)
+		file := packPath(n.Node, ref, mustSnapshot(origin, "s", ref).Packs[0])
 		content, err := os.ReadFile(file)
 		must(t, err)
 		must(t, os.WriteFile(file, []byte(damage(string(content))), 0o600))
@@ -205,8 +241,8 @@ func TestAFailedSnapshotHasACodeAndLeavesTheMountWritable(t *testing.T) {
 		if st := requestSnapshot(p, target, ref); st.Code != code || !strings.Contains(st.Message, reason) {
 			t.Errorf("%s: the status is %+v, want %s with %q", ref, st, code, reason)
 		}
-		if complete, _ := filepath.Glob(snapshotDir(n, ref) + "/*.layer"); len(complete) > 0 {
-			t.Errorf("%s: stored %v", ref, complete)
+		if left, _ := filepath.Glob(storeDir(n, ref) + "/packs/*"); len(left) > 0 || storedHead(n, ref).Newest().Exists() {
+			t.Errorf("%s: stored %v", ref, left)
 		}
 		write(p, "s/after", ref)
 	}
@@ -214,14 +250,14 @@ func TestAFailedSnapshotHasACodeAndLeavesTheMountWritable(t *testing.T) {
 	mustFail("ro", "a@2", grant.CodeSnapshotFailed, "no copy-on-write mount at ro")
 	mustFail("d", "a@3", grant.CodeSnapshotFailed, "has no snapshots")
 
-	write(p, "s/file", strings.Repeat("x", 2*mebibyte))
+	write(p, "s/file", string(randomBytes(2*mebibyte)))
 	limited := grant.SnapshotRequest{Target: "s", Copy: mountedCopy(p, "s").ID, MaxBytes: 2 * mebibyte}
 	st := snapshotOf(p, limited, "large@8")
-	if left, err := os.ReadDir(snapshotDir(n, "large@8")); st.Code != grant.CodeLimitExceeded || err != nil || len(left) > 0 {
+	if left, err := filepath.Glob(storeDir(n, "large@8") + "/packs/*"); st.Code != grant.CodeLimitExceeded || err != nil || len(left) > 0 {
 		t.Errorf("above its maximum, the status is %+v, and the claim has %v (%v)", st, left, err)
 	}
-	must(t, os.MkdirAll(snapshotDir(n, "full@4"), 0o700))
-	must(t, unix.Mount("tmpfs", snapshotDir(n, "full@4"), "tmpfs", 0, "size=1m"))
+	must(t, os.MkdirAll(storeDir(n, "full@4"), 0o700))
+	must(t, unix.Mount("tmpfs", storeDir(n, "full@4"), "tmpfs", 0, "size=1m"))
 	mustFail("s", "full@4", grant.CodeNoSpace, "the shared volume is full")
 
 	mount, err := os.OpenRoot(filepath.Join(p.VolumePath(), "s"))
@@ -247,7 +283,7 @@ func TestAStoredSnapshotIsNotReplacedWhenItsRequestIsRepeated(t *testing.T) {
 	first := mustSnapshot(p, "s", "a@1")
 	write(p, "s/file", "later")
 	n.Restart()
-	if again := mustSnapshot(p, "s", "a@1"); again != first {
-		t.Errorf("the snapshot was %s, and is now %s", first, again)
+	if again := mustSnapshot(p, "s", "a@1"); again.Newest() != first.Newest() {
+		t.Errorf("the snapshot was %+v, and is now %+v", first, again)
 	}
 }

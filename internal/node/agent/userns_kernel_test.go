@@ -3,7 +3,6 @@ package agent_test
 import (
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,7 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
-	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
@@ -152,18 +151,15 @@ func TestAnUpdatedSecretKeepsItsOwnerInAUserNamespace(t *testing.T) {
 const aclName = "system.posix_acl_access"
 
 // wantOwnIDs checks that a snapshot has no ID of the node, and that the ACL of the file "private" names the user 7.
-func wantOwnIDs(t *testing.T, snapshot string) {
+func wantOwnIDs(t *testing.T, snapshot layer.Tree) {
 	t.Helper()
-	content, err := os.ReadFile(snapshot)
-	must(t, err)
 	path := t.TempDir()
 	dir, err := beneath.OpenRoot(path)
 	must(t, err)
 	defer dir.Close()
-	file := layer.File{ReaderAt: bytes.NewReader(content), Size: int64(len(content)), Digest: fmt.Sprintf("sha256:%x", sha256.Sum256(content))}
-	header, err := layer.ReadHeader(file)
+	header, err := layer.ReadHeader(t.Context(), snapshot)
 	must(t, err)
-	_, err = layer.Restore(t.Context(), []layer.File{file}, dir, layer.RestoreOptions{Owner: header.Owner})
+	_, err = layer.Restore(t.Context(), snapshot, dir, layer.RestoreOptions{Owner: header.Owner})
 	must(t, errors.Join(err, filepath.WalkDir(path, func(name string, d fs.DirEntry, err error) error {
 		var st unix.Stat_t
 		err, acl := errors.Join(err, unix.Lstat(name, &st)), make([]byte, len(aclFor(7, 8)))
@@ -189,7 +185,8 @@ func TestASnapshotIsForkedBetweenPodsWithAndWithoutAUserNamespace(t *testing.T) 
 	must(t, origin.Ctr.WriteFile(in+"app/root", nil, 0o600))
 	must(t, origin.Ctr.AsUser(userID, groupID).Remove(in+"app/run.sh"))
 	must(t, unix.Setxattr(filepath.Join(origin.VolumePath(), "app/private"), aclName, aclFor(highRange+7, highRange+8), 0))
-	wantOwnIDs(t, mustSnapshot(origin, "app", "first@1"))
+	mustSnapshot(origin, "app", "first@1")
+	wantOwnIDs(t, openStored(origin.N, "first@1").Changes)
 
 	for i, p := range []*agenttest.Pod{plain, last} {
 		mustMount(p, forkOf(app, []string{"first@1", "next@2"}[i]))
@@ -199,7 +196,9 @@ func TestASnapshotIsForkedBetweenPodsWithAndWithoutAUserNamespace(t *testing.T) 
 		if _, err := p.Ctr.AsUser(7, 7).ReadFile(in + "app/private"); err != nil {
 			t.Errorf("the user of the ACL cannot read in %s: %v", p.UID, err)
 		}
-		wantOwnIDs(t, mustSnapshot(p, "app", fmt.Sprint("next@", i+2)))
+		next := fmt.Sprint("next@", i+2)
+mustSnapshot(p, "app", next)
+wantOwnIDs(t, openStored(p.N, next).Changes)
 	}
 	reset(last, "app")
 	write(last, "app/README.md", "after a reset")

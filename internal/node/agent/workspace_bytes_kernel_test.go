@@ -13,10 +13,12 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/snapshotdir"
+	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
@@ -29,7 +31,7 @@ type storeVolume struct {
 
 func mountStore(t *testing.T, n *agenttest.Node, size int64) storeVolume {
 	t.Helper()
-	v := storeVolume{t: t, dir: filepath.Join(n.SharedVolume, snapshotdir.Reserved)}
+	v := storeVolume{t: t, dir: filepath.Join(n.SharedVolume, storedir.Reserved)}
 	must(t, os.MkdirAll(v.dir, 0o700))
 	must(t, unix.Mount("tmpfs", v.dir, "tmpfs", 0, fmt.Sprint("huge=never,size=", size)))
 	return v
@@ -203,4 +205,52 @@ func TestASaveStoresLittleMoreThanWhatHasChanged(t *testing.T) {
 		}
 	}
 	mustResumeElsewhere(p, copyNodeBeside(t, n).RunningPod("next"), m)
+}
+
+// stepUpTo advances a clock a little, unless it has reached the limit.
+func stepUpTo(clock *clocktesting.FakeClock, limit time.Time) {
+	if clock.Now().Before(limit) {
+		clock.Step(100 * time.Millisecond)
+	}
+}
+
+// After ten minutes, a save is tried again in any case, so the clock stops before that.
+func TestTheRetriesOfASaveThatDoesNotFitLeaveTheSharedVolumeToOthers(t *testing.T) {
+	t.Parallel()
+	n, clock := agenttest.NewNode(t), clocktesting.NewFakeClock(time.Now())
+	n.Clock = clock
+	enableCopyOnWrite(n)
+	volume := mountStore(t, n, 12*mebibyte)
+	must(t, writeRandom(8*mebibyte)(volume.dir+"/other"))
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	content := string(randomBytes(6 * mebibyte))
+	write(p, "w/file", content)
+	before, started := volume.used(), clock.Now()
+	if result := saveNow(p, "w"); result.Failure.Code != grant.CodeNoSpace {
+		t.Fatalf("the result is %+v", result)
+	}
+
+	// Unlike the usage, the time of the directory's last change shows even the shortest attempt.
+	packs := storeDir(n, workspaceRef) + "/packs"
+	must(t, os.Chtimes(packs, time.Unix(0, 0), time.Unix(0, 0)))
+	mustMount(p)
+	mustReportOnWorkspace(p, grant.CodeNoSpace, "the shared volume is full")
+	failures := operationsWith(n, "save", "failure")
+	for retry := range 3 {
+		await.Until(t, "a retry", func() bool {
+			stepUpTo(clock, started.Add(4*time.Minute))
+			return operationsWith(n, "save", "failure") > failures+float64(retry)
+		})
+	}
+	info, err := os.Stat(packs)
+	if must(t, err); info.ModTime().Unix() != 0 || volume.used() > before+mebibyte/4 {
+		t.Errorf("the packs have changed at %v, and the volume has grown by %d bytes", info.ModTime(), volume.used()-before)
+	}
+
+	must(t, os.Remove(volume.dir+"/other"))
+	await.Until(t, "the release", func() bool { stepUpTo(clock, started.Add(8*time.Minute)); return headOf(n).Released })
+	next := copyNodeBeside(t, n).RunningPod("next")
+	mustMount(next, m)
+	mustRead(next, "w/file", content)
 }

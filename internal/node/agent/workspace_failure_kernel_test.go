@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io/fs"
 	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -17,9 +19,10 @@ import (
 	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/soak"
@@ -28,16 +31,14 @@ import (
 // recoveredFile returns a file of what a superseded writer has stored, or "" if that is nothing.
 func recoveredFile(n *agenttest.Node, writer, path string) string {
 	n.T.Helper()
-	store := storedWorkspace(n)
-	store.Recovered = writer
-	head, err := store.Head()
-	if must(n.T, err); head.Number == 0 {
+	opened, err := checkpoints.Open(n.T.Context(), checkpoints.Ref{Series: inStore(n, workspaceRef).Series(), Recovered: writer})
+	if errors.Is(err, fs.ErrNotExist) {
 		return ""
 	}
-	chain, closeChain, err := store.OpenChain(head.Chain)
-	defer closeChain()
+	must(n.T, err)
+	defer opened.Close()
 	var content bytes.Buffer
-	must(n.T, errors.Join(err, layer.ExportFile(n.T.Context(), &content, chain, path)))
+	must(n.T, layer.ExportFile(n.T.Context(), &content, opened.Content, path))
 	return content.String()
 }
 
@@ -61,15 +62,17 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 			m.Takeover = saved.Writer.ID
 			mustMount(p, m)
 			mustRead(p, "w/file", "saved")
-			mustHaveLost(p, "w", grant.Loss{Cause: grant.LossTakeover, SavedAt: saved.LastSave().SavedAt})
-			for range 4 {
-				write(p, "w/file", strings.Repeat("n", 2*mebibyte))
+			mustHaveLost(p, "w", grant.Loss{Cause: grant.LossTakeover, SavedAt: saved.Newest().SavedAt})
+			var newest string
+			for range 4 { // until the checkpoint of the lost node has given way
+				newest = string(randomBytes(8 * mebibyte))
+				write(p, "w/file", newest)
 				mustSave(p, "w")
 			}
-			absent(t, filepath.Join(snapshotDir(n, workspaceRef), saved.LastSave().Name))
+			await.Until(t, "the prune", func() bool { return !slices.Contains(headOf(n).Checkpoints, saved.Newest()) })
 			suspend(p)
 			newer := headOf(n)
-			if len(newer.Takeovers) != 1 || newer.Takeovers[0].Save != saved.LastSave() || newer.Takeovers[0].From.Pod != "old" {
+			if len(newer.Takeovers) != 1 || newer.Takeovers[0].Checkpoint != saved.Newest() || newer.Takeovers[0].From.Pod != "old" {
 				t.Errorf("the head is %+v", newer)
 			}
 
@@ -86,7 +89,7 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 			case "rebooted":
 				reboot(t, lost, old)
 				startAgain(old)
-				mustRead(old, "w/file", strings.Repeat("n", 2*mebibyte))
+				mustRead(old, "w/file", newest)
 				suspend(old)
 			default:
 				must(t, old.Ctr.Stop())
@@ -94,7 +97,7 @@ func TestALostNodeCannotReplaceNewerWorkAndItsChangesAreRecovered(t *testing.T) 
 				lost.Restart()
 				awaitForgotten(old)
 			}
-			if got, head := recoveredFile(n, saved.Writer.ID, "file"), headOf(n); got != want || head.LastSave() != newer.LastSave() || !head.Released {
+			if got, head := recoveredFile(n, saved.Writer.ID, "file"), headOf(n); got != want || head.Newest() != newer.Newest() || !head.Released {
 				t.Errorf("recovered %q, want %q; the head is %+v", got, want, head)
 			}
 			mustHaveNoCopies(t, lost)
@@ -134,10 +137,10 @@ func TestASecondPodWaitsWithAReasonAndAnEndedPodOnlyForAWhile(t *testing.T) {
 func TestAFullClaimLosesNothingAndThePodCanTakeItsWorkspaceBack(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
+	mountStore(t, n, mebibyte)
 	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
-	must(t, unix.Mount("tmpfs", snapshotDir(n, workspaceRef), "tmpfs", 0, "size=1m"))
 	mustMount(p, m)
-	write(p, "w/large", strings.Repeat("x", 2*mebibyte))
+	write(p, "w/large", string(randomBytes(2*mebibyte)))
 	write(p, "w/small", "kept")
 	if st := saveNow(p, "w"); st.Failure.Code != grant.CodeNoSpace {
 		t.Errorf("the status is %+v", st)
@@ -164,9 +167,10 @@ func TestAFullNodeRefusesAWorkspaceButSavesThoseThatItHas(t *testing.T) {
 		t.Error("the refused Pod has the workspace")
 	}
 	mustMount(p, m)
-	write(p, "w/periodic", strings.Repeat("p", 2*mebibyte))
+	periodic := string(randomBytes(2*mebibyte))
+	write(p, "w/periodic", periodic)
 	empty := fill(t, n.Overlay.Root)
-	if head := mustSave(p, "w"); head.LastSave().Size < 2*mebibyte {
+	if head := mustSave(p, "w"); head.Newest().Added < 2*mebibyte {
 		t.Errorf("the head is %+v", head)
 	}
 	write(p, "w/final", "f")
@@ -175,89 +179,25 @@ func TestAFullNodeRefusesAWorkspaceButSavesThoseThatItHas(t *testing.T) {
 	empty()
 	next := copyNodeBeside(t, n).RunningPod("next")
 	mustMount(next, m)
-	mustRead(next, "w/periodic", strings.Repeat("p", 2*mebibyte))
+	mustRead(next, "w/periodic", periodic)
 	mustRead(next, "w/final", "f")
 }
 
-func TestADamagedWorkspaceIsRefusedUntilItsUserAcceptsTheLoss(t *testing.T) {
-	t.Parallel()
-	n := newCopyNode(t)
-	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
-	mustMount(p, m)
-	for _, content := range []string{"first", "precious", "third"} {
-		write(p, "w/file", content)
-		mustSave(p, "w")
-	}
-	suspend(p)
-	n.Restart()
-	head, dir := headOf(n), snapshotDir(n, workspaceRef)
-	damage := func(name, from, to string) (undo func()) {
-		content, err := os.ReadFile(filepath.Join(dir, name))
-		must(t, errors.Join(err, os.WriteFile(filepath.Join(dir, name), bytes.Replace(content, []byte(from), []byte(to), 1), 0o600)))
-		return func() { must(t, os.WriteFile(filepath.Join(dir, name), content, 0o600)) }
-	}
-	undo := damage("5.json", "chain", "chair")
-	mustRefuse(p, m, grant.CodeWorkspaceRefused, "5.json does not match its checksum")
-	undo()
-	damage(head.Chain[1].Name, "precious", "previous")
-	mustRefuse(p, m, grant.CodeWorkspaceRefused, "set the takeover "+head.Chain[1].Name+" to lose all changes since the save of")
-	await.Until(n.T, "the release", func() bool { return headOf(n).Released })
-
-	m.Takeover = head.Chain[1].Name
-	mustMount(p, m)
-	mustRead(p, "w/file", "first")
-	mustHaveLost(p, "w", grant.Loss{Cause: grant.LossDamage, SavedAt: head.Chain[0].SavedAt})
-	if now := headOf(n); len(now.Takeovers) != 1 || now.Takeovers[0].Save != head.Chain[0] || now.Takeovers[0].Damaged != m.Takeover {
-		t.Errorf("the head is %+v", now)
-	}
-}
-
-func TestANodeSavesEverythingAgainIfTheClaimHasLostASave(t *testing.T) {
+func TestUnsavedChangesAreDroppedOnlyWithProofOfThePurge(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
 	mustMount(p, m)
 	write(p, "w/file", "work")
-	must(t, os.Remove(filepath.Join(snapshotDir(n, workspaceRef), mustSave(p, "w").LastSave().Name)))
-	suspend(p)
-	n.Restart()
-	mustMount(p, m)
-	mustRead(p, "w/file", "work")
-}
-
-func TestAForkIgnoresTheFileOfAnEarlierAttempt(t *testing.T) {
-	t.Parallel()
-	n := newCopyNode(t)
-	p := n.RunningPod("pod")
-	mustMount(p, scratch("s"))
-	write(p, "s/file", "work")
-	file := mustSnapshot(p, "s", "base@1")
-	// Whichever order the directory lists them in, one of these precedes the snapshot's.
-	must(t, os.Rename(file, file+".away"))
-	for i := range 32 {
-		if i == 16 {
-			must(t, os.Link(file+".away", file))
-		}
-		must(t, os.Link(file+".away", fmt.Sprintf("%s/sha256-%064d.layer", filepath.Dir(file), i)))
-	}
-	mustMount(p, forkOf(scratch("fork"), "base@1@"+strings.Replace(strings.TrimSuffix(filepath.Base(file), ".layer"), "-", ":", 1)))
-	mustRead(p, "fork/file", "work")
-}
-
-func TestUnsavedChangesAreDroppedOnlyWithProofOfTheDeletion(t *testing.T) {
-	t.Parallel()
-	n := newCopyNode(t)
-	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
-	mustMount(p, m)
-	write(p, "w/file", "work")
-	must(t, os.RemoveAll(snapshotDir(n, workspaceRef)))
+	restoreClaim := hideWorkspace(n)
 	mustRefuse(n.RunningPod("late"), m, grant.CodeWorkspaceRefused, "it has been deleted")
 	mustMount(p)
 	mustReportOnWorkspace(p, grant.CodeSaveFailed, "does not exist")
 	n.Restart()
 	mustMount(p, m)
 	mustRead(p, "w/file", "work")
-	must(t, os.WriteFile(filepath.Join(n.SharedVolume, storedir.Root, storedir.Tombstone("sandboxes", "w1")), nil, 0o600))
+	restoreClaim()
+	must(t, inStore(n, workspaceRef).Purge(t.Context()))
 	suspend(p)
 	mustHaveNoCopies(t, n)
 }
@@ -268,7 +208,7 @@ func TestAHungClaimDelaysOnlyTheSave(t *testing.T) {
 	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
 	mustMount(p, m)
 	write(p, "w/file", "work")
-	s := serve(t, snapshotDir(n, workspaceRef), rules{})
+	s := serve(t, storeDir(n, workspaceRef), rules{})
 	arrived := s.hang()
 	mustMount(p)
 	<-arrived
@@ -292,7 +232,7 @@ func TestAHungClaimGivesAMountAReasonAndBlocksNoOtherSave(t *testing.T) {
 	mustMount(p, m)
 	write(p, "w/file", "work")
 	suspend(p)
-	s := serve(t, snapshotDir(n, workspaceRef), rules{})
+	s := serve(t, storeDir(n, workspaceRef), rules{})
 	arrived := s.hang()
 	p.Grant(m)
 	p.Reconcile()
@@ -300,7 +240,7 @@ func TestAHungClaimGivesAMountAReasonAndBlocksNoOtherSave(t *testing.T) {
 
 	healthy := scratch("w")
 	healthy.Workspace = "grace@w2"
-	must(t, os.Mkdir(snapshotDir(n, healthy.Workspace), 0o700))
+	must(t, inStore(n, healthy.Workspace).Create(t.Context(), records.KindWorkspace))
 	mustMount(other, healthy)
 	write(other, "w/file", "more")
 	suspend(other)
@@ -326,20 +266,19 @@ func TestAWorkspaceWhoseBaseIsGoneIsRefusedAndReturnsWithIt(t *testing.T) {
 	a, b := first.RunningPod("a"), second.RunningPod("b")
 	mustMount(a, copyOf(first.repository("app")))
 	write(a, "app/deps", "installed")
-	base := mustSnapshot(a, "app", "base@1")
-	m := workspaceOf(first.Node, copyOf(first.repository("app")))
-	m.Snapshot = "base@1@" + strings.Replace(strings.TrimSuffix(filepath.Base(base), ".layer"), "-", ":", 1)
-	linked := filepath.Join(snapshotDir(first.Node, workspaceRef), filepath.Base(base))
-	must(t, os.Link(base, linked))
+	mustSnapshot(a, "app", "base@1")
+	m := workspaceOn(first.Node, copyOf(first.repository("app")), "base@1")
+	linked := packPath(first.Node, workspaceRef, headOf(first.Node).Snapshot.Packs[0])
+	away := filepath.Join(first.SharedVolume, "away")
 	mustMount(a, m)
 	first.copyIn(a).run("rm run.sh; echo work >notes")
 
 	down.Store(true)
 	mustKeepOnly(a)
-	must(t, os.Remove(linked))
-	mustRefuse(b, m, grant.CodeWorkspaceRefused, filepath.Base(base))
+	must(t, os.Rename(linked, away))
+	mustRefuse(b, m, grant.CodeWorkspaceRefused, "damaged")
 	suspend(b)
-	must(t, os.Link(base, linked))
+	must(t, os.Rename(away, linked))
 	mustRefuse(b, m, grant.CodeMountFailed, "no git server could be reached")
 	suspend(b)
 	if head := headOf(first.Node); !head.Released || head.Writer.Pod != "a" {

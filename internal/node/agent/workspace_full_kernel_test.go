@@ -16,10 +16,10 @@ import (
 )
 
 // untilFull calls create with new paths in dir until the filesystem is full.
-func untilFull(t *testing.T, dir string, generation int, create func(path string) error) {
+func untilFull(t *testing.T, dir string, round int, create func(path string) error) {
 	t.Helper()
 	for i := 0; ; i++ {
-		err := create(filepath.Join(dir, fmt.Sprint(generation, "-", i)))
+		err := create(filepath.Join(dir, fmt.Sprint(round, "-", i)))
 		if errors.Is(err, unix.ENOSPC) {
 			return
 		}
@@ -70,33 +70,33 @@ func TestAFullWorkspaceIsSavedAndRestoredAndNeverExceedsItsSize(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := newCopyNode(t)
-			generations := soak.Size(1, 20)
+			rounds := soak.Size(1, 20)
 			p, next, m := n.RunningPod("a"), copyNodeBeside(t, n).RunningPod("b"), workspaceOf(n, scratch("w"))
 			mustMount(p, m)
 			var first int64
-			for generation := range generations {
+			for round := range rounds {
 				dir := filepath.Join(p.VolumePath(), "w")
-				// Every other generation replaces a part of the files, so that the chain is also compacted.
+				// Every other round replaces a part of the files, so that the store is also pruned.
 				old, _ := filepath.Glob(dir + "/*")
-				for i := generation % 3; generation%2 == 0 && i < len(old); i += 3 {
+				for i := round % 3; round%2 == 0 && i < len(old); i += 3 {
 					must(t, os.Remove(old[i]))
 				}
-				untilFull(t, dir, generation, create)
+				untilFull(t, dir, round, create)
 				var disk unix.Statfs_t
 				if must(t, unix.Statfs(dir, &disk)); name == "every inode" && disk.Ffree > 0 || allocatedIn(t, dir) > m.Size {
-					t.Fatalf("generation %d has %d bytes, and %d free inodes", generation, allocatedIn(t, dir), disk.Ffree)
+					t.Fatalf("round %d has %d bytes, and %d free inodes", round, allocatedIn(t, dir), disk.Ffree)
 				}
 				mustResumeElsewhere(p, next, m)
 				p, next = next, p
-				if stored := allocatedIn(t, snapshotDir(n, workspaceRef)); stored > 3*m.Size {
-					t.Fatalf("generation %d takes %d bytes on the shared volume", generation, stored)
+				if stored := allocatedIn(t, storeDir(n, workspaceRef)+"/*"); stored > 3*m.Size {
+					t.Fatalf("round %d takes %d bytes on the shared volume", round, stored)
 				}
-				used := headOf(n).Used
-				if generation == 0 {
+				used := headOf(n).Newest().Used
+				if round == 0 {
 					first = used
 				}
 				if images, _ := filepath.Glob(p.N.Overlay.Root + "/copies/*/disk.img"); used > first+mebibyte/4 || fileSize(t, images[0]) != m.Size {
-					t.Fatalf("generation %d uses %d bytes, and the first %d", generation, used, first)
+					t.Fatalf("round %d uses %d bytes, and the first %d", round, used, first)
 				}
 			}
 		})

@@ -16,11 +16,12 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/contract/nodeview"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
@@ -29,23 +30,23 @@ const workspaceRef = "ada@w1"
 
 // workspaceOf acts as the controller: it creates the workspace's directory, and returns its entry.
 func workspaceOf(n *agenttest.Node, m grant.Mount) grant.Mount {
-	must(n.T, os.MkdirAll(snapshotDir(n, workspaceRef), 0o700))
+	must(n.T, inStore(n, workspaceRef).Create(n.T.Context(), records.KindWorkspace))
 	m.Workspace = workspaceRef
 	return m
 }
 
-func storedWorkspace(n *agenttest.Node) generations.Store {
-	return generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(snapshotDir(n, workspaceRef)) }}}
+// workspaceOn is workspaceOf for a workspace whose base is the snapshot "NAME@ID".
+func workspaceOn(n *agenttest.Node, m grant.Mount, snapshot string) grant.Mount {
+	m = workspaceOf(n, m)
+	_, err := checkpoints.LinkBases(n.T.Context(), inStore(n, workspaceRef).Series(), inStore(n, snapshot).Series(), storedHead(n, snapshot))
+	must(n.T, err)
+	m.Snapshot = withDigest(n, snapshot)
+	return m
 }
 
-func headOf(n *agenttest.Node) (head generations.Record) {
+func headOf(n *agenttest.Node) records.Record {
 	n.T.Helper()
-	for err := generations.ErrConflict; err != nil; head, err = storedWorkspace(n).Head() {
-		if !errors.Is(err, generations.ErrConflict) {
-			n.T.Fatal(err)
-		}
-	}
-	return head
+	return storedHead(n, workspaceRef)
 }
 
 // copyNodeBeside returns another node with the claim of n.
@@ -88,10 +89,10 @@ func saveNow(p *agenttest.Pod, target string) grant.SaveResult {
 	return p.Save(mountedCopy(p, target).ID)
 }
 
-func mustSave(p *agenttest.Pod, target string) generations.Record {
+func mustSave(p *agenttest.Pod, target string) records.Record {
 	p.N.T.Helper()
 	result, head := saveNow(p, target), headOf(p.N)
-	if digest := result.Checkpoint.Digest; digest == "" || digest != head.LastSave().Digest {
+	if digest := result.Checkpoint.Digest; digest == "" || digest != head.Newest().Root.String() {
 		p.N.T.Fatalf("the result is %+v, and the head %+v", result, head)
 	}
 	return head
@@ -119,12 +120,16 @@ func mustReportOnWorkspace(p *agenttest.Pod, code grant.Code, reason string) gra
 }
 
 // operations returns the number of successful operations of the node's agent.
-func operations(n *agenttest.Node, operation string) (count float64) {
+func operations(n *agenttest.Node, operation string) float64 {
+	return operationsWith(n, operation, "success")
+}
+
+func operationsWith(n *agenttest.Node, operation, result string) (count float64) {
 	families, err := n.Metrics.Gatherer().Gather()
 	must(n.T, err)
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
-			if l := m.GetLabel(); len(l) == 2 && l[0].GetValue() == operation && l[1].GetValue() == "success" {
+			if l := m.GetLabel(); len(l) == 2 && l[0].GetValue() == operation && l[1].GetValue() == result {
 				count += m.GetCounter().GetValue()
 			}
 		}
@@ -189,7 +194,7 @@ func TestAWorkspaceContinuesInTheNextPodOnAnyNode(t *testing.T) {
 	// The first node's image is outdated.
 	mustMount(c, app)
 	first.copyIn(c).expect(state, "## work...origin/work [ahead 1]\none\n750\nREADME.md\n")
-	if head := headOf(first.Node); len(head.Takeovers) > 0 || head.Writer.Pod != "c" || head.Used == 0 || operations(first.Node, "resume") != 0 {
+	if head := headOf(first.Node); len(head.Takeovers) > 0 || head.Writer.Pod != "c" || head.Newest().Used == 0 || operations(first.Node, "resume") != 0 {
 		t.Errorf("the head is %+v", head)
 	}
 }
@@ -239,7 +244,7 @@ func TestAResumeOnTheSameNodeNeedsNoRestoreUnlessTheOwnerOrSizeDiffers(t *testin
 	if len(images()) != 1 {
 		t.Errorf("the node keeps %v", images())
 	}
-	must(t, errors.Join(os.RemoveAll(snapshotDir(n, workspaceRef)), n.Agent.Resync(t.Context())))
+	must(t, errors.Join(inStore(n, workspaceRef).Purge(t.Context()), n.Agent.Resync(t.Context())))
 	await.Until(n.T, "the image is evicted", func() bool { return len(images()) == 0 })
 	mustHaveNoCopies(t, n)
 }
@@ -276,8 +281,8 @@ func TestAWorkspaceIsSavedPeriodicallyAndOnRequestOnlyIfItHasChanged(t *testing.
 	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
 	m.SaveInterval = time.Second
 	mustMount(p, m, scratch("plain"))
-	write(p, "w/large", strings.Repeat("x", 2*mebibyte))
-	await.Until(n.T, "a periodic save", func() bool { return headOf(n).LastSave().Size > 2*mebibyte })
+	write(p, "w/large", string(randomBytes(2*mebibyte)))
+	await.Until(n.T, "a periodic save", func() bool { return headOf(n).Newest().Added > 2*mebibyte })
 
 	// Neither another interval nor a discard touches the mount.
 	held, err := p.Ctr.Hold(in + "w/large")
@@ -292,7 +297,7 @@ func TestAWorkspaceIsSavedPeriodicallyAndOnRequestOnlyIfItHasChanged(t *testing.
 	write(p, "w/small", "x")
 	head := mustSave(p, "w")
 	n.Restart()
-	if idle := mustSave(p, "w"); head.LastSave().Size > 1000 || idle.Number != head.Number {
+	if idle := mustSave(p, "w"); head.Newest().Added > 1000 || idle.Number != head.Number {
 		t.Errorf("after a small change the head is %+v, and then %+v", head, idle)
 	}
 	p.RequestSave(mountedCopy(p, "plain").ID)
@@ -300,14 +305,8 @@ func TestAWorkspaceIsSavedPeriodicallyAndOnRequestOnlyIfItHasChanged(t *testing.
 		t.Errorf("another copy has a report: %+v", p.WorkspaceReports())
 	}
 
-	// Compaction bounds the storage.
-	for i := range 8 {
-		write(p, "w/large", strings.Repeat(fmt.Sprint(i), 2*mebibyte))
-		mustSave(p, "w")
-		files, _ := filepath.Glob(snapshotDir(n, workspaceRef) + "/*")
-		if len(files) > 8 {
-			t.Fatalf("the claim has %v", files)
-		}
+	if saved := head.Newest(); saved.UsedInodes < 2 || saved.UsedInodes >= saved.Inodes {
+		t.Errorf("the checkpoint is %+v", saved)
 	}
 	want, next := describeTree(p, "w"), copyNodeBeside(t, n).RunningPod("next")
 	mustMount(p, scratch("plain"))
@@ -394,7 +393,7 @@ func TestTheReportsOnAFinalSaveEndWithItAlsoIfTheAgentHasForgottenThePod(t *test
 
 // hideWorkspace makes the claim look like another one.
 func hideWorkspace(n *agenttest.Node) (restore func()) {
-	dir := snapshotDir(n, workspaceRef)
+	dir := storeDir(n, workspaceRef)
 	must(n.T, os.Rename(dir, dir+"-away"))
 	return func() { must(n.T, os.Rename(dir+"-away", dir)) }
 }
@@ -413,8 +412,9 @@ func TestARevokedWorkspaceIsNotReleasedWhileItCanBeWritten(t *testing.T) {
 	must(t, p.Ctr.Chdir(in+"w"))
 	p.Grant()
 	p.AwaitStatus(fails("w", grant.CodeHeld))
-	must(t, p.Ctr.WriteFile("held", []byte(strings.Repeat("x", mebibyte)), 0o644))
-	await.Until(n.T, "a periodic save", func() bool { return headOf(n).LastSave().Size > mebibyte })
+	held := randomBytes(mebibyte)
+	must(t, p.Ctr.WriteFile("held", held, 0o644))
+	await.Until(n.T, "a periodic save", func() bool { return headOf(n).Newest().Added > mebibyte })
 
 	must(t, p.Ctr.Chdir("/"))
 	mustReportOnWorkspace(p, grant.CodeSaveFailed, "open for writing")
@@ -427,26 +427,28 @@ func TestARevokedWorkspaceIsNotReleasedWhileItCanBeWritten(t *testing.T) {
 	next := copyNodeBeside(t, n).RunningPod("next")
 	mustMount(next, m)
 	mustRead(next, "w/outside", "late")
-	mustRead(next, "w/held", strings.Repeat("x", mebibyte))
+	mustRead(next, "w/held", string(held))
 }
 
 func TestAWorkspaceOfASnapshotOutlivesItAndHasSnapshotsUntilItsPodHasEnded(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
-	origin, p, m := n.RunningPod("origin"), n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	origin, p := n.RunningPod("origin"), n.RunningPod("pod")
 	mustMount(origin, scratch("s"))
 	write(origin, "s/kept", "base")
 	write(origin, "s/deleted", "base")
-	file := mustSnapshot(origin, "s", "base@1")
-	must(t, errors.Join(os.Link(file, filepath.Join(snapshotDir(n, workspaceRef), filepath.Base(file))), os.RemoveAll(filepath.Dir(file))))
-	m.Snapshot = "base@1@" + strings.Replace(strings.TrimSuffix(filepath.Base(file), ".layer"), "-", ":", 1)
+	mustSnapshot(origin, "s", "base@1")
+	m := workspaceOn(n, scratch("w"), "base@1")
+	must(t, os.RemoveAll(storeDir(n, "base@1")))
 	mustMount(p, m, scratch("plain"))
 	write(p, "w/new", "work")
 	write(p, "plain/new", "plain")
 	must(t, p.Ctr.Remove(in+"w/deleted"))
 
 	requests := grant.SnapshotRequests{"w@2": {Target: "w", Copy: mountedCopy(p, "w").ID}, "plain@3": {Target: "plain", Copy: mountedCopy(p, "plain").ID}}
-	must(t, errors.Join(os.Mkdir(snapshotDir(n, "w@2"), 0o700), os.Mkdir(snapshotDir(n, "plain@3"), 0o700), p.Ctr.Stop()))
+	prepareSnapshot(n, "w@2")
+	prepareSnapshot(n, "plain@3")
+	must(t, p.Ctr.Stop())
 	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
 	terminate(n, p)
 	awaitForgotten(p)

@@ -37,14 +37,14 @@ func TestOnlyTheFirstPodThatMountsAWorkspaceAfterATakeoverLearnsOfTheLoss(t *tes
 
 	// The Pod that takes the workspace over cannot restore it.
 	m.Takeover = saved.Writer.ID
-	checkpoint := snapshotDir(n, workspaceRef) + "/" + saved.LastSave().Name
+	checkpoint := packPath(n, workspaceRef, saved.Packs[0])
 	must(t, os.Rename(checkpoint, n.SharedVolume+"/away"))
 	unlucky := n.RunningPod("unlucky")
-	mustRefuse(unlucky, m, grant.CodeWorkspaceRefused, "damaged or missing")
+	mustRefuse(unlucky, m, grant.CodeWorkspaceRefused, "damaged")
 	suspend(unlucky)
 	must(t, os.Rename(n.SharedVolume+"/away", checkpoint))
 
-	want := grant.Loss{Cause: grant.LossTakeover, SavedAt: saved.LastSave().SavedAt}
+	want := grant.Loss{Cause: grant.LossTakeover, SavedAt: saved.Newest().SavedAt}
 	mustMount(p, m)
 	mustHaveLost(p, "w", want)
 	n.Restart()
@@ -60,7 +60,7 @@ func TestAPodLearnsThatTheStoreWasReplacedByABackup(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
 	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
-	dir, backup := snapshotDir(n, workspaceRef), t.TempDir()
+	dir, backup := storeDir(n, workspaceRef), t.TempDir()
 	mustMount(p, m)
 	write(p, "w/file", "early")
 	suspend(p)
@@ -77,7 +77,7 @@ func TestAPodLearnsThatTheStoreWasReplacedByABackup(t *testing.T) {
 
 	mustMount(p, m)
 	mustRead(p, "w/file", "early")
-	mustHaveLost(p, "w", grant.Loss{Cause: grant.LossRollback, SavedAt: early.LastSave().SavedAt})
+	mustHaveLost(p, "w", grant.Loss{Cause: grant.LossRollback, SavedAt: early.Newest().SavedAt})
 }
 
 func TestEachCommitIsReportedAndNeitherAnIdleWorkspaceNorARestartIs(t *testing.T) {
@@ -87,7 +87,7 @@ func TestEachCommitIsReportedAndNeitherAnIdleWorkspaceNorARestartIs(t *testing.T
 	m.SaveInterval = time.Second
 	mustMount(p, m)
 	write(p, "w/file", "work")
-	awaitReport(p, func(r grant.WorkspaceReport) bool { return r.Record > 1 && r.Record == headOf(n).Number })
+	awaitReport(p, func(r grant.WorkspaceReport) bool { return r.Record > 2 && r.Record == headOf(n).Number })
 	m.SaveInterval = time.Hour
 	mustMount(p, m)
 	head := mustSave(p, "w")
@@ -110,7 +110,7 @@ func TestChangesAreReportedWhileTheirSaveHangsAlsoByTheNextAgent(t *testing.T) {
 	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
 	mustMount(p, m)
 	write(p, "w/file", "work")
-	s := serve(t, snapshotDir(n, workspaceRef), rules{})
+	s := serve(t, storeDir(n, workspaceRef), rules{})
 	arrived := s.hang()
 	p.RequestSave(mountedCopy(p, "w").ID)
 	p.Reconcile()

@@ -18,7 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/snapshot"
 	"github.com/datalayer/node-mounts/internal/node/source/store"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
-	"github.com/datalayer/node-mounts/internal/node/source/workspace/chain"
+	"github.com/datalayer/node-mounts/internal/node/source/workspace/stored"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -88,7 +88,7 @@ func (d *Overlay) Load() ([]plan.Ref, error) {
 	d.copies = copies
 	d.forks = forks
 	d.snapshots = &snapshot.Taker{Copies: copies, Store: d.Store}
-	d.workspaces = workspace.NewManager(workspace.Config{Disk: workspace.NodeDisk(copies), Store: chain.New(d.Store), Log: d.Log, MaxPause: copies.MaxPause()})
+	d.workspaces = workspace.NewManager(workspace.Config{Disk: workspace.NodeDisk(copies), Store: stored.New(d.Store), Log: d.Log, MaxPause: copies.MaxPause()})
 	return copies.Pods(), nil
 }
 
@@ -221,7 +221,7 @@ func (d *Overlay) mountCopy(ctx context.Context, g Grant, r overlay.Request) (ov
 		return d.copies.Mount(ctx, r)
 	}
 	_, takeover := g.WorkspaceSettings()
-	return d.workspaces.Mount(ctx, workspace.Request{Request: r, OpenOptions: workspace.OpenOptions{Takeover: takeover, MinRecord: g.MinRecord()}})
+	return d.workspaces.Mount(ctx, workspace.Request{Request: r, Takeover: takeover, MinRecord: g.MinRecord()})
 }
 
 // endLease reports to the source of a base that the mount has failed.
@@ -237,8 +237,8 @@ func withBackoff(err error) error {
 	switch {
 	case !ok:
 		return err
-	case errors.Is(err, store.ErrDamaged): // each attempt reads all of the content
-		return &Error{Code: refusal.Code, Reason: refusal.Message, MinBackoff: time.Minute, MaxBackoff: time.Hour}
+	case errors.Is(err, store.ErrDamaged): // each attempt reads the damaged content again
+		return &Error{Code: refusal.Code, Reason: refusal.Message, MinBackoff: time.Minute, MaxBackoff: 10 * time.Minute}
 	case refusal.Code == grant.CodeWorkspaceInUse: // no event announces the release
 		return &Error{Code: refusal.Code, Reason: refusal.Message, MinBackoff: 50 * time.Millisecond, MaxBackoff: 2 * time.Second}
 	}

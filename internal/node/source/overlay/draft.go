@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 )
 
 // Draft is a new copy that has a record, its lower layers and an image, but is not mounted yet. The caller completes it
@@ -24,8 +24,8 @@ type Draft struct {
 
 // Content is what Draft.Restore puts into a copy.
 type Content interface {
-	// Write fills the empty upper directory. It is called a second time if the content did not fit.
-	Write(ctx context.Context, upper *beneath.Dir) error
+	// Write fills the empty upper directory of a stack. It is called a second time if the content did not fit.
+	Write(ctx context.Context, to layer.Stack) error
 	// Index describes the complete upper directory in dir, which is Layers.IndexDir.
 	Index(ctx context.Context, upper *beneath.Dir, dir string)
 }
@@ -145,12 +145,12 @@ func (d *Draft) writeAndMount(ctx context.Context, content Content) error {
 	if err := c.createDiskLayout(); err != nil {
 		return fmt.Errorf("preparing the copy's image for a restore: %w", err)
 	}
-	upper, err := c.openUpper()
+	stack, err := d.openStack()
 	if err != nil {
 		return err
 	}
-	defer upper.Close()
-	if err := whileSyncing(upper, func() error { return content.Write(ctx, upper) }); err != nil {
+	defer closeStack(stack)
+	if err := whileSyncing(stack.Upper, func() error { return content.Write(ctx, stack) }); err != nil {
 		return err
 	}
 	if err := c.mountAll(ctx, d.lower); err != nil {
@@ -160,6 +160,22 @@ func (d *Draft) writeAndMount(ctx context.Context, content Content) error {
 		return unix.ENOSPC // overlayfs falls back to read-only if it cannot use its work directory
 	}
 	return nil
+}
+
+// openStack opens the layers of a draft whose image is mounted. An empty base is left out.
+func (d *Draft) openStack() (stack layer.Stack, err error) {
+	stack.Upper, err = d.copy.openUpper()
+	if err == nil && d.lower.SnapshotDir != "" {
+		stack.Snapshot, err = beneath.OpenRoot(d.lower.SnapshotDir)
+	}
+	if err == nil && d.lower.base.Detached != nil {
+		stack.Base, err = d.lower.base.Root()
+	}
+	if err != nil {
+		closeStack(stack)
+		return layer.Stack{}, fmt.Errorf("opening the copy's layers for a restore: %w", err)
+	}
+	return stack, nil
 }
 
 // createDiskLayout creates the entries of the image's root before the content can use all inodes. Because the work

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 )
 
 // spliceInterval is how long a splice(2) of the Pod can block a freeze, and with it the Pod's writers.
@@ -102,12 +102,20 @@ func (d directory) makeIndexDir() string {
 	return d.join(indexDir)
 }
 
-// Used returns the bytes that the tenant's changes take in the image.
-func (l *Layers) Used() int64 {
-	usage := l.copy.statfs(diskDir)
-	allocated := int64(usage.Blocks-usage.Bfree) * blockSize
+// Usage is how much of a copy's filesystem is in use.
+type Usage struct {
+	// Bytes is what the tenant's changes take.
+	Bytes int64
+	// UsedInodes and Inodes are those that df(1) shows in the mount.
+	UsedInodes, Inodes int64
+}
+
+// Usage returns the present usage of the image.
+func (l *Layers) Usage() Usage {
+	disk := l.copy.statfs(diskDir)
+	allocated := int64(disk.Blocks-disk.Bfree) * blockSize
 	slack := sizeOf(l.copy.join(diskDir, slackFile))
-	return max(0, allocated-slack)
+	return Usage{Bytes: max(0, allocated-slack), UsedInodes: int64(disk.Files - disk.Ffree), Inodes: int64(disk.Files)}
 }
 
 // CheckBase returns an error if the base may have lost its content since OpenForSave. What was read is then invalid.

@@ -7,11 +7,11 @@ import (
 	"os"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 )
 
 // resize grows the mounted copy to size. If the copy keeps another size, it returns a warning.

@@ -1,7 +1,6 @@
 package snapshot
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,14 +13,14 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/source/cache"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/store"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 // idleTTL is how long an unpacked snapshot stays on the node after its last fork. It is also how long the content of a
@@ -130,12 +129,20 @@ func (f *Forks) Open(ctx context.Context, rec overlay.Record) (overlay.Snapshot,
 			return overlay.Snapshot{Dir: dir, Depth: rec.Base.Depth}, nil
 		}
 	}
-	file, err := f.find(ctx, rec)
+	tree, closeTree, err := f.find(ctx, rec)
 	if err != nil {
 		return overlay.Snapshot{}, explainFork(rec, err)
 	}
+	defer closeTree()
+	header, err := layer.ReadHeader(ctx, tree)
+	if err != nil {
+		return overlay.Snapshot{}, explainFork(rec, err)
+	}
+	if !header.Base.SameContent(rec.Base) {
+		return overlay.Snapshot{}, refuse(grant.CodeSnapshotRefused, "the snapshot %s has the base %s, not %s: give the mount that base", rec.Snapshot.Name, header.Base, rec.Base)
+	}
 	dir, err := unpacked.Get(ctx, key, rec.Name(), func(ctx context.Context, dir string) (int64, error) {
-		return f.unpack(ctx, rec, file, dir)
+		return f.unpack(ctx, rec, tree, header.DiskBytes, dir)
 	})
 	if err != nil {
 		return overlay.Snapshot{}, explainFork(rec, err)
@@ -143,52 +150,53 @@ func (f *Forks) Open(ctx context.Context, rec overlay.Record) (overlay.Snapshot,
 	if err := unpacked.Persist(key); err != nil {
 		return overlay.Snapshot{}, fmt.Errorf("syncing the unpacked snapshot: %w", err)
 	}
-	return overlay.Snapshot{Dir: dir, Depth: file.base.Depth}, nil
+	return overlay.Snapshot{Dir: dir, Depth: header.Base.Depth}, nil
 }
 
-// source returns the directory with the file of rec's snapshot. A workspace has its own link to that file, so that it
-// outlives the snapshot.
-func (f *Forks) source(ctx context.Context, rec overlay.Record) generations.Dir {
-	return f.Store.Dir(ctx, rec.Pod, cmp.Or(rec.Workspace().ID, rec.Snapshot.ID))
-}
-
-// find returns the file of rec's snapshot, if it has the digest and the base that rec expects.
-func (f *Forks) find(ctx context.Context, rec overlay.Record) (storedFile, error) {
-	wantDigest := rec.Snapshot.Digest
-	file, err := findStored(f.source(ctx, rec), wantDigest)
+// find returns the tree of rec's snapshot, if it has the digest that rec expects. A workspace has its own links to the
+// snapshot's packs, so that it outlives the snapshot.
+func (f *Forks) find(ctx context.Context, rec overlay.Record) (_ layer.Tree, closeTree func(), _ error) {
+	kind, ref := records.KindSnapshot, rec.Snapshot
+	if rec.IsWorkspace() {
+		kind, ref = records.KindWorkspace, rec.Workspace()
+	}
+	series := f.Store.Series(rec.Pod, kind, ref.ID)
+	head, err := series.Head(ctx)
 	if err != nil {
-		return storedFile{}, err
+		return layer.Tree{}, nil, err
 	}
-	if wantDigest != "" && wantDigest != file.digest {
-		return storedFile{}, fmt.Errorf("%w: the file on the shared volume does not have the digest of the MountSnapshot", layer.ErrDamaged)
+	stored := head.Snapshot
+	if !rec.IsWorkspace() {
+		if head.IsDeleted() || !store.BelongsTo(head, rec.Pod, kind, ref.Name) {
+			return layer.Tree{}, nil, fs.ErrNotExist
+		}
+		stored = records.Layer{Root: head.Newest().Root, Packs: head.Packs}
 	}
-	if !file.base.SameContent(rec.Base) {
-		return storedFile{}, refuse(grant.CodeSnapshotRefused, "the snapshot %s has the base %s, not %s: give the mount that base", rec.Snapshot.Name, file.base, rec.Base)
+	if !stored.Exists() {
+		return layer.Tree{}, nil, errNotStored
 	}
-	return file, nil
+	if want := rec.Snapshot.Digest; want != "" && want != stored.Root.String() {
+		return layer.Tree{}, nil, fmt.Errorf("%w: it does not have the digest of the MountSnapshot", layer.ErrDamaged)
+	}
+	tree, closeTree := checkpoints.OpenLayer(series, stored)
+	return tree, closeTree, nil
 }
 
-// unpack unpacks the file into dir, verifies its digest, and returns the bytes used on the disk.
-func (f *Forks) unpack(ctx context.Context, rec overlay.Record, file storedFile, dir string) (int64, error) {
-	f.Log.Info("unpacking a snapshot", "namespace", rec.Pod.Namespace, "snapshot", rec.Snapshot.String(), "bytes", file.size)
+// unpack unpacks a tree that takes about diskBytes into dir, and returns the bytes used on the disk.
+func (f *Forks) unpack(ctx context.Context, rec overlay.Record, tree layer.Tree, diskBytes int64, dir string) (int64, error) {
+	f.Log.Info("unpacking a snapshot", "namespace", rec.Pod.Namespace, "snapshot", rec.Snapshot.String(), "bytes", diskBytes)
 	space := f.Settings.Disk.NewAllocation(rec.Pod.UID)
 	defer space.Release()
-	if err := space.Set(diskspace.Admission, 0, diskspace.Amount{Bytes: file.size}); err != nil {
+	if err := space.Set(diskspace.Admission, 0, diskspace.Amount{Bytes: diskBytes}); err != nil {
 		return 0, err
 	}
-	from, closeFile, err := f.source(ctx, rec).Open(file.name)
-	if err != nil {
-		return 0, fmt.Errorf("opening the snapshot's file: %w", err)
-	}
-	defer closeFile()
-	from.Digest = file.digest
 	to, err := beneath.OpenRoot(dir)
 	if err != nil {
 		return 0, fmt.Errorf("opening the directory for the snapshot: %w", err)
 	}
 	defer to.Close()
-	options := layer.RestoreOptions{Owner: rec.Owner, Reserve: overlay.ReserveInSteps(space, diskspace.Admission, file.size)}
-	bytes, err := layer.Restore(ctx, []layer.File{from}, to, options)
+	options := layer.RestoreOptions{Owner: rec.Owner, Reserve: overlay.ReserveInSteps(space, diskspace.Admission, diskBytes)}
+	bytes, err := layer.Restore(ctx, tree, to, options)
 	if err != nil {
 		return 0, err
 	}
@@ -203,8 +211,7 @@ func explainFork(rec overlay.Record, err error) error {
 	unusable := damaged || incomplete
 	switch {
 	case unusable && rec.IsWorkspace():
-		return errors.Join(store.ErrDamaged, refuse(grant.CodeWorkspaceRefused, "the workspace's base, the file %s on the shared volume, is damaged or missing: "+
-			"restore it from a backup", storedir.File(rec.Snapshot.Digest)))
+		return errors.Join(store.ErrDamaged, refuse(grant.CodeWorkspaceRefused, "the base snapshot of the workspace %s is damaged in the store: restore its packs from a backup", rec.Workspace().Name))
 	case damaged:
 		return errors.Join(store.ErrDamaged, refuse(grant.CodeSnapshotRefused, "the snapshot %s cannot be used: %v: take another one", name, err))
 	case incomplete:

@@ -1,23 +1,22 @@
 package snapshot
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/store"
 	"github.com/datalayer/node-mounts/internal/node/source/turn"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
-
-// partialFile is the name of a snapshot's file until it is complete.
-const partialFile = "partial"
 
 // Taker takes the snapshots of a node's copies. It is safe for concurrent use.
 type Taker struct {
@@ -90,34 +89,50 @@ func (t *Taker) openOrigin(ctx context.Context, r Request) (origin, error) {
 	return origin{Record: rec, layers: layers, lifetime: c.Lifetime()}, nil
 }
 
+// ensureStored commits the snapshot, unless an earlier attempt has.
 func (t *Taker) ensureStored(ctx context.Context, from origin, r Request) (grant.SnapshotStatus, error) {
-	dir := t.Store.Dir(ctx, from.Pod, r.Ref.ID)
-	dir.Replace = true
-	dir.MaxBytes = r.MaxBytes
-	file, err := findStored(dir, "")
-	if !errors.Is(err, errNotStored) {
-		return grant.SnapshotStatus{Written: file.size, Total: file.size, Digest: file.digest, Base: file.base}, err
-	}
 	// Each snapshot starts a watchdog process before it waits for the node's turn. This limits them to one for each copy.
 	endTurn, err := t.turns.Wait(ctx, "copy/"+from.ID)
 	if err != nil {
 		return grant.SnapshotStatus{}, err
 	}
 	defer endTurn()
+	series := t.Store.Series(from.Pod, records.KindSnapshot, r.Ref.ID)
+	head, err := series.Head(ctx)
+	if err != nil {
+		return grant.SnapshotStatus{}, fmt.Errorf("reading the snapshot's record: %w", err)
+	}
+	if head.IsDeleted() || !store.BelongsTo(head, from.Pod, records.KindSnapshot, r.Ref.Name) {
+		return grant.SnapshotStatus{}, fs.ErrNotExist
+	}
 	var result layer.Result
-	err = dir.Create(partialFile, func(to io.Writer) (name string, err error) {
-		result, err = t.write(ctx, to, from, r.Progress)
+	head, err = checkpoints.CreateSnapshot(ctx, series, cmp.Or(r.MaxBytes, pack.NoLimit), func(draft *checkpoints.Draft) error {
+		draft.Base = from.Base
+		err := draft.WriteCheckpoint(ctx, func(to pack.Sink) (_ layer.Result, err error) {
+			result, err = t.write(ctx, to, from, r.Progress)
+			return result, err
+		})
 		if err != nil {
-			return "", err
+			return err
 		}
 		// The filesystem of a discarded copy is shut down, and may have seemed empty.
-		return storedir.File(result.Digest), from.lifetime.Err()
+		return from.lifetime.Err()
 	})
-	return grant.SnapshotStatus{Written: result.Size, Total: result.Size, Digest: result.Digest, Base: from.Base, PausedMillis: result.Paused.Milliseconds()}, err
+	if errors.Is(err, pack.ErrLimit) {
+		return grant.SnapshotStatus{}, refuse(grant.CodeLimitExceeded, "the snapshot has more than %d bytes", r.MaxBytes)
+	}
+	if err != nil {
+		return grant.SnapshotStatus{}, err
+	}
+	size := pack.TotalSize(head.AllPacks())
+	return grant.SnapshotStatus{
+		Written: size, Total: size, Digest: head.Newest().Root.String(), DiskBytes: head.Newest().DiskBytes,
+		Base: head.Base, PausedMillis: result.Paused.Milliseconds(),
+	}, nil
 }
 
 // write writes the copy's changes since its base, through a temporary file on the node's disk.
-func (t *Taker) write(ctx context.Context, to io.Writer, from origin, progress func(written, total int64)) (layer.Result, error) {
+func (t *Taker) write(ctx context.Context, to pack.Sink, from origin, progress func(written, total int64)) (layer.Result, error) {
 	// The node's turn is taken after the first freeze, so a copy that cannot be frozen does not occupy it.
 	endTurn := func() {}
 	defer func() { endTurn() }()

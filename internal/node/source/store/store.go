@@ -11,7 +11,8 @@ import (
 	"path"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"golang.org/x/sys/unix"
+
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
@@ -37,9 +38,8 @@ type Store interface {
 	// Series returns the records of the snapshot or workspace with this ID. Its Storage is the directory of the Pod's
 	// namespace, in which the ID is the name of a directory. Calls on that count against the Pod's limit.
 	Series(pod plan.Ref, kind records.Kind, id string) records.Series
-	// Dir returns the directory of the snapshot or workspace with this UID. With the UID "", it returns the directory
-	// of the namespace. Calls on the result end when ctx is canceled, and count against the Pod's limit.
-	Dir(ctx context.Context, pod plan.Ref, uid string) generations.Dir
+	// FreeBytes returns how much more the storage of that directory can take. A quota may allow less.
+	FreeBytes(ctx context.Context, pod plan.Ref, id string) (int64, error)
 }
 
 // BelongsTo reports whether a record is one of the object that a Pod's grant names. A policy allows a name, so an ID
@@ -66,6 +66,23 @@ func (v Volume) Series(pod plan.Ref, kind records.Kind, id string) records.Serie
 	return records.Series{Storage: namespace, Dir: id}
 }
 
+// FreeBytes implements Store.
+func (v Volume) FreeBytes(ctx context.Context, pod plan.Ref, id string) (int64, error) {
+	var usage unix.Statfs_t
+	err := v.call(ctx, pod, func() error {
+		dir, err := v.openDir(storedir.Dir(pod.Namespace, id))
+		if err != nil {
+			return err
+		}
+		defer dir.Close()
+		return os.NewSyscallError("fstatfs", unix.Fstatfs(dir.Fd(), &usage))
+	})
+	if err != nil { // an abandoned call may still write to usage
+		return 0, err
+	}
+	return int64(usage.Bavail) * usage.Bsize, nil
+}
+
 // call runs one call of a Pod on the shared volume.
 func (v Volume) call(ctx context.Context, pod plan.Ref, call func() error) error {
 	ofNode := deadline.Key{Name: "store", Limit: maxHungCalls}
@@ -75,15 +92,7 @@ func (v Volume) call(ctx context.Context, pod plan.Ref, call func() error) error
 	return err
 }
 
-// Dir implements Store.
-func (v Volume) Dir(ctx context.Context, pod plan.Ref, uid string) generations.Dir {
-	return generations.Dir{
-		OpenRoot: func() (*os.Root, error) { return v.openRoot(storedir.Dir(pod.Namespace, uid)) },
-		Do:       func(call func() error) error { return v.call(ctx, pod, call) },
-	}
-}
-
-func (v Volume) openRoot(name string) (*os.Root, error) {
+func (v Volume) openDir(name string) (*beneath.Dir, error) {
 	volume, err := v.Open()
 	if err != nil {
 		return nil, err
@@ -92,6 +101,14 @@ func (v Volume) openRoot(name string) (*os.Root, error) {
 	dir, err := volume.Open(path.Join(storedir.Root, name))
 	if err != nil {
 		return nil, fmt.Errorf("opening a directory of the store: %w", err)
+	}
+	return dir, nil
+}
+
+func (v Volume) openRoot(name string) (*os.Root, error) {
+	dir, err := v.openDir(name)
+	if err != nil {
+		return nil, err
 	}
 	defer dir.Close()
 	return os.OpenRoot(fmt.Sprintf("/proc/self/fd/%d", dir.Fd()))

@@ -21,6 +21,7 @@
 //	Opening      read the store; fetch the base; write the copy's record; commit the lock        open.go
 //	Restoring    restore the checkpoint, or reuse a kept image; create the marker "unsaved"      open.go
 //	Open         the Pod writes; commit a checkpoint at each interval, and on request            save.go
+//	             prune the store while no requested or final save waits                          prune.go
 //	Finalizing   make the copy read-only; commit the last checkpoint                             release.go
 //	Releasing    remove the marker "unsaved"; commit the release; delete the copy                release.go
 //
@@ -29,6 +30,12 @@
 //
 // [Manager.Mount] runs the first two states in the goroutine of its caller. From then on the workspace has its own
 // goroutine (saver.go), which retries each step until it succeeds. It needs neither the Pod nor the API server.
+//
+// # If the store is damaged
+//
+// A restore that meets damage fails, unless the user has accepted the loss of those files. A copy that has its files
+// heals the store instead: a record with damage or a missing pack has no [Head.Parent], so a save starts at once, reads
+// the whole copy, and stores the chunks that are missing.
 //
 // # If the agent dies
 //
@@ -51,9 +58,10 @@
 //
 // # Who deletes the local copy
 //
-// This package, in workspace.release, after the release is committed or the store has no directory to commit it in. (If an
+// This package, in workspace.release, after the release is committed or the store has no record of the workspace. (If an
 // open fails before the copy has a record, abortOpen deletes the empty remains.) Neither `node-mounts discard` nor the end
 // of the Pod does, nor does a controller. The copy's image may become a kept image first; that is deleted when the disk
-// needs the space, the workspace is saved elsewhere or deleted, or the agent restarts. Changes that are not stored are
-// deleted in one case: the store has proof that the workspace was deleted.
+// needs the space, the workspace is saved elsewhere or purged, or the agent restarts. Changes that are not stored are
+// deleted in one case: the store's newest record is a tombstone. A deleted workspace that is retained still gets its
+// final save.
 package workspace

@@ -6,9 +6,9 @@ import (
 	"io/fs"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 const supersededMessage = "the workspace was taken over: this Pod's later changes are stored as recovered, and are not part of it"
@@ -33,32 +33,39 @@ func explainOpen(name string, err error) error {
 		return refuse(grant.CodeWorkspaceInUse, "the workspace %s is open in the Pod %s on the node %s, or waits for its final save: unmount it there, or wait. "+
 			"Only if that node is lost, delete the Node, or set the takeover %s to lose the changes since the last save", name, other.Pod, other.Node, other.WriterID)
 	}
-	if errors.Is(err, generations.ErrConflict) {
+	if errors.Is(err, records.ErrConflict) {
 		return refuse(grant.CodeWorkspaceInUse, "another Pod is using the workspace")
 	}
-	return explainRecords(grant.CodeWorkspaceRefused, err)
+	if errors.Is(err, ErrDeleted) {
+		return refuse(grant.CodeWorkspaceRefused, "the workspace %s has been deleted, and its files are retained: create the Workspace again to continue with them", name)
+	}
+	return explainRecords(grant.CodeWorkspaceRefused, name, err)
 }
 
-// explainSave puts the error of a save or a release into words.
-func (m *Manager) explainSave(err error) error {
+// explainSave puts the error of a save or a release of the workspace with this name into words.
+func (m *Manager) explainSave(name string, err error) error {
 	switch {
 	case errors.Is(err, fsfreeze.ErrTimeout), errors.Is(err, fsfreeze.ErrBlocked):
 		return refuse(grant.CodeSaveFailed, "the writes to the workspace could not be paused and copied within %s: stop the process that keeps writing", m.cfg.MaxPause)
 	case overlay.IsFull(err):
 		return refuse(grant.CodeNoSpace, "neither the node's disk nor the shared volume has room for the save: free space on the shared volume")
 	}
-	return explainRecords(grant.CodeSaveFailed, err)
+	return explainRecords(grant.CodeSaveFailed, name, err)
 }
 
-// explainRecords gives the code to the errors of reading a workspace's records.
-func explainRecords(code grant.Code, err error) error {
+// explainRecords gives the code to the errors of reading the records of the workspace with this name.
+func explainRecords(code grant.Code, name string, err error) error {
 	switch {
-	case errors.Is(err, generations.ErrNewer):
-		return refuse(code, "%v", generations.ErrNewer)
-	case errors.Is(err, generations.ErrDamaged):
-		return refuse(code, "%v: restore that file from a backup, or see \"A damaged workspace\" in the documentation", err)
+	case errors.Is(err, records.ErrNewer):
+		return refuse(code, "the workspace %s: %v", name, records.ErrNewer)
+	case errors.Is(err, records.ErrDamaged):
+		return refuse(code, "the workspace %s: %v: restore that file from a backup, or see \"A damaged workspace\" in the documentation", name, err)
+	case errors.Is(err, records.ErrPurged):
+		return refuse(code, "the workspace %s has been deleted, and its files have been purged", name)
+	case errors.Is(err, ErrOtherObject):
+		return refuse(code, "the ID in the grant is not that of the workspace %s: write NAME@ID, with its status.storeID", name)
 	case errors.Is(err, fs.ErrNotExist):
-		return errors.Join(refuse(code, "the workspace's directory does not exist on this node's shared volume: it has been deleted, or this node has another volume"), err)
+		return errors.Join(refuse(code, "the workspace %s does not exist on this node's shared volume: it has been deleted, or this node has another volume", name), err)
 	}
 	return err
 }

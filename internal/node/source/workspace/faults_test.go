@@ -12,6 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace/workspacetest"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 // life is a series of steps on one node, any of which a fault can hit.
@@ -20,6 +21,7 @@ type life struct {
 	// acknowledged are the files whose writes have succeeded.
 	acknowledged []string
 	mounted      bool
+	wasHit       atomic.Bool
 }
 
 // retry repeats an attempt, as the agent does, until it succeeds or the agent has died.
@@ -116,6 +118,32 @@ func ordinaryPlot() plot {
 	}
 }
 
+// pruningPlot has a prune that merges packs, between a restore and a final save.
+func pruningPlot() plot {
+	p := ordinaryPlot()
+	p.prepare = func(w *world) *life {
+		earlier := w.openWith()
+		files := []string{"a", "b", "c", "d"}
+		for _, name := range files {
+			earlier.mustWrite(name)
+			w.must(earlier.save())
+		}
+		earlier.revoke()
+		w.changeHead(func(r *records.Record) { r.Checkpoints = r.Checkpoints[len(files)-1:] })
+		w.makePruneDue()
+		return &life{pod: w.newNode().newPod("pod"), acknowledged: files}
+	}
+	p.live = func(l *life) {
+		l.open()
+		if !l.wasHit.Load() && len(l.head().Packs) > 2 {
+			l.Fatalf("no prune has merged the packs: %+v", l.head())
+		}
+		l.work("final")
+		l.suspend()
+	}
+	return p
+}
+
 // supersededPlot starts when another node has taken the workspace over, and has saved and released it.
 func supersededPlot() plot {
 	var superseded string
@@ -182,7 +210,7 @@ func mishaps() map[string]mishap {
 
 // Each step is one change of the node's disk, or one call on the store.
 func TestAFaultAtAnyStepLosesNoWriteAndLeavesNoLock(t *testing.T) {
-	for plotName, newPlot := range map[string]func() plot{"ordinary": ordinaryPlot, "superseded": supersededPlot} {
+	for plotName, newPlot := range map[string]func() plot{"ordinary": ordinaryPlot, "pruning": pruningPlot, "superseded": supersededPlot} {
 		for name, m := range mishaps() {
 			t.Run(plotName+": "+name, func(t *testing.T) {
 				t.Parallel()
@@ -214,6 +242,7 @@ func strikeAt(t *testing.T, p plot, m mishap, point int64) bool {
 				return run()
 			}
 			hit = step
+			l.wasHit.Store(true)
 			return m.strike(first, run)
 		})
 		p.live(l)

@@ -2,12 +2,13 @@ package workspace
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 )
 
 // Clock is the part of k8s.io/utils/clock.Clock that workspaces need.
@@ -65,31 +66,41 @@ type Draft interface {
 type Layers interface {
 	Stack() layer.Stack
 	IndexDir() string
-	Used() int64
+	Usage() overlay.Usage
 	CheckBase() error
 	WithFreeze(ctx context.Context, capture func(freeze *layer.Freeze, reserve func(total int64) error) error) error
 	Close()
 }
 
-// Store keeps the records and checkpoints of workspaces. Only its implementation, package chain, knows their format.
+// Store keeps the records and checkpoints of workspaces. Only its implementation, package stored, knows their format.
 //
-// Every method that reads or commits a record can return fs.ErrNotExist if the workspace's directory is missing, and
-// the errors of package generations. A commit that returns an error may have succeeded all the same.
+// Every method that reads or commits a record can return fs.ErrNotExist if the workspace has none, ErrOtherObject, and
+// the errors of package records. Of those, only ErrPurged proves that the workspace's data is no longer wanted: a node
+// that finds no record may have another volume, or an old backup. A commit that returns an error may have succeeded all
+// the same.
 type Store interface {
-	// Offer returns what the writer would get by opening the workspace now. It changes nothing. Errors: *LockedError.
+	// Offer returns what the writer would get by opening the workspace now. It changes nothing. Errors: *LockedError,
+	// ErrDeleted, and a *grant.Refusal for damage that an earlier read has found.
 	Offer(ctx context.Context, w Writer, o OpenOptions) (Offer, error)
 	// Head reads the workspace's newest record.
 	Head(ctx context.Context, w Writer) (Head, error)
-	// Compare finds out how a copy differs from the checkpoint with this digest, without reading the store. With the
-	// digest "", or one that the node has no index of, everything differs. It deletes the indexes of other checkpoints.
-	Compare(ctx context.Context, from Layers, digest string) (Changes, error)
+	// Compare estimates the bytes in which a copy differs from the checkpoint with this digest, without reading the store.
+	// The result is 0 only if nothing has changed. With the digest "", or one that the node has no index of, everything
+	// differs. It deletes the indexes of other checkpoints.
+	Compare(ctx context.Context, from Layers, digest string) (changed int64, err error)
+	// FreeBytes returns how much more the store can take.
+	FreeBytes(ctx context.Context, w Writer) (int64, error)
 	// Release commits the release of the workspace and of the writer's recovered changes, where the writer has their
-	// lock. The writer can commit nothing afterwards. It can be repeated.
+	// lock. The writer can commit nothing afterwards. It can be repeated, and also succeeds if the workspace is purged.
 	Release(ctx context.Context, w Writer) error
-	// IsDeleted reports whether the store has proof that the workspace was deleted. A missing directory is none: the
-	// node may have another volume, or an old backup.
-	IsDeleted(ctx context.Context, w Writer) bool
 }
+
+var (
+	// ErrDeleted means that the workspace's data is retained without an object, so that no new writer may open it.
+	ErrDeleted = errors.New("the workspace has been deleted")
+	// ErrOtherObject means that the ID in a grant is that of an object with another kind, name or namespace.
+	ErrOtherObject = errors.New("the directory belongs to another object")
+)
 
 // Writer identifies one copy of a workspace to the store.
 type Writer struct {
@@ -100,12 +111,17 @@ type Writer struct {
 	// Base and Owner are stored with each checkpoint.
 	Base  grant.Base
 	Owner grant.Owner
+	// Size is that of the copy, and limits what the workspace may take in the store.
+	Size int64
 }
 
-// OpenOptions are the fields of grant.Mount that only matter when a workspace is opened.
+// OpenOptions configures Store.Offer.
 type OpenOptions struct {
+	// Takeover and MinRecord are those of grant.Mount.
 	Takeover  string
 	MinRecord int64
+	// Kept is the digest of the checkpoint that the node has a kept image of, or "". Damage to that loses nothing.
+	Kept string
 }
 
 // LockedError means that another writer has the workspace.
@@ -115,57 +131,46 @@ type LockedError struct {
 
 func (e *LockedError) Error() string { return "the writer " + e.WriterID + " has the workspace" }
 
-// Checkpoint identifies one saved state of a workspace. The zero value means the bare base.
-type Checkpoint struct {
-	grant.Checkpoint
-	// Version differs for any two checkpoints of a workspace, even if they have the same digest.
-	Version string
-}
-
-func (c Checkpoint) exists() bool { return c.Digest != "" }
-
 // Offer is a workspace as a new writer would get it.
 type Offer interface {
-	// Checkpoint is what the writer would continue from, and Base is what that was saved on top of.
-	Checkpoint() Checkpoint
+	// Checkpoint is what the writer would continue from, or the zero value for the bare base. Base is what the stored
+	// content was saved on top of, or the zero value if there is no such content.
+	Checkpoint() grant.Checkpoint
 	Base() grant.Base
 	// Loss says which changes that checkpoint lacks, if any.
 	Loss() grant.Loss
-	// Lock commits the record that gives the writer the workspace, and returns its number. It fails with
-	// generations.ErrConflict if another record has been committed since the offer.
-	Lock(ctx context.Context, base grant.Base) (record int64, err error)
-	// Content reads the checkpoint. It requires the lock, which keeps other writers from deleting that.
+	// Lock commits the record that gives the writer the workspace. It fails with records.ErrConflict if another writer has
+	// locked or saved the workspace since the offer.
+	Lock(ctx context.Context, base grant.Base) (Head, error)
+	// Content reads the checkpoint. It requires the lock, which keeps other writers from deleting that. If it meets damage
+	// that the user has not accepted, it records that in the store, and fails with a *grant.Refusal.
 	Content(progress func(read, total int64)) overlay.Content
-	// MarkResumed records that the Pod learns of the Loss, and returns the number of the newest record.
-	MarkResumed(ctx context.Context) (record int64, err error)
+	// MarkResumed records that the Pod learns of the Loss, and returns the newest record.
+	MarkResumed(ctx context.Context) (Head, error)
 }
 
 // Head is a newest record, on top of which a writer can commit the next one.
 type Head interface {
 	Number() int64
-	Checkpoint() Checkpoint
-	// Parent returns the digest of the checkpoint that the writer need not store again, or "" if it must store everything.
+	// Checkpoint returns the newest checkpoint, or the zero value if there is none.
+	Checkpoint() grant.Checkpoint
+	// Parent returns the digest of the checkpoint that the writer need not store again. It is "" if there is none, or if
+	// the store may have lost a part of it. The next save then reads the whole copy, and stores what is missing.
 	Parent() string
-	// IsSuperseded reports whether the record names another writer. The caller must then save to Recovered instead.
+	// IsSuperseded reports whether the writer has lost the lock. The caller must then save to Recovered instead.
 	IsSuperseded() bool
 	// Recovered reads the head of the changes that this writer has saved since it was superseded.
 	Recovered(ctx context.Context) (Head, error)
-	// Save commits a checkpoint, and returns the new head. It fails with generations.ErrConflict if this is no longer the
-	// newest record.
+	// Save commits a checkpoint, and returns the new head. It fails with records.ErrConflict if the writer has lost the
+	// lock.
 	Save(ctx context.Context, from Layers, o SaveOptions) (Head, error)
-}
-
-// Changes is the result of Store.Compare.
-type Changes struct {
-	// Bytes estimates what a save would store, and is 0 only if nothing has changed.
-	Bytes int64
-	// TotalBytes estimates what a save of everything would store.
-	TotalBytes int64
+	// Prune drops old checkpoints and frees their space, if that is due, and returns the new head. It may be canceled
+	// every time, because a save makes the room that it needs.
+	Prune(ctx context.Context) (Head, error)
 }
 
 // SaveOptions configures Head.Save.
 type SaveOptions struct {
-	Changes Changes
 	// ReadOnly is true if nothing can write to the copy. The save then needs no freeze, and no space on the node.
 	ReadOnly bool
 	Progress func(written, total int64)

@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/turn"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 // Config configures a Manager.
@@ -108,18 +109,28 @@ func (m *Manager) Retain(podUID string, r overlay.Retention) {
 	}
 }
 
-// Resync evicts the kept images of workspaces that were deleted, or saved on another node.
+// Resync evicts the kept images of workspaces that were purged, or saved on another node.
 func (m *Manager) Resync(ctx context.Context) {
 	for _, image := range m.cfg.Disk.KeptImages() {
 		// Without a Pod's UID, all of these calls share one limit.
 		reader := Writer{Pod: plan.Ref{Namespace: image.Pod.Namespace}, Workspace: image.Workspace()}
 		head, err := m.cfg.Store.Head(ctx, reader)
-		missing := errors.Is(err, fs.ErrNotExist)
-		outdated := err == nil && head.Checkpoint().Version != image.Version
-		if missing || outdated {
+		isGone := errors.Is(err, fs.ErrNotExist) || errors.Is(err, records.ErrPurged)
+		outdated := err == nil && head.Checkpoint().Digest != image.Version
+		if isGone || outdated {
 			m.cfg.Disk.EvictImage(image.ID)
 		}
 	}
+}
+
+// keptCheckpoint returns the digest of the checkpoint of rec's workspace that the node has a kept image of, or "".
+func (m *Manager) keptCheckpoint(rec overlay.Record) string {
+	for _, image := range m.cfg.Disk.KeptImages() {
+		if image.Pod.Namespace == rec.Pod.Namespace && image.Key.Workspace == rec.Key.Workspace {
+			return image.Version
+		}
+	}
+	return ""
 }
 
 // count adds the result of an operation to one of m.counts. A canceled operation is not counted.

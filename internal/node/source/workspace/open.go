@@ -13,7 +13,9 @@ import (
 // Request asks for the mount of a workspace, which Key.Workspace names.
 type Request struct {
 	overlay.Request
-	OpenOptions
+	// Takeover and MinRecord are those of grant.Mount.
+	Takeover  string
+	MinRecord int64
 }
 
 // errStartAgain means that an attempt to mount has released and removed the entry's earlier copy.
@@ -87,7 +89,7 @@ func (m *Manager) takeBack(ctx context.Context, r Request) (*workspace, error) {
 // makeWay completes the release of a copy, so that the workspace can be opened again. It requires the copy's lock.
 func (w *workspace) makeWay(ctx context.Context) error {
 	if err := w.release(ctx); err != nil {
-		return explainOpen(w.currentKey().Workspace, err)
+		return explainOpen(w.workspaceName(), err)
 	}
 	return errStartAgain
 }
@@ -101,7 +103,7 @@ func (w *workspace) remount(ctx context.Context, r Request) error {
 			return err
 		}
 		if headErr != nil {
-			return explainOpen(w.writer().Workspace.Name, headErr)
+			return explainOpen(w.workspaceName(), headErr)
 		}
 	}
 	return w.copy.Remount(ctx, r.Request)
@@ -131,6 +133,7 @@ func (m *Manager) open(ctx context.Context, c Copy, r Request) (err error) {
 	opened = true
 	w.followPod() // the entry may have been revoked meanwhile
 	w.startSaver(m.host.Clock.Now())
+	w.wakeSaver() // to heal and prune the store
 	return nil
 }
 
@@ -157,31 +160,31 @@ func (w *workspace) followPod() {
 // not know of. The lock precedes the restore, so that no other writer deletes the checkpoint meanwhile.
 func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.Record) error {
 	m, name := w.manager, rec.Workspace().Name
-	offer, err := m.cfg.Store.Offer(ctx, m.writerOf(rec), r.OpenOptions)
+	options := OpenOptions{Takeover: r.Takeover, MinRecord: r.MinRecord, Kept: m.keptCheckpoint(rec)}
+	offer, err := m.cfg.Store.Offer(ctx, m.writerOf(rec), options)
 	if err != nil {
 		return explainOpen(name, err)
 	}
 	checkpoint := offer.Checkpoint()
-	if checkpoint.exists() {
-		stored := offer.Base()
+	if stored := offer.Base(); stored != (grant.Base{}) {
 		if !stored.SameContent(rec.Base) {
 			return refuse(grant.CodeWorkspaceRefused, "the workspace %s has the base %s, not %s: give the mount that base", name, stored, rec.Base)
 		}
 		rec.Base.Depth = stored.Depth // the Git objects in the checkpoint rely on that history
 	}
 	rec.Loss = offer.Loss()
-	draft, err := w.copy.Prepare(ctx, r.Request, rec, checkpoint.Version)
+	draft, err := w.copy.Prepare(ctx, r.Request, rec, checkpoint.Digest)
 	if err != nil {
 		return err
 	}
 	defer draft.Close()
 
-	number, err := offer.Lock(ctx, w.copy.Record().Base)
+	head, err := offer.Lock(ctx, w.copy.Record().Base)
 	if err != nil {
 		return explainOpen(name, err)
 	}
 	w.move(locked)
-	w.noteRecord(number, checkpoint.Digest)
+	w.noteRecord(head.Number(), checkpoint.Digest)
 
 	if draft.HasContent() {
 		err = draft.Mount(ctx)
@@ -193,8 +196,8 @@ func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.R
 	if err != nil {
 		return err
 	}
-	if number, err := offer.MarkResumed(ctx); err == nil { // otherwise the next writer reports the loss too
-		w.noteRecord(number, checkpoint.Digest)
+	if head, err := offer.MarkResumed(ctx); err == nil { // otherwise the next writer reports the loss too
+		w.noteRecord(head.Number(), checkpoint.Digest)
 	}
 	w.audit(audit.OpenWorkspace, checkpoint.Digest, "")
 	return nil
@@ -207,7 +210,7 @@ func (w *workspace) restore(ctx context.Context, draft Draft, offer Offer) error
 		return err
 	}
 	defer endTurn()
-	if !offer.Checkpoint().exists() {
+	if offer.Checkpoint().Digest == "" {
 		return draft.Initialize(ctx)
 	}
 	defer w.changeStatus(func(s *Status) { s.Progress = grant.Progress{} })

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
@@ -58,10 +59,10 @@ func (w *workspace) finalize(ctx context.Context) error {
 	}
 	defer layers.Close()
 	checkpoint, err := w.save(ctx, layers, kind)
-	if errors.Is(err, fs.ErrNotExist) {
-		return w.discardIfDeleted(ctx, err)
-	}
 	switch {
+	case errors.Is(err, records.ErrPurged):
+		w.discard()
+		return nil
 	case err != nil:
 		return err
 	case errors.Is(readOnlyErr, overlay.ErrBusy):
@@ -70,20 +71,16 @@ func (w *workspace) finalize(ctx context.Context) error {
 		return readOnlyErr
 	}
 	if stillLetGo := w.try(saved); stillLetGo && w.checkTakeover() == nil {
-		w.imageVersion = checkpoint.Version
+		w.imageVersion = checkpoint.Digest
 	}
 	return nil
 }
 
-// discardIfDeleted leads to Releasing without a final save, if the workspace was deleted. Otherwise it returns saveErr.
-func (w *workspace) discardIfDeleted(ctx context.Context, saveErr error) error {
-	if !w.manager.cfg.Store.IsDeleted(ctx, w.writer()) {
-		return saveErr
-	}
-	if stillLetGo := w.try(deleted); stillLetGo {
+// discard leads to Releasing without a final save.
+func (w *workspace) discard() {
+	if stillLetGo := w.try(purged); stillLetGo {
 		w.audit(audit.Discard, "", "")
 	}
-	return nil
 }
 
 // release takes a workspace from Releasing to Released. Each step can be repeated. It requires the copy's lock.
@@ -102,7 +99,7 @@ func (w *workspace) release(ctx context.Context) error {
 	case err == nil:
 		w.audit(audit.ReleaseWorkspace, w.currentParent(), "")
 	case errors.Is(err, fs.ErrNotExist):
-		// The workspace was deleted, or this node has another volume. The copy has nothing to save, so at worst the next
+		// The workspace was purged long ago, or this node has another volume. The copy has nothing to save, so at worst the next
 		// Pod needs a takeover, which loses nothing.
 	default:
 		return err

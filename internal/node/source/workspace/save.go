@@ -2,10 +2,12 @@ package workspace
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
@@ -28,7 +30,7 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID string) (grant.Checkp
 	if w == nil {
 		return grant.Checkpoint{}, refuse(grant.CodeSaveFailed, "the mount is not a workspace")
 	}
-	endTurn, err := w.waitForOtherSaves(ctx)
+	endTurn, err := w.waitAheadOfPrunes(ctx)
 	if err != nil {
 		return grant.Checkpoint{}, err
 	}
@@ -42,18 +44,21 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID string) (grant.Checkp
 	if err := w.report(ctx, err); err != nil {
 		return grant.Checkpoint{}, err
 	}
+	if w.mayNeedPrune {
+		w.wakeSaver()
+	}
 	if err := w.checkTakeover(); err != nil {
 		return grant.Checkpoint{}, err
 	}
-	return checkpoint.Checkpoint, nil
+	return checkpoint, nil
 }
 
 // saveWhileWritable saves a copy that the Pod may be using. It holds the copy's lock only while it opens the layers, so
 // that a store that hangs delays no remount. It requires the workspace's turn.
-func (w *workspace) saveWhileWritable(ctx context.Context, kind saveKind) (Checkpoint, error) {
+func (w *workspace) saveWhileWritable(ctx context.Context, kind saveKind) (grant.Checkpoint, error) {
 	layers, err := w.openLayers(ctx)
 	if err != nil {
-		return Checkpoint{}, err
+		return grant.Checkpoint{}, err
 	}
 	defer layers.Close()
 	return w.save(ctx, layers, kind)
@@ -69,10 +74,10 @@ func (w *workspace) openLayers(ctx context.Context) (Layers, error) {
 
 // save commits what has changed since the store's newest checkpoint, and returns the newest checkpoint afterwards. It
 // requires the workspace's turn.
-func (w *workspace) save(ctx context.Context, layers Layers, kind saveKind) (Checkpoint, error) {
+func (w *workspace) save(ctx context.Context, layers Layers, kind saveKind) (grant.Checkpoint, error) {
 	endTurn, err := w.waitForPod(ctx)
 	if err != nil {
-		return Checkpoint{}, err
+		return grant.Checkpoint{}, err
 	}
 	defer endTurn()
 	compare := w.newComparison(layers)
@@ -82,56 +87,65 @@ func (w *workspace) save(ctx context.Context, layers Layers, kind saveKind) (Che
 		_, _ = compare(ctx) // the second call returns the result
 	}
 	head, headErr := w.readHead(ctx)
-	changes, compareErr := compare(ctx)
-	unchanged := compareErr == nil && changes.Bytes == 0
+	changed, compareErr := compare(ctx)
+	unchanged := compareErr == nil && changed == 0
 	switch {
 	case unchanged && headErr == nil:
 		w.markSaved()
 		return head.Checkpoint(), nil
 	case unchanged && kind == periodicSave:
 		w.markSaved()
-		return Checkpoint{}, nil
+		return grant.Checkpoint{}, nil
 	}
 	w.reportUnsaved()
 	if headErr != nil {
-		return Checkpoint{}, headErr
+		return grant.Checkpoint{}, headErr
 	}
 	if compareErr != nil {
-		return Checkpoint{}, fmt.Errorf("looking for changes: %w", compareErr)
+		return grant.Checkpoint{}, fmt.Errorf("looking for changes: %w", compareErr)
 	}
-	return w.commit(ctx, head, layers, SaveOptions{Changes: changes, ReadOnly: kind == finalSave, Progress: w.reportProgress(grant.Progress{})})
+	if w.isStillFull(ctx, changed) {
+		return grant.Checkpoint{}, storage.ErrFull
+	}
+	checkpoint, err := w.commit(ctx, head, layers, SaveOptions{ReadOnly: kind == finalSave, Progress: w.reportProgress(grant.Progress{})})
+	w.lastFull = fullStore{}
+	if errors.Is(err, storage.ErrFull) {
+		w.noteFull(ctx, changed)
+	}
+	return checkpoint, err
 }
 
 // newComparison returns a function that compares the copy with its parent, and reports any changes in the status. It
 // reads the copy again only if the parent has changed since its last call.
-func (w *workspace) newComparison(layers Layers) func(context.Context) (Changes, error) {
+func (w *workspace) newComparison(layers Layers) func(context.Context) (int64, error) {
 	var (
 		compared bool
 		parent   string
-		changes  Changes
+		changed  int64
 		err      error
 	)
-	return func(ctx context.Context) (Changes, error) {
+	return func(ctx context.Context) (int64, error) {
 		current := w.currentParent()
 		if compared && current == parent {
-			return changes, err
+			return changed, err
 		}
 		compared = true
 		parent = current
-		changes, err = w.manager.cfg.Store.Compare(ctx, layers, parent)
-		if changes.Bytes > 0 {
+		changed, err = w.manager.cfg.Store.Compare(ctx, layers, parent)
+		if changed > 0 {
 			w.reportUnsaved()
 		}
-		return changes, err
+		return changed, err
 	}
 }
 
 // commit stores the changes on top of head.
-func (w *workspace) commit(ctx context.Context, head Head, layers Layers, o SaveOptions) (Checkpoint, error) {
+func (w *workspace) commit(ctx context.Context, head Head, layers Layers, o SaveOptions) (grant.Checkpoint, error) {
 	head, err := head.Save(ctx, layers, o)
 	if err != nil {
-		return Checkpoint{}, err
+		return grant.Checkpoint{}, err
 	}
+	w.mayNeedPrune = true
 	checkpoint := head.Checkpoint()
 	var code grant.Code
 	if head.IsSuperseded() {

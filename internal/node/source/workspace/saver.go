@@ -96,18 +96,24 @@ func (w *workspace) step(ctx context.Context, whileOpen task) error {
 	if !w.currentState().servesPod() {
 		return w.finish(ctx)
 	}
-	if whileOpen == lookForTakeover {
-		before := w.currentState()
-		parent := w.currentParent()
-		_, _ = w.readHead(ctx) // the next save reports an error
-		justSuperseded := before == Open && w.currentState() == Superseded
-		storeLostCheckpoint := w.currentParent() != parent // as after the restore of a backup
-		if !justSuperseded && !storeLostCheckpoint {
-			return nil
+	if whileOpen == savePeriodically || w.mustSaveAtOnce(ctx) {
+		_, err = w.saveWhileWritable(ctx, periodicSave)
+		if err := w.report(ctx, err); err != nil {
+			return err
 		}
 	}
-	_, err = w.saveWhileWritable(ctx, periodicSave)
-	return w.report(ctx, err)
+	w.pruneIfIdle(ctx)
+	return nil
+}
+
+// mustSaveAtOnce reads the newest record, and reports whether the copy's last checkpoint is no longer in the workspace.
+func (w *workspace) mustSaveAtOnce(ctx context.Context) bool {
+	before := w.currentState()
+	parent := w.currentParent()
+	_, _ = w.readHead(ctx) // the next save reports an error
+	justSuperseded := before == Open && w.currentState() == Superseded
+	storeLostCheckpoint := w.currentParent() != parent // through damage, or the restore of a backup
+	return justSuperseded || storeLostCheckpoint
 }
 
 // report puts the result of a save or a release into the status, and returns the error in words. A canceled one has not
@@ -117,7 +123,7 @@ func (w *workspace) report(ctx context.Context, err error) error {
 	var failure error
 	if err != nil && ctx.Err() == nil {
 		m.cfg.Log.Warn("saving a workspace", "pod", w.pod, "workspace", w.currentKey().Workspace, "error", err)
-		err = m.explainSave(err)
+		err = m.explainSave(w.workspaceName(), err)
 		failure = err
 		m.count(&m.counts.Saves, failure)
 	}

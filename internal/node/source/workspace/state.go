@@ -53,8 +53,8 @@ const (
 
 	// saved means that the copy is read-only, and that the store has all of its changes.
 	saved event = "final save committed"
-	// deleted means that the store has proof that the workspace was deleted.
-	deleted event = "workspace deleted"
+	// purged means that the store's newest record is a tombstone.
+	purged  event = "workspace purged"
 	removed event = "release committed, copy deleted"
 )
 
@@ -86,13 +86,13 @@ func transitions() []transition {
 		{Finalizing, takenBack, Open},
 		{Finalizing, takenOver, Recovering},
 		{Finalizing, saved, Releasing},
-		{Finalizing, deleted, Releasing},
+		{Finalizing, purged, Releasing},
 
 		{Superseded, letGo, Recovering},
 
 		{Recovering, takenBack, Superseded},
 		{Recovering, saved, Releasing},
-		{Recovering, deleted, Releasing},
+		{Recovering, purged, Releasing},
 
 		{Releasing, removed, Released},
 	}
@@ -154,6 +154,7 @@ func (w *workspace) tryLocked(e event) bool {
 	w.manager.cfg.Log.Debug("a workspace changed its state", "workspace", w.key.Workspace, "copy", w.id, "from", string(from), "event", string(e), "to", string(to))
 	switch e {
 	case letGo:
+		w.interruptPrune()
 		w.wakeSaver()
 	case takenBack:
 		w.interruptFinalSave()

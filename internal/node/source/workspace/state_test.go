@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/store"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 func stories() map[string]func(*world) {
@@ -41,6 +42,13 @@ func stories() map[string]func(*world) {
 		"a save that a takeover overtakes is fenced":                  overtakenSaveIsFenced,
 		"changes are discarded only with proof of the deletion":       deletionNeedsProof,
 		"a superseded copy of a deleted workspace is removed":         deletionOfASupersededCopy,
+		"a purge during a recovered save leaves only the tombstone":   purgeDuringARecoveredSave,
+		"a retained workspace gets its final save, and no new writer": retainedWorkspace,
+		"the ID of another object is refused":                         otherObjectIsRefused,
+		"a commit of the controller fails neither a lock nor a save":  controllerCommitsMeanwhile,
+		"a superseded copy stores what its successor cannot read":     supersededCopyOfADamagedCheckpoint,
+		"a prune that hangs delays no save and no release":            hungPruneDelaysNothing,
+		"final saves alone leave few packs":                           onlyFinalSaves,
 		"a new agent keeps a granted copy open":                       restartWhileOpen,
 		"a new agent keeps a revoked copy that is still held":         restartWhileHeld,
 		"a new agent releases after the commit of the final save":     restartBetweenCommitAndRelease,
@@ -137,7 +145,7 @@ func periodicSaves(w *world) {
 
 func lostCheckpointIsSavedAgain(w *world) {
 	p := w.openWith("work")
-	dir, backup := w.storeDir("w1"), w.TempDir()
+	dir, backup := w.storeDir(), w.TempDir()
 	w.must(os.CopyFS(backup, os.DirFS(dir)))
 	w.must(p.save())
 	w.must(os.RemoveAll(dir))
@@ -168,12 +176,12 @@ func loserReleasesNothing(w *world) {
 
 func failedRestoreReleases(w *world) {
 	w.openWith("work").revoke()
-	archive := w.head().LastSave().Name
-	w.must(os.WriteFile(filepath.Join(w.storeDir("w1"), archive), []byte("damage"), 0o600))
+	saved := w.head()
+	w.must(os.WriteFile(w.packPath(saved.Packs[0]), []byte("damage"), 0o600))
 	p := w.newNode().newPod("next")
 	err := p.mount()
-	w.wantCode(err, grant.CodeWorkspaceRefused, archive)
-	if p.wantNoCopies(); !errors.Is(err, store.ErrDamaged) || w.head().IsOpen() || w.head().LastSave().Name != archive {
+	w.wantCode(err, grant.CodeWorkspaceRefused, saved.Packs[0].Name)
+	if p.wantNoCopies(); !errors.Is(err, store.ErrDamaged) || w.head().IsOpen() || w.head().Newest() != saved.Newest() {
 		w.Errorf("after %v, the head is %+v", err, w.head())
 	}
 }
@@ -288,10 +296,10 @@ func hungStoreDelaysNoRemount(w *world) {
 func oneSaveForEachPod(w *world) {
 	n := w.newNode()
 	var pods []*pod
-	for uid, name := range map[string]string{"a1": "a", "a2": "a", "b1": "b"} {
-		w.must(os.Mkdir(w.storeDir(uid), 0o700))
+	for id, name := range map[string]string{"a1": "a", "a2": "a", "b1": "b"} {
+		w.must(w.inStore("name@"+id).Create(w.Context(), records.KindWorkspace))
 		p := n.newPod(name)
-		p.request.Key.Workspace = "name@" + uid
+		p.request.Key.Workspace = "name@" + id
 		p.mustMount()
 		pods = append(pods, p)
 	}
@@ -381,14 +389,14 @@ func overtakenSaveIsFenced(w *world) {
 
 // hideStore makes the store look like another one.
 func (w *world) hideStore() (restore func()) {
-	dir := w.storeDir("w1")
+	dir := w.storeDir()
 	w.must(os.Rename(dir, dir+"-away"))
 	return func() { w.must(os.Rename(dir+"-away", dir)) }
 }
 
 func deletionNeedsProof(w *world) {
 	p := w.openWith("work")
-	w.hideStore()
+	restore := w.hideStore()
 	p.revoke()
 	for range 10 {
 		w.advance(saveInterval)
@@ -399,7 +407,8 @@ func deletionNeedsProof(w *world) {
 	if m := p.agent.Metrics(); m.UnsavedSeconds != 10*saveInterval.Seconds() || m.Saves.Failures != 11 {
 		w.Errorf("the metrics are %+v", m)
 	}
-	w.deleteWorkspace()
+	restore()
+	w.purge()
 	w.advance(retryDelay)
 	p.wantState(workspace.Released)
 }
@@ -408,7 +417,7 @@ func deletionOfASupersededCopy(w *world) {
 	old := w.openWith("unsaved")
 	w.takeOver(old)
 	w.advance(retryDelay)
-	w.deleteWorkspace()
+	w.purge()
 	old.wantState(workspace.Superseded)
 	old.revoke()
 	old.wantState(workspace.Released)
@@ -449,7 +458,7 @@ func restartBetweenCommitAndRelease(w *world) {
 		}
 		// The new agent needs no Retain, and so no API server.
 		p.start(nil)
-		if p.wantState(workspace.Released); !w.head().Released || !slices.Equal(w.head().Chain, committed.Chain) {
+		if p.wantState(workspace.Released); !w.head().Released || !slices.Equal(w.head().Checkpoints, committed.Checkpoints) {
 			w.Fatalf("%s: the head is %+v, and was %+v", step, w.head(), committed)
 		}
 	}

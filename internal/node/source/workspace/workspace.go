@@ -41,17 +41,27 @@ type workspace struct {
 	wasTakenOver bool
 	// interruptFinalSave cancels the final save, if one is running.
 	interruptFinalSave context.CancelFunc
+	// requests counts the requested saves that wait for their turn. interruptPrune cancels the prune, if one is running.
+	requests       int
+	interruptPrune context.CancelFunc
+
+	// The workspace's turn guards the fields below, once its saver runs.
+
+	// mayNeedPrune is true from an open or a commit until a prune has ended by itself.
+	mayNeedPrune bool
+	// lastFull is the zero value unless the last commit has failed because the store was full.
+	lastFull fullStore
 
 	// The copy's lock guards the field below.
 
-	// imageVersion is the Checkpoint.Version of the final save, until the image has been offered to the node's cache.
+	// imageVersion is the digest of the final save, until the image has been offered to the node's cache.
 	imageVersion string
 }
 
 func (m *Manager) newWorkspace(c Copy, rec overlay.Record) *workspace {
 	return &workspace{
 		manager: m, copy: c, id: rec.ID, name: rec.Name(), pod: rec.Pod, wake: make(chan struct{}, 1),
-		key: rec.Key, interval: rec.SaveInterval, interruptFinalSave: func() {},
+		key: rec.Key, interval: rec.SaveInterval, interruptFinalSave: func() {}, interruptPrune: func() {}, mayNeedPrune: true,
 	}
 }
 
@@ -65,7 +75,7 @@ func (w *workspace) currentState() State {
 func (w *workspace) writer() Writer { return w.manager.writerOf(w.copy.Record()) }
 
 func (m *Manager) writerOf(rec overlay.Record) Writer {
-	return Writer{ID: rec.ID, Node: m.host.Node, Pod: rec.Pod, Workspace: rec.Workspace(), Base: rec.Base, Owner: rec.Owner}
+	return Writer{ID: rec.ID, Node: m.host.Node, Pod: rec.Pod, Workspace: rec.Workspace(), Base: rec.Base, Owner: rec.Owner, Size: rec.Size}
 }
 
 // retain applies what the agent knows of the Pod. A revocation lasts until the next Mount.
@@ -91,6 +101,12 @@ func (w *workspace) currentKey() plan.CopyKey {
 	w.manager.mu.Lock()
 	defer w.manager.mu.Unlock()
 	return w.key
+}
+
+// workspaceName returns the name of the Workspace, for messages.
+func (w *workspace) workspaceName() string {
+	ref, _ := grant.ParseObjectRef(w.currentKey().Workspace) // the plan has validated it
+	return ref.Name
 }
 
 // followPodLocked starts or stops the final save, if the state allows that. A revoked copy is not finalized while a

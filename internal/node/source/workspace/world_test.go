@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io/fs"
 	"log/slog"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,15 +20,19 @@ import (
 	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
-	"github.com/datalayer/node-mounts/internal/node/source/workspace/chain"
+	"github.com/datalayer/node-mounts/internal/node/source/workspace/stored"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace/workspacetest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
+	"github.com/datalayer/node-mounts/internal/store/storage"
+	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
 	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
@@ -36,6 +42,18 @@ const (
 	// retryDelay covers the longest backoff, and the interval of the checks for a takeover.
 	retryDelay = 30 * time.Second
 )
+
+// TestMain makes package pack create its compressor. That has channels, which would otherwise belong to the synctest
+// bubble of the first test.
+func TestMain(m *testing.M) {
+	dir := pack.Dir{Storage: &storagetest.Memory{}, Path: "packs"}
+	writer := pack.NewWriter(dir, pack.WriterOptions{NewName: records.Record{}.NewPackName, MaxBytes: pack.NoLimit})
+	if _, err := writer.Put(context.Background(), make([]byte, 1000)); err != nil {
+		panic(err)
+	}
+	writer.Abort(context.Background())
+	m.Run()
+}
 
 // world is the real store in a directory, a clock, and nodes with fake disks. It runs in a synctest bubble, and each of
 // its methods returns when all savers are idle or hang.
@@ -57,7 +75,7 @@ func inWorld(t *testing.T, edges *sync.Map, test func(*world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{T: t, dir: dir, clock: clocktesting.NewFakeClock(time.Now())}
 		w.log = slog.New(logChecker{Handler: slog.DiscardHandler, t: t, edges: edges})
-		w.must(os.MkdirAll(w.storeDir("w1"), 0o700))
+		w.must(w.inStore(workspaceRef).Create(t.Context(), records.KindWorkspace))
 		test(w)
 	})
 }
@@ -104,17 +122,18 @@ func (w *world) advance(d time.Duration) {
 	synctest.Wait()
 }
 
-func (w *world) storeDir(uid string) string {
-	return filepath.Join(w.dir, "store", storedir.Dir("sandboxes", uid))
+func (w *world) inStore(ref string) recordstest.Dir {
+	return recordstest.Dir{Volume: filepath.Join(w.dir, "volume"), Namespace: "sandboxes", Ref: ref}
 }
 
-func (w *world) records() generations.Store {
-	return generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(w.storeDir("w1")) }}}
-}
+// storeDir returns the path of the workspace's directory in the store.
+func (w *world) storeDir() string { return w.inStore(workspaceRef).Path() }
 
-func (w *world) head() generations.Record {
+func (w *world) series() records.Series { return w.inStore(workspaceRef).Series() }
+
+func (w *world) head() records.Record {
 	w.Helper()
-	head, err := w.records().Head()
+	head, err := w.series().Head(w.Context())
 	w.must(err)
 	return head
 }
@@ -122,22 +141,19 @@ func (w *world) head() generations.Record {
 // hasStored reports whether the newest checkpoint has a file. With a writer's ID, it looks at its recovered changes.
 func (w *world) hasStored(recovered, name string) bool {
 	w.Helper()
-	records := w.records()
-	records.Recovered = recovered
-	head, err := records.Head()
+	opened, err := checkpoints.Open(w.Context(), checkpoints.Ref{Series: w.series(), Recovered: recovered})
+	if errors.Is(err, checkpoints.ErrNoCheckpoint) || errors.Is(err, fs.ErrNotExist) {
+		return false
+	}
 	w.must(err)
-	archives, closeArchives, err := records.OpenChain(head.Chain)
-	defer closeArchives()
-	w.must(err)
+	defer opened.Close()
 	var content bytes.Buffer
-	return len(archives) > 0 && layer.ExportFile(w.Context(), &content, archives, name) == nil && content.String() == name
+	err = layer.ExportFile(w.Context(), &content, opened.Content, name)
+	return err == nil && content.String() == name
 }
 
-// deleteWorkspace acts as the controller.
-func (w *world) deleteWorkspace() {
-	w.must(os.WriteFile(filepath.Join(w.dir, "store", storedir.Tombstone("sandboxes", "w1")), nil, 0o600))
-	w.must(os.RemoveAll(w.storeDir("w1")))
-}
+// purge acts as the controller.
+func (w *world) purge() { w.must(w.inStore(workspaceRef).Purge(w.Context())) }
 
 // mustResume checks that a Pod on a new node gets exactly these files.
 func (w *world) mustResume(files ...string) {
@@ -188,19 +204,15 @@ func (a *agent) step(ctx context.Context, name string, run func() error) error {
 }
 
 // Series implements store.Store.
-func (a *agent) Series(plan.Ref, records.Kind, string) records.Series { return records.Series{} }
+func (a *agent) Series(pod plan.Ref, _ records.Kind, id string) records.Series {
+	namespace := storage.Local(filepath.Join(a.world.dir, "volume", storedir.Root, pod.Namespace))
+	namespace.Do = func(ctx context.Context, call func() error) error { return a.step(ctx, storeStep, call) }
+	return records.Series{Storage: namespace, Dir: id}
+}
 
-// Dir implements store.Store.
-func (a *agent) Dir(ctx context.Context, _ plan.Ref, uid string) generations.Dir {
-	return generations.Dir{
-		OpenRoot: func() (*os.Root, error) { return os.OpenRoot(a.world.storeDir(uid)) },
-		Do: func(call func() error) error {
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			return a.step(ctx, storeStep, call)
-		},
-	}
+// FreeBytes implements store.Store.
+func (a *agent) FreeBytes(context.Context, plan.Ref, string) (int64, error) {
+	return math.MaxInt64, nil
 }
 
 func (w *world) newNode() *node {
@@ -217,7 +229,7 @@ func (n *node) start(held *pod) {
 	a := &agent{world: n.world}
 	a.lifetime, a.kill = context.WithCancel(context.Background())
 	a.disk = n.disk.NewAgent(func(name string, run func() error) error { return a.step(a.lifetime, name, run) })
-	a.Manager = workspace.NewManager(workspace.Config{Disk: a.disk, Store: chain.New(a), Log: n.log})
+	a.Manager = workspace.NewManager(workspace.Config{Disk: a.disk, Store: stored.New(a), Log: n.log})
 	n.agent = a
 	if held != nil {
 		a.Retain(held.request.Pod.UID, overlay.Retention{InUse: []string{workspaceRef}})

@@ -57,6 +57,17 @@ func (d Dir) Create(ctx context.Context, kind records.Kind) error {
 	return err
 }
 
+// MakePruneDue makes the head look as if many packs had been added since the last prune. Its Pruned.Packs is not
+// positive until the next one has ended.
+func (d Dir) MakePruneDue(ctx context.Context) error {
+	const packsPerPrune = 64 // as in package checkpoints
+	_, err := d.Series().Update(ctx, func(r *records.Record) error {
+		r.Pruned.Packs = -packsPerPrune
+		return nil
+	})
+	return err
+}
+
 // Retain marks the directory as that of a deleted object.
 func (d Dir) Retain(ctx context.Context) error {
 	_, err := d.Series().Update(ctx, func(r *records.Record) error {
@@ -69,7 +80,7 @@ func (d Dir) Retain(ctx context.Context) error {
 // Purge commits a tombstone, and deletes the directory's content.
 func (d Dir) Purge(ctx context.Context) error {
 	_, err := d.Series().Update(ctx, func(r *records.Record) error {
-		*r = records.Record{Number: r.Number, Object: r.Object, Purged: true}
+		*r = r.Tombstone()
 		return nil
 	})
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 )
 
 // Tenant uses the mount of a copy, as a Pod does.
@@ -84,8 +85,8 @@ func (c *conformance) must(err error) {
 // oneFile is the content of a restore.
 type oneFile struct{}
 
-func (oneFile) Write(_ context.Context, upper *beneath.Dir) error {
-	return os.WriteFile(fmt.Sprintf("/proc/self/fd/%d/restored", upper.Fd()), nil, 0o600)
+func (oneFile) Write(_ context.Context, to layer.Stack) error {
+	return os.WriteFile(fmt.Sprintf("/proc/self/fd/%d/restored", to.Upper.Fd()), nil, 0o600)
 }
 
 func (oneFile) Index(context.Context, *beneath.Dir, string) {}

@@ -7,10 +7,10 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"github.com/datalayer/node-mounts/internal/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 )
 
 // fakeCopy implements workspace.Copy.
@@ -187,7 +187,7 @@ func (d *draft) Restore(ctx context.Context, content overlay.Content) error {
 		return err
 	}
 	defer upper.Close()
-	if err := content.Write(ctx, upper); err != nil {
+	if err := content.Write(ctx, layer.Stack{Upper: upper}); err != nil {
 		return err
 	}
 	if err := d.copy.mount(); err != nil {
@@ -210,7 +210,7 @@ func (l *layers) Stack() layer.Stack { return layer.Stack{Upper: l.upper} }
 
 func (l *layers) IndexDir() string { return l.copy.makeIndexDir() }
 
-func (l *layers) Used() int64 { return 0 }
+func (l *layers) Usage() overlay.Usage { return overlay.Usage{} }
 
 // CheckBase precedes each commit, so it is where a save that could have been torn fails.
 func (l *layers) CheckBase() error {

@@ -1,0 +1,67 @@
+package workspace
+
+import "context"
+
+// waitAheadOfPrunes is waitForOtherSaves for a requested save. It ends a running prune, and lets no other start.
+func (w *workspace) waitAheadOfPrunes(ctx context.Context) (endTurn func(), err error) {
+	m := w.manager
+	m.mu.Lock()
+	w.requests++
+	w.interruptPrune()
+	m.mu.Unlock()
+	defer func() {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		w.requests--
+	}()
+	return w.waitForOtherSaves(ctx)
+}
+
+// admitPrune reports whether no save waits for the workspace's turn. If so, the next one that does calls interrupt.
+func (w *workspace) admitPrune(interrupt context.CancelFunc) bool {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	w.interruptPrune = interrupt
+	return w.state.servesPod() && w.requests == 0
+}
+
+// pruneIfIdle prunes the store after an open or a commit. A requested or final save interrupts it. A failure is only
+// logged, and is not retried before the next commit: nothing is lost by it, and it may have filled the volume. It
+// requires the workspace's turn.
+func (w *workspace) pruneIfIdle(ctx context.Context) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if !w.mayNeedPrune || !w.admitPrune(cancel) {
+		return
+	}
+	err := w.prune(ctx)
+	if interrupted := ctx.Err() != nil; interrupted {
+		return
+	}
+	w.mayNeedPrune = false
+	if err != nil {
+		w.manager.cfg.Log.Warn("pruning a workspace", "pod", w.pod, "workspace", w.currentKey().Workspace, "error", err)
+	}
+}
+
+func (w *workspace) prune(ctx context.Context) error {
+	// One prune of a Pod at a time limits their memory. They have their own queue, so that they delay no save.
+	endTurn, err := w.manager.turns.Wait(ctx, "prune/"+w.pod.UID)
+	if err != nil {
+		return err
+	}
+	defer endTurn()
+	head, err := w.manager.cfg.Store.Head(ctx, w.writer())
+	if err == nil && head.IsSuperseded() {
+		head, err = head.Recovered(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	head, err = head.Prune(ctx)
+	if err != nil {
+		return err
+	}
+	w.changeStatus(func(s *Status) { s.Record = head.Number() })
+	return nil
+}
