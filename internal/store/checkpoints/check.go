@@ -114,10 +114,13 @@ func (c *checker) checkCheckpoints(ctx context.Context, report *Report) error {
 		return err
 	}
 	defer in.close()
-	for _, checkpoint := range report.Record.Checkpoints {
+	for i, checkpoint := range report.Record.Checkpoints {
 		files, err := c.damagedFiles(ctx, in, fmt.Sprint("checkpoint ", checkpoint.Number), checkpoint.Root)
 		if err != nil {
 			return err
+		}
+		if isExcess := i < len(report.Record.Checkpoints)-maxCheckpoints; isExcess { // only a hostile record has such
+			files.Paths = nil
 		}
 		if files.Count > 0 {
 			report.Checkpoints = append(report.Checkpoints, CheckpointReport{Number: checkpoint.Number, Files: files})
@@ -132,6 +135,7 @@ func (c *checker) verify(ctx context.Context, report *Report, packs []pack.Pack)
 	if err != nil {
 		return nil, err
 	}
+	hasOtherSize := namesOf(onlyMarked(marked(unmarked(packs), report.Record.Missing)))
 	for _, p := range packs {
 		if c.intact[p.Name] {
 			continue
@@ -141,7 +145,7 @@ func (c *checker) verify(ctx context.Context, report *Report, packs []pack.Pack)
 			in.close()
 			return nil, fmt.Errorf("reading the pack %s: %w", p.Name, err)
 		}
-		c.intact[p.Name] = verdict.IsIntact() && !slices.Contains(report.Record.Missing, p.Name)
+		c.intact[p.Name] = verdict.IsIntact() && !hasOtherSize[p.Name]
 		if !c.intact[p.Name] {
 			report.Packs = append(report.Packs, p.Name)
 		}

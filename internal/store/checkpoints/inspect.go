@@ -92,7 +92,7 @@ func (in *inspector) damagedPaths(ctx context.Context, root pack.Digest, report 
 	case err != nil && !errors.Is(err, pack.ErrDamaged):
 		return fmt.Errorf("looking for damaged files: %w", err)
 	case !hasReported:
-		report(".")
+		report("./")
 	}
 	return nil
 }

@@ -23,8 +23,8 @@ const (
 	blockSize = 4096
 )
 
-// worthKeeping returns the checkpoints that a series keeps if it has room, the most valuable first. The first one never
-// gives way.
+// worthKeeping returns the checkpoints that a series keeps if it has room, the most valuable first. The first is the
+// newest, which never gives way.
 func (w Writer) worthKeeping(checkpoints []records.Checkpoint) []records.Checkpoint {
 	limit := maxCheckpoints
 	if w.isRecovered {

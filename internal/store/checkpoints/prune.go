@@ -13,8 +13,8 @@ import (
 // Prune drops the checkpoints that the series has no room for, and frees the space of unused chunks. Unless a prune is
 // due, it returns head without a call of the storage. It may be interrupted at any time, and the next call continues.
 //
-// While a checkpoint that would stay is damaged, it deletes nothing: the chunks beneath a damaged directory look unused,
-// but a backup of one pack can bring them back. Only a save that lacks room overrides that.
+// While a checkpoint is damaged, it deletes nothing: the chunks beneath a damaged directory look unused, but a backup of
+// one pack can bring them back. Only a save that lacks room overrides that, or a limit on the number of chunks and packs.
 func (w Writer) Prune(ctx context.Context, head records.Record) (records.Record, error) {
 	if !w.isPruneDue(head) {
 		return head, nil
@@ -79,8 +79,8 @@ func (p *pruning) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if kept.hasDamage && !p.isChecked {
-		return pack.ErrDamaged
+	if kept.hasDamage && !p.isConfirmed(kept) {
+		return fmt.Errorf("finding the chunks that are used: %w", pack.ErrDamaged)
 	}
 	if mayDelete := p.goal.isForced || !kept.hasDamage; mayDelete {
 		if err := p.keepOnly(ctx, kept, inspector.reader); err != nil {
@@ -92,6 +92,16 @@ func (p *pruning) run(ctx context.Context) (err error) {
 	return p.commit(ctx, next)
 }
 
+// isConfirmed reports whether a check has recorded the damage that a choice has met. Otherwise a pack may have been
+// unreadable only for a moment, and the next save would rely on chunks that this prune takes for unused.
+func (p *pruning) isConfirmed(kept choice) bool {
+	isRecorded := p.isChecked && p.head.Damage.Exists()
+	if kept.isNewestDamaged {
+		return isRecorded && p.head.NeedsFullSave
+	}
+	return isRecorded
+}
+
 func (p *pruning) commit(ctx context.Context, next content) (err error) {
 	p.head, err = p.replace(ctx, p.head, next)
 	return err
@@ -101,8 +111,8 @@ func (p *pruning) commit(ctx context.Context, next content) (err error) {
 type choice struct {
 	checkpoints []records.Checkpoint
 	chunks      *pack.Set
-	// hasDamage is true if one of them is damaged, and hasIntact if one is not.
-	hasDamage, hasIntact bool
+	// hasDamage is true if any checkpoint was found damaged, and isNewestDamaged if the newest was.
+	hasDamage, isNewestDamaged bool
 }
 
 // choose takes the checkpoints by their value, for as long as they fit the goal.
@@ -110,8 +120,10 @@ func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 	kept := choice{chunks: in.reader.NewSet()}
 	var maxChunks int64
 	hasRoom := true
+	hasIntact := false
 	for i, c := range p.worthKeeping(p.head.Checkpoints) {
-		if !hasRoom && kept.hasIntact {
+		// Recorded damage may be in a checkpoint that would not stay, so then all are walked.
+		if isComplete := !hasRoom && hasIntact; isComplete && !p.head.Damage.Exists() {
 			break
 		}
 		chunks := kept.chunks.Clone()
@@ -122,16 +134,17 @@ func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 		usage := usageOf(chunks, p.head.Packs)
 		if i == 0 {
 			maxChunks = usage.Chunks + p.historyChunks()
+			kept.isNewestDamaged = !isIntact
 		}
 		fits := i < p.goal.checkpoints && usage.Bytes <= p.goal.usedBytes && usage.Chunks <= maxChunks
 		hasRoom = hasRoom && fits
-		isNewestIntact := isIntact && !kept.hasIntact
+		isNewestIntact := isIntact && !hasIntact
 		if i == 0 || isNewestIntact || hasRoom {
 			kept.checkpoints = append(kept.checkpoints, c)
 			kept.chunks = chunks
-			kept.hasDamage = kept.hasDamage || !isIntact
-			kept.hasIntact = kept.hasIntact || isIntact
 		}
+		hasIntact = hasIntact || isIntact
+		kept.hasDamage = kept.hasDamage || !isIntact
 	}
 	return kept, nil
 }
