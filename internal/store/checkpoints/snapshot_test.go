@@ -1,0 +1,197 @@
+//go:build linux
+
+package checkpoints_test
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
+)
+
+// wantExactly requires that a snapshot's packs hold the chunks of a tree, and no others.
+func wantExactly(t *testing.T, snapshot records.Series, want tree) {
+	t.Helper()
+	opened, err := checkpoints.Open(t.Context(), checkpoints.Ref{Series: snapshot})
+	check(t, err)
+	defer opened.Close()
+	check(t, unreadable(t.Context(), opened.Changes.Chunks, want))
+	var chunks int64
+	for _, p := range opened.Head.Packs {
+		chunks += p.Chunks
+	}
+	if opened.Checkpoint.Root != want.Root || chunks != int64(len(want.chunks.Digests())) || opened.Head.WasOpened() {
+		t.Fatalf("the tree has %d chunks, and the snapshot is %+v", len(want.chunks.Digests()), opened.Head)
+	}
+	wantNoLeftovers(t, snapshot)
+}
+
+func holds(series records.Series, chunk []byte) bool {
+	for name, content := range series.Storage.(*storagetest.Memory).Files() {
+		if strings.HasPrefix(name, series.Dir+"/") && bytes.Contains(content, chunk) {
+			return true
+		}
+	}
+	return false
+}
+
+func TestASnapshotOfALiveCopySurvivesAFaultAtEveryCall(t *testing.T) {
+	t.Parallel()
+	content := someFiles(5, "kept")
+	early := capture(t, content.with(files{"secret": noise("secret", fileSize)}))
+	frozen := capture(t, content)
+	git := capture(t, files{"README": noise("readme", fileSize)})
+	fill := func(d *checkpoints.Draft) error {
+		if err := d.WriteGit(t.Context(), asLayer(t.Context(), git)); err != nil {
+			return err
+		}
+		return d.WriteCheckpoint(t.Context(), asLayer(t.Context(), early, frozen))
+	}
+	atEveryCall(t, func(t *testing.T, in *injector) {
+		series := newSeries(t, &storagetest.Memory{}, records.KindSnapshot, "snapshot")
+		faulty := records.Series{Storage: storagetest.Intercept(series.Storage, in.hook), Dir: series.Dir}
+		if _, err := checkpoints.CreateSnapshot(t.Context(), faulty, size, fill); err == nil {
+			wantExactly(t, series, frozen)
+		}
+		head, err := checkpoints.CreateSnapshot(t.Context(), series, size, fill)
+		check(t, err)
+		in.arriveLate()
+		wantExactly(t, series, frozen)
+		base, closeBase := checkpoints.OpenLayer(series, head.Git)
+		defer closeBase()
+		check(t, unreadable(t.Context(), base.Chunks, git))
+	})
+}
+
+func TestASnapshotIsWrittenOnceAndTheLaterAttemptWins(t *testing.T) {
+	t.Parallel()
+	series := newSeries(t, &storagetest.Memory{}, records.KindSnapshot, "snapshot")
+	earlier := capture(t, someFiles(3, "earlier"))
+	later := capture(t, someFiles(3, "later"))
+	fillWith := func(state tree) func(*checkpoints.Draft) error {
+		return func(d *checkpoints.Draft) error { return d.WriteCheckpoint(t.Context(), asLayer(t.Context(), state)) }
+	}
+	_, err := checkpoints.CreateSnapshot(t.Context(), series, size, func(d *checkpoints.Draft) error {
+		_, err := checkpoints.CreateSnapshot(t.Context(), series, size, fillWith(later))
+		check(t, err)
+		return fillWith(earlier)(d)
+	})
+	if !errors.Is(err, checkpoints.ErrNotLocked) {
+		t.Errorf("the earlier attempt returned %v", err)
+	}
+	_, err = checkpoints.CreateSnapshot(t.Context(), series, size, fillWith(earlier))
+	check(t, err)
+	wantExactly(t, series, later)
+}
+
+func TestASnapshotLinksWholePacksAndHoldsNoDeletedFile(t *testing.T) {
+	t.Parallel()
+	w := newWorkspace(t)
+	content := someFiles(20, "kept")
+	w.save(capture(t, content.with(files{"secret": noise("secret", fileSize)})))
+	state := capture(t, content)
+	w.save(state)
+	to := newSeries(t, w.series.Storage, records.KindSnapshot, "snapshot")
+	from := checkpoints.Ref{Series: w.series}
+
+	if _, err := checkpoints.Snapshot(t.Context(), from, to, checkpoints.SnapshotOptions{MaxBytes: 20 * fileSize}); !errors.Is(err, pack.ErrLimit) {
+		t.Fatalf("a snapshot over its limit returned %v", err)
+	}
+	wantNoLeftovers(t, to)
+
+	counts := map[storagetest.Op]int{}
+	counted := to
+	counted.Storage = storagetest.Intercept(to.Storage, func(op storagetest.Op, name string, perform func() error) error {
+		if !isRead(op) && strings.HasSuffix(name, ".pack") {
+			counts[op]++
+		}
+		return perform()
+	})
+	_, err := checkpoints.Snapshot(t.Context(), from, counted, checkpoints.SnapshotOptions{MaxBytes: 21 * fileSize})
+	check(t, err)
+	wantExactly(t, to, state)
+	if counts[storagetest.Copy] == 0 || holds(to, noise("secret", fileSize)) {
+		t.Errorf("the snapshot holds the deleted file, or its calls were %v", counts)
+	}
+}
+
+// forked returns a workspace on a snapshot that has a Git base. It has replaced one file of the snapshot.
+func forked(t *testing.T) *workspace {
+	t.Helper()
+	memory := &storagetest.Memory{}
+	origin := newSeries(t, memory, records.KindSnapshot, "origin")
+	snapshot, err := checkpoints.CreateSnapshot(t.Context(), origin, size, func(d *checkpoints.Draft) error {
+		if err := d.WriteGit(t.Context(), asLayer(t.Context(), capture(t, files{"README": noise("readme", fileSize)}))); err != nil {
+			return err
+		}
+		return d.WriteCheckpoint(t.Context(), asLayer(t.Context(), capture(t, files{"kept": noise("kept", fileSize), "replaced": noise("old", fileSize)})))
+	})
+	check(t, err)
+	series := newSeries(t, memory, records.KindWorkspace, "app")
+	for range 2 {
+		_, err = checkpoints.LinkBases(t.Context(), series, origin, snapshot)
+		check(t, err)
+	}
+	check(t, origin.Delete(t.Context()))
+	w := open(t, series)
+	w.save(capture(t, files{"replaced": noise("new", fileSize)}))
+	wantNoLeftovers(t, series)
+	return w
+}
+
+func TestASnapshotOfAForkHasItsBases(t *testing.T) {
+	t.Parallel()
+	for _, withoutBase := range []bool{false, true} {
+		w := forked(t)
+		to := newSeries(t, w.series.Storage, records.KindSnapshot, "snapshot")
+		head, err := checkpoints.Snapshot(t.Context(), checkpoints.Ref{Series: w.series}, to, checkpoints.SnapshotOptions{MaxBytes: size, WithoutBase: withoutBase})
+		check(t, err)
+		check(t, w.series.Delete(t.Context()))
+
+		opened, err := checkpoints.Open(t.Context(), checkpoints.Ref{Series: to})
+		check(t, err)
+		for name, seed := range map[string]string{"kept": "kept", "replaced": "new"} {
+			var got bytes.Buffer
+			check(t, layer.ExportFile(t.Context(), &got, opened.Content, name))
+			if !bytes.Equal(got.Bytes(), noise(seed, fileSize)) {
+				t.Errorf("the file %s has other content", name)
+			}
+		}
+		header, err := layer.ReadHeader(t.Context(), opened.Changes)
+		check(t, err)
+		hasBase := holds(to, noise("readme", fileSize))
+		if hasBase == withoutBase || header.Git != head.Git.Root || head.Snapshot.Exists() {
+			t.Errorf("the snapshot is %+v, with the header %+v", head, header)
+		}
+		if holds(to, noise("old", fileSize)) {
+			t.Error("the snapshot holds the replaced file")
+		}
+		opened.Close()
+	}
+}
+
+func TestASnapshotOfADamagedWorkspaceFailsAndNamesTheFile(t *testing.T) {
+	t.Parallel()
+	start := forked(t)
+	for seed, name := range map[string]string{"new": "replaced", "kept": "kept", "readme": "README"} {
+		w := start.clone(t)
+		damage(t, w.series, noise(seed, fileSize))
+		to := newSeries(t, w.series.Storage, records.KindSnapshot, "snapshot")
+		_, err := checkpoints.Snapshot(t.Context(), checkpoints.Ref{Series: w.series}, to, checkpoints.SnapshotOptions{MaxBytes: size})
+		found, isDamage := errors.AsType[*checkpoints.DamageError](err)
+		if !isDamage || !slices.Equal(found.Files.Paths, []string{name}) || !strings.Contains(err.Error(), "Workspace app") {
+			t.Errorf("with damage to %s, the snapshot returned %v", name, err)
+		}
+		if _, err := checkpoints.Open(t.Context(), checkpoints.Ref{Series: to}); !errors.Is(err, checkpoints.ErrNoCheckpoint) {
+			t.Errorf("opening the failed snapshot returned %v", err)
+		}
+		wantNoLeftovers(t, to)
+	}
+}
