@@ -134,7 +134,7 @@ func (e entry) cleanWorkspace(m *Mount) (problem string) {
 	case interval != "" && m.SaveInterval < time.Second:
 		return describeField("save_interval", interval) + " is not a duration of at least 1s, such as 5m"
 	case m.Takeover != "" && !consistsOf(m.Takeover, 64, isName):
-		return describeField("takeover", m.Takeover) + " names neither a copy nor a save"
+		return describeField("takeover", m.Takeover) + " names neither a copy nor damage"
 	case minRecord != "" && m.MinRecord <= 0:
 		return describeField("min_record", minRecord) + " is not a positive whole number"
 	}

@@ -71,7 +71,7 @@ type Mount struct {
 	// "5m0s" or the like in JSON.
 	SaveInterval time.Duration
 	// Takeover accepts a loss of changes, or is "". It is the ID of the [Copy] that has not released the workspace, or
-	// the name of a damaged save. Changing it or SaveInterval remounts nothing.
+	// the name of damage in the store, whose files are then left out. Changing it or SaveInterval remounts nothing.
 	Takeover string
 	// MinRecord is the highest record that the workspace is known to have had in the store, or 0. If the agent finds an
 	// older one, it reports a [Loss]. Changing it remounts nothing. It is a string of digits in JSON.

@@ -374,7 +374,7 @@ type MountStatus struct {
 
 // Loss says to which checkpoint a workspace has gone back, and why.
 type Loss struct {
-	// cause is takeover (from a node that had not made its final save), damage (a damaged checkpoint was skipped), or
+	// cause is takeover (from a node that had not made its final save), damage (damaged files were left out), or
 	// rollback (the store was emptied, or restored from a backup).
 	//
 	// +kubebuilder:validation:MinLength=1

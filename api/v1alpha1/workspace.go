@@ -215,9 +215,9 @@ type WorkspaceSpec struct {
 	// +optional
 	SaveRequest int64 `json:"saveRequest,omitempty"`
 	// takeover accepts a loss of changes. With the value of status.writer, the next Pod continues from the last save
-	// although that writer has not released the workspace. With the name of a damaged save, it continues from the one
-	// before. It is not needed if the writer's Node is deleted, has the taint node.kubernetes.io/out-of-service, or has
-	// lost its disk.
+	// although that writer has not released the workspace. That is not needed if the writer's Node is deleted, has the
+	// taint node.kubernetes.io/out-of-service, or has lost its disk. With the value that the condition Damaged names, the
+	// next Pod continues without the damaged files.
 	//
 	// +optional
 	Takeover WriterID `json:"takeover,omitempty"`
@@ -361,7 +361,7 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	Writer WriterID `json:"writer,omitempty"`
-	// takeover is the writer whose unsaved changes the next Pod may lose, or the damaged checkpoint that it may skip.
+	// takeover is the writer whose unsaved changes the next Pod may lose, or the damage whose files it may leave out.
 	//
 	// +optional
 	Takeover WriterID `json:"takeover,omitempty"`

@@ -1139,7 +1139,7 @@ spec:
                       properties:
                         cause:
                           description: |-
-                            cause is takeover (from a node that had not made its final save), damage (a damaged checkpoint was skipped), or
+                            cause is takeover (from a node that had not made its final save), damage (damaged files were left out), or
                             rollback (the store was emptied, or restored from a backup).
                           maxLength: 32
                           minLength: 1

@@ -316,9 +316,9 @@ spec:
               takeover:
                 description: |-
                   takeover accepts a loss of changes. With the value of status.writer, the next Pod continues from the last save
-                  although that writer has not released the workspace. With the name of a damaged save, it continues from the one
-                  before. It is not needed if the writer's Node is deleted, has the taint node.kubernetes.io/out-of-service, or has
-                  lost its disk.
+                  although that writer has not released the workspace. That is not needed if the writer's Node is deleted, has the
+                  taint node.kubernetes.io/out-of-service, or has lost its disk. With the value that the condition Damaged names, the
+                  next Pod continues without the damaged files.
                 maxLength: 64
                 minLength: 1
                 pattern: ^\w[\w.-]*$
@@ -834,7 +834,7 @@ spec:
                 type: string
               takeover:
                 description: takeover is the writer whose unsaved changes the next
-                  Pod may lose, or the damaged checkpoint that it may skip.
+                  Pod may lose, or the damage whose files it may leave out.
                 maxLength: 64
                 minLength: 1
                 pattern: ^\w[\w.-]*$
