@@ -160,3 +160,76 @@ func TestSparseFilesAreComparedWithoutReadingTheirHoles(t *testing.T) {
 	v.save()
 	wantLines(t, diffLines(t, v.content()), "M changed")
 }
+
+func TestAnExportHasTheWorkInTheBaseSnapshot(t *testing.T) {
+	v := newView(t, "deleted", "edited", "kept", "old/f")
+	create(t, v.path, "new", "dropped", "closed/secret", "old/g")
+	check(t, errors.Join(os.Remove(v.path+"/deleted"), os.WriteFile(v.path+"/edited", []byte("first"), 0)))
+	v = v.fork(v.snapshot())
+	v.owner = grant.Owner{UID: 1234, GID: 567}
+	create(t, v.path, "later")
+	check(t, errors.Join(os.Remove(v.path+"/dropped"), os.Rename(v.path+"/old", v.path+"/renamed"), os.Chmod(v.path+"/closed", 0o700)))
+	v.save()
+
+	wantLines(t, diffLines(t, v.content()), "! ./", "D deleted", "M edited", "A later", "A new", "R renamed/ old/", "A renamed/g")
+	members, _ := export(t, v.content())
+	wantLines(t, members, "edited first", "later later", "new new", "renamed/", "renamed/g old/g")
+	for path, want := range map[string]string{
+		"new": "new", "renamed/g": "old/g", "old/g": "", "dropped": "", "closed/secret": "", "kept": "", "new/f": "", "renamed/../new": "", "": "",
+	} {
+		var content strings.Builder
+		if err := layer.ExportFile(t.Context(), &content, v.content(), path); content.String() != want || errors.Is(err, fs.ErrNotExist) != (want == "") {
+			t.Errorf("%q has %q, %v", path, &content, err)
+		}
+	}
+}
+
+func TestAFurtherNameHasThePermissionsAndTheTypeOfItsFile(t *testing.T) {
+	v := newView(t)
+	v.owner = grant.Owner{UID: 1234, GID: 567}
+	t.Chdir(v.path)
+	create(t, ".", "a-mode", "a-acl", "a-open")
+	check(t, errors.Join(os.Chmod("a-mode", 0o600), unix.Setxattr("a-acl", "user.large", make([]byte, 500), 0),
+		unix.Setxattr("a-acl", "system.posix_acl_access", acl(4, 4, [3]int{0x02, 0, 1234}, [3]int{0x04, 4}), 0),
+		os.Symlink("/etc", "a-symlink"), unix.Mkfifo("a-fifo", 0o644)))
+	for _, name := range []string{"mode", "acl", "open", "symlink", "fifo"} {
+		check(t, os.Link("a-"+name, "b-"+name))
+	}
+	v.save()
+	wantLines(t, diffLines(t, v.content()), "! ./", "A a-fifo", "! ./", "A a-open", "A a-symlink", "! ./", "A b-fifo", "! ./", "A b-open", "A b-symlink")
+	members, _ := export(t, v.content())
+	wantLines(t, members, "a-open a-open", "b-open a-open")
+	for _, path := range []string{"b-mode", "b-acl", "b-symlink", "b-fifo"} {
+		if err := layer.ExportFile(t.Context(), io.Discard, v.content(), path); !errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("the export of %s returned %v", path, err)
+		}
+	}
+}
+
+func TestAHardLinkOfASnapshotKeepsItsContentWhenAForkRemovesItsFirstName(t *testing.T) {
+	v := newView(t)
+	create(t, v.path, "a", "b")
+	check(t, errors.Join(os.Link(v.path+"/a", v.path+"/a2"), os.Link(v.path+"/b", v.path+"/b2")))
+	v = v.fork(v.snapshot())
+	check(t, errors.Join(os.Remove(v.path+"/a"), os.Remove(v.path+"/b")))
+	v.save()
+	merged, err := layer.Merge(t.Context(), v.chunks, *v.origin, v.saved, nil)
+	check(t, err)
+	for _, content := range []layer.Content{v.content(), {Changes: layer.Tree{Chunks: v.chunks, Root: merged.Root}}, {Changes: v.snapshot()}} {
+		members, notes := export(t, content)
+		wantLines(t, append(members, notes...), "a2 a", "b2 b")
+	}
+}
+
+func TestFilesThatARenameMovesBeyondTheLongestPathAreAnOmission(t *testing.T) {
+	long := strings.Repeat(strings.Repeat("n", 255)+"/", 9)
+	v := newView(t)
+	create(t, v.path, "a/"+long, "b/"+long)
+	v = v.fork(v.snapshot())
+	check(t, os.Rename(v.path+"/a", v.path+"/b/"+long+"a"))
+	v.save()
+	changes := diff(t, v.content())
+	if last := changes[len(changes)-1]; last != (layer.Change{Type: layer.Omission, Path: "./", Reason: layer.PathTooLong}) {
+		t.Errorf("the last change is %.40q", last)
+	}
+}

@@ -76,6 +76,7 @@ func TestRandomChangesSurviveSavesResumesAndForksOfForks(t *testing.T) {
 				m.Mutate()
 			}
 			v, base := mountView(t, newDisk(t, "128M"), "", m.Root), readTree(t, m.Root)
+			baseTree, _ := saveDirectory(t, v.chunks, m.Root)
 			var snapshot layer.Tree
 			for range 4 {
 				lower := readTree(t, v.path)
@@ -83,6 +84,7 @@ func TestRandomChangesSurviveSavesResumesAndForksOfForks(t *testing.T) {
 					v = changeAndSave(t, m, v)
 					wantChanges(t, lower, readTree(t, v.path), diff(t, v.changes()))
 					wantChanges(t, base, readTree(t, v.path), diff(t, v.content()))
+					wantMergedView(t, v, baseTree)
 				}
 				merged, err := layer.Merge(t.Context(), v.chunks, snapshot, v.saved, nil)
 				check(t, err)
@@ -96,6 +98,21 @@ func TestRandomChangesSurviveSavesResumesAndForksOfForks(t *testing.T) {
 			}
 		})
 	}
+}
+
+// wantMergedView checks that the stored layers alone give the files of the mount.
+func wantMergedView(t *testing.T, v *view, base layer.Tree) {
+	t.Helper()
+	content := v.content()
+	content.Base = &base
+	got, reported, err := layer.VisitAll(t.Context(), content)
+	check(t, err)
+	wantLines(t, reported)
+	for path, entry := range got {
+		entry.Mode &^= setID
+		got[path] = entry
+	}
+	wantIntactOrReported(t, visited(stored(readTree(t, v.path), setID)), got, nil)
 }
 
 // changeAndSave returns v, or the view that has resumed it.
