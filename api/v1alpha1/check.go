@@ -1,9 +1,12 @@
 package v1alpha1
 
-import metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+import (
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+)
 
-// CheckAnnotation on a Workspace or a MountSnapshot asks for a check of its stored data, whenever it gets a new value.
-// The check has ended once status.check.request has the first 64 characters of that value.
+// CheckAnnotation on a Workspace or a MountSnapshot asks for a check of its stored data, whenever it gets a new value
+// of up to 64 bytes. The check has ended once status.check.request has that value.
 const CheckAnnotation = "mounts.datalayer.io/check"
 
 // Check describes the last time that all stored data of an object was read and verified. What that has found is in the
@@ -20,3 +23,40 @@ type Check struct {
 	// +optional
 	Request string `json:"request,omitempty"`
 }
+
+// CheckRequest returns the value of an object's CheckAnnotation, or "" if that is too long.
+func CheckRequest(o metav1.Object) string {
+	const maxLength = 64
+	if value := o.GetAnnotations()[CheckAnnotation]; len(value) <= maxLength {
+		return value
+	}
+	return ""
+}
+
+// Checked is an object whose stored data can be checked: a *Workspace or a *MountSnapshot.
+//
+// +kubebuilder:object:generate=false
+type Checked interface {
+	metav1.Object
+	runtime.Object
+	// StoreID returns status.storeID.
+	StoreID() StoreID
+	// CheckStatus returns the fields of the status that a check changes.
+	CheckStatus() (*[]metav1.Condition, *Check)
+}
+
+// CheckStatus implements Checked.
+func (w *Workspace) CheckStatus() (*[]metav1.Condition, *Check) {
+	return &w.Status.Conditions, &w.Status.Check
+}
+
+// CheckStatus implements Checked.
+func (s *MountSnapshot) CheckStatus() (*[]metav1.Condition, *Check) {
+	return &s.Status.Conditions, &s.Status.Check
+}
+
+// StoreID implements Checked.
+func (w *Workspace) StoreID() StoreID { return w.Status.StoreID }
+
+// StoreID implements Checked.
+func (s *MountSnapshot) StoreID() StoreID { return s.Status.StoreID }

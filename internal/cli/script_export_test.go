@@ -5,8 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -16,7 +14,9 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
-	"github.com/datalayer/node-mounts/internal/controller/exports/exportstest"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
 // store [damaged]: the next new MountSnapshot is stored, with files whose names a hostile sandbox has chosen.
@@ -32,16 +32,15 @@ func (w *world) store(ts *testscript.TestScript, _ bool, args []string) {
 		return next >= 0, err
 	}))
 	s := all.Items[next]
-	archive, result, err := exportstest.Archive(ts.MkAbs("upper/"+s.Name), map[string]string{
+	series := records.Series{Storage: storage.Local(w.exportsRoot), Dir: storedir.Dir(s.Namespace, "id-"+s.Name)}
+	head, err := checkpointstest.Save(context.Background(), series, map[string]string{
 		".git/index": "", "README.md": "read me\n", "vendor/.git": "", "x\x1b[2J\nD\tforged": "", "\xff.txt": "",
 	})
 	ts.Check(err)
 	if len(args) > 0 {
-		archive[len(archive)-2]++
+		ts.Check(checkpointstest.Flip(context.Background(), series, head.Packs[0], 4))
 	}
-	dir := filepath.Join(w.exportsRoot, storedir.Dir(s.Namespace, string(s.UID)))
-	ts.Check(errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, storedir.File(result.Digest)), archive, 0o600)))
 	ts.Check(w.api.Discovery().RESTClient().Patch(types.MergePatchType).AbsPath(path, s.Name, "status").
-		Body(fmt.Appendf(nil, `{"status": {"digest": %q}}`, result.Digest)).Do(context.Background()).Error())
+		Body(fmt.Appendf(nil, `{"status": {"digest": %q}}`, head.Newest().Root)).Do(context.Background()).Error())
 	w.report(ts, false, []string{s.Name, "True", v1alpha1.ReasonStored})
 }

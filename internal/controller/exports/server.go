@@ -14,6 +14,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync"
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -30,6 +31,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/connlimit"
 	"github.com/datalayer/node-mounts/internal/contract/export"
 	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/controller/indexmemory"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
 	"github.com/datalayer/node-mounts/internal/k8s/decode"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
@@ -49,7 +51,7 @@ const (
 	// A client must read each frame, of about frameSize bytes, within stallTimeout.
 	frameSize    = 256 << 10
 	stallTimeout = time.Minute
-	// keepAliveInterval keeps load balancers from closing a response while archives are verified.
+	// keepAliveInterval keeps load balancers from closing a response while the server reads what it does not send.
 	keepAliveInterval = 5 * time.Second
 )
 
@@ -67,6 +69,7 @@ type Server struct {
 	cache   client.Reader // has objects only in the leader
 	lookups flowcontrol.PassiveRateLimiter
 	streams streams
+	indexes indexmemory.Budget
 }
 
 // SetupWithManager starts to listen, and registers the server and the reconciler.
@@ -151,7 +154,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "application/octet-stream") // the proxy rewrites what looks like HTML
 	frames := &frameWriter{to: w}
-	warnings, err := s.write(r, o, frames)
+	warnings, err := s.writeWithKeepAlive(r, o, frames)
 	result := export.Result{Message: strings.Join(warnings, "; ")}
 	if problem, ok := errors.AsType[*access.Problem](err); ok {
 		result = export.Result(*problem)
@@ -210,18 +213,39 @@ func respond(w http.ResponseWriter, err *apierrors.StatusError) {
 	_ = json.NewEncoder(w).Encode(err.ErrStatus) // the client notices
 }
 
-// frameWriter sends each write as one frame.
+// writeWithKeepAlive is write, and meanwhile sends an empty frame at each keepAliveInterval.
+func (s *Server) writeWithKeepAlive(r *http.Request, o *v1alpha1.MountExport, frames *frameWriter) (warnings []string, _ error) {
+	written := make(chan struct{})
+	var sending sync.WaitGroup
+	defer sending.Wait()
+	defer close(written)
+	sending.Go(func() {
+		ticks := time.Tick(keepAliveInterval)
+		for {
+			select {
+			case <-written:
+				return
+			case <-ticks:
+				_, _ = frames.Write(nil) // an error cancels the request
+			}
+		}
+	})
+	return s.write(r, o, frames)
+}
+
+// frameWriter sends each write as one frame. It is safe for concurrent use.
 type frameWriter struct {
-	to     http.ResponseWriter
-	sentAt time.Time
+	mu sync.Mutex // held while a frame is sent
+	to http.ResponseWriter
 }
 
 func (f *frameWriter) Write(p []byte) (int, error) { return len(p), f.send(len(p), p) }
 
 func (f *frameWriter) send(size int, p []byte) error {
-	f.sentAt = time.Now()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	response := http.NewResponseController(f.to)
-	if err := response.SetWriteDeadline(f.sentAt.Add(stallTimeout)); err != nil {
+	if err := response.SetWriteDeadline(time.Now().Add(stallTimeout)); err != nil {
 		return err
 	}
 	if err := binary.Write(f.to, binary.BigEndian, int32(size)); err != nil {

@@ -6,14 +6,17 @@ import (
 	"errors"
 	"io"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	rbacv1 "k8s.io/api/rbac/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -26,12 +29,15 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/internal/contract/export"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/exports"
 	"github.com/datalayer/node-mounts/internal/controller/exports/exportstest"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
-	"github.com/datalayer/node-mounts/internal/layer"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/test/apiserver"
 	"github.com/datalayer/node-mounts/test/await"
 )
@@ -77,6 +83,7 @@ func TestThroughTheServiceProxy(t *testing.T) {
 	t.Run("the accounts of one namespace leave streams for others", f.stalledNamespace)
 	t.Run("a snapshot is listed and exported", f.snapshotIsExported)
 	t.Run("a workspace has its last save", f.workspaceIsExported)
+	t.Run("a workspace includes the work in its base snapshot", f.baseSnapshotIsExported)
 	t.Run("only those who may fork it read it", f.othersAreRefused)
 	t.Run("a token is valid once, and only until it expires", f.tokensAreValidOnce)
 	t.Run("stalled readers block only their own user", f.stalledReaders)
@@ -85,56 +92,52 @@ func TestThroughTheServiceProxy(t *testing.T) {
 	t.Run("unknown tokens cannot flood the API server", f.unknownTokens) // last, because it uses up the lookups
 }
 
-func (f *fixture) dir(t *testing.T, o ctrlclient.Object) string {
-	dir := filepath.Join(f.server.Root, storedir.Dir(o.GetNamespace(), string(o.GetUID())))
-	must(t, os.MkdirAll(dir, 0o700))
-	return dir
+// series gives an object a store ID, and returns that directory.
+func (f *fixture) series(o ctrlclient.Object, id *v1alpha1.StoreID) records.Series {
+	*id = "id-" + o.GetName()
+	return records.Series{Storage: storage.Local(f.server.Root), Dir: storedir.Dir(o.GetNamespace(), *id)}
 }
 
 func emptyBase() *v1alpha1.SnapshotBase {
 	return &v1alpha1.SnapshotBase{Empty: &v1alpha1.EmptySource{}, Summary: "empty"}
 }
 
-// snapshot stores a snapshot of a user, and returns its export and its file.
-func (f *fixture) snapshot(t *testing.T, user string, files map[string]string) (client.Export, string) {
+// snapshot stores a snapshot of a user, and returns its export and its directory.
+func (f *fixture) snapshot(t *testing.T, user string, files map[string]string) (client.Export, records.Series) {
 	return f.snapshotIn(t, namespace, user, files)
 }
 
-func (f *fixture) snapshotIn(t *testing.T, namespace, user string, files map[string]string) (client.Export, string) {
-	archive, result, err := exportstest.Archive(t.TempDir(), files)
+func (f *fixture) snapshotIn(t *testing.T, namespace, user string, files map[string]string) (client.Export, records.Series) {
 	s := &v1alpha1.MountSnapshot{
 		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "s-"},
 		Spec:       v1alpha1.MountSnapshotSpec{Access: v1alpha1.Access{User: user}, Pod: v1alpha1.PodRef{Name: "pod"}, Target: "work"},
 	}
-	must(t, errors.Join(err, f.admin.Create(t.Context(), s)))
-	s.Status.Base, s.Status.Digest = emptyBase(), result.Digest
+	must(t, f.admin.Create(t.Context(), s))
+	series := f.series(s, &s.Status.StoreID)
+	head := save(t, series, files)
+	s.Status.Base, s.Status.Digest = emptyBase(), head.Newest().Root.String()
 	s.Status.Conditions[0].Status, s.Status.Conditions[0].Reason = metav1.ConditionTrue, v1alpha1.ReasonStored
-	file := filepath.Join(f.dir(t, s), storedir.File(result.Digest))
-	must(t, errors.Join(os.WriteFile(file, archive, 0o600), f.admin.Status().Update(t.Context(), s)))
-	return client.Export{API: f.user, Namespace: namespace, Spec: v1alpha1.MountExportSpec{Access: s.Spec.Access, SnapshotName: s.Name}}, file
+	must(t, f.admin.Status().Update(t.Context(), s))
+	return client.Export{API: f.user, Namespace: namespace, Spec: v1alpha1.MountExportSpec{Access: s.Spec.Access, SnapshotName: s.Name}}, series
 }
 
-// workspace creates a workspace of ada that was never opened.
-func (f *fixture) workspace(t *testing.T) (client.Export, generations.Store) {
+// workspace creates a workspace of ada that the Pod sandbox has opened, and not saved yet.
+func (f *fixture) workspace(t *testing.T) (client.Export, records.Series) {
 	w := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "w-"}, Spec: v1alpha1.WorkspaceSpec{Access: v1alpha1.Access{User: "ada"}}}
 	must(t, f.admin.Create(t.Context(), w))
+	series := f.series(w, &w.Status.StoreID)
 	w.Status.Base, w.Status.Size = emptyBase(), new(resource.MustParse("1Gi"))
 	must(t, f.admin.Status().Update(t.Context(), w))
-	dir := f.dir(t, w)
-	return client.Export{API: f.user, Namespace: namespace, Spec: v1alpha1.MountExportSpec{Access: w.Spec.Access, WorkspaceName: w.Name}},
-		generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }}}
+	_, err := series.Commit(t.Context(), records.Record{Writer: records.Writer{ID: "writer", Pod: "sandbox"}})
+	must(t, err)
+	return client.Export{API: f.user, Namespace: namespace, Spec: v1alpha1.MountExportSpec{Access: w.Spec.Access, WorkspaceName: w.Name}}, series
 }
 
-func save(t *testing.T, store generations.Store, files map[string]string) {
-	head, err := store.Head()
+func save(t *testing.T, series records.Series, files map[string]string) records.Record {
+	t.Helper()
+	head, err := checkpointstest.Save(t.Context(), series, files)
 	must(t, err)
-	head.Writer.Pod = "sandbox"
-	_, err = store.Save(head, func(w io.Writer, _ *generations.Record) (layer.Result, error) {
-		archive, result, err := exportstest.Archive(t.TempDir(), files)
-		_, writeErr := w.Write(archive)
-		return result, errors.Join(err, writeErr)
-	})
-	must(t, err)
+	return head
 }
 
 func wantReason(t *testing.T, err error, reason, text string) {
@@ -204,6 +207,32 @@ func (f *fixture) workspaceIsExported(t *testing.T) {
 		t.Errorf("the tar has %q, and the warning is %q", got, warning)
 	}
 	f.wantAudit(t, "action=export", "workspace="+e.Spec.WorkspaceName)
+}
+
+func (f *fixture) baseSnapshotIsExported(t *testing.T) {
+	_, snapshot := f.snapshot(t, "ada", map[string]string{"earlier": "work", "both": "old"})
+	e, workspace := f.workspace(t)
+	base, err := snapshot.Head(t.Context())
+	must(t, err)
+	must(t, workspace.Delete(t.Context())) // to start again before the first mount
+	_, err = workspace.Commit(t.Context(), records.Record{})
+	must(t, err)
+	_, err = checkpoints.LinkBases(t.Context(), workspace, snapshot, base)
+	must(t, errors.Join(err, snapshot.Delete(t.Context())))
+	save(t, workspace, map[string]string{"both": "new", "later": ""})
+
+	if got := members(t, e, false); !slices.Equal(got, []string{"both", "earlier", "later"}) {
+		t.Errorf("the tar has %q", got)
+	}
+	if changes, err := e.Diff(t.Context()); len(changes) != 3 || err != nil {
+		t.Errorf("the changes are %q, %v", changes, err)
+	}
+	for name, want := range map[string]string{"earlier": "work", "both": "new"} {
+		var content strings.Builder
+		if err := e.File(t.Context(), &content, name); content.String() != want || err != nil {
+			t.Errorf("%s has %q, %v", name, &content, err)
+		}
+	}
 }
 
 func (f *fixture) othersAreRefused(t *testing.T) {
@@ -280,10 +309,12 @@ func (f *fixture) tokensAreValidOnce(t *testing.T) {
 }
 
 // large exceeds the buffers between the server and the client.
-func large() map[string]string { return map[string]string{"large": strings.Repeat("x", 48<<20)} }
+func large() map[string]string {
+	return map[string]string{"large": checkpointstest.Incompressible(48 << 20), "small": "intact"}
+}
 
 func (f *fixture) stalledReaders(t *testing.T) {
-	e, file := f.snapshot(t, "mallory", large())
+	e, series := f.snapshot(t, "mallory", large())
 	first, err := f.open(t, f.create(t, e, "1"), "1")
 	_, secondErr := f.open(t, f.create(t, e, "2"), "2")
 	must(t, errors.Join(err, secondErr))
@@ -300,8 +331,13 @@ func (f *fixture) stalledReaders(t *testing.T) {
 		response, err = f.open(t, third, "3")
 		return err
 	})
-	// A deletion does not affect a transfer whose files are open.
-	result, err := export.Copy(writerFunc(func() { _ = os.Remove(file) }), response)
+	// A deletion does not affect a transfer, because the data is retained.
+	_, err = series.Update(t.Context(), func(r *records.Record) error {
+		r.DeletedAt = time.Now()
+		return nil
+	})
+	must(t, err)
+	result, err := export.Copy(io.Discard, response)
 	if result.Reason != "" || err != nil {
 		t.Errorf("the result is %+v, %v", result, err)
 	}
@@ -316,10 +352,23 @@ func (f writerFunc) Write(p []byte) (int, error) {
 }
 
 func (f *fixture) damageIsAnError(t *testing.T) {
-	e, file := f.snapshot(t, "ada", large())
-	damage := func() { must(t, os.Truncate(file, 47<<20)) }
-	wantReason(t, e.Tar(t.Context(), writerFunc(damage), false), v1alpha1.ReasonExportFailed, "truncated")
-	wantReason(t, e.Tar(t.Context(), writerFunc(func() { t.Error("content was sent") }), false), v1alpha1.ReasonExportFailed, "damaged")
-	must(t, os.Remove(file))
-	wantReason(t, e.File(t.Context(), io.Discard, "large"), v1alpha1.ReasonExportFailed, "is missing")
+	e, series := f.snapshot(t, "ada", large())
+	head, err := series.Head(t.Context())
+	must(t, err)
+	last := head.Packs[len(head.Packs)-2] // of those that have only the large file
+	damage := sync.OnceFunc(func() { must(t, checkpointstest.Flip(t.Context(), series, last, last.Size*9/10)) })
+	wantReason(t, e.Tar(t.Context(), writerFunc(damage), false), v1alpha1.ReasonExportFailed, "damaged")
+	wantReason(t, e.Tar(t.Context(), io.Discard, false), v1alpha1.ReasonExportFailed, `"large"`)
+	must(t, series.Storage.Delete(t.Context(), path.Join(series.Packs().Path, last.Name)))
+	wantReason(t, e.File(t.Context(), io.Discard, "large"), v1alpha1.ReasonExportFailed, "the snapshot "+e.Spec.SnapshotName)
+
+	var content strings.Builder
+	if err := e.File(t.Context(), &content, "small"); content.String() != "intact" || err != nil {
+		t.Errorf("another file has %q, %v", &content, err)
+	}
+	var s v1alpha1.MountSnapshot
+	must(t, f.admin.Get(t.Context(), ctrlclient.ObjectKey{Namespace: namespace, Name: e.Spec.SnapshotName}, &s))
+	if meta.FindStatusCondition(s.Status.Conditions, v1alpha1.ConditionDamaged) == nil {
+		t.Errorf("no check is due: %+v", s.Status)
+	}
 }

@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	// maxStreams keeps a replica within its memory. A stream can take 16 MiB, and 512 KiB for each archive.
+	// maxStreams keeps a replica within its memory. A stream can take 16 MiB, besides the caches and indexes of its packs.
 	maxStreams, maxStreamsPerUser = 6, 2
 	// reservedStreams are the last free ones, which only a namespace without a stream may take. The limit for each
 	// user does not bind the owner of a namespace, who can create any number of service accounts.

@@ -2,13 +2,10 @@
 package exportstest
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"io"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"testing"
 
 	"github.com/go-logr/logr"
@@ -22,8 +19,6 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/controller/exports"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
-	"github.com/datalayer/node-mounts/internal/layer"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/test/apiserver"
 	"github.com/datalayer/node-mounts/test/ports"
 )
@@ -57,34 +52,4 @@ func Start(t *testing.T, api *apiserver.Server, auditLog io.Writer) *exports.Ser
 	t.Cleanup(func() { cancel(); <-ended })
 	api.AddService(t, "snapshots", "exports", port)
 	return s
-}
-
-// Archive returns a full archive of files, by path, on an empty base. It uses dir, which must be empty.
-func Archive(dir string, files map[string]string) (content []byte, result layer.Result, err error) {
-	for name, text := range files {
-		path := filepath.Join(dir, name)
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-			return nil, result, err
-		}
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			return nil, result, err
-		}
-	}
-	upper, err := beneath.OpenRoot(dir)
-	if err != nil {
-		return nil, result, err
-	}
-	defer upper.Close()
-	empty, err := os.MkdirTemp(filepath.Dir(dir), "base")
-	if err != nil {
-		return nil, result, err
-	}
-	base, err := beneath.OpenRoot(empty)
-	if err != nil {
-		return nil, result, err
-	}
-	defer base.Close()
-	var archive bytes.Buffer
-	result, err = layer.Save(context.Background(), &archive, layer.Stack{Upper: upper, Base: base}, layer.SaveOptions{})
-	return archive.Bytes(), result, err
 }

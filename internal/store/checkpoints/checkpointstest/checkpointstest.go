@@ -1,0 +1,97 @@
+// Package checkpointstest saves and damages checkpoints, for tests that have no agent.
+package checkpointstest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path"
+	"path/filepath"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
+)
+
+// Used is the records.Checkpoint.Used of each save. It also uses 30 of 4,096 inodes.
+const Used = 3 << 20
+
+// Incompressible returns content that takes its size in the store, and is the same for the same size.
+func Incompressible(size int) string {
+	content := make([]byte, size)
+	_, _ = rand.NewChaCha8(pack.Sum(fmt.Append(nil, size))).Read(content) // it never fails
+	return string(content)
+}
+
+// Save commits a checkpoint with these files, by path, on an empty base, and returns the new head. It creates the series
+// if necessary, ignores the lock, and stores all chunks in new packs.
+func Save(ctx context.Context, series records.Series, files map[string]string) (records.Record, error) {
+	head, err := series.Head(ctx)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return head, err
+	}
+	w := pack.NewWriter(series.Packs(), pack.WriterOptions{NewName: head.NewPackName, MaxBytes: pack.NoLimit})
+	result, err := saveFiles(ctx, w, files)
+	if err != nil {
+		return head, err
+	}
+	packs, err := w.Finish(ctx)
+	if err != nil {
+		return head, err
+	}
+	head.Base = result.Header.Base
+	head.Packs = append(head.Packs, packs...)
+	head.Checkpoints = append(head.Checkpoints, records.Checkpoint{
+		Number: head.Number + 1, Root: result.Root, SavedAt: time.Now(), DiskBytes: result.Header.DiskBytes, Used: Used, UsedInodes: 30, Inodes: 4096,
+	})
+	return series.Commit(ctx, head)
+}
+
+func saveFiles(ctx context.Context, to pack.Sink, files map[string]string) (layer.Result, error) {
+	dir, err := os.MkdirTemp("", "checkpoint")
+	if err != nil {
+		return layer.Result{}, err
+	}
+	defer os.RemoveAll(dir)
+	for name, text := range files {
+		file := filepath.Join(dir, "upper", name)
+		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
+			return layer.Result{}, err
+		}
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			return layer.Result{}, err
+		}
+	}
+	var stack layer.Stack
+	for name, opened := range map[string]**beneath.Dir{"upper": &stack.Upper, "base": &stack.Base} {
+		if err := os.MkdirAll(filepath.Join(dir, name), 0o755); err != nil {
+			return layer.Result{}, err
+		}
+		if *opened, err = beneath.OpenRoot(filepath.Join(dir, name)); err != nil {
+			return layer.Result{}, err
+		}
+		defer (*opened).Close()
+	}
+	return layer.Save(ctx, to, stack, layer.SaveOptions{Header: layer.Header{Base: grant.Base{Kind: grant.KindEmpty}}})
+}
+
+// Flip changes the byte at an offset of a pack. A second call repairs it.
+func Flip(ctx context.Context, series records.Series, p pack.Pack, offset int64) error {
+	name := path.Join(series.Packs().Path, p.Name)
+	content, err := storage.ReadFile(ctx, series.Storage, name, p.Size)
+	if err != nil {
+		return err
+	}
+	content[offset] ^= 0xff
+	if err := series.Storage.Delete(ctx, name); err != nil {
+		return err
+	}
+	return storage.WriteFile(ctx, series.Storage, name, content)
+}
