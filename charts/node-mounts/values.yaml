@@ -259,6 +259,9 @@ controller:
   # How long the files of a deleted Workspace or MountSnapshot are retained before they are purged, in hours, minutes or seconds. A recreated object adopts them meanwhile, and they count against their owner's `limits.stored`.
   # @schema {pattern: '^[1-9][0-9]{0,5}[hms]$'}
   retention: 168h
+  # How often all stored data of each Workspace and MountSnapshot is read, to find damage while a backup still has that data. In hours or minutes.
+  # @schema {pattern: '^[1-9][0-9]{0,5}[hm]$'}
+  checkInterval: 168h
   # Let the controller create the MountPolicy `default` at startup if there is none. It allows everything in the served namespaces, and only cluster admins and the writers in `admission.grants` may use it. An existing policy is never changed or deleted.
   defaultPolicy: true
   # Groups that may read all MountPolicies, which `node-mounts can-i` requires.

@@ -49,6 +49,7 @@ spec:
             - --root=/snapshots
             - --namespace-stored={{ .Values.controller.namespaceLimits.stored }}
             - --retention={{ .Values.controller.retention }}
+            - --check-interval={{ .Values.controller.checkInterval }}
             - --events={{ .Values.events }}
             - --exports-service={{ .Release.Namespace }}/{{ $name }}
             - --release-namespace={{ .Release.Namespace }}

@@ -26,7 +26,7 @@ import (
 type snapshotFlags struct {
 	root, lease, agentSelector string
 	stored                     resource.QuantityValue
-	retention                  time.Duration
+	retention, checkInterval   time.Duration
 	server                     exports.Server
 }
 
@@ -51,6 +51,9 @@ and then purged. Several instances need --leader-elect.`,
 			if f.retention < 0 {
 				return cmdline.FlagError(cmd, errors.New("--retention must not be negative"))
 			}
+			if f.checkInterval < time.Minute {
+				return cmdline.FlagError(cmd, errors.New("--check-interval must be at least 1m"))
+			}
 			restConfig, log, err := s.load(cmd)
 			if err != nil {
 				return err
@@ -63,6 +66,7 @@ and then purged. Several instances need --leader-elect.`,
 	cmd.Flags().StringVar(&f.lease, "lease", "node-mounts-snapshots", "`name` of the Lease for --leader-elect")
 	cmd.Flags().Var(&f.stored, "namespace-stored", "total `size` of the snapshots and workspaces of all authors of a namespace")
 	cmd.Flags().DurationVar(&f.retention, "retention", 7*24*time.Hour, "how long the data of a deleted Workspace or MountSnapshot is kept")
+	cmd.Flags().DurationVar(&f.checkInterval, "check-interval", 7*24*time.Hour, "time between two checks of all stored data of a Workspace or MountSnapshot")
 	cmd.Flags().StringVar(&f.server.Listen, "exports-listen", ":10250", "`address` that serves diffs and exports")
 	cmd.Flags().StringVar(&f.server.Service, "exports-service", "", "`NAMESPACE/NAME` of the Service whose port \"exports\" leads to --exports-listen; empty: serve none")
 	cmd.Flags().StringVar(&f.agentSelector, "agent-selector", "", "label `selector` of the agents' Pods in --release-namespace; empty: assume that every ready Node has a working agent")
@@ -80,7 +84,7 @@ func (s settings) runSnapshots(ctx context.Context, restConfig *rest.Config, f *
 	}
 	cfg := snapshots.Config{
 		Names: grant.NamesFor(s.prefix), Cache: objects, Root: f.root, NamespaceStored: f.stored.Value(),
-		Retention: f.retention, ReleaseNamespace: s.releaseNamespace,
+		Retention: f.retention, CheckInterval: f.checkInterval, ReleaseNamespace: s.releaseNamespace,
 		AgentNamespace: s.releaseNamespace, AgentSelector: agents,
 		AuditLog: log, Events: s.newRecorder(ctx, api, m.GetScheme()), Metrics: metrics.Registry, Clock: clock.RealClock{},
 	}

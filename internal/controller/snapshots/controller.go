@@ -28,6 +28,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/controller/indexmemory"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
 )
 
@@ -58,6 +59,8 @@ type Config struct {
 	NamespaceStored int64
 	// Retention is how long the data of a deleted object is kept.
 	Retention time.Duration
+	// CheckInterval is the time between two checks of an object's stored data.
+	CheckInterval time.Duration
 	// ReleaseNamespace has the RetainedData that only administrators may see and decide on. If it is "", there is none.
 	ReleaseNamespace string
 	// AgentNamespace and AgentSelector find the Pods of the node agents. If the selector is empty, as where agents run
@@ -90,6 +93,7 @@ type shared struct {
 	// See Config for these.
 	namespaceStored  int64
 	retention        time.Duration
+	checkInterval    time.Duration
 	releaseNamespace string
 
 	clusterID atomic.Pointer[string] // see place.cluster
@@ -99,6 +103,7 @@ type shared struct {
 	// charging has a *sync.Mutex for each namespace, which is held from measuring its usage until the commit that adds to it.
 	charging  sync.Map
 	merges    mergeTurns
+	indexes   indexmemory.Budget // of merges and checks
 	inventory inventory
 	deletions deletions
 	// requestSweep has retentionReconciler look at a namespace soon.
@@ -126,7 +131,7 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 		cluster:  cluster{names: cfg.Names, reader: reader, cache: cache, writer: mgr.GetClient()},
 		store:    &store{storageFor: volume.storageFor},
 		auditLog: cfg.AuditLog, events: cfg.Events, clock: cfg.Clock,
-		namespaceStored: cfg.NamespaceStored, retention: cfg.Retention, releaseNamespace: cfg.ReleaseNamespace,
+		namespaceStored: cfg.NamespaceStored, retention: cfg.Retention, checkInterval: cfg.CheckInterval, releaseNamespace: cfg.ReleaseNamespace,
 	}
 	workspaces := &workspaceReconciler{
 		shared: r,
@@ -144,6 +149,9 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	}
 	if err := r.setUpRetention(mgr, w); err != nil {
 		return fmt.Errorf("setting up the reconciler of retained data: %w", err)
+	}
+	if err := r.setUpChecks(mgr, w); err != nil {
+		return fmt.Errorf("setting up the reconcilers of checks: %w", err)
 	}
 	return cfg.Metrics.Register(prometheus.CollectorFunc(r.collectMetrics))
 }
@@ -184,7 +192,7 @@ func addInformers(cfg Config) (watched, error) {
 	return w, errors.Join(snapshotsErr, workspacesErr)
 }
 
-// withRequests makes a resource keep the little metadata on which retention depends.
+// withRequests makes a resource keep the little metadata on which retention and checks depend.
 func withRequests(resource informers.Resource) informers.Resource {
 	resource.Transform = func(stored any) (any, error) {
 		o, isObject := stored.(client.Object)
@@ -196,7 +204,7 @@ func withRequests(resource informers.Resource) informers.Resource {
 			return nil, err
 		}
 		kept := metav1.ObjectMeta{Annotations: o.GetAnnotations()}
-		for _, key := range []string{v1alpha1.PurgeAnnotation, v1alpha1.AdoptIntoAnnotation} {
+		for _, key := range []string{v1alpha1.PurgeAnnotation, v1alpha1.AdoptIntoAnnotation, v1alpha1.CheckAnnotation} {
 			const maxUID = 64
 			if value := annotations[key]; value != "" && len(value) <= maxUID {
 				metav1.SetMetaDataAnnotation(&kept, key, value)

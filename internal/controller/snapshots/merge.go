@@ -3,9 +3,8 @@ package snapshots
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"path"
-	"slices"
 	"time"
 
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -13,9 +12,13 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/controller/indexmemory"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
@@ -92,7 +95,7 @@ func (r *snapshotReconciler) merge(ctx context.Context, s *v1alpha1.MountSnapsho
 	defer r.merges.release()
 	head, err := r.writeMerged(ctx, s, from, room)
 	if err != nil {
-		return err
+		return r.explainMerge(ctx, s, from.object, err)
 	}
 	setSnapshotContent(s, head)
 	message := "the snapshot has the workspace's save of " + from.head.Newest().SavedAt.UTC().Format(time.RFC3339)
@@ -104,25 +107,53 @@ func (r *snapshotReconciler) merge(ctx context.Context, s *v1alpha1.MountSnapsho
 	return nil
 }
 
-// writeMerged writes the snapshot's content, which may have up to room bytes.
-func (r *snapshotReconciler) writeMerged(context.Context, *v1alpha1.MountSnapshot, savedWorkspace, int64) (records.Record, error) {
-	return records.Record{}, access.Problemf(v1alpha1.ReasonSnapshotFailed, "a snapshot of an unmounted workspace needs package checkpoints")
+// writeMerged writes the snapshot's content, which may have up to room bytes, and reports the progress in its status.
+func (r *snapshotReconciler) writeMerged(ctx context.Context, s *v1alpha1.MountSnapshot, from savedWorkspace, room int64) (records.Record, error) {
+	source := checkpoints.Ref{Series: r.store.seriesOf(from.object), Recovered: s.Spec.Workspace.Recovered, Number: from.head.Newest().Number}
+	heads := []records.Record{from.head}
+	if source.Recovered != "" {
+		withBases, err := readHead(ctx, source.Series)
+		if err != nil {
+			return records.Record{}, err
+		}
+		heads = append(heads, withBases)
+	}
+	release, err := r.indexes.Acquire(heads...)
+	if err != nil {
+		return records.Record{}, err
+	}
+	defer release()
+	var reported int64
+	report := func(done, total int64) error {
+		const step = 64 << 20
+		if done-reported < step {
+			return nil
+		}
+		reported = done
+		s.Status.WrittenBytes, s.Status.TotalBytes = done, max(done, total)
+		r.setReady(s, v1alpha1.ReasonInProgress, "writing the snapshot to the shared volume")
+		return r.writer.Status().Update(ctx, s) // this fails, and so ends the merge, if the snapshot was deleted
+	}
+	options := checkpoints.SnapshotOptions{MaxBytes: room, WithoutBase: s.Spec.Temporary, Progress: report}
+	return checkpoints.Snapshot(ctx, source, r.store.seriesOf(s), options)
 }
 
-// linkBases makes a snapshot and its Git base the base layers of a workspace.
-func linkBases(ctx context.Context, to, from records.Series, snapshot records.Record) (records.Record, error) {
-	return to.Update(ctx, func(head *records.Record) error {
-		head.Base, head.Git = snapshot.Base, snapshot.Git
-		head.Snapshot = records.Layer{Root: snapshot.Newest().Root, Packs: slices.Clone(snapshot.Packs), DiskBytes: snapshot.Newest().DiskBytes}
-		head.Git.Packs = slices.Clone(head.Git.Packs)
-		for _, packs := range [][]pack.Pack{head.Git.Packs, head.Snapshot.Packs} {
-			for i, p := range packs {
-				packs[i].Name = head.NewPackName()
-				if err := to.Storage.Copy(ctx, path.Join(from.Packs().Path, p.Name), path.Join(to.Packs().Path, packs[i].Name)); err != nil {
-					return err
-				}
-			}
+// explainMerge returns the error of writeMerged as a problem, unless a retry may succeed.
+func (r *snapshotReconciler) explainMerge(ctx context.Context, s *v1alpha1.MountSnapshot, w *v1alpha1.Workspace, err error) error {
+	switch {
+	case errors.Is(err, pack.ErrLimit):
+		return r.exceeded(ctx, s)
+	case errors.Is(err, storage.ErrFull):
+		return storeProblem("writing the snapshot", err)
+	case errors.Is(err, indexmemory.ErrBusy):
+		return access.Problemf(v1alpha1.ReasonInProgress, "waiting because %v", err)
+	case errors.Is(err, pack.ErrDamaged):
+		if err := access.ChangeCheck(ctx, r.reader, r.writer, w, access.SuspectDamage); err != nil {
+			return fmt.Errorf("reporting the damage of the Workspace: %w", err)
 		}
-		return nil
-	})
+		return access.Problemf(v1alpha1.ReasonSnapshotFailed, "%v: see the condition Damaged of the Workspace %s", err, w.Name)
+	case errors.Is(err, layer.ErrTooLarge), errors.Is(err, indexmemory.ErrTooLarge):
+		return access.Problemf(v1alpha1.ReasonSnapshotFailed, "reading the Workspace %s: %v; or take the snapshot while it is mounted", w.Name, err)
+	}
+	return fmt.Errorf("writing the snapshot: %w", err)
 }

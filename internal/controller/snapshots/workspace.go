@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
@@ -267,7 +268,7 @@ func (r *workspaceReconciler) linkSnapshot(ctx context.Context, s *v1alpha1.Moun
 		err = fs.ErrNotExist
 	}
 	if err == nil {
-		_, err = linkBases(ctx, r.store.seriesOf(w), from, head)
+		_, err = checkpoints.LinkBases(ctx, r.store.seriesOf(w), from, head)
 	}
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, pack.ErrDamaged) || isUnreadable(err) {
 		return access.Problemf(v1alpha1.ReasonWorkspaceRefused, "the content of the snapshot %s is missing or damaged: %v", s.Name, err)

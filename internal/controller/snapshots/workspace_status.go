@@ -72,6 +72,7 @@ func (r *workspaceReconciler) observe(ctx context.Context, w *v1alpha1.Workspace
 		seen.pod = r.describePod(pod, w)
 		seen.node.hasLostCopy = r.locateCopy(ctx, w, &seen)
 	}
+	r.followDamage(w, seen.head)
 	r.setSaved(w, seen)
 	r.setChangesLost(w, describeLoss(w, seen.head))
 	recoveredErr := updateRecovered(ctx, w, series, seen.head)
@@ -168,6 +169,7 @@ func setStored(w *v1alpha1.Workspace, seen observation) {
 	status.PodName = writer.Pod
 	status.NodeName = writer.Node
 	status.Used = displaySize(head.Newest().Used)
+	status.Inodes = describeInodes(head.Newest())
 	status.Omitted = truncate(head.Newest().Omitted)
 	if w.Spec.Image != nil {
 		status.ImageDigest = grant.ImageDigest(head.Base.Source)
@@ -182,6 +184,15 @@ func setStored(w *v1alpha1.Workspace, seen observation) {
 		meta.RemoveStatusCondition(&status.Conditions, v1alpha1.ConditionSaved)
 	}
 	status.SavedAt = savedAt
+}
+
+// describeInodes returns the zero value if a checkpoint does not have plausible numbers.
+func describeInodes(c records.Checkpoint) v1alpha1.Inodes {
+	if c.UsedInodes < 1 || c.UsedInodes > c.Inodes || c.Inodes > maxStatusNumber {
+		return v1alpha1.Inodes{}
+	}
+	percent := (100*c.UsedInodes + c.Inodes - 1) / c.Inodes // rounded up, as by df
+	return v1alpha1.Inodes{Used: c.UsedInodes, Total: c.Inodes, Summary: fmt.Sprint(percent, "%")}
 }
 
 // setRecord sets status.record, and status.lostRecord if the store has gone back. writer is "" if there is none.

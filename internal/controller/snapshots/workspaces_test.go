@@ -2,7 +2,6 @@ package snapshots
 
 import (
 	"context"
-	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -22,6 +21,10 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
@@ -59,6 +62,9 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 		"only the writer's own report counts":               foreignReports,
 		"only a missing report makes it poll":               pollsOnlyWithoutReport,
 		"a node that was replaced is lost":                  nodeIsReplaced,
+		"a check finds damage, and its repair":              damageIsFoundInTime,
+		"a missing pack causes a check":                     missingPackIsChecked,
+		"a snapshot is checked, and so is its origin":       snapshotIsChecked,
 		"a missing directory is never created again":        directoryIsMissing,
 		"an older directory is reported":                    directoryIsOlder,
 		"an unmounted one has snapshots, which it can fork": snapshotIsMerged,
@@ -194,14 +200,7 @@ func (f *workspaces) open(w *v1alpha1.Workspace, id string) {
 // save stores a directory that has one file.
 func (f *workspaces) save(series records.Series, file string, size int) {
 	f.Helper()
-	head, err := series.Head(f.Context())
-	if !errors.Is(err, os.ErrNotExist) { // recovered changes start without a record
-		f.must(err)
-	}
-	root, packs := f.writeChunk(series, head, file+strings.Repeat("x", size))
-	head.Packs = append(head.Packs, packs...)
-	head.Checkpoints = append(head.Checkpoints, records.Checkpoint{Number: head.Number + 1, Root: root, SavedAt: time.Now(), Used: 3 << 20})
-	_, err = series.Commit(f.Context(), head)
+	_, err := checkpointstest.Save(f.Context(), series, map[string]string{file: checkpointstest.Incompressible(size)})
 	f.must(err)
 }
 
@@ -230,8 +229,14 @@ func (f *workspaces) snapshotOf(w *v1alpha1.Workspace, recovered string) *v1alph
 func (f *workspaces) expectFiles(s *v1alpha1.MountSnapshot, want ...string) {
 	f.Helper()
 	f.expect(s, v1alpha1.ReasonStored, "")
-	if s.Status.Base.Empty == nil || s.Status.CopySize == nil {
-		f.Errorf("want %q: %+v", want, s.Status)
+	opened, err := checkpoints.Open(f.Context(), checkpoints.Ref{Series: f.store.seriesOf(s)})
+	f.must(err)
+	defer opened.Close()
+	var got []string
+	f.must(layer.Diff(f.Context(), opened.Content, func(c layer.Change) error { got = append(got, c.Path); return nil }))
+	isDescribed := s.Status.TotalBytes == pack.TotalSize(opened.Head.Packs) && s.Status.Base.Empty != nil && s.Status.CopySize != nil
+	if !slices.Equal(got, want) || !isDescribed {
+		f.Errorf("the snapshot has %q, want %q: %+v", got, want, s.Status)
 	}
 }
 
@@ -245,6 +250,9 @@ func deletionWaits(f *workspaces) {
 	f.expectCondition(w, ready, mounted, f.pod.Name)
 	if s := w.Status; s.PodName != f.pod.Name || s.NodeName != f.node.Name || s.Used.String() != "3Mi" || s.SavedAt == nil || !meta.IsStatusConditionTrue(s.Conditions, saved) {
 		f.Errorf("the status is %+v", s)
+	}
+	if want := (v1alpha1.Inodes{Used: 30, Total: 4096, Summary: "1%"}); w.Status.Inodes != want {
+		f.Errorf("the inodes are %+v", w.Status.Inodes)
 	}
 	f.must(f.api.Delete(f.Context(), w))
 	f.expectCondition(w, ready, v1alpha1.ReasonTerminating, f.node.Name)
@@ -476,6 +484,8 @@ func snapshotIsMerged(f *workspaces) {
 
 	f.open(fork, "b")
 	f.must(f.api.Delete(f.Context(), s))
+	f.must(f.sweep(s))
+	f.clock.Step(retention)
 	f.save(f.store.seriesOf(fork), "second", 600<<10)
 	f.release(fork, "b")
 	if f.sync(fork); f.hasDir(s) || fork.Status.Snapshot.Ref != s.ForkRef() || fork.StoredBytes() != 3*16<<20+s.StoredBytes() {
