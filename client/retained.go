@@ -40,9 +40,12 @@ func (c *Retained) List(ctx context.Context, namespace string) ([]v1alpha1.Retai
 	return decode.List[v1alpha1.RetainedData](response)
 }
 
-// Purge deletes the files for ever, and waits for that. It is for their owner or an administrator. It fails if an
-// object has adopted them since r was read, unless that happens during the wait: then the files stay.
+// Purge deletes the files for ever, and waits for that. It is for their owner or an administrator. It never purges
+// files that an object has adopted since r was read, nor those of another cluster.
 func (c *Retained) Purge(ctx context.Context, r *v1alpha1.RetainedData) error {
+	if r.Data.Reason == v1alpha1.RetainedOtherCluster {
+		return fmt.Errorf("the data of %s is another cluster's: purge it there, or first allow its adoption in this one", r.Data.Name)
+	}
 	if err := c.annotate(ctx, r, v1alpha1.PurgeAnnotation, r.UID); err != nil {
 		return fmt.Errorf("purge the data of %s: %w", r.Data.Name, err)
 	}
@@ -58,11 +61,11 @@ func (c *Retained) AllowAdoption(ctx context.Context, r *v1alpha1.RetainedData, 
 	return nil
 }
 
-// WaitGone waits until r is purged or adopted, or is no longer retained for the same reason.
+// WaitGone waits until r is purged or adopted, or has become adoptable.
 func (c *Retained) WaitGone(ctx context.Context, r *v1alpha1.RetainedData) error {
 	pending := &MountError{Reason: v1alpha1.ReasonInProgress, Message: "waiting for the snapshot controller to change the data of " + r.Data.Name}
 	_, err := waitFor(ctx, c.api, retainedResource, r, func(current *v1alpha1.RetainedData) (bool, error) {
-		if current.IsInOwnNamespace() != r.IsInOwnNamespace() {
+		if current.Data.IsAdoptable() && !r.Data.IsAdoptable() {
 			return true, nil
 		}
 		return false, pending

@@ -86,7 +86,7 @@ func (r *RetainedData) AdoptInto() types.UID { return types.UID(r.Annotations[Ad
 
 // IsInOwnNamespace reports whether the data belongs to the namespace that shows it, whose objects can adopt it.
 func (r *RetainedData) IsInOwnNamespace() bool {
-	return r.Data.Reason == RetainedDeleted || r.Data.Reason == RetainedObjectMissing
+	return r.Namespace == r.Data.Namespace && r.Data.IsAdoptable()
 }
 
 // StoredBytes returns what counts against limits.stored.
@@ -187,6 +187,11 @@ type RetainedDirectory struct {
 	//
 	// +optional
 	PurgeAt *metav1.Time `json:"purgeAt,omitempty"`
+}
+
+// IsAdoptable reports whether the namespace that has the name in Namespace now may adopt the data.
+func (d RetainedDirectory) IsAdoptable() bool {
+	return d.Reason == RetainedDeleted || d.Reason == RetainedObjectMissing
 }
 
 // StoreID names a directory of the store.

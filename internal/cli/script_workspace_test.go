@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
@@ -25,7 +26,7 @@ import (
 // retrying is how often the fake agent tries to open or save a workspace.
 const retrying = 50 * time.Millisecond
 
-// saves fail|work: the fake agents' saves of workspaces fail from now on, or succeed.
+// saves fail|work|change: the fake agents' saves of workspaces fail from now on, succeed, or also create a checkpoint.
 func saves(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(os.WriteFile(ts.MkAbs("store.saves"), []byte(args[0]), 0o600))
 }
@@ -68,10 +69,16 @@ func (a *fakeAgent) openWorkspace(p plan.Pod, m grant.Mount) bool {
 	return true
 }
 
+func addCheckpoint(r *records.Record) error {
+	r.Checkpoints = []records.Checkpoint{{Number: r.Number + 1, Root: pack.Sum(nil), SavedAt: time.Now()}}
+	return nil
+}
+
 // saveWorkspaces serves the requests for saves, and releases the unmounted workspaces. pending means that one is left.
 func (a *fakeAgent) saveWorkspaces(ctx context.Context, p plan.Pod) (pending bool, err error) {
 	var failure grant.Failure
-	if mode, _ := os.ReadFile(a.store + ".saves"); string(mode) == "fail" {
+	mode, _ := os.ReadFile(a.store + ".saves")
+	if string(mode) == "fail" {
 		failure = grant.Failure{Code: grant.CodeNoSpace, Message: "the claim is full"}
 	}
 	requests, reports := grant.DecodeSaveRequests(ptr.Deref(p.SaveRequests, "")), grant.WorkspaceReports{}
@@ -88,7 +95,13 @@ func (a *fakeAgent) saveWorkspaces(ctx context.Context, p plan.Pod) (pending boo
 			reports[c.ID], pending = grant.WorkspaceReport{Workspace: c.Workspace, Failure: failure}, true
 			return false
 		}
-		return a.series(p, c.Workspace).Release(ctx, c.ID) == nil
+		series := a.series(p, c.Workspace)
+		if string(mode) == "change" {
+			if _, err := series.Update(ctx, addCheckpoint); err != nil {
+				return false
+			}
+		}
+		return series.Release(ctx, c.ID) == nil
 	})
 	if text := reports.Encode(); !ptr.Equal(text, p.WorkspaceReports) {
 		err = a.api.WriteWorkspaceReports(ctx, p, text)

@@ -155,7 +155,7 @@ func (g *grantOptions) takeOver(ctx context.Context, b *binder, binding *v1alpha
 	if w.Spec.UserID() != binding.Spec.UserID() {
 		return &client.MountError{Reason: v1alpha1.ReasonPolicyDenied, Message: "the workspace " + w.Name + " belongs to another user"}
 	}
-	if t := binding.Spec.Mounts[0].Workspace.Template; t != nil && !t.Continues(w.Spec) {
+	if t := binding.Spec.Mounts[0].Workspace.Template; t != nil && !t.Continues(w.EffectiveSpec()) {
 		return nil
 	}
 	return b.workspaces().TakeOver(ctx, w.Namespace, w.Name, g.takeover, b.author)

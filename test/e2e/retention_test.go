@@ -12,11 +12,11 @@ import (
 
 const retentionPage = "docs/tasks/delete-and-restore.md"
 
-// workspaceManifest returns a workspace of the repository that a service keeps for a user.
-func (c twoNodes) workspaceManifest(name, user string) string {
+// workspaceManifest returns a workspace that a service keeps for a user. base has further fields of its spec.
+func workspaceManifest(name, user, base string) string {
 	return fmt.Sprintf(`---
-{apiVersion: mounts.datalayer.io/v1alpha1, kind: Workspace, metadata: {name: %s, namespace: %s}, spec: {user: %s, size: 64Mi, git: {url: %q, commit: %q}}}
-`, name, runtimes, user, c.first.app().Source, c.first.commit)
+{apiVersion: mounts.datalayer.io/v1alpha1, kind: Workspace, metadata: {name: %s, namespace: %s}, spec: {user: %s, size: 64Mi, %s}}
+`, name, runtimes, user, base)
 }
 
 // workspaceBinding mounts the workspace at "work", with a binding that has the Pod's name.
@@ -50,11 +50,11 @@ func (r reader) awaitReason(t *testing.T, object, reason string) {
 	r.until(t, "kubectl get "+object+` -o jsonpath='{.status.conditions[?(@.type=="Ready")].reason}'`, "^"+reason+"$")
 }
 
-// wantNotes waits for the binding that has the Pod's name, and checks the file "notes" beside a file of the base.
+// wantNotes waits for the binding that has the Pod's name, and checks the file "notes".
 func (w *cowWorld) wantNotes(t *testing.T, p *corev1.Pod, notes string) {
 	t.Helper()
 	w.awaitBindingReady(t, p.Name)
-	w.wantOutput(t, p, "cd "+inPod+"/work; cat README.md; cat notes 2>/dev/null || true", "read me\n"+notes)
+	w.wantOutput(t, p, "cd "+inPod+"/work; [ ! -e notes ] || cat notes", notes)
 }
 
 // purgeAll deletes all snapshots, and purges them and whatever is retained.
@@ -71,7 +71,8 @@ func replacedWorkspaceKeepsItsFiles(t *testing.T, c twoNodes) {
 	p := c.second.create(t, c.second.here(pooled(t, "replaced", nil)))
 	next := c.first.run(t, c.first.here(pooled(t, "replaced-next", nil)))
 	p = c.second.waitReady(t, p)
-	manifests := c.workspaceManifest("replaced", "ada") + workspaceBinding(p, "replaced", "ada")
+	base := fmt.Sprintf("git: {url: %q, commit: %q}", c.first.app().Source, c.first.commit)
+	manifests := workspaceManifest("replaced", "ada", base) + workspaceBinding(p, "replaced", "ada")
 	c.first.apply(t, manifests)
 	c.second.wantNotes(t, p, "")
 	c.second.in(t, p, "sh", "-ec", "echo unsaved >"+inPod+"/work/notes")
@@ -81,7 +82,7 @@ func replacedWorkspaceKeepsItsFiles(t *testing.T, c twoNodes) {
 	admin.until(t, "kubectl get events --field-selector involvedObject.name=replaced", v1alpha1.EventAdopted)
 
 	admin.do(t, "kubectl delete mountbinding/replaced workspace/replaced")
-	c.first.apply(t, c.workspaceManifest("replaced", "bob")+workspaceBinding(next, "replaced", "bob"))
+	c.first.apply(t, workspaceManifest("replaced", "bob", base)+workspaceBinding(next, "replaced", "bob"))
 	c.first.wantNotes(t, next, "")
 	admin.do(t, "kubectl delete mountbinding replaced-next; node-mounts delete workspace replaced")
 
@@ -89,6 +90,7 @@ func replacedWorkspaceKeepsItsFiles(t *testing.T, c twoNodes) {
 	admin.until(t, "node-mounts retained list", " replaced  *ada ")
 	c.first.applyBinding(t, next.Name, "user: ada, pods: {name: "+next.Name+"}, mounts: [{target: work, workspace: {name: replaced, template: {size: 32Mi}}}]")
 	c.first.wantNotes(t, next, "unsaved\n")
+	c.first.wantOutput(t, next, "cat "+inPod+"/work/README.md", "read me\n")
 	admin.do(t, "kubectl delete mountbinding replaced-next; node-mounts delete workspace replaced")
 }
 
@@ -98,32 +100,47 @@ type restoring struct {
 	reader
 }
 
-// TestDataOutlivesItsObjects deletes objects, their namespace and their CRDs, and restores them as a backup tool does.
+// restoreStep is a subtest that continues where the one before has ended.
+type restoreStep struct {
+	name string
+	test func(restoring, *testing.T)
+}
+
+// TestDataOutlivesItsObjects deletes objects, their namespace, their CRDs and their cluster, and restores them as a
+// backup tool does.
 //
 //soak:only workspaces
 func TestDataOutlivesItsObjects(t *testing.T) {
-	c := newTwoNodes(t, nil)
-	r := restoring{c, c.admin(t)}
-	steps := []struct {
-		name string
-		test func(restoring, *testing.T)
-	}{
-		{"the guide", restoring.followGuide},
-		{"a Workspace alone is replaced once it is unmounted", restoring.replaceMounted},
-		{"objects are restored without UID and status", restoring.restoreObjects},
-		{"a restored status selects no directory", restoring.restoreStatus},
-		{"the namespace is recreated", restoring.recreateNamespace},
-		{"the cluster is new", restoring.recreateCluster},
-		{"another team gets the namespace's name", restoring.reuseNamespace},
-	}
-	for _, step := range steps {
-		passed := t.Run(step.name, func(t *testing.T) {
-			defer c.logIfFailed(t)
-			step.test(r, t)
+	volume, backups := t.TempDir(), t.TempDir()
+	runCluster := func(name string, steps ...restoreStep) bool {
+		return t.Run(name, func(t *testing.T) {
+			c := newTwoNodes(t, map[string]string{claimPath: volume})
+			r := restoring{c, c.admin(t)}
+			r.dir = backups
+			for _, step := range steps {
+				passed := t.Run(step.name, func(t *testing.T) {
+					defer c.logIfFailed(t)
+					step.test(r, t)
+				})
+				if !passed {
+					return
+				}
+			}
 		})
-		if !passed {
-			return
-		}
+	}
+	passed := runCluster("in one cluster",
+		restoreStep{"the guide", restoring.followGuide},
+		restoreStep{"a Workspace alone is replaced once it is unmounted", restoring.replaceMounted},
+		restoreStep{"objects are restored without UID and status", restoring.restoreObjects},
+		restoreStep{"a restored status selects no directory", restoring.restoreStatus},
+		restoreStep{"the CRDs are recreated", restoring.recreateCRDs},
+		restoreStep{"the namespace is recreated", restoring.recreateNamespace},
+	)
+	if passed {
+		runCluster("in a new cluster",
+			restoreStep{"the objects are restored", restoring.restoreIntoNewCluster},
+			restoreStep{"another team gets the namespace's name", restoring.reuseNamespace},
+		)
 	}
 }
 
@@ -137,7 +154,7 @@ func (r restoring) followGuide(t *testing.T) {
 // replaceMounted also creates the objects of the later steps.
 func (r restoring) replaceMounted(t *testing.T) {
 	p := r.second.run(t, r.second.here(pooled(t, "writer", nil)))
-	r.first.apply(t, r.workspaceManifest("app", "ada")+workspaceBinding(p, "app", "ada"))
+	r.first.apply(t, workspaceManifest("app", "ada", "")+workspaceBinding(p, "app", "ada"))
 	r.second.wantNotes(t, p, "")
 	r.second.in(t, p, "sh", "-ec", "echo prepared >"+inPod+"/work/notes")
 	r.do(t, "node-mounts snapshot --workspace app prepared")
@@ -201,8 +218,13 @@ func (r restoring) createNamespace(t *testing.T) {
 	t.Helper()
 	r.do(t, "kubectl create namespace "+runtimes+"; kubectl create serviceaccount datalayer-runtimes-sa")
 	r.first.upgrade(t, "controller.retention=168h")
-	r.do(t, "kubectl wait --for=condition=Established crd --all")
-	r.until(t, "kubectl apply -f backup.json && echo restored", "^restored$")
+	r.restoreAndWait(t)
+}
+
+// restoreAndWait creates the objects, which must wait for an administrator.
+func (r restoring) restoreAndWait(t *testing.T) {
+	t.Helper()
+	r.do(t, "kubectl create -f backup.json")
 	r.awaitReason(t, "workspace/app", v1alpha1.ReasonAdoptionNotAllowed)
 	r.awaitReason(t, "mountsnapshot/prepared", v1alpha1.ReasonAdoptionNotAllowed)
 	r.until(t, "node-mounts retained list -n "+system+" | grep -c ' ada '", "^2$")
@@ -219,11 +241,19 @@ func (r restoring) recreateNamespace(t *testing.T) {
 	wantMatch(t, r.do(t, "kubectl exec resumed -- cat "+inPod+"/work/last"), "^unsaved$")
 }
 
-// recreateCluster deletes the CRDs, whose UIDs identify the cluster in the store, and allows the adoption with kubectl.
-func (r restoring) recreateCluster(t *testing.T) {
-	r.do(t, `kubectl delete namespace `+runtimes+`
+func (r restoring) recreateCRDs(t *testing.T) {
+	r.do(t, `kubectl wait --for=condition=Ready -f backup.json
 kubectl get crd -o name | grep mounts.datalayer.io | xargs kubectl delete`)
-	r.createNamespace(t)
+	r.first.upgrade(t, "controller.retention=168h")
+	r.do(t, "kubectl rollout restart deployment -n "+system+"; kubectl rollout status deployment -n "+system)
+	r.until(t, "kubectl apply -f backup.json && echo restored", "^restored$")
+	r.wantFiles(t)
+	r.do(t, "kubectl delete mountbindings --all")
+}
+
+// restoreIntoNewCluster allows the adoption with kubectl.
+func (r restoring) restoreIntoNewCluster(t *testing.T) {
+	r.restoreAndWait(t)
 	wantMatch(t, r.do(t, "node-mounts retained list -n "+system), "^"+runtimes+" +Workspace +app +ada .* OtherCluster +on request ")
 	r.do(t, strings.TrimPrefix(codeBlocks(t, retentionPage, "console")[0], "$ "))
 	r.wantFiles(t)

@@ -29,9 +29,9 @@ spec:
       expression: variables.updates && variables.new[?"mounts.datalayer.io/purge"] != variables.old[?"mounts.datalayer.io/purge"]
     - name: changesAdoption
       expression: variables.updates && variables.new[?"mounts.datalayer.io/adopt-into"] != variables.old[?"mounts.datalayer.io/adopt-into"]
-    # With any other reason, the owner's name may mean somebody else by now.
+    # In any other namespace, the owner's name may mean another user.
     - name: isOfThisNamespace
-      expression: variables.data.reason in ["Deleted", "ObjectMissing"]
+      expression: variables.data.namespace == request.namespace && variables.data.reason in ["Deleted", "ObjectMissing"]
     # The snapshot controllers of all releases have this cluster-wide right.
     - name: isController
       expression: authorizer.group("mounts.datalayer.io").resource("workspaces").subresource("status").check("update").allowed()

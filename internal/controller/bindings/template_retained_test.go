@@ -84,6 +84,17 @@ func TestAWorkspaceThatHasAdoptedDataIsNotCorrected(t *testing.T) {
 	f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceConflict, "another base")
 }
 
+func TestATemplateIsComparedWithTheCommitOfTheAdoptedData(t *testing.T) {
+	f := newFixture(t)
+	_, first := f.bindTemplate("first", ofMain("b"))
+	f.applyTemplates(first)
+	f.setWorkspaceStatus(v1alpha1.WorkspaceStatus{Adopted: true, Git: ofCommit("a").Git})
+	pod, o := f.bindTemplate("second", ofCommit("b"))
+	f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceConflict, "@aaaa")
+	f.setTemplate(o, ofCommit("a"))
+	f.expectGrant(pod, "app")
+}
+
 func TestABindingShowsWhyItsWorkspaceDoesNotAdopt(t *testing.T) {
 	for _, reason := range []string{v1alpha1.ReasonAdoptionNotAllowed, v1alpha1.ReasonRetainedDataConflict} {
 		f := newFixture(t)

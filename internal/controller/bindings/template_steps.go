@@ -263,7 +263,7 @@ func otherBaseProblem(w *v1alpha1.Workspace) error {
 	base := string(grant.KindEmpty)
 	switch {
 	case w.Spec.Git != nil:
-		base = w.Spec.Git.URL + "@" + w.Spec.Git.Commit
+		base = w.Spec.Git.URL + "@" + w.EffectiveSpec().Git.Commit
 	case w.Spec.Image != nil:
 		base = w.Spec.Image.Reference
 	case w.Spec.Snapshot != nil:
