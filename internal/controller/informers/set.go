@@ -58,8 +58,8 @@ func (s Set) shardOf(namespace string) (shard, bool) {
 	return shard{}, false
 }
 
-// Watches reports whether the set has the objects of a namespace, once they are listed.
-func (s Set) Watches(namespace string) bool {
+// Covers reports whether the set has the objects of a namespace, once they are listed.
+func (s Set) Covers(namespace string) bool {
 	_, watched := s.shardOf(namespace)
 	return watched
 }

@@ -199,7 +199,8 @@ func withRequests(resource informers.Resource) informers.Resource {
 		if !isObject {
 			return stored, nil
 		}
-		annotations, owners := o.GetAnnotations(), o.GetOwnerReferences()
+		annotations := o.GetAnnotations()
+		hasOwner := len(o.GetOwnerReferences()) > 0
 		if _, err := informers.StripMetadata(o); err != nil {
 			return nil, err
 		}
@@ -211,7 +212,7 @@ func withRequests(resource informers.Resource) informers.Resource {
 			}
 		}
 		o.SetAnnotations(kept.Annotations)
-		if len(owners) > 0 {
+		if hasOwner {
 			o.SetOwnerReferences(make([]metav1.OwnerReference, 1)) // only their presence matters
 		}
 		return o, nil
@@ -329,7 +330,7 @@ func (r *shared) setUpRetention(mgr ctrl.Manager, w watched) error {
 		set.Watch(b, handler.Funcs{DeleteFunc: func(_ context.Context, e event.DeleteEvent, _ queue) {
 			// An object that a new list merely lacks may have been lost, as by the restore of an old backup of the API server.
 			if !e.DeleteStateUnknown {
-				r.deletions.add(e.Object)
+				r.deletions.add(e.Object, r.clock.Now())
 			}
 			r.requestSweep(e.Object.GetNamespace())
 		}})
@@ -344,9 +345,9 @@ func (r *shared) setUpRetention(mgr ctrl.Manager, w watched) error {
 	}))
 	isListed := func(namespace string) bool {
 		hasSynced := w.snapshots.Synced(namespace) && w.workspaces.Synced(namespace)
-		return hasSynced || !w.workspaces.Watches(namespace)
+		return hasSynced || !w.workspaces.Covers(namespace)
 	}
-	return b.Complete(&retentionReconciler{shared: r, isListed: isListed, isServed: w.workspaces.Watches})
+	return b.Complete(&retentionReconciler{shared: r, isListed: isListed, isServed: w.workspaces.Covers})
 }
 
 // options caps the retry backoff, so that work resumes soon after an outage of the store.

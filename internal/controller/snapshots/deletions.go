@@ -16,8 +16,8 @@ import (
 
 // deletion describes a snapshot or a workspace whose deletion a watch has reported.
 type deletion struct {
-	uid       string
-	createdAt time.Time
+	uid               string
+	createdAt, seenAt time.Time
 	// purge is true if its user has asked for that.
 	purge bool
 	// isDependent is true for a snapshot with an owner reference.
@@ -45,9 +45,9 @@ type deletions struct {
 	byNamespace map[string]deletionsByKey
 }
 
-func (d *deletions) add(o client.Object) {
+func (d *deletions) add(o client.Object, now time.Time) {
 	seen := deletion{
-		uid: string(o.GetUID()), createdAt: o.GetCreationTimestamp().Time, purge: v1alpha1.PurgeRequested(o),
+		uid: string(o.GetUID()), createdAt: o.GetCreationTimestamp().Time, seenAt: now, purge: v1alpha1.PurgeRequested(o),
 		isDependent: kindOf(o) == records.KindSnapshot && len(o.GetOwnerReferences()) > 0,
 	}
 	d.mu.Lock()

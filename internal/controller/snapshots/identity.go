@@ -104,7 +104,8 @@ func (c cluster) isGone(ctx context.Context, namespace string, o records.Object)
 // withIdentity returns stored as the record of o, a snapshot or a workspace in the namespace here.
 func withIdentity(stored records.Object, o client.Object, here place) records.Object {
 	stored.Kind = kindOf(o)
-	stored.Namespace, stored.Name = o.GetNamespace(), o.GetName()
+	stored.Namespace = o.GetNamespace()
+	stored.Name = o.GetName()
 	stored.UID = string(o.GetUID())
 	stored.NamespaceUID, stored.Cluster = here.namespaceUID, here.cluster
 	stored.ExpiresAt = time.Time{}

@@ -87,7 +87,9 @@ func (r *shared) readDirectory(ctx context.Context, namespace, id string) (direc
 	if err != nil {
 		return directory{}, fmt.Errorf("reading the directory %s/%s: %w", namespace, id, err)
 	}
-	r.inventory.put(dir)
+	if dir.state != dirAbsent { // its first record may be on its way
+		r.inventory.put(dir)
+	}
 	return dir, nil
 }
 

@@ -78,9 +78,11 @@ func (r *snapshotReconciler) writeMetadata(ctx context.Context, s *v1alpha1.Moun
 	return nil
 }
 
+func isFailed(s *v1alpha1.MountSnapshot) bool { return s.Done() && s.Status.Digest == "" }
+
 // purgeIfFailed deletes what a snapshot that has failed may have written.
 func (r *snapshotReconciler) purgeIfFailed(ctx context.Context, s *v1alpha1.MountSnapshot) error {
-	if s.Status.Digest != "" || s.Status.StoreID == "" {
+	if !isFailed(s) || s.Status.StoreID == "" {
 		return nil
 	}
 	dir, err := r.readDirectory(ctx, s.Namespace, s.Status.StoreID)

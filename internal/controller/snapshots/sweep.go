@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/contract/inquiry"
 	"github.com/datalayer/node-mounts/internal/controller/access"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
@@ -69,7 +69,7 @@ func (r *retentionReconciler) enqueueAll(ctx context.Context) error {
 		namespaces = append(namespaces, r.subjectOf(&mirrors.Items[i]))
 	}
 	for _, namespace := range namespaces {
-		if namespace != inquiry.Dir {
+		if !strings.HasPrefix(namespace, ".") { // such as the inquiries, or the snapshots of an NFS server
 			r.requestSweep(namespace)
 		}
 	}
@@ -141,7 +141,10 @@ func (s *sweep) directoriesWithoutObject(ctx context.Context) ([]string, error) 
 	}
 	hasObject := map[string]bool{}
 	for _, o := range s.objects {
-		hasObject[storeIDOf(o)] = true
+		// The directory of one that has failed is purged, and its agent may still be writing packs.
+		if snapshot, isSnapshot := o.(*v1alpha1.MountSnapshot); !isSnapshot || !isFailed(snapshot) {
+			hasObject[storeIDOf(o)] = true
+		}
 	}
 	ids = slices.DeleteFunc(ids, func(id string) bool { return hasObject[id] })
 	s.inventory.keepOnly(s.namespace, ids)
@@ -217,14 +220,12 @@ func (s *sweep) takeStep(ctx context.Context, dir directory) error {
 	case dir.state == dirUnreadable, dir.object.Cluster != s.here.cluster:
 		return nil
 	}
-	if s.isDue(dir) {
-		isPurged, err := s.purgeIfDue(ctx, dir)
-		if isPurged || err != nil {
-			return err
-		}
-	}
-	if wasDeleted {
+	// The mark comes first, because the directory may have an old one if the API server was restored from a backup.
+	if wasDeleted && !s.isDisposable(dir) {
 		return s.markDeleted(ctx, dir, seen)
+	}
+	if s.isDue(dir) {
+		return s.purgeIfDue(ctx, dir)
 	}
 	return nil
 }
@@ -239,11 +240,15 @@ func (s *sweep) purgeWithoutObject(ctx context.Context, dir directory) error {
 	return s.purge(ctx, dir, s.here)
 }
 
-func (s *sweep) purgeIfDue(ctx context.Context, dir directory) (bool, error) {
+func (s *sweep) purgeIfDue(ctx context.Context, dir directory) error {
 	if isGone, err := s.isGone(ctx, s.namespace, dir.object); !isGone {
-		return false, err
+		return err
 	}
-	return s.purgeIf(ctx, dir, func(current directory, _ records.Record) bool { return s.isDue(current) })
+	isPurged, err := s.purgeIf(ctx, dir, func(current directory, _ records.Record) bool { return s.isDue(current) })
+	if seen, wasDeleted := s.deleted.of(dir); wasDeleted && !isPurged && err == nil { // a node has just filled it
+		return s.markDeleted(ctx, dir, seen)
+	}
+	return err
 }
 
 // isDue reports whether a directory of this cluster is to be purged without a request.
@@ -288,7 +293,7 @@ func (s *sweep) markDeleted(ctx context.Context, dir directory, seen deletion) e
 	wentWithNamespace := !s.here.isUsable() || !s.here.has(dir.object)
 	_, err := s.update(ctx, s.namespace, dir.id, func(head *records.Record) error {
 		// A sweep that has failed for another directory is repeated.
-		isMarked := !head.DeletedAt.IsZero() && seen.uid == head.Object.UID
+		isMarked := !head.DeletedAt.Before(seen.seenAt)
 		if isMarked || head.Object.UID != dir.object.UID {
 			return records.ErrUnchanged
 		}
