@@ -1,8 +1,7 @@
 package teams_test
 
 import (
-	"os"
-	"path/filepath"
+	"fmt"
 	"reflect"
 	"testing"
 
@@ -10,11 +9,14 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/contract/generations"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -40,7 +42,9 @@ func workspaces(t *testing.T, c *cluster) {
 		t.Errorf("the Workspace was created for %+v", w.Spec.Access)
 	}
 	usage := &v1alpha1.MountUsage{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: w.Spec.UserID()}}
-	awaitObject("the charge", usage, func() bool { return usage.Used.Objects == 2 && usage.Used.Stored.Value() == c.granted(t, p)[0].Size })
+	awaitObject("the charge", usage, func() bool {
+		return usage.Used.Objects == 2 && usage.Used.Stored.Value() == grant.StoreFactor*c.granted(t, p)[0].Size
+	})
 
 	theft := request(bob(), "researchers", c.pod(t, "red", "bob"), mount)
 	snapshot := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "theft"}}
@@ -51,12 +55,12 @@ func workspaces(t *testing.T, c *cluster) {
 	awaitObject("the refusal of Bob's snapshot", snapshot, func() bool { return snapshot.ReadyCondition().Reason == v1alpha1.ReasonPolicyDenied })
 	must(t, c.as(t, bob()).Delete(t.Context(), snapshot))
 
-	dir := filepath.Join(root, storedir.Dir("red", string(w.UID)))
-	store := generations.Store{Files: generations.Dir{OpenRoot: func() (*os.Root, error) { return os.OpenRoot(dir) }}}
+	series := records.Series{Storage: storage.Local(root), Dir: storedir.Dir("red", w.Status.StoreID)}
 	must(t, c.admin.Create(t.Context(), &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "writer"}}))
-	_, err := store.Commit(generations.Record{
-		Writer:    generations.Writer{ID: "b", Node: "writer", Pod: p.Name, PodUID: string(p.UID)},
-		Takeovers: []generations.Takeover{{From: generations.Writer{ID: "a"}}},
+	_, err := series.Update(t.Context(), func(r *records.Record) error {
+		r.Writer = records.Writer{ID: "b", Node: "writer", Pod: p.Name, PodUID: string(p.UID)}
+		r.Takeovers = []records.Takeover{{From: records.Writer{ID: "a"}}}
+		return nil
 	})
 	must(t, err)
 	must(t, c.admin.Delete(t.Context(), binding)) // an event of the Pod
@@ -69,9 +73,19 @@ func workspaces(t *testing.T, c *cluster) {
 	c.run(t, user{}, 3, "status --expect-none", "has not stored the final save of the Workspace red/work")
 	must(t, c.as(t, ada()).Delete(t.Context(), w))
 	awaitObject("the deletion to wait", w, func() bool { return w.ReadyCondition().Reason == v1alpha1.ReasonTerminating })
-	must(t, store.Release("b"))
-	await.Until(t, "the deletion", func() bool {
-		_, err := os.Stat(dir)
-		return os.IsNotExist(err) && apierrors.IsNotFound(c.admin.Get(t.Context(), client.ObjectKeyFromObject(w), w))
+	must(t, series.Release(t.Context(), "b"))
+	await.Until(t, "the deletion", func() bool { return apierrors.IsNotFound(c.admin.Get(t.Context(), client.ObjectKeyFromObject(w), w)) })
+
+	// Only its owner purges the retained data, and the controller has the rights for each step.
+	retained := v1alpha1.NewRetainedData("red", v1alpha1.RetainedDirectory{Namespace: "red", StoreID: w.Status.StoreID})
+	awaitObject("the retained data", retained, func() bool { return retained.Data.Reason == v1alpha1.RetainedDeleted })
+	purge := client.RawPatch(types.MergePatchType, fmt.Appendf(nil, `{"metadata": {"annotations": {%q: %q}}}`, v1alpha1.PurgeAnnotation, retained.UID))
+	if err := c.as(t, bob()).Patch(t.Context(), retained, purge); !apierrors.IsForbidden(err) {
+		t.Errorf("Bob's purge of Ada's data ends with %v", err)
+	}
+	must(t, c.as(t, ada()).Patch(t.Context(), retained, purge))
+	await.Until(t, "the purge", func() bool {
+		head, _ := series.Head(t.Context())
+		return head.Purged && apierrors.IsNotFound(c.admin.Get(t.Context(), client.ObjectKeyFromObject(retained), retained))
 	})
 }

@@ -82,12 +82,14 @@ type fixture struct {
 func newFixture(t *testing.T, api client.WithWatch) *fixture {
 	f := &fixture{T: t, api: api, volume: &sharedVolume{root: t.TempDir(), timeout: time.Minute}, clock: clocktesting.NewFakeClock(time.Now())}
 	f.events, f.write = record.NewFakeRecorder(100), func(send func() error) error { return send() }
-	f.hook = func(_ storagetest.Op, _ string, perform func() error) error { return perform() }
+	f.hook = performAll
 	f.store = &store{storageFor: func(dir string) storage.Storage { return storagetest.Intercept(f.volume.storageFor(dir), f.hook) }}
 	f.must(os.Chmod(f.volume.root, 0o777))
 	f.createPod(metav1.ObjectMeta{GenerateName: "pod-"})
 	return f
 }
+
+func performAll(_ storagetest.Op, _ string, perform func() error) error { return perform() }
 
 func (f *fixture) must(err error) {
 	f.Helper()
@@ -191,7 +193,7 @@ func (f *fixture) reconciler() *snapshotReconciler {
 func (f *fixture) sweep(deleted ...client.Object) error {
 	r := &retentionReconciler{shared: f.reconciler().shared, isListed: func(string) bool { return true }, isServed: func(string) bool { return true }}
 	for _, o := range deleted {
-		r.deletions.add(o)
+		r.deletions.add(o, f.clock.Now())
 	}
 	_, err := r.Reconcile(f.Context(), ctrl.Request{NamespacedName: client.ObjectKey{Namespace: namespace}})
 	return err

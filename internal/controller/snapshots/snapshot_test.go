@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
@@ -54,6 +55,7 @@ func TestSnapshots(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) { test(newFixture(t, api)) })
 	}
+	t.Run("retention", func(t *testing.T) { testRetention(t, api) })
 	t.Run("workspaces", func(t *testing.T) { testWorkspaces(t, api) })
 }
 
@@ -166,6 +168,9 @@ func agentFails(f *fixture) {
 		f.expect(s, waiting, "agent")
 		f.report(s, grant.SnapshotStatus{Code: code, Message: "the cause"})
 		f.expect(s, reason, "the cause")
+		f.expectNothingLeft(s)
+		f.writeChunk(f.store.seriesOf(s), records.Record{Number: 1}, "late")
+		f.must(f.sweep())
 		f.expectNothingLeft(s)
 	}
 }

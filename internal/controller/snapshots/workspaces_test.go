@@ -70,17 +70,19 @@ func testWorkspaces(t *testing.T, api client.WithWatch) {
 		"an unmounted one has snapshots, which it can fork": snapshotIsMerged,
 		"a mounted one has snapshots, also if its Pod ends": snapshotIsRequested,
 	} {
-		t.Run(name, func(t *testing.T) {
-			f := &workspaces{fixture: newFixture(t, api), node: &corev1.Node{ObjectMeta: metav1.ObjectMeta{GenerateName: "node-"}}}
-			f.node.Status.Conditions = []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}
-			f.must(api.Create(t.Context(), f.node))
-			f.user.User = f.node.Name
-			f.poller = newStorePoller(f.store, f.clock)
-			defer f.poller.due.ShutDown()
-			f.startAgent()
-			test(f)
-		})
+		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, api)) })
 	}
+}
+
+func newWorkspaces(t *testing.T, api client.WithWatch) *workspaces {
+	f := &workspaces{fixture: newFixture(t, api), node: &corev1.Node{ObjectMeta: metav1.ObjectMeta{GenerateName: "node-"}}}
+	f.node.Status.Conditions = []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}
+	f.must(api.Create(t.Context(), f.node))
+	f.user.User = f.node.Name
+	f.poller = newStorePoller(f.store, f.clock)
+	t.Cleanup(f.poller.due.ShutDown)
+	f.startAgent()
+	return f
 }
 
 func (f *workspaces) createWorkspace(size string, changes ...func(*v1alpha1.WorkspaceSpec)) *v1alpha1.Workspace {

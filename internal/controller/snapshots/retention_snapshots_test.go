@@ -1,0 +1,88 @@
+package snapshots
+
+import (
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// storedSnapshot returns a snapshot of the Pod's scratch directory.
+func (f *workspaces) storedSnapshot(change func(*v1alpha1.MountSnapshot)) *v1alpha1.MountSnapshot {
+	f.Helper()
+	f.mount(scratch(f.user.UserID()), "1")
+	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "snapshot-"}}
+	s.Spec = v1alpha1.MountSnapshotSpec{Access: f.user, Pod: v1alpha1.PodRef{Name: f.pod.Name}, Target: "scratch"}
+	change(s)
+	f.must(f.api.Create(f.Context(), s))
+	f.expect(s, waiting, "agent")
+	f.report(s, stored())
+	f.expect(s, v1alpha1.ReasonStored, "")
+	return s
+}
+
+// restoreSnapshot creates a snapshot as a backup tool does.
+func (f *workspaces) restoreSnapshot(old *v1alpha1.MountSnapshot, change func(*v1alpha1.MountSnapshot)) *v1alpha1.MountSnapshot {
+	f.Helper()
+	old = old.DeepCopy()
+	s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: old.Name, Annotations: old.Annotations}, Spec: old.Spec}
+	change(s)
+	f.must(f.api.Create(f.Context(), s))
+	return s
+}
+
+func snapshotAdopts(f *workspaces) {
+	const notFound = v1alpha1.ReasonRetainedDataNotFound
+	unchanged := func(*v1alpha1.MountSnapshot) {}
+	old := f.storedSnapshot(unchanged)
+	f.expect(f.restoreSnapshot(old, func(s *v1alpha1.MountSnapshot) { s.Name += "-copy" }), notFound, "")
+	f.retain(old)
+	for _, change := range []func(*v1alpha1.MountSnapshot){
+		func(s *v1alpha1.MountSnapshot) { s.Spec.User = "another" },
+		func(s *v1alpha1.MountSnapshot) {
+			s.Annotations[v1alpha1.StoreIDAnnotation] += "/../" + old.Status.StoreID
+		},
+	} {
+		s := f.restoreSnapshot(old, change)
+		f.expect(s, notFound, "")
+		f.retain(s)
+	}
+	fresh := f.restoreSnapshot(old, func(s *v1alpha1.MountSnapshot) { s.Annotations = nil })
+	f.expect(fresh, waiting, "agent")
+	f.retain(fresh)
+	unfinished := f.restoreSnapshot(fresh, unchanged)
+	f.expect(unfinished, notFound, "")
+	f.retain(unfinished)
+
+	s := f.restoreSnapshot(old, unchanged)
+	s.Status = old.Status // some tools restore that too
+	f.must(f.api.Status().Update(f.Context(), s))
+	f.expect(s, v1alpha1.ReasonStored, "earlier")
+	got, want := v1alpha1.Mount{Snapshot: &v1alpha1.SnapshotSource{}}.Fork(s), v1alpha1.Mount{Snapshot: &v1alpha1.SnapshotSource{}}.Fork(old)
+	if got != want || got.Kind != grant.KindEmpty || f.isRequested(s) || f.head(s).IsDeleted() {
+		f.Errorf("a fork is %+v, want %+v; the head is %+v", got, want, f.head(s))
+	}
+}
+
+func shortLivedSnapshots(f *workspaces) {
+	for lifetime, change := range map[time.Duration]func(*v1alpha1.MountSnapshot){
+		0:              func(s *v1alpha1.MountSnapshot) { s.Spec.Temporary = true },
+		24 * time.Hour: func(s *v1alpha1.MountSnapshot) { s.Spec.TTLSeconds = 24 * 3600 },
+		dependentRetention: func(s *v1alpha1.MountSnapshot) {
+			s.OwnerReferences = []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: f.pod.Name, UID: f.pod.UID}}
+		},
+	} {
+		f.clock.SetTime(time.Now())
+		s := f.storedSnapshot(change)
+		f.clock.SetTime(s.CreationTimestamp.Time)
+		if f.retain(s); f.hasDir(s) != (lifetime > 0) {
+			f.Errorf("a snapshot that is retained for %v has data: %t", lifetime, f.hasDir(s))
+		}
+		f.clock.Step(lifetime)
+		if f.must(f.sweep()); f.hasDir(s) {
+			f.Errorf("a snapshot is retained for longer than %v", lifetime)
+		}
+	}
+}
