@@ -66,6 +66,7 @@ const (
 	ReasonWorkspaceRefused  = "WorkspaceRefused"
 	ReasonSaveFailed        = "SaveFailed"
 	ReasonSaveOverdue       = "SaveOverdue"
+	ReasonBaseNotStored     = "BaseNotStored"
 	ReasonSuperseded        = "Superseded"
 	ReasonChangesLost       = "ChangesLost"
 	ReasonDamaged           = "Damaged"
@@ -137,6 +138,7 @@ func failureReasons() []ReasonInfo {
 		coded(ReasonWorkspaceRefused, grant.CodeWorkspaceRefused),
 		coded(ReasonSaveFailed, grant.CodeSaveFailed),
 		{ReasonSaveOverdue, MountFailed, nil, "The workspace's node has not stored its changes for ten minutes.", "Check the node, its agent and the shared volume, and keep the node until the save is stored."},
+		{ReasonBaseNotStored, MountFailed, nil, "The workspace's changes are stored, but not its Git base, so a resume needs the Git server.", "Make room under limits.stored if the message says so. If no Pod has the workspace, mount it once more."},
 		coded(ReasonSuperseded, grant.CodeSuperseded),
 		{ReasonChangesLost, MountFailed, nil, "The workspace has continued from an earlier save, after a takeover or the restore of a backup.", "Take a snapshot of the changes once status.recovered lists them, then add their writer to spec.discard."},
 		{ReasonDamaged, MountFailed, nil, "Some stored data of the workspace or snapshot cannot be read. The message names the files.", "Restore the damaged packs from a backup of the store, or continue with the intact files as the message says."},

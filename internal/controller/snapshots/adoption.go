@@ -210,6 +210,7 @@ func (r *workspaceReconciler) adoptWorkspace(ctx context.Context, w *v1alpha1.Wo
 		next.Status.Git = git
 	}
 	setWorkspaceContent(&next.Status, records.Record{Object: dir.object})
+	setBase(next) // adopting reveals no file, and a mount needs the URL of the spec to have served them
 	if _, err := checkSize(p, next); err != nil {
 		return err
 	}
@@ -219,6 +220,7 @@ func (r *workspaceReconciler) adoptWorkspace(ctx context.Context, w *v1alpha1.Wo
 	}
 	setWorkspaceContent(&next.Status, head)
 	setBase(next)
+	setGitBase(&next.Status, head)
 	w.Status = next.Status
 	return nil
 }

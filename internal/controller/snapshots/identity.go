@@ -196,14 +196,17 @@ func setWorkspaceContent(status *v1alpha1.WorkspaceStatus, head records.Record) 
 	status.Size = resource.NewQuantity(head.Object.Size, resource.BinarySI)
 	status.Base = v1alpha1.BaseOf(origin.Base, origin.Secret)
 	if origin.Snapshot != "" {
-		status.Snapshot = v1alpha1.BaseSnapshot{Ref: origin.Snapshot, Bytes: pack.TotalSize(head.Snapshot.Packs) + pack.TotalSize(head.Git.Packs), Shared: origin.SnapshotIsShared}
+		status.Snapshot = v1alpha1.BaseSnapshot{Ref: origin.Snapshot, Bytes: pack.TotalSize(head.Snapshot.Packs), DiskBytes: head.Snapshot.DiskBytes, Shared: origin.SnapshotIsShared}
 	}
+	setGitBase(status, head)
 }
 
 // setSnapshotContent sets what the status of a stored snapshot says about its content, from the head alone.
 func setSnapshotContent(s *v1alpha1.MountSnapshot, head records.Record) {
 	origin := head.Object.Origin
-	s.Status.Base = v1alpha1.BaseOf(cmp.Or(head.Base, origin.Base), origin.Secret) // only the agent knows the digest of an image
+	base := cmp.Or(head.Base, origin.Base) // only the agent knows the digest of an image
+	s.Status.Base = snapshotBase(grant.SnapshotStatus{Base: base, BaseIsStored: head.Git.Exists()}, origin.Secret)
+	s.Status.DiskBytes = head.Newest().DiskBytes
 	if head.Object.Size > 0 {
 		s.Status.CopySize = resource.NewQuantity(head.Object.Size, resource.BinarySI)
 	}

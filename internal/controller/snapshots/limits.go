@@ -73,7 +73,7 @@ func (r *shared) createDirectory(ctx context.Context, o client.Object, described
 		return nil
 	})
 	if errors.Is(err, fs.ErrNotExist) {
-		_, err = r.commit(ctx, o.GetNamespace(), id, records.Record{Object: described})
+		_, err = r.commit(ctx, o.GetNamespace(), id, firstRecord(described))
 	}
 	if errors.Is(err, records.ErrPurged) {
 		return access.Problemf(v1alpha1.ReasonRetainedDataNotFound, "its directory %s has been purged: delete this object, and create it again", id)
@@ -255,6 +255,9 @@ func exceededProblem(o client.Object, a allowance) error {
 	remedy := "this snapshot does not fit: delete other snapshots, or files in the copy, then delete this one and take it again"
 	if w, ok := o.(*v1alpha1.Workspace); ok {
 		remedy = "this workspace needs " + grant.FormatSize(policy.RoundUp(w.StoredBytes())) + " besides: lower spec.size, or delete other workspaces or snapshots"
+		if w.Opened() && w.Status.BaseBytes > 0 {
+			remedy = "this workspace needs " + grant.FormatSize(policy.RoundUp(w.StoredBytes())) + " besides, with its Git base: delete other workspaces or snapshots"
+		}
 	}
 	if a.retained > 0 {
 		remedy += "; or purge the " + grant.FormatSize(policy.RoundUp(a.retained)) + " of retained data that `node-mounts retained list` shows"

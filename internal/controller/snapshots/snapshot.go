@@ -239,7 +239,7 @@ func (r *snapshotReconciler) request(ctx context.Context, s *v1alpha1.MountSnaps
 	if err != nil {
 		return err
 	}
-	request := grant.SnapshotRequest{Target: r.targetOf(s, pod), Copy: s.Status.CopyID}
+	request := grant.SnapshotRequest{Target: r.targetOf(s, pod), Copy: s.Status.CopyID, WithoutBase: s.Spec.Temporary}
 	if room != policy.Unlimited {
 		request.MaxBytes = room
 	}

@@ -48,7 +48,8 @@ func (r *snapshotReconciler) setAgentFailure(s *v1alpha1.MountSnapshot, report g
 
 // setStored records a report that has a digest.
 func (r *snapshotReconciler) setStored(s *v1alpha1.MountSnapshot, report grant.SnapshotStatus) {
-	s.Status.Base = v1alpha1.BaseOf(report.Base, entryOf(s).Secret) // only the agent knows the digest of an image
+	s.Status.Base = snapshotBase(report, entryOf(s).Secret) // only the agent knows the digest of an image
+	s.Status.DiskBytes = report.DiskBytes
 	s.Status.PausedMilliseconds = report.PausedMillis
 	setFile(s, report.Digest, report.Total)
 	r.setReady(s, v1alpha1.ReasonStored, "the snapshot is stored on the shared volume")

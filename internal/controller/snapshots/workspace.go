@@ -67,7 +67,9 @@ func (r *workspaceReconciler) Reconcile(ctx context.Context, req ctrl.Request) (
 
 // advance takes the next step for a workspace, and records it in w.Status. An *access.Problem is why it is not ready.
 func (r *workspaceReconciler) advance(ctx context.Context, w *v1alpha1.Workspace) (seen observation, err error) {
-	setBase(w)
+	if !w.Opened() {
+		setBase(w)
+	}
 	if err := r.abandonIfRequested(ctx, w); err != nil {
 		return seen, err
 	}
@@ -93,7 +95,7 @@ func (r *workspaceReconciler) advance(ctx context.Context, w *v1alpha1.Workspace
 	return seen, nil
 }
 
-// setBase sets status.base, unless it comes from a snapshot.
+// setBase sets status.base from the spec, unless it comes from a snapshot.
 func setBase(w *v1alpha1.Workspace) {
 	if w.Spec.Snapshot == nil {
 		w.Status.Base = v1alpha1.BaseOf(v1alpha1.Mount{}.Resume(w).Base(), "")
@@ -145,7 +147,9 @@ func (r *workspaceReconciler) requeueAfter(w *v1alpha1.Workspace, seen observati
 		return backoff(r.clock.Since(ready.LastTransitionTime.Time))
 	case isBlocked: // neither a changed policy, nor freed space, nor a repaired store causes an event
 		return retryInterval
-	case seen.pod.isUnwatched:
+	case hasReason(seen.baseLimitErr, v1alpha1.ReasonInProgress): // another snapshot of the user delays its charge
+		return time.Second
+	case seen.baseLimitErr != nil, seen.pod.isUnwatched:
 		return retryInterval
 	case saved.Status == metav1.ConditionUnknown: // it becomes overdue
 		return max(overdueAfter-r.clock.Since(saved.LastTransitionTime.Time), time.Second)
@@ -252,7 +256,7 @@ func setBaseSnapshot(w *v1alpha1.Workspace, base *v1alpha1.MountSnapshot) {
 	fork.StartFrom(w.Spec.Access, base)
 	isOfAnotherUser := fork.Snapshot != ""
 	w.Status.Base = base.Status.Base
-	w.Status.Snapshot = v1alpha1.BaseSnapshot{Ref: base.ForkRef(), Bytes: base.StoredBytes(), Shared: isOfAnotherUser}
+	w.Status.Snapshot = v1alpha1.BaseSnapshot{Ref: base.ForkRef(), Bytes: base.StoredBytes(), DiskBytes: base.Status.DiskBytes, Shared: isOfAnotherUser}
 }
 
 // linkSnapshot gives a workspace its own names for the packs of its base snapshot, if it has one. The snapshot may then

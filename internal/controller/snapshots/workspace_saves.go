@@ -80,7 +80,7 @@ func isSaved(w *v1alpha1.Workspace, seen observation) bool {
 		return true
 	}
 	agentWatchesCopy := seen.node.problem() == "" && seen.pod.hasCopy
-	hasUnsavedChanges := !seen.pod.report.UnsavedSince.IsZero() || lagsBehindReport(w, seen.pod)
+	hasUnsavedChanges := !seen.pod.report.UnsavedSince.IsZero() || lagsBehindReport(w, seen.pod) || seen.head.LacksGit()
 	return agentWatchesCopy && seen.pod.isGranted && !hasUnsavedChanges
 }
 
@@ -96,6 +96,7 @@ func (r *workspaceReconciler) setSaved(w *v1alpha1.Workspace, seen observation) 
 	}
 	previous := savedCondition(w)
 	isOverdue := previous.Status == metav1.ConditionUnknown && r.clock.Since(previous.LastTransitionTime.Time) >= overdueAfter
+	ofBase := baseFailure(seen)
 	next := metav1.Condition{Status: metav1.ConditionFalse}
 	switch {
 	case report.Failure.Code != "":
@@ -104,6 +105,8 @@ func (r *workspaceReconciler) setSaved(w *v1alpha1.Workspace, seen observation) 
 	case seen.damage != nil: // the agent reports no failure while the copy has no new changes
 		next.Reason = v1alpha1.ReasonSaveFailed
 		next.Message = fmt.Sprintf("%s may have the only copy: %v", describeWriter(w), seen.damage)
+	case ofBase.Reason != "":
+		next = ofBase
 	case isSaved(w, seen):
 		next = metav1.Condition{Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonStored, Message: "no save is pending"}
 	case previous.Status == metav1.ConditionFalse: // a retry is no success yet
@@ -139,7 +142,7 @@ func (r *workspaceReconciler) advanceSaveRequest(ctx context.Context, w *v1alpha
 	}
 	switch {
 	case w.Status.Writer == "":
-		endSaveRequest(w, w.Spec.SaveRequest, "")
+		endSaveRequest(w, w.Spec.SaveRequest, baseFailure(seen).Message)
 	case r.isHopeless(w, seen):
 		endSaveRequest(w, w.Spec.SaveRequest, savedCondition(w).Message)
 	case seen.pod.isGranted:

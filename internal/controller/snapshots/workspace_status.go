@@ -40,6 +40,8 @@ type observation struct {
 	reply   inquiry.State
 	// damage is the problem if the directory is missing or its head is damaged, and otherwise nil.
 	damage error
+	// baseLimitErr is why the room for the Git base could not be charged, or nil.
+	baseLimitErr error
 }
 
 // observe brings the status of a prepared workspace up to date, and takes the next step for its save request.
@@ -60,6 +62,9 @@ func (r *workspaceReconciler) observe(ctx context.Context, w *v1alpha1.Workspace
 		seen.head = head
 	case !w.Prepared():
 		return seen, recordErr
+	}
+	if recordErr == nil {
+		seen.head, seen.baseLimitErr = r.updateBaseLimit(ctx, w, seen.head)
 	}
 	if seen.head.IsOpen() {
 		if pod, seen.node, err = r.findWriter(ctx, w.Namespace, seen.head.Writer, pod); err != nil {
@@ -162,6 +167,10 @@ func setStored(w *v1alpha1.Workspace, seen observation) {
 	}
 	setRecord(status, number, writer.ID)
 	status.Adopted = head.Object.Adopted
+	setGitBase(status, head)
+	if head.Snapshot.Exists() { // without the Git base, which the snapshot's size includes
+		status.Snapshot.Bytes = pack.TotalSize(head.Snapshot.Packs)
+	}
 	if writer.ID != status.Writer {
 		status.NodeUID = string(seen.node.uid)
 	}
