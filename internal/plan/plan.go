@@ -36,6 +36,13 @@ type Identity struct {
 // IsCopy reports whether the mount shows a writable copy.
 func (id Identity) IsCopy() bool { return id.Mode == grant.CopyOnWrite }
 
+// MayHaveStoredBase reports whether the mount is a workspace or a fork of a commit. It needs neither the Git server nor
+// its Secret once the store has that commit.
+func (id Identity) MayHaveStoredBase() bool {
+	startsFromStore := id.Workspace != "" || id.Snapshot != ""
+	return id.Kind == grant.KindGit && startsFromStore
+}
+
 // Delivery returns the delivery, which selects the mounter, or "" for an unknown kind.
 func (id Identity) Delivery() grant.Delivery {
 	if id.IsCopy() {

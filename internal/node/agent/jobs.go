@@ -126,17 +126,23 @@ func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 }
 
 // run reads the grant's Secret and calls the mounter. It reads the Secret even if the kind does not
-// use one, so that naming a forbidden Secret never appears to work.
+// use one, so that naming a forbidden Secret never appears to work. The exception is a base that may be stored, whose
+// Secret may be long gone.
 func (jr *jobRunner) run(ctx context.Context, j *job, g delivery.Grant, ref secret.Ref) jobResult {
 	started := jr.cfg.Clock.Now()
 	res := jobResult{job: j}
+	g.ReadCredential = func(ctx context.Context) (_ delivery.Credential, err error) {
+		if ref.Name == "" {
+			return delivery.Credential{}, nil
+		}
+		res.secret, err = jr.cfg.Secrets.Read(ctx, ref)
+		return delivery.Credential{Ref: ref, Data: res.secret}, err
+	}
 	res.err = panics.CatchAndLog(jr.cfg.Log, func() (err error) {
-		if ref.Name != "" {
-			res.secret, err = jr.cfg.Secrets.Read(ctx, ref)
-			if err != nil {
+		if !g.Identity().MayHaveStoredBase() {
+			if g.Credential, err = g.ReadCredential(ctx); err != nil {
 				return err
 			}
-			g.Credential = delivery.Credential{Ref: ref, Data: res.secret}
 		}
 		res.Mount, err = jr.cfg.Mounters.Mount(ctx, g)
 		return err

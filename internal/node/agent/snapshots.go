@@ -120,7 +120,7 @@ func (r *reconciler) startSnapshot(mounter delivery.Snapshotter, a delivery.Atta
 		defer cancel()
 		var status grant.SnapshotStatus
 		err := panics.CatchAndLog(log, func() (err error) {
-			status, err = mounter.Snapshot(ctx, a, ref, request.MaxBytes, progress)
+			status, err = mounter.Snapshot(ctx, a, ref, request, progress)
 			return err
 		})
 		switch {

@@ -16,12 +16,12 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
-	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
@@ -197,8 +197,8 @@ func TestASnapshotIsForkedBetweenPodsWithAndWithoutAUserNamespace(t *testing.T) 
 			t.Errorf("the user of the ACL cannot read in %s: %v", p.UID, err)
 		}
 		next := fmt.Sprint("next@", i+2)
-mustSnapshot(p, "app", next)
-wantOwnIDs(t, openStored(p.N, next).Changes)
+		mustSnapshot(p, "app", next)
+		wantOwnIDs(t, openStored(p.N, next).Changes)
 	}
 	reset(last, "app")
 	write(last, "app/README.md", "after a reset")

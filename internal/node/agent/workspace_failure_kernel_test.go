@@ -167,7 +167,7 @@ func TestAFullNodeRefusesAWorkspaceButSavesThoseThatItHas(t *testing.T) {
 		t.Error("the refused Pod has the workspace")
 	}
 	mustMount(p, m)
-	periodic := string(randomBytes(2*mebibyte))
+	periodic := string(randomBytes(2 * mebibyte))
 	write(p, "w/periodic", periodic)
 	empty := fill(t, n.Overlay.Root)
 	if head := mustSave(p, "w"); head.Newest().Added < 2*mebibyte {

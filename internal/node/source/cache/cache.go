@@ -228,3 +228,6 @@ func (c *Cache) unregisterLocked(user any) {
 	// the entry look older.
 	_ = os.Chtimes(c.path(readyDir, e.key), e.idleSince, e.idleSince)
 }
+
+// KeyOf returns the key of the entry whose directory is dir.
+func KeyOf(dir string) string { return filepath.Base(filepath.Dir(dir)) }

@@ -16,6 +16,8 @@
 package delivery
 
 import (
+	"context"
+
 	"github.com/datalayer/node-mounts/internal/contract/holder"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -26,8 +28,10 @@ import (
 // Grant is the input of Source.Mount: one desired mount of one Pod.
 type Grant struct {
 	plan.Mount
-	Pod        plan.Ref
-	Credential Credential
+	Pod plan.Ref
+	// Credential is unset if the mount MayHaveStoredBase. The mounter then calls ReadCredential if it needs it.
+	Credential     Credential
+	ReadCredential func(context.Context) (Credential, error)
 	// IDs is the mapping of the Pod's user namespace. Only a source with Traits.MapsIDs needs it.
 	IDs mnt.IDMap
 	// Dead is the dead mount that the new one may replace, or nil.

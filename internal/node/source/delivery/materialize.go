@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"path"
 	"sync"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/internal/node/source/cache"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -26,6 +26,7 @@ type Checkouts interface {
 	Recover(keys map[string]string) (missing []string)
 	CollectGarbage(ctx context.Context) int64
 	Progress(revision string) (phase string, bytes int64)
+	BytesPerPod() int64
 	Close()
 }
 
@@ -43,7 +44,7 @@ type Materialize struct {
 	Timeout time.Duration
 	Log     *slog.Logger
 
-	// Copies returns the Mount.ContentID of each copy-on-write mount's base, by overlay.BaseRequest.Consumer.
+	// Copies returns the Mount.ContentID of each copy-on-write mount's base, by overlay.Record.Name.
 	Copies func() map[string]string
 
 	attachments func() []Attachment // set by Start
@@ -110,9 +111,9 @@ func (d *Materialize) openStore(ctx context.Context) {
 	}
 }
 
-// checkoutKey returns the store's key for a mounted checkout. Checkouts are at ready/KEY/tree, and
-// the root of a bind mount is the path of its source within its filesystem.
-func checkoutKey(rec mnt.Record) string { return path.Base(path.Dir(rec.Root)) }
+// checkoutKey returns the store's key for a mounted checkout. The root of a bind mount is the path of its source within
+// its filesystem.
+func checkoutKey(rec mnt.Record) string { return cache.KeyOf(rec.Root) }
 
 // setStore records the result of opening the store. It returns false after Close.
 func (d *Materialize) setStore(store Checkouts, err error) bool {
@@ -170,35 +171,61 @@ func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 // that is granted again after a revocation. Otherwise an expired token would make the copy's changes inaccessible
 // after a reboot.
 func (d *Materialize) mountBase(ctx context.Context, store Checkouts, r checkout.Request, g Grant) (Mount, error) {
-	r.Consumer = g.Copy.Consumer
+	r.Consumer = g.Copy.Name()
 	r.Owner = new(g.Copy.Owner)
 	r.Writable = true
-	r.Depth = g.Copy.Depth
-	if g.Copy.Regranted && g.Copy.ContentID != "" {
-		if err := checkAccess(ctx, store, r); err != nil {
-			return Mount{}, fetchError(err)
-		}
-	}
-	content := store.Acquire(g.Copy.ContentID, r.Consumer)
-	if content == nil {
-		var err error
+	r.Depth = g.Copy.Base.Depth
+	// A workspace keeps what it gets for good, so it is not enough that the server has once given that to the node.
+	r.AskHost = g.Copy.IsWorkspace()
+	content := store.Acquire(g.Copy.BaseKey, r.Consumer)
+	var err error
+	switch {
+	case content == nil:
 		content, err = store.Get(ctx, r)
-		if err != nil {
-			return Mount{}, fetchError(err)
-		}
+	case g.Copy.Regranted:
+		err = checkAccess(ctx, store, r)
+	}
+	if err != nil {
+		return Mount{}, fetchError(err)
 	}
 	if err := store.Persist(content.Key); err != nil {
 		return Mount{}, err
 	}
-	base, err := d.clone(content.Path, 0)
+	base, err := d.openBase(content.Path, g)
+	return Mount{Detached: base.Detached, ContentID: content.Key, CopyHooks: base.Hooks}, err
+}
+
+// openBase returns a checkout, or one that was restored from the store, as the base of a grant's copy.
+func (d *Materialize) openBase(dir string, g Grant) (overlay.Base, error) {
+	detached, err := d.clone(dir, 0)
 	if err != nil {
-		return Mount{}, err
+		return overlay.Base{}, err
 	}
 	initCopy := func(dir string, owner grant.Owner) error {
-		return checkout.InitCopy(dir, owner, r.Revision, g.Identity().Branch)
+		return checkout.InitCopy(dir, owner, g.Identity().Revision, g.Identity().Branch)
 	}
-	hooks := overlay.Hooks{BeforeMount: checkout.AwaitNextSecond, Init: initCopy}
-	return Mount{Detached: base, ContentID: content.Key, CopyHooks: hooks}, nil
+	return overlay.Base{Detached: detached, Hooks: overlay.Hooks{BeforeMount: checkout.AwaitNextSecond, Init: initCopy}}, nil
+}
+
+// Dir implements gitbase.Checkouts.
+func (d *Materialize) Dir(key, name string) string {
+	store, err := d.currentStore()
+	if err != nil {
+		return ""
+	}
+	if content := store.Acquire(key, name); content != nil {
+		return content.Path
+	}
+	return ""
+}
+
+// BytesPerPod implements gitbase.Checkouts.
+func (d *Materialize) BytesPerPod() int64 {
+	store, err := d.currentStore()
+	if err != nil {
+		return 0
+	}
+	return store.BytesPerPod()
 }
 
 // checkAccess verifies that the request's credential may still read the repository. It uses a separate consumer,

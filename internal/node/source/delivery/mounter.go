@@ -198,7 +198,7 @@ type Used struct {
 type Snapshotter interface {
 	// Snapshot stores a snapshot of the mount and returns its final status. It calls progress often, but
 	// not concurrently, and must return when ctx is canceled. ExplainSnapshot maps its errors to codes.
-	Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRef, maxBytes int64, progress func(written, total int64)) (grant.SnapshotStatus, error)
+	Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRef, r grant.SnapshotRequest, progress func(written, total int64)) (grant.SnapshotStatus, error)
 	// Save saves the mount's workspace, and returns its newest checkpoint. The Copy has the progress.
 	Save(ctx context.Context, a Attachment) (grant.Checkpoint, error)
 }

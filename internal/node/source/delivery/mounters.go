@@ -90,7 +90,7 @@ func NewMounters(c Config) Mounters {
 		}},
 	}
 	copies := &Overlay{
-		Settings: c.Overlay, Table: c.Table, Budget: c.Budget, Log: c.Log, Sources: sources, ReleaseBase: git.release, FetchTimeout: c.CloneTimeout,
+		Settings: c.Overlay, Table: c.Table, Budget: c.Budget, Log: c.Log, Sources: sources, Git: git,
 		Store: store.Volume{Open: bind.openFirstVolume, Threads: c.Budget},
 	}
 	sources[grant.DeliveryOverlay] = copies

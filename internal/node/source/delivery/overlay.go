@@ -14,9 +14,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/internal/node/source/gitbase"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/snapshot"
 	"github.com/datalayer/node-mounts/internal/node/source/store"
+	"github.com/datalayer/node-mounts/internal/node/source/unpacked"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace/stored"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -26,8 +28,8 @@ import (
 const unpackTimeout = 10 * time.Minute
 
 // Overlay is the mounter for the mode cow, and wraps the other mounters. Its mounts are bind mounts of copies, whose bases
-// are read-only mounts of their sources. It connects three packages: overlay has the copies, snapshot stores and forks
-// them, and workspace saves and resumes them.
+// are read-only mounts of their sources. It connects four packages: overlay has the copies, snapshot stores and forks
+// them, workspace saves and resumes them, and gitbase stores and restores the bases that are commits.
 type Overlay struct {
 	Defaults
 	// Settings have an empty Root if this process does not manage the node's copies.
@@ -37,14 +39,13 @@ type Overlay struct {
 	Log      *slog.Logger
 	Store    store.Store
 	Sources  ByDelivery
-	// ReleaseBase reports to the sources that the copy with this overlay.BaseRequest.Consumer no longer needs its base.
-	ReleaseBase func(consumer string)
-	// FetchTimeout is how long a source may take to fetch a base.
-	FetchTimeout time.Duration
+	// Git is the only one of the Sources that keeps bases on the node for their copies.
+	Git *Materialize
 
 	// Load sets these, unless Settings.Root is empty.
 	copies     *overlay.Copies
 	forks      *snapshot.Forks
+	bases      *gitbase.Bases
 	snapshots  *snapshot.Taker
 	workspaces *workspace.Manager
 }
@@ -62,7 +63,7 @@ var errNoCopies = errors.New("copy-on-write mounts are not enabled on this agent
 // Traits implements Mounter.
 func (d *Overlay) Traits() Traits {
 	return Traits{
-		WaitingFor: "the base is being fetched, or the stored changes read from the shared volume", Slow: true, ExtraTimeout: d.FetchTimeout + unpackTimeout, OwnFilesystem: true,
+		WaitingFor: "the base is being fetched, or the stored changes read from the shared volume", Slow: true, ExtraTimeout: d.Git.Timeout + unpackTimeout, OwnFilesystem: true,
 		MapsIDs: true,
 	}
 }
@@ -72,24 +73,35 @@ func (d *Overlay) Load() ([]plan.Ref, error) {
 	if d.Settings.Root == "" {
 		return nil, nil
 	}
-	forks := &snapshot.Forks{Settings: d.Settings, Store: d.Store, Log: d.Log}
+	forks := &snapshot.Forks{Trees: d.newTrees("snapshots", func(rec overlay.Record) string { return rec.SnapshotDir }), Store: d.Store}
+	bases := &gitbase.Bases{Trees: d.newTrees("bases", func(rec overlay.Record) string { return rec.BaseDir }), Checkouts: d.Git, Store: d.Store, Log: d.Log}
 	copies, err := overlay.Open(overlay.Config{
 		Settings: d.Settings, Table: d.Table, Threads: d.Budget, Log: d.Log, OpenSnapshot: forks.Open, Lease: d.lease,
 		ReleaseLayers: func(name string) {
-			d.ReleaseBase(name)
-			forks.Release(name)
+			d.Git.release(name)
+			bases.Trees.Release(name)
+			forks.Trees.Release(name)
 		},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("reading the copy-on-write mounts: %w", err)
 	}
-	forks.Records = copies.Records
-	forks.Adopt()
 	d.copies = copies
 	d.forks = forks
+	d.bases = bases
+	forks.Trees.Adopt()
+	bases.Trees.Adopt()
 	d.snapshots = &snapshot.Taker{Copies: copies, Store: d.Store}
-	d.workspaces = workspace.NewManager(workspace.Config{Disk: workspace.NodeDisk(copies), Store: stored.New(d.Store), Log: d.Log, MaxPause: copies.MaxPause()})
+	d.workspaces = workspace.NewManager(workspace.Config{
+		Disk: workspace.NodeDisk(copies), Store: stored.New(d.Store), SaveBase: bases.Save, Log: d.Log, MaxPause: copies.MaxPause(),
+	})
 	return copies.Pods(), nil
+}
+
+// newTrees returns a cache of lower layers, which must not be used before d.copies is set.
+func (d *Overlay) newTrees(name string, dirOf func(overlay.Record) string) *unpacked.Trees {
+	records := func() []overlay.Record { return d.copies.Records() }
+	return unpacked.New(unpacked.Config{Settings: d.Settings, Name: name, Log: d.Log, Records: records, DirOf: dirOf})
 }
 
 func (d *Overlay) isLoaded() bool { return d.copies != nil }
@@ -151,7 +163,7 @@ func (d *Overlay) usage() nodeview.CopyOnWrite {
 	if !d.isLoaded() {
 		return nodeview.CopyOnWrite{}
 	}
-	used := d.copies.Used() + d.forks.Used()
+	used := d.copies.Used() + d.forks.Trees.Used() + d.bases.Trees.Used()
 	return nodeview.CopyOnWrite{Used: used, Budget: used + d.Settings.Disk.Available(), Workspaces: d.workspaces.Metrics()}
 }
 
@@ -173,11 +185,16 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 	}
 	r := newCopyRequest(g)
 	source := d.source(g.Identity().Kind)
-	baseGrant := Grant{Mount: g.AsReadOnly(), Pod: g.Pod, Credential: g.Credential}
+	baseGrant := Grant{Mount: g.AsReadOnly(), Pod: g.Pod, Credential: g.Credential, ReadCredential: g.ReadCredential}
 	var base Mount // the zero value until the source has mounted it
 	var err error
 	switch {
 	case source == nil:
+	case g.Identity().MayHaveStoredBase():
+		r.OpenBase = func(ctx context.Context, request overlay.BaseRequest) (overlay.Base, error) {
+			baseGrant.Copy = &request
+			return d.openGitBase(ctx, baseGrant)
+		}
 	case source.Traits().Movable:
 		// Which copy the grant means depends on the content, so the base comes first.
 		base, err = source.Mount(ctx, baseGrant)
@@ -307,7 +324,7 @@ func (d *Overlay) Retain(ctx context.Context, podUID string, used Used) error {
 }
 
 // Snapshot implements Snapshotter.
-func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRef, maxBytes int64, progress func(written, total int64)) (grant.SnapshotStatus, error) {
+func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRef, r grant.SnapshotRequest, progress func(written, total int64)) (grant.SnapshotStatus, error) {
 	if info, _ := a.Identity.Kind.Info(); !info.Snapshots {
 		return grant.SnapshotStatus{}, &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: fmt.Sprintf("the kind %s has no snapshots", a.Identity.Kind)}
 	}
@@ -318,7 +335,9 @@ func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRe
 		stopWatching := context.AfterFunc(lease, cancel)
 		defer stopWatching()
 	}
-	status, err := d.snapshots.Take(ctx, snapshot.Request{PodUID: a.Pod.UID, CopyID: a.Copy, Ref: ref, MaxBytes: maxBytes, Progress: progress})
+	status, err := d.snapshots.Take(ctx, snapshot.Request{
+		PodUID: a.Pod.UID, CopyID: a.Copy, Ref: ref, MaxBytes: r.MaxBytes, WithoutBase: r.WithoutBase, Progress: progress,
+	})
 	if err != nil && d.Status(a).Err != nil {
 		err = &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: "the holder Pod of the image was killed: take another snapshot once the mount is ready again"}
 	}
@@ -336,7 +355,8 @@ func (d *Overlay) Resync(ctx context.Context) {
 		return
 	}
 	d.copies.Resync(ctx)
-	d.forks.Resync(ctx)
+	d.forks.Trees.Resync(ctx)
+	d.bases.Trees.Resync(ctx)
 	d.workspaces.Resync(ctx)
 }
 
@@ -346,5 +366,6 @@ func (d *Overlay) Close() {
 		return
 	}
 	d.workspaces.Close()
-	d.forks.Close()
+	d.forks.Trees.Close()
+	d.bases.Trees.Close()
 }

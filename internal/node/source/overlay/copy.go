@@ -168,12 +168,13 @@ func (c *Copy) openLower(ctx context.Context, r Request, rec Record) (lowerLayer
 	if r.OpenBase == nil {
 		return lower, nil
 	}
-	base, err := r.OpenBase(ctx, BaseRequest{Consumer: c.name, ContentID: rec.BaseKey, Owner: rec.Owner, Depth: lower.Base.Depth, Regranted: !c.isAuthorized(rec, r)})
+	base, err := r.OpenBase(ctx, BaseRequest{Record: lower.Record, Regranted: !c.isAuthorized(rec, r)})
 	if err != nil {
 		return lowerLayers{}, err
 	}
 	lower.base = base
 	lower.BaseKey = base.ContentID
+	lower.BaseDir = base.Dir
 	return lower, nil
 }
 

@@ -14,7 +14,10 @@ import (
 func (c *Copy) create(ctx context.Context, r Request) (err error) {
 	rec := r.NewRecord()
 	if c.canKeepLayers(r) {
-		rec.Base.Depth, rec.BaseKey, rec.SnapshotDir = c.previous.Base.Depth, c.previous.BaseKey, c.previous.SnapshotDir
+		rec.Base.Depth = c.previous.Base.Depth
+		rec.BaseKey = c.previous.BaseKey
+		rec.BaseDir = c.previous.BaseDir
+		rec.SnapshotDir = c.previous.SnapshotDir
 	}
 	defer func() { // also after a panic
 		if c.Record().Exists() {

@@ -37,6 +37,7 @@ func (c *Copy) Prepare(ctx context.Context, r Request, rec Record, version strin
 	if err := c.discardChanges(ctx); err != nil {
 		return nil, err
 	}
+	rec.BaseKey = c.copies.images.baseKeyFor(rec)
 	lower, err := c.openLower(ctx, r, rec)
 	if err != nil {
 		return nil, err

@@ -86,14 +86,27 @@ func (k *keptImages) add(from directory, image KeptImage) {
 	}
 }
 
+// baseKeyFor returns the BaseKey that rec's workspace last had on this node, if that was for the same base and owner, and
+// otherwise "". If the base is still there, the new copy need not get it from the store.
+func (k *keptImages) baseKeyFor(rec Record) string {
+	for _, image := range k.list() {
+		if image.isOfWorkspace(rec) && image.Base == rec.Base && image.Owner == rec.Owner {
+			return image.BaseKey
+		}
+	}
+	return ""
+}
+
+func (image KeptImage) isOfWorkspace(rec Record) bool {
+	return image.Pod.Namespace == rec.Pod.Namespace && image.Key.Workspace == rec.Key.Workspace
+}
+
 // take moves the kept image of rec's workspace to a new copy, and reports whether it did. An image that has another
 // version, owner or size is deleted instead.
 func (k *keptImages) take(to directory, rec Record, version string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	i := slices.IndexFunc(k.entries, func(image KeptImage) bool {
-		return image.Pod.Namespace == rec.Pod.Namespace && image.Key.Workspace == rec.Key.Workspace
-	})
+	i := slices.IndexFunc(k.entries, func(image KeptImage) bool { return image.isOfWorkspace(rec) })
 	if i < 0 {
 		return false
 	}

@@ -34,8 +34,10 @@ type Record struct {
 	Branch   string          `json:"branch,omitempty"`
 	Owner    grant.Owner     `json:"owner"`
 	Size     int64           `json:"size"`
-	// BaseKey is Base.ContentID, and SnapshotDir is Snapshot.Dir. They find the same layers again after a reboot.
+	// BaseKey is Base.ContentID, BaseDir is Base.Dir, and SnapshotDir is Snapshot.Dir. They find the same layers again
+	// after a reboot.
 	BaseKey     string `json:"base_key,omitempty"`
+	BaseDir     string `json:"base_dir,omitempty"`
 	SnapshotDir string `json:"snapshot_dir,omitempty"`
 
 	// Only the copy of a workspace has the fields below.

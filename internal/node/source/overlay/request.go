@@ -34,12 +34,11 @@ type Request struct {
 	OpenBase func(ctx context.Context, r BaseRequest) (Base, error)
 }
 
-// BaseRequest holds the arguments of Request.OpenBase, which come from the copy's record.
+// BaseRequest holds the arguments of Request.OpenBase.
 type BaseRequest struct {
-	Consumer  string      // the argument of Config.ReleaseLayers
-	ContentID string      // that of the last Base, or "" the first time
-	Owner     grant.Owner // should own the files, where that is possible
-	Depth     int         // that of grant.Base
+	// Record is the copy's, and has its snapshot already. Its Name is the argument of Config.ReleaseLayers. BaseKey and
+	// BaseDir are those of the last Base, or "" the first time. Owner should own the files, where that is possible.
+	Record
 	// Regranted is true if the copy's entry was revoked or names another Secret. It then needs the access of a first grant.
 	Regranted bool
 }
@@ -47,7 +46,8 @@ type BaseRequest struct {
 // Base is a detached, read-only mount of a copy's base.
 type Base struct {
 	mnt.Detached
-	ContentID string
+	// ContentID identifies a base that its source has on the node. Dir is that of one which was unpacked from the store.
+	ContentID, Dir string
 	Hooks
 }
 

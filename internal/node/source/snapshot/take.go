@@ -9,14 +9,18 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
+	"github.com/datalayer/node-mounts/internal/node/source/gitbase"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/store"
 	"github.com/datalayer/node-mounts/internal/node/source/turn"
+	"github.com/datalayer/node-mounts/internal/node/source/unpacked"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
+
+var errNoDirectory = refuse(grant.CodeSnapshotFailed, "the snapshot has been deleted, or its directory does not exist on this node's shared volume: every node must see the same files there")
 
 // Taker takes the snapshots of a node's copies. It is safe for concurrent use.
 type Taker struct {
@@ -34,6 +38,8 @@ type Request struct {
 	Ref    grant.ObjectRef
 	// MaxBytes limits the snapshot's size in the store, unless it is 0.
 	MaxBytes int64
+	// WithoutBase leaves out a Git base.
+	WithoutBase bool
 	// Progress is called often, but not concurrently.
 	Progress func(written, total int64)
 }
@@ -103,13 +109,19 @@ func (t *Taker) ensureStored(ctx context.Context, from origin, r Request) (grant
 		return grant.SnapshotStatus{}, fmt.Errorf("reading the snapshot's record: %w", err)
 	}
 	if head.IsDeleted() || !store.BelongsTo(head, from.Pod, records.KindSnapshot, r.Ref.Name) {
-		return grant.SnapshotStatus{}, fs.ErrNotExist
+		return grant.SnapshotStatus{}, errNoDirectory
 	}
 	var result layer.Result
 	head, err = checkpoints.CreateSnapshot(ctx, series, cmp.Or(r.MaxBytes, pack.NoLimit), func(draft *checkpoints.Draft) error {
 		draft.Base = from.Base
+		if from.Base.Kind == grant.KindGit && !r.WithoutBase {
+			if err := t.addGitBase(ctx, draft, from); err != nil {
+				return err
+			}
+		}
+		header := layer.Header{Base: from.Base, Owner: from.Owner, Git: draft.GitRoot()}
 		err := draft.WriteCheckpoint(ctx, func(to pack.Sink) (_ layer.Result, err error) {
-			result, err = t.write(ctx, to, from, r.Progress)
+			result, err = t.write(ctx, to, from, header, r.Progress)
 			return result, err
 		})
 		if err != nil {
@@ -118,21 +130,54 @@ func (t *Taker) ensureStored(ctx context.Context, from origin, r Request) (grant
 		// The filesystem of a discarded copy is shut down, and may have seemed empty.
 		return from.lifetime.Err()
 	})
-	if errors.Is(err, pack.ErrLimit) {
-		return grant.SnapshotStatus{}, refuse(grant.CodeLimitExceeded, "the snapshot has more than %d bytes", r.MaxBytes)
-	}
 	if err != nil {
 		return grant.SnapshotStatus{}, err
 	}
 	size := pack.TotalSize(head.AllPacks())
 	return grant.SnapshotStatus{
 		Written: size, Total: size, Digest: head.Newest().Root.String(), DiskBytes: head.Newest().DiskBytes,
-		Base: head.Base, PausedMillis: result.Paused.Milliseconds(),
+		Base: head.Base, BaseIsStored: head.Git.Exists(), PausedMillis: result.Paused.Milliseconds(),
 	}, nil
 }
 
+// addGitBase links the copy's base if the store has it intact, and otherwise writes it from the node.
+func (t *Taker) addGitBase(ctx context.Context, draft *checkpoints.Draft, from origin) error {
+	if series, git := t.findGitBase(ctx, from.Record); git.Exists() {
+		err := draft.LinkGit(ctx, series, git)
+		if err == nil || errors.Is(err, pack.ErrLimit) {
+			return err
+		}
+	}
+	// The node's turn is for the changes. Holding it for a large base would delay the snapshots of all other Pods.
+	endTurn, err := t.turns.Wait(ctx, "base/"+from.Pod.UID)
+	if err != nil {
+		return err
+	}
+	defer endTurn()
+	return draft.WriteGit(ctx, func(to pack.Sink) (layer.Result, error) {
+		return gitbase.Write(ctx, to, from.layers.Stack().Base, from.Record)
+	})
+}
+
+// findGitBase returns the stored base of a workspace or a fork. The layer does not exist if there is none.
+func (t *Taker) findGitBase(ctx context.Context, rec overlay.Record) (records.Series, records.Layer) {
+	if !rec.IsWorkspace() && !rec.IsFork() {
+		return records.Series{}, records.Layer{}
+	}
+	series := unpacked.Origin(t.Store, rec)
+	head, err := series.Head(ctx)
+	if err != nil || head.Base != rec.Base {
+		return records.Series{}, records.Layer{}
+	}
+	// A fork has verified the digest of what it has unpacked, and of nothing else.
+	if !rec.IsWorkspace() && head.Git.Root != unpacked.RootOf(rec.BaseDir) {
+		return records.Series{}, records.Layer{}
+	}
+	return series, head.Git
+}
+
 // write writes the copy's changes since its base, through a temporary file on the node's disk.
-func (t *Taker) write(ctx context.Context, to pack.Sink, from origin, progress func(written, total int64)) (layer.Result, error) {
+func (t *Taker) write(ctx context.Context, to pack.Sink, from origin, header layer.Header, progress func(written, total int64)) (layer.Result, error) {
 	// The node's turn is taken after the first freeze, so a copy that cannot be frozen does not occupy it.
 	endTurn := func() {}
 	defer func() { endTurn() }()
@@ -155,8 +200,7 @@ func (t *Taker) write(ctx context.Context, to pack.Sink, from origin, progress f
 	err := from.layers.WithFreeze(ctx, func(freeze *layer.Freeze, reserve func(int64) error) (err error) {
 		freeze.Admit = admit
 		result, err = layer.Save(ctx, to, from.layers.Stack(), layer.SaveOptions{
-			Header: layer.Header{Base: from.Base, Owner: from.Owner}, Flatten: true,
-			Freeze: freeze, Reserve: reserve, Omitted: omitted, Progress: progress,
+			Header: header, Flatten: true, Freeze: freeze, Reserve: reserve, Omitted: omitted, Progress: progress,
 		})
 		return err
 	})
@@ -189,8 +233,10 @@ func (t *Taker) explain(err error) error {
 		return refuse(grant.CodeSnapshotFailed, "the files that keep changing could not be copied within %s, for which writers may be paused: stop them and take another snapshot", t.Copies.MaxPause())
 	case errors.Is(err, fsfreeze.ErrBlocked):
 		return refuse(grant.CodeSnapshotFailed, "a write to the mount has not returned within %s, and other writes wait for it: end the process that makes it, and take another snapshot", t.Copies.MaxPause())
-	case errors.Is(err, fs.ErrNotExist):
-		return refuse(grant.CodeSnapshotFailed, "the snapshot's directory does not exist on this node's shared volume: every node must see the same files there")
+	case errors.Is(err, fs.ErrNotExist), errors.Is(err, records.ErrPurged):
+		return errNoDirectory
+	case errors.Is(err, pack.ErrLimit):
+		return refuse(grant.CodeLimitExceeded, "the snapshot is larger than the room that its user has left in the store")
 	}
 	return overlay.ExplainDiskFull(err)
 }

@@ -25,6 +25,8 @@
 //	Finalizing   make the copy read-only; commit the last checkpoint                             release.go
 //	Releasing    remove the marker "unsaved"; commit the release; delete the copy                release.go
 //
+// A Git base is stored in the background from Open on, and at the latest by the final save (base.go).
+//
 // If another writer has taken the workspace over, Superseded and Recovering replace Open and Finalizing. Their saves go
 // beside the workspace, as recovered changes, and never into it.
 //

@@ -157,6 +157,8 @@ type Head interface {
 	// Parent returns the digest of the checkpoint that the writer need not store again. It is "" if there is none, or if
 	// the store may have lost a part of it. The next save then reads the whole copy, and stores what is missing.
 	Parent() string
+	// NeedsBase reports whether the writer should store the Git base, because the store lacks it or has a damaged one.
+	NeedsBase() bool
 	// IsSuperseded reports whether the writer has lost the lock. The caller must then save to Recovered instead.
 	IsSuperseded() bool
 	// Recovered reads the head of the changes that this writer has saved since it was superseded.

@@ -21,7 +21,9 @@ import (
 type Config struct {
 	Disk  Disk
 	Store Store
-	Log   *slog.Logger
+	// SaveBase is gitbase.Bases.Save. It is called only for a workspace whose base is a commit.
+	SaveBase func(ctx context.Context, rec overlay.Record) (record int64, _ error)
+	Log      *slog.Logger
 	// MaxPause is overlay.Settings.MaxPause, which the error of a freeze names.
 	MaxPause time.Duration
 }

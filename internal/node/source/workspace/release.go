@@ -70,6 +70,9 @@ func (w *workspace) finalize(ctx context.Context) error {
 	case readOnlyErr != nil:
 		return readOnlyErr
 	}
+	if err := w.completeBaseForRelease(ctx); err != nil {
+		return err
+	}
 	if stillLetGo := w.try(saved); stillLetGo && w.checkTakeover() == nil {
 		w.imageVersion = checkpoint.Digest
 	}

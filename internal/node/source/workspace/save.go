@@ -50,6 +50,9 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID string) (grant.Checkp
 	if err := w.checkTakeover(); err != nil {
 		return grant.Checkpoint{}, err
 	}
+	if err := w.completeBase(ctx); err != nil {
+		return grant.Checkpoint{}, err
+	}
 	return checkpoint, nil
 }
 
@@ -173,5 +176,6 @@ func (w *workspace) readHead(ctx context.Context) (Head, error) {
 		}
 	}
 	w.noteRecord(head.Number(), head.Parent())
+	w.noteBase(head)
 	return head, nil
 }

@@ -19,7 +19,7 @@ type Status struct {
 	// restart, the agent assumes that there are some until it has looked.
 	UnsavedSince time.Time
 	Progress     grant.Progress
-	// Err is why the last save or release failed, or else that the copy is superseded.
+	// Err is why the last save or release failed, or else that the copy is superseded, or why its base is not stored.
 	Err error
 }
 
@@ -32,6 +32,9 @@ func (m *Manager) Status(podUID, copyID string) Status {
 	status := w.currentStatus()
 	if status.Err == nil {
 		status.Err = w.checkTakeover()
+	}
+	if status.Err == nil {
+		status.Err = w.currentBase().err
 	}
 	return status
 }

@@ -27,6 +27,7 @@ type workspace struct {
 
 	state  State
 	status Status
+	base   baseState
 
 	// These are what the agent has last said of the Pod. granted is true while the Pod's grant has the entry with this
 	// key, and inUse while one of its processes may be able to write to the copy.

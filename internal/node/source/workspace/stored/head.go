@@ -37,6 +37,8 @@ func (h head) Checkpoint() grant.Checkpoint { return describe(h.record.Newest())
 
 func (h head) IsSuperseded() bool { return !h.record.IsLockedBy(h.writer.ID) }
 
+func (h head) NeedsBase() bool { return h.record.NeedsGit() }
+
 func (h head) Parent() string { return checkpoints.Parent(h.record).String() }
 
 func (h head) Save(ctx context.Context, from workspace.Layers, o workspace.SaveOptions) (_ workspace.Head, err error) {
@@ -130,6 +132,8 @@ func continuedFrom(r records.Record, writer string) pack.Digest {
 }
 
 func (h recoveredHead) IsSuperseded() bool { return true }
+
+func (h recoveredHead) NeedsBase() bool { return false }
 
 func (h recoveredHead) Recovered(context.Context) (workspace.Head, error) { return h, nil }
 

@@ -34,6 +34,10 @@ func (s *Store) Offer(ctx context.Context, w workspace.Writer, options workspace
 		return nil, err
 	}
 	o := &offer{head: head{store: s, writer: w, record: newest}, checkpoint: newest.Newest()}
+	// The base layers are restored before the lock, so the takeover is all that their damage needs of an offer.
+	if newest.HasDamagedBase() && !newest.HasAcceptedBaseDamage() {
+		o.takeover = options.Takeover
+	}
 	switch {
 	case newest.IsDeleted():
 		return nil, workspace.ErrDeleted

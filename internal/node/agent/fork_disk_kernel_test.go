@@ -1,0 +1,77 @@
+package agent_test
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/store/records"
+)
+
+// diskOfDirectories returns what a tree of directories takes on ext4, which gives each a block. The node of a test may
+// have a filesystem that does not.
+func diskOfDirectories(t *testing.T, root string) (bytes int64) {
+	t.Helper()
+	must(t, filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+		var st syscall.Stat_t
+		must(t, err)
+		must(t, syscall.Lstat(path, &st))
+		bytes += max(st.Blocks*512, 4096)
+		return nil
+	}))
+	return bytes
+}
+
+func TestASnapshotReportsAllThatItsForksTakeOnTheNode(t *testing.T) {
+	t.Parallel()
+	const rounds, directories = 7, 1000
+	n := newCopyNode(t)
+	p, entry := n.RunningPod("pod"), scratch("s")
+	mustMount(p, entry)
+	for round := range rounds {
+		for i := range directories {
+			must(t, os.Mkdir(pathIn(p, fmt.Sprint("s/", round, "-", i)), 0o755))
+		}
+		ref := fmt.Sprint("round@", round)
+		status := requestSnapshot(p, "s", ref)
+		mustKeepOnly(p, forkOf(entry, withDigest(n, ref)))
+		unpacked, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "snapshots/ready", status.Digest[len("sha256:"):]+".*"))
+		if len(unpacked) != 1 {
+			t.Fatalf("the node has unpacked %v for %+v", unpacked, status)
+		}
+		if used := diskOfDirectories(t, unpacked[0]+"/tree"); used > status.DiskBytes {
+			t.Fatalf("after %d rounds, a fork takes %d bytes, and the status is %+v", round+1, used, status)
+		}
+	}
+}
+
+func TestASnapshotThatTakesMoreThanItsRecordSaysIsNotUnpacked(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p := n.RunningPod("pod")
+	mustMount(p, scratch("s"))
+	write(p, "s/file", "content")
+	mustSnapshot(p, "s", "a@1")
+	changeRecord(n, "a@1", func(head *records.Record) { head.Checkpoints[0].DiskBytes-- })
+	mustRefuse(p, forkOf(scratch("s"), "a@1"), grant.CodeSnapshotRefused, "damaged")
+}
+
+func TestARetainedSnapshotGivesNoNewForkAndKeepsItsOwn(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, fork := n.RunningPod("pod"), forkOf(scratch("s"), "a@1")
+	mustMount(p, scratch("s"))
+	write(p, "s/file", "content")
+	mustSnapshot(p, "s", "a@1")
+	mustMount(p, fork)
+	mustRefuse(n.RunningPod("renamed"), forkOf(scratch("s"), "b@1"), grant.CodeSnapshotRefused, "no snapshot b")
+	must(t, inStore(n, "a@1").Retain(t.Context()))
+	mustRefuse(n.RunningPod("late"), fork, grant.CodeSnapshotRefused, "has been deleted")
+	mustMount(p)
+	mustMount(p, fork)
+	mustRead(p, "s/file", "content")
+}
