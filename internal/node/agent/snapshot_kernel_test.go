@@ -160,7 +160,7 @@ func TestForksStartFromASnapshotAndAreIndependentOfItAndOfEachOther(t *testing.T
 	mustRead(second, "app/work", "kept")
 }
 
-func TestAnotherNodeForksASnapshotWithItsOwnCheckoutAndCache(t *testing.T) {
+func TestAnotherNodeForksASnapshotWithoutACheckoutOfItsOwn(t *testing.T) {
 	t.Parallel()
 	first := newGitNode(t, &gitserver.HTTPS{})
 	second := first.neighbor()
@@ -171,8 +171,9 @@ func TestAnotherNodeForksASnapshotWithItsOwnCheckoutAndCache(t *testing.T) {
 	must(t, origin.Ctr.Remove(in+"app/run.sh"))
 	mustSnapshot(origin, "app", "deps@1")
 
+	first.server.BeginOutage()
 	mustMount(fork, forkOf(app, "deps@1"))
-	if here, there, checkouts := unpackedSnapshots(first.Node), unpackedSnapshots(second.Node), len(first.checkouts())+len(second.checkouts()); len(here) != 0 || len(there) != 1 || checkouts != 2 {
+	if here, there, checkouts := unpackedSnapshots(first.Node), unpackedSnapshots(second.Node), len(first.checkouts())+len(second.checkouts()); len(here) != 0 || len(there) != 1 || checkouts != 1 {
 		t.Errorf("the nodes have unpacked %v and %v, and have %d checkouts", here, there, checkouts)
 	}
 	write(fork, "app/more", "more")
@@ -218,6 +219,7 @@ func TestASnapshotThatDoesNotFitTheMountIsRefused(t *testing.T) {
 		"truncated@4": func(s string) string { return s[:len(s)-1] },
 		"emptied@5":   func(string) string { return "" },
 	} {
+		write(origin, "s/name", ref) // or the node would have this content already
 		file := packPath(n.Node, ref, mustSnapshot(origin, "s", ref).Packs[0])
 		content, err := os.ReadFile(file)
 		must(t, err)

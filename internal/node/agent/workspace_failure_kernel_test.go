@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -257,12 +255,7 @@ func TestAHungClaimGivesAMountAReasonAndBlocksNoOtherSave(t *testing.T) {
 
 func TestAWorkspaceWhoseBaseIsGoneIsRefusedAndReturnsWithIt(t *testing.T) {
 	t.Parallel()
-	var down atomic.Bool
-	first, second := newCopyNodes(t, &gitserver.HTTPS{BeforeUploadPack: func(*http.Request) {
-		if down.Load() {
-			panic(http.ErrAbortHandler)
-		}
-	}})
+	first, second := newCopyNodes(t, &gitserver.HTTPS{})
 	a, b := first.RunningPod("a"), second.RunningPod("b")
 	mustMount(a, copyOf(first.repository("app")))
 	write(a, "app/deps", "installed")
@@ -273,20 +266,20 @@ func TestAWorkspaceWhoseBaseIsGoneIsRefusedAndReturnsWithIt(t *testing.T) {
 	mustMount(a, m)
 	first.copyIn(a).run("rm run.sh; echo work >notes")
 
-	down.Store(true)
+	first.server.BeginOutage()
 	mustKeepOnly(a)
 	must(t, os.Rename(linked, away))
 	mustRefuse(b, m, grant.CodeWorkspaceRefused, "damaged")
 	suspend(b)
-	must(t, os.Rename(away, linked))
-	mustRefuse(b, m, grant.CodeMountFailed, "no git server could be reached")
-	suspend(b)
 	if head := headOf(first.Node); !head.Released || head.Writer.Pod != "a" {
 		t.Errorf("the head is %+v", head)
 	}
-	down.Store(false)
+	must(t, os.Rename(away, linked))
 	b.Grant(m)
 	second.ready(b)
+	if damage := headOf(first.Node).Damage; damage.Exists() {
+		t.Errorf("the record still has %+v", damage)
+	}
 	second.copyIn(b).expect("ls; cat deps notes", "README.md\ndeps\nnotes\ninstalledwork\n")
 }
 
