@@ -10,6 +10,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/test/soak"
 )
 
 // diskOfDirectories returns what a tree of directories takes on ext4, which gives each a block. The node of a test may
@@ -26,11 +27,13 @@ func diskOfDirectories(t *testing.T, root string) (bytes int64) {
 	return bytes
 }
 
+//soak:also saves
 func TestASnapshotReportsAllThatItsForksTakeOnTheNode(t *testing.T) {
 	t.Parallel()
-	const rounds, directories = 7, 1000
+	rounds, directories := soak.Size(3, 7), soak.Size(1000, 8000)
 	n := newCopyNode(t)
 	p, entry := n.RunningPod("pod"), scratch("s")
+	entry.Size = soak.Size[int64](grant.MinSize, 48*mebibyte)
 	mustMount(p, entry)
 	for round := range rounds {
 		for i := range directories {
