@@ -59,7 +59,7 @@ func (s *server) checkSuccessor(head records.Record) {
 	old := s.head
 	isValid := head.Number == old.Number+1
 	if head.Writer != old.Writer {
-		tookOver := len(head.Takeovers) > len(old.Takeovers) && head.Takeovers[len(old.Takeovers)].From == old.Writer
+		tookOver := slices.ContainsFunc(head.Takeovers, func(t records.Takeover) bool { return t.Number == head.Number && t.From == old.Writer })
 		isValid = isValid && old.IsOpen() == tookOver && head.Newest() == old.Newest()
 	}
 	if !isValid || head.Object.Size < old.Object.Size {

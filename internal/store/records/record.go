@@ -30,7 +30,7 @@ type Record struct {
 	// Writer has the lock, unless Released is set. It is the zero value until the directory is first opened.
 	Writer   Writer `json:"writer,omitzero"`
 	Released bool   `json:"released,omitempty"`
-	// Takeovers are all that the workspace has had, the oldest first.
+	// Takeovers are the last few that the workspace has had, the oldest first.
 	Takeovers []Takeover `json:"takeovers,omitempty"`
 
 	// Base identifies what the checkpoints apply to. That of an image has its digest.
@@ -169,6 +169,10 @@ func (d Damage) Exists() bool { return !d.FoundAt.IsZero() }
 // Name returns the takeover with which a user accepts the loss of the damaged files.
 func (d Damage) Name() string { return fmt.Sprint("damaged-", d.Checkpoint) }
 
+// maxTakeovers bounds the records, since a tenant can cause any number of takeovers. A writer whose takeover has been
+// dropped is still fenced by the listing that follows each commit.
+const maxTakeovers = 16
+
 // Takeover records that a writer has continued without changes that another had made.
 type Takeover struct {
 	Number int64     `json:"number"` // of the new writer's first record
@@ -230,7 +234,8 @@ func (r *Record) Open(w Writer, takeover string) bool {
 		next.Damage = r.Damage
 	}
 	if losesChanges := r.IsOpen() || next.Damage.Exists(); losesChanges {
-		r.Takeovers = append(slices.Clip(r.Takeovers), next)
+		kept := r.Takeovers[max(0, len(r.Takeovers)+1-maxTakeovers):]
+		r.Takeovers = append(slices.Clip(kept), next)
 	}
 	r.Writer = w
 	r.Released = false

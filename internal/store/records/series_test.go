@@ -139,3 +139,23 @@ func TestLeftoversAreDeletedFromAFullVolume(t *testing.T) {
 		t.Errorf("the files are %q: %v", left, err)
 	}
 }
+
+func TestTakeoversDoNotAccumulateAndTheFirstWriterStaysFenced(t *testing.T) {
+	t.Parallel()
+	files, series, first := create(t, records.Record{Writer: records.Writer{ID: "first"}})
+	for i := range 100 {
+		_, err := series.Update(t.Context(), func(r *records.Record) error {
+			r.Open(records.Writer{ID: fmt.Sprint(i)}, r.Writer.ID)
+			return nil
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if bytes := files.Bytes(dir); bytes > 100<<10 {
+		t.Errorf("the records have %d bytes", bytes)
+	}
+	if _, err := series.Commit(t.Context(), first); !errors.Is(err, records.ErrConflict) {
+		t.Errorf("a commit of the first writer: %v", err)
+	}
+}
