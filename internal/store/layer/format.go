@@ -324,7 +324,9 @@ func (d *decoder) inode(it *item, flags byte, previous *neighbor) {
 		previous.gid = uint32(d.number(math.MaxUint32 - 1))
 	}
 	previous.seconds += d.signed()
-	it.mode, it.uid, it.gid, it.seconds = previous.mode, previous.uid, previous.gid, previous.seconds
+	it.mode = previous.mode
+	it.uid, it.gid = previous.uid, previous.gid
+	it.seconds = previous.seconds
 	it.nanos = int64(d.number(1e9 - 1))
 	if flags&flagLink != 0 {
 		it.link = d.link()

@@ -50,7 +50,9 @@ func (r *treeReader) resolve(ctx context.Context, e *entry, tables *memory) (*en
 		return loseEntry(e, err)
 	}
 	it := *first
-	it.key, it.covers, it.same, it.repeated = e.key, e.covers, e.same, true
+	it.key = e.key
+	it.repeated = true
+	it.covers, it.same = e.covers, e.same
 	it.xattrs = slices.Clone(it.xattrs)
 	return r.complete(ctx, &it)
 }
@@ -106,7 +108,8 @@ func (r *treeReader) firstName(ctx context.Context, link uint32, leaf pack.Diges
 	for len(l.rest) > 0 { // the neighbors of one link's first name are often needed next
 		it := l.next("")
 		index, isKnown := t.leafOf[uint32(it.link)]
-		isFirstName := isKnown && index != ambiguous && t.leaves[index] == leaf && !it.repeated
+		isInThisLeaf := isKnown && index != ambiguous && t.leaves[index] == leaf
+		isFirstName := isInThisLeaf && !it.repeated
 		if isFirstName && l.err == nil && t.cached[uint32(it.link)] == nil {
 			t.cached[uint32(it.link)] = it
 			t.cachedBytes += itemSize

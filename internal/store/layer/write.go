@@ -88,7 +88,8 @@ func (w *treeWriter) mayFollow(e *entry, parent *writtenDir) bool {
 		return e.key == "" && e.isDir() && w.root == nil
 	}
 	dir, name := split(e.key)
-	return dir == parent.item.key && e.key > w.lastKey && !invalidName(name) && len(e.key) <= maxKey
+	isInOrder := dir == parent.item.key && e.key > w.lastKey
+	return isInOrder && !invalidName(name) && len(e.key) <= maxKey
 }
 
 func (d *writtenDir) add(ctx context.Context, it *item) error {
