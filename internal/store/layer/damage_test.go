@@ -51,13 +51,15 @@ func threeLayers(t *testing.T) (*view, layer.Content) {
 	v := mountView(t, newDisk(t, "64M"), "", base)
 	edited := []string{"a/edited", "a/sub/edited", "old/edited", "older/edited", "wide/z/edited", "xattrs/edited", "z/edited"}
 	writeAll(t, v.path, "snapshot", slices.Concat(many[5:], edited, []string{"a/new", "a/gone-later"})...)
-	check(t, errors.Join(os.Remove(v.path+"/a/gone"), os.Remove(v.path+"/"+many[0]), os.Link(v.path+"/a/new", v.path+"/z/link")))
+	check(t, errors.Join(os.Remove(v.path+"/a/gone"), os.Remove(v.path+"/"+many[0]), os.Link(v.path+"/a/new", v.path+"/z/link"),
+		unix.Setxattr(v.path+"/wide/z", "user.b", make([]byte, 1000), 0)))
 
 	v = v.fork(v.snapshot())
 	writeAll(t, v.path, "fork", slices.Concat(many[10:80], many[100:170], []string{"a/sub/new", "wide/z/new", "xattrs/edited", "z/edited"})...)
 	check(t, errors.Join(os.Remove(v.path+"/a/gone-later"), os.Remove(v.path+"/"+many[175]), os.Rename(v.path+"/old", v.path+"/renamed"),
 		os.Rename(v.path+"/older", v.path+"/a/sub/moved"), os.Link(v.path+"/a/sub/new", v.path+"/z/link2"),
 		writeAt(v.path+"/sparse", 1<<20, 1), writeAt(v.path+"/sparse", 0, 2), unix.Setxattr(v.path+"/xattrs", "user.a", make([]byte, 1000), 0)))
+	check(t, unix.Removexattr(v.path+"/wide/z", "user.b"))
 	v.save()
 	content := v.content()
 	baseTree, _ := saveDirectory(t, v.chunks, base)
@@ -153,6 +155,15 @@ func TestTheMergedViewAfterAnyDamageHasOnlyRightFilesAndReportsTheOthers(t *test
 		check(t, err)
 		wantIntactOrReported(t, want, got, reported)
 	}
+
+	// The files of a renamed directory are reported under its new name.
+	var raw rawTree
+	snapshot := raw.with(roomyHeader(), dir("", listedDir("a", digestOf(99)))).tree()
+	changes := treeOf(record{name: "a", mode: unix.S_IFCHR}, withXattr(dir("b"), "trusted.overlay.redirect", "/a/sub")).tree()
+	base := treeOf(dir("a", dir("sub", file("stale")))).tree()
+	got, reported, err = layer.VisitAll(t.Context(), layer.Content{Changes: changes, Snapshot: &snapshot, Base: &base})
+	check(t, err)
+	wantLines(t, append(reported, slices.Collect(maps.Keys(got))...), "b/", "b/")
 }
 
 // results returns what each reader that needs intact layers gives, and fails if one gives something before an error.
@@ -233,7 +244,9 @@ func TestAFileThatEqualsAChunkOfATreeHidesNothingFromAWalk(t *testing.T) {
 	for i, d := range v.chunks.Digests() {
 		chunk, err := v.chunks.Get(t.Context(), d, nil)
 		check(t, err)
-		check(t, os.WriteFile(fmt.Sprint(v.path, "/a", i), chunk, 0o644))
+		if chunk[0] == 0xf5 { // the data is reachable only through the nodes
+			check(t, os.WriteFile(fmt.Sprint(v.path, "/a", i), chunk, 0o644))
+		}
 	}
 	v.save()
 	seen, err := walk(t.Context(), v.saved, first)

@@ -34,8 +34,6 @@ type flattener struct {
 	dirs     parents[flatDir]
 	links    map[linkID]uint64
 	tables   *memory
-	// hasLosses is set once the snapshot has had an entry of typeLost.
-	hasLosses bool
 }
 
 // linkItem is the memory of an item of flattener.links.
@@ -86,7 +84,6 @@ func (f *flattener) copyBefore(d flatDir, end string) error {
 			continue
 		}
 		e.key = key
-		f.hasLosses = f.hasLosses || e.is(typeLost)
 		if err := f.emit(e, fromSnapshot); err != nil {
 			return err
 		}
@@ -95,7 +92,7 @@ func (f *flattener) copyBefore(d flatDir, end string) error {
 }
 
 // takeCovered passes on the snapshot's entries that precede e, and returns the one that e covers, or nil.
-func (f *flattener) takeCovered(ctx context.Context, parent flatDir, e *entry) (*entry, error) {
+func (f *flattener) takeCovered(parent flatDir, e *entry) (*entry, error) {
 	if e.key == "" {
 		return nil, nil
 	}
@@ -103,14 +100,19 @@ func (f *flattener) takeCovered(ctx context.Context, parent flatDir, e *entry) (
 	if err := f.copyBefore(parent, key); err != nil {
 		return nil, err
 	}
-	if parent.lower.nextIs(key) && !parent.lower.head.is(typeLost) {
+	if !parent.lower.nextIs(key) {
+		return nil, nil
+	}
+	lost := parent.lower.head.loss
+	switch {
+	case lost == nil:
 		return parent.lower.pop(), nil
+	case lost.isOneEntry && !e.isDir(): // e replaces all that is lost
+		parent.lower.pop()
+		return nil, nil
 	}
-	mayBeLost := f.hasLosses || parent.lower.nextIs(key)
-	if e.isDir() && mayBeLost { // then the directory must not be merged with the base's
-		return f.snapshot.lookup(ctx, key)
-	}
-	return nil, nil
+	// The loss must precede e, to hide the directory of the base that e would otherwise be merged with.
+	return nil, f.copyBefore(parent, nextName(key))
 }
 
 // addLoss passes on an entry of typeLost in the upper layer. It drops the snapshot's entries in its place, because the
@@ -149,7 +151,7 @@ func (f *flattener) add(ctx context.Context, e *entry) error {
 	if e.is(typeLost) {
 		return f.addLoss(parent, e)
 	}
-	covered, err := f.takeCovered(ctx, parent, e)
+	covered, err := f.takeCovered(parent, e)
 	if err != nil {
 		return err
 	}
@@ -189,13 +191,9 @@ func (f *flattener) add(ctx context.Context, e *entry) error {
 	return f.next(&entry{key: join(d.key, ""), mode: typeLost, loss: &loss{err: lostLower.err}})
 }
 
-// enter returns the position of a directory of the upper layer. If the snapshot has lost the directory that it is
-// merged with, that is nowhere, and enter also returns the loss.
+// enter returns the position of a directory of the upper layer. If the snapshot has lost the directory that it was
+// renamed from, that is nowhere, and enter also returns the loss.
 func (f *flattener) enter(ctx context.Context, parent flatDir, dir, covered *entry) (_ position, lost *loss, _ error) {
-	mergesWithCovered := dir.xattr(xattrOpaque) == "" && dir.xattr(xattrRedirect) == ""
-	if mergesWithCovered && covered != nil {
-		lost = covered.loss
-	}
 	snapshot := func(ctx context.Context, key string) *stream {
 		s := f.snapshot(ctx, key)
 		if e := s.peek(); e != nil && e.is(typeLost) {

@@ -43,7 +43,7 @@ func usedBytes(t *testing.T, disk *beneath.Dir) int64 {
 
 // costlyContent has the steps that create what takes the most in a tree, for what it takes on ext4.
 func costlyContent() map[string]func(dir string, i int) error {
-	sharedValue := randomBytes(3900)
+	var sharedValue []byte
 	links := func(nameLength int, createFirst func(path string) error) func(string, int) error {
 		return func(dir string, i int) error {
 			if i < 3 {
@@ -71,11 +71,14 @@ func costlyContent() map[string]func(dir string, i int) error {
 			}
 			return unix.Link(dir+"/first", fmt.Sprintf("%s/%04x", dir, i))
 		},
-		// ext4 has one block for the last attributes of all these files. Every other file also has one in its inode.
+		// ext4 has one block for the last attributes of two files, of which only one has another in its inode.
 		"a shared block of attributes": func(dir string, i int) error {
+			if i%2 == 0 {
+				sharedValue = randomBytes(3900)
+			}
 			path := fmt.Sprint(dir, "/", i)
 			err := errors.Join(writeAt(path, 0, 0), unix.Setxattr(path, "user.own", randomBytes(68), 0),
-				unix.Setxattr(path, "user.a", []byte("small"), 0), unix.Setxattr(path, "user.large", sharedValue, 0))
+				unix.Setxattr(path, "user.a", make([]byte, 50), 0), unix.Setxattr(path, "user.large", sharedValue, 0))
 			if i%2 == 0 {
 				return errors.Join(err, unix.Removexattr(path, "user.own"))
 			}
