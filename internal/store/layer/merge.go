@@ -87,11 +87,17 @@ func (l *layers) flattened(ctx context.Context, omitted Omitted, next sink) erro
 		return upper(next)
 	}
 	f := flattener{snapshot: l.openSnapshot, omitted: omitted, tables: l.tables}
-	return f.runOnTrees(ctx, upper, next, l.upper, l.snapshot)
+	resolved := func(e *entry) error {
+		if resolveAbsent(e).is(typeRemoved) {
+			return nil
+		}
+		return next(e)
+	}
+	return f.runOnTrees(ctx, upper, resolved, l.upper, l.snapshot)
 }
 
-// runOnTrees runs f on layers that were read from these trees, and passes the entries that a tree would keep to next.
-// It gives back the memory of its table, so that it can run again.
+// runOnTrees runs f on layers that were read from these trees, and passes the result to next. It gives back the memory
+// of its table, so that it can run again.
 func (f *flattener) runOnTrees(ctx context.Context, upper func(sink) error, next sink, trees ...*treeReader) error {
 	defer func() { *f.tables += memory(len(f.links) * linkItem) }()
 	var totals, limit Header
@@ -104,9 +110,6 @@ func (f *flattener) runOnTrees(ctx context.Context, upper func(sink) error, next
 		totals.count(e)
 		if totals.exceeds(&limit) {
 			return damaged("at %s, the redirects of the tree repeat its lower layer", quote(e.key))
-		}
-		if resolveAbsent(e).is(typeRemoved) {
-			return nil
 		}
 		return next(e)
 	}

@@ -34,7 +34,7 @@ func visitAll(ctx context.Context, c Content, visit sink, omitted Omitted) error
 		f := flattener{omitted: omitted, tables: &tables}
 		f.snapshot = func(ctx context.Context, key string) *stream { return lower.linked(ctx, key, &tables) }
 		above, sources := entries, trees
-		entries = func(next sink) error { return f.runOnTrees(ctx, above, next, sources...) }
+		entries = func(next sink) error { return f.runOnTrees(ctx, above, keepWhiteouts(next), sources...) }
 	}
 	return entries(func(e *entry) error {
 		if e.is(typeLost) && omitted != nil {
@@ -46,6 +46,17 @@ func visitAll(ctx context.Context, c Content, visit sink, omitted Omitted) error
 		e.xattrs = nil
 		return visit(e)
 	})
+}
+
+// keepWhiteouts makes a whiteout of every absent name. Like overlayfs, visitAll does not rely on what an entry says that
+// it covers: the base may have been fetched again since.
+func keepWhiteouts(next sink) sink {
+	return func(e *entry) error {
+		if e.is(typeAbsent) {
+			e.mode = typeWhiteout
+		}
+		return next(e)
+	}
 }
 
 // openLowerTree is like openTree, but takes a tree whose root is damaged for one that has lost all its entries.
