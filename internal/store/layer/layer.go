@@ -91,6 +91,9 @@ const (
 	GitFile      Reason = "Git could take it for the HEAD, the settings or a hook of a repository"
 	TooSparse    Reason = "its holes are too large"
 	Damaged      Reason = "its stored data is damaged"
+	Refused      Reason = "the filesystem has refused to create it"
+	GitSettings  Reason = "Git's settings can run commands; a file with only the remotes and branches has replaced it"
+	GitIndex     Reason = "this index may make Git write outside the work tree; `git reset` creates a new one"
 )
 
 // Omitted is called for a path that is left out, with all beneath it. It may be nil.
