@@ -36,14 +36,23 @@ func withChecksum(body []byte) []byte {
 
 // decode returns the record in a file, which is named after number. Errors: ErrDamaged, ErrNewer.
 func decode(content []byte, number int64) (Record, error) {
+	body, isIntact := intactBody(content)
+	if !isIntact {
+		return Record{}, fmt.Errorf("%w: %s does not match its checksum", ErrDamaged, recordName(number))
+	}
+	return decodeBody(body, number)
+}
+
+// intactBody returns the JSON of a half that matches its checksum.
+func intactBody(content []byte) (_ []byte, exists bool) {
 	// The first half is found by its own end, so it also serves if the file is truncated.
 	for _, half := range [][]byte{content, content[len(content)/2:]} {
 		body, _, _ := bytes.Cut(half, []byte("\n"))
 		if bytes.HasPrefix(half, withChecksum(body)) {
-			return decodeBody(body, number)
+			return body, true
 		}
 	}
-	return Record{}, fmt.Errorf("%w: %s does not match its checksum", ErrDamaged, recordName(number))
+	return nil, false
 }
 
 func decodeBody(body []byte, number int64) (Record, error) {

@@ -1,0 +1,246 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
+)
+
+var (
+	// ErrDamaged means that the source is damaged.
+	ErrDamaged = pack.ErrDamaged
+	// ErrWouldLose means that the target was left as it is, because it may have files that the source has lost.
+	ErrWouldLose = errors.New("the target was left as it is, because it may have files that the source lacks")
+	// ErrGone means that the source has no such directory, or has purged it. The target was left as it is.
+	ErrGone = errors.New("the source no longer has it")
+
+	errPruned = errors.New("the source keeps pruning packs before they are copied")
+)
+
+// maxAttempts limits how often Copy starts again because of a prune. It keeps what it has copied.
+const maxAttempts = 20
+
+// Result is what has been changed in the target.
+type Result struct {
+	// Record is the number of the target's new head, or 0 if that has not changed.
+	Record       int64
+	Packs, Bytes int64
+}
+
+// Copy gives the target the head that a directory has in the source, with its packs. It verifies each pack that it
+// copies, writes the record last, and only then deletes the packs that the record no longer lists. So the target has
+// the old state or the new one, whenever it is interrupted. It never changes the source, where saves may be running.
+//
+// Errors: ErrWouldLose; ErrGone; ErrDamaged if it has copied as much as is intact; those of records.Series.Head for the
+// source; and those of the storages.
+func Copy(ctx context.Context, source, target storage.Storage, d Directory) (Result, error) {
+	source = ReadOnly(source)
+	c := copier{
+		transfer: transfer{source: d.In(source), target: d.In(target)},
+		ref:      checkpoints.Ref{Series: d.Parent().In(source), Recovered: d.Recovered},
+		intact:   map[string]bool{},
+	}
+	err := errPruned
+	for attempt := 0; attempt < maxAttempts && errors.Is(err, errPruned); attempt++ {
+		err = c.try(ctx)
+	}
+	return c.result, err
+}
+
+type copier struct {
+	transfer
+	ref    checkpoints.Ref // to the source
+	intact map[string]bool // the names of the packs that were fetched and verified
+}
+
+func (c *copier) try(ctx context.Context) error {
+	next, err := c.readSource(ctx)
+	if err != nil {
+		return err
+	}
+	old, isCurrent, err := c.readTarget(ctx, next)
+	if err != nil {
+		return err
+	}
+	fetched, damaged, err := c.fetchMissing(ctx, next.Record)
+	if err != nil {
+		return err
+	}
+	dropsPacks := slices.ContainsFunc(old.AllPacks(), func(p pack.Pack) bool { return !hasPack(next.AllPacks(), p.Name) })
+	isSuspect := len(damaged) > 0 || next.Damage.Exists()
+	hasMuchToLose := dropsPacks || len(damaged) > 0
+	replacesState := old.Number > 0 && !isCurrent
+	if replacesState && isSuspect && hasMuchToLose {
+		if err := c.checkSource(ctx); err != nil {
+			return err
+		}
+	}
+	for _, p := range fetched {
+		if err := c.place(ctx, p); err != nil {
+			return err
+		}
+	}
+	if !isCurrent {
+		if err := c.target.Install(ctx, next); err != nil {
+			return err
+		}
+		c.result.Record = next.Number
+	}
+	if err := c.deleteIncoming(ctx); err != nil {
+		return err
+	}
+	return describeDamage(next.Record, damaged)
+}
+
+func (c *copier) readSource(ctx context.Context) (records.File, error) {
+	_, err := c.source.Head(ctx) // which also notices that the highest record is lost
+	var next records.File
+	if err == nil {
+		next, err = c.source.HighestFile(ctx)
+	}
+	if errors.Is(err, fs.ErrNotExist) || next.Purged {
+		return records.File{}, ErrGone
+	}
+	return next, err
+}
+
+// readTarget returns the target's newest intact record, if next may replace it, and reports whether that is next.
+func (c *copier) readTarget(ctx context.Context, next records.File) (_ records.Record, isCurrent bool, _ error) {
+	highest, err := c.target.HighestFile(ctx)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return records.Record{}, false, nil
+	case errors.Is(err, records.ErrDamaged):
+		old, err := c.readDamagedTarget(ctx, next.Record)
+		return old, false, err
+	case err != nil:
+		return records.Record{}, false, fmt.Errorf("reading the target: %w", err)
+	case highest.Equal(next):
+		return highest.Record, true, nil
+	}
+	return highest.Record, false, checkSuccession(highest.Record, next.Record)
+}
+
+func (c *copier) readDamagedTarget(ctx context.Context, next records.Record) (records.Record, error) {
+	number, err := c.target.Number(ctx)
+	if err != nil {
+		return records.Record{}, err
+	}
+	if number > next.Number {
+		return records.Record{}, fmt.Errorf("%w: its damaged record %d is newer than the source's record %d", ErrWouldLose, number, next.Number)
+	}
+	old, err := c.target.NewestReadable(ctx)
+	if errors.Is(err, records.ErrDamaged) {
+		return records.Record{}, nil
+	}
+	if err != nil {
+		return records.Record{}, fmt.Errorf("reading the target: %w", err)
+	}
+	return old, checkSuccession(old, next)
+}
+
+// checkSuccession returns ErrWouldLose unless next has followed old by saves and pruning, as far as the two show.
+func checkSuccession(old, next records.Record) error {
+	if old.Purged {
+		return fmt.Errorf("%w: it has purged the directory", ErrWouldLose)
+	}
+	if old.Number >= next.Number {
+		return fmt.Errorf("%w: its record %d is not older than the source's record %d", ErrWouldLose, old.Number, next.Number)
+	}
+	for _, c := range next.Checkpoints {
+		isSame := func(other records.Checkpoint) bool { return other.Number == c.Number && other.Root == c.Root }
+		if c.Number <= old.Number && !slices.ContainsFunc(old.Checkpoints, isSame) {
+			return fmt.Errorf("%w: the source has been rolled back, and has saved another checkpoint %d", ErrWouldLose, c.Number)
+		}
+	}
+	if old.Newest().Number > next.Newest().Number {
+		return fmt.Errorf("%w: the source has been rolled back to before the checkpoint %d", ErrWouldLose, old.Newest().Number)
+	}
+	for _, t := range next.Takeovers {
+		if t.Number > old.Number && t.Damage.Exists() {
+			return fmt.Errorf("%w: the source has continued without %d damaged files", ErrWouldLose, t.Damage.Count)
+		}
+	}
+	return nil
+}
+
+// fetchMissing fetches the packs of r that the target lacks. It returns those to place, and the names of those that are
+// damaged or missing in the source. A damaged pack still has intact chunks, but never replaces one of the target.
+func (c *copier) fetchMissing(ctx context.Context, r records.Record) (fetched []pack.Pack, damaged []string, _ error) {
+	present, err := sizesIn(ctx, c.target.Packs())
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, p := range r.AllPacks() {
+		size, isPresent := present[p.Name]
+		isGood := isPresent && size == p.Size
+		if isGood && p.Damaged { // an earlier run may have copied the damage
+			if isGood, err = verify(ctx, c.target.Packs(), p); err != nil {
+				return nil, nil, err
+			}
+		}
+		if isGood {
+			continue
+		}
+		if !c.intact[p.Name] {
+			if c.intact[p.Name], err = c.fetch(ctx, p); err != nil {
+				return nil, nil, err
+			}
+		}
+		if c.intact[p.Name] {
+			fetched = append(fetched, p)
+			continue
+		}
+		if err := c.checkIsListed(ctx, p); err != nil {
+			return nil, nil, err
+		}
+		damaged = append(damaged, p.Name)
+		incoming, err := sizesIn(ctx, c.incoming())
+		if err != nil {
+			return nil, nil, err
+		}
+		if _, exists := incoming[p.Name]; exists && !isPresent {
+			fetched = append(fetched, p)
+		}
+	}
+	return fetched, damaged, nil
+}
+
+// checkIsListed returns errPruned if the source no longer needs a pack, so that its absence is no damage.
+func (c *copier) checkIsListed(ctx context.Context, p pack.Pack) error {
+	head, err := c.readSource(ctx)
+	if err == nil && !hasPack(head.AllPacks(), p.Name) {
+		return errPruned
+	}
+	return err
+}
+
+// checkSource returns ErrWouldLose if a file of the source is damaged. A damaged pack is harmless if its bad chunks are
+// unused, or have been stored again.
+func (c *copier) checkSource(ctx context.Context) error {
+	isDamaged := false
+	if _, err := checkpoints.CheckPaths(ctx, c.ref, func(string, string) { isDamaged = true }); err != nil {
+		return fmt.Errorf("checking the source: %w", err)
+	}
+	if isDamaged {
+		return fmt.Errorf("%w: %w", ErrWouldLose, ErrDamaged)
+	}
+	return nil
+}
+
+func describeDamage(r records.Record, damagedPacks []string) error {
+	switch {
+	case len(damagedPacks) > 0:
+		return fmt.Errorf("%w: the source has no intact copy of %s", ErrDamaged, describePacks(damagedPacks))
+	case r.Damage.Exists():
+		return fmt.Errorf("%w: the source's record says so", ErrDamaged)
+	}
+	return nil
+}

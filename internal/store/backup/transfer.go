@@ -1,0 +1,98 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
+)
+
+// incomingDir is where packs wait in the target until they are verified and complete. Among its packs, they would look
+// like those of a lost record. The next run continues with those that an interrupted one has left.
+const incomingDir = "incoming"
+
+// transfer brings packs from one series to another.
+type transfer struct {
+	source, target records.Series
+	result         Result
+}
+
+func (t *transfer) incoming() pack.Dir {
+	return pack.Dir{Storage: t.target.Storage, Path: path.Join(t.target.Dir, incomingDir)}
+}
+
+// fetch copies a pack to incomingDir, unless the source lacks it, and reports whether that copy is intact.
+func (t *transfer) fetch(ctx context.Context, p pack.Pack) (isIntact bool, _ error) {
+	isIntact, err := verify(ctx, t.incoming(), p)
+	if isIntact || err != nil {
+		return isIntact, err
+	}
+	name := path.Join(t.incoming().Path, p.Name)
+	if err := t.target.Storage.Delete(ctx, name); err != nil {
+		return false, fmt.Errorf("deleting an earlier copy of the pack %s: %w", p.Name, err)
+	}
+	err = storage.CopyBetween(ctx, t.source.Storage, path.Join(t.source.Packs().Path, p.Name), t.target.Storage, name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("copying the pack %s: %w", p.Name, err)
+	}
+	return verify(ctx, t.incoming(), p)
+}
+
+// verify reports whether a pack exists with its size, and every chunk has its digest.
+func verify(ctx context.Context, dir pack.Dir, p pack.Pack) (isIntact bool, _ error) {
+	reader, err := pack.Open(ctx, dir, []pack.Pack{p})
+	if err != nil {
+		return false, err
+	}
+	defer reader.Close()
+	verdict, err := reader.Verify(ctx, p.Name)
+	if err != nil || !verdict.IsIntact() {
+		return false, err
+	}
+	excess, _ := dir.Storage.ReadAt(ctx, path.Join(dir.Path, p.Name), make([]byte, 1), p.Size) // it should fail
+	return excess == 0, nil
+}
+
+// place moves a fetched pack among the target's packs, in place of any that has its name.
+func (t *transfer) place(ctx context.Context, p pack.Pack) error {
+	name := path.Join(t.target.Packs().Path, p.Name)
+	fetched := path.Join(t.incoming().Path, p.Name)
+	err := t.target.Storage.Copy(ctx, fetched, name)
+	if errors.Is(err, fs.ErrExist) {
+		if err := t.target.Storage.Delete(ctx, name); err != nil {
+			return fmt.Errorf("deleting the damaged pack %s: %w", p.Name, err)
+		}
+		err = t.target.Storage.Copy(ctx, fetched, name)
+	}
+	if err != nil {
+		return fmt.Errorf("adding the pack %s: %w", p.Name, err)
+	}
+	t.result.Packs++
+	t.result.Bytes += p.Size
+	return t.target.Storage.Delete(ctx, fetched)
+}
+
+func (t *transfer) deleteIncoming(ctx context.Context) error {
+	return storage.DeleteAll(ctx, t.target.Storage, t.incoming().Path)
+}
+
+// sizesIn returns the size of each file in a directory of packs.
+func sizesIn(ctx context.Context, dir pack.Dir) (map[string]int64, error) {
+	files, err := dir.Storage.List(ctx, dir.Path)
+	if err != nil {
+		return nil, fmt.Errorf("listing the packs: %w", err)
+	}
+	sizes := map[string]int64{}
+	for _, file := range files {
+		sizes[file.Name] = file.Size
+	}
+	return sizes, nil
+}
