@@ -112,7 +112,7 @@ the Pod's node mounts what the grant requests and reports the status in a second
 	root.AddCommand(
 		newGrant(), newRevoke(), newWait(), newStatus(), newCanI(),
 		newDiff(), newExport(), newReset(), newDiscard(), newSnapshot(), newSave(), newDelete(), newRetainedCommand(),
-		newExplain(), newVerify(),
+		newExplain(), newVerify(), newStoreCommand(),
 		newSecretCommand(), newShare(), newRelayCommand(),
 	)
 	// Complete file names only for flags that opt in with completeFilename.

@@ -7,50 +7,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
-// The format of a tree. A number is an unsigned varint, as in Protocol Buffers, and a signed one is zigzag-encoded
-// first. A string is its length as a number, and its bytes. A digest is the 32 bytes of a chunk's SHA-256. Words in
-// capitals are single bytes.
+// This file encodes and decodes the chunks of a tree. docs/reference/store-format.md is their specification.
 //
-// A data chunk is a part of a file, and nothing else. All other chunks start with the magic, and no data chunk does:
-// its first byte is cut off as a chunk of its own. A digest therefore has one meaning, whatever the files contain.
-//
-//	magic  = F5 4E 4D
-//	root   = magic, 'R', VERSION (1), the Header as a string of JSON, the entry of the root directory (named "")
-//	shared = magic, 'X', xattrs
-//	node   = magic, KIND, LEVEL, item, {item}
-//
-// None of these exceeds 64 KiB. The nodes form sorted lists: a directory's entries by the bytes of their names (KIND
-// 'D'), and a file's extents by their offsets (KIND 'F'). A list is named by the digest of its top node. The items of
-// a node with LEVEL 0 are entries or extents. Those of a higher one are the nodes of the next lower level:
-//
-//	child  = the child's first key as a string, digest
-//	extent = gap, length, digest
-//
-// A key is a name, or an offset as 8 big-endian bytes. An extent is one data chunk, of that length. It starts gap bytes
-// after the end of the previous extent of its node, or after 0 for the first. What no extent covers is a hole.
-//
-//	entry  = name as a string, FLAGS, then by bits 3 and 4 of FLAGS:
-//	           0, a whiteout: nothing
-//	           1, a further name of a file: link
-//	           2, any other: [mode, uid, gid], seconds, nanoseconds, [link], [xattrs, ref], body
-//	xattrs = count, {name as a string, value as a string}
-//	body   = for a directory: ref. For a symlink: its target as a string. For a FIFO or a socket: nothing.
-//	         For a regular file: size, and unless that is 0: ref, and if FORM is 2: data, blocks
-//	ref    = FORM, and unless that is 0: digest. FORM is 0 for nothing, 1 for a single chunk, and 2 for a list
-//
-// Bits 0 and 1 of FLAGS are what the entry covers in the lower layers: nothing (0), a directory (2), another type (1),
-// or unknown (3). Bit 2 is set if it differs from that at most in its times, owners and extended attributes. Bits 5, 6
-// and 7 are set if the first, second and third part in brackets is present.
-//
-// mode is st_mode on Linux. If it is absent, mode, uid and gid are those of the previous entry of the node that is of
-// the third sort. seconds is signed, and is added to that entry's mtime, or to 0. link is 4 little-endian bytes, not all
-// zero. It joins the further names of a file to its first name, which precedes them in depth-first order. The ref after
-// xattrs names a shared chunk with more of them. The single chunk of a file is all its content. data is the sum of the
-// lengths of a file's extents, and blocks the sum of how many blocks of 4 KiB each touches. A list of a file that is
-// one hole, or of an empty directory, is absent.
-//
-// A tree is one layer of an overlay. Whiteouts, and the extended attributes trusted.overlay.opaque and
-// trusted.overlay.redirect, mean what the kernel's overlayfs.rst says. Header.DiskBytes is the sum of diskUsage.
+// A data chunk is a part of a file, and nothing else. All other chunks start with the magic, and no data chunk does, so
+// a digest has one meaning, whatever the files contain. Header.DiskBytes is the sum of diskUsage.
 //
 // A reader does not depend on where files and lists are cut. See chunkEnd and listWriter for that.
 const (

@@ -1,0 +1,181 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/store/backup"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/storage"
+)
+
+// storedDirectory is an item of the output of `store list`.
+type storedDirectory struct {
+	Namespace string `json:"namespace"`
+	ID        string `json:"id"`
+	// Recovered is the writer of recovered changes.
+	Recovered string       `json:"recovered,omitempty"`
+	Kind      records.Kind `json:"kind,omitempty"`
+	Name      string       `json:"name,omitempty"`
+	Owner     string       `json:"owner,omitempty"`
+	State     string       `json:"state"`
+	// Problem is why the head cannot be read, or what it says about damage.
+	Problem     string             `json:"problem,omitempty"`
+	Record      int64              `json:"record"`
+	DeletedAt   time.Time          `json:"deletedAt,omitzero"`
+	Base        grant.Base         `json:"base,omitzero"`
+	Bytes       int64              `json:"bytes"`
+	Checkpoints []storedCheckpoint `json:"checkpoints"`
+}
+
+type storedCheckpoint struct {
+	Number     int64     `json:"number"`
+	SavedAt    time.Time `json:"savedAt"`
+	AddedBytes int64     `json:"addedBytes"`
+}
+
+type storeListOptions struct {
+	format      outputFormat
+	checkpoints bool
+}
+
+func newStoreList() *cobra.Command {
+	var o storeListOptions
+	cmd := &cobra.Command{
+		Use:   "list STORE [NAMESPACE[/NAME]]",
+		Short: "List the workspaces, snapshots and checkpoints in a store",
+		Long: `list reads only the records. A directory is Stored, Locked by a node, Retained after the deletion
+of its object, Purged, or Unreadable. Recovered changes are those of a node that has returned
+after a takeover. Names with special characters are quoted.`,
+		Example: `  node-mounts store list /backup/store
+  node-mounts store list /backup/store team-a/ada-app --checkpoints`,
+		Args: argsBetween(1, 2, "a STORE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return o.run(cmd.Context(), cmd.OutOrStdout(), args[0], parseSelection(args[1:]))
+		},
+	}
+	cmd.Flags().BoolVar(&o.checkpoints, "checkpoints", false, "show a row for each checkpoint")
+	o.format.addFlag(cmd, formatTable, formatJSON, formatYAML)
+	return cmd
+}
+
+func (o *storeListOptions) run(ctx context.Context, out io.Writer, dir string, s selection) error {
+	store, err := openStore(dir)
+	if err != nil {
+		return err
+	}
+	selected, err := s.find(ctx, store)
+	if err != nil {
+		return err
+	}
+	all := []storedDirectory{}
+	for _, d := range selected {
+		item, err := readStoredDirectory(ctx, store, d)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return fmt.Errorf("read %s: %w", quotePath(d.String()), err)
+		}
+		all = append(all, item)
+	}
+	switch {
+	case o.format.structured():
+		return writeDocument(out, o.format, all)
+	case o.checkpoints:
+		return printStoredCheckpoints(out, all)
+	}
+	return printStoredDirectories(out, all)
+}
+
+func readStoredDirectory(ctx context.Context, store storage.Storage, d backup.Directory) (storedDirectory, error) {
+	r, headErr := backup.BestRecord(ctx, d.In(store))
+	if isStorageError(headErr) || errors.Is(headErr, fs.ErrNotExist) {
+		return storedDirectory{}, headErr
+	}
+	object := r.Object
+	if d.Recovered != "" {
+		parent, _ := backup.BestRecord(ctx, d.Parent().In(store)) // its own row has the error
+		object = parent.Object
+	}
+	item := storedDirectory{
+		Namespace: d.Namespace, ID: d.ID, Recovered: d.Recovered, Kind: object.Kind, Name: object.Name, Owner: object.Owner,
+		State: stateOf(d, r), Record: r.Number, DeletedAt: r.DeletedAt, Base: r.Base, Bytes: pack.TotalSize(r.AllPacks()),
+		Checkpoints: []storedCheckpoint{},
+	}
+	switch {
+	case headErr != nil:
+		item.State = "Unreadable"
+		item.Problem = headErr.Error()
+	case r.Damage.Exists() || len(r.Missing) > 0:
+		item.Problem = pack.ErrDamaged.Error()
+	}
+	for _, c := range r.Checkpoints {
+		item.Checkpoints = append(item.Checkpoints, storedCheckpoint{Number: c.Number, SavedAt: c.SavedAt, AddedBytes: c.Added})
+	}
+	return item, nil
+}
+
+func stateOf(d backup.Directory, r records.Record) string {
+	switch {
+	case d.Recovered != "":
+		return "Recovered"
+	case r.Purged:
+		return "Purged"
+	case r.IsDeleted():
+		return "Retained"
+	case r.IsOpen():
+		return "Locked"
+	}
+	return "Stored"
+}
+
+// row returns the cells that identify a directory, followed by more. Each is quoted if it has special characters.
+func (d storedDirectory) row(more ...string) []string {
+	cells := append([]string{d.Namespace, d.Name, d.ID, d.Recovered}, more...)
+	for i, cell := range cells {
+		cells[i] = quotePath(cell)
+	}
+	return cells
+}
+
+func formatSavedAt(c storedCheckpoint) string { return c.SavedAt.UTC().Format(time.RFC3339) }
+
+func printStoredDirectories(out io.Writer, all []storedDirectory) error {
+	var rows [][]string
+	hasRecovered, hasProblem := false, false
+	for _, d := range all {
+		savedAt := ""
+		if len(d.Checkpoints) > 0 {
+			savedAt = formatSavedAt(d.Checkpoints[len(d.Checkpoints)-1])
+		}
+		rows = append(rows, d.row(string(d.Kind), d.Owner, d.State, strconv.Itoa(len(d.Checkpoints)), savedAt, cmdline.FormatBytes(d.Bytes), d.Problem))
+		hasRecovered = hasRecovered || d.Recovered != ""
+		hasProblem = hasProblem || d.Problem != ""
+	}
+	head := []string{"NAMESPACE", "NAME", "ID", "RECOVERED", "KIND", "OWNER", "STATE", "CHECKPOINTS", "SAVED", "STORED", "PROBLEM"}
+	return writeColumns(out, head, rows, shownIf(hasRecovered, "RECOVERED"), shownIf(hasProblem, "PROBLEM"))
+}
+
+func printStoredCheckpoints(out io.Writer, all []storedDirectory) error {
+	var rows [][]string
+	hasRecovered := false
+	for _, d := range all {
+		for _, c := range d.Checkpoints {
+			rows = append(rows, d.row(strconv.FormatInt(c.Number, 10), formatSavedAt(c), cmdline.FormatBytes(c.AddedBytes)))
+		}
+		hasRecovered = hasRecovered || d.Recovered != ""
+	}
+	head := []string{"NAMESPACE", "NAME", "ID", "RECOVERED", "CHECKPOINT", "SAVED", "ADDED"}
+	return writeColumns(out, head, rows, shownIf(hasRecovered, "RECOVERED"))
+}
