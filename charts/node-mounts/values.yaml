@@ -171,6 +171,9 @@ copyOnWrite:
   # Enable the mode `cow`, a private writable copy of a repository, an image or a shared folder, and the kind `empty`. The nodes need overlayfs and loop devices. With `sharedVolume` and the controller, this also enables MountSnapshots, which are stored on the shared volume. Off, unless the profile enables it.
   # @schema boolean
   enabled: null
+  # How long a save or a snapshot may pause the writes to a copy, from `1s` to `5m`. One that needs longer resumes them, and fails with a reason. Raise it for workspaces with a busy database of several GiB, or millions of files.
+  # @schema duration
+  maxPause: 10s
 
 # The Pods that are served.
 pods:
@@ -213,11 +216,10 @@ agent:
   # Log level: `debug`, `info`, `warn` or `error`.
   # @schema logLevel
   logLevel: info
-  # Requests and limits. Reaching the memory limit restarts the agent and leaves mounts in place. An empty memory limit means `512Mi`, plus `128Mi` with `copyOnWrite`, plus 16 times `kinds.git.memory` with that kind (the most that tenants can make git use). `null` removes the limit.
+  # Requests and limits. Unless it is set, the CPU request is `20m`, or `250m` with `copyOnWrite`: on a busy node, it decides how long a save pauses writes. Reaching the memory limit restarts the agent and leaves mounts in place. An empty memory limit means `512Mi`, plus `128Mi` with `copyOnWrite`, plus 16 times `kinds.git.memory` with that kind (the most that tenants can make git use). `null` removes the limit.
   # @schema resources
   resources:
     requests:
-      cpu: 20m
       memory: 64Mi
     limits:
       memory: ""

@@ -110,3 +110,17 @@ func TestAMemoryLimitThatOneRepositoryReachesIsRefused(t *testing.T) {
 	}
 	must(t, least, repositories, "agent.resources: {limits: {memory: 1536Mi}}")
 }
+
+func TestTheAgentRequestsMoreCPUIfItPausesWriters(t *testing.T) {
+	t.Parallel()
+	const copies = "copyOnWrite.enabled: true"
+	for want, values := range map[string][]string{
+		"20m":  {least},
+		"250m": {least, copies},
+		"1":    {least, copies, "agent.resources: {requests: {cpu: 1}}"},
+	} {
+		if got := driver(t, must(t, values...)).Resources.Requests["cpu"]; got.String() != want {
+			t.Errorf("the request is %s with the values %q, expected %s", &got, values, want)
+		}
+	}
+}

@@ -279,10 +279,15 @@ four git processes, in addition to the agent's own 512Mi, and 128Mi for copy-on-
 
 {{- /*
 The agent's requests and limits. An empty memory limit is computed from the git settings, so that tenants
-cannot get the agent OOM-killed.
+cannot get the agent OOM-killed. The default CPU request is higher with copy-on-write mounts, because it is the agent's
+share of a busy node while a save pauses their writers.
 */ -}}
 {{- define "node-mounts.agentResources" -}}
 {{- $resources := deepCopy (.Values.agent.resources | default dict) -}}
+{{- $requests := $resources.requests | default dict -}}
+{{- if and $requests (not (hasKey $requests "cpu")) -}}
+{{- $_ := set $requests "cpu" (ternary "250m" "20m" .Values.copyOnWrite.enabled) -}}
+{{- end -}}
 {{- $limits := $resources.limits | default dict -}}
 {{- range $name, $limit := deepCopy $limits -}}
 {{- if eq (toString $limit) "" -}}

@@ -81,7 +81,7 @@ the profile decides the switches that are still null.
 {{- end -}}
 {{- $directories := dict "root" (clean $v.agent.root) "kubeletDir" (clean $v.agent.kubeletDir) -}}
 {{- toYaml (dict
-  "namespaces" $v.namespaces "credentials" $v.credentials "events" $v.events "kinds" $kinds "copyOnWrite" $v.copyOnWrite "relay" $relay
+  "namespaces" $v.namespaces "credentials" $v.credentials "events" $v.events "kinds" $kinds "copyOnWrite" (pick $v.copyOnWrite "enabled" "maxPause") "relay" $relay
   "sharedVolume" (dict "claimName" $v.sharedVolume.claimName "extra" (include "node-mounts.extraClaims" . | fromJson) "mountPath" (clean $v.sharedVolume.mountPath))
   "pods" (set (deepCopy $v.pods) "mountPath" (clean $v.pods.mountPath))
   "agent" (merge (pick $v.agent "maxMountsPerPod" "maxMountsPerNode" "evictionThreshold" "healthPort" "logLevel") $directories)

@@ -35,7 +35,7 @@ type Config struct {
 	Events       bool         `json:"events"`
 	SharedVolume SharedVolume `json:"sharedVolume"`
 	Kinds        Kinds        `json:"kinds"`
-	CopyOnWrite  Switch       `json:"copyOnWrite"`
+	CopyOnWrite  CopyOnWrite  `json:"copyOnWrite"`
 	Pods         Pods         `json:"pods"`
 	Agent        Agent        `json:"agent"`
 	Relay        Relay        `json:"relay"`
@@ -117,6 +117,13 @@ type NFS struct {
 	Timeout metav1.Duration `json:"timeout"`
 }
 
+// CopyOnWrite holds the settings of the mode cow.
+type CopyOnWrite struct {
+	Switch
+
+	MaxPause metav1.Duration `json:"maxPause"`
+}
+
 // Pods describes the served Pods.
 type Pods struct {
 	AnnotationPrefix  string   `json:"annotationPrefix"`
@@ -161,6 +168,7 @@ func Default() Config {
 			Bridge: Bridge{SandboxOnlySize: size("5Gi")},
 			NFS:    NFS{Timeout: metav1.Duration{Duration: 30 * time.Second}},
 		},
+		CopyOnWrite: CopyOnWrite{MaxPause: metav1.Duration{Duration: 10 * time.Second}},
 		Pods: Pods{
 			AnnotationPrefix: grant.DefaultPrefix, VolumeName: grant.DefaultVolumeName, MountPath: grant.DefaultMountPath,
 			Owner: "1000:100", SandboxedRuntimes: grant.DefaultSandboxedRuntimes(),
@@ -193,6 +201,6 @@ func (c Config) Enabled(kind grant.Kind) bool {
 		grant.KindSecret: c.Kinds.Secret,
 		grant.KindVolume: c.Kinds.PersistentVolumeClaim,
 		grant.KindImage:  c.Kinds.Image,
-		grant.KindEmpty:  c.CopyOnWrite,
+		grant.KindEmpty:  c.CopyOnWrite.Switch,
 	}[kind].Enabled
 }

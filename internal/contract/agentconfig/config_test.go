@@ -49,6 +49,7 @@ func TestAnInvalidValueIsRefusedByItsKey(t *testing.T) {
 		"agent.healthPort":             {"-1", "65536"},
 		"agent.logLevel":               {`""`, "verbose"},
 		"kinds.nfs.timeout":            {"999ms", "11m"},
+		"copyOnWrite.maxPause":         {"999ms", "6m"},
 		"kinds.git.timeoutSeconds":     {"0", "86401", "5m"},
 		"kinds.git.checkoutSize":       {"0", "1023Ki"},
 		"kinds.git.checkoutsKept":      {"-1"},

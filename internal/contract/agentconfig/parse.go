@@ -54,6 +54,7 @@ func (c Config) Validate() error {
 		between("agent.healthPort", agent.HealthPort, 0, 65535),
 		// Below a second, writes to a merely busy server would fail. The maximum is the kernel's.
 		between("kinds.nfs.timeout", c.Kinds.NFS.Timeout.Duration, time.Second, 10*time.Minute),
+		between("copyOnWrite.maxPause", c.CopyOnWrite.MaxPause.Duration, time.Second, 5*time.Minute),
 		between("kinds.git.timeoutSeconds", git.TimeoutSeconds, 1, 86400),
 		between("kinds.git.checkoutFiles", git.CheckoutFiles, 100, 100_000_000),
 		atLeast("kinds.git.checkoutSize", git.CheckoutSize.Value(), 1),

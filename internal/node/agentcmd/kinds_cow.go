@@ -14,7 +14,7 @@ const cowDir = "cow"
 // overlaySettings does not depend on whether the mode is enabled: the views of an earlier configuration
 // must still be discarded.
 func (s settings) overlaySettings(bootID string, disk *diskspace.Disk) overlay.Settings {
-	return overlay.Settings{Root: filepath.Join(s.Agent.Root, cowDir), BootID: bootID, Disk: disk}
+	return overlay.Settings{Root: filepath.Join(s.Agent.Root, cowDir), BootID: bootID, Disk: disk, MaxPause: s.CopyOnWrite.MaxPause.Duration}
 }
 
 // cowUsage returns the node's budget and its use, or nil if the mode is disabled or the agent is starting.

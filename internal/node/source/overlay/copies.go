@@ -29,7 +29,7 @@ const (
 	keptImagesDir = "saved"
 )
 
-const defaultMaxPause = 30 * time.Second
+const defaultMaxPause = 10 * time.Second
 
 // Settings are the part of the configuration that an administrator chooses.
 type Settings struct {

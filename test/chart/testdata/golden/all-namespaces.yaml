@@ -158,6 +158,8 @@ subjects:
 # +            root: /data/mounts
 #            copyOnWrite:
 #              enabled: false
+#              maxPause: 10s
+# ...
 #            credentials: false
 #            driver:
 #              gatewayOnly: true

@@ -171,9 +171,9 @@ subjects:
     name: "datalayer-node-mounts"
     namespace: "datalayer-system"
 --- # DaemonSet datalayer-node-mounts: as in least.yaml, except:
-#              root: /var/lib/datalayer/node-mount-gateway
 #            copyOnWrite:
 #              enabled: false
+#              maxPause: 10s
 # -          credentials: false
 # +          credentials: true
 #            driver:

@@ -1263,8 +1263,9 @@ spec:
 #              root: /var/lib/datalayer/node-mount-gateway
 #            copyOnWrite:
 # -            enabled: false
-# -          credentials: false
 # +            enabled: true
+#              maxPause: 10s
+# -          credentials: false
 # +          credentials: true
 #            driver:
 #              gatewayOnly: true
@@ -1306,8 +1307,11 @@ spec:
 # -              memory: 512Mi
 # +              memory: 640Mi
 #              requests:
-#                cpu: 20m
+# -              cpu: 20m
+# +              cpu: 250m
 #                memory: 64Mi
+#            volumeMounts:
+#              # Trees must outlive this Pod and propagate to the node.
 --- # DaemonSet datalayer-node-mounts-supervisor: as in buckets.yaml, except:
 #        automountServiceAccountToken: false
 #        enableServiceLinks: false
@@ -1573,6 +1577,7 @@ spec:
             - --root=/snapshots
             - --namespace-stored=1536Gi
             - --retention=168h
+            - --check-interval=168h
             - --events=true
             - --exports-service=datalayer-system/datalayer-node-mounts-snapshots
             - --release-namespace=datalayer-system

@@ -235,6 +235,7 @@ spec:
             root: /var/lib/datalayer/node-mount-gateway
           copyOnWrite:
             enabled: false
+            maxPause: 10s
           credentials: false
           driver:
             gatewayOnly: true

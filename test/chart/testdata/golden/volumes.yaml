@@ -86,7 +86,7 @@ subjects:
     namespace: "datalayer-system"
 --- # RoleBinding datalayer-node-mounts-supervisor: as in buckets.yaml
 --- # DaemonSet datalayer-node-mounts: as in least.yaml, except:
-#              enabled: false
+#              maxPause: 10s
 #            credentials: false
 #            driver:
 # -            gatewayOnly: true
