@@ -114,23 +114,6 @@ func (w *contentWriter) finish(ctx context.Context, size int64) (s stored, err e
 	return s, err
 }
 
-// storeContent stores the data of e, and sets e.stored.
-func storeContent(ctx context.Context, to pack.Sink, c *cutter, e *entry) error {
-	w := newContentWriter(to)
-	err := c.cut(e.content, func(offset int64, data []byte) error {
-		digest, err := to.Put(ctx, data)
-		if err != nil {
-			return err
-		}
-		return w.add(ctx, extent{offset, int64(len(data)), digest})
-	})
-	if err != nil {
-		return err
-	}
-	e.stored, err = w.finish(ctx, e.size)
-	return err
-}
-
 // extents visits the extents of a file in ascending order. They never exceed the size and the totals of e.
 func (r *treeReader) extents(ctx context.Context, e *entry, visit func(extent) error) error {
 	switch e.stored.form {

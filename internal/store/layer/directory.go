@@ -23,7 +23,7 @@ type directory struct {
 	// lazy leaves it to the caller to load entries other than directories.
 	lazy    bool
 	omitted Omitted
-	// slots is Stack.ListingSlots. If hasSlot is set, the caller must release one of them.
+	// slots is Stack.ListingSlots. walk releases the one that it has taken.
 	slots   *semaphore.Weighted
 	hasSlot bool
 	// levels are the open directories of all streams, which must be closed in reverse order.
@@ -43,6 +43,31 @@ type level struct {
 
 func newDirectory(root *beneath.Dir) *directory {
 	return &directory{root: root, buf: make([]byte, bufferSize)}
+}
+
+// newUpper returns the upper directory of s, for one walk.
+func newUpper(s Stack) *directory {
+	d := newDirectory(s.Upper)
+	d.lazy = true
+	d.slots = s.ListingSlots
+	return d
+}
+
+// walk passes all entries to visit, and marks the further names of each file as repeated.
+func (d *directory) walk(ctx context.Context, visit sink) error {
+	defer func() {
+		if d.hasSlot {
+			d.slots.Release(1)
+		}
+	}()
+	isSeen := inodeTable[bool]{}
+	return d.open(ctx, "").each(func(e *entry) error {
+		if e.link != 0 {
+			e.repeated = *isSeen.at(e.link)
+			*isSeen.at(e.link) = true
+		}
+		return visit(e)
+	})
 }
 
 // open returns the entry with that key, if it exists, and all beneath it. The caller closes the stream.
@@ -288,12 +313,12 @@ func (d *directory) readFile(e *entry, visit visitData) error {
 	if st.Ino != e.inode.number || st.Mode&unix.S_IFMT != unix.S_IFREG {
 		return pathError("stat", e.key, unix.ENOENT)
 	}
-	return readData(fd, e.key, e.size, d.buf, visit)
+	return readData(fd, e.key, 0, e.size, d.buf, visit)
 }
 
-// readData visits the first size bytes of a file, except for its holes. ext4 counts preallocated ranges as holes.
-func readData(fd int, key string, size int64, buf []byte, visit visitData) error {
-	for offset := int64(0); offset < size; {
+// readData visits a file from offset to limit, except for its holes. ext4 counts preallocated ranges as holes.
+func readData(fd int, key string, offset, limit int64, buf []byte, visit visitData) error {
+	for offset < limit {
 		start, end, err := nextData(fd, offset)
 		if errors.Is(err, unix.ENXIO) {
 			return nil // only a hole follows
@@ -301,7 +326,7 @@ func readData(fd int, key string, size int64, buf []byte, visit visitData) error
 		if err != nil {
 			return pathError("seek in", key, err)
 		}
-		if err := readRange(fd, key, start, min(end, size), buf, visit); err != nil {
+		if err := readRange(fd, key, start, min(end, limit), buf, visit); err != nil {
 			return err
 		}
 		offset = end

@@ -70,17 +70,32 @@ type entry struct {
 	covers   coverage
 	// same is set if the entry differs from what it covers at most in its times, owners and extended attributes.
 	same bool
-	// note is the entry's stamp in an index, and the offset of its content in a spool.
-	note uint64
+	// change is set only during a save.
+	change change
 
 	// stored locates the data of a file, or the entries of a directory, in a tree.
 	stored stored
 	// content visits the data of a regular file in ascending order, without its holes. For an entry that was read
 	// from a directory, it is valid until its stream is read again.
 	content func(visit visitData) error
-	inode   inode // the zero value unless the entry was read from a directory
-	loss    *loss // set for typeLost
+	// chunks replaces content for a file that a freeze has captured.
+	chunks func(visit visitChunk) error
+	inode  inode // the zero value unless the entry was read from a directory
+	loss   *loss // set for typeLost
 }
+
+// change is how an entry of the upper directory differs from the index.
+type change uint8
+
+const (
+	changed change = iota
+	// moved is a file that has not changed, but whose directory was renamed.
+	moved
+	unchanged
+)
+
+// visitChunk receives a chunk of a file: its data, or nil if x has its digest. It must neither change nor keep data.
+type visitChunk func(x extent, data []byte) error
 
 // inode locates an entry on the disk, and identifies its state.
 type inode struct {

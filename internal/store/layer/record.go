@@ -3,22 +3,18 @@
 package layer
 
 import (
-	"bufio"
-	"context"
+	"encoding/binary"
 	"errors"
 	"io"
-	"math"
-
-	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
-// The temporary files and indexes on a node are sequences of records. Unlike a tree, each has all attributes.
+// The index and the spool are sequences of records, one for each entry. They never leave the node, and only this
+// program writes them. Unlike an entry of a tree, a record has all attributes, and the state of the inode.
 
 // The flags of a record. The lowest two bits are its coverage.
 const (
 	recordSame = 4 << iota
 	recordRepeated
-	recordFlagsEnd
 )
 
 // appendRecord names the entry's parent by the length of its key, which is a prefix of the previous record's.
@@ -31,259 +27,144 @@ func appendRecord(b []byte, e *entry) []byte {
 	if e.repeated {
 		flags |= recordRepeated
 	}
-	b = appendString(appendNumbers(b, uint64(len(parent))+1), name)
-	b = appendNumbers(b, flags, uint64(e.mode), uint64(e.uid), uint64(e.gid), uint64(e.seconds), uint64(e.nanos), uint64(e.size), e.link, e.note)
-	b = appendNumbers(b, uint64(e.stored.form), uint64(e.stored.data), uint64(e.stored.blocks))
-	b = append(b, e.stored.digest[:]...)
-	b = appendNumbers(appendString(b, e.target), uint64(len(e.xattrs)))
-	for _, x := range e.xattrs {
-		b = appendString(appendString(b, x.name), x.value)
-	}
-	return b
+	b = appendString(appendNumbers(b, uint64(len(parent))), name)
+	b = appendNumbers(b, flags, uint64(e.change), uint64(e.mode), uint64(e.uid), uint64(e.gid))
+	b = appendNumbers(b, uint64(e.seconds), uint64(e.nanos), uint64(e.size), e.link)
+	b = appendNumbers(b, e.inode.number, uint64(e.inode.ctime), uint64(e.stored.data), uint64(e.stored.blocks))
+	b = appendRef(b, e.stored)
+	b = appendString(b, e.target)
+	return appendXattrs(b, e.xattrs)
 }
 
-type writerFunc func([]byte) (int, error)
-
-func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
-
-// writer writes records and content. After an error, all its calls fail.
-type writer struct {
-	out     *bufio.Writer
-	size    int64 // including what is buffered
-	scratch []byte
-}
-
-// newWriter returns a writer that calls write with blocks of at least that size.
-func newWriter(ctx context.Context, blockSize int, write func([]byte) error) *writer {
-	return &writer{out: bufio.NewWriterSize(writerFunc(func(p []byte) (int, error) {
-		if err := context.Cause(ctx); err != nil {
-			return 0, err
-		}
-		return len(p), write(p)
-	}), blockSize)}
-}
-
-func (w *writer) write(p []byte) error {
-	w.size += int64(len(p))
-	_, err := w.out.Write(p)
-	return err
-}
-
-func (w *writer) record(e *entry) error {
-	w.scratch = appendRecord(w.scratch[:0], e)
-	return w.write(w.scratch)
-}
-
-func (w *writer) content(content func(visitData) error) error {
-	err := content(func(offset int64, data []byte) error {
-		w.scratch = appendNumbers(w.scratch[:0], uint64(len(data)), uint64(offset))
-		_ = w.write(w.scratch) // the next call fails too
-		return w.write(data)
-	})
-	if err != nil {
-		return err
-	}
-	return w.write([]byte{0})
-}
-
-// finish ends a sequence of records.
-func (w *writer) finish() error {
-	_ = w.write([]byte{0}) // Flush fails too
-	return w.out.Flush()
-}
-
-// localFile is a file of records.
-type localFile struct {
-	io.ReaderAt
-	Size int64
-}
-
-// reader reads hostile records and content. After an error, its calls return zero values.
+// reader reads a file of the node. After an error, its calls return zero values.
 type reader struct {
-	ctx       context.Context //nolint:containedctx // it lives for one call of the package
-	file      localFile
-	end       int64 // of chunk, in the file
-	chunk     []byte
-	unread    []byte // the rest of chunk
-	err       error
-	last      string // the key of the previous record
-	lastIsDir bool
-	started   bool // the root has been read
+	file   io.ReaderAt
+	size   int64
+	end    int64 // of buf, in the file
+	buf    []byte
+	unread []byte // the rest of buf
+	last   string // the key of the previous record
+	err    error
 }
 
-// newReader returns a reader that can seek.
-func newReader(ctx context.Context, f localFile) *reader {
-	const chunkSize = 32 << 10
-	return &reader{ctx: ctx, file: f, chunk: make([]byte, 0, chunkSize)}
+// newReader returns a reader of the first size bytes of file.
+func newReader(file io.ReaderAt, size int64) *reader {
+	return &reader{file: file, size: size, buf: make([]byte, 0, 32<<10)}
 }
 
 func (r *reader) offset() int64 { return r.end - int64(len(r.unread)) }
 
-func (r *reader) seek(offset int64) *reader {
-	if start := r.end - int64(len(r.chunk)); offset >= start && offset <= r.end {
-		r.unread = r.chunk[offset-start:]
-	} else {
-		r.end, r.chunk, r.unread = offset, r.chunk[:0], nil
+func (r *reader) seek(offset int64) {
+	start := r.end - int64(len(r.buf))
+	if offset >= start && offset <= r.end {
+		r.unread = r.buf[offset-start:]
+		return
 	}
-	return r
+	r.end, r.buf, r.unread = offset, r.buf[:0], nil
 }
 
-func (r *reader) fail(format string, args ...any) {
-	if r.err == nil {
-		r.err = damaged(format, args...)
-	}
-}
-
+// fill reads more once all of buf has been consumed.
 func (r *reader) fill() {
-	chunk := r.chunk[:min(int64(cap(r.chunk)), max(r.file.Size-r.end, 0))]
-	n, err := r.file.ReadAt(chunk, r.end)
-	switch {
-	case n < len(chunk) && !errors.Is(err, io.EOF):
-		r.err = fileError("read a file on the node", err)
-	case n < len(chunk) || n == 0:
-		r.fail("it is truncated")
-	default:
-		r.chunk, r.unread = chunk, chunk
-		r.end += int64(n)
-		r.err = context.Cause(r.ctx)
+	buf := r.buf[:min(int64(cap(r.buf)), r.size-r.end)]
+	n, err := r.file.ReadAt(buf, r.end)
+	if n == 0 || n < len(buf) {
+		r.err = fileError("read a file on the node", errors.Join(io.ErrUnexpectedEOF, errors.Unwrap(err)))
+		return
+	}
+	r.buf, r.unread = buf, buf
+	r.end += int64(n)
+}
+
+// read fills p.
+func (r *reader) read(p []byte) {
+	for len(p) > 0 && r.err == nil {
+		if len(r.unread) == 0 {
+			r.fill()
+		}
+		n := copy(p, r.unread)
+		p, r.unread = p[n:], r.unread[n:]
 	}
 }
 
-// take returns from 1 to limit bytes, which are valid until the next call.
-func (r *reader) take(limit uint64) (data []byte) {
-	if len(r.unread) == 0 && r.err == nil {
-		r.fill()
-	}
-	if r.err == nil {
-		n := min(limit, uint64(len(r.unread)))
-		data, r.unread = r.unread[:n], r.unread[n:]
-	}
-	return data
+// ReadByte implements io.ByteReader.
+func (r *reader) ReadByte() (byte, error) {
+	var b [1]byte
+	r.read(b[:])
+	return b[0], r.err
 }
 
-func (r *reader) number(limit uint64) (n uint64) {
-	for shift := 0; shift < 64; shift += 7 {
-		b := r.take(1)
-		if b == nil {
-			return 0
-		}
-		n |= uint64(b[0]&0x7f) << shift
-		if b[0] >= 0x80 {
-			continue // more bytes follow
-		}
-		if n <= limit {
-			return n
-		}
-		break
+func (r *reader) number() int64 {
+	if n, size := binary.Uvarint(r.unread); size > 0 {
+		r.unread = r.unread[size:]
+		return int64(n)
 	}
-	r.fail("a number before the offset %d is too large", r.offset())
-	return 0
+	n, err := binary.ReadUvarint(r) // it continues beyond buf
+	r.err = err
+	return int64(n)
 }
 
-func (r *reader) bytes(n uint64) (b []byte) {
-	for uint64(len(b)) < n && r.err == nil {
-		b = append(b, r.take(n-uint64(len(b)))...)
+// length reads a number that says how much to allocate, or where to cut.
+func (r *reader) length(limit int) int {
+	n := r.number()
+	if n < 0 || n > int64(limit) {
+		r.err = errors.New("read a file on the node: it has changed since it was written")
+		r.unread = nil
+		return 0
 	}
-	return b
+	return int(n)
 }
 
 func (r *reader) string(limit int) string {
-	length := r.number(uint64(limit))
-	return string(r.bytes(length))
+	b := make([]byte, r.length(limit))
+	r.read(b)
+	return string(b)
 }
 
-// record returns the next record, or nil after the last. It ensures that they form a tree, in the order of their keys.
+// record returns the next record, or nil after the last.
 func (r *reader) record() (*entry, error) {
-	parent := int(r.number(uint64(len(r.last))+1)) - 1
-	if parent < 0 {
-		r.checkEnd()
+	if r.offset() == r.size {
 		return nil, r.err
 	}
-	name := r.string(maxName)
+	key := r.key()
 	e := r.attributes()
-	var isValid bool
-	if r.started {
-		parentKey := r.last[:parent]
-		e.key = join(parentKey, name)
-		isInOrder := r.isOpenDir(parentKey) && e.key > r.last
-		isValid = isInOrder && !invalidName(name) && len(e.key) <= maxKey
-	} else {
-		isValid = name == "" && e.isDir() // the root
-	}
-	if !isValid {
-		r.fail("the name %s is not valid, or out of order", quote(e.key))
-	}
-	r.last = e.key
-	r.lastIsDir = e.isDir()
-	r.started = true
+	e.key = key
 	return e, r.err
 }
 
-// isOpenDir reports whether a key is that of a directory which may get more entries: the previous record or one of its
-// parents.
-func (r *reader) isOpenDir(key string) bool {
-	if key == r.last {
-		return r.lastIsDir
+// key reads the first part of a record.
+func (r *reader) key() string {
+	parent := r.last[:r.length(len(r.last))]
+	if name := r.string(maxName); name != "" { // only the root has none
+		r.last = join(parent, name)
 	}
-	return inside(r.last, key)
+	return r.last
 }
 
-// attributes reads the part of a record that follows its name.
+// attributes reads the part of a record that follows its key.
 func (r *reader) attributes() *entry {
-	flags := r.number(recordFlagsEnd - 1)
+	flags := r.number()
 	e := &entry{covers: coverage(flags % recordSame), same: flags&recordSame != 0, repeated: flags&recordRepeated != 0}
-	e.mode = uint32(r.number(math.MaxUint16))
-	e.uid = uint32(r.number(math.MaxUint32 - 1))
-	e.gid = uint32(r.number(math.MaxUint32 - 1))
-	e.seconds = int64(r.number(math.MaxUint64))
-	e.nanos = int64(r.number(1e9 - 1))
-	e.size = int64(r.number(math.MaxInt64))
-	e.link = r.number(math.MaxUint64)
-	e.note = r.number(math.MaxUint64)
-	e.stored.form = form(r.number(uint64(formList)))
-	e.stored.data = int64(r.number(math.MaxInt64))
-	e.stored.blocks = int64(r.number(math.MaxInt64))
-	copy(e.stored.digest[:], r.bytes(uint64(len(pack.Digest{}))))
-	e.target = r.string(maxKey - 1)
-	const minXattr = 16
-	count := r.number(maxXattrs / minXattr)
-	room := maxXattrs
-	for range count {
+	e.change = change(r.number())
+	e.mode = uint32(r.number())
+	e.uid = uint32(r.number())
+	e.gid = uint32(r.number())
+	e.seconds = r.number()
+	e.nanos = r.number()
+	e.size = r.number()
+	e.link = uint64(r.number())
+	e.inode.number = uint64(r.number())
+	e.inode.ctime = r.number()
+	e.stored.data = r.number()
+	e.stored.blocks = r.number()
+	e.stored.form = form(r.number())
+	if e.stored.form != formNone {
+		r.read(e.stored.digest[:])
+	}
+	e.target = r.string(maxKey)
+	for range r.length(maxXattrs) {
 		name := r.string(maxName)
-		value := r.string(max(room, 0))
+		value := r.string(maxXattrs)
 		e.xattrs = append(e.xattrs, xattr{name, value})
-		room -= len(name) + len(value)
 	}
 	return e
-}
-
-func (r *reader) checkEnd() {
-	if !r.started || r.offset() != r.file.Size {
-		r.fail("it has no root, or continues after its end")
-	}
-}
-
-// content reads the content of a file of that size.
-func (r *reader) content(size int64, visit visitData) error {
-	var end uint64 // of the previous part
-	for {
-		length := r.number(uint64(size) - end)
-		if length == 0 {
-			return r.err
-		}
-		offset := r.number(uint64(size) - length)
-		if offset < end {
-			r.fail("the data of a file is out of order")
-		}
-		for end = offset + length; offset < end; {
-			data := r.take(end - offset)
-			if r.err != nil {
-				return r.err
-			}
-			if err := visit(int64(offset), data); err != nil {
-				return err
-			}
-			offset += uint64(len(data))
-		}
-	}
 }

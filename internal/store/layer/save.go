@@ -4,138 +4,222 @@ package layer
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"log/slog"
 	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
-	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
-// SaveOptions configures [Save]. Its functions may be nil. Reserve and Omitted must not block, because they are
-// called while writers are paused.
+// SaveOptions configures [Save]. Its functions may be nil. They must not block, because they can be called while
+// writers are paused.
 type SaveOptions struct {
 	// Header has the base and the owner. Save computes its totals.
 	Header Header
-	// Parent is the root of a tree whose chunks the sink is certain to have, or zero.
+	// Parent is the root of a tree whose chunks the sink is certain to have, or zero. With the index of that tree, Save
+	// reads only the files that have changed since.
 	Parent pack.Digest
 	// IndexDir, unless it is "", is a directory on the node for the indexes of this upper directory. It holds at
 	// most two. The caller empties it after a power cut, which can keep a write but lose its ctime.
 	IndexDir string
+	// Changes, unless it is 0, is what [Changes] has just returned. Save then does not walk the directory for that again.
+	Changes int64
 	// Flatten includes the changes of Stack.Snapshot, so that the tree needs only the base. IndexDir is ignored.
 	Flatten bool
 	// Freeze may be nil only if nothing can write to the mount. The save then needs no space on the node.
 	Freeze *Freeze
-	// Reserve is called with the total size of the spool and the new index, in steps of at least 1 MiB, before they grow.
+	// Reserve is called with the total size of the temporary files and the new index, in steps of at least 1 MiB,
+	// before they grow. If it fails, the save continues without them.
 	Reserve func(bytes int64) error
-	// Omitted is called for each path that cannot be stored, unless nothing has changed.
+	// Omitted is called at least once for each path that cannot be stored, unless nothing has changed.
 	Omitted Omitted
-	// Progress is called after each write. total is an estimate, except in the last call.
+	// Progress is called with the bytes of files that have been passed to the sink. total is an estimate, except in the
+	// last call.
 	Progress func(written, total int64)
 }
 
-// Freeze configures the save of a mount that has writers. Its filesystem must support FIFREEZE and have timestamps
-// of nanoseconds, and the program must call fsfreeze.Main.
-type Freeze struct {
-	// Spool is the path of a temporary file outside that filesystem, which is unlinked at once. It takes the size of
-	// the changes, plus that of the files which change again during the save: at most about twice the filesystem's.
-	Spool string
-	// MaxPause limits each of the periods in which writes to the mount are blocked.
-	MaxPause time.Duration
-	// Admit, if not nil, is called once a freeze has completed, and before anything is copied. It may block.
-	Admit func(ctx context.Context) error
-	Log   *slog.Logger // may be nil
-}
-
-// Save stores the upper directory as it is at one instant: like after a power cut that lost no completed write.
+// Save stores the upper directory as it is at one instant: like after a power cut that lost no completed write. If
+// nothing has changed since the parent, the result has no Root, and the caller discards what the sink has received.
 //
-// Errors: those of package fsfreeze, of the options' functions and of to. With Flatten, also ErrTooLarge.
+// Without a Freeze, the sink gets one tree, which is smaller than the upper filesystem. With one, it also gets the
+// chunks that have changed again during the save: at most as much once more.
+//
+// Its memory is about 3 MiB, or 6 with huge directories (see Stack.ListingSlots), plus up to 9 bytes for each inode of
+// the filesystem. A Freeze adds up to 32 bytes for each inode, and twice scratchMemory.
+//
+// Errors: those of package fsfreeze, of Freeze.Admit and of to. With Flatten, also ErrTooLarge.
 func Save(ctx context.Context, to pack.Sink, s Stack, o SaveOptions) (Result, error) {
-	if err := syncfs(s.Upper); err != nil {
+	if o.Flatten {
+		o.IndexDir = ""
+	}
+	sv := &saver{SaveOptions: o, sink: to, stack: s, space: reservation{reserve: o.Reserve}}
+	sv.index = openIndex(o.IndexDir, o.Parent)
+	defer sv.index.close()
+	if err := sv.measure(ctx); err != nil || sv.Changes == 0 {
 		return Result{}, err
 	}
-	if o.Freeze == nil {
-		return capture(ctx, to, s, o)
-	}
-	freezer, err := fsfreeze.Start(s.Upper)
-	if err != nil {
-		return Result{}, err
-	}
-	defer freezer.Close()
-	var result Result
-	paused, err := freezer.While(ctx, o.Freeze.MaxPause, func(ctx context.Context) (err error) {
-		result, err = capture(ctx, to, s, o)
-		return err
-	})
-	if errors.Is(err, fsfreeze.ErrTimeout) {
-		err = fmt.Errorf("%w (%v); try again when less is being written", fsfreeze.ErrTimeout, o.Freeze.MaxPause)
-	}
-	if err != nil {
-		return Result{Paused: paused}, err
-	}
-	result.Paused = paused
-	return result, nil
+	result, err := sv.save(ctx)
+	result.Paused = sv.paused
+	return result, err
 }
 
-// capture stores an upper directory that nothing writes to.
-func capture(ctx context.Context, to pack.Sink, s Stack, o SaveOptions) (Result, error) {
-	upper := newDirectory(s.Upper)
-	upper.omitted = o.Omitted
-	entries := upper.open(ctx, "").each
-	if o.Flatten && s.Snapshot != nil {
-		snapshot := newDirectory(s.Snapshot)
-		changes := entries
-		entries = func(next sink) error { return flatten(ctx, changes, snapshot.open, o.Omitted, next) }
-		s.Snapshot = nil
+// saver is the state of one call of Save.
+type saver struct {
+	SaveOptions
+	sink  pack.Sink
+	stack Stack
+	index *index // that of the parent, or nil
+	space reservation
+
+	cutter  cutter
+	written int64
+	paused  time.Duration
+	// repairsParent is set if the sink has lacked chunks of the parent. An equal tree is then worth committing.
+	repairsParent bool
+}
+
+func (s *saver) newComparison() *comparison {
+	return &comparison{upper: newUpper(s.stack), index: s.index, chunks: s.sink}
+}
+
+func (s *saver) includesSnapshot() bool { return s.Flatten && s.stack.Snapshot != nil }
+
+// measure completes s.Changes.
+func (s *saver) measure(ctx context.Context) (err error) {
+	if s.Changes == 0 {
+		s.Changes, err = s.newComparison().measure(ctx)
 	}
-	tree := newTreeWriter(to, o.Header)
-	var c cutter
-	annotated := annotate(ctx, s, func(e *entry) error {
-		if e.hasContent() {
-			if err := storeContent(ctx, to, &c, e); err != nil {
-				return err
-			}
+	if err != nil || !s.includesSnapshot() {
+		return err
+	}
+	snapshot := &comparison{upper: newUpper(Stack{Upper: s.stack.Snapshot, ListingSlots: s.stack.ListingSlots})}
+	snapshotBytes, err := snapshot.measure(ctx)
+	s.Changes += snapshotBytes
+	return err
+}
+
+func (s *saver) save(ctx context.Context) (Result, error) {
+	capture := func(next sink) error { return s.captureLive(ctx, next) }
+	if s.Freeze == nil {
+		capture = func(next sink) error { return s.captureReadOnly(ctx, next) }
+	}
+	lower := s.stack
+	if s.includesSnapshot() {
+		upper := capture
+		snapshot := newDirectory(lower.Snapshot)
+		capture = func(next sink) error { return flatten(ctx, upper, snapshot.open, s.Omitted, next) }
+		lower.Snapshot = nil
+	}
+	below := newLowerLayers(lower)
+	tree := newTreeWriter(s.sink, s.Header)
+	nextIndex := newIndexWriter(s.IndexDir, &s.space)
+	defer nextIndex.close()
+	err := capture(func(e *entry) error {
+		if err := s.complete(ctx, below, e); err != nil {
+			return err
 		}
-		return tree.add(ctx, e)
-	})
-	isSeen := inodeTable[bool]{}
-	err := entries(func(e *entry) error {
-		if e.link != 0 {
-			e.repeated = *isSeen.at(e.link)
-			*isSeen.at(e.link) = true
-		}
-		return annotated(e)
+		nextIndex.add(e)
+		return tree.add(ctx, resolveAbsent(e))
 	})
 	if err != nil {
 		return Result{}, err
 	}
 	result, err := tree.finish(ctx)
-	if result.Root == o.Parent {
+	if err != nil {
+		return Result{}, err
+	}
+	result.IndexErr = nextIndex.commit(result.Root)
+	if s.Progress != nil {
+		s.Progress(s.written, s.written)
+	}
+	if result.Root == s.Parent && !s.repairsParent {
 		result.Root = pack.Digest{}
 	}
-	return result, err
+	return result, nil
 }
 
-// Changes estimates how many bytes a save would read. It is 0 only if dir has the index of the tree with that root,
-// and nothing has changed since.
-func Changes(ctx context.Context, s Stack, _ string, _ pack.Digest) (changed int64, err error) {
-	err = newDirectory(s.Upper).open(ctx, "").each(func(e *entry) error {
-		changed += 1 + min(e.size, e.inode.allocated)
-		return nil
+// captureReadOnly passes on all entries of an upper directory that has no writers.
+func (s *saver) captureReadOnly(ctx context.Context, next sink) error {
+	// The index must not describe what a power cut can still undo.
+	if err := syncfs(s.stack.Upper); err != nil {
+		return err
+	}
+	return s.walkStill(ctx, func(upper *directory, e *entry) error {
+		if e.change == changed {
+			if err := upper.load(e); err != nil {
+				return err
+			}
+		}
+		return next(e)
 	})
-	return changed, err
 }
 
-// WriteIndex writes into dir the index of an upper directory that [Restore] has just created from a tree. Nothing may
-// write to it until it returns.
-func WriteIndex(context.Context, Stack, string, Tree) error { return nil }
+// walkStill is the walk whose entries become the tree. Nothing may write to the upper directory until it returns.
+func (s *saver) walkStill(ctx context.Context, visit func(upper *directory, e *entry) error) error {
+	// Otherwise a file could change again without getting another ctime.
+	defer awaitTick(time.Now())
+	c := s.newComparison()
+	c.upper.omitted = s.Omitted
+	err := c.run(ctx, func(e *entry) error { return visit(c.upper, e) })
+	s.repairsParent = s.repairsParent || c.isStoreIncomplete
+	return err
+}
 
-// syncfs writes back dirty pages, which a freeze would otherwise do while it blocks writers.
+// complete gives e what the index has not: its coverage, and the stored form of its content.
+func (s *saver) complete(ctx context.Context, below *lowerLayers, e *entry) error {
+	covered, err := below.annotate(ctx, e)
+	if err != nil || !e.needsReading() {
+		return err
+	}
+	defer covered.close()
+	list := newContentWriter(s.sink)
+	err = s.eachChunk(e, func(x extent, data []byte) (err error) {
+		if data != nil {
+			x.digest, err = s.put(ctx, data)
+		}
+		if err != nil {
+			return err
+		}
+		covered.compare(x)
+		return list.add(ctx, x)
+	})
+	if err != nil {
+		return err
+	}
+	e.same = covered.isEqual(e.size)
+	e.stored, err = list.finish(ctx, e.size)
+	return err
+}
+
+// eachChunk visits the chunks that a freeze has captured of e, or else those that e has on the disk.
+func (s *saver) eachChunk(e *entry, visit visitChunk) error {
+	if e.chunks != nil {
+		return e.chunks(visit)
+	}
+	return s.cutter.cut(e.content, func(offset int64, data []byte) error {
+		return visit(extent{offset: offset, length: int64(len(data))}, data)
+	})
+}
+
+// put stores a chunk of a file.
+func (s *saver) put(ctx context.Context, data []byte) (pack.Digest, error) {
+	if err := context.Cause(ctx); err != nil {
+		return pack.Digest{}, err
+	}
+	digest, err := s.sink.Put(ctx, data)
+	if err != nil {
+		return pack.Digest{}, err
+	}
+	s.written += int64(len(data))
+	if s.Progress != nil {
+		s.Progress(s.written, max(s.written, s.Changes))
+	}
+	return digest, nil
+}
+
+// syncfs writes back the dirty pages of the filesystem of dir.
 func syncfs(dir *beneath.Dir) error {
 	fd, err := openat(dir.Fd(), "", unix.O_RDONLY|unix.O_DIRECTORY)
 	if err != nil {

@@ -1,0 +1,276 @@
+//go:build linux
+
+package layer
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"hash"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/store/pack"
+)
+
+// index describes the upper directory as one tree has it: for each entry, the state of its inode together with its
+// stored form. A save therefore reads neither an unchanged file nor the store.
+//
+// Its file has the tree's root as its name, so no crash can pair it with another tree. The records are followed by a
+// SHA-256 of indexVersion, themselves and that root. A file that does not match it counts as missing.
+type index struct {
+	file *os.File
+	size int64 // of the records
+	// files has, for each file with content and a single name, the offset of the attributes in its record.
+	files  inodeTable[int64]
+	lookup *reader
+}
+
+// indexVersion must change whenever appendRecord does.
+const indexVersion = "node-mounts index 1\n"
+
+// openIndex returns the index of the tree with that root, or nil if dir has no intact one. It removes all others.
+func openIndex(dir string, root pack.Digest) *index {
+	if dir == "" {
+		return nil
+	}
+	files, _ := os.ReadDir(dir) // without an index, a save reads every file
+	for _, f := range files {
+		if f.Name() != root.String() {
+			_ = os.Remove(filepath.Join(dir, f.Name())) // the next save tries again
+		}
+	}
+	f, err := os.Open(filepath.Join(dir, root.String()))
+	if err != nil {
+		return nil
+	}
+	x := &index{file: f, files: inodeTable[int64]{}}
+	if !x.verify(root) || !x.findFiles() {
+		x.close()
+		return nil
+	}
+	return x
+}
+
+func (x *index) close() {
+	if x != nil {
+		x.file.Close()
+	}
+}
+
+func newIndexHash() hash.Hash {
+	sum := sha256.New()
+	sum.Write([]byte(indexVersion))
+	return sum
+}
+
+func (x *index) verify(root pack.Digest) (isIntact bool) {
+	info, err := x.file.Stat()
+	if err != nil {
+		return false
+	}
+	x.size = info.Size() - sha256.Size
+	sum := newIndexHash()
+	if _, err := io.CopyN(sum, x.file, x.size); err != nil {
+		return false
+	}
+	sum.Write(root[:])
+	recorded, err := io.ReadAll(x.file)
+	return err == nil && bytes.Equal(recorded, sum.Sum(nil))
+}
+
+func (x *index) findFiles() (isReadable bool) {
+	r := newReader(x.file, x.size)
+	for r.offset() < x.size && r.err == nil {
+		r.key()
+		offset := r.offset()
+		if e := r.attributes(); e.hasContent() && e.link == 0 {
+			*x.files.at(e.inode.number) = offset
+		}
+	}
+	x.lookup = r
+	return r.err == nil
+}
+
+// entries returns the records in the order of their keys. x may be nil.
+func (x *index) entries() *stream {
+	if x == nil {
+		return noEntries(nil)
+	}
+	return &stream{read: newReader(x.file, x.size).record}
+}
+
+// findFile returns the record that has the inode number of e, wherever that was, or nil. x may be nil.
+func (x *index) findFile(e *entry) (*entry, error) {
+	if x == nil || !e.hasContent() {
+		return nil, nil
+	}
+	offset := *x.files.at(e.inode.number)
+	if offset == 0 {
+		return nil, nil
+	}
+	x.lookup.seek(offset)
+	was := x.lookup.attributes()
+	return was, x.lookup.err
+}
+
+// indexWriter writes a new index. A save succeeds without one, so its errors are kept for commit.
+type indexWriter struct {
+	dir     string
+	file    *os.File // nil if there is to be no index, or it could not be created
+	space   *reservation
+	out     *bufio.Writer
+	sum     hash.Hash
+	scratch []byte
+	err     error
+}
+
+const stagedIndex = "staged"
+
+// newIndexWriter returns a writer that does nothing if dir is "". The caller must call close.
+func newIndexWriter(dir string, space *reservation) *indexWriter {
+	w := &indexWriter{dir: dir, space: space, sum: newIndexHash()}
+	if dir == "" {
+		return w
+	}
+	w.file, w.err = os.OpenFile(filepath.Join(dir, stagedIndex), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	w.out = bufio.NewWriterSize(w.file, 64<<10)
+	return w
+}
+
+func (w *indexWriter) add(e *entry) {
+	if w.file != nil {
+		w.scratch = appendRecord(w.scratch[:0], e)
+		w.sum.Write(w.scratch)
+		w.write(w.scratch)
+	}
+}
+
+func (w *indexWriter) write(p []byte) {
+	if w.err == nil {
+		w.err = w.space.add(int64(len(p)))
+	}
+	if w.err == nil {
+		_, w.err = w.out.Write(p)
+	}
+}
+
+// commit makes the records the index of the tree with that root. It syncs nothing, because an index that a power cut
+// has torn does not match its checksum.
+func (w *indexWriter) commit(root pack.Digest) error {
+	if w.dir == "" {
+		return nil
+	}
+	w.sum.Write(root[:])
+	w.write(w.sum.Sum(nil))
+	if w.err == nil {
+		w.err = w.out.Flush()
+	}
+	if w.err == nil {
+		w.err = unix.Rename(w.file.Name(), filepath.Join(w.dir, root.String()))
+	}
+	return fileError("write the index", w.err)
+}
+
+func (w *indexWriter) close() {
+	if w.file != nil {
+		w.file.Close()
+		_ = os.Remove(w.file.Name()) // unless commit has renamed it
+	}
+}
+
+// errNotRestored means that an upper directory differs from the tree that it was restored from.
+var errNotRestored = errors.New("the restore has left something out")
+
+// WriteIndex writes into dir the index of an upper directory that [Restore] has just created from a tree. Nothing may
+// write to it until it returns. It reads no file's data.
+//
+// If the restore has left something out because of damage, it writes no index. The next save then stores what there is.
+func WriteIndex(ctx context.Context, s Stack, dir string, restored Tree) error {
+	defer awaitTick(time.Now())
+	openIndex(dir, pack.Digest{}).close() // this removes the indexes of earlier content
+	w := newIndexWriter(dir, &reservation{})
+	defer w.close()
+	err := indexRestored(ctx, s, restored, w)
+	if errors.Is(err, errNotRestored) || errors.Is(err, ErrDamaged) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return w.commit(restored.Root)
+}
+
+// indexRestored takes each entry's attributes from the disk, where its owner may be another, and its stored form from
+// the tree.
+func indexRestored(ctx context.Context, s Stack, restored Tree, w *indexWriter) error {
+	tree, err := openTree(ctx, restored)
+	if err != nil {
+		return err
+	}
+	saved := tree.entries(ctx)
+	defer saved.close()
+	upper := newUpper(s)
+	err = upper.walk(ctx, func(e *entry) error {
+		was := saved.pop()
+		if saved.err != nil {
+			return saved.err
+		}
+		if was == nil || !isRestoredFrom(e, was) {
+			return errNotRestored
+		}
+		e.covers, e.same = was.covers, was.same
+		if e.hasContent() {
+			e.stored = was.stored
+		}
+		if len(was.xattrs) > 0 || was.target != "" {
+			if err := upper.load(e); err != nil {
+				return err
+			}
+		}
+		w.add(e)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if saved.peek() != nil {
+		return errNotRestored
+	}
+	return saved.err
+}
+
+// isRestoredFrom reports whether an entry of the disk is what a restore creates for one of a tree.
+func isRestoredFrom(e, was *entry) bool {
+	if e.key != was.key || e.repeated != was.repeated {
+		return false
+	}
+	if was.repeated { // the tree has the attributes only at the first name
+		return true
+	}
+	isMerged := e.xattr(xattrOpaque) == ""
+	wasMerged := was.xattr(xattrOpaque) == ""
+	return e.is(was.mode&typeMask) && e.size == was.size && isMerged == wasMerged
+}
+
+// awaitTick returns once every new ctime is later than t. The kernel takes them from a clock that lags by some
+// milliseconds.
+func awaitTick(t time.Time) {
+	for {
+		var coarse unix.Timespec
+		err := unix.ClockGettime(unix.CLOCK_REALTIME_COARSE, &coarse)
+		if err != nil || coarse.Nano() > t.UnixNano() {
+			return
+		}
+		if time.Now().UnixNano() < t.UnixNano() { // the clock was set back
+			return
+		}
+		time.Sleep(time.Millisecond)
+	}
+}
