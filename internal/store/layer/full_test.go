@@ -1,6 +1,7 @@
 package layer_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -8,10 +9,12 @@ import (
 	"strings"
 	"testing"
 
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/test/soak"
 )
 
@@ -127,5 +130,44 @@ func heapGrowth() func() int64 {
 	return func() int64 {
 		most = max(most, live()-before)
 		return most
+	}
+}
+
+// samplingSink keeps no chunks, and calls sample for some of them.
+type samplingSink struct {
+	sample func() int64
+	puts   int
+}
+
+func (*samplingSink) Has(pack.Digest) bool { return false }
+
+func (s *samplingSink) Put(_ context.Context, chunk []byte) (pack.Digest, error) {
+	if s.puts%100 == 0 {
+		s.sample()
+	}
+	s.puts++
+	return pack.Sum(chunk), nil
+}
+
+func TestWithoutASlotASaveOfAHugeDirectoryNeitherWaitsNorTakesMuchMemory(t *testing.T) {
+	v, slots := newView(t), semaphore.NewWeighted(1)
+	v.stack.ListingSlots = slots
+	dir, long := v.stack.Upper.Fd(), strings.Repeat("n", 240)
+	create(t, v.stack.Upper.Path(), "f")
+	for i := range 20_000 {
+		check(t, unix.Linkat(dir, "f", dir, fmt.Sprint(i, long), 0))
+	}
+	var digests []pack.Digest
+	for _, hasSlot := range []bool{true, false} {
+		growth := heapGrowth()
+		result, err := layer.Save(t.Context(), &samplingSink{sample: growth}, v.stack, layer.SaveOptions{})
+		check(t, err)
+		digests = append(digests, result.Root)
+		if released := slots.TryAcquire(1); released != hasSlot || hasSlot != (growth() > 5<<20) {
+			t.Errorf("with a slot: %v; it is free: %v; the save took %d bytes", hasSlot, released, growth())
+		}
+	}
+	if digests[0] != digests[1] {
+		t.Error("the trees differ")
 	}
 }

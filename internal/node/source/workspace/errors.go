@@ -45,8 +45,12 @@ func explainOpen(name string, err error) error {
 // explainSave puts the error of a save or a release of the workspace with this name into words.
 func (m *Manager) explainSave(name string, err error) error {
 	switch {
-	case errors.Is(err, fsfreeze.ErrTimeout), errors.Is(err, fsfreeze.ErrBlocked):
-		return refuse(grant.CodeSaveFailed, "the writes to the workspace could not be paused and copied within %s: stop the process that keeps writing", m.cfg.MaxPause)
+	case errors.Is(err, fsfreeze.ErrTimeout):
+		return refuse(grant.CodeSaveFailed, "the save would have paused the writes to the workspace for more than %s, and is tried again in some minutes: "+
+			"stop the process that keeps writing to large files and request a save, or unmount the workspace, or have copyOnWrite.maxPause raised", m.cfg.MaxPause)
+	case errors.Is(err, fsfreeze.ErrBlocked):
+		return refuse(grant.CodeSaveFailed, "a write to the workspace has not returned within %s, so the save is tried again in some minutes: "+
+			"end the process that makes that write, and request a save", m.cfg.MaxPause)
 	case overlay.IsFull(err):
 		return refuse(grant.CodeNoSpace, "neither the node's disk nor the shared volume has room for the save: free space on the shared volume")
 	}

@@ -173,6 +173,8 @@ type Head interface {
 
 // SaveOptions configures Head.Save.
 type SaveOptions struct {
+	// Changes is what Store.Compare has just returned, or 0.
+	Changes int64
 	// ReadOnly is true if nothing can write to the copy. The save then needs no freeze, and no space on the node.
 	ReadOnly bool
 	Progress func(written, total int64)

@@ -110,7 +110,8 @@ func (w *workspace) save(ctx context.Context, layers Layers, kind saveKind) (gra
 	if w.isStillFull(ctx, changed) {
 		return grant.Checkpoint{}, storage.ErrFull
 	}
-	checkpoint, err := w.commit(ctx, head, layers, SaveOptions{ReadOnly: kind == finalSave, Progress: w.reportProgress(grant.Progress{})})
+	o := SaveOptions{Changes: changed, ReadOnly: kind == finalSave, Progress: w.reportProgress(grant.Progress{})}
+	checkpoint, err := w.commit(ctx, head, layers, o)
 	w.lastFull = fullStore{}
 	if errors.Is(err, storage.ErrFull) {
 		w.noteFull(ctx, changed)

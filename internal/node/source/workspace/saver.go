@@ -24,7 +24,9 @@ func (w *workspace) startSaver(lastSave time.Time) {
 
 func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
 	clock := w.manager.host.Clock
-	untilSave := func() time.Duration { return lastSave.Add(w.currentInterval()).Sub(clock.Now()) }
+	untilSave := func() time.Duration {
+		return max(lastSave.Add(w.currentInterval()).Sub(clock.Now()), w.untilNextPause())
+	}
 	var backoff time.Duration // 0 unless the last step has failed
 	for {
 		retrying := backoff > 0
@@ -38,7 +40,8 @@ func (w *workspace) runSaver(ctx context.Context, lastSave time.Time) {
 		}
 		due := untilSave() <= 0
 		task := lookForTakeover
-		if due || retrying {
+		mayRetry := retrying && w.untilNextPause() == 0
+		if due || mayRetry {
 			task = savePeriodically
 		}
 		err := panics.CatchAndLog(w.manager.cfg.Log, func() error { return w.step(ctx, task) })
@@ -120,6 +123,7 @@ func (w *workspace) mustSaveAtOnce(ctx context.Context) bool {
 // failed.
 func (w *workspace) report(ctx context.Context, err error) error {
 	m := w.manager
+	w.notePause(err)
 	var failure error
 	if err != nil && ctx.Err() == nil {
 		m.cfg.Log.Warn("saving a workspace", "pod", w.pod, "workspace", w.currentKey().Workspace, "error", err)

@@ -38,6 +38,8 @@ type workspace struct {
 
 	// parent is the digest of the last checkpoint that is known to be committed, or "".
 	parent string
+	// pauseBackoff is the zero value unless a save has exceeded the limit on its pause since the last that succeeded.
+	pauseBackoff pauseBackoff
 	// wasTakenOver is true from Superseded or Recovering on, and so also in the Releasing that follows.
 	wasTakenOver bool
 	// interruptFinalSave cancels the final save, if one is running.

@@ -72,7 +72,8 @@ func (h head) save(ctx context.Context, to checkpoints.Writer, from workspace.La
 func (h head) write(ctx context.Context, to pack.Sink, parent pack.Digest, from workspace.Layers, o workspace.SaveOptions) (records.Checkpoint, error) {
 	var checkpoint records.Checkpoint
 	options := layer.SaveOptions{
-		Header: layer.Header{Base: h.writer.Base, Owner: h.writer.Owner}, Parent: parent, IndexDir: from.IndexDir(), Progress: o.Progress,
+		Header: layer.Header{Base: h.writer.Base, Owner: h.writer.Owner}, Parent: parent, IndexDir: from.IndexDir(),
+		Changes: o.Changes, Progress: o.Progress,
 		Omitted: func(path string, why layer.Reason) {
 			checkpoint.Omitted = fmt.Sprintf("%.100q was omitted because %s", path, why)
 		},
