@@ -76,6 +76,7 @@ func TestScripts(t *testing.T) {
 	_, sharer := s.User(t, "sharer", objects, delegates,
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list", "watch", "patch"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"secrets"}, Verbs: []string{"get", "create", "patch", "update", "delete"}})
+	_, editor := s.User(t, "editor", rbacv1.PolicyRule{APIGroups: group, Resources: []string{"workspaces"}, Verbs: []string{"get", "patch"}})
 	_, namespaced := s.User(t, "namespaced")
 	w := &world{api: s.Client(t), exportsRoot: exportstest.Start(t, s, io.Discard).Root}
 	drivers, err := newAgents(w, asker)
@@ -104,6 +105,7 @@ func TestScripts(t *testing.T) {
 			}, metav1.CreateOptions{})
 			return errors.Join(err, bound,
 				writeKubeconfig(namespaced, ns, filepath.Join(env.WorkDir, "namespaced")),
+				writeKubeconfig(editor, ns, filepath.Join(env.WorkDir, "editor")),
 				writeKubeconfig(user, ns, env.Getenv("KUBECONFIG")),
 				writeKubeconfig(ada, ns, filepath.Join(env.WorkDir, "ada")),
 				writeKubeconfig(s.Admin, ns, filepath.Join(env.WorkDir, "admin")),
