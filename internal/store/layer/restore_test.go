@@ -89,12 +89,12 @@ func readAll(t *testing.T, tree layer.Tree) map[string]error {
 	return map[string]error{"restore": restoreBeside(t, tree, nil), "export": exportErr}
 }
 
-// readLeniently calls the readers that continue after damage.
+// readLeniently calls the readers that continue after damage, and need no disk.
 func readLeniently(t *testing.T, tree layer.Tree) map[string]error {
 	_, walkErr := walk(t.Context(), tree)
 	_, _, visitErr := layer.VisitAll(t.Context(), layer.Content{Changes: tree, Snapshot: &tree, Base: &tree})
 	return map[string]error{
-		"restore what is intact": restoreBeside(t, tree, func(string) {}), "walk": walkErr, "visit": visitErr,
+		"walk": walkErr, "visit": visitErr,
 		"damaged paths": layer.DamagedPaths(t.Context(), tree, func(pack.Digest) bool { return false }, func(string) {}),
 		"export a file": layer.ExportFile(t.Context(), io.Discard, layer.Content{Changes: tree, Snapshot: &tree}, "d/f"),
 	}
@@ -127,6 +127,7 @@ func TestHostileTreesAreDamagedAndTouchNothingOutside(t *testing.T) {
 		for name, raw := range trees {
 			wantDamaged(t, name, readEntries(t.Context(), raw.tree()))
 			wantDamaged(t, name, readAll(t, raw.tree()))
+			wantOnlyRefusals(t, map[string]error{"restore what is intact": restoreBeside(t, raw.tree(), func(string) {})})
 			wantOnlyRefusals(t, readLeniently(t, raw.tree()))
 		}
 	}
@@ -302,6 +303,22 @@ func TestCancellationAndErrorsOfTheReceiverEndTheWalks(t *testing.T) {
 }
 
 func FuzzTree(f *testing.F) {
+	fuzzTrees(f, func(t *testing.T, tree layer.Tree) {
+		_, exportErr := layer.Export(t.Context(), io.Discard, layer.Content{Changes: tree}, false)
+		wantOnlyRefusals(t, map[string]error{"export": exportErr})
+		wantOnlyRefusals(t, readEntries(t.Context(), tree))
+		wantOnlyRefusals(t, readLeniently(t, tree))
+	})
+}
+
+func FuzzRestore(f *testing.F) {
+	fuzzTrees(f, func(t *testing.T, tree layer.Tree) {
+		wantOnlyRefusals(t, map[string]error{"restore": restoreBeside(t, tree, nil)})
+		wantOnlyRefusals(t, map[string]error{"restore what is intact": restoreBeside(t, tree, func(string) {})})
+	})
+}
+
+func fuzzTrees(f *testing.F, read func(*testing.T, layer.Tree)) {
 	f.Add(validTree().joined())
 	for _, trees := range []map[string]rawTree{hostileEntries(), hostileChunks(), hostileContent(), hostileForTheKernel()} {
 		for _, raw := range trees {
@@ -312,11 +329,10 @@ func FuzzTree(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, joined []byte) {
 		tree := rawTree(bytes.Split(joined, []byte(separator))).tree()
-		if h, _ := layer.ReadHeader(t.Context(), tree); h.Entries > 5000 || h.DiskBytes > 64<<20 {
-			return // a caller with limits refuses it
+		h, err := layer.ReadHeader(t.Context(), tree)
+		isWithinLimits := h.Entries <= 5000 && h.DiskBytes <= 64<<20 // a caller refuses any other
+		if err == nil && isWithinLimits {
+			read(t, tree)
 		}
-		wantOnlyRefusals(t, readEntries(t.Context(), tree))
-		wantOnlyRefusals(t, readAll(t, tree))
-		wantOnlyRefusals(t, readLeniently(t, tree))
 	})
 }
