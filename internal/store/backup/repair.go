@@ -13,7 +13,7 @@ import (
 
 // Repair reads every pack that a directory has in target, and replaces each damaged or missing one with its copy in
 // source, if that is intact. It changes no record, and so is safe while the workspace is mounted: a pack's name always
-// stands for the same bytes, and one that is pruned meanwhile is a leftover.
+// means the same bytes, and one that is pruned meanwhile is a leftover.
 //
 // Errors: ErrDamaged if a pack stays damaged, those of records.Series.Head, and those of the storages.
 func Repair(ctx context.Context, source, target storage.Storage, d Directory) (Result, error) {

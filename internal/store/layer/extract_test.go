@@ -174,7 +174,7 @@ func TestAnExtractionLeavesNothingOfADamagedFile(t *testing.T) {
 	shellIn(t, dir, `test "$(ls)" = other`)
 }
 
-// A name that exists already stands for one that the filesystem takes for another.
+// A name that exists already simulates one that the filesystem takes for another.
 func TestAnExtractionNeverWritesThroughAnExistingName(t *testing.T) {
 	v := newView(t)
 	create(t, v.path, "dir/f", "file", "other")
