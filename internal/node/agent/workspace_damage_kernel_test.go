@@ -229,7 +229,8 @@ func TestACopyThatHasTheFilesHealsTheStoreAlthoughItHasNoChanges(t *testing.T) {
 				}
 				await.Until(t, "the store is healed", func() bool {
 					head := headOf(n)
-					return len(head.Packs) > packs && !head.Damage.Exists()
+					// A missing pack also had the root of an older checkpoint, which no copy has.
+					return len(head.Packs) > packs && head.Damage.Count == 0 && !head.NeedsFullSave
 				})
 				suspend(p)
 				next := copyNodeBeside(t, n).RunningPod("next")
