@@ -53,6 +53,7 @@ func TestTheStatusOfAWorkspace(t *testing.T) {
 		"it is not saved without a working agent":            workspaceWithoutAgent,
 		"a recreated Node does not disarm the takeover":      nodeIsRecreated,
 		"a node with an empty disk gives it up":              nodeLosesItsDisk,
+		"one bad byte costs one file":                        oneByteIsDamaged,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
