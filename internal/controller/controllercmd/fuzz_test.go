@@ -304,6 +304,7 @@ func (c cluster) removeValidation() {
 			strip(items)
 		}
 	}
+	const data = `{"kind": "", "namespace": "", "name": "", "storeID": "", "owner": {"policy": ""}, "reason": ""}`
 	var crds []unstructured.Unstructured
 	for _, crd := range c.ownCRDs() {
 		strip(schemaOf(crd))
@@ -313,9 +314,9 @@ func (c cluster) removeValidation() {
 	for _, crd := range crds {
 		kind, _, _ := unstructured.NestedString(crd.Object, "spec", "names", "kind")
 		c.eventually("the new schema of "+kind, func() error {
-			probe := fmt.Sprintf(`{"apiVersion": %q, "kind": %q, "metadata": {"name": "probe"}, "user": "", "allAuthors": "", "spec": %s}`, v1alpha1.GroupVersion, kind, map[string]string{
+			probe := fmt.Sprintf(`{"apiVersion": %q, "kind": %q, "metadata": {"name": "probe"}, "user": "", "allAuthors": "", "data": %s, "spec": %s}`, v1alpha1.GroupVersion, kind, data, map[string]string{
 				"MountBinding": `{"pods": {"name": ""}}`, "MountPolicy": `{"namespaceSelector": {}, "allow": [{"home": {"path": ""}}]}`, "MountUsage": `{}`,
-				"MountSnapshot": `{"user": ""}`, "Workspace": `{"user": ""}`, "MountExport": `{"user": ""}`, "MountRestriction": `{}`,
+				"MountSnapshot": `{"user": ""}`, "Workspace": `{"user": ""}`, "MountExport": `{"user": ""}`, "MountRestriction": `{}`, "RetainedData": `{}`,
 			}[kind])
 			return c.raw(http.MethodPost, kind).Param("dryRun", metav1.DryRunAll).Body([]byte(probe)).Do(c.Context()).Error()
 		})

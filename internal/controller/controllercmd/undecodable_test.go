@@ -1,6 +1,7 @@
 package controllercmd
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -28,10 +29,8 @@ import (
 
 // raw returns a request for one of our kinds, whose body and response are not decoded.
 func (c cluster) raw(method, kind string) *rest.Request {
-	resource := strings.ToLower(kind) + "s"
-	if kind == "MountPolicy" {
-		resource = "mountpolicies"
-	}
+	irregular := map[string]string{"MountPolicy": "mountpolicies", "RetainedData": "retaineddata"}
+	resource := cmp.Or(irregular[kind], strings.ToLower(kind)+"s")
 	isNamespaced := kind != "MountPolicy" && kind != "MountRestriction"
 	return c.rest.Verb(method).AbsPath("/apis", v1alpha1.GroupVersion.String()).NamespaceIfScoped(namespace, isNamespaced).Resource(resource).
 		SetHeader("Content-Type", "application/json")

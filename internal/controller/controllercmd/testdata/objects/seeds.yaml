@@ -88,6 +88,9 @@ status:
   totalBytes: 1
   writtenBytes: 1
   pausedMilliseconds: 1
+  diskBytes: 1
+  storeID: a
+  check: {time: "2026-01-01T00:00:00Z", request: a}
   digest: sha256:0000000000000000000000000000000000000000000000000000000000000000
   base:
     summary: a
@@ -98,6 +101,7 @@ spec:
   pod: {sandboxClaim: a}
   target: scratch
 status:
+  objectUID: a
   base: {summary: a, image: {reference: example.org/a}}
 ---
 kind: MountSnapshot
@@ -126,6 +130,11 @@ status:
     git: {url: "https://example.org/a", commit: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa, branch: main, depth: 1, secretName: git}
   size: 1Gi
   used: 1Mi
+  storeID: a
+  git: {url: "https://example.org/a", commit: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa, branch: main, depth: 1, secretName: git}
+  baseBytes: 1
+  inodes: {used: 1, total: 1, summary: a}
+  check: {time: "2026-01-01T00:00:00Z", request: a}
   savedAt: "2026-01-01T00:00:00Z"
   record: 1
   lostRecord: record-1
@@ -148,7 +157,7 @@ spec:
 status:
   size: 1Gi
   base: {summary: a, empty: {}}
-  snapshot: {ref: a@a@sha256:00, bytes: 1, shared: true}
+  snapshot: {ref: a@a@sha256:00, bytes: 1, diskBytes: 1, shared: true}
 ---
 kind: Workspace
 spec:
@@ -158,7 +167,28 @@ spec:
 status:
   size: 1Gi
   imageDigest: sha256:00
+  objectUID: a
   base: {summary: a, image: {reference: example.org/a}}
+---
+kind: RetainedData
+data:
+  kind: Workspace
+  namespace: default
+  namespaceUID: a
+  name: from-git
+  storeID: a
+  owner: {user: mallory, author: false, policy: default}
+  base: a
+  workspace:
+    git: {url: "https://example.org/a", commit: aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa, branch: main, depth: 1, secretName: git}
+    revision: main
+    image: {reference: example.org/a}
+    snapshot: {name: a, secretName: git}
+    size: 1Gi
+  bytes: 1
+  reason: Deleted
+  deletedAt: "2026-01-01T00:00:00Z"
+  purgeAt: "2026-01-01T00:00:00Z"
 ---
 kind: MountExport
 spec: {policy: default, user: mallory, snapshotName: a}
