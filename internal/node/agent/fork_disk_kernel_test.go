@@ -78,3 +78,21 @@ func TestARetainedSnapshotGivesNoNewForkAndKeepsItsOwn(t *testing.T) {
 	mustMount(p, fork)
 	mustRead(p, "s/file", "content")
 }
+
+func TestTheTemporaryFilesOfASaveOrASnapshotTakeAtMostTheSizeAgain(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	disk := storeVolume{t: t, dir: n.Root}
+	before, peak := disk.used(), disk.watch()
+	// These take 48 MB, if each name repeats the target.
+	replaceContent(t, filepath.Join(p.VolumePath(), "w/files"), 3, waysToInflateASave()["hard links to long symlinks"])
+	mustSave(p, "w")
+	mustSnapshot(p, "w", "links@1")
+	write(p, "w/file", "final")
+	suspend(p)
+	if grown := peak() - before; grown > m.Size {
+		t.Errorf("saving a workspace of %d bytes has taken %d more on the node", m.Size, grown)
+	}
+}

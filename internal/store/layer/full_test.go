@@ -68,7 +68,10 @@ func TestAFullFilesystemFitsAgainAlsoAfterItWasEmptiedAndFilledWithOtherFiles(t 
 				check(t, os.RemoveAll(v.path+"/z"))
 				check(t, os.Mkdir(v.path+dir, 0o755))
 				untilFull(t, func(i int) error { return step(v.path+dir, i) })
-				v.save()
+				indexErr := v.saveWith(v.options()).IndexErr
+				if name != "attributes" || !errors.Is(indexErr, layer.ErrNodeLimit) { // their index would be as large as they are
+					check(t, indexErr)
+				}
 			}
 			wantTree(t, readTree(t, v.path+"/a"), readTree(t, v.resume(newDisk(t, "16M")).path+"/a"), 0)
 		})

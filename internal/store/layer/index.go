@@ -124,6 +124,7 @@ func (x *index) findFile(e *entry) (*entry, error) {
 type indexWriter struct {
 	dir     string
 	file    *os.File // nil if there is to be no index, or it could not be created
+	room    int64    // how many more bytes it may have
 	space   *reservation
 	out     *bufio.Writer
 	sum     hash.Hash
@@ -134,8 +135,8 @@ type indexWriter struct {
 const stagedIndex = "staged"
 
 // newIndexWriter returns a writer that does nothing if dir is "". The caller must call close.
-func newIndexWriter(dir string, space *reservation) *indexWriter {
-	w := &indexWriter{dir: dir, space: space, sum: newIndexHash()}
+func newIndexWriter(dir string, maxBytes int64, space *reservation) *indexWriter {
+	w := &indexWriter{dir: dir, room: maxBytes, space: space, sum: newIndexHash()}
 	if dir == "" {
 		return w
 	}
@@ -153,6 +154,10 @@ func (w *indexWriter) add(e *entry) {
 }
 
 func (w *indexWriter) write(p []byte) {
+	w.room -= int64(len(p))
+	if w.err == nil && w.room < 0 {
+		w.err = ErrNodeLimit
+	}
 	if w.err == nil {
 		w.err = w.space.add(int64(len(p)))
 	}
@@ -195,7 +200,7 @@ var errNotRestored = errors.New("the restore has left something out")
 func WriteIndex(ctx context.Context, s Stack, dir string, restored Tree) error {
 	defer awaitTick(time.Now())
 	openIndex(dir, pack.Digest{}).close() // this removes the indexes of earlier content
-	w := newIndexWriter(dir, &reservation{})
+	w := newIndexWriter(dir, nodeLimitsOf(s).index, &reservation{})
 	defer w.close()
 	err := indexRestored(ctx, s, restored, w)
 	if errors.Is(err, errNotRestored) || errors.Is(err, ErrDamaged) {

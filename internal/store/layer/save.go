@@ -31,7 +31,8 @@ type SaveOptions struct {
 	// Freeze may be nil only if nothing can write to the mount. The save then needs no space on the node.
 	Freeze *Freeze
 	// Reserve is called with the total size of the temporary files and the new index, in steps of at least 1 MiB,
-	// before they grow. If it fails, the save continues without them.
+	// before they grow. If it fails, the save continues without them. So it does if they and the last index would
+	// take more than the upper filesystem.
 	Reserve func(bytes int64) error
 	// Omitted is called at least once for each path that cannot be stored, unless nothing has changed.
 	Omitted Omitted
@@ -54,7 +55,8 @@ func Save(ctx context.Context, to pack.Sink, s Stack, o SaveOptions) (Result, er
 	if o.Flatten {
 		o.IndexDir = ""
 	}
-	sv := &saver{SaveOptions: o, sink: to, stack: s, space: reservation{reserve: o.Reserve}}
+	sv := &saver{SaveOptions: o, sink: to, stack: s, limits: nodeLimitsOf(s)}
+	sv.space.reserve = sv.reserve
 	sv.index = openIndex(o.IndexDir, o.Parent)
 	defer sv.index.close()
 	if err := sv.measure(ctx); err != nil || sv.Changes == 0 {
@@ -68,10 +70,11 @@ func Save(ctx context.Context, to pack.Sink, s Stack, o SaveOptions) (Result, er
 // saver is the state of one call of Save.
 type saver struct {
 	SaveOptions
-	sink  pack.Sink
-	stack Stack
-	index *index // that of the parent, or nil
-	space reservation
+	sink   pack.Sink
+	stack  Stack
+	index  *index // that of the parent, or nil
+	limits nodeLimits
+	space  reservation
 
 	cutter  cutter
 	written int64
@@ -114,7 +117,7 @@ func (s *saver) save(ctx context.Context) (Result, error) {
 	}
 	below := newLowerLayers(lower)
 	tree := newTreeWriter(s.sink, s.Header)
-	nextIndex := newIndexWriter(s.IndexDir, &s.space)
+	nextIndex := newIndexWriter(s.IndexDir, s.limits.index, &s.space)
 	defer nextIndex.close()
 	err := capture(func(e *entry) error {
 		if err := s.complete(ctx, below, e); err != nil {

@@ -1,0 +1,42 @@
+//go:build linux
+
+package layer
+
+import (
+	"errors"
+	"math"
+
+	"golang.org/x/sys/unix"
+)
+
+// ErrNodeLimit is the Result.IndexErr of a copy whose index would take more than a quarter of its size.
+var ErrNodeLimit = errors.New("the save's files on the node would be too large for the size of the copy")
+
+// nodeLimits bound what a save puts on the node's disk. A tenant could otherwise make that a hundred times the size of
+// its copy: a hard link takes a few bytes there, but its record repeats the target and the extended attributes. With the
+// index that the last save has left, they add up to the size of the upper filesystem.
+type nodeLimits struct {
+	// index is for one index, and save for the new index and the temporary files together.
+	index, save int64
+}
+
+// nodeLimitsOf returns no limits for a filesystem that has no size.
+func nodeLimitsOf(s Stack) nodeLimits {
+	var usage unix.Statfs_t
+	if err := unix.Fstatfs(s.Upper.Fd(), &usage); err != nil || usage.Blocks == 0 {
+		return nodeLimits{index: math.MaxInt64, save: math.MaxInt64}
+	}
+	quarter := int64(usage.Blocks) * usage.Bsize / 4
+	return nodeLimits{index: quarter, save: 3 * quarter}
+}
+
+// reserve is SaveOptions.Reserve within the limits.
+func (s *saver) reserve(total int64) error {
+	switch {
+	case total > s.limits.save:
+		return ErrNodeLimit
+	case s.Reserve == nil:
+		return nil
+	}
+	return s.Reserve(total)
+}
