@@ -203,8 +203,20 @@ func (c *MountBindings) completeTemplate(ctx context.Context, m v1alpha1.Mount, 
 		return nil
 	}
 	resolved, err := ResolveRevision(ctx, v1alpha1.Mount{Target: m.Target, Git: t.Git, CopyOnWrite: &v1alpha1.CopyOnWrite{}})
+	if err != nil && c.hasRetainedWorkspace(ctx, current.Namespace, m.Workspace.Name) {
+		t.Git.Commit = v1alpha1.UnresolvedCommit // retained data has its base too
+		return nil
+	}
 	t.Git = resolved.Git
 	return err
+}
+
+// hasRetainedWorkspace reports whether a deleted workspace of this name is known to have retained data.
+func (c *MountBindings) hasRetainedWorkspace(ctx context.Context, namespace, name string) bool {
+	retained, _ := NewRetained(c.api).List(ctx, namespace)
+	return slices.ContainsFunc(retained, func(r v1alpha1.RetainedData) bool {
+		return r.Data.Kind == v1alpha1.RetainedWorkspace && r.Data.Name == name
+	})
 }
 
 // mountAt returns the mount that a binding's spec has at target, or false.

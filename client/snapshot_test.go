@@ -60,8 +60,8 @@ func snapshot(ready metav1.ConditionStatus, reason string, written int64) *v1alp
 	return &v1alpha1.MountSnapshot{
 		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "deps", UID: "uid-1"},
 		Status: v1alpha1.MountSnapshotStatus{
-			Conditions:   []metav1.Condition{{Type: "Ready", Status: ready, Reason: reason}},
-			StoreID: "id-1", WrittenBytes: written, TotalBytes: 100, Digest: "sha256:" + strings.Repeat("a", 64),
+			Conditions: []metav1.Condition{{Type: "Ready", Status: ready, Reason: reason}},
+			StoreID:    "id-1", WrittenBytes: written, TotalBytes: 100, Digest: "sha256:" + strings.Repeat("a", 64),
 			Base: &v1alpha1.SnapshotBase{Git: &v1alpha1.GitSource{URL: "https://example.org/app", Commit: commit}},
 		},
 	}

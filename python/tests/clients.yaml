@@ -93,6 +93,14 @@
     - {do: delete the workspace, workspace: null}
     - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed, workspace: {base: unknown}}
 
+- name: retained files are adopted without the Git server
+  steps:
+    - {mount: {revision: main, size: 64Mi}}
+    - {unmount: work}
+    - {delete: retain, workspace: null, retained: 1}
+    - {do: remove git}
+    - {mount: {revision: main}, pod: two, workspace: {base: first, adopted: true}, retained: 0}
+
 - name: retained files are adopted by their owner, also after the branch has moved
   steps:
     - {mount: {revision: main, size: 64Mi}}

@@ -24,7 +24,7 @@ from ._bindings import (
     template_of,
 )
 from ._copies import unmounted_copies
-from ._errors import ApiError, NodeMountsError, invalid_argument, mount_error, timeout_error
+from ._errors import ApiError, GitError, NodeMountsError, invalid_argument, mount_error, timeout_error
 from ._export import Export
 from ._mounts import COMMIT, Fork, Git, Mount, Workspace
 from ._retained import Retained
@@ -171,7 +171,12 @@ class Operations:
         if await self.workspaces.is_opened(mount.name, scope.namespace):  # so a resume needs no Git server
             template["git"]["commit"] = UNRESOLVED_COMMIT
             return
-        resolved = await self._resolve(repository)
+        try:
+            resolved = await self._resolve(repository)
+        except GitError:
+            if not await self.workspaces.is_retained(mount.name, scope.namespace):
+                raise
+            resolved = {"commit": UNRESOLVED_COMMIT}  # retained data has its base too
         template["git"]["commit"] = resolved["commit"]
         if "branch" in resolved:
             template["git"].setdefault("branch", resolved["branch"])

@@ -9,7 +9,7 @@ from datetime import datetime
 
 from kubernetes.utils import parse_quantity
 
-from ._api import WORKSPACES, Api, find_condition, ready_condition, unless_not_found
+from ._api import RETAINED, WORKSPACES, Api, find_condition, ready_condition, unless_not_found
 from ._errors import ApiError, WorkspaceWarning, mount_error, timeout_error
 from ._retained import Deletion, until_deleted
 from ._scope import split_name, who_am_i
@@ -34,6 +34,13 @@ class Workspaces:
         """Reports whether a node is known to have had the workspace, whose base is then final."""
         o = await self._find(name, namespace)
         return o is not None and any(key in o["status"] for key in ("record", "lostRecord", "adopted"))
+
+    async def is_retained(self, name: str, namespace: str) -> bool:
+        """Reports whether a deleted workspace of this name is known to have retained data."""
+        with suppress(ApiError):
+            retained = [o["data"] for o in await self._api.list(RETAINED, namespace, "")]
+            return any(data["kind"] == "Workspace" and data["name"] == name for data in retained)
+        return False
 
     async def require(self, name: str, namespace: str, target: str) -> None:
         """Raises WorkspaceNotFound unless the workspace exists."""
