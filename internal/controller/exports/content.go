@@ -83,11 +83,23 @@ func describe(stored v1alpha1.Checked, content *checkpoints.Opened) (warnings []
 		}
 		return nil, nil
 	}
+	if !showsURL(stored.(*v1alpha1.Workspace), content.Head.Base) {
+		return nil, errors.New("the workspace's status does not show the URL of its base yet: repeat the export")
+	}
 	if content.Head.IsOpen() {
 		savedAt := content.Checkpoint.SavedAt.Format(time.RFC3339)
 		warnings = append(warnings, fmt.Sprintf("this is the save of %s, and the Pod %s may have later changes", savedAt, content.Head.Writer.Pod))
 	}
 	return warnings, nil
+}
+
+// showsURL reports whether the policy was checked against the URL that has served a stored base.
+func showsURL(w *v1alpha1.Workspace, stored grant.Base) bool {
+	if stored.Kind != grant.KindGit {
+		return true
+	}
+	shown := w.Status.Base
+	return shown != nil && shown.Git != nil && shown.Git.URL == stored.Source
 }
 
 // explain puts an error of reading an object's data into words. After damage, it has all of that data checked.
