@@ -29,6 +29,9 @@ var (
 	ErrOtherURL = errors.New("the stored Git base came from another URL")
 )
 
+// IsCommit reports whether a base is one that the store holds.
+func IsCommit(base grant.Base) bool { return base.Kind == grant.KindGit }
+
 // Checkouts is the node's cache of checkouts.
 type Checkouts interface {
 	// Dir returns the checkout that the copy with this name has under this key, or "" if the node has lost it.

@@ -41,7 +41,7 @@ func (f *Forks) Open(ctx context.Context, rec overlay.Record) (overlay.Snapshot,
 	if err != nil {
 		return overlay.Snapshot{}, err
 	}
-	from := unpacked.Source{Series: series, Layer: content, CoversBase: rec.Base.Kind != grant.KindEmpty}
+	from := unpacked.Source{Series: series, Layer: content, CoversBase: rec.Base.Source != ""}
 	dir, err = f.Trees.Get(ctx, rec, from)
 	if errors.Is(err, layer.ErrDamaged) && unpacked.AcceptsDamage(ctx, f.Store, rec) {
 		dir, err = f.Trees.GetIntactFiles(ctx, rec, from)

@@ -114,7 +114,7 @@ func (t *Taker) ensureStored(ctx context.Context, from origin, r Request) (grant
 	var result layer.Result
 	head, err = checkpoints.CreateSnapshot(ctx, series, cmp.Or(r.MaxBytes, pack.NoLimit), func(draft *checkpoints.Draft) error {
 		draft.Base = from.Base
-		if from.Base.Kind == grant.KindGit && !r.WithoutBase {
+		if gitbase.IsCommit(from.Base) && !r.WithoutBase {
 			if err := t.addGitBase(ctx, draft, from); err != nil {
 				return err
 			}
