@@ -38,6 +38,7 @@ func TestTwoNodes(t *testing.T) {
 	run("a Pod saves while an autoscaler evicts", autoscalerEvicts)
 	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
 	run("a replaced Workspace keeps its files", replacedWorkspaceKeepsItsFiles)
+	run("a workspace outlives its Git server", workspaceOutlivesItsGitServer)
 	if !soak.Enabled() {
 		return
 	}

@@ -14,7 +14,7 @@ import (
 
 const firstURL = "https://example.org/first"
 
-func onGit(s *v1alpha1.WorkspaceSpec) {
+func onFirstURL(s *v1alpha1.WorkspaceSpec) {
 	s.Git = &v1alpha1.GitSource{URL: firstURL, Commit: strings.Repeat("a", 40)}
 }
 
@@ -58,7 +58,7 @@ func (f *workspaces) expectBaseLimit(w *v1alpha1.Workspace, want int64) {
 
 func gitBaseIsCharged(f *workspaces) {
 	p := f.useGitPolicy()
-	w := f.createWorkspace("16Mi", onGit)
+	w := f.createWorkspace("16Mi", onFirstURL)
 	f.expectBaseLimit(w, 16<<20)
 	f.open(w, "a")
 	f.reportOn(w, "a", grant.WorkspaceReport{})
@@ -66,7 +66,7 @@ func gitBaseIsCharged(f *workspaces) {
 
 	f.changeHead(w, func(head *records.Record) { head.BaseNeeds = 40 << 20 })
 	f.expectBaseLimit(w, 40<<20)
-	f.expectCondition(f.createWorkspace("16Mi", onGit), ready, v1alpha1.ReasonLimitExceeded, "88Mi")
+	f.expectCondition(f.createWorkspace("16Mi", onFirstURL), ready, v1alpha1.ReasonLimitExceeded, "88Mi")
 
 	f.changeHead(w, func(head *records.Record) { head.BaseNeeds = 60 << 20 })
 	f.expectBaseLimit(w, 40<<20)
@@ -88,7 +88,7 @@ func gitBaseIsCharged(f *workspaces) {
 
 func gitBaseGetsNoRoomThatItsUserLacks(f *workspaces) {
 	f.useGitPolicy()
-	w := f.createWorkspace("32Mi", onGit)
+	w := f.createWorkspace("32Mi", onFirstURL)
 	f.expectCondition(w, ready, available, "")
 	if head := f.head(w); head.BaseLimit != noRoomForBase || w.Status.BaseBytes != 0 {
 		f.Fatalf("the base may take %d bytes, and is charged %d", head.BaseLimit, w.Status.BaseBytes)
@@ -99,7 +99,7 @@ func gitBaseGetsNoRoomThatItsUserLacks(f *workspaces) {
 }
 
 func gitBaseWithoutALimit(f *workspaces) {
-	w := f.createWorkspace("16Mi", onGit, func(s *v1alpha1.WorkspaceSpec) { s.User = "" })
+	w := f.createWorkspace("16Mi", onFirstURL, func(s *v1alpha1.WorkspaceSpec) { s.User = "" })
 	f.expectBaseLimit(w, 0)
 	f.expectCondition(w, saved, v1alpha1.ReasonStored, "")
 }
@@ -107,9 +107,11 @@ func gitBaseWithoutALimit(f *workspaces) {
 func gitURLCountsOnceServed(f *workspaces) {
 	const secondURL = "https://example.org/second"
 	p := f.useGitPolicy()
-	w := f.createWorkspace("16Mi", onGit)
+	w := f.createWorkspace("16Mi", onFirstURL)
 	f.open(w, "a")
+	base := f.head(w).Base
 	f.save(f.store.seriesOf(w), "file", 1)
+	f.changeHead(w, func(head *records.Record) { head.Base = base })
 	f.release(w, "a")
 	f.edit(w, func(s *v1alpha1.WorkspaceSpec) { s.SaveRequest = 1 })
 	f.expectCondition(w, saved, v1alpha1.ReasonBaseNotStored, "mount the workspace once more")
