@@ -351,8 +351,8 @@ type SnapshotSource struct {
 	//
 	// +required
 	Name ObjectName `json:"name,omitempty"`
-	// secretName names a Secret with credentials for a base that is a Git repository. Defaults to the Secret in the
-	// snapshot's status.base.
+	// secretName names a Secret with credentials for a Git base, which is needed only if the snapshot does not hold
+	// that, or if it is damaged. Defaults to the Secret in the snapshot's status.base.
 	//
 	// +optional
 	SecretName NameTemplate `json:"secretName,omitempty"`

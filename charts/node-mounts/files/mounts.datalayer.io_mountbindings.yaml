@@ -639,8 +639,8 @@ spec:
                             rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                         secretName:
                           description: |-
-                            secretName names a Secret with credentials for a base that is a Git repository. Defaults to the Secret in the
-                            snapshot's status.base.
+                            secretName names a Secret with credentials for a Git base, which is needed only if the snapshot does not hold
+                            that, or if it is damaged. Defaults to the Secret in the snapshot's status.base.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -842,8 +842,8 @@ spec:
                                     rule: self.matches(r'^[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*$')
                                 secretName:
                                   description: |-
-                                    secretName names a Secret with credentials for a base that is a Git repository. Defaults to the Secret in the
-                                    snapshot's status.base.
+                                    secretName names a Secret with credentials for a Git base, which is needed only if the snapshot does not hold
+                                    that, or if it is damaged. Defaults to the Secret in the snapshot's status.base.
                                   maxLength: 253
                                   minLength: 1
                                   type: string
