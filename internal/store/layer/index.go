@@ -197,6 +197,7 @@ var errNotRestored = errors.New("the restore has left something out")
 // write to it until it returns. It reads no file's data.
 //
 // If the restore has left something out because of damage, it writes no index. The next save then stores what there is.
+// Nor does it write one that is too large (see ErrNodeLimit).
 func WriteIndex(ctx context.Context, s Stack, dir string, restored Tree) error {
 	defer awaitTick(time.Now())
 	openIndex(dir, pack.Digest{}).close() // this removes the indexes of earlier content
@@ -209,7 +210,10 @@ func WriteIndex(ctx context.Context, s Stack, dir string, restored Tree) error {
 	if err != nil {
 		return err
 	}
-	return w.commit(restored.Root)
+	if err := w.commit(restored.Root); !errors.Is(err, ErrNodeLimit) {
+		return err
+	}
+	return nil
 }
 
 // indexRestored takes each entry's attributes from the disk, where its owner may be another, and its stored form from
