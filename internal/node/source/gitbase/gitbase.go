@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"sync"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
@@ -18,8 +19,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/unpacked"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
+
+// maxNamedBases is the size at which Bases.namedBases starts again empty.
+const maxNamedBases = 1024
 
 var (
 	// ErrNotStored means that the copy's directory in the store has no Git base.
@@ -50,6 +55,10 @@ type Bases struct {
 
 	// turns has a queue for each Pod, so that its limit sees each restore before the next begins.
 	turns turn.Queues
+
+	mu sync.Mutex // guards namedBases
+	// namedBases has the results of baseNamedBy, by the snapshot's digest.
+	namedBases map[pack.Digest]pack.Digest
 }
 
 // Restore returns a directory with the stored base of a workspace or a fork, and keeps it for the copy until
@@ -69,7 +78,7 @@ func (b *Bases) RestoreIntactFiles(ctx context.Context, rec overlay.Record) (dir
 
 func (b *Bases) restore(ctx context.Context, rec overlay.Record, get unpacked.GetFunc) (dir string, _ error) {
 	series := unpacked.Origin(b.Store, rec)
-	git, err := find(ctx, series, rec)
+	git, err := b.find(ctx, series, rec)
 	if err != nil {
 		return "", err
 	}
@@ -85,7 +94,7 @@ func (b *Bases) restore(ctx context.Context, rec overlay.Record, get unpacked.Ge
 }
 
 // find returns the stored base, if it is the one that the copy's grant names.
-func find(ctx context.Context, series records.Series, rec overlay.Record) (records.Layer, error) {
+func (b *Bases) find(ctx context.Context, series records.Series, rec overlay.Record) (records.Layer, error) {
 	head, err := series.Head(ctx)
 	switch {
 	case errors.Is(err, fs.ErrNotExist): // an existing fork outlives its snapshot
@@ -100,17 +109,38 @@ func find(ctx context.Context, series records.Series, rec overlay.Record) (recor
 		return head.Git, nil
 	}
 	// The digest in a fork's grant covers the snapshot's header, and through that its base.
-	content := records.Layer{Root: unpacked.RootOf(rec.SnapshotDir), Packs: head.Packs}
-	tree, closeTree := checkpoints.OpenLayer(series, content)
-	defer closeTree()
-	header, err := layer.ReadHeader(ctx, tree)
+	named, err := b.baseNamedBy(ctx, series, records.Layer{Root: unpacked.RootOf(rec.SnapshotDir), Packs: head.Packs})
 	if err != nil {
-		return records.Layer{}, fmt.Errorf("reading the snapshot's header: %w", err)
+		return records.Layer{}, err
 	}
-	if header.Git != head.Git.Root {
+	if named != head.Git.Root {
 		return records.Layer{}, fmt.Errorf("%w: the Git base does not have the digest that the snapshot names", layer.ErrDamaged)
 	}
 	return head.Git, nil
+}
+
+// baseNamedBy returns the digest of the Git base in a snapshot's header. It caches that, because reading one chunk takes
+// the indexes of all packs, which would slow down every fork.
+func (b *Bases) baseNamedBy(ctx context.Context, series records.Series, snapshot records.Layer) (pack.Digest, error) {
+	b.mu.Lock()
+	named, isCached := b.namedBases[snapshot.Root]
+	b.mu.Unlock()
+	if isCached {
+		return named, nil
+	}
+	tree, closeTree := checkpoints.OpenLayer(series, snapshot)
+	defer closeTree()
+	header, err := layer.ReadHeader(ctx, tree)
+	if err != nil {
+		return pack.Digest{}, fmt.Errorf("reading the snapshot's header: %w", err)
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.namedBases == nil || len(b.namedBases) >= maxNamedBases {
+		b.namedBases = map[pack.Digest]pack.Digest{}
+	}
+	b.namedBases[snapshot.Root] = header.Git
+	return header.Git, nil
 }
 
 // checkLimit bounds the restored bases of a Pod like its checkouts. Each was a checkout once, and no tenant can add to
