@@ -90,7 +90,7 @@ func requirePeers(b *testing.B, programs ...string) {
 	b.Helper()
 	for _, peer := range programs {
 		if _, err := exec.LookPath(peer); err != nil {
-			b.Fatalf("the report compares with %s, which is not installed. On Debian: apt-get install rclone sshfs openssh-server", peer)
+			b.Fatalf("the report compares with %s, which is not installed. On Debian: apt-get install rclone sshfs openssh-server restic zstd sqlite3 npm", peer)
 		}
 	}
 }

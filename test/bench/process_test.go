@@ -108,7 +108,7 @@ func (p *process) run(begun string, started chan<- error) {
 			waiting = false
 			close(p.begun)
 		}
-		if strings.Contains(lines.Text(), `"msg":"unpacking a snapshot"`) {
+		if strings.Contains(lines.Text(), `"msg":"unpacking a layer"`) {
 			p.unpacks.Add(1)
 		}
 		// The agent logs every grant; only what went wrong is worth keeping.

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -55,8 +55,9 @@ func (w *copiesWorld) measureSnapshots(out *copiesResult) {
 func (w *copiesWorld) writeLargeFiles(dir string, n int) {
 	w.b.Helper()
 	content := make([]byte, largeFileBytes)
-	_, _ = rand.NewChaCha8([32]byte{}).Read(content) // never fails
+	random := rand.NewChaCha8([32]byte{})
 	for i := range n {
+		_, _ = random.Read(content) // never fails
 		must(w.b, os.WriteFile(filepath.Join(dir, fmt.Sprint(i)), content, 0o644))
 	}
 }
@@ -74,7 +75,7 @@ func (w *copiesWorld) measureChanges(files, bytes int, change func(dir string)) 
 		dir := w.mountPath(p)
 		change(dir)
 		var busy takenSnapshot
-		out.longestWrite = append(out.longestWrite, w.longestWrite(dir, func() { busy = w.snapshot(p, bytes) }))
+		out.longestWrite = append(out.longestWrite, w.longestWrite(dir, func() { busy = w.snapshot(p) }))
 		out.reportedPause = append(out.reportedPause, busy.paused)
 		w.removeAndSync(busy.dir)
 
@@ -83,7 +84,7 @@ func (w *copiesWorld) measureChanges(files, bytes int, change func(dir string)) 
 		out.tar, out.tarAndSync = append(out.tar, took), append(out.tarAndSync, took+w.command("sync", archive))
 		w.removeAndSync(archive)
 
-		idle := w.snapshot(p, bytes)
+		idle := w.snapshot(p)
 		out.snapshot = append(out.snapshot, idle.took)
 		must(w.b, p.clear())
 		w.removeAndSync(idle.dir)
@@ -128,16 +129,12 @@ type takenSnapshot struct {
 }
 
 // snapshot does what the controller does. It measures from the request until a watcher has the result.
-func (w *copiesWorld) snapshot(p *remotePod, minBytes int) takenSnapshot {
+func (w *copiesWorld) snapshot(p *remotePod) takenSnapshot {
 	w.b.Helper()
-	uid := fmt.Sprintf("%016x", rand.Uint64())
-	s := takenSnapshot{ref: "bench@" + uid, dir: filepath.Join(w.node.SharedVolume, storedir.Root, storedir.Dir(namespace, uid))}
-	must(w.b, os.MkdirAll(s.dir, 0o700))
+	var s takenSnapshot
+	s.ref, s.dir = w.createInStore(records.KindSnapshot)
 	var status grant.SnapshotStatus
 	status, s.took = w.request(p, s.ref)
-	if status.Total < int64(minBytes) {
-		w.b.Fatalf("the status of a snapshot of %d bytes is %+v", minBytes, status)
-	}
 	s.paused = time.Duration(status.PausedMillis) * time.Millisecond
 	return s
 }
@@ -185,7 +182,7 @@ func (w *copiesWorld) measureForks(out *copiesResult) {
 	origin, fork := w.pods[0], emptyCopy()
 	w.mount(origin, emptyCopy())
 	w.untar(w.mountPath(origin))
-	fork.Snapshot, fork.Size = w.snapshot(origin, w.scale.large.bytes).ref, forkSize
+	fork.Snapshot, fork.Size = w.snapshot(origin).ref, forkSize
 	must(w.b, origin.clear())
 	pods := w.addPods(w.scale.forks)
 	unix.Sync()

@@ -52,7 +52,7 @@ func (r *report) workspaceTargets(w workspaceResult) {
 
 func (r *report) moves(all []moveResult) {
 	r.printf(`
-Moves to another node. Both archives are in the page cache.
+Moves to another node. The packs and the tar are in the page cache.
 
 - *final save*: from the revocation, just after the changes were written, until the workspace is released.
 - *resume*: from the grant until it is ready. The files are then verified by their digest, indexed and on the disk.

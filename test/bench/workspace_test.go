@@ -3,6 +3,7 @@ package bench
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -14,8 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/store/records"
+	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
 	"github.com/datalayer/node-mounts/test/await"
 )
 
@@ -76,11 +78,17 @@ type saveResult struct {
 // newWorkspace does what the controller does, and returns the entry and the directory on the claim.
 func (w *copiesWorld) newWorkspace(base grant.Mount) (m grant.Mount, dir string) {
 	w.b.Helper()
-	uid := fmt.Sprintf("%016x", rand.Uint64())
-	base.Workspace, dir = "bench@"+uid, filepath.Join(w.node.SharedVolume, storedir.Root, storedir.Dir(namespace, uid))
-	must(w.b, os.MkdirAll(dir, 0o700))
+	base.Workspace, dir = w.createInStore(records.KindWorkspace)
 	base.Size = workspaceSize
 	return base, dir
+}
+
+// createInStore commits the first record of a new object, and returns its name in a grant and its directory.
+func (w *copiesWorld) createInStore(kind records.Kind) (ref, dir string) {
+	w.b.Helper()
+	created := recordstest.Dir{Volume: w.node.SharedVolume, Namespace: namespace, Ref: fmt.Sprintf("bench@%016x", rand.Uint64())}
+	must(w.b, created.Create(w.b.Context(), kind))
+	return created.Ref, created.Path()
 }
 
 // addOtherNode returns a world with the same cluster and claim, and one Pod.
@@ -153,24 +161,31 @@ func (w *copiesWorld) measureMoves(other *copiesWorld, files, bytes int, change 
 	return out
 }
 
-// storedBy returns the size of the files that change creates or changes in dir, and with them that of dir itself.
+// fileSizes returns the size of each regular file beneath dir.
+func (w *copiesWorld) fileSizes(dir string) map[string]int64 {
+	w.b.Helper()
+	sizes := map[string]int64{}
+	must(w.b, filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() {
+			return err
+		}
+		info, err := entry.Info()
+		if err != nil {
+			return err
+		}
+		sizes[path] = info.Size()
+		return nil
+	}))
+	return sizes
+}
+
+// storedBy returns the size of the files that change adds to dir. Neither the store nor restic changes a file.
 func (w *copiesWorld) storedBy(dir string, change func()) (bytes int64) {
 	w.b.Helper()
-	list := func() map[string]int64 {
-		paths, err := filepath.Glob(dir + "/*")
-		must(w.b, err)
-		sizes := map[string]int64{}
-		for _, path := range append(paths, dir) {
-			info, err := os.Stat(path)
-			must(w.b, err)
-			sizes[fmt.Sprint(path, info.ModTime())] = info.Size()
-		}
-		return sizes
-	}
-	before := list()
+	before := w.fileSizes(dir)
 	change()
-	for version, size := range list() {
-		if _, unchanged := before[version]; !unchanged {
+	for path, size := range w.fileSizes(dir) {
+		if _, existed := before[path]; !existed {
 			bytes += size
 		}
 	}

@@ -220,9 +220,12 @@ func (l *layers) CheckBase() error {
 	return nil
 }
 
+// FreezeStep is the name of the step in which a copy with writers is captured.
+const FreezeStep = "freeze"
+
 func (l *layers) WithFreeze(_ context.Context, capture func(*layer.Freeze, func(int64) error) error) error {
 	l.frozen = true
-	return capture(nil, nil)
+	return l.copy.step(FreezeStep, func() error { return capture(nil, nil) })
 }
 
 func (l *layers) Close() { l.upper.Close() }
