@@ -53,7 +53,8 @@ func newUpper(s Stack) *directory {
 	return d
 }
 
-// walk passes all entries to visit, and marks the further names of each file as repeated.
+// walk passes all entries to visit. The further names of a file have no attributes, as in a tree: a tenant can create
+// many of them for a few bytes each.
 func (d *directory) walk(ctx context.Context, visit sink) error {
 	defer func() {
 		if d.hasSlot {
@@ -62,10 +63,13 @@ func (d *directory) walk(ctx context.Context, visit sink) error {
 	}()
 	isSeen := inodeTable[bool]{}
 	return d.open(ctx, "").each(func(e *entry) error {
-		if e.link != 0 {
-			e.repeated = *isSeen.at(e.link)
-			*isSeen.at(e.link) = true
+		if e.link == 0 {
+			return visit(e)
 		}
+		if *isSeen.at(e.link) {
+			return visit(&entry{key: e.key, mode: typeFile, link: e.link, repeated: true})
+		}
+		*isSeen.at(e.link) = true
 		return visit(e)
 	})
 }

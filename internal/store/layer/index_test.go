@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -281,4 +282,18 @@ func TestAFinalSaveNeedsNeitherSpaceOnTheNodeNorTheBase(t *testing.T) {
 	create(t, v.path, "other")
 	v.save()
 	wantLines(t, diffLines(t, v.content()), "D gone", "R moved/ old/", "A new", "A other")
+}
+
+func TestTheFurtherNamesOfAFileTakeLittleOfTheIndex(t *testing.T) {
+	v := newView(t)
+	check(t, os.Symlink(strings.Repeat("t", 4095), v.path+"/link"))
+	for i := range 1000 {
+		check(t, os.Link(v.path+"/link", fmt.Sprint(v.path, "/link", i)))
+	}
+	v.save()
+	info, err := os.Stat(filepath.Join(v.indexDir, v.saved.Root.String()))
+	if check(t, err); info.Size() > 32<<10 {
+		t.Errorf("the index has %d bytes", info.Size())
+	}
+	v.wantResumable()
 }

@@ -94,7 +94,7 @@ func (d *directory) compare(e, lower *entry) *lowerFile {
 		return nil
 	}
 	isAlike := e.mode == lower.mode && e.size == lower.size && e.target == lower.target
-	e.covers, e.same = coversFile, isAlike && hasSameContent
+	e.covers, e.same = coversFile, isAlike && hasSameContent && !e.repeated
 	if !isAlike || !e.needsReading() {
 		return nil
 	}

@@ -28,13 +28,19 @@ func appendRecord(b []byte, e *entry) []byte {
 		flags |= recordRepeated
 	}
 	b = appendString(appendNumbers(b, uint64(len(parent))), name)
-	b = appendNumbers(b, flags, uint64(e.change), uint64(e.mode), uint64(e.uid), uint64(e.gid))
-	b = appendNumbers(b, uint64(e.seconds), uint64(e.nanos), uint64(e.size), e.link)
+	b = appendNumbers(b, flags, uint64(e.change), uint64(e.mode), e.link)
+	if e.isOnlyAName() {
+		return b
+	}
+	b = appendNumbers(b, uint64(e.uid), uint64(e.gid), uint64(e.seconds), uint64(e.nanos), uint64(e.size))
 	b = appendNumbers(b, e.inode.number, uint64(e.inode.ctime), uint64(e.stored.data), uint64(e.stored.blocks))
 	b = appendRef(b, e.stored)
 	b = appendString(b, e.target)
 	return appendXattrs(b, e.xattrs)
 }
+
+// isOnlyAName reports whether e takes nothing but its name on the disk, so that its record must be as small.
+func (e *entry) isOnlyAName() bool { return e.repeated || e.is(typeWhiteout) }
 
 // reader reads a file of the node. After an error, its calls return zero values.
 type reader struct {
@@ -146,12 +152,15 @@ func (r *reader) attributes() *entry {
 	e := &entry{covers: coverage(flags % recordSame), same: flags&recordSame != 0, repeated: flags&recordRepeated != 0}
 	e.change = change(r.number())
 	e.mode = uint32(r.number())
+	e.link = uint64(r.number())
+	if e.isOnlyAName() {
+		return e
+	}
 	e.uid = uint32(r.number())
 	e.gid = uint32(r.number())
 	e.seconds = r.number()
 	e.nanos = r.number()
 	e.size = r.number()
-	e.link = uint64(r.number())
 	e.inode.number = uint64(r.number())
 	e.inode.ctime = r.number()
 	e.stored.data = r.number()
