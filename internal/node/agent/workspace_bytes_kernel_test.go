@@ -142,6 +142,9 @@ func TestWhateverATenantWritesTheStoreHoldsAtMostThreeTimesTheSize(t *testing.T)
 			if strings.HasPrefix(name, "hard links") { // 64 MB, if each name repeats what the file has
 				count, rounds = soak.Size(4, 200), soak.Size(1, 4)
 			}
+			if name == "empty directories" { // they are slow to create, and a round stores only one MB
+				rounds = soak.Size(1, 60)
+			}
 			peak := volume.watch()
 			for round := range rounds {
 				mustMount(p, m)

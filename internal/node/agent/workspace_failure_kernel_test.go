@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -326,4 +327,51 @@ func TestAPowerCutDuringASaveLosesNoSyncedWriteOfAWorkspace(t *testing.T) {
 		awaitForgotten(p)
 		n.Restart() // without the cached image
 	}
+}
+
+//soak:also saves
+func TestAPowerCutDuringAPruneLosesNoCheckpoint(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.StopAgent()
+	root, claim := mountExt4(t, n.Root, "256M"), mountExt4(t, n.SharedVolume, "128M")
+	m := workspaceOf(enableCopyOnWrite(n), scratch("w"))
+	dir := inStore(n, workspaceRef)
+	listPacks := func() []string { paths, _ := filepath.Glob(dir.Path() + "/packs/*"); return paths }
+	files := map[string]string{}
+	for round := range soak.Size(2, 25) {
+		p := n.RunningPod(fmt.Sprint("pod", round))
+		mustMount(p, m)
+		mustReadAll(p, files)
+		maps.Copy(files, saveFiles(p, fmt.Sprint(round, "a"), fmt.Sprint(round, "b"), fmt.Sprint(round, "c")))
+		suspend(p)
+		must(t, dir.MakePruneDue(t.Context()))
+		before := headOf(n)
+		oldPacks := listPacks()
+		runProgram(t, "sync", "--file-system", n.SharedVolume)
+
+		p.Grant(m)
+		p.Reconcile()
+		// Every other cut comes while the merged pack is written, and the others after the record that lists it.
+		await.Within(2*time.Minute).Every(100*time.Microsecond).Until(t, "the prune", func() bool {
+			if round%2 == 1 {
+				return !slices.Equal(headOf(n).Packs, before.Packs)
+			}
+			return !slices.Equal(listPacks(), oldPacks)
+		})
+		claim.cutPower()
+		root.cutPower()
+		n.API.Delete(p.UID)
+		rebootDisks(t, p, root, claim)
+		awaitForgotten(p)
+		n.Restart() // without the cached image
+		report, err := checkpoints.Check(t.Context(), checkpoints.Ref{Series: dir.Series()})
+		if must(t, err); !report.IsIntact() || !slices.Equal(report.Record.Checkpoints, before.Checkpoints) {
+			t.Fatalf("the check has found %+v, and the head was %+v", report, before)
+		}
+	}
+	last := n.RunningPod("last")
+	mustMount(last, m)
+	mustReadAll(last, files)
+	suspend(last)
 }
