@@ -55,7 +55,7 @@ func chapters() []testing.InternalTest {
 		{Name: "a copy of a directory on NFS leaves it unchanged", F: copiedFromNFS},
 		{Name: "a snapshot on NFS is forked on another node", F: forkedThroughNFS},
 		{Name: "a Pod with a user namespace gets copies and snapshots, and is refused NFS", F: inUserNamespace},
-		{Name: "of two clients, one creates each generation", F: racedThroughNFS},
+		{Name: "of two clients, one commits each record", F: racedThroughNFS},
 		{Name: "a workspace grows, moves to another node, and is fenced there", F: movedThroughNFS},
 		{Name: "a copy grows and keeps its changes", F: grown},
 		{Name: "a copy whose server is gone is dead and can be revoked", F: copiedWhileGone},
