@@ -101,7 +101,7 @@ func snapshots(t *testing.T, c *cluster) {
 	c.run(t, user{}, 0, "snapshot ada admins by-admin --wait=false -o json", `"policy": "default"`)
 	c.run(t, ada(), 0, "snapshot ada scratch drafts --wait=false -o json", `"policy": "researchers"`, `"name": "ada"`, `"uid": "`+string(c.pod(t, "red", "ada").UID))
 	snapshot := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "drafts"}}
-	must(t, c.admin.Status().Patch(t.Context(), snapshot, mergePatch(`{"status": {"base": {"empty": {}, "summary": "empty"},
+	must(t, c.admin.Status().Patch(t.Context(), snapshot, mergePatch(`{"status": {"storeID": "drafts", "base": {"empty": {}, "summary": "empty"},
 		"conditions": [{"type": "Ready", "status": "True", "reason": "Stored", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"}]}}`)))
 
 	c.run(t, ada(), 0, "grant ada --snapshot drafts --size 1Gi --target fork")
