@@ -63,6 +63,8 @@ func (c twoNodes) startTasks(t *testing.T, prefix string, heirs tenants, change 
 	for _, k := range tasks {
 		c.second.waitReady(t, k.pod)
 		c.first.awaitBindingReady(t, k.pod.Name)
+		// Otherwise hangClaim could block the base instead of a save.
+		c.first.awaitWorkspace(t, k.pod.Name, func(w *v1alpha1.Workspace) bool { return w.Status.Base.IsStored() })
 		c.second.in(t, k.pod, "sh", "-ec", "cd "+inPod+"/work; mv a moved; rm -r b; echo fixed >>README.md; "+edits+"touch log ../home/start")
 		k.awaitLog(t, "first\n")
 		c.second.copyMount(t, k.pod, "work", k.pod.Name)
