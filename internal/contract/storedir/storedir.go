@@ -22,9 +22,6 @@ const (
 // Dir returns the directory of one snapshot or workspace, relative to Root.
 func Dir(namespace, id string) string { return path.Join(namespace, id) }
 
-// File returns the name of the file of a snapshot with the digest "sha256:HEX".
-func File(digest string) string { return strings.Replace(digest, ":", "-", 1) + ".layer" }
-
 // IsReserved reports whether a cleaned path, relative to a shared volume, is in the directory Reserved. It
 // also matches the spellings that an SMB server resolves to it: another case, trailing dots and spaces, and
 // the 8.3 short name.
