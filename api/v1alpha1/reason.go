@@ -134,7 +134,7 @@ func failureReasons() []ReasonInfo {
 		{ReasonTerminating, MountFailed, nil, "The Workspace is being deleted, which waits until its Pod's final save is stored. No other Pod gets it.", "Unmount it; if its node is lost, delete the Node or set the Workspace's takeover."},
 		{ReasonAdoptionNotAllowed, MountFailed, nil, "The store has this object's data from an earlier namespace of the same name, or from another cluster. The object waits, neither empty nor adopted.", "Ask a cluster administrator to run `node-mounts retained allow` for the namespace, or to purge that data; or choose another name."},
 		{ReasonRetainedDataConflict, MountFailed, nil, "The retained files of a deleted Workspace with this name and owner have another base.", "Use their base to get them back, choose another name, or purge them; `node-mounts retained list` shows them."},
-		{ReasonRetainedDataNotFound, MountFailed, nil, "The MountSnapshot's annotation " + StoreIDAnnotation + " names no retained snapshot with its name and owner.", "Restore the store from a backup and create the object again, or take a new snapshot without the annotation."},
+		{ReasonRetainedDataNotFound, MountFailed, nil, "The object has the annotation " + StoreIDAnnotation + ", but the store has no data with its name and owner.", "Restore the store from a backup; a MountSnapshot must then be created again. To start without the data, leave out the annotation."},
 		coded(ReasonWorkspaceRefused, grant.CodeWorkspaceRefused),
 		coded(ReasonSaveFailed, grant.CodeSaveFailed),
 		{ReasonSaveOverdue, MountFailed, nil, "The workspace's node has not stored its changes for ten minutes.", "Check the node, its agent and the shared volume, and keep the node until the save is stored."},

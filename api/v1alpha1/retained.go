@@ -15,7 +15,8 @@ const (
 	// snapshot controller that is down during the deletion would miss the request, and retain the data.
 	PurgeFinalizer = "mounts.datalayer.io/purge"
 	// StoreIDAnnotation has the status.storeID of a MountSnapshot, so that an object that is restored without its status
-	// adopts the same content. The snapshot controller sets it.
+	// adopts the same content. On a Workspace it only shows that there was data, so that a restored one does not start
+	// empty. The snapshot controller sets it.
 	StoreIDAnnotation = "mounts.datalayer.io/store-id"
 	// AdoptIntoAnnotation is an administrator's permission to adopt data of an earlier namespace or of another cluster.
 	// It counts only on a RetainedData in the release's namespace. Its value is the UID of the namespace that has the

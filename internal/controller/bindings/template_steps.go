@@ -165,10 +165,10 @@ func (s *shared) checkReplacement(t template, w *v1alpha1.Workspace) error {
 	return s.checkCreation(t)
 }
 
-// mayHaveData reports whether deleting w could lose files: a node has opened it, it has adopted them, or it has
-// the only copy of its base.
+// mayHaveData reports whether deleting w could lose files: a node has opened it, it has adopted them or waits for
+// them to be restored, or it has the only copy of its base.
 func (s *shared) mayHaveData(w *v1alpha1.Workspace) bool {
-	if w.Opened() {
+	if w.Opened() || w.ReadyCondition().Reason == v1alpha1.ReasonRetainedDataNotFound {
 		return true
 	}
 	if w.Spec.Snapshot == nil || !w.Prepared() {

@@ -10,6 +10,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -155,6 +156,28 @@ func (r *workspaceReconciler) findData(ctx context.Context, w *v1alpha1.Workspac
 	}
 	inNamespace := slices.IndexFunc(filled, func(dir directory) bool { return here.has(dir.object) })
 	return filled[max(inNamespace, 0)], true, nil
+}
+
+// annotateStoreID marks a workspace that has saved files, and reports whether that is a change. A backup of the object
+// then shows that it has had data, also without its status.
+func annotateStoreID(w *v1alpha1.Workspace) bool {
+	hasFiles := w.Prepared() && w.Status.SavedAt != nil
+	if !hasFiles || w.Annotations[v1alpha1.StoreIDAnnotation] == w.Status.StoreID {
+		return false
+	}
+	metav1.SetMetaDataAnnotation(&w.ObjectMeta, v1alpha1.StoreIDAnnotation, w.Status.StoreID)
+	return true
+}
+
+// checkExpectsNoData returns a problem if a workspace for which the store has nothing is from a backup of one that had
+// data. That happens if the objects are restored before the store. A manifest that was copied under another name has the
+// annotation too, and starts from its base.
+func checkExpectsNoData(w *v1alpha1.Workspace) error {
+	if !strings.HasPrefix(w.Annotations[v1alpha1.StoreIDAnnotation], idPrefix(records.KindWorkspace, w.Name)) {
+		return nil
+	}
+	return access.Problemf(v1alpha1.ReasonRetainedDataNotFound,
+		"the annotation %s shows that this Workspace has had data, but the store has none with this name and owner: restore the store, or remove the annotation to start from the base", v1alpha1.StoreIDAnnotation)
 }
 
 // purgeEmpty purges the directories of earlier workspaces that have no data. A Pod may still have the grant for one,

@@ -34,6 +34,7 @@ func testRetention(t *testing.T, api client.WithWatch) {
 		"a node that opens an empty predecessor is not ignored":  nodeOpensPredecessor,
 		"a reconcile of a deleted object does not undo its mark": lateReconcile,
 		"a store from before the adoption is adopted again":      storeIsFromBeforeAdoption,
+		"one that is restored before its store waits for that":   restoredBeforeStore,
 		"a new workspace reads no other directory":               creationReadsLittle,
 		"a failure at each step loses nothing":                   failureAtEachStep,
 		"a snapshot adopts only what it names and owns":          snapshotAdopts,
@@ -486,4 +487,21 @@ func failureAtEachStep(f *workspaces) {
 			f.Fatalf("the purge is not completed: %+v", head)
 		}
 	})
+}
+
+func restoredBeforeStore(f *workspaces) {
+	old := f.filled("")
+	restoreStore := f.backUp(old)
+	f.remove(old)
+	f.must(os.RemoveAll(f.dir(old)))
+	restore := func(name string) *v1alpha1.Workspace {
+		w := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name, Annotations: old.Annotations}, Spec: old.Spec}
+		f.must(f.api.Create(f.Context(), w))
+		return w
+	}
+	w := restore(old.Name)
+	f.expectCondition(w, ready, v1alpha1.ReasonRetainedDataNotFound, "restore the store")
+	f.expectNew(restore(old.Name+"-copy"), old)
+	restoreStore()
+	f.expectAdopted(w, old)
 }

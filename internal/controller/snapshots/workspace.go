@@ -173,6 +173,9 @@ func (r *workspaceReconciler) prepare(ctx context.Context, w *v1alpha1.Workspace
 	if isRetained {
 		return r.adoptWorkspace(ctx, w, mountPolicy, retained, here)
 	}
+	if err := checkExpectsNoData(w); err != nil {
+		return err
+	}
 	next := w.DeepCopy()
 	base := &v1alpha1.MountSnapshot{}
 	if w.Spec.Snapshot != nil {
@@ -305,11 +308,12 @@ func (r *workspaceReconciler) write(ctx context.Context, w *v1alpha1.Workspace, 
 	}
 	inUseChanged := setInUse(w, v1alpha1.WorkspaceFinalizer)
 	purgeChanged := setPurgeFinalizer(w)
-	if !inUseChanged && !purgeChanged {
+	annotationChanged := annotateStoreID(w)
+	if !inUseChanged && !purgeChanged && !annotationChanged {
 		return nil
 	}
 	if err := r.writer.Patch(ctx, w, patch); err != nil {
-		return fmt.Errorf("writing the finalizers: %w", err)
+		return fmt.Errorf("writing the finalizers and annotations: %w", err)
 	}
 	return nil
 }

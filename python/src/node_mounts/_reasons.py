@@ -84,7 +84,7 @@ REMEDIES = {
     "Terminating": "Unmount it; if its node is lost, delete the Node or set the Workspace's takeover.",
     "AdoptionNotAllowed": "Ask a cluster administrator to run `node-mounts retained allow` for the namespace, or to purge that data; or choose another name.",
     "RetainedDataConflict": "Use their base to get them back, choose another name, or purge them; `node-mounts retained list` shows them.",
-    "RetainedDataNotFound": "Restore the store from a backup and create the object again, or take a new snapshot without the annotation.",
+    "RetainedDataNotFound": "Restore the store from a backup; a MountSnapshot must then be created again. To start without the data, leave out the annotation.",
     "WorkspaceRefused": "Read the message for the cause; the workspace is unchanged.",
     "SaveFailed": "Read the message for the cause, and keep the node until a retry has succeeded.",
     "SaveOverdue": "Check the node, its agent and the shared volume, and keep the node until the save is stored.",
