@@ -88,10 +88,10 @@ func TestACopyKeepsWorkingOnANodeThatAdmitsNothing(t *testing.T) {
 		t.Errorf("the node has unpacked %v", found)
 	}
 
-	leaveFree(n.Node, writesFloor+4*mebibyte)
-	if st := requestSnapshot(p, "s", "large@2"); st.Code != grant.CodeNoSpace || !strings.Contains(st.Message, "44 MiB must stay free") {
-		t.Errorf("the snapshot's status is %+v", st)
-	}
+	// A snapshot needs no space on the node.
+	leaveFree(n.Node, writesFloor-mebibyte)
+	write(p, "s/file", incompressible(6*mebibyte))
+	mustSnapshot(p, "s", "large@2")
 	leaveFree(n.Node, mebibyte)
 	reset(p, "s")
 	p.MustReport(grant.StateReady, []string{"s"}, nil)
