@@ -9,7 +9,7 @@ from cluster import GATEWAY, Cluster, Json
 from kubernetes.utils import parse_quantity
 
 NODE = "node-a"
-ROOT = "sha256:" + "1" * 64  # of its checkpoints, which have no packs
+ROOT = "sha256:" + "1" * 64  # of its checkpoints and snapshots, which have no packs
 UNKNOWN_COMMIT = "bad0" * 10
 
 
@@ -41,7 +41,6 @@ class Agent:
         self.failures: dict[str, str] = {}  # the codes without their prefix, by target
         self.snapshot_failure = ""
         self.save_report: Json = {}  # while it is set, no workspace is saved
-        self.digest = "sha256:" + "0" * 64  # of its snapshots
         self.paused = False
         self._cluster = cluster
         self._path = f"/api/v1/namespaces/{cluster.namespace}/pods/{self.pod}"
@@ -152,4 +151,4 @@ class Agent:
         if self.snapshot_failure:
             return {"code": f"NODE_MOUNT_GATEWAY_{self.snapshot_failure}", "message": "the node's details"}
         base = {key: entry[key] for key in ("kind", "source", "revision") if key in entry}
-        return {"written": 7, "total": 7, "digest": self.digest, "base": base}
+        return {"written": 7, "total": 7, "digest": ROOT, "base": base}

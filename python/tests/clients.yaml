@@ -43,7 +43,7 @@
     - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed, workspace: {base: unknown, pod: null}}
     - {mount: {commit: first, size: 32Mi}, workspace: {base: first, pod: one}}
     - {unmount: work}
-    - {do: delete the workspace}
+    - {delete: purge}
     - {mount: {commit: unknown, size: 32Mi}, fails: MountFailed}
     - {mount: {revision: main, size: 16Mi}, pod: two, workspace: {base: first, size: 16Mi, pod: two}}
 

@@ -1,8 +1,8 @@
 import asyncio
 import errno
-import hashlib
 import io
-import stat
+import os
+import subprocess
 import tarfile
 from collections.abc import AsyncGenerator
 from pathlib import Path
@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from agent import Agent
-from cluster import NAMESPACE, Cluster
+from cluster import NAMESPACE, Cluster, required
 from kubernetes import config
 from kubernetes_asyncio import config as async_config
 
@@ -34,30 +34,19 @@ LARGE = bytes(range(256)) * 4096  # several frames
 FILES = {b".git": b"gitdir: elsewhere", b"a b&c": b"text", b"large": LARGE, b"\xff": b"x"}
 
 
-def archive(files: dict[bytes, bytes]) -> bytes:
-    """Returns added files in the format of internal/layer/format.go."""
-
-    def number(n: int) -> bytes:
-        return bytes([n]) if n < 0x80 else bytes([n & 0x7F | 0x80]) + number(n >> 7)
-
-    def record(name: bytes, mode: int, size: int) -> bytes:
-        return bytes([1, len(name)]) + name + b"\0" + number(mode) + bytes(4) + number(size) + bytes(4)
-
-    content = b"node-mounts layer 3\n\x02{}" + record(b"", stat.S_IFDIR | 0o755, 0)
-    for name, data in files.items():
-        content += record(name, stat.S_IFREG | 0o644, len(data)) + number(len(data)) + b"\0" + data + b"\0"
-    return content + b"\0"
-
-
 @pytest.fixture
-def snapshot(mounts: Client, agent: Agent, served: Cluster) -> Snapshot:
-    content = archive(FILES)
-    digest = hashlib.sha256(content).hexdigest()
-    agent.digest = f"sha256:{digest}"
+def snapshot(mounts: Client, agent: Agent, served: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Snapshot:
+    """The fake agent stores nothing, so this adds FILES to its snapshot afterwards."""
     mounts.mount(agent.pod, Empty("work"), user="ada")
     snapshot = mounts.snapshot(agent.pod, "work", user="ada")
-    uid = served.call("GET", served.path("mountsnapshots", snapshot.name))["metadata"]["uid"]
-    (served.store / NAMESPACE / uid / f"sha256-{digest}.layer").write_bytes(content)
+    files = tmp_path_factory.mktemp("files")
+    for name, data in FILES.items():
+        (files / os.fsdecode(name)).write_bytes(data)
+    path = served.path("mountsnapshots", snapshot.name)
+    o = served.call("GET", path)
+    command = [required("NODE_MOUNTS_GO_CLIENT"), "store", files, served.store / NAMESPACE / o["status"]["storeID"]]
+    o["status"]["digest"] = subprocess.check_output(list(map(str, command)), text=True).strip()
+    served.call("PUT", path + "/status", o)
     return snapshot
 
 

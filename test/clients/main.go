@@ -5,6 +5,7 @@
 //	clients unmount POD TARGET
 //	clients delete WORKSPACE purge|retain
 //	clients purge WORKSPACE
+//	clients store FROM TO       fills the directory TO of the store, for the tests of exports
 package main
 
 import (
@@ -30,6 +31,9 @@ func main() {
 func run(command string, args []string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
+	if command == "store" {
+		return store(ctx, args[0], args[1])
+	}
 	kubeconfig := clientcmd.NewNonInteractiveDeferredLoadingClientConfig(clientcmd.NewDefaultClientConfigLoadingRules(), nil)
 	config, configErr := kubeconfig.ClientConfig()
 	namespace, _, namespaceErr := kubeconfig.Namespace()

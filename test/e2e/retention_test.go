@@ -196,13 +196,15 @@ func (r restoring) restoreObjects(t *testing.T) {
 	r.do(t, "kubectl delete mountbindings --all")
 }
 
-// restoreStatus gives Bob's Workspace the status that Ada's had under the same name, and his snapshot her annotation.
+// restoreStatus gives Bob's Workspace the status that Ada's had under the same name, and both objects her annotations.
 func (r restoring) restoreStatus(t *testing.T) {
 	p := r.second.run(t, r.second.here(pooled(t, "bobs", nil)))
 	r.do(t, `kubectl get workspace app -o jsonpath='{"{"}"status": {.status}{"}"}' >status.json
 kubectl delete -f backup.json
-sed 's/"user": "ada"/"user": "bob"/g' backup.json | kubectl create -f -
-kubectl wait --for=condition=Ready workspace/app
+sed 's/"user": "ada"/"user": "bob"/g' backup.json | kubectl create -f -`)
+	r.awaitReason(t, "workspace/app", v1alpha1.ReasonRetainedDataNotFound)
+	r.do(t, `kubectl annotate workspace app `+v1alpha1.StoreIDAnnotation+`-
+kubectl wait --for=condition=Ready --timeout=2m workspace/app
 kubectl patch workspace app --subresource=status --type=merge --patch-file=status.json`)
 	r.first.apply(t, workspaceBinding(p, "app", "bob"))
 	r.second.wantNotes(t, p, "")
@@ -242,7 +244,7 @@ func (r restoring) recreateNamespace(t *testing.T) {
 }
 
 func (r restoring) recreateCRDs(t *testing.T) {
-	r.do(t, `kubectl wait --for=condition=Ready -f backup.json
+	r.do(t, `kubectl wait --for=condition=Ready --timeout=2m -f backup.json
 kubectl get crd -o name | grep mounts.datalayer.io | xargs kubectl delete`)
 	r.first.upgrade(t, "controller.retention=168h")
 	r.do(t, "kubectl rollout restart deployment -n "+system+"; kubectl rollout status deployment -n "+system)
@@ -277,5 +279,7 @@ func (r restoring) reuseNamespace(t *testing.T) {
 	r.second.refused(t, p, "ls", inPod+"/work")
 	// Deleting the object that waits must not purge what it waits for.
 	r.do(t, "node-mounts delete snapshot prepared; node-mounts retained purge prepared -n "+system+"; node-mounts retained purge app -n "+system)
+	r.awaitReason(t, "mountbinding/stranger", v1alpha1.ReasonRetainedDataNotFound)
+	r.do(t, "kubectl annotate workspace app "+v1alpha1.StoreIDAnnotation+"-")
 	r.second.wantNotes(t, p, "")
 }
