@@ -140,6 +140,9 @@ func (c *storeCopy) handleGone(ctx context.Context, listed []backup.Directory) e
 		if number == 0 { // it is none of a store's, or was deleted with its parent
 			continue
 		}
+		if own, _ := d.In(c.target).Head(ctx); own.Purged { // a tombstone has no files, and a node may need it
+			continue
+		}
 		name := nameIn(ctx, c.target, d)
 		if !c.delete {
 			fmt.Fprintf(c.out, "%s: kept, although the source no longer has it\n", name)
