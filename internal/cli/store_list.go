@@ -61,7 +61,7 @@ after a takeover. Names with special characters are quoted.`,
   node-mounts store list /backup/store team-a/ada-app --checkpoints`,
 		Args: argsBetween(1, 2, "a STORE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return o.run(cmd.Context(), cmd.OutOrStdout(), args[0], parseSelection(args[1:]))
+			return o.run(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr(), args[0], parseSelection(args[1:]))
 		},
 	}
 	cmd.Flags().BoolVar(&o.checkpoints, "checkpoints", false, "show a row for each checkpoint")
@@ -69,7 +69,7 @@ after a takeover. Names with special characters are quoted.`,
 	return cmd
 }
 
-func (o *storeListOptions) run(ctx context.Context, out io.Writer, dir string, s selection) error {
+func (o *storeListOptions) run(ctx context.Context, out, errOut io.Writer, dir string, s selection) error {
 	store, err := openStore(dir)
 	if err != nil {
 		return err
@@ -92,6 +92,9 @@ func (o *storeListOptions) run(ctx context.Context, out io.Writer, dir string, s
 	switch {
 	case o.format.structured():
 		return writeDocument(out, o.format, all)
+	case len(all) == 0:
+		fmt.Fprintln(errOut, "found nothing: STORE has a directory for each namespace, and a workspace is selected as NAMESPACE/NAME")
+		return nil
 	case o.checkpoints:
 		return printStoredCheckpoints(out, all)
 	}
