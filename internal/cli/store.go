@@ -27,8 +27,8 @@ func newStoreCommand() *cobra.Command {
 		Use:   "store",
 		Short: "List, check, extract and copy saved workspaces and snapshots, without a cluster",
 		Long: `These commands read a STORE: the directory ` + storedir.Root + ` of the shared volume, or a copy
-of it. They never change it, and may run while workspaces are being saved. NAMESPACE selects
-the directories of one namespace, and NAMESPACE/NAME those of one name or ID.`,
+of it. They may run while workspaces are being saved, and only copy changes a store: its TARGET.
+NAMESPACE selects the directories of one namespace, and NAMESPACE/NAME those of one name or ID.`,
 		Args: cobra.NoArgs,
 	}
 	cmd.AddCommand(newStoreList(), newStoreCheck(), newStoreExtract(), newStoreCopy())

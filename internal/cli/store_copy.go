@@ -31,7 +31,7 @@ func newStoreCopy() *cobra.Command {
 		Use:   "copy STORE TARGET [NAMESPACE[/NAME]]",
 		Short: "Back up a store while it is in use, or restore or repair one from a backup",
 		Long: `copy brings the directory TARGET up to date with STORE. It transfers only new packs, and verifies
-them. Each workspace in TARGET has its old or its new state, even after an interruption.
+them. After an interruption, run it again. Until then, extract gives the old state or the new one.
 
 It leaves a workspace in TARGET as it is if that is newer, or has files that STORE has lost to
 damage or a rollback. It then goes on with the others, and exits with 3.`,

@@ -35,8 +35,9 @@ type Result struct {
 }
 
 // Copy gives the target the head that a directory has in the source, with its packs. It verifies each pack that it
-// copies, writes the record last, and only then deletes the packs that the record no longer lists. So the target has
-// the old state or the new one, whenever it is interrupted. It never changes the source, where saves may be running.
+// copies, writes the record last, and only then deletes the packs that the record no longer lists. So Open finds the
+// old state or the new one, whenever it is interrupted. If that is between the packs and the record, the target's head
+// counts as damaged until the next Copy. It never changes the source, where saves may be running.
 //
 // Errors: ErrWouldLose; ErrGone; ErrDamaged if it has copied as much as is intact; those of records.Series.Head for the
 // source; and those of the storages.
