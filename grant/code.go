@@ -141,7 +141,7 @@ func copyOnWriteCodes() []CodeInfo {
 	return []CodeInfo{
 		{
 			Code: CodeNoSpace, Meaning: "The node's disk or the shared volume has no room for the mount, the checkout or the snapshot.",
-			Remedy: "Ask for a smaller size, discard other writable copies or delete snapshots, or have an admin free space or change the limit that the message names.",
+			Remedy: "Ask for a smaller size, discard other writable copies, purge snapshots or retained data, or have an admin free space or change the limit that the message names.",
 		},
 		{
 			Code: CodeSnapshotRefused, Meaning: "The snapshot that the mount starts from does not exist in the Pod's namespace, is not ready, has another base, or is damaged.",

@@ -252,11 +252,12 @@ func (r *shared) exceeded(ctx context.Context, s *v1alpha1.MountSnapshot) error 
 
 // exceededProblem names the limit that o does not fit into, and a remedy.
 func exceededProblem(o client.Object, a allowance) error {
-	remedy := "this snapshot does not fit: delete other snapshots, or files in the copy, then delete this one and take it again"
+	const purgeOthers = "purge other workspaces or snapshots with `node-mounts delete`"
+	remedy := "this snapshot does not fit: purge other snapshots with `node-mounts delete`, or delete files in the copy, then delete this one and take it again"
 	if w, ok := o.(*v1alpha1.Workspace); ok {
-		remedy = "this workspace needs " + grant.FormatSize(policy.RoundUp(w.StoredBytes())) + " besides: lower spec.size, or delete other workspaces or snapshots"
+		remedy = "this workspace needs " + grant.FormatSize(policy.RoundUp(w.StoredBytes())) + " besides: lower spec.size, or " + purgeOthers
 		if w.Opened() && w.Status.BaseBytes > 0 {
-			remedy = "this workspace needs " + grant.FormatSize(policy.RoundUp(w.StoredBytes())) + " besides, with its Git base: delete other workspaces or snapshots"
+			remedy = "this workspace needs " + grant.FormatSize(policy.RoundUp(w.StoredBytes())) + " besides, with its Git base: " + purgeOthers
 		}
 	}
 	if a.retained > 0 {

@@ -19,7 +19,7 @@ const PartialSuffix = ".partial"
 
 // ErrFull means that the storage has no space left. It does not wrap ENOSPC, which callers take for a full disk of
 // the node.
-var ErrFull error = &grant.Refusal{Code: grant.CodeNoSpace, Message: "the shared volume is full: delete other snapshots or files, or expand its claim"}
+var ErrFull error = &grant.Refusal{Code: grant.CodeNoSpace, Message: "the shared volume is full: purge snapshots or retained data, delete other files, or enlarge it"}
 
 // Storage holds immutable files. A name is a relative path with slashes, and a directory exists while it has a file.
 // Implementations are safe for concurrent use.

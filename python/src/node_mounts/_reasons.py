@@ -100,7 +100,7 @@ REMEDIES = {
     "NotWritable": "Change the directory's owner or mode, give the Pod its group with supplementalGroups, or grant it read-only.",
     "VolumeNotEmpty": "Move the files out of the volume, or save them and delete the Pod; the init container `node-mounts-sandbox wait` prevents this.",
     "StartedEarly": "Restart the container or delete the Pod; the init container `node-mounts-sandbox wait` prevents this.",
-    "NoSpace": "Ask for a smaller size, discard other writable copies or delete snapshots, or have an admin free space or change the limit that the message names.",
+    "NoSpace": "Ask for a smaller size, discard other writable copies, purge snapshots or retained data, or have an admin free space or change the limit that the message names.",
     "VolumeRefused": "Read the message for the cause; the mount appears as soon as the PersistentVolumeClaim can be used on the Pod's node.",
     "PullFailed": "Check the reference; a private image needs its Secret in the imagePullSecrets of the Pod's template or service account.",
     "HolderFailed": "Read the message for the reason of the API server, the scheduler or kubelet; the controller keeps retrying.",
