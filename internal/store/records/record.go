@@ -91,8 +91,6 @@ type Object struct {
 	// Size is that of a workspace, or of the copy that a snapshot is taken of, in bytes.
 	Size   int64  `json:"size,omitempty"`
 	Origin Origin `json:"origin,omitzero"`
-	// BaseLimit is the bytes that a workspace's Git base may take in the store.
-	BaseLimit int64 `json:"base_limit,omitempty"`
 	// Temporary is true for a snapshot that is not retained. ExpiresAt, if set, ends the retention of any other.
 	Temporary bool      `json:"temporary,omitempty"`
 	ExpiresAt time.Time `json:"expires_at,omitzero"`
