@@ -14,8 +14,6 @@ import (
 )
 
 var (
-	// ErrDamaged means that the source is damaged.
-	ErrDamaged = pack.ErrDamaged
 	// ErrWouldLose means that the target was left as it is, because it may have files that the source has lost.
 	ErrWouldLose = errors.New("the target was left as it is, because it may have files that the source lacks")
 	// ErrGone means that the source has no such directory, or has purged it. The target was left as it is.
@@ -39,7 +37,7 @@ type Result struct {
 // old state or the new one, whenever it is interrupted. If that is between the packs and the record, the target's head
 // counts as damaged until the next Copy. It never changes the source, where saves may be running.
 //
-// Errors: ErrWouldLose; ErrGone; ErrDamaged if it has copied as much as is intact; those of records.Series.Head for the
+// Errors: ErrWouldLose; ErrGone; pack.ErrDamaged if it has copied as much as is intact; those of records.Series.Head for the
 // source; and those of the storages.
 func Copy(ctx context.Context, source, target storage.Storage, d Directory) (Result, error) {
 	source = ReadOnly(source)
@@ -231,7 +229,7 @@ func (c *copier) checkSource(ctx context.Context) error {
 		return fmt.Errorf("checking the source: %w", err)
 	}
 	if isDamaged {
-		return fmt.Errorf("%w: %w", ErrWouldLose, ErrDamaged)
+		return fmt.Errorf("%w: %w", ErrWouldLose, pack.ErrDamaged)
 	}
 	return nil
 }
@@ -239,9 +237,9 @@ func (c *copier) checkSource(ctx context.Context) error {
 func describeDamage(r records.Record, damagedPacks []string) error {
 	switch {
 	case len(damagedPacks) > 0:
-		return fmt.Errorf("%w: the source has no intact copy of %s", ErrDamaged, describePacks(damagedPacks))
+		return fmt.Errorf("%w: the source has no intact copy of %s", pack.ErrDamaged, describePacks(damagedPacks))
 	case r.Damage.Exists():
-		return fmt.Errorf("%w: the source's record says so", ErrDamaged)
+		return fmt.Errorf("%w: the source's record says so", pack.ErrDamaged)
 	}
 	return nil
 }

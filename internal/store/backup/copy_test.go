@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/backup"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
@@ -294,7 +295,7 @@ func TestAFirstCopyOfADamagedDirectoryHasItsIntactFilesAndFails(t *testing.T) {
 	w := newWorkspace(t, source)
 	w.save(version(0).stack(t))
 	damage(t, source, version(0)["d0/f0"])
-	if _, err := backup.Copy(t.Context(), source, target, w.dir); !errors.Is(err, backup.ErrDamaged) {
+	if _, err := backup.Copy(t.Context(), source, target, w.dir); !errors.Is(err, pack.ErrDamaged) {
 		t.Errorf("the copy returned %v", err)
 	}
 	got, omitted, err := extract(t, target, w.dir, 0)
@@ -320,7 +321,7 @@ func TestABackupKeepsItsIntactPackAndRepairsTheSourceWithIt(t *testing.T) {
 	rotten, before := clone(copied), clone(live)
 	damage(t, rotten, version(0)["d0/f0"][100:])
 	damage(t, rotten, version(1)["d0/f0"])
-	if _, err := backup.Repair(t.Context(), rotten, live, w.dir); !errors.Is(err, backup.ErrDamaged) || !sameFiles(live, before) {
+	if _, err := backup.Repair(t.Context(), rotten, live, w.dir); !errors.Is(err, pack.ErrDamaged) || !sameFiles(live, before) {
 		t.Errorf("a repair from a damaged backup returned %v, or has changed something", err)
 	}
 

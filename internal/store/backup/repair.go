@@ -15,7 +15,7 @@ import (
 // source, if that is intact. It changes no record, and so is safe while the workspace is mounted: a pack's name always
 // means the same bytes, and one that is pruned meanwhile is a leftover.
 //
-// Errors: ErrDamaged if a pack stays damaged, those of records.Series.Head, and those of the storages.
+// Errors: pack.ErrDamaged if a pack stays damaged, those of records.Series.Head, and those of the storages.
 func Repair(ctx context.Context, source, target storage.Storage, d Directory) (Result, error) {
 	t := transfer{source: d.In(ReadOnly(source)), target: d.In(target)}
 	head, err := t.target.Head(ctx)
@@ -43,7 +43,7 @@ func Repair(ctx context.Context, source, target storage.Storage, d Directory) (R
 	}
 	remaining := slices.DeleteFunc(beyondRepair, func(name string) bool { return !hasPack(head.AllPacks(), name) })
 	if len(remaining) > 0 {
-		return t.result, fmt.Errorf("%w: neither store has an intact copy of %s", ErrDamaged, describePacks(remaining))
+		return t.result, fmt.Errorf("%w: neither store has an intact copy of %s", pack.ErrDamaged, describePacks(remaining))
 	}
 	return t.result, nil
 }
