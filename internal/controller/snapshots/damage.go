@@ -113,11 +113,7 @@ func (r *checkReconciler) check(ctx context.Context, o v1alpha1.Checked) (record
 		return head, err
 	}
 	defer release()
-	report, err := checkpoints.Check(ctx, checkpoints.Ref{Series: series})
-	if err != nil {
-		return head, err
-	}
-	return checkpoints.RecordCheck(ctx, series, report)
+	return checkpoints.CheckAndRecord(ctx, series)
 }
 
 // damagedCondition returns the condition Damaged, or the zero value.

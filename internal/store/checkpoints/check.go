@@ -161,6 +161,15 @@ func (c *checker) damagedFiles(ctx context.Context, in *inspector, tree string, 
 	return files, err
 }
 
+// CheckAndRecord is Check and then RecordCheck, and returns the head afterwards.
+func CheckAndRecord(ctx context.Context, series records.Series) (records.Record, error) {
+	report, err := Check(ctx, Ref{Series: series})
+	if err != nil {
+		return records.Record{}, err
+	}
+	return RecordCheck(ctx, series, report)
+}
+
 // RecordCheck commits what a check has found, unless the head says so already, and returns the head. It needs no lock.
 // The error is records.ErrConflict if the report is outdated, because damage was recorded or repaired meanwhile.
 //

@@ -32,7 +32,7 @@ func (w Writer) prune(ctx context.Context, g goal) (records.Record, error) {
 	err := p.run(ctx)
 	if errors.Is(err, pack.ErrDamaged) {
 		// The plan may be wrong about which checkpoints are intact. Only reading all packs can tell.
-		if err := w.checkAndRecord(ctx); err != nil {
+		if _, err := CheckAndRecord(ctx, w.Series); err != nil {
 			return records.Record{}, err
 		}
 		p = pruning{Writer: w, goal: g, isChecked: true}
@@ -45,15 +45,6 @@ func (w Writer) prune(ctx context.Context, g goal) (records.Record, error) {
 		return w.reviewDamage(ctx, p.head), nil
 	}
 	return p.head, nil
-}
-
-func (w Writer) checkAndRecord(ctx context.Context) error {
-	report, err := Check(ctx, Ref{Series: w.Series})
-	if err != nil {
-		return err
-	}
-	_, err = RecordCheck(ctx, w.Series, report)
-	return err
 }
 
 // pruning is one attempt to reach a goal.

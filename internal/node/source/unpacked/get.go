@@ -130,11 +130,7 @@ func (t *Trees) unpack(ctx context.Context, rec overlay.Record, from Source, dir
 
 // check brings the damage in a directory's record up to date. After an error, the controller's next check does that.
 func (t *Trees) check(ctx context.Context, series records.Series) {
-	report, err := checkpoints.Check(ctx, checkpoints.Ref{Series: series})
-	if err == nil {
-		_, err = checkpoints.RecordCheck(ctx, series, report)
-	}
-	if err != nil {
+	if _, err := checkpoints.CheckAndRecord(ctx, series); err != nil {
 		t.cfg.Log.Warn("checking a directory of the store", "directory", series.Dir, "error", err)
 	}
 }
