@@ -144,8 +144,8 @@ type WorkspaceList struct {
 	Items []Workspace `json:"items"`
 }
 
-// WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept the name of a
-// checkpoint.
+// WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept the name of
+// another loss: "damaged-NUMBER" or "record-NUMBER".
 //
 // +kubebuilder:validation:Pattern=`^\w[\w.-]*$`
 // +kubebuilder:validation:MinLength=1

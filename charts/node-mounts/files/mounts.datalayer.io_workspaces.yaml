@@ -124,8 +124,8 @@ spec:
                   condition ChangesLost. So does the value of status.lostRecord.
                 items:
                   description: |-
-                    WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept the name of a
-                    checkpoint.
+                    WriterID identifies a writer, which is the copy of a workspace on one node. Some fields also accept the name of
+                    another loss: "damaged-NUMBER" or "record-NUMBER".
                   maxLength: 64
                   minLength: 1
                   pattern: ^\w[\w.-]*$

@@ -186,7 +186,7 @@ rules:
   - apiGroups: [mounts.datalayer.io]
     resources: [workspaces]
     verbs: [get, list, watch, patch, manage]
-  # Their UIDs distinguish this cluster's directories from others on the shared volume.
+  # The deletion of an object together with its CRD does not start the retention of its data.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
     resourceNames: [mountsnapshots.mounts.datalayer.io, workspaces.mounts.datalayer.io]

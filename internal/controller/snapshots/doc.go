@@ -26,6 +26,13 @@
 //   - The Node and the agent's Pod say whether that report is current, and whether the node is lost (nodes.go).
 //   - Where no report can announce a change, storePoller reads the store, without any API request (poller.go).
 //
+// Its Git base is charged once a node knows the size (git_base.go).
+//
+// # Damage
+//
+// checkReconciler reads all data of each snapshot and workspace, at an interval and on request. It commits what it
+// finds, so that a node which has the files stores them again, and sets the condition Damaged (damage.go).
+//
 // # Retention
 //
 // A directory outlives its object (docs/adr/0060). Its records say whose it is (identity.go), and each of these steps

@@ -21,8 +21,8 @@ type SaveOptions struct {
 }
 
 // WriteFunc stores a tree, and describes it. It may assume that the sink has all chunks of the tree whose root is parent,
-// unless that is zero. It returns a zero Root if nothing has changed since parent. The caller sets Number, SavedAt and
-// Added.
+// unless that is zero. It returns a zero Root if nothing has changed since parent. [Writer.Save] sets Number, SavedAt
+// and Added.
 type WriteFunc func(to pack.Sink, parent pack.Digest) (records.Checkpoint, error)
 
 // Parent returns the root with which the writer of head may compare its copy. That is zero if there is no checkpoint, or
