@@ -95,7 +95,7 @@ func (c *storeCopy) copyAll(ctx context.Context, selected []backup.Directory) er
 		if result != (backup.Result{}) {
 			fmt.Fprintf(c.out, "%s: copied %s\n", name, describeTransfer(result))
 		}
-		failed.add(name, err)
+		failed.add(name, explainFullTarget(err))
 	}
 	return failed.err("could not be copied intact")
 }
@@ -115,9 +115,17 @@ func (c *storeCopy) repairAll(ctx context.Context) error {
 		if result.Packs > 0 {
 			fmt.Fprintf(c.out, "%s: replaced %s\n", name, describeTransfer(result))
 		}
-		failed.add(name, err)
+		failed.add(name, explainFullTarget(err))
 	}
 	return failed.err("could not be repaired")
+}
+
+// explainFullTarget replaces storage.ErrFull, whose remedies are for the shared volume. The target is usually a backup.
+func explainFullTarget(err error) error {
+	if errors.Is(err, storage.ErrFull) {
+		return errors.New("the volume of the target is full")
+	}
+	return err
 }
 
 // handleGone reports or deletes the directories of the target that the source has purged or lacks. listed are those that
