@@ -64,9 +64,9 @@ func TestAWorkspaceEntryIsHashedAndSurvivesEncodingOrIsRefused(t *testing.T) {
 	const cow = `"kind":"empty","mode":"cow",`
 	hashes := map[string]bool{}
 	for fields, reason := range map[string]string{
-		cow + `"workspace":""`:                               "",
-		cow + `"workspace":"ada@1"`:                          "",
-		cow + `"workspace":"ada@1","save_interval":"90s"`:    "",
+		cow + `"workspace":""`:                             "",
+		cow + `"workspace":"ada@1"`:                        "",
+		cow + `"workspace":"ada@1","save_interval":"90s"`:  "",
 		cow + `"workspace":"ada@1","takeover":"damaged-3"`: "",
 
 		cow + `"workspace":"ada"`:                                              "is not NAME@ID",
