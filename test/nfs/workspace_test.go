@@ -20,7 +20,9 @@ import (
 
 const workspaceRef = "ada@w1"
 
-func seriesIn(dir string) records.Series { return records.Series{Storage: storage.Local(dir), Dir: "w1"} }
+func seriesIn(dir string) records.Series {
+	return records.Series{Storage: storage.Local(dir), Dir: "w1"}
+}
 
 // inStore returns the directory of the snapshot or workspace "NAME@ID", as the server has it.
 func inStore(onServer, ref string) recordstest.Dir {
