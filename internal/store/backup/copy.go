@@ -68,6 +68,9 @@ func (c *copier) try(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := c.checkNoLaterSaves(ctx, next.Record); err != nil {
+		return err
+	}
 	fetched, damaged, err := c.fetchMissing(ctx, next.Record)
 	if err != nil {
 		return err
@@ -162,10 +165,33 @@ func checkSuccession(old, next records.Record) error {
 	if old.Newest().Number > next.Newest().Number {
 		return fmt.Errorf("%w: the source has been rolled back to before the checkpoint %d", ErrWouldLose, old.Newest().Number)
 	}
+	if skips(next, old.Newest()) {
+		return fmt.Errorf("%w: the source has been rolled back, or has lost the checkpoint %d to damage", ErrWouldLose, old.Newest().Number)
+	}
 	for _, t := range next.Takeovers {
 		if t.Number > old.Number && t.Damage.Exists() {
 			return fmt.Errorf("%w: the source has continued without %d damaged files", ErrWouldLose, t.Damage.Count)
 		}
+	}
+	return nil
+}
+
+// skips reports whether r lacks a checkpoint, although it has an older one. A prune drops the oldest first.
+func skips(r records.Record, c records.Checkpoint) bool {
+	hasIt := slices.ContainsFunc(r.Checkpoints, func(other records.Checkpoint) bool { return other.Number == c.Number })
+	hasOlder := slices.ContainsFunc(r.Checkpoints, func(other records.Checkpoint) bool { return other.Number < c.Number })
+	return hasOlder && !hasIt
+}
+
+// checkNoLaterSaves returns ErrWouldLose if the target has the packs of saves after next, and has lost their records.
+// Beside those, next would be no valid head.
+func (c *copier) checkNoLaterSaves(ctx context.Context, next records.Record) error {
+	lost, err := c.target.LostAfter(ctx, next)
+	if err != nil {
+		return fmt.Errorf("reading the target: %w", err)
+	}
+	if lost > 0 {
+		return fmt.Errorf("%w: its lost record %d is newer than the source's record %d", ErrWouldLose, lost, next.Number)
 	}
 	return nil
 }

@@ -267,6 +267,12 @@ func TestALossInTheSourceNeverReachesABackup(t *testing.T) {
 			w.save(stacks[2])
 			w.save(stacks[3])
 		}, backup.ErrWouldLose},
+		"it was rolled back, and has saved once under a later number": {older, func(t *testing.T, w *workspace, _ *storagetest.Memory) {
+			for range 5 {
+				w.update(func(*records.Record) {})
+			}
+			w.save(files{"version": "other"}.stack(t))
+		}, backup.ErrWouldLose},
 		"its head is unreadable": {start, func(_ *testing.T, w *workspace, s *storagetest.Memory) {
 			w.save(stacks[2])
 			s.Set(fmt.Sprintf("team/id/records/%d.json", w.head().Number), nil)
@@ -344,5 +350,21 @@ func TestARestoredDirectoryReplacesADamagedHeadAndCanBeSavedAgain(t *testing.T) 
 		if got := wantComplete(t, target, w.dir); got != 1 {
 			t.Errorf("the workspace has the version %d", got)
 		}
+	}
+}
+
+func TestARestoreLeavesLaterSavesWhoseRecordsAreLost(t *testing.T) {
+	stacks := versions(t, 3)
+	live, copied := &storagetest.Memory{}, &storagetest.Memory{}
+	w := newWorkspace(t, live)
+	w.save(stacks[0])
+	mustCopy(t, live, copied, w.dir)
+	w.save(stacks[1])
+	w.save(stacks[2])
+	check(t, storage.DeleteAll(t.Context(), live, "team/id/records"))
+	before := clone(live)
+	if _, err := backup.Copy(t.Context(), copied, live, w.dir); !errors.Is(err, backup.ErrWouldLose) || !sameFiles(live, before) {
+		_, headErr := w.dir.In(live).Head(t.Context())
+		t.Errorf("the restore returned %v, and reading its result %v", err, headErr)
 	}
 }

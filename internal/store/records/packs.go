@@ -58,6 +58,12 @@ func lostRecord(head Record, files []storage.Entry) int64 {
 	return 0
 }
 
+// LostAfter returns the number of a record after r that one of the series' packs was written on top of, or 0.
+func (s Series) LostAfter(ctx context.Context, r Record) (int64, error) {
+	files, err := s.listPacks(ctx)
+	return lostRecord(r, files), err
+}
+
 // unusedPacks returns the names of the files among the packs that r does not list, up to those with this number.
 func (s Series) unusedPacks(ctx context.Context, r Record, maxNumber int64) ([]string, error) {
 	files, err := s.listPacks(ctx)
