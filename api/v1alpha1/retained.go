@@ -180,7 +180,7 @@ type RetainedDirectory struct {
 	//
 	// +required
 	Reason RetainedReason `json:"reason,omitempty"`
-	// deletedAt is when the controller saw the deletion.
+	// deletedAt is when the retention began: at the deletion, or again for an object that is to adopt the data.
 	//
 	// +optional
 	DeletedAt *metav1.Time `json:"deletedAt,omitempty"`

@@ -80,7 +80,8 @@ spec:
                 minimum: 1
                 type: integer
               deletedAt:
-                description: deletedAt is when the controller saw the deletion.
+                description: 'deletedAt is when the retention began: at the deletion,
+                  or again for an object that is to adopt the data.'
                 format: date-time
                 type: string
               kind:

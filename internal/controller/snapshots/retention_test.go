@@ -150,7 +150,21 @@ func waitingPostponesPurge(f *workspaces) {
 	f.clock.Step(2 * retention)
 	f.must(f.sweep())
 	f.expectCondition(w, ready, v1alpha1.ReasonRetainedDataConflict, "")
-	if f.retain(w); f.hasDir(old) {
+
+	// A base cannot be changed, so the remedy is to delete the workspace, and to create it again.
+	f.retain(w)
+	f.clock.Step(retention / 2)
+	f.must(f.sweep())
+	corrected := f.recreate(old)
+	f.expectAdopted(corrected, old)
+
+	f.retain(corrected)
+	w = f.recreate(old, onGit("app", "a", ""))
+	f.clock.Step(2 * retention)
+	f.must(f.sweep())
+	f.retain(w)
+	f.clock.Step(retention)
+	if f.must(f.sweep()); f.hasDir(old) {
 		f.Error("the data is kept although nothing waits for it")
 	}
 }

@@ -227,6 +227,31 @@ func (s *sweep) takeStep(ctx context.Context, dir directory) error {
 	if s.isDue(dir) {
 		return s.purgeIfDue(ctx, dir)
 	}
+	if s.needsMoreTime(dir) {
+		return s.restartRetention(ctx, dir)
+	}
+	return nil
+}
+
+// needsMoreTime reports whether an object waits for a directory that has used up half of its retention. Correcting that
+// object means deleting it, and the data must outlast the moment in which nothing waits.
+func (s *sweep) needsMoreTime(dir directory) bool {
+	isRetained := dir.state == dirFilled && !dir.deletedAt.IsZero()
+	isHalfOver := s.clock.Since(dir.deletedAt) >= max(s.retention/2, sweepInterval)
+	return isRetained && isHalfOver && s.isAwaited(dir)
+}
+
+func (s *sweep) restartRetention(ctx context.Context, dir directory) error {
+	_, err := s.update(ctx, s.namespace, dir.id, func(head *records.Record) error {
+		if head.Object.UID != dir.object.UID || head.DeletedAt.IsZero() { // it has been adopted meanwhile
+			return records.ErrUnchanged
+		}
+		head.DeletedAt = s.clock.Now().UTC()
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("extending the retention of the %s %s: %w", dir.object.Kind, dir.object.Name, err)
+	}
 	return nil
 }
 
