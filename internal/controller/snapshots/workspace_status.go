@@ -149,7 +149,7 @@ func readHead(ctx context.Context, series records.Series) (records.Record, error
 		err = records.ErrPurged
 	}
 	if errors.Is(err, records.ErrDamaged) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, records.ErrPurged) {
-		return records.Record{}, access.Problemf(v1alpha1.ReasonWorkspaceRefused, "%v: restore the workspace's directory %s on the shared volume from a backup, or delete the Workspace with `node-mounts delete`", err, series.Dir)
+		return records.Record{}, access.Problemf(v1alpha1.ReasonWorkspaceRefused, "%v: restore the workspace's directory %s on the shared volume from a backup; or get what is intact with `node-mounts store extract`, and then purge it with `node-mounts delete`", err, series.Dir)
 	}
 	return head, storeProblem("reading the workspace", err)
 }
