@@ -14,9 +14,10 @@ const (
 	// 75 MiB for 100 GiB in chunks of 64 KiB, and 768 MiB at this limit.
 	MaxChunks = 1 << 24
 
-	// MaxPackChunks and MaxPackSize limit one pack.
+	// MaxPackChunks limits the chunks of one pack.
 	MaxPackChunks = 1 << 16
-	MaxPackSize   = 1 << 30
+	// MaxPackSize limits its bytes.
+	MaxPackSize = 1 << 30
 )
 
 // encoding says how a chunk is stored.

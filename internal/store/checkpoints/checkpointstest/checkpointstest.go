@@ -59,7 +59,7 @@ func saveFiles(ctx context.Context, to pack.Sink, files map[string]string) (laye
 	if err != nil {
 		return layer.Result{}, err
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }()
 	for name, text := range files {
 		file := filepath.Join(dir, "upper", name)
 		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
