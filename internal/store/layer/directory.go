@@ -243,6 +243,10 @@ func (d *directory) stat(l *level) (*entry, error) {
 			return nil, pathError("open", e.key, err)
 		}
 		d.levels = append(d.levels, &level{fd: fd, key: e.key})
+		// Most directories have none, and asking by the descriptor is several times as fast as by a path in /proc.
+		if size, err := unix.Flistxattr(fd, nil); size == 0 && err == nil {
+			return e, nil
+		}
 		return e, d.loadXattrs(e, procPath(fd, "."))
 	}
 	e.inode = inode{dir: l.fd, number: st.Ino, ctime: st.Ctim.Nano(), allocated: st.Blocks * 512}

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+	"slices"
 )
 
 // The index and the spool are sequences of records, one for each entry. They never leave the node, and only this
@@ -50,6 +51,7 @@ type reader struct {
 	buf    []byte
 	unread []byte // the rest of buf
 	last   string // the key of the previous record
+	text   []byte // the latest string
 	err    error
 }
 
@@ -121,9 +123,10 @@ func (r *reader) length(limit int) int {
 }
 
 func (r *reader) string(limit int) string {
-	b := make([]byte, r.length(limit))
-	r.read(b)
-	return string(b)
+	length := r.length(limit)
+	r.text = slices.Grow(r.text[:0], length)[:length]
+	r.read(r.text)
+	return string(r.text)
 }
 
 // record returns the next record, or nil after the last.
