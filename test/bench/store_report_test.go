@@ -23,7 +23,7 @@ By how many kB each state grows the storage, and the CPU seconds that it takes. 
 because its record replaces an earlier one.
 `)
 	r.table("State", "workspace", "written", "restic", "tar", "workspace, CPU", "restic, CPU", "tar, CPU")
-	for _, c := range []storedChange{s.firstTree, s.line, s.rename, s.firstDatabase, s.rows} {
+	for _, c := range []storedChange{s.firstTree, s.line, s.rename, s.renameTop, s.firstDatabase, s.rows} {
 		r.row(c.what, kilobytes(c.workspace.bytes), kilobytes(c.workspace.written), kilobytes(c.restic.bytes), kilobytes(c.tar.bytes),
 			c.workspace.seconds(), c.restic.seconds(), c.tar.seconds())
 	}
@@ -54,7 +54,7 @@ func (r *report) storeTargets(s storeResult) {
 		within(c.what+": at most 1.15 times the bytes of the tar", 1.15, float64(c.workspace.bytes)/float64(c.tar.bytes))
 		within(c.what+": at most half of restic's CPU", 0.5, ratio(c.workspace.cpu, c.restic.cpu))
 	}
-	for _, c := range []storedChange{s.line, s.rename, s.rows} {
+	for _, c := range []storedChange{s.line, s.rename, s.renameTop, s.rows} {
 		within(c.what+": no more bytes than restic", 1, float64(c.workspace.bytes)/float64(c.restic.bytes))
 	}
 	pause := s.busyPause.most()

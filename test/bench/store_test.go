@@ -48,14 +48,14 @@ type storedChange struct {
 
 // storeResult is what the store costs, beside tar and restic.
 type storeResult struct {
-	files, databaseBytes              int64
-	resticVersion                     string
-	firstTree, line, rename           storedChange
-	firstDatabase, rows               storedChange
-	sameNode, otherNode, unpack, bind samples
-	forks                             samples
-	quietPause, busyPause, busySave   samples
-	took                              time.Duration
+	files, databaseBytes               int64
+	resticVersion                      string
+	firstTree, line, rename, renameTop storedChange
+	firstDatabase, rows                storedChange
+	sameNode, otherNode, unpack, bind  samples
+	forks                              samples
+	quietPause, busyPause, busySave    samples
+	took                               time.Duration
 }
 
 // storeWorld is a world with the programs that the store is compared with.
@@ -162,8 +162,10 @@ func (w *storeWorld) measureTree(out *storeResult) {
 	out.firstTree = c.storeThreeWays("`node_modules`, first save")
 	w.appendLine(filepath.Join(c.dir, "node_modules", w.storeScale.editedFile))
 	out.line = c.storeThreeWays("one more line")
+	must(w.b, os.Rename(c.dir+"/node_modules/react", c.dir+"/node_modules/renamed"))
+	out.rename = c.storeThreeWays("a directory in it renamed")
 	must(w.b, os.Rename(c.dir+"/node_modules", c.dir+"/renamed"))
-	out.rename = c.storeThreeWays("its directory renamed")
+	out.renameTop = c.storeThreeWays("`node_modules` itself renamed")
 	must(w.b, c.pod.clear())
 	c.measureSameNode(out)
 	c.measureOtherNodes(out)
