@@ -1,0 +1,45 @@
+package table
+
+import (
+	"errors"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// minFree is what a table leaves free on its disk, for the small files that the agent cannot do without. It may use the
+// margin of package diskspace: docs/adr/0040 says why.
+const minFree = 64 << 20
+
+// mapNewFile maps a file of zeros that never has a name, so that not even a crash leaves it behind.
+func mapNewFile(dir string, size int) ([]byte, error) {
+	file, err := os.OpenFile(dir, os.O_RDWR|unix.O_TMPFILE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	fd := int(file.Fd())
+	if err := allocate(fd, int64(size)); err != nil {
+		return nil, err
+	}
+	mapped, err := unix.Mmap(fd, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	return mapped, os.NewSyscallError("mmap", err)
+}
+
+// allocate gives the file all its blocks, because a write to a mapped hole kills the process if the disk is full.
+func allocate(fd int, size int64) error {
+	var disk unix.Statfs_t
+	if err := unix.Fstatfs(fd, &disk); err != nil {
+		return os.NewSyscallError("fstatfs", err)
+	}
+	if free := int64(disk.Bavail) * disk.Bsize; free < size+minFree {
+		return unix.ENOSPC
+	}
+	for {
+		if err := unix.Fallocate(fd, 0, 0, size); !errors.Is(err, unix.EINTR) {
+			return os.NewSyscallError("fallocate", err)
+		}
+	}
+}
+
+func unmap(mapped []byte) { _ = unix.Munmap(mapped) } // fails only for what was not mapped
