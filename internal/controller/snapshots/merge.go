@@ -141,6 +141,8 @@ func (r *snapshotReconciler) writeMerged(ctx context.Context, s *v1alpha1.MountS
 // explainMerge returns the error of writeMerged as a problem, unless a retry may succeed.
 func (r *snapshotReconciler) explainMerge(ctx context.Context, s *v1alpha1.MountSnapshot, w *v1alpha1.Workspace, err error) error {
 	switch {
+	case errors.Is(err, pack.ErrTooManyChunks):
+		return access.Problemf(v1alpha1.ReasonSnapshotFailed, "%v", err)
 	case errors.Is(err, pack.ErrLimit):
 		return r.exceeded(ctx, s)
 	case errors.Is(err, storage.ErrFull):

@@ -72,6 +72,9 @@ func (d *Draft) create(ctx context.Context, fill func(*Draft) error) (records.Re
 	if !d.checkpoint.Exists() {
 		return records.Record{}, errNoTree
 	}
+	if totalsOf(d.packs).Chunks > pack.MaxChunks { // each of the layers that were merged may have had as many
+		return records.Record{}, pack.ErrTooManyChunks
+	}
 	d.checkpoint.Added = pack.TotalSize(d.packs)
 	return d.writer.Series.Update(ctx, func(r *records.Record) error {
 		if slices.Equal(r.Packs, d.packs) { // through a commit whose result was lost

@@ -17,7 +17,7 @@ const (
 	packsPerPrune = 64
 	// minGrowth is how many bytes may be added in any case, so that a small workspace is not pruned after each save.
 	minGrowth = 4 << 20
-	// maxHistoryChunks limits the chunks that only older checkpoints use. They take 12 MiB in the memory of a reader.
+	// maxHistoryChunks limits the chunks that only older checkpoints use. They take 12 MiB in the tables of a reader.
 	maxHistoryChunks = 1 << 18
 	// blockSize is the least that a chunk of a file takes in a copy.
 	blockSize = 4096

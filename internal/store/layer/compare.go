@@ -14,7 +14,7 @@ import (
 //
 // That needs no freeze because the last save has write-protected all mapped pages, so every write since has set a ctime.
 func Changes(ctx context.Context, s Stack, dir string, parent pack.Digest) (changed int64, err error) {
-	previous := openIndex(dir, parent)
+	previous := openIndex(dir, parent, s.Tables)
 	defer previous.close()
 	c := &comparison{upper: newUpper(s), index: previous}
 	return c.measure(ctx)

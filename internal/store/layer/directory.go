@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // directory reads a layer from the disk. It skips what vanishes meanwhile.
@@ -26,6 +27,7 @@ type directory struct {
 	// slots is Stack.ListingSlots. walk releases the one that it has taken.
 	slots   *semaphore.Weighted
 	hasSlot bool
+	tables  table.Space
 	// levels are the open directories of all streams, which must be closed in reverse order.
 	levels []*level
 	buf    []byte
@@ -50,6 +52,7 @@ func newUpper(s Stack) *directory {
 	d := newDirectory(s.Upper)
 	d.lazy = true
 	d.slots = s.ListingSlots
+	d.tables = s.Tables
 	return d
 }
 
@@ -61,15 +64,15 @@ func (d *directory) walk(ctx context.Context, visit sink) error {
 			d.slots.Release(1)
 		}
 	}()
-	isSeen := inodeTable[bool]{}
+	isSeen := table.NewDense[bool](d.tables)
 	return d.open(ctx, "").each(func(e *entry) error {
 		if e.link == 0 {
 			return visit(e)
 		}
-		if *isSeen.at(e.link) {
+		if isSeen.Get(e.link) {
 			return visit(&entry{key: e.key, mode: typeFile, link: e.link, repeated: true})
 		}
-		*isSeen.at(e.link) = true
+		isSeen.Set(e.link, true)
 		return visit(e)
 	})
 }

@@ -13,13 +13,15 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // earlyPass stores the chunks of changed files while the tenant may still write to them. It keeps a note of each, so
 // that a freeze only has to find out which of them have changed again.
 type earlyPass struct {
 	saver *saver
-	files inodeTable[earlyFile]
+	files *table.Dense[earlyFile]
 	// notes has the notes of each file in a row. They take under 60 bytes each, which is 0.1% of a large file.
 	notes   *scratchFile
 	reader  *reader // of notes
@@ -85,7 +87,7 @@ func newEarlyPass(s *saver) (*earlyPass, error) {
 		return nil, fmt.Errorf("create a key for comparing chunks: %w", err)
 	}
 	return &earlyPass{
-		saver: s, files: inodeTable[earlyFile]{}, notes: s.newScratchFile(), mac: mac,
+		saver: s, files: table.NewDense[earlyFile](s.stack.Tables), notes: s.newScratchFile(), mac: mac,
 		room: int64(fs.Blocks) * fs.Bsize,
 	}, nil
 }
@@ -114,8 +116,8 @@ func (p *earlyPass) run(ctx context.Context, start time.Time) error {
 
 // readFile may see a mixture of the file's states, or only a part of it. Each note is true all the same.
 func (p *earlyPass) readFile(ctx context.Context, upper *directory, e *entry, start time.Time) error {
-	file := p.files.at(e.inode.number)
-	*file = earlyFile{offset: p.notes.size()}
+	file := earlyFile{offset: p.notes.size()}
+	defer func() { p.files.Set(e.inode.number, file) }()
 	var storeErr error // unlike an error of reading, it never means that the file has vanished
 	err := p.cutter.cut(e.content, func(offset int64, data []byte) error {
 		storeErr = p.store(ctx, offset, data)
@@ -173,7 +175,7 @@ func (p *earlyPass) unread(e *entry) int64 {
 	if p.isCurrent(e) {
 		return 0
 	}
-	return max(0, e.dataBytes()-p.files.at(e.inode.number).bytes)
+	return max(0, e.dataBytes()-p.files.Get(e.inode.number).bytes)
 }
 
 // isWorthReading reports whether an early pass should read e. It reads a file again only if that has grown much, and
@@ -182,7 +184,7 @@ func (p *earlyPass) isWorthReading(e *entry) bool {
 	if !e.needsReading() {
 		return false
 	}
-	if p.files.at(e.inode.number).notes == 0 {
+	if p.files.Get(e.inode.number).notes == 0 {
 		return true
 	}
 	return p.unread(e) > fewChanges && e.dataBytes() <= p.room
@@ -190,19 +192,19 @@ func (p *earlyPass) isWorthReading(e *entry) bool {
 
 // isCurrent reports whether e has not changed since an early pass has read it.
 func (p *earlyPass) isCurrent(e *entry) bool {
-	ctime := p.files.at(e.inode.number).ctime
+	ctime := p.files.Get(e.inode.number).ctime
 	return ctime != 0 && ctime == e.inode.ctime
 }
 
 // knowsNoXattrs reports whether e is certain to be a file without extended attributes.
 func (p *earlyPass) knowsNoXattrs(e *entry) bool {
-	return e.hasContent() && p.isCurrent(e) && !p.files.at(e.inode.number).hasXattrs
+	return e.hasContent() && p.isCurrent(e) && !p.files.Get(e.inode.number).hasXattrs
 }
 
 // compare visits the chunks of a file of the frozen filesystem. Only those that the sink does not have from an early
 // pass come with their data.
 func (p *earlyPass) compare(ctx context.Context, e *entry, visit visitChunk) error {
-	file := *p.files.at(e.inode.number)
+	file := p.files.Get(e.inode.number)
 	if file.notes > 0 {
 		p.reader.seek(file.offset)
 	}

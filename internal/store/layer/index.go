@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // index describes the upper directory as one tree has it: for each entry, the state of its inode together with its
@@ -28,7 +29,7 @@ type index struct {
 	file *os.File
 	size int64 // of the records
 	// files has, for each file with content and a single name, the offset of the attributes in its record.
-	files  inodeTable[int64]
+	files  *table.Dense[int64]
 	lookup *reader
 }
 
@@ -36,7 +37,7 @@ type index struct {
 const indexVersion = "node-mounts index 1\n"
 
 // openIndex returns the index of the tree with that root, or nil if dir has no intact one. It removes all others.
-func openIndex(dir string, root pack.Digest) *index {
+func openIndex(dir string, root pack.Digest, tables table.Space) *index {
 	if dir == "" {
 		return nil
 	}
@@ -50,7 +51,7 @@ func openIndex(dir string, root pack.Digest) *index {
 	if err != nil {
 		return nil
 	}
-	x := &index{file: f, files: inodeTable[int64]{}}
+	x := &index{file: f, files: table.NewDense[int64](tables)}
 	if !x.verify(root) || !x.findFiles() {
 		x.close()
 		return nil
@@ -91,7 +92,7 @@ func (x *index) findFiles() (isReadable bool) {
 		r.key()
 		offset := r.offset()
 		if e := r.attributes(); e.hasContent() && e.link == 0 {
-			*x.files.at(e.inode.number) = offset
+			x.files.Set(e.inode.number, offset)
 		}
 	}
 	x.lookup = r
@@ -111,7 +112,7 @@ func (x *index) findFile(e *entry) (*entry, error) {
 	if x == nil || !e.hasContent() {
 		return nil, nil
 	}
-	offset := *x.files.at(e.inode.number)
+	offset := x.files.Get(e.inode.number)
 	if offset == 0 {
 		return nil, nil
 	}
@@ -200,7 +201,7 @@ var errNotRestored = errors.New("the restore has left something out")
 // Nor does it write one that is too large (see ErrNodeLimit).
 func WriteIndex(ctx context.Context, s Stack, dir string, restored Tree) error {
 	defer awaitTick(time.Now())
-	openIndex(dir, pack.Digest{}).close() // this removes the indexes of earlier content
+	openIndex(dir, pack.Digest{}, s.Tables).close() // this removes the indexes of earlier content
 	w := newIndexWriter(dir, nodeLimitsOf(s).index, &reservation{})
 	defer w.close()
 	err := indexRestored(ctx, s, restored, w)

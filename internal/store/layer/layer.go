@@ -178,17 +178,6 @@ func (p *parents[T]) leaveAll(leave func(T) error) error {
 	return err
 }
 
-// inodeTable has a value for each inode number. The numbers of ext4 are dense, so the table's size is limited by
-// the number of inodes in the filesystem.
-type inodeTable[T any] map[uint64]*[64]T
-
-func (t inodeTable[T]) at(inode uint64) *T {
-	if t[inode/64] == nil {
-		t[inode/64] = new([64]T)
-	}
-	return &t[inode/64][inode%64]
-}
-
 // memory is how many more bytes the tables of one merge, diff or export may take. They would otherwise grow without
 // limit.
 type memory int

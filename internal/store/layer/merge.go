@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // Merge stores one tree, which needs only the base, from changes and the snapshot that was their lower layer. The root
@@ -23,7 +24,7 @@ func Merge(ctx context.Context, to pack.Sink, snapshot, changes Tree, omitted Om
 	if err != nil {
 		return Result{}, err
 	}
-	w := newTreeWriter(to, l.upper.header)
+	w := newTreeWriter(to, l.upper.header, table.Space{})
 	err = l.flattened(ctx, omitted, func(e *entry) error {
 		if e.link != 0 && !e.repeated { // for the writer's tables
 			if err := tables.take(2 * numberItem); err != nil {

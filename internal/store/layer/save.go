@@ -47,8 +47,8 @@ type SaveOptions struct {
 // Without a Freeze, the sink gets one tree, which is smaller than the upper filesystem. With one, it also gets the
 // chunks that have changed again during the save: at most as much once more.
 //
-// Its memory is about 3 MiB, or 6 with huge directories (see Stack.ListingSlots), plus up to 9 bytes for each inode of
-// the filesystem. A Freeze adds up to 32 bytes for each inode, and twice scratchMemory.
+// Its memory is about 3 MiB, or 6 with huge directories (see Stack.ListingSlots), and a Freeze adds up to twice
+// scratchMemory. What grows with the number of inodes is in Stack.Tables.
 //
 // Errors: those of package fsfreeze, of Freeze.Admit and of to. With Flatten, also ErrTooLarge.
 func Save(ctx context.Context, to pack.Sink, s Stack, o SaveOptions) (Result, error) {
@@ -57,7 +57,7 @@ func Save(ctx context.Context, to pack.Sink, s Stack, o SaveOptions) (Result, er
 	}
 	sv := &saver{SaveOptions: o, sink: to, stack: s, limits: nodeLimitsOf(s)}
 	sv.space.reserve = sv.reserve
-	sv.index = openIndex(o.IndexDir, o.Parent)
+	sv.index = openIndex(o.IndexDir, o.Parent, s.Tables)
 	defer sv.index.close()
 	if err := sv.measure(ctx); err != nil || sv.Changes == 0 {
 		return Result{}, err
@@ -97,7 +97,8 @@ func (s *saver) measure(ctx context.Context) (err error) {
 	if err != nil || !s.includesSnapshot() {
 		return err
 	}
-	snapshot := &comparison{upper: newUpper(Stack{Upper: s.stack.Snapshot, ListingSlots: s.stack.ListingSlots})}
+	alone := Stack{Upper: s.stack.Snapshot, ListingSlots: s.stack.ListingSlots, Tables: s.stack.Tables}
+	snapshot := &comparison{upper: newUpper(alone)}
 	snapshotBytes, err := snapshot.measure(ctx)
 	s.Changes += snapshotBytes
 	return err
@@ -116,7 +117,7 @@ func (s *saver) save(ctx context.Context) (Result, error) {
 		lower.Snapshot = nil
 	}
 	below := newLowerLayers(lower)
-	tree := newTreeWriter(s.sink, s.Header)
+	tree := newTreeWriter(s.sink, s.Header, s.stack.Tables)
 	nextIndex := newIndexWriter(s.IndexDir, s.limits.index, &s.space)
 	defer nextIndex.close()
 	err := capture(func(e *entry) error {

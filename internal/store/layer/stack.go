@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // Stack is the layers of an overlay, from top to bottom. Only Upper may change.
@@ -21,6 +22,8 @@ type Stack struct {
 	// ListingSlots, unless it is nil, limits how many saves use 50 MiB for huge directories of Upper. The others do
 	// not wait, but read those more often.
 	ListingSlots *semaphore.Weighted
+	// Tables is where a save keeps what it knows of each inode of Upper.
+	Tables table.Space
 }
 
 // CopyRoot gives Upper the attributes of Snapshot, because the root of an overlay has those of its upper directory.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/pack/packtest"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // Visited is an entry that visitAll has visited. Content is a short digest, or the target of a symlink.
@@ -55,7 +56,7 @@ func mustSucceed(t *testing.T, err error) {
 func writeEntries(t *testing.T, chunks *packtest.Memory, entries []entry) (_ Tree, added int64) {
 	t.Helper()
 	before := chunks.Bytes()
-	w := newTreeWriter(chunks, Header{})
+	w := newTreeWriter(chunks, Header{}, table.Space{})
 	mustSucceed(t, w.add(t.Context(), &entry{mode: typeDir}))
 	for i := range entries {
 		mustSucceed(t, w.add(t.Context(), &entries[i]))

@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // treeWriter stores the entries of one layer. Equal layers get equal trees, on any node. Its memory is a node or two
@@ -20,10 +21,10 @@ type treeWriter struct {
 	root    *item // once it is complete
 	lastKey string
 	// links has the link number in the tree for each of the caller's, and usedLinks is the set of the former.
-	links     map[uint64]uint32
-	usedLinks map[uint32]struct{}
+	links     *table.Map[uint64, uint32]
+	usedLinks *table.Map[uint32, struct{}]
 	// sharedXattrs has the start of the digest of each chunk of extended attributes.
-	sharedXattrs map[[8]byte]struct{}
+	sharedXattrs *table.Map[[8]byte, struct{}]
 }
 
 // writtenDir is a directory whose entries are being added. Its own entry has their digest, so it is written last.
@@ -35,14 +36,14 @@ type writtenDir struct {
 }
 
 // newTreeWriter ignores the totals of h.
-func newTreeWriter(to pack.Sink, h Header) *treeWriter {
+func newTreeWriter(to pack.Sink, h Header, tables table.Space) *treeWriter {
 	h.Entries, h.Bytes, h.DiskBytes = 0, 0, 0
 	return &treeWriter{
 		sink:         to,
 		header:       h,
-		links:        map[uint64]uint32{},
-		usedLinks:    map[uint32]struct{}{},
-		sharedXattrs: map[[8]byte]struct{}{},
+		links:        table.NewMap[uint64, uint32](tables),
+		usedLinks:    table.NewMap[uint32, struct{}](tables),
+		sharedXattrs: table.NewMap[[8]byte, struct{}](tables),
 	}
 }
 
@@ -119,7 +120,7 @@ func (w *treeWriter) numberLink(it *item) error {
 	if it.link == 0 {
 		return nil
 	}
-	number, isKnown := w.links[it.link]
+	number, isKnown := w.links.Get(it.link)
 	if isKnown != it.repeated {
 		return damaged("%s is a hard link to nothing, or to two files", quote(it.key))
 	}
@@ -129,11 +130,11 @@ func (w *treeWriter) numberLink(it *item) error {
 		for isUsed := true; isUsed || number == 0; {
 			sum := sha256.Sum256(seed)
 			number = binary.LittleEndian.Uint32(sum[:])
-			_, isUsed = w.usedLinks[number]
+			isUsed = w.usedLinks.Has(number)
 			seed = append(sum[:], it.key...) // so that many equal files do not all try the same numbers
 		}
-		w.links[it.link] = number
-		w.usedLinks[number] = struct{}{}
+		w.links.Set(it.link, number)
+		w.usedLinks.Set(number, struct{}{})
 	}
 	it.link = uint64(number)
 	return nil
@@ -156,7 +157,7 @@ func (w *treeWriter) shareXattrs(ctx context.Context, it *item) error {
 	chunkAfter := func(kept int) []byte { return appendXattrs(append([]byte(magic), kindXattrs), it.xattrs[kept:]) }
 	for candidate := range countFitting(it.xattrs, 2*inInode) + 1 {
 		digest := pack.Sum(chunkAfter(candidate))
-		if _, isStored := w.sharedXattrs[[8]byte(digest[:])]; isStored {
+		if w.sharedXattrs.Has([8]byte(digest[:])) {
 			kept = candidate
 			break
 		}
@@ -165,7 +166,7 @@ func (w *treeWriter) shareXattrs(ctx context.Context, it *item) error {
 	if err != nil {
 		return err
 	}
-	w.sharedXattrs[[8]byte(digest[:])] = struct{}{}
+	w.sharedXattrs.Set([8]byte(digest[:]), struct{}{})
 	it.xattrs = append([]xattr(nil), it.xattrs[:kept]...)
 	it.sharedXattrs = stored{form: formChunk, digest: digest}
 	return nil

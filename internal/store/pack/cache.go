@@ -67,7 +67,7 @@ func (c *cache) read(ctx context.Context, p *openPack, e entry) ([]byte, error) 
 
 func (c *cache) load(ctx context.Context, w *window) {
 	defer close(w.loaded)
-	w.data, w.err = c.dir.readRange(ctx, w.pack, w.start, w.size())
+	w.data, w.err = c.dir.readRange(ctx, w.pack, w.start, make([]byte, w.size()))
 	if w.err != nil {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -130,15 +130,14 @@ func (c *cache) clear() {
 	c.windows = nil
 }
 
-// readRange returns as much of a range as the pack has, which is nothing if it does not exist.
-func (d Dir) readRange(ctx context.Context, name string, offset, size int64) ([]byte, error) {
-	data := make([]byte, size)
+// readRange returns as much of data as the pack could fill, which is nothing if it does not exist.
+func (d Dir) readRange(ctx context.Context, name string, offset int64, data []byte) ([]byte, error) {
 	n, err := d.Storage.ReadAt(ctx, path.Join(d.Path, name), data, offset)
 	switch {
 	case err == nil:
 		return data, nil
 	case errors.Is(err, io.EOF):
-		return slices.Clone(data[:n]), nil // which frees the rest
+		return data[:n], nil
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
 	}

@@ -1,6 +1,10 @@
 package pack
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+
+	"github.com/datalayer/node-mounts/internal/store/table"
+)
 
 // A pack is the stored bytes of its chunks, followed by an index with one entry for each. An entry has the digest, the
 // offset (4 bytes), the encoding (1 byte) and the stored length (3 bytes). No entry depends on another, so a damaged
@@ -10,7 +14,7 @@ const (
 	// Overhead is the most that a chunk takes in a pack beyond its plain bytes. It is the size of an entry.
 	Overhead = 40
 
-	// MaxChunks limits the chunks of the packs that are opened together. A Reader takes 48 bytes of memory for each:
+	// MaxChunks limits the chunks of the packs that are opened together. A Reader takes 48 bytes of Dir.Tables for each:
 	// 75 MiB for 100 GiB in chunks of 64 KiB, and 768 MiB at this limit.
 	MaxChunks = 1 << 24
 
@@ -38,12 +42,18 @@ type entry struct {
 func (e entry) end() int64 { return e.offset + e.length }
 
 // index is the entries of a pack as they are stored, which is also their most compact form in memory.
-type index []byte
+type index struct {
+	all   *table.Array[byte] // has the indexes of all packs of a Reader
+	start int                // in all
+	count int
+}
 
-func (x index) len() int { return len(x) / Overhead }
+func (x index) len() int { return x.count }
 
 func (x index) at(i int) entry {
-	digest, rest := x[i*Overhead:], x[i*Overhead+len(Digest{}):]
+	var stored [Overhead]byte
+	x.all.Use(func(all []byte) { copy(stored[:], all[x.start+i*Overhead:]) })
+	digest, rest := stored[:], stored[len(Digest{}):]
 	return entry{
 		digest:   Digest(digest),
 		offset:   int64(binary.BigEndian.Uint32(rest)),
@@ -52,7 +62,7 @@ func (x index) at(i int) entry {
 	}
 }
 
-func (x index) append(e entry) index {
+func appendEntry(x []byte, e entry) []byte {
 	x = append(x, e.digest[:]...)
 	x = binary.BigEndian.AppendUint32(x, uint32(e.offset))
 	return binary.BigEndian.AppendUint32(x, uint32(e.encoding)<<24|uint32(e.length))

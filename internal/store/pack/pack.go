@@ -6,6 +6,7 @@ import (
 	"errors"
 
 	"github.com/datalayer/node-mounts/internal/store/storage"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // MaxChunk limits the plain bytes of a chunk.
@@ -28,6 +29,8 @@ type Pack struct {
 type Dir struct {
 	Storage storage.Storage
 	Path    string
+	// Tables is where a Reader or a Writer keeps what it knows of each chunk.
+	Tables table.Space
 }
 
 // Source reads chunks. It is safe for concurrent use.

@@ -468,7 +468,7 @@ func TestARecordCannotClaimMoreChunksThanFitInMemory(t *testing.T) {
 	}
 	f.hook = nil
 	full := f.writer(pack.WriterOptions{Existing: f.open(many[1:]...), MaxBytes: pack.NoLimit})
-	if _, err := full.Put(t.Context(), []byte("a")); !errors.Is(err, pack.ErrLimit) {
+	if _, err := full.Put(t.Context(), []byte("a")); !errors.Is(err, pack.ErrTooManyChunks) {
 		t.Errorf("a chunk beyond what Open accepts was stored: %v", err)
 	}
 }

@@ -9,17 +9,20 @@ import (
 	"sync"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // Reader reads the chunks of a set of packs. It implements Source, holds no file open, and is safe for concurrent use.
-// Its memory is 48 bytes for each chunk (see MaxChunks), and a cache of 4 MiB.
+// It takes 48 bytes of Dir.Tables for each chunk (see MaxChunks), and 4 MiB of the heap for a cache.
 type Reader struct {
 	packs  []openPack
 	byName map[string]int
-	// table has the locations of all valid entries, sorted. The seed keeps a tenant from choosing their hashes.
-	table []location
-	seed  maphash.Seed
-	cache cache
+	// locations starts with those of the valid entries, sorted. The seed keeps a tenant from choosing their hashes.
+	locations *table.Array[location]
+	valid     int
+	seed      maphash.Seed
+	cache     cache
 
 	mu sync.Mutex // guards the field damaged of all packs
 }
@@ -62,7 +65,7 @@ func Open(ctx context.Context, dir Dir, packs []Pack) (*Reader, error) {
 	if err := r.readIndexes(ctx); err != nil {
 		return nil, err
 	}
-	r.buildTable()
+	r.sortLocations()
 	return r, nil
 }
 
@@ -85,6 +88,13 @@ func setOf(digests []Digest) map[Digest]bool {
 
 func (r *Reader) readIndexes(ctx context.Context) error {
 	const parallelReads = 4
+	size := 0
+	for i := range r.packs {
+		p := &r.packs[i]
+		p.index.start = size
+		size += int(countChunks([]Pack{p.Pack})) * Overhead
+	}
+	all := table.NewArray[byte](r.cache.dir.Tables, size)
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(parallelReads)
 	for i := range r.packs {
@@ -92,31 +102,38 @@ func (r *Reader) readIndexes(ctx context.Context) error {
 		if !p.isPlausible() {
 			continue
 		}
-		group.Go(func() (err error) {
-			if ctx.Err() != nil {
-				return context.Cause(ctx)
-			}
-			p.index, err = r.cache.dir.readRange(ctx, p.Name, p.indexOffset(), p.Chunks*Overhead)
-			return err
-		})
+		p.index.all = all
+		group.Go(func() error { return p.readIndex(ctx, r.cache.dir) })
 	}
 	return group.Wait()
 }
 
-func (r *Reader) buildTable() {
+func (p *openPack) readIndex(ctx context.Context, dir Dir) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return p.index.all.Fill(p.index.start, int(p.Chunks)*Overhead, func(buffer []byte) error {
+		data, err := dir.readRange(ctx, p.Name, p.indexOffset(), buffer)
+		p.index.count = len(data) / Overhead
+		return err
+	})
+}
+
+func (r *Reader) sortLocations() {
 	entries := 0
 	for _, p := range r.packs {
 		entries += p.index.len()
 	}
-	r.table = make([]location, 0, entries)
+	r.locations = table.NewArray[location](r.cache.dir.Tables, entries)
 	for number, p := range r.packs {
 		for i := range p.index.len() {
 			if e := p.index.at(i); p.contains(e) {
-				r.table = append(r.table, r.hash(e.digest)|location(number)<<entryBits|location(i))
+				r.locations.Set(r.valid, r.hash(e.digest)|location(number)<<entryBits|location(i))
+				r.valid++
 			}
 		}
 	}
-	slices.Sort(r.table)
+	r.locations.Use(func(all []location) { slices.Sort(all[:r.valid]) })
 }
 
 func (r *Reader) hash(d Digest) location { return location(maphash.Bytes(r.seed, d[:])) &^ placeMask }
@@ -125,8 +142,10 @@ func (r *Reader) hash(d Digest) location { return location(maphash.Bytes(r.seed,
 func (r *Reader) copies(d Digest) iter.Seq2[location, entry] {
 	return func(yield func(location, entry) bool) {
 		hash := r.hash(d)
-		first, _ := slices.BinarySearch(r.table, hash)
-		for _, l := range r.table[first:] {
+		var first int
+		r.locations.Use(func(all []location) { first, _ = slices.BinarySearch(all[:r.valid], hash) })
+		for i := first; i < r.valid; i++ {
+			l := r.locations.Get(i)
 			if l&^placeMask != hash {
 				return
 			}
@@ -239,5 +258,5 @@ func (r *Reader) Verify(ctx context.Context, name string) (Verdict, error) {
 	return verdict, nil
 }
 
-// Close frees the cache.
+// Close frees the cache. The tables stay until the Reader is unreachable, so a call that is still running is safe.
 func (r *Reader) Close() { r.cache.clear() }

@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/datalayer/node-mounts/internal/store/storage"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 const (
@@ -22,8 +23,13 @@ const (
 	flushSize = 512 << 10
 )
 
-// ErrLimit means that a chunk would exceed WriterOptions.MaxBytes, or MaxChunks together with WriterOptions.Existing.
+// ErrLimit means that a chunk would exceed WriterOptions.MaxBytes, or else is ErrTooManyChunks.
 var ErrLimit = errors.New("the data exceeds its limit in the store")
+
+// ErrTooManyChunks is the ErrLimit for a chunk that would exceed MaxChunks together with WriterOptions.Existing. Its
+// text may be shown to tenants.
+var ErrTooManyChunks = fmt.Errorf(
+	"%w: it needs more than %d chunks, which hold about 1 TiB of distinct data, or 16 million small files", ErrLimit, MaxChunks)
 
 var errEnded = errors.New("the packs are already finished or aborted")
 
@@ -39,8 +45,8 @@ type WriterOptions struct {
 	MaxBytes int64
 }
 
-// Writer streams chunks into new packs. It implements Sink, and is safe for concurrent use. It takes about 1 MiB of
-// memory, and up to 80 bytes for each chunk that it has stored. It creates no file before the first chunk.
+// Writer streams chunks into new packs. It implements Sink, and is safe for concurrent use. It takes a few MiB of
+// the heap, and up to 132 bytes of Dir.Tables for each chunk that it has stored. It creates no file before the first.
 //
 // After an error of the storage, all later calls fail too. After ErrLimit or ErrDamaged, it can still be used.
 type Writer struct {
@@ -48,7 +54,7 @@ type Writer struct {
 	options WriterOptions
 
 	mu        sync.Mutex // guards the fields below
-	stored    map[Digest]struct{}
+	stored    *table.Map[Digest, struct{}]
 	maxChunks int64 // that it may store
 	bytes     int64 // of all packs, including the current one
 	finished  []Pack
@@ -63,7 +69,7 @@ var _ Sink = (*Writer)(nil)
 // NewWriter returns a Writer, which the caller must end with Finish or Abort.
 func NewWriter(dir Dir, options WriterOptions) *Writer {
 	options.PackSize = min(cmp.Or(options.PackSize, DefaultPackSize), MaxPackSize)
-	w := &Writer{dir: dir, options: options, stored: map[Digest]struct{}{}, maxChunks: MaxChunks}
+	w := &Writer{dir: dir, options: options, stored: table.NewMap[Digest, struct{}](dir.Tables), maxChunks: MaxChunks}
 	if options.Existing != nil {
 		for _, p := range options.Existing.packs {
 			w.maxChunks -= countChunks([]Pack{p.Pack})
@@ -80,7 +86,7 @@ func (w *Writer) Has(d Digest) bool {
 }
 
 func (w *Writer) hasLocked(d Digest) bool {
-	if _, isStored := w.stored[d]; isStored {
+	if w.stored.Has(d) {
 		return true
 	}
 	return w.options.Existing != nil && w.options.Existing.Has(d)
@@ -135,18 +141,18 @@ func (w *Writer) addLocked(ctx context.Context, d Digest, how encoding, stored [
 	if size > w.options.MaxBytes-w.bytes {
 		return fmt.Errorf("%w: it needs more than %d bytes", ErrLimit, w.options.MaxBytes)
 	}
-	if int64(len(w.stored)) >= w.maxChunks {
-		return fmt.Errorf("%w: it needs more than %d chunks", ErrLimit, MaxChunks)
+	if int64(w.stored.Len()) >= w.maxChunks {
+		return ErrTooManyChunks
 	}
 	if w.err = w.makeRoomLocked(ctx, size); w.err != nil {
 		return w.err
 	}
 	p := w.current
-	p.index = p.index.append(entry{digest: d, offset: p.indexOffset(), length: int64(len(stored)), encoding: how})
+	p.index = appendEntry(p.index, entry{digest: d, offset: p.indexOffset(), length: int64(len(stored)), encoding: how})
 	p.Size += size
 	p.Chunks++
 	w.pending = append(w.pending, stored...)
-	w.stored[d] = struct{}{}
+	w.stored.Set(d, struct{}{})
 	w.bytes += size
 	return nil
 }
@@ -226,7 +232,7 @@ func (w *Writer) Abort(ctx context.Context) {
 // is canceled if a call's context ends during that call.
 type packFile struct {
 	Pack
-	index  index
+	index  []byte
 	file   storage.Writer
 	cancel context.CancelCauseFunc
 }

@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/store/storage"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 var (
@@ -50,6 +51,8 @@ const (
 type Series struct {
 	Storage storage.Storage
 	Dir     string
+	// Tables is the pack.Dir.Tables of its packs.
+	Tables table.Space
 }
 
 func recordName(number int64) string { return fmt.Sprint(number, ".json") }
@@ -304,7 +307,7 @@ func (s Series) Release(ctx context.Context, writer string) error {
 // Recovered returns the series of what the writer with this ID has saved since it was superseded. That writer commits
 // the first record itself.
 func (s Series) Recovered(writer string) Series {
-	return Series{Storage: s.Storage, Dir: path.Join(s.Dir, recoveredDir, writer)}
+	return Series{Storage: s.Storage, Dir: path.Join(s.Dir, recoveredDir, writer), Tables: s.Tables}
 }
 
 // RecoveredWriters returns the IDs of the writers that may have recovered changes, sorted.

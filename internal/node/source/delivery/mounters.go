@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/store"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 // Config configures the mounters. The fields of a disabled delivery may be left unset.
@@ -91,7 +92,7 @@ func NewMounters(c Config) Mounters {
 	}
 	copies := &Overlay{
 		Settings: c.Overlay, Table: c.Table, Budget: c.Budget, Log: c.Log, Sources: sources, Git: git,
-		Store: store.Volume{Open: bind.openFirstVolume, Threads: c.Budget},
+		Store: store.Volume{Open: bind.openFirstVolume, Threads: c.Budget, NodeDisk: table.Space{Dir: c.Overlay.Root, Log: c.Log}},
 	}
 	sources[grant.DeliveryOverlay] = copies
 	git.Copies = copies.baseKeys

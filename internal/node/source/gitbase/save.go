@@ -103,7 +103,7 @@ func room(head records.Record) int64 {
 // askForRoom records the limit under which write would succeed. It returns ErrAwaitsLimit once that is committed.
 func askForRoom(ctx context.Context, writer checkpoints.Writer, write checkpoints.LayerFunc) (record int64, _ error) {
 	options := pack.WriterOptions{NewName: records.Record{}.NewPackName, MaxBytes: pack.NoLimit}
-	meter := pack.NewWriter(pack.Dir{Storage: storage.Discard{}}, options)
+	meter := pack.NewWriter(pack.Dir{Storage: storage.Discard{}, Tables: writer.Series.Tables}, options)
 	defer meter.Abort(ctx)
 	if _, err := write(meter); err != nil {
 		return 0, fmt.Errorf("measuring it: %w", err)

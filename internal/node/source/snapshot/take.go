@@ -196,10 +196,12 @@ func (t *Taker) write(ctx context.Context, to pack.Sink, from origin, header lay
 			tooDeep = fmt.Errorf("%w: a path that starts with %.100q has more than 4095 bytes; move or delete it", layer.ErrTooLarge, path)
 		}
 	}
+	stack := from.layers.Stack()
+	stack.Tables = t.Store.Tables()
 	var result layer.Result
 	err := from.layers.WithFreeze(ctx, func(freeze *layer.Freeze, reserve func(int64) error) (err error) {
 		freeze.Admit = admit
-		result, err = layer.Save(ctx, to, from.layers.Stack(), layer.SaveOptions{
+		result, err = layer.Save(ctx, to, stack, layer.SaveOptions{
 			Header: header, Flatten: true, Freeze: freeze, Reserve: reserve, Omitted: omitted, Progress: progress,
 		})
 		return err
@@ -227,7 +229,7 @@ func (t *Taker) waitForNode(ctx context.Context, podUID string) (endTurn func(),
 
 func (t *Taker) explain(err error) error {
 	switch {
-	case errors.Is(err, overlay.ErrDiscarded), errors.Is(err, layer.ErrTooLarge):
+	case errors.Is(err, overlay.ErrDiscarded), errors.Is(err, layer.ErrTooLarge), errors.Is(err, pack.ErrTooManyChunks):
 		return refuse(grant.CodeSnapshotFailed, "%v", err)
 	case errors.Is(err, fsfreeze.ErrTimeout):
 		return refuse(grant.CodeSnapshotFailed, "the files that keep changing could not be copied within %s, for which writers may be paused: stop them and take another snapshot", t.Copies.MaxPause())

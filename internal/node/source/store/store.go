@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
+	"github.com/datalayer/node-mounts/internal/store/table"
 )
 
 const (
@@ -40,6 +41,8 @@ type Store interface {
 	Series(pod plan.Ref, kind records.Kind, id string) records.Series
 	// FreeBytes returns how much more the storage of that directory can take. A quota may allow less.
 	FreeBytes(ctx context.Context, pod plan.Ref, id string) (int64, error)
+	// Tables returns where the node keeps the tables that grow with the content of a directory.
+	Tables() table.Space
 }
 
 // BelongsTo reports whether a record is one of the object that a Pod's grant names. A policy allows a name, so an ID
@@ -54,7 +57,12 @@ type Volume struct {
 	Open func() (*beneath.Dir, error)
 	// Threads limits the threads that are blocked on storage.
 	Threads *deadline.Budget
+	// NodeDisk is the result of Tables.
+	NodeDisk table.Space
 }
+
+// Tables implements Store.
+func (v Volume) Tables() table.Space { return v.NodeDisk }
 
 // Series implements Store.
 func (v Volume) Series(pod plan.Ref, kind records.Kind, id string) records.Series {
@@ -63,7 +71,7 @@ func (v Volume) Series(pod plan.Ref, kind records.Kind, id string) records.Serie
 		Do:           func(ctx context.Context, call func() error) error { return v.call(ctx, pod, call) },
 		RequireLinks: kind == records.KindWorkspace, // only a workspace has a lock
 	}
-	return records.Series{Storage: namespace, Dir: id}
+	return records.Series{Storage: namespace, Dir: id, Tables: v.Tables()}
 }
 
 // FreeBytes implements Store.

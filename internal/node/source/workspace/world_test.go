@@ -33,6 +33,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
+	"github.com/datalayer/node-mounts/internal/store/table"
 	"github.com/datalayer/node-mounts/internal/telemetry/panics"
 )
 
@@ -209,6 +210,9 @@ func (a *agent) Series(pod plan.Ref, _ records.Kind, id string) records.Series {
 	namespace.Do = func(ctx context.Context, call func() error) error { return a.step(ctx, storeStep, call) }
 	return records.Series{Storage: namespace, Dir: id}
 }
+
+// Tables implements store.Store.
+func (a *agent) Tables() table.Space { return table.Space{} }
 
 // FreeBytes implements store.Store.
 func (a *agent) FreeBytes(context.Context, plan.Ref, string) (int64, error) {

@@ -59,6 +59,11 @@ func (h head) save(ctx context.Context, to checkpoints.Writer, from workspace.La
 	switch {
 	case errors.Is(err, checkpoints.ErrNotLocked):
 		return records.Record{}, records.ErrConflict
+	case errors.Is(err, pack.ErrTooManyChunks):
+		return records.Record{}, &grant.Refusal{
+			Code:    grant.CodeSaveFailed,
+			Message: pack.ErrTooManyChunks.Error() + ": move some of the new files out of the workspace; its last checkpoint is kept",
+		}
 	case errors.Is(err, pack.ErrLimit):
 		return records.Record{}, &grant.Refusal{
 			Code:    grant.CodeSaveFailed,
@@ -81,7 +86,7 @@ func (h head) write(ctx context.Context, to pack.Sink, parent pack.Digest, from 
 	var result layer.Result
 	capture := func(freeze *layer.Freeze, reserve func(int64) error) (err error) {
 		options.Freeze, options.Reserve = freeze, reserve
-		result, err = layer.Save(ctx, to, h.store.withListingSlots(from.Stack()), options)
+		result, err = layer.Save(ctx, to, h.store.withMemoryLimits(from.Stack()), options)
 		return err
 	}
 	var err error

@@ -183,5 +183,5 @@ func (c *content) Index(ctx context.Context, upper *beneath.Dir, dir string) {
 		return
 	}
 	defer opened.Close()
-	_ = layer.WriteIndex(ctx, c.store.withListingSlots(layer.Stack{Upper: upper}), dir, opened.Changes)
+	_ = layer.WriteIndex(ctx, c.store.withMemoryLimits(layer.Stack{Upper: upper}), dir, opened.Changes)
 }

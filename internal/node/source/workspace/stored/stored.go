@@ -62,8 +62,10 @@ func checkIdentity(r records.Record, w workspace.Writer) error {
 	return nil
 }
 
-func (s *Store) withListingSlots(stack layer.Stack) layer.Stack {
+// withMemoryLimits keeps the saves of all Pods together within the memory of the agent.
+func (s *Store) withMemoryLimits(stack layer.Stack) layer.Stack {
 	stack.ListingSlots = s.listingSlots
+	stack.Tables = s.dirs.Tables()
 	return stack
 }
 
@@ -81,7 +83,7 @@ func (s *Store) Compare(ctx context.Context, from workspace.Layers, digest strin
 	if err != nil {
 		return 0, err
 	}
-	return layer.Changes(ctx, s.withListingSlots(from.Stack()), from.IndexDir(), root)
+	return layer.Changes(ctx, s.withMemoryLimits(from.Stack()), from.IndexDir(), root)
 }
 
 // FreeBytes implements workspace.Store.
