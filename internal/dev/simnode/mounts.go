@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -70,11 +72,22 @@ func unmountBelow(dir string) error {
 		if progress {
 			continue
 		}
+		releaseTables(dir)
 		// A forked child holds our file descriptors until it execs, which keeps a mount busy.
 		if time.Now().After(end) {
 			return detach(dir, stuck)
 		}
 		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+// releaseTables does what the exit of an agent's process would: it frees the mapped files of package table beneath dir.
+// It collects garbage only if there is such a file, because that also closes leaked files, which a test must notice.
+func releaseTables(dir string) {
+	mappings, _ := os.ReadFile("/proc/self/maps") // without them, the mount is reported as busy
+	nameless := regexp.MustCompile(regexp.QuoteMeta(dir) + `/.*#\d+ \(deleted\)`)
+	if nameless.Match(mappings) {
+		runtime.GC()
 	}
 }
 
