@@ -22,6 +22,8 @@ type deletion struct {
 	purge bool
 	// isDependent is true for a snapshot with an owner reference.
 	isDependent bool
+	// expiresAt is the end of a snapshot's TTL, which may have changed since its record was written.
+	expiresAt time.Time
 }
 
 // deletionsByKey has each deletion under the UID of its object, and under its status.storeID.
@@ -49,6 +51,9 @@ func (d *deletions) add(o client.Object, now time.Time) {
 	seen := deletion{
 		uid: string(o.GetUID()), createdAt: o.GetCreationTimestamp().Time, seenAt: now, purge: v1alpha1.PurgeRequested(o),
 		isDependent: kindOf(o) == records.KindSnapshot && len(o.GetOwnerReferences()) > 0,
+	}
+	if s, isSnapshot := o.(*v1alpha1.MountSnapshot); isSnapshot {
+		seen.expiresAt = expiryOf(s).UTC()
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -67,6 +67,14 @@ func snapshotAdopts(f *workspaces) {
 }
 
 func shortLivedSnapshots(f *workspaces) {
+	// The TTL at the deletion counts, and not the one that the snapshot was taken with.
+	edited := f.storedSnapshot(func(s *v1alpha1.MountSnapshot) { s.Spec.TTLSeconds = 3600 })
+	edited.Spec.TTLSeconds = 7200
+	f.retain(edited)
+	if got := f.head(edited).Object.ExpiresAt; !got.Equal(expiryOf(edited)) {
+		f.Errorf("a snapshot with a new TTL is retained until %v, want %v", got, expiryOf(edited))
+	}
+
 	for lifetime, change := range map[time.Duration]func(*v1alpha1.MountSnapshot){
 		0:              func(s *v1alpha1.MountSnapshot) { s.Spec.Temporary = true },
 		24 * time.Hour: func(s *v1alpha1.MountSnapshot) { s.Spec.TTLSeconds = 24 * 3600 },

@@ -220,8 +220,10 @@ func (s *sweep) takeStep(ctx context.Context, dir directory) error {
 	case dir.state == dirUnreadable, dir.object.Cluster != s.here.cluster:
 		return nil
 	}
+	hasOtherTTL := dir.deletedAt.IsZero() && !seen.expiresAt.Equal(dir.object.ExpiresAt)
+	needsMark := hasOtherTTL || !s.isDisposable(dir)
 	// The mark comes first, because the directory may have an old one if the API server was restored from a backup.
-	if wasDeleted && !s.isDisposable(dir) {
+	if wasDeleted && needsMark {
 		return s.markDeleted(ctx, dir, seen)
 	}
 	if s.isDue(dir) {
@@ -324,6 +326,7 @@ func (s *sweep) markDeleted(ctx context.Context, dir directory, seen deletion) e
 		}
 		s.auditDirectory(audit.RetainData, dir)
 		head.DeletedAt = now
+		head.Object.ExpiresAt = seen.expiresAt
 		if seen.isDependent && !wentWithNamespace {
 			head.Object.ExpiresAt = earliest(head.Object.ExpiresAt, now.Add(dependentRetention))
 		}
