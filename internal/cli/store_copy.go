@@ -31,7 +31,7 @@ func newStoreCopy() *cobra.Command {
 		Use:   "copy STORE TARGET [NAMESPACE[/NAME]]",
 		Short: "Back up a store while it is in use, or restore or repair one from a backup",
 		Long: `copy brings the directory TARGET up to date with STORE. It transfers only new packs, and verifies
-them. After an interruption, run it again. Until then, extract gives the old state or the new one.
+them. After an interruption, run it again. Until then, TARGET has the old state or the new one.
 
 It leaves a workspace in TARGET as it is if that is newer, or has files that STORE has lost to
 damage or a rollback. It then goes on with the others, and exits with 3.`,
@@ -46,7 +46,7 @@ damage or a rollback. It then goes on with the others, and exits with 3.`,
 		},
 	}
 	cmd.Flags().BoolVar(&c.repair, "repair", false, "only replace the damaged packs of TARGET with their intact copies in STORE")
-	cmd.Flags().BoolVar(&c.delete, "delete", false, "delete the workspaces and snapshots that STORE no longer has, if all others were copied; never use it to restore")
+	cmd.Flags().BoolVar(&c.delete, "delete", false, "delete the workspaces and snapshots that STORE no longer has, if all others were copied; refused unless they are unchanged copies")
 	return cmd
 }
 
@@ -128,12 +128,37 @@ func explainFullTarget(err error) error {
 	return err
 }
 
-// handleGone reports or deletes the directories of the target that the source has purged or lacks. listed are those that
-// the source had at the start. If one of them has vanished without a tombstone, the volume may have been unmounted.
+// handleGone reports or deletes the directories that findGone returns.
 func (c *storeCopy) handleGone(ctx context.Context, listed []backup.Directory) error {
-	selected, err := c.selection.find(ctx, c.target)
+	gone, err := c.findGone(ctx, listed)
 	if err != nil {
 		return err
+	}
+	if !c.delete {
+		for _, d := range gone {
+			fmt.Fprintf(c.out, "%s: kept, although the source no longer has it\n", nameIn(ctx, c.target, d))
+		}
+		return nil
+	}
+	if err := c.checkAreCopies(ctx, gone); err != nil {
+		return err
+	}
+	for _, d := range slices.Backward(gone) { // recovered changes first, while their workspace has its name
+		name := nameIn(ctx, c.target, d)
+		if err := d.In(c.target).Delete(ctx); err != nil {
+			return err
+		}
+		fmt.Fprintf(c.out, "%s: deleted, because the source no longer has it\n", name)
+	}
+	return nil
+}
+
+// findGone returns the directories of the target that the source has purged or lacks. listed are those that the source
+// had at the start. If one of them has vanished without a tombstone, the volume may have been unmounted.
+func (c *storeCopy) findGone(ctx context.Context, listed []backup.Directory) (gone []backup.Directory, _ error) {
+	selected, err := c.selection.find(ctx, c.target)
+	if err != nil {
+		return nil, err
 	}
 	for _, d := range selected {
 		head, err := d.In(c.source).Head(ctx)
@@ -143,23 +168,30 @@ func (c *storeCopy) handleGone(ctx context.Context, listed []backup.Directory) e
 		}
 		number, err := d.In(c.target).Number(ctx)
 		if err != nil {
+			return nil, err
+		}
+		if number == 0 { // it is none of a store's
+			continue
+		}
+		if own, _ := d.In(c.target).Head(ctx); !own.Purged { // a tombstone has no files, and a node may need it
+			gone = append(gone, d)
+		}
+	}
+	return gone, nil
+}
+
+// checkAreCopies returns an error if anything but this command has written one of these directories of the target. That
+// is then a store in use, as when the arguments are swapped.
+func (c *storeCopy) checkAreCopies(ctx context.Context, directories []backup.Directory) error {
+	for _, d := range directories {
+		isCopied, err := d.In(c.target).IsCopied(ctx)
+		if err != nil {
 			return err
 		}
-		if number == 0 { // it is none of a store's, or was deleted with its parent
-			continue
+		if !isCopied {
+			err := fmt.Errorf("nothing was deleted: %s is not an unchanged copy, so the target may be a store in use", nameIn(ctx, c.target, d))
+			return cmdline.WithHint(err, "the backup is the second argument; if it is, move that directory out of it")
 		}
-		if own, _ := d.In(c.target).Head(ctx); own.Purged { // a tombstone has no files, and a node may need it
-			continue
-		}
-		name := nameIn(ctx, c.target, d)
-		if !c.delete {
-			fmt.Fprintf(c.out, "%s: kept, although the source no longer has it\n", name)
-			continue
-		}
-		if err := d.In(c.target).Delete(ctx); err != nil {
-			return err
-		}
-		fmt.Fprintf(c.out, "%s: deleted, because the source no longer has it\n", name)
 	}
 	return nil
 }

@@ -33,9 +33,8 @@ type Result struct {
 }
 
 // Copy gives the target the head that a directory has in the source, with its packs. It verifies each pack that it
-// copies, writes the record last, and only then deletes the packs that the record no longer lists. So Open finds the
-// old state or the new one, whenever it is interrupted. If that is between the packs and the record, the target's head
-// counts as damaged until the next Copy. It never changes the source, where saves may be running.
+// copies, writes the record last, and only then deletes the packs that the record no longer lists. So the target has
+// the old state or the new one, whenever it is interrupted. It never changes the source, where saves may be running.
 //
 // Errors: ErrWouldLose; ErrGone; pack.ErrDamaged if it has copied as much as is intact; those of records.Series.Head for the
 // source; and those of the storages.
@@ -95,7 +94,10 @@ func (c *copier) try(ctx context.Context) error {
 		}
 		c.result.Record = next.Number
 	}
-	if err := c.deleteIncoming(ctx); err != nil {
+	if err := c.target.MarkCopied(ctx, next.Number); err != nil {
+		return err
+	}
+	if err := c.target.DeleteIncoming(ctx, next.Record); err != nil {
 		return err
 	}
 	return describeDamage(next.Record, damaged)
@@ -227,7 +229,7 @@ func (c *copier) fetchMissing(ctx context.Context, r records.Record) (fetched []
 			return nil, nil, err
 		}
 		damaged = append(damaged, p.Name)
-		incoming, err := sizesIn(ctx, c.incoming())
+		incoming, err := sizesIn(ctx, c.target.Incoming())
 		if err != nil {
 			return nil, nil, err
 		}

@@ -214,13 +214,55 @@ func TestACopyThatIsKilledLeavesTheOldOrTheNewStateAndTheNextOneFinishes(t *test
 			check(t, err)
 			return
 		}
-		if got := wantConsistent(t, target, w.dir); err == nil || got != 1 && got != 6 {
+		if got := wantComplete(t, target, w.dir); err == nil || got != 1 && got != 6 {
 			t.Fatalf("killed at change %d, the copy returned %v and has the version %d", at, err, got)
 		}
 		mustCopy(t, source, target, w.dir)
 		if got := wantComplete(t, target, w.dir); got != 6 || target.Bytes("team/id/incoming") > 0 {
 			t.Fatalf("killed at change %d, the next copy has the version %d", at, got)
 		}
+	}
+}
+
+// wantRestorable repairs a backup and restores it to an empty store, which then saves and is backed up again.
+func wantRestorable(t *testing.T, copied *storagetest.Memory, w *workspace, want int) {
+	t.Helper()
+	restored, repaired := &storagetest.Memory{}, clone(copied)
+	mustCopy(t, copied, restored, w.dir)
+	_, err := backup.Repair(t.Context(), restored, repaired, w.dir)
+	check(t, err)
+	if wantComplete(t, restored, w.dir) != want || wantComplete(t, repaired, w.dir) != want {
+		t.Fatalf("the restore or the repair lacks the version %d", want)
+	}
+	w.in(restored).save(version(want + 1).stack(t))
+	mustCopy(t, restored, copied, w.dir)
+	if got := wantComplete(t, copied, w.dir); got != want+1 {
+		t.Fatalf("the backup of the restored store has the version %d", got)
+	}
+}
+
+func TestACopyWithoutItsRecordCanBeRestoredAndHidesNoLostRecord(t *testing.T) {
+	source, target := &storagetest.Memory{}, &storagetest.Memory{}
+	stacks := versions(t, 6)
+	w := newWorkspace(t, source)
+	w.save(stacks[0])
+	mustCopy(t, source, target, w.dir)
+	for _, stack := range stacks[1:] {
+		w.save(stack)
+	}
+	full := storagetest.Intercept(target, func(op storagetest.Op, name string, perform func() error) error {
+		if op == storagetest.Commit && strings.HasSuffix(name, ".json") {
+			return storage.ErrFull
+		}
+		return perform()
+	})
+	if _, err := backup.Copy(t.Context(), source, full, w.dir); !errors.Is(err, storage.ErrFull) {
+		t.Fatalf("the copy returned %v", err)
+	}
+	wantRestorable(t, clone(target), w, 0)
+	check(t, storage.DeleteAll(t.Context(), target, "team/id/records"))
+	if _, err := w.dir.In(target).Head(t.Context()); !errors.Is(err, records.ErrDamaged) {
+		t.Errorf("reading the head returned %v", err)
 	}
 }
 

@@ -35,7 +35,7 @@ func Repair(ctx context.Context, source, target storage.Storage, d Directory) (R
 			beyondRepair = append(beyondRepair, p.Name)
 		}
 	}
-	if err := t.deleteIncoming(ctx); err != nil {
+	if err := t.target.DeleteIncoming(ctx, head); err != nil {
 		return t.result, err
 	}
 	if head, err = t.target.Head(ctx); err != nil {

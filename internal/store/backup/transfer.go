@@ -12,27 +12,20 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
-// incomingDir is where packs wait in the target until they are verified and complete. Among its packs, they would look
-// like those of a lost record. The next run continues with those that an interrupted one has left.
-const incomingDir = "incoming"
-
 // transfer brings packs from one series to another.
 type transfer struct {
 	source, target records.Series
 	result         Result
 }
 
-func (t *transfer) incoming() pack.Dir {
-	return pack.Dir{Storage: t.target.Storage, Path: path.Join(t.target.Dir, incomingDir)}
-}
-
-// fetch copies a pack to incomingDir, unless the source lacks it, and reports whether that copy is intact.
+// fetch copies a pack to the target's incoming ones, unless the source lacks it, and reports whether that copy is intact.
+// It keeps an intact one that an interrupted run has left.
 func (t *transfer) fetch(ctx context.Context, p pack.Pack) (isIntact bool, _ error) {
-	isIntact, err := verify(ctx, t.incoming(), p)
+	isIntact, err := verify(ctx, t.target.Incoming(), p)
 	if isIntact || err != nil {
 		return isIntact, err
 	}
-	name := path.Join(t.incoming().Path, p.Name)
+	name := path.Join(t.target.Incoming().Path, p.Name)
 	if err := t.target.Storage.Delete(ctx, name); err != nil {
 		return false, fmt.Errorf("deleting an earlier copy of the pack %s: %w", p.Name, err)
 	}
@@ -43,7 +36,7 @@ func (t *transfer) fetch(ctx context.Context, p pack.Pack) (isIntact bool, _ err
 	if err != nil {
 		return false, fmt.Errorf("copying the pack %s: %w", p.Name, err)
 	}
-	return verify(ctx, t.incoming(), p)
+	return verify(ctx, t.target.Incoming(), p)
 }
 
 // verify reports whether a pack exists with its size, and every chunk has its digest.
@@ -61,10 +54,10 @@ func verify(ctx context.Context, dir pack.Dir, p pack.Pack) (isIntact bool, _ er
 	return excess == 0, nil
 }
 
-// place moves a fetched pack among the target's packs, in place of any that has its name.
+// place links a fetched pack among the target's packs, in place of any that has its name.
 func (t *transfer) place(ctx context.Context, p pack.Pack) error {
 	name := path.Join(t.target.Packs().Path, p.Name)
-	fetched := path.Join(t.incoming().Path, p.Name)
+	fetched := path.Join(t.target.Incoming().Path, p.Name)
 	err := t.target.Storage.Copy(ctx, fetched, name)
 	if errors.Is(err, fs.ErrExist) {
 		if err := t.target.Storage.Delete(ctx, name); err != nil {
@@ -77,11 +70,7 @@ func (t *transfer) place(ctx context.Context, p pack.Pack) error {
 	}
 	t.result.Packs++
 	t.result.Bytes += p.Size
-	return t.target.Storage.Delete(ctx, fetched)
-}
-
-func (t *transfer) deleteIncoming(ctx context.Context) error {
-	return storage.DeleteAll(ctx, t.target.Storage, t.incoming().Path)
+	return nil
 }
 
 // sizesIn returns the size of each file in a directory of packs.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
@@ -63,6 +64,27 @@ func (s Series) Install(ctx context.Context, f File) error {
 		return fmt.Errorf("writing a record: %w", err)
 	}
 	return s.finishInstall(ctx, f.Record)
+}
+
+// copiedName is the name of an empty file beside a record. The next commit deletes it, like any old file there.
+func copiedName(number int64) string { return fmt.Sprint(number, ".copied") }
+
+// MarkCopied notes that the head, which has this number, is a copy of another store's.
+func (s Series) MarkCopied(ctx context.Context, number int64) error {
+	if isCopied, err := s.IsCopied(ctx); isCopied || err != nil {
+		return err
+	}
+	if err := storage.WriteFile(ctx, s.Storage, s.recordPath(copiedName(number)), nil); err != nil {
+		return fmt.Errorf("marking the record as a copy: %w", err)
+	}
+	return nil
+}
+
+// IsCopied reports whether nothing has been committed since MarkCopied.
+func (s Series) IsCopied(ctx context.Context) (bool, error) {
+	files, highest, err := s.listRecords(ctx)
+	mark := copiedName(numberOf(highest.Name))
+	return slices.ContainsFunc(files, func(file storage.Entry) bool { return file.Name == mark }), err
 }
 
 func (s Series) deleteIfHighest(ctx context.Context, number int64) error {

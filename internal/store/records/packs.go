@@ -48,20 +48,70 @@ func missingPacks(r Record, files []storage.Entry) (missing []string) {
 	return missing
 }
 
-// lostRecord returns the number of a record after head that a pack was written on top of, or 0 if there is none.
-func lostRecord(head Record, files []storage.Entry) int64 {
-	for _, file := range files {
-		if parent := numberOf(file.Name) - 1; parent > head.Number && packName.MatchString(file.Name) {
-			return parent
+// Incoming returns the directory into which a copy from another store fetches packs. Each stays there until its record is
+// written, also after it has been placed among the packs. That tells it from the pack of a lost record.
+func (s Series) Incoming() pack.Dir {
+	return pack.Dir{Storage: s.Storage, Path: path.Join(s.Dir, incomingDir)}
+}
+
+// isAhead reports whether a file is a pack that was written on top of a record after r.
+func isAhead(file storage.Entry, r Record) bool {
+	return numberOf(file.Name)-1 > r.Number && packName.MatchString(file.Name)
+}
+
+func (s Series) listIncoming(ctx context.Context) ([]storage.Entry, error) {
+	files, err := s.Storage.List(ctx, s.Incoming().Path)
+	if err != nil {
+		return nil, fmt.Errorf("listing the incoming packs: %w", err)
+	}
+	return files, nil
+}
+
+// lostRecord returns the number of a record after head that one of these packs was written on top of, or 0 if there is
+// none. Incoming packs do not count, because their record has never been here.
+func (s Series) lostRecord(ctx context.Context, head Record, packs []storage.Entry) (int64, error) {
+	if !slices.ContainsFunc(packs, func(file storage.Entry) bool { return isAhead(file, head) }) {
+		return 0, nil
+	}
+	incoming, err := s.listIncoming(ctx)
+	if err != nil {
+		return 0, err
+	}
+	for _, file := range packs {
+		isIncoming := slices.ContainsFunc(incoming, func(other storage.Entry) bool { return other.Name == file.Name })
+		if isAhead(file, head) && !isIncoming {
+			return numberOf(file.Name) - 1, nil
 		}
 	}
-	return 0
+	return 0, nil
 }
 
 // LostAfter returns the number of a record after r that one of the series' packs was written on top of, or 0.
 func (s Series) LostAfter(ctx context.Context, r Record) (int64, error) {
 	files, err := s.listPacks(ctx)
-	return lostRecord(r, files), err
+	if err != nil {
+		return 0, err
+	}
+	return s.lostRecord(ctx, r, files)
+}
+
+// DeleteIncoming deletes the incoming packs. It first takes back those that an interrupted copy has placed for a record
+// after head, which would otherwise look like the packs of a lost one.
+func (s Series) DeleteIncoming(ctx context.Context, head Record) error {
+	incoming, err := s.listIncoming(ctx)
+	if err != nil {
+		return err
+	}
+	var placed []string
+	for _, file := range incoming {
+		if isAhead(file, head) {
+			placed = append(placed, file.Name)
+		}
+	}
+	if err := s.deletePacks(ctx, placed); err != nil {
+		return err
+	}
+	return storage.DeleteAll(ctx, s.Storage, s.Incoming().Path)
 }
 
 // unusedPacks returns the names of the files among the packs that r does not list, up to those with this number.
@@ -157,7 +207,7 @@ func (s Series) cancelCommits(ctx context.Context, head Record) error {
 
 // DeleteContent deletes all packs and all recovered changes of a directory whose head is a tombstone.
 func (s Series) DeleteContent(ctx context.Context) error {
-	for _, dir := range []string{packsDir, recoveredDir} {
+	for _, dir := range []string{packsDir, incomingDir, recoveredDir} {
 		if err := storage.DeleteAll(ctx, s.Storage, path.Join(s.Dir, dir)); err != nil {
 			return fmt.Errorf("deleting the content of %s: %w", s.Dir, err)
 		}

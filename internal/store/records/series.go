@@ -3,7 +3,8 @@
 //
 //	records/N.json        the record with the number N; the highest is the head
 //	packs/N-RANDOM.pack   a pack that was written on top of the record N-1
-//	recovered/WRITER/     the same two directories, for what a superseded writer has saved
+//	incoming/             the packs of a copy from another store, until it has written their record
+//	recovered/WRITER/     the same directories, for what a superseded writer has saved
 //
 // Every change is a commit: the creation of the next record, which only one of two committers can do. The snapshot
 // controller commits the first one, and a directory without a record does not exist. Only the holder of the lock adds or
@@ -41,6 +42,7 @@ var (
 const (
 	recordsDir   = "records"
 	packsDir     = "packs"
+	incomingDir  = "incoming"
 	recoveredDir = "recovered"
 
 	// maxAttempts limits how often an operation starts again because of another's commit.
@@ -127,7 +129,10 @@ func (s Series) tryHead(ctx context.Context) (Record, error) {
 		return Record{}, err
 	}
 	head.Missing = missingPacks(head, packs)
-	lost := lostRecord(head, packs)
+	lost, err := s.lostRecord(ctx, head, packs)
+	if err != nil {
+		return Record{}, err
+	}
 	if lost > 0 || len(head.Missing) > 0 {
 		if err := s.checkIsHead(ctx, head.Number); err != nil {
 			return Record{}, err
