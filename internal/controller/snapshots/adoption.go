@@ -331,6 +331,44 @@ func (r *snapshotReconciler) adoptSnapshot(ctx context.Context, s *v1alpha1.Moun
 	return nil
 }
 
+// reclaim adopts the directory of a stored snapshot again if its head names another object or a deletion, as
+// workspaceReconciler.reclaim does. Otherwise it makes no API request, and leaves it to the poller to notice a restore.
+func (r *snapshotReconciler) reclaim(ctx context.Context, s *v1alpha1.MountSnapshot) error {
+	series := r.store.seriesOf(s)
+	head, headErr := series.Head(ctx)
+	r.poller.watch(client.ObjectKeyFromObject(s), poll{series: series, number: head.Number})
+	isLost := headErr != nil || head.Purged // which checkReconciler reports
+	isOwn := head.Object.UID == string(s.UID) && head.DeletedAt.IsZero()
+	if isLost || isOwn {
+		return nil
+	}
+	here, err := r.locate(ctx, s.Namespace)
+	if err != nil {
+		return err
+	}
+	dir := directory{namespace: s.Namespace, id: s.Status.StoreID, object: head.Object}
+	if !here.has(dir.object) {
+		return r.giveUp(ctx, s)
+	}
+	if err := r.checkAdoption(ctx, s, dir, here); err != nil {
+		return err
+	}
+	_, err = r.adopt(ctx, s, dir, here)
+	return err
+}
+
+// giveUp is for a stored snapshot whose directory is that of another namespace or cluster. It loses its status, and waits
+// to adopt the directory. One that has created the directory would take itself again then, so it only gets a warning.
+func (r *snapshotReconciler) giveUp(ctx context.Context, s *v1alpha1.MountSnapshot) error {
+	if s.Status.StoreID == newID(s) {
+		r.warn(s, v1alpha1.ReasonAdoptionNotAllowed, "its data belongs to another cluster or namespace now, which may purge it")
+		return nil
+	}
+	before := s.Status.DeepCopy()
+	s.Status = v1alpha1.MountSnapshotStatus{}
+	return r.writeStatus(ctx, s, before)
+}
+
 // findSnapshot returns the stored snapshot with this ID, if it has the name and the owner of s. Its problem is the same
 // whether or not another owner has one.
 func (r *snapshotReconciler) findSnapshot(ctx context.Context, s *v1alpha1.MountSnapshot, id string) (directory, error) {

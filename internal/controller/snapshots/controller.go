@@ -239,7 +239,9 @@ func (r *shared) setUpSnapshots(mgr ctrl.Manager, w watched) error {
 		return requests
 	}))
 	w.mirrors.Watch(b, enqueueSuccessor(w.snapshots))
-	return b.Complete(w.onceSynced(&snapshotReconciler{r}))
+	poller := newStorePoller(r.store, r.clock)
+	b.WatchesRawSource(poller.source())
+	return b.Complete(w.onceSynced(&snapshotReconciler{shared: r, poller: poller}))
 }
 
 func (r *shared) setUpSnapshotRequests(mgr ctrl.Manager, w watched) error {
@@ -269,10 +271,7 @@ func (r *workspaceReconciler) setUp(mgr ctrl.Manager, w watched) error {
 		return r.workspacesOnNode(ctx, pod.(*corev1.Pod).Spec.NodeName)
 	}), whenChanged(describeAgent))
 	w.mirrors.Watch(b, enqueueSuccessor(w.workspaces))
-	b.WatchesRawSource(source.Func(func(ctx context.Context, q queue) error {
-		go r.poller.run(ctx, func(key client.ObjectKey) { q.Add(ctrl.Request{NamespacedName: key}) })
-		return nil
-	}))
+	b.WatchesRawSource(r.poller.source())
 	return b.Complete(w.onceSynced(r))
 }
 

@@ -7,21 +7,23 @@ import (
 
 	"k8s.io/client-go/util/workqueue"
 	"k8s.io/utils/clock"
+	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/source"
 
 	"github.com/datalayer/node-mounts/internal/contract/inquiry"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 const (
-	// resyncInterval is how often the directory of a workspace is listed although no change is expected. That finds one
+	// resyncInterval is how often the directory of an object is listed although no change is expected. That finds one
 	// that was deleted, or replaced by a backup.
 	resyncInterval = 10 * time.Minute
 	// pollWorkers leaves most of maxStoreCalls to the reconcilers.
 	pollWorkers = 2
 )
 
-// poll is what the last reconcile of a workspace has seen in the store.
+// poll is what the last reconcile of an object has seen in the store.
 type poll struct {
 	series  records.Series
 	number  int64           // of its head
@@ -48,26 +50,26 @@ func newStorePoller(st *store, c clock.PassiveClock) *storePoller {
 	return &storePoller{store: st, clock: c, due: workqueue.NewTypedDelayingQueue[client.ObjectKey](), polls: map[client.ObjectKey]poll{}}
 }
 
-// watch has a workspace reconciled once the store differs from seen. It replaces the earlier call for that workspace.
-func (p *storePoller) watch(workspace client.ObjectKey, seen poll) {
+// watch has an object reconciled once the store differs from seen. It replaces the earlier call for that object.
+func (p *storePoller) watch(object client.ObjectKey, seen poll) {
 	seen.since = p.clock.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.polls[workspace] = seen
-	p.due.AddAfter(workspace, p.interval(seen))
+	p.polls[object] = seen
+	p.due.AddAfter(object, p.interval(seen))
 }
 
-// forget ends the polls of a workspace.
-func (p *storePoller) forget(workspace client.ObjectKey) {
+// forget ends the polls of an object.
+func (p *storePoller) forget(object client.ObjectKey) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.polls, workspace)
+	delete(p.polls, object)
 }
 
-func (p *storePoller) get(workspace client.ObjectKey) (poll, bool) {
+func (p *storePoller) get(object client.ObjectKey) (poll, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	seen, isWatched := p.polls[workspace]
+	seen, isWatched := p.polls[object]
 	return seen, isWatched
 }
 
@@ -78,7 +80,15 @@ func (p *storePoller) interval(seen poll) time.Duration {
 	return resyncInterval
 }
 
-// run polls until ctx is canceled. It calls reconcile for each workspace that has changed.
+// source runs the poller for a controller.
+func (p *storePoller) source() source.Source {
+	return source.Func(func(ctx context.Context, q queue) error {
+		go p.run(ctx, func(key client.ObjectKey) { q.Add(ctrl.Request{NamespacedName: key}) })
+		return nil
+	})
+}
+
+// run polls until ctx is canceled. It calls reconcile for each object that has changed.
 func (p *storePoller) run(ctx context.Context, reconcile func(client.ObjectKey)) {
 	var running sync.WaitGroup
 	for range pollWorkers {
@@ -92,20 +102,20 @@ func (p *storePoller) run(ctx context.Context, reconcile func(client.ObjectKey))
 	running.Wait()
 }
 
-// pollNext waits until a workspace is due, and polls it. It returns false when the worker should stop.
+// pollNext waits until an object is due, and polls it. It returns false when the worker should stop.
 func (p *storePoller) pollNext(ctx context.Context, reconcile func(client.ObjectKey)) bool {
-	workspace, isShutDown := p.due.Get()
+	object, isShutDown := p.due.Get()
 	if isShutDown {
 		return false
 	}
-	defer p.due.Done(workspace)
-	seen, isWatched := p.get(workspace)
+	defer p.due.Done(object)
+	seen, isWatched := p.get(object)
 	switch {
 	case !isWatched:
 	case p.hasChanged(ctx, seen):
-		reconcile(workspace) // which calls watch again
+		reconcile(object) // which calls watch again
 	default:
-		p.due.AddAfter(workspace, p.interval(seen))
+		p.due.AddAfter(object, p.interval(seen))
 	}
 	return true
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
 // storedSnapshot returns a snapshot of the Pod's scratch directory.
@@ -64,6 +65,45 @@ func snapshotAdopts(f *workspaces) {
 	if got != want || got.Kind != grant.KindEmpty || f.isRequested(s) || f.head(s).IsDeleted() {
 		f.Errorf("a fork is %+v, want %+v; the head is %+v", got, want, f.head(s))
 	}
+}
+
+func snapshotReclaims(f *workspaces) {
+	unchanged := func(*v1alpha1.MountSnapshot) {}
+	goBack := func(s *v1alpha1.MountSnapshot, change func(*records.Record)) {
+		_, err := f.store.seriesOf(s).Update(f.Context(), func(r *records.Record) error {
+			change(r)
+			return nil
+		})
+		f.must(err)
+	}
+	old := f.storedSnapshot(unchanged)
+	for _, change := range []func(*records.Record){
+		func(r *records.Record) { r.DeletedAt, r.Object.ExpiresAt = f.clock.Now(), f.clock.Now() },
+		func(r *records.Record) { r.Object.UID = "earlier" },
+	} {
+		seen, isWatched := f.snapshotPoller.get(requestFor(old).NamespacedName)
+		if !isWatched || f.snapshotPoller.hasChanged(f.Context(), seen) {
+			f.Errorf("the poller would miss a restore, or sees a change: %+v", seen)
+		}
+		if goBack(old, change); !f.snapshotPoller.hasChanged(f.Context(), seen) {
+			f.Error("the poller sees no change")
+		}
+		f.expect(old, v1alpha1.ReasonStored, "")
+		head := f.head(old)
+		if head.IsDeleted() || head.Object.UID != string(old.UID) || !head.Object.ExpiresAt.IsZero() {
+			f.Errorf("the head is %+v", head)
+		}
+		if result, err := f.settle(old); err != nil || !result.IsZero() || f.head(old).Number != head.Number {
+			f.Errorf("the snapshot is not idle: %+v, %v", result, err)
+		}
+	}
+
+	// The store is from before an administrator allowed the adoption in this namespace.
+	f.retain(old)
+	s := f.restoreSnapshot(old, unchanged)
+	f.expect(s, v1alpha1.ReasonStored, "earlier")
+	goBack(s, func(r *records.Record) { r.Object.UID, r.Object.NamespaceUID = "earlier", "earlier" })
+	f.expect(s, v1alpha1.ReasonAdoptionNotAllowed, "earlier namespace")
 }
 
 func shortLivedSnapshots(f *workspaces) {

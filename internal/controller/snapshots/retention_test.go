@@ -38,6 +38,7 @@ func testRetention(t *testing.T, api client.WithWatch) {
 		"a new workspace reads no other directory":               creationReadsLittle,
 		"a failure at each step loses nothing":                   failureAtEachStep,
 		"a snapshot adopts only what it names and owns":          snapshotAdopts,
+		"a stored snapshot reclaims its directory":               snapshotReclaims,
 		"short-lived snapshots are not retained for long":        shortLivedSnapshots,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWorkspaces(t, api)) })

@@ -24,7 +24,10 @@ import (
 )
 
 // snapshotReconciler takes and deletes snapshots.
-type snapshotReconciler struct{ *shared }
+type snapshotReconciler struct {
+	*shared
+	poller *storePoller
+}
 
 // Reconcile takes the next step for a snapshot. A write to the object triggers the one after.
 func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
@@ -36,6 +39,7 @@ func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (c
 	case client.IgnoreNotFound(err) != nil:
 		return ctrl.Result{}, fmt.Errorf("getting the MountSnapshot: %w", err)
 	case apierrors.IsNotFound(err):
+		r.poller.forget(req.NamespacedName)
 		return ctrl.Result{}, nil
 	case s.DeletionTimestamp != nil:
 		if err := r.purgeIfRequested(ctx, s); err != nil {
@@ -57,6 +61,9 @@ func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (c
 		return resultOf(result, err)
 	}
 	metadataErr := r.writeMetadata(ctx, s)
+	if metadataErr == nil && hasData(s) {
+		return resultOf(result, r.reclaim(ctx, s))
+	}
 	purgeErr := r.purgeIfFailed(ctx, s)
 	return resultOf(result, errors.Join(metadataErr, purgeErr))
 }
