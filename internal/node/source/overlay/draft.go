@@ -123,6 +123,7 @@ func (d *Draft) populate(ctx context.Context, fill func() error) error {
 	}
 	addedBytes := int64(c.statfs(diskDir).Blocks-requestedBlocks) * blockSize
 	c.keepFromTenant(layer.Slack(d.lower.Size) + addedBytes)
+	c.copies.images.evict(func(image KeptImage) bool { return image.isOfWorkspace(d.lower.Record) })
 	return nil
 }
 

@@ -101,8 +101,13 @@ func (image KeptImage) isOfWorkspace(rec Record) bool {
 	return image.Pod.Namespace == rec.Pod.Namespace && image.Key.Workspace == rec.Key.Workspace
 }
 
-// take moves the kept image of rec's workspace to a new copy, and reports whether it did. An image that has another
-// version, owner or size is deleted instead.
+// Fits reports whether a new copy with the record rec can use the image, if that has the right version.
+func (image KeptImage) Fits(rec Record) bool {
+	return image.isOfWorkspace(rec) && image.Owner == rec.Owner && image.Size == rec.Size
+}
+
+// take moves the kept image of rec's workspace to a new copy, and reports whether it did. It deletes one of another
+// version. One that does not fit stays until a restore has succeeded, because the store may have lost some of its files.
 func (k *keptImages) take(to directory, rec Record, version string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -110,12 +115,15 @@ func (k *keptImages) take(to directory, rec Record, version string) bool {
 	if i < 0 {
 		return false
 	}
-	defer k.removeLocked(i)
 	image := k.entries[i]
-	suitable := image.Version == version && image.Owner == rec.Owner && image.Size == rec.Size
-	if !suitable {
+	if image.Version != version {
+		k.removeLocked(i)
 		return false
 	}
+	if !image.Fits(rec) {
+		return false
+	}
+	defer k.removeLocked(i)
 	err := moveImage(filepath.Join(k.dir, image.ID), to.path)
 	return err == nil
 }

@@ -125,10 +125,10 @@ func (m *Manager) Resync(ctx context.Context) {
 	}
 }
 
-// keptCheckpoint returns the digest of the checkpoint of rec's workspace that the node has a kept image of, or "".
+// keptCheckpoint returns the digest of the checkpoint in the kept image that a copy with the record rec can use, or "".
 func (m *Manager) keptCheckpoint(rec overlay.Record) string {
 	for _, image := range m.cfg.Disk.KeptImages() {
-		if image.Pod.Namespace == rec.Pod.Namespace && image.Key.Workspace == rec.Key.Workspace {
+		if image.Fits(rec) {
 			return image.Version
 		}
 	}

@@ -47,6 +47,7 @@ func stories() map[string]func(*world) {
 		"the ID of another object is refused":                         otherObjectIsRefused,
 		"a commit of the controller fails neither a lock nor a save":  controllerCommitsMeanwhile,
 		"a superseded copy stores what its successor cannot read":     supersededCopyOfADamagedCheckpoint,
+		"an image that does not fit outlasts a failed restore":        keptImageOfADamagedCheckpoint,
 		"a prune that hangs delays no save and no release":            hungPruneDelaysNothing,
 		"final saves alone leave few packs":                           onlyFinalSaves,
 		"a new agent keeps a granted copy open":                       restartWhileOpen,

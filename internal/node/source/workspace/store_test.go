@@ -116,6 +116,30 @@ func supersededCopyOfADamagedCheckpoint(w *world) {
 	}
 }
 
+func keptImageOfADamagedCheckpoint(w *world) {
+	p := w.openWith("work")
+	p.revoke()
+	w.must(os.Truncate(w.packPath(w.head().Packs[0]), 0))
+	size := p.request.Size
+	p.request.Size *= 2
+	w.wantCode(p.mount(), grant.CodeWorkspaceRefused, "damaged")
+	p.revoke()
+	p.request.Size = size
+	p.mustMount()
+	p.wantFiles("work")
+
+	// The image does not keep its user from continuing without the damaged files.
+	p.revoke()
+	for _, stored := range w.head().Packs {
+		w.must(os.Truncate(w.packPath(stored), 0))
+	}
+	p.request.Size *= 2
+	w.wantCode(p.mount(), grant.CodeWorkspaceRefused, "damaged")
+	p.revoke()
+	p.request.Takeover = w.head().Damage.Name()
+	p.mustMount()
+}
+
 func (w *world) makePruneDue() { w.must(w.inStore(workspaceRef).MakePruneDue(w.Context())) }
 
 func (w *world) isPruned() bool { return w.head().Pruned.Packs > 0 }

@@ -115,6 +115,18 @@ func (c *conformance) open(version string) bool {
 	return draft.HasContent()
 }
 
+// abandonDraft prepares a new copy and removes it, as after a restore that has failed.
+func (c *conformance) abandonDraft(version string) {
+	c.Helper()
+	var err error
+	c.copy, err = c.disk.Acquire(c.Context(), c.request)
+	c.must(err)
+	draft, err := c.copy.Prepare(c.Context(), c.request, c.request.NewRecord(), version)
+	c.must(err)
+	draft.Close()
+	c.remove()
+}
+
 // restart starts a new agent, and locks the copy that it finds.
 func (c *conformance) restart() {
 	c.Helper()
@@ -251,6 +263,15 @@ func (c *conformance) keptImageReturns() {
 		c.Fatal("an outdated image was used, or is still kept")
 	}
 	c.wantFiles("restored")
+	release("3")
+	c.request.Size *= 2
+	c.abandonDraft("3")
+	if len(c.disk.KeptImages()) != 1 {
+		c.Fatal("an image of another size is gone before a restore has replaced it")
+	}
+	if c.open("3") || len(c.disk.KeptImages()) > 0 {
+		c.Fatal("an image of another size was used, or is still kept")
+	}
 	release("4")
 	c.disk.EvictImage(c.disk.KeptImages()[0].ID)
 	if c.open("4") {

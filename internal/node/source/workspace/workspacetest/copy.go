@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 
 	"golang.org/x/sync/semaphore"
 
@@ -179,7 +180,19 @@ func (d *draft) HasContent() bool { return d.hasContent }
 
 func (d *draft) Mount(context.Context) error { return d.copy.mount() }
 
-func (d *draft) Initialize(context.Context) error { return d.copy.mount() }
+func (d *draft) Initialize(context.Context) error { return d.mountNew() }
+
+// mountNew mounts a copy that has got no kept image, and evicts the one that did not fit.
+func (d *draft) mountNew() error {
+	if err := d.copy.mount(); err != nil {
+		return err
+	}
+	ref, disk := d.copy.Record().Key.Workspace, d.copy.disk
+	disk.mu.Lock()
+	defer disk.mu.Unlock()
+	disk.kept = slices.DeleteFunc(disk.kept, func(image overlay.KeptImage) bool { return image.Key.Workspace == ref })
+	return nil
+}
 
 func (d *draft) Restore(ctx context.Context, content overlay.Content) error {
 	upper, err := beneath.OpenRoot(d.copy.dir.upper())
@@ -190,7 +203,7 @@ func (d *draft) Restore(ctx context.Context, content overlay.Content) error {
 	if err := content.Write(ctx, layer.Stack{Upper: upper}); err != nil {
 		return err
 	}
-	if err := d.copy.mount(); err != nil {
+	if err := d.mountNew(); err != nil {
 		return err
 	}
 	content.Index(ctx, upper, d.copy.makeIndexDir())

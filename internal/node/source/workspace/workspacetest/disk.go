@@ -200,6 +200,9 @@ func (d *Disk) takeImageLocked(dir *directory, rec overlay.Record, version strin
 		return false, nil
 	}
 	image := d.kept[i]
+	if image.Version == version && !image.Fits(rec) {
+		return false, nil
+	}
 	d.kept = slices.Delete(d.kept, i, i+1)
 	if image.Version != version {
 		return false, nil
