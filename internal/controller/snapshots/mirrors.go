@@ -112,7 +112,7 @@ func optionalTime(t time.Time) *metav1.Time {
 	return new(metav1.NewTime(t).Rfc3339Copy())
 }
 
-// existingMirror returns the RetainedData in the cache that stands for a directory, or nil.
+// existingMirror returns the RetainedData in the cache that represents a directory, or nil.
 func (s *sweep) existingMirror(dir directory) *v1alpha1.RetainedData {
 	desired := s.mirrorOf(dir)
 	if desired == nil {

@@ -51,7 +51,7 @@ type note struct {
 	fingerprint fingerprint
 }
 
-// fingerprint tells whether a chunk has changed, in a fraction of the time that its digest takes.
+// fingerprint shows whether a chunk has changed, in a fraction of the time that its digest takes.
 type fingerprint [16]byte
 
 // fingerprinter computes GMAC, which processors have instructions for. The key is new for each save, and neither it nor

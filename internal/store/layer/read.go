@@ -167,7 +167,7 @@ func (r *treeReader) nextIn(ctx context.Context, l *listing) (*entry, error) {
 	return nil, nil
 }
 
-// loseLeaf returns an entry that stands for the rest of the current leaf, if err is damage.
+// loseLeaf returns an entry that represents the rest of the current leaf, if err is damage.
 func (l *listing) loseLeaf(err error) (*entry, error) {
 	if !errors.Is(err, ErrDamaged) {
 		return nil, pathError("read", l.key, err)
@@ -177,7 +177,7 @@ func (l *listing) loseLeaf(err error) (*entry, error) {
 	return lost, nil
 }
 
-// loseEntry returns an entry that stands for e, if err is damage.
+// loseEntry returns an entry that represents e, if err is damage.
 func loseEntry(e *entry, err error) (*entry, error) {
 	if !errors.Is(err, ErrDamaged) {
 		return nil, pathError("read", e.key, err)
