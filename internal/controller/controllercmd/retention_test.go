@@ -41,7 +41,10 @@ type retaining struct {
 // The tests of package snapshots check the order of the steps, and their times. These check that events drive them.
 func TestDataOutlivesItsObject(t *testing.T) {
 	t.Parallel()
-	c := startCluster(t)
+	_, c := startAPI(t)
+	// A process can have only one controller of MountBindings, and this one has that of startCluster.
+	defer c.runBehind(c.handler(), "--snapshots")()
+	go c.runFakeAgents(t.Context())
 	c.must(c.Create(c.Context(), &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: releaseNamespace}}))
 	run := func(name string, test func(*retaining)) {
 		t.Run(name, func(t *testing.T) {
