@@ -2,6 +2,7 @@ package snapshots
 
 import (
 	"context"
+	"maps"
 	"sync"
 	"time"
 
@@ -25,10 +26,12 @@ const (
 
 // poll is what the last reconcile of an object has seen in the store.
 type poll struct {
-	series  records.Series
-	number  int64           // of its head
-	inquiry inquiry.Inquiry // the zero value if there is none
-	reply   inquiry.State
+	series records.Series
+	number int64 // of its head
+	// recovered is the result of recoveredNumbers. A superseded writer commits there, and its Pod may be gone.
+	recovered map[string]int64
+	inquiry   inquiry.Inquiry // the zero value if there is none
+	reply     inquiry.State
 	// expectsChange is true if a node may commit without a report. The store is then read more often.
 	expectsChange bool
 
@@ -126,6 +129,25 @@ func (p *storePoller) hasChanged(ctx context.Context, seen poll) bool {
 	if err != nil || number != seen.number {
 		return true
 	}
+	recovered, err := recoveredNumbers(ctx, seen.series)
+	if err != nil || !maps.Equal(recovered, seen.recovered) {
+		return true
+	}
 	hasInquiry := seen.inquiry != inquiry.Inquiry{}
 	return hasInquiry && p.store.ask(ctx, seen.inquiry) != seen.reply
+}
+
+// recoveredNumbers returns the number of the head of each superseded writer's series, by that writer's ID.
+func recoveredNumbers(ctx context.Context, series records.Series) (map[string]int64, error) {
+	writers, err := series.RecoveredWriters(ctx)
+	if err != nil {
+		return nil, err
+	}
+	numbers := map[string]int64{}
+	for _, writer := range writers {
+		if numbers[writer], err = series.Recovered(writer).Number(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return numbers, nil
 }

@@ -33,8 +33,10 @@ const (
 // observation is what one reconcile has learned about a workspace. pod and node are zero values unless it has a writer.
 type observation struct {
 	head records.Record
-	pod  writerPod
-	node writerNode
+	// recovered is the result of recoveredNumbers, from before status.recovered was read.
+	recovered map[string]int64
+	pod       writerPod
+	node      writerNode
 	// inquiry is the zero value unless the node's agent was asked for the copy.
 	inquiry inquiry.Inquiry
 	reply   inquiry.State
@@ -80,6 +82,7 @@ func (r *workspaceReconciler) observe(ctx context.Context, w *v1alpha1.Workspace
 	r.followDamage(w, seen.head)
 	r.setSaved(w, seen)
 	r.setChangesLost(w, describeLoss(w, seen.head))
+	seen.recovered, _ = recoveredNumbers(ctx, series) // after an error, the next poll causes a reconcile
 	recoveredErr := updateRecovered(ctx, w, series, seen.head)
 	takeoverErr := setTakeover(w, seen.node)
 	r.pollStore(w, seen)
@@ -138,7 +141,8 @@ func (r *workspaceReconciler) pollStore(w *v1alpha1.Workspace, seen observation)
 	mayRecover := meta.IsStatusConditionTrue(w.Status.Conditions, v1alpha1.ConditionChangesLost)
 	awaitsCommit := writerIsSilent || mayRecover || lagsBehindReport(w, seen.pod)
 	r.poller.watch(client.ObjectKeyFromObject(w), poll{
-		series: r.store.seriesOf(w), number: seen.head.Number, inquiry: seen.inquiry, reply: seen.reply, expectsChange: awaitsCommit || awaitsReply,
+		series: r.store.seriesOf(w), number: seen.head.Number, recovered: seen.recovered,
+		inquiry: seen.inquiry, reply: seen.reply, expectsChange: awaitsCommit || awaitsReply,
 	})
 }
 

@@ -379,8 +379,12 @@ func nodeIsLost(f *workspaces) {
 	f.expectCondition(w, v1alpha1.ConditionChangesLost, v1alpha1.ReasonChangesLost, "(writer a)")
 	f.expectEvents(v1alpha1.ReasonChangesLost)
 	f.expect(f.snapshotOf(w, "a"), noCopy, "no such save")
+	seen := f.expectPoll(w, true)
 	for _, writer := range []string{"a", "x", "y", "z"} {
 		f.save(f.store.seriesOf(w).Recovered(writer), "late", 1)
+	}
+	if !f.poller.hasChanged(f.Context(), seen) {
+		f.Error("the recovered changes of a Pod that is gone go unnoticed")
 	}
 	f.expectFiles(f.snapshotOf(w, "a"), "late")
 
