@@ -48,6 +48,8 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 			w.mustGrant(t, p, w.app(), shadow)
 			base := filepath.Join(w.copyDir(t, p), "base")
 			before := snapshot(t, base)
+			// The index of a restored base names that node's inodes. One in the copy is stored like any other file.
+			w.in(t, p, "sh", "-c", ": >>"+appDir+"/.git/index")
 			w.in(t, p, "cp", "-a", appDir+"/.", shadowDir)
 			for range scaled(2, 5) {
 				// Few operations at a time, so that much of the base is left for the snapshots.

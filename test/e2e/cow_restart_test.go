@@ -94,9 +94,12 @@ func (w *cowWorld) signalContainer(t *testing.T, p *corev1.Pod, flags ...string)
 // "before", and that the Pod's annotations no longer mention it.
 func (w *cowWorld) wantComplete(t *testing.T, p *corev1.Pod, s pausedSnapshot) {
 	t.Helper()
-	w.mustGrant(t, p, scratch("scratch"), w.fork(t, s.MountSnapshot, "fork"))
+	fork := w.fork(t, s.MountSnapshot, "fork")
+	w.mustGrant(t, p, scratch("scratch"), fork)
+	ref, err := grant.ParseObjectRef(fork.Snapshot)
+	must(t, err)
 	w.wantOutput(t, p, "cat "+inPod+"/fork/before", "kept\n")
-	files, err := os.ReadDir(w.claim(storedir.Root, storedir.Dir(s.Namespace, s.Status.StoreID), "packs"))
+	files, err := os.ReadDir(w.claim(storedir.Root, storedir.Dir(s.Namespace, ref.ID), "packs"))
 	if err != nil || len(files) != 1 {
 		t.Errorf("the snapshot's directory has %v, %v", files, err)
 	}

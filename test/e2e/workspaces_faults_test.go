@@ -65,6 +65,9 @@ func deleteTasks(t *testing.T, tasks []task, flags ...string) func() {
 
 func deletedPodWaits(t *testing.T, c twoNodes, heirs tenants) {
 	tasks := c.startTasks(t, "deleted", heirs, nil)
+	for i := range tasks {
+		tasks[i].allowsReads = true // a snapshot verifies the packs of the Git base, which it links
+	}
 	endTasks(t, tasks, func() {
 		for _, k := range tasks {
 			stay := c.first.claim("home/users", k.pod.Name, "stay")

@@ -36,7 +36,7 @@ func followWorkspaceGuides(t *testing.T, w *cowWorld, manifest []byte) {
 	wantMatch(t, r.follow(t, workspacesPage, "2. Create a workspace, and work in it"), "^workspace/ada created: base .*"+w.commit[:7])
 	wantMatch(t, r.follow(t, workspacesPage, "3. Continue in another Pod"), "^half done$")
 	sandbox = w.waitReady(t, sandbox)
-	wantMatch(t, r.follow(t, workspacesPage, "4. Grow, save and fork it"), `^ada +Mounted +\S*app.* 512Mi +\w+ +sandbox +True +\d+s +\w+$`, "^mountsnapshot/half-done stored")
+	wantMatch(t, r.follow(t, workspacesPage, "4. Grow, save and fork it"), `^ada +Mounted +\S*app.* 512Mi +\w+ +\d+% +sandbox +True +\d+s +\w+$`, "^mountsnapshot/half-done stored")
 
 	local := r
 	local.kubeconfig = filepath.Join(r.dir, "kubeconfig")

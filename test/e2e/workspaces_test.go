@@ -42,6 +42,8 @@ type task struct {
 	pod *corev1.Pod
 	// heir is a Pod of the other runtime on the first node.
 	heir *corev1.Pod
+	// allowsReads makes hangClaim block only the creation of packs.
+	allowsReads bool
 }
 
 // startTasks starts a task under each runtime. change may be nil.
@@ -55,7 +57,7 @@ func (c twoNodes) startTasks(t *testing.T, prefix string, heirs tenants, change 
 		if change != nil {
 			change(p)
 		}
-		tasks = append(tasks, task{c, c.second.create(t, p), heirs[1-i]})
+		tasks = append(tasks, task{twoNodes: c, pod: c.second.create(t, p), heir: heirs[1-i]})
 		c.first.apply(t, fmt.Sprintf(`{apiVersion: mounts.datalayer.io/v1alpha1, kind: Workspace, metadata: {name: %s, namespace: %s}, spec: {size: 64Mi, git: {url: %q, commit: %q}}}
 `, p.Name, runtimes, c.first.app().Source, c.first.commit)+bindingManifest(p.Name, fmt.Sprintf(
 			"pods: {name: %[1]s}, mounts: [{target: work, workspace: {name: %[1]s}}, {target: home, home: {path: home/users/%[1]s}}]", p.Name)))
@@ -178,6 +180,10 @@ func (k task) hangClaim(t *testing.T) *hang {
 	must(t, os.MkdirAll(dir, 0o700))
 	fd, err := unix.FanotifyInit(unix.FAN_CLASS_CONTENT|unix.FAN_CLOEXEC|unix.FAN_NONBLOCK, unix.O_RDONLY|unix.O_CLOEXEC)
 	must(t, err)
+	blocked := ".pack"
+	if k.allowsReads {
+		blocked = ".partial"
+	}
 	h := &hang{events: os.NewFile(uintptr(fd), "fanotify")}
 	t.Cleanup(h.end)
 	must(t, unix.FanotifyMark(fd, unix.FAN_MARK_ADD, unix.FAN_OPEN_PERM|unix.FAN_EVENT_ON_CHILD, unix.AT_FDCWD, dir))
@@ -187,7 +193,7 @@ func (k task) hangClaim(t *testing.T) *hang {
 			if binary.Read(h.events, binary.NativeEndian, &event) != nil {
 				return
 			}
-			if name, _ := os.Readlink(fmt.Sprint("/proc/self/fd/", event.Fd)); strings.Contains(path.Base(name), ".pack") {
+			if name, _ := os.Readlink(fmt.Sprint("/proc/self/fd/", event.Fd)); strings.Contains(path.Base(name), blocked) {
 				h.blocked.Add(1)
 				defer unix.Close(int(event.Fd)) // a response names its event by this number, so it must not be reused
 				continue
