@@ -20,7 +20,19 @@ from ._errors import (
 )
 from ._mounts import NFS, Bridge, Bucket, Empty, Fork, Git, Home, Image, Mount, Secret, SharedFolder, Volume, Workspace
 from ._sync import Client, Mounted
-from ._types import Change, Claim, Copy, Loss, Pod, Progress, RetainedData, Sandbox, Snapshot, WorkspaceStatus
+from ._types import (
+    Change,
+    Checkpoint,
+    Claim,
+    Copy,
+    Loss,
+    Pod,
+    Progress,
+    RetainedData,
+    Sandbox,
+    Snapshot,
+    WorkspaceStatus,
+)
 
 __all__ = [
     "NFS",
@@ -28,6 +40,7 @@ __all__ = [
     "Bridge",
     "Bucket",
     "Change",
+    "Checkpoint",
     "Claim",
     "Client",
     "Copy",

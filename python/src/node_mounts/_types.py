@@ -50,6 +50,24 @@ class Snapshot:
 
 
 @dataclass(frozen=True)
+class Checkpoint:
+    """One saved state of a workspace. It is kept until it is thinned out, or the history is dropped."""
+
+    workspace: str
+    namespace: str
+    number: int
+    """Rises with each checkpoint of a workspace, but not always by one."""
+    digest: str
+    """Identifies the content. A number can recur after a purge or the restore of a backup."""
+    saved_at: datetime
+    note: str | None
+    added_bytes: int
+    """What its save has added to the store."""
+    rewound_to: int | None
+    """If a rewind has created it, the number of the checkpoint whose content it has."""
+
+
+@dataclass(frozen=True)
 class Change:
     """One difference from the base. The sandbox chooses the paths: print them with repr()."""
 

@@ -1,0 +1,33 @@
+"""Converts between a Checkpoint and its forms in the API."""
+
+from datetime import datetime
+
+from ._errors import invalid_argument
+from ._types import Checkpoint, Json
+
+
+def parse_checkpoint(fields: Json, workspace: str, namespace: str) -> Checkpoint:
+    """Returns the checkpoint that has these fields, as in a Workspace's status.checkpoint."""
+    return Checkpoint(
+        workspace=workspace,
+        namespace=namespace,
+        number=fields["number"],
+        digest=fields["digest"],
+        saved_at=datetime.fromisoformat(fields["savedAt"]),
+        note=fields.get("note"),
+        added_bytes=fields.get("addedBytes", 0),
+        rewound_to=fields.get("rewoundTo"),
+    )
+
+
+def select_checkpoint(checkpoint: Checkpoint | int, workspace: str, namespace: str, argument: str) -> Json:
+    """Returns the fields `checkpoint` and, if it is known, `digest` that select one of a workspace's checkpoints."""
+    if isinstance(checkpoint, Checkpoint):
+        if (checkpoint.workspace, checkpoint.namespace) != (workspace, namespace):
+            message = f"the checkpoint is of {checkpoint.namespace}/{checkpoint.workspace}, not {namespace}/{workspace}"
+            raise invalid_argument(argument, message, remedy="Pass a checkpoint of the same workspace.")
+        return {"checkpoint": checkpoint.number, "digest": checkpoint.digest}
+    if type(checkpoint) is not int or checkpoint < 1:
+        remedy = "Pass a result of save_workspace() or checkpoints(), or its number."
+        raise invalid_argument(argument, f"{checkpoint!r} is neither a Checkpoint nor its number", remedy=remedy)
+    return {"checkpoint": checkpoint}
