@@ -10,12 +10,16 @@ import (
 // number, and the next one replaces it.
 type SaveRequests map[string]SaveRequest
 
-// SaveRequest asks the agent to save a workspace.
+// SaveRequest asks the agent to save a workspace, to read its newest record, or both.
 type SaveRequest struct {
-	// Number is the Workspace's spec.saveRequest.
-	Number int64 `json:"number"`
+	// Number is the Workspace's spec.saveRequest, or 0 if no save is requested. Note is its spec.saveNote.
+	Number int64  `json:"number,omitempty"`
+	Note   string `json:"note,omitempty"`
 	// RequestedAt is on the controller's clock. The agent ignores it.
 	RequestedAt time.Time `json:"requested_at,omitzero"`
+	// Record is the number of a record in which a rewind or a drop of history is pending. Whenever it changes, the agent
+	// reads the store at once, instead of within 30 seconds. It acts only on what it finds there.
+	Record int64 `json:"record,omitempty"`
 }
 
 // DecodeSaveRequests parses the annotation. It returns no requests if that is malformed.
@@ -49,6 +53,9 @@ type WorkspaceReport struct {
 	Failure Failure `json:"failure,omitzero"`
 	// Requested is the result of the last [SaveRequest] that has ended.
 	Requested SaveResult `json:"requested,omitzero"`
+	// Rewind is the request number of the last rewind that had ended in the store, in whatever way, at a time when the Pod
+	// had the workspace mounted. The Pod has therefore seen its result.
+	Rewind int64 `json:"rewind,omitempty"`
 }
 
 // SaveResult is the result of a [SaveRequest]. It has either a checkpoint or a failure.
@@ -96,7 +103,9 @@ func (r WorkspaceReports) Encode() *string {
 
 // Checkpoint is the saved state of a workspace that a save has created, or has found to be up to date.
 type Checkpoint struct {
-	// Digest is "sha256:HEX", and identifies the checkpoint within its workspace.
+	// Number identifies the checkpoint within its workspace.
+	Number int64 `json:"number,omitempty"`
+	// Digest is "sha256:HEX", and identifies its content. Several checkpoints can have the same.
 	Digest string `json:"digest"`
 	// Bytes is what the checkpoint added to the store.
 	Bytes int64 `json:"bytes,omitempty"`

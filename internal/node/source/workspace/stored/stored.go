@@ -74,7 +74,7 @@ func recordedWriter(w workspace.Writer) records.Writer {
 }
 
 func describe(c records.Checkpoint) grant.Checkpoint {
-	return grant.Checkpoint{Digest: c.Root.String(), Bytes: c.Added}
+	return grant.Checkpoint{Number: c.Number, Digest: c.Root.String(), Bytes: c.Added}
 }
 
 // Compare implements workspace.Store.
