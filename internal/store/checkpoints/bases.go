@@ -61,7 +61,7 @@ func writeLayer(ctx context.Context, series records.Series, head records.Record,
 // head. Both must be in the same storage. It needs no lock, and can be repeated. Errors: *DamageError if the snapshot is
 // known to be damaged, ErrNoCheckpoint, records.ErrConflict, records.ErrPurged.
 func LinkBases(ctx context.Context, to, from records.Series, snapshot records.Record) (records.Record, error) {
-	checkpoint, err := find(snapshot, 0)
+	checkpoint, err := find(snapshot, 0, pack.Digest{})
 	if err != nil {
 		return records.Record{}, err
 	}
@@ -120,7 +120,7 @@ func explainDamage(ctx context.Context, ref Ref) error {
 			return err
 		}
 	}
-	checkpoint, err := find(own.Record, ref.Number)
+	checkpoint, err := find(own.Record, ref.Number, ref.Digest)
 	if err != nil {
 		return err
 	}

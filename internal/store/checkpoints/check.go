@@ -119,7 +119,7 @@ func (c *checker) checkCheckpoints(ctx context.Context, report *Report) error {
 		if err != nil {
 			return err
 		}
-		if isExcess := i < len(report.Record.Checkpoints)-maxCheckpoints; isExcess { // only a hostile record has such
+		if isExcess := i < len(report.Record.Checkpoints)-records.MaxCheckpoints; isExcess { // only a hostile record has such
 			files.Paths = nil
 		}
 		if files.Count > 0 {
@@ -209,8 +209,8 @@ func knowSameDamage(a, b records.Record) bool {
 
 // reviewDamage brings the damage in the head up to date after a change that may have repaired it, and reads only the
 // packs that are known to be damaged. That change is committed, so an error only leaves this to the next check.
-func (w Writer) reviewDamage(ctx context.Context, head records.Record) records.Record {
-	c := newChecker(Ref{Series: w.Series})
+func reviewDamage(ctx context.Context, series records.Series, head records.Record) records.Record {
+	c := newChecker(Ref{Series: series})
 	for _, p := range marked(head.AllPacks(), head.Missing) {
 		c.intact[p.Name] = !p.Damaged
 	}
@@ -218,8 +218,17 @@ func (w Writer) reviewDamage(ctx context.Context, head records.Record) records.R
 	if err != nil {
 		return head
 	}
-	reviewed, err := RecordCheck(ctx, w.Series, report)
-	if err != nil || w.checkLock(reviewed) != nil {
+	reviewed, err := RecordCheck(ctx, series, report)
+	if err != nil {
+		return head
+	}
+	return reviewed
+}
+
+// reviewDamage never returns a head that another writer has locked.
+func (w Writer) reviewDamage(ctx context.Context, head records.Record) records.Record {
+	reviewed := reviewDamage(ctx, w.Series, head)
+	if w.checkLock(reviewed) != nil {
 		return head
 	}
 	return reviewed

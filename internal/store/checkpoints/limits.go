@@ -1,8 +1,6 @@
 package checkpoints
 
 import (
-	"slices"
-
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -11,8 +9,6 @@ import (
 // This file decides what a series may hold. docs/adr/0057 has the arithmetic.
 
 const (
-	// maxCheckpoints limits the checkpoints of a workspace.
-	maxCheckpoints = 100
 	// packsPerPrune is how many packs may be added before the small ones are merged.
 	packsPerPrune = 64
 	// minGrowth is how many bytes may be added in any case, so that a small workspace is not pruned after each save.
@@ -22,25 +18,6 @@ const (
 	// blockSize is the least that a chunk of a file takes in a copy.
 	blockSize = 4096
 )
-
-// worthKeeping returns the checkpoints that a series keeps if it has room, the most valuable first. The first is the
-// newest, which never gives way.
-func (w Writer) worthKeeping(checkpoints []records.Checkpoint) []records.Checkpoint {
-	limit := maxCheckpoints
-	if w.isRecovered {
-		limit = 1
-	}
-	newestFirst := slices.Clone(checkpoints)
-	slices.Reverse(newestFirst)
-	return newestFirst[:min(limit, len(newestFirst))]
-}
-
-// only returns the checkpoints that are among kept, in their order.
-func only(checkpoints, kept []records.Checkpoint) []records.Checkpoint {
-	return slices.DeleteFunc(slices.Clone(checkpoints), func(c records.Checkpoint) bool {
-		return !slices.ContainsFunc(kept, func(k records.Checkpoint) bool { return k.Number == c.Number })
-	})
-}
 
 // packSize limits a pack, and so the room that one step of a prune needs. That of a huge workspace is larger than usual,
 // which keeps its record small.
@@ -62,9 +39,9 @@ func (w Writer) capacity(stored records.Usage) int64 {
 	const (
 		// newRecords can exist at once: two are kept, and the writer and the controller can each be committing one.
 		newRecords = 4
-		// A record can grow by a checkpoint, a takeover and a description of damage, and by the entries of new packs. Its
-		// file has everything twice.
-		fixedGrowth = 2 * 8 << 10
+		// A record can grow by a checkpoint, a takeover, a description of damage and the results of requests, and by the
+		// entries of new packs. Its file has everything twice.
+		fixedGrowth = 2 * 16 << 10
 		packEntry   = 2 * 96
 	)
 	largestRecord := stored.HeadBytes + fixedGrowth + packEntry*w.fullPacks()
@@ -95,13 +72,16 @@ func (w Writer) isPruneOverdue(head records.Record) bool {
 	return hasManyChunks || hasManyPacks
 }
 
-// goal is what a prune is to achieve. The newest checkpoint and the newest intact one stay in any case.
+// goal is what a prune is to achieve. The newest checkpoint, the newest intact one and the target of a pending rewind
+// stay in any case.
 type goal struct {
 	// checkpoints and usedBytes limit the checkpoints that stay, and the bytes of their chunks.
 	checkpoints int
 	usedBytes   int64
 	// packBytes limits the packs afterwards, which also hold unused chunks.
 	packBytes int64
+	// mayDropUndo lets the state before the last rewind give way too.
+	mayDropUndo bool
 	// isForced lets the prune delete although a checkpoint is damaged. A backup may not repair that afterwards.
 	isForced bool
 }
@@ -109,14 +89,14 @@ type goal struct {
 // routineGoal leaves a quarter of the size until the next prune is due, and another for unused chunks, so that a prune
 // rewrites few packs.
 func (w Writer) routineGoal() goal {
-	return goal{checkpoints: maxCheckpoints, usedBytes: w.Size * 5 / 4, packBytes: w.Size * 3 / 2}
+	return goal{checkpoints: records.MaxCheckpoints, usedBytes: w.Size * 5 / 4, packBytes: w.Size * 3 / 2}
 }
 
 // dueGoal is the goal of a prune that is due. It is forced only if the tables of a reader would become too large.
 func (w Writer) dueGoal(head records.Record) goal {
 	totals := totalsOf(head.Packs)
 	hasTooManyChunks := totals.Chunks > grant.StoreFactor*w.Size/blockSize
-	hasTooManyPacks := totals.Packs > 2*w.fullPacks()+4*maxCheckpoints
+	hasTooManyPacks := totals.Packs > 2*w.fullPacks()+6*packsPerPrune
 	g := w.routineGoal()
 	g.isForced = hasTooManyChunks || hasTooManyPacks
 	return g
@@ -128,7 +108,7 @@ func (w Writer) goalsForRoom(capacity int64) (first, last goal) {
 	first = w.routineGoal()
 	first.isForced = true
 	rest := capacity - 2*w.Size
-	return first, goal{checkpoints: maxCheckpoints, usedBytes: rest, packBytes: rest, isForced: true}
+	return first, goal{checkpoints: records.MaxCheckpoints, usedBytes: rest, packBytes: rest, mayDropUndo: true, isForced: true}
 }
 
 // goalForFullVolume drops half of the checkpoints and all unused chunks. The volume may be full only for a moment, so

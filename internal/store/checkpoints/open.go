@@ -4,16 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
-// ErrNoCheckpoint means that nothing was saved yet, or that the checkpoint is no longer kept.
-var ErrNoCheckpoint = errors.New("the store has no such checkpoint")
+// ErrNoCheckpoint means that nothing was saved yet, or is a *records.NotFoundError.
+var ErrNoCheckpoint = records.ErrNoCheckpoint
 
 // Ref names a checkpoint.
 type Ref struct {
@@ -23,6 +23,8 @@ type Ref struct {
 	Recovered string
 	// Number is that of the checkpoint, or 0 for the newest.
 	Number int64
+	// Digest, unless it is zero, must be the root of that checkpoint.
+	Digest pack.Digest
 	// Head, unless it is nil, is used instead of reading the head of Series.
 	Head *records.Record
 }
@@ -67,12 +69,23 @@ type Opened struct {
 	// Record lists the checkpoint. Head lists the base layers, and differs from it only for recovered changes.
 	Record, Head records.Record
 
+	changes *source
 	sources []*source
 }
 
 // Open returns a checkpoint, and reads no pack yet. Errors: ErrNoCheckpoint, records.ErrPurged, and those of
 // records.Series.Head.
 func Open(ctx context.Context, ref Ref) (*Opened, error) {
+	bases, err := OpenBases(ctx, ref)
+	if err != nil {
+		return nil, err
+	}
+	return bases.Other(ref.Number, ref.Digest)
+}
+
+// OpenBases is [Open] for only the base layers, which need not exist. It ignores ref.Number, and leaves Checkpoint and
+// Changes zero. [Opened.Other] adds a checkpoint.
+func OpenBases(ctx context.Context, ref Ref) (*Opened, error) {
 	head, err := ref.head(ctx)
 	if err != nil {
 		return nil, err
@@ -82,31 +95,55 @@ func Open(ctx context.Context, ref Ref) (*Opened, error) {
 	if err != nil {
 		return nil, err
 	}
-	checkpoint, err := find(record, ref.Number)
-	if err != nil {
-		return nil, err
-	}
 	changes := &source{series: ref.ownSeries(), packs: record.Packs, number: record.Number}
-	changes.packsOf = func(r records.Record) ([]pack.Pack, error) {
-		_, err := find(r, checkpoint.Number)
-		return r.Packs, err
-	}
-	o := &Opened{Checkpoint: checkpoint, Record: record, Head: head, sources: []*source{changes}}
-	o.Changes = layer.Tree{Chunks: changes, Root: checkpoint.Root}
+	changes.packsOf = func(r records.Record) []pack.Pack { return r.Packs }
+	o := &Opened{Record: record, Head: head, changes: changes, sources: []*source{changes}}
 	o.Snapshot = o.addLayer(ref.Series, head.Snapshot)
 	o.Base = o.addLayer(ref.Series, head.Git)
 	return o, nil
 }
 
-func find(r records.Record, number int64) (records.Checkpoint, error) {
-	if number == 0 && r.Newest().Exists() {
-		return r.Newest(), nil
+// Other returns another checkpoint of o.Record, or the newest for the number 0. It shares the packs' indexes with o, and
+// needs no Close. Errors: ErrNoCheckpoint.
+func (o *Opened) Other(number int64, digest pack.Digest) (*Opened, error) {
+	checkpoint, err := find(o.Record, number, digest)
+	if err != nil {
+		return nil, err
 	}
-	i := slices.IndexFunc(r.Checkpoints, func(c records.Checkpoint) bool { return c.Number == number })
-	if i < 0 {
+	other := *o
+	other.Checkpoint = checkpoint
+	other.Changes = layer.Tree{Chunks: checkpointSource{source: o.changes, checkpoint: checkpoint}, Root: checkpoint.Root}
+	return &other, nil
+}
+
+// find is records.Record.Find, but takes the number 0 for the newest checkpoint.
+func find(r records.Record, number int64, digest pack.Digest) (records.Checkpoint, error) {
+	if number != 0 {
+		return r.Find(number, digest)
+	}
+	if !r.Newest().Exists() {
 		return records.Checkpoint{}, ErrNoCheckpoint
 	}
-	return r.Checkpoints[i], nil
+	return r.Find(r.Newest().Number, digest)
+}
+
+// checkpointSource implements pack.Source for one of the checkpoints that share a source.
+type checkpointSource struct {
+	*source
+	checkpoint records.Checkpoint
+}
+
+func (c checkpointSource) Get(ctx context.Context, d pack.Digest, buf []byte) ([]byte, error) {
+	chunk, readErr := c.source.Get(ctx, d, buf)
+	if !errors.Is(readErr, pack.ErrDamaged) {
+		return chunk, readErr
+	}
+	if newer := c.followed.Load(); newer != nil { // the chunk may have gone with its checkpoint
+		if _, err := newer.Find(c.checkpoint.Number, c.checkpoint.Root); err != nil {
+			return nil, err
+		}
+	}
+	return nil, readErr
 }
 
 func (o *Opened) addLayer(series records.Series, l records.Layer) *layer.Tree {
@@ -132,11 +169,11 @@ func OpenLayer(series records.Series, l records.Layer) (_ layer.Tree, closeLayer
 }
 
 func layerSource(series records.Series, l records.Layer) *source {
-	packsOf := func(r records.Record) ([]pack.Pack, error) {
+	packsOf := func(r records.Record) []pack.Pack {
 		if r.Git.Root == l.Root { // a damaged Git base may have been stored again
-			return r.Git.Packs, nil
+			return r.Git.Packs
 		}
-		return l.Packs, nil
+		return l.Packs
 	}
 	return &source{series: series, packs: l.Packs, packsOf: packsOf}
 }
@@ -145,7 +182,9 @@ func layerSource(series records.Series, l records.Layer) *source {
 type source struct {
 	series records.Series
 	// packsOf returns the tree's packs according to a newer record.
-	packsOf func(records.Record) ([]pack.Pack, error)
+	packsOf func(records.Record) []pack.Pack
+	// followed is the last head that a failed read has looked at, or nil.
+	followed atomic.Pointer[records.Record]
 
 	mu     sync.Mutex // guards the fields below
 	packs  []pack.Pack
@@ -208,10 +247,8 @@ func (s *source) follow(ctx context.Context, failed *pack.Reader) (hasMoved bool
 	if err != nil {
 		return false, err
 	}
-	packs, err := s.packsOf(head)
-	if err != nil {
-		return false, err
-	}
+	s.followed.Store(&head)
+	packs := s.packsOf(head)
 	s.number = head.Number
 	if !hasDropped(s.packs, packs) {
 		return false, nil

@@ -106,18 +106,15 @@ type choice struct {
 	hasDamage, isNewestDamaged bool
 }
 
-// choose takes the checkpoints by their value, for as long as they fit the goal.
+// choose takes the checkpoints by their value, and skips those that do not fit the goal. An old checkpoint that shares
+// its files with a newer one costs little, and so stays although a large one after it gives way.
 func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 	kept := choice{chunks: in.reader.NewSet()}
 	var maxChunks int64
-	hasRoom := true
 	hasIntact := false
-	for i, c := range p.worthKeeping(p.head.Checkpoints) {
-		// Recorded damage may be in a checkpoint that would not stay, so then all are walked.
-		if isComplete := !hasRoom && hasIntact; isComplete && !p.head.Damage.Exists() {
-			break
-		}
+	for i, c := range p.head.WorthKeeping() {
 		chunks := kept.chunks.Clone()
+		soundBefore := in.sound
 		isIntact, err := in.walk(ctx, c.Root, func(d pack.Digest) { chunks.Add(d) })
 		if err != nil {
 			return choice{}, err
@@ -127,12 +124,14 @@ func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 			maxChunks = usage.Chunks + p.historyChunks()
 			kept.isNewestDamaged = !isIntact
 		}
+		isFree := usage == usageOf(kept.chunks, p.head.Packs) && isIntact
 		fits := i < p.goal.checkpoints && usage.Bytes <= p.goal.usedBytes && usage.Chunks <= maxChunks
-		hasRoom = hasRoom && fits
-		isNewestIntact := isIntact && !hasIntact
-		if i == 0 || isNewestIntact || hasRoom {
+		isFirstIntact := isIntact && !hasIntact
+		if p.mustKeep(c) || isFirstIntact || isFree || fits {
 			kept.checkpoints = append(kept.checkpoints, c)
 			kept.chunks = chunks
+		} else {
+			in.sound = soundBefore // so that the next walk visits the chunks that it shares with this tree
 		}
 		hasIntact = hasIntact || isIntact
 		kept.hasDamage = kept.hasDamage || !isIntact
@@ -140,10 +139,15 @@ func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 	return kept, nil
 }
 
+func (p *pruning) mustKeep(c records.Checkpoint) bool {
+	isNeededForUndo := c.UndoesRewind() && !p.goal.mayDropUndo
+	return c.Number == p.head.Newest().Number || p.head.IsRewindTarget(c) || isNeededForUndo
+}
+
 // keepOnly drops all other checkpoints, and then rewrites packs in steps, each of which needs room for one pack.
 func (p *pruning) keepOnly(ctx context.Context, kept choice, reader *pack.Reader) error {
 	next := contentOf(p.head)
-	next.checkpoints = only(next.checkpoints, kept.checkpoints)
+	next.checkpoints = p.head.Only(kept.checkpoints)
 	next.packs = slices.DeleteFunc(slices.Clone(next.packs), func(candidate pack.Pack) bool {
 		return kept.chunks.Usage(candidate.Name).Chunks == 0
 	})

@@ -18,11 +18,13 @@ var errNoTree = errors.New("a save without a parent has stored no tree")
 type SaveOptions struct {
 	// Final marks the last save of a copy. If that lacks room even without the history, it exceeds the bound.
 	Final bool
+	// Note is that of the new checkpoint. If it differs from the newest one's, an unchanged tree adds a checkpoint too.
+	Note string
 }
 
 // WriteFunc stores a tree, and describes it. It may assume that the sink has all chunks of the tree whose root is parent,
-// unless that is zero. It returns a zero Root if nothing has changed since parent. [Writer.Save] sets Number, SavedAt
-// and Added.
+// unless that is zero. It returns a zero Root if nothing has changed since parent. [Writer.Save] sets Number, SavedAt,
+// Added and Note.
 type WriteFunc func(to pack.Sink, parent pack.Digest) (records.Checkpoint, error)
 
 // Parent returns the root with which the writer of head may compare its copy. That is zero if there is no checkpoint, or
@@ -34,12 +36,13 @@ func Parent(head records.Record) pack.Digest {
 	return head.Newest().Root
 }
 
-// Save commits the tree that write stores, and returns the new head. An unchanged tree adds no checkpoint, but the
-// chunks that replace damaged ones are committed. head is the newest record that the caller knows.
+// Save commits the tree that write stores, and returns the new head. An unchanged tree adds no checkpoint without
+// a new note, but the chunks that replace damaged ones are committed. head is the newest record that the caller knows.
 //
 // If the save lacks room, older checkpoints give way, and write is called again. After an error, the save may have been
 // committed all the same. Errors: ErrNotLocked, pack.ErrLimit, storage.ErrFull, those of write and of [Writer.Update].
 func (w Writer) Save(ctx context.Context, head records.Record, o SaveOptions, write WriteFunc) (records.Record, error) {
+	write = withNote(write, o.Note)
 	if w.isPruneOverdue(head) {
 		// A prune that fails must not keep the changes from being saved. If they need its room, its error returns below.
 		_, _ = w.Prune(ctx, head)
@@ -53,6 +56,14 @@ func (w Writer) Save(ctx context.Context, head records.Record, o SaveOptions, wr
 		return records.Record{}, errors.Join(err, exceptFull(pruneErr))
 	}
 	return w.saveWithinBound(ctx, o, write)
+}
+
+func withNote(write WriteFunc, note string) WriteFunc {
+	return func(to pack.Sink, parent pack.Digest) (records.Checkpoint, error) {
+		checkpoint, err := write(to, parent)
+		checkpoint.Note = note
+		return checkpoint, err
+	}
 }
 
 // exceptFull keeps an error from repeating that the volume is full.
@@ -158,7 +169,11 @@ func (w Writer) trySave(ctx context.Context, head records.Record, capacity int64
 	if err != nil {
 		return records.Record{}, fmt.Errorf("writing the workspace's changes: %w", err)
 	}
-	checkpoint.Number = 0
+	if !checkpoint.Exists() {
+		note := checkpoint.Note
+		checkpoint = head.Newest().SameContent()
+		checkpoint.Note = note
+	}
 	checkpoint.SavedAt = started
 	checkpoint.Added = pack.TotalSize(added)
 	return w.replace(ctx, head, w.contentAfterSave(head, checkpoint, added))
@@ -168,9 +183,8 @@ func (w Writer) contentAfterSave(head records.Record, checkpoint records.Checkpo
 	next := contentOf(head)
 	next.packs = slices.Concat(head.Packs, added)
 	next.needsFullSave = false
-	if isNew := checkpoint.Exists() && checkpoint.Root != head.Newest().Root; isNew {
-		all := append(slices.Clone(head.Checkpoints), checkpoint)
-		next.checkpoints = only(all, w.worthKeeping(all))
+	if checkpoint.Root != head.Newest().Root || head.NeedsNote(checkpoint.Note) {
+		next.added = checkpoint
 	}
 	if hasNothingToPrune := len(head.Packs) == 0 && checkpoint.Added <= w.Size; hasNothingToPrune {
 		next.pruned = totalsOf(added)

@@ -95,7 +95,9 @@ func (d *Draft) copyCheckpoint(ctx context.Context, from Ref, source *Opened, o 
 		}
 		tree = pinned
 	}
-	d.checkpoint = source.Checkpoint
+	// A snapshot can be shared, so it has neither the note nor the numbers of the workspace's history.
+	d.checkpoint = source.Checkpoint.SameContent()
+	d.checkpoint.SavedAt = source.Checkpoint.SavedAt
 	d.checkpoint.Root = tree.Root
 	d.checkpoint.DiskBytes = header.DiskBytes
 	return d.gather(ctx, others, o.Progress)

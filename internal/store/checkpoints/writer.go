@@ -28,7 +28,7 @@ var ErrNotLocked = errors.New("the writer no longer has the workspace's lock")
 // that are not committed yet.
 type Writer struct {
 	Series records.Series
-	// ID is the records.Writer.ID of the lock.
+	// ID is the records.Writer.ID of the lock, or the records.Record.ControllerLock.
 	ID string
 	// Size is that of the workspace in bytes. The series takes at most grant.StoreFactor times that, and its base layers.
 	Size int64
@@ -56,7 +56,8 @@ func (w Writer) checkLock(r records.Record) error {
 	if r.Purged {
 		return records.ErrPurged
 	}
-	if !r.IsLockedBy(w.ID) {
+	hasControllerLock := r.ControllerLock != "" && r.ControllerLock == w.ID
+	if !r.IsLockedBy(w.ID) && !hasControllerLock {
 		return ErrNotLocked
 	}
 	return nil
@@ -98,37 +99,59 @@ type content struct {
 	packs         []pack.Pack
 	needsFullSave bool
 	pruned        records.Totals
+	// added, unless it is the zero value, is a new checkpoint. Its commit numbers it, and thins the others.
+	added records.Checkpoint
 }
 
 func contentOf(r records.Record) content {
 	return content{checkpoints: r.Checkpoints, packs: r.Packs, needsFullSave: r.NeedsFullSave, pruned: r.Pruned}
 }
 
-// equal ignores the numbers of the checkpoints, because a new one gets its number from its commit.
+// equal ignores added.
 func (c content) equal(other content) bool {
-	sameRoot := func(a, b records.Checkpoint) bool { return a.Root == b.Root }
-	sameCheckpoints := slices.EqualFunc(c.checkpoints, other.checkpoints, sameRoot)
+	sameNumber := func(a, b records.Checkpoint) bool { return a.Number == b.Number }
+	sameCheckpoints := slices.EqualFunc(c.checkpoints, other.checkpoints, sameNumber)
 	sameMarks := c.needsFullSave == other.needsFullSave && c.pruned == other.pruned
 	return sameCheckpoints && sameMarks && slices.Equal(c.packs, other.packs)
 }
 
+// isIn reports whether r has this content.
+func (c content) isIn(r records.Record) bool {
+	if !c.added.Exists() {
+		return c.equal(contentOf(r))
+	}
+	hasAdded := r.Newest().Root == c.added.Root && r.Newest().SavedAt.Equal(c.added.SavedAt)
+	c.checkpoints = r.Checkpoints
+	return hasAdded && c.equal(contentOf(r))
+}
+
+func (c content) dropsRewindTarget(r records.Record) bool {
+	return slices.ContainsFunc(r.Checkpoints, r.IsRewindTarget) && !slices.ContainsFunc(c.checkpoints, r.IsRewindTarget)
+}
+
 // replace commits new content in place of that of head, and deletes the packs that it has dropped. Others may have
 // committed since head. The error is records.ErrConflict if they have marked a pack, or if one has gone missing, because
-// next may rely on it.
+// next may rely on it, and if they have requested a rewind to a checkpoint that next lacks.
 func (w Writer) replace(ctx context.Context, head records.Record, next content) (records.Record, error) {
 	committed, err := w.Update(ctx, func(r *records.Record) error {
-		switch current := contentOf(*r); {
+		switch {
 		case hasUnmarked(next.packs, r.Missing):
 			return records.ErrConflict
-		case current.equal(next): // perhaps through a commit whose result was lost
+		case next.isIn(*r): // perhaps through a commit whose result was lost
 			return records.ErrUnchanged
-		case !current.equal(contentOf(head)):
+		case !contentOf(*r).equal(contentOf(head)), next.dropsRewindTarget(*r):
 			return records.ErrConflict
 		}
-		r.Checkpoints = numbered(next.checkpoints, r.Number+1)
+		r.Checkpoints = next.checkpoints
 		r.Packs = next.packs
 		r.NeedsFullSave = next.needsFullSave
 		r.Pruned = next.pruned
+		if w.isRecovered {
+			r.Keep = records.Keep{Last: 1}
+		}
+		if next.added.Exists() {
+			r.AddCheckpoint(next.added)
+		}
 		return nil
 	})
 	if err != nil {
@@ -140,17 +163,6 @@ func (w Writer) replace(ctx context.Context, head records.Record, next content) 
 		return committed, w.Series.DeleteUnused(ctx, committed)
 	}
 	return committed, nil
-}
-
-// numbered returns the checkpoints, with this number for a new one.
-func numbered(checkpoints []records.Checkpoint, number int64) []records.Checkpoint {
-	checkpoints = slices.Clone(checkpoints)
-	for i := range checkpoints {
-		if checkpoints[i].Number == 0 {
-			checkpoints[i].Number = number
-		}
-	}
-	return checkpoints
 }
 
 // discard deletes the packs that were written on top of parent, after their commit has failed. That commit may have

@@ -19,10 +19,13 @@ var errTooLarge = errors.New("the record is too large")
 // encode returns the content of a record's file. That has two equal halves, so that damage to one loses nothing. Each is
 // a line of JSON, and a line with its digest.
 func encode(r Record) ([]byte, error) {
-	body, err := json.Marshal(r)
-	if err != nil {
+	var line bytes.Buffer
+	encoder := json.NewEncoder(&line)
+	encoder.SetEscapeHTML(false) // or a note could take six times its length
+	if err := encoder.Encode(r); err != nil {
 		return nil, err
 	}
+	body := bytes.TrimSuffix(line.Bytes(), []byte("\n"))
 	content := bytes.Repeat(withChecksum(body), 2)
 	if len(content) > maxFile {
 		return nil, errTooLarge

@@ -26,10 +26,19 @@ type Record struct {
 	Purged bool `json:"purged,omitempty"`
 	// KeepTombstone is set if a node may still have changes. The tombstone then stays for ever.
 	KeepTombstone bool `json:"keep_tombstone,omitempty"`
+	// Keep applies from the next checkpoint or prune on.
+	Keep Keep `json:"keep,omitzero"`
+
+	// Rewind and Drop are the last requests of their kinds. The holder of the lock carries out a pending one.
+	Rewind Rewind `json:"rewind,omitzero"`
+	Drop   Drop   `json:"drop,omitzero"`
 
 	// Writer has the lock, unless Released is set. It is the zero value until the directory is first opened.
 	Writer   Writer `json:"writer,omitzero"`
 	Released bool   `json:"released,omitempty"`
+	// ControllerLock is the ID with which the snapshot controller changes the packs of a workspace that is not open. It
+	// guards no unsaved changes, so the next writer or controller simply takes it away.
+	ControllerLock string `json:"controller_lock,omitempty"`
 	// Takeovers are the last few that the workspace has had, the oldest first.
 	Takeovers []Takeover `json:"takeovers,omitempty"`
 
@@ -143,6 +152,14 @@ type Checkpoint struct {
 	Inodes     int64 `json:"inodes,omitempty"`
 	// Omitted describes what the save could not store.
 	Omitted string `json:"omitted,omitempty"`
+	// Note is the text that its save was requested with. It can be private, and so must stay out of logs and errors.
+	Note string `json:"note,omitempty"`
+	// Previous is the number of the checkpoint that was the newest before it, or 0.
+	Previous int64 `json:"previous,omitempty"`
+	// RewoundTo is the number of the checkpoint whose content it has, if a rewind has added it.
+	RewoundTo int64 `json:"rewound_to,omitempty"`
+	// UndoSaves is for how many more saves it is kept as the state before the last rewind.
+	UndoSaves int `json:"undo_saves,omitempty"`
 }
 
 // Exists reports whether c is a checkpoint, and not the bare base.
@@ -237,6 +254,7 @@ func (r *Record) Open(w Writer, takeover string) bool {
 	}
 	r.Writer = w
 	r.Released = false
+	r.ControllerLock = ""
 	return true
 }
 
