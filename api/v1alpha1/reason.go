@@ -71,6 +71,13 @@ const (
 	ReasonChangesLost       = "ChangesLost"
 	ReasonDamaged           = "Damaged"
 
+	ReasonCompleted          = "Completed"
+	ReasonCheckpointNotFound = "CheckpointNotFound"
+	ReasonWorkspaceBusy      = "WorkspaceBusy"
+	ReasonRewindFailed       = "RewindFailed"
+	ReasonDropHistoryFailed  = "DropHistoryFailed"
+	ReasonRequestCanceled    = "RequestCanceled"
+
 	ReasonAdoptionNotAllowed   = "AdoptionNotAllowed"
 	ReasonRetainedDataConflict = "RetainedDataConflict"
 	ReasonRetainedDataNotFound = "RetainedDataNotFound"
@@ -88,7 +95,9 @@ type ReasonInfo struct {
 }
 
 // Reasons returns a description of every reason. The caller owns the returned slice.
-func Reasons() []ReasonInfo { return slices.Concat(progressReasons(), failureReasons()) }
+func Reasons() []ReasonInfo {
+	return slices.Concat(progressReasons(), failureReasons(), historyReasons())
+}
 
 func progressReasons() []ReasonInfo {
 	return []ReasonInfo{
@@ -156,6 +165,17 @@ func failureReasons() []ReasonInfo {
 		coded(ReasonHolderFailed, grant.CodeHolderFailed),
 		coded(ReasonBridgeNotPrepared, grant.CodeBridgeNotPrepared),
 		{ReasonUndecodable, MountFailed, nil, "The object has a value that the API server accepts but the controller cannot decode. It grants nothing, and its stored files are kept.", "Correct the number, time or quantity with `kubectl edit`; only a cluster admin may edit a status."},
+	}
+}
+
+func historyReasons() []ReasonInfo {
+	return []ReasonInfo{
+		{ReasonCompleted, MountMounted, nil, "The workspace was rewound, or its history was dropped.", ""},
+		{ReasonCheckpointNotFound, MountFailed, nil, "The workspace keeps no checkpoint with this number and digest. The message names the nearest ones.", "Choose one that `node-mounts checkpoints` lists. To keep more, raise the Workspace's history, or take snapshots."},
+		{ReasonWorkspaceBusy, MountFailed, nil, "A process uses the mounted workspace, so it was not rewound. Nothing has changed.", "End the process that the message names, or have it leave the directory and close its files. Then rewind again."},
+		{ReasonRewindFailed, MountFailed, nil, "The workspace was not rewound, and has the content that it had before.", "Remove the cause that the message names, and rewind again."},
+		{ReasonDropHistoryFailed, MountFailed, nil, "The store may still have older checkpoints of the workspace, or their data.", "Remove the cause that the message names, and drop the history again."},
+		{ReasonRequestCanceled, MountFailed, nil, "The rewind or the drop was withdrawn or replaced, or was in the manifest that the Workspace was created from. It is never carried out.", "If it is still needed, request it again with a higher number."},
 	}
 }
 

@@ -270,10 +270,14 @@ type RetainedWorkspaceSpec struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$`
 	// +optional
 	Size *resource.Quantity `json:"size,omitempty"`
+	// history is as in the Workspace.
+	//
+	// +optional
+	History History `json:"history,omitzero"`
 }
 
-// Spec returns the spec of a Workspace with this access that has the same base and size.
+// Spec returns the spec of a Workspace with this access that has the same base, size and history.
 func (r *RetainedWorkspaceSpec) Spec(access Access) WorkspaceSpec {
-	spec := WorkspaceSpec{Access: access, Git: r.Git, Revision: r.Revision, Image: r.Image, Snapshot: r.Snapshot, Size: r.Size}
+	spec := WorkspaceSpec{Access: access, Git: r.Git, Revision: r.Revision, Image: r.Image, Snapshot: r.Snapshot, Size: r.Size, History: r.History}
 	return *spec.DeepCopy()
 }

@@ -125,7 +125,10 @@ type MountSnapshotSpec struct {
 	Temporary bool `json:"temporary,omitzero"`
 }
 
-// WorkspaceRef selects the content of a Workspace.
+// WorkspaceRef selects the content of a Workspace. By default that is its present state.
+//
+// +kubebuilder:validation:AtMostOneOf=recovered;checkpoint
+// +kubebuilder:validation:XValidation:rule=`!has(self.digest) || has(self.checkpoint)`,message="requires checkpoint",fieldPath=".digest"
 type WorkspaceRef struct {
 	// name is the name of a Workspace in this namespace.
 	//
@@ -135,6 +138,16 @@ type WorkspaceRef struct {
 	//
 	// +optional
 	Recovered WriterID `json:"recovered,omitempty"`
+	// checkpoint is the number of a kept checkpoint.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=9007199254740991
+	// +optional
+	Checkpoint int64 `json:"checkpoint,omitempty"`
+	// digest makes the snapshot fail unless the checkpoint has this digest.
+	//
+	// +optional
+	Digest Digest `json:"digest,omitempty"`
 }
 
 // PodRef selects one Pod, by exactly one of name and sandboxClaim.

@@ -782,6 +782,35 @@ spec:
                                 rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
                                   && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
                                   -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+                            history:
+                              description: history is as in a Workspace, which keeps
+                                the fields that are omitted here.
+                              minProperties: 1
+                              properties:
+                                keepDaily:
+                                  description: keepDaily is for how many of the last
+                                    days with a save one checkpoint is kept. Defaults
+                                    to 7.
+                                  format: int32
+                                  maximum: 90
+                                  minimum: 0
+                                  type: integer
+                                keepHourly:
+                                  description: keepHourly is for how many of the last
+                                    hours with a save one checkpoint is kept. Defaults
+                                    to 24.
+                                  format: int32
+                                  maximum: 168
+                                  minimum: 0
+                                  type: integer
+                                keepLast:
+                                  description: keepLast is how many of the newest
+                                    checkpoints are kept. Defaults to 100.
+                                  format: int32
+                                  maximum: 500
+                                  minimum: 1
+                                  type: integer
+                              type: object
                             image:
                               description: image is an OCI image.
                               properties:

@@ -174,6 +174,19 @@ spec:
                 description: workspace names a Workspace, mounted or not, in place
                   of pod and target.
                 properties:
+                  checkpoint:
+                    description: checkpoint is the number of a kept checkpoint.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  digest:
+                    description: digest makes the snapshot fail unless the checkpoint
+                      has this digest.
+                    maxLength: 71
+                    minLength: 71
+                    pattern: ^sha256:[0-9a-f]{64}$
+                    type: string
                   name:
                     description: name is the name of a Workspace in this namespace.
                     maxLength: 253
@@ -196,6 +209,12 @@ spec:
                 x-kubernetes-validations:
                 - message: 'a snapshot is taken once: create another one'
                   rule: self == oldSelf
+                - fieldPath: .digest
+                  message: requires checkpoint
+                  rule: '!has(self.digest) || has(self.checkpoint)'
+                - message: at most one of the fields in [recovered checkpoint] may
+                    be set
+                  rule: (has(self.recovered)?1:0)+(has(self.checkpoint)?1:0) <= 1
             type: object
             x-kubernetes-validations:
             - message: either pod and target, or workspace is required

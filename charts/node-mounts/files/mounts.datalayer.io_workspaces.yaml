@@ -133,6 +133,41 @@ spec:
                 maxItems: 64
                 type: array
                 x-kubernetes-list-type: set
+              dropHistory:
+                description: |-
+                  dropHistory asks for older checkpoints to be removed for good. A request that the object is created with is never
+                  carried out.
+                properties:
+                  before:
+                    description: before is the number of the oldest checkpoint that
+                      stays. By default only the newest one stays.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  digest:
+                    description: digest makes the drop fail unless that checkpoint
+                      has this digest.
+                    maxLength: 71
+                    minLength: 71
+                    pattern: ^sha256:[0-9a-f]{64}$
+                    type: string
+                  request:
+                    description: request must be higher than status.dropHistory.request.
+                      The drop has ended once that is at least as high.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                required:
+                - request
+                type: object
+                x-kubernetes-validations:
+                - message: 'a request cannot change: raise its number'
+                  rule: self.request != oldSelf.request || self == oldSelf
+                - fieldPath: .digest
+                  message: requires before
+                  rule: '!has(self.digest) || has(self.before)'
               fromTemplate:
                 description: |-
                   fromTemplate is true if the controller has created the object from a MountBinding's template. Until a node opens
@@ -221,6 +256,32 @@ spec:
                   rule: self.url.matches(r"^([^$]|\$(/|$)|\$\((user|namespace|metadata\.labels\['[\w./-]+'\])\))*$")
                     && !self.url.matches(r'[{}<>]|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|\[[A-Za-z_.
                     -]+\](/|$))|(^|[^(]|[^$]\()metadata\.labels')
+              history:
+                description: history defines which checkpoints are kept.
+                minProperties: 1
+                properties:
+                  keepDaily:
+                    description: keepDaily is for how many of the last days with a
+                      save one checkpoint is kept. Defaults to 7.
+                    format: int32
+                    maximum: 90
+                    minimum: 0
+                    type: integer
+                  keepHourly:
+                    description: keepHourly is for how many of the last hours with
+                      a save one checkpoint is kept. Defaults to 24.
+                    format: int32
+                    maximum: 168
+                    minimum: 0
+                    type: integer
+                  keepLast:
+                    description: keepLast is how many of the newest checkpoints are
+                      kept. Defaults to 100.
+                    format: int32
+                    maximum: 500
+                    minimum: 1
+                    type: integer
+                type: object
               image:
                 description: image is an OCI image. The first mount pins its digest.
                 properties:
@@ -256,6 +317,45 @@ spec:
                 maxLength: 256
                 minLength: 1
                 type: string
+              rewind:
+                description: |-
+                  rewind asks for the content of an earlier checkpoint. A request that the object is created with is never carried
+                  out.
+                properties:
+                  cancel:
+                    description: cancel withdraws the request. It then ends with the
+                      reason RequestCanceled, unless it has ended already.
+                    type: boolean
+                  checkpoint:
+                    description: checkpoint is the number of a kept checkpoint.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  digest:
+                    description: digest makes the rewind fail unless the checkpoint
+                      has this digest.
+                    maxLength: 71
+                    minLength: 71
+                    pattern: ^sha256:[0-9a-f]{64}$
+                    type: string
+                  request:
+                    description: request must be higher than status.rewind.request.
+                      The rewind has ended once that is at least as high.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                required:
+                - checkpoint
+                - request
+                type: object
+                x-kubernetes-validations:
+                - message: 'a request can only be canceled: raise its number'
+                  rule: 'self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint
+                    && (has(self.digest) ? self.digest : '''') == (has(oldSelf.digest)
+                    ? oldSelf.digest : '''') && (has(self.cancel) && self.cancel ||
+                    !has(oldSelf.cancel) || !oldSelf.cancel)'
               saveIntervalSeconds:
                 description: saveIntervalSeconds is the time between saves while the
                   workspace is mounted and has changes. Defaults to 300.
@@ -263,6 +363,16 @@ spec:
                 maximum: 2147483647
                 minimum: 5
                 type: integer
+              saveNote:
+                description: saveNote becomes the note of the checkpoint that saveRequest
+                  results in. Set or remove it with each request.
+                maxLength: 200
+                minLength: 1
+                pattern: ^[^\x00-\x1f\x7f-\x9f]*$
+                type: string
+                x-kubernetes-validations:
+                - message: must have at most 200 bytes
+                  rule: size(bytes(self)) <= 200
               saveRequest:
                 description: saveRequest asks for a save when it is raised. The save
                   has ended once status.saveRequest is at least as high.
@@ -518,6 +628,52 @@ spec:
                 required:
                 - time
                 type: object
+              checkpoint:
+                description: checkpoint is the newest checkpoint. `node-mounts checkpoints`
+                  lists all of them.
+                properties:
+                  addedBytes:
+                    description: addedBytes is what its save has added to the store.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  digest:
+                    description: digest identifies the content.
+                    maxLength: 71
+                    minLength: 71
+                    pattern: ^sha256:[0-9a-f]{64}$
+                    type: string
+                  note:
+                    description: note is the spec.saveNote of the request that has
+                      made it.
+                    maxLength: 200
+                    minLength: 1
+                    pattern: ^[^\x00-\x1f\x7f-\x9f]*$
+                    type: string
+                  number:
+                    description: number names the checkpoint. Numbers rise, with gaps,
+                      and can recur after a purge or the restore of a backup.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  rewoundTo:
+                    description: rewoundTo is set if a rewind has made it, and is
+                      the number of the checkpoint whose content it has.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  savedAt:
+                    description: savedAt is the time of the save, or of the rewind.
+                    format: date-time
+                    type: string
+                required:
+                - digest
+                - number
+                - savedAt
+                type: object
               conditions:
                 description: |-
                   conditions has Ready, which is true if the workspace has its size and can be mounted; Saved, which is false while
@@ -582,6 +738,31 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              dropHistory:
+                description: dropHistory is the result of the last spec.dropHistory
+                  that has ended.
+                properties:
+                  message:
+                    description: message describes the result.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                  reason:
+                    description: reason is Completed, or why the request has failed.
+                      A failure is final.
+                    maxLength: 64
+                    minLength: 1
+                    type: string
+                  request:
+                    description: request is the number of the request.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                required:
+                - reason
+                - request
+                type: object
               git:
                 description: |-
                   git has the commit, the branch and the depth of adopted data, if they are not those of spec.git, as when
@@ -693,6 +874,12 @@ spec:
                 - total
                 - used
                 type: object
+              keptCheckpoints:
+                description: keptCheckpoints is the number of checkpoints in the history.
+                format: int32
+                maximum: 2147483647
+                minimum: 1
+                type: integer
               lostRecord:
                 description: |-
                   lostRecord is "record-NUMBER" if the store once had that record, but now has only older ones, as after the restore
@@ -773,12 +960,177 @@ spec:
                 maxItems: 64
                 type: array
                 x-kubernetes-list-type: atomic
+              rewind:
+                description: rewind is the result of the last spec.rewind that has
+                  ended.
+                properties:
+                  checkpoint:
+                    description: checkpoint is the one that the rewind has added.
+                    properties:
+                      addedBytes:
+                        description: addedBytes is what its save has added to the
+                          store.
+                        format: int64
+                        maximum: 9007199254740991
+                        minimum: 1
+                        type: integer
+                      digest:
+                        description: digest identifies the content.
+                        maxLength: 71
+                        minLength: 71
+                        pattern: ^sha256:[0-9a-f]{64}$
+                        type: string
+                      note:
+                        description: note is the spec.saveNote of the request that
+                          has made it.
+                        maxLength: 200
+                        minLength: 1
+                        pattern: ^[^\x00-\x1f\x7f-\x9f]*$
+                        type: string
+                      number:
+                        description: number names the checkpoint. Numbers rise, with
+                          gaps, and can recur after a purge or the restore of a backup.
+                        format: int64
+                        maximum: 9007199254740991
+                        minimum: 1
+                        type: integer
+                      rewoundTo:
+                        description: rewoundTo is set if a rewind has made it, and
+                          is the number of the checkpoint whose content it has.
+                        format: int64
+                        maximum: 9007199254740991
+                        minimum: 1
+                        type: integer
+                      savedAt:
+                        description: savedAt is the time of the save, or of the rewind.
+                        format: date-time
+                        type: string
+                    required:
+                    - digest
+                    - number
+                    - savedAt
+                    type: object
+                  message:
+                    description: message describes the result.
+                    maxLength: 1024
+                    minLength: 1
+                    type: string
+                  previous:
+                    description: previous is the state before the rewind. A rewind
+                      to it undoes this one.
+                    properties:
+                      addedBytes:
+                        description: addedBytes is what its save has added to the
+                          store.
+                        format: int64
+                        maximum: 9007199254740991
+                        minimum: 1
+                        type: integer
+                      digest:
+                        description: digest identifies the content.
+                        maxLength: 71
+                        minLength: 71
+                        pattern: ^sha256:[0-9a-f]{64}$
+                        type: string
+                      note:
+                        description: note is the spec.saveNote of the request that
+                          has made it.
+                        maxLength: 200
+                        minLength: 1
+                        pattern: ^[^\x00-\x1f\x7f-\x9f]*$
+                        type: string
+                      number:
+                        description: number names the checkpoint. Numbers rise, with
+                          gaps, and can recur after a purge or the restore of a backup.
+                        format: int64
+                        maximum: 9007199254740991
+                        minimum: 1
+                        type: integer
+                      rewoundTo:
+                        description: rewoundTo is set if a rewind has made it, and
+                          is the number of the checkpoint whose content it has.
+                        format: int64
+                        maximum: 9007199254740991
+                        minimum: 1
+                        type: integer
+                      savedAt:
+                        description: savedAt is the time of the save, or of the rewind.
+                        format: date-time
+                        type: string
+                    required:
+                    - digest
+                    - number
+                    - savedAt
+                    type: object
+                  reason:
+                    description: reason is Completed, or why the request has failed.
+                      A failure is final.
+                    maxLength: 64
+                    minLength: 1
+                    type: string
+                  request:
+                    description: request is the number of the request.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                required:
+                - reason
+                - request
+                type: object
               saveRequest:
                 description: saveRequest is the last spec.saveRequest that has ended.
                 format: int64
                 maximum: 9007199254740991
                 minimum: 1
                 type: integer
+              saveRequestCheckpoint:
+                description: |-
+                  saveRequestCheckpoint is the checkpoint that has the state at saveRequest. It is unset if that save has failed, or
+                  if no Pod has ever had the workspace.
+                properties:
+                  addedBytes:
+                    description: addedBytes is what its save has added to the store.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  digest:
+                    description: digest identifies the content.
+                    maxLength: 71
+                    minLength: 71
+                    pattern: ^sha256:[0-9a-f]{64}$
+                    type: string
+                  note:
+                    description: note is the spec.saveNote of the request that has
+                      made it.
+                    maxLength: 200
+                    minLength: 1
+                    pattern: ^[^\x00-\x1f\x7f-\x9f]*$
+                    type: string
+                  number:
+                    description: number names the checkpoint. Numbers rise, with gaps,
+                      and can recur after a purge or the restore of a backup.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  rewoundTo:
+                    description: rewoundTo is set if a rewind has made it, and is
+                      the number of the checkpoint whose content it has.
+                    format: int64
+                    maximum: 9007199254740991
+                    minimum: 1
+                    type: integer
+                  savedAt:
+                    description: savedAt is the time of the save, or of the rewind.
+                    format: date-time
+                    type: string
+                required:
+                - digest
+                - number
+                - savedAt
+                type: object
               saveRequestError:
                 description: saveRequestError is why the save for saveRequest has
                   failed. It is unset if the save is stored.

@@ -54,6 +54,12 @@ STATES = {
     "HolderFailed": "Failed",
     "BridgeNotPrepared": "Failed",
     "Undecodable": "Failed",
+    "Completed": "Mounted",
+    "CheckpointNotFound": "Failed",
+    "WorkspaceBusy": "Failed",
+    "RewindFailed": "Failed",
+    "DropHistoryFailed": "Failed",
+    "RequestCanceled": "Failed",
 }
 
 REMEDIES = {
@@ -106,4 +112,9 @@ REMEDIES = {
     "HolderFailed": "Read the message for the reason of the API server, the scheduler or kubelet; the controller keeps retrying.",
     "BridgeNotPrepared": "Create the bridge and its Secret, and attach the folder with the bridge's uid.",
     "Undecodable": "Correct the number, time or quantity with `kubectl edit`; only a cluster admin may edit a status.",
+    "CheckpointNotFound": "Choose one that `node-mounts checkpoints` lists. To keep more, raise the Workspace's history, or take snapshots.",
+    "WorkspaceBusy": "End the process that the message names, or have it leave the directory and close its files. Then rewind again.",
+    "RewindFailed": "Remove the cause that the message names, and rewind again.",
+    "DropHistoryFailed": "Remove the cause that the message names, and drop the history again.",
+    "RequestCanceled": "If it is still needed, request it again with a higher number.",
 }
