@@ -184,3 +184,7 @@ func encodeUnlessEmpty[T ~map[string]SnapshotRequest | ~map[string]SnapshotStatu
 // StoreFactor is how many times its size a workspace can take in the store, besides its base: once for its newest
 // checkpoint, once for older ones, and once for the next save. A MountPolicy's limits.stored is charged that much.
 const StoreFactor = 3
+
+// NodeDiskFactor is how many times its size a writable copy can take on its node, besides its base: once for its files,
+// and once for what a save or a snapshot needs meanwhile. A MountPolicy's limits.nodeDisk is charged that much.
+const NodeDiskFactor = 2

@@ -23,7 +23,8 @@ type Totals struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	Objects int32 `json:"objects,omitempty"`
-	// nodeDisk is the sum of the sizes of writable copies, mounted or not, and of the snapshot of each fork.
+	// nodeDisk is twice the size of each writable copy, mounted or not, and the size of the snapshot of each fork. The
+	// second half is for the temporary files of saves and snapshots.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') && quantity(self).isLessThan(quantity('1Ei'))`,message="must be a size, such as 0, 500Mi or 1.5Ti"
 	// +kubebuilder:validation:Schemaless
@@ -37,8 +38,8 @@ type Totals struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	Holders *int32 `json:"holders,omitempty"`
-	// stored is the size of the snapshots, and of each workspace with its base snapshot and its recovered changes.
-	// Retained data counts until it is purged.
+	// stored is the size of the snapshots, and three times that of each workspace, with its base and its recovered
+	// changes. Retained data counts until it is purged.
 	//
 	// +kubebuilder:validation:XValidation:rule=`self.matches(r'^\d{1,15}(\.\d{1,3})?([kMGT]|[KMGT]i)?$') && quantity(self).isLessThan(quantity('1Ei'))`,message="must be a size, such as 0, 500Mi or 1.5Ti"
 	// +kubebuilder:validation:Schemaless

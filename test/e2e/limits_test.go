@@ -352,7 +352,7 @@ func bridgesReachTheirLimit(t *testing.T, w *teamsWorld) {
 func copiesReachTheirLimit(t *testing.T, w *teamsWorld) {
 	p := w.pods["ada-copies"]
 	o := w.ada.request(t, p, several("large", 16, emptyCopy(4096))...)
-	w.ada.sees(t, o, v1alpha1.ReasonLimitExceeded, "of the 16Gi that limits.nodeDisk")
+	w.ada.sees(t, o, v1alpha1.ReasonLimitExceeded, "of the 32Gi that limits.nodeDisk")
 	w.ada.await(t, o, "three copies beside her earlier ones", func(now *v1alpha1.MountBinding) bool {
 		return countReason(now, v1alpha1.ReasonMounted) == 3 && countReason(now, v1alpha1.ReasonLimitExceeded) == 13
 	})
@@ -404,7 +404,7 @@ func objectsReachTheirLimit(t *testing.T, w *teamsWorld) {
 			t.Fatalf("the object %d: %.300v", i, err)
 		}
 	}
-	if out := w.ada.do(t, "node-mounts can-i"); !regexp.MustCompile(`(?m)^red-tools +1\d\d/100 +\d+[GM]i/16Gi +8/8 +15\dMi/256Mi$`).MatchString(out) {
+	if out := w.ada.do(t, "node-mounts can-i"); !regexp.MustCompile(`(?m)^red-tools +1\d\d/100 +\d+[GM]i/32Gi +8/8 +15\dMi/256Mi$`).MatchString(out) {
 		t.Errorf("can-i prints\n%s", out)
 	}
 }

@@ -97,7 +97,7 @@ func objectCounts(t *testing.T, c *cluster) {
 	must(t, try(bob(), "researchers"))
 	must(t, try(hub(), "hub"))
 	must(t, api.Patch(t.Context(), binding, mergePatch(`{"spec": {"mounts": []}}`)))
-	c.run(t, ada(), 0, "can-i", "POLICY OBJECTS NODE-DISK HOLDERS STORED", "researchers 2/2 0/16Gi 0/8 0/1Gi", "red-tools 2/100")
+	c.run(t, ada(), 0, "can-i", "POLICY OBJECTS NODE-DISK HOLDERS STORED", "researchers 2/2 0/32Gi 0/8 0/1Gi", "red-tools 2/100")
 
 	usage := &v1alpha1.MountUsage{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: binding.Spec.UserID()}}
 	if err := c.admin.Patch(t.Context(), usage, mergePatch(`{"metadata": {"labels": null}}`)); !isDenied(err) {

@@ -109,7 +109,7 @@ func (s *shared) chargedUsers(pod client.Object) []string {
 }
 
 // chargesOf returns the charges for all copies that a Pod may have once these entries are added to its grant. A copy is
-// charged with its size, and with the size of the snapshot that the node unpacks beneath it.
+// charged with a multiple of its size, and with the size of the snapshot that the node unpacks beneath it.
 func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant.Mount) charges {
 	snapshotBytes := map[string]int64{} // by store ID
 	for _, f := range forks {
@@ -128,7 +128,7 @@ func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant
 			if _, taken := result[c.User][key]; taken { // Two copies have one key if the tag of their image has moved.
 				key = c.ID
 			}
-			result.raise(c.User, key, c.Size+unpackedBytes(c.SnapshotID, c.Workspace))
+			result.raise(c.User, key, grant.NodeDiskFactor*c.Size+unpackedBytes(c.SnapshotID, c.Workspace))
 		}
 		// A mounted copy that is being reset is not listed, but keeps its space for its replacement.
 		for _, m := range s.managedMounts(pod) {
@@ -140,7 +140,7 @@ func (s *shared) chargesOf(pod *corev1.Pod, forks []forkRecord, entries ...grant
 	for _, m := range slices.Concat(s.managedMounts(pod), entries) {
 		if m.Mode == grant.CopyOnWrite {
 			fork, _ := grant.ParseObjectRef(m.Snapshot) // The ID is empty if m is no fork.
-			result.raise(m.User, m.CopyKey(), m.Size+unpackedBytes(fork.ID, m.Workspace))
+			result.raise(m.User, m.CopyKey(), grant.NodeDiskFactor*m.Size+unpackedBytes(fork.ID, m.Workspace))
 		}
 	}
 	return result
@@ -162,7 +162,7 @@ func (s *shared) chargeCopy(ctx context.Context, pod *corev1.Pod, d *desiredStat
 	}
 	key := m.CopyKey()
 	charged, exists := d.charges[m.User][key]
-	growth := m.Size + unpacked - charged
+	growth := grant.NodeDiskFactor*m.Size + unpacked - charged
 	if growth <= 0 || podinfo.IsFinished(pod) {
 		return true
 	}
@@ -170,7 +170,7 @@ func (s *shared) chargeCopy(ctx context.Context, pod *corev1.Pod, d *desiredStat
 		d.charges.raise(m.User, key, charged+growth)
 		return true
 	}
-	m.Size = max(charged-unpacked, grant.MinSize)
+	m.Size = max((charged-unpacked)/grant.NodeDiskFactor, grant.MinSize)
 	for _, granted := range s.managedMounts(pod) {
 		if granted.Mode == grant.CopyOnWrite && granted.CopyKey() == key {
 			m.Size = granted.Size
@@ -200,7 +200,7 @@ func (s *shared) admitGrowth(ctx context.Context, pod *corev1.Pod, d *desiredSta
 		d.room[m.User] = limit - here - growth
 		return true
 	}
-	remedy := "this copy needs " + grant.FormatSize(policy.RoundUp(growth)) + " more: ask for a smaller size, or discard other copies, which count even when they are unmounted"
+	remedy := "this copy needs " + grant.FormatSize(policy.RoundUp(growth)) + " more, since its size counts twice: ask for a smaller one, or discard other copies, which count even when they are unmounted"
 	message := policy.Exceeded(access, "nodeDisk", grant.FormatSize(policy.RoundUp(used)), grant.FormatSize(limit), remedy)
 	d.problems = append(d.problems, m.spec.problem(grant.CodeLimitExceeded, message))
 	return false

@@ -49,7 +49,7 @@ func (f *fixture) expectLimit(o *v1alpha1.MountBinding, text string) {
 
 func TestAnUnmountedCopyCountsUntilItIsDiscarded(t *testing.T) {
 	f := newFixture(t)
-	f.limitDisk("3Gi")
+	f.limitDisk("6Gi")
 	first, second := f.createPod("first"), f.createPod("second")
 	o, other := f.createForAda(first, sized("a", "2Gi")), f.createForAda(second, sized("b", "2Gi"))
 	f.expectGrant(first, "a")
@@ -58,14 +58,14 @@ func TestAnUnmountedCopyCountsUntilItIsDiscarded(t *testing.T) {
 	f.expectGrant(first)
 	f.restart(interceptor.Funcs{}) // before the agent has listed the copy
 	f.expectGrant(second)
-	f.expectLimit(other, "ada uses 2Gi of the 3Gi that limits.nodeDisk of the MountPolicy default allows")
+	f.expectLimit(other, "ada uses 4Gi of the 6Gi that limits.nodeDisk of the MountPolicy default allows")
 
 	f.report(first, nil, grant.Copy{ID: "1", Target: "a", User: entry.User, Size: entry.Size, Key: entry.CopyKey()})
-	f.limitDisk("1Gi")
+	f.limitDisk("2Gi")
 	f.update(o, func() { o.Spec.Mounts = []v1alpha1.Mount{sized("a", "2Gi"), sized("new", "16Mi")} })
 	f.expectGrant(first, "a") // which takes no more space
 
-	f.limitDisk("3Gi")
+	f.limitDisk("6Gi")
 	f.update(o, func() { o.Spec.Mounts = nil })
 	f.expectGrant(first)
 	f.report(first, nil)
@@ -75,7 +75,7 @@ func TestAnUnmountedCopyCountsUntilItIsDiscarded(t *testing.T) {
 
 func TestACopyKeepsItsSizeWhileItMayNotGrow(t *testing.T) {
 	f := newFixture(t)
-	f.limitDisk("2Gi")
+	f.limitDisk("4Gi")
 	pod := f.createPod("pod")
 	o := f.createForAda(pod, sized("a", "1Gi"))
 	expectSize := func(want int64) {
@@ -87,17 +87,17 @@ func TestACopyKeepsItsSizeWhileItMayNotGrow(t *testing.T) {
 	expectSize(1 << 30)
 	f.update(o, func() { o.Spec.Mounts[0] = sized("a", "3Gi") })
 	expectSize(1 << 30)
-	f.expectLimit(o, "2Gi more")
+	f.expectLimit(o, "4Gi more")
 	f.must(f.namespaces.Replace(nil, "")) // as after a restart
 	expectSize(1 << 30)
 	f.must(f.namespaces.Add(&corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: namespace}}))
-	f.limitDisk("3Gi")
+	f.limitDisk("6Gi")
 	expectSize(3 << 30)
 }
 
 func TestAResetCopyCountsWithItsOldSizeUntilTheNextOneExists(t *testing.T) {
 	f := newFixture(t)
-	f.limitDisk("3Gi")
+	f.limitDisk("6Gi")
 	first, second := f.createPod("first"), f.createPod("second")
 	o := f.createForAda(first, sized("a", "2Gi"))
 	f.createForAda(second, sized("b", "2Gi"))
@@ -116,7 +116,7 @@ func TestAResetCopyCountsWithItsOldSizeUntilTheNextOneExists(t *testing.T) {
 
 func TestAForkIsChargedForItsSnapshot(t *testing.T) {
 	f := newFixture(t)
-	f.limitDisk("2Gi")
+	f.limitDisk("3Gi")
 	snapshot := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "deps", UID: "1"}, Status: v1alpha1.MountSnapshotStatus{
 		StoreID: "1",
 		Base:    &v1alpha1.SnapshotBase{Empty: &v1alpha1.EmptySource{}}, TotalBytes: 1, DiskBytes: 1 << 30, CopySize: new(resource.MustParse("1Gi")),
@@ -130,12 +130,12 @@ func TestAForkIsChargedForItsSnapshot(t *testing.T) {
 	f.report(pod, nil, grant.Copy{ID: "1", Target: "fork", User: entry.User, Size: entry.Size, Key: entry.CopyKey(), SnapshotID: "1", Mounted: true})
 	f.must(f.snapshots.Delete(snapshot))
 	f.expectGrant(pod, "fork")
-	f.expectLimit(o, "uses 2Gi of the 2Gi")
+	f.expectLimit(o, "uses 3Gi of the 3Gi")
 }
 
 func TestAGrantCountsBeforeTheCacheShowsIt(t *testing.T) {
 	f := newFixture(t)
-	f.limitDisk("1Gi")
+	f.limitDisk("2Gi")
 	first, second := f.createPod("first"), f.createPod("second")
 	f.createForAda(first, sized("a", "1Gi"))
 	f.createForAda(second, sized("a", "1Gi"))

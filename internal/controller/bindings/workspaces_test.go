@@ -253,7 +253,7 @@ func TestAWorkspaceWhoseTagHasMovedIsPinnedInItsFirstPod(t *testing.T) {
 func TestAWorkspaceAndItsSnapshotCountAsNodeDisk(t *testing.T) {
 	f := newFixture(t)
 	p := f.policies.List()[0].(*v1alpha1.MountPolicy)
-	p.Spec.Limits = &v1alpha1.Totals{NodeDisk: new(resource.MustParse("1Gi"))}
+	p.Spec.Limits = &v1alpha1.Totals{NodeDisk: new(resource.MustParse("2Gi"))}
 	w := f.reportWorkspace()
 	w.Status.Snapshot.DiskBytes = 1
 	pod, o := f.bindWorkspace("pod", "ada")

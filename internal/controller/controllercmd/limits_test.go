@@ -40,7 +40,7 @@ func (c cluster) waitForUsage(ns string, user v1alpha1.Access, want policy.Amoun
 }
 
 func podsShareNodeDisk(c cluster) {
-	user, labels := c.limited("disk", v1alpha1.Totals{NodeDisk: new(resource.MustParse("3Gi"))}), map[string]string{"shares": "disk"}
+	user, labels := c.limited("disk", v1alpha1.Totals{NodeDisk: new(resource.MustParse("6Gi"))}), map[string]string{"shares": "disk"}
 	for i := range 10 {
 		c.pod(fmt.Sprint("disk-", i), labels)
 	}
@@ -49,12 +49,12 @@ func podsShareNodeDisk(c cluster) {
 	for _, summary := range []string{"3/10", "3/9"} {
 		c.eventually("the status", func() error {
 			c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o))
-			if o.Status.Summary != summary || !strings.Contains(o.ReadyCondition().Message, "disk uses 3Gi of the 3Gi that limits.nodeDisk") {
+			if o.Status.Summary != summary || !strings.Contains(o.ReadyCondition().Message, "disk uses 6Gi of the 6Gi that limits.nodeDisk") {
 				return fmt.Errorf("it is %s: %+v", o.Status.Summary, o.ReadyCondition())
 			}
 			return nil
 		})
-		c.waitForUsage(namespace, user, policy.Amounts{Objects: 1, NodeDisk: 3 << 30})
+		c.waitForUsage(namespace, user, policy.Amounts{Objects: 1, NodeDisk: 6 << 30})
 		c.must(c.Delete(c.Context(), newPod(o.Status.Pods[len(o.Status.Pods)-1].Name, nil), client.GracePeriodSeconds(0)))
 	}
 }

@@ -39,7 +39,7 @@ func (a Amounts) With(t v1alpha1.Totals) Amounts {
 func Limits(p *v1alpha1.MountPolicy, a v1alpha1.Access) Amounts {
 	limits := Amounts{Unlimited, Unlimited, Unlimited, Unlimited}
 	if a.Author != nil {
-		limits = Amounts{Objects: 100, NodeDisk: 16 << 30, Holders: 8, Stored: 96 << 30}
+		limits = Amounts{Objects: 100, NodeDisk: 32 << 30, Holders: 8, Stored: 96 << 30}
 	}
 	if p == nil || p.Spec.Limits == nil || a.UserName() == "" {
 		return limits

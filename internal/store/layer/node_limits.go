@@ -9,12 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNodeLimit is the Result.IndexErr of a copy whose index would take more than a quarter of its size.
+// ErrNodeLimit is the Result.IndexErr of a copy whose index would take more of the node's disk than it may.
 var ErrNodeLimit = errors.New("the save's files on the node would be too large for the size of the copy")
 
 // nodeLimits bound what a save puts on the node's disk. A tenant could otherwise make that a hundred times the size of
 // its copy: a hard link takes a few bytes there, but its record repeats the target and the extended attributes. With the
-// index that the last save has left, they add up to the size of the upper filesystem.
+// index that the last save has left, and an eighth for Stack.Tables, they add up to the size of the copy. That is the
+// second half of what grant.NodeDiskFactor charges.
 type nodeLimits struct {
 	// index is for one index, and save for the new index and the temporary files together.
 	index, save int64
@@ -26,8 +27,9 @@ func nodeLimitsOf(s Stack) nodeLimits {
 	if err := unix.Fstatfs(s.Upper.Fd(), &usage); err != nil || usage.Blocks == 0 {
 		return nodeLimits{index: math.MaxInt64, save: math.MaxInt64}
 	}
-	quarter := int64(usage.Blocks) * usage.Bsize / 4
-	return nodeLimits{index: quarter, save: 3 * quarter}
+	size := int64(usage.Blocks)*usage.Bsize - s.Oversize
+	eighth := max(size-s.Oversize, 0) / 8
+	return nodeLimits{index: 2 * eighth, save: 5 * eighth}
 }
 
 // reserve is SaveOptions.Reserve within the limits.

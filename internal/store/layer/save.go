@@ -32,7 +32,7 @@ type SaveOptions struct {
 	Freeze *Freeze
 	// Reserve is called with the total size of the temporary files and the new index, in steps of at least 1 MiB,
 	// before they grow. If it fails, the save continues without them. So it does if they and the last index would
-	// take more than the upper filesystem.
+	// take more than the size of the copy.
 	Reserve func(bytes int64) error
 	// Omitted is called at least once for each path that cannot be stored, unless nothing has changed.
 	Omitted Omitted

@@ -19,6 +19,9 @@ type Stack struct {
 	// Base is an empty directory for the kind empty. It must be nil if it or the snapshot is not available. A
 	// save is complete all the same, but [Diff] then reports some of its additions as replacements.
 	Base *beneath.Dir
+	// Oversize is by how many bytes the filesystem of Upper exceeds the size of its copy. A save takes that much less of
+	// the node's disk.
+	Oversize int64
 	// ListingSlots, unless it is nil, limits how many saves use 50 MiB for huge directories of Upper. The others do
 	// not wait, but read those more often.
 	ListingSlots *semaphore.Weighted

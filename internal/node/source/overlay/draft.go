@@ -26,8 +26,8 @@ type Draft struct {
 type Content interface {
 	// Write fills the empty upper directory of a stack. It is called a second time if the content did not fit.
 	Write(ctx context.Context, to layer.Stack) error
-	// Index describes the complete upper directory in dir, which is Layers.IndexDir.
-	Index(ctx context.Context, upper *beneath.Dir, dir string)
+	// Index describes the complete upper directory of a stack in dir, which is Layers.IndexDir.
+	Index(ctx context.Context, of layer.Stack, dir string)
 }
 
 // Prepare creates a copy with the record rec, which comes from r.NewRecord. If the node has kept a suitable image of the
@@ -96,7 +96,7 @@ func (d *Draft) Restore(ctx context.Context, content Content) error {
 		return err
 	}
 	defer upper.Close()
-	content.Index(ctx, upper, d.copy.makeIndexDir())
+	content.Index(ctx, layer.Stack{Upper: upper, Oversize: d.lower.Extra}, d.copy.makeIndexDir())
 	return withFile(upper, syncFilesystem)
 }
 
@@ -129,9 +129,11 @@ func (d *Draft) populate(ctx context.Context, fill func() error) error {
 
 // enlarge replaces the image by an empty one that exceeds the copy's size by a quarter and 128 MiB. Content can need that
 // although it once fitted: a filesystem that has grown has less metadata than a new one of its size, or more inodes.
+// It at most doubles the image, which is all that limits.nodeDisk charges, and has room for both.
 func (d *Draft) enlarge(ctx context.Context) error {
 	const mebibyte = 1 << 20
-	d.lower.Extra = (d.lower.Size/4/mebibyte + 128) * mebibyte
+	size := d.lower.Size / mebibyte
+	d.lower.Extra = min(size/4+128, size) * mebibyte
 	if err := d.copy.unmountAll(ctx); err != nil {
 		return err
 	}

@@ -59,7 +59,7 @@ func (c *Copy) OpenForSave(ctx context.Context) (*Layers, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Layers{copy: c, stack: layer.Stack{Upper: upper}, spool: saveSpoolFile, lease: context.Background()}, nil
+	return &Layers{copy: c, stack: layer.Stack{Upper: upper, Oversize: rec.Extra}, spool: saveSpoolFile, lease: context.Background()}, nil
 }
 
 // baseLease returns a context that is canceled before the base loses its content.
@@ -173,7 +173,7 @@ func (d directory) openStack(rec Record) (layer.Stack, error) {
 	if err != nil {
 		return layer.Stack{}, err
 	}
-	stack := layer.Stack{Upper: upper}
+	stack := layer.Stack{Upper: upper, Oversize: rec.Extra}
 	stack.Base, err = beneath.OpenRoot(d.join(baseDir))
 	if err != nil {
 		closeStack(stack)

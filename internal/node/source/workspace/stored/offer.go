@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
@@ -174,7 +173,7 @@ func (c *content) restore(ctx context.Context, to layer.Stack) error {
 }
 
 // Index ignores errors, because the next save reads all files if it has no index.
-func (c *content) Index(ctx context.Context, upper *beneath.Dir, dir string) {
+func (c *content) Index(ctx context.Context, of layer.Stack, dir string) {
 	if c.lacksFiles {
 		return
 	}
@@ -183,5 +182,5 @@ func (c *content) Index(ctx context.Context, upper *beneath.Dir, dir string) {
 		return
 	}
 	defer opened.Close()
-	_ = layer.WriteIndex(ctx, c.store.withMemoryLimits(layer.Stack{Upper: upper}), dir, opened.Changes)
+	_ = layer.WriteIndex(ctx, c.store.withMemoryLimits(of), dir, opened.Changes)
 }

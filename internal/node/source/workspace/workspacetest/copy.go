@@ -206,7 +206,7 @@ func (d *draft) Restore(ctx context.Context, content overlay.Content) error {
 	if err := d.mountNew(); err != nil {
 		return err
 	}
-	content.Index(ctx, upper, d.copy.makeIndexDir())
+	content.Index(ctx, layer.Stack{Upper: upper}, d.copy.makeIndexDir())
 	return nil
 }
 
