@@ -147,7 +147,7 @@ func (e *entry) takeFrom(was *entry, c change) {
 	}
 }
 
-// needsReading reports whether a save has to read the content of e.
+// needsReading reports whether a save or a restore has to read the content of e.
 func (e *entry) needsReading() bool { return e.hasContent() && e.change == changed }
 
 // dataBytes estimates the content of an entry of the disk, without its holes.

@@ -70,7 +70,7 @@ type entry struct {
 	covers   coverage
 	// same is set if the entry differs from what it covers at most in its times, owners and extended attributes.
 	same bool
-	// change is set only during a save.
+	// change is set only during a save or an update.
 	change change
 
 	// stored locates the data of a file, or the entries of a directory, in a tree.
@@ -84,7 +84,7 @@ type entry struct {
 	loss   *loss // set for typeLost
 }
 
-// change is how an entry of the upper directory differs from the index.
+// change is how an entry of the upper directory differs from the index, or that of a tree from another tree.
 type change uint8
 
 const (

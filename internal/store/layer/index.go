@@ -204,7 +204,7 @@ func WriteIndex(ctx context.Context, s Stack, dir string, restored Tree) error {
 	openIndex(dir, pack.Digest{}, s.Tables).close() // this removes the indexes of earlier content
 	w := newIndexWriter(dir, nodeLimitsOf(s).index, &reservation{})
 	defer w.close()
-	err := indexRestored(ctx, s, restored, w)
+	err := indexRestored(ctx, newUpper(s), restored, w)
 	if errors.Is(err, errNotRestored) || errors.Is(err, ErrDamaged) {
 		return nil
 	}
@@ -219,14 +219,13 @@ func WriteIndex(ctx context.Context, s Stack, dir string, restored Tree) error {
 
 // indexRestored takes each entry's attributes from the disk, where its owner may be another, and its stored form from
 // the tree.
-func indexRestored(ctx context.Context, s Stack, restored Tree, w *indexWriter) error {
+func indexRestored(ctx context.Context, upper *directory, restored Tree, w *indexWriter) error {
 	tree, err := openTree(ctx, restored)
 	if err != nil {
 		return err
 	}
 	saved := tree.entries(ctx)
 	defer saved.close()
-	upper := newUpper(s)
 	err = upper.walk(ctx, func(e *entry) error {
 		was := saved.pop()
 		if saved.err != nil {

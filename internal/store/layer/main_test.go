@@ -88,9 +88,8 @@ func mountViewAs(t testing.TB, owner grant.Owner, disk *beneath.Dir, snapshot, b
 	check(t, os.Mkdir(state+"/upper", 0o755))
 	v := &view{t: t, path: t.TempDir(), disk: disk, chunks: saved.Chunks.(*packtest.Memory), saved: saved, indexDir: t.TempDir(), owner: owner}
 	v.stack = layer.Stack{Upper: openRoot(t, state+"/upper"), Base: openRoot(t, base)}
-	lower := base
 	if snapshot != "" {
-		lower, v.stack.Snapshot = snapshot+":"+base, openRoot(t, snapshot)
+		v.stack.Snapshot = openRoot(t, snapshot)
 	}
 	if !saved.Root.IsZero() {
 		_, err := layer.Restore(t.Context(), saved, v.stack.Upper, layer.RestoreOptions{Owner: owner, SetID: true})
@@ -100,10 +99,20 @@ func mountViewAs(t testing.TB, owner grant.Owner, disk *beneath.Dir, snapshot, b
 		check(t, v.stack.CopyRoot())
 	}
 	check(t, os.Mkdir(state+"/work", 0o755))
-	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,redirect_dir=on,index=off,metacopy=off,xino=on", lower, state)
-	check(t, unix.Mount("overlay", v.path, "overlay", 0, options))
+	v.mount()
 	t.Cleanup(func() { check(t, unix.Unmount(v.path, unix.MNT_DETACH)) })
 	return v
+}
+
+func (v *view) mount() {
+	v.t.Helper()
+	lower := v.stack.Base.Path()
+	if v.stack.Snapshot != nil {
+		lower = v.stack.Snapshot.Path() + ":" + lower
+	}
+	state := filepath.Dir(v.stack.Upper.Path())
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,redirect_dir=on,index=off,metacopy=off,xino=on", lower, state)
+	check(v.t, unix.Mount("overlay", v.path, "overlay", 0, options))
 }
 
 // newView mounts an overlay on a base with these files (see create).

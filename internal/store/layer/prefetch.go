@@ -61,7 +61,7 @@ type prefetcher struct {
 
 func (p *prefetcher) fetch(ctx context.Context, e *entry) error {
 	content := e.content
-	hasContent := e.hasContent()
+	hasContent := e.needsReading()
 	if hasContent {
 		e.content = p.content
 	}

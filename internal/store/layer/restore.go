@@ -49,39 +49,58 @@ func Restore(ctx context.Context, t Tree, dir *beneath.Dir, o RestoreOptions) (d
 	if err != nil {
 		return 0, err
 	}
-	entries := prefetch(ctx, func(ctx context.Context) *stream { return tree.scan(ctx, "") })
+	r, err := newRestorer(dir, o)
+	if err != nil {
+		return 0, err
+	}
+	defer r.close()
+	err = r.restore(ctx, tree.header, func(ctx context.Context) *stream { return tree.scan(ctx, "") })
+	return r.space.used, err
+}
+
+// newRestorer creates the directory for hard links. The caller must call close.
+func newRestorer(root *beneath.Dir, o RestoreOptions) (r *restorer, err error) {
+	r = &restorer{RestoreOptions: o, root: root, stagingName: rand.Text()}
+	r.space.reserve = o.Reserve
+	r.staging, err = makeDir(root.Fd(), r.stagingName)
+	if err != nil {
+		return nil, fileError("create a directory for hard links", err)
+	}
+	return r, nil
+}
+
+func (r *restorer) close() { unix.Close(r.staging) }
+
+// restore creates the entries of a tree with that header, which open returns.
+func (r *restorer) restore(ctx context.Context, h Header, open func(context.Context) *stream) error {
+	r.owner = ownerMap{from: h.Owner, to: r.Owner}
+	r.total = h.Bytes
+	entries := prefetch(ctx, open)
 	defer entries.close()
 	root := entries.pop()
 	if root == nil {
-		return 0, entries.err
+		return entries.err
 	}
-	r := restorer{RestoreOptions: o, owner: ownerMap{from: tree.header.Owner, to: o.Owner}, total: tree.header.Bytes}
-	r.space.reserve = o.Reserve
 	if err := r.space.add(diskUsage(root)); err != nil {
-		return 0, err
+		return err
 	}
-	staging := rand.Text()
-	r.staging, err = makeDir(dir.Fd(), staging)
-	if err != nil {
-		return 0, fileError("create a directory for hard links", err)
-	}
-	defer unix.Close(r.staging)
-	r.dirs.push("", restoredDir{fd: dir.Fd()})
+	r.dirs.push("", restoredDir{fd: r.root.Fd()})
 	if err := r.addAll(ctx, entries); err != nil {
-		return r.space.used, err
+		return err
 	}
-	if err := os.RemoveAll(procPath(dir.Fd(), staging)); err != nil {
-		return r.space.used, fileError("remove the directory for hard links", err)
+	if err := os.RemoveAll(procPath(r.root.Fd(), r.stagingName)); err != nil {
+		return fileError("remove the directory for hard links", err)
 	}
 	r.localize(root)
-	err = setAttributes(dir.Fd(), ".", root)
-	return r.space.used, pathError("restore", "", err)
+	err := setAttributes(r.root.Fd(), ".", root)
+	return pathError("restore", "", err)
 }
 
 // restorer creates each entry by its name, exclusively, in a directory that it has created and holds open. No path of
 // a tree can therefore lead outside.
 type restorer struct {
 	RestoreOptions
+	root  *beneath.Dir
 	owner ownerMap
 	space reservation
 	dirs  parents[restoredDir]
@@ -89,7 +108,8 @@ type restorer struct {
 	restored, total int64
 	// staging is a directory with one more name for each file that has several, named after its link number.
 	// The further names are linked from there, so that no table of paths grows in memory.
-	staging int
+	staging     int
+	stagingName string
 }
 
 type restoredDir struct {
@@ -161,6 +181,8 @@ func (r *restorer) addEntry(parent restoredDir, e *entry) (err error) {
 	}
 	r.localize(e)
 	switch {
+	case e.change == unchanged:
+		err = r.addUnchanged(parent.fd, e)
 	case e.isDir():
 		err = r.addDir(parent.fd, e)
 	case e.is(typeWhiteout):
@@ -215,6 +237,11 @@ func (r *restorer) addFile(dir int, e *entry) error {
 	if err := r.create(dir, e); err != nil {
 		return err
 	}
+	return r.stage(dir, e)
+}
+
+// stage gives the first name of a file that has several one more, from which the others are linked.
+func (r *restorer) stage(dir int, e *entry) error {
 	if e.link == 0 {
 		return nil
 	}

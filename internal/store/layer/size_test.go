@@ -143,3 +143,13 @@ func syncDisk(t *testing.T, disk *beneath.Dir) {
 	defer f.Close()
 	check(t, unix.Syncfs(int(f.Fd())))
 }
+
+func TestAnEnlargedFilesystemLeavesItsSavesOnlyTheRestOfTheCharge(t *testing.T) {
+	v := newView(t)
+	create(t, v.path, "file")
+	v.stack.Oversize = 32 << 20 // which has doubled it
+	if result := v.saveWith(v.options()); !errors.Is(result.IndexErr, layer.ErrNodeLimit) {
+		t.Errorf("the save is %+v", result)
+	}
+	v.wantResumable()
+}
