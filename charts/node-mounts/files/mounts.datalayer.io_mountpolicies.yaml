@@ -425,7 +425,7 @@ spec:
                 description: |-
                   limits are the most that each user may have in a namespace. A request that would exceed one is refused; nothing
                   is unmounted or deleted. They apply to every object with an author or a user. For authors, they default to
-                  100 objects, 16Gi of nodeDisk, 8 holders and 96Gi stored.
+                  100 objects, 32Gi of nodeDisk, 8 holders and 96Gi stored.
                 properties:
                   holders:
                     description: holders is the number of holder Pods that were started
@@ -435,8 +435,9 @@ spec:
                     minimum: 0
                     type: integer
                   nodeDisk:
-                    description: nodeDisk is the sum of the sizes of writable copies,
-                      mounted or not, and of the snapshot of each fork.
+                    description: |-
+                      nodeDisk is twice the size of each writable copy, mounted or not, and the size of the snapshot of each fork. The
+                      second half is for the temporary files of saves and snapshots.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:
@@ -452,8 +453,8 @@ spec:
                     type: integer
                   stored:
                     description: |-
-                      stored is the size of the snapshots, and of each workspace with its base snapshot and its recovered changes.
-                      Retained data counts until it is purged.
+                      stored is the size of the snapshots, and three times that of each workspace, with its base and its recovered
+                      changes. Retained data counts until it is purged.
                     maxLength: 32
                     type: string
                     x-kubernetes-validations:

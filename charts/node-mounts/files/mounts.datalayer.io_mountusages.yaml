@@ -79,8 +79,9 @@ spec:
                 minimum: 0
                 type: integer
               nodeDisk:
-                description: nodeDisk is the sum of the sizes of writable copies,
-                  mounted or not, and of the snapshot of each fork.
+                description: |-
+                  nodeDisk is twice the size of each writable copy, mounted or not, and the size of the snapshot of each fork. The
+                  second half is for the temporary files of saves and snapshots.
                 maxLength: 32
                 type: string
                 x-kubernetes-validations:
@@ -96,8 +97,8 @@ spec:
                 type: integer
               stored:
                 description: |-
-                  stored is the size of the snapshots, and of each workspace with its base snapshot and its recovered changes.
-                  Retained data counts until it is purged.
+                  stored is the size of the snapshots, and three times that of each workspace, with its base and its recovered
+                  changes. Retained data counts until it is purged.
                 maxLength: 32
                 type: string
                 x-kubernetes-validations:
