@@ -166,17 +166,23 @@ func (r *treeReader) listedExtents(ctx context.Context, list pack.Digest, visit 
 // readContent visits the data of a file.
 func (r *treeReader) readContent(ctx context.Context, e *entry, visit visitData) error {
 	return r.extents(ctx, e, func(x extent) error {
-		if err := context.Cause(ctx); err != nil {
-			return err
-		}
-		data, err := r.chunks.source.Get(ctx, x.digest, r.data)
+		data, err := r.readExtent(ctx, x, r.data)
 		if err != nil {
 			return err
 		}
 		r.data = data
-		if int64(len(data)) != x.length {
-			return damaged("a chunk of the file has the wrong length")
-		}
 		return visit(x.offset, data)
 	})
+}
+
+// readExtent returns the data of an extent, in buf if that has room.
+func (r *treeReader) readExtent(ctx context.Context, x extent, buf []byte) ([]byte, error) {
+	if err := context.Cause(ctx); err != nil {
+		return nil, err
+	}
+	data, err := r.chunks.source.Get(ctx, x.digest, buf)
+	if err == nil && int64(len(data)) != x.length {
+		return nil, damaged("a chunk of the file has the wrong length")
+	}
+	return data, err
 }

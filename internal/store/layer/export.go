@@ -32,6 +32,10 @@ func Export(ctx context.Context, w io.Writer, c Content, withGit bool) (omission
 	if err != nil {
 		return 0, err
 	}
+	return export(w, walker, withGit)
+}
+
+func export(w io.Writer, walker *walker, withGit bool) (omissions int, _ error) {
 	out := bufio.NewWriterSize(w, bufferSize)
 	x := exporter{
 		walker:  walker,

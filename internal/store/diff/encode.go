@@ -1,0 +1,274 @@
+package diff
+
+import (
+	"bufio"
+	"bytes"
+	"compress/zlib"
+	"context"
+	"crypto/sha1"
+	"encoding/binary"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"strings"
+
+	textdiff "github.com/rogpeppe/go-internal/diff"
+
+	"github.com/datalayer/node-mounts/internal/store/layer"
+)
+
+// This file writes the format of git-diff(1). A bufio.Writer keeps its first error, so most writes here are unchecked.
+
+const (
+	// maxTextBytes is the size up to which a file is held in memory. A larger one is written as binary.
+	maxTextBytes = 2 << 20
+	// maxComparedLines limits the lines of both versions, because the library takes about 200 bytes for each. A file
+	// with more is replaced as a whole.
+	maxComparedLines = 100_000
+)
+
+func gitMode(n *layer.Node) string {
+	switch {
+	case isSymlink(n):
+		return "120000"
+	case n.Mode&0o100 != 0:
+		return "100755"
+	}
+	return "100644"
+}
+
+// sizeOf returns the bytes that writeContent writes.
+func sizeOf(n *layer.Node) int64 {
+	if n == nil {
+		return 0
+	}
+	return n.Size + int64(len(n.Target))
+}
+
+// writeContent writes the content of a file, the target of a symlink, or nothing for nil.
+func writeContent(ctx context.Context, w io.Writer, n *layer.Node) error {
+	if n == nil {
+		return nil
+	}
+	if isSymlink(n) {
+		_, err := io.WriteString(w, n.Target)
+		return err
+	}
+	return n.Stream(ctx, w)
+}
+
+// blob is one version of a file.
+type blob struct {
+	id     string // Git's object ID, or zeros if the file does not exist
+	isText bool
+	text   []byte
+}
+
+func readBlob(ctx context.Context, n *layer.Node) (blob, error) {
+	if n == nil {
+		return blob{id: strings.Repeat("0", 2*sha1.Size), isText: true}, nil
+	}
+	id := sha1.New()
+	fmt.Fprintf(id, "blob %d\x00", sizeOf(n))
+	var text bytes.Buffer
+	var to io.Writer = id
+	isSmall := sizeOf(n) <= maxTextBytes
+	if isSmall {
+		text.Grow(int(sizeOf(n)))
+		to = io.MultiWriter(id, &text)
+	}
+	if err := writeContent(ctx, to, n); err != nil {
+		return blob{}, err
+	}
+	isText := isSmall && bytes.IndexByte(text.Bytes(), 0) < 0
+	return blob{id: hex.EncodeToString(id.Sum(nil)), isText: isText, text: text.Bytes()}, nil
+}
+
+// writeEdit writes the part of a patch for one path.
+func writeEdit(ctx context.Context, w *bufio.Writer, e edit) error {
+	if e.hasBoth() && isSymlink(e.before) != isSymlink(e.after) { // Git has no change of the type
+		if err := writeEdit(ctx, w, edit{pair: pair{path: e.path, before: e.before}}); err != nil {
+			return err
+		}
+		e.before = nil
+	}
+	if e.changesOnlyMode {
+		writeHeader(w, e.pair)
+		return nil
+	}
+	before, err := readBlob(ctx, e.before)
+	if err != nil {
+		return err
+	}
+	after, err := readBlob(ctx, e.after)
+	if err != nil {
+		return err
+	}
+	keepsMode := e.hasBoth() && gitMode(e.before) == gitMode(e.after)
+	if keepsMode && before.id == after.id { // see the limit of SameContent
+		return nil
+	}
+	writeHeader(w, e.pair)
+	if keepsMode {
+		fmt.Fprintf(w, "index %s..%s %s\n", before.id, after.id, gitMode(e.after))
+	} else {
+		fmt.Fprintf(w, "index %s..%s\n", before.id, after.id)
+	}
+	if before.isText && after.isText {
+		return writeText(w, e.pair, before.text, after.text)
+	}
+	return writeBinary(ctx, w, e.after)
+}
+
+func writeHeader(w *bufio.Writer, p pair) {
+	fmt.Fprintf(w, "diff --git %s %s\n", quote("a/"+p.path), quote("b/"+p.path))
+	switch {
+	case p.before == nil:
+		fmt.Fprintf(w, "new file mode %s\n", gitMode(p.after))
+	case p.after == nil:
+		fmt.Fprintf(w, "deleted file mode %s\n", gitMode(p.before))
+	case gitMode(p.before) != gitMode(p.after):
+		fmt.Fprintf(w, "old mode %s\nnew mode %s\n", gitMode(p.before), gitMode(p.after))
+	}
+}
+
+// quote returns a path as it is, or as a string of C if it has a space or a byte that needs an escape.
+func quote(path string) string {
+	var escaped []byte
+	for _, c := range []byte(path) {
+		switch {
+		case c == '"' || c == '\\':
+			escaped = append(escaped, '\\', c)
+		case c < ' ' || c > '~':
+			escaped = fmt.Appendf(escaped, `\%03o`, c)
+		default:
+			escaped = append(escaped, c)
+		}
+	}
+	if len(escaped) == len(path) && !strings.Contains(path, " ") {
+		return path
+	}
+	return `"` + string(escaped) + `"`
+}
+
+func writeText(w *bufio.Writer, p pair, before, after []byte) error {
+	if bytes.Equal(before, after) { // an empty file was added or deleted, or only the mode has changed
+		return nil
+	}
+	oldName := quote("a/" + p.path)
+	newName := quote("b/" + p.path)
+	if p.before == nil {
+		oldName = "/dev/null"
+	}
+	if p.after == nil {
+		newName = "/dev/null"
+	}
+	fmt.Fprintf(w, "--- %s\n+++ %s\n", oldName, newName)
+	// Git applies a hunk wherever its context matches, also in a file with other content. If the content has decided
+	// that the result is safe, one hunk has all of it, so that it applies to nothing else.
+	needsExactResult := p.hasBoth() && p.any(isJudgedByContent)
+	isTooLong := countLines(before)+countLines(after) > maxComparedLines
+	if needsExactResult || isTooLong || !p.hasBoth() {
+		fmt.Fprintf(w, "@@ -%s +%s @@\n", lineRange(before), lineRange(after))
+		if err := writeLines(w, "-", before); err != nil {
+			return err
+		}
+		return writeLines(w, "+", after)
+	}
+	unified := textdiff.Diff("", before, "", after)
+	_, err := w.Write(unified[bytes.Index(unified, []byte("@@")):]) // without the library's header
+	return err
+}
+
+func isJudgedByContent(n *layer.Node) bool { return isSymlink(n) || n.IsJudgedByContent() }
+
+func countLines(text []byte) (lines int) {
+	for range bytes.Lines(text) {
+		lines++
+	}
+	return lines
+}
+
+func lineRange(text []byte) string {
+	if len(text) == 0 {
+		return "0,0"
+	}
+	return fmt.Sprintf("1,%d", countLines(text))
+}
+
+func writeLines(w *bufio.Writer, prefix string, text []byte) error {
+	var line []byte
+	for content := range bytes.Lines(text) {
+		line = append(line[:0], prefix...)
+		line = append(line, content...)
+		if !bytes.HasSuffix(content, []byte("\n")) {
+			line = append(line, "\n\\ No newline at end of file\n"...)
+		}
+		if _, err := w.Write(line); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// writeBinary writes the whole new content of a file, which is nil if it was deleted. Git checks the old and the new
+// content against their object IDs.
+func writeBinary(ctx context.Context, w *bufio.Writer, after *layer.Node) error {
+	fmt.Fprintf(w, "GIT binary patch\nliteral %d\n", sizeOf(after))
+	lines := &base85Writer{to: w}
+	compressed := zlib.NewWriter(lines)
+	if err := writeContent(ctx, compressed, after); err != nil {
+		return err
+	}
+	if err := compressed.Close(); err != nil {
+		return err
+	}
+	if err := lines.flush(); err != nil {
+		return err
+	}
+	return w.WriteByte('\n')
+}
+
+// base85Writer writes the lines of a binary patch. Each has a letter for the number of its bytes, and five digits for
+// each four of them. The digits are those of RFC 1924, which encoding/ascii85 does not have.
+type base85Writer struct {
+	to            io.Writer
+	pending, line []byte
+}
+
+const (
+	lineLengths  = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+	base85Digits = "0123456789" + lineLengths + "!#$%&()*+-;<=>?@^_`{|}~"
+)
+
+func (w *base85Writer) Write(data []byte) (int, error) {
+	for i, c := range data {
+		w.pending = append(w.pending, c)
+		if len(w.pending) < len(lineLengths) {
+			continue
+		}
+		if err := w.flush(); err != nil {
+			return i, err
+		}
+	}
+	return len(data), nil
+}
+
+func (w *base85Writer) flush() error {
+	if len(w.pending) == 0 {
+		return nil
+	}
+	w.line = append(w.line[:0], lineLengths[len(w.pending)-1])
+	for start := 0; start < len(w.pending); start += 4 {
+		var group [4]byte
+		copy(group[:], w.pending[start:])
+		value := binary.BigEndian.Uint32(group[:])
+		for unit := uint32(85 * 85 * 85 * 85); unit > 0; unit /= 85 {
+			w.line = append(w.line, base85Digits[value/unit%85])
+		}
+	}
+	w.pending = w.pending[:0]
+	w.line = append(w.line, '\n')
+	_, err := w.to.Write(w.line)
+	return err
+}
