@@ -104,26 +104,9 @@ func (f *Freezer) Close() {
 // If the freeze itself takes that long, the error is ErrBlocked. After that error or one of ctx, the
 // caller must call Close at once.
 func (f *Freezer) While(ctx context.Context, limit time.Duration, during func(ctx context.Context) error) (paused time.Duration, err error) {
-	if err := context.Cause(ctx); err != nil {
+	if err := f.freeze(ctx, limit); err != nil {
 		return 0, err
 	}
-	f.send(request{Limit: limit})
-	frozen := make(chan error, 1)
-	f.freezing.Go(func() {
-		_, err := f.receive("FIFREEZE")
-		frozen <- err
-	})
-	select {
-	case err = <-frozen:
-	case <-time.After(max(limit, minFreezeTimeout)):
-		err = ErrBlocked
-	case <-ctx.Done():
-		err = context.Cause(ctx)
-	}
-	if err != nil {
-		return 0, err
-	}
-
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	thawed := make(chan error, 1)
@@ -141,6 +124,40 @@ func (f *Freezer) While(ctx context.Context, limit time.Duration, during func(ct
 	return paused, err
 }
 
+// ShutDown shuts an ext4 filesystem down while it is frozen. So each write has either reached the disk, or fails. The
+// watchdog does that itself, because only it knows that it has not thawed yet.
+//
+// The errors are those of While. The filesystem keeps working after ErrBlocked, ErrTimeout or an error of ctx.
+func (f *Freezer) ShutDown(ctx context.Context, limit time.Duration) error {
+	if err := f.freeze(ctx, limit); err != nil {
+		return err
+	}
+	f.send(request{ShutDown: true})
+	_, err := f.receive("FITHAW")
+	return err
+}
+
+// freeze returns once the watchdog has frozen the filesystem.
+func (f *Freezer) freeze(ctx context.Context, limit time.Duration) error {
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+	f.send(request{Limit: limit})
+	frozen := make(chan error, 1)
+	f.freezing.Go(func() {
+		_, err := f.receive("FIFREEZE")
+		frozen <- err
+	})
+	select {
+	case err := <-frozen:
+		return err
+	case <-time.After(max(limit, minFreezeTimeout)):
+		return ErrBlocked
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
 // send can only fail if the watchdog has exited, which receive reports.
 func (f *Freezer) send(r request) { _ = json.NewEncoder(f.requests).Encode(r) }
 
@@ -156,6 +173,8 @@ func (f *Freezer) receive(ioctl string) (paused time.Duration, err error) {
 	switch {
 	case r.TimedOut:
 		return r.Paused, ErrTimeout
+	case r.ShutDownErr != "":
+		return r.Paused, errors.New(r.ShutDownErr)
 	case r.Errno == unix.EINVAL && ioctl == "FITHAW":
 		return r.Paused, errors.New("another process thawed the filesystem too early")
 	case r.Errno != 0:

@@ -23,6 +23,8 @@ const (
 // request is a line of the watchdog's stdin. One request freezes; if that succeeds, the next thaws.
 type request struct {
 	Limit time.Duration
+	// ShutDown makes a request to thaw shut the filesystem down first.
+	ShutDown bool
 }
 
 // response is a line of the watchdog's stdout, one for each request. After a timeout, the response
@@ -31,6 +33,8 @@ type response struct {
 	Errno    unix.Errno
 	TimedOut bool
 	Paused   time.Duration
+	// ShutDownErr is why a requested shutdown has failed, or "".
+	ShutDownErr string
 }
 
 // Main runs the watchdog and returns its exit code if args, which are os.Args, are a watchdog's.
@@ -85,7 +89,10 @@ func freezeOnce(limit time.Duration, requests <-chan request) {
 
 	var result response
 	select {
-	case <-requests:
+	case r := <-requests:
+		if r.ShutDown {
+			result.ShutDownErr = describe(ShutDown(dir))
+		}
 	case <-time.After(limit - time.Since(start)):
 		result.TimedOut = true
 	}
@@ -96,6 +103,21 @@ func freezeOnce(limit time.Duration, requests <-chan request) {
 	if result.TimedOut {
 		<-requests // the parent still sends its request to thaw
 	}
+}
+
+// describe returns the text of err, or "" for nil.
+func describe(err error) string {
+	if err == nil {
+		return ""
+	}
+	return err.Error()
+}
+
+// ShutDown makes all further I/O on the ext4 filesystem of fd fail, and drops what it has not written.
+func ShutDown(fd int) error {
+	// From the kernel's include/uapi/linux/ext4.h.
+	const ext4Shutdown, noLogFlush = 0x8004587d, 2
+	return os.NewSyscallError("EXT4_IOC_SHUTDOWN", unix.IoctlSetPointerInt(fd, ext4Shutdown, noLogFlush))
 }
 
 func lock(fd, how int) error {

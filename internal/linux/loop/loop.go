@@ -40,8 +40,8 @@ func Probe() error {
 // Attach attaches the file at path to a free loop device, and returns that device. The kernel detaches
 // it when it is neither open nor mounted any more, so a process that is killed cannot leak it.
 //
-// A file is attached to at most one device, because two mounts of one image would corrupt it: Attach
-// locks the open file description with flock(2), and the device keeps that until it is detached.
+// Only one device at a time can access a file, because two mounts of one image would corrupt it. A device that
+// has been fenced does not count.
 //
 // Errors: ErrUnsupported, ErrAttached.
 func Attach(path string) (device *os.File, err error) {
@@ -50,13 +50,6 @@ func Attach(path string) (device *os.File, err error) {
 		return nil, err
 	}
 	defer backing.Close()
-	err = unix.Flock(int(backing.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-	if errors.Is(err, unix.EWOULDBLOCK) {
-		return nil, ErrAttached
-	}
-	if err != nil {
-		return nil, &fs.PathError{Op: "flock", Path: path, Err: err}
-	}
 	control, err := openControl()
 	if err != nil {
 		return nil, err
@@ -78,6 +71,9 @@ func configureFree(control, backing *os.File) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("find a free loop device: %w", err)
 	}
+	if err := claim(backing, n); err != nil {
+		return nil, err
+	}
 	device, err := openNode(fmt.Sprintf("/dev/loop%d", n), unix.S_IFBLK, func() (uint64, error) { return deviceNumber(n) })
 	if err != nil {
 		return nil, err
@@ -98,11 +94,7 @@ func configureFree(control, backing *os.File) (*os.File, error) {
 
 // SetCapacity makes the loop device with this minor number adopt the current size of its file.
 func SetCapacity(minor uint32) error {
-	link, err := os.Readlink(fmt.Sprintf("/sys/dev/block/%d:%d", Major, minor))
-	if err != nil {
-		return err
-	}
-	device, err := openNode("/dev/"+filepath.Base(link), unix.S_IFBLK, func() (uint64, error) { return unix.Mkdev(Major, minor), nil })
+	device, err := openDevice(minor)
 	if err != nil {
 		return err
 	}
@@ -111,6 +103,18 @@ func SetCapacity(minor uint32) error {
 		return fmt.Errorf("set the capacity of %s: %w", device.Name(), err)
 	}
 	return nil
+}
+
+// sysfsDir returns the directory in sysfs of the loop device with this minor number.
+func sysfsDir(minor uint32) string { return fmt.Sprintf("/sys/dev/block/%d:%d", Major, minor) }
+
+// openDevice opens the loop device with this minor number.
+func openDevice(minor uint32) (*os.File, error) {
+	link, err := os.Readlink(sysfsDir(minor))
+	if err != nil {
+		return nil, err
+	}
+	return openNode("/dev/"+filepath.Base(link), unix.S_IFBLK, func() (uint64, error) { return unix.Mkdev(Major, minor), nil })
 }
 
 // deviceNumber returns the device number of loopN. Its minor is not N if the driver has max_part set.

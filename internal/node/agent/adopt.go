@@ -28,7 +28,7 @@ func (r *reconciler) adopt(ctx context.Context, table []mnt.Mount) {
 		}
 	}
 	if rebooted {
-		for _, h := range recorded.Held {
+		for _, h := range accessible(recorded.Held) {
 			r.audit(audit.Unmount, h.Entry, "")
 		}
 	}

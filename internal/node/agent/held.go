@@ -50,6 +50,11 @@ func (r *reconciler) usesNodeDisk(id plan.Identity) bool {
 	return isFetched || id.IsCopy()
 }
 
+// accessible returns the held mounts that have not been cut off. Only those are reported.
+func accessible(mounts []journal.Held) []journal.Held {
+	return slices.DeleteFunc(slices.Clone(mounts), func(h journal.Held) bool { return h.CutOff })
+}
+
 // recheckInterval returns when to search again, or 0 if nothing is held.
 func (h *heldState) recheckInterval() time.Duration {
 	if len(h.mounts) == 0 {
@@ -63,6 +68,9 @@ func (r *reconciler) recordHeld(ctx context.Context, unmounted []journal.Held) {
 	for _, h := range r.stillHeld(ctx, unmounted) {
 		r.state.held.mounts = append(r.state.held.mounts, h)
 		r.audit(audit.Unmount, h.Entry, grant.CodeHeld)
+		if r.canCutOff(h.Entry) {
+			continue // cutOffRevoked warns if it fails
+		}
 		r.emitWarning(ReasonHeld, fmt.Sprintf("%s was revoked, but %s", h.Target, h.Reason))
 		r.log.Error("mount is held", "target", h.Target, "reason", h.Reason)
 	}
@@ -93,7 +101,7 @@ func (r *reconciler) stillHeld(ctx context.Context, candidates []journal.Held) [
 	results := search.Run(ctx)
 	isFree := func(h journal.Held) bool { return h.Reason == "" }
 	for _, h := range results {
-		if isFree(h) {
+		if isFree(h) && !h.CutOff {
 			r.reportRevoked(h.Target)
 			r.audit(audit.Unmount, h.Entry, "")
 		}

@@ -14,7 +14,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
-	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
@@ -245,16 +244,14 @@ func (r *reconciler) blockedByHeld(want plan.Mount) string {
 // mount with other flags. gVisor identifies files by device and inode, and would keep using the old
 // mount's permissions.
 func (r *reconciler) blockedByGVisorCache(want plan.Mount) bool {
+	conflicts := func(h journal.Held) bool { return permissionsDiffer(h, want) && r.mayShareFiles(h, want) }
+	return slices.ContainsFunc(accessible(r.state.held.mounts), conflicts) && r.runsInGVisor()
+}
+
+// permissionsDiffer reports whether want allows something else than the held mount does.
+func permissionsDiffer(h journal.Held, want plan.Mount) bool {
 	flags := delivery.Grant{Mount: want}.Flags()
-	conflicts := func(h journal.Held) bool {
-		permissionsDiffer := (h.Record.Flags^flags)&(mnt.ReadOnly|mnt.NoExec) != 0
-		return permissionsDiffer && r.mayShareFiles(h, want)
-	}
-	if !slices.ContainsFunc(r.state.held.mounts, conflicts) {
-		return false
-	}
-	processes := r.cfg.Processes.ListCached(r.state.ref.UID)
-	return slices.ContainsFunc(processes, func(p procs.Process) bool { return p.Gofer })
+	return (h.Record.Flags^flags)&(mnt.ReadOnly|mnt.NoExec) != 0
 }
 
 // mayShareFiles reports whether want could show a file with the same device and inode as a held mount.

@@ -142,7 +142,7 @@ func (r *reconciler) jobView(j *job) nodeview.Mount {
 
 func heldViews(held []journal.Held) []nodeview.Held {
 	var out []nodeview.Held
-	for _, h := range held {
+	for _, h := range accessible(held) {
 		out = append(out, nodeview.Held{Target: h.Target, Reason: h.Reason})
 	}
 	return out

@@ -126,7 +126,7 @@ func (r *reconciler) reconcileIdle(ctx context.Context) (time.Duration, error) {
 	revokeErr := r.revoke(ctx, s.mounts.targets())
 	copies := r.beginDiscards()
 	retainErr := r.retain(ctx, copies)
-	if err := errors.Join(treeErr, revokeErr, retainErr); err != nil || len(s.held.mounts) > 0 {
+	if err := errors.Join(treeErr, revokeErr, retainErr); err != nil || len(accessible(s.held.mounts)) > 0 {
 		statusErr := r.reportUnreleased(ctx)
 		return 0, errors.Join(err, statusErr)
 	}

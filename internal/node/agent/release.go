@@ -239,13 +239,13 @@ func (r *reconciler) release(ctx context.Context, reason releaseReason) (time.Du
 	if freeErr != nil {
 		return 0, errors.Join(unmountErr, freeErr)
 	}
-	anyHeld := len(s.held.mounts) > 0
-	onlyVolumeIsBusy := errors.Is(unmountErr, mnt.ErrBusy) && s.mounts.count() == 0 && !anyHeld
-	if onlyVolumeIsBusy && reason.keepsStatus() {
-		// A process has its working directory in the empty volume, which is harmless.
-		return maxBackoff, r.reportUngranted(ctx)
-	}
-	if unmountErr != nil || anyHeld {
+	if unmountErr != nil || len(s.held.mounts) > 0 {
+		volumeIsAtMostBusy := unmountErr == nil || errors.Is(unmountErr, mnt.ErrBusy)
+		hasNoAccess := s.mounts.count() == 0 && len(accessible(s.held.mounts)) == 0
+		if volumeIsAtMostBusy && hasNoAccess && reason.keepsStatus() {
+			// A process has its working directory in the empty volume, or in a copy that is cut off, which is harmless.
+			return maxBackoff, r.reportUngranted(ctx)
+		}
 		if !reason.keepsStatus() {
 			r.updateView(viewReleasing) // only the node view and the gauges can report what is left
 			return 0, unmountErr

@@ -37,6 +37,7 @@ func (a *Agent) loadRetained(ctx context.Context) error {
 // reboot can lose it.
 func (r *reconciler) retain(ctx context.Context, retention delivery.Retention) error {
 	before := r.copies()
+	r.cutOffRevoked(ctx, retention, before)
 	used := r.inUse(retention, before)
 	var errs []error
 	for _, m := range r.cfg.Mounters.Retainers() {
@@ -71,7 +72,9 @@ func (r *reconciler) inUse(retention delivery.Retention, copies []delivery.Copy)
 	}
 	for _, h := range r.state.held.mounts {
 		used.Holders = append(used.Holders, h.Entry.Holder)
-		used.InUse = append(used.InUse, h.Entry.Identity.Workspace)
+		if !h.CutOff {
+			used.InUse = append(used.InUse, h.Entry.Identity.Workspace)
+		}
 	}
 	for _, c := range copies {
 		used.Holders = append(used.Holders, c.Holder)

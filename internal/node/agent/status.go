@@ -77,7 +77,7 @@ const unmountFailedReason = "the unmount failed: the agent keeps retrying"
 
 // addHeld records the revoked mounts that the Pod can still access.
 func (p problems) addHeld(s *podState) {
-	for _, h := range s.held.mounts {
+	for _, h := range accessible(s.held.mounts) {
 		if !h.IsRegranted(s.mounts.get(h.Target).entry) {
 			p.add(h.Target, grant.CodeHeld, "revoked, but "+h.Reason)
 		}

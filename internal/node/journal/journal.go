@@ -107,6 +107,9 @@ type Held struct {
 	// has been found; the mount is then considered free when the cause disappears.
 	Busy          bool `json:"busy,omitempty"`
 	BusyExplained bool `json:"seen,omitempty"`
+	// CutOff is true once the mount's files fail, so that it counts as revoked. It still keeps its loop device and its
+	// base in use.
+	CutOff bool `json:"cut_off,omitempty"`
 	// Reason describes what holds the mount, or why that could not be determined.
 	Reason string `json:"why"`
 }

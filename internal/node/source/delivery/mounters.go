@@ -162,6 +162,11 @@ func (m Mounters) Bridges() (mounted, unreachable int) { return m.process.Count(
 // Copies returns the writable copies of a Pod, sorted by target and ID.
 func (m Mounters) Copies(podUID string) []Copy { return m.overlay.describe(podUID) }
 
+// CutOff makes all mounts of a copy fail, with their open files, and loses none of its changes. See overlay.Copy.CutOff.
+func (m Mounters) CutOff(ctx context.Context, podUID, copyID string) error {
+	return m.overlay.cutOff(ctx, podUID, copyID)
+}
+
 // Reserve keeps size bytes of the node's disk for a Pod. The size 0 ends that.
 func (m Mounters) Reserve(podUID string, size int64) error { return m.overlay.reserve(podUID, size) }
 

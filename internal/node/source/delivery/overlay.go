@@ -323,6 +323,18 @@ func (d *Overlay) Retain(ctx context.Context, podUID string, used Used) error {
 	return d.copies.Retain(ctx, podUID, used.Retention)
 }
 
+// cutOff implements Mounters.CutOff.
+func (d *Overlay) cutOff(ctx context.Context, podUID, copyID string) error {
+	if !d.isLoaded() {
+		return errNoCopies
+	}
+	c, err := d.copies.Find(podUID, copyID)
+	if err != nil {
+		return err
+	}
+	return c.CutOff(ctx)
+}
+
 // Snapshot implements Snapshotter.
 func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRef, r grant.SnapshotRequest, progress func(written, total int64)) (grant.SnapshotStatus, error) {
 	if info, _ := a.Identity.Kind.Info(); !info.Snapshots {

@@ -35,6 +35,9 @@ type Copy struct {
 	// unreadable is true if there is a record that could not be read. The copy is then kept until it is discarded.
 	unreadable bool
 
+	// readers has a weight of 1 for each Layers that is open. It is acquired only while the lock is held.
+	readers *semaphore.Weighted
+
 	// lock is held while the copy is changed, and guards the fields below.
 	lock *semaphore.Weighted
 	// previous is the record from before a reset, until the next copy exists.
@@ -49,7 +52,7 @@ type Copy struct {
 func (s *Copies) newCopy(name string) *Copy {
 	c := &Copy{
 		directory: directory{table: s.cfg.Table, threads: s.cfg.Threads, path: filepath.Join(s.cfg.Root, copiesDir, name)},
-		copies:    s, name: name, lock: semaphore.NewWeighted(1),
+		copies:    s, name: name, lock: semaphore.NewWeighted(1), readers: semaphore.NewWeighted(allReaders),
 	}
 	c.lifetime, c.endLifetime = context.WithCancel(context.Background())
 	return c
@@ -180,6 +183,9 @@ func (c *Copy) openLower(ctx context.Context, r Request, rec Record) (lowerLayer
 
 // Remount makes an existing copy writable and mounted on the node, with its changes. It requires the copy's lock.
 func (c *Copy) Remount(ctx context.Context, r Request) error {
+	if err := c.completeCutOff(ctx); err != nil {
+		return err
+	}
 	old := c.Record()
 	lower, err := c.openLower(ctx, r, old)
 	if err != nil {
@@ -199,8 +205,8 @@ func (c *Copy) Remount(ctx context.Context, r Request) error {
 	return c.writeRecord(lower.Record)
 }
 
-// replaceOverlay mounts a new overlay: after a reboot, after MakeReadOnly, or because the base is another directory, as
-// when an image has a new holder.
+// replaceOverlay mounts a new overlay: after a reboot, MakeReadOnly or CutOff, or because the base is another directory,
+// as when an image has a new holder.
 func (c *Copy) replaceOverlay(ctx context.Context, lower lowerLayers) error {
 	// Processes can keep using the old overlay, and the new one would not see what they change in the upper directory.
 	if err := c.MakeReadOnly(ctx); err != nil {

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
@@ -20,9 +21,7 @@ const (
 	blockSize = 4096
 
 	// From the kernel's include/uapi/linux/ext4.h.
-	ext4ResizeFS           = 0x40086610
-	ext4Shutdown           = 0x8004587d
-	ext4ShutdownNoLogFlush = 2
+	ext4ResizeFS = 0x40086610
 )
 
 // mountImage returns a detached mount of the image.
@@ -54,17 +53,14 @@ func mountImage(ctx context.Context, table mnt.Table, image string) (mnt.Detache
 
 // shutDown makes all further I/O on the ext4 filesystem of dir fail, and drops what it has not written.
 func shutDown(dir *beneath.Dir) error {
-	return ioctl(dir, ext4Shutdown, new(uint32(ext4ShutdownNoLogFlush)))
+	return withFile(dir, func(f *os.File) error { return fsfreeze.ShutDown(int(f.Fd())) })
 }
 
 // resizeFilesystem grows the mounted ext4 filesystem of dir. It needs CAP_SYS_RESOURCE.
 func resizeFilesystem(dir *beneath.Dir, size int64) error {
-	return ioctl(dir, ext4ResizeFS, new(uint64(size/blockSize)))
-}
-
-func ioctl[T uint32 | uint64](dir *beneath.Dir, request uintptr, arg *T) error {
+	blocks := uint64(size / blockSize)
 	return withFile(dir, func(f *os.File) error {
-		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(arg))); errno != 0 {
+		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), ext4ResizeFS, uintptr(unsafe.Pointer(&blocks))); errno != 0 {
 			return &fs.PathError{Op: "ioctl", Path: dir.Path(), Err: errno}
 		}
 		return nil

@@ -26,18 +26,28 @@ type Layers struct {
 	spool string
 	// lease is canceled before the base loses its content.
 	lease context.Context //nolint:containedctx // it is a signal, and limits no call
+	// endReading lets Copy.CutOff proceed.
+	endReading func()
+}
+
+// newLayers requires the copy's lock.
+func (c *Copy) newLayers(lease context.Context, stack layer.Stack, spool string) *Layers {
+	return &Layers{copy: c, stack: stack, spool: spool, lease: lease, endReading: c.addReader()}
 }
 
 // Lifetime returns a context that is canceled before the copy's changes are discarded. It requires the copy's lock.
 func (c *Copy) Lifetime() context.Context { return c.lifetime }
 
 // OpenForSnapshot opens all layers of a mounted copy. It requires the copy's lock.
-func (c *Copy) OpenForSnapshot() (*Layers, error) {
+func (c *Copy) OpenForSnapshot(ctx context.Context) (*Layers, error) {
+	if err := c.completeCutOff(ctx); err != nil {
+		return nil, err
+	}
 	stack, err := c.openStack(c.Record())
 	if err != nil {
 		return nil, err
 	}
-	return &Layers{copy: c, stack: stack, spool: snapshotSpoolFile, lease: context.Background()}, nil
+	return c.newLayers(context.Background(), stack, snapshotSpoolFile), nil
 }
 
 // OpenForSave needs only the copy's image, which it mounts if necessary. It requires the copy's lock.
@@ -45,6 +55,9 @@ func (c *Copy) OpenForSnapshot() (*Layers, error) {
 // The result has the lower layers only if they are certain to be intact. A save would take a file that is missing
 // there for absent, and drop the whiteout that records its deletion.
 func (c *Copy) OpenForSave(ctx context.Context) (*Layers, error) {
+	if err := c.completeCutOff(ctx); err != nil {
+		return nil, err
+	}
 	if err := c.mountDisk(ctx); err != nil {
 		return nil, err
 	}
@@ -52,14 +65,14 @@ func (c *Copy) OpenForSave(ctx context.Context) (*Layers, error) {
 	lease := c.baseLease(rec)
 	if lease.Err() == nil {
 		if stack, ok := c.openIntactStack(rec); ok {
-			return &Layers{copy: c, stack: stack, spool: saveSpoolFile, lease: lease}, nil
+			return c.newLayers(lease, stack, saveSpoolFile), nil
 		}
 	}
 	upper, err := c.openUpper()
 	if err != nil {
 		return nil, err
 	}
-	return &Layers{copy: c, stack: layer.Stack{Upper: upper, Oversize: rec.Extra}, spool: saveSpoolFile, lease: context.Background()}, nil
+	return c.newLayers(context.Background(), layer.Stack{Upper: upper, Oversize: rec.Extra}, saveSpoolFile), nil
 }
 
 // baseLease returns a context that is canceled before the base loses its content.
@@ -88,7 +101,10 @@ func (c *Copy) openIntactStack(rec Record) (layer.Stack, bool) {
 }
 
 // Close closes the directories.
-func (l *Layers) Close() { closeStack(l.stack) }
+func (l *Layers) Close() {
+	closeStack(l.stack)
+	l.endReading()
+}
 
 // Stack returns the directories, which stay open until Close.
 func (l *Layers) Stack() layer.Stack { return l.stack }

@@ -112,7 +112,7 @@ func (d directory) isMounted(name string) bool {
 	return !errors.Is(err, ErrNoCopy)
 }
 
-// IsMounted reports whether the copy's overlay is mounted on the node. After a reboot, it is not.
+// IsMounted reports whether the copy's overlay is mounted on the node. After a reboot or CutOff, it is not.
 func (c *Copy) IsMounted() bool { return c.isMounted(mergedDir) }
 
 // statfs returns the zero value after an error.

@@ -88,7 +88,7 @@ func (t *Taker) openOrigin(ctx context.Context, r Request) (origin, error) {
 	if rec.ID != r.CopyID {
 		return origin{}, overlay.ErrDiscarded
 	}
-	layers, err := c.OpenForSnapshot()
+	layers, err := c.OpenForSnapshot(ctx)
 	if err != nil {
 		return origin{}, err
 	}

@@ -1,0 +1,110 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/procs"
+	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/telemetry/audit"
+)
+
+// cutOffTimeout limits how long a tenant can delay its reconcile by writing. The next reconcile tries again.
+const cutOffTimeout = 5 * time.Second
+
+// runsInGVisor reports whether the last search for the Pod's processes has found one of gVisor.
+func (r *reconciler) runsInGVisor() bool {
+	processes := r.cfg.Processes.ListCached(r.state.ref.UID)
+	return slices.ContainsFunc(processes, func(p procs.Process) bool { return p.Gofer })
+}
+
+// canCutOff reports whether the agent ends the use of this mount by force, instead of waiting for that. gVisor keeps files
+// open that no process uses, and the node cannot tell those from the others. See docs/adr/0062.
+//
+// An open directory of a copy's base stays readable. So a base that others can change, such as a shared folder, is excluded.
+func (r *reconciler) canCutOff(e journal.Entry) bool {
+	kind, _ := e.Identity.Kind.Info()
+	hasFixedBase := kind.Snapshots
+	return e.Copy != "" && hasFixedBase && r.runsInGVisor()
+}
+
+// cutOffRevoked cuts off the held copies that the Pod will not get back as they were. A failure goes into the held mounts'
+// reasons.
+func (r *reconciler) cutOffRevoked(ctx context.Context, retention delivery.Retention, copies []delivery.Copy) {
+	ctx, cancel := context.WithTimeout(ctx, cutOffTimeout)
+	defer cancel()
+	for _, c := range copies {
+		mustEnd := func(h journal.Held) bool {
+			return h.Entry.Copy == c.ID && hasLostAccess(h, c, retention) && r.canCutOff(h.Entry)
+		}
+		if c.Mounted || !slices.ContainsFunc(accessible(r.state.held.mounts), mustEnd) {
+			continue
+		}
+		if err := r.cutOff(ctx, c.ID); err != nil {
+			r.emitWarning(ReasonHeld, fmt.Sprintf("%s was revoked, but %v", c.Target, err))
+		}
+	}
+}
+
+// hasLostAccess reports whether h gives access to its copy c that the Pod is no longer entitled to. After an edit such as a
+// larger size it does not, and the Pod's processes keep their files.
+func hasLostAccess(h journal.Held, c delivery.Copy, retention delivery.Retention) bool {
+	if retention.PodEnded || retention.Revokes(c.Key) || slices.Contains(retention.Discards, c.Discard()) {
+		return true
+	}
+	if retention.Desired == nil {
+		return false
+	}
+	refusal, _ := errors.AsType[*grant.Refusal](c.Err)
+	isSuperseded := refusal != nil && refusal.Code == grant.CodeSuperseded
+	hasOtherPermissions := func(want plan.Mount) bool { return want.CopyKey() == c.Key && permissionsDiffer(h, want) }
+	return isSuperseded || slices.ContainsFunc(retention.Desired.Mounts, hasOtherPermissions)
+}
+
+// cutOff makes the held mounts of a copy fail, and reports them as revoked. The Pod must have no other mount of the copy, nor
+// a job that creates one. The error is fit for the Pod's status.
+func (r *reconciler) cutOff(ctx context.Context, copyID string) error {
+	var mounts []*journal.Held
+	for i, h := range r.state.held.mounts {
+		if h.Entry.Copy == copyID && !h.CutOff {
+			mounts = append(mounts, &r.state.held.mounts[i])
+		}
+	}
+	if len(mounts) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, cutOffTimeout)
+	defer cancel()
+	if err := r.cfg.Mounters.CutOff(ctx, r.state.ref.UID, copyID); err != nil {
+		r.log.Warn("cutting off a copy", "copy", copyID, "error", err)
+		err = fmt.Errorf("gVisor still uses it, and it cannot be cut off: %w", explainCutOff(err))
+		for _, h := range mounts {
+			h.Reason = err.Error()
+		}
+		return err
+	}
+	for _, h := range mounts {
+		h.CutOff = true
+		r.reportRevoked(h.Target)
+		r.audit(audit.Unmount, h.Entry, "")
+	}
+	r.tryWriteJournal()
+	return nil
+}
+
+// explainCutOff keeps the node's paths out of the Pod's status.
+func explainCutOff(err error) error {
+	for _, known := range []error{overlay.ErrBeingRead, overlay.ErrBeingWritten, overlay.ErrCannotFence} {
+		if errors.Is(err, known) {
+			return known
+		}
+	}
+	return errors.New("see the log of the node agent")
+}
