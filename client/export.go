@@ -5,11 +5,13 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
 	"time"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/rest"
 
@@ -17,21 +19,65 @@ import (
 	"github.com/datalayer/node-mounts/internal/contract/export"
 )
 
-const exportsResource = "mountexports"
+const (
+	exportsResource = "mountexports"
+	// busyTimeout is how long a call waits while the snapshot controller serves others.
+	busyTimeout = 2 * time.Minute
+)
 
-// Export reads the changes in a snapshot, or in the last save of a workspace. It needs the get, create and delete
-// permissions on mountexports. Its errors wrap a [*MountError], [ErrNoController], the context's error or an API
-// error. After an error, discard what was written.
+// ErrForeignCheckpoint means that a [Checkpoint] is not one of the workspace that a call names.
+var ErrForeignCheckpoint = errors.New("the checkpoint is of another workspace")
+
+// Export reads a snapshot, or the checkpoints of a workspace, without a Pod. It needs the get, create and delete
+// permissions on mountexports. Its errors wrap a [*MountError], [ErrForeignCheckpoint], [ErrNoController], the context's
+// error or an API error. After an error, discard what was written.
+//
+// The sandbox chooses all names and content, and other clients the notes: escape them for terminals.
 type Export struct {
 	// API may be the REST client of any API group. Its timeout applies to the whole transfer.
 	API       rest.Interface
 	Namespace string
 	Spec      v1alpha1.MountExportSpec
+
+	// Checkpoint is the state of a workspace to read, or nil for the newest. It needs only a Number. The number 0 is
+	// what the workspace has started from.
+	Checkpoint *Checkpoint
+	// Since is the state of a workspace that Diff, Patch and Tar compare with. If it is nil, they compare with the
+	// commit, the image or the empty directory, and so include the changes in a base snapshot.
+	Since *Checkpoint
+	// Ignored makes Diff and Patch include .git, and what the base's .gitignore files ignore.
+	Ignored bool
+
 	// Warn, unless it is nil, receives a message if something was omitted, or may have changed since the save.
 	Warn func(message string)
 }
 
-// Change is one difference from the base. The sandbox chooses the paths: escape them for terminals.
+// Entry is one name in a directory.
+type Entry struct {
+	Name string `json:"name"`
+	// Type is file, directory, symlink or other.
+	Type string `json:"type"`
+	// Size is that of a file, in bytes.
+	Size int64 `json:"size"`
+	// Mode has the permission bits.
+	Mode       uint32    `json:"mode"`
+	ModifiedAt time.Time `json:"modifiedAt"`
+	// Target is that of a symlink.
+	Target string `json:"target,omitempty"`
+	// RawName and RawTarget are set for text that is not UTF-8.
+	RawName   []byte `json:"name_base64,omitempty"`
+	RawTarget []byte `json:"target_base64,omitempty"`
+}
+
+// Diff is how two states differ.
+type Diff struct {
+	// Changes are depth-first, and sorted by name.
+	Changes []Change `json:"changes"`
+	// Ignored is the number of further changes that [Export.Ignored] would add.
+	Ignored int `json:"ignored"`
+}
+
+// Change is one difference between two states.
 type Change struct {
 	// Type is A (added), M (modified), D (deleted), R (a renamed directory) or ! (changes are omitted, for Reason).
 	Type string `json:"type"`
@@ -44,63 +90,153 @@ type Change struct {
 	RawFrom []byte `json:"from_base64,omitempty"`
 }
 
-// Diff returns the changes, depth-first and sorted by name.
-func (e Export) Diff(ctx context.Context) (changes []Change, _ error) {
-	var lines bytes.Buffer
-	if err := e.download(ctx, &lines, export.Diff, ""); err != nil {
+// Checkpoints returns those that a workspace keeps, oldest first.
+func (e Export) Checkpoints(ctx context.Context) ([]Checkpoint, error) {
+	all, _, err := downloadLines[Checkpoint](ctx, e, export.Checkpoints, export.Options{})
+	for i := range all {
+		all[i].Namespace = e.Namespace
+		all[i].Workspace = e.Spec.WorkspaceName
+	}
+	return all, err
+}
+
+// ListDir returns the entries of a directory, sorted by name. The path is relative to the mount, and may be empty. It
+// follows no symlinks.
+func (e Export) ListDir(ctx context.Context, path string) ([]Entry, error) {
+	options, err := e.pathOptions(path)
+	if err != nil {
 		return nil, err
 	}
-	for decoder := json.NewDecoder(&lines); decoder.More(); {
-		var change Change
-		if err := decoder.Decode(&change); err != nil {
-			return nil, fmt.Errorf("decode the list of changes: %w", err)
-		}
-		changes = append(changes, change)
+	entries, _, err := downloadLines[Entry](ctx, e, export.Directory, options)
+	return entries, err
+}
+
+// File writes the content of one regular file. It follows no symlinks.
+func (e Export) File(ctx context.Context, w io.Writer, path string) error {
+	options, err := e.pathOptions(path)
+	if err != nil {
+		return err
 	}
-	return changes, nil
+	_, err = e.download(ctx, w, export.File, options)
+	return err
+}
+
+// Diff lists the changes.
+func (e Export) Diff(ctx context.Context) (Diff, error) {
+	options, err := e.rangeOptions()
+	if err != nil {
+		return Diff{}, err
+	}
+	options.Ignored = e.Ignored
+	changes, result, err := downloadLines[Change](ctx, e, export.Diff, options)
+	return Diff{Changes: changes, Ignored: result.Ignored}, err
+}
+
+// Patch writes the changes in the form that `git apply` takes, and returns how many more [Export.Ignored] would add.
+func (e Export) Patch(ctx context.Context, w io.Writer) (ignored int, _ error) {
+	options, err := e.rangeOptions()
+	if err != nil {
+		return 0, err
+	}
+	options.Ignored = e.Ignored
+	result, err := e.download(ctx, w, export.Patch, options)
+	return result.Ignored, err
 }
 
 // Tar writes the added and modified files as a tar that is safe to unpack into an empty directory. Its member
 // .node-mounts-changes.jsonl, if any, lists the other changes. withGit includes .git and Git's settings and hooks
 // elsewhere, with which Git runs the sandbox's code.
 func (e Export) Tar(ctx context.Context, w io.Writer, withGit bool) error {
-	if withGit {
-		return e.download(ctx, w, export.TarWithGit, "")
+	options, err := e.rangeOptions()
+	if err != nil {
+		return err
 	}
-	return e.download(ctx, w, export.Tar, "")
+	format := export.Tar
+	if withGit {
+		format = export.TarWithGit
+	}
+	_, err = e.download(ctx, w, format, options)
+	return err
 }
 
-// File writes the content of one added or modified file.
-func (e Export) File(ctx context.Context, w io.Writer, path string) error {
-	return e.download(ctx, w, export.File, path)
+// pathOptions returns the options for reading one path of e.Checkpoint.
+func (e Export) pathOptions(path string) (export.Options, error) {
+	checkpoint, err := e.selector(e.Checkpoint)
+	return export.Options{Checkpoint: checkpoint, Path: path}, err
 }
 
-func (e Export) download(ctx context.Context, w io.Writer, format, path string) error {
+// rangeOptions returns the options for comparing e.Checkpoint with e.Since.
+func (e Export) rangeOptions() (export.Options, error) {
+	checkpoint, checkpointErr := e.selector(e.Checkpoint)
+	since, sinceErr := e.selector(e.Since)
+	return export.Options{Checkpoint: checkpoint, Since: since}, errors.Join(checkpointErr, sinceErr)
+}
+
+// selector returns nil if c is nil.
+func (e Export) selector(c *Checkpoint) (*export.Selector, error) {
+	if c == nil {
+		return nil, nil
+	}
+	hasOtherName := c.Workspace != "" && c.Workspace != e.Spec.WorkspaceName
+	hasOtherNamespace := c.Namespace != "" && c.Namespace != e.Namespace
+	if hasOtherName || hasOtherNamespace {
+		return nil, fmt.Errorf("%w: %d is of %s/%s", ErrForeignCheckpoint, c.Number, c.Namespace, c.Workspace)
+	}
+	return &export.Selector{Number: c.Number, Digest: c.Digest}, nil
+}
+
+// downloadLines is download for a format that has one line of JSON for each item. Without an error, items is not nil.
+func downloadLines[T any](ctx context.Context, e Export, format export.Format, options export.Options) (items []T, _ export.Result, _ error) {
+	var lines bytes.Buffer
+	result, err := e.download(ctx, &lines, format, options)
+	if err != nil {
+		return nil, result, err
+	}
+	items = []T{}
+	for decoder := json.NewDecoder(&lines); decoder.More(); {
+		var item T
+		if err := decoder.Decode(&item); err != nil {
+			return nil, result, fmt.Errorf("decode the response of the snapshot controller: %w", err)
+		}
+		items = append(items, item)
+	}
+	return items, result, nil
+}
+
+func (e Export) download(ctx context.Context, w io.Writer, format export.Format, options export.Options) (export.Result, error) {
 	token := rand.Text()
 	o := &v1alpha1.MountExport{ObjectMeta: metav1.ObjectMeta{Name: export.Name(token)}, Spec: e.Spec}
 	o.SetGroupVersionKind(v1alpha1.GroupVersion.WithKind("MountExport"))
 	o, err := send[v1alpha1.MountExport](ctx, withJSON(e.API.Post()), exportsResource, e.Namespace, o)
 	if err != nil {
-		return fmt.Errorf("request an export: %w", err)
+		return export.Result{}, fmt.Errorf("request an export: %w", err)
 	}
-	response, err := e.connect(ctx, o, token, format, path)
+	response, err := e.connect(ctx, o, token, format, options)
 	if err != nil {
-		_ = remove(ctx, e.API, exportsResource, o, &metav1.DeleteOptions{}) // or it expires
-		return fmt.Errorf("connect to the snapshot controller: %w", err)
+		e.withdraw(ctx, o)
+		return export.Result{}, fmt.Errorf("connect to the snapshot controller: %w", err)
 	}
 	defer response.Close()
 	result, err := export.Copy(w, response)
 	if result.Reason != "" {
-		return &MountError{Reason: result.Reason, Message: result.Message}
+		return export.Result{}, &MountError{Reason: result.Reason, Message: result.Message}
 	}
 	if result.Message != "" && e.Warn != nil {
 		e.Warn(result.Message)
 	}
-	return err
+	return result, err
+}
+
+// withdraw deletes an unused export, also if the call was cancelled, because it counts against the user's limit on
+// objects until it expires.
+func (e Export) withdraw(ctx context.Context, o *v1alpha1.MountExport) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawTimeout)
+	defer cancel()
+	_ = remove(ctx, e.API, exportsResource, o, &metav1.DeleteOptions{})
 }
 
 // connect waits until the snapshot controller has accepted an export, and requests its content.
-func (e Export) connect(ctx context.Context, o *v1alpha1.MountExport, token, format, path string) (io.ReadCloser, error) {
+func (e Export) connect(ctx context.Context, o *v1alpha1.MountExport, token string, format export.Format, options export.Options) (io.ReadCloser, error) {
 	start := time.Now()
 	o, err := waitFor(ctx, e.API, exportsResource, o, func(o *v1alpha1.MountExport) (bool, error) {
 		if o.Status.Service != "" {
@@ -111,9 +247,17 @@ func (e Export) connect(ctx context.Context, o *v1alpha1.MountExport, token, for
 	if err != nil {
 		return nil, err
 	}
-	const retries = 120 // one each second, while the server is busy
 	namespace, service, _ := strings.Cut(o.Status.Service, "/")
-	return e.API.Get().AbsPath("/api/v1").Namespace(namespace).Resource("services").Name("https:"+service+":exports").
-		SubResource("proxy").Suffix(format).Param("path", path).MaxRetries(retries).
-		SetHeader(export.Header, e.Namespace+"/"+string(o.UID)+"/"+token).Stream(ctx)
+	// The REST client's own retries wait for whole seconds, but most reads take milliseconds.
+	for backoff := newBackoff(); ; {
+		response, err := e.API.Get().AbsPath("/api/v1").Namespace(namespace).Resource("services").Name("https:"+service+":exports").
+			SubResource("proxy").Suffix(string(format)).MaxRetries(0).
+			SetHeader(export.Header, e.Namespace+"/"+string(o.UID)+"/"+token).SetHeader(export.OptionsHeader, options.Encode()).Stream(ctx)
+		if !apierrors.IsTooManyRequests(err) || time.Since(start) >= busyTimeout {
+			return response, err
+		}
+		if ctxErr := sleep(ctx, backoff.Step()); ctxErr != nil {
+			return nil, errors.Join(ctxErr, err)
+		}
+	}
 }

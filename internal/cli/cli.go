@@ -111,6 +111,7 @@ the Pod's node mounts what the grant requests and reports the status in a second
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cmdline.Usage(err, "") })
 	root.AddCommand(
 		newGrant(), newRevoke(), newWait(), newStatus(), newCanI(),
+		newCheckpoints(), newLs(), newCat(),
 		newDiff(), newExport(), newReset(), newDiscard(), newSnapshot(), newSave(), newDelete(), newRetainedCommand(),
 		newExplain(), newVerify(), newStoreCommand(),
 		newSecretCommand(), newShare(), newRelayCommand(),

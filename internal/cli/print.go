@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -8,6 +9,8 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
@@ -73,18 +76,35 @@ func terminalWidth(w io.Writer) int {
 	return cmp.Or(columns, 80) - 1
 }
 
-// writeDocument writes v as JSON or YAML. Both use the JSON field names.
+// writeDocument writes v as JSON or YAML. Both use the JSON field names, and escape control characters.
 func writeDocument(w io.Writer, format outputFormat, v any) error {
-	if format == formatYAML {
-		text, err := yaml.Marshal(v)
-		if err != nil {
-			return fmt.Errorf("encode the result: %w", err)
-		}
-		_, err = w.Write(text)
-		return err
-	}
-	enc := json.NewEncoder(w)
+	var encoded bytes.Buffer
+	enc := json.NewEncoder(&encoded)
 	enc.SetEscapeHTML(false)
 	enc.SetIndent("", "  ")
-	return enc.Encode(v)
+	if err := enc.Encode(v); err != nil {
+		return fmt.Errorf("encode the result: %w", err)
+	}
+	text := escapeJSON(encoded.String())
+	if format == formatYAML {
+		var err error
+		if text, err = yaml.JSONToYAML(text); err != nil {
+			return fmt.Errorf("encode the result: %w", err)
+		}
+	}
+	_, err := w.Write(text)
+	return err
+}
+
+// escapeJSON escapes the unprintable characters that JSON allows in a string, such as U+009B, which starts a command to
+// a terminal. No control character is beyond U+FFFF.
+func escapeJSON(text string) (escaped []byte) {
+	for _, r := range text {
+		if r == '\n' || r > 0xffff || unicode.IsPrint(r) {
+			escaped = utf8.AppendRune(escaped, r)
+		} else {
+			escaped = fmt.Appendf(escaped, `\u%04x`, r)
+		}
+	}
+	return escaped
 }

@@ -66,7 +66,7 @@ def test_changes_are_listed_and_exported(either: Client, snapshot: Snapshot, ser
 
     with pytest.raises(PolicyDeniedError):
         either.export(tmp_path / "denied", snapshot=snapshot, user="bob")
-    with pytest.raises(MountError, match=r"(?s)FileNotFound.*diff\(\)"):
+    with pytest.raises(MountError, match=r"(?s)FileNotFound.*listdir\(\)"):
         either.export(tmp_path / "missing", snapshot=snapshot, path="missing", user="ada")
     with pytest.raises(MountError, match="WorkspaceNotFound"):
         either.diff(workspace="missing", user="ada")
@@ -113,7 +113,7 @@ def test_a_refused_request_is_repeated_and_a_truncated_response_leaves_no_file(
                 raise api_error("Unavailable", "too many exports are running")
             yield b"".join([chunk async for chunk in super().proxy(headers, *args, **options)])[: self.end]
 
-    monkeypatch.setattr(_export, "BUSY_INTERVAL", 0)
+    monkeypatch.setattr(_export, "FIRST_BUSY_INTERVAL", 0)
     transport = Truncates(config.new_client_from_config(served.kubeconfig_of("service")))
     for end in (0, 6, -6, -2, -1):
         transport.end = end

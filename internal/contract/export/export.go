@@ -1,8 +1,10 @@
-// Package export is the protocol of diffs and exports. docs/adr/0047 gives the reasons for this design.
+// Package export is the protocol with which clients read snapshots and workspaces. docs/adr/0047 gives the reasons for
+// this design.
 //
 // A client creates a MountExport, and waits for status.service. Through the API server's proxy for that Service, it
-// sends GET /FORMAT with the [Header]. The response is an error of the API, or frames: a big-endian int32, and as many
-// bytes of content. A frame may be empty. The size [EndOfContent] is followed by the [Result] as JSON.
+// sends GET /FORMAT with the [Header] and the [OptionsHeader]. The response is an error of the API, or frames: a
+// big-endian int32, and as many bytes of content. A frame may be empty. The size [EndOfContent] is followed by the
+// [Result] as JSON.
 package export
 
 import (
@@ -19,18 +21,12 @@ const Header = "X-Mount-Export"
 // EndOfContent takes the place of a frame's size after the last frame.
 const EndOfContent = -1
 
-// The formats.
-const (
-	Diff       = "diff" // one line of JSON for each change
-	Tar        = "tar"
-	TarWithGit = "tar-with-git"
-	File       = "file" // the one that the query parameter path names
-)
-
 // Result ends a response. The content is complete only if it has no Reason.
 type Result struct {
 	Reason  string `json:"reason,omitempty"`
 	Message string `json:"message,omitempty"` // without a Reason, a warning for people
+	// Ignored is the number of changes that a diff or a patch has left out for lack of Options.Ignored.
+	Ignored int `json:"ignored,omitempty"`
 }
 
 // Name returns the name of the MountExport for a token.

@@ -5,13 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"io/fs"
 	"net/http"
-	"path"
 	"strings"
-	"time"
 
+	"k8s.io/apimachinery/pkg/util/wait"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -23,103 +20,118 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
-	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
-// write sends what a MountExport names, if its user may fork or mount that. It returns the warnings for that user.
-func (s *Server) write(r *http.Request, o *v1alpha1.MountExport, frames *frameWriter) (warnings []string, _ error) {
+// write sends what a request selects, if the user of its MountExport may fork or mount that. It logs one line of the
+// audit trail before any content.
+func (s *Server) write(r *http.Request, o *v1alpha1.MountExport, frames *frameWriter) (export.Result, error) {
+	ctx := r.Context()
+	read := &read{format: export.Format(strings.TrimPrefix(r.URL.Path, "/"))}
+	defer read.close()
+	err := s.open(ctx, o, read, r.Header.Get(export.OptionsHeader))
+	audit.Log(s.AuditLog, auditRecord(o, read, err))
+	if err != nil {
+		return export.Result{}, err
+	}
+	buffered := bufio.NewWriterSize(frames, frameSize)
+	err = read.encode(ctx, buffered)
+	flushErr := buffered.Flush() // The client also gets what was read before an error.
+	if err != nil {
+		return export.Result{}, s.explain(ctx, read.stored, err)
+	}
+	return export.Result{Message: strings.Join(read.warnings, "; "), Ignored: read.ignored}, flushErr
+}
+
+// open authorizes a read, and fills in its fields as far as it gets.
+func (s *Server) open(ctx context.Context, o *v1alpha1.MountExport, read *read, options string) (err error) {
+	read.options, err = export.ParseOptions(read.format, options)
+	if err != nil {
+		return err
+	}
+	read.stored, err = s.authorize(ctx, o)
+	if err != nil {
+		return err
+	}
+	// All that follows comes from this one head.
+	read.bases, err = checkpoints.OpenBases(ctx, checkpoints.Ref{Series: s.seriesOf(read.stored)})
+	if err != nil {
+		return s.explain(ctx, read.stored, err)
+	}
+	if err := read.selectContent(); err != nil {
+		return s.explain(ctx, read.stored, err)
+	}
+	if read.format == export.Checkpoints { // it reads no pack
+		return nil
+	}
+	read.releaseMemory, err = s.awaitMemory(ctx, read.bases.Head)
+	if err != nil {
+		return s.explain(ctx, read.stored, err)
+	}
+	return nil
+}
+
+// awaitMemory reserves the memory for the indexes of a head's packs. It waits, because the token is used up by now, and
+// because one file takes as much of that memory as a whole export, but only for a moment.
+func (s *Server) awaitMemory(ctx context.Context, head records.Record) (release func(), err error) {
+	_ = wait.PollUntilContextTimeout(ctx, memoryInterval, memoryTimeout, true, func(context.Context) (bool, error) {
+		release, err = s.indexes.Acquire(head)
+		return !errors.Is(err, indexmemory.ErrBusy), nil
+	}) // it tries at least once, and err has the last result
+	return release, err
+}
+
+// auditRecord describes a read, which was refused unless err is nil. It has the numbers that the client has sent where
+// the checkpoints were not found.
+func auditRecord(o *v1alpha1.MountExport, read *read, err error) audit.Record {
 	record := audit.Record{
 		Action: audit.Export, Namespace: o.Namespace, Policy: o.Spec.PolicyName(), User: o.Spec.UserName(),
 		Mount:   grant.Mount{User: o.Spec.UserID(), Snapshot: o.Spec.SnapshotName, Workspace: o.Spec.WorkspaceName},
-		Content: strings.TrimSuffix(r.URL.RequestURI()[1:], "?path="),
+		Content: fmt.Sprintf("%.40s", read.format), Path: read.options.Path,
 	}
-	stored, err := s.authorize(r.Context(), o)
-	if problem, ok := errors.AsType[*access.Problem](err); ok && problem.Reason == v1alpha1.ReasonPolicyDenied {
-		record.Action = audit.Refuse
-		record.Code = grant.CodePolicyDenied
-		audit.Log(s.AuditLog, record)
+	if selector := read.options.Checkpoint; selector != nil {
+		record.Checkpoint = &selector.Number
 	}
-	if err != nil {
-		return nil, err
+	if selector := read.options.Since; selector != nil {
+		record.Since = &selector.Number
 	}
-	content, err := checkpoints.Open(r.Context(), checkpoints.Ref{Series: s.seriesOf(stored)})
-	if err != nil {
-		return nil, s.explain(r.Context(), stored, err)
-	}
-	defer content.Close()
-	warnings, err = describe(stored, content)
-	if err != nil {
-		return nil, err
-	}
-	release, err := s.indexes.Acquire(content.Head)
-	if err != nil {
-		return nil, s.explain(r.Context(), stored, err)
-	}
-	defer release()
-	record.Digest = content.Checkpoint.Root.String()
-	audit.Log(s.AuditLog, record)
-
-	buffered := bufio.NewWriterSize(frames, frameSize)
-	omissions, err := encode(r, buffered, content.Content)
-	flushErr := buffered.Flush() // The client also gets what was read before an error.
-	if omissions > 0 {
-		warnings = append(warnings, fmt.Sprintf("the tar has omissions (%d), which its member %s lists", omissions, layer.ChangesFile))
-	}
-	if err != nil {
-		return warnings, s.explain(r.Context(), stored, err)
-	}
-	return warnings, flushErr
-}
-
-// describe warns if a Pod has the workspace open. It fails if the store has other content than a snapshot was taken with.
-func describe(stored v1alpha1.Checked, content *checkpoints.Opened) (warnings []string, _ error) {
-	if snapshot, ok := stored.(*v1alpha1.MountSnapshot); ok {
-		if content.Checkpoint.Root.String() != snapshot.Status.Digest {
-			return nil, fmt.Errorf("the store has other content than the snapshot %s: restore its directory from a backup", snapshot.Name)
+	if read.content != nil {
+		record.Digest = read.content.Checkpoint.Root.String()
+		if o.Spec.WorkspaceName != "" {
+			record.Checkpoint = &read.content.Checkpoint.Number
 		}
-		return nil, nil
 	}
-	if !showsURL(stored.(*v1alpha1.Workspace), content.Head.Base) {
-		return nil, errors.New("the workspace's status does not show the URL of its base yet: repeat the export")
+	if err != nil {
+		record.Action = audit.Refuse
+		record.Reason = failureOf(err).Reason
 	}
-	if content.Head.IsOpen() {
-		savedAt := content.Checkpoint.SavedAt.Format(time.RFC3339)
-		warnings = append(warnings, fmt.Sprintf("this is the save of %s, and the Pod %s may have later changes", savedAt, content.Head.Writer.Pod))
+	if record.Reason == v1alpha1.ReasonPolicyDenied {
+		record.Code = grant.CodePolicyDenied
 	}
-	return warnings, nil
-}
-
-// showsURL reports whether the policy was checked against the URL that has served a stored base.
-func showsURL(w *v1alpha1.Workspace, stored grant.Base) bool {
-	if stored.Kind != grant.KindGit {
-		return true
-	}
-	shown := w.Status.Base
-	return shown != nil && shown.Git != nil && shown.Git.URL == stored.Source
+	return record
 }
 
 // explain puts an error of reading an object's data into words. After damage, it has all of that data checked.
 func (s *Server) explain(ctx context.Context, stored v1alpha1.Checked, err error) error {
 	name := "the snapshot " + stored.GetName()
-	w, isWorkspace := stored.(*v1alpha1.Workspace)
-	if isWorkspace {
-		name = "the workspace " + w.Name
-	}
-	switch {
-	case errors.Is(err, checkpoints.ErrNoCheckpoint) && isWorkspace && w.Status.SavedAt == nil:
-		return errors.New("the workspace has never been saved: mount it, and run `node-mounts save`")
-	case errors.Is(err, checkpoints.ErrNoCheckpoint), errors.Is(err, indexmemory.ErrBusy):
-		return fmt.Errorf("reading %s: %w: repeat the export", name, err)
-	case errors.Is(err, pack.ErrDamaged), errors.Is(err, records.ErrDamaged):
-		_ = access.ChangeCheck(ctx, s.reader, s.writer, stored, access.SuspectDamage) // or the periodic check finds it
-		return fmt.Errorf("reading %s: %w: its condition Damaged will name all such files", name, err)
+	if _, isWorkspace := stored.(*v1alpha1.Workspace); isWorkspace {
+		name = "the workspace " + stored.GetName()
 	}
 	if _, isProblem := errors.AsType[*access.Problem](err); isProblem {
 		return err
+	}
+	if notFound, ok := errors.AsType[*records.NotFoundError](err); ok {
+		return access.Problemf(v1alpha1.ReasonCheckpointNotFound, "reading %s: %v", name, notFound)
+	}
+	switch {
+	case errors.Is(err, indexmemory.ErrBusy):
+		return fmt.Errorf("reading %s: %w: repeat the call", name, err)
+	case errors.Is(err, pack.ErrDamaged), errors.Is(err, records.ErrDamaged):
+		_ = access.ChangeCheck(ctx, s.reader, s.writer, stored, access.SuspectDamage) // or the periodic check finds it
+		return fmt.Errorf("reading %s: %w: its condition Damaged will name all such files", name, err)
 	}
 	return fmt.Errorf("reading %s: %w", name, err)
 }
@@ -172,28 +184,4 @@ func (s *Server) seriesOf(stored v1alpha1.Checked) records.Series {
 		return err
 	}
 	return records.Series{Storage: volume, Dir: dir}
-}
-
-// encode writes a checkpoint in the format that a request names. omissions is the number of changes that a tar
-// cannot represent.
-func encode(r *http.Request, w io.Writer, content layer.Content) (omissions int, err error) {
-	ctx := r.Context()
-	format := strings.TrimPrefix(r.URL.Path, "/")
-	switch format {
-	case export.Diff:
-		return 0, layer.Diff(ctx, content, func(c layer.Change) error {
-			_, err := w.Write(c.Line())
-			return err
-		})
-	case export.Tar, export.TarWithGit:
-		withGit := format == export.TarWithGit
-		return layer.Export(ctx, w, content, withGit)
-	case export.File:
-		err := layer.ExportFile(ctx, w, content, path.Clean(r.URL.Query().Get("path")))
-		if errors.Is(err, fs.ErrNotExist) {
-			return 0, access.Problemf(v1alpha1.ReasonFileNotFound, "%v", err)
-		}
-		return 0, err
-	}
-	return 0, fmt.Errorf("the format %q is unknown", format)
 }

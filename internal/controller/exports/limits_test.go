@@ -70,7 +70,7 @@ func (f *fixture) idleConnections(t *testing.T) {
 
 	// This connects as the API server's proxy does, but cannot reuse a connection from before the flood.
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, TLSHandshakeTimeout: 30 * time.Second}
-	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+f.server.Listen+"/"+export.Tar, nil)
+	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://"+f.server.Listen+"/"+string(export.Tar), nil)
 	must(t, err)
 	request.Header.Set(export.Header, namespace+"/"+string(o.UID)+"/idle")
 	response, err := transport.RoundTrip(request)

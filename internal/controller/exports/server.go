@@ -42,6 +42,8 @@ const (
 	lifetime = 5 * time.Minute
 	// storeTimeout limits one filesystem call on the store.
 	storeTimeout = 20 * time.Second
+	// A read waits for at most memoryTimeout while others have the memory for its indexes.
+	memoryTimeout, memoryInterval = time.Minute, 50 * time.Millisecond
 	// maxPending is how many connections may be open besides those of the streams.
 	maxPending = 256
 	// A token that the cache does not know costs a request to the API server, and anyone can send one. These limit such
@@ -154,15 +156,20 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "application/octet-stream") // the proxy rewrites what looks like HTML
 	frames := &frameWriter{to: w}
-	warnings, err := s.writeWithKeepAlive(r, o, frames)
-	result := export.Result{Message: strings.Join(warnings, "; ")}
-	if problem, ok := errors.AsType[*access.Problem](err); ok {
-		result = export.Result(*problem)
-	} else if err != nil {
-		result = export.Result{Reason: v1alpha1.ReasonExportFailed, Message: err.Error()}
+	result, err := s.writeWithKeepAlive(r, o, frames)
+	if err != nil {
+		result = failureOf(err)
 	}
 	end, _ := json.Marshal(result)            // cannot fail
 	_ = frames.send(export.EndOfContent, end) // the client notices
+}
+
+// failureOf returns the result for an error of write.
+func failureOf(err error) export.Result {
+	if problem, ok := errors.AsType[*access.Problem](err); ok {
+		return export.Result{Reason: problem.Reason, Message: problem.Message}
+	}
+	return export.Result{Reason: v1alpha1.ReasonExportFailed, Message: err.Error()}
 }
 
 var (
@@ -214,7 +221,7 @@ func respond(w http.ResponseWriter, err *apierrors.StatusError) {
 }
 
 // writeWithKeepAlive is write, and meanwhile sends an empty frame at each keepAliveInterval.
-func (s *Server) writeWithKeepAlive(r *http.Request, o *v1alpha1.MountExport, frames *frameWriter) (warnings []string, _ error) {
+func (s *Server) writeWithKeepAlive(r *http.Request, o *v1alpha1.MountExport, frames *frameWriter) (export.Result, error) {
 	written := make(chan struct{})
 	var sending sync.WaitGroup
 	defer sending.Wait()

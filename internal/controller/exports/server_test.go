@@ -174,7 +174,9 @@ func (f *fixture) snapshotIsExported(t *testing.T) {
 	e, _ := f.snapshot(t, "ada", map[string]string{".git/config": "", "a b&c?.html": page, "\xff": ""})
 	var warnings []string
 	e.Warn = func(message string) { warnings = append(warnings, message) }
-	changes, err := e.Diff(t.Context())
+	e.Ignored = true
+	diff, err := e.Diff(t.Context())
+	changes := diff.Changes
 	if err != nil || len(changes) != 4 || changes[2].Type+changes[2].Path != "Aa b&c?.html" || string(changes[3].RawPath) != "\xff" {
 		t.Errorf("the changes are %q, %v", changes, err)
 	}
@@ -224,8 +226,8 @@ func (f *fixture) baseSnapshotIsExported(t *testing.T) {
 	if got := members(t, e, false); !slices.Equal(got, []string{"both", "earlier", "later"}) {
 		t.Errorf("the tar has %q", got)
 	}
-	if changes, err := e.Diff(t.Context()); len(changes) != 3 || err != nil {
-		t.Errorf("the changes are %q, %v", changes, err)
+	if diff, err := e.Diff(t.Context()); len(diff.Changes) != 3 || err != nil {
+		t.Errorf("the changes are %q, %v", diff.Changes, err)
 	}
 	for name, want := range map[string]string{"earlier": "work", "both": "new"} {
 		var content strings.Builder
@@ -270,7 +272,7 @@ func (f *fixture) create(t *testing.T, e client.Export, token string) *v1alpha1.
 }
 
 func (f *fixture) open(t *testing.T, o *v1alpha1.MountExport, token string) (io.ReadCloser, error) {
-	response, err := f.user.Get().Namespace(namespace).Resource("services").Name(exportstest.ProxyName).SubResource("proxy").Suffix(export.Tar).
+	response, err := f.user.Get().Namespace(namespace).Resource("services").Name(exportstest.ProxyName).SubResource("proxy").Suffix(string(export.Tar)).
 		SetHeader(export.Header, o.Namespace+"/"+string(o.UID)+"/"+token).MaxRetries(0).Stream(t.Context())
 	if err == nil {
 		t.Cleanup(func() { _ = response.Close() })

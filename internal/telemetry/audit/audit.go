@@ -39,7 +39,7 @@ const (
 	AdoptData     Action = "adopt-data"
 	PurgeData     Action = "purge-data"
 	AllowAdoption Action = "allow-adoption"
-	// Export records the start of a diff or an export.
+	// Export records the start of any read of a snapshot or a workspace through the snapshot controller.
 	Export Action = "export"
 )
 
@@ -61,8 +61,13 @@ type Record struct {
 	Copy string
 	// Policy and User are those of the object, in the lines of the controllers.
 	Policy, User string
-	// Content is what an export asks for.
-	Content string
+	// Content is the format that an export asks for, and Path its file or directory.
+	Content, Path string
+	// Checkpoint is the number of the checkpoint concerned, and Since that of the one it is compared with. Each is nil
+	// if there is none, and 0 for what the workspace has started from.
+	Checkpoint, Since *int64
+	// Reason is one of v1alpha1's, in the lines of the controllers.
+	Reason string
 }
 
 // Log writes r to log with the message "audit". It ignores the log level, so that raising the level
@@ -80,14 +85,22 @@ func Log(log *slog.Logger, r Record) {
 		{"user_id", r.Mount.User},
 		{"copy", r.Copy},
 		{"content", r.Content},
+		{"path", r.Path},
 		{"holder", r.Holder},
 		{"digest", r.Digest},
 		{"code", string(r.Code)},
+		{"reason", r.Reason},
 	}
 	for _, field := range optional {
 		if field.value != "" {
 			line.Add(field.key, field.value)
 		}
+	}
+	if r.Checkpoint != nil {
+		line.Add("checkpoint", *r.Checkpoint)
+	}
+	if r.Since != nil {
+		line.Add("since", *r.Since)
 	}
 	if r.Policy != "" {
 		line.Add("policy", r.Policy, "user", r.User)

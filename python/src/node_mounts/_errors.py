@@ -98,8 +98,8 @@ _REMEDIES = _reasons.REMEDIES | {
     "SnapshotRefused": "Call snapshot() again, and fork the result.",
     "SnapshotFailed": "Remove the cause, and call snapshot() again. The writable copy is unaffected.",
     "CopyNotFound": "Check the target and user=, and mount Empty, or Git or Image with copy_on_write=True, first.",
-    "ExportFailed": "Repeat the call if the workspace was saved meanwhile; otherwise remove the cause in the message.",
-    "FileNotFound": "Pass the path= of a file that diff() lists as added or modified.",
+    "ExportFailed": "Remove the cause in the message, and repeat the call.",
+    "FileNotFound": "Pass a path that listdir() shows, relative to the mount and without a symlink in it.",
     "MountFailed": "Correct the source, and repeat the call. The node keeps retrying meanwhile.",
     "NoSpace": "Pass a smaller size=, or free space: discard() what copies() lists, or call delete_snapshot().",
     "LimitExceeded": "Free what the message names with unmount(), discard(), delete_snapshot(), delete_workspace()"

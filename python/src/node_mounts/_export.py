@@ -1,33 +1,43 @@
-"""Reads the changes in a snapshot or a workspace. The Go package internal/contract/export defines the protocol."""
+"""Reads a snapshot, or a workspace's checkpoints. The Go package internal/contract/export defines the protocol."""
 
 import base64
 import hashlib
 import inspect
 import json
 import os
+import random
 import secrets
 import tempfile
 import time
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from datetime import datetime
 from functools import partial
 from pathlib import Path
+from urllib.parse import urlencode
 
 from ._api import EXPORTS, Api
+from ._checkpoints import parse_checkpoint, select_checkpoint
 from ._errors import ApiError, api_error, invalid_argument, mount_error, timeout_error
 from ._scope import find_access, split_name
-from ._types import Change, Json, Output, Snapshot
+from ._types import Change, Checkpoint, Diff, Entry, Json, Output, PatchSummary, Snapshot
 
 # How long the controller may be absent, and how long it may be busy or unreachable.
 START_TIMEOUT = 30
 BUSY_TIMEOUT = 120
-BUSY_INTERVAL = 1
+# Most reads take milliseconds, so the interval between attempts starts short, and doubles.
+FIRST_BUSY_INTERVAL = 0.02
+MAX_BUSY_INTERVAL = 1.0
+# The default limit of `read`. A sandbox chooses the size of its files, and the result is in the caller's memory.
+MAX_READ_BYTES = 64 << 20
+
+Options = dict[str, str | bytes]  # of the protocol
 
 
 @dataclass(frozen=True)
 class Export:
-    """One call of `diff` or `export`."""
+    """One call that reads."""
 
     api: Api
     policy: str
@@ -35,27 +45,47 @@ class Export:
     snapshot: Snapshot | str | None
     workspace: str | None
     user: str | None
+    checkpoint: Checkpoint | int | None = None
+    since: Checkpoint | int | None = None
 
-    async def diff(self) -> list[Change]:
-        lines = bytearray()
-        await self._download(lines.extend, "diff")
-        changes = map(json.loads, lines.splitlines())
-        return [Change(c["type"], _path(c, "path"), _path(c, "from") or None, c.get("reason")) for c in changes]
+    async def checkpoints(self) -> list[Checkpoint]:
+        _, name, namespace = self._source()
+        lines, _ = await self._download_lines("checkpoints", {})
+        return [parse_checkpoint(fields, name, namespace) for fields in lines]
+
+    async def listdir(self, path: str) -> list[Entry]:
+        lines, _ = await self._download_lines("directory", _path_option(path))
+        return [_parse_entry(fields) for fields in lines]
+
+    async def read(self, path: str, max_bytes: int) -> bytes:
+        content = bytearray()
+
+        def append(data: bytes) -> None:
+            if len(content) + len(data) > max_bytes:
+                remedy = "Pass a higher max_bytes=, or stream the file with export(to, path=...)."
+                raise invalid_argument("max_bytes", f"{path!r} has more than {max_bytes} bytes", remedy=remedy)
+            content.extend(data)
+
+        await self._download(append, "file", _path_option(path))
+        return bytes(content)
+
+    async def diff(self, *, ignored: bool) -> Diff:
+        lines, result = await self._download_lines("diff", {"ignored": "true"} if ignored else {})
+        changes = [Change(c["type"], _text(c, "path"), _text(c, "from") or None, c.get("reason")) for c in lines]
+        return Diff(changes, result.get("ignored", 0), result.get("message"))
+
+    async def patch(self, to: Output, *, ignored: bool) -> PatchSummary:
+        result = await self._download_to(to, "patch", {"ignored": "true"} if ignored else {})
+        return PatchSummary(result.get("ignored", 0), result.get("message"))
 
     async def write(self, to: Output, path: str | None, git: bool) -> str | None:
-        archive = "tar-with-git" if git else "tar"
-        content = archive if path is None else "file"
-        if not isinstance(to, str | os.PathLike):
-            return await self._download(to.write, content, path)
-        blocking = self.api.transport.blocking
-        with tempfile.TemporaryDirectory(prefix=".node-mounts-export-", dir=Path(to).parent) as directory:
-            spool = Path(directory, "spool")
-            with await blocking(lambda: spool.open("wb")) as file:
-                warning = await self._download(file.write, content, path)
-                await blocking(file.flush)
-                await blocking(partial(os.fsync, file))
-            await blocking(partial(spool.replace, to))
-        return warning
+        if path is None:
+            result = await self._download_to(to, "tar-with-git" if git else "tar", {})
+        elif self.since is None:
+            result = await self._download_to(to, "file", _path_option(path))
+        else:
+            raise invalid_argument("since", "path= writes a whole file", remedy="Omit since=, or call patch().")
+        return result.get("message")
 
     def _source(self) -> tuple[str, str, str]:
         """Returns the field of the spec, the name and the namespace."""
@@ -67,8 +97,45 @@ class Export:
             return "snapshotName", self.snapshot.name, self.snapshot.namespace
         return "snapshotName", *split_name(self.snapshot, self.namespace, "snapshot")
 
-    async def _download(self, write: Callable[[bytes], object], content: str, path: str | None = None) -> str | None:
+    def _selectors(self, name: str, namespace: str) -> Options:
+        """Returns the options that select checkpoints of the source with this name."""
+        options: Options = {}
+        for argument, checkpoint in {"checkpoint": self.checkpoint, "since": self.since}.items():
+            if checkpoint is None:
+                continue
+            if self.workspace is None:
+                raise invalid_argument(argument, "only a workspace has checkpoints", remedy=f"Omit {argument}=.")
+            if type(checkpoint) is int and checkpoint == 0:  # only reads take the base for a checkpoint
+                options[argument] = "0"
+                continue
+            fields = select_checkpoint(checkpoint, name, namespace, argument)
+            digest = f"@{fields['digest']}" if "digest" in fields else ""
+            options[argument] = f"{fields['checkpoint']}{digest}"
+        return options
+
+    async def _download_lines(self, content: str, options: Options) -> tuple[list[Json], Json]:
+        """Returns the items of a format that has one line of JSON for each, and the result."""
+        lines = bytearray()
+        result = await self._download(lines.extend, content, options)
+        return [json.loads(line) for line in lines.splitlines()], result
+
+    async def _download_to(self, to: Output, content: str, options: Options) -> Json:
+        if not isinstance(to, str | os.PathLike):
+            return await self._download(to.write, content, options)
+        blocking = self.api.transport.blocking
+        with tempfile.TemporaryDirectory(prefix=".node-mounts-export-", dir=Path(to).parent) as directory:
+            spool = Path(directory, "spool")
+            with await blocking(lambda: spool.open("wb")) as file:
+                result = await self._download(file.write, content, options)
+                await blocking(file.flush)
+                await blocking(partial(os.fsync, file))
+            await blocking(partial(spool.replace, to))
+        return result
+
+    async def _download(self, write: Callable[[bytes], object], content: str, options: Options) -> Json:
+        """Returns the result of a complete transfer."""
         field, name, namespace = self._source()
+        options = options | self._selectors(name, namespace)
         spec = await find_access(self.api, self.policy, self.user) | {field: name}
         token = secrets.token_hex()
         metadata = {"namespace": namespace, "name": hashlib.sha256(token.encode()).hexdigest()}
@@ -82,7 +149,7 @@ class Export:
             o = await self.api.watch(EXPORTS, o, lambda o: "status" in o, START_TIMEOUT)
             if "status" not in o:
                 raise timeout_error("WaitingForController", "no snapshot controller has responded")
-            first, chunks = await self._connect(o, token, content, path)
+            first, chunks = await self._connect(o, token, content, options)
         except BaseException:
             with suppress(ApiError):  # or it expires
                 await Api(self.api.transport).delete(EXPORTS, o)
@@ -91,23 +158,28 @@ class Export:
             result = await self._copy(write, bytearray(first), chunks)
         if "reason" in result:
             raise mount_error(result["reason"], result["message"])
-        return result.get("message")
+        return result
 
     async def _connect(
-        self, o: Json, token: str, content: str, path: str | None
+        self, o: Json, token: str, content: str, options: Options
     ) -> tuple[bytes, AsyncGenerator[bytes, None]]:
         """Returns the first bytes of the response, and the others. A request that is refused leaves the token valid."""
         namespace, service = o["status"]["service"].split("/")
-        headers = {"X-Mount-Export": f"{o['metadata']['namespace']}/{o['metadata']['uid']}/{token}"}
+        headers = {
+            "X-Mount-Export": f"{o['metadata']['namespace']}/{o['metadata']['uid']}/{token}",
+            "X-Mount-Export-Options": urlencode(options),
+        }
+        interval = FIRST_BUSY_INTERVAL
         deadline = min(self.api.deadline, time.monotonic() + BUSY_TIMEOUT)
         while True:
-            chunks = self.api.transport.proxy(headers, f"https:{service}:exports", namespace, content, path2=path)
+            chunks = self.api.transport.proxy(headers, f"https:{service}:exports", namespace, content)
             try:
                 return await anext(chunks, b""), chunks
             except ApiError as error:
                 if not error.transient or time.monotonic() >= deadline:
                     raise
-            await self.api.transport.sleep(BUSY_INTERVAL)
+            await self.api.transport.sleep(random.uniform(interval / 2, interval))  # or a burst would stay in step
+            interval = min(2 * interval, MAX_BUSY_INTERVAL)
 
     async def _copy(
         self, write: Callable[[bytes], object], buffer: bytearray, chunks: AsyncGenerator[bytes, None]
@@ -144,6 +216,22 @@ class Export:
             raise incomplete from None
 
 
-def _path(change: Json, key: str) -> str:
-    raw = change.get(f"{key}_base64")
-    return base64.b64decode(raw).decode(errors="surrogateescape") if raw else str(change.get(key, ""))
+def _path_option(path: str) -> Options:
+    return {"path": os.fspath(path).encode(errors="surrogateescape")}
+
+
+def _parse_entry(fields: Json) -> Entry:
+    return Entry(
+        name=_text(fields, "name"),
+        type=fields["type"],
+        size_bytes=fields["size"],
+        mode=fields["mode"],
+        modified_at=datetime.fromisoformat(fields["modifiedAt"]),
+        target=_text(fields, "target") or None,
+    )
+
+
+def _text(fields: Json, key: str) -> str:
+    """Returns a field that need not be UTF-8."""
+    raw = fields.get(f"{key}_base64")
+    return base64.b64decode(raw).decode(errors="surrogateescape") if raw else str(fields.get(key, ""))

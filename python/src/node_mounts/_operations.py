@@ -63,6 +63,7 @@ class Operations:
         self.retained = Retained(self._api, namespace)
         self.workspaces = Workspaces(self._api, namespace, progress)
         self.snapshots = Snapshots(self._api, policy, namespace)
+        self.export = partial(Export, self._api, policy, namespace)
         self._awaited: dict[str, str] = {}  # the workspaces whose mount or unmount the call waits for, by target
         self._policy = policy
         self._namespace = namespace
@@ -411,9 +412,6 @@ class Operations:
             with suppress(ApiError):  # it mounts nothing, and is deleted with its Pod
                 await Api(self._api.transport).delete(BINDINGS, o)
         raise_unless_ready(binding.condition)
-
-    def export(self, snapshot: Snapshot | str | None, workspace: str | None, user: str | None) -> Export:
-        return Export(self._api, self._policy, self._namespace, snapshot, workspace, user)
 
     async def _scope(self, of: Destination, user: str | None, argument: str) -> Scope:
         return await find_scope(self._api, reference(of, self._namespace, argument), self._policy, user)

@@ -12,10 +12,25 @@ from kubernetes import client, config
 
 from ._api import REQUEST_TIMEOUT, STREAM_TIMEOUT, T, response_error, with_headers
 from ._errors import NodeMountsError, api_error
+from ._export import MAX_READ_BYTES
 from ._mounts import Mount
 from ._operations import Operations, note_failed_unmount
 from ._scope import Scope, default_namespace
-from ._types import Change, Copy, Destination, Json, Loss, Output, Progress, RetainedData, Snapshot, WorkspaceStatus
+from ._types import (
+    Checkpoint,
+    Copy,
+    Destination,
+    Diff,
+    Entry,
+    Json,
+    Loss,
+    Output,
+    PatchSummary,
+    Progress,
+    RetainedData,
+    Snapshot,
+    WorkspaceStatus,
+)
 from ._workspaces import log_progress
 
 
@@ -152,16 +167,76 @@ class Client:
         """Deletes one of the results of `retained` for ever, and waits."""
         _run(self._call(timeout).retained.purge(data))
 
+    def checkpoints(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> list[Checkpoint]:
+        """Lists the checkpoints that a workspace keeps, oldest first."""
+        return _run(self._call(timeout).export(None, workspace, user).checkpoints())
+
+    def listdir(
+        self,
+        path: str = "",
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        user: str | None = None,
+        timeout: float = 120,
+    ) -> list[Entry]:
+        """Lists a directory of a snapshot or a workspace, "NAME" or "NAMESPACE/NAME", with the files of a Git base.
+
+        `path` is relative to the mount, and no symlink in it is followed. `checkpoint` is one of a workspace's: by
+        default the newest, and 0 for what it has started from.
+        """
+        return _run(self._call(timeout).export(snapshot, workspace, user, checkpoint).listdir(path))
+
+    def read(
+        self,
+        path: str,
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        max_bytes: int = MAX_READ_BYTES,
+        user: str | None = None,
+        timeout: float = 600,
+    ) -> bytes:
+        """Like `listdir`, for the content of a regular file. It fails if that has more than `max_bytes`."""
+        return _run(self._call(timeout).export(snapshot, workspace, user, checkpoint).read(path, max_bytes))
+
     def diff(
         self,
         *,
         snapshot: Snapshot | str | None = None,
         workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        since: Checkpoint | int | None = None,
+        ignored: bool = False,
         user: str | None = None,
         timeout: float = 600,
-    ) -> list[Change]:
-        """Lists the changes in a snapshot, or in the last save of a workspace: "NAME" or "NAMESPACE/NAME"."""
-        return _run(self._call(timeout).export(snapshot, workspace, user).diff())
+    ) -> Diff:
+        """Lists the changes in a snapshot or a checkpoint, `since` another one or else since the commit or image.
+
+        It leaves out .git and new files that the base's .gitignore ignores, unless `ignored` is true.
+        """
+        return _run(self._call(timeout).export(snapshot, workspace, user, checkpoint, since).diff(ignored=ignored))
+
+    def patch(
+        self,
+        to: Output,
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        since: Checkpoint | int | None = None,
+        ignored: bool = False,
+        user: str | None = None,
+        timeout: float = 1800,
+    ) -> PatchSummary:
+        """Writes the changes that `diff` lists as a patch for `git apply`.
+
+        A file that `to` names is replaced only on success. After an exception, discard what a stream has received.
+        """
+        export = self._call(timeout).export(snapshot, workspace, user, checkpoint, since)
+        return _run(export.patch(to, ignored=ignored))
 
     def export(
         self,
@@ -169,17 +244,18 @@ class Client:
         *,
         snapshot: Snapshot | str | None = None,
         workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        since: Checkpoint | int | None = None,
         path: str | None = None,
         git: bool = False,
         user: str | None = None,
         timeout: float = 1800,
     ) -> str | None:
-        """Writes those changes as a tar, or with `path` the content of one file. Returns a warning, if there is one.
+        """Like `patch`, for a tar that also has ignored files, or with `path` for one file. Returns a warning, if any.
 
-        A file that `to` names is replaced only on success. After an exception, discard what a stream has received.
         `git` includes .git and Git's settings and hooks elsewhere, with which Git runs the sandbox's code.
         """
-        return _run(self._call(timeout).export(snapshot, workspace, user).write(to, path, git))
+        return _run(self._call(timeout).export(snapshot, workspace, user, checkpoint, since).write(to, path, git))
 
     def close(self) -> None:
         """Closes the connections, unless the caller passed `api_client`. Mounts stay."""

@@ -1,3 +1,4 @@
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 from os import PathLike
@@ -69,7 +70,7 @@ class Checkpoint:
 
 @dataclass(frozen=True)
 class Change:
-    """One difference from the base. The sandbox chooses the paths: print them with repr()."""
+    """One difference between two states. The sandbox chooses the paths: print them with repr()."""
 
     type: str
     """A (added), M (modified), D (deleted), R (a renamed directory), or ! (changes are omitted, for `reason`)."""
@@ -77,6 +78,47 @@ class Change:
     """That of a directory ends with a slash. Bytes that are not UTF-8 are surrogates, as in os.fsdecode."""
     renamed_from: str | None = None
     reason: str | None = None
+
+
+class Diff(list[Change]):
+    """The changes, depth-first and sorted by name."""
+
+    ignored: int
+    """The number of further changes that `ignored=True` would add."""
+    warning: str | None
+    """For people, such as that a Pod may have later changes."""
+
+    def __init__(self, changes: Iterable[Change] = (), ignored: int = 0, warning: str | None = None) -> None:
+        super().__init__(changes)
+        self.ignored = ignored
+        self.warning = warning
+
+
+@dataclass(frozen=True)
+class PatchSummary:
+    """What a patch lacks."""
+
+    ignored: int
+    """The number of further changes that `ignored=True` would add."""
+    warning: str | None
+    """For people, such as that the patch omits a change that Git cannot apply."""
+
+
+@dataclass(frozen=True)
+class Entry:
+    """One name in a directory. The sandbox chooses `name` and `target`: print them with repr()."""
+
+    name: str
+    """Bytes that are not UTF-8 are surrogates, as in os.fsdecode."""
+    type: str
+    """file, directory, symlink or other."""
+    size_bytes: int
+    """That of a file, and otherwise 0."""
+    mode: int
+    """The permission bits."""
+    modified_at: datetime
+    target: str | None
+    """That of a symlink."""
 
 
 class Writable(Protocol):

@@ -10,10 +10,24 @@ from kubernetes_asyncio.client import ApiClient
 
 from ._async_transport import AsyncTransport
 from ._errors import NodeMountsError
+from ._export import MAX_READ_BYTES
 from ._mounts import Mount
 from ._operations import Operations, Result, note_failed_unmount
 from ._scope import Scope, default_namespace
-from ._types import Change, Copy, Destination, Loss, Output, Progress, RetainedData, Snapshot, WorkspaceStatus
+from ._types import (
+    Checkpoint,
+    Copy,
+    Destination,
+    Diff,
+    Entry,
+    Loss,
+    Output,
+    PatchSummary,
+    Progress,
+    RetainedData,
+    Snapshot,
+    WorkspaceStatus,
+)
 from ._workspaces import log_progress
 
 __all__ = ["AsyncClient", "AsyncMounted", "Mounting"]
@@ -117,15 +131,61 @@ class AsyncClient:
     async def purge(self, data: RetainedData, *, timeout: float = 120) -> None:
         await self._call(timeout).retained.purge(data)
 
+    async def checkpoints(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> list[Checkpoint]:
+        return await self._call(timeout).export(None, workspace, user).checkpoints()
+
+    async def listdir(
+        self,
+        path: str = "",
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        user: str | None = None,
+        timeout: float = 120,
+    ) -> list[Entry]:
+        return await self._call(timeout).export(snapshot, workspace, user, checkpoint).listdir(path)
+
+    async def read(
+        self,
+        path: str,
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        max_bytes: int = MAX_READ_BYTES,
+        user: str | None = None,
+        timeout: float = 600,
+    ) -> bytes:
+        return await self._call(timeout).export(snapshot, workspace, user, checkpoint).read(path, max_bytes)
+
     async def diff(
         self,
         *,
         snapshot: Snapshot | str | None = None,
         workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        since: Checkpoint | int | None = None,
+        ignored: bool = False,
         user: str | None = None,
         timeout: float = 600,
-    ) -> list[Change]:
-        return await self._call(timeout).export(snapshot, workspace, user).diff()
+    ) -> Diff:
+        return await self._call(timeout).export(snapshot, workspace, user, checkpoint, since).diff(ignored=ignored)
+
+    async def patch(
+        self,
+        to: Output,
+        *,
+        snapshot: Snapshot | str | None = None,
+        workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        since: Checkpoint | int | None = None,
+        ignored: bool = False,
+        user: str | None = None,
+        timeout: float = 1800,
+    ) -> PatchSummary:
+        export = self._call(timeout).export(snapshot, workspace, user, checkpoint, since)
+        return await export.patch(to, ignored=ignored)
 
     async def export(
         self,
@@ -133,12 +193,14 @@ class AsyncClient:
         *,
         snapshot: Snapshot | str | None = None,
         workspace: str | None = None,
+        checkpoint: Checkpoint | int | None = None,
+        since: Checkpoint | int | None = None,
         path: str | None = None,
         git: bool = False,
         user: str | None = None,
         timeout: float = 1800,
     ) -> str | None:
-        return await self._call(timeout).export(snapshot, workspace, user).write(to, path, git)
+        return await self._call(timeout).export(snapshot, workspace, user, checkpoint, since).write(to, path, git)
 
     async def close(self) -> None:
         await self._transport.close()

@@ -1,0 +1,131 @@
+package exports
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/export"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/pack"
+)
+
+// read is the state of one request. Server.open fills it in from the top.
+type read struct {
+	format  export.Format
+	options export.Options
+	stored  v1alpha1.Checked
+	// bases has the head and the base layers. It also stands for the checkpoint 0.
+	bases *checkpoints.Opened
+	// content is what to read, and is nil for a list of checkpoints. since is nil for the bare base.
+	content, since *checkpoints.Opened
+	releaseMemory  func()
+
+	// These go into the result.
+	warnings []string
+	ignored  int
+}
+
+func (r *read) close() {
+	if r.bases != nil {
+		r.bases.Close()
+	}
+	if r.releaseMemory != nil {
+		r.releaseMemory()
+	}
+}
+
+func (r *read) warnf(format string, args ...any) {
+	r.warnings = append(r.warnings, fmt.Sprintf(format, args...))
+}
+
+// selectContent sets r.content and r.since.
+func (r *read) selectContent() error {
+	if snapshot, ok := r.stored.(*v1alpha1.MountSnapshot); ok {
+		return r.selectSnapshot(snapshot)
+	}
+	return r.selectCheckpoints(r.stored.(*v1alpha1.Workspace))
+}
+
+// selectSnapshot selects the one state of a snapshot. Those who may fork it learn nothing of its source's history, not
+// even the number or the note of the checkpoint that it was taken of.
+func (r *read) selectSnapshot(snapshot *v1alpha1.MountSnapshot) (err error) {
+	if r.format == export.Checkpoints || r.options.Checkpoint != nil || r.options.Since != nil {
+		return errors.New("only a workspace has checkpoints")
+	}
+	r.content, err = r.bases.Other(0, pack.Digest{})
+	if err != nil {
+		return err
+	}
+	if r.content.Checkpoint.Root.String() != snapshot.Status.Digest {
+		return errors.New("the store has other content than it was taken with: restore its directory from a backup")
+	}
+	return nil
+}
+
+func (r *read) selectCheckpoints(w *v1alpha1.Workspace) (err error) {
+	if !showsURL(w, r.bases.Head.Base) {
+		return errors.New("its status does not show the URL of its base yet: repeat the call")
+	}
+	if r.format == export.Checkpoints {
+		return nil
+	}
+	if r.options.Since != nil {
+		if r.since, err = r.find(*r.options.Since); err != nil {
+			return err
+		}
+	}
+	if r.options.Checkpoint != nil {
+		r.content, err = r.find(*r.options.Checkpoint)
+		return err
+	}
+	if !r.bases.Head.Newest().Exists() {
+		return r.selectUnsaved(w)
+	}
+	r.content, err = r.bases.Other(0, pack.Digest{})
+	if err == nil && r.bases.Head.IsOpen() {
+		savedAt := r.content.Checkpoint.SavedAt.Format(time.RFC3339)
+		r.warnf("this is the save of %s, and the Pod %s may have later changes", savedAt, r.bases.Head.Writer.Pod)
+	}
+	return err
+}
+
+// selectUnsaved selects the base of a workspace that has no checkpoint.
+func (r *read) selectUnsaved(w *v1alpha1.Workspace) error {
+	head := r.bases.Head
+	readsPath := r.format == export.Directory || r.format == export.File
+	hasStoredBase := head.Git.Exists() || head.Snapshot.Exists()
+	switch {
+	case w.Status.SavedAt != nil: // the base must not pass for its content
+		return errors.New("it has been saved, but the store has no checkpoint: check its conditions, and repeat the call")
+	case !readsPath && !hasStoredBase:
+		return errors.New("it has never been saved: mount it, and run `node-mounts save`")
+	case head.IsOpen():
+		r.warnf("the workspace has not been saved yet, and the Pod %s may have changes", head.Writer.Pod)
+	}
+	r.content = r.bases
+	return nil
+}
+
+// find returns the checkpoint that a selector names.
+func (r *read) find(selector export.Selector) (*checkpoints.Opened, error) {
+	if selector.Number == 0 {
+		return r.bases, nil
+	}
+	digest, err := pack.ParseDigest(selector.Digest)
+	if err != nil {
+		return nil, fmt.Errorf("selecting the checkpoint %d: %w", selector.Number, err)
+	}
+	return r.bases.Other(selector.Number, digest)
+}
+
+// showsURL reports whether the policy was checked against the URL that has served a stored base.
+func showsURL(w *v1alpha1.Workspace, stored grant.Base) bool {
+	if stored.Kind != grant.KindGit {
+		return true
+	}
+	shown := w.Status.Base
+	return shown != nil && shown.Git != nil && shown.Git.URL == stored.Source
+}
