@@ -1,50 +1,51 @@
 package exports
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"path"
+	"time"
+	"unicode/utf8"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/export"
 	"github.com/datalayer/node-mounts/internal/controller/access"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/diff"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 )
 
 // encode writes the content in the format of the request.
 func (r *read) encode(ctx context.Context, w io.Writer) error {
-	if r.format == export.Checkpoints {
-		return r.writeCheckpoints(w)
-	}
-	if r.since != nil || !r.content.Checkpoint.Exists() {
-		return errors.New("only a checkpoint can be read, and compared with the base")
-	}
 	switch r.format {
-	case export.Diff:
-		return layer.Diff(ctx, r.content.Content, func(c layer.Change) error {
-			_, err := w.Write(c.Line())
-			return err
-		})
-	case export.Tar, export.TarWithGit:
-		omissions, err := layer.Export(ctx, w, r.content.Content, r.format == export.TarWithGit)
-		if omissions > 0 {
-			r.warnf("the tar has omissions (%d), which its member %s lists", omissions, layer.ChangesFile)
-		}
-		return err
+	case export.Checkpoints:
+		return r.writeCheckpoints(w)
+	case export.Directory:
+		return asFileNotFound(r.writeDirectory(ctx, w))
 	case export.File:
-		err := layer.ExportFile(ctx, w, r.content.Content, path.Clean(r.options.Path))
-		if errors.Is(err, fs.ErrNotExist) {
-			return access.Problemf(v1alpha1.ReasonFileNotFound, "%v", err)
-		}
-		return err
+		return asFileNotFound(r.writeFile(ctx, w))
+	case export.Diff:
+		return r.writeDiff(ctx, w)
+	case export.Patch:
+		return r.writePatch(ctx, w)
+	case export.Tar, export.TarWithGit:
+		return r.writeTar(ctx, w)
 	}
 	return fmt.Errorf("the format %q is unknown", r.format)
+}
+
+func asFileNotFound(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return access.Problemf(v1alpha1.ReasonFileNotFound, "%v", err)
+	}
+	return err
 }
 
 func (r *read) writeCheckpoints(w io.Writer) error {
@@ -59,4 +60,155 @@ func (r *read) writeCheckpoints(w io.Writer) error {
 		}
 	}
 	return nil
+}
+
+// base returns what the layers apply to. A head names that only once the workspace has been opened.
+func (r *read) base() grant.Base { return cmp.Or(r.bases.Head.Base, r.bases.Head.Object.Origin.Base) }
+
+// lacksGit reports whether the base is a commit whose files are not in the store.
+func (r *read) lacksGit() bool { return r.base().Kind == grant.KindGit && r.bases.Base == nil }
+
+// view returns the files of a checkpoint, or those of the base layers if state has none.
+func (r *read) view(ctx context.Context, state *checkpoints.Opened) (*layer.View, error) {
+	if !state.Checkpoint.Exists() {
+		return layer.OpenLowerView(ctx, state.Content, r.base())
+	}
+	return layer.OpenView(ctx, state.Content)
+}
+
+// views returns the two sides of a comparison.
+func (r *read) views(ctx context.Context) (from, to *layer.View, err error) {
+	to, err = r.view(ctx, r.content)
+	if err != nil {
+		return nil, nil, err
+	}
+	if r.since == nil {
+		return to.Base(), to, nil
+	}
+	from, err = r.view(ctx, r.since)
+	return from, to, err
+}
+
+// lookup returns what the content has at the path of the request.
+func (r *read) lookup(ctx context.Context) (*layer.Node, error) {
+	view, err := r.view(ctx, r.content)
+	if err != nil {
+		return nil, err
+	}
+	return view.Lookup(ctx, r.options.Path)
+}
+
+func (r *read) writeFile(ctx context.Context, w io.Writer) error {
+	file, err := r.lookup(ctx)
+	if err != nil {
+		return err
+	}
+	return file.Read(ctx, w)
+}
+
+func (r *read) writeDirectory(ctx context.Context, w io.Writer) error {
+	dir, err := r.lookup(ctx)
+	if err != nil {
+		return err
+	}
+	if dir.IsPartial() {
+		r.warnf("this lists only the changes, because the files of the base are not in the store")
+	}
+	lines := json.NewEncoder(w)
+	return dir.List(ctx, func(n *layer.Node) error { return lines.Encode(entryOf(n)) })
+}
+
+// entry is a line of the format export.Directory. client.Entry documents its fields.
+type entry struct {
+	Name       string    `json:"name"`
+	Type       string    `json:"type"`
+	Size       int64     `json:"size"`
+	Mode       uint32    `json:"mode"`
+	ModifiedAt time.Time `json:"modifiedAt"`
+	Target     string    `json:"target,omitempty"`
+	RawName    []byte    `json:"name_base64,omitempty"`
+	RawTarget  []byte    `json:"target_base64,omitempty"`
+}
+
+func entryOf(n *layer.Node) entry {
+	e := entry{Name: n.Name(), Type: "other", Mode: uint32(n.Mode.Perm()), ModifiedAt: n.ModTime.UTC(), Target: n.Target}
+	switch {
+	case n.Mode.IsRegular():
+		e.Type = "file"
+		e.Size = n.Size
+	case n.Mode.IsDir():
+		e.Type = "directory"
+	case n.Mode.Type() == fs.ModeSymlink:
+		e.Type = "symlink"
+	}
+	if !utf8.ValidString(e.Name) {
+		e.RawName = []byte(e.Name)
+	}
+	if !utf8.ValidString(e.Target) {
+		e.RawTarget = []byte(e.Target)
+	}
+	return e
+}
+
+func (r *read) filter() diff.Filter {
+	if r.options.Ignored {
+		return diff.Everything
+	}
+	return diff.WithoutIgnored
+}
+
+func (r *read) writeDiff(ctx context.Context, w io.Writer) error {
+	from, to, err := r.views(ctx)
+	if err != nil {
+		return err
+	}
+	if r.lacksGit() && !r.options.Ignored {
+		r.warnf("no .gitignore was applied, because the Git base is not in the store")
+	}
+	summary, err := diff.Changes(ctx, from, to, r.filter(), func(c layer.Change) error {
+		_, err := w.Write(c.Line())
+		return err
+	})
+	r.ignored = summary.Git + summary.Ignored
+	return err
+}
+
+func (r *read) writePatch(ctx context.Context, w io.Writer) error {
+	if r.lacksGit() { // the patch would lack every change to a file of the repository
+		return errors.New("a patch needs the Git base, which is not in the store: a workspace has it once its condition Saved is true, and a snapshot unless it is temporary")
+	}
+	from, to, err := r.views(ctx)
+	if err != nil {
+		return err
+	}
+	summary, err := diff.Patch(ctx, w, from, to, r.filter())
+	if errors.Is(err, layer.ErrTooLarge) {
+		return fmt.Errorf("%w: export a tar instead", err)
+	}
+	r.ignored = summary.Git + summary.Ignored
+	if summary.Omissions > 0 {
+		r.warnf("the patch has omissions (%d), which its last lines list", summary.Omissions)
+	}
+	return err
+}
+
+func (r *read) writeTar(ctx context.Context, w io.Writer) error {
+	omissions, err := r.exportChanges(ctx, w)
+	if omissions > 0 {
+		r.warnf("the tar has omissions (%d), which its member %s lists", omissions, layer.ChangesFile)
+	}
+	return err
+}
+
+func (r *read) exportChanges(ctx context.Context, w io.Writer) (omissions int, _ error) {
+	withGit := r.format == export.TarWithGit
+	// A checkpoint is stored as its changes, so this reads no base, and keeps the renames of its directories.
+	if r.since == nil && r.content.Checkpoint.Exists() {
+		return layer.Export(ctx, w, r.content.Content, withGit)
+	}
+	from, to, err := r.views(ctx)
+	if err != nil {
+		return 0, err
+	}
+	return layer.ExportSince(ctx, w, from, to, withGit)
 }

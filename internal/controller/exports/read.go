@@ -97,10 +97,12 @@ func (r *read) selectUnsaved(w *v1alpha1.Workspace) error {
 	head := r.bases.Head
 	readsPath := r.format == export.Directory || r.format == export.File
 	hasStoredBase := head.Git.Exists() || head.Snapshot.Exists()
+	// An empty workspace can be listed, but no empty tar or patch may pass for the work that a Pod has not saved.
+	readsEmptyBase := readsPath && r.base().Kind == grant.KindEmpty
 	switch {
 	case w.Status.SavedAt != nil: // the base must not pass for its content
 		return errors.New("it has been saved, but the store has no checkpoint: check its conditions, and repeat the call")
-	case !readsPath && !hasStoredBase:
+	case !hasStoredBase && !readsEmptyBase:
 		return errors.New("it has never been saved: mount it, and run `node-mounts save`")
 	case head.IsOpen():
 		r.warnf("the workspace has not been saved yet, and the Pod %s may have changes", head.Writer.Pod)

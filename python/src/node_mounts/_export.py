@@ -21,7 +21,7 @@ from ._api import EXPORTS, Api
 from ._checkpoints import parse_checkpoint, select_checkpoint
 from ._errors import ApiError, api_error, invalid_argument, mount_error, timeout_error
 from ._scope import find_access, split_name
-from ._types import Change, Checkpoint, Diff, Entry, Json, Output, PatchSummary, Snapshot
+from ._types import Change, Checkpoint, Diff, Entry, Json, Listing, Output, PatchSummary, Snapshot
 
 # How long the controller may be absent, and how long it may be busy or unreachable.
 START_TIMEOUT = 30
@@ -53,9 +53,9 @@ class Export:
         lines, _ = await self._download_lines("checkpoints", {})
         return [parse_checkpoint(fields, name, namespace) for fields in lines]
 
-    async def listdir(self, path: str) -> list[Entry]:
-        lines, _ = await self._download_lines("directory", _path_option(path))
-        return [_parse_entry(fields) for fields in lines]
+    async def listdir(self, path: str) -> Listing:
+        lines, result = await self._download_lines("directory", _path_option(path))
+        return Listing(map(_parse_entry, lines), result.get("message"))
 
     async def read(self, path: str, max_bytes: int) -> bytes:
         content = bytearray()

@@ -21,7 +21,7 @@ from ._types import (
     Copy,
     Destination,
     Diff,
-    Entry,
+    Listing,
     Json,
     Loss,
     Output,
@@ -180,7 +180,7 @@ class Client:
         checkpoint: Checkpoint | int | None = None,
         user: str | None = None,
         timeout: float = 120,
-    ) -> list[Entry]:
+    ) -> Listing:
         """Lists a directory of a snapshot or a workspace, "NAME" or "NAMESPACE/NAME", with the files of a Git base.
 
         `path` is relative to the mount, and no symlink in it is followed. `checkpoint` is one of a workspace's: by

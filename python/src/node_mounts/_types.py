@@ -121,6 +121,17 @@ class Entry:
     """That of a symlink."""
 
 
+class Listing(list[Entry]):
+    """The entries of a directory, sorted by name."""
+
+    warning: str | None
+    """For people, such as that the files of an image are not listed."""
+
+    def __init__(self, entries: Iterable[Entry] = (), warning: str | None = None) -> None:
+        super().__init__(entries)
+        self.warning = warning
+
+
 class Writable(Protocol):
     """A buffered binary file. For AsyncClient, `write` may be a coroutine function."""
 

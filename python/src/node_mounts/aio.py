@@ -19,7 +19,7 @@ from ._types import (
     Copy,
     Destination,
     Diff,
-    Entry,
+    Listing,
     Loss,
     Output,
     PatchSummary,
@@ -143,7 +143,7 @@ class AsyncClient:
         checkpoint: Checkpoint | int | None = None,
         user: str | None = None,
         timeout: float = 120,
-    ) -> list[Entry]:
+    ) -> Listing:
         return await self._call(timeout).export(snapshot, workspace, user, checkpoint).listdir(path)
 
     async def read(
