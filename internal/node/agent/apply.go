@@ -61,12 +61,17 @@ func (r *reconciler) observeHolderProblems() {
 }
 
 // diff returns the steps that lead from the Pod's mounts to the desired ones. A mount whose mounter
-// reports it as excluded is marked for unmounting first, so that the steps revoke and recreate it.
+// reports it as excluded, or that only a cut-off can repair, is marked for unmounting first, so that
+// the steps revoke and recreate it.
 func (r *reconciler) diff(desired plan.Plan) plan.Steps {
 	for _, m := range r.state.mounts.attached() {
 		if status := r.mountStatus(m); status.Excluded {
 			r.emitWarning(ReasonUnmounted, m.target+" was unmounted: "+status.Err.Error())
 			m.beginUnmount()
+		} else if r.needsCutOffToRecover(m) {
+			r.emitWarning(ReasonUnmounted, m.target+" was unmounted to be mounted again: "+m.deadReason)
+			m.beginUnmount()
+			m.clearFailure()
 		}
 	}
 	return plan.Diff(r.state.record().ActualMounts(), desired)

@@ -35,6 +35,12 @@ func (r *reconciler) canCutOff(e journal.Entry) bool {
 	return e.Copy != "" && hasFixedBase && r.runsInGVisor()
 }
 
+// needsCutOffToRecover reports whether m is a dead copy whose replacement waits for files that gVisor may never close.
+func (r *reconciler) needsCutOffToRecover(m *mountState) bool {
+	waitsForFiles := m.isDead() && m.failure != nil && m.failure.copyIsWritable
+	return waitsForFiles && r.canCutOff(m.entry)
+}
+
 // cutOffRevoked cuts off the held copies that the Pod will not get back as they were. A failure goes into the held mounts'
 // reasons.
 func (r *reconciler) cutOffRevoked(ctx context.Context, retention delivery.Retention, copies []delivery.Copy) {
@@ -42,7 +48,7 @@ func (r *reconciler) cutOffRevoked(ctx context.Context, retention delivery.Reten
 	defer cancel()
 	for _, c := range copies {
 		mustEnd := func(h journal.Held) bool {
-			return h.Entry.Copy == c.ID && hasLostAccess(h, c, retention) && r.canCutOff(h.Entry)
+			return h.Entry.Copy == c.ID && r.mustNotContinue(h, c, retention) && r.canCutOff(h.Entry)
 		}
 		if c.Mounted || !slices.ContainsFunc(accessible(r.state.held.mounts), mustEnd) {
 			continue
@@ -53,9 +59,9 @@ func (r *reconciler) cutOffRevoked(ctx context.Context, retention delivery.Reten
 	}
 }
 
-// hasLostAccess reports whether h gives access to its copy c that the Pod is no longer entitled to. After an edit such as a
-// larger size it does not, and the Pod's processes keep their files.
-func hasLostAccess(h journal.Held, c delivery.Copy, retention delivery.Retention) bool {
+// mustNotContinue reports whether the held mount h of the copy c has been withdrawn, or is in the way of its successor.
+// Otherwise its entry has only been edited, as for a larger size, and the Pod's processes keep their files.
+func (r *reconciler) mustNotContinue(h journal.Held, c delivery.Copy, retention delivery.Retention) bool {
 	if retention.PodEnded || retention.Revokes(c.Key) || slices.Contains(retention.Discards, c.Discard()) {
 		return true
 	}
@@ -64,8 +70,9 @@ func hasLostAccess(h journal.Held, c delivery.Copy, retention delivery.Retention
 	}
 	refusal, _ := errors.AsType[*grant.Refusal](c.Err)
 	isSuperseded := refusal != nil && refusal.Code == grant.CodeSuperseded
+	hasLostBase := r.mounter(h.Entry.Identity).Status(r.state.attachment(h.Entry)).NeedsRemount()
 	hasOtherPermissions := func(want plan.Mount) bool { return want.CopyKey() == c.Key && permissionsDiffer(h, want) }
-	return isSuperseded || slices.ContainsFunc(retention.Desired.Mounts, hasOtherPermissions)
+	return isSuperseded || hasLostBase || slices.ContainsFunc(retention.Desired.Mounts, hasOtherPermissions)
 }
 
 // cutOff makes the held mounts of a copy fail, and reports them as revoked. The Pod must have no other mount of the copy, nor

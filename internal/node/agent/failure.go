@@ -8,6 +8,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -19,6 +20,8 @@ type failure struct {
 	count    int       // consecutive failures
 	since    time.Time // time of the first of them
 	retryAt  time.Time
+	// copyIsWritable is true if a dead copy could not be replaced, because its old mount has files open for writing.
+	copyIsWritable bool
 	// refusedSecret is the Secret that caused the failure, and pollSecretAt is when to check whether
 	// it has changed. Both are zero if the failure had another cause.
 	refusedSecret secret.Data
@@ -43,6 +46,7 @@ func (r *reconciler) recordFailure(m *mountState, res jobResult, err error) {
 		f.count, f.since = last.count+1, last.since
 	}
 	f.code, f.message = delivery.Explain(err)
+	f.copyIsWritable = errors.Is(err, overlay.ErrBusy)
 	f.retryAt = now.Add(delivery.Backoff(err, f.count))
 	if f.code == grant.CodeSecretRefused && f.identity.Secret != "" {
 		f.refusedSecret = res.secret
