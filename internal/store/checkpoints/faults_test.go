@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
@@ -190,6 +192,8 @@ type model struct {
 	crashed []*injector
 	peak    int64
 	saves   int
+	// target is that of the last request to rewind.
+	target records.Checkpoint
 }
 
 // edit returns the states that the copy goes through during its next save.
@@ -220,11 +224,89 @@ func (m *model) interfere(op storagetest.Op) {
 		_, err := m.series.Update(m.t.Context(), func(*records.Record) error { return nil })
 		check(m.t, err)
 	}
+	if m.random.IntN(400) == 0 {
+		m.requestSomething()
+	}
 	m.watch(op)
+	if head := m.head(); head.Rewind.Pending && !slices.ContainsFunc(head.Checkpoints, head.IsRewindTarget) {
+		m.t.Fatalf("the target of the rewind has given way: %+v", head)
+	}
 	m.peak = max(m.peak, m.wantBound())
 }
 
+// requestSomething commits what the controller does for a user.
+func (m *model) requestSomething() {
+	kept := m.head().Checkpoints
+	if len(kept) == 0 {
+		return
+	}
+	chosen := kept[m.random.IntN(len(kept))]
+	switch m.random.IntN(4) {
+	case 0:
+		m.keep(records.Keep{Last: 1 + m.random.IntN(6), Hourly: m.random.IntN(2)})
+	case 1:
+		m.requestDrop(chosen.Number)
+	default:
+		m.target = chosen
+		m.requestRewind(chosen)
+	}
+}
+
+// carryOutRequests ends a pending rewind and a pending drop, unless a fault or another request comes between.
+func (m *model) carryOutRequests(w *workspace) {
+	before, target := m.head(), m.target
+	if before.Rewind.Pending {
+		head, err := w.writer.Rewind(m.t.Context(), before.Rewind.Request)
+		m.wantInjected(err)
+		if err == nil && head.Rewind.HasSucceeded() {
+			_, err := head.Find(before.Newest().Number, before.Newest().Root)
+			if err != nil || head.Newest().Root != target.Root {
+				m.t.Fatalf("the rewind to %v has led from %+v to %+v", target, before, head)
+			}
+		}
+	}
+	if before.Drop.Pending {
+		head, err := w.writer.DropHistory(m.t.Context(), before.Drop.Request)
+		if !errors.Is(err, checkpoints.ErrRewindPending) {
+			m.wantInjected(err)
+		}
+		if err == nil && head.Drop.HasSucceeded() {
+			m.wantOnlyUsedChunks(head)
+		}
+	}
+}
+
+func (m *model) wantInjected(err error) {
+	if err != nil && !errors.Is(err, errInjected) {
+		m.t.Fatalf("a request has failed by itself: %v", err)
+	}
+}
+
+func (m *model) wantOnlyUsedChunks(head records.Record) {
+	used := map[pack.Digest]bool{}
+	for _, c := range head.Checkpoints {
+		for _, d := range m.trees[c.Root].chunks.Digests() {
+			used[d] = true
+		}
+	}
+	var stored int64
+	for _, p := range head.Packs {
+		stored += p.Chunks
+	}
+	if stored != int64(len(used)) || head.Checkpoints[0].Number < head.Drop.Before {
+		m.t.Fatalf("after a drop, %d of %d chunks are used: %+v", len(used), stored, head)
+	}
+	wantNoLeftovers(m.t, m.series)
+}
+
 func (m *model) step() {
+	if m.random.IntN(3) == 0 {
+		m.requestSomething()
+	}
+	requests := &injector{fault: []fault{fails, losesResult, crashes}[m.random.IntN(3)], at: m.random.IntN(100), afterChange: m.interfere}
+	m.carryOutRequests(m.through(requests.hook))
+	m.crashed = append(m.crashed, requests)
+
 	states := m.edit()
 	last := states[len(states)-1]
 	m.states = append(m.states, last)
@@ -234,6 +316,11 @@ func (m *model) step() {
 		_ = m.through(in.hook).tryPrune()
 	}
 	m.crashed = append(m.crashed, in)
+	// A target can keep a save from making room for two full passes, and can end the prune that would have taken it.
+	isHindered := errors.Is(err, pack.ErrLimit) || errors.Is(err, records.ErrConflict)
+	if isHindered && m.head().Rewind.Pending {
+		return
+	}
 	if err != nil && !errors.Is(err, errInjected) {
 		m.t.Fatalf("the save has failed by itself: %v", err)
 	}
@@ -247,7 +334,7 @@ func (m *model) step() {
 	}
 }
 
-func TestRandomSavesWithFaultsKeepTheBoundAndEveryCheckpoint(t *testing.T) {
+func TestRandomSavesRewindsAndDropsWithFaultsKeepTheBoundAndEveryCheckpoint(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		storage storage.Storage

@@ -17,6 +17,9 @@ const (
 	maxHistoryChunks = 1 << 18
 	// blockSize is the least that a chunk of a file takes in a copy.
 	blockSize = 4096
+	// recordGrowth is what a record can gain during one save, apart from packs: a checkpoint, a description of damage, and
+	// the results of requests. Its file has everything twice.
+	recordGrowth = 2 * 8 << 10
 )
 
 // packSize limits a pack, and so the room that one step of a prune needs. That of a huge workspace is larger than usual,
@@ -39,12 +42,10 @@ func (w Writer) capacity(stored records.Usage) int64 {
 	const (
 		// newRecords can exist at once: two are kept, and the writer and the controller can each be committing one.
 		newRecords = 4
-		// A record can grow by a checkpoint, a takeover, a description of damage and the results of requests, and by the
-		// entries of new packs. Its file has everything twice.
-		fixedGrowth = 2 * 16 << 10
-		packEntry   = 2 * 96
+		// packEntry is what each new pack adds to a record's file.
+		packEntry = 2 * 96
 	)
-	largestRecord := stored.HeadBytes + fixedGrowth + packEntry*w.fullPacks()
+	largestRecord := stored.HeadBytes + recordGrowth + packEntry*w.fullPacks()
 	forRecords := stored.Bytes + newRecords*largestRecord
 	forPrune := w.packSize() + pack.Overhead
 	return grant.StoreFactor*w.Size - forRecords - forPrune
@@ -75,21 +76,23 @@ func (w Writer) isPruneOverdue(head records.Record) bool {
 // goal is what a prune is to achieve. The newest checkpoint, the newest intact one and the target of a pending rewind
 // stay in any case.
 type goal struct {
-	// checkpoints and usedBytes limit the checkpoints that stay, and the bytes of their chunks.
-	checkpoints int
-	usedBytes   int64
+	// usedBytes limits the chunks of the checkpoints that stay. The others may always add historyBytes to those that must
+	// stay, so that the two states of a large rewind do not displace them all.
+	usedBytes, historyBytes int64
 	// packBytes limits the packs afterwards, which also hold unused chunks.
 	packBytes int64
 	// mayDropUndo lets the state before the last rewind give way too.
 	mayDropUndo bool
 	// isForced lets the prune delete although a checkpoint is damaged. A backup may not repair that afterwards.
 	isForced bool
+	// shortage, unless it is nil, must be met by the prune, which otherwise changes nothing and returns errNotEnough.
+	shortage *shortage
 }
 
 // routineGoal leaves a quarter of the size until the next prune is due, and another for unused chunks, so that a prune
 // rewrites few packs.
 func (w Writer) routineGoal() goal {
-	return goal{checkpoints: records.MaxCheckpoints, usedBytes: w.Size * 5 / 4, packBytes: w.Size * 3 / 2}
+	return goal{usedBytes: w.Size * 5 / 4, historyBytes: w.Size / 4, packBytes: w.Size * 3 / 2}
 }
 
 // dueGoal is the goal of a prune that is due. It is forced only if the tables of a reader would become too large.
@@ -108,11 +111,5 @@ func (w Writer) goalsForRoom(capacity int64) (first, last goal) {
 	first = w.routineGoal()
 	first.isForced = true
 	rest := capacity - 2*w.Size
-	return first, goal{checkpoints: records.MaxCheckpoints, usedBytes: rest, packBytes: rest, mayDropUndo: true, isForced: true}
-}
-
-// goalForFullVolume drops half of the checkpoints and all unused chunks. The volume may be full only for a moment, so
-// the history does not go at once.
-func goalForFullVolume(head records.Record) goal {
-	return goal{checkpoints: len(head.Checkpoints) / 2, usedBytes: pack.NoLimit, isForced: true}
+	return first, goal{usedBytes: rest, packBytes: rest, mayDropUndo: true, isForced: true}
 }

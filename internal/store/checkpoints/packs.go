@@ -70,6 +70,11 @@ func totalsOf(packs []pack.Pack) records.Totals {
 	return totals
 }
 
+// usedPacks returns the packs that have a chunk of a set.
+func usedPacks(packs []pack.Pack, set *pack.Set) []pack.Pack {
+	return slices.DeleteFunc(slices.Clone(packs), func(p pack.Pack) bool { return set.Usage(p.Name).Chunks == 0 })
+}
+
 // usageOf returns how much of the packs the chunks of a set take.
 func usageOf(set *pack.Set, packs []pack.Pack) (total pack.Usage) {
 	for _, p := range packs {

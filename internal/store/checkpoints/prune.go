@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -73,6 +72,9 @@ func (p *pruning) run(ctx context.Context) (err error) {
 	if kept.hasDamage && !p.isConfirmed(kept) {
 		return fmt.Errorf("finding the chunks that are used: %w", pack.ErrDamaged)
 	}
+	if s := p.goal.shortage; s != nil && !s.isMetBy(p.head, kept, p.goal.packBytes) {
+		return errNotEnough
+	}
 	if mayDelete := p.goal.isForced || !kept.hasDamage; mayDelete {
 		if err := p.keepOnly(ctx, kept, inspector.reader); err != nil {
 			return err
@@ -110,8 +112,9 @@ type choice struct {
 // its files with a newer one costs little, and so stays although a large one after it gives way.
 func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 	kept := choice{chunks: in.reader.NewSet()}
-	var maxChunks int64
+	var limit pack.Usage
 	hasIntact := false
+	hasSkipped := false
 	for i, c := range p.head.WorthKeeping() {
 		chunks := kept.chunks.Clone()
 		soundBefore := in.sound
@@ -120,25 +123,29 @@ func (p *pruning) choose(ctx context.Context, in *inspector) (choice, error) {
 			return choice{}, err
 		}
 		usage := usageOf(chunks, p.head.Packs)
-		if i == 0 {
-			maxChunks = usage.Chunks + p.historyChunks()
-			kept.isNewestDamaged = !isIntact
+		if p.mustKeep(c) {
+			limit = pack.Usage{Bytes: max(p.goal.usedBytes, usage.Bytes+p.goal.historyBytes), Chunks: usage.Chunks + p.historyChunks()}
 		}
-		isFree := usage == usageOf(kept.chunks, p.head.Packs) && isIntact
-		fits := i < p.goal.checkpoints && usage.Bytes <= p.goal.usedBytes && usage.Chunks <= maxChunks
-		isFirstIntact := isIntact && !hasIntact
-		if p.mustKeep(c) || isFirstIntact || isFree || fits {
+		// A damaged checkpoint only looks small, so it does not pass over others.
+		mayStay := isIntact || !hasSkipped
+		fits := mayStay && usage.Bytes <= limit.Bytes && usage.Chunks <= limit.Chunks
+		if isFirstIntact := isIntact && !hasIntact; isFirstIntact || fits {
 			kept.checkpoints = append(kept.checkpoints, c)
 			kept.chunks = chunks
 		} else {
+			hasSkipped = true
 			in.sound = soundBefore // so that the next walk visits the chunks that it shares with this tree
 		}
 		hasIntact = hasIntact || isIntact
 		kept.hasDamage = kept.hasDamage || !isIntact
+		if i == 0 {
+			kept.isNewestDamaged = !isIntact
+		}
 	}
 	return kept, nil
 }
 
+// mustKeep reports whether a checkpoint stays whatever it takes. Such are the first ones of WorthKeeping.
 func (p *pruning) mustKeep(c records.Checkpoint) bool {
 	isNeededForUndo := c.UndoesRewind() && !p.goal.mayDropUndo
 	return c.Number == p.head.Newest().Number || p.head.IsRewindTarget(c) || isNeededForUndo
@@ -148,9 +155,10 @@ func (p *pruning) mustKeep(c records.Checkpoint) bool {
 func (p *pruning) keepOnly(ctx context.Context, kept choice, reader *pack.Reader) error {
 	next := contentOf(p.head)
 	next.checkpoints = p.head.Only(kept.checkpoints)
-	next.packs = slices.DeleteFunc(slices.Clone(next.packs), func(candidate pack.Pack) bool {
-		return kept.chunks.Usage(candidate.Name).Chunks == 0
-	})
+	next.packs = usedPacks(next.packs, kept.chunks)
+	if p.goal.shortage != nil && dropsHistory(p.head, kept) {
+		next.hasGivenWay = true
+	}
 	if err := p.commit(ctx, next); err != nil {
 		return err
 	}

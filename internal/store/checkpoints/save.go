@@ -36,8 +36,8 @@ func Parent(head records.Record) pack.Digest {
 	return head.Newest().Root
 }
 
-// Save commits the tree that write stores, and returns the new head. An unchanged tree adds no checkpoint without
-// a new note, but the chunks that replace damaged ones are committed. head is the newest record that the caller knows.
+// Save commits the tree that write stores, and returns the new head. An unchanged tree adds no checkpoint unless it has a
+// new note, but the chunks that replace damaged ones are committed. head is the newest record that the caller knows.
 //
 // If the save lacks room, older checkpoints give way, and write is called again. After an error, the save may have been
 // committed all the same. Errors: ErrNotLocked, pack.ErrLimit, storage.ErrFull, those of write and of [Writer.Update].
@@ -51,9 +51,12 @@ func (w Writer) Save(ctx context.Context, head records.Record, o SaveOptions, wr
 	if !errors.Is(err, storage.ErrFull) {
 		return saved, err
 	}
-	hasFreed, pruneErr := w.freeVolume(ctx)
-	if !hasFreed {
-		return records.Record{}, errors.Join(err, exceptFull(pruneErr))
+	pruneErr := w.freeVolume(ctx, err, write)
+	switch {
+	case errors.Is(pruneErr, errNotEnough):
+		return records.Record{}, err
+	case pruneErr != nil && !errors.Is(pruneErr, storage.ErrFull): // a prune that has run out of room has still freed some
+		return records.Record{}, errors.Join(err, pruneErr)
 	}
 	return w.saveWithinBound(ctx, o, write)
 }
@@ -64,34 +67,6 @@ func withNote(write WriteFunc, note string) WriteFunc {
 		checkpoint.Note = note
 		return checkpoint, err
 	}
-}
-
-// exceptFull keeps an error from repeating that the volume is full.
-func exceptFull(err error) error {
-	if errors.Is(err, storage.ErrFull) {
-		return nil
-	}
-	return err
-}
-
-// freeVolume gives some of the series' space back to a full volume. It can succeed in part.
-func (w Writer) freeVolume(ctx context.Context) (hasFreed bool, _ error) {
-	before, err := w.begin(ctx)
-	if err != nil {
-		return false, err
-	}
-	_, err = w.prune(ctx, goalForFullVolume(before))
-	if errors.Is(err, storage.ErrFull) { // even the record that drops packs may lack space
-		if err := w.Series.DeletePrevious(ctx); err != nil {
-			return false, err
-		}
-		_, err = w.prune(ctx, goalForFullVolume(before))
-	}
-	after, headErr := w.Series.Head(ctx)
-	if headErr != nil {
-		return false, headErr
-	}
-	return pack.TotalSize(after.Packs) < pack.TotalSize(before.Packs), err
 }
 
 // saveWithinBound tries a save with the room that there is, and then with more and more of that of the history.
@@ -149,17 +124,36 @@ func (w Writer) save(ctx context.Context, head records.Record, capacity int64, w
 }
 
 func (w Writer) trySave(ctx context.Context, head records.Record, capacity int64, write WriteFunc) (records.Record, error) {
+	started := time.Now().UTC()
+	checkpoint, added, err := w.writeChanges(ctx, w.Series.Packs(), head, max(capacity-pack.TotalSize(head.Packs), 0), write)
+	if err != nil {
+		return records.Record{}, err
+	}
+	if isUnchanged := !checkpoint.Exists(); isUnchanged {
+		note := checkpoint.Note
+		checkpoint = head.Newest().SameContent()
+		checkpoint.Note = note
+	}
+	checkpoint.SavedAt = started
+	checkpoint.Added = pack.TotalSize(added)
+	saved, err := w.replace(ctx, head, w.contentAfterSave(head, checkpoint, added))
+	if err != nil {
+		return records.Record{}, partialError{error: err, written: checkpoint.Added}
+	}
+	return saved, nil
+}
+
+// writeChanges writes the chunks that head lacks into new packs in dir, and returns those with the result of write.
+func (w Writer) writeChanges(
+	ctx context.Context, dir pack.Dir, head records.Record, maxBytes int64, write WriteFunc,
+) (checkpoint records.Checkpoint, added []pack.Pack, _ error) {
 	existing, err := pack.Open(ctx, w.Series.Packs(), head.Packs)
 	if err != nil {
-		return records.Record{}, fmt.Errorf("reading the packs' indexes: %w", err)
+		return records.Checkpoint{}, nil, fmt.Errorf("reading the packs' indexes: %w", err)
 	}
 	defer existing.Close()
-	options := pack.WriterOptions{
-		Existing: existing, NewName: head.NewPackName, PackSize: w.packSize(), MaxBytes: max(capacity-pack.TotalSize(head.Packs), 0),
-	}
-	started := time.Now().UTC()
-	var checkpoint records.Checkpoint
-	added, err := writePacks(ctx, w.Series.Packs(), options, func(to *pack.Writer) (err error) {
+	options := pack.WriterOptions{Existing: existing, NewName: head.NewPackName, PackSize: w.packSize(), MaxBytes: maxBytes}
+	added, err = writePacks(ctx, dir, options, func(to *pack.Writer) (err error) {
 		checkpoint, err = write(to, Parent(head))
 		if lacksTree := head.NeedsFullSave && !checkpoint.Exists(); err == nil && lacksTree {
 			return errNoTree
@@ -167,22 +161,16 @@ func (w Writer) trySave(ctx context.Context, head records.Record, capacity int64
 		return err
 	})
 	if err != nil {
-		return records.Record{}, fmt.Errorf("writing the workspace's changes: %w", err)
+		return records.Checkpoint{}, nil, fmt.Errorf("writing the workspace's changes: %w", err)
 	}
-	if !checkpoint.Exists() {
-		note := checkpoint.Note
-		checkpoint = head.Newest().SameContent()
-		checkpoint.Note = note
-	}
-	checkpoint.SavedAt = started
-	checkpoint.Added = pack.TotalSize(added)
-	return w.replace(ctx, head, w.contentAfterSave(head, checkpoint, added))
+	return checkpoint, added, nil
 }
 
 func (w Writer) contentAfterSave(head records.Record, checkpoint records.Checkpoint, added []pack.Pack) content {
 	next := contentOf(head)
 	next.packs = slices.Concat(head.Packs, added)
 	next.needsFullSave = false
+	next.hasGivenWay = false
 	if checkpoint.Root != head.Newest().Root || head.NeedsNote(checkpoint.Note) {
 		next.added = checkpoint
 	}

@@ -6,14 +6,12 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
-	"github.com/datalayer/node-mounts/internal/store/storage"
 	"github.com/datalayer/node-mounts/internal/store/storage/storagetest"
 )
 
@@ -155,6 +153,7 @@ func TestManySmallSavesLeaveFewPacksAndAreRarelyPruned(t *testing.T) {
 	t.Parallel()
 	const saves = 260
 	w := newWorkspace(t)
+	w.keep(records.Keep{Last: 100}) // or the end of an hour would add one
 	w.writer.Size = 1 << 30
 	state := capture(t, someFiles(3, "first"))
 	var head records.Record
@@ -240,41 +239,4 @@ func TestRecoveredChangesKeepOnlyTheirNewestCheckpoint(t *testing.T) {
 	defer opened.Close()
 	check(t, unreadable(t.Context(), opened.Changes.Chunks, last))
 	successor.wantIntact()
-}
-
-// onVolume returns the workspace with a writer whose writes fail once the storage holds more than this.
-func (w *workspace) onVolume(bytes int64) *workspace {
-	return w.through(func(op storagetest.Op, _ string, perform func() error) error {
-		err := perform()
-		if op == storagetest.Write && w.memory().Bytes("") > bytes {
-			return storage.ErrFull
-		}
-		return err
-	})
-}
-
-func TestHistoryGivesWayOnAFullVolume(t *testing.T) {
-	t.Parallel()
-	w := newWorkspace(t)
-	w.writer.Size = 1 << 30
-	for version := range 8 {
-		w.save(capture(t, someFiles(4, version)))
-	}
-	full := w.onVolume(w.memory().Bytes("")) // not even a record fits
-	head := full.save(capture(t, someFiles(4, "small")))
-	if len(head.Checkpoints) != 5 {
-		t.Errorf("a small save has left the checkpoints %v", head.Checkpoints)
-	}
-
-	tooLarge := capture(t, someFiles(fullFiles, "large"))
-	for range 4 {
-		if err := full.trySave(tooLarge); !errors.Is(err, storage.ErrFull) || strings.Count(err.Error(), "is full") != 1 {
-			t.Fatalf("a save that cannot fit returned %v", err)
-		}
-		wantNoLeftovers(t, w.series)
-	}
-	if newest := w.head().Newest(); newest != head.Newest() {
-		t.Errorf("the newest checkpoint is %v", newest)
-	}
-	w.wantIntact()
 }

@@ -48,8 +48,8 @@ func Save(ctx context.Context, series records.Series, files map[string]string) (
 	}
 	head.Base = result.Header.Base
 	head.Packs = append(head.Packs, packs...)
-	head.Checkpoints = append(head.Checkpoints, records.Checkpoint{
-		Number: head.Number + 1, Root: result.Root, SavedAt: time.Now(), DiskBytes: result.Header.DiskBytes, Used: Used, UsedInodes: 30, Inodes: 4096,
+	head.AddCheckpoint(records.Checkpoint{
+		Root: result.Root, SavedAt: time.Now(), DiskBytes: result.Header.DiskBytes, Used: Used, UsedInodes: 30, Inodes: 4096,
 	})
 	return series.Commit(ctx, head)
 }
