@@ -89,10 +89,9 @@ func (c *copier) try(ctx context.Context) error {
 		}
 	}
 	if !isCurrent {
-		if err := c.target.Install(ctx, next); err != nil {
+		if err := c.install(ctx, next); err != nil {
 			return err
 		}
-		c.result.Record = next.Number
 	}
 	if err := c.target.MarkCopied(ctx, next.Number); err != nil {
 		return err
@@ -101,6 +100,17 @@ func (c *copier) try(ctx context.Context) error {
 		return err
 	}
 	return describeDamage(next.Record, damaged)
+}
+
+func (c *copier) install(ctx context.Context, next records.File) error {
+	if err := c.target.Install(ctx, next); err != nil {
+		return err
+	}
+	c.result.Record = next.Number
+	if !next.Drop.HasSucceeded() {
+		return nil
+	}
+	return c.target.EraseOlderRecords(ctx, next.Record) // that of a takeover can still have dropped notes
 }
 
 func (c *copier) readSource(ctx context.Context) (records.File, error) {
@@ -150,7 +160,7 @@ func (c *copier) readDamagedTarget(ctx context.Context, next records.Record) (re
 	return old, checkSuccession(old, next)
 }
 
-// checkSuccession returns ErrWouldLose unless next has followed old by saves and pruning, as far as the two show.
+// checkSuccession returns ErrWouldLose unless next has followed old by saves, thinning and drops, as far as the two show.
 func checkSuccession(old, next records.Record) error {
 	if old.Purged {
 		return fmt.Errorf("%w: it has purged the directory", ErrWouldLose)
@@ -167,8 +177,8 @@ func checkSuccession(old, next records.Record) error {
 	if old.Newest().Number > next.Newest().Number {
 		return fmt.Errorf("%w: the source has been rolled back to before the checkpoint %d", ErrWouldLose, old.Newest().Number)
 	}
-	if skips(next, old.Newest()) {
-		return fmt.Errorf("%w: the source has been rolled back, or has lost the checkpoint %d to damage", ErrWouldLose, old.Newest().Number)
+	if skips(next, old) {
+		return fmt.Errorf("%w: the source has been rolled back, and has continued without the checkpoint %d", ErrWouldLose, old.Newest().Number)
 	}
 	for _, t := range next.Takeovers {
 		if t.Number > old.Number && t.Damage.Exists() {
@@ -178,11 +188,13 @@ func checkSuccession(old, next records.Record) error {
 	return nil
 }
 
-// skips reports whether r lacks a checkpoint, although it has an older one. A prune drops the oldest first.
-func skips(r records.Record, c records.Checkpoint) bool {
-	hasIt := slices.ContainsFunc(r.Checkpoints, func(other records.Checkpoint) bool { return other.Number == c.Number })
-	hasOlder := slices.ContainsFunc(r.Checkpoints, func(other records.Checkpoint) bool { return other.Number < c.Number })
-	return hasOlder && !hasIt
+// skips reports whether next has a checkpoint that was added after old, but on top of an earlier state than that of old.
+// That next lacks a checkpoint of old means nothing, because any of them can be thinned out or dropped.
+func skips(next, old records.Record) bool {
+	return slices.ContainsFunc(next.Checkpoints, func(c records.Checkpoint) bool {
+		isFirstAfterOld := c.Number > old.Number && c.Previous <= old.Number
+		return isFirstAfterOld && c.Previous != old.Newest().Number
+	})
 }
 
 // checkNoLaterSaves returns ErrWouldLose if the target has the packs of saves after next, and has lost their records.

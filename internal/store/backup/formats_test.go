@@ -169,8 +169,8 @@ func mountOverlay(t *testing.T, disk, lower string) (mount, upper string) {
 	return state + "/mount", state + "/upper"
 }
 
-// writeFixture stores a retained snapshot of a repository, a workspace on it with recovered changes, and a tombstone.
-// Together they use every part of the format.
+// writeFixture stores a retained snapshot of a repository, a workspace on it with a note, a rewind and recovered changes,
+// and a tombstone. Together they use every part of the format.
 func writeFixture(t *testing.T, fixture string) {
 	shellIn(t, fixture, "mkdir store")
 	store := storage.Local(fixture + "/store")
@@ -199,7 +199,10 @@ func writeFixture(t *testing.T, fixture string) {
 	stack := layer.Stack{Upper: openDir(t, upper), Snapshot: openDir(t, snapshot), Base: base}
 	shellIn(t, mount, `mv docs/new moved; rm -r replaced lib/b; mkdir replaced; echo new >replaced/b; git add -A; git commit -qm unpushed
 		echo uncommitted >>README`)
-	keep(w.dir, w.save(stack), listDir(t, mount))
+	firstListing := listDir(t, mount)
+	first := w.save(stack)
+	keep(w.dir, first, firstListing)
+	keep(w.dir, w.addNote("turn 1: \"<é>\" \u202e"), firstListing)
 
 	shellIn(t, mount, `mkdir -p odd/empty odd/many; cd odd; echo linked >first; ln first second; ln first ../z; chown 1000:100 first
 		ln -s ../README inside; ln -s /usr/bin/python3 python; mkfifo fifo; touch -d @1 nothing; printf '\365NMD' >magic
@@ -214,6 +217,7 @@ func writeFixture(t *testing.T, fixture string) {
 	check(t, unix.Setxattr(mount+"/odd/first", "user.note", []byte("short"), 0))
 	check(t, unix.Setxattr(mount+"/odd/text", "user.note", []byte(strings.Repeat("long", 500)), 0))
 	keep(w.dir, w.save(stack), listDir(t, mount))
+	keep(w.dir, w.rewind(first), firstListing)
 
 	w.update(func(r *records.Record) {
 		r.Open(records.Writer{ID: "next"}, w.writer.ID)
