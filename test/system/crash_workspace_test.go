@@ -37,11 +37,14 @@ func workspaceSteps() map[string]func(p *cowPod, m grant.Mount) (done func() boo
 			must(p.t, dir.MakePruneDue(p.t.Context()))
 			p.start()
 			p.ask(scratch("kept"), m)
-			return func() bool {
-				head, err := dir.Series().Head(p.t.Context())
-				must(p.t, err)
-				return head.Pruned.Packs > 0
-			}
+			return func() bool { return p.head().Pruned.Packs > 0 }
+		},
+		"rewind": func(p *cowPod, _ grant.Mount) func() bool {
+			isSaved := p.requestSave(1)
+			eventually(p.t, "the save", func() string { return unless(isSaved(), "it has no result") })
+			p.write("w/present")
+			p.start()
+			return p.requestRewind(p.head().Newest().Number)
 		},
 		"final save": func(p *cowPod, _ grant.Mount) func() bool {
 			p.start()
@@ -60,11 +63,38 @@ func workspaceSteps() map[string]func(p *cowPod, m grant.Mount) (done func() boo
 func (p *cowPod) requestSave(number int64) (done func() bool) {
 	id := p.copyAt("w").ID
 	p.annotate(map[string]*string{p.n.c.names.SaveRequests: grant.SaveRequests{id: {Number: number}}.Encode()})
-	return func() bool {
-		now, err := p.get()
-		must(p.t, err)
-		return grant.DecodeWorkspaceReports(now.Annotations[p.n.c.names.WorkspaceReports])[id].Requested.Number == number
-	}
+	return func() bool { return p.report(id).Requested.Number == number }
+}
+
+// requestRewind is like requestSave, for a rewind to the checkpoint with this number.
+func (p *cowPod) requestRewind(target int64) (done func() bool) {
+	head, err := p.inStore(workspaceRef).RequestRewind(p.t.Context(), target)
+	must(p.t, err)
+	p.annotate(map[string]*string{p.n.c.names.SaveRequests: grant.SaveRequests{head.Writer.ID: {Record: head.Number}}.Encode()})
+	return func() bool { return p.report(head.Writer.ID).Rewind == head.Rewind.Request }
+}
+
+func (p *cowPod) report(copyID string) grant.WorkspaceReport {
+	now, err := p.get()
+	must(p.t, err)
+	return grant.DecodeWorkspaceReports(now.Annotations[p.n.c.names.WorkspaceReports])[copyID]
+}
+
+func (p *cowPod) head() records.Record {
+	head, err := p.inStore(workspaceRef).Series().Head(p.t.Context())
+	must(p.t, err)
+	return head
+}
+
+// mustHaveBothStates waits until the copy with this ID has the result of the step "rewind", and undoes that.
+func (p *cowPod) mustHaveBothStates(writer string) {
+	p.t.Helper()
+	eventually(p.t, "the rewind", func() string { return unless(p.report(writer).Rewind == 1, "it has no result") })
+	p.mustFind("w/new", true)
+	p.mustFind("w/present", false)
+	isUndone := p.requestRewind(p.head().Rewind.Previous.Number)
+	eventually(p.t, "the second rewind", func() string { return unless(isUndone(), "it has no result") })
+	p.mustFind("w/present", true)
 }
 
 func (p *cowPod) isSuspended() bool {
@@ -103,6 +133,9 @@ func killedWhileMovingAWorkspace(t *testing.T, c *cluster) {
 			if name == "prune" { // the first link is that of the lock, the second of a merged pack, the third of its record
 				points = []string{"before:linkat:3", "before:linkat:4"}
 			}
+			if name == "rewind" { // the links are those of a pack, of its record, and of the rewind's record
+				points = []string{"before:linkat:3", "before:linkat:2", "before:move_mount:1"}
+			}
 			if soak.Enabled() {
 				whole, _ := runWorkspaceStep(t, c, name, "")
 				points = cowPoints(whole.n.agent.calls())
@@ -122,11 +155,19 @@ func killedWhileMovingAWorkspace(t *testing.T, c *cluster) {
 						killed.Add(1)
 					}
 					p.n.agent.Kill()
+					writer := p.head().Writer.ID
 					if i%2 == 1 {
 						p.ask(scratch("kept"))
 					}
 					p.startAgent(agentOptions{})
-					if i%2 == 0 {
+					switch {
+					case name == "rewind" && i%2 == 1:
+						p.suspend()
+						p.grant(scratch("kept"), m)
+						p.mustHaveBothStates(p.head().Writer.ID)
+					case name == "rewind":
+						p.mustHaveBothStates(writer)
+					case i%2 == 0:
 						p.grant(scratch("kept"), m)
 						p.mustFind("w/new", true)
 					}

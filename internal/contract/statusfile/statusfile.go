@@ -36,8 +36,17 @@ type Status struct {
 	Incomplete map[string]string `json:"incomplete,omitempty"`
 	// ChangesLost has each mounted target that is a workspace which was resumed without some of its changes.
 	ChangesLost map[string]grant.Loss `json:"changes_lost,omitempty"`
+	// Rewound has the last rewind of each mounted target that is a workspace which has been rewound.
+	Rewound map[string]Rewind `json:"rewound,omitempty"`
 	// Unreserved says why the Pod lacks the disk space that it has asked to reserve, and so must not start.
 	Unreserved string `json:"unreserved,omitempty"`
+}
+
+// Rewind describes a rewind of a workspace.
+type Rewind struct {
+	// Checkpoint is the number of the checkpoint that it has added, which differs for each rewind. To is that of its target.
+	Checkpoint int64 `json:"checkpoint"`
+	To         int64 `json:"to"`
 }
 
 // Encode returns the file's content, which is never empty.

@@ -116,6 +116,17 @@ func (d procDir) references(pid int, readErrs *readErrors) []reference {
 	return links
 }
 
+// Describe names a process to the Pod's user: by its pid in the Pod, and by its command, which the process has chosen.
+func (f *Finder) Describe(p Process) string {
+	d, err := f.reopen(p)
+	if err != nil {
+		return "a process that has exited since"
+	}
+	defer d.Close()
+	command, _ := os.ReadFile(d.path("comm")) // the pid is enough
+	return fmt.Sprintf("process %d (%q)", d.namespacePID(p.PID), strings.TrimSuffix(string(command), "\n"))
+}
+
 // namespacePID returns the pid of the process in its innermost PID namespace, falling back to pid.
 func (d procDir) namespacePID(pid int) int {
 	status, _ := os.ReadFile(d.path("status"))

@@ -39,6 +39,7 @@ func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 	if err := r.removeInvalidTree(ctx); err != nil {
 		return r.finish(ctx, err)
 	}
+	r.unmountForRewinds(ctx)
 	copies := r.beginDiscards()
 	steps := r.diff(r.desired)
 	r.reportRefusedMounts(r.desired.Refused)

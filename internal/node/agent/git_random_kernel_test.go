@@ -3,13 +3,16 @@ package agent_test
 import (
 	"fmt"
 	"io/fs"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/gitserver"
 	"github.com/datalayer/node-mounts/test/soak"
 )
@@ -68,17 +71,22 @@ func TestRandomOperationsHaveTheSameResultInACopyAndInAClone(t *testing.T) {
 	}
 }
 
-// compareWithClone continues in a fork on the other node after every 30 steps.
-func compareWithClone(t *testing.T, r *rand.Rand, steps int) {
-	first, second := newCopyNodes(t, &gitserver.HTTPS{})
+// commitRandomFiles gives the repository the two tags of randomOperation.
+func commitRandomFiles(n *gitNode, r *rand.Rand) {
 	for _, tag := range []string{"v1", "v2"} {
 		files := map[string]string{}
 		for i := range 16 {
 			files[fmt.Sprint([]string{"", "a/", "b/", "a/d/"}[i%4], "f", i/4)] = fmt.Sprintf("%07d\n", r.IntN(1e7))
 		}
-		first.commit = first.repo.CommitFiles("main", files, first.commit)
-		first.repo.Git("tag", "-am", tag, tag, first.commit)
+		n.commit = n.repo.CommitFiles("main", files, n.commit)
+		n.repo.Git("tag", "-am", tag, tag, n.commit)
 	}
+}
+
+// compareWithClone continues in a fork on the other node after every 30 steps.
+func compareWithClone(t *testing.T, r *rand.Rand, steps int) {
+	first, second := newCopyNodes(t, &gitserver.HTTPS{})
+	commitRandomFiles(first, r)
 	app, start := copyOf(first.repository("app")), time.Now().Add(-time.Minute)
 	p := first.RunningPod("origin")
 	mustMount(p, app)
@@ -107,4 +115,53 @@ func compareWithClone(t *testing.T, r *rand.Rand, steps int) {
 	}
 	const final = "git fsck --no-dangling; git add -A; git ls-files --stage; git tag"
 	copied.expect(final, cloned.run(final))
+}
+
+//soak:also saves
+func TestRandomRewindsGiveAWorkspaceTheFilesOfThatTurn(t *testing.T) {
+	t.Parallel()
+	seeds := []uint64{1}
+	for range soak.Size(0, 5) {
+		seeds = append(seeds, rand.Uint64())
+	}
+	for _, seed := range seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) { rewindRandomly(t, rand.New(rand.NewPCG(seed, 0)), soak.Size(12, 80)) })
+	}
+}
+
+// rewindRandomly ends each turn with a save, or with a rewind to any earlier state.
+func rewindRandomly(t *testing.T, r *rand.Rand, turns int) {
+	n := newGitNode(t, &gitserver.HTTPS{})
+	commitRandomFiles(n, r)
+	app, start := workspaceOf(enableCopyOnWrite(n.Node), copyOf(n.repository("app"))), time.Now().Add(-time.Minute)
+	app.Size = 4 * grant.MinSize
+	p := n.RunningPod("pod")
+	mustMount(p, app)
+	copied, last := n.copyIn(p), time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC)
+	shadows := map[int64][]string{mustSave(p, "app").Newest().Number: describeTree(p, "app")}
+	for range turns {
+		for range 5 {
+			operation := randomOperation(r, copied.backdate(start, &last))
+			t.Log(operation)
+			copied.run("(" + operation + ") >&2 || true")
+		}
+		present := describeTree(p, "app")
+		if r.IntN(2) == 0 {
+			shadows[mustSave(p, "app").Newest().Number] = present
+			continue
+		}
+		target := slices.Sorted(maps.Keys(shadows))[r.IntN(len(shadows))]
+		t.Log("# rewind to", target)
+		shadows[mustRewind(p, target).Previous.Number] = present
+		mustHaveTree(p, "app", shadows[target])
+	}
+	if restores := operations(n.Node, "restore"); restores != 1 {
+		t.Errorf("%v rewinds were not in place", restores-1)
+	}
+	// What the saves on top of the rewinds have stored must be complete without the node's image.
+	want := describeTree(p, "app")
+	suspend(p)
+	app.Size *= 2
+	mustMount(p, app)
+	mustHaveTree(p, "app", want)
 }

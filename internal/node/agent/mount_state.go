@@ -29,6 +29,7 @@ import (
 //
 // Not drawn:
 //   - beginUnmount leads from Attaching, Mounted, Dead and Remounting to Unmounting.
+//   - cancelUnmount leads from Unmounting back to Mounted, if a mount is too busy for a rewind.
 //   - abort and cancelJob undo startJob or beginAttach without recording a failure.
 //   - beginSwap stays in Remounting.
 //   - recovered leads from Remounting to Mounted without replacing the mount.
@@ -269,6 +270,9 @@ func (m *mountState) beginUnmount() {
 		phaseUnmounting: phaseUnmounting, phaseStuck: phaseStuck,
 	})
 }
+
+// cancelUnmount reverts beginUnmount for a healthy mount that is still in the tree.
+func (m *mountState) cancelUnmount() { m.move("cancelUnmount", edges{phaseUnmounting: phaseMounted}) }
 
 // unmountFailed records that the mount is still in the tree.
 func (m *mountState) unmountFailed() {

@@ -41,6 +41,8 @@ func (r *reconciler) reconcileWorkspaces(ctx context.Context) (requeueAfter time
 	previous := grant.DecodeWorkspaceReports(ptr.Deref(r.pod.WorkspaceReports, ""))
 	reports := grant.WorkspaceReports{}
 	for _, c := range workspaces {
+		r.cfg.Mounters.Announce(r.pod.UID, c.ID, requests[c.ID].Record)
+		requeueAfter = earliest(requeueAfter, r.followRewind(c))
 		r.extendRestore(c)
 		report, wait := r.describeWorkspace(c, previous[c.ID])
 		report.Requested = r.ensureSave(c, requests[c.ID], previous[c.ID].Requested)
@@ -64,7 +66,7 @@ func (r *reconciler) reconcileWorkspaces(ctx context.Context) (requeueAfter time
 // write of the ready annotation conflict, and so delay every resume.
 func (r *reconciler) isWorthReporting(c delivery.Copy, report grant.WorkspaceReport) bool {
 	isOpening := !c.Mounted && r.state.mounts.get(c.Target).job != nil
-	onlyRecord := report == grant.WorkspaceReport{Workspace: report.Workspace, Record: report.Record}
+	onlyRecord := report == grant.WorkspaceReport{Workspace: report.Workspace, Record: report.Record, Rewind: report.Rewind}
 	return !isOpening || !onlyRecord
 }
 
@@ -82,6 +84,10 @@ func (r *reconciler) describeWorkspace(c delivery.Copy, previous grant.Workspace
 	report = grant.WorkspaceReport{Workspace: c.Workspace, Record: c.Record, Progress: c.Progress, Failure: saveFailure(c.Err)}
 	if c.Record == 0 { // a new agent has not read the store yet
 		report.Record = previous.Record
+	}
+	report.Rewind = previous.Rewind
+	if c.Mounted && c.EndedRewind != 0 {
+		report.Rewind = c.EndedRewind
 	}
 	if c.UnsavedSince.IsZero() {
 		return report, 0
@@ -137,7 +143,7 @@ func (r *reconciler) startSave(mounter delivery.Snapshotter, a delivery.Attachme
 	r.jobs.running.Go(func() {
 		result := grant.SaveResult{Number: request.Number}
 		err := panics.CatchAndLog(log, func() (err error) {
-			result.Checkpoint, err = mounter.Save(ctx, a)
+			result.Checkpoint, err = mounter.Save(ctx, a, request.Note)
 			return err
 		})
 		if ctx.Err() != nil {

@@ -214,3 +214,5 @@ func (c *fakeProcesses) WaitPodExit(ctx context.Context, uid string) error {
 }
 
 func (*fakeProcesses) RestartSplices(string, mnt.Dev) {}
+
+func (c *fakeProcesses) Describe(p procs.Process) string { return fmt.Sprint("process ", p.PID) }

@@ -36,7 +36,7 @@ func (r *reconciler) fileStatus() statusfile.Status {
 	st := r.state.buildStatus("", found)
 	return statusfile.Status{
 		Mounted: st.Mounted, Failed: st.Failed, Incomplete: incompleteRequests(r.state.entries, st),
-		ChangesLost: r.losses(), Unreserved: r.state.unreserved,
+		ChangesLost: r.losses(), Rewound: r.rewinds(), Unreserved: r.state.unreserved,
 	}
 }
 
@@ -49,6 +49,17 @@ func (r *reconciler) losses() map[string]grant.Loss {
 		}
 	}
 	return losses
+}
+
+// rewinds returns statusfile.Status.Rewound.
+func (r *reconciler) rewinds() map[string]statusfile.Rewind {
+	rewinds := map[string]statusfile.Rewind{}
+	for _, c := range r.workspaces() {
+		if c.Mounted && c.Rewound.Checkpoint != 0 {
+			rewinds[c.Target] = c.Rewound
+		}
+	}
+	return rewinds
 }
 
 // requestEntry is an entry of the grant annotation, valid or not. key is as in grant.Status.Failed.

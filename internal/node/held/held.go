@@ -27,6 +27,7 @@ const (
 type Processes interface {
 	List(uid string) ([]procs.Process, error)
 	Mounts(p procs.Process) ([]mnt.Mount, error)
+	Describe(p procs.Process) string
 	FindUses(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, visible map[int]bool) ([]procs.Use, error)
 }
 
@@ -52,7 +53,7 @@ func (s *Search) Run(ctx context.Context) []journal.Held {
 	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 	search := func() ([]journal.Held, error) { return own.run(searchCtx), nil }
-	found, err := deadline.Do(ctx, s.Budget, blockedTimeout, search, nil, deadline.Key{Name: "uses:" + s.PodUID, Limit: 2})
+	found, err := deadline.Do(ctx, s.Budget, blockedTimeout, search, nil, s.budgetKey())
 	if err != nil {
 		found = slices.Clone(s.Candidates)
 		for i := range found {
@@ -61,6 +62,9 @@ func (s *Search) Run(ctx context.Context) []journal.Held {
 	}
 	return found
 }
+
+// budgetKey limits the Pod's searches that are blocked.
+func (s *Search) budgetKey() deadline.Key { return deadline.Key{Name: "uses:" + s.PodUID, Limit: 2} }
 
 // run implements Run. It may block indefinitely, and modifies s.Candidates.
 func (s *Search) run(ctx context.Context) []journal.Held {

@@ -10,8 +10,18 @@ import (
 // commit that ends it decides its result. The methods that change a record are for [Series.Update]. They return
 // ErrUnchanged for a request that the record has outlived, so each can be repeated.
 
-// ReasonNotFound is the Result.Reason of a request that names a checkpoint which is not kept.
-const ReasonNotFound = "CheckpointNotFound"
+// These are the values of Result.Reason that are not only the snapshot controller's. A Workspace's status has the same.
+const (
+	// ReasonNotFound is for a request that names a checkpoint which is not kept.
+	ReasonNotFound = "CheckpointNotFound"
+	// ReasonBusy is for the rewind of a workspace that a process uses.
+	ReasonBusy = "WorkspaceBusy"
+	// ReasonDamaged is for a request that needs damaged data.
+	ReasonDamaged = "Damaged"
+	// ReasonRewindFailed and ReasonDropFailed are for all other causes.
+	ReasonRewindFailed = "RewindFailed"
+	ReasonDropFailed   = "DropHistoryFailed"
+)
 
 const (
 	// maxMessage limits the bytes of Result.Message.

@@ -28,6 +28,8 @@ const (
 	OpenWorkspace    Action = "open-workspace"
 	SaveWorkspace    Action = "save-workspace"
 	ReleaseWorkspace Action = "release-workspace"
+	// RewindWorkspace records a rewind. In the line of a node, Record.Digest names the content that the workspace has got.
+	RewindWorkspace Action = "rewind-workspace"
 	// StoreSnapshot records a MountSnapshot, which Record.Mount.Snapshot names.
 	StoreSnapshot Action = "store-snapshot"
 	// These record the creation or growth of a Workspace, and a resume that lost changes.

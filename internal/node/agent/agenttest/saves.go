@@ -14,20 +14,42 @@ func (p *Pod) WorkspaceReports() grant.WorkspaceReports {
 }
 
 // RequestSave acts as the controller: it requests the next save of the copy with this ID, and returns its number.
-func (p *Pod) RequestSave(id string) (number int64) {
-	p.N.API.Update(p.UID, func(api *plan.Pod) {
-		requests := grant.DecodeSaveRequests(ptr.Deref(api.SaveRequests, ""))
-		number = requests[id].Number + 1
-		requests[id] = grant.SaveRequest{Number: number}
-		api.SaveRequests = requests.Encode()
+func (p *Pod) RequestSave(id string) (number int64) { return p.requestSave(id, "") }
+
+func (p *Pod) requestSave(id, note string) (number int64) {
+	p.changeRequest(id, func(r *grant.SaveRequest) {
+		r.Number++
+		r.Note = note
+		number = r.Number
 	})
 	return number
+}
+
+// Announce acts as the controller: it tells the copy with this ID that a record has a pending request.
+func (p *Pod) Announce(id string, record int64) {
+	p.changeRequest(id, func(r *grant.SaveRequest) { r.Record = record })
+}
+
+func (p *Pod) changeRequest(id string, change func(*grant.SaveRequest)) {
+	p.N.API.Update(p.UID, func(api *plan.Pod) {
+		requests := grant.DecodeSaveRequests(ptr.Deref(api.SaveRequests, ""))
+		request := requests[id]
+		change(&request)
+		requests[id] = request
+		api.SaveRequests = requests.Encode()
+	})
 }
 
 // Save requests a save of the copy with this ID, and waits for its result.
 func (p *Pod) Save(id string) grant.SaveResult {
 	p.N.T.Helper()
-	number := p.RequestSave(id)
+	return p.SaveWithNote(id, "")
+}
+
+// SaveWithNote is Save with a note.
+func (p *Pod) SaveWithNote(id, note string) grant.SaveResult {
+	p.N.T.Helper()
+	number := p.requestSave(id, note)
 	p.AwaitStatus(func(*grant.Status) bool { return p.WorkspaceReports()[id].Requested.Number == number })
 	return p.WorkspaceReports()[id].Requested
 }

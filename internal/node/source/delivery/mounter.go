@@ -200,7 +200,7 @@ type Snapshotter interface {
 	// not concurrently, and must return when ctx is canceled. ExplainSnapshot maps its errors to codes.
 	Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRef, r grant.SnapshotRequest, progress func(written, total int64)) (grant.SnapshotStatus, error)
 	// Save saves the mount's workspace, and returns its newest checkpoint. The Copy has the progress.
-	Save(ctx context.Context, a Attachment) (grant.Checkpoint, error)
+	Save(ctx context.Context, a Attachment, note string) (grant.Checkpoint, error)
 }
 
 // Defaults implements the methods that Mounter adds to Source, for mounts that need no resources and are

@@ -167,6 +167,16 @@ func (m Mounters) CutOff(ctx context.Context, podUID, copyID string) error {
 	return m.overlay.cutOff(ctx, podUID, copyID)
 }
 
+// Announce is workspace.Manager.Announce, for a workspace that Copies has returned.
+func (m Mounters) Announce(podUID, copyID string, record int64) {
+	m.overlay.workspaces.Announce(podUID, copyID, record)
+}
+
+// RefuseRewind is workspace.Manager.RefuseRewind, for a workspace that Copies has returned.
+func (m Mounters) RefuseRewind(podUID, copyID string, cause error) {
+	m.overlay.workspaces.RefuseRewind(podUID, copyID, cause)
+}
+
 // Reserve keeps size bytes of the node's disk for a Pod. The size 0 ends that.
 func (m Mounters) Reserve(podUID string, size int64) error { return m.overlay.reserve(podUID, size) }
 

@@ -357,8 +357,8 @@ func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.ObjectRe
 }
 
 // Save implements Snapshotter.
-func (d *Overlay) Save(ctx context.Context, a Attachment) (grant.Checkpoint, error) {
-	return d.workspaces.Save(ctx, a.Pod.UID, a.Copy)
+func (d *Overlay) Save(ctx context.Context, a Attachment, note string) (grant.Checkpoint, error) {
+	return d.workspaces.Save(ctx, a.Pod.UID, a.Copy, note)
 }
 
 // Resync implements Maintainer.

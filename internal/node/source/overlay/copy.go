@@ -246,7 +246,7 @@ func (c *Copy) maintain(ctx context.Context) error {
 		return nil
 	case c.previous.Exists(): // the copy was reset, and keeps its space for the next one
 		return nil
-	case rec.IsWorkspace() && !c.IsUnsaved(): // it is about to be removed, and its image may have moved
+	case rec.IsWorkspace() && !c.IsUnsaved(): // it is being rewound or removed, and may have no image
 		return nil
 	case !rec.Exists():
 		return c.discard(ctx)

@@ -11,6 +11,7 @@
 //	copy.json   the record, written last and removed first: without it, the directory is garbage
 //	granted     exists while the entry has been granted without a break since access to the base was checked
 //	unsaved     exists while the copy of a workspace may have changes that are stored nowhere else
+//	rewinding   replaces unsaved while that copy gets the content of a checkpoint
 //	index/      lets the next save of a workspace find what has changed
 //	disk.img    an ext4 image of the copy's size, allocated in full
 //	disk/       that image, mounted through a loop device; it holds upper/ and work/

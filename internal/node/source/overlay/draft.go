@@ -22,9 +22,10 @@ type Draft struct {
 	hasContent bool
 }
 
-// Content is what Draft.Restore puts into a copy.
+// Content is what Draft.Restore, Copy.Replace and Copy.Update put into a copy.
 type Content interface {
-	// Write fills the empty upper directory of a stack. It is called a second time if the content did not fit.
+	// Write fills the upper directory of a stack, which is empty except in an update. An empty one is tried a second time
+	// if the content did not fit.
 	Write(ctx context.Context, to layer.Stack) error
 	// Index describes the complete upper directory of a stack in dir, which is Layers.IndexDir.
 	Index(ctx context.Context, of layer.Stack, dir string)
@@ -91,12 +92,17 @@ func (d *Draft) Restore(ctx context.Context, content Content) error {
 	if err := d.populate(ctx, func() error { return d.writeAndMount(ctx, content) }); err != nil {
 		return err
 	}
-	upper, err := d.copy.openUpper()
+	return d.copy.indexAndSync(ctx, content)
+}
+
+// indexAndSync completes the writing of content.
+func (c *Copy) indexAndSync(ctx context.Context, content Content) error {
+	upper, err := c.openUpper()
 	if err != nil {
 		return err
 	}
 	defer upper.Close()
-	content.Index(ctx, layer.Stack{Upper: upper, Oversize: d.lower.Extra}, d.copy.makeIndexDir())
+	content.Index(ctx, layer.Stack{Upper: upper, Oversize: c.Record().Extra}, c.makeIndexDir())
 	return withFile(upper, syncFilesystem)
 }
 

@@ -122,16 +122,21 @@ func (c *Copy) discardChanges(ctx context.Context) error {
 	if err := c.removeRecord(); err != nil {
 		return err
 	}
-	if err := ignoreMissing(os.Remove(c.join(unsavedFile))); err != nil {
-		return fmt.Errorf("removing the copy's marker: %w", err)
+	if err := c.removeContentMarkers(); err != nil {
+		return err
 	}
 	c.publish(Record{})
-	c.endLifetime()
-	c.lifetime, c.endLifetime = context.WithCancel(context.Background())
+	c.endSnapshots()
 	if err := c.shutDownDisk(); err != nil {
 		return err
 	}
 	return c.unmountAll(ctx)
+}
+
+// endSnapshots cancels the snapshots that are reading the copy, whose content is about to go.
+func (c *Copy) endSnapshots() {
+	c.endLifetime()
+	c.lifetime, c.endLifetime = context.WithCancel(context.Background())
 }
 
 // shutDownDisk gives errors to a process that still has files open, instead of letting it write what is already lost.

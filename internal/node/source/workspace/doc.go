@@ -22,6 +22,9 @@
 //	Restoring    restore the checkpoint, or reuse a kept image; create the marker "unsaved"      open.go
 //	Open         the Pod writes; commit a checkpoint at each interval, and on request            save.go
 //	             prune the store while no requested or final save waits                          prune.go
+//	             carry out a pending drop of history in the same way                             requests.go
+//	Unmounting   the agent unmounts; make the copy read-only; commit a checkpoint; verify        rewind.go
+//	Rewinding    rename "unsaved" to "rewinding"; write the target; commit; rename it back       rewind.go
 //	Finalizing   make the copy read-only; commit the last checkpoint                             release.go
 //	Releasing    remove the marker "unsaved"; commit the release; delete the copy                release.go
 //
@@ -33,6 +36,14 @@
 // [Manager.Mount] runs the first two states in the goroutine of its caller. From then on the workspace has its own
 // goroutine (saver.go), which retries each step until it succeeds. It needs neither the Pod nor the API server.
 //
+// # A rewind
+//
+// The snapshot controller commits a rewind as pending, and every read of the newest record notices that. The Status then
+// asks the agent to unmount the copy, which it does or refuses. It mounts the copy again like any missing mount, and that
+// call of [Manager.Mount] runs the remaining steps. So the Pod's status reports their progress and their errors, and a
+// revocation cancels them. The rewind is committed last. If it fails or is canceled before, the copy gets the newest
+// checkpoint, which is the state that the Pod had.
+//
 // # If the store is damaged
 //
 // A restore that meets damage fails, unless the user has accepted the loss of those files. A copy that has its files
@@ -41,14 +52,16 @@
 //
 // # If the agent dies
 //
-// The state is not written down. The next agent derives it from three files in the copy's directory (see facts), and
+// The state is not written down. The next agent derives it from the files in the copy's directory (see facts), and
 // repeats that state's steps, which is always safe:
 //
-//	record   unsaved   granted   state
-//	no                           none: nothing was locked, or it has been released. Package overlay deletes the remains
-//	yes      no                  Releasing: no Pod has had the copy, or all of its changes are stored
-//	yes      yes       no        Finalizing
-//	yes      yes       yes       Open
+//	record   marker      granted   state
+//	no                             none: nothing was locked, or it has been released. Package overlay deletes the remains
+//	yes      none                  Releasing: no Pod has had the copy, or all of its changes are stored
+//	yes      unsaved     no        Finalizing
+//	yes      unsaved     yes       Open, and Unmounting again if a rewind is still pending
+//	yes      rewinding   no        Releasing: the snapshot controller completes a rewind that is still pending
+//	yes      rewinding   yes       Rewinding
 //
 // So if the agent dies between the commit of the final save and the release, nothing is lost, and the workspace stays
 // locked: its next Pod waits, and no timeout ends that. The next agent on the same node starts in Finalizing, finds that

@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"io/fs"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
@@ -20,7 +23,21 @@ var (
 	// once this one is released.
 	errStillRecovering = refuse(grant.CodeWorkspaceInUse, supersededMessage)
 	errStillWritable   = refuse(grant.CodeSaveFailed, "a process still has a file of the revoked workspace open for writing: close it")
+	// errRewindsFirst keeps content from a Pod that a pending rewind is about to replace. Its code makes the agent retry
+	// soon, and that attempt rewinds.
+	errRewindsFirst       = refuse(grant.CodeWorkspaceInUse, "the workspace is being rewound: wait")
+	errSaveWhileRewinding = refuse(grant.CodeSaveFailed, "the workspace is being rewound: request the save again once it is mounted")
 )
+
+// BusyError refuses a rewind, because a process uses the workspace.
+type BusyError struct {
+	// Reason names the process, if that is known.
+	Reason string
+}
+
+func (e *BusyError) Error() string {
+	return "the workspace cannot be unmounted: " + e.Reason + ". End that process or move it out of the workspace, and rewind again"
+}
 
 // refuse returns an error whose code and message go into the Pod's status unchanged.
 func refuse(code grant.Code, format string, args ...any) error {
@@ -55,6 +72,25 @@ func (m *Manager) explainSave(name string, err error) error {
 		return refuse(grant.CodeNoSpace, "neither the node's disk nor the shared volume has room for the save: free space on the shared volume")
 	}
 	return explainRecords(grant.CodeSaveFailed, name, err)
+}
+
+// explainRequest says why a rewind or a drop has failed, without the node's paths. reason applies unless err has its own.
+func (m *Manager) explainRequest(request int64, reason string, err error) Failure {
+	f := Failure{Request: request, Reason: reason, Message: err.Error()}
+	_, isBusy := errors.AsType[*BusyError](err)
+	refusal, isRefusal := errors.AsType[*grant.Refusal](overlay.ExplainDiskFull(err))
+	errno, isSystemError := errors.AsType[unix.Errno](err)
+	switch {
+	case isBusy:
+		f.Reason = records.ReasonBusy
+	case errors.Is(err, layer.ErrDamaged):
+		f.Reason = records.ReasonDamaged
+	case isRefusal:
+		f.Message = refusal.Message
+	case isSystemError:
+		f.Message = fmt.Sprintf("%v: try again, or see the log of the node agent on %s", errno, m.host.Node)
+	}
+	return f
 }
 
 // explainRecords gives the code to the errors of reading the records of the workspace with this name.

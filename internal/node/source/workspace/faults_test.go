@@ -174,6 +174,51 @@ func supersededPlot() plot {
 	}
 }
 
+// rewindingPlot has a rewind, a save on top of it, and a final save. The rewind may fail, but its result must be true.
+func rewindingPlot() plot {
+	return plot{
+		prepare: func(w *world) *life {
+			p, target := w.openForRewind()
+			w.requestRewind(target)
+			return &life{pod: p, acknowledged: []string{"kept"}}
+		},
+		live: func(l *life) {
+			l.retry("the start of the rewind", func() bool { return l.state() == workspace.Unmounting })
+			l.open()
+			l.mustHaveEitherState()
+			l.work("after")
+			l.suspend()
+		},
+		afterDeath: (*life).mustKeepTheRules,
+		atEnd: func(l *life) {
+			head := l.head()
+			if !head.Released || len(head.Takeovers) > 0 {
+				l.Fatalf("the head is %+v", head)
+			}
+			if !head.Rewind.HasSucceeded() {
+				l.mustResume(append(l.acknowledged, "present")...)
+				return
+			}
+			if !l.checkpointHas(head.Rewind.Previous.Number, "present") {
+				l.Fatalf("the state before the rewind is lost: the head is %+v", head)
+			}
+			l.mustResume(append(l.acknowledged, "target")...)
+		},
+	}
+}
+
+// mustHaveEitherState checks that the Pod of rewindingPlot, if it has the mount, has the state that the store says.
+func (l *life) mustHaveEitherState() {
+	l.Helper()
+	switch {
+	case !l.mounted:
+	case l.head().Rewind.HasSucceeded():
+		l.wantFiles("kept", "target")
+	default:
+		l.wantFiles("kept", "present")
+	}
+}
+
 // mishap is what happens at one step, and how the node goes on if the agent has died of it.
 type mishap struct {
 	strike  func(a *agent, run func() error) error
@@ -210,7 +255,8 @@ func mishaps() map[string]mishap {
 
 // Each step is one change of the node's disk, or one call on the store.
 func TestAFaultAtAnyStepLosesNoWriteAndLeavesNoLock(t *testing.T) {
-	for plotName, newPlot := range map[string]func() plot{"ordinary": ordinaryPlot, "pruning": pruningPlot, "superseded": supersededPlot} {
+	plots := map[string]func() plot{"ordinary": ordinaryPlot, "pruning": pruningPlot, "superseded": supersededPlot, "rewinding": rewindingPlot}
+	for plotName, newPlot := range plots {
 		for name, m := range mishaps() {
 			t.Run(plotName+": "+name, func(t *testing.T) {
 				t.Parallel()

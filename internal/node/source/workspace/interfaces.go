@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/store/layer"
@@ -36,6 +37,7 @@ type Copy interface {
 
 	Record() overlay.Record
 	IsUnsaved() bool
+	IsRewinding() bool
 	IsGranted() bool
 	ClearGranted() error
 	MakeReadOnly(ctx context.Context) error
@@ -48,6 +50,9 @@ type Copy interface {
 	IsMounted() bool
 	Remount(ctx context.Context, r overlay.Request) error
 	OpenForSave(ctx context.Context) (Layers, error)
+	MarkRewinding() error
+	Update(ctx context.Context, content overlay.Content) error
+	Replace(ctx context.Context, content overlay.Content) error
 	ClearUnsaved() error
 	KeepImage(ctx context.Context, version string)
 	Remove(ctx context.Context) error
@@ -90,6 +95,15 @@ type Store interface {
 	Compare(ctx context.Context, from Layers, digest string) (changed int64, err error)
 	// FreeBytes returns how much more the store can take.
 	FreeBytes(ctx context.Context, w Writer) (int64, error)
+	// CompleteRewind commits a checkpoint with the content of a rewind's target. It fails with records.ErrConflict if the
+	// writer has lost the lock, or that rewind has ended otherwise.
+	CompleteRewind(ctx context.Context, w Writer, request int64) error
+	// DropHistory carries out a pending drop, and returns the new head. The drop stays pending after an error, and while
+	// it would take the target of a pending rewind.
+	DropHistory(ctx context.Context, w Writer, request int64) (Head, error)
+	// FailRewind and FailDrop end a request unless it has ended, and return the new head.
+	FailRewind(ctx context.Context, w Writer, f Failure) (Head, error)
+	FailDrop(ctx context.Context, w Writer, f Failure) (Head, error)
 	// Release commits the release of the workspace and of the writer's recovered changes, where the writer has their
 	// lock. The writer can commit nothing afterwards. It can be repeated, and also succeeds if the workspace is purged.
 	Release(ctx context.Context, w Writer) error
@@ -159,6 +173,11 @@ type Head interface {
 	Parent() string
 	// NeedsBase reports whether the writer should store the Git base, because the store lacks it or has a damaged one.
 	NeedsBase() bool
+	// Requests returns what the record says of rewinds and drops. That of recovered changes has none.
+	Requests() Requests
+	// Change returns what turns an upper directory with one of the record's checkpoints into another. With the zero value
+	// for from, it fills an empty one. It requires the lock.
+	Change(from, to grant.Checkpoint, progress func(read, total int64)) Change
 	// IsSuperseded reports whether the writer has lost the lock. The caller must then save to Recovered instead.
 	IsSuperseded() bool
 	// Recovered reads the head of the changes that this writer has saved since it was superseded.
@@ -166,9 +185,36 @@ type Head interface {
 	// Save commits a checkpoint, and returns the new head. It fails with records.ErrConflict if the writer has lost the
 	// lock.
 	Save(ctx context.Context, from Layers, o SaveOptions) (Head, error)
+	// AddNote commits a checkpoint with the newest one's content and this note, unless the note is "" or that one has it
+	// already. Its errors are those of Save.
+	AddNote(ctx context.Context, note string) (Head, error)
 	// Prune drops old checkpoints and frees their space, if that is due, and returns the new head. It may be canceled
 	// every time, because a save makes the room that it needs.
 	Prune(ctx context.Context) (Head, error)
+}
+
+// Requests are the rewinds and drops of history that a record names, by their request numbers. 0 means none.
+type Requests struct {
+	// Rewind and Drop are pending. Target is the checkpoint that Rewind goes back to.
+	Rewind, Drop int64
+	Target       grant.Checkpoint
+	// EndedRewind has succeeded or failed.
+	EndedRewind int64
+	// Rewound describes the newest kept checkpoint that a rewind has added.
+	Rewound statusfile.Rewind
+}
+
+// Failure says why the rewind or the drop with this request number has failed. Reason is one of package records.
+type Failure struct {
+	Request         int64
+	Reason, Message string
+}
+
+// Change is the content of a rewind. Its errors wrap layer.ErrDamaged if the store is damaged.
+type Change interface {
+	overlay.Content
+	// Verify reads all that Write would read from the store.
+	Verify(ctx context.Context) error
 }
 
 // SaveOptions configures Head.Save.
@@ -177,5 +223,6 @@ type SaveOptions struct {
 	Changes int64
 	// ReadOnly is true if nothing can write to the copy. The save then needs no freeze, and no space on the node.
 	ReadOnly bool
+	Note     string
 	Progress func(written, total int64)
 }

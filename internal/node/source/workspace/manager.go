@@ -63,7 +63,7 @@ func NewManager(cfg Config) *Manager {
 	for _, c := range cfg.Disk.Workspaces() {
 		found := readFacts(c).event()
 		w := m.newWorkspace(c, c.Record())
-		w.granted = found == foundGranted
+		w.granted = found == foundGranted || found == foundRewinding
 		m.byName[w.name] = w
 		w.move(found)
 	}
@@ -75,7 +75,7 @@ func NewManager(cfg Config) *Manager {
 func (m *Manager) Start(lifetime context.Context, host Host) {
 	m.lifetime, m.host = lifetime, host
 	for _, w := range m.all() {
-		if w.currentState() != Releasing {
+		if w.currentState().hasContent() {
 			w.reportUnsaved() // until its first save has looked
 		}
 		// The first step is due at once: the Pod may have ended, which the agent does not learn without the API server.

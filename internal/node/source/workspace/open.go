@@ -21,8 +21,9 @@ type Request struct {
 // errStartAgain means that an attempt to mount has released and removed the entry's earlier copy.
 var errStartAgain = errors.New("the earlier copy has been released")
 
-// Mount returns a mount of the workspace. If the entry still has a copy with unsaved changes, it takes that one back.
-// Otherwise it opens the workspace. An error with a code of its own is a *grant.Refusal.
+// Mount returns a mount of the workspace. If the entry still has a copy with unsaved changes, it takes that one back,
+// and first carries out a rewind that it was unmounted for. Otherwise it opens the workspace. An error with a code
+// of its own is a *grant.Refusal.
 //
 // The caller must cancel ctx before it calls Retain without the request's key.
 func (m *Manager) Mount(ctx context.Context, r Request) (overlay.Mount, error) {
@@ -36,7 +37,11 @@ func (m *Manager) Mount(ctx context.Context, r Request) (overlay.Mount, error) {
 
 func (m *Manager) tryMount(ctx context.Context, r Request) (overlay.Mount, error) {
 	// A final save holds the copy's lock, and may hang on the store. This interrupts it.
-	if _, err := m.takeBack(ctx, r); err != nil {
+	w, err := m.takeBack(ctx, r)
+	if err == nil && w != nil {
+		err = w.rewindIfDue(ctx)
+	}
+	if err != nil {
 		return overlay.Mount{}, err
 	}
 	c, err := m.cfg.Disk.Acquire(ctx, r.Request)
@@ -44,8 +49,9 @@ func (m *Manager) tryMount(ctx context.Context, r Request) (overlay.Mount, error
 		return overlay.Mount{}, err
 	}
 	defer c.Unlock()
-	// Workspaces are added, moved to Releasing and removed only with the copy's lock, so this result lasts.
-	w, err := m.takeBack(ctx, r)
+	// Until ctx is canceled, workspaces are added, moved to Releasing and removed only with the copy's lock, so this result
+	// lasts.
+	w, err = m.takeBack(ctx, r)
 	if err != nil {
 		return overlay.Mount{}, err
 	}
@@ -54,6 +60,8 @@ func (m *Manager) tryMount(ctx context.Context, r Request) (overlay.Mount, error
 		err = m.open(ctx, c, r)
 	case w.currentState() == Releasing:
 		err = w.makeWay(ctx)
+	case w.currentState() == Rewinding: // another call has just begun that
+		err = errRewindsFirst
 	default:
 		err = w.remount(ctx, r)
 	}
@@ -123,7 +131,8 @@ func (m *Manager) open(ctx context.Context, c Copy, r Request) (err error) {
 			err = errors.Join(err, abortErr)
 		}
 	}()
-	if err := w.lockAndRestore(ctx, r, rec); err != nil {
+	head, err := w.lockAndRestore(ctx, r, rec)
+	if err != nil {
 		return err
 	}
 	if err := c.MarkUnsaved(); err != nil {
@@ -133,7 +142,11 @@ func (m *Manager) open(ctx context.Context, c Copy, r Request) (err error) {
 	opened = true
 	w.followPod() // the entry may have been revoked meanwhile
 	w.startSaver(m.host.Clock.Now())
+	w.noteRequests(head)
 	w.wakeSaver() // to heal and prune the store
+	if w.currentState() == Unmounting {
+		return errRewindsFirst
+	}
 	return nil
 }
 
@@ -157,31 +170,32 @@ func (w *workspace) followPod() {
 }
 
 // lockAndRestore writes the copy's record before it commits the lock, so that no crash leaves a lock that the node does
-// not know of. The lock precedes the restore, so that no other writer deletes the checkpoint meanwhile.
-func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.Record) error {
+// not know of. The lock precedes the restore, so that no other writer deletes the checkpoint meanwhile. It returns the record
+// of the lock.
+func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.Record) (Head, error) {
 	m, name := w.manager, rec.Workspace().Name
 	options := OpenOptions{Takeover: r.Takeover, MinRecord: r.MinRecord, Kept: m.keptCheckpoint(rec)}
 	offer, err := m.cfg.Store.Offer(ctx, m.writerOf(rec), options)
 	if err != nil {
-		return explainOpen(name, err)
+		return nil, explainOpen(name, err)
 	}
 	checkpoint := offer.Checkpoint()
 	if stored := offer.Base(); stored != (grant.Base{}) {
 		if !stored.SameContent(rec.Base) {
-			return refuse(grant.CodeWorkspaceRefused, "the workspace %s has the base %s, not %s: give the mount that base", name, stored, rec.Base)
+			return nil, refuse(grant.CodeWorkspaceRefused, "the workspace %s has the base %s, not %s: give the mount that base", name, stored, rec.Base)
 		}
 		rec.Base.Depth = stored.Depth // the Git objects in the checkpoint rely on that history
 	}
 	rec.Loss = offer.Loss()
 	draft, err := w.copy.Prepare(ctx, r.Request, rec, checkpoint.Digest)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer draft.Close()
 
 	head, err := offer.Lock(ctx, w.copy.Record().Base)
 	if err != nil {
-		return explainOpen(name, err)
+		return nil, explainOpen(name, err)
 	}
 	w.move(locked)
 	w.noteRecord(head.Number(), checkpoint.Digest)
@@ -194,13 +208,13 @@ func (w *workspace) lockAndRestore(ctx context.Context, r Request, rec overlay.R
 		m.count(&m.counts.Restores, err)
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if head, err := offer.MarkResumed(ctx); err == nil { // otherwise the next writer reports the loss too
-		w.noteRecord(head.Number(), checkpoint.Digest)
+	if marked, err := offer.MarkResumed(ctx); err == nil { // otherwise the next writer reports the loss too
+		w.noteRecord(marked.Number(), checkpoint.Digest)
 	}
 	w.audit(audit.OpenWorkspace, checkpoint.Digest, "")
-	return nil
+	return head, nil
 }
 
 // restore fills the copy's empty image with the offered checkpoint, and mounts it.

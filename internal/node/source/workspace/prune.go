@@ -2,7 +2,7 @@ package workspace
 
 import "context"
 
-// waitAheadOfPrunes is waitForOtherSaves for a requested save. It ends a running prune, and lets no other start.
+// waitAheadOfPrunes is waitForOtherSaves for a requested save or a rewind. It ends a running prune, and lets no other start.
 func (w *workspace) waitAheadOfPrunes(ctx context.Context) (endTurn func(), err error) {
 	m := w.manager
 	m.mu.Lock()
@@ -44,9 +44,14 @@ func (w *workspace) pruneIfIdle(ctx context.Context) {
 	}
 }
 
+// waitForOtherPrunes admits one prune of the Pod at a time, which limits their memory. They have their own queue, so that
+// they delay no save.
+func (w *workspace) waitForOtherPrunes(ctx context.Context) (endTurn func(), err error) {
+	return w.manager.turns.Wait(ctx, "prune/"+w.pod.UID)
+}
+
 func (w *workspace) prune(ctx context.Context) error {
-	// One prune of a Pod at a time limits their memory. They have their own queue, so that they delay no save.
-	endTurn, err := w.manager.turns.Wait(ctx, "prune/"+w.pod.UID)
+	endTurn, err := w.waitForOtherPrunes(ctx)
 	if err != nil {
 		return err
 	}

@@ -58,7 +58,7 @@ func (w *workspace) finalize(ctx context.Context) error {
 		return err
 	}
 	defer layers.Close()
-	checkpoint, err := w.save(ctx, layers, kind)
+	checkpoint, err := w.save(ctx, layers, kind, "")
 	switch {
 	case errors.Is(err, records.ErrPurged):
 		w.discard()

@@ -23,9 +23,9 @@ const (
 	finalSave
 )
 
-// Save saves the workspace whose copy has this ID, and returns its newest checkpoint. The changes of a superseded copy
-// are stored as recovered, but Save then returns an error.
-func (m *Manager) Save(ctx context.Context, podUID, copyID string) (grant.Checkpoint, error) {
+// Save saves the workspace whose copy has this ID, and returns its newest checkpoint, which has the note unless that is
+// "". The changes of a superseded copy are stored as recovered, but Save then returns an error.
+func (m *Manager) Save(ctx context.Context, podUID, copyID, note string) (grant.Checkpoint, error) {
 	w := m.find(podUID, copyID)
 	if w == nil {
 		return grant.Checkpoint{}, refuse(grant.CodeSaveFailed, "the mount is not a workspace")
@@ -35,12 +35,17 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID string) (grant.Checkp
 		return grant.Checkpoint{}, err
 	}
 	defer endTurn()
-	// Only the saver leads from these states to Releasing, and it needs the turn for that.
-	state := w.currentState()
-	if hasContent := state.servesPod() || state.needsFinalSave(); !hasContent {
+	// A copy loses its content only in a step that has the turn.
+	switch state := w.currentState(); {
+	case state == Rewinding:
+		return grant.Checkpoint{}, errSaveWhileRewinding
+	case !state.hasContent():
 		return grant.Checkpoint{}, overlay.ErrDiscarded
 	}
-	checkpoint, err := w.saveWhileWritable(ctx, requestedSave)
+	checkpoint, err := w.saveWhileWritable(ctx, requestedSave, note)
+	if pending, _ := w.currentRequests(); pending.Drop != 0 { // this save may have interrupted it
+		w.wakeSaver()
+	}
 	if err := w.report(ctx, err); err != nil {
 		return grant.Checkpoint{}, err
 	}
@@ -58,13 +63,15 @@ func (m *Manager) Save(ctx context.Context, podUID, copyID string) (grant.Checkp
 
 // saveWhileWritable saves a copy that the Pod may be using. It holds the copy's lock only while it opens the layers, so
 // that a store that hangs delays no remount. It requires the workspace's turn.
-func (w *workspace) saveWhileWritable(ctx context.Context, kind saveKind) (grant.Checkpoint, error) {
+func (w *workspace) saveWhileWritable(ctx context.Context, kind saveKind, note string) (grant.Checkpoint, error) {
+	endSaving := w.noteSaving()
+	defer endSaving()
 	layers, err := w.openLayers(ctx)
 	if err != nil {
 		return grant.Checkpoint{}, err
 	}
 	defer layers.Close()
-	return w.save(ctx, layers, kind)
+	return w.save(ctx, layers, kind, note)
 }
 
 func (w *workspace) openLayers(ctx context.Context) (Layers, error) {
@@ -77,7 +84,7 @@ func (w *workspace) openLayers(ctx context.Context) (Layers, error) {
 
 // save commits what has changed since the store's newest checkpoint, and returns the newest checkpoint afterwards. It
 // requires the workspace's turn.
-func (w *workspace) save(ctx context.Context, layers Layers, kind saveKind) (grant.Checkpoint, error) {
+func (w *workspace) save(ctx context.Context, layers Layers, kind saveKind, note string) (grant.Checkpoint, error) {
 	endTurn, err := w.waitForPod(ctx)
 	if err != nil {
 		return grant.Checkpoint{}, err
@@ -95,7 +102,7 @@ func (w *workspace) save(ctx context.Context, layers Layers, kind saveKind) (gra
 	switch {
 	case unchanged && headErr == nil:
 		w.markSaved()
-		return head.Checkpoint(), nil
+		return w.addNote(ctx, head, note)
 	case unchanged && kind == periodicSave:
 		w.markSaved()
 		return grant.Checkpoint{}, nil
@@ -110,7 +117,7 @@ func (w *workspace) save(ctx context.Context, layers Layers, kind saveKind) (gra
 	if w.isStillFull(ctx, changed) {
 		return grant.Checkpoint{}, storage.ErrFull
 	}
-	o := SaveOptions{Changes: changed, ReadOnly: kind == finalSave, Progress: w.reportProgress(grant.Progress{})}
+	o := SaveOptions{Changes: changed, ReadOnly: kind == finalSave, Note: note, Progress: w.reportProgress(grant.Progress{})}
 	checkpoint, err := w.commit(ctx, head, layers, o)
 	w.lastFull = fullStore{}
 	if errors.Is(err, storage.ErrFull) {
@@ -149,6 +156,23 @@ func (w *workspace) commit(ctx context.Context, head Head, layers Layers, o Save
 	if err != nil {
 		return grant.Checkpoint{}, err
 	}
+	return w.noteSave(head), nil
+}
+
+// addNote gives the unchanged content of head a checkpoint with the note, if it needs one, and returns the newest.
+func (w *workspace) addNote(ctx context.Context, head Head, note string) (grant.Checkpoint, error) {
+	next, err := head.AddNote(ctx, note)
+	if err != nil {
+		return grant.Checkpoint{}, err
+	}
+	if next.Number() == head.Number() {
+		return head.Checkpoint(), nil
+	}
+	return w.noteSave(next), nil
+}
+
+// noteSave follows the commit of a checkpoint, and returns that.
+func (w *workspace) noteSave(head Head) grant.Checkpoint {
 	w.mayNeedPrune = true
 	checkpoint := head.Checkpoint()
 	var code grant.Code
@@ -159,10 +183,12 @@ func (w *workspace) commit(ctx context.Context, head Head, layers Layers, o Save
 	w.noteRecord(head.Number(), checkpoint.Digest)
 	w.markSaved()
 	w.manager.count(&w.manager.counts.Saves, nil)
-	return checkpoint, nil
+	w.noteRequests(head)
+	return checkpoint
 }
 
-// readHead returns the record on top of which the copy's next save goes. This is where a takeover is noticed.
+// readHead returns the record on top of which the copy's next save goes. This is where a takeover and a
+// pending request are noticed.
 func (w *workspace) readHead(ctx context.Context) (Head, error) {
 	head, err := w.manager.cfg.Store.Head(ctx, w.writer())
 	if err != nil {
@@ -178,5 +204,6 @@ func (w *workspace) readHead(ctx context.Context) (Head, error) {
 	}
 	w.noteRecord(head.Number(), head.Parent())
 	w.noteBase(head)
+	w.noteRequests(head)
 	return head, nil
 }

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// checkInterval is how often the saver looks for a takeover, if no save is due sooner.
+	// checkInterval is how often the saver looks for a takeover or a pending request, if no save is due sooner.
 	checkInterval = 30 * time.Second
 	// The delay before the retry of a failed step doubles from minBackoff to maxBackoff.
 	minBackoff, maxBackoff = time.Second, 30 * time.Second
@@ -99,11 +99,14 @@ func (w *workspace) step(ctx context.Context, whileOpen task) error {
 	if !w.currentState().servesPod() {
 		return w.finish(ctx)
 	}
+	w.commitFailedRewind(ctx)
 	if whileOpen == savePeriodically || w.mustSaveAtOnce(ctx) {
-		_, err = w.saveWhileWritable(ctx, periodicSave)
-		if err := w.report(ctx, err); err != nil {
-			return err
-		}
+		_, err = w.saveWhileWritable(ctx, periodicSave, "")
+		err = w.report(ctx, err)
+	}
+	w.dropHistoryIfIdle(ctx) // also after a failed save, which may need the space
+	if err != nil {
+		return err
 	}
 	w.pruneIfIdle(ctx)
 	return nil
@@ -114,7 +117,7 @@ func (w *workspace) mustSaveAtOnce(ctx context.Context) bool {
 	before := w.currentState()
 	parent := w.currentParent()
 	_, _ = w.readHead(ctx) // the next save reports an error
-	justSuperseded := before == Open && w.currentState() == Superseded
+	justSuperseded := before != Superseded && w.currentState() == Superseded
 	storeLostCheckpoint := w.currentParent() != parent // through damage, or the restore of a backup
 	return justSuperseded || storeLostCheckpoint
 }

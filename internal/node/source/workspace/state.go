@@ -14,6 +14,11 @@ const (
 	Restoring State = "Restoring"
 	// Open means that a Pod can write to the copy: it is granted, or a process still holds its revoked mount.
 	Open State = "Open"
+	// Unmounting is like Open, but a rewind is pending. The agent unmounts the copy, whose present state is then saved.
+	Unmounting State = "Unmounting"
+	// Rewinding means that the store has the present state, and that the copy is getting other content. No Pod can see it,
+	// and it is never saved.
+	Rewinding State = "Rewinding"
 	// Finalizing means that the Pod has let go of the copy, whose last changes are being saved.
 	Finalizing State = "Finalizing"
 	// Superseded is like Open, but another writer has taken the lock. The copy is made read-only, is never mounted again,
@@ -34,9 +39,10 @@ const (
 	// The agent asks for a workspace that has no copy here.
 	requested event = "mount"
 	// A new agent finds a copy; see facts.
-	foundGranted event = "restart, unsaved and granted"
-	foundRevoked event = "restart, unsaved and revoked"
-	foundSaved   event = "restart, nothing unsaved"
+	foundGranted   event = "restart, unsaved and granted"
+	foundRevoked   event = "restart, unsaved and revoked"
+	foundSaved     event = "restart, nothing unsaved"
+	foundRewinding event = "restart, rewinding and granted"
 
 	locked   event = "lock committed"
 	restored event = "content restored"
@@ -50,6 +56,13 @@ const (
 	takenBack event = "Pod takes it back"
 	// takenOver means that the store's newest record names another writer.
 	takenOver event = "taken over"
+
+	// rewindPending means that the store's newest record has a pending rewind. rewindEnded means that the agent has
+	// refused it, that it has failed, or that the snapshot controller has ended it.
+	rewindPending event = "rewind pending"
+	rewindEnded   event = "rewind refused or canceled"
+	// presentSaved is like saved, and the rewind's target is intact too.
+	presentSaved event = "present state saved"
 
 	// saved means that the copy is read-only, and that the store has all of its changes.
 	saved event = "final save committed"
@@ -71,6 +84,7 @@ func transitions() []transition {
 		{absent, requested, Opening},
 		{absent, foundGranted, Open},
 		{absent, foundRevoked, Finalizing},
+		{absent, foundRewinding, Rewinding},
 		{absent, foundSaved, Releasing},
 
 		{Opening, locked, Restoring},
@@ -82,6 +96,18 @@ func transitions() []transition {
 
 		{Open, letGo, Finalizing},
 		{Open, takenOver, Superseded},
+		{Open, rewindPending, Unmounting},
+
+		{Unmounting, presentSaved, Rewinding},
+		{Unmounting, rewindEnded, Open},
+		{Unmounting, letGo, Finalizing},
+		{Unmounting, takenOver, Superseded},
+
+		{Rewinding, restored, Open},
+		{Rewinding, letGo, Releasing},
+		{Rewinding, takenOver, Releasing},
+		{Rewinding, purged, Releasing},
+		{Rewinding, failed, Releasing},
 
 		{Finalizing, takenBack, Open},
 		{Finalizing, takenOver, Recovering},
@@ -109,10 +135,13 @@ func (s State) next(e event) (State, bool) {
 }
 
 // servesPod reports whether a Pod may be using the copy, so that it is saved periodically.
-func (s State) servesPod() bool { return s == Open || s == Superseded }
+func (s State) servesPod() bool { return s == Open || s == Unmounting || s == Superseded }
 
 // needsFinalSave reports whether the Pod has let go of a copy that may have unsaved changes.
 func (s State) needsFinalSave() bool { return s == Finalizing || s == Recovering }
+
+// hasContent reports whether the copy can be saved.
+func (s State) hasContent() bool { return s.servesPod() || s.needsFinalSave() }
 
 // facts are all that survives the agent, besides the copy's record and what the store has.
 //
@@ -122,24 +151,31 @@ type facts struct {
 	// unsaved is synced before the Pod's first mount. Its removal follows the commit of the final save, and is synced
 	// before the release. So it exists whenever the copy can have a change that the store lacks.
 	unsaved bool
+	// rewinding replaces unsaved after the commit of a rewind's save, and before the copy's content changes. unsaved
+	// replaces it again once the new content is synced. So a copy with incomplete content is never saved.
+	rewinding bool
 	// granted is written at each mount, and removed when the Pod no longer wants the copy. It lets the next agent make the
 	// final save without an API server. It is not synced, because neither error loses data: if it has wrongly survived,
 	// the release waits for the next reconcile, and if it is wrongly missing, the Pod takes the copy back or opens a new one.
 	granted bool
 }
 
-func readFacts(c Copy) facts { return facts{unsaved: c.IsUnsaved(), granted: c.IsGranted()} }
+func readFacts(c Copy) facts {
+	return facts{unsaved: c.IsUnsaved(), rewinding: c.IsRewinding(), granted: c.IsGranted()}
+}
 
 // event returns the event with which a new agent adopts the copy. A takeover leaves no trace on the node: the copy's
 // first save, which starts at once, finds it in the store.
 func (f facts) event() event {
 	switch {
-	case !f.unsaved:
-		return foundSaved
-	case !f.granted:
+	case f.unsaved && f.granted:
+		return foundGranted
+	case f.unsaved:
 		return foundRevoked
+	case f.rewinding && f.granted:
+		return foundRewinding
 	}
-	return foundGranted
+	return foundSaved
 }
 
 // tryLocked makes the transition for an event, and reports whether the table has one. It is for events that can
@@ -158,6 +194,8 @@ func (w *workspace) tryLocked(e event) bool {
 		w.wakeSaver()
 	case takenBack:
 		w.interruptFinalSave()
+	case rewindPending:
+		w.notifyLocked()
 	case takenOver:
 		w.wasTakenOver = true
 		w.notifyLocked()

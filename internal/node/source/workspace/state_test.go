@@ -53,6 +53,23 @@ func stories() map[string]func(*world) {
 		"a new agent keeps a granted copy open":                       restartWhileOpen,
 		"a new agent keeps a revoked copy that is still held":         restartWhileHeld,
 		"a new agent releases after the commit of the final save":     restartBetweenCommitAndRelease,
+		"a requested save has a checkpoint, and its note":             savesWithNotes,
+		"a rewind is undone by another, in place":                     rewindAndUndo,
+		"a refused rewind is recorded, and not repeated":              refusedRewind,
+		"a file that is open for writing fails a rewind":              rewindOfAWritableCopy,
+		"a rewind can be canceled until its commit":                   canceledRewind,
+		"a damaged target leaves the copy as it is":                   rewindToADamagedTarget,
+		"a full store fails a rewind, and leaves the Pod its state":   rewindOnAFullStore,
+		"a target that does not fit leaves the Pod its state":         rewindToATargetThatDoesNotFit,
+		"a revocation leaves a rewind to the controller":              revokedDuringARewind,
+		"a takeover during a rewind loses nothing":                    takeoverDuringARewind,
+		"a purge during a rewind removes the copy":                    purgeDuringARewind,
+		"a new agent completes a rewind, and keeps the lock":          restartDuringARewind,
+		"a new agent reports the damage that a rewind meets":          damageAfterARestartDuringARewind,
+		"no Pod sees what a pending rewind replaces":                  openWithAPendingRewind,
+		"an offer from before a rewind conflicts":                     offerFromBeforeARewind,
+		"a kept image serves a rewind to its content":                 keptImageAndRewinds,
+		"the writer drops history, but not before its saves":          writerDropsHistory,
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/contract/statusfile"
 )
 
 // progressInterval is the minimum time before and between the reports of a restore or a save.
@@ -21,6 +22,11 @@ type Status struct {
 	Progress     grant.Progress
 	// Err is why the last save or release failed, or else that the copy is superseded, or why its base is not stored.
 	Err error
+	// AwaitsUnmount is true if the agent must unmount the copy and mount it again, or call Manager.RefuseRewind.
+	AwaitsUnmount bool
+	// EndedRewind and Rewound are those of the last Requests that had any.
+	EndedRewind int64
+	Rewound     statusfile.Rewind
 }
 
 // Status returns the status of the workspace whose copy has this ID, or the zero value if there is none.
@@ -30,6 +36,7 @@ func (m *Manager) Status(podUID, copyID string) Status {
 		return Status{}
 	}
 	status := w.currentStatus()
+	status.AwaitsUnmount = w.awaitsUnmount()
 	if status.Err == nil {
 		status.Err = w.checkTakeover()
 	}
@@ -37,6 +44,29 @@ func (m *Manager) Status(podUID, copyID string) Status {
 		status.Err = w.currentBase().err
 	}
 	return status
+}
+
+// awaitsUnmount is false during a save, because the Pod would be without its mount until that has ended.
+func (w *workspace) awaitsUnmount() bool {
+	w.manager.mu.Lock()
+	defer w.manager.mu.Unlock()
+	return w.state == Unmounting && !w.isSaving
+}
+
+// noteSaving records that a save of the writable copy runs, until the returned function is called.
+func (w *workspace) noteSaving() (done func()) {
+	m := w.manager
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	w.isSaving = true
+	return func() {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		w.isSaving = false
+		if w.state == Unmounting {
+			w.notifyLocked()
+		}
+	}
 }
 
 // Check returns a *grant.Refusal if the copy with this ID is a workspace that has been taken over.
@@ -79,7 +109,8 @@ func (s Status) equal(other Status) bool {
 	if s.Err != nil || other.Err != nil {
 		return false
 	}
-	return s.Record == other.Record && s.UnsavedSince.Equal(other.UnsavedSince) && s.Progress == other.Progress
+	sameRewind := s.EndedRewind == other.EndedRewind && s.Rewound == other.Rewound
+	return sameRewind && s.Record == other.Record && s.UnsavedSince.Equal(other.UnsavedSince) && s.Progress == other.Progress
 }
 
 func (w *workspace) notifyLocked() { w.manager.host.Enqueue(w.pod.UID) }

@@ -144,23 +144,25 @@ func (w *world) makePruneDue() { w.must(w.inStore(workspaceRef).MakePruneDue(w.C
 
 func (w *world) isPruned() bool { return w.head().Pruned.Packs > 0 }
 
+// hangNextCommit lets the agent's next commit hang until it is canceled.
+func (n *node) hangNextCommit() {
+	n.inject(func(ctx context.Context, _ string, run func() error) error {
+		partials, _ := filepath.Glob(n.storeDir() + "/records/*.partial")
+		if len(partials) == 0 {
+			return run()
+		}
+		n.agent.fault.Store(nil)
+		<-ctx.Done()
+		return ctx.Err()
+	})
+}
+
 func hungPruneDelaysNothing(w *world) {
 	w.openWith("work").revoke()
 	w.makePruneDue()
 	p := w.newNode().newPod("pod")
 	// Only a prune commits between the lock and the next save.
-	hangNextCommit := func() {
-		p.inject(func(ctx context.Context, _ string, run func() error) error {
-			partials, _ := filepath.Glob(w.storeDir() + "/records/*.partial")
-			if len(partials) == 0 {
-				return run()
-			}
-			p.agent.fault.Store(nil)
-			<-ctx.Done()
-			return ctx.Err()
-		})
-	}
-	p.before("create unsaved", hangNextCommit)
+	p.before("create unsaved", p.hangNextCommit)
 	p.mustMount()
 	if p.agent.fault.Load() != nil || w.isPruned() {
 		w.Fatalf("no prune hangs; the head is %+v", w.head())
@@ -172,7 +174,7 @@ func hungPruneDelaysNothing(w *world) {
 
 	p.revoke()
 	w.makePruneDue()
-	p.before("create unsaved", hangNextCommit)
+	p.before("create unsaved", p.hangNextCommit)
 	p.mustMount()
 	p.mustWrite("final")
 	p.revoke()

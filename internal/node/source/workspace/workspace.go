@@ -38,15 +38,24 @@ type workspace struct {
 
 	// parent is the digest of the last checkpoint that is known to be committed, or "".
 	parent string
+	// isSaving is true during a periodic or requested save.
+	isSaving bool
 	// pauseBackoff is the zero value unless a save has exceeded the limit on its pause since the last that succeeded.
 	pauseBackoff pauseBackoff
 	// wasTakenOver is true from Superseded or Recovering on, and so also in the Releasing that follows.
 	wasTakenOver bool
 	// interruptFinalSave cancels the final save, if one is running.
 	interruptFinalSave context.CancelFunc
-	// requests counts the requested saves that wait for their turn. interruptPrune cancels the prune, if one is running.
+	// requests counts the requested saves that wait for their turn. interruptPrune cancels the prune or the
+	// drop of history, if one is running.
 	requests       int
 	interruptPrune context.CancelFunc
+	// pending is from the last record that was read, and announced is the last argument of Manager.Announce.
+	pending   Requests
+	announced int64
+	// failedRewind is a rewind that the node has given up, while the store still has it as pending. It is not started
+	// again, so a store that is too full for that commit cannot keep the Pod from its mount.
+	failedRewind Failure
 
 	// The workspace's turn guards the fields below, once its saver runs.
 
@@ -55,10 +64,12 @@ type workspace struct {
 	// lastFull is the zero value unless the last commit has failed because the store was full.
 	lastFull fullStore
 
-	// The copy's lock guards the field below.
+	// The copy's lock guards the fields below.
 
 	// imageVersion is the digest of the final save, until the image has been offered to the node's cache.
 	imageVersion string
+	// content is the checkpoint that the copy equals while Rewinding, or the zero value if that is not known.
+	content grant.Checkpoint
 }
 
 func (m *Manager) newWorkspace(c Copy, rec overlay.Record) *workspace {

@@ -142,7 +142,17 @@ func (w *world) head() records.Record {
 // hasStored reports whether the newest checkpoint has a file. With a writer's ID, it looks at its recovered changes.
 func (w *world) hasStored(recovered, name string) bool {
 	w.Helper()
-	opened, err := checkpoints.Open(w.Context(), checkpoints.Ref{Series: w.series(), Recovered: recovered})
+	return w.has(checkpoints.Ref{Series: w.series(), Recovered: recovered}, name)
+}
+
+func (w *world) checkpointHas(number int64, name string) bool {
+	w.Helper()
+	return w.has(checkpoints.Ref{Series: w.series(), Number: number}, name)
+}
+
+func (w *world) has(ref checkpoints.Ref, name string) bool {
+	w.Helper()
+	opened, err := checkpoints.Open(w.Context(), ref)
 	if errors.Is(err, checkpoints.ErrNoCheckpoint) || errors.Is(err, fs.ErrNotExist) {
 		return false
 	}
@@ -373,7 +383,7 @@ func (p *pod) mustWrite(names ...string) {
 
 func (p *pod) save() error {
 	defer synctest.Wait()
-	_, err := p.agent.Save(p.agent.lifetime, p.request.Pod.UID, p.copyID)
+	_, err := p.agent.Save(p.agent.lifetime, p.request.Pod.UID, p.copyID, "")
 	return err
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
@@ -66,6 +67,22 @@ func (d Dir) MakePruneDue(ctx context.Context) error {
 		return nil
 	})
 	return err
+}
+
+// RequestRewind makes the next rewind pending, to the checkpoint with this number, and returns the head.
+func (d Dir) RequestRewind(ctx context.Context, target int64) (records.Record, error) {
+	return d.Series().Update(ctx, func(r *records.Record) error { return r.RequestRewind(r.Rewind.Request+1, target, pack.Digest{}) })
+}
+
+// CancelRewind ends the pending rewind, if there is one.
+func (d Dir) CancelRewind(ctx context.Context) error {
+	_, err := d.Series().Update(ctx, func(r *records.Record) error { return r.FailRewind(r.Rewind.Request, "RequestCanceled", "") })
+	return err
+}
+
+// RequestDrop makes the next drop pending, of all checkpoints but the newest, and returns the head.
+func (d Dir) RequestDrop(ctx context.Context) (records.Record, error) {
+	return d.Series().Update(ctx, func(r *records.Record) error { return r.RequestDrop(r.Drop.Request+1, 0, pack.Digest{}) })
 }
 
 // Retain marks the directory as that of a deleted object.

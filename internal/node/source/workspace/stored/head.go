@@ -46,6 +46,13 @@ func (h head) Save(ctx context.Context, from workspace.Layers, o workspace.SaveO
 	return h, err
 }
 
+func (h head) AddNote(ctx context.Context, note string) (workspace.Head, error) {
+	if !h.record.NeedsNote(note) {
+		return h, nil
+	}
+	return h.store.update(ctx, h.writer, func(r *records.Record) error { return r.AddNote(note) })
+}
+
 func (h head) Prune(ctx context.Context) (_ workspace.Head, err error) {
 	h.record, err = h.store.lockHolder(h.writer).Prune(ctx, h.record)
 	return h, err
@@ -53,7 +60,7 @@ func (h head) Prune(ctx context.Context) (_ workspace.Head, err error) {
 
 // save commits a checkpoint to the series of h.record, which to has the lock of.
 func (h head) save(ctx context.Context, to checkpoints.Writer, from workspace.Layers, o workspace.SaveOptions) (records.Record, error) {
-	saved, err := to.Save(ctx, h.record, checkpoints.SaveOptions{Final: o.ReadOnly}, func(sink pack.Sink, parent pack.Digest) (records.Checkpoint, error) {
+	saved, err := to.Save(ctx, h.record, checkpoints.SaveOptions{Final: o.ReadOnly, Note: o.Note}, func(sink pack.Sink, parent pack.Digest) (records.Checkpoint, error) {
 		return h.write(ctx, sink, parent, from, o)
 	})
 	switch {
@@ -104,6 +111,30 @@ func (h head) write(ctx context.Context, to pack.Sink, parent pack.Digest, from 
 	return checkpoint, err
 }
 
+// ref names the checkpoint with this number, as h.record has it.
+func (h head) ref(number int64) checkpoints.Ref {
+	return checkpoints.Ref{Series: h.store.series(h.writer), Number: number, Head: &h.record}
+}
+
+func (h head) openCheckpoint(ctx context.Context, number int64) (*checkpoints.Opened, error) {
+	return checkpoints.Open(ctx, h.ref(number))
+}
+
+func (h head) restoreOptions(progress func(read, total int64)) layer.RestoreOptions {
+	return layer.RestoreOptions{Owner: h.writer.Owner, SetID: true, Progress: progress}
+}
+
+// writeIndex describes an upper directory that has just got the checkpoint with this number. It ignores errors, because
+// the next save reads all files if it has no index.
+func (h head) writeIndex(ctx context.Context, number int64, of layer.Stack, dir string) {
+	opened, err := h.openCheckpoint(ctx, number)
+	if err != nil {
+		return
+	}
+	defer opened.Close()
+	_ = layer.WriteIndex(ctx, h.store.withMemoryLimits(of), dir, opened.Changes)
+}
+
 // recoveredHead implements workspace.Head for the changes that a superseded writer saves. Its record is the zero value
 // before the first of them.
 type recoveredHead struct {
@@ -142,6 +173,9 @@ func (h recoveredHead) IsSuperseded() bool { return true }
 func (h recoveredHead) NeedsBase() bool { return false }
 
 func (h recoveredHead) Recovered(context.Context) (workspace.Head, error) { return h, nil }
+
+// AddNote adds nothing, because recovered changes keep only one checkpoint.
+func (h recoveredHead) AddNote(context.Context, string) (workspace.Head, error) { return h, nil }
 
 func (h recoveredHead) Parent() string {
 	if !h.record.Newest().Exists() {

@@ -9,7 +9,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
-	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
@@ -128,12 +127,6 @@ func (o *offer) MarkResumed(ctx context.Context) (workspace.Head, error) {
 	return o.head, nil
 }
 
-// openCheckpoint opens the checkpoint with this number, as the offer's record has it.
-func (o *offer) openCheckpoint(ctx context.Context, number int64) (*checkpoints.Opened, error) {
-	record := o.record
-	return checkpoints.Open(ctx, checkpoints.Ref{Series: o.store.series(o.writer), Number: number, Head: &record})
-}
-
 func (o *offer) Content(progress func(read, total int64)) overlay.Content {
 	return &content{offer: o, progress: progress}
 }
@@ -163,7 +156,7 @@ func (c *content) restore(ctx context.Context, to layer.Stack) error {
 		return err
 	}
 	defer opened.Close()
-	options := layer.RestoreOptions{Owner: c.writer.Owner, SetID: true, Progress: c.progress}
+	options := c.restoreOptions(c.progress)
 	if c.skipsDamage {
 		options.Lower = layer.Stack{Snapshot: to.Snapshot, Base: to.Base}
 		options.OnDamage = func(string) { c.lacksFiles = true }
@@ -172,15 +165,8 @@ func (c *content) restore(ctx context.Context, to layer.Stack) error {
 	return err
 }
 
-// Index ignores errors, because the next save reads all files if it has no index.
 func (c *content) Index(ctx context.Context, of layer.Stack, dir string) {
-	if c.lacksFiles {
-		return
+	if !c.lacksFiles {
+		c.writeIndex(ctx, c.checkpoint.Number, of, dir)
 	}
-	opened, err := c.openCheckpoint(ctx, c.checkpoint.Number)
-	if err != nil {
-		return
-	}
-	defer opened.Close()
-	_ = layer.WriteIndex(ctx, c.store.withMemoryLimits(of), dir, opened.Changes)
 }

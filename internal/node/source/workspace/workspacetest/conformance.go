@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -51,6 +50,7 @@ func RunConformance(t *testing.T, newNode func(*testing.T) Node) {
 		"a read-only copy accepts no write until it is remounted":        (*conformance).readOnlyUntilRemounted,
 		"after a reboot a copy can be saved, and remounted":              (*conformance).survivesAReboot,
 		"a kept image returns only for its version, and only once":       (*conformance).keptImageReturns,
+		"a rewind changes the content, and keeps the copy":               (*conformance).rewindKeepsTheCopy,
 		"the lock excludes a second user, who can cancel":                (*conformance).lockExcludes,
 		"a removed copy has no record, no markers, and no later content": (*conformance).removalLeavesNothing,
 	} {
@@ -82,14 +82,14 @@ func (c *conformance) must(err error) {
 	}
 }
 
-// oneFile is the content of a restore.
-type oneFile struct{}
+// oneFile is the content of a restore: an empty file with this name.
+type oneFile string
 
-func (oneFile) Write(_ context.Context, to layer.Stack) error {
-	return os.WriteFile(fmt.Sprintf("/proc/self/fd/%d/restored", to.Upper.Fd()), nil, 0o600)
+func (name oneFile) Write(_ context.Context, to layer.Stack) error {
+	return os.WriteFile(fmt.Sprintf("/proc/self/fd/%d/%s", to.Upper.Fd(), name), nil, 0o600)
 }
 
-func (oneFile) Index(context.Context, *beneath.Dir, string) {}
+func (oneFile) Index(context.Context, layer.Stack, string) {}
 
 // open creates and mounts a new copy, and reports whether it got a kept image.
 func (c *conformance) open(version string) bool {
@@ -110,7 +110,7 @@ func (c *conformance) open(version string) bool {
 	if draft.HasContent() {
 		c.must(draft.Mount(c.Context()))
 	} else {
-		c.must(draft.Restore(c.Context(), oneFile{}))
+		c.must(draft.Restore(c.Context(), oneFile("restored")))
 	}
 	return draft.HasContent()
 }
@@ -171,6 +171,9 @@ func (c *conformance) wantMarkers(want ...string) {
 	}
 	if c.copy.IsUnsaved() {
 		got = append(got, "unsaved")
+	}
+	if c.copy.IsRewinding() {
+		got = append(got, "rewinding")
 	}
 	if !slices.Equal(got, want) {
 		c.Fatalf("the markers are %v, want %v", got, want)
@@ -277,6 +280,30 @@ func (c *conformance) keptImageReturns() {
 	if c.open("4") {
 		c.Fatal("an evicted image was used")
 	}
+}
+
+func (c *conformance) rewindKeepsTheCopy() {
+	c.must(c.copy.MarkUnsaved())
+	rewind := func(write func(context.Context, overlay.Content) error, name oneFile) {
+		c.must(c.copy.MakeReadOnly(c.Context()))
+		for range 2 {
+			c.must(c.copy.MarkRewinding())
+		}
+		c.must(write(c.Context(), name))
+		c.restart()
+		c.wantMarkers("rewinding")
+		c.must(c.copy.MarkUnsaved())
+		c.wantMarkers("unsaved")
+		c.must(c.copy.Remount(c.Context(), c.request))
+		c.must(c.write("new"))
+	}
+	rewind(c.copy.Update, "updated")
+	c.wantFiles("new", "restored", "updated")
+	rewind(c.copy.Replace, "replaced")
+	c.wantFiles("new", "replaced")
+	c.must(c.copy.MarkRewinding())
+	c.must(c.copy.ClearUnsaved())
+	c.wantMarkers()
 }
 
 func (c *conformance) lockExcludes() {

@@ -52,6 +52,8 @@ func (c *fakeCopy) Record() overlay.Record { return c.read().record }
 
 func (c *fakeCopy) IsUnsaved() bool { return c.read().unsaved }
 
+func (c *fakeCopy) IsRewinding() bool { return c.read().rewinding }
+
 func (c *fakeCopy) IsGranted() bool { return c.read().granted }
 
 func (c *fakeCopy) IsMounted() bool { return c.read().mounted }
@@ -65,14 +67,59 @@ func (c *fakeCopy) ClearGranted() error {
 
 func (c *fakeCopy) MarkUnsaved() error {
 	return c.changeLocked("create unsaved", func(d *directory) error {
-		d.unsaved = true
+		d.unsaved, d.rewinding = true, false
 		return nil
 	})
 }
 
+func (c *fakeCopy) MarkRewinding() error {
+	return c.changeLocked("create rewinding", func(d *directory) error {
+		d.unsaved, d.rewinding = false, d.unsaved || d.rewinding
+		return nil
+	})
+}
+
+func (c *fakeCopy) Update(ctx context.Context, content overlay.Content) error {
+	err := c.changeLocked("unmount for an update", func(d *directory) error {
+		d.mounted = false
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return c.writeUpper(ctx, content)
+}
+
+func (c *fakeCopy) Replace(ctx context.Context, content overlay.Content) error {
+	err := c.changeLocked("replace the image", func(d *directory) error {
+		d.mounted = false
+		if err := os.RemoveAll(d.image()); err != nil {
+			return err
+		}
+		return os.MkdirAll(d.upper(), 0o700)
+	})
+	if err != nil {
+		return err
+	}
+	return c.writeUpper(ctx, content)
+}
+
+func (c *fakeCopy) writeUpper(ctx context.Context, content overlay.Content) error {
+	upper, err := beneath.OpenRoot(c.dir.upper())
+	if err != nil {
+		return err
+	}
+	defer upper.Close()
+	if err := content.Write(ctx, layer.Stack{Upper: upper}); err != nil {
+		return err
+	}
+	content.Index(ctx, layer.Stack{Upper: upper}, c.makeIndexDir())
+	return c.changeLocked("sync the content", func(*directory) error { return nil })
+}
+
 func (c *fakeCopy) ClearUnsaved() error {
 	return c.changeLocked("remove unsaved", func(d *directory) error {
-		d.unsaved = false
+		d.unsaved, d.rewinding = false, false
 		return nil
 	})
 }

@@ -33,6 +33,7 @@ type directory struct {
 	path             string
 	record           overlay.Record
 	unsaved, granted bool
+	rewinding        bool
 	mounted          bool
 	readOnly         bool
 	// writers is the number of files that are open for writing.
@@ -118,6 +119,16 @@ func (d *Disk) Create(copyID, name string) (closeFile func(), err error) {
 		return nil
 	})
 	return closeFile, err
+}
+
+// Delete removes a file of a mounted copy.
+func (d *Disk) Delete(copyID, name string) error {
+	return d.inMount(copyID, func(dir *directory) error {
+		if dir.readOnly {
+			return unix.EROFS
+		}
+		return os.Remove(filepath.Join(dir.upper(), name))
+	})
 }
 
 // List implements Tenant.

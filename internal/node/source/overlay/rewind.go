@@ -1,0 +1,90 @@
+package overlay
+
+import (
+	"context"
+	"fmt"
+	"os"
+
+	"github.com/datalayer/node-mounts/internal/store/layer"
+)
+
+// This file gives the copy of a workspace other content. The copy keeps its ID and its lower layers. The caller holds its
+// lock, has made it read-only and has saved it. After an error, its content is undefined until Replace succeeds. After a
+// success, the content is synced, and Remount mounts it.
+
+// Update changes the upper directory in place. content.Write gets it as it is, without the lower layers.
+func (c *Copy) Update(ctx context.Context, content Content) error {
+	if err := c.endReaders(ctx); err != nil {
+		return err
+	}
+	// Overlayfs caches its layers, so they must not change beneath a mount that is used again.
+	if err := c.unmount(ctx, mergedDir); err != nil {
+		return err
+	}
+	if err := c.writeUpper(ctx, content); err != nil {
+		return err
+	}
+	return c.indexAndSync(ctx, content)
+}
+
+// Replace restores content into a new image. That takes the space of the old one, so it works on a full disk.
+func (c *Copy) Replace(ctx context.Context, content Content) error {
+	if err := c.endReaders(ctx); err != nil {
+		return err
+	}
+	if err := c.shutDownDisk(); err != nil {
+		return err
+	}
+	if err := c.unmountAll(ctx); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(c.join(indexDir)); err != nil {
+		return fmt.Errorf("removing the index of the old image: %w", err)
+	}
+	rec := c.Record()
+	if err := c.allocate(ctx, rec.Size+rec.Extra); err != nil {
+		return err
+	}
+	draft := &Draft{copy: c, lower: lowerLayers{Record: rec}}
+	if err := draft.populate(ctx, func() error { return c.fillEmptyImage(ctx, content) }); err != nil {
+		return err
+	}
+	// The filesystem's own sync does not cover the image's entry in the copy's directory.
+	if err := syncPaths(c.join(imageFile), c.path); err != nil {
+		return err
+	}
+	return c.indexAndSync(ctx, content)
+}
+
+// endReaders cancels the copy's snapshots and waits for them, so that none stores a mixture of two states.
+func (c *Copy) endReaders(ctx context.Context) error {
+	c.endSnapshots()
+	if err := c.readers.Acquire(ctx, allReaders); err != nil {
+		return err
+	}
+	c.readers.Release(allReaders)
+	return nil
+}
+
+// fillEmptyImage writes content into the mounted image, and leaves the room that mounting the overlay needs.
+func (c *Copy) fillEmptyImage(ctx context.Context, content Content) error {
+	if err := c.createDiskLayout(); err != nil {
+		return fmt.Errorf("preparing the copy's image for a restore: %w", err)
+	}
+	disk, err := c.openDisk()
+	if err != nil {
+		return err
+	}
+	defer disk.Close()
+	createSpares(disk)
+	return c.writeUpper(ctx, content)
+}
+
+func (c *Copy) writeUpper(ctx context.Context, content Content) error {
+	upper, err := c.openUpper()
+	if err != nil {
+		return err
+	}
+	defer upper.Close()
+	return whileSyncing(upper, func() error { return content.Write(ctx, layer.Stack{Upper: upper}) })
+}
