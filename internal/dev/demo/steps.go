@@ -38,6 +38,7 @@ func (n *node) runSteps(ctx context.Context, text *printer, report *Report) erro
 		{"Grant a folder on a user's laptop, through a relay", n.stepShare},
 		{"Grant writable copies, take a snapshot, and fork it into a second sandbox", n.stepCopy},
 		{"Work in a workspace, delete its Pod, and continue in another", n.stepWorkspace},
+		{"Delete a file of the workspace, and rewind", n.stepRewind},
 		{"Revoke everything", n.stepRevoke},
 		{"Delete the Pod", n.stepDelete},
 	} {
