@@ -50,6 +50,7 @@ const (
 	ReasonVolumeNotEmpty    = "VolumeNotEmpty"
 	ReasonStartedEarly      = "StartedEarly"
 	ReasonNoSpace           = "NoSpace"
+	ReasonNotGrown          = "NotGrown"
 	ReasonVolumeRefused     = "VolumeRefused"
 	ReasonPullFailed        = "PullFailed"
 	ReasonHolderFailed      = "HolderFailed"
@@ -160,6 +161,7 @@ func failureReasons() []ReasonInfo {
 		coded(ReasonVolumeNotEmpty, grant.CodeVolumeNotEmpty),
 		coded(ReasonStartedEarly, grant.CodeStartedEarly),
 		coded(ReasonNoSpace, grant.CodeNoSpace),
+		{ReasonNotGrown, MountFailed, nil, "The copy or workspace is mounted with its changes, but its node could not give it the larger size.", "Remove the cause that the message names, unmount it, and mount it again; or ask for the size that it has."},
 		coded(ReasonVolumeRefused, grant.CodeVolumeRefused),
 		coded(ReasonPullFailed, grant.CodePullFailed),
 		coded(ReasonHolderFailed, grant.CodeHolderFailed),

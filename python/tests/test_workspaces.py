@@ -11,6 +11,8 @@ from repository import URL, Repository
 
 from node_mounts import (
     Client,
+    Empty,
+    Fork,
     InvalidArgumentError,
     Loss,
     MountError,
@@ -49,7 +51,8 @@ def test_a_reuse_needs_no_git_server_and_only_grows(
     either.mount(agent.pod, work, user="ada")
     with pytest.raises(PolicyDeniedError, match="another user"):
         either.mount(agent.pod, replace(work, size="1Gi"), user="bob")
-    status = either.save_workspace(work.name, user="ada")
+    either.save_workspace(work.name, user="ada")
+    status = either.workspace(work.name, user="ada")
     assert (status.size_bytes, status.pod) == (128 << 20, agent.pod)
 
     assert either.copies(agent.pod, user="ada") == []
@@ -81,6 +84,19 @@ def test_a_refused_creation_or_growth_can_be_corrected(mounts: Client, pod: str,
             mounts.mount(pod, replace(work, git=URL, ref="a" * 40, size="3Gi"), user="ada")
         mounts.mount(pod, replace(work, git=URL, ref="a" * 40, size=size << 20), user="ada")
         assert mounts.workspace(work.name).size_bytes == size << 20
+
+
+def test_a_copy_or_a_fork_that_the_node_cannot_grow_fails_and_stays_mounted(either: Client, agent: Agent) -> None:
+    scratch = Empty("scratch", size="32Mi")
+    either.mount(agent.pod, scratch, user="ada")
+    fork = Fork("fork", either.snapshot(agent.pod, "scratch", user="ada").name, size="32Mi")
+    either.mount(agent.pod, fork, user="ada")
+    agent.can_grow = False
+    for mount in (scratch, fork):
+        either.unmount(agent.pod, mount.target)
+        with pytest.raises(MountError, match=r"(?s)NotGrown: .*32Mi.*64Mi.*unmount\(\)"):
+            either.mount(agent.pod, replace(mount, size="64Mi"), user="ada")
+    assert [(c.mounted, c.size_bytes) for c in either.copies(agent.pod, user="ada")] == 2 * [(True, 32 << 20)]
 
 
 def test_an_unmount_and_the_next_pod_wait_for_the_final_save_and_say_so(

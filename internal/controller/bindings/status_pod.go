@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
@@ -126,7 +127,7 @@ func (r *statusReconciler) evaluatePod(o *v1alpha1.MountBinding, pod *corev1.Pod
 		case !upToDate:
 			states[m.Target] = inProgress(m.Target, waitingForAgent)
 		default:
-			states[m.Target] = reportedState(m.Target, status, discards)
+			states[m.Target] = checkSize(reportedState(m.Target, status, discards), m.spec.requestedSize())
 		}
 	}
 
@@ -215,5 +216,30 @@ func reportedState(target string, status grant.Status, discards grant.Discards) 
 		state.Reason = v1alpha1.ReasonInProgress
 		state.Message = "not reset yet"
 	}
+	return state
+}
+
+// requestedSize returns the size that the spec itself asks for, or nil. A default is no request, and neither is the size
+// of a Workspace that another client has grown.
+func (spec mountSpec) requestedSize() *resource.Quantity {
+	switch {
+	case spec.Workspace != nil && spec.Workspace.Template != nil:
+		return spec.Workspace.Template.Size
+	case spec.CopyOnWrite != nil:
+		return spec.CopyOnWrite.Size
+	}
+	return nil
+}
+
+// checkSize turns the state of a mounted copy into a failure if that is smaller than requested. A node that cannot grow a
+// copy keeps it mounted, and gives only a warning.
+func checkSize(state v1alpha1.MountStatus, requested *resource.Quantity) v1alpha1.MountStatus {
+	isMountedCopy := state.Reason == v1alpha1.ReasonMounted && state.Size != nil
+	if !isMountedCopy || !isLarger(requested, state.Size) {
+		return state
+	}
+	cause := cmp.Or(strings.TrimPrefix(state.Message, "warning: "), "its node has not grown it")
+	state.Reason = v1alpha1.ReasonNotGrown
+	state.Message = fmt.Sprintf("it is mounted with %s instead of %s: %s", state.Size, requested, cause)
 	return state
 }

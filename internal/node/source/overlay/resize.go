@@ -29,18 +29,23 @@ func (c *Copy) resize(ctx context.Context, size int64) (warning string) {
 	}
 	c.copies.cfg.Log.Warn("growing a copy", "copy", c.name, "error", err)
 	if refusal, ok := errors.AsType[*grant.Refusal](ExplainDiskFull(err)); ok {
-		return rec.warnOfSize(refusal.Message)
+		return rec.warnOfFailedGrowth(refusal.Message)
 	}
 	if errors.Is(err, fsfreeze.ErrBlocked) {
-		return rec.warnOfSize("a snapshot has paused its writes")
+		return rec.warnOfFailedGrowth("a snapshot has paused its writes")
 	}
 	return rec.warnOfSize("the node cannot grow a mounted filesystem")
+}
+
+// warnOfFailedGrowth is warnOfSize for a cause that can pass.
+func (rec Record) warnOfFailedGrowth(reason string) string {
+	return fmt.Sprintf("the size stays %s, because %s; unmount it and mount it again to retry", grant.FormatSize(rec.Size), reason)
 }
 
 func (rec Record) warnOfSize(reason string) string {
 	remedy := "a reset applies the new one, so take a snapshot and fork it to keep the changes"
 	if rec.IsWorkspace() {
-		remedy = "the new one applies when the workspace is opened again"
+		remedy = "the new one applies once the workspace is unmounted, saved, and mounted again"
 	}
 	return fmt.Sprintf("the size stays %s, because %s; %s", grant.FormatSize(rec.Size), reason, remedy)
 }
