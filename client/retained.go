@@ -18,7 +18,7 @@ import (
 
 const (
 	retainedResource = "retaineddata"
-	// withdrawTimeout limits the request that withdraws a purge, which also runs after the caller's context has ended.
+	// withdrawTimeout limits the withdrawal of a purge or a rewind, which also runs after the caller's context has ended.
 	withdrawTimeout = 10 * time.Second
 )
 

@@ -22,7 +22,8 @@ var ErrWorkspace = errors.New("is a workspace, whose changes last until the Work
 // Workspaces manages writable copies that outlive their Pods. Its permissions and errors are those of [MountBindings].
 //
 // To create or continue one, give its mount a [v1alpha1.WorkspaceTemplate], and call [MountBindings.Apply]. To take a
-// snapshot of one, set [v1alpha1.MountSnapshotSpec.Workspace].
+// snapshot of one or of a checkpoint, set [v1alpha1.MountSnapshotSpec.Workspace]. To fork a checkpoint, see
+// [Snapshots.ForFork].
 type Workspaces struct {
 	// Progress, unless nil, is called with each version during a wait. A long save or restore has Status.TotalBytes.
 	Progress func(*v1alpha1.Workspace)
@@ -50,8 +51,18 @@ func (c *Workspaces) Require(ctx context.Context, namespace, name string) (*v1al
 
 // update changes the spec of a workspace, and repeats that while other writers come first.
 func (c *Workspaces) update(ctx context.Context, namespace, name string, caller *v1alpha1.Author, change func(*v1alpha1.Workspace)) (*v1alpha1.Workspace, error) {
+	return c.updateWhen(ctx, namespace, name, caller, func(*v1alpha1.Workspace) bool { return true }, change)
+}
+
+// updateWhen is update for the first version that isFree accepts. Its error wraps errUnconfirmed if the change may have
+// been applied.
+func (c *Workspaces) updateWhen(ctx context.Context, namespace, name string, caller *v1alpha1.Author, isFree func(*v1alpha1.Workspace) bool, change func(*v1alpha1.Workspace)) (*v1alpha1.Workspace, error) {
 	return retryRaces(ctx, func() (*v1alpha1.Workspace, error) {
 		w, err := c.Require(ctx, namespace, name)
+		if err != nil {
+			return nil, err
+		}
+		w, err = c.follow(ctx, w, isFree)
 		if err != nil {
 			return nil, err
 		}
@@ -59,27 +70,9 @@ func (c *Workspaces) update(ctx context.Context, namespace, name string, caller 
 		if caller != nil && w.Spec.Author != nil && caller.Name == w.Spec.Author.Name {
 			w.Spec.Author = caller // admission refuses a group that they have left
 		}
-		return send[v1alpha1.Workspace](ctx, withJSON(c.api.Put().Name(name)), workspacesResource, namespace, w)
+		written, err := send[v1alpha1.Workspace](ctx, withJSON(c.api.Put().Name(name)), workspacesResource, namespace, w)
+		return written, markUnconfirmed(err)
 	})
-}
-
-// Save stores the changes of a mounted workspace, or waits for its final save. caller is from [WhoAmI], or nil for
-// a service. A failure is a [*MountError].
-func (c *Workspaces) Save(ctx context.Context, namespace, name string, caller *v1alpha1.Author) (*v1alpha1.Workspace, error) {
-	requested, err := c.update(ctx, namespace, name, caller, func(w *v1alpha1.Workspace) {
-		w.Spec.SaveRequest = max(w.Spec.SaveRequest, w.Status.SaveRequest) + 1
-	})
-	if err != nil {
-		return nil, err
-	}
-	w, err := c.Wait(ctx, namespace, name, func(w *v1alpha1.Workspace) bool { return w.Status.SaveRequest >= requested.Spec.SaveRequest })
-	if err != nil {
-		return w, err
-	}
-	if w.Status.SaveRequestError != "" {
-		return w, &MountError{Reason: v1alpha1.ReasonSaveFailed, Message: w.Status.SaveRequestError}
-	}
-	return w, nil
 }
 
 // TakeOver lets the next Pod continue from the last save, without the later changes of a writer whose node is lost.
@@ -95,6 +88,11 @@ func (c *Workspaces) Wait(ctx context.Context, namespace, name string, done func
 	if err != nil {
 		return nil, err
 	}
+	return c.follow(ctx, w, done)
+}
+
+// follow is Wait for the object w. A later one of the same name is not found.
+func (c *Workspaces) follow(ctx context.Context, w *v1alpha1.Workspace, done func(*v1alpha1.Workspace) bool) (*v1alpha1.Workspace, error) {
 	return waitFor(ctx, c.api, workspacesResource, w, func(w *v1alpha1.Workspace) (bool, error) {
 		if done(w) {
 			return true, nil

@@ -9,6 +9,10 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
+// ForForksLabel is on a MountSnapshot that the CLI or a client library has taken of a checkpoint, only to fork it. They
+// purge it when they drop that checkpoint from the history.
+const ForForksLabel = "mounts.datalayer.io/for-forks"
+
 // MountSnapshot is a crash-consistent image of the changes in a writable copy or a Workspace, taken once. Any
 // Pod of the namespace can mount a fork of it. Deleting it does not affect mounted forks, and retains its content.
 //

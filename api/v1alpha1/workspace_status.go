@@ -111,6 +111,10 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	PodName Text `json:"podName,omitempty"`
+	// target is where a Pod has last mounted the workspace. Clients use it as the default target of a fork.
+	//
+	// +optional
+	Target Text `json:"target,omitempty"`
 	// nodeName is the node of the Pod in podName.
 	//
 	// +optional

@@ -113,6 +113,7 @@ the Pod's node mounts what the grant requests and reports the status in a second
 		newGrant(), newRevoke(), newWait(), newStatus(), newCanI(),
 		newCheckpoints(), newLs(), newCat(),
 		newDiff(), newExport(), newReset(), newDiscard(), newSnapshot(), newSave(), newDelete(), newRetainedCommand(),
+		newRewind(), newFork(), newDropHistory(),
 		newExplain(), newVerify(), newStoreCommand(),
 		newSecretCommand(), newShare(), newRelayCommand(),
 	)

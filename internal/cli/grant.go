@@ -32,6 +32,7 @@ type grantOptions struct {
 	mode, size, fileMode   string
 	policy, takeover       string
 	noExec, replace, reset bool
+	keep                   historyFlags
 }
 
 func newGrant() *cobra.Command {
@@ -75,6 +76,7 @@ branch, and keeps its commit until you pass --reset.`,
 		RunE: g.run,
 	}
 	g.addMountFlags(cmd)
+	g.keep.addFlags(cmd)
 	f := cmd.Flags()
 	f.BoolVar(&g.reset, "reset", false, "discard your changes at the target, and start afresh")
 	f.BoolVar(&g.replace, "replace", false, "also revoke your other mounts in the Pod")
@@ -123,13 +125,22 @@ func checkMode(cmd *cobra.Command) {
 	checkOneOf(cmd, "mode", string(grant.ReadWrite), string(grant.ReadOnly), string(grant.CopyOnWrite))
 }
 
-func (g *grantOptions) run(cmd *cobra.Command, args []string) error {
+// checkedMount is mount with errors of usage.
+func (g *grantOptions) checkedMount(cmd *cobra.Command) (v1alpha1.Mount, error) {
 	m, err := g.mount(cmd)
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok && isIndex(refusal.Key) { // an index means nothing on the command line
 		refusal.Key = "--target"
 	}
 	if err != nil {
-		return cmdline.Usage(err, "")
+		return m, cmdline.Usage(err, "")
+	}
+	return m, nil
+}
+
+func (g *grantOptions) run(cmd *cobra.Command, args []string) error {
+	m, err := g.checkedMount(cmd)
+	if err != nil {
+		return err
 	}
 	isOnSharedVolume := m.Home != nil || m.SharedFolder != nil
 	if isOnSharedVolume && strings.HasPrefix(g.entry.Source, "/") {
@@ -145,7 +156,7 @@ func (g *grantOptions) run(cmd *cobra.Command, args []string) error {
 			return err
 		}
 		if g.entry.Workspace != "" {
-			return g.grantWorkspace(ctx, b, m, workspaceTemplate(cmd, m))
+			return g.grantWorkspace(ctx, b, m, g.workspaceTemplate(cmd, m))
 		}
 		binding, err := g.binding(ctx, b, m)
 		if err != nil {
@@ -359,6 +370,8 @@ func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 		return "--source looks like an image: pass --kind image, or --kind home for a directory on the shared volume"
 	case m.Workspace == "" && g.takeover != "":
 		return "--takeover requires --workspace"
+	case m.Workspace == "" && g.keep.history(cmd) != v1alpha1.History{}:
+		return "--keep-last, --keep-hourly and --keep-daily require --workspace"
 	case m.Workspace != "" && !canBeWorkspace:
 		return "--workspace needs the mode cow and the kind git, image or empty, and cannot be reset: `node-mounts delete workspace` deletes its files"
 	case needsCopy && !isCopyOnWrite(m):

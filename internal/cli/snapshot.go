@@ -50,7 +50,8 @@ Under a MountPolicy, only its author may, unless a rule lists the snapshot. It o
 List snapshots with kubectl, as mountsnapshots.`,
 		Example: `  node-mounts snapshot sandbox app deps-installed
   node-mounts snapshot sandbox app --ttl 24h -o json
-  node-mounts snapshot --workspace ada before-upgrade`,
+  node-mounts snapshot --workspace ada before-upgrade
+  node-mounts snapshot --workspace ada --checkpoint 12 tests-pass`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if o.of.Name != "" {
 				return argsBetween(0, 1, "at most a NAME with --workspace")(cmd, args)
@@ -63,6 +64,7 @@ List snapshots with kubectl, as mountsnapshots.`,
 	checkDuration(cmd, "ttl", time.Second, math.MaxInt32*time.Second)
 	cmd.Flags().StringVar(&o.of.Name, "workspace", "", "name of a Workspace, in place of POD and TARGET")
 	cmd.Flags().StringVar(&o.of.Recovered, "recovered", "", "a writer in the workspace's status.recovered, to take the changes that a takeover has lost")
+	addCheckpointNumberFlag(cmd, &o.of.Checkpoint, "checkpoint", "`number` of one of the workspace's checkpoints (default: its present state)")
 	addPolicyFlag(cmd, &o.policy)
 	cmd.Flags().BoolVar(&o.wait, "wait", true, "wait until the snapshot is stored; --wait=false returns at once")
 	o.addTimeoutFlag(cmd, defaultSnapshotWait)
@@ -73,10 +75,15 @@ List snapshots with kubectl, as mountsnapshots.`,
 }
 
 func (o *snapshotOptions) run(cmd *cobra.Command, args []string) error {
-	if o.of.Name != "" {
+	switch {
+	case o.of.Recovered != "" && o.of.Checkpoint != 0:
+		return cmdline.Usage(errors.New("--recovered cannot be combined with --checkpoint"), "")
+	case o.of.Name != "":
 		args = append([]string{noPod, "TARGET"}, args...)
-	} else if o.of.Recovered != "" {
+	case o.of.Recovered != "":
 		return cmdline.Usage(errors.New("--recovered requires --workspace"), "")
+	case o.of.Checkpoint != 0:
+		return cmdline.Usage(errors.New("--checkpoint requires --workspace"), "")
 	}
 	name := ""
 	if len(args) > 2 {

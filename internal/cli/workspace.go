@@ -20,44 +20,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-func newSave() *cobra.Command {
-	var f operationFlags
-	cmd := &cobra.Command{
-		Use:   "save WORKSPACE",
-		Short: "Store a workspace's changes now, and wait",
-		Long: `save returns once everything that was written to a workspace is on the shared volume. If its
-Pod has ended, it waits for the final save. List workspaces with kubectl.`,
-		Example: `  node-mounts save ada`,
-		Args:    argsBetween(1, 1, "a WORKSPACE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return f.operate(cmd.Context(), cmd, noPod, func(ctx context.Context, o *operation) error {
-				caller, err := client.WhoAmI(ctx, o.client.AuthenticationV1())
-				if err != nil {
-					return err
-				}
-				workspaces := o.workspaces()
-				progress := newProgressBar(o.errOut, "workspace", args[0])
-				workspaces.Progress = func(w *v1alpha1.Workspace) {
-					if w.Status.TotalBytes > 0 {
-						progress.showBytes(w.Status.WrittenBytes, w.Status.TotalBytes)
-					}
-				}
-				w, err := workspaces.Save(ctx, o.namespace, args[0], caller)
-				progress.clear()
-				if err != nil {
-					return err
-				}
-				fmt.Fprintf(o.out, "workspace/%s saved\n", w.Name)
-				warn(o.errOut, client.WorkspaceProblem(w))
-				return nil
-			})
-		},
-	}
-	f.clusterFlags.addFlags(cmd)
-	f.addTimeoutFlag(cmd, defaultSnapshotWait)
-	return cmd
-}
-
 func (s *session) workspaces() *client.Workspaces { return client.NewWorkspaces(s.core.RESTClient()) }
 
 // warn prints err, unless it is nil, with its remedy.
@@ -72,15 +34,15 @@ func warn(errOut io.Writer, err error) {
 
 // workspaceTemplate returns the template for --workspace, or nil if the flags have only its name. base is a writable
 // copy of what the flags name, which is empty by default.
-func workspaceTemplate(cmd *cobra.Command, base v1alpha1.Mount) *v1alpha1.WorkspaceTemplate {
-	t := &v1alpha1.WorkspaceTemplate{Git: base.Git, Image: base.Image, Snapshot: base.Snapshot}
+func (g *grantOptions) workspaceTemplate(cmd *cobra.Command, base v1alpha1.Mount) *v1alpha1.WorkspaceTemplate {
+	t := &v1alpha1.WorkspaceTemplate{Git: base.Git, Image: base.Image, Snapshot: base.Snapshot, History: g.keep.history(cmd)}
 	if cmd.Flags().Changed("kind") {
 		t.Empty = base.Empty
 	}
 	if base.CopyOnWrite != nil {
 		t.Size = base.CopyOnWrite.Size
 	}
-	if !t.CanCreate() {
+	if !t.CanCreate() && t.History == (v1alpha1.History{}) {
 		return nil
 	}
 	return t
@@ -115,7 +77,7 @@ func (g *grantOptions) grantWorkspace(ctx context.Context, b *binder, base v1alp
 // existingWorkspace returns a workspace, or nil if it is missing and the template t can create it. Apply refuses a
 // mistyped name too, but other mounts may have been revoked by then to make room.
 func (b *binder) existingWorkspace(ctx context.Context, name string, t *v1alpha1.WorkspaceTemplate) (*v1alpha1.Workspace, error) {
-	if t == nil {
+	if t == nil || !t.CanCreate() {
 		return b.workspaces().Require(ctx, b.ref.Namespace, name)
 	}
 	w, err := b.workspaces().Get(ctx, b.ref.Namespace, name)
@@ -136,7 +98,7 @@ func (g *grantOptions) workspaceBinding(ctx context.Context, b *binder, m, base 
 			return b.prepare(ctx, m, existing)
 		}
 	}
-	if t == nil {
+	if t == nil || !t.CanCreate() {
 		return b.prepare(ctx, m, nil)
 	}
 	if base.Git != nil { // the policy does not depend on the commit, so a name need not be resolved for it

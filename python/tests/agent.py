@@ -1,11 +1,13 @@
 import hashlib
 import json
 import secrets
+import subprocess
+import tempfile
 import threading
 from pathlib import Path
 from typing import Self
 
-from cluster import GATEWAY, Cluster, Json
+from cluster import GATEWAY, Cluster, Json, required, until
 from kubernetes.utils import parse_quantity
 
 NODE = "node-a"
@@ -32,6 +34,30 @@ def commit(directory: Path, head: Json) -> None:
     (directory / "partial").rename(directory / "records" / f"{head['number'] + 1}.json")
 
 
+def workspace_directory(cluster: Cluster, name: str) -> Path:
+    store_id: str = cluster.call("GET", cluster.path("workspaces", name))["status"]["storeID"]
+    return cluster.store / cluster.namespace / store_id
+
+
+def save_files(cluster: Cluster, workspace: str, **files: str) -> None:
+    """Adds a checkpoint with real content, whoever has the workspace, and waits until its status shows that."""
+    directory = workspace_directory(cluster, workspace)
+    with tempfile.TemporaryDirectory() as content:
+        for name, text in files.items():
+            Path(content, name).write_text(text)
+        subprocess.run([required("NODE_MOUNTS_GO_CLIENT"), "store", content, directory], check=True)
+    path = cluster.path("workspaces", workspace)
+    number = read_head(directory)["checkpoints"][-1]["number"]
+
+    def is_shown() -> bool:
+        o = cluster.call("GET", path)
+        o["metadata"]["labels"] = {"touched": secrets.token_hex(4)}  # no agent reports the commit
+        cluster.http("PUT", path, o)
+        return bool(o["status"].get("checkpoint", {}).get("number") == number)
+
+    until(is_shown)
+
+
 class Agent:
     """Reports on one Pod as its node would, and keeps its copies. The tests change the public attributes."""
 
@@ -41,6 +67,7 @@ class Agent:
         self.failures: dict[str, str] = {}  # the codes without their prefix, by target
         self.snapshot_failure = ""
         self.save_report: Json = {}  # while it is set, no workspace is saved
+        self.can_grow = True  # whether an existing copy gets a larger size
         self.paused = False
         self._cluster = cluster
         self._path = f"/api/v1/namespaces/{cluster.namespace}/pods/{self.pod}"
@@ -123,7 +150,9 @@ class Agent:
             if "workspace" in m and not self._open(m, copy):
                 return False
             self._copies[key] = copy
-        self._copies[key] |= {"mounted": True, "size": int(parse_quantity(m.get("size", "4Gi")))}
+        if self.can_grow or "size" not in self._copies[key]:
+            self._copies[key]["size"] = int(parse_quantity(m.get("size", "4Gi")))
+        self._copies[key]["mounted"] = True
         return True
 
     def _directory(self, workspace: str) -> Path:
@@ -145,7 +174,7 @@ class Agent:
         head = read_head(directory := self._directory(copy["workspace"]))
         if head.get("writer", {}).get("id") == copy["id"]:
             checkpoint = {"number": head["number"] + 1, "root": ROOT, "saved_at": "2026-01-01T00:00:00Z"}
-            commit(directory, head | {"released": True, "checkpoints": [checkpoint]})
+            commit(directory, head | {"released": True, "checkpoints": head.get("checkpoints") or [checkpoint]})
 
     def _snapshot(self, entry: Json) -> Json:
         if self.snapshot_failure:

@@ -9,12 +9,19 @@
 #   unmount    a target
 #   delete     deletes the workspace, and does "purge" or "retain" its files
 #   purge      purges the retained data that the client lists for the workspace
+#   save       saves the workspace, with this note
+#   rewind     rewinds to the checkpoint that has had this note. "unknown" is a number that none has.
+#   fork       forks such a checkpoint, at the default target
+#   snapshot   takes a snapshot of such a checkpoint
+#   drop       drops "all" of the history, or that before such a checkpoint
 #   do         something else: see ACTIONS
 #   pod, user  "one" and "ada" by default. "service" is a delegate.
 #   by         "other" runs the step with another client. Such a case runs for every pair.
 #   fails      the reason; by default the action succeeds
 #   workspace  some of the Workspace's state: see World.state. null if there must be none.
 #   retained   the number of RetainedData with its name
+#   history    the kept checkpoints: their notes, "-" for none, or "back to NOTE" for the result of a rewind
+#   snapshots  the number of MountSnapshots
 #   granted    the Pod's targets
 #   bindings   the number of MountBindings
 
@@ -37,6 +44,16 @@
     - {mount: {size: 16Mi}, workspace: {base: first, size: 64Mi}}
     - {unmount: work, workspace: {pod: null, saved: true}, bindings: 0}
     - {mount: {}, pod: two, workspace: {base: first, size: 64Mi, pod: two}}
+
+- name: a size that the node cannot apply is a failure, until the next mount
+  steps:
+    - {mount: {size: 32Mi}}
+    - {do: fill the node's disk}
+    - {mount: {size: 64Mi}, fails: NotGrown, granted: [work], workspace: {pod: one}}
+    - {mount: {size: 64Mi}, fails: NotGrown, granted: [work]}
+    - {mount: {}, granted: [work]}
+    - {unmount: work}
+    - {mount: {size: 64Mi}, workspace: {size: 64Mi, pod: one}}
 
 - name: a wrong commit is corrected, also from another Pod
   steps:
@@ -143,3 +160,44 @@
     - {mount: {size: 32Mi}, user: service, pod: claimed, workspace: {pod: claimed, owner: null}}
     - {mount: {size: 64Mi}, user: service, pod: claimed, by: other, workspace: {size: 64Mi, saved: false}, bindings: 1}
     - {unmount: work, user: service, pod: claimed, by: other, workspace: {pod: null, saved: true}, bindings: 0}
+
+- name: a save takes a note, a rewind is undone by another, and history is dropped
+  steps:
+    - {mount: {size: 32Mi}}
+    - {do: work}
+    - {unmount: work}
+    - {save: one, history: ["-", one]}
+    - {save: one, history: ["-", one]}
+    - {do: work}
+    - {save: "", history: ["-", one, "-"]}
+    - {save: two}
+    - {rewind: unknown, fails: CheckpointNotFound, history: ["-", one, "-", two]}
+    - {rewind: one, history: ["-", one, "-", two, back to one]}
+    - {rewind: two, history: ["-", one, "-", two, back to one, back to two]}
+    - {drop: unknown, fails: CheckpointNotFound}
+    - {drop: two, history: [two, back to one, back to two]}
+    - {drop: all, history: [back to two]}
+    - {rewind: one, fails: CheckpointNotFound}
+
+- name: forks of a checkpoint share a snapshot, which is dropped with it
+  steps:
+    - {mount: {size: 32Mi}}
+    - {do: work}
+    - {unmount: work}
+    - {save: one}
+    - {do: work}
+    - {fork: unknown, fails: CheckpointNotFound, granted: [], snapshots: 0}
+    - {fork: one, granted: [work], snapshots: 1}
+    - {fork: one, granted: [work], snapshots: 1}
+    - {fork: one, pod: two, granted: [work], snapshots: 1}
+    - {fork: one, pod: three, user: service, fails: PolicyDenied, granted: [], snapshots: 1}
+    - {snapshot: one, snapshots: 2}
+    - {drop: all, snapshots: 1, granted: [work]}
+    - {fork: one, pod: three, fails: CheckpointNotFound, granted: [], snapshots: 1}
+
+- name: the history is set where a workspace is created or continued
+  steps:
+    - {mount: {keepLast: 5}, fails: WorkspaceNotFound, workspace: null, bindings: 0}
+    - {mount: {size: 32Mi, keepLast: 5}, workspace: {keep: {keepLast: 5}}}
+    - {mount: {keepDaily: 0}, workspace: {keep: {keepLast: 5, keepDaily: 0}, pod: one}}
+    - {mount: {}, workspace: {keep: {keepLast: 5, keepDaily: 0}}}

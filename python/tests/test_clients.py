@@ -8,21 +8,25 @@ import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from itertools import permutations
 from pathlib import Path
 
 import pytest
 import yaml
-from agent import UNKNOWN_COMMIT, Agent
+from agent import UNKNOWN_COMMIT, Agent, read_head, save_files, workspace_directory
 from cluster import NAMESPACE, Cluster, Json, required, until
 from kubernetes import config
 from repository import URL, Repository
 from test_client import add_claim
 
-from node_mounts import Claim, Client, Home, NodeMountsError, Workspace
+from node_mounts import Checkpoint, Claim, Client, Home, NodeMountsError, Workspace
 
 POLICY = "assistants"
 HOME = "home/users/$(user)"
+HISTORY_ACTIONS = ("save", "rewind", "fork", "snapshot", "drop")
+# The fields of a template's history, each with its flag and its argument.
+KEEP = {"keepLast": ("--keep-last", "keep_last"), "keepDaily": ("--keep-daily", "keep_daily")}
 
 
 @dataclass
@@ -35,6 +39,7 @@ class World:
     stack: ExitStack
     name: str = field(default_factory=lambda: "ws-" + secrets.token_hex(4))
     agents: dict[str, Agent] = field(default_factory=dict)  # by the Pod's name in the table
+    noted: dict[str, Json] = field(default_factory=dict)  # the checkpoints, by note, also after they are dropped
 
     def agent(self, step: Json) -> Agent:
         pod = step.get("pod", "one")
@@ -75,7 +80,21 @@ class World:
             "pod": pods.get(o["status"].get("podName")),
             "saved": "savedAt" in o["status"],
             "adopted": "adopted" in o["status"],
+            "keep": o["spec"].get("history"),
         }
+
+    def checkpoints(self) -> list[Json]:
+        kept: list[Json] = read_head(workspace_directory(self.cluster, self.name))["checkpoints"]
+        self.noted |= {c["note"]: c for c in kept if "note" in c}
+        return kept
+
+    def checkpoint(self, note: str) -> Json:
+        return {"number": 1000, "root": "sha256:" + "0" * 64} if note == "unknown" else self.noted[note]
+
+    def history(self) -> list[str]:
+        kept = self.checkpoints()
+        rewinds = {c["number"]: f"back to {note}" for note, c in self.noted.items()}
+        return [c.get("note") or rewinds.get(c.get("rewound_to"), "-") for c in kept]
 
     def retained(self) -> list[Json]:
         return [o for o in self.cluster.objects("retaineddata") if o["data"]["name"] == self.name]
@@ -95,7 +114,21 @@ def move_branch(w: World) -> None:
     w.repository.commit()
 
 
-ACTIONS = {"delete the workspace": delete_workspace, "remove git": remove_git, "move the branch": move_branch}
+def fill_disk(w: World) -> None:
+    w.agents["one"].can_grow = False
+
+
+def work(w: World) -> None:
+    save_files(w.cluster, w.name, notes=secrets.token_hex())
+
+
+ACTIONS = {
+    "work": work,
+    "delete the workspace": delete_workspace,
+    "remove git": remove_git,
+    "move the branch": move_branch,
+    "fill the node's disk": fill_disk,
+}
 
 # A client runs the action of a step, and returns the reason of its failure.
 Runner = Callable[[World, Json], str | None]
@@ -113,10 +146,31 @@ def run_program(variable: str, w: World, step: Json, *args: str) -> str | None:
     return reason[1] if reason else result.stderr
 
 
+def history_action(step: Json) -> tuple[str, str] | None:
+    return next(((action, step[action]) for action in HISTORY_ACTIONS if action in step), None)
+
+
+def history_arguments(w: World, step: Json, action: str, note: str) -> list[str]:
+    if action == "save":
+        return ["save", w.name, f"--note={note}"]
+    if note == "all":
+        return ["drop-history", w.name]
+    number = str(w.checkpoint(note)["number"])
+    return {
+        "rewind": ["rewind", w.name, number],
+        "fork": ["fork", w.name, number, w.agent(step).pod],
+        "snapshot": ["snapshot", "--workspace", w.name, f"--checkpoint={number}"],
+        "drop": ["drop-history", w.name, f"--before={number}"],
+    }[action]
+
+
 def cli(w: World, step: Json) -> str | None:
     def run(command: str, *args: str) -> str | None:
         return run_program("NODE_MOUNTS_CLI", w, step, command, w.agent(step).pod, *args, "--wait", "--timeout=2m")
 
+    if action := history_action(step):
+        policy = [f"--policy={POLICY}"] if action[0] in ("fork", "snapshot") else []
+        return run_program("NODE_MOUNTS_CLI", w, step, *history_arguments(w, step, *action), *policy)
     if "delete" in step:
         retain = ["--retain"] if step["delete"] == "retain" else []
         return run_program("NODE_MOUNTS_CLI", w, step, "delete", "workspace", w.name, *retain)
@@ -128,6 +182,7 @@ def cli(w: World, step: Json) -> str | None:
         assert run("grant", f"--policy={POLICY}", f"--source={HOME}", f"--target={target}") is None
     template = step["mount"]
     flags = [f"--{key}={template[key]}" for key in ("size", "snapshot") if key in template]
+    flags += [f"{flag}={template[key]}" for key, (flag, _) in KEEP.items() if key in template]
     if ref := w.ref(template):
         flags += ["--kind=git", f"--source={URL}", f"--revision={ref}"]
     if template.get("empty"):
@@ -136,6 +191,13 @@ def cli(w: World, step: Json) -> str | None:
 
 
 def go(w: World, step: Json) -> str | None:
+    author = None if step.get("user") == "service" else {"name": "ada"}
+    access = {"policy": POLICY, "author": author}
+    if action := history_action(step):
+        name, note = action
+        number = 0 if name == "save" or note == "all" else w.checkpoint(note)["number"]
+        call = {"action": name, "note": note, "number": number, "pod": w.agent(step).pod, "access": access}
+        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "history", w.name, json.dumps(call))
     if "delete" in step:
         return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "delete", w.name, step["delete"])
     if "purge" in step:
@@ -144,7 +206,7 @@ def go(w: World, step: Json) -> str | None:
     if "unmount" in step:
         return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "unmount", pod, step["unmount"])
     given = step["mount"]
-    template: Json = {"size": given.get("size")}
+    template: Json = {"size": given.get("size"), "history": {key: given[key] for key in KEEP if key in given}}
     if ref := w.ref(given):
         template["git"] = {"url": URL, "commit": ref}
     if "snapshot" in given:
@@ -153,9 +215,26 @@ def go(w: World, step: Json) -> str | None:
         template["empty"] = {}
     mounts: list[Json] = [{"target": "work", "workspace": {"name": w.name_in(step), "template": template}}]
     mounts += [{"target": target, "home": {"path": HOME}} for target in step.get("with", [])]
-    author = None if step.get("user") == "service" else {"name": "ada"}
-    spec = {"policy": POLICY, "author": author, "mounts": mounts}
+    spec = access | {"mounts": mounts}
     return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "mount", pod, json.dumps(spec))
+
+
+def change_history(client: Client, w: World, pod: str, action: str, note: str) -> None:
+    if action == "save":
+        client.save_workspace(w.name, note=note)
+        return
+    if note == "all":
+        client.drop_history(w.name)
+        return
+    stored = w.checkpoint(note)
+    checkpoint = Checkpoint(w.name, NAMESPACE, stored["number"], stored["root"], datetime.now(UTC), note, 0, None)
+    calls: dict[str, Callable[[], object]] = {
+        "rewind": lambda: client.rewind(w.name, checkpoint),
+        "fork": lambda: client.fork(checkpoint, pod),
+        "snapshot": lambda: client.snapshot_workspace(w.name, checkpoint=checkpoint),
+        "drop": lambda: client.drop_history(w.name, before=checkpoint),
+    }
+    calls[action]()
 
 
 def python(w: World, step: Json) -> str | None:
@@ -163,6 +242,9 @@ def python(w: World, step: Json) -> str | None:
     pod = w.agent(step).pod
     destination = Claim(pod, NAMESPACE) if step.get("pod") == "claimed" else pod
     try:
+        if action := history_action(step):
+            change_history(client, w, pod, *action)
+            return None
         if "delete" in step:
             client.delete_workspace(w.name, retain=step["delete"] == "retain")
             return None
@@ -174,6 +256,7 @@ def python(w: World, step: Json) -> str | None:
             return None
         template = step["mount"]
         options = {key: template[key] for key in ("size", "snapshot", "empty") if key in template}
+        options |= {argument: template[key] for key, (_, argument) in KEEP.items() if key in template}
         if ref := w.ref(template):
             options |= {"git": URL, "ref": ref}
         homes = [Home(target, HOME) for target in step.get("with", [])]
@@ -200,6 +283,12 @@ def check(w: World, step: Json) -> None:
         assert w.state() is None, step
     if "retained" in step:
         until(lambda: len(w.retained()) == step["retained"])
+    if "save" in step:
+        w.checkpoints()  # so that later steps know its note
+    if "history" in step:
+        assert w.history() == step["history"], step
+    if "snapshots" in step:
+        until(lambda: len(w.cluster.objects("mountsnapshots")) == step["snapshots"])
     if "granted" in step:
         assert sorted(w.agent(step).granted()) == step["granted"], step
     if "bindings" in step:

@@ -5,6 +5,7 @@
 //	clients unmount POD TARGET
 //	clients delete WORKSPACE purge|retain
 //	clients purge WORKSPACE
+//	clients history WORKSPACE CALL  CALL is a historyCall in JSON
 //	clients store FROM TO       fills the directory TO of the store, for the tests of exports
 package main
 
@@ -44,6 +45,8 @@ func run(command string, args []string) error {
 	switch command {
 	case "delete":
 		return deleteWorkspace(ctx, client.NewWorkspaces(core.RESTClient()), namespace, args[0], args[1])
+	case "history":
+		return changeHistory(ctx, core, namespace, args[0], args[1])
 	case "purge":
 		return purge(ctx, client.NewRetained(core.RESTClient()), namespace, args[0])
 	}

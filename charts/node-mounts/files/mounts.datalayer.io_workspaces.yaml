@@ -1191,6 +1191,12 @@ spec:
                 minLength: 1
                 pattern: ^\w[\w.-]*$
                 type: string
+              target:
+                description: target is where a Pod has last mounted the workspace.
+                  Clients use it as the default target of a fork.
+                maxLength: 1024
+                minLength: 1
+                type: string
               totalBytes:
                 description: totalBytes estimates the size of a long save or restore
                   that is in progress.

@@ -1,6 +1,7 @@
 package snapshots
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -77,6 +78,7 @@ func (r *workspaceReconciler) observe(ctx context.Context, w *v1alpha1.Workspace
 	setStored(w, seen)
 	if seen.head.IsOpen() {
 		seen.pod = r.describePod(pod, w)
+		w.Status.Target = cmp.Or(r.workspaceTarget(pod, w.Name), w.Status.Target)
 		seen.node.hasLostCopy = r.locateCopy(ctx, w, &seen)
 	}
 	r.followDamage(w, seen.head)

@@ -5,6 +5,7 @@
 
 from ._errors import (
     ApiError,
+    CheckpointNotFoundError,
     GitError,
     HeldError,
     InvalidArgumentError,
@@ -16,6 +17,7 @@ from ._errors import (
     SnapshotNotFoundError,
     TargetTakenError,
     WaitTimeoutError,
+    WorkspaceBusyError,
     WorkspaceWarning,
 )
 from ._mounts import NFS, Bridge, Bucket, Empty, Fork, Git, Home, Image, Mount, Secret, SharedFolder, Volume, Workspace
@@ -32,7 +34,9 @@ from ._types import (
     PatchSummary,
     Pod,
     Progress,
+    Remains,
     RetainedData,
+    Rewound,
     Sandbox,
     Snapshot,
     WorkspaceStatus,
@@ -45,6 +49,7 @@ __all__ = [
     "Bucket",
     "Change",
     "Checkpoint",
+    "CheckpointNotFoundError",
     "Claim",
     "Client",
     "Copy",
@@ -70,7 +75,9 @@ __all__ = [
     "Pod",
     "PolicyDeniedError",
     "Progress",
+    "Remains",
     "RetainedData",
+    "Rewound",
     "Sandbox",
     "Secret",
     "SharedFolder",
@@ -80,6 +87,7 @@ __all__ = [
     "Volume",
     "WaitTimeoutError",
     "Workspace",
+    "WorkspaceBusyError",
     "WorkspaceStatus",
     "WorkspaceWarning",
 ]

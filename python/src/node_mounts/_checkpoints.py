@@ -26,6 +26,9 @@ def select_checkpoint(checkpoint: Checkpoint | int, workspace: str, namespace: s
         if (checkpoint.workspace, checkpoint.namespace) != (workspace, namespace):
             message = f"the checkpoint is of {checkpoint.namespace}/{checkpoint.workspace}, not {namespace}/{workspace}"
             raise invalid_argument(argument, message, remedy="Pass a checkpoint of the same workspace.")
+        if checkpoint.number == 0:
+            message = "the checkpoint is from before the workspace's first mount, and stands for its base"
+            raise invalid_argument(argument, message, remedy="Call save_workspace() after mount().")
         return {"checkpoint": checkpoint.number, "digest": checkpoint.digest}
     if type(checkpoint) is not int or checkpoint < 1:
         remedy = "Pass a result of save_workspace() or checkpoints(), or its number."

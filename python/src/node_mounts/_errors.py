@@ -45,6 +45,14 @@ class SnapshotNotFoundError(MountError):
     """The namespace has no snapshot of that name."""
 
 
+class CheckpointNotFoundError(MountError):
+    """The workspace does not keep that checkpoint. The message names the nearest ones."""
+
+
+class WorkspaceBusyError(MountError):
+    """A process in the Pod uses the workspace, so it was not rewound. The message names the process."""
+
+
 class NoSpaceError(MountError):
     """The node's disk or the shared volume is too full."""
 
@@ -58,7 +66,10 @@ class HeldError(MountError):
 
 
 class WaitTimeoutError(NodeMountsError):
-    """There was no result in time, and the work continues. `reason` is what it waits for, such as NoPods."""
+    """There was no result in time, and the work continues. `reason` is what it waits for, such as NoPods.
+
+    Only a rewind is canceled instead. If that is confirmed, the reason is RequestCanceled.
+    """
 
 
 class ApiError(NodeMountsError):
@@ -84,6 +95,8 @@ _CLASSES = {
     "PolicyDenied": PolicyDeniedError,
     "TargetTaken": TargetTakenError,
     "SnapshotNotFound": SnapshotNotFoundError,
+    "CheckpointNotFound": CheckpointNotFoundError,
+    "WorkspaceBusy": WorkspaceBusyError,
     "NoSpace": NoSpaceError,
     "LimitExceeded": LimitExceededError,
     "Held": HeldError,
@@ -125,7 +138,11 @@ _REMEDIES = _reasons.REMEDIES | {
     "Damaged": "Ask an administrator to restore the packs from a backup, or pass the takeover in the message to"
     " take_over().",
     "Superseded": "Call unmount(), and pass what workspace().recovered lists to snapshot_workspace().",
-    "ConcurrentChange": "Do not change one target from two places at once. Repeat the call if you still need it.",
+    "CheckpointNotFound": "Pass one that checkpoints() lists. To keep more, raise keep_last=, or take snapshots.",
+    "RequestCanceled": "Repeat the call if you still need it.",
+    "NotGrown": "It is mounted with its old size, and keeps its changes. Remove the cause in the message, call"
+    " unmount(), and mount it again.",
+    "ConcurrentChange": "Do not change one thing from two places at once. Repeat the call if you still need it.",
 }
 
 _API_REMEDIES = {
@@ -145,6 +162,7 @@ _ARGUMENT_REMEDIES = {
     "size": 'Pass a size such as size="1.5Gi", or a number of bytes.',
     "default_mode": "Pass permission bits in octal, such as default_mode=0o440.",
     "read_only": "Omit read_only=. For a writable Git or Image, pass copy_on_write=True.",
+    "note": "Pass one line of at most 200 bytes, without control characters.",
     "url": "Pass an https or ssh URL without credentials. Put those into a Secret, and pass secret_name=.",
 }
 

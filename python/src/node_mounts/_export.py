@@ -105,7 +105,8 @@ class Export:
                 continue
             if self.workspace is None:
                 raise invalid_argument(argument, "only a workspace has checkpoints", remedy=f"Omit {argument}=.")
-            if type(checkpoint) is int and checkpoint == 0:  # only reads take the base for a checkpoint
+            number = checkpoint.number if isinstance(checkpoint, Checkpoint) else checkpoint
+            if type(number) is int and number == 0:  # only reads take the base for a checkpoint
                 options[argument] = "0"
                 continue
             fields = select_checkpoint(checkpoint, name, namespace, argument)

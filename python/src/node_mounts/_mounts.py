@@ -217,6 +217,12 @@ class Workspace(_Sized):
     secret_name: str | None = None
     save_interval: timedelta | None = None
     """The time between saves while it is mounted. Defaults to five minutes."""
+    keep_last: int | None = None
+    """How many of the newest checkpoints are kept, from 1 to 200. Defaults to the earlier setting, or 100."""
+    keep_hourly: int | None = None
+    """For how many hours with a save one checkpoint is kept, up to 48. Defaults to the earlier setting, or 24."""
+    keep_daily: int | None = None
+    """For how many days with a save one checkpoint is kept, up to 30. Defaults to the earlier setting, or 7."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -255,6 +261,7 @@ class Workspace(_Sized):
         repository = self.repository()
         snapshot = {"name": self.snapshot, "secretName": self.secret_name}
         interval = self.save_interval
+        history = {"keepLast": self.keep_last, "keepHourly": self.keep_hourly, "keepDaily": self.keep_daily}
         template = {
             "git": None if repository is None else repository.to_dict()["git"],
             "empty": {} if self.empty else None,
@@ -262,6 +269,7 @@ class Workspace(_Sized):
             "snapshot": None if self.snapshot is None else _present(snapshot),
             "size": None if self.size is None else str(self.size),
             "saveIntervalSeconds": None if interval is None else math.ceil(interval.total_seconds()),
+            "history": _present(history) or None,
         }
         return _present(template)
 

@@ -26,6 +26,8 @@ from ._bindings import (
 from ._copies import unmounted_copies
 from ._errors import ApiError, GitError, NodeMountsError, invalid_argument, mount_error, timeout_error
 from ._export import Export
+from ._forks import Forks
+from ._history import History
 from ._mounts import COMMIT, Fork, Git, Mount, Workspace
 from ._retained import Retained
 from ._scope import (
@@ -38,8 +40,8 @@ from ._scope import (
     list_related_bindings,
     reference,
 )
-from ._snapshots import Snapshots, snapshot_name
-from ._types import Copy, Destination, Json, Loss, Progress, Snapshot
+from ._snapshots import Snapshots
+from ._types import Checkpoint, Copy, Destination, Json, Loss, Progress, Snapshot
 from ._workspaces import Workspaces, warn_of_problems
 from ._writes import Races, is_pending, naming_arguments, object_name, raise_unless_ready
 
@@ -64,6 +66,8 @@ class Operations:
         self.workspaces = Workspaces(self._api, namespace, progress)
         self.snapshots = Snapshots(self._api, policy, namespace)
         self.export = partial(Export, self._api, policy, namespace)
+        self._forks = Forks(self._api, policy, self.workspaces, self.snapshots)
+        self.history = History(self._api, self.workspaces, self._forks)
         self._awaited: dict[str, str] = {}  # the workspaces whose mount or unmount the call waits for, by target
         self._policy = policy
         self._namespace = namespace
@@ -256,7 +260,7 @@ class Operations:
 
     async def fork(
         self,
-        snapshot: Snapshot | str,
+        snapshot: Snapshot | Checkpoint | str,
         into: Destination,
         target: str | None,
         size: str | int | None,
@@ -264,18 +268,7 @@ class Operations:
         user: str | None,
     ) -> Result:
         into = reference(into, self._namespace, "into")
-        name, namespace = snapshot_name(snapshot, into.namespace)
-        if namespace != into.namespace:
-            message = f"the snapshot {name} is in the namespace {namespace}, and the Pod in {into.namespace}"
-            raise invalid_argument("snapshot", message, remedy="Fork it into a Pod of its own namespace.")
-        if isinstance(snapshot, Snapshot):
-            target = target or snapshot.target
-        elif not target:
-            if not (o := await self.snapshots.find(name, namespace)):
-                raise mount_error("SnapshotNotFound", f"the namespace {namespace} has no snapshot {name!r}")
-            target = o["spec"].get("target")
-        if not target:
-            raise invalid_argument("target", "a snapshot of a workspace has no default target", remedy="Pass target=.")
+        name, target = await self._forks.find_source(snapshot, into.namespace, target, user)
         return await self.mount(into, [Fork(target, name, size=size, secret_name=secret_name)], user)
 
     async def unmount(self, of: Destination, targets: Sequence[str], user: str | None) -> list[str]:

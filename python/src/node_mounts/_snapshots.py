@@ -6,10 +6,11 @@ import warnings
 from datetime import timedelta
 
 from ._api import SNAPSHOTS, Api, ready_condition, unless_not_found
+from ._checkpoints import select_checkpoint
 from ._errors import WaitTimeoutError, api_error, invalid_argument, timeout_error
 from ._retained import Deletion, until_deleted
 from ._scope import find_access, find_pod, is_same_user, reference, split_name
-from ._types import Destination, Json, Snapshot
+from ._types import Checkpoint, Destination, Json, Snapshot
 from ._writes import Races, is_pending, naming_arguments, object_name, raise_unless_ready
 
 
@@ -31,10 +32,20 @@ class Snapshots:
         return await self._take(of.name, of.namespace, spec, name, ttl, user)
 
     async def of_workspace(
-        self, workspace: str, recovered: str | None, name: str | None, ttl: timedelta | None, user: str | None
+        self,
+        workspace: str,
+        checkpoint: Checkpoint | int | None,
+        recovered: str | None,
+        name: str | None,
+        ttl: timedelta | None,
+        user: str | None,
     ) -> Snapshot:
         workspace, namespace = split_name(workspace, self._namespace, "workspace")
-        source = {"name": workspace}
+        source: Json = {"name": workspace}
+        if checkpoint is not None and recovered is not None:
+            raise invalid_argument(None, "recovered changes have no checkpoints", remedy="Pass only one of the two.")
+        if checkpoint is not None:
+            source |= select_checkpoint(checkpoint, workspace, namespace, "checkpoint")
         if recovered is not None:
             source["recovered"] = recovered
         return await self._take(workspace, namespace, {"workspace": source}, name, ttl, user)
@@ -57,7 +68,7 @@ class Snapshots:
                     message = f"the snapshot {name!r} exists, and may lack later changes: pass another name= for those"
                     warnings.warn(message, stacklevel=1)
                 break
-        return await self._until_stored(o)
+        return await self.until_stored(o)
 
     async def _find_equal(self, metadata: Json, spec: Json) -> Json | None:
         """Returns the snapshot of an equal call, if there is one. It deletes one that has failed."""
@@ -66,24 +77,25 @@ class Snapshots:
         if o is None:
             return None
         if "deletionTimestamp" in o["metadata"]:
-            await self._until_deleted(o)
+            await self.until_deleted(o)
             return None
         same_copy = all(o["spec"].get(key) == spec.get(key) for key in ("pod", "target", "workspace"))
         if not same_copy or not is_same_user(o["spec"], spec):
-            raise api_error("NameTaken", f"the snapshot {name!r} exists, and is of another Pod, target or user")
+            message = f"the snapshot {name!r} exists, and is of another Pod, target, checkpoint or user"
+            raise api_error("NameTaken", message)
         if _has_failed(o):
             await self._api.delete(SNAPSHOTS, o)
             return None
         return o
 
-    async def _until_stored(self, o: Json) -> Snapshot:
+    async def until_stored(self, o: Json) -> Snapshot:
         name = o["metadata"]["name"]
         target = o["spec"].get("target")
-        o = await self._api.watch(SNAPSHOTS, o, lambda o: not is_pending(ready_condition(o)))
+        o = await self._api.watch(SNAPSHOTS, o, lambda o: not is_pending(_ready(o)))
         if _has_failed(o):
             await self._api.delete(SNAPSHOTS, o)  # it has no content
         try:
-            raise_unless_ready(ready_condition(o), target)
+            raise_unless_ready(_ready(o), target)
         except WaitTimeoutError as error:
             error.remedy += f" The snapshot continues, with name={name!r}."
             raise
@@ -93,9 +105,9 @@ class Snapshots:
         if o := await self.find(*snapshot_name(snapshot, self._namespace)):
             deletion = Deletion(self._api, SNAPSHOTS, o)
             await (deletion.retaining() if retain else deletion.purging())
-            await self._until_deleted(o)
+            await self.until_deleted(o)
 
-    async def _until_deleted(self, o: Json) -> None:
+    async def until_deleted(self, o: Json) -> None:
         if await until_deleted(self._api, SNAPSHOTS, o):
             raise timeout_error("InProgress", f"the snapshot {o['metadata']['name']} is not purged yet")
 
@@ -112,7 +124,13 @@ def snapshot_name(snapshot: Snapshot | str, namespace: str) -> tuple[str, str]:
     return split_name(snapshot, namespace, "snapshot")
 
 
+def _ready(snapshot: Json) -> Json:
+    """Returns the Ready condition. It stays valid if the spec changes, as for another TTL."""
+    conditions = snapshot.get("status", {}).get("conditions", [])
+    return next((c for c in conditions if c["type"] == "Ready"), None) or ready_condition(snapshot)
+
+
 def _has_failed(snapshot: Json) -> bool:
-    condition = ready_condition(snapshot)
+    condition = _ready(snapshot)
     is_waiting = is_pending(condition) or condition["reason"] == "AdoptionNotAllowed"
     return condition["status"] != "True" and not is_waiting

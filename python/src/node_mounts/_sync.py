@@ -21,13 +21,15 @@ from ._types import (
     Copy,
     Destination,
     Diff,
-    Listing,
     Json,
+    Listing,
     Loss,
     Output,
     PatchSummary,
     Progress,
+    Remains,
     RetainedData,
+    Rewound,
     Snapshot,
     WorkspaceStatus,
 )
@@ -100,7 +102,7 @@ class Client:
 
     def fork(
         self,
-        snapshot: Snapshot | str,
+        snapshot: Snapshot | Checkpoint | str,
         into: Destination,
         *,
         target: str | None = None,
@@ -109,7 +111,10 @@ class Client:
         user: str | None = None,
         timeout: float = 600,
     ) -> "Mounted":
-        """Mounts a writable copy of a snapshot, by default with its original target and size, and waits."""
+        """Mounts a writable copy of a snapshot or a checkpoint, by default with its target and size, and waits.
+
+        Forks of one checkpoint share a snapshot, which is purged some minutes after the last call's timeout.
+        """
         return Mounted(*_run(self._call(timeout).fork(snapshot, into, target, size, secret_name, user)), self)
 
     def delete_snapshot(self, snapshot: Snapshot | str, *, retain: bool = False, timeout: float = 120) -> None:
@@ -123,22 +128,48 @@ class Client:
         """Returns the status of a workspace, "NAME" or "NAMESPACE/NAME". With `user`, it must be that user's."""
         return _run(self._call(timeout).workspaces.status(workspace, user))
 
-    def save_workspace(self, workspace: str, *, user: str | None = None, timeout: float = 600) -> WorkspaceStatus:
-        """Stores a workspace's changes now, or waits for its final save if its Pod has ended."""
-        return _run(self._call(timeout).workspaces.save(workspace, user))
+    def save_workspace(
+        self, workspace: str, *, note: str | None = None, user: str | None = None, timeout: float = 600
+    ) -> Checkpoint:
+        """Stores a workspace's changes now, or waits for its final save if its Pod has ended.
+
+        The result has all that was written before the call. It is the newest checkpoint if nothing has changed, and
+        there is no new `note`: one line of at most 200 bytes. Its number is 0 if no Pod has ever had the workspace.
+        """
+        return _run(self._call(timeout).history.save(workspace, note, user))
+
+    def rewind(
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 600
+    ) -> Rewound:
+        """Saves a workspace, gives it the content of a checkpoint, and waits until its Pod, if any, sees that.
+
+        A rewind to the result's `previous` undoes it. After a timeout or an interrupt, the call cancels the rewind,
+        which takes up to 10 more seconds, and its exception says whether that has succeeded.
+        """
+        return _run(self._call(timeout).history.rewind(workspace, checkpoint, user))
+
+    def drop_history(
+        self, workspace: str, *, before: Checkpoint | int | None = None, user: str | None = None, timeout: float = 1800
+    ) -> Remains:
+        """Removes the checkpoints `before` one from the store for good, with the data that only they have.
+
+        By default it saves the workspace, and keeps only that checkpoint. Returns what may still have deleted files.
+        """
+        return _run(self._call(timeout).history.drop(workspace, before, user))
 
     def snapshot_workspace(
         self,
         workspace: str,
         *,
+        checkpoint: Checkpoint | int | None = None,
         recovered: str | None = None,
         name: str | None = None,
         ttl: timedelta | None = None,
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
-        """Like `snapshot`, for a workspace, mounted or not, or for the lost changes of a `recovered` writer."""
-        return _run(self._call(timeout).snapshots.of_workspace(workspace, recovered, name, ttl, user))
+        """Like `snapshot`, for a workspace, mounted or not: as it is, a `checkpoint`, or a `recovered` writer's."""
+        return _run(self._call(timeout).snapshots.of_workspace(workspace, checkpoint, recovered, name, ttl, user))
 
     def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
         """Lets the next Pod continue from the last save, without the later changes of a writer whose node is lost."""

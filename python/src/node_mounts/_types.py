@@ -69,6 +69,29 @@ class Checkpoint:
 
 
 @dataclass(frozen=True)
+class Rewound:
+    """The result of a rewind."""
+
+    checkpoint: Checkpoint
+    """The one that the rewind has added."""
+    previous: Checkpoint
+    """The state before the rewind, including what was not saved yet. A rewind to it undoes this one."""
+
+
+@dataclass(frozen=True)
+class Remains:
+    """What may still have files of a dropped history.
+
+    So may backups of the store, forks, retained snapshots, and snapshots that were taken of the workspace's Pod.
+    """
+
+    snapshots: tuple[str, ...]
+    """The names of the workspace's snapshots, for delete_snapshot."""
+    recovered: tuple[str, ...]
+    """The writers whose lost changes are stored, for discard_lost."""
+
+
+@dataclass(frozen=True)
 class Change:
     """One difference between two states. The sandbox chooses the paths: print them with repr()."""
 

@@ -68,7 +68,7 @@ class Workspaces:
 
         if o := await self._find(name, namespace):
             with unless_not_found():  # a deletion waits for the final save
-                await self._wait(o, is_stored, "the final save")
+                await self.wait(o, is_stored, "the final save")
 
     async def warn_of_loss(self, name: str, namespace: str) -> None:
         """Follows the wait for a final save. A takeover ends that wait too, and only the Workspace reports it."""
@@ -85,7 +85,8 @@ class Workspaces:
             self._reported[name] = progress
             self._progress(progress)
 
-    async def _wait(self, o: Json, done: Callable[[Json], bool], what: str) -> Json:
+    async def wait(self, o: Json, done: Callable[[Json], bool], what: str) -> Json:
+        """Returns the first version that `done` accepts. `what` is what that waits for, such as "the save"."""
         name = o["metadata"]["name"]
         waiting = {"reason": "InProgress", "message": f"waiting for {what}"}
 
@@ -100,22 +101,10 @@ class Workspaces:
             return o
         ready = ready_condition(o)
         state = find_condition(o, "Saved", "False") or (waiting if ready["status"] == "True" else ready)
-        raise timeout_error(state["reason"], f"{what} of {name} is not stored: {state['message']}")
+        raise timeout_error(state["reason"], f"{what} of {name} is not complete: {state['message']}")
 
     async def status(self, workspace: str, user: str | None) -> WorkspaceStatus:
-        return _status(await self._get(workspace, user))
-
-    async def save(self, workspace: str, user: str | None) -> WorkspaceStatus:
-        def request(o: Json) -> Json:
-            return {"saveRequest": max(o[part].get("saveRequest", 0) for part in ("spec", "status")) + 1}
-
-        o = await self._update(workspace, user, request)
-        number = o["spec"]["saveRequest"]
-        o = await self._wait(o, lambda o: o["status"].get("saveRequest", 0) >= number, "the save")
-        if message := o["status"].get("saveRequestError"):
-            raise mount_error("SaveFailed", message)
-        warn_of_problems(o, f"workspace {o['metadata']['name']}: ")
-        return _status(o)
+        return _status(await self.get(workspace, user))
 
     async def take_over(self, workspace: str, writer: str, user: str | None) -> None:
         await self._update(workspace, user, lambda _: {"takeover": writer})
@@ -126,15 +115,15 @@ class Workspaces:
     async def _update(self, workspace: str, user: str | None, changes: Callable[[Json], Json]) -> Json:
         """Patches the spec, and repeats that while other writers come first."""
         while True:
-            o = await self._get(workspace, user)
+            o = await self.get(workspace, user)
             try:
                 with naming_arguments():
-                    return await self._patch(o, changes(o))
+                    return await self.patch(o, changes(o))
             except ApiError as error:
                 if error.reason != "Conflict" or time.monotonic() >= self._api.deadline:
                     raise
 
-    async def _patch(self, o: Json, changes: Json) -> Json:
+    async def patch(self, o: Json, changes: Json) -> Json:
         if "author" in o["spec"]:
             me = await who_am_i(self._api)
             if me["name"] == o["spec"]["author"]["name"]:
@@ -153,7 +142,7 @@ class Workspaces:
             raise timeout_error("Terminating", f"the Pod {o['status']['podName']} still has {workspace}")
         raise timeout_error("InProgress", f"the files of {workspace} are not purged yet")
 
-    async def _get(self, workspace: str, user: str | None = None) -> Json:
+    async def get(self, workspace: str, user: str | None = None) -> Json:
         name, namespace = split_name(workspace, self._namespace, "workspace")
         if not (o := await self._find(name, namespace, user)):
             raise mount_error("WorkspaceNotFound", f"the namespace {namespace} has no workspace {name!r}")

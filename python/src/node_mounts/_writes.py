@@ -18,6 +18,7 @@ ARGUMENTS = {
     "spec.discard": "writers",
     "spec.mounts": "mounts",
     "spec.policy": "policy",
+    "spec.saveNote": "note",
     "spec.takeover": "writer",
     "spec.target": "target",
     "spec.ttlSeconds": "ttl",

@@ -24,7 +24,9 @@ from ._types import (
     Output,
     PatchSummary,
     Progress,
+    Remains,
     RetainedData,
+    Rewound,
     Snapshot,
     WorkspaceStatus,
 )
@@ -79,7 +81,7 @@ class AsyncClient:
 
     def fork(
         self,
-        snapshot: Snapshot | str,
+        snapshot: Snapshot | Checkpoint | str,
         into: Destination,
         *,
         target: str | None = None,
@@ -97,20 +99,33 @@ class AsyncClient:
     async def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
         return await self._call(timeout).workspaces.status(workspace, user)
 
-    async def save_workspace(self, workspace: str, *, user: str | None = None, timeout: float = 600) -> WorkspaceStatus:
-        return await self._call(timeout).workspaces.save(workspace, user)
+    async def save_workspace(
+        self, workspace: str, *, note: str | None = None, user: str | None = None, timeout: float = 600
+    ) -> Checkpoint:
+        return await self._call(timeout).history.save(workspace, note, user)
+
+    async def rewind(
+        self, workspace: str, checkpoint: Checkpoint | int, *, user: str | None = None, timeout: float = 600
+    ) -> Rewound:
+        return await self._call(timeout).history.rewind(workspace, checkpoint, user)
+
+    async def drop_history(
+        self, workspace: str, *, before: Checkpoint | int | None = None, user: str | None = None, timeout: float = 1800
+    ) -> Remains:
+        return await self._call(timeout).history.drop(workspace, before, user)
 
     async def snapshot_workspace(
         self,
         workspace: str,
         *,
+        checkpoint: Checkpoint | int | None = None,
         recovered: str | None = None,
         name: str | None = None,
         ttl: timedelta | None = None,
         user: str | None = None,
         timeout: float = 600,
     ) -> Snapshot:
-        return await self._call(timeout).snapshots.of_workspace(workspace, recovered, name, ttl, user)
+        return await self._call(timeout).snapshots.of_workspace(workspace, checkpoint, recovered, name, ttl, user)
 
     async def take_over(self, workspace: str, writer: str, *, user: str | None = None, timeout: float = 120) -> None:
         await self._call(timeout).workspaces.take_over(workspace, writer, user)

@@ -1,0 +1,231 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+)
+
+var (
+	// ErrMayStillHappen means that a rewind or a drop of history was requested, and is not known to have ended.
+	ErrMayStillHappen = errors.New("it may still happen")
+	// ErrOvertaken means that the Workspace's status has the result of a later request, and so the caller's is unknown.
+	ErrOvertaken = errors.New("another caller's request has followed, so the result is unknown")
+)
+
+// Save stores the changes of a mounted workspace, or waits for its final save. It returns a checkpoint that has all that
+// was written before the call, which is the newest one if nothing has changed and the note is "" or the same. Its Number
+// is 0 if no Pod has ever had the workspace.
+//
+// A note has at most 200 bytes and no control characters. caller is from [WhoAmI], or nil for a service. A failure is a
+// [*MountError].
+func (c *Workspaces) Save(ctx context.Context, namespace, name, note string, caller *v1alpha1.Author) (Checkpoint, error) {
+	// The spec has room for one note, so that of a pending request must not be replaced.
+	keepsNotes := func(w *v1alpha1.Workspace) bool {
+		hasEnded := w.Status.SaveRequest >= w.Spec.SaveRequest
+		return hasEnded || w.Spec.SaveNote == "" || w.Spec.SaveNote == note
+	}
+	requested, err := c.updateWhen(ctx, namespace, name, caller, keepsNotes, func(w *v1alpha1.Workspace) {
+		w.Spec.SaveRequest = max(w.Spec.SaveRequest, w.Status.SaveRequest) + 1
+		w.Spec.SaveNote = note
+	})
+	if err != nil {
+		return Checkpoint{}, err
+	}
+	w, err := c.follow(ctx, requested, func(w *v1alpha1.Workspace) bool { return w.Status.SaveRequest >= requested.Spec.SaveRequest })
+	if err != nil {
+		return Checkpoint{}, err
+	}
+	if w.Status.SaveRequestError != "" {
+		return Checkpoint{}, &MountError{Reason: v1alpha1.ReasonSaveFailed, Message: w.Status.SaveRequestError}
+	}
+	return checkpointOf(w, w.Status.SaveRequestCheckpoint), nil
+}
+
+// checkpointOf returns a checkpoint in the status of w.
+func checkpointOf(w *v1alpha1.Workspace, c v1alpha1.Checkpoint) Checkpoint {
+	return Checkpoint{
+		Namespace: w.Namespace, Workspace: w.Name, Number: c.Number, Digest: c.Digest, SavedAt: c.SavedAt.UTC(),
+		Note: c.Note, AddedBytes: c.AddedBytes, RewoundTo: c.RewoundTo,
+	}
+}
+
+// requireSaved refuses the number 0, which the API would take for a field that is not set.
+func (c Checkpoint) requireSaved() error {
+	if c.Number > 0 {
+		return nil
+	}
+	return &MountError{Reason: v1alpha1.ReasonCheckpointNotFound, Message: fmt.Sprintf("the workspace %s has no checkpoint %d: numbers start at 1", c.Workspace, c.Number)}
+}
+
+// Rewound is the result of a rewind.
+type Rewound struct {
+	// Checkpoint is the one that the rewind has added.
+	Checkpoint Checkpoint `json:"checkpoint"`
+	// Previous is the state before the rewind, including what was not saved yet. A rewind to it undoes this one.
+	Previous Checkpoint `json:"previous"`
+}
+
+// Rewind gives a workspace, mounted or not, the content of one of its checkpoints, and waits until its Pod sees that.
+// caller is as for [Workspaces.Save]. A refusal is a [*MountError], such as [v1alpha1.ReasonWorkspaceBusy] or
+// [v1alpha1.ReasonCheckpointNotFound].
+//
+// If ctx ends first, Rewind cancels the request, which takes up to 10 more seconds, and succeeds if that was too late.
+// After an error, the rewind has not happened and never will, unless that wraps [ErrMayStillHappen] or [ErrOvertaken].
+func (c *Workspaces) Rewind(ctx context.Context, to Checkpoint, caller *v1alpha1.Author) (Rewound, error) {
+	if err := to.requireSaved(); err != nil {
+		return Rewound{}, err
+	}
+	isFree := func(w *v1alpha1.Workspace) bool { return w.Prepared() && !w.HasRewindRequest() }
+	var sent *v1alpha1.Workspace
+	w, err := c.updateWhen(ctx, to.Namespace, to.Workspace, caller, isFree, func(w *v1alpha1.Workspace) {
+		number := max(w.Spec.Rewind.Request, w.Status.Rewind.Request) + 1
+		w.Spec.Rewind = v1alpha1.RewindRequest{Request: number, Checkpoint: to.Number, Digest: to.Digest}
+		sent = w
+	})
+	if err != nil && !errors.Is(err, errUnconfirmed) {
+		return Rewound{}, err
+	}
+	request := sent.Spec.Rewind.Request
+	if err == nil {
+		w, err = c.follow(ctx, w, hasRewindEnded(request))
+	}
+	if apierrors.IsNotFound(err) { // the request has gone with its object
+		return Rewound{}, err
+	}
+	if err != nil {
+		return c.cancelRewind(ctx, sent, caller, err)
+	}
+	return rewindResult(w, request)
+}
+
+func hasRewindEnded(request int64) func(*v1alpha1.Workspace) bool {
+	return func(w *v1alpha1.Workspace) bool { return w.Status.Rewind.Request >= request }
+}
+
+func rewindResult(w *v1alpha1.Workspace, request int64) (Rewound, error) {
+	result := w.Status.Rewind
+	if err := requestError(result.RequestResult, request); err != nil {
+		return Rewound{}, err
+	}
+	return Rewound{Checkpoint: checkpointOf(w, result.Checkpoint), Previous: checkpointOf(w, result.Previous)}, nil
+}
+
+// requestError returns nil if result shows the success of this request.
+func requestError(result v1alpha1.RequestResult, request int64) error {
+	if result.Request != request {
+		return ErrOvertaken
+	}
+	if !result.Succeeded() {
+		return &MountError{Reason: result.Reason, Message: result.Message}
+	}
+	return nil
+}
+
+// cancelRewind cancels the request in sent, which may or may not have reached the API server, and returns how it has
+// ended. cause is why the caller has stopped waiting.
+func (c *Workspaces) cancelRewind(ctx context.Context, sent *v1alpha1.Workspace, caller *v1alpha1.Author, cause error) (Rewound, error) {
+	if ctx.Err() != nil {
+		cause = ctx.Err() // without the state of the wait, which is outdated by the result
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), withdrawTimeout)
+	defer cancel()
+	own := sent.Spec.Rewind
+	canceled := own
+	canceled.Cancel = true
+	// A request that has not arrived yet is written as canceled, so that it cannot arrive later.
+	w, err := c.update(ctx, sent.Namespace, sent.Name, caller, func(w *v1alpha1.Workspace) {
+		isOwnOrEarlier := w.Spec.Rewind == own || w.Spec.Rewind.Request < own.Request
+		if w.UID == sent.UID && isOwnOrEarlier {
+			w.Spec.Rewind = canceled
+		}
+	})
+	if err == nil && w.Spec.Rewind != canceled {
+		return Rewound{}, errors.Join(cause, ErrOvertaken)
+	}
+	if err == nil {
+		w, err = c.follow(ctx, w, hasRewindEnded(own.Request))
+	}
+	if err != nil {
+		return Rewound{}, errors.Join(cause, fmt.Errorf("the cancellation of the rewind is not confirmed, so %w", ErrMayStillHappen))
+	}
+	rewound, err := rewindResult(w, own.Request)
+	if err != nil {
+		return Rewound{}, errors.Join(cause, err)
+	}
+	return rewound, nil
+}
+
+// Remains lists what may still have files of a history that was dropped. So may backups of the store, forks, retained
+// snapshots, and snapshots that were taken of the workspace's Pod and target.
+type Remains struct {
+	// Snapshots has the names of the workspace's MountSnapshots.
+	Snapshots []string `json:"snapshots"`
+	// Recovered has the writers in the workspace's status.recovered.
+	Recovered []string `json:"recovered"`
+}
+
+// DropHistory saves a workspace, and removes all earlier checkpoints from the store, with the data that only they have.
+// That cannot be undone. It also purges their snapshots from [Snapshots.ForFork]. caller is as for [Workspaces.Save].
+//
+// A refusal is a [*MountError]. After an error that wraps [ErrMayStillHappen], the same checkpoints may go later.
+func (c *Workspaces) DropHistory(ctx context.Context, namespace, name string, caller *v1alpha1.Author) (Remains, error) {
+	newest, err := c.Save(ctx, namespace, name, "", caller)
+	if err != nil || newest.Number == 0 {
+		return Remains{}, err
+	}
+	// The request names the checkpoint, so that it takes no later ones if it is carried out late.
+	return c.DropHistoryBefore(ctx, newest, caller)
+}
+
+// DropHistoryBefore is [Workspaces.DropHistory] for the checkpoints before this one, and needs no save.
+func (c *Workspaces) DropHistoryBefore(ctx context.Context, oldest Checkpoint, caller *v1alpha1.Author) (Remains, error) {
+	if err := oldest.requireSaved(); err != nil {
+		return Remains{}, err
+	}
+	isFree := func(w *v1alpha1.Workspace) bool { return w.Prepared() && !w.HasDropHistoryRequest() }
+	var request int64
+	w, err := c.updateWhen(ctx, oldest.Namespace, oldest.Workspace, caller, isFree, func(w *v1alpha1.Workspace) {
+		request = max(w.Spec.DropHistory.Request, w.Status.DropHistory.Request) + 1
+		w.Spec.DropHistory = v1alpha1.DropHistoryRequest{Request: request, Before: oldest.Number, Digest: oldest.Digest}
+	})
+	if err != nil && !errors.Is(err, errUnconfirmed) {
+		return Remains{}, err
+	}
+	if err == nil {
+		w, err = c.follow(ctx, w, func(w *v1alpha1.Workspace) bool { return w.Status.DropHistory.Request >= request })
+	}
+	if err != nil {
+		return Remains{}, errors.Join(err, fmt.Errorf("the drop is not confirmed, but %w", ErrMayStillHappen))
+	}
+	if err := requestError(w.Status.DropHistory, request); err != nil {
+		return Remains{}, err
+	}
+	snapshots, err := NewSnapshots(c.api).purgeForForks(ctx, oldest)
+	if err != nil {
+		return Remains{}, fmt.Errorf("the history is dropped, but the snapshots for its forks may remain: %w", err)
+	}
+	remains := Remains{Snapshots: snapshots}
+	for _, changes := range w.Status.Recovered {
+		remains.Recovered = append(remains.Recovered, changes.Writer)
+	}
+	return remains, nil
+}
+
+// errUnconfirmed marks the error of a write that the API server may have applied.
+var errUnconfirmed = errors.New("the API server has not confirmed the request")
+
+// markUnconfirmed adds errUnconfirmed to the error of a write, unless that is nil or a refusal.
+func markUnconfirmed(err error) error {
+	refusals := []func(error) bool{apierrors.IsConflict, apierrors.IsInvalid, apierrors.IsForbidden, apierrors.IsUnauthorized, apierrors.IsNotFound}
+	isRefusal := slices.ContainsFunc(refusals, func(is func(error) bool) bool { return is(err) })
+	if err == nil || isRefusal {
+		return err
+	}
+	return fmt.Errorf("%w: %w", errUnconfirmed, err)
+}

@@ -1,0 +1,207 @@
+"""The calls that change a workspace's history: saves, rewinds and drops."""
+
+import time
+from asyncio import CancelledError
+from collections.abc import Callable
+from contextlib import suppress
+
+from ._api import Api
+from ._checkpoints import parse_checkpoint, select_checkpoint
+from ._errors import ApiError, NodeMountsError, WaitTimeoutError, mount_error
+from ._forks import Forks
+from ._types import Checkpoint, Json, Remains, Rewound
+from ._workspaces import Workspaces, warn_of_problems
+from ._writes import naming_arguments
+
+# How long a call that has timed out or was interrupted waits for the cancellation of its rewind.
+CANCEL_TIMEOUT = 10
+
+
+class History:
+    """The part of one call that changes the history of a workspace."""
+
+    def __init__(self, api: Api, workspaces: Workspaces, forks: Forks) -> None:
+        self._api = api
+        self._workspaces = workspaces
+        self._forks = forks
+
+    async def save(self, workspace: str, note: str | None, user: str | None) -> Checkpoint:
+        note = note or None  # a merge patch removes the last save's note with null
+
+        def keeps_notes(o: Json) -> bool:
+            """The spec has room for one note, so that of a pending request must not be replaced."""
+            has_ended = o["status"].get("saveRequest", 0) >= o["spec"].get("saveRequest", 0)
+            return has_ended or o["spec"].get("saveNote") in (None, note)
+
+        def request(o: Json) -> Json:
+            number = max(o[part].get("saveRequest", 0) for part in ("spec", "status")) + 1
+            return {"saveRequest": number, "saveNote": note}
+
+        o = await self._request(await self._workspaces.get(workspace, user), keeps_notes, request, "an earlier save")
+        number = o["spec"]["saveRequest"]
+        o = await self._workspaces.wait(o, lambda o: o["status"].get("saveRequest", 0) >= number, "the save")
+        if message := o["status"].get("saveRequestError"):
+            raise mount_error("SaveFailed", message)
+        warn_of_problems(o, f"workspace {o['metadata']['name']}: ")
+        base = {"number": 0, "digest": "", "savedAt": o["metadata"]["creationTimestamp"]}
+        return _checkpoint(o, o["status"].get("saveRequestCheckpoint", base))
+
+    async def rewind(self, workspace: str, checkpoint: Checkpoint | int, user: str | None) -> Rewound:
+        o = await self._workspaces.get(workspace, user)
+        target = _select(o, checkpoint, "checkpoint")
+        rewind = _Request("rewind", {"digest": None, "cancel": None} | target)
+        try:
+            o = await self._until_ended(o, rewind)
+        except (NodeMountsError, KeyboardInterrupt, CancelledError) as error:
+            if not rewind.may_be_written:
+                raise
+            o = await self._give_up(o, rewind, error)
+        result = rewind.result(o)
+        warn_of_problems(o, f"workspace {o['metadata']['name']}: ")
+        return Rewound(_checkpoint(o, result["checkpoint"]), _checkpoint(o, result["previous"]))
+
+    async def _give_up(self, o: Json, rewind: "_Request", error: BaseException) -> Json:
+        """Cancels a rewind for which `error` has ended the wait. Returns the Workspace if that was too late."""
+        reason = None
+        outcome = "The rewind may still happen: checkpoints() shows it."
+        with suppress(NodeMountsError):
+            o = await self._cancel(o, rewind)
+            reason = rewind.reason_in(o)
+        if reason == "Completed":
+            previous = o["status"]["rewind"]["previous"]["number"]
+            outcome = f"The rewind has happened. A rewind to the checkpoint {previous} undoes it."
+        elif reason:
+            outcome = "The rewind has not happened, and never will."
+        if not isinstance(error, NodeMountsError):
+            error.add_note(outcome)
+            raise error
+        if reason == "RequestCanceled":
+            raise WaitTimeoutError(reason, error.message, f"{outcome} Repeat the call.") from error
+        if reason is None:
+            error.remedy = outcome
+            raise error
+        return o
+
+    async def _cancel(self, o: Json, rewind: "_Request") -> Json:
+        """Returns the Workspace once the request has ended, or another one has taken its place."""
+        self._api.deadline = time.monotonic() + CANCEL_TIMEOUT
+
+        def cancellation(o: Json) -> Json:
+            # A request that has not arrived yet is written as canceled, so that it cannot arrive later.
+            is_own_or_earlier = rewind.is_in(o) or rewind.number_in(o, "spec") < rewind.number
+            return {"rewind": rewind.fields() | {"cancel": True}} if is_own_or_earlier else {}
+
+        o = await self._request(await self._reread(o), lambda _: True, cancellation, "the cancellation")
+        return await self._workspaces.wait(o, rewind.has_ended, "the cancellation") if rewind.is_in(o) else o
+
+    async def drop(self, workspace: str, before: Checkpoint | int | None, user: str | None) -> Remains:
+        if before is None:
+            # The request names the checkpoint, so that it takes no later ones if it is carried out late.
+            before = await self.save(workspace, None, user)
+            if before.number == 0:
+                return Remains((), ())
+        o = await self._workspaces.get(workspace, user)
+        oldest = _select(o, before, "before")
+        drop = _Request("dropHistory", {"before": oldest["checkpoint"], "digest": oldest.get("digest")})
+        try:
+            o = await self._until_ended(o, drop)
+        except (NodeMountsError, KeyboardInterrupt, CancelledError) as error:
+            if drop.may_be_written:
+                error.add_note(f"The checkpoints before {oldest['checkpoint']} may still be dropped.")
+            raise
+        drop.result(o)
+        snapshots = await self._forks.purge_before(o, oldest["checkpoint"])
+        return Remains(snapshots, tuple(changes["writer"] for changes in o["status"].get("recovered", [])))
+
+    async def _until_ended(self, o: Json, request: "_Request") -> Json:
+        try:
+            o = await self._request(o, request.has_room, request.changes, f"an earlier {request.description}")
+        except NodeMountsError as error:
+            if error.reason in ("Invalid", "Forbidden", "Unauthorized"):
+                request.may_be_written = False
+            raise
+        return await self._workspaces.wait(o, request.has_ended, f"the {request.description}")
+
+    async def _request(
+        self, o: Json, has_room: Callable[[Json], bool], changes: Callable[[Json], Json], earlier: str
+    ) -> Json:
+        """Patches the spec once it has room, and repeats that while other writers come first."""
+        while True:
+            o = await self._workspaces.wait(o, has_room, earlier)
+            if not (patch := changes(o)):
+                return o
+            try:
+                with naming_arguments():
+                    return await self._workspaces.patch(o, patch)
+            except ApiError as error:
+                if error.reason != "Conflict" or time.monotonic() >= self._api.deadline:
+                    raise
+            o = await self._reread(o)
+
+    async def _reread(self, o: Json) -> Json:
+        name, namespace, uid = (o["metadata"][key] for key in ("name", "namespace", "uid"))
+        current = await self._workspaces.get(f"{namespace}/{name}")
+        if current["metadata"]["uid"] != uid:  # it may be another user's
+            raise mount_error("WorkspaceNotFound", f"the workspace {name!r} was deleted during the call")
+        return current
+
+
+class _Request:
+    """A rewind or a drop. `field` is its name in a Workspace's spec and status. An argument that is None is removed."""
+
+    def __init__(self, field: str, arguments: Json) -> None:
+        self.description = {"rewind": "rewind", "dropHistory": "drop of the history"}[field]
+        self.number = 0  # of the last attempt to write it
+        self.may_be_written = False
+        self._field = field
+        self._arguments = arguments
+
+    def fields(self) -> Json:
+        return self._arguments | {"request": self.number}
+
+    def number_in(self, o: Json, part: str) -> int:
+        return int(o[part].get(self._field, {}).get("request", 0))
+
+    def is_in(self, o: Json) -> bool:
+        """Reports whether the spec has this request. After a lost response, only that shows that it has arrived."""
+        written = o["spec"].get(self._field, {})
+        return all(written.get(key) == value for key, value in self.fields().items() if key != "cancel")
+
+    def has_room(self, o: Json) -> bool:
+        """A request is ignored until the workspace has its size, and must not replace a pending one."""
+        is_pending = self.number_in(o, "spec") > self.number_in(o, "status")
+        return self.is_in(o) or ("size" in o["status"] and not is_pending)
+
+    def changes(self, o: Json) -> Json:
+        if self.is_in(o):
+            return {}
+        self.number = max(self.number_in(o, "spec"), self.number_in(o, "status")) + 1
+        self.may_be_written = True
+        return {self._field: self.fields()}
+
+    def has_ended(self, o: Json) -> bool:
+        return self.number_in(o, "status") >= self.number
+
+    def reason_in(self, o: Json) -> str | None:
+        """Returns how the request has ended, or None if that is unknown."""
+        if self.number_in(o, "spec") == self.number and not self.is_in(o):  # another caller's has got the number
+            return "RequestCanceled"
+        return o["status"][self._field]["reason"] if self.number_in(o, "status") == self.number else None
+
+    def result(self, o: Json) -> Json:
+        """Returns the status of the request, which has ended, or raises its failure."""
+        result: Json = o["status"][self._field]
+        if result["request"] != self.number:
+            message = f"another caller's {self.description} has followed, so the result of this one is unknown"
+            raise mount_error("ConcurrentChange", message)
+        if result["reason"] != "Completed":
+            raise mount_error(result["reason"], result.get("message", ""))
+        return result
+
+
+def _checkpoint(o: Json, fields: Json) -> Checkpoint:
+    return parse_checkpoint(fields, o["metadata"]["name"], o["metadata"]["namespace"])
+
+
+def _select(o: Json, checkpoint: Checkpoint | int, argument: str) -> Json:
+    return select_checkpoint(checkpoint, o["metadata"]["name"], o["metadata"]["namespace"], argument)

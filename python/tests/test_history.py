@@ -1,0 +1,170 @@
+"""Saves, rewinds, drops and forks. The fake agent never rewinds, so the rewind of a mounted workspace stays pending."""
+
+import asyncio
+import secrets
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from agent import Agent, read_head, save_files, workspace_directory
+from cluster import NAMESPACE, Cluster, Json, until
+from kubernetes_asyncio import config as async_config
+
+from node_mounts import (
+    Checkpoint,
+    CheckpointNotFoundError,
+    Client,
+    InvalidArgumentError,
+    MountError,
+    PolicyDeniedError,
+    Remains,
+    WaitTimeoutError,
+    Workspace,
+    _api,
+    _errors,
+    _sync,
+)
+from node_mounts.aio import AsyncClient
+
+pytestmark = pytest.mark.filterwarnings("error::node_mounts.WorkspaceWarning")
+
+
+@pytest.fixture
+def first(served: Cluster, mounts: Client, pod: str) -> Checkpoint:
+    """A checkpoint of a workspace that is not mounted, and has a later one."""
+    name = "ws-" + secrets.token_hex(4)
+    with mounts.mount(pod, Workspace("work", name, size="32Mi"), user="ada"):
+        save_files(served, name, notes="first")
+    checkpoint = mounts.save_workspace(name, note="turn 1", user="ada")
+    save_files(served, name, notes="second")
+    return checkpoint
+
+
+def head(served: Cluster, checkpoint: Checkpoint) -> Json:
+    return read_head(workspace_directory(served, checkpoint.workspace))
+
+
+def workspace(served: Cluster, checkpoint: Checkpoint) -> Json:
+    return served.call("GET", served.path("workspaces", checkpoint.workspace))
+
+
+def test_a_rewind_returns_what_undoes_it(either: Client, first: Checkpoint) -> None:
+    name = first.workspace
+    assert (first.note, first.namespace, first.rewound_to) == ("turn 1", NAMESPACE, None)
+    second = either.save_workspace(name, user="ada")
+    assert second.note is None
+    rewound = either.rewind(name, first, user="ada")
+    assert (rewound.checkpoint.digest, rewound.checkpoint.rewound_to) == (first.digest, first.number)
+    assert rewound.previous == second
+    assert either.rewind(name, rewound.previous.number).checkpoint.digest == second.digest
+
+    kept = either.snapshot_workspace(name, checkpoint=first, user="ada")
+    assert either.drop_history(name, user="ada") == Remains(snapshots=(kept.name,), recovered=())
+    with pytest.raises(CheckpointNotFoundError, match=r"checkpoints\(\)"):
+        either.rewind(name, first)
+
+
+def test_wrong_arguments_change_nothing(served: Cluster, mounts: Client, first: Checkpoint) -> None:
+    name = first.workspace
+    before = head(served, first)["checkpoints"]
+    other_content = replace(first, digest="sha256:" + "0" * 64)
+    with pytest.raises(CheckpointNotFoundError):
+        mounts.rewind(name, other_content)
+    with pytest.raises(CheckpointNotFoundError):
+        mounts.drop_history(name, before=other_content)
+    wrong: Any
+    for wrong in (0, True, "12", replace(first, workspace="other"), replace(first, number=0)):
+        with pytest.raises(InvalidArgumentError):
+            mounts.rewind(name, wrong)
+        with pytest.raises(InvalidArgumentError):
+            mounts.drop_history(name, before=wrong)
+    for note in ("two\nlines", "é" * 101):
+        with pytest.raises(InvalidArgumentError, match="200 bytes"):
+            mounts.save_workspace(name, note=note)
+    with pytest.raises(PolicyDeniedError):
+        mounts.rewind(name, first, user="bob")
+    with pytest.raises(PolicyDeniedError):
+        mounts.drop_history(name, before=first, user="bob")
+    assert head(served, first)["checkpoints"] == before
+
+
+def test_concurrent_saves_keep_their_notes(
+    served: Cluster, mounts: Client, first: Checkpoint, pool: ThreadPoolExecutor
+) -> None:
+    notes = {f"saver {i}" for i in range(5)}
+    list(pool.map(lambda note: mounts.save_workspace(first.workspace, note=note), notes))
+    assert notes <= {checkpoint.get("note") for checkpoint in head(served, first)["checkpoints"]}
+
+
+def test_a_rewind_whose_response_is_lost_happens_once(
+    served: Cluster, mounts: Client, first: Checkpoint, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request = _sync._Transport.request
+    losses = [_errors.api_error("Unavailable", "the response is lost")]
+
+    async def lossy(self: Any, api: str, method: str, *args: Any, **options: Any) -> Json:
+        response = await request(self, api, method, *args, **options)
+        if method.startswith("patch") and losses:
+            raise losses.pop()
+        return response
+
+    monkeypatch.setattr(_sync._Transport, "request", lossy)
+    monkeypatch.setattr(_api, "RETRY_INTERVAL", 0.05)
+    assert mounts.rewind(first.workspace, first).previous.digest != first.digest
+    assert workspace(served, first)["spec"]["rewind"]["request"] == 1
+
+
+def test_a_rewind_that_times_out_never_happens(either: Client, pod: str, first: Checkpoint) -> None:
+    either.mount(pod, Workspace("work", first.workspace), user="ada")
+    with pytest.raises(WaitTimeoutError, match="never will") as raised:
+        either.rewind(first.workspace, first, timeout=1)
+    either.unmount(pod, "work")
+    assert raised.value.reason == "RequestCanceled"
+    assert either.save_workspace(first.workspace).digest != first.digest
+    assert either.rewind(first.workspace, first).checkpoint.digest == first.digest
+
+
+def test_a_cancelled_task_cancels_its_rewind(served: Cluster, mounts: Client, pod: str, first: Checkpoint) -> None:
+    async def rewind_and_cancel() -> None:
+        async with await async_config.new_client_from_config(served.kubeconfig_of("service")) as api_client:
+            client = AsyncClient(policy="assistants", namespace=NAMESPACE, api_client=api_client)
+            task = asyncio.create_task(client.rewind(first.workspace, first))
+            await asyncio.to_thread(until, lambda: "rewind" in head(served, first))
+            task.cancel()
+            with pytest.raises(asyncio.CancelledError, match="never will"):
+                await task
+
+    with mounts.mount(pod, Workspace("work", first.workspace), user="ada"):
+        asyncio.run(rewind_and_cancel())
+    assert mounts.save_workspace(first.workspace).digest != first.digest
+
+
+def test_concurrent_forks_share_a_snapshot_that_outlasts_each_call(
+    served: Cluster, mounts: Client, pod: str, first: Checkpoint, pool: ThreadPoolExecutor
+) -> None:
+    list(pool.map(lambda i: mounts.fork(first, pod, target=f"fork{i}", user="ada"), range(4)))
+    (snapshot,) = served.objects("mountsnapshots")
+    assert 600 < snapshot["spec"]["ttlSeconds"] <= 900
+    assert mounts.fork(first, pod, user="ada", timeout=3000).targets == ("work",)
+    (snapshot,) = served.objects("mountsnapshots")
+    assert snapshot["spec"]["ttlSeconds"] > 3000
+
+    snapshot["spec"]["ttlSeconds"] = 1
+    served.call("PUT", served.path("mountsnapshots", snapshot["metadata"]["name"]), snapshot)
+    until(lambda: not served.objects("mountsnapshots"))
+    assert len(mounts.copies(pod, user="ada")) == 5
+    mounts.fork(first, pod, user="ada")
+    assert not [data for data in mounts.retained() if data.name == snapshot["metadata"]["name"]]
+
+
+def test_a_fork_refuses_another_snapshot_with_its_name(
+    served: Cluster, either: Client, agent: Agent, first: Checkpoint
+) -> None:
+    either.fork(first, agent.pod, user="ada")
+    name = served.objects("mountsnapshots")[0]["metadata"]["name"]
+    either.delete_snapshot(name)
+    either.snapshot_workspace(first.workspace, name=name, user="ada")
+    with pytest.raises(MountError, match="another checkpoint or user"):
+        either.fork(first, agent.pod, target="other", user="ada")
+    assert list(agent.granted()) == ["work"]
