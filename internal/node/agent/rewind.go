@@ -8,6 +8,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/held"
+	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/source/workspace"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -78,10 +79,11 @@ func (r *reconciler) checkRemountable(m *mountState) error {
 	if err := r.writeJournal(); err != nil {
 		return errors.New(err.Error()) // its text is meant for the status, unlike that of the error which it wraps
 	}
-	if fault := r.node.cannotMount(); fault != "" {
-		return errors.New(fault)
-	}
-	if refusal := r.admitSet(plan.Diff(r.state.record().ActualMounts(), r.desired)); refusal != nil {
+	// A limit that was lowered applies only to new mounts, and this one would count as new.
+	afterUnmount := r.state.record()
+	afterUnmount.Mounts = slices.DeleteFunc(afterUnmount.Mounts, func(e journal.Entry) bool { return e.Target == m.target })
+	others := r.reserve(r.state.mounts.count())
+	if refusal := r.findSetRefusal(plan.Diff(afterUnmount.ActualMounts(), r.desired), others); refusal != nil {
 		return errors.New("the Pod gets no new mounts: " + refusal.Message)
 	}
 	i := slices.IndexFunc(r.desired.Mounts, func(want plan.Mount) bool { return want.Target() == m.target })

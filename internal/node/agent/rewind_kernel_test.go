@@ -20,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/soak"
@@ -172,6 +173,28 @@ func TestARewindLeavesAMountThatIsInUseAndNamesTheProcess(t *testing.T) {
 	mustRead(p, "w/file", "target")
 }
 
+func TestUnderGVisorARewindCutsOffWhatIsOpen(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	n.Processes = inGVisor{n.Processes}
+	n.Restart()
+	p := n.RunningPod("pod")
+	target := prepareRewind(p)
+	cached, err := p.Ctr.Hold(in + "w/file")
+	must(t, err)
+	rewind := mustRewind(p, target)
+	if p.Ctr.HeldWrite(cached, []byte("late")) == nil {
+		t.Error("a file of the old mount can still be written")
+	}
+	mustRead(p, "w/file", "target")
+	mustRewind(p, rewind.Previous.Number)
+	mustRead(p, "w/file", "present")
+	if st := p.Status(); st.State != grant.StateReady || operations(n, "restore") != 1 {
+		t.Errorf("after %v restores, the status is %+v", operations(n, "restore"), st)
+	}
+	must(t, p.Ctr.Drop(cached))
+}
+
 func TestWhileARewindHangsThePodHasNoMountPointAndIsToldSo(t *testing.T) {
 	t.Parallel()
 	for _, end := range []string{"the store fails", "the Pod is deleted"} {
@@ -240,6 +263,40 @@ func TestARewindThatCannotBeDoneGivesThePodItsStateBack(t *testing.T) {
 	fill(t, n.Overlay.Root)
 	requestRewind(p, target)
 	mustFailToRewind(p, records.ReasonRewindFailed, "free space on the node")
+}
+
+func TestARewindIsRefusedIfALoweredLimitWouldKeepTheMountAway(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p := n.RunningPod("pod")
+	target := prepareRewind(p)
+	mustMount(p, workspaceOf(n, scratch("w")), scratch("other"))
+	n.Policy.MaxPerPod = 1
+	n.Restart()
+	requestRewind(p, target)
+	mustFailToRewind(p, records.ReasonRewindFailed, "a Pod may have 1")
+}
+
+func TestARewindWaitsForASnapshotAndSurvivesAResize(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p := n.RunningPod("pod")
+	target := prepareRewind(p)
+	prepareSnapshot(n, "before@1")
+	requests := grant.SnapshotRequests{"before@1": {Target: "w", Copy: mountedCopy(p, "w").ID}}
+	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = requests.Encode() })
+	rewind := mustRewind(p, target)
+	mustMount(p, workspaceOf(n, scratch("w")), forkOf(scratch("fork"), "before@1"))
+	mustRead(p, "fork/file", "present")
+
+	// The edit of the entry cancels the job that rewinds, or precedes it.
+	requestRewind(p, rewind.Previous.Number)
+	await.Until(t, "the unmount", func() bool { p.Reconcile(); return p.Status() == nil || !headOf(n).Rewind.Pending })
+	larger := workspaceOf(n, scratch("w"))
+	larger.Size *= 2
+	mustMount(p, larger)
+	awaitRewind(p)
+	mustRead(p, "w/file", "present")
 }
 
 func TestARewindRestoresWhatItCannotChangeInPlaceWithoutRoomForASecondImage(t *testing.T) {

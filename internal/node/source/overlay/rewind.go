@@ -27,7 +27,7 @@ func (c *Copy) Update(ctx context.Context, content Content) error {
 	return c.indexAndSync(ctx, content)
 }
 
-// Replace restores content into a new image. That takes the space of the old one, so it works on a full disk.
+// Replace restores content into a new image. That takes the space of the old one, so the node needs no room for both.
 func (c *Copy) Replace(ctx context.Context, content Content) error {
 	if err := c.endReaders(ctx); err != nil {
 		return err
@@ -41,16 +41,12 @@ func (c *Copy) Replace(ctx context.Context, content Content) error {
 	if err := os.RemoveAll(c.join(indexDir)); err != nil {
 		return fmt.Errorf("removing the index of the old image: %w", err)
 	}
-	rec := c.Record()
-	if err := c.allocate(ctx, rec.Size+rec.Extra); err != nil {
+	draft := &Draft{copy: c, lower: lowerLayers{Record: c.Record()}}
+	draft.lower.Extra = 0 // populate adds that again if the content needs it, and keeps it from the tenant
+	if err := draft.replaceImage(ctx); err != nil {
 		return err
 	}
-	draft := &Draft{copy: c, lower: lowerLayers{Record: rec}}
 	if err := draft.populate(ctx, func() error { return c.fillEmptyImage(ctx, content) }); err != nil {
-		return err
-	}
-	// The filesystem's own sync does not cover the image's entry in the copy's directory.
-	if err := syncPaths(c.join(imageFile), c.path); err != nil {
 		return err
 	}
 	return c.indexAndSync(ctx, content)

@@ -186,6 +186,7 @@ func rewindingPlot() plot {
 			l.retry("the start of the rewind", func() bool { return l.state() == workspace.Unmounting })
 			l.open()
 			l.mustHaveEitherState()
+			l.agent.fault.Store(nil) // ordinaryPlot has the faults of the remaining steps
 			l.work("after")
 			l.suspend()
 		},
@@ -196,6 +197,7 @@ func rewindingPlot() plot {
 				l.Fatalf("the head is %+v", head)
 			}
 			if !head.Rewind.HasSucceeded() {
+				l.cancelRewind() // if no Pod has returned, it is still pending
 				l.mustResume(append(l.acknowledged, "present")...)
 				return
 			}

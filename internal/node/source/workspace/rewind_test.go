@@ -102,6 +102,18 @@ func savesWithNotes(w *world) {
 	}
 }
 
+func savesAreThinned(w *world) {
+	p := w.openWith()
+	w.changeHead(func(r *records.Record) { r.Keep = records.Keep{Last: 2} })
+	for _, name := range []string{"a", "b", "c", "d"} {
+		p.mustWrite(name)
+		w.must(p.save())
+	}
+	if head := w.head(); len(head.Checkpoints) != 2 {
+		w.Errorf("the head is %+v", head)
+	}
+}
+
 func rewindAndUndo(w *world) {
 	p := w.awaitingUnmount()
 	id, target := p.copyID, w.head().Rewind.Target

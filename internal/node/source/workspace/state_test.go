@@ -54,6 +54,7 @@ func stories() map[string]func(*world) {
 		"a new agent keeps a revoked copy that is still held":         restartWhileHeld,
 		"a new agent releases after the commit of the final save":     restartBetweenCommitAndRelease,
 		"a requested save has a checkpoint, and its note":             savesWithNotes,
+		"a save keeps as many checkpoints as the record says":         savesAreThinned,
 		"a rewind is undone by another, in place":                     rewindAndUndo,
 		"a refused rewind is recorded, and not repeated":              refusedRewind,
 		"a file that is open for writing fails a rewind":              rewindOfAWritableCopy,

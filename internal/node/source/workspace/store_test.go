@@ -146,9 +146,9 @@ func (w *world) isPruned() bool { return w.head().Pruned.Packs > 0 }
 
 // hangNextCommit lets the agent's next commit hang until it is canceled.
 func (n *node) hangNextCommit() {
-	n.inject(func(ctx context.Context, _ string, run func() error) error {
+	n.inject(func(ctx context.Context, step string, run func() error) error {
 		partials, _ := filepath.Glob(n.storeDir() + "/records/*.partial")
-		if len(partials) == 0 {
+		if step != storeStep || len(partials) == 0 {
 			return run()
 		}
 		n.agent.fault.Store(nil)
