@@ -10,8 +10,17 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// gofer is the argv[0] of the gVisor process that serves a container's files.
-const gofer = "runsc-gofer"
+// The argv[0] of gVisor's processes.
+const (
+	gofer  = "runsc-gofer"   // it serves a container's files
+	sentry = "runsc-sandbox" // it is the Pod's kernel, and by default opens files itself
+)
+
+// isGVisor reports whether the process has files open on behalf of a sandbox.
+func (d procDir) isGVisor() bool {
+	program := d.args()[0]
+	return program == gofer || program == sentry
+}
 
 func (d procDir) args() []string {
 	line, _ := os.ReadFile(d.path("cmdline")) // if the process has exited, other reads report it

@@ -88,7 +88,7 @@ func (f *Finder) firstUses(ctx context.Context, p Process, isDetached func(dev m
 		if alreadyFound || !isDetached(dev, int(stx.Mnt_id)) {
 			continue
 		}
-		if d.goferContainer() != "" {
+		if d.isGVisor() {
 			uses = append(uses, Use{Description: "for one of its processes, or in its cache until the path is accessed again", Dev: dev})
 		} else {
 			uses = append(uses, Use{PID: d.namespacePID(p.PID), Description: link.description, Dev: dev})

@@ -152,10 +152,12 @@ func TestAUseReportsThePIDInsideThePod(t *testing.T) {
 
 	tr := newTree(t)
 	tr.link(p.Process, "0::/\n")
-	tr.write(p.PID, "cmdline", "runsc-gofer\x00"+id1+"\x00")
-	uses, err = tr.finder().FindUses(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
-	check(t, err)
-	if len(uses) != 1 || !strings.HasPrefix(uses[0].String(), "gVisor still uses it") {
-		t.Errorf("of gVisor: %v", uses)
+	for _, program := range []string{"runsc-gofer", "runsc-sandbox"} {
+		tr.write(p.PID, "cmdline", program+"\x00"+id1+"\x00")
+		uses, err = tr.finder().FindUses(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
+		check(t, err)
+		if len(uses) != 1 || !strings.HasPrefix(uses[0].String(), "gVisor still uses it") {
+			t.Errorf("of %s: %v", program, uses)
+		}
 	}
 }
