@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,8 +17,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
-// cutOffTimeout limits how long a tenant can delay its reconcile by writing. The next reconcile tries again.
-const cutOffTimeout = 5 * time.Second
+const (
+	// cutOffTimeout limits how long a tenant can delay its reconcile by writing. The next reconcile tries again.
+	cutOffTimeout = 5 * time.Second
+	// maxCutOffWait is how long the status is withheld for those attempts, because clients take HELD for the result.
+	maxCutOffWait = time.Minute
+)
 
 // runsInGVisor reports whether the last search for the Pod's processes has found one of gVisor.
 func (r *reconciler) runsInGVisor() bool {
@@ -44,8 +49,12 @@ func (r *reconciler) needsCutOffToRecover(m *mountState) bool {
 // cutOffRevoked cuts off the held copies that the Pod will not get back as they were. A failure goes into the held mounts'
 // reasons.
 func (r *reconciler) cutOffRevoked(ctx context.Context, retention delivery.Retention, copies []delivery.Copy) {
+	if retention.Desired == nil && !retention.PodEnded {
+		return // it does not say what the Pod gets back
+	}
 	ctx, cancel := context.WithTimeout(ctx, cutOffTimeout)
 	defer cancel()
+	var failingSince time.Time
 	for _, c := range copies {
 		mustEnd := func(h journal.Held) bool {
 			return h.Entry.Copy == c.ID && r.mustNotContinue(h, c, retention) && r.canCutOff(h.Entry)
@@ -53,10 +62,19 @@ func (r *reconciler) cutOffRevoked(ctx context.Context, retention delivery.Reten
 		if c.Mounted || !slices.ContainsFunc(accessible(r.state.held.mounts), mustEnd) {
 			continue
 		}
-		if err := r.cutOff(ctx, c.ID); err != nil {
+		err := r.cutOff(ctx, c.ID)
+		if err == nil {
+			continue
+		}
+		failingSince = cmp.Or(r.state.held.cutOffFailingSince, r.cfg.Clock.Now())
+		endsByItself := errors.Is(err, overlay.ErrBeingRead) || errors.Is(err, overlay.ErrBeingWritten)
+		if endsByItself && r.cfg.Clock.Since(failingSince) < maxCutOffWait {
+			r.awaitsCutOff = true
+		} else {
 			r.emitWarning(ReasonHeld, fmt.Sprintf("%s was revoked, but %v", c.Target, err))
 		}
 	}
+	r.state.held.cutOffFailingSince = failingSince
 }
 
 // mustNotContinue reports whether the held mount h of the copy c has been withdrawn, or is in the way of its successor.
@@ -64,9 +82,6 @@ func (r *reconciler) cutOffRevoked(ctx context.Context, retention delivery.Reten
 func (r *reconciler) mustNotContinue(h journal.Held, c delivery.Copy, retention delivery.Retention) bool {
 	if retention.PodEnded || retention.Revokes(c.Key) || slices.Contains(retention.Discards, c.Discard()) {
 		return true
-	}
-	if retention.Desired == nil {
-		return false
 	}
 	refusal, _ := errors.AsType[*grant.Refusal](c.Err)
 	isSuperseded := refusal != nil && refusal.Code == grant.CodeSuperseded

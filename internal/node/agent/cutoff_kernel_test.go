@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
@@ -183,10 +184,10 @@ func TestTheNextAgentCompletesACutOffAfterAnyStep(t *testing.T) {
 	}
 }
 
-func mustRevokeAsHeld(p *agenttest.Pod, target string) (reason string) {
+func mustRevokeAsHeld(p *agenttest.Pod, target string) {
 	p.N.T.Helper()
 	p.Grant()
-	return p.AwaitStatus(fails(target, grant.CodeHeld)).Messages[target]
+	p.AwaitStatus(fails(target, grant.CodeHeld))
 }
 
 func TestACutOffWaitsForAWriteAndForASnapshot(t *testing.T) {
@@ -199,14 +200,19 @@ func TestACutOffWaitsForAWriteAndForASnapshot(t *testing.T) {
 	} {
 		t.Run(reason, func(t *testing.T) {
 			t.Parallel()
-			n := agenttest.NewNode(t)
-			n.Overlay.MaxPause = time.Hour
+			n, clock := agenttest.NewNode(t), clocktesting.NewFakeClock(time.Now())
+			n.Overlay.MaxPause, n.Clock = time.Hour, clock
 			p := withGVisor(n).RunningPod("pod")
 			mustMount(p, scratch("s"))
 			file := holdFile(p, "s/file", "1")
 			unblock := block(p)
-			if got := mustRevokeAsHeld(p, "s"); !strings.Contains(got, reason) {
-				t.Errorf("the reason is %q", got)
+			p.Grant()
+			if p.Reconcile(); p.Status() != nil {
+				t.Errorf("the first status is %+v", p.Status())
+			}
+			clock.Step(time.Minute)
+			if st := p.AwaitStatus(fails("s", grant.CodeHeld)); !strings.Contains(st.Messages["s"], reason) {
+				t.Errorf("the status is %+v", st)
 			}
 			unblock()
 			must(t, p.Ctr.HeldWrite(file, []byte("2")))
@@ -215,6 +221,29 @@ func TestACutOffWaitsForAWriteAndForASnapshot(t *testing.T) {
 			mustMount(p, scratch("s"))
 			mustRead(p, "s/file", "2")
 		})
+	}
+}
+
+func TestUnderGVisorASupersededCopyIsCutOffToMakeWayForTheWorkspace(t *testing.T) {
+	t.Parallel()
+	n := withGVisor(agenttest.NewNode(t))
+	p, m := n.RunningPod("pod"), workspaceOf(n, scratch("w"))
+	mustMount(p, m)
+	file := holdFile(p, "w/file", "lost")
+	other, takeover := copyNodeBeside(t, n).RunningPod("other"), m
+	takeover.Takeover = headOf(n).Writer.ID
+	mustMount(other, takeover)
+	write(other, "w/file", "newer")
+	suspend(other)
+	saveNow(p, "w")
+	mustReportOnWorkspace(p, grant.CodeSuperseded, "taken over")
+
+	m.Size *= 2
+	mustMount(p, m)
+	mustBeCutOff(p, file)
+	mustRead(p, "w/file", "newer")
+	if got := recoveredFile(n, takeover.Takeover, "file"); got != "lost" {
+		t.Errorf("%q was recovered", got)
 	}
 }
 

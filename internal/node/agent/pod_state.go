@@ -63,6 +63,8 @@ type heldState struct {
 	mounts []journal.Held
 	// searchTook is the duration of the last search for those processes.
 	searchTook time.Duration
+	// cutOffFailingSince is zero unless the last attempt to cut off a copy has failed.
+	cutOffFailingSince time.Time
 }
 
 // terminationState tracks a terminating Pod.

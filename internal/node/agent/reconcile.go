@@ -37,6 +37,9 @@ type reconciler struct {
 	desired  plan.Plan
 	problems problems
 	treePoll time.Duration // when to try again to publish the empty tree, or 0
+
+	// awaitsCutOff is set by retain if a revoked copy is about to be cut off.
+	awaitsCutOff bool
 }
 
 func (a *Agent) newReconciler(s *podState, pod plan.Pod) *reconciler {

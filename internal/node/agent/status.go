@@ -140,10 +140,14 @@ func keepsContainers(old, st grant.Status) bool {
 	return !old.IsStale(st.Containers) || staysStale
 }
 
-// writeStatus writes st to the Pod's ready annotation, unless that already has the same value.
+// writeStatus writes st to the Pod's ready annotation, unless that already has the same value, or a cut-off is
+// about to change it.
 func (r *reconciler) writeStatus(ctx context.Context, st grant.Status) error {
 	st.Copies = r.listCopies()
 	r.updateViewWithStatus(st)
+	if r.awaitsCutOff {
+		return nil // the next search for held mounts is already scheduled
+	}
 	old, reported := statusFor(r.pod.Ready, st.Hash)
 	if len(st.Mounted) > 0 {
 		st.Containers = r.pod.Containers
