@@ -19,7 +19,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/test/node"
-	"github.com/datalayer/node-mounts/test/soak"
 )
 
 const copyGuide = "docs/tasks/copy-a-repository.md"
@@ -153,17 +152,16 @@ func gitWorksInACopy(t *testing.T, w *cowWorld, _ tenants) {
 func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
 	pods.each(t, func(t *testing.T, p *corev1.Pod) {
 		w.ok(t, 0, "grant", p.Name, "-n", runtimes, "--kind=git", "--source", w.app().Source, "--revision", w.commit, "--mode=cow", "--size=64Mi", "--target=app", "--wait")
-		defer func() {
-			out, err := w.command(within(t, time.Minute), "revoke", p.Name, "app", "-n", runtimes, "--discard")
-			if cached := soak.Enabled() && p == pods[1]; err != nil && (!cached || !strings.Contains(out, string(grant.CodeHeld))) { // see noDentryCache
-				t.Errorf("revoke: %v: %s", err, out)
-			}
-		}()
+		defer w.ok(t, 0, "revoke", p.Name, "app", "-n", runtimes, "--discard")
 		w.in(t, p, "sh", "-ec", "mkfifo /tmp/command /tmp/result; cd "+appDir+"; echo lost >README.md; "+
 			"(read -r _ </tmp/command; set +e; touch late >/tmp/result 2>&1; read -r _ </tmp/command) </dev/null >/dev/null 2>&1 &")
 
 		w.ok(t, 0, "reset", p.Name, "app", "-n", runtimes)
-		if status, err := w.mountStatus(within(t, time.Minute), p); err != nil || status.Failed["app"] != grant.CodeHeld {
+		want := grant.CodeHeld
+		if isCutOff := p.Spec.RuntimeClassName != nil; isCutOff {
+			want = ""
+		}
+		if status, err := w.mountStatus(within(t, time.Minute), p); err != nil || status.Failed["app"] != want {
 			t.Errorf("the status is %+v, %v", status, err)
 		}
 		w.wantOutput(t, p, "echo >/tmp/command; cat /tmp/result", "touch: late: Input/output error\n")

@@ -61,11 +61,8 @@ func TestCopyOnWriteMounts(t *testing.T) {
 			followCopyGuide(t, w, gVisorManifest(t))
 			followWorkspaceGuides(t, w, gVisorManifest(t))
 		})
-	} else {
-		// With the cache, as on GKE, each revocation is HELD for seconds, so only the soak test has it.
-		w.configureGVisor(t, noDentryCache)
 	}
-	pods := w.runTenants(t, "tenant", nil)
+	pods := w.runTenants(t, "tenant", nil) // gVisor has its default cache, as on GKE
 	run := func(name string, test func(*testing.T, *cowWorld, tenants)) {
 		t.Run(name, func(t *testing.T) {
 			for _, p := range pods {
@@ -76,6 +73,7 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	}
 	run("git commits, fetches and pushes", gitWorksInACopy)
 	run("a reset fails a process that is in the directory", resetUnderAProcess)
+	run("gVisor's cache keeps no workspace", gVisorKeepsNoWorkspace)
 	run("fscheck passes", fscheckPasses)
 	run("a copy and its forks equal a shadow copy", copiesEqualTheirShadows)
 	run("writers continue when the agent is killed during a freeze", agentKilledWhileFrozen)

@@ -207,19 +207,14 @@ func holdersAreKilledAndEvicted(t *testing.T, r *faultRun) {
 	r.revoke(t)
 }
 
-// holdersAreKilledUnderCache expects the copy under gVisor to stay dead, with its records: the gofer keeps the written
-// file open, so the old overlay cannot be made read-only (ADR 38). All other mounts must recover.
+// holdersAreKilledUnderCache expects all mounts to recover. gVisor keeps the copy's written file open, so the agent has
+// to cut that copy off.
 func holdersAreKilledUnderCache(t *testing.T, r *faultRun) {
 	r.grantAll(t)
 	r.awaitWorking(t, 1)
 	r.awaitTeardown(t, r.deleteHolders(t, *metav1.NewDeleteOptions(0)))
 	for _, p := range r.pods {
-		r.awaitStatus(t, p, func(s grant.Status) bool {
-			if p.Spec.RuntimeClassName != nil && strings.Contains(s.Messages[cowTarget], "open for writing") {
-				delete(s.Failed, cowTarget)
-			}
-			return len(s.Mounted) == len(r.mounts) && isFinal(s)
-		})
+		r.awaitStatus(t, p, func(s grant.Status) bool { return len(s.Mounted) == len(r.mounts) && isFinal(s) })
 	}
 	r.revoke(t)
 }

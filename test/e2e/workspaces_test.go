@@ -77,7 +77,6 @@ func (c twoNodes) startTasks(t *testing.T, prefix string, heirs tenants, change 
 // runHeirs starts a Pod under each runtime on the first node.
 func (c twoNodes) runHeirs(t *testing.T) tenants {
 	t.Helper()
-	c.first.configureGVisor(t, noDentryCache) // or they would hold revoked workspaces
 	heirs := tenants{c.first.create(t, c.first.here(pooled(t, "heir-runc", withWait))), c.first.create(t, c.first.here(pooled(t, "heir-gvisor", func(r *client.Runtime) {
 		inGVisor(r)
 		withWait(r)
