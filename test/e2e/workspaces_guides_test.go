@@ -17,6 +17,8 @@ import (
 
 const workspacesPage, exportPage = "docs/tasks/workspaces.md", "docs/tasks/export.md"
 
+const historyPage = "docs/tasks/history.md"
+
 func wantMatch(t *testing.T, out string, patterns ...string) {
 	t.Helper()
 	for _, pattern := range patterns {
@@ -36,7 +38,7 @@ func followWorkspaceGuides(t *testing.T, w *cowWorld, manifest []byte) {
 	wantMatch(t, r.follow(t, workspacesPage, "2. Create a workspace, and work in it"), "^workspace/ada created: base .*"+w.commit[:7])
 	wantMatch(t, r.follow(t, workspacesPage, "3. Continue in another Pod"), "^half done$")
 	sandbox = w.waitReady(t, sandbox)
-	wantMatch(t, r.follow(t, workspacesPage, "4. Grow, save and fork it"), `^ada +Mounted +\S*app.* 512Mi +\w+ +\d+% +sandbox +True +\d+s +\w+$`, "^mountsnapshot/half-done stored")
+	wantMatch(t, r.follow(t, workspacesPage, "4. Save and fork it"), `^ada +Mounted +\S*app.* 512Mi +\w+ +\d+% +sandbox +True +\d+s +\w+$`, "^mountsnapshot/half-done stored")
 
 	local := r
 	local.kubeconfig = filepath.Join(r.dir, "kubeconfig")
@@ -50,6 +52,8 @@ node-mounts snapshot --workspace ada best`)
 	wantMatch(t, r.do(t, "mkdir changes; tar -xf changes.tar -C changes; cat test.txt changes/README.md changes/.node-mounts-changes.jsonl"),
 		`\Aok\nread me\nfixed\n`, `^{"path":"b/","type":"D"}$`)
 	local.do(t, "node-mounts delete snapshot best; node-mounts revoke sandbox app --wait")
+
+	wantMatch(t, local.follow(t, historyPage, ""), "(?s)^D\tdraft\nOnce upon a time\n.*rewound.*^Once upon a time\n.*^Once upon a time\n.*^  mountsnapshot/first-draft,")
 
 	r.follow(t, workspacesPage, "5. Delete it")
 	w.wantStored(t, 0)
@@ -189,4 +193,19 @@ for call in [
     with pytest.raises(PolicyDeniedError):
         call()`, claim))
 	wantMatch(t, out, "^A 'moved/key'$", "^ok$", `^b'old\\nlater\\n'$`)
+}
+
+// largerSizeIsAppliedOrRefused grows a mounted workspace. A node without CAP_SYS_RESOURCE cannot do that in place.
+func largerSizeIsAppliedOrRefused(t *testing.T, c twoNodes) {
+	w := c.second
+	p := w.run(t, w.here(pooled(t, "growing", nil)))
+	grow := []string{"grant", p.Name, "-n", runtimes, "--workspace=growing", "--target=work", "--wait", "--size=64Mi"}
+	w.ok(t, 0, slices.Concat(grow, []string{"--size=16Mi"})...)
+	if out, err := w.command(within(t, 2*time.Minute), grow...); err != nil {
+		wantMatch(t, out, "^error: NotGrown: work: it is mounted with 16Mi instead of 64Mi: .*cannot grow")
+		w.in(t, p, "touch", inPod+"/work/still-mounted")
+		w.ok(t, 0, "revoke", p.Name, "work", "-n", runtimes, "--wait")
+		w.ok(t, 0, grow...)
+	}
+	w.in(t, p, "dd", "if=/dev/zero", "of="+inPod+"/work/large", "bs=1M", "count=32")
 }
