@@ -39,6 +39,7 @@ func TestTwoNodes(t *testing.T) {
 	run("a workspace follows claims to the other node", func(t *testing.T, c twoNodes) { workspaceFollowsClaims(t, c, "", gvisor) })
 	run("a replaced Workspace keeps its files", replacedWorkspaceKeepsItsFiles)
 	run("a workspace outlives its Git server", workspaceOutlivesItsGitServer)
+	run("checkpoints equal their shadows", func(t *testing.T, c twoNodes) { checkpointsEqualTheirShadows(t, c, 3) })
 	if !soak.Enabled() {
 		return
 	}

@@ -1,0 +1,146 @@
+package e2e_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/test/soak"
+)
+
+// pendingRewind is a rewind that runs in the background.
+type pendingRewind struct {
+	session
+	target turn
+	// present is the tree before the rewind.
+	present string
+	request int64
+	ended   chan error
+	result  client.Rewound // valid once ended has yielded
+}
+
+// prepareRewind saves a turn, and then makes changes that are not saved. Each has a new file, so that the save writes a
+// pack and the restore reads one.
+func (s session) prepareRewind(t *testing.T) *pendingRewind {
+	t.Helper()
+	edit := func() string {
+		s.second.in(t, s.pod, "sh", "-ec", fmt.Sprintf("rm -rf %s; cp -a %s %[1]s", workShadow, workDir))
+		return s.edit(t, fmt.Sprintf("tenant mutate -seed=%d -count=20 %s %s; rm -rf %[2]s/large %[3]s/large; head -c 200000 /dev/urandom | tee %[2]s/large %[3]s/large",
+			rand.Uint64(), workDir, workShadow))
+	}
+	r := &pendingRewind{session: s, ended: make(chan error, 1)}
+	r.target.tree = edit()
+	r.target.Checkpoint = s.save(t, "target")
+	r.present = edit()
+	return r
+}
+
+func (r *pendingRewind) start(t *testing.T) {
+	r.request = r.first.awaitWorkspace(t, r.pod.Name, (*v1alpha1.Workspace).Prepared).Status.Rewind.Request + 1
+	ctx := within(t, 6*time.Minute)
+	go func() {
+		var err error
+		r.result, err = client.NewWorkspaces(r.first.api.CoreV1().RESTClient()).Rewind(ctx, r.target.Checkpoint, nil)
+		r.ended <- err
+	}()
+}
+
+// wantBothStates waits for the rewind, which may fail. The Pod must have the state that its result says, and the other
+// one must be a rewind away. mount brings the workspace back, if it is not mounted.
+func (r *pendingRewind) wantBothStates(t *testing.T, mount func(session)) {
+	t.Helper()
+	err := <-r.ended
+	t.Logf("the rewind in %s: %v", r.pod.Name, err)
+	if ended := r.first.awaitWorkspace(t, r.pod.Name, (*v1alpha1.Workspace).Prepared).Status.Rewind; ended.Request != r.request || ended.Reason == v1alpha1.ReasonRequestCanceled {
+		t.Fatalf("the request %d has not ended by itself: %+v", r.request, ended)
+	}
+	mount(r.session)
+	now, other := r.target.tree, turn{r.result.Previous, r.present}
+	if err != nil {
+		now, other = r.present, r.target
+	}
+	r.second.wantTree(t, r.pod, "work", now)
+	r.rewind(t, other.Checkpoint)
+	r.second.wantTree(t, r.pod, "work", other.tree)
+}
+
+// killAndReplace kills our components, and deletes their Pods, so that kubelet's backoff does not grow with each round.
+func (c twoNodes) killAndReplace(t *testing.T) {
+	t.Helper()
+	agent := c.second.agentPod(within(t, time.Minute), t)
+	c.killComponents(t, c.second)
+	admin := reader{kubeconfig: c.first.Kubeconfig()}
+	admin.do(t, "kubectl delete pod -n "+system+" --wait=false "+agent.Name+"; kubectl delete pods -n "+system+" -l 'app.kubernetes.io/component in (controller, snapshots)'")
+	must(t, c.second.WaitDeleted(within(t, 2*time.Minute), system, agent.Name))
+}
+
+// killedDuringRewind kills the node's agent and all controllers at once.
+func killedDuringRewind(t *testing.T, c twoNodes) {
+	sessions := c.startSessions(t, "killed")
+	awaitMount := func(s session) {
+		c.second.agentPod(within(t, 2*time.Minute), t)
+		c.second.awaitReady(t, s.pod)
+	}
+	prepare := func() (rewinds []*pendingRewind) {
+		for _, s := range sessions {
+			rewinds = append(rewinds, s.prepareRewind(t))
+		}
+		return rewinds
+	}
+	// killWhileBlocked stops each rewind where it first opens a pack, or with allowsReads where it first creates one.
+	killWhileBlocked := func(rewinds []*pendingRewind, mount func(session)) {
+		var hangs []*hang
+		for _, r := range rewinds {
+			h := r.hangClaim(t)
+			r.start(t)
+			h.await(t, 1)
+			hangs = append(hangs, h)
+		}
+		c.killAndReplace(t)
+		for _, h := range hangs {
+			h.end()
+		}
+		for _, r := range rewinds {
+			r.wantBothStates(t, mount)
+		}
+	}
+
+	t.Log("while the present state is saved")
+	rewinds := prepare()
+	for _, r := range rewinds {
+		r.allowsReads = true
+	}
+	killWhileBlocked(rewinds, awaitMount)
+
+	t.Log("while the target is read")
+	rewinds = prepare()
+	for _, r := range rewinds {
+		r.save(t, "present")
+	}
+	killWhileBlocked(rewinds, awaitMount)
+
+	t.Log("while the controller rewinds an unmounted workspace")
+	rewinds = prepare()
+	for _, r := range rewinds {
+		r.cli(t, 0, "revoke", r.pod.Name, "work", "--wait")
+	}
+	killWhileBlocked(rewinds, func(s session) {
+		s.cli(t, 0, "grant", s.pod.Name, "--workspace", s.pod.Name, "--target=work", "--wait")
+	})
+
+	for range soak.Size(1, 5) {
+		t.Log("as soon as the requests are written")
+		rewinds = prepare()
+		for _, r := range rewinds {
+			r.start(t)
+		}
+		c.first.awaitWorkspace(t, rewinds[0].pod.Name, func(w *v1alpha1.Workspace) bool { return w.Spec.Rewind.Request == rewinds[0].request })
+		c.killAndReplace(t)
+		for _, r := range rewinds {
+			r.wantBothStates(t, awaitMount)
+		}
+	}
+}
