@@ -28,19 +28,19 @@ type History struct {
 	// keepLast is how many of the newest checkpoints are kept. Defaults to 100.
 	//
 	// +kubebuilder:validation:Minimum=1
-	// +kubebuilder:validation:Maximum=500
+	// +kubebuilder:validation:Maximum=200
 	// +optional
 	KeepLast int32 `json:"keepLast,omitempty"`
 	// keepHourly is for how many of the last hours with a save one checkpoint is kept. Defaults to 24.
 	//
 	// +kubebuilder:validation:Minimum=0
-	// +kubebuilder:validation:Maximum=168
+	// +kubebuilder:validation:Maximum=48
 	// +optional
 	KeepHourly *int32 `json:"keepHourly,omitempty"`
 	// keepDaily is for how many of the last days with a save one checkpoint is kept. Defaults to 7.
 	//
 	// +kubebuilder:validation:Minimum=0
-	// +kubebuilder:validation:Maximum=90
+	// +kubebuilder:validation:Maximum=30
 	// +optional
 	KeepDaily *int32 `json:"keepDaily,omitempty"`
 }
@@ -92,7 +92,7 @@ type Checkpoint struct {
 // RewindRequest asks for the content of an earlier checkpoint. The present state is saved first, and the rewind adds a
 // checkpoint, so another rewind undoes it.
 //
-// +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint && (has(self.digest) ? self.digest : '') == (has(oldSelf.digest) ? oldSelf.digest : '') && (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)`,message="a request can only be canceled: raise its number"
+// +kubebuilder:validation:XValidation:rule=`self.request != oldSelf.request || self.checkpoint == oldSelf.checkpoint && (has(self.digest) ? self.digest : "") == (has(oldSelf.digest) ? oldSelf.digest : "") && (has(self.cancel) && self.cancel || !has(oldSelf.cancel) || !oldSelf.cancel)`,message="a request can only be canceled: raise its number"
 type RewindRequest struct {
 	// request must be higher than status.rewind.request. The rewind has ended once that is at least as high.
 	//

@@ -177,7 +177,7 @@ func historyReasons() []ReasonInfo {
 		{ReasonWorkspaceBusy, MountFailed, nil, "A process uses the mounted workspace, so it was not rewound. Nothing has changed.", "End the process that the message names, or have it leave the directory and close its files. Then rewind again."},
 		{ReasonRewindFailed, MountFailed, nil, "The workspace was not rewound, and has the content that it had before.", "Remove the cause that the message names, and rewind again."},
 		{ReasonDropHistoryFailed, MountFailed, nil, "The store may still have older checkpoints of the workspace, or their data.", "Remove the cause that the message names, and drop the history again."},
-		{ReasonRequestCanceled, MountFailed, nil, "The rewind or the drop was withdrawn or replaced, or was in the manifest that the Workspace was created from. It is never carried out.", "If it is still needed, request it again with a higher number."},
+		{ReasonRequestCanceled, MountFailed, nil, "The request was withdrawn, the workspace's node was lost or did not respond, or the Workspace was created with the request in its spec. It is never carried out.", "Remove the cause that the message names. If the request is still needed, repeat it with a higher number."},
 	}
 }
 

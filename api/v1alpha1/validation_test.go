@@ -325,6 +325,11 @@ func (s server) validatesSpecs(t *testing.T) {
 		{"Workspace", `image: {reference: a}, snapshot: {name: s}`, "at most one"},
 		{"Workspace", `image: {reference: "a/$(user)"}`, "must not have variables"},
 		{"Workspace", `size: 1Mi`, "spec.size:"},
+		{"Workspace", `saveNote: ` + strings.Repeat("é", 100) + `, history: {keepHourly: 0}`, ""},
+		{"Workspace", `saveNote: ` + strings.Repeat("é", 101), "200 bytes"},
+		{"Workspace", `saveNote: "a\u009bb"`, "spec.saveNote:"},
+		{"Workspace", `dropHistory: {request: 1, digest: "sha256:` + strings.Repeat("a", 64) + `"}`, "requires before"},
+		{"MountSnapshot", `workspace: {name: w, checkpoint: 1, recovered: a}`, "at most one"},
 		{mountPolicy, allow + `[{sharedFolder: {path: a}, copyOnWrite: {workspaceNames: [a]}}]`, "spec.allow[0].copyOnWrite.workspaceNames:"},
 		{mountPolicy, allow + `[{readOnly: false}]`, "spec.allow[0]: Invalid value: exactly one"},
 		{mountPolicy, allow + `[{empty: {}, copyOnWrite: {maxSize: 1Mi}}]`, "spec.allow[0].copyOnWrite.maxSize:"},
@@ -402,7 +407,8 @@ func (s server) storesStatus(t *testing.T) {
 }
 
 func (s server) keepsWorkspaces(t *testing.T) {
-	write[any](t, s.post(t, "Workspace", "w", parse[any](t, `{user: ada, git: {url: "https://a/b", commit: COMMIT}, size: 2Gi}`)))
+	write[any](t, s.post(t, "Workspace", "w", parse[any](t, `{user: ada, git: {url: "https://a/b", commit: COMMIT}, size: 2Gi,
+		rewind: {request: 2, checkpoint: 5, cancel: true}, dropHistory: {request: 2}}`)))
 	patch := func(text string, subresource ...string) error {
 		body, _ := json.Marshal(parse[any](t, text))
 		return s.api.Patch(types.MergePatchType).AbsPath(path("Workspace"), "w").Suffix(subresource...).Body(body).Do(t.Context()).Error()
@@ -414,6 +420,8 @@ func (s server) keepsWorkspaces(t *testing.T) {
 		`size: 1Gi`: true, `size: 3Gi`: true, `git: {url: "https://mirror/b", secretName: keys}`: true, `policy: other, saveRequest: 1`: true,
 		`size: 1023Mi`: false, `user: bob`: false, `user: null`: false, `git: null`: false, `git: {depth: 1}`: false, `git: {branch: b}`: false,
 		`git: {commit: ` + strings.Repeat("f", 40) + `}`: false,
+
+		`rewind: {checkpoint: 6}`: false, `rewind: {cancel: null}`: false, `dropHistory: {before: 5}`: false,
 	} {
 		if err := patch("{spec: {" + change + "}}"); (err == nil) != allowed || err != nil && !apierrors.IsInvalid(err) {
 			t.Errorf("%s: %v", change, err)

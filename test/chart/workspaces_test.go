@@ -32,6 +32,7 @@ func workspaceAuthors(t *testing.T, o collection) {
 	takeover := fields{"spec": fields{"takeover": "a"}}
 	verdict(t, o.tryPatch(t, ada, "adas", takeover), "")
 	verdict(t, o.tryPatch(t, member("bob"), "adas", takeover), anotherUsers)
+	historyRequests(t, o)
 	verdict(t, o.tryPatch(t, ada, "adas", meta("annotations", "a", strings.Repeat("x", 40_000))), "too large")
 
 	controller := serviceAccount(namespace, fullname+"-snapshots", "")
@@ -48,6 +49,23 @@ func workspaceAuthors(t *testing.T, o collection) {
 	}
 	templateAuthors(t, collection{o.judge, "mountbindings", runtimes})
 	controllersWorkspaces(t, o)
+}
+
+// historyRequests checks that only its owner changes the history of a workspace.
+func historyRequests(t *testing.T, o collection) {
+	for _, spec := range []fields{
+		{"rewind": fields{"request": 1, "checkpoint": 1}},
+		{"dropHistory": fields{"request": 1}},
+		{"history": fields{"keepLast": 1}},
+		{"saveNote": "turn 1"},
+	} {
+		change := fields{"spec": spec}
+		verdict(t, o.tryPatch(t, member("ada"), "adas", change), "")
+		verdict(t, o.tryPatch(t, member("bob"), "adas", change), anotherUsers)
+		verdict(t, o.tryPatch(t, user{name: "hub"}, "adas", change), anotherUsers)
+		verdict(t, o.tryPatch(t, user{name: "hub"}, "hubs", change), "")
+		verdict(t, o.tryPatch(t, member("ada"), "hubs", change), "belongs to a service")
+	}
 }
 
 // templateAuthors checks that a MountBinding's template gives no right that its writer lacks on Workspaces.
@@ -84,6 +102,9 @@ func controllersWorkspaces(t *testing.T, o collection) {
 	for _, change := range []fields{
 		{"spec": fields{"takeover": "a"}},
 		{"spec": fields{"discard": []string{"a"}}},
+		{"spec": fields{"rewind": fields{"request": 1, "checkpoint": 1}}},
+		{"spec": fields{"dropHistory": fields{"request": 1}}},
+		{"spec": fields{"saveNote": "turn 1"}},
 		{"metadata": fields{"ownerReferences": []fields{{"apiVersion": "v1", "kind": "Pod", "name": "gone", "uid": "gone"}}}},
 	} {
 		verdict(t, o.tryPatch(t, controller, "adas", change), confined)

@@ -792,7 +792,7 @@ spec:
                                     days with a save one checkpoint is kept. Defaults
                                     to 7.
                                   format: int32
-                                  maximum: 90
+                                  maximum: 30
                                   minimum: 0
                                   type: integer
                                 keepHourly:
@@ -800,14 +800,14 @@ spec:
                                     hours with a save one checkpoint is kept. Defaults
                                     to 24.
                                   format: int32
-                                  maximum: 168
+                                  maximum: 48
                                   minimum: 0
                                   type: integer
                                 keepLast:
                                   description: keepLast is how many of the newest
                                     checkpoints are kept. Defaults to 100.
                                   format: int32
-                                  maximum: 500
+                                  maximum: 200
                                   minimum: 1
                                   type: integer
                               type: object

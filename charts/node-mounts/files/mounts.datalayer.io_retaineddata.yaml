@@ -239,21 +239,21 @@ spec:
                         description: keepDaily is for how many of the last days with
                           a save one checkpoint is kept. Defaults to 7.
                         format: int32
-                        maximum: 90
+                        maximum: 30
                         minimum: 0
                         type: integer
                       keepHourly:
                         description: keepHourly is for how many of the last hours
                           with a save one checkpoint is kept. Defaults to 24.
                         format: int32
-                        maximum: 168
+                        maximum: 48
                         minimum: 0
                         type: integer
                       keepLast:
                         description: keepLast is how many of the newest checkpoints
                           are kept. Defaults to 100.
                         format: int32
-                        maximum: 500
+                        maximum: 200
                         minimum: 1
                         type: integer
                     type: object

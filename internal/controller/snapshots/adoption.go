@@ -244,6 +244,7 @@ func (r *workspaceReconciler) adoptWorkspace(ctx context.Context, w *v1alpha1.Wo
 	setWorkspaceContent(&next.Status, head)
 	setBase(next)
 	setGitBase(&next.Status, head)
+	inheritResults(next, head)
 	w.Status = next.Status
 	return nil
 }
@@ -257,20 +258,25 @@ func (r *workspaceReconciler) updateRecord(ctx context.Context, w *v1alpha1.Work
 	if head.Object.UID != string(w.UID) || !head.DeletedAt.IsZero() {
 		return r.reclaim(ctx, w, head)
 	}
-	if withSettings(head.Object, w) == head.Object {
+	if hasSettings(head, w) {
 		return head, nil
 	}
 	return r.recordSettings(ctx, w)
 }
 
-// recordSettings commits the parts of a prepared workspace's spec that can change, which a successor is compared with.
+func hasSettings(head records.Record, w *v1alpha1.Workspace) bool {
+	return withSettings(head.Object, w) == head.Object && keepOf(w.Spec.History) == head.Keep.Effective()
+}
+
+// recordSettings commits the parts of a prepared workspace's spec that can change. A successor is compared with those,
+// and the writer thins the history by them.
 func (r *workspaceReconciler) recordSettings(ctx context.Context, w *v1alpha1.Workspace) (records.Record, error) {
 	head, err := r.update(ctx, w.Namespace, w.Status.StoreID, func(head *records.Record) error {
-		next := withSettings(head.Object, w)
-		if next == head.Object || head.Object.UID != string(w.UID) {
+		if hasSettings(*head, w) || head.Object.UID != string(w.UID) {
 			return records.ErrUnchanged
 		}
-		head.Object = next
+		head.Object = withSettings(head.Object, w)
+		head.Keep = keepOf(w.Spec.History)
 		return nil
 	})
 	return head, storeProblem("recording the workspace's settings", err)

@@ -103,7 +103,7 @@ type shared struct {
 	// charging has a *sync.Mutex for each namespace, which is held from measuring its usage until the commit that adds to it.
 	charging  sync.Map
 	merges    mergeTurns
-	indexes   indexmemory.Budget // of merges and checks
+	indexes   indexmemory.Budget // of merges, checks, rewinds and drops
 	inventory inventory
 	deletions deletions
 	// requestSweep has retentionReconciler look at a namespace soon.
@@ -143,6 +143,9 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	}
 	if err := r.setUpSnapshotRequests(mgr, w); err != nil {
 		return fmt.Errorf("setting up the reconciler of snapshot requests: %w", err)
+	}
+	if err := workspaces.setUpHistoryWorkers(mgr); err != nil {
+		return fmt.Errorf("setting up the workers for rewinds and drops: %w", err)
 	}
 	if err := workspaces.setUp(mgr, w); err != nil {
 		return fmt.Errorf("setting up the reconciler of workspaces: %w", err)

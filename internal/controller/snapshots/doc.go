@@ -13,7 +13,8 @@
 //  4. The progress, and then the result, are copied to the object's status.
 //  5. requestReconciler removes the request. After a failure, the directory is purged.
 //
-// For a workspace that no Pod has, the controller stores the content itself in place of steps 3 to 5 (merge.go).
+// For a checkpoint, and for a workspace that no Pod has, the controller stores the content itself in place of steps 3 to
+// 5 (merge.go).
 //
 // # Workspaces
 //
@@ -27,6 +28,13 @@
 //   - Where no report can announce a change, storePoller reads the store, without any API request (poller.go).
 //
 // Its Git base is charged once a node knows the size (git_base.go).
+//
+// # History
+//
+// Rewinds and drops of history go through the store (docs/adr/0061). workspaceReconciler commits each request as pending
+// or refused, and aborts it if it is withdrawn or its writer is lost (history_requests.go). The writer's agent carries
+// it out, or historyWorker if no node has the workspace (history_worker.go). The status shows the result that the store
+// has (history_status.go).
 //
 // # Damage
 //

@@ -40,6 +40,7 @@ type directory struct {
 	// bytes is what it counts against the limits, which is as much as its object did.
 	bytes         int64
 	keepTombstone bool
+	keep          records.Keep
 
 	readAt time.Time
 }
@@ -48,7 +49,7 @@ type directory struct {
 func (r *shared) summarize(ctx context.Context, namespace, id string, head records.Record) (directory, error) {
 	dir := directory{
 		namespace: namespace, id: id, state: dirEmpty, object: head.Object,
-		changedAt: head.Time, deletedAt: head.DeletedAt, keepTombstone: head.KeepTombstone, readAt: r.clock.Now(),
+		changedAt: head.Time, deletedAt: head.DeletedAt, keepTombstone: head.KeepTombstone, keep: head.Keep.Effective(), readAt: r.clock.Now(),
 	}
 	if head.Purged {
 		dir.state = dirPurged

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -22,7 +23,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
-// selectWorkspace selects the copy of a snapshot's workspace if a Pod has that, and otherwise takes the snapshot.
+// selectWorkspace selects the copy of a snapshot's workspace if the snapshot is of its present state, and a Pod has that.
+// Otherwise it takes the snapshot.
 func (r *snapshotReconciler) selectWorkspace(ctx context.Context, s *v1alpha1.MountSnapshot, p *v1alpha1.MountPolicy) error {
 	name := s.Spec.Workspace.Name
 	w := &v1alpha1.Workspace{}
@@ -45,9 +47,12 @@ func (r *snapshotReconciler) selectWorkspace(ctx context.Context, s *v1alpha1.Mo
 	}
 	s.Status.Base = v1alpha1.BaseOf(entry.Base(), entry.Secret)
 	s.Status.CopySize = w.Status.Size
+	if isOfCheckpoint(s) {
+		return r.mergeCheckpoint(ctx, s, w, head)
+	}
 	writerIsGivenUp := s.Spec.Workspace.Recovered != "" || w.Status.Takeover == head.Writer.ID
 	if !head.IsOpen() || writerIsGivenUp {
-		return r.merge(ctx, s, savedWorkspace{object: w, head: head})
+		return r.merge(ctx, s, savedWorkspace{object: w, head: head, checkpoint: head.Newest()})
 	}
 	pod, err := r.getPod(ctx, s.Namespace, head.Writer.Pod)
 	if err != nil {
@@ -58,6 +63,29 @@ func (r *snapshotReconciler) selectWorkspace(ctx context.Context, s *v1alpha1.Mo
 		s.Status.CopyID = head.Writer.ID
 	}
 	return access.Problemf(v1alpha1.ReasonInProgress, "waiting for the node %s, which has the workspace", head.Writer.Node)
+}
+
+func isOfCheckpoint(s *v1alpha1.MountSnapshot) bool {
+	return s.Spec.Workspace != nil && s.Spec.Workspace.Checkpoint > 0
+}
+
+// mergeCheckpoint stores a snapshot of the checkpoint that its spec names. That needs no node, even if one has the
+// workspace.
+func (r *snapshotReconciler) mergeCheckpoint(ctx context.Context, s *v1alpha1.MountSnapshot, w *v1alpha1.Workspace, head records.Record) error {
+	checkpoint, err := head.Find(s.Spec.Workspace.Checkpoint, rootOf(s.Spec.Workspace.Digest))
+	if err != nil {
+		return checkpointNotFound(w, err)
+	}
+	// The first checkpoints can precede the Git base. The forks of a snapshot without it would need the Git server.
+	writerMaySucceed := head.IsOpen() && !isGivenUp(w) && savedCondition(w).Status != metav1.ConditionFalse
+	if head.LacksGit() && writerMaySucceed && !s.Spec.Temporary {
+		return access.Problemf(v1alpha1.ReasonInProgress, "waiting for the node %s to store the workspace's Git base", head.Writer.Node)
+	}
+	return r.merge(ctx, s, savedWorkspace{object: w, head: head, checkpoint: checkpoint})
+}
+
+func checkpointNotFound(w *v1alpha1.Workspace, err error) error {
+	return access.Problemf(v1alpha1.ReasonCheckpointNotFound, "in the Workspace %s, %v", w.Name, err)
 }
 
 // readSaved returns the head of a workspace, or of the recovered changes of a writer unless that is "". The head is the
@@ -74,15 +102,17 @@ func (r *snapshotReconciler) readSaved(ctx context.Context, w *v1alpha1.Workspac
 	return readHead(ctx, series)
 }
 
-// savedWorkspace is the last save of a workspace, or of a writer's recovered changes.
+// savedWorkspace is a checkpoint of a workspace, or of a writer's recovered changes. That is the zero value if nothing
+// was saved.
 type savedWorkspace struct {
-	object *v1alpha1.Workspace
-	head   records.Record
+	object     *v1alpha1.Workspace
+	head       records.Record
+	checkpoint records.Checkpoint
 }
 
-// merge stores a snapshot of a workspace's last save.
+// merge stores a snapshot of a checkpoint.
 func (r *snapshotReconciler) merge(ctx context.Context, s *v1alpha1.MountSnapshot, from savedWorkspace) error {
-	if !from.head.Newest().Exists() {
+	if !from.checkpoint.Exists() {
 		return access.Problemf(v1alpha1.ReasonCopyNotFound, "the Workspace %s has no such save yet: its status has savedAt and recovered", from.object.Name)
 	}
 	room, err := r.createSnapshotDirectory(ctx, s)
@@ -98,8 +128,8 @@ func (r *snapshotReconciler) merge(ctx context.Context, s *v1alpha1.MountSnapsho
 		return r.explainMerge(ctx, s, from.object, err)
 	}
 	setSnapshotContent(s, head)
-	message := "the snapshot has the workspace's save of " + from.head.Newest().SavedAt.UTC().Format(time.RFC3339)
-	if from.head.IsOpen() {
+	message := "the snapshot has the workspace's save of " + from.checkpoint.SavedAt.UTC().Format(time.RFC3339)
+	if from.head.IsOpen() && !isOfCheckpoint(s) {
 		message += ", without any later changes on the node " + from.head.Writer.Node
 	}
 	r.audit(audit.StoreSnapshot, s)
@@ -109,7 +139,10 @@ func (r *snapshotReconciler) merge(ctx context.Context, s *v1alpha1.MountSnapsho
 
 // writeMerged writes the snapshot's content, which may have up to room bytes, and reports the progress in its status.
 func (r *snapshotReconciler) writeMerged(ctx context.Context, s *v1alpha1.MountSnapshot, from savedWorkspace, room int64) (records.Record, error) {
-	source := checkpoints.Ref{Series: r.store.seriesOf(from.object), Recovered: s.Spec.Workspace.Recovered, Number: from.head.Newest().Number}
+	source := checkpoints.Ref{
+		Series: r.store.seriesOf(from.object), Recovered: s.Spec.Workspace.Recovered,
+		Number: from.checkpoint.Number, Digest: from.checkpoint.Root,
+	}
 	heads := []records.Record{from.head}
 	if source.Recovered != "" {
 		withBases, err := readHead(ctx, source.Series)
@@ -140,7 +173,10 @@ func (r *snapshotReconciler) writeMerged(ctx context.Context, s *v1alpha1.MountS
 
 // explainMerge returns the error of writeMerged as a problem, unless a retry may succeed.
 func (r *snapshotReconciler) explainMerge(ctx context.Context, s *v1alpha1.MountSnapshot, w *v1alpha1.Workspace, err error) error {
+	notFound, wasThinned := errors.AsType[*records.NotFoundError](err)
 	switch {
+	case wasThinned && isOfCheckpoint(s):
+		return checkpointNotFound(w, notFound)
 	case errors.Is(err, pack.ErrTooManyChunks):
 		return access.Problemf(v1alpha1.ReasonSnapshotFailed, "%v", err)
 	case errors.Is(err, pack.ErrLimit):
@@ -155,7 +191,7 @@ func (r *snapshotReconciler) explainMerge(ctx context.Context, s *v1alpha1.Mount
 		}
 		return access.Problemf(v1alpha1.ReasonSnapshotFailed, "%v: see the condition Damaged of the Workspace %s", err, w.Name)
 	case errors.Is(err, layer.ErrTooLarge), errors.Is(err, indexmemory.ErrTooLarge):
-		return access.Problemf(v1alpha1.ReasonSnapshotFailed, "reading the Workspace %s: %v; or take the snapshot while it is mounted", w.Name, err)
+		return access.Problemf(v1alpha1.ReasonSnapshotFailed, "reading the Workspace %s: %v; or take a snapshot of its present state while it is mounted", w.Name, err)
 	}
 	return fmt.Errorf("writing the snapshot: %w", err)
 }

@@ -100,6 +100,9 @@ func describeRetained(dir directory) v1alpha1.RetainedDirectory {
 	data.Base = describeOrigin(stored.Origin)
 	if stored.Kind == records.KindWorkspace {
 		data.Workspace = retainedSpec(stored)
+		if dir.keep != defaultKeep() {
+			data.Workspace.History = historyOf(dir.keep)
+		}
 	}
 	return data
 }

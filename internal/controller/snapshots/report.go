@@ -75,6 +75,9 @@ func recordOf(o client.Object) audit.Record {
 		if o.Spec.Workspace != nil {
 			record.Mount.Workspace = o.Spec.Workspace.Name
 		}
+		if isOfCheckpoint(o) {
+			record.Checkpoint = &o.Spec.Workspace.Checkpoint
+		}
 	case *v1alpha1.Workspace:
 		record.Mount = v1alpha1.Mount{}.Resume(o)
 		record.Copy = o.Status.Writer

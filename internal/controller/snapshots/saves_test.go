@@ -46,7 +46,9 @@ func saveOfARefusedWorkspace(f *workspaces) {
 
 func saveIsRequested(f *workspaces) {
 	w := f.createWorkspace("")
-	f.expectEnded(w, f.requestSave(w), "")
+	if f.expectEnded(w, f.requestSave(w), ""); w.Status.SaveRequestCheckpoint.Number == 0 {
+		f.Errorf("a workspace without changes has no checkpoint: %+v", w.Status)
+	}
 	f.open(w, "a")
 
 	failing := f.requestSave(w)
@@ -57,7 +59,7 @@ func saveIsRequested(f *workspaces) {
 	// A result counts once the store has its record, also if the next request has been made meanwhile.
 	first, second := f.requestSave(w), f.requestSave(w)
 	f.expectRequested("a", second)
-	f.reportOn(w, "a", grant.WorkspaceReport{Record: 3, Requested: grant.SaveResult{Number: first}})
+	f.reportOn(w, "a", grant.WorkspaceReport{Record: f.head(w).Number + 1, Requested: grant.SaveResult{Number: first}})
 	f.expectEnded(w, failing, "the cause")
 	f.expectCondition(w, saved, waiting, "")
 	f.save(f.store.seriesOf(w), "file", 1)

@@ -22,15 +22,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/pack"
+	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
 
-// workspaceReconciler prepares Workspaces, reports on them, passes their save requests on, and delays their deletion.
+// workspaceReconciler prepares Workspaces, reports on them, passes their requests on, and delays their deletion.
 // The agents decide among themselves who has one (docs/adr/0046), so a resume does not wait for it.
 type workspaceReconciler struct {
 	*shared
 	agents agentPods
 	poller *storePoller
+	// These hand a pending request to historyWorker.
+	requestRewind, requestDrop func(ctrl.Request)
 }
 
 // Reconcile updates a workspace's status, and then its finalizer.
@@ -52,12 +55,13 @@ func (r *workspaceReconciler) Reconcile(ctx context.Context, req ctrl.Request) (
 		w.Status = v1alpha1.WorkspaceStatus{}
 	}
 	r.charged.Store(req.NamespacedName, w.StoredBytes())
-	seen, err := r.advance(ctx, w)
-	if apierrors.IsConflict(err) {
-		return resultOf(ctrl.Result{}, err)
+	seen, err := r.advanceOnNewestHead(ctx, w)
+	if apierrors.IsConflict(err) || errors.Is(err, records.ErrConflict) {
+		return ctrl.Result{RequeueAfter: conflictDelay}, nil
 	}
 	r.setReady(w, err)
 	refuseSaveIfUnprepared(w)
+	r.auditResults(w, before)
 	if isProblem(err) { // the status has it, and requeueAfter decides on a retry
 		err = nil
 	}
@@ -65,10 +69,23 @@ func (r *workspaceReconciler) Reconcile(ctx context.Context, req ctrl.Request) (
 	return resultOf(ctrl.Result{RequeueAfter: r.requeueAfter(w, seen)}, errors.Join(writeErr, err))
 }
 
+// advanceOnNewestHead is advance, which it repeats once if the head has changed meanwhile. That is routine after a
+// commit for a save request, whose caller should not wait for another reconcile.
+func (r *workspaceReconciler) advanceOnNewestHead(ctx context.Context, w *v1alpha1.Workspace) (observation, error) {
+	seen, err := r.advance(ctx, w)
+	if errors.Is(err, records.ErrConflict) {
+		return r.advance(ctx, w)
+	}
+	return seen, err
+}
+
 // advance takes the next step for a workspace, and records it in w.Status. An *access.Problem is why it is not ready.
 func (r *workspaceReconciler) advance(ctx context.Context, w *v1alpha1.Workspace) (seen observation, err error) {
 	if !w.Opened() {
 		setBase(w)
+	}
+	if !w.Prepared() {
+		refuseEarlyRequests(w)
 	}
 	if err := r.abandonIfRequested(ctx, w); err != nil {
 		return seen, err
@@ -78,6 +95,7 @@ func (r *workspaceReconciler) advance(ctx context.Context, w *v1alpha1.Workspace
 		if err := r.prepare(ctx, w); err != nil {
 			return seen, err
 		}
+		refuseEarlyNote(w)
 	}
 	if w.Prepared() {
 		if seen, err = r.observe(ctx, w); err != nil {
@@ -132,7 +150,7 @@ func refuseSaveIfUnprepared(w *v1alpha1.Workspace) {
 	ready := w.ReadyCondition()
 	isRefused := !w.Prepared() && v1alpha1.Explain(ready.Reason).State == v1alpha1.MountFailed
 	if isRefused && hasSaveRequest(w) {
-		endSaveRequest(w, w.Spec.SaveRequest, fmt.Sprintf("the workspace has never been ready: %s: %s", ready.Reason, ready.Message))
+		failSaveRequest(w, w.Spec.SaveRequest, fmt.Sprintf("the workspace has never been ready: %s: %s", ready.Reason, ready.Message))
 	}
 }
 
@@ -150,6 +168,8 @@ func (r *workspaceReconciler) requeueAfter(w *v1alpha1.Workspace, seen observati
 	case hasReason(seen.baseLimitErr, v1alpha1.ReasonInProgress): // another snapshot of the user delays its charge
 		return time.Second
 	case seen.baseLimitErr != nil, seen.pod.isUnwatched:
+		return retryInterval
+	case hasPendingRequest(seen.head): // it may time out
 		return retryInterval
 	case saved.Status == metav1.ConditionUnknown: // it becomes overdue
 		return max(overdueAfter-r.clock.Since(saved.LastTransitionTime.Time), time.Second)
@@ -292,8 +312,7 @@ func (r *workspaceReconciler) write(ctx context.Context, w *v1alpha1.Workspace, 
 	}
 	patch := client.MergeFromWithOptions(w.DeepCopy(), client.MergeFromWithOptimisticLock{})
 	isDeleted := w.DeletionTimestamp != nil
-	writerIsGivenUp := w.Status.Takeover == w.Status.Writer
-	awaitsFinalSave := w.Status.Writer != "" && !writerIsGivenUp
+	awaitsFinalSave := w.Status.Writer != "" && !isGivenUp(w)
 	if isDeleted && awaitsFinalSave {
 		return nil
 	}

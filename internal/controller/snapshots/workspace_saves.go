@@ -2,6 +2,7 @@ package snapshots
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,6 +14,8 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
@@ -126,27 +129,69 @@ func (r *workspaceReconciler) setSaved(w *v1alpha1.Workspace, seen observation) 
 
 func hasSaveRequest(w *v1alpha1.Workspace) bool { return w.Spec.SaveRequest > w.Status.SaveRequest }
 
-// endSaveRequest records that the requests up to number have ended. failure is "" if they have succeeded.
-func endSaveRequest(w *v1alpha1.Workspace, number int64, failure string) {
-	w.Status.SaveRequest = number
+// failSaveRequest records that the requests up to number have failed.
+func failSaveRequest(w *v1alpha1.Workspace, number int64, failure string) {
+	completeSaveRequest(w, number, records.Checkpoint{})
 	w.Status.SaveRequestError = truncate(failure)
+}
+
+// completeSaveRequest records that the requests up to number have succeeded. result is the zero value if the workspace
+// has no checkpoint.
+func completeSaveRequest(w *v1alpha1.Workspace, number int64, result records.Checkpoint) {
+	w.Status.SaveRequest = number
+	w.Status.SaveRequestError = ""
+	w.Status.SaveRequestCheckpoint = describeCheckpoint(result)
+}
+
+// refuseEarlyNote fails the save request of a workspace that has just been prepared, if that has a note. The note is
+// left over in a manifest or a backup, and describes an earlier state than the data that the workspace may have adopted.
+func refuseEarlyNote(w *v1alpha1.Workspace) {
+	if hasSaveRequest(w) && w.Spec.SaveNote != "" {
+		failSaveRequest(w, w.Spec.SaveRequest, "the note was in the spec before the workspace was first ready, as in a restored or reapplied manifest: repeat the request")
+	}
 }
 
 // advanceSaveRequest takes the next step for spec.saveRequest: it passes the request to the writer's Pod, or copies the
 // result from its report. If that Pod has lost the mount or is about to, the final save is the result. The condition
 // Saved must be up to date.
 func (r *workspaceReconciler) advanceSaveRequest(ctx context.Context, w *v1alpha1.Workspace, seen observation) error {
-	takeSaveResult(w, seen.pod)
+	r.takeSaveResult(w, seen)
 	if !hasSaveRequest(w) {
 		return nil
 	}
 	switch {
 	case w.Status.Writer == "":
-		endSaveRequest(w, w.Spec.SaveRequest, baseFailure(seen).Message)
+		return r.saveReleased(ctx, w, seen)
 	case r.isHopeless(w, seen):
-		endSaveRequest(w, w.Spec.SaveRequest, savedCondition(w).Message)
+		failSaveRequest(w, w.Spec.SaveRequest, savedCondition(w).Message)
 	case seen.pod.isGranted:
 		return r.requestSave(ctx, w, seen.pod.object)
+	}
+	return nil
+}
+
+// saveReleased ends the save request of a workspace that no node has. If that takes a commit, as for a note, it returns
+// records.ErrConflict, and the next call finds the result in the head.
+func (r *workspaceReconciler) saveReleased(ctx context.Context, w *v1alpha1.Workspace, seen observation) error {
+	if failure := baseFailure(seen).Message; failure != "" {
+		failSaveRequest(w, w.Spec.SaveRequest, failure)
+		return nil
+	}
+	if err := checkIsOwn(w, seen.head); err != nil {
+		return err
+	}
+	defer r.inventory.forget(w.Namespace, w.Status.StoreID)
+	head, err := checkpoints.SaveReleased(ctx, r.store.seriesOf(w), w.Spec.SaveNote)
+	hasNewHead := err == nil && head.Number != seen.head.Number
+	switch {
+	case hasNewHead, errors.Is(err, records.ErrConflict), errors.Is(err, checkpoints.ErrOpen), errors.Is(err, checkpoints.ErrNotLocked):
+		return records.ErrConflict
+	case err == nil, errors.Is(err, checkpoints.ErrNeedsMount):
+		completeSaveRequest(w, w.Spec.SaveRequest, head.Newest())
+	case errors.Is(err, pack.ErrDamaged):
+		failSaveRequest(w, w.Spec.SaveRequest, err.Error())
+	default:
+		failSaveRequest(w, w.Spec.SaveRequest, storeProblem("adding the checkpoint", err).Error())
 	}
 	return nil
 }
@@ -163,23 +208,34 @@ func failRequestOfLostWriter(w *v1alpha1.Workspace, head records.Record) {
 	storeHasGoneBack := head.Number < w.Status.Record
 	if wasTakenOver || storeHasGoneBack {
 		failure := fmt.Sprintf("%s (writer %s) has lost the workspace before the save: see the condition ChangesLost", describeWriter(w), writer)
-		endSaveRequest(w, w.Spec.SaveRequest, failure)
+		failSaveRequest(w, w.Spec.SaveRequest, failure)
 	}
 }
 
 // takeSaveResult ends the request that the agent has completed. A later one may have been made meanwhile. A success
 // counts only once the status shows its checkpoint.
-func takeSaveResult(w *v1alpha1.Workspace, pod writerPod) {
+func (r *workspaceReconciler) takeSaveResult(w *v1alpha1.Workspace, seen observation) {
+	pod := seen.pod
 	result := pod.report.Requested
 	isAwaited := w.Status.SaveRequest < result.Number && result.Number <= w.Spec.SaveRequest
 	hasFailed := result.Failure.Code != ""
 	switch {
 	case !isAwaited:
 	case hasFailed && pod.keepsMount:
-		endSaveRequest(w, result.Number, result.Failure.String())
+		failSaveRequest(w, result.Number, result.Failure.String())
 	case !hasFailed && !lagsBehindReport(w, pod):
-		endSaveRequest(w, result.Number, "")
+		completeSaveRequest(w, result.Number, r.findReported(seen.head, result.Checkpoint))
 	}
+}
+
+// findReported returns the checkpoint that an agent has reported. If a later save has thinned it out already, the result
+// has only what the report says, and the present time.
+func (r *workspaceReconciler) findReported(head records.Record, reported grant.Checkpoint) records.Checkpoint {
+	root := rootOf(reported.Digest)
+	if kept, err := head.Find(reported.Number, root); err == nil {
+		return kept
+	}
+	return records.Checkpoint{Number: reported.Number, Root: root, SavedAt: r.clock.Now(), Added: reported.Bytes}
 }
 
 // isHopeless reports whether a save request should fail with the condition Saved, because no result is to be expected.
@@ -201,18 +257,26 @@ func (c cluster) saveRequestsOf(pod *corev1.Pod) grant.SaveRequests {
 	return grant.DecodeSaveRequests(pod.Annotations[c.names.SaveRequests])
 }
 
-// requestSave writes spec.saveRequest to the writer's Pod, unless it is there. It drops the requests for copies that
-// the Pod no longer has, which bounds the annotation.
+// requestSave writes spec.saveRequest and its note to the writer's Pod, unless the request is there.
 func (r *workspaceReconciler) requestSave(ctx context.Context, w *v1alpha1.Workspace, pod *corev1.Pod) error {
-	requests := r.saveRequestsOf(pod)
-	if requests[w.Status.Writer].Number == w.Spec.SaveRequest {
+	request := r.saveRequestsOf(pod)[w.Status.Writer]
+	if request.Number == w.Spec.SaveRequest {
 		return nil
 	}
-	reports := grant.DecodeWorkspaceReports(pod.Annotations[r.names.WorkspaceReports])
+	request.Number, request.Note = w.Spec.SaveRequest, w.Spec.SaveNote
+	request.RequestedAt = r.clock.Now().UTC().Truncate(time.Second)
+	return r.writeSaveRequest(ctx, pod, w.Status.Writer, request)
+}
+
+// writeSaveRequest sets a writer's entry in its Pod's annotation. It drops the entries for copies that the Pod no longer
+// has, which bounds the annotation.
+func (c cluster) writeSaveRequest(ctx context.Context, pod *corev1.Pod, writer string, request grant.SaveRequest) error {
+	requests := c.saveRequestsOf(pod)
+	reports := grant.DecodeWorkspaceReports(pod.Annotations[c.names.WorkspaceReports])
 	maps.DeleteFunc(requests, func(id string, _ grant.SaveRequest) bool {
 		_, hasCopy := reports[id]
 		return !hasCopy
 	})
-	requests[w.Status.Writer] = grant.SaveRequest{Number: w.Spec.SaveRequest, RequestedAt: r.clock.Now().UTC().Truncate(time.Second)}
-	return r.annotate(ctx, pod, r.names.SaveRequests, requests.Encode())
+	requests[writer] = request
+	return c.annotate(ctx, pod, c.names.SaveRequests, requests.Encode())
 }

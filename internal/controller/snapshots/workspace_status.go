@@ -47,7 +47,7 @@ type observation struct {
 	baseLimitErr error
 }
 
-// observe brings the status of a prepared workspace up to date, and takes the next step for its save request.
+// observe brings the status of a prepared workspace up to date, and takes the next step for its requests.
 func (r *workspaceReconciler) observe(ctx context.Context, w *v1alpha1.Workspace) (seen observation, err error) {
 	// The Pod is read first, so that the head has every commit that its agent has reported.
 	pod, err := r.getPod(ctx, w.Namespace, w.Status.PodName)
@@ -85,10 +85,15 @@ func (r *workspaceReconciler) observe(ctx context.Context, w *v1alpha1.Workspace
 	r.setSaved(w, seen)
 	r.setChangesLost(w, describeLoss(w, seen.head))
 	seen.recovered, _ = recoveredNumbers(ctx, series) // after an error, the next poll causes a reconcile
-	recoveredErr := updateRecovered(ctx, w, series, seen.head)
+	recoveredErr := r.updateRecovered(ctx, w, series, seen.head)
 	takeoverErr := setTakeover(w, seen.node)
+	saveErr := r.advanceSaveRequest(ctx, w, seen)
+	if errors.Is(saveErr, records.ErrConflict) { // the head is outdated
+		return seen, saveErr
+	}
+	requestsErr := r.advanceRequests(ctx, w, &seen)
 	r.pollStore(w, seen)
-	if err := r.advanceSaveRequest(ctx, w, seen); err != nil {
+	if err := errors.Join(saveErr, requestsErr); err != nil {
 		return seen, err // first, because a problem would keep it from being retried
 	}
 	return seen, errors.Join(takeoverErr, recoveredErr, recordErr)
@@ -119,11 +124,15 @@ func (r *workspaceReconciler) observeWithoutStore(ctx context.Context, w *v1alph
 	if noSaveCanFollow && w.DeletionTimestamp != nil {
 		w.Status.Writer = "" // so the deletion does not wait for one
 	}
-	if w.Status.Writer == "" {
-		return seen, problem
-	}
 	if noSaveCanFollow {
 		seen.damage = problem
+		refuseRequests(w, records.Record{}, v1alpha1.ReasonWorkspaceRefused, problem.Error())
+	}
+	if w.Status.Writer == "" {
+		if noSaveCanFollow && hasSaveRequest(w) {
+			failSaveRequest(w, w.Spec.SaveRequest, problem.Error())
+		}
+		return seen, problem
 	}
 	seen.pod = r.describePod(pod, w)
 	if seen.node, err = r.getNode(ctx, w.Status.NodeName); err != nil {
@@ -141,7 +150,7 @@ func (r *workspaceReconciler) pollStore(w *v1alpha1.Workspace, seen observation)
 	writerIsSilent := w.Status.Writer != "" && !seen.pod.hasReport
 	awaitsReply := seen.inquiry != inquiry.Inquiry{}
 	mayRecover := meta.IsStatusConditionTrue(w.Status.Conditions, v1alpha1.ConditionChangesLost)
-	awaitsCommit := writerIsSilent || mayRecover || lagsBehindReport(w, seen.pod)
+	awaitsCommit := writerIsSilent || mayRecover || lagsBehindReport(w, seen.pod) || hasPendingRequest(seen.head)
 	r.poller.watch(client.ObjectKeyFromObject(w), poll{
 		series: r.store.seriesOf(w), number: seen.head.Number, recovered: seen.recovered,
 		inquiry: seen.inquiry, reply: seen.reply, expectsChange: awaitsCommit || awaitsReply,
@@ -183,6 +192,7 @@ func setStored(w *v1alpha1.Workspace, seen observation) {
 	status.Writer = writer.ID
 	status.PodName = writer.Pod
 	status.NodeName = writer.Node
+	setCheckpoints(status, head)
 	status.Used = displaySize(head.Newest().Used)
 	status.Inodes = describeInodes(head.Newest())
 	status.Omitted = truncate(head.Newest().Omitted)
@@ -280,7 +290,7 @@ func (r *workspaceReconciler) setChangesLost(w *v1alpha1.Workspace, message stri
 }
 
 // updateRecovered deletes the recovered changes that spec.discard names, and lists the others in the status.
-func updateRecovered(ctx context.Context, w *v1alpha1.Workspace, series records.Series, head records.Record) error {
+func (r *workspaceReconciler) updateRecovered(ctx context.Context, w *v1alpha1.Workspace, series records.Series, head records.Record) error {
 	const doing = "reading the recovered changes"
 	// An adopted workspace may have them from a loss that only the status of its predecessor showed.
 	mayHaveAny := len(head.Takeovers) > 0 || w.Status.LostRecord != "" || head.Object.Adopted
@@ -295,6 +305,10 @@ func updateRecovered(ctx context.Context, w *v1alpha1.Workspace, series records.
 		if !slices.Contains(w.Spec.Discard, writer) {
 			continue
 		}
+		discard := recordOf(w)
+		discard.Action, discard.Copy = audit.Discard, writer
+		discard.Node, discard.Pod = "", "" // those of the present writer
+		audit.Log(r.auditLog, discard)
 		if err := series.Recovered(writer).Delete(ctx); err != nil {
 			return storeProblem("deleting the recovered changes", err)
 		}

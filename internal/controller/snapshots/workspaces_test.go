@@ -17,6 +17,7 @@ import (
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/client/interceptor"
+	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -43,6 +44,8 @@ type workspaces struct {
 	agent  *corev1.Pod
 	poller *storePoller
 	result ctrl.Result // of the last reconcile
+	// handedOver is the work that a reconcile has handed to historyWorker, or nil.
+	handedOver reconcile.Func
 }
 
 func testWorkspaces(t *testing.T, api client.WithWatch) {
@@ -125,7 +128,11 @@ func (f *workspaces) startAgent() {
 
 func (f *workspaces) workspaceReconciler() *workspaceReconciler {
 	agents := agentPods{namespace: namespace, selector: labels.Set{"app": "agent"}.AsSelector(), reader: f.api}
-	return &workspaceReconciler{shared: f.reconciler().shared, agents: agents, poller: f.poller}
+	r := &workspaceReconciler{shared: f.reconciler().shared, agents: agents, poller: f.poller}
+	worker := historyWorker{r.shared}
+	r.requestRewind = func(ctrl.Request) { f.handedOver = worker.rewind }
+	r.requestDrop = func(ctrl.Request) { f.handedOver = worker.drop }
+	return r
 }
 
 // sync reconciles until the workspace stops changing, and reports whether it exists.

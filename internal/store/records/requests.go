@@ -2,6 +2,7 @@ package records
 
 import (
 	"slices"
+	"time"
 
 	"github.com/datalayer/node-mounts/internal/store/pack"
 )
@@ -35,6 +36,8 @@ type Result struct {
 	// Request is its number, which only grows.
 	Request int64 `json:"request"`
 	Pending bool  `json:"pending,omitempty"`
+	// RequestedAt is when the snapshot controller has made it pending, which aborts a request that takes too long.
+	RequestedAt time.Time `json:"requested_at,omitzero"`
 	// Reason and Message say why it has failed. They are empty while it is pending, and after a success.
 	Reason  string `json:"reason,omitempty"`
 	Message string `json:"message,omitempty"`

@@ -19,7 +19,7 @@ const (
 	Mount   Action = "mount"
 	Unmount Action = "unmount"
 	Refuse  Action = "refuse"
-	// Discard records that a writable copy was deleted, on request or with its Pod.
+	// Discard records that a writable copy was deleted, on request or with its Pod, or a workspace's recovered changes.
 	Discard Action = "discard"
 	// Adopt records an existing mount that the agent found at startup, so that its own log is
 	// complete.
@@ -30,6 +30,8 @@ const (
 	ReleaseWorkspace Action = "release-workspace"
 	// RewindWorkspace records a rewind. In the line of a node, Record.Digest names the content that the workspace has got.
 	RewindWorkspace Action = "rewind-workspace"
+	// DropHistory records a drop. Record.Checkpoint is the oldest that stays.
+	DropHistory Action = "drop-history"
 	// StoreSnapshot records a MountSnapshot, which Record.Mount.Snapshot names.
 	StoreSnapshot Action = "store-snapshot"
 	// These record the creation or growth of a Workspace, and a resume that lost changes.
@@ -70,6 +72,8 @@ type Record struct {
 	Checkpoint, Since *int64
 	// Reason is one of v1alpha1's, in the lines of the controllers.
 	Reason string
+	// Request is the number of a rewind or a drop of history.
+	Request int64
 }
 
 // Log writes r to log with the message "audit". It ignores the log level, so that raising the level
@@ -103,6 +107,9 @@ func Log(log *slog.Logger, r Record) {
 	}
 	if r.Since != nil {
 		line.Add("since", *r.Since)
+	}
+	if r.Request != 0 {
+		line.Add("request", r.Request)
 	}
 	if r.Policy != "" {
 		line.Add("policy", r.Policy, "user", r.User)

@@ -118,5 +118,5 @@ REMEDIES = {
     "WorkspaceBusy": "End the process that the message names, or have it leave the directory and close its files. Then rewind again.",
     "RewindFailed": "Remove the cause that the message names, and rewind again.",
     "DropHistoryFailed": "Remove the cause that the message names, and drop the history again.",
-    "RequestCanceled": "If it is still needed, request it again with a higher number.",
+    "RequestCanceled": "Remove the cause that the message names. If the request is still needed, repeat it with a higher number.",
 }
