@@ -73,3 +73,14 @@ func CheckWorkspace(name string, w *v1alpha1.Workspace) error {
 	}
 	return Problemf(v1alpha1.ReasonWorkspaceNotReady, "the Workspace %s is not ready yet: `kubectl describe workspace %[1]s` says why", name)
 }
+
+// CheckRetainedPolicy returns a *Problem if an object with the access a may not adopt its owner's retained data, because
+// that is another policy's. A service may change and purge only what its own policy has, and an adoption would make the
+// data that. An author has those rights under any policy.
+func CheckRetainedPolicy(name string, owner v1alpha1.RetainedOwner, a v1alpha1.Access) error {
+	if owner.Author || owner.Policy == a.PolicyName() {
+		return nil
+	}
+	return Problemf(v1alpha1.ReasonRetainedDataConflict,
+		"the retained data of %s belongs to the MountPolicy %s: use that policy to get it back or to purge it, or choose another name", name, owner.Policy)
+}

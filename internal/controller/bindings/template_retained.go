@@ -36,6 +36,17 @@ func (s *shared) continuedSpec(t template) *v1alpha1.WorkspaceSpec {
 	return nil
 }
 
+// checkRetainedPolicy returns a problem if the template's owner has retained data of that name under another policy.
+// The snapshot controller would refuse the Workspace, which would then keep the name from that policy's service.
+func (s *shared) checkRetainedPolicy(t template) error {
+	for _, o := range s.retained.Find(t.object.Namespace, workspaceKey(t.name)) {
+		if owner := o.(*v1alpha1.RetainedData).Data.Owner; owner.Is(t.object.Spec.Access) {
+			return access.CheckRetainedPolicy(t.name, owner, t.object.Spec.Access)
+		}
+	}
+	return nil
+}
+
 // newSpec returns the spec of the Workspace that a template creates.
 func (s *shared) newSpec(t template) v1alpha1.WorkspaceSpec {
 	spec := s.continuedSpec(t)

@@ -133,6 +133,9 @@ func (s *shared) checkCreation(t template) error {
 	if !t.CanCreate() {
 		return access.CheckWorkspace(t.name, nil)
 	}
+	if err := s.checkRetainedPolicy(t); err != nil {
+		return err
+	}
 	// Retained data has its own commit and base snapshot. The snapshot controller checks the policy when it is adopted.
 	if s.continuedSpec(t) != nil {
 		return nil

@@ -56,6 +56,15 @@ func (r *shared) checkAdoption(ctx context.Context, o client.Object, dir directo
 	return nil
 }
 
+// checkPolicyOfData is access.CheckRetainedPolicy for a directory with the name and the owner of o. The policy of o
+// may have changed since it wrote that directory itself.
+func checkPolicyOfData(o client.Object, dir directory) error {
+	if dir.object.UID == string(o.GetUID()) {
+		return nil
+	}
+	return access.CheckRetainedPolicy(o.GetName(), ownerOf(dir.object), access.Of(o))
+}
+
 // checkIsGone returns a problem while a directory has an object. Names are unique, so the caller's is outdated then.
 func (r *shared) checkIsGone(ctx context.Context, dir directory) error {
 	isGone, err := r.isGone(ctx, dir.namespace, dir.object)
@@ -218,6 +227,10 @@ func hasBaseOf(spec v1alpha1.WorkspaceSpec, retained *v1alpha1.RetainedWorkspace
 // neither the base nor room under the limits is needed. A larger spec.size is a growth, which follows.
 func (r *workspaceReconciler) adoptWorkspace(ctx context.Context, w *v1alpha1.Workspace, p *v1alpha1.MountPolicy, dir directory, here place) error {
 	if err := r.checkAdoption(ctx, w, dir, here); err != nil {
+		return err
+	}
+	if err := checkPolicyOfData(w, dir); err != nil {
+		r.requestSweep(w.Namespace) // the purge needs its RetainedData
 		return err
 	}
 	retained := retainedSpec(dir.object)
@@ -401,5 +414,5 @@ func (r *snapshotReconciler) findSnapshot(ctx context.Context, s *v1alpha1.Mount
 	if !isRetained || !isOfOwner {
 		return dir, notFound
 	}
-	return dir, nil
+	return dir, checkPolicyOfData(s, dir)
 }

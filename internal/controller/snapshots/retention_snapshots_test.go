@@ -134,3 +134,32 @@ func shortLivedSnapshots(f *workspaces) {
 		}
 	}
 }
+
+// Admission lets only the delegates of the data's policy purge it, and an adoption would give it to another.
+func otherPoliciesDoNotAdopt(f *workspaces) {
+	f.limit("1Ti")
+	other := v1alpha1.Access{User: f.user.User}
+	old := f.filled("16Mi")
+	snapshot := f.snapshotOf(old, "")
+	f.expectFiles(snapshot, "file")
+	f.retain(old)
+	f.retain(snapshot)
+
+	w := f.recreate(old, func(s *v1alpha1.WorkspaceSpec) { s.Access = other })
+	f.expectCondition(w, ready, v1alpha1.ReasonRetainedDataConflict, "the MountPolicy "+f.user.Policy)
+	metav1.SetMetaDataAnnotation(&w.ObjectMeta, v1alpha1.PurgeAnnotation, string(w.UID))
+	f.must(f.api.Update(f.Context(), w))
+	f.retain(w)
+	f.expectAdopted(f.recreate(old), old)
+
+	restored := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: snapshot.Name, Annotations: snapshot.Annotations}, Spec: snapshot.Spec}
+	restored.Spec.Access = other
+	f.must(f.api.Create(f.Context(), restored))
+	f.expect(restored, v1alpha1.ReasonRetainedDataConflict, "the MountPolicy "+f.user.Policy)
+
+	// An author purges their data under any policy.
+	author := &v1alpha1.Author{Name: f.user.User, Groups: []string{"system:masters"}}
+	old = f.filled("16Mi", func(s *v1alpha1.WorkspaceSpec) { s.Access = v1alpha1.Access{Policy: f.user.Policy, Author: author} })
+	f.retain(old)
+	f.expectAdopted(f.recreate(old, func(s *v1alpha1.WorkspaceSpec) { s.Policy = "" }), old)
+}

@@ -24,6 +24,7 @@ func testRetention(t *testing.T, api client.WithWatch) {
 		"data is purged after its time, and leaves nothing":      retentionEnds,
 		"data is kept while a workspace waits for it":            waitingPostponesPurge,
 		"only the same owner adopts":                             onlyOwnersAdopt,
+		"a service adopts only under the data's policy":          otherPoliciesDoNotAdopt,
 		"a writer goes on saving through the adoption":           writerSurvivesAdoption,
 		"the commit and the size are those of the data":          adoptionKeepsCommitAndSize,
 		"a base snapshot need not exist any more":                adoptionWithoutBaseSnapshot,
@@ -183,7 +184,7 @@ func onlyOwnersAdopt(f *workspaces) {
 		f.expectNew(w, old)
 		f.retain(w)
 	}
-	f.expectAdopted(f.recreate(old, as(v1alpha1.Access{User: f.user.User})), old)
+	f.expectAdopted(f.recreate(old), old)
 	f.expectEvents(v1alpha1.EventAdopted)
 
 	// Without a user, the policy is the owner: the one that the object had last.
