@@ -60,6 +60,7 @@ const (
 	ReasonAvailable         = "Available"
 	ReasonWorkspaceNotReady = "WorkspaceNotReady"
 	ReasonWorkspaceInUse    = "WorkspaceInUse"
+	ReasonExpiring          = "Expiring"
 	ReasonStoreUnavailable  = "StoreUnavailable"
 	ReasonWorkspaceNotFound = "WorkspaceNotFound"
 	ReasonWorkspaceConflict = "WorkspaceConflict"
@@ -112,6 +113,7 @@ func progressReasons() []ReasonInfo {
 		{ReasonInProgress, MountPending, nil, "The controller or the agent is working on the mount, the discard, the snapshot or the save.", "Wait longer; if nothing changes, run `node-mounts verify`."},
 		{ReasonSnapshotNotReady, MountPending, nil, "The snapshot that the fork starts from is not stored yet.", "Wait; `kubectl get mountsnapshots` shows its progress."},
 		{ReasonWorkspaceNotReady, MountPending, nil, "The Workspace is being created, replaced or grown.", "Wait; `kubectl describe workspace` shows what for."},
+		{ReasonExpiring, MountPending, nil, "The Workspace is being deleted, because its idleTTLSeconds have passed. Its files are retained.", "Mount it with a base or a size, which keeps it or brings it back."},
 		{ReasonStoreUnavailable, MountPending, nil, "The snapshot controller cannot read or write the shared volume, so the workspace's status may be outdated.", "Check the shared volume's storage with `node-mounts verify`."},
 		coded(ReasonWorkspaceInUse, grant.CodeWorkspaceInUse),
 		coded(ReasonPodNotReady, grant.CodeNotReady),
@@ -143,7 +145,7 @@ func failureReasons() []ReasonInfo {
 		{ReasonWorkspaceConflict, MountFailed, nil, "The Workspace is not as the mount's template describes it, and cannot be corrected, because it may have files.", "Omit the base to continue it, choose another name, or purge it with `node-mounts delete workspace`."},
 		{ReasonTerminating, MountFailed, nil, "The Workspace is being deleted, which waits until its Pod's final save is stored. No other Pod gets it.", "Unmount it; if its node is lost, delete the Node or set the Workspace's takeover."},
 		{ReasonAdoptionNotAllowed, MountFailed, nil, "The store has this object's data from an earlier namespace of the same name, or from another cluster. The object waits, neither empty nor adopted.", "Ask a cluster administrator to run `node-mounts retained allow` for the namespace, or to purge that data; or choose another name."},
-		{ReasonRetainedDataConflict, MountFailed, nil, "The retained files of a deleted Workspace with this name and owner have another base.", "Use their base to get them back, choose another name, or purge them; `node-mounts retained list` shows them."},
+		{ReasonRetainedDataConflict, MountFailed, nil, "The retained files of a deleted Workspace with this name and owner have another base, or a service has made them under another policy.", "Use their base and policy to get them back, choose another name, or purge them; `node-mounts retained list` shows them."},
 		{ReasonRetainedDataNotFound, MountFailed, nil, "The object has the annotation " + StoreIDAnnotation + ", but the store has no data with its name and owner.", "Restore the store from a backup; a MountSnapshot must then be created again. To start without the data, leave out the annotation."},
 		coded(ReasonWorkspaceRefused, grant.CodeWorkspaceRefused),
 		coded(ReasonSaveFailed, grant.CodeSaveFailed),

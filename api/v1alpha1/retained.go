@@ -32,6 +32,8 @@ const (
 
 	// EventAdopted is the reason of the Event on a Workspace or a MountSnapshot that has adopted retained data.
 	EventAdopted = "Adopted"
+	// EventExpired is the reason of the Event on a Workspace that its idle TTL has deleted.
+	EventExpired = "Expired"
 )
 
 // PurgeRequested reports whether an object's PurgeAnnotation has its own UID.

@@ -18,7 +18,7 @@ const UnresolvedCommit = "0000000000000000000000000000000000000000"
 // that name and owner, the Workspace gets the base of that data, and so adopts it.
 //
 // An existing one is continued if it has the template's base, or the template has none. It gets a larger size, the
-// saveIntervalSeconds, the history and the base's secretName.
+// saveIntervalSeconds, the idleTTLSeconds, the history and the base's secretName.
 //
 // One with another base is replaced if no node has ever opened it. Otherwise the reason is WorkspaceConflict.
 //
@@ -67,6 +67,12 @@ type WorkspaceTemplate struct {
 	//
 	// +optional
 	History History `json:"history,omitzero"`
+	// idleTTLSeconds is as in a Workspace. If it is omitted, an existing one keeps its own.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=2147483647
+	// +optional
+	IdleTTLSeconds int32 `json:"idleTTLSeconds,omitempty"`
 	// attempt has no meaning of its own. Raise it to apply the same template again, as after the Workspace was deleted.
 	//
 	// +kubebuilder:validation:Minimum=1
@@ -124,7 +130,7 @@ func (t *WorkspaceTemplate) Spec(access Access) WorkspaceSpec {
 	spec := WorkspaceSpec{
 		Access: access, FromTemplate: true,
 		Git: t.Git, Revision: t.Revision, Image: t.Image, Snapshot: t.Snapshot,
-		Size: t.Size, SaveIntervalSeconds: t.SaveIntervalSeconds, History: t.History,
+		Size: t.Size, SaveIntervalSeconds: t.SaveIntervalSeconds, IdleTTLSeconds: t.IdleTTLSeconds, History: t.History,
 	}
 	return *spec.DeepCopy()
 }

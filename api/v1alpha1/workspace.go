@@ -21,6 +21,9 @@ const WorkspaceFinalizer = "mounts.datalayer.io/in-use"
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
 // +kubebuilder:resource:shortName=ws
+// +kubebuilder:selectablefield:JSONPath=`.spec.user`
+// +kubebuilder:selectablefield:JSONPath=`.spec.author.name`
+// +kubebuilder:printcolumn:name=User,type=string,JSONPath=`.spec['author.name','user']`
 // +kubebuilder:printcolumn:name=Reason,type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].reason`
 // +kubebuilder:printcolumn:name=Base,type=string,JSONPath=`.status.base.summary`
 // +kubebuilder:printcolumn:name=Size,type=string,JSONPath=`.status.size`
@@ -28,7 +31,8 @@ const WorkspaceFinalizer = "mounts.datalayer.io/in-use"
 // +kubebuilder:printcolumn:name=Inodes,type=string,JSONPath=`.status.inodes.summary`
 // +kubebuilder:printcolumn:name=Pod,type=string,JSONPath=`.status.podName`
 // +kubebuilder:printcolumn:name=Saved,type=string,JSONPath=`.status.conditions[?(@.type=="Saved")].status`
-// +kubebuilder:printcolumn:name=Last-Save,type=date,JSONPath=`.status.savedAt`
+// +kubebuilder:printcolumn:name=Last-Used,type=date,JSONPath=`.status.lastUsedAt`
+// +kubebuilder:printcolumn:name=Last-Save,type=date,priority=1,JSONPath=`.status.savedAt`
 // +kubebuilder:printcolumn:name=Node,type=string,priority=1,JSONPath=`.status.nodeName`
 // +kubebuilder:printcolumn:name=Changes-Lost,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="ChangesLost")].status`
 // +kubebuilder:printcolumn:name=Damaged,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Damaged")].status`
@@ -86,6 +90,9 @@ func (w *Workspace) AbandonRequested() bool {
 	isDecided := w.Status.Abandoned || w.Opened()
 	return w.Spec.Abandon != "" && w.Spec.Abandon == w.UID && !isDecided
 }
+
+// IsExpiring reports whether the snapshot controller is about to delete the workspace, because its idle TTL has ended.
+func (w *Workspace) IsExpiring() bool { return w.ReadyCondition().Reason == ReasonExpiring }
 
 // StoredBytes returns what counts against limits.stored, which is the most that the workspace can take in the store:
 // [grant.StoreFactor] times its size, its base, and the recovered changes.
@@ -208,6 +215,14 @@ type WorkspaceSpec struct {
 	// +kubebuilder:validation:Maximum=2147483647
 	// +optional
 	SaveIntervalSeconds int32 `json:"saveIntervalSeconds,omitempty"`
+	// idleTTLSeconds deletes the workspace once it has been unused for so long: since status.lastUsedAt, or since this
+	// object became ready if that is later. Its files are retained, as after kubectl delete. It is kept while a
+	// MountBinding names it, or anything is not saved; the condition Ready says why. Setting it needs the verb delete.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +kubebuilder:validation:Maximum=2147483647
+	// +optional
+	IdleTTLSeconds int32 `json:"idleTTLSeconds,omitempty"`
 	// saveRequest asks for a save when it is raised. The save has ended once status.saveRequest is at least as high.
 	//
 	// +kubebuilder:validation:Minimum=1

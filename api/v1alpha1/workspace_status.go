@@ -87,6 +87,11 @@ type WorkspaceStatus struct {
 	//
 	// +optional
 	SavedAt *metav1.Time `json:"savedAt,omitempty"`
+	// lastUsedAt is when the workspace was last mounted or unmounted, or got a checkpoint. While podName is set, it is
+	// in use although this time may be old. Reading it through a MountExport or a MountSnapshot does not count.
+	//
+	// +optional
+	LastUsedAt *metav1.Time `json:"lastUsedAt,omitempty"`
 	// record is the number of the latest record on the shared volume, once a node has opened the workspace. After
 	// lostRecord, it stays until the next mount.
 	//

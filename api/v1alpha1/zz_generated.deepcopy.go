@@ -1884,6 +1884,10 @@ func (in *WorkspaceStatus) DeepCopyInto(out *WorkspaceStatus) {
 		in, out := &in.SavedAt, &out.SavedAt
 		*out = (*in).DeepCopy()
 	}
+	if in.LastUsedAt != nil {
+		in, out := &in.LastUsedAt, &out.LastUsedAt
+		*out = (*in).DeepCopy()
+	}
 	in.SaveRequestCheckpoint.DeepCopyInto(&out.SaveRequestCheckpoint)
 	in.Checkpoint.DeepCopyInto(&out.Checkpoint)
 	in.Rewind.DeepCopyInto(&out.Rewind)

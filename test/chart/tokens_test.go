@@ -26,7 +26,7 @@ func TestNoTokenHasARightThatAdmissionDoesNotConfine(t *testing.T) {
 		fullname + "-controller": {"workspaces": "update deletecollection", "mountsnapshots": write},
 		fullname + "-snapshots": {
 			"pods": "create delete deletecollection", "secrets": write + " get list watch", "mountpolicies": "create",
-			"workspaces": "create delete deletecollection", "leases": "patch delete deletecollection",
+			"workspaces": "create deletecollection", "leases": "patch delete deletecollection",
 		},
 	}
 	r := must(t, least, everyComponent, withHolders, withSnapshots)

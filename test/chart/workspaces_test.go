@@ -47,6 +47,7 @@ func workspaceAuthors(t *testing.T, o collection) {
 	if o.tryPatch(t, controller, "adas", takeover) == nil || o.tryDelete(t, controller, "adas") == nil {
 		t.Error("the snapshot controller may change the spec of a Workspace, or delete it")
 	}
+	idleTTLs(t, o)
 	templateAuthors(t, collection{o.judge, "mountbindings", runtimes})
 	controllersWorkspaces(t, o)
 }
@@ -66,6 +67,20 @@ func historyRequests(t *testing.T, o collection) {
 		verdict(t, o.tryPatch(t, user{name: "hub"}, "hubs", change), "")
 		verdict(t, o.tryPatch(t, member("ada"), "hubs", change), "belongs to a service")
 	}
+}
+
+// idleTTLs checks that a Workspace is deleted for its TTL only if someone who may delete it has set that.
+func idleTTLs(t *testing.T, o collection) {
+	ttl := fields{"idleTTLSeconds": 60}
+	o.add(t, member("ada"), "expiring", o.spec("", "ada", ttl))
+	verdict(t, o.tryDelete(t, snapshotController(), "expiring"), "")
+	verdict(t, o.tryDelete(t, snapshotController(), "adas"), "only a Workspace that has spec.idleTTLSeconds")
+
+	editor := user{name: "editor-of-ttls"}
+	o.bind(t, "", rbacv1.Subject{Kind: rbacv1.UserKind, Name: editor.name}, onPolicy("hub", "delegate"), rule(mountsGroup, o.resource, "patch"))
+	verdict(t, o.tryPatch(t, editor, "hubs", fields{"spec": fields{"saveIntervalSeconds": 60}}), "")
+	verdict(t, o.tryPatch(t, editor, "hubs", fields{"spec": ttl}), "needs the verb delete")
+	verdict(t, o.tryPatch(t, user{name: "hub"}, "hubs", fields{"spec": ttl}), "")
 }
 
 // templateAuthors checks that a MountBinding's template gives no right that its writer lacks on Workspaces.

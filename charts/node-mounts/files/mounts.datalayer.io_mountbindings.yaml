@@ -811,6 +811,13 @@ spec:
                                   minimum: 1
                                   type: integer
                               type: object
+                            idleTTLSeconds:
+                              description: idleTTLSeconds is as in a Workspace. If
+                                it is omitted, an existing one keeps its own.
+                              format: int32
+                              maximum: 2147483647
+                              minimum: 1
+                              type: integer
                             image:
                               description: image is an OCI image.
                               properties:

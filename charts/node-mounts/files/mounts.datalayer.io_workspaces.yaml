@@ -17,6 +17,9 @@ spec:
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
+    - jsonPath: .spec['author.name','user']
+      name: User
+      type: string
     - jsonPath: .status.conditions[?(@.type=="Ready")].reason
       name: Reason
       type: string
@@ -38,8 +41,12 @@ spec:
     - jsonPath: .status.conditions[?(@.type=="Saved")].status
       name: Saved
       type: string
+    - jsonPath: .status.lastUsedAt
+      name: Last-Used
+      type: date
     - jsonPath: .status.savedAt
       name: Last-Save
+      priority: 1
       type: date
     - jsonPath: .status.nodeName
       name: Node
@@ -282,6 +289,15 @@ spec:
                     minimum: 1
                     type: integer
                 type: object
+              idleTTLSeconds:
+                description: |-
+                  idleTTLSeconds deletes the workspace once it has been unused for so long: since status.lastUsedAt, or since this
+                  object became ready if that is later. Its files are retained, as after kubectl delete. It is kept while a
+                  MountBinding names it, or anything is not saved; the condition Ready says why. Setting it needs the verb delete.
+                format: int32
+                maximum: 2147483647
+                minimum: 1
+                type: integer
               image:
                 description: image is an OCI image. The first mount pins its digest.
                 properties:
@@ -880,6 +896,12 @@ spec:
                 maximum: 2147483647
                 minimum: 1
                 type: integer
+              lastUsedAt:
+                description: |-
+                  lastUsedAt is when the workspace was last mounted or unmounted, or got a checkpoint. While podName is set, it is
+                  in use although this time may be old. Reading it through a MountExport or a MountSnapshot does not count.
+                format: date-time
+                type: string
               lostRecord:
                 description: |-
                   lostRecord is "record-NUMBER" if the store once had that record, but now has only older ones, as after the restore
@@ -1235,6 +1257,9 @@ spec:
             == self.spec.size || !has(self.status) || !has(self.status.size) || !self.spec.size.matches(r''^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$'')
             || !self.status.size.matches(r''^[0-9]+(\.[0-9]+)?([numkMGTP]|[KMGTP]i)?$'')
             || !quantity(self.spec.size).isLessThan(quantity(self.status.size))'
+    selectableFields:
+    - jsonPath: .spec.user
+    - jsonPath: .spec.author.name
     served: true
     storage: true
     subresources:

@@ -102,6 +102,10 @@ spec:
       expression: >-
         variables.hasData && request.operation == "UPDATE" && object.metadata.?annotations[?"mounts.datalayer.io/purge"].hasValue() &&
         object.metadata.?annotations[?"mounts.datalayer.io/purge"] != oldObject.metadata.?annotations[?"mounts.datalayer.io/purge"]
+    - name: setsIdleTTL
+      expression: >-
+        variables.writesSpec && has(variables.spec.idleTTLSeconds) &&
+        (variables.creates || variables.spec.?idleTTLSeconds != variables.oldSpec.?idleTTLSeconds)
     - name: templatedMounts
       expression: variables.spec.?mounts.orValue([]).filter(m, m.?workspace.?template.hasValue())
     {{- range $verb := list "create" "patch" "delete" }}
@@ -137,6 +141,9 @@ spec:
       reason: Forbidden
       messageExpression: >-
         "the annotation mounts.datalayer.io/purge needs the verb delete on " + request.resource.resource + ": ask an administrator for it"
+    - expression: "!variables.setsIdleTTL || variables.mayDelete"
+      reason: Forbidden
+      message: "spec.idleTTLSeconds deletes the Workspace, and so needs the verb delete on workspaces: ask an administrator for it"
     - expression: "!variables.writesSpec || variables.mayDelegate || variables.mayUse"
       reason: Forbidden
       messageExpression: >-

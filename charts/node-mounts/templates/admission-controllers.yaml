@@ -110,6 +110,10 @@ spec:
         apiVersions: ["*"]
         operations: [UPDATE]
         resources: [workspaces, mountsnapshots]
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [DELETE]
+        resources: [workspaces]
   matchConditions:
     - name: comes-from-the-snapshot-controller
       expression: request.userInfo.username == {{ printf "system:serviceaccount:%s:%s" .Release.Namespace $name | toJson }}
@@ -121,7 +125,11 @@ spec:
     - name: ownFinalizers
       expression: '["mounts.datalayer.io/in-use", "mounts.datalayer.io/purge"]'
   validations:
+    - expression: request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds)
+      reason: Forbidden
+      message: "the snapshot controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds: this request needs another account"
     - expression: >-
+        request.operation == "DELETE" ||
         dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
         object.metadata.?labels == oldObject.metadata.?labels && variables.old.all(key, key in variables.new) &&
         variables.new.all(key, key == "mounts.datalayer.io/store-id" || variables.old[?key] == variables.new[?key]) &&

@@ -105,6 +105,13 @@ automountServiceAccountToken: false
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, patch]
+# Admission lets it delete only a workspace that has an idle TTL. It keeps those that a MountBinding names.
+- apiGroups: [mounts.datalayer.io]
+  resources: [workspaces]
+  verbs: [delete]
+- apiGroups: [mounts.datalayer.io]
+  resources: [mountbindings]
+  verbs: [list, watch]
 # To resolve a SandboxClaim of kubernetes-sigs/agent-sandbox to its Pod.
 - apiGroups: [agents.x-k8s.io]
   resources: [sandboxes]

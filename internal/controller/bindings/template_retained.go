@@ -61,9 +61,10 @@ func (s *shared) newSpec(t template) v1alpha1.WorkspaceSpec {
 	return *spec
 }
 
-// applySettings gives a spec that the template continues the template's save interval, history and Secret.
+// applySettings gives a spec that the template continues the template's save interval, TTL, history and Secret.
 func (t template) applySettings(spec *v1alpha1.WorkspaceSpec) {
 	spec.SaveIntervalSeconds = cmp.Or(t.SaveIntervalSeconds, spec.SaveIntervalSeconds)
+	spec.IdleTTLSeconds = cmp.Or(t.IdleTTLSeconds, spec.IdleTTLSeconds)
 	spec.History = t.History.Or(spec.History)
 	if t.Git != nil {
 		spec.Git.SecretName = cmp.Or(t.Git.SecretName, spec.Git.SecretName)

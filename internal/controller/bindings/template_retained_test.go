@@ -119,3 +119,36 @@ func TestAStatusFromABackupGrantsNoDirectory(t *testing.T) {
 	w.Status.ObjectUID = w.UID
 	f.expectGrant(pod, "app")
 }
+
+func TestATemplateOfAnotherPolicyCreatesNothingBesideRetainedData(t *testing.T) {
+	f := newFixture(t)
+	f.reportRetained(v1alpha1.Access{User: "ada", Policy: "other"}, v1alpha1.RetainedDeleted, v1alpha1.RetainedWorkspaceSpec{})
+	_, o := f.bindTemplate("pod", ofSize("1Gi"))
+	if created := f.applyTemplates(o); len(created) > 0 {
+		t.Errorf("it has created %+v", created)
+	}
+	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonRetainedDataConflict, "the MountPolicy other")
+}
+
+func TestATemplateOutlastsTheExpiryOfItsWorkspace(t *testing.T) {
+	f := newFixture(t)
+	template := ofSize("1Gi")
+	_, first := f.bindTemplate("first", template)
+	f.applyTemplates(first)
+	template.IdleTTLSeconds = 60
+	f.setTemplate(first, template)
+	old := f.applyTemplates(first)[0]
+	if old.Spec.IdleTTLSeconds != 60 {
+		t.Fatalf("the existing Workspace has not got the TTL: %+v", old.Spec)
+	}
+	f.setWorkspaceStatus(v1alpha1.WorkspaceStatus{Conditions: []metav1.Condition{{
+		Type: v1alpha1.ConditionReady, Status: metav1.ConditionFalse, Reason: v1alpha1.ReasonExpiring, ObservedGeneration: old.Generation,
+	}}})
+
+	_, late := f.bindTemplate("late", template)
+	f.applyTemplates(late)
+	f.must(f.api.Delete(f.Context(), &old))
+	if created := f.applyTemplates(late); len(created) != 1 || created[0].Spec.IdleTTLSeconds != 60 {
+		t.Errorf("the Workspaces are %+v", created)
+	}
+}

@@ -48,6 +48,8 @@ func (s *shared) nextStep(t template, w *v1alpha1.Workspace) (templateStep, erro
 		return stepNone, waitingProblem("waiting for the Workspace %s to be replaced", t.name)
 	case w.DeletionTimestamp != nil:
 		return stepNone, terminatingProblem(t.name)
+	case w.IsExpiring(): // it may be too late to keep it, and the template would not be applied again
+		return stepNone, waitingProblem("waiting for the idle Workspace %s to be kept, or deleted and created again", t.name)
 	case w.AbandonRequested():
 		return stepNone, refusalOrWait(w, "to be replaced")
 	case !t.Continues(w.EffectiveSpec()):

@@ -97,6 +97,7 @@ func (r *shared) adopt(ctx context.Context, o client.Object, dir directory, here
 		}
 		head.Object = adopter
 		head.Object.Adopted = true
+		head.AssignedAt = r.clock.Now().UTC()
 		head.DeletedAt = time.Time{}
 		r.auditDirectory(audit.AdoptData, directory{namespace: dir.namespace, id: dir.id, object: head.Object})
 		return nil
@@ -268,7 +269,8 @@ func isSameCheckout(a, b v1alpha1.GitSource) bool {
 
 // updateRecord brings what the head says about a prepared workspace up to date, and returns the new head.
 func (r *workspaceReconciler) updateRecord(ctx context.Context, w *v1alpha1.Workspace, head records.Record) (records.Record, error) {
-	if head.Object.UID != string(w.UID) || !head.DeletedAt.IsZero() {
+	isWronglyMarked := !head.DeletedAt.IsZero() && w.DeletionTimestamp == nil
+	if head.Object.UID != string(w.UID) || isWronglyMarked {
 		return r.reclaim(ctx, w, head)
 	}
 	if hasSettings(head, w) {
@@ -296,8 +298,8 @@ func (r *workspaceReconciler) recordSettings(ctx context.Context, w *v1alpha1.Wo
 }
 
 // reclaim is for a prepared workspace whose head names another object or a deletion: the store or the API server was
-// restored from a backup, or another cluster has adopted the directory. It adopts its own directory again. If it may
-// not, it loses its status, so that no Pod gets it.
+// restored from a backup, another cluster has adopted the directory, or deleteIdle has failed. It adopts its own
+// directory again. If it may not, it loses its status, so that no Pod gets it.
 func (r *workspaceReconciler) reclaim(ctx context.Context, w *v1alpha1.Workspace, head records.Record) (records.Record, error) {
 	here, err := r.locate(ctx, w.Namespace)
 	if err != nil {

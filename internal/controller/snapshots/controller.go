@@ -78,7 +78,7 @@ type Config struct {
 type cluster struct {
 	names  grant.Names
 	reader client.Reader // uncached
-	cache  client.Reader // has the MountSnapshots, Workspaces and RetainedData
+	cache  client.Reader // has the MountSnapshots, Workspaces and RetainedData, and what bindingResource keeps
 	writer client.Client
 }
 
@@ -113,7 +113,7 @@ type shared struct {
 type queue = workqueue.TypedRateLimitingInterface[ctrl.Request]
 
 // watched holds the informers.
-type watched struct{ snapshots, workspaces, mirrors, pods, nodes, agents informers.Set }
+type watched struct{ snapshots, workspaces, mirrors, bindings, pods, nodes, agents informers.Set }
 
 // SetupWithManager registers the reconcilers.
 func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
@@ -125,7 +125,7 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	cache := informers.NewClient(mgr.GetClient(), w.snapshots, w.workspaces, w.mirrors)
+	cache := informers.NewClient(mgr.GetClient(), w.snapshots, w.workspaces, w.mirrors, w.bindings)
 	volume := &sharedVolume{root: cfg.Root, timeout: storeTimeout}
 	r := &shared{
 		cluster:  cluster{names: cfg.Names, reader: reader, cache: cache, writer: mgr.GetClient()},
@@ -168,6 +168,7 @@ func addInformers(cfg Config) (watched, error) {
 		&w.snapshots:  withRequests(informers.Custom("mountsnapshots", &v1alpha1.MountSnapshot{})),
 		&w.workspaces: withRequests(informers.Custom("workspaces", &v1alpha1.Workspace{})),
 		&w.mirrors:    mirrors,
+		&w.bindings:   bindingResource(),
 		&w.pods:       informers.Metadata(pods, cfg.Names.Label, cfg.Names.Mounts, cfg.Names.SnapshotRequests, cfg.Names.WorkspaceReports),
 		&w.nodes:      nodeResource(),
 	}
@@ -274,6 +275,8 @@ func (r *workspaceReconciler) setUp(mgr ctrl.Manager, w watched) error {
 		return r.workspacesOnNode(ctx, pod.(*corev1.Pod).Spec.NodeName)
 	}), whenChanged(describeAgent))
 	w.mirrors.Watch(b, enqueueSuccessor(w.workspaces))
+	w.bindings.Watch(b, enqueueWorkspacesWithTTL(w.workspaces), whenChanged(joinWorkspacesOf))
+	w.snapshots.Watch(b, enqueueWorkspacesWithTTL(w.workspaces), whenChanged(joinWorkspacesOf))
 	b.WatchesRawSource(r.poller.source())
 	return b.Complete(w.onceSynced(r))
 }

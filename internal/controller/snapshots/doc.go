@@ -27,7 +27,8 @@
 //   - The Node and the agent's Pod say whether that report is current, and whether the node is lost (nodes.go).
 //   - Where no report can announce a change, storePoller reads the store, without any API request (poller.go).
 //
-// Its Git base is charged once a node knows the size (git_base.go).
+// Its Git base is charged once a node knows the size (git_base.go). One that has been unused for its TTL is deleted
+// (idle.go), unless another object needs it (dependents.go).
 //
 // # History
 //

@@ -73,7 +73,9 @@ func (r *shared) createDirectory(ctx context.Context, o client.Object, described
 		return nil
 	})
 	if errors.Is(err, fs.ErrNotExist) {
-		_, err = r.commit(ctx, o.GetNamespace(), id, firstRecord(described))
+		first := firstRecord(described)
+		first.AssignedAt = r.clock.Now().UTC()
+		_, err = r.commit(ctx, o.GetNamespace(), id, first)
 	}
 	if errors.Is(err, records.ErrPurged) {
 		return access.Problemf(v1alpha1.ReasonRetainedDataNotFound, "its directory %s has been purged: delete this object, and create it again", id)

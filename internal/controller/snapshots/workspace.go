@@ -59,7 +59,7 @@ func (r *workspaceReconciler) Reconcile(ctx context.Context, req ctrl.Request) (
 	if apierrors.IsConflict(err) || errors.Is(err, records.ErrConflict) {
 		return ctrl.Result{RequeueAfter: conflictDelay}, nil
 	}
-	r.setReady(w, err)
+	r.setReady(w, seen.idle, err)
 	refuseSaveIfUnprepared(w)
 	r.auditResults(w, before)
 	if isProblem(err) { // the status has it, and requeueAfter decides on a retry
@@ -110,7 +110,8 @@ func (r *workspaceReconciler) advance(ctx context.Context, w *v1alpha1.Workspace
 	case wantsToGrow(w):
 		return seen, r.grow(ctx, w)
 	}
-	return seen, nil
+	seen.idle, err = r.expireIfIdle(ctx, w, seen.head)
+	return seen, err
 }
 
 // setBase sets status.base from the spec, unless it comes from a snapshot.
@@ -126,7 +127,7 @@ func wantsToGrow(w *v1alpha1.Workspace) bool {
 }
 
 // setReady sets the Ready condition from the result of advance.
-func (r *workspaceReconciler) setReady(w *v1alpha1.Workspace, err error) {
+func (r *workspaceReconciler) setReady(w *v1alpha1.Workspace, idle idleState, err error) {
 	problem, isProblem := errors.AsType[*access.Problem](err)
 	switch {
 	case isProblem:
@@ -140,7 +141,7 @@ func (r *workspaceReconciler) setReady(w *v1alpha1.Workspace, err error) {
 	case w.Status.Writer != "":
 		r.setCondition(w, v1alpha1.ConditionReady, metav1.ConditionTrue, v1alpha1.ReasonMounted, describeWriter(w)+" has the workspace")
 	default:
-		r.setCondition(w, v1alpha1.ConditionReady, metav1.ConditionTrue, v1alpha1.ReasonAvailable, "no Pod has the workspace")
+		r.setCondition(w, v1alpha1.ConditionReady, metav1.ConditionTrue, v1alpha1.ReasonAvailable, idle.describe())
 	}
 }
 
@@ -154,7 +155,7 @@ func refuseSaveIfUnprepared(w *v1alpha1.Workspace) {
 	}
 }
 
-// requeueAfter returns when to reconcile a workspace without an event, or 0 for never. That is 0 for every idle one.
+// requeueAfter returns when to reconcile a workspace without an event, or 0 for never. An idle one waits only for its TTL.
 func (r *workspaceReconciler) requeueAfter(w *v1alpha1.Workspace, seen observation) time.Duration {
 	ready := w.ReadyCondition()
 	saved := savedCondition(w)
@@ -175,6 +176,8 @@ func (r *workspaceReconciler) requeueAfter(w *v1alpha1.Workspace, seen observati
 		return max(overdueAfter-r.clock.Since(saved.LastTransitionTime.Time), time.Second)
 	case saved.Status == metav1.ConditionFalse && hasSaveRequest(w): // the request may time out
 		return retryInterval
+	case !seen.idle.expiresAt.IsZero():
+		return max(seen.idle.expiresAt.Sub(r.clock.Now()), conflictDelay)
 	}
 	return 0
 }

@@ -45,6 +45,7 @@ type observation struct {
 	damage error
 	// baseLimitErr is why the room for the Git base could not be charged, or nil.
 	baseLimitErr error
+	idle         idleState
 }
 
 // observe brings the status of a prepared workspace up to date, and takes the next step for its requests.
@@ -209,6 +210,7 @@ func setStored(w *v1alpha1.Workspace, seen observation) {
 		meta.RemoveStatusCondition(&status.Conditions, v1alpha1.ConditionSaved)
 	}
 	status.SavedAt = savedAt
+	setLastUsed(status, head)
 }
 
 // describeInodes returns the zero value if a checkpoint does not have plausible numbers.

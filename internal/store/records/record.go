@@ -20,6 +20,8 @@ type Record struct {
 	// Only the snapshot controller changes these fields. Recovered changes have none of them.
 
 	Object Object `json:"object,omitzero"`
+	// AssignedAt is when the object got the directory, at its creation or by an adoption.
+	AssignedAt time.Time `json:"assigned_at,omitzero"`
 	// DeletedAt is set while the directory is retained after the deletion of its object.
 	DeletedAt time.Time `json:"deleted_at,omitzero"`
 	// Purged makes the record a tombstone, which has no successor. Only that lets a node drop unsaved changes.
@@ -39,6 +41,8 @@ type Record struct {
 	// ControllerLock is the ID with which the snapshot controller changes the packs of a workspace that is not open. It
 	// guards no unsaved changes, so the next writer or controller simply takes it away.
 	ControllerLock string `json:"controller_lock,omitempty"`
+	// UsedAt is when a node last locked or released the workspace.
+	UsedAt time.Time `json:"used_at,omitzero"`
 	// Takeovers are the last few that the workspace has had, the oldest first.
 	Takeovers []Takeover `json:"takeovers,omitempty"`
 
@@ -234,6 +238,14 @@ func (r Record) Newest() Checkpoint {
 	return r.Checkpoints[len(r.Checkpoints)-1]
 }
 
+// LastUsedAt returns when the workspace was last mounted or unmounted or got a checkpoint, or the zero time for never.
+func (r Record) LastUsedAt() time.Time {
+	if savedAt := r.Newest().SavedAt; savedAt.After(r.UsedAt) {
+		return savedAt
+	}
+	return r.UsedAt
+}
+
 // AllPacks returns the packs of the checkpoints and of the base layers.
 func (r Record) AllPacks() []pack.Pack { return slices.Concat(r.Git.Packs, r.Snapshot.Packs, r.Packs) }
 
@@ -255,6 +267,7 @@ func (r *Record) Open(w Writer, takeover string) bool {
 		r.Takeovers = append(slices.Clip(kept), next)
 	}
 	r.Writer = w
+	r.UsedAt = next.Time
 	r.Released = false
 	r.ControllerLock = ""
 	return true

@@ -323,6 +323,7 @@ func (s Series) Release(ctx context.Context, writer string) error {
 		switch {
 		case r.IsLockedBy(writer):
 			r.Released = true
+			r.UsedAt = time.Now().UTC()
 		case r.Writer.ID == writer:
 			return ErrUnchanged
 		}

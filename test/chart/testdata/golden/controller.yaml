@@ -832,6 +832,13 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, patch]
+  # Admission lets it delete only a workspace that has an idle TTL. It keeps those that a MountBinding names.
+  - apiGroups: [mounts.datalayer.io]
+    resources: [workspaces]
+    verbs: [delete]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountbindings]
+    verbs: [list, watch]
   # To resolve a SandboxClaim of kubernetes-sigs/agent-sandbox to its Pod.
   - apiGroups: [agents.x-k8s.io]
     resources: [sandboxes]
@@ -1736,6 +1743,10 @@ spec:
       expression: >-
         variables.hasData && request.operation == "UPDATE" && object.metadata.?annotations[?"mounts.datalayer.io/purge"].hasValue() &&
         object.metadata.?annotations[?"mounts.datalayer.io/purge"] != oldObject.metadata.?annotations[?"mounts.datalayer.io/purge"]
+    - name: setsIdleTTL
+      expression: >-
+        variables.writesSpec && has(variables.spec.idleTTLSeconds) &&
+        (variables.creates || variables.spec.?idleTTLSeconds != variables.oldSpec.?idleTTLSeconds)
     - name: templatedMounts
       expression: variables.spec.?mounts.orValue([]).filter(m, m.?workspace.?template.hasValue())
     - name: mayCreateWorkspaces
@@ -1775,6 +1786,9 @@ spec:
       reason: Forbidden
       messageExpression: >-
         "the annotation mounts.datalayer.io/purge needs the verb delete on " + request.resource.resource + ": ask an administrator for it"
+    - expression: "!variables.setsIdleTTL || variables.mayDelete"
+      reason: Forbidden
+      message: "spec.idleTTLSeconds deletes the Workspace, and so needs the verb delete on workspaces: ask an administrator for it"
     - expression: "!variables.writesSpec || variables.mayDelegate || variables.mayUse"
       reason: Forbidden
       messageExpression: >-
@@ -1984,6 +1998,10 @@ spec:
         apiVersions: ["*"]
         operations: [UPDATE]
         resources: [workspaces, mountsnapshots]
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [DELETE]
+        resources: [workspaces]
   matchConditions:
     - name: comes-from-the-snapshot-controller
       expression: request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-snapshots"
@@ -1995,7 +2013,11 @@ spec:
     - name: ownFinalizers
       expression: '["mounts.datalayer.io/in-use", "mounts.datalayer.io/purge"]'
   validations:
+    - expression: request.operation != "DELETE" || has(dyn(oldObject).spec.idleTTLSeconds)
+      reason: Forbidden
+      message: "the snapshot controller of node-mounts may delete only a Workspace that has spec.idleTTLSeconds: this request needs another account"
     - expression: >-
+        request.operation == "DELETE" ||
         dyn(object).spec == dyn(oldObject).spec && object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
         object.metadata.?labels == oldObject.metadata.?labels && variables.old.all(key, key in variables.new) &&
         variables.new.all(key, key == "mounts.datalayer.io/store-id" || variables.old[?key] == variables.new[?key]) &&
