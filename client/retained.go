@@ -13,7 +13,6 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/k8s/decode"
 )
 
 const (
@@ -33,23 +32,26 @@ func NewRetained(api rest.Interface) *Retained { return &Retained{api: api} }
 
 // List returns the retained data of all users in a namespace, or with "" in all namespaces.
 func (c *Retained) List(ctx context.Context, namespace string) ([]v1alpha1.RetainedData, error) {
-	response, err := sendRaw(ctx, c.api.Get(), retainedResource, namespace, nil)
-	if err != nil {
-		return nil, fmt.Errorf("list the retained data: %w", err)
-	}
-	return decode.List[v1alpha1.RetainedData](response)
+	return list[v1alpha1.RetainedData](ctx, c.api.Get(), retainedResource, namespace)
 }
 
 // Purge deletes the files for ever, and waits for that. It is for their owner or an administrator. It never purges
 // files that an object has adopted since r was read, nor those of another cluster.
 func (c *Retained) Purge(ctx context.Context, r *v1alpha1.RetainedData) error {
+	if err := c.requestPurge(ctx, r); err != nil {
+		return err
+	}
+	return c.WaitGone(ctx, r)
+}
+
+func (c *Retained) requestPurge(ctx context.Context, r *v1alpha1.RetainedData) error {
 	if r.Data.Reason == v1alpha1.RetainedOtherCluster {
 		return fmt.Errorf("the data of %s is another cluster's: purge it there, or first allow its adoption in this one", r.Data.Name)
 	}
 	if err := c.annotate(ctx, r, v1alpha1.PurgeAnnotation, r.UID); err != nil {
 		return fmt.Errorf("purge the data of %s: %w", r.Data.Name, err)
 	}
-	return c.WaitGone(ctx, r)
+	return nil
 }
 
 // AllowAdoption gives the data of an earlier namespace or of another cluster to the namespace that has its name now, and

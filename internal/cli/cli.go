@@ -114,6 +114,7 @@ the Pod's node mounts what the grant requests and reports the status in a second
 		newCheckpoints(), newLs(), newCat(),
 		newDiff(), newExport(), newReset(), newDiscard(), newSnapshot(), newSave(), newDelete(), newRetainedCommand(),
 		newRewind(), newFork(), newDropHistory(),
+		newWorkspaces(), newDeleteUser(),
 		newExplain(), newVerify(), newStoreCommand(),
 		newSecretCommand(), newShare(), newRelayCommand(),
 	)

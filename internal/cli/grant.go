@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
@@ -33,6 +35,7 @@ type grantOptions struct {
 	policy, takeover       string
 	noExec, replace, reset bool
 	keep                   historyFlags
+	idleTTL                time.Duration
 }
 
 func newGrant() *cobra.Command {
@@ -101,6 +104,8 @@ func (g *grantOptions) addMountFlags(cmd *cobra.Command) {
 	f.StringVar(&g.size, "size", "", "disk space for the changes, such as 1.5Gi, with --mode cow (default: the current size, the snapshot's, or "+grant.FormatSize(grant.DefaultSize)+" if the policy allows that)")
 	f.StringVar(&m.Snapshot, "snapshot", "", "name of a MountSnapshot in the Pod's namespace to start from, in place of --kind and --source")
 	f.StringVar(&m.Workspace, "workspace", "", "name of a Workspace to continue or create, which keeps the changes beyond the Pod")
+	f.DurationVar(&g.idleTTL, "idle-ttl", 0, "delete the workspace once it has been unused for so long, such as 720h, and retain its files (default: as it is)")
+	checkDuration(cmd, "idle-ttl", time.Second, math.MaxInt32*time.Second)
 	f.StringVar(&g.takeover, "takeover", "", "the status.writer of a workspace whose node is lost: continue from the last save, without the later changes")
 	f.StringVar(&m.Secret, "secret", "", "name of a Secret with credentials; omit it for a public bucket with --mode ro")
 	f.StringVar(&m.Owner, "owner", "", "UID:GID of a new home folder, or of the files of a bucket, bridge, Secret or copy (default: the Pod's user and group)")
@@ -372,6 +377,8 @@ func (g *grantOptions) flagConflict(cmd *cobra.Command, m grant.Mount) string {
 		return "--takeover requires --workspace"
 	case m.Workspace == "" && g.keep.history(cmd) != v1alpha1.History{}:
 		return "--keep-last, --keep-hourly and --keep-daily require --workspace"
+	case m.Workspace == "" && g.idleTTL != 0:
+		return "--idle-ttl requires --workspace"
 	case m.Workspace != "" && !canBeWorkspace:
 		return "--workspace needs the mode cow and the kind git, image or empty, and cannot be reset: `node-mounts delete workspace` deletes its files"
 	case needsCopy && !isCopyOnWrite(m):

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"strings"
 
@@ -42,7 +43,9 @@ func (g *grantOptions) workspaceTemplate(cmd *cobra.Command, base v1alpha1.Mount
 	if base.CopyOnWrite != nil {
 		t.Size = base.CopyOnWrite.Size
 	}
-	if !t.CanCreate() && t.History == (v1alpha1.History{}) {
+	t.IdleTTLSeconds = int32(math.Ceil(g.idleTTL.Seconds()))
+	hasSettings := t.IdleTTLSeconds > 0 || t.History != v1alpha1.History{}
+	if !t.CanCreate() && !hasSettings {
 		return nil
 	}
 	return t

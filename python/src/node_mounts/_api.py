@@ -6,8 +6,9 @@ All logic is written once, as coroutines. With the blocking transport they never
 import copy
 import json
 import math
+import re
 import time
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
@@ -157,6 +158,12 @@ class Api:
             options["_continue"] = page["metadata"].get("continue")
             if not options["_continue"]:
                 return items
+
+    async def select(self, resource: Resource, namespace: str, fields: dict[str, str]) -> Sequence[Json]:
+        """Returns the objects whose fields have these values, with one request."""
+        terms = (key + "=" + re.sub(r"[\\,=]", r"\\\g<0>", value) for key, value in fields.items())
+        selected = await self._custom("list", resource, namespace, field_selector=",".join(terms))
+        return tuple(selected["items"])
 
     async def create(self, resource: Resource, metadata: Json, spec: Json) -> Json:
         body = {"apiVersion": resource.api_version, "kind": resource.kind, "metadata": metadata, "spec": spec}

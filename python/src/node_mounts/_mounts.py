@@ -21,6 +21,7 @@ _TEMPLATE_ARGUMENTS = {
     "image.reference": "image",
     "snapshot.name": "snapshot",
     "saveIntervalSeconds": "save_interval",
+    "idleTTLSeconds": "idle_ttl",
 }
 
 
@@ -223,6 +224,8 @@ class Workspace(_Sized):
     """For how many hours with a save one checkpoint is kept, up to 48. Defaults to the earlier setting, or 24."""
     keep_daily: int | None = None
     """For how many days with a save one checkpoint is kept, up to 30. Defaults to the earlier setting, or 7."""
+    idle_ttl: timedelta | None = None
+    """Deletes it once it has been unused for so long. Its files are retained, and a later call gets them back."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -235,6 +238,8 @@ class Workspace(_Sized):
             raise invalid_argument("git", "ref, branch, depth and secret_name require git", self.target)
         if not isinstance(self.save_interval, timedelta | None):
             raise invalid_argument("save_interval", "the save_interval must be a timedelta", self.target)
+        if not isinstance(self.idle_ttl, timedelta | None):
+            raise invalid_argument("idle_ttl", "the idle_ttl must be a timedelta", self.target)
         try:
             parse_quantity(self.size or 0)
         except ValueError:
@@ -270,6 +275,7 @@ class Workspace(_Sized):
             "size": None if self.size is None else str(self.size),
             "saveIntervalSeconds": None if interval is None else math.ceil(interval.total_seconds()),
             "history": _present(history) or None,
+            "idleTTLSeconds": None if self.idle_ttl is None else math.ceil(self.idle_ttl.total_seconds()),
         }
         return _present(template)
 

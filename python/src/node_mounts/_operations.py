@@ -42,6 +42,7 @@ from ._scope import (
 )
 from ._snapshots import Snapshots
 from ._types import Checkpoint, Copy, Destination, Json, Loss, Progress, Snapshot
+from ._users import Users
 from ._workspaces import Workspaces, warn_of_problems
 from ._writes import Races, is_pending, naming_arguments, object_name, raise_unless_ready
 
@@ -63,6 +64,7 @@ class Operations:
     ) -> None:
         self._api = Api(transport, time.monotonic() + timeout)
         self.retained = Retained(self._api, namespace)
+        self.users = Users(self._api, namespace)
         self.workspaces = Workspaces(self._api, namespace, progress)
         self.snapshots = Snapshots(self._api, policy, namespace)
         self.export = partial(Export, self._api, policy, namespace)

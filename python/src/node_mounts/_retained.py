@@ -70,6 +70,11 @@ async def until_deleted(api: Api, resource: Resource, o: Json) -> Json | None:
     return None
 
 
+async def request_purge(api: Api, retained: Json) -> None:
+    uid = retained["metadata"]["uid"]
+    await api.update_metadata(RETAINED, retained, {"uid": uid, "annotations": {PURGE: uid}})
+
+
 class Retained:
     """The part of one call that concerns retained data."""
 
@@ -79,7 +84,7 @@ class Retained:
 
     async def find(self, namespace: str | None, user: str | None) -> list[RetainedData]:
         objects = await self._api.list(RETAINED, namespace or self._namespace, "")
-        return [_describe(o) for o in objects if user is None or _is_of(o["data"]["owner"], user)]
+        return [_describe(o) for o in objects if user is None or is_of(o["data"]["owner"], user)]
 
     async def purge(self, data: RetainedData) -> None:
         if not isinstance(data, RetainedData):
@@ -87,8 +92,7 @@ class Retained:
             raise invalid_argument("data", f"{type(data).__name__} is no RetainedData", remedy=remedy)
         for o in await self._api.list(RETAINED, data.namespace, ""):
             if o["data"]["storeID"] == data.id:
-                uid = o["metadata"]["uid"]
-                await self._api.update_metadata(RETAINED, o, {"uid": uid, "annotations": {PURGE: uid}})
+                await request_purge(self._api, o)
                 if await until_deleted(self._api, RETAINED, o):
                     raise timeout_error("InProgress", f"the data of {data.name} is not purged yet")
                 return
@@ -96,8 +100,8 @@ class Retained:
         raise api_error("NotFound", f"the data of {data.name} is not retained any more", remedy)
 
 
-def _is_of(owner: Json, user: str) -> bool:
-    """A service's user and an author of the same name are different owners."""
+def is_of(owner: Json, user: str) -> bool:
+    """`owner` is also a spec. A service's user and an author of the same name are different owners."""
     return owner.get("user") == user and not owner.get("author")
 
 

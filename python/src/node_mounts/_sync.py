@@ -124,6 +124,12 @@ class Client:
         """
         _run(self._call(timeout).snapshots.delete(snapshot, retain=retain))
 
+    def workspaces(
+        self, *, user: str | None = None, author: str | None = None, namespace: str | None = None, timeout: float = 120
+    ) -> list[WorkspaceStatus]:
+        """Lists the workspaces of a service's `user`, or of an `author`, with one request. Without either, all."""
+        return _run(self._call(timeout).workspaces.find(namespace, user, author))
+
     def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
         """Returns the status of a workspace, "NAME" or "NAMESPACE/NAME". With `user`, it must be that user's."""
         return _run(self._call(timeout).workspaces.status(workspace, user))
@@ -187,6 +193,13 @@ class Client:
         Its files are purged at once. With `retain`, they are retained for some days, as after kubectl delete.
         """
         _run(self._call(timeout).workspaces.delete(workspace, user, retain=retain))
+
+    def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> None:
+        """Deletes the mounts, workspaces, snapshots and retained data of a service's user in a namespace, and waits.
+
+        Their files are purged, which cannot be undone. First end the user's sandboxes. Secrets and home folders stay.
+        """
+        _run(self._call(timeout).users.delete(user, namespace))
 
     def retained(
         self, *, namespace: str | None = None, user: str | None = None, timeout: float = 120

@@ -1,6 +1,6 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from os import PathLike
 from typing import Any, Protocol
 
@@ -193,12 +193,17 @@ class WorkspaceStatus:
 
     name: str
     namespace: str
+    user: str | None
+    """Its author, or the user that a service has named."""
     base: str | None
     """Describes the base to people."""
     size_bytes: int
     used_bytes: int
     """At the last save."""
     saved_at: datetime | None
+    last_used_at: datetime | None
+    """When it was last mounted or unmounted, or got a checkpoint. With a `pod`, it is in use now."""
+    idle_ttl: timedelta | None
     pod: str | None
     """The Pod that has it, until its final save is stored."""
     writer: str | None

@@ -5,12 +5,12 @@ import time
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from kubernetes.utils import parse_quantity
 
 from ._api import RETAINED, WORKSPACES, Api, find_condition, ready_condition, unless_not_found
-from ._errors import ApiError, WorkspaceWarning, mount_error, timeout_error
+from ._errors import ApiError, WorkspaceWarning, invalid_argument, mount_error, timeout_error
 from ._retained import Deletion, until_deleted
 from ._scope import split_name, who_am_i
 from ._types import Json, Progress, WorkspaceStatus
@@ -103,6 +103,16 @@ class Workspaces:
         state = find_condition(o, "Saved", "False") or (waiting if ready["status"] == "True" else ready)
         raise timeout_error(state["reason"], f"{what} of {name} is not complete: {state['message']}")
 
+    async def find(self, namespace: str | None, user: str | None, author: str | None) -> list[WorkspaceStatus]:
+        fields = _owner_fields(user, author)
+        try:
+            selected = await self._api.select(WORKSPACES, namespace or self._namespace, fields)
+        except ApiError as error:
+            if error.reason != "BadRequest":  # Kubernetes 1.30 cannot select by the fields of a custom resource
+                raise
+            selected = await self._api.list(WORKSPACES, namespace or self._namespace, "")
+        return [_status(o) for o in selected if fields.items() <= _owner_fields_of(o["spec"]).items()]
+
     async def status(self, workspace: str, user: str | None) -> WorkspaceStatus:
         return _status(await self.get(workspace, user))
 
@@ -165,15 +175,34 @@ def warn_of_problems(o: Json, prefix: str = "") -> None:
             warnings.warn(WorkspaceWarning(problem), stacklevel=1)
 
 
+def _owner_fields(user: str | None, author: str | None) -> dict[str, str]:
+    """Returns the selectable fields of the workspaces of a service's user, of an author, or of everyone."""
+    if user is not None and author is not None:
+        raise invalid_argument("author", "user and author select different users: pass one of them")
+    for argument, name in (("user", user), ("author", author)):
+        if name is not None and not (isinstance(name, str) and name):
+            raise invalid_argument(argument, f"the {argument} must be a name that is not empty")
+    if author:
+        return {"spec.author.name": author}
+    return {"spec.user": user, "spec.author.name": ""} if user else {}
+
+
+def _owner_fields_of(spec: Json) -> dict[str, str]:
+    return {"spec.user": spec.get("user", ""), "spec.author.name": spec.get("author", {}).get("name", "")}
+
+
 def _status(o: Json) -> WorkspaceStatus:
-    status = o["status"]
+    spec, status = o["spec"], o["status"]
     return WorkspaceStatus(
         name=o["metadata"]["name"],
         namespace=o["metadata"]["namespace"],
+        user=spec["author"]["name"] if "author" in spec else spec.get("user"),
         base=status.get("base", {}).get("summary"),
         size_bytes=int(parse_quantity(status.get("size", 0))),
         used_bytes=int(parse_quantity(status.get("used", 0))),
         saved_at=datetime.fromisoformat(status["savedAt"]) if "savedAt" in status else None,
+        last_used_at=datetime.fromisoformat(status["lastUsedAt"]) if "lastUsedAt" in status else None,
+        idle_ttl=timedelta(seconds=spec["idleTTLSeconds"]) if "idleTTLSeconds" in spec else None,
         pod=status.get("podName"),
         writer=status.get("writer"),
         save_error=find_condition(o, "Saved", "False").get("message"),

@@ -96,6 +96,11 @@ class AsyncClient:
     async def delete_snapshot(self, snapshot: Snapshot | str, *, retain: bool = False, timeout: float = 120) -> None:
         await self._call(timeout).snapshots.delete(snapshot, retain=retain)
 
+    async def workspaces(
+        self, *, user: str | None = None, author: str | None = None, namespace: str | None = None, timeout: float = 120
+    ) -> list[WorkspaceStatus]:
+        return await self._call(timeout).workspaces.find(namespace, user, author)
+
     async def workspace(self, workspace: str, *, user: str | None = None, timeout: float = 120) -> WorkspaceStatus:
         return await self._call(timeout).workspaces.status(workspace, user)
 
@@ -137,6 +142,9 @@ class AsyncClient:
         self, workspace: str, *, retain: bool = False, user: str | None = None, timeout: float = 120
     ) -> None:
         await self._call(timeout).workspaces.delete(workspace, user, retain=retain)
+
+    async def delete_user(self, user: str, *, namespace: str | None = None, timeout: float = 600) -> None:
+        await self._call(timeout).users.delete(user, namespace)
 
     async def retained(
         self, *, namespace: str | None = None, user: str | None = None, timeout: float = 120

@@ -1,0 +1,215 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/fields"
+	"k8s.io/client-go/rest"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/k8s/decode"
+)
+
+// settleTime is how long a user must own nothing before their deletion ends. The controllers need a moment to show the
+// data of an object that was deleted just before, or to notice that a binding with a template is gone.
+const settleTime = 2 * time.Second
+
+// errNoUserName keeps an unset variable from selecting the objects that services have created without a user.
+var errNoUserName = errors.New("the user's name is empty")
+
+// User is the owner of objects. An author and a service's user with the same name are different users.
+type User struct {
+	Name string
+	// IsAuthor is true if Name is that of spec.author, and false if it is the spec.user that a service has set.
+	IsAuthor bool
+}
+
+// Owns reports whether an object with this access is the user's.
+func (u User) Owns(a v1alpha1.Access) bool {
+	hasAuthor := a.Author != nil
+	return u.Name != "" && u.Name == a.UserName() && u.IsAuthor == hasAuthor
+}
+
+func (u User) selector() fields.Selector {
+	if u.IsAuthor {
+		return fields.OneTermEqualSelector("spec.author.name", u.Name)
+	}
+	return fields.SelectorFromSet(fields.Set{"spec.user": u.Name, "spec.author.name": ""})
+}
+
+// List returns the workspaces of all users in a namespace, or with "" in all namespaces.
+func (c *Workspaces) List(ctx context.Context, namespace string) ([]v1alpha1.Workspace, error) {
+	return list[v1alpha1.Workspace](ctx, c.api.Get(), workspacesResource, namespace)
+}
+
+// ListOf is [Workspaces.List] for one user. It is one request, which the API server filters.
+func (c *Workspaces) ListOf(ctx context.Context, namespace string, user User) ([]v1alpha1.Workspace, error) {
+	if user.Name == "" {
+		return nil, errNoUserName
+	}
+	found, err := list[v1alpha1.Workspace](ctx, c.api.Get().Param("fieldSelector", user.selector().String()), workspacesResource, namespace)
+	if apierrors.IsBadRequest(err) { // Kubernetes 1.30 cannot select by the fields of a custom resource
+		found, err = c.List(ctx, namespace)
+	}
+	return slices.DeleteFunc(found, func(w v1alpha1.Workspace) bool { return !user.Owns(w.Spec.Access) }), err
+}
+
+// list returns objects of one of our custom resources. Those that cannot be decoded are placeholders (package decode).
+func list[T any, P object[T]](ctx context.Context, r *rest.Request, resource, namespace string) ([]T, error) {
+	response, err := sendRaw(ctx, r, resource, namespace, nil)
+	if err != nil {
+		return nil, fmt.Errorf("list the %s: %w", resource, err)
+	}
+	return decode.List[T, P](response)
+}
+
+// Objects are the custom resources that users own.
+type Objects struct {
+	Bindings   []v1alpha1.MountBinding
+	Workspaces []v1alpha1.Workspace
+	Snapshots  []v1alpha1.MountSnapshot
+	Retained   []v1alpha1.RetainedData
+}
+
+// Len returns the number of objects.
+func (o Objects) Len() int {
+	return len(o.Bindings) + len(o.Workspaces) + len(o.Snapshots) + len(o.Retained)
+}
+
+// Of returns the objects that [Users.Delete] deletes for a user. That omits the retained data of other clusters.
+func (o Objects) Of(user User) Objects {
+	return Objects{
+		Bindings:   filter(o.Bindings, func(b *v1alpha1.MountBinding) bool { return user.Owns(b.Spec.Access) }),
+		Workspaces: filter(o.Workspaces, func(w *v1alpha1.Workspace) bool { return user.Owns(w.Spec.Access) }),
+		Snapshots:  filter(o.Snapshots, func(s *v1alpha1.MountSnapshot) bool { return user.Owns(s.Spec.Access) }),
+		Retained: filter(o.Retained, func(r *v1alpha1.RetainedData) bool {
+			return user.Owns(r.Data.Owner.Access()) && r.Data.Reason != v1alpha1.RetainedOtherCluster
+		}),
+	}
+}
+
+func filter[T any](all []T, keep func(*T) bool) (kept []T) {
+	for i := range all {
+		if keep(&all[i]) {
+			kept = append(kept, all[i])
+		}
+	}
+	return kept
+}
+
+// Users deletes all that a user has. Its permissions and errors are those of [MountBindings].
+type Users struct {
+	// Progress, unless nil, is called before the wait for a workspace that a Pod still has.
+	Progress func(*v1alpha1.Workspace)
+	api      rest.Interface
+}
+
+// NewUsers returns a client. The REST client may be that of any API group.
+func NewUsers(api rest.Interface) *Users { return &Users{api: api} }
+
+// Objects returns the objects of all users in a namespace, or with "" in all namespaces.
+func (c *Users) Objects(ctx context.Context, namespace string) (all Objects, err error) {
+	// Each kind is read before those that its objects can turn into, so that none slips between two lists.
+	if all.Bindings, err = list[v1alpha1.MountBinding](ctx, c.api.Get(), bindingsResource, namespace); err != nil {
+		return Objects{}, err
+	}
+	if all.Workspaces, err = NewWorkspaces(c.api).List(ctx, namespace); err != nil {
+		return Objects{}, err
+	}
+	if all.Snapshots, err = list[v1alpha1.MountSnapshot](ctx, c.api.Get(), snapshotsResource, namespace); err != nil {
+		return Objects{}, err
+	}
+	all.Retained, err = NewRetained(c.api).List(ctx, namespace)
+	return all, err
+}
+
+// Delete deletes a user's MountBindings, Workspaces and MountSnapshots in a namespace, or with "" in all namespaces,
+// and purges their files and the user's retained data. That cannot be undone. It returns once nothing is left, and can
+// be repeated. Whatever creates objects for the user must have stopped. Secrets and home folders stay.
+func (c *Users) Delete(ctx context.Context, namespace string, user User) error {
+	if user.Name == "" {
+		return errNoUserName
+	}
+	for wasEmpty := false; ; {
+		all, err := c.Objects(ctx, namespace)
+		if err != nil {
+			return err
+		}
+		owned := all.Of(user)
+		isEmpty := owned.Len() == 0
+		switch {
+		case isEmpty && wasEmpty:
+			return nil
+		case isEmpty:
+			err = sleep(ctx, settleTime)
+		default:
+			err = c.deleteAll(ctx, owned)
+		}
+		if err != nil {
+			return err
+		}
+		wasEmpty = isEmpty
+	}
+}
+
+// deleteAll asks for all deletions before it waits for any, so that a workspace on a lost node keeps nothing else. The
+// bindings go first: they keep workspaces mounted, and their templates create them.
+func (c *Users) deleteAll(ctx context.Context, owned Objects) error {
+	var errs []error
+	for i := range owned.Bindings {
+		errs = append(errs, NewMountBindings(c.api).Delete(ctx, &owned.Bindings[i]))
+	}
+	for i := range owned.Workspaces {
+		errs = append(errs, NewWorkspaces(c.api).Delete(ctx, &owned.Workspaces[i]))
+	}
+	for i := range owned.Snapshots {
+		errs = append(errs, NewSnapshots(c.api).Delete(ctx, &owned.Snapshots[i]))
+	}
+	for i := range owned.Retained {
+		errs = append(errs, NewRetained(c.api).requestPurge(ctx, &owned.Retained[i]))
+	}
+	// The next list has an object that was replaced or adopted meanwhile.
+	errs = slices.DeleteFunc(errs, func(err error) bool { return apierrors.IsNotFound(err) || apierrors.IsConflict(err) })
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+	return c.waitDeleted(ctx, owned)
+}
+
+func (c *Users) waitDeleted(ctx context.Context, owned Objects) error {
+	for i := range owned.Bindings {
+		_, err := waitFor(ctx, c.api, bindingsResource, &owned.Bindings[i], func(o *v1alpha1.MountBinding) (bool, error) {
+			message := fmt.Sprintf("the deletion of the MountBinding %s/%s waits for its finalizers %q", o.Namespace, o.Name, o.Finalizers)
+			return false, &MountError{Reason: v1alpha1.ReasonInProgress, Message: message}
+		})
+		if ignoreNotFound(err) != nil {
+			return err
+		}
+	}
+	for i := range owned.Workspaces {
+		w := &owned.Workspaces[i]
+		if c.Progress != nil && w.Status.PodName != "" {
+			c.Progress(w)
+		}
+		_, err := waitFor(ctx, c.api, workspacesResource, w, func(w *v1alpha1.Workspace) (bool, error) { return false, readyError(w) })
+		if ignoreNotFound(err) != nil {
+			return err
+		}
+	}
+	for i := range owned.Snapshots {
+		if err := NewSnapshots(c.api).WaitDeleted(ctx, &owned.Snapshots[i]); err != nil {
+			return err
+		}
+	}
+	for i := range owned.Retained {
+		if err := NewRetained(c.api).WaitGone(ctx, &owned.Retained[i]); err != nil {
+			return err
+		}
+	}
+	return nil
+}

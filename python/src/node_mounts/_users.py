@@ -1,0 +1,81 @@
+"""Deleting all that a user of a service has."""
+
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from ._api import BINDINGS, RETAINED, SNAPSHOTS, WORKSPACES, Api, Resource, ready_condition
+from ._errors import ApiError, invalid_argument, timeout_error
+from ._retained import Deletion, is_of, request_purge, until_deleted
+from ._types import Json
+
+# How long a user must own nothing before their deletion ends. The controllers need a moment to show the data of an
+# object that was deleted just before, or to notice that a binding with a template is gone.
+SETTLE_TIME = 2
+
+
+class Users:
+    """The part of one call that concerns all objects of a user."""
+
+    def __init__(self, api: Api, namespace: str) -> None:
+        self._api = api
+        self._namespace = namespace
+
+    async def delete(self, user: str, namespace: str | None) -> None:
+        if not isinstance(user, str) or not user:  # which would select the objects of services that name no user
+            raise invalid_argument("user", "the user must be a name that is not empty")
+        was_empty = False
+        while True:
+            owned = await _find(self._api, namespace or self._namespace, user)
+            if not owned and was_empty:
+                return
+            was_empty = not owned
+            if was_empty:
+                await self._api.transport.sleep(SETTLE_TIME)
+            # All deletions precede the first wait, so that a workspace on a lost node keeps nothing else.
+            for resource, o in owned:
+                with _unless_replaced():
+                    await _delete(self._api, resource, o)
+            for resource, o in owned:
+                await _wait(self._api, resource, o)
+            if owned and time.monotonic() >= self._api.deadline:
+                raise timeout_error("InProgress", f"the deletion of {user!r} is not confirmed yet")
+
+
+async def _find(api: Api, namespace: str, user: str) -> list[tuple[Resource, Json]]:
+    """Returns the objects in the order of their deletion. Bindings keep workspaces mounted, and create them."""
+    owned = []
+    for resource in (BINDINGS, WORKSPACES, SNAPSHOTS):
+        owned += [(resource, o) for o in await api.list(resource, namespace, "") if is_of(o["spec"], user)]
+    for o in await api.list(RETAINED, namespace, ""):
+        if is_of(o["data"]["owner"], user) and o["data"]["reason"] != "OtherCluster":
+            owned.append((RETAINED, o))
+    return owned
+
+
+@contextmanager
+def _unless_replaced() -> Iterator[None]:
+    """The next list has an object that was replaced or adopted meanwhile."""
+    try:
+        yield
+    except ApiError as error:
+        if error.reason not in ("NotFound", "Conflict"):
+            raise
+
+
+async def _delete(api: Api, resource: Resource, o: Json) -> None:
+    if resource == BINDINGS:
+        await api.delete(resource, o)
+    elif resource == RETAINED:
+        await request_purge(api, o)
+    else:
+        await Deletion(api, resource, o).purging()
+
+
+async def _wait(api: Api, resource: Resource, o: Json) -> None:
+    if not (last := await until_deleted(api, resource, o)):
+        return
+    what = f"the {resource.kind} {o['metadata']['name']} is not deleted yet"
+    if "podName" in last.get("status", {}) and resource == WORKSPACES:
+        raise timeout_error("Terminating", f"{what}: {ready_condition(last)['message']}")
+    raise timeout_error("InProgress", what)
