@@ -127,6 +127,17 @@ kind() { case $1 in create) cp "$CLUSTER" "$KUBECONFIG" ;; load) [ "$3" = "$IMAG
 // print.
 func (r reader) follow(t *testing.T, page, section string) string {
 	t.Helper()
+	out, err := r.run(t, shellStubs+strings.Join(commandBlocks(t, page, section), ""), "")
+	if err != nil {
+		t.Fatalf("who follows %s comes to an error: %v\n%s", page, err, out)
+	}
+	t.Logf("%s:\n%s", page, out)
+	return out
+}
+
+// commandBlocks returns the blocks of commands of a page, or of one of its sections.
+func commandBlocks(t *testing.T, page, section string) (blocks []string) {
+	t.Helper()
 	text, err := os.ReadFile(filepath.Join("../..", page))
 	must(t, err)
 	rest := string(text)
@@ -134,20 +145,14 @@ func (r reader) follow(t *testing.T, page, section string) string {
 		_, rest, _ = strings.Cut(rest, "\n## "+section+"\n")
 		rest, _, _ = strings.Cut(rest, "\n## ")
 	}
-	var script strings.Builder
 	for _, block := range strings.Split(rest, "\n```sh\n")[1:] {
 		commands, _, _ := strings.Cut(block, "\n```")
-		script.WriteString(commands + "\n")
+		blocks = append(blocks, commands+"\n")
 	}
-	if script.Len() == 0 {
+	if len(blocks) == 0 {
 		t.Fatalf("%s, %q has no commands", page, section)
 	}
-	out, err := r.run(t, shellStubs+script.String(), "")
-	if err != nil {
-		t.Fatalf("who follows %s comes to an error: %v\n%s", page, err, out)
-	}
-	t.Logf("%s:\n%s", page, out)
-	return out
+	return blocks
 }
 
 func (r reader) run(t *testing.T, script, input string) (string, error) {

@@ -40,7 +40,13 @@ const weatherBucket = "acme-weather"
 // hub itself listens on the port that the page forwards. The variable token outlives a section.
 const hubShell = `
 make() { command make -n -C "$REPOSITORY" "$@" >/dev/null; }
-kubectl() { [ "$1" = port-forward ] || command kubectl "$@"; }
+kubectl() {
+	case "$1 $2" in
+	"port-forward "*) ;;
+	"exec deploy/hub") shift 6 && "$` + venvEnv + `/bin/python" "$@" ;;
+	*) command kubectl "$@" ;;
+	esac
+}
 helm() {
 	case "$1 $2" in
 	"pull jupyterhub") cp -r "$REPOSITORY/test/e2e/testdata/jupyterhub-chart" jupyterhub ;;
@@ -59,7 +65,9 @@ unset BASH_ENV
 //soak:only guides
 func TestJupyterHubServersGetTheirFolders(t *testing.T) {
 	n := startNode(t, nil)
-	tag(t, n, importAgent(t, n), "registry.example.org/node-mounts:dev")
+	image := importAgent(t, n)
+	tag(t, n, image, "registry.example.org/node-mounts:dev")
+	tag(t, n, image, releasedImage)
 	must(t, n.Import(within(t, 2*time.Minute), os.Getenv(jupyterEnv)))
 	provision(t, n)
 	w := &world{Node: n, api: n.Client()}
@@ -77,11 +85,13 @@ func TestJupyterHubServersGetTheirFolders(t *testing.T) {
 
 	t.Run("group folders follow the membership", func(t *testing.T) { groupFoldersFollowMembership(t, w, r) })
 	t.Run("homes are on the shared volume", func(t *testing.T) { homesAreOnTheSharedVolume(t, w, r) })
+	t.Run("a deleted user's name gives no home", func(t *testing.T) { deletedUserLeavesNoHome(t, w, r) })
 	t.Run("a workspace is the home", func(t *testing.T) {
 		r.follow(t, jupyterHubPage, "A workspace as the home")
 		homeOutlivesServer(t, w, r, hubUser{"emmy", "", 1000})
 		r.do(t, "kubectl get workspace jupyter-emmy -n jhub")
 	})
+	t.Run("a deleted user's name gives no workspace", func(t *testing.T) { deletedUserLeavesNoWorkspace(t, w, r) })
 	t.Run("users keep their volumes", func(t *testing.T) {
 		r.follow(t, jupyterHubPage, "Keep your users' volumes")
 		r.do(t, "cp hub.yaml values.yaml")
