@@ -42,6 +42,8 @@ type storedCheckpoint struct {
 	Number     int64     `json:"number"`
 	SavedAt    time.Time `json:"savedAt"`
 	AddedBytes int64     `json:"addedBytes"`
+	Note       string    `json:"note,omitempty"`
+	RewoundTo  int64     `json:"rewoundTo,omitempty"`
 }
 
 type storeListOptions struct {
@@ -56,7 +58,7 @@ func newStoreList() *cobra.Command {
 		Short: "List the workspaces, snapshots and checkpoints in a store",
 		Long: `list reads only the records. A directory is Stored, Locked by a node, Retained after the deletion
 of its object, Purged, or Unreadable. Recovered changes are those of a node that has returned
-after a takeover. Names with special characters are quoted.`,
+after a takeover. Names and notes with special characters are quoted.`,
 		Example: `  node-mounts store list /backup/store
   node-mounts store list /backup/store team-a/ada-app --checkpoints`,
 		Args: argsBetween(1, 2, "a STORE"),
@@ -124,7 +126,9 @@ func readStoredDirectory(ctx context.Context, store storage.Storage, d backup.Di
 		item.Problem = pack.ErrDamaged.Error()
 	}
 	for _, c := range r.Checkpoints {
-		item.Checkpoints = append(item.Checkpoints, storedCheckpoint{Number: c.Number, SavedAt: c.SavedAt, AddedBytes: c.Added})
+		item.Checkpoints = append(item.Checkpoints, storedCheckpoint{
+			Number: c.Number, SavedAt: c.SavedAt, AddedBytes: c.Added, Note: c.Note, RewoundTo: c.RewoundTo,
+		})
 	}
 	return item, nil
 }
@@ -175,10 +179,14 @@ func printStoredCheckpoints(out io.Writer, all []storedDirectory) error {
 	hasRecovered := false
 	for _, d := range all {
 		for _, c := range d.Checkpoints {
-			rows = append(rows, d.row(strconv.FormatInt(c.Number, 10), formatSavedAt(c), cmdline.FormatBytes(c.AddedBytes)))
+			rewoundTo := ""
+			if c.RewoundTo != 0 {
+				rewoundTo = strconv.FormatInt(c.RewoundTo, 10)
+			}
+			rows = append(rows, d.row(strconv.FormatInt(c.Number, 10), formatSavedAt(c), cmdline.FormatBytes(c.AddedBytes), rewoundTo, c.Note))
 		}
 		hasRecovered = hasRecovered || d.Recovered != ""
 	}
-	head := []string{"NAMESPACE", "NAME", "ID", "RECOVERED", "CHECKPOINT", "SAVED", "ADDED"}
+	head := []string{"NAMESPACE", "NAME", "ID", "RECOVERED", "CHECKPOINT", "SAVED", "ADDED", "REWOUND-TO", "NOTE"}
 	return writeColumns(out, head, rows, shownIf(hasRecovered, "RECOVERED"))
 }

@@ -203,6 +203,7 @@ func writeFixture(t *testing.T, fixture string) {
 	first := w.save(stack)
 	keep(w.dir, first, firstListing)
 	keep(w.dir, w.addNote("turn 1: \"<é>\" \u202e"), firstListing)
+	keep(w.dir, w.rewind(first), firstListing)
 
 	shellIn(t, mount, `mkdir -p odd/empty odd/many; cd odd; echo linked >first; ln first second; ln first ../z; chown 1000:100 first
 		ln -s ../README inside; ln -s /usr/bin/python3 python; mkfifo fifo; touch -d @1 nothing; printf '\365NMD' >magic
@@ -217,7 +218,6 @@ func writeFixture(t *testing.T, fixture string) {
 	check(t, unix.Setxattr(mount+"/odd/first", "user.note", []byte("short"), 0))
 	check(t, unix.Setxattr(mount+"/odd/text", "user.note", []byte(strings.Repeat("long", 500)), 0))
 	keep(w.dir, w.save(stack), listDir(t, mount))
-	keep(w.dir, w.rewind(first), firstListing)
 
 	w.update(func(r *records.Record) {
 		r.Open(records.Writer{ID: "next"}, w.writer.ID)
