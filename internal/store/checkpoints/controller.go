@@ -38,7 +38,11 @@ func withControllerLock(ctx context.Context, series records.Series, change func(
 	}
 	changeErr := change(Writer{Series: series, ID: id, Size: head.Object.Size})
 	head, err = series.Update(ctx, func(r *records.Record) error {
-		if r.ControllerLock != id {
+		hasLostLock := r.ControllerLock != id
+		if hasLostLock && changeErr != nil { // the successor has deleted its files, which explains any error
+			changeErr = ErrNotLocked
+		}
+		if hasLostLock {
 			return records.ErrUnchanged
 		}
 		r.ControllerLock = ""

@@ -141,7 +141,7 @@ func (d *dropping) finish(ctx context.Context) (err error) {
 	if d.head.Damage.Exists() { // the damaged checkpoints are gone
 		d.head = d.reviewDamage(ctx, d.head)
 	}
-	if err := d.Series.DeleteIncoming(ctx, d.head); err != nil {
+	if err := d.Series.DeleteOldIncoming(ctx, d.head); err != nil {
 		return err
 	}
 	if err := d.Series.EraseOlderRecords(ctx, d.head); err != nil {

@@ -138,17 +138,17 @@ func TestADropKeepsTheNamedCheckpointAllLaterOnesAndTheFence(t *testing.T) {
 	if !slices.Equal(head.Checkpoints, []records.Checkpoint{first, second, third}) {
 		t.Errorf("the checkpoints are %v", head.Checkpoints)
 	}
-	var writes []string
+	hasWritten := false
 	fenced := w.through(func(op storagetest.Op, _ string, perform func() error) error {
 		err := perform()
 		if op == storagetest.Commit && err == nil {
-			writes = append(writes, string(op))
+			hasWritten = true
 		}
 		return err
 	})
 	_, err := fenced.writer.Series.Commit(t.Context(), records.Record{Number: head.Takeovers[0].Number - 1})
-	if !errors.Is(err, records.ErrConflict) || len(writes) > 0 {
-		t.Errorf("the commit of the superseded writer returned %v after %v", err, writes)
+	if !errors.Is(err, records.ErrConflict) || hasWritten {
+		t.Errorf("the commit of the superseded writer returned %v, or has found its name free", err)
 	}
 }
 
@@ -284,7 +284,7 @@ func TestAControllerThatLosesItsLockAtAnyCallHarmsNoSuccessor(t *testing.T) {
 				succeed(w, finishOld)
 				err := finishOld()
 				if isFenced := errors.Is(err, checkpoints.ErrNotLocked) || errors.Is(err, checkpoints.ErrOpen); !isFenced && err != nil {
-					t.Logf("paused at the call %d, the old controller returned %v", at, err)
+					t.Fatalf("paused at the call %d, the old controller returned %v", at, err)
 				}
 				w.wantDropped()
 				if lock := w.head().ControllerLock; lock != "" {

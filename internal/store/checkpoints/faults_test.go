@@ -316,9 +316,9 @@ func (m *model) step() {
 		_ = m.through(in.hook).tryPrune()
 	}
 	m.crashed = append(m.crashed, in)
-	// A target can keep a save from making room for two full passes, and can end the prune that would have taken it.
-	isHindered := errors.Is(err, pack.ErrLimit) || errors.Is(err, records.ErrConflict)
-	if isHindered && m.head().Rewind.Pending {
+	// The bound has no room for a target, the newest checkpoint and two full passes. A rewind's own save has one pass.
+	needsFourStates := len(states) == 2 && m.head().Rewind.Pending
+	if needsFourStates && errors.Is(err, pack.ErrLimit) {
 		return
 	}
 	if err != nil && !errors.Is(err, errInjected) {

@@ -25,8 +25,19 @@ func (w Writer) Prune(ctx context.Context, head records.Record) (records.Record,
 	return pruned, nil
 }
 
-// prune returns a head on top of which the writer may add packs.
-func (w Writer) prune(ctx context.Context, g goal) (records.Record, error) {
+// prune returns a head on top of which the writer may add packs. It starts again if another's commit has spoiled its
+// plan, as a request to rewind to a checkpoint that was to give way does.
+func (w Writer) prune(ctx context.Context, g goal) (head records.Record, err error) {
+	for range maxAttempts {
+		head, err = w.tryPrune(ctx, g)
+		if !errors.Is(err, records.ErrConflict) {
+			break
+		}
+	}
+	return head, err
+}
+
+func (w Writer) tryPrune(ctx context.Context, g goal) (records.Record, error) {
 	p := pruning{Writer: w, goal: g}
 	err := p.run(ctx)
 	if errors.Is(err, pack.ErrDamaged) {

@@ -207,10 +207,7 @@ func TestATargetThatIsRequestedAtAnyCallOfAPruneStaysOrIsRefused(t *testing.T) {
 	for at, more := 1, true; more; at += 2 {
 		w := start.clone(t)
 		hook, hasCome := atCall(at, func() { w.requestRewind(oldest) })
-		if err := w.through(hook).tryPrune(); err != nil && !errors.Is(err, records.ErrConflict) {
-			t.Fatal(err)
-		}
-		check(t, w.tryPrune())
+		check(t, w.through(hook).tryPrune())
 		head := w.head()
 		if isKept := slices.Contains(head.Checkpoints, oldest); isKept != head.Rewind.Pending {
 			t.Fatalf("with the request at the call %d, the head is %+v", at, head)

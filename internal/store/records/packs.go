@@ -114,6 +114,24 @@ func (s Series) DeleteIncoming(ctx context.Context, head Record) error {
 	return storage.DeleteAll(ctx, s.Storage, s.Incoming().Path)
 }
 
+// DeleteOldIncoming deletes the incoming packs that an interrupted copy or repair has left of head or of earlier records.
+// It is safe however late it runs.
+func (s Series) DeleteOldIncoming(ctx context.Context, head Record) error {
+	incoming, err := s.listIncoming(ctx)
+	if err != nil {
+		return err
+	}
+	for _, file := range incoming {
+		if numberOf(file.Name) > head.Number {
+			continue
+		}
+		if err := s.Storage.Delete(ctx, path.Join(s.Incoming().Path, file.Name)); err != nil {
+			return fmt.Errorf("deleting an incoming pack: %w", err)
+		}
+	}
+	return nil
+}
+
 // unusedPacks returns the names of the files among the packs that r does not list, up to those with this number.
 func (s Series) unusedPacks(ctx context.Context, r Record, maxNumber int64) ([]string, error) {
 	files, err := s.listPacks(ctx)

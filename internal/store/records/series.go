@@ -8,7 +8,7 @@
 //
 // Every change is a commit: the creation of the next record, which only one of two committers can do. The snapshot
 // controller commits the first one, and a directory without a record does not exist. Only the holder of the lock adds or
-// deletes packs, until the directory is purged.
+// deletes packs, until the directory is purged. That is a node's writer, or the controller while there is none.
 package records
 
 import (
@@ -259,6 +259,7 @@ func (s Series) deleteOldRecords(ctx context.Context, files []storage.Entry, hea
 
 // EraseOlderRecords removes the content of all records before head, and of the abandoned commits up to it. The first
 // record after a takeover becomes an empty file, which still has the name that the superseded writer would commit next.
+// Errors: ErrConflict.
 func (s Series) EraseOlderRecords(ctx context.Context, head Record) error {
 	files, _, err := s.listRecords(ctx)
 	if err != nil {
@@ -276,7 +277,11 @@ func (s Series) EraseOlderRecords(ctx context.Context, head Record) error {
 		if !slices.ContainsFunc(head.Takeovers, func(t Takeover) bool { return recordName(t.Number) == file.Name }) {
 			continue
 		}
-		if err := storage.WriteFile(ctx, s.Storage, s.recordPath(file.Name), nil); err != nil {
+		err := storage.WriteFile(ctx, s.Storage, s.recordPath(file.Name), nil)
+		if errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist) { // as in Commit
+			return ErrConflict
+		}
+		if err != nil {
 			return fmt.Errorf("emptying the record of a takeover: %w", err)
 		}
 	}
