@@ -125,7 +125,8 @@ func (s *shared) check(pod *corev1.Pod, p permission, vars policy.Variables, req
 	decision, denial := policy.Check(p.policy, vars, request)
 	if usesDefaultSecret && decision.OwnedSecretOnly {
 		denial = &grant.Refusal{Code: grant.CodePolicyDenied, Message: fmt.Sprintf(
-			"the MountPolicy %s does not allow the Secret %s: set secretName to one that the Pod owns", p.policy.Name, request.Secret)}
+			"the MountPolicy %s does not allow the Secret %s: add it to bridge.secretNames, or set secretName to one that the Pod owns",
+			p.policy.Name, request.Secret)}
 	}
 	return decision, denial
 }

@@ -66,25 +66,28 @@ const Hint = ": `node-mounts can-i` lists what it allows"
 func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant.Refusal) {
 	var reason string // why the first rule for this source does not allow the request
 	var allowsOwnedSecret bool
-	for _, allowed := range p.Spec.Allow {
+	for i, allowed := range p.Spec.Allow {
 		rule := allowed.Flat()
 		if rule.Kind != r.Kind || !matchSource(rule.Source, vars, r.Kind, r.Source) {
 			continue
 		}
-		exceeded := exceededLimit(rule, vars, r)
+		forbidden, needed := exceededLimit(rule, vars, r)
 		switch {
-		case exceeded != "":
-			reason = cmp.Or(reason, exceeded)
+		case forbidden != "":
+			reason = cmp.Or(reason, explain(forbidden, i, needed))
 		case r.Secret == "" || matchName(rule.Secrets, vars, r.Secret):
 			return Decision{Size: min(r.Size, rule.MaxSize)}, nil
 		case r.Kind == grant.KindBridge:
 			allowsOwnedSecret = true // A later rule may still allow the Secret itself.
 		default:
-			reason = cmp.Or(reason, " with the Secret "+r.Secret)
+			reason = cmp.Or(reason, explain("with the Secret "+r.Secret, i, "it in "+r.Kind.Name()+".secretNames"))
 		}
 	}
 	if allowsOwnedSecret {
 		return Decision{OwnedSecretOnly: true}, nil
+	}
+	if reason == "" {
+		reason = " (spec.allow needs a rule with " + sourceFields(r.Kind) + ")"
 	}
 	subject := "the source " + r.Kind.Name()
 	if r.Source != "" {
@@ -96,36 +99,60 @@ func Check(p *v1alpha1.MountPolicy, vars Variables, r Request) (Decision, *grant
 	}
 }
 
-// exceededLimit returns the end of a sentence about what the rule forbids, or "" if it allows everything but
-// perhaps the source and the Secret.
-func exceededLimit(rule v1alpha1.FlatRule, vars Variables, r Request) string {
+// explain returns the end of a denial by the rule with this index.
+func explain(forbidden string, index int, needed string) string {
+	return fmt.Sprintf(" %s (spec.allow[%d] needs %s)", forbidden, index, needed)
+}
+
+// sourceFields describes the fields with which a rule allows a source of this kind.
+func sourceFields(kind grant.Kind) string {
+	fields := map[grant.Kind]string{
+		grant.KindHome:         "home.path",
+		grant.KindSharedFolder: "sharedFolder.path",
+		grant.KindNFS:          "nfs.server and nfs.path",
+		grant.KindGit:          "git.url",
+		grant.KindBucket:       "bucket.name and bucket.prefix",
+		grant.KindBridge:       "bridge.uid",
+		grant.KindSecret:       "secret.name",
+		grant.KindVolume:       "persistentVolumeClaim.claimName and subPath",
+		grant.KindImage:        "image.reference",
+	}
+	if names, hasSource := fields[kind]; hasSource {
+		return "a matching " + names
+	}
+	return kind.Name()
+}
+
+// exceededLimit returns the end of a sentence about what the rule forbids, and what the rule would need to allow that.
+// Both are "" if it allows everything but perhaps the source and the Secret.
+func exceededLimit(rule v1alpha1.FlatRule, vars Variables, r Request) (forbidden, needed string) {
 	info, _ := r.Kind.Info()
 	listed := func(values []string, value string) bool {
 		return value == "" || slices.Contains(values, value) || slices.Contains(values, "*")
 	}
 	switch {
 	case r.Kind == grant.KindImage && rule.Source == anySegments && vars.IsAuthor: // the CRD refuses other wildcards there
-		return " for a user: its rule must name the registry"
+		return "for a user", "the registry in image.reference"
 	case r.Mode == grant.ReadWrite && !info.ReadOnly && rule.ReadOnly:
-		return " unless it is read-only"
+		return "unless it is read-only", "readOnly: false"
 	case r.Mode == grant.CopyOnWrite && rule.MaxSize == 0:
-		return " as a writable copy"
+		return "as a writable copy", "a copyOnWrite.maxSize above 0"
 	case r.Size > rule.MaxSize && !r.SizeOmitted:
-		return " with a size above " + grant.FormatSize(rule.MaxSize)
+		return "with a size above " + grant.FormatSize(rule.MaxSize), "a larger copyOnWrite.maxSize"
 	case r.AllowExec && !rule.AllowExec:
-		return " unless allowExec is false"
+		return "unless allowExec is false", "allowExec: true"
 	case !listed(rule.Owners, r.Owner):
-		return " with the owner " + r.Owner
+		return "with the owner " + r.Owner, "it in owners"
 	case !listed(rule.Roles, r.Role):
-		return " with the role " + r.Role
+		return "with the role " + r.Role, "it in bucket.roles"
 	case r.Snapshot != "" && !matchName(rule.Snapshots, vars, r.Snapshot):
-		return " with the snapshot " + r.Snapshot + ", which is neither the user's own nor in copyOnWrite.snapshotNames"
+		return "with the snapshot " + r.Snapshot + ", which is not the user's own", "it in copyOnWrite.snapshotNames"
 	case r.Workspace != "" && !matchName(rule.Workspaces, vars, r.Workspace):
-		return " with the workspace " + r.Workspace + " of another user"
+		return "with the workspace " + r.Workspace + " of another user", "it in copyOnWrite.workspaceNames"
 	case r.AnySecret && len(rule.Secrets) == 0:
-		return " with a Secret"
+		return "with a Secret", r.Kind.Name() + ".secretNames"
 	}
-	return ""
+	return "", ""
 }
 
 // Default returns the default MountPolicy, which allows everything but another user's workspace. It selects all served
