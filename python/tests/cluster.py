@@ -54,8 +54,8 @@ class Cluster:
 
     def create(self, o: Json) -> Json:
         prefix = "/api/v1" if o["apiVersion"] == "v1" else f"/apis/{o['apiVersion']}"
-        plural = {"MountPolicy": "mountpolicies", "Sandbox": "sandboxes"}.get(o["kind"], o["kind"].lower() + "s")
-        cluster_wide = o["kind"] in ("MountPolicy", "Namespace", "ClusterRole", "ClusterRoleBinding")
+        plural = (o["kind"].lower() + "s").replace("policys", "policies").replace("boxs", "boxes")
+        cluster_wide = o["kind"].startswith(("MountPolicy", "Namespace", "ClusterRole", "ValidatingAdmissionPolicy"))
         scope = "" if cluster_wide else f"/namespaces/{self.namespace}"
         return self.call("POST", f"{prefix}{scope}/{plural}", o)
 

@@ -21,6 +21,7 @@ from ._errors import (
     WorkspaceWarning,
 )
 from ._mounts import NFS, Bridge, Bucket, Empty, Fork, Git, Home, Image, Mount, Secret, SharedFolder, Volume, Workspace
+from ._names import expand_name
 from ._sync import Client, Mounted
 from ._types import (
     Change,
@@ -90,4 +91,5 @@ __all__ = [
     "WorkspaceBusyError",
     "WorkspaceStatus",
     "WorkspaceWarning",
+    "expand_name",
 ]

@@ -1,4 +1,4 @@
-"""Resolves branches and tags with the caller's git, and so with the caller's credentials, proxy and CAs."""
+"""Resolves branches and tags with the caller's git, and so with its proxy and CAs, and its credentials or a token."""
 
 import os
 import re
@@ -17,6 +17,8 @@ TIMEOUT = 30
 # command.
 URL = re.compile(r"(https://|ssh://git@|git@)[\w\[][\w.:\[\]-]*[:/][^\s?#@]+", re.ASCII)
 PASS_A_COMMIT = "pass a commit ID of 40 digits as ref="
+# A credential helper that reads its environment, because other users of the machine can see a command's arguments.
+HELPER = r"""!f() { printf 'username=%s\npassword=%s\n' "$NODE_MOUNTS_USERNAME" "$NODE_MOUNTS_TOKEN"; }; f"""
 
 
 def resolve(mount: Git, deadline: float) -> Json:
@@ -54,18 +56,30 @@ def resolve(mount: Git, deadline: float) -> Json:
     return resolved
 
 
+def _credentials(mount: Git) -> tuple[list[str], dict[str, str]]:
+    """Returns the options and the variables that make git use the mount's token."""
+    if mount.token is None:
+        return [], {}
+    host = mount.url.split("/")[2]
+    # The empty value removes the caller's helpers, which would store the token and use it for other users. The new one
+    # does not apply after a redirect to another host.
+    options = ["-c", "credential.helper=", "-c", f"credential.https://{host}.helper={HELPER}"]
+    return options, {"NODE_MOUNTS_USERNAME": mount.username or "x-access-token", "NODE_MOUNTS_TOKEN": mount.token}
+
+
 def _ls_remote(mount: Git, patterns: list[str], deadline: float) -> str:
+    options, variables = _credentials(mount)
     # git's exit status does not distinguish a dropped connection from a refusal, so every failure is retried.
     for attempt in range(ATTEMPTS):
         time.sleep(attempt * RETRY_INTERVAL)
         try:
             result = subprocess.run(
-                ["git", "ls-remote", "--symref", "--", mount.url, *patterns],
+                ["git", *options, "ls-remote", "--symref", "--", mount.url, *patterns],
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
                 encoding="utf-8",
                 errors="replace",
-                env=os.environ | {"GIT_TERMINAL_PROMPT": "0"},
+                env=os.environ | variables | {"GIT_TERMINAL_PROMPT": "0"},
                 start_new_session=True,  # without a terminal, ssh cannot prompt either
                 timeout=min(TIMEOUT, max(1, deadline - time.monotonic())),
             )
@@ -77,16 +91,19 @@ def _ls_remote(mount: Git, patterns: list[str], deadline: float) -> str:
         else:
             if result.returncode == 0:
                 return result.stdout
-            cause = _without_credentials(result.stderr)
+            cause = _without_credentials(result.stderr, mount.token)
         if time.monotonic() >= deadline:
             break
-    remedy = (
-        f"Check the URL, and give this process's git access, because it does not use secret_name; or {PASS_A_COMMIT}."
-    )
+    access = "pass token= or give this process's git access, because it does not use secret_name"
+    if mount.token:
+        access = "that the token may read the repository"
+    remedy = f"Check the URL, and {access}; or {PASS_A_COMMIT}."
     raise GitError("GitFailed", f"cannot resolve {mount.ref!r} in {mount.url}: {cause}", remedy, mount.target)
 
 
-def _without_credentials(stderr: str) -> str:
+def _without_credentials(stderr: str, token: str | None) -> str:
     """Returns git's own errors. Its configuration may add credentials to a URL, and a server or a trace echo them."""
+    if token:
+        stderr = stderr.replace(token, "")
     lines = [line for line in stderr.splitlines() if line.startswith(("fatal: ", "ssh: "))]
     return re.sub(r"(?<=://)\S*@|\?[^\s']+", "", " ".join(lines))[:500] or "git ls-remote failed"

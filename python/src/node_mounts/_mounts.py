@@ -2,7 +2,7 @@
 
 import math
 import re
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from datetime import timedelta
 from typing import ClassVar
 
@@ -106,13 +106,17 @@ class Git(_Copyable):
     _member = "git"
     url: str
     ref: str = "HEAD"
-    """A branch, a tag or a full commit ID. Names are resolved with the caller's own git and credentials."""
+    """A branch, a tag or a full commit ID. Names are resolved by the caller's git, with `token` or its credentials."""
     _: KW_ONLY
     branch: str | None = None
     """The branch that a writable copy starts on. Defaults to `ref`, if that is a branch."""
     depth: int | None = None
     secret_name: str | None = None
     """The Secret with which the node fetches."""
+    token: str | None = field(default=None, repr=False)
+    """Resolves `ref` in place of the caller's own credentials. It is sent only to the host of `url`, and not stored."""
+    username: str | None = None
+    """Goes with `token`. Defaults to "x-access-token", as in a Secret."""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -120,9 +124,23 @@ class Git(_Copyable):
             raise invalid_argument("url", f"the url must be a string, not {type(self.url).__name__}")
         if not isinstance(self.ref, str):
             raise invalid_argument("ref", f"the ref must be a string, not {type(self.ref).__name__}")
+        if self.token is not None or self.username is not None:
+            self._check_token()
+
+    def _check_token(self) -> None:
+        for argument, value in {"token": self.token, "username": self.username or "-"}.items():
+            if not isinstance(value, str) or not re.fullmatch("[ -~]+", value):
+                raise invalid_argument(argument, f"the {argument} must be one line of ASCII text", self.target)
+        if not self.url.startswith("https://"):
+            raise invalid_argument("token", "a token requires an https URL", self.target)
+        if not self.secret_name:
+            remedy = "Store the token in a Secret, and pass secret_name= too."
+            raise invalid_argument("secret_name", "the node does not get the token", self.target, remedy)
 
     def to_dict(self) -> Json:
         entry = super().to_dict()
+        entry["git"].pop("token", None)
+        entry["git"].pop("username", None)
         entry["git"]["commit"] = entry["git"].pop("ref").lower()
         return entry
 
@@ -207,7 +225,7 @@ class Workspace(_Sized):
     """The name of the Workspace object, without variables."""
     _: KW_ONLY
     git: str | None = None
-    """A repository's URL. `ref`, `branch`, `depth` and `secret_name` are as in Git, but `ref` is resolved only once."""
+    """A repository's URL. The arguments that Git has too are as there, but `ref` is resolved only once."""
     ref: str | None = None
     branch: str | None = None
     depth: int | None = None
@@ -216,6 +234,8 @@ class Workspace(_Sized):
     empty: bool = False
     """Starts without files, also without a `size`."""
     secret_name: str | None = None
+    token: str | None = field(default=None, repr=False)
+    username: str | None = None
     save_interval: timedelta | None = None
     """The time between saves while it is mounted. Defaults to five minutes."""
     keep_last: int | None = None
@@ -234,8 +254,8 @@ class Workspace(_Sized):
         if sum([self.git is not None, self.image is not None, self.snapshot is not None, self.empty]) > 1:
             raise invalid_argument(None, "a workspace has at most one of git, image, snapshot and empty", self.target)
         has_git_secret = self.secret_name and not self.snapshot
-        if self.git is None and any([self.ref, self.branch, self.depth, has_git_secret]):
-            raise invalid_argument("git", "ref, branch, depth and secret_name require git", self.target)
+        if self.git is None and any([self.ref, self.branch, self.depth, has_git_secret, self.token, self.username]):
+            raise invalid_argument("git", "ref, branch, depth, secret_name and token require git", self.target)
         if not isinstance(self.save_interval, timedelta | None):
             raise invalid_argument("save_interval", "the save_interval must be a timedelta", self.target)
         if not isinstance(self.idle_ttl, timedelta | None):
@@ -260,6 +280,8 @@ class Workspace(_Sized):
             branch=self.branch,
             depth=self.depth,
             secret_name=self.secret_name,
+            token=self.token,
+            username=self.username,
         )
 
     def _template(self) -> Json:
@@ -284,12 +306,12 @@ def _present(fields: Json) -> Json:
     return {key: value for key, value in fields.items() if value is not None}
 
 
-def argument_of(mount: Mount, field: str) -> str | None:
+def argument_of(mount: Mount, path: str) -> str | None:
     """Returns the argument that became a field of the mount's entry, such as "git.secretName"."""
-    template_field = field.removeprefix("workspace.template.")
+    template_field = path.removeprefix("workspace.template.")
     if isinstance(mount, Workspace) and template_field in _TEMPLATE_ARGUMENTS:
         return _TEMPLATE_ARGUMENTS[template_field]
-    name = re.sub("[A-Z]", lambda letter: "_" + letter[0].lower(), field.rpartition(".")[2])
+    name = re.sub("[A-Z]", lambda letter: "_" + letter[0].lower(), path.rpartition(".")[2])
     return name if name in vars(mount) else None
 
 
