@@ -221,13 +221,22 @@ func whileSyncing(dir *beneath.Dir, write func() error) (err error) {
 	return write()
 }
 
+// syncUntil ends early if the filesystem is nearly full. Writeback preallocates up to 8 MiB for a file, and a write that
+// needs those blocks meanwhile fails with ENOSPC although they are free.
 func syncUntil(f *os.File, done <-chan struct{}) error {
-	const interval = 20 * time.Millisecond
+	const interval, minFreeBytes = 20 * time.Millisecond, 64 << 20
 	for {
 		select {
 		case <-done:
 			return nil
 		case <-time.After(interval):
+		}
+		var disk unix.Statfs_t
+		if err := unix.Fstatfs(int(f.Fd()), &disk); err != nil {
+			return os.NewSyscallError("fstatfs", err)
+		}
+		if disk.Bavail*blockSize < minFreeBytes {
+			return nil
 		}
 		if err := syncFilesystem(f); err != nil {
 			return err
