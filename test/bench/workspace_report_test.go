@@ -33,6 +33,7 @@ meanwhile, whose block is saved too. Another one does the same on the plain disk
 	}
 	row("all files, just written", w.fullSave)
 	row("one line", w.lineSave)
+	r.turns(w.turns)
 	r.fileWork("workspace", w.large, w.inWorkspace, w.onDisk)
 	return r.part("workspace", nil)
 }
@@ -46,8 +47,26 @@ func (r *report) workspaceTargets(w workspaceResult) {
 		r.row(fmt.Sprintf("a resume on another node within 1.5 times `tar x`: %s", m), yes(plain <= 1.5), fmt.Sprintf("%.2f times; %.2f times `tar x` and a sync", plain, synced))
 	}
 	r.row(fmt.Sprintf("a save of one changed line among %d files stores under 1 MB", w.files), yes(w.lineSave.stored < 1e6), fmt.Sprintf("%d kB", w.lineSave.stored/1000))
+	cpu := w.turns.saveCPU.p50()
+	r.row(fmt.Sprintf("a save of one changed line among %d files takes under 1 CPU second", w.turns.files), yes(cpu < time.Second), fmt.Sprintf("%.2f s", cpu.Seconds()))
 	r.row("an idle workspace writes nothing", yes(w.idleClaim+w.idleNode == 0),
 		fmt.Sprintf("in %d save intervals and a request, %d bytes on the shared volume, and %d by the agent to any disk", idleIntervals, w.idleClaim, w.idleNode))
+}
+
+func (r *report) turns(t turnsResult) {
+	r.printf(`
+Turns of a coding agent that each change one line among %d files. A save lasts from its request on the Pod until the
+checkpoint is reported there, and a rewind until the Pod has the earlier files.
+`, t.files)
+	r.table("What", "took", "rewind / this")
+	row := func(what string, took samples) {
+		r.row(what, took.few(), fmt.Sprintf("%.2f", ratio(t.rewind.p50(), took.p50())))
+	}
+	row("save", t.save)
+	r.row("CPU time of that save", t.saveCPU.few(), "")
+	row("rewind by one turn, with its save of the present state", t.rewind)
+	row("resume on the same node", t.sameNode)
+	row("resume on another node", t.otherNode)
 }
 
 func (r *report) moves(all []moveResult) {

@@ -48,6 +48,7 @@ func BenchmarkWorkspace(b *testing.B) {
 		return m
 	})
 	w.measureSaves(&out)
+	out.turns = w.measureTurns(other)
 	out.took = time.Since(began)
 	publish(b, workspacePart(out))
 }
@@ -61,6 +62,7 @@ type workspaceResult struct {
 	files               int // in the workspace of the saves
 	fullSave, lineSave  saveResult
 	idleClaim, idleNode int64 // bytes written
+	turns               turnsResult
 	took                time.Duration
 }
 
