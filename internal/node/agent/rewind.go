@@ -60,10 +60,12 @@ func (r *reconciler) unmountIfUnused(ctx context.Context, m *mountState) error {
 		return &workspace.BusyError{Reason: reason}
 	}
 	m.beginUnmount()
+	r.tryWriteJournal()
 	r.updateStatusFile(ctx)
 	err := r.state.tree.UnmountTarget(ctx, m.target)
 	if errors.Is(err, mnt.ErrBusy) {
 		m.cancelUnmount()
+		r.tryWriteJournal()
 		r.updateStatusFile(ctx)
 		return r.explainBusy(ctx, m)
 	}
