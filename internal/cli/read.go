@@ -147,7 +147,7 @@ func (o *readOptions) readCopy(cmd *cobra.Command, pod, target string, use baseU
 		request := snapshotOptions{operationFlags: operationFlags{wait: true}, policy: o.policy, ttl: o.timeout, temporary: !needsBase}
 		snapshot, err := request.take(ctx, op, target, "")
 		if snapshot != nil { // a snapshot that has failed exists too
-			defer func() { _ = op.snapshots().Delete(context.WithoutCancel(ctx), snapshot) }()
+			defer op.purgeSnapshot(context.WithoutCancel(ctx), snapshot)
 		}
 		if err != nil {
 			return err
@@ -156,6 +156,15 @@ func (o *readOptions) readCopy(cmd *cobra.Command, pod, target string, use baseU
 		o.spec.SnapshotName = snapshot.Name
 		return o.transfer(ctx, op, action)
 	})
+}
+
+// purgeSnapshot ignores errors, because the snapshot has a time to live.
+func (s *session) purgeSnapshot(ctx context.Context, snapshot *v1alpha1.MountSnapshot) {
+	if snapshot.Spec.Temporary { // it is never retained, so it needs no request to purge and no finalizer
+		_ = s.snapshots().DeleteAndRetain(ctx, snapshot)
+		return
+	}
+	_ = s.snapshots().Delete(ctx, snapshot)
 }
 
 // transfer runs action on what o.spec names. It uses its own client, because --request-timeout would end a long download.
