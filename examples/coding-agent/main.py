@@ -14,12 +14,14 @@ from node_mounts import Client, Home, Secret, Workspace
 NAMESPACE = "datalayer-runtimes"
 REPOSITORY = "https://github.com/jpvanhal/inflection.git"
 
+# A diff and a patch leave out .git, and what the repository's .gitignore ignores. This one has no line for a virtualenv.
+INSTALL = """
+python3 -m venv .git/venv
+.git/venv/bin/pip install --quiet --use-pep517 --editable . pytest
+"""
+
 # The task is a failing test: the library's plural of "hero" is "heros".
-PREPARE = r"""
-mkdir -p .git/info
-printf '%s\n' .venv '*.egg-info' __pycache__ fix.patch >.git/info/exclude
-python3 -m venv .venv
-.venv/bin/pip install --quiet --use-pep517 --editable . pytest
+ADD_TEST = """
 cat >test_hero.py <<END
 from inflection import pluralize
 
@@ -44,13 +46,14 @@ def main(sandboxes, mounts):
     mounts.mount(sandbox, home, keys, app, user="ada")
     print("mounted in a warm sandbox:", *run(sandbox, 'test -n "$API_KEY"; ls -d /home/*').stdout.split())
 
-    run(sandbox, PREPARE)
-    print("after pip install:", summary(run_tests(sandbox)))
+    for note, turn in [("install the dependencies", INSTALL), ("add a failing test", ADD_TEST)]:
+        run(sandbox, turn)
+        mounts.save_workspace("ada-app", note=note, user="ada")  # a checkpoint to read, fork or rewind to
+    print("after two turns:", summary(run_tests(sandbox)))
 
     suspend_and_resume(sandbox)
     print("after suspend and resume:", summary(run_tests(sandbox)))
 
-    base = run(sandbox, "git rev-parse HEAD").stdout.strip()  # an attempt may commit
     prepared = mounts.snapshot(sandbox, "app", ttl=timedelta(hours=1), user="ada")
 
     def attempt(command):
@@ -71,10 +74,11 @@ def main(sandboxes, mounts):
     if winner is None:
         sys.exit("no attempt passes the tests")
 
-    run(winner, f"git add --all; git diff --binary --cached {base} >fix.patch")
     best = mounts.snapshot(winner, "app", ttl=timedelta(hours=1), user="ada")
-    mounts.export("fix.patch", snapshot=best, path="fix.patch", user="ada")
-    print("exported fix.patch")
+    written = mounts.patch("fix.patch", snapshot=best, user="ada")
+    if written.warning:
+        print("warning:", written.warning, file=sys.stderr)
+    print("exported fix.patch:", *(repr(change.path) for change in mounts.diff(snapshot=best, user="ada")))
 
 
 def suspend_and_resume(sandbox):
@@ -88,7 +92,7 @@ def suspend_and_resume(sandbox):
 
 
 def run_tests(sandbox):
-    return run(sandbox, ".venv/bin/pytest --quiet test_*.py", check=False)
+    return run(sandbox, ".git/venv/bin/pytest --quiet -p no:cacheprovider test_*.py", check=False)
 
 
 def summary(tests):

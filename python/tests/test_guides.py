@@ -14,6 +14,8 @@ import yaml
 from kubespawner import KubeSpawner
 from traitlets.config import Config
 
+from node_mounts import PatchSummary
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -55,16 +57,19 @@ def test_an_existing_hub_keeps_its_home_directory_and_its_hook(tmp_path: Path) -
 
 
 @pytest.mark.parametrize(
-    "attempts", [["echo fixed >code; git commit -qam fix"], [r"printf '\377'; exit 1", "echo fixed >code"]]
+    "attempts", [["echo fixed >code", "echo other >code"], [r"printf '\377'; exit 1", "echo fixed >code"]]
 )
 def test_the_example_exports_the_fix(attempts: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A sandbox is a directory, and kubectl runs the script in it."""
     (tmp_path / "kubectl").write_text('#!/bin/sh\ncd "$4"; for s; do :; done; API_KEY=k sh -ec "${s#*;}"\n')
     (tmp_path / "kubectl").chmod(0o755)
-    (tmp_path / "gitconfig").write_text("[user]\nname = ada\nemail = ada@example.org\n")
-    monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(tmp_path / "gitconfig"))
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
-    patches = []
+    notes = []
+    patched = []
+
+    def patch(_to: str, snapshot: str, user: str) -> PatchSummary:
+        patched.append(Path(snapshot, "code").read_text())
+        return PatchSummary(0, None)
 
     def create_sandbox(*_: str) -> SimpleNamespace:
         path = tempfile.mkdtemp(dir=tmp_path)
@@ -74,15 +79,18 @@ def test_the_example_exports_the_fix(attempts: list[str], tmp_path: Path, monkey
         mount=lambda *_, user: None,
         snapshot=lambda sandbox, target, **_: sandbox.get_pod_name(),
         fork=lambda snapshot, into, user: shutil.copytree(snapshot, into.get_pod_name(), dirs_exist_ok=True),
-        export=lambda to, snapshot, path, user: patches.append(Path(snapshot, path).read_text()),
+        save_workspace=lambda _, note, user: notes.append(note),
+        patch=patch,
+        diff=lambda snapshot, user: [],
     )
     example: dict[str, Any] = {"__name__": "example"}
     exec((ROOT / "examples/coding-agent/main.py").read_text().replace("ls -d /home/*", "ls"), example)
     example.update(
-        PREPARE="git init -q; git config maintenance.auto false; echo broken >code; git add code; git commit -qm base",
+        INSTALL="echo broken >code",
         ATTEMPTS=attempts,
         suspend_and_resume=lambda _: None,
         run_tests=lambda sandbox: example["run"](sandbox, "cat code; grep -q fixed code", check=False),
     )
     example["main"](SimpleNamespace(create_sandbox=create_sandbox), mounts)
-    assert "-broken\n+fixed\n" in patches[0]
+    assert notes == ["install the dependencies", "add a failing test"]
+    assert patched == ["fixed\n"]

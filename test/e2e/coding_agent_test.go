@@ -39,7 +39,7 @@ with SandboxClient() as sandboxes, Client(policy="coding-agent", namespace=NAMES
     sandbox = sandboxes.create_sandbox("assistants", NAMESPACE)
     mounts.mount(sandbox, Secret("keys", "ada-keys"), Workspace("app", "ada-app"), user="ada")
     mounts.fork(mounts.snapshot(sandbox, "app", user="ada"), sandbox, target="try", user="ada")
-    print(run(sandbox, "cd /home/try/docs; ../.venv/bin/python -c 'import inflection; print(inflection.__file__)'").stdout)
+    print(run(sandbox, "cd /home/try/docs; ../.git/venv/bin/python -c 'import inflection; print(inflection.__file__)'").stdout)
 END`
 
 // TestCodingAgentGuideWorksAsPrinted pastes the page's commands in their order, on an empty cluster.
@@ -90,6 +90,9 @@ func newOfflineReader(t *testing.T) reader {
 	root := t.TempDir()
 	repo := gitserver.NewRepository(t, root, "jpvanhal/inflection.git")
 	repo.Git("--work-tree="+assets+"/repository", "add", "--all")
+	// The source release lacks the repository's .gitignore.
+	must(t, os.WriteFile(root+"/.gitignore", []byte("*.egg-info/\n__pycache__/\n"), 0o644))
+	repo.Git("--work-tree="+root, "add", ".gitignore")
 	repo.Git("tag", "0.5.1", repo.Commit("main", repo.Git("write-tree")))
 	server := &gitserver.HTTPS{ListenAddr: netip.MustParseAddrPort(n.Address() + ":" + ports.Reserve(t))}
 	server.Start(t, root)
