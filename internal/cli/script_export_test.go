@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
@@ -19,7 +20,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/storage"
 )
 
-// store [damaged]: the next new MountSnapshot is stored, with files whose names a hostile sandbox has chosen.
+// store [damaged|git]: the next new MountSnapshot is stored, with files whose names a hostile sandbox has chosen. With
+// git, it has an edit of a repository instead.
 func (w *world) store(ts *testscript.TestScript, _ bool, args []string) {
 	path := "/apis/" + v1alpha1.GroupVersion.String() + "/namespaces/" + namespaceOf(ts) + "/mountsnapshots"
 	var all v1alpha1.MountSnapshotList
@@ -33,14 +35,37 @@ func (w *world) store(ts *testscript.TestScript, _ bool, args []string) {
 	}))
 	s := all.Items[next]
 	series := records.Series{Storage: storage.Local(w.exportsRoot), Dir: storedir.Dir(s.Namespace, "id-"+s.Name)}
-	head, err := checkpointstest.Save(context.Background(), series, map[string]string{
-		".git/index": "", "README.md": "read me\n", "vendor/.git": "", "x\x1b[2J\nD\tforged": "", "\xff.txt": "",
-	})
+	save := saveHostileNames
+	if slices.Contains(args, "git") {
+		save = saveEdit
+	}
+	head, err := save(context.Background(), series, s.Spec)
 	ts.Check(err)
-	if len(args) > 0 {
+	if slices.Contains(args, "damaged") {
 		ts.Check(checkpointstest.Flip(context.Background(), series, head.Packs[0], 4))
 	}
 	ts.Check(w.api.Discovery().RESTClient().Patch(types.MergePatchType).AbsPath(path, s.Name, "status").
 		Body(fmt.Appendf(nil, `{"status": {"digest": %q}}`, head.Newest().Root)).Do(context.Background()).Error())
 	w.report(ts, false, []string{s.Name, "True", v1alpha1.ReasonStored})
+}
+
+func saveHostileNames(ctx context.Context, series records.Series, _ v1alpha1.MountSnapshotSpec) (records.Record, error) {
+	return checkpointstest.Save(ctx, series, map[string]string{
+		".git/index": "", "README.md": "read me\n", "vendor/.git": "", "x\x1b[2J\nD\tforged": "", "y\u009b2J\x7f": "", "\xff.txt": "",
+	})
+}
+
+// saveEdit stores the Git base unless the snapshot is temporary, as a node does.
+func saveEdit(ctx context.Context, series records.Series, spec v1alpha1.MountSnapshotSpec) (records.Record, error) {
+	history := checkpointstest.History{
+		URL: "https://example.org/app", Commit: strings.Repeat("a", 40),
+		Turns: []checkpointstest.Turn{{Files: map[string]string{"main": "new\n", "run.log": ""}}},
+	}
+	if !spec.Temporary {
+		history.Git = map[string]string{".gitignore": "*.log\n", "main": "old\n"}
+	}
+	if _, err := series.Commit(ctx, records.Record{}); err != nil {
+		return records.Record{}, err
+	}
+	return history.Save(ctx, series)
 }

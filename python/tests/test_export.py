@@ -52,7 +52,9 @@ def snapshot(mounts: Client, agent: Agent, served: Cluster, tmp_path_factory: py
 
 def test_changes_are_listed_and_exported(either: Client, snapshot: Snapshot, served: Cluster, tmp_path: Path) -> None:
     names = [".git", "a b&c", "large", "\udcff"]
-    assert either.diff(snapshot=snapshot, user="ada") == [Change("A", name) for name in names]
+    assert either.diff(snapshot=snapshot, ignored=True, user="ada") == [Change("A", name) for name in names]
+    assert [entry.name for entry in either.listdir(snapshot=snapshot, user="ada")] == names
+    assert either.read("\udcff", snapshot=snapshot, user="ada") == b"x"
 
     assert "omissions" in str(either.export(tmp_path / "out", snapshot=snapshot.name, user="ada"))
     with tarfile.open(tmp_path / "out") as tar:

@@ -7,6 +7,7 @@
 //	clients purge WORKSPACE
 //	clients history WORKSPACE CALL  CALL is a historyCall in JSON
 //	clients store FROM TO       fills the directory TO of the store, for the tests of exports
+//	clients history JSON TO     the same for a workspace, with a checkpointstest.History
 package main
 
 import (
@@ -34,6 +35,9 @@ func run(command string, args []string) error {
 	defer cancel()
 	if command == "store" {
 		return store(ctx, args[0], args[1])
+	}
+	if command == "history" {
+		return storeHistory(ctx, args[0], args[1])
 	}
 	kubeconfig := clientcmd.NewNonInteractiveDeferredLoadingClientConfig(clientcmd.NewDefaultClientConfigLoadingRules(), nil)
 	config, configErr := kubeconfig.ClientConfig()

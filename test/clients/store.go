@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -31,4 +32,14 @@ func store(ctx context.Context, from, to string) error {
 	}
 	fmt.Println(head.Newest().Root)
 	return nil
+}
+
+// storeHistory replaces the content of a workspace's directory in the store.
+func storeHistory(ctx context.Context, encoded, to string) error {
+	var history checkpointstest.History
+	if err := json.Unmarshal([]byte(encoded), &history); err != nil {
+		return err
+	}
+	_, err := history.Save(ctx, records.Series{Storage: storage.Local(to)})
+	return err
 }

@@ -28,6 +28,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/export"
 	"github.com/datalayer/node-mounts/internal/contract/storedir"
 	"github.com/datalayer/node-mounts/internal/controller/exports"
@@ -70,7 +71,7 @@ func TestThroughTheServiceProxy(t *testing.T) {
 	f.audit, err = os.Create(filepath.Join(t.TempDir(), "audit"))
 	must(t, err)
 	private := policy.Default() // shares nothing
-	private.Spec.Allow = []v1alpha1.Rule{{Empty: &v1alpha1.EmptySource{}}}
+	private.Spec.Allow = []v1alpha1.Rule{{Empty: &v1alpha1.EmptySource{}}, gitRule(repository, v1alpha1.CopyOnWriteRule{})}
 	must(t, f.admin.Create(t.Context(), private))
 	f.server = exportstest.Start(t, api, f.audit)
 	_, config := api.User(t, "service",
@@ -84,6 +85,15 @@ func TestThroughTheServiceProxy(t *testing.T) {
 	t.Run("a snapshot is listed and exported", f.snapshotIsExported)
 	t.Run("a workspace has its last save", f.workspaceIsExported)
 	t.Run("a workspace includes the work in its base snapshot", f.baseSnapshotIsExported)
+	t.Run("any checkpoint is listed, read and compared", f.checkpointsAreRead)
+	t.Run("a checkpoint that is not kept names the nearest", f.missingCheckpoints)
+	t.Run("a transfer outlasts a prune, unless that drops its checkpoint", f.pruneDuringTransfer)
+	t.Run("a workspace is read before its first save", f.unsavedIsRead)
+	t.Run("what needs a base that is not stored says so", f.unstoredBase)
+	t.Run("a snapshot has no history", f.snapshotHasNoHistory)
+	t.Run("exactly those who may mount a workspace read it", f.readersAreMounters)
+	t.Run("a burst of reads succeeds", f.burstOfReads)
+	t.Run("only reads of files wait for memory", f.readsWaitForMemory)
 	t.Run("only those who may fork it read it", f.othersAreRefused)
 	t.Run("a token is valid once, and only until it expires", f.tokensAreValidOnce)
 	t.Run("stalled readers block only their own user", f.stalledReaders)
@@ -123,12 +133,20 @@ func (f *fixture) snapshotIn(t *testing.T, namespace, user string, files map[str
 
 // workspace creates a workspace of ada that the Pod sandbox has opened, and not saved yet.
 func (f *fixture) workspace(t *testing.T) (client.Export, records.Series) {
-	w := &v1alpha1.Workspace{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "w-"}, Spec: v1alpha1.WorkspaceSpec{Access: v1alpha1.Access{User: "ada"}}}
+	return f.workspaceOn(t, grant.Base{Kind: grant.KindEmpty})
+}
+
+func (f *fixture) workspaceOn(t *testing.T, base grant.Base) (client.Export, records.Series) {
+	shown := v1alpha1.BaseOf(base, "")
+	w := &v1alpha1.Workspace{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "w-"},
+		Spec:       v1alpha1.WorkspaceSpec{Access: v1alpha1.Access{User: "ada"}, Git: shown.Git},
+	}
 	must(t, f.admin.Create(t.Context(), w))
 	series := f.series(w, &w.Status.StoreID)
-	w.Status.Base, w.Status.Size = emptyBase(), new(resource.MustParse("1Gi"))
+	w.Status.Base, w.Status.Size = shown, new(resource.MustParse("1Gi"))
 	must(t, f.admin.Status().Update(t.Context(), w))
-	_, err := series.Commit(t.Context(), records.Record{Writer: records.Writer{ID: "writer", Pod: "sandbox"}})
+	_, err := series.Commit(t.Context(), records.Record{Base: base, Writer: records.Writer{ID: "writer", Pod: "sandbox"}})
 	must(t, err)
 	return client.Export{API: f.user, Namespace: namespace, Spec: v1alpha1.MountExportSpec{Access: w.Spec.Access, WorkspaceName: w.Name}}, series
 }
@@ -201,6 +219,7 @@ func (f *fixture) snapshotIsExported(t *testing.T) {
 func (f *fixture) workspaceIsExported(t *testing.T) {
 	e, store := f.workspace(t)
 	wantReason(t, e.Tar(t.Context(), io.Discard, false), v1alpha1.ReasonExportFailed, "never been saved")
+	wantNames(t, e, "")
 	save(t, store, map[string]string{"first": ""})
 	save(t, store, map[string]string{"second": ""})
 	warning := ""
@@ -221,6 +240,9 @@ func (f *fixture) baseSnapshotIsExported(t *testing.T) {
 	must(t, err)
 	_, err = checkpoints.LinkBases(t.Context(), workspace, snapshot, base)
 	must(t, errors.Join(err, snapshot.Delete(t.Context())))
+	if got := members(t, e, false); !slices.Equal(got, []string{"both", "earlier"}) {
+		t.Errorf("before the first save, the tar has %q", got)
+	}
 	save(t, workspace, map[string]string{"both": "new", "later": ""})
 
 	if got := members(t, e, false); !slices.Equal(got, []string{"both", "earlier", "later"}) {
@@ -229,6 +251,9 @@ func (f *fixture) baseSnapshotIsExported(t *testing.T) {
 	if diff, err := e.Diff(t.Context()); len(diff.Changes) != 3 || err != nil {
 		t.Errorf("the changes are %q, %v", diff.Changes, err)
 	}
+	sinceStart := e
+	sinceStart.Since = &client.Checkpoint{}
+	wantDiff(t, sinceStart, 0, "M both", "A later")
 	for name, want := range map[string]string{"earlier": "work", "both": "new"} {
 		var content strings.Builder
 		if err := e.File(t.Context(), &content, name); content.String() != want || err != nil {
@@ -272,8 +297,12 @@ func (f *fixture) create(t *testing.T, e client.Export, token string) *v1alpha1.
 }
 
 func (f *fixture) open(t *testing.T, o *v1alpha1.MountExport, token string) (io.ReadCloser, error) {
-	response, err := f.user.Get().Namespace(namespace).Resource("services").Name(exportstest.ProxyName).SubResource("proxy").Suffix(string(export.Tar)).
-		SetHeader(export.Header, o.Namespace+"/"+string(o.UID)+"/"+token).MaxRetries(0).Stream(t.Context())
+	return f.request(t, o, token, export.Tar, "")
+}
+
+func (f *fixture) request(t *testing.T, o *v1alpha1.MountExport, token string, format export.Format, options string) (io.ReadCloser, error) {
+	response, err := f.user.Get().Namespace(namespace).Resource("services").Name(exportstest.ProxyName).SubResource("proxy").Suffix(string(format)).
+		SetHeader(export.OptionsHeader, options).SetHeader(export.Header, o.Namespace+"/"+string(o.UID)+"/"+token).MaxRetries(0).Stream(t.Context())
 	if err == nil {
 		t.Cleanup(func() { _ = response.Close() })
 	}

@@ -37,12 +37,7 @@ func Save(ctx context.Context, series records.Series, files map[string]string) (
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return head, err
 	}
-	w := pack.NewWriter(series.Packs(), pack.WriterOptions{NewName: head.NewPackName, MaxBytes: pack.NoLimit})
-	result, err := saveFiles(ctx, w, files)
-	if err != nil {
-		return head, err
-	}
-	packs, err := w.Finish(ctx)
+	result, packs, err := saveTree(ctx, series, head, tree{upper: files, base: grant.Base{Kind: grant.KindEmpty}})
 	if err != nil {
 		return head, err
 	}
@@ -54,32 +49,53 @@ func Save(ctx context.Context, series records.Series, files map[string]string) (
 	return series.Commit(ctx, head)
 }
 
-func saveFiles(ctx context.Context, to pack.Sink, files map[string]string) (layer.Result, error) {
+// tree is the files of an upper directory and of the base beneath it, by path.
+type tree struct {
+	upper, lower map[string]string
+	base         grant.Base
+}
+
+// saveTree stores all chunks of a tree in new packs, on top of head.
+func saveTree(ctx context.Context, series records.Series, head records.Record, t tree) (layer.Result, []pack.Pack, error) {
 	dir, err := os.MkdirTemp("", "checkpoint")
 	if err != nil {
-		return layer.Result{}, err
+		return layer.Result{}, nil, err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
+	upper, err := writeFiles(filepath.Join(dir, "upper"), t.upper)
+	if err != nil {
+		return layer.Result{}, nil, err
+	}
+	defer upper.Close()
+	lower, err := writeFiles(filepath.Join(dir, "lower"), t.lower)
+	if err != nil {
+		return layer.Result{}, nil, err
+	}
+	defer lower.Close()
+	w := pack.NewWriter(series.Packs(), pack.WriterOptions{NewName: head.NewPackName, MaxBytes: pack.NoLimit})
+	result, err := layer.Save(ctx, w, layer.Stack{Upper: upper, Base: lower}, layer.SaveOptions{Header: layer.Header{Base: t.base}})
+	if err != nil {
+		return layer.Result{}, nil, err
+	}
+	packs, err := w.Finish(ctx)
+	return result, packs, err
+}
+
+// writeFiles creates a directory with these files, and opens it.
+func writeFiles(dir string, files map[string]string) (*beneath.Dir, error) {
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return nil, err
+	}
 	for name, text := range files {
-		file := filepath.Join(dir, "upper", name)
+		file := filepath.Join(dir, name)
 		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
-			return layer.Result{}, err
+			return nil, err
 		}
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			return layer.Result{}, err
+			return nil, err
 		}
 	}
-	var stack layer.Stack
-	for name, opened := range map[string]**beneath.Dir{"upper": &stack.Upper, "base": &stack.Base} {
-		if err := os.MkdirAll(filepath.Join(dir, name), 0o755); err != nil {
-			return layer.Result{}, err
-		}
-		if *opened, err = beneath.OpenRoot(filepath.Join(dir, name)); err != nil {
-			return layer.Result{}, err
-		}
-		defer (*opened).Close()
-	}
-	return layer.Save(ctx, to, stack, layer.SaveOptions{Header: layer.Header{Base: grant.Base{Kind: grant.KindEmpty}}})
+	return beneath.OpenRoot(dir)
 }
 
 // Flip changes the byte at an offset of a pack. A second call repairs it.
