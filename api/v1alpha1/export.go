@@ -2,7 +2,7 @@ package v1alpha1
 
 import metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-// MountExport authorizes one download of the changes in a MountSnapshot or a Workspace. For each diff or export, a
+// MountExport authorizes one read of a MountSnapshot or a Workspace, such as a file, a diff or an export. For each, a
 // client chooses a random token, creates a MountExport whose name is the token's SHA-256, and sends the token to the
 // snapshot controller. The object is deleted when the token is used, or after five minutes.
 //
@@ -47,7 +47,7 @@ type MountExportSpec struct {
 	//
 	// +optional
 	SnapshotName ObjectName `json:"snapshotName,omitempty"`
-	// workspaceName is a Workspace in this namespace, whose last save is read.
+	// workspaceName is a Workspace in this namespace, any of whose checkpoints may be read.
 	//
 	// +optional
 	WorkspaceName ObjectName `json:"workspaceName,omitempty"`

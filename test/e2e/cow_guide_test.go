@@ -171,7 +171,7 @@ func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
 		w.awaitReady(t, p)
 		// A new copy has its own .git/config and tags.
 		wantMatch(t, w.ok(t, 0, "diff", p.Name, "app", "-n", runtimes), // after the progress of its snapshot
-			`\A(snapshot .*\n)*A\tnew\n5 changed paths beneath .git/ not shown; --all lists everything\n\z`)
+			`\A(snapshot .*\n)*A\tnew\nleft out \d+ changes? in .git or ignored by the base's .gitignore: see --ignored\n\z`)
 		must(t, node.Until(within(t, time.Minute), "the discarded copy's loop device to be detached", func(context.Context) error {
 			if devices := loopDevices(p); len(devices) != 1 {
 				return fmt.Errorf("the Pod has %q", devices)

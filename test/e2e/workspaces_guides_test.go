@@ -48,7 +48,9 @@ kubectl exec sandbox -- sh -ec 'cd `+appDir+`; echo fixed >>README.md; rm -r b n
 node-mounts save ada
 node-mounts snapshot --workspace ada best`)
 	const changes = "M\tREADME.md\nD\tb/\nA\ttest.txt\n"
-	wantMatch(t, local.follow(t, exportPage, ""), "(?s)^"+changes+".*^"+changes)
+	const sinceFirst = "M\tREADME.md\nD\tb/\nD\tnotes\nA\ttest.txt\n"
+	wantMatch(t, local.follow(t, exportPage, ""), `^file .* README.md$`, "(?s)^half done\n.*^"+changes+".*^"+sinceFirst+".*^"+changes)
+	wantMatch(t, r.do(t, "git apply --numstat changes.patch"), "^1\t0\tREADME.md$", "^0\t\\d+\tb/", "^1\t0\ttest.txt$")
 	wantMatch(t, r.do(t, "mkdir changes; tar -xf changes.tar -C changes; cat test.txt changes/README.md changes/.node-mounts-changes.jsonl"),
 		`\Aok\nread me\nfixed\n`, `^{"path":"b/","type":"D"}$`)
 	local.do(t, "node-mounts delete snapshot best; node-mounts revoke sandbox app --wait")
@@ -184,6 +186,8 @@ print(tarfile.open("changes.tar").extractfile("old").read())
 sandbox = sandboxes.get_sandbox(%q, namespace)
 for call in [
     lambda: mounts.mount(sandbox, Workspace("stolen", "ada"), user="bob"),
+    lambda: mounts.checkpoints("ada", user="bob"),
+    lambda: mounts.read("test.txt", workspace="ada", user="bob"),
     lambda: mounts.diff(workspace="ada", user="bob"),
     lambda: mounts.export(io.BytesIO(), workspace="ada", user="bob"),
     lambda: mounts.export(io.BytesIO(), snapshot="best", user="bob"),

@@ -18,7 +18,7 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          MountExport authorizes one download of the changes in a MountSnapshot or a Workspace. For each diff or export, a
+          MountExport authorizes one read of a MountSnapshot or a Workspace, such as a file, a diff or an export. For each, a
           client chooses a random token, creates a MountExport whose name is the token's SHA-256, and sends the token to the
           snapshot controller. The object is deleted when the token is used, or after five minutes.
         properties:
@@ -89,8 +89,8 @@ spec:
                 minLength: 1
                 type: string
               workspaceName:
-                description: workspaceName is a Workspace in this namespace, whose
-                  last save is read.
+                description: workspaceName is a Workspace in this namespace, any of
+                  whose checkpoints may be read.
                 maxLength: 253
                 minLength: 1
                 type: string
