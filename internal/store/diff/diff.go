@@ -295,8 +295,9 @@ func (w *walker) compareDirs(ctx context.Context, parent directory, p pair) (err
 	case !p.hasBoth():
 		return w.addOrDelete(ctx, parent, dir)
 	}
-	// Of a renamed directory whose source is not stored, nothing says which mode it had.
-	isModeUnknown := p.before.Path != p.after.Path && p.any(isUnstored)
+	// An entry knows whether it has the mode of what it covers, but not whether it has that of what was renamed to it.
+	isRenamed := parent.before == nil || p.before.Path != path.Join(parent.before.Path, p.after.Name())
+	isModeUnknown := isRenamed && p.any(isUnstored)
 	if isShown && !p.hasSameMode() && !isModeUnknown {
 		if err := w.report(parent.change(p)); err != nil {
 			return err

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	viewdiff "github.com/datalayer/node-mounts/internal/store/diff"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/pack/packtest"
@@ -185,12 +186,27 @@ func results(t *testing.T, c layer.Content) (intact map[string]string) {
 	read("diff", func(out *bytes.Buffer) error {
 		return layer.Diff(t.Context(), c, func(c layer.Change) error { out.Write(c.Line()); return nil })
 	})
+	read("patch", func(out *bytes.Buffer) error {
+		return sinceBase(t, c, func(from, to *layer.View) error {
+			_, err := viewdiff.Patch(t.Context(), out, from, to, viewdiff.WithoutIgnored)
+			return err
+		})
+	})
+	read("changes", func(out *bytes.Buffer) error {
+		return sinceBase(t, c, func(from, to *layer.View) error {
+			changes, err := compareViews(t, from, to)
+			if err == nil {
+				fmt.Fprint(out, changes)
+			}
+			return err
+		})
+	})
 	read("merge", func(out *bytes.Buffer) error {
 		result, err := layer.Merge(t.Context(), &packtest.Memory{}, *c.Snapshot, c.Changes, nil)
 		out.WriteString(result.Root.String())
 		return err
 	})
-	for _, path := range []string{"a/sub/new", "a/sub/moved/edited", "renamed/edited", "z/link", "z/link2", "z/edited"} {
+	for _, path := range []string{"a/sub/new", "a/sub/moved/edited", "renamed/edited", "z/link", "z/link2", "z/edited", "renamed/kept"} {
 		read(path, func(out *bytes.Buffer) error { return layer.ExportFile(t.Context(), out, c, path) })
 	}
 	return intact
@@ -199,7 +215,7 @@ func results(t *testing.T, c layer.Content) (intact map[string]string) {
 func TestExportsAndMergesAfterAnyDamageAreRightOrFailWithThePath(t *testing.T) {
 	_, content := threeLayers(t)
 	want := results(t, content)
-	chunks, err := walk(t.Context(), content.Changes, *content.Snapshot)
+	chunks, err := walk(t.Context(), content.Changes, *content.Snapshot, *content.Base)
 	check(t, err)
 	for d := range chunks {
 		for name, got := range results(t, without(content, d)) {
@@ -209,7 +225,7 @@ func TestExportsAndMergesAfterAnyDamageAreRightOrFailWithThePath(t *testing.T) {
 		}
 	}
 	got := results(t, without(content, pack.Sum([]byte("snapshot"))))
-	wantLines(t, slices.Sorted(maps.Keys(got)), "a/sub/new", "diff", "merge", "z/edited", "z/link2")
+	wantLines(t, slices.Sorted(maps.Keys(got)), "a/sub/new", "changes", "diff", "merge", "renamed/kept", "z/edited", "z/link2")
 }
 
 func TestAWalkFindsEveryChunkWithoutReadingDataAndContinuesAfterDamage(t *testing.T) {

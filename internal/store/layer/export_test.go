@@ -129,7 +129,7 @@ func TestWhatTheOwnerCouldNotReadIsNeitherListedNorExported(t *testing.T) {
 	}
 	for path, want := range map[string]string{"link": "closed/secret-link", "shared": "shared", "closed/secret-link": "", "secret-acl": "", "moved-out": "", "missing": ""} {
 		var content strings.Builder
-		if err := layer.ExportFile(t.Context(), &content, v.content(), path); content.String() != want || errors.Is(err, fs.ErrNotExist) != (want == "") {
+		if err := layer.ExportFile(t.Context(), &content, v.withBase(), path); content.String() != want || errors.Is(err, fs.ErrNotExist) != (want == "") {
 			t.Errorf("%s has %q, %v", path, &content, err)
 		}
 	}
@@ -175,10 +175,10 @@ func TestAnExportHasTheWorkInTheBaseSnapshot(t *testing.T) {
 	members, _ := export(t, v.content())
 	wantLines(t, members, "edited first", "later later", "new new", "renamed/", "renamed/g old/g")
 	for path, want := range map[string]string{
-		"new": "new", "renamed/g": "old/g", "old/g": "", "dropped": "", "closed/secret": "", "kept": "", "new/f": "", "renamed/../new": "", "": "",
+		"new": "new", "renamed/g": "old/g", "old/g": "", "dropped": "", "closed/secret": "", "kept": "kept", "deleted": "", "new/f": "", "renamed/../new": "", "": "",
 	} {
 		var content strings.Builder
-		if err := layer.ExportFile(t.Context(), &content, v.content(), path); content.String() != want || errors.Is(err, fs.ErrNotExist) != (want == "") {
+		if err := layer.ExportFile(t.Context(), &content, v.withBase(), path); content.String() != want || errors.Is(err, fs.ErrNotExist) != (want == "") {
 			t.Errorf("%q has %q, %v", path, &content, err)
 		}
 	}

@@ -93,10 +93,14 @@ func readAll(t *testing.T, tree layer.Tree) map[string]error {
 func readLeniently(t *testing.T, tree layer.Tree) map[string]error {
 	_, walkErr := walk(t.Context(), tree)
 	_, _, visitErr := layer.VisitAll(t.Context(), layer.Content{Changes: tree, Snapshot: &tree, Base: &tree})
+	valid := validTree().tree()
 	return map[string]error{
 		"walk": walkErr, "visit": visitErr,
-		"damaged paths": layer.DamagedPaths(t.Context(), tree, func(pack.Digest) bool { return false }, func(string) {}),
-		"export a file": layer.ExportFile(t.Context(), io.Discard, layer.Content{Changes: tree, Snapshot: &tree}, "d/f"),
+		"views on itself":   readViews(t, layer.Content{Changes: tree, Snapshot: &tree, Base: &tree}, valid),
+		"views of it alone": readViews(t, layer.Content{Changes: tree}, tree),
+		"views of it":       readViews(t, layer.Content{Changes: valid, Base: &tree}, tree),
+		"damaged paths":     layer.DamagedPaths(t.Context(), tree, func(pack.Digest) bool { return false }, func(string) {}),
+		"export a file":     layer.ExportFile(t.Context(), io.Discard, layer.Content{Changes: tree, Snapshot: &tree}, "d/f"),
 	}
 }
 
@@ -111,7 +115,7 @@ func wantDamaged(t *testing.T, name string, errs map[string]error) {
 
 func wantOnlyRefusals(t *testing.T, errs map[string]error) {
 	t.Helper()
-	refusals := []error{layer.ErrDamaged, layer.ErrTooLarge, fs.ErrNotExist, unix.EDQUOT, unix.ENOSPC}
+	refusals := []error{layer.ErrDamaged, layer.ErrTooLarge, layer.ErrNotStored, layer.ErrOtherBase, fs.ErrNotExist, unix.EDQUOT, unix.ENOSPC}
 	for reader, err := range errs {
 		if err != nil && !slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) }) {
 			t.Errorf("%s returned %v", reader, err)

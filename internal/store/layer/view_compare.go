@@ -10,6 +10,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/store/pack"
 )
 
+// ErrOtherBase is returned by [Compare].
+var ErrOtherBase = errors.New("the checkpoints cannot be compared, because their base layers differ")
+
 // Comparison pairs the nodes of two views. Package diff makes changes of them.
 type Comparison struct {
 	from, to *View
@@ -28,7 +31,7 @@ func Compare(ctx context.Context, from, to *View) (_ *Comparison, err error) {
 	hasSameBase := from.roots[baseLevel] == to.roots[baseLevel] && from.base.SameContent(to.base)
 	hasOtherSnapshot := needsSameSnapshot && from.roots[snapshotLevel] != to.roots[snapshotLevel]
 	if !hasSameBase || hasOtherSnapshot {
-		return nil, errors.New("the checkpoints cannot be compared, because their base layers differ")
+		return nil, ErrOtherBase
 	}
 	c := &Comparison{from: from, to: to, sparseBytesLeft: maxSparseBytes}
 	if areCheckpoints {
@@ -237,7 +240,28 @@ func (c *Comparison) Counterpart(ctx context.Context, dir *Node) (*Node, error) 
 	if _, isHidden, err := other.walkTo(ctx, dir.Path); isHidden || err != nil {
 		return nil, err
 	}
+	if isVisited, err := c.isVisited(ctx, found); !isVisited {
+		return nil, err
+	}
 	return found, nil
+}
+
+// isVisited reports whether Entries gives a directory of the later view that is elsewhere in the earlier one. If it is
+// not stored, only the whiteout in the counterpart of its parent shows that it exists.
+func (c *Comparison) isVisited(ctx context.Context, dir *Node) (bool, error) {
+	parentKey, _ := split(keyOf(dir.Path))
+	if dir.view != c.to || dir.IsStored() || parentKey == "" {
+		return true, nil
+	}
+	parent, _, err := c.to.walkTo(ctx, pathOf(parentKey))
+	if err != nil {
+		return false, err
+	}
+	earlier, err := c.Counterpart(ctx, parent)
+	if earlier == nil {
+		return false, err
+	}
+	return c.isVisited(ctx, parent)
 }
 
 // locate returns the readable directory with that lineage, or nil.

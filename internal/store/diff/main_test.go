@@ -1,0 +1,138 @@
+// The tests with real overlays, random changes, hostile trees and damage are those of package layer.
+package diff_test
+
+import (
+	"bytes"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/store/diff"
+	"github.com/datalayer/node-mounts/internal/store/layer"
+	"github.com/datalayer/node-mounts/internal/store/pack/packtest"
+)
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func wantLines(t *testing.T, got []string, want ...string) {
+	t.Helper()
+	if !slices.Equal(got, want) {
+		t.Fatalf("got\n%q\nwant\n%q", got, want)
+	}
+}
+
+// files has the content of each path. The path of a directory ends with a slash. The content of a symlink starts with
+// "-> ", and that of an executable file with "#!".
+type files map[string]string
+
+func (f files) create(t *testing.T) (dir string) {
+	t.Helper()
+	dir = t.TempDir()
+	for path, content := range f {
+		parent, name := filepath.Split(dir + "/" + path)
+		check(t, os.MkdirAll(parent, 0o755))
+		target, isSymlink := strings.CutPrefix(content, "-> ")
+		switch {
+		case name == "":
+		case isSymlink:
+			check(t, os.Symlink(target, parent+name))
+		case strings.HasPrefix(content, "#!"):
+			check(t, os.WriteFile(parent+name, []byte(content[2:]), 0o755))
+		default:
+			check(t, os.WriteFile(parent+name, []byte(content), 0o644))
+		}
+	}
+	return dir
+}
+
+// readFiles returns all but the directories.
+func readFiles(t *testing.T, dir string) files {
+	t.Helper()
+	found := files{}
+	check(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+		if err != nil || info.IsDir() {
+			return err
+		}
+		name := path[len(dir)+1:]
+		if info.Mode().Type() == fs.ModeSymlink {
+			target, err := os.Readlink(path)
+			found[name] = "-> " + target
+			return err
+		}
+		content, err := os.ReadFile(path)
+		if info.Mode()&0o100 != 0 {
+			found[name] = "#!"
+		}
+		found[name] += string(content)
+		return err
+	}))
+	return found
+}
+
+func save(t *testing.T, dir string) layer.Tree {
+	t.Helper()
+	root, err := beneath.OpenRoot(dir)
+	check(t, err)
+	defer root.Close()
+	chunks := &packtest.Memory{}
+	result, err := layer.Save(t.Context(), chunks, layer.Stack{Upper: root}, layer.SaveOptions{Header: layer.Header{Base: grant.Base{Kind: grant.KindEmpty}}})
+	check(t, err)
+	return layer.Tree{Chunks: chunks, Root: result.Root}
+}
+
+// view returns the view of an upper directory. base may be nil.
+func view(t *testing.T, upper string, base *layer.Tree) *layer.View {
+	t.Helper()
+	v, err := layer.OpenView(t.Context(), layer.Content{Changes: save(t, upper), Base: base})
+	check(t, err)
+	return v
+}
+
+func changes(t *testing.T, from, to *layer.View, f diff.Filter) (lines []string, _ diff.Summary) {
+	t.Helper()
+	summary, err := diff.Changes(t.Context(), from, to, f, func(c layer.Change) error {
+		lines = append(lines, strings.TrimSpace(fmt.Sprint(c.Type, " ", c.Path, " ", c.From)))
+		return nil
+	})
+	check(t, err)
+	return lines, summary
+}
+
+func patch(t *testing.T, from, to *layer.View, f diff.Filter) (string, diff.Summary) {
+	t.Helper()
+	var out strings.Builder
+	summary, err := diff.Patch(t.Context(), &out, from, to, f)
+	check(t, err)
+	return out.String(), summary
+}
+
+func tryGit(dir, input string, args ...string) (string, error) {
+	cmd := exec.Command("git", args...)
+	var stderr bytes.Buffer
+	cmd.Dir, cmd.Stdin, cmd.Stderr = dir, strings.NewReader(input), &stderr
+	cmd.Env = append(os.Environ(), "GIT_CONFIG_GLOBAL=/dev/null", "XDG_CONFIG_HOME=/dev/null", "GIT_CEILING_DIRECTORIES="+filepath.Dir(dir))
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("git %s: %w: %s", args[0], err, &stderr)
+	}
+	return string(out), nil
+}
+
+func git(t *testing.T, dir, input string, args ...string) string {
+	t.Helper()
+	out, err := tryGit(dir, input, args...)
+	check(t, err)
+	return out
+}
