@@ -24,6 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/policy"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints/checkpointstest"
+	"github.com/datalayer/node-mounts/internal/store/diff"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/pack"
 	"github.com/datalayer/node-mounts/internal/store/records"
@@ -246,7 +247,10 @@ func (f *workspaces) expectFiles(s *v1alpha1.MountSnapshot, want ...string) {
 	f.must(err)
 	defer opened.Close()
 	var got []string
-	f.must(layer.Diff(f.Context(), opened.Content, func(c layer.Change) error { got = append(got, c.Path); return nil }))
+	view, err := layer.OpenView(f.Context(), opened.Content)
+	f.must(err)
+	_, err = diff.Changes(f.Context(), view.Base(), view, diff.Everything, func(c layer.Change) error { got = append(got, c.Path); return nil })
+	f.must(err)
 	isDescribed := s.Status.TotalBytes == pack.TotalSize(opened.Head.Packs) && s.Status.Base.Empty != nil && s.Status.CopySize != nil
 	if !slices.Equal(got, want) || !isDescribed {
 		f.Errorf("the snapshot has %q, want %q: %+v", got, want, s.Status)

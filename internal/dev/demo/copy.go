@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/store/checkpoints"
+	"github.com/datalayer/node-mounts/internal/store/diff"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/records"
 	"github.com/datalayer/node-mounts/internal/store/records/recordstest"
@@ -150,8 +151,12 @@ func (n *node) diffSnapshot(ctx context.Context) (string, error) {
 		return "", err
 	}
 	defer opened.Close()
+	view, err := layer.OpenView(ctx, opened.Content)
+	if err != nil {
+		return "", err
+	}
 	var changes []string
-	err = layer.Diff(ctx, opened.Content, func(c layer.Change) error {
+	_, err = diff.Changes(ctx, view.Base(), view, diff.WithoutIgnored, func(c layer.Change) error {
 		changes = append(changes, fmt.Sprintf("%s %s", c.Type, c.Path))
 		return nil
 	})

@@ -22,6 +22,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/diskspace"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/store/diff"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/test/await"
 	"github.com/datalayer/node-mounts/test/gitserver"
@@ -121,18 +122,19 @@ func mustRead(p *agenttest.Pod, path, want string) {
 	}
 }
 
-// changes returns what `node-mounts diff` lists without --all.
+// changes returns what `node-mounts diff` lists by default.
 func changes(p *agenttest.Pod, target string) (lines []string) {
 	p.N.T.Helper()
 	ref := "diff@" + strings.ToLower(rand.Text())
 	mustSnapshot(p, target, ref)
 	defer func() { must(p.N.T, os.RemoveAll(storeDir(p.N, ref))) }()
-	must(p.N.T, layer.Diff(p.N.T.Context(), openStored(p.N, ref).Content, func(c layer.Change) error {
-		if !strings.HasPrefix(c.Path, ".git/") {
-			lines = append(lines, fmt.Sprintf("%s %s", c.Type, c.Path))
-		}
+	view, err := layer.OpenView(p.N.T.Context(), openStored(p.N, ref).Content)
+	must(p.N.T, err)
+	_, err = diff.Changes(p.N.T.Context(), view.Base(), view, diff.WithoutIgnored, func(c layer.Change) error {
+		lines = append(lines, fmt.Sprintf("%s %s", c.Type, c.Path))
 		return nil
-	}))
+	})
+	must(p.N.T, err)
 	return lines
 }
 

@@ -36,7 +36,7 @@ func writeAll(t *testing.T, root, content string, paths ...string) {
 }
 
 // saveDirectory stores a plain directory, like a Git base.
-func saveDirectory(t *testing.T, to *packtest.Memory, path string) (layer.Tree, layer.Header) {
+func saveDirectory(t testing.TB, to *packtest.Memory, path string) (layer.Tree, layer.Header) {
 	t.Helper()
 	result, err := layer.Save(t.Context(), to, layer.Stack{Upper: openRoot(t, path)}, layer.SaveOptions{Header: layer.Header{Base: testBase()}})
 	check(t, err)
@@ -184,7 +184,7 @@ func results(t *testing.T, c layer.Content) (intact map[string]string) {
 	}
 	read("export", func(out *bytes.Buffer) error { _, err := layer.Export(t.Context(), out, c, false); return err })
 	read("diff", func(out *bytes.Buffer) error {
-		return layer.Diff(t.Context(), c, func(c layer.Change) error { out.Write(c.Line()); return nil })
+		return layer.ExportedChanges(t.Context(), c, func(c layer.Change) error { out.Write(c.Line()); return nil })
 	})
 	read("patch", func(out *bytes.Buffer) error {
 		return sinceBase(t, c, func(from, to *layer.View) error {

@@ -21,10 +21,10 @@ const (
 )
 
 // Export writes the added and modified files of the changes and their base snapshot as a plain tar, and returns the
-// number of omissions. It omits what [Diff] does, and all that could harm a user who unpacks it into an empty directory
-// with a naive tool, on any system. Unless withGit is set, that includes every .git, and the files that make Git run
-// commands in a directory of another name. It verifies all that it exports before it writes anything. After an error,
-// the tar has no end marker.
+// number of omissions. It omits what the owner could not read in the mount, and all that could harm a user who unpacks
+// it into an empty directory with a naive tool, on any system. Unless withGit is set, that includes every .git, and the
+// files that make Git run commands in a directory of another name. It verifies all that it exports before it writes
+// anything. After an error, the tar has no end marker.
 //
 // Errors: ErrDamaged, ErrTooLarge, and those of the chunks and of w.
 func Export(ctx context.Context, w io.Writer, c Content, withGit bool) (omissions int, err error) {

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	viewdiff "github.com/datalayer/node-mounts/internal/store/diff"
 	"github.com/datalayer/node-mounts/internal/store/layer"
 )
 
@@ -93,6 +94,19 @@ func applyExport(t *testing.T, v *view, withGit bool) (unpacked, applied string,
 	return unpacked, applied, omissions
 }
 
+// applyPatch returns a copy of the base with the patch of all changes.
+func applyPatch(t *testing.T, v *view) (applied string) {
+	t.Helper()
+	saved := openView(t, v.withBase())
+	var patch bytes.Buffer
+	_, err := viewdiff.Patch(t.Context(), &patch, saved.Base(), saved, viewdiff.Everything)
+	check(t, err)
+	applied = t.TempDir()
+	run(t, applied, nil, "cp", "-a", v.stack.Base.Path()+"/.", ".")
+	run(t, applied, patch.Bytes(), "git", "apply", "--allow-empty")
+	return applied
+}
+
 func gitRunsTheSandboxsCode(t *testing.T, dir string) bool {
 	t.Helper()
 	ran := t.TempDir() + "/ran"
@@ -142,6 +156,9 @@ func TestGitRunsNoCodeOfTheSandboxInAnExportOrInItsBase(t *testing.T) {
 			}
 			if omissions == 0 {
 				t.Error("no omission is reported")
+			}
+			if gitRunsTheSandboxsCode(t, applyPatch(t, v)) {
+				t.Error("Git ran the sandbox's code in the patched base")
 			}
 		})
 	}

@@ -82,7 +82,8 @@ func (d difference) addDir(ctx context.Context, key string, before, after *Node)
 // inDifference makes e an entry that replaces before, and that is readable if both nodes are.
 func inDifference(e *entry, before, after *Node) *entry {
 	e.uid = differenceUID
-	e.covers, e.same = coverageOf(before), false
+	e.covers = coverageOf(before)
+	e.same = false
 	wasReadable := before == nil || before.isReadable
 	switch {
 	case !wasReadable || !after.isReadable:

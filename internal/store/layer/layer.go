@@ -1,8 +1,9 @@
 // Package layer saves the upper directory of an overlay as a tree of chunks, restores it, and reads the changes from
 // trees. format.go describes their bytes, and docs/adr/0037 gives the reasons for this design.
 //
-// Everything here is a stream of entries in one order, so memory does not grow with their number. [Save] and
-// [Restore] run as root on Linux. The other functions need only the chunks, and work on every system.
+// Whole trees are streams of entries in one order, so memory does not grow with their number. A [View] reads single
+// paths instead. [Save] and [Restore] run as root on Linux. The other functions need only the chunks, and work on every
+// system.
 //
 // A tenant controls the files, and a store may be hostile. The package therefore opens everything relative to a descriptor, and
 // follows no symlinks. It never accesses the overlay mount itself: while the upper filesystem is frozen, blocked
@@ -184,7 +185,7 @@ type memory int
 
 const (
 	mergeMemory memory = 64 << 20
-	// exportMemory is also for a diff. Several of both run at once.
+	// exportMemory is also for the two views of a comparison. Several of both run at once.
 	exportMemory memory = 24 << 20
 	// extractMemory is for visitAll, which does not run in a cluster.
 	extractMemory memory = 512 << 20

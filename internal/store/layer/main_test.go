@@ -211,7 +211,7 @@ func (v *view) fork(snapshot layer.Tree) *view {
 
 func diff(t testing.TB, content layer.Content) (changes []layer.Change) {
 	t.Helper()
-	check(t, layer.Diff(t.Context(), content, func(c layer.Change) error {
+	check(t, layer.ExportedChanges(t.Context(), content, func(c layer.Change) error {
 		changes = append(changes, c)
 		return nil
 	}))

@@ -79,7 +79,7 @@ func walk(ctx context.Context, trees ...layer.Tree) (seen map[pack.Digest]bool, 
 func readEntries(ctx context.Context, tree layer.Tree) map[string]error {
 	_, copyErr := layer.Merge(ctx, &packtest.Memory{}, layer.Tree{}, tree, nil)
 	_, mergeErr := layer.Merge(ctx, &packtest.Memory{}, tree, treeOf().tree(), nil)
-	diffErr := layer.Diff(ctx, layer.Content{Changes: tree}, func(layer.Change) error { return nil })
+	diffErr := layer.ExportedChanges(ctx, layer.Content{Changes: tree}, func(layer.Change) error { return nil })
 	return map[string]error{"copy": copyErr, "merge": mergeErr, "diff": diffErr}
 }
 
@@ -200,7 +200,7 @@ func TestTheDeepestTreeOfTheLargestNodesIsReadInLittleMemory(t *testing.T) {
 	}
 	tree, growth := watchHeap(raw.with(headerWith(1<<20, 0, 1<<30), listedDir("", list)).tree(), 499)
 	changes := 0
-	check(t, layer.Diff(t.Context(), layer.Content{Changes: tree}, func(layer.Change) error { changes++; return nil }))
+	check(t, layer.ExportedChanges(t.Context(), layer.Content{Changes: tree}, func(layer.Change) error { changes++; return nil }))
 	seen, err := walk(t.Context(), tree)
 	check(t, err)
 	if changes != 2000+2001*15 || len(seen) != len(raw) || growth() > 16<<20 {
@@ -298,7 +298,7 @@ func TestCancellationAndErrorsOfTheReceiverEndTheWalks(t *testing.T) {
 		_, mergeErr := layer.Merge(ctx, sink, tree, tree, nil)
 		_, exportErr := layer.Export(ctx, broken, content, false)
 		_, restoreErr := layer.Restore(ctx, tree, openRoot(t, t.TempDir()), layer.RestoreOptions{Reserve: func(int64) error { return io.ErrClosedPipe }})
-		for i, err := range []error{saveErr, mergeErr, exportErr, restoreErr, layer.ExportFile(ctx, broken, content, "file"), layer.Diff(ctx, content, report)} {
+		for i, err := range []error{saveErr, mergeErr, exportErr, restoreErr, layer.ExportFile(ctx, broken, content, "file"), layer.ExportedChanges(ctx, content, report)} {
 			if !errors.Is(err, want) {
 				t.Errorf("call %d returned %v, want %v", i, err, want)
 			}

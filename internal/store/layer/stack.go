@@ -17,7 +17,7 @@ type Stack struct {
 	// Snapshot was created by [Restore]. It is nil if the mount is not a fork.
 	Snapshot *beneath.Dir
 	// Base is an empty directory for the kind empty. It must be nil if it or the snapshot is not available. A
-	// save is complete all the same, but [Diff] then reports some of its additions as replacements.
+	// save is complete all the same, but [Export] then reports some of its additions as replacements.
 	Base *beneath.Dir
 	// Oversize is by how many bytes the filesystem of Upper exceeds the size of its copy. A save takes that much less of
 	// the node's disk.

@@ -45,6 +45,29 @@ func VisitAll(ctx context.Context, c Content) (entries map[string]Visited, damag
 	return entries, damagedPaths, err
 }
 
+// ExportedChanges reports the changes of which Export makes the members and the list of a tar.
+func ExportedChanges(ctx context.Context, c Content, report func(Change) error) error {
+	w, err := newWalker(ctx, c)
+	if err != nil {
+		return err
+	}
+	if err := w.survey(func(*entry, place) error { return nil }); err != nil {
+		return err
+	}
+	err = w.walk(func(e *entry, p place) error {
+		for _, c := range w.changes(e, p) {
+			if err := report(c); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil || !w.hasLongPaths {
+		return err
+	}
+	return report(longPathsOmission())
+}
+
 func mustSucceed(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {

@@ -46,34 +46,41 @@ func Compare(ctx context.Context, from, to *View) (_ *Comparison, err error) {
 // The writer derives the number from the content, but it has only 32 bits, and a tenant can make two collide. The first
 // names of such files are in directories that differ, so this reads no others.
 func linksDiffer(ctx context.Context, from, to *treeReader) (bool, error) {
-	const maxLinks = 100_000
-	files := map[uint64]pack.Digest{}
+	files := linkedFiles{}
 	a := from.scan(ctx, "")
 	b := to.scan(ctx, "")
 	for a.peek() != nil || b.peek() != nil {
 		x, y := popPair(a, b)
-		for _, e := range []*entry{x, y} {
-			if e != nil && e.is(typeLost) {
-				return true, nil
-			}
-			if e == nil || e.link == 0 || e.repeated {
-				continue
-			}
-			file := pack.Sum(appendBody(appendNumbers(nil, uint64(e.mode)), e))
-			known, isKnown := files[e.link]
-			isCollision := isKnown && known != file
-			if isCollision || len(files) >= maxLinks {
-				return true, nil
-			}
-			files[e.link] = file
+		if !files.add(x) || !files.add(y) {
+			return true, nil
 		}
-		areDirs := x != nil && y != nil && x.isDir() && y.isDir()
-		if areDirs && x.stored == y.stored {
+		if x == nil || y == nil {
+			continue
+		}
+		if x.isDir() && y.isDir() && x.stored == y.stored {
 			a.skip(x.key)
 			b.skip(y.key)
 		}
 	}
 	return false, errors.Join(a.err, b.err)
+}
+
+// linkedFiles has a digest of the mode and the content for each link number.
+type linkedFiles map[uint64]pack.Digest
+
+// add notes the first name of a file with several, and ignores nil and any other entry. It returns false if a number
+// is ambiguous, or if damage or their count makes it impossible to know.
+func (f linkedFiles) add(e *entry) (isUnambiguous bool) {
+	const maxLinks = 100_000
+	if e == nil || e.link == 0 || e.repeated {
+		return e == nil || !e.is(typeLost)
+	}
+	file := pack.Sum(appendBody(appendNumbers(nil, uint64(e.mode)), e))
+	if known, isKnown := f[e.link]; isKnown {
+		return known == file
+	}
+	f[e.link] = file
+	return len(f) <= maxLinks
 }
 
 // popPair consumes the lowest key of two streams. The result is nil for one that does not have it.
@@ -96,7 +103,8 @@ func (c *Comparison) Identical(before, after *Node) bool {
 	for level := range levels {
 		a, b := before.parts[level], after.parts[level]
 		isDamaged := a.damage != nil || b.damage != nil
-		isOtherDir := level != changesLevel && a.exists && b.exists && a.key != b.key
+		areInBaseLayer := level != changesLevel && a.exists && b.exists
+		isOtherDir := areInBaseLayer && a.key != b.key
 		if isDamaged || isOtherDir || a.list != b.list {
 			return false
 		}

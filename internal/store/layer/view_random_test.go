@@ -63,7 +63,12 @@ func run(t *testing.T, dir string, input []byte, args ...string) {
 
 //soak:also saves
 func TestRandomCheckpointsAreReadComparedAndPatchedLikeTheirShadows(t *testing.T) {
-	for seed := range soak.Size(uint64(4), 200) {
+	// The seeds 1, 2 and 8 move directories of an image in ways that are hard to follow.
+	seeds := []uint64{1, 2, 8}
+	for seed := range soak.Size(uint64(0), 100) {
+		seeds = append(seeds, 10+seed)
+	}
+	for _, seed := range seeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			m := mutator.Mutator{Rand: rand.New(rand.NewPCG(seed, 1)), Root: t.TempDir()}
 			for range 40 + seed%4*50 {

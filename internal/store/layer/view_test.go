@@ -23,7 +23,7 @@ import (
 // withBase returns the last committed save with all its base layers.
 func (v *view) withBase() layer.Content {
 	c := v.content()
-	base, _ := saveDirectory(v.t.(*testing.T), v.chunks, v.stack.Base.Path())
+	base, _ := saveDirectory(v.t, v.chunks, v.stack.Base.Path())
 	c.Base = &base
 	return c
 }

@@ -8,14 +8,14 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Change is one difference from the lower layers. To apply a list of them, first take every From out of the tree,
-// the longest first, and then follow the list.
+// Change is one difference between two states of a mount. To apply a list of them, first take every From out of the
+// tree, the longest first, and then follow the list.
 type Change struct {
 	Type ChangeType
 	// Path is relative to the mount. That of a directory ends with a slash, and that of the root is "./". The tenant
 	// chooses it, and it need not be UTF-8.
 	Path string
-	// From is the path of a renamed directory in the lower layers.
+	// From is the path of a renamed directory in the earlier state.
 	From string
 	// Reason is set for an omission.
 	Reason Reason
@@ -45,7 +45,7 @@ const (
 	Added ChangeType = "A"
 	// Modified is for the type, permissions, content or link target. Times and owners do not count.
 	Modified ChangeType = "M"
-	// Deleted is one change for a whole directory. One that was created again is deleted and then added.
+	// Deleted is one change for a whole directory. One that was created again may be deleted and then added.
 	Deleted ChangeType = "D"
 	// Renamed is for a directory, which keeps its entries. A renamed file is deleted and added.
 	Renamed ChangeType = "R"
@@ -53,39 +53,12 @@ const (
 	Omission ChangeType = "!"
 )
 
-// Diff reports how the changes and their base snapshot differ from the base, depth-first and sorted by name. It reads
-// no file data, and verifies all else before it reports anything. What the owner of the changes could not read in the
-// mount is an Omission with the path of its directory.
-//
-// Errors: ErrDamaged, ErrTooLarge, and those of the chunks and of report.
-func Diff(ctx context.Context, c Content, report func(Change) error) error {
-	w, err := newWalker(ctx, c)
-	if err != nil {
-		return err
-	}
-	if err := w.survey(func(*entry, place) error { return nil }); err != nil {
-		return err
-	}
-	err = w.walk(func(e *entry, p place) error {
-		for _, c := range w.changes(e, p) {
-			if err := report(c); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	if err != nil || !w.hasLongPaths {
-		return err
-	}
-	return report(longPathsOmission())
-}
-
 // longPathsOmission stands for the files of a snapshot that a rename has moved beyond the limit on paths. It does not
 // name them, because the owner may not be able to read their directories.
 func longPathsOmission() Change { return Change{Type: Omission, Path: "./", Reason: PathTooLong} }
 
-// walker visits the entries of a layer, and tracks where each is in the mount and whether the owner can read it. Diff
-// and Export walk twice: survey collects what changes needs to know about later entries.
+// walker visits the entries of a layer, and tracks where each is in the mount and whether the owner can read it.
+// Export walks twice: survey collects what changes needs to know about later entries.
 type walker struct {
 	entries func(sink) error // can be called repeatedly
 	owner   grant.Owner
