@@ -1,6 +1,7 @@
 package bindings
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
@@ -36,12 +37,16 @@ func (s *shared) admitOrKeep(pod *corev1.Pod, spec mountSpec, discards grant.Dis
 // of spec, or "". One that the Pod only waits for does not count.
 func (s *shared) mountedWorkspace(pod *corev1.Pod, spec mountSpec) string {
 	status, _ := s.agentStatus(pod)
+	// The reports stay while the agent has withdrawn the status, as during a rewind.
+	reports := slices.Collect(maps.Values(grant.DecodeWorkspaceReports(pod.Annotations[s.Names.WorkspaceReports])))
 	for _, m := range s.managedMounts(pod) {
 		isOfSpec := m.UID == spec.object.Origin() && m.Target == spec.Target && m.User == spec.object.Spec.UserID()
 		isMounted := slices.ContainsFunc(status.Copies, func(c grant.Copy) bool {
 			return c.Mounted && c.Target == m.Target && c.Workspace == m.Workspace
 		})
-		if isOfSpec && isMounted {
+		isOpen := slices.ContainsFunc(reports, func(r grant.WorkspaceReport) bool { return r.Workspace == m.Workspace })
+		hasWorkspace := isMounted || isOpen
+		if isOfSpec && hasWorkspace {
 			name, _, _ := strings.Cut(m.Workspace, "@")
 			return name
 		}

@@ -125,7 +125,7 @@ func (r *statusReconciler) evaluatePod(o *v1alpha1.MountBinding, pod *corev1.Pod
 		case !containsMount(granted, m.Mount): // the target may still hold a different mount
 			states[m.Target] = inProgress(m.Target, "not mounted yet")
 		case !upToDate:
-			states[m.Target] = inProgress(m.Target, waitingForAgent)
+			states[m.Target] = inProgress(m.Target, r.describeWait(pod, m))
 		default:
 			states[m.Target] = checkSize(reportedState(m.Target, status, discards), m.spec.requestedSize())
 		}
@@ -166,6 +166,18 @@ func (r *statusReconciler) evaluatePod(o *v1alpha1.MountBinding, pod *corev1.Pod
 	}
 	result.unmountedCopies = unmountedCopies(o, status)
 	return result
+}
+
+// describeWait says why a Pod has no status for a mount that it is granted.
+func (r *statusReconciler) describeWait(pod *corev1.Pod, m desiredMount) string {
+	if m.spec.Workspace == nil {
+		return waitingForAgent
+	}
+	w := r.cachedWorkspace(pod.Namespace, m.spec.Workspace.Name)
+	if w != nil && w.HasRewindRequest() && w.Status.PodName == pod.Name {
+		return waitingForAgent + " to rewind the workspace"
+	}
+	return waitingForAgent
 }
 
 func inProgress(target, message string) v1alpha1.MountStatus {

@@ -130,9 +130,18 @@ func TestAMountedWorkspaceStaysUntilItsReplacementCanBeGranted(t *testing.T) {
 	next.Spec.User = "ada"
 	expectWorkspace(next)
 
+	// A rewind withdraws the status for a moment.
+	next.Spec.Rewind.Request, next.Status.PodName = 1, pod.Name
+	f.update(pod, func() {
+		pod.Annotations[names.Ready] = ""
+		pod.Annotations[names.WorkspaceReports] = *grant.WorkspaceReports{"a": {Workspace: next.Ref()}}.Encode()
+	})
+	f.expectReady(o, metav1.ConditionFalse, v1alpha1.ReasonInProgress, "to rewind the workspace")
+	rename("typo")
+	expectWorkspace(next)
+
 	// The policy still applies to the workspace that stays.
 	reportMounted(next)
-	rename("typo")
 	expectWorkspace(next)
 	f.allow(v1alpha1.Rule{Empty: &v1alpha1.EmptySource{}, CopyOnWrite: &v1alpha1.CopyOnWriteRule{MaxSize: new(resource.MustParse("16Mi"))}})
 	f.expectRefused(pod, o, v1alpha1.ReasonWorkspaceNotFound, "typo does not exist")
