@@ -90,10 +90,7 @@ func (r *workspaceReconciler) advanceRequests(ctx context.Context, w *v1alpha1.W
 		}
 	}
 	r.abortOverdueRewind(w, *seen, &next)
-	var commitErr error
-	if next.Rewind.Result != seen.head.Rewind.Result || next.Drop.Result != seen.head.Drop.Result {
-		commitErr = r.commitOnTop(ctx, w, seen, next)
-	}
+	commitErr := r.commitDecisions(ctx, w, seen, next)
 	if !awaitsRemount(w, *seen) {
 		setRewindResult(&w.Status, seen.head.Rewind)
 	}
@@ -203,9 +200,20 @@ func describeLostWriter(w *v1alpha1.Workspace) string {
 	return describeWriter(w) + " is lost with its unsaved changes: mount the workspace in another Pod first"
 }
 
-// commitOnTop makes next, a changed copy of seen.head, the head. It does not retry after records.ErrConflict, because
-// the change depends on the writer, and that may be another one now.
-func (r *workspaceReconciler) commitOnTop(ctx context.Context, w *v1alpha1.Workspace, seen *observation, next records.Record) error {
+// commitDecisions makes next, a copy of seen.head, the head if its requests differ. It does not retry after
+// records.ErrConflict, because the decisions depend on the writer, and that may be another one now.
+func (r *workspaceReconciler) commitDecisions(ctx context.Context, w *v1alpha1.Workspace, seen *observation, next records.Record) error {
+	rewindHasChanged := next.Rewind.Result != seen.head.Rewind.Result
+	dropHasChanged := next.Drop.Result != seen.head.Drop.Result
+	if !rewindHasChanged && !dropHasChanged {
+		return nil
+	}
+	if rewindHasChanged {
+		next.Rewind.DecidedIn = next.Number + 1
+	}
+	if dropHasChanged {
+		next.Drop.DecidedIn = next.Number + 1
+	}
 	if err := checkIsOwn(w, next); err != nil {
 		return err
 	}
@@ -229,16 +237,17 @@ func checkIsOwn(w *v1alpha1.Workspace, head records.Record) error {
 	return nil
 }
 
-// handOver tells the holder of the lock about the requests in the head.
+// handOver passes the requests in the head to the holder of the lock.
 func (r *workspaceReconciler) handOver(ctx context.Context, w *v1alpha1.Workspace, seen observation) error {
 	head := seen.head
 	switch {
 	case head.IsOpen():
-		// An agent also learns at once that a rewind was aborted, because its Pod may be without the mount.
-		hasMissedEnd := seen.pod.hasReport && seen.pod.report.Rewind < head.Rewind.Request
-		concernsAgent := hasPendingRequest(head) || hasMissedEnd
-		if concernsAgent && seen.pod.isGranted && seen.pod.report.Record < head.Number {
-			return r.announceRecord(ctx, w, seen.pod.object, head.Number)
+		// An aborted rewind is announced too, because the Pod may be without its mount. The agent's own commits never are,
+		// because each announcement interrupts a drop.
+		hasMissedDecision := seen.pod.hasReport && seen.pod.report.Record < lastDecision(head)
+		concernsAgent := hasPendingRequest(head) || hasMissedDecision
+		if concernsAgent && seen.pod.isGranted {
+			return r.announceRecord(ctx, w, seen.pod.object, lastDecision(head))
 		}
 	case head.Rewind.Pending: // first, because the drop may take its target
 		r.requestRewind(requestFor(w))
@@ -249,6 +258,9 @@ func (r *workspaceReconciler) handOver(ctx context.Context, w *v1alpha1.Workspac
 }
 
 func hasPendingRequest(head records.Record) bool { return head.Rewind.Pending || head.Drop.Pending }
+
+// lastDecision returns the number of the last record in which the controller has started or ended a request.
+func lastDecision(head records.Record) int64 { return max(head.Rewind.DecidedIn, head.Drop.DecidedIn) }
 
 // announceRecord has the writer's node agent read the store.
 func (r *workspaceReconciler) announceRecord(ctx context.Context, w *v1alpha1.Workspace, pod *corev1.Pod, number int64) error {

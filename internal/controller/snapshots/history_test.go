@@ -300,13 +300,18 @@ func dropRemovesData(f *workspaces) {
 	w, _, _ = f.withHistory()
 	f.drop(w, 0)
 	f.sync(w)
+	requested := f.head(w).Number
 	f.beforeCommit(func() { f.open(w, "b") })
 	_, err := f.work(w)
 	f.must(err)
 	if f.sync(w); !f.head(w).Drop.Pending || w.Status.DropHistory.Request != 0 {
 		f.Errorf("the drop is %+v", f.head(w).Drop)
 	}
-	f.expectAnnounced(w, "b")
+	f.expectAnnounced(w, "b", requested)
+
+	// Another announcement would interrupt the drop, so the node's own commits cause none.
+	f.save(f.store.seriesOf(w), "file", 1)
+	f.expectAnnounced(w, "b", requested)
 }
 
 func requestsAreRefused(f *workspaces) {
@@ -381,13 +386,13 @@ func damageRefusesRequests(f *workspaces) {
 	f.expectHistory(w, older, newer)
 }
 
-// expectAnnounced checks that the writer's agent was told to read the head.
-func (f *workspaces) expectAnnounced(w *v1alpha1.Workspace, writer string) {
+// expectAnnounced checks which record the writer's Pod names to its agent.
+func (f *workspaces) expectAnnounced(w *v1alpha1.Workspace, writer string, record int64) {
 	f.Helper()
 	f.sync(w)
 	f.reload(f.pod)
-	if got := f.reconciler().saveRequestsOf(f.pod)[writer]; got.Record != f.head(w).Number {
-		f.Fatalf("the Pod has %+v, but the head is %d", got, f.head(w).Number)
+	if got := f.reconciler().saveRequestsOf(f.pod)[writer]; got.Record != record {
+		f.Fatalf("the Pod has %+v, want the record %d", got, record)
 	}
 }
 
@@ -412,7 +417,7 @@ func writerRewinds(f *workspaces) {
 	save := f.requestSave(w)
 	f.rewind(w, older)
 	f.expectPending(w)
-	f.expectAnnounced(w, "a")
+	f.expectAnnounced(w, "a", f.head(w).Number)
 	f.expectRequested("a", save)
 	_, err := writer.Update(f.Context(), func(r *records.Record) error { return r.FailRewind(1, v1alpha1.ReasonWorkspaceBusy, "a shell") })
 	f.must(err)
@@ -444,7 +449,7 @@ func rewindIsAborted(f *workspaces) {
 	start()
 	f.edit(w, cancel)
 	f.expectRewind(w, canceled, "withdrawn")
-	f.expectAnnounced(w, "a")
+	f.expectAnnounced(w, "a", f.head(w).Number)
 
 	f.rewind(w, older)
 	f.edit(w, cancel)

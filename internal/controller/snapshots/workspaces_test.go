@@ -410,6 +410,7 @@ func nodeIsLost(f *workspaces) {
 	if s := w.Status; s.Takeover != "b" || len(s.Recovered) != 3 || len(s.Conditions) != 2 || slices.Contains(recovered, "a") {
 		f.Errorf("after the discard, the status is %+v", s)
 	}
+	f.expectAudited(1, "action=discard", "workspace="+w.Ref(), "copy=a", "user="+f.user.User)
 }
 
 func deletionWithoutNode(f *workspaces) {

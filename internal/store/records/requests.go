@@ -38,6 +38,8 @@ type Result struct {
 	Pending bool  `json:"pending,omitempty"`
 	// RequestedAt is when the snapshot controller has made it pending, which aborts a request that takes too long.
 	RequestedAt time.Time `json:"requested_at,omitzero"`
+	// DecidedIn is the number of the record in which that controller has started or ended it, or 0.
+	DecidedIn int64 `json:"decided_in,omitempty"`
 	// Reason and Message say why it has failed. They are empty while it is pending, and after a success.
 	Reason  string `json:"reason,omitempty"`
 	Message string `json:"message,omitempty"`
