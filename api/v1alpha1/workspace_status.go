@@ -160,7 +160,7 @@ type WorkspaceStatus struct {
 	// +optional
 	SaveRequestError Text `json:"saveRequestError,omitempty"`
 	// saveRequestCheckpoint is the checkpoint that has the state at saveRequest. It is unset if that save has failed, or
-	// if no Pod has ever had the workspace.
+	// if the workspace has no checkpoint and needs a mount for its first one, because the store lacks its base.
 	//
 	// +optional
 	SaveRequestCheckpoint Checkpoint `json:"saveRequestCheckpoint,omitzero"`

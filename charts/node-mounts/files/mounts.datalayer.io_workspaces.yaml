@@ -1109,7 +1109,7 @@ spec:
               saveRequestCheckpoint:
                 description: |-
                   saveRequestCheckpoint is the checkpoint that has the state at saveRequest. It is unset if that save has failed, or
-                  if no Pod has ever had the workspace.
+                  if the workspace has no checkpoint and needs a mount for its first one, because the store lacks its base.
                 properties:
                   addedBytes:
                     description: addedBytes is what its save has added to the store.
