@@ -93,14 +93,20 @@ func readAll(t *testing.T, tree layer.Tree) map[string]error {
 func readLeniently(t *testing.T, tree layer.Tree) map[string]error {
 	_, walkErr := walk(t.Context(), tree)
 	_, _, visitErr := layer.VisitAll(t.Context(), layer.Content{Changes: tree, Snapshot: &tree, Base: &tree})
-	valid := validTree().tree()
 	return map[string]error{
 		"walk": walkErr, "visit": visitErr,
-		"views on itself":   readViews(t, layer.Content{Changes: tree, Snapshot: &tree, Base: &tree}, valid),
-		"views of it alone": readViews(t, layer.Content{Changes: tree}, tree),
-		"views of it":       readViews(t, layer.Content{Changes: valid, Base: &tree}, tree),
-		"damaged paths":     layer.DamagedPaths(t.Context(), tree, func(pack.Digest) bool { return false }, func(string) {}),
-		"export a file":     layer.ExportFile(t.Context(), io.Discard, layer.Content{Changes: tree, Snapshot: &tree}, "d/f"),
+		"damaged paths": layer.DamagedPaths(t.Context(), tree, func(pack.Digest) bool { return false }, func(string) {}),
+		"export a file": layer.ExportFile(t.Context(), io.Discard, layer.Content{Changes: tree, Snapshot: &tree}, "d/f"),
+	}
+}
+
+// readAsViews calls the readers of views, with the tree in each layer.
+func readAsViews(t *testing.T, tree layer.Tree) map[string]error {
+	valid := validTree().tree()
+	return map[string]error{
+		"all layers": readViews(t, layer.Content{Changes: tree, Snapshot: &tree, Base: &tree}, valid),
+		"changes":    readViews(t, layer.Content{Changes: tree}, tree),
+		"base":       readViews(t, layer.Content{Changes: valid, Base: &tree}, tree),
 	}
 }
 
@@ -133,15 +139,18 @@ func TestHostileTreesAreDamagedAndTouchNothingOutside(t *testing.T) {
 			wantDamaged(t, name, readAll(t, raw.tree()))
 			wantOnlyRefusals(t, map[string]error{"restore what is intact": restoreBeside(t, raw.tree(), func(string) {})})
 			wantOnlyRefusals(t, readLeniently(t, raw.tree()))
+			wantOnlyRefusals(t, readAsViews(t, raw.tree()))
 		}
 	}
 	for name, raw := range hostileContent() {
 		wantDamaged(t, name, readAll(t, raw.tree()))
 		wantOnlyRefusals(t, readLeniently(t, raw.tree()))
+		wantOnlyRefusals(t, readAsViews(t, raw.tree()))
 	}
 	for name, raw := range hostileForTheKernel() {
 		wantDamaged(t, name, map[string]error{"restore": restoreBeside(t, raw.tree(), nil)})
 		wantOnlyRefusals(t, readLeniently(t, raw.tree()))
+		wantOnlyRefusals(t, readAsViews(t, raw.tree()))
 	}
 }
 
@@ -311,7 +320,12 @@ func FuzzTree(f *testing.F) {
 		_, exportErr := layer.Export(t.Context(), io.Discard, layer.Content{Changes: tree}, false)
 		wantOnlyRefusals(t, map[string]error{"export": exportErr})
 		wantOnlyRefusals(t, readEntries(t.Context(), tree))
-		wantOnlyRefusals(t, readLeniently(t, tree))
+		lenient := readLeniently(t, tree)
+		wantOnlyRefusals(t, lenient)
+		// Views stop only at a multiple of the totals, which the fuzzer would take for a hang. Another test has such trees.
+		if isWithinTotals := lenient["visit"] == nil; isWithinTotals {
+			wantOnlyRefusals(t, readAsViews(t, tree))
+		}
 	})
 }
 
