@@ -113,7 +113,8 @@ func compareWithClone(t *testing.T, r *rand.Rand, steps int) {
 			t.Fatalf("after\n%s\nthe copy has\n%sand the clone\n%s", strings.Join(history, "\n"), got, want)
 		}
 	}
-	const final = "git fsck --no-dangling; git add -A; git ls-files --stage; git tag"
+	// `git repack -ad` deletes a dropped stash although the commit graph lists it, also in the clone.
+	const final = "git -c core.commitGraph=false fsck --no-dangling; git add -A; git ls-files --stage; git tag"
 	copied.expect(final, cloned.run(final))
 }
 
