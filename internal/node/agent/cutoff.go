@@ -12,7 +12,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
-	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/telemetry/audit"
 )
@@ -67,8 +66,7 @@ func (r *reconciler) cutOffRevoked(ctx context.Context, retention delivery.Reten
 			continue
 		}
 		failingSince = cmp.Or(r.state.held.cutOffFailingSince, r.cfg.Clock.Now())
-		endsByItself := errors.Is(err, overlay.ErrBeingRead) || errors.Is(err, overlay.ErrBeingWritten)
-		if endsByItself && r.cfg.Clock.Since(failingSince) < maxCutOffWait {
+		if delivery.IsCutOffDelayed(err) && r.cfg.Clock.Since(failingSince) < maxCutOffWait {
 			r.awaitsCutOff = true
 		} else {
 			r.emitWarning(ReasonHeld, fmt.Sprintf("%s was revoked, but %v", c.Target, err))
@@ -106,7 +104,7 @@ func (r *reconciler) cutOff(ctx context.Context, copyID string) error {
 	defer cancel()
 	if err := r.cfg.Mounters.CutOff(ctx, r.state.ref.UID, copyID); err != nil {
 		r.log.Warn("cutting off a copy", "copy", copyID, "error", err)
-		err = fmt.Errorf("gVisor still uses it, and it cannot be cut off: %w", explainCutOff(err))
+		err = fmt.Errorf("gVisor still uses it, and it cannot be cut off: %w", delivery.ExplainCutOff(err))
 		for _, h := range mounts {
 			h.Reason = err.Error()
 		}
@@ -119,14 +117,4 @@ func (r *reconciler) cutOff(ctx context.Context, copyID string) error {
 	}
 	r.tryWriteJournal()
 	return nil
-}
-
-// explainCutOff keeps the node's paths out of the Pod's status.
-func explainCutOff(err error) error {
-	for _, known := range []error{overlay.ErrBeingRead, overlay.ErrBeingWritten, overlay.ErrCannotFence} {
-		if errors.Is(err, known) {
-			return known
-		}
-	}
-	return errors.New("see the log of the node agent")
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/contract/secret"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
-	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -46,7 +45,7 @@ func (r *reconciler) recordFailure(m *mountState, res jobResult, err error) {
 		f.count, f.since = last.count+1, last.since
 	}
 	f.code, f.message = delivery.Explain(err)
-	f.copyIsWritable = errors.Is(err, overlay.ErrBusy)
+	f.copyIsWritable = delivery.IsCopyWritable(err)
 	f.retryAt = now.Add(delivery.Backoff(err, f.count))
 	if f.code == grant.CodeSecretRefused && f.identity.Secret != "" {
 		f.refusedSecret = res.secret
