@@ -345,9 +345,9 @@ subjects:
 # -        request.kind.kind != "Workspace" || (request.operation == "DELETE" ? dyn(oldObject).?status.?abandoned.orValue(false) :
 # -        ["ownerReferences", "finalizers"].all(f, variables.new[?f] == variables.old[?f]) &&
 # -        variables.new.?annotations[?"mounts.datalayer.io/purge"] == variables.old.?annotations[?"mounts.datalayer.io/purge"] &&
-# -        ["takeover", "discard", "saveRequest"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
+# -        ["takeover", "discard", "saveRequest", "saveNote", "rewind", "dropHistory"].all(f, dyn(object).spec[?f] == (request.operation == "CREATE" ? dyn({}) : dyn(oldObject).spec)[?f]))
 # -      reason: Forbidden
-# -      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard nor saveRequest of one: this request needs another account"
+# -      message: "the controller of node-mounts may delete only an abandoned Workspace, and may change neither the owners, finalizers, purge annotation, takeover, discard, saveRequest, saveNote, rewind nor dropHistory of one: this request needs another account"
 #      # A type, a label or an annotation instructs other controllers to fill or copy a Secret. Those that a tenant has
 #      # added must block neither a refresh nor a deletion. It also deletes the unused Secrets of authors' bridges.
 #      - expression: >-
