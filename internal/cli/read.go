@@ -131,7 +131,7 @@ func (o *readOptions) readStored(cmd *cobra.Command, action readAction) error {
 	})
 }
 
-// baseUse says whether an action reads the files of a Git base.
+// baseUse is whether an action reads the files of a Git base.
 type baseUse int
 
 const (

@@ -283,7 +283,7 @@ func (f *fixture) raw(t *testing.T, e client.Export, format export.Format, optio
 }
 
 func (f *fixture) snapshotHasNoHistory(t *testing.T) {
-	// No real snapshot has a second checkpoint, so only the server stands between the client and this one.
+	// No real snapshot has a second checkpoint, but the server must not rely on that.
 	e, series := f.snapshot(t, "ada", map[string]string{"kept": ""})
 	head, err := series.Head(t.Context())
 	must(t, err)
@@ -318,8 +318,8 @@ func (f *fixture) newPolicy(t *testing.T, rule v1alpha1.Rule) string {
 	return p.Name
 }
 
-// wantReaders checks every format for one access. reason is "" if it may read.
-func (f *fixture) wantReaders(t *testing.T, who string, e client.Export, access v1alpha1.Access, reason string) {
+// wantEveryFormat checks every format for one access. reason is "" if it may read.
+func (f *fixture) wantEveryFormat(t *testing.T, who string, e client.Export, access v1alpha1.Access, reason string) {
 	t.Helper()
 	e.Spec.Access = access
 	for _, format := range formats() {
@@ -336,20 +336,20 @@ func (f *fixture) readersAreMounters(t *testing.T) {
 	e, series, _ := f.gitWorkspace(t, threeTurns())
 	sharing := f.newPolicy(t, gitRule(repository, v1alpha1.CopyOnWriteRule{WorkspaceNames: []string{e.Spec.WorkspaceName}}))
 	otherURL := f.newPolicy(t, gitRule("https://example.org/other", v1alpha1.CopyOnWriteRule{}))
-	f.wantReaders(t, "its user", e, v1alpha1.Access{User: "ada"}, "")
-	f.wantReaders(t, "a service for another user", e, v1alpha1.Access{User: "bob"}, denied)
-	f.wantReaders(t, "a service without a user", e, v1alpha1.Access{}, denied)
-	f.wantReaders(t, "an author with its user's name", e, v1alpha1.Access{Author: &v1alpha1.Author{Name: "ada", Groups: []string{"system:masters"}}}, denied)
-	f.wantReaders(t, "a user with whom it is shared", e, v1alpha1.Access{User: "bob", Policy: sharing}, "")
-	f.wantReaders(t, "its user, under a policy without its URL", e, v1alpha1.Access{User: "ada", Policy: otherURL}, denied)
+	f.wantEveryFormat(t, "its user", e, v1alpha1.Access{User: "ada"}, "")
+	f.wantEveryFormat(t, "a service for another user", e, v1alpha1.Access{User: "bob"}, denied)
+	f.wantEveryFormat(t, "a service without a user", e, v1alpha1.Access{}, denied)
+	f.wantEveryFormat(t, "an author with its user's name", e, v1alpha1.Access{Author: &v1alpha1.Author{Name: "ada", Groups: []string{"system:masters"}}}, denied)
+	f.wantEveryFormat(t, "a user with whom it is shared", e, v1alpha1.Access{User: "bob", Policy: sharing}, "")
+	f.wantEveryFormat(t, "its user, under a policy without its URL", e, v1alpha1.Access{User: "ada", Policy: otherURL}, denied)
 	f.wantAudit(t, "action=refuse", "workspace="+e.Spec.WorkspaceName, "user=bob", "content=file path=README", "checkpoint=0", "POLICY_DENIED")
 
 	f.setStatus(t, e, func(s *v1alpha1.WorkspaceStatus) {
 		s.Snapshot = v1alpha1.BaseSnapshot{Ref: "bobs@id-bobs@" + pack.Sum(nil).String(), Shared: true}
 	})
 	withSnapshot := f.newPolicy(t, gitRule(repository, v1alpha1.CopyOnWriteRule{SnapshotNames: []string{"bobs"}}))
-	f.wantReaders(t, "its user, while its base snapshot is shared", e, v1alpha1.Access{User: "ada", Policy: withSnapshot}, "")
-	f.wantReaders(t, "its user, once its base snapshot is not shared", e, v1alpha1.Access{User: "ada"}, denied)
+	f.wantEveryFormat(t, "its user, while its base snapshot is shared", e, v1alpha1.Access{User: "ada", Policy: withSnapshot}, "")
+	f.wantEveryFormat(t, "its user, once its base snapshot is not shared", e, v1alpha1.Access{User: "ada"}, denied)
 
 	// The policy is checked against the status, which lags behind the store.
 	_, err := series.Update(t.Context(), func(r *records.Record) error {
@@ -357,7 +357,7 @@ func (f *fixture) readersAreMounters(t *testing.T) {
 		return nil
 	})
 	must(t, err)
-	f.wantReaders(t, "its user, after a fetch from another URL", e, v1alpha1.Access{User: "ada", Policy: withSnapshot}, v1alpha1.ReasonExportFailed)
+	f.wantEveryFormat(t, "its user, after a fetch from another URL", e, v1alpha1.Access{User: "ada", Policy: withSnapshot}, v1alpha1.ReasonExportFailed)
 }
 
 func (f *fixture) burstOfReads(t *testing.T) {

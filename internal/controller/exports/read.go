@@ -17,7 +17,7 @@ type read struct {
 	format  export.Format
 	options export.Options
 	stored  v1alpha1.Checked
-	// bases has the head and the base layers. It also stands for the checkpoint 0.
+	// bases has the head and the base layers. It also serves as the checkpoint 0.
 	bases *checkpoints.Opened
 	// content is what to read, and is nil for a list of checkpoints. since is nil for the bare base.
 	content, since *checkpoints.Opened

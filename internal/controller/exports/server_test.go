@@ -89,7 +89,7 @@ func TestThroughTheServiceProxy(t *testing.T) {
 	t.Run("a checkpoint that is not kept names the nearest", f.missingCheckpoints)
 	t.Run("a transfer outlasts a prune, unless that drops its checkpoint", f.pruneDuringTransfer)
 	t.Run("a workspace is read before its first save", f.unsavedIsRead)
-	t.Run("what needs a base that is not stored says so", f.unstoredBase)
+	t.Run("a read reports that it needs a base that is not stored", f.unstoredBase)
 	t.Run("a snapshot has no history", f.snapshotHasNoHistory)
 	t.Run("exactly those who may mount a workspace read it", f.readersAreMounters)
 	t.Run("a burst of reads succeeds", f.burstOfReads)
