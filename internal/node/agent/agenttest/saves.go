@@ -25,7 +25,7 @@ func (p *Pod) requestSave(id, note string) (number int64) {
 	return number
 }
 
-// Announce acts as the controller: it tells the copy with this ID that a record has a pending request.
+// Announce acts as the controller: it announces a record with a pending request to the copy with this ID.
 func (p *Pod) Announce(id string, record int64) {
 	p.changeRequest(id, func(r *grant.SaveRequest) { r.Record = record })
 }

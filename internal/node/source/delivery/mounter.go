@@ -179,6 +179,9 @@ type Retainer interface {
 // Retention says what becomes of a Pod's copies.
 type Retention = overlay.Retention
 
+// BusyError refuses the rewind of a workspace that a process uses.
+type BusyError = workspace.BusyError
+
 // Copy describes a writable copy. Its Holder is that of a workspace's base, which the saves read.
 type Copy struct {
 	overlay.Info

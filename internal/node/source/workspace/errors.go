@@ -10,7 +10,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
-	"github.com/datalayer/node-mounts/internal/store/layer"
 	"github.com/datalayer/node-mounts/internal/store/records"
 )
 
@@ -74,20 +73,12 @@ func (m *Manager) explainSave(name string, err error) error {
 	return explainRecords(grant.CodeSaveFailed, name, err)
 }
 
-// explainRequest says why a rewind or a drop has failed, without the node's paths. reason applies unless err has its own.
-func (m *Manager) explainRequest(request int64, reason string, err error) Failure {
-	f := Failure{Request: request, Reason: reason, Message: err.Error()}
-	_, isBusy := errors.AsType[*BusyError](err)
-	refusal, isRefusal := errors.AsType[*grant.Refusal](overlay.ExplainDiskFull(err))
-	errno, isSystemError := errors.AsType[unix.Errno](err)
-	switch {
-	case isBusy:
-		f.Reason = records.ReasonBusy
-	case errors.Is(err, layer.ErrDamaged):
-		f.Reason = records.ReasonDamaged
-	case isRefusal:
+// explainRequest says why a rewind or a drop has failed, without the node's paths.
+func (m *Manager) explainRequest(request int64, err error) Failure {
+	f := Failure{Request: request, Cause: err, Message: err.Error()}
+	if refusal, ok := errors.AsType[*grant.Refusal](overlay.ExplainDiskFull(err)); ok {
 		f.Message = refusal.Message
-	case isSystemError:
+	} else if errno, ok := errors.AsType[unix.Errno](err); ok {
 		f.Message = fmt.Sprintf("%v: try again, or see the log of the node agent on %s", errno, m.host.Node)
 	}
 	return f

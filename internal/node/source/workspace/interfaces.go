@@ -204,10 +204,12 @@ type Requests struct {
 	Rewound statusfile.Rewind
 }
 
-// Failure says why the rewind or the drop with this request number has failed. Reason is one of package records.
+// Failure says why the rewind or the drop with this request number has failed.
 type Failure struct {
-	Request         int64
-	Reason, Message string
+	Request int64
+	// Cause decides the reason that the store records. Message describes it to the user.
+	Cause   error
+	Message string
 }
 
 // Change is the content of a rewind. Its errors wrap layer.ErrDamaged if the store is damaged.

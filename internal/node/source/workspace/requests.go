@@ -48,7 +48,7 @@ func (w *workspace) failRewind(request int64, cause error) {
 
 func (w *workspace) failRewindLocked(request int64, cause error) {
 	w.manager.cfg.Log.Warn("rewinding a workspace", "pod", w.pod, "workspace", w.key.Workspace, "request", request, "error", cause)
-	w.failedRewind = w.manager.explainRequest(request, records.ReasonRewindFailed, cause)
+	w.failedRewind = w.manager.explainRequest(request, cause)
 	w.tryLocked(rewindEnded)
 	w.wakeSaver()
 }
@@ -131,7 +131,7 @@ func (w *workspace) dropHistory(ctx context.Context, request int64) error {
 	head, err := m.cfg.Store.DropHistory(ctx, w.writer(), request)
 	if err != nil && ctx.Err() == nil {
 		w.logRequestError(ctx, "dropping the history of a workspace", err)
-		head, err = m.cfg.Store.FailDrop(ctx, w.writer(), m.explainRequest(request, records.ReasonDropFailed, err))
+		head, err = m.cfg.Store.FailDrop(ctx, w.writer(), m.explainRequest(request, err))
 	}
 	if err != nil {
 		return err

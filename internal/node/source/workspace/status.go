@@ -110,7 +110,8 @@ func (s Status) equal(other Status) bool {
 		return false
 	}
 	sameRewind := s.EndedRewind == other.EndedRewind && s.Rewound == other.Rewound
-	return sameRewind && s.Record == other.Record && s.UnsavedSince.Equal(other.UnsavedSince) && s.Progress == other.Progress
+	sameSave := s.Record == other.Record && s.UnsavedSince.Equal(other.UnsavedSince)
+	return sameSave && sameRewind && s.Progress == other.Progress
 }
 
 func (w *workspace) notifyLocked() { w.manager.host.Enqueue(w.pod.UID) }

@@ -50,7 +50,8 @@ func (s *Store) CompleteRewind(ctx context.Context, w workspace.Writer, request 
 
 // FailRewind implements workspace.Store.
 func (s *Store) FailRewind(ctx context.Context, w workspace.Writer, f workspace.Failure) (workspace.Head, error) {
-	return s.update(ctx, w, func(r *records.Record) error { return r.FailRewind(f.Request, f.Reason, f.Message) })
+	reason := reasonOf(f.Cause, records.ReasonRewindFailed)
+	return s.update(ctx, w, func(r *records.Record) error { return r.FailRewind(f.Request, reason, f.Message) })
 }
 
 // DropHistory implements workspace.Store.
@@ -64,7 +65,19 @@ func (s *Store) DropHistory(ctx context.Context, w workspace.Writer, request int
 
 // FailDrop implements workspace.Store.
 func (s *Store) FailDrop(ctx context.Context, w workspace.Writer, f workspace.Failure) (workspace.Head, error) {
-	return s.update(ctx, w, func(r *records.Record) error { return r.FailDrop(f.Request, f.Reason, f.Message) })
+	reason := reasonOf(f.Cause, records.ReasonDropFailed)
+	return s.update(ctx, w, func(r *records.Record) error { return r.FailDrop(f.Request, reason, f.Message) })
+}
+
+// reasonOf returns the records.Result.Reason for an error, or fallback if it has none of its own.
+func reasonOf(err error, fallback string) string {
+	if _, isBusy := errors.AsType[*workspace.BusyError](err); isBusy {
+		return records.ReasonBusy
+	}
+	if errors.Is(err, layer.ErrDamaged) {
+		return records.ReasonDamaged
+	}
+	return fallback
 }
 
 // update commits a change that needs the lock, and returns the new head.
