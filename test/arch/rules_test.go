@@ -254,7 +254,7 @@ func agentWithoutClient(s source) []string {
 
 // mounterContract matches the names in package delivery that are common to all mounters.
 var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Recover.*|Host|Fetcher|Used|Retention|BusyError|Copy|Snapshotter|Grant|Credential|Mount|Attachment|` +
-	`Explain|ExplainSnapshot|Backoff|ErrShared|WarningPrefix)\z`)
+	`Explain|ExplainSnapshot|Backoff|ErrShared|ErrCutOffDelayed|ErrCopyWritable|WarningPrefix)\z`)
 
 func agentWithoutMounters(s source) []string {
 	const sources = modulePath + "/internal/node/source"

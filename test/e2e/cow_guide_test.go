@@ -157,14 +157,15 @@ func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
 			"(read -r _ </tmp/command; set +e; touch late >/tmp/result 2>&1; read -r _ </tmp/command) </dev/null >/dev/null 2>&1 &")
 
 		w.ok(t, 0, "reset", p.Name, "app", "-n", runtimes)
-		want := grant.CodeHeld
+		want, failure := grant.CodeHeld, "Input/output error"
 		if isCutOff := p.Spec.RuntimeClassName != nil; isCutOff {
-			want = ""
+			// ext4 takes a block beyond the end of its fenced device for a lack of memory.
+			want, failure = "", "(Input/output error|Cannot allocate memory)"
 		}
 		if status, err := w.mountStatus(within(t, time.Minute), p); err != nil || status.Failed["app"] != want {
 			t.Errorf("the status is %+v, %v", status, err)
 		}
-		w.wantOutput(t, p, "echo >/tmp/command; cat /tmp/result", "touch: late: Input/output error\n")
+		wantMatch(t, w.in(t, p, "sh", "-ec", "echo >/tmp/command; cat /tmp/result"), `\Atouch: late: `+failure+`\n\z`)
 		w.wantOutput(t, p, "cd "+appDir+"; echo kept >new; cat README.md", "read me\n")
 
 		w.in(t, p, "sh", "-c", "echo >/tmp/command")

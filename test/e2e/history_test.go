@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	workDir   = inPod + "/work"
+	workDir    = inPod + "/work"
 	workShadow = inPod + "/home/shadow"
 )
 

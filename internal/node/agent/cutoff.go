@@ -66,7 +66,7 @@ func (r *reconciler) cutOffRevoked(ctx context.Context, retention delivery.Reten
 			continue
 		}
 		failingSince = cmp.Or(r.state.held.cutOffFailingSince, r.cfg.Clock.Now())
-		if delivery.IsCutOffDelayed(err) && r.cfg.Clock.Since(failingSince) < maxCutOffWait {
+		if errors.Is(err, delivery.ErrCutOffDelayed) && r.cfg.Clock.Since(failingSince) < maxCutOffWait {
 			r.awaitsCutOff = true
 		} else {
 			r.emitWarning(ReasonHeld, fmt.Sprintf("%s was revoked, but %v", c.Target, err))
@@ -103,8 +103,7 @@ func (r *reconciler) cutOff(ctx context.Context, copyID string) error {
 	ctx, cancel := context.WithTimeout(ctx, cutOffTimeout)
 	defer cancel()
 	if err := r.cfg.Mounters.CutOff(ctx, r.state.ref.UID, copyID); err != nil {
-		r.log.Warn("cutting off a copy", "copy", copyID, "error", err)
-		err = fmt.Errorf("gVisor still uses it, and it cannot be cut off: %w", delivery.ExplainCutOff(err))
+		err = fmt.Errorf("gVisor still uses it, and %w", err)
 		for _, h := range mounts {
 			h.Reason = err.Error()
 		}

@@ -83,7 +83,7 @@ func TestAWorkspaceThatGVisorWritesToIsReleasedWithEveryWriteThatSucceeded(t *te
 
 	suspend(p)
 	p.MustReport(grant.StateReady, nil, nil)
-	t.Log("the writer ends with:", <-failed) // not always EIO: overlayfs has other codes for some lookups that fail
+	t.Log("the writer ends with:", <-failed) // it is ENOMEM if ext4 needs a block of the fenced device
 	wants(t, "msync", unix.Msync(memory, unix.MS_SYNC), unix.EIO)
 	mustBeCutOff(p, cached)
 	if held := n.Metric("held"); held != 0 {

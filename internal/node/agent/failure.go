@@ -45,7 +45,7 @@ func (r *reconciler) recordFailure(m *mountState, res jobResult, err error) {
 		f.count, f.since = last.count+1, last.since
 	}
 	f.code, f.message = delivery.Explain(err)
-	f.copyIsWritable = delivery.IsCopyWritable(err)
+	f.copyIsWritable = errors.Is(err, delivery.ErrCopyWritable)
 	f.retryAt = now.Add(delivery.Backoff(err, f.count))
 	if f.code == grant.CodeSecretRefused && f.identity.Secret != "" {
 		f.refusedSecret = res.secret

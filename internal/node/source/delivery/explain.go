@@ -16,7 +16,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
-	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 )
 
 // Error is a failure that a mounter has put into words for the Pod's status.
@@ -122,21 +121,3 @@ func isSystemError(err error) bool {
 	_, link := errors.AsType[*os.LinkError](err)
 	return errno || path || link
 }
-
-// ExplainCutOff returns what the Pod's status may say about an error of Mounters.CutOff, which can name the node's paths.
-func ExplainCutOff(err error) error {
-	for _, known := range []error{overlay.ErrBeingRead, overlay.ErrBeingWritten, overlay.ErrCannotFence} {
-		if errors.Is(err, known) {
-			return known
-		}
-	}
-	return errors.New("see the log of the node agent")
-}
-
-// IsCutOffDelayed reports whether a cut-off has failed for a reason that ends by itself.
-func IsCutOffDelayed(err error) bool {
-	return errors.Is(err, overlay.ErrBeingRead) || errors.Is(err, overlay.ErrBeingWritten)
-}
-
-// IsCopyWritable reports whether a copy could not be mounted again, because its old mount has files open for writing.
-func IsCopyWritable(err error) bool { return errors.Is(err, overlay.ErrBusy) }

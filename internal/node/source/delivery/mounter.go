@@ -49,6 +49,12 @@ type Mounter interface {
 // ErrShared is the result of a Release that has not cut off open files, because other mounts need the filesystem.
 var ErrShared = errors.New("the filesystem has other mounts")
 
+// ErrCutOffDelayed is the result of a Mounters.CutOff that waits for something which ends by itself.
+var ErrCutOffDelayed = errors.New("it cannot be cut off yet")
+
+// ErrCopyWritable is the result of a Mount that cannot replace a copy's mount, because that has files open for writing.
+var ErrCopyWritable = overlay.ErrBusy
+
 // Traits are the constant properties of a mounter.
 type Traits struct {
 	// WaitingFor describes a running Mount call in Events and timeout messages.

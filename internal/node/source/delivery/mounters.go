@@ -163,6 +163,7 @@ func (m Mounters) Bridges() (mounted, unreachable int) { return m.process.Count(
 func (m Mounters) Copies(podUID string) []Copy { return m.overlay.describe(podUID) }
 
 // CutOff makes all mounts of a copy fail, with their open files, and loses none of its changes. See overlay.Copy.CutOff.
+// Its errors are fit for the Pod's status.
 func (m Mounters) CutOff(ctx context.Context, podUID, copyID string) error {
 	return m.overlay.cutOff(ctx, podUID, copyID)
 }

@@ -329,10 +329,19 @@ func (d *Overlay) cutOff(ctx context.Context, podUID, copyID string) error {
 		return errNoCopies
 	}
 	c, err := d.copies.Find(podUID, copyID)
-	if err != nil {
-		return err
+	if err == nil {
+		err = c.CutOff(ctx)
 	}
-	return c.CutOff(ctx)
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, overlay.ErrBeingRead), errors.Is(err, overlay.ErrBeingWritten):
+		return fmt.Errorf("%w: %w", ErrCutOffDelayed, err)
+	case errors.Is(err, overlay.ErrCannotFence):
+		return fmt.Errorf("it cannot be cut off: %w", err)
+	}
+	d.Log.Error("cutting off a copy", "copy", copyID, "error", err) // it can name the node's paths
+	return errors.New("cutting it off has failed: see the log of the node agent")
 }
 
 // Snapshot implements Snapshotter.
