@@ -4,6 +4,7 @@ import secrets
 import subprocess
 import tempfile
 import threading
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Self
 
@@ -166,7 +167,7 @@ class Agent:
             head["takeovers"] = [{"number": head["number"] + 1, "from": head["writer"]}]
             copy["changes_lost"] = {"cause": "takeover", "saved_at": "2026-01-01T00:00:00Z"}
         writer = {"id": copy["id"], "node": NODE, "pod": self.pod, "pod_uid": self.uid}
-        commit(directory, head | {"writer": writer, "released": False})
+        commit(directory, head | {"writer": writer, "released": False, "used_at": datetime.now(UTC).isoformat()})
         copy["workspace"] = m["workspace"]
         return True
 

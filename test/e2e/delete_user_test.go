@@ -51,7 +51,7 @@ func logIn(t *testing.T, w *world, r reader, name string) (p *corev1.Pod) {
 func deleteHubUser(t *testing.T, r reader, name string) string {
 	t.Helper()
 	callHub(t, r, "DELETE", "users/"+url.PathEscape(name))
-	r.env = append(slices.Clone(r.env), "NAME="+name)
+	r.env = append(slices.Clone(r.env), "USER_NAME="+name)
 	const withoutHub = 1 // the block that names the folder in the other way
 	out := r.do(t, strings.Join(slices.Delete(commandBlocks(t, deleteUserPage, ""), withoutHub, withoutHub+1), ""))
 	t.Logf("%s:\n%s", deleteUserPage, out)

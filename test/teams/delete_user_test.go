@@ -86,6 +86,10 @@ func (f *fleet) deletesAUser(t *testing.T) {
 	// Another user of the namespace may delete none of it, and learns that.
 	f.run(t, bob(), 1, "delete-user bucket", "belongs to a service")
 
+	if out, _ := f.command(t, "delete-user", "--dry-run", "-o", "json", "--", "-Oidc:Ada/.."); !strings.Contains(out, `"folder": "-%4Fidc%3A%41da%2F.%2E"`) {
+		t.Errorf("the folder is not that of $(user):\n%s", out)
+	}
+
 	if out, status := f.command(t, "delete-user", name, "-A", "--timeout=3s"); status == 0 {
 		t.Errorf("the command has not waited for the final save:\n%s", out)
 	}

@@ -65,6 +65,7 @@ type fleet struct {
 func TestManyUsers(t *testing.T) {
 	f := newFleet(t)
 	t.Run("a listing has one user's workspaces", f.listsByUser)
+	t.Run("a grant sets the TTL", f.grantSetsTTL)
 	t.Run("an idle workspace is deleted, and comes back", f.expires)
 	t.Run("a deleted user leaves nothing", f.deletesAUser)
 	t.Run("idle workspaces cost nothing", f.staysIdle)
@@ -134,7 +135,7 @@ func (f *fleet) reconciles(t *testing.T) (counters []string) {
 func (f *fleet) command(t *testing.T, args ...string) (string, int) {
 	t.Helper()
 	var out, errOut bytes.Buffer
-	args = slices.Concat([]string{"node-mounts"}, args, []string{"--kubeconfig", f.proxied.kubeconfig(t, user{})})
+	args = slices.Concat([]string{"node-mounts", args[0], "--kubeconfig", f.proxied.kubeconfig(t, user{})}, args[1:])
 	status := cli.Run(t.Context(), cli.Invocation{Args: args, Out: &out, Err: &errOut})
 	if status != 0 {
 		return out.String() + errOut.String(), status
@@ -251,6 +252,22 @@ func (f *fleet) listsByUser(t *testing.T) {
 	f.run(t, user{}, 0, "workspaces --author=eve2", "NAME USER", "authored-1 eve2", "never")
 	f.shell(t, `kubectl get workspaces -n red >table; grep -E '^NAME +USER .* LAST-USED' table; grep -E '^served-1 +eve2 ' table; grep -E '^authored-1 +eve2 ' table`, "")
 	must(t, f.admin.DeleteAllOf(t.Context(), &v1alpha1.Workspace{}, client.InNamespace("red")))
+}
+
+func (f *fleet) grantSetsTTL(t *testing.T) {
+	w := newWorkspace("red", "timed", authored("ada"))
+	f.run(t, ada(), 1, "grant ada --target work --workspace timed --idle-ttl 1h", v1alpha1.ReasonWorkspaceNotFound)
+	f.run(t, ada(), 0, "grant ada --target work --workspace timed --idle-ttl 1h --size 16Mi")
+	f.awaitObject(t, "the workspace", w, func() bool { return w.Spec.IdleTTLSeconds == 3600 })
+	f.run(t, ada(), 0, "grant ada --target work --workspace timed --idle-ttl 720h")
+	f.awaitObject(t, "the new TTL", w, func() bool { return w.Spec.IdleTTLSeconds == 720*3600 })
+	f.run(t, ada(), 0, "workspaces --author ada", "IDLE-TTL", "30d")
+
+	// An author can delete what they have, without the right to list Secrets.
+	f.run(t, ada(), 0, "delete-user ada --author", "2 objects of \"ada\" deleted", "their Secrets")
+	if left := f.list(t, "-n", "red", "--author=ada"); len(left) > 0 {
+		t.Errorf("%q are left", left)
+	}
 }
 
 func (f *fleet) expires(t *testing.T) {
