@@ -53,7 +53,8 @@ class History:
         try:
             o = await self._until_ended(o, rewind)
         except (NodeMountsError, KeyboardInterrupt, CancelledError) as error:
-            if not rewind.may_be_written:
+            is_deleted = isinstance(error, ApiError) and error.reason == "NotFound"
+            if is_deleted or not rewind.may_be_written:
                 raise
             o = await self._give_up(o, rewind, error)
         result = rewind.result(o)
