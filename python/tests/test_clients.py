@@ -197,7 +197,7 @@ def go(w: World, step: Json) -> str | None:
         name, note = action
         number = 0 if name == "save" or note == "all" else w.checkpoint(note)["number"]
         call = {"action": name, "note": note, "number": number, "pod": w.agent(step).pod, "access": access}
-        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "history", w.name, json.dumps(call))
+        return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "change", w.name, json.dumps(call))
     if "delete" in step:
         return run_program("NODE_MOUNTS_GO_CLIENT", w, step, "delete", w.name, step["delete"])
     if "purge" in step:

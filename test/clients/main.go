@@ -5,7 +5,7 @@
 //	clients unmount POD TARGET
 //	clients delete WORKSPACE purge|retain
 //	clients purge WORKSPACE
-//	clients history WORKSPACE CALL  CALL is a historyCall in JSON
+//	clients change WORKSPACE CALL  changes its history; CALL is a historyCall in JSON
 //	clients store FROM TO       fills the directory TO of the store, for the tests of exports
 //	clients history JSON TO     the same for a workspace, with a checkpointstest.History
 package main
@@ -49,7 +49,7 @@ func run(command string, args []string) error {
 	switch command {
 	case "delete":
 		return deleteWorkspace(ctx, client.NewWorkspaces(core.RESTClient()), namespace, args[0], args[1])
-	case "history":
+	case "change":
 		return changeHistory(ctx, core, namespace, args[0], args[1])
 	case "purge":
 		return purge(ctx, client.NewRetained(core.RESTClient()), namespace, args[0])

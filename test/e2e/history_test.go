@@ -67,11 +67,12 @@ func (c twoNodes) startSessions(t *testing.T, prefix string) (sessions []session
 	for _, s := range sessions {
 		c.second.waitReady(t, s.pod)
 		c.first.waitReady(t, s.heir)
-		c.first.applyBinding(t, s.pod.Name, fmt.Sprintf(`pods: {name: %[1]s}, mounts: [{target: home, home: {path: home/users/%[1]s}},
-{target: work, workspace: {name: %[1]s, template: {size: 64Mi, history: {keepLast: 200}, git: {url: %[2]q, commit: %[3]q}}}}]`, s.pod.Name, c.first.app().Source, c.first.commit))
+		s.cli(t, 0, "grant", s.pod.Name, "--source=home/users/"+s.pod.Name, "--target=home")
+		s.cli(t, 0, "grant", s.pod.Name, "--workspace", s.pod.Name, "--kind=git", "--source", c.first.app().Source, "--revision", c.first.commit,
+			"--size=64Mi", "--keep-last=200", "--target=work")
 	}
 	for _, s := range sessions {
-		c.first.awaitBindingReady(t, s.pod.Name)
+		s.cli(t, 0, "wait", s.pod.Name, "--timeout=2m")
 		// The index of a restored base names that node's inodes. One in the copy is stored like any other file.
 		c.second.in(t, s.pod, "sh", "-ec", ": >>"+workDir+"/.git/index; cp -a "+workDir+" "+workShadow)
 	}
