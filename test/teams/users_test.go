@@ -109,7 +109,8 @@ func (f *fleet) takeRequests() []string {
 	return taken
 }
 
-// reconciles returns the counters of both controllers.
+// reconciles returns the counters of both controllers. It omits the timers with which the controller of MountBindings
+// counts each namespace and each limited user again from its cache, whether or not there are workspaces.
 func (f *fleet) reconciles(t *testing.T) (counters []string) {
 	for _, address := range f.metrics {
 		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+address+"/metrics", nil)
@@ -120,7 +121,8 @@ func (f *fleet) reconciles(t *testing.T) (counters []string) {
 		must(t, err)
 		must(t, response.Body.Close())
 		for line := range strings.Lines(string(text)) {
-			if strings.HasPrefix(line, "controller_runtime_reconcile_total") {
+			isRecount := strings.Contains(line, `"restrictions",result="requeue_after"`) || strings.Contains(line, `"usages",result="requeue_after"`)
+			if strings.HasPrefix(line, "controller_runtime_reconcile_total") && !isRecount {
 				counters = append(counters, line)
 			}
 		}
