@@ -46,9 +46,10 @@ def main(sandboxes, mounts):
     mounts.mount(sandbox, home, keys, app, user="ada")
     print("mounted in a warm sandbox:", *run(sandbox, 'test -n "$API_KEY"; ls -d /home/*').stdout.split())
 
+    # The save after each turn creates a checkpoint to read, fork or rewind to.
     for note, turn in [("install the dependencies", INSTALL), ("add a failing test", ADD_TEST)]:
         run(sandbox, turn)
-        mounts.save_workspace("ada-app", note=note, user="ada")  # a checkpoint to read, fork or rewind to
+        mounts.save_workspace("ada-app", note=note, user="ada")
     print("after two turns:", summary(run_tests(sandbox)))
 
     suspend_and_resume(sandbox)
