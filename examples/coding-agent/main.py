@@ -14,7 +14,7 @@ from node_mounts import Client, Home, Secret, Workspace
 NAMESPACE = "datalayer-runtimes"
 REPOSITORY = "https://github.com/jpvanhal/inflection.git"
 
-# A diff and a patch leave out .git, and what the repository's .gitignore ignores. This one has no line for a virtualenv.
+# A diff and a patch leave out .git, and what the repository's .gitignore ignores. This one ignores no virtualenv.
 INSTALL = """
 python3 -m venv .git/venv
 .git/venv/bin/pip install --quiet --use-pep517 --editable . pytest
