@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -234,7 +235,13 @@ func (s session) wantExtracted(t *testing.T, of turn) {
 		}
 		return os.Lchown(path, client.DefaultUser, -1)
 	}))
-	s.second.wantTree(t, s.pod, "home/"+name, of.tree)
+	s.second.wantTree(t, s.pod, "home/"+name, asExtracted(of.tree))
+}
+
+// asExtracted returns a tree without what an extraction never creates: sticky bits, and hard links to symlinks.
+func asExtracted(tree string) string {
+	tree = strings.NewReplacer(`" dtrwx`, `" drwx`, `" trwx`, `" -rwx`).Replace(tree)
+	return regexp.MustCompile(`(" Lrwxrwxrwx \w+) linked to .*`).ReplaceAllString(tree, "$1")
 }
 
 // wantThinned lowers the number of kept checkpoints of the workspace, which the heir has.
