@@ -138,7 +138,7 @@ class Agent:
 
     def _describe(self, copy: Json, request: Json | None) -> Json:
         report: Json = {"workspace": copy["workspace"]} | self.save_report
-        if request and copy["mounted"]:
+        if request and "number" in request and copy["mounted"]:
             report["requested"] = {"number": request["number"]}
             if self.snapshot_failure:
                 report["requested"]["failure"] = self._snapshot({})

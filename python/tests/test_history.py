@@ -68,7 +68,7 @@ def test_a_rewind_returns_what_undoes_it(either: Client, first: Checkpoint) -> N
 def test_wrong_arguments_change_nothing(served: Cluster, mounts: Client, first: Checkpoint) -> None:
     name = first.workspace
     before = head(served, first)["checkpoints"]
-    other_content = replace(first, digest="sha256:" + "0" * 64)
+    other_content = replace(first, digest="sha256:" + "f" * 64)
     with pytest.raises(CheckpointNotFoundError):
         mounts.rewind(name, other_content)
     with pytest.raises(CheckpointNotFoundError):
