@@ -1458,7 +1458,7 @@ spec:
             - --leader-elect
           env:
             - name: GOMEMLIMIT
-              value: "201326592"
+              value: "603979776"
           ports:
             - name: metrics
               containerPort: 9404
@@ -1479,7 +1479,7 @@ spec:
               drop: [ALL]
           resources:
             limits:
-              memory: 256Mi
+              memory: 768Mi
             requests:
               cpu: 10m
               memory: 64Mi
@@ -1593,7 +1593,7 @@ spec:
             - --lease=datalayer-node-mounts-snapshots
           env:
             - name: GOMEMLIMIT
-              value: "201326592"
+              value: "603979776"
           ports:
             - name: metrics
               containerPort: 9404
@@ -1617,7 +1617,7 @@ spec:
               drop: [ALL]
           resources:
             limits:
-              memory: 256Mi
+              memory: 768Mi
             requests:
               cpu: 10m
               memory: 64Mi
