@@ -65,7 +65,7 @@ func deletedUserLeavesNoHome(t *testing.T, w *world, r reader) {
 	other := logIn(t, w, r, "rosa")
 	w.in(t, other, "sh", "-c", "echo hers >~/diary")
 	p := logIn(t, w, r, name)
-	w.in(t, p, "sh", "-c", "cd; echo private >diary; ln -s ../rosa link; mkdir -p locked/in; chmod 0 locked")
+	w.in(t, p, "sh", "-c", "set -e; cd; echo private >diary; busybox ln -s ../rosa link; busybox mkdir -p locked/in; busybox chmod 0 locked")
 
 	wantMatch(t, deleteHubUser(t, r, name), `deleted home/users/rosa-example-org--\w+`)
 	if _, err := os.Lstat(w.Path("/srv/shared/home/users", p.Labels["node-mounts/home"])); !errors.Is(err, os.ErrNotExist) {
