@@ -31,7 +31,7 @@ func gVisorKeepsNoWorkspace(t *testing.T, w *cowWorld, pods tenants) {
 	unmount := func(p *corev1.Pod) { do("revoke", p.Name, "app", "--wait") }
 
 	mount(p, "--kind=git", "--source", w.app().Source, "--revision", w.commit, "--size=64Mi")
-	w.in(t, p, "sh", "-ec", "cd "+appDir+"; echo first >notes; git status")
+	w.in(t, p, "sh", "-ec", "cd "+appDir+"; echo first >notes; ls -lR")
 	unmount(p)
 	mount(p)
 	w.wantOutput(t, p, "cat "+appDir+"/notes", "first\n")
