@@ -34,7 +34,7 @@ const (
 )
 
 func gitRule(url string, shared v1alpha1.CopyOnWriteRule) v1alpha1.Rule {
-	return v1alpha1.Rule{Git: &v1alpha1.GitRule{URL: v1alpha1.Pattern(url)}, CopyOnWrite: &shared}
+	return v1alpha1.Rule{Git: &v1alpha1.GitRule{URL: url}, CopyOnWrite: &shared}
 }
 
 // threeTurns has notes and content with the word "private", which the audit log must never have.
