@@ -193,7 +193,7 @@ func (s *session) findStored(ctx context.Context, snapshot, workspace string) (s
 		}
 		return o, o.Spec.Access, nil
 	}
-	w, err := s.workspaces().Get(ctx, s.namespace, workspace)
+	w, err := s.workspaces().Require(ctx, s.namespace, workspace)
 	if err != nil {
 		return nil, owner, err
 	}
