@@ -4,7 +4,7 @@ import asyncio
 import secrets
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from agent import Agent, read_head, save_files, workspace_directory
@@ -79,6 +79,8 @@ def test_wrong_arguments_change_nothing(served: Cluster, mounts: Client, first: 
             mounts.rewind(name, wrong)
         with pytest.raises(InvalidArgumentError):
             mounts.drop_history(name, before=wrong)
+    with pytest.raises(InvalidArgumentError, match="Pass a Checkpoint"):
+        mounts.fork(cast(Any, first.number), "pod")
     for note in ("two\nlines", "é" * 101):
         with pytest.raises(InvalidArgumentError, match="200 bytes"):
             mounts.save_workspace(name, note=note)

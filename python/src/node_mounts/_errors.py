@@ -125,8 +125,8 @@ _REMEDIES = _reasons.REMEDIES | {
     "Unmounting": "Repeat the call to keep waiting, or pass a longer timeout=. workspace() shows if a save fails.",
     "WorkspaceNotFound": "Correct the name, or create it: pass Workspace(...) with a base or a size= to mount().",
     "WorkspaceConflict": "Omit the base to continue it, pass another name, or call delete_workspace() first.",
-    "RetainedDataConflict": "Pass the base that retained() shows to get the files back, pass another name, or call"
-    " purge() first.",
+    "RetainedDataConflict": "To get the files back, pass the base that retained() shows, under their policy. Or pass"
+    " another name, or call purge() first.",
     "WorkspaceNotReady": "Repeat the call to keep waiting, or pass a longer timeout=.",
     "WorkspaceInUse": "Unmount it from that Pod, or repeat the call to keep waiting. If the Pod's node is lost, pass"
     " workspace().writer to take_over().",

@@ -47,6 +47,9 @@ class Forks:
             if not (target := target or workspace["status"].get("target")):
                 raise invalid_argument("target", "the workspace has no last target", remedy="Pass target=.")
             return (await self._take(workspace, source, user)).name, target
+        if isinstance(source, int):
+            remedy = "Pass a Checkpoint from save_workspace() or checkpoints()."
+            raise invalid_argument("snapshot", f"the number {source} does not name a workspace", remedy=remedy)
         name, source_namespace = snapshot_name(source, namespace)
         _check_namespace(f"the snapshot {name}", source_namespace, namespace)
         if isinstance(source, Snapshot):
