@@ -20,7 +20,8 @@ var (
 
 // Save stores the changes of a mounted workspace, or waits for its final save. It returns a checkpoint that has all that
 // was written before the call, which is the newest one if nothing has changed and the note is "" or the same. Its Number
-// is 0 if no Pod has ever had the workspace.
+// is 0 if the workspace has no checkpoint, and needs a mount for its first one because the store lacks its image or Git
+// base. The note is then not kept, and only [Export] takes that result.
 //
 // A note has at most 200 bytes and no control characters. caller is from [WhoAmI], or nil for a service. A failure is a
 // [*MountError].

@@ -92,7 +92,7 @@ prints the number of that checkpoint. If its Pod has ended, it waits for the fin
 					return err
 				}
 				if saved.Number == 0 {
-					return c.print(saved, "saved: it has only its base")
+					return c.print(saved, "has no checkpoint yet, and nothing to save: its first one needs a mount, because the store lacks its base")
 				}
 				return c.print(saved, fmt.Sprintf("saved: checkpoint %d", saved.Number))
 			})
@@ -139,7 +139,8 @@ func newRewind() *cobra.Command {
 checkpoints" lists. It prints the command that undoes it.
 
 A mounted workspace is unmounted and mounted again. If a process has an open file or its working
-directory there, nothing changes, and the error names the process.
+directory there, nothing changes, and the error names the process. Under gVisor, the rewind
+happens all the same, and that process gets I/O errors.
 
 After --timeout or an interrupt, it cancels the rewind, and reports whether that was in time.`,
 		Example: `  node-mounts rewind ada 12`,

@@ -140,7 +140,10 @@ class Client:
         """Stores a workspace's changes now, or waits for its final save if its Pod has ended.
 
         The result has all that was written before the call. It is the newest checkpoint if nothing has changed, and
-        there is no new `note`: one line of at most 200 bytes. Its number is 0 if no Pod has ever had the workspace.
+        there is no new `note`: one line of at most 200 bytes.
+
+        The first checkpoint of a workspace with an image or a Git base needs a mount. Until then, the result has the
+        number 0 and no note, and only the calls that read take it.
         """
         return _run(self._call(timeout).history.save(workspace, note, user))
 
@@ -151,6 +154,8 @@ class Client:
 
         A rewind to the result's `previous` undoes it. After a timeout or an interrupt, the call cancels the rewind,
         which takes up to 10 more seconds, and its exception says whether that has succeeded.
+
+        If a process uses the mount, it raises WorkspaceBusyError. Under gVisor, that process gets I/O errors instead.
         """
         return _run(self._call(timeout).history.rewind(workspace, checkpoint, user))
 

@@ -57,7 +57,7 @@ class Checkpoint:
     workspace: str
     namespace: str
     number: int
-    """Rises with each checkpoint of a workspace, but not always by one."""
+    """Rises with each checkpoint of a workspace, but not always by one. 0 is its base: see save_workspace."""
     digest: str
     """Identifies the content. A number can recur after a purge or the restore of a backup."""
     saved_at: datetime
